@@ -112,7 +112,7 @@ func removeEdit(name string) error { return os.RemoveAll(filepath.Dir(name)) }
 
 // nameEarlierEdits names the files that were left, because they could not be saved or because the terminal was gone.
 func nameEarlierEdits() {
-	files, _ := filepath.Glob(filepath.Join(editsDir(), "*", "*.env"))
+	files := globIn(editsDir(), "*/*.env")
 	for _, name := range files {
 		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
 		pid, _ := strconv.Atoi(number)

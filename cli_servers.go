@@ -142,7 +142,7 @@ type localServer struct {
 
 // localServerIn finds the single node that has its data below a directory. Without one the key is empty.
 func localServerIn(dir string) (local localServer, err error) {
-	files, _ := filepath.Glob(filepath.Join(dir, "*", adminKeyFile))
+	files := globIn(dir, "*/"+adminKeyFile)
 	if len(files) == 0 {
 		if _, err := os.ReadDir(dir); errors.Is(err, os.ErrPermission) {
 			return local, fmt.Errorf("%s %w", dir, errOthersData)
@@ -168,7 +168,7 @@ func localServerIn(dir string) (local localServer, err error) {
 	if err != nil || !haveSameOwner(address, files[0]) {
 		return localServer{}, fmt.Errorf("%s does not belong to the user whose API key is beside it; remove it, and start the server again (%v)", address, err)
 	}
-	locks, _ := filepath.Glob(filepath.Join(dir, "*", "lock"))
+	locks := globIn(dir, "*/lock")
 	runsAsAnother := !isServed(node) && slices.ContainsFunc(locks, func(lock string) bool { return isServed(filepath.Dir(lock)) })
 	hasOtherKeys := len(url) == 0 // its node says so, see forgetOwnKey
 	if runsAsAnother || hasOtherKeys {

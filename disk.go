@@ -114,15 +114,14 @@ func (d *disk) watchSpace() {
 func (d *disk) look() {
 	d.state.Store(sizeOf(filepath.Join(d.dir, "state.db")))
 	d.raft.Store(sizeOf(filepath.Join(d.dir, "raft.db")))
-	d.snapshots.Store(sizeOf(filepath.Join(d.dir, "snapshots", "*", "*")))
+	d.snapshots.Store(sizeOf(globIn(d.dir, "snapshots/*/*")...))
 	if free, err := freeBytes(d.dir); err == nil {
 		d.free.Store(free)
 	}
 }
 
-// sizeOf returns how many bytes the files have that match a pattern.
-func sizeOf(pattern string) (bytes uint64) {
-	files, _ := filepath.Glob(pattern)
+// sizeOf returns the total size of the files that exist.
+func sizeOf(files ...string) (bytes uint64) {
 	for _, f := range files {
 		info, err := os.Stat(f)
 		if err != nil {

@@ -398,3 +398,37 @@ func TestDamagedLog(t *testing.T) {
 	}
 	n.log = log
 }
+
+// TestDataPathWithGlobCharacters checks that the data path is never interpreted as a pattern.
+func TestDataPathWithGlobCharacters(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"confman[prod]", "confman[", `conf\man`} {
+		data := filepath.Join(t.TempDir(), name)
+		d := newDisk(filepath.Join(data, "node1"), 1, slog.New(slog.DiscardHandler), nil)
+		snaps, err := openSnapshots(d, hclog.NewNullLogger())
+		if err != nil {
+			t.Fatal(err)
+		}
+		sink, err := snaps.Create(1, 7, 1, raft.Configuration{}, 1, newTransport(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := sink.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if list, err := snaps.List(); err != nil || len(list) != 1 {
+			t.Errorf("%s: listed %d snapshots (error %v), want 1", name, len(list), err)
+		}
+
+		for _, file := range []string{"state.db", "raft.db", adminKeyFile} {
+			writeFile(t, filepath.Join(d.dir, file), "abc")
+		}
+		d.look()
+		if d.state.Load() != 3 || d.raft.Load() != 3 || d.snapshots.Load() == 0 {
+			t.Errorf("%s: sizes are %d, %d and %d", name, d.state.Load(), d.raft.Load(), d.snapshots.Load())
+		}
+		if local, err := localServerIn(data); err != nil || local.key != "abc" {
+			t.Errorf("%s: local server is %+v (error %v)", name, local, err)
+		}
+	}
+}

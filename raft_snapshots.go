@@ -104,12 +104,8 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	if err != nil {
 		return nil, err
 	}
-	sums, err := filepath.Glob(filepath.Join(s.dir, "*", "meta.sum"))
-	if err != nil {
-		return nil, err
-	}
 	finished := map[string]bool{}
-	for _, path := range sums {
+	for _, path := range globIn(s.dir, "*/meta.sum") {
 		dir := filepath.Dir(path)
 		err := s.check(filepath.Base(dir))
 		if errors.Is(err, fs.ErrNotExist) {

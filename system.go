@@ -22,6 +22,16 @@ import (
 // hostPort joins the two. An IPv6 address gets its brackets.
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
+// globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it
+// takes dir literally, so dir may contain characters such as "[". I/O errors are ignored.
+func globIn(dir, pattern string) []string {
+	paths, _ := fs.Glob(os.DirFS(filepath.Clean(dir)), pattern) // fails only for a malformed pattern
+	for i, path := range paths {
+		paths[i] = filepath.Join(dir, path)
+	}
+	return paths
+}
+
 // rest waits before something is tried again. It returns false if ctx ends before that.
 func rest(ctx context.Context, d time.Duration) bool {
 	select {
