@@ -31,6 +31,8 @@ func (c *clock) now() time.Time { return c.read(time.Now(), sinceStart()) }
 func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
+	wall = wall.Round(0)
 	started := wall.Add(-sinceStart) // another time only when somebody sets the clock
 	ahead := started.Sub(c.started)
 	isJump := !c.started.IsZero() && ahead > mostJump

@@ -4,13 +4,31 @@ import (
 	"log/slog"
 	"testing"
 	"time"
+	"unsafe"
 )
+
+// stepWallClock returns what time.Now would have returned instead of now had the system clock been
+// stepped by d: the wall reading moves and the monotonic reading does not. Package time has no API
+// for that, because Add moves both.
+func stepWallClock(t *testing.T, now time.Time, d time.Duration) time.Time {
+	t.Helper()
+	type layout struct {
+		wall      uint64
+		monotonic int64
+	}
+	stepped := now.Add(d)
+	(*layout)(unsafe.Pointer(&stepped)).monotonic = (*layout)(unsafe.Pointer(&now)).monotonic
+	if stepped.Sub(now) != 0 || stepped.Round(0).Sub(now) != d {
+		t.Fatal("the layout of time.Time has changed")
+	}
+	return stepped
+}
 
 // TestClock: a jump of the machine's clock is not followed before it has lasted, and a correction is.
 func TestClock(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
-	began := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	began := time.Now() // has a monotonic reading, as in production
 	c := &clock{log: slog.New(slog.DiscardHandler)}
 	for _, m := range []struct {
 		after, ahead, want time.Duration // since the beginning, and how far the clock and the time of changes are ahead
@@ -27,8 +45,8 @@ func TestClock(t *testing.T) {
 		{6 * time.Hour, time.Hour, time.Hour},
 		{7 * time.Hour, 0, 0},
 	} {
-		got := c.read(began.Add(m.after+m.ahead), time.Minute+m.after)
-		if got := got.Sub(began) - m.after; got != m.want {
+		got := c.read(stepWallClock(t, began.Add(m.after), m.ahead), time.Minute+m.after)
+		if got := got.Round(0).Sub(began) - m.after; got != m.want {
 			t.Errorf("after %v, with a clock that is %v ahead, the time is %v ahead, want %v", m.after, m.ahead, got, m.want)
 		}
 	}
@@ -42,7 +60,7 @@ func TestClockOfChanges(t *testing.T) {
 	n.proposals = make(chan *proposal, 1)
 	n.ctx = t.Context()
 	ahead := 2 * 365 * 24 * time.Hour
-	n.clock.started = time.Now().Add(-sinceStart() - ahead) // so the machine's clock has jumped since
+	n.clock.read(stepWallClock(t, time.Now(), -ahead), sinceStart()) // so the machine's clock has jumped since
 
 	go n.propose(set("app", "k", "v"), time.Now().Add(time.Minute))
 	p := <-n.proposals
