@@ -12,6 +12,7 @@
 package main
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -87,14 +88,21 @@ type note struct {
 	New     *string `json:"new,omitzero"`
 }
 
-// encodeCommands returns commands as raft's log holds them.
-func encodeCommands(cs []*command) ([]byte, error) {
-	text, err := json.Marshal(cs)
+// encodeCommand returns the JSON of one command. It fails if a string is not valid UTF-8.
+func encodeCommand(c *command) ([]byte, error) {
+	text, err := json.Marshal(c)
 	if err != nil {
-		return nil, err
+		const detail = "the request contains text that is not valid UTF-8"
+		return nil, &problem{kind: errBadRequest, detail: detail, cause: err}
 	}
-	data := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(text)), crc32.Checksum(text, castagnoli))
-	return append(data, text...), nil
+	return text, nil
+}
+
+// joinCommands returns the Raft entry that holds the encoded commands.
+func joinCommands(encoded [][]byte) []byte {
+	data := slices.Concat(make([]byte, 4), []byte("["), bytes.Join(encoded, []byte(",")), []byte("]"))
+	binary.BigEndian.PutUint32(data, crc32.Checksum(data[4:], castagnoli))
+	return data
 }
 
 func decodeCommands(data []byte) (cs []*command, err error) {

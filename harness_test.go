@@ -1158,6 +1158,19 @@ func newWriter(tb testing.TB, dir string) *writer {
 	return w
 }
 
+// encodeCommands returns the Raft entry that holds the commands.
+func encodeCommands(cmds []*command) ([]byte, error) {
+	var encoded [][]byte
+	for _, c := range cmds {
+		text, err := encodeCommand(c)
+		if err != nil {
+			return nil, err
+		}
+		encoded = append(encoded, text)
+	}
+	return joinCommands(encoded), nil
+}
+
 // entry makes the log entry that holds these commands, stamped as a leader does.
 func (w *writer) entry(cmds ...*command) *raft.Log {
 	w.tb.Helper()

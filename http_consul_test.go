@@ -638,3 +638,15 @@ assert c.kv.delete('consul-python/', recurse=True) is True
 		}
 	})
 }
+
+// TestConsulInvalidUTF8 checks that a write that cannot be encoded is a client error.
+func TestConsulInvalidUTF8(t *testing.T) {
+	t.Parallel()
+	c := common(t)
+	for _, n := range []*node{c.leader(), c.followers()[0]} {
+		a := ofConsul(t, n, "DELETE", "kv/caf%e9/?recurse", adminKey, "")
+		if a.status != http.StatusBadRequest {
+			t.Errorf("%s: got %v, want status 400", n.id, a)
+		}
+	}
+}

@@ -117,9 +117,10 @@ func (n *raftNode) role() string {
 
 // A proposal is a command on its way into raft's log.
 type proposal struct {
-	cmd   *command
-	taken atomic.Bool  // once runProposals has taken the command, or propose has given it up
-	done  chan outcome // has room for the one that comes
+	cmd     *command
+	encoded []byte       // cmd as JSON
+	taken   atomic.Bool  // once runProposals has taken the command, or propose has given it up
+	done    chan outcome // has room for the one that comes
 }
 
 // An outcome is what became of a proposal.
@@ -140,7 +141,11 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		return nil, err
 	}
 	cmd.At, cmd.Until = n.clock.now().UnixNano(), deadline.UnixNano()
-	p := &proposal{cmd: cmd, done: make(chan outcome, 1)}
+	encoded, err := encodeCommand(cmd) // before batching, so that a failure affects no other command
+	if err != nil {
+		return nil, err
+	}
+	p := &proposal{cmd: cmd, encoded: encoded, done: make(chan outcome, 1)}
 	ctx, cancel := context.WithDeadline(n.ctx, deadline) // when the node stops, nobody takes proposals any more
 	defer cancel()
 	if ctx.Err() != nil { // otherwise chance decides
@@ -241,23 +246,16 @@ func (c *command) size() (bytes int) {
 // submit puts commands into raft's log as one entry. It returns when their outcome is known, or when it is too late for
 // all of them.
 func (n *raftNode) submit(entry []*proposal) {
-	var cmds []*command
+	var cmds [][]byte
 	var deadline time.Time // the latest one
 	for _, p := range entry {
-		cmds = append(cmds, p.cmd)
+		cmds = append(cmds, p.encoded)
 		if t := time.Unix(0, p.cmd.Until); t.After(deadline) {
 			deadline = t
 		}
 	}
-	data, err := encodeCommands(cmds)
-	if err != nil { // an entry that no node can read would end them all
-		for _, p := range entry {
-			p.done <- outcome{err: err}
-		}
-		return
-	}
 
-	f := n.raft.Load().Apply(data, max(time.Until(deadline), time.Millisecond))
+	f := n.raft.Load().Apply(joinCommands(cmds), max(time.Until(deadline), time.Millisecond))
 	settled := make(chan struct{})
 	go func() {
 		defer close(settled)

@@ -188,3 +188,34 @@ func TestOpsKnown(t *testing.T) {
 		t.Errorf("after the first one: %v", err)
 	}
 }
+
+// TestUnencodableCommand checks that a command that cannot be encoded does not fail the commands
+// that would have shared its Raft entry.
+func TestUnencodableCommand(t *testing.T) {
+	t.Parallel()
+	n := newReader(newWriter(t, t.TempDir())).node
+	n.ctx = t.Context()
+	n.proposals = make(chan *proposal, 3)
+	inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "b")
+	namespaces := []string{"app", "caf\xe9", "web"}
+	results := make([]chan error, len(namespaces))
+	for i, ns := range namespaces {
+		results[i] = make(chan error, 1)
+		go func() {
+			_, err := n.propose(set(ns, "k", "v"), time.Now().Add(2*patience))
+			results[i] <- err
+		}()
+	}
+	until(t, patience, func() error {
+		if n.raft.Load().State() != raft.Leader || len(n.proposals)+len(results[1]) < 3 {
+			return errors.New("no leader yet, or not all commands are queued")
+		}
+		return nil
+	})
+	n.submit(n.gather(<-n.proposals))
+	for i, want := range []error{nil, errBadRequest, nil} {
+		if err := <-results[i]; !errors.Is(err, want) {
+			t.Errorf("write to %q: got %v, want %v", namespaces[i], err, want)
+		}
+	}
+}
