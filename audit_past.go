@@ -6,7 +6,6 @@ package main
 import (
 	"iter"
 	"math"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -252,8 +251,11 @@ func pairs(left, right iter.Seq2[*record, error]) iter.Seq2[pair, error] {
 // pull returns a function that returns the next record of a list, nil at its end, and one that ends the reading.
 func pull(list iter.Seq2[*record, error]) (next func() (*record, error), stop func()) {
 	pull, stop := iter.Pull2(func(yield func(*record, error) bool) {
-		debug.SetPanicOnFault(true) // as guarded does; this is another goroutine
-		list(yield)
+		// This is another goroutine. Pull2 would re-raise its panic without the original stack,
+		// which guarded needs to recognize corruption.
+		if err := guarded("state.db", func() error { list(yield); return nil }); err != nil {
+			yield(nil, err)
+		}
 	})
 	return func() (*record, error) {
 		r, err, _ := pull()

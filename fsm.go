@@ -212,7 +212,11 @@ type batch struct {
 // applyLogs applies entries and puts the results into results. An entry that is no command, or that was applied
 // before, has none.
 func (b *batch) applyLogs(logs []*raft.Log, results []any) error {
-	b.tx.Bucket(bucketTrail).FillPercent = 0.95 // its keys only grow, so no page is split in the middle
+	trail := b.tx.Bucket(bucketTrail)
+	if trail == nil {
+		return fmt.Errorf("state.db: bucket %s is missing: %w", bucketTrail, errCorrupt)
+	}
+	trail.FillPercent = 0.95 // its keys only grow, so no page is split in the middle
 	for i, l := range logs {
 		if l.Index <= b.pos.index { // raft replays entries after a restart, and nobody waits for them
 			continue

@@ -198,7 +198,8 @@ func (s *store) path() string { return filepath.Join(s.dir, "state.db") }
 func (s *store) at() *position { return s.pos.Load() }
 
 // view calls f with the state as it is now. f must not wait for a client: pages that are freed meanwhile
-// cannot be used again. What f is given is valid until it returns, see view in store_record.go. A panic in f counts as a damaged file.
+// cannot be used again. What f is given is valid until it returns, see view in store_record.go.
+// A panic in f becomes an error, and stops the node only if the file is damaged; see guarded.
 func (s *store) view(f func(*view) error) error {
 	err := guarded(s.path(), func() error {
 		s.mu.RLock()

@@ -9,7 +9,9 @@ import (
 	"fmt"
 	"hash/crc32"
 	"iter"
+	"log/slog"
 	"math/bits"
+	"runtime"
 	"runtime/debug"
 	"strings"
 	"syscall"
@@ -249,6 +251,9 @@ func checksum(key, value []byte) uint32 {
 // errCorrupt is in every error that says that a stored record is not what was written.
 var errCorrupt = errors.New("checksum mismatch")
 
+// errBug marks a panic in a transaction that was not caused by a damaged file.
+var errBug = errors.New("internal error")
+
 // errNoMemory is in every error that says that a file could not be mapped into memory.
 var errNoMemory = errors.New("this process may use too little address space; raise ulimit -v, or LimitAS in its unit")
 
@@ -257,6 +262,8 @@ func nextStep(err error, usual string) string {
 	switch {
 	case errors.Is(err, errNoMemory):
 		return "then start the node again"
+	case errors.Is(err, errBug):
+		return "keep the data directory, restart the node, and report this bug"
 	case errors.Is(err, errCorrupt):
 		return rejoinEmpty // another start would meet the same
 	}
@@ -268,12 +275,18 @@ func nextStep(err error, usual string) string {
 func mapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
 
 // guarded runs f on the file at path. bbolt panics on a page that cannot be right, and the kernel sends a
-// signal for a page that the disk does not give: both become errCorrupt.
+// signal for a page that the disk does not give: both become errCorrupt. Any other panic says
+// nothing about the file: it is logged with its stack and becomes errBug.
 func guarded(path string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		if p := recover(); p != nil {
+		switch p := recover(); {
+		case p == nil:
+		case isCorruptionPanic(p):
 			err = fmt.Errorf("%s: %v: %w", path, p, errCorrupt)
+		default:
+			slog.Error("panic in a transaction", "file", path, "error", p, "stack", string(debug.Stack()))
+			err = fmt.Errorf("%w: panic: %v", errBug, p)
 		}
 	}()
 	err = f()
@@ -281,6 +294,35 @@ func guarded(path string, f func() error) (err error) {
 		return fmt.Errorf("%w: %w", err, errNoMemory)
 	}
 	return err
+}
+
+// isCorruptionPanic reports whether the panic p indicates a damaged file: it is a memory fault, or
+// the storage library raised it. It inspects the stack, so it must be called from the deferred
+// function that recovered p.
+func isCorruptionPanic(p any) bool {
+	if _, isFault := p.(interface{ Addr() uintptr }); isFault { // see debug.SetPanicOnFault
+		return true
+	}
+	if p == "assertion failed: tx closed" { // raised by bbolt, but the caller is at fault
+		return false
+	}
+
+	pcs := make([]uintptr, 64)
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
+	frame, more := frames.Next()
+	ownPackage := frame.Function[:strings.LastIndex(frame.Function, ".")+1]
+	for more && frame.Function != "runtime.gopanic" {
+		frame, more = frames.Next()
+	}
+	// The innermost frame that belongs to the storage library or to this package decides.
+	for more && !strings.HasPrefix(frame.Function, ownPackage) {
+		if strings.HasPrefix(frame.Function, "go.etcd.io/bbolt") ||
+			strings.HasPrefix(frame.Function, "github.com/hashicorp/raft-boltdb") {
+			return true
+		}
+		frame, more = frames.Next()
+	}
+	return false
 }
 
 // A namespace is its record in the store. One that was deleted keeps its record, because its trail can still be

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"iter"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -118,5 +119,88 @@ func TestDamageRead(t *testing.T) {
 	}
 	if got := n.get(t, "app", "k"); got != was {
 		t.Errorf("after the next start %+v, want %+v", got, was)
+	}
+}
+
+// TestPanicInView checks that only a panic caused by a damaged file stops the node and marks
+// state.db for a rebuild.
+func TestPanicInView(t *testing.T) {
+	t.Parallel()
+	entries := func(v *view) error { _, err := first(v.entries("app", "", "")); return err }
+	pulled := func(list iter.Seq2[*record, error]) error {
+		next, stop := pull(list)
+		defer stop()
+		_, err := next()
+		return err
+	}
+	// damaged overwrites the type of the page that holds the entries, and then calls read.
+	damaged := func(read func(*view) error) func(*view) error {
+		return func(v *view) error {
+			f, err := os.OpenFile(v.tx.DB().Path(), os.O_WRONLY, 0)
+			if err != nil {
+				return err
+			}
+			defer f.Close()
+			page := int64(v.tx.Bucket(bucketEntries).Root()) * int64(v.tx.DB().Info().PageSize)
+			if _, err := f.WriteAt([]byte{0xff}, page+8); err != nil {
+				return err
+			}
+			return read(v)
+		}
+	}
+	for _, tc := range []struct {
+		name    string
+		corrupt bool
+		read    func(*view) error
+	}{
+		{"explicit panic", false, func(*view) error { panic("bug") }},
+		{"nil pointer", false, func(v *view) error { return errors.New(v.pos.CutTime) }},
+		{"bug in a callback from bbolt", false, func(v *view) error {
+			return v.tx.Bucket(bucketEntries).ForEach(func(_, _ []byte) error { panic("bug") })
+		}},
+		{"bug in a pulled iterator", false, func(*view) error {
+			return pulled(func(func(*record, error) bool) { panic("bug") })
+		}},
+		{"closed transaction", false, func(v *view) error {
+			cursor := v.tx.Bucket(bucketEntries).Cursor()
+			v.tx.Rollback()
+			cursor.First()
+			return nil
+		}},
+		{"damaged page", true, damaged(entries)},
+		{"damaged page in a pulled iterator", true, damaged(func(v *view) error {
+			return pulled(v.entries("app", "", ""))
+		})},
+		{"memory fault outside bbolt", true, func(v *view) error {
+			key := entryKey("app", "k")
+			rec := v.tx.Bucket(bucketEntries).Get(key)
+			if err := os.Truncate(v.tx.DB().Path(), 2*int64(v.tx.DB().Info().PageSize)); err != nil {
+				return err
+			}
+			_, err := unseal(bucketEntries, key, rec)
+			return err
+		}},
+	} {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("app", "k", strings.Repeat("x", os.Getpagesize()))) // too large to be inlined
+		halted := false
+		w.st.halt = func(error) { halted = true }
+		err := w.st.view(tc.read)
+		mark := text(t, filepath.Join(w.st.dir, "state.mark"))
+		if err == nil || halted != tc.corrupt || (mark == markDamaged) != tc.corrupt {
+			t.Errorf("%s: error %v, halted %t, mark %q", tc.name, err, halted, mark)
+		}
+	}
+}
+
+// TestMissingBucket checks that a write to a file that has lost a bucket reports corruption.
+func TestMissingBucket(t *testing.T) {
+	t.Parallel()
+	for _, bucket := range [][]byte{bucketMeta, bucketEntries, bucketNamespaces, bucketTrail} {
+		w := newWriter(t, t.TempDir())
+		w.change(func(tx *bbolt.Tx) error { return tx.DeleteBucket(bucket) })
+		if _, err := w.st.apply(w.entries(set("app", "k", "v"))); !errors.Is(err, errCorrupt) {
+			t.Errorf("without bucket %s: %v", bucket, err)
+		}
 	}
 }
