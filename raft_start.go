@@ -55,7 +55,7 @@ func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handle
 	go n.network.accept()
 	go d.watchCalls()
 	go d.watchSpace()
-	n.tasks.Go(func() error { return n.serveQuestions(api) })
+	n.startTask(func() error { return n.serveQuestions(api) })
 
 	if hasData {
 		return n, n.startRaft()
@@ -67,6 +67,19 @@ func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handle
 		return nil
 	})
 	return n, nil
+}
+
+// startTask runs a background task that the node cannot work without. If the task fails, the node
+// stops. Close returns an error that occurs during shutdown.
+func (n *raftNode) startTask(task func() error) {
+	n.tasks.Go(func() error {
+		err := task()
+		if err != nil && n.ctx.Err() == nil {
+			n.log.Error("background task failed", "error", err)
+			n.disk.halt(fmt.Errorf("background task failed: %w; restart the node", err))
+		}
+		return err
+	})
 }
 
 // startEmpty starts raft in an empty directory, as soon as this node may take part.
@@ -173,7 +186,7 @@ func (n *raftNode) startRaft() error {
 		n.endCatchingUp, n.watchOldCluster, n.watchLeadership, n.runProposals, n.proveFreshness, n.watchMembership, n.tendMembers,
 		n.compareHashes, n.takeBackDue, n.trimTrail, n.watchLog,
 	} {
-		n.tasks.Go(task)
+		n.startTask(task)
 	}
 	return nil
 }

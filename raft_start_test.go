@@ -1,8 +1,12 @@
 package main
 
 import (
+	"errors"
+	"log/slog"
+	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/hashicorp/raft"
@@ -45,5 +49,40 @@ func TestNormalStop(t *testing.T) {
 				t.Errorf("%s logs an error: %s", n.id, line)
 			}
 		}
+	}
+}
+
+// TestFailedTaskStopsNode checks that the error of a background task stops the node.
+func TestFailedTaskStopsNode(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := ln.Addr().(*net.TCPAddr).Port
+	cfg := defaults()
+	cfg.Cluster.NodeId = "node1"
+	cfg.Cluster.Nodes = []nodeConfig{{Id: "node1", Address: "127.0.0.1", RaftPort: port}}
+	st := newWriter(t, t.TempDir()).st
+	log := slog.New(slog.DiscardHandler)
+	halted := make(chan error, 16)
+	n, err := startNode(cfg, st, newDisk(st.dir, 1, log, func(err error) { halted <- err }), ln, nil, log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	until(t, patience, func() error {
+		if !n.leads() {
+			return errors.New("not the leader yet")
+		}
+		return nil
+	})
+
+	n.network.Close() // fails the task that serves peer requests
+	select {
+	case err := <-halted:
+		names(t, err.Error(), "background task")
+	case <-time.After(patience):
+		t.Error("the node continues without the task")
 	}
 }
