@@ -93,7 +93,7 @@ func (l layer) revision() uint64 {
 
 // header is the report in ASCII, as headers want it.
 func (s programReport) header() string {
-	text, _ := json.Marshal(s) // strings and numbers
+	text, _ := json.Marshal(s, replaceInvalidUTF8) // strings and numbers
 	var b strings.Builder
 	for _, r := range string(text) {
 		if r < 0x80 {

@@ -86,7 +86,7 @@ func (c *call) sendProblem(p *problem) {
 	if c.writes() {
 		doc.Outcome = cmp.Or(p.kind.outcome, "not-applied")
 	}
-	b, _ := json.Marshal(doc) // strings and numbers
+	b, _ := json.Marshal(doc, replaceInvalidUTF8) // strings and numbers
 
 	h := c.w.Header()
 	h.Del("ETag")
@@ -120,7 +120,7 @@ func (c *call) sendJSON(status int, v any) error {
 	text, ok := v.([]byte)
 	if !ok {
 		var err error
-		text, err = json.Marshal(v)
+		text, err = json.Marshal(v, replaceInvalidUTF8)
 		if err != nil {
 			return err
 		}

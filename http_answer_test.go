@@ -121,3 +121,43 @@ func TestOldAnswers(t *testing.T) {
 		}
 	}
 }
+
+// TestInvalidUTF8InResponse checks that invalid UTF-8 in a message is replaced, and neither
+// truncates nor fails the response.
+func TestInvalidUTF8InResponse(t *testing.T) {
+	t.Parallel()
+	const message = "caf\xe9 is closed"
+	s := newReader(newWriter(t, t.TempDir()))
+	refuse := func(*call) error { return errBadRequest.because("%s", message) }
+	for _, tc := range []struct {
+		name, path string
+		serve      func(*call) error
+	}{
+		{"problem", "/api/v1/x", refuse},
+		{"Consul error", "/v1/kv/x", refuse},
+		{"document", "/api/v1/x", func(c *call) error { return c.sendJSON(200, []string{message}) }},
+		{"notes of a page", "/api/v1/x", func(c *call) error {
+			return c.sendDifferences(nil, extras{Notes: []string{message}})
+		}},
+	} {
+		rec := httptest.NewRecorder()
+		s.handle(rec, httptest.NewRequest("GET", tc.path, nil), tc.serve)
+		isJSON := strings.Contains(rec.Header().Get("Content-Type"), "json")
+		if !strings.Contains(rec.Body.String(), "caf\uFFFD is closed") || isJSON && !json.Valid(rec.Body.Bytes()) {
+			t.Errorf("%s: %d %q", tc.name, rec.Code, rec.Body)
+		}
+	}
+	if header := (programReport{State: message}).header(); !json.Valid([]byte(header)) {
+		t.Errorf("program report: %q", header)
+	}
+}
+
+// TestInvalidUTF8InRepeatedParameter checks that every value of a query parameter is validated.
+func TestInvalidUTF8InRepeatedParameter(t *testing.T) {
+	t.Parallel()
+	c := &call{r: httptest.NewRequest("PATCH", "/?from=a&key=k&key=caf%e9", nil)}
+	c.route = &route{method: "PATCH", params: "from key"}
+	if err := c.readQuery([]*route{c.route}); !errors.Is(err, errBadRequest) {
+		t.Errorf("got %v, want a bad request", err)
+	}
+}

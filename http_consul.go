@@ -668,5 +668,5 @@ func (c *call) consulError(p *problem) {
 	c.w.Header().Del("WWW-Authenticate")
 	c.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
 	c.w.WriteHeader(status)
-	fmt.Fprintf(c.w, "%s\n", p.detail)
+	fmt.Fprintf(c.w, "%s\n", strings.ToValidUTF8(p.detail, "\uFFFD"))
 }

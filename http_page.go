@@ -100,7 +100,7 @@ func (p *page) send(c *call) error {
 	b = append(b, p.buf...)
 	b = fmt.Appendf(b, `],"pagination":{"limit":%d,"hasMore":%t,"nextCursor":%s}`, p.limit, p.next != "", cursor)
 
-	also, err := json.Marshal(p.also)
+	also, err := json.Marshal(p.also, replaceInvalidUTF8)
 	if err != nil {
 		return err
 	}

@@ -61,7 +61,7 @@ func (c *call) readQuery(operations []*route) error {
 			return errBadRequest.quoting("unknown query parameter %q; %s takes: %s", clip(name, 60), c.route.pattern, cmp.Or(known, "none"))
 		case len(values) > 1 && !mayRepeat:
 			return errBadRequest.because("the query parameter %s is given twice", name)
-		case !utf8.ValidString(values[0]):
+		case slices.ContainsFunc(values, func(v string) bool { return !utf8.ValidString(v) }):
 			return errBadRequest.because("the query parameter %s is not UTF-8", name)
 		case isFlag && values[0] != "":
 			isOn, err := strconv.ParseBool(values[0])

@@ -176,7 +176,7 @@ func (c *call) sendChange(op string, res *result, also extras) error {
 	case "set":
 		body := res.body
 		if also.Notes != nil {
-			notes, _ := json.Marshal(also.Notes) // they are UTF-8
+			notes, _ := json.Marshal(also.Notes, replaceInvalidUTF8) // cannot fail
 			body = slices.Concat(bytes.TrimSuffix(body, []byte("}")), []byte(`,"notes":`), notes, []byte("}"))
 		}
 		return c.sendJSON(res.putStatus(), body)

@@ -16,6 +16,10 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
+// replaceInvalidUTF8 makes json.Marshal write U+FFFD for invalid UTF-8 instead of failing midway.
+// Use it for messages, which can quote arbitrary bytes, and never for data that is stored.
+var replaceInvalidUTF8 = jsontext.AllowInvalidUTF8(true)
+
 // decode decodes JSON. It returns the first mistake and its place, or "".
 func decode(b []byte, to any) (mistake string) {
 	if err := json.Unmarshal(b, to, json.RejectUnknownMembers(true)); err != nil {
