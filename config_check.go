@@ -182,13 +182,16 @@ func checkHost(host string) error {
 		return nil
 	}
 	isTooLong := len(host) > 253
-	if isTooLong || !validHost.MatchString(host) || mistypedIP.MatchString(host) {
+	if isTooLong || invalidLabel.MatchString(host) || !validHost.MatchString(host) || mistypedIP.MatchString(host) {
 		return fmt.Errorf("%q is neither an IP address nor a host name", host)
 	}
 	return nil
 }
 
 var validHost = regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?\.?$`)
+
+// invalidLabel matches a host name with a label that is empty or exceeds the DNS limit of 63 bytes.
+var invalidLabel = regexp.MustCompile(`\.\.|[^.]{64}`)
 
 // mistypedIP matches what no name ends in: a last part of digits alone, as in 10.0.1.300.
 var mistypedIP = regexp.MustCompile(`(^|\.)[0-9]+\.?$`)
