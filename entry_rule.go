@@ -23,13 +23,18 @@ const (
 	maxRuled = 4 << 10
 	// maxSteps is how large an expression may be once its repetitions are written out. The slowest check takes a fraction of a second.
 	maxSteps = 5_000
+
+	// Upper estimates of the memory of a compiled rule, in bytes. They include unused capacity.
+	ruleOverhead = 1 << 10
+	bytesPerStep = 256 // two instructions and the syntax node that they may retain
+	bytesPerRune = 8   // one end of a range in a character class
 )
 
 // A rule says which values a setting may have: a range, or a regular expression.
 type rule struct {
 	least, most *big.Rat       // of a range, else nil
 	whole       *regexp.Regexp // nil for a range, and for what is no rule, which nothing fits
-	steps       int            // how large it is
+	size        int            // upper estimate of the memory that the rule retains, in bytes
 }
 
 var (
@@ -39,7 +44,7 @@ var (
 
 // parseRule reads the value of a setting as a rule. The error does not quote it. What is no rule is one that nothing fits.
 func parseRule(text string) (*rule, error) {
-	r := &rule{steps: 1}
+	r := &rule{size: ruleOverhead + 2*len(text)}
 	if isSealed(text) {
 		return r, errors.New("is a secret, and a rule must be readable")
 	}
@@ -61,12 +66,25 @@ func parseRule(text string) (*rule, error) {
 		cause, _ := errors.AsType[*syntax.Error](err)
 		return r, fmt.Errorf("is neither a range such as 1..100 nor a regular expression: %s", cause.Code)
 	}
-	r.steps = stepsOf(tree)
-	if r.steps > maxSteps {
+	steps := stepsOf(tree)
+	if steps > maxSteps {
 		return r, errors.New("is too large an expression; repeat less in it")
 	}
-	r.whole, err = regexp.Compile(`\A(?:` + tree.String() + `)\z`) // text itself may end within a quotation, \Q
+	// The leading empty group disables the one-pass matcher of package regexp, whose tables copy a
+	// character class for every repetition: 5 MB for [\pL\pN]{1,255}. The other matchers share it.
+	expr := `()\A(?:` + tree.String() + `)\z` // text itself may end within a quotation, \Q
+	r.size += len(expr) + steps*bytesPerStep + runesOf(tree)*bytesPerRune
+	r.whole, err = regexp.Compile(expr)
 	return r, err
+}
+
+// runesOf counts the runes that the literals and character classes of an expression store.
+func runesOf(tree *syntax.Regexp) int {
+	runes := len(tree.Rune)
+	for _, part := range tree.Sub {
+		runes += runesOf(part)
+	}
+	return runes
 }
 
 // stepsOf is about how large an expression is once its repetitions are written out.

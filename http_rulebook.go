@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// maxCompiled is how large all expressions may be that are kept compiled. They need some 50 MB then.
-const maxCompiled = 1_000_000
+// maxCompiled limits the memory of the cache of compiled rules, in bytes.
+const maxCompiled = 48 << 20
 
 // A rulebook is the rules of all namespaces, as this node has applied them.
 type rulebook struct {
@@ -17,7 +17,7 @@ type rulebook struct {
 	changed  watcher          // rung when a namespace of rules has changed; nil before the first write
 	sets     []*ruleSet       // in the order of their namespaces
 	compiled map[string]*rule // by text
-	steps    int              // of these
+	size     int              // estimated bytes of these
 }
 
 // now returns the rules that hold now. They are read again after a change of theirs, and compiled when a value is checked.
@@ -99,11 +99,11 @@ func (b *rulebook) rule(text string) *rule {
 	r, _ = parseRule(text) // it was checked when it was set
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.compiled == nil || b.steps > maxCompiled {
+	if b.compiled == nil || b.size+r.size > maxCompiled {
 		b.compiled = map[string]*rule{}
-		b.steps = 0
+		b.size = 0
 	}
 	b.compiled[text] = r
-	b.steps += r.steps
+	b.size += r.size
 	return r
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -110,6 +111,7 @@ func FuzzRule(f *testing.F) {
 	for _, seed := range [][2]string{{"1..100", "20"}, {"a|ab", "ab"}, {"(?i)x{2,3}", "XX"}, {"(", "("}, {`\Q.`, "."}, {"[^a]*$", "b\n"}, {"", ""}, {`\b`, ""}, {"(?m)^a$", "a\na"}} {
 		f.Add(seed[0], seed[1])
 	}
+	f.Add(".", "\n")
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 500 {
 		text := func(letters string) (s string) {
@@ -125,7 +127,7 @@ func FuzzRule(f *testing.F) {
 		if err != nil || rule.least != nil {
 			return
 		}
-		whole, err := regexp.Compile(`\A(?:` + text + `)\z`)
+		whole, err := regexp.Compile(`(?s)\A(?:` + text + `)\z`)
 		if err == nil && whole.MatchString(value) != rule.fits(value) {
 			t.Errorf("%q takes %q: %t", text, value, rule.fits(value))
 		}
@@ -192,12 +194,48 @@ func TestRulesCompiled(t *testing.T) {
 		if r := book.rule(fmt.Sprintf("%da{1000}b{1000}", i)); r.whole == nil {
 			t.Fatal("the expression is too large for this test")
 		}
-		if book.steps > maxCompiled+maxSteps {
-			t.Fatalf("after %d large rules, %d steps are kept", i, book.steps)
+		if book.size > maxCompiled {
+			t.Fatalf("after %d large rules, %d bytes are kept", i, book.size)
 		}
 	}
 	if len(book.compiled) >= many {
 		t.Errorf("all %d large rules are kept", many)
+	}
+}
+
+// TestRuleCacheMemory checks the heap that cached rules retain. It is not parallel, because other
+// tests would add to the heap.
+func TestRuleCacheMemory(t *testing.T) {
+	heap := func() int64 {
+		runtime.GC()
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	for _, tc := range []struct {
+		name, text, value string
+		rules             int
+		limit             int64
+	}{
+		{"repeated class", `[\pL\pN ._-]{1,255}`, "Zoë 7", 20, 10 << 20},
+		{"many classes", strings.Repeat(`\pL`, 200), strings.Repeat("é", 200), 40, 50 << 20},
+	} {
+		var book rulebook
+		before := heap()
+		for i := range tc.rules {
+			r := book.rule(fmt.Sprint(i, tc.text))
+			if !r.fits(fmt.Sprint(i, tc.value)) || r.fits(fmt.Sprint(i, "!")) {
+				t.Fatalf("%s: rule %d matches the wrong values", tc.name, i)
+			}
+			if i%5 != 4 {
+				continue
+			}
+			if held := heap() - before; held > tc.limit {
+				t.Errorf("%s: %d rules retain %d bytes, want at most %d", tc.name, i+1, held, tc.limit)
+				break
+			}
+		}
+		runtime.KeepAlive(&book)
 	}
 }
 
