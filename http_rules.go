@@ -48,11 +48,20 @@ func (s *server) checkRules(c *call, cmd *command) (notes []string, err error) {
 		}
 	}
 
+	// A rule namespace is exempt from other rules, so adding or removing RULES_FOR must not let a
+	// caller evade rules that they cannot change.
+	binding := bindingRules(c.who, cmd.NS, sets)
+	if hasRules && own == nil && len(binding) > 0 {
+		const detail = "adding %s would exempt %s from the rules in %s, which this API key may not change; " +
+			"use an API key that may"
+		return nil, errForbidden.quoting(detail, rulesKey, cmd.NS, binding[0].ns)
+	}
+
 	var faults []string
 	if hasRules {
 		faults, err = s.faultsAsRules(c, cmd, own == nil)
 	} else {
-		faults, err = s.faultsByRules(c, cmd, sets)
+		faults, err = s.faultsByRules(c, cmd, sets, own != nil && len(binding) > 0)
 	}
 	if err != nil || faults == nil {
 		return nil, err
@@ -67,13 +76,26 @@ func (s *server) checkRules(c *call, cmd *command) (notes []string, err error) {
 	return nil, errInvalidValue.quoting("%s; nothing was changed", strings.Join(faults, "\n"))
 }
 
-// faultsByRules says which values break rules, among those that a command changes.
-func (s *server) faultsByRules(c *call, cmd *command, sets []*ruleSet) (faults []string, err error) {
+// bindingRules returns the rule sets that cover a namespace and that the caller may not change.
+func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
+	isDenied := func(name string) bool { return !who.may(admin, name) }
+	for _, set := range sets {
+		covers := set.ns != ns && set.holds.cover(ns)
+		if covers && (isDenied(set.ns) || slices.ContainsFunc(set.holds, isDenied)) {
+			binding = append(binding, set)
+		}
+	}
+	return binding
+}
+
+// faultsByRules says which values break rules, among those that a command changes. With all, it
+// also checks the values that the command leaves unchanged.
+func (s *server) faultsByRules(c *call, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
 	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.holds.cover(cmd.NS) })
 	if len(sets) == 0 {
 		return nil, nil
 	}
-	values, err := s.newValues(cmd, false)
+	values, err := s.newValues(cmd, all)
 	if err != nil {
 		return nil, err
 	}

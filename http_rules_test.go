@@ -320,11 +320,59 @@ func TestRulesRights(t *testing.T) {
 		{made.Key, "PUT /api/v1/namespaces/rulers-a.rules", `{"description":"mine"}`, 403},
 		{made.Key, "PUT /api/v1/config/rulers-a1/POOL", `{"value":"many"}`, 422},
 		{made.Key, "PUT /api/v1/config/rulers-a1/POOL", `{"value":"20"}`, 201},
-		{made.Key, "PUT /api/v1/config/rulers-a1/RULES_FOR", `{"value":"rulers-a2"}`, 201},
+		{made.Key, "PUT /api/v1/config/rulers-a1/RULES_FOR", `{"value":"rulers-a2"}`, 403},
 	} {
 		method, path, _ := strings.Cut(q.request, " ")
 		if a := answered(t, method, n.url+path, q.key, q.body); a.status != q.want {
 			t.Errorf("%s %s: %v, want %v", q.request, q.body, a, q.want)
+		}
+	}
+}
+
+// TestRulesExemption checks that a writer cannot evade rules by turning the namespace that they
+// cover into a rule namespace.
+func TestRulesExemption(t *testing.T) {
+	t.Parallel()
+	c := common(t)
+	n := c.leader()
+	writer := c.makeKey("exempt-writer", `{"role":"admin","namespaces":["exempt-*"]}`)
+	owner := c.makeKey("exempt-owner", `{"role":"admin","namespaces":["exempt-*","exempt.rules"]}`)
+	const web = "/api/v1/config/exempt-web"
+	expect := func(want int, key, method, path, body string) *answer {
+		t.Helper()
+		a := answered(t, method, n.url+path, key, body)
+		if a.status != want {
+			t.Fatalf("%s %s %s: %v, want %d", method, path, body, a, want)
+		}
+		return a
+	}
+	expect(200, owner, "PATCH", "/api/v1/config/exempt.rules", `{"RULES_FOR":"exempt-web*","POOL":"1..100"}`)
+	expect(200, writer, "PATCH", "/api/v1/config/exempt-source", `{"RULES_FOR":"exempt-none","POOL":"9999"}`)
+	expect(200, owner, "PATCH", web, `{"RULES_FOR":"exempt-none","POOL":"5","spare":"exempt-none"}`)
+
+	// In an existing rule namespace POOL is a rule. It is checked when it becomes a value again.
+	expect(200, writer, "PATCH", web, `{"POOL":"9999"}`)
+	expect(422, writer, "DELETE", web+"/RULES_FOR", "")
+	expect(200, writer, "PATCH", web, `{"RULES_FOR":null,"POOL":"20"}`)
+	removed := n.newest(t, "exempt-web").Revision
+
+	for _, r := range [][3]string{
+		{"PUT", web + "/RULES_FOR", `{"value":"exempt-none"}`},
+		{"PUT", web + "-new/RULES_FOR", `{"value":"exempt-none"}`},
+		{"PATCH", web, `{"POOL":"9999","RULES_FOR":"exempt-none"}`},
+		{"PATCH", web + "?dry-run", `{"RULES_FOR":"exempt-none"}`},
+		{"PATCH", web + "?revert=1h", `{"RULES_FOR":"exempt-none"}`},
+		{"PATCH", web + "?raw", "RULES_FOR=exempt-none\n"},
+		{"PUT", web + "?raw", "RULES_FOR=exempt-none\n"},
+		{"PATCH", web + "?from=exempt-source", ""},
+		{"PUT", web + "?from=exempt-source", ""},
+		{"PUT", fmt.Sprint(web, "?from=exempt-web@", removed-1), ""},
+		{"PUT", fmt.Sprint(web, "?undo=", removed), ""},
+		{"PATCH", web + "?rename=spare&to=RULES_FOR", ""},
+		{"PUT", "/v1/kv/exempt-web/RULES_FOR", "exempt-none"},
+	} {
+		if a := expect(403, writer, r[0], r[1], r[2]); !strings.Contains(string(a.body), "exempt.rules") {
+			t.Errorf("%s %s: %v, want the rule namespace named", r[0], r[1], a)
 		}
 	}
 }
