@@ -173,6 +173,23 @@ func (c *condition) check(cur *current) error {
 	return nil
 }
 
+// checkUntagged evaluates the conditional headers of a write to a resource that has no ETag, such
+// as an API key. Only "*" can match such a resource.
+func checkUntagged(r *http.Request, exists bool) error {
+	cond, err := conditionOf(r)
+	switch {
+	case err != nil:
+		return err
+	case cond.Match != nil && !exists:
+		return preconditionFailed(nil, "the resource does not exist; omit If-Match to create it")
+	case cond.Match != nil && !cond.Match.Any:
+		return preconditionFailed(nil, "the resource has no ETag; use If-Match: * to require that it exists")
+	case cond.None != nil && cond.None.Any && exists:
+		return preconditionFailed(nil, "the resource exists; omit If-None-Match to change it")
+	}
+	return nil
+}
+
 // match reports whether one of the tags is that of what is there. Of nothing there is no tag.
 func (t *tags) match(cur *current) bool {
 	return cur != nil && (t.Any || slices.Contains(t.Revisions, cur.Revision))

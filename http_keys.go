@@ -251,6 +251,10 @@ func (s *server) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*a
 	if err != nil {
 		return nil, nil, err
 	}
+	// This follows next, which reports a PUT with If-None-Match on an existing API key as a 409.
+	if err := checkUntagged(c.r, old != nil); err != nil {
+		return nil, nil, err
+	}
 	mayLoseRights := !c.q.Has("rotate") && (key == nil || !key.unlimited())
 	if mayLoseRights {
 		if err := s.checkAdminRemains(c, name); err != nil {

@@ -329,3 +329,38 @@ func TestKeysInBackup(t *testing.T) {
 		}
 	}
 }
+
+// TestConditionsWithoutETag checks conditional writes to resources that have no ETag: only "*" can
+// match, and a failed condition changes nothing.
+func TestConditionsWithoutETag(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).leader()
+	n.ask(t, "PUT", "/api/v1/config/app/k?revert=1h", `{"value":"v"}`)
+	revert := fmt.Sprint("reverts/", n.newest(t, "app").Revision)
+	const reader, node = `{"role":"reader"}`, `{"address":"127.0.0.1","apiPort":1,"raftPort":2}`
+	for _, r := range []struct {
+		method, path, body, header, tag string
+		want                            int
+	}{
+		{"PUT", "keys/ci", reader, "If-Match", "*", 412},
+		{"PUT", "keys/ci", reader, "If-None-Match", "*", 201},
+		{"PUT", "keys/ci", reader, "If-None-Match", "*", 409},
+		{"PUT", "keys/ci", `{"role":"admin"}`, "If-Match", `"1"`, 412},
+		{"PUT", "keys/ci", reader, "If-Match", "1", 400},
+		{"PUT", "keys/ci?rotate=0s", "", "If-Match", `"1"`, 412},
+		{"PUT", "keys/ci", reader, "If-Match", "*", 200},
+		{"DELETE", "keys/ci", "", "If-Match", `"1"`, 412},
+		{"DELETE", "keys/ci", "", "If-None-Match", "*", 412},
+		{"DELETE", "keys/ci", "", "If-Match", "*", 204},
+		{"DELETE", revert, "", "If-Match", `"1"`, 412},
+		{"DELETE", revert, "", "If-Match", "*", 204},
+		{"PUT", "cluster/nodes/other", node, "If-Match", "*", 412},
+		{"PUT", "cluster/nodes/" + n.id, node, "If-None-Match", "*", 412},
+		{"DELETE", "cluster/nodes/" + n.id, "", "If-Match", `"1"`, 412},
+		{"POST", "cluster/leader", `{"node":"` + n.id + `"}`, "If-Match", `"1"`, 412},
+	} {
+		if a := n.ask(t, r.method, "/api/v1/"+r.path, r.body, r.header, r.tag); a.status != r.want {
+			t.Errorf("%s %s with %s: %s: %v, want %d", r.method, r.path, r.header, r.tag, a, r.want)
+		}
+	}
+}

@@ -41,6 +41,9 @@ func (s *server) putNode(c *call) error {
 
 	n := s.node
 	listed, isMember := n.member(wanted.Id)
+	if err := checkUntagged(c.r, isMember); err != nil {
+		return err
+	}
 	wanted.voter = listed.voter
 	wanted.bare = listed.bare
 	if isMember && wanted == listed {
@@ -148,6 +151,9 @@ func (s *server) deleteNode(c *call) error {
 	if !isMember {
 		return errNotFound.because("there is no node %s", id)
 	}
+	if err := checkUntagged(c.r, true); err != nil {
+		return err
+	}
 	if m.voter {
 		if err := s.checkMajorityWithout(c, id); err != nil {
 			return err
@@ -191,6 +197,9 @@ func (s *server) moveLeader(c *call) error {
 	next, isMember := n.member(body.Node)
 	if !isMember {
 		return errNotFound.quoting("there is no node %q", clip(body.Node, 70))
+	}
+	if err := checkUntagged(c.r, true); err != nil {
+		return err
 	}
 	if !next.voter || next.replica {
 		return errConflict.because("node %s does not vote, so it cannot lead", next.Id)

@@ -351,6 +351,9 @@ func (s *server) keepChange(c *call) error {
 	if !c.who.may(admin, r.Namespace) {
 		return errForbidden.because("this key may only read %s; the request needs an admin's", r.Namespace)
 	}
+	if err := checkUntagged(c.r, true); err != nil {
+		return err
+	}
 	if _, err := s.propose(c, &command{Op: "keep", NS: r.Namespace, Revert: rev}); err != nil {
 		return err
 	}
