@@ -20,6 +20,7 @@ type changeAnswer struct {
 	Items             []difference // with dry-run: what it would change
 	Left              []string     // keys that undo leaves alone, because they were changed since
 	Notes             []string
+	Next              string // with start: the first key of the next batch
 	header            http.Header
 }
 

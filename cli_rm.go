@@ -76,18 +76,9 @@ func (c *cli) removeNamespace(ns string) error {
 		}
 	}
 	for part := range slices.Chunk(slices.Sorted(maps.Keys(keys.there)), maxChanges) {
-		gone := map[string]any{}
-		for _, key := range part {
-			gone[key] = nil
-		}
-		body, err := json.Marshal(gone)
-		if err != nil {
+		if err := c.removeBatch(ns, part, question); err != nil {
 			return err
 		}
-		if err := c.review(reviewed{method: http.MethodPatch, ns: ns, q: url.Values{}, body: body, question: question}); err != nil {
-			return err
-		}
-		c.yes = true // for the rest of a large namespace, too
 	}
 	h, _, err := c.ask(http.MethodDelete, "/api/v1/namespaces/"+url.PathEscape(ns), url.Values{}, nil)
 	if err != nil {
@@ -95,4 +86,32 @@ func (c *cli) removeNamespace(ns string) error {
 	}
 	fmt.Printf("%s is deleted, revision %s%s\n", ns, h.Get("Confman-Revision"), c.where())
 	return nil
+}
+
+// removeBatch deletes keys in one write, or halves the batch until the server accepts its size.
+// Only the server knows the sizes of the values and its own limit for a request body.
+func (c *cli) removeBatch(ns string, keys []string, question string) error {
+	gone := map[string]any{}
+	for _, key := range keys {
+		gone[key] = nil
+	}
+	body, err := json.Marshal(gone)
+	if err != nil {
+		return err
+	}
+	// A server closes the connection on an oversized body, which can hide its 413 from the client.
+	if len(body) <= defaultMaxBodyBytes {
+		err := c.review(reviewed{method: http.MethodPatch, ns: ns, q: url.Values{}, body: body, question: question})
+		if err == nil {
+			c.yes = true // for the rest of a large namespace, too
+		}
+		if len(keys) == 1 || !hasStatus(err, http.StatusRequestEntityTooLarge) {
+			return err
+		}
+	}
+	half := len(keys) / 2
+	if err := c.removeBatch(ns, keys[:half], question); err != nil {
+		return err
+	}
+	return c.removeBatch(ns, keys[half:], question)
 }

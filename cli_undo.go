@@ -3,9 +3,11 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,7 +51,60 @@ func (c *cli) goBackTo(ns, when string, names []string) error {
 		}
 		question = fmt.Sprintf("keeps change %s, and takes back the %s after it: change %s like this?", when, later, ns)
 	}
-	return c.review(reviewed{method: http.MethodPut, ns: ns, q: q, question: question})
+	err := c.review(reviewed{method: http.MethodPut, ns: ns, q: q, question: question})
+	needsOneRevision := c.revert != "" || c.wait > 0
+	if hasStatus(err, http.StatusRequestEntityTooLarge) && !needsOneRevision {
+		return c.restoreInBatches(ns, q, question, err)
+	}
+	return err
+}
+
+// restoreInBatches performs a restore that is too large for one write. It previews every batch
+// before it changes anything. It returns tooLarge if the server does not support batches.
+func (c *cli) restoreInBatches(ns string, q url.Values, question string, tooLarge error) error {
+	var starts, condition []string
+	q.Set("dry-run", "")
+	for start := ""; starts == nil || start != ""; {
+		q.Set("start", start)
+		would, err := c.change(http.MethodPut, ns, q, nil)
+		if hasStatus(err, http.StatusBadRequest) {
+			return tooLarge
+		}
+		if err != nil {
+			return err
+		}
+		if starts == nil {
+			condition = ifStill(would.header)
+			q.Set("from", ns+"@"+would.header.Get("Confman-At")) // pin a relative time such as -10m
+		}
+		printNotes(would.Notes)
+		for _, d := range would.Items {
+			fmt.Print(harmless(d.visible().text()))
+		}
+		starts = append(starts, start)
+		start = would.Next
+	}
+
+	fmt.Fprintf(os.Stderr, "confman: too large for one write; restoring takes %d revisions\n", len(starts))
+	c.sayWhere()
+	if !c.yes {
+		if err := confirm(cmp.Or(question, "change "+ns+" like this?")); err != nil {
+			return err
+		}
+	}
+	q.Del("dry-run")
+	for i, start := range starts {
+		q.Set("start", start)
+		done, err := c.change(http.MethodPut, ns, q, nil, condition...)
+		if err != nil {
+			const format = "batch %d of %d failed: %w; run \"confman undo %s\" to restore the rest"
+			what := strings.TrimSpace(q.Get("from") + " " + quoteAll(q["key"]))
+			return fmt.Errorf(format, i+1, len(starts), err, what)
+		}
+		c.printChange(changeAnswer{Revision: done.Revision, Changed: done.Changed})
+		condition = ifStill(done.header) // a concurrent write would shift the batch boundaries
+	}
+	return nil
 }
 
 // changesAfter says how many changes of a namespace, or of some keys in it, came after a revision.

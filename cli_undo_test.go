@@ -59,3 +59,51 @@ func TestUndoTyped(t *testing.T) {
 		t.Errorf("undo of what was changed since: exit status %d, %q, %q, want %q", code, out, log, want)
 	}
 }
+
+// TestLargeNamespace copies into, deletes and restores namespaces that exceed the limits of one
+// write.
+func TestLargeNamespace(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := startCluster(t, 1).leader()
+	n.put(t, "source", "added", "1")
+	for _, tc := range []struct {
+		ns                       string
+		keys, keySize, valueSize int
+	}{
+		{"many-keys", maxChanges + 1, 6, 1},
+		{"large-values", 17, 6, 1 << 20},
+		{"long-keys", 4200, 512, 1},
+	} {
+		t.Run(tc.ns, func(t *testing.T) {
+			s := newShell(t, adminKey, n)
+			path := "/api/v1/config/" + tc.ns
+			var lines strings.Builder
+			for i := range tc.keys {
+				fmt.Fprintf(&lines, "K%0*d=%s\n", tc.keySize-1, i, strings.Repeat("v", tc.valueSize))
+				if lines.Len() >= 1<<20 || i%5000 == 0 || i == tc.keys-1 {
+					if a := n.ask(t, "PATCH", path+"?raw", lines.String()); a.status != 200 {
+						t.Fatal(a)
+					}
+					lines.Reset()
+				}
+			}
+			full := fmt.Sprint(tc.ns, "@", n.newest(t, tc.ns).Revision)
+			if a := n.ask(t, "PATCH", path+"?from=source", ""); a.status != 200 {
+				t.Errorf("copy of one key: %v", a)
+			}
+			if code, _, log := s.call("", "rm", tc.ns, "-y"); code != 0 {
+				t.Fatalf("rm: exit status %d, %s", code, log)
+			}
+			if code, _, _ := s.call("", "undo", full); code != 1 || n.ask(t, "GET", path, "").status != 404 {
+				t.Errorf("undo without confirmation: exit status %d, want 1 and no change", code)
+			}
+			if code, _, log := s.call("", "undo", full, "-y"); code != 0 {
+				t.Fatalf("undo: exit status %d, %s", code, log)
+			}
+			if left := listed(t, n.ask(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
+				t.Errorf("%d keys differ after undo", len(left))
+			}
+		})
+	}
+}

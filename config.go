@@ -102,7 +102,7 @@ func defaults() *config {
 	c.Storage.DataPath = "./data"
 	c.Storage.MinFreeMiB = 256
 	c.Limits.MaxValueBytes = 1 << 20
-	c.Limits.MaxBodyBytes = 2 << 20
+	c.Limits.MaxBodyBytes = defaultMaxBodyBytes
 	c.Limits.MaxHeaderBytes = 64 << 10
 	c.Limits.MaxConnections = 16384
 	c.Limits.MaxStreams = 16000

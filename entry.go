@@ -73,6 +73,9 @@ const (
 	maxChangedBytes = 16 << 20 // bytes of their old and new values together
 )
 
+// defaultMaxBodyBytes is the default of Limits.MaxBodyBytes.
+const defaultMaxBodyBytes = 2 << 20
+
 var errTooMuch = errTooLarge.because("the write would change more than %d keys, "+
 	"or more than %d bytes of old and new values together; change some keys at a time", maxChanges, maxChangedBytes)
 

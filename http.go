@@ -83,7 +83,7 @@ func (s *server) routes() []route {
 		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.waits(namespaceSubject, s.getText)},
 		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.waits(namespaceSubject, s.getMap)},
 		{"GET", entries, "diff", reader, oneNamespace, "prefix limit cursor", "", s.diff},
-		{"PUT", entries, "from", admin, oneNamespace, "key", "", s.takeFrom},
+		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.takeFrom},
 		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.putFile},
 		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undoChange},
 		// key says something with from only, but has always been taken without it, too.

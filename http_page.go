@@ -115,6 +115,7 @@ func (p *page) send(c *call) error {
 type extras struct {
 	Notes    []string `json:"notes,omitzero"`    // about the request
 	Left     []string `json:"left,omitzero"`     // keys that were changed since, of a change that is taken back
+	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
 	Searched *int     `json:"searched,omitzero"` // how many entries a search has looked at
 }
 

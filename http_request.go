@@ -123,6 +123,7 @@ var advice = []struct{ method, by, others, detail string }{
 	{"GET", "raw", "", "with raw the whole namespace is answered; leave limit, cursor and prefix out"},
 	{"GET", "map", "", "with map the whole namespace is answered; leave limit, cursor and prefix out"},
 	{"PUT", "", "from raw undo", "give either from, such as from=NS@-10m, or raw and a body of lines NAME=VALUE, or undo, such as undo=32"},
+	{"PUT", "", "start", "start requires from, such as from=NS@-10m&start="},
 	{"PUT", "undo", "", "undo takes back a whole change; for some keys use from, such as from=NS@31&key=log"},
 	{"PUT", "raw", "", "key goes with from; PATCH with raw changes only the keys that its body names"},
 	{"PATCH", "", "rename to key", howToRename},

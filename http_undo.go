@@ -73,12 +73,12 @@ func (s *server) takeFrom(c *call) error {
 		if err := v.checkSource(ref, keys, c.ns); err != nil {
 			return nil, also, err
 		}
-		changes, err = v.changesInto(before, after, keys)
+		changes, also.Next, err = v.changesInto(before, after, keys, c.q.Get("start"), deletes)
 		if err != nil {
 			return nil, also, err
 		}
-		if !deletes {
-			changes = slices.DeleteFunc(changes, func(ch change) bool { return ch.Value == nil })
+		if also.Next != "" && !c.q.Has("start") {
+			return nil, also, errTooMuch
 		}
 		if ref.ns == c.ns {
 			changes, also.Notes, err = v.withoutOpened(c.ns, changes)
@@ -148,14 +148,15 @@ func (c *call) withValues(changes []change, values map[string]*string) (others, 
 }
 
 // changesInto returns the changes that turn one state into another. If keys are given, only those change.
-func (v *view) changesInto(before, after state, keys []string) ([]change, error) {
-	var changes []change
+// It begins at the key start and stops at the limits of one write; next is the first key that did
+// not fit, or empty. Deletions are included only if deletes is set.
+func (v *view) changesInto(before, after state, keys []string, start string, deletes bool) (changes []change, next string, err error) {
 	size := 0
-	for d, err := range v.differences(before, after, "", "") {
+	for d, err := range v.differences(before, after, "", start) {
 		if err != nil {
-			return nil, err
+			return nil, "", err
 		}
-		if keys != nil && !slices.Contains(keys, d.Key) {
+		if keys != nil && !slices.Contains(keys, d.Key) || d.To == nil && !deletes {
 			continue
 		}
 		ch := change{Key: d.Key}
@@ -166,12 +167,12 @@ func (v *view) changesInto(before, after state, keys []string) ([]change, error)
 			ch.Value, ch.Type = &d.To.Value, d.To.Type
 			size += len(d.To.Value)
 		}
-		changes = append(changes, ch)
-		if size > maxChangedBytes || len(changes) > maxChanges {
-			return nil, errTooMuch // rather than gather what will be refused
+		if size > maxChangedBytes || len(changes) == maxChanges {
+			return changes, d.Key, nil
 		}
+		changes = append(changes, ch)
 	}
-	return changes, nil
+	return changes, "", nil
 }
 
 // checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
