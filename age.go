@@ -178,7 +178,7 @@ func readKeyFile(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := os.ReadFile(name)
+	b, err := readInputFile(name)
 	if err == nil && !info.Mode().IsRegular() {
 		pipes.Store(name, b)
 	}

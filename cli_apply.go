@@ -246,7 +246,7 @@ func readNamespaceFile(name string) (f namespaceFile, err error) {
 	if !isEnv || !validNamespace(ns) {
 		return f, fmt.Errorf("%s does not say which namespace it is for; call it NS.env, such as shop.env", name)
 	}
-	b, err := os.ReadFile(name)
+	b, err := readInputFile(name)
 	if err != nil {
 		return f, err
 	}

@@ -166,7 +166,7 @@ func edited(name string, before []byte) ([]byte, error) {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	began := time.Now()
 	failed := cmd.Run()
-	text, err := os.ReadFile(name)
+	text, err := readInputFile(name)
 	if failed != nil {
 		return text, fmt.Errorf("the editor %s: %w; VISUAL or EDITOR names another one", editor, failed)
 	}
@@ -176,7 +176,7 @@ func edited(name string, before []byte) ([]byte, error) {
 	if returnedAtOnce && terminal(os.Stdin) && terminal(os.Stdout) {
 		fmt.Print("The editor has returned at once. Press Enter when you have saved. ")
 		bufio.NewReader(os.Stdin).ReadString('\n')
-		text, err = os.ReadFile(name)
+		text, err = readInputFile(name)
 	}
 	return text, err
 }

@@ -362,7 +362,7 @@ func (r *remote) use(l login) error {
 }
 
 func readCertificates(file string) ([]byte, error) {
-	b, err := os.ReadFile(file)
+	b, err := readInputFile(file)
 	if err != nil {
 		return nil, err
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/url"
@@ -135,11 +134,15 @@ func (c *cli) linesToSet(settings []string) (text []byte, err error) {
 			return nil, err
 		}
 	}
+	total := 0
 	for _, f := range c.files {
 		key, file, _ := strings.Cut(f, "=")
-		value, err := os.ReadFile(file)
+		value, err := readInputFile(file)
 		if err != nil {
 			return nil, err
+		}
+		if total += len(value); total > maxInput {
+			return nil, inputTooLarge("the total size of the -f files")
 		}
 		if text, err = appendSetting(text, key, string(value)); err != nil {
 			return nil, err
@@ -156,7 +159,7 @@ func (c *cli) linesOfInput() ([]byte, error) {
 		}
 		fmt.Fprintln(os.Stderr, "confman: type lines NAME=VALUE, and then Ctrl-D")
 	}
-	text, err := io.ReadAll(os.Stdin)
+	text, err := readInput(os.Stdin, "standard input")
 	if c.toSeal.isGiven && isPassword(text) {
 		return nil, mistaken("standard input looks like a password, and not like a line NAME=VALUE; name its setting: confman set NS -secret KEY")
 	}

@@ -186,3 +186,35 @@ func TestSetShows(t *testing.T) {
 		t.Errorf("set of many settings prints %q", out)
 	}
 }
+
+// TestInputLimit checks that every command stops reading oversized input and names the limit.
+func TestInputLimit(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	for name, size := range map[string]int64{"big.env": 32<<20 + 1, "full": 32 << 20, "byte": 1} {
+		path := filepath.Join(s.dir, name)
+		writeFile(t, path, "")
+		if err := os.Truncate(path, size); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, line := range []string{
+		"confman set input-limit <big.env",
+		"confman set input-limit -f A=big.env",
+		"confman set input-limit -f A=byte -f B=full",
+		"confman apply big.env",
+		`confman login "$CONFMAN_URL" <big.env`, // the same reader as -secret
+		"CONFMAN_KEY= CONFMAN_KEY_FILE=big.env confman ls",
+		"CONFMAN_CA=big.env confman ls",
+		"CONFMAN_AGE_KEY_FILE=big.env confman -keygen age",
+		"VISUAL='cp big.env' confman edit input-limit",
+		"confman -check -config big.env",
+	} {
+		cmd := exec.Command("sh", "-c", strings.Replace(line, "confman", `"$0"`, 1), s.command().Path)
+		cmd.Dir, cmd.Env = s.dir, append(s.command().Env, "XDG_CONFIG_HOME="+s.dir)
+		out, err := cmd.CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "limit of 32 MiB") {
+			t.Errorf("%s: %v, %.200q", line, err, out)
+		}
+	}
+}

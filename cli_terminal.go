@@ -34,7 +34,7 @@ func harmless(s string) string {
 // askSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
 func askSecret(prompt string) (string, error) {
 	if !terminal(os.Stdin) {
-		b, err := io.ReadAll(os.Stdin)
+		b, err := readInput(os.Stdin, "standard input")
 		return string(b), err
 	}
 	fmt.Fprint(os.Stderr, prompt)

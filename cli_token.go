@@ -30,7 +30,7 @@ func (r *remote) currentKey() (string, error) {
 
 // keyInFile reads the file that CONFMAN_KEY_FILE names. It is read for each request, because Kubernetes, for example, puts a new token there each hour.
 func keyInFile(name string) (string, error) {
-	text, err := os.ReadFile(name)
+	text, err := readInputFile(name)
 	if err != nil {
 		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w", err)
 	}

@@ -128,7 +128,7 @@ func aloneConfig(id string) (*config, error) {
 // loadConfig reads a configuration file and checks it. id, if not empty, replaces Cluster.NodeId. The error names file
 // and member, on one line.
 func loadConfig(path, id string) (*config, error) {
-	b, err := os.ReadFile(path)
+	b, err := readInputFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, mistaken("%v; bring it back from a backup or another node, or for a new single node write %s into it", err, smallest)
 	}

@@ -84,11 +84,11 @@ func (c *certificate) read() error {
 
 // readPair reads a certificate and its key. The error begins with the member of the configuration that is wrong.
 func readPair(certFile, keyFile string) (*tls.Certificate, error) {
-	chain, err := os.ReadFile(certFile)
+	chain, err := readInputFile(certFile)
 	if err != nil {
 		return nil, fmt.Errorf("Tls.Cert: %w", err)
 	}
-	key, err := os.ReadFile(keyFile)
+	key, err := readInputFile(keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("Tls.Key: %w", err)
 	}

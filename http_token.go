@@ -264,7 +264,7 @@ func (i issuerConfig) checkPublicKeys() error {
 	if i.PublicKeys == "" || isAddress(i.PublicKeys) {
 		return nil
 	}
-	text, err := os.ReadFile(i.PublicKeys)
+	text, err := readInputFile(i.PublicKeys)
 	if err != nil {
 		return err
 	}
@@ -301,7 +301,7 @@ func fullLength(key jsontext.Value) jsontext.Value {
 // readFrom reads what is at an address or in a file.
 func readFrom(place string) ([]byte, error) {
 	if !isAddress(place) {
-		return os.ReadFile(place)
+		return readInputFile(place)
 	}
 	return download(context.Background(), place, "")
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net"
 	"os"
@@ -99,4 +100,32 @@ func ownAgain(dir string, err error) error {
 // terminal reports whether a person reads or writes a file on a terminal.
 func terminal(f *os.File) bool {
 	return term.IsTerminal(int(f.Fd()))
+}
+
+// maxInput limits what is read from standard input or from a file that a user names. It leaves room
+// for the largest namespace (maxText) encoded as UTF-16.
+const maxInput = 32 << 20
+
+// inputTooLarge returns the error for a source that exceeds maxInput.
+func inputTooLarge(source string) error {
+	return fmt.Errorf("%s exceeds the input limit of %d MiB", source, maxInput>>20)
+}
+
+// readInput is io.ReadAll limited to maxInput bytes. source names r in the error.
+func readInput(r io.Reader, source string) ([]byte, error) {
+	b, err := io.ReadAll(io.LimitReader(r, maxInput+1))
+	if len(b) > maxInput {
+		return nil, inputTooLarge(source)
+	}
+	return b, err
+}
+
+// readInputFile is os.ReadFile limited to maxInput bytes.
+func readInputFile(name string) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return readInput(f, name)
 }
