@@ -219,6 +219,11 @@ func readNamespaceFiles(paths []string) (files []namespaceFile, err error) {
 
 // envFilesIn returns the files of a directory that are for namespaces. It names directories in it that have some, too.
 func envFilesIn(dir string) (names []string, err error) {
+	if strings.Contains(dir, "..") { // filepath.Join would drop "link/.." without following the link
+		if dir, err = filepath.EvalSymlinks(dir); err != nil {
+			return nil, err
+		}
+	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err

@@ -29,6 +29,8 @@ func (c *cli) backup(args []string) error {
 		if name, err = filepath.EvalSymlinks(name); err != nil {
 			return err
 		}
+	} else if _, err := os.Readlink(name); err == nil { // the link's target does not exist yet
+		name = linkTarget(name)
 	}
 	q := url.Values{}
 	if c.takesStale {

@@ -48,12 +48,19 @@ func replaceFile(name string, write func(f *os.File) error) error {
 // linkTarget returns the file that a name stands for, which need not be there yet.
 func linkTarget(name string) string {
 	for range 40 { // as many links as a system follows
+		// Never clean a path that may contain links: "link/.." is the parent of the link's target.
+		dir, base := filepath.Split(name)
+		dir, err := filepath.EvalSymlinks(dir + ".")
+		if err != nil {
+			break
+		}
+		name = filepath.Join(dir, base)
 		target, err := os.Readlink(name)
 		if err != nil {
 			break
 		}
 		if !filepath.IsAbs(target) {
-			target = filepath.Join(filepath.Dir(name), target)
+			target = dir + string(filepath.Separator) + target
 		}
 		name = target
 	}

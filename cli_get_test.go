@@ -168,3 +168,40 @@ func TestGetClosed(t *testing.T) {
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"), "KUBERNETES_SERVICE_HOST=10.0.0.1")
 	bob.fails(1, "none.key; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", "get", ns, "-show")
 }
+
+// TestLinkedDirectories checks that ".." after a linked directory refers to its real parent.
+func TestLinkedDirectories(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "linked-dirs", "A=1")
+	for _, dir := range []string{"releases/v2", "releases/settings"} {
+		if err := os.MkdirAll(filepath.Join(s.dir, dir), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for link, target := range map[string]string{
+		"current":          "releases/v2",
+		"releases/v2/.env": "../shared.env",
+		"indirect":         "current/../indirect.env",
+		"latest":           "releases/1.backup",
+	} {
+		if err := os.Symlink(target, filepath.Join(s.dir, link)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, want := range map[string]string{
+		"current/.env":                        "releases/shared.env",
+		"indirect":                            "releases/indirect.env",
+		"current/../settings/linked-dirs.env": "releases/settings/linked-dirs.env",
+	} {
+		s.ok("get", "linked-dirs", "-o", name)
+		if got, err := os.ReadFile(filepath.Join(s.dir, want)); string(got) != "A=1\n" {
+			t.Errorf("-o %s: %s holds %q, %v", name, want, got, err)
+		}
+	}
+	s.ok("apply", "-n", "current/../settings")
+	s.ok("backup", "latest")
+	if !fileExists(filepath.Join(s.dir, "releases/1.backup")) {
+		t.Error("backup did not follow a dangling link")
+	}
+}
