@@ -32,13 +32,18 @@ func (c *cli) diff(args []string) error {
 	if err != nil {
 		return err
 	}
-	if same != nil {
-		fmt.Fprintf(os.Stderr, "confman: the same secrets, sealed another time: %s\n", strings.Join(same, ", "))
-	}
+	noteSameSecrets(same)
 	if differs {
 		return exitStatus(1)
 	}
 	return nil
+}
+
+// noteSameSecrets lists the secrets that differ only in their ciphertext.
+func noteSameSecrets(same []string) {
+	if same != nil {
+		fmt.Fprintf(os.Stderr, "confman: the same secrets, sealed another time: %s\n", strings.Join(same, ", "))
+	}
 }
 
 // isSameSecret reports whether two values are secrets which this user can open, and have the same value.
@@ -61,7 +66,14 @@ func (c *cli) diffLayers(old, new string) error {
 		return err
 	}
 	before, after := oldLayers.variables(), newLayers.variables()
-	names := changedNames(before, after)
+	var names, same []string
+	for _, name := range changedNames(before, after) {
+		if isSameSecret(before[name], after[name]) {
+			same = append(same, name)
+		} else {
+			names = append(names, name)
+		}
+	}
 	for _, name := range names {
 		if value, wasThere := before[name]; wasThere {
 			fmt.Print(harmless("- " + name + "=" + quote(visible(value)) + "\n"))
@@ -70,6 +82,7 @@ func (c *cli) diffLayers(old, new string) error {
 			fmt.Print(harmless("+ " + name + "=" + quote(visible(value)) + "\n"))
 		}
 	}
+	noteSameSecrets(same)
 	if len(names) > 0 {
 		return exitStatus(1)
 	}

@@ -375,3 +375,22 @@ func TestRunSecrets(t *testing.T) {
 		t.Errorf("without the private key: %s", v.said())
 	}
 }
+
+// TestDiffLayerSecrets checks that diff compares the secrets of layers by their plaintext.
+func TestDiffLayerSecrets(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.env = append(s.env, "XDG_CONFIG_HOME="+s.dir)
+	_, recipient, _ := s.call("", "-keygen", "age")
+	s.ok("set", "layer-common", "A=1")
+	for ns, secret := range map[string]string{"layer-a": "one", "layer-b": "one", "layer-c": "two"} {
+		s.saying("", "", "set", ns, recipientsKey+"="+strings.TrimSpace(recipient))
+		s.saying("", secret, "set", ns, "-secret", "TOKEN")
+	}
+	for ns, want := range map[string]int{"layer-b": 0, "layer-c": 1} {
+		code, out, log := s.call("", "diff", "layer-common,layer-a", "layer-common,"+ns)
+		if code != want || strings.Contains(out, "TOKEN") != (want == 1) {
+			t.Errorf("diff with %s: exit status %d, %q, %q", ns, code, out, log)
+		}
+	}
+}
