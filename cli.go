@@ -101,6 +101,9 @@ func understand(args []string, now time.Time) (c *cli, words []string, err error
 	if err := c.misread(words); err != nil {
 		return c, nil, err
 	}
+	if err := c.checkIgnoredFlags(words); err != nil {
+		return c, nil, err
+	}
 
 	references := map[string]int{"get": 1, "diff": 2, "undo": 1, "copy": 1, "run": 1}[c.verb] // these come first
 	for i := range min(references, len(words)) {
@@ -194,6 +197,31 @@ func (c *cli) parse(args []string) (words []string, err error) {
 		}
 	}
 	return words, nil
+}
+
+// checkIgnoredFlags rejects a flag that the command defines but would ignore in this form.
+func (c *cli) checkIgnoredFlags(words []string) (err error) {
+	c.flags.Visit(func(f *flag.Flag) {
+		var where string
+		switch {
+		case c.verb == "key" && len(words) > 0 && words[0] == "rm":
+			where = `on "key rm", which deletes the API key; use "confman key set" to change it`
+		case c.verb == "key" && len(words) == 0 && f.Name != "for":
+			where = `when listing API keys; use it with "key add" or "key set"`
+		case (c.verb == "login" || c.verb == "init") && len(words) == 0:
+			where = "without an address"
+		case c.verb == "init" && c.noTLS && f.Name == "also":
+			where = "with -http, which creates no certificate"
+		case c.verb == "share" && len(words) < 2 && f.Name != "y":
+			where = "when listing recipients"
+		case c.verb == "get" && c.json && (f.Name == "own" || f.Name == "plain"):
+			where = "with -json"
+		default:
+			return
+		}
+		err = mistaken("-%s has no effect %s", f.Name, where)
+	})
+	return err
 }
 
 // shortComment makes one line of a comment, as long as the trail takes it.

@@ -318,3 +318,30 @@ func typedMistakes(t *testing.T) iter.Seq2[[]string, string] {
 		}
 	}
 }
+
+// TestIgnoredFlags checks that a flag without effect is a usage error.
+func TestIgnoredFlags(t *testing.T) {
+	t.Parallel()
+	for line, name := range map[string]string{
+		"key rm ci -role admin":         "-role",
+		"key rm ci -namespaces web":     "-namespaces",
+		"key -role admin":               "-role",
+		"key -for web -expires 1d":      "-expires",
+		"login -ca ca.pem":              "-ca",
+		"init -http":                    "-http",
+		"init 10.0.1.10 -http -also lb": "-also",
+		"share web -m why":              "-m",
+		"get web -json -plain":          "-plain",
+		"get web -json -own":            "-own",
+	} {
+		_, _, err := understand(strings.Fields(line), time.Now())
+		if !errors.Is(err, errUsage) || !strings.HasPrefix(err.Error(), name+" ") {
+			t.Errorf("confman %s: %v; want a usage error about %s", line, err, name)
+		}
+	}
+	for _, line := range []string{"key rm ci", "key -for web", "init lb -http", "share web ana -m why"} {
+		if _, _, err := understand(strings.Fields(line), time.Now()); err != nil {
+			t.Errorf("confman %s: %v", line, err)
+		}
+	}
+}
