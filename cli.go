@@ -22,6 +22,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // A verb is one command of the client.
@@ -75,6 +76,9 @@ func callVerb(args []string) error {
 	if err != nil {
 		return err
 	}
+	if c.isCommentCut {
+		fmt.Fprintf(os.Stderr, "confman: the -m comment is truncated to %d characters\n", maxComment)
+	}
 	findsServer := !slices.Contains([]string{"init", "login", "logout", "completion"}, c.verb) // these say themselves which server they mean
 	if findsServer {
 		if err := c.find(); err != nil {
@@ -111,6 +115,7 @@ func understand(args []string, now time.Time) (c *cli, words []string, err error
 			return c, nil, err
 		}
 	}
+	c.isCommentCut = utf8.RuneCountInString(strings.Join(strings.Fields(c.comment), " ")) > maxComment
 	c.comment = shortComment(c.comment)
 	return c, words, c.readDays(now)
 }
@@ -120,6 +125,8 @@ type cli struct {
 	remote
 	verb  string
 	flags *flag.FlagSet
+
+	isCommentCut bool // -m was longer than maxComment
 
 	yes    bool          // nobody is asked
 	json   bool          // get and log print JSON

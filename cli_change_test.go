@@ -124,3 +124,16 @@ func (s *shell) fails2(t *testing.T, want int, why string, args ...string) {
 		t.Errorf("confman %q: exit status %d, %q, %q; want %d and %q", args, code, out, log, want, fmt.Sprint(why))
 	}
 }
+
+// TestLongComment checks that -m warns if, and only if, it truncates the comment.
+func TestLongComment(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	for _, size := range []int{maxComment, maxComment + 1} {
+		comment := strings.Repeat("é", size) + "\n"
+		code, _, log := s.call("", "set", "long-comment", fmt.Sprint("A=", size), "-m", comment)
+		if code != 0 || strings.Contains(log, "500 characters") != (size > maxComment) {
+			t.Errorf("%d characters: exit status %d, %q", size, code, log)
+		}
+	}
+}
