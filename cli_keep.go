@@ -84,7 +84,7 @@ func asCommands(note string) string {
 }
 
 // clockTime is a moment as people here say it.
-func clockTime(t time.Time) string { return t.Local().Format("2006-01-02 15:04") }
+func clockTime(t time.Time) string { return formatLocal(t, "2006-01-02 15:04") }
 
 // mostRevert is how long nodes wait before they take a change back.
 const mostRevert = 30 * 24 * time.Hour

@@ -7,11 +7,13 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+	_ "time/tzdata" // minimal containers have no time zone database
 )
 
 // A timeSpan is what a moment names: a day from 0:00 on, or a point in time, which begins and ends at once.
@@ -36,6 +38,9 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 	if !ok {
 		return "", "", mistaken("%q is no moment; write yesterday, friday, 'friday 9:00' or 2026-01-31, a time back such as 10m or 7d, or a revision such as 41", clip(text, 60))
 	}
+	if err := checkZone(strings.TrimPrefix(words, "last ")); err != nil {
+		return "", "", err
+	}
 	return s.begin.Format(time.RFC3339Nano), s.end.Format(time.RFC3339Nano), nil
 }
 
@@ -53,7 +58,30 @@ func parseAhead(text string, now time.Time, examples string) (timeSpan, error) {
 	if !ok {
 		return s, fmt.Errorf("%q is no time to come; write %s", clip(text, 60), examples)
 	}
-	return s, nil
+	return s, checkZone(strings.TrimPrefix(words, "next "))
+}
+
+// isZoneUnknown reports whether Go fell back to UTC because it could not load the zone in TZ.
+func isZoneUnknown() bool {
+	zone := strings.TrimPrefix(os.Getenv("TZ"), ":")
+	return !slices.Contains([]string{"", "UTC", "UTC0"}, zone) && time.Local.String() == "UTC"
+}
+
+// checkZone returns an error if a typed date or time depends on a local zone that is unknown.
+func checkZone(words string) error {
+	if !isZoneUnknown() || zonedTime.MatchString(words) {
+		return nil
+	}
+	return mistaken("cannot interpret %q: unknown time zone TZ=%q; set TZ to a name such as Europe/Berlin",
+		words, os.Getenv("TZ"))
+}
+
+// formatLocal formats t in the local zone, and labels the result if that zone fell back to UTC.
+func formatLocal(t time.Time, layout string) string {
+	if isZoneUnknown() {
+		layout += " MST"
+	}
+	return t.Local().Format(layout)
 }
 
 // isOver says of a moment that was typed that it is over.

@@ -3,8 +3,10 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"go/build"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -164,4 +166,29 @@ func TestMomentsOnPage(t *testing.T) {
 		}
 		return string(answers)
 	})
+}
+
+// TestUnknownZone checks that a local time is refused, not read as UTC, if TZ cannot be loaded.
+func TestUnknownZone(t *testing.T) {
+	t.Parallel()
+	const ns = "unknown-zone"
+	s := newShell(t, adminKey, common(t).leader())
+	s.env = append(s.env, "TZ=Europe/Nowhere")
+	s.ok("set", ns, "A=1")
+	s.fails(2, "Europe/Nowhere", "log", ns, "-since", "yesterday")
+	s.fails(2, "Europe/Nowhere", "get", ns+"@9:00")
+	s.fails(2, "Europe/Nowhere", "set", ns, "A=2", "-revert", "18:00")
+	s.saying(" UTC", "", "set", ns, "A=3", "-revert", "1h")
+	s.ok("log", ns, "-since", "1h")
+	s.ok("log", ns, "-since", "2020-01-31T12:00:00Z")
+	s.ok("run", "-once", ns, "--", "true")
+	for _, zone := range []string{"", "UTC", ":UTC", "UTC0", "Etc/UTC", ":Asia/Tokyo"} {
+		s.env = append(s.env, "TZ="+zone)
+		s.ok("log", ns, "-since", "yesterday")
+	}
+
+	pkg, err := build.ImportDir(".", 0)
+	if err != nil || !slices.Contains(pkg.Imports, "time/tzdata") {
+		t.Errorf("the time zone database is not embedded: %v", err)
+	}
 }

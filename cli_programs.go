@@ -53,7 +53,7 @@ func (c *cli) programsWith(ns string, revision uint64) (all []runningProgram, er
 func (s programReport) how() string {
 	switch {
 	case s.State == stateWaiting && s.Until != nil:
-		return "waiting until " + s.Until.Local().Format("15:04:05")
+		return "waiting until " + formatLocal(*s.Until, "15:04:05")
 	case s.State == stateFailed && s.Reason != "":
 		return "failed: " + s.Reason
 	}
