@@ -137,3 +137,23 @@ func TestLongComment(t *testing.T) {
 		}
 	}
 }
+
+// TestPromptOnStderr checks that the y/N prompt stays out of redirected standard output.
+func TestPromptOnStderr(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "prompt-from", "A=1")
+	ptmx, tty := openTerminal(t)
+	defer ptmx.Close()
+	defer tty.Close()
+	if _, err := ptmx.WriteString("y\n"); err != nil {
+		t.Fatal(err)
+	}
+	var out, log strings.Builder
+	cmd := s.command("copy", "prompt-from", "prompt-to")
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, &out, &log
+	err := cmd.Run()
+	if err != nil || strings.Contains(out.String(), "[y/N]") || !strings.Contains(log.String(), "[y/N]") {
+		t.Errorf("copy: %v, stdout %q, stderr %q", err, &out, &log)
+	}
+}

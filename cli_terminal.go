@@ -69,7 +69,7 @@ func confirm(question string) error {
 	if !terminal(os.Stdin) {
 		return errors.New("standard input is not a terminal, so nobody can be asked; -y does it without asking")
 	}
-	fmt.Printf("%s [y/N] ", question)
+	fmt.Fprintf(os.Stderr, "%s [y/N] ", question)
 	answer, _ := bufio.NewReader(os.Stdin).ReadString('\n')
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {
 		return errors.New("nothing was changed")
