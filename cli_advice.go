@@ -24,7 +24,7 @@ import (
 func (c *cli) advise(err error, words []string) error {
 	text, notFound := fmt.Sprint(err), hasStatus(err, http.StatusNotFound)
 	switch {
-	case notFound && c.verb == "keep":
+	case notFound && c.verb == "keep" && len(words) > 0:
 		err = fmt.Errorf("change %s does not take itself back; confman keep lists those that do", strings.TrimPrefix(words[0], "@"))
 	case strings.HasPrefix(text, "key.") && c.verb == "key": // the API names members of a document
 		err = errors.New(strings.NewReplacer("key.Role", "-role", "key.Namespaces[0]", "-namespaces").Replace(text))
@@ -43,7 +43,7 @@ func (c *cli) advise(err error, words []string) error {
 		err = fmt.Errorf("%w; %s", err, cmp.Or(c.otherNamespace(words, missing), "confman ls lists those that there are"))
 	case notFound && c.verb == "copy" && len(words) == 3 && !slices.Contains(slices.Collect(c.namespacesThere()), words[1]):
 		err = fmt.Errorf("%w; keys stand last: %s", err, commandLine("copy", []string{words[0], words[2], words[1]}))
-	case notFound && strings.HasPrefix(text, "there is no key"):
+	case notFound && strings.HasPrefix(text, "there is no key") && len(words) > 0:
 		err = fmt.Errorf("%w; %s", err, cmp.Or(c.otherKey(words), "confman get "+words[0]+" lists those that there are"))
 	case notFound && c.verb == "undo" && strings.Contains(text, "never had a key"):
 		err = fmt.Errorf("%w; confman get %s lists those that there are", err, presentOf(words[0]))

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"net/http"
 	"regexp"
 	"strings"
 	"testing"
@@ -62,5 +63,20 @@ func TestKeep(t *testing.T) {
 
 	if code, out := s.terminal(nil, "set", ns, "LEVEL=info", "-revert", "30m"); code != 0 || !strings.Contains(out, "takes itself back at "+clockTime(time.Now().Add(30 * time.Minute))[:10]) {
 		t.Errorf("set -revert on a terminal: exit status %d, %q", code, out)
+	}
+}
+
+// TestNotFoundWithoutArguments checks that a 404 is an ordinary error for commands that list.
+func TestNotFoundWithoutArguments(t *testing.T) {
+	t.Parallel()
+	url, _ := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Confman-Node", "node1")
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(http.StatusNotFound)
+		fmt.Fprint(w, `{"type":"not-found","status":404,"detail":"there is no key here"}`)
+	})
+	s := newShell(t, adminKey, &node{url: url})
+	for _, verb := range []string{"keep", "ls", "log", "key"} {
+		s.fails(1, "there is no key here", verb)
 	}
 }
