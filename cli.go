@@ -186,12 +186,15 @@ func (c *cli) parse(args []string) (words []string, err error) {
 		if err != nil || c.stateFile != "" {
 			return words, err
 		}
-		others, err := c.parse(args[at+1:])
-		return append(words, others...), err
+		return append(words, c.command...), nil
 	}
 	for len(args) > 0 {
 		if err := c.flags.Parse(args); err != nil {
 			return nil, err
+		}
+		// For run, "--" introduces the command, which is handled below.
+		if c.verb != "run" && c.hasTerminator(args[:len(args)-c.flags.NArg()]) {
+			return append(words, c.flags.Args()...), nil
 		}
 		args = c.flags.Args()
 		if len(args) > 0 {
@@ -204,6 +207,23 @@ func (c *cli) parse(args []string) (words []string, err error) {
 		}
 	}
 	return words, nil
+}
+
+// hasTerminator reports whether the parsed flags contain a "--" that is not the value of a flag.
+func (c *cli) hasTerminator(parsed []string) bool {
+	for i := 0; i < len(parsed); i++ {
+		if parsed[i] == "--" {
+			return true
+		}
+		f := c.flags.Lookup(strings.TrimLeft(parsed[i], "-"))
+		if f == nil { // -name=value
+			continue
+		}
+		if b, ok := f.Value.(interface{ IsBoolFlag() bool }); !ok || !b.IsBoolFlag() {
+			i++ // skip the value
+		}
+	}
+	return false
 }
 
 // checkIgnoredFlags rejects a flag that the command defines but would ignore in this form.

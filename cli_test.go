@@ -345,3 +345,25 @@ func TestIgnoredFlags(t *testing.T) {
 		}
 	}
 }
+
+// TestDoubleDash checks that "--" ends the flags, unless it is the value of a flag.
+func TestDoubleDash(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"rm web -- -a -b -y":           "web -a -b -y",
+		"rm -y -- web -a -- -b":        "web -a -- -b",
+		"rm web -m -- A -y":            "web A",
+		"rm web -m -- -- A -y":         "web A -y",
+		"rm web -m=x -- A -y":          "web A -y",
+		"set web -secret -- A -b":      "web A -b",
+		"log -- web -json":             "web -json",
+		"run web -- ls -l -- x":        "web ls -l -- x",
+		"run -once -- web -- ls -once": "web ls -once",
+	} {
+		args := strings.Fields(line)
+		words, err := newCLI(args[0]).parse(args[1:])
+		if got := strings.Join(words, " "); err != nil || got != want {
+			t.Errorf("confman %s: arguments %q, %v; want %q", line, got, err, want)
+		}
+	}
+}
