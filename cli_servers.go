@@ -149,6 +149,10 @@ func localServerIn(dir string) (local localServer, err error) {
 		}
 		return local, nil
 	}
+	// Anyone can create a data directory in a shared place such as /tmp, but not serviceData.
+	if dir != serviceData && isForeign(files[0]) {
+		return local, fmt.Errorf("%s %w", dir, errOthersData)
+	}
 	key, err := os.ReadFile(files[0])
 	if errors.Is(err, os.ErrPermission) {
 		return local, fmt.Errorf("%s belongs to another user: call confman as that user, with sudo, or set CONFMAN_KEY", files[0])

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	gocmp "github.com/google/go-cmp/cmp"
@@ -74,5 +75,54 @@ func TestServerMeant(t *testing.T) {
 	code, _, log = s.call("", "set", "server-meant", "A=3")
 	if code != 1 || !strings.Contains(log, "; this is the server that was started here, and CONFMAN_URL names another one\n") {
 		t.Errorf("where a server was started once, set ends with %d, %q", code, log)
+	}
+}
+
+// TestOthersDataDirectory checks that only its owner and root use the server found in ./data.
+func TestOthersDataDirectory(t *testing.T) {
+	t.Parallel()
+	if os.Getuid() != 0 {
+		t.Skip("needs root to run as other users")
+	}
+	const owner, other = 65533, 65534
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	url, asked := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Confman-Node", "node1")
+		fmt.Fprint(w, `{"items":[]}`)
+	})
+	s := newHome(t)
+	dir := filepath.Join(s.dir, "data", "node1")
+	must(os.MkdirAll(dir, 0o755))
+	held, err := lockDir(dir)
+	must(err)
+	defer held.Close()
+	writeFile(t, filepath.Join(dir, adminKeyFile), adminKey)
+	writeFile(t, filepath.Join(dir, addressFile), url)
+	for _, name := range []string{adminKeyFile, addressFile, "lock"} {
+		must(os.Chmod(filepath.Join(dir, name), 0o644))
+		must(os.Chown(filepath.Join(dir, name), owner, owner))
+	}
+	for _, path := range []string{dir, filepath.Dir(dir), s.dir, filepath.Dir(s.dir)} {
+		must(os.Chmod(path, 0o755))
+	}
+	program := filepath.Join(s.dir, "confman")
+	if err := os.Link(s.command().Path, program); err != nil {
+		t.Skip(err)
+	}
+
+	for uid, isUsed := range map[uint32]bool{0: true, owner: true, other: false} {
+		asked.Store(0)
+		cmd := s.command("ls")
+		cmd.Path = program
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
+		out, _ := cmd.CombinedOutput()
+		if (asked.Load() > 0) != isUsed || strings.Contains(string(out), "another user") == isUsed {
+			t.Errorf("user %d: %d requests, %q", uid, asked.Load(), out)
+		}
 	}
 }

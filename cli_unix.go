@@ -18,6 +18,13 @@ import (
 // hasOtherNames reports whether a file has hard links.
 func hasOtherNames(file fs.FileInfo) bool { return file.Sys().(*syscall.Stat_t).Nlink > 1 }
 
+// isForeign reports whether a file belongs to another user. For root, no file is foreign.
+func isForeign(path string) bool {
+	info, err := os.Lstat(path)
+	uid := os.Geteuid()
+	return uid != 0 && err == nil && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
+}
+
 // keepRights gives a new file the owner and the rights of the one at a path.
 func keepRights(f *os.File, path string, old fs.FileInfo) error {
 	now, err := f.Stat()

@@ -12,6 +12,8 @@ import (
 
 func hasOtherNames(fs.FileInfo) bool { return false }
 
+func isForeign(string) bool { return false } // no server runs on Windows
+
 // keepRights does nothing: a new file has the rights of its directory.
 func keepRights(*os.File, string, fs.FileInfo) error { return nil }
 
