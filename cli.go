@@ -77,7 +77,7 @@ func callVerb(args []string) error {
 		return err
 	}
 	if c.isCommentCut {
-		fmt.Fprintf(os.Stderr, "confman: the -m comment is truncated to %d characters\n", maxComment)
+		fmt.Fprintf(safeStderr, "confman: the -m comment is truncated to %d characters\n", maxComment)
 	}
 	findsServer := !slices.Contains([]string{"init", "login", "logout", "completion"}, c.verb) // these say themselves which server they mean
 	if findsServer {

@@ -80,7 +80,7 @@ func (c *cli) apply(args []string) error {
 		for _, d := range all {
 			isSaid := !c.compares && len(d.differences) > 0 // by the node, when it gets them
 			if d.ns == r.Namespace && !isSaid && !slices.ContainsFunc(d.differences, func(of difference) bool { return slices.Contains(r.Keys, of.Key) }) {
-				fmt.Fprintf(os.Stderr, "confman: %s: %s is like this only until %s, when change %d takes itself back; confman keep %d keeps it\n",
+				fmt.Fprintf(safeStderr, "confman: %s: %s is like this only until %s, when change %d takes itself back; confman keep %d keeps it\n",
 					r.Namespace, r.keys(), r.time(), r.Revision, r.Revision)
 			}
 		}
@@ -107,10 +107,10 @@ func (c *cli) apply(args []string) error {
 	if c.compares {
 		for _, d := range todo {
 			if err := d.checkSecrets(); err != nil {
-				fmt.Fprintf(os.Stderr, "confman: %v\n", err)
+				fmt.Fprintf(safeStderr, "confman: %v\n", err)
 			}
 			if err := d.checkWhole(); err != nil && !c.deletes {
-				fmt.Fprintf(os.Stderr, "confman: apply -y refuses this: %v\n", err)
+				fmt.Fprintf(safeStderr, "confman: apply -y refuses this: %v\n", err)
 			}
 		}
 		if len(todo) > 0 {
@@ -236,7 +236,7 @@ func envFilesIn(dir string) (names []string, err error) {
 		case e.IsDir():
 			below, _ := os.ReadDir(name)
 			if slices.ContainsFunc(below, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == ".env" }) {
-				fmt.Fprintf(os.Stderr, "confman: %s is a directory of its own, and was passed over; name it to apply it, too\n", name)
+				fmt.Fprintf(safeStderr, "confman: %s is a directory of its own, and was passed over; name it to apply it, too\n", name)
 			}
 		case filepath.Ext(name) == ".env":
 			names = append(names, name)
@@ -444,7 +444,7 @@ func (d comparison) noteOpenPasswords() {
 		}
 	}
 	if names != nil {
-		fmt.Fprintf(os.Stderr, "confman: %s holds what looks like passwords: %s; confman set %s -secret %s encrypts one, and then the file says %s=%s\n",
+		fmt.Fprintf(safeStderr, "confman: %s holds what looks like passwords: %s; confman set %s -secret %s encrypts one, and then the file says %s=%s\n",
 			d.name, strings.Join(names, ", "), d.ns, names[0], names[0], sealedMark)
 	}
 }

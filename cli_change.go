@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -61,7 +60,7 @@ func (c *cli) review(r reviewed) error {
 		return err
 	}
 	for _, key := range would.Left {
-		fmt.Fprintf(os.Stderr, "confman: %s was changed since, and stays as it is\n", key)
+		fmt.Fprintf(safeStderr, "confman: %s was changed since, and stays as it is\n", key)
 	}
 	printNotes(would.Notes)
 	before, err := c.programsBefore(r.ns)
@@ -70,7 +69,7 @@ func (c *cli) review(r reviewed) error {
 	}
 	if len(would.Items) == 0 {
 		if change, err := strconv.Atoi(r.q.Get("undo")); err == nil && change > 1 && len(would.Left) > 0 {
-			fmt.Fprintf(os.Stderr, "confman: confman undo %s@%d %s also takes back what came later\n", r.ns, change-1, quoteAll(would.Left))
+			fmt.Fprintf(safeStderr, "confman: confman undo %s@%d %s also takes back what came later\n", r.ns, change-1, quoteAll(would.Left))
 		}
 		return c.finish(r.ns, changeAnswer{}, before)
 	}
@@ -108,6 +107,6 @@ func (c *cli) printChange(a changeAnswer) {
 	}
 	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.where())
 	if at, err := time.Parse(time.RFC3339, a.header.Get("Confman-Reverts-At")); err == nil {
-		fmt.Fprintf(os.Stderr, "confman: this takes itself back at %s; confman keep %d keeps it\n", clockTime(at), a.Revision)
+		fmt.Fprintf(safeStderr, "confman: this takes itself back at %s; confman keep %d keeps it\n", clockTime(at), a.Revision)
 	}
 }

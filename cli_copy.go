@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 
@@ -104,7 +103,7 @@ func (c *cli) secretsForCopy(to string, q url.Values) ([]byte, error) {
 		if isSealed(value) {
 			value, err = openSecret(value)
 			if err != nil && !isFirst {
-				fmt.Fprintf(os.Stderr, "confman: %s is not sealed for the readers of %s, so programs there may not start: %v\n", d.Key, to, err)
+				fmt.Fprintf(safeStderr, "confman: %s is not sealed for the readers of %s, so programs there may not start: %v\n", d.Key, to, err)
 			}
 			if err != nil {
 				continue
@@ -121,7 +120,7 @@ func (c *cli) secretsForCopy(to string, q url.Values) ([]byte, error) {
 		instead[d.Key], isSealing = &secret, true
 	}
 	if isSealing {
-		fmt.Fprintf(os.Stderr, "confman: %s\n", recipients)
+		fmt.Fprintf(safeStderr, "confman: %s\n", recipients)
 	}
 	if len(instead) == 0 {
 		return nil, nil

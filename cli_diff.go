@@ -5,7 +5,6 @@ package main
 import (
 	"fmt"
 	"net/url"
-	"os"
 	"strings"
 )
 
@@ -42,7 +41,7 @@ func (c *cli) diff(args []string) error {
 // noteSameSecrets lists the secrets that differ only in their ciphertext.
 func noteSameSecrets(same []string) {
 	if same != nil {
-		fmt.Fprintf(os.Stderr, "confman: the same secrets, sealed another time: %s\n", strings.Join(same, ", "))
+		fmt.Fprintf(safeStderr, "confman: the same secrets, sealed another time: %s\n", strings.Join(same, ", "))
 	}
 }
 

@@ -6,7 +6,6 @@ package main
 import (
 	"fmt"
 	"maps"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -69,6 +68,6 @@ func noteMisread(variables map[string]string) {
 		}
 	}
 	if notes != nil {
-		fmt.Fprintf(os.Stderr, "confman: some settings mean something else to %s; confman run gives a program the settings themselves\n", strings.Join(notes, ", "))
+		fmt.Fprintf(safeStderr, "confman: some settings mean something else to %s; confman run gives a program the settings themselves\n", strings.Join(notes, ", "))
 	}
 }

@@ -117,7 +117,7 @@ func nameEarlierEdits() {
 		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
 		pid, _ := strconv.Atoi(number)
 		if !isRunning(pid) {
-			fmt.Fprintf(os.Stderr, "confman: an earlier edit was not saved, and is in %s; delete it when you no longer need it\n", name)
+			fmt.Fprintf(safeStderr, "confman: an earlier edit was not saved, and is in %s; delete it when you no longer need it\n", name)
 		}
 	}
 }

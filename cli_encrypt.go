@@ -35,7 +35,7 @@ func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names
 	slices.Sort(names)
 	list := strings.Join(names, ", ")
 	if c.yes || !canAsk() {
-		fmt.Fprintf(os.Stderr, "confman: not encrypted, though they look like passwords: %s; -secret=%s encrypts them\n", list, strings.Join(names, ","))
+		fmt.Fprintf(safeStderr, "confman: not encrypted, though they look like passwords: %s; -secret=%s encrypts them\n", list, strings.Join(names, ","))
 		return nil, nil
 	}
 
@@ -94,9 +94,9 @@ func (c *cli) firstRecipients(ns string) (recipients, error) {
 		if err != nil {
 			return recipients{}, fmt.Errorf("nothing was changed, because no private key can be kept here: %w", err)
 		}
-		fmt.Fprintf(os.Stderr, "confman: your private key is in %s; keep a copy in a password manager, because without it the secrets are lost\n", file)
+		fmt.Fprintf(safeStderr, "confman: your private key is in %s; keep a copy in a password manager, because without it the secrets are lost\n", file)
 	}
-	fmt.Fprintf(os.Stderr, "confman: a program on another machine needs a private key too: call confman -keygen age there, and then here confman share %s NAME age1...\n", ns)
+	fmt.Fprintf(safeStderr, "confman: a program on another machine needs a private key too: call confman -keygen age there, and then here confman share %s NAME age1...\n", ns)
 
 	return newRecipients(ns, public, always)
 }
@@ -133,7 +133,7 @@ func askOnTerminal(question string, enterIsYes bool) (yes bool, err error) {
 
 	lines := bufio.NewReader(tty)
 	for {
-		fmt.Fprintf(os.Stderr, "confman: %s %s ", question, choice)
+		fmt.Fprintf(safeStderr, "confman: %s %s ", question, choice)
 		line, err := lines.ReadString('\n')
 		if err != nil {
 			fmt.Fprintln(os.Stderr)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/url"
@@ -137,7 +138,7 @@ func (c *cli) printSettings(out *os.File, args []string) error {
 		}
 		return c.printLines(out, values, func(string) string { return args[0] })
 	}
-	_, err = out.Write(b)
+	_, err = safeWriter{out}.Write(b)
 	return err
 }
 
@@ -157,7 +158,7 @@ func (c *cli) printMap(out *os.File, ref string, object []byte) error {
 		if !terminal(out) {
 			noteSealed(secrets)
 		}
-		_, err := out.Write(object)
+		_, err := safeWriter{out}.Write(object)
 		return err
 	}
 
@@ -193,7 +194,7 @@ func (c *cli) printOne(out *os.File, ref, name string) error {
 		return err
 	}
 	if c.json {
-		_, err = out.Write(b)
+		_, err = safeWriter{out}.Write(b)
 		return err
 	}
 	return printValue(out, ref, name, string(b))
@@ -212,7 +213,7 @@ func printValue(out *os.File, ref, name, value string) error {
 	if terminal(out) {
 		value += "\n"
 	}
-	_, err := out.WriteString(value)
+	_, err := io.WriteString(safeWriter{out}, value)
 	return err
 }
 
@@ -292,7 +293,7 @@ func (c *cli) printWhere(out *os.File, variables map[string]string, refOf func(n
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if _, err := fmt.Fprintf(out, "%s=%s # %s\n", name, quote(variables[name]), refOf(name)); err != nil {
+		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, quote(variables[name]), refOf(name)); err != nil {
 			return err
 		}
 	}
@@ -328,7 +329,7 @@ func noteSealed(variables map[string]string) {
 		}
 	}
 	if names != nil {
-		fmt.Fprintf(os.Stderr, "confman: written sealed: %s; -show opens them, and confman run gives them to a program\n", strings.Join(names, ", "))
+		fmt.Fprintf(safeStderr, "confman: written sealed: %s; -show opens them, and confman run gives them to a program\n", strings.Join(names, ", "))
 	}
 }
 
@@ -348,6 +349,6 @@ func (c *cli) printLines(out *os.File, variables map[string]string, refOf func(n
 		noteMisread(variables)
 		noteSealed(variables)
 	}
-	_, err = out.WriteString(text)
+	_, err = io.WriteString(safeWriter{out}, text)
 	return err
 }

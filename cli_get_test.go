@@ -205,3 +205,33 @@ func TestLinkedDirectories(t *testing.T) {
 		t.Error("backup did not follow a dangling link")
 	}
 }
+
+// TestTerminalEscapes checks that control characters reach pipes and files, but never a terminal.
+func TestTerminalEscapes(t *testing.T) {
+	t.Parallel()
+	const ns, value = "escapes", "a\x1b[31m\u009b0m\amark"
+	s := newShell(t, adminKey, common(t).leader())
+	s.saying("", "", "set", ns, "A="+value)
+	writeFile(t, filepath.Join(s.dir, value), "")
+	for _, line := range []string{
+		"get escapes", "get escapes A", "get escapes -plain", "get escapes -where", "get escapes -map",
+		"get escapes -map -show", "get escapes -json", "get escapes A -json", "get escapes,escapes",
+		"get escapes,escapes -map", "log escapes -json",
+		"get escapes,escapes " + value, // an error
+		"set escapes-note B=@" + value, // a warning
+	} {
+		_, out := s.terminal(nil, strings.Fields(line)...)
+		if strings.ContainsAny(out, "\x1b\u009b\a") || !strings.Contains(out, "mark") {
+			t.Errorf("%q prints %q", line, out)
+		}
+	}
+
+	if out := s.ok("get", ns, "A"); out != value {
+		t.Errorf("a pipe gets %q", out)
+	}
+	s.fails(1, value, "get", "escapes,escapes", value)
+	s.terminal(nil, "get", ns, "A", "-o", "out")
+	if got := text(t, filepath.Join(s.dir, "out")); got != value {
+		t.Errorf("a file gets %q", got)
+	}
+}

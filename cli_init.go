@@ -164,7 +164,7 @@ func listAddresses() error {
 			}
 		}
 	}
-	fmt.Fprintf(os.Stderr, "confman: confman init ADDRESS takes the one at which your colleagues reach this server, as in: confman init %s\n", example)
+	fmt.Fprintf(safeStderr, "confman: confman init ADDRESS takes the one at which your colleagues reach this server, as in: confman init %s\n", example)
 	return nil
 }
 
@@ -470,7 +470,7 @@ func sudo() string {
 	return "sudo "
 }
 
-func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "confman: "+format+"\n", args...) }
+func say(format string, args ...any) { fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...) }
 
 // order prints a command that somebody may copy.
-func order(format string, args ...any) { fmt.Fprintf(os.Stderr, "  "+format+"\n", args...) }
+func order(format string, args ...any) { fmt.Fprintf(safeStderr, "  "+format+"\n", args...) }

@@ -73,7 +73,7 @@ func certify(certFile, keyFile string, addresses []string) error {
 			}
 		}
 		if time.Until(old.Leaf.NotAfter) < renewalPeriod {
-			fmt.Fprintf(os.Stderr, "confman: %s ends on %s, and %s\n", certFile, old.Leaf.NotAfter.Format(time.DateOnly), cause)
+			fmt.Fprintf(safeStderr, "confman: %s ends on %s, and %s\n", certFile, old.Leaf.NotAfter.Format(time.DateOnly), cause)
 		}
 		return nil
 	}

@@ -50,7 +50,7 @@ func (c *cli) eachRevert(f func(pendingRevert)) error {
 }
 
 func (c *cli) listReverts() error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
 	found := false
 	err := c.eachRevert(func(r pendingRevert) {

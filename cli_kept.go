@@ -28,7 +28,7 @@ func (r *remote) lastLayers(namespaces []string, unreached error) (layers, error
 			oldest = l.At
 		}
 	}
-	fmt.Fprintf(os.Stderr, "confman: %v; the program starts with the settings from %s\n", unreached, ago(time.Since(oldest)))
+	fmt.Fprintf(safeStderr, "confman: %v; the program starts with the settings from %s\n", unreached, ago(time.Since(oldest)))
 	return s, nil
 }
 

@@ -84,7 +84,7 @@ func apiKeyPath(name string) string { return "/api/v1/keys/" + url.PathEscape(na
 
 // listKeys prints a key, or without a name all.
 func (c *cli) listKeys(name string) error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
 	var proved []keyRow
 	err := each(&c.remote, "/api/v1/keys", url.Values{}, func(k keyRow) error {
@@ -136,7 +136,7 @@ func (c *cli) listWhoMay(ns string) error {
 	if !validNamespace(ns) {
 		return mistaken("%q is not a namespace; "+nameRule, clip(ns, 140))
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tMAY\tBY THE RIGHT\tEXPIRES")
 	err := each(&c.remote, "/api/v1/keys", url.Values{}, func(k keyRow) error {
 		ends, err := k.ends()
@@ -208,7 +208,7 @@ func (c *cli) sayWhoMay(answer []byte) error {
 		return err
 	}
 	if made.Warning != "" {
-		fmt.Fprintln(os.Stderr, "confman: "+made.Warning)
+		fmt.Fprintln(safeStderr, "confman: "+made.Warning)
 	}
 	var may []string
 	for _, right := range (caller{rights: made.rights()}).grants() {
@@ -218,7 +218,7 @@ func (c *cli) sayWhoMay(answer []byte) error {
 		}
 		may = append(may, does+cmp.Or(strings.Join(right.Namespaces, ", "), "everything"))
 	}
-	fmt.Fprintf(os.Stderr, "confman: whoever has a token of %s with %v may now %s%s; there is no key to hand out\n", c.from, c.claims, strings.Join(may, ", and "), c.where())
+	fmt.Fprintf(safeStderr, "confman: whoever has a token of %s with %v may now %s%s; there is no key to hand out\n", c.from, c.claims, strings.Join(may, ", and "), c.where())
 	return nil
 }
 
@@ -315,14 +315,14 @@ func (c *cli) printKey(name string, answer []byte) error {
 			return err
 		}
 		if made.Warning != "" {
-			fmt.Fprintln(os.Stderr, "confman: "+made.Warning)
+			fmt.Fprintln(safeStderr, "confman: "+made.Warning)
 		}
 		if made.Key != "" {
 			if _, err := fmt.Println(made.Key); err != nil {
 				return fmt.Errorf("the key is made, but could not be printed (%w); confman key rm removes it", err)
 			}
 			if c.byLogin {
-				fmt.Fprintf(os.Stderr, "confman: this key is made%s\n", c.where())
+				fmt.Fprintf(safeStderr, "confman: this key is made%s\n", c.where())
 			}
 			if terminal(os.Stdout) && terminal(os.Stderr) {
 				return c.printLink(made.Key)
@@ -347,6 +347,6 @@ func (c *cli) printLink(key string) error {
 	if at, err := url.Parse(c.urls[0]); err == nil && isLoopback(at.Hostname()) {
 		where += ", on this machine alone"
 	}
-	_, err = fmt.Fprintf(os.Stderr, "confman: this link signs in with it, %s: %s\n", where, signInLink(c.urls[0], key, chain))
+	_, err = fmt.Fprintf(safeStderr, "confman: this link signs in with it, %s: %s\n", where, signInLink(c.urls[0], key, chain))
 	return err
 }

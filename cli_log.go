@@ -88,7 +88,7 @@ func (c *cli) history(args []string) error {
 	}
 	err := each(&c.remote, path, q, show)
 	if err == errEnough {
-		fmt.Fprintf(os.Stderr, "confman: these are the newest %d; -since -30d shows all of a month\n", mostShown)
+		fmt.Fprintf(safeStderr, "confman: these are the newest %d; -since -30d shows all of a month\n", mostShown)
 		return nil
 	}
 	if err != nil {
@@ -99,7 +99,7 @@ func (c *cli) history(args []string) error {
 		if meant := c.otherKey(args); meant != "" {
 			note += "; " + meant
 		}
-		fmt.Fprintln(os.Stderr, "confman: "+note)
+		fmt.Fprintln(safeStderr, "confman: "+note)
 	}
 	return nil
 }
@@ -232,7 +232,7 @@ func (c *cli) stream(path string, q url.Values, f *forwarder) error {
 			return err
 		}
 		if err != nil && !said {
-			fmt.Fprintf(os.Stderr, "confman: %v; trying again\n", err)
+			fmt.Fprintf(safeStderr, "confman: %v; trying again\n", err)
 		}
 		said = err != nil
 

@@ -38,7 +38,7 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 	for said := false; errors.Is(lock(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
 		if !said {
 			said = true
-			fmt.Fprintf(os.Stderr, "confman: another confman log goes on from %s; waiting for its end\n", name)
+			fmt.Fprintf(safeStderr, "confman: another confman log goes on from %s; waiting for its end\n", name)
 		}
 	}
 	text, err := io.ReadAll(io.LimitReader(file, 1000))
@@ -100,7 +100,7 @@ func (f *forwarder) insist(id string, text []byte) {
 		}
 		if said != err.Error() {
 			said = err.Error()
-			fmt.Fprintf(os.Stderr, "confman: change %s: %s: %v; trying again, at last every minute\n", id, f.command[0], err)
+			fmt.Fprintf(safeStderr, "confman: change %s: %s: %v; trying again, at last every minute\n", id, f.command[0], err)
 		}
 		time.Sleep(pause)
 	}
@@ -124,7 +124,7 @@ func (f *forwarder) passOver(err error) error {
 	if found == nil {
 		return fmt.Errorf("%w; if the server was made anew, delete %s to begin now, or at a revision of the new server with -since", err, f.file.Name())
 	}
-	fmt.Fprintf(os.Stderr, "confman: the audit trail no longer has the changes from %s up to revision %s, so %s does not get them\n",
+	fmt.Fprintf(safeStderr, "confman: the audit trail no longer has the changes from %s up to revision %s, so %s does not get them\n",
 		cmp.Or(f.last, "its beginning"), found[1], f.command[0])
 	f.last = found[1] + "-65535" // the last place of a revision
 	return nil

@@ -99,7 +99,7 @@ func (c *cli) meet(l login, server serverName) (login, error) {
 	isLinked := server.key != ""
 	if !isLinked {
 		if unknown != nil && terminal(os.Stdin) {
-			fmt.Fprintf(os.Stderr, "confman: %v\n", unknown)
+			fmt.Fprintf(safeStderr, "confman: %v\n", unknown)
 		}
 		var err error
 		if server, err = c.askKey(server); err != nil {
@@ -266,7 +266,7 @@ func (c *cli) listLogins() error {
 	if err != nil {
 		return err
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	for _, l := range logins {
 		var r remote
 		if err := r.use(l); err != nil {

@@ -36,7 +36,7 @@ func (c *cli) offerLogin() (prompt, verifier string) {
 		return usual, "" // an older node, perhaps
 	}
 	if !isOneOf(c.urls, at.URL) { // which takes no code from there
-		fmt.Fprintf(os.Stderr, "People sign in here with: confman login %s\n\n", at.URL)
+		fmt.Fprintf(safeStderr, "People sign in here with: confman login %s\n\n", at.URL)
 		return usual, ""
 	}
 
@@ -48,7 +48,7 @@ func (c *cli) offerLogin() (prompt, verifier string) {
 		if len(at.Issuers) > 1 {
 			q.Set("issuer", issuer)
 		}
-		fmt.Fprintf(os.Stderr, "\n  %s/login?%s\n", at.URL, q.Encode())
+		fmt.Fprintf(safeStderr, "\n  %s/login?%s\n", at.URL, q.Encode())
 	}
 	return "\nCode, link or API key: ", verifier
 }
@@ -83,7 +83,7 @@ func (c *cli) redeem(server serverName, code, verifier string) (key string, err 
 		return "", errors.New("the server has made no key; sign in again")
 	}
 	if made.Warning != "" {
-		fmt.Fprintln(os.Stderr, "confman: "+made.Warning)
+		fmt.Fprintln(safeStderr, "confman: "+made.Warning)
 	}
 	return made.Key, nil
 }
@@ -102,9 +102,9 @@ func (c *cli) removeKey(name string) error {
 	}
 	switch {
 	case issuer != "":
-		fmt.Fprintf(os.Stderr, "confman: %s is signed out everywhere%s, and can sign in again unless %s says no\n", name, c.where(), issuer)
+		fmt.Fprintf(safeStderr, "confman: %s is signed out everywhere%s, and can sign in again unless %s says no\n", name, c.where(), issuer)
 	case c.byLogin:
-		fmt.Fprintf(os.Stderr, "confman: %s is removed%s\n", name, c.where())
+		fmt.Fprintf(safeStderr, "confman: %s is removed%s\n", name, c.where())
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func (c *cli) list(args []string) error {
 	for i, prefix := range args { // shop* and shop/ mean the same
 		args[i] = strings.TrimRight(prefix, "*/")
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAMESPACE\tKEYS\tDESCRIPTION")
 	found := false
 	err := each(&c.remote, "/api/v1/namespaces", url.Values{"prefix": args, "limit": {"10000"}}, func(n namespace) error {

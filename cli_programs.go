@@ -5,7 +5,6 @@ package main
 import (
 	"fmt"
 	"net/url"
-	"os"
 	"strconv"
 	"text/tabwriter"
 	"time"
@@ -27,10 +26,10 @@ func (c *cli) programs(args []string) error {
 		return err
 	}
 	if len(all) == 0 {
-		fmt.Fprintf(os.Stderr, "confman: no program is known that runs with %s; confman run %s -- COMMAND starts one\n", args[0], args[0])
+		fmt.Fprintf(safeStderr, "confman: no program is known that runs with %s; confman run %s -- COMMAND starts one\n", args[0], args[0])
 		return nil
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
 	for _, p := range all {
 		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", harmless(p.Name), args[0], p.Revision, harmless(p.how()), ago(time.Since(p.Since)), p.Actor)

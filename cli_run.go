@@ -206,7 +206,7 @@ func (p *program) chooseFirst() error {
 	if err == nil || p.former == nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "confman: %v; the program starts with the settings that it had before\n", err)
+	fmt.Fprintf(safeStderr, "confman: %v; the program starts with the settings that it had before\n", err)
 	p.goBack()
 	p.failure = err.Error()
 	return nil
@@ -260,7 +260,7 @@ func (p *program) run() error {
 			disliked := p.current
 			p.goBack()
 			p.failure = err.Error()
-			fmt.Fprintf(os.Stderr, "confman: the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again\n",
+			fmt.Fprintf(safeStderr, "confman: the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again\n",
 				err, trialTime, disliked.since(p.current, p.namespaces))
 		default:
 			return err
@@ -444,7 +444,7 @@ func (n *notices) add(format string, args ...any) {
 func (n *notices) print() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	fmt.Fprint(os.Stderr, strings.Join(n.lines, ""))
+	fmt.Fprint(safeStderr, strings.Join(n.lines, ""))
 	n.lines = nil
 }
 
@@ -452,7 +452,7 @@ func (n *notices) print() {
 func (p *program) tellNextStart() {
 	isTakenBack := maps.Equal(p.newest.variables(), p.current.variables())
 	if p.untold && !isTakenBack {
-		fmt.Fprintf(os.Stderr, "confman: %s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change\n",
+		fmt.Fprintf(safeStderr, "confman: %s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change\n",
 			p.newest.since(p.current, p.namespaces), p.guess.why)
 	}
 	p.untold = false

@@ -104,7 +104,7 @@ func cannotStart(name string, err error) exitStatus {
 	case errors.Is(err, syscall.E2BIG):
 		reason = fmt.Sprintf("%s cannot be started, because its arguments and settings are too long together; have it read some from a file", name)
 	}
-	fmt.Fprintf(os.Stderr, "confman: %s\n", reason)
+	fmt.Fprintf(safeStderr, "confman: %s\n", reason)
 	return status
 }
 

@@ -10,7 +10,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -90,7 +89,7 @@ func (c *cli) seal(ns string, text []byte, selected selection) (sealed sealedFil
 				return sealed, err
 			}
 		}
-		fmt.Fprintf(os.Stderr, "confman: %s\n", recipients)
+		fmt.Fprintf(safeStderr, "confman: %s\n", recipients)
 		if recipients.first != "" {
 			secrets[recipientsKey] = recipients.first
 		}
@@ -188,7 +187,7 @@ func secretsAmong(values, there map[string]string, selected selection) (same map
 		case isSealed(was) || selected.has(name) && name != recipientsKey:
 			open = append(open, name)
 			if was != "" && !isSealed(was) {
-				fmt.Fprintf(os.Stderr, "confman: %s was not sealed before, and its old value stays in the history; change it where it is used\n", name)
+				fmt.Fprintf(safeStderr, "confman: %s was not sealed before, and its old value stays in the history; change it where it is used\n", name)
 			}
 		}
 	}
@@ -209,10 +208,10 @@ func tellRecipients(ns, before, now string) {
 	old, stay := recipientWords(before), recipientWords(now)
 	gone := slices.DeleteFunc(slices.Clone(old), func(recipient string) bool { return slices.Contains(stay, recipient) })
 	if len(gone) > 0 {
-		fmt.Fprintf(os.Stderr, "confman: these are no readers of secrets any more: %s; to add a reader, write the others too\n", strings.Join(gone, " "))
+		fmt.Fprintf(safeStderr, "confman: these are no readers of secrets any more: %s; to add a reader, write the others too\n", strings.Join(gone, " "))
 	}
 	if !slices.Equal(old, stay) {
-		fmt.Fprintf(os.Stderr, "confman: the secrets that %s has are for the readers of before, until you call confman reseal %s\n", ns, ns)
+		fmt.Fprintf(safeStderr, "confman: the secrets that %s has are for the readers of before, until you call confman reseal %s\n", ns, ns)
 	}
 }
 
@@ -446,6 +445,6 @@ func (c *cli) reseal(args []string) error {
 		open.condition = ifStill(done.header)
 		c.printChange(done)
 	}
-	fmt.Fprintf(os.Stderr, "confman: %s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters\n", recipients)
+	fmt.Fprintf(safeStderr, "confman: %s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters\n", recipients)
 	return nil
 }

@@ -379,7 +379,7 @@ func readCertificates(file string) ([]byte, error) {
 // sayWhere says once which server is changed, if another one could be meant.
 func (r *remote) sayWhere() {
 	if r.isUnsure {
-		fmt.Fprintf(os.Stderr, "confman: this is for %s, the server %s\n", hostOf(r.urls[0]), r.which)
+		fmt.Fprintf(safeStderr, "confman: this is for %s, the server %s\n", hostOf(r.urls[0]), r.which)
 		r.isUnsure = false
 	}
 }

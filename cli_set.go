@@ -61,7 +61,7 @@ func (c *cli) set(args []string) error {
 	for _, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
 		if value != "" && !isSealed(value) && isSealed(file.values[name]) {
-			fmt.Fprintf(os.Stderr, "confman: %s is a secret, and its new value stands in the history of your shell; confman set %s -secret %s asks for it\n", name, ns, name)
+			fmt.Fprintf(safeStderr, "confman: %s is a secret, and its new value stands in the history of your shell; confman set %s -secret %s asks for it\n", name, ns, name)
 		}
 	}
 
@@ -74,7 +74,7 @@ func (c *cli) set(args []string) error {
 		return err
 	}
 	if file.isNew {
-		fmt.Fprintf(os.Stderr, "confman: %s is a new namespace\n", ns)
+		fmt.Fprintf(safeStderr, "confman: %s is a new namespace\n", ns)
 	}
 	if terminal(os.Stdout) {
 		fmt.Print(harmless(file.changes()))
@@ -172,13 +172,13 @@ func (c *cli) checkTyped(key, value string, isLast bool) error {
 		return mistaken("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
-		fmt.Fprintf(os.Stderr, "confman: the value of %s is %s; -f %s=%s sets it to what the file holds\n", key, value, key, file)
+		fmt.Fprintf(safeStderr, "confman: the value of %s is %s; -f %s=%s sets it to what the file holds\n", key, value, key, file)
 	}
 	if strings.HasSuffix(value, ",") && !isLast {
-		fmt.Fprintf(os.Stderr, "confman: the comma is part of the value of %s; only blanks stand between settings\n", key)
+		fmt.Fprintf(safeStderr, "confman: the comma is part of the value of %s; only blanks stand between settings\n", key)
 	}
 	if value != "" && strings.ContainsRune(curlyQuotes, []rune(value)[0]) {
-		fmt.Fprintf(os.Stderr, "confman: the curly quotes are part of the value of %s; type ' or \" for quotes that are not\n", key)
+		fmt.Fprintf(safeStderr, "confman: the curly quotes are part of the value of %s; type ' or \" for quotes that are not\n", key)
 	}
 	return nil
 }

@@ -41,7 +41,7 @@ func (r *remote) firstLayers(namespaces []string) (layers, error) {
 		s, err := hurried.layersOf(namespaces)
 		if err == nil {
 			if err := r.keepLayers(namespaces, s); err != nil {
-				fmt.Fprintf(os.Stderr, "confman: the settings are not kept for a start without a node: %v\n", err)
+				fmt.Fprintf(safeStderr, "confman: the settings are not kept for a start without a node: %v\n", err)
 			}
 			for i := range s {
 				s[i] = s[i].open()
@@ -57,7 +57,7 @@ func (r *remote) firstLayers(namespaces []string) (layers, error) {
 		}
 		if !said && time.Since(began) > silence/5 {
 			said = true
-			fmt.Fprintf(os.Stderr, "confman: %v; trying for %v\n", err, silence)
+			fmt.Fprintf(safeStderr, "confman: %v; trying for %v\n", err, silence)
 		}
 		time.Sleep(pause)
 	}

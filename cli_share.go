@@ -10,7 +10,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -156,7 +155,7 @@ func (c *cli) keepName(name string, keys []string) error {
 	}
 	_, err = c.change(http.MethodPatch, namesNamespace, url.Values{}, body)
 	if hasStatus(err, http.StatusForbidden) {
-		fmt.Fprintf(os.Stderr, "confman: your API key may not change %s, so the key of %s has no name there\n", namesNamespace, name)
+		fmt.Fprintf(safeStderr, "confman: your API key may not change %s, so the key of %s has no name there\n", namesNamespace, name)
 		return nil
 	}
 	return err
@@ -194,7 +193,7 @@ func (c *cli) listShares(pattern string) error {
 				return fmt.Errorf("%v; confman share NS %s lets somebody with this name open the secrets of NS", err, ns)
 			}
 		}
-		fmt.Fprintf(os.Stderr, "confman: nobody can open secrets there yet; confman set %s -secret KEY stores the first one\n", ns)
+		fmt.Fprintf(safeStderr, "confman: nobody can open secrets there yet; confman set %s -secret KEY stores the first one\n", ns)
 		return nil
 	}
 	all, err := c.people()
@@ -202,7 +201,7 @@ func (c *cli) listShares(pattern string) error {
 		return err
 	}
 	own, _ := ownPublicKeys()
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAMESPACE\tWHO CAN OPEN ITS SECRETS")
 	for _, ns := range slices.Sorted(maps.Keys(lists)) {
 		var names []string
@@ -270,7 +269,7 @@ func (c *cli) unshare(args []string) error {
 	if err := c.reshare(lists, fmt.Sprintf("keep %s from opening them?", name)); err != nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "confman: %s may have kept these, and the history has their old values; change them where they are used\n", name)
+	fmt.Fprintf(safeStderr, "confman: %s may have kept these, and the history has their old values; change them where they are used\n", name)
 	return nil
 }
 
@@ -332,7 +331,7 @@ func (c *cli) tellEndedReverts(all []openNamespace) error {
 		for _, open := range all {
 			isSecret := func(key string) bool { _, ok := open.secrets[key]; return ok }
 			if open.ns == r.Namespace && slices.ContainsFunc(r.Keys, isSecret) {
-				fmt.Fprintf(os.Stderr, "confman: change %d of %s was to take itself back at %s; its secrets stay if they are sealed anew now\n", r.Revision,
+				fmt.Fprintf(safeStderr, "confman: change %d of %s was to take itself back at %s; its secrets stay if they are sealed anew now\n", r.Revision,
 					r.Namespace, r.time())
 			}
 		}

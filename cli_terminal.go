@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/signal"
 	"strings"
@@ -23,6 +22,11 @@ func harmless(s string) string {
 	if !terminal(os.Stdout) {
 		return s
 	}
+	return replaceControls(s)
+}
+
+// replaceControls replaces invalid UTF-8, and all control characters except newline and tab.
+func replaceControls(s string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\n' && r != '\t' {
 			return '·'
@@ -31,13 +35,30 @@ func harmless(s string) string {
 	}, s)
 }
 
+// A safeWriter replaces control characters if its file is a terminal, and otherwise writes the
+// exact bytes. Each write must consist of whole characters.
+type safeWriter struct{ file *os.File }
+
+// Use these for any output that may contain text from a user or a server.
+var safeStdout, safeStderr = safeWriter{os.Stdout}, safeWriter{os.Stderr}
+
+func (w safeWriter) Write(b []byte) (int, error) {
+	if !terminal(w.file) {
+		return w.file.Write(b)
+	}
+	if _, err := w.file.WriteString(replaceControls(string(b))); err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}
+
 // askSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
 func askSecret(prompt string) (string, error) {
 	if !terminal(os.Stdin) {
 		b, err := readInput(os.Stdin, "standard input")
 		return string(b), err
 	}
-	fmt.Fprint(os.Stderr, prompt)
+	fmt.Fprint(safeStderr, prompt)
 	defer fmt.Fprintln(os.Stderr)
 
 	fd := int(os.Stdin.Fd())
@@ -69,7 +90,7 @@ func confirm(question string) error {
 	if !terminal(os.Stdin) {
 		return errors.New("standard input is not a terminal, so nobody can be asked; -y does it without asking")
 	}
-	fmt.Fprintf(os.Stderr, "%s [y/N] ", question)
+	fmt.Fprintf(safeStderr, "%s [y/N] ", question)
 	answer, _ := bufio.NewReader(os.Stdin).ReadString('\n')
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {
 		return errors.New("nothing was changed")
@@ -77,13 +98,13 @@ func confirm(question string) error {
 	return nil
 }
 
-func printLine(out io.Writer, b jsontext.Value) error {
-	_, err := fmt.Fprintf(out, "%s\n", bytes.TrimSpace(b))
+func printLine(out *os.File, b jsontext.Value) error {
+	_, err := fmt.Fprintf(safeWriter{out}, "%s\n", bytes.TrimSpace(b))
 	return err
 }
 
 func printNotes(notes []string) {
 	for _, note := range notes {
-		fmt.Fprintf(os.Stderr, "confman: %s\n", asCommands(note))
+		fmt.Fprintf(safeStderr, "confman: %s\n", asCommands(note))
 	}
 }

@@ -63,7 +63,7 @@ func exit(err error) {
 	if status, ok := errors.AsType[exitStatus](err); ok {
 		os.Exit(int(status))
 	}
-	fmt.Fprintf(os.Stderr, "confman: %s\n", strings.ReplaceAll(err.Error(), "\n", "\nconfman: "))
+	fmt.Fprintf(safeStderr, "confman: %s\n", strings.ReplaceAll(err.Error(), "\n", "\nconfman: "))
 	if errors.Is(err, errUsage) {
 		os.Exit(2)
 	}
@@ -87,11 +87,11 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		return err
 	case cfg.checks:
 		for _, flaw := range certificateFlaws(cfg) {
-			fmt.Fprintf(os.Stderr, "confman: clients will refuse the certificate of the API: %s\n", flaw)
+			fmt.Fprintf(safeStderr, "confman: clients will refuse the certificate of the API: %s\n", flaw)
 		}
 		for _, i := range cfg.Auth.Issuers {
 			if err := i.checkPublicKeys(); err != nil {
-				fmt.Fprintf(os.Stderr, "confman: no token of %s will count, because its PublicKeys cannot be read: %v\n", i.Name, err)
+				fmt.Fprintf(safeStderr, "confman: no token of %s will count, because its PublicKeys cannot be read: %v\n", i.Name, err)
 			}
 		}
 		fmt.Fprintf(stdout, "%s is right for node %s\n", cfg.file, cfg.Cluster.NodeId)
