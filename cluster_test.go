@@ -92,6 +92,22 @@ func TestFormation(t *testing.T) {
 // TestRollingRestart: nodes are stopped and started one after another, and no client is left in doubt about a write that was made.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
+	// On a busy machine an unplanned election can leave writes in doubt. Such a run proves nothing
+	// and is repeated. The test passes only after a run that leaves no write in doubt.
+	const attempts = 5
+	for range attempts {
+		inconclusive := false
+		passed := t.Run("attempt", func(t *testing.T) { inconclusive = rollingRestart(t) })
+		if !passed || !inconclusive {
+			return
+		}
+	}
+	t.Errorf("all %d attempts had unplanned elections and left committed writes in doubt", attempts)
+}
+
+// rollingRestart restarts each node of a new cluster under load. A committed write whose client did
+// not learn the outcome fails the test, unless an unplanned election makes the run inconclusive.
+func rollingRestart(t *testing.T) (inconclusive bool) {
 	c := startCluster(t, 3, with("Cluster", "RequestTimeout", 30_000)) // a slow machine leaves nobody in doubt
 	_, first, err := c.leader().status()
 	if err != nil {
@@ -116,11 +132,16 @@ func TestRollingRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, e := range c.nodes[0].trail(t, "load") {
-		// An election of its own, on a busy machine, may leave writes in doubt.
-		if saw, ok := load.unknown[e.CorrelationID]; ok && last.Term == terms {
+		saw, inDoubt := load.unknown[e.CorrelationID]
+		switch {
+		case inDoubt && last.Term > terms:
+			t.Logf("term %d, want %d: %s was committed, but its client saw %s", last.Term, terms, e.CorrelationID, saw)
+			inconclusive = true
+		case inDoubt:
 			t.Errorf("%s was made, and its client saw %s", e.CorrelationID, saw)
 		}
 	}
+	return inconclusive
 }
 
 // TestFaults: whatever happens to the nodes, acknowledged writes stay and are made once, unknown ones can be settled, and consistent
