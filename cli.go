@@ -161,7 +161,7 @@ func newCLI(verb string) *cli {
 			return err
 		})
 		f.Func("wait", "wait for so long, such as 1m, until the programs have taken the change; with -revert a change is taken back at once that a program fails with", func(text string) (err error) {
-			c.wait, err = time.ParseDuration(text)
+			c.wait, err = parseDuration(text)
 			if err != nil || c.wait <= 0 {
 				return errors.New("write a time such as 1m")
 			}

@@ -5,6 +5,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"os"
@@ -112,6 +113,29 @@ func typedSpan(words string) (seconds int64, ok bool) {
 	}
 	const century = 100 * 366 * 86400
 	return int64(math.Round(sum)), ok && sum <= century
+}
+
+// parseDuration parses a Go duration such as 500ms, or a span that typedSpan accepts, such as 1d.
+func parseDuration(text string) (time.Duration, error) {
+	if d, err := time.ParseDuration(text); err == nil {
+		return d, nil
+	}
+	seconds, ok := typedSpan(plainWords(text))
+	if !ok {
+		return 0, errors.New("expected a duration such as 30s, 5m or 1d")
+	}
+	return time.Duration(seconds) * time.Second, nil
+}
+
+// A durationFlag is a flag.Value in the syntax of parseDuration.
+type durationFlag time.Duration
+
+func (d *durationFlag) String() string { return time.Duration(*d).String() }
+
+func (d *durationFlag) Set(text string) error {
+	parsed, err := parseDuration(text)
+	*d = durationFlag(parsed)
+	return err
 }
 
 var spanPart = regexp.MustCompile(`^([0-9]+(?:[.,][0-9]+)?) ?([a-z]+) ?`)

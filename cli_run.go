@@ -37,8 +37,9 @@ type runOptions struct {
 func (c *cli) runFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.options.once, "once", false, "the command is a job: it runs once, whatever changes")
 	f.StringVar(&c.signal, "signal", "", "send only this signal when settings change, for example HUP")
-	f.DurationVar(&c.options.splay, "splay", 0, "wait a random part of this time before a restart, so that replicas do not restart together")
-	f.DurationVar(&c.options.kill, "kill", 10*time.Second, "how long the command may take to end")
+	f.Var((*durationFlag)(&c.options.splay), "splay", "wait a random part of this `time` before a restart, so that replicas do not restart together")
+	c.options.kill = 10 * time.Second
+	f.Var((*durationFlag)(&c.options.kill), "kill", "how much `time` the command may take to end")
 }
 
 // run runs a command with the settings of namespaces as environment variables.

@@ -101,7 +101,7 @@ func TestWaitTurn(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
-	if out := s.ok("set", ns, "LEVEL=2", "-wait", "1s"); !strings.Contains(out, "no program is known that runs with "+ns) {
+	if out := s.ok("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no program is known that runs with "+ns) {
 		t.Errorf("without a program: %q", out)
 	}
 
@@ -127,6 +127,29 @@ func TestWaitTurn(t *testing.T) {
 
 	s.fails(2, "write a time such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
 	s.fails(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
+}
+
+// TestDurationFlags checks that every duration flag accepts the units that -revert accepts.
+func TestDurationFlags(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	for text, want := range map[string]time.Duration{
+		"1d": day, "1d12h": 36 * time.Hour, "2 Weeks": 14 * day, "5min": 5 * time.Minute,
+		"500ms": 500 * time.Millisecond, "1.5s": 1500 * time.Millisecond,
+		"soon": 0, "1": 0, "": 0, "-1d": 0, "999999999d": 0, // invalid
+	} {
+		set, run := newCLI("set"), newCLI("run")
+		for _, f := range []struct {
+			c    *cli
+			name string
+			got  *time.Duration
+		}{{set, "wait", &set.wait}, {run, "splay", &run.options.splay}, {run, "kill", &run.options.kill}} {
+			err := f.c.flags.Set(f.name, text)
+			if (err != nil) != (want == 0) || err == nil && *f.got != want {
+				t.Errorf("-%s %q = %v, %v; want %v", f.name, text, *f.got, err, want)
+			}
+		}
+	}
 }
 
 // A transportFunc answers requests within this process.
