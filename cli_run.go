@@ -227,6 +227,7 @@ func (p *program) run() error {
 		err := p.start()
 		if err == nil {
 			p.attend()
+			p.guess.look() // a job may fail before the first periodic check
 			p.systemd.beginRestart()
 			err = p.child.status()
 			p.endRest()

@@ -37,14 +37,3 @@ func isBelow(pid int) bool {
 	}
 	return false
 }
-
-// awaitInput waits until something has come on standard input, a pipe or a socket. It returns false if nothing can come any more.
-func awaitInput() bool {
-	for {
-		input := []unix.PollFd{{Fd: 0, Events: unix.POLLIN}}
-		_, err := unix.Poll(input, -1)
-		if err != unix.EINTR {
-			return err == nil && input[0].Revents == unix.POLLIN
-		}
-	}
-}

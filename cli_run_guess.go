@@ -13,8 +13,8 @@ import (
 type guess struct {
 	why string // as the end of a sentence, what makes the program a job; empty as long as it may be a service
 
-	begin     int64           // where its input began, if that is a file
-	inputCame <-chan struct{} // closed when something has come on its input, if that is a pipe or a socket
+	begin     int64       // where its input began, if that is a file
+	inputCame func() bool // reports whether something has come on its input, if that is a pipe or a socket
 }
 
 // newGuess begins to look, before the program starts.
@@ -33,13 +33,10 @@ func newGuess() *guess {
 	}
 	// Supervisors and cron give services a pipe on which nothing ever comes.
 	if in.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
-		came := make(chan struct{})
-		g.inputCame = came
-		go func() {
-			if awaitInput() {
-				close(came)
-			}
-		}()
+		g.inputCame, err = watchInput()
+		if err != nil && g.why == "" { // running a job twice is worse than not restarting a service
+			g.why = "has a pipe or socket as its input that cannot be watched"
+		}
 	}
 	return g
 }
@@ -66,10 +63,8 @@ func (g *guess) look() {
 			g.why = "reads a file"
 		}
 	}
-	select {
-	case <-g.inputCame:
+	if g.inputCame != nil && g.inputCame() {
 		g.why = "reads its input"
-	default:
 	}
 	if isTerminalTaken() {
 		g.why = "uses the terminal"

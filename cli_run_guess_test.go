@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -385,6 +386,101 @@ func TestRunGuess(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestGuessFastReader checks that a child which consumes its input before any other goroutine has
+// run is still recognized as a job. It replaces standard input, so it must not run in parallel.
+func TestGuessFastReader(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	must := func(t *testing.T, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	// replaceStdin makes standard input a pipe or a socket, and returns the other end.
+	replaceStdin := func(t *testing.T, kind string) int {
+		var fds [2]int
+		var err error
+		if kind == "socket" {
+			fds, err = syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
+		} else {
+			err = syscall.Pipe(fds[:])
+		}
+		must(t, err)
+		saved, err := syscall.Dup(0)
+		must(t, err)
+		must(t, syscall.Dup3(fds[0], 0, 0))
+		t.Cleanup(func() {
+			must(t, syscall.Dup3(saved, 0, 0))
+			for _, fd := range []int{saved, fds[0], fds[1]} {
+				syscall.Close(fd)
+			}
+		})
+		return fds[1]
+	}
+
+	for _, kind := range []string{"pipe", "socket"} {
+		for _, when := range []string{"before", "after"} {
+			t.Run(kind+" written "+when+" the start", func(t *testing.T) {
+				writer := replaceStdin(t, kind)
+				send := func() {
+					_, err := syscall.Write(writer, []byte("1"))
+					must(t, err)
+				}
+				if when == "before" {
+					send()
+				}
+				g := newGuess()
+				g.why = "" // standard output may be a file
+				if when == "after" {
+					send()
+				}
+				_, err := syscall.Read(0, make([]byte, 1))
+				must(t, err)
+				if g.look(); g.why != "reads its input" {
+					t.Errorf("reason = %q, want the consumed input", g.why)
+				}
+			})
+		}
+	}
+
+	t.Run("pipe that cannot be watched", func(t *testing.T) {
+		replaceStdin(t, "pipe")
+		must(t, syscall.Fchmod(0, 0))
+		if os.Geteuid() == 0 { // root ignores the mode; Setfsuid affects only this thread
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			must(t, syscall.Setfsuid(65534))
+			defer syscall.Setfsuid(0)
+		}
+		if g := newGuess(); !strings.Contains(g.why, "cannot be watched") {
+			t.Errorf("reason = %q, want the unwatched input", g.why)
+		}
+	})
+}
+
+// TestRunGuessFailedJob checks that a job which reads its input and fails immediately is not run
+// again with the previous settings.
+func TestRunGuessFailedJob(t *testing.T) {
+	t.Parallel()
+	c, ns := common(t), "run-guess-failed"
+	c.nodes[0].put(t, ns, "LEVEL", "1")
+	const program = `echo "$LEVEL" >>notes; [ "$LEVEL" = 2 ] && read line && exit 3
+		[ -e started ] && exit 4; touch started; echo idle >>notes; exec sleep 600`
+	v := newShell(t, adminKey, c.nodes...).prepareService(ns, "--", "sh", "-c", program)
+	name := filepath.Join(t.TempDir(), "input")
+	writeFile(t, name, "line\n")
+	input, err := os.Open(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer input.Close()
+	v.cmd.Stdin = input
+	v.start()
+	v.awaitNote("idle")
+	c.nodes[0].put(t, ns, "LEVEL", "2")
+	v.ended(3)
 }
 
 // TestRunKillJob: a service in the background of a terminal ends when its shell tells it to, also right after a change.

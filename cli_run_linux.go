@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"unsafe"
 
@@ -148,16 +149,38 @@ func processOf(pid int) (process, error) {
 	return p, err
 }
 
-// awaitInput waits until something has come on standard input, a pipe or a socket. It does not return if nothing comes.
-func awaitInput() bool {
-	input := unix.PollFd{Fd: 0, Events: unix.POLLIN | unix.POLLRDHUP}
-	reads := unix.PollFd{Fd: -1, Events: unix.POLLIN}
-	// The program may be faster, and have read what came before poll has seen it. The kernel tells of that, too.
-	if watch, err := unix.InotifyInit1(unix.IN_CLOEXEC); err == nil {
-		if _, err := unix.InotifyAddWatch(watch, "/proc/self/fd/0", unix.IN_ACCESS); err == nil {
-			reads.Fd = int32(watch)
-		}
+// watchInput returns a function that reports whether data has arrived on standard input, a pipe or
+// a socket, even if it has been read since. It must be called before the child starts.
+func watchInput() (arrived func() bool, err error) {
+	if hasQueuedBytes(0) {
+		return func() bool { return true }, nil
 	}
+	// The child may consume data before poll sees it, but inotify reports the read. The event is
+	// never dequeued, so the descriptor stays readable.
+	watch, err := unix.InotifyInit1(unix.IN_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := unix.InotifyAddWatch(watch, "/proc/self/fd/0", unix.IN_ACCESS); err != nil {
+		unix.Close(watch)
+		return nil, err
+	}
+	// inotify does not report recv(2), so also try to see the data while it is still queued.
+	var seen atomic.Bool
+	go func() { seen.Store(awaitInput(watch)) }()
+	return func() bool { return seen.Load() || hasQueuedBytes(0) || hasQueuedBytes(watch) }, nil
+}
+
+// hasQueuedBytes reports whether a pipe, socket or inotify descriptor has data to read.
+func hasQueuedBytes(fd int) bool {
+	n, _ := unix.IoctlGetInt(fd, unix.TIOCINQ)
+	return n > 0
+}
+
+// awaitInput waits until something has come on standard input, a pipe or a socket. It does not return if nothing comes.
+func awaitInput(watch int) bool {
+	input := unix.PollFd{Fd: 0, Events: unix.POLLIN | unix.POLLRDHUP}
+	reads := unix.PollFd{Fd: int32(watch), Events: unix.POLLIN}
 	for {
 		fds := []unix.PollFd{input, reads}
 		_, err := unix.Poll(fds, -1)
@@ -167,8 +190,7 @@ func awaitInput() bool {
 		if err != nil {
 			return false
 		}
-		came, _ := unix.IoctlGetInt(0, unix.TIOCINQ)
-		if came > 0 || fds[1].Revents != 0 {
+		if hasQueuedBytes(0) || fds[1].Revents != 0 {
 			return true
 		}
 		if fds[0].Revents&^unix.POLLIN != 0 { // nobody writes to it any more

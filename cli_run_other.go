@@ -3,6 +3,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 )
@@ -16,6 +17,9 @@ func adoptOrphans() (changed <-chan os.Signal) { return nil }
 func collectOrphans(int) {}
 
 func stopWith(int) {}
+
+// watchInput fails, because only Linux reports that another process has read from a pipe.
+func watchInput() (arrived func() bool, err error) { return nil, errors.ErrUnsupported }
 
 // A systemd is only on Linux.
 type systemd struct{}

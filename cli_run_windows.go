@@ -50,8 +50,6 @@ func isAppended(f *os.File) bool {
 	return err == nil && end > 0
 }
 
-func awaitInput() bool { return false }
-
 // groupLeader is how confman is called to start a program in a process group of its own. Only a whole group can be sent Ctrl-Break, and in a new group
 // nobody hears of Ctrl-C until its first process wants to.
 const groupLeader = "confman: a program in a group"
