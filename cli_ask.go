@@ -194,6 +194,11 @@ func (r *remote) lookUp(path, id string) (changed int, revision uint64, err erro
 
 // each calls f for each item of a list, page by page.
 func each[T any](r *remote, path string, q url.Values, f func(item T) error, headers ...string) error {
+	return eachWithExtras(r, path, q, f, func(extras) {}, headers...)
+}
+
+// eachWithExtras is like each, and also calls onPage with the additional fields of every page.
+func eachWithExtras[T any](r *remote, path string, q url.Values, f func(item T) error, onPage func(extras), headers ...string) error {
 	for {
 		_, b, err := r.ask(http.MethodGet, path, q, nil, headers...)
 		if err != nil {
@@ -202,10 +207,12 @@ func each[T any](r *remote, path string, q url.Values, f func(item T) error, hea
 		var page struct {
 			Items      []T
 			Pagination struct{ NextCursor string }
+			extras
 		}
 		if err := decodeAnswer(b, &page); err != nil {
 			return err
 		}
+		onPage(page.extras)
 		for _, item := range page.Items {
 			if err := f(item); err != nil {
 				return err

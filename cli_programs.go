@@ -5,7 +5,9 @@ package main
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 	"text/tabwriter"
 	"time"
 )
@@ -21,9 +23,12 @@ func (c *cli) programs(args []string) error {
 	if len(args) != 1 {
 		return c.wrong()
 	}
-	all, err := c.programsWith(args[0], 0)
+	all, unread, err := c.programsWith(args[0], 0)
 	if err != nil {
 		return err
+	}
+	if len(unread) > 0 {
+		fmt.Fprintf(safeStderr, "confman: the list may be incomplete: %s\n", harmless(unreadMessage(unread)))
 	}
 	if len(all) == 0 {
 		fmt.Fprintf(safeStderr, "confman: no program is known that runs with %s; confman run %s -- COMMAND starts one\n", args[0], args[0])
@@ -38,14 +43,22 @@ func (c *cli) programs(args []string) error {
 }
 
 // programsWith asks which programs run with a namespace. The node answers once it has the revision.
-func (c *cli) programsWith(ns string, revision uint64) (all []runningProgram, err error) {
+// unread lists the nodes whose programs are missing from the result.
+func (c *cli) programsWith(ns string, revision uint64) (all []runningProgram, unread []string, err error) {
 	path, q := "/api/v1/namespaces/"+url.PathEscape(ns)+"/programs", url.Values{"limit": {"10000"}, "stale": {""}}
 	add := func(p runningProgram) error {
 		all = append(all, p)
 		return nil
 	}
-	err = each(&c.remote, path, q, add, "Confman-Min-Revision", strconv.FormatUint(revision, 10))
-	return all, err
+	addUnread := func(e extras) { unread = append(unread, e.UnreadNodes...) }
+	err = eachWithExtras(&c.remote, path, q, add, addUnread, "Confman-Min-Revision", strconv.FormatUint(revision, 10))
+	slices.Sort(unread)
+	return all, slices.Compact(unread), err
+}
+
+// unreadMessage names the nodes whose programs could not be read.
+func unreadMessage(nodes []string) string {
+	return "cannot read the programs connected to " + strings.Join(nodes, ", ")
 }
 
 // how says how a program stands.

@@ -21,8 +21,8 @@ func (c *cli) programsBefore(ns string) ([]runningProgram, error) {
 	if c.wait == 0 && !terminal(os.Stdout) {
 		return nil, nil
 	}
-	all, err := c.programsWith(ns, 0)
-	if c.wait == 0 || isMissing(err) { // a new namespace has none, and for a person this is not worth an error
+	all, _, err := c.programsWith(ns, 0) // an unread node must not block the change
+	if c.wait == 0 || isMissing(err) {   // a new namespace has none, and for a person this is not worth an error
 		return all, nil
 	}
 	return all, err
@@ -157,6 +157,7 @@ type tally struct {
 	pending []runningProgram // they start, or have not heard of it yet
 	waiting []runningProgram // for their turn
 	later   []runningProgram // jobs, which take it at their next start
+	unread  []string         // nodes whose programs could not be read
 }
 
 // newTally returns how programs stand with a revision. before are those that ran before it was made.
@@ -211,7 +212,7 @@ func (c *cli) awaitPrograms(ns string, revision uint64, before []runningProgram)
 	const moment = 5 * time.Second
 	end, complete := time.Now().Add(c.wait), time.Now()
 	for ; ; time.Sleep(500 * time.Millisecond) {
-		all, err := c.programsWith(ns, revision)
+		all, unread, err := c.programsWith(ns, revision)
 		if errors.Is(err, errUnreached) && time.Now().Before(end) {
 			complete = time.Now() // a node that starts again hears of its programs a moment later
 			continue
@@ -222,13 +223,14 @@ func (c *cli) awaitPrograms(ns string, revision uint64, before []runningProgram)
 		}
 
 		t = newTally(all, before, revision)
-		if t.gone == nil {
+		t.unread = unread
+		if t.gone == nil || len(unread) > 0 {
 			complete = time.Now()
 		}
 		waitsLonger := func(p runningProgram) bool { return p.Until != nil && p.Until.After(end) }
 		soon := slices.DeleteFunc(slices.Clone(t.waiting), waitsLonger)
 		mayComeBack := t.gone != nil && time.Since(complete) < moment
-		isSettled := len(t.pending)+len(soon) == 0 && !mayComeBack
+		isSettled := len(t.pending)+len(soon)+len(unread) == 0 && !mayComeBack
 		if len(t.failed) > 0 || isSettled || time.Now().After(end) {
 			return t, nil
 		}
@@ -252,6 +254,9 @@ func (t tally) failure() string {
 	}
 	if t.pending != nil {
 		reasons = append(reasons, "not yet: "+namesOf(t.pending))
+	}
+	if len(t.unread) > 0 {
+		reasons = append(reasons, unreadMessage(t.unread))
 	}
 	if reasons == nil {
 		return ""

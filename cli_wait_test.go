@@ -129,6 +129,32 @@ func TestWaitTurn(t *testing.T) {
 	s.fails(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
 }
 
+// TestWaitUnreadNode checks that -wait fails, and names the node, while a node's programs are
+// unknown. The change itself is applied.
+func TestWaitUnreadNode(t *testing.T) {
+	t.Parallel()
+	c, ns := startCluster(t, 3), "wait-unread"
+	leader := c.leader()
+	leader.put(t, ns, "LEVEL", "1")
+	down := c.nodes[0]
+	if down == leader {
+		down = c.nodes[1]
+	}
+	down.stop()
+
+	s := newShell(t, adminKey, leader)
+	s.fails2(t, 1, down.id, "set", ns, "LEVEL=2", "-wait", "1s")
+	if got := s.ok("get", ns, "LEVEL"); got != "2" {
+		t.Errorf("LEVEL = %q, want 2", got)
+	}
+	if code, _, log := s.call("", "programs", ns); code != 0 || !strings.Contains(log, down.id) {
+		t.Errorf("programs: exit status %d, %q; want 0 and a warning about %s", code, log, down.id)
+	}
+
+	down.start()
+	s.ok("set", ns, "LEVEL=3", "-wait", "5m")
+}
+
 // TestDurationFlags checks that every duration flag accepts the units that -revert accepts.
 func TestDurationFlags(t *testing.T) {
 	t.Parallel()

@@ -117,6 +117,8 @@ type extras struct {
 	Left     []string `json:"left,omitzero"`     // keys that were changed since, of a change that is taken back
 	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
 	Searched *int     `json:"searched,omitzero"` // how many entries a search has looked at
+
+	UnreadNodes []string `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
 }
 
 // A cursor says where the next page of a list begins. A client has it as base64url of

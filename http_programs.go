@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/go-json-experiment/json"
@@ -59,6 +60,11 @@ func parseProgramReport(text string) (s programReport, err error) {
 		until := s.Until.UTC()
 		s.Until = &until
 	}
+	// One time that JSON cannot encode would make the node's whole list unreadable.
+	isOutOfRange := func(t time.Time) bool { return t.Year() < 0 || t.Year() > 9999 }
+	if isOutOfRange(s.Since) || s.Until != nil && isOutOfRange(*s.Until) {
+		return s, errBadRequest.because("Confman-Running: since and until must be in the years 0 to 9999 (UTC)")
+	}
 	return s, nil
 }
 
@@ -74,7 +80,8 @@ func (s *server) listPrograms(c *call) error {
 	}
 
 	c.untimed = true // for nodes that do not answer
-	all := s.node.programsWith(c.r.Context(), c.ns)
+	all, unread := s.node.programsWith(c.r.Context(), c.ns)
+	p.also.UnreadNodes = unread
 	place := func(h heardProgram) string { return fmt.Sprintf("%020d %s %s %s", h.Revision, h.Name, h.Actor, h.ID) }
 	slices.SortFunc(all, func(a, b heardProgram) int { return cmp.Compare(place(a), place(b)) })
 

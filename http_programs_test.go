@@ -83,9 +83,11 @@ func TestPrograms(t *testing.T) {
 		`{"id":1}`:                               "wrong kind of value",
 		`{"id":"a","state":"gone"}`:              "state must be one of running",
 		`{"id":"a","state":"running","name":""}`: "name must have",
-		`{"id":"a","state":"running","name":"a\u001b[2J"}`:                        "control characters",
-		`{"id":"a","state":"running","name":"b` + "\u00fc" + `ro"}`:               "in ASCII",
-		`{"id":"a","state":"running","name":"` + strings.Repeat("a", 4096) + `"}`: "at most 4096 bytes",
+		`{"id":"a","state":"running","name":"a","until":"9999-12-31T23:59:59-01:00"}`: "years 0 to 9999",
+		`{"id":"a","state":"running","name":"a","since":"0000-01-01T00:00:00+01:00"}`: "years 0 to 9999",
+		`{"id":"a","state":"running","name":"a\u001b[2J"}`:                            "control characters",
+		`{"id":"a","state":"running","name":"b` + "\u00fc" + `ro"}`:                   "in ASCII",
+		`{"id":"a","state":"running","name":"` + strings.Repeat("a", 4096) + `"}`:     "at most 4096 bytes",
 	} {
 		if a := say(n, adminKey, report); a.status != http.StatusBadRequest || !strings.Contains(string(a.body), why) {
 			t.Errorf("the report %.60q: %v; want a 400 with %q", report, a, why)
@@ -135,4 +137,39 @@ func TestProgramsGone(t *testing.T) {
 			t.Errorf("a later program is not noted: %+v", found)
 		}
 	})
+}
+
+// TestProgramsBounded checks that the longest reports of one API key leave the node's list well
+// below the 16 MiB that a peer reads, and affect no other API key.
+func TestProgramsBounded(t *testing.T) {
+	t.Parallel()
+	var p programs
+	most := defaults().Limits.MaxStreamsPerKey
+	long := programReport{State: stateFailed, Name: strings.Repeat(`"`, 200), Reason: strings.Repeat(`"`, 1000)}
+	var leaves []func(bool)
+	for i := range most {
+		id := fmt.Sprintf("%064d", i)
+		// A report may also grow after it was admitted.
+		leaves = append(leaves, p.hear("app", "greedy", programReport{ID: id, Name: "a"}, most))
+		long.ID = id
+		leaves = append(leaves, p.hear("app", "greedy", long, most))
+	}
+	all := p.with("app")
+	if b, err := json.Marshal(all); err != nil || len(b) > 4<<20 || len(all) != most {
+		t.Errorf("%d programs take %d bytes (%v), want %d in at most 4 MiB", len(all), len(b), err, most)
+	}
+
+	isKeptWhole := func(ns, actor string) bool {
+		p.hear(ns, actor, long, most)
+		return p.with(ns)[0].Reason == long.Reason
+	}
+	if !isKeptWhole("other", "modest") {
+		t.Error("the report of another API key was shortened")
+	}
+	for _, leave := range leaves[2:] {
+		leave(true)
+	}
+	if !isKeptWhole("later", "greedy") {
+		t.Error("programs that are gone still count against the budget")
+	}
 }

@@ -109,6 +109,9 @@ func (s questionStream) Addr() net.Addr { return nodeAddr(s.id) }
 // askTime bounds one question to another node.
 const askTime = time.Second
 
+// errUnknownQuestion means that the other node runs a version without the requested path.
+var errUnknownQuestion = errors.New("request not supported by this version")
+
 // ask puts a question to another node and decodes its answer into to.
 func ask(ctx context.Context, by http.RoundTripper, id, path string, to any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+id+path, nil)
@@ -123,6 +126,9 @@ func ask(ctx context.Context, by http.RoundTripper, id, path string, to any) err
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 16<<20))
 	if err != nil {
 		return fmt.Errorf("ask node %s: %w", id, err)
+	}
+	if resp.StatusCode == http.StatusNotFound {
+		return fmt.Errorf("ask node %s: %w", id, errUnknownQuestion)
 	}
 	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("node %s answers: %s", id, bytes.TrimSpace(b))

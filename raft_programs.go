@@ -4,17 +4,20 @@ package main
 
 import (
 	"context"
+	"errors"
 	"net/url"
+	"slices"
 	"sync"
 	"time"
 )
 
 // programs are those that have told this node how they stand.
 type programs struct {
-	mu      sync.Mutex // guards the rest
-	heard   map[runID]*heardProgram
-	byActor map[string]int // how many of them
-	swept   time.Time      // when those were forgotten that are gone
+	mu        sync.Mutex // guards the rest
+	heard     map[runID]*heardProgram
+	byActor   map[string]int // how many of them
+	textBytes map[string]int // the sum of their textSize, by actor
+	swept     time.Time      // when those were forgotten that are gone
 }
 
 // A runID is one run of a program with a namespace. The actor is part of it, so nobody speaks for the program of somebody else.
@@ -31,6 +34,16 @@ type heardProgram struct {
 
 // goneAfter is how long a program is remembered that has ceased to ask.
 const goneAfter = 15 * time.Second
+
+// reportTextBudget is how many bytes of names and reasons a node keeps in full for one actor.
+// Further reports are shortened rather than dropped, so that -wait still sees every program. With
+// the default Limits.MaxStreamsPerKey, one actor then fills about a quarter of what ask reads.
+const reportTextBudget = 512 << 10
+
+// shortNameBytes is the length to which a name is cut once reportTextBudget is used up.
+const shortNameBytes = 32
+
+func (s programReport) textSize() int { return len(s.Name) + len(s.Reason) }
 
 func (h *heardProgram) isGone() bool { return h.waits == 0 && time.Since(h.at) > goneAfter }
 
@@ -58,6 +71,11 @@ func (p *programs) hear(ns, actor string, s programReport, most int) (leave func
 			s.Since = h.Since
 		}
 	}
+	others := p.textBytes[actor] - h.textSize()
+	if others+s.textSize() > reportTextBudget {
+		s.Name, s.Reason = clip(s.Name, shortNameBytes), ""
+	}
+	p.textBytes[actor] = others + s.textSize()
 	h.programReport, h.at = s, now
 	h.waits++
 	return func(isGone bool) {
@@ -74,6 +92,7 @@ func (p *programs) hear(ns, actor string, s programReport, most int) (leave func
 func (p *programs) sweep() {
 	if p.heard == nil {
 		p.heard, p.byActor = map[runID]*heardProgram{}, map[string]int{}
+		p.textBytes = map[string]int{}
 	}
 	if time.Since(p.swept) < goneAfter {
 		return
@@ -88,10 +107,12 @@ func (p *programs) sweep() {
 
 // forget removes a program. mu is held.
 func (p *programs) forget(id runID) {
+	p.textBytes[id.actor] -= p.heard[id].textSize()
 	delete(p.heard, id)
 	p.byActor[id.actor]--
 	if p.byActor[id.actor] == 0 {
 		delete(p.byActor, id.actor)
+		delete(p.textBytes, id.actor)
 	}
 }
 
@@ -116,11 +137,11 @@ func (n *raftNode) answerPrograms(_ context.Context, q url.Values) (any, error) 
 }
 
 // programsWith returns the programs that run with a namespace, as all nodes know them that answer. Of a program that has gone to another node, the newest
-// word counts.
-func (n *raftNode) programsWith(ctx context.Context, ns string) []heardProgram {
+// word counts. unread lists the nodes whose programs could not be read.
+func (n *raftNode) programsWith(ctx context.Context, ns string) (all []heardProgram, unread []string) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	var mu sync.Mutex // guards newest
+	var mu sync.Mutex // guards newest and unread
 	newest := map[runID]heardProgram{}
 	add := func(found []heardProgram) {
 		mu.Lock()
@@ -141,17 +162,22 @@ func (n *raftNode) programsWith(ctx context.Context, ns string) []heardProgram {
 		wg.Go(func() {
 			var found []heardProgram
 			err := ask(ctx, n.network.asks.Load(), m.Id, "/programs?namespace="+url.QueryEscape(ns), &found)
-			if err == nil { // an older node does not know the question
+			switch {
+			case err == nil:
 				add(found)
+			case !errors.Is(err, errUnknownQuestion): // an older node keeps no list
+				mu.Lock()
+				defer mu.Unlock()
+				unread = append(unread, m.Id)
 			}
 		})
 	}
 	add(n.programs.with(ns))
 	wg.Wait()
 
-	var all []heardProgram
 	for _, h := range newest {
 		all = append(all, h)
 	}
-	return all
+	slices.Sort(unread)
+	return all, unread
 }
