@@ -175,6 +175,7 @@ func firstConfig() []byte {
 	me := cfg.self()
 	return fmt.Appendf(nil, `{
   "Cluster": {
+    "Bootstrap": "all",
     "Nodes": [
       {"Id": %q, "Address": %q, "ApiPort": %d, "RaftPort": %d}
     ]

@@ -180,6 +180,10 @@ grep 'name an address of this machine, too' said
 cat confman.json
 grep '"node1", "Address": "10.0.1.77", "ApiPort": 5002, "RaftPort": 5003' confman.json
 grep '"Join": true' confman.json
+grep '"Bootstrap": "all"' confman.json
+sed -i /Bootstrap/d confman.json
+./confman init 10.0.1.12
+[ "$(grep -c Bootstrap confman.json)" = 0 ]
 
 rm confman.json
 install -D -m 0640 -t /etc/confman "$REPOSITORY/deploy/package/confman.json"

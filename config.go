@@ -41,6 +41,8 @@ type config struct {
 		Secret  *string
 		Secrets []string
 		Join    bool // one of Nodes has data, so the others wait until it lets them in, as with -join
+		// Bootstrap is bootstrapAll, or empty if a quorum of empty nodes may form a new cluster.
+		Bootstrap string
 	}
 	Storage struct {
 		DataPath   string
@@ -82,6 +84,10 @@ type config struct {
 	secrets []nodeSecret   // the cluster's
 	proxies []netip.Prefix // TrustedProxies
 }
+
+// bootstrapAll is the value of Cluster.Bootstrap with which a new cluster forms only when every
+// listed node is reachable and empty.
+const bootstrapAll = "all"
 
 // A nodeConfig says where a node is reached.
 type nodeConfig struct {

@@ -67,6 +67,9 @@ func (c *config) checkCluster() error {
 	if c.Cluster.NodeId != "" && c.self().Id == "" {
 		return fmt.Errorf("Cluster.NodeId: %q is not one of Cluster.Nodes", c.Cluster.NodeId)
 	}
+	if b := c.Cluster.Bootstrap; b != "" && b != bootstrapAll {
+		return fmt.Errorf("Cluster.Bootstrap: invalid value %q; use %q or omit the field", b, bootstrapAll)
+	}
 	listen := c.Cluster.Listen
 	if listen == "" || net.ParseIP(listen) != nil {
 		return nil
@@ -247,6 +250,17 @@ func (c *config) readSecrets() ([]nodeSecret, error) {
 		all = append(all, s)
 	}
 	return all, nil
+}
+
+// bootstrapAdvice returns what -check prints about Cluster.Bootstrap, or "".
+func (c *config) bootstrapAdvice() string {
+	switch {
+	case c.Cluster.Bootstrap != "":
+		return "older versions reject Cluster.Bootstrap; remove it before a rollback"
+	case len(c.Cluster.Nodes) > 1 && !c.Cluster.Join:
+		return `a quorum of empty nodes can form a second cluster; add "Bootstrap": "all" to Cluster after upgrading every node, and remove it before a rollback`
+	}
+	return ""
 }
 
 // warn logs what is allowed in a configuration but unwise.

@@ -26,6 +26,7 @@ func TestMistakes(t *testing.T) {
 		{`"Principal"`, `"Princpal"`, "Auth.ApiKeys[0].Princpal: unknown member"},
 		{cluster, `"Forward": false, "forward": true, ` + cluster, "Cluster.forward: given twice"},
 		{cluster, `"Forward": "no", ` + cluster, "Cluster.Forward: wrong kind"},
+		{cluster, `"Bootstrap": "any", ` + cluster, "Cluster.Bootstrap: invalid value"},
 		{cluster, `"Forward": null, ` + cluster, "Cluster.Forward: null"},
 		{`"Auth": {`, `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "github", "Url": "https://token.actions.githubusercontent.com"}], `, "Auth.Issuers[0].Claims: missing"},
 		{cluster, `"members": ["10.0.1.10:5000"], ` + cluster, "Cluster.members: unknown member"},

@@ -148,7 +148,9 @@ func TestPrints(t *testing.T) {
 		if code != m.code || !regexp.MustCompile("^"+m.stdout+"$").MatchString(stdout) {
 			t.Errorf("%s: exit status %d and %q, want %d and %q", m.args, code, stdout, m.code, m.stdout)
 		}
-		if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
+		if code == 0 && strings.HasPrefix(m.args, "-check") {
+			names(t, stderr, `add "Bootstrap": "all"`, "before a rollback")
+		} else if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
 			t.Errorf("%s: standard error is %q", m.args, stderr)
 		}
 		names(t, stderr)

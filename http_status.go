@@ -76,6 +76,7 @@ func (s *server) whyNotReady(r readiness) string {
 	if why := n.membership.waitsFor.Load(); why != nil {
 		waitsFor = *why
 	}
+	conflict := n.histories.anyConflict()
 	switch {
 	case s.stage.Load() != serving:
 		return "shutting down"
@@ -83,6 +84,8 @@ func (s *server) whyNotReady(r readiness) string {
 		return cmp.Or(waitsFor, "starting")
 	case n.old.whyNotLead() != "":
 		return n.old.whyNotLead()
+	case conflict != nil && (r.LeaderID == "" || n.tooOld()):
+		return conflict.Error()
 	case n.membership.removed.Load():
 		return "this node was removed from the cluster; stop it, and to take it back start it with -join and an empty directory and add it again"
 	case r.LeaderID == "":

@@ -94,6 +94,9 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 				fmt.Fprintf(safeStderr, "confman: no token of %s will count, because its PublicKeys cannot be read: %v\n", i.Name, err)
 			}
 		}
+		if advice := cfg.bootstrapAdvice(); advice != "" {
+			fmt.Fprintf(safeStderr, "confman: %s\n", advice)
+		}
 		fmt.Fprintf(stdout, "%s is right for node %s\n", cfg.file, cfg.Cluster.NodeId)
 		if len(cfg.Auth.Issuers) > 0 {
 			fmt.Fprintf(stdout, "tokens must be made for %s\n", cfg.Auth.Url)

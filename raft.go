@@ -42,12 +42,13 @@ type raftNode struct {
 	proposals   chan *proposal
 	leadingTerm atomic.Uint64 // the term in which this node leads and has applied all that earlier leaders committed
 
-	clock      clock       // by which the cluster goes while this node leads
-	identity   dirIdentity // of the data directory
-	membership membership  // who belongs to the cluster
-	fresh      freshness   // how old this node's state can be
-	old        oldCluster  // that goes on beside this one
-	programs   programs    // that run with the settings
+	clock      clock         // by which the cluster goes while this node leads
+	identity   dirIdentity   // of the data directory
+	membership membership    // who belongs to the cluster
+	fresh      freshness     // how old this node's state can be
+	histories  peerHistories // which peers have a different history
+	old        oldCluster    // that goes on beside this one
+	programs   programs      // that run with the settings
 
 	ctx   context.Context // ends when the node stops
 	stop  context.CancelFunc

@@ -29,6 +29,7 @@ import (
 //	/node       how are you: a report
 //	/revision   your revision while you lead, see confirmedRevision
 //	/join       call me, if I am a member, see answerJoin
+//	/keycount   the number of keys in the store
 //	/room       have you room for a snapshot of so many bytes: "", or why not
 //	/programs   which programs run with a namespace and wait at your API
 //
@@ -38,6 +39,7 @@ func (n *raftNode) serveQuestions(api http.Handler) error {
 	questions.HandleFunc("GET /node", n.answering(n.answerNode))
 	questions.HandleFunc("GET /revision", n.answering(n.answerRevision))
 	questions.HandleFunc("GET /join", n.answering(n.answerJoin))
+	questions.HandleFunc("GET /keycount", n.answering(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
 	questions.HandleFunc("GET /room", n.answering(n.answerRoom))
 	questions.HandleFunc("GET /programs", n.answering(n.answerPrograms))
 	all := func(w http.ResponseWriter, r *http.Request) {
@@ -83,7 +85,7 @@ func (n *raftNode) answering(answer func(context.Context, url.Values) (any, erro
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
-		json.MarshalWrite(w, v) // who asks notices half an answer
+		json.MarshalWrite(w, v, replaceInvalidUTF8) // who asks notices half an answer
 	}
 }
 

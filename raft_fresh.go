@@ -167,7 +167,16 @@ func (n *raftNode) askRevision(leader, path string) (uint64, error) {
 
 	var said leaderReport
 	asked := time.Now()
+	// Read the local revision first. By the time the response arrives, a healthy follower may have
+	// applied more than the leader reported.
+	applied := n.store.at().Revision
 	if err := ask(ctx, n.network.asks.Load(), leader, path, &said); err != nil {
+		return 0, err
+	}
+	if said.Revision < applied {
+		err := fmt.Errorf("this node has committed changes that the cluster lacks: it is at revision %d, but leader %s is at revision %d",
+			applied, leader, said.Revision)
+		n.disk.halt(fmt.Errorf("%w; %s", err, keepOrRejoin))
 		return 0, err
 	}
 	n.fresh.clock.Store(&clockReading{leader, said.Time, time.Now()})
@@ -288,6 +297,9 @@ func (n *raftNode) askMajority(term uint64) error {
 func (n *raftNode) termOf(ctx context.Context, id string, own uint64) (uint64, error) {
 	if id == n.id {
 		return own, nil
+	}
+	if err := n.histories.conflict(id); err != nil {
+		return 0, err // its term is that of another cluster
 	}
 	question, _ := n.fresh.terms.LoadOrStore(id, new(shared))
 	return question.(*shared).do(ctx, func() (uint64, error) {

@@ -9,7 +9,9 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -59,6 +61,7 @@ const formMoment = 3 * time.Second
 // A survey is what an empty node knows when it decides how to begin.
 type survey struct {
 	joins    bool              // it was started with -join, so it never forms a cluster
+	needsAll bool              // Cluster.Bootstrap is "all"
 	isCalled bool              // some node counts this one as a member of its cluster
 	isLate   bool              // the others have had enough time to answer
 	hadData  bool              // a node had data when this one asked before
@@ -69,7 +72,7 @@ type survey struct {
 // askAround asks the other nodes what they have. began is when this node asked first.
 func (n *raftNode) askAround(began time.Time) survey {
 	moment := max(formMoment, 3*time.Duration(n.cfg.Cluster.LowerElectionTimeout)*time.Millisecond)
-	s := survey{joins: n.cfg.join, listed: ids(n.configuredNodes())}
+	s := survey{joins: n.cfg.join, needsAll: n.cfg.Cluster.Bootstrap == bootstrapAll, listed: ids(n.configuredNodes())}
 
 	// The order of these two counts. A node forms a cluster first and calls its members afterwards. So if a listed node
 	// has called before it is asked, its report shows the cluster.
@@ -111,12 +114,17 @@ func (s survey) decide() (next beginning, why string) {
 	// Nobody who answers has older data. Those that have formed a cluster did so with the same members.
 	allAnswer := len(s.reports) == len(s.listed)
 	mostAnswer := len(s.reports) > len(s.listed)/2
-	needNotWait := !s.hadData && (s.isLate || isForming)
+	needNotWait := !s.needsAll && !s.hadData && (s.isLate || isForming)
 	if allAnswer || mostAnswer && needNotWait {
 		return formCluster, ""
 	}
 	if s.hadData {
 		return waitForOthers, "this node's directory is empty, but another node had data: waiting until all nodes answer"
+	}
+	if s.needsAll {
+		silent := slices.DeleteFunc(slices.Clone(s.listed), func(id string) bool { return s.reports[id].Holds != "" })
+		return waitForOthers, fmt.Sprintf(`this node's directory is empty, and Cluster.Bootstrap is "all": waiting for %s; `+
+			"if this node had data, check that its volume is mounted", strings.Join(silent, ", "))
 	}
 	return waitForOthers, "this node's directory is empty: waiting until the other nodes have said whether they have data"
 }

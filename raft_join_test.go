@@ -33,6 +33,11 @@ func TestDecide(t *testing.T) {
 		{"all", survey{}, []report{empty, empty, empty}, formCluster, ""},
 		{"all, and one is ahead", survey{}, []report{empty, formed, empty}, formCluster, ""},
 		{"two, and one has started", survey{}, []report{empty, started, {}}, formCluster, ""},
+		{"Bootstrap all, two for long", survey{needsAll: true, isLate: true}, []report{empty, empty, {}}, waitForOthers, "waiting for node3"},
+		{"Bootstrap all, one has started", survey{needsAll: true}, []report{empty, started, {}}, waitForOthers, "waiting for node3"},
+		{"Bootstrap all, peers are forming", survey{needsAll: true}, []report{empty, started, formed}, formCluster, ""},
+		{"Bootstrap all, one has data", survey{needsAll: true}, []report{empty, {}, data}, askLeader, "node3 has data"},
+		{"Bootstrap all, -join", survey{needsAll: true, joins: true}, []report{empty, empty, empty}, waitForOthers, "-join"},
 		{"one has data", survey{isLate: true}, []report{empty, empty, data}, askLeader, "node3 has data"},
 		{"one has data, one forms", survey{isCalled: true}, []report{empty, started, data}, askLeader, "node3 has data"},
 		{"called by a stranger", survey{isCalled: true, isLate: true}, []report{empty, empty, empty}, waitForOthers, "not in Cluster.Nodes"},
@@ -203,4 +208,27 @@ func TestEmptyDirectory(t *testing.T) {
 	if text := n.logged(); strings.Count(text, `level=WARN msg="the data directory was empty`) != 1 {
 		t.Errorf("the log does not say once that the directory was empty:\n%s", text)
 	}
+}
+
+// TestBootstrapAll checks that two nodes that lost their data wait for the third instead of
+// forming a second cluster.
+func TestBootstrapAll(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, quick, with("Cluster", "Bootstrap", "all"))
+	c.nodes[0].put(t, "app", "k", "v")
+	c.converge()
+	c.stop()
+	empty, survivor := c.nodes[:2], c.nodes[2]
+	for _, n := range empty {
+		n.wipe()
+		n.start()
+	}
+	for _, n := range empty {
+		n.says(t, http.StatusServiceUnavailable, `Cluster.Bootstrap is "all": waiting for node3;`)
+	}
+	survivor.start()
+	for _, n := range empty {
+		n.says(t, http.StatusServiceUnavailable, "node node3 has data")
+	}
+	c.stop()
 }

@@ -155,7 +155,7 @@ func (l *raftLog) DeleteRange(min, max uint64) error {
 		return err
 	}
 	if applied := l.applied(); max == last && min <= applied {
-		err := fmt.Errorf("the leader has other entries in its log from %d on, but this node has applied entry %d: other nodes have lost confirmed changes", min, applied)
+		err := fmt.Errorf("this node has committed changes that the cluster lacks: it has applied entry %d, but the leader's log differs from entry %d", applied, min)
 		l.disk.halt(fmt.Errorf("%w; %s", err, keepOrRejoin))
 		return err
 	}

@@ -260,23 +260,17 @@ func TestOldCopy(t *testing.T) {
 	copyDir(old, restored.data)
 
 	// Whoever led last has the newest log, and would have the others end. So the next leader has a later term, as after many elections.
-	logs, err := openRaftLog(newDisk(restored.data, 0, slog.New(slog.DiscardHandler), nil), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(logs.SetUint64([]byte("CurrentTerm"), before.Term+100), logs.db.Close()); err != nil {
-		t.Fatal(err)
-	}
+	restored.setTerm(before.Term + 100)
 	restored.start()
 	off.start()
 	elected(t, []*node{restored, off})
 
 	faithful.start()
-	names(t, faithful.fails(t), "other nodes have lost confirmed changes", "from its backup", "move this node's data directory away")
+	names(t, faithful.fails(t), "committed changes that the cluster lacks", "from its backup", "move this node's data directory away")
 
 	// What it had is still there.
 	faithful.start()
-	names(t, faithful.fails(t), "other nodes have lost confirmed changes")
+	names(t, faithful.fails(t), "committed changes that the cluster lacks")
 	faithful.wipe()
 	faithful.start()
 	c.ready()

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -247,6 +248,7 @@ func (n *raftNode) tendMembers() error {
 		looked = time.Now()
 
 		reports := n.askNodes(n.ctx, ids(all), 0)
+		maps.DeleteFunc(reports, func(id string, _ report) bool { return n.histories.conflict(id) != nil })
 		n.membership.reports.Store(&reports)
 		n.handOverIfFull(reports)
 		for _, m := range all {

@@ -46,6 +46,8 @@ type network struct {
 	called    atomic.Int64 // when another node's raft called before that, nanoseconds since 1970
 	receiving atomic.Bool  // raft receives a snapshot
 
+	raftAccepted atomic.Pointer[time.Time] // when the latest Raft connection was accepted
+
 	ring   atomic.Pointer[keyring]        // nil: plain text
 	asks   atomic.Pointer[http.Transport] // for questions
 	writes atomic.Pointer[http.Transport] // for writes that are passed on

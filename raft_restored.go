@@ -145,7 +145,7 @@ func (n *raftNode) foreign(rpc raft.RPC) error {
 		return errVotesAlone
 	}
 	if n.couldBeSecond() {
-		n.hearOld(string(rpc.Command.(raft.WithRPCHeader).GetRPCHeader().ID))
+		n.hearOld(sender(rpc))
 	}
 	return fmt.Errorf("node %s alone has a vote in its cluster, and follows nobody", n.id)
 }

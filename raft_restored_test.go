@@ -169,7 +169,7 @@ func TestUnusedServer(t *testing.T) {
 	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expects = []string{"the cluster before this one goes on", "refused a leader of another cluster", "another node's trail differs"}
+	c.expects = []string{"the cluster before this one goes on", "refused a leader of another cluster", "different history"}
 	lost := c.nodes[0]
 	c.nodes[1].put(t, "app", "k", "v")
 	lost.kill()

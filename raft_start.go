@@ -184,7 +184,7 @@ func (n *raftNode) startRaft() error {
 	}
 	for _, task := range []func() error{
 		n.endCatchingUp, n.watchOldCluster, n.watchLeadership, n.runProposals, n.proveFreshness, n.watchMembership, n.tendMembers,
-		n.compareHashes, n.takeBackDue, n.trimTrail, n.watchLog,
+		n.watchHistories, n.takeBackDue, n.trimTrail, n.watchLog,
 	} {
 		n.startTask(task)
 	}

@@ -8,6 +8,7 @@
 //	guardedTransport.check (commit)         a follower applies entries of its own that were never committed          raft looks at what the leader has sent
 //	guardedTransport.check (vote)           a node that has lost its disk votes for one that lacks changes           never
 //	raftNode.foreign                        a node of the cluster before a restore mixes its log into this one       raft names its cluster in each call
+//	raftNode.checkHistory                   the logs of two clusters with the same node IDs are merged               raft names its cluster in each call
 //	raftLog.Set                             a node that is killed while it votes can vote twice in one term          issue 661 is mended
 //	raftLog.DeleteRange                     a node forgets what it has applied, because others have lost it          never
 //	raftLog.closeGap                        after a snapshot the log has a gap, and the next start panics            raft deletes older entries then
@@ -39,6 +40,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -52,13 +54,13 @@ type guardedTransport struct {
 	votes *raft.NetworkTransport // for calls whose connection must be new
 	rpcs  chan raft.RPC          // what raft gets to see
 
-	warned time.Time // when a leader of another cluster was logged last
+	warned atomic.Int64 // when a leader of another cluster was last logged, in Unix nanoseconds
 }
 
 // openTransport returns raft's transport over this node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
-		Stream: newRaftStream(n.network),
+		Stream: newRaftStream(n.network, n.checkHistory),
 		Logger: log,
 		// One request at a time: with pipelining a rejected append can stop replication while heartbeats look healthy.
 		// Measured here it gains nothing.
@@ -70,7 +72,7 @@ func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 
 	// Raft keeps connections, and all those to a node that was started again since are broken. A vote that fails by
 	// that would cost an election timeout.
-	conf.Stream = callingStream{newRaftStream(n.network)}
+	conf.Stream = callingStream{newRaftStream(n.network, n.checkHistory)}
 	conf.MaxPool = 0
 	return guardTransport(entries, raft.NewNetworkTransportWithConfig(&conf), n)
 }
@@ -115,11 +117,14 @@ func (t *guardedTransport) pass(rpc raft.RPC) {
 func (t *guardedTransport) check(rpc raft.RPC) error {
 	if err := t.n.foreign(rpc); err != nil {
 		isNews := err != errVotesAlone && !t.n.couldBeSecond()
-		if isNews && time.Since(t.warned) > 10*time.Second {
-			t.warned = time.Now()
+		if isNews && time.Since(time.Unix(0, t.warned.Load())) > 10*time.Second {
+			t.warned.Store(time.Now().UnixNano())
 			t.n.log.Error("refused a leader of another cluster: find out which of the two has your data, and start the nodes of the other one with empty directories",
-				"from", string(rpc.Command.(raft.WithRPCHeader).GetRPCHeader().ID), "error", err)
+				"from", sender(rpc), "error", err)
 		}
+		return err
+	}
+	if err := t.n.checkCaller(sender(rpc)); err != nil {
 		return err
 	}
 	switch cmd := rpc.Command.(type) {
@@ -137,6 +142,11 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 		return t.n.disk.takes(uint64(cmd.Size))
 	}
 	return nil
+}
+
+// sender returns the ID of the node that sent an RPC.
+func sender(rpc raft.RPC) string {
+	return string(rpc.Command.(raft.WithRPCHeader).GetRPCHeader().ID)
 }
 
 // refuse answers a call that raft does not see.
@@ -166,7 +176,7 @@ func (t *guardedTransport) standForElection() {
 // heartbeat goes through the main loop.
 func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
-		if err := t.n.foreign(rpc); err != nil {
+		if err := t.check(rpc); err != nil {
 			refuse(rpc, err)
 			return
 		}
@@ -210,7 +220,9 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 		m, isMember := t.n.member(string(id))
 		hasJoined := m.voter || !m.bare
 		var err error
-		if hasJoined {
+		if conflict := t.n.histories.conflict(m.Id); conflict != nil {
+			err = notReached(m.Id, conflict)
+		} else if hasJoined {
 			err = t.NetworkTransport.AppendEntries(id, to, args, resp)
 		} else {
 			err = notReached(m.Id, errors.New("it has not joined since the cluster was made from a backup"))
@@ -267,11 +279,12 @@ type raftStream struct {
 	*network
 	ended context.Context // when raft has closed it
 	end   context.CancelFunc
+	admit func(ctx context.Context, id string) error // decides whether Raft may use a new connection
 }
 
-func newRaftStream(nw *network) raftStream {
+func newRaftStream(nw *network, admit func(context.Context, string) error) raftStream {
 	ended, end := context.WithCancel(context.Background())
-	return raftStream{nw, ended, end}
+	return raftStream{nw, ended, end, admit}
 }
 
 // Close implements net.Listener.
@@ -285,7 +298,16 @@ func (s raftStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	id, _, _ := strings.Cut(string(to), "@")
-	return s.dial(ctx, "raft", id)
+	c, err := s.dial(ctx, "raft", id)
+	if err != nil {
+		return nil, err
+	}
+	// Checking after the dial ensures that the outcome applies to the process behind c.
+	if err := s.admit(ctx, id); err != nil {
+		c.Close()
+		return nil, notReached(id, err)
+	}
+	return c, nil
 }
 
 // Accept implements net.Listener.
@@ -294,6 +316,7 @@ func (s raftStream) Accept() (net.Conn, error) {
 	if err != nil {
 		<-s.ended.Done() // until then raft would log it, and ask again
 	}
+	s.raftAccepted.Store(new(time.Now()))
 	return leaderConn{c, s.network}, err
 }
 

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"io"
 	"log/slog"
@@ -139,7 +140,7 @@ func TestStandingLeader(t *testing.T) {
 	half, stop := io.Pipe()
 	defer stop.Close()
 	go func() {
-		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: newRaftStream(p), Logger: hclog.NewNullLogger(), Timeout: patience})
+		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: newRaftStream(p, func(context.Context, string) error { return nil }), Logger: hclog.NewNullLogger(), Timeout: patience})
 		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
 	}()
 	if _, err := stop.Write(make([]byte, 500)); err != nil {

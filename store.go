@@ -250,6 +250,20 @@ func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 	return h, ok, err
 }
 
+// keyCount returns the number of keys in all namespaces.
+func (s *store) keyCount() (keys uint64, err error) {
+	err = s.view(func(v *view) error {
+		for ns, err := range v.namespaces("", "") {
+			if err != nil {
+				return err
+			}
+			keys += ns.Keys
+		}
+		return nil
+	})
+	return keys, err
+}
+
 // waitFor waits until the store has applied revision rev. It returns false if ctx ends before that.
 func (s *store) waitFor(ctx context.Context, rev uint64) bool {
 	return s.until(ctx, func(p *position) bool { return p.Revision >= rev })
