@@ -5,17 +5,17 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
-	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
+	"math"
+	"net"
+	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"time"
-	"unicode"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
@@ -118,215 +118,6 @@ func highestFirst(rights []right) []right {
 	return rights
 }
 
-// An apiKey is a key as the state has it if it was made through the API: its JSON is stored. Only the digest of the key itself is kept.
-// Keys of the configuration file become the same, see keyConfig. They are how a cluster begins, and the API shows them and does not change them.
-type apiKey struct {
-	Name string `json:"name"`
-	keyRights
-	Digest string   `json:"digest"`       // SHA-256 in hex
-	Old    []oldKey `json:"old,omitzero"` // what the key was before it was rotated
-
-	Person *person `json:"person,omitzero"` // whose logins are the key; Old has them
-
-	inFile bool // of this node
-}
-
-// keyRights are what a key may do, as requests, answers, events and the state have them.
-type keyRights struct {
-	Role       string   `json:"role"`
-	Principal  string   `json:"principal"`
-	Namespaces patterns `json:"namespaces"` // null: all
-	NotAfter   *string  `json:"notAfter"`   // null: the key does not expire
-
-	Reads patterns `json:"reads,omitzero"` // a second right: what the key may also read
-
-	// In place of a text, tokens of an issuer may prove the key: those that say all of this.
-	Issuer string `json:"issuer,omitzero"`
-	Claims claims `json:"claims,omitzero"`
-}
-
-// rights are what the key may do, the highest right first.
-func (k keyRights) rights() []right {
-	all := []right{{roles[k.Role], k.Namespaces}}
-	if k.Reads != nil {
-		all = append(all, right{reader, k.Reads})
-	}
-	return highestFirst(all)
-}
-
-// isOfFormat1 reports whether the programs that write format 1 understand the key's name and what it may do, see command.
-func (k apiKey) isOfFormat1() bool {
-	endsOtherwise := func(pattern string) bool {
-		_, after, _ := strings.Cut(pattern, "*")
-		return after != ""
-	}
-	hasPlainName := !strings.ContainsAny(k.Name, "@+'") // else they could not remove it
-	return hasPlainName && k.Reads == nil && k.Issuer == "" && !slices.ContainsFunc(k.Namespaces, endsOtherwise)
-}
-
-// An oldKey works until its time.
-type oldKey struct {
-	Digest string    `json:"digest"`
-	Until  time.Time `json:"until"`
-}
-
-// check finds the first mistake in a key, which is called at. The error begins with the name of the member.
-func (k *apiKey) check(at string) error {
-	if k.Issuer != "" || k.Claims != nil {
-		if err := k.checkProof(at); err != nil {
-			return err
-		}
-	} else if _, err := k.digest(); err != nil {
-		return fmt.Errorf("%s.Key: %w", at, err)
-	}
-	if k.Principal == "" {
-		return fmt.Errorf("%s.Name: missing, and so is Principal; the audit trail needs one", at)
-	}
-	if strings.ContainsFunc(k.Principal, unicode.IsControl) {
-		return fmt.Errorf("%s.Principal: holds a control character", at)
-	}
-	if roles[k.Role] == public {
-		return fmt.Errorf("%s.Role: %q must be reader or admin", at, k.Role)
-	}
-
-	isForNone := k.Namespaces != nil && len(k.Namespaces) == 0
-	if isForNone && k.Person == nil {
-		return fmt.Errorf("%s.Namespaces: empty; leave it out for all namespaces, or remove the key", at)
-	}
-	if k.Reads != nil && len(k.Reads) == 0 {
-		return fmt.Errorf("%s.Reads: empty; leave it out, or write [\"*\"] for all namespaces", at)
-	}
-	if err := k.Namespaces.check(); err != nil {
-		return fmt.Errorf("%s.Namespaces%w", at, err)
-	}
-	if err := k.Reads.check(); err != nil {
-		return fmt.Errorf("%s.Reads%w", at, err)
-	}
-	if _, err := k.ends(); err != nil {
-		return fmt.Errorf("%s.NotAfter: %q is not a time such as 2027-01-31T00:00:00Z", at, *k.NotAfter)
-	}
-	return nil
-}
-
-// checkProof finds the first mistake in what tokens must say. The error begins like those of check.
-func (k *apiKey) checkProof(at string) error {
-	if k.Issuer == "" {
-		return fmt.Errorf("%s.Issuer: missing; name the one of Auth.Issuers who says the claims", at)
-	}
-	if err := k.Claims.check(); err != nil {
-		return fmt.Errorf("%s.Claims: %w", at, err)
-	}
-	if k.Principal != k.Name {
-		return fmt.Errorf("%s.Principal: a token says itself whose it is; leave it out", at)
-	}
-	return nil
-}
-
-// digest is the SHA-256 of the key as it is sent.
-func (k *apiKey) digest() (d [sha256.Size]byte, err error) {
-	b, err := hex.DecodeString(k.Digest)
-	if err != nil || len(b) != len(d) {
-		return d, errors.New("sha256: is not followed by the 64 hex digits of a digest")
-	}
-	if [sha256.Size]byte(b) == sha256.Sum256(nil) {
-		return d, errors.New("sha256: is followed by the digest of nothing; was a variable empty?")
-	}
-	return [sha256.Size]byte(b), nil
-}
-
-// ends returns when the key expires, or zero.
-func (k keyRights) ends() (time.Time, error) {
-	if k.NotAfter == nil {
-		return time.Time{}, nil
-	}
-	return time.Parse(time.RFC3339, *k.NotAfter)
-}
-
-// unlimited reports whether a key can do everything for ever, also while no issuer answers.
-func (k keyRights) unlimited() bool {
-	return k.Role == "admin" && k.Namespaces == nil && k.NotAfter == nil && k.Issuer == ""
-}
-
-// text is the key as events show it.
-func (k *apiKey) text() *string {
-	shown := struct {
-		keyRights
-		OldUntil *time.Time `json:"oldUntil,omitzero"`
-	}{keyRights: k.keyRights}
-	for _, old := range k.Old {
-		if shown.OldUntil == nil || shown.OldUntil.Before(old.Until) {
-			shown.OldUntil = &old.Until
-		}
-	}
-	b, _ := json.Marshal(shown) // strings that were checked
-	s := string(b)
-	return &s
-}
-
-// valid returns the keys that are let in at a time: the key itself, and what it was before, each with its own end.
-func (k apiKey) valid(now time.Time) []apiKey {
-	all := []apiKey{k}
-	all[0].Old = nil
-	end, _ := k.ends() // checked
-	for _, old := range k.Old {
-		if !now.Before(old.Until) {
-			continue
-		}
-		before := all[0]
-		before.Digest = old.Digest
-		if end.IsZero() || old.Until.Before(end) {
-			until := old.Until.Format(time.RFC3339Nano)
-			before.NotAfter = &until
-		}
-		all = append(all, before)
-	}
-	return all
-}
-
-// A keyConfig is a key in the configuration file.
-type keyConfig struct {
-	// Key is the key as it is sent, or sha256: and its digest in hex. Whoever sends the digest is not let in.
-	Key        string
-	Name       string
-	Principal  string // missing: the name
-	Role       string
-	Namespaces []string // missing: all
-	Reads      []string // what the key may also read
-	NotAfter   *string  // RFC 3339; missing: the key does not expire
-}
-
-// hashed is the prefix of a Key that is a digest.
-const hashed = "sha256:"
-
-// isPlaintext reports whether the file holds the key itself.
-func (k keyConfig) isPlaintext() bool {
-	return len(k.Key) < len(hashed) || !strings.EqualFold(k.Key[:len(hashed)], hashed)
-}
-
-// check finds the first mistake in a key, which stands in the file at the place at.
-func (k keyConfig) check(at string) error {
-	isPrintable := !strings.ContainsFunc(k.Key, func(r rune) bool { return r < ' ' || r > '~' })
-	if k.Key == "" || strings.TrimSpace(k.Key) != k.Key || !isPrintable {
-		return fmt.Errorf("%s.Key: missing, or not printable ASCII as a header needs", at)
-	}
-	return k.apiKey().check(at)
-}
-
-// apiKey is the key as all others are.
-func (k keyConfig) apiKey() *apiKey {
-	key := &apiKey{
-		Name:      k.Name,
-		keyRights: keyRights{Role: k.Role, Principal: cmp.Or(k.Principal, k.Name), Namespaces: k.Namespaces, Reads: k.Reads, NotAfter: k.NotAfter},
-		inFile:    true,
-	}
-	if k.isPlaintext() {
-		key.Digest = fmt.Sprintf("%x", sha256.Sum256([]byte(k.Key)))
-	} else {
-		key.Digest = strings.ToLower(k.Key[len(hashed):])
-	}
-	return key
-}
-
 // patterns are the namespaces of a right: names, which may have a star. nil is all. The package json would write that like an empty list, for none.
 type patterns []string
 
@@ -365,43 +156,178 @@ func (p patterns) MarshalJSONTo(to *jsontext.Encoder) error {
 	return json.MarshalEncode(to, []string(p))
 }
 
-// apiKeys returns the keys of the configuration file.
-func (c *config) apiKeys() (all []apiKey) {
-	for _, k := range c.Auth.ApiKeys {
-		all = append(all, *k.apiKey())
-	}
-	return all
-}
+// Who sends a request, and whether he may: an API key is looked up by its digest, and its role and namespaces are compared with the route's.
+// An address that sends many wrong keys is told to wait.
 
-// keygen prints a new key and its line for the configuration file, or a new secret.
-func keygen(w io.Writer, what string) error {
-	if what == "secret" {
-		_, err := fmt.Fprintln(w, base64.StdEncoding.EncodeToString(random256()))
+// A scope is what a route shows or changes. It decides where the caller needs the role.
+type scope int
+
+const (
+	wholeStore    scope = iota // all namespaces, or the cluster: everywhere
+	oneNamespace               // the namespace in the path: there
+	ownNamespaces              // only what the caller may see: somewhere
+	noNamespace                // no namespace: somewhere
+)
+
+// identify finds the caller, or returns why the caller may not use the route. An address that sends many wrong keys is
+// told to wait; a right key is always served.
+func (c *call) identify() error {
+	hasAllKeys := c.s.hasAllKeys.Load() // before the key is looked for
+	err := c.findCaller()
+	if errors.Is(err, errUnknownKey) && !hasAllKeys {
+		return errUnavailable.because("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
+	}
+	isWrongKey := errors.Is(err, errUnauthorized)
+	if !isWrongKey || !c.s.refused.failed(c.source()) {
 		return err
 	}
-	key := newKey()
-	_, err := fmt.Fprintf(w, "%s\n"+`{"Key": "%s%x", "Name": "what it is for", "Principal": "who@where", "Role": "reader"}`+"\n",
-		key, hashed, sha256.Sum256([]byte(key)))
-	return err
+	return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
 }
 
-// newKey makes an API key.
-func newKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
-
-// random256 is 256 random bits.
-func random256() []byte {
-	b := make([]byte, 32)
-	rand.Read(b)
-	return b
+// tooMany tells an address to wait.
+func (c *call) tooMany(why string) error {
+	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(refusalTime / time.Second))}
+	return errTooMany.because("%s", why)
 }
 
-// A keyRow is a key as the API shows it.
-type keyRow struct {
-	Name string `json:"name"`
-	keyRights
-	Source   string  `json:"source"`   // cluster or file
-	LastUsed *string `json:"lastUsed"` // on this node, since its start; null: never
+// findCaller finds the caller by the API key, and returns why he may not use the route. It does not look at what exists.
+func (c *call) findCaller() (err error) {
+	need := c.route.role
+	if need == public {
+		return nil
+	}
+	c.who, err = c.s.identify(c.r)
+	if err != nil {
+		return err
+	}
+	why := ""
+	switch {
+	case !c.who.maySomewhere(need):
+		why = "this key is a reader's; the request needs an admin's"
+	case c.route.scope == wholeStore && !c.who.mayEverywhere(need):
+		why = "this key is limited to some namespaces; the request needs one that is not"
+	case c.route.scope == oneNamespace && need == admin && !c.who.may(need, c.ns) && c.who.may(reader, c.ns):
+		why = "this key may only read this namespace; the request needs an admin's"
+	case c.route.scope == oneNamespace && !c.who.may(need, c.ns):
+		why = "this key is limited to other namespaces; use another key"
+	default:
+		return nil
+	}
+	if isLogin := c.who.through != nil && !c.who.isToken; isLogin {
+		why += "; if somebody has let you in since you signed in, sign in again"
+	}
+	return errForbidden.because("%s", why)
+}
 
-	// Through are the keys whose rights somebody has who has signed in. Of other keys it is missing.
-	Through []string `json:"through,omitzero"`
+// stillAllowed returns why a request may not go on, if its key is not what it was when the request came.
+func (c *call) stillAllowed() error {
+	ctx := c.who.ctx
+	if ctx == nil || ctx.Err() == nil {
+		return nil
+	}
+	return c.findCaller()
+}
+
+// lasts is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
+// nothing new, and comes back with another one.
+func (k caller) lasts() time.Duration {
+	if !k.isToken {
+		return math.MaxInt64
+	}
+	left := time.Until(k.notAfter)
+	if left <= 0 { // it still counts, but a client that comes back with it must not ask again and again
+		left += clockSkew
+	}
+	return min(left, publicKeysTime) // its public key may be withdrawn
+}
+
+// source is the address of the client, as far as it is proved.
+func (c *call) source() string {
+	peer, isPassedOn := c.r.Context().Value(betweenNodes{}).(*peerConn)
+	if !isPassedOn {
+		return c.s.cfg.clientIP(c.r)
+	}
+	said := c.r.Header[headerSource]
+	if peer.key != "" && len(said) == 1 && net.ParseIP(said[0]) != nil {
+		return said[0]
+	}
+	host, _, _ := net.SplitHostPort(peer.raw.RemoteAddr().String())
+	return host
+}
+
+const (
+	refusalTime = time.Minute
+	// failedLogins is how many logins of one address may fail in a minute. The issuer is asked for each one, with the secret that it has given this cluster.
+	failedLogins = 30
+	// refusalLines is how many refusals of one address, and requests without a key, are logged at Info in a minute.
+	refusalLines = 10
+	// maxAddresses bounds what is kept of a minute. All further addresses are counted as one.
+	maxAddresses = 1 << 16
+)
+
+// refusals count what was refused to each address, for a minute at a time.
+type refusals struct {
+	most int // wrong or missing keys of one address in a minute; more are answered with 429
+
+	mu    sync.Mutex // guards the rest
+	began time.Time  // the minute
+	of    map[netip.Prefix]*refused
+}
+
+// refused is what was refused to one address: keys, logins, and requests in the log.
+type refused struct{ keys, logins, lines int }
+
+// failed counts a wrong or missing key, and reports whether the address sent too many.
+func (r *refusals) failed(addr string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f := r.from(addr)
+	f.keys++
+	return f.keys > r.most
+}
+
+// beginsLogin counts a login as one that fails, and reports whether the address has too many of them.
+func (r *refusals) beginsLogin(addr string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f := r.from(addr)
+	f.logins++
+	return f.logins > failedLogins
+}
+
+// endsLogin takes back what beginsLogin has counted, because the login has not failed.
+func (r *refusals) endsLogin(addr string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f := r.from(addr)
+	f.logins = max(0, f.logins-1) // the minute may be another one
+}
+
+// worthLogging reports whether another refusal of an address, or request without a key, belongs in the log.
+func (r *refusals) worthLogging(addr string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f := r.from(addr)
+	f.lines++
+	return f.lines <= refusalLines
+}
+
+// from returns the counts of an address. For IPv6 that is its /64, which is what a machine is given. mu is held.
+func (r *refusals) from(addr string) *refused {
+	if time.Since(r.began) > refusalTime {
+		r.began = time.Now()
+		r.of = map[netip.Prefix]*refused{}
+	}
+	var source netip.Prefix
+	if a, err := netip.ParseAddr(addr); err == nil {
+		a = a.Unmap().WithZone("")
+		source, _ = a.Prefix(min(a.BitLen(), 64))
+	}
+	if r.of[source] == nil && len(r.of) >= maxAddresses {
+		source = netip.Prefix{}
+	}
+	if r.of[source] == nil {
+		r.of[source] = &refused{}
+	}
+	return r.of[source]
 }

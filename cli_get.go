@@ -7,12 +7,15 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
+	"text/tabwriter"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -351,4 +354,199 @@ func (c *cli) printLines(out *os.File, variables map[string]string, refOf func(n
 	}
 	_, err = io.WriteString(safeWriter{out}, text)
 	return err
+}
+
+// confman ls lists the namespaces, a line each.
+
+// namespacesThere returns the names of all namespaces that may be read. It ends at an error.
+func (c *cli) namespacesThere() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		each(&c.remote, "/api/v1/namespaces", url.Values{"limit": {"10000"}}, func(n namespace) error {
+			if !yield(n.Path) {
+				return errEnough
+			}
+			return nil
+		})
+	}
+}
+
+// list prints the namespaces.
+func (c *cli) list(args []string) error {
+	for i, prefix := range args { // shop* and shop/ mean the same
+		args[i] = strings.TrimRight(prefix, "*/")
+	}
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "NAMESPACE\tKEYS\tDESCRIPTION")
+	found := false
+	err := each(&c.remote, "/api/v1/namespaces", url.Values{"prefix": args, "limit": {"10000"}}, func(n namespace) error {
+		found = true
+		_, err := fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, harmless(strings.ReplaceAll(n.Description, "\n", " ")))
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if !found {
+		fmt.Fprintln(os.Stderr, "confman: there are no such namespaces; confman ls lists all, and confman set NS KEY=VALUE makes one")
+		return nil
+	}
+	return w.Flush()
+}
+
+// confman diff shows what differs between two namespaces, two moments, or two lists of layers.
+
+// diff prints what differs from one reference to another. It ends as the program diff does: 0 for none, 1 for some, 2 for trouble.
+func (c *cli) diff(args []string) error {
+	if len(args) != 2 {
+		return c.wrong()
+	}
+	if strings.Contains(args[0]+args[1], ",") {
+		return c.diffLayers(args[0], args[1])
+	}
+	differs := false
+	var same []string
+	q := url.Values{"diff": {args[0]}, "limit": {"10000"}}
+	err := each(&c.remote, configPath(args[1]), q, func(d difference) error {
+		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
+			same = append(same, d.Key)
+			return nil
+		}
+		fmt.Print(harmless(d.visible().text()))
+		differs = true
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	noteSameSecrets(same)
+	if differs {
+		return exitStatus(1)
+	}
+	return nil
+}
+
+// noteSameSecrets lists the secrets that differ only in their ciphertext.
+func noteSameSecrets(same []string) {
+	if same != nil {
+		fmt.Fprintf(safeStderr, "confman: the same secrets, sealed another time: %s\n", strings.Join(same, ", "))
+	}
+}
+
+// isSameSecret reports whether two values are secrets which this user can open, and have the same value.
+func isSameSecret(a, b string) bool {
+	if !isSealed(a) || !isSealed(b) {
+		return false
+	}
+	opened, err := openSecret(a)
+	return err == nil && isSame(b, opened)
+}
+
+// diffLayers is diff for what programs get of several namespaces.
+func (c *cli) diffLayers(old, new string) error {
+	oldLayers, err := c.layers(old)
+	if err != nil {
+		return err
+	}
+	newLayers, err := c.layers(new)
+	if err != nil {
+		return err
+	}
+	before, after := oldLayers.variables(), newLayers.variables()
+	var names, same []string
+	for _, name := range changedNames(before, after) {
+		if isSameSecret(before[name], after[name]) {
+			same = append(same, name)
+		} else {
+			names = append(names, name)
+		}
+	}
+	for _, name := range names {
+		if value, wasThere := before[name]; wasThere {
+			fmt.Print(harmless("- " + name + "=" + quote(visible(value)) + "\n"))
+		}
+		if value, isThere := after[name]; isThere {
+			fmt.Print(harmless("+ " + name + "=" + quote(visible(value)) + "\n"))
+		}
+	}
+	noteSameSecrets(same)
+	if len(names) > 0 {
+		return exitStatus(1)
+	}
+	return nil
+}
+
+// visible returns the difference as people see it.
+func (d difference) visible() difference {
+	for _, e := range []**entry{&d.From, &d.To} {
+		if *e != nil {
+			shown := **e
+			shown.Value = visible(shown.Value)
+			*e = &shown
+		}
+	}
+	return d
+}
+
+// Which settings dotenv libraries read differently from what confman get prints. A shell, systemd and docker compose read its lines as they are meant,
+// but the libraries do not agree with them, or with each other, about backslashes and $ in quotes. No form fits all, so the settings are named.
+
+// A dotenvReader is a library or program that reads lines NAME=VALUE in its own way.
+type dotenvReader struct {
+	name string
+	// misreads reports whether a value is read as another one, or makes the next setting be. quoted is how the value is printed.
+	misreads func(value, quoted string) bool
+}
+
+var dotenvReaders = []dotenvReader{
+	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
+	{"dotenv", func(value, quoted string) bool {
+		return strings.Contains(value, "\r") || quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
+	}},
+	{"godotenv", func(value, quoted string) bool {
+		return strings.Contains(value, "\r\n") || quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
+	}},
+	{"python-dotenv", func(value, quoted string) bool {
+		return strings.Contains(value, "\r") || braceVariable.MatchString(value) ||
+			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) || quoted[0] == '\'' && strings.Contains(value, `\\`)
+	}},
+	{"viper", misreadByViper},
+}
+
+// braceVariable matches what python-dotenv replaces, also in single quotes.
+var braceVariable = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
+
+// misreadByViper knows how viper looks for the quote that ends a value: in the first line without the blanks at its ends, and then in each other line.
+func misreadByViper(value, quoted string) bool {
+	isLong := len(quoted) > 64<<10-maxKey // with its name it is more than a line may have
+	if isLong || strings.Contains(value, "\r") || quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`)) {
+		return true
+	}
+	if quoted == value { // without quotes
+		return false
+	}
+	firstLine, _, hasLines := strings.Cut(quoted, "\n")
+	line := strings.TrimSpace(firstLine)
+	end := strings.LastIndex(strings.TrimSpace(line[1:]), quoted[:1])
+	endsHere := end >= 0 && line[end] != '\\'
+	return endsHere == hasLines || hasLines && (line != firstLine || strings.HasSuffix(value, `\`))
+}
+
+// noteMisread names the settings that a library reads differently, if one does.
+func noteMisread(variables map[string]string) {
+	var notes []string
+	for _, reader := range dotenvReaders {
+		var names []string
+		for _, name := range slices.Sorted(maps.Keys(variables)) {
+			value := variables[name]
+			if value != "" && reader.misreads(value, quote(value)) {
+				names = append(names, name)
+			}
+		}
+		if names != nil {
+			notes = append(notes, fmt.Sprintf("%s (%s)", reader.name, clip(strings.Join(names, ", "), 200)))
+		}
+	}
+	if notes != nil {
+		fmt.Fprintf(safeStderr, "confman: some settings mean something else to %s; confman run gives a program the settings themselves\n", strings.Join(notes, ", "))
+	}
 }

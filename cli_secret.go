@@ -4,12 +4,16 @@
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"net/http"
 	"net/url"
+	"os"
+	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -448,3 +452,198 @@ func (c *cli) reseal(args []string) error {
 	fmt.Fprintf(safeStderr, "confman: %s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters\n", recipients)
 	return nil
 }
+
+// set and edit ask whether to encrypt what looks like a password, before any node sees it. Whoever says yes first in a new namespace becomes the first
+// one who can open its secrets.
+
+// offerToSeal asks whether settings that look like passwords should be secrets, and returns the names of those that should. Where nobody can be asked, it
+// says how to seal them.
+func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names []string, err error) {
+	for name, value := range sent.values {
+		before, isThere := sent.there[name]
+		isOpenThere := isThere && before != "" && !isSealed(before)
+		if !isOpenThere && !isSealed(before) && !selected.has(name) && name != recipientsKey && looksLikePassword(name, value) {
+			names = append(names, name)
+		}
+	}
+	if names == nil {
+		return nil, nil
+	}
+	isRules, err := c.holdsRules(sent, ns)
+	if err != nil || isRules { // what a password must look like is none
+		return nil, err
+	}
+	slices.Sort(names)
+	list := strings.Join(names, ", ")
+	if c.yes || !canAsk() {
+		fmt.Fprintf(safeStderr, "confman: not encrypted, though they look like passwords: %s; -secret=%s encrypts them\n", list, strings.Join(names, ","))
+		return nil, nil
+	}
+
+	there, err := c.recipientsOf(ns, sent.values[recipientsKey])
+	if err != nil {
+		return nil, err
+	}
+	isSafe := sent.isNew || there.areStored()
+	after := "You and your programs can still read them."
+	switch {
+	case !isSafe:
+		after = fmt.Sprintf("Programs that run with %s start again only if they have a private key.", ns)
+	case there.areStored() && !there.hasOwn():
+		after = fmt.Sprintf("Whoever can open the secrets of %s can still read them, and you cannot.", ns)
+	}
+	yes, err := askOnTerminal(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, after), isSafe)
+	if err != nil || !yes {
+		return nil, err
+	}
+	return names, nil
+}
+
+// holdsRules reports whether a namespace has rules for others, or gets some by what is sent.
+func (c *cli) holdsRules(sent sealedFile, ns string) (bool, error) {
+	if sent.isNew || sent.values[rulesKey] != "" {
+		return sent.values[rulesKey] != "", nil
+	}
+	_, _, err := c.ask(http.MethodGet, configPath(ns, rulesKey), url.Values{"consistent": {""}}, nil)
+	if isMissing(err) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// firstRecipients returns the public keys for a namespace whose secrets nobody can open yet: this user's, for whom it makes a private key if he has none, and
+// those that the name always has.
+func (c *cli) firstRecipients(ns string) (recipients, error) {
+	all, err := c.people()
+	if err != nil {
+		return recipients{}, err
+	}
+	always := all.keysOf(nameAlways)
+	public, missing := ownPublicKeys()
+	if missing != nil && isContainer() && len(always) > 0 {
+		return newRecipients(ns, always)
+	}
+	if missing != nil && isContainer() {
+		return recipients{}, fmt.Errorf("nothing was changed: nobody can open secrets of %s yet, and a private key that is made here is lost with this container; "+
+			"call confman set on your own machine, or mount a key and name it in CONFMAN_AGE_KEY_FILE", ns)
+	}
+	if missing != nil {
+		file, err := makeOwnKey()
+		if err == nil {
+			public, err = ownPublicKeys()
+		}
+		if err != nil {
+			return recipients{}, fmt.Errorf("nothing was changed, because no private key can be kept here: %w", err)
+		}
+		fmt.Fprintf(safeStderr, "confman: your private key is in %s; keep a copy in a password manager, because without it the secrets are lost\n", file)
+	}
+	fmt.Fprintf(safeStderr, "confman: a program on another machine needs a private key too: call confman -keygen age there, and then here confman share %s NAME age1...\n", ns)
+
+	return newRecipients(ns, public, always)
+}
+
+// withoutRepeats joins lists of public keys.
+func withoutRepeats(lists ...[]string) (all []string) {
+	for _, key := range slices.Concat(lists...) {
+		if !slices.Contains(all, key) {
+			all = append(all, key)
+		}
+	}
+	return all
+}
+
+// canAsk reports whether somebody sits at the terminal to which this command prints.
+func canAsk() bool {
+	return os.Getenv("CI") == "" && terminal(os.Stdout) && terminal(os.Stderr) && inForeground()
+}
+
+// askOnTerminal asks a question on the terminal, also if standard input is a file. Enter means yes if enterIsYes, and otherwise it is no answer.
+func askOnTerminal(question string, enterIsYes bool) (yes bool, err error) {
+	name, choice := "/dev/tty", "[y/n]"
+	if runtime.GOOS == "windows" {
+		name = "CONIN$"
+	}
+	if enterIsYes {
+		choice = "[Y/n]"
+	}
+	tty, err := os.Open(name)
+	if err != nil {
+		return false, err
+	}
+	defer tty.Close()
+
+	lines := bufio.NewReader(tty)
+	for {
+		fmt.Fprintf(safeStderr, "confman: %s %s ", question, choice)
+		line, err := lines.ReadString('\n')
+		if err != nil {
+			fmt.Fprintln(os.Stderr)
+			return false, errors.New("nothing was changed")
+		}
+		answer := strings.ToLower(strings.TrimSpace(line))
+		switch {
+		case strings.HasPrefix(answer, "y"), answer == "" && enterIsYes:
+			return true, nil
+		case strings.HasPrefix(answer, "n"):
+			return false, nil
+		}
+	}
+}
+
+// Which settings look like passwords, by the name or by the value. console/password.js has the same rules for the page.
+
+// looksLikePassword reports whether a setting seems to hold a password that others should not read.
+func looksLikePassword(name, value string) bool {
+	value = strings.TrimSpace(value)
+	if isSealed(value) || value == sealedMark {
+		return false
+	}
+	if passwordInValue.MatchString(value) {
+		return true
+	}
+
+	words := nameOf("_" + wordInside.ReplaceAllString(name, "${1}_$2")) // each word begins with _
+	if !passwordName.MatchString(words) || strings.Contains(words, "_PUBLIC_") {
+		return false
+	}
+	return value != "" && !slices.Contains(switches, strings.ToLower(value)) && !otherValue.MatchString(value)
+}
+
+// wordInside is where a word begins in smtpPass.
+var wordInside = regexp.MustCompile(`([a-z0-9])([A-Z])`)
+
+// passwordName is for names that end with the word for a password. What follows it in others says that they are about one: TOKEN_TTL, SECRET_NAME.
+var passwordName = regexp.MustCompile(`(` +
+	`(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|API_?KEY)S?` +
+	`|_(DB)?(PASS|PWD|PW)` +
+	`|_SALT` +
+	`|_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|[A-Z]*CRYPT[A-Z]*)_?KEYS?` +
+	`)(_?V?[0-9]+|_(ACCESS|KEY|BASE|VALUE|OLD|NEW|PREVIOUS|TEST|DEV|STAGING|PROD|PRODUCTION))*$`)
+
+// passwordInValue is for values that say themselves what they are. A placeholder for a password, as ${DB_PASSWORD}, is none.
+var passwordInValue = regexp.MustCompile(
+	`://[^\s/?#:]*:[^\s/@$<{*][^\s/@]*@` + // in an address
+		`|:[^\s/@:"$<{*][^\s/@:"]*@(tcp|unix)\(` + // of a database in Go
+		`|\b([Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?[^\s"'&;$<{*%]` + // in a connection string
+		`|[?&](token|api_?key|access_token|secret|sig)=[\w%.-]{16}` + // in a webhook's address
+		`|hooks\.slack\.com/(services|workflows|triggers)/\w|discord(app)?\.com/api/webhooks/\d|\.webhook\.office\.com/webhook` +
+		`|-----BEGIN [A-Z ]*PRIVATE KEY|\bAGE-SECRET-KEY-|PuTTY-User-Key-File` +
+		`|\bcm_[\w-]{43}` + // an API key of Confman
+		`|[\w-]\.eyJ[\w-]{8,}\.[\w-]{8}` + // the end of a JSON Web Token
+		`|\b(gh[oprsu]|github_pat|npm|hf)_[A-Za-z0-9]{16}` +
+		`|\b(gl(pat|dt|rt|cbt|ptt|agent)-|xox[a-z]-|xapp-|pypi-AgE|dop_v1_|dckr_pat_|hvs\.|ya29\.|GOCSPX-|AIza|ABSK)[\w-]{16}` +
+		`|\b([rs]k_(live|test)_\w|whsec_\w|sk-[\w-]{5})[\w-]{15}|\bSG\.[\w-]{16,}\.[\w-]{16}` + // Stripe, OpenAI and others, SendGrid
+		`|^base64:[A-Za-z0-9+/]{43}=$`) // Laravel
+
+// switches are values that turn something on or off, in small letters.
+var switches = []string{"true", "false", "yes", "no", "on", "off", "enabled", "disabled", "null", "nil", "none", "undefined"}
+
+// otherValue is for what cannot be a password, although the name says so.
+var otherValue = regexp.MustCompile(`(?s)^(` +
+	`[-+]?[0-9][0-9.,_]*` +
+	`|([0-9]+(\.[0-9]+)?(ns|us|ms|[smhdwy]))+|[0-9]+ ?(second|minute|hour|day|week|month|year)s?|PT?[0-9]+[YMWDHS]` +
+	`|\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|\{\{.*\}\}|<[^>]*>` + // stands for another value
+	`|(~|\.\.?)?/[A-Za-z_.-]+(/.*)?|[A-Za-z]:\\.*|[\w./\\-]+\.(json|pem|key|crt|p12|pfx|jks|txt|ya?ml)` + // a file
+	`|[a-z][a-z0-9+.:-]*://.*|arn:.*` + // an address
+	`|(age1|(sk-)?(ssh|ecdsa)-|-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY)).*` +
+	`)$`)

@@ -3,6 +3,9 @@
 package main
 
 import (
+	"bufio"
+	"bytes"
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -10,9 +13,14 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
 )
 
 // setOptions are the flags of confman set.
@@ -302,4 +310,388 @@ func isPassword(text []byte) bool {
 		return value == "" || !isVariable(name)
 	}
 	return false
+}
+
+// confman edit opens the settings of a namespace in an editor, and saves what it leaves.
+
+// edit opens the settings of a namespace in an editor, and saves them if nobody has changed the namespace meanwhile.
+func (c *cli) edit(args []string) error {
+	if len(args) != 1 {
+		return c.wrong()
+	}
+	ns := args[0]
+	nameEarlierEdits()
+	h, stored, err := c.ask(http.MethodGet, configPath(ns), url.Values{"raw": {""}}, nil)
+	if hasStatus(err, http.StatusNotFound) { // a new one
+		h, stored, err = http.Header{}, nil, nil
+	}
+	if err != nil {
+		return err
+	}
+	before, err := withoutSecrets(stored)
+	if err != nil {
+		return err
+	}
+	name, err := newEdit(ns, before)
+	if err != nil {
+		return err
+	}
+
+	after, err := edited(name, before)
+	if err != nil && !bytes.Equal(before, after) {
+		return fmt.Errorf("%w\nnothing was saved; %s", err, whereLeft(name, stored, before))
+	}
+	if err != nil {
+		return errors.Join(err, removeEdit(name))
+	}
+	if bytes.Equal(before, after) {
+		fmt.Println("nothing to change")
+		return removeEdit(name)
+	}
+	if len(bytes.TrimSpace(after)) == 0 { // perhaps by mistake
+		return errors.Join(fmt.Errorf("the file is empty, so nothing was saved; confman rm %s deletes all settings", ns), removeEdit(name))
+	}
+
+	sealed, err := c.seal(ns, after, selection{})
+	if err != nil {
+		return fmt.Errorf("%w\nnothing was saved; %s", err, whereLeft(name, stored, before))
+	}
+	if err := writeFileSync(name, sealed.text); err != nil { // it may have to stay
+		return err
+	}
+	programs, _ := c.programsBefore(ns)
+	done, err := c.change(http.MethodPut, ns, url.Values{"raw": {""}}, sealed.text, ifStill(h)...)
+	if hasStatus(err, http.StatusPreconditionFailed) {
+		return keepOwnChanges(ns, name, stored, sealed.text)
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nwhat you wrote is in %s", err, name)
+	}
+	sayStarts(programs)
+	c.printChange(done)
+	return removeEdit(name)
+}
+
+// whereLeft says where the text is that somebody has typed and that was not saved.
+func whereLeft(name string, stored, shown []byte) string {
+	text := "what you wrote is in " + name
+	if !bytes.Equal(stored, shown) {
+		text += ", with secrets as you typed them, so delete it afterwards"
+	}
+	return text
+}
+
+// editsDir is where files are while they are edited. Each has a directory of its own that nobody else may read, because editors leave copies beside it.
+// The directory's name begins with the number of the process.
+func editsDir() string {
+	dir, err := os.UserCacheDir()
+	if err != nil {
+		dir = os.TempDir()
+	}
+	return filepath.Join(dir, "confman", "edits")
+}
+
+// newEdit makes a file for an editor.
+func newEdit(ns string, text []byte) (name string, err error) {
+	edits := editsDir()
+	if err := os.MkdirAll(edits, 0o700); err != nil {
+		return "", ownAgain(edits, err)
+	}
+	dir, err := os.MkdirTemp(edits, fmt.Sprintf("%d-*", os.Getpid()))
+	if err != nil {
+		return "", ownAgain(edits, err)
+	}
+	name = filepath.Join(dir, ns+".env")
+	return name, writeFileSync(name, text)
+}
+
+func removeEdit(name string) error { return os.RemoveAll(filepath.Dir(name)) }
+
+// nameEarlierEdits names the files that were left, because they could not be saved or because the terminal was gone.
+func nameEarlierEdits() {
+	files := globIn(editsDir(), "*/*.env")
+	for _, name := range files {
+		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
+		pid, _ := strconv.Atoi(number)
+		if !isRunning(pid) {
+			fmt.Fprintf(safeStderr, "confman: an earlier edit was not saved, and is in %s; delete it when you no longer need it\n", name)
+		}
+	}
+}
+
+// keepOwnChanges leaves in a file only the settings that its author has changed, so that he can set them without taking back what somebody else has
+// changed meanwhile. The error says how.
+func keepOwnChanges(ns, name string, before, after []byte) error {
+	old, err := readValues(before)
+	if err != nil {
+		return err
+	}
+	own, err := readValues(after)
+	if err != nil {
+		return err
+	}
+	changed, deleted := map[string]string{}, []string(nil)
+	for _, name := range changedNames(old, own) {
+		if value, stays := own[name]; stays {
+			changed[name] = value
+		} else {
+			deleted = append(deleted, name)
+		}
+	}
+	text, err := linesOf(changed, false)
+	if err != nil {
+		return err
+	}
+	if err := writeFileSync(name, []byte(text)); err != nil {
+		return err
+	}
+
+	var next []string
+	if len(changed) > 0 {
+		next = append(next, fmt.Sprintf("confman set %s <%s sets what you have changed", ns, name))
+	}
+	if deleted != nil {
+		next = append(next, fmt.Sprintf("confman rm %s %s deletes what you have deleted", ns, strings.Join(deleted, " ")))
+	}
+	return fmt.Errorf("somebody has changed %s meanwhile, so nothing was saved\n%s", ns, strings.Join(next, ", and "))
+}
+
+// edited opens a file in the user's editor and returns what it holds afterwards, also if the editor fails. before is what it holds now.
+func edited(name string, before []byte) ([]byte, error) {
+	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), defaultEditor)
+	cmd := editorCommand(editor, name)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	began := time.Now()
+	failed := cmd.Run()
+	text, err := readInputFile(name)
+	if failed != nil {
+		return text, fmt.Errorf("the editor %s: %w; VISUAL or EDITOR names another one", editor, failed)
+	}
+
+	// An editor with a window of its own may return at once, and nobody has typed anything yet.
+	returnedAtOnce := time.Since(began) < 3*time.Second && bytes.Equal(before, text)
+	if returnedAtOnce && terminal(os.Stdin) && terminal(os.Stdout) {
+		fmt.Print("The editor has returned at once. Press Enter when you have saved. ")
+		bufio.NewReader(os.Stdin).ReadString('\n')
+		text, err = readInputFile(name)
+	}
+	return text, err
+}
+
+// withoutSecrets returns lines NAME=VALUE with a word in place of each secret.
+func withoutSecrets(text []byte) ([]byte, error) {
+	values, err := readValues(text)
+	if err != nil {
+		return nil, err
+	}
+	for name, value := range values {
+		values[name] = visible(value)
+	}
+	shown, err := linesOf(values, false)
+	return []byte(shown), err
+}
+
+// confman rm deletes settings, or a whole namespace.
+
+// remove deletes settings, or a whole namespace.
+func (c *cli) remove(args []string) error {
+	switch len(args) {
+	case 0:
+		return c.wrong()
+	case 1:
+		return c.removeNamespace(args[0])
+	}
+
+	keys, err := c.keysOf(args[0], "consistent")
+	if err != nil {
+		return err
+	}
+	gone := map[string]any{}
+	var missing []string
+	for _, name := range args[1:] {
+		key, err := keys.find(name)
+		if err != nil {
+			return err
+		}
+		if !keys.there[key] {
+			missing = append(missing, name)
+		}
+		gone[key] = nil
+	}
+	if missing != nil {
+		return fmt.Errorf("%s has no setting %s, so nothing was changed; confman get %s lists those that there are", args[0], strings.Join(missing, ", "), args[0])
+	}
+	body, err := json.Marshal(gone)
+	if err != nil {
+		return err
+	}
+	before, err := c.programsBefore(args[0])
+	if err != nil {
+		return err
+	}
+	done, err := c.change(http.MethodPatch, args[0], url.Values{}, body)
+	if err != nil {
+		return err
+	}
+	sayStarts(before)
+	return c.finish(args[0], done, before)
+}
+
+// removeNamespace deletes all settings of a namespace and the namespace itself.
+func (c *cli) removeNamespace(ns string) error {
+	if c.revert != "" {
+		return mistaken("-revert is for single settings; name those that come back")
+	}
+	if c.wait > 0 {
+		return mistaken("-wait is for single settings; name those that are deleted")
+	}
+	keys, err := c.keysOf(ns, "consistent")
+	if err != nil {
+		return err
+	}
+	question := fmt.Sprintf("delete %s and its settings, %d in all?", ns, len(keys.there))
+	if len(keys.there) == 0 && !c.yes {
+		if err := confirm(fmt.Sprintf("delete %s, which is empty?", ns)); err != nil {
+			return err
+		}
+	}
+	for part := range slices.Chunk(slices.Sorted(maps.Keys(keys.there)), maxChanges) {
+		if err := c.removeBatch(ns, part, question); err != nil {
+			return err
+		}
+	}
+	h, _, err := c.ask(http.MethodDelete, "/api/v1/namespaces/"+url.PathEscape(ns), url.Values{}, nil)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("%s is deleted, revision %s%s\n", ns, h.Get("Confman-Revision"), c.where())
+	return nil
+}
+
+// removeBatch deletes keys in one write, or halves the batch until the server accepts its size.
+// Only the server knows the sizes of the values and its own limit for a request body.
+func (c *cli) removeBatch(ns string, keys []string, question string) error {
+	gone := map[string]any{}
+	for _, key := range keys {
+		gone[key] = nil
+	}
+	body, err := json.Marshal(gone)
+	if err != nil {
+		return err
+	}
+	// A server closes the connection on an oversized body, which can hide its 413 from the client.
+	if len(body) <= defaultMaxBodyBytes {
+		err := c.review(reviewed{method: http.MethodPatch, ns: ns, q: url.Values{}, body: body, question: question})
+		if err == nil {
+			c.yes = true // for the rest of a large namespace, too
+		}
+		if len(keys) == 1 || !hasStatus(err, http.StatusRequestEntityTooLarge) {
+			return err
+		}
+	}
+	half := len(keys) / 2
+	if err := c.removeBatch(ns, keys[:half], question); err != nil {
+		return err
+	}
+	return c.removeBatch(ns, keys[half:], question)
+}
+
+// What the commands that change settings have in common: larger changes are shown and asked about first, and each one says what it has changed.
+
+// A changeAnswer is what nodes answer to a request that changes a namespace.
+type changeAnswer struct {
+	Revision, Changed uint64
+	Items             []difference // with dry-run: what it would change
+	Left              []string     // keys that undo leaves alone, because they were changed since
+	Notes             []string
+	Next              string // with start: the first key of the next batch
+	header            http.Header
+}
+
+// change sends a request that changes a namespace.
+func (c *cli) change(method, ns string, q url.Values, body []byte, headers ...string) (a changeAnswer, err error) {
+	if c.revert != "" && !q.Has("dry-run") {
+		q.Set("revert", c.revert)
+	}
+	h, b, err := c.ask(method, configPath(ns), q, body, headers...)
+	if err != nil {
+		return a, err
+	}
+	a.header = h
+	return a, decodeAnswer(b, &a)
+}
+
+// ifStill is the condition that a namespace is as it was in an answer.
+func ifStill(h http.Header) []string {
+	if tag := h.Get("ETag"); tag != "" {
+		return []string{"If-Match", tag}
+	}
+	return []string{"If-None-Match", "*"}
+}
+
+// A reviewed change is a request that changes a namespace, of which people see first what it would do.
+type reviewed struct {
+	method, ns string
+	q          url.Values
+	body       []byte
+	question   string // ends with a question mark
+}
+
+// review shows what a request would change, asks whether to do it, and does it.
+func (c *cli) review(r reviewed) error {
+	r.q.Set("dry-run", "")
+	would, err := c.change(r.method, r.ns, r.q, r.body)
+	if err != nil {
+		return err
+	}
+	for _, key := range would.Left {
+		fmt.Fprintf(safeStderr, "confman: %s was changed since, and stays as it is\n", key)
+	}
+	printNotes(would.Notes)
+	before, err := c.programsBefore(r.ns)
+	if err != nil {
+		return err
+	}
+	if len(would.Items) == 0 {
+		if change, err := strconv.Atoi(r.q.Get("undo")); err == nil && change > 1 && len(would.Left) > 0 {
+			fmt.Fprintf(safeStderr, "confman: confman undo %s@%d %s also takes back what came later\n", r.ns, change-1, quoteAll(would.Left))
+		}
+		return c.finish(r.ns, changeAnswer{}, before)
+	}
+	for _, d := range would.Items {
+		fmt.Print(harmless(d.visible().text()))
+	}
+	sayStarts(before)
+
+	var headers []string
+	c.sayWhere()
+	if !c.yes {
+		if err := confirm(cmp.Or(r.question, "change "+r.ns+" like this?")); err != nil {
+			return err
+		}
+		headers = ifStill(would.header) // what others have changed meanwhile was not shown
+	}
+	r.q.Del("dry-run")
+	if from, _, hasMoment := strings.Cut(r.q.Get("from"), "@"); hasMoment { // the moment that was shown, because -10m means a later one by now
+		r.q.Set("from", from+"@"+would.header.Get("Confman-At"))
+	}
+	done, err := c.change(r.method, r.ns, r.q, r.body, headers...)
+	if err != nil {
+		return err
+	}
+	done.Notes = slices.DeleteFunc(done.Notes, func(note string) bool { return slices.Contains(would.Notes, note) })
+	return c.finish(r.ns, done, before)
+}
+
+// printChange says how many keys a write has changed, with the notes of the node.
+func (c *cli) printChange(a changeAnswer) {
+	printNotes(a.Notes)
+	if a.Changed == 0 {
+		fmt.Println("nothing to change")
+		return
+	}
+	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.where())
+	if at, err := time.Parse(time.RFC3339, a.header.Get("Confman-Reverts-At")); err == nil {
+		fmt.Fprintf(safeStderr, "confman: this takes itself back at %s; confman keep %d keeps it\n", clockTime(at), a.Revision)
+	}
 }

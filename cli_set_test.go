@@ -1,13 +1,21 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
+	"time"
+
+	"filippo.io/age"
+	"golang.org/x/sys/unix"
 )
 
 // strange are values that a careless wrapper would change or, worse, run.
@@ -215,6 +223,1062 @@ func TestInputLimit(t *testing.T) {
 		out, err := cmd.CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "limit of 32 MiB") {
 			t.Errorf("%s: %v, %.200q", line, err, out)
+		}
+	}
+}
+
+// TestClientDaily goes through the commands that change many settings, and those that look at several namespaces.
+func TestClientDaily(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	c := newCluster(t, 1, addKey("cm_test_limited_2xTnVb7kQm5wRz", "Daily", "reader", "Namespaces", []string{"web", "common"}))
+	c.start()
+	n := c.nodes[0]
+	s := newShell(t, adminKey, n)
+	writeFile(t, filepath.Join(s.dir, "key.pem"), "line 1\nline 2\n")
+	s.ok("set", "common", "LOG=info", "PORT=80")
+	s.ok("set", "web", "PORT=8080", "db/host=a b", "-f", "KEY=key.pem")
+	if e := n.get(t, "web", "KEY"); e.Value != "line 1\nline 2\n" {
+		t.Errorf("-f has set %+v", e)
+	}
+	if code, _, log := s.call("", "set", "web", "FILE=@key.pem"); code != 0 || !strings.Contains(log, "-f FILE=key.pem") {
+		t.Errorf("set FILE=@key.pem: %d, %s", code, log)
+	}
+	s.fails(2, `"world" is not KEY=VALUE`, "set", "web", "GREETING=hello", "world")
+
+	if out := s.ok("get", "common,web", "-map"); out != `{"DB_HOST":"a b","FILE":"@key.pem","KEY":"line 1\nline 2\n","LOG":"info","PORT":"8080"}`+"\n" {
+		t.Errorf("get of two layers prints %s", out)
+	}
+	if out := s.ok("get", "common,web", "PORT"); out != "8080" {
+		t.Errorf("get of one setting of two layers prints %s", out)
+	}
+	if code, out, log := s.call("", "diff", "common", "common,web"); code != 1 || !strings.Contains(out, "- PORT=80\n+ PORT=8080\n") || strings.Contains(out, "LOG") {
+		t.Errorf("diff of layers: %d, %q, %s", code, out, log)
+	}
+
+	// copy deletes nothing, and asks.
+	s.ok("set", "live", "OWN=1", "PORT=1")
+	s.fails2(t, 1, "-y", "copy", "web", "live")
+	if out := s.ok("copy", "web", "live", "PORT", "DB_HOST", "-y"); !strings.HasSuffix(out, "2 changed, revision 5\n") {
+		t.Errorf("copy prints %q", out)
+	}
+	if out := s.ok("get", "live"); out != "DB_HOST='a b'\nOWN=1\nPORT=8080\n" {
+		t.Errorf("after copy there is %s", out)
+	}
+
+	s.ok("set", "own", "http_proxy=a", "HTTP_PROXY=b")
+	if out := s.ok("get", "common,own", "http_proxy"); out != "a" {
+		t.Errorf("get of a key with a name of its own prints %s", out)
+	}
+	s.fails(2, "the namespace is missing", "set", "EMAIL=ana@example.com")
+
+	// rm takes several settings, or all.
+	s.fails(1, "live has no setting NONE, so nothing was changed; confman get live lists those that there are", "rm", "live", "PORT", "NONE")
+	if out := s.ok("rm", "live", "PORT", "DB_HOST"); !strings.HasPrefix(out, "2 changed") {
+		t.Errorf("rm of two settings prints %q", out)
+	}
+	for from := range 2 { // more than one request may delete
+		var lines strings.Builder
+		for i := range maxChanges/2 + 1 {
+			fmt.Fprintf(&lines, "K%d_%d=\n", from, i)
+		}
+		n.ask(t, "PATCH", "/api/v1/config/large?raw", lines.String())
+	}
+	if code, out, log := s.call("", "rm", "large", "-y"); code != 0 || !strings.Contains(out, "large is deleted") {
+		t.Errorf("rm of a large namespace: %d, %.100q, %s", code, out, log)
+	}
+	s.fails2(t, 1, "-y", "rm", "web")
+	if out := s.ok("rm", "web", "-y"); !strings.Contains(out, "web is deleted") {
+		t.Errorf("rm of a namespace prints %q", out)
+	}
+	if out := s.ok("ls"); !strings.Contains(out, "common     2") || strings.Contains(out, "web") {
+		t.Errorf("ls prints %q", out)
+	}
+	if out := s.ok("list", "comm"); !strings.Contains(out, "common") || strings.Contains(out, "live") {
+		t.Errorf("ls of a prefix prints %q", out)
+	}
+
+	// Without a namespace log shows all that the key may read.
+	if out := s.ok("log"); strings.Count(out, "\n") < 12 || !strings.Contains(out, "  live  PORT  ") || strings.Contains(out, " ago ") {
+		t.Errorf("log of everything prints %q", out)
+	}
+	s.env[2] = "CONFMAN_KEY=cm_test_limited_2xTnVb7kQm5wRz"
+	if out := s.ok("log"); !strings.Contains(out, "  common  LOG  ") || strings.Contains(out, "live") {
+		t.Errorf("log of a limited key prints %q", out)
+	}
+	s.env[2] = "CONFMAN_KEY=" + adminKey
+
+	// A backup replaces the file only when it is whole.
+	file := filepath.Join(s.dir, "b.backup")
+	writeFile(t, file, "old")
+	s.ok("backup", file)
+	good, err := os.ReadFile(file)
+	if err != nil || !strings.HasPrefix(string(good), "confman-backup 1 ") {
+		t.Errorf("the backup is %.40q, %v", good, err)
+	}
+	s.env[1] = "CONFMAN_URL=" + unreachable
+	if code, _, _ := s.call("", "backup", file); code != 1 {
+		t.Errorf("a backup of nothing: exit status %d", code)
+	}
+	if again, err := os.ReadFile(file); err != nil || len(again) != len(good) {
+		t.Errorf("a failed backup leaves %d bytes of %d, %v", len(again), len(good), err)
+	}
+	s.env[1] = "CONFMAN_URL=" + n.url
+
+	// A long reason is shortened.
+	s.ok("set", "common", "LOG=debug", "--message", strings.Repeat("why\n", 300))
+	if e := n.newest(t, "common"); len([]rune(e.Comment)) != 500 {
+		t.Errorf("the trail has a comment of %d characters", len([]rune(e.Comment)))
+	}
+}
+
+// unreachable is an address where nobody listens.
+const unreachable = "http://127.0.0.1:1"
+
+// fails2 is fails for a command that prints what it would do first.
+func (s *shell) fails2(t *testing.T, want int, why string, args ...string) {
+	t.Helper()
+	code, out, log := s.call("", args...)
+	if code != want || out == "" || !strings.Contains(log, why) {
+		t.Errorf("confman %q: exit status %d, %q, %q; want %d and %q", args, code, out, log, want, fmt.Sprint(why))
+	}
+}
+
+// TestLongComment checks that -m warns if, and only if, it truncates the comment.
+func TestLongComment(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	for _, size := range []int{maxComment, maxComment + 1} {
+		comment := strings.Repeat("é", size) + "\n"
+		code, _, log := s.call("", "set", "long-comment", fmt.Sprint("A=", size), "-m", comment)
+		if code != 0 || strings.Contains(log, "500 characters") != (size > maxComment) {
+			t.Errorf("%d characters: exit status %d, %q", size, code, log)
+		}
+	}
+}
+
+// TestPromptOnStderr checks that the y/N prompt stays out of redirected standard output.
+func TestPromptOnStderr(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "prompt-from", "A=1")
+	ptmx, tty := openTerminal(t)
+	defer ptmx.Close()
+	defer tty.Close()
+	if _, err := ptmx.WriteString("y\n"); err != nil {
+		t.Fatal(err)
+	}
+	var out, log strings.Builder
+	cmd := s.command("copy", "prompt-from", "prompt-to")
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, &out, &log
+	err := cmd.Run()
+	if err != nil || strings.Contains(out.String(), "[y/N]") || !strings.Contains(log.String(), "[y/N]") {
+		t.Errorf("copy: %v, stdout %q, stderr %q", err, &out, &log)
+	}
+}
+
+// savedIn matches where edit leaves what it could not save.
+var savedIn = regexp.MustCompile(`/\S+/confman/edits/\d+-\d+/\S+\.env`)
+
+// TestEdit: edit saves what the editor leaves. What it cannot save stays in a file that is named.
+func TestEdit(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	const ns = "edit-live"
+	s.ok("set", ns, "DB_HOST=a b", "OWN=1", "PORT=8080")
+	editor := func(command string) { s.env = append(s.env, "VISUAL="+command) }
+	unsaved := func(command, why, want string) {
+		t.Helper()
+		editor(command)
+		code, _, log := s.call("", "edit", ns)
+		kept := savedIn.FindString(log)
+		text, err := os.ReadFile(kept)
+		if code != 1 || !strings.Contains(log, why) || string(text) != want {
+			t.Errorf("edit: exit status %d, %s, and the file holds %q, %v; want %q", code, log, text, err, want)
+		}
+		editor("true")
+		if _, _, log := s.call("", "edit", ns); !strings.Contains(log, "an earlier edit was not saved, and is in "+kept) {
+			t.Errorf("the next edit says %q", log)
+		}
+		os.RemoveAll(filepath.Dir(kept))
+	}
+
+	editor("sed -i d")
+	s.fails(1, "confman rm edit-live deletes all settings", "edit", ns)
+	editor("sed -i -e '/OWN/d' -e 's/8080/9090 # the \"new\" one/'")
+	s.ok("edit", ns, "-m", "by hand")
+	if out := s.ok("get", ns); out != "DB_HOST='a b'\nPORT=9090\n" {
+		t.Errorf("after edit there is %s", out)
+	}
+
+	writeFile(t, filepath.Join(s.dir, "the editor"), "#!/bin/sh\n"+s.command().Path+" set edit-live PORT=$(date +%N) >/dev/null\necho NEW=1 >>\"$1\"\n")
+	if err := os.Chmod(filepath.Join(s.dir, "the editor"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	unsaved("'"+filepath.Join(s.dir, "the editor")+"'", "somebody has changed edit-live meanwhile", "NEW=1\n")
+	s.ok("set", ns, "PORT=1")
+	unsaved(`sed -i '$aA=1\nB'`, "line 4", "DB_HOST='a b'\nPORT=1\nA=1\nB\n")
+	editor(`kill -9 $PPID; : `) // as if the line to this machine were cut
+	s.call("", "edit", ns)
+	editor("true")
+	if _, _, log := s.call("", "edit", ns); savedIn.FindString(log) == "" {
+		t.Errorf("after an edit that was cut, the next one says %q", log)
+	}
+	files, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "edits", "*", "*"))
+	if len(files) != 1 {
+		t.Errorf("there are %q, %v", files, err)
+	}
+}
+
+// TestEditWindow: an editor with a window of its own returns at once, and edit waits until somebody has saved.
+func TestEditWindow(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "edit-window", "A=1")
+	s.env = append(s.env, `VISUAL=sh -c 'echo "$1" >name' -`)
+	answer := func(printed string) string {
+		if !strings.Contains(printed, "Press Enter when you have saved. ") {
+			return ""
+		}
+		name, err := os.ReadFile(filepath.Join(s.dir, "name"))
+		if err != nil {
+			t.Error(err)
+		}
+		writeFile(t, strings.TrimSpace(string(name)), "A=2\n")
+		return "\n"
+	}
+	until(t, patience, func() error { // an editor that takes 3 s to return may be one that has waited itself
+		code, out := s.terminal(answer, "edit", "edit-window")
+		if code != 0 || s.ok("get", "edit-window", "A") != "2" {
+			return fmt.Errorf("exit status %d, %s", code, out)
+		}
+		return nil
+	})
+	if out := s.ok("edit", "edit-window"); out != "nothing to change\n" { // nobody could press Enter
+		t.Errorf("in a script edit prints %q", out)
+	}
+}
+
+// TestEditCut: if the line to a terminal is cut while somebody edits, what he has saved is kept, and the next edit names it.
+func TestEditCut(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "edit-cut", "A=1")
+	s.env = append(s.env, `VISUAL=sh -c 'echo A=2 >"$1"; echo editing; sleep 600' -`)
+	s.terminal(func(printed string) string {
+		if strings.Contains(printed, "editing") {
+			s.tty.Close()
+		}
+		return ""
+	}, "edit", "edit-cut")
+
+	s.env = append(s.env, "VISUAL=true")
+	_, _, log := s.call("", "edit", "edit-cut")
+	kept := savedIn.FindString(log)
+	text, err := os.ReadFile(kept)
+	if !strings.Contains(log, "an earlier edit was not saved") || string(text) != "A=2\n" {
+		t.Errorf("the next edit says %q, and the file holds %q, %v", log, text, err)
+	}
+}
+
+// TestKeep: what -revert has changed takes itself back, unless somebody keeps it.
+func TestKeep(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	const ns = "keep-typed"
+	s.ok("set", ns, "LEVEL=info", "POOL=20")
+
+	code, out, log := s.call("", "set", ns, "LEVEL=debug", "-revert", "tomorrow 8:00")
+	said := regexp.MustCompile(`^confman: this takes itself back at \d{4}-\d\d-\d\d 08:00; confman keep (\d+) keeps it\n$`).FindStringSubmatch(log)
+	if code != 0 || said == nil {
+		t.Fatalf("set -revert: exit status %d, %s%s", code, out, log)
+	}
+	if out := s.ok("keep"); !regexp.MustCompile(`(?m)^` + said[1] + ` +keep-typed +LEVEL +\d{4}-\d\d-\d\d 08:00 +ops@test`).MatchString(out) {
+		t.Errorf("keep lists %s", out)
+	}
+	code, _, log = s.call("", "set", ns, "LEVEL=debug")
+	if code != 0 || !strings.HasSuffix(log, "08:00, when change "+said[1]+" takes itself back; confman keep "+said[1]+" keeps it\n") {
+		t.Errorf("set of a value that takes itself back: exit status %d, %s", code, log)
+	}
+	if code, out := s.terminal(nil, "keep"); code != 0 || !strings.Contains(out, said[1]+" ") {
+		t.Errorf("keep on a terminal: exit status %d, %s", code, out)
+	}
+	if out := s.ok("keep", "@"+said[1]); out != "change "+said[1]+" stays\n" {
+		t.Errorf("keep prints %q", out)
+	}
+	s.fails(1, said[1], "keep", said[1])
+
+	// What somebody has taken back is no matter any more.
+	s.saying("takes itself back", "", "set", ns, "POOL=30", "-revert", "1h")
+	taken := fmt.Sprint(n.newest(t, ns).Revision)
+	s.ok("undo", ns, taken, "-y")
+	if out, _ := s.terminal(nil, "keep"); strings.Contains(fmt.Sprint(out), taken) {
+		t.Errorf("keep lists a change that was taken back: %v", out)
+	}
+	s.fails(1, "change "+taken+" does not take itself back", "keep", taken)
+
+	for _, args := range []string{"rm keep-typed POOL", "undo keep-typed " + said[1] + " -y", "copy keep-typed keep-copy LEVEL -y"} {
+		if code, out, log := s.call("", append(strings.Fields(args), "-revert", "1s")...); code != 0 || !strings.Contains(log, "takes itself back at ") {
+			t.Errorf("%s -revert 1s: exit status %d, %s%s", args, code, out, log)
+		}
+	}
+	until(t, patience, func() error {
+		if out := s.ok("get", ns); out != "LEVEL=debug\nPOOL=20\n" {
+			return fmt.Errorf("it holds %q", out)
+		}
+		return nil
+	})
+	s.fails(2, "-revert is for single settings", "rm", ns, "-revert", "30m", "-y")
+	s.fails(2, "\"someday\" is no time to come", "set", ns, "A=1", "-revert", "someday")
+
+	if code, out := s.terminal(nil, "set", ns, "LEVEL=info", "-revert", "30m"); code != 0 || !strings.Contains(out, "takes itself back at "+clockTime(time.Now().Add(30 * time.Minute))[:10]) {
+		t.Errorf("set -revert on a terminal: exit status %d, %q", code, out)
+	}
+}
+
+// TestNotFoundWithoutArguments checks that a 404 is an ordinary error for commands that list.
+func TestNotFoundWithoutArguments(t *testing.T) {
+	t.Parallel()
+	url, _ := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Confman-Node", "node1")
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(http.StatusNotFound)
+		fmt.Fprint(w, `{"type":"not-found","status":404,"detail":"there is no key here"}`)
+	})
+	s := newShell(t, adminKey, &node{url: url})
+	for _, verb := range []string{"keep", "ls", "log", "key"} {
+		s.fails(1, "there is no key here", verb)
+	}
+}
+
+// TestUndoTyped: a change may be named as log prints it. What goes back to a change says that it keeps it.
+func TestUndoTyped(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	const ns = "undo-typed"
+	var changes []string
+	for i := range 4 {
+		n.put(t, ns, "A", fmt.Sprint(i))
+		changes = append(changes, fmt.Sprint("@", n.newest(t, ns).Revision))
+	}
+	if out := s.ok("undo", ns, changes[3], "-y"); !strings.HasPrefix(out, "- A=3\n+ A=2\n1 changed, revision ") {
+		t.Errorf("undo of one change prints %q", out)
+	}
+	code, out := s.terminal(func(printed string) string {
+		if !strings.HasSuffix(printed, "[y/N] ") {
+			return ""
+		}
+		return "y\n"
+	}, "undo", ns+changes[0])
+	if want := fmt.Sprintf("\nkeeps change %s, and takes back the 4 after it: change %s like this? [y/N] ", changes[0][1:], ns); code != 0 || !strings.Contains(strings.ReplaceAll(out, "\r", ""), want) {
+		t.Errorf("undo to a change: exit status %d, %q, want %q", code, out, want)
+	}
+	if e := n.get(t, ns, "A"); e.Value != "0" {
+		t.Errorf("after it A is %s", e.Value)
+	}
+	s.fails(2, "takes back change 32", "undo", ns, "@")
+
+	// The same the other way round: one change on a terminal, and a moment in a script.
+	n.put(t, ns, "A", "5")
+	n.put(t, ns, "B", "6")
+	change := n.newest(t, ns).Revision
+	code, out = s.terminal(func(printed string) string {
+		if !strings.HasSuffix(printed, "change "+ns+" like this? [y/N] ") {
+			return ""
+		}
+		return "y\n"
+	}, "undo", ns, fmt.Sprint("@", change))
+	if code != 0 || s.ok("get", ns) != "A=5\n" {
+		t.Errorf("undo of one change on a terminal: exit status %d, %q", code, out)
+	}
+	if out := s.ok("undo", fmt.Sprint(ns, "@", change), "-y"); !strings.HasPrefix(out, "+ B=6\n1 changed, revision ") {
+		t.Errorf("undo to a change in a script prints %q", out)
+	}
+
+	// What others have changed since stays, and the line that takes it back as well is named.
+	n.put(t, ns, "B", "7")
+	code, out, log := s.call("", "undo", ns, fmt.Sprint(change), "-y")
+	if want := fmt.Sprintf("confman undo %s@%d B also takes back what came later\n", ns, change-1); code != 0 || out != "nothing to change\n" || !strings.HasSuffix(log, want) {
+		t.Errorf("undo of what was changed since: exit status %d, %q, %q, want %q", code, out, log, want)
+	}
+}
+
+// TestLargeNamespace copies into, deletes and restores namespaces that exceed the limits of one
+// write.
+func TestLargeNamespace(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := startCluster(t, 1).leader()
+	n.put(t, "source", "added", "1")
+	for _, tc := range []struct {
+		ns                       string
+		keys, keySize, valueSize int
+	}{
+		{"many-keys", maxChanges + 1, 6, 1},
+		{"large-values", 17, 6, 1 << 20},
+		{"long-keys", 4200, 512, 1},
+	} {
+		t.Run(tc.ns, func(t *testing.T) {
+			s := newShell(t, adminKey, n)
+			path := "/api/v1/config/" + tc.ns
+			var lines strings.Builder
+			for i := range tc.keys {
+				fmt.Fprintf(&lines, "K%0*d=%s\n", tc.keySize-1, i, strings.Repeat("v", tc.valueSize))
+				if lines.Len() >= 1<<20 || i%5000 == 0 || i == tc.keys-1 {
+					if a := n.ask(t, "PATCH", path+"?raw", lines.String()); a.status != 200 {
+						t.Fatal(a)
+					}
+					lines.Reset()
+				}
+			}
+			full := fmt.Sprint(tc.ns, "@", n.newest(t, tc.ns).Revision)
+			if a := n.ask(t, "PATCH", path+"?from=source", ""); a.status != 200 {
+				t.Errorf("copy of one key: %v", a)
+			}
+			if code, _, log := s.call("", "rm", tc.ns, "-y"); code != 0 {
+				t.Fatalf("rm: exit status %d, %s", code, log)
+			}
+			if code, _, _ := s.call("", "undo", full); code != 1 || n.ask(t, "GET", path, "").status != 404 {
+				t.Errorf("undo without confirmation: exit status %d, want 1 and no change", code)
+			}
+			if code, _, log := s.call("", "undo", full, "-y"); code != 0 {
+				t.Fatalf("undo: exit status %d, %s", code, log)
+			}
+			if left := listed(t, n.ask(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
+				t.Errorf("%d keys differ after undo", len(left))
+			}
+		})
+	}
+}
+
+// TestGetFile: get -o leaves what a redirection would, in a file that is replaced as a whole or not at all.
+func TestGetFile(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "get-file", "GREETING=hello world", "PORT=80")
+	in := func(name string) string { return filepath.Join(s.dir, name) }
+	holds := func(name, want string, rights os.FileMode) {
+		t.Helper()
+		text, err := os.ReadFile(in(name))
+		if err != nil || string(text) != want {
+			t.Errorf("%s holds %q, %v; want %q", name, text, err, want)
+		}
+		if info, err := os.Stat(in(name)); err != nil || info.Mode().Perm() != rights {
+			t.Errorf("%s has the rights %v, %v; want %v", name, info.Mode(), err, rights)
+		}
+	}
+	const lines = "GREETING='hello world'\nPORT=80\n"
+
+	for args, want := range map[string]string{
+		"get-file": lines, "get-file -plain": "GREETING=hello world\nPORT=80\n", "get-file -map": `{"GREETING":"hello world","PORT":"80"}` + "\n",
+		"get-file PORT": "80", "get-file,get-file": lines, "get-file,get-file PORT": "80",
+	} {
+		if out := s.ok(append([]string{"get", "-o", "new.env"}, strings.Fields(args)...)...); out != "" {
+			t.Errorf("get -o prints %q", out)
+		}
+		holds("new.env", want, 0o600)
+	}
+	if code, out := s.terminal(nil, "get", "get-file", "-o", "new.env"); code != 0 || out != "" {
+		t.Errorf("get -o on a terminal: exit status %d, %q", code, out)
+	}
+	holds("new.env", lines, 0o600)
+	if out := s.ok("get", "get-file", "PORT", "-json", "-o", "new.env"); out != "" {
+		t.Errorf("get -json -o prints %q", out)
+	}
+
+	// A file that is there keeps its rights, also behind a link, and its content if something fails.
+	writeFile(t, in("old.env"), "old")
+	if err := os.Chmod(in("old.env"), 0o640); err != nil {
+		t.Fatal(err)
+	}
+	// New files get an access list, which lets user 1234 read them.
+	forUser := []byte("\x02\x00\x00\x00" + "\x01\x00\x07\x00\xff\xff\xff\xff" + "\x02\x00\x04\x00\xd2\x04\x00\x00" +
+		"\x04\x00\x05\x00\xff\xff\xff\xff" + "\x10\x00\x07\x00\xff\xff\xff\xff" + "\x20\x00\x00\x00\xff\xff\xff\xff")
+	if err := unix.Setxattr(s.dir, "system.posix_acl_default", forUser, 0); err != nil {
+		t.Logf("without access lists: %v", err)
+	}
+	s.fails(1, "there is no namespace", "get", "get-none", "-o", "old.env")
+	holds("old.env", "old", 0o640)
+	if err := os.Symlink("old.env", in("link.env")); err != nil {
+		t.Fatal(err)
+	}
+	s.ok("get", "get-file", "-o", "link.env")
+	holds("old.env", lines, 0o640)
+	if n, err := unix.Getxattr(in("old.env"), "system.posix_acl_access", nil); err == nil {
+		t.Errorf("old.env has got an access list of %d bytes", n)
+	}
+	if target, err := os.Readlink(in("link.env")); target != "old.env" {
+		t.Errorf("the link is %q, %v", target, err)
+	}
+	if err := os.Symlink("later.env", in("early.env")); err != nil {
+		t.Fatal(err)
+	}
+	s.ok("get", "get-file", "-o", "early.env")
+	holds("later.env", lines, 0o600)
+
+	// What cannot be replaced is refused.
+	if err := os.Link(in("old.env"), in("same.env")); err != nil {
+		t.Fatal(err)
+	}
+	s.fails(1, "old.env cannot be replaced: it has other names", "get", "get-file", "-o", "old.env")
+	s.fails(1, "/dev/null cannot be replaced: it is not a file", "get", "get-file", "-o", "/dev/null")
+	if out := s.ok("get", "get-file", "-o", "-"); out != lines { // as everywhere
+		t.Errorf("get -o - prints %q", out)
+	}
+	s.fails(1, "cannot be replaced", "get", "get-file", "-o", "none/new.env")
+	files, err := filepath.Glob(in(".*"))
+	if len(files) > 0 {
+		t.Errorf("there are also %q, %v", files, err)
+	}
+}
+
+// TestPlainLines: a line that kubectl would drop, with all that follow it, is refused.
+func TestPlainLines(t *testing.T) {
+	t.Parallel()
+	for length, fits := range map[int]bool{64<<10 - 1: true, 64 << 10: false} {
+		variables := map[string]string{"LONG": strings.Repeat("x", length-len("LONG=")), "PORT": "80"}
+		text, err := linesOf(variables, true)
+		if (err == nil) != fits || fits && !strings.HasSuffix(text, "\nPORT=80\n") || !fits && !strings.Contains(problemOf(err).detail, "these have more: LONG;") {
+			t.Errorf("a line of %d bytes: %v", length, err)
+		}
+	}
+}
+
+// TestGetWhere: a line says from which of several namespaces it is. A shell reads it all the same.
+func TestGetWhere(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "where-common", "LOG=info", "PORT=80", "TITLE=two words")
+	s.ok("set", "where-shop", "db/host=a", "PORT=8080")
+	const lines = "DB_HOST=a # where-shop\nLOG=info # where-common\nPORT=8080 # where-shop\nTITLE='two words' # where-common\n"
+	if out := s.ok("get", "where-common,where-shop", "-where"); out != lines {
+		t.Errorf("get -where prints %s", out)
+	}
+	if code, out := s.terminal(nil, "get", "where-common,where-shop", "-where"); code != 0 || strings.ReplaceAll(out, "\r", "") != lines {
+		t.Errorf("get -where on a terminal: exit status %d, %s", code, out)
+	}
+	if out := s.ok("get", "where-common,where-shop", "PORT", "-where"); out != "PORT=8080 # where-shop\n" {
+		t.Errorf("get -where of one setting prints %s", out)
+	}
+	if code, out, _ := s.call(lines, "set", "where-copy"); code != 0 || !strings.HasPrefix(out, "4 changed") || s.ok("get", "where-copy", "TITLE") != "two words" {
+		t.Errorf("what it prints is set as %q", out)
+	}
+}
+
+// TestGetMap: a program that reads JSON gets secrets open too, and all other values with the types that they have.
+func TestGetMap(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	const ns = "get-map"
+	n.ask(t, "PATCH", "/api/v1/config/"+ns, `{"debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}`)
+	s.ok("set", ns, "AGE_RECIPIENTS="+s.recipient("ana.key"))
+	s.saying("sealed", "two\nlines \"7\"", "set", ns, "-secret", "db/password")
+	s.ok("set", ns+"-office", "TITLE=c")
+
+	readers := s.ok("get", ns, "AGE_RECIPIENTS")
+	open := `{"AGE_RECIPIENTS":"` + readers + `","db/password":"two\nlines \"7\"","debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}` + "\n"
+	if out := s.ok("get", ns, "-map", "-show"); out != open {
+		t.Errorf("get -map -show prints %s, want %s", out, open)
+	}
+	layers := `{"AGE_RECIPIENTS":"` + readers + `","DB_PASSWORD":"two\nlines \"7\"","DEBUG":"false","ID":"12345678901234567890","LIMITS":"{\"max\":[1,2]}","TITLE":"c"}` + "\n"
+	if out := s.ok("get", ns+","+ns+"-office", "-map", "-show"); out != layers {
+		t.Errorf("get -map -show of two namespaces prints %s, want %s", out, layers)
+	}
+	s.saying("written sealed: db/password; -show opens them", "", "get", ns, "-map")
+	s.saying("written sealed: DB_PASSWORD; -show opens them", "", "get", ns+","+ns+"-office", "-map")
+}
+
+// TestGetClosed: get -show names all secrets that it cannot open, and what to do about it.
+func TestGetClosed(t *testing.T) {
+	t.Parallel()
+	n := common(t).leader()
+	ana, bob := newShell(t, adminKey, n), newShell(t, adminKey, n)
+	const ns = "get-closed"
+	ana.ok("set", ns, "AGE_RECIPIENTS="+ana.recipient("ana.key"), "PORT=80")
+	ana.saying("sealed", "A=1\nB=2\n", "set", ns, "-secret")
+	bobs := bob.recipient("bob.key")
+	for _, args := range [][]string{{"get", ns, "-show"}, {"get", ns + "," + ns, "-show"}, {"get", ns, "-show", "-where"}, {"get", ns, "-show", "-map"}, {"run", ns, "--", "true"}} {
+		bob.fails(1, "A, B are secrets that cannot be opened: it is sealed for others; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
+	}
+	bob.fails(1, "nothing was changed in "+ns+": A, B are secrets", "reseal", ns)
+
+	// A key that is made in a container is lost with it.
+	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"), "KUBERNETES_SERVICE_HOST=10.0.0.1")
+	bob.fails(1, "none.key; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", "get", ns, "-show")
+}
+
+// TestLinkedDirectories checks that ".." after a linked directory refers to its real parent.
+func TestLinkedDirectories(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "linked-dirs", "A=1")
+	for _, dir := range []string{"releases/v2", "releases/settings"} {
+		if err := os.MkdirAll(filepath.Join(s.dir, dir), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for link, target := range map[string]string{
+		"current":          "releases/v2",
+		"releases/v2/.env": "../shared.env",
+		"indirect":         "current/../indirect.env",
+		"latest":           "releases/1.backup",
+	} {
+		if err := os.Symlink(target, filepath.Join(s.dir, link)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, want := range map[string]string{
+		"current/.env":                        "releases/shared.env",
+		"indirect":                            "releases/indirect.env",
+		"current/../settings/linked-dirs.env": "releases/settings/linked-dirs.env",
+	} {
+		s.ok("get", "linked-dirs", "-o", name)
+		if got, err := os.ReadFile(filepath.Join(s.dir, want)); string(got) != "A=1\n" {
+			t.Errorf("-o %s: %s holds %q, %v", name, want, got, err)
+		}
+	}
+	s.ok("apply", "-n", "current/../settings")
+	s.ok("backup", "latest")
+	if !fileExists(filepath.Join(s.dir, "releases/1.backup")) {
+		t.Error("backup did not follow a dangling link")
+	}
+}
+
+// TestTerminalEscapes checks that control characters reach pipes and files, but never a terminal.
+func TestTerminalEscapes(t *testing.T) {
+	t.Parallel()
+	const ns, value = "escapes", "a\x1b[31m\u009b0m\amark"
+	s := newShell(t, adminKey, common(t).leader())
+	s.saying("", "", "set", ns, "A="+value)
+	writeFile(t, filepath.Join(s.dir, value), "")
+	for _, line := range []string{
+		"get escapes", "get escapes A", "get escapes -plain", "get escapes -where", "get escapes -map",
+		"get escapes -map -show", "get escapes -json", "get escapes A -json", "get escapes,escapes",
+		"get escapes,escapes -map", "log escapes -json",
+		"get escapes,escapes " + value, // an error
+		"set escapes-note B=@" + value, // a warning
+	} {
+		_, out := s.terminal(nil, strings.Fields(line)...)
+		if strings.ContainsAny(out, "\x1b\u009b\a") || !strings.Contains(out, "mark") {
+			t.Errorf("%q prints %q", line, out)
+		}
+	}
+
+	if out := s.ok("get", ns, "A"); out != value {
+		t.Errorf("a pipe gets %q", out)
+	}
+	s.fails(1, value, "get", "escapes,escapes", value)
+	s.terminal(nil, "get", ns, "A", "-o", "out")
+	if got := text(t, filepath.Join(s.dir, "out")); got != value {
+		t.Errorf("a file gets %q", got)
+	}
+}
+
+// sealedText returns a secret that a key of this test can open.
+func sealedText(t *testing.T, value string) (secret, recipient string) {
+	t.Helper()
+	id, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	secret, err = sealFor([]age.Recipient{id.Recipient()}, value)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return secret, id.Recipient().String()
+}
+
+// TestApply is the way of a change through a repository: a merge request shows it, a pipeline makes it, and at night it shows what somebody has changed by hand.
+func TestApply(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	pipeline, reads := newShell(t, adminKey, n), newShell(t, readerKey, n)
+	reads.dir = pipeline.dir
+	file := func(name, text string) { writeFile(t, filepath.Join(pipeline.dir, "settings", name), text) }
+	if err := os.Mkdir(filepath.Join(pipeline.dir, "settings"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	differs := func(want string) {
+		t.Helper()
+		code, out, log := reads.call("", "apply", "-n", "settings")
+		if (code == 1) != (want != "") || code > 1 || out != want {
+			t.Errorf("apply -n: exit status %d, %s, %s; want %s", code, out, log, want)
+		}
+	}
+	pipeline.fails(1, "settings has no file NS.env", "apply", "settings")
+
+	file("apply-common.env", "LOG_LEVEL=info\n")
+	file("apply-shop.env", "# reviewed\nDB_POOL=20\nexport TITLE='two words'\n")
+	file("apply-staging.env", "db/pool=5\n")
+	file("apply-texts.env", "HELLO='line 1\nline 2'\n")
+	file("README.md", "Nobody reads this.\n")
+	n.put(t, "apply-staging", "db/pool", "20")
+	n.put(t, "apply-staging", "left", "over")
+	n.put(t, "apply-staging", "a", "1")
+	n.put(t, "apply-staging", "b", "2")
+	n.put(t, "apply-other", "A", "1")
+	file("apply-staging.env", "A=1\nB=2\nDB_POOL=5\n")
+	const all = "apply-common, which has no settings yet:\n+ LOG_LEVEL=info\napply-shop, which has no settings yet:\n+ DB_POOL=20\n+ TITLE='two words'\n" +
+		"apply-staging:\n- db/pool=20\n+ db/pool=5\n- left=over\napply-texts, which has no settings yet:\n+ HELLO='line 1\nline 2'\n"
+	differs(all)
+	if code, out, log := pipeline.call("", "apply", "settings"); code != 1 || out != all || !strings.Contains(log, "-y does it without asking") {
+		t.Errorf("apply without anybody to ask: exit status %d, %s, %s", code, out, log)
+	}
+	if out := pipeline.ok("apply", "settings", "-y", "-m", "merge 7"); !strings.HasPrefix(out, all+"apply-common: 1 changed, revision ") || strings.Count(out, " changed, ") != 4 {
+		t.Errorf("apply prints %s", out)
+	}
+	if e := n.newest(t, "apply-staging"); e.Comment != "merge 7" {
+		t.Errorf("the trail has %+v", e)
+	}
+	differs("")
+	if out := pipeline.ok("apply", "settings", "-y"); out != "nothing to change\n" {
+		t.Errorf("the second apply prints %s", out)
+	}
+	if e := n.get(t, "apply-other", "A"); e.Value != "1" {
+		t.Errorf("a namespace without a file has %+v", e)
+	}
+
+	// What is as the files say may be so only for a while.
+	pipeline.saying("takes itself back", "", "set", "apply-common", "LOG_LEVEL=debug", "-revert", "1h")
+	file("apply-common.env", "LOG_LEVEL=debug\n")
+	reads.saying("apply-common: LOG_LEVEL is like this only until ", "", "apply", "-n", "settings")
+	pipeline.ok("set", "apply-common", "LOG_LEVEL=info")
+	file("apply-common.env", "LOG_LEVEL=info\n")
+
+	pipeline.ok("set", "apply-shop", "DB_POOL=99", "HAND=made")
+	differs("apply-shop:\n- DB_POOL=99\n+ DB_POOL=20\n- HAND=made\n")
+	reads.fails(2, "no such file", "apply", "-n", "none.env")
+	reads.fails(2, "call it NS.env", "apply", "-n", "settings/README.md")
+
+	// What somebody changes before the answer was not shown, so it stays.
+	code, out := pipeline.terminal(func(out string) string {
+		if !strings.HasSuffix(out, "change apply-shop like this? [y/N] ") {
+			return ""
+		}
+		n.put(t, "apply-shop", "DB_POOL", "100")
+		return "y\n"
+	}, "apply", "settings")
+	if e := n.get(t, "apply-shop", "DB_POOL"); code != 1 || e.Value != "100" || !strings.Contains(out, "somebody has changed apply-shop meanwhile") {
+		t.Errorf("apply after somebody else: exit status %d, %s, and DB_POOL is %s", code, out, e.Value)
+	}
+
+	// What is wrong in any file is said before the first change.
+	file("apply-common.env", "LOG_LEVEL=debug\n")
+	file("apply-shop.env", "<<<<<<< HEAD\nDB_POOL=20\n=======\n")
+	code, out, log := pipeline.call("", "apply", "settings", "-y")
+	if e := n.get(t, "apply-common", "LOG_LEVEL"); code != 1 || out != "" || strings.Count(log, "apply-shop.env: in line ") != 2 || e.Value != "info" {
+		t.Errorf("apply of a file that is not merged: exit status %d, %q, %s; LOG_LEVEL is %s", code, out, log, e.Value)
+	}
+}
+
+// TestApplyCut: a file that was cut off deletes nothing, unless somebody says that it is whole.
+func TestApplyCut(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	const ns = "apply-cut"
+	whole := ""
+	for i := range 10 {
+		whole += fmt.Sprintf("SETTING_%d=%s\n", i, strings.Repeat("x", 10*i))
+	}
+	name := filepath.Join(s.dir, ns+".env")
+	writeFile(t, name, whole)
+	s.ok("apply", name, "-y")
+	lines := strings.SplitAfter(whole, "\n")
+	for _, text := range []string{"", whole[:len(whole)/2], strings.Join(lines[:5], ""), strings.TrimSuffix(strings.Join(lines[:9], ""), "\n")} {
+		writeFile(t, name, text)
+		code, _, log := s.call("", "apply", name, "-y")
+		if code != 1 || !strings.Contains(log, "may have been cut off") || len(n.items(t, "/api/v1/namespaces/"+ns+"/keys", nil)) != 10 {
+			t.Errorf("apply of %d bytes: exit status %d, %s", len(text), code, log)
+		}
+		if code, _, log := s.call("", "apply", "-n", name); code != 1 || !strings.Contains(log, "apply -y refuses this: ") {
+			t.Errorf("apply -n of %d bytes: exit status %d, %s", len(text), code, log)
+		}
+	}
+	writeFile(t, name, strings.Join(lines[:6], ""))
+	if out := s.ok("apply", name, "-y"); !strings.Contains(out, "4 changed") {
+		t.Errorf("apply of most lines prints %s", out)
+	}
+	writeFile(t, name, "")
+	if out := s.ok("apply", name, "-y", "-delete"); !strings.Contains(out, "6 changed") {
+		t.Errorf("apply -delete of an empty file prints %s", out)
+	}
+}
+
+// TestApplySecrets: secrets and who can open them stay, whatever a file says.
+func TestApplySecrets(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	const ns = "apply-secrets"
+	secret, recipient := sealedText(t, "hunter2")
+	n.put(t, ns, "DB_PASSWORD", secret)
+	n.put(t, ns, "AGE_RECIPIENTS", recipient)
+	n.put(t, ns, "A", "1")
+	name := filepath.Join(s.dir, ns+".env")
+
+	s.ok("get", ns, "-hide", "-o", name)
+	if text, err := os.ReadFile(name); err != nil || string(text) != "A=1\nDB_PASSWORD='(sealed)'\n" {
+		t.Errorf("get -hide writes %s, %v", text, err)
+	}
+	for text, want := range map[string]string{
+		"A=1\nDB_PASSWORD='(sealed)'\n": "nothing to change\n",
+		"A=1\n":                         "nothing to change\n",
+		"A=1\nDB_PASSWORD='" + secret + "'\nAGE_RECIPIENTS=" + recipient + "\n": "nothing to change\n",
+		"A=2\nDB_PASSWORD=(sealed)\n":                                           ns + ":\n- A=1\n+ A=2\n" + ns + ": 1 changed",
+	} {
+		writeFile(t, name, text)
+		n.put(t, ns, "A", "1")
+		if out := s.ok("apply", name, "-y"); !strings.HasPrefix(out, want) {
+			t.Errorf("apply of %q prints %s", text, out)
+		}
+	}
+	other, _ := sealedText(t, "hunter2")
+	for text, want := range map[string]string{
+		"DB_PASSWORD=hunter2\n":         "no file gives a secret its value, but this one does: DB_PASSWORD;",
+		"DB_PASSWORD='" + other + "'\n": "no file gives a secret its value, but this one does: DB_PASSWORD;",
+		"TOKEN=(sealed)\nA=2\n":         ns + " has no such secrets yet: TOKEN; confman set " + ns + " -secret TOKEN makes one",
+	} {
+		writeFile(t, name, text)
+		code, out, log := s.call("", "apply", name, "-y")
+		if code != 1 || !strings.Contains(log, want) || strings.Contains(out+log, "hunter2") || strings.Contains(log, "looks like passwords") {
+			t.Errorf("apply of %q: exit status %d, %s, %s", text, code, out, log)
+		}
+	}
+	if e := n.get(t, ns, "DB_PASSWORD"); e.Value != secret || n.get(t, ns, "AGE_RECIPIENTS").Value != recipient {
+		t.Errorf("the secret is %s", e.Value)
+	}
+}
+
+// TestApplyRefused: if one namespace cannot be changed, the others that were before it are, and the message says which. Rules come first.
+func TestApplyRefused(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	_, key, _ := s.call("", "key", "add", "apply-refused", "-role", "admin", "-namespaces", "refused-a,refused-c.rules,refused-none", "-reads", "*")
+	limited := newShell(t, strings.TrimSpace(key), n)
+	dir := filepath.Join(limited.dir, "settings")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, filepath.Join(dir, "refused-a.env"), "A=1\n")
+	writeFile(t, filepath.Join(dir, "refused-b.env"), "A=1\n")
+	writeFile(t, filepath.Join(dir, "refused-c.rules.env"), "RULES_FOR=refused-a\n")
+	code, out, log := limited.call("", "apply", dir, "-y")
+	if code != 1 || !strings.HasPrefix(out, "refused-c.rules, which") || !strings.Contains(log, "changed before: refused-c.rules, refused-a; not yet: refused-b; call confman apply again") {
+		t.Errorf("apply with a key for some namespaces: exit status %d, %s, %s", code, out, log)
+	}
+	if out := s.ok("apply", dir, "-y"); !strings.HasPrefix(out, "refused-b, which has no settings yet:\n+ A=1\nrefused-b: 1 changed") {
+		t.Errorf("the second apply prints %s", out)
+	}
+}
+
+// TestApplyRules: a merge request shows which values rules forbid, also rules that come with them, and then no namespace is changed.
+func TestApplyRules(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	pipeline, reads := newShell(t, adminKey, n), newShell(t, readerKey, n)
+	reads.dir = pipeline.dir
+	file := func(ns, text string) { writeFile(t, filepath.Join(pipeline.dir, ns+".env"), text) }
+	refused := func(why ...string) {
+		t.Helper()
+		want := "confman: " + strings.Join(append(why, "nothing was changed\n"), "\nconfman: ")
+		for _, of := range []struct {
+			shell *shell
+			flag  string
+			code  int
+		}{{reads, "-n", 2}, {pipeline, "-y", 1}} {
+			code, out, log := of.shell.call("", "apply", ".", of.flag)
+			if code != of.code || saidBeside.ReplaceAllString(log, "") != want || strings.Contains(out, "revision") {
+				t.Errorf("apply %s: exit status %d, %s, %s; want %s", of.flag, code, out, log, want)
+			}
+		}
+	}
+	n.ask(t, "PATCH", "/api/v1/config/applied.rules", `{"RULES_FOR":"applied-a applied-b","POOL":"1..100"}`)
+	n.put(t, "applied-a", "POOL", "20")
+
+	file("applied-a", "POOL=30\n")
+	file("applied-b", "POOL=many\n")
+	refused("applied-b.env: POOL must be 1..100, says applied.rules")
+	file("applied.rules", "RULES_FOR='applied-a applied-b'\nPOOL=1..200\nLEVEL='(info'\nDB_PASSWORD='.{12,}'\n")
+	refused("applied.rules.env: LEVEL is neither a range such as 1..100 nor a regular expression: missing closing )", "applied-b.env: POOL must be 1..200, says applied.rules")
+	file("applied-b", "POOL=150\n")
+	file("applied.rules", "RULES_FOR='applied-a applied-b'\nPOOL=1..200\nDB_PASSWORD='.{12,}'\n")
+	if code, out, log := pipeline.call("", "apply", ".", "-y"); code != 0 || strings.Count(out, " changed, ") != 3 {
+		t.Errorf("apply of new rules, and of values that fit them: exit status %d, %s, %s", code, out, log)
+	}
+}
+
+// TestApplyTogether: of pipelines at the same time each one makes its whole change, or none.
+func TestApplyTogether(t *testing.T) {
+	t.Parallel()
+	n := common(t).leader()
+	const ns = "apply-together"
+	var wg sync.WaitGroup
+	for pipeline := range 2 {
+		s := newShell(t, adminKey, n)
+		wg.Go(func() {
+			for i := range 4 {
+				value := fmt.Sprint(pipeline, "-", i)
+				text := "A=" + value + "\nB=" + value + "\nOF_" + fmt.Sprint(pipeline) + "=1\n"
+				name := filepath.Join(s.dir, ns+".env")
+				writeFile(t, name, text)
+				code, out, log := s.call("", "apply", name, "-y", "-delete")
+				if code != 0 {
+					if !strings.Contains(log, "somebody has changed "+ns+" meanwhile") {
+						t.Errorf("exit status %d, %s", code, log)
+					}
+					continue
+				}
+				_, revision, _ := strings.Cut(out, "revision ")
+				then := strings.TrimSpace(revision)
+				if then == "" { // nothing to change
+					continue
+				}
+				if got := s.ok("get", ns+"@"+then); got != text {
+					t.Errorf("after it there was %q, want %q", got, text)
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// TestApplyAsNodes: what a file means is the same for the command, which compares, and for a node, which changes. After that nothing differs.
+func TestApplyAsNodes(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	r := seeded(t)
+	secret, _ := sealedText(t, "hunter2")
+	const ns = "apply-as-nodes"
+	names := []string{"A", "a", "b.c", "B_C", "d/e", "D_E", "http_proxy", "HTTP_PROXY", "f", "G"}
+	values := []string{"", "1", "20", "true", "two words", `{"x":[1, 2]}`, "line 1\nline 2", `C:\new`, "(x)", "it's", "'\"$x\\"}
+	some := func(also ...string) map[string]string {
+		all := map[string]string{}
+		for _, name := range names {
+			if r.IntN(2) == 0 {
+				all[name] = append(values, also...)[r.IntN(len(values)+len(also))]
+			}
+		}
+		return all
+	}
+	read := func() map[string]string {
+		there := map[string]string{}
+		for _, item := range n.items(t, "/api/v1/config/"+ns, nil) {
+			var e entryDoc
+			if err := json.Unmarshal(item, &e); err != nil {
+				t.Fatal(err)
+			}
+			there[e.Key] = e.Value
+		}
+		return there
+	}
+	changed := 0
+	for range 60 {
+		for key, value := range some(secret, secret) {
+			n.put(t, ns, key, value)
+		}
+		there := read()
+		text, err := linesOf(some(), false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := parseNamespaceFile("x.env", ns, []byte(text))
+		if err != nil {
+			t.Fatalf("%q: %v", text, err)
+		}
+		d, err := f.compare(there)
+		if err != nil { // it names a secret, or two keys have one name
+			for key := range there {
+				n.delete(t, ns, key)
+			}
+			continue
+		}
+		if len(d.differences) == 0 {
+			continue
+		}
+		method, q, body, err := d.request()
+		if err != nil {
+			t.Fatal(err)
+		}
+		var done struct{ Changed int }
+		a := n.ask(t, method, "/api/v1/config/"+ns+"?"+q.Encode(), string(body))
+		if a.status == http.StatusGatewayTimeout { // the next round reads anew
+			continue
+		}
+		if a.status != http.StatusOK || json.Unmarshal(a.body, &done) != nil || done.Changed != len(d.differences) {
+			t.Fatalf("%q over %q: %v, and the command sees %d differences", text, there, a, len(d.differences))
+		}
+		changed++
+		now := read()
+		if again, err := f.compare(now); err != nil || len(again.differences) > 0 {
+			t.Fatalf("%q over %q: afterwards there is %q, and still differs: %+v, %v", text, there, now, again.differences, err)
+		}
+		for key, value := range there {
+			if isSealed(value) && now[key] != value {
+				t.Fatalf("%q over %q has changed the secret %s", text, there, key)
+			}
+		}
+	}
+	if changed < 5 {
+		t.Errorf("only %d files changed something", changed)
+	}
+}
+
+// TestApplyFiles: what files say is read before anything else happens.
+func TestApplyFiles(t *testing.T) {
+	t.Parallel()
+	for _, m := range []struct {
+		text, there, want string
+	}{
+		{"A=1\n", "A=1", ""},
+		{"A=1\n", "a=1", ""},
+		{"A=1\na=2\n", "a=1", "x.env: A and a both mean the key a; remove one"},
+		{"A=1\n", "B=1 C=1", "+A -B -C"},
+		{"A: 1\nB\n", "", "x.env: in line 1 write NAME=VALUE instead of NAME: VALUE\nx.env: in line 2 there is no ="},
+		{"AGE_RECIPIENTS=\n", "", "AGE_RECIPIENTS is empty"},
+		{"b.c=1\nb/c=1\n", "", "would both be called B_C"},
+		{"\ufeffA=1\r\nB=2\r\n", "A=1 B=3", "+B"},
+		{"S=(sealed)\n", "S=1", "+S"},
+	} {
+		there := map[string]string{}
+		for word := range strings.FieldsSeq(m.there) {
+			key, value, _ := strings.Cut(word, "=")
+			there[key] = value
+		}
+		f, err := parseNamespaceFile("x.env", "x", []byte(m.text))
+		var d comparison
+		if err == nil {
+			d, err = f.compare(there)
+		}
+		var got []string
+		for _, of := range d.differences {
+			if of.To != nil {
+				got = append(got, "+"+of.Key)
+			} else {
+				got = append(got, "-"+of.Key)
+			}
+		}
+		said := strings.Join(got, " ")
+		if err != nil {
+			said = err.Error()
+		}
+		if said != m.want && (err == nil || !strings.Contains(said, m.want)) {
+			t.Errorf("%q over %q: %q, want %q", m.text, m.there, said, m.want)
 		}
 	}
 }

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"go/build"
 	"io"
 	"iter"
 	"os"
@@ -366,4 +369,606 @@ func TestDoubleDash(t *testing.T) {
 			t.Errorf("confman %s: arguments %q, %v; want %q", line, got, err, want)
 		}
 	}
+}
+
+// TestCompletion: shells complete commands, flags, namespaces and names.
+func TestCompletion(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "complete-me", "LOG_LEVEL=info", "db/host=a")
+	exe := s.command().Path
+	if err := os.Symlink(exe, filepath.Join(s.dir, "confman")); err != nil {
+		t.Fatal(err)
+	}
+	scripts := map[string]string{
+		"bash": `eval "$(confman completion bash)"; COMP_LINE="$LINE" COMP_POINT=${#LINE}; read -r -a COMP_WORDS <<<"$LINE"; COMP_CWORD=$((${#COMP_WORDS[@]}-1))
+			_confman; printf '%s\n' "${COMPREPLY[@]}"`,
+		"zsh": `compdef() { :; }; functions[compdef]=: ; source <(confman completion zsh); compadd() { shift $(( $# - 1 )); print -l -- ${(P)1} }
+			_files() { print -l -- ${words[CURRENT]}*(N) }; _normal() { (( CURRENT == 1 )) && print -l -- ${(k)commands[(I)$words[1]*]} }
+			words=("${(@s: :)LINE}") CURRENT=${#words}; _confman`,
+		"fish": `confman completion fish | source; complete -C "$LINE"`,
+	}
+	for name, script := range scripts {
+		path, err := exec.LookPath(name)
+		if err != nil {
+			t.Logf("%s is not here", name)
+			continue
+		}
+		for _, m := range []struct{ line, want string }{
+			{"confman und", "undo"},
+			{"confman get complete-m", "complete-me"},
+			{"confman get complete-me LOG", "LOG_LEVEL"},
+			{"confman set complete-me DB", "DB_HOST="},
+			{"confman set complete-me -secret DB", "DB_HOST"},
+			{"confman log -si", "-since"},
+			{"confman nonsense x", ""},
+			{"confman backup ./confm", "./confman"},
+			{"confman run complete-me -- confm", "confman"},
+		} {
+			cmd := exec.Command(path, "-c", script)
+			cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), s.env, []string{"LINE=" + m.line, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "HOME=" + s.dir})
+			out, err := cmd.CombinedOutput()
+			got, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\t") // fish describes it behind a tab
+			want := m.want
+			if name == "bash" && strings.HasPrefix(want, "./") { // bash adds files itself
+				want = ""
+			}
+			if err != nil && want != "" || got != want {
+				t.Errorf("%s completes %q to %q (%v), want %q", name, m.line, got, err, want)
+			}
+		}
+	}
+}
+
+// A typedMoment is a line of testdata/moments.txt: what somebody types at a time and a place, and what it means.
+type typedMoment struct {
+	Words string
+	Now   time.Time
+	Zone  string
+	past  string // begin to end, "change 41", or a minus
+	ahead string
+}
+
+const typedTime = "2006-01-02 15:04 -07:00"
+
+func typedMoments(t *testing.T) (all []typedMoment) {
+	t.Helper()
+	var at typedMoment
+	for line := range strings.Lines(text(t, "testdata/moments.txt")) {
+		line = strings.TrimSpace(line)
+		if begin, isPlace := strings.CutPrefix(line, "@ "); isPlace {
+			place, _, _ := strings.Cut(begin[len(typedTime)+1:], ":")
+			zone, err := time.LoadLocation(place)
+			if err != nil {
+				t.Skip(err)
+			}
+			now, err := time.ParseInLocation(typedTime, begin[:len(typedTime)], zone)
+			if err != nil {
+				t.Fatal(err)
+			}
+			at = typedMoment{Now: now, Zone: place}
+			continue
+		}
+		if line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		columns := strings.Split(line, "|")
+		if len(columns) != 3 {
+			t.Fatalf("%q has not three columns", line)
+		}
+		m := at
+		m.Words, m.past, m.ahead = strings.TrimSpace(columns[0]), strings.TrimSpace(columns[1]), strings.TrimSpace(columns[2])
+		all = append(all, m)
+	}
+	return all
+}
+
+// says writes a time as the table has it.
+func (m typedMoment) says(t time.Time) string {
+	if t.Second() != 0 {
+		return t.In(m.Now.Location()).Format("2006-01-02 15:04:05 -07:00")
+	}
+	return t.In(m.Now.Location()).Format(typedTime)
+}
+
+// saysPast writes a moment of the past that nodes read as the table has it.
+func (m typedMoment) saysPast(tb testing.TB, ref string) string {
+	tb.Helper()
+	rev, t, err := parseWhen(ref, m.Now)
+	if err != nil {
+		tb.Errorf("%q at %v: %v", m.Words, m.Now, err)
+		return "-"
+	}
+	if t == nil {
+		return fmt.Sprint("change ", rev)
+	}
+	return m.says(*t)
+}
+
+// TestMomentsTyped: the commands take the words of the table.
+func TestMomentsTyped(t *testing.T) {
+	t.Parallel()
+	for _, m := range typedMoments(t) {
+		past := "-"
+		if begin, end, err := parsePast(m.Words, m.Now); err == nil {
+			past = m.saysPast(t, begin)
+			if end != begin {
+				after, _ := time.Parse(time.RFC3339, end)
+				past += " to " + m.says(after.Add(time.Nanosecond))
+			}
+		}
+		ahead := "-"
+		if s, err := parseAhead(m.Words, m.Now, "18:00"); err == nil && s.begin.After(m.Now) {
+			ahead = m.says(s.begin)
+		}
+		if past != m.past || ahead != m.ahead {
+			t.Errorf("%q at %v is %s | %s, want %s | %s", m.Words, m.Now, past, ahead, m.past, m.ahead)
+		}
+	}
+	now := time.Date(2026, 10, 26, 9, 30, 0, 0, time.UTC)
+	if refs, err := withTimes("common,web@friday,shop@32,x@-1d", now); err != nil || refs != "common,web@2026-10-23T00:00:00Z,shop@32,x@-1d" {
+		t.Errorf("references are %s, %v", refs, err)
+	}
+}
+
+// askMoments is JavaScript that answers what the page takes each of the cases for, in the present time zone.
+const askMoments = `({momentOf, secondsUntil}) => cases.map(({Words, Now}) =>
+	({Past: momentOf(Words, new Date(Now)), Ahead: String(secondsUntil(Words, new Date(Now), new Date(Now)))}))`
+
+// checkMomentsOnPage compares what the page takes the words of the table for. ask runs askMoments in a time zone.
+func checkMomentsOnPage(t *testing.T, ask func(zone, cases string) (answers string)) {
+	t.Helper()
+	byZone := map[string][]typedMoment{}
+	for _, m := range typedMoments(t) {
+		byZone[m.Zone] = append(byZone[m.Zone], m)
+	}
+	for zone, all := range byZone {
+		cases, err := json.Marshal(all)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var answers []struct {
+			Past  *string
+			Ahead string
+		}
+		if err := json.Unmarshal([]byte(ask(zone, string(cases))), &answers); err != nil || len(answers) != len(all) {
+			t.Fatalf("%d answers for %s, want %d: %v", len(answers), zone, len(all), err)
+		}
+		for i, m := range all {
+			past, ahead := "-", "-"
+			if answer := answers[i].Past; answer != nil && *answer == "" { // now
+				past = m.says(m.Now)
+			} else if answer != nil {
+				past = m.saysPast(t, *answer)
+			}
+			if seconds, err := time.ParseDuration(answers[i].Ahead + "s"); err == nil {
+				ahead = m.says(m.Now.Add(seconds))
+			}
+			wantPast, _, _ := strings.Cut(m.past, " to ") // the page asks for no ends
+			if then, err := time.Parse(typedTime, wantPast); err == nil && then.After(m.Now) {
+				wantPast = "-" // and has nothing to show of what is to come
+			}
+			if past != wantPast || ahead != m.ahead {
+				t.Errorf("%q at %v is %s | %s for the page, want %s | %s", m.Words, m.Now, past, ahead, wantPast, m.ahead)
+			}
+		}
+	}
+}
+
+// TestMomentsOnPage: the page takes the same words as the commands.
+func TestMomentsOnPage(t *testing.T) {
+	t.Parallel()
+	node, err := exec.LookPath("node")
+	if err != nil {
+		t.Skip("node is not here; TestConsolePast asks the browser")
+	}
+	dir := t.TempDir()
+	writeFile(t, filepath.Join(dir, "moment.mjs"), text(t, "console/moment.js"))
+	checkMomentsOnPage(t, func(zone, cases string) string {
+		writeFile(t, filepath.Join(dir, "test.mjs"), fmt.Sprintf("import * as moment from './moment.mjs'\nconst cases = %s\nconsole.log(JSON.stringify((%s)(moment)))", cases, askMoments))
+		cmd := exec.Command(node, "test.mjs")
+		cmd.Dir, cmd.Env = dir, []string{"TZ=" + zone}
+		answers, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("%v: %s", err, answers)
+		}
+		return string(answers)
+	})
+}
+
+// TestUnknownZone checks that a local time is refused, not read as UTC, if TZ cannot be loaded.
+func TestUnknownZone(t *testing.T) {
+	t.Parallel()
+	const ns = "unknown-zone"
+	s := newShell(t, adminKey, common(t).leader())
+	s.env = append(s.env, "TZ=Europe/Nowhere")
+	s.ok("set", ns, "A=1")
+	s.fails(2, "Europe/Nowhere", "log", ns, "-since", "yesterday")
+	s.fails(2, "Europe/Nowhere", "get", ns+"@9:00")
+	s.fails(2, "Europe/Nowhere", "set", ns, "A=2", "-revert", "18:00")
+	s.saying(" UTC", "", "set", ns, "A=3", "-revert", "1h")
+	s.ok("log", ns, "-since", "1h")
+	s.ok("log", ns, "-since", "2020-01-31T12:00:00Z")
+	s.ok("run", "-once", ns, "--", "true")
+	for _, zone := range []string{"", "UTC", ":UTC", "UTC0", "Etc/UTC", ":Asia/Tokyo"} {
+		s.env = append(s.env, "TZ="+zone)
+		s.ok("log", ns, "-since", "yesterday")
+	}
+
+	pkg, err := build.ImportDir(".", 0)
+	if err != nil || !slices.Contains(pkg.Imports, "time/tzdata") {
+		t.Errorf("the time zone database is not embedded: %v", err)
+	}
+}
+
+// TestForwarder: a command gets each change in order, although it fails, confman is killed and the node is started again.
+func TestForwarder(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	in := func(name string) string { return filepath.Join(s.dir, name) }
+	writeFile(t, in("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
+	s.fails(2, "confman log -f -state place -- COMMAND", "log", "-f", "-state", "place")
+	s.fails(127, "there is no command none", "log", "-f", "-state", "place", "--", "none")
+
+	said := in("said")
+	begin := func() *exec.Cmd {
+		t.Helper()
+		cmd := s.command("log", "forwarded", "-f", "-state", "place", "--", "sh", "receiver")
+		log, err := os.OpenFile(said, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer log.Close()
+		cmd.Stderr = log
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			cmd.Process.Kill()
+			cmd.Wait()
+		})
+		return cmd
+	}
+	holds := func(name, text string) {
+		t.Helper()
+		until(t, patience, func() error {
+			b, err := os.ReadFile(in(name))
+			if err == nil && !strings.Contains(string(b), text) {
+				err = fmt.Errorf("%s holds %q, without %q", name, b, text)
+			}
+			return err
+		})
+	}
+	change := 0
+	put := func() string {
+		change++
+		return fmt.Sprintf(`"newValue":"%s"`, n.put(t, "forwarded", "A", fmt.Sprint(change)).Value)
+	}
+
+	put() // it begins after this one
+	first := begin()
+	holds("place", "\n")
+	put()
+	holds("received", put())
+	writeFile(t, in("broken"), "")
+	put()
+	holds("said", "sh: exit status 3; trying again")
+	first.Process.Kill()
+	first.Wait()
+	put()
+	if err := os.Remove(in("broken")); err != nil {
+		t.Fatal(err)
+	}
+	begin()
+	holds("received", put())
+	n.kill()
+	n.start()
+	until(t, patience, n.ready)
+	holds("received", put())
+
+	text, err := os.ReadFile(in("received"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for line := range strings.Lines(string(text)) {
+		var e eventDoc
+		if err := json.Unmarshal([]byte(line), &e); err != nil {
+			t.Fatalf("%q: %v", line, err)
+		}
+		got = append(got, *e.NewValue)
+	}
+	if want := []string{"2", "3", "4", "5", "6", "7"}; !slices.Equal(slices.Compact(got), want) {
+		t.Errorf("received %q, want %q", got, want)
+	}
+}
+
+// TestForwarderPlace: the file of a forwarder is read as it was written, and another file is refused. What was trimmed from the trail is passed over.
+func TestForwarderPlace(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"": "", "42-0\n": "42-0", "42-0\n-17\n": "42-0", "7-65535\n": "7-65535",
+		"42-0": "error", "42\n": "error", "\n42-0\n": "error", "A=1\n": "error", "4 2-0\n": "error", strings.Repeat("1", 21) + "-0\n": "error",
+	} {
+		got, err := parseLast(text)
+		if err != nil {
+			got = "error"
+		}
+		if got != want {
+			t.Errorf("%q is read as %q, want %q", text, got, want)
+		}
+	}
+
+	f := &forwarder{command: []string{"true"}, last: "3-1"}
+	gone := errors.New(problemOf((&position{Cut: place{Rev: 7}}).gone("begin anew")).detail)
+	if err := f.passOver(gone); err != nil || f.last != endOf(7).String() {
+		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.last, err)
+	}
+}
+
+// FuzzForwarderPlace: whatever was in a file, what is read of it is an id that nodes take.
+func FuzzForwarderPlace(f *testing.F) {
+	f.Add("42-0\n-17\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		id, err := parseLast(text)
+		if err == nil && id != "" && (!strings.HasPrefix(text, id+"\n") || strings.Trim(id, "0123456789-") != "") {
+			t.Errorf("%q is read as %q", text, id)
+		}
+	})
+}
+
+// TestReadStream: each event is taken once, with its id. A line that was cut off says nothing.
+func TestReadStream(t *testing.T) {
+	t.Parallel()
+	const whole = "id: 41-3\n\nid: 42-0\nevent: config.set\ndata: {\"a\":1}\n\n: \n\nid: 142-10\nevent: config.set\ndata: {}\n\n"
+	want := []string{"41-3 ", `42-0 {"a":1}`, "142-10 {}"}
+	for end := range len(whole) + 1 {
+		var got []string
+		last, err := readStream(strings.NewReader(whole[:end]), "40-0", func(id string, text []byte) error {
+			got = append(got, id+" "+string(text))
+			return nil
+		})
+		newest := "40-0"
+		if len(got) > 0 {
+			newest, _, _ = strings.Cut(got[len(got)-1], " ")
+		}
+		if err != nil || last != newest || len(got) > len(want) || !slices.Equal(got, want[:len(got)]) {
+			t.Errorf("%q gives %q and %s, %v", whole[:end], got, last, err)
+		}
+	}
+	broken := errors.New("no room")
+	last, err := readStream(strings.NewReader(whole), "", func(id string, text []byte) error {
+		if text != nil {
+			return broken
+		}
+		return nil
+	})
+	if last != "41-3" || err != broken {
+		t.Errorf("after an error the last id is %s, %v", last, err)
+	}
+}
+
+// TestClientPast goes through the commands that look back: log, diff and undo.
+func TestClientPast(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	c := common(t)
+	n, ns := c.nodes[0], "client-past"
+	s := newShell(t, adminKey, c.nodes...)
+	s.ok("set", ns, "pool=20", "level=info")
+	before := n.newest(t, ns).Revision
+	s.ok("set", ns, "pool=50", "-m", "INC-881 spread the load")
+	then := fmt.Sprintf("%s@%d", ns, before)
+
+	line := regexp.MustCompile(`^@\d+  [-0-9]{10} [:0-9]{8} [-+:0-9]{6}  ops@test  pool  20 → 50  INC-881 spread the load\n$`)
+	if out := s.ok("log", ns, "pool", "-since", fmt.Sprint(before)); !line.MatchString(out) {
+		t.Errorf("log prints %q", out)
+	}
+	if out := s.ok("log", ns, "-json"); strings.Count(out, "\n") != 3 || !strings.HasPrefix(out, `{"id":`) {
+		t.Errorf("log -json prints %s", out)
+	}
+	if out := s.ok("get", then); out != "LEVEL=info\nPOOL=20\n" {
+		t.Errorf("get of the past prints %q", out)
+	}
+	if out := s.ok("get", then, "pool"); out != "20" {
+		t.Errorf("get of a key in the past prints %q", out)
+	}
+	if out := s.ok("get", ns, "-json"); strings.Count(out, "\n") != 2 || !strings.HasPrefix(out, `{"namespace":`) {
+		t.Errorf("get -json prints %s", out)
+	}
+	if out := s.ok("get", then, "POOL"); out != "20" {
+		t.Errorf("get of a name that get prints: %q", out)
+	}
+	if out := s.ok("log", ns, "POOL", "-since", fmt.Sprint(before)); !line.MatchString(out) {
+		t.Errorf("log of a name that get prints: %q", out)
+	}
+	if code, out, log := s.call("", "log", ns, "NONE"); code != 0 || out != "" || !strings.Contains(log, "no such changes") {
+		t.Errorf("log of a key that never was: exit status %d, %q, %q", code, out, log)
+	}
+	s.fails(1, "ever had a key NONE", "undo", then, "NONE", "-y")
+	for _, m := range []struct {
+		args      string
+		code      int
+		out, said string
+	}{
+		{then + " " + then, 0, "", ""},
+		{then + " " + ns, 1, "- pool=20\n+ pool=50\n", ""},
+		{ns + " client-none", 2, "", "namespace client-none"},
+		{ns, 2, "", "confman diff " + ns + "@-1d " + ns},
+	} {
+		code, out, log := s.call("", append([]string{"diff"}, strings.Fields(m.args)...)...)
+		if code != m.code || out != m.out || !strings.Contains(log, m.said) {
+			t.Errorf("diff %s: exit status %d, %q, %q", m.args, code, out, log)
+		}
+	}
+	changed := n.put(t, ns, "pool", "60")
+	n.put(t, ns, "level", "warn")
+	if out := s.ok("undo", ns, fmt.Sprint(changed.Revision), "-y"); !strings.HasPrefix(out, "- pool=60\n+ pool=50\n1 changed, revision ") {
+		t.Errorf("undo of one change prints %q", out)
+	}
+	s.fails(2, "confman undo "+ns+" 32 takes back change 32", "undo", ns)
+
+	// Nobody can answer here, so undo wants -y.
+	if code, out, log := s.call("", "undo", then); code != 1 || !strings.Contains(out, "+ pool=20") || !strings.Contains(log, "-y") {
+		t.Errorf("undo without -y: exit status %d, %q, %q", code, out, log)
+	}
+	if e := n.get(t, ns, "pool"); e.Value != "50" {
+		t.Errorf("undo without -y has made it %s", e.Value)
+	}
+	s.ok("set", ns, "level=debug")
+	s.ok("undo", then, "pool", "-y", "-m", "calm again")
+	if pool, level := n.get(t, ns, "pool"), n.get(t, ns, "level"); pool.Value != "20" || level.Value != "debug" {
+		t.Errorf("after the undo of pool there are %s and %s", pool.Value, level.Value)
+	}
+	if e := n.newest(t, ns); e.Comment != "calm again" {
+		t.Errorf("the trail has %+v", e)
+	}
+
+	// On a terminal undo asks. What somebody else changes before the answer was not shown, so it stays.
+	n.put(t, ns, "pool", "60\r\x1b[1A"+strings.Repeat("x", 50))
+	for _, answer := range []string{"n", "late", "y"} {
+		code, out := s.terminal(func(out string) string {
+			if !strings.HasSuffix(out, "[y/N] ") {
+				return ""
+			}
+			if answer == "late" {
+				n.put(t, ns, "pool", "70")
+			}
+			return map[string]string{"n": "n\n", "late": "y\n", "y": "y\n"}[answer]
+		}, "undo", then, "pool")
+		want := map[string]string{"n": "60\r\x1b[1A" + strings.Repeat("x", 50), "late": "70", "y": "20"}[answer]
+		if value := s.ok("get", ns, "pool"); value != want || (code == 0) != (answer == "y") {
+			t.Errorf("undo with the answer %s: exit status %d, %q, and the value is %q", answer, code, out, value)
+		}
+	}
+	if code, out := s.terminal(nil, "log", ns, "pool"); code != 0 || !strings.Contains(out, "\x1b[2m@") || !strings.Contains(out, "60··[1Axxxx") ||
+		strings.Contains(out, strings.Repeat("x", 40)) {
+		t.Errorf("log on a terminal: exit status %d, %q", code, out)
+	}
+
+	// log -f goes on.
+	cmd := s.command("log", ns, "-f")
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	}()
+	seen := make(chan string)
+	go func() {
+		text, _ := bufio.NewReader(out).ReadString('\n')
+		seen <- text
+	}()
+	for i := 0; ; i++ { // it may not listen yet
+		n.put(t, ns, "followed", fmt.Sprint(i))
+		select {
+		case text := <-seen:
+			if !strings.Contains(text, "followed") {
+				t.Errorf("log -f prints %q", text)
+			}
+			return
+		case <-time.After(200 * time.Millisecond):
+			if i == 300 {
+				t.Fatal("log -f prints nothing")
+			}
+		}
+	}
+}
+
+// TestLogDays: log takes days in the time zone of the one who asks, and a part of a name.
+func TestLogDays(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	const ns = "log-days"
+	n.put(t, ns, "A", "1")
+	for args, lines := range map[string]int{
+		"-since yesterday": 1, "-since 8:00 -until 2026-01-01": 0, "-until today": 1, "-until yesterday": 0, "-since 2026-01-02 -until 2026-01-03": 0,
+		"-by OPS": 1, "-by nobody": 0, "-since yesterday -by ops@test -json": 1, "-since 1d": 1, "-since 1h30m": 1,
+	} {
+		code, out, log := s.call("", append([]string{"log", ns}, strings.Fields(args)...)...)
+		if code != 0 || strings.Count(out, "\n") != lines || (lines == 0) != strings.Contains(log, "no such changes") {
+			t.Errorf("log %s: exit status %d, %q, %s", args, code, out, log)
+		}
+		if code, out := s.terminal(nil, append([]string{"log", ns}, strings.Fields(args)...)...); code != 0 || (lines == 0) != strings.Contains(out, "no such changes") {
+			t.Errorf("log %s on a terminal: exit status %d, %q", args, code, out)
+		}
+	}
+	yesterday := time.Now().AddDate(0, 0, -1).Format(time.DateOnly)
+	for _, args := range [][]string{{"get", ns + "@yesterday"}, {"get", ns + "@yesterday", "-map"}, {"get", ns + "," + ns + "@yesterday"}, {"copy", ns + "@yesterday", "log-copy", "-y"}} {
+		s.fails(1, ns+" had nothing yet at "+yesterday+" 00:00; confman log "+ns+" shows what came later", args...)
+	}
+	s.fails(1, "is still to come", "get", ns+"@tomorrow")
+	s.fails(2, `"someday" is no moment; write yesterday, friday,`, "log", ns, "-since", "someday")
+}
+
+// endOfDay is the last second of a day, as keys show it.
+func endOfDay(t time.Time) time.Time {
+	return time.Date(t.Year(), t.Month(), t.Day()+1, 0, 0, -1, 0, t.Location()).UTC()
+}
+
+// TestKeyCommands makes, changes, replaces and removes a key.
+func TestKeyCommands(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	has := func(row string) {
+		t.Helper()
+		if out := s.ok("key"); !regexp.MustCompile(`(?m)^` + strings.ReplaceAll(row, " ", " +") + ` `).MatchString(out) {
+			t.Errorf("there is no row %s in\n%s", row, out)
+		}
+	}
+	code, key, log := s.call("", "key", "add", "key-ci", "-namespaces", "key-web,key-x*", "-expires", "90d")
+	if code != 0 || !strings.HasPrefix(key, "cm_") || !strings.Contains(log, "there is no namespace key-web yet") {
+		t.Fatalf("key add: exit status %d, %q, %s", code, key, log)
+	}
+	key = strings.TrimSpace(key)
+	has(`key-ci reader key-web,key-x\* \d{4}-\d\d-\d\dT\S+Z`)
+	if out := s.ok("key", "set", "key-ci", "-role", "admin"); !regexp.MustCompile(`(?m)^key-ci +admin +key-web,key-x\* +20`).MatchString(out) || strings.Count(out, "\n") != 2 {
+		t.Errorf("key set prints %s", out)
+	}
+	s.ok("key", "set", "key-ci", "-expires", "never")
+	has(`key-ci admin key-web,key-x\* never`)
+	if code, out := s.terminal(nil, "key", "set", "key-ci", "-namespaces", "key-web"); code != 0 || !strings.Contains(out, "key-ci") {
+		t.Errorf("key set on a terminal: exit status %d, %s", code, out)
+	}
+	has(`key-ci admin key-web never`)
+	if code, out := s.terminal(nil, "key", "add", "key-typed", "-namespaces", "key-web", "-expires", "90d"); code != 0 || !strings.Contains(out, "cm_") {
+		t.Errorf("key add on a terminal: exit status %d, %s", code, out)
+	}
+	has(`key-typed reader key-web \d{4}-\d\d-\d\dT\S+Z`)
+
+	code, next, log := s.call("", "key", "rotate", "key-ci")
+	if code != 0 || !strings.HasPrefix(next, "cm_") || !strings.Contains(log, "the old key works for another hour") {
+		t.Fatalf("key rotate: exit status %d, %q, %s", code, next, log)
+	}
+	for _, key := range []string{key, strings.TrimSpace(next)} {
+		newShell(t, key, n).ok("set", "key-web", "A="+key[:10])
+	}
+
+	if out := s.ok("key", "-for", "key-web"); !regexp.MustCompile(`(?m)^key-ci +read and change it +admin of key-web +never$`).MatchString(out) || !strings.Contains(out, "admin of all") {
+		t.Errorf("those who may change key-web are\n%s", out)
+	}
+	if code, out := s.terminal(nil, "key", "-for", "key-other"); code != 0 || strings.Contains(out, "key-ci") || !strings.Contains(out, "reader of all") {
+		t.Errorf("those who may read key-other are\n%s", out)
+	}
+	s.fails(2, "confman key set key-ci changes its rights", "key", "rotate", "key-ci", "-expires", "1d")
+	today := time.Now().Format("2.1.")
+	s.ok("key", "add", "key-today", "-expires", today)
+	has(`key-today reader all ` + endOfDay(time.Now()).Format(time.RFC3339))
+	s.ok("key", "rm", "key-today")
+	s.ok("key", "rm", "key-ci")
+	s.fails(1, "there is no key key-ci", "key", "set", "key-ci", "-role", "admin")
+	s.fails(1, "there is no key key-ci", "key", "rotate", "key-ci")
+	s.fails(2, "is no time to come", "key", "add", "key-ci", "-expires", "soon")
 }

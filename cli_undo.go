@@ -4,13 +4,21 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/go-json-experiment/json"
 )
 
 // undo takes back one change, or brings back settings as they were at a moment.
@@ -124,4 +132,212 @@ func (c *cli) changesAfter(ns, revision string, keys []string) (count string, er
 		return fmt.Sprintf("more than %d", most), nil
 	}
 	return strconv.Itoa(len(revisions)), err
+}
+
+// confman copy copies settings from one namespace to another. Secrets are sealed anew, for those who can open them there.
+
+// copySettings copies settings from one namespace to another, and deletes nothing there.
+func (c *cli) copySettings(args []string) error {
+	if len(args) < 2 {
+		return c.wrong()
+	}
+	from, to := args[0], args[1]
+	q := url.Values{"from": {from}}
+	for _, name := range args[2:] {
+		key, err := c.keyNamed(from, name)
+		if err != nil {
+			return err
+		}
+		q.Add("key", key)
+	}
+	secrets, err := c.secretsForCopy(to, q)
+	if err != nil {
+		return err
+	}
+	err = c.review(reviewed{method: http.MethodPatch, ns: to, q: q, body: secrets})
+	if secrets != nil && hasStatus(err, http.StatusRequestEntityTooLarge) {
+		return fmt.Errorf("%w; these secrets are too large to be copied together, so name some at a time", err)
+	}
+	return err
+}
+
+// secretsForCopy returns what a copy stores instead of the secrets that it takes, as a JSON object: the same, sealed for the recipients in the other
+// namespace, and null for a secret that is there already. It is nil if there is nothing of that kind. q says what is copied, and is bound to what
+// the settings are now.
+func (c *cli) secretsForCopy(to string, q url.Values) ([]byte, error) {
+	h, _, err := c.ask(http.MethodGet, configPath(q.Get("from")), url.Values{"limit": {"1"}, "consistent": {""}}, nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := wasThere(q.Get("from"), h); err != nil {
+		return nil, err
+	}
+	from, _, _ := strings.Cut(q.Get("from"), "@")
+	q.Set("from", from+"@"+cmp.Or(h.Get("Confman-At"), h.Get("Confman-Revision")))
+	first := maps.Clone(q)
+	first.Set("dry-run", "")
+	would, err := c.change(http.MethodPatch, to, first, nil)
+	if err != nil {
+		return nil, err
+	}
+	list := ""
+	for _, d := range would.Items {
+		if d.Key == recipientsKey {
+			list = d.To.Value
+		}
+	}
+	recipients, err := c.recipientsOf(to, list)
+	if err != nil {
+		return nil, err
+	}
+	instead, isSealing := map[string]*string{}, false
+	hasSecrets := slices.ContainsFunc(would.Items, func(d difference) bool { return isSealed(d.To.Value) })
+	isFirst := false // the namespace has no list of recipients, and gets that of its source
+	if hasSecrets && !recipients.areStored() {
+		source, err := c.recipientsOf(q.Get("from"), "")
+		if err != nil {
+			return nil, err
+		}
+		all, err := c.people()
+		if err != nil {
+			return nil, err
+		}
+		isFirst = source.areStored()
+		if recipients, err = newRecipients(to, source.public(), all.keysOf(nameAlways)); err != nil {
+			return nil, err
+		}
+	}
+	if isFirst {
+		instead[recipientsKey] = &recipients.first
+		if q.Has("key") {
+			q.Add("key", recipientsKey)
+		}
+	}
+
+	for _, d := range would.Items {
+		value, was := d.To.Value, ""
+		if d.From != nil {
+			was = d.From.Value
+		}
+		if !isSealed(value) && !isSealed(was) || isSealed(value) && len(recipients.keys) == 0 { // of the latter the nodes' note tells
+			continue
+		}
+		if isSealed(value) {
+			value, err = openSecret(value)
+			if err != nil && !isFirst {
+				fmt.Fprintf(safeStderr, "confman: %s is not sealed for the readers of %s, so programs there may not start: %v\n", d.Key, to, err)
+			}
+			if err != nil {
+				continue
+			}
+		}
+		if isSealed(was) && isSame(was, value) {
+			instead[d.Key] = nil
+			continue
+		}
+		secret, err := recipients.seal(d.Key, value)
+		if err != nil {
+			return nil, err
+		}
+		instead[d.Key], isSealing = &secret, true
+	}
+	if isSealing {
+		fmt.Fprintf(safeStderr, "confman: %s\n", recipients)
+	}
+	if len(instead) == 0 {
+		return nil, nil
+	}
+	return json.Marshal(instead)
+}
+
+// confman keep lists the changes that will take themselves back, as -revert has asked, or keeps one.
+
+// keep keeps a change that would take itself back, or lists those that there are.
+func (c *cli) keep(args []string) error {
+	if len(args) == 0 {
+		return c.listReverts()
+	}
+	revision := strings.TrimPrefix(args[0], "@")
+	if _, _, err := c.ask(http.MethodDelete, "/api/v1/reverts/"+revision, url.Values{}, nil); err != nil {
+		return err
+	}
+	fmt.Printf("change %s stays%s\n", revision, c.where())
+	return nil
+}
+
+// A pendingRevert is a change that will take itself back.
+type pendingRevert struct {
+	Revision                             uint64
+	Namespace, RevertsAt, Actor, Comment string
+	Keys                                 []string
+}
+
+func (r pendingRevert) keys() string { return clip(strings.Join(r.Keys, ","), 60) }
+
+func (r pendingRevert) time() string {
+	at, _ := time.Parse(time.RFC3339, r.RevertsAt)
+	return clockTime(at)
+}
+
+func (c *cli) eachRevert(f func(pendingRevert)) error {
+	return each(&c.remote, "/api/v1/reverts", url.Values{}, func(r pendingRevert) error {
+		f(r)
+		return nil
+	})
+}
+
+func (c *cli) listReverts() error {
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
+	found := false
+	err := c.eachRevert(func(r pendingRevert) {
+		found = true
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keys(), r.time(), r.Actor, r.Comment)
+	})
+	if err != nil {
+		return err
+	}
+	if !found {
+		fmt.Fprintln(os.Stderr, "confman: no change will take itself back; -revert 30m makes one")
+		return nil
+	}
+	return w.Flush()
+}
+
+// revertNote matches what the API says of a value that will take itself back.
+var revertNote = regexp.MustCompile(`^(.* only until )(\S+)(, when change )(\d+)( takes itself back; )DELETE \S+ keeps it$`)
+
+// asCommands puts a command and the time of this place into a note of the API, which names a request and a time anywhere.
+func asCommands(note string) string {
+	part := revertNote.FindStringSubmatch(note)
+	if part == nil {
+		return note
+	}
+	at, err := time.Parse(time.RFC3339, part[2])
+	if err != nil {
+		return note
+	}
+	return part[1] + clockTime(at) + part[3] + part[4] + part[5] + "confman keep " + part[4] + " keeps it"
+}
+
+// clockTime is a moment as people here say it.
+func clockTime(t time.Time) string { return formatLocal(t, "2006-01-02 15:04") }
+
+// mostRevert is how long nodes wait before they take a change back.
+const mostRevert = 30 * 24 * time.Hour
+
+// spanUntil returns how long it is from now until a moment that somebody has typed, as nodes read it.
+func spanUntil(text string, now time.Time) (string, error) {
+	s, err := parseAhead(text, now, "30m or 2h, or a moment such as 18:00, tomorrow or 'monday 8:00'")
+	if err != nil {
+		return "", err
+	}
+	span := s.begin.Sub(now)
+	if span <= 0 {
+		return "", isOver(text)
+	}
+	if span > mostRevert {
+		return "", errors.New("a change takes itself back within 30 days; write 30d, or an earlier moment")
+	}
+	return fmt.Sprintf("%ds", int64(math.Ceil(span.Seconds()))), nil
 }

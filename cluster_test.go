@@ -3,12 +3,17 @@
 package main
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 	"sync"
@@ -351,4 +356,463 @@ func TestSoak(t *testing.T) {
 		}
 	}
 	c.verify()
+}
+
+// What clients see while nodes fail, and whether it could be true.
+
+// readForms are the forms of a read.
+var readForms = []string{"", "?stale", "?consistent"}
+
+// An attempt is a request of a client for one key, and what it was told.
+type attempt struct {
+	node   *node
+	method string
+	form   string // of a read
+	key    string
+	id     string // the correlation id, and the value of a write: no two are alike
+	create bool   // If-None-Match: *
+	match  uint64 // If-Match with this revision, if it is not 0
+
+	sent, over time.Time
+	status     int
+	value      string
+	revision   uint64        // of the entry that the answer shows, 0 if it shows none
+	staleness  time.Duration // how much older than the request the answer may be
+}
+
+func (try *attempt) String() string {
+	return fmt.Sprintf("%s %s%s by %s at %s (create %t, match %d): %d, %q of revision %d, at most %v old",
+		try.method, try.key, try.form, try.id, try.node.id, try.create, try.match, try.status, try.value, try.revision, try.staleness)
+}
+
+// fits reports whether the attempt could end as it did when the key was as the event now left it. For a write that was made, now is the event of that
+// write, and before is the one before it.
+func (try *attempt) fits(before, now *eventDoc) bool {
+	found := now.revisionOfEntry()
+	switch try.status {
+	case http.StatusNotFound:
+		return found == 0
+	case http.StatusPreconditionFailed:
+		return try.revision == found && !try.allowedAt(found)
+	}
+	if try.method == "GET" {
+		return found != 0 && try.revision == found && try.value == *now.NewValue
+	}
+	if try.id != now.CorrelationID || !try.allowedAt(before.revisionOfEntry()) {
+		return false
+	}
+	if try.method == "DELETE" {
+		return before.NewValue != nil
+	}
+	return try.revision == now.Revision && (try.status == http.StatusCreated) == (before.NewValue == nil)
+}
+
+// allowedAt reports whether the condition of a write holds when its key has this revision, 0 if it is not there.
+func (try *attempt) allowedAt(revision uint64) bool {
+	if try.create {
+		return revision == 0
+	}
+	return try.match == 0 || try.match == revision
+}
+
+// revisionOfEntry is the revision that the key has after the event, 0 if it is not there.
+func (e *eventDoc) revisionOfEntry() uint64 {
+	if e.NewValue == nil {
+		return 0
+	}
+	return e.Revision
+}
+
+// isAfter reports whether the event was made after a time. All clocks are that of this machine, which may be set by a moment.
+func (e *eventDoc) isAfter(t time.Time) bool {
+	made, err := time.Parse(time.RFC3339Nano, e.Timestamp)
+	return err == nil && made.After(t.Add(time.Second))
+}
+
+// impossible returns the attempts that no single copy of the data could have answered, if it was changed as the trail says and asked by one client at a
+// time. What somebody has been told is true from then on: whoever asks later must not be told what was true before. A stale answer is that to a question
+// that was asked so much earlier.
+func impossible(all []*attempt, trail []eventDoc) (wrong []*attempt) {
+	histories := map[string][]*eventDoc{} // by key
+	for i := range trail {
+		key := trail[i].Key
+		if histories[key] == nil {
+			histories[key] = []*eventDoc{{}} // at first there is no key
+		}
+		histories[key] = append(histories[key], &trail[i])
+	}
+
+	type moment struct {
+		time time.Time
+		try  *attempt
+		over bool
+	}
+	var moments []moment
+	for _, try := range all {
+		moments = append(moments, moment{try.sent.Add(-try.staleness), try, false}, moment{try.over, try, true})
+	}
+	slices.SortStableFunc(moments, func(a, b moment) int { return a.time.Compare(b.time) })
+
+	newest := uint64(0) // the newest revision that anybody has been told of
+	known := map[*attempt]uint64{}
+	for _, m := range moments {
+		if !m.over {
+			known[m.try] = newest
+			continue
+		}
+		history := histories[m.try.key]
+		if history == nil {
+			history = []*eventDoc{{}}
+		}
+		// The first event that was not replaced before the attempt began.
+		i := sort.Search(len(history)-1, func(i int) bool { return history[i+1].Revision > known[m.try] })
+		for i < len(history) && !m.try.fits(history[max(i-1, 0)], history[i]) {
+			i++
+		}
+		if i == len(history) || history[i].isAfter(m.try.over) {
+			wrong = append(wrong, m.try)
+			continue
+		}
+		newest = max(newest, history[i].Revision)
+	}
+	return wrong
+}
+
+// TestImpossible: whatever no single copy could answer is found.
+func TestImpossible(t *testing.T) {
+	t.Parallel()
+	a, b := "a", "b"
+	start := time.Now()
+	trail := []eventDoc{
+		{Key: "k", Revision: 1, CorrelationID: "a", NewValue: &a},
+		{Key: "k", Revision: 2, CorrelationID: "b", NewValue: &b},
+		{Key: "k", Revision: 3, CorrelationID: "c", Timestamp: start.Add(11 * time.Second).Format(time.RFC3339Nano)},
+		{Key: "k", Revision: 4, CorrelationID: "a2", NewValue: &a},
+		{Key: "other", Revision: 5, CorrelationID: "d", NewValue: &b},
+	}
+	try := func(sent, over int, method string, status int, value string, revision uint64) *attempt {
+		return &attempt{node: new(node), key: "k", id: value, method: method, value: value, status: status, revision: revision,
+			sent: start.Add(time.Duration(sent) * time.Second), over: start.Add(time.Duration(over) * time.Second)}
+	}
+	with := func(try *attempt, f func(*attempt)) *attempt {
+		f(try)
+		return try
+	}
+	put := try(1, 2, "PUT", 201, "a", 1)
+	next := try(3, 6, "PUT", 200, "b", 2)
+	last := try(20, 21, "PUT", 201, "a2", 4)
+	for _, m := range []struct {
+		name string
+		all  []*attempt
+		ok   bool
+	}{
+		{"a read of what was written", []*attempt{put, try(3, 4, "GET", 200, "a", 1)}, true},
+		{"a read of what is not there any more", []*attempt{put, next, try(7, 8, "GET", 200, "a", 1)}, false},
+		{"reads beside a write", []*attempt{put, next, try(4, 5, "GET", 200, "a", 1), try(4, 5, "GET", 200, "b", 2)}, true},
+		{"reads that go back in time", []*attempt{put, try(4, 5, "GET", 200, "b", 2), try(6, 7, "GET", 200, "a", 1)}, false},
+		{"a stale read", []*attempt{put, next, with(try(7, 8, "GET", 200, "a", 1), func(try *attempt) { try.staleness = 2 * time.Second })}, true},
+		{"a read that is staler than it says", []*attempt{put, next, with(try(9, 10, "GET", 200, "a", 1), func(try *attempt) { try.staleness = 2 * time.Second })}, false},
+		{"a read of another value", []*attempt{try(3, 4, "GET", 200, "b", 1)}, false},
+		{"nothing where something is", []*attempt{last, try(22, 23, "GET", 404, "", 0)}, false},
+		{"nothing before the first write", []*attempt{try(0, 1, "GET", 404, "", 0), put}, true},
+		{"nothing between two writes", []*attempt{next, try(12, 13, "GET", 404, "", 0), last}, true},
+		{"nothing, where it was deleted later", []*attempt{next, try(7, 8, "GET", 404, "", 0)}, false},
+		{"a change of another key that is known, and not the one before it", []*attempt{
+			with(try(1, 2, "PUT", 201, "d", 5), func(try *attempt) { try.key = "other" }), try(3, 4, "GET", 404, "", 0)}, false},
+		{"a write that is in no trail", []*attempt{try(1, 2, "PUT", 201, "lost", 1)}, false},
+		{"a write of another revision", []*attempt{try(1, 2, "PUT", 200, "b", 3)}, false},
+		{"a write that took effect before it was sent", []*attempt{next, try(7, 8, "PUT", 201, "a", 1)}, false},
+		{"a key that was there and is called new", []*attempt{try(3, 4, "PUT", 201, "b", 2)}, false},
+		{"a delete", []*attempt{next, try(10, 12, "DELETE", 204, "c", 0)}, true},
+		{"a condition that holds", []*attempt{with(try(3, 6, "PUT", 200, "b", 2), func(try *attempt) { try.match = 1 })}, true},
+		{"a condition that does not hold", []*attempt{with(try(3, 6, "PUT", 200, "b", 2), func(try *attempt) { try.match = 7 })}, false},
+		{"a refusal", []*attempt{with(try(3, 6, "PUT", 412, "x", 2), func(try *attempt) { try.match = 1 })}, true},
+		{"a refusal without a reason", []*attempt{with(try(3, 6, "PUT", 412, "x", 2), func(try *attempt) { try.match = 2 })}, false},
+		{"a new key where one is", []*attempt{with(try(3, 6, "PUT", 200, "b", 2), func(try *attempt) { try.create = true })}, false},
+	} {
+		if wrong := impossible(m.all, trail); (len(wrong) == 0) != m.ok {
+			t.Errorf("%s: impossible are %v", m.name, wrong)
+		}
+	}
+}
+
+// A workload is a set of clients that read and write a few keys of namespace load without pause, and remember what they are told.
+type workload struct {
+	c    *cluster
+	quit chan struct{}
+	wg   sync.WaitGroup
+
+	mu      sync.Mutex // protects the rest
+	targets []target   // client i uses one of them, so that a node that stands still holds up only its own clients
+	writes  int        // acknowledged
+	told    []*attempt
+	unknown map[string]string // what the client saw of a write whose outcome it does not know, by correlation id
+	refused map[string]bool   // by correlation id: writes that were not made, says the answer
+	wrong   []string          // answers that the contract does not know
+}
+
+// A target is a node, and where it was when the clients were sent to it.
+type target struct {
+	node *node
+	url  string
+}
+
+// startLoad sets clients to work on all nodes of c until end or check.
+func startLoad(c *cluster, clients int) *workload {
+	l := &workload{c: c, quit: make(chan struct{}), unknown: map[string]string{}, refused: map[string]bool{}}
+	l.use(c.nodes)
+	c.tb.Cleanup(l.end) // before the nodes go, if the test has not done it
+	for client := range clients {
+		l.wg.Go(func() { l.work(client) })
+	}
+	return l
+}
+
+// use has the clients ask these nodes from now on.
+func (l *workload) use(nodes []*node) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.targets = nil
+	for _, n := range nodes {
+		l.targets = append(l.targets, target{n, n.url})
+	}
+}
+
+// work is one client.
+func (l *workload) work(client int) {
+	seen := map[string]uint64{} // the revision that this client has last seen, by key
+	for i := 0; ; i++ {
+		select {
+		case <-l.quit:
+			return
+		case <-time.After(3 * time.Millisecond): // leaves the processors to the nodes
+		}
+		l.mu.Lock()
+		to := l.targets[client%len(l.targets)]
+		l.mu.Unlock()
+
+		try := &attempt{node: to.node, method: "PUT", key: fmt.Sprintf("k%d", rand.IntN(8)), id: fmt.Sprintf("c%d-%06d", client, i)}
+		switch rand.IntN(10) {
+		case 0:
+			try.method = "DELETE"
+		case 1:
+			try.create = true
+		case 2, 3:
+			try.match = seen[try.key]
+		case 4, 5:
+			try.method, try.form = "GET", readForms[rand.IntN(len(readForms))]
+		case 6:
+			try.method, try.form = "GET", "?dry-run" // of a write: it shows what is there, and so is a read
+		}
+		if l.ask(try, to.url) {
+			seen[try.key] = try.revision
+		}
+	}
+}
+
+// ask sends an attempt and notes what becomes of it. It reports whether the answer says that.
+func (l *workload) ask(try *attempt, url string) (known bool) {
+	method, body, headers := try.method, "", []string{"X-Correlation-Id", try.id}
+	if try.form == "?dry-run" {
+		method = "PUT"
+	}
+	if method == "PUT" {
+		body = `{"value":"` + try.id + `"}`
+	}
+	if try.create {
+		headers = append(headers, "If-None-Match", "*")
+	}
+	if try.match != 0 {
+		headers = append(headers, "If-Match", fmt.Sprintf(`"%d"`, try.match))
+	}
+	try.sent = time.Now()
+	a, err := do(method, url+keyPath("load", try.key)+try.form, adminKey, body, headers...)
+	try.over = time.Now()
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	isRead := try.method == "GET"
+	if isRead && (err != nil || a.status == http.StatusServiceUnavailable) {
+		return false // a read without an answer says nothing
+	}
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		l.refused[try.id] = true
+		return false
+	}
+	if err != nil {
+		l.unknown[try.id] = err.Error()
+		return false
+	}
+
+	switch a.status { // documented looks whether a problem says the same of the write's outcome
+	case http.StatusServiceUnavailable, http.StatusInsufficientStorage:
+		l.refused[try.id] = true
+		return false
+	case http.StatusGatewayTimeout:
+		l.unknown[try.id] = a.String()
+		return false
+	case http.StatusOK, http.StatusCreated, http.StatusNoContent:
+		if !isRead {
+			l.writes++
+		}
+	case http.StatusNotFound, http.StatusPreconditionFailed:
+	default:
+		l.wrong = append(l.wrong, fmt.Sprintf("%v: %v", try, a))
+		return false
+	}
+	if err := try.hear(a); err != nil {
+		l.wrong = append(l.wrong, fmt.Sprintf("%v: %v", try, err))
+	}
+	l.told = append(l.told, try)
+	return true
+}
+
+// hear takes from an answer what it says of the key.
+func (try *attempt) hear(a *answer) error {
+	var doc struct {
+		Value    string
+		Revision uint64
+		Current  struct{ Revision uint64 } // of a refusal
+	}
+	json.Unmarshal(a.body, &doc) // an answer without a body has none of them
+	try.status, try.value, try.revision = a.status, doc.Value, max(doc.Revision, doc.Current.Revision)
+	if try.method != "GET" {
+		return nil
+	}
+	if try.form == "?dry-run" {
+		return try.hearDifference(a)
+	}
+
+	ms, err := strconv.ParseInt(a.header.Get("Confman-Staleness-Ms"), 10, 64)
+	try.staleness = time.Duration(ms) * time.Millisecond
+	if ms == -1 && try.form == "?stale" { // the node does not know
+		try.staleness = time.Since(time.Time{})
+	}
+	if err != nil || try.staleness < 0 || ms != 0 && try.form == "?consistent" {
+		return fmt.Errorf("Confman-Staleness-Ms is %q", a.header.Get("Confman-Staleness-Ms"))
+	}
+	return nil
+}
+
+// hearDifference takes from the answer to a dry run what is there.
+func (try *attempt) hearDifference(a *answer) error {
+	var page struct{ Items []difference }
+	if err := json.Unmarshal(a.body, &page); err != nil || len(page.Items) != 1 {
+		return fmt.Errorf("it would change %d keys (%v)", len(page.Items), err)
+	}
+	now := page.Items[0].From
+	if now == nil {
+		try.status = http.StatusNotFound
+		return nil
+	}
+	try.value, try.revision = now.Value, now.Revision
+	return nil
+}
+
+// more waits until n more writes are acknowledged.
+func (l *workload) more(n int) {
+	l.c.tb.Helper()
+	writes := func() int {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.writes
+	}
+	want := writes() + n
+	until(l.c.tb, patience, func() error {
+		if got := writes(); got < want {
+			return fmt.Errorf("%d writes are acknowledged, want %d", got, want)
+		}
+		return nil
+	})
+}
+
+// end waits until all clients have stopped.
+func (l *workload) end() {
+	select {
+	case <-l.quit:
+	default:
+		close(l.quit)
+	}
+	l.wg.Wait()
+}
+
+// check ends the workload and holds what the clients were told against the trail. A write that was acknowledged is in it once, and a refused one never.
+// One of unknown outcome is in it or not when RequestTimeout is over, and then stays so. Every key is as its newest event says.
+func (l *workload) check() {
+	tb := l.c.tb
+	tb.Helper()
+	l.end()
+	l.c.ready()
+	settled := map[string]int{}
+	if len(l.unknown) > 0 {
+		time.Sleep(l.c.requestTimeout())
+		for id := range l.unknown {
+			n := l.c.nodes[rand.IntN(len(l.c.nodes))]
+			settled[id] = len(settle(tb, n, "load", id))
+		}
+	}
+
+	l.c.verify()
+	n := l.c.leader()
+	trail := n.trail(tb, "load")
+	made, entries := map[string]int{}, map[string]entryDoc{}
+	for _, e := range trail {
+		made[e.CorrelationID]++
+		if made[e.CorrelationID] > 1 || l.refused[e.CorrelationID] {
+			tb.Errorf("%s was refused, or is in the trail twice: %s", e.CorrelationID, e.raw)
+		}
+		delete(entries, e.Key)
+		if e.NewValue != nil {
+			entries[e.Key] = entryDoc{"load", e.Key, *e.NewValue, e.Type, e.Timestamp, e.Actor, e.Version, e.Revision}
+		}
+	}
+	for id, events := range settled {
+		if made[id] != events {
+			tb.Errorf("%s was settled with %d events, and has %d now", id, events, made[id])
+		}
+	}
+	if got := n.entriesOf(tb, "load"); !maps.Equal(entries, got) {
+		tb.Errorf("the newest events say %v, the entries %v", entries, got)
+	}
+
+	// Nothing was asked of a process that stood still before it went on.
+	counts := map[string]int{}
+	for _, try := range l.told {
+		counts[fmt.Sprintf("%s%s %d", try.method, try.form, try.status)]++
+		for _, p := range try.node.pauses {
+			if try.sent.After(p.start) && try.sent.Before(p.end) {
+				try.sent = p.end
+			}
+		}
+	}
+	tb.Logf("answers: %v; %d writes were refused, and %d are of unknown outcome", counts, len(l.refused), len(l.unknown))
+	for _, w := range l.wrong {
+		tb.Errorf("unexpected answer to %s", w)
+	}
+	wrong := impossible(l.told, trail)
+	for _, try := range wrong[:min(len(wrong), 10)] {
+		tb.Errorf("one of %d impossible answers: %v", len(wrong), try)
+	}
+}
+
+// settle asks a node what became of the write with a correlation id, until the node can say.
+func settle(tb testing.TB, n *node, ns, id string) (events []eventDoc) {
+	tb.Helper()
+	until(tb, patience, func() error {
+		a, err := do("GET", n.url+"/api/v1/audit/"+ns+"?consistent&correlationId="+id, adminKey, "")
+		if err != nil {
+			return err
+		}
+		if slug := a.slug(); a.status != http.StatusOK && slug != "no-leader" && slug != "behind" {
+			tb.Fatalf("%s settles %s with %v", n.id, id, a)
+		}
+		var page struct{ Items []eventDoc }
+		if a.status != http.StatusOK {
+			return fmt.Errorf("%s: %v", n.id, a)
+		}
+		err = json.Unmarshal(a.body, &page)
+		events = page.Items
+		return err
+	})
+	return events
 }

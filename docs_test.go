@@ -4,11 +4,13 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"os"
@@ -19,6 +21,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -192,16 +195,6 @@ func TestManualWords(t *testing.T) {
 	for _, name := range found(contributing, `-run (\w+)`) {
 		if !regexp.MustCompile(`\nfunc Test\w*` + name).MatchString(sources(t, true)) {
 			t.Errorf("docs/contributing.md runs the tests %s, and there are none", name)
-		}
-	}
-	files, err := filepath.Glob("*.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	storeys := table(t, "docs/contributing.md", "Storey")
-	for _, name := range files { // also those that are built on other systems only
-		if !strings.HasSuffix(name, "_test.go") {
-			storeyOf(t, storeys, name)
 		}
 	}
 }
@@ -958,5 +951,268 @@ func TestSystemd(t *testing.T) {
 		if strings.Contains(string(out), "confman") != complains {
 			t.Errorf("systemd-analyze verify complains: %t, %v: %s", !complains, err, out)
 		}
+	}
+}
+
+// otherPrograms are bash functions in place of the programs that had the settings. They print what these print in testdata/peers, and write what they are
+// given into the file got.
+const otherPrograms = `
+given() {
+	for word; do
+		[ -e "${word#--file=}" ] && cat "${word#--file=}"
+		echo "$word"
+	done
+	case "$*" in *" -" | *encrypt*) cat ;; esac
+}
+for name in vault doppler infisical sops aws kubectl; do
+	eval "$name() {
+		case \"\$*\" in
+		*' put'* | *' upload '* | *' set '* | encrypt* | apply*) given \"\$@\" >>got ;;
+		*) cat $PEERS/\${OUTPUT:-$name}.json ;;
+		esac
+	}"
+done
+`
+
+// linesOfSection returns the commands that a section of docs/company.md lists.
+func linesOfSection(t *testing.T, heading string) []string {
+	t.Helper()
+	_, section, _ := strings.Cut(text(t, "docs/company.md"), "\n## "+heading+"\n")
+	_, list, _ := strings.Cut(section, "```console\n")
+	list, _, isThere := strings.Cut(list, "\n```")
+	if !isThere {
+		t.Fatalf("docs/company.md lists no commands below %s", heading)
+	}
+	return strings.Split(list, "\n")
+}
+
+// TestMove: each line of the manual brings settings from another program into a namespace, or back, with all that is odd in a value.
+func TestMove(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	if _, err := exec.LookPath("jq"); err != nil {
+		t.Skip(err)
+	}
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	recipient := s.recipient("age.key")
+	peers, err := filepath.Abs("testdata/peers")
+	if err != nil {
+		t.Fatal(err)
+	}
+	run := func(line string) {
+		t.Helper()
+		cmd := exec.Command("bash", "-o", "pipefail", "-c", otherPrograms+line)
+		cmd.Dir = s.dir
+		cmd.Env = append(os.Environ(), s.env...)
+		cmd.Env = append(cmd.Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "PEERS="+peers)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("%s: %v\n%s", line, err, out)
+		}
+	}
+
+	const password = "it's $HOME \"q\" \\n\nline 2"
+	for i, line := range linesOfSection(t, "Move in") {
+		ns := fmt.Sprint("moved-", i)
+		s.ok("set", ns, "AGE_RECIPIENTS="+recipient)
+		output := ""
+		if _, kind, isKubernetes := strings.Cut(line, "kubectl get "); isKubernetes {
+			kind, _, _ = strings.Cut(kind, " ")
+			output = "OUTPUT=" + kind + "\n"
+		}
+		run(output + strings.Replace(line, "confman set web", "confman set "+ns, 1))
+		for key, want := range map[string]string{"DB_HOST": "10.0.0.7", "DB_PASSWORD": password, "DB_POOL": "20"} {
+			if got := s.ok("get", ns, key); got != want {
+				t.Errorf("%s: %s is %q, want %q", line, key, got, want)
+			}
+			isSecret := strings.HasPrefix(n.get(t, ns, key).Value, "-----BEGIN AGE")
+			if isSecret != strings.HasSuffix(line, "-secret") {
+				t.Errorf("%s: that %s is sealed is %v", line, key, isSecret)
+			}
+		}
+	}
+
+	asJSON, err := json.Marshal(password)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, line := range linesOfSection(t, "Move out") {
+		run(strings.ReplaceAll(line, "confman get web", "confman get moved-0"))
+		name := filepath.Join(s.dir, "got")
+		got, err := os.ReadFile(name)
+		if err != nil || !strings.Contains(string(got), string(asJSON)) {
+			t.Errorf("%s: the other program gets %s, %v", line, got, err)
+		}
+		os.Remove(name)
+	}
+}
+
+// A loop is a program that runs a loop of the manual. Its settings have a number, which only grows.
+type loop struct {
+	name string
+	cmd  *exec.Cmd
+
+	mu      sync.Mutex // guards the rest
+	has     int
+	back    []string // where it went back to older settings
+	said    []string
+	restore bool // the next step back is that to a backup
+}
+
+var numbered = regexp.MustCompile(`NUMBER\W+(\d+)`)
+
+// listen reads what the program prints, until its end.
+func (f *loop) listen(out io.Reader) {
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		f.mu.Lock()
+		f.said = append(f.said, lines.Text())
+		if m := numbered.FindStringSubmatch(lines.Text()); m != nil {
+			has, _ := strconv.Atoi(m[1]) // digits
+			if has <= f.has && !f.restore {
+				f.back = append(f.back, fmt.Sprintf("from %d to %d", f.has, has))
+			}
+			if has < f.has {
+				f.restore = false
+			}
+			f.has = has
+		}
+		f.mu.Unlock()
+	}
+}
+
+// loopsInManual returns the loops by language, as the manual marks them.
+func loopsInManual(t *testing.T) map[string]string {
+	t.Helper()
+	all := map[string]string{}
+	for _, m := range regexp.MustCompile("(?ms)^```(python|ts)\n(.*?)^```").FindAllStringSubmatch(text(t, "docs/api.md"), -1) {
+		all[m[1]] = m[2]
+	}
+	if len(all) != 2 {
+		t.Fatalf("docs/api.md has %d loops", len(all))
+	}
+	return all
+}
+
+// TestManualLoops runs the loops of the manual that keep a program up to date, while nodes are stopped, killed and paused, and the cluster is made anew
+// from a backup. After each of these they get the newest settings, and never older ones than they had.
+func TestManualLoops(t *testing.T) {
+	long(t)
+	t.Parallel()
+	c := startCluster(t, 3)
+	var urls []string
+	for _, n := range c.nodes {
+		urls = append(urls, n.url)
+	}
+	number := 0
+	set := func() {
+		t.Helper()
+		number++
+		until(t, patience, func() error {
+			a, err := do("PUT", c.live()[0].url+keyPath("web", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
+			if err == nil && a.status/100 != 2 {
+				err = errors.New(a.String())
+			}
+			return err
+		})
+	}
+	set()
+
+	var all []*loop
+	dir := t.TempDir()
+	written := loopsInManual(t)
+	for language, command := range map[string][]string{"python": {"python3", "-u", "loop.py"}, "ts": {"node", "loop.mjs"}} {
+		if _, err := exec.LookPath(command[0]); err != nil {
+			t.Logf("the loop in %s is not tried: %v", language, err)
+			continue
+		}
+		writeFile(t, filepath.Join(dir, command[len(command)-1]), written[language])
+		f := &loop{name: language, cmd: exec.Command(command[0], command[1:]...)}
+		f.cmd.Dir = dir
+		f.cmd.Env = append(os.Environ(), "CONFMAN_URL="+strings.Join(urls, ","), "CONFMAN_KEY="+readerKey)
+		out, err := f.cmd.StdoutPipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.cmd.Stderr = f.cmd.Stdout
+		if err := f.cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		go f.listen(out)
+		defer f.cmd.Wait()
+		defer f.cmd.Process.Kill()
+		all = append(all, f)
+	}
+	if len(all) == 0 {
+		t.Skip("there is neither Python nor Node.js")
+	}
+	upToDate := func(after string) {
+		t.Helper()
+		set()
+		for _, f := range all {
+			until(t, patience, func() error {
+				f.mu.Lock()
+				defer f.mu.Unlock()
+				if f.has != number {
+					return fmt.Errorf("%s: %s has %d, not %d; it says %q", after, f.name, f.has, number, f.said[max(0, len(f.said)-5):])
+				}
+				return nil
+			})
+		}
+	}
+	upToDate("the start")
+
+	lasts := time.Duration(rounds(0, 60)) * time.Second
+	began := time.Now()
+	for round := 0; round == 0 || time.Since(began) < lasts; round++ {
+		n := c.nodes[round%3]
+		n.stop()
+		upToDate(n.id + " was stopped")
+		n.start()
+		c.ready()
+
+		leader := c.leader()
+		leader.kill()
+		upToDate(leader.id + ", which led, was killed")
+		leader.start()
+		c.ready()
+
+		n = c.followers()[0]
+		n.pause()
+		set()
+		n.resume()
+		upToDate(n.id + " was paused")
+	}
+
+	b := c.nodes[0].backup(t, "?consistent")
+	upToDate("a backup was taken")
+	c.stop()
+	for _, f := range all {
+		f.mu.Lock()
+		f.restore = true
+		f.mu.Unlock()
+	}
+	first := c.nodes[0]
+	for _, n := range c.nodes {
+		if err := os.RemoveAll(n.data); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(first.args), "-restore", b.file)...); code != 0 {
+		t.Fatalf("-restore: exit status %d, %s", code, stderr)
+	}
+	first.start()
+	c.ready()
+	for _, n := range c.nodes[1:] {
+		n.start()
+	}
+	c.ready()
+	upToDate("the cluster was made anew from a backup")
+
+	for _, f := range all {
+		f.mu.Lock()
+		if len(f.back) > 0 {
+			t.Errorf("%s went back %q", f.name, f.back)
+		}
+		f.mu.Unlock()
 	}
 }

@@ -26,19 +26,31 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
+	"mime"
 	"net/http"
 	"net/url"
+	"regexp"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/VictoriaMetrics/metrics"
+	"github.com/go-json-experiment/json"
 )
 
 // A route is one operation of the API. Where several have the same method and path, a query parameter chooses. A route must name a role and a scope, so
@@ -412,4 +424,533 @@ func (c *call) checkMoment() error {
 		return errBadRequest.because("this route shows the present only; leave @%s out", c.ref.when)
 	}
 	return nil
+}
+
+// What a request says: its id, its query parameters and its body, and how large they may be.
+
+// traceparent is a header of W3C's Trace Context: version, trace, span and flags.
+var traceparent = regexp.MustCompile(`^[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(?:-.*)?$`)
+
+// correlationID returns the id that a request brings, or that of its trace and span, or a new one.
+func correlationID(r *http.Request) string {
+	if given := r.Header["X-Correlation-Id"]; len(given) == 1 && isID(given[0], 128) {
+		return given[0]
+	}
+	ids := traceparent.FindStringSubmatch(r.Header.Get("Traceparent"))
+	if ids == nil {
+		return rand.Text()
+	}
+	trace, span := ids[1], ids[2]
+	if strings.Trim(trace, "0") == "" || strings.Trim(span, "0") == "" { // which is no id
+		return rand.Text()
+	}
+	return trace + "-" + span
+}
+
+// flags are the parameters that are on or off. Without a value they are on.
+var flags = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal"}
+
+// readQuery refuses parameters that the route does not take, so that a typing mistake never changes a meaning in
+// silence.
+func (c *call) readQuery(operations []*route) error {
+	q, err := url.ParseQuery(c.r.URL.RawQuery)
+	if err != nil {
+		return errBadRequest.because("query: %v", err)
+	}
+	c.q = q
+	for name, values := range q {
+		isKnown := slices.ContainsFunc(operations, func(rt *route) bool { return rt.takes(name) })
+		mayRepeat := name == "key" && (q.Has("from") || q.Has("seal"))
+		isFlag := slices.Contains(flags, name)
+		switch {
+		case !isKnown && c.route.pattern == callbackPath:
+			q.Del(name) // issuers add what they like
+		case !isKnown:
+			known := strings.Join(paramsOf(operations...), " ")
+			return errBadRequest.quoting("unknown query parameter %q; %s takes: %s", clip(name, 60), c.route.pattern, cmp.Or(known, "none"))
+		case len(values) > 1 && !mayRepeat:
+			return errBadRequest.because("the query parameter %s is given twice", name)
+		case slices.ContainsFunc(values, func(v string) bool { return !utf8.ValidString(v) }):
+			return errBadRequest.because("the query parameter %s is not UTF-8", name)
+		case isFlag && values[0] != "":
+			isOn, err := strconv.ParseBool(values[0])
+			if err != nil {
+				return errBadRequest.quoting("%s is true or false, not %q; without a value it is true", name, clip(values[0], 40))
+			}
+			if !isOn {
+				q.Del(name)
+			}
+		}
+	}
+	return c.checkQuery()
+}
+
+// takes reports whether an operation takes a query parameter.
+func (rt *route) takes(param string) bool {
+	if rt.by != "" && param == rt.by {
+		return true
+	}
+	return hasWord(rt.params, param) || hasWord(rt.usualParams(), param)
+}
+
+// hasWord reports whether a list of words that are separated by spaces has one.
+func hasWord(list, word string) bool {
+	for list != "" {
+		first, rest, _ := strings.Cut(list, " ")
+		if first == word {
+			return true
+		}
+		list = rest
+	}
+	return false
+}
+
+// paramsOf returns the query parameters that some operations of a method and path take.
+func paramsOf(operations ...*route) (names []string) {
+	own := ""
+	for _, rt := range operations {
+		own += " " + rt.by + " " + rt.params
+	}
+	for _, name := range strings.Fields(own + " " + operations[0].usualParams()) {
+		if !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// howToRename is also what is missing if only one of the names is there.
+const howToRename = "to rename a key give both names and nothing else: rename=db/host&to=db/primary/host"
+
+// advice says what to do instead if a request has parameters of several operations: by chooses one, which does not take the others. The first row that
+// fits counts, and an empty cell fits everything.
+var advice = []struct{ method, by, others, detail string }{
+	{"GET", "raw", "diff", "diff and raw exclude each other; for text send Accept: text/plain"},
+	{"GET", "", "map diff", "map answers one JSON object; leave raw and diff out"},
+	{"GET", "", "own plain", "own and plain are about lines NAME=VALUE; add raw"},
+	{"GET", "diff", "", "diff does not wait; wait for a change of the namespace, and then ask for the difference"},
+	{"GET", "raw", "", "with raw the whole namespace is answered; leave limit, cursor and prefix out"},
+	{"GET", "map", "", "with map the whole namespace is answered; leave limit, cursor and prefix out"},
+	{"PUT", "", "from raw undo", "give either from, such as from=NS@-10m, or raw and a body of lines NAME=VALUE, or undo, such as undo=32"},
+	{"PUT", "", "start", "start requires from, such as from=NS@-10m&start="},
+	{"PUT", "undo", "", "undo takes back a whole change; for some keys use from, such as from=NS@31&key=log"},
+	{"PUT", "raw", "", "key goes with from; PATCH with raw changes only the keys that its body names"},
+	{"PATCH", "", "rename to key", howToRename},
+}
+
+// chooseOperation finds the operation that the parameters ask for. It refuses those that this one does not take, although others do.
+func (c *call) chooseOperation(operations []*route) error {
+	for _, rt := range operations {
+		if rt.by == "" {
+			c.route = rt
+		} else if c.q.Has(rt.by) {
+			c.route = rt
+			break
+		}
+	}
+
+	rt := c.route
+	var others []string
+	for name := range c.q {
+		if !rt.takes(name) {
+			others = append(others, name)
+		}
+	}
+	if rt.by != "" && !c.q.Has(rt.by) {
+		others = append(others, rt.by) // a parameter must choose, and none does
+	}
+	if others == nil {
+		return nil
+	}
+
+	isAbout := func(names string) bool {
+		return names == "" || slices.ContainsFunc(others, func(name string) bool { return hasWord(names, name) })
+	}
+	for _, a := range advice {
+		if a.method == rt.method && (a.by == "" || a.by == rt.by) && isAbout(a.others) {
+			return errBadRequest.because("%s", strings.ReplaceAll(a.detail, "NS", c.ns))
+		}
+	}
+	return errBadRequest.because("%s and %s exclude each other; leave one out", rt.by, others[0])
+}
+
+// checkQuery checks the parameters that several routes take.
+func (c *call) checkQuery() error {
+	if c.q.Has("stale") && c.q.Has("consistent") {
+		return errBadRequest.because("stale and consistent exclude each other; leave one out")
+	}
+	if c.ref.when != "" && (c.q.Has("wait") || c.q.Has("version")) {
+		return errBadRequest.because("wait and version are for the present; a past state never changes")
+	}
+	comment := c.q.Get("comment")
+	if utf8.RuneCountInString(comment) > maxComment || strings.ContainsFunc(comment, unicode.IsControl) {
+		return errBadRequest.because("comment must have at most %d characters and no control characters", maxComment)
+	}
+	if c.q.Has("revert") {
+		seconds := parseSpan(c.q.Get("revert"))
+		if seconds < 1 || seconds > 30*86400 {
+			return errBadRequest.quoting("revert must be a time such as 15m, from 1s to 30d, not %q", clip(c.q.Get("revert"), 40))
+		}
+	}
+	if c.q.Has("type") && !c.q.Has("raw") {
+		return errBadRequest.because("type goes with raw; in a JSON body it is the member type")
+	}
+	return nil
+}
+
+// number reads a parameter that is a whole number.
+func (c *call) number(name string, missing uint64) (uint64, error) {
+	if !c.q.Has(name) {
+		return missing, nil
+	}
+	n, err := strconv.ParseUint(c.q.Get(name), 10, 64)
+	if err != nil {
+		return 0, errBadRequest.quoting("%s must be a whole number, not %q", name, clip(c.q.Get(name), 40))
+	}
+	return n, nil
+}
+
+// How long a client may take.
+const (
+	headTime   = 5 * time.Second  // to send the head of a request
+	bodyTime   = 30 * time.Second // to send all of it
+	answerTime = 30 * time.Second // to accept an answer or a part of a stream
+)
+
+// openBody is how many bytes a body may have for which nobody needs an API key.
+const openBody = 16 << 10
+
+// readBody reads the request's body into payload.
+func (c *call) readBody() error {
+	if c.r.ContentLength == 0 {
+		return nil
+	}
+	most := int64(c.s.cfg.Limits.MaxBodyBytes)
+	advice := "change fewer keys at a time, or raise Limits.MaxBodyBytes"
+	if c.isOpenWrite() {
+		most = min(most, openBody)
+		advice = "a login needs less"
+	}
+	if c.r.ContentLength > most {
+		c.w.Header()["Connection"] = []string{"close"} // rather than read what is refused
+		return errTooLarge.because("the body has %d bytes; at most %d are allowed: %s", c.r.ContentLength, most, advice)
+	}
+	if c.r.Header["Content-Encoding"] != nil {
+		return errUnsupportedMediaType.because("Content-Encoding is not supported; send the body as it is")
+	}
+
+	b, err := io.ReadAll(http.MaxBytesReader(c.w.ResponseWriter, c.r.Body, most))
+	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
+		return errTooLarge.because("the body has more than %d bytes: %s", most, advice)
+	}
+	if err != nil {
+		return errBadRequest.because("the body did not arrive whole within %v: %v", bodyTime, err)
+	}
+	c.payload = b
+	return c.stillAllowed() // the body may have taken its time
+}
+
+// hasBody reports whether there is a body, where it may be missing. Some clients send null instead.
+func (c *call) hasBody() bool {
+	sent := bytes.TrimSpace(c.payload)
+	return len(sent) > 0 && string(sent) != "null"
+}
+
+// body decodes the JSON of the body. The error names the place and shows a correct body.
+func (c *call) body(to any) error {
+	mistake := decode(c.payload, to)
+	if mistake == "" {
+		return nil
+	}
+	hint := ""
+	switch c.route.pattern {
+	case "/api/v1/config/{ns}/{key...}":
+		hint = ", or the value itself with ?raw"
+	case "/api/v1/config/{ns}":
+		hint = ", or lines NAME=VALUE with ?raw"
+	}
+	return errBadRequest.quoting("the body is not valid: %s; send, for example, %s%s", mistake, c.route.example, hint)
+}
+
+// How a request is answered: with JSON, text or a problem, and with the headers that say how new that is. Each answer is counted and logged.
+
+// A response remembers the status that went out.
+type response struct {
+	http.ResponseWriter
+	status int
+}
+
+func (w *response) WriteHeader(status int) {
+	w.status = cmp.Or(w.status, status)
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *response) Write(b []byte) (int, error) {
+	w.status = cmp.Or(w.status, http.StatusOK)
+	return w.ResponseWriter.Write(b)
+}
+
+// Unwrap serves http.ResponseController.
+func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// finish ends a request. It is the only place where an error becomes an answer.
+func (c *call) finish(err error) {
+	if err == errNotModified {
+		err = c.sendNothing(http.StatusNotModified)
+	}
+	readerIsGone := !c.writes() && c.r.Context().Err() != nil
+	if readerIsGone && err != nil && problemOf(err).kind.status == http.StatusServiceUnavailable {
+		// The client went away while it waited. That is no failure of this node.
+		err = &problem{kind: errClosed, detail: "the client went away", cause: err}
+	}
+	c.observe(err)
+	if err == nil {
+		return
+	}
+	if c.w.status != 0 {
+		panic(http.ErrAbortHandler) // half an answer is out: cut the connection, so that nobody takes it for a whole one
+	}
+	if strings.HasPrefix(c.r.URL.Path, consulPrefix) {
+		c.consulError(problemOf(err))
+		return
+	}
+	if strings.HasPrefix(c.r.URL.Path, "/login") && c.prefers("text/html") {
+		c.sendPage(problemOf(err))
+		return
+	}
+	c.sendProblem(problemOf(err))
+}
+
+// errNotModified ends a read whose client has what is there. It becomes a 304.
+var errNotModified = errors.New("not modified")
+
+// sendProblem answers a problem.
+func (c *call) sendProblem(p *problem) {
+	doc := problemDocument{
+		Type:          "https://confman/errors/" + p.kind.slug,
+		Title:         p.kind.title,
+		Status:        p.kind.status,
+		Detail:        p.detail,
+		Instance:      c.r.URL.EscapedPath(),
+		CorrelationID: c.id,
+	}
+	if p.kind == errPrecondition {
+		doc.Current = &p.current
+	}
+	if c.writes() {
+		doc.Outcome = cmp.Or(p.kind.outcome, "not-applied")
+	}
+	b, _ := json.Marshal(doc, replaceInvalidUTF8) // strings and numbers
+
+	h := c.w.Header()
+	h.Del("ETag")
+	h.Del("Confman-At")
+	h["Content-Type"] = []string{"application/problem+json"}
+	h["Content-Length"] = []string{strconv.Itoa(len(b) + 1)}
+	if p.kind == errUnauthorized {
+		h["Www-Authenticate"] = []string{`Bearer realm="confman"`}
+	}
+	if again := c.retryAfter(p.kind.status); again > 0 && h["Retry-After"] == nil {
+		h["Retry-After"] = []string{strconv.Itoa(again)}
+	}
+	c.w.WriteHeader(p.kind.status)
+	c.w.Write(append(b, '\n'))
+}
+
+// retryAfter is after how many seconds a request is worth trying again that failed with a status. 0 means that it is
+// not.
+func (c *call) retryAfter(status int) int {
+	switch status {
+	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
+		return 1
+	case http.StatusGatewayTimeout: // then the trail can decide
+		return int(c.s.cfg.requestTimeout()/time.Second) + 1
+	}
+	return 0
+}
+
+// sendJSON answers with v, which is encoded unless it is JSON text already.
+func (c *call) sendJSON(status int, v any) error {
+	text, ok := v.([]byte)
+	if !ok {
+		var err error
+		text, err = json.Marshal(v, replaceInvalidUTF8)
+		if err != nil {
+			return err
+		}
+	}
+	return c.send(status, "application/json", append(text, '\n'))
+}
+
+func (c *call) sendText(s string) error {
+	c.w.Header()["X-Content-Type-Options"] = []string{"nosniff"} // a value may look like a page
+	return c.send(http.StatusOK, "text/plain; charset=utf-8", []byte(s))
+}
+
+// sendNothing answers with a status that has no body.
+func (c *call) sendNothing(status int) error {
+	c.w.WriteHeader(status)
+	return nil
+}
+
+func (c *call) send(status int, media string, b []byte) error {
+	h := c.w.Header()
+	h["Content-Type"] = []string{media}
+	h["Content-Length"] = []string{strconv.Itoa(len(b))}
+	c.w.WriteHeader(status)
+	return c.write(b)
+}
+
+// write sends the body of an answer.
+func (c *call) write(b []byte) error {
+	if _, err := c.w.Write(b); err != nil {
+		return errClosed.because("%v", err)
+	}
+	return nil
+}
+
+// setETag says which revision made the thing that is answered.
+func (c *call) setETag(rev uint64) {
+	c.w.Header()["Etag"] = []string{`"` + strconv.FormatUint(rev, 10) + `"`}
+	c.sawRevision(rev)
+}
+
+// sawRevision makes the answer's Confman-Revision at least rev.
+func (c *call) sawRevision(rev uint64) {
+	if c.api() && (rev > c.rev || c.rev == 0) {
+		c.rev = rev
+		c.w.Header()["Confman-Revision"] = []string{strconv.FormatUint(rev, 10)}
+	}
+}
+
+// wantsText reports whether the client would rather have lines than JSON.
+func (c *call) wantsText() bool {
+	c.w.Header().Set("Vary", "Accept")
+	return c.prefers("text/plain")
+}
+
+// prefers reports whether the client would rather have a media type than JSON. Where it likes both alike it gets JSON,
+// unless it names only the other.
+func (c *call) prefers(media string) bool {
+	quality, isNamed := c.quality(media)
+	ofJSON, namesJSON := c.quality("application/json")
+	if !isNamed || quality == 0 {
+		return false
+	}
+	return quality > ofJSON || quality == ofJSON && !namesJSON
+}
+
+// quality returns how much the client wants a media type, from 0 to 1, and whether it names the type (RFC 9110, section
+// 12.5.1).
+func (c *call) quality(media string) (quality float64, isNamed bool) {
+	kind, _, _ := strings.Cut(media, "/")
+	ranges := []string{"*/*", kind + "/*", media} // the most precise one counts
+	best := -1
+	for item := range strings.SplitSeq(strings.Join(c.r.Header["Accept"], ","), ",") {
+		name, params, err := mime.ParseMediaType(item)
+		precision := slices.Index(ranges, name)
+		if err != nil || precision <= best {
+			continue
+		}
+		best = precision
+		quality = 1
+		if q, err := strconv.ParseFloat(params["q"], 64); err == nil {
+			quality = q
+		}
+	}
+	return quality, best == len(ranges)-1
+}
+
+// observe counts a request and logs it.
+func (c *call) observe(err error) {
+	took := time.Since(c.start)
+	status := c.w.status
+	if status == 0 {
+		status = http.StatusOK
+		if err != nil {
+			status = problemOf(err).kind.status
+		}
+	}
+	name := "none"
+	if c.route != nil {
+		name = c.route.pattern
+	}
+	c.count(name, status, took, err)
+
+	level := c.logLevel(err, took)
+	if !c.s.log.Enabled(context.Background(), level) {
+		return
+	}
+	attrs := []slog.Attr{
+		slog.String("method", clip(c.r.Method, 20)), slog.String("route", name), slog.Int("status", status),
+		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.who.principal),
+		slog.Uint64("revision", c.rev), slog.String("source", c.source()),
+	}
+	if err != nil {
+		attrs = append(attrs, slog.String("error", err.Error()))
+	}
+	c.s.log.LogAttrs(context.Background(), level, "request", attrs...)
+}
+
+// slow is how long a successful read may take before it is logged at Info.
+const slow = 100 * time.Millisecond
+
+// logLevel is Info for writes, errors and slow reads. Refusals of keys, and requests without one, are logged at Debug
+// after the first few of an address, so that nobody can fill the log with them.
+func (c *call) logLevel(err error, took time.Duration) slog.Level {
+	isStranger := c.who.principal == ""
+	if err == nil {
+		isSlow := took > slow && !c.untimed
+		if !c.writes() && !isSlow {
+			return slog.LevelDebug
+		}
+	} else {
+		switch problemOf(err).kind {
+		case errInternal:
+			return slog.LevelError
+		case errUnauthorized, errForbidden, errTooMany:
+			isStranger = true
+		}
+	}
+	if isStranger && !c.s.refused.worthLogging(c.source()) {
+		return slog.LevelDebug
+	}
+	return slog.LevelInfo
+}
+
+// counters are those of one route, so that no request has to put their names together.
+type counters struct {
+	labels   string
+	took     *metrics.PrometheusHistogram
+	statuses sync.Map // *metrics.Counter by status
+}
+
+// count counts the answer to a request.
+func (c *call) count(name string, status int, took time.Duration, err error) {
+	of := c.s.countersOf(c.route, name)
+	n, ok := of.statuses.Load(status)
+	if !ok {
+		n, _ = of.statuses.LoadOrStore(status, metrics.GetOrCreateCounter(fmt.Sprintf(`confman_requests_total{%s,status="%d"}`, of.labels, status)))
+	}
+	n.(*metrics.Counter).Inc()
+	if !c.untimed {
+		of.took.Update(took.Seconds())
+	}
+	if err != nil && c.writes() && problemOf(err).kind.outcome == "unknown" {
+		unknownOutcomes.Inc()
+	}
+}
+
+// countersOf returns the counters of a route, which is nil if nothing matched.
+func (s *server) countersOf(rt *route, name string) *counters {
+	if of, ok := s.counters.Load(rt); ok {
+		return of.(*counters)
+	}
+	method := "none"
+	if rt != nil {
+		method = rt.method
+	}
+	labels := fmt.Sprintf(`method="%s",route="%s"`, method, name)
+	of, _ := s.counters.LoadOrStore(rt, &counters{labels: labels, took: seconds("confman_request_seconds{" + labels + "}")})
+	return of.(*counters)
 }

@@ -10,17 +10,20 @@
 // Without -config it is a cluster of one node on 127.0.0.1, with data in ./data and an admin key that it makes and
 // prints. README.md is the manual.
 //
-// Begin reading at run, below, and at routes in http.go. The files are a house of six storeys, and the first word of a
-// file's name says to which it belongs. docs/contributing.md explains them, with the way of a write through them.
+// Begin reading at run, below, and at routes in http.go. docs/contributing.md has a map of the files.
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
@@ -28,12 +31,16 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 	"golang.org/x/net/netutil"
+	"golang.org/x/term"
 )
 
 func main() {
@@ -275,4 +282,429 @@ func (s *server) countConnection(_ net.Conn, now http.ConnState) {
 	case http.StateClosed:
 		s.connections.Add(-1)
 	}
+}
+
+// The flags of a node. main.go does what they say.
+
+// usage is what confman -h prints before the flags of a node.
+const usage = `Confman keeps configuration for distributed systems.
+
+  confman set NS KEY=VALUE...     change settings; without KEY=VALUE from standard input
+  confman set NS -secret KEY      store a password that only programs can read
+  confman share [NS [NAME [KEY]]] who can open the passwords; let somebody, and unshare for the opposite
+  confman get NS [KEY]            print settings as lines NAME=VALUE, or one value
+  confman run NS -- COMMAND       run COMMAND with the settings, and again when they change
+  confman ls, log, diff, programs namespaces; who changed what, when and why; what differs; what runs
+  confman undo, copy, edit, rm    take back, copy, edit as a file, delete: these ask first
+  confman apply FILE|DIR          make namespaces what files NS.env say, as from Git
+  confman keep, key, backup       changes that -revert takes back later; API keys; a backup
+  confman init, login, completion make a server for a team; sign in to one; let shells complete
+
+confman COMMAND -h explains one. NS is a namespace, several as in common,web, or a past one: web@32,
+web@-10m, web@2026-01-31T12:00:00Z. Without a command confman is a server, with these flags:
+`
+
+// configure reads the arguments and the file that they name.
+func configure(args []string) (*config, error) {
+	var a arguments
+	flags := a.flags()
+	err := flags.Parse(args)
+	if errors.Is(err, flag.ErrHelp) {
+		printUsage(flags)
+		return nil, err
+	}
+	if err != nil {
+		return nil, mistaken("%v; -help lists the flags", err)
+	}
+	if a.keygen {
+		what, err := a.generates(flags)
+		return &config{keygen: what}, err
+	}
+	if err := a.check(flags); err != nil {
+		return nil, err
+	}
+	if a.version {
+		return &config{version: true}, nil
+	}
+
+	var c *config
+	if a.file == "" {
+		c, err = aloneConfig(a.node)
+	} else {
+		c, err = loadConfig(a.file, a.node)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if a.join && len(c.Cluster.Nodes) < 2 {
+		return nil, mistaken("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.file)
+	}
+	c.Storage.DataPath = cmp.Or(a.data, c.Storage.DataPath)
+	c.args = args
+	c.file = a.file
+	if c.file == "" {
+		c.keepPorts()
+	}
+	c.format = a.log
+	c.join = a.join || c.Cluster.Join
+	c.restore = a.restore
+	c.checks = a.checks
+	return c, nil
+}
+
+// arguments are the flags of a node, by their names. See config for what they mean.
+type arguments struct {
+	file, node, data, log, restore string
+	join, keygen, checks, version  bool
+}
+
+func (a *arguments) flags() *flag.FlagSet {
+	f := flag.NewFlagSet("confman", flag.ContinueOnError)
+	f.SetOutput(io.Discard) // every mistake is one line
+	f.StringVar(&a.file, "config", "", "configuration `file`; without it, a single node on 127.0.0.1")
+	f.StringVar(&a.node, "node", "", "`id` of this node in the file")
+	f.StringVar(&a.data, "data", "", "`directory` of all data, in place of Storage.DataPath")
+	f.StringVar(&a.log, "log", "text", "`format` of the log on standard error, text or json (default text)")
+	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never begin a new one")
+	f.StringVar(&a.restore, "restore", "", "make the first node of a new cluster from a backup `file`, and end")
+	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; with secret, one for the nodes; with age, your public key")
+	f.BoolVar(&a.checks, "check", false, "say whether the configuration file is right, and end")
+	f.BoolVar(&a.version, "version", false, "print which program this is")
+	return f
+}
+
+func printUsage(flags *flag.FlagSet) {
+	fmt.Print(usage)
+	flags.VisitAll(func(f *flag.Flag) {
+		value, what := flag.UnquoteUsage(f)
+		fmt.Printf("  %-16s %s\n", "-"+f.Name+" "+value, what)
+	})
+}
+
+// generates returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
+func (a *arguments) generates(flags *flag.FlagSet) (string, error) {
+	if flags.NFlag() > 1 {
+		return "", mistaken("-keygen goes with no other flag")
+	}
+	what := cmp.Or(flags.Arg(0), "key")
+	if flags.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, what) {
+		return "", mistaken("-keygen %s: the word behind it is key, secret or age", strings.Join(flags.Args(), " "))
+	}
+	return what, nil
+}
+
+// check refuses flags that make no sense together.
+func (a *arguments) check(flags *flag.FlagSet) error {
+	empty := ""
+	flags.Visit(func(f *flag.Flag) {
+		if f.Value.String() == "" {
+			empty = f.Name
+		}
+	})
+	switch {
+	case a.version && flags.NFlag() > 1:
+		return mistaken("-version goes with no other flag")
+	case flags.NArg() > 0:
+		return mistaken("unexpected argument %q; -help lists the flags", flags.Arg(0))
+	case empty != "":
+		return mistaken("-%s is empty; leave it out, or give it a value", empty)
+	case a.log != "text" && a.log != "json":
+		return mistaken("-log %q: must be text or json", a.log)
+	case a.checks && a.file == "":
+		return mistaken("-check goes with -config")
+	case a.join && a.file == "":
+		return mistaken("-join goes with -config")
+	case a.join && a.restore != "":
+		return mistaken("-restore begins a cluster and -join does not; leave one out")
+	}
+	return nil
+}
+
+// What a server asks whoever starts it on a terminal, and what it tells him.
+
+// confirmStart asks somebody who uses another server whether he wants a new one: perhaps he has typed confman to see its commands.
+func confirmStart(ctx context.Context, cfg *config) error {
+	isBare := len(cfg.args) == 0
+	begins := !fileExists(filepath.Join(cfg.dir(), "raft.db"))
+	if !isBare || !begins || !canAsk() {
+		return nil
+	}
+	named, _ := parseAddresses(os.Getenv("CONFMAN_URL")) // it may be a link, with a key that nobody should see
+	logins, _ := readLogins()                            // without them nobody is signed in
+	used := named.urls
+	if used == nil && len(logins) > 0 {
+		used = logins[0].URLs
+	}
+	if used == nil {
+		return nil
+	}
+
+	answered := make(chan bool, 1)
+	go func() {
+		yes, err := askOnTerminal(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.dir()), false)
+		answered <- yes && err == nil
+	}()
+	select {
+	case yes := <-answered:
+		if yes {
+			return nil
+		}
+	case <-ctx.Done():
+		fmt.Fprintln(os.Stderr)
+	}
+	return fmt.Errorf("no server was started; %s -h lists the commands", calledAs())
+}
+
+// greets reports whether a server tells how to use it. One with a configuration file does so if it has made its own key, and somebody reads what it prints.
+func greets(cfg *config) bool {
+	return cfg.file == "" || cfg.ownsKey && terminal(os.Stdout)
+}
+
+// greet tells whoever has started a server how to use it. made says that its key is new.
+func greet(cfg *config, w io.Writer, made bool) {
+	path := filepath.Join(cfg.dir(), adminKeyFile)
+	at := cfg.scheme() + hostPort(cfg.self().Address, cfg.self().ApiPort)
+	if !made {
+		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", at, path, calledAs())
+		return
+	}
+	key := cfg.Auth.ApiKeys[0].Key
+	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, ownChain(cfg)), calledAs())
+	certificate := ""
+	if cfg.Tls.Cert != "" {
+		certificate = "--cacert " + quote(cfg.Tls.Cert) + " "
+	}
+	fmt.Fprintf(w, "curl -X PUT %s-H 'X-API-Key: %s' -d '{\"value\":\"hello\"}' %s/api/v1/config/demo/greeting\n", certificate, key, at)
+}
+
+// ownChain returns the certificates that this server sends. Without TLS there are none.
+func ownChain(cfg *config) (chain []*x509.Certificate) {
+	pair, err := readPair(cfg.Tls.Cert, cfg.Tls.Key)
+	if err != nil {
+		return nil
+	}
+	for _, raw := range pair.Certificate {
+		cert, err := x509.ParseCertificate(raw)
+		if err != nil {
+			return nil
+		}
+		chain = append(chain, cert)
+	}
+	return chain
+}
+
+// Where a node listens, and who has a port that is taken.
+
+// openPorts opens the port of the API and that for the other nodes. If one is taken, a node without a configuration file takes the next free
+// pair at its first start, and keeps it.
+func openPorts(cfg *config, log *slog.Logger) (api, peers net.Listener, err error) {
+	mayMove := cfg.file == "" && !fileExists(filepath.Join(cfg.dir(), "raft.db")) && !fileExists(cfg.addressPath())
+	host := cmp.Or(cfg.Cluster.Listen, cfg.self().Address)
+	me := &cfg.Cluster.Nodes[0]
+	for tried := 0; ; tried++ {
+		api, peers, err = listenTwice(host, cfg.self())
+		isTaken := errors.Is(err, syscall.EADDRINUSE)
+		if !isTaken || !mayMove || tried == 100 {
+			return api, peers, err
+		}
+		me.ApiPort += 2
+		me.RaftPort += 2
+		log.Info("a port is taken, so this server tries the next two", "error", err, "ports", fmt.Sprintf("%d and %d", me.ApiPort, me.RaftPort))
+	}
+}
+
+// listenTwice opens both ports of a node, or none.
+func listenTwice(host string, node nodeConfig) (api, peers net.Listener, err error) {
+	api, err = listen(host, node.ApiPort)
+	if err != nil {
+		return nil, nil, err
+	}
+	peers, err = listen(host, node.RaftPort)
+	if err != nil {
+		api.Close()
+		return nil, nil, err
+	}
+	return api, peers, nil
+}
+
+// listen is net.Listen whose error names the process that has the port, as far as this user may know.
+func listen(host string, port int) (net.Listener, error) {
+	ln, err := net.Listen("tcp", hostPort(host, port))
+	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		return nil, fmt.Errorf("%w: this machine does not have the address; correct Cluster.Nodes in the configuration file, or set Cluster.Listen there", err)
+	}
+	if !errors.Is(err, syscall.EADDRINUSE) {
+		return ln, err
+	}
+	op, _ := errors.AsType[*net.OpError](err)
+	if inode := listenerInode(op.Addr.(*net.TCPAddr)); inode != "" {
+		if name, pid := socketOwner(inode); pid != "" {
+			return nil, fmt.Errorf("%w: %s, process %s, has it", err, name, pid)
+		}
+	}
+	return nil, fmt.Errorf("%w; as root, ss -ltnp names the process that has it", err)
+}
+
+// listenerInode returns the number of the socket that listens at an address, or "". Only Linux has the tables that it
+// reads.
+func listenerInode(address *net.TCPAddr) string {
+	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
+		text, _ := os.ReadFile(table)
+		for line := range strings.Lines(string(text)) {
+			// sl local_address rem_address st ... inode: 0: 0100007F:1388 00000000:0000 0A ... 123456
+			fields := strings.Fields(line)
+			if len(fields) < 10 || fields[3] != "0A" {
+				continue // it does not listen
+			}
+			ip, port, _ := strings.Cut(fields[1], ":")
+			if port != fmt.Sprintf("%04X", address.Port) {
+				continue
+			}
+			bytes, _ := hex.DecodeString(ip)
+			for word := range slices.Chunk(bytes, 4) { // as the machine has them, the lowest byte first
+				slices.Reverse(word)
+			}
+			there := net.IP(bytes)
+			if there.IsUnspecified() || address.IP.IsUnspecified() || there.Equal(address.IP) {
+				return fields[9]
+			}
+		}
+	}
+	return ""
+}
+
+// socketOwner returns the process that has a socket, if this user may see it.
+func socketOwner(inode string) (name, pid string) {
+	files, _ := filepath.Glob("/proc/[0-9]*/fd/*")
+	for _, file := range files {
+		target, _ := os.Readlink(file)
+		if target != "socket:["+inode+"]" {
+			continue
+		}
+		pid = strings.Split(file, "/")[2]
+		comm, _ := os.ReadFile("/proc/" + pid + "/comm")
+		return strings.TrimSpace(string(comm)), pid
+	}
+	return "", ""
+}
+
+// errUsage is in every error that is a mistake in the arguments or in the configuration file: exit status 2.
+var errUsage = errors.New("usage")
+
+type mistake string
+
+func (m mistake) Error() string { return string(m) }
+
+func (m mistake) Is(e error) bool { return e == errUsage }
+
+func mistaken(format string, args ...any) error { return mistake(fmt.Sprintf(format, args...)) }
+
+// hostPort joins the two. An IPv6 address gets its brackets.
+func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
+
+// globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it
+// takes dir literally, so dir may contain characters such as "[". I/O errors are ignored.
+func globIn(dir, pattern string) []string {
+	paths, _ := fs.Glob(os.DirFS(filepath.Clean(dir)), pattern) // fails only for a malformed pattern
+	for i, path := range paths {
+		paths[i] = filepath.Join(dir, path)
+	}
+	return paths
+}
+
+// rest waits before something is tried again. It returns false if ctx ends before that.
+func rest(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// await waits until f holds. It returns false if ctx ends before that. It is for what tells nobody that it has changed.
+func await(ctx context.Context, f func() bool) bool {
+	for !f() {
+		if !rest(ctx, 10*time.Millisecond) {
+			return false
+		}
+	}
+	return true
+}
+
+// containerMarks are files that Docker and Podman put into containers.
+var containerMarks = []string{"/.dockerenv", "/run/.containerenv"}
+
+// isContainer reports whether files that are made here are lost with a container.
+func isContainer() bool {
+	return slices.ContainsFunc(containerMarks, fileExists) || os.Getenv("KUBERNETES_SERVICE_HOST") != ""
+}
+
+// version is the module's version, which the go command makes of the tag or commit that it builds, or devel if it knows
+// neither. It names the commit.
+func version() string {
+	info, ok := debug.ReadBuildInfo()
+	if !ok || info.Main.Version == "" || info.Main.Version == "(devel)" {
+		return "devel"
+	}
+	v := info.Main.Version
+	for _, s := range info.Settings {
+		commit := fmt.Sprintf("%.12s", s.Value)
+		if s.Key == "vcs.revision" && !strings.Contains(v, commit) { // a tag does not name it
+			v += "+" + commit
+		}
+	}
+	return v
+}
+
+// calledAs is how this program was called. go run gives it a name that is gone when it ends.
+func calledAs() string {
+	if strings.Contains(os.Args[0], "/go-build") {
+		return "go run ."
+	}
+	return quote(os.Args[0])
+}
+
+// ownAgain adds to an error about a directory of this user's own how he gets it back, if it is root's since sudo confman login.
+func ownAgain(dir string, err error) error {
+	if !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	for !fileExists(dir) && dir != filepath.Dir(dir) {
+		dir = filepath.Dir(dir)
+	}
+	return fmt.Errorf(`%w; if sudo has made it, this gives it back to you: sudo chown -R "$(id -u)" %s`, err, quote(dir))
+}
+
+// terminal reports whether a person reads or writes a file on a terminal.
+func terminal(f *os.File) bool {
+	return term.IsTerminal(int(f.Fd()))
+}
+
+// maxInput limits what is read from standard input or from a file that a user names. It leaves room
+// for the largest namespace (maxText) encoded as UTF-16.
+const maxInput = 32 << 20
+
+// inputTooLarge returns the error for a source that exceeds maxInput.
+func inputTooLarge(source string) error {
+	return fmt.Errorf("%s exceeds the input limit of %d MiB", source, maxInput>>20)
+}
+
+// readInput is io.ReadAll limited to maxInput bytes. source names r in the error.
+func readInput(r io.Reader, source string) ([]byte, error) {
+	b, err := io.ReadAll(io.LimitReader(r, maxInput+1))
+	if len(b) > maxInput {
+		return nil, inputTooLarge(source)
+	}
+	return b, err
+}
+
+// readInputFile is os.ReadFile limited to maxInput bytes.
+func readInputFile(name string) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return readInput(f, name)
 }

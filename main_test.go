@@ -1,17 +1,26 @@
 package main
 
 import (
+	"bytes"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/go-json-experiment/json"
 )
 
 // TestDraining: a node that is told to stop finishes the writes that are open, and takes no new ones.
@@ -118,5 +127,429 @@ func TestFewFiles(t *testing.T) {
 	n.stop()
 	if !strings.Contains(n.logged(), "requests still open are cut") {
 		t.Errorf("it ends without a word about the open request: %s", n.logged())
+	}
+}
+
+// TestStartIsAsked: who uses a server and types confman on a terminal is asked before another one begins, once. The data that it makes there is nothing for git,
+// and a directory data that was there before stays as it is.
+func TestStartIsAsked(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := alone(t) // it has the usual ports
+	s := newHome(t)
+	s.dir = n.cwd
+	s.env = append(s.env, "CI=", "CONFMAN_URL="+unreachable+"/#key="+adminKey)
+	question := "you use the server at " + unreachable
+	answer := func(typed string) func(string) string {
+		return func(printed string) string {
+			if strings.HasSuffix(printed, "[y/n] ") {
+				return typed
+			}
+			return ""
+		}
+	}
+	for _, typed := range []string{"n\n", "\x03"} {
+		code, out := s.terminal(answer(typed))
+		if code != 1 || !strings.Contains(out, question+".") || !strings.Contains(out, " -h lists the commands") || fileExists(filepath.Join(s.dir, "data")) {
+			t.Errorf("after %q: exit status %d, %s", typed, code, out)
+		}
+	}
+
+	// Ctrl-C ends a server that has told how to use it.
+	greeted := func(printed string) string {
+		if regexp.MustCompile(`(?m)^(curl|.* -h lists the commands)`).MatchString(printed) {
+			return "\x03"
+		}
+		return ""
+	}
+	isAnswered := false
+	code, out := s.terminal(func(printed string) string {
+		if !isAnswered && strings.HasSuffix(printed, "[y/n] ") {
+			isAnswered = true
+			s.tty.WriteString("y\n")
+		}
+		return greeted(printed)
+	})
+	if code != 0 || !strings.Contains(out, "/#key=cm_") {
+		t.Errorf("after yes: exit status %d, %s", code, out)
+	}
+	if code, out := s.terminal(greeted); code != 0 || strings.Contains(out, question) {
+		t.Errorf("the second start: exit status %d, %s", code, out)
+	}
+	if b, err := os.ReadFile(filepath.Join(s.dir, "data", ".gitignore")); string(b) != "*\n" {
+		t.Errorf("data/.gitignore is %q, %v", b, err)
+	}
+
+	s.dir = t.TempDir()
+	s.configureOne(t, "")
+	if err := os.Mkdir(filepath.Join(s.dir, "data"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if code, out := s.terminal(greeted, "-config", "confman.json"); code != 0 {
+		t.Errorf("in a project with a directory data: exit status %d, %s", code, out)
+	}
+	if fileExists(filepath.Join(s.dir, "data", ".gitignore")) || !fileExists(filepath.Join(s.dir, "data", "node1", ".gitignore")) {
+		t.Error("in a project with a directory data, .gitignore is not in data/node1 alone")
+	}
+}
+
+// configureOne writes a configuration file for a single node that makes its own key.
+func (s *shell) configureOne(t *testing.T, more string) {
+	t.Helper()
+	api, raft := newCluster(t, 1).nodes[0].ports()
+	writeFile(t, filepath.Join(s.dir, "confman.json"), fmt.Sprintf(`{
+		"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": %d, "RaftPort": %d}]},
+		%s
+	}`, api, raft, more))
+}
+
+// TestGreetsWithFile: a server that has a configuration file and makes its own key shows key and link to whoever starts it on a terminal, and keeps them out of a
+// log. The printed request works, with a certificate that nobody knows, too.
+func TestGreetsWithFile(t *testing.T) {
+	t.Parallel()
+	s := newHome(t)
+	var none *issuer
+	authority := none.issue(t, "authority", nil)
+	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), authority)
+	s.configureOne(t, `"Tls": {"Cert": "api.crt", "Key": "api.key"}`)
+
+	code, out := s.terminal(func(printed string) string {
+		request := regexp.MustCompile(`(?m)^curl .*\r$`).FindString(printed)
+		if request == "" {
+			return ""
+		}
+		link := regexp.MustCompile(`https://\S+/ca=[0-9a-f]{64}`).FindString(printed)
+		if out := s.ok("login", link); !strings.HasPrefix(out, "you are admin (role admin) at 127.0.0.1:") {
+			t.Errorf("login with %q prints %s", link, out)
+		}
+		sh := exec.Command("sh", "-c", strings.TrimSpace(request))
+		sh.Dir = s.dir
+		if answer, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(answer), `"value":"hello"`) {
+			t.Errorf("%s: %v, %s", request, err, answer)
+		}
+		return "\x03"
+	}, "-config", "confman.json")
+	if code != 0 {
+		t.Errorf("exit status %d, %s", code, out)
+	}
+}
+
+// alone returns a node without a configuration file in a directory of its own. Only one test at a time may have the usual ports.
+func alone(t *testing.T) *node {
+	t.Helper()
+	lock, err := lockFile("alone", 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { lock.Close() })
+	dir := t.TempDir()
+	n := &node{
+		tb: t, id: "node1", cwd: dir, data: filepath.Join(dir, "data", "node1"),
+		out: filepath.Join(dir, "out"), log: filepath.Join(dir, "log"),
+	}
+	c := &cluster{tb: t, dir: dir, nodes: []*node{n}, finished: true}
+	t.Cleanup(c.dispose)
+	return n
+}
+
+// begin starts a node without a configuration file and finds out where it listens.
+func (n *node) begin() {
+	n.tb.Helper()
+	n.start()
+	until(n.tb, patience, func() error {
+		text, err := os.ReadFile(filepath.Join(n.data, "address"))
+		if err != nil && !n.running() {
+			n.tb.Fatalf("%v: %s", err, n.logged())
+		}
+		if err != nil {
+			return err
+		}
+		n.url = strings.TrimSpace(string(text))
+		return n.ready()
+	})
+}
+
+// TestTakenPort: the first start of a server without a configuration file takes the next ports if one of the usual ones is taken, and keeps them. Commands in its
+// directory find it there, and no other program that has the port later gets the API key.
+func TestTakenPort(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	n := alone(t)
+	if ln, err := net.Listen("tcp", "127.0.0.1:5001"); err == nil { // otherwise it is taken already
+		defer ln.Close()
+	}
+	n.begin()
+	first := n.url
+	if first == "http://127.0.0.1:5000" || !strings.Contains(n.logged(), "a port is taken") {
+		t.Errorf("the server is at %s, and says %s", first, n.logged())
+	}
+	if code, out, log := runNode(t, n.cwd, "set", "web", "A=1"); code != 0 || !strings.Contains(out, "1 changed") {
+		t.Errorf("confman set ends with %d: %s%s", code, out, log)
+	}
+	if code, _, log := runNode(t, n.cwd); code != 1 || !strings.Contains(log, "in use by process") || !strings.Contains(log, "-h lists the commands") {
+		t.Errorf("confman beside the server ends with %d: %s", code, log)
+	}
+	n.stop()
+	n.begin()
+	if n.url != first {
+		t.Errorf("the next start is at %s, and not at %s", n.url, first)
+	}
+	n.stop()
+
+	// Another program has the port now.
+	var asked atomic.Int64
+	_, at, _ := strings.Cut(first, "://")
+	ln, err := net.Listen("tcp", at)
+	if err != nil {
+		t.Fatal(err)
+	}
+	other := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked.Add(1) }))
+	other.Listener.Close()
+	other.Listener = ln
+	other.Start()
+	defer other.Close()
+	if code, _, log := runNode(t, n.cwd, "get", "web"); code != 1 || !strings.Contains(log, "does not run; ") || asked.Load() > 0 {
+		t.Errorf("without the server confman get ends with %d, and another program gets %d requests: %s", code, asked.Load(), log)
+	}
+	n.start()
+	names(t, n.fails(t), at, "address already in use", fmt.Sprintf("process %d,", os.Getpid()))
+}
+
+// TestFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node
+// listens there and nowhere else, and is named by its Address. It leaves no core dump, whatever the limit of who starts it.
+func TestFlags(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	var core syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_CORE, &core); err != nil {
+		t.Fatal(err)
+	}
+	core.Cur = core.Max
+	if err := syscall.Setrlimit(syscall.RLIMIT_CORE, &core); err != nil {
+		t.Fatal(err)
+	}
+	const host = "127.0.0.2" // all of 127/8 is loopback
+	c := newCluster(t, 1, with("Cluster", "Listen", host))
+	n := c.nodes[0]
+	address := n.url
+	for _, at := range []*string{&n.url, &n.api, &n.raft} {
+		*at = strings.Replace(*at, "127.0.0.1", host, 1)
+	}
+	n.args = append(n.args, "-data", "elsewhere", "-log", "json")
+	n.data = filepath.Join(c.dir, "elsewhere", n.id)
+	if err := os.Chmod(c.config, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	c.start()
+	n.put(t, "app", "k", "v")
+	if !strings.Contains(n.logged(), "chmod o-rwx "+c.config) {
+		t.Error("a start with a file that others can read gives no warning")
+	}
+	if _, st, err := n.status(); err != nil || st.Leader != address {
+		t.Errorf("the leader is at %q (%v), want %q", st.Leader, err, address)
+	}
+	for _, at := range []string{n.api, n.raft} {
+		elsewhere := strings.Replace(at, host, "127.0.0.1", 1)
+		if conn, err := net.Dial("tcp", elsewhere); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("with Listen %s it takes a connection to %s (%v)", host, elsewhere, err)
+			if err == nil {
+				conn.Close()
+			}
+		}
+	}
+	for line := range strings.Lines(n.logged()) {
+		var doc map[string]any
+		if err := json.Unmarshal([]byte(line), &doc); err != nil || doc["node"] != n.id || doc["msg"] == "" {
+			t.Errorf("%v in %q", err, line)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(n.data, "state.db")); err != nil {
+		t.Error(err)
+	}
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", n.cmd.Process.Pid))
+	if err != nil || !regexp.MustCompile(`(?m)^Max core file size +0 +0 `).Match(text) {
+		t.Errorf("core dumps are possible: %s (%v)", text, err)
+	}
+}
+
+// TestMistakenFlags: a mistake in the arguments is one line that names it.
+func TestMistakenFlags(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	dir := t.TempDir()
+	file, alone := filepath.Join(dir, "sample.json"), filepath.Join(dir, "alone.json")
+	writeFile(t, file, sample)
+	writeFile(t, alone, regexp.MustCompile(`(?s),\s*\{"Id": "node2.*?\]`).ReplaceAllString(sample, "]"))
+	for _, m := range []struct{ args, want string }{
+		{"-config missing.json", "missing.json"},
+		{"-config FILE -node node7", `Cluster.NodeId: "node7"`},
+		{"-config=", "-config is empty"},
+		{"-config FILE -data=", "-data is empty"},
+		{"-config FILE -node=", "-node is empty"},
+		{"-config FILE -data", "-data"},
+		{"-config FILE -log xml", `-log "xml"`},
+		{"-config FILE -port 80", "-port"},
+		{"-config FILE serve", `"serve"`},
+		{"-config FILE -log json node2", `"node2"`},
+		{"-config FILE -version", "-version"},
+		{"-config FILE -keygen", "-keygen"},
+		{"-version -keygen", "-keygen"},
+		{"-keygen password", "password"},
+		{"-keygen key secret", "key secret"},
+		{"-keygen -config FILE", "-keygen"},
+		{"-node ../node1", `-node "../node1"`},
+		{"-check", "-check goes with -config"},
+		{"-join", "-join goes with -config"},
+		{"-join -config " + alone, "Cluster.Nodes: lists this node alone"},
+		{"-join -config FILE -restore backup", "-restore"},
+	} {
+		_, err := configure(strings.Fields(strings.ReplaceAll(m.args, "FILE", file)))
+		if !errors.Is(err, errUsage) {
+			t.Errorf("%s: the error is %v, want a mistake", m.args, err)
+			continue
+		}
+		names(t, err.Error(), m.want)
+	}
+	if _, err := configure([]string{"-join", "-config", file}); err != nil {
+		t.Errorf("-join with other nodes in the file: %v", err)
+	}
+}
+
+// TestPrints: what the program prints when it is no node, and its exit status. A mistake is one line on standard error.
+func TestPrints(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	dir := t.TempDir()
+	writeFile(t, filepath.Join(dir, "sample.json"), sample)
+	writeFile(t, filepath.Join(dir, "mistaken.json"), strings.Replace(sample, "Storage", "Storag", 1))
+	const strangers = `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "gitlab", "Url": "https://gitlab.com"}], `
+	writeFile(t, filepath.Join(dir, "strangers.json"), strings.Replace(sample, `"Auth": {`, strangers, 1))
+	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sample, `"Auth": {`, strings.Replace(strangers, "gitlab.com", "gitlab.example.com", 1), 1))
+	for _, m := range []struct {
+		args   string
+		code   int
+		stdout string // a regular expression
+	}{
+		{"-version", 0, fmt.Sprintf(`confman \S+ %s linux/%s\n`, regexp.QuoteMeta(runtime.Version()), runtime.GOARCH)},
+		{"-check -config sample.json", 0, `sample\.json is right for node node1\n`},
+		{"-check -config sample.json -node node3", 0, `sample\.json is right for node node3\n`},
+		{"-check -config mistaken.json", 2, ``},
+		{"-config mistaken.json", 2, ``},
+		{"-check -config strangers.json", 2, ``},
+		{"-config strangers.json", 2, ``},
+		{"-check -config tokens.json", 0, `tokens\.json is right for node node1\ntokens must be made for https://confman\.example\.com\n`},
+		{"-port 80", 2, ``},
+		{"-keygen", 0, `cm_[A-Za-z0-9_-]{43}\n\{"Key": "sha256:[0-9a-f]{64}", .*\}\n`},
+		{"-keygen secret", 0, `[A-Za-z0-9+/]{43}=\n`},
+	} {
+		code, stdout, stderr := runNode(t, dir, strings.Fields(m.args)...)
+		if code != m.code || !regexp.MustCompile("^"+m.stdout+"$").MatchString(stdout) {
+			t.Errorf("%s: exit status %d and %q, want %d and %q", m.args, code, stdout, m.code, m.stdout)
+		}
+		if code == 0 && strings.HasPrefix(m.args, "-check") {
+			names(t, stderr, `add "Bootstrap": "all"`, "before a rollback")
+		} else if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
+			t.Errorf("%s: standard error is %q", m.args, stderr)
+		}
+		names(t, stderr)
+	}
+	code, stdout, stderr := runNode(t, dir, "-help")
+	if code != 0 || stderr != "" {
+		t.Errorf("-help: exit status %d, %q", code, stderr)
+	}
+	for _, flag := range strings.Fields("-config -node -data -log -join -restore -keygen -version -check") {
+		if !strings.Contains(stdout, "\n  "+flag+" ") && !strings.Contains(stdout, "\n  "+flag+"\n") {
+			t.Errorf("-help does not list %s: %s", flag, stdout)
+		}
+	}
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 6 { // the configurations, and what runNode makes
+		t.Errorf("there are %v, want nothing new (%v)", files, err)
+	}
+}
+
+// TestKeygen: a printed key is let in with its line in the configuration file, no key is printed twice, and a printed secret is one.
+func TestKeygen(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	seen := map[string]bool{}
+	for range 2 {
+		var b bytes.Buffer
+		if err := keygen(&b, "key"); err != nil {
+			t.Fatal(err)
+		}
+		key, line, _ := strings.Cut(b.String(), "\n")
+		c, err := loadSample(t, `"Role": "admin"}`, `"Role": "admin"}, `+line)
+		if err != nil || seen[key] {
+			t.Fatalf("%s: %v", line, err)
+		}
+		who, err := newAuth(c.apiKeys(), nil).identify(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
+		if err != nil || who.principal != "who@where" || who.maySomewhere(admin) {
+			t.Errorf("the new key is %+v, %v", who, err)
+		}
+		b.Reset()
+		if err := keygen(&b, "secret"); err != nil {
+			t.Fatal(err)
+		}
+		secret := strings.TrimSpace(b.String())
+		if c, err = loadSample(t, `"NodeId"`, `"Secret": "`+secret+`", "NodeId"`); err != nil || len(c.secrets) != 1 || seen[secret] {
+			t.Errorf("a printed secret: %v", err)
+		}
+		seen[key], seen[secret] = true, true
+	}
+}
+
+// TestHealthWhileOpening: a node answers from the beginning that it lives, and that it is not ready, also if its state takes long to open.
+func TestHealthWhileOpening(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	if err := os.MkdirAll(n.data, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, filepath.Join(n.data, "state.db"), "") // without it nobody asks how it was left
+	mark := filepath.Join(n.data, "state.mark")
+	if err := syscall.Mkfifo(mark, 0o600); err != nil { // the node reads it until somebody has written it
+		t.Fatal(err)
+	}
+	n.start()
+
+	until(t, patience, func() error {
+		_, err := do("GET", n.url+"/health", "", "")
+		return err
+	})
+	for _, m := range []struct {
+		method, path string
+		status       int
+		says         string
+	}{
+		{"GET", "/health", 200, `"healthy"`},
+		{"HEAD", "/health", 200, ""},
+		{"GET", "/health/ready", 503, `"reason":"starting: `},
+		{"GET", "/", 503, `"detail":"this node is starting: `},
+		{"GET", "/api/v1/config/app/k", 503, `"detail":"this node is starting: `},
+		{"PUT", "/api/v1/config/app/k", 503, `"outcome":"not-applied"`},
+		{"GET", "/v1/kv/app/k", 503, "starting"},
+	} {
+		a, err := do(m.method, n.url+m.path, adminKey, "")
+		if err != nil || a.status != m.status || !strings.Contains(string(a.body), m.says) {
+			t.Errorf("%s %s: %+v, %v, want %d and %s", m.method, m.path, a, err, m.status, m.says)
+		}
+	}
+
+	if err := os.WriteFile(mark, []byte(markClean), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.ready()
+	n.put(t, "app", "k", "v")
+}
+
+// TestProcessIO: where a node may not know what it has read and written, the metrics do not say 0.
+func TestProcessIO(t *testing.T) {
+	t.Parallel()
+	const before = "# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total 1\n"
+	const after = "process_open_fds 9\n"
+	const unknown = "# HELP process_io_read_bytes_total\n# TYPE process_io_read_bytes_total gauge\nprocess_io_read_bytes_total 0\n"
+	if got := string(withoutProcessIO([]byte(before + unknown + after))); got != before+after {
+		t.Errorf("what is left is %q", got)
 	}
 }

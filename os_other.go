@@ -29,3 +29,8 @@ func endSilence(*net.TCPConn, time.Duration) {}
 func ignoreNew(net.Listener) {}
 
 func waiting(net.Listener) int { return 0 }
+
+// mountMark is different each time, so that a state file is kept only if it was closed.
+func mountMark(string) (string, error) {
+	return fmt.Sprintf("unknown-%d\n", time.Now().UnixNano()), nil
+}

@@ -2,8 +2,12 @@ package main
 
 import (
 	"errors"
+	"fmt"
+	"io/fs"
 	"math"
 	"os"
+	"os/exec"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/windows"
@@ -31,3 +35,33 @@ func mayRead(string) error { return errors.ErrUnsupported }
 func haveSameOwner(string, string) bool { return true } // no server runs here
 
 func freeBytes(string) (uint64, error) { return 0, errors.ErrUnsupported }
+
+// What the commands need of the system, but for confman run.
+
+func hasOtherNames(fs.FileInfo) bool { return false }
+
+func isForeign(string) bool { return false } // no server runs on Windows
+
+// keepRights does nothing: a new file has the rights of its directory.
+func keepRights(*os.File, string, fs.FileInfo) error { return nil }
+
+func shareWithGroup(*os.File) error { return nil }
+
+const defaultEditor = "notepad"
+
+// editorCommand opens a file in an editor. A shell reads the editor, so it may have arguments and quotes.
+func editorCommand(editor, file string) *exec.Cmd {
+	cmd := exec.Command("cmd")
+	cmd.SysProcAttr = &syscall.SysProcAttr{CmdLine: fmt.Sprintf(`cmd /S /C "%s "%s""`, editor, file)}
+	return cmd
+}
+
+// isRunning reports whether there is a process with a number.
+func isRunning(pid int) bool {
+	p, err := os.FindProcess(pid)
+	if err != nil {
+		return false
+	}
+	p.Release()
+	return true
+}

@@ -17,12 +17,19 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
+	"io"
 	"log/slog"
 	"maps"
+	"net"
+	"net/http"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/errgroup"
 )
@@ -308,4 +315,364 @@ func within(f raft.Future, deadline time.Time) error {
 	case <-timer.C:
 		return errors.New("not confirmed in time")
 	}
+}
+
+// How a node's part in the cluster begins and ends: which files are opened, how raft is set, and which tasks run beside it.
+
+// startNode opens raft's files and takes part in the cluster on ln. If there is nothing of raft's, the node first finds
+// out whether it may begin, see joinOrForm. Until then it serves its API without a leader. api answers the writes that
+// other nodes pass on.
+func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
+	n := &raftNode{
+		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: clock{log: logger},
+		proposals: make(chan *proposal, 4*sharedCommands),
+	}
+	n.ctx, n.stop = context.WithCancel(context.Background())
+
+	var err error
+	n.logs, err = openRaftLog(d, func() uint64 { return st.at().index })
+	if err != nil {
+		return nil, err
+	}
+	n.snaps, err = openSnapshots(d, raftLogger(logger))
+	if err != nil {
+		return nil, err
+	}
+	if err := n.checkFiles(); err != nil {
+		return nil, err
+	}
+	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snaps)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.identity.open(d.dir, n.id, hasData); err != nil {
+		return nil, err
+	}
+
+	n.network = newNetwork(n.id, ln, n.addresses, logger)
+	if err := n.network.setSecrets(cfg.secrets); err != nil {
+		return nil, err
+	}
+	go n.network.accept()
+	go d.watchCalls()
+	go d.watchSpace()
+	n.startTask(func() error { return n.serveQuestions(api) })
+
+	if hasData {
+		return n, n.startRaft()
+	}
+	n.tasks.Go(func() error {
+		if err := n.startEmpty(); err != nil && n.ctx.Err() == nil {
+			d.halt(err)
+		}
+		return nil
+	})
+	return n, nil
+}
+
+// startTask runs a background task that the node cannot work without. If the task fails, the node
+// stops. Close returns an error that occurs during shutdown.
+func (n *raftNode) startTask(task func() error) {
+	n.tasks.Go(func() error {
+		err := task()
+		if err != nil && n.ctx.Err() == nil {
+			n.log.Error("background task failed", "error", err)
+			n.disk.halt(fmt.Errorf("background task failed: %w; restart the node", err))
+		}
+		return err
+	})
+}
+
+// startEmpty starts raft in an empty directory, as soon as this node may take part.
+func (n *raftNode) startEmpty() error {
+	if err := n.joinOrForm(); err != nil {
+		return err
+	}
+	n.membership.waitsFor.Store(nil)
+	return n.startRaft()
+}
+
+// Close ends raft. The store is not used by it afterwards.
+func (n *raftNode) Close() error {
+	n.stop()
+	err := n.tasks.Wait() // one of them may be about to start raft
+	if r := n.raft.Load(); r != nil {
+		over := r.Shutdown()
+		n.network.Close() // Shutdown waits for what this node has asked others, and they may wait for this one
+		err = errors.Join(err, over.Error())
+	}
+	n.network.Close()
+	return errors.Join(err, n.logs.db.Close())
+}
+
+// startRaft starts raft on the files that are there. A new cluster has begun in them already, see joinOrForm.
+func (n *raftNode) startRaft() error {
+	conf, err := n.raftConfig()
+	if err != nil {
+		return err
+	}
+	recent, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs) // replication reads what was just written from memory
+	if err != nil {
+		return err
+	}
+	trans := openTransport(n, conf.Logger)
+	if err := n.identity.use(); err != nil { // before the first vote
+		return err
+	}
+	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snaps, trans)
+	if err != nil {
+		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, rejoinEmpty)
+	}
+	r.RegisterObserver(raft.NewObserver(nil, false, countLeaders(leaderChanges)))
+	n.raft.Store(r)
+	n.lookFirst()
+	n.network.raftRuns.Store(true)
+
+	if n.votesAlone() {
+		trans.standForElection()
+	}
+	for _, task := range []func() error{
+		n.endCatchingUp, n.watchOldCluster, n.watchLeadership, n.runProposals, n.proveFreshness, n.watchMembership, n.tendMembers,
+		n.watchHistories, n.takeBackDue, n.trimTrail, n.watchLog,
+	} {
+		n.startTask(task)
+	}
+	return nil
+}
+
+// raftConfig returns raft's settings for this node.
+func (n *raftNode) raftConfig() (*raft.Config, error) {
+	conf := raft.DefaultConfig()
+	conf.LocalID = raft.ServerID(n.id)
+	conf.Logger = raftLogger(n.log)
+	conf.ShutdownOnRemove = false // a removed node stays up and says so
+	conf.NoLegacyTelemetry = true
+
+	conf.LeaderLeaseTimeout = n.electionTimeout()
+	conf.HeartbeatTimeout = n.electionTimeout()
+	conf.ElectionTimeout = n.electionTimeout()
+	if n.identity.file.Joined > 0 {
+		conf.HeartbeatTimeout = time.Hour // until endCatchingUp
+		conf.ElectionTimeout = time.Hour
+	}
+
+	// A follower learns of a commit with the next entries, or after once to twice this time. Shorter times cost an idle
+	// cluster more.
+	conf.CommitTimeout = 20 * time.Millisecond
+	conf.MaxAppendEntries = 64 // sent at once; see also appendBytes
+	conf.TrailingLogs = 1024
+
+	// A state file that holds the newest snapshot need not be made from it again.
+	snapshots, err := n.snaps.List()
+	if err != nil {
+		return nil, err
+	}
+	conf.NoSnapshotRestoreOnStart = len(snapshots) == 0 || n.store.at().index >= snapshots[0].Index
+	return conf, nil
+}
+
+// electionTimeout is how long a follower does without its leader before it may stand for election.
+func (n *raftNode) electionTimeout() time.Duration {
+	return time.Duration(n.cfg.Cluster.LowerElectionTimeout) * time.Millisecond
+}
+
+// countLeaders returns a filter of what raft observes. It counts how often another node leads than before, and lets
+// nothing through.
+func countLeaders(changes *metrics.Counter) raft.FilterFn {
+	last := raft.ServerID("")
+	return func(o *raft.Observation) bool {
+		l, ok := o.Data.(raft.LeaderObservation)
+		if ok && l.LeaderID != "" && l.LeaderID != last {
+			last = l.LeaderID
+			changes.Inc()
+		}
+		return false
+	}
+}
+
+// raftLogger passes raft's log lines on to slog.
+func raftLogger(to *slog.Logger) hclog.Logger {
+	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Debug})
+	l.RegisterSink(slogSink{to})
+	return l
+}
+
+// A slogSink is a hclog.SinkAdapter.
+type slogSink struct{ *slog.Logger }
+
+// Accept implements hclog.SinkAdapter.
+func (s slogSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
+	var attrs []any
+	for pair := range slices.Chunk(args, 2) {
+		if err, ok := pair[len(pair)-1].(error); ok && errors.Is(err, net.ErrClosed) { // this node has closed the connection itself
+			return
+		}
+		switch v := pair[len(pair)-1].(type) {
+		case *raft.Raft: // this node, which every line names
+			continue
+		case hclog.Format:
+			text := fmt.Sprintf(fmt.Sprint(v[0]), v[1:]...)
+			attrs = append(attrs, pair[0], text)
+		default:
+			attrs = append(attrs, pair...)
+		}
+	}
+	s.Log(context.Background(), slogLevel(level), "raft: "+msg, attrs...)
+}
+
+// slogLevel returns the level of a line of raft's. What raft calls an error is a warning: mostly another node has ended or has yet
+// to catch up. What somebody must look at, such as a failing disk, this program says itself.
+func slogLevel(level hclog.Level) slog.Level {
+	switch level {
+	case hclog.Info:
+		return slog.LevelInfo
+	case hclog.Warn, hclog.Error:
+		return slog.LevelWarn
+	}
+	return slog.LevelDebug
+}
+
+// What a node does because it leads: it applies what its predecessors committed, takes back changes whose time has come, trims the trail,
+// and hands leadership over.
+
+// watchLeadership sets leadingTerm when this node begins to lead.
+func (n *raftNode) watchLeadership() error {
+	r := n.raft.Load()
+	for {
+		select {
+		case <-n.ctx.Done():
+			return nil
+		case <-r.LeaderCh():
+		}
+		n.leadingTerm.Store(0)
+		for term := r.CurrentTerm(); n.leadsInTerm(term); {
+			// When this command is applied, all that earlier leaders committed is applied, too.
+			_, err := n.proposeOwn(&command{Op: "begin"})
+			if err == nil && n.leadsInTerm(term) {
+				n.leadingTerm.Store(term)
+				n.log.Info("leading", "term", term, "revision", n.store.at().Revision)
+				break
+			}
+			if !rest(n.ctx, 10*time.Millisecond) {
+				return nil
+			}
+		}
+	}
+}
+
+// handOver gives leadership away, if this node has it and another can take it.
+func (n *raftNode) handOver() error {
+	r := n.raft.Load()
+	if r == nil {
+		return nil
+	}
+
+	// Raft gives the next leader one election timeout, which is short on a busy machine. So this tries it three times.
+	err := errors.New("no other node that votes answers and has caught up")
+	failed := "" // the node that did not take over
+	for range 3 {
+		if r.State() != raft.Leader {
+			return nil
+		}
+		next, ok := n.successor(n.askNodes(n.ctx, ids(n.voters()), 0), failed)
+		if ok {
+			err = n.transferLeadership(next)
+			if err == nil {
+				return nil
+			}
+			failed = next.Id
+		}
+		rest(n.ctx, 50*time.Millisecond)
+	}
+	if r.State() != raft.Leader {
+		return nil
+	}
+	n.log.Warn("leadership not handed over", "error", err)
+	return err
+}
+
+// successor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
+// has room, and it is not the one that has failed to take over. Raft's own choice may be a node that is off.
+func (n *raftNode) successor(reports map[string]report, failed string) (best member, ok bool) {
+	for _, m := range n.voters() {
+		said := reports[m.Id]
+		canLead := m.Id != n.id && !m.replica && n.keepsUp(said)
+		isGood := !said.Full && m.Id != failed
+		if canLead && (isGood || !ok) {
+			best = m
+			ok = true
+		}
+	}
+	return best, ok
+}
+
+// keepsUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
+// long as it hands leadership to a node that is far behind.
+func (n *raftNode) keepsUp(said report) bool {
+	const most = 256 // entries
+	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.at().index
+}
+
+// transferLeadership hands leadership over to a member, as soon as that has applied what this node has now. Raft would take no writes while it sends
+// the rest. After a second try with a node whose disk hangs it would never take any again.
+func (n *raftNode) transferLeadership(to member) error {
+	applied := n.store.at().index
+	ctx, cancel := context.WithTimeout(n.ctx, askTime)
+	defer cancel()
+	hasApplied := func() bool {
+		said, err := n.askNode(ctx, to.Id, 0)
+		return err == nil && said.Applied >= applied
+	}
+	if !await(ctx, hasApplied) {
+		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
+	}
+	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.address()), n.ownDeadline())
+}
+
+// The time by which the cluster goes.
+// This is a guard against clocks that jump. Skip it at first.
+
+// A clock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
+// It is the machine's, except after a jump ahead. Times never go back along the log, so events after a jump by mistake would all
+// have the same time for as long as the jump was. Therefore the clock goes on from the time before for a while.
+type clock struct {
+	log *slog.Logger
+
+	mu       sync.Mutex    // guards the rest
+	started  time.Time     // when the machine started, as the clock had it when it was believed last
+	jumpedAt time.Duration // since then, when the clock jumped; 0 if it is believed
+}
+
+const (
+	mostJump = 5 * time.Minute  // what is less is a correction
+	jumpTime = 10 * time.Minute // a clock that is ahead for longer is believed
+)
+
+func (c *clock) now() time.Time { return c.read(time.Now(), sinceStart()) }
+
+// read returns the time that holds while the machine's clock says wall.
+func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
+	wall = wall.Round(0)
+	started := wall.Add(-sinceStart) // another time only when somebody sets the clock
+	ahead := started.Sub(c.started)
+	isJump := !c.started.IsZero() && ahead > mostJump
+	if isJump && c.jumpedAt == 0 {
+		c.jumpedAt = sinceStart
+		c.log.Error("the clock has jumped ahead; changes get the time before the jump for now", "by", ahead, "for", jumpTime)
+	}
+	if isJump && sinceStart < c.jumpedAt+jumpTime {
+		return c.started.Add(sinceStart)
+	}
+
+	if isJump {
+		c.log.Warn("the clock is still ahead; changes get its time from now on", "by", ahead)
+	} else if c.jumpedAt != 0 {
+		c.log.Info("the clock is right again")
+	}
+	c.started = started
+	c.jumpedAt = 0
+	return wall
 }

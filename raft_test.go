@@ -3,16 +3,22 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
+	"github.com/VictoriaMetrics/metrics"
+	"github.com/go-json-experiment/json"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
@@ -217,5 +223,222 @@ func TestUnencodableCommand(t *testing.T) {
 		if err := <-results[i]; !errors.Is(err, want) {
 			t.Errorf("write to %q: got %v, want %v", namespaces[i], err, want)
 		}
+	}
+}
+
+// TestLeaderChanges: a leader that is heard again after a pause is no new one.
+func TestLeaderChanges(t *testing.T) {
+	t.Parallel()
+	changes := metrics.NewSet().NewCounter("changes")
+	observe := countLeaders(changes)
+	for _, leader := range []raft.ServerID{"node1", "", "node1", "", "node2", "node1"} {
+		if observe(&raft.Observation{Data: raft.LeaderObservation{LeaderID: leader}}) {
+			t.Error("an observation is let through")
+		}
+	}
+	observe(&raft.Observation{Data: raft.Follower})
+	if got := changes.Get(); got != 3 {
+		t.Errorf("%d changes are counted, want 3: node1, node2 and node1", got)
+	}
+}
+
+// TestNormalStop: nodes that are stopped and started again leave no line with ERROR, neither in their own log nor in those of the others, so that an alert can
+// watch all of them.
+func TestNormalStop(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	for _, n := range c.nodes {
+		n.stop()
+		_, last, _ := strings.Cut(n.logged(), `msg="shutting down"`)
+		if strings.Contains(last, "closed network connection") {
+			t.Errorf("%s complains that it has closed its own connections: %s", n.id, last)
+		}
+		n.start()
+		c.ready()
+	}
+	c.stop()
+	for _, n := range c.nodes {
+		for line := range strings.Lines(n.logged()) {
+			if strings.Contains(line, "level=ERROR") {
+				t.Errorf("%s logs an error: %s", n.id, line)
+			}
+		}
+	}
+}
+
+// TestFailedTaskStopsNode checks that the error of a background task stops the node.
+func TestFailedTaskStopsNode(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := ln.Addr().(*net.TCPAddr).Port
+	cfg := defaults()
+	cfg.Cluster.NodeId = "node1"
+	cfg.Cluster.Nodes = []nodeConfig{{Id: "node1", Address: "127.0.0.1", RaftPort: port}}
+	st := newWriter(t, t.TempDir()).st
+	log := slog.New(slog.DiscardHandler)
+	halted := make(chan error, 16)
+	n, err := startNode(cfg, st, newDisk(st.dir, 1, log, func(err error) { halted <- err }), ln, nil, log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	until(t, patience, func() error {
+		if !n.leads() {
+			return errors.New("not the leader yet")
+		}
+		return nil
+	})
+
+	n.network.Close() // fails the task that serves peer requests
+	select {
+	case err := <-halted:
+		names(t, err.Error(), "background task")
+	case <-time.After(patience):
+		t.Error("the node continues without the task")
+	}
+}
+
+// TestHandOver: a leader that is stopped lets another node lead first. Nobody waits for an election, which would take longer than the test here.
+func TestHandOver(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	leader, others := c.roles()
+	c.configure(with("Cluster", "LowerElectionTimeout", 600_000))
+	for _, n := range others {
+		n.stop()
+		n.start()
+		c.ready()
+	}
+	leader.stop()
+	others[0].put(t, "app", "k", "v")
+	leader.start()
+	c.ready()
+}
+
+// TestHungSuccessor: a node whose disk hangs is to lead, several times. The leader goes on to take changes.
+func TestHungSuccessor(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
+	c.start()
+	leader, followers := c.roles()
+	next := followers[0]
+	thaw := vols[next].freeze()
+	for range 3 {
+		a, err := do("POST", leader.url+"/api/v1/cluster/leader", adminKey, fmt.Sprintf(`{"node":%q}`, next.id))
+		if err != nil || a.status < 500 {
+			t.Errorf("%s, whose disk hangs, is to lead: %v, %v", next.id, a, err)
+		}
+	}
+	leader.put(t, "app", "a", "1")
+	thaw()
+	next.kill()
+	next.start()
+	c.ready()
+}
+
+// TestRetention: a cluster that is told to keep few events trims its trail by itself, and goes on.
+func TestRetention(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	const keep = 200
+	c := startCluster(t, 1, calm, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": keep} })
+	n := c.nodes[0]
+	for i := range 10 {
+		keys := map[string]int{}
+		for k := range 100 {
+			keys[fmt.Sprint("k", k)] = i
+		}
+		body, err := json.Marshal(keys)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if a := n.ask(t, "PATCH", "/api/v1/config/app", string(body)); a.status != http.StatusOK {
+			t.Fatal(a)
+		}
+	}
+	until(t, patience, func() error {
+		if events := len(n.trail(t, "")); events >= keep+trimLeast || events < keep/2 {
+			return fmt.Errorf("%d events are kept, want %d and a few that are not worth a trim yet", events, keep)
+		}
+		return nil
+	})
+	if s, a, err := openStream(n, "app", "?since=0"); s != nil || err != nil || a.slug() != "gone" {
+		t.Errorf("a stream from the beginning: %v, %v", a, err)
+	}
+	if e := n.put(t, "app", "k1", "new"); e.Version != 11 {
+		t.Errorf("after the trim a key is at version %d, want 11", e.Version)
+	}
+	if a := n.ask(t, "PUT", "/api/v1/config/app?undo=1", ""); a.slug() != "gone" {
+		t.Errorf("undo of a change that was trimmed: %v", a)
+	}
+	if a := n.ask(t, "GET", keyPath("app", "k1")+"?version=1", ""); a.slug() != "gone" {
+		t.Errorf("its first version: %v", a)
+	}
+}
+
+// stepWallClock returns what time.Now would have returned instead of now had the system clock been
+// stepped by d: the wall reading moves and the monotonic reading does not. Package time has no API
+// for that, because Add moves both.
+func stepWallClock(t *testing.T, now time.Time, d time.Duration) time.Time {
+	t.Helper()
+	type layout struct {
+		wall      uint64
+		monotonic int64
+	}
+	stepped := now.Add(d)
+	(*layout)(unsafe.Pointer(&stepped)).monotonic = (*layout)(unsafe.Pointer(&now)).monotonic
+	if stepped.Sub(now) != 0 || stepped.Round(0).Sub(now) != d {
+		t.Fatal("the layout of time.Time has changed")
+	}
+	return stepped
+}
+
+// TestClock: a jump of the machine's clock is not followed before it has lasted, and a correction is.
+func TestClock(t *testing.T) {
+	t.Parallel()
+	const year = 365 * 24 * time.Hour
+	began := time.Now() // has a monotonic reading, as in production
+	c := &clock{log: slog.New(slog.DiscardHandler)}
+	for _, m := range []struct {
+		after, ahead, want time.Duration // since the beginning, and how far the clock and the time of changes are ahead
+	}{
+		{0, 0, 0},
+		{time.Hour, time.Minute, time.Minute},
+		{2 * time.Hour, -time.Minute, -time.Minute},
+		{3 * time.Hour, 2 * year, -time.Minute},
+		{3*time.Hour + time.Minute, 2 * year, -time.Minute},
+		{3*time.Hour + 2*time.Minute, 0, 0}, // somebody has set it right
+		{5 * time.Hour, time.Hour, 0},
+		{5*time.Hour + jumpTime - 1, time.Hour, 0},
+		{5*time.Hour + jumpTime, time.Hour, time.Hour}, // the machine may have stood still
+		{6 * time.Hour, time.Hour, time.Hour},
+		{7 * time.Hour, 0, 0},
+	} {
+		got := c.read(stepWallClock(t, began.Add(m.after), m.ahead), time.Minute+m.after)
+		if got := got.Round(0).Sub(began) - m.after; got != m.want {
+			t.Errorf("after %v, with a clock that is %v ahead, the time is %v ahead, want %v", m.after, m.ahead, got, m.want)
+		}
+	}
+}
+
+// TestClockOfChanges: a leader gives changes the time of its clock.
+func TestClockOfChanges(t *testing.T) {
+	t.Parallel()
+	s := newReader(newWriter(t, t.TempDir()))
+	n := s.node
+	n.proposals = make(chan *proposal, 1)
+	n.ctx = t.Context()
+	ahead := 2 * 365 * 24 * time.Hour
+	n.clock.read(stepWallClock(t, time.Now(), -ahead), sinceStart()) // so the machine's clock has jumped since
+
+	go n.propose(set("app", "k", "v"), time.Now().Add(time.Minute))
+	p := <-n.proposals
+	p.done <- outcome{res: &result{}}
+	if off := time.Unix(0, p.cmd.At).Sub(time.Now().Add(-ahead)).Abs(); off > mostJump {
+		t.Errorf("the change is dated %v, %v off", time.Unix(0, p.cmd.At), off)
 	}
 }

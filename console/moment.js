@@ -1,4 +1,4 @@
-// Times as people write them. The commands have the same rules in cli_moment.go, and testdata/moments.txt tests both.
+// Times as people write them. The commands have the same rules in cli_time.go, and testdata/moments.txt tests both.
 
 // momentOf reads a moment of the past: 1h, yesterday, friday 9:00, 19.12.2026, or the number of a change. It returns what the API takes for it, '' for now,
 // and null for what it does not understand.

@@ -1,6 +1,6 @@
 import {isSealed} from './dom.js'
 
-// looksLikePassword says whether a setting seems to hold a password that others should not read. The commands have the same rules in cli_password.go.
+// looksLikePassword says whether a setting seems to hold a password that others should not read. The commands have the same rules in cli_secret.go.
 export function looksLikePassword(name, value) {
   value = value.trim()
   if (isSealed(value) || value === '(sealed)') return false

@@ -1,0 +1,404 @@
+// The words of the API: an entry, a change, the condition of a write (If-Match), a reference such as web@-10m, and the limits that they have.
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+)
+
+// An entry is one setting. It is stored as the JSON that is sent, so a read is a lookup and a copy.
+type entry struct {
+	Namespace string `json:"namespace"`
+	Key       string `json:"key"`
+	Value     string `json:"value"`
+	Type      string `json:"type"`
+	Version   uint64 `json:"version"`  // counts the changes of the key, and begins at 1 when a deleted key is made again
+	Revision  uint64 `json:"revision"` // the store's revision that made it
+	UpdatedAt string `json:"updatedAt"`
+	UpdatedBy string `json:"updatedBy"`
+}
+
+const (
+	// maxKey is how many bytes a key may have at most.
+	maxKey = 512
+	// maxValue is how many bytes a value may have at most, whatever Limits says. In raft's log it may take six
+	// times its size, and the trail keeps the old one beside it.
+	maxValue = 4 << 20
+)
+
+// rulesKey is the setting by which a namespace has rules for others, see http_rules.go. Its value names these.
+const rulesKey = "RULES_FOR"
+
+// typeName matches the types that a value can have.
+var typeName = regexp.MustCompile(`^[a-z][a-z0-9.+-]{0,31}$`)
+
+// checkKey returns what is wrong with a key, if anything.
+func checkKey(key string) error {
+	switch {
+	case key == "":
+		return errBadRequest.because("the key is empty")
+	case len(key) > maxKey:
+		return errBadRequest.because("the key has %d bytes; at most %d are allowed", len(key), maxKey)
+	case !utf8.ValidString(key):
+		return errBadRequest.quoting("the key %q is not UTF-8", clip(key, 100))
+	case strings.ContainsFunc(key, unicode.IsControl):
+		return errBadRequest.quoting("the key %q holds a control character", clip(key, 100))
+	}
+	for part := range strings.SplitSeq(key, "/") {
+		if part == "" || part == "." || part == ".." {
+			return errBadRequest.quoting("the key %q has an empty segment, or one that is . or ..", clip(key, 100))
+		}
+	}
+	return nil
+}
+
+// A change is a new value of one key. Without a value it deletes the key.
+type change struct {
+	Key   string  `json:"k"`
+	Value *string `json:"v,omitzero"`
+	Type  string  `json:"t,omitzero"`
+}
+
+// What one write may change at most. Other writes wait for it.
+const (
+	maxChanges      = 10_000   // keys
+	maxChangedBytes = 16 << 20 // bytes of their old and new values together
+)
+
+// defaultMaxBodyBytes is the default of Limits.MaxBodyBytes.
+const defaultMaxBodyBytes = 2 << 20
+
+var errTooMuch = errTooLarge.because("the write would change more than %d keys, "+
+	"or more than %d bytes of old and new values together; change some keys at a time", maxChanges, maxChangedBytes)
+
+// A difference is a key that has another value or type in one state than in another.
+type difference struct {
+	Key  string `json:"key"`
+	From *entry `json:"from"` // null if the key is not there
+	To   *entry `json:"to"`
+}
+
+// text is the difference as lines.
+func (d difference) text() (lines string) {
+	if d.From != nil {
+		lines = "- " + d.Key + "=" + quote(d.From.Value) + "\n"
+	}
+	if d.To != nil {
+		lines += "+ " + d.Key + "=" + quote(d.To.Value) + "\n"
+	}
+	return lines
+}
+
+// A condition is the If-Match and If-None-Match of a request (RFC 9110, section 13).
+type condition struct {
+	Match *tags `json:"match,omitzero"`
+	None  *tags `json:"none,omitzero"`
+}
+
+// tags are the entity tags of one header. Revisions has those that this program makes. Any other tag is well formed
+// and matches nothing.
+type tags struct {
+	Any       bool     `json:"any,omitzero"` // *
+	Revisions []uint64 `json:"revisions,omitzero"`
+}
+
+// conditionOf reads the conditional headers of a request.
+func conditionOf(r *http.Request) (cond condition, err error) {
+	if header := r.Header["If-Match"]; header != nil {
+		cond.Match, err = parseTags(strings.Join(header, ","))
+		if err != nil {
+			return cond, errBadRequest.quoting("If-Match: %v", err)
+		}
+	}
+	// Many clients send an empty one before they have a tag. An empty If-Match stays a mistake: the write that it comes
+	// with must not lose its condition.
+	if header := strings.Join(r.Header["If-None-Match"], ","); header != "" {
+		cond.None, err = parseTags(header)
+		if err != nil {
+			return cond, errBadRequest.quoting("If-None-Match: %v", err)
+		}
+	}
+	return cond, nil
+}
+
+// entityTag is one tag of a list and the comma after it (RFC 9110, sections 8.8.3 and 5.6.1).
+var entityTag = regexp.MustCompile(`^[ \t,]*(?:W/)?"([^\x00-\x20"\x7f]*)"[ \t]*(?:,|$)[ \t,]*`)
+
+// revisionTag is a tag that this program makes. A proxy that compresses answers puts W/ before it or something behind it,
+// as in "35-gzip". That changes no value, so such a tag is as good as ours, also in If-Match.
+var revisionTag = regexp.MustCompile(`^(0|[1-9][0-9]*)(?:[^0-9A-Za-z].*)?$`)
+
+// parseTags reads "*" or a list of entity tags.
+func parseTags(list string) (*tags, error) {
+	if strings.Trim(list, " \t") == "*" {
+		return &tags{Any: true}, nil
+	}
+	t := &tags{}
+	for {
+		tag := entityTag.FindStringSubmatch(list)
+		if tag == nil {
+			return nil, fmt.Errorf(`%q is neither * nor a list of entity tags such as "42"`, clip(list, 60))
+		}
+		if ours := revisionTag.FindStringSubmatch(tag[1]); ours != nil {
+			revision, err := strconv.ParseUint(ours[1], 10, 64)
+			if err == nil {
+				t.Revisions = append(t.Revisions, revision)
+			}
+		}
+		list = list[len(tag[0]):]
+		if list == "" {
+			return t, nil
+		}
+	}
+}
+
+func (c *condition) given() bool { return c.Match != nil || c.None != nil }
+
+// check decides the condition of a write. cur is what is there, or nil. The error is a 412 that shows it.
+func (c *condition) check(cur *current) error {
+	if c.Match != nil && !c.Match.match(cur) {
+		if cur == nil {
+			return preconditionFailed(nil, "nothing is there; create it with If-None-Match: *")
+		}
+		return preconditionFailed(cur, fmt.Sprintf("it is at revision %d now; read it again and decide anew", cur.Revision))
+	}
+	if c.None != nil && c.None.match(cur) {
+		return preconditionFailed(cur, fmt.Sprintf("it is there, at revision %d; change it with If-Match", cur.Revision))
+	}
+	return nil
+}
+
+// checkUntagged evaluates the conditional headers of a write to a resource that has no ETag, such
+// as an API key. Only "*" can match such a resource.
+func checkUntagged(r *http.Request, exists bool) error {
+	cond, err := conditionOf(r)
+	switch {
+	case err != nil:
+		return err
+	case cond.Match != nil && !exists:
+		return preconditionFailed(nil, "the resource does not exist; omit If-Match to create it")
+	case cond.Match != nil && !cond.Match.Any:
+		return preconditionFailed(nil, "the resource has no ETag; use If-Match: * to require that it exists")
+	case cond.None != nil && cond.None.Any && exists:
+		return preconditionFailed(nil, "the resource exists; omit If-None-Match to change it")
+	}
+	return nil
+}
+
+// match reports whether one of the tags is that of what is there. Of nothing there is no tag.
+func (t *tags) match(cur *current) bool {
+	return cur != nil && (t.Any || slices.Contains(t.Revisions, cur.Revision))
+}
+
+// A reference is NAMESPACE, or NAMESPACE@WHEN for the namespace as it was at some moment.
+type reference struct {
+	ns   string
+	when string // see parseWhen; empty for now
+}
+
+func parseReference(text string) (reference, error) {
+	ns, when, isPast := strings.Cut(text, "@")
+	if !validNamespace(ns) {
+		advice := ""
+		if joined := strings.ReplaceAll(ns, "/", "-"); joined != ns && validNamespace(joined) {
+			advice = ", such as " + joined
+		}
+		return reference{}, errBadRequest.quoting("%q is not a namespace; "+nameRule+"%s", clip(ns, 140), advice)
+	}
+	if isPast && when == "" {
+		return reference{}, errBadRequest.because("the moment after the @ is missing; write, for example, %s@-10m", ns)
+	}
+	return reference{ns, when}, nil
+}
+
+// parseWhen reads a moment: a revision such as 41, a time back from now such as -10m, or an RFC 3339 time. Of a
+// revision, t is nil.
+func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error) {
+	rev, err = strconv.ParseUint(when, 10, 64)
+	if err == nil {
+		return rev, nil, nil
+	}
+
+	back, isBack := strings.CutPrefix(when, "-")
+	seconds := parseSpan(back)
+	if isBack && seconds >= 0 {
+		then := time.Unix(now.Unix()-seconds, int64(now.Nanosecond())) // a time.Duration ends after 292 years
+		return 0, &then, nil
+	}
+
+	then, err := time.Parse(time.RFC3339, strings.Replace(when, " ", "+", 1)) // a + in a query arrives as a space
+	if err != nil {
+		return 0, nil, errBadRequest.quoting("%q is no moment; write a revision such as 41, "+
+			"a time back from now such as -90s, -10m, -2h or -7d, "+
+			"or an RFC 3339 time such as 2026-01-31T12:00:00Z", clip(when, 60))
+	}
+	return 0, &then, nil
+}
+
+var span = regexp.MustCompile(`^([0-9]{1,9})([smhd])$`)
+
+// parseSpan reads a time such as 90s, 10m, 2h or 7d. It returns seconds, or -1 if text is none.
+func parseSpan(text string) int64 {
+	match := span.FindStringSubmatch(text)
+	if match == nil {
+		return -1
+	}
+	count, _ := strconv.ParseInt(match[1], 10, 64) // at most nine digits
+	return count * map[string]int64{"s": 1, "m": 60, "h": 3600, "d": 86400}[match[2]]
+}
+
+// maxComment is how many characters a comment may have.
+const maxComment = 500
+
+// The errors that clients are told about. The list of all kinds comes first.
+
+// These are all failures that a client can cause or must expect. Any other error is our own fault: a 500 that tells the
+// client nothing and the log everything.
+var (
+	errBadRequest           = &kind{slug: "bad-request", status: 400, title: "Bad Request"}
+	errUnauthorized         = &kind{slug: "unauthorized", status: 401, title: "Unauthorized"}
+	errForbidden            = &kind{slug: "forbidden", status: 403, title: "Forbidden"}
+	errNotFound             = &kind{slug: "not-found", status: 404, title: "Not Found"}
+	errMethodNotAllowed     = &kind{slug: "method-not-allowed", status: 405, title: "Method Not Allowed"}
+	errConflict             = &kind{slug: "conflict", status: 409, title: "Conflict"}
+	errGone                 = &kind{slug: "gone", status: 410, title: "Not In The Trail"}
+	errPrecondition         = &kind{slug: "precondition-failed", status: 412, title: "Precondition Failed"}
+	errTooLarge             = &kind{slug: "too-large", status: 413, title: "Too Large"}
+	errUnsupportedMediaType = &kind{slug: "unsupported-media-type", status: 415, title: "Unsupported Media Type"}
+	errInvalidValue         = &kind{slug: "invalid-value", status: 422, title: "Invalid Value"}
+	errTooMany              = &kind{slug: "too-many-requests", status: 429, title: "Too Many Requests"}
+	errClosed               = &kind{slug: "closed", status: 499, title: "Client Closed The Request"} // only in the log
+	errNotLeader            = &kind{slug: "not-leader", status: 307, title: "Not The Leader"}
+	errNoLeader             = &kind{slug: "no-leader", status: 503, title: "No Leader"}
+	errStaleRead            = &kind{slug: "stale-read", status: 503, title: "Too Far Behind"}
+	errBehind               = &kind{slug: "behind", status: 503, title: "Behind The Revision Asked For"}
+	errUnavailable          = &kind{slug: "unavailable", status: 503, title: "Unavailable"}
+	errUnknown              = &kind{slug: "outcome-unknown", status: 504, title: "Outcome Unknown", outcome: "unknown"}
+	errNoSpace              = &kind{slug: "no-space", status: 507, title: "No Space"}
+	errInternal             = &kind{slug: "internal", status: 500, title: "Internal Error", outcome: "unknown"}
+)
+
+// A problem is an error that a client is told about.
+type problem struct {
+	kind    *kind
+	detail  string
+	cause   error    // for the log only
+	current *current // of a failed precondition
+	quotes  bool     // the detail is not for the log
+}
+
+func (p *problem) Error() string {
+	switch {
+	case p.quotes:
+		return p.kind.slug + ": the answer says why, with words of the request"
+	case p.cause != nil:
+		return fmt.Sprintf("%s: %s: %v", p.kind.slug, p.detail, p.cause)
+	}
+	return p.kind.slug + ": " + p.detail
+}
+
+func (p *problem) Unwrap() error { return p.kind }
+
+// in says which member of a body the problem is in.
+func (p *problem) in(member string) error {
+	inMember := *p
+	inMember.detail = strconv.Quote(clip(member, 100)) + ": " + p.detail
+	inMember.quotes = true
+	return &inMember
+}
+
+// problemOf returns the problem in err, or an internal one that hides err.
+func problemOf(err error) *problem {
+	if p, ok := errors.AsType[*problem](err); ok {
+		return p
+	}
+	return &problem{kind: errInternal, detail: "the node's log has the cause under this correlation id", cause: err}
+}
+
+// current is what a failed precondition found: null if nothing is there.
+type current struct {
+	Revision  uint64 `json:"revision"`
+	UpdatedBy string `json:"updatedBy,omitzero"` // missing, like the time, if the trail no longer has the change
+	UpdatedAt string `json:"updatedAt,omitzero"`
+}
+
+func preconditionFailed(cur *current, detail string) error {
+	return &problem{kind: errPrecondition, detail: detail, current: cur}
+}
+
+// A kind is one kind of problem. errors.Is finds it in an error.
+type kind struct {
+	slug    string
+	status  int
+	title   string
+	outcome string // of a write; not-applied if empty
+}
+
+func (k *kind) Error() string { return k.slug }
+
+// because makes a problem of kind k. The text goes to the client and says what to do next.
+func (k *kind) because(format string, args ...any) error {
+	return &problem{kind: k, detail: fmt.Sprintf(format, args...)}
+}
+
+// quoting is like because, but its text quotes the request and is not logged: it may hold a secret.
+func (k *kind) quoting(format string, args ...any) error {
+	return &problem{kind: k, detail: fmt.Sprintf(format, args...), quotes: true}
+}
+
+// errLate is the outcome of a command whose time was over before raft appended it.
+var errLate = errUnavailable.because("the request took longer than RequestTimeout to arrive or to begin, " +
+	"so nothing was changed; try again")
+
+// settleIt tells a client what to do about an unknown outcome.
+const settleIt = "send it again with If-Match, or look for its correlation id in the audit trail"
+
+// A problemDocument is an RFC 9457 document.
+type problemDocument struct {
+	Type          string    `json:"type"`
+	Title         string    `json:"title"`
+	Status        int       `json:"status"`
+	Detail        string    `json:"detail"`
+	Instance      string    `json:"instance"`
+	CorrelationID string    `json:"correlationId"`
+	Outcome       string    `json:"outcome,omitzero"`
+	Current       **current `json:"current,omitzero"` // of a failed precondition: null if nothing is there
+}
+
+// clip shortens s to at most n bytes for a message, at the border of a character.
+func clip(s string, n int) string {
+	if len(s) <= n {
+		return s
+	}
+	for n > 0 && !utf8.RuneStart(s[n]) {
+		n--
+	}
+	return s[:n] + "…"
+}
+
+// isID reports whether s has 1 to most of the characters A-Z a-z 0-9 . _ and -.
+func isID(s string, most int) bool {
+	isOther := func(r rune) bool {
+		isLetter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z'
+		isDigit := '0' <= r && r <= '9'
+		return !isLetter && !isDigit && r != '.' && r != '_' && r != '-'
+	}
+	return s != "" && len(s) <= most && !strings.ContainsFunc(s, isOther)
+}
+
+// nameRule says in an error what validNamespace takes.
+const nameRule = "use at most 128 letters, digits, dots, hyphens and underscores, and begin with a letter or a digit"
+
+// validNamespace reports whether ns matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}.
+func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsAny(ns[:1], "._-") }
+
+const consulPrefix = "/v1/"

@@ -1,0 +1,779 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"encoding/base64"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+	"unicode"
+
+	"github.com/go-json-experiment/json"
+)
+
+// An apiKey is a key as the state has it if it was made through the API: its JSON is stored. Only the digest of the key itself is kept.
+// Keys of the configuration file become the same, see keyConfig. They are how a cluster begins, and the API shows them and does not change them.
+type apiKey struct {
+	Name string `json:"name"`
+	keyRights
+	Digest string   `json:"digest"`       // SHA-256 in hex
+	Old    []oldKey `json:"old,omitzero"` // what the key was before it was rotated
+
+	Person *person `json:"person,omitzero"` // whose logins are the key; Old has them
+
+	inFile bool // of this node
+}
+
+// keyRights are what a key may do, as requests, answers, events and the state have them.
+type keyRights struct {
+	Role       string   `json:"role"`
+	Principal  string   `json:"principal"`
+	Namespaces patterns `json:"namespaces"` // null: all
+	NotAfter   *string  `json:"notAfter"`   // null: the key does not expire
+
+	Reads patterns `json:"reads,omitzero"` // a second right: what the key may also read
+
+	// In place of a text, tokens of an issuer may prove the key: those that say all of this.
+	Issuer string `json:"issuer,omitzero"`
+	Claims claims `json:"claims,omitzero"`
+}
+
+// rights are what the key may do, the highest right first.
+func (k keyRights) rights() []right {
+	all := []right{{roles[k.Role], k.Namespaces}}
+	if k.Reads != nil {
+		all = append(all, right{reader, k.Reads})
+	}
+	return highestFirst(all)
+}
+
+// isOfFormat1 reports whether the programs that write format 1 understand the key's name and what it may do, see command.
+func (k apiKey) isOfFormat1() bool {
+	endsOtherwise := func(pattern string) bool {
+		_, after, _ := strings.Cut(pattern, "*")
+		return after != ""
+	}
+	hasPlainName := !strings.ContainsAny(k.Name, "@+'") // else they could not remove it
+	return hasPlainName && k.Reads == nil && k.Issuer == "" && !slices.ContainsFunc(k.Namespaces, endsOtherwise)
+}
+
+// An oldKey works until its time.
+type oldKey struct {
+	Digest string    `json:"digest"`
+	Until  time.Time `json:"until"`
+}
+
+// check finds the first mistake in a key, which is called at. The error begins with the name of the member.
+func (k *apiKey) check(at string) error {
+	if k.Issuer != "" || k.Claims != nil {
+		if err := k.checkProof(at); err != nil {
+			return err
+		}
+	} else if _, err := k.digest(); err != nil {
+		return fmt.Errorf("%s.Key: %w", at, err)
+	}
+	if k.Principal == "" {
+		return fmt.Errorf("%s.Name: missing, and so is Principal; the audit trail needs one", at)
+	}
+	if strings.ContainsFunc(k.Principal, unicode.IsControl) {
+		return fmt.Errorf("%s.Principal: holds a control character", at)
+	}
+	if roles[k.Role] == public {
+		return fmt.Errorf("%s.Role: %q must be reader or admin", at, k.Role)
+	}
+
+	isForNone := k.Namespaces != nil && len(k.Namespaces) == 0
+	if isForNone && k.Person == nil {
+		return fmt.Errorf("%s.Namespaces: empty; leave it out for all namespaces, or remove the key", at)
+	}
+	if k.Reads != nil && len(k.Reads) == 0 {
+		return fmt.Errorf("%s.Reads: empty; leave it out, or write [\"*\"] for all namespaces", at)
+	}
+	if err := k.Namespaces.check(); err != nil {
+		return fmt.Errorf("%s.Namespaces%w", at, err)
+	}
+	if err := k.Reads.check(); err != nil {
+		return fmt.Errorf("%s.Reads%w", at, err)
+	}
+	if _, err := k.ends(); err != nil {
+		return fmt.Errorf("%s.NotAfter: %q is not a time such as 2027-01-31T00:00:00Z", at, *k.NotAfter)
+	}
+	return nil
+}
+
+// checkProof finds the first mistake in what tokens must say. The error begins like those of check.
+func (k *apiKey) checkProof(at string) error {
+	if k.Issuer == "" {
+		return fmt.Errorf("%s.Issuer: missing; name the one of Auth.Issuers who says the claims", at)
+	}
+	if err := k.Claims.check(); err != nil {
+		return fmt.Errorf("%s.Claims: %w", at, err)
+	}
+	if k.Principal != k.Name {
+		return fmt.Errorf("%s.Principal: a token says itself whose it is; leave it out", at)
+	}
+	return nil
+}
+
+// digest is the SHA-256 of the key as it is sent.
+func (k *apiKey) digest() (d [sha256.Size]byte, err error) {
+	b, err := hex.DecodeString(k.Digest)
+	if err != nil || len(b) != len(d) {
+		return d, errors.New("sha256: is not followed by the 64 hex digits of a digest")
+	}
+	if [sha256.Size]byte(b) == sha256.Sum256(nil) {
+		return d, errors.New("sha256: is followed by the digest of nothing; was a variable empty?")
+	}
+	return [sha256.Size]byte(b), nil
+}
+
+// ends returns when the key expires, or zero.
+func (k keyRights) ends() (time.Time, error) {
+	if k.NotAfter == nil {
+		return time.Time{}, nil
+	}
+	return time.Parse(time.RFC3339, *k.NotAfter)
+}
+
+// unlimited reports whether a key can do everything for ever, also while no issuer answers.
+func (k keyRights) unlimited() bool {
+	return k.Role == "admin" && k.Namespaces == nil && k.NotAfter == nil && k.Issuer == ""
+}
+
+// text is the key as events show it.
+func (k *apiKey) text() *string {
+	shown := struct {
+		keyRights
+		OldUntil *time.Time `json:"oldUntil,omitzero"`
+	}{keyRights: k.keyRights}
+	for _, old := range k.Old {
+		if shown.OldUntil == nil || shown.OldUntil.Before(old.Until) {
+			shown.OldUntil = &old.Until
+		}
+	}
+	b, _ := json.Marshal(shown) // strings that were checked
+	s := string(b)
+	return &s
+}
+
+// valid returns the keys that are let in at a time: the key itself, and what it was before, each with its own end.
+func (k apiKey) valid(now time.Time) []apiKey {
+	all := []apiKey{k}
+	all[0].Old = nil
+	end, _ := k.ends() // checked
+	for _, old := range k.Old {
+		if !now.Before(old.Until) {
+			continue
+		}
+		before := all[0]
+		before.Digest = old.Digest
+		if end.IsZero() || old.Until.Before(end) {
+			until := old.Until.Format(time.RFC3339Nano)
+			before.NotAfter = &until
+		}
+		all = append(all, before)
+	}
+	return all
+}
+
+// A keyConfig is a key in the configuration file.
+type keyConfig struct {
+	// Key is the key as it is sent, or sha256: and its digest in hex. Whoever sends the digest is not let in.
+	Key        string
+	Name       string
+	Principal  string // missing: the name
+	Role       string
+	Namespaces []string // missing: all
+	Reads      []string // what the key may also read
+	NotAfter   *string  // RFC 3339; missing: the key does not expire
+}
+
+// hashed is the prefix of a Key that is a digest.
+const hashed = "sha256:"
+
+// isPlaintext reports whether the file holds the key itself.
+func (k keyConfig) isPlaintext() bool {
+	return len(k.Key) < len(hashed) || !strings.EqualFold(k.Key[:len(hashed)], hashed)
+}
+
+// check finds the first mistake in a key, which stands in the file at the place at.
+func (k keyConfig) check(at string) error {
+	isPrintable := !strings.ContainsFunc(k.Key, func(r rune) bool { return r < ' ' || r > '~' })
+	if k.Key == "" || strings.TrimSpace(k.Key) != k.Key || !isPrintable {
+		return fmt.Errorf("%s.Key: missing, or not printable ASCII as a header needs", at)
+	}
+	return k.apiKey().check(at)
+}
+
+// apiKey is the key as all others are.
+func (k keyConfig) apiKey() *apiKey {
+	key := &apiKey{
+		Name:      k.Name,
+		keyRights: keyRights{Role: k.Role, Principal: cmp.Or(k.Principal, k.Name), Namespaces: k.Namespaces, Reads: k.Reads, NotAfter: k.NotAfter},
+		inFile:    true,
+	}
+	if k.isPlaintext() {
+		key.Digest = fmt.Sprintf("%x", sha256.Sum256([]byte(k.Key)))
+	} else {
+		key.Digest = strings.ToLower(k.Key[len(hashed):])
+	}
+	return key
+}
+
+// apiKeys returns the keys of the configuration file.
+func (c *config) apiKeys() (all []apiKey) {
+	for _, k := range c.Auth.ApiKeys {
+		all = append(all, *k.apiKey())
+	}
+	return all
+}
+
+// keygen prints a new key and its line for the configuration file, or a new secret.
+func keygen(w io.Writer, what string) error {
+	if what == "secret" {
+		_, err := fmt.Fprintln(w, base64.StdEncoding.EncodeToString(random256()))
+		return err
+	}
+	key := newKey()
+	_, err := fmt.Fprintf(w, "%s\n"+`{"Key": "%s%x", "Name": "what it is for", "Principal": "who@where", "Role": "reader"}`+"\n",
+		key, hashed, sha256.Sum256([]byte(key)))
+	return err
+}
+
+// newKey makes an API key.
+func newKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
+
+// random256 is 256 random bits.
+func random256() []byte {
+	b := make([]byte, 32)
+	rand.Read(b)
+	return b
+}
+
+// A keyRow is a key as the API shows it.
+type keyRow struct {
+	Name string `json:"name"`
+	keyRights
+	Source   string  `json:"source"`   // cluster or file
+	LastUsed *string `json:"lastUsed"` // on this node, since its start; null: never
+
+	// Through are the keys whose rights somebody has who has signed in. Of other keys it is missing.
+	Through []string `json:"through,omitzero"`
+}
+
+// An auth knows the keys, by their digests. It does not change; server.auth is replaced as a whole.
+type auth struct {
+	keys    []*authKey
+	changes context.Context // ends when other keys may fit a token: one is gone, expired, changed or new
+	end     context.CancelFunc
+}
+
+type authKey struct {
+	apiKey
+	used   atomic.Int64 // when it was used last on this node, seconds since 1970
+	caller caller       // whoever sends the key
+	end    context.CancelFunc
+}
+
+// newAuth makes an auth of checked keys. A key whose rights have not changed is taken from before, so that its streams
+// go on. before may be nil.
+func newAuth(keys []apiKey, before *auth) *auth {
+	old := map[string]*authKey{} // by digest, or by name if tokens prove it
+	if before != nil {
+		for _, k := range before.keys {
+			old[cmp.Or(k.Digest, k.Name)] = k
+		}
+	}
+	a := &auth{}
+	for _, k := range keys {
+		was := old[cmp.Or(k.Digest, k.Name)]
+		if was != nil && reflect.DeepEqual(was.apiKey, k) && !was.endedEarly() {
+			a.keys = append(a.keys, was)
+			continue
+		}
+
+		next := &authKey{apiKey: k}
+		if was != nil {
+			next.used.Store(was.used.Load())
+		}
+		next.caller = caller{principal: k.Principal, rights: k.rights()}
+		next.caller.key, _ = k.digest()    // checked
+		next.caller.notAfter, _ = k.ends() // checked
+		next.caller.ctx, next.end = context.WithCancel(context.Background())
+		a.keys = append(a.keys, next)
+	}
+
+	if before != nil && slices.Equal(a.keys, before.keys) {
+		a.changes, a.end = before.changes, before.end
+		return a
+	}
+	a.changes, a.end = context.WithCancel(context.Background())
+	return a
+}
+
+// endedEarly reports whether the clock was set back after the key had expired.
+func (k *authKey) endedEarly() bool {
+	return k.caller.ctx.Err() != nil && !time.Now().After(k.caller.notAfter)
+}
+
+// expired reports whether the key is past its time. A key that expired once stays expired until the keys are loaded again, although the clock may be
+// set back.
+func (k *authKey) expired() bool {
+	expires := !k.caller.notAfter.IsZero()
+	return expires && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
+}
+
+// identify returns who sends a request. The errors are errUnauthorized.
+func (a *auth) identify(r *http.Request) (caller, error) {
+	sent, ok := sentKey(r)
+	if !ok {
+		return caller{}, errUnauthorized.because("send a key, as X-API-Key: KEY or Authorization: Bearer KEY")
+	}
+	k := a.find(sent)
+	if k == nil {
+		return caller{}, errUnknownKey
+	}
+	k.used.Store(time.Now().Unix())
+	if k.expired() && k.Person != nil {
+		return k.caller, errLoginEnded
+	}
+	if k.expired() {
+		return k.caller, errUnauthorized.because("this key expired at %s; use another", k.caller.notAfter.UTC().Format(time.RFC3339))
+	}
+	if k.Person != nil {
+		return a.callerAt(k)
+	}
+	return k.caller, nil
+}
+
+var errUnknownKey = errUnauthorized.because("this API key is not known here; it may have a typing mistake, or belong to another cluster")
+
+// sentKey returns the API key of a request. X-API-Key counts before Authorization.
+func sentKey(r *http.Request) (key string, ok bool) {
+	if v := r.Header["X-Api-Key"]; len(v) > 0 {
+		return v[0], true
+	}
+	if v := r.Header["Authorization"]; len(v) > 0 {
+		scheme, token, ok := strings.Cut(v[0], " ")
+		return strings.TrimLeft(token, " "), ok && strings.EqualFold(scheme, "Bearer")
+	}
+	return "", false
+}
+
+// find returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
+// about which one it is or how much of it is right.
+func (a *auth) find(sent string) *authKey {
+	digest := sha256.Sum256([]byte(sent))
+	found := -1
+	for i, k := range a.keys {
+		isEqual := subtle.ConstantTimeCompare(digest[:], k.caller.key[:])
+		found = subtle.ConstantTimeSelect(isEqual, i, found)
+	}
+	if found < 0 {
+		return nil
+	}
+	return a.keys[found]
+}
+
+// API keys: how they are listed, made, rotated and removed through the API, and which ones count on this node now. Those of the configuration
+// file are read again on SIGHUP.
+
+// whoami answers what the caller's key is. Role and namespaces are those of the highest right.
+func (s *server) whoami(c *call) error {
+	may := c.who.grants()
+	return c.sendJSON(http.StatusOK, struct {
+		Actor string `json:"actor"`
+		grant
+		NotAfter *string `json:"notAfter"` // null: the key does not expire
+		Grants   []grant `json:"grants"`
+	}{c.who.principal, may[0], c.who.end(), may})
+}
+
+// listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
+func (s *server) listAPIKeys(c *call) error {
+	p, err := c.page('s', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	if _, err := s.awaitFreshness(c); err != nil {
+		return err
+	}
+	s.loadKeys() // it may not have happened yet
+
+	rows := s.auth.Load().keyRows()
+	for _, id := range slices.Sorted(maps.Keys(rows)) {
+		if id < p.from {
+			continue
+		}
+		item, err := json.Marshal(rows[id])
+		if err != nil {
+			return err
+		}
+		if !p.add(id, item) {
+			break
+		}
+	}
+	return p.send(c)
+}
+
+// keyRows returns a row for each name that was made through the API, and for each key of the file. They are in the
+// order of their ids.
+func (a *auth) keyRows() map[string]keyRow {
+	rows := map[string]keyRow{}
+	for i, k := range a.keys {
+		id := k.Name + "\x00"
+		source := "cluster"
+		if k.inFile { // such keys may have any name, also the same one
+			id += fmt.Sprint(i)
+			source = "file"
+		}
+		row, ok := rows[id]
+		if !ok { // else k was replaced by the one before it
+			row = keyRow{Name: k.Name, keyRights: k.keyRights, Source: source}
+			row.NotAfter = k.caller.end()
+			if k.Person != nil {
+				row.Through = []string{}
+				for _, behind := range a.keysBehind(k) {
+					row.Through = append(row.Through, behind.Name)
+				}
+			}
+		}
+		if used := k.used.Load(); used != 0 {
+			t := time.Unix(used, 0).UTC().Format(time.RFC3339)
+			if row.LastUsed == nil || *row.LastUsed < t {
+				row.LastUsed = &t
+			}
+		}
+		rows[id] = row
+	}
+	return rows
+}
+
+// putKey makes a key, changes the rights of one, or with ?rotate makes a new key for one. A new key is answered once,
+// in the member key.
+func (s *server) putKey(c *call) error {
+	made := newKey()
+	digest := fmt.Sprintf("%x", sha256.Sum256([]byte(made)))
+	key, res, err := s.changeKey(c, func(old *apiKey) (*apiKey, error) { return c.nextKey(old, digest) })
+	if err != nil {
+		return err
+	}
+	warning, err := s.unmatched(slices.Concat(key.Namespaces, key.Reads))
+	if err != nil {
+		return err
+	}
+	if key.Digest != digest {
+		made = "" // the key has stayed the same
+	}
+	return c.sendJSON(res.putStatus(), struct {
+		Name string `json:"name"`
+		keyRights
+		Key     string `json:"key,omitzero"`
+		Warning string `json:"warning,omitzero"`
+	}{key.Name, key.keyRights, made, warning})
+}
+
+// nextKey is what a request makes of a key. old is nil if there is none yet. A new key has this digest.
+func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
+	next := apiKey{Name: c.r.PathValue("name"), Digest: digest}
+	before := keyRights{}
+	if old != nil && c.r.Header["If-None-Match"] != nil {
+		return nil, errConflict.because("there is a key %s already; take another name, or remove it first", next.Name)
+	}
+	if old != nil && old.Person != nil {
+		return nil, errConflict.because("%s has signed in with %s, and has the rights of the keys that fit; change or add one of those", old.Name, old.Issuer)
+	}
+	if c.q.Has("rotate") {
+		return c.rotate(old, digest)
+	}
+	if old != nil {
+		next = *old
+		before = old.keyRights
+		next.keyRights = keyRights{}
+	}
+	if err := c.body(&next.keyRights); err != nil {
+		return nil, err
+	}
+	next.keepProof(before)
+	if next.Issuer != "" {
+		next.Digest, next.Old = "", nil
+		if err := c.s.issuers.Load().knows(next.Issuer); err != nil {
+			return nil, err
+		}
+	}
+	next.Principal = cmp.Or(next.Principal, next.Name)
+	if err := next.check("key"); err != nil {
+		return nil, errInvalidValue.quoting("%v", err)
+	}
+	return &next, nil
+}
+
+// keepProof keeps what tokens must say, unless the request says it anew.
+func (k *apiKey) keepProof(before keyRights) {
+	if k.Issuer == "" {
+		k.Issuer = before.Issuer
+	}
+	if k.Claims == nil && k.Issuer == before.Issuer {
+		k.Claims = before.Claims
+	}
+}
+
+// rotate gives a key a new digest. The old one works for as long as the request says.
+func (c *call) rotate(old *apiKey, digest string) (*apiKey, error) {
+	lasts := parseSpan(c.q.Get("rotate"))
+	if lasts < 0 || lasts > 30*86400 {
+		return nil, errBadRequest.quoting("rotate must be how long the old key goes on working, such as 1h, from 0s to 30d, not %q", clip(c.q.Get("rotate"), 40))
+	}
+	if c.hasBody() {
+		return nil, errBadRequest.because("rotate keeps what the key may do, so it takes no body; change that in a request of its own")
+	}
+	if old == nil {
+		return nil, errNotFound.because("there is no key %s", c.r.PathValue("name"))
+	}
+	if old.Issuer != "" {
+		return nil, errConflict.because("key %s has no text that could be replaced: tokens of %s prove it", old.Name, old.Issuer)
+	}
+	now := time.Now().UTC()
+	next := *old
+	next.Digest = digest
+	next.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
+	next.Old = append(next.Old, oldKey{old.Digest, now.Add(time.Duration(lasts) * time.Second)})
+	return &next, nil
+}
+
+// unmatched says which of a key's namespaces match nothing yet.
+func (s *server) unmatched(patterns []string) (warning string, err error) {
+	var missing []string
+	err = s.store.view(func(v *view) error {
+		for _, p := range patterns {
+			matches, err := v.hasNamespace(p)
+			if err != nil {
+				return err
+			}
+			if !matches {
+				missing = append(missing, fmt.Sprintf("there is no namespace %s yet", p))
+			}
+		}
+		return nil
+	})
+	return strings.Join(missing, "; "), err
+}
+
+// hasNamespace reports whether a namespace matches a pattern of a key.
+func (v *view) hasNamespace(pattern string) (bool, error) {
+	prefix, _, _ := strings.Cut(pattern, "*")
+	for ns, err := range v.namespaces(prefix, "") {
+		if err != nil {
+			return false, err
+		}
+		if (patterns{pattern}).cover(ns.Path) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// deleteKey removes a key.
+func (s *server) deleteKey(c *call) error {
+	nothing := func(*apiKey) (*apiKey, error) { return nil, nil }
+	if _, _, err := s.changeKey(c, nothing); err != nil {
+		return err
+	}
+	return c.sendNothing(http.StatusNoContent)
+}
+
+// changeKey changes the key in the path and returns what it has become. next says what that is, nil for nothing, given
+// what it was. Other changes of keys wait meanwhile, so two requests cannot undo each other's change, or remove the
+// last two keys of admins together.
+func (s *server) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
+	name := c.r.PathValue("name")
+	if !validKeyName(name) {
+		return nil, nil, errBadRequest.quoting("%q is not a key's name; "+keyNameRule, clip(name, 140))
+	}
+	s.keysChange.Lock()
+	defer s.keysChange.Unlock()
+	if time.Now().After(c.deadline()) {
+		return nil, nil, errLate
+	}
+	// What is in the leader's log could change what is decided here.
+	if err := s.awaitNewest(c, settled); err != nil {
+		return nil, nil, err
+	}
+	s.loadKeys()
+	defer s.loadKeys() // this node knows the change when it answers
+
+	old, err := s.findKey(name)
+	if err != nil {
+		return nil, nil, err
+	}
+	key, err := next(old)
+	if err != nil {
+		return nil, nil, err
+	}
+	// This follows next, which reports a PUT with If-None-Match on an existing API key as a 409.
+	if err := checkUntagged(c.r, old != nil); err != nil {
+		return nil, nil, err
+	}
+	mayLoseRights := !c.q.Has("rotate") && (key == nil || !key.unlimited())
+	if mayLoseRights {
+		if err := s.checkAdminRemains(c, name); err != nil {
+			return nil, nil, err
+		}
+	}
+	cmd := &command{Op: "key", KeyName: name, NewKey: key}
+	if key != nil && !key.isOfFormat1() {
+		cmd.Op = "grant"
+	}
+	res, err := s.propose(c, cmd)
+	return key, res, err
+}
+
+// findKey returns the key of this name that was made through the API, or nil. It is an error if the configuration
+// file has one of this name.
+func (s *server) findKey(name string) (key *apiKey, err error) {
+	err = s.store.view(func(v *view) error {
+		key, err = v.key(name)
+		return err
+	})
+	if err != nil || key != nil {
+		return key, err
+	}
+	if slices.ContainsFunc(s.auth.Load().keys, func(k *authKey) bool { return k.Name == name }) {
+		return nil, errConflict.because("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, s.node.id)
+	}
+	return nil, nil
+}
+
+// checkAdminRemains refuses to take the last key away that can do everything for ever, and without ?force that of the
+// caller. Apply cannot decide this, because the files of the nodes may differ.
+func (s *server) checkAdminRemains(c *call, name string) error {
+	losesAdmin := false
+	adminRemains := false
+	for _, k := range s.auth.Load().keys {
+		isAdmin := k.unlimited()
+		isChanged := !k.inFile && k.Name == name
+		if !isChanged {
+			adminRemains = adminRemains || isAdmin
+			continue
+		}
+		isOwn := k.caller.key == c.who.key || slices.Contains(c.who.through, k.Name)
+		if isOwn && !c.q.Has("force") {
+			return errConflict.because("key %s is the one that you use; ?force changes it all the same", name)
+		}
+		losesAdmin = losesAdmin || isAdmin
+	}
+	if losesAdmin && !adminRemains {
+		return errConflict.because("key %s is the last one that can do everything; make another first", name)
+	}
+	return nil
+}
+
+// watchKeys reads the configuration file again for each value from hup, and the keys of the cluster when they change.
+// It ends the streams of expired keys. It returns when the node stops.
+func (s *server) watchKeys(hup <-chan os.Signal) {
+	tick := time.NewTicker(250 * time.Millisecond) // a timer for the moment itself would not notice that the clock is set
+	defer tick.Stop()
+	changed := s.store.watches.add(keysSubject)
+	s.loadKeys()
+	for {
+		select {
+		case <-hup:
+			s.reload()
+		case <-changed:
+			s.loadKeys()
+		case <-tick.C:
+			s.endExpired()
+			s.issuers.Load().readDue()
+		case <-s.ending:
+			return
+		}
+	}
+}
+
+// endExpired ends the streams and waits of keys that have expired since the last call.
+func (s *server) endExpired() {
+	hadTokens := false
+	for _, k := range s.auth.Load().keys {
+		if k.expired() && k.caller.ctx.Err() == nil {
+			k.end()
+			hadTokens = hadTokens || k.Issuer != ""
+			if k.Person == nil { // a login ends each day
+				s.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
+			}
+		}
+	}
+	if hadTokens {
+		s.proveAgain()
+	}
+}
+
+// proveAgain lets streams and waits that began with a token ask again whether they may go on.
+func (s *server) proveAgain() {
+	s.loading.Lock()
+	defer s.loading.Unlock()
+	old := s.auth.Load()
+	next := &auth{keys: old.keys}
+	next.changes, next.end = context.WithCancel(context.Background())
+	s.auth.Store(next)
+	old.end()
+}
+
+// loadKeys makes the keys of the file and those of the cluster the ones that count on this node.
+func (s *server) loadKeys() {
+	s.loading.Lock()
+	defer s.loading.Unlock()
+	hasCaughtUp := s.node.staleness() >= 0
+	all := slices.Clone(s.fileKeys)
+	err := s.store.view(func(v *view) error {
+		for k, err := range v.keys() {
+			if err != nil {
+				return err
+			}
+			if err := k.check("key " + k.Name); err != nil {
+				s.log.Error("a key of the cluster cannot be used; make it again", "error", err)
+				continue
+			}
+			if k.Person != nil && !s.issuers.Load().signsIn(k.Issuer) {
+				k.Old = nil // nobody says any more who this is
+			}
+			all = append(all, k.valid(time.Now())...)
+		}
+		return nil
+	})
+	if err != nil {
+		s.log.Error("the keys of the cluster cannot be read; what was read before stays in effect", "error", err)
+		return
+	}
+	s.setKeys(all)
+	if hasCaughtUp {
+		s.hasAllKeys.Store(true)
+	}
+}
+
+// setKeys replaces the keys. Streams and waits of a key that is gone or changed ask again whether they may go on.
+func (s *server) setKeys(keys []apiKey) {
+	old := s.auth.Load()
+	next := newAuth(keys, old)
+	s.auth.Store(next)
+	for _, k := range old.keys {
+		if !slices.Contains(next.keys, k) {
+			k.end()
+		}
+	}
+	if old.changes != next.changes {
+		old.end()
+	}
+}

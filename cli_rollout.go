@@ -1,0 +1,354 @@
+// What a change does to the programs that run with a namespace. On a terminal each change says which ones it starts again. With -wait the command ends when
+// they have taken the change, or when one could not.
+
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+)
+
+// programsBefore returns the programs that run with a namespace, before it is changed. They are nil if neither a person nor -wait asks for them.
+func (c *cli) programsBefore(ns string) ([]runningProgram, error) {
+	if c.wait == 0 && !terminal(os.Stdout) {
+		return nil, nil
+	}
+	all, _, err := c.programsWith(ns, 0) // an unread node must not block the change
+	if c.wait == 0 || isMissing(err) {   // a new namespace has none, and for a person this is not worth an error
+		return all, nil
+	}
+	return all, err
+}
+
+// sayStarts says on a terminal which programs a change starts again.
+func sayStarts(all []runningProgram) {
+	if !terminal(os.Stdout) {
+		return
+	}
+	var again, later []runningProgram
+	for _, p := range all {
+		if p.State == stateNextStart {
+			later = append(later, p)
+		} else {
+			again = append(again, p)
+		}
+	}
+	var parts []string
+	if again != nil {
+		parts = append(parts, "starts again: "+namesOf(again))
+	}
+	if later != nil {
+		parts = append(parts, atNextStart(later))
+	}
+	if parts != nil {
+		fmt.Println(harmless(strings.Join(parts, "; ")))
+	}
+}
+
+func atNextStart(all []runningProgram) string {
+	if len(all) == 1 {
+		return "at its next start: " + namesOf(all)
+	}
+	return "at their next start: " + namesOf(all)
+}
+
+// namesOf lists programs by name. Replicas on one machine have the same one.
+func namesOf(all []runningProgram) string {
+	const most = 10
+	times := map[string]int{}
+	for _, p := range all {
+		times[p.Name]++
+	}
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(times)) {
+		if times[name] > 1 {
+			name = fmt.Sprintf("%s (%d)", name, times[name])
+		}
+		names = append(names, name)
+	}
+	if len(names) > most {
+		names = append(names[:most], fmt.Sprintf("and %d more", len(names)-most))
+	}
+	return strings.Join(names, ", ")
+}
+
+// finish says what a change has done, and with -wait what the programs make of it. before is what programsBefore has returned.
+func (c *cli) finish(ns string, done changeAnswer, before []runningProgram) error {
+	c.printChange(done)
+	if c.wait == 0 {
+		return nil
+	}
+	revision := done.Revision
+	if done.Changed == 0 {
+		newest, err := c.revisionOf(ns)
+		if err != nil {
+			return err
+		}
+		revision = newest
+	}
+
+	found, err := c.awaitPrograms(ns, revision, before)
+	if err != nil {
+		return fmt.Errorf("how the programs stand is not known: %w", err)
+	}
+	failure := harmless(found.failure())
+	if failure == "" {
+		fmt.Println(harmless(found.success(ns)))
+		return nil
+	}
+	wasRight := func(p runningProgram) bool {
+		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.isSame(p) && b.State != stateFailed })
+	}
+	if c.revert != "" && done.Changed > 0 && slices.ContainsFunc(found.failed, wasRight) {
+		return c.takeBack(ns, revision, failure)
+	}
+	if found.failed != nil {
+		failure += "; a program that fails goes on with the settings from before"
+	}
+	return errors.New(failure)
+}
+
+// revisionOf returns the revision of a namespace, which is 0 if there is none.
+func (c *cli) revisionOf(ns string) (uint64, error) {
+	_, b, err := c.ask(http.MethodGet, "/api/v1/namespaces/"+url.PathEscape(ns), url.Values{"consistent": {""}}, nil)
+	if isMissing(err) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	var n namespace
+	err = decodeAnswer(b, &n)
+	return n.Revision, err
+}
+
+// takeBack takes a change back that a program has failed with, and returns what has happened.
+func (c *cli) takeBack(ns string, revision uint64, failure string) error {
+	own := *c
+	own.revert, own.comment = "", shortComment("Taken back: "+failure)
+	back, err := own.change(http.MethodPut, ns, url.Values{"undo": {fmt.Sprint(revision)}}, nil)
+	printNotes(back.Notes)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%s; the change stays until it takes itself back, because that was not possible now: %w", failure, err)
+	case back.Changed == 0 && len(back.Left) == 0:
+		return fmt.Errorf("%s; the change stays until it takes itself back", failure)
+	case back.Changed == 0:
+		return fmt.Errorf("%s; there was nothing to take back, because somebody has changed the settings since", failure)
+	case len(back.Left) > 0:
+		return fmt.Errorf("%s; the change was taken back as revision %d, but not %s, which somebody has changed since", failure, back.Revision, strings.Join(back.Left, ", "))
+	}
+	return fmt.Errorf("%s; the change was taken back as revision %d", failure, back.Revision)
+}
+
+// A tally is how the programs that run with a namespace stand with one of its revisions.
+type tally struct {
+	running []runningProgram // with it
+	failed  []runningProgram
+	gone    []runningProgram // since the change, and no other one has taken their place
+	pending []runningProgram // they start, or have not heard of it yet
+	waiting []runningProgram // for their turn
+	later   []runningProgram // jobs, which take it at their next start
+	unread  []string         // nodes whose programs could not be read
+}
+
+// newTally returns how programs stand with a revision. before are those that ran before it was made.
+func newTally(all, before []runningProgram, revision uint64) (t tally) {
+	for _, p := range all {
+		failedLater := p.State == stateFailed && p.Revision >= revision
+		switch {
+		case p.State == stateNextStart:
+			t.later = append(t.later, p)
+		case p.Seen < revision:
+			t.pending = append(t.pending, p)
+		case p.State == stateRunning || failedLater:
+			t.running = append(t.running, p)
+		case p.State == stateFailed:
+			t.failed = append(t.failed, p)
+		case p.State == stateWaiting:
+			t.waiting = append(t.waiting, p)
+		default:
+			t.pending = append(t.pending, p)
+		}
+	}
+
+	// Whoever watches over a program may have started it anew, on another machine too.
+	replacements := slices.DeleteFunc(slices.Clone(all), func(p runningProgram) bool { return slices.ContainsFunc(before, p.isSame) })
+	for _, b := range before {
+		if b.State == stateNextStart || slices.ContainsFunc(all, b.isSame) {
+			continue
+		}
+		i := slices.IndexFunc(replacements, func(p runningProgram) bool { return p.command() == b.command() })
+		if i < 0 {
+			t.gone = append(t.gone, b)
+			continue
+		}
+		replacements = slices.Delete(replacements, i, i+1)
+	}
+	return t
+}
+
+func (p runningProgram) isSame(other runningProgram) bool {
+	return p.ID == other.ID && p.Actor == other.Actor
+}
+
+// command is the program's name without its machine.
+func (p runningProgram) command() string {
+	command, _, _ := strings.Cut(p.Name, "@")
+	return command
+}
+
+// awaitPrograms waits until all programs that run with a namespace have taken a revision, one has failed, or the time of -wait is over.
+func (c *cli) awaitPrograms(ns string, revision uint64, before []runningProgram) (t tally, err error) {
+	// A program that goes to another node, or is started anew by whoever watches over it, is missing for a moment.
+	const moment = 5 * time.Second
+	end, complete := time.Now().Add(c.wait), time.Now()
+	for ; ; time.Sleep(500 * time.Millisecond) {
+		all, unread, err := c.programsWith(ns, revision)
+		if errors.Is(err, errUnreached) && time.Now().Before(end) {
+			complete = time.Now() // a node that starts again hears of its programs a moment later
+			continue
+		}
+		isNew := isMissing(err) && revision == 0 // else it is an older node, which does not know programs
+		if err != nil && !isNew {
+			return t, err
+		}
+
+		t = newTally(all, before, revision)
+		t.unread = unread
+		if t.gone == nil || len(unread) > 0 {
+			complete = time.Now()
+		}
+		waitsLonger := func(p runningProgram) bool { return p.Until != nil && p.Until.After(end) }
+		soon := slices.DeleteFunc(slices.Clone(t.waiting), waitsLonger)
+		mayComeBack := t.gone != nil && time.Since(complete) < moment
+		isSettled := len(t.pending)+len(soon)+len(unread) == 0 && !mayComeBack
+		if len(t.failed) > 0 || isSettled || time.Now().After(end) {
+			return t, nil
+		}
+	}
+}
+
+// count says how many programs have taken the revision.
+func (t tally) count() string {
+	all := len(t.running) + len(t.failed) + len(t.gone) + len(t.pending) + len(t.waiting)
+	return fmt.Sprintf("%d of %d programs run with it", len(t.running), all)
+}
+
+// failure says which programs have not taken the revision, although it was their turn. It is empty if there are none.
+func (t tally) failure() string {
+	if t.failed != nil { // others may not have had their time
+		return strings.Join(namesWithHow(t.failed, " "), ", ")
+	}
+	var reasons []string
+	if t.gone != nil {
+		reasons = append(reasons, "gone: "+namesOf(t.gone))
+	}
+	if t.pending != nil {
+		reasons = append(reasons, "not yet: "+namesOf(t.pending))
+	}
+	if len(t.unread) > 0 {
+		reasons = append(reasons, unreadMessage(t.unread))
+	}
+	if reasons == nil {
+		return ""
+	}
+	reasons = append(reasons, namesWithHow(t.waiting, " is ")...)
+	return t.count() + "; " + strings.Join(reasons, "; ")
+}
+
+// success says how the programs stand if none has failed.
+func (t tally) success(ns string) string {
+	var parts []string
+	if len(t.running)+len(t.waiting) > 0 {
+		parts = append([]string{t.count()}, namesWithHow(t.waiting, " is ")...)
+	}
+	if t.later != nil {
+		parts = append(parts, atNextStart(t.later))
+	}
+	return cmp.Or(strings.Join(parts, "; "), "no program is known that runs with "+ns)
+}
+
+// namesWithHow lists how programs stand: api@srv3 failed: exit status 3
+func namesWithHow(all []runningProgram, verb string) (texts []string) {
+	groups := map[string][]runningProgram{}
+	for _, p := range all {
+		groups[p.how()] = append(groups[p.how()], p)
+	}
+	for _, how := range slices.Sorted(maps.Keys(groups)) {
+		texts = append(texts, namesOf(groups[how])+verb+how)
+	}
+	return texts
+}
+
+// confman programs lists the programs that run with the settings of a namespace, and how they stand.
+
+// A runningProgram is a program that runs with a namespace, as nodes list it.
+type runningProgram struct {
+	programReport
+	Actor string
+}
+
+// programs lists the programs that run with a namespace, those with the oldest settings first.
+func (c *cli) programs(args []string) error {
+	if len(args) != 1 {
+		return c.wrong()
+	}
+	all, unread, err := c.programsWith(args[0], 0)
+	if err != nil {
+		return err
+	}
+	if len(unread) > 0 {
+		fmt.Fprintf(safeStderr, "confman: the list may be incomplete: %s\n", harmless(unreadMessage(unread)))
+	}
+	if len(all) == 0 {
+		fmt.Fprintf(safeStderr, "confman: no program is known that runs with %s; confman run %s -- COMMAND starts one\n", args[0], args[0])
+		return nil
+	}
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
+	for _, p := range all {
+		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", harmless(p.Name), args[0], p.Revision, harmless(p.how()), ago(time.Since(p.Since)), p.Actor)
+	}
+	return w.Flush()
+}
+
+// programsWith asks which programs run with a namespace. The node answers once it has the revision.
+// unread lists the nodes whose programs are missing from the result.
+func (c *cli) programsWith(ns string, revision uint64) (all []runningProgram, unread []string, err error) {
+	path, q := "/api/v1/namespaces/"+url.PathEscape(ns)+"/programs", url.Values{"limit": {"10000"}, "stale": {""}}
+	add := func(p runningProgram) error {
+		all = append(all, p)
+		return nil
+	}
+	addUnread := func(e extras) { unread = append(unread, e.UnreadNodes...) }
+	err = eachWithExtras(&c.remote, path, q, add, addUnread, "Confman-Min-Revision", strconv.FormatUint(revision, 10))
+	slices.Sort(unread)
+	return all, slices.Compact(unread), err
+}
+
+// unreadMessage names the nodes whose programs could not be read.
+func unreadMessage(nodes []string) string {
+	return "cannot read the programs connected to " + strings.Join(nodes, ", ")
+}
+
+// how says how a program stands.
+func (s programReport) how() string {
+	switch {
+	case s.State == stateWaiting && s.Until != nil:
+		return "waiting until " + formatLocal(*s.Until, "15:04:05")
+	case s.State == stateFailed && s.Reason != "":
+		return "failed: " + s.Reason
+	}
+	return s.State
+}

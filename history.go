@@ -1,0 +1,670 @@
+// The past: what was there after a revision or at a time, what differs between two states, and what takes a change back. All of it is
+// computed from what is there now and the events since.
+
+package main
+
+import (
+	"fmt"
+	"iter"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+// present stands for the newest revision of whatever view looks at it.
+const present = math.MaxUint64
+
+// revisionAt returns the newest revision at a time. Times never go back along the trail.
+func (v *view) revisionAt(t time.Time) (uint64, error) {
+	pos, err := v.position()
+	if err != nil {
+		return 0, err
+	}
+	latest := stamp(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond())) // t.UnixNano cannot say the year 1600
+
+	// All revisions below low are at or before t, and all above high are later.
+	found := pos.Cut.Rev
+	low, high := pos.Cut.Rev+1, pos.Revision
+	for low <= high {
+		middle := low + (high-low)/2
+		e, err := first(v.upTo("", endOf(middle))) // where a restored cluster begins, revisions are missing
+		if err != nil {
+			return 0, err
+		}
+		if e != nil && e.member("timestamp") > latest {
+			high = e.at.Rev - 1
+			continue
+		}
+		if e != nil {
+			found = e.at.Rev
+		}
+		low = middle + 1
+	}
+	if found == pos.Cut.Rev && pos.CutTime > latest {
+		return 0, pos.gone("name a later moment")
+	}
+	return found, nil
+}
+
+// recordAt finds a key as it was after a revision. It returns nil if the key was not there.
+func (v *view) recordAt(ns, key string, rev uint64) (*record, error) {
+	if err := v.checkNotTrimmed(rev); err != nil {
+		return nil, err
+	}
+	r, err := v.latest(entryKey(ns, key))
+	if err != nil || r == nil {
+		return nil, err
+	}
+	return v.rewind(r, rev)
+}
+
+// entriesAt is entries as they were after a revision.
+func (v *view) entriesAt(ns, prefix, from string, rev uint64) iter.Seq2[*record, error] {
+	if pos, err := v.position(); err == nil && pos.Revision <= rev {
+		return v.entries(ns, prefix, from)
+	}
+	return func(yield func(*record, error) bool) {
+		if err := v.checkNotTrimmed(rev); err != nil {
+			yield(nil, err)
+			return
+		}
+		for p, err := range pairs(v.entries(ns, prefix, from), v.records(bucketDeleted, ns, prefix, from)) {
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			newest := p.left
+			if newest == nil {
+				newest = p.right
+			}
+			r, err := v.rewind(newest, rev)
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			if r != nil && !yield(r, nil) {
+				return
+			}
+		}
+	}
+}
+
+// rewind returns r, the record of an entry or a deleted key, as it was after revision rev, or nil if the key was
+// not there then.
+func (v *view) rewind(r *record, rev uint64) (*record, error) {
+	isDeleted := len(r.json) == 0
+	if rev == 0 || r.rev <= rev && isDeleted {
+		return nil, nil
+	}
+	if r.rev <= rev {
+		return r, nil
+	}
+
+	// The oldest change after rev replaced what was there then.
+	e, err := v.oldest(r.past, func(_ uint64, at place) bool { return at.Rev > rev })
+	if err != nil {
+		return nil, err
+	}
+	replaced, err := e.before()
+	if err != nil || replaced == nil {
+		return nil, err
+	}
+	text, err := json.Marshal(replaced)
+	if err != nil {
+		return nil, err
+	}
+	return &record{key: r.key, rev: replaced.Revision, version: replaced.Version, json: text}, nil
+}
+
+// version returns an earlier version of an entry.
+func (v *view) version(r *record, want uint64) (*entry, error) {
+	if want > r.version {
+		return nil, errNotFound.because("key %s is at version %d", r.name(), r.version)
+	}
+	// All changes of the key in its present life made a version. The one after the wanted one replaced it.
+	next := r.past.changes - (r.version - want) + 1
+	e, err := v.oldest(r.past, func(number uint64, _ place) bool { return number >= next })
+	if err != nil {
+		return nil, err
+	}
+	if e == nil || e.past.changes != next {
+		return nil, errGone.because("version %d of key %s is older than the audit trail keeps", want, r.name())
+	}
+	return e.before()
+}
+
+// oldest finds the oldest event of a key for which isLater holds, and returns nil if it holds for none. If isLater
+// holds for an event, it must hold for all newer ones. It gets the event's number and place. past is that of the
+// key's record.
+func (v *view) oldest(past history, isLater func(number uint64, at place) bool) (*eventRecord, error) {
+	pos, err := v.position()
+	if err != nil {
+		return nil, err
+	}
+	var found *eventRecord
+	for {
+		// The last of the places leads furthest back.
+		i := past.len() - 1
+		for ; i >= 0; i-- {
+			number := past.changes >> i << i // of a key's record, see history
+			if found != nil {
+				number = past.changes - 1<<i
+			}
+			if pos.Cut.before(past.place(i)) && isLater(number, past.place(i)) {
+				break
+			}
+		}
+		if i < 0 {
+			return found, nil
+		}
+		found, err = v.linkedEvent(past.place(i))
+		if err != nil {
+			return nil, err
+		}
+		past = found.past
+	}
+}
+
+// A state is a namespace as it was after a revision.
+type state struct {
+	ns  string
+	rev uint64
+}
+
+// differences yields what differs from one state to another under a prefix, in byte order, from the key start on.
+func (v *view) differences(from, to state, prefix, start string) iter.Seq2[difference, error] {
+	return func(yield func(difference, error) bool) {
+		for p, err := range pairs(v.entriesAt(from.ns, prefix, start, from.rev), v.entriesAt(to.ns, prefix, start, to.rev)) {
+			if err != nil {
+				yield(difference{}, err)
+				return
+			}
+			if p.left != nil && p.right != nil && p.left.rev == p.right.rev { // a revision makes a key once
+				continue
+			}
+			d, err := p.difference()
+			if err != nil {
+				yield(difference{}, err)
+				return
+			}
+			if d.From != nil && d.To != nil && d.From.Value == d.To.Value && d.From.Type == d.To.Type {
+				continue
+			}
+			if !yield(d, nil) {
+				return
+			}
+		}
+	}
+}
+
+// A pair has the records of one key in two lists. One of them is nil if its list does not have the key.
+type pair struct{ left, right *record }
+
+// pairs joins two lists of records, both in byte order of their names.
+func pairs(left, right iter.Seq2[*record, error]) iter.Seq2[pair, error] {
+	return func(yield func(pair, error) bool) {
+		nextLeft, stopLeft := pull(left)
+		defer stopLeft()
+		nextRight, stopRight := pull(right)
+		defer stopRight()
+
+		var l, r *record // nil at the end of a list
+		var err error
+		tookLeft, tookRight := true, true
+		for {
+			if tookLeft {
+				l, err = nextLeft()
+				if err != nil {
+					yield(pair{}, err)
+					return
+				}
+			}
+			if tookRight {
+				r, err = nextRight()
+				if err != nil {
+					yield(pair{}, err)
+					return
+				}
+			}
+			if l == nil && r == nil {
+				return
+			}
+
+			p := pair{l, r}
+			if l != nil && r != nil && l.name() < r.name() {
+				p.right = nil
+			}
+			if l != nil && r != nil && l.name() > r.name() {
+				p.left = nil
+			}
+			if !yield(p, nil) {
+				return
+			}
+			tookLeft = p.left != nil
+			tookRight = p.right != nil
+		}
+	}
+}
+
+// pull returns a function that returns the next record of a list, nil at its end, and one that ends the reading.
+func pull(list iter.Seq2[*record, error]) (next func() (*record, error), stop func()) {
+	pull, stop := iter.Pull2(func(yield func(*record, error) bool) {
+		// This is another goroutine. Pull2 would re-raise its panic without the original stack,
+		// which guarded needs to recognize corruption.
+		if err := guarded("state.db", func() error { list(yield); return nil }); err != nil {
+			yield(nil, err)
+		}
+	})
+	return func() (*record, error) {
+		r, err, _ := pull()
+		return r, err
+	}, stop
+}
+
+// difference decodes the two entries.
+func (p pair) difference() (d difference, err error) {
+	if p.left != nil {
+		e, err := p.left.entry()
+		if err != nil {
+			return d, err
+		}
+		d.Key = p.left.name()
+		d.From = &e
+	}
+	if p.right != nil {
+		e, err := p.right.entry()
+		if err != nil {
+			return d, err
+		}
+		d.Key = p.right.name()
+		d.To = &e
+	}
+	return d, nil
+}
+
+// changesBack returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
+func (v *view) changesBack(ns string, rev uint64) (changes []change, left []string, err error) {
+	pos, err := v.position()
+	if err != nil {
+		return nil, nil, err
+	}
+	if 0 < rev && rev <= pos.Cut.Rev {
+		return nil, nil, pos.gone("it can no longer be taken back")
+	}
+	found := false
+	left = []string{}
+	pending := map[uint64]*revert{}
+	for e, err := range v.upTo(ns, endOf(rev)) {
+		if err != nil {
+			return nil, nil, err
+		}
+		if e.at.Rev != rev {
+			break
+		}
+		action := e.member("action")
+		if action != "config.set" && action != "config.delete" {
+			continue
+		}
+		found = true
+		ev, err := e.event()
+		if err != nil {
+			return nil, nil, err
+		}
+		newest, err := v.latest(entryKey(ns, ev.Key))
+		if err != nil {
+			return nil, nil, err
+		}
+		if newest == nil || newest.rev != rev {
+			left = append(left, ev.Key)
+			continue
+		}
+		before, err := v.beforeEvent(e)
+		if err != nil {
+			return nil, nil, err
+		}
+		if before, err = v.lasting(ev.Key, before, pending); err != nil {
+			return nil, nil, err
+		}
+		changes = append(changes, change{ev.Key, before.Value, before.Type})
+	}
+	if !found {
+		return nil, nil, errNotFound.because("revision %d changed no key of namespace %s; confman log %s shows those that did", rev, ns, ns)
+	}
+	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	slices.Sort(left)
+	return changes, left, nil
+}
+
+// beforeEvent returns what the key of an event was before it.
+func (v *view) beforeEvent(e *eventRecord) (before former, err error) {
+	if len(e.past.places) > 0 {
+		before.Revision = placeAt(e.past.places).Rev
+	}
+	replaced, err := e.before()
+	if err != nil || replaced == nil {
+		return before, err
+	}
+	before.Value, before.Type = &replaced.Value, replaced.Type
+	return before, nil
+}
+
+// checkMade returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
+// of the cluster before it. Every revision has an event with number 0.
+func (v *view) checkMade(rev uint64) error {
+	pos, err := v.position()
+	if err != nil || rev <= pos.Cut.Rev {
+		return err
+	}
+	e, err := v.event(place{rev, 0})
+	if err == nil && e == nil {
+		return errGone.because("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
+	}
+	return err
+}
+
+// checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
+func (v *view) checkNotTrimmed(rev uint64) error {
+	pos, err := v.position()
+	if err != nil {
+		return err
+	}
+	if 0 < rev && rev < pos.Cut.Rev { // before the first revision there was nothing
+		return pos.gone("name a later moment")
+	}
+	return nil
+}
+
+// gone says that what was asked for was trimmed from the trail, and what to do.
+func (p *position) gone(instead string) error {
+	return errGone.because("the audit trail was trimmed up to revision %d; %s", p.Cut.Rev, instead)
+}
+
+// checkExisted returns a 404 if there never was such a namespace.
+func (v *view) checkExisted(ns string) error {
+	n, err := v.namespace(ns)
+	if err == nil && n == nil {
+		return neverExisted(ns)
+	}
+	return err
+}
+
+func neverExisted(ns string) error {
+	return errNotFound.because("there is and was no namespace %s", ns)
+}
+
+// Going back. ?undo takes back one change: each of its keys that nobody has changed since becomes what it was before. ?from makes a namespace what
+// another one is, or what it was at some moment, and ?diff shows what differs. /api/v1/reverts has the changes that take themselves back, as ?revert asks.
+
+// undoChange takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
+// it was before.
+func (s *server) undoChange(c *call) error {
+	rev, err := strconv.ParseUint(c.q.Get("undo"), 10, 64)
+	if err != nil {
+		return errBadRequest.quoting("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", clip(c.q.Get("undo"), 40), c.ns)
+	}
+	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+		if err := v.checkExisted(c.ns); err != nil {
+			return nil, also, err
+		}
+		changes, also.Left, err = v.changesBack(c.ns, rev)
+		if err != nil {
+			return nil, also, err
+		}
+		isOfOneKey := len(changes)+len(also.Left) == 1
+		changes, also.Notes, err = v.withoutOpened(c.ns, changes)
+		if err != nil {
+			return nil, also, err
+		}
+		if isOfOneKey { // if that is the list of recipients, whoever takes it back means it
+			return changes, also, nil
+		}
+
+		changes, notes, err := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
+		if err != nil {
+			return nil, also, err
+		}
+		also.Notes = append(also.Notes, notes...)
+		also.Notes = append(also.Notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes)...)
+		return changes, also, nil
+	})
+}
+
+// takeFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
+func (s *server) takeFrom(c *call) error {
+	deletes := c.r.Method == http.MethodPut
+	ref, err := c.other("from")
+	if err != nil {
+		return err
+	}
+	rev, err := s.resolve(c, ref)
+	if err != nil {
+		return err
+	}
+	before, after := state{c.ns, present}, state{ref.ns, rev}
+	keys := c.q["key"]
+	var instead map[string]*string // values that the body has for some of the keys
+	if !deletes && c.hasBody() {
+		if err := c.body(&instead); err != nil {
+			return err
+		}
+	}
+
+	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+		if err := v.checkSource(ref, keys, c.ns); err != nil {
+			return nil, also, err
+		}
+		changes, also.Next, err = v.changesInto(before, after, keys, c.q.Get("start"), deletes)
+		if err != nil {
+			return nil, also, err
+		}
+		if also.Next != "" && !c.q.Has("start") {
+			return nil, also, errTooMuch
+		}
+		if ref.ns == c.ns {
+			changes, also.Notes, err = v.withoutOpened(c.ns, changes)
+			if err != nil {
+				return nil, also, err
+			}
+		}
+
+		taken, given, err := c.withValues(changes, instead)
+		if err != nil {
+			return nil, also, err
+		}
+		if keys == nil {
+			var notes []string
+			taken, notes, err = v.withoutRecipients(c.ns, ref.ns, taken, "name it to change it too")
+			if err != nil {
+				return nil, also, err
+			}
+			also.Notes = append(notes, also.Notes...)
+		}
+		also.Notes = append(also.Notes, noteOfSecrets(c.ns, c.q.Get("from"), taken)...)
+		return slices.Concat(taken, given), also, nil
+	})
+}
+
+// checkSource returns why a reference cannot be taken from: its namespace must be there, or have been there at its moment, and it or the target must have
+// had each of the keys.
+func (v *view) checkSource(ref reference, keys []string, target string) error {
+	n, err := v.namespace(ref.ns)
+	if err != nil {
+		return err
+	}
+	if n == nil {
+		return neverExisted(ref.ns)
+	}
+	if n.Deleted && ref.when == "" {
+		return errNotFound.because("there is no namespace %s any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
+	}
+	for _, key := range keys {
+		if err := v.checkKeyExisted(key, ref.ns, target); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// withValues parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
+func (c *call) withValues(changes []change, values map[string]*string) (others, given []change, err error) {
+	for _, ch := range changes {
+		value, isGiven := values[ch.Key]
+		if !isGiven {
+			others = append(others, ch)
+		}
+		if value == nil {
+			continue
+		}
+		if c.checkValue(*value, ch.Type) != nil {
+			ch.Type = "string"
+		}
+		if err := c.checkValue(*value, ch.Type); err != nil {
+			return nil, nil, problemOf(err).in(ch.Key)
+		}
+		ch.Value = value
+		given = append(given, ch)
+	}
+	return others, given, nil
+}
+
+// changesInto returns the changes that turn one state into another. If keys are given, only those change.
+// It begins at the key start and stops at the limits of one write; next is the first key that did
+// not fit, or empty. Deletions are included only if deletes is set.
+func (v *view) changesInto(before, after state, keys []string, start string, deletes bool) (changes []change, next string, err error) {
+	size := 0
+	for d, err := range v.differences(before, after, "", start) {
+		if err != nil {
+			return nil, "", err
+		}
+		if keys != nil && !slices.Contains(keys, d.Key) || d.To == nil && !deletes {
+			continue
+		}
+		ch := change{Key: d.Key}
+		if d.From != nil {
+			size += len(d.From.Value)
+		}
+		if d.To != nil {
+			ch.Value, ch.Type = &d.To.Value, d.To.Type
+			size += len(d.To.Value)
+		}
+		if size > maxChangedBytes || len(changes) == maxChanges {
+			return changes, d.Key, nil
+		}
+		changes = append(changes, ch)
+	}
+	return changes, "", nil
+}
+
+// checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
+func (v *view) checkKeyExisted(key, ns, other string) error {
+	for _, in := range []string{ns, other} {
+		r, err := v.latest(entryKey(in, key))
+		if err != nil || r != nil {
+			return err
+		}
+	}
+	if ns == other {
+		return errNotFound.quoting("%s never had a key %s; it may be written in another way", ns, clip(key, 100))
+	}
+	return errNotFound.quoting("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, clip(key, 100))
+}
+
+// withoutRecipients takes the list of those who can open secrets out of changes that do not name it, so that no old or foreign list comes back unseen. If a
+// namespace has none any more, its own may come back. advice says how to name it.
+func (v *view) withoutRecipients(ns, from string, changes []change, advice string) (others []change, notes []string, err error) {
+	there, err := v.record(bucketEntries, entryKey(ns, recipientsKey))
+	if err != nil || there == nil && from == ns {
+		return changes, nil, err
+	}
+	others = slices.DeleteFunc(slices.Clone(changes), func(ch change) bool { return ch.Key == recipientsKey })
+	if len(others) < len(changes) {
+		notes = []string{recipientsKey + " stays as it is, because it says who can read secrets; " + advice}
+	}
+	return others, notes, nil
+}
+
+// withoutOpened takes those settings out of changes that are secrets now and were none before: going back makes no password readable again.
+func (v *view) withoutOpened(ns string, changes []change) (others []change, notes []string, err error) {
+	var names []string
+	for _, ch := range changes {
+		if ch.Value != nil && !isSealed(*ch.Value) {
+			now, err := v.valueOf(ns, ch.Key)
+			if err != nil {
+				return nil, nil, err
+			}
+			if isSealed(now) {
+				names = append(names, ch.Key)
+				continue
+			}
+		}
+		others = append(others, ch)
+	}
+	if names != nil {
+		notes = []string{clip(strings.Join(names, ", "), 500) + ": a secret now, and none at that time, so it stays as it is"}
+	}
+	return others, notes, nil
+}
+
+// noteOfSecrets names the secrets among changes that take values from another state, because they are sealed for the recipients of that one.
+func noteOfSecrets(ns, from string, changes []change) []string {
+	var names []string
+	for _, ch := range changes {
+		if ch.Value != nil && isSealed(*ch.Value) {
+			names = append(names, ch.Key)
+		}
+	}
+	if names == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("sealed for the readers of %s: %s; if others read the secrets of %s now, call confman reseal %s", from, clip(strings.Join(names, ", "), 500), ns, ns)}
+}
+
+// diff answers what differs from the reference ?diff to that of the path.
+func (s *server) diff(c *call) error {
+	other, err := c.other("diff")
+	if err != nil {
+		return err
+	}
+	p, err := c.page('d', 1000, 10000)
+	if err != nil {
+		return err
+	}
+
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	from, err := s.resolve(c, other)
+	if err != nil {
+		return err
+	}
+	to, err := s.resolve(c, c.ref)
+	if err != nil {
+		return err
+	}
+
+	p.plain = c.wantsText()
+	return s.sendPage(c, age, p, func(v *view) error {
+		if err := v.checkExisted(other.ns); err != nil {
+			return err
+		}
+		if err := v.checkExisted(c.ns); err != nil {
+			return err
+		}
+		for d, err := range v.differences(state{other.ns, from}, state{c.ns, to}, c.q.Get("prefix"), p.from) {
+			if err != nil {
+				return err
+			}
+			more, err := d.addTo(p)
+			if err != nil || !more {
+				return err
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,448 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/google/go-cmp/cmp"
+)
+
+// TestHistory: the event behind any state of a key is found in few steps, however many changes and lives it has had.
+func TestHistory(t *testing.T) {
+	t.Parallel()
+	const changes = 1 << 12
+	w := newWriter(t, t.TempDir())
+	var cmds []*command
+	for n := 1; n <= changes; n++ { // revision and number of the change are the same
+		c := set("app", "k", fmt.Sprint(n))
+		if n%1000 == 0 {
+			c = unset("app", "k")
+		}
+		cmds = append(cmds, c)
+	}
+	w.apply(cmds...)
+	err := w.st.view(func(v *view) error {
+		rec, err := v.record(bucketEntries, entryKey("app", "k"))
+		if err != nil {
+			return err
+		}
+		for n := uint64(1); n <= changes; n++ {
+			looked := 0
+			e, err := v.oldest(rec.past, func(number uint64, at place) bool {
+				if looked++; number != at.Rev {
+					t.Errorf("the event at %v is said to be number %d", at, number)
+				}
+				return number >= n
+			})
+			if err != nil || e == nil || e.at.Rev != n || e.past.changes != n {
+				return fmt.Errorf("change %d: found %+v, %v", n, e, err)
+			}
+			if most := 13 * 13; looked > most {
+				return fmt.Errorf("change %d of %d is found after %d looks, want at most %d", n, changes, looked, most)
+			}
+		}
+		e, err := v.oldest(rec.past, func(n uint64, _ place) bool { return n > changes })
+		if e != nil {
+			err = fmt.Errorf("an event behind the newest: %+v", e)
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// hostileKeys are keys that are easily taken for something else.
+var hostileKeys = []string{"a", "a/b", "a/b/c", "a0", "a b", "a'b\"c$(d)`", `back\slash`, "ключ/値", "a=b", "a@41", "-10m", "%2F", "🙂", "A", "z.y-x", "a/b.c", "#no", "export X"}
+
+// randomChanges makes a set, delete, patch or change of types in ns.
+func randomChanges(r *rand.Rand, ns string) *command {
+	c := &command{Op: "patch", NS: ns, Actor: "ops@test", ID: "id", Comment: "why"}
+	for _, i := range slices.Sorted(slices.Values(r.Perm(len(hostileKeys))[:1+r.IntN(3)*r.IntN(3)])) {
+		ch := change{Key: hostileKeys[i]}
+		if r.IntN(3) > 0 {
+			v := fmt.Sprint(r.IntN(4))
+			ch.Value, ch.Type = &v, []string{"string", "number", "json"}[r.IntN(3)]
+		}
+		c.Changes = append(c.Changes, ch)
+	}
+	slices.SortFunc(c.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	if len(c.Changes) == 1 {
+		c.Op = map[bool]string{true: "delete", false: "set"}[c.Changes[0].Value == nil]
+	}
+	return c
+}
+
+// stateOf reads a namespace as it was after a revision: the JSON of its entries by key, in the order in which they come.
+func stateOf(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (keys []string, entries map[string]string) {
+	tb.Helper()
+	entries = map[string]string{}
+	err := st.view(func(v *view) error {
+		for r, err := range v.entriesAt(ns, prefix, from, rev) {
+			if err != nil {
+				return err
+			}
+			keys = append(keys, r.name())
+			entries[r.name()] = string(r.json)
+		}
+		return nil
+	})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return keys, entries
+}
+
+// TestPastStates: after random changes of two namespaces, with trims in between, every revision that the trail reaches gives what was there, entry for entry.
+func TestPastStates(t *testing.T) {
+	t.Parallel()
+	r, w := seeded(t), newWriter(t, t.TempDir())
+	type moment struct {
+		rev  uint64
+		time int64
+		was  map[string]map[string]string
+	}
+	var moments []moment
+	for i := range 3000 {
+		ns := []string{"a", "b"}[r.IntN(2)]
+		w.apply(randomChanges(r, ns))
+		if i%700 == 699 {
+			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.at().Cut.Rev, Through: w.st.at().Cut.Rev + 200}, Actor: "confman"})
+		}
+		if r.IntN(10) == 0 && w.st.at().Revision > 0 { // before the first revision there was nothing, whatever was trimmed
+			m := moment{w.st.at().Revision, w.now, map[string]map[string]string{}}
+			for _, ns := range []string{"a", "b"} {
+				_, m.was[ns] = stateOf(t, w.st, ns, "", "", m.rev) // it is the present
+			}
+			moments = append(moments, m)
+		}
+	}
+	cut, gone := w.st.at().Cut.Rev, 0
+	for _, m := range moments {
+		if m.rev < cut {
+			gone++
+			err := w.st.view(func(v *view) error {
+				for _, err := range v.entriesAt("a", "", "", m.rev) {
+					return err
+				}
+				return nil
+			})
+			if err == nil || problemOf(err).kind != errGone {
+				t.Fatalf("revision %d was trimmed, and reading it gives %v", m.rev, err)
+			}
+			continue
+		}
+		for ns, was := range m.was {
+			keys, got := stateOf(t, w.st, ns, "", "", m.rev)
+			if diff := cmp.Diff(was, got); diff != "" || !slices.IsSorted(keys) {
+				t.Fatalf("%s@%d (-was +now):\n%s", ns, m.rev, diff)
+			}
+			from := hostileKeys[r.IntN(len(hostileKeys))]
+			part, _ := stateOf(t, w.st, ns, "a", from, m.rev)
+			want := slices.DeleteFunc(keys, func(k string) bool { return k < from || !strings.HasPrefix(k, "a") })
+			if !slices.Equal(part, want) {
+				t.Fatalf("%s@%d under a from %q: %q, want %q", ns, m.rev, from, part, want)
+			}
+			err := w.st.view(func(v *view) error {
+				if rev, err := v.revisionAt(time.Unix(0, m.time)); rev != m.rev || err != nil {
+					t.Errorf("at %v the revision was %d, not %d (%v)", time.Unix(0, m.time), m.rev, rev, err)
+				}
+				for _, key := range hostileKeys {
+					e, err := v.recordAt(ns, key, m.rev)
+					if err != nil {
+						return err
+					}
+					if e == nil {
+						e = &record{}
+					}
+					if string(e.json) != was[key] {
+						t.Errorf("%s/%s@%d is %s, was %s", ns, key, m.rev, e.json, was[key])
+					}
+				}
+				return nil
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if gone == 0 || gone == len(moments) {
+		t.Errorf("%d of %d moments were trimmed", gone, len(moments))
+	}
+}
+
+// listed reads a list of differences.
+func listed(t *testing.T, a *answer) (items []difference) {
+	t.Helper()
+	var page struct{ Items []difference }
+	if err := json.Unmarshal(a.body, &page); err != nil || a.status != 200 {
+		t.Fatalf("%v (%v)", a, err)
+	}
+	return page.Items
+}
+
+// TestFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
+func TestFrom(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	r, c := seeded(t), common(t)
+	n := c.leader()
+	for i := range 30 {
+		for _, ns := range []string{"from-a", "from-b"} {
+			for range 3 {
+				patch := map[string]any{}
+				for range 9 {
+					patch[hostileKeys[r.IntN(len(hostileKeys))]] = []any{nil, "1", 1, true}[r.IntN(4)]
+				}
+				body, err := json.Marshal(patch)
+				if err != nil {
+					t.Fatal(err)
+				}
+				n.ask(t, "PATCH", "/api/v1/config/"+ns, string(body))
+			}
+		}
+		before := n.ask(t, "GET", "/api/v1/namespaces/from-a", "").header.Get("Etag")
+		before = strings.Trim(before, `"`)
+		query := "?from=" + []string{"from-b", "from-a@0", "from-a@" + before}[i%3]
+		want := listed(t, n.ask(t, "PUT", "/api/v1/config/from-a"+query+"&dry-run", ""))
+		n.ask(t, "PUT", "/api/v1/config/from-a"+query, "")
+		got := listed(t, n.ask(t, "GET", "/api/v1/config/from-a?diff=from-a@"+before, ""))
+		for i := range got {
+			if e := got[i].To; e != nil {
+				e.Revision, e.UpdatedAt = 0, ""
+			}
+		}
+		for i := range want {
+			if e := want[i].To; e != nil {
+				e.UpdatedAt = ""
+			}
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Fatalf("PUT %s (-dry run +change):\n%s", query, diff)
+		}
+		if left := listed(t, n.ask(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), "")); len(left) > 0 {
+			t.Fatalf("after PUT %s there is a difference: %+v", query, left)
+		}
+	}
+
+	// Others write. The namespace is made equal in one revision nevertheless. They pause, because whoever writes without a pause may win each time, and the
+	// longer, the slower the machine is.
+	stop := make(chan struct{})
+	var wg sync.WaitGroup
+	for i := range 4 {
+		wg.Go(func() {
+			for j := 0; ; j++ {
+				start := time.Now()
+				do("PUT", n.url+keyPath("from-a", fmt.Sprintf("busy/%d-%d", i, j%5)), adminKey, fmt.Sprintf(`{"value":"%d"}`, j))
+				select {
+				case <-stop:
+					return
+				case <-time.After(20 * time.Since(start)):
+				}
+			}
+		})
+	}
+	for range 10 {
+		a := n.ask(t, "PUT", "/api/v1/config/from-a?from=from-b", "")
+		at := strings.Trim(a.header.Get("Etag"), `"`)
+		if left := listed(t, n.ask(t, "GET", "/api/v1/config/from-a@"+at+"?diff=from-b", "")); len(left) > 0 {
+			t.Errorf("at revision %s, which made the namespaces equal, they differ: %+v", at, left)
+		}
+		if a := n.ask(t, "PUT", "/api/v1/config/from-a?from=from-a", ""); !bytes.Contains(a.body, []byte(`"changed":0`)) {
+			t.Errorf("a namespace that is made what it is takes back what others write: %v", a)
+		}
+	}
+	close(stop)
+	wg.Wait()
+}
+
+// TestPastLimited: a key that is limited to some namespaces compares and copies only these, and sees and keeps only their reverts.
+func TestPastLimited(t *testing.T) {
+	t.Parallel()
+	c := common(t)
+	n := c.leader()
+	var made struct{ Key string }
+	a := n.ask(t, "PUT", "/api/v1/keys/past-limited", `{"role":"admin","namespaces":["limited-*"]}`)
+	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
+		t.Fatalf("%v (%v)", a, err)
+	}
+	reverts := map[string]string{}
+	for _, ns := range []string{"limited-a", "limited-b", "unlimited"} {
+		n.put(t, ns, "k", "1")
+		a := n.ask(t, "PUT", "/api/v1/config/"+ns+"/k?revert=1h", `{"value":"2"}`)
+		reverts[ns] = strings.Trim(a.header.Get("Etag"), `"`)
+		c.caughtUp(a)
+	}
+	for _, q := range []struct {
+		method, path string
+		status       int
+	}{
+		{"GET", "config/limited-a?diff=limited-b", 200},
+		{"GET", "config/limited-a?diff=unlimited@-1m", 403},
+		{"GET", "config/limited-a?diff=never", 403},
+		{"GET", "config/unlimited@1", 403},
+		{"PUT", "config/limited-a?from=limited-b", 200},
+		{"PUT", "config/limited-a?from=unlimited", 403},
+		{"PUT", "config/unlimited?from=limited-a&dry-run", 403},
+		{"DELETE", "reverts/" + reverts["unlimited"], 404},
+		{"DELETE", "reverts/" + reverts["limited-a"], 204},
+	} {
+		for _, at := range c.nodes {
+			until(t, patience, func() error {
+				a, err := do(q.method, at.url+"/api/v1/"+q.path, made.Key, "")
+				switch {
+				case err != nil:
+					return err
+				case a.status == 401 || a.status == 503: // this node does not know the key yet, or there is an election
+					return fmt.Errorf("%s: %v", at.id, a)
+				case a.status != q.status:
+					t.Errorf("%s %s at %s: %v, want %d", q.method, q.path, at.id, a, q.status)
+				}
+				return nil
+			})
+			if q.status == 204 {
+				break // once
+			}
+		}
+	}
+	a, err := do("GET", n.url+"/api/v1/reverts", made.Key, "")
+	if err != nil || !strings.Contains(string(a.body), `"limited-b"`) || strings.Contains(string(a.body), `"unlimited"`) || strings.Contains(string(a.body), `"limited-a"`) {
+		t.Errorf("the limited key sees %v (%v)", a, err)
+	}
+	a, err = do("GET", n.url+"/api/v1/whoami", made.Key, "")
+	if want := `{"actor":"past-limited","role":"admin","namespaces":["limited-*"],"notAfter":null,"grants":[{"role":"admin","namespaces":["limited-*"]}]}` + "\n"; err != nil || string(a.body) != want {
+		t.Errorf("whoami: %v (%v), want %s", a, err, want)
+	}
+}
+
+// TestReverts: changes that take themselves back end in any order, between changes that last, some that are kept, and trims. A key
+// that nobody has touched since then has the newest value that was meant to last.
+func TestReverts(t *testing.T) {
+	t.Parallel()
+	r, w := seeded(t), newWriter(t, t.TempDir())
+	type value struct {
+		rev  uint64
+		text string // empty: the key is not there
+		over bool   // it was to be taken back, and was replaced before that
+	}
+	history := map[string][]*value{} // by key
+	var pending []uint64             // revisions that will take themselves back
+	now := func(key string) string {
+		_, entries := stateOf(t, w.st, "a", key, key, w.st.at().Revision)
+		var e entryDoc
+		if entries[key] != "" {
+			if err := json.Unmarshal([]byte(entries[key]), &e); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return e.Value
+	}
+	keys := []string{"k1", "k2", "k3"}
+	returned := 0
+	for i := range 5000 {
+		before := w.st.at().Revision
+		switch op := r.IntN(10); {
+		case op < 5:
+			c := &command{Op: "patch", NS: "a", Actor: "ops@test"}
+			for _, key := range keys {
+				if r.IntN(2) == 0 {
+					continue
+				}
+				ch := change{Key: key}
+				if r.IntN(4) > 0 {
+					v := fmt.Sprint(r.IntN(4))
+					ch.Value, ch.Type = &v, "string"
+				}
+				c.Changes = append(c.Changes, ch)
+			}
+			if r.IntN(3) > 0 {
+				c.RevertsAt = 1
+			}
+			if res := w.apply(c)[0]; res.changed > 0 && c.RevertsAt != 0 {
+				pending = append(pending, res.rev)
+			}
+		case op < 9 && len(pending) > 0:
+			n := r.IntN(len(pending))
+			rev := pending[n]
+			pending = slices.Delete(pending, n, n+1)
+			if op == 5 {
+				w.apply(&command{Op: "keep", NS: "a", Revert: rev, Actor: "ops@test"})
+				break
+			}
+			want := map[string]string{}
+			for _, key := range keys {
+				want[key] = now(key)
+				h := history[key]
+				i := slices.IndexFunc(h, func(v *value) bool { return v.rev == rev })
+				if i < 0 {
+					continue
+				}
+				if i < len(h)-1 {
+					h[i].over = true
+					continue
+				}
+				returned++
+				want[key] = ""
+				for _, v := range slices.Backward(h[:i]) {
+					if !v.over && !slices.Contains(pending, v.rev) {
+						want[key] = v.text
+						break
+					}
+				}
+			}
+			w.apply(&command{Op: "revert", Revert: rev, Actor: "confman"})
+			for _, key := range keys {
+				if got := now(key); got != want[key] {
+					t.Fatalf("step %d: after revision %d took itself back, %s is %q, want %q", i, rev, key, got, want[key])
+				}
+			}
+			w.apply(&command{Op: "revert", Revert: rev, Actor: "confman"}) // of another leader: nothing happens twice
+		case op == 9:
+			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.at().Cut.Rev, Through: before - uint64(r.IntN(3))}, Actor: "confman"})
+		}
+		for _, key := range keys {
+			h := history[key]
+			if v := now(key); len(h) == 0 && v != "" || len(h) > 0 && h[len(h)-1].text != v || changedAt(t, w.st, key) > before {
+				history[key] = append(h, &value{rev: changedAt(t, w.st, key), text: v})
+			}
+		}
+	}
+	if returned < 100 {
+		t.Errorf("only %d keys returned", returned)
+	}
+}
+
+// changedAt returns the revision of a key's newest change.
+func changedAt(t *testing.T, st *store, key string) (rev uint64) {
+	t.Helper()
+	err := st.view(func(v *view) error {
+		r, err := v.latest(entryKey("a", key))
+		if r != nil {
+			rev = r.rev
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return rev
+}
+
+// TestRevertsDropped: nothing comes back into a namespace that was deleted meanwhile.
+func TestRevertsDropped(t *testing.T) {
+	w := newWriter(t, t.TempDir())
+	w.apply(set("app", "k", "1"))
+	w.apply(&command{Op: "delete", NS: "app", Changes: []change{{Key: "k"}}, RevertsAt: 1})
+	w.apply(&command{Op: "drop", NS: "app"})
+	at := w.st.at().Revision
+	if res := w.apply(&command{Op: "revert", Revert: 2})[0]; res.err != nil || w.st.at().Revision != at {
+		t.Errorf("a deletion in a namespace that is gone takes itself back: %+v", res)
+	}
+}

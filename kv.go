@@ -1,0 +1,865 @@
+// Keys and their values, one by one or a whole namespace, and the namespaces themselves.
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// getEntry answers one entry. Its ETag is its revision.
+func (s *server) getEntry(c *call) error {
+	version, err := c.number("version", 0)
+	if err != nil {
+		return err
+	}
+	if version == 0 && c.q.Has("version") {
+		return errBadRequest.because("version counts from 1")
+	}
+	asked, err := s.beginRead(c)
+	if err != nil {
+		return err
+	}
+
+	var body []byte
+	err = s.look(c, asked.age, func(v *view) (err error) {
+		body, err = c.readEntry(v, asked.cond, version, asked.rev)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	if !c.q.Has("raw") {
+		return c.sendJSON(http.StatusOK, body)
+	}
+	var e entry
+	if err := json.Unmarshal(body, &e); err != nil {
+		return err
+	}
+	if e.Type == "json" {
+		return c.send(http.StatusOK, "application/json", []byte(e.Value))
+	}
+	return c.sendText(e.Value)
+}
+
+// readEntry finds the entry of a read as it was after revision rev, decides the read's condition and sets the ETag. It
+// returns the entry as it is sent. version is 0 for the newest.
+func (c *call) readEntry(v *view, cond condition, version, rev uint64) ([]byte, error) {
+	var r *record
+	var err error
+	if c.ref.when == "" {
+		r, err = v.record(bucketEntries, entryKey(c.ns, c.key))
+	} else {
+		r, err = v.recordAt(c.ns, c.key, rev)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if r == nil {
+		return nil, cond.checkMissing(c.noEntry(v, rev))
+	}
+
+	body := slices.Clone(r.json)
+	made := r.rev
+	if version != 0 && version != r.version {
+		e, err := v.version(r, version)
+		if err != nil {
+			return nil, err
+		}
+		body, err = json.Marshal(e)
+		if err != nil {
+			return nil, err
+		}
+		made = e.Revision
+	}
+	c.setETag(made)
+	if !cond.given() {
+		return body, nil
+	}
+
+	current := new(current)
+	if err := json.Unmarshal(body, current); err != nil {
+		return nil, err
+	}
+	return body, cond.checkRead(current)
+}
+
+// noEntry says that the entry of a read is not there, or was not after revision rev.
+func (c *call) noEntry(v *view, rev uint64) error {
+	if c.ref.when == "" {
+		n, err := v.namespace(c.ns)
+		if err != nil {
+			return err
+		}
+		return n.lacks(c.ns, c.key)
+	}
+	if err := v.checkExisted(c.ns); err != nil {
+		return err
+	}
+	return errNotFound.because("there was no key %s in namespace %s at revision %d", c.key, c.ns, rev)
+}
+
+// putEntry sets a key.
+func (s *server) putEntry(c *call) error {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return err
+	}
+	ch, err := c.sentEntry()
+	if err != nil {
+		return err
+	}
+	return s.change(c, &command{Op: "set", NS: c.ns, Changes: []change{ch}, If: cond})
+}
+
+// sentEntry makes a change of the body, which is a JSON document, or with ?raw the value itself.
+func (c *call) sentEntry() (change, error) {
+	if c.q.Has("raw") {
+		value, typ := string(c.payload), "string"
+		if c.q.Has("type") {
+			typ = c.q.Get("type")
+		}
+		return change{c.key, &value, typ}, c.checkValue(value, typ)
+	}
+
+	var body struct {
+		Value jsontext.Value `json:"value"`
+		Type  *string        `json:"type"`
+	}
+	if err := c.body(&body); err != nil {
+		return change{}, err
+	}
+	if body.Value == nil {
+		return change{}, errBadRequest.because("the member value is missing; send, for example, %s", c.route.example)
+	}
+	if body.Value.Kind() == 'n' {
+		return change{}, errBadRequest.because("value is null; DELETE removes a key")
+	}
+	if body.Type == nil {
+		return c.changeTo(c.key, body.Value, "")
+	}
+	if *body.Type == "" {
+		return change{}, errInvalidValue.because("type is empty; leave it out for string")
+	}
+	return c.changeTo(c.key, body.Value, *body.Type)
+}
+
+// deleteEntry removes a key.
+func (s *server) deleteEntry(c *call) error {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return err
+	}
+	return s.change(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
+}
+
+// listEntries answers the entries of a namespace, or those under ?prefix, in byte order of their keys.
+func (s *server) listEntries(c *call) error {
+	return s.listNamespace(c, 'c', false, func(r *record) []byte { return r.json })
+}
+
+// listKeys answers the names of a namespace's keys, as JSON or a line each.
+func (s *server) listKeys(c *call) error {
+	plain := c.wantsText()
+	return s.listNamespace(c, 'k', plain, func(r *record) []byte {
+		if plain {
+			return []byte(r.name())
+		}
+		name, _ := json.Marshal(r.name()) // it is UTF-8
+		return name
+	})
+}
+
+// listNamespace answers a page of a namespace's keys. item makes of each what the client gets.
+func (s *server) listNamespace(c *call, kind byte, plain bool, item func(*record) []byte) error {
+	p, err := c.page(kind, 1000, 10000)
+	if err != nil {
+		return err
+	}
+	p.plain = plain
+	asked, err := s.beginRead(c)
+	if err != nil {
+		return err
+	}
+	return s.sendPage(c, asked.age, p, func(v *view) error {
+		if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
+			return err
+		}
+		for r, err := range v.entriesAt(c.ns, c.q.Get("prefix"), p.from, asked.rev) {
+			if err != nil {
+				return err
+			}
+			if !p.add(r.name(), item(r)) {
+				return nil
+			}
+		}
+		return nil
+	})
+}
+
+// patchEntries applies an RFC 7396 merge patch over a namespace's keys, whole or not at all.
+func (s *server) patchEntries(c *call) error {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return err
+	}
+	var object map[string]jsontext.Value
+	if err := c.body(&object); err != nil {
+		return err
+	}
+	changes, err := c.changesOf(object)
+	if err != nil {
+		return err
+	}
+	return s.change(c, &command{Op: "patch", NS: c.ns, Changes: changes, If: cond})
+}
+
+// renameKey gives the key ?rename the name ?to. Its value and its type stay.
+func (s *server) renameKey(c *call) error {
+	if !c.q.Has("to") {
+		return errBadRequest.because(howToRename)
+	}
+	old, name := c.q.Get("rename"), c.q.Get("to")
+	if err := checkKey(name); err != nil {
+		return err
+	}
+	return s.changeBy(c, func(v *view) ([]change, extras, error) {
+		e, err := v.renamed(c.ns, old, name)
+		return []change{{Key: old}, {Key: name, Value: &e.Value, Type: e.Type}}, extras{}, err
+	})
+}
+
+// renamed returns the entry that gets another name, or why it cannot.
+func (v *view) renamed(ns, old, name string) (e entry, err error) {
+	if err := v.checkExisted(ns); err != nil {
+		return e, err
+	}
+	r, err := v.record(bucketEntries, entryKey(ns, old))
+	if err != nil {
+		return e, err
+	}
+	if r == nil {
+		return e, errNotFound.quoting("there is no key %s in namespace %s", clip(old, 100), ns)
+	}
+	taken, err := v.record(bucketEntries, entryKey(ns, name))
+	if err != nil {
+		return e, err
+	}
+	if taken != nil {
+		return e, errConflict.quoting("there is a key %s already; take another name, or delete it first", clip(name, 100))
+	}
+	return r.entry()
+}
+
+// changesOf makes changes of a JSON object of keys and their values.
+func (c *call) changesOf(object map[string]jsontext.Value) ([]change, error) {
+	changes := make([]change, 0, len(object))
+	for key, v := range object {
+		if err := checkKey(key); err != nil {
+			return nil, err
+		}
+		ch, err := c.changeTo(key, v, "")
+		if err != nil {
+			return nil, problemOf(err).in(key)
+		}
+		changes = append(changes, ch)
+	}
+	return changes, nil
+}
+
+// changeTo makes a change of a JSON value. Null deletes the key. Any other value has the type of its kind, unless typ
+// names another.
+func (c *call) changeTo(key string, v jsontext.Value, typ string) (change, error) {
+	ch := change{Key: key}
+	if v.Kind() == 'n' {
+		return ch, nil
+	}
+	value := textOf(v)
+	ch.Value, ch.Type = &value, cmp.Or(typ, typeOf(v.Kind()))
+	return ch, c.checkValue(value, ch.Type)
+}
+
+// typeOf is the type of a JSON value that names none.
+func typeOf(kind jsontext.Kind) string {
+	switch kind {
+	case '"':
+		return "string"
+	case 't', 'f':
+		return "bool"
+	case '{', '[':
+		return "json"
+	}
+	return "number"
+}
+
+// checkValue returns why a value cannot be stored with a type. Sizes are checked here, where the value comes in,
+// and not where it is applied: nodes with different limits must come to the same state.
+func (c *call) checkValue(value, typ string) error {
+	if most := c.s.cfg.Limits.MaxValueBytes; len(value) > most {
+		return errTooLarge.because("the value has %d bytes; at most %d are allowed: raise Limits.MaxValueBytes, or keep the data elsewhere and its address here", len(value), most)
+	}
+	if !typeName.MatchString(typ) {
+		return errInvalidValue.quoting("the type %q is not a name of the form [a-z][a-z0-9.+-]{0,31}", clip(typ, 40))
+	}
+	if !utf8.ValidString(value) {
+		return errInvalidValue.because("the value is not UTF-8; encode binary data, for example as base64")
+	}
+	text := jsontext.Value(value)
+	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
+	switch {
+	case typ == "number" && !isNumber:
+		return errInvalidValue.because("the value is not a JSON number, as type number asks")
+	case typ == "bool" && value != "true" && value != "false":
+		return errInvalidValue.because("the value is neither true nor false, as type bool asks")
+	case typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
+		return errInvalidValue.because("the value is not one JSON text, as type json asks")
+	}
+	return nil
+}
+
+// listNamespaces answers the namespaces in byte order of their names. A limited key sees only its own, and a page does
+// not even end at another.
+func (s *server) listNamespaces(c *call) error {
+	p, err := c.page('n', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	return s.sendPage(c, age, p, func(v *view) error {
+		for n, err := range v.namespaces(c.q.Get("prefix"), p.from) {
+			if err != nil {
+				return err
+			}
+			if c.who.may(reader, n.Path) && !p.add(n.Path, n.sent()) {
+				return nil
+			}
+		}
+		return nil
+	})
+}
+
+// getNamespace answers one namespace. Its ETag is its revision.
+func (s *server) getNamespace(c *call) error {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return err
+	}
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	var body []byte
+	err = s.look(c, age, func(v *view) error {
+		n, err := c.readNamespace(v, cond, present)
+		if err != nil {
+			return err
+		}
+		body = n.sent()
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return c.sendJSON(http.StatusOK, body)
+}
+
+// putNamespace replaces a namespace's metadata. It makes the namespace if need be.
+func (s *server) putNamespace(c *call) error {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return err
+	}
+	var body struct {
+		Description string  `json:"description"`
+		Owner       *string `json:"owner"`
+	}
+	if err := c.body(&body); err != nil {
+		return err
+	}
+	meta := nsMeta{Description: body.Description, Owner: c.who.principal}
+	if body.Owner != nil {
+		meta.Owner = *body.Owner
+	}
+	if size := len(meta.Description) + len(meta.Owner); size > maxMeta {
+		return errTooLarge.because("description and owner have %d bytes; at most %d are allowed", size, maxMeta)
+	}
+	res, err := s.propose(c, &command{Op: "describe", NS: c.ns, Meta: meta, If: cond})
+	if err != nil {
+		return err
+	}
+	c.setETag(res.etag)
+	return c.sendJSON(res.putStatus(), res.body)
+}
+
+// deleteNamespace removes a namespace that holds no keys.
+func (s *server) deleteNamespace(c *call) error {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return err
+	}
+	if _, err := s.propose(c, &command{Op: "drop", NS: c.ns, If: cond}); err != nil {
+		return err
+	}
+	return c.sendNothing(http.StatusNoContent)
+}
+
+// A namespace as one file, ?raw and ?map: lines NAME=VALUE, a JSON object, or what consul kv export writes. It is answered whole, and changed by
+// the files that people have.
+
+// getText answers a namespace as lines NAME=VALUE.
+func (s *server) getText(c *call) error {
+	names, values := newKeyNames(), map[string]string{} // both are about keys
+	err := s.eachEntry(c, func(e *entry) {
+		names.add(e.Key)
+		values[e.Key] = e.Value
+	})
+	if err != nil {
+		return err
+	}
+	if err := names.check(); err != nil {
+		return err
+	}
+	if c.q.Has("own") {
+		for key := range values {
+			if isVariable(key) {
+				names.keys[key] = key
+			}
+		}
+	}
+
+	shown := map[string]string{}
+	for name, key := range names.keys {
+		shown[name] = values[key]
+	}
+	text, err := linesOf(shown, c.q.Has("plain"))
+	if err != nil {
+		return err
+	}
+	return c.sendText(text)
+}
+
+// getMap answers a namespace as one JSON object, which PATCH takes back.
+func (s *server) getMap(c *call) error {
+	object := []byte("{")
+	err := s.eachEntry(c, func(e *entry) {
+		if len(object) > 1 {
+			object = append(object, ',')
+		}
+		name, _ := json.Marshal(e.Key) // it is UTF-8
+		object = append(append(append(object, name...), ':'), memberOf(e)...)
+	})
+	if err != nil {
+		return err
+	}
+	return c.sendJSON(200, append(object, '}'))
+}
+
+// eachEntry calls f with the entries that a read of a whole namespace asks for.
+func (s *server) eachEntry(c *call, f func(*entry)) error {
+	asked, err := s.beginRead(c)
+	if err != nil {
+		return err
+	}
+	return s.look(c, asked.age, func(v *view) error {
+		if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
+			return err
+		}
+		size := 0
+		for r, err := range v.entriesAt(c.ns, "", "", asked.rev) {
+			if err != nil {
+				return err
+			}
+			e, err := r.entry()
+			if err != nil {
+				return err
+			}
+			size += len(e.Key) + len(e.Value)
+			if size > maxText {
+				return errTooLarge.because("the namespace has more than %d bytes; leave %s out to read it in pages", maxText, c.route.by)
+			}
+			f(&e)
+		}
+		return nil
+	})
+}
+
+// memberOf returns the value of an entry as a member of a JSON object: as JSON if PATCH makes the same value and type of it, else as a string.
+func memberOf(e *entry) jsontext.Value {
+	text := jsontext.Value(e.Value)
+	isSame := e.Type != "string" && e.Type == typeOf(text.Kind()) && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
+	if isSame {
+		// In the object it is one level deeper.
+		if _, deep := tooDeep([]byte("[" + e.Value + "]")); !deep {
+			return text
+		}
+	}
+	quoted, _ := json.Marshal(e.Value) // it is UTF-8
+	return quoted
+}
+
+// putFile changes the keys that the body names. PUT also deletes the others. Of lines NAME=VALUE these are the keys that the namespace has as text.
+func (s *server) putFile(c *call) error {
+	deletes := c.r.Method == http.MethodPut
+	f, err := readFile(c.ns, c.payload)
+	if err != nil {
+		return err
+	}
+	ofObject, err := c.changesOf(f.object)
+	if err != nil {
+		return err
+	}
+
+	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+		there, names := map[string]bool{}, newKeyNames()
+		for r, err := range v.entries(c.ns, "", "") {
+			if err != nil {
+				return nil, also, err
+			}
+			there[r.name()] = true
+			names.add(r.name())
+		}
+
+		hasNames := f.settings != nil && !f.hasKeys
+		changes = ofObject
+		if f.settings != nil {
+			changes, err = c.changesOfSettings(v, f, there, names)
+			if err != nil {
+				return nil, also, err
+			}
+		}
+		if deletes && hasNames {
+			if err := names.check(); err != nil { // what the text does not show is not deleted
+				return nil, also, err
+			}
+			changes = slices.Concat(changes, deletesOfOthers(maps.Values(names.keys), changes))
+		} else if deletes {
+			changes = slices.Concat(changes, deletesOfOthers(maps.Keys(there), changes))
+		}
+		if hasNames {
+			if err := names.checkAfter(there, changes); err != nil {
+				return nil, also, err
+			}
+		}
+
+		temporary, err := v.temporary(c.ns, changes)
+		also.Notes = slices.Concat(f.notes, temporary)
+		return changes, also, err
+	})
+}
+
+// changesOfSettings makes changes of settings. A name that the namespace has as text means that key, and any other name is a key as it stands. A key
+// keeps its type if the value fits.
+func (c *call) changesOfSettings(v *view, f file, there map[string]bool, names *keyNames) (changes []change, err error) {
+	settingOf := map[string]setting{} // by key
+	for _, s := range f.settings {
+		key := s.name
+		shown, isShown := names.keys[s.name]
+		if isShown && !f.hasKeys && !there[key] {
+			key = shown
+			if _, unclear := names.clashes[s.name]; unclear {
+				return nil, names.clash(s.name)
+			}
+		}
+		other, twice := settingOf[key]
+		if twice && other.value != s.value {
+			return nil, errBadRequest.quoting("%s and %s both mean the key %s; remove one", clip(other.name, 100), clip(s.name, 100), clip(key, 100))
+		}
+		if twice {
+			continue
+		}
+		settingOf[key] = s
+
+		typ, err := c.typeFor(v, key, s.value)
+		if err != nil {
+			return nil, problemOf(err).in(s.name)
+		}
+		changes = append(changes, change{Key: key, Value: &s.value, Type: typ})
+	}
+	return changes, nil
+}
+
+// typeFor returns the type that a key gets with a value that has none: the one that it has, if the value fits.
+func (c *call) typeFor(v *view, key, value string) (typ string, err error) {
+	r, err := v.record(bucketEntries, entryKey(c.ns, key))
+	if err != nil {
+		return "", err
+	}
+	if r != nil {
+		e, err := r.entry()
+		if err != nil {
+			return "", err
+		}
+		if e.Value == value || c.checkValue(value, e.Type) == nil {
+			return e.Type, nil
+		}
+	}
+	return "string", c.checkValue(value, "string")
+}
+
+// deletesOfOthers deletes those of some keys that are not among changes.
+func deletesOfOthers(keys iter.Seq[string], changes []change) (deletes []change) {
+	stay := map[string]bool{}
+	for _, ch := range changes {
+		stay[ch.Key] = true
+	}
+	for key := range keys {
+		if !stay[key] {
+			deletes = append(deletes, change{Key: key})
+		}
+	}
+	return deletes
+}
+
+// temporary names the changes that set a key to the value that it has, while that value is to take itself back: it still does.
+func (v *view) temporary(ns string, changes []change) (notes []string, err error) {
+	for _, ch := range changes {
+		r, err := v.record(bucketEntries, entryKey(ns, ch.Key))
+		if err != nil {
+			return nil, err
+		}
+		if r == nil || ch.Value == nil {
+			continue
+		}
+		back, err := v.revert(r.rev)
+		if err != nil {
+			return nil, err
+		}
+		if back == nil {
+			continue
+		}
+		e, err := r.entry()
+		if err != nil {
+			return nil, err
+		}
+		if e.Value == *ch.Value && e.Type == ch.Type {
+			notes = append(notes, fmt.Sprintf("%s has this value only until %s, when change %d takes itself back; DELETE /api/v1/reverts/%d keeps it",
+				clip(ch.Key, 100), stamp(back.at), back.revision, back.revision))
+		}
+	}
+	return notes, nil
+}
+
+// The way of a write on the leader. propose refuses one that is too large, or that the disks have no room for, and hands it to raft. A change that
+// depends on what is there goes through readModifyWrite.
+
+// change makes a change of keys and answers it.
+func (s *server) change(c *call, cmd *command) error {
+	res, err := s.propose(c, cmd)
+	if err != nil {
+		return err
+	}
+	return c.sendChange(cmd.Op, res, extras{})
+}
+
+// propose fills in who asks and what the parameters say, and proposes the command. It refuses what is too large, what the disks have no room for, what a rule
+// forbids, and a key that has been revoked meanwhile.
+func (s *server) propose(c *call, cmd *command) (*result, error) {
+	if len(cmd.Changes) > maxChanges {
+		return nil, errTooMuch
+	}
+	if cmd.Changes != nil {
+		cmd.Most = maxChangedBytes
+		slices.SortFunc(cmd.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	}
+	cmd.Actor = c.who.principal
+	cmd.Source = c.source()
+	cmd.ID = c.id
+	cmd.Comment = c.q.Get("comment")
+	if c.q.Has("revert") {
+		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseSpan(c.q.Get("revert"))*int64(time.Second)
+	}
+
+	// Whatever else is stored is small, and counts as a delete.
+	grows := cmd.Op == "describe" || slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil })
+	if !s.node.clusterHasRoom(grows) {
+		return nil, errNoSpace.because("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
+	}
+	if err := c.stillAllowed(); err != nil { // the request may have waited
+		return nil, err
+	}
+	if c.q.Has("dry-run") {
+		return s.dryRun(c, cmd)
+	}
+	if _, err := s.checkRules(c, cmd); err != nil {
+		return nil, err
+	}
+	res, err := s.node.propose(cmd, c.deadline())
+	if res != nil {
+		c.sawRevision(max(res.rev, s.store.at().Revision))
+	}
+	if err == nil && res.changed > 0 {
+		res.notes = s.noteOfRules(cmd.NS)
+	}
+	return res, err
+}
+
+// dryRun answers what a command would change. A question is no write: it costs no log entry, and is as new as a read with ?consistent, also if another node
+// has just begun to lead.
+func (s *server) dryRun(c *call, cmd *command) (res *result, err error) {
+	if time.Now().After(c.deadline()) { // readModifyWrite asks again while others write
+		return nil, errLate
+	}
+	if err := s.awaitNewest(c, confirmed); err != nil {
+		return nil, err
+	}
+	notes, err := s.checkRules(c, cmd)
+	if err != nil {
+		return nil, err
+	}
+	cmd.At = s.node.clock.now().UnixNano()
+	err = s.store.view(func(v *view) error {
+		res, err = v.dryRun(cmd)
+		return err
+	})
+	c.sawRevision(s.store.at().Revision)
+	if err != nil {
+		return nil, err
+	}
+	res.notes = notes
+	return res, nil
+}
+
+// changeBy changes a namespace in a way that depends on what is there, and answers what has changed. changes says how, and what else the answer says.
+func (s *server) changeBy(c *call, changes func(*view) ([]change, extras, error)) error {
+	var also extras
+	res, err := s.readModifyWrite(c, func(v *view) (todo []change, err error) {
+		todo, also, err = changes(v)
+		return todo, err
+	})
+	if err != nil {
+		return err
+	}
+	return c.sendChange("patch", res, also)
+}
+
+// readModifyWrite changes a namespace in a way that depends on what is there: changes says how. The client's condition
+// is decided here, on the state that changes sees. The command asks only that the namespace is still as it was. If it
+// is not, this begins again, until the request's time is over. So nobody else's change is lost, and a copy of another
+// namespace is what that was at one moment. But others who write the namespace without a pause may win each time.
+func (s *server) readModifyWrite(c *call, changes func(*view) ([]change, error)) (*result, error) {
+	cond, err := conditionOf(c.r)
+	if err != nil {
+		return nil, err
+	}
+	// A client must not be refused for what has changed since, so this waits for the newest state.
+	if err := s.awaitNewest(c, confirmed); err != nil {
+		return nil, err
+	}
+	for {
+		cmd := &command{Op: "patch", NS: c.ns}
+		err := s.store.view(func(v *view) (err error) {
+			cmd.If, err = v.conditionNow(c.ns, cond)
+			if err != nil {
+				return err
+			}
+			cmd.Changes, err = changes(v)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		res, err := s.propose(c, cmd)
+		if errors.Is(err, errPrecondition) {
+			continue
+		}
+		return res, err
+	}
+}
+
+// conditionNow checks the client's condition against the view, and returns a new one: that the namespace has not changed since.
+func (v *view) conditionNow(ns string, cond condition) (condition, error) {
+	n, err := v.namespace(ns)
+	if err != nil {
+		return condition{}, err
+	}
+	if !n.there() {
+		return condition{None: &tags{Any: true}}, cond.check(nil)
+	}
+	current, err := v.currentAt(n.Revision)
+	if err != nil {
+		return condition{}, err
+	}
+	return condition{Match: &tags{Revisions: []uint64{n.Revision}}}, cond.check(current)
+}
+
+// sendChange answers what a set, delete or patch has changed, or with ?dry-run what it would change.
+func (c *call) sendChange(op string, res *result, also extras) error {
+	if res.etag != 0 && op != "delete" {
+		c.setETag(res.etag)
+	}
+	also.Notes = append(also.Notes, res.notes...)
+	if res.dry {
+		return c.sendDifferences(res.would, also)
+	}
+	if res.revertsAt != 0 {
+		c.w.Header()["Confman-Reverts-At"] = []string{stamp(res.revertsAt)}
+	}
+
+	if res.opened != nil {
+		also.Notes = append(also.Notes, fmt.Sprintf("%s was sealed, and everybody can read it now; with ?seal a value stays a secret", clip(strings.Join(res.opened, ", "), 500)))
+	}
+	switch op {
+	case "set":
+		body := res.body
+		if also.Notes != nil {
+			notes, _ := json.Marshal(also.Notes, replaceInvalidUTF8) // cannot fail
+			body = slices.Concat(bytes.TrimSuffix(body, []byte("}")), []byte(`,"notes":`), notes, []byte("}"))
+		}
+		return c.sendJSON(res.putStatus(), body)
+	case "delete":
+		return c.sendNothing(http.StatusNoContent)
+	}
+	return c.sendJSON(http.StatusOK, struct {
+		Revision uint64 `json:"revision"`
+		Changed  int    `json:"changed"`
+		extras
+	}{res.rev, res.changed, also})
+}
+
+// sendDifferences answers what a change would do, as one page.
+func (c *call) sendDifferences(would []difference, also extras) error {
+	p := &page{limit: maxChanges, size: math.MaxInt, plain: c.wantsText(), also: also}
+	for _, d := range would {
+		if _, err := d.addTo(p); err != nil {
+			return err
+		}
+	}
+	return p.send(c)
+}
+
+// addTo puts the difference into a list. It returns false if the page is full.
+func (d difference) addTo(p *page) (bool, error) {
+	if p.plain {
+		return p.add(d.Key, []byte(strings.TrimSuffix(d.text(), "\n"))), nil
+	}
+	item, err := json.Marshal(d)
+	if err != nil {
+		return false, err
+	}
+	return p.add(d.Key, item), nil
+}
+
+// putStatus is 201 if something was made, and 200 if it was there.
+func (r *result) putStatus() int {
+	if r.created {
+		return http.StatusCreated
+	}
+	return http.StatusOK
+}

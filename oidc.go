@@ -1,0 +1,749 @@
+// People sign in with the company's login, in the way that OAuth has for programs without a secret (PKCE, RFC 7636). The page, or confman login, keeps a
+// verifier and sends its hash to /login. The issuer sends the browser back to /login/callback, which answers with a code. POST /api/v1/login makes a key for the
+// code, if it comes with the verifier.
+//
+// Nothing is stored before that, and each request may reach another node. What must be remembered travels with the browser, sealed by the nodes' secret.
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"html"
+	"maps"
+	"math"
+	"net"
+	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-json-experiment/json"
+	"golang.org/x/oauth2"
+)
+
+const (
+	// visitTime is how long somebody may take at the issuer.
+	visitTime = 10 * time.Minute
+	// codeTime is how long the code counts that he comes back with.
+	codeTime = 5 * time.Minute
+)
+
+// A visit is what must be remembered while somebody is at the issuer.
+type visit struct {
+	Issuer    string
+	Challenge string // the hash of what only the one who began knows
+	Verifier  string // this cluster's own, for the issuer
+	Nonce     string // which the issuer's token must have
+	Until     int64  // seconds since 1970
+}
+
+// sealed makes a text that only the nodes can read. It is opened with the same purpose.
+func (s *issuers) sealed(value any, purpose string) string {
+	text, _ := json.Marshal(value) // strings and numbers
+	return base64.RawURLEncoding.EncodeToString(sealer(s.secrets[0]).Seal(nil, nil, text, []byte(purpose)))
+}
+
+// open reads what a node has sealed, with any secret that counts now.
+func (s *issuers) open(sealed, purpose string, to any) error {
+	b, err := base64.RawURLEncoding.DecodeString(sealed)
+	if err != nil {
+		return err
+	}
+	for _, secret := range s.secrets {
+		if text, err := sealer(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
+			return json.Unmarshal(text, to)
+		}
+	}
+	return errors.New("no node has sealed this")
+}
+
+func sealer(secret nodeSecret) cipher.AEAD {
+	key, err := hkdf.Key(sha256.New, secret, nil, "confman login 1", 32)
+	if err != nil {
+		panic(err) // the length is wrong, and it is a constant
+	}
+	block, _ := aes.NewCipher(key)
+	aead, _ := cipher.NewGCMWithRandomNonce(block)
+	return aead
+}
+
+// logins are the issuers at which people can sign in.
+func (s *issuers) logins() []*tokenIssuer {
+	return slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return i.ClientId == "" })
+}
+
+// loginAt returns the issuer of a name at which people can sign in, or without a name the first one.
+func (s *issuers) loginAt(name string) (*tokenIssuer, error) {
+	all := s.logins()
+	at := slices.IndexFunc(all, func(i *tokenIssuer) bool { return name == "" || i.Name == name })
+	if at < 0 {
+		return nil, errNotFound.because("people cannot sign in there: the configuration has no such issuer with a ClientId")
+	}
+	return all[at], nil
+}
+
+// signsIn reports whether people can sign in at the issuer of a name.
+func (s *issuers) signsIn(name string) bool {
+	return slices.ContainsFunc(s.logins(), func(i *tokenIssuer) bool { return i.Name == name })
+}
+
+// showLogins answers where people can sign in.
+func (s *server) showLogins(c *call) error {
+	all := s.issuers.Load()
+	names := []string{}
+	for _, i := range all.logins() {
+		names = append(names, i.Name)
+	}
+	return c.sendJSON(http.StatusOK, struct {
+		URL     string   `json:"url"` // of the cluster; empty if the configuration does not say it
+		Issuers []string `json:"issuers"`
+	}{all.url, names})
+}
+
+// beginLogin sends the browser to the issuer.
+func (s *server) beginLogin(c *call) error {
+	all := s.issuers.Load()
+	challenge := c.q.Get("challenge")
+	if hash, err := base64.RawURLEncoding.DecodeString(challenge); err != nil || len(hash) != sha256.Size {
+		return errBadRequest.because("challenge must be a SHA-256 in base64url; the page of this cluster and confman login make one")
+	}
+	i, err := all.loginAt(c.q.Get("issuer"))
+	if err != nil {
+		return err
+	}
+	at, err := i.loginPlaces()
+	if err != nil {
+		return err
+	}
+	v := visit{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(visitTime).Unix()}
+	to := all.client(i, at).AuthCodeURL(all.sealed(v, "visit"), oauth2.SetAuthURLParam("nonce", v.Nonce), oauth2.S256ChallengeOption(v.Verifier))
+	return c.sendOn(to)
+}
+
+// sendOn sends the browser to another address. No address of before goes there.
+func (c *call) sendOn(to string) error {
+	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
+	c.w.Header()["Location"] = []string{to}
+	return c.sendNothing(http.StatusSeeOther)
+}
+
+// endLogin takes the browser back from the issuer, and sends it to the page with a code.
+func (s *server) endLogin(c *call) error {
+	all := s.issuers.Load()
+	var v visit
+	if all.logins() == nil || all.open(c.q.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Until {
+		return errForbidden.because("this login did not begin here, or more than %v ago; begin again", visitTime)
+	}
+	i, err := all.loginAt(v.Issuer)
+	if err != nil {
+		return err
+	}
+	if why := c.q.Get("error"); why != "" {
+		return errForbidden.quoting("%s refuses the login: %s", i.Name, clip(why+" "+c.q.Get("error_description"), 300))
+	}
+	if s.refused.beginsLogin(c.source()) {
+		return c.tooMany("too many logins from this address have failed; sign in again in a minute")
+	}
+	if err := s.awaitNewest(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
+		return err
+	}
+	s.loadKeys()
+	keys := s.auth.Load()
+	wanted := keys.claimsOf(i.Name)
+	seen := s.store.at().Revision // before the issuer is asked: who is removed meanwhile must sign in again
+	said, err := all.learn(c.r.Context(), i, c.q.Get("code"), v, wanted)
+	if err != nil {
+		return err
+	}
+	s.refused.endsLogin(c.source())
+
+	name := said.person(i.issuerConfig)
+	if name == "" && i.Actor != "" {
+		return errForbidden.because("%s says nothing of %s, and Actor in the configuration wants your name there, so it is not clear who you are", i.Name, i.Actor)
+	}
+	if name == "" {
+		return errForbidden.because("%s says no address of you that it has verified, so it is not clear who you are; Actor in the configuration can name another claim", i.Name)
+	}
+	if !validKeyName(name) {
+		return errForbidden.quoting("nobody can be called %q here; "+keyNameRule, clip(name, 140))
+	}
+	now := time.Now()
+	l := signedIn{
+		Issuer:  i.Name,
+		Subject: said.value("sub"),
+		Name:    name,
+		Ends:    now.Add(i.lasts()).Unix(),
+		Until:   now.Add(codeTime).Unix(),
+		LeftOut: slices.Contains(wanted, "groups") && said.isTooLong("groups"),
+		Seen:    seen,
+	}
+	for _, k := range keys.keys {
+		if k.fits(i.Name, said) && !l.fits(k.Claims) {
+			l.Fits = append(l.Fits, k.Claims.id()...)
+		}
+	}
+	if l.Fits == nil {
+		return errForbidden.quoting("you are %s, and %s says %s; no key fits that. Whoever runs this server lets you in with confman key add NAME -from %s CLAIM=VALUE",
+			name, i.Name, said.about(wanted), i.Name)
+	}
+	return c.sendOn(all.url + "/#signed-in?" + url.Values{
+		"code":      {loginCode + all.sealed(l, v.Challenge) + "@" + all.url},
+		"challenge": {v.Challenge},
+		"actor":     {name},
+		"until":     {time.Unix(l.Ends, 0).UTC().Format(time.RFC3339)},
+	}.Encode())
+}
+
+// redeemCode makes a key for somebody who has signed in.
+func (s *server) redeemCode(c *call) error {
+	var sent struct {
+		Code     string `json:"code"`
+		Verifier string `json:"verifier"`
+	}
+	if err := c.body(&sent); err != nil {
+		return err
+	}
+	all := s.issuers.Load()
+	challenge := sha256.Sum256([]byte(sent.Verifier))
+	code, isCode := strings.CutPrefix(strings.TrimSpace(sent.Code), loginCode)
+	code, _, _ = strings.Cut(code, "@")
+	var l signedIn
+	if !isCode || all.logins() == nil || all.open(code, base64.RawURLEncoding.EncodeToString(challenge[:]), &l) != nil || time.Now().Unix() > l.Until {
+		return errForbidden.because("this code is for another login, or older than %v; sign in again", codeTime)
+	}
+
+	key := loginKey + all.sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
+	digest := fmt.Sprintf("%x", sha256.Sum256([]byte(key)))
+	c.who = caller{principal: l.Name}
+	if c.q.Get("comment") == "" {
+		c.q = url.Values{"comment": {"signed in with " + l.Issuer}}
+	}
+	if err := s.signIn(c, l, digest); err != nil {
+		return err
+	}
+	answer := struct {
+		Key      string `json:"key"`
+		Actor    string `json:"actor"`
+		NotAfter string `json:"notAfter"`
+		Warning  string `json:"warning,omitzero"`
+	}{Key: key, Actor: l.Name, NotAfter: time.Unix(l.Ends, 0).UTC().Format(time.RFC3339)}
+	if l.LeftOut {
+		answer.Warning = l.Issuer + " leaves out your groups, because they are too many for a token; so you lack what they may do"
+	}
+	return c.sendJSON(http.StatusOK, answer)
+}
+
+// A madeLogin is what the key of a login says to the nodes.
+type madeLogin struct {
+	Made int64 `json:"m"` // seconds since 1970
+	Ends int64 `json:"e"`
+}
+
+// newLoginTime is how long a node waits for a login that another node has made, and it does not know yet.
+const newLoginTime = 10 * time.Second
+
+// findLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
+func (s *server) findLogin(r *http.Request, key string) (caller, error) {
+	var l madeLogin
+	if s.issuers.Load().open(strings.TrimPrefix(key, loginKey), "key", &l) != nil {
+		return caller{}, errLoginEnded
+	}
+	ends := time.Unix(l.Ends, 0)
+	if time.Now().After(ends) {
+		return caller{}, errUnauthorized.because("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
+	}
+	if time.Since(time.Unix(l.Made, 0)) > newLoginTime {
+		return caller{}, errLoginEnded
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.requestTimeout())
+	defer cancel()
+	rev, err := s.node.leaderRevision(ctx, confirmed)
+	if err != nil {
+		return caller{}, err
+	}
+	if err := s.awaitRevision(ctx, rev); err != nil {
+		return caller{}, err
+	}
+	s.loadKeys()
+	who, err := s.auth.Load().identify(r)
+	if err == errUnknownKey {
+		return who, errLoginEnded
+	}
+	return who, err
+}
+
+// signIn adds a login to the key of a person.
+func (s *server) signIn(c *call, l signedIn, digest string) error {
+	s.keysChange.Lock()
+	defer s.keysChange.Unlock()
+	if time.Now().After(c.deadline()) {
+		return errLate
+	}
+	if err := s.awaitNewest(c, settled); err != nil {
+		return err
+	}
+	s.loadKeys()
+	defer s.loadKeys() // this node knows the key when it answers
+
+	var said []claims
+	for _, k := range s.auth.Load().keys {
+		isNew := !slices.ContainsFunc(said, func(other claims) bool { return maps.Equal(other, k.Claims) })
+		if k.Issuer == l.Issuer && k.Person == nil && l.fits(k.Claims) && isNew {
+			said = append(said, k.Claims)
+		}
+	}
+	old, err := s.findKey(l.Name)
+	if err != nil {
+		return err
+	}
+	wasRemoved := false
+	err = s.store.view(func(v *view) (err error) {
+		wasRemoved, err = v.removedKeySince(l.Name, l.Seen)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if wasRemoved {
+		return errForbidden.because("somebody has signed out %s everywhere since this login; sign in again", l.Name)
+	}
+	next, err := l.next(old, digest, said, time.Now())
+	if err != nil {
+		return err
+	}
+	_, err = s.propose(c, &command{Op: "login", KeyName: l.Name, NewKey: next})
+	return err
+}
+
+// removedKeySince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
+func (v *view) removedKeySince(name string, rev uint64) (bool, error) {
+	for e, err := range v.after(place{Rev: rev, N: math.MaxUint16}) {
+		if err != nil {
+			return false, err
+		}
+		if e.member("action") == "key.delete" && e.member("key") == name {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// fits reports whether a key is for tokens of an issuer that say this.
+func (k *authKey) fits(issuer string, said statement) bool {
+	return k.Issuer == issuer && k.Person == nil && !k.expired() && said.fits(k.Claims)
+}
+
+// callerAt returns who sends the key of a login, with the rights of the keys that fit as they are now. The error is errNothingFits if there are none.
+func (a *auth) callerAt(login *authKey) (caller, error) {
+	who := login.caller
+	who.ctx = a.changes
+	who.rights = nil
+	for _, k := range a.keysBehind(login) {
+		k.used.Store(time.Now().Unix())
+		who.rights = append(who.rights, k.rights()...)
+		who.through = append(who.through, k.Name)
+	}
+	highestFirst(who.rights)
+	if who.rights == nil {
+		return who, errNothingFits
+	}
+	return who, nil
+}
+
+// keysBehind returns the keys whose rights somebody has who has signed in.
+func (a *auth) keysBehind(login *authKey) (all []*authKey) {
+	for _, k := range a.keys {
+		if k.Issuer == login.Issuer && k.Person == nil && !k.expired() && login.Person.hasSaid(k.Claims) {
+			all = append(all, k)
+		}
+	}
+	return all
+}
+
+var (
+	errNothingFits = errForbidden.because("no key fits you any more; sign in again, or ask whoever runs this server")
+	errLoginEnded  = errUnauthorized.because("this login has ended; sign in again")
+)
+
+// sendPage answers a problem to somebody who is on his way through the login, with a browser.
+func (c *call) sendPage(p *problem) {
+	home := html.EscapeString(c.s.issuers.Load().url)
+	page := fmt.Sprintf(`<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width">
+<title>Confman</title>
+<link rel="stylesheet" href="%s/console/console.css">
+<body class="out">
+<main id="enter"><form><h1>Confman</h1><p class="bad-text" role="alert">%s</p><p><a class="button" href="%s/">Back</a></p></form></main>
+</html>
+`, home, html.EscapeString(p.detail), home)
+	h := c.w.Header()
+	h["X-Content-Type-Options"] = []string{"nosniff"}
+	h["Content-Security-Policy"] = []string{consolePolicy}
+	c.send(p.kind.status, "text/html; charset=utf-8", []byte(page))
+}
+
+// What a node asks the issuer at which somebody signs in: where that is, who has come back, and which groups he is in.
+
+// knownPlaces keep for a while where people sign in, because anybody may begin a login.
+type knownPlaces struct {
+	mu    sync.Mutex // guards the rest; held while the issuer is asked
+	last  discovery
+	err   error
+	asked time.Time
+}
+
+// loginPlaces returns where people sign in at an issuer. The error says that it does not tell.
+func (i *tokenIssuer) loginPlaces() (discovery, error) {
+	k := &i.places
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	rest := publicKeysTime
+	if k.err != nil {
+		rest = publicKeysRest
+	}
+	if !k.asked.IsZero() && time.Since(k.asked) < rest {
+		return k.last, k.err
+	}
+	k.last, k.err = i.discover()
+	if k.err == nil && !(isAddress(k.last.SignIn) && isAddress(k.last.Token)) {
+		k.err = errors.New("it must name authorization_endpoint and token_endpoint")
+	}
+	k.asked = time.Now()
+	if k.err != nil {
+		i.log.Warn("nobody can sign in with an issuer that does not answer", "issuer", i.Name, "error", k.err)
+		k.err = errUnavailable.because("%s does not answer this node, so nobody can sign in there now; try again, or use an API key", i.Name)
+	}
+	return k.last, k.err
+}
+
+// client is this cluster as an issuer knows it.
+func (s *issuers) client(i *tokenIssuer, at discovery) *oauth2.Config {
+	return &oauth2.Config{
+		ClientID:     i.ClientId,
+		ClientSecret: i.ClientSecret,
+		Endpoint:     oauth2.Endpoint{AuthURL: at.SignIn, TokenURL: at.Token},
+		RedirectURL:  s.url + callbackPath,
+		Scopes:       append([]string{"openid", "profile", "email"}, i.Scopes...),
+	}
+}
+
+// learn asks an issuer who has come back from there with a code. wanted are the claims that keys look at.
+func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v visit, wanted []string) (said statement, err error) {
+	at, err := i.loginPlaces()
+	if err != nil {
+		return nil, err
+	}
+	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
+	tokens, err := s.client(i, at).Exchange(ctx, code, oauth2.VerifierOption(v.Verifier))
+	if err != nil {
+		i.log.Warn("an issuer does not say who has signed in", "issuer", i.Name, "error", clip(err.Error(), 300)) // which has the whole answer
+		if hasNoAnswer(err) {
+			return nil, i.silent()
+		}
+		return nil, errForbidden.because("%s does not say who you are; sign in again. If that does not help, the node's log has the cause", i.Name)
+	}
+	text, _ := tokens.Extra("id_token").(string)
+	if said, err = i.readIDToken(ctx, text, v.Nonce); err != nil {
+		return nil, err
+	}
+
+	wanted = slices.Concat(wanted, slices.Collect(maps.Keys(i.Claims)), []string{cmp.Or(i.Actor, "email")})
+	isMissing := func(name string) bool { return said.values(name) == nil }
+	isSilent := false
+	if at.Userinfo != "" && (isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)) {
+		more, err := askUserinfo(ctx, at.Userinfo, tokens.AccessToken)
+		if err != nil { // some answer only for their own services
+			i.log.Warn("an issuer says no more of somebody than his token does", "issuer", i.Name, "error", err)
+		}
+		isSilent = hasNoAnswer(err)
+		said.add(more)
+	}
+	said.dropUnverified()
+	if isSilent && slices.ContainsFunc(wanted, isMissing) {
+		return nil, i.silent()
+	}
+	if !said.fits(i.Claims) {
+		return nil, errForbidden.quoting("%s says %s, and such people do not count here", i.Name, said.about(slices.Sorted(maps.Keys(i.Claims))))
+	}
+	return said, nil
+}
+
+// hasNoAnswer reports whether a request has failed on its way, and not because of what the issuer answers.
+func hasNoAnswer(err error) bool {
+	_, isOnTheWay := errors.AsType[net.Error](err)
+	return isOnTheWay
+}
+
+// silent is the error for somebody who signs in while the issuer does not answer.
+func (i *tokenIssuer) silent() error {
+	return errUnavailable.because("%s does not answer this node; sign in again in a moment", i.Name)
+}
+
+// readIDToken returns what the token of a login says, if the issuer has signed it for this cluster and this login.
+func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (statement, error) {
+	token, err := jose.ParseSignedCompact(text, asymmetric)
+	if err != nil {
+		return nil, errForbidden.because("%s does not sign its tokens with a public key, so nobody can sign in there", i.Name)
+	}
+	signed := i.verify(token)
+	if signed == nil { // by a new key, perhaps
+		i.read(ctx, publicKeysRest)
+		signed = i.verify(token)
+	}
+	if signed == nil {
+		return nil, errUnavailable.because("the public key with which %s signs is not known yet; sign in again in a moment", i.Name)
+	}
+	said, err := readStatement(signed)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := said.checkTimes(time.Now()); err != nil {
+		return nil, err
+	}
+	isOurs := sameAddress(said.value("iss"), i.Url) && slices.Contains(said.values("aud"), i.ClientId) && said.value("nonce") == nonce
+	if !isOurs || said.value("sub") == "" {
+		return nil, errForbidden.because("the token of %s is for another service, or another login; sign in again", i.Name)
+	}
+	return said, nil
+}
+
+// askUserinfo asks an issuer for what does not stand in its tokens, such as Okta's groups.
+func askUserinfo(ctx context.Context, place, token string) (more statement, err error) {
+	text, err := download(ctx, place, token)
+	if err != nil {
+		return nil, err
+	}
+	return more, json.Unmarshal(text, &more)
+}
+
+// add adds what an issuer says more of the same person. What the token says stays.
+func (s statement) add(more statement) {
+	if more.value("sub") != s.value("sub") {
+		return
+	}
+	isOtherAddress := s["email"] != nil && s.value("email") != more.value("email")
+	for name, value := range more {
+		isOfOther := name == "email_verified" && isOtherAddress
+		if s[name] == nil && !isOfOther {
+			s[name] = value
+		}
+	}
+}
+
+// person is the name of somebody who has signed in: his address, in small letters, because he may have typed it in others.
+func (s statement) person(i issuerConfig) string {
+	return strings.ToLower(s.value(cmp.Or(i.Actor, "email")))
+}
+
+// People who sign in with the company's login: what the configuration says of it, and what is stored of somebody who has signed in. http_login.go is the way there.
+
+// usualLogin is how long a login lasts if the configuration does not say it.
+const usualLogin = "12h"
+
+// lasts is how long a login lasts, or less than a second if the configuration has a mistake there.
+func (i issuerConfig) lasts() time.Duration {
+	return time.Duration(parseSpan(cmp.Or(i.Lasts, usualLogin))) * time.Second
+}
+
+// checkLogin finds what is wrong with how people sign in at an issuer. at is where the issuer stands.
+func (i issuerConfig) checkLogin(at string) error {
+	if i.ClientId == "" && (i.ClientSecret != "" || i.Scopes != nil || i.Lasts != "") {
+		return fmt.Errorf("%s.ClientId: missing; without it nobody can sign in there", at)
+	}
+	if i.ClientId != "" && !isAddress(i.Url) {
+		return fmt.Errorf("%s.Url: %q is no address at which people can sign in", at, i.Url)
+	}
+	if lasts := i.lasts(); lasts < time.Minute || lasts > 30*24*time.Hour {
+		return fmt.Errorf("%s.Lasts: %q must be how long a login lasts, such as 12h, from 1m to 30d", at, i.Lasts)
+	}
+	return nil
+}
+
+// checkLogins finds a login that cannot work because the nodes have no secret, by which each of them knows what another one has begun.
+func (c *config) checkLogins() error {
+	hasSecret := c.Cluster.Secret != nil || c.Cluster.Secrets != nil
+	for i, issuer := range c.Auth.Issuers {
+		if issuer.ClientId != "" && !hasSecret {
+			return fmt.Errorf("Auth.Issuers[%d].ClientId: people can sign in only if the nodes have a secret; confman -keygen secret makes one for Cluster.Secret", i)
+		}
+	}
+	return nil
+}
+
+// loginAddress is where an issuer sends people back. The issuer must allow it.
+func (c *config) loginAddress() string { return strings.TrimRight(c.Auth.Url, "/") + callbackPath }
+
+const callbackPath = "/login/callback"
+
+// A person is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
+// person. Each login is one of the texts in apiKey.Old, with its end. Issuer and the claim sub say whose key it is.
+type person struct {
+	Said []claims `json:"said"` // at the last login
+}
+
+// hasSaid reports whether the issuer has said all that a key wants.
+func (p *person) hasSaid(wanted claims) bool {
+	return slices.ContainsFunc(p.Said, func(said claims) bool { return maps.Equal(said, wanted) })
+}
+
+// id is a short name for what a key wants.
+func (c claims) id() string {
+	text, _ := json.Marshal(c) // strings
+	sum := sha256.Sum256(text)
+	return string(sum[:8])
+}
+
+// maxLogins is how many logins of one person last at the same time. One more ends the oldest.
+const maxLogins = 50
+
+// A signedIn is what a code says of a login that has succeeded.
+type signedIn struct {
+	Issuer  string `json:"i"`
+	Subject string `json:"s"` // the issuer's own name for the person, which nobody else gets
+	Name    string `json:"n"`
+	Ends    int64  `json:"e"`          // the login, in seconds since 1970
+	Until   int64  `json:"u"`          // the code
+	Fits    []byte `json:"f"`          // claims.id of what keys want, and the issuer says
+	LeftOut bool   `json:"l,omitzero"` // the issuer has too many groups for a token
+	Seen    uint64 `json:"r"`          // the revision before the issuer was asked
+}
+
+// fits reports whether the issuer has said what a key wants.
+func (l signedIn) fits(wanted claims) bool {
+	id := wanted.id()
+	for fits := range slices.Chunk(l.Fits, len(id)) {
+		if string(fits) == id {
+			return true
+		}
+	}
+	return false
+}
+
+// next is what a login makes of the person's key. old is nil if there is none yet. digest is that of the text for this login, and said is what fits.
+func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time) (*apiKey, error) {
+	proof := claims{"sub": l.Subject}
+	if old != nil && old.Person == nil {
+		return nil, errConflict.because("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
+	}
+	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, proof)) {
+		return nil, errConflict.because("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
+	}
+	ends := time.Unix(l.Ends, 0).UTC()
+	key := &apiKey{Name: l.Name, Person: &person{said}}
+	key.keyRights = keyRights{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
+	if old != nil {
+		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
+		key.Old = key.Old[max(0, len(key.Old)-maxLogins+1):]
+	}
+	key.Old = append(key.Old, oldKey{digest, ends})
+	last := slices.MaxFunc(key.Old, func(a, b oldKey) int { return a.Until.Compare(b.Until) }).Until.Format(time.RFC3339)
+	key.NotAfter = &last
+	return key, nil
+}
+
+// loginKey begins each key that is made by a login.
+const loginKey = "cm_login_"
+
+// loginCode begins each code, so that nobody takes it for an API key. A code ends with @ and the cluster's address, so that confman login sends it nowhere else.
+const loginCode = "login_"
+
+// validKeyName reports whether an API key may have a name. Those of people are their addresses.
+func validKeyName(name string) bool { return keyName.MatchString(name) }
+
+var keyName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$`)
+
+// keyNameRule says in an error what validKeyName takes.
+const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', and begin with a letter or a digit"
+
+// The link by which somebody signs in.
+
+// signInLink returns the link that signs in with a key at a server:
+//
+//	https://10.0.1.10:5000/#key=cm_lGg-ojbQ1Wxc7Gq1yD5dxRQUnVe8xnSfdPiOXuCPysI/ca=5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef
+//
+// It opens the page, and confman login takes it, too. A browser sends nothing of what is behind the #, so the key gets into no log. ca is there if this system
+// does not know the server's certificate: it is the fingerprint of the server's authority. chain is what the server sends, its authority's certificate last, and
+// nil without TLS. The link has no character that a shell or a chat takes for something else.
+func signInLink(address, key string, chain []*x509.Certificate) string {
+	link := strings.TrimRight(address, "/") + "/#key=" + key
+	if len(chain) == 0 || isKnownHere(chain) {
+		return link
+	}
+	last := chain[len(chain)-1]
+	isOwnIssuer := bytes.Equal(last.RawIssuer, last.RawSubject)
+	if !last.IsCA && !isOwnIssuer { // the server does not send its authority, and this certificate is replaced one day
+		return link
+	}
+	return link + "/ca=" + fingerprint(last)
+}
+
+// fingerprint is the SHA-256 of a certificate, as openssl x509 -fingerprint -sha256 shows it with colons.
+func fingerprint(cert *x509.Certificate) string {
+	sum := sha256.Sum256(cert.Raw)
+	return hex.EncodeToString(sum[:])
+}
+
+// isKnownHere reports whether programs on this system trust a chain of certificates.
+func isKnownHere(chain []*x509.Certificate) bool {
+	others := x509.NewCertPool()
+	for _, cert := range chain[1:] {
+		others.AddCert(cert)
+	}
+	_, err := chain[0].Verify(x509.VerifyOptions{Intermediates: others})
+	return err == nil
+}
+
+// wholeLink matches a link in which nothing is missing, and signs of the text around it.
+var wholeLink = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
+
+// tidyLink returns a link as it was before somebody has pasted it: on one line, and without what stood around it. Other text stays as it is.
+func tidyLink(text string) string {
+	joined := strings.Map(func(c rune) rune {
+		if unicode.IsSpace(c) || !unicode.IsPrint(c) || c == '<' || c == '>' {
+			return -1
+		}
+		return c
+	}, text)
+	m := wholeLink.FindStringSubmatch(joined)
+	if m == nil || strings.Count(m[1], "://") > 1 { // several addresses
+		return text
+	}
+	return m[1]
+}
+
+// splitLink returns what a link has behind #key=: the key, and the fingerprint of the server's authority if there is one.
+func splitLink(text string) (key, authority string, err error) {
+	key, authority, hasAuthority := strings.Cut(text, "/ca=")
+	isPartOfFingerprint := hasAuthority && len(authority) != hex.EncodedLen(sha256.Size)
+	isPartOfName := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/") // of ca
+	if isPartOfFingerprint || isPartOfName {
+		return "", "", errCutOff
+	}
+	return key, authority, nil
+}
+
+var errCutOff = mistaken("the link is cut off; copy it again, to its end")
+
+// isCutOff reports whether a key is only the beginning of one that a server has made.
+func isCutOff(key string) bool {
+	return strings.HasPrefix(key, "cm_") && len(key) < len(newKey())
+}

@@ -1,0 +1,316 @@
+// How a program stands with the settings of a namespace. confman run says it with each request that waits for a change, in the header Confman-Running,
+// and nodes keep it in memory. So whoever changes a setting learns what becomes of it.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"github.com/go-json-experiment/json"
+)
+
+// A programReport is what confman run says of its program. The API answers it with the same members.
+type programReport struct {
+	ID       string     `json:"id"` // of this run of the program
+	Name     string     `json:"name"`
+	State    string     `json:"state"`
+	Revision uint64     `json:"revision"` // of the namespace, with which the program runs
+	Seen     uint64     `json:"seen"`     // the newest one that its state is about
+	Since    time.Time  `json:"since"`    // when its state began
+	Until    *time.Time `json:"until"`    // about when a program that waits gets what has changed, or one that starts counts as running
+	Reason   string     `json:"reason"`   // why it has failed
+}
+
+// The states of a program.
+const (
+	stateRunning   = "running"    // for 10 s with these settings, or nothing has changed for it
+	stateStarting  = "starting"   // it is given them, or has them for less than 10 s
+	stateWaiting   = "waiting"    // a splay, or its turn
+	stateFailed    = "failed"     // it ended with an error, or could not be given them, and runs with those from before
+	stateNextStart = "next-start" // a job or a shell, which takes them then
+)
+
+var states = []string{stateRunning, stateStarting, stateWaiting, stateFailed, stateNextStart}
+
+// Which programs run with the settings of a namespace, as they say themselves. Each tells the node at which it waits, so the nodes ask each other.
+
+// programs are those that have told this node how they stand.
+type programs struct {
+	mu        sync.Mutex // guards the rest
+	heard     map[runID]*heardProgram
+	byActor   map[string]int // how many of them
+	textBytes map[string]int // the sum of their textSize, by actor
+	swept     time.Time      // when those were forgotten that are gone
+}
+
+// A runID is one run of a program with a namespace. The actor is part of it, so nobody speaks for the program of somebody else.
+type runID struct{ ns, actor, id string }
+
+// A heardProgram is what a program has said last.
+type heardProgram struct {
+	programReport
+	Actor string    `json:"actor"` // whose API key it has
+	AgeMs int64     `json:"ageMs"` // since it said so; filled in for the node that asks
+	at    time.Time // when it said so
+	waits int       // its requests that wait now
+}
+
+// goneAfter is how long a program is remembered that has ceased to ask.
+const goneAfter = 15 * time.Second
+
+// reportTextBudget is how many bytes of names and reasons a node keeps in full for one actor.
+// Further reports are shortened rather than dropped, so that -wait still sees every program. With
+// the default Limits.MaxStreamsPerKey, one actor then fills about a quarter of what ask reads.
+const reportTextBudget = 512 << 10
+
+// shortNameBytes is the length to which a name is cut once reportTextBudget is used up.
+const shortNameBytes = 32
+
+func (s programReport) textSize() int { return len(s.Name) + len(s.Reason) }
+
+func (h *heardProgram) isGone() bool { return h.waits == 0 && time.Since(h.at) > goneAfter }
+
+// hear notes how a program stands, while its request waits. Whoever waits says with leave whether the client has gone away. What exceeds most programs of
+// one actor is not noted.
+func (p *programs) hear(ns, actor string, s programReport, most int) (leave func(isGone bool)) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.sweep()
+	id := runID{ns, actor, s.ID}
+	h := p.heard[id]
+	if h == nil {
+		if p.byActor[actor] >= most {
+			return func(bool) {}
+		}
+		h = &heardProgram{Actor: actor}
+		p.heard[id] = h
+		p.byActor[actor]++
+	}
+
+	now := time.Now()
+	if s.Since.IsZero() {
+		s.Since = now.UTC()
+		if h.State == s.State {
+			s.Since = h.Since
+		}
+	}
+	others := p.textBytes[actor] - h.textSize()
+	if others+s.textSize() > reportTextBudget {
+		s.Name, s.Reason = clip(s.Name, shortNameBytes), ""
+	}
+	p.textBytes[actor] = others + s.textSize()
+	h.programReport, h.at = s, now
+	h.waits++
+	return func(isGone bool) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		h.waits--
+		if isGone && h.waits == 0 {
+			p.forget(id)
+		}
+	}
+}
+
+// sweep forgets now and then the programs that are gone. mu is held.
+func (p *programs) sweep() {
+	if p.heard == nil {
+		p.heard, p.byActor = map[runID]*heardProgram{}, map[string]int{}
+		p.textBytes = map[string]int{}
+	}
+	if time.Since(p.swept) < goneAfter {
+		return
+	}
+	p.swept = time.Now()
+	for id, h := range p.heard {
+		if h.isGone() {
+			p.forget(id)
+		}
+	}
+}
+
+// forget removes a program. mu is held.
+func (p *programs) forget(id runID) {
+	p.textBytes[id.actor] -= p.heard[id].textSize()
+	delete(p.heard, id)
+	p.byActor[id.actor]--
+	if p.byActor[id.actor] == 0 {
+		delete(p.byActor, id.actor)
+		delete(p.textBytes, id.actor)
+	}
+}
+
+// with returns the programs that run with a namespace.
+func (p *programs) with(ns string) []heardProgram {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	found := []heardProgram{}
+	for id, h := range p.heard {
+		if id.ns == ns && !h.isGone() {
+			said := *h
+			said.AgeMs = time.Since(h.at).Milliseconds()
+			found = append(found, said)
+		}
+	}
+	return found
+}
+
+// answerPrograms answers which programs run with a namespace and wait at this node.
+func (n *raftNode) answerPrograms(_ context.Context, q url.Values) (any, error) {
+	return n.programs.with(q.Get("namespace")), nil
+}
+
+// programsWith returns the programs that run with a namespace, as all nodes know them that answer. Of a program that has gone to another node, the newest
+// word counts. unread lists the nodes whose programs could not be read.
+func (n *raftNode) programsWith(ctx context.Context, ns string) (all []heardProgram, unread []string) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	var mu sync.Mutex // guards newest and unread
+	newest := map[runID]heardProgram{}
+	add := func(found []heardProgram) {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, h := range found {
+			id := runID{ns, h.Actor, h.ID}
+			if other, ok := newest[id]; !ok || h.AgeMs < other.AgeMs {
+				newest[id] = h
+			}
+		}
+	}
+
+	var wg sync.WaitGroup
+	for _, m := range n.members() {
+		if m.Id == n.id {
+			continue
+		}
+		wg.Go(func() {
+			var found []heardProgram
+			err := ask(ctx, n.network.asks.Load(), m.Id, "/programs?namespace="+url.QueryEscape(ns), &found)
+			switch {
+			case err == nil:
+				add(found)
+			case !errors.Is(err, errUnknownQuestion): // an older node keeps no list
+				mu.Lock()
+				defer mu.Unlock()
+				unread = append(unread, m.Id)
+			}
+		})
+	}
+	add(n.programs.with(ns))
+	wg.Wait()
+
+	for _, h := range newest {
+		all = append(all, h)
+	}
+	slices.Sort(unread)
+	return all, unread
+}
+
+// The programs that run with a namespace: each says with the requests that it waits with how it stands, and readers may list them. Nothing follows from
+// what a program says, because anybody may say it who may read.
+
+// hearProgram notes what a request that waits says of its program. none is what the client has already.
+func (s *server) hearProgram(c *call, none *tags) (leave func(isGone bool), err error) {
+	header := c.r.Header["Confman-Running"]
+	if header == nil {
+		return func(bool) {}, nil
+	}
+	said, err := parseProgramReport(strings.Join(header, ","))
+	if err != nil {
+		return nil, err
+	}
+
+	if said.Seen == 0 && none != nil && len(none.Revisions) > 0 {
+		said.Seen = slices.Max(none.Revisions)
+	}
+	said.Seen = max(said.Seen, said.Revision)
+	return s.node.programs.hear(c.ns, c.who.principal, said, s.cfg.Limits.MaxStreamsPerKey), nil
+}
+
+// maxProgramReport is how long the header Confman-Running may be.
+const maxProgramReport = 4096
+
+// parseProgramReport reads the header Confman-Running. Members that a newer program adds are passed over.
+func parseProgramReport(text string) (s programReport, err error) {
+	isOther := func(r rune) bool { return r < ' ' || r > '~' }
+	if len(text) > maxProgramReport || strings.ContainsFunc(text, isOther) {
+		return s, errBadRequest.because("Confman-Running must be one JSON object in ASCII, with at most %d bytes", maxProgramReport)
+	}
+	if err := json.Unmarshal([]byte(text), &s); err != nil {
+		return s, errBadRequest.quoting("Confman-Running: %s", explain(err, []byte(text)))
+	}
+
+	switch {
+	case !isID(s.ID, 64):
+		return s, errBadRequest.because("Confman-Running: id must be 1 to 64 letters, digits, dots, hyphens and underscores")
+	case !slices.Contains(states, s.State):
+		return s, errBadRequest.because("Confman-Running: state must be one of %s", strings.Join(states, ", "))
+	case s.Name == "" || len(s.Name) > 200 || len(s.Reason) > 1000:
+		return s, errBadRequest.because("Confman-Running: name must have 1 to 200 bytes, and reason at most 1000")
+	case strings.ContainsFunc(s.Name+s.Reason, unicode.IsControl):
+		return s, errBadRequest.because("Confman-Running: name and reason must not hold control characters")
+	}
+	s.Since = s.Since.UTC()
+	if s.Until != nil {
+		until := s.Until.UTC()
+		s.Until = &until
+	}
+	// One time that JSON cannot encode would make the node's whole list unreadable.
+	isOutOfRange := func(t time.Time) bool { return t.Year() < 0 || t.Year() > 9999 }
+	if isOutOfRange(s.Since) || s.Until != nil && isOutOfRange(*s.Until) {
+		return s, errBadRequest.because("Confman-Running: since and until must be in the years 0 to 9999 (UTC)")
+	}
+	return s, nil
+}
+
+// listPrograms answers which programs run with a namespace, those with the oldest revision first.
+func (s *server) listPrograms(c *call) error {
+	p, err := c.page('p', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+
+	c.untimed = true // for nodes that do not answer
+	all, unread := s.node.programsWith(c.r.Context(), c.ns)
+	p.also.UnreadNodes = unread
+	place := func(h heardProgram) string { return fmt.Sprintf("%020d %s %s %s", h.Revision, h.Name, h.Actor, h.ID) }
+	slices.SortFunc(all, func(a, b heardProgram) int { return cmp.Compare(place(a), place(b)) })
+
+	return s.sendPage(c, age, p, func(v *view) error {
+		n, err := v.namespace(c.ns)
+		if err != nil {
+			return err
+		}
+		if !n.there() && len(all) == 0 {
+			return errNotFound.because("there is no namespace %s", c.ns)
+		}
+		for _, h := range all {
+			if place(h) < p.from {
+				continue
+			}
+			item, err := json.Marshal(struct {
+				programReport
+				Actor string `json:"actor"`
+			}{h.programReport, h.Actor})
+			if err != nil {
+				return err
+			}
+			if !p.add(place(h), item) {
+				return nil
+			}
+		}
+		return nil
+	})
+}

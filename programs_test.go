@@ -1,0 +1,453 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// programsOf returns what a node lists as the programs that run with a namespace.
+func (n *node) programsOf(tb testing.TB, ns string) (found []runningProgram) {
+	tb.Helper()
+	a := n.ask(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
+	var page struct{ Items []runningProgram }
+	if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
+		tb.Fatalf("programs of %s: %v (%v)", ns, a, err)
+	}
+	return page.Items
+}
+
+// TestPrograms: what a program says at one node, all nodes list. Nobody speaks for the program of somebody else, and what is no report is refused.
+func TestPrograms(t *testing.T) {
+	t.Parallel()
+	c, ns := common(t), "programs"
+	n := c.nodes[0]
+	n.put(t, ns, "k", "u") // so that revision 1 is an older one
+	n.put(t, ns, "k", "v")
+	revision := n.newest(t, ns).Revision
+	say := func(n *node, key, report string, headers ...string) *answer {
+		return answered(t, "GET", n.url+"/api/v1/config/"+ns+"?map&wait=1ms", key, "", append(headers, "Confman-Running", report)...)
+	}
+
+	// Nodes forget a program that says nothing for a while, and leave out what another one does not tell them at once.
+	awaits := func(n *node, report func(), ok func(found []runningProgram) bool) (found []runningProgram) {
+		t.Helper()
+		until(t, patience, func() error {
+			report()
+			if found = n.programsOf(t, ns); !ok(found) {
+				return fmt.Errorf("%s lists %+v", n.id, found)
+			}
+			return nil
+		})
+		return found
+	}
+
+	tag := fmt.Sprintf(`"%d"`, revision)
+	fails := func() {
+		say(n, readerKey, `{"id":"one","revision":1,"state":"failed","name":"sh@b\u00fcro","reason":"exit status 3","later":"unknown"}`, "If-None-Match", tag)
+	}
+	both := func() {
+		say(n, adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"running","name":"api@srv3"}`, revision))
+		fails()
+	}
+	n.ask(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "") // an older client
+	for _, n := range c.nodes {
+		found := awaits(n, both, func(found []runningProgram) bool { return len(found) == 2 })
+		failed, runs := found[0], found[1] // the oldest revision comes first
+		if runs.Name != "api@srv3" || runs.State != "running" || runs.Revision != revision || runs.Seen != revision || runs.Actor != "ops@test" {
+			t.Errorf("%s lists %+v", n.id, runs)
+		}
+		if failed.Name != "sh@büro" || failed.Reason != "exit status 3" || failed.Seen != revision || failed.Actor == runs.Actor {
+			t.Errorf("%s lists %+v", n.id, failed)
+		}
+	}
+
+	// A program that goes to another node is there once, as it says last.
+	moves := func() {
+		say(c.nodes[1], adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"next-start","name":"api@srv3"}`, revision))
+		fails()
+	}
+	for _, n := range c.nodes {
+		awaits(n, moves, func(found []runningProgram) bool { return len(found) == 2 && found[1].State == "next-start" })
+	}
+
+	for report, why := range map[string]string{
+		"":                                       "ends early",
+		"running":                                "not JSON",
+		`{"id":"one"}`:                           "state must be one of",
+		`{"id":"a b"}`:                           "id must be",
+		`{"id":1}`:                               "wrong kind of value",
+		`{"id":"a","state":"gone"}`:              "state must be one of running",
+		`{"id":"a","state":"running","name":""}`: "name must have",
+		`{"id":"a","state":"running","name":"a","until":"9999-12-31T23:59:59-01:00"}`: "years 0 to 9999",
+		`{"id":"a","state":"running","name":"a","since":"0000-01-01T00:00:00+01:00"}`: "years 0 to 9999",
+		`{"id":"a","state":"running","name":"a\u001b[2J"}`:                            "control characters",
+		`{"id":"a","state":"running","name":"b` + "\u00fc" + `ro"}`:                   "in ASCII",
+		`{"id":"a","state":"running","name":"` + strings.Repeat("a", 4096) + `"}`:     "at most 4096 bytes",
+	} {
+		if a := say(n, adminKey, report); a.status != http.StatusBadRequest || !strings.Contains(string(a.body), why) {
+			t.Errorf("the report %.60q: %v; want a 400 with %q", report, a, why)
+		}
+	}
+}
+
+// TestProgramsGone: a program stays in the list while it waits, however long, and for 15 s after its last question. One API key's owner cannot fill a node.
+func TestProgramsGone(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("app", "k", "v"))
+		s := newReader(w)
+		s.cfg.Limits.MaxStreamsPerKey = 2
+		now := time.Now()
+		s.node.fresh.since.Store(&now)
+		report := func(id string) string {
+			return fmt.Sprintf(`{"id":%q,"revision":1,"state":"running","name":"api@srv3"}`, id)
+		}
+		wait := func(id, d string) *listener {
+			return newListener(s, keyPath("app", "k")+"?stale&wait="+d, "If-None-Match", `"1"`, "Confman-Running", report(id))
+		}
+
+		long := wait("long", "5m")
+		short := wait("short", "1s")
+		<-short.ended
+		<-wait("third", "1s").ended
+		for _, step := range []struct {
+			after time.Duration
+			want  int
+		}{{13 * time.Second, 2}, {time.Second, 1}, {4 * time.Minute, 1}} {
+			time.Sleep(step.after)
+			if found := s.node.programs.with("app"); len(found) != step.want {
+				t.Errorf("after %v more: %d programs, want %d: %+v", step.after, len(found), step.want, found)
+			}
+		}
+		long.stop()
+		<-long.ended
+		if found := s.node.programs.with("app"); len(found) != 0 {
+			t.Errorf("the last one has gone, and there is %+v", found)
+		}
+
+		// Their places are free again.
+		<-wait("fourth", "1s").ended
+		if found := s.node.programs.with("app"); len(found) != 1 || found[0].ID != "fourth" {
+			t.Errorf("a later program is not noted: %+v", found)
+		}
+	})
+}
+
+// TestProgramsBounded checks that the longest reports of one API key leave the node's list well
+// below the 16 MiB that a peer reads, and affect no other API key.
+func TestProgramsBounded(t *testing.T) {
+	t.Parallel()
+	var p programs
+	most := defaults().Limits.MaxStreamsPerKey
+	long := programReport{State: stateFailed, Name: strings.Repeat(`"`, 200), Reason: strings.Repeat(`"`, 1000)}
+	var leaves []func(bool)
+	for i := range most {
+		id := fmt.Sprintf("%064d", i)
+		// A report may also grow after it was admitted.
+		leaves = append(leaves, p.hear("app", "greedy", programReport{ID: id, Name: "a"}, most))
+		long.ID = id
+		leaves = append(leaves, p.hear("app", "greedy", long, most))
+	}
+	all := p.with("app")
+	if b, err := json.Marshal(all); err != nil || len(b) > 4<<20 || len(all) != most {
+		t.Errorf("%d programs take %d bytes (%v), want %d in at most 4 MiB", len(all), len(b), err, most)
+	}
+
+	isKeptWhole := func(ns, actor string) bool {
+		p.hear(ns, actor, long, most)
+		return p.with(ns)[0].Reason == long.Reason
+	}
+	if !isKeptWhole("other", "modest") {
+		t.Error("the report of another API key was shortened")
+	}
+	for _, leave := range leaves[2:] {
+		leave(true)
+	}
+	if !isKeptWhole("later", "greedy") {
+		t.Error("programs that are gone still count against the budget")
+	}
+}
+
+// awaitPrograms waits until confman programs prints what fits. Some states take 10 s, so it leaves the processor to other tests meanwhile.
+func (s *shell) awaitPrograms(ns, want string) {
+	s.tb.Helper()
+	until(s.tb, patience, func() error {
+		if _, out, log := s.call("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
+			time.Sleep(250 * time.Millisecond)
+			return fmt.Errorf("confman programs prints %q and %q, want %s", out, log, want)
+		}
+		return nil
+	})
+}
+
+// TestProgramsRun: confman run tells how its program stands, and confman programs lists it.
+func TestProgramsRun(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	c := common(t)
+	n, ns := c.nodes[0], "programs-run"
+	s := newShell(t, adminKey, c.nodes...)
+	s.fails(1, "there is no namespace programs-run", "programs", ns)
+	n.put(t, ns, "LEVEL", "1")
+	first := n.newest(t, ns).Revision
+	v := s.newService(ns, "--", "sh", "-c", noting)
+	state := "starting"
+	if answersLate { // it is so for ten seconds
+		state = "(?:starting|running)"
+	}
+	s.awaitPrograms(ns, fmt.Sprintf(`(?m)^sh@\S+ +%s@%d +%s +\d+ s ago +ops@test$`, ns, first, state))
+
+	n.put(t, ns, "LEVEL", "bad")
+	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +failed: exit status 3 `, ns, first))
+	n.put(t, ns, "LEVEL", "2")
+	n.put(t, ns, "AGE_RECIPIENTS", "") // which no program gets
+	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.newest(t, ns).Revision))
+	v.end(7)
+}
+
+// TestWaitRevert: three replicas run, each at a node of its own, and one of them does not like a change. The command names it, and the change is taken back.
+// A shell that somebody has open disturbs nobody.
+func TestWaitRevert(t *testing.T) {
+	notShort(t)
+	t.Parallel()
+	c, ns := common(t), "wait-revert"
+	s := newShell(t, adminKey, c.nodes...)
+	c.nodes[0].put(t, ns, "DB_POOL", "10")
+
+	var replicas []*service
+	for i, name := range []string{"one", "two", "three"} {
+		script := filepath.Join(s.dir, name)
+		text := `#!/bin/sh
+[ "$DB_POOL" = many ] && [ "${0##*/}" = two ] && exit 3
+echo "$DB_POOL" >>notes
+trap 'kill $!; exit 7' TERM
+sleep 600 & wait`
+		if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		own := newShell(t, adminKey, c.nodes[i])
+		replicas = append(replicas, own.newService(ns, "--", script))
+	}
+	w := s.newTypist("confman run " + ns)
+	w.keys("$RUN bash --norc\n")
+	s.awaitPrograms(ns, `(?s)(running.*){3}`)
+	s.awaitPrograms(ns, `bash@\S+ .* next-start`)
+
+	no := func(printed string) string {
+		if strings.Contains(printed, "[y/N]") {
+			return "n\n"
+		}
+		return ""
+	}
+	until(t, patience, func() error { // a node that does not answer at once is left out
+		if _, said := s.terminal(no, "rm", ns); !regexp.MustCompile(`starts again: one@\S+, three@\S+, two@\S+; at its next start: bash@`).MatchString(said) {
+			return fmt.Errorf("on a terminal the change says %q", said)
+		}
+		code, out, log := s.call("", "set", ns, "DB_POOL=10", "-wait", "1m")
+		if code != 0 || !regexp.MustCompile(`^nothing to change\n3 of 3 programs run with it; at its next start: bash@\S+\n$`).MatchString(out) {
+			return fmt.Errorf("what has changed nothing says how the programs stand: %d, %q, %q", code, out, log)
+		}
+		return nil
+	})
+
+	s = newShell(t, adminKey, c.nodes[1]) // which knows of the one that fails by itself
+	code, out, log := s.call("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
+	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; the change was taken back as revision \d+\n$`).MatchString(log) {
+		t.Errorf("a change that one does not like: %d, %q, %q", code, out, log)
+	}
+	if now := s.ok("get", ns, "DB_POOL"); now != "10" {
+		t.Errorf("DB_POOL is %q afterwards", now)
+	}
+	if all := replicas[1].noted(); strings.Join(all, " ") != "10 10" {
+		t.Errorf("the one that failed was started with %q", all)
+	}
+}
+
+// TestTally: a program that is gone since a change has not taken it, unless another one of its kind has come.
+func TestTally(t *testing.T) {
+	t.Parallel()
+	program := func(id, name, state string, seen uint64) runningProgram {
+		return runningProgram{programReport: programReport{ID: id, Name: name, State: state, Seen: seen}}
+	}
+	before := []runningProgram{program("a", "api@srv3", stateRunning, 1), program("b", "api@srv4", stateRunning, 1), program("c", "bash@ana-mac", stateNextStart, 1)}
+	now := []runningProgram{program("d", "api@srv5", stateRunning, 2), program("e", "web@srv4", stateRunning, 2)}
+	if said := newTally(now, before, 2).failure(); said != "2 of 3 programs run with it; gone: api@srv4" {
+		t.Errorf("one is gone, and another one has moved: %q", said)
+	}
+	now = append(now, program("b", "api@srv4", stateFailed, 1))
+	if found := newTally(now, before, 2); found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs run with it; not yet: api@srv4" {
+		t.Errorf("a program that has failed with an earlier change has not heard of this one yet: %+v", found)
+	}
+	now[2].Revision, now[2].Seen = 2, 3
+	if found := newTally(now, before, 2); len(found.running) != 3 || found.failure() != "" {
+		t.Errorf("a program that has failed with a later change runs with this one: %+v", found)
+	}
+}
+
+// TestWaitTurn: what the rest waits for is no failure, and neither is a namespace with which no program runs.
+func TestWaitTurn(t *testing.T) {
+	t.Parallel()
+	c, ns := common(t), "wait-turn"
+	s := newShell(t, adminKey, c.nodes...)
+	n := c.nodes[0]
+	n.put(t, ns, "LEVEL", "1")
+	if out := s.ok("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no program is known that runs with "+ns) {
+		t.Errorf("without a program: %q", out)
+	}
+
+	until := time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
+	report := fmt.Sprintf(`{"id":"a","revision":1,"seen":1000000,"state":"waiting","name":"api@srv3","until":%q}`, until)
+	there := newPending(t, n)
+	there.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
+	s.awaitPrograms(ns, "api@srv3 .* waiting until")
+	if out := s.ok("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs run with it; api@srv3 is waiting until ") {
+		t.Errorf("a program waits for its turn: %q", out)
+	}
+
+	say := func(report string) {
+		n.ask(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
+	}
+	say(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
+	s.fails2(t, 1, "0 of 1 programs run with it; not yet: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
+	say(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
+	s.fails2(t, 1, "api@srv3 failed: exit status 3; a program that fails goes on with the settings from before", "set", ns, "LEVEL=5", "-wait", "1m")
+	if _, said := s.terminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(said, "starts again: api@srv3") {
+		t.Errorf("on a terminal: %q", said)
+	}
+
+	s.fails(2, "write a time such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
+	s.fails(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
+}
+
+// TestWaitUnreadNode checks that -wait fails, and names the node, while a node's programs are
+// unknown. The change itself is applied.
+func TestWaitUnreadNode(t *testing.T) {
+	t.Parallel()
+	c, ns := startCluster(t, 3), "wait-unread"
+	leader := c.leader()
+	leader.put(t, ns, "LEVEL", "1")
+	down := c.nodes[0]
+	if down == leader {
+		down = c.nodes[1]
+	}
+	down.stop()
+
+	s := newShell(t, adminKey, leader)
+	s.fails2(t, 1, down.id, "set", ns, "LEVEL=2", "-wait", "1s")
+	if got := s.ok("get", ns, "LEVEL"); got != "2" {
+		t.Errorf("LEVEL = %q, want 2", got)
+	}
+	if code, _, log := s.call("", "programs", ns); code != 0 || !strings.Contains(log, down.id) {
+		t.Errorf("programs: exit status %d, %q; want 0 and a warning about %s", code, log, down.id)
+	}
+
+	down.start()
+	s.ok("set", ns, "LEVEL=3", "-wait", "5m")
+}
+
+// TestDurationFlags checks that every duration flag accepts the units that -revert accepts.
+func TestDurationFlags(t *testing.T) {
+	t.Parallel()
+	const day = 24 * time.Hour
+	for text, want := range map[string]time.Duration{
+		"1d": day, "1d12h": 36 * time.Hour, "2 Weeks": 14 * day, "5min": 5 * time.Minute,
+		"500ms": 500 * time.Millisecond, "1.5s": 1500 * time.Millisecond,
+		"soon": 0, "1": 0, "": 0, "-1d": 0, "999999999d": 0, // invalid
+	} {
+		set, run := newCLI("set"), newCLI("run")
+		for _, f := range []struct {
+			c    *cli
+			name string
+			got  *time.Duration
+		}{{set, "wait", &set.wait}, {run, "splay", &run.options.splay}, {run, "kill", &run.options.kill}} {
+			err := f.c.flags.Set(f.name, text)
+			if (err != nil) != (want == 0) || err == nil && *f.got != want {
+				t.Errorf("-%s %q = %v, %v; want %v", f.name, text, *f.got, err, want)
+			}
+		}
+	}
+}
+
+// A transportFunc answers requests within this process.
+type transportFunc func(*http.Request) (*http.Response, error)
+
+func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// TestWaitAway: -wait waits for a node that does not have the change yet, and asks on while none answers. A node that starts again does not know its programs
+// at once, and they are not gone.
+func TestWaitAway(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		s, c, back := newReader(w), newCLI("set"), time.Now()
+		c.wait, c.urls, c.key = time.Minute, []string{"http://node1"}, adminKey
+		c.http = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
+			if time.Now().Before(back) {
+				return nil, syscall.ECONNREFUSED
+			}
+			rec, asked := httptest.NewRecorder(), requestOf(r.Context(), r.URL.RequestURI())
+			asked.Header = r.Header
+			s.ServeHTTP(rec, asked)
+			resp := rec.Result()
+			resp.Request = r
+			return resp, nil
+		})}
+
+		time.AfterFunc(3*time.Second, func() { w.apply(set("new", "A", "1")) })
+		if found, err := c.awaitPrograms("new", 1, nil); err != nil || found.failure() != "" {
+			t.Errorf("the node gets a new namespace later: %+v, %v", found, err)
+		}
+
+		p := runningProgram{programReport{ID: "a", Name: "api@srv3", State: stateRunning, Revision: 1, Seen: 1}, "ops@test"}
+		before := []runningProgram{p}
+		w.apply(set("new", "A", "2"))
+		back = time.Now().Add(10 * time.Second)
+		time.AfterFunc(12*time.Second, func() {
+			p.Revision, p.Seen = 2, 2
+			s.node.programs.hear("new", p.Actor, p.programReport, 1)
+		})
+		if found, err := c.awaitPrograms("new", 2, before); err != nil || found.failure() != "" || len(found.running) != 1 {
+			t.Errorf("the node starts again: %+v, %v", found, err)
+		}
+
+		back = time.Now().Add(time.Hour)
+		if found, err := c.awaitPrograms("new", 2, before); !errors.Is(err, errUnreached) {
+			t.Errorf("the node stays away: %+v, %v", found, err)
+		}
+	})
+}
+
+// TestWaitOlderNode: a node with an older program does not know how programs stand. They follow their settings there all the same, and the others list theirs.
+func TestWaitOlderNode(t *testing.T) {
+	t.Parallel()
+	exe := older(t)
+	c, ns := newCluster(t, 3, quick), "wait-older"
+	c.expects = []string{"node=node3"} // what raft logged then is not looked at
+	old := c.nodes[2]
+	old.exe = exe
+	c.start()
+	old.put(t, ns, "LEVEL", "1")
+
+	s, there := newShell(t, adminKey, c.nodes[0]), newShell(t, adminKey, old)
+	s.newService(ns, "--", "sh", "-c", noting)
+	follows := there.newService(ns, "--", "sh", "-c", noting)
+	s.awaitPrograms(ns, `sh@\S+ .* running`)
+	if out := s.ok("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs run with it\n") {
+		t.Errorf("beside an older node: %q", out)
+	}
+	follows.awaitNote("2")
+	there.fails2(t, 1, "how the programs stand is not known", "set", ns, "LEVEL=3", "-wait", "1m")
+	follows.awaitNote("3")
+}

@@ -1,0 +1,602 @@
+// How old the answer to a read may be: usually at most MaxStaleness, with ?stale any age, with ?consistent not older than the request. A read of the
+// past, as in web@-10m, finds its revision here.
+
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
+)
+
+// A readForm says how old the answer to a read may be.
+type readForm int
+
+const (
+	plainRead      readForm = iota // at most MaxStaleness, when the answer goes out
+	staleRead                      // of any age
+	consistentRead                 // not older than the request
+)
+
+// A stateAge says how old the state can be from which a request is answered.
+type stateAge struct {
+	form readForm
+	asOf *time.Time // the state has all that was acknowledged before; nil if that is unknown
+}
+
+// ms is an upper bound on the age now, in milliseconds; -1 if there is none.
+func (a stateAge) ms() int64 {
+	if a.form == consistentRead {
+		return 0
+	}
+	return stalenessMs(a.asOf)
+}
+
+// A read is what a request asks of the state.
+type read struct {
+	cond condition
+	rev  uint64 // what the path's reference means
+	age  stateAge
+}
+
+// beginRead reads what a request asks for, and waits until the state is as fresh as that needs.
+func (s *server) beginRead(c *call) (r read, err error) {
+	r.cond, err = conditionOf(c.r)
+	if err != nil {
+		return r, err
+	}
+	r.age, err = s.awaitFreshness(c)
+	if err != nil {
+		return r, err
+	}
+	r.rev, err = s.resolve(c, c.ref)
+	return r, err
+}
+
+// awaitFreshness waits until what the store holds is as fresh as a read asks for: at most MaxStaleness old, or as
+// ?consistent, ?stale and Confman-Min-Revision say.
+func (s *server) awaitFreshness(c *call) (stateAge, error) {
+	form := plainRead
+	if c.q.Has("stale") {
+		form = staleRead
+	}
+	if c.q.Has("consistent") {
+		form = consistentRead
+	}
+	a, err := s.awaitForm(c, form)
+	if err != nil {
+		return a, err
+	}
+	return a, c.showAge(a)
+}
+
+// awaitForm is awaitFreshness for a given form, and says nothing in the answer.
+func (s *server) awaitForm(c *call, form readForm) (stateAge, error) {
+	need, err := c.minRevision()
+	if err != nil {
+		return stateAge{}, err
+	}
+	if form == consistentRead {
+		if err := s.awaitNewest(c, confirmed); err != nil {
+			return stateAge{}, err
+		}
+	}
+	if s.store.at().Revision < need {
+		ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
+		defer cancel()
+		if err := s.awaitRevision(ctx, need); err != nil {
+			return stateAge{}, err
+		}
+	}
+
+	// Taken before a view begins: what is learned later is not of what it sees.
+	a := stateAge{form, s.node.fresh.since.Load()}
+	c.sawRevision(s.store.at().Revision)
+	return a, nil
+}
+
+// look reads the state by f for an answer, and says there how old that can be. That something is not there, or is still the same, is an answer too. If the
+// state has grown older than promised meanwhile, for example because the process was paused, there is no answer.
+func (s *server) look(c *call, a stateAge, f func(*view) error) error {
+	err := s.store.view(f)
+	isFault := err != nil && err != errNotModified && problemOf(err).kind == errInternal
+	if isFault {
+		return err
+	}
+	if tooOld := c.showAge(a); tooOld != nil {
+		return tooOld
+	}
+	return err
+}
+
+// showAge says in the answer how old it can be. It refuses a plain read of a state that is older than promised.
+func (c *call) showAge(a stateAge) error {
+	ms, most := a.ms(), int64(c.s.cfg.Cluster.MaxStaleness)
+	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
+	isProved := 0 <= ms && ms <= most
+	if a.form != plainRead || isProved {
+		return nil
+	}
+	return errStaleRead.because("this node cannot show that it is at most %d ms behind; perhaps it reaches no leader that a majority follows. Read from another node, or with ?stale", most)
+}
+
+// minRevision reads Confman-Min-Revision, which is 0 if it is missing.
+func (c *call) minRevision() (uint64, error) {
+	said := c.r.Header["Confman-Min-Revision"]
+	if said == nil {
+		return 0, nil
+	}
+	rev, err := strconv.ParseUint(said[0], 10, 64)
+	if err != nil || len(said) > 1 {
+		return 0, errBadRequest.because("Confman-Min-Revision must be one whole number")
+	}
+	return rev, nil
+}
+
+// awaitNewest waits until this node has applied all that is confirmed now, or with settle all that is settled.
+func (s *server) awaitNewest(c *call, settle bool) error {
+	ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
+	defer cancel()
+	rev, err := s.node.leaderRevision(ctx, settle)
+	if err != nil {
+		return err
+	}
+	return s.awaitRevision(ctx, rev)
+}
+
+// awaitSeen waits, for at most d, until this node has applied a revision that a client has seen, perhaps at another
+// node. The error is errBeyond if the leader does not have it either.
+func (s *server) awaitSeen(c *call, rev uint64, d time.Duration) error {
+	if s.store.at().Revision >= rev {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(c.r.Context(), min(d, s.cfg.requestTimeout()))
+	defer cancel()
+	newest, err := s.node.leaderRevision(ctx, confirmed)
+	if err != nil {
+		return err
+	}
+	if rev > newest {
+		return errBeyond
+	}
+	return s.awaitRevision(ctx, rev)
+}
+
+// errBeyond says that a client has seen a revision that this cluster has not made.
+var errBeyond = errors.New("a revision to come")
+
+// awaitRevision waits until this node has applied a revision.
+func (s *server) awaitRevision(ctx context.Context, rev uint64) error {
+	if s.store.waitFor(ctx, rev) {
+		return nil
+	}
+	return errBehind.because("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, s.store.at().Revision)
+}
+
+// resolve returns the revision that a reference means. If the reference names a moment, the answer's Confman-At says
+// which revision that is.
+func (s *server) resolve(c *call, ref reference) (uint64, error) {
+	if ref.when == "" {
+		return present, nil
+	}
+	rev, err := s.revisionOf(c, ref.when)
+	if err != nil {
+		return 0, err
+	}
+	c.w.Header()["Confman-At"] = []string{strconv.FormatUint(rev, 10)}
+	c.sawRevision(rev)
+	return rev, nil
+}
+
+// revisionOf returns the revision that a moment means, once this node's state has come that far.
+func (s *server) revisionOf(c *call, when string) (uint64, error) {
+	rev, t, err := parseWhen(when, c.began())
+	if err != nil {
+		return 0, err
+	}
+	if t != nil {
+		return s.revisionAt(c, *t)
+	}
+
+	err = s.awaitSeen(c, rev, maxWait)
+	if err == errBeyond {
+		return 0, errBadRequest.because("revision %d is still to come; the newest is %d", rev, s.store.at().Revision)
+	}
+	if err != nil {
+		return 0, err
+	}
+	return rev, s.store.view(func(v *view) error { return v.checkMade(rev) })
+}
+
+// revisionAt returns the newest revision at a time, once this node knows all changes up to then.
+func (s *server) revisionAt(c *call, t time.Time) (rev uint64, err error) {
+	now := time.Now()
+	// The leader sets the times, and its clock may be ahead of this node's.
+	newest := time.Unix(0, s.store.at().Time)
+	if t.After(now) && t.After(newest) {
+		return 0, errBadRequest.because("%s is still to come; leave the moment out for the present", t.UTC().Format(time.RFC3339))
+	}
+
+	// From then on no write of that time is on its way any more.
+	quiet := t.Add(s.cfg.requestTimeout())
+	freshAsOf := s.node.fresh.since.Load()
+	knowsAll := freshAsOf != nil && !freshAsOf.Before(quiet)
+	if !knowsAll && !c.q.Has("stale") {
+		settle := now.Before(quiet)
+		if err := s.awaitNewest(c, settle); err != nil {
+			return 0, err
+		}
+	}
+
+	err = s.store.view(func(v *view) error {
+		rev, err = v.revisionAt(t)
+		if err != nil {
+			return err
+		}
+		return v.checkClockAfter(rev, now)
+	})
+	return rev, err
+}
+
+// checkClockAfter refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
+// so nobody knows which of them came before the moment. rev is the newest revision at the moment.
+func (v *view) checkClockAfter(rev uint64, now time.Time) error {
+	pos, err := v.position()
+	if err != nil {
+		return err
+	}
+	ahead := now.Add(time.Minute).UnixNano()
+	if pos.Time <= ahead {
+		return nil
+	}
+	for next, err := range v.after(endOf(rev)) {
+		if err != nil {
+			return err
+		}
+		dated := next.member("timestamp")
+		if dated <= stamp(ahead) {
+			return nil
+		}
+		return errGone.because("the next change is dated %s, because a clock was wrong; name a revision instead of a time", dated)
+	}
+	return nil
+}
+
+// other reads the reference in a query parameter, which the caller must be allowed to read.
+func (c *call) other(param string) (reference, error) {
+	ref, err := parseReference(c.q.Get(param))
+	if err != nil {
+		return ref, err
+	}
+	if !c.who.may(reader, ref.ns) {
+		return ref, errForbidden.because("this key is limited to other namespaces than %s; use another key", ref.ns)
+	}
+	return ref, nil
+}
+
+// readNamespace finds the namespace of a read, decides the read's condition and sets the ETag: the revision of
+// the last change, with ?prefix that of the last change of a key under it.
+//
+// The ETag of a past state is its revision, for it never changes.
+func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, error) {
+	n, err := v.namespace(c.ns)
+	if err != nil {
+		return nil, err
+	}
+	if c.ref.when != "" {
+		if n == nil {
+			return nil, v.checkExisted(c.ns)
+		}
+		c.setETag(rev)
+		return n, cond.checkRead(&current{Revision: rev})
+	}
+
+	if !n.there() {
+		return nil, cond.checkMissing(errNotFound.because("there is no namespace %s", c.ns))
+	}
+	changed := n.Revision
+	if prefix := c.q.Get("prefix"); prefix != "" {
+		changed, err = v.changed(c.ns, prefix)
+		if err != nil {
+			return nil, err
+		}
+	}
+	c.setETag(changed)
+	if !cond.given() {
+		return n, nil
+	}
+	current, err := v.currentAt(changed)
+	if err != nil {
+		return nil, err
+	}
+	return n, cond.checkRead(current)
+}
+
+// checkRead decides the condition of a read. current is what is there. The error is errNotModified or a 412.
+func (cond *condition) checkRead(current *current) error {
+	if cond.Match != nil && !cond.Match.match(current) {
+		return preconditionFailed(current, fmt.Sprintf("it is at revision %d", current.Revision))
+	}
+	if cond.None != nil && cond.None.match(current) {
+		return errNotModified
+	}
+	return nil
+}
+
+// checkMissing decides the condition of a read that finds nothing. err says so, or what has failed.
+func (cond *condition) checkMissing(err error) error {
+	if cond.Match != nil && errors.Is(err, errNotFound) {
+		return preconditionFailed(nil, problemOf(err).detail)
+	}
+	return err
+}
+
+// Long lists are answered in pages: ?limit says how many items, and ?cursor where the next page begins.
+
+// A page is an answer that lists items.
+type page struct {
+	kind     byte // of the list, so that no cursor is used for another one
+	began    time.Time
+	from     string // the name of the first item; empty for the list's first page
+	limit, n int
+	size     int  // in bytes, at which it ends early
+	plain    bool // a line for each item, not JSON
+	also     extras
+	buf      []byte
+	next     string // cursor of the next page; empty at the end
+}
+
+// page reads ?limit and ?cursor.
+func (c *call) page(kind byte, usual, most uint64) (*page, error) {
+	limit, err := c.number("limit", usual)
+	if err != nil {
+		return nil, err
+	}
+	if limit < 1 || limit > most {
+		return nil, errBadRequest.because("limit must be 1 to %d", most)
+	}
+	p := &page{kind: kind, began: c.start, limit: int(limit), size: maxPage}
+	if v := c.q.Get("cursor"); v != "" {
+		cur, err := parseCursor(v)
+		if err != nil {
+			return nil, err
+		}
+		if cur.kind != kind {
+			return nil, errCursor
+		}
+		p.began, p.from = cur.began, cur.name
+	}
+	return p, nil
+}
+
+// maxPage is the usual size of a page.
+const maxPage = 8 << 20
+
+// add appends an item. It returns false if the page is full, and the next one then begins with this item.
+func (p *page) add(name string, item []byte) bool {
+	if p.n == p.limit || len(p.buf) >= p.size {
+		p.endBefore(name)
+		return false
+	}
+	if p.n > 0 && !p.plain {
+		p.buf = append(p.buf, ',')
+	}
+	p.n++
+	p.buf = append(p.buf, item...)
+	if p.plain {
+		p.buf = append(p.buf, '\n')
+	}
+	return true
+}
+
+// endBefore ends the page. The next one begins with the item of this name.
+func (p *page) endBefore(name string) { p.next = cursor{p.kind, p.began, name}.String() }
+
+// sendPage answers with a page that fill adds items to.
+func (s *server) sendPage(c *call, a stateAge, p *page, fill func(*view) error) error {
+	if err := s.look(c, a, fill); err != nil {
+		return err
+	}
+	return p.send(c)
+}
+
+// send answers with the page.
+func (p *page) send(c *call) error {
+	if p.plain {
+		if p.next != "" {
+			q := c.r.URL.Query()
+			q.Set("cursor", p.next)
+			c.w.Header().Set("Link", "<?"+q.Encode()+`>; rel="next"`) // of the same path, which a proxy may have changed
+		}
+		return c.sendText(string(p.buf))
+	}
+
+	cursor := "null"
+	if p.next != "" {
+		cursor = `"` + p.next + `"`
+	}
+	b := make([]byte, 0, len(p.buf)+100)
+	b = append(b, `{"items":[`...)
+	b = append(b, p.buf...)
+	b = fmt.Appendf(b, `],"pagination":{"limit":%d,"hasMore":%t,"nextCursor":%s}`, p.limit, p.next != "", cursor)
+
+	also, err := json.Marshal(p.also, replaceInvalidUTF8)
+	if err != nil {
+		return err
+	}
+	members := also[1:] // with the end of the object
+	if len(members) > 1 {
+		b = append(b, ',')
+	}
+	return c.sendJSON(http.StatusOK, append(b, members...))
+}
+
+// extras are what an answer says beside what has changed.
+type extras struct {
+	Notes    []string `json:"notes,omitzero"`    // about the request
+	Left     []string `json:"left,omitzero"`     // keys that were changed since, of a change that is taken back
+	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
+	Searched *int     `json:"searched,omitzero"` // how many entries a search has looked at
+
+	UnreadNodes []string `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
+}
+
+// A cursor says where the next page of a list begins. A client has it as base64url of
+//
+//	format[1] kind[1] time[8] name[]
+//
+// The first release wrote no format, and mostly no time. While some nodes are of that release, a cursor counts at nodes
+// of the same release only. The others answer errCursor, and never a wrong page.
+type cursor struct {
+	kind  byte      // of the list
+	began time.Time // when its first page was asked for
+	name  string    // of the next page's first item
+}
+
+const cursorFormat, cursorHead = 1, 10
+
+func parseCursor(s string) (cursor, error) {
+	b, err := base64.RawURLEncoding.Strict().DecodeString(s)
+	hasLineEnd := strings.ContainsAny(s, "\r\n") // which base64 skips
+	if err != nil || hasLineEnd || len(b) <= cursorHead || b[0] != cursorFormat {
+		return cursor{}, errCursor
+	}
+	nanos := binary.BigEndian.Uint64(b[2:])
+	return cursor{kind: b[1], began: time.Unix(0, int64(nanos)), name: string(b[cursorHead:])}, nil
+}
+
+var errCursor = errBadRequest.because("cursor is not one that this list returned; begin without it")
+
+func (c cursor) String() string {
+	b := binary.BigEndian.AppendUint64([]byte{cursorFormat, c.kind}, uint64(c.began.UnixNano()))
+	return base64.RawURLEncoding.EncodeToString(append(b, c.name...))
+}
+
+// began is when the first page of this list was asked for. A moment such as -10m is counted from then.
+func (c *call) began() time.Time {
+	if cur, err := parseCursor(c.q.Get("cursor")); err == nil {
+		return cur.began
+	}
+	return c.start
+}
+
+// GET /api/v1/search looks for words in the names, values and comments of all namespaces.
+
+// findEntries answers the entries of all namespaces that the caller may read, in byte order of their names. With ?find
+// they are those that have each of its words in their names, in their value or in the comment of their last change.
+func (s *server) findEntries(c *call) error {
+	p, err := c.page('f', 100, 1000)
+	if err != nil {
+		return err
+	}
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	p.size = 1 << 20 // whoever types waits for it
+	sought := search{words: strings.Fields(strings.ToLower(c.q.Get("find")))}
+	p.also.Searched = &sought.entries
+
+	fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
+	return s.sendPage(c, age, p, func(v *view) error {
+		for n, err := range v.namespaces("", fromNamespace) {
+			if err != nil {
+				return err
+			}
+			if !c.who.may(reader, n.Path) {
+				continue
+			}
+			from := ""
+			if n.Path == fromNamespace {
+				from = fromKey
+			}
+			if err := v.searchIn(n.Path, from, &sought, p); err != nil || p.next != "" {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// A search is what findEntries looks for, and how far it has come.
+type search struct {
+	words   []string // in small letters; an entry must have all of them
+	entries int      // that were looked at
+	size    int      // of those and their last events, in bytes
+}
+
+// maxSearch is how many bytes of entries and of their last events are looked at for a page of a search, so that none keeps the store for long.
+// It takes about a tenth of a second.
+const maxSearch = 8 << 20
+
+// searchIn adds the entries of a namespace to a page that a search finds, from a key on.
+func (v *view) searchIn(ns, from string, sought *search, p *page) error {
+	// A word that only names the namespace would find all that is in it.
+	prefix := strings.ToLower(ns) + "/"
+	if sought.isIn(strings.ToLower(ns)) {
+		prefix = ""
+	}
+	for r, err := range v.entries(ns, "", from) {
+		if err != nil {
+			return err
+		}
+		if sought.size >= maxSearch {
+			p.endBefore(string(r.key))
+			return nil
+		}
+		e, err := r.entry()
+		if err != nil {
+			return err
+		}
+		comment, size, err := v.commentOf(r)
+		if err != nil {
+			return err
+		}
+
+		text := prefix + strings.ToLower(e.Key+"\n"+visible(e.Value)+"\n"+comment)
+		if sought.isIn(text) {
+			item, err := json.Marshal(struct {
+				entry
+				Comment string `json:"comment"`
+			}{e, comment})
+			if err != nil {
+				return err
+			}
+			if !p.add(string(r.key), item) {
+				return nil
+			}
+		}
+		sought.entries++
+		sought.size += len(r.json) + size
+	}
+	return nil
+}
+
+// isIn reports whether a text in small letters has all words.
+func (l *search) isIn(text string) bool {
+	for _, word := range l.words {
+		if !strings.Contains(text, word) {
+			return false
+		}
+	}
+	return true
+}
+
+// commentOf returns the comment of the last change of an entry, or "" if the trail no longer has it. size is how many bytes were read for it: the
+// event has the old value, too.
+func (v *view) commentOf(r *record) (comment string, size int, err error) {
+	e, err := v.event(r.past.place(0))
+	if err != nil || e == nil {
+		return "", 0, err
+	}
+	comment, err = e.comment()
+	return comment, len(e.json), err
+}

@@ -1,0 +1,202 @@
+// How the oldest events leave the trail: which ones are worth it, and how they are removed.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// A trim is a command that removes the oldest events of the trail. The leader says what goes, so that
+// nodes with different configurations do the same.
+type trim struct {
+	After   uint64 `json:"after"`   // the newest revision that was trimmed when the leader looked
+	Through uint64 `json:"through"` // the newest revision that goes now
+}
+
+// trimmable returns the next trim of the trail, or nil if none is worth an event: of what is older than horizon,
+// nanoseconds since 1970, and of what is more than the newest keep events. 0 means no limit.
+func (v *view) trimmable(keep uint64, horizon int64) (*trim, error) {
+	pos, err := v.position()
+	if err != nil {
+		return nil, err
+	}
+	excess := uint64(0)
+	if keep > 0 && pos.Events >= keep+max(keep/100, trimLeast) {
+		excess = pos.Events - keep
+	}
+	if excess == 0 && horizon == 0 {
+		return nil, nil
+	}
+
+	tooOld := stamp(horizon)
+	t := &trim{After: pos.Cut.Rev}
+	going := uint64(0)   // events
+	onlyTrims := true    // trims of trims would go on for ever
+	oldest := ""         // time of the first event
+	var current struct { // the revision that the loop reads
+		number, events uint64
+		time           string
+		isTrim         bool
+	}
+	for e, err := range v.after(place{}) {
+		if err != nil {
+			return nil, err
+		}
+		if e.at.N > 0 {
+			current.events++
+			continue
+		}
+
+		// Another revision begins. So the current one is whole, and it is not the newest, which always stays.
+		if current.events > 0 {
+			isTooOld := current.time < tooOld
+			isTooMuch := going+current.events <= excess
+			if !isTooOld && !isTooMuch || going >= trimMost {
+				break
+			}
+			t.Through = current.number
+			going += current.events
+			onlyTrims = onlyTrims && current.isTrim
+		}
+		current.number = e.at.Rev
+		current.events = 1
+		current.time = e.member("timestamp")
+		current.isTrim = e.member("action") == "audit.trim"
+		if oldest == "" {
+			oldest = current.time
+		}
+	}
+
+	canWait := excess == 0 && going < trimLeast && oldest >= stamp(horizon-int64(trimLate))
+	if going == 0 || onlyTrims || canWait {
+		return nil, nil
+	}
+	return t, nil
+}
+
+const (
+	// trimMost is about how many events one trim removes, and so how long other writes wait for it.
+	trimMost = 5000
+	// trimLeast is how many events must be too old or too many before it is worth a trim, which adds an event
+	// itself. Events that are too old do not wait longer than trimLate for others.
+	trimLeast = 500
+	trimLate  = time.Hour
+)
+
+// applyTrim applies a trim. One that was proposed for another state of the trail changes nothing.
+func (b *batch) applyTrim(c *command) (*result, error) {
+	if c.Trim.After != b.pos.Cut.Rev || c.Trim.Through <= b.pos.Cut.Rev || c.Trim.Through > b.pos.Revision {
+		return &result{rev: b.pos.Revision}, nil
+	}
+	var trimmed []*eventRecord // first: a cursor is not to be relied on while records are deleted
+	for e, err := range b.after(place{}) {
+		if err != nil {
+			return nil, err
+		}
+		if e.at.Rev > c.Trim.Through {
+			break
+		}
+		trimmed = append(trimmed, e)
+	}
+	if len(trimmed) == 0 {
+		return &result{rev: b.pos.Revision}, nil
+	}
+
+	last := trimmed[len(trimmed)-1]
+	b.pos.Cut = last.at
+	b.pos.CutHash = last.hash()
+	b.pos.CutTime = last.member("timestamp")
+	b.pos.Events -= uint64(len(trimmed))
+	for _, e := range trimmed {
+		if err := b.forget(e); err != nil {
+			return nil, err
+		}
+		if err := b.tx.Bucket(bucketTrail).Delete(e.at.appendTo(nil)); err != nil {
+			return nil, err
+		}
+	}
+
+	b.beginRevision(c)
+	said := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%x"}`, b.pos.Cut.Rev, len(trimmed), b.pos.CutHash)
+	err := b.addEvent(c, nil, event{Action: "audit.trim", Type: "json", NewValue: &said})
+	return &result{rev: b.pos.Revision, changed: 1}, err
+}
+
+// forget notes in the namespace of e that e is about to go. If e is the newest event of a deleted key, what is
+// left of the key goes too.
+func (b *batch) forget(e *eventRecord) error {
+	ns := e.member("namespace")
+	if ns == "" {
+		return nil
+	}
+	n, err := b.namespace(ns)
+	if err != nil {
+		return err
+	}
+	n.Cut = e.at
+	b.unwritten[ns] = n
+	if e.member("action") != "config.delete" {
+		return nil
+	}
+
+	ev, err := e.event()
+	if err != nil {
+		return err
+	}
+	key := entryKey(ns, ev.Key)
+	left, err := b.record(bucketDeleted, key)
+	if err != nil || left == nil || left.rev != e.at.Rev {
+		return err
+	}
+	// To take the delete back one must know that nobody has changed the key since.
+	pending, err := b.revert(left.rev)
+	if err != nil || pending != nil {
+		return err
+	}
+	n.Forgotten = left.rev
+	return b.tx.Bucket(bucketDeleted).Delete(key)
+}
+
+// trimTrail trims the trail as the configuration says, while this node leads.
+func (n *raftNode) trimTrail() error {
+	for pause := time.Second; rest(n.ctx, pause); {
+		start := time.Now()
+		trimmed, err := n.trimOnce()
+		if err != nil && !errors.Is(err, context.Canceled) {
+			n.log.Debug("trail not trimmed", "error", err) // the next look finds the same
+		}
+		pause = time.Second
+		if trimmed {
+			pause = 4 * time.Since(start) // other writes go first
+		}
+	}
+	return nil
+}
+
+// trimOnce makes one trim if this node leads and there is enough to remove.
+func (n *raftNode) trimOnce() (trimmed bool, err error) {
+	limits := n.cfg.Audit
+	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.leads() {
+		return false, nil
+	}
+	horizon := int64(0)
+	if limits.KeepDays > 0 {
+		horizon = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
+	}
+	var t *trim
+	err = n.store.view(func(v *view) (err error) {
+		t, err = v.trimmable(uint64(limits.KeepEvents), horizon)
+		return err
+	})
+	if err != nil || t == nil {
+		return false, err
+	}
+	if _, err := n.proposeOwn(&command{Op: "trim", Trim: t}); err != nil {
+		return false, err
+	}
+	n.log.Info("audit trail trimmed", "through", t.Through)
+	return true, nil
+}

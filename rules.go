@@ -1,0 +1,524 @@
+// A rule says which values the settings of other namespaces may have. Each setting of a namespace that has RULES_FOR is one.
+//
+//	RULES_FOR='shop-* web'   the namespaces for which its rules hold
+//	DB_POOL=1..100           a number from 1 to 100
+//	LOG_LEVEL='debug|info'   a regular expression for the whole value
+//
+// Go matches an expression in a time that grows with its size times that of the value. Both are bounded here, so a slow one holds nobody up.
+
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math/big"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// maxRuled is how many bytes a value may have that is checked, and how many a rule may have.
+	maxRuled = 4 << 10
+	// maxSteps is how large an expression may be once its repetitions are written out. The slowest check takes a fraction of a second.
+	maxSteps = 5_000
+
+	// Upper estimates of the memory of a compiled rule, in bytes. They include unused capacity.
+	ruleOverhead = 1 << 10
+	bytesPerStep = 256 // two instructions and the syntax node that they may retain
+	bytesPerRune = 8   // one end of a range in a character class
+)
+
+// A rule says which values a setting may have: a range, or a regular expression.
+type rule struct {
+	least, most *big.Rat       // of a range, else nil
+	whole       *regexp.Regexp // nil for a range, and for what is no rule, which nothing fits
+	size        int            // upper estimate of the memory that the rule retains, in bytes
+}
+
+var (
+	numberRange = regexp.MustCompile(`^ *(-?[0-9]+(?:\.[0-9]+)?) *\.\. *(-?[0-9]+(?:\.[0-9]+)?) *$`)
+	plainNumber = regexp.MustCompile(`^-?[0-9]+(?:\.[0-9]+)?$`)
+)
+
+// parseRule reads the value of a setting as a rule. The error does not quote it. What is no rule is one that nothing fits.
+func parseRule(text string) (*rule, error) {
+	r := &rule{size: ruleOverhead + 2*len(text)}
+	if isSealed(text) {
+		return r, errors.New("is a secret, and a rule must be readable")
+	}
+	if len(text) > maxRuled {
+		return r, fmt.Errorf("has %d bytes, and a rule at most %d", len(text), maxRuled)
+	}
+	if ends := numberRange.FindStringSubmatch(text); ends != nil {
+		least, _ := new(big.Rat).SetString(ends[1])
+		most, _ := new(big.Rat).SetString(ends[2])
+		if least.Cmp(most) > 0 {
+			return r, errors.New("is a range without a number in it; write the smaller one first")
+		}
+		r.least, r.most = least, most
+		return r, nil
+	}
+
+	tree, err := syntax.Parse(text, syntax.Perl|syntax.DotNL) // a certificate is .+, too
+	if err != nil {
+		cause, _ := errors.AsType[*syntax.Error](err)
+		return r, fmt.Errorf("is neither a range such as 1..100 nor a regular expression: %s", cause.Code)
+	}
+	steps := stepsOf(tree)
+	if steps > maxSteps {
+		return r, errors.New("is too large an expression; repeat less in it")
+	}
+	// The leading empty group disables the one-pass matcher of package regexp, whose tables copy a
+	// character class for every repetition: 5 MB for [\pL\pN]{1,255}. The other matchers share it.
+	expr := `()\A(?:` + tree.String() + `)\z` // text itself may end within a quotation, \Q
+	r.size += len(expr) + steps*bytesPerStep + runesOf(tree)*bytesPerRune
+	r.whole, err = regexp.Compile(expr)
+	return r, err
+}
+
+// runesOf counts the runes that the literals and character classes of an expression store.
+func runesOf(tree *syntax.Regexp) int {
+	runes := len(tree.Rune)
+	for _, part := range tree.Sub {
+		runes += runesOf(part)
+	}
+	return runes
+}
+
+// stepsOf is about how large an expression is once its repetitions are written out.
+func stepsOf(tree *syntax.Regexp) int {
+	steps := 1
+	if tree.Op == syntax.OpLiteral {
+		steps = len(tree.Rune)
+	}
+	for _, part := range tree.Sub {
+		steps += stepsOf(part)
+	}
+	if tree.Op == syntax.OpRepeat {
+		steps *= max(tree.Min, tree.Max, 1)
+	}
+	return steps
+}
+
+// fits reports whether a setting may have a value.
+func (r *rule) fits(value string) bool {
+	if r.least != nil {
+		if !plainNumber.MatchString(value) {
+			return false
+		}
+		n, _ := new(big.Rat).SetString(value)
+		return r.least.Cmp(n) <= 0 && n.Cmp(r.most) <= 0
+	}
+	return r.whole != nil && r.whole.MatchString(value)
+}
+
+// A ruleSet is the rules of one namespace.
+type ruleSet struct {
+	ns    string
+	holds patterns            // the namespaces in RULES_FOR
+	count int                 // of rules
+	texts map[string][]string // of rules, by the name that a key has as a variable
+}
+
+// add takes a setting of the namespace.
+func (set *ruleSet) add(key, value string) {
+	if key == rulesKey {
+		set.holds = strings.Fields(value)
+	}
+	if isRule(key) {
+		set.texts[nameOf(key)] = append(set.texts[nameOf(key)], value)
+		set.count++
+	}
+}
+
+// isRule reports whether a setting of a namespace of rules is one. AGE_RECIPIENTS says there what it says everywhere.
+func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
+
+// broken returns the text of a rule that a setting would break with a value. compile makes the rule that a text is.
+func (set *ruleSet) broken(key, value string, compile func(text string) *rule) (text string, isBroken bool) {
+	if isSealed(value) || len(value) > maxRuled {
+		return "", false
+	}
+	for _, text := range set.texts[nameOf(key)] {
+		if !compile(text).fits(value) {
+			return text, true
+		}
+	}
+	return "", false
+}
+
+// mustBe says which value a setting must have because of a rule.
+func (set *ruleSet) mustBe(key, text string) string {
+	return fmt.Sprintf("%s must be %s, says %s", clip(key, 100), cmp.Or(clip(text, 200), "empty"), set.ns)
+}
+
+// Which rules there are: the settings of each namespace that has RULES_FOR. entry_rule.go says what a rule is.
+
+// maxCompiled limits the memory of the cache of compiled rules, in bytes.
+const maxCompiled = 48 << 20
+
+// A rulebook is the rules of all namespaces, as this node has applied them.
+type rulebook struct {
+	mu       sync.Mutex       // guards the rest
+	changed  watcher          // rung when a namespace of rules has changed; nil before the first write
+	sets     []*ruleSet       // in the order of their namespaces
+	compiled map[string]*rule // by text
+	size     int              // estimated bytes of these
+}
+
+// now returns the rules that hold now. They are read again after a change of theirs, and compiled when a value is checked.
+func (b *rulebook) now(st *store) ([]*ruleSet, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.changed == nil {
+		b.changed = st.watches.add(rulesSubject)
+		b.changed.ring()
+	}
+	select {
+	case <-b.changed:
+	default:
+		return b.sets, nil
+	}
+
+	var sets []*ruleSet
+	err := st.view(func(v *view) error {
+		for n, err := range v.namespaces("", "") {
+			if err != nil {
+				return err
+			}
+			set, err := v.ruleSet(n.Path)
+			if err != nil {
+				return err
+			}
+			if set != nil {
+				sets = append(sets, set)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		b.changed.ring()
+		return nil, err
+	}
+	b.sets = sets
+	return sets, nil
+}
+
+// ruleSet returns the rules that a namespace has for others, or nil.
+func (v *view) ruleSet(ns string) (*ruleSet, error) {
+	r, err := v.record(bucketEntries, entryKey(ns, rulesKey))
+	if err != nil || r == nil {
+		return nil, err
+	}
+	set := &ruleSet{ns: ns, texts: map[string][]string{}}
+	for r, err := range v.entries(ns, "", "") {
+		if err != nil {
+			return nil, err
+		}
+		e, err := r.entry()
+		if err != nil {
+			return nil, err
+		}
+		set.add(e.Key, e.Value)
+	}
+	return set, nil
+}
+
+// setOf returns the rules that a namespace has for others, or nil.
+func setOf(sets []*ruleSet, ns string) *ruleSet {
+	i, isThere := slices.BinarySearchFunc(sets, ns, func(set *ruleSet, ns string) int { return strings.Compare(set.ns, ns) })
+	if !isThere {
+		return nil
+	}
+	return sets[i]
+}
+
+// rule returns the rule that a text is. It is compiled once, unless there are so many that not all are kept.
+func (b *rulebook) rule(text string) *rule {
+	b.mu.Lock()
+	r := b.compiled[text]
+	b.mu.Unlock()
+	if r != nil {
+		return r
+	}
+
+	r, _ = parseRule(text) // it was checked when it was set
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.compiled == nil || b.size+r.size > maxCompiled {
+		b.compiled = map[string]*rule{}
+		b.size = 0
+	}
+	b.compiled[text] = r
+	b.size += r.size
+	return r
+}
+
+// Rules: a namespace with the setting RULES_FOR says which values the settings of other namespaces may have. rulebook knows them, see http_rulebook.go.
+//
+// The leader checks a change before it hands it to raft, by the rules that it has then. Nothing about rules is applied or stored, so no expression can make
+// nodes differ.
+
+// mostFaults is how many faults a refusal names.
+const mostFaults = 50
+
+// checkRules returns why a change is refused: a value breaks a rule, or is no rule where it must be one, or the caller may not change the rules.
+//
+// Commands ask first what is there, by a dry run in which all values are empty, and later send the values. Such a question is answered, with the faults as notes.
+func (s *server) checkRules(c *call, cmd *command) (notes []string, err error) {
+	if cmd.NS == "" { // it changes no setting
+		return nil, nil
+	}
+	sets, err := s.rules.now(s.store)
+	if err != nil {
+		return nil, err
+	}
+	own := setOf(sets, cmd.NS)
+	hasRules := own != nil // after the change
+	var names []string     // for which its rules hold, before and after
+	if own != nil {
+		names = slices.Clone(own.holds)
+	}
+	for _, ch := range cmd.Changes {
+		if ch.Key != rulesKey {
+			continue
+		}
+		hasRules = ch.Value != nil
+		if hasRules {
+			names = append(names, strings.Fields(*ch.Value)...)
+		}
+	}
+	for _, name := range names {
+		if !c.who.may(admin, name) {
+			return nil, errForbidden.quoting("%s has rules for %s, so only who may change all of these may change it; use another key", cmd.NS, clip(name, 140))
+		}
+	}
+
+	// A rule namespace is exempt from other rules, so adding or removing RULES_FOR must not let a
+	// caller evade rules that they cannot change.
+	binding := bindingRules(c.who, cmd.NS, sets)
+	if hasRules && own == nil && len(binding) > 0 {
+		const detail = "adding %s would exempt %s from the rules in %s, which this API key may not change; " +
+			"use an API key that may"
+		return nil, errForbidden.quoting(detail, rulesKey, cmd.NS, binding[0].ns)
+	}
+
+	var faults []string
+	if hasRules {
+		faults, err = s.faultsAsRules(c, cmd, own == nil)
+	} else {
+		faults, err = s.faultsByRules(c, cmd, sets, own != nil && len(binding) > 0)
+	}
+	if err != nil || faults == nil {
+		return nil, err
+	}
+	if more := len(faults) - mostFaults; more > 0 {
+		faults = append(faults[:mostFaults], fmt.Sprintf("and %d more", more))
+	}
+	hasValues := slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
+	if c.q.Has("dry-run") && !hasValues {
+		return faults, nil
+	}
+	return nil, errInvalidValue.quoting("%s; nothing was changed", strings.Join(faults, "\n"))
+}
+
+// bindingRules returns the rule sets that cover a namespace and that the caller may not change.
+func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
+	isDenied := func(name string) bool { return !who.may(admin, name) }
+	for _, set := range sets {
+		covers := set.ns != ns && set.holds.cover(ns)
+		if covers && (isDenied(set.ns) || slices.ContainsFunc(set.holds, isDenied)) {
+			binding = append(binding, set)
+		}
+	}
+	return binding
+}
+
+// faultsByRules says which values break rules, among those that a command changes. With all, it
+// also checks the values that the command leaves unchanged.
+func (s *server) faultsByRules(c *call, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
+	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.holds.cover(cmd.NS) })
+	if len(sets) == 0 {
+		return nil, nil
+	}
+	values, err := s.newValues(cmd, all)
+	if err != nil {
+		return nil, err
+	}
+	deadline := c.deadline()
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		for _, set := range sets {
+			if text, isBroken := set.broken(key, values[key], s.rules.rule); isBroken {
+				faults = append(faults, set.mustBe(key, text))
+			}
+			if time.Now().After(deadline) {
+				return nil, errLate
+			}
+		}
+	}
+	return faults, nil
+}
+
+// faultsAsRules says which values cannot stand in a namespace of rules, among those that a command changes. If it had no rules before, what it holds already
+// becomes rules, too.
+func (s *server) faultsAsRules(c *call, cmd *command, isNew bool) (faults []string, err error) {
+	values, err := s.newValues(cmd, isNew)
+	if err != nil {
+		return nil, err
+	}
+	deadline := c.deadline()
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		if key == rulesKey {
+			names := patterns(strings.Fields(values[key]))
+			if len(names) == 0 || names.check() != nil {
+				faults = append(faults, rulesKey+" must name namespaces, with blanks between them; shop-* means all that begin with shop-")
+			}
+			if slices.Contains(names, cmd.NS) {
+				faults = append(faults, rulesKey+" must not name "+cmd.NS+" itself, because its settings are the rules")
+			}
+		}
+		if !isRule(key) {
+			continue
+		}
+		if _, err := parseRule(values[key]); err != nil {
+			faults = append(faults, fmt.Sprintf("%s %v", clip(key, 100), err))
+		}
+		if time.Now().After(deadline) {
+			return nil, errLate
+		}
+	}
+	return faults, nil
+}
+
+// newValues returns the values that a command gives to settings that have other ones, by key, and with all also those of the settings that stay.
+func (s *server) newValues(cmd *command, all bool) (values map[string]string, err error) {
+	values = map[string]string{}
+	err = s.store.view(func(v *view) error {
+		if all {
+			for r, err := range v.entries(cmd.NS, "", "") {
+				if err != nil {
+					return err
+				}
+				e, err := r.entry()
+				if err != nil {
+					return err
+				}
+				values[e.Key] = e.Value
+			}
+		}
+		for _, ch := range cmd.Changes {
+			if ch.Value == nil {
+				delete(values, ch.Key)
+				continue
+			}
+			w, err := v.workFor(cmd.NS, ch)
+			if err != nil {
+				return err
+			}
+			if w.old == nil || w.oldEntry.Value != *ch.Value {
+				values[ch.Key] = *ch.Value
+			}
+		}
+		return nil
+	})
+	return values, err
+}
+
+// noteOfRules says for which namespaces the rules of one hold, after it has changed, and which settings there break them. It looks for a second at most,
+// because the answer to the change waits for it.
+func (s *server) noteOfRules(ns string) (notes []string) {
+	sets, err := s.rules.now(s.store)
+	set := setOf(sets, ns)
+	if err != nil || set == nil || set.count == 0 { // the change was made all the same
+		return nil
+	}
+	var held []string
+	err = s.store.view(func(v *view) error {
+		for n, err := range v.namespaces("", "") {
+			if err != nil {
+				return err
+			}
+			if set.holds.cover(n.Path) && setOf(sets, n.Path) == nil {
+				held = append(held, n.Path)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil
+	}
+
+	rules, hold := fmt.Sprint(set.count, " rules"), "hold"
+	if set.count == 1 {
+		rules, hold = "1 rule", "holds"
+	}
+	if held == nil {
+		return []string{fmt.Sprintf("%s now %s for %s, and there is no such namespace yet", rules, hold, strings.Join(set.holds, " "))}
+	}
+	note := fmt.Sprintf("%s now %s for %s", rules, hold, inWords(held))
+
+	broken, isWhole := s.brokenIn(held, set, time.Now().Add(time.Second))
+	if len(broken) == 1 {
+		note += fmt.Sprintf("; %s breaks one, and stays until somebody changes it", broken[0])
+	} else if len(broken) > 1 {
+		note += fmt.Sprintf("; %s break one, and stay until somebody changes them", inWords(broken))
+	}
+	if !isWhole {
+		note += "; there are too many settings to look at all"
+	}
+	return []string{note}
+}
+
+// brokenIn names the settings of some namespaces that break rules. isWhole is false if the time was over before it had looked at all.
+func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (broken []string, isWhole bool) {
+	for _, ns := range namespaces {
+		var ruled []entry // checked after the transaction, which must not last
+		err := s.store.view(func(v *view) error {
+			for r, err := range v.entries(ns, "", "") {
+				if err != nil {
+					return err
+				}
+				if set.texts[nameOf(r.name())] == nil {
+					continue
+				}
+				e, err := r.entry()
+				if err != nil {
+					return err
+				}
+				ruled = append(ruled, e)
+			}
+			return nil
+		})
+		if err != nil {
+			return broken, false
+		}
+		for _, e := range ruled {
+			if time.Now().After(until) {
+				return broken, false
+			}
+			if _, isBroken := set.broken(e.Key, e.Value, s.rules.rule); isBroken {
+				broken = append(broken, clip(e.Key, 100)+" in "+ns)
+			}
+		}
+	}
+	return broken, true
+}
+
+// inWords joins names as a sentence does. Of many it names the first ones.
+func inWords(names []string) string {
+	const most = 5
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	}
+	last := len(names) - 1
+	if last == 0 {
+		return names[0]
+	}
+	return strings.Join(names[:last], ", ") + " and " + names[last]
+}

@@ -1,0 +1,850 @@
+// How confman run gives a program the settings of namespaces, and what becomes of it when they change. To the program and to whoever has started it, it is
+// as if confman were not there. A service is started again with the newest settings, and with those from before if it does not like them. A job runs once.
+//
+// cli_run_guess.go tells a job from a service where nobody has said which it is. cli_run_child.go starts the command, cli_settings.go has the settings,
+// and what each system does in its own way is in cli_run_linux.go and its like.
+
+package main
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unicode"
+	"unicode/utf16"
+
+	"github.com/go-json-experiment/json"
+)
+
+// runOptions are the flags of confman run.
+type runOptions struct {
+	once      bool           // it is a job, which changes do not concern
+	isService bool           // it is a service, which gets every change
+	onChange  syscall.Signal // what the program is sent instead of being started again; 0 for none
+	splay     time.Duration  // a random part of it passes before a restart
+	kill      time.Duration  // how long the program may take to end
+}
+
+func (c *cli) runFlags(f *flag.FlagSet) {
+	f.BoolVar(&c.options.once, "once", false, "the command is a job: it runs once, whatever changes")
+	f.StringVar(&c.signal, "signal", "", "send only this signal when settings change, for example HUP")
+	f.Var((*durationFlag)(&c.options.splay), "splay", "wait a random part of this `time` before a restart, so that replicas do not restart together")
+	c.options.kill = 10 * time.Second
+	f.Var((*durationFlag)(&c.options.kill), "kill", "how much `time` the command may take to end")
+}
+
+// run runs a command with the settings of namespaces as environment variables.
+func (c *cli) run(args []string) error {
+	if len(args) < 2 {
+		return c.wrong()
+	}
+	if c.options.splay < 0 || c.options.kill < 0 {
+		return mistaken("-splay and -kill take a time such as 30s")
+	}
+	if c.signal != "" {
+		s, ok := signals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
+		if !ok {
+			return mistaken("-signal %s: must be %s", c.signal, cmp.Or(strings.Join(slices.Sorted(maps.Keys(signals)), ", "), "left out, because this system has no signals"))
+		}
+		c.options.onChange = s
+	}
+	c.flags.Visit(func(f *flag.Flag) {
+		if f.Name == "splay" || f.Name == "signal" {
+			c.options.isService = true
+		}
+	})
+	if c.options.once && c.options.isService {
+		return mistaken("-once is for a job, which changed settings do not concern; -splay and -signal are for a service")
+	}
+	return c.runWith(strings.Split(args[0], ","), args[1:], c.options)
+}
+
+// runWith runs a command with the settings of namespaces, and ends as it does. If the command is a job, this process becomes it.
+func (r *remote) runWith(namespaces, command []string, options runOptions) error {
+	newest, err := r.firstLayers(namespaces)
+	if err != nil {
+		return err
+	}
+	p := &program{runOptions: options, versions: versions{newest: newest}, remote: r, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
+	if err := p.chooseFirst(); err != nil {
+		return err
+	}
+
+	isFirst := os.Getpid() == 1 // the first process of a container, which also has to collect orphans
+	if p.once && !isFirst {
+		err := become(newCommand(command, p.current.variables()))
+		if !errors.Is(err, errors.ErrUnsupported) {
+			return cannotStart(command[0], err)
+		}
+	}
+
+	changes := make(chan layerChange)
+	p.changes = changes
+	p.report()
+	for i, ns := range namespaces {
+		if p.once || strings.Contains(ns, "@") { // the past does not change
+			continue
+		}
+		own := *r // each has its own order of nodes
+		stands := func() programReport { return (*p.reports.Load())[i] }
+		go own.watch(ns, newest[i], stands, p.notices.add, func(now layer) {
+			noted := make(chan struct{})
+			changes <- layerChange{i, now, noted}
+			<-noted // so the next request says what this change means to the program
+		})
+	}
+
+	p.ignored = ignoredSignals()
+	p.signals = make(chan os.Signal, 8)
+	signal.Notify(p.signals, passedOn...)
+	// A message to a pipe that nobody reads must not end confman.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
+	p.children = adoptOrphans()
+	p.strangers = map[int]bool{}
+	for _, pid := range descendants(0, nil) {
+		p.strangers[pid] = true
+	}
+	if !p.once && !p.isService {
+		p.guess = newGuess()
+	}
+	if p.guess != nil || hasTerminal() {
+		p.looks = time.Tick(time.Second)
+	}
+	p.systemd = standBeforeSystemd()
+
+	runtime.LockOSThread() // the program is killed when the thread ends that has started it, see tie
+	err = p.run()
+	p.systemd.end()
+	if s, ok := errors.AsType[endedBy](err); ok {
+		return s.repeat(isFirst)
+	}
+	return err
+}
+
+// A program is a command that runs with the settings of namespaces as environment variables.
+type program struct {
+	runOptions
+	versions
+	remote     *remote
+	namespaces []string
+	command    []string
+	id         string                          // of this run, for the nodes
+	reports    atomic.Pointer[[]programReport] // how the program stands with each namespace, see report
+	notices    notices
+
+	phase     phase
+	child     *child         // the command while it runs
+	follows   bool           // a change has started it again, and it has never ended with status 0 since: so it is a service
+	guess     *guess         // whether it is a job; nil if somebody has said what it is
+	untold    bool           // what has changed counts from the next start, and nobody has been told
+	signalled bool           // somebody has sent it a signal since it got its settings
+	endsFor   syscall.Signal // somebody has sent this one when it was told to end already, for a restart; or 0
+	strangers map[int]bool   // processes below this one that the program has not started
+
+	changes  <-chan layerChange
+	signals  chan os.Signal
+	ignored  []os.Signal      // signals that the program begins to ignore, as under nohup
+	children <-chan os.Signal // rings when a child has ended or stopped
+	systemd  *systemd         // nil if the program is no service of it
+
+	turn     *os.File         // locked while the program is restarted and on trial, so that other replicas on this machine are not; or nil
+	planned  time.Time        // not before this moment the program gets what has changed
+	expected time.Time        // about when it will get it, for people
+	due      <-chan time.Time // when it gets what has changed; nil if nothing has
+	trialEnd <-chan time.Time // when it has shown that it can live with its settings
+	provenAt time.Time        // when that will be, for people
+	late     <-chan time.Time // when it is killed, because it was told to end and has not
+	survived <-chan time.Time // when it was not ended by a Ctrl-C
+	looks    <-chan time.Time // when guess looks again, and whether the terminal takes notices
+}
+
+// A phase is what is to become of a program.
+type phase int
+
+const (
+	running    phase = iota
+	restarting       // it was told to end, and is started again then
+	leaving          // whoever started confman wants it to end
+)
+
+// A layerChange says that the settings of a layer are other ones now.
+type layerChange struct {
+	number int
+	now    layer
+	noted  chan struct{} // closed when the program's programReport has it
+}
+
+// trialTime is how long a service is watched after it got new settings. If it ends with an error before that, it gets back what it had.
+const trialTime = 10 * time.Second
+
+// chooseFirst decides with which settings the program starts: the newest. A service that has run with others may get those if it cannot live with them.
+func (p *program) chooseFirst() error {
+	p.take()
+	p.former = nil
+	err := p.newest.check()
+	variables := p.newest.variables()
+	if len(variables) == 0 || p.once {
+		return err
+	}
+
+	had, keptErr := p.remote.keptLayers(p.namespaces, p.words()...)
+	if keptErr == nil {
+		p.follows = true
+		if had.check() == nil && !maps.Equal(had.variables(), variables) {
+			p.former = []layers{had}
+		}
+	}
+	if err == nil || p.former == nil {
+		return err
+	}
+	fmt.Fprintf(safeStderr, "confman: %v; the program starts with the settings that it had before\n", err)
+	p.goBack()
+	p.failure = err.Error()
+	return nil
+}
+
+// words tell the program from others on this machine: its command with all its namespaces.
+func (p *program) words() []string {
+	return append([]string{strings.Join(p.namespaces, ",")}, p.command...)
+}
+
+// run starts the program, and again after each change, until it ends for another reason.
+func (p *program) run() error {
+	for {
+		if s, ok := p.toldBefore(); ok {
+			return s
+		}
+		err := p.start()
+		if err == nil {
+			p.attend()
+			p.guess.look() // a job may fail before the first periodic check
+			p.systemd.beginRestart()
+			err = p.child.status()
+			p.endRest()
+			p.notices.print()
+			p.tellNextStart()
+		}
+
+		// Who tells the whole process group to end, as kill %1 does, has told the program first.
+		late, isTold := p.toldBefore()
+		if isTold && p.phase == restarting {
+			return late
+		}
+		isHangup := err == endedBy(syscall.SIGHUP) && p.onChange != syscall.SIGHUP // else it should have read its settings again
+		byHand := isHangup || err == endedBy(syscall.SIGINT) || err == endedBy(syscall.SIGTERM)
+
+		switch {
+		case p.phase == leaving:
+			if p.endsFor != 0 && err == endedBy(syscall.SIGTERM) {
+				return endedBy(p.endsFor)
+			}
+			return err
+		case p.phase == restarting:
+			if err := p.newest.check(); err != nil {
+				p.failure = err.Error()
+			} else {
+				p.take() // whatever came since
+			}
+		case err == nil:
+			p.remote.forget(p.namespaces, p.words()...)
+			return nil
+		case len(p.former) > 0 && !p.signalled && !isTold && !byHand && !p.guess.isJob():
+			disliked := p.current
+			p.goBack()
+			p.failure = err.Error()
+			fmt.Fprintf(safeStderr, "confman: the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again\n",
+				err, trialTime, disliked.since(p.current, p.namespaces))
+		default:
+			return err
+		}
+	}
+}
+
+// toldBefore returns the signal that wants the program to end while it does not run.
+func (p *program) toldBefore() (endedBy, bool) {
+	for {
+		select {
+		case s := <-p.signals:
+			isWishToEnd := s == syscall.SIGTERM || s == syscall.SIGINT || s == syscall.SIGQUIT
+			if isWishToEnd && !slices.Contains(p.ignored, s) {
+				return endedBy(s.(syscall.Signal)), true
+			}
+		default:
+			return 0, false
+		}
+	}
+}
+
+// start starts the command. The error is the status that a shell has for it, and the reason is printed.
+func (p *program) start() error {
+	p.phase, p.endsFor, p.late, p.survived = running, 0, nil, nil
+	p.beginTrial()
+	cmd := newCommand(p.command, p.current.variables())
+	p.systemd.prepare(cmd)
+
+	if len(p.ignored) > 0 {
+		signal.Ignore(p.ignored...)
+	}
+	child, err := startChild(cmd)
+	signal.Notify(p.signals, passedOn...)
+	if err != nil {
+		return cannotStart(p.command[0], err)
+	}
+	p.child = child
+	return nil
+}
+
+func (p *program) beginTrial() {
+	p.signalled = false
+	p.trialEnd, p.provenAt = time.After(trialTime), time.Now().Add(trialTime)
+}
+
+// endTrial says that the program can live with its settings. If it does not like later ones, it gets these back.
+func (p *program) endTrial() {
+	p.trialEnd = nil
+	if p.phase == restarting {
+		return
+	}
+	p.former = nil
+	if p.turn != nil {
+		p.turn.Close()
+		p.turn = nil
+	}
+	if p.isService || p.follows {
+		p.remote.keepLayers(p.namespaces, p.current, p.words()...) // an error was told when the nodes' answer was kept
+	}
+}
+
+// attend deals with whatever happens until the command has ended.
+func (p *program) attend() {
+	for {
+		p.report()
+		select {
+		case c := <-p.changes:
+			p.newest[c.number] = c.now
+			p.plan()
+			p.report()
+			close(c.noted)
+		case <-p.due:
+			p.update()
+		case <-p.trialEnd:
+			p.endTrial()
+		case s := <-p.signals:
+			p.handOn(s.(syscall.Signal))
+		case <-p.survived:
+			p.phase, p.survived = running, nil
+			p.update()
+		case <-p.late:
+			p.notices.add("the program has not ended %v after SIGTERM, so it is killed; -kill gives it more time", p.kill)
+			p.child.tell(syscall.SIGKILL)
+		case <-p.looks:
+			p.guess.look()
+			if mayWriteMessage() {
+				p.notices.print()
+				p.tellNextStart()
+			}
+		case <-p.children:
+			collectOrphans(p.child.pid())
+			if p.child.shares {
+				stopWith(p.child.pid())
+			}
+		case <-p.child.ended:
+			return
+		}
+	}
+}
+
+// plan sets when the program gets what has changed: when nothing has changed for a second, and a random part of splay is over.
+func (p *program) plan() {
+	// The program may have them already: another layer hides the change, or one that it did not like was taken back.
+	if maps.Equal(p.newest.variables(), p.current.variables()) {
+		p.adopt()
+		p.due = nil
+		return
+	}
+	if p.due == nil {
+		p.planned = time.Now().Add(rand.N(p.splay + 1))
+	}
+	wait := max(time.Until(p.planned), time.Second)
+	p.due, p.expected = time.After(wait), time.Now().Add(wait)
+}
+
+// update gives the program the newest settings, or says why it does not get them.
+func (p *program) update() {
+	p.due = nil
+	if p.phase != running {
+		return
+	}
+	variables := p.newest.variables()
+	if maps.Equal(variables, p.tried.variables()) {
+		return
+	}
+	if err := p.newest.check(); err != nil {
+		p.notices.add("%v; the program goes on with the settings that it has", err)
+		p.failure = err.Error()
+		return
+	}
+	if maps.Equal(variables, p.current.variables()) { // it has gone back to these meanwhile
+		p.adopt()
+		return
+	}
+
+	p.guess.look()
+	if p.guess.isJob() {
+		p.tried, p.untold = slices.Clone(p.newest), true
+		if mayWriteMessage() {
+			p.tellNextStart()
+		}
+		return
+	}
+	if p.splay > 0 && !p.takeTurn() {
+		p.due, p.expected = time.After(time.Second), time.Now().Add(trialTime) // the one before it is on trial
+		return
+	}
+	if p.onChange != 0 {
+		p.take()
+		p.beginTrial()
+		p.child.tell(p.onChange)
+		return
+	}
+
+	if p.guess != nil && !p.follows {
+		p.notices.add("%s has changed, so the program is started again; a job, which must run only once, wants -once", p.newest.since(p.current, p.namespaces))
+	}
+	p.follows = true
+	p.phase = restarting
+	p.systemd.beginRestart()
+	p.late = time.After(p.kill)
+	p.child.tell(syscall.SIGTERM)
+}
+
+// notices are lines for whoever has started a program. On a terminal they wait while the program draws there, or somebody types a password.
+type notices struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+func (n *notices) add(format string, args ...any) {
+	n.mu.Lock()
+	n.lines = append(n.lines, fmt.Sprintf("confman: "+format+"\n", args...))
+	n.mu.Unlock()
+	if mayWriteMessage() {
+		n.print()
+	}
+}
+
+func (n *notices) print() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	fmt.Fprint(safeStderr, strings.Join(n.lines, ""))
+	n.lines = nil
+}
+
+// tellNextStart says what has changed for a job, once for each change.
+func (p *program) tellNextStart() {
+	isTakenBack := maps.Equal(p.newest.variables(), p.current.variables())
+	if p.untold && !isTakenBack {
+		fmt.Fprintf(safeStderr, "confman: %s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change\n",
+			p.newest.since(p.current, p.namespaces), p.guess.why)
+	}
+	p.untold = false
+}
+
+// takeTurn reports whether the program may be restarted now. The random wait keeps replicas on several machines apart. On one machine they take turns.
+func (p *program) takeTurn() bool {
+	if p.turn != nil {
+		return true
+	}
+	name, err := p.remote.keptIn(strings.Join(p.namespaces, ","))
+	if err != nil {
+		return true
+	}
+	f, err := os.OpenFile(name+".turn", os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return true // nothing can be kept here, which was said when it was tried
+	}
+	if lock(f) == syscall.EWOULDBLOCK {
+		f.Close()
+		return false
+	}
+	p.turn = f
+	return true
+}
+
+// handOn sends the program a signal that confman was sent.
+func (p *program) handOn(s syscall.Signal) {
+	p.signalled = p.signalled || !slices.Contains(aboutTerminal, s)
+	isKey := s == syscall.SIGINT || s == syscall.SIGQUIT
+	if isKey && p.phase == restarting {
+		p.endsFor = s
+	}
+	if s == syscall.SIGTERM { // whoever sends it decides how long the program may take
+		p.phase, p.survived, p.late = leaving, nil, nil
+		p.systemd.leave()
+	}
+	if isKey && (p.phase != leaving || p.survived != nil) {
+		p.phase, p.survived = leaving, time.After(p.kill)
+	}
+	// A terminal has sent its signals to the program already.
+	if isKey && p.child.shares && inForeground() {
+		return
+	}
+	p.child.tell(s)
+}
+
+// endRest ends what the program has started and left behind.
+func (p *program) endRest() {
+	program := p.child.pid()
+	for _, pid := range descendants(program, p.strangers) {
+		terminate(pid)
+	}
+
+	kills := 0
+	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
+		collectOrphans(program)
+		rest := descendants(program, p.strangers)
+		if len(rest) == 0 || kills > 50 { // after a second of SIGKILLs, what is left cannot be killed
+			return
+		}
+		if time.Since(began) > p.kill {
+			kills++
+			for _, pid := range rest {
+				signalProcess(pid, syscall.SIGKILL)
+			}
+		}
+	}
+}
+
+// versions are the settings that a program has, those that it had, and those that it could have.
+type versions struct {
+	newest  layers   // what the nodes have
+	tried   layers   // the newest that the program was given, also if it did not like it
+	current layers   // what it has
+	former  []layers // what it had before, the oldest first, while it is on trial with the current ones
+	failure string   // why it does not have the newest ones; empty if it has them, or was not given them yet
+}
+
+// take makes the newest settings those that the program has.
+func (v *versions) take() {
+	const most = 10 // a program that gets new settings all the time is always on trial
+	v.former = append(v.former[max(0, len(v.former)-most):], v.current)
+	v.adopt()
+}
+
+// adopt notes that the program has the newest settings.
+func (v *versions) adopt() {
+	v.current, v.tried, v.failure = slices.Clone(v.newest), slices.Clone(v.newest), ""
+}
+
+// goBack makes the settings before the current ones those that the program has.
+func (v *versions) goBack() {
+	last := len(v.former) - 1
+	v.current, v.former = v.former[last], v.former[:last]
+}
+
+// The command under confman run as a process: how it is started, told something, and how it has ended.
+
+// newCommand returns a command with more environment variables than confman has.
+func newCommand(command []string, variables map[string]string) *exec.Cmd {
+	file := command[0]
+	if path, given := variables["PATH"]; given {
+		file = findIn(path, file)
+	}
+	cmd := exec.Command(file, command[1:]...)
+	cmd.Args[0] = command[0]
+	if errors.Is(cmd.Err, exec.ErrDot) { // who has the present directory in PATH means it
+		cmd.Err = nil
+	}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Env = os.Environ()
+	for name, value := range variables {
+		cmd.Env = append(cmd.Env, name+"="+value)
+	}
+	return cmd
+}
+
+// findIn returns the file of a command in a PATH, or the command itself if it is not there.
+func findIn(path, command string) string {
+	if strings.ContainsRune(command, os.PathSeparator) {
+		return command
+	}
+	for _, dir := range filepath.SplitList(path) {
+		file := filepath.Join(dir, command)
+		if _, err := exec.LookPath(file); err == nil {
+			return file
+		}
+	}
+	return command
+}
+
+// A child is a command while it runs.
+type child struct {
+	cmd    *exec.Cmd
+	ended  chan struct{} // closed at its end
+	shares bool          // it is in confman's process group, so a terminal and a shell send their signals to both
+}
+
+// startChild starts a command. On a terminal it stays in this process group, so that all keys, fg, make and scripts mean both. Elsewhere it has a group
+// of its own, so that whoever tells this group something tells it only once.
+func startChild(cmd *exec.Cmd) (*child, error) {
+	c := &child{cmd: cmd, ended: make(chan struct{}), shares: hasTerminal()}
+	tie(cmd, !c.shares)
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	go func() {
+		cmd.Wait()
+		close(c.ended)
+	}()
+	return c, nil
+}
+
+func (c *child) pid() int { return c.cmd.Process.Pid }
+
+// tell sends the command a signal. What it has started hears of it from the command, as without confman.
+func (c *child) tell(s syscall.Signal) { signalCommand(c.cmd, s) }
+
+// status returns how the command has ended. nil is success.
+func (c *child) status() error {
+	status := c.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	if status.Signaled() {
+		return endedBy(status.Signal())
+	}
+	if status.ExitStatus() != 0 {
+		return exitStatus(status.ExitStatus())
+	}
+	return nil
+}
+
+// cannotStart says why a command cannot be started. It returns the status with which a shell would end.
+func cannotStart(name string, err error) exitStatus {
+	reason, status := err.Error(), exitStatus(126)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && fileExists(name):
+		reason, status = fmt.Sprintf("%s cannot be started, because the program that its first line names, or a library, is not there", name), 127
+	case errors.Is(err, exec.ErrNotFound) && strings.Contains(name, " "):
+		reason, status = fmt.Sprintf("there is no command %s; a shell reads such a line: sh -c %s", quote(name), quote(name)), 127
+	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
+		reason, status = fmt.Sprintf("there is no command %s; look at its spelling and at PATH", name), 127
+	case errors.Is(err, fs.ErrPermission):
+		reason = fmt.Sprintf("%s cannot be started; chmod +x makes a file a command", name)
+	case errors.Is(err, syscall.ENOEXEC):
+		reason = fmt.Sprintf("%s is no program; a script begins with a line such as #!/bin/sh", name)
+	case errors.Is(err, syscall.E2BIG):
+		reason = fmt.Sprintf("%s cannot be started, because its arguments and settings are too long together; have it read some from a file", name)
+	}
+	fmt.Fprintf(safeStderr, "confman: %s\n", reason)
+	return status
+}
+
+// exitStatus is an error that ends the process with a status and no word.
+type exitStatus int
+
+func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
+
+// endedBy is the error of a command that a signal has ended.
+type endedBy syscall.Signal
+
+func (e endedBy) Error() string { return fmt.Sprintf("signal %d (%v)", int(e), syscall.Signal(e)) }
+
+// repeat ends this process as the command has ended, so that scripts, make and systemd see what they would see without confman. Process 1 cannot end by
+// a signal, and a core dump of confman would be of no use. They get the status that a shell has for it.
+func (e endedBy) repeat(isFirst bool) error {
+	s := syscall.Signal(e)
+	if !isFirst && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, s) {
+		endBy(s)
+		time.Sleep(time.Second) // it may take a moment, or this process ignores the signal
+	}
+	return exitStatus(128 + int(s))
+}
+
+// Whether a program is a job, if nobody has said so with -once or -splay. A job may not be started again at a change: it would write its first lines
+// twice, miss what it has read already, or be torn from somebody's hands.
+
+// A guess is what has been seen of a program that tells whether a second one could do the same work. What was seen once counts until its end.
+type guess struct {
+	why string // as the end of a sentence, what makes the program a job; empty as long as it may be a service
+
+	begin     int64       // where its input began, if that is a file
+	inputCame func() bool // reports whether something has come on its input, if that is a pipe or a socket
+}
+
+// newGuess begins to look, before the program starts.
+func newGuess() *guess {
+	g := &guess{begin: -1}
+	if writesOwnFile() {
+		g.why = "writes into a file"
+	}
+
+	in, err := os.Stdin.Stat()
+	if err != nil {
+		return g
+	}
+	if in.Mode().IsRegular() {
+		g.begin, _ = os.Stdin.Seek(0, io.SeekCurrent)
+	}
+	// Supervisors and cron give services a pipe on which nothing ever comes.
+	if in.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
+		g.inputCame, err = watchInput()
+		if err != nil && g.why == "" { // running a job twice is worse than not restarting a service
+			g.why = "has a pipe or socket as its input that cannot be watched"
+		}
+	}
+	return g
+}
+
+// writesOwnFile reports whether standard output is a file that would hold the first lines of the program twice, as in confman run web -- pg_dump >dump.
+// A log is opened for appending, or is that of standard error, too.
+func writesOwnFile() bool {
+	out, err := os.Stdout.Stat()
+	if err != nil || !out.Mode().IsRegular() || isAppended(os.Stdout) {
+		return false
+	}
+	log, err := os.Stderr.Stat()
+	return err != nil || !os.SameFile(out, log)
+}
+
+// look looks at the program again.
+func (g *guess) look() {
+	if g == nil || g.why != "" {
+		return
+	}
+	if g.begin >= 0 {
+		now, err := os.Stdin.Seek(0, io.SeekCurrent)
+		if err == nil && now != g.begin {
+			g.why = "reads a file"
+		}
+	}
+	if g.inputCame != nil && g.inputCame() {
+		g.why = "reads its input"
+	}
+	if isTerminalTaken() {
+		g.why = "uses the terminal"
+	}
+}
+
+// isJob reports whether the program must not be started again.
+func (g *guess) isJob() bool { return g != nil && g.why != "" }
+
+// What confman run tells the nodes: how its program stands with the settings of each namespace. Requests that wait for a change say it.
+
+// nameHere is the name of a command on this machine, as people know it: api@srv3.
+func nameHere(command string) string {
+	host, _ := os.Hostname()
+	host, _, _ = strings.Cut(host, ".")
+	return oneLine(filepath.Base(command), 60) + "@" + oneLine(cmp.Or(host, "unknown"), 60)
+}
+
+// oneLine makes of a text what a node takes: at most n bytes, and no control characters.
+func oneLine(text string, n int) string {
+	return clip(strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text), n)
+}
+
+// report has the next requests say how the program stands now.
+func (p *program) report() {
+	s := programReport{ID: p.id, Name: nameHere(p.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
+	until := func(t time.Time) *time.Time {
+		t = t.UTC().Truncate(time.Millisecond)
+		return &t
+	}
+	switch {
+	case p.guess.isJob():
+		s.State = stateNextStart
+	case p.phase == restarting:
+		s.State = stateStarting
+	case p.due != nil:
+		s.State, s.Until = stateWaiting, until(p.expected)
+	case p.failure != "":
+		s.State, s.Reason = stateFailed, oneLine(p.failure, 200)
+	case p.trialEnd != nil:
+		s.State, s.Until = stateStarting, until(p.provenAt)
+	case p.child == nil:
+		s.State = stateStarting
+	default:
+		s.State = stateRunning
+	}
+	before := p.reports.Load()
+	isNewState := before == nil || (*before)[0].State != s.State
+	if !isNewState {
+		s.Since = (*before)[0].Since
+	}
+
+	var all []programReport
+	for i := range p.namespaces {
+		s.Revision, s.Seen = p.current[i].revision(), p.newest[i].revision()
+		all = append(all, s)
+	}
+	p.reports.Store(&all)
+	isNews := s.State == stateFailed || s.State == stateNextStart // nobody has to wait for either
+	if isNews && isNewState {
+		own := *p.remote
+		go own.tell(p.namespaces, slices.Clone(p.newest), all)
+	}
+}
+
+// tell tells the nodes at once how a program stands. The requests that wait already may do so for a while yet.
+func (r *remote) tell(namespaces []string, now layers, all []programReport) {
+	for i, ns := range namespaces {
+		if !strings.Contains(ns, "@") {
+			r.nextLayer(ns, now[i], all[i], time.Millisecond) // if nobody answers, the next request that waits says it
+		}
+	}
+}
+
+// revision is the one that made the layer. It is 0 if the namespace was removed.
+func (l layer) revision() uint64 {
+	revision, _ := strconv.ParseUint(strings.Trim(l.ETag, `"`), 10, 64)
+	return revision
+}
+
+// header is the report in ASCII, as headers want it.
+func (s programReport) header() string {
+	text, _ := json.Marshal(s, replaceInvalidUTF8) // strings and numbers
+	var b strings.Builder
+	for _, r := range string(text) {
+		if r < 0x80 {
+			b.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&b, `\u%04x`, unit)
+		}
+	}
+	return b.String()
+}
+
+// wait is how long a request may wait that says this: until the program stands in another way. It is no longer than trialTime, so that a program counts as
+// running in time, whenever it has started meanwhile. What is news is told at once, see report.
+func (s programReport) wait() time.Duration {
+	if s.Until == nil {
+		return longWait
+	}
+	d := time.Until(*s.Until)
+	if s.State == stateWaiting {
+		d += time.Second // until it has started
+	}
+	return min(max(d, time.Second), longWait)
+}

@@ -1,0 +1,434 @@
+// Secrets: values that only programs can read. A command seals one before it sends it, as a text that the program age opens too, and opens it where a
+// program starts. So no node ever has the value, or a key for it.
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"unicode"
+
+	"filippo.io/age"
+	"filippo.io/age/armor"
+)
+
+// recipientsKey is the setting that lists who can open the secrets of a namespace: public keys of age, separated by blanks.
+const recipientsKey = "AGE_RECIPIENTS"
+
+// namesNamespace has the public keys of people and servers under names that others know. Who has the name always can open the secrets of each
+// namespace that is new.
+const (
+	namesNamespace = "confman.names"
+	nameAlways     = "always"
+)
+
+// maxSecret is how many bytes a secret may have. Sealed it has a third more, and that must fit into a value.
+const maxSecret = 700 << 10
+
+// sealedMark stands for a secret where people look at settings.
+const sealedMark = "(sealed)"
+
+// isSealed reports whether a value is a secret.
+func isSealed(value string) bool {
+	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), armor.Header)
+}
+
+// visible is a value as people see it.
+func visible(value string) string {
+	if isSealed(value) {
+		return sealedMark
+	}
+	return value
+}
+
+// parseRecipients returns the public keys in the setting AGE_RECIPIENTS. The error quotes nothing, for it may be a private key.
+func parseRecipients(setting string) (recipients []age.Recipient, err error) {
+	if strings.Contains(setting, "AGE-SECRET-KEY-") {
+		return nil, fmt.Errorf("%s holds a private key; give it the public one, which begins with age1: confman -keygen age prints yours", recipientsKey)
+	}
+	for i, word := range recipientWords(setting) {
+		r, err := age.ParseRecipients(strings.NewReader(word))
+		if plugin := pluginKey.FindStringSubmatch(word); err != nil && plugin != nil {
+			return nil, fmt.Errorf("word %d of %s is a key of the age plugin %s, which programs cannot open; confman -keygen age makes one that they can", i+1, recipientsKey, plugin[1])
+		}
+		if err != nil {
+			return nil, fmt.Errorf("word %d of %s is no public key of age; one begins with age1, and confman -keygen age prints yours", i+1, recipientsKey)
+		}
+		recipients = append(recipients, r...)
+	}
+	return recipients, nil
+}
+
+// pluginKey matches a public key for which age needs a program of its own, such as age1yubikey1....
+var pluginKey = regexp.MustCompile(`^age1([a-z0-9-]+)1[a-z0-9]{20,}$`)
+
+// recipientWords returns the public keys in a list as people type it. It is stored with blanks, because older commands know only these.
+func recipientWords(list string) []string {
+	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+}
+
+// sealFor makes a secret of a value.
+func sealFor(recipients []age.Recipient, value string) (string, error) {
+	if len(value) > maxSecret {
+		return "", fmt.Errorf("it has %d bytes, and a secret at most %d", len(value), maxSecret)
+	}
+	var text strings.Builder
+	lines := armor.NewWriter(&text)
+	w, err := age.Encrypt(lines, recipients...)
+	if err != nil {
+		return "", err
+	}
+	if _, err := io.WriteString(w, value); err != nil {
+		return "", err
+	}
+	if err := errors.Join(w.Close(), lines.Close()); err != nil {
+		return "", err
+	}
+	return text.String(), nil
+}
+
+// countRecipients returns for how many a secret is sealed. Each has a line in its head.
+func countRecipients(secret string) int {
+	head, _ := io.ReadAll(armor.NewReader(strings.NewReader(secret)))
+	head, _, _ = bytes.Cut(head, []byte("\n---"))
+	return bytes.Count(head, []byte("\n-> "))
+}
+
+// errForOthers says that this user has a private key, and none for the secret.
+var errForOthers = errors.New("it is sealed for others")
+
+// errDamaged says that a secret cannot be opened by anybody.
+var errDamaged = errors.New("its age text is damaged; set it again")
+
+// openSecret returns the value of a secret, if this user has a private key for it.
+func openSecret(secret string) (string, error) {
+	keys, missing := privateKeys()
+	if len(keys) == 0 {
+		return "", missing
+	}
+	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), keys...)
+	if others, isForOthers := errors.AsType[*age.NoIdentityMatchError](err); isForOthers {
+		switch {
+		case missing != nil:
+			return "", missing
+		case slices.Contains(others.StanzaTypes, "scrypt"):
+			return "", errors.New("it is sealed with a passphrase, which no program can type; set it again")
+		}
+		return "", errForOthers
+	}
+	if err != nil {
+		return "", errDamaged
+	}
+	value, err := io.ReadAll(r)
+	if err != nil {
+		return "", errDamaged
+	}
+	return string(value), nil
+}
+
+// privateKeys returns the private keys of this user. The error is about the last file that has none; the others count.
+func privateKeys() (keys []age.Identity, missing error) {
+	names, err := privateKeyFiles()
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		b, err := readKeyFile(name)
+		if errors.Is(err, os.ErrNotExist) {
+			missing = fmt.Errorf("there is no private key in %s; confman -keygen age makes one there, and CONFMAN_AGE_KEY_FILE names another file", name)
+			if isContainer() {
+				missing = fmt.Errorf("there is no private key in %s; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", name)
+			}
+			continue
+		}
+		if err != nil {
+			missing = ownAgain(filepath.Dir(name), err)
+			continue
+		}
+		found := false
+		for line := range strings.Lines(plainText(b)) { // others may stand between them, such as keys of plugins
+			if more, err := age.ParseIdentities(strings.NewReader(line)); err == nil {
+				keys = append(keys, more...)
+				found = true
+			}
+		}
+		if !found {
+			missing = fmt.Errorf("%s is no file of private keys, with lines that begin with AGE-SECRET-KEY-", name)
+		}
+	}
+	return keys, missing
+}
+
+// pipes has what was read from private key files that can be read only once, as <(...) in a shell makes them.
+var pipes sync.Map
+
+func readKeyFile(name string) ([]byte, error) {
+	if b, wasRead := pipes.Load(name); wasRead {
+		return b.([]byte), nil
+	}
+	info, err := os.Stat(name)
+	if err != nil {
+		return nil, err
+	}
+	b, err := readInputFile(name)
+	if err == nil && !info.Mode().IsRegular() {
+		pipes.Store(name, b)
+	}
+	return b, err
+}
+
+// privateKeyFiles returns the names of the files with this user's private keys.
+func privateKeyFiles() ([]string, error) {
+	if names := filepath.SplitList(os.Getenv("CONFMAN_AGE_KEY_FILE")); len(names) > 0 {
+		return names, nil
+	}
+	// systemd gives it to a service that has LoadCredential=age.key:FILE.
+	credential := filepath.Join(os.Getenv("CREDENTIALS_DIRECTORY"), "age.key")
+	if _, err := os.Stat(credential); err == nil && filepath.IsAbs(credential) {
+		return []string{credential}, nil
+	}
+	dir, err := os.UserConfigDir()
+	if err != nil {
+		return nil, errors.New("it is not known where your private key is; CONFMAN_AGE_KEY_FILE names its file")
+	}
+	return []string{filepath.Join(dir, "confman", "age.key")}, nil
+}
+
+// keygenAge prints the public keys of this user. If there is no private key yet, it makes one.
+func keygenAge(w io.Writer) error {
+	file, err := makeOwnKey()
+	if err != nil {
+		return err
+	}
+	if file != "" {
+		fmt.Fprintf(os.Stderr, "confman: your private key is in %s; keep a copy in a safe place, because without it the secrets are lost\n", file)
+	}
+	keys, err := ownPublicKeys()
+	if err != nil {
+		return err
+	}
+	if file != "" || terminal(os.Stderr) {
+		fmt.Fprintf(os.Stderr, "confman: who can open the secrets of NS lets you open them with: confman share NS YOUR-NAME %s\n", keys[0])
+	}
+	for _, key := range keys {
+		if _, err := fmt.Fprintln(w, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// makeOwnKey makes a private key for this user, if he has none, and returns its file then.
+func makeOwnKey() (file string, err error) {
+	names, err := privateKeyFiles()
+	if err != nil {
+		return "", err
+	}
+	if _, err := os.Stat(names[0]); !errors.Is(err, os.ErrNotExist) {
+		return "", nil
+	}
+	return names[0], makePrivateKey(names[0])
+}
+
+// ownPublicKeys returns the public keys of this user. The error says why there is none.
+func ownPublicKeys() (public []string, err error) {
+	keys, missing := privateKeys()
+	if len(keys) == 0 {
+		return nil, missing
+	}
+	for _, key := range keys {
+		switch key := key.(type) {
+		case *age.X25519Identity:
+			public = append(public, key.Recipient().String())
+		case *age.HybridIdentity:
+			public = append(public, key.Recipient().String())
+		}
+	}
+	return public, nil
+}
+
+// makePrivateKey makes a file with a new private key, for its owner only.
+func makePrivateKey(name string) error {
+	file, err := filepath.Abs(name)
+	if err != nil {
+		return err
+	}
+	data, err := filepath.Abs("data")
+	if err != nil {
+		return err
+	}
+	if strings.HasPrefix(file, data+string(filepath.Separator)) || fileExists(filepath.Join(filepath.Dir(file), "state.db")) {
+		return mistaken("a private key does not belong to the data of a node, which it protects; name another place in CONFMAN_AGE_KEY_FILE")
+	}
+
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(f, "# public key: %s\n%s\n", key.Recipient(), key)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		os.Remove(file) // nobody has its public key yet
+		return err
+	}
+	return syncDir(filepath.Dir(file))
+}
+
+// ?seal: a client that cannot seal secrets itself sends them as they are, and the node that gets the request seals them before they go anywhere.
+// No log, no disk and no other node sees them. What goes on is the request that a client with sealed values would have sent.
+
+// seal makes secrets of the values in a request's body, for those who can open the secrets of the namespace.
+func (s *server) seal(c *call) error {
+	sealBody := s.sealFile
+	if c.route.method == http.MethodPut {
+		sealBody = s.sealValue
+	}
+	if err := sealBody(c); err != nil {
+		return err
+	}
+	c.q.Del("seal")
+	c.q.Del("key")
+	c.r.URL.RawQuery = c.q.Encode()
+	return nil
+}
+
+// sealValue seals the value of one key.
+func (s *server) sealValue(c *call) error {
+	if c.key == recipientsKey {
+		return errBadRequest.because("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
+	}
+	ch, err := c.sentEntry()
+	if err != nil {
+		return err
+	}
+	list, _, err := s.recipientsThere(c)
+	if err != nil {
+		return err
+	}
+	secrets, err := c.sealAll(list, map[string]string{c.key: *ch.Value})
+	if err != nil {
+		return err
+	}
+	c.payload = []byte(cmp.Or(secrets[c.key], *ch.Value))
+	c.q.Set("raw", "")
+	c.q.Del("type")
+	return nil
+}
+
+// sealFile seals the values of a file or an object that key names, or all but AGE_RECIPIENTS, which counts already if it is among them.
+func (s *server) sealFile(c *call) error {
+	for _, name := range []string{"from", "rename"} {
+		if c.q.Has(name) {
+			return errBadRequest.because("%s and seal exclude each other; only values that you send are sealed", name)
+		}
+	}
+	f := file{ns: c.ns}
+	var err error
+	if c.q.Has("raw") {
+		f, err = readFile(c.ns, c.payload)
+	} else {
+		err = c.body(&f.object)
+	}
+	if err != nil {
+		return err
+	}
+	values := f.values()
+	list := values[recipientsKey]
+	if chosen, ok := c.q["key"]; ok {
+		all := values
+		values = map[string]string{}
+		for _, name := range chosen {
+			value, ok := all[name]
+			if !ok {
+				return errBadRequest.quoting("key names %s, which has no value here that could be sealed", clip(name, 100))
+			}
+			values[name] = value
+		}
+	}
+	delete(values, recipientsKey)
+	if len(values) == 0 {
+		return nil
+	}
+
+	isFirst := false
+	if list == "" {
+		list, isFirst, err = s.recipientsThere(c)
+		if err != nil {
+			return err
+		}
+	}
+	secrets, err := c.sealAll(list, values)
+	if err != nil {
+		return err
+	}
+	if isFirst {
+		secrets[recipientsKey] = strings.Join(recipientWords(list), " ")
+	}
+	c.payload, err = f.with(secrets)
+	return err
+}
+
+// recipientsThere returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
+func (s *server) recipientsThere(c *call) (list string, isFirst bool, err error) {
+	if err := s.awaitNewest(c, confirmed); err != nil {
+		return "", false, err
+	}
+	err = s.store.view(func(v *view) error {
+		list, err = v.valueOf(c.ns, recipientsKey)
+		if err != nil || list != "" {
+			return err
+		}
+		isFirst = true
+		list, err = v.valueOf(namesNamespace, nameAlways)
+		return err
+	})
+	return list, isFirst, err
+}
+
+// valueOf returns the value of a key, or "" if it is not there.
+func (v *view) valueOf(ns, key string) (string, error) {
+	r, err := v.record(bucketEntries, entryKey(ns, key))
+	if err != nil || r == nil {
+		return "", err
+	}
+	e, err := r.entry()
+	return e.Value, err
+}
+
+// sealAll seals values for a list of recipients. What is sealed already stays as it is.
+func (c *call) sealAll(list string, values map[string]string) (secrets map[string]string, err error) {
+	recipients, err := parseRecipients(list)
+	if err != nil {
+		return nil, errConflict.because("%v", err)
+	}
+	if len(recipients) == 0 {
+		return nil, errConflict.because("nobody could read a secret of %s; send %s with it, the public keys of those who can, from confman -keygen age", c.ns, recipientsKey)
+	}
+	secrets = map[string]string{}
+	for name, value := range values {
+		if isSealed(value) {
+			continue
+		}
+		secrets[name], err = sealFor(recipients, value)
+		if err != nil {
+			return nil, errInvalidValue.quoting("%s cannot be sealed: %v", clip(name, 100), err)
+		}
+	}
+	return secrets, nil
+}

@@ -1,0 +1,387 @@
+// ?wait holds the answer to a read until there is something new. Waits and streams have a limited number of places.
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// waits lets a read take ?wait. While its answer would be that nothing has changed, or that the thing is missing, the
+// answer is held until what subject names changes.
+func (s *server) waits(subject func(*call) string, read func(*call) error) func(*call) error {
+	return func(c *call) error {
+		if !c.q.Has("wait") {
+			return read(c)
+		}
+		d, err := time.ParseDuration(c.q.Get("wait"))
+		if err != nil || d <= 0 || d > maxWait {
+			return errBadRequest.quoting("wait must be a time such as 30s, at most 5m, not %q", clip(c.q.Get("wait"), 40))
+		}
+		if c.q.Has("version") {
+			return errBadRequest.because("wait and version exclude each other: an earlier version never changes")
+		}
+		cond, err := conditionOf(c.r)
+		if err != nil {
+			return err
+		}
+		leave, err := s.hearProgram(c, cond.None)
+		if err != nil {
+			return err
+		}
+		defer func() { leave(c.r.Context().Err() != nil) }()
+		if err := s.awaitTags(c, cond.None, d); err != nil {
+			return err
+		}
+
+		return s.hold(c, subject(c), d, func(last bool) (done bool, err error) {
+			err = read(c)
+			// A client that knows a tag of what is gone is told so at once.
+			nothingNew := err == errNotModified || errors.Is(err, errNotFound) && cond.None == nil
+			if nothingNew && !last {
+				return false, nil
+			}
+			return true, err
+		})
+	}
+}
+
+func entrySubject(c *call) string { return string(entryKey(c.ns, c.key)) }
+
+func namespaceSubject(c *call) string { return c.ns }
+
+// awaitTags waits, for at most d, until this node has the revisions in If-None-Match, which the client may have from
+// another node. So a waiting client never sees an older state.
+func (s *server) awaitTags(c *call, none *tags, d time.Duration) error {
+	if none == nil || len(none.Revisions) == 0 {
+		return nil
+	}
+	err := s.awaitSeen(c, slices.Max(none.Revisions), d)
+	if err == errBeyond {
+		return nil // it was seen in another cluster
+	}
+	return err
+}
+
+// hold holds an answer: it calls try at once and whenever subject changes, until try is done. When the request is d old
+// or the node stops, it calls try for the last time. Limits.MaxWait may end it sooner.
+func (s *server) hold(c *call, subject string, d time.Duration, try func(last bool) (done bool, err error)) error {
+	leave, err := s.admit(c, &s.streams.waits)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	d = min(d, s.cfg.holdTime())
+	c.takeTime(d)
+	bell := s.store.watches.add(subject)
+	defer s.store.watches.remove(subject, bell)
+	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.who.lasts()))
+	defer timer.Stop()
+
+	last := false
+	for {
+		if err := c.stillAllowed(); err != nil {
+			return err
+		}
+		done, err := try(last)
+		if done || last || err != nil {
+			return err
+		}
+		select {
+		case <-bell:
+		case <-c.who.ctx.Done():
+		case <-timer.C:
+			last = true
+		case <-s.ending:
+			last = true
+			c.w.Header()["Connection"] = []string{"close"}
+		case <-c.r.Context().Done():
+			return errClosed.because("the client went away while it waited")
+		}
+	}
+}
+
+// takeTime lets a request take as long as it was asked to. After d the client has answerTime to accept the answer.
+func (c *call) takeTime(d time.Duration) {
+	c.untimed = true
+	http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(d + answerTime))
+}
+
+// streams counts the streams and waits that are open on this node.
+type streams struct {
+	mu          sync.Mutex // guards the rest
+	open, waits int
+	byKey       map[[32]byte]int // both, by the digest of their key
+}
+
+// admit takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
+// back. The error is a 429.
+func (s *server) admit(c *call, count *int) (leave func(), err error) {
+	w := &s.streams
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
+	if w.open+w.waits >= most {
+		return nil, errTooMany.because("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
+	}
+	key := c.who.key // the caller may be another one before the place is given back
+	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
+		return nil, errTooMany.because("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
+	}
+
+	if w.byKey == nil {
+		w.byKey = map[[32]byte]int{}
+	}
+	*count++
+	w.byKey[key]++
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		*count--
+		w.byKey[key]--
+		if w.byKey[key] == 0 {
+			delete(w.byKey, key)
+		}
+	}, nil
+}
+
+// streamed answers the trail as a stream if the client accepts one, else as a list.
+func (s *server) streamed(list func(*call) error) func(*call) error {
+	return func(c *call) error {
+		c.w.Header().Add("Vary", "Accept")
+		if c.prefers("text/event-stream") {
+			return s.stream(c)
+		}
+		return list(c)
+	}
+}
+
+// An event stream is Server-Sent Events (the HTML standard, section 9.2):
+//
+//	stream  = start *( event / comment )
+//	start   = "id: " revision "-" index LF LF
+//	event   = "id: " revision "-" index LF "event: " action LF "data: " JSON LF LF
+//	comment = ": " text LF LF
+//
+// For example:
+//
+//	id: 41-3
+//
+//	id: 42-0
+//	event: config.set
+//	data: {"id":"42-0","revision":42,...}
+type eventStream struct {
+	c      *call
+	form   readForm
+	filter *eventFilter
+	last   place // the last event that was looked at
+}
+
+const (
+	keepAlive = 15 * time.Second
+	// streamChunk is about how much a stream sends at once.
+	streamChunk = 256 << 10
+	// revokedTime is how long a client may still read what it was sent after its key was revoked.
+	revokedTime = 500 * time.Millisecond
+)
+
+// stream sends the events of a namespace, or of everything, oldest first, until the client goes away or the node stops.
+// A client that comes back with the id of its last event misses none and sees none twice, on any node.
+func (s *server) stream(c *call) error {
+	for _, name := range []string{"limit", "cursor", "each", "until"} {
+		if c.q.Has(name) {
+			return errBadRequest.because("%s is for lists; a stream goes on", name)
+		}
+	}
+	filter, err := c.eventFilter()
+	if err != nil {
+		return err
+	}
+	last, given, err := s.streamStart(c)
+	if err != nil {
+		return err
+	}
+	leave, err := s.admit(c, &s.streams.open)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	bell := s.store.watches.add(c.ns)
+	defer s.store.watches.remove(c.ns, bell)
+	age, err := s.awaitTrail(c)
+	if err != nil {
+		return err
+	}
+
+	if !given {
+		last = endOf(s.store.at().Revision)
+	}
+	err = s.awaitSeen(c, last.Rev, maxWait)
+	if err == errBeyond {
+		return errGone.because("the store never was at revision %d; begin without an id", last.Rev)
+	}
+	if err != nil {
+		return err
+	}
+	err = s.look(c, age, func(v *view) error {
+		if err := v.checkStreamStart(c.ns, last); err != nil {
+			return err
+		}
+		newest, err := first(v.upTo("", last))
+		if newest != nil {
+			last = newest.at
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	h := c.w.Header()
+	h["Content-Type"] = []string{"text/event-stream"}
+	h["X-Accel-Buffering"] = []string{"no"} // proxies that know it pass events on at once
+	h["Connection"] = []string{"close"}     // nothing follows a stream
+	c.takeTime(0)
+	if c.r.Method == http.MethodHead {
+		return c.sendNothing(http.StatusOK)
+	}
+	e := &eventStream{c, age.form, filter, last}
+	return e.run(bell)
+}
+
+// streamStart reads after which event a stream begins. given is false for a stream that begins now.
+func (s *server) streamStart(c *call) (last place, given bool, err error) {
+	said := c.r.Header.Get("Last-Event-Id")
+	if said == "" {
+		rev, err := s.moment(c, "since", 0)
+		return endOf(rev), c.q.Has("since"), err
+	}
+	rev, index, _ := strings.Cut(said, "-")
+	r, err1 := strconv.ParseUint(rev, 10, 64)
+	i, err2 := strconv.ParseUint(index, 10, 16)
+	if err1 != nil || err2 != nil {
+		return last, false, errBadRequest.quoting("Last-Event-ID %q is not the id of an event, such as 42-0", clip(said, 40))
+	}
+	return place{r, uint16(i)}, true, nil
+}
+
+// run sends events until the client goes away or the stream may not go on. Then it ends without an error, and the
+// answer to the client's next request says why.
+func (e *eventStream) run(bell watcher) error {
+	c, s := e.c, e.c.s
+	tick := time.NewTicker(keepAlive)
+	defer tick.Stop()
+	tokenEnds := time.NewTimer(c.who.lasts())
+	defer tokenEnds.Stop()
+	// A client whose connection breaks before the first event comes back with this id, and misses nothing.
+	if err := e.send(fmt.Appendf(nil, "id: %v\n\n", e.last)); err != nil {
+		return err
+	}
+	for {
+		if c.stillAllowed() != nil {
+			return nil
+		}
+		if e.form != staleRead && s.node.tooOld() { // this node hears nothing new
+			return nil
+		}
+
+		var events []byte
+		more := false
+		err := s.store.view(func(v *view) (err error) {
+			events, more, err = e.next(v)
+			return err
+		})
+		if errors.Is(err, errGone) {
+			return nil // the client was so slow that events were trimmed before it got them
+		}
+		if err != nil {
+			return err
+		}
+		if len(events) > 0 {
+			if err := e.send(events); err != nil {
+				return err
+			}
+		}
+		if more || len(events) > 0 {
+			continue
+		}
+
+		select {
+		case <-bell:
+		case <-c.who.ctx.Done():
+		case <-tick.C:
+			if err := e.send([]byte(": \n\n")); err != nil {
+				return err
+			}
+		case <-tokenEnds.C:
+			return nil
+		case <-s.ending:
+			return nil
+		case <-c.r.Context().Done():
+			return nil
+		}
+	}
+}
+
+// send sends a part of the stream at once.
+func (e *eventStream) send(b []byte) error {
+	rc := http.NewResponseController(e.c.w)
+	rc.SetWriteDeadline(time.Now().Add(answerTime))
+	// A client that does not take what it is sent must not keep a stream that its key has lost. If the key has only
+	// changed, the client comes back.
+	stop := context.AfterFunc(e.c.who.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedTime)) })
+	defer stop()
+	if err := e.c.write(b); err != nil {
+		return err
+	}
+	if err := rc.Flush(); err != nil {
+		return errClosed.because("%v", err)
+	}
+	return nil
+}
+
+// next returns the events that follow, as the stream sends them. more means that there is more to look at.
+func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
+	pos, err := v.position()
+	if err != nil {
+		return nil, false, err
+	}
+	cut := pos.Cut
+	if e.c.ns != "" {
+		n, err := v.namespace(e.c.ns)
+		if err != nil || n == nil {
+			return nil, false, err
+		}
+		if !e.last.before(n.Last) {
+			e.last = endOf(pos.Revision) // what others have changed need not be looked at, now or later
+			return nil, false, nil
+		}
+		cut = n.Cut
+	}
+	if e.last.before(cut) {
+		return nil, false, errGone
+	}
+
+	looked := 0
+	for ev, err := range v.after(e.last) {
+		if err != nil {
+			return nil, false, err
+		}
+		if looked == viewEvents || len(events) > streamChunk {
+			return events, true, nil
+		}
+		looked++
+		e.last = ev.at
+		if e.filter.match(ev) {
+			events = fmt.Appendf(events, "id: %v\nevent: %s\ndata: %s\n\n", ev.at, ev.member("action"), ev.json)
+		}
+	}
+	return events, false, nil
+}

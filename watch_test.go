@@ -1,0 +1,902 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestMaxWait: no answer is held for longer than Limits.MaxWait, whatever a client asks for, also one that was written for Consul.
+func TestMaxWait(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("app", "k", "v"))
+		s := newReader(w)
+		s.cfg.Limits.MaxWait = "55s"
+		now := time.Now()
+		s.node.fresh.since.Store(&now)
+		clients := map[*listener]int{
+			newListener(s, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`): http.StatusNotModified,
+			newListener(s, "/v1/kv/app/k?stale&index=1"):                                 http.StatusOK,
+		}
+		time.Sleep(54 * time.Second) // synctest's
+		synctest.Wait()
+		for l := range clients {
+			if l.over() {
+				t.Errorf("it is answered before the time is over: %v", l.answer())
+			}
+		}
+		time.Sleep(2 * time.Second)
+		synctest.Wait()
+		for l, want := range clients {
+			if a := l.answer(); a.status != want {
+				t.Errorf("after the time: %v, want %d", a, want)
+			}
+		}
+	})
+}
+
+// TestGoneWhileWaiting: a client that goes away while it waits is no failure of the node, however long it has waited, and whatever for.
+func TestGoneWhileWaiting(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("app", "k", "v"))
+		s := newReader(w)
+		now := time.Now()
+		s.node.fresh.since.Store(&now)
+		clients := map[string]*listener{
+			"a change":        newListener(s, keyPath("app", "k")+"?wait=5m", "If-None-Match", `"1"`),
+			"Consul's change": newListener(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
+			"a revision":      newListener(s, keyPath("app", "k"), "Confman-Min-Revision", "2"),
+		}
+		for _, after := range []time.Duration{4 * time.Second, time.Minute} { // a request for a revision waits for 5 s
+			time.Sleep(after)
+			for what, l := range clients {
+				if after < 5*time.Second && what != "a revision" {
+					continue
+				}
+				l.stop()
+				<-l.ended
+				if a := l.answer(); a.status != 499 {
+					t.Errorf("a client that went away while it waited for %s counts as %v", what, a)
+				}
+			}
+			delete(clients, "a revision")
+		}
+	})
+}
+
+// TestWait: a wait is answered when what it asks for changes, and at no other change.
+func TestWait(t *testing.T) {
+	t.Parallel()
+	describe := func(ns, text string) *command {
+		return &command{Op: "describe", NS: ns, Meta: nsMeta{text, "team"}, Actor: "ops@test", ID: "describe"}
+	}
+	const all, db = "/api/v1/config/app", "/api/v1/config/app?prefix=db/"
+	k := keyPath("app", "k")
+	synctest.Test(t, func(t *testing.T) {
+		var w *writer
+		var s *server
+		for _, m := range []struct {
+			name, path string
+			known      bool       // the client sends the ETag of what it has seen
+			others     []*command // what must not end the wait
+			change     []*command // what must
+			status     int
+			holds      string // what the answer's body holds
+		}{
+			{"a key", k, true,
+				[]*command{set("app", "k2", "v"), set("app2", "k", "v"), set("app", "a", "v"), unset("app", "a"), describe("app", "text"), set("app", "k", "old")},
+				[]*command{set("app", "k", "new")}, 200, `"value":"new"`},
+			{"a key, in a patch", k, true, []*command{patch("app", 0, 3, "v")},
+				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, set("app", "k", "new").Changes[0]}, ID: "p"}}, 200, `"value":"new"`},
+			{"a key, deleted", k, true, nil, []*command{unset("app", "k")}, 404, "not-found"},
+			{"a key, deleted and made anew", k, true, nil, []*command{unset("app", "k"), set("app", "k", "anew")}, 200, `"version":1,`},
+			{"a key that is not there", keyPath("app", "missing"), false, []*command{set("app", "missing2", "v"), set("app2", "missing", "v"), unset("app2", "missing")},
+				[]*command{set("app", "missing", "new")}, 200, `"value":"new"`},
+			{"a namespace", all, true, []*command{set("app2", "k", "v"), set("app", "k", "old")}, []*command{set("app", "new", "v")}, 200, `"key":"new"`},
+			{"a namespace, a key deleted", all, true, []*command{unset("app2", "k")}, []*command{unset("app", "db/a")}, 200, `"key":"k"`},
+			{"a namespace, emptied", all, true, nil, []*command{unsetAll("app", "db/a", "db/b", "k")}, 200, `"items":[]`},
+			{"a namespace that is not there", "/api/v1/config/none", false, []*command{set("non", "k", "v"), set("nones", "k", "v")},
+				[]*command{set("none", "k", "v")}, 200, `"key":"k"`},
+			{"a description", "/api/v1/namespaces/app", true, []*command{describe("app2", "text")}, []*command{describe("app", "new text")}, 200, "new text"},
+			{"names of keys", "/api/v1/namespaces/app/keys", true, []*command{set("app2", "new", "v")}, []*command{set("app", "new", "v")}, 200, `"new"`},
+			// Keys outside the prefix are others, although they are of the namespace.
+			{"a prefix", db, true,
+				[]*command{set("app", "db", "v"), set("app", "db.x", "v"), set("app", "dba", "v"), set("app", "d", "v"), unset("app", "d"),
+					describe("app", "text"), unsetAll("app", "k", "db", "dba")},
+				[]*command{set("app", "db/new", "v")}, 200, `"key":"db/new"`},
+			{"a prefix, a key deleted", db, true, []*command{unset("app", "k")}, []*command{unset("app", "db/a")}, 200, `"items":[{"namespace":"app","key":"db/b"`},
+			{"a prefix, emptied", db, true, nil, []*command{unsetAll("app", "db/a", "db/b")}, 200, `"items":[]`},
+			{"a prefix without keys", "/api/v1/config/app?prefix=none/", true, []*command{set("app", "none", "v")},
+				[]*command{set("app", "none/k", "v")}, 200, `"key":"none/k"`},
+			{"names under a prefix", "/api/v1/namespaces/app/keys?prefix=db/", true, []*command{set("app", "k", "v")},
+				[]*command{unset("app", "db/b")}, 200, `"items":["db/a"]`},
+		} {
+			w = newWriter(t, t.TempDir())
+			s = newReader(w)
+			w.apply(set("app", "db/a", "old"), set("app", "db/b", "old"), set("app", "k", "old"), set("app2", "k", "old"))
+			path := m.path + "?stale"
+			if strings.Contains(m.path, "?") {
+				path = m.path + "&stale"
+			}
+			var headers []string
+			if m.known {
+				headers = []string{"If-None-Match", tell(t, s, path).header.Get("ETag")}
+			}
+			l := newListener(s, path+"&wait=1m", headers...)
+			for i, c := range append([]*command{nil}, m.others...) {
+				if c != nil {
+					w.apply(c)
+				}
+				if synctest.Wait(); l.over() {
+					t.Errorf("%s: after %d changes of something else the answer is %v", m.name, i, l.answer())
+				}
+			}
+			w.apply(m.change...)
+			synctest.Wait()
+			a := l.answer()
+			if !l.over() || a.status != m.status || !strings.Contains(string(a.body), m.holds) {
+				t.Errorf("%s: after the change the answer is %v, want %d with %s", m.name, a, m.status, m.holds)
+			}
+			if want := fmt.Sprintf(`"%d"`, w.st.at().Revision); a.status == 200 && a.header.Get("ETag") != want {
+				t.Errorf("%s: the ETag is %s, want that of the newest change, %s", m.name, a.header.Get("ETag"), want)
+			}
+			l.stop()
+			<-l.ended
+		}
+
+		// What is answered at once, and what waits in vain.
+		w.apply(set("app", "k", "v"), set("app", "other", "v"))
+		tag := func(path string) string { return tell(t, s, path+"?stale").header.Get("ETag") }
+		for _, m := range []struct {
+			path    string
+			headers []string
+			status  int
+			waits   bool
+		}{
+			{k + "?wait=1m", []string{"If-None-Match", `"1"`}, 200, false}, // the client is behind
+			{k + "?wait=1m", nil, 200, false},
+			{k + "2?wait=1m", []string{"If-None-Match", tag(k)}, 404, false}, // it has seen what is not there any more
+			{k + "?wait=1m", []string{"If-Match", `"1"`}, 412, false},
+			{all + "?wait=1m", []string{"If-None-Match", `"1"`}, 200, false},
+			{db + "&wait=1m", []string{"If-None-Match", tag(all)}, 200, false},
+			{k + "?wait=1m", []string{"If-None-Match", tag(k)}, 304, true},
+			{k + "?wait=1m", []string{"If-None-Match", "*"}, 304, true},
+			{all + "?wait=1m", []string{"If-None-Match", tag(all)}, 304, true},
+			{k + "2?wait=1m", nil, 404, true},
+			{"/api/v1/config/never?wait=1m", nil, 404, true},
+		} {
+			start := time.Now()
+			a := tell(t, s, m.path+"&stale", m.headers...)
+			took := time.Since(start)
+			if want := map[bool]time.Duration{true: time.Minute}[m.waits]; a.status != m.status || took != want {
+				t.Errorf("%s %q: %v after %v, want %d after %v", m.path, m.headers, a, took, m.status, want)
+			}
+			if a.status == 304 && (a.header.Get("ETag") == "" || len(a.body) > 0) {
+				t.Errorf("%s %q: %v, %v", m.path, m.headers, a, a.header)
+			}
+		}
+		for _, path := range []string{k + "?wait=", k + "?wait=x", k + "?wait=5", k + "?wait=-1s", k + "?wait=0s", k + "?wait=5m1s", k + "?wait=1s&version=1",
+			k + "?wait=1s&wait=2s", "/api/v1/namespaces?wait=1s", "/api/v1/audit/app?wait=1s"} {
+			if a := tell(t, s, path+"&stale"); a.status != http.StatusBadRequest {
+				t.Errorf("%s: %v, want 400", path, a)
+			}
+		}
+
+		// A node that stops answers as if the time were over, and sends its clients elsewhere.
+		waits := map[*listener]int{
+			newListener(s, k+"?stale&wait=1m", "If-None-Match", tag(k)):                                     304,
+			newListener(s, k+"2?stale&wait=1m"):                                                             404,
+			newListener(s, all+"?stale&wait=1m", "If-None-Match", tag(all)):                                 304,
+			newListener(s, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "Connection", "close"): 200,
+		}
+		synctest.Wait()
+		close(s.ending)
+		synctest.Wait()
+		for l, want := range waits {
+			if a := l.answer(); !l.over() || l.cut || a.status != want || a.header.Get("Connection") != "close" {
+				t.Errorf("at the end of the node: %v, %v, want %d", a, a.header, want)
+			}
+		}
+		if len(s.store.watches.bells) > 0 || s.streams.open+s.streams.waits+len(s.streams.byKey) > 0 {
+			t.Errorf("when nobody waits, %v is watched and the places are %+v", s.store.watches.bells, &s.streams)
+		}
+	})
+}
+
+// unsetAll makes the patch that deletes some keys.
+func unsetAll(ns string, keys ...string) *command {
+	c := &command{Op: "patch", NS: ns, Actor: "ops@test", ID: "unset"}
+	for _, k := range keys {
+		c.Changes = append(c.Changes, change{Key: k})
+	}
+	return c
+}
+
+// TestCutOff: clients that wait at a node which hears nothing new are told so, and can ask another one.
+func TestCutOff(t *testing.T) {
+	t.Parallel()
+	c, ways := newLinked(t, nil, with("Cluster", "MaxStaleness", moment().Milliseconds()))
+	c.start()
+	n := c.followers()[0]
+	n.put(t, "app", "k", "v")
+	s, a, err := openStream(n, "app", "")
+	if err != nil || a != nil {
+		t.Fatalf("%v, %v", a, err)
+	}
+	waited := make(chan *answer, 1)
+	go func() {
+		a, _ := do("GET", n.url+keyPath("app", "none")+"?wait=5m", readerKey, "")
+		waited <- a
+	}()
+	until(t, patience, func() error {
+		if v, _ := metricsOf(t, n); v["confman_waits"] != "1" || v["confman_streams"] != "1" {
+			return errors.New("they do not wait yet")
+		}
+		return nil
+	})
+	ways.cut(n, true)
+	for err == nil {
+		_, err = s.next()
+	}
+	if a := <-waited; a == nil || a.slug() != "stale-read" {
+		t.Errorf("a wait at a node that is cut off: %v", a)
+	}
+	ways.cut(n, false)
+	c.ready()
+}
+
+// TestMissedDelete: a client that was away while a key under its prefix was deleted is told so, also when the trail does not have the delete any more.
+func TestMissedDelete(t *testing.T) {
+	t.Parallel()
+	w := newWriter(t, t.TempDir())
+	w.apply(set("app", "db/old", "v"), set("app", "db/new", "v"))
+	s := newReader(w)
+	const path = "/api/v1/config/app?stale&prefix=db/"
+	tag := tell(t, s, path).header.Get("ETag")
+	w.apply(unset("app", "db/old"))
+	w.apply(w.trimTo(w.st.at().Revision))
+	if a := tell(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
+		t.Errorf("%v, %v", a, a.header)
+	}
+}
+
+// TestAbandoned: clients that went away while they waited leave nothing behind.
+func TestAbandoned(t *testing.T) {
+	t.Parallel()
+	w := newWriter(t, t.TempDir())
+	w.apply(set("app", "k", "v"))
+	s := newReader(w)
+	ts := httptest.NewServer(s)
+	defer ts.Close()
+	places := func(want int) {
+		t.Helper()
+		until(t, patience, func() error {
+			s.streams.mu.Lock()
+			defer s.streams.mu.Unlock()
+			s.store.watches.mu.Lock()
+			defer s.store.watches.mu.Unlock()
+			bells := 0
+			for _, of := range s.store.watches.bells {
+				bells += len(of)
+			}
+			if open := s.streams.open + s.streams.waits; open != want || bells != want {
+				return fmt.Errorf("%d places are taken and %d wait for changes, want %d", open, bells, want)
+			}
+			return nil
+		})
+	}
+	var conns []net.Conn
+	for i := range 200 {
+		conn, err := net.Dial("tcp", ts.Listener.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		conns = append(conns, conn)
+		path := []string{keyPath("app", "k") + "?wait=5m", "/api/v1/config/app?wait=5m", "/api/v1/config/app?prefix=k&wait=5m", "/api/v1/audit/app?since=1"}[i%4]
+		fmt.Fprintf(conn, "GET %s&stale HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\nAccept: text/event-stream\r\nIf-None-Match: \"1\"\r\n\r\n", path, adminKey)
+	}
+	places(len(conns))
+	for _, conn := range conns {
+		conn.Close()
+	}
+	places(0)
+}
+
+// TestWaitAnywhere: clients that wait for a key, a prefix and a namespace, each time at another node, are never shown something
+// older than what they have seen, and see the last change.
+func TestWaitAnywhere(t *testing.T) {
+	t.Parallel()
+	c := common(t)
+	const changes = 40
+	ns := "wait-anywhere"
+	first := c.nodes[0].put(t, ns, "db/k", "0").Revision
+	var clients sync.WaitGroup
+	for i, path := range []string{
+		keyPath(ns, "db/k") + "?", "/api/v1/config/" + ns + "?prefix=db/", "/api/v1/config/" + ns + "?stale", "/api/v1/namespaces/" + ns + "?consistent",
+	} {
+		clients.Go(func() {
+			seen := first // at the first node
+			for at := i; ; at++ {
+				n := c.nodes[at%len(c.nodes)]
+				a, err := do("GET", n.url+path+"&wait=30s", adminKey, "", "If-None-Match", fmt.Sprintf(`"%d"`, seen))
+				if err == nil && (a.status == http.StatusServiceUnavailable || a.status == http.StatusNotModified) {
+					continue // an election, or no change for so long
+				}
+				var rev uint64
+				if err == nil && a.status == http.StatusOK {
+					_, err = fmt.Sscanf(a.header.Get("ETag"), `"%d"`, &rev)
+				}
+				if err != nil || a.status != http.StatusOK || rev <= seen {
+					t.Errorf("%s at %s, from one who knew revision %d: %v, %v", path, n.id, seen, a, err)
+					return
+				}
+				if seen = rev; strings.Contains(string(a.body), `"last"`) {
+					return
+				}
+			}
+		})
+	}
+	for i := range changes {
+		c.nodes[i%len(c.nodes)].put(t, ns, "db/k", fmt.Sprint(i+1))
+	}
+	if a := c.nodes[0].ask(t, "PUT", "/api/v1/namespaces/"+ns, `{"description":"last"}`); a.status != http.StatusOK {
+		t.Error(a)
+	}
+	c.nodes[0].put(t, ns, "db/k", "last")
+	clients.Wait()
+
+	// A follower has not heard of a change yet that the leader has just told.
+	leader, followers := c.roles()
+	for i := range 10 {
+		known := leader.put(t, ns, "db/k", fmt.Sprint("known ", i)).Revision
+		var waits []*pending
+		for _, n := range followers {
+			p := newPending(t, n)
+			waits = append(waits, p)
+			p.send("GET", keyPath(ns, "db/k")+"?stale&wait=30s", "", "If-None-Match", fmt.Sprintf(`"%d"`, known))
+		}
+		next := leader.put(t, ns, "db/k", fmt.Sprint("next ", i)).Revision
+		for _, p := range waits {
+			if a, err := p.answer(); err != nil || a.header.Get("ETag") != fmt.Sprintf(`"%d"`, next) {
+				t.Errorf("a follower tells one who knows revision %d, when the next is %d: %v, %v", known, next, a, err)
+			}
+		}
+	}
+	for _, n := range c.nodes { // a revision that is still to come was seen in another cluster, if at all
+		if a := n.ask(t, "GET", keyPath(ns, "db/k")+"?wait=5m", "", "If-None-Match", `"123456789012"`); a.status != http.StatusOK {
+			t.Errorf("a tag that is none of this cluster at %s: %v", n.id, a)
+		}
+		for _, id := range []string{"123456789012-0", fmt.Sprintf("%d-0", first+1e6)} {
+			if s, a, err := openStream(n, ns, "", "Last-Event-ID", id); s != nil || err != nil || a.slug() != "gone" {
+				t.Errorf("a stream behind %s at %s: %v, %v", id, n.id, a, err)
+			}
+		}
+	}
+}
+
+// Event streams: nobody misses a change or is told one twice, and clients that are slow, gone or too many hold up nobody else.
+
+// eventIDs returns the ids of the events in a list or a stream, and of a list the cursor behind them. What is neither is
+// returned as its status and slug.
+func eventIDs(a *answer) (ids, cursor string) {
+	if a.status != http.StatusOK {
+		return fmt.Sprint(a.status, " ", a.slug()), ""
+	}
+	var all []string
+	if a.header.Get("Content-Type") == "text/event-stream" {
+		for _, m := range regexp.MustCompile(`(?m)^id: (.*)\nevent: `).FindAllSubmatch(a.body, -1) {
+			all = append(all, string(m[1]))
+		}
+		return strings.Join(all, " "), ""
+	}
+	var page struct {
+		Items      []eventDoc
+		Pagination struct{ NextCursor string }
+	}
+	if err := json.Unmarshal(a.body, &page); err != nil {
+		return err.Error(), ""
+	}
+	for _, e := range page.Items {
+		all = append(all, e.ID)
+	}
+	return strings.Join(all, " "), page.Pagination.NextCursor
+}
+
+// A steppedContext calls a function each time somebody asks whether it is over, as lists and verifications do between their views.
+type steppedContext struct {
+	context.Context
+	asked func()
+}
+
+// TestStreamForms: what a stream begins with and what a filter leaves out.
+func TestStreamForms(t *testing.T) {
+	t.Parallel()
+	w := newWriter(t, t.TempDir())
+	w.apply(set("a", "1", "v"), set("b", "1", "v"), set("a", "2", "v"), set("a", "1", "w"), set("b", "2", "v"), unset("a", "2"))
+	w.apply(patch("a", 7, 10, "v")) // 7-0, 7-1 and 7-2
+	s := newReader(w)
+	for _, m := range []struct{ path, id, want string }{
+		{"/api/v1/audit?since=0", "", "1-0 2-0 3-0 4-0 5-0 6-0 7-0 7-1 7-2"},
+		{"/api/v1/audit/a?since=0", "", "1-0 3-0 4-0 6-0 7-0 7-1 7-2"},
+		{"/api/v1/audit/a?since=3", "", "4-0 6-0 7-0 7-1 7-2"},
+		{"/api/v1/audit/a?since=5", "", "6-0 7-0 7-1 7-2"},
+		{"/api/v1/audit?", "4-0", "5-0 6-0 7-0 7-1 7-2"},
+		{"/api/v1/audit/a?", "5-0", "6-0 7-0 7-1 7-2"},
+		{"/api/v1/audit/a?", "7-1", "7-2"},
+		{"/api/v1/audit/b?", "7-1", ""},
+		{"/api/v1/audit?since=1", "4-0", "5-0 6-0 7-0 7-1 7-2"}, // a browser that connects again sends both
+		{"/api/v1/audit/a?since=0&key=1", "", "1-0 4-0"},
+		{"/api/v1/audit?since=0&key=1", "", "1-0 2-0 4-0"},
+		{"/api/v1/audit?since=0&actor=ops@test&correlationId=id-2", "", "3-0 5-0 6-0"},
+		{"/api/v1/audit?since=0&actor=ops", "", ""},
+		{"/api/v1/audit/a?", "", ""}, // from now on
+		{"/api/v1/audit/a?", "x", "400 bad-request"},
+		{"/api/v1/audit/a?", "4", "400 bad-request"},
+		{"/api/v1/audit/a?", "+4-0", "400 bad-request"},
+		{"/api/v1/audit/a?", "4-0-0", "400 bad-request"},
+		{"/api/v1/audit/a?", "4--1", "400 bad-request"},
+		{"/api/v1/audit/a?since=x", "", "400 bad-request"},
+		{"/api/v1/audit/a?limit=3", "", "400 bad-request"},
+		{"/api/v1/audit/a?sinse=3", "", "400 bad-request"},
+		{"/api/v1/audit/never?since=0", "", "404 not-found"},
+	} {
+		a := tell(t, s, m.path+"&stale", "Accept", "text/event-stream", "Last-Event-ID", m.id)
+		if got, _ := eventIDs(a); got != m.want {
+			t.Errorf("%s behind %q: %s, want %s", m.path, m.id, got, m.want)
+		}
+		if h := a.header; a.status == 200 && (h.Get("Cache-Control") != "no-store" || h.Get("Confman-Revision") != "7" || h.Get("Confman-Staleness-Ms") == "") {
+			t.Errorf("%s: %v", m.path, h)
+		}
+	}
+	a := tell(t, s, "/api/v1/audit/b?since=4&stale", "Accept", "text/event-stream")
+	data := tell(t, s, "/api/v1/audit/b?limit=1&stale").body
+	data = bytes.TrimPrefix(data[:bytes.Index(data, []byte(`],"pagination"`))], []byte(`{"items":[`))
+	if want := fmt.Sprintf("id: 4-0\n\nid: 5-0\nevent: config.set\ndata: %s\n\n", data); string(a.body) != want {
+		t.Errorf("a stream is %q, want %q", a.body, want)
+	}
+	for _, accept := range []string{"", "*/*", "application/json", "application/json, text/event-stream"} {
+		if a := tell(t, s, "/api/v1/audit/a?since=0&stale", "Accept", accept); a.header.Get("Content-Type") != "application/json" {
+			t.Errorf("Accept %q: %v", accept, a.header)
+		}
+	}
+}
+
+// TestTrailOfKey: each key sees the changes of its namespaces, in a list and in a stream. Those that belong to no namespace are for who may read
+// everything.
+func TestTrailOfKey(t *testing.T) {
+	t.Parallel()
+	w := newWriter(t, t.TempDir())
+	w.apply(set("a", "k", "1"), set("ab", "k", "2"), set("b", "k", "3"), set("a", "k", "4"))
+	key := apiKey{Name: "ci", Digest: fmt.Sprintf("%064x", 1), keyRights: keyRights{Role: "reader", Principal: "ci"}}
+	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", ID: "of-a-key"}, set("c", "k", "6"))
+	s := newReader(w)
+	const readsAll, limited, everyName, other = "cm_test_all_Qm4xZs8vUc1eRt", "cm_test_limited_Qm4xZs8vUc1e", "cm_test_star_Qm4xZs8vUc1eRt", "cm_test_other_Qm4xZs8vUc1eRt"
+	s.setKeys(keysOf(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
+		keyConfig{Key: everyName, Name: "Star", Role: "reader", Namespaces: []string{"*"}}, keyConfig{Key: other, Name: "Other", Role: "reader", Namespaces: []string{"d"}}))
+
+	for _, m := range []struct{ key, sees string }{
+		{readsAll, "1-0 2-0 3-0 4-0 5-0 6-0"}, {limited, "1-0 3-0 4-0"}, {everyName, "1-0 2-0 3-0 4-0 5-0 6-0"}, {other, ""},
+	} {
+		var listed []string
+		for cursor, more := "", true; more; more = cursor != "" {
+			ids, next := eventIDs(tell(t, s, "/api/v1/audit?stale&limit=1&cursor="+cursor, "X-API-Key", m.key))
+			listed = append(strings.Fields(ids), listed...)
+			cursor = next
+		}
+		if got := strings.Join(listed, " "); got != m.sees {
+			t.Errorf("%s lists %q, want %q", m.key, got, m.sees)
+		}
+		if got, _ := eventIDs(tell(t, s, "/api/v1/audit?stale&since=0", "X-API-Key", m.key, "Accept", "text/event-stream")); got != m.sees {
+			t.Errorf("%s is sent %q, want %q", m.key, got, m.sees)
+		}
+	}
+}
+
+// TestStreamStart: a client whose stream breaks before the first event comes back with the id that the stream began with, and misses nothing. That
+// is so in an empty store, behind an id, and where only others have changed something.
+func TestStreamStart(t *testing.T) {
+	t.Parallel()
+	w := newWriter(t, t.TempDir())
+	s := newReader(w)
+	begin := func(path, last string) string {
+		t.Helper()
+		a := tell(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", last)
+		id, _, ok := strings.Cut(strings.TrimPrefix(string(a.body), "id: "), "\n\n")
+		if !ok {
+			t.Fatalf("%s begins with %q", path, a.body)
+		}
+		return id
+	}
+
+	id := begin("/api/v1/audit?stale", "")
+	w.apply(set("quiet", "k", "v"))
+	if got, _ := eventIDs(tell(t, s, "/api/v1/audit?stale", "Accept", "text/event-stream", "Last-Event-ID", id)); got != "1-0" {
+		t.Errorf("behind %s, of an empty store, comes %q", id, got)
+	}
+
+	w.apply(set("busy", "k", "v"))
+	const path = "/api/v1/audit/quiet?stale"
+	for _, m := range []struct{ path, last, want string }{
+		{path, "", "2-0"}, {path, "1-0", "1-0"}, {path + "&since=1", "", "1-0"},
+	} {
+		if id := begin(m.path, m.last); id != m.want {
+			t.Errorf("%s behind %q begins with %s, want %s", m.path, m.last, id, m.want)
+		}
+	}
+	id = begin(path, "")
+	w.apply(set("quiet", "k", "w"))
+	if got, _ := eventIDs(tell(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", id)); got != "3-0" {
+		t.Errorf("behind %s comes %q, want 3-0", id, got)
+	}
+}
+
+// TestStreamPace: a stream that has nothing to say says so every 15 seconds, and its client has 30 seconds to take each part.
+func TestStreamPace(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("app", "k", "v"))
+		l := newListener(newReader(w), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
+		time.Sleep(14 * time.Second)
+		w.apply(set("app", "k", "w"))
+		time.Sleep(50 * time.Second)
+		w.apply(set("app", "k", "x"))
+		synctest.Wait()
+		var said []string
+		for part := range strings.SplitSeq(string(l.answer().body), "\n\n") {
+			line, _, _ := strings.Cut(part, "\n")
+			said = append(said, line)
+		}
+		if want := []string{"id: 1-0", "id: 2-0", ": ", ": ", ": ", ": ", "id: 3-0", ""}; !slices.Equal(said, want) {
+			t.Errorf("it says %q, want %q", said, want)
+		}
+		for i, part := range l.writes {
+			if part.time != 30*time.Second {
+				t.Errorf("part %d may take %v", i, part.time)
+			}
+		}
+		l.stop()
+		<-l.ended
+	})
+}
+
+// TestSlowClient: a client that does not take its events for a while gets all of them, from parts that are not large. One that takes
+// nothing for too long is cut, and one under whom the trail is trimmed is told so when it comes back. What is trimmed of others does
+// not matter.
+func TestSlowClient(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("busy", "k", "v"), set("quiet", "k", "v"))
+		s := newReader(w)
+		sse := []string{"Accept", "text/event-stream"}
+		busy, stuck, all, quiet := newListener(s, "/api/v1/audit/busy?stale", sse...), newListener(s, "/api/v1/audit/busy?stale", sse...),
+			newListener(s, "/api/v1/audit?stale", sse...), newListener(s, "/api/v1/audit/quiet?stale", sse...)
+		synctest.Wait()
+		slow := []*listener{busy, stuck, all}
+		for _, l := range slow {
+			l.takes(false)
+		}
+		value := strings.Repeat("x", 20<<10)
+		var want []string
+		for i := range 100 {
+			w.apply(set("busy", "k", fmt.Sprint(i, value)))
+			want = append(want, fmt.Sprintf("%d-0", i+3))
+		}
+		time.Sleep(20 * time.Second)
+		busy.takes(true)
+		synctest.Wait()
+		time.Sleep(time.Second)
+		if got, _ := eventIDs(busy.answer()); got != strings.Join(want, " ") || busy.over() {
+			t.Errorf("a client that was slow has got %s", got)
+		}
+		for _, part := range busy.writes {
+			if part.size > streamChunk+50<<10 {
+				t.Errorf("%d bytes were kept for a client that took nothing", part.size)
+			}
+		}
+
+		// Now all events are trimmed that two of them have not got.
+		busy.takes(false)
+		w.apply(set("busy", "k", "more"))
+		time.Sleep(time.Second)
+		w.apply(set("busy", "k", "more and more"), w.trimTo(w.st.at().Revision))
+		w.apply(w.trimTo(w.st.at().Revision))
+		busy.takes(true)
+		time.Sleep(time.Second)
+		a := busy.answer()
+		got, _ := eventIDs(a)
+		if last := got[strings.LastIndex(got, " ")+1:]; !busy.over() || busy.cut || last != "103-0" {
+			t.Errorf("a stream that was overtaken goes on or was cut: %t, %t, behind %s", !busy.over(), busy.cut, last)
+		} else if a := tell(t, s, "/api/v1/audit/busy?stale", append([]string{"Last-Event-ID", last}, sse...)...); a.slug() != "gone" {
+			t.Errorf("its client comes back and is answered %v", a)
+		}
+		time.Sleep(20 * time.Second)
+		for _, l := range []*listener{stuck, all} {
+			if !l.over() || !l.cut {
+				t.Error("a client that has taken nothing for 40 s has its stream still")
+			}
+		}
+		w.apply(set("busy", "k", "and more"), set("busy", "k", "and on")) // the quiet stream has not looked since
+		w.apply(w.trimTo(w.st.at().Revision))
+		w.apply(set("quiet", "k", "w"))
+		synctest.Wait()
+		if got, _ := eventIDs(quiet.answer()); got != fmt.Sprintf("%d-0", w.st.at().Revision) || quiet.over() {
+			t.Errorf("the stream of another namespace has %s", got)
+		}
+		quiet.stop()
+		<-quiet.ended
+		if n := len(s.store.watches.bells); n > 0 {
+			t.Errorf("%d subjects are watched when nobody listens", n)
+		}
+	})
+}
+
+// TestStreamLimits: streams and waits have places, in all and for each key, and give them back, also when the key is taken away and comes back.
+func TestStreamLimits(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("app", "k", "v"))
+		s := newReader(w)
+		s.cfg.Limits.MaxStreams, s.cfg.Limits.MaxStreamsPerKey = 3, 2
+		const otherKey = "cm_test_other_Qm4xZs8vUc1eRt"
+		keys := keysOf(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
+		s.setKeys(keys)
+		open := func(key string, wait bool) *listener {
+			path, headers := "/api/v1/audit/app?stale", []string{"X-API-Key", key, "Accept", "text/event-stream"}
+			if wait {
+				path, headers = keyPath("app", "k")+"?stale&wait=5m", []string{"X-API-Key", key, "If-None-Match", `"1"`}
+			}
+			l := newListener(s, path, headers...)
+			synctest.Wait()
+			return l
+		}
+		refused := func(what string, l *listener, limit string) {
+			t.Helper()
+			if a := l.answer(); a.slug() != "too-many-requests" || a.header.Get("Retry-After") == "" || !strings.Contains(string(a.body), limit+";") {
+				t.Errorf("%s: %v, want a 429 that names %s", what, a, limit)
+			}
+		}
+		for round := range 3 {
+			held := []*listener{open(otherKey, false), open(otherKey, true)}
+			refused("a key's third stream", open(otherKey, false), "Limits.MaxStreamsPerKey")
+			refused("a key's third wait", open(otherKey, true), "Limits.MaxStreamsPerKey")
+			held = append(held, open(adminKey, true))
+			refused("a fourth stream", open(adminKey, false), "Limits.MaxStreams")
+			if a := tell(t, s, keyPath("app", "k")+"?stale"); a.status != http.StatusOK {
+				t.Errorf("a read beside them: %v", a)
+			}
+			if round == 1 {
+				s.setKeys(keys[:1])
+				synctest.Wait()
+				if !held[0].over() || held[0].cut || !held[1].over() || held[1].answer().status != http.StatusUnauthorized {
+					t.Errorf("the key is gone; its stream is %v and its wait %v", held[0].answer(), held[1].answer())
+				}
+				s.setKeys(keys)
+			}
+			for _, l := range held {
+				if l.over() != (round == 1 && l != held[2]) {
+					t.Errorf("round %d: it ended: %v", round, l.answer())
+				}
+				l.stop()
+				<-l.ended
+			}
+		}
+		if s.streams.open+s.streams.waits+len(s.streams.byKey) > 0 {
+			t.Errorf("places are taken when all have gone: %+v", &s.streams)
+		}
+	})
+}
+
+// TestStreamOverSnapshot: a stream goes on without gap or repeat when the state under it is replaced by a snapshot.
+func TestStreamOverSnapshot(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		leader, follower := newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
+		write := func(from, to int, writers ...*writer) {
+			for i := from; i <= to; i++ {
+				for _, w := range writers {
+					w.apply(set([]string{"app", "other"}[i%2], "k", fmt.Sprint(i)))
+				}
+			}
+		}
+		write(1, 20, leader, follower)
+		s := newReader(follower)
+		all := newListener(s, "/api/v1/audit?since=0&stale", "Accept", "text/event-stream")
+		app := newListener(s, "/api/v1/audit/app?since=9&stale", "Accept", "text/event-stream")
+		synctest.Wait()
+		write(21, 60, leader) // these the follower does not hear of
+		var snap bytes.Buffer
+		err := leader.st.view(func(v *view) error {
+			_, err := v.copyTo(&snap)
+			return err
+		})
+		if err := errors.Join(err, follower.st.replace(&snap)); err != nil {
+			t.Fatal(err)
+		}
+		follower.index = follower.st.at().index
+		write(61, 70, follower)
+		synctest.Wait()
+		for l, first := range map[*listener]int{all: 1, app: 10} {
+			var want []string
+			for i := first; i <= 70; i++ {
+				if l == all || i%2 == 0 {
+					want = append(want, fmt.Sprintf("%d-0", i))
+				}
+			}
+			if got, _ := eventIDs(l.answer()); got != strings.Join(want, " ") {
+				t.Errorf("got %s, want %s", got, want)
+			}
+			l.stop()
+			<-l.ended
+		}
+	})
+}
+
+// A follower hears the events of a namespace, or all, through whatever ends its streams. Each stream is of another node than the one before.
+type follower struct {
+	ns      string
+	nodes   []*node
+	rng     *rand.Rand
+	streams int
+	wrong   error
+
+	mu  sync.Mutex // guards ids
+	ids []string
+}
+
+// heard returns what has come so far.
+func (f *follower) heard() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.ids)
+}
+
+// follow listens until ctx ends.
+func (f *follower) follow(ctx context.Context) {
+	for at := f.rng.IntN(len(f.nodes)); ctx.Err() == nil; at += 1 + f.rng.IntN(len(f.nodes)-1) {
+		query, headers := "?since=0", []string(nil)
+		if ids := f.heard(); len(ids) > 0 {
+			query, headers = "", []string{"Last-Event-ID", ids[len(ids)-1]}
+		}
+		s, a, err := openStream(f.nodes[at%len(f.nodes)], f.ns, query, headers...)
+		if a != nil && a.status != http.StatusServiceUnavailable {
+			f.wrong = fmt.Errorf("a stream behind %q is refused: %v", headers, a)
+			return
+		}
+		if s == nil {
+			select {
+			case <-ctx.Done():
+			case <-time.After(20 * time.Millisecond): // the pace of the question
+			}
+			continue
+		}
+		f.streams++
+		unhook := context.AfterFunc(ctx, s.close)
+		for most := 50 + f.rng.IntN(300); most > 0 && err == nil; most-- {
+			var e frame
+			if e, err = s.next(); errors.Is(err, errGrammar) {
+				f.wrong = err
+				return
+			} else if err == nil {
+				f.mu.Lock()
+				f.ids = append(f.ids, e.id)
+				f.mu.Unlock()
+			}
+		}
+		unhook()
+		s.close()
+	}
+}
+
+// TestStreams: clients at all nodes hear of every change once and in order, while leaders are killed and every client goes from node to node.
+func TestStreams(t *testing.T) {
+	t.Parallel()
+	followers, changes := 15, 100
+	if os.Getenv("CONFMAN_LONG") != "" {
+		followers, changes = 99, 3000
+	}
+	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
+	spaces := []string{"", "load", "patched"}
+	for _, ns := range spaces[1:] {
+		c.nodes[0].put(t, ns, "first", "v")
+	}
+	c.converge() // a node that has not heard of a namespace yet would answer 404
+	ctx, cancel := context.WithCancel(t.Context())
+	var heard sync.WaitGroup
+	t.Cleanup(func() { // before the nodes go, however the test ends
+		cancel()
+		heard.Wait()
+	})
+	all := make([]*follower, followers)
+	for i := range all {
+		all[i] = &follower{ns: spaces[i%len(spaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
+		heard.Go(func() { all[i].follow(ctx) })
+	}
+	load := startLoad(c, 6)
+	for round := range 3 {
+		for i := range changes / 10 { // these are events that share a revision
+			c.nodes[i%3].ask(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
+		}
+		load.more(changes)
+		if round < 2 {
+			old := c.leader()
+			old.kill()
+			c.leader()
+			old.start()
+			c.ready()
+		}
+	}
+	load.check()
+
+	want := map[string][]string{}
+	for _, e := range c.nodes[0].trail(t, "") {
+		want[""] = append(want[""], e.ID)
+		if e.Namespace != "" {
+			want[e.Namespace] = append(want[e.Namespace], e.ID)
+		}
+	}
+	streams := 0
+	for _, f := range all {
+		until(t, patience, func() error {
+			if got := f.heard(); f.wrong == nil && len(got) < len(want[f.ns]) {
+				return fmt.Errorf("a client of %q has %d events, want %d", f.ns, len(got), len(want[f.ns]))
+			}
+			return nil
+		})
+	}
+	cancel()
+	heard.Wait()
+	for _, f := range all {
+		streams += f.streams
+		if diff := differ(want[f.ns], f.heard()); f.wrong != nil || diff != "" {
+			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.wrong, diff)
+		}
+	}
+	t.Logf("%d events, %d clients, %d streams", len(want[""]), len(all), streams)
+
+	// A node that stops ends its streams and waits as if their time were over.
+	n := c.followers()[0]
+	s, a, err := openStream(n, "load", "")
+	if err != nil || s == nil {
+		t.Fatal(a, err)
+	}
+	defer s.close()
+	p := newPending(t, n)
+	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.ask(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
+	until(t, patience, func() error {
+		if a := n.ask(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
+			!strings.Contains(string(a.body), "\nconfman_waits 1\n") {
+			return errors.New("the node does not count one stream and one wait")
+		}
+		return nil
+	})
+	n.stop()
+	if e, err := s.next(); err != io.EOF {
+		t.Errorf("the stream of a node that stops: %+v, %v, want its end", e, err)
+	}
+	if a, err := p.answer(); err != nil || a.status != http.StatusNotModified {
+		t.Errorf("the wait at a node that stops: %v, %v", a, err)
+	}
+}
