@@ -192,13 +192,13 @@ func (k apiKey) valid(now time.Time) []apiKey {
 // A keyConfig is a key in the configuration file.
 type keyConfig struct {
 	// Key is the key as it is sent, or sha256: and its digest in hex. Whoever sends the digest is not let in.
-	Key        string
-	Name       string
-	Principal  string // missing: the name
-	Role       string
-	Namespaces []string // missing: all
-	Reads      []string // what the key may also read
-	NotAfter   *string  // RFC 3339; missing: the key does not expire
+	Key        string   `json:"Key"`
+	Name       string   `json:"Name"`
+	Principal  string   `json:"Principal"` // missing: the name
+	Role       string   `json:"Role"`
+	Namespaces []string `json:"Namespaces"` // missing: all
+	Reads      []string `json:"Reads"`      // what the key may also read
+	NotAfter   *string  `json:"NotAfter"`   // RFC 3339; missing: the key does not expire
 }
 
 // hashed is the prefix of a Key that is a digest.

@@ -202,7 +202,7 @@ func (c *cli) readClaims(words []string) error {
 func (c *cli) sayWhoMay(answer []byte) error {
 	var made struct {
 		keyRights
-		Warning string
+		Warning string `json:"warning"`
 	}
 	if err := decodeAnswer(answer, &made); err != nil {
 		return err
@@ -296,7 +296,9 @@ func (c *cli) rotateKey(name string) error {
 	if err := c.printKey(name, answer); err != nil {
 		return err
 	}
-	var made struct{ NotAfter *time.Time }
+	var made struct {
+		NotAfter *time.Time `json:"notAfter"`
+	}
 	if err := decodeAnswer(answer, &made); err != nil {
 		return err
 	}
@@ -310,7 +312,10 @@ func (c *cli) rotateKey(name string) error {
 // printKey prints the new key in an answer.
 func (c *cli) printKey(name string, answer []byte) error {
 	for {
-		var made struct{ Key, Warning string }
+		var made struct {
+			Key     string `json:"key"`
+			Warning string `json:"warning"`
+		}
 		if err := decodeAnswer(answer, &made); err != nil {
 			return err
 		}

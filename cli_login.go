@@ -252,7 +252,9 @@ func (r *remote) otherNodes(typed []string) (urls []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var cluster struct{ Nodes []nodeConfig }
+	var cluster struct {
+		Nodes []nodeConfig `json:"nodes"`
+	}
 	if err := decodeAnswer(b, &cluster); err != nil {
 		return nil, err
 	}
@@ -335,10 +337,11 @@ func (c *cli) logout(args []string) error {
 
 // A caller's own view of a server: who he is there.
 type identity struct {
-	Actor, Role string
-	Namespaces  []string
-	NotAfter    string
-	Grants      []grant // missing in the answer of an older node
+	Actor      string   `json:"actor"`
+	Role       string   `json:"role"`
+	Namespaces []string `json:"namespaces"`
+	NotAfter   string   `json:"notAfter"`
+	Grants     []grant  `json:"grants"` // missing in the answer of an older node
 }
 
 // String says who somebody is: ana@ops (role admin, until 2027-01-31).
@@ -377,8 +380,8 @@ func (c *cli) offerLogin() (prompt, verifier string) {
 	hurried.until = time.Now().Add(3 * time.Second)
 	_, answer, err := hurried.exchange(http.MethodGet, "/api/v1/login", url.Values{}, nil)
 	var at struct {
-		URL     string
-		Issuers []string
+		URL     string   `json:"url"`
+		Issuers []string `json:"issuers"`
 	}
 	if err != nil || decodeAnswer(answer, &at) != nil || len(at.Issuers) == 0 {
 		return usual, "" // an older node, perhaps
@@ -423,7 +426,10 @@ func (c *cli) redeem(server serverName, code, verifier string) (key string, err 
 	if err != nil {
 		return "", err
 	}
-	var made struct{ Key, Warning string }
+	var made struct {
+		Key     string `json:"key"`
+		Warning string `json:"warning"`
+	}
 	if err := decodeAnswer(answer, &made); err != nil {
 		return "", err
 	}

@@ -296,7 +296,7 @@ func namesWithHow(all []runningProgram, verb string) (texts []string) {
 // A runningProgram is a program that runs with a namespace, as nodes list it.
 type runningProgram struct {
 	programReport
-	Actor string
+	Actor string `json:"actor"`
 }
 
 // programs lists the programs that run with a namespace, those with the oldest settings first.

@@ -600,12 +600,13 @@ func (c *cli) removeBatch(ns string, keys []string, question string) error {
 
 // A changeAnswer is what nodes answer to a request that changes a namespace.
 type changeAnswer struct {
-	Revision, Changed uint64
-	Items             []difference // with dry-run: what it would change
-	Left              []string     // keys that undo leaves alone, because they were changed since
-	Notes             []string
-	Next              string // with start: the first key of the next batch
-	header            http.Header
+	Revision uint64       `json:"revision"`
+	Changed  uint64       `json:"changed"`
+	Items    []difference `json:"items"` // with dry-run: what it would change
+	Left     []string     `json:"left"`  // keys that undo leaves alone, because they were changed since
+	Notes    []string     `json:"notes"`
+	Next     string       `json:"next"` // with start: the first key of the next batch
+	header   http.Header
 }
 
 // change sends a request that changes a namespace.

@@ -267,9 +267,12 @@ func (c *cli) keep(args []string) error {
 
 // A pendingRevert is a change that will take itself back.
 type pendingRevert struct {
-	Revision                             uint64
-	Namespace, RevertsAt, Actor, Comment string
-	Keys                                 []string
+	Revision  uint64   `json:"revision"`
+	Namespace string   `json:"namespace"`
+	RevertsAt string   `json:"revertsAt"`
+	Actor     string   `json:"actor"`
+	Comment   string   `json:"comment"`
+	Keys      []string `json:"keys"`
 }
 
 func (r pendingRevert) keys() string { return clip(strings.Join(r.Keys, ","), 60) }

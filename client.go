@@ -208,8 +208,10 @@ func eachWithExtras[T any](r *remote, path string, q url.Values, f func(item T) 
 			return err
 		}
 		var page struct {
-			Items      []T
-			Pagination struct{ NextCursor string }
+			Items      []T `json:"items"`
+			Pagination struct {
+				NextCursor string `json:"nextCursor"`
+			} `json:"pagination"`
 			extras
 		}
 		if err := decodeAnswer(b, &page); err != nil {
@@ -636,8 +638,11 @@ func lifetimeOf(token string) time.Duration {
 	if err != nil {
 		return 0
 	}
-	var said struct{ Iat, Exp float64 }
-	if json.Unmarshal(text, &said, json.MatchCaseInsensitiveNames(true)) != nil || said.Iat == 0 {
+	var said struct {
+		Iat float64 `json:"iat"`
+		Exp float64 `json:"exp"`
+	}
+	if json.Unmarshal(text, &said) != nil || said.Iat == 0 {
 		return 0
 	}
 	return time.Duration(said.Exp-said.Iat) * time.Second

@@ -36,51 +36,54 @@ import (
 // A config is the configuration file. Times are milliseconds. The names of members are read without regard to case.
 type config struct {
 	Cluster struct {
-		NodeId string // which of Nodes this is; -node overrides it
-		Nodes  []nodeConfig
-		Listen string // host to listen on; missing: the node's own Address
+		NodeId string       `json:"NodeId"` // which of Nodes this is; -node overrides it
+		Nodes  []nodeConfig `json:"Nodes"`
+		Listen string       `json:"Listen"` // host to listen on; missing: the node's own Address
 		// A follower that hears nothing from its leader for LowerElectionTimeout, or up to twice as long, stands for
 		// election. See defaults.
-		LowerElectionTimeout int
-		UpperElectionTimeout int  // not used: it is always twice the lower one
-		RequestTimeout       int  // how long a write may take
-		MaxStaleness         int  // how far behind a plain read may be
-		Forward              bool // a follower passes writes on to the leader; else it redirects
+		LowerElectionTimeout int  `json:"LowerElectionTimeout"`
+		UpperElectionTimeout int  `json:"UpperElectionTimeout"` // not used: it is always twice the lower one
+		RequestTimeout       int  `json:"RequestTimeout"`       // how long a write may take
+		MaxStaleness         int  `json:"MaxStaleness"`         // how far behind a plain read may be
+		Forward              bool `json:"Forward"`              // a follower passes writes on to the leader; else it redirects
 		// Secret is what the nodes prove to each other that they have, see nodeSecret. Secrets stands in its place while
 		// it is changed: the first is shown and all are accepted.
-		Secret  *string
-		Secrets []string
-		Join    bool // one of Nodes has data, so the others wait until it lets them in, as with -join
+		Secret  *string  `json:"Secret"`
+		Secrets []string `json:"Secrets"`
+		Join    bool     `json:"Join"` // one of Nodes has data, so the others wait until it lets them in, as with -join
 		// Bootstrap is bootstrapAll, or empty if a quorum of empty nodes may form a new cluster.
-		Bootstrap string
-	}
+		Bootstrap string `json:"Bootstrap"`
+	} `json:"Cluster"`
 	Storage struct {
-		DataPath   string
-		MinFreeMiB int // with less free than this, or than twice the state, only deletes are taken
-	}
+		DataPath   string `json:"DataPath"`
+		MinFreeMiB int    `json:"MinFreeMiB"` // with less free than this, or than twice the state, only deletes are taken
+	} `json:"Storage"`
 	Auth struct {
-		ApiKeys []keyConfig
-		Url     string // of the cluster, as clients know it: tokens must be made for it
-		Issuers []issuerConfig
-	}
+		ApiKeys []keyConfig    `json:"ApiKeys"`
+		Url     string         `json:"Url"` // of the cluster, as clients know it: tokens must be made for it
+		Issuers []issuerConfig `json:"Issuers"`
+	} `json:"Auth"`
 	Audit struct {
 		// The leader trims events that are older than KeepDays or not among the newest KeepEvents. 0 is no limit.
-		KeepDays, KeepEvents int
-	}
+		KeepDays   int `json:"KeepDays"`
+		KeepEvents int `json:"KeepEvents"`
+	} `json:"Audit"`
 	Tls struct {
-		Cert, Key string // files of the API's certificate chain and key, PEM; both missing: plain text
-	}
+		// PEM files of the API's certificate chain and private key. Without them, the API is plain HTTP.
+		Cert string `json:"Cert"`
+		Key  string `json:"Key"`
+	} `json:"Tls"`
 	Limits struct {
-		MaxValueBytes         int
-		MaxBodyBytes          int
-		MaxHeaderBytes        int
-		MaxConnections        int // of clients
-		MaxStreams            int // streams and waits
-		MaxStreamsPerKey      int
-		MaxWait               string // how long an answer may be held
-		AuthFailuresPerMinute int    // of one address
-	}
-	TrustedProxies []string // addresses and networks whose X-Forwarded-For is believed
+		MaxValueBytes         int    `json:"MaxValueBytes"`
+		MaxBodyBytes          int    `json:"MaxBodyBytes"`
+		MaxHeaderBytes        int    `json:"MaxHeaderBytes"`
+		MaxConnections        int    `json:"MaxConnections"` // of clients
+		MaxStreams            int    `json:"MaxStreams"`     // streams and waits
+		MaxStreamsPerKey      int    `json:"MaxStreamsPerKey"`
+		MaxWait               string `json:"MaxWait"`               // how long an answer may be held
+		AuthFailuresPerMinute int    `json:"AuthFailuresPerMinute"` // of one address
+	} `json:"Limits"`
+	TrustedProxies []string `json:"TrustedProxies"` // addresses and networks whose X-Forwarded-For is believed
 
 	args    []string       // of the program
 	file    string         // empty without one
@@ -101,10 +104,10 @@ const bootstrapAll = "all"
 
 // A nodeConfig says where a node is reached.
 type nodeConfig struct {
-	Id       string
-	Address  string
-	ApiPort  int
-	RaftPort int
+	Id       string `json:"Id"`
+	Address  string `json:"Address"`
+	ApiPort  int    `json:"ApiPort"`
+	RaftPort int    `json:"RaftPort"`
 }
 
 func defaults() *config {
@@ -851,7 +854,7 @@ func (s *server) readAgain() (*config, error) {
 func changedMembers(path string, a, b reflect.Value) (names []string) {
 	for i := range a.NumField() {
 		f := a.Type().Field(i)
-		name := strings.TrimPrefix(path+"."+f.Name, ".")
+		name := strings.TrimPrefix(path+"."+f.Tag.Get("json"), ".")
 		switch {
 		case !f.IsExported() || slices.Contains(reloaded, name):
 		case f.Type.Kind() == reflect.Struct:

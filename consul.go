@@ -90,11 +90,14 @@ func (s *server) consulSelf(c *call) error {
 		return err
 	}
 	type config struct {
-		Datacenter string
-		NodeName   string
-		Server     bool
+		Datacenter string `json:"Datacenter"`
+		NodeName   string `json:"NodeName"`
+		Server     bool   `json:"Server"`
 	}
-	return c.sendJSON(http.StatusOK, struct{ Config config }{config{consulDatacenter, s.node.id, true}})
+	type agent struct {
+		Config config `json:"Config"`
+	}
+	return c.sendJSON(http.StatusOK, agent{config{consulDatacenter, s.node.id, true}})
 }
 
 // What Consul calls its first datacenter, and where its keys are unless a client names another place.
@@ -386,12 +389,12 @@ func (q *consulQuery) indexOf(found *consulFound) uint64 {
 
 // A consulEntry is an entry as Consul shows it.
 type consulEntry struct {
-	LockIndex   int
-	Key         string
-	Flags       int
-	Value       *string // base64; null if it is empty
-	CreateIndex uint64
-	ModifyIndex uint64
+	LockIndex   int     `json:"LockIndex"`
+	Key         string  `json:"Key"`
+	Flags       int     `json:"Flags"`
+	Value       *string `json:"Value"` // base64; null if it is empty
+	CreateIndex uint64  `json:"CreateIndex"`
+	ModifyIndex uint64  `json:"ModifyIndex"`
 }
 
 func consulOf(e *entry) consulEntry {

@@ -257,7 +257,7 @@ func TestManualConfiguration(t *testing.T) {
 		case elem.Kind() == reflect.Struct:
 			for i := range v.NumField() {
 				if f := elem.Field(i); f.IsExported() {
-					walk(strings.TrimPrefix(path+"."+f.Name, "."), v.Field(i))
+					walk(strings.TrimPrefix(path+"."+f.Tag.Get("json"), "."), v.Field(i))
 				}
 			}
 			return

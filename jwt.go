@@ -31,17 +31,17 @@ import (
 
 // An issuerConfig is somebody who signs tokens that say who somebody is: a CI, a Kubernetes cluster or the company's login.
 type issuerConfig struct {
-	Name       string
-	Url        string // as its tokens have it in iss
-	PublicKeys string // a file or an address; missing: where the issuer itself says
-	Claims     claims // what each of its tokens must say
-	Actor      string // the claim by which the audit trail names people; missing: their verified address
+	Name       string `json:"Name"`
+	Url        string `json:"Url"`        // as its tokens have it in iss
+	PublicKeys string `json:"PublicKeys"` // a file or an address; missing: where the issuer itself says
+	Claims     claims `json:"Claims"`     // what each of its tokens must say
+	Actor      string `json:"Actor"`      // the claim by which the audit trail names people; missing: their verified address
 
 	// People sign in there if the issuer knows this cluster as a client, see auth_login.go.
-	ClientId     string
-	ClientSecret string   // missing: the issuer wants none
-	Scopes       []string // what else the issuer is asked for, beside openid, profile and email
-	Lasts        string   // how long a login lasts; missing: usualLogin
+	ClientId     string   `json:"ClientId"`
+	ClientSecret string   `json:"ClientSecret"` // missing: the issuer wants none
+	Scopes       []string `json:"Scopes"`       // what else the issuer is asked for, beside openid, profile and email
+	Lasts        string   `json:"Lasts"`        // how long a login lasts; missing: usualLogin
 }
 
 // forEverybody are the issuers that sign for all the world, with a claim that tells whose tokens are meant.

@@ -47,11 +47,11 @@ const (
 
 // A visit is what must be remembered while somebody is at the issuer.
 type visit struct {
-	Issuer    string
-	Challenge string // the hash of what only the one who began knows
-	Verifier  string // this cluster's own, for the issuer
-	Nonce     string // which the issuer's token must have
-	Until     int64  // seconds since 1970
+	Issuer    string `json:"Issuer"`
+	Challenge string `json:"Challenge"` // the hash of what only the one who began knows
+	Verifier  string `json:"Verifier"`  // this cluster's own, for the issuer
+	Nonce     string `json:"Nonce"`     // which the issuer's token must have
+	Until     int64  `json:"Until"`     // seconds since 1970
 }
 
 // sealed makes a text that only the nodes can read. It is opened with the same purpose.
