@@ -287,6 +287,43 @@ var (
 	errInternal             = &kind{slug: "internal", status: 500, title: "Internal Error", outcome: "unknown"}
 )
 
+// Released clients match the following text in responses, so it must never be reworded. Text that
+// is appended to one of these constants is free to change. New clients read JSON fields instead.
+const (
+	// Prefixes of the detail of a 404. Clients take the namespace from the text, so only a space,
+	// a comma or a semicolon may follow it.
+	frozenNoNamespace     = "there is no namespace %s"
+	frozenNoNamespaceEver = "there is and was no namespace %s"
+	frozenNoKey           = "there is no key %s"
+
+	// Part of the detail of a 404 for a key that has no history.
+	frozenNoKeyEver = "%s never had a key %s"
+
+	// Prefix of the detail of a 410. "confman log" resumes after this revision.
+	frozenTrimmed = "the audit trail was trimmed up to revision %d;"
+
+	// Prefix of the detail of a 400 for an invalid API key. Clients replace "key.Role" and
+	// "key.Namespaces[0]" with the names of their flags.
+	frozenAPIKeyPath = "key"
+
+	// A complete note in the response to a write. See temporaryValue.
+	frozenTemporaryNote = "%s has this value only until %s, when change %d takes itself back; " +
+		"DELETE /api/v1/reverts/%d keeps it"
+)
+
+// A temporaryValue is a key that a write left unchanged, and whose pending revert therefore still
+// applies.
+type temporaryValue struct {
+	Key       string `json:"key"`
+	Revision  uint64 `json:"revision"` // the change that will be reverted
+	RevertsAt string `json:"revertsAt"`
+}
+
+// note returns the entry in the response's notes that describes t.
+func (t temporaryValue) note() string {
+	return fmt.Sprintf(frozenTemporaryNote, clip(t.Key, 100), t.RevertsAt, t.Revision, t.Revision)
+}
+
 // A problem is an error that a client is told about.
 type problem struct {
 	kind    *kind
@@ -294,6 +331,8 @@ type problem struct {
 	cause   error    // for the log only
 	current *current // of a failed precondition
 	quotes  bool     // the detail is not for the log
+
+	trimmedThrough uint64 // for errGone: the newest revision removed from the audit log
 }
 
 func (p *problem) Error() string {
@@ -372,6 +411,8 @@ type problemDocument struct {
 	CorrelationID string    `json:"correlationId"`
 	Outcome       string    `json:"outcome,omitzero"`
 	Current       **current `json:"current,omitzero"` // of a failed precondition: null if nothing is there
+
+	TrimmedThrough uint64 `json:"trimmedThrough,omitzero"` // see problem
 }
 
 // clip shortens s to at most n bytes for a message, at the border of a character.

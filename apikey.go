@@ -515,7 +515,7 @@ func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
 		}
 	}
 	next.Principal = cmp.Or(next.Principal, next.Name)
-	if err := next.check("key"); err != nil {
+	if err := next.check(frozenAPIKeyPath); err != nil {
 		return nil, errInvalidValue.quoting("%v", err)
 	}
 	return &next, nil
@@ -541,7 +541,7 @@ func (c *call) rotate(old *apiKey, digest string) (*apiKey, error) {
 		return nil, errBadRequest.because("rotate keeps what the key may do, so it takes no body; change that in a request of its own")
 	}
 	if old == nil {
-		return nil, errNotFound.because("there is no key %s", c.r.PathValue("name"))
+		return nil, errNotFound.because(frozenNoKey, c.r.PathValue("name"))
 	}
 	if old.Issuer != "" {
 		return nil, errConflict.because("key %s has no text that could be replaced: tokens of %s prove it", old.Name, old.Issuer)

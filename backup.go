@@ -40,6 +40,7 @@ type backupHeader struct {
 	sum      string
 }
 
+// Scripts in the manual parse this line, so its wording is stable.
 const backupLine = "confman-backup 1 revision=%d hash=%s size=%d sha256=%s\n"
 
 func (h *backupHeader) line() string {
@@ -327,6 +328,7 @@ func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) (keys int, err e
 	// takes no log of theirs for the beginning of this one's.
 	pos.index += restoreGap
 	pos.Revision += restoreGap - 1
+	// Never reword the actor or the value. They are stored in a hashed event.
 	c := &command{Actor: "confman -restore", ID: rand.Text(), At: time.Now().UnixNano()}
 	b.beginRevision(c)
 	said := fmt.Sprintf(`{"sha256":"%s","revision":%d}`, h.sum, h.revision)

@@ -382,17 +382,14 @@ func (f *forwarder) call(text []byte) error {
 	return cmd.Run()
 }
 
-// trimmedUpTo matches what nodes say of a place that the trail no longer has.
-var trimmedUpTo = regexp.MustCompile(`^the audit trail was trimmed up to revision ([0-9]+);`)
-
 // passOver goes on behind what the trail no longer has. It returns the error if that is not what it is about.
 func (f *forwarder) passOver(err error) error {
-	found := trimmedUpTo.FindStringSubmatch(err.Error())
-	if found == nil {
+	gone, ok := errors.AsType[*nodeError](err)
+	if !ok || gone.trimmedThrough == 0 {
 		return fmt.Errorf("%w; if the server was made anew, delete %s to begin now, or at a revision of the new server with -since", err, f.file.Name())
 	}
-	fmt.Fprintf(safeStderr, "confman: the audit trail no longer has the changes from %s up to revision %s, so %s does not get them\n",
-		cmp.Or(f.last, "its beginning"), found[1], f.command[0])
-	f.last = found[1] + "-65535" // the last place of a revision
+	fmt.Fprintf(safeStderr, "confman: the audit trail no longer has the changes from %s up to revision %d, so %s does not get them\n",
+		cmp.Or(f.last, "its beginning"), gone.trimmedThrough, f.command[0])
+	f.last = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the last place of a revision
 	return nil
 }

@@ -600,13 +600,14 @@ func (c *cli) removeBatch(ns string, keys []string, question string) error {
 
 // A changeAnswer is what nodes answer to a request that changes a namespace.
 type changeAnswer struct {
-	Revision uint64       `json:"revision"`
-	Changed  uint64       `json:"changed"`
-	Items    []difference `json:"items"` // with dry-run: what it would change
-	Left     []string     `json:"left"`  // keys that undo leaves alone, because they were changed since
-	Notes    []string     `json:"notes"`
-	Next     string       `json:"next"` // with start: the first key of the next batch
-	header   http.Header
+	Revision  uint64           `json:"revision"`
+	Changed   uint64           `json:"changed"`
+	Items     []difference     `json:"items"` // with dry-run: what it would change
+	Left      []string         `json:"left"`  // keys that undo leaves alone, because they were changed since
+	Notes     []string         `json:"notes"`
+	Next      string           `json:"next"` // with start: the first key of the next batch
+	Temporary []temporaryValue `json:"temporary"`
+	header    http.Header
 }
 
 // change sends a request that changes a namespace.
@@ -619,7 +620,11 @@ func (c *cli) change(method, ns string, q url.Values, body []byte, headers ...st
 		return a, err
 	}
 	a.header = h
-	return a, decodeAnswer(b, &a)
+	if err := decodeAnswer(b, &a); err != nil {
+		return a, err
+	}
+	a.rewriteTemporaryNotes()
+	return a, nil
 }
 
 // ifStill is the condition that a namespace is as it was in an answer.
@@ -687,6 +692,7 @@ func (c *cli) review(r reviewed) error {
 // printChange says how many keys a write has changed, with the notes of the node.
 func (c *cli) printChange(a changeAnswer) {
 	printNotes(a.Notes)
+	// Scripts read both lines of standard output, so their wording is stable.
 	if a.Changed == 0 {
 		fmt.Println("nothing to change")
 		return

@@ -10,6 +10,7 @@ import (
 	"go/build"
 	"io"
 	"iter"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -703,7 +704,7 @@ func TestForwarderPlace(t *testing.T) {
 	}
 
 	f := &forwarder{command: []string{"true"}, last: "3-1"}
-	gone := errors.New(problemOf((&position{Cut: place{Rev: 7}}).gone("begin anew")).detail)
+	gone := &nodeError{status: http.StatusGone, trimmedThrough: 7}
 	if err := f.passOver(gone); err != nil || f.last != endOf(7).String() {
 		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.last, err)
 	}

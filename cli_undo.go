@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -307,20 +306,18 @@ func (c *cli) listReverts() error {
 	return w.Flush()
 }
 
-// revertNote matches what the API says of a value that will take itself back.
-var revertNote = regexp.MustCompile(`^(.* only until )(\S+)(, when change )(\d+)( takes itself back; )DELETE \S+ keeps it$`)
-
-// asCommands puts a command and the time of this place into a note of the API, which names a request and a time anywhere.
-func asCommands(note string) string {
-	part := revertNote.FindStringSubmatch(note)
-	if part == nil {
-		return note
+// rewriteTemporaryNotes rephrases the server's notes about pending reverts with the local time and
+// a command instead of an HTTP request. An older server sends no Temporary, so its notes stay.
+func (a *changeAnswer) rewriteTemporaryNotes() {
+	for _, t := range a.Temporary {
+		i := slices.Index(a.Notes, t.note())
+		at, err := time.Parse(time.RFC3339, t.RevertsAt)
+		if i < 0 || err != nil {
+			continue
+		}
+		a.Notes[i] = fmt.Sprintf("%s has this value only until %s, when change %d takes itself back; confman keep %d keeps it",
+			clip(t.Key, 100), clockTime(at), t.Revision, t.Revision)
 	}
-	at, err := time.Parse(time.RFC3339, part[2])
-	if err != nil {
-		return note
-	}
-	return part[1] + clockTime(at) + part[3] + part[4] + part[5] + "confman keep " + part[4] + " keeps it"
 }
 
 // clockTime is a moment as people here say it.

@@ -437,7 +437,12 @@ func refusal(resp *http.Response, base string) *nodeError {
 		p.Detail = base + " answers " + resp.Status + proxyHint(resp.Request)
 	}
 
-	e := &nodeError{status: resp.StatusCode, text: p.Detail, settled: settleTime}
+	if p.TrimmedThrough == 0 {
+		// An older server has the revision only in the detail. Any other text leaves the field zero.
+		fmt.Sscanf(p.Detail, frozenTrimmed, &p.TrimmedThrough)
+	}
+
+	e := &nodeError{status: resp.StatusCode, text: p.Detail, settled: settleTime, trimmedThrough: p.TrimmedThrough}
 	e.unknown = mayChange(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
 	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
 	if err == nil {
@@ -458,6 +463,8 @@ type nodeError struct {
 	unknown bool          // the change may have been made all the same
 	lost    bool          // no answer came, so the request may still be on its way
 	settled time.Duration // how long until the trail knows
+
+	trimmedThrough uint64 // for a 410: the newest revision removed from the audit log
 }
 
 func (e *nodeError) Error() string { return e.text }

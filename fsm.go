@@ -460,7 +460,7 @@ func (b *batch) applyDrop(c *command) (*result, error) {
 		return &result{err: err}, nil
 	}
 	if !n.there() {
-		return &result{err: errNotFound.because("there is no namespace %s", c.NS)}, nil
+		return &result{err: errNotFound.because(frozenNoNamespace, c.NS)}, nil
 	}
 	if n.Keys > 0 {
 		return &result{err: errConflict.because("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}, nil
@@ -485,7 +485,7 @@ func (b *batch) applyAPIKey(c *command) (*result, error) {
 		return nil, err
 	}
 	if old == nil && c.NewKey == nil {
-		return &result{err: errNotFound.because("there is no key %s", c.KeyName)}, nil
+		return &result{err: errNotFound.because(frozenNoKey, c.KeyName)}, nil
 	}
 	if old != nil && reflect.DeepEqual(old, c.NewKey) {
 		return &result{rev: b.pos.Revision}, nil

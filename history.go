@@ -381,7 +381,8 @@ func (v *view) checkNotTrimmed(rev uint64) error {
 
 // gone says that what was asked for was trimmed from the trail, and what to do.
 func (p *position) gone(instead string) error {
-	return errGone.because("the audit trail was trimmed up to revision %d; %s", p.Cut.Rev, instead)
+	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Cut.Rev, instead)
+	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Cut.Rev}
 }
 
 // checkExisted returns a 404 if there never was such a namespace.
@@ -394,7 +395,7 @@ func (v *view) checkExisted(ns string) error {
 }
 
 func neverExisted(ns string) error {
-	return errNotFound.because("there is and was no namespace %s", ns)
+	return errNotFound.because(frozenNoNamespaceEver, ns)
 }
 
 // Going back. ?undo takes back one change: each of its keys that nobody has changed since becomes what it was before. ?from makes a namespace what
@@ -500,7 +501,7 @@ func (v *view) checkSource(ref reference, keys []string, target string) error {
 		return neverExisted(ref.ns)
 	}
 	if n.Deleted && ref.when == "" {
-		return errNotFound.because("there is no namespace %s any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
+		return errNotFound.because(frozenNoNamespace+" any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
 	}
 	for _, key := range keys {
 		if err := v.checkKeyExisted(key, ref.ns, target); err != nil {
@@ -569,7 +570,7 @@ func (v *view) checkKeyExisted(key, ns, other string) error {
 		}
 	}
 	if ns == other {
-		return errNotFound.quoting("%s never had a key %s; it may be written in another way", ns, clip(key, 100))
+		return errNotFound.quoting(frozenNoKeyEver+"; it may be written in another way", ns, clip(key, 100))
 	}
 	return errNotFound.quoting("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, clip(key, 100))
 }

@@ -727,12 +727,13 @@ var errNotModified = errors.New("not modified")
 // sendProblem answers a problem.
 func (c *call) sendProblem(p *problem) {
 	doc := problemDocument{
-		Type:          "https://confman/errors/" + p.kind.slug,
-		Title:         p.kind.title,
-		Status:        p.kind.status,
-		Detail:        p.detail,
-		Instance:      c.r.URL.EscapedPath(),
-		CorrelationID: c.id,
+		Type:           "https://confman/errors/" + p.kind.slug,
+		Title:          p.kind.title,
+		Status:         p.kind.status,
+		Detail:         p.detail,
+		Instance:       c.r.URL.EscapedPath(),
+		CorrelationID:  c.id,
+		TrimmedThrough: p.trimmedThrough,
 	}
 	if p.kind == errPrecondition {
 		doc.Current = &p.current

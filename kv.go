@@ -253,7 +253,7 @@ func (v *view) renamed(ns, old, name string) (e entry, err error) {
 		return e, err
 	}
 	if r == nil {
-		return e, errNotFound.quoting("there is no key %s in namespace %s", clip(old, 100), ns)
+		return e, errNotFound.quoting(frozenNoKey+" in namespace %s", clip(old, 100), ns)
 	}
 	taken, err := v.record(bucketEntries, entryKey(ns, name))
 	if err != nil {
@@ -558,8 +558,11 @@ func (s *server) putFile(c *call) error {
 			}
 		}
 
-		temporary, err := v.temporary(c.ns, changes)
-		also.Notes = slices.Concat(f.notes, temporary)
+		also.Temporary, err = v.temporary(c.ns, changes)
+		also.Notes = slices.Concat(f.notes) // a copy, and nil if empty
+		for _, t := range also.Temporary {
+			also.Notes = append(also.Notes, t.note())
+		}
 		return changes, also, err
 	})
 }
@@ -628,7 +631,7 @@ func deletesOfOthers(keys iter.Seq[string], changes []change) (deletes []change)
 }
 
 // temporary names the changes that set a key to the value that it has, while that value is to take itself back: it still does.
-func (v *view) temporary(ns string, changes []change) (notes []string, err error) {
+func (v *view) temporary(ns string, changes []change) (values []temporaryValue, err error) {
 	for _, ch := range changes {
 		r, err := v.record(bucketEntries, entryKey(ns, ch.Key))
 		if err != nil {
@@ -649,11 +652,10 @@ func (v *view) temporary(ns string, changes []change) (notes []string, err error
 			return nil, err
 		}
 		if e.Value == *ch.Value && e.Type == ch.Type {
-			notes = append(notes, fmt.Sprintf("%s has this value only until %s, when change %d takes itself back; DELETE /api/v1/reverts/%d keeps it",
-				clip(ch.Key, 100), stamp(back.at), back.revision, back.revision))
+			values = append(values, temporaryValue{ch.Key, back.revision, stamp(back.at)})
 		}
 	}
-	return notes, nil
+	return values, nil
 }
 
 // The way of a write on the leader. propose refuses one that is too large, or that the disks have no room for, and hands it to raft. A change that

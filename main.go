@@ -90,6 +90,7 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 	case cfg.keygen != "":
 		return keygen(stdout, cfg.keygen)
 	case cfg.version:
+		// Scripts parse this line: deploy/release takes the second word as the version.
 		_, err := fmt.Fprintf(stdout, "confman %s %s %s/%s\n", version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		return err
 	case cfg.checks:

@@ -233,6 +233,7 @@ func (s *server) redeemCode(c *call) error {
 	digest := fmt.Sprintf("%x", sha256.Sum256([]byte(key)))
 	c.who = caller{principal: l.Name}
 	if c.q.Get("comment") == "" {
+		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.q = url.Values{"comment": {"signed in with " + l.Issuer}}
 	}
 	if err := s.signIn(c, l, digest); err != nil {

@@ -294,7 +294,7 @@ func (s *server) listPrograms(c *call) error {
 			return err
 		}
 		if !n.there() && len(all) == 0 {
-			return errNotFound.because("there is no namespace %s", c.ns)
+			return errNotFound.because(frozenNoNamespace, c.ns)
 		}
 		for _, h := range all {
 			if place(h) < p.from {

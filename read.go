@@ -300,7 +300,7 @@ func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, e
 	}
 
 	if !n.there() {
-		return nil, cond.checkMissing(errNotFound.because("there is no namespace %s", c.ns))
+		return nil, cond.checkMissing(errNotFound.because(frozenNoNamespace, c.ns))
 	}
 	changed := n.Revision
 	if prefix := c.q.Get("prefix"); prefix != "" {
@@ -446,7 +446,8 @@ type extras struct {
 	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
 	Searched *int     `json:"searched,omitzero"` // how many entries a search has looked at
 
-	UnreadNodes []string `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
+	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
+	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
 }
 
 // A cursor says where the next page of a list begins. A client has it as base64url of

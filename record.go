@@ -357,9 +357,9 @@ func (n *namespace) there() bool { return n != nil && !n.Deleted }
 // lacks says that a key is not there, or that not even the namespace is, whose name is ns. n may be nil.
 func (n *namespace) lacks(ns, key string) error {
 	if !n.there() {
-		return errNotFound.because("there is no namespace %s", ns)
+		return errNotFound.because(frozenNoNamespace, ns)
 	}
-	return errNotFound.because("there is no key %s in namespace %s", key, ns)
+	return errNotFound.because(frozenNoKey+" in namespace %s", key, ns)
 }
 
 // sent is the namespace as the API shows it.

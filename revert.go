@@ -161,11 +161,13 @@ func (b *batch) applyRevert(c *command) (*result, error) {
 	}
 
 	back := &command{
-		Op:      "patch",
-		NS:      due.Namespace,
-		Actor:   c.Actor,
-		ID:      c.ID,
-		At:      c.At,
+		Op:    "patch",
+		NS:    due.Namespace,
+		Actor: c.Actor,
+		ID:    c.ID,
+		At:    c.At,
+		// Never reword this comment. Every replica writes it into a hashed event, so replicas of
+		// different versions would diverge.
 		Comment: fmt.Sprintf("takes back revision %d by %s", due.revision, due.Actor),
 	}
 	skipped := map[string]former{} // keys that somebody has changed since, with what the due change had replaced

@@ -53,7 +53,8 @@ function change(group, next, place) {
     return show()
   }
   const back = whatTookBack(events, next), revert = !next.every(Boolean) && reverts.find(revert => revert.revision === revision)
-  const isLogin = comment.startsWith('signed in with ') && !isConfig(events[0]) // which says all
+  // An SSO login updates the user's own API key. Its comment already describes that event.
+  const isLogin = events[0].action === 'key.set' && events[0].key === actor && JSON.parse(events[0].newValue)?.issuer
   const what = event => h('div.what',
     isConfig(event) ? h('a.key', {href: href(event.namespace, event.key)}, named(event.key)) : h('span.said', deed(event)),
     brief(event.oldValue, event.newValue, event.type, `${event.key} by change ${revision}`))

@@ -2,10 +2,11 @@ import {path, background, send} from './api.js'
 import {above, set, spaces, moment} from './state.js'
 import {pause, say} from './dom.js'
 
-// programsOf returns the programs that run with a namespace, as they say themselves. It throws if there is no answer, and an older node does not know them.
+// programsOf returns the programs that run with a namespace (items) and the nodes whose programs
+// could not be read (unreadNodes). It throws if the request fails, as it does on an older node.
 export async function programsOf(ns) {
-  if (!spaces.has(ns)) return []
-  return (await send({path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}, background)).body.items
+  if (!spaces.has(ns)) return {items: []}
+  return (await send({path: `/namespaces/${ns}/programs`, query: {limit: 10000, stale: true}}, background)).body
 }
 
 const takesIt = ({state}) => state !== 'next-start' // others are jobs and shells, which nobody waits for
@@ -18,9 +19,10 @@ function namesOf(programs) {
 }
 
 // startsAgain says what a change will do to programs, or ''.
-export function startsAgain(programs) {
+export function startsAgain({items: programs, unreadNodes}) {
   const again = programs.filter(takesIt), later = programs.filter(program => !takesIt(program))
-  return [again.length && `Starts again: ${namesOf(again)}.`, later.length && `Takes it at the next start: ${namesOf(later)}.`].filter(Boolean).join(' ')
+  return [again.length && `Starts again: ${namesOf(again)}.`, later.length && `Takes it at the next start: ${namesOf(later)}.`,
+    unreadNodes && `Programs connected to ${unreadNodes.join(', ')} could not be listed.`].filter(Boolean).join(' ')
 }
 
 let newest // the change that the page speaks of
@@ -35,7 +37,7 @@ export async function tellOutcome(ns, revision, before, isForAWhile) {
   for (const began = Date.now(); Date.now() - began < 600e3; await pause(Date.now() - began < 60e3 ? 1000 : 5000)) {
     if (newest !== revision && !isForAWhile) return
     let programs
-    try { programs = (await programsOf(ns)).filter(takesIt) } catch { continue } // the node may be starting again
+    try { programs = (await programsOf(ns)).items.filter(takesIt) } catch { continue } // the node may be starting again
     const total = Math.max(programs.length, ranBefore) // then it hears of them one by one
     const heard = programs.filter(({seen}) => seen >= revision)
     const failed = heard.filter(program => program.state === 'failed' && program.revision < revision) // else it has failed with a later change

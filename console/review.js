@@ -85,7 +85,7 @@ export function review(plan) {
   }
   const finish = async (revision, answer) => {
     say(revision && plan.ns ? ['Saved as ', moment(plan.ns, revision)] : 'Saved')
-    if (revision && plan.ns) programs.then(before => tellOutcome(plan.ns, revision, before, !!stays.revert))
+    if (revision && plan.ns) programs.then(({items: before}) => tellOutcome(plan.ns, revision, before, !!stays.revert))
     const current = drafts.get(plan.draft)
     if (current?.value === plan.request.body?.value) draft(plan.draft)
     if (!save.isConnected) return // the page has gone on meanwhile
@@ -97,7 +97,7 @@ export function review(plan) {
     await read.catch(() => {}) // the page that follows says what is wrong
     if (mine === following && !writing) await route() // unless somebody was quick to go on
   }
-  const programs = programsOf(plan.ns).catch(() => [])
+  const programs = programsOf(plan.ns).catch(() => ({items: []}))
   const starts = h('p.soft', {id: 'starts', role: 'status'}) // the last thing, so that nothing moves when it is known
   programs.then(all => starts.textContent = startsAgain(all))
   const back = plan.back || wayBack()
