@@ -294,7 +294,6 @@ func TestKeysOfLostState(t *testing.T) {
 
 // TestKeysInBackup: a cluster that is made from a backup has the keys, and the client lists, makes and removes them.
 func TestKeysInBackup(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	old := startCluster(t, 1)
 	s := newShell(t, adminKey, old.nodes[0])

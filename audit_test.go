@@ -605,7 +605,6 @@ func (w *writer) trimTo(rev uint64) *command {
 // TestTrim: what was trimmed is gone for every reader, and what is kept is what it was; also when the store is opened again or comes from a
 // snapshot.
 func TestTrim(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	dir := t.TempDir()
 	w := newWriter(t, dir)
@@ -770,7 +769,6 @@ func TestTrimmedSpace(t *testing.T) {
 // TestLongTrail: lists with a filter and verifications look at a long trail to its end, in several views. What is trimmed between
 // two of them is missing, and nothing else is.
 func TestLongTrail(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	first := set("app", "first", "v")
@@ -828,7 +826,6 @@ func TestLongTrail(t *testing.T) {
 
 // TestTrailPages: whoever reads the trail page by page sees each event that was there once, and in order, whoever writes meanwhile.
 func TestTrailPages(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	var w *writer
 	var s *server

@@ -1,11 +1,16 @@
 package main
 
 import (
+	"archive/tar"
 	"bytes"
+	"compress/gzip"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/url"
@@ -14,6 +19,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"go.etcd.io/bbolt"
 )
 
 // A taken backup is a file and what its first line says.
@@ -162,7 +169,6 @@ func TestBackup(t *testing.T) {
 // TestRestoreRefused: a backup that is damaged, cut or none is refused in one line that names it, and so is a directory that holds data or is in use. What
 // is refused leaves a directory that does not start as an empty node, and into which a good backup can be restored.
 func TestRestoreRefused(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	for i := range 100 {
@@ -256,7 +262,7 @@ func TestRevertsRestored(t *testing.T) {
 	old, made := startCluster(t, 1), newCluster(t, 1)
 	n, file := old.leader(), filepath.Join(t.TempDir(), "all.backup")
 	n.put(t, "web", "k", "1")
-	n.ask(t, "PUT", "/api/v1/config/web/k?revert="+moment().String(), `{"value":"2"}`)
+	n.ask(t, "PUT", "/api/v1/config/web/k?revert="+moment.String(), `{"value":"2"}`)
 	if err := os.WriteFile(file, n.ask(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -280,7 +286,6 @@ func TestRevertsRestored(t *testing.T) {
 
 // TestBackupStale: when most nodes are lost, a backup of the last one is there for whoever says that it may lack the newest changes.
 func TestBackupStale(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	last, file := c.nodes[0], filepath.Join(t.TempDir(), "last.backup")
@@ -298,5 +303,134 @@ func TestBackupStale(t *testing.T) {
 	})
 	if out := s.ok("backup", "-stale", file); !strings.HasPrefix(out, "revision 1 is in ") {
 		t.Errorf("backup -stale prints %q", out)
+	}
+}
+
+// TestReleased: what format 1 holds is there, also where the state file was lost, and in a cluster that is made from a backup.
+// testdata/released/1.tar.gz has the data of a node of commit a39086f, a backup of it, and what is expected: the settings now and at revision 3, and the hashes of the events.
+func TestReleased(t *testing.T) {
+	t.Parallel()
+	for _, way := range []string{"kept", "rebuilt", "restored"} {
+		t.Run(way, func(t *testing.T) {
+			c := newCluster(t, 1)
+			n := c.nodes[0]
+			extractArchive(t, "testdata/released/1.tar.gz", c.dir)
+			expected := text(t, filepath.Join(c.dir, "expected"))
+
+			var err error
+			switch way {
+			case "rebuilt":
+				err = os.Remove(filepath.Join(n.data, "state.db"))
+			case "restored":
+				err = os.RemoveAll(n.data)
+				if code, _, log := runNode(t, c.dir, append(n.args, "-restore", "backup")...); code != 0 {
+					t.Fatalf("the backup is not restored: %s", log)
+				}
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.start()
+
+			got := ""
+			for _, path := range []string{"/api/v1/config/web?raw", "/api/v1/config/web@3?raw"} {
+				got += string(n.ask(t, "GET", path, "").body)
+			}
+			trail := n.ask(t, "GET", "/api/v1/audit/web?limit=1000", "").body
+			got += strings.Join(found(string(trail), `"hash":"([0-9a-f]+)"`), "\n") + "\n"
+			if got != expected {
+				t.Errorf("what was stored\n%s\nis now\n%s", expected, got)
+			}
+		})
+	}
+}
+
+// TestOtherData: a node says in one line whose data it was given, and changes nothing there.
+func TestOtherData(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	n.put(t, "app", "a", "1")
+	c.stop()
+
+	format := func(number uint32) {
+		t.Helper()
+		db, err := bbolt.Open(filepath.Join(n.data, "state.db"), 0o600, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = db.Update(func(tx *bbolt.Tx) error {
+			return tx.Bucket(bucketMeta).Put(keyFormat, binary.BigEndian.AppendUint32(nil, number))
+		})
+		if err := errors.Join(err, db.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	refuses := func(want ...string) {
+		t.Helper()
+		code, _, log := runNode(t, c.dir, n.args...)
+		_, last, _ := strings.Cut("\n"+log, "\nconfman: ")
+		if code != 1 || strings.Count(last, "\n") != 1 {
+			t.Errorf("status %d and %q, want 1 and one line", code, log)
+		}
+		names(t, last, want...)
+	}
+
+	format(storeFormat + 1)
+	refuses("start the newer one that wrote it")
+	format(storeFormat)
+
+	// The directory of another machine's node.
+	other := filepath.Join(filepath.Dir(n.data), "node7")
+	if err := os.Rename(n.data, other); err != nil {
+		t.Fatal(err)
+	}
+	rename := func(old, new string) {
+		c.configure(func(doc map[string]any) {
+			doc["Cluster"].(map[string]any)["Nodes"].([]any)[0].(map[string]any)["Id"] = new
+		})
+		n.args[len(n.args)-1] = new
+	}
+	rename("node1", "node7")
+	refuses(other+" holds the data of node node1", "start it as node1")
+	rename("node7", "node1")
+	if err := os.Rename(other, n.data); err != nil {
+		t.Fatal(err)
+	}
+
+	c.start()
+	if a := n.ask(t, "GET", keyPath("app", "a"), ""); !strings.Contains(string(a.body), `"value":"1"`) {
+		t.Errorf("the value is %v", a)
+	}
+}
+
+// extractArchive unpacks the directories and regular files of a .tar.gz archive into dir.
+func extractArchive(t *testing.T, archive, dir string) {
+	t.Helper()
+	unzipped, err := gzip.NewReader(strings.NewReader(text(t, archive)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for r := tar.NewReader(unzipped); ; {
+		header, err := r.Next()
+		if err == io.EOF {
+			return
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		content, err := io.ReadAll(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		path, info := filepath.Join(dir, header.Name), header.FileInfo()
+		if info.IsDir() {
+			err = os.MkdirAll(path, info.Mode().Perm())
+		} else {
+			err = os.WriteFile(path, content, info.Mode().Perm())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 }

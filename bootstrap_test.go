@@ -147,42 +147,8 @@ func TestLostDisks(t *testing.T) {
 	b.wipe()
 }
 
-// TestOldFiles: two nodes of three, whose files do not list the two that came later, lose their disks while the third is away. They
-// are a majority of their files, and begin no new cluster beside the one that calls them.
-func TestOldFiles(t *testing.T) {
-	long(t)
-	t.Parallel()
-	c := startCluster(t, 3)
-	first := c.nodes[0]
-	for _, id := range []string{"node4", "node5"} {
-		first.add(t, c.newcomer(id, c.nodes[2]), "")
-	}
-	first.shows(t, "node1", "node2", "node3", "node4", "node5")
-	first.put(t, "app", "k", "v")
-	c.converge()
-	for _, n := range c.nodes[:3] {
-		n.kill()
-	}
-	for _, n := range c.nodes[:2] {
-		n.wipe()
-		n.start()
-	}
-	first.says(t, http.StatusServiceUnavailable, "counts this one as a member")
-	time.Sleep(formMoment + time.Second) // what must not happen has no bell
-	if text := first.logged(); strings.Count(text, "forming a new cluster") != 1 {
-		t.Fatal("node1 begins a cluster of its own")
-	}
-	c.nodes[2].start()
-	c.ready()
-	first.shows(t, "node1", "node2", "node3", "node4", "node5")
-	if e := first.get(t, "app", "k"); e.Value != "v" {
-		t.Errorf("%+v", e)
-	}
-}
-
 // TestFormationKills: nodes that are killed again and again while they begin a cluster have one in the end.
 func TestFormationKills(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	rng := seeded(t)
 	for range rounds(1, 20) {
@@ -374,57 +340,8 @@ func TestElectionsUnderLoad(t *testing.T) {
 	}
 }
 
-// TestRollingUpgradeAndRollback checks that the history check admits the previous release, in both
-// directions, and that it refuses a cluster of that release with a different history.
-func TestRollingUpgradeAndRollback(t *testing.T) {
-	t.Parallel()
-	previous := older(t)
-	c := newCluster(t, 3, quick)
-	c.expects = []string{"level=ERROR"} // the previous release logs Raft's warnings as errors
-	for _, n := range c.nodes {
-		n.exe = previous
-	}
-	c.start()
-	for _, exe := range []string{"", previous} {
-		for _, n := range c.nodes {
-			n.stop()
-			elected(t, c.live()).put(t, "app", n.id, "while it is down"+exe)
-			n.exe = exe
-			n.start()
-			c.ready()
-			c.converge()
-		}
-	}
-	for _, n := range c.nodes {
-		if strings.Contains(n.logged(), "different history") {
-			t.Errorf("%s refused a peer of its own cluster", n.id)
-		}
-	}
-
-	original := c.converge()
-	c.stop()
-	for _, n := range c.nodes[:2] {
-		n.wipe()
-		n.start()
-	}
-	c.ready()
-	for i := range 9 {
-		c.nodes[0].put(t, "new", fmt.Sprint("k", i), "v")
-	}
-	c.converge()
-	survivor := c.nodes[2]
-	survivor.exe = ""
-	survivor.start()
-	survivor.says(t, http.StatusServiceUnavailable, "revision 9 (key count unknown)")
-	if _, st, err := survivor.status(); err != nil || st.Hash != original.Hash {
-		t.Errorf("the survivor's data changed: %+v, %v", st, err)
-	}
-	survivor.stop()
-}
-
 // TestTampered checks that a replica with a modified state is isolated until it rejoins empty.
 func TestTampered(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.nodes[0].put(t, "app", "k", "v")
@@ -473,7 +390,6 @@ func (n *node) restore(tb testing.TB, backup string) {
 // TestRestoredMembers: the other nodes come into a cluster that was made from a backup by themselves, with empty directories. A
 // forgotten one that holds newer data than the backup neither comes in nor disturbs.
 func TestRestoredMembers(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	first, forgotten, third := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -533,7 +449,6 @@ func TestRestoredMembers(t *testing.T) {
 // TestOldClusterGoesOn: one node is made from a backup while the others go on. It takes no changes and says why, whether they call it or only it can ask them,
 // and after a restart too. When they are gone, it begins the new cluster, which they join with empty directories.
 func TestOldClusterGoesOn(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.expects = []string{"the cluster before this one goes on"}
@@ -617,7 +532,6 @@ func TestOldClusterGoesOn(t *testing.T) {
 // TestUnusedServer: a machine takes the place of a lost one, and its package has begun a server of its own there before it got the cluster's configuration.
 // That takes no changes beside the cluster, and says what to do.
 func TestUnusedServer(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.expects = []string{"the cluster before this one goes on", "refused a leader of another cluster", "different history"}

@@ -26,7 +26,6 @@ var strange = []string{
 
 // TestClientValues: whatever a value is, it arrives as it was given: from the command line, from standard input, in a shell and in a program's environment.
 func TestClientValues(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := common(t)
 	s, ns := newShell(t, adminKey, c.nodes...), "client-values"
@@ -98,7 +97,6 @@ func TestClientValues(t *testing.T) {
 
 // TestClientFiles: the command reads files and writes them in each form, and finds a key by any name that it prints.
 func TestClientFiles(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	s := newShell(t, adminKey, common(t).leader())
 	const ns = "client-files"
@@ -229,7 +227,6 @@ func TestInputLimit(t *testing.T) {
 
 // TestClientDaily goes through the commands that change many settings, and those that look at several namespaces.
 func TestClientDaily(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := newCluster(t, 1, addKey("cm_test_limited_2xTnVb7kQm5wRz", "Daily", "reader", "Namespaces", []string{"web", "common"}))
 	c.start()
@@ -483,7 +480,6 @@ func TestEditCut(t *testing.T) {
 
 // TestKeep: what -revert has changed takes itself back, unless somebody keeps it.
 func TestKeep(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -555,7 +551,6 @@ func TestNotFoundWithoutArguments(t *testing.T) {
 
 // TestUndoTyped: a change may be named as log prints it. What goes back to a change says that it keeps it.
 func TestUndoTyped(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -610,7 +605,6 @@ func TestUndoTyped(t *testing.T) {
 // TestLargeNamespace copies into, deletes and restores namespaces that exceed the limits of one
 // write.
 func TestLargeNamespace(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := startCluster(t, 1).leader()
 	n.put(t, "source", "added", "1")
@@ -657,7 +651,6 @@ func TestLargeNamespace(t *testing.T) {
 
 // TestGetFile: get -o leaves what a redirection would, in a file that is replaced as a whole or not at all.
 func TestGetFile(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	s := newShell(t, adminKey, common(t).leader())
 	s.ok("set", "get-file", "GREETING=hello world", "PORT=80")
@@ -751,7 +744,6 @@ func TestPlainLines(t *testing.T) {
 
 // TestGetWhere: a line says from which of several namespaces it is. A shell reads it all the same.
 func TestGetWhere(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	s := newShell(t, adminKey, common(t).leader())
 	s.ok("set", "where-common", "LOG=info", "PORT=80", "TITLE=two words")
@@ -773,7 +765,6 @@ func TestGetWhere(t *testing.T) {
 
 // TestGetMap: a program that reads JSON gets secrets open too, and all other values with the types that they have.
 func TestGetMap(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -898,7 +889,6 @@ func sealedText(t *testing.T, value string) (secret, recipient string) {
 
 // TestApply is the way of a change through a repository: a merge request shows it, a pipeline makes it, and at night it shows what somebody has changed by hand.
 func TestApply(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	pipeline, reads := newShell(t, adminKey, n), newShell(t, readerKey, n)
@@ -982,7 +972,6 @@ func TestApply(t *testing.T) {
 
 // TestApplyCut: a file that was cut off deletes nothing, unless somebody says that it is whole.
 func TestApplyCut(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -1017,7 +1006,6 @@ func TestApplyCut(t *testing.T) {
 
 // TestApplySecrets: secrets and who can open them stay, whatever a file says.
 func TestApplySecrets(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -1063,7 +1051,6 @@ func TestApplySecrets(t *testing.T) {
 
 // TestApplyRefused: if one namespace cannot be changed, the others that were before it are, and the message says which. Rules come first.
 func TestApplyRefused(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -1087,7 +1074,6 @@ func TestApplyRefused(t *testing.T) {
 
 // TestApplyRules: a merge request shows which values rules forbid, also rules that come with them, and then no namespace is changed.
 func TestApplyRules(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	pipeline, reads := newShell(t, adminKey, n), newShell(t, readerKey, n)
@@ -1159,7 +1145,6 @@ func TestApplyTogether(t *testing.T) {
 
 // TestApplyAsNodes: what a file means is the same for the command, which compares, and for a node, which changes. After that nothing differs.
 func TestApplyAsNodes(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	r := seeded(t)

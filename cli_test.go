@@ -20,6 +20,7 @@ import (
 	"syscall"
 	"testing"
 	"time"
+	_ "time/tzdata" // the machine may have no time zone database
 
 	"golang.org/x/sys/unix"
 )
@@ -108,7 +109,7 @@ func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
 	tb.Helper()
 	ptmx, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
-		tb.Skip(err)
+		tb.Fatal(err)
 	}
 	number, err := unix.IoctlGetInt(int(ptmx.Fd()), unix.TIOCGPTN)
 	if err = cmp.Or(err, unix.IoctlSetPointerInt(int(ptmx.Fd()), unix.TIOCSPTLCK, 0)); err != nil {
@@ -116,7 +117,7 @@ func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
 	}
 	tty, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
-		tb.Skip(err)
+		tb.Fatal(err)
 	}
 	return ptmx, tty
 }
@@ -164,7 +165,6 @@ func (s *shell) terminalWith(stdin io.Reader, answer func(printed string) string
 
 // TestClientHelp: the commands are explained on one screen, each has an example that works when pasted, and a mistake is one line that says what to do.
 func TestClientHelp(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
@@ -218,7 +218,6 @@ func TestClientHelp(t *testing.T) {
 
 // TestMeant: whoever types what other programs take reads the line that he has meant.
 func TestMeant(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	tried := 0
 	for typed, want := range typedMistakes(t) {
@@ -372,56 +371,6 @@ func TestDoubleDash(t *testing.T) {
 	}
 }
 
-// TestCompletion: shells complete commands, flags, namespaces and names.
-func TestCompletion(t *testing.T) {
-	notShort(t)
-	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
-	s.ok("set", "complete-me", "LOG_LEVEL=info", "db/host=a")
-	exe := s.command().Path
-	if err := os.Symlink(exe, filepath.Join(s.dir, "confman")); err != nil {
-		t.Fatal(err)
-	}
-	scripts := map[string]string{
-		"bash": `eval "$(confman completion bash)"; COMP_LINE="$LINE" COMP_POINT=${#LINE}; read -r -a COMP_WORDS <<<"$LINE"; COMP_CWORD=$((${#COMP_WORDS[@]}-1))
-			_confman; printf '%s\n' "${COMPREPLY[@]}"`,
-		"zsh": `compdef() { :; }; functions[compdef]=: ; source <(confman completion zsh); compadd() { shift $(( $# - 1 )); print -l -- ${(P)1} }
-			_files() { print -l -- ${words[CURRENT]}*(N) }; _normal() { (( CURRENT == 1 )) && print -l -- ${(k)commands[(I)$words[1]*]} }
-			words=("${(@s: :)LINE}") CURRENT=${#words}; _confman`,
-		"fish": `confman completion fish | source; complete -C "$LINE"`,
-	}
-	for name, script := range scripts {
-		path, err := exec.LookPath(name)
-		if err != nil {
-			t.Logf("%s is not here", name)
-			continue
-		}
-		for _, m := range []struct{ line, want string }{
-			{"confman und", "undo"},
-			{"confman get complete-m", "complete-me"},
-			{"confman get complete-me LOG", "LOG_LEVEL"},
-			{"confman set complete-me DB", "DB_HOST="},
-			{"confman set complete-me -secret DB", "DB_HOST"},
-			{"confman log -si", "-since"},
-			{"confman nonsense x", ""},
-			{"confman backup ./confm", "./confman"},
-			{"confman run complete-me -- confm", "confman"},
-		} {
-			cmd := exec.Command(path, "-c", script)
-			cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), s.env, []string{"LINE=" + m.line, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "HOME=" + s.dir})
-			out, err := cmd.CombinedOutput()
-			got, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\t") // fish describes it behind a tab
-			want := m.want
-			if name == "bash" && strings.HasPrefix(want, "./") { // bash adds files itself
-				want = ""
-			}
-			if err != nil && want != "" || got != want {
-				t.Errorf("%s completes %q to %q (%v), want %q", name, m.line, got, err, want)
-			}
-		}
-	}
-}
-
 // A typedMoment is a line of testdata/moments.txt: what somebody types at a time and a place, and what it means.
 type typedMoment struct {
 	Words string
@@ -442,7 +391,7 @@ func typedMoments(t *testing.T) (all []typedMoment) {
 			place, _, _ := strings.Cut(begin[len(typedTime)+1:], ":")
 			zone, err := time.LoadLocation(place)
 			if err != nil {
-				t.Skip(err)
+				t.Fatal(err)
 			}
 			now, err := time.ParseInLocation(typedTime, begin[:len(typedTime)], zone)
 			if err != nil {
@@ -513,71 +462,6 @@ func TestMomentsTyped(t *testing.T) {
 	}
 }
 
-// askMoments is JavaScript that answers what the page takes each of the cases for, in the present time zone.
-const askMoments = `({momentOf, secondsUntil}) => cases.map(({Words, Now}) =>
-	({Past: momentOf(Words, new Date(Now)), Ahead: String(secondsUntil(Words, new Date(Now), new Date(Now)))}))`
-
-// checkMomentsOnPage compares what the page takes the words of the table for. ask runs askMoments in a time zone.
-func checkMomentsOnPage(t *testing.T, ask func(zone, cases string) (answers string)) {
-	t.Helper()
-	byZone := map[string][]typedMoment{}
-	for _, m := range typedMoments(t) {
-		byZone[m.Zone] = append(byZone[m.Zone], m)
-	}
-	for zone, all := range byZone {
-		cases, err := json.Marshal(all)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var answers []struct {
-			Past  *string
-			Ahead string
-		}
-		if err := json.Unmarshal([]byte(ask(zone, string(cases))), &answers); err != nil || len(answers) != len(all) {
-			t.Fatalf("%d answers for %s, want %d: %v", len(answers), zone, len(all), err)
-		}
-		for i, m := range all {
-			past, ahead := "-", "-"
-			if answer := answers[i].Past; answer != nil && *answer == "" { // now
-				past = m.says(m.Now)
-			} else if answer != nil {
-				past = m.saysPast(t, *answer)
-			}
-			if seconds, err := time.ParseDuration(answers[i].Ahead + "s"); err == nil {
-				ahead = m.says(m.Now.Add(seconds))
-			}
-			wantPast, _, _ := strings.Cut(m.past, " to ") // the page asks for no ends
-			if then, err := time.Parse(typedTime, wantPast); err == nil && then.After(m.Now) {
-				wantPast = "-" // and has nothing to show of what is to come
-			}
-			if past != wantPast || ahead != m.ahead {
-				t.Errorf("%q at %v is %s | %s for the page, want %s | %s", m.Words, m.Now, past, ahead, wantPast, m.ahead)
-			}
-		}
-	}
-}
-
-// TestMomentsOnPage: the page takes the same words as the commands.
-func TestMomentsOnPage(t *testing.T) {
-	t.Parallel()
-	node, err := exec.LookPath("node")
-	if err != nil {
-		t.Skip("node is not here; TestConsolePast asks the browser")
-	}
-	dir := t.TempDir()
-	writeFile(t, filepath.Join(dir, "moment.mjs"), text(t, "console/moment.js"))
-	checkMomentsOnPage(t, func(zone, cases string) string {
-		writeFile(t, filepath.Join(dir, "test.mjs"), fmt.Sprintf("import * as moment from './moment.mjs'\nconst cases = %s\nconsole.log(JSON.stringify((%s)(moment)))", cases, askMoments))
-		cmd := exec.Command(node, "test.mjs")
-		cmd.Dir, cmd.Env = dir, []string{"TZ=" + zone}
-		answers, err := cmd.Output()
-		if err != nil {
-			t.Fatalf("%v: %s", err, answers)
-		}
-		return string(answers)
-	})
-}
-
 // TestUnknownZone checks that a local time is refused, not read as UTC, if TZ cannot be loaded.
 func TestUnknownZone(t *testing.T) {
 	t.Parallel()
@@ -605,7 +489,6 @@ func TestUnknownZone(t *testing.T) {
 
 // TestForwarder: a command gets each change in order, although it fails, confman is killed and the node is started again.
 func TestForwarder(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
@@ -754,7 +637,6 @@ func TestReadStream(t *testing.T) {
 
 // TestClientPast goes through the commands that look back: log, diff and undo.
 func TestClientPast(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := common(t)
 	n, ns := c.nodes[0], "client-past"
@@ -886,7 +768,6 @@ func TestClientPast(t *testing.T) {
 
 // TestLogDays: log takes days in the time zone of the one who asks, and a part of a name.
 func TestLogDays(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -919,7 +800,6 @@ func endOfDay(t time.Time) time.Time {
 
 // TestKeyCommands makes, changes, replaces and removes a key.
 func TestKeyCommands(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)

@@ -51,7 +51,6 @@ func signIn(w http.ResponseWriter, _ *http.Request) {
 
 // TestClientUnknown: the client settles by the trail whether a change was made whose answer is missing, and makes it again if it was not.
 func TestClientUnknown(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).nodes[0]
 	type loss struct {
@@ -96,7 +95,6 @@ func TestClientUnknown(t *testing.T) {
 
 // TestClientTries: a node that cannot serve yet is asked again, whatever the others are like.
 func TestClientTries(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).nodes[0]
 	n.put(t, "client-tries", "a", "b")
@@ -129,7 +127,6 @@ func TestClientTries(t *testing.T) {
 
 // TestClientRedirects: only a node's own redirect is followed, to the leader. Any other one is an error that names the address, and nobody there gets the API key.
 func TestClientRedirects(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n, ns := common(t).nodes[0], "client-redirects"
 	n.put(t, ns, "A", "1")
@@ -162,7 +159,6 @@ func TestClientRedirects(t *testing.T) {
 
 // TestClientAnswers: what others answer is not taken for a node's answer. If a proxy is in the way, the error names it and NO_PROXY.
 func TestClientAnswers(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	page, _ := answering(t, signIn)
 	forbids, _ := answering(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
@@ -193,7 +189,6 @@ func TestClientAnswers(t *testing.T) {
 // TestClientTags: a proxy that compresses answers changes their tags. Conditions and waits work all the same. Whatever the tags are like, a
 // program's settings are asked for once a second at most.
 func TestClientTags(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).nodes[0]
 	for i, form := range []string{`W/"%s"`, `"%s-gzip"`, `W/"%s;br"`, `"%s"`} {
@@ -241,7 +236,6 @@ func TestClientTags(t *testing.T) {
 
 // TestReadNewest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
 func TestReadNewest(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
 	reads := rounds(60, 10_000)

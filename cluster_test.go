@@ -3,19 +3,17 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
+	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"sort"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -240,122 +238,6 @@ func TestFaults(t *testing.T) {
 	}
 	work()
 	load.check()
-}
-
-// footprint is what a node takes of its machine.
-func (n *node) footprint(tb testing.TB) map[string]int64 {
-	tb.Helper()
-	f, proc := map[string]int64{}, fmt.Sprintf("/proc/%d", n.cmd.Process.Pid)
-	status, err := os.ReadFile(proc + "/status")
-	if err != nil {
-		tb.Fatal(err)
-	}
-	for line := range strings.Lines(string(status)) {
-		if name, value, _ := strings.Cut(line, ":"); name == "RssAnon" || name == "Threads" {
-			f[name], err = strconv.ParseInt(strings.Fields(value)[0], 10, 64) // RssAnon in KiB, as the files below
-		}
-	}
-	fds, err := os.ReadDir(proc + "/fd")
-	if err != nil {
-		tb.Fatal(err)
-	}
-	f["descriptors"] = int64(len(fds))
-	said := strings.Count(n.logged(), goroutinesLine)
-	n.signal(syscall.SIGUSR1)
-	until(tb, patience, func() error {
-		log := n.logged()
-		line, _, whole := strings.Cut(log[max(strings.LastIndex(log, goroutinesLine), 0):], "\n")
-		if !whole || strings.Count(log, goroutinesLine) == said {
-			return fmt.Errorf("%s does not say how many goroutines it has", n.id)
-		}
-		f["goroutines"], err = strconv.ParseInt(strings.TrimPrefix(line, goroutinesLine), 10, 64)
-		return err
-	})
-	for name, pattern := range map[string]string{"state.db": "state.db", "raft.db": "raft.db", "snapshots": "snapshots/*/*"} {
-		files, _ := filepath.Glob(filepath.Join(n.data, pattern))
-		for _, path := range files {
-			if info, err := os.Stat(path); err == nil { // snapshots come and go
-				f[name] += info.Size() >> 10
-			}
-		}
-	}
-	return f
-}
-
-// TestSoak: under load for ten minutes, with streams that come and go, nothing grows but the trail. CONFMAN_SOAK=1m tries it out.
-func TestSoak(t *testing.T) {
-	long(t)
-	length := 10 * time.Minute
-	if s := os.Getenv("CONFMAN_SOAK"); s != "" {
-		var err error
-		if length, err = time.ParseDuration(s); err != nil {
-			t.Fatal(err)
-		}
-	}
-	c := startCluster(t, 3)
-	load := startLoad(c, 8)
-	load.more(1)
-	c.converge() // so that every node has the namespace
-	quit, streams := make(chan struct{}), sync.WaitGroup{}
-	for i := range 12 {
-		streams.Go(func() {
-			for n := c.nodes[i%3]; ; {
-				select {
-				case <-quit:
-					return
-				default:
-				}
-				s, a, err := openStream(n, "load", "")
-				if err == nil && s == nil && a.status == http.StatusServiceUnavailable {
-					time.Sleep(20 * time.Millisecond) // the pace of the question: an election may come at any time
-					continue
-				}
-				if s == nil {
-					t.Errorf("a stream at %s: %v, %v", n.id, a, err)
-					return
-				}
-				for range 100 * (i + 1) {
-					if _, err := s.next(); err != nil {
-						t.Errorf("a stream at %s: %v", n.id, err)
-						return
-					}
-				}
-				s.close()
-			}
-		})
-	}
-
-	// The peaks of the second fifth and of the last one are compared, because collections and snapshots make waves.
-	peaks := map[string][2]int64{}
-	for start := time.Now(); time.Since(start) < length; time.Sleep(length / 100) {
-		part := int(5 * time.Since(start) / length)
-		for _, n := range c.nodes {
-			for what, size := range n.footprint(t) {
-				p := peaks[n.id+" "+what]
-				if part == 1 {
-					p[0] = max(p[0], size)
-				} else if part == 4 {
-					p[1] = max(p[1], size)
-				}
-				peaks[n.id+" "+what] = p
-			}
-		}
-	}
-	close(quit)
-	streams.Wait()
-	load.end()
-	for what, p := range peaks {
-		t.Logf("%s: %d, then %d", what, p[0], p[1])
-		id, what, _ := strings.Cut(what, " ")
-		most := map[string]int64{
-			"RssAnon": p[0]*5/4 + 32<<10, "Threads": p[0] + 8, "descriptors": p[0] + 16, "goroutines": p[0]*5/4 + 32,
-			"raft.db": 256 << 10, "snapshots": 3*peaks[id+" state.db"][1] + 32<<10, "state.db": math.MaxInt64,
-		}[what]
-		if p[1] > most {
-			t.Errorf("%s: %s grew from %d to %d", id, what, p[0], p[1])
-		}
-	}
-	c.verify()
 }
 
 // What clients see while nodes fail, and whether it could be true.
@@ -815,4 +697,194 @@ func settle(tb testing.TB, n *node, ns, id string) (events []eventDoc) {
 		return err
 	})
 	return events
+}
+
+// A link is the way by which one node calls another's Raft port. What it holds back arrives late and in order, as on a network that is cut
+// and mended.
+type link struct {
+	ln net.Listener
+	to string // the address of the node that is called
+
+	mu      sync.Mutex             // protects the rest
+	change  *sync.Cond             // rung when one of the next two changes
+	held    [2]bool                // calls and replies
+	stops   func(call []byte) bool // picks calls that are held, too; nil for none. Only plain text can be told apart
+	waiting [2]int                 // how many pieces are held now
+	asked   int                    // questions that have come by, in plain text
+	open    map[net.Conn]bool      // both ends of each connection
+}
+
+// set changes the rules.
+func (l *link) set(f func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f()
+	l.change.Broadcast()
+}
+
+// carry serves one connection until either end closes it.
+func (l *link) carry(from net.Conn) {
+	l.mu.Lock()
+	addr := l.to
+	l.mu.Unlock()
+	to, err := net.Dial("tcp", addr)
+	if err != nil {
+		from.Close()
+		return
+	}
+	l.set(func() { l.open[from], l.open[to] = true, true })
+	var pumps sync.WaitGroup
+	pumps.Go(func() { l.pump(from, to, calls) })
+	pumps.Go(func() { l.pump(to, from, replies) })
+	pumps.Wait()
+	l.set(func() { delete(l.open, from); delete(l.open, to) })
+}
+
+// pump passes on what one end sends, one read at a time. A message of raft's is written at once, so a large one shows in its first piece.
+func (l *link) pump(from, to net.Conn, way int) {
+	defer from.Close()
+	defer to.Close()
+	buf := make([]byte, 64<<10)
+	for {
+		n, err := from.Read(buf)
+		if err != nil {
+			return
+		}
+		l.mu.Lock()
+		l.asked += bytes.Count(buf[:n], []byte("GET /"))
+		l.waiting[way]++
+		for l.held[way] || way == calls && l.stops != nil && l.stops(buf[:n]) {
+			l.change.Wait()
+		}
+		l.waiting[way]--
+		l.mu.Unlock()
+		if _, err := to.Write(buf[:n]); err != nil {
+			return
+		}
+	}
+}
+
+// hold holds back one direction, or lets it go.
+func (l *link) hold(way int, held bool) { l.set(func() { l.held[way] = held }) }
+
+// snap breaks all connections, with what is held on them.
+func (l *link) snap() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for c := range l.open {
+		c.Close()
+	}
+}
+
+// holds returns how many pieces are held back in one direction.
+func (l *link) holds(way int) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.waiting[way]
+}
+
+// asks returns how many questions have come by.
+func (l *link) asks() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.asked
+}
+
+const (
+	calls = iota
+	replies
+)
+
+func newLink(tb testing.TB) *link {
+	tb.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		tb.Fatal(err)
+	}
+	l := &link{ln: ln, open: map[net.Conn]bool{}}
+	l.change = sync.NewCond(&l.mu)
+	go func() {
+		for {
+			from, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			go l.carry(from)
+		}
+	}()
+	tb.Cleanup(func() {
+		ln.Close()
+		l.set(func() { l.held, l.stops = [2]bool{}, nil })
+		l.snap()
+	})
+	return l
+}
+
+// links are the ways between the nodes of a cluster, by the ids of the calling and the called node.
+type links map[[2]string]*link
+
+// of returns the link from one node to another.
+func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
+
+// starve keeps from a node the calls that stops picks, or none if it is nil.
+func (ls links) starve(n *node, stops func(call []byte) bool) {
+	for ids, l := range ls {
+		if ids[1] == n.id {
+			l.set(func() { l.stops = stops })
+		}
+	}
+}
+
+// cut holds back all that a node and the others say to each other, or lets it go.
+func (ls links) cut(n *node, held bool) {
+	for ids, l := range ls {
+		if ids[0] == n.id || ids[1] == n.id {
+			l.set(func() { l.held = [2]bool{held, held} })
+		}
+	}
+}
+
+// newLinked makes a cluster whose nodes reach each other by links alone: the address that a node gives for itself leads nowhere. own, if not nil,
+// changes the configuration of one node.
+func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
+	tb.Helper()
+	var free []*link // made first, so that they outlive the nodes
+	for range 6 {
+		free = append(free, newLink(tb))
+	}
+	c, ways := newCluster(tb, 3, edits...), links{}
+	c.own(func(n *node, doc map[string]any) {
+		with("Cluster", "Listen", "127.0.0.1")(doc)
+		for i, row := range doc["Cluster"].(map[string]any)["Nodes"].([]any) {
+			row, to := row.(map[string]any), c.nodes[i]
+			if to == n {
+				row["Address"] = "127.0.0.9"
+				continue
+			}
+			l := free[0]
+			free = free[1:]
+			l.set(func() { l.to = to.raft })
+			ways[[2]string{n.id, to.id}] = l
+			row["RaftPort"] = l.ln.Addr().(*net.TCPAddr).Port
+		}
+		if own != nil {
+			own(n, doc)
+		}
+	})
+	return c, ways
+}
+
+// elected waits until one of some nodes leads.
+func elected(tb testing.TB, nodes []*node) (leader *node) {
+	tb.Helper()
+	until(tb, patience, func() error {
+		for _, n := range nodes {
+			if code, st, err := n.status(); err == nil && code == http.StatusOK && st.Role == "leader" {
+				leader = n
+				return nil
+			}
+		}
+		return errors.New("nobody leads")
+	})
+	return leader
 }

@@ -9,14 +9,10 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
-
-	"golang.org/x/sys/unix"
 )
 
 // sample is the configuration file of the contract, as it stands there.
@@ -241,60 +237,6 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// TestAlone: without a file one node serves in a fresh directory, makes a key once and prints a command that works. It finds both again.
-func TestAlone(t *testing.T) {
-	notShort(t)
-	t.Parallel()
-	n := alone(t)
-	printed := func(line string) (found []string) {
-		t.Helper()
-		until(t, patience, func() error {
-			text, err := os.ReadFile(n.out)
-			if found = regexp.MustCompile("(?m)^" + line + "$").FindStringSubmatch(string(text)); found == nil {
-				return fmt.Errorf("no line %q in %q (%v)", line, text, err)
-			}
-			return nil
-		})
-		return found
-	}
-
-	n.begin()
-	key := printed(`admin key (cm_[A-Za-z0-9_-]{43}), kept in data/node1/admin.key`)[1]
-	if kept, err := os.ReadFile(filepath.Join(n.data, "admin.key")); err != nil || strings.TrimSpace(string(kept)) != key {
-		t.Errorf("admin.key holds %q, printed is %q (%v)", kept, key, err)
-	}
-	sh := exec.Command("sh", "-c", printed(`curl .*`)[0])
-	sh.Dir = t.TempDir() // it works from anywhere
-	if text, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(text), `"value":"hello"`) {
-		t.Errorf("%q: %v\n%s", sh.Args, err, text)
-	}
-	n.signal(syscall.SIGHUP)
-	until(t, patience, func() error {
-		if !strings.Contains(n.logged(), `level=WARN msg="SIGHUP: there is no configuration file to read again"`) {
-			return errors.New("SIGHUP leaves no line in the log")
-		}
-		return nil
-	})
-	n.signal(os.Interrupt)
-	n.ended()
-
-	if err := os.Remove(n.out); err != nil {
-		t.Fatal(err)
-	}
-	n.begin()
-	printed(`open ` + n.url + `/ with the admin key in data/node1/admin.key`)
-	until(t, patience, n.ready)
-	a, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
-	if err != nil || string(a.body) != "hello" {
-		t.Errorf("after the restart: %v, %v", a, err)
-	}
-	n.stop()
-	text, err := os.ReadFile(n.out)
-	if err != nil || strings.Contains(string(text)+n.logged(), key) {
-		t.Errorf("a later start, or a log, shows the key: %s%s (%v)", text, n.logged(), err)
-	}
-}
-
 // TestClientIP: X-Forwarded-For counts from trusted proxies only, as far as they have seen it.
 func TestClientIP(t *testing.T) {
 	t.Parallel()
@@ -480,33 +422,6 @@ func TestWarnings(t *testing.T) {
 			if !strings.Contains(got, w) || w == readable && !strings.Contains(got, "chmod o-rwx "+path) {
 				t.Errorf("%s it warns %q, want %q", m.name, got, w)
 			}
-		}
-	}
-}
-
-// TestMountedFile: a configuration file that is mounted by itself is a warning, because the node goes on reading the old one when an editor replaces it.
-func TestMountedFile(t *testing.T) {
-	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts a file")
-	}
-	dir := t.TempDir()
-	file, mounted := filepath.Join(dir, "sample.json"), filepath.Join(dir, "mounted.json")
-	writeFile(t, file, sample)
-	writeFile(t, mounted, "")
-	if out, err := exec.Command("mount", "--bind", file, mounted).CombinedOutput(); err != nil {
-		t.Skipf("needs a file that can be mounted: %v: %s", err, out)
-	}
-	t.Cleanup(func() { syscall.Unmount(mounted, unix.MNT_DETACH) })
-	for path, warns := range map[string]bool{file: false, mounted: true} {
-		c, err := configure([]string{"-config", path})
-		if err != nil {
-			t.Fatal(err)
-		}
-		var b strings.Builder
-		c.warn(slog.New(slog.NewTextHandler(&b, nil)))
-		if strings.Contains(b.String(), "a file is mounted by itself") != warns {
-			t.Errorf("%s: it warns %q", path, b.String())
 		}
 	}
 }

@@ -1,3 +1,5 @@
+//go:build integration
+
 // What happens to disks and the files on them: they fill up, fail, hang, lose their power, and bits in them turn over.
 
 package main
@@ -15,8 +17,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -40,7 +40,7 @@ type volume struct {
 func newVolume(tb testing.TB, mib int64) *volume {
 	tb.Helper()
 	if os.Geteuid() != 0 {
-		tb.Skip("needs root: it mounts file systems")
+		tb.Fatal("needs root: it mounts file systems")
 	}
 	at := tb.TempDir()
 	v := &volume{tb: tb, image: filepath.Join(at, "image"), dir: filepath.Join(at, "mnt")}
@@ -53,10 +53,10 @@ func newVolume(tb testing.TB, mib int64) *volume {
 	}
 	// Nothing is reserved for root, as whom these tests run: full is full.
 	if out, err := exec.Command("mkfs.ext4", "-q", "-m", "0", v.image).CombinedOutput(); err != nil {
-		tb.Skipf("needs mkfs.ext4: %v: %s", err, out)
+		tb.Fatalf("needs mkfs.ext4: %v: %s", err, out)
 	}
 	if out, err := exec.Command("mount", "-o", "loop", v.image, v.dir).CombinedOutput(); err != nil {
-		tb.Skipf("needs loop devices that can be mounted: %v: %s", err, out)
+		tb.Fatalf("needs loop devices that can be mounted: %v: %s", err, out)
 	}
 	tb.Cleanup(func() { syscall.Unmount(v.dir, unix.MNT_DETACH) })
 	return v
@@ -169,27 +169,11 @@ func (v *volume) remount() {
 	})
 }
 
-// fails waits until the process ends by itself with exit status 1, and returns the last line of its log, which is to name what failed and what to do.
-func (n *node) fails(tb testing.TB) string {
-	tb.Helper()
-	select {
-	case <-n.gone:
-	case <-time.After(patience):
-		tb.Fatalf("%s still runs", n.id)
-	}
-	lines := strings.Split(strings.TrimSpace(n.logged()), "\n")
-	line := lines[len(lines)-1]
-	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.HasPrefix(line, "confman: ") {
-		tb.Errorf("%s ended with %v, want exit status 1 and a last line with the reason: %s", n.id, n.err, line)
-	}
-	return line
-}
-
 // TestForeignFiles: a node that root has started before says to its own user how to get its files back, and then starts.
 func TestForeignFiles(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
-		t.Skip("needs root")
+		t.Fatal("needs root")
 	}
 	exe, err := os.Executable()
 	if err != nil {
@@ -227,36 +211,6 @@ func TestForeignFiles(t *testing.T) {
 			t.Errorf("the value is %q", e.Value)
 		}
 	}
-}
-
-// opened returns what the node's last start said of its state file.
-func (n *node) opened() (how string) {
-	for line := range strings.Lines(n.logged()) {
-		if _, rest, ok := strings.Cut(line, `msg="state opened"`); ok {
-			how = rest
-		}
-	}
-	return how
-}
-
-// answers makes a request at the node until it is answered with the status. Before that the node may say that another is about to lead, or what is allowed.
-func (n *node) answers(tb testing.TB, method, path, body string, status int, allowed ...int) {
-	tb.Helper()
-	allowed = append(allowed, status, http.StatusServiceUnavailable)
-	until(tb, patience, func() error {
-		a, err := do(method, n.url+path, adminKey, body)
-		if err != nil {
-			return err
-		}
-		isFull := a.status == http.StatusInsufficientStorage
-		if !slices.Contains(allowed, a.status) || isFull && a.slug() != "no-space" {
-			tb.Fatalf("%s %s at %s: %v", method, path, n.id, a)
-		}
-		if a.status != status {
-			return fmt.Errorf("%s %s at %s: %v, want %d", method, path, n.id, a, status)
-		}
-		return nil
-	})
 }
 
 // probe writes another value until that is answered with the status.
@@ -313,7 +267,6 @@ func TestDiskError(t *testing.T) {
 // TestHungDisk freezes the leader's disk. Another node leads, and the old leader, which cannot be of use, ends and says why. It comes back when it is
 // started again, and no acknowledged write is lost.
 func TestHungDisk(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
 	c.start()
@@ -342,7 +295,6 @@ func TestHungDisk(t *testing.T) {
 
 // TestPowerCut takes the power from one node's disk, or from all, under load. No acknowledged write is lost.
 func TestPowerCut(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	r := seeded(t)
 	c, vols := newVolumeCluster(t, 3, 1024, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
@@ -388,11 +340,11 @@ func TestPowerCut(t *testing.T) {
 func TestNoLimit(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts a file system")
+		t.Fatal("needs root: it mounts a file system")
 	}
 	dir := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=0", "none", dir).CombinedOutput(); err != nil {
-		t.Skipf("needs a tmpfs that can be mounted: %v: %s", err, out)
+		t.Fatalf("needs a tmpfs that can be mounted: %v: %s", err, out)
 	}
 	t.Cleanup(func() { syscall.Unmount(dir, unix.MNT_DETACH) })
 	d := newDisk(dir, 256<<20, slog.Default(), func(err error) { t.Error(err) })
@@ -401,57 +353,6 @@ func TestNoLimit(t *testing.T) {
 	}
 	if _, err := d.roomForCopy(); err != nil {
 		t.Error(err)
-	}
-}
-
-// TestHolder: the process that has a data directory is named by its number only where that means something.
-func TestHolder(t *testing.T) {
-	t.Parallel()
-	const elsewhere = "a process in another container, or outside of this one"
-	own := strconv.Itoa(os.Getpid())
-	for text, want := range map[string]string{
-		"1 " + processSpace() + "\n":    "process 1",
-		"1\n":                           "process 1", // as older versions write it
-		"1 pid:[1]\n":                   elsewhere,
-		own + "\n":                      elsewhere,
-		own + " " + processSpace() + "": elsewhere,
-	} {
-		if got := holderOf(text); got != want {
-			t.Errorf("%q names %q, want %q", text, got, want)
-		}
-	}
-}
-
-// TestMakeDir: the directories that a node makes are on the disk before anything in them is.
-func TestMakeDir(t *testing.T) {
-	t.Parallel()
-	v := newVolume(t, 64)
-	dir := filepath.Join(v.dir, "var", "confman", "node1")
-	if err := makeDir(dir); err != nil {
-		t.Fatal(err)
-	}
-	v.ioctl(cutPower, cutHard)
-	v.remount()
-	if info, err := os.Stat(dir); err != nil || info.Mode() != fs.ModeDir|0o700 {
-		t.Errorf("after a power cut: %v, %v", info, err)
-	}
-}
-
-// TestRoomForCopies: copies of the state that are made at the same time need room for all of them.
-func TestRoomForCopies(t *testing.T) {
-	d := newDisk(t.TempDir(), 1, slog.New(slog.DiscardHandler), nil)
-	d.state.Store(100)
-	d.free.Store(199 + lastBytes)
-	done, err := d.roomForCopy()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := d.roomForCopy(); err == nil {
-		t.Error("two copies are made where there is room for one")
-	}
-	done()
-	if _, err := d.roomForCopy(); err != nil {
-		t.Errorf("after a copy there is no room for the next: %v", err)
 	}
 }
 
@@ -492,7 +393,6 @@ func TestFullDisks(t *testing.T) {
 // TestDisksFillUp fills the disk of the leader under load, and another node leads, with which writes go on. Then it fills the disks of both followers until
 // there is no room for one entry: no request hangs. When there is room again, writes go on without a restart. No acknowledged write is lost.
 func TestDisksFillUp(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	const little, none = 40 << 20, 8 << 20 // bytes free
 	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 64), with("Cluster", "RequestTimeout", 2000), with("Cluster", "LowerElectionTimeout", 3000))
@@ -579,5 +479,194 @@ func TestRoomForSnapshot(t *testing.T) {
 			t.Errorf("%s: sent %t, want %t; the error is %v", m.name, sent, m.sent, err)
 		}
 		to.network.Close()
+	}
+}
+
+// TestMountedFile: a configuration file that is mounted by itself is a warning, because the node goes on reading the old one when an editor replaces it.
+func TestMountedFile(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Fatal("needs root: it mounts a file")
+	}
+	dir := t.TempDir()
+	file, mounted := filepath.Join(dir, "sample.json"), filepath.Join(dir, "mounted.json")
+	writeFile(t, file, sample)
+	writeFile(t, mounted, "")
+	if out, err := exec.Command("mount", "--bind", file, mounted).CombinedOutput(); err != nil {
+		t.Fatalf("needs a file that can be mounted: %v: %s", err, out)
+	}
+	t.Cleanup(func() { syscall.Unmount(mounted, unix.MNT_DETACH) })
+	for path, warns := range map[string]bool{file: false, mounted: true} {
+		c, err := configure([]string{"-config", path})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var b strings.Builder
+		c.warn(slog.New(slog.NewTextHandler(&b, nil)))
+		if strings.Contains(b.String(), "a file is mounted by itself") != warns {
+			t.Errorf("%s: it warns %q", path, b.String())
+		}
+	}
+}
+
+// TestKilledService: a service and a container get new mounts at each start. After a killed process the state file is kept all
+// the same, and after the file system was gone it is not.
+func TestKilledService(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t, 1024)
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	v.hold(n)
+	n.start()
+	c.ready()
+	n.put(t, "app", "k", "v")
+
+	exe, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	args := n.args
+	n.kill()
+	n.exe, n.args = "unshare", append([]string{"-m", exe}, args...)
+	n.start()
+	c.ready()
+	if how := n.opened(); !strings.Contains(how, "kept after a killed process") {
+		t.Errorf("in new mounts: %s", how)
+	}
+
+	n.kill()
+	v.remount()
+	n.exe, n.args = "", args
+	n.start()
+	c.ready()
+	if how := n.opened(); !strings.Contains(how, "rebuilding after an unclean stop") {
+		t.Errorf("after the file system was mounted anew: %s", how)
+	}
+	if e := n.get(t, "app", "k"); e.Value != "v" {
+		t.Errorf("then the value is %q", e.Value)
+	}
+}
+
+// TestThinVolume: a volume whose disk was full for a while has lost what the kernel wrote to it in that time. A state file there is
+// made again, although neither the machine nor the volume has gone.
+func TestThinVolume(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Fatal("needs root: it mounts file systems")
+	}
+	host, dir := t.TempDir(), t.TempDir()
+	run := func(name string, args ...string) error {
+		out, err := exec.Command(name, args...).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("%s %v: %w: %s", name, args, err, out)
+		}
+		return nil
+	}
+	image := filepath.Join(host, "image")
+	err := run("mount", "-t", "tmpfs", "-o", "size=400m", "none", host)
+	if err == nil {
+		t.Cleanup(func() { syscall.Unmount(host, unix.MNT_DETACH) })
+		err = run("truncate", "-s", "300M", image)
+	}
+	if err == nil {
+		err = run("mkfs.ext4", "-q", "-O", "^has_journal", image)
+	}
+	if err == nil {
+		err = run("mount", "-o", "loop", image, dir)
+	}
+	if err != nil {
+		t.Fatalf("needs loop devices: %v", err)
+	}
+	t.Cleanup(func() { syscall.Unmount(dir, unix.MNT_DETACH) })
+
+	data := filepath.Join(dir, "node1")
+	if err := os.Mkdir(data, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	w := newWriter(t, data)
+	w.apply(patch("app", 0, 10, "v"))
+	if err := run("sync", "-f", dir); err != nil {
+		t.Fatal(err)
+	}
+	var used syscall.Statfs_t
+	if err := syscall.Statfs(host, &used); err != nil {
+		t.Fatal(err)
+	}
+	size := fmt.Sprint("remount,size=", int64(used.Blocks-used.Bfree)*used.Bsize)
+	if err := run("mount", "-o", size, host); err != nil { // the disk is full now
+		t.Fatal(err)
+	}
+	for i := range 20 {
+		w.apply(patch("app", 100*i, 100*i+100, strings.Repeat("x", 1000)))
+	}
+	if run("sync", "-f", dir) == nil {
+		t.Fatal("the disk has taken it all")
+	}
+	w.st.db.Close() // as when the process is killed
+
+	if err := run("mount", "-o", "remount,size=400m", host); err != nil {
+		t.Fatal(err)
+	}
+	st, how, err := openStore(data)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer st.db.Close()
+	if how != "rebuilding after an unclean stop" {
+		t.Errorf("opened %q", how)
+	}
+}
+
+// TestHungSuccessor: a node whose disk hangs is to lead, several times. The leader goes on to take changes.
+func TestHungSuccessor(t *testing.T) {
+	t.Parallel()
+	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
+	c.start()
+	leader, followers := c.roles()
+	next := followers[0]
+	thaw := vols[next].freeze()
+	for range 3 {
+		a, err := do("POST", leader.url+"/api/v1/cluster/leader", adminKey, fmt.Sprintf(`{"node":%q}`, next.id))
+		if err != nil || a.status < 500 {
+			t.Errorf("%s, whose disk hangs, is to lead: %v, %v", next.id, a, err)
+		}
+	}
+	leader.put(t, "app", "a", "1")
+	thaw()
+	next.kill()
+	next.start()
+	c.ready()
+}
+
+// TestRoomForCopies: copies of the state that are made at the same time need room for all of them.
+func TestRoomForCopies(t *testing.T) {
+	d := newDisk(t.TempDir(), 1, slog.New(slog.DiscardHandler), nil)
+	d.state.Store(100)
+	d.free.Store(199 + lastBytes)
+	done, err := d.roomForCopy()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.roomForCopy(); err == nil {
+		t.Error("two copies are made where there is room for one")
+	}
+	done()
+	if _, err := d.roomForCopy(); err != nil {
+		t.Errorf("after a copy there is no room for the next: %v", err)
+	}
+}
+
+// TestMakeDir: the directories that a node makes are on the disk before anything in them is.
+func TestMakeDir(t *testing.T) {
+	t.Parallel()
+	v := newVolume(t, 64)
+	dir := filepath.Join(v.dir, "var", "confman", "node1")
+	if err := makeDir(dir); err != nil {
+		t.Fatal(err)
+	}
+	v.ioctl(cutPower, cutHard)
+	v.remount()
+	if info, err := os.Stat(dir); err != nil || info.Mode() != fs.ModeDir|0o700 {
+		t.Errorf("after a power cut: %v, %v", info, err)
 	}
 }

@@ -4,13 +4,11 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
-	"context"
+	cryptotls "crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"os"
@@ -21,8 +19,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
+	"text/template"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -167,7 +165,6 @@ func TestManualErrors(t *testing.T) {
 
 // TestManualWords: small sets of names are the same in program and manual.
 func TestManualWords(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	program, api := sources(t, false), text(t, "docs/api.md")
 
@@ -180,7 +177,7 @@ func TestManualWords(t *testing.T) {
 
 	const variable = `(CONFMAN_[A-Z_]+)`
 	own := []string{"CONFMAN_NODE", "CONFMAN_HANDLER"} // the tests set these themselves
-	variables := found(program+sources(t, true), `Getenv\("`+variable+`"\)`)
+	variables := found(program+sources(t, true), `(?:Getenv\(|optIn\(t, )"`+variable+`"\)`)
 	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(own, v) }), found(manual(t), variable))
 
 	var statuses []string
@@ -345,285 +342,6 @@ func TestManualLinks(t *testing.T) {
 		}
 	}
 }
-
-// A block is shell commands in the manual. If a block without a language follows, that is what they print.
-type block struct {
-	line  int
-	text  string
-	shown string
-}
-
-var fenced = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:```\n(.*?)^```\n)?")
-
-func blocks(t *testing.T, page string) (all []block) {
-	t.Helper()
-	s := text(t, page)
-	for _, m := range fenced.FindAllStringSubmatchIndex(s, -1) {
-		b := block{line: 1 + strings.Count(s[:m[0]], "\n"), text: s[m[2]:m[3]]}
-		if m[4] >= 0 {
-			b.shown = s[m[4]:m[5]]
-		}
-		if others := found(b.text, `(?m)^(?:\S+=\S+ )?(consul-template|ansible-playbook) `); len(others) > 0 {
-			if _, ok := havingTool(others[0]); !ok {
-				t.Logf("%s:%d is not run, because there is no %s", page, b.line, others[0])
-				continue
-			}
-		}
-		all = append(all, b)
-	}
-	return all
-}
-
-// single starts the node of README.md.
-const single = "confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done\n"
-
-// stages is what the commands of a page find, as shell text. A function takes the place of a command that cannot be run in a test.
-var stages = map[string]string{
-	"README.md": `
-mkdir go-build
-ln -s "$(readlink confman)" go-build/confman # where go run puts a program
-go() {
-	case "$*" in
-	"run .") ./go-build/confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done; cat out ;;
-	run*) shift 2; confman "$@" ;;
-	esac
-}
-`,
-	"docs/contributing.md": "go() { :; }\n",
-	"docs/commands.md":     single + `confman() { [ "$1" = login ] || command confman "$@"; }` + "\n", // no server has the address that it signs in to
-	"docs/company.md": single + `confman set common LOG_LEVEL=info
-confman set shop GREETING=hello
-confman set shop-production DB_POOL=20 AGE_RECIPIENTS="$(confman -keygen age)"
-echo hunter2 | confman set shop-production -secret DB_PASSWORD
-kubectl() { :; }
-`,
-	"docs/files.md":     single + "echo A=1 >.env\n",
-	"docs/internals.md": single + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
-	// One machine is all of them. It has the addresses, copies of the system's directories, and of systemd as much as runs the unit as
-	// its user. "enable --now" and "disable --now" are said on every machine, everything else on the first.
-	"docs/operations.md": `
-hostname node1
-for a in 10 11 12 13; do ip addr add 10.0.1.$a/32 dev lo; done
-cp -a /etc etc; mount --bind etc /etc; mount -t tmpfs none /var/lib; mount -t tmpfs none /usr/local/bin
-declare -A pid
-unit() { sed -n "s/^$1=//p" /etc/systemd/system/confman.service; }
-start() {
-	kill -0 ${pid[$1]:-none} 2>/dev/null && return
-	install -d -m 0700 -o $(unit User) -g $(unit User) /var/lib/$(unit StateDirectory)
-	setpriv --reuid $(unit User) --regid $(unit User) --init-groups env $(unit Environment) $(unit ExecStart) -node $1 >>$1.log 2>&1 & pid[$1]=$!
-}
-stop() { kill $2 ${pid[$1]}; wait ${pid[$1]} 2>/dev/null; }
-systemctl() {
-	case $1 in
-	enable) for n in node1 node2 node3; do start $n; done ;;
-	disable) for n in node1 node2 node3; do stop $n; done ;;
-	start) start node1 ;;
-	stop) stop node1 ;;
-	restart) stop node1; start node1 ;;
-	reload) said=$(wc -l <node1.log); kill -HUP ${pid[node1]}; until tail -n +$((said + 1)) node1.log | grep -q 'configuration file'; do sleep 0.1; done ;;
-	kill) stop node1 -KILL; start node1 ;;
-	esac
-}
-journalctl() { grep -v 'msg="raft: ' node1.log | tail -n 1; }
-`,
-	"docs/install.md": "REPOSITORY=$PWD\n" + ownMachine + threeMachines + `
-set +e
-# People read the link that is printed on a terminal, and copy it to where the manual has LINK.
-confman() {
-	if [[ $1 = key && ! /dev/stdout -ef /dev/stderr ]]; then /usr/bin/confman "$@"; return; fi # into a file or a variable
-	case "$*" in
-	"init -http "*) cp /usr/share/confman/confman.json .; /usr/bin/confman "$@" ;; # beside it, so not in /etc/confman
-	"init 10."* | "key add "*) script -qefc "/usr/bin/confman $*" /dev/null | tee printed ;;&
-	"init 10.0.1.11 "*) eval "$(grep '^  ' printed | tr -d '\r')" ;;
-	"init "* | "key add "*) ;;
-	*LINK*) /usr/bin/confman "${@/LINK/$(grep -o 'https://.*#key=.*' printed | tr -d '\r')}" ;;
-	*) /usr/bin/confman "$@" ;;
-	esac
-}
-curl() { case $* in *releases*) sha256sum confman_amd64.deb >SHA256SUMS ;; *) command curl "$@" ;; esac; } # no network leads there
-mkdir confman-linux-amd64
-cp -L confman confman-linux-amd64/
-tar -cf confman-linux-amd64.tar.gz confman-linux-amd64
-touch confman_amd64.deb
-sha256sum confman-linux-amd64.tar.gz >SHA256SUMS
-sudo() { SUDO_USER=ana "$@"; }
-printf '#!/bin/sh\nexec "$@"\n' >/usr/bin/sudo
-chmod +x /usr/bin/sudo
-apt() { installPackage; }
-dnf() { :; }
-go() { :; }
-docker() { :; }
-kubectl() { :; }
-`,
-	// TestRunSystemd has the real systemd run the same service.
-	"docs/run.md": "REPOSITORY=$PWD\n" + ownMachine + "cp -L confman /usr/bin/\n" + shopProgram + single,
-	"":            single,
-}
-
-// threeMachines is for a script on a machine of its own: this machine gets the address 10.0.1.10, and others appear when ssh or scp names them. installPackage
-// does what the package does, and TestPackage installs a real one. People type more slowly than a server starts, so systemctl waits for it.
-const threeMachines = `
-ip link add cable type bridge
-ip link set cable up
-ip addr add 10.0.1.10/24 dev cable
-installPackage() {
-	cp -L "$(type -P confman)" /usr/bin/
-	sed s,/usr/local/bin/,/usr/bin/, "$REPOSITORY/deploy/confman.service" >/usr/lib/systemd/system/confman.service
-	install -D -m 0644 -t /usr/share/confman "$REPOSITORY/deploy/package/confman.json"
-	sh "$REPOSITORY/deploy/package/postinstall" configure
-}
-systemctl() {
-	command systemctl "$@"
-	[ "$1" != stop ] || return
-	for _ in {1..900}; do curl -sk https://10.0.1.10:5000/health || curl -s http://127.0.0.1:5000/health && return; sleep 0.2; done >/dev/null
-	cat /run/confman.log
-}
-on() {
-	local a=${1#*@}
-	if [ ! -e "/run/$a" ]; then
-		unshare -m -n sleep infinity & echo $! >"/run/$a"
-		until [ "$(readlink /proc/$!/ns/net)" != "$(readlink /proc/$$/ns/net)" ]; do sleep 0.1; done
-		ip link set cable up
-		ip link add to${a##*.} master cable type veth peer name eth0 netns $!
-		ip link set to${a##*.} up
-		on $a "ip link set lo up; ip link set eth0 up; ip addr add $a/24 dev eth0
-			for d in /etc/confman /var/lib/confman /run; do mount -t tmpfs none \$d; done
-			mkdir -p /run/systemd/system
-			chgrp confman /etc/confman; chmod 2750 /etc/confman
-			install -m 0640 -g confman /usr/share/confman/confman.json /etc/confman/
-			systemctl start confman"
-	fi
-	nsenter -t "$(cat "/run/$a")" -m -n bash -c "$2"
-}
-ssh() { on "$1" "${*:2}"; }
-`
-
-// shopProgram makes the program of the service in docs/run.md.
-const shopProgram = `printf '#!/bin/sh\necho "$GREETING, the password has ${#DB_PASSWORD} characters"; exec sleep 600\n' >/usr/local/bin/shop
-chmod +x /usr/local/bin/shop
-`
-
-// leaveVolumes is how a shell in a namespace of its own lets go of the volumes that other tests have mounted. They would stay in use as long as it runs.
-const leaveVolumes = "grep -o '^/dev/loop[0-9]* [^ ]*/mnt ' /proc/mounts | cut -d ' ' -f 2 | xargs -r umount -l 2>/dev/null\n"
-
-// TestManualCommands runs the commands of each page in order, as they are printed, on the ports and in the directories that they
-// name: each page has a machine of its own, made of namespaces. They must print what the page shows. With -update the page is
-// changed instead.
-func TestManualCommands(t *testing.T) {
-	notShort(t)
-	t.Parallel()
-	atOnce(t, pages(t), func(t *testing.T, page string) {
-		all := blocks(t, page)
-		if len(all) == 0 {
-			return
-		}
-		if (page == "docs/operations.md" || page == "docs/install.md" || page == "docs/run.md") && os.Getuid() != 0 {
-			t.Skip("it makes users, and so needs root")
-		}
-		stage, ok := stages[page]
-		if !ok {
-			stage = stages[""]
-		}
-		printed := runBlocks(t, all, stage)
-		if *update {
-			s := text(t, page)
-			for i, b := range all {
-				if got := printed[i]; mask(got) != mask(b.shown) {
-					s = strings.Replace(s, "```sh\n"+b.text+"```\n```\n"+b.shown+"```\n", "```sh\n"+b.text+"```\n```\n"+got+"```\n", 1)
-				}
-			}
-			if err := os.WriteFile(page, []byte(s), 0o644); err != nil {
-				t.Fatal(err)
-			}
-			all = blocks(t, page)
-		}
-		comparePrinted(t, page, all, printed)
-	})
-}
-
-// TestReadmeInProject: the commands of README.md also work as printed in a project that has a directory data. Another program has port 5000 there, as on a Mac.
-func TestReadmeInProject(t *testing.T) {
-	notShort(t)
-	t.Parallel()
-	all := blocks(t, "README.md")
-	printed := runBlocks(t, all, `
-mkdir data
-echo own >data/own.csv
-python3 -m http.server 5000 --bind 127.0.0.1 >/dev/null 2>&1 &
-until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
-`+stages["README.md"])
-	for i, out := range printed {
-		printed[i] = strings.NewReplacer("127.0.0.1:5002", "127.0.0.1:5000", "127.0.0.1:5003", "127.0.0.1:5001").Replace(out)
-	}
-	comparePrinted(t, "README.md", all, printed)
-}
-
-// runBlocks runs blocks of the manual on a machine of their own, behind the commands of stage, and returns what each prints.
-func runBlocks(t *testing.T, all []block, stage string) (printed []string) {
-	t.Helper()
-	own := []string{"-m", "-n", "-u", "-p", "-f", "--kill-child", "--mount-proc"}
-	if os.Getuid() != 0 {
-		own = append(own, "-r")
-	}
-	if out, err := exec.Command("unshare", append(own, "ip", "link", "set", "lo", "up")...).CombinedOutput(); err != nil {
-		t.Skipf("this needs namespaces, and so root or a kernel that gives them to users: %v: %s", err, out)
-	}
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	dir := t.TempDir()
-	script := leaveVolumes + "cd " + dir + "; PATH=" + dir + ":$PATH:" + toolDir + "; ip link set lo up; exec 2>&1\n" + stage
-	for _, b := range all {
-		script += "printf '\\036'\n" + b.text
-	}
-	script += "printf '\\036'\n"
-	for _, d := range []string{"testdata", "deploy"} {
-		if err := os.CopyFS(filepath.Join(dir, d), os.DirFS(d)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	writeFile(t, filepath.Join(dir, ".curlrc"), "no-progress-meter\n")     // as on a terminal
-	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil { // this binary is the program, see TestMain
-		t.Fatal(err)
-	}
-
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", script)...)
-	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode, "HOME="+dir)
-	cmd.WaitDelay = 5 * time.Second
-	out, err := cmd.Output()
-	out = regexp.MustCompile("confman: (?:"+tookLong+")\n").ReplaceAll(out, nil)
-	out = bytes.ReplaceAll(out, []byte(dir), []byte("/root")) // the home
-	printed = strings.Split(strings.ReplaceAll(string(out), "\r", ""), "\x1e")
-	for i, s := range printed {
-		if s != "" && !strings.HasSuffix(s, "\n") { // a value alone
-			printed[i] += "\n"
-		}
-	}
-	if err != nil || len(printed) != len(all)+2 {
-		t.Fatalf("%d of %d blocks were run: %v\n%s", len(printed)-1, len(all), err, out)
-	}
-	return printed[1 : len(all)+1]
-}
-
-// comparePrinted compares what blocks of a page have printed with what it shows.
-func comparePrinted(t *testing.T, page string, all []block, printed []string) {
-	t.Helper()
-	for i, b := range all {
-		if diff := cmp.Diff(strings.Split(mask(b.shown), "\n"), strings.Split(mask(printed[i]), "\n")); diff != "" {
-			t.Errorf("%s:%d prints\n%s\n(-manual +printed, without what differs each time):\n%s", page, b.line, printed[i], diff)
-		}
-	}
-}
-
-// printedAnew is what the same commands print differently each time.
-var printedAnew = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|a certificate until [0-9-]+|age1[0-9a-z]{58}|"nextCursor":"[^"]*"|\d+ s ago|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d\d:\d\d|Date: .*|Content-Length: \d+|` +
-	`(?:Staleness-Ms: |"stalenessMs":|"lastContactMs":|"diskFreeBytes":|"term":|size=|process )-?\d+|"(?:version|role|leader|leaderId)":"[^"]*"|took=\S+|node node\d has`)
-
-func mask(s string) string { return printedAnew.ReplaceAllString(s, "~") }
 
 // metricsOf asks a node for its metrics: the values by name and labels, as they are printed, and the types by name.
 func metricsOf(t *testing.T, n *node) (values, types map[string]string) {
@@ -795,51 +513,6 @@ func TestMetricNames(t *testing.T) {
 	}
 }
 
-// TestPromtool has Prometheus' own tool read what deploy/ has for it.
-func TestPromtool(t *testing.T) {
-	if _, err := exec.LookPath("promtool"); err != nil {
-		t.Skipf("Debian's package prometheus has it: %v", err)
-	}
-	t.Parallel()
-	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS("deploy")); err != nil {
-		t.Fatal(err)
-	}
-	writeFile(t, filepath.Join(dir, "confman.key"), readerKey)
-	type rule struct{ Record, Expr string }
-	var panels []rule // promtool reads no dashboards, but rules
-	for _, expr := range expressions(t) {
-		panels = append(panels, rule{fmt.Sprint("panel:", len(panels)), strings.ReplaceAll(expr, "$__rate_interval", "1m")})
-	}
-	b, err := yaml.Marshal(map[string]any{"groups": []any{map[string]any{"name": "panels", "rules": panels}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	writeFile(t, filepath.Join(dir, "panels.yml"), string(b))
-	for _, args := range [][]string{{"config", "prometheus.yml"}, {"rules", "alerts.yml", "panels.yml"}} {
-		cmd := exec.Command("promtool", append([]string{"check"}, args...)...)
-		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("promtool check %s: %v\n%s", args, err, out)
-		}
-	}
-	writeFile(t, filepath.Join(dir, "alerts.test.yml"), text(t, "testdata/alerts.test.yml"))
-	cmd := exec.Command("promtool", "test", "rules", "alerts.test.yml")
-	cmd.Dir = dir
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("promtool test rules: %v\n%s", err, out)
-	}
-	a := common(t).leader().ask(t, "GET", "/metrics", "")
-	cmd = exec.Command("promtool", "check", "metrics")
-	cmd.Stdin = bytes.NewReader(a.body)
-	out, _ := cmd.CombinedOutput() // the library writes no help texts, and that is the only complaint
-	for line := range strings.Lines(string(out)) {
-		if strings.HasPrefix(line, "confman_") && !strings.Contains(line, "no help text") {
-			t.Errorf("promtool check metrics: %s", line)
-		}
-	}
-}
-
 // TestDeploy: the unit file, the image and the containers start the program with arguments that it takes, and know the same nodes.
 func TestDeploy(t *testing.T) {
 	t.Parallel()
@@ -932,287 +605,133 @@ func TestDeploy(t *testing.T) {
 	same(t, "nodes that Prometheus asks", addresses, prometheus.Scrape[0].Static[0].Targets)
 }
 
-// TestSystemd has systemd read the unit.
-func TestSystemd(t *testing.T) {
-	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		t.Skip(err)
-	}
+// TestConsoleModules: a module of the console imports only modules below it, in the order in which console.js names them.
+func TestConsoleModules(t *testing.T) {
 	t.Parallel()
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
+	var modules []string
+	for _, line := range regexp.MustCompile(`(?m)^//   (\w+\.js) `).FindAllStringSubmatch(text(t, "console/console.js"), -1) {
+		modules = append(modules, line[1])
 	}
-	// It wants a program and a user that are there.
-	unit := strings.NewReplacer("/usr/local/bin/confman", exe, "User=confman", "User=root").Replace(text(t, "deploy/confman.service"))
-	path := filepath.Join(t.TempDir(), "confman.service")
-	for text, complains := range map[string]bool{unit: false, unit + "\nNoSuchMember=yes\n": true} {
-		writeFile(t, path, text)
-		out, err := exec.Command("systemd-analyze", "verify", "--man=no", "--recursive-errors=no", path).CombinedOutput()
-		if strings.Contains(string(out), "confman") != complains {
-			t.Errorf("systemd-analyze verify complains: %t, %v: %s", !complains, err, out)
+	files, err := filepath.Glob("console/*.js")
+	if err != nil || len(files) != len(modules) {
+		t.Errorf("console.js names %q, and there are %q: %v", modules, files, err)
+	}
+	for i, name := range modules {
+		for _, from := range regexp.MustCompile(`(?m)^import .* from './(.*)'$`).FindAllStringSubmatch(text(t, "console/"+name), -1) {
+			if !slices.Contains(modules[i+1:], from[1]) {
+				t.Errorf("%s imports %s, which is not below it", name, from[1])
+			}
 		}
 	}
 }
 
-// otherPrograms are bash functions in place of the programs that had the settings. They print what these print in testdata/peers, and write what they are
-// given into the file got.
-const otherPrograms = `
-given() {
-	for word; do
-		[ -e "${word#--file=}" ] && cat "${word#--file=}"
-		echo "$word"
-	done
-	case "$*" in *" -" | *encrypt*) cat ;; esac
-}
-for name in vault doppler infisical sops aws kubectl; do
-	eval "$name() {
-		case \"\$*\" in
-		*' put'* | *' upload '* | *' set '* | encrypt* | apply*) given \"\$@\" >>got ;;
-		*) cat $PEERS/\${OUTPUT:-$name}.json ;;
-		esac
-	}"
-done
-`
-
-// linesOfSection returns the commands that a section of docs/company.md lists.
-func linesOfSection(t *testing.T, heading string) []string {
-	t.Helper()
-	_, section, _ := strings.Cut(text(t, "docs/company.md"), "\n## "+heading+"\n")
-	_, list, _ := strings.Cut(section, "```console\n")
-	list, _, isThere := strings.Cut(list, "\n```")
-	if !isThere {
-		t.Fatalf("docs/company.md lists no commands below %s", heading)
-	}
-	return strings.Split(list, "\n")
-}
-
-// TestMove: each line of the manual brings settings from another program into a namespace, or back, with all that is odd in a value.
-func TestMove(t *testing.T) {
-	notShort(t)
+// TestProbes: the probes of deploy/kubernetes.yaml reach a node, with the change that the comment asks for also one with Tls, and the comment names each
+// host at which clients and nodes find the API.
+func TestProbes(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("jq"); err != nil {
-		t.Skip(err)
-	}
-	n := common(t).leader()
-	s := newShell(t, adminKey, n)
-	recipient := s.recipient("age.key")
-	peers, err := filepath.Abs("testdata/peers")
-	if err != nil {
-		t.Fatal(err)
-	}
-	run := func(line string) {
-		t.Helper()
-		cmd := exec.Command("bash", "-o", "pipefail", "-c", otherPrograms+line)
-		cmd.Dir = s.dir
-		cmd.Env = append(os.Environ(), s.env...)
-		cmd.Env = append(cmd.Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "PEERS="+peers)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("%s: %v\n%s", line, err, out)
-		}
+	certFile, keyFile := writeCertificate(t, t.TempDir(), 1)
+	tls := func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} }
+	file := text(t, "deploy/kubernetes.yaml")
+	probe := regexp.MustCompile(`httpGet: \{path: (.*), port: api\}`)
+	change := regexp.MustCompile(`write \{path: …, port: api, scheme: (HTTPS)\} in both probes`).FindStringSubmatch(file)
+	if len(probe.FindAllString(file, -1)) != 2 || change == nil {
+		t.Fatalf("the file has no two probes, or no comment at them")
 	}
 
-	const password = "it's $HOME \"q\" \\n\nline 2"
-	for i, line := range linesOfSection(t, "Move in") {
-		ns := fmt.Sprint("moved-", i)
-		s.ok("set", ns, "AGE_RECIPIENTS="+recipient)
-		output := ""
-		if _, kind, isKubernetes := strings.Cut(line, "kubectl get "); isKubernetes {
-			kind, _, _ = strings.Cut(kind, " ")
-			output = "OUTPUT=" + kind + "\n"
-		}
-		run(output + strings.Replace(line, "confman set web", "confman set "+ns, 1))
-		for key, want := range map[string]string{"DB_HOST": "10.0.0.7", "DB_PASSWORD": password, "DB_POOL": "20"} {
-			if got := s.ok("get", ns, key); got != want {
-				t.Errorf("%s: %s is %q, want %q", line, key, got, want)
-			}
-			isSecret := strings.HasPrefix(n.get(t, ns, key).Value, "-----BEGIN AGE")
-			if isSecret != strings.HasSuffix(line, "-secret") {
-				t.Errorf("%s: that %s is sealed is %v", line, key, isSecret)
-			}
-		}
-	}
-
-	asJSON, err := json.Marshal(password)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, line := range linesOfSection(t, "Move out") {
-		run(strings.ReplaceAll(line, "confman get web", "confman get moved-0"))
-		name := filepath.Join(s.dir, "got")
-		got, err := os.ReadFile(name)
-		if err != nil || !strings.Contains(string(got), string(asJSON)) {
-			t.Errorf("%s: the other program gets %s, %v", line, got, err)
-		}
-		os.Remove(name)
-	}
-}
-
-// A loop is a program that runs a loop of the manual. Its settings have a number, which only grows.
-type loop struct {
-	name string
-	cmd  *exec.Cmd
-
-	mu      sync.Mutex // guards the rest
-	has     int
-	back    []string // where it went back to older settings
-	said    []string
-	restore bool // the next step back is that to a backup
-}
-
-var numbered = regexp.MustCompile(`NUMBER\W+(\d+)`)
-
-// listen reads what the program prints, until its end.
-func (f *loop) listen(out io.Reader) {
-	for lines := bufio.NewScanner(out); lines.Scan(); {
-		f.mu.Lock()
-		f.said = append(f.said, lines.Text())
-		if m := numbered.FindStringSubmatch(lines.Text()); m != nil {
-			has, _ := strconv.Atoi(m[1]) // digits
-			if has <= f.has && !f.restore {
-				f.back = append(f.back, fmt.Sprintf("from %d to %d", f.has, has))
-			}
-			if has < f.has {
-				f.restore = false
-			}
-			f.has = has
-		}
-		f.mu.Unlock()
-	}
-}
-
-// loopsInManual returns the loops by language, as the manual marks them.
-func loopsInManual(t *testing.T) map[string]string {
-	t.Helper()
-	all := map[string]string{}
-	for _, m := range regexp.MustCompile("(?ms)^```(python|ts)\n(.*?)^```").FindAllStringSubmatch(text(t, "docs/api.md"), -1) {
-		all[m[1]] = m[2]
-	}
-	if len(all) != 2 {
-		t.Fatalf("docs/api.md has %d loops", len(all))
-	}
-	return all
-}
-
-// TestManualLoops runs the loops of the manual that keep a program up to date, while nodes are stopped, killed and paused, and the cluster is made anew
-// from a backup. After each of these they get the newest settings, and never older ones than they had.
-func TestManualLoops(t *testing.T) {
-	long(t)
-	t.Parallel()
-	c := startCluster(t, 3)
-	var urls []string
-	for _, n := range c.nodes {
-		urls = append(urls, n.url)
-	}
-	number := 0
-	set := func() {
-		t.Helper()
-		number++
-		until(t, patience, func() error {
-			a, err := do("PUT", c.live()[0].url+keyPath("web", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
-			if err == nil && a.status/100 != 2 {
-				err = errors.New(a.String())
-			}
-			return err
-		})
-	}
-	set()
-
-	var all []*loop
-	dir := t.TempDir()
-	written := loopsInManual(t)
-	for language, command := range map[string][]string{"python": {"python3", "-u", "loop.py"}, "ts": {"node", "loop.mjs"}} {
-		if _, err := exec.LookPath(command[0]); err != nil {
-			t.Logf("the loop in %s is not tried: %v", language, err)
-			continue
-		}
-		writeFile(t, filepath.Join(dir, command[len(command)-1]), written[language])
-		f := &loop{name: language, cmd: exec.Command(command[0], command[1:]...)}
-		f.cmd.Dir = dir
-		f.cmd.Env = append(os.Environ(), "CONFMAN_URL="+strings.Join(urls, ","), "CONFMAN_KEY="+readerKey)
-		out, err := f.cmd.StdoutPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		f.cmd.Stderr = f.cmd.Stdout
-		if err := f.cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		go f.listen(out)
-		defer f.cmd.Wait()
-		defer f.cmd.Process.Kill()
-		all = append(all, f)
-	}
-	if len(all) == 0 {
-		t.Skip("there is neither Python nor Node.js")
-	}
-	upToDate := func(after string) {
-		t.Helper()
-		set()
-		for _, f := range all {
+	insecure := &http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: &cryptotls.Config{InsecureSkipVerify: true}}} // as kubelet does it
+	for scheme, edits := range map[string][]edit{"http": nil, strings.ToLower(change[1]): {tls}} {
+		c := newCluster(t, 1, edits...)
+		c.nodes[0].start()
+		for _, m := range probe.FindAllStringSubmatch(file, -1) {
 			until(t, patience, func() error {
-				f.mu.Lock()
-				defer f.mu.Unlock()
-				if f.has != number {
-					return fmt.Errorf("%s: %s has %d, not %d; it says %q", after, f.name, f.has, number, f.said[max(0, len(f.said)-5):])
+				resp, err := insecure.Get(scheme + "://" + c.nodes[0].api + m[1])
+				if err != nil {
+					return err
+				}
+				resp.Body.Close()
+				if resp.StatusCode != http.StatusOK {
+					return fmt.Errorf("%s by %s: %s", m[1], scheme, resp.Status)
 				}
 				return nil
 			})
 		}
-	}
-	upToDate("the start")
-
-	lasts := time.Duration(rounds(0, 60)) * time.Second
-	began := time.Now()
-	for round := 0; round == 0 || time.Since(began) < lasts; round++ {
-		n := c.nodes[round%3]
-		n.stop()
-		upToDate(n.id + " was stopped")
-		n.start()
-		c.ready()
-
-		leader := c.leader()
-		leader.kill()
-		upToDate(leader.id + ", which led, was killed")
-		leader.start()
-		c.ready()
-
-		n = c.followers()[0]
-		n.pause()
-		set()
-		n.resume()
-		upToDate(n.id + " was paused")
+		c.nodes[0].kill()
 	}
 
-	b := c.nodes[0].backup(t, "?consistent")
-	upToDate("a backup was taken")
-	c.stop()
-	for _, f := range all {
-		f.mu.Lock()
-		f.restore = true
-		f.mu.Unlock()
+	_, names, _ := strings.Cut(file, "names for the certificate are ")
+	names, _, _ = strings.Cut(names, ".\n")
+	for _, name := range []string{"confman", "localhost", "confman-0.confman-nodes", "confman-1.confman-nodes", "confman-2.confman-nodes"} {
+		if !regexp.MustCompile(`(^|[ ,#])` + regexp.QuoteMeta(name) + `([ ,]|$)`).MatchString(names) {
+			t.Errorf("the certificate is to have the name %s, and the comment names %s", name, names)
+		}
 	}
-	first := c.nodes[0]
-	for _, n := range c.nodes {
-		if err := os.RemoveAll(n.data); err != nil {
+}
+
+// TestExternalSecrets asks a node what the manual's example has External Secrets ask, and makes of the answer what its webhook provider makes of it.
+func TestExternalSecrets(t *testing.T) {
+	t.Parallel()
+	n := common(t).of(t).nodes[0]
+	const ns = "external-secrets"
+	body := `{"GREETING":"hello","TEXT":"it's\nline 2","pool":20,"rate":0.5,"debug":false,"limits":{"max":1},"db/host":"10.0.0.7"}`
+	n.ask(t, "PATCH", "/api/v1/config/"+ns, body)
+
+	var store struct {
+		Kind string
+		Spec struct {
+			Provider struct {
+				Webhook struct {
+					URL     string
+					Headers map[string]string
+					Result  struct {
+						JSONPath string `yaml:"jsonPath"`
+					}
+				}
+			}
+		}
+	}
+	_, example, _ := strings.Cut(text(t, "docs/install.md"), "```yaml\n")
+	example, _, _ = strings.Cut(example, "```")
+	for d := yaml.NewDecoder(strings.NewReader(example)); store.Kind != "SecretStore"; {
+		if err := d.Decode(&store); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if code, _, stderr := runNode(t, t.TempDir(), append(slices.Clone(first.args), "-restore", b.file)...); code != 0 {
-		t.Fatalf("-restore: exit status %d, %s", code, stderr)
-	}
-	first.start()
-	c.ready()
-	for _, n := range c.nodes[1:] {
-		n.start()
-	}
-	c.ready()
-	upToDate("the cluster was made anew from a backup")
-
-	for _, f := range all {
-		f.mu.Lock()
-		if len(f.back) > 0 {
-			t.Errorf("%s went back %q", f.name, f.back)
+	fill := func(s string) string {
+		var out bytes.Buffer
+		data := map[string]any{"remoteRef": map[string]string{"key": ns}, "auth": map[string]string{"key": readerKey}}
+		if err := template.Must(template.New("").Parse(s)).Execute(&out, data); err != nil {
+			t.Fatal(err)
 		}
-		f.mu.Unlock()
+		return out.String()
+	}
+
+	hook := store.Spec.Provider.Webhook
+	a, err := do("GET", strings.Replace(fill(hook.URL), "http://confman:5000", n.url, 1), fill(hook.Headers["X-API-Key"]), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var answer map[string]any // the path $ means all of it
+	if err := json.Unmarshal(a.body, &answer); err != nil || hook.Result.JSONPath != "$" {
+		t.Fatalf("%v, %v", a, err)
+	}
+	got := map[string]string{}
+	for key, value := range answer {
+		name := regexp.MustCompile(`[^-._a-zA-Z0-9]`).ReplaceAllString(key, "_")
+		switch v := value.(type) {
+		case string:
+			got[name] = v
+		case float64:
+			got[name] = strconv.FormatFloat(v, 'f', -1, 64)
+		default:
+			b, err := json.Marshal(v)
+			if err != nil {
+				t.Fatal(err)
+			}
+			got[name] = string(b)
+		}
+	}
+	want := map[string]string{"GREETING": "hello", "TEXT": "it's\nline 2", "pool": "20", "rate": "0.5", "debug": "false", "limits": `{"max":1}`, "db_host": "10.0.0.7"}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("the secret differs (-want +got):\n%s", diff)
 	}
 }

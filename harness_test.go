@@ -115,52 +115,30 @@ func beNode(id string) {
 	os.Exit(0)
 }
 
-// setParallel lets five times as many tests run at once as there are cores, unless -parallel says otherwise. Most of them wait most of the time, for an
-// election or for a fault's length. With the race detector they compute more, and where others keep the machine busy fewer get on.
+// setParallel raises the default of -parallel, because most tests spend their time waiting for a
+// node rather than computing.
 func setParallel() {
 	flag.Parse()
-	isGiven := false
-	flag.Visit(func(f *flag.Flag) { isGiven = isGiven || f.Name == "test.parallel" })
-	if isGiven {
+	explicit := false
+	flag.Visit(func(f *flag.Flag) { explicit = explicit || f.Name == "test.parallel" })
+	if explicit {
 		return
 	}
-	parallel := 5 * runtime.GOMAXPROCS(0)
+	perCore := 6
 	if raced {
-		parallel = 3 * runtime.GOMAXPROCS(0)
+		perCore = 3
 	}
-	if isBusy() {
-		answersLate = true
-		parallel /= 2
-		patience *= 3
-		electionTimeout *= 3
-		quickTimeout = electionTimeout
-		client.Timeout, following.Timeout = patience, patience
-	}
-	flag.Set("test.parallel", strconv.Itoa(parallel))
+	flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0)))
 }
 
-// electionTimeout is the one of most test clusters, in milliseconds. A vote has to reach the disk within it, also where others write all the time.
-var electionTimeout = 1000
-
-// answersLate gives the nodes of test clusters more time for an answer, because others keep the machine busy. Clients wait a little longer than that.
-var answersLate bool
-
-// quickTimeout is the one of clusters that hold many elections.
-var quickTimeout = 300
-
-// isBusy reports whether other programs keep all cores busy.
-func isBusy() bool {
-	const samples = 20
-	others := 0
-	for range samples {
-		var running int
-		text, _ := os.ReadFile("/proc/loadavg")
-		fmt.Sscanf(string(text), "%f %f %f %d/", new(float64), new(float64), new(float64), &running)
-		others += running - 1 // this one runs
-		time.Sleep(10 * time.Millisecond)
-	}
-	return others >= samples*runtime.GOMAXPROCS(0)
-}
+// Timeouts of test clusters, in milliseconds. They leave room for a heavily loaded machine, on which
+// syncing a vote to disk can take most of a second.
+const (
+	electionTimeout      = 2000
+	quickElectionTimeout = 1000 // for tests that wait for many elections
+	testRequestTimeout   = 12_000
+	testMaxStaleness     = 12_000
+)
 
 // atOnce runs a subtest for each name, as many at the same time as there are cores. With t.Parallel they would wait until every other test has begun, and
 // keep what they share waiting, too.
@@ -180,23 +158,6 @@ func atOnce(t *testing.T, names []string, test func(t *testing.T, name string)) 
 // update tells the tests that compare with a file or with the manual to write it anew instead.
 var update = flag.Bool("update", false, "write anew what the selected test compares with")
 
-// long skips a test that takes minutes.
-func long(tb testing.TB) {
-	tb.Helper()
-	if os.Getenv("CONFMAN_LONG") == "" {
-		tb.Skip("takes minutes; set CONFMAN_LONG=1")
-	}
-}
-
-// notShort skips a test in a short run. It starts many processes or waits for long, and nothing in it happens at the same time,
-// which is what short runs look at.
-func notShort(tb testing.TB) {
-	tb.Helper()
-	if testing.Short() {
-		tb.Skip("left out by -short")
-	}
-}
-
 // rounds returns how often a test repeats what it does: long with CONFMAN_LONG, else short.
 func rounds(short, long int) int {
 	if os.Getenv("CONFMAN_LONG") != "" {
@@ -212,10 +173,10 @@ var raced = func() bool {
 }()
 
 // patience is how long a test waits for what must come. It is generous: the machine may do much else, and a test that passes does not wait.
-var patience = 60 * time.Second
+const patience = 2 * time.Minute
 
-// moment is a time within which a few requests are answered.
-func moment() time.Duration { return patience / 20 }
+// moment is long enough for a few requests, even on a loaded machine.
+const moment = 5 * time.Second
 
 // until calls f every 20ms until it returns nil. It fails the test, with f's
 // last complaint, when that takes longer than d.
@@ -246,11 +207,10 @@ var ports struct {
 	held       []*os.File // the blocks' locks; they end with the process
 }
 
-// portBlock is how many ports one lock covers, and firstPort where they begin:
-// above what services on a developer's machine usually hold.
 const (
-	portBlock = 50
-	firstPort = 10_000
+	portBlock = 50     // ports covered by one lock
+	firstPort = 10_000 // above the ports of most services on a developer's machine
+	lastPort  = 32_767 // below the default ephemeral range of Linux
 )
 
 // freePort returns a port on 127.0.0.1 that is free now and that no other test
@@ -278,19 +238,7 @@ func freePort(tb testing.TB) int {
 
 // lockPorts takes another block. ports is locked.
 func lockPorts() error {
-	text, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range")
-	if err != nil {
-		return err
-	}
-	var top int
-	if _, err := fmt.Sscan(string(text), &top); err != nil {
-		return fmt.Errorf("ip_local_port_range %q: %w", text, err)
-	}
-	blocks := (top - firstPort) / portBlock
-	if blocks < 1 {
-		return fmt.Errorf("no ports between %d and the ephemeral range, which begins at %d", firstPort, top)
-	}
-	for _, block := range rand.Perm(blocks) {
+	for _, block := range rand.Perm((lastPort - firstPort) / portBlock) {
 		f, err := lockFile(fmt.Sprintf("ports-%d", block), syscall.LOCK_NB)
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			continue
@@ -333,7 +281,7 @@ func with(section, member string, v any) edit {
 }
 
 // quick makes elections short, for tests that wait for many of them.
-func quick(doc map[string]any) { with("Cluster", "LowerElectionTimeout", quickTimeout)(doc) }
+func quick(doc map[string]any) { with("Cluster", "LowerElectionTimeout", quickElectionTimeout)(doc) }
 
 // calm makes elections and unknown outcomes rarer on a busy machine, for tests that are about one leader and about answers that do not
 // depend on time.
@@ -404,10 +352,8 @@ func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
 	}
 	if _, ok := tb.(*testing.B); !ok { // many nodes share this machine; benchmarks measure the default
 		with("Cluster", "LowerElectionTimeout", electionTimeout)(c.doc)
-		if answersLate {
-			with("Cluster", "RequestTimeout", 12_000)(c.doc)
-			with("Cluster", "MaxStaleness", 12_000)(c.doc)
-		}
+		with("Cluster", "RequestTimeout", testRequestTimeout)(c.doc)
+		with("Cluster", "MaxStaleness", testMaxStaleness)(c.doc)
 	}
 	c.configure(edits...)
 	tb.Cleanup(c.dispose)
@@ -1224,192 +1170,59 @@ func newReader(w *writer) *server {
 	return s
 }
 
-// A link is the way by which one node calls another's Raft port. What it holds back arrives late and in order, as on a network that is cut
-// and mended.
-type link struct {
-	ln net.Listener
-	to string // the address of the node that is called
-
-	mu      sync.Mutex             // protects the rest
-	change  *sync.Cond             // rung when one of the next two changes
-	held    [2]bool                // calls and replies
-	stops   func(call []byte) bool // picks calls that are held, too; nil for none. Only plain text can be told apart
-	waiting [2]int                 // how many pieces are held now
-	asked   int                    // questions that have come by, in plain text
-	open    map[net.Conn]bool      // both ends of each connection
-}
-
-// set changes the rules.
-func (l *link) set(f func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	f()
-	l.change.Broadcast()
-}
-
-// carry serves one connection until either end closes it.
-func (l *link) carry(from net.Conn) {
-	l.mu.Lock()
-	addr := l.to
-	l.mu.Unlock()
-	to, err := net.Dial("tcp", addr)
-	if err != nil {
-		from.Close()
-		return
-	}
-	l.set(func() { l.open[from], l.open[to] = true, true })
-	var pumps sync.WaitGroup
-	pumps.Go(func() { l.pump(from, to, calls) })
-	pumps.Go(func() { l.pump(to, from, replies) })
-	pumps.Wait()
-	l.set(func() { delete(l.open, from); delete(l.open, to) })
-}
-
-// pump passes on what one end sends, one read at a time. A message of raft's is written at once, so a large one shows in its first piece.
-func (l *link) pump(from, to net.Conn, way int) {
-	defer from.Close()
-	defer to.Close()
-	buf := make([]byte, 64<<10)
-	for {
-		n, err := from.Read(buf)
-		if err != nil {
-			return
-		}
-		l.mu.Lock()
-		l.asked += bytes.Count(buf[:n], []byte("GET /"))
-		l.waiting[way]++
-		for l.held[way] || way == calls && l.stops != nil && l.stops(buf[:n]) {
-			l.change.Wait()
-		}
-		l.waiting[way]--
-		l.mu.Unlock()
-		if _, err := to.Write(buf[:n]); err != nil {
-			return
-		}
-	}
-}
-
-// hold holds back one direction, or lets it go.
-func (l *link) hold(way int, held bool) { l.set(func() { l.held[way] = held }) }
-
-// snap breaks all connections, with what is held on them.
-func (l *link) snap() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for c := range l.open {
-		c.Close()
-	}
-}
-
-// holds returns how many pieces are held back in one direction.
-func (l *link) holds(way int) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.waiting[way]
-}
-
-// asks returns how many questions have come by.
-func (l *link) asks() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.asked
-}
-
-const (
-	calls = iota
-	replies
-)
-
-func newLink(tb testing.TB) *link {
+// fails waits until the process ends by itself with exit status 1, and returns the last line of its log, which is to name what failed and what to do.
+func (n *node) fails(tb testing.TB) string {
 	tb.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
+	select {
+	case <-n.gone:
+	case <-time.After(patience):
+		tb.Fatalf("%s still runs", n.id)
 	}
-	l := &link{ln: ln, open: map[net.Conn]bool{}}
-	l.change = sync.NewCond(&l.mu)
-	go func() {
-		for {
-			from, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			go l.carry(from)
-		}
-	}()
-	tb.Cleanup(func() {
-		ln.Close()
-		l.set(func() { l.held, l.stops = [2]bool{}, nil })
-		l.snap()
-	})
-	return l
+	lines := strings.Split(strings.TrimSpace(n.logged()), "\n")
+	line := lines[len(lines)-1]
+	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.HasPrefix(line, "confman: ") {
+		tb.Errorf("%s ended with %v, want exit status 1 and a last line with the reason: %s", n.id, n.err, line)
+	}
+	return line
 }
 
-// links are the ways between the nodes of a cluster, by the ids of the calling and the called node.
-type links map[[2]string]*link
-
-// of returns the link from one node to another.
-func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
-
-// starve keeps from a node the calls that stops picks, or none if it is nil.
-func (ls links) starve(n *node, stops func(call []byte) bool) {
-	for ids, l := range ls {
-		if ids[1] == n.id {
-			l.set(func() { l.stops = stops })
+// opened returns what the node's last start said of its state file.
+func (n *node) opened() (how string) {
+	for line := range strings.Lines(n.logged()) {
+		if _, rest, ok := strings.Cut(line, `msg="state opened"`); ok {
+			how = rest
 		}
 	}
+	return how
 }
 
-// cut holds back all that a node and the others say to each other, or lets it go.
-func (ls links) cut(n *node, held bool) {
-	for ids, l := range ls {
-		if ids[0] == n.id || ids[1] == n.id {
-			l.set(func() { l.held = [2]bool{held, held} })
-		}
-	}
-}
-
-// newLinked makes a cluster whose nodes reach each other by links alone: the address that a node gives for itself leads nowhere. own, if not nil,
-// changes the configuration of one node.
-func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
+// answers makes a request at the node until it is answered with the status. Before that the node may say that another is about to lead, or what is allowed.
+func (n *node) answers(tb testing.TB, method, path, body string, status int, allowed ...int) {
 	tb.Helper()
-	var free []*link // made first, so that they outlive the nodes
-	for range 6 {
-		free = append(free, newLink(tb))
-	}
-	c, ways := newCluster(tb, 3, edits...), links{}
-	c.own(func(n *node, doc map[string]any) {
-		with("Cluster", "Listen", "127.0.0.1")(doc)
-		for i, row := range doc["Cluster"].(map[string]any)["Nodes"].([]any) {
-			row, to := row.(map[string]any), c.nodes[i]
-			if to == n {
-				row["Address"] = "127.0.0.9"
-				continue
-			}
-			l := free[0]
-			free = free[1:]
-			l.set(func() { l.to = to.raft })
-			ways[[2]string{n.id, to.id}] = l
-			row["RaftPort"] = l.ln.Addr().(*net.TCPAddr).Port
-		}
-		if own != nil {
-			own(n, doc)
-		}
-	})
-	return c, ways
-}
-
-// elected waits until one of some nodes leads.
-func elected(tb testing.TB, nodes []*node) (leader *node) {
-	tb.Helper()
+	allowed = append(allowed, status, http.StatusServiceUnavailable)
 	until(tb, patience, func() error {
-		for _, n := range nodes {
-			if code, st, err := n.status(); err == nil && code == http.StatusOK && st.Role == "leader" {
-				leader = n
-				return nil
-			}
+		a, err := do(method, n.url+path, adminKey, body)
+		if err != nil {
+			return err
 		}
-		return errors.New("nobody leads")
+		isFull := a.status == http.StatusInsufficientStorage
+		if !slices.Contains(allowed, a.status) || isFull && a.slug() != "no-space" {
+			tb.Fatalf("%s %s at %s: %v", method, path, n.id, a)
+		}
+		if a.status != status {
+			return fmt.Errorf("%s %s at %s: %v, want %d", method, path, n.id, a, status)
+		}
+		return nil
 	})
-	return leader
+}
+
+// addresses writes the addresses of the nodes into the configuration.
+func (c *cluster) addresses() {
+	c.tb.Helper()
+	var rows []any
+	for _, n := range c.nodes {
+		host, _, _ := strings.Cut(n.api, ":")
+		rows = append(rows, n.row(host))
+	}
+	c.configure(with("Cluster", "Nodes", rows))
 }

@@ -190,7 +190,6 @@ func listed(t *testing.T, a *answer) (items []difference) {
 
 // TestFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
 func TestFrom(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	r, c := seeded(t), common(t)
 	n := c.leader()

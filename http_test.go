@@ -151,7 +151,6 @@ func FuzzPath(f *testing.F) {
 // TestRequestLog looks at the line that each request leaves: who asked for what and what came of it. Writes, refusals and slow reads
 // are at Info, other reads at Debug. A fault of ours is at Error with its cause, of which the client is told nothing.
 func TestRequestLog(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "v"))
@@ -299,7 +298,6 @@ func TestInvalidUTF8InRepeatedParameter(t *testing.T) {
 
 // TestTags reads lists of entity tags as RFC 9110 writes them.
 func TestTags(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	for in, want := range map[string]*tags{
 		`*`: {Any: true}, " *\t": {Any: true}, `"42"`: {Revisions: []uint64{42}}, `"1","2" , "3"`: {Revisions: []uint64{1, 2, 3}}, `, ,"1",,"2",`: {Revisions: []uint64{1, 2}},
@@ -325,7 +323,6 @@ func TestTags(t *testing.T) {
 // then, so they may count the store's revisions. The others run at the same time, each in namespaces that begin with the name of its file. They run
 // a second time through a follower, because a client must not notice that its writes are passed on.
 func TestScripts(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	// The last node redirects writes, and is so patient that it never leads.
 	const limited = "cm_test_limited_Vb7kQm2xTn5wRz"
@@ -934,7 +931,6 @@ func parseHostile(text string) (all []*hostile, err error) {
 // TestHostile sends what no client of ours would. Each request of testdata/hostile.txt gets exactly the answers that it must, none
 // of them is a fault of ours, and what is refused has changed nothing. Then slow clients come, who hold up nobody else.
 func TestHostile(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	text, err := os.ReadFile("testdata/hostile.txt")
 	if err != nil {
@@ -1034,5 +1030,14 @@ func TestHostile(t *testing.T) {
 				t.Errorf("who takes no answers gets all %d bytes in the end (%v)", got, err)
 			}
 		}
+	}
+}
+
+// TestProxyTags: a compressed answer has another tag, and it works like the node's own.
+func TestProxyTags(t *testing.T) {
+	t.Parallel()
+	n := common(t).followers()[0]
+	for i, tag := range []string{`W/"%s"`, `"%s-gzip"`, `"%s--gzip"`} {
+		throughProxy(t, startProxy(t, n, tag), fmt.Sprint("proxy-tags-", i))
 	}
 }

@@ -12,8 +12,6 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -620,53 +618,4 @@ func TestTokens(t *testing.T) {
 	})
 	follow.Process.Kill()
 	follow.Wait()
-}
-
-// TestKubernetesTokens: a pod's token is a key. It asks the Kubernetes cluster that kubectl reaches, and makes a service account there.
-func TestKubernetesTokens(t *testing.T) {
-	if os.Getenv("CONFMAN_KUBERNETES") == "" {
-		t.Skip("it needs a Kubernetes cluster; set CONFMAN_KUBERNETES=1 to use the one that kubectl reaches")
-	}
-	t.Parallel()
-	kubectl := func(args ...string) string {
-		t.Helper()
-		out, err := exec.CommandContext(t.Context(), "kubectl", args...).Output()
-		if err != nil {
-			t.Fatalf("kubectl %q: %v", args, err)
-		}
-		return strings.TrimSpace(string(out))
-	}
-	name := strings.ToLower("confman-test-" + rand.Text())
-	kubectl("create", "namespace", name)
-	t.Cleanup(func() { exec.Command("kubectl", "delete", "namespace", name, "--wait=false").Run() })
-	kubectl("create", "serviceaccount", "shop", "-n", name)
-	kubectl("create", "serviceaccount", "other", "-n", name)
-	var cluster struct{ Issuer string }
-	if err := json.Unmarshal([]byte(kubectl("get", "--raw", "/.well-known/openid-configuration")), &cluster); err != nil {
-		t.Fatal(err)
-	}
-	file := filepath.Join(t.TempDir(), "eu.jwks")
-	writeFile(t, file, kubectl("get", "--raw", "/openid/v1/jwks"))
-
-	c := startCluster(t, 1, func(doc map[string]any) {
-		doc["Auth"].(map[string]any)["Url"] = clusterURL
-		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "eu", "Url": cluster.Issuer, "PublicKeys": file}}
-	})
-	n := c.nodes[0]
-	account := "system:serviceaccount:" + name + ":shop"
-	answered(t, "PUT", n.url+"/api/v1/keys/shop", adminKey, `{"role":"reader","issuer":"eu","claims":{"sub":"`+account+`","/kubernetes.io/namespace":"`+name+`"}}`)
-	for _, m := range []struct {
-		account, audience string
-		status            int
-		says              string
-	}{
-		{"shop", clusterURL, 200, `"actor":"eu/` + account + `"`},
-		{"shop", "https://files.example.com", 401, "must be for " + clusterURL},
-		{"other", clusterURL, 403, "no key fits that"},
-	} {
-		token := kubectl("create", "token", m.account, "-n", name, "--audience", m.audience)
-		if a := answered(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != m.status || !strings.Contains(string(a.body), m.says) {
-			t.Errorf("the token of %s for %s: %v, want %d and %s", m.account, m.audience, a, m.status, m.says)
-		}
-	}
 }

@@ -4,21 +4,15 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"net/http"
 	"net/url"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 // TestTooMuch: one write changes at most 16 MiB. More is refused, and the nodes go on. TestManyKeys has the number of keys.
 func TestTooMuch(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := common(t)
 	n := c.leader()
@@ -66,7 +60,6 @@ func TestTooMuch(t *testing.T) {
 
 // TestManyKeys changes as many keys as one write may, and one more.
 func TestManyKeys(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).nodes[0]
 	patch := func(keys int) string {
@@ -194,53 +187,5 @@ func TestTextWhole(t *testing.T) {
 	}
 	if a := tell(t, s, "/api/v1/config/app@1?stale"); a.status != http.StatusGone {
 		t.Errorf("the namespace in a revision that was trimmed: %v", a)
-	}
-}
-
-// TestShell: a shell that evaluates a namespace gets each value as it is, and runs nothing.
-func TestShell(t *testing.T) {
-	t.Parallel()
-	r, c := seeded(t), common(t)
-	n, values := c.leader(), map[string]string{"V0": "a'b\"c$(touch x)", "V1": "`touch x`\n\n", "V2": "\\", "V3": "'\\", "V4": "'; touch x #", "V5": "-n", "V6": " ~ * ", "V7": "\r\n'"}
-	pieces := []string{"'", `"`, `\`, "$(touch x)", "`touch x`", "\n", " ", "$HOME", "${IFS}", ";touch x;", "#", "!", "=", "*", "~", "é", "\t", "&", "a"}
-	for i := range 200 {
-		v := ""
-		for range r.IntN(8) {
-			v += pieces[r.IntN(len(pieces))]
-		}
-		values[fmt.Sprintf("R%d", i)] = v
-	}
-	body, err := json.Marshal(values)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.ask(t, "PATCH", "/api/v1/config/shell", string(body))
-	text := n.ask(t, "GET", "/api/v1/config/shell?raw&consistent", "").body
-	names := slices.Sorted(maps.Keys(values))
-	want := ""
-	for _, name := range names {
-		want += values[name] + "\x00"
-	}
-	for _, shell := range []string{"sh", "bash", "dash", "zsh", "busybox"} {
-		path, err := exec.LookPath(shell)
-		if err != nil {
-			continue
-		}
-		args := []string{"-c", `eval "$(cat)"; printf '%s\0' "$` + strings.Join(names, `" "$`) + `"`}
-		if shell == "busybox" {
-			args = append([]string{"sh"}, args...)
-		}
-		cmd := exec.Command(path, args...)
-		cmd.Dir, cmd.Stdin = t.TempDir(), bytes.NewReader(text)
-		out, err := cmd.Output()
-		left, _ := os.ReadDir(cmd.Dir)
-		if err != nil || string(out) != want || len(left) > 0 {
-			t.Errorf("%s: %v, and left %v behind; the values (-want +got):\n%s", shell, err, left, cmp.Diff(strings.Split(want, "\x00"), strings.Split(string(out), "\x00")))
-		}
-	}
-
-	// What was downloaded can be sent back.
-	if a := n.ask(t, "PUT", "/api/v1/config/shell?raw", string(text)); string(a.body) != fmt.Sprintf("{\"revision\":%s,\"changed\":0}\n", a.header.Get("Confman-Revision")) && !strings.Contains(string(a.body), `"changed":0`) {
-		t.Errorf("sent back unchanged, the text changes something: %v", a)
 	}
 }

@@ -2,14 +2,12 @@ package main
 
 import (
 	"bytes"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -99,7 +97,6 @@ func TestLastAnswers(t *testing.T) {
 
 // TestFewFiles: a node that may open few files keeps some for itself, and says so. It ends in time though a client never sends the rest of its request.
 func TestFewFiles(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
@@ -133,7 +130,6 @@ func TestFewFiles(t *testing.T) {
 // TestStartIsAsked: who uses a server and types confman on a terminal is asked before another one begins, once. The data that it makes there is nothing for git,
 // and a directory data that was there before stays as it is.
 func TestStartIsAsked(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := alone(t) // it has the usual ports
 	s := newHome(t)
@@ -203,37 +199,6 @@ func (s *shell) configureOne(t *testing.T, more string) {
 	}`, api, raft, more))
 }
 
-// TestGreetsWithFile: a server that has a configuration file and makes its own key shows key and link to whoever starts it on a terminal, and keeps them out of a
-// log. The printed request works, with a certificate that nobody knows, too.
-func TestGreetsWithFile(t *testing.T) {
-	t.Parallel()
-	s := newHome(t)
-	var none *issuer
-	authority := none.issue(t, "authority", nil)
-	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), authority)
-	s.configureOne(t, `"Tls": {"Cert": "api.crt", "Key": "api.key"}`)
-
-	code, out := s.terminal(func(printed string) string {
-		request := regexp.MustCompile(`(?m)^curl .*\r$`).FindString(printed)
-		if request == "" {
-			return ""
-		}
-		link := regexp.MustCompile(`https://\S+/ca=[0-9a-f]{64}`).FindString(printed)
-		if out := s.ok("login", link); !strings.HasPrefix(out, "you are admin (role admin) at 127.0.0.1:") {
-			t.Errorf("login with %q prints %s", link, out)
-		}
-		sh := exec.Command("sh", "-c", strings.TrimSpace(request))
-		sh.Dir = s.dir
-		if answer, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(answer), `"value":"hello"`) {
-			t.Errorf("%s: %v, %s", request, err, answer)
-		}
-		return "\x03"
-	}, "-config", "confman.json")
-	if code != 0 {
-		t.Errorf("exit status %d, %s", code, out)
-	}
-}
-
 // alone returns a node without a configuration file in a directory of its own. Only one test at a time may have the usual ports.
 func alone(t *testing.T) *node {
 	t.Helper()
@@ -272,7 +237,6 @@ func (n *node) begin() {
 // TestTakenPort: the first start of a server without a configuration file takes the next ports if one of the usual ones is taken, and keeps them. Commands in its
 // directory find it there, and no other program that has the port later gets the API key.
 func TestTakenPort(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := alone(t)
 	if ln, err := net.Listen("tcp", "127.0.0.1:5001"); err == nil { // otherwise it is taken already
@@ -318,7 +282,6 @@ func TestTakenPort(t *testing.T) {
 // TestFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node
 // listens there and nowhere else, and is named by its Address. It leaves no core dump, whatever the limit of who starts it.
 func TestFlags(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	var core syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_CORE, &core); err != nil {
@@ -374,7 +337,6 @@ func TestFlags(t *testing.T) {
 
 // TestMistakenFlags: a mistake in the arguments is one line that names it.
 func TestMistakenFlags(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	dir := t.TempDir()
 	file, alone := filepath.Join(dir, "sample.json"), filepath.Join(dir, "alone.json")
@@ -417,7 +379,6 @@ func TestMistakenFlags(t *testing.T) {
 
 // TestPrints: what the program prints when it is no node, and its exit status. A mistake is one line on standard error.
 func TestPrints(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, "sample.json"), sample)
@@ -469,7 +430,6 @@ func TestPrints(t *testing.T) {
 
 // TestKeygen: a printed key is let in with its line in the configuration file, no key is printed twice, and a printed secret is one.
 func TestKeygen(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	seen := map[string]bool{}
 	for range 2 {

@@ -425,7 +425,6 @@ func TestGrow(t *testing.T) {
 
 // TestMembersMistaken: what an operator with bad luck asks for. Nothing of it is done.
 func TestMembersMistaken(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := newCluster(t, 3, with("Cluster", "LowerElectionTimeout", 3*electionTimeout))
 	c.expects = append(c.expects, "the disk is nearly full")
@@ -495,7 +494,6 @@ func TestMembersMistaken(t *testing.T) {
 // TestAddresses: nodes whose files name the same hosts differently form one cluster, in whatever order they start. One that moves is
 // found though only its own file is changed, and all find each other when all have moved.
 func TestAddresses(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := newCluster(t, 3)
 	names := map[string]string{"node1": "127.0.0.1", "node2": "localhost", "node3": "127.0.0.3"} // of this machine, in each node's file
@@ -591,64 +589,5 @@ func TestAddresses(t *testing.T) {
 	c.start()
 	known(c.leader())
 	load.more(20)
-	load.check()
-}
-
-// TestMembersUnderLoad: three nodes become five and three again, one is replaced by a new one under its id, and the power of all
-// fails, while clients write. Each round begins with the nodes that the one before has left.
-func TestMembersUnderLoad(t *testing.T) {
-	long(t)
-	c := startCluster(t, 3)
-	load := startLoad(c, 4)
-	enter := func(id string) {
-		t.Helper()
-		at := c.nodes[0]
-		at.add(t, c.newcomer(id, at), "")
-		load.use(c.nodes)
-	}
-	leave := func(n *node) {
-		t.Helper()
-		c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o *node) bool { return o == n })
-		load.use(c.nodes)
-		if a := c.nodes[0].ask(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); a.status != http.StatusNoContent && a.status != http.StatusNotFound {
-			t.Fatalf("DELETE of %s: %v", n.id, a)
-		}
-		n.kill()
-	}
-	settled := func() {
-		t.Helper()
-		var ids []string
-		for _, n := range c.nodes {
-			ids = append(ids, n.id)
-		}
-		slices.Sort(ids)
-		c.nodes[0].shows(t, ids...)
-		load.more(50)
-	}
-	for round := range 5 {
-		for i := range 2 {
-			enter(fmt.Sprintf("node%d", 4+2*round+i))
-			settled()
-		}
-		lost := c.nodes[2]
-		lost.kill()
-		load.more(50)
-		leave(lost)
-		lost.wipe()
-		enter(lost.id) // at other ports
-		settled()
-		leave(c.leader())
-		settled()
-		leave(c.followers()[0])
-		settled()
-		for _, n := range c.nodes {
-			n.kill()
-			if err := os.Remove(filepath.Join(n.data, "state.mark")); err != nil {
-				t.Fatal(err)
-			}
-		}
-		c.start()
-		settled()
-	}
 	load.check()
 }

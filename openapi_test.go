@@ -597,48 +597,6 @@ func TestSwagger(t *testing.T) {
 	}
 }
 
-// TestSwaggerPage does what a person does who tries requests on the page: enter a key, set a value as the page proposes it, and read it. The page
-// asks nobody but its node, see tab.heard. The node follows, because a page must work on every node.
-func TestSwaggerPage(t *testing.T) {
-	b := openBrowser(t)
-	n := common(t).followers()[0]
-	page := b.open(n, "swagger", 1280, 900)
-	page.expect("data:") // small images in the style sheet
-	press := func(selector string) {
-		t.Helper()
-		page.until(fmt.Sprintf(`(e => !!e && (e.click(), true))(document.querySelector(%s))`, quoted(selector)))
-	}
-	enter := func(selector, text string) {
-		t.Helper()
-		page.until(fmt.Sprintf(`(e => !!e && (e.focus(), document.activeElement === e))(document.querySelector(%s))`, quoted(selector)))
-		page.write(text, true)
-		page.value(`document.activeElement.blur()`) // the page takes some fields over when they are left
-	}
-	press(".btn.authorize")
-	enter(".auth-container input[type=text]", adminKey) // the first is ApiKey
-	press(".auth-container .btn.authorize")
-	press(".btn.btn-done")
-	for _, m := range []struct{ id, status, body string }{
-		{"putEntry", "201", `"hello"`},
-		{"getEntry", "200", `"a/b c"`},
-		{"patchEntries", "200", `"changed": 1`},
-	} {
-		op := "#operations-Entries-" + m.id + " "
-		press(op + ".opblock-summary-control")
-		press(op + ".try-out__btn")
-		enter(op+"tr[data-param-name=ns] input", "swagger")
-		if m.id != "patchEntries" {
-			enter(op+"tr[data-param-name=key] input", "a/b c")
-		}
-		press(op + ".execute")
-		page.sees(m.status, op+".live-responses-table tbody .response-col_status")
-		page.sees(m.body, op+".live-responses-table .highlight-code")
-	}
-	if e := n.get(t, "swagger", "a/b c"); e.Value != "hello" || e.Type != "string" || e.UpdatedBy != "ops@test" {
-		t.Errorf("the page wrote %+v", e)
-	}
-}
-
 // A document is openapi.json, compiled once for the process.
 type document struct {
 	doc     map[string]any

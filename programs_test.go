@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
@@ -194,7 +192,6 @@ func (s *shell) awaitPrograms(ns, want string) {
 
 // TestProgramsRun: confman run tells how its program stands, and confman programs lists it.
 func TestProgramsRun(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := common(t)
 	n, ns := c.nodes[0], "programs-run"
@@ -203,10 +200,7 @@ func TestProgramsRun(t *testing.T) {
 	n.put(t, ns, "LEVEL", "1")
 	first := n.newest(t, ns).Revision
 	v := s.newService(ns, "--", "sh", "-c", noting)
-	state := "starting"
-	if answersLate { // it is so for ten seconds
-		state = "(?:starting|running)"
-	}
+	const state = "(?:starting|running)" // a slow machine may miss the ten seconds of "starting"
 	s.awaitPrograms(ns, fmt.Sprintf(`(?m)^sh@\S+ +%s@%d +%s +\d+ s ago +ops@test$`, ns, first, state))
 
 	n.put(t, ns, "LEVEL", "bad")
@@ -215,64 +209,6 @@ func TestProgramsRun(t *testing.T) {
 	n.put(t, ns, "AGE_RECIPIENTS", "") // which no program gets
 	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.newest(t, ns).Revision))
 	v.end(7)
-}
-
-// TestWaitRevert: three replicas run, each at a node of its own, and one of them does not like a change. The command names it, and the change is taken back.
-// A shell that somebody has open disturbs nobody.
-func TestWaitRevert(t *testing.T) {
-	notShort(t)
-	t.Parallel()
-	c, ns := common(t), "wait-revert"
-	s := newShell(t, adminKey, c.nodes...)
-	c.nodes[0].put(t, ns, "DB_POOL", "10")
-
-	var replicas []*service
-	for i, name := range []string{"one", "two", "three"} {
-		script := filepath.Join(s.dir, name)
-		text := `#!/bin/sh
-[ "$DB_POOL" = many ] && [ "${0##*/}" = two ] && exit 3
-echo "$DB_POOL" >>notes
-trap 'kill $!; exit 7' TERM
-sleep 600 & wait`
-		if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		own := newShell(t, adminKey, c.nodes[i])
-		replicas = append(replicas, own.newService(ns, "--", script))
-	}
-	w := s.newTypist("confman run " + ns)
-	w.keys("$RUN bash --norc\n")
-	s.awaitPrograms(ns, `(?s)(running.*){3}`)
-	s.awaitPrograms(ns, `bash@\S+ .* next-start`)
-
-	no := func(printed string) string {
-		if strings.Contains(printed, "[y/N]") {
-			return "n\n"
-		}
-		return ""
-	}
-	until(t, patience, func() error { // a node that does not answer at once is left out
-		if _, said := s.terminal(no, "rm", ns); !regexp.MustCompile(`starts again: one@\S+, three@\S+, two@\S+; at its next start: bash@`).MatchString(said) {
-			return fmt.Errorf("on a terminal the change says %q", said)
-		}
-		code, out, log := s.call("", "set", ns, "DB_POOL=10", "-wait", "1m")
-		if code != 0 || !regexp.MustCompile(`^nothing to change\n3 of 3 programs run with it; at its next start: bash@\S+\n$`).MatchString(out) {
-			return fmt.Errorf("what has changed nothing says how the programs stand: %d, %q, %q", code, out, log)
-		}
-		return nil
-	})
-
-	s = newShell(t, adminKey, c.nodes[1]) // which knows of the one that fails by itself
-	code, out, log := s.call("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
-	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; the change was taken back as revision \d+\n$`).MatchString(log) {
-		t.Errorf("a change that one does not like: %d, %q, %q", code, out, log)
-	}
-	if now := s.ok("get", ns, "DB_POOL"); now != "10" {
-		t.Errorf("DB_POOL is %q afterwards", now)
-	}
-	if all := replicas[1].noted(); strings.Join(all, " ") != "10 10" {
-		t.Errorf("the one that failed was started with %q", all)
-	}
 }
 
 // TestTally: a program that is gone since a change has not taken it, unless another one of its kind has come.
@@ -427,27 +363,4 @@ func TestWaitAway(t *testing.T) {
 			t.Errorf("the node stays away: %+v, %v", found, err)
 		}
 	})
-}
-
-// TestWaitOlderNode: a node with an older program does not know how programs stand. They follow their settings there all the same, and the others list theirs.
-func TestWaitOlderNode(t *testing.T) {
-	t.Parallel()
-	exe := older(t)
-	c, ns := newCluster(t, 3, quick), "wait-older"
-	c.expects = []string{"node=node3"} // what raft logged then is not looked at
-	old := c.nodes[2]
-	old.exe = exe
-	c.start()
-	old.put(t, ns, "LEVEL", "1")
-
-	s, there := newShell(t, adminKey, c.nodes[0]), newShell(t, adminKey, old)
-	s.newService(ns, "--", "sh", "-c", noting)
-	follows := there.newService(ns, "--", "sh", "-c", noting)
-	s.awaitPrograms(ns, `sh@\S+ .* running`)
-	if out := s.ok("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs run with it\n") {
-		t.Errorf("beside an older node: %q", out)
-	}
-	follows.awaitNote("2")
-	there.fails2(t, 1, "how the programs stand is not known", "set", ns, "LEVEL=3", "-wait", "1m")
-	follows.awaitNote("3")
 }

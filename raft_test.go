@@ -318,31 +318,8 @@ func TestHandOver(t *testing.T) {
 	c.ready()
 }
 
-// TestHungSuccessor: a node whose disk hangs is to lead, several times. The leader goes on to take changes.
-func TestHungSuccessor(t *testing.T) {
-	notShort(t)
-	t.Parallel()
-	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
-	c.start()
-	leader, followers := c.roles()
-	next := followers[0]
-	thaw := vols[next].freeze()
-	for range 3 {
-		a, err := do("POST", leader.url+"/api/v1/cluster/leader", adminKey, fmt.Sprintf(`{"node":%q}`, next.id))
-		if err != nil || a.status < 500 {
-			t.Errorf("%s, whose disk hangs, is to lead: %v, %v", next.id, a, err)
-		}
-	}
-	leader.put(t, "app", "a", "1")
-	thaw()
-	next.kill()
-	next.start()
-	c.ready()
-}
-
 // TestRetention: a cluster that is told to keep few events trims its trail by itself, and goes on.
 func TestRetention(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	const keep = 200
 	c := startCluster(t, 1, calm, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": keep} })

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -279,7 +280,6 @@ func TestOldCopy(t *testing.T) {
 // TestDamagedLog turns bits of raft.db over while the node is stopped. The next start ends with one line that names the file and what to do, or the node has
 // everything that it had and takes writes. In long runs bits are chosen by chance, and every second time the state is made again from the log.
 func TestDamagedLog(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	r := seeded(t)
 	c := startCluster(t, 1)
@@ -423,6 +423,24 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 		}
 		if local, err := localServerIn(data); err != nil || local.key != "abc" {
 			t.Errorf("%s: local server is %+v (error %v)", name, local, err)
+		}
+	}
+}
+
+// TestHolder: the process that has a data directory is named by its number only where that means something.
+func TestHolder(t *testing.T) {
+	t.Parallel()
+	const elsewhere = "a process in another container, or outside of this one"
+	own := strconv.Itoa(os.Getpid())
+	for text, want := range map[string]string{
+		"1 " + processSpace() + "\n":    "process 1",
+		"1\n":                           "process 1", // as older versions write it
+		"1 pid:[1]\n":                   elsewhere,
+		own + "\n":                      elsewhere,
+		own + " " + processSpace() + "": elsewhere,
+	} {
+		if got := holderOf(text); got != want {
+			t.Errorf("%q names %q, want %q", text, got, want)
 		}
 	}
 }

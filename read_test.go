@@ -86,7 +86,6 @@ type remembered struct {
 // revision and by time, on a leader, on a node that was killed, and on one that lost its data and was caught up by a snapshot.
 // Meanwhile a change takes itself back, once, although its leader is killed.
 func TestPastEverywhere(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	r, c := seeded(t), startCluster(t, 3, calm)
 	leader := c.leader()
@@ -123,7 +122,7 @@ func TestPastEverywhere(t *testing.T) {
 	// A change takes itself back although its leader is gone. A key that was changed meanwhile stays.
 	leader.put(t, "temp", "kept", "0")
 	leader.put(t, "temp", "back", "0")
-	a := leader.ask(t, "PATCH", "/api/v1/config/temp?revert="+moment().String(), `{"back":"1","kept":"1","made":"1"}`)
+	a := leader.ask(t, "PATCH", "/api/v1/config/temp?revert="+moment.String(), `{"back":"1","kept":"1","made":"1"}`)
 	if a.status != 200 || a.header.Get("Confman-Reverts-At") == "" {
 		t.Fatalf("PATCH with revert: %v %v", a, a.header)
 	}
@@ -224,7 +223,6 @@ func TestMoments(t *testing.T) {
 
 // TestPages reads lists page by page while keys and namespaces come and go between the pages. What stays is seen exactly once, and in byte order.
 func TestPages(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	chance := seeded(t)
 	for _, path := range []string{"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?"} {

@@ -24,7 +24,6 @@ func carriesEntries(call []byte) bool { return bytes.Contains(call, []byte("Appe
 
 // TestStaleness: whatever keeps a node from hearing of writes, its plain reads are never older than MaxStaleness, and the header of every read is a bound.
 func TestStaleness(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	const most = time.Second
 	c, ways := newLinked(t, nil, plaintext, quick, with("Cluster", "MaxStaleness", most.Milliseconds()), with("Cluster", "RequestTimeout", 2*electionTimeout))
@@ -239,27 +238,6 @@ func TestLateAcknowledgements(t *testing.T) {
 	ways.cut(old, false)
 	c.ready()
 	old.knows(t, want)
-}
-
-// TestPausedLeader pauses the leader with requests in its sockets, again and again, while another leads. What it reads when it goes
-// on, and hears of its successor at the same moment, gives no stale answers and does not make the nodes differ. TestFaults does the
-// same a few times.
-func TestPausedLeader(t *testing.T) {
-	long(t)
-	t.Parallel()
-	c := startCluster(t, 3, quick)
-	load := startLoad(c, 48)
-	for range 100 {
-		old := c.leader()
-		old.pause()
-		load.more(50)
-		old.resume()
-		c.ready()
-	}
-	load.check()
-
-	c.followers()[0].pause()
-	c.leader().stop() // a node that hangs does not keep it
 }
 
 // A slowFSM applies nothing while its lock is held.

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"compress/gzip"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -16,6 +17,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httputil"
 	"net/url"
 	"os"
 	"slices"
@@ -624,4 +626,124 @@ func tellCtx(tb testing.TB, s *server, ctx context.Context, path string, headers
 		tb.Error(err)
 	}
 	return a
+}
+
+// patch changes several keys through the API.
+func (n *node) patch(tb testing.TB, ns, body string) {
+	tb.Helper()
+	if a := n.ask(tb, "PATCH", "/api/v1/config/"+ns, body); a.status != http.StatusOK {
+		tb.Fatalf("PATCH %s: %v", ns, a)
+	}
+}
+
+// startProxy puts a node below the path /confman/. It compresses each answer and gives its tag the form that a proxy gives it, in which %s is what stood in
+// the quotes.
+func startProxy(t *testing.T, n *node, tag string) *node {
+	t.Helper()
+	to, err := url.Parse(n.url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(to)
+	proxy.ModifyResponse = func(resp *http.Response) error {
+		if old := resp.Header.Get("ETag"); old != "" {
+			resp.Header.Set("ETag", fmt.Sprintf(tag, strings.Trim(old, `"`)))
+		}
+		takesGzip := strings.Contains(resp.Request.Header.Get("Accept-Encoding"), "gzip")
+		if !takesGzip || resp.ContentLength <= 0 || resp.Header.Get("Content-Encoding") != "" {
+			return nil
+		}
+		resp.Header.Set("Content-Encoding", "gzip")
+		resp.Header.Del("Content-Length")
+		resp.ContentLength = -1
+		plain := resp.Body
+		compressed, w := io.Pipe()
+		resp.Body = compressed
+		go func() {
+			defer plain.Close()
+			z := gzip.NewWriter(w)
+			_, err := io.Copy(z, plain)
+			if err == nil {
+				err = z.Close()
+			}
+			w.CloseWithError(err)
+		}()
+		return nil
+	}
+	server := httptest.NewServer(http.StripPrefix("/confman", proxy))
+	t.Cleanup(func() {
+		server.CloseClientConnections() // a page follows the trail
+		server.Close()
+	})
+	return &node{id: "proxy", url: server.URL + "/confman", api: server.Listener.Addr().String()}
+}
+
+// through sends a request through a proxy. Its answers are not those that openapi.json describes. Go asks for compressed answers by itself.
+func through(t *testing.T, method, address, key, body string, headers ...string) *answer {
+	t.Helper()
+	r, err := http.NewRequest(method, address, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if key != "" {
+		r.Header.Set("X-API-Key", key)
+	}
+	for pair := range slices.Chunk(headers, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	resp, err := http.DefaultClient.Do(r)
+	if err != nil {
+		t.Fatalf("%s %s: %v", method, address, err)
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	if err != nil {
+		t.Fatalf("%s %s: %v", method, address, err)
+	}
+	return &answer{resp.StatusCode, resp.Header, text}
+}
+
+// throughProxy does what clients do with tags and lists. Tags are sent back as they came.
+func throughProxy(t *testing.T, proxy *node, ns string) {
+	t.Helper()
+	get := func(address string, want int, headers ...string) *answer {
+		t.Helper()
+		a := through(t, "GET", address, adminKey, "", headers...)
+		if a.status != want {
+			t.Fatalf("GET %s %q: %v, want %d", address, headers, a, want)
+		}
+		return a
+	}
+	path := proxy.url + keyPath(ns, "k")
+	filler := strings.Repeat("so long that a proxy compresses it ", 100)
+	for _, key := range []string{"a", "b", "k"} {
+		if a := through(t, "PUT", proxy.url+keyPath(ns, key), adminKey, `{"value":"`+filler+`"}`); a.status != http.StatusCreated {
+			t.Fatalf("PUT: %v", a)
+		}
+	}
+
+	tag := get(path, http.StatusOK).header.Get("ETag")
+	t.Logf("a tag is %s", tag)
+	get(path, http.StatusNotModified, "If-None-Match", tag)
+	get(path+"?wait=50ms", http.StatusNotModified, "If-None-Match", tag)
+	for _, want := range []int{http.StatusOK, http.StatusPreconditionFailed} {
+		if a := through(t, "PUT", path, adminKey, `{"value":"changed"}`, "If-Match", tag); a.status != want {
+			t.Fatalf("PUT with If-Match: %s: %v, want %d", tag, a, want)
+		}
+	}
+	get(path, http.StatusOK, "If-None-Match", tag)
+
+	// The next page is where Link says, seen from the page before.
+	list := proxy.url + "/api/v1/namespaces/" + ns + "/keys"
+	link, _, _ := strings.Cut(strings.TrimPrefix(get(list+"?limit=2", http.StatusOK, "Accept", "text/plain").header.Get("Link"), "<"), ">")
+	next, err := url.Parse(list)
+	if err == nil {
+		next, err = next.Parse(link)
+	}
+	if err != nil {
+		t.Fatalf("Link: %q: %v", link, err)
+	}
+	if a := get(next.String(), http.StatusOK, "Accept", "text/plain"); string(a.body) != "k\n" {
+		t.Errorf("the second page, %s, is %q", next, a.body)
+	}
 }

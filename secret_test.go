@@ -8,10 +8,8 @@ import (
 	"io/fs"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -148,7 +146,6 @@ func (s *shell) refused(why, stdin string, args ...string) {
 
 // TestSecrets stores, changes, copies, undoes and reseals secrets on three nodes. Their readers open them, and no file has them.
 func TestSecrets(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.start()
@@ -286,7 +283,6 @@ func withoutSecret(t *testing.T, dir, own string) {
 
 // TestSecretFaults: what cannot be sealed or opened says which setting it is, and what to do. Nothing is stored.
 func TestSecretFaults(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := common(t).leader()
 	s := newShell(t, adminKey, n)
@@ -401,41 +397,8 @@ func TestSecretTyped(t *testing.T) {
 	}
 }
 
-// TestSecretPrograms: the program age reads what Confman seals, and Confman what it seals.
-func TestSecretPrograms(t *testing.T) {
-	t.Parallel()
-	if _, err := exec.LookPath("age"); err != nil {
-		t.Skip("the program age is not installed")
-	}
-	n := common(t).leader()
-	s := newShell(t, adminKey, n)
-	public := s.recipient("age.key")
-	s.ok("set", "aged", "AGE_RECIPIENTS="+public)
-	s.saying("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
-
-	opens := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
-	opens.Stdin = strings.NewReader(n.get(t, "aged", "PASSWORD").Value)
-	if out, err := opens.CombinedOutput(); err != nil || string(out) != "hunter2\nline 2\n" {
-		t.Errorf("age -d prints %q, %v", out, err)
-	}
-
-	seals := exec.Command("age", "-a", "-r", public)
-	seals.Stdin = strings.NewReader("hunter3")
-	secret, err := seals.Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if code, _, log := s.call("", "set", "aged", "TOKEN="+string(secret)); code != 0 {
-		t.Fatal(log)
-	}
-	if out := s.ok("get", "aged", "TOKEN"); out != "hunter3" {
-		t.Errorf("what age has sealed is %q", out)
-	}
-}
-
 // TestRunSecrets: a program goes on if a secret is only sealed anew, or cannot be opened.
 func TestRunSecrets(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	s := newShell(t, adminKey, common(t).leader())
 	public := s.recipient("age.key")
@@ -522,7 +485,6 @@ const usualFile = "DATABASE_URL=postgres://u:hunter2@db/shop\nSMTP_PASS=hunter3\
 
 // TestOfferToSeal: whoever imports a file with passwords into a new namespace presses Enter, and no node ever sees them.
 func TestOfferToSeal(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.start()
@@ -711,49 +673,8 @@ func TestPasswordRules(t *testing.T) {
 	}
 }
 
-// TestPasswordsOnPage: the page takes the same settings for passwords.
-func TestPasswordsOnPage(t *testing.T) {
-	t.Parallel()
-	node, err := exec.LookPath("node")
-	if err != nil {
-		t.Skip("node is not here")
-	}
-	dir := t.TempDir()
-	writeFile(t, filepath.Join(dir, "package.json"), `{"type": "module"}`)
-	// The rest of this module needs a browser.
-	writeFile(t, filepath.Join(dir, "dom.js"), regexp.MustCompile(`(?m)^export const isSealed = .*$`).FindString(text(t, "console/dom.js")))
-	writeFile(t, filepath.Join(dir, "password.js"), text(t, "console/password.js"))
-	writeFile(t, filepath.Join(dir, "test.js"), `
-		import {readFileSync, writeFileSync} from 'node:fs'
-		import {looksLikePassword} from './password.js'
-		const cases = JSON.parse(readFileSync('cases.json'))
-		writeFileSync('answers.json', JSON.stringify(cases.map(c => looksLikePassword(c.Name, c.Value))))`)
-
-	cases := slices.Concat(documentedPasswords(t), ownPasswords(), randomPasswords(t))
-	b, err := json.Marshal(cases)
-	if err != nil {
-		t.Fatal(err)
-	}
-	writeFile(t, filepath.Join(dir, "cases.json"), string(b))
-	cmd := exec.Command(node, "test.js")
-	cmd.Dir = dir
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	var answers []bool
-	if err := json.Unmarshal([]byte(text(t, filepath.Join(dir, "answers.json"))), &answers); err != nil || len(answers) != len(cases) {
-		t.Fatalf("%d answers, want %d: %v", len(answers), len(cases), err)
-	}
-	for i, c := range cases {
-		if want := looksLikePassword(c.Name, c.Value); answers[i] != want {
-			t.Errorf("%s=%q: the page says %v, and the commands say %v", c.Name, c.Value, answers[i], want)
-		}
-	}
-}
-
 // TestShare: Ana joins and leaves with one command each, over several namespaces.
 func TestShare(t *testing.T) {
-	notShort(t)
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	bo, ana := newShell(t, adminKey, n), newShell(t, adminKey, n)

@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -28,7 +27,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
-	"golang.org/x/sys/unix"
 )
 
 // entries makes a log entry of each command.
@@ -703,113 +701,5 @@ func TestOpenStore(t *testing.T) {
 				t.Errorf("%v are left (%v)", left, err)
 			}
 		})
-	}
-}
-
-// TestKilledService: a service and a container get new mounts at each start. After a killed process the state file is kept all
-// the same, and after the file system was gone it is not.
-func TestKilledService(t *testing.T) {
-	t.Parallel()
-	v := newVolume(t, 1024)
-	c := newCluster(t, 1)
-	n := c.nodes[0]
-	v.hold(n)
-	n.start()
-	c.ready()
-	n.put(t, "app", "k", "v")
-
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	args := n.args
-	n.kill()
-	n.exe, n.args = "unshare", append([]string{"-m", exe}, args...)
-	n.start()
-	c.ready()
-	if how := n.opened(); !strings.Contains(how, "kept after a killed process") {
-		t.Errorf("in new mounts: %s", how)
-	}
-
-	n.kill()
-	v.remount()
-	n.exe, n.args = "", args
-	n.start()
-	c.ready()
-	if how := n.opened(); !strings.Contains(how, "rebuilding after an unclean stop") {
-		t.Errorf("after the file system was mounted anew: %s", how)
-	}
-	if e := n.get(t, "app", "k"); e.Value != "v" {
-		t.Errorf("then the value is %q", e.Value)
-	}
-}
-
-// TestThinVolume: a volume whose disk was full for a while has lost what the kernel wrote to it in that time. A state file there is
-// made again, although neither the machine nor the volume has gone.
-func TestThinVolume(t *testing.T) {
-	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts file systems")
-	}
-	host, dir := t.TempDir(), t.TempDir()
-	run := func(name string, args ...string) error {
-		out, err := exec.Command(name, args...).CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("%s %v: %w: %s", name, args, err, out)
-		}
-		return nil
-	}
-	image := filepath.Join(host, "image")
-	err := run("mount", "-t", "tmpfs", "-o", "size=400m", "none", host)
-	if err == nil {
-		t.Cleanup(func() { syscall.Unmount(host, unix.MNT_DETACH) })
-		err = run("truncate", "-s", "300M", image)
-	}
-	if err == nil {
-		err = run("mkfs.ext4", "-q", "-O", "^has_journal", image)
-	}
-	if err == nil {
-		err = run("mount", "-o", "loop", image, dir)
-	}
-	if err != nil {
-		t.Skipf("needs loop devices: %v", err)
-	}
-	t.Cleanup(func() { syscall.Unmount(dir, unix.MNT_DETACH) })
-
-	data := filepath.Join(dir, "node1")
-	if err := os.Mkdir(data, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	w := newWriter(t, data)
-	w.apply(patch("app", 0, 10, "v"))
-	if err := run("sync", "-f", dir); err != nil {
-		t.Fatal(err)
-	}
-	var used syscall.Statfs_t
-	if err := syscall.Statfs(host, &used); err != nil {
-		t.Fatal(err)
-	}
-	size := fmt.Sprint("remount,size=", int64(used.Blocks-used.Bfree)*used.Bsize)
-	if err := run("mount", "-o", size, host); err != nil { // the disk is full now
-		t.Fatal(err)
-	}
-	for i := range 20 {
-		w.apply(patch("app", 100*i, 100*i+100, strings.Repeat("x", 1000)))
-	}
-	if run("sync", "-f", dir) == nil {
-		t.Fatal("the disk has taken it all")
-	}
-	w.st.db.Close() // as when the process is killed
-
-	if err := run("mount", "-o", "remount,size=400m", host); err != nil {
-		t.Fatal(err)
-	}
-	st, how, err := openStore(data)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer st.db.Close()
-	if how != "rebuilding after an unclean stop" {
-		t.Errorf("opened %q", how)
 	}
 }

@@ -234,7 +234,7 @@ func unsetAll(ns string, keys ...string) *command {
 // TestCutOff: clients that wait at a node which hears nothing new are told so, and can ask another one.
 func TestCutOff(t *testing.T) {
 	t.Parallel()
-	c, ways := newLinked(t, nil, with("Cluster", "MaxStaleness", moment().Milliseconds()))
+	c, ways := newLinked(t, nil, with("Cluster", "MaxStaleness", moment.Milliseconds()))
 	c.start()
 	n := c.followers()[0]
 	n.put(t, "app", "k", "v")

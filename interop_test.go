@@ -1,0 +1,785 @@
+//go:build integration
+
+// Tests against third-party software: proxies, shells, dotenv readers and API clients.
+
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A program of somebody else's that stands before a node. Its configuration names the node as NODE, its own port as PORT, and its directory as DIR.
+type realProxy struct {
+	program, pkg string
+	config       string
+	command      []string // PATH is the program
+}
+
+var realProxies = []realProxy{
+	{"nginx", "nginx-light", `
+daemon off; pid DIR/pid; error_log stderr;
+events {}
+http {
+	access_log off;
+	client_body_temp_path DIR/body; proxy_temp_path DIR/proxy; fastcgi_temp_path DIR/f; uwsgi_temp_path DIR/u; scgi_temp_path DIR/s;
+	gzip on; gzip_proxied any; gzip_types application/json text/plain text/javascript text/css;
+	client_max_body_size 2m;
+	server { listen 127.0.0.1:PORT; location /confman/ { proxy_pass http://NODE/; } }
+}`, []string{"PATH", "-c", "DIR/config"}},
+	{"apache2", "apache2", `
+ServerName localhost
+ServerRoot DIR
+PidFile DIR/pid
+Listen 127.0.0.1:PORT
+ErrorLog /dev/stderr
+LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
+LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
+LoadModule filter_module /usr/lib/apache2/modules/mod_filter.so
+LoadModule deflate_module /usr/lib/apache2/modules/mod_deflate.so
+LoadModule proxy_module /usr/lib/apache2/modules/mod_proxy.so
+LoadModule proxy_http_module /usr/lib/apache2/modules/mod_proxy_http.so
+AddOutputFilterByType DEFLATE application/json text/plain
+ProxyPass /confman/ http://NODE/
+`, []string{"PATH", "-f", "DIR/config", "-D", "FOREGROUND"}},
+	{"varnishd", "varnish", `
+vcl 4.1;
+backend node { .host = "NODEHOST"; .port = "NODEPORT"; }
+sub vcl_backend_fetch { set bereq.url = regsub(bereq.url, "^/confman", ""); }
+`, []string{"PATH", "-F", "-j", "none", "-n", "DIR", "-a", "127.0.0.1:PORT", "-f", "DIR/config"}},
+}
+
+// start starts the program before a node.
+func (p realProxy) start(t *testing.T, n *node) *node {
+	t.Helper()
+	path, ok := findServer(p.program)
+	if !ok {
+		install(t, "", "apt-get", "install", "-y", "--no-install-recommends", p.pkg)
+		path, _ = findServer(p.program)
+	}
+	dir, port := t.TempDir(), fmt.Sprint(freePort(t))
+	host, nodePort, _ := net.SplitHostPort(n.api)
+	fill := strings.NewReplacer("NODEHOST", host, "NODEPORT", nodePort, "NODE", n.api, "PORT", port, "DIR", dir, "PATH", path)
+	writeFile(t, filepath.Join(dir, "config"), fill.Replace(p.config))
+	var args []string
+	for _, arg := range p.command {
+		args = append(args, fill.Replace(arg))
+	}
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Stderr = os.Stderr
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		cmd.Process.Signal(os.Interrupt)
+		cmd.Wait()
+	})
+	proxy := &node{id: p.program, url: "http://127.0.0.1:" + port + "/confman", api: "127.0.0.1:" + port}
+	until(t, patience, func() error {
+		resp, err := http.Get(proxy.url + "/health")
+		if err != nil {
+			return err
+		}
+		resp.Body.Close()
+		if resp.StatusCode != http.StatusOK {
+			return errors.New(resp.Status)
+		}
+		return nil
+	})
+	return proxy
+}
+
+// findServer finds a program also where only root looks for programs.
+func findServer(name string) (path string, ok bool) {
+	if path, err := exec.LookPath(name); err == nil {
+		return path, true
+	}
+	path = "/usr/sbin/" + name
+	_, err := os.Stat(path)
+	return path, err == nil
+}
+
+// TestProxies: clients work through nginx, Apache and Varnish, and a cache gives nobody what only a key may read, and nobody what is old.
+func TestProxies(t *testing.T) {
+	optIn(t, "CONFMAN_LONG")
+	n := common(t).followers()[0]
+	for _, p := range realProxies {
+		t.Run(p.program, func(t *testing.T) {
+			proxy := p.start(t, n)
+			ns := "proxies-" + p.program
+			throughProxy(t, proxy, ns)
+			for _, value := range []string{"one", "two"} {
+				n.put(t, ns, "cached", value)
+				a := through(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", adminKey, "")
+				if string(a.body) != value {
+					t.Errorf("the value is %v, want %s", a, value)
+				}
+			}
+			if a := through(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", "", ""); a.status != http.StatusUnauthorized {
+				t.Errorf("without a key: %v", a)
+			}
+		})
+	}
+}
+
+// clientMakers are the programs in the manual's table of clients. Each goes with a folder of testdata/clients, where somebody uses its client.
+var clientMakers = map[string]struct {
+	install [][]string // what the command in the manual needs
+	build   [][]string
+	run     []string
+}{
+	"oapi-codegen": {
+		[][]string{{"go", "install", "github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0"}},
+		goClient("github.com/oapi-codegen/runtime@v1.10.0"),
+		[]string{"./client"},
+	},
+	"ogen": {
+		[][]string{{"go", "install", "github.com/ogen-go/ogen/cmd/ogen@v1.25.0"}},
+		goClient("github.com/ogen-go/ogen@v1.25.0"),
+		[]string{"./client"},
+	},
+	"openapi-typescript": {
+		[][]string{npm("openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@20")},
+		[][]string{{"npx", "tsc", "--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", "main.ts", "loop.ts"}},
+		[]string{"node", "main.js"},
+	},
+	"nswag": {
+		[][]string{{"dotnet", "--version"}, npm("nswag@14.7.1")},
+		[][]string{{"dotnet", "build", "--disable-build-servers", "--output", "out"}},
+		[]string{"dotnet", "out/client.dll"},
+	},
+}
+
+func goClient(library string) [][]string {
+	return [][]string{
+		{"go", "mod", "init", "example.com/client"}, {"go", "get", library}, {"go", "mod", "tidy"}, {"go", "build", "-o", "client", "."},
+	}
+}
+
+func npm(packages ...string) []string {
+	return append([]string{"npm", "install", "--no-audit", "--no-fund", "--ignore-scripts"}, packages...)
+}
+
+// TestClients has each program make a client as the manual says. With it, a program sets a key, reads it, lists the namespace, is refused with a 412,
+// and waits until somebody changes the key.
+func TestClients(t *testing.T) {
+	optIn(t, "CONFMAN_LONG")
+	t.Parallel()
+	commands := map[string]string{}
+	for _, row := range table(t, "docs/api.md", "Language") {
+		command := strings.Trim(row[2], "`")
+		commands[strings.Fields(strings.TrimPrefix(command, "npx "))[0]] = command
+	}
+	names := slices.Sorted(maps.Keys(clientMakers))
+	same(t, "programs that make clients", names, slices.Sorted(maps.Keys(commands)))
+
+	atOnce(t, names, func(t *testing.T, name string) {
+		maker := clientMakers[name]
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, os.DirFS(filepath.Join("testdata/clients", name))); err != nil {
+			t.Fatal(err)
+		}
+		writeFile(t, filepath.Join(dir, "openapi.json"), string(openapiJSON))
+		writeFile(t, filepath.Join(dir, "loop.ts"), loopsInManual(t)["ts"]) // so that its types are checked, too
+		for _, command := range maker.install {
+			install(t, dir, command...)
+		}
+
+		node := startCluster(t, 1, calm).nodes[0]
+		command := func(args ...string) *exec.Cmd {
+			cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+			cmd.Dir = dir
+			cmd.Env = append(os.Environ(), "PATH="+toolDir+":"+os.Getenv("PATH"), "CONFMAN_URL="+node.url, "CONFMAN_KEY="+adminKey, "DOTNET_CLI_TELEMETRY_OPTOUT=1")
+			return cmd
+		}
+		for _, step := range append([][]string{{"sh", "-c", commands[name]}}, maker.build...) {
+			if out, err := command(step...).CombinedOutput(); err != nil {
+				t.Fatalf("%q: %v\n%s", step, err, out)
+			}
+		}
+
+		client := command(maker.run...)
+		client.Stderr = os.Stderr
+		out, err := client.StdoutPipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := client.Start(); err != nil {
+			t.Fatal(err)
+		}
+		var said []string
+		for lines := bufio.NewScanner(out); lines.Scan(); {
+			said = append(said, lines.Text())
+			if lines.Text() == "waiting" {
+				node.put(t, "web", "db/host", "10.0.0.9")
+			}
+		}
+		err = client.Wait()
+		want := []string{"set 10.0.0.7", "read 10.0.0.7", "list db/host 10.0.0.7", "refused 412 ops@test", "waiting", "changed 10.0.0.9"}
+		if err != nil || !slices.Equal(said, want) {
+			t.Errorf("the client says %q, want %q (%v)", said, want, err)
+		}
+	})
+}
+
+// TestCompletion: shells complete commands, flags, namespaces and names.
+func TestCompletion(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, common(t).leader())
+	s.ok("set", "complete-me", "LOG_LEVEL=info", "db/host=a")
+	exe := s.command().Path
+	if err := os.Symlink(exe, filepath.Join(s.dir, "confman")); err != nil {
+		t.Fatal(err)
+	}
+	scripts := map[string]string{
+		"bash": `eval "$(confman completion bash)"; COMP_LINE="$LINE" COMP_POINT=${#LINE}; read -r -a COMP_WORDS <<<"$LINE"; COMP_CWORD=$((${#COMP_WORDS[@]}-1))
+			_confman; printf '%s\n' "${COMPREPLY[@]}"`,
+		"zsh": `compdef() { :; }; functions[compdef]=: ; source <(confman completion zsh); compadd() { shift $(( $# - 1 )); print -l -- ${(P)1} }
+			_files() { print -l -- ${words[CURRENT]}*(N) }; _normal() { (( CURRENT == 1 )) && print -l -- ${(k)commands[(I)$words[1]*]} }
+			words=("${(@s: :)LINE}") CURRENT=${#words}; _confman`,
+		"fish": `confman completion fish | source; complete -C "$LINE"`,
+	}
+	for name, script := range scripts {
+		path := requireTool(t, name)
+		for _, m := range []struct{ line, want string }{
+			{"confman und", "undo"},
+			{"confman get complete-m", "complete-me"},
+			{"confman get complete-me LOG", "LOG_LEVEL"},
+			{"confman set complete-me DB", "DB_HOST="},
+			{"confman set complete-me -secret DB", "DB_HOST"},
+			{"confman log -si", "-since"},
+			{"confman nonsense x", ""},
+			{"confman backup ./confm", "./confman"},
+			{"confman run complete-me -- confm", "confman"},
+		} {
+			cmd := exec.Command(path, "-c", script)
+			cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), s.env, []string{"LINE=" + m.line, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "HOME=" + s.dir})
+			out, err := cmd.CombinedOutput()
+			got, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\t") // fish describes it behind a tab
+			want := m.want
+			if name == "bash" && strings.HasPrefix(want, "./") { // bash adds files itself
+				want = ""
+			}
+			if err != nil && want != "" || got != want {
+				t.Errorf("%s completes %q to %q (%v), want %q", name, m.line, got, err, want)
+			}
+		}
+	}
+}
+
+// TestConsulTemplate renders a key and a prefix with consul-template, while they change and while the leader is killed.
+func TestConsulTemplate(t *testing.T) {
+	optIn(t, "CONFMAN_LONG")
+	exe, ok := havingTool("consul-template")
+	if !ok {
+		install(t, "", "go", "install", "github.com/hashicorp/consul-template@v0.41.1")
+	}
+	c := startCluster(t, 3)
+	n := c.followers()[0]
+	n.put(t, "web", "greeting", "hello")
+	n.put(t, "web", "hosts/a", "10.0.0.1")
+	dir := t.TempDir()
+	in, out := filepath.Join(dir, "in"), filepath.Join(dir, "out")
+	writeFile(t, in, `{{key "web/greeting"}}{{range ls "web/hosts"}} {{.Key}}={{.Value}}{{end}}`)
+	cmd := exec.Command(exe, "-consul-addr", n.api, "-consul-token", adminKey, "-template", in+":"+out, "-log-level", "err")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	}()
+	rendered := func(want string) {
+		t.Helper()
+		until(t, patience, func() error {
+			text, err := os.ReadFile(out)
+			if err == nil && !strings.HasPrefix(string(text), "h") {
+				t.Errorf("rendered from an empty answer: %q", text)
+			}
+			if err == nil && string(text) != want {
+				err = fmt.Errorf("rendered %q, want %q", text, want)
+			}
+			return err
+		})
+	}
+	rendered("hello a=10.0.0.1")
+	c.nodes[0].put(t, "web", "greeting", "hi")
+	rendered("hi a=10.0.0.1")
+	c.leader().kill()
+	n.put(t, "web", "hosts/b", "10.0.0.2")
+	rendered("hi a=10.0.0.1 b=10.0.0.2")
+	n.delete(t, "web", "hosts/a")
+	rendered("hi b=10.0.0.2")
+}
+
+// TestConsulClients runs Consul's own program and clients in other languages, where they can be had.
+func TestConsulClients(t *testing.T) {
+	optIn(t, "CONFMAN_LONG")
+	n := common(t).followers()[0]
+	run := func(t *testing.T, stdin string, command ...string) string {
+		t.Helper()
+		cmd := exec.Command(command[0], command[1:]...)
+		cmd.Env = append(os.Environ(), "CONSUL_HTTP_ADDR="+n.api, "CONSUL_HTTP_TOKEN="+adminKey)
+		cmd.Stdin = strings.NewReader(stdin)
+		text, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Errorf("%q: %v\n%s", command, err, text)
+		}
+		return string(text)
+	}
+	t.Run("consul", func(t *testing.T) {
+		exe, ok := havingTool("consul")
+		if !ok {
+			exe, ok = havingTool("conda/bin/consul")
+		}
+		if !ok {
+			install(t, "", "micromamba", "create", "-y", "-p", filepath.Join(toolDir, "conda"), "-c", "conda-forge", "consul")
+		}
+		run(t, "", exe, "kv", "put", "consul-cli/a", "1")
+		if out := run(t, "", exe, "kv", "get", "consul-cli/a"); out != "1\n" {
+			t.Errorf("consul kv get: %q", out)
+		}
+		run(t, strings.ReplaceAll(run(t, "", exe, "kv", "export", "consul-cli/"), "consul-cli/", "consul-moved/"), exe, "kv", "import", "-")
+		if e := n.get(t, "consul-moved", "a"); e.Value != "1" {
+			t.Errorf("moved in one pipe: %+v", e)
+		}
+		// What Consul's page calls folders, as new and old versions of the program export and import them.
+		run(t, `[{"key":"consul-moved/"},{"key":"consul-moved"},{"key":"consul-moved/b/"},{"key":"consul-moved/b/c","value":"Mg=="}]`, exe, "kv", "import", "-")
+		if out := run(t, "", exe, "kv", "get", "-recurse", "-datacenter", "dc1", "consul-moved/"); out != "consul-moved/a:1\nconsul-moved/b/c:2\n" {
+			t.Errorf("after an import with folders: %q", out)
+		}
+
+		heard := filepath.Join(t.TempDir(), "heard")
+		watch := exec.Command(exe, "watch", "-type", "key", "-key", "consul-cli/a", "cat >>"+heard)
+		watch.Env = append(os.Environ(), "CONSUL_HTTP_ADDR="+n.api, "CONSUL_HTTP_TOKEN="+adminKey)
+		if err := watch.Start(); err != nil {
+			t.Fatal(err)
+		}
+		defer func() {
+			watch.Process.Kill()
+			watch.Wait()
+		}()
+		for _, value := range []string{"1", "2"} {
+			n.put(t, "consul-cli", "a", value)
+			until(t, patience, func() error {
+				text, err := os.ReadFile(heard)
+				if err == nil && !strings.Contains(string(text), base64.StdEncoding.EncodeToString([]byte(value))) {
+					err = fmt.Errorf("the program that consul watch starts has not heard of %s: %s", value, text)
+				}
+				return err
+			})
+		}
+		run(t, "", exe, "kv", "delete", "-recurse", "consul-cli/")
+	})
+	t.Run("terraform", func(t *testing.T) {
+		optIn(t, "CONFMAN_TERRAFORM")
+		exe := requireTool(t, "terraform")
+		dir := t.TempDir()
+		writeFile(t, filepath.Join(dir, "main.tf"), "terraform {\n  backend \"http\" {}\n}\nresource \"terraform_data\" \"one\" {}\n")
+		t.Setenv("TF_HTTP_ADDRESS", n.url+"/v1/kv/consul-terraform/state?raw&token="+adminKey)
+		t.Setenv("TF_HTTP_UPDATE_METHOD", "PUT")
+		t.Setenv("CHECKPOINT_DISABLE", "1") // it would ask its makers for news
+		run(t, "", exe, "-chdir="+dir, "init", "-input=false")
+		run(t, "", exe, "-chdir="+dir, "apply", "-input=false", "-auto-approve")
+		if out := run(t, "", exe, "-chdir="+dir, "state", "list"); !strings.HasSuffix(out, "terraform_data.one\n") {
+			t.Errorf("the state has %q", out)
+		}
+	})
+	t.Run("go", func(t *testing.T) {
+		dir := t.TempDir()
+		writeFile(t, filepath.Join(dir, "go.mod"), "module clients\n")
+		writeFile(t, filepath.Join(dir, "main.go"), text(t, "testdata/consul.go.txt"))
+		install(t, dir, "go", "get", "github.com/hashicorp/consul/api@v1.34.5", "github.com/kvtools/consul@v1.0.2", "github.com/kvtools/valkeyrie@v1.0.0")
+		run(t, "", "go", "-C", dir, "run", "-mod=mod", ".", n.api, adminKey)
+	})
+	t.Run("javascript", func(t *testing.T) {
+		const program = `
+const assert = require('assert'), Consul = require('consul')
+async function main([host, port], token) {
+	const consul = new Consul({host, port, defaults: {token}})
+	assert.equal((await consul.agent.self()).Config.Datacenter, 'dc1')
+	assert.equal(await consul.kv.set('consul-npm/a', '1'), true)
+	assert.notEqual(await consul.kv.set({key: 'consul-npm/a', value: 'x', cas: '99999999'}), true)
+	assert.deepEqual(await consul.kv.keys('consul-npm/'), ['consul-npm/a'])
+	const watch = consul.watch({method: consul.kv.get, options: {key: 'consul-npm/a'}})
+	await new Promise((heard, failed) => {
+		watch.on('error', failed)
+		watch.on('change', (entry) => entry.Value == '1' ? consul.kv.set('consul-npm/a', '2') : heard())
+	})
+	watch.end()
+	assert.equal((await consul.kv.get('consul-npm/a')).Value, '2')
+	assert.equal(await consul.kv.del({key: 'consul-npm/', recurse: true}), true)
+}
+main(process.argv[2].split(':'), process.argv[3]).catch((err) => { console.error(err); process.exit(1) })
+`
+		dir := t.TempDir()
+		writeFile(t, filepath.Join(dir, "main.js"), program)
+		install(t, dir, "npm", "install", "consul@2.0.1")
+		run(t, "", "node", filepath.Join(dir, "main.js"), n.api, adminKey)
+	})
+	t.Run("python", func(t *testing.T) {
+		const program = `
+import consul, sys
+c = consul.Consul(host='127.0.0.1', port=int(sys.argv[1]), token=sys.argv[2])
+assert c.kv.put('consul-python/a', 'x') is True
+index, item = c.kv.get('consul-python/a')
+assert item['Value'] == b'x' and int(index) == item['ModifyIndex'], item
+assert c.kv.put('consul-python/a', 'y', cas=1) is False
+assert c.kv.put('consul-python/a', 'y', cas=item['ModifyIndex']) is True
+assert c.kv.get('consul-python/none')[1] is None
+assert len(c.kv.get('consul-python/', recurse=True)[1]) == 1
+assert c.kv.delete('consul-python/', recurse=True) is True
+`
+		if exec.Command("/usr/bin/python3", "-c", "import consul").Run() != nil {
+			install(t, "", "apt-get", "install", "-y", "-q", "python3-consul")
+		}
+		_, port, _ := strings.Cut(n.api, ":")
+		run(t, "", "/usr/bin/python3", "-c", program, port, adminKey)
+	})
+	t.Run("ansible", func(t *testing.T) { // TestManualCommands runs it
+		if _, ok := havingTool("ansible-playbook"); !ok {
+			install(t, "", "apt-get", "install", "-y", "-q", "ansible", "python3-consul")
+		}
+	})
+}
+
+// TestEnvFilesElsewhere: other programs read the files as their cases say.
+func TestEnvFilesElsewhere(t *testing.T) {
+	t.Parallel()
+	const loaded = `set -a; . ./env; exec env -0`
+	readers := map[string][]string{
+		"sh":      {"sh", "-c", loaded},
+		"bash":    {"bash", "-c", loaded},
+		"node":    {"node", "--env-file=env", "-e", `for (const [k, v] of Object.entries(process.env)) process.stdout.write(k + "=" + v + "\0")`},
+		"python":  {"/usr/bin/python3", "-c", `import dotenv, os; os.environ.clear(); dotenv.load_dotenv("env"); print("".join(f"{k}={v}\0" for k, v in os.environ.items()), end="")`},
+		"compose": {"docker-compose", "config", "--format", "json"},
+	}
+	for _, c := range envCases(t) {
+		for _, name := range c.same {
+			command := readers[name]
+			path := requireTool(t, command[0])
+			dir := t.TempDir()
+			writeFile(t, filepath.Join(dir, "env"), string(c.file))
+			writeFile(t, filepath.Join(dir, "compose.yaml"), "services: {a: {image: a, env_file: env}}\n")
+			cmd := exec.Command(path, command[1:]...)
+			cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir}
+			out, err := cmd.Output()
+			if err != nil {
+				t.Errorf("testdata/envfile.txt:%d: %s: %v", c.line, name, err)
+				continue
+			}
+			if name == "compose" {
+				out = composed(t, out)
+			}
+			for key, value := range c.values {
+				if !bytes.Contains(append([]byte{0}, out...), []byte("\x00"+key+"="+value+"\x00")) {
+					t.Errorf("testdata/envfile.txt:%d: %s does not read %s as %q", c.line, name, key, value)
+				}
+			}
+		}
+	}
+}
+
+// composed returns the environment in what docker compose config prints.
+func composed(t *testing.T, config []byte) (env []byte) {
+	t.Helper()
+	var doc struct {
+		Services map[string]struct{ Environment map[string]string }
+	}
+	if err := json.Unmarshal(config, &doc); err != nil {
+		t.Fatal(err)
+	}
+	for k, v := range doc.Services["a"].Environment {
+		env = append(env, k+"="+strings.ReplaceAll(v, "$$", "$")+"\x00"...)
+	}
+	return env
+}
+
+// TestDotenvElsewhere: the real libraries read all that get does not name as it is meant, and name nothing needlessly.
+func TestDotenvElsewhere(t *testing.T) {
+	optIn(t, "CONFMAN_LONG")
+	t.Parallel()
+	r, dir := seeded(t), t.TempDir()
+	pieces := []string{"a", "b c", " ", "'", `"`, `\`, "$", "${A}", "$A", "{", "}", "`", "#", "\n", "\r", "=", `\n`, "é", "\t", `C:\d`, "://"}
+	values := make([]string, 4000)
+	for i := range values {
+		for range r.IntN(8) {
+			values[i] += pieces[r.IntN(len(pieces))]
+		}
+		text, err := linesOf(map[string]string{"A": values[i], "B": "it's the next one", "C": `"c"`}, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		writeFile(t, filepath.Join(dir, fmt.Sprint(i)), text)
+	}
+
+	for _, reader := range dotenvReaders {
+		read := dotenvElsewhere(t, reader.name, dir, len(values))
+		if read == nil {
+			t.Errorf("cannot run %s", reader.name)
+			continue
+		}
+		needless := 0
+		for i, value := range values {
+			isRight := read[i]["A"] == value && read[i]["B"] == "it's the next one" && read[i]["C"] == `"c"`
+			isNamed := value != "" && reader.misreads(value, quote(value))
+			if !isRight && !isNamed {
+				t.Errorf("%s reads %q as %q, and get does not say so", reader.name, value, read[i])
+			}
+			if isRight && isNamed {
+				needless++
+			}
+		}
+		if needless > len(values)/100 {
+			t.Errorf("%s reads %d values as they are meant that get names", reader.name, needless)
+		}
+	}
+}
+
+// dotenvElsewhere has a library read files, which are called 0, 1 and so on. It returns nil if the library cannot be had here.
+func dotenvElsewhere(t *testing.T, library, dir string, files int) (read []map[string]string) {
+	t.Helper()
+	here, n := t.TempDir(), fmt.Sprint(files)
+	run := func(name string, args ...string) []byte {
+		cmd := exec.Command(name, args...)
+		cmd.Dir, cmd.Env = here, append(os.Environ(), "A=", "GOFLAGS=-mod=mod", "GOWORK=off")
+		out, err := cmd.Output()
+		if err != nil {
+			t.Logf("%s %q: %v", name, args, err)
+			return nil
+		}
+		return out
+	}
+
+	var out []byte
+	switch library {
+	case "docker compose":
+		services := map[string]any{}
+		for i := range files {
+			services[fmt.Sprint("s", i)] = map[string]string{"image": "a", "env_file": filepath.Join(dir, fmt.Sprint(i))}
+		}
+		config, err := json.Marshal(map[string]any{"services": services})
+		if err != nil {
+			t.Fatal(err)
+		}
+		writeFile(t, filepath.Join(here, "compose.json"), string(config))
+		command := []string{"docker", "compose"}
+		if _, err := exec.LookPath("docker-compose"); err == nil {
+			command = []string{"docker-compose"}
+		}
+		out = run(command[0], append(command[1:], "-f", "compose.json", "config", "--format", "json")...)
+		if len(out) == 0 { // or it is too old for this
+			return nil
+		}
+		var doc struct {
+			Services map[string]struct{ Environment map[string]string }
+		}
+		if err := json.Unmarshal(out, &doc); err != nil {
+			t.Fatal(err)
+		}
+		for i := range files {
+			environment := doc.Services[fmt.Sprint("s", i)].Environment
+			for name, value := range environment {
+				environment[name] = strings.ReplaceAll(value, "$$", "$")
+			}
+			read = append(read, environment)
+		}
+		return read
+	case "dotenv":
+		run("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "dotenv@18.0.10")
+		out = run("node", "-e", `const all = []
+			for (let i = 0; i < process.argv[2]; i++) all.push(require("dotenv").parse(require("fs").readFileSync(process.argv[1] + "/" + i)))
+			console.log(JSON.stringify(all))`, dir, n)
+	case "python-dotenv":
+		script := `import dotenv, json, logging, os, sys
+logging.disable()
+all = []
+for i in range(int(sys.argv[2])):
+    os.environ.clear()
+    dotenv.load_dotenv(sys.argv[1] + "/" + str(i))
+    all.append(dict(os.environ))
+print(json.dumps(all))`
+		out = run("python3", "-c", script, dir, n)
+		if out == nil {
+			out = run("/usr/bin/python3", "-c", script, dir, n) // for which Debian has the library
+		}
+	case "godotenv", "viper":
+		writeFile(t, filepath.Join(here, "go.mod"), "module reads\n")
+		writeFile(t, filepath.Join(here, "main.go"), `package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+
+	"github.com/joho/godotenv"
+	"github.com/spf13/viper"
+)
+
+func main() {
+	var all []map[string]string
+	for i := 0; ; i++ {
+		name := fmt.Sprint(os.Args[1], "/", i)
+		if _, err := os.Stat(name); err != nil {
+			break
+		}
+		read, _ := godotenv.Read(name)
+		if os.Args[2] == "viper" {
+			v := viper.New()
+			v.SetConfigFile(name)
+			v.SetConfigType("env")
+			v.ReadInConfig()
+			read = map[string]string{"A": v.GetString("A"), "B": v.GetString("B"), "C": v.GetString("C")}
+		}
+		all = append(all, read)
+	}
+	json.NewEncoder(os.Stdout).Encode(all)
+}
+`)
+		run("go", "get", "github.com/joho/godotenv@v1.5.1", "github.com/spf13/viper@v1.21.0")
+		out = run("go", "run", ".", dir, library)
+	}
+	if out == nil {
+		return nil
+	}
+	if err := json.Unmarshal(out, &read); err != nil || len(read) != files {
+		t.Fatalf("%s has read %d files: %v", library, len(read), err)
+	}
+	return read
+}
+
+// TestKubernetesTokens: a pod's token is a key. It asks the Kubernetes cluster that kubectl reaches, and makes a service account there.
+func TestKubernetesTokens(t *testing.T) {
+	optIn(t, "CONFMAN_KUBERNETES")
+	t.Parallel()
+	kubectl := func(args ...string) string {
+		t.Helper()
+		out, err := exec.CommandContext(t.Context(), "kubectl", args...).Output()
+		if err != nil {
+			t.Fatalf("kubectl %q: %v", args, err)
+		}
+		return strings.TrimSpace(string(out))
+	}
+	name := strings.ToLower("confman-test-" + rand.Text())
+	kubectl("create", "namespace", name)
+	t.Cleanup(func() { exec.Command("kubectl", "delete", "namespace", name, "--wait=false").Run() })
+	kubectl("create", "serviceaccount", "shop", "-n", name)
+	kubectl("create", "serviceaccount", "other", "-n", name)
+	var cluster struct{ Issuer string }
+	if err := json.Unmarshal([]byte(kubectl("get", "--raw", "/.well-known/openid-configuration")), &cluster); err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "eu.jwks")
+	writeFile(t, file, kubectl("get", "--raw", "/openid/v1/jwks"))
+
+	c := startCluster(t, 1, func(doc map[string]any) {
+		doc["Auth"].(map[string]any)["Url"] = clusterURL
+		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "eu", "Url": cluster.Issuer, "PublicKeys": file}}
+	})
+	n := c.nodes[0]
+	account := "system:serviceaccount:" + name + ":shop"
+	answered(t, "PUT", n.url+"/api/v1/keys/shop", adminKey, `{"role":"reader","issuer":"eu","claims":{"sub":"`+account+`","/kubernetes.io/namespace":"`+name+`"}}`)
+	for _, m := range []struct {
+		account, audience string
+		status            int
+		says              string
+	}{
+		{"shop", clusterURL, 200, `"actor":"eu/` + account + `"`},
+		{"shop", "https://files.example.com", 401, "must be for " + clusterURL},
+		{"other", clusterURL, 403, "no key fits that"},
+	} {
+		token := kubectl("create", "token", m.account, "-n", name, "--audience", m.audience)
+		if a := answered(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != m.status || !strings.Contains(string(a.body), m.says) {
+			t.Errorf("the token of %s for %s: %v, want %d and %s", m.account, m.audience, a, m.status, m.says)
+		}
+	}
+}
+
+// TestShell: a shell that evaluates a namespace gets each value as it is, and runs nothing.
+func TestShell(t *testing.T) {
+	t.Parallel()
+	r, c := seeded(t), common(t)
+	n, values := c.leader(), map[string]string{"V0": "a'b\"c$(touch x)", "V1": "`touch x`\n\n", "V2": "\\", "V3": "'\\", "V4": "'; touch x #", "V5": "-n", "V6": " ~ * ", "V7": "\r\n'"}
+	pieces := []string{"'", `"`, `\`, "$(touch x)", "`touch x`", "\n", " ", "$HOME", "${IFS}", ";touch x;", "#", "!", "=", "*", "~", "é", "\t", "&", "a"}
+	for i := range 200 {
+		v := ""
+		for range r.IntN(8) {
+			v += pieces[r.IntN(len(pieces))]
+		}
+		values[fmt.Sprintf("R%d", i)] = v
+	}
+	body, err := json.Marshal(values)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.ask(t, "PATCH", "/api/v1/config/shell", string(body))
+	text := n.ask(t, "GET", "/api/v1/config/shell?raw&consistent", "").body
+	names := slices.Sorted(maps.Keys(values))
+	want := ""
+	for _, name := range names {
+		want += values[name] + "\x00"
+	}
+	for _, shell := range []string{"sh", "bash", "dash", "zsh", "busybox"} {
+		path := requireTool(t, shell)
+		args := []string{"-c", `eval "$(cat)"; printf '%s\0' "$` + strings.Join(names, `" "$`) + `"`}
+		if shell == "busybox" {
+			args = append([]string{"sh"}, args...)
+		}
+		cmd := exec.Command(path, args...)
+		cmd.Dir, cmd.Stdin = t.TempDir(), bytes.NewReader(text)
+		out, err := cmd.Output()
+		left, _ := os.ReadDir(cmd.Dir)
+		if err != nil || string(out) != want || len(left) > 0 {
+			t.Errorf("%s: %v, and left %v behind; got values %q, want %q", shell, err, left, out, want)
+		}
+	}
+
+	// What was downloaded can be sent back.
+	if a := n.ask(t, "PUT", "/api/v1/config/shell?raw", string(text)); string(a.body) != fmt.Sprintf("{\"revision\":%s,\"changed\":0}\n", a.header.Get("Confman-Revision")) && !strings.Contains(string(a.body), `"changed":0`) {
+		t.Errorf("sent back unchanged, the text changes something: %v", a)
+	}
+}
+
+// TestSecretPrograms: the program age reads what Confman seals, and Confman what it seals.
+func TestSecretPrograms(t *testing.T) {
+	t.Parallel()
+	requireTool(t, "age")
+	n := common(t).leader()
+	s := newShell(t, adminKey, n)
+	public := s.recipient("age.key")
+	s.ok("set", "aged", "AGE_RECIPIENTS="+public)
+	s.saying("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
+
+	opens := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
+	opens.Stdin = strings.NewReader(n.get(t, "aged", "PASSWORD").Value)
+	if out, err := opens.CombinedOutput(); err != nil || string(out) != "hunter2\nline 2\n" {
+		t.Errorf("age -d prints %q, %v", out, err)
+	}
+
+	seals := exec.Command("age", "-a", "-r", public)
+	seals.Stdin = strings.NewReader("hunter3")
+	secret, err := seals.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if code, _, log := s.call("", "set", "aged", "TOKEN="+string(secret)); code != 0 {
+		t.Fatal(log)
+	}
+	if out := s.ok("get", "aged", "TOKEN"); out != "hunter3" {
+		t.Errorf("what age has sealed is %q", out)
+	}
+}
