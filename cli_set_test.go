@@ -323,7 +323,9 @@ func TestClientDaily(t *testing.T) {
 	s.env[1] = "CONFMAN_URL=" + n.url
 
 	// A long reason is shortened.
-	s.ok("set", "common", "LOG=debug", "--message", strings.Repeat("why\n", 300))
+	if code, _, stderr := s.call("", "set", "common", "LOG=debug", "--message", strings.Repeat("why\n", 300)); code != 0 {
+		t.Errorf("exit status %d: %s", code, stderr)
+	}
 	if e := n.newest(t, "common"); len([]rune(e.Comment)) != 500 {
 		t.Errorf("the trail has a comment of %d characters", len([]rune(e.Comment)))
 	}

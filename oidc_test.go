@@ -261,7 +261,7 @@ func TestPeopleSignIn(t *testing.T) {
 	}
 
 	allowed := "acme must allow confman to send people back to " + address + "/login/callback"
-	if out := s.ok("-check", "-config", c.config, "-node", "node1"); !strings.Contains(out, allowed) {
+	if code, out, _ := s.call("", "-check", "-config", c.config, "-node", "node1"); code != 0 || !strings.Contains(out, allowed) {
 		t.Errorf("-check prints %s", out)
 	}
 

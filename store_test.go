@@ -461,28 +461,27 @@ func TestDamageRead(t *testing.T) {
 	n := c.nodes[0]
 	was := n.put(t, "app", "k", "the value that is damaged")
 	path := filepath.Join(n.data, "state.db")
-	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	for from := 0; ; { // also in pages that are free by now
-		i := bytes.Index(b[from:], []byte(was.Value))
-		if i < 0 {
-			break
+	// A concurrent commit can move the intact value to a new page, so repeat until the read fails.
+	until(t, patience, func() error {
+		for _, at := range regexp.MustCompile(was.Value).FindAllStringIndex(text(t, path), -1) {
+			if _, err := f.WriteAt([]byte("T"), int64(at[0])); err != nil {
+				t.Fatal(err)
+			}
 		}
-		if _, err := f.WriteAt([]byte("T"), int64(from+i)); err != nil {
-			t.Fatal(err)
+		a, err := do("GET", n.url+keyPath("app", "k"), adminKey, "")
+		if err != nil || a.status != http.StatusOK {
+			return nil
 		}
-		from += i + 1
-	}
-	if a, err := do("GET", n.url+keyPath("app", "k"), adminKey, ""); err == nil && a.status == http.StatusOK {
-		t.Errorf("a damaged value is served: %v", a)
-	}
+		if !strings.Contains(string(a.body), was.Value) {
+			t.Fatalf("the node served a corrupt value: %v", a)
+		}
+		return errors.New("the value is still intact")
+	})
 	names(t, n.fails(t), path)
 	n.start()
 	c.ready()
