@@ -441,5 +441,3 @@ const nameRule = "use at most 128 letters, digits, dots, hyphens and underscores
 
 // validNamespace reports whether ns matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}.
 func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsAny(ns[:1], "._-") }
-
-const consulPrefix = "/v1/"

@@ -274,8 +274,8 @@ type keyRow struct {
 	Through []string `json:"through,omitzero"`
 }
 
-// An auth knows the keys, by their digests. It does not change; server.auth is replaced as a whole.
-type auth struct {
+// A keyRing is an immutable set of API keys, looked up by digest.
+type keyRing struct {
 	keys    []*authKey
 	changes context.Context // ends when other keys may fit a token: one is gone, expired, changed or new
 	end     context.CancelFunc
@@ -288,16 +288,16 @@ type authKey struct {
 	end    context.CancelFunc
 }
 
-// newAuth makes an auth of checked keys. A key whose rights have not changed is taken from before, so that its streams
+// newKeyRing makes a ring of checked keys. A key whose rights have not changed is taken from before, so that its streams
 // go on. before may be nil.
-func newAuth(keys []apiKey, before *auth) *auth {
+func newKeyRing(keys []apiKey, before *keyRing) *keyRing {
 	old := map[string]*authKey{} // by digest, or by name if tokens prove it
 	if before != nil {
 		for _, k := range before.keys {
 			old[cmp.Or(k.Digest, k.Name)] = k
 		}
 	}
-	a := &auth{}
+	a := &keyRing{}
 	for _, k := range keys {
 		was := old[cmp.Or(k.Digest, k.Name)]
 		if was != nil && reflect.DeepEqual(was.apiKey, k) && !was.endedEarly() {
@@ -337,7 +337,7 @@ func (k *authKey) expired() bool {
 }
 
 // identify returns who sends a request. The errors are errUnauthorized.
-func (a *auth) identify(r *http.Request) (caller, error) {
+func (a *keyRing) identify(r *http.Request) (caller, error) {
 	sent, ok := sentKey(r)
 	if !ok {
 		return caller{}, errUnauthorized.because("send a key, as X-API-Key: KEY or Authorization: Bearer KEY")
@@ -375,7 +375,7 @@ func sentKey(r *http.Request) (key string, ok bool) {
 
 // find returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
 // about which one it is or how much of it is right.
-func (a *auth) find(sent string) *authKey {
+func (a *keyRing) find(sent string) *authKey {
 	digest := sha256.Sum256([]byte(sent))
 	found := -1
 	for i, k := range a.keys {
@@ -392,7 +392,7 @@ func (a *auth) find(sent string) *authKey {
 // file are read again on SIGHUP.
 
 // whoami answers what the caller's key is. Role and namespaces are those of the highest right.
-func (s *server) whoami(c *call) error {
+func whoami(c *call) error {
 	may := c.who.grants()
 	return c.sendJSON(http.StatusOK, struct {
 		Actor string `json:"actor"`
@@ -403,17 +403,17 @@ func (s *server) whoami(c *call) error {
 }
 
 // listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
-func (s *server) listAPIKeys(c *call) error {
+func (a *authenticator) listAPIKeys(c *call) error {
 	p, err := c.page('s', 1000, 10000)
 	if err != nil {
 		return err
 	}
-	if _, err := s.awaitFreshness(c); err != nil {
+	if _, err := c.s.awaitFreshness(c); err != nil {
 		return err
 	}
-	s.loadKeys() // it may not have happened yet
+	a.loadKeys() // it may not have happened yet
 
-	rows := s.auth.Load().keyRows()
+	rows := a.ring.Load().keyRows()
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
 		if id < p.from {
 			continue
@@ -431,7 +431,7 @@ func (s *server) listAPIKeys(c *call) error {
 
 // keyRows returns a row for each name that was made through the API, and for each key of the file. They are in the
 // order of their ids.
-func (a *auth) keyRows() map[string]keyRow {
+func (a *keyRing) keyRows() map[string]keyRow {
 	rows := map[string]keyRow{}
 	for i, k := range a.keys {
 		id := k.Name + "\x00"
@@ -464,14 +464,14 @@ func (a *auth) keyRows() map[string]keyRow {
 
 // putKey makes a key, changes the rights of one, or with ?rotate makes a new key for one. A new key is answered once,
 // in the member key.
-func (s *server) putKey(c *call) error {
+func (a *authenticator) putKey(c *call) error {
 	made := newKey()
 	digest := fmt.Sprintf("%x", sha256.Sum256([]byte(made)))
-	key, res, err := s.changeKey(c, func(old *apiKey) (*apiKey, error) { return c.nextKey(old, digest) })
+	key, res, err := a.changeKey(c, func(old *apiKey) (*apiKey, error) { return c.nextKey(old, digest) })
 	if err != nil {
 		return err
 	}
-	warning, err := s.unmatched(slices.Concat(key.Namespaces, key.Reads))
+	warning, err := a.unmatched(slices.Concat(key.Namespaces, key.Reads))
 	if err != nil {
 		return err
 	}
@@ -510,7 +510,7 @@ func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
 	next.keepProof(before)
 	if next.Issuer != "" {
 		next.Digest, next.Old = "", nil
-		if err := c.s.issuers.Load().knows(next.Issuer); err != nil {
+		if err := c.s.auth.issuers.Load().knows(next.Issuer); err != nil {
 			return nil, err
 		}
 	}
@@ -555,9 +555,9 @@ func (c *call) rotate(old *apiKey, digest string) (*apiKey, error) {
 }
 
 // unmatched says which of a key's namespaces match nothing yet.
-func (s *server) unmatched(patterns []string) (warning string, err error) {
+func (a *authenticator) unmatched(patterns []string) (warning string, err error) {
 	var missing []string
-	err = s.store.view(func(v *view) error {
+	err = a.store.view(func(v *view) error {
 		for _, p := range patterns {
 			matches, err := v.hasNamespace(p)
 			if err != nil {
@@ -587,9 +587,9 @@ func (v *view) hasNamespace(pattern string) (bool, error) {
 }
 
 // deleteKey removes a key.
-func (s *server) deleteKey(c *call) error {
+func (a *authenticator) deleteKey(c *call) error {
 	nothing := func(*apiKey) (*apiKey, error) { return nil, nil }
-	if _, _, err := s.changeKey(c, nothing); err != nil {
+	if _, _, err := a.changeKey(c, nothing); err != nil {
 		return err
 	}
 	return c.sendNothing(http.StatusNoContent)
@@ -598,24 +598,18 @@ func (s *server) deleteKey(c *call) error {
 // changeKey changes the key in the path and returns what it has become. next says what that is, nil for nothing, given
 // what it was. Other changes of keys wait meanwhile, so two requests cannot undo each other's change, or remove the
 // last two keys of admins together.
-func (s *server) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
+func (a *authenticator) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
 	name := c.r.PathValue("name")
 	if !validKeyName(name) {
 		return nil, nil, errBadRequest.quoting("%q is not a key's name; "+keyNameRule, clip(name, 140))
 	}
-	s.keysChange.Lock()
-	defer s.keysChange.Unlock()
-	if time.Now().After(c.deadline()) {
-		return nil, nil, errLate
-	}
-	// What is in the leader's log could change what is decided here.
-	if err := s.awaitNewest(c, settled); err != nil {
+	done, err := a.beginUpdate(c)
+	if err != nil {
 		return nil, nil, err
 	}
-	s.loadKeys()
-	defer s.loadKeys() // this node knows the change when it answers
+	defer done()
 
-	old, err := s.findKey(name)
+	old, err := a.findKey(name)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -629,7 +623,7 @@ func (s *server) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*a
 	}
 	mayLoseRights := !c.q.Has("rotate") && (key == nil || !key.unlimited())
 	if mayLoseRights {
-		if err := s.checkAdminRemains(c, name); err != nil {
+		if err := a.checkAdminRemains(c, name); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -637,32 +631,52 @@ func (s *server) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*a
 	if key != nil && !key.isOfFormat1() {
 		cmd.Op = "grant"
 	}
-	res, err := s.propose(c, cmd)
+	res, err := c.s.propose(c, cmd)
 	return key, res, err
+}
+
+// beginUpdate starts a write to an API key: it blocks other such writes and brings the key ring up
+// to date. The caller must call done, which makes the write visible on this node before it responds.
+func (a *authenticator) beginUpdate(c *call) (done func(), err error) {
+	a.updateMu.Lock()
+	if time.Now().After(c.deadline()) {
+		err = errLate
+	} else {
+		err = c.s.awaitNewest(c, settled) // entries still in the leader's log could affect the write
+	}
+	if err != nil {
+		a.updateMu.Unlock()
+		return nil, err
+	}
+	a.loadKeys()
+	return func() {
+		defer a.updateMu.Unlock()
+		a.loadKeys()
+	}, nil
 }
 
 // findKey returns the key of this name that was made through the API, or nil. It is an error if the configuration
 // file has one of this name.
-func (s *server) findKey(name string) (key *apiKey, err error) {
-	err = s.store.view(func(v *view) error {
+func (a *authenticator) findKey(name string) (key *apiKey, err error) {
+	err = a.store.view(func(v *view) error {
 		key, err = v.key(name)
 		return err
 	})
 	if err != nil || key != nil {
 		return key, err
 	}
-	if slices.ContainsFunc(s.auth.Load().keys, func(k *authKey) bool { return k.Name == name }) {
-		return nil, errConflict.because("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, s.node.id)
+	if slices.ContainsFunc(a.ring.Load().keys, func(k *authKey) bool { return k.Name == name }) {
+		return nil, errConflict.because("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, a.node.id)
 	}
 	return nil, nil
 }
 
 // checkAdminRemains refuses to take the last key away that can do everything for ever, and without ?force that of the
 // caller. Apply cannot decide this, because the files of the nodes may differ.
-func (s *server) checkAdminRemains(c *call, name string) error {
+func (a *authenticator) checkAdminRemains(c *call, name string) error {
 	losesAdmin := false
 	adminRemains := false
-	for _, k := range s.auth.Load().keys {
+	for _, k := range a.ring.Load().keys {
 		isAdmin := k.unlimited()
 		isChanged := !k.inFile && k.Name == name
 		if !isChanged {
@@ -681,72 +695,72 @@ func (s *server) checkAdminRemains(c *call, name string) error {
 	return nil
 }
 
-// watchKeys reads the configuration file again for each value from hup, and the keys of the cluster when they change.
-// It ends the streams of expired keys. It returns when the node stops.
-func (s *server) watchKeys(hup <-chan os.Signal) {
+// watchKeys keeps the credentials current until stop is closed. It calls reload for each signal on
+// hup, reloads the cluster's keys when they change, expires keys, and refreshes each JWKS.
+func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-chan struct{}) {
 	tick := time.NewTicker(250 * time.Millisecond) // a timer for the moment itself would not notice that the clock is set
 	defer tick.Stop()
-	changed := s.store.watches.add(keysSubject)
-	s.loadKeys()
+	changed := a.store.watches.add(keysSubject)
+	a.loadKeys()
 	for {
 		select {
 		case <-hup:
-			s.reload()
+			reload()
 		case <-changed:
-			s.loadKeys()
+			a.loadKeys()
 		case <-tick.C:
-			s.endExpired()
-			s.issuers.Load().readDue()
-		case <-s.ending:
+			a.endExpired()
+			a.issuers.Load().readDue()
+		case <-stop:
 			return
 		}
 	}
 }
 
 // endExpired ends the streams and waits of keys that have expired since the last call.
-func (s *server) endExpired() {
+func (a *authenticator) endExpired() {
 	hadTokens := false
-	for _, k := range s.auth.Load().keys {
+	for _, k := range a.ring.Load().keys {
 		if k.expired() && k.caller.ctx.Err() == nil {
 			k.end()
 			hadTokens = hadTokens || k.Issuer != ""
 			if k.Person == nil { // a login ends each day
-				s.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
+				a.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
 			}
 		}
 	}
 	if hadTokens {
-		s.proveAgain()
+		a.proveAgain()
 	}
 }
 
 // proveAgain lets streams and waits that began with a token ask again whether they may go on.
-func (s *server) proveAgain() {
-	s.loading.Lock()
-	defer s.loading.Unlock()
-	old := s.auth.Load()
-	next := &auth{keys: old.keys}
+func (a *authenticator) proveAgain() {
+	a.loadMu.Lock()
+	defer a.loadMu.Unlock()
+	old := a.ring.Load()
+	next := &keyRing{keys: old.keys}
 	next.changes, next.end = context.WithCancel(context.Background())
-	s.auth.Store(next)
+	a.ring.Store(next)
 	old.end()
 }
 
 // loadKeys makes the keys of the file and those of the cluster the ones that count on this node.
-func (s *server) loadKeys() {
-	s.loading.Lock()
-	defer s.loading.Unlock()
-	hasCaughtUp := s.node.staleness() >= 0
-	all := slices.Clone(s.fileKeys)
-	err := s.store.view(func(v *view) error {
+func (a *authenticator) loadKeys() {
+	a.loadMu.Lock()
+	defer a.loadMu.Unlock()
+	hasCaughtUp := a.node.staleness() >= 0
+	all := slices.Clone(a.fileKeys)
+	err := a.store.view(func(v *view) error {
 		for k, err := range v.keys() {
 			if err != nil {
 				return err
 			}
 			if err := k.check("key " + k.Name); err != nil {
-				s.log.Error("a key of the cluster cannot be used; make it again", "error", err)
+				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
 				continue
 			}
-			if k.Person != nil && !s.issuers.Load().signsIn(k.Issuer) {
+			if k.Person != nil && !a.issuers.Load().signsIn(k.Issuer) {
 				k.Old = nil // nobody says any more who this is
 			}
 			all = append(all, k.valid(time.Now())...)
@@ -754,20 +768,20 @@ func (s *server) loadKeys() {
 		return nil
 	})
 	if err != nil {
-		s.log.Error("the keys of the cluster cannot be read; what was read before stays in effect", "error", err)
+		a.log.Error("the keys of the cluster cannot be read; what was read before stays in effect", "error", err)
 		return
 	}
-	s.setKeys(all)
+	a.setKeys(all)
 	if hasCaughtUp {
-		s.hasAllKeys.Store(true)
+		a.hasAllKeys.Store(true)
 	}
 }
 
 // setKeys replaces the keys. Streams and waits of a key that is gone or changed ask again whether they may go on.
-func (s *server) setKeys(keys []apiKey) {
-	old := s.auth.Load()
-	next := newAuth(keys, old)
-	s.auth.Store(next)
+func (a *authenticator) setKeys(keys []apiKey) {
+	old := a.ring.Load()
+	next := newKeyRing(keys, old)
+	a.ring.Store(next)
 	for _, k := range old.keys {
 		if !slices.Contains(next.keys, k) {
 			k.end()

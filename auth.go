@@ -8,6 +8,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"net"
 	"net/netip"
@@ -15,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -163,52 +165,61 @@ func (p patterns) MarshalJSONTo(to *jsontext.Encoder) error {
 type scope int
 
 const (
-	wholeStore    scope = iota // all namespaces, or the cluster: everywhere
-	oneNamespace               // the namespace in the path: there
-	ownNamespaces              // only what the caller may see: somewhere
-	noNamespace                // no namespace: somewhere
+	wholeStore        scope = iota // all namespaces, or the cluster: everywhere
+	oneNamespace                   // the namespace in the path: there
+	ownNamespaces                  // only what the caller may see: somewhere
+	noNamespace                    // no namespace: somewhere
+	namespaceOrPrefix              // Consul reads: ownNamespaces for a list across namespaces, else oneNamespace
 )
 
-// identify finds the caller, or returns why the caller may not use the route. An address that sends many wrong keys is
-// told to wait; a right key is always served.
-func (c *call) identify() error {
-	hasAllKeys := c.s.hasAllKeys.Load() // before the key is looked for
-	err := c.findCaller()
-	if errors.Is(err, errUnknownKey) && !hasAllKeys {
-		return errUnavailable.because("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
+// requireAuth is the middleware in front of every route. It authenticates the request by its API
+// key or JWT, and calls next only if the caller has the role in the scope. An address that sends
+// too many bad credentials is rate limited; valid credentials are always served.
+func requireAuth(need role, in scope, next handler) handler {
+	if need == public {
+		return next
 	}
-	isWrongKey := errors.Is(err, errUnauthorized)
-	if !isWrongKey || !c.s.refused.failed(c.source()) {
+	return func(c *call) error {
+		a := c.s.auth
+		hasAllKeys := a.hasAllKeys.Load() // must be read before the key is looked up
+		err := c.authorize(need, in)
+		switch {
+		case err == nil:
+			return next(c)
+		case errors.Is(err, errUnknownKey) && !hasAllKeys:
+			return errUnavailable.because("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
+		case errors.Is(err, errUnauthorized) && a.limiter.add(c.source(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
+			return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
+		}
 		return err
 	}
-	return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
 }
 
 // tooMany tells an address to wait.
 func (c *call) tooMany(why string) error {
-	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(refusalTime / time.Second))}
+	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
 	return errTooMany.because("%s", why)
 }
 
-// findCaller finds the caller by the API key, and returns why he may not use the route. It does not look at what exists.
-func (c *call) findCaller() (err error) {
-	need := c.route.role
-	if need == public {
-		return nil
-	}
-	c.who, err = c.s.identify(c.r)
+// authorize sets c.who, and returns an error unless the caller has the role in the scope. The
+// result does not depend on which namespaces or keys exist.
+func (c *call) authorize(need role, in scope) (err error) {
+	c.who, err = c.s.auth.identify(c.r)
 	if err != nil {
 		return err
+	}
+	if in == namespaceOrPrefix && !listsNamespaces(c) {
+		in = oneNamespace
 	}
 	why := ""
 	switch {
 	case !c.who.maySomewhere(need):
 		why = "this key is a reader's; the request needs an admin's"
-	case c.route.scope == wholeStore && !c.who.mayEverywhere(need):
+	case in == wholeStore && !c.who.mayEverywhere(need):
 		why = "this key is limited to some namespaces; the request needs one that is not"
-	case c.route.scope == oneNamespace && need == admin && !c.who.may(need, c.ns) && c.who.may(reader, c.ns):
+	case in == oneNamespace && need == admin && !c.who.may(need, c.ns) && c.who.may(reader, c.ns):
 		why = "this key may only read this namespace; the request needs an admin's"
-	case c.route.scope == oneNamespace && !c.who.may(need, c.ns):
+	case in == oneNamespace && !c.who.may(need, c.ns):
 		why = "this key is limited to other namespaces; use another key"
 	default:
 		return nil
@@ -225,7 +236,7 @@ func (c *call) stillAllowed() error {
 	if ctx == nil || ctx.Err() == nil {
 		return nil
 	}
-	return c.findCaller()
+	return c.authorize(c.route.role, c.route.scope)
 }
 
 // lasts is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
@@ -256,78 +267,96 @@ func (c *call) source() string {
 }
 
 const (
-	refusalTime = time.Minute
-	// failedLogins is how many logins of one address may fail in a minute. The issuer is asked for each one, with the secret that it has given this cluster.
-	failedLogins = 30
-	// refusalLines is how many refusals of one address, and requests without a key, are logged at Info in a minute.
-	refusalLines = 10
-	// maxAddresses bounds what is kept of a minute. All further addresses are counted as one.
+	rateWindow = time.Minute
+	// maxFailedLogins limits the failed logins of one address per window. Each attempt costs a
+	// request to the issuer that is made with this cluster's client secret.
+	maxFailedLogins = 30
+	// maxLogLines limits how many denied or unauthenticated requests of one address are logged at
+	// Info per window.
+	maxLogLines = 10
+	// maxAddresses bounds the limiter's memory. All further addresses share one set of counts.
 	maxAddresses = 1 << 16
 )
 
-// refusals count what was refused to each address, for a minute at a time.
-type refusals struct {
-	most int // wrong or missing keys of one address in a minute; more are answered with 429
-
-	mu    sync.Mutex // guards the rest
-	began time.Time  // the minute
-	of    map[netip.Prefix]*refused
+// A rateLimiter counts events per client address in fixed windows.
+type rateLimiter struct {
+	mu     sync.Mutex // guards the rest
+	start  time.Time  // of the current window
+	counts map[netip.Prefix][numRateCounters]int
 }
 
-// refused is what was refused to one address: keys, logins, and requests in the log.
-type refused struct{ keys, logins, lines int }
+// A rateCounter is a kind of event that a rateLimiter counts.
+type rateCounter int
 
-// failed counts a wrong or missing key, and reports whether the address sent too many.
-func (r *refusals) failed(addr string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	f := r.from(addr)
-	f.keys++
-	return f.keys > r.most
-}
+const (
+	authFailures rateCounter = iota // missing or bad credentials
+	failedLogins
+	logLines
+	numRateCounters
+)
 
-// beginsLogin counts a login as one that fails, and reports whether the address has too many of them.
-func (r *refusals) beginsLogin(addr string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	f := r.from(addr)
-	f.logins++
-	return f.logins > failedLogins
-}
-
-// endsLogin takes back what beginsLogin has counted, because the login has not failed.
-func (r *refusals) endsLogin(addr string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	f := r.from(addr)
-	f.logins = max(0, f.logins-1) // the minute may be another one
-}
-
-// worthLogging reports whether another refusal of an address, or request without a key, belongs in the log.
-func (r *refusals) worthLogging(addr string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	f := r.from(addr)
-	f.lines++
-	return f.lines <= refusalLines
-}
-
-// from returns the counts of an address. For IPv6 that is its /64, which is what a machine is given. mu is held.
-func (r *refusals) from(addr string) *refused {
-	if time.Since(r.began) > refusalTime {
-		r.began = time.Now()
-		r.of = map[netip.Prefix]*refused{}
-	}
+// add adds n to a counter of an address and returns the total for the current window. An IPv6
+// address counts as its /64, which is what one machine is assigned.
+func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 	var source netip.Prefix
 	if a, err := netip.ParseAddr(addr); err == nil {
 		a = a.Unmap().WithZone("")
 		source, _ = a.Prefix(min(a.BitLen(), 64))
 	}
-	if r.of[source] == nil && len(r.of) >= maxAddresses {
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.start) > rateWindow {
+		l.start = time.Now()
+		l.counts = map[netip.Prefix][numRateCounters]int{}
+	}
+	if _, ok := l.counts[source]; !ok && len(l.counts) >= maxAddresses {
 		source = netip.Prefix{}
 	}
-	if r.of[source] == nil {
-		r.of[source] = &refused{}
-	}
-	return r.of[source]
+	counts := l.counts[source]
+	counts[counter] = max(0, counts[counter]+n) // a refund can arrive in the next window
+	l.counts[source] = counts
+	return counts[counter]
+}
+
+// An authenticator maps API keys, JWTs and logins to callers. It keeps the key ring current as the
+// configuration file and the replicated state change.
+type authenticator struct {
+	log   *slog.Logger
+	store *store // nil until begin, like node
+	node  *raftNode
+
+	ring       atomic.Pointer[keyRing]
+	issuers    atomic.Pointer[issuers]
+	hasAllKeys atomic.Bool // the node has caught up since it started, so ring has the cluster's keys
+	limiter    rateLimiter
+
+	updateMu sync.Mutex // serializes writes to API keys; see beginUpdate
+	loadMu   sync.Mutex // serializes replacing ring, and guards fileKeys
+	fileKeys []apiKey   // from the configuration file
+}
+
+// newAuthenticator returns an authenticator that knows only the keys of the configuration file.
+func newAuthenticator(cfg *config, log *slog.Logger) *authenticator {
+	a := &authenticator{log: log, fileKeys: cfg.apiKeys()}
+	a.ring.Store(newKeyRing(a.fileKeys, nil))
+	a.issuers.Store(newIssuers(cfg, log))
+	return a
+}
+
+// begin loads the cluster's keys once the store is open.
+func (a *authenticator) begin(st *store, n *raftNode) {
+	a.store = st
+	a.node = n
+	a.loadKeys()
+}
+
+// reconfigure applies the API keys and issuers of a reloaded configuration.
+func (a *authenticator) reconfigure(cfg *config) {
+	a.loadMu.Lock()
+	a.fileKeys = cfg.apiKeys()
+	a.loadMu.Unlock()
+	a.issuers.Store(newIssuers(cfg, a.log))
+	a.loadKeys()
+	a.proveAgain()
 }

@@ -131,7 +131,7 @@ func TestAccess(t *testing.T) {
 	for _, m := range access {
 		said = append(said, m.method+" "+m.pattern)
 	}
-	for _, rt := range (&server{}).routes() {
+	for _, rt := range nativeRoutes() {
 		are = append(are, operationName(&rt))
 		if strings.Contains(rt.pattern, "{ns}") != (rt.scope == oneNamespace) {
 			t.Errorf("%s %s has scope %d", rt.method, rt.pattern, rt.scope)
@@ -602,7 +602,7 @@ func TestIdentify(t *testing.T) {
 		keyConfig{Key: digestOf(readerKey), Name: "Service", Role: "reader"},
 		keyConfig{Key: past, Name: "Past", Role: "admin", NotAfter: &ended},
 	)
-	a := newAuth(keys, nil)
+	a := newKeyRing(keys, nil)
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q"} {
 		for _, v := range []any{a, a.keys, a.keys[0].caller} {
 			if text := fmt.Sprintf(verb, v); strings.Contains(text, adminKey) {
@@ -664,9 +664,9 @@ func TestIdentify(t *testing.T) {
 	later := k.caller.notAfter.Format(time.RFC3339)
 	keys[2].NotAfter = &later
 	for _, m := range []struct {
-		a    *auth
+		a    *keyRing
 		want error
-	}{{a, errUnauthorized}, {newAuth(keys, a), nil}} {
+	}{{a, errUnauthorized}, {newKeyRing(keys, a), nil}} {
 		if _, err := m.a.identify(&http.Request{Header: header("X-API-Key", past)}); !errors.Is(err, m.want) {
 			t.Errorf("a key that had expired before the clock was set back: %v, want %v", err, m.want)
 		}
@@ -738,7 +738,7 @@ func TestRevokedAtOnce(t *testing.T) {
 			w := newWriter(t, dir)
 			w.apply(set("app", "k", "v"))
 			s := newReader(w)
-			s.setKeys(keysOf(mine, other))
+			s.auth.setKeys(keysOf(mine, other))
 			l, start := newListener(s, m.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
 			if m.stuck > 0 {
 				time.AfterFunc(m.stuck, func() {
@@ -747,9 +747,9 @@ func TestRevokedAtOnce(t *testing.T) {
 				})
 			}
 			time.Sleep(3 * time.Second)
-			s.setKeys(keysOf(m.keys[0]...))
+			s.auth.setKeys(keysOf(m.keys[0]...))
 			time.Sleep(2 * time.Second)
-			s.setKeys(keysOf(m.keys[1]...))
+			s.auth.setKeys(keysOf(m.keys[1]...))
 			<-l.ended
 			if took := time.Since(start); took < m.want || took > m.want+100*time.Millisecond { // the listener looks that often
 				t.Errorf("%s ends after %v, want %v", m.name, took, m.want)
@@ -799,15 +799,15 @@ func TestStrangers(t *testing.T) {
 	if s := ask("127.0.0.4", wrongKey, "GET", entry); s != http.StatusUnauthorized {
 		t.Errorf("another address is answered %d", s)
 	}
-	for range 3 * refusalLines {
+	for range 3 * maxLogLines {
 		ask("127.0.0.5", "", "GET", "/nowhere")
 		ask("127.0.0.5", "", "BREW", "/health")
 		ask("127.0.0.5", "", "GET", "/api/v1/config/app//k")
 	}
-	minutes := 1 + int(time.Since(start)/refusalTime+1) // that have begun; one on any usual machine, or two
+	minutes := 1 + int(time.Since(start)/rateWindow+1) // that have begun; one on any usual machine, or two
 	for _, from := range []string{"127.0.0.3", "127.0.0.5"} {
-		if lines := strings.Count(n.logged(), "source="+from+" "); lines < refusalLines || lines > minutes*refusalLines {
-			t.Errorf("%d lines about %s, want at most %d in a minute", lines, from, refusalLines)
+		if lines := strings.Count(n.logged(), "source="+from+" "); lines < maxLogLines || lines > minutes*maxLogLines {
+			t.Errorf("%d lines about %s, want at most %d in a minute", lines, from, maxLogLines)
 		}
 	}
 	if trail := n.trail(t, ""); len(trail) != 1 {
@@ -818,7 +818,8 @@ func TestStrangers(t *testing.T) {
 // TestRefusals: what is kept of those who are refused is bounded, whatever number of addresses they have, and the next minute begins anew.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
-	r := &refusals{most: 2}
+	var r rateLimiter
+	failed := func(addr string) bool { return r.add(addr, authFailures, 1) > 2 }
 	for _, m := range []struct {
 		addr string
 		over bool
@@ -827,32 +828,32 @@ func TestRefusals(t *testing.T) {
 		{"2001:db8::1", false}, {"2001:db8::ffff:0:0:1", false}, {"2001:db8::2", true}, {"2001:db8:0:1::2", false},
 		{"fe80::1%a", false}, {"fe80::1%b", false}, {"fe80::2", true},
 	} {
-		if over := r.failed(m.addr); over != m.over {
+		if over := failed(m.addr); over != m.over {
 			t.Errorf("%s has sent too many keys: %t", m.addr, over)
 		}
 	}
-	for range 2 * failedLogins {
-		if r.beginsLogin("192.0.2.1") {
+	for range 2 * maxFailedLogins {
+		if r.add("192.0.2.1", failedLogins, 1) > maxFailedLogins {
 			t.Fatal("logins that have not failed are too many")
 		}
-		r.endsLogin("192.0.2.1")
+		r.add("192.0.2.1", failedLogins, -1)
 	}
 	logged := 0
 	for i := range 2 * maxAddresses {
 		addr := fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&0xff, i&0xff)
-		r.failed(addr)
-		if r.worthLogging(addr) {
+		failed(addr)
+		if r.add(addr, logLines, 1) <= maxLogLines {
 			logged++
 		}
 	}
-	if len(r.of) > maxAddresses+1 || logged > maxAddresses+refusalLines {
-		t.Errorf("%d addresses are kept, %d lines logged", len(r.of), logged)
+	if len(r.counts) > maxAddresses+1 || logged > maxAddresses+maxLogLines {
+		t.Errorf("%d addresses are kept, %d lines logged", len(r.counts), logged)
 	}
-	if !r.failed("203.0.113.1") {
+	if !failed("203.0.113.1") {
 		t.Error("an address for which there is no room has tries left that its like have used up")
 	}
-	r.began = r.began.Add(-refusalTime - time.Second)
-	if r.failed("192.0.2.1") || len(r.of) != 1 {
+	r.start = r.start.Add(-rateWindow - time.Second)
+	if failed("192.0.2.1") || len(r.counts) != 1 {
 		t.Error("the next minute remembers the last one")
 	}
 }

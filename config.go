@@ -812,12 +812,7 @@ func (s *server) reload() {
 		return
 	}
 	next.warn(s.log)
-	s.loading.Lock()
-	s.fileKeys = next.apiKeys()
-	s.loading.Unlock()
-	s.issuers.Store(newIssuers(next, s.log))
-	s.loadKeys()
-	s.proveAgain()
+	s.auth.reconfigure(next)
 
 	changed := changedMembers("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
 	if len(changed) > 0 {

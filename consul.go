@@ -18,77 +18,50 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// The routes of Consul's API. Which one a request takes depends on its method and on whether it names one namespace.
-var (
-	consulGet    = &route{method: "GET", pattern: "/v1/kv/{key...}", role: reader, scope: oneNamespace}
-	consulList   = &route{method: "GET", pattern: "/v1/kv/{key...}", role: reader, scope: ownNamespaces}
-	consulPut    = &route{method: "PUT", pattern: "/v1/kv/{key...}", role: admin, scope: oneNamespace}
-	consulDelete = &route{method: "DELETE", pattern: "/v1/kv/{key...}", role: admin, scope: oneNamespace}
-	consulLeader = &route{method: "GET", pattern: "/v1/status/leader", role: public, scope: noNamespace}
-	consulSelf   = &route{method: "GET", pattern: "/v1/agent/self", role: reader, scope: noNamespace}
+// The paths of Consul's API that Confman implements.
+const (
+	consulPrefix     = "/v1/"
+	consulKVPath     = "/v1/kv/{key...}"
+	consulLeaderPath = "/v1/status/leader"
+	consulSelfPath   = "/v1/agent/self"
 )
 
-// consul serves what is under /v1/.
-func (s *server) consul(c *call) error {
-	params, err := url.ParseQuery(c.r.URL.RawQuery)
+// isConsul reports whether r is a request to Consul's API.
+func isConsul(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, consulPrefix) }
+
+// translateConsul prepares a Consul request for the mux and for requireAuth. It copies the token to
+// X-API-Key, and escapes the key so that the mux does not redirect one that contains "//" or "..".
+func translateConsul(r *http.Request) error {
+	params, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return errBadRequest.because("query: %v", err)
 	}
-	if token := cmp.Or(c.r.Header.Get("X-Consul-Token"), params.Get("token")); token != "" {
-		c.r.Header["X-Api-Key"] = []string{token}
+	if token := cmp.Or(r.Header.Get("X-Consul-Token"), params.Get("token")); token != "" {
+		r.Header["X-Api-Key"] = []string{token}
 	}
-	if c.r.Method == http.MethodGet {
-		switch c.r.URL.Path {
-		case consulLeader.pattern:
-			c.route = consulLeader
-			return s.consulLeader(c)
-		case consulSelf.pattern:
-			c.route = consulSelf
-			return s.consulSelf(c)
-		}
+	if r.Method == http.MethodGet && (r.URL.Path == consulLeaderPath || r.URL.Path == consulSelfPath) {
+		return nil
 	}
 
-	name, err := consulName(c.r.URL)
-	if err != nil {
-		return err
+	const kv = "/v1/kv/"
+	if !strings.HasPrefix(r.URL.EscapedPath()+"/", kv) {
+		return errNotFound.quoting("Confman speaks Consul's KV API only: there is no %s", clip(r.URL.Path, 200))
 	}
-	c.route, err = consulRoute(c.r.Method, name, params)
-	if err != nil {
-		c.w.Header()["Allow"] = []string{"DELETE, GET, HEAD, PUT"}
-		return err
-	}
-	c.ns, c.key, _ = strings.Cut(name, "/")
-	if err := c.identify(); err != nil {
-		return err
-	}
-	if err := checkConsulPlace(c.r.Header, params); err != nil {
-		return err
-	}
-
-	if c.writes() {
-		s.writes.Add(1)
-		defer s.writes.Add(-1)
-		return s.consulWrite(c, name, params)
-	}
-	q, err := parseConsulQuery(name, params)
-	if err != nil {
-		return err
-	}
-	return s.consulRead(c, q)
+	name := r.URL.Path[min(len(kv), len(r.URL.Path)):] // the last slash of kv is optional
+	r.URL.Path = kv + name
+	r.URL.RawPath = kv + strings.ReplaceAll(url.PathEscape(name), ".", "%2E")
+	return nil
 }
 
 // consulLeader answers the address of the leader's API, which clients ask for to see whether the cluster works.
-func (s *server) consulLeader(c *call) error {
-	_, api := s.node.leader()
+func consulLeader(c *call) error {
+	_, api := c.s.node.leader()
 	_, address, _ := strings.Cut(api, "://")
 	return c.sendJSON(http.StatusOK, address)
 }
 
 // consulSelf answers the members of Consul's answer that its clients need before they use the KV store.
-func (s *server) consulSelf(c *call) error {
-	if err := c.identify(); err != nil {
-		return err
-	}
+func consulSelf(c *call) error {
 	type config struct {
 		Datacenter string `json:"Datacenter"`
 		NodeName   string `json:"NodeName"`
@@ -97,7 +70,7 @@ func (s *server) consulSelf(c *call) error {
 	type agent struct {
 		Config config `json:"Config"`
 	}
-	return c.sendJSON(http.StatusOK, agent{config{consulDatacenter, s.node.id, true}})
+	return c.sendJSON(http.StatusOK, agent{config{consulDatacenter, c.s.node.id, true}})
 }
 
 // What Consul calls its first datacenter, and where its keys are unless a client names another place.
@@ -106,8 +79,13 @@ const (
 	consulDefault    = "default"
 )
 
-// checkConsulPlace refuses every place but the usual one. There Consul has other keys of the same names.
-func checkConsulPlace(header http.Header, params url.Values) error {
+// checkConsulQuery rejects the parameters of a KV request that Confman cannot honor. In any other
+// datacenter, namespace or partition, Consul would have different keys with the same names.
+func checkConsulQuery(c *call) error {
+	if c.route.pattern != consulKVPath {
+		return nil
+	}
+	header, params := c.r.Header, c.r.URL.Query()
 	for _, place := range []struct{ param, given, usual string }{
 		{"dc", params.Get("dc"), consulDatacenter},
 		{"datacenter", params.Get("datacenter"), consulDatacenter},
@@ -120,38 +98,32 @@ func checkConsulPlace(header http.Header, params url.Values) error {
 			return errBadRequest.because("%s can only be %s here; leave it out", place.param, place.usual)
 		}
 	}
+	if !c.writes() {
+		return nil
+	}
+	for _, p := range []string{"acquire", "release"} {
+		if params.Has(p) {
+			return errBadRequest.because("there are no sessions and locks, so %s cannot be done; use cas", p)
+		}
+	}
+	// An empty cas is an error too, because a script may have lost the number.
+	if _, err := strconv.ParseUint(params.Get("cas"), 10, 64); err != nil && params.Has("cas") {
+		return errBadRequest.because("cas is not a whole number")
+	}
 	return nil
 }
 
-// consulName returns what follows /v1/kv/ in a path: NAMESPACE/KEY, or the beginning of such names.
-func consulName(u *url.URL) (string, error) {
-	escaped, isKV := strings.CutPrefix(u.EscapedPath(), "/v1/kv")
-	if !isKV || escaped != "" && escaped[0] != '/' {
-		return "", errNotFound.quoting("Confman speaks Consul's KV API only: there is no %s", clip(u.Path, 200))
-	}
-	name, err := url.PathUnescape(strings.TrimPrefix(escaped, "/"))
-	if err != nil {
-		return "", errBadRequest.because("the path is not percent-encoded correctly")
-	}
-	return strings.TrimPrefix(name, "/"), nil // Micronaut sends one %2F in front
+// consulName returns the path after /v1/kv/: NAMESPACE/KEY, or a prefix of such names.
+func consulName(c *call) string {
+	return strings.TrimPrefix(c.r.PathValue("key"), "/") // Micronaut sends a leading %2F
 }
 
-// consulRoute returns the route of a request for a name. The error is a 405.
-func consulRoute(method, name string, params url.Values) (*route, error) {
-	switch method {
-	case http.MethodGet, http.MethodHead:
-		isList := params.Has("recurse") || params.Has("keys")
-		if isList && !strings.Contains(name, "/") {
-			return consulList, nil
-		}
-		return consulGet, nil
-	case http.MethodPut:
-		return consulPut, nil
-	case http.MethodDelete:
-		return consulDelete, nil
-	}
-	return nil, errMethodNotAllowed.because("%s is not for /v1/kv; allowed: DELETE, GET, HEAD, PUT", clip(method, 20))
+// listsNamespaces reports whether a Consul read lists a prefix that can match several namespaces.
+func listsNamespaces(c *call) bool {
+	return !strings.Contains(consulName(c), "/") && isConsulList(c.r.URL.Query())
 }
+
+func isConsulList(params url.Values) bool { return params.Has("recurse") || params.Has("keys") }
 
 // A consulQuery is what a GET asks for.
 type consulQuery struct {
@@ -173,7 +145,7 @@ const emptyIndex = 1<<53 - 1
 func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 	q := &consulQuery{
 		name:      name,
-		isList:    params.Has("recurse") || params.Has("keys"),
+		isList:    isConsulList(params),
 		namesOnly: params.Has("keys"),
 		separator: cmp.Or(params.Get("separator"), params.Get("seperator")), // Consul takes both spellings
 		raw:       params.Has("raw"),
@@ -220,10 +192,14 @@ func (q *consulQuery) subject(c *call) string {
 	return "" // everything
 }
 
-// consulRead answers a key or a list. If the client has an answer already, it waits until there is another one.
-func (s *server) consulRead(c *call, q *consulQuery) error {
+// consulGet returns a key or a list. With ?index it is a long poll (a blocking query).
+func consulGet(c *call) error {
+	q, err := parseConsulQuery(consulName(c), c.r.URL.Query())
+	if err != nil {
+		return err
+	}
 	if q.index > 0 && q.index != emptyIndex {
-		err := s.awaitSeen(c, q.index, q.wait)
+		err := c.s.awaitSeen(c, q.index, q.wait)
 		if err == errBeyond {
 			q.index = 0 // the client's answer is of another cluster
 		} else if err != nil {
@@ -231,17 +207,17 @@ func (s *server) consulRead(c *call, q *consulQuery) error {
 		}
 	}
 	if q.index == 0 {
-		_, err := s.consulTry(c, q, true)
+		_, err := q.respond(c, true)
 		return err
 	}
-	return s.hold(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
-		return s.consulTry(c, q, last)
+	return c.s.hold(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
+		return q.respond(c, last)
 	})
 }
 
-// consulTry answers what is there now. What the client has already is sent only with last.
-func (s *server) consulTry(c *call, q *consulQuery, last bool) (done bool, err error) {
-	age, err := s.awaitForm(c, q.form)
+// respond sends the current result. If the client already has it, it is sent only when last is set.
+func (q *consulQuery) respond(c *call, last bool) (done bool, err error) {
+	age, err := c.s.awaitForm(c, q.form)
 	if err != nil {
 		return false, err
 	}
@@ -249,7 +225,7 @@ func (s *server) consulTry(c *call, q *consulQuery, last bool) (done bool, err e
 		return false, errStaleRead.because("this node does not know yet how old its state is; try again")
 	}
 	var found consulFound
-	err = s.store.view(func(v *view) error {
+	err = c.s.store.view(func(v *view) error {
 		found, err = q.find(v, c)
 		return err
 	})
@@ -260,14 +236,14 @@ func (s *server) consulTry(c *call, q *consulQuery, last bool) (done bool, err e
 		return false, nil
 	}
 
-	leader, _ := s.node.leader()
+	leader, _ := c.s.node.leader()
 	h := c.w.Header()
 	h["X-Consul-Index"] = []string{strconv.FormatUint(q.indexOf(&found), 10)}
 	h["X-Consul-Lastcontact"] = []string{strconv.FormatInt(age.ms(), 10)}
 	h["X-Consul-Knownleader"] = []string{strconv.FormatBool(leader != "")}
 
 	if q.isList {
-		return true, s.sendConsulList(c, q, &found)
+		return true, q.sendList(c, &found)
 	}
 	if found.entry == nil {
 		return true, c.sendNothing(http.StatusNotFound)
@@ -416,9 +392,9 @@ type consulStream struct {
 	isBegun  bool   // a part is sent
 }
 
-// sendConsulList sends the entries, or with ?keys the names. It reads and sends them piece by piece, so a long list takes
+// sendList sends the entries, or with ?keys the names. It reads and sends them piece by piece, so a long list takes
 // little memory and no view waits for the client.
-func (s *server) sendConsulList(c *call, q *consulQuery, found *consulFound) error {
+func (q *consulQuery) sendList(c *call, found *consulFound) error {
 	l := &consulStream{c: c, q: q, revision: found.revision}
 	for _, n := range found.namespaces {
 		if err := l.sendNamespace(n.Path); err != nil {
@@ -527,58 +503,22 @@ func (l *consulStream) send() error {
 	return err
 }
 
-// consulWrite sets or deletes. The answer is true, or false if ?cas does not hold.
-func (s *server) consulWrite(c *call, name string, params url.Values) error {
-	for _, p := range []string{"acquire", "release"} {
-		if params.Has(p) {
-			return errBadRequest.because("there are no sessions and locks, so %s cannot be done; use cas", p)
-		}
+// consulCondition returns the condition in ?cas: the ModifyIndex that the key must have, or 0 if it
+// must not exist.
+func consulCondition(c *call) condition {
+	index, err := strconv.ParseUint(c.r.URL.Query().Get("cas"), 10, 64)
+	switch {
+	case err != nil: // absent; checkConsulQuery has rejected an invalid one
+		return condition{}
+	case index == 0:
+		return condition{None: &tags{Any: true}}
 	}
-	cond, err := consulCondition(params)
-	if err != nil {
-		return err
-	}
-	if done, err := s.toLeader(c); done || err != nil {
-		return err
-	}
-	if err := c.readBody(); err != nil {
-		return err
-	}
-
-	if c.r.Method == http.MethodPut {
-		return s.consulSet(c, name, cond)
-	}
-	if !params.Has("recurse") {
-		return s.consulRemove(c, name, cond)
-	}
-	if params.Has("cas") {
-		return errBadRequest.because("cas is for one key; leave it or recurse out")
-	}
-	if !strings.Contains(name, "/") {
-		return errBadRequest.because("the prefix must hold a /, so that not all of several namespaces goes by mistake")
-	}
-	return s.consulRemoveAll(c)
+	return condition{Match: &tags{Revisions: []uint64{index}}}
 }
 
-// consulCondition reads ?cas: the ModifyIndex that the entry must have, or 0 if it must not be there.
-func consulCondition(params url.Values) (cond condition, err error) {
-	if !params.Has("cas") {
-		return cond, nil
-	}
-	index, err := strconv.ParseUint(params.Get("cas"), 10, 64)
-	if err != nil { // an empty one, too: a script may have lost the number
-		return cond, errBadRequest.because("cas is not a whole number")
-	}
-	if index == 0 {
-		cond.None = &tags{Any: true}
-	} else {
-		cond.Match = &tags{Revisions: []uint64{index}}
-	}
-	return cond, nil
-}
-
-func (s *server) consulSet(c *call, name string, cond condition) error {
-	if len(c.payload) == 0 && isConsulFolder(name) {
+// consulPut sets a key. The response is true, or false if ?cas does not match.
+func consulPut(c *call) error {
+	if len(c.payload) == 0 && isConsulFolder(consulName(c)) {
 		return c.sendJSON(http.StatusOK, true)
 	}
 	if err := checkConsulName(c); err != nil {
@@ -589,7 +529,7 @@ func (s *server) consulSet(c *call, name string, cond condition) error {
 		return errBadRequest.because("the value is not UTF-8; encode binary data, for example as base64")
 	}
 	set := change{Key: c.key, Value: &value}
-	err := s.store.view(func(v *view) (err error) {
+	err := c.s.store.view(func(v *view) (err error) {
 		set.Type, err = c.typeFor(v, c.key, value)
 		return err
 	})
@@ -597,7 +537,7 @@ func (s *server) consulSet(c *call, name string, cond condition) error {
 		return err
 	}
 
-	_, err = s.propose(c, &command{Op: "set", NS: c.ns, Changes: []change{set}, If: cond})
+	_, err = c.s.propose(c, &command{Op: "set", NS: c.ns, Changes: []change{set}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
 		return c.sendJSON(http.StatusOK, false)
 	}
@@ -614,14 +554,18 @@ func isConsulFolder(name string) bool {
 	return isNamespace || strings.HasSuffix(name, "/")
 }
 
-func (s *server) consulRemove(c *call, name string, cond condition) error {
-	if isConsulFolder(name) {
+// consulDelete deletes a key or a prefix. The response is true, or false if ?cas does not match.
+func consulDelete(c *call) error {
+	if c.r.URL.Query().Has("recurse") {
+		return consulDeletePrefix(c)
+	}
+	if isConsulFolder(consulName(c)) {
 		return c.sendJSON(http.StatusOK, true)
 	}
 	if err := checkConsulName(c); err != nil {
 		return err
 	}
-	_, err := s.propose(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
+	_, err := c.s.propose(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
 		isGone := problemOf(err).current == nil
 		return c.sendJSON(http.StatusOK, isGone)
@@ -632,9 +576,15 @@ func (s *server) consulRemove(c *call, name string, cond condition) error {
 	return c.sendJSON(http.StatusOK, true)
 }
 
-// consulRemoveAll deletes the keys of a namespace that begin with c.key, in one revision.
-func (s *server) consulRemoveAll(c *call) error {
-	_, err := s.readModifyWrite(c, func(v *view) (changes []change, err error) {
+// consulDeletePrefix deletes the keys of a namespace that begin with c.key, in one revision.
+func consulDeletePrefix(c *call) error {
+	if c.r.URL.Query().Has("cas") {
+		return errBadRequest.because("cas is for one key; leave it or recurse out")
+	}
+	if !strings.Contains(consulName(c), "/") {
+		return errBadRequest.because("the prefix must hold a /, so that not all of several namespaces goes by mistake")
+	}
+	_, err := c.s.readModifyWrite(c, func(v *view) (changes []change, err error) {
 		for r, err := range v.entries(c.ns, c.key, "") {
 			if err != nil {
 				return nil, err

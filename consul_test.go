@@ -108,6 +108,9 @@ func TestConsul(t *testing.T) {
 			{"PUT kv/NS/a?acquire=x", "2", 400, "cas"}, {"PUT kv/NS/a?release=x", "2", 400, "cas"}, {"PUT kv/NS/a?cas=x", "2", 400, "cas"},
 			{"PUT kv/NS", "2", 400, "key"}, {"PUT kv/NS/a//b", "2", 400, "."}, {"PUT kv/-/b", "2", 400, "namespace"}, {"PUT kv/NS/a", "\xff", 400, "UTF-8"},
 			{"PUT kv/NS/a", strings.Repeat("x", 1<<20+1), 413, "bytes"}, {"PUT kv/", "", 400, "namespace"}, {"DELETE kv/", "", 400, "namespace"}, {"POST kv/NS/a", "", 405, "POST"},
+			{"GET kv/NS/a//b", "", 404, ""}, {"GET kv/NS/../a", "", 404, ""}, {"GET kv/..", "", 404, ""}, {"GET kv//NS/a", "", 200, "NS/a=1"},
+			{"GET kv", "", 404, ""}, {"GET status//leader", "", 404, "KV"}, {"PUT status/leader", "", 404, "KV"},
+			{"PUT kv/NS/a?dry-run&seal&revert=x", "1", 200, "true\n"}, // native parameters have no effect
 			{"GET kvx/a", "", 404, "KV"}, {"PUT session/create", "", 404, "session"}, {"PUT txn", "[]", 404, "txn"},
 			{"GET catalog/services", "", 404, "catalog"}, {"GET agent/members", "", 404, "agent"},
 			// Deleting many.

@@ -38,8 +38,7 @@ func (s *server) toLeader(c *call) (done bool, err error) {
 		return false, errNoLeader.because("no leader is known; try again")
 	}
 
-	isConsul := strings.HasPrefix(c.r.URL.Path, consulPrefix) // whose clients follow no redirect
-	if s.cfg.Cluster.Forward || isConsul {
+	if s.cfg.Cluster.Forward || isConsul(c.r) { // Consul clients do not follow redirects
 		return true, s.forward(c, id)
 	}
 	c.w.Header()["Location"] = []string{api + c.r.URL.RequestURI()}
@@ -51,15 +50,11 @@ var errDraining = errUnavailable.because("this node is shutting down; try again,
 // forward passes a write on to the leader, with the client's own key and headers, and answers what the leader says once
 // this node has applied the write.
 func (s *server) forward(c *call, leader string) error {
-	if c.payload == nil { // a leader that has just stepped aside has read it
-		if err := c.readBody(); err != nil {
-			return err
-		}
+	if err := c.readBody(); err != nil {
+		return err
 	}
-	if c.q.Has("seal") {
-		if err := s.seal(c); err != nil {
-			return err
-		}
+	if err := s.seal(c); err != nil {
+		return err
 	}
 	deadline := c.start.Add(s.cfg.requestTimeout())
 	ctx, cancel := context.WithDeadline(c.r.Context(), deadline)
@@ -87,7 +82,7 @@ func (s *server) forward(c *call, leader string) error {
 			return err
 		}
 		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") { // a new key is used at once
-			s.loadKeys()
+			s.auth.loadKeys()
 		}
 	}
 	h := c.w.Header()

@@ -1166,7 +1166,7 @@ func newReader(w *writer) *server {
 	d := newDisk(w.st.dir, 1, log, func(err error) { w.tb.Error(err) })
 	s := newServer(cfg, log)
 	s.begin(w.st, &raftNode{id: "node1", cfg: cfg, log: log, store: w.st, disk: d, ctx: w.tb.Context(), network: new(network), clock: clock{log: log}})
-	s.hasAllKeys.Store(true)
+	s.auth.hasAllKeys.Store(true)
 	return s
 }
 

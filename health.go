@@ -94,7 +94,7 @@ func (s *server) whyNotReady(r readiness) string {
 		return "this node has not compared itself with the leader yet"
 	case r.StalenessMs > int64(s.cfg.Cluster.MaxStaleness):
 		return "too far behind the leader"
-	case !s.hasAllKeys.Load():
+	case !s.auth.hasAllKeys.Load():
 		return "the API keys are being read"
 	}
 	return ""

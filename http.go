@@ -1,27 +1,29 @@
-// The API: which requests there are, and how each finds its handler. Begin at routes. What comes in is read in http_request.go and
-// http_auth.go, and what goes out is in http_answer.go.
+// This file holds the route table and the path that every request takes: routing, parsing,
+// authorization (requireAuth, in auth.go), the handler, and the response. Start at routes.
 //
-// What the API promises to clients:
+// The API guarantees the following:
 //
-//   - A request does what its row in routes says, or is refused with a problem (problem.go) that says what to do. What it does not know, it
-//     refuses: a typing mistake never changes a meaning in silence.
-//   - Nobody reads or changes more than his API key allows, and a refusal does not tell what exists.
-//   - A write that is answered 2xx is on the disks of a majority, and the node that answers shows it. One that is answered "not-applied" never
-//     will be made. Of an "unknown" one the trail says what became of it.
-//   - An answer says how old it can be. Without ?stale it is at most MaxStaleness old, and with ?consistent not older than the request.
+//   - A request does what its row in routes says, or fails with a problem document that names the
+//     next step. Unknown input is rejected, so a typo never silently changes a request's meaning.
+//   - A caller can read and write only what its API key allows, and a denial does not reveal what
+//     exists.
+//   - A write that returns 2xx is on the disks of a quorum, and visible on the node that responded.
+//     A "not-applied" write will never be applied. The audit log settles an "unknown" one.
+//   - A response reports its maximum age. Without ?stale that is at most MaxStaleness, and with
+//     ?consistent the response is no older than the request.
 //
-// These guards keep a node serving, whatever clients do. Skip them at first:
+// These guards keep a node available whatever its clients do:
 //
-//	what comes                               answer   guard
-//	a path that others may read differently  400      checkPath
-//	more than one request should have        413      readBody in http_request.go, server.propose in http_write.go
-//	wrong API keys or logins without end     429      refusals in http_auth.go
-//	too many waits and streams               429      server.admit in http_wait.go
-//	too many backups at once                 429      getBackup in http_backup.go
-//	a read while this node hears nothing     503      showAge in http_read.go
-//	a write whose sender has given it up     503      call.deadline in http_forward.go
-//	a write that the disks have no room for  507      server.propose in http_write.go
-//	clients that are slow, or too many       waits    newHTTPServer and serveNode in main.go
+//	input                                    status   guard
+//	an ambiguous path                        400      checkPath
+//	an oversized request                     413      call.readBody, server.propose
+//	repeated bad API keys or failed logins   429      rateLimiter
+//	too many long polls and streams          429      server.admit
+//	too many concurrent backups              429      server.getBackup
+//	a read on a partitioned node             503      call.showAge
+//	a write that its sender has abandoned    503      call.deadline
+//	a write that does not fit on the disks   507      server.propose
+//	slow clients, or too many                waits    newHTTPServer, serveNode
 
 package main
 
@@ -34,7 +36,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"mime"
 	"net/http"
 	"net/url"
@@ -62,8 +63,11 @@ type route struct {
 	scope           scope
 	params          string // the other query parameters that it takes, separated by spaces; see also usualParams
 	example         string // a correct body, if it takes JSON
-	serve           func(*call) error
+	serve           handler
 }
+
+// A handler serves a request. If it returns an error, call.finish writes the response.
+type handler = func(*call) error
 
 // usualParams are those that all routes of a kind take: reads of replicated state, changes of keys, and other writes.
 func (rt *route) usualParams() string {
@@ -78,7 +82,7 @@ func (rt *route) usualParams() string {
 	return "comment"
 }
 
-// routes is every route but those of Consul's API, see http_consul.go.
+// routes returns the route table.
 func (s *server) routes() []route {
 	const (
 		entry   = "/api/v1/config/{ns}/{key...}"
@@ -115,28 +119,35 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor correlationId since until", "", s.streamed(s.audit)},
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, "limit cursor", "", s.listReverts},
 		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.keepChange},
-		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", s.whoami},
-		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.showLogins},
-		{"POST", "/api/v1/login", "", public, noNamespace, "", `{"code":"login_...","verifier":"..."}`, s.redeemCode},
-		{"GET", "/login", "", public, noNamespace, "challenge issuer", "", s.beginLogin},
-		{"GET", callbackPath, "", public, noNamespace, "code state error error_description", "", s.endLogin},
-		{"GET", "/api/v1/keys", "", admin, wholeStore, "limit cursor", "", s.listAPIKeys},
-		{"PUT", "/api/v1/keys/{name}", "", admin, wholeStore, "rotate force", `{"role":"reader","namespaces":["web"]}`, s.putKey},
-		{"DELETE", "/api/v1/keys/{name}", "", admin, wholeStore, "force", "", s.deleteKey},
+		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", whoami},
+		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.auth.showLogins},
+		{"POST", "/api/v1/login", "", public, noNamespace, "", `{"code":"login_...","verifier":"..."}`, s.auth.redeemCode},
+		{"GET", "/login", "", public, noNamespace, "challenge issuer", "", s.auth.beginLogin},
+		{"GET", callbackPath, "", public, noNamespace, "code state error error_description", "", s.auth.endLogin},
+		{"GET", "/api/v1/keys", "", admin, wholeStore, "limit cursor", "", s.auth.listAPIKeys},
+		{"PUT", "/api/v1/keys/{name}", "", admin, wholeStore, "rotate force", `{"role":"reader","namespaces":["web"]}`, s.auth.putKey},
+		{"DELETE", "/api/v1/keys/{name}", "", admin, wholeStore, "force", "", s.auth.deleteKey},
 		{"GET", "/api/v1/verify", "", admin, wholeStore, "from to", "", s.verify},
 		{"GET", "/api/v1/cluster", "", reader, noNamespace, "", "", s.getCluster},
 		{"PUT", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", `{"address":"10.0.1.13","apiPort":5000,"raftPort":5001}`, s.putNode},
 		{"DELETE", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", "", s.deleteNode},
 		{"POST", "/api/v1/cluster/leader", "", admin, wholeStore, "", `{"node":"node2"}`, s.moveLeader},
 		{"GET", "/api/v1/backup", "", reader, wholeStore, "", "", s.getBackup},
-		{"GET", "/{$}", "", public, noNamespace, "", "", s.console},
-		{"GET", "/console/{file}", "", public, noNamespace, "", "", s.console},
+		{"GET", "/{$}", "", public, noNamespace, "", "", serveConsole},
+		{"GET", "/console/{file}", "", public, noNamespace, "", "", serveConsole},
 		{"GET", "/metrics", "", reader, noNamespace, "", "", s.metrics},
 		{"GET", "/health", "", public, noNamespace, "", "", s.health},
 		{"GET", "/health/ready", "", public, noNamespace, "", "", s.ready},
-		{"GET", "/openapi.json", "", public, noNamespace, "", "", s.openapi},
-		{"GET", "/swagger", "", public, noNamespace, "", "", s.swagger},
-		{"GET", "/swagger/{file}", "", public, noNamespace, "", "", s.swaggerFile},
+		{"GET", "/openapi.json", "", public, noNamespace, "", "", serveOpenAPI},
+		{"GET", "/swagger", "", public, noNamespace, "", "", serveSwagger},
+		{"GET", "/swagger/{file}", "", public, noNamespace, "", "", serveSwaggerFile},
+
+		// Consul's API ignores unknown parameters, so these rows list none.
+		{"GET", consulKVPath, "", reader, namespaceOrPrefix, "", "", consulGet},
+		{"PUT", consulKVPath, "", admin, oneNamespace, "", "", consulPut},
+		{"DELETE", consulKVPath, "", admin, oneNamespace, "", "", consulDelete},
+		{"GET", consulLeaderPath, "", public, noNamespace, "", "", consulLeader},
+		{"GET", consulSelfPath, "", reader, noNamespace, "", "", consulSelf},
 	}
 }
 
@@ -147,15 +158,8 @@ type server struct {
 	store *store
 	node  *raftNode
 	mux   *http.ServeMux
-
-	auth       atomic.Pointer[auth] // replaced by setKeys
-	issuers    atomic.Pointer[issuers]
-	loading    sync.Mutex  // held by loadKeys; guards fileKeys
-	fileKeys   []apiKey    // of the configuration file
-	hasAllKeys atomic.Bool // those of the cluster, too: this node has caught up since it started
-	keysChange sync.Mutex  // held while an API key is changed
-	rules      rulebook    // which values settings may have
-	refused    refusals
+	auth  *authenticator
+	rules rulebook // which values settings may have
 
 	streams  streams       // and waits that are open
 	backups  chan struct{} // a token for each that is being sent
@@ -175,35 +179,123 @@ const (
 	handedOver // new writes go to the new leader
 )
 
-// newServer makes a server that only says how the node is, until begin gives it the state.
+// newServer returns a server that serves only health checks until begin is called.
 func newServer(cfg *config, log *slog.Logger) *server {
-	s := &server{cfg: cfg, log: log, mux: http.NewServeMux(), ending: make(chan struct{}), backups: make(chan struct{}, maxBackups)}
-	s.fileKeys = cfg.apiKeys()
-	s.auth.Store(newAuth(s.fileKeys, nil))
-	s.issuers.Store(newIssuers(cfg, log))
-	s.refused.most = cfg.Limits.AuthFailuresPerMinute
-
-	byPath := map[string]map[string][]*route{} // and method
-	for _, rt := range s.routes() {
-		if byPath[rt.pattern] == nil {
-			byPath[rt.pattern] = map[string][]*route{}
-		}
-		byPath[rt.pattern][rt.method] = append(byPath[rt.pattern][rt.method], &rt)
+	s := &server{
+		cfg:     cfg,
+		log:     log,
+		mux:     http.NewServeMux(),
+		auth:    newAuthenticator(cfg, log),
+		ending:  make(chan struct{}),
+		backups: make(chan struct{}, maxBackups),
 	}
-	byPath["/"] = nil // the mux's own 404 is plain text
-	for pattern, methods := range byPath {
-		s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			s.handle(w, r, func(c *call) error { return c.serve(methods) })
-		})
-	}
+	s.registerRoutes()
 	return s
+}
+
+// registerRoutes adds every route to the mux, behind requireAuth. It also replaces the mux's own
+// 404 and 405 responses, which are plain text.
+func (s *server) registerRoutes() {
+	register := func(pattern string, h handler) {
+		s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { s.handle(w, r, h) })
+	}
+	methods := map[string][]string{} // by path pattern
+	for _, e := range endpoints(s.routes()) {
+		rt := e[0]
+		register(rt.method+" "+rt.pattern, withRoute(rt, requireAuth(rt.role, rt.scope, e.serve)))
+		methods[rt.pattern] = append(methods[rt.pattern], rt.method)
+	}
+	for pattern, allowed := range methods {
+		register(pattern, methodNotAllowed(pattern, allowed))
+	}
+	register("/", notFound)
+}
+
+// An endpoint is the routes that share a method and a path. They also share a role and a scope,
+// because the caller is authorized before the query selects one of them.
+type endpoint []*route
+
+// endpoints groups routes by method and path.
+func endpoints(routes []route) (all []endpoint) {
+	for _, rt := range routes {
+		i := slices.IndexFunc(all, func(e endpoint) bool { return e[0].method == rt.method && e[0].pattern == rt.pattern })
+		if i < 0 {
+			i = len(all)
+			all = append(all, nil)
+		}
+		all[i] = append(all[i], &rt)
+	}
+	return all
+}
+
+// withRoute parses the path, records the matched route and calls next.
+func withRoute(rt *route, next handler) handler {
+	return func(c *call) error {
+		if err := c.readPath(rt.pattern); err != nil {
+			return err
+		}
+		c.route = rt
+		return next(c)
+	}
+}
+
+// serve handles an authorized request. The order of its steps decides which error wins when a
+// request has several, and is part of the API (testdata/api/order.txt).
+func (e endpoint) serve(c *call) error {
+	if err := c.readQuery(e); err != nil {
+		return err
+	}
+	if c.writes() {
+		// Shutdown and the leader wait for writes in progress, but must not wait for the body of a
+		// slow, unauthenticated client.
+		if c.isOpenWrite() {
+			if err := c.readBody(); err != nil {
+				return err
+			}
+		}
+		c.s.writes.Add(1)
+		defer c.s.writes.Add(-1)
+		if done, err := c.s.toLeader(c); done || err != nil {
+			return err
+		}
+	}
+	if err := c.readBody(); err != nil {
+		return err
+	}
+	if err := c.chooseOperation(e); err != nil {
+		return err
+	}
+	if err := c.s.seal(c); err != nil {
+		return err
+	}
+	return c.route.serve(c)
+}
+
+// methodNotAllowed returns the handler for all methods that a path does not support.
+func methodNotAllowed(pattern string, methods []string) handler {
+	if slices.Contains(methods, http.MethodGet) {
+		methods = append(methods, http.MethodHead)
+	}
+	slices.Sort(methods)
+	allow := strings.Join(methods, ", ")
+	return func(c *call) error {
+		if err := c.readPath(pattern); err != nil { // a malformed path wins over the method
+			return err
+		}
+		c.w.Header().Set("Allow", allow)
+		return errMethodNotAllowed.because("%s is not for %s; allowed: %s", clip(c.r.Method, 20), pattern, allow)
+	}
+}
+
+func notFound(c *call) error {
+	return errNotFound.quoting("there is no route %s; /swagger shows all", clip(c.r.URL.Path, 200))
 }
 
 // begin has the server answer all requests from now on.
 func (s *server) begin(st *store, n *raftNode) {
 	s.store = st
 	s.node = n
-	s.loadKeys()
+	s.auth.begin(st, n)
 	s.stage.Store(serving)
 }
 
@@ -214,11 +306,11 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.handle(w, r, s.answerEarly)
 		return
 	}
-	if strings.HasPrefix(r.URL.Path, consulPrefix) {
-		s.handle(w, r, s.consul)
-		return
+	prepare := checkPath
+	if isConsul(r) {
+		prepare = translateConsul
 	}
-	if err := checkPath(r); err != nil {
+	if err := prepare(r); err != nil {
 		s.newCall(w, r).finish(err)
 		return
 	}
@@ -252,7 +344,7 @@ func checkPath(r *http.Request) error {
 }
 
 // handle answers a request by serve.
-func (s *server) handle(w http.ResponseWriter, r *http.Request, serve func(*call) error) {
+func (s *server) handle(w http.ResponseWriter, r *http.Request, serve handler) {
 	c := s.newCall(w, r)
 	defer func() {
 		p := recover()
@@ -274,7 +366,7 @@ type call struct {
 	id    string // correlation id
 	start time.Time
 
-	// What the request asks for. serve fills this in.
+	// The parsed request.
 	route   *route    // nil if nothing matched
 	ns, key string    // of the path
 	ref     reference // of the path: the namespace, and the moment if one is given
@@ -321,67 +413,13 @@ func (c *call) writes() bool { return c.r.Method != http.MethodGet && c.r.Method
 // isOpenWrite reports whether the request would change something, and needs no API key.
 func (c *call) isOpenWrite() bool { return c.writes() && c.route.role == public }
 
-// serve checks path, method, API key and query, passes a write on if another node leads, reads the body and calls the
-// route's handler.
-func (c *call) serve(methods map[string][]*route) error {
-	if methods == nil {
-		return errNotFound.quoting("there is no route %s; /swagger shows all", clip(c.r.URL.Path, 200))
+// readPath parses the namespace and the key in a path that matches pattern.
+func (c *call) readPath(pattern string) (err error) {
+	if pattern == consulKVPath { // only writes validate the name; a read finds nothing
+		c.ns, c.key, _ = strings.Cut(consulName(c), "/")
+		return nil
 	}
-	if err := c.readPath(); err != nil {
-		return err
-	}
-	operations, err := c.findOperations(methods)
-	if err != nil {
-		return err
-	}
-	c.route = operations[0] // rows with the same method and path have the same role and scope
-	if err := c.identify(); err != nil {
-		return err
-	}
-	if c.ref.when != "" {
-		if err := c.checkMoment(); err != nil {
-			return err
-		}
-	}
-	if c.r.URL.RawQuery != "" {
-		if err := c.readQuery(operations); err != nil {
-			return err
-		}
-	}
-
-	if c.isOpenWrite() { // a node that shuts down, and the leader, wait for writes, but for no stranger who takes his time
-		if err := c.readBody(); err != nil {
-			return err
-		}
-	}
-	if c.writes() {
-		c.s.writes.Add(1)
-		defer c.s.writes.Add(-1)
-		if done, err := c.s.toLeader(c); done || err != nil {
-			return err
-		}
-	}
-	if !c.isOpenWrite() {
-		if err := c.readBody(); err != nil {
-			return err
-		}
-	}
-	if len(operations) > 1 {
-		if err := c.chooseOperation(operations); err != nil {
-			return err
-		}
-	}
-	if c.q.Has("seal") {
-		if err := c.s.seal(c); err != nil {
-			return err
-		}
-	}
-	return c.route.serve(c)
-}
-
-// readPath reads the names in the path.
-func (c *call) readPath() (err error) {
-	if strings.Contains(c.r.Pattern, "{ns}") {
+	if strings.Contains(pattern, "{ns}") {
 		c.ref, err = parseReference(c.r.PathValue("ns"))
 		if err != nil {
 			return err
@@ -389,37 +427,21 @@ func (c *call) readPath() (err error) {
 	}
 	c.ns = c.ref.ns
 	c.key = c.r.PathValue("key")
-	if strings.HasSuffix(c.r.Pattern, "{key...}") {
+	if strings.HasSuffix(pattern, "{key...}") {
 		return checkKey(c.key)
 	}
 	return nil
 }
 
-// findOperations returns the operations of the method, among which the query chooses. HEAD is served as GET.
-func (c *call) findOperations(methods map[string][]*route) ([]*route, error) {
-	method := c.r.Method
-	if method == http.MethodHead {
-		method = http.MethodGet
-	}
-	if methods[method] != nil {
-		return methods[method], nil
-	}
-	names := slices.Collect(maps.Keys(methods))
-	if methods[http.MethodGet] != nil {
-		names = append(names, http.MethodHead)
-	}
-	slices.Sort(names)
-	allowed := strings.Join(names, ", ")
-	c.w.Header().Set("Allow", allowed)
-	return nil, errMethodNotAllowed.because("%s is not for %s; allowed: %s", clip(c.r.Method, 20), c.r.Pattern, allowed)
-}
-
 // checkMoment refuses a moment in the path where only the present counts.
 func (c *call) checkMoment() error {
+	if c.ref.when == "" {
+		return nil
+	}
 	if c.writes() {
 		return errBadRequest.because("the past cannot be changed; PUT /api/v1/config/%s?from=%s@%s brings it back", c.ns, c.ns, c.ref.when)
 	}
-	showsPast := strings.HasPrefix(c.r.Pattern, "/api/v1/config/") || strings.HasSuffix(c.r.Pattern, "/keys")
+	showsPast := strings.HasPrefix(c.route.pattern, "/api/v1/config/") || strings.HasSuffix(c.route.pattern, "/keys")
 	if !showsPast {
 		return errBadRequest.because("this route shows the present only; leave @%s out", c.ref.when)
 	}
@@ -452,7 +474,13 @@ var flags = []string{"raw", "own", "plain", "map", "stale", "consistent", "force
 
 // readQuery refuses parameters that the route does not take, so that a typing mistake never changes a meaning in
 // silence.
-func (c *call) readQuery(operations []*route) error {
+func (c *call) readQuery(operations endpoint) error {
+	if isConsul(c.r) { // c.q stays empty, so that parameters such as ?revert have no effect
+		return checkConsulQuery(c)
+	}
+	if err := c.checkMoment(); err != nil || c.r.URL.RawQuery == "" {
+		return err
+	}
 	q, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {
 		return errBadRequest.because("query: %v", err)
@@ -539,7 +567,10 @@ var advice = []struct{ method, by, others, detail string }{
 }
 
 // chooseOperation finds the operation that the parameters ask for. It refuses those that this one does not take, although others do.
-func (c *call) chooseOperation(operations []*route) error {
+func (c *call) chooseOperation(operations endpoint) error {
+	if len(operations) == 1 {
+		return nil
+	}
 	for _, rt := range operations {
 		if rt.by == "" {
 			c.route = rt
@@ -620,9 +651,10 @@ const (
 // openBody is how many bytes a body may have for which nobody needs an API key.
 const openBody = 16 << 10
 
-// readBody reads the request's body into payload.
+// readBody reads the request body into payload, unless it has done so already.
 func (c *call) readBody() error {
-	if c.r.ContentLength == 0 {
+	isConsulRead := isConsul(c.r) && !c.writes() // its body is ignored
+	if c.r.ContentLength == 0 || c.payload != nil || isConsulRead {
 		return nil
 	}
 	most := int64(c.s.cfg.Limits.MaxBodyBytes)
@@ -710,7 +742,7 @@ func (c *call) finish(err error) {
 	if c.w.status != 0 {
 		panic(http.ErrAbortHandler) // half an answer is out: cut the connection, so that nobody takes it for a whole one
 	}
-	if strings.HasPrefix(c.r.URL.Path, consulPrefix) {
+	if isConsul(c.r) {
 		c.consulError(problemOf(err))
 		return
 	}
@@ -913,7 +945,7 @@ func (c *call) logLevel(err error, took time.Duration) slog.Level {
 			isStranger = true
 		}
 	}
-	if isStranger && !c.s.refused.worthLogging(c.source()) {
+	if isStranger && c.s.auth.limiter.add(c.source(), logLines, 1) > maxLogLines {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo

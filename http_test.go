@@ -25,18 +25,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// operationsByPath returns the routes by method and path, as the manual and openapi.json list them.
-func operationsByPath() (all [][]*route) {
-	for _, rt := range (&server{}).routes() {
-		i := slices.IndexFunc(all, func(there []*route) bool { return there[0].method == rt.method && there[0].pattern == rt.pattern })
-		if i < 0 {
-			all = append(all, nil)
-			i = len(all) - 1
-		}
-		all[i] = append(all[i], &rt)
-	}
-	return all
+// nativeRoutes returns all routes except Consul's, which docs/consul.md and consul_test.go cover.
+func nativeRoutes() []route {
+	return slices.DeleteFunc(new(server).routes(), func(rt route) bool { return strings.HasPrefix(rt.pattern, consulPrefix) })
 }
+
+// operationsByPath returns the routes by method and path, as the manual and openapi.json list them.
+func operationsByPath() []endpoint { return endpoints(nativeRoutes()) }
 
 // TestLimits sets limits and goes up to them, on a follower.
 func TestLimits(t *testing.T) {

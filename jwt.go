@@ -292,7 +292,7 @@ var asymmetric = []jose.SignatureAlgorithm{
 // isToken reports whether a key is a signed token.
 func isToken(key string) bool { return strings.HasPrefix(key, "ey") && strings.Count(key, ".") == 2 }
 
-// issuers are those of the configuration file. server.issuers is replaced as a whole.
+// issuers are those of the configuration file. authenticator.issuers is replaced as a whole.
 type issuers struct {
 	url     string // of the cluster: tokens must be made for it
 	all     []*tokenIssuer
@@ -690,21 +690,21 @@ func (s statement) checkTimes(now time.Time) (ends time.Time, err error) {
 
 // identify returns who sends a request: by an API key, or by a token. The errors are errUnauthorized, errForbidden if no key fits the token, and
 // errUnavailable while this node does not know enough.
-func (s *server) identify(r *http.Request) (caller, error) {
-	hasAllKeys := s.hasAllKeys.Load() // before the keys are looked at
-	all := s.auth.Load()
+func (a *authenticator) identify(r *http.Request) (caller, error) {
+	hasAllKeys := a.hasAllKeys.Load() // before the keys are looked at
+	all := a.ring.Load()
 	who, err := all.identify(r)
 	sent, _ := sentKey(r)
 	if err == errNothingFits && !hasAllKeys {
 		return who, errKeysUnknown
 	}
 	if err == errUnknownKey && hasAllKeys && strings.HasPrefix(sent, loginKey) {
-		return s.findLogin(r, sent)
+		return a.findLogin(r, sent)
 	}
 	if err != errUnknownKey || !isToken(sent) {
 		return who, err
 	}
-	trusted := s.issuers.Load()
+	trusted := a.issuers.Load()
 	if len(trusted.all) == 0 {
 		return caller{}, errUnauthorized.because("this is a token, and the configuration of this cluster has no Auth.Issuers")
 	}
@@ -725,7 +725,7 @@ func (s *server) identify(r *http.Request) (caller, error) {
 var errKeysUnknown = errUnavailable.because("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
 
 // callerOf returns who has a token, with the rights of all keys that fit it.
-func (a *auth) callerOf(p proof) caller {
+func (a *keyRing) callerOf(p proof) caller {
 	who := caller{principal: p.said.actor(p.issuer.issuerConfig), notAfter: p.ends, ctx: a.changes, isToken: true}
 	who.key = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.said.value("sub")))
 	for _, k := range a.keys {
@@ -741,7 +741,7 @@ func (a *auth) callerOf(p proof) caller {
 }
 
 // claimsOf returns which claims the keys for an issuer's tokens look at.
-func (a *auth) claimsOf(issuer string) (names []string) {
+func (a *keyRing) claimsOf(issuer string) (names []string) {
 	for _, k := range a.keys {
 		if k.Issuer == issuer && k.Person == nil {
 			names = slices.AppendSeq(names, maps.Keys(k.Claims))

@@ -381,7 +381,7 @@ func TestTokenEnds(t *testing.T) {
 		srv := newReader(w)
 		trusted := trusting(s, t.TempDir())
 		trusted.all[0].keys.Store(&public)
-		srv.issuers.Store(trusted)
+		srv.auth.issuers.Store(trusted)
 		now := time.Now()
 		srv.node.fresh.since.Store(&now)
 
@@ -410,18 +410,18 @@ func TestTokenEnds(t *testing.T) {
 		ends(5*time.Minute, http.StatusNotModified, func() {})
 		ends(time.Minute, http.StatusForbidden, func() {
 			w.apply(&command{Op: "key", KeyName: "ci"})
-			srv.loadKeys()
+			srv.auth.loadKeys()
 		})
 
 		soon := time.Now().Add(time.Minute).Format(time.RFC3339)
 		key.NotAfter = &soon
 		w.apply(&command{Op: "grant", KeyName: "ci", NewKey: key})
-		srv.loadKeys()
+		srv.auth.loadKeys()
 		ends(time.Minute, http.StatusForbidden, func() {
 			time.Sleep(time.Second + time.Millisecond)
-			srv.endExpired()
+			srv.auth.endExpired()
 		})
-		srv.hasAllKeys.Store(false)
+		srv.auth.hasAllKeys.Store(false)
 		late := newListener(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubSays))
 		synctest.Wait()
 		if a := late.answer(); a.status != http.StatusServiceUnavailable {

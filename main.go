@@ -193,7 +193,7 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	}
 
 	s.begin(st, n)
-	go s.watchKeys(hup)
+	go s.auth.watchKeys(hup, s.reload, s.ending)
 	fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
 	if greets(cfg) && await(ctx, n.leads) {
 		greet(cfg, stdout, made)

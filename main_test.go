@@ -442,7 +442,7 @@ func TestKeygen(t *testing.T) {
 		if err != nil || seen[key] {
 			t.Fatalf("%s: %v", line, err)
 		}
-		who, err := newAuth(c.apiKeys(), nil).identify(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
+		who, err := newKeyRing(c.apiKeys(), nil).identify(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
 		if err != nil || who.principal != "who@where" || who.maySomewhere(admin) {
 			t.Errorf("the new key is %+v, %v", who, err)
 		}

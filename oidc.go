@@ -105,8 +105,8 @@ func (s *issuers) signsIn(name string) bool {
 }
 
 // showLogins answers where people can sign in.
-func (s *server) showLogins(c *call) error {
-	all := s.issuers.Load()
+func (a *authenticator) showLogins(c *call) error {
+	all := a.issuers.Load()
 	names := []string{}
 	for _, i := range all.logins() {
 		names = append(names, i.Name)
@@ -118,8 +118,8 @@ func (s *server) showLogins(c *call) error {
 }
 
 // beginLogin sends the browser to the issuer.
-func (s *server) beginLogin(c *call) error {
-	all := s.issuers.Load()
+func (a *authenticator) beginLogin(c *call) error {
+	all := a.issuers.Load()
 	challenge := c.q.Get("challenge")
 	if hash, err := base64.RawURLEncoding.DecodeString(challenge); err != nil || len(hash) != sha256.Size {
 		return errBadRequest.because("challenge must be a SHA-256 in base64url; the page of this cluster and confman login make one")
@@ -145,8 +145,8 @@ func (c *call) sendOn(to string) error {
 }
 
 // endLogin takes the browser back from the issuer, and sends it to the page with a code.
-func (s *server) endLogin(c *call) error {
-	all := s.issuers.Load()
+func (a *authenticator) endLogin(c *call) error {
+	all := a.issuers.Load()
 	var v visit
 	if all.logins() == nil || all.open(c.q.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Until {
 		return errForbidden.because("this login did not begin here, or more than %v ago; begin again", visitTime)
@@ -158,21 +158,22 @@ func (s *server) endLogin(c *call) error {
 	if why := c.q.Get("error"); why != "" {
 		return errForbidden.quoting("%s refuses the login: %s", i.Name, clip(why+" "+c.q.Get("error_description"), 300))
 	}
-	if s.refused.beginsLogin(c.source()) {
+	// The login counts as failed until the issuer has confirmed it.
+	if a.limiter.add(c.source(), failedLogins, 1) > maxFailedLogins {
 		return c.tooMany("too many logins from this address have failed; sign in again in a minute")
 	}
-	if err := s.awaitNewest(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
+	if err := c.s.awaitNewest(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
 		return err
 	}
-	s.loadKeys()
-	keys := s.auth.Load()
+	a.loadKeys()
+	keys := a.ring.Load()
 	wanted := keys.claimsOf(i.Name)
-	seen := s.store.at().Revision // before the issuer is asked: who is removed meanwhile must sign in again
+	seen := a.store.at().Revision // before the issuer is asked: who is removed meanwhile must sign in again
 	said, err := all.learn(c.r.Context(), i, c.q.Get("code"), v, wanted)
 	if err != nil {
 		return err
 	}
-	s.refused.endsLogin(c.source())
+	a.limiter.add(c.source(), failedLogins, -1)
 
 	name := said.person(i.issuerConfig)
 	if name == "" && i.Actor != "" {
@@ -212,7 +213,7 @@ func (s *server) endLogin(c *call) error {
 }
 
 // redeemCode makes a key for somebody who has signed in.
-func (s *server) redeemCode(c *call) error {
+func (a *authenticator) redeemCode(c *call) error {
 	var sent struct {
 		Code     string `json:"code"`
 		Verifier string `json:"verifier"`
@@ -220,7 +221,7 @@ func (s *server) redeemCode(c *call) error {
 	if err := c.body(&sent); err != nil {
 		return err
 	}
-	all := s.issuers.Load()
+	all := a.issuers.Load()
 	challenge := sha256.Sum256([]byte(sent.Verifier))
 	code, isCode := strings.CutPrefix(strings.TrimSpace(sent.Code), loginCode)
 	code, _, _ = strings.Cut(code, "@")
@@ -236,7 +237,7 @@ func (s *server) redeemCode(c *call) error {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.q = url.Values{"comment": {"signed in with " + l.Issuer}}
 	}
-	if err := s.signIn(c, l, digest); err != nil {
+	if err := a.signIn(c, l, digest); err != nil {
 		return err
 	}
 	answer := struct {
@@ -261,9 +262,9 @@ type madeLogin struct {
 const newLoginTime = 10 * time.Second
 
 // findLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
-func (s *server) findLogin(r *http.Request, key string) (caller, error) {
+func (a *authenticator) findLogin(r *http.Request, key string) (caller, error) {
 	var l madeLogin
-	if s.issuers.Load().open(strings.TrimPrefix(key, loginKey), "key", &l) != nil {
+	if a.issuers.Load().open(strings.TrimPrefix(key, loginKey), "key", &l) != nil {
 		return caller{}, errLoginEnded
 	}
 	ends := time.Unix(l.Ends, 0)
@@ -273,17 +274,11 @@ func (s *server) findLogin(r *http.Request, key string) (caller, error) {
 	if time.Since(time.Unix(l.Made, 0)) > newLoginTime {
 		return caller{}, errLoginEnded
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), s.cfg.requestTimeout())
-	defer cancel()
-	rev, err := s.node.leaderRevision(ctx, confirmed)
-	if err != nil {
+	if err := catchUp(r.Context(), a.node, confirmed); err != nil {
 		return caller{}, err
 	}
-	if err := s.awaitRevision(ctx, rev); err != nil {
-		return caller{}, err
-	}
-	s.loadKeys()
-	who, err := s.auth.Load().identify(r)
+	a.loadKeys()
+	who, err := a.ring.Load().identify(r)
 	if err == errUnknownKey {
 		return who, errLoginEnded
 	}
@@ -291,31 +286,26 @@ func (s *server) findLogin(r *http.Request, key string) (caller, error) {
 }
 
 // signIn adds a login to the key of a person.
-func (s *server) signIn(c *call, l signedIn, digest string) error {
-	s.keysChange.Lock()
-	defer s.keysChange.Unlock()
-	if time.Now().After(c.deadline()) {
-		return errLate
-	}
-	if err := s.awaitNewest(c, settled); err != nil {
+func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
+	done, err := a.beginUpdate(c)
+	if err != nil {
 		return err
 	}
-	s.loadKeys()
-	defer s.loadKeys() // this node knows the key when it answers
+	defer done()
 
 	var said []claims
-	for _, k := range s.auth.Load().keys {
+	for _, k := range a.ring.Load().keys {
 		isNew := !slices.ContainsFunc(said, func(other claims) bool { return maps.Equal(other, k.Claims) })
 		if k.Issuer == l.Issuer && k.Person == nil && l.fits(k.Claims) && isNew {
 			said = append(said, k.Claims)
 		}
 	}
-	old, err := s.findKey(l.Name)
+	old, err := a.findKey(l.Name)
 	if err != nil {
 		return err
 	}
 	wasRemoved := false
-	err = s.store.view(func(v *view) (err error) {
+	err = a.store.view(func(v *view) (err error) {
 		wasRemoved, err = v.removedKeySince(l.Name, l.Seen)
 		return err
 	})
@@ -329,7 +319,7 @@ func (s *server) signIn(c *call, l signedIn, digest string) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.propose(c, &command{Op: "login", KeyName: l.Name, NewKey: next})
+	_, err = c.s.propose(c, &command{Op: "login", KeyName: l.Name, NewKey: next})
 	return err
 }
 
@@ -352,7 +342,7 @@ func (k *authKey) fits(issuer string, said statement) bool {
 }
 
 // callerAt returns who sends the key of a login, with the rights of the keys that fit as they are now. The error is errNothingFits if there are none.
-func (a *auth) callerAt(login *authKey) (caller, error) {
+func (a *keyRing) callerAt(login *authKey) (caller, error) {
 	who := login.caller
 	who.ctx = a.changes
 	who.rights = nil
@@ -369,7 +359,7 @@ func (a *auth) callerAt(login *authKey) (caller, error) {
 }
 
 // keysBehind returns the keys whose rights somebody has who has signed in.
-func (a *auth) keysBehind(login *authKey) (all []*authKey) {
+func (a *keyRing) keysBehind(login *authKey) (all []*authKey) {
 	for _, k := range a.keys {
 		if k.Issuer == login.Issuer && k.Person == nil && !k.expired() && login.Person.hasSaid(k.Claims) {
 			all = append(all, k)
@@ -385,7 +375,7 @@ var (
 
 // sendPage answers a problem to somebody who is on his way through the login, with a browser.
 func (c *call) sendPage(p *problem) {
-	home := html.EscapeString(c.s.issuers.Load().url)
+	home := html.EscapeString(c.s.auth.issuers.Load().url)
 	page := fmt.Sprintf(`<!doctype html>
 <html lang="en">
 <meta charset="utf-8">

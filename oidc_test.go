@@ -467,20 +467,20 @@ func TestLoginEnds(t *testing.T) {
 		now := time.Now()
 		srv.node.fresh.since.Store(&now)
 		okta := &tokenIssuer{issuerConfig: issuerConfig{Name: "okta", ClientId: "client"}}
-		srv.issuers.Store(&issuers{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
+		srv.auth.issuers.Store(&issuers{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
 
 		var ana *apiKey
 		signIn := func(lasts time.Duration) (key string) {
 			t.Helper()
 			l := signedIn{Issuer: "okta", Subject: "1", Name: "ana@acme.com", Ends: time.Now().Add(lasts).Unix()}
-			key = loginKey + srv.issuers.Load().sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
+			key = loginKey + srv.auth.issuers.Load().sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
 			next, err := l.next(ana, digestOf(key)[len(hashed):], []claims{devs.Claims}, time.Now())
 			if err != nil {
 				t.Fatal(err)
 			}
 			ana = next
 			w.apply(&command{Op: "login", KeyName: ana.Name, NewKey: ana})
-			srv.loadKeys()
+			srv.auth.loadKeys()
 			return key
 		}
 		short, long := signIn(time.Hour), signIn(2*time.Hour)
@@ -489,7 +489,7 @@ func TestLoginEnds(t *testing.T) {
 		}
 		first, second := wait(short), wait(long)
 		time.Sleep(time.Hour + time.Second)
-		srv.endExpired()
+		srv.auth.endExpired()
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if !first.over() || second.over() {
@@ -498,7 +498,7 @@ func TestLoginEnds(t *testing.T) {
 		if a := tell(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "sign in again") {
 			t.Errorf("a login that has ended: %v", a)
 		}
-		srv.loadKeys()
+		srv.auth.loadKeys()
 		if a := tell(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "this login ended at ") {
 			t.Errorf("a login that ended long ago: %v", a)
 		}

@@ -703,7 +703,7 @@ func errorsOf(rt *route, name string) []int {
 
 // letsAllKeysIn reports whether an operation refuses no key, so that only a token that no key fits, or a login, is answered 403.
 func letsAllKeysIn(name string) bool {
-	return slices.ContainsFunc((&server{}).routes(), func(rt route) bool {
+	return slices.ContainsFunc(nativeRoutes(), func(rt route) bool {
 		return strings.Replace(name, "HEAD ", "GET ", 1) == rt.method+" "+strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern) &&
 			(rt.role == public || rt.role == reader && (rt.scope == ownNamespaces || rt.scope == noNamespace))
 	})

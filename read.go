@@ -92,7 +92,7 @@ func (s *server) awaitForm(c *call, form readForm) (stateAge, error) {
 	if s.store.at().Revision < need {
 		ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
 		defer cancel()
-		if err := s.awaitRevision(ctx, need); err != nil {
+		if err := awaitRevision(ctx, s.store, need); err != nil {
 			return stateAge{}, err
 		}
 	}
@@ -143,13 +143,18 @@ func (c *call) minRevision() (uint64, error) {
 
 // awaitNewest waits until this node has applied all that is confirmed now, or with settle all that is settled.
 func (s *server) awaitNewest(c *call, settle bool) error {
-	ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
+	return catchUp(c.r.Context(), s.node, settle)
+}
+
+// catchUp is awaitNewest for callers that have no call.
+func catchUp(ctx context.Context, n *raftNode, settle bool) error {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.requestTimeout())
 	defer cancel()
-	rev, err := s.node.leaderRevision(ctx, settle)
+	rev, err := n.leaderRevision(ctx, settle)
 	if err != nil {
 		return err
 	}
-	return s.awaitRevision(ctx, rev)
+	return awaitRevision(ctx, n.store, rev)
 }
 
 // awaitSeen waits, for at most d, until this node has applied a revision that a client has seen, perhaps at another
@@ -167,18 +172,18 @@ func (s *server) awaitSeen(c *call, rev uint64, d time.Duration) error {
 	if rev > newest {
 		return errBeyond
 	}
-	return s.awaitRevision(ctx, rev)
+	return awaitRevision(ctx, s.store, rev)
 }
 
 // errBeyond says that a client has seen a revision that this cluster has not made.
 var errBeyond = errors.New("a revision to come")
 
 // awaitRevision waits until this node has applied a revision.
-func (s *server) awaitRevision(ctx context.Context, rev uint64) error {
-	if s.store.waitFor(ctx, rev) {
+func awaitRevision(ctx context.Context, st *store, rev uint64) error {
+	if st.waitFor(ctx, rev) {
 		return nil
 	}
-	return errBehind.because("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, s.store.at().Revision)
+	return errBehind.because("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, st.at().Revision)
 }
 
 // resolve returns the revision that a reference means. If the reference names a moment, the answer's Confman-At says

@@ -293,8 +293,11 @@ func makePrivateKey(name string) error {
 // ?seal: a client that cannot seal secrets itself sends them as they are, and the node that gets the request seals them before they go anywhere.
 // No log, no disk and no other node sees them. What goes on is the request that a client with sealed values would have sent.
 
-// seal makes secrets of the values in a request's body, for those who can open the secrets of the namespace.
+// seal implements ?seal: it encrypts the values in the request body to the namespace's recipients.
 func (s *server) seal(c *call) error {
+	if !c.q.Has("seal") {
+		return nil
+	}
 	sealBody := s.sealFile
 	if c.route.method == http.MethodPut {
 		sealBody = s.sealValue

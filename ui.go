@@ -12,8 +12,8 @@ import (
 	"github.com/swaggest/swgui/v5/static"
 )
 
-// console answers the console's page or one of its files.
-func (s *server) console(c *call) error {
+// serveConsole serves the console's page or one of its files.
+func serveConsole(c *call) error {
 	name := cmp.Or(c.r.PathValue("file"), "index.html")
 	b, err := consoleFiles.ReadFile("console/" + name)
 	switch {
@@ -42,7 +42,7 @@ const consoleIcon = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 20 20"
 const consolePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; " +
 	"form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-func (s *server) openapi(c *call) error {
+func serveOpenAPI(c *call) error {
 	return c.sendFile(swaggerPolicy, "application/json", openapiJSON)
 }
 
@@ -51,7 +51,7 @@ func (s *server) openapi(c *call) error {
 //go:embed openapi.json
 var openapiJSON []byte
 
-func (s *server) swagger(c *call) error {
+func serveSwagger(c *call) error {
 	return c.sendFile(swaggerPolicy, "text/html; charset=utf-8", []byte(swaggerPage))
 }
 
@@ -80,8 +80,8 @@ const swaggerScript = `SwaggerUIBundle({
 const swaggerPolicy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; " +
 	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// swaggerFile answers a file that the page loads. The package has the larger ones compressed.
-func (s *server) swaggerFile(c *call) error {
+// serveSwaggerFile serves a file that the page loads. The package has the larger ones compressed.
+func serveSwaggerFile(c *call) error {
 	name := c.r.PathValue("file")
 	if name == "page.js" {
 		return c.sendFile(swaggerPolicy, "text/javascript; charset=utf-8", []byte(swaggerScript))

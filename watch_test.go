@@ -491,7 +491,7 @@ func TestTrailOfKey(t *testing.T) {
 	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", ID: "of-a-key"}, set("c", "k", "6"))
 	s := newReader(w)
 	const readsAll, limited, everyName, other = "cm_test_all_Qm4xZs8vUc1eRt", "cm_test_limited_Qm4xZs8vUc1e", "cm_test_star_Qm4xZs8vUc1eRt", "cm_test_other_Qm4xZs8vUc1eRt"
-	s.setKeys(keysOf(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
+	s.auth.setKeys(keysOf(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
 		keyConfig{Key: everyName, Name: "Star", Role: "reader", Namespaces: []string{"*"}}, keyConfig{Key: other, Name: "Other", Role: "reader", Namespaces: []string{"d"}}))
 
 	for _, m := range []struct{ key, sees string }{
@@ -662,7 +662,7 @@ func TestStreamLimits(t *testing.T) {
 		s.cfg.Limits.MaxStreams, s.cfg.Limits.MaxStreamsPerKey = 3, 2
 		const otherKey = "cm_test_other_Qm4xZs8vUc1eRt"
 		keys := keysOf(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
-		s.setKeys(keys)
+		s.auth.setKeys(keys)
 		open := func(key string, wait bool) *listener {
 			path, headers := "/api/v1/audit/app?stale", []string{"X-API-Key", key, "Accept", "text/event-stream"}
 			if wait {
@@ -688,12 +688,12 @@ func TestStreamLimits(t *testing.T) {
 				t.Errorf("a read beside them: %v", a)
 			}
 			if round == 1 {
-				s.setKeys(keys[:1])
+				s.auth.setKeys(keys[:1])
 				synctest.Wait()
 				if !held[0].over() || held[0].cut || !held[1].over() || held[1].answer().status != http.StatusUnauthorized {
 					t.Errorf("the key is gone; its stream is %v and its wait %v", held[0].answer(), held[1].answer())
 				}
-				s.setKeys(keys)
+				s.auth.setKeys(keys)
 			}
 			for _, l := range held {
 				if l.over() != (round == 1 && l != held[2]) {
