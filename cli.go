@@ -1,12 +1,16 @@
-// The commands: what people, scripts and programs call, as in confman set web GREETING=hello. Each one is in the file with its name: confman ls in
-// cli_ls.go. They reach the nodes over HTTP alone, through ask in cli_ask.go, so whatever a command does, curl can do as well.
+// The command table, and what all commands share: argument parsing, prompts and terminal output.
+// Commands use only the HTTP API, so curl can do whatever they do.
 //
-// What the commands promise:
-//   - Standard output has the result and nothing else. What is worth knowing beside it is a line on standard error that begins with "confman: ".
-//   - Status 0 means that it is done, 1 that it is not, and 2 that something was typed wrongly. diff and run end as the programs diff and COMMAND.
-//   - A change is made once, as a whole or not at all. If its answer is lost, the command finds out by the audit trail, or says that it does not know.
-//   - What an argument does not name stays, and whoever can be asked sees what a larger change does before it is made.
-//   - A secret is sealed before it leaves this machine, and an API key goes to no other server than its own.
+// Every command guarantees that:
+//   - Standard output holds the result and nothing else. Notes go to standard error, prefixed with
+//     "confman: ".
+//   - The exit status is 0 for success, 1 for failure and 2 for a usage error. diff exits like
+//     diff(1), and run like its child.
+//   - A change is applied atomically and at most once. If the response is lost, the command looks
+//     the outcome up in the audit log, or reports that it is unknown.
+//   - Keys that no argument names are left alone, and an interactive user previews larger changes.
+//   - A secret is encrypted before it leaves this machine, and an API key is sent only to its own
+//     server.
 
 package main
 
@@ -19,6 +23,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"net/http"
 	"net/url"
 	"os"
@@ -35,189 +40,490 @@ import (
 	"golang.org/x/term"
 )
 
-// A verb is one command of the client.
-type verb struct {
-	args    string
-	example string // works when pasted beside a single node
-	run     func(c *cli, args []string) error
-	flags   func(c *cli, f *flag.FlagSet) // those of this command alone, or nil
+// A subcommand is one row of the command table.
+type subcommand struct {
+	name       string
+	aliases    []string
+	group      string // heading in "confman -h"
+	summary    string
+	usage      []string  // synopses, without "confman NAME"
+	examples   []example // the first is also shown after a usage error
+	args       arity
+	shared     sharedFlags
+	complete   completion
+	standalone bool // runs without looking up a server and an API key
+	new        func(*cli) action
 }
 
-var verbs map[string]verb
+// An example is a command line, without "confman", and what it does.
+type example struct{ line, effect string }
 
-func init() { // the commands' functions read the map
-	verbs = map[string]verb{
-		"set":        {"NS KEY=VALUE... [-f KEY=FILE] [-secret KEY] [-revert WHEN] [-wait TIME] [-m WHY]", `confman set web GREETING=hello -m "the first setting"`, (*cli).set, (*cli).setFlags},
-		"get":        {"NS[@WHEN][,NS...] [KEY] [-o FILE] [-where] [-show | -hide] [-own] [-plain] [-map] [-json]", "confman get web", (*cli).get, (*cli).getFlags},
-		"ls":         {"[PREFIX]", "confman ls", (*cli).list, nil},
-		"log":        {"[NS] [KEY] [-since WHEN] [-until WHEN] [-by NAME] [-json] [-f [-state FILE -- COMMAND]]", "confman log web -since -1d", (*cli).history, (*cli).logFlags},
-		"diff":       {"OLD NEW", "confman diff web@-10m web", (*cli).diff, nil},
-		"undo":       {"NS REVISION | NS@WHEN [KEY...] [-revert WHEN] [-wait TIME] [-m WHY] [-y]", "confman undo web 1", (*cli).undo, nil},
-		"apply":      {"FILE|DIR... [-n] [-delete] [-m WHY] [-y]", "confman apply -n web.env", (*cli).apply, (*cli).applyFlags},
-		"copy":       {"FROM[@WHEN] TO [KEY...] [-revert WHEN] [-wait TIME] [-m WHY] [-y]", "confman copy web web-copy -y", (*cli).copySettings, nil},
-		"edit":       {"NS [-m WHY]", "EDITOR=true confman edit web", (*cli).edit, nil},
-		"rm":         {"NS [KEY...] [-revert WHEN] [-wait TIME] [-m WHY] [-y]", `confman rm web GREETING -m "nobody reads it"`, (*cli).remove, nil},
-		"keep":       {"[REVISION]", "confman keep", (*cli).keep, nil},
-		"share":      {"[NS [NAME [age1...]]] [-y]", "confman share", (*cli).share, nil},
-		"unshare":    {"NS NAME [-y]", "confman unshare 'shop-*' ana", (*cli).unshare, nil},
-		"reseal":     {"NS [-m WHY] [-y]", "confman reseal web", (*cli).reseal, nil},
-		"run":        {"[-once | -splay TIME] [-kill TIME] [-signal NAME] NS[,NS...] -- COMMAND", `confman run web -- sh -c 'echo "$GREETING"; sleep 600'`, (*cli).run, (*cli).runFlags},
-		"programs":   {"NS", "confman programs web", (*cli).programs, nil},
-		"key":        {"[-for NS] [add | set NAME [-role ROLE] [-namespaces NS,...] [-reads NS,...] [-expires WHEN] [-from ISSUER CLAIM=VALUE...] | rotate NAME | rm NAME]", "confman key add ci -role reader -namespaces web", (*cli).keyVerb, (*cli).keyFlags},
-		"backup":     {"FILE [-stale]", "confman backup confman.backup", (*cli).backup, (*cli).backupFlags},
-		"init":       {"[ADDRESS... [-also NAME,... | -http]]", "confman init 10.0.1.10", (*cli).init, (*cli).initFlags},
-		"login":      {"[URL [-ca FILE] | LINK]", "confman login https://confman.example.com", (*cli).login, (*cli).loginFlags},
-		"logout":     {"[URL]", "confman logout", (*cli).logout, nil},
-		"completion": {"bash | zsh | fish", "confman completion bash", (*cli).completion, nil},
+// arity is the number of positional arguments that a command accepts.
+type arity struct{ min, max int }
+
+const many = math.MaxInt
+
+// An action holds the options of one command. Its methods are called in the order listed. Each
+// action embeds *cli, which has defaults for all methods except run.
+type action interface {
+	// register defines the command's own flags.
+	register(f *flag.FlagSet)
+	// parse sets the flags and returns the positional arguments.
+	parse(args []string) ([]string, error)
+	// check validates flags and arguments without contacting a server. It may normalize args in
+	// place. Any error is a usage error.
+	check(args []string) error
+	run(args []string) error
+}
+
+const (
+	groupRead    = "Read settings"
+	groupChange  = "Change settings"
+	groupRun     = "Run applications"
+	groupSecrets = "Share secrets"
+	groupAdmin   = "Set up and administer"
+)
+
+// commands lists every command, in the order of "confman -h". To add one, add a row here and a type
+// that embeds *cli and has a run method.
+var commands = []subcommand{
+	{
+		name:    "get",
+		group:   groupRead,
+		summary: "Print the settings of a namespace, or one value",
+		usage:   []string{"NAMESPACE[@TIME][,NAMESPACE...] [KEY] [flags]"},
+		examples: []example{
+			{"get web", "print every setting as NAME=VALUE"},
+			{"get web GREETING", "print one value"},
+			{"get common,web", "merge two namespaces; the last one wins"},
+			{"get web@yesterday", "print the settings as of yesterday, 00:00"},
+			{"get web -o web.env", "replace web.env atomically"},
+		},
+		args:     arity{1, 2},
+		complete: completion{namespaces: 1, keys: true},
+		new:      func(c *cli) action { return &getCmd{cli: c} },
+	},
+	{
+		name:    "ls",
+		aliases: []string{"list"},
+		group:   groupRead,
+		summary: "List namespaces",
+		usage:   []string{"[PREFIX]"},
+		examples: []example{
+			{"ls", "list every namespace that you may read"},
+			{"ls shop", "list those that start with shop"},
+		},
+		args: arity{0, 1},
+		new:  func(c *cli) action { return &lsCmd{cli: c} },
+	},
+	{
+		name:    "log",
+		group:   groupRead,
+		summary: "Show who changed what, when and why",
+		usage:   []string{"[NAMESPACE [KEY]] [flags]", "[NAMESPACE [KEY]] -f -state FILE -- COMMAND [ARG...]"},
+		examples: []example{
+			{"log web -since -1d", "show the last 24 hours, newest first"},
+			{"log web GREETING", "show the history of one key"},
+			{"log -f", "follow changes in all namespaces"},
+			{"log -f -state pos -- ./notify", "pipe each change to ./notify, at least once"},
+		},
+		args:     arity{0, 2},
+		complete: completion{namespaces: 1, keys: true},
+		new:      func(c *cli) action { return &logCmd{cli: c} },
+	},
+	{
+		name:    "diff",
+		group:   groupRead,
+		summary: "Compare two namespaces or revisions. Exits with 1 if they differ",
+		usage:   []string{"OLD[@TIME] NEW[@TIME]"},
+		examples: []example{
+			{"diff web@-10m web", "show what changed in the last ten minutes"},
+			{"diff staging prod", "compare two namespaces"},
+		},
+		args:     arity{2, 2},
+		complete: completion{namespaces: 2},
+		new:      func(c *cli) action { return &diffCmd{cli: c} },
+	},
+	{
+		name:    "set",
+		group:   groupChange,
+		summary: "Create or update settings in one revision",
+		usage:   []string{"NAMESPACE KEY=VALUE... [flags]", "NAMESPACE -secret KEY... [flags]", "NAMESPACE [flags] <FILE"},
+		examples: []example{
+			{"set web GREETING=hello", "set a key, creating the namespace if needed"},
+			{"set web -secret DB_PASSWORD", "prompt for a value and encrypt it"},
+			{"set web <web.env", "import a .env or JSON file"},
+			{"set web LEVEL=debug -revert 30m", "revert automatically after 30 minutes"},
+		},
+		args:     arity{1, many},
+		shared:   commentFlag | rolloutFlags,
+		complete: completion{namespaces: 1, keys: true, assigns: true},
+		new:      func(c *cli) action { return &setCmd{cli: c} },
+	},
+	{
+		name:     "edit",
+		group:    groupChange,
+		summary:  "Edit a namespace in $VISUAL or $EDITOR",
+		usage:    []string{"NAMESPACE [flags]"},
+		examples: []example{{"edit web", "edit web; saving fails if it changed meanwhile"}},
+		args:     arity{1, 1},
+		shared:   yesFlag | commentFlag,
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &editCmd{cli: c} },
+	},
+	{
+		name:    "rm",
+		aliases: []string{"delete", "unset"},
+		group:   groupChange,
+		summary: "Delete settings, or a whole namespace",
+		usage:   []string{"NAMESPACE [KEY...] [flags]"},
+		examples: []example{
+			{"rm web GREETING", "delete one key"},
+			{"rm web", "delete the namespace, after confirmation"},
+		},
+		args:     arity{1, many},
+		shared:   yesFlag | commentFlag | rolloutFlags,
+		complete: completion{namespaces: 1, keys: true},
+		new:      func(c *cli) action { return &rmCmd{cli: c} },
+	},
+	{
+		name:    "copy",
+		aliases: []string{"cp"},
+		group:   groupChange,
+		summary: "Copy settings to another namespace. Deletes nothing",
+		usage:   []string{"FROM[@TIME] TO [KEY...] [flags]"},
+		examples: []example{
+			{"copy web web-copy", "preview and copy every setting"},
+			{"copy staging prod DB_POOL", "promote one key"},
+		},
+		args:     arity{2, many},
+		shared:   yesFlag | commentFlag | rolloutFlags,
+		complete: completion{namespaces: 2, keys: true},
+		new:      func(c *cli) action { return &copyCmd{cli: c} },
+	},
+	{
+		name:    "apply",
+		group:   groupChange,
+		summary: "Make namespaces match files named NAMESPACE.env (GitOps)",
+		usage:   []string{"FILE|DIR... [flags]"},
+		examples: []example{
+			{"apply -n web.env", "show what would change in web"},
+			{"apply -y settings", "apply every .env file in a directory"},
+		},
+		args:   arity{1, many},
+		shared: yesFlag | commentFlag,
+		new:    func(c *cli) action { return &applyCmd{cli: c} },
+	},
+	{
+		name:    "undo",
+		group:   groupChange,
+		summary: "Roll back one change, or restore an earlier state",
+		usage:   []string{"NAMESPACE REVISION [flags]", "NAMESPACE@TIME [KEY...] [flags]"},
+		examples: []example{
+			{"undo web 1", "roll back revision 1, except keys modified since"},
+			{"undo web@-10m", "restore web to its state ten minutes ago"},
+			{"undo web@32 DB_POOL", "restore one key to its value at revision 32"},
+		},
+		args:     arity{1, many},
+		shared:   yesFlag | commentFlag | rolloutFlags,
+		complete: completion{namespaces: 1, keys: true},
+		new:      func(c *cli) action { return &undoCmd{cli: c} },
+	},
+	{
+		name:    "keep",
+		group:   groupChange,
+		summary: "List the reverts scheduled with -revert, or cancel one",
+		usage:   []string{"[REVISION]"},
+		examples: []example{
+			{"keep", "list scheduled reverts"},
+			{"keep 41", "make revision 41 permanent"},
+		},
+		args: arity{0, 1},
+		new:  func(c *cli) action { return &keepCmd{cli: c} },
+	},
+	{
+		name:    "run",
+		group:   groupRun,
+		summary: "Run a command with settings as environment variables",
+		usage:   []string{"[flags] NAMESPACE[,NAMESPACE...] -- COMMAND [ARG...]"},
+		examples: []example{
+			{"run web -- printenv GREETING", "show what an application receives"},
+			{"run common,web -- ./server", "run a service; restart it when settings change"},
+			{"run -once web -- ./migrate", "run a job and ignore changes"},
+		},
+		args:     arity{2, many},
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &runCmd{cli: c} },
+	},
+	{
+		name:     "programs",
+		group:    groupRun,
+		summary:  "List the applications that run with a namespace",
+		usage:    []string{"NAMESPACE"},
+		examples: []example{{"programs web", "show each application's revision and state"}},
+		args:     arity{1, 1},
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &programsCmd{cli: c} },
+	},
+	{
+		name:    "share",
+		group:   groupSecrets,
+		summary: "Let someone decrypt secrets, or list who can",
+		usage:   []string{"[NAMESPACE]", "NAMESPACE NAME [PUBLIC-KEY...] [flags]"},
+		examples: []example{
+			{"share", "list the recipients of every namespace"},
+			{"share shop ana age1...", `add ana, who ran "confman -keygen age"`},
+			{"share 'shop-*' ana", "add a known recipient to several namespaces"},
+		},
+		args:     arity{0, many},
+		shared:   yesFlag | commentFlag,
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &shareCmd{cli: c} },
+	},
+	{
+		name:     "unshare",
+		group:    groupSecrets,
+		summary:  "Remove a recipient and re-encrypt the secrets",
+		usage:    []string{"NAMESPACE NAME [flags]"},
+		examples: []example{{"unshare 'shop-*' ana", "remove ana, who can still decrypt old revisions"}},
+		args:     arity{2, 2},
+		shared:   yesFlag | commentFlag,
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &unshareCmd{cli: c} },
+	},
+	{
+		name:     "reseal",
+		group:    groupSecrets,
+		summary:  "Re-encrypt secrets for the current recipients",
+		usage:    []string{"NAMESPACE [flags]"},
+		examples: []example{{"reseal web", "re-encrypt after editing AGE_RECIPIENTS"}},
+		args:     arity{1, 1},
+		shared:   yesFlag | commentFlag,
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &resealCmd{cli: c} },
+	},
+	{
+		name:    "init",
+		group:   groupAdmin,
+		summary: "Generate a server's configuration, certificate and first API key",
+		usage:   []string{"[ADDRESS... [flags]]"},
+		examples: []example{
+			{"init 10.0.1.10", "set up one server; run again to renew the certificate"},
+			{"init db1 db2 db3", "set up a three-node cluster"},
+			{"init", "list the addresses of this machine"},
+		},
+		args:       arity{0, many},
+		standalone: true,
+		new:        func(c *cli) action { return &initCmd{cli: c} },
+	},
+	{
+		name:    "login",
+		group:   groupAdmin,
+		summary: "Sign in to a server, or list your logins",
+		usage:   []string{"[URL [flags] | LINK]"},
+		examples: []example{
+			{"login https://confman.example.com", "sign in with an API key or SSO"},
+			{"login", "show which server is in use"},
+		},
+		args:       arity{0, many},
+		standalone: true,
+		new:        func(c *cli) action { return &loginCmd{cli: c} },
+	},
+	{
+		name:       "logout",
+		group:      groupAdmin,
+		summary:    "Remove a saved login from this machine",
+		usage:      []string{"[URL]"},
+		examples:   []example{{"logout", "forget the latest login; its API key stays valid"}},
+		args:       arity{0, 1},
+		standalone: true,
+		new:        func(c *cli) action { return &logoutCmd{cli: c} },
+	},
+	{
+		name:    "key",
+		group:   groupAdmin,
+		summary: "List, create, change, rotate and delete API keys",
+		usage:   []string{"[-for NAMESPACE]", "add|set NAME [flags] [-from ISSUER CLAIM=VALUE...]", "rotate|rm NAME"},
+		examples: []example{
+			{"key add ci -namespaces web", "create an API key that can only read web"},
+			{"key set ci -expires 90d", "change its expiry and nothing else"},
+			{"key rotate ci", "replace it; the old one works for another hour"},
+			{"key -for web", "list who has access to web"},
+		},
+		args:     arity{0, many},
+		complete: completion{words: keyActions},
+		new:      func(c *cli) action { return &keyCmd{cli: c} },
+	},
+	{
+		name:     "backup",
+		group:    groupAdmin,
+		summary:  "Download and verify a backup",
+		usage:    []string{"FILE [flags]"},
+		examples: []example{{"backup confman.backup", `write a file for "confman -restore"`}},
+		args:     arity{1, 1},
+		new:      func(c *cli) action { return &backupCmd{cli: c} },
+	},
+	{
+		name:       "completion",
+		group:      groupAdmin,
+		summary:    "Print a shell completion script",
+		usage:      []string{"bash|zsh|fish"},
+		examples:   []example{{"completion bash", "print the script for ~/.bashrc to source"}},
+		args:       arity{1, many},
+		complete:   completion{words: []string{"bash", "fish", "zsh"}},
+		standalone: true,
+		new:        func(c *cli) action { return &completionCmd{cli: c} },
+	},
+}
+
+// findCommand returns the command with a name or alias, or nil.
+func findCommand(name string) *subcommand {
+	for i, cmd := range commands {
+		if cmd.name == name || slices.Contains(cmd.aliases, name) {
+			return &commands[i]
+		}
 	}
+	return nil
 }
 
-// otherNames are what people call the commands, too.
-var otherNames = map[string]string{"list": "ls", "delete": "rm", "unset": "rm", "cp": "copy"}
-
-// callVerb runs a verb of the client.
-func callVerb(args []string) error {
-	hideMemory() // secrets are opened in it
-	c, words, err := understand(args, time.Now())
+// runCommand runs the named command.
+func runCommand(name string, args []string) error {
+	hideMemory() // it will hold decrypted secrets
+	cmd := findCommand(name)
+	if cmd == nil {
+		return unknownCommand(name)
+	}
+	c, act := cmd.instantiate()
+	args, err := cmd.parseArgs(act, args)
 	if errors.Is(err, flag.ErrHelp) {
-		c.help()
+		cmd.printHelp(c.flags)
 		return nil
 	}
 	if err != nil {
-		return err
-	}
-	if c.isCommentCut {
-		fmt.Fprintf(safeStderr, "confman: the -m comment is truncated to %d characters\n", maxComment)
-	}
-	findsServer := !slices.Contains([]string{"init", "login", "logout", "completion"}, c.verb) // these say themselves which server they mean
-	if findsServer {
-		if err := c.find(); err != nil {
-			return c.advise(err, words)
-		}
-	}
-	return c.advise(verbs[c.verb].run(c, words), words)
-}
-
-// understand reads a command line. The error is a mistake that no server needs to see.
-func understand(args []string, now time.Time) (c *cli, words []string, err error) {
-	verb := cmp.Or(otherNames[args[0]], args[0])
-	if _, ok := verbs[verb]; !ok {
-		return nil, nil, mistaken("there is no command %q; %s", clip(verb, 100), cmp.Or(meantBy(verb, args[1:]), "confman -h lists them"))
-	}
-	c = newCLI(verb)
-	words, err = c.parse(args[1:])
-	if errors.Is(err, flag.ErrHelp) {
-		return c, nil, err
-	}
-	if err != nil {
-		return c, nil, c.flagMistake(err, args[1:])
-	}
-	if err := c.misread(words); err != nil {
-		return c, nil, err
-	}
-	if err := c.checkIgnoredFlags(words); err != nil {
-		return c, nil, err
+		warnf("%v", err)
+		fmt.Fprintf(safeStderr, "%sExample: confman %s\n", cmd.synopsis(), cmd.examples[0].line)
+		return exitStatus(2)
 	}
 
-	references := map[string]int{"get": 1, "diff": 2, "undo": 1, "copy": 1, "run": 1}[c.verb] // these come first
-	for i := range min(references, len(words)) {
-		if words[i], err = withTimes(words[i], now); err != nil {
-			return c, nil, err
-		}
+	if utf8.RuneCountInString(strings.Join(strings.Fields(c.comment), " ")) > maxComment {
+		warnf("the -m comment is truncated to %d characters", maxComment)
 	}
-	c.isCommentCut = utf8.RuneCountInString(strings.Join(strings.Fields(c.comment), " ")) > maxComment
 	c.comment = shortComment(c.comment)
-	return c, words, c.readDays(now)
+	if !cmd.standalone {
+		if err := c.find(); err != nil {
+			return c.explain(err)
+		}
+	}
+	return c.explain(act.run(args))
 }
 
-// A cli is the command line. What the API cannot do, it does not do either.
+// instantiate returns a new action for the command, with all its flags defined.
+func (cmd *subcommand) instantiate() (*cli, action) {
+	c := &cli{flags: flag.NewFlagSet(cmd.name, flag.ContinueOnError)}
+	c.flags.SetOutput(io.Discard)
+	c.registerShared(cmd.shared)
+	act := cmd.new(c)
+	act.register(c.flags)
+	return c, act
+}
+
+// parseArgs parses and validates a command line, and returns its positional arguments.
+func (cmd *subcommand) parseArgs(act action, args []string) ([]string, error) {
+	args, err := act.parse(args)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(args) < cmd.args.min:
+		return nil, errTooFewArgs
+	case len(args) > cmd.args.max:
+		return nil, errTooManyArgs
+	case len(args) > 0 && args[0] == "":
+		return nil, errors.New("the first argument is empty; is a variable not set?")
+	}
+	return args, act.check(args)
+}
+
+var (
+	errTooFewArgs  = errors.New("not enough arguments")
+	errTooManyArgs = errors.New("too many arguments")
+)
+
+// A cli is the state that all commands share.
 type cli struct {
 	remote
-	verb  string
 	flags *flag.FlagSet
 
-	isCommentCut bool // -m was longer than maxComment
-
-	yes    bool          // nobody is asked
-	json   bool          // get and log print JSON
-	revert string        // after this time a change takes itself back
-	wait   time.Duration // how long to wait until programs have taken a change
-	setOptions
-	getOptions
-	logOptions
-	applyOptions
-	keyOptions
-	initOptions
-	loginOptions
-	takesStale bool   // of backup
-	signal     string // of run
-	options    runOptions
+	yes           bool          // skip confirmation prompts
+	revert        string        // delay after which the server reverts a change
+	wait          time.Duration // how long to wait for applications to pick up a change
+	exitsLikeDiff bool          // status 1 means "different", so failures exit with 2
 }
 
-// newCLI returns the command line of a verb, with the verb's flags.
-func newCLI(verb string) *cli {
-	f := flag.NewFlagSet(verb, flag.ContinueOnError)
-	f.SetOutput(io.Discard)
-	c := &cli{verb: verb, flags: f}
-	if flags := verbs[verb].flags; flags != nil {
-		flags(c, f)
+func (c *cli) register(*flag.FlagSet) {}
+
+func (c *cli) parse(args []string) ([]string, error) { return c.parseFlags(args, many) }
+
+func (c *cli) check([]string) error { return nil }
+
+// sharedFlags selects flags that several commands have in common.
+type sharedFlags int
+
+const (
+	yesFlag      sharedFlags = 1 << iota // -y
+	commentFlag                          // -m and -message
+	rolloutFlags                         // -revert and -wait
+)
+
+func (c *cli) registerShared(shared sharedFlags) {
+	f := c.flags
+	if shared&yesFlag != 0 {
+		f.BoolVar(&c.yes, "y", false, "do not ask for confirmation")
 	}
-	if slices.Contains([]string{"undo", "copy", "rm", "edit", "apply", "share", "unshare", "reseal"}, verb) {
-		f.BoolVar(&c.yes, "y", false, "do not ask")
+	if shared&commentFlag != 0 {
+		f.StringVar(&c.comment, "m", "", "record this `reason` in the audit log")
+		f.StringVar(&c.comment, "message", "", "same as -m `reason`")
 	}
-	if slices.Contains([]string{"set", "undo", "copy", "rm"}, verb) {
-		f.Func("revert", "take the change back by itself after a time such as 30m, or at a moment such as 'monday 8:00'", func(text string) (err error) {
+	if shared&rolloutFlags != 0 {
+		f.Func("revert", "revert automatically at this `time`, such as 30m or 'monday 8:00'", func(text string) (err error) {
 			c.revert, err = spanUntil(text, time.Now())
 			return err
 		})
-		f.Func("wait", "wait for so long, such as 1m, until the programs have taken the change; with -revert a change is taken back at once that a program fails with", func(text string) (err error) {
+		f.Func("wait", "wait up to this `duration` for applications to pick up the change;\nwith -revert, roll back immediately if one fails", func(text string) (err error) {
 			c.wait, err = parseDuration(text)
 			if err != nil || c.wait <= 0 {
-				return errors.New("write a time such as 1m")
+				return errors.New("expected a positive duration such as 1m")
 			}
 			return nil
 		})
 	}
-	if slices.Contains([]string{"set", "undo", "copy", "edit", "apply", "rm", "reseal", "share", "unshare"}, verb) {
-		f.StringVar(&c.comment, "m", "", "why, for the audit trail")
-		f.StringVar(&c.comment, "message", "", "the same as -m")
-	}
-	return c
 }
 
-// parse reads the flags, which may stand anywhere, and returns the other words.
-func (c *cli) parse(args []string) (words []string, err error) {
-	if c.verb == "run" && len(args) > 0 && args[0] == "--" {
-		return nil, mistaken("the namespace is missing, which stands before --: confman run NS %s", quoteAll(args))
-	}
-	if at := slices.Index(args, "--"); c.verb == "log" && at >= 0 {
-		words, err := c.parse(args[:at])
-		c.command = args[at+1:]
-		if err != nil || c.stateFile != "" {
-			return words, err
-		}
-		return append(words, c.command...), nil
-	}
-	for len(args) > 0 {
+// parseFlags parses flags, which may appear anywhere, and returns the positional arguments. If limit
+// is not many, everything after that number of positional arguments belongs to another command line
+// and is returned untouched, and "--" is only a separator.
+func (c *cli) parseFlags(args []string, limit int) ([]string, error) {
+	var positional []string
+	for len(args) > 0 && len(positional) < limit {
 		if err := c.flags.Parse(args); err != nil {
-			return nil, err
+			return nil, explainFlagError(c.flags, err)
 		}
-		// For run, "--" introduces the command, which is handled below.
-		if c.verb != "run" && c.hasTerminator(args[:len(args)-c.flags.NArg()]) {
-			return append(words, c.flags.Args()...), nil
+		rest := c.flags.Args()
+		n := min(1, len(rest))
+		if limit == many && c.hasTerminator(args[:len(args)-len(rest)]) {
+			n = len(rest)
 		}
-		args = c.flags.Args()
-		if len(args) > 0 {
-			words = append(words, args[0])
-			args = args[1:]
-		}
-		// The flags of a command that is run or completed are not ours.
-		if c.verb == "run" && len(words) == 2 || c.verb == "completion" && len(words) == 1 {
-			return append(words, args...), nil
+		positional, args = append(positional, rest[:n]...), rest[n:]
+	}
+	for _, arg := range positional {
+		// Word processors and chat clients replace "-" and "--" with these dashes.
+		if name := strings.TrimLeft(arg, longDashes); name != arg && c.flags.Lookup(name) != nil {
+			return nil, fmt.Errorf("%s starts with a typographic dash; type -%s", arg, name)
 		}
 	}
-	return words, nil
+	return append(positional, args...), nil
 }
+
+const longDashes = "–—"
 
 // hasTerminator reports whether the parsed flags contain a "--" that is not the value of a flag.
 func (c *cli) hasTerminator(parsed []string) bool {
@@ -236,28 +542,65 @@ func (c *cli) hasTerminator(parsed []string) bool {
 	return false
 }
 
-// checkIgnoredFlags rejects a flag that the command defines but would ignore in this form.
-func (c *cli) checkIgnoredFlags(words []string) (err error) {
-	c.flags.Visit(func(f *flag.Flag) {
-		var where string
-		switch {
-		case c.verb == "key" && len(words) > 0 && words[0] == "rm":
-			where = `on "key rm", which deletes the API key; use "confman key set" to change it`
-		case c.verb == "key" && len(words) == 0 && f.Name != "for":
-			where = `when listing API keys; use it with "key add" or "key set"`
-		case (c.verb == "login" || c.verb == "init") && len(words) == 0:
-			where = "without an address"
-		case c.verb == "init" && c.noTLS && f.Name == "also":
-			where = "with -http, which creates no certificate"
-		case c.verb == "share" && len(words) < 2 && f.Name != "y":
-			where = "when listing recipients"
-		case c.verb == "get" && c.json && (f.Name == "own" || f.Name == "plain"):
-			where = "with -json"
-		default:
-			return
+// rejectFlags returns an error if any of the named flags was given. when describes the form of the
+// command that would ignore it.
+func (c *cli) rejectFlags(when string, names ...string) error {
+	for _, name := range names {
+		if c.hasFlag(name) {
+			return fmt.Errorf("-%s has no effect %s", name, when)
 		}
-		err = mistaken("-%s has no effect %s", f.Name, where)
-	})
+	}
+	return nil
+}
+
+// hasFlag reports whether a flag was given on the command line.
+func (c *cli) hasFlag(name string) (found bool) {
+	c.flags.Visit(func(f *flag.Flag) { found = found || f.Name == name })
+	return found
+}
+
+// rejectKeyPath rejects an argument such as web/PORT, which joins a namespace and a key.
+func rejectKeyPath(arg string) error {
+	i := strings.IndexAny(arg, "/:")
+	if i > 0 && validNamespace(arg[:i]) && !strings.ContainsAny(arg, "=,") {
+		return fmt.Errorf("%q is not a namespace; pass the key as a separate argument", clip(arg, 100))
+	}
+	return nil
+}
+
+// rejectList rejects a comma-separated list of namespaces.
+func rejectList(arg string) error {
+	if strings.Contains(arg, ",") {
+		return errors.New("this command takes one namespace at a time")
+	}
+	return nil
+}
+
+// rejectPast rejects NAMESPACE@TIME as the target of a write.
+func rejectPast(arg string) error {
+	if strings.Contains(arg, "@") && !strings.Contains(arg, "=") {
+		return fmt.Errorf(`%s is read-only; run "confman undo %[1]s" to restore it`, arg)
+	}
+	return nil
+}
+
+// explain adds to a command's error which server and API key were used, if that could be the cause.
+func (c *cli) explain(err error) error {
+	if _, isStatus := errors.AsType[exitStatus](err); err == nil || isStatus {
+		return err
+	}
+	unauthorized := hasStatus(err, http.StatusUnauthorized)
+	if unauthorized && c.keyFrom != "" {
+		err = fmt.Errorf("%w; it comes from %s", err, c.keyFrom)
+	}
+	implicitServer := os.Getenv("CONFMAN_URL") == "" && c.which != ""
+	maybeWrongServer := errors.Is(err, errUnreached) || c.isUnsure && (unauthorized || isMissing(err))
+	if implicitServer && maybeWrongServer {
+		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.which)
+	}
+	if c.exitsLikeDiff {
+		return mistaken("%v", err)
+	}
 	return err
 }
 
@@ -268,19 +611,6 @@ func shortComment(s string) string {
 		s = string(runes[:maxComment-1]) + "…"
 	}
 	return s
-}
-
-// help explains a verb.
-func (c *cli) help() {
-	v := verbs[c.verb]
-	fmt.Printf("confman %s %s\n\nFor example:\n\n  %s\n\n", c.verb, v.args, v.example)
-	c.flags.SetOutput(os.Stdout)
-	c.flags.PrintDefaults()
-}
-
-// wrong is the error for arguments that do not fit.
-func (c *cli) wrong() error {
-	return mistaken("usage: confman %s %s; for example: %s", c.verb, verbs[c.verb].args, verbs[c.verb].example)
 }
 
 // A keySet is the keys of a namespace, and their names as variables.
@@ -372,6 +702,11 @@ func (w safeWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// warnf prints a note or an error to standard error.
+func warnf(format string, args ...any) {
+	fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...)
+}
+
 // askSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
 func askSecret(prompt string) (string, error) {
 	if !terminal(os.Stdin) {
@@ -416,6 +751,15 @@ func confirm(question string) error {
 		return errors.New("nothing was changed")
 	}
 	return nil
+}
+
+// quoteAll joins words into a command line for a shell.
+func quoteAll(words []string) string {
+	var quoted []string
+	for _, word := range words {
+		quoted = append(quoted, quote(word))
+	}
+	return clip(strings.Join(quoted, " "), 200)
 }
 
 func printLine(out *os.File, b jsontext.Value) error {

@@ -20,15 +20,29 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// applyOptions are the flags of confman apply.
-type applyOptions struct {
-	compares bool // nothing is changed
-	deletes  bool // also a large part of a namespace, without a question
+// applyCmd is "confman apply".
+type applyCmd struct {
+	*cli
+	compares bool // dry run
+	deletes  bool // allow deletions that look like a truncated file
 }
 
-func (c *cli) applyFlags(f *flag.FlagSet) {
-	f.BoolVar(&c.compares, "n", false, "change nothing, and end with status 1 if something differs")
-	f.BoolVar(&c.deletes, "delete", false, "with -y: delete what the files leave out, even if it is half of a namespace")
+func (c *applyCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.compares, "n", false, "dry run: change nothing, and exit with 1 if anything differs")
+	f.BoolVar(&c.deletes, "delete", false, "with -y, delete omitted keys even if a file looks truncated")
+}
+
+func (c *applyCmd) check(args []string) error {
+	c.exitsLikeDiff = c.compares
+	for _, name := range args {
+		if name == "-" {
+			return errors.New("cannot apply standard input, because the file name selects the namespace")
+		}
+		if !fileExists(name) {
+			return fmt.Errorf(`%s: no such file; create one with "confman get NAMESPACE -hide -o FILE"`, name)
+		}
+	}
+	return nil
 }
 
 // A namespaceFile is what a file says that a namespace holds.
@@ -40,11 +54,8 @@ type namespaceFile struct {
 	hasEnd   bool     // of its last line, which a file that was cut off hardly has
 }
 
-// apply makes namespaces what files say.
-func (c *cli) apply(args []string) error {
-	if len(args) == 0 {
-		return c.wrong()
-	}
+// run makes namespaces what files say.
+func (c *applyCmd) run(args []string) error {
 	files, err := readNamespaceFiles(args)
 	if err != nil {
 		return err
@@ -126,7 +137,7 @@ func (c *cli) apply(args []string) error {
 }
 
 // applyAll asks, and then changes one namespace after the other.
-func (c *cli) applyAll(todo []comparison) error {
+func (c *applyCmd) applyAll(todo []comparison) error {
 	var names []string
 	var faults []error
 	for _, d := range todo {
@@ -159,7 +170,7 @@ func (c *cli) applyAll(todo []comparison) error {
 }
 
 // applyTo changes a namespace, if nobody has changed it since it was compared.
-func (c *cli) applyTo(d comparison) error {
+func (c *applyCmd) applyTo(d comparison) error {
 	method, q, body, err := d.request()
 	if err != nil {
 		return err
@@ -499,7 +510,7 @@ func (d comparison) request() (method string, q url.Values, body []byte, err err
 // the servers have, and in their place those of the files.
 
 // checkRules returns which changes break a rule, as far as the rules may be read.
-func (c *cli) checkRules(todo []comparison) error {
+func (c *applyCmd) checkRules(todo []comparison) error {
 	holding := map[string]map[string]string{} // the settings of the namespaces that hold rules
 	err := each(&c.remote, "/api/v1/search", url.Values{"find": {rulesKey}, "limit": {"1000"}}, func(e entry) error {
 		if e.Key != rulesKey {

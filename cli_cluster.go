@@ -12,15 +12,25 @@ import (
 	"path/filepath"
 )
 
-func (c *cli) backupFlags(f *flag.FlagSet) {
-	f.BoolVar(&c.takesStale, "stale", false, "take what one node has, also if most others are lost and it may lack the newest changes")
+// backupCmd is "confman backup".
+type backupCmd struct {
+	*cli
+	takesStale bool
 }
 
-// backup writes a backup, checks it, and only then replaces the file.
-func (c *cli) backup(args []string) error {
-	if len(args) != 1 || args[0] == "-" {
-		return c.wrong()
+func (c *backupCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.takesStale, "stale", false, "back up one node without a quorum; recent changes may be missing")
+}
+
+func (c *backupCmd) check(args []string) error {
+	if args[0] == "-" {
+		return errors.New("cannot write a backup to standard output")
 	}
+	return nil
+}
+
+// run writes a backup, checks it, and only then replaces the file.
+func (c *backupCmd) run(args []string) error {
 	name := args[0]
 	if info, err := os.Stat(name); err == nil {
 		if !info.Mode().IsRegular() { // a device would be replaced

@@ -3,9 +3,9 @@
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
-	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -81,21 +81,39 @@ complete -c confman -f -a '(__fish_confman)'
 `,
 }
 
-// completion prints what a shell takes to complete the words of confman.
-func (c *cli) completion(args []string) error {
-	if len(args) > 0 && args[0] == "words" {
+// A completion describes a command's positional arguments to the shell. The zero value offers files.
+type completion struct {
+	words      []string // fixed choices
+	namespaces int      // number of leading arguments that are namespaces
+	keys       bool     // the remaining arguments are keys of the first namespace
+	assigns    bool     // those keys are followed by "="
+}
+
+// completionCmd is "confman completion".
+type completionCmd struct{ *cli }
+
+// parse leaves alone the flags of the command line that is being completed.
+func (c *completionCmd) parse(args []string) ([]string, error) { return c.parseFlags(args, 1) }
+
+func (c *completionCmd) check(args []string) error {
+	if args[0] != "words" && (len(args) > 1 || completions[args[0]] == "") {
+		return errors.New("expected bash, zsh or fish")
+	}
+	return nil
+}
+
+// run prints what a shell takes to complete the words of confman.
+func (c *completionCmd) run(args []string) error {
+	if args[0] == "words" {
 		c.printWords(args[1:])
 		return nil
-	}
-	if len(args) != 1 || completions[args[0]] == "" {
-		return c.wrong()
 	}
 	_, err := fmt.Print(completions[args[0]])
 	return err
 }
 
 // printWords prints what the last one of some words can become. It never says what went wrong, because that would stand in the line that somebody types.
-func (c *cli) printWords(words []string) {
+func (c *completionCmd) printWords(words []string) {
 	if len(words) == 0 {
 		return
 	}
@@ -113,39 +131,37 @@ func (c *cli) printWords(words []string) {
 	}
 }
 
-// wordsAfter returns the words that can follow others. last is what is there of the next one.
-func (c *cli) wordsAfter(before []string, last string) (found []string) {
+// wordsAfter returns the candidates for the partial word last, which follows before.
+func (c *completionCmd) wordsAfter(before []string, last string) (found []string) {
 	if len(before) == 0 {
-		return slices.Sorted(maps.Keys(verbs))
+		for _, cmd := range commands {
+			found = append(found, cmd.name)
+		}
+		return slices.Sorted(slices.Values(found))
 	}
-	verb := before[0]
+	cmd := findCommand(before[0])
+	if cmd == nil {
+		return nil
+	}
 	if strings.HasPrefix(last, "-") {
-		newCLI(verb).flags.VisitAll(func(f *flag.Flag) { found = append(found, "-"+f.Name) })
+		target, _ := cmd.instantiate()
+		target.flags.VisitAll(func(f *flag.Flag) { found = append(found, "-"+f.Name) })
 		return found
 	}
-	others := slices.DeleteFunc(slices.Clone(before[1:]), func(word string) bool { return strings.HasPrefix(word, "-") })
-	switch verb {
-	case "completion":
-		return []string{"bash", "fish", "zsh"}
-	case "key":
-		return []string{"add", "rm", "rotate", "set"}
-	case "apply", "backup", "init", "login", "logout", "ls":
-		return nil
-	}
 
-	isNamespace := len(others) == 0 || len(others) == 1 && (verb == "diff" || verb == "copy")
-	if isNamespace {
+	args := slices.DeleteFunc(slices.Clone(before[1:]), func(word string) bool { return strings.HasPrefix(word, "-") })
+	switch {
+	case len(args) < cmd.complete.namespaces:
 		return c.namespacesAfter(last)
+	case cmd.complete.keys:
+		prompts := slices.ContainsFunc(before, func(word string) bool { return strings.TrimLeft(word, "-") == "secret" })
+		return c.namesAfter(args[0], cmd.complete.assigns && !prompts)
 	}
-	if slices.Contains([]string{"run", "edit", "diff", "programs"}, verb) {
-		return nil
-	}
-	asksForValue := slices.ContainsFunc(before, func(word string) bool { return strings.TrimLeft(word, "-") == "secret" })
-	return c.namesAfter(others[0], verb == "set" && !asksForValue)
+	return cmd.complete.words
 }
 
 // namespacesAfter returns namespaces. Several may stand in one word, separated by commas.
-func (c *cli) namespacesAfter(last string) (found []string) {
+func (c *completionCmd) namespacesAfter(last string) (found []string) {
 	if c.find() != nil {
 		return nil
 	}
@@ -159,7 +175,7 @@ func (c *cli) namespacesAfter(last string) (found []string) {
 }
 
 // namesAfter returns the names of the settings of a namespace, with = if a value is to follow.
-func (c *cli) namesAfter(ns string, isSet bool) (found []string) {
+func (c *completionCmd) namesAfter(ns string, isSet bool) (found []string) {
 	if c.find() != nil {
 		return nil
 	}

@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"iter"
 	"maps"
 	"net/http"
 	"net/url"
@@ -22,46 +21,56 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// getOptions are the flags of confman get.
-type getOptions struct {
-	asMap, own, plain bool   // forms of the settings
-	show              bool   // open secrets
-	hide              bool   // write a mark in their place
-	namesLayers       bool   // say from which namespace a line is
-	outFile           string // write into it
+// getCmd is "confman get".
+type getCmd struct {
+	*cli
+	json, asMap, own, plain bool // output formats
+	show                    bool // decrypt secrets
+	hide                    bool // replace secrets with a placeholder
+	namesLayers             bool // print the namespace of each setting
+	outFile                 string
 }
 
-func (c *cli) getFlags(f *flag.FlagSet) {
-	f.BoolVar(&c.json, "json", false, "print the entries as JSON, a line each")
+func (c *getCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print each entry with its metadata as a line of JSON")
 	f.BoolVar(&c.asMap, "map", false, "print one JSON object of keys and values")
-	f.BoolVar(&c.own, "own", false, "also print names as they are spelled, such as http_proxy beside HTTP_PROXY")
-	f.BoolVar(&c.show, "show", false, "open secrets")
-	f.BoolVar(&c.hide, "hide", false, "write (sealed) in place of secrets, as confman apply reads it")
-	f.BoolVar(&c.namesLayers, "where", false, "also print which namespace each line is from")
-	f.StringVar(&c.outFile, "o", "", "write into this file, which is replaced as a whole; - is standard output")
-	f.BoolVar(&c.plain, "plain", false, "print values without quotes, as docker run --env-file reads them")
+	f.BoolVar(&c.own, "own", false, "also print keys in their original case, such as http_proxy")
+	f.BoolVar(&c.show, "show", false, "decrypt secrets")
+	f.BoolVar(&c.hide, "hide", false, `print (sealed) in place of secrets, as "confman apply" expects`)
+	f.BoolVar(&c.namesLayers, "where", false, "show which namespace each setting comes from")
+	f.StringVar(&c.outFile, "o", "", "replace this `file` atomically; - is standard output")
+	f.BoolVar(&c.plain, "plain", false, `print values without quotes, for "docker run --env-file"`)
 }
 
-// get prints the settings of a namespace, or one of them.
-func (c *cli) get(args []string) error {
-	if len(args) == 0 || len(args) > 2 {
-		return c.wrong()
+func (c *getCmd) check(args []string) (err error) {
+	hasKey := len(args) == 2
+	switch {
+	case hasKey && strings.HasSuffix(args[0], ","):
+		return errors.New("separate namespaces with commas only, as in common,web")
+	case strings.Contains(args[0], "*"):
+		return errors.New(`wildcards are not supported; run "confman ls" to list namespaces`)
+	case slices.Contains([]string{"json", "yaml", "yml", "env", "dotenv"}, c.outFile):
+		return fmt.Errorf("-o takes a file, not a format; use -map for JSON, or -o ./%s", c.outFile)
+	case c.json && (c.hasFlag("own") || c.hasFlag("plain")):
+		return c.rejectFlags("with -json", "own", "plain")
+	case c.json && c.show:
+		return errors.New("-json prints secrets as stored; use -map with -show")
+	case c.asMap && (c.own || c.plain || hasKey):
+		return errors.New("-map cannot be combined with -own, -plain or a key")
+	case c.hide && (c.show || c.asMap || c.json || hasKey):
+		return errors.New("-hide cannot be combined with -show, -map, -json or a key")
+	case c.namesLayers && (c.asMap || c.json || c.plain):
+		return errors.New("-where cannot be combined with -map, -json or -plain")
 	}
-	if c.asMap && (c.own || c.plain) {
-		return mistaken("-map prints keys as they are spelled and values as JSON; leave -own and -plain out")
+	if err := rejectKeyPath(args[0]); err != nil {
+		return err
 	}
-	if c.asMap && len(args) == 2 {
-		return mistaken("-map prints all settings; leave it out, or %s", args[1])
-	}
-	if c.show && c.json {
-		return mistaken("-json prints entries as they are stored; leave -show out, or write -map")
-	}
-	if c.hide && (c.show || c.asMap || c.json || len(args) == 2) {
-		return mistaken("-hide is for lines NAME=VALUE of all settings; leave the rest out")
-	}
-	if c.namesLayers && (c.asMap || c.json || c.plain) {
-		return mistaken("-where prints lines NAME=VALUE with the namespace behind them; leave -map, -json and -plain out")
-	}
+	args[0], err = withTimes(args[0], time.Now())
+	return err
+}
+
+// run prints the settings of a namespace, or one of them.
+func (c *getCmd) run(args []string) error {
 	if err := c.checkPast(args[0]); err != nil {
 		return err
 	}
@@ -72,7 +81,7 @@ func (c *cli) get(args []string) error {
 }
 
 // checkPast returns an error if a reference names a moment at which its namespace was not there yet. A script would take it for one without settings.
-func (c *cli) checkPast(refs string) error {
+func (c *getCmd) checkPast(refs string) error {
 	for ref := range strings.SplitSeq(refs, ",") {
 		if !strings.Contains(ref, "@") {
 			continue
@@ -102,7 +111,7 @@ func wasThere(ref string, answer http.Header) error {
 }
 
 // printSettings prints what get is asked for.
-func (c *cli) printSettings(out *os.File, args []string) error {
+func (c *getCmd) printSettings(out *os.File, args []string) error {
 	if strings.Contains(args[0], ",") || c.namesLayers {
 		return c.printLayers(out, args)
 	}
@@ -146,7 +155,7 @@ func (c *cli) printSettings(out *os.File, args []string) error {
 }
 
 // printMap prints a JSON object of settings, whose values keep their types. With -show it opens secrets.
-func (c *cli) printMap(out *os.File, ref string, object []byte) error {
+func (c *getCmd) printMap(out *os.File, ref string, object []byte) error {
 	var members map[string]jsontext.Value
 	if err := json.Unmarshal(object, &members); err != nil {
 		return err
@@ -183,7 +192,7 @@ func (c *cli) printMap(out *os.File, ref string, object []byte) error {
 }
 
 // printOne prints the value of a setting, or with -json its entry.
-func (c *cli) printOne(out *os.File, ref, name string) error {
+func (c *getCmd) printOne(out *os.File, ref, name string) error {
 	key, err := c.keyNamed(ref, name)
 	if err != nil {
 		return err
@@ -221,7 +230,7 @@ func printValue(out *os.File, ref, name, value string) error {
 }
 
 // printLayers prints the settings of several namespaces together: the last one that has a name wins.
-func (c *cli) printLayers(out *os.File, args []string) error {
+func (c *getCmd) printLayers(out *os.File, args []string) error {
 	if c.json {
 		return mistaken("-json prints entries of one namespace; -map prints one object of several")
 	}
@@ -291,7 +300,7 @@ func (c *cli) layers(refs string) (s layers, err error) {
 }
 
 // printWhere prints variables as lines NAME=VALUE, with the namespace that each is from in a comment.
-func (c *cli) printWhere(out *os.File, variables map[string]string, refOf func(name string) string) error {
+func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf func(name string) string) error {
 	if err := c.showSecrets(out, variables, refOf); err != nil {
 		return err
 	}
@@ -304,7 +313,7 @@ func (c *cli) printWhere(out *os.File, variables map[string]string, refOf func(n
 }
 
 // showSecrets opens secrets with -show, and puts a mark in their place with -hide and on a terminal. refOf says from which namespace a variable is.
-func (c *cli) showSecrets(out *os.File, variables map[string]string, refOf func(name string) string) error {
+func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf func(name string) string) error {
 	closed := closedSecrets{}
 	for name, value := range variables {
 		switch {
@@ -337,7 +346,7 @@ func noteSealed(variables map[string]string) {
 }
 
 // printLines prints variables as lines NAME=VALUE.
-func (c *cli) printLines(out *os.File, variables map[string]string, refOf func(name string) string) error {
+func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf func(name string) string) error {
 	if err := c.showSecrets(out, variables, refOf); err != nil {
 		return err
 	}
@@ -358,20 +367,11 @@ func (c *cli) printLines(out *os.File, variables map[string]string, refOf func(n
 
 // confman ls lists the namespaces, a line each.
 
-// namespacesThere returns the names of all namespaces that may be read. It ends at an error.
-func (c *cli) namespacesThere() iter.Seq[string] {
-	return func(yield func(string) bool) {
-		each(&c.remote, "/api/v1/namespaces", url.Values{"limit": {"10000"}}, func(n namespace) error {
-			if !yield(n.Path) {
-				return errEnough
-			}
-			return nil
-		})
-	}
-}
+// lsCmd is "confman ls".
+type lsCmd struct{ *cli }
 
-// list prints the namespaces.
-func (c *cli) list(args []string) error {
+// run prints the namespaces.
+func (c *lsCmd) run(args []string) error {
 	for i, prefix := range args { // shop* and shop/ mean the same
 		args[i] = strings.TrimRight(prefix, "*/")
 	}
@@ -395,11 +395,26 @@ func (c *cli) list(args []string) error {
 
 // confman diff shows what differs between two namespaces, two moments, or two lists of layers.
 
-// diff prints what differs from one reference to another. It ends as the program diff does: 0 for none, 1 for some, 2 for trouble.
-func (c *cli) diff(args []string) error {
-	if len(args) != 2 {
-		return c.wrong()
+// diffCmd is "confman diff".
+type diffCmd struct{ *cli }
+
+func (c *diffCmd) check(args []string) error {
+	c.exitsLikeDiff = true
+	if strings.HasPrefix(args[1], "@") {
+		return fmt.Errorf("missing namespace before %s", args[1])
 	}
+	now := time.Now()
+	for i, arg := range args {
+		var err error
+		if args[i], err = withTimes(arg, now); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// run prints what differs from one reference to another. It ends as the program diff does: 0 for none, 1 for some, 2 for trouble.
+func (c *diffCmd) run(args []string) error {
 	if strings.Contains(args[0]+args[1], ",") {
 		return c.diffLayers(args[0], args[1])
 	}
@@ -442,7 +457,7 @@ func isSameSecret(a, b string) bool {
 }
 
 // diffLayers is diff for what programs get of several namespaces.
-func (c *cli) diffLayers(old, new string) error {
+func (c *diffCmd) diffLayers(old, new string) error {
 	oldLayers, err := c.layers(old)
 	if err != nil {
 		return err

@@ -35,19 +35,30 @@ const serviceConfig = "/etc/confman"
 
 const configFile = "confman.json"
 
-// initOptions are the flags of confman init.
-type initOptions struct {
+// initCmd is "confman init".
+type initCmd struct {
+	*cli
 	otherNames string
 	noTLS      bool
 }
 
-func (c *cli) initFlags(f *flag.FlagSet) {
-	f.StringVar(&c.otherNames, "also", "", "other `NAMES` by which clients reach the nodes, such as that of a load balancer, separated by commas")
-	f.BoolVar(&c.noTLS, "http", false, "without a certificate, where a proxy or the network itself encrypts")
+func (c *initCmd) register(f *flag.FlagSet) {
+	f.StringVar(&c.otherNames, "also", "", "add these comma-separated `names` to the certificate, such as a load balancer's")
+	f.BoolVar(&c.noTLS, "http", false, "create no certificate, because a proxy or the network encrypts traffic")
 }
 
-// init makes the files for nodes at some addresses, or lists the addresses of this machine.
-func (c *cli) init(addresses []string) error {
+func (c *initCmd) check(args []string) error {
+	if len(args) == 0 {
+		return c.rejectFlags("without an address", "also", "http")
+	}
+	if c.noTLS {
+		return c.rejectFlags("with -http, which creates no certificate", "also")
+	}
+	return nil
+}
+
+// run makes the files for nodes at some addresses, or lists the addresses of this machine.
+func (c *initCmd) run(addresses []string) error {
 	isBetween := func(r rune) bool { return r == ',' || r == ' ' }
 	addresses = strings.FieldsFunc(strings.Join(addresses, " "), isBetween)
 	if len(addresses) == 0 {
@@ -198,7 +209,7 @@ type jsonMember struct{ path, value string }
 // addNodes adds nodes at some addresses to a configuration, and leaves all else in it as it is, comments too. A node that only its own machine has reached gets one
 // of the addresses, and what it needs to serve others, the key too, if there is one. isBegun says that it has data, so no other node may begin without that.
 // hasTried says that it may get the data of a first try, for which it keeps its name.
-func (o initOptions) addNodes(text []byte, cfg *config, addresses []string, key string, isBegun, hasTried bool) ([]byte, error) {
+func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key string, isBegun, hasTried bool) ([]byte, error) {
 	doc, err := hujson.Parse(text)
 	if err != nil {
 		return nil, err
@@ -250,7 +261,7 @@ func (o initOptions) addNodes(text []byte, cfg *config, addresses []string, key 
 	if len(cfg.Cluster.Nodes) == 1 && !hasSecret {
 		add(strconv.Quote(base64.StdEncoding.EncodeToString(random256())), "Cluster", "Secret")
 	}
-	if isLocal && cfg.Tls.Cert == "" && !o.noTLS {
+	if isLocal && cfg.Tls.Cert == "" && !c.noTLS {
 		add(`{"Cert": "api.crt", "Key": "api.key"}`, "Tls")
 	}
 	if key != "" {

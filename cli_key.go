@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"flag"
 	"fmt"
 	"net/http"
@@ -17,8 +18,9 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// keyOptions are the flags of confman key.
-type keyOptions struct {
+// keyCmd is "confman key".
+type keyCmd struct {
+	*cli
 	role, namespaces string
 	reads            string
 	from             string    // the issuer whose tokens prove the key
@@ -27,12 +29,12 @@ type keyOptions struct {
 	forNamespace     string    // list who may read or change it
 }
 
-func (c *cli) keyFlags(f *flag.FlagSet) {
-	f.StringVar(&c.forNamespace, "for", "", "list who may read or change this namespace")
-	f.StringVar(&c.role, "role", "reader", "reader or admin")
+func (c *keyCmd) register(f *flag.FlagSet) {
+	f.StringVar(&c.forNamespace, "for", "", "list the API keys with access to this `namespace`")
+	f.StringVar(&c.role, "role", "reader", "`role` of the API key: reader (the default for a new key) or admin")
 	now := time.Now()
 	day := now.AddDate(0, 6, 0).Format(time.DateOnly)
-	f.Func("expires", "the key works for a time such as 90d, until a day such as "+day+", or until never", func(text string) error {
+	f.Func("expires", "expire at this `time`: 90d, "+day+" or never", func(text string) error {
 		c.expires = time.Time{}
 		if text == "never" {
 			return nil
@@ -44,46 +46,60 @@ func (c *cli) keyFlags(f *flag.FlagSet) {
 		}
 		return err
 	})
-	f.StringVar(&c.namespaces, "namespaces", "", "the only namespaces that the key is for, separated by commas; one * may stand for any part of a name")
-	f.StringVar(&c.from, "from", "", "the issuer whose tokens are the key, if they say what follows: CLAIM=VALUE...")
-	f.StringVar(&c.reads, "reads", "", "the namespaces that the key may also read, '*' for all")
+	f.StringVar(&c.namespaces, "namespaces", "", "limit access to these comma-separated `names`; each may contain one *")
+	f.StringVar(&c.from, "from", "", "instead of a secret key, accept JWTs from this `issuer` that match CLAIM=VALUE...")
+	f.StringVar(&c.reads, "reads", "", "also allow reading these comma-separated `names`; '*' means all")
 }
 
-// keyVerb lists, makes, changes and removes keys.
-func (c *cli) keyVerb(args []string) error {
-	if len(args) == 0 && c.forNamespace != "" {
+var keyActions = []string{"add", "rm", "rotate", "set"}
+
+func (c *keyCmd) check(args []string) error {
+	grantFlags := []string{"role", "namespaces", "reads", "expires", "from"}
+	if len(args) == 0 {
+		return c.rejectFlags(`when listing API keys; use it with "key add" or "key set"`, grantFlags...)
+	}
+	removesOrRotates := args[0] == "rm" || args[0] == "rotate"
+	switch {
+	case c.forNamespace != "":
+		return errors.New("-for takes one namespace and no other arguments")
+	case !slices.Contains(keyActions, args[0]):
+		return fmt.Errorf("unknown action %q; expected add, set, rotate or rm", clip(args[0], 100))
+	case len(args) < 2:
+		return errTooFewArgs
+	case c.from != "" && !removesOrRotates:
+		return c.readClaims(args[2:])
+	case len(args) > 2:
+		return errTooManyArgs
+	case removesOrRotates:
+		when := fmt.Sprintf(`on "key %s"; use "confman key set" to change an API key`, args[0])
+		return c.rejectFlags(when, append(grantFlags, "for")...)
+	}
+	return nil
+}
+
+func (c *keyCmd) run(args []string) error {
+	if c.forNamespace != "" {
 		return c.listWhoMay(c.forNamespace)
 	}
 	if len(args) == 0 {
 		return c.listKeys("")
 	}
-	takesClaims := c.from != "" && (args[0] == "add" || args[0] == "set")
-	if len(args) < 2 || len(args) > 2 && !takesClaims {
-		return c.wrong()
-	}
-	name := args[1]
-	if takesClaims {
-		if err := c.readClaims(args[2:]); err != nil {
-			return err
-		}
-	}
-	switch args[0] {
+	switch name := args[1]; args[0] {
 	case "add":
 		return c.addKey(name)
 	case "set":
 		return c.setKey(name)
 	case "rotate":
 		return c.rotateKey(name)
-	case "rm":
+	default:
 		return c.removeKey(name)
 	}
-	return c.wrong()
 }
 
 func apiKeyPath(name string) string { return "/api/v1/keys/" + url.PathEscape(name) }
 
 // listKeys prints a key, or without a name all.
-func (c *cli) listKeys(name string) error {
+func (c *keyCmd) listKeys(name string) error {
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
 	var proved []keyRow
@@ -132,7 +148,7 @@ func expiryOf(k keyRow) string {
 }
 
 // listWhoMay prints whose keys may read or change a namespace, and by which right.
-func (c *cli) listWhoMay(ns string) error {
+func (c *keyCmd) listWhoMay(ns string) error {
 	if !validNamespace(ns) {
 		return mistaken("%q is not a namespace; "+nameRule, clip(ns, 140))
 	}
@@ -160,7 +176,7 @@ func (c *cli) listWhoMay(ns string) error {
 }
 
 // addKey makes a key and prints it.
-func (c *cli) addKey(name string) error {
+func (c *keyCmd) addKey(name string) error {
 	rights := map[string]any{"role": c.role}
 	if err := c.changeRights(rights); err != nil {
 		return err
@@ -180,7 +196,7 @@ func (c *cli) addKey(name string) error {
 }
 
 // readClaims reads what the tokens of an issuer must say, as words CLAIM=VALUE.
-func (c *cli) readClaims(words []string) error {
+func (c *keyCmd) readClaims(words []string) error {
 	c.claims = claims{}
 	for _, word := range words {
 		name, value, ok := strings.Cut(word, "=")
@@ -199,7 +215,7 @@ func (c *cli) readClaims(words []string) error {
 }
 
 // sayWhoMay says whose tokens are a key now.
-func (c *cli) sayWhoMay(answer []byte) error {
+func (c *keyCmd) sayWhoMay(answer []byte) error {
 	var made struct {
 		keyRights
 		Warning string `json:"warning"`
@@ -223,7 +239,7 @@ func (c *cli) sayWhoMay(answer []byte) error {
 }
 
 // changeRights puts what the flags say into the rights of a key, as the API has them.
-func (c *cli) changeRights(rights map[string]any) (err error) {
+func (c *keyCmd) changeRights(rights map[string]any) (err error) {
 	c.flags.Visit(func(f *flag.Flag) {
 		switch f.Name {
 		case "role":
@@ -254,7 +270,7 @@ func (c *cli) changeRights(rights map[string]any) (err error) {
 }
 
 // setKey changes what a key may do, and keeps what no flag names.
-func (c *cli) setKey(name string) error {
+func (c *keyCmd) setKey(name string) error {
 	var rights map[string]any
 	err := each(&c.remote, "/api/v1/keys", url.Values{"consistent": {""}}, func(key map[string]any) error {
 		if key["name"] == name && key["source"] != "file" {
@@ -285,10 +301,7 @@ func (c *cli) setKey(name string) error {
 }
 
 // rotateKey replaces a key by a new one, which it prints.
-func (c *cli) rotateKey(name string) error {
-	if c.flags.NFlag() > 0 {
-		return mistaken("rotate makes only the key anew; confman key set %s changes its rights and its end", quote(name))
-	}
+func (c *keyCmd) rotateKey(name string) error {
 	_, answer, err := c.ask(http.MethodPut, apiKeyPath(name), url.Values{"rotate": {"1h"}}, nil)
 	if err != nil {
 		return err
@@ -310,7 +323,7 @@ func (c *cli) rotateKey(name string) error {
 }
 
 // printKey prints the new key in an answer.
-func (c *cli) printKey(name string, answer []byte) error {
+func (c *keyCmd) printKey(name string, answer []byte) error {
 	for {
 		var made struct {
 			Key     string `json:"key"`
@@ -343,7 +356,7 @@ func (c *cli) printKey(name string, answer []byte) error {
 }
 
 // printLink prints the link by which somebody signs in with a new key.
-func (c *cli) printLink(key string) error {
+func (c *keyCmd) printLink(key string) error {
 	chain, err := c.chain(true)
 	if err != nil {
 		return fmt.Errorf("the key is made, but not a link with it: %w", err)

@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -23,30 +24,59 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// logOptions are the flags of confman log.
-type logOptions struct {
-	since, upTo, by string // which changes are shown
-	follow          bool
-	wholeStore      bool     // of all namespaces, because none is named
-	stateFile       string   // goes on where this file says
-	command         []string // gets the changes
+// logCmd is "confman log".
+type logCmd struct {
+	*cli
+	since, upTo, by string // filters
+	json, follow    bool
+	wholeStore      bool     // no namespace was given
+	stateFile       string   // records the last event that command accepted
+	command         []string // receives each event
 }
 
-func (c *cli) logFlags(f *flag.FlagSet) {
-	f.BoolVar(&c.json, "json", false, "print JSON")
-	f.StringVar(&c.since, "since", "", "begin after this revision or time, such as -1d, yesterday, friday or 2026-12-18")
-	f.StringVar(&c.upTo, "until", "", "end with this revision, time or day")
-	f.StringVar(&c.by, "by", "", "show only changes by this person or program, or a part of the name")
-	f.BoolVar(&c.follow, "f", false, "go on as changes come")
-	f.StringVar(&c.stateFile, "state", "", "with -f: call the command behind -- for each change, and keep in this file how far it is")
+func (c *logCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print each change as a line of JSON")
+	f.StringVar(&c.since, "since", "", "start after this revision or `time`, such as 41, -1d, friday or 2026-12-18")
+	f.StringVar(&c.upTo, "until", "", "end with this revision, day or `time`")
+	f.StringVar(&c.by, "by", "", "show only changes by authors whose name contains this `text`")
+	f.BoolVar(&c.follow, "f", false, "follow: print changes as they happen")
+	f.StringVar(&c.stateFile, "state", "", "with -f, run COMMAND for each change and record progress in this `file`")
 }
 
-// history prints events, the newest first. With -f it goes on as they come.
-func (c *cli) history(args []string) error {
-	isForwarding := c.stateFile != ""
-	if isForwarding && (!c.follow || len(c.command) == 0) {
-		return mistaken("-state goes with -f and a command that gets the changes: confman log -f -state %s -- COMMAND", quote(c.stateFile))
+// parse treats what follows "--" as a command if -state is given, and otherwise as arguments.
+func (c *logCmd) parse(args []string) ([]string, error) {
+	if i := slices.Index(args, "--"); i >= 0 {
+		args, c.command = args[:i], args[i+1:]
 	}
+	args, err := c.cli.parse(args)
+	if c.stateFile == "" {
+		args = append(args, c.command...)
+	}
+	return args, err
+}
+
+func (c *logCmd) check(args []string) error {
+	if c.stateFile != "" && (!c.follow || len(c.command) == 0) {
+		return errors.New("-state requires -f and a command")
+	}
+	if c.stateFile == "" && c.follow && len(c.command) > 0 {
+		if _, err := exec.LookPath(c.command[0]); err == nil || !validNamespace(c.command[0]) {
+			return errors.New("a command requires -state")
+		}
+	}
+	if len(args) > 0 {
+		if strings.Contains(args[0], "@") || strings.HasPrefix(args[len(args)-1], "@") {
+			return errors.New("use -since and -until to select revisions or times")
+		}
+		if err := cmp.Or(rejectList(args[0]), rejectKeyPath(args[0])); err != nil {
+			return err
+		}
+	}
+	return c.readDays(time.Now())
+}
+
+// run prints events, the newest first. With -f it goes on as they come.
+func (c *logCmd) run(args []string) error {
 	path, q := "/api/v1/audit", url.Values{}
 	c.wholeStore = len(args) == 0
 	if !c.wholeStore {
@@ -65,7 +95,7 @@ func (c *cli) history(args []string) error {
 	if c.upTo != "" {
 		q.Set("until", c.upTo)
 	}
-	if isForwarding {
+	if c.stateFile != "" {
 		f, err := newForwarder(c.stateFile, c.command, c.by)
 		if err != nil {
 			return err
@@ -98,17 +128,13 @@ func (c *cli) history(args []string) error {
 		return err
 	}
 	if shown == 0 {
-		note := "there are no such changes"
-		if meant := c.otherKey(args); meant != "" {
-			note += "; " + meant
-		}
-		fmt.Fprintln(safeStderr, "confman: "+note)
+		warnf("there are no such changes")
 	}
 	return nil
 }
 
 // readDays makes of what -since and -until name the moments that nodes read. The day of -until is one whose changes are shown.
-func (c *cli) readDays(now time.Time) (err error) {
+func (c *logCmd) readDays(now time.Time) (err error) {
 	if c.since != "" {
 		typed := c.since
 		if c.since, _, err = parsePast(typed, now); err != nil {
@@ -138,7 +164,7 @@ var errEnough = errors.New("enough is shown")
 
 // printEvent prints an event as a sentence: @1226  12 min ago  ana@ops  db/pool/max  20 → 50  INC-881 spread the load. It prints nothing if -by names
 // somebody else.
-func (c *cli) printEvent(text jsontext.Value) (isPrinted bool, err error) {
+func (c *logCmd) printEvent(text jsontext.Value) (isPrinted bool, err error) {
 	var e event
 	if err := json.Unmarshal(text, &e); err != nil {
 		return false, err
@@ -201,7 +227,7 @@ func shortValue(v *string) string {
 }
 
 // stream prints events as they come, from whichever node answers, or gives them to a forwarder.
-func (c *cli) stream(path string, q url.Values, f *forwarder) error {
+func (c *logCmd) stream(path string, q url.Values, f *forwarder) error {
 	began := time.Now().Round(0) // with the wall clock, which goes on while the machine sleeps
 	back, relative := strings.CutPrefix(c.since, "-")
 	span := parseSpan(back)

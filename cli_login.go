@@ -29,22 +29,32 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// loginOptions are the flags of confman login.
-type loginOptions struct{ caFile string }
-
-func (c *cli) loginFlags(f *flag.FlagSet) {
-	f.StringVar(&c.caFile, "ca", "", "file with the certificates by which the server is known")
+// loginCmd is "confman login".
+type loginCmd struct {
+	*cli
+	caFile string
 }
 
-// login signs in to a server, or lists those that one is signed in to.
-func (c *cli) login(args []string) error {
+func (c *loginCmd) register(f *flag.FlagSet) {
+	f.StringVar(&c.caFile, "ca", "", "trust the CA certificates in this PEM `file` for the server")
+}
+
+func (c *loginCmd) check(args []string) error {
+	if len(args) == 0 {
+		return c.rejectFlags("without an address", "ca")
+	}
+	if len(args) > 1 && !strings.Contains(args[0], "#key=") {
+		return errors.New("pass only the address; login prompts for the API key to keep it out of your shell history")
+	}
+	return nil
+}
+
+// run signs in to a server, or lists those that one is signed in to.
+func (c *loginCmd) run(args []string) error {
 	if len(args) == 0 {
 		return c.listLogins()
 	}
 	text := strings.Join(args, " ") // a link may have been wrapped
-	if len(args) > 1 && !strings.Contains(args[0], "#key=") {
-		return mistaken("confman login takes an address, and asks for the API key, so that it does not stand in the history of your shell")
-	}
 	server, err := parseAddresses(text)
 	if err != nil {
 		return err
@@ -94,7 +104,7 @@ func (c *cli) login(args []string) error {
 }
 
 // meet looks whether the server is there, and only then asks for its key. It returns the login with the key and the certificates by which the server is known.
-func (c *cli) meet(l login, server serverName) (login, error) {
+func (c *loginCmd) meet(l login, server serverName) (login, error) {
 	if err := c.use(l); err != nil {
 		return l, err
 	}
@@ -140,7 +150,7 @@ func (c *cli) meet(l login, server serverName) (login, error) {
 }
 
 // askKey asks for the API key of a server. It takes a link to it as well, or the code of somebody who has signed in.
-func (c *cli) askKey(server serverName) (serverName, error) {
+func (c *loginCmd) askKey(server serverName) (serverName, error) {
 	prompt, verifier := c.offerLogin()
 	text, err := askSecret(prompt)
 	if err != nil {
@@ -273,7 +283,7 @@ func hasOnlyHTTPS(urls []string) bool {
 	return !slices.ContainsFunc(urls, func(u string) bool { return !strings.HasPrefix(u, "https:") })
 }
 
-func (c *cli) listLogins() error {
+func (c *loginCmd) listLogins() error {
 	logins, err := readLogins()
 	if err != nil {
 		return err
@@ -303,14 +313,14 @@ func (c *cli) listLogins() error {
 	return nil
 }
 
-// logout forgets a server, or the one of the last login.
-func (c *cli) logout(args []string) error {
+// logoutCmd is "confman logout".
+type logoutCmd struct{ *cli }
+
+// run forgets a server, or the one of the last login.
+func (c *logoutCmd) run(args []string) error {
 	logins, err := readLogins()
 	if err != nil {
 		return err
-	}
-	if len(args) > 1 {
-		return c.wrong()
 	}
 	if len(logins) == 0 {
 		return errors.New("you are signed in nowhere")
@@ -371,7 +381,7 @@ func (r *remote) whoami() (who identity, err error) {
 
 // offerLogin prints where somebody on a terminal can sign in with a browser, if that is possible. It returns what to ask for then, and what only this command knows
 // of the login.
-func (c *cli) offerLogin() (prompt, verifier string) {
+func (c *loginCmd) offerLogin() (prompt, verifier string) {
 	const usual = "Link or API key: "
 	if !terminal(os.Stdin) {
 		return usual, ""
@@ -410,7 +420,7 @@ func isOneOf(typed []string, address string) bool {
 }
 
 // redeem gets the key for a code. Only the cluster that has made the code may see it: another server could send people there to sign in, and take the key.
-func (c *cli) redeem(server serverName, code, verifier string) (key string, err error) {
+func (c *loginCmd) redeem(server serverName, code, verifier string) (key string, err error) {
 	_, maker, isWhole := strings.Cut(code, "@")
 	if !isWhole {
 		return "", errors.New("the code is cut off; copy it again, to its end")
@@ -443,7 +453,7 @@ func (c *cli) redeem(server serverName, code, verifier string) (key string, err 
 }
 
 // removeKey removes a key. If it is somebody's who has signed in, it says what that means.
-func (c *cli) removeKey(name string) error {
+func (c *keyCmd) removeKey(name string) error {
 	var issuer string
 	each(&c.remote, "/api/v1/keys", url.Values{}, func(k keyRow) error {
 		if k.Name == name && k.Through != nil {

@@ -90,7 +90,7 @@ func TestLogin(t *testing.T) {
 		}
 		return nil
 	})
-	s.fails(2, "confman get prod web", "get", "prod/web")
+	s.fails(2, "separate argument", "get", "prod/web")
 	s.env[1] = "CONFMAN_URL=" + strings.Replace(n.url, "http:", "https:", 1)
 	s.env[2] = "CONFMAN_KEY=" + adminKey
 	s.fails(1, "write http:// instead", "get", "login")

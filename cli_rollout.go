@@ -299,11 +299,18 @@ type runningProgram struct {
 	Actor string `json:"actor"`
 }
 
-// programs lists the programs that run with a namespace, those with the oldest settings first.
-func (c *cli) programs(args []string) error {
-	if len(args) != 1 {
-		return c.wrong()
+// programsCmd is "confman programs".
+type programsCmd struct{ *cli }
+
+func (c *programsCmd) check(args []string) error {
+	if strings.Contains(args[0], "@") {
+		return errors.New("only the current state is available; omit @TIME")
 	}
+	return nil
+}
+
+// run lists the programs that run with a namespace, those with the oldest settings first.
+func (c *programsCmd) run(args []string) error {
 	all, unread, err := c.programsWith(args[0], 0)
 	if err != nil {
 		return err

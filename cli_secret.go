@@ -382,11 +382,11 @@ func (o openNamespace) sealFor(recipients []string) ([]byte, error) {
 	return file{ns: o.ns, hasKeys: true}.with(sealed) // a form in which types stay
 }
 
-// reseal seals all secrets of a namespace anew, for those who are its recipients now.
-func (c *cli) reseal(args []string) error {
-	if len(args) != 1 {
-		return c.wrong()
-	}
+// resealCmd is "confman reseal".
+type resealCmd struct{ *cli }
+
+// run seals all secrets of a namespace anew, for those who are its recipients now.
+func (c *resealCmd) run(args []string) error {
 	ns := args[0]
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
 	open, err := c.openNamespace(ns)

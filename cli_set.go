@@ -14,7 +14,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,16 +22,17 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// setOptions are the flags of confman set.
-type setOptions struct {
+// setCmd is "confman set".
+type setCmd struct {
+	*cli
 	files  []string // KEY=FILE
 	toSeal selection
 }
 
-func (c *cli) setFlags(f *flag.FlagSet) {
-	f.Func("f", "KEY=FILE: set a value to what a file holds", func(s string) error { c.files = append(c.files, s); return nil })
-	f.BoolVar(&c.yes, "y", false, "do not ask whether to encrypt passwords")
-	f.BoolFunc("secret", "seal all that is set, so that only programs can read it; -secret=A,B seals these lines of a file", func(names string) error {
+func (c *setCmd) register(f *flag.FlagSet) {
+	f.Func("f", "set a key to the contents of a file, given as `KEY=FILE`; repeatable", func(s string) error { c.files = append(c.files, s); return nil })
+	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
+	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file", func(names string) error {
 		c.toSeal = selection{isGiven: true}
 		if names != "true" {
 			c.toSeal.names = strings.Split(names, ",")
@@ -41,11 +41,37 @@ func (c *cli) setFlags(f *flag.FlagSet) {
 	})
 }
 
-// set changes settings: those on the command line, or the lines of standard input.
-func (c *cli) set(args []string) error {
-	if len(args) == 0 {
-		return c.wrong()
+func (c *setCmd) check(args []string) error {
+	ns, settings := args[0], args[1:]
+	if strings.Contains(ns, "=") {
+		return errors.New("the namespace is missing")
 	}
+	// In "set shop/prod A=1" the slash is part of a name, for which the server has a better error.
+	if len(settings) == 0 || !strings.Contains(settings[0], "=") {
+		if err := rejectKeyPath(ns); err != nil {
+			return err
+		}
+	}
+	for i, setting := range settings {
+		// Errors do not echo the argument, which may be a password.
+		key, _, hasValue := strings.Cut(setting, "=")
+		if !hasValue && !c.toSeal.isGiven {
+			return fmt.Errorf("argument %d is not KEY=VALUE; quote values that contain spaces", i+2)
+		}
+		if key != strings.TrimSpace(key) {
+			return fmt.Errorf("argument %d has spaces around its key", i+2)
+		}
+	}
+	for _, f := range c.files {
+		if !strings.Contains(f, "=") {
+			return errors.New("-f takes KEY=FILE; to import a whole file, redirect it to standard input")
+		}
+	}
+	return rejectPast(ns)
+}
+
+// run changes settings: those on the command line, or the lines of standard input.
+func (c *setCmd) run(args []string) error {
 	ns, settings := args[0], args[1:]
 	asksForSecret := c.toSeal.isGiven && len(settings) > 0 && !strings.Contains(settings[0], "=")
 	if asksForSecret && !canAsk() { // nobody types a password for which there is no recipient; on a terminal seal makes the first one
@@ -124,7 +150,7 @@ func shownValue(name, value string) string {
 }
 
 // linesToSet makes lines of arguments KEY=VALUE, of the secrets that it asks for, and of the files of -f. Without any it reads standard input.
-func (c *cli) linesToSet(settings []string) (text []byte, err error) {
+func (c *setCmd) linesToSet(settings []string) (text []byte, err error) {
 	if len(settings)+len(c.files) == 0 {
 		return c.linesOfInput()
 	}
@@ -160,7 +186,7 @@ func (c *cli) linesToSet(settings []string) (text []byte, err error) {
 }
 
 // linesOfInput reads lines NAME=VALUE, or a file of another form, from standard input.
-func (c *cli) linesOfInput() ([]byte, error) {
+func (c *setCmd) linesOfInput() ([]byte, error) {
 	if terminal(os.Stdin) {
 		if c.toSeal.isGiven {
 			return nil, mistaken("name the secret, and you are asked for it: confman set NS -secret KEY")
@@ -175,7 +201,7 @@ func (c *cli) linesOfInput() ([]byte, error) {
 }
 
 // checkTyped refuses a secret on the command line, and notes what a value that was typed there may have been meant as.
-func (c *cli) checkTyped(key, value string, isLast bool) error {
+func (c *setCmd) checkTyped(key, value string, isLast bool) error {
 	if c.toSeal.has(key) {
 		return mistaken("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
 	}
@@ -190,82 +216,6 @@ func (c *cli) checkTyped(key, value string, isLast bool) error {
 	}
 	return nil
 }
-
-// misreadSet finds what is no setting among the words of confman set.
-func (c *cli) misreadSet(ns string, settings []string) error {
-	if strings.Contains(ns, "=") {
-		meant := "confman set NS " + quoteAll(slices.Concat([]string{ns}, settings))
-		if name, setting, hasSlash := strings.Cut(ns, "/"); hasSlash && !strings.Contains(name, "=") {
-			meant += ", or " + commandLine("set", slices.Concat([]string{name, setting}, settings))
-		}
-		return mistaken("the namespace is missing; write it first: %s", meant)
-	}
-	for i, setting := range settings {
-		key, value, hasValue := strings.Cut(setting, "=")
-		if !hasValue && !c.toSeal.isGiven {
-			return c.noSetting(ns, settings, i)
-		}
-		if name := strings.TrimSpace(key); name != key {
-			return mistaken("no blank stands before =: confman set %s %s", ns, quoteAll([]string{name + "=" + strings.TrimSpace(value)}))
-		}
-	}
-	for _, f := range c.files {
-		if !strings.Contains(f, "=") {
-			return mistaken("-f takes KEY=FILE, for one value; confman set %s <%s reads a whole file", ns, quote(f))
-		}
-	}
-	return nil
-}
-
-// noSetting says what to type instead of an argument without =.
-func (c *cli) noSetting(ns string, settings []string, i int) error {
-	word := clip(settings[i], 100)
-	isFirst := i == 0 || i == 1 && strings.HasSuffix(settings[0], "=") // A= 1
-	if !isFirst && c.comment != "" {
-		return mistaken("%q is not KEY=VALUE; put a reason of several words into quotes: -m \"%s ...\"", word, c.comment)
-	}
-	if !isFirst {
-		before, _, _ := strings.Cut(settings[i-1], "=")
-		return mistaken("%q is not KEY=VALUE; put a value with blanks into quotes: %s=\"... %s\"", word, before, word)
-	}
-	if strings.HasPrefix(word, "{") {
-		return mistaken("JSON is read from standard input: echo '{...}' | confman set %s", ns)
-	}
-	if file := strings.TrimPrefix(word, "@"); isFileName(file) && len(settings) == 1 {
-		return mistaken("%s is no setting; confman set %s <%s reads a file", word, ns, quote(file))
-	}
-	if meant := meantSettings(settings); meant != "" {
-		return mistaken("write = between a key and its value: confman set %s %s", ns, meant)
-	}
-	return mistaken("%s has no value; confman set %s %s=VALUE sets one, and confman set %s -secret %s asks for a secret", word, ns, quote(word), ns, quote(word))
-}
-
-// meantSettings makes settings of words such as A 1, A = 1, A: 1 or export A=1, as a shell reads them. It returns "" if there is no value.
-func meantSettings(words []string) string {
-	isSetting := func(word string) bool { return strings.Index(word, "=") > 0 }
-	isWhole := func(word string) bool { return isSetting(word) && !strings.HasSuffix(word, "=") }
-	if words[0] == "export" && len(words) > 1 {
-		words = words[1:]
-	}
-	if !slices.ContainsFunc(words, func(word string) bool { return !isWhole(word) }) {
-		return quoteAll(words)
-	}
-	line := strings.Join(words, " ")
-	parts := strings.Fields(aroundEquals.ReplaceAllString(line, "="))
-	if !slices.ContainsFunc(parts, func(part string) bool { return !isSetting(part) }) {
-		return quoteAll(parts)
-	}
-	meant := keyAndRest.FindStringSubmatch(line)
-	if meant == nil {
-		return ""
-	}
-	return quoteAll([]string{meant[1] + "=" + meant[2]})
-}
-
-var (
-	aroundEquals = regexp.MustCompile(` *= *`)
-	keyAndRest   = regexp.MustCompile(`^([^ =:]+)[ =:]+(.+)$`)
-)
 
 // appendSetting appends a line that is read as this key and this value.
 func appendSetting(text []byte, key, value string) ([]byte, error) {
@@ -314,11 +264,15 @@ func isPassword(text []byte) bool {
 
 // confman edit opens the settings of a namespace in an editor, and saves what it leaves.
 
-// edit opens the settings of a namespace in an editor, and saves them if nobody has changed the namespace meanwhile.
-func (c *cli) edit(args []string) error {
-	if len(args) != 1 {
-		return c.wrong()
-	}
+// editCmd is "confman edit".
+type editCmd struct{ *cli }
+
+func (c *editCmd) check(args []string) error {
+	return cmp.Or(rejectList(args[0]), rejectKeyPath(args[0]), rejectPast(args[0]))
+}
+
+// run opens the settings of a namespace in an editor, and saves them if nobody has changed the namespace meanwhile.
+func (c *editCmd) run(args []string) error {
 	ns := args[0]
 	nameEarlierEdits()
 	h, stored, err := c.ask(http.MethodGet, configPath(ns), url.Values{"raw": {""}}, nil)
@@ -493,12 +447,25 @@ func withoutSecrets(text []byte) ([]byte, error) {
 
 // confman rm deletes settings, or a whole namespace.
 
-// remove deletes settings, or a whole namespace.
-func (c *cli) remove(args []string) error {
-	switch len(args) {
-	case 0:
-		return c.wrong()
-	case 1:
+// rmCmd is "confman rm".
+type rmCmd struct{ *cli }
+
+func (c *rmCmd) check(args []string) error {
+	ns, keys := args[0], args[1:]
+	switch {
+	case len(keys) == 0 && c.revert != "":
+		return errors.New("-revert is for single settings; name the keys to delete")
+	case len(keys) == 0 && c.wait > 0:
+		return errors.New("-wait is for single settings; name the keys to delete")
+	case slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(key, "=") }):
+		return errors.New("expected keys without values")
+	}
+	return cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns))
+}
+
+// run deletes settings, or a whole namespace.
+func (c *rmCmd) run(args []string) error {
+	if len(args) == 1 {
 		return c.removeNamespace(args[0])
 	}
 
@@ -538,13 +505,7 @@ func (c *cli) remove(args []string) error {
 }
 
 // removeNamespace deletes all settings of a namespace and the namespace itself.
-func (c *cli) removeNamespace(ns string) error {
-	if c.revert != "" {
-		return mistaken("-revert is for single settings; name those that come back")
-	}
-	if c.wait > 0 {
-		return mistaken("-wait is for single settings; name those that are deleted")
-	}
+func (c *rmCmd) removeNamespace(ns string) error {
 	keys, err := c.keysOf(ns, "consistent")
 	if err != nil {
 		return err
@@ -570,7 +531,7 @@ func (c *cli) removeNamespace(ns string) error {
 
 // removeBatch deletes keys in one write, or halves the batch until the server accepts its size.
 // Only the server knows the sizes of the values and its own limit for a request body.
-func (c *cli) removeBatch(ns string, keys []string, question string) error {
+func (c *rmCmd) removeBatch(ns string, keys []string, question string) error {
 	gone := map[string]any{}
 	for _, key := range keys {
 		gone[key] = nil

@@ -241,7 +241,7 @@ func TestClientDaily(t *testing.T) {
 	if code, _, log := s.call("", "set", "web", "FILE=@key.pem"); code != 0 || !strings.Contains(log, "-f FILE=key.pem") {
 		t.Errorf("set FILE=@key.pem: %d, %s", code, log)
 	}
-	s.fails(2, `"world" is not KEY=VALUE`, "set", "web", "GREETING=hello", "world")
+	s.fails(2, "argument 3 is not KEY=VALUE", "set", "web", "GREETING=hello", "world")
 
 	if out := s.ok("get", "common,web", "-map"); out != `{"DB_HOST":"a b","FILE":"@key.pem","KEY":"line 1\nline 2\n","LOG":"info","PORT":"8080"}`+"\n" {
 		t.Errorf("get of two layers prints %s", out)
@@ -577,7 +577,7 @@ func TestUndoTyped(t *testing.T) {
 	if e := n.get(t, ns, "A"); e.Value != "0" {
 		t.Errorf("after it A is %s", e.Value)
 	}
-	s.fails(2, "takes back change 32", "undo", ns, "@")
+	s.fails(2, "NAMESPACE REVISION", "undo", ns, "@")
 
 	// The same the other way round: one change on a terminal, and a moment in a script.
 	n.put(t, ns, "A", "5")

@@ -77,18 +77,33 @@ func (c *cli) recipientsIn(pattern string) (lists map[string][]string, areOld ma
 	return lists, areOld, err
 }
 
-// share lets somebody open the secrets of namespaces, or lists who can.
-func (c *cli) share(args []string) error {
+// shareCmd is "confman share".
+type shareCmd struct{ *cli }
+
+func (c *shareCmd) check(args []string) error {
+	if len(args) < 2 {
+		return c.rejectFlags("when listing recipients", "m", "message")
+	}
+	name, keys := args[1], args[2:]
+	if strings.HasPrefix(name, "age1") {
+		return errors.New("missing NAME before the public key")
+	}
+	if len(keys) > 0 && slices.Contains([]string{"add", "with", "to", "from"}, name) {
+		return fmt.Errorf("expected the recipient's name, not %q", name)
+	}
+	if _, err := parseRecipients(strings.Join(keys, " ")); err != nil {
+		// Do not echo the argument: it may be a private key.
+		return fmt.Errorf(`invalid public key for %s; "confman -keygen age" prints one, starting with age1`, name)
+	}
+	return nil
+}
+
+// run lets somebody open the secrets of namespaces, or lists who can.
+func (c *shareCmd) run(args []string) error {
 	if len(args) < 2 {
 		return c.listShares(append(args, "*")[0])
 	}
 	pattern, name, given := args[0], args[1], args[2:]
-	if strings.HasPrefix(name, "age1") {
-		return mistaken("the name of who has this key is missing: confman share %s NAME %s", pattern, name)
-	}
-	if _, err := parseRecipients(strings.Join(given, " ")); err != nil {
-		return mistaken("what stands behind %s is no public key of age; one begins with age1, and confman -keygen age prints it", name) // it may be a private one
-	}
 	all, err := c.people()
 	if err != nil {
 		return err
@@ -148,7 +163,7 @@ func (p people) origin(name string, given []string) string {
 }
 
 // keepName stores the public keys of a name. Who may not do that has shared the secrets all the same.
-func (c *cli) keepName(name string, keys []string) error {
+func (c *shareCmd) keepName(name string, keys []string) error {
 	body, err := json.Marshal(map[string]string{name: strings.Join(keys, " ")})
 	if err != nil {
 		return err
@@ -180,7 +195,7 @@ func wayOut(ns string, err error) error {
 }
 
 // listShares prints who can open the secrets of namespaces.
-func (c *cli) listShares(pattern string) error {
+func (c *shareCmd) listShares(pattern string) error {
 	lists, _, err := c.recipientsIn(pattern)
 	if err != nil {
 		return err
@@ -190,7 +205,7 @@ func (c *cli) listShares(pattern string) error {
 		if validNamespace(pattern) {
 			ns = pattern
 			if _, err := c.keysOf(ns); isMissing(err) {
-				return fmt.Errorf("%v; confman share NS %s lets somebody with this name open the secrets of NS", err, ns)
+				return err
 			}
 		}
 		fmt.Fprintf(safeStderr, "confman: nobody can open secrets there yet; confman set %s -secret KEY stores the first one\n", ns)
@@ -217,11 +232,11 @@ func (c *cli) listShares(pattern string) error {
 	return w.Flush()
 }
 
-// unshare keeps somebody from opening the secrets of namespaces from now on, and lists those that he could read.
-func (c *cli) unshare(args []string) error {
-	if len(args) != 2 {
-		return c.wrong()
-	}
+// unshareCmd is "confman unshare".
+type unshareCmd struct{ *cli }
+
+// run keeps somebody from opening the secrets of namespaces from now on, and lists those that he could read.
+func (c *unshareCmd) run(args []string) error {
 	pattern, name := args[0], args[1]
 	all, err := c.people()
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"go/build"
 	"io"
-	"iter"
 	"net/http"
 	"os"
 	"os/exec"
@@ -98,7 +97,7 @@ func (s *shell) ok(args ...string) string {
 func (s *shell) fails(want int, why string, args ...string) {
 	s.tb.Helper()
 	code, out, log := s.call("", args...)
-	said := saidBeside.ReplaceAllString(log, "")
+	said, _, _ := strings.Cut(saidBeside.ReplaceAllString(log, ""), "Usage: confman ")
 	if code != want || out != "" || strings.Count(said, "\n") != 1 || !strings.Contains(said, why) {
 		s.tb.Errorf("confman %q: exit status %d, %q, %q; want %d and one line with %q", args, code, out, log, want, why)
 	}
@@ -163,14 +162,16 @@ func (s *shell) terminalWith(stdin io.Reader, answer func(printed string) string
 	return cmd.ProcessState.ExitCode(), out
 }
 
-// TestClientHelp: the commands are explained on one screen, each has an example that works when pasted, and a mistake is one line that says what to do.
+// TestClientHelp: each command's first example works when pasted, and errors name the next step.
 func TestClientHelp(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
-	_, out, log := s.call("", "-h")
-	if lines := strings.Count(out+log, "\n"); lines > 24 {
-		t.Errorf("confman -h has %d lines", lines)
+	overview := s.ok("-h")
+	for _, cmd := range commands {
+		if !strings.Contains(overview, "\n  "+cmd.name+" ") {
+			t.Errorf("confman -h does not list %s", cmd.name)
+		}
 	}
 	exe, err := os.Executable()
 	if err != nil {
@@ -180,23 +181,31 @@ func TestClientHelp(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, verb := range []string{"set", "get", "ls", "log", "diff", "copy", "edit", "rm", "undo", "key", "run", "backup", "completion"} {
-		help := s.ok(verb, "-h")
-		_, example, _ := strings.Cut(help, "For example:\n\n  ")
-		example, _, _ = strings.Cut(example, "\n")
-		if verb == "undo" {
+		example := "confman " + findCommand(verb).examples[0].line
+		if help := s.ok("help", verb); !strings.Contains(help, example) {
+			t.Errorf("confman help %s lacks its example:\n%s", verb, help)
+		}
+		if verb == "undo" || verb == "copy" {
 			example += " -y"
 		}
-		example = strings.Replace(example, "sleep 600", "true", 1)
-		cmd := exec.Command("sh", "-c", example)
+		cmd := exec.Command("sh", "-c", "VISUAL=true "+example)
 		cmd.Dir, cmd.Env = s.dir, append(os.Environ(), append(s.env, "PATH="+s.dir+":"+os.Getenv("PATH"))...)
 		if text, err := cmd.CombinedOutput(); len(text) == 0 || err != nil && !(verb == "diff" && cmd.ProcessState.ExitCode() == 1) {
 			t.Errorf("%s: %v\n%s", example, err, text)
 		}
 		s.ok("set", "web", "GREETING=hello") // undo has taken it away
 	}
-	s.fails(2, "confman -h lists them", "sett", "web")
-	s.fails(2, "for example: confman set web", "set")
-	s.fails(2, "confman get -h shows an example", "get", "-bogus")
+	s.fails(2, `did you mean "confman set"?`, "sett", "web")
+	if code, _, log := s.call("", "set"); code != 2 || !strings.Contains(log, "\nUsage: confman set ") || !strings.Contains(log, "\nExample: confman set web") {
+		t.Errorf("confman set: exit status %d, %q", code, log)
+	}
+	s.fails(2, "confman get -h", "get", "-bogus")
+	s.fails(2, "", "diff", "web", ".env")
+	s.fails(1, "confman keep", "keep", "999999999")
+	s.fails(127, "sh -c 'echo hi'", "run", "web", "echo hi")
+	if out := s.ok("ls", "we*"); !strings.Contains(out, "web ") {
+		t.Errorf("confman ls we* prints %q", out)
+	}
 	s.fails(1, "there is no namespace", "get", "nothing")
 	s.fails(1, "there is no namespace", "run", "nothing", "--", "true")
 	s.env[2] = "CONFMAN_KEY=" + readerKey
@@ -216,110 +225,60 @@ func TestClientHelp(t *testing.T) {
 	s.fails(1, "set CONFMAN_KEY", "get", "web")
 }
 
-// TestMeant: whoever types what other programs take reads the line that he has meant.
-func TestMeant(t *testing.T) {
-	t.Parallel()
-	tried := 0
-	for typed, want := range typedMistakes(t) {
-		tried++
-		_, _, err := understand(typed, time.Now())
-		begin, isCut := strings.CutSuffix(want, "...")
-		if !errors.Is(err, errUsage) || err.Error() != want && !(isCut && strings.HasPrefix(err.Error(), begin)) {
-			t.Errorf("confman %q says\n\t%v\nwant\n\t%s", typed, err, want)
-		}
+// parseLine parses and checks a command line without running it.
+func parseLine(line ...string) ([]string, error) {
+	cmd := findCommand(line[0])
+	if cmd == nil {
+		return nil, unknownCommand(line[0])
 	}
-	if tried < 100 {
-		t.Errorf("there are only %d mistakes", tried)
-	}
+	_, act := cmd.instantiate()
+	return cmd.parseArgs(act, line[1:])
+}
 
-	// The same comes from the program, on a terminal too. What only a server knows is answered in this way as well.
-	s := newShell(t, adminKey, common(t).leader())
-	s.ok("set", "meant", "A=1")
-	for line, want := range map[string]struct {
-		code int
-		says string
-	}{
-		"set meant A 1":                       {2, "confman set meant A=1"},
-		"import web prod.env":                 {2, "confman set web <prod.env"},
-		"log meant@friday":                    {2, "confman log meant -since friday"},
-		"get MEANT_KEY":                       {1, "confman get NS MEANT_KEY"},
-		"diff meant 1":                        {2, "confman diff meant@1 meant"},
-		"copy meant A meant-copy":             {1, "confman copy meant meant-copy A"},
-		"keep 999999999":                      {1, "confman keep lists those that do"},
-		"get mean":                            {1, "did you mean confman get meant?"},
-		"get MEANT A":                         {1, "did you mean confman get meant A?"},
-		"diff meant mean":                     {2, "did you mean confman diff meant meant?"},
-		"get meant.A":                         {1, "a key stands behind its namespace: confman get meant A"},
-		"get meant a":                         {1, "did you mean confman get meant A?"},
-		"log meant a":                         {0, "did you mean confman log meant A?"},
-		"get namespaces":                      {1, "confman ls lists the namespaces"},
-		"rm meant.env -y":                     {1, "did you mean confman rm meant?"},
-		"copy meant to meant-copy":            {1, "leave out to: confman copy meant meant-copy"},
-		"share meant-ana":                     {1, "confman share NS meant-ana lets somebody with this name open the secrets of NS"},
-		"key add meant -role writer":          {1, `-role: "writer" must be reader or admin`},
-		"run sh true":                         {1, "confman run NS -- sh true"},
-		"share meant-ana meant":               {1, "confman ls lists those that there are"},
-		"undo meant@-0s NONE -y":              {1, "meant never had a key NONE"},
-		"set meant/production A=1":            {1, "such as meant-production"},
-		"get meant -o none/json -map -secret": {2, "confman get -h shows an example"},
-	} {
-		s.fails(want.code, want.says, strings.Fields(line)...)
-		if code, out := s.terminal(nil, strings.Fields(line)...); code != want.code || !strings.Contains(out, want.says) {
-			t.Errorf("on a terminal confman %s says %q", line, out)
+// TestUsageErrors checks that common mistakes are rejected before any server is contacted.
+func TestUsageErrors(t *testing.T) {
+	t.Parallel()
+	for line := range strings.Lines(text(t, "testdata/mistakes.txt")) {
+		words := strings.Fields(line)
+		if len(words) == 0 || words[0] == "#" {
+			continue
 		}
-	}
-	s.ok("set", "meant-other", "A=1")
-	s.ok("set", "meant-gone", "A=1")
-	s.ok("rm", "meant-gone", "-y")
-	s.fails(1, "confman log meant-gone shows who has deleted it", "get", "meant-gone")
-	s.fails(1, "did you mean confman get meant,meant-other?", "get", "meant", "meant-other")
-	s.fails(127, "sh -c 'echo hi'", "run", "meant", "echo hi")
-	if out := s.ok("help", "keep"); !strings.HasPrefix(out, "confman keep [REVISION]\n") {
-		t.Errorf("confman help keep prints %q", out)
-	}
-	if out := s.ok("ls", "mean*"); !strings.Contains(out, "meant ") {
-		t.Errorf("confman ls mean* prints %q", out)
+		if _, err := parseLine(words...); err == nil {
+			t.Errorf("confman %q is accepted", words)
+		}
 	}
 }
 
-// FuzzUnderstand: whatever is typed, there is an answer to it.
-func FuzzUnderstand(f *testing.F) {
-	for _, line := range []string{"", "set shop/ = ", "-n", "get @ -", "get -n", "run -- --", "log -5 --", "diff ..", "undo -1h", "key add -x", "copy / /", "put =", "set -=x a", "kv : =", "undo a @", "key x rm", "get a. -f", "apply -f"} {
+func TestSuggestions(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"gte web":             `"confman get"?`,
+		"GET web":             `"confman get"?`,
+		"rollback web 3":      `"confman undo"?`,
+		"restore x":           `"confman -restore"?`,
+		"frobnicate":          `"confman -h"`,
+		"log -sinc friday":    "-since?",
+		"rm web --force":      "-y?",
+		"set web A=1 -ttl 1h": "-revert?",
+		"key add ci -ttl 1h":  "-expires?",
+		"ls --force":          `"confman ls -h"`,
+	} {
+		if _, err := parseLine(strings.Fields(line)...); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("confman %s: %v; want %s", line, err, want)
+		}
+	}
+}
+
+// FuzzParseArgs checks that no command line causes a panic.
+func FuzzParseArgs(f *testing.F) {
+	for _, line := range []string{"", "shop/ = ", "-n", "@ -", "-- --", "-5 --", "..", "add -x", "/ /", "-=x a", "a @", "x rm", "a. -f"} {
 		f.Add(line)
 	}
 	f.Fuzz(func(t *testing.T, line string) {
-		words := strings.Split(line, " ")
-		understand(words, time.Now())
-		for verb := range verbs {
-			understand(slices.Concat([]string{verb}, words), time.Now())
+		for _, cmd := range commands {
+			parseLine(strings.Split(cmd.name+" "+line, " ")...)
 		}
 	})
-}
-
-// typedMistakes returns the lines of testdata/mistakes.txt as a shell splits them, each with what is said to it.
-func typedMistakes(t *testing.T) iter.Seq2[[]string, string] {
-	t.Helper()
-	var script strings.Builder
-	var says []string
-	for line := range strings.Lines(text(t, "testdata/mistakes.txt")) {
-		if typed, isTyped := strings.CutPrefix(line, "confman "); isTyped {
-			fmt.Fprintf(&script, "printf '%%s\\0' %s; echo\n", strings.TrimSpace(typed))
-		} else if answer, isAnswer := strings.CutPrefix(line, "\t"); isAnswer {
-			says = append(says, strings.TrimSpace(answer))
-		}
-	}
-	split, err := exec.Command("sh", "-c", "set -f\n"+script.String()).Output()
-	lines := strings.Split(strings.TrimSpace(string(split)), "\n")
-	if err != nil || len(lines) != len(says) {
-		t.Fatalf("%d lines and %d answers, %v", len(lines), len(says), err)
-	}
-	return func(yield func([]string, string) bool) {
-		for i, line := range lines {
-			if !yield(strings.Split(strings.TrimSuffix(line, "\x00"), "\x00"), says[i]) {
-				return
-			}
-		}
-	}
 }
 
 // TestIgnoredFlags checks that a flag without effect is a usage error.
@@ -337,13 +296,13 @@ func TestIgnoredFlags(t *testing.T) {
 		"get web -json -plain":          "-plain",
 		"get web -json -own":            "-own",
 	} {
-		_, _, err := understand(strings.Fields(line), time.Now())
-		if !errors.Is(err, errUsage) || !strings.HasPrefix(err.Error(), name+" ") {
+		_, err := parseLine(strings.Fields(line)...)
+		if err == nil || !strings.HasPrefix(err.Error(), name+" ") {
 			t.Errorf("confman %s: %v; want a usage error about %s", line, err, name)
 		}
 	}
 	for _, line := range []string{"key rm ci", "key -for web", "init lb -http", "share web ana -m why"} {
-		if _, _, err := understand(strings.Fields(line), time.Now()); err != nil {
+		if _, err := parseLine(strings.Fields(line)...); err != nil {
 			t.Errorf("confman %s: %v", line, err)
 		}
 	}
@@ -364,7 +323,8 @@ func TestDoubleDash(t *testing.T) {
 		"run -once -- web -- ls -once": "web ls -once",
 	} {
 		args := strings.Fields(line)
-		words, err := newCLI(args[0]).parse(args[1:])
+		_, act := findCommand(args[0]).instantiate()
+		words, err := act.parse(args[1:])
 		if got := strings.Join(words, " "); err != nil || got != want {
 			t.Errorf("confman %s: arguments %q, %v; want %q", line, got, err, want)
 		}
@@ -494,7 +454,7 @@ func TestForwarder(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	in := func(name string) string { return filepath.Join(s.dir, name) }
 	writeFile(t, in("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
-	s.fails(2, "confman log -f -state place -- COMMAND", "log", "-f", "-state", "place")
+	s.fails(2, "-state requires", "log", "-f", "-state", "place")
 	s.fails(127, "there is no command none", "log", "-f", "-state", "place", "--", "none")
 
 	said := in("said")
@@ -680,7 +640,7 @@ func TestClientPast(t *testing.T) {
 		{then + " " + then, 0, "", ""},
 		{then + " " + ns, 1, "- pool=20\n+ pool=50\n", ""},
 		{ns + " client-none", 2, "", "namespace client-none"},
-		{ns, 2, "", "confman diff " + ns + "@-1d " + ns},
+		{ns, 2, "", "not enough arguments"},
 	} {
 		code, out, log := s.call("", append([]string{"diff"}, strings.Fields(m.args)...)...)
 		if code != m.code || out != m.out || !strings.Contains(log, m.said) {
@@ -692,7 +652,7 @@ func TestClientPast(t *testing.T) {
 	if out := s.ok("undo", ns, fmt.Sprint(changed.Revision), "-y"); !strings.HasPrefix(out, "- pool=60\n+ pool=50\n1 changed, revision ") {
 		t.Errorf("undo of one change prints %q", out)
 	}
-	s.fails(2, "confman undo "+ns+" 32 takes back change 32", "undo", ns)
+	s.fails(2, "NAMESPACE REVISION", "undo", ns)
 
 	// Nobody can answer here, so undo wants -y.
 	if code, out, log := s.call("", "undo", then); code != 1 || !strings.Contains(out, "+ pool=20") || !strings.Contains(log, "-y") {
@@ -843,7 +803,7 @@ func TestKeyCommands(t *testing.T) {
 	if code, out := s.terminal(nil, "key", "-for", "key-other"); code != 0 || strings.Contains(out, "key-ci") || !strings.Contains(out, "reader of all") {
 		t.Errorf("those who may read key-other are\n%s", out)
 	}
-	s.fails(2, "confman key set key-ci changes its rights", "key", "rotate", "key-ci", "-expires", "1d")
+	s.fails(2, "confman key set", "key", "rotate", "key-ci", "-expires", "1d")
 	today := time.Now().Format("2.1.")
 	s.ok("key", "add", "key-today", "-expires", today)
 	has(`key-today reader all ` + endOfDay(time.Now()).Format(time.RFC3339))

@@ -20,11 +20,25 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// undo takes back one change, or brings back settings as they were at a moment.
-func (c *cli) undo(args []string) error {
-	if len(args) == 0 {
-		return c.wrong()
+// undoCmd is "confman undo".
+type undoCmd struct{ *cli }
+
+func (c *undoCmd) check(args []string) error {
+	if err := rejectList(args[0]); err != nil {
+		return err
 	}
+	ns, _, hasTime := strings.Cut(args[0], "@")
+	hasRevision := len(args) == 2 && isRevision(strings.TrimPrefix(args[1], "@"))
+	if ns == "" || !hasTime && !hasRevision {
+		return errors.New(`expected NAMESPACE REVISION or NAMESPACE@TIME; "confman log" lists revisions`)
+	}
+	var err error
+	args[0], err = withTimes(args[0], time.Now())
+	return err
+}
+
+// run takes back one change, or brings back settings as they were at a moment.
+func (c *undoCmd) run(args []string) error {
 	ns, when, isMoment := strings.Cut(args[0], "@")
 	if isMoment {
 		return c.goBackTo(ns, when, args[1:])
@@ -36,7 +50,7 @@ func (c *cli) undo(args []string) error {
 func isRevision(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
 
 // goBackTo makes the settings with some names what they were at a moment, or all.
-func (c *cli) goBackTo(ns, when string, names []string) error {
+func (c *undoCmd) goBackTo(ns, when string, names []string) error {
 	then := ns + "@" + when
 	q := url.Values{"from": {then}}
 	for _, name := range names {
@@ -68,7 +82,7 @@ func (c *cli) goBackTo(ns, when string, names []string) error {
 
 // restoreInBatches performs a restore that is too large for one write. It previews every batch
 // before it changes anything. It returns tooLarge if the server does not support batches.
-func (c *cli) restoreInBatches(ns string, q url.Values, question string, tooLarge error) error {
+func (c *undoCmd) restoreInBatches(ns string, q url.Values, question string, tooLarge error) error {
 	var starts, condition []string
 	q.Set("dry-run", "")
 	for start := ""; starts == nil || start != ""; {
@@ -115,7 +129,7 @@ func (c *cli) restoreInBatches(ns string, q url.Values, question string, tooLarg
 }
 
 // changesAfter says how many changes of a namespace, or of some keys in it, came after a revision.
-func (c *cli) changesAfter(ns, revision string, keys []string) (count string, err error) {
+func (c *undoCmd) changesAfter(ns, revision string, keys []string) (count string, err error) {
 	const most = 1000 // nobody counts more
 	revisions := map[uint64]bool{}
 	err = each(&c.remote, "/api/v1/audit/"+url.PathEscape(ns), url.Values{"since": {revision}, "limit": {"1000"}}, func(e event) error {
@@ -135,11 +149,24 @@ func (c *cli) changesAfter(ns, revision string, keys []string) (count string, er
 
 // confman copy copies settings from one namespace to another. Secrets are sealed anew, for those who can open them there.
 
-// copySettings copies settings from one namespace to another, and deletes nothing there.
-func (c *cli) copySettings(args []string) error {
-	if len(args) < 2 {
-		return c.wrong()
+// copyCmd is "confman copy".
+type copyCmd struct{ *cli }
+
+func (c *copyCmd) check(args []string) error {
+	from, _, _ := strings.Cut(args[0], "@")
+	if !validNamespace(from) || strings.Contains(args[1], "/") {
+		return errors.New("FROM and TO must each be one namespace")
 	}
+	if err := rejectPast(args[1]); err != nil {
+		return err
+	}
+	var err error
+	args[0], err = withTimes(args[0], time.Now())
+	return err
+}
+
+// run copies settings from one namespace to another, and deletes nothing there.
+func (c *copyCmd) run(args []string) error {
 	from, to := args[0], args[1]
 	q := url.Values{"from": {from}}
 	for _, name := range args[2:] {
@@ -163,7 +190,7 @@ func (c *cli) copySettings(args []string) error {
 // secretsForCopy returns what a copy stores instead of the secrets that it takes, as a JSON object: the same, sealed for the recipients in the other
 // namespace, and null for a secret that is there already. It is nil if there is nothing of that kind. q says what is copied, and is bound to what
 // the settings are now.
-func (c *cli) secretsForCopy(to string, q url.Values) ([]byte, error) {
+func (c *copyCmd) secretsForCopy(to string, q url.Values) ([]byte, error) {
 	h, _, err := c.ask(http.MethodGet, configPath(q.Get("from")), url.Values{"limit": {"1"}, "consistent": {""}}, nil)
 	if err != nil {
 		return nil, err
@@ -251,13 +278,27 @@ func (c *cli) secretsForCopy(to string, q url.Values) ([]byte, error) {
 
 // confman keep lists the changes that will take themselves back, as -revert has asked, or keeps one.
 
-// keep keeps a change that would take itself back, or lists those that there are.
-func (c *cli) keep(args []string) error {
+// keepCmd is "confman keep".
+type keepCmd struct{ *cli }
+
+func (c *keepCmd) check(args []string) error {
+	if len(args) == 1 && !isRevision(strings.TrimPrefix(args[0], "@")) {
+		return fmt.Errorf("invalid revision %q", clip(args[0], 100))
+	}
+	return nil
+}
+
+// run keeps a change that would take itself back, or lists those that there are.
+func (c *keepCmd) run(args []string) error {
 	if len(args) == 0 {
 		return c.listReverts()
 	}
 	revision := strings.TrimPrefix(args[0], "@")
-	if _, _, err := c.ask(http.MethodDelete, "/api/v1/reverts/"+revision, url.Values{}, nil); err != nil {
+	_, _, err := c.ask(http.MethodDelete, "/api/v1/reverts/"+revision, url.Values{}, nil)
+	if isMissing(err) {
+		return fmt.Errorf(`revision %s has no scheduled revert; run "confman keep" to list them`, revision)
+	}
+	if err != nil {
 		return err
 	}
 	fmt.Printf("change %s stays%s\n", revision, c.where())
@@ -288,7 +329,7 @@ func (c *cli) eachRevert(f func(pendingRevert)) error {
 	})
 }
 
-func (c *cli) listReverts() error {
+func (c *keepCmd) listReverts() error {
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
 	found := false

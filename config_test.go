@@ -166,7 +166,7 @@ func TestInUse(t *testing.T) {
 		if code != 1 || stdout != "" {
 			t.Errorf("with %s in use: exit status %d, %q, want 1 and nothing", port, code, stdout)
 		}
-		names(t, stderr, ln.Addr().String(), "address already in use", fmt.Sprintf("process %d,", os.Getpid()))
+		names(t, stderr, ln.Addr().String(), "address already in use")
 	}
 	if got := first.put(t, "in-use", "k", "w"); got.Version != was.Version+1 {
 		t.Errorf("afterwards the first process answers %+v, want the version after %d", got, was.Version)

@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"os"
 	"os/exec"
@@ -186,7 +185,12 @@ func TestManualWords(t *testing.T) {
 	}
 	same(t, "exit statuses", append([]string{"0"}, found(program, `os\.Exit\((\d)\)`)...), statuses)
 
-	same(t, "commands of the client", slices.Sorted(maps.Keys(verbs)), found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
+	var names []string
+	for _, cmd := range commands {
+		names = append(names, cmd.name)
+	}
+	slices.Sort(names)
+	same(t, "commands of the client", names, found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
 
 	contributing := text(t, "docs/contributing.md")
 	for _, name := range found(contributing, `-run (\w+)`) {
@@ -200,7 +204,7 @@ func TestManualWords(t *testing.T) {
 func TestManualFlags(t *testing.T) {
 	t.Parallel()
 	var want, got []string
-	help := strings.TrimPrefix(helpText(t), usage)
+	help := helpText(t)
 	for _, m := range regexp.MustCompile(`(?m)^  -(\w+) (.*)$`).FindAllStringSubmatch(help, -1) {
 		preset := append(found(m[2], `\(default (\w+)\)$`), "none")
 		want = append(want, m[1]+" "+preset[0])

@@ -18,7 +18,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/hex"
 	"errors"
 	"flag"
 	"fmt"
@@ -51,7 +50,7 @@ func main() {
 		os.Args[1] = "-" + os.Args[1]
 	}
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
-		if err := callVerb(os.Args[1:]); err != nil {
+		if err := runCommand(os.Args[1], os.Args[2:]); err != nil {
 			exit(err)
 		}
 		return
@@ -287,31 +286,13 @@ func (s *server) countConnection(_ net.Conn, now http.ConnState) {
 
 // The flags of a node. main.go does what they say.
 
-// usage is what confman -h prints before the flags of a node.
-const usage = `Confman keeps configuration for distributed systems.
-
-  confman set NS KEY=VALUE...     change settings; without KEY=VALUE from standard input
-  confman set NS -secret KEY      store a password that only programs can read
-  confman share [NS [NAME [KEY]]] who can open the passwords; let somebody, and unshare for the opposite
-  confman get NS [KEY]            print settings as lines NAME=VALUE, or one value
-  confman run NS -- COMMAND       run COMMAND with the settings, and again when they change
-  confman ls, log, diff, programs namespaces; who changed what, when and why; what differs; what runs
-  confman undo, copy, edit, rm    take back, copy, edit as a file, delete: these ask first
-  confman apply FILE|DIR          make namespaces what files NS.env say, as from Git
-  confman keep, key, backup       changes that -revert takes back later; API keys; a backup
-  confman init, login, completion make a server for a team; sign in to one; let shells complete
-
-confman COMMAND -h explains one. NS is a namespace, several as in common,web, or a past one: web@32,
-web@-10m, web@2026-01-31T12:00:00Z. Without a command confman is a server, with these flags:
-`
-
 // configure reads the arguments and the file that they name.
 func configure(args []string) (*config, error) {
 	var a arguments
 	flags := a.flags()
 	err := flags.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
-		printUsage(flags)
+		printOverview(flags)
 		return nil, err
 	}
 	if err != nil {
@@ -362,24 +343,16 @@ type arguments struct {
 func (a *arguments) flags() *flag.FlagSet {
 	f := flag.NewFlagSet("confman", flag.ContinueOnError)
 	f.SetOutput(io.Discard) // every mistake is one line
-	f.StringVar(&a.file, "config", "", "configuration `file`; without it, a single node on 127.0.0.1")
-	f.StringVar(&a.node, "node", "", "`id` of this node in the file")
-	f.StringVar(&a.data, "data", "", "`directory` of all data, in place of Storage.DataPath")
-	f.StringVar(&a.log, "log", "text", "`format` of the log on standard error, text or json (default text)")
-	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never begin a new one")
-	f.StringVar(&a.restore, "restore", "", "make the first node of a new cluster from a backup `file`, and end")
-	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; with secret, one for the nodes; with age, your public key")
-	f.BoolVar(&a.checks, "check", false, "say whether the configuration file is right, and end")
-	f.BoolVar(&a.version, "version", false, "print which program this is")
+	f.StringVar(&a.file, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
+	f.StringVar(&a.node, "node", "", "`id` of this node in the configuration file")
+	f.StringVar(&a.data, "data", "", "store data in this `directory`, overriding Storage.DataPath")
+	f.StringVar(&a.log, "log", "text", "log `format`: text or json (default text)")
+	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
+	f.StringVar(&a.restore, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
+	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; \"-keygen secret\" a cluster secret; \"-keygen age\" your public key")
+	f.BoolVar(&a.checks, "check", false, "validate the configuration file, and exit")
+	f.BoolVar(&a.version, "version", false, "print the version, and exit")
 	return f
-}
-
-func printUsage(flags *flag.FlagSet) {
-	fmt.Print(usage)
-	flags.VisitAll(func(f *flag.Flag) {
-		value, what := flag.UnquoteUsage(f)
-		fmt.Printf("  %-16s %s\n", "-"+f.Name+" "+value, what)
-	})
 }
 
 // generates returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
@@ -494,8 +467,6 @@ func ownChain(cfg *config) (chain []*x509.Certificate) {
 	return chain
 }
 
-// Where a node listens, and who has a port that is taken.
-
 // openPorts opens the port of the API and that for the other nodes. If one is taken, a node without a configuration file takes the next free
 // pair at its first start, and keeps it.
 func openPorts(cfg *config, log *slog.Logger) (api, peers net.Listener, err error) {
@@ -528,65 +499,16 @@ func listenTwice(host string, node nodeConfig) (api, peers net.Listener, err err
 	return api, peers, nil
 }
 
-// listen is net.Listen whose error names the process that has the port, as far as this user may know.
+// listen is net.Listen with advice for the common errors.
 func listen(host string, port int) (net.Listener, error) {
 	ln, err := net.Listen("tcp", hostPort(host, port))
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return nil, fmt.Errorf("%w: this machine does not have the address; correct Cluster.Nodes in the configuration file, or set Cluster.Listen there", err)
 	}
-	if !errors.Is(err, syscall.EADDRINUSE) {
-		return ln, err
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return nil, fmt.Errorf(`%w; run "ss -ltnp" as root to find the process that uses it`, err)
 	}
-	op, _ := errors.AsType[*net.OpError](err)
-	if inode := listenerInode(op.Addr.(*net.TCPAddr)); inode != "" {
-		if name, pid := socketOwner(inode); pid != "" {
-			return nil, fmt.Errorf("%w: %s, process %s, has it", err, name, pid)
-		}
-	}
-	return nil, fmt.Errorf("%w; as root, ss -ltnp names the process that has it", err)
-}
-
-// listenerInode returns the number of the socket that listens at an address, or "". Only Linux has the tables that it
-// reads.
-func listenerInode(address *net.TCPAddr) string {
-	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		text, _ := os.ReadFile(table)
-		for line := range strings.Lines(string(text)) {
-			// sl local_address rem_address st ... inode: 0: 0100007F:1388 00000000:0000 0A ... 123456
-			fields := strings.Fields(line)
-			if len(fields) < 10 || fields[3] != "0A" {
-				continue // it does not listen
-			}
-			ip, port, _ := strings.Cut(fields[1], ":")
-			if port != fmt.Sprintf("%04X", address.Port) {
-				continue
-			}
-			bytes, _ := hex.DecodeString(ip)
-			for word := range slices.Chunk(bytes, 4) { // as the machine has them, the lowest byte first
-				slices.Reverse(word)
-			}
-			there := net.IP(bytes)
-			if there.IsUnspecified() || address.IP.IsUnspecified() || there.Equal(address.IP) {
-				return fields[9]
-			}
-		}
-	}
-	return ""
-}
-
-// socketOwner returns the process that has a socket, if this user may see it.
-func socketOwner(inode string) (name, pid string) {
-	files, _ := filepath.Glob("/proc/[0-9]*/fd/*")
-	for _, file := range files {
-		target, _ := os.Readlink(file)
-		if target != "socket:["+inode+"]" {
-			continue
-		}
-		pid = strings.Split(file, "/")[2]
-		comm, _ := os.ReadFile("/proc/" + pid + "/comm")
-		return strings.TrimSpace(string(comm)), pid
-	}
-	return "", ""
+	return ln, err
 }
 
 // errUsage is in every error that is a mistake in the arguments or in the configuration file: exit status 2.

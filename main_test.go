@@ -276,7 +276,7 @@ func TestTakenPort(t *testing.T) {
 		t.Errorf("without the server confman get ends with %d, and another program gets %d requests: %s", code, asked.Load(), log)
 	}
 	n.start()
-	names(t, n.fails(t), at, "address already in use", fmt.Sprintf("process %d,", os.Getpid()))
+	names(t, n.fails(t), at, "address already in use")
 }
 
 // TestFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node

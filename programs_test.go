@@ -263,7 +263,7 @@ func TestWaitTurn(t *testing.T) {
 		t.Errorf("on a terminal: %q", said)
 	}
 
-	s.fails(2, "write a time such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
+	s.fails(2, "such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
 	s.fails(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
 }
 
@@ -302,12 +302,14 @@ func TestDurationFlags(t *testing.T) {
 		"500ms": 500 * time.Millisecond, "1.5s": 1500 * time.Millisecond,
 		"soon": 0, "1": 0, "": 0, "-1d": 0, "999999999d": 0, // invalid
 	} {
-		set, run := newCLI("set"), newCLI("run")
+		set, _ := findCommand("set").instantiate()
+_, act := findCommand("run").instantiate()
+run := act.(*runCmd)
 		for _, f := range []struct {
 			c    *cli
 			name string
 			got  *time.Duration
-		}{{set, "wait", &set.wait}, {run, "splay", &run.options.splay}, {run, "kill", &run.options.kill}} {
+		}{{set, "wait", &set.wait}, {run.cli, "splay", &run.options.splay}, {run.cli, "kill", &run.options.kill}} {
 			err := f.c.flags.Set(f.name, text)
 			if (err != nil) != (want == 0) || err == nil && *f.got != want {
 				t.Errorf("-%s %q = %v, %v; want %v", f.name, text, *f.got, err, want)
@@ -327,7 +329,7 @@ func TestWaitAway(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
-		s, c, back := newReader(w), newCLI("set"), time.Now()
+		s, c, back := newReader(w), new(cli), time.Now()
 		c.wait, c.urls, c.key = time.Minute, []string{"http://node1"}, adminKey
 		c.http = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 			if time.Now().Before(back) {

@@ -42,37 +42,57 @@ type runOptions struct {
 	kill      time.Duration  // how long the program may take to end
 }
 
-func (c *cli) runFlags(f *flag.FlagSet) {
-	f.BoolVar(&c.options.once, "once", false, "the command is a job: it runs once, whatever changes")
-	f.StringVar(&c.signal, "signal", "", "send only this signal when settings change, for example HUP")
-	f.Var((*durationFlag)(&c.options.splay), "splay", "wait a random part of this `time` before a restart, so that replicas do not restart together")
-	c.options.kill = 10 * time.Second
-	f.Var((*durationFlag)(&c.options.kill), "kill", "how much `time` the command may take to end")
+// runCmd is "confman run".
+type runCmd struct {
+	*cli
+	options runOptions
+	signal  string
 }
 
-// run runs a command with the settings of namespaces as environment variables.
-func (c *cli) run(args []string) error {
-	if len(args) < 2 {
-		return c.wrong()
+func (c *runCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.options.once, "once", false, "treat the command as a job: run it once and ignore changes")
+	f.StringVar(&c.signal, "signal", "", "on a change, send this `signal`, such as HUP, instead of restarting")
+	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of replicas by a random delay up to this `duration`")
+	c.options.kill = 10 * time.Second
+	f.Var((*durationFlag)(&c.options.kill), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
+}
+
+// parse stops at the name of the child command, whose flags are its own.
+func (c *runCmd) parse(args []string) ([]string, error) {
+	if len(args) > 0 && args[0] == "--" {
+		return nil, errors.New("missing namespace before --")
+	}
+	return c.parseFlags(args, 2)
+}
+
+func (c *runCmd) check(args []string) (err error) {
+	if args[1] != "" && strings.Trim(args[1], longDashes) == "" {
+		return fmt.Errorf("%s is a typographic dash; type --", args[1])
+	}
+	if len(args) > 3 && args[2] == "--" && validNamespace(args[1]) {
+		if _, err := exec.LookPath(args[1]); err != nil {
+			return errors.New("separate namespaces with commas, as in common,web")
+		}
 	}
 	if c.options.splay < 0 || c.options.kill < 0 {
-		return mistaken("-splay and -kill take a time such as 30s")
+		return errors.New("-splay and -kill must not be negative")
 	}
 	if c.signal != "" {
 		s, ok := signals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
 		if !ok {
-			return mistaken("-signal %s: must be %s", c.signal, cmp.Or(strings.Join(slices.Sorted(maps.Keys(signals)), ", "), "left out, because this system has no signals"))
+			return fmt.Errorf("-signal %s: must be %s", c.signal, cmp.Or(strings.Join(slices.Sorted(maps.Keys(signals)), ", "), "left out, because this system has no signals"))
 		}
 		c.options.onChange = s
 	}
-	c.flags.Visit(func(f *flag.Flag) {
-		if f.Name == "splay" || f.Name == "signal" {
-			c.options.isService = true
-		}
-	})
+	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal")
 	if c.options.once && c.options.isService {
-		return mistaken("-once is for a job, which changed settings do not concern; -splay and -signal are for a service")
+		return errors.New("-once is for a job and cannot be combined with -splay or -signal")
 	}
+	args[0], err = withTimes(args[0], time.Now())
+	return err
+}
+
+func (c *runCmd) run(args []string) error {
 	return c.runWith(strings.Split(args[0], ","), args[1:], c.options)
 }
 

@@ -345,7 +345,8 @@ func TestRunOnce(t *testing.T) {
 // TestRunManual: the manual has each flag with its default, and its service starts a program as confman run takes it.
 func TestRunManual(t *testing.T) {
 	t.Parallel()
-	c := newCLI("run")
+	_, act := findCommand("run").instantiate()
+c := act.(*runCmd)
 	var want, got []string
 	c.flags.VisitAll(func(f *flag.Flag) { want = append(want, f.Name+" "+cmp.Or(f.DefValue, "none")) })
 	for _, row := range table(t, "docs/run.md", "Flag") {
