@@ -769,7 +769,7 @@ func printLine(out *os.File, b jsontext.Value) error {
 
 func printNotes(notes []string) {
 	for _, note := range notes {
-		fmt.Fprintf(safeStderr, "confman: %s\n", note)
+		warnf("%s", note)
 	}
 }
 

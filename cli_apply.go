@@ -91,7 +91,7 @@ func (c *applyCmd) run(args []string) error {
 		for _, d := range all {
 			isSaid := !c.compares && len(d.differences) > 0 // by the node, when it gets them
 			if d.ns == r.Namespace && !isSaid && !slices.ContainsFunc(d.differences, func(of difference) bool { return slices.Contains(r.Keys, of.Key) }) {
-				fmt.Fprintf(safeStderr, "confman: %s: %s is like this only until %s, when change %d takes itself back; confman keep %d keeps it\n",
+				warnf("%s: %s is like this only until %s, when change %d takes itself back; confman keep %d keeps it",
 					r.Namespace, r.keys(), r.time(), r.Revision, r.Revision)
 			}
 		}
@@ -118,10 +118,10 @@ func (c *applyCmd) run(args []string) error {
 	if c.compares {
 		for _, d := range todo {
 			if err := d.checkSecrets(); err != nil {
-				fmt.Fprintf(safeStderr, "confman: %v\n", err)
+				warnf("%v", err)
 			}
 			if err := d.checkWhole(); err != nil && !c.deletes {
-				fmt.Fprintf(safeStderr, "confman: apply -y refuses this: %v\n", err)
+				warnf("apply -y refuses this: %v", err)
 			}
 		}
 		if len(todo) > 0 {
@@ -247,7 +247,7 @@ func envFilesIn(dir string) (names []string, err error) {
 		case e.IsDir():
 			below, _ := os.ReadDir(name)
 			if slices.ContainsFunc(below, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == ".env" }) {
-				fmt.Fprintf(safeStderr, "confman: %s is a directory of its own, and was passed over; name it to apply it, too\n", name)
+				warnf("%s is a directory of its own, and was passed over; name it to apply it, too", name)
 			}
 		case filepath.Ext(name) == ".env":
 			names = append(names, name)
@@ -455,7 +455,7 @@ func (d comparison) noteOpenPasswords() {
 		}
 	}
 	if names != nil {
-		fmt.Fprintf(safeStderr, "confman: %s holds what looks like passwords: %s; confman set %s -secret %s encrypts one, and then the file says %s=%s\n",
+		warnf("%s holds what looks like passwords: %s; confman set %s -secret %s encrypts one, and then the file says %s=%s",
 			d.name, strings.Join(names, ", "), d.ns, names[0], names[0], sealedMark)
 	}
 }

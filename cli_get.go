@@ -341,7 +341,7 @@ func noteSealed(variables map[string]string) {
 		}
 	}
 	if names != nil {
-		fmt.Fprintf(safeStderr, "confman: written sealed: %s; -show opens them, and confman run gives them to a program\n", strings.Join(names, ", "))
+		warnf("written sealed: %s; -show opens them, and confman run gives them to a program", strings.Join(names, ", "))
 	}
 }
 
@@ -387,7 +387,7 @@ func (c *lsCmd) run(args []string) error {
 		return err
 	}
 	if !found {
-		fmt.Fprintln(os.Stderr, "confman: there are no such namespaces; confman ls lists all, and confman set NS KEY=VALUE makes one")
+		warnf("there are no such namespaces; confman ls lists all, and confman set NS KEY=VALUE makes one")
 		return nil
 	}
 	return w.Flush()
@@ -443,7 +443,7 @@ func (c *diffCmd) run(args []string) error {
 // noteSameSecrets lists the secrets that differ only in their ciphertext.
 func noteSameSecrets(same []string) {
 	if same != nil {
-		fmt.Fprintf(safeStderr, "confman: the same secrets, sealed another time: %s\n", strings.Join(same, ", "))
+		warnf("the same secrets, sealed another time: %s", strings.Join(same, ", "))
 	}
 }
 
@@ -562,6 +562,6 @@ func noteMisread(variables map[string]string) {
 		}
 	}
 	if notes != nil {
-		fmt.Fprintf(safeStderr, "confman: some settings mean something else to %s; confman run gives a program the settings themselves\n", strings.Join(notes, ", "))
+		warnf("some settings mean something else to %s; confman run gives a program the settings themselves", strings.Join(notes, ", "))
 	}
 }

@@ -112,7 +112,7 @@ func (c *initCmd) run(addresses []string) error {
 	}
 
 	if isLost := before.Tls.Cert != "" && !fileExists(before.Tls.Cert); isLost {
-		say("%s is not here, so there is a new authority, and everybody has to sign in again", before.Tls.Cert)
+		warnf("%s is not here, so there is a new authority, and everybody has to sign in again", before.Tls.Cert)
 	}
 	if after.Tls.Cert != "" {
 		if err := certify(after.Tls.Cert, after.Tls.Key, slices.Concat(after.addresses(), otherNames)); err != nil {
@@ -183,7 +183,7 @@ func listAddresses() error {
 			}
 		}
 	}
-	fmt.Fprintf(safeStderr, "confman: confman init ADDRESS takes the one at which your colleagues reach this server, as in: confman init %s\n", example)
+	warnf("confman init ADDRESS takes the one at which your colleagues reach this server, as in: confman init %s", example)
 	return nil
 }
 
@@ -367,7 +367,7 @@ func sayFiles(cfg *config, dir string) error {
 	if len(chain) > 0 {
 		what += fmt.Sprintf(", and a certificate until %s,", chain[0].NotAfter.Format(time.DateOnly))
 	}
-	say("%s has %s for %s", dir, what, strings.Join(cfg.addresses(), ", "))
+	warnf("%s has %s for %s", dir, what, strings.Join(cfg.addresses(), ", "))
 	return nil
 }
 
@@ -379,7 +379,7 @@ func sayMachines(cfg *config, dir string, isNew bool) {
 		sayStart(cfg, dir)
 	}
 	if isHere && !isService && fileExists(serviceConfig) {
-		say("the server that systemd runs here has its configuration in %s, which root changes: sudo confman init", serviceConfig)
+		warnf("the server that systemd runs here has its configuration in %s, which root changes: sudo confman init", serviceConfig)
 	}
 	others := slices.DeleteFunc(slices.Clone(cfg.Cluster.Nodes), func(n nodeConfig) bool { return isHere && n == me })
 	if len(others) > 0 {
@@ -391,9 +391,9 @@ func sayMachines(cfg *config, dir string, isNew bool) {
 func sayStart(cfg *config, dir string) {
 	isBegun, isService := hasData(cfg, dir), dir == serviceConfig
 	if isBegun {
-		say("start the server here again, and its settings come along:")
+		warnf("start the server here again, and its settings come along:")
 	} else {
-		say("start the server here:")
+		warnf("start the server here:")
 	}
 	switch {
 	case !isService:
@@ -432,11 +432,11 @@ func sayCopy(cfg *config, others []nodeConfig, dir string, isNew bool) {
 		root = ""
 	}
 	if !isNew {
-		say("give the other machines the new certificate; one that has no server yet also gets %s, and then systemctl restart confman:", configFile)
+		warnf("give the other machines the new certificate; one that has no server yet also gets %s, and then systemctl restart confman:", configFile)
 	} else if len(others) == len(cfg.Cluster.Nodes) {
-		say("install Confman on these machines, and give them the files:")
+		warnf("install Confman on these machines, and give them the files:")
 	} else {
-		say("then install Confman on the other machines, and give them the same files:")
+		warnf("then install Confman on the other machines, and give them the same files:")
 	}
 	for _, n := range others {
 		order("%star -C %s -c %s | ssh %s%s '%s'", sudo(), quote(dir), strings.Join(files, " "), root, n.Address, there)
@@ -452,16 +452,16 @@ func sayTried(before *config, tried string) {
 		steps += fmt.Sprintf(" && mv %s %s.before", to, to)
 	}
 	steps += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman", quote(from), to, serviceData)
-	say("to have the settings of %s there instead, with their history, stop the server that you have tried here, and then:", from)
+	warnf("to have the settings of %s there instead, with their history, stop the server that you have tried here, and then:", from)
 	order("%ssh -c %s", sudo(), quote(steps))
 }
 
 // sayKey prints the first key on standard output, where scripts take it, and on a terminal the link to sign in with it.
 func sayKey(cfg *config, key string) error {
 	if cfg.Tls.Cert != "" && fileExists(authorityKeyFile) {
-		say("%s stays here; keep a copy in a safe place, because it signs the next certificates", authorityKeyFile)
+		warnf("%s stays here; keep a copy in a safe place, because it signs the next certificates", authorityKeyFile)
 	}
-	say("this is the first API key, which is shown only now:")
+	warnf("this is the first API key, which is shown only now:")
 	if _, err := fmt.Println(key); err != nil {
 		return err
 	}
@@ -477,7 +477,7 @@ func sayKey(cfg *config, key string) error {
 	if len(chain) > 0 {
 		warning = "; the browser warns until it knows the certificate, or another one takes its place"
 	}
-	say("this link signs in with it, in a browser or by confman login LINK%s:", warning)
+	warnf("this link signs in with it, in a browser or by confman login LINK%s:", warning)
 	order("%s", signInLink(cfg.scheme()+hostPort(first.Address, first.ApiPort), key, chain))
 	return nil
 }
@@ -489,8 +489,6 @@ func sudo() string {
 	}
 	return "sudo "
 }
-
-func say(format string, args ...any) { fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...) }
 
 // order prints a command that somebody may copy.
 func order(format string, args ...any) { fmt.Fprintf(safeStderr, "  "+format+"\n", args...) }
@@ -550,12 +548,12 @@ func certify(certFile, keyFile string, addresses []string) error {
 			}
 		}
 		if time.Until(old.Leaf.NotAfter) < renewalPeriod {
-			fmt.Fprintf(safeStderr, "confman: %s ends on %s, and %s\n", certFile, old.Leaf.NotAfter.Format(time.DateOnly), cause)
+			warnf("%s ends on %s, and %s", certFile, old.Leaf.NotAfter.Format(time.DateOnly), cause)
 		}
 		return nil
 	}
 	if time.Until(a.cert.NotAfter) < renewalPeriod {
-		fmt.Fprintln(os.Stderr, "confman: the authority comes to its end, so there is a new one, and everybody has to sign in again")
+		warnf("the authority comes to its end, so there is a new one, and everybody has to sign in again")
 		if a, err = newAuthority(addresses[0]); err != nil {
 			return err
 		}

@@ -224,7 +224,7 @@ func (c *keyCmd) sayWhoMay(answer []byte) error {
 		return err
 	}
 	if made.Warning != "" {
-		fmt.Fprintln(safeStderr, "confman: "+made.Warning)
+		warnf("%s", made.Warning)
 	}
 	var may []string
 	for _, right := range (caller{rights: made.rights()}).grants() {
@@ -234,7 +234,7 @@ func (c *keyCmd) sayWhoMay(answer []byte) error {
 		}
 		may = append(may, does+cmp.Or(strings.Join(right.Namespaces, ", "), "everything"))
 	}
-	fmt.Fprintf(safeStderr, "confman: whoever has a token of %s with %v may now %s%s; there is no key to hand out\n", c.from, c.claims, strings.Join(may, ", and "), c.where())
+	warnf("whoever has a token of %s with %v may now %s%s; there is no key to hand out", c.from, c.claims, strings.Join(may, ", and "), c.where())
 	return nil
 }
 
@@ -318,7 +318,7 @@ func (c *keyCmd) rotateKey(name string) error {
 	if made.NotAfter != nil && made.NotAfter.Before(time.Now()) {
 		return fmt.Errorf("the key %s has expired, and so has the new one; confman key set %s -expires 90d gives it more time", name, quote(name))
 	}
-	fmt.Fprintln(os.Stderr, "confman: the old key works for another hour")
+	warnf("the old key works for another hour")
 	return nil
 }
 
@@ -333,14 +333,14 @@ func (c *keyCmd) printKey(name string, answer []byte) error {
 			return err
 		}
 		if made.Warning != "" {
-			fmt.Fprintln(safeStderr, "confman: "+made.Warning)
+			warnf("%s", made.Warning)
 		}
 		if made.Key != "" {
 			if _, err := fmt.Println(made.Key); err != nil {
 				return fmt.Errorf("the key is made, but could not be printed (%w); confman key rm removes it", err)
 			}
 			if c.byLogin {
-				fmt.Fprintf(safeStderr, "confman: this key is made%s\n", c.where())
+				warnf("this key is made%s", c.where())
 			}
 			if terminal(os.Stdout) && terminal(os.Stderr) {
 				return c.printLink(made.Key)
@@ -365,6 +365,6 @@ func (c *keyCmd) printLink(key string) error {
 	if at, err := url.Parse(c.urls[0]); err == nil && isLoopback(at.Hostname()) {
 		where += ", on this machine alone"
 	}
-	_, err = fmt.Fprintf(safeStderr, "confman: this link signs in with it, %s: %s\n", where, signInLink(c.urls[0], key, chain))
-	return err
+	warnf("this link signs in with it, %s: %s", where, signInLink(c.urls[0], key, chain))
+	return nil
 }

@@ -121,7 +121,7 @@ func (c *logCmd) run(args []string) error {
 	}
 	err := each(&c.remote, path, q, show)
 	if err == errEnough {
-		fmt.Fprintf(safeStderr, "confman: these are the newest %d; -since -30d shows all of a month\n", mostShown)
+		warnf("these are the newest %d; -since -30d shows all of a month", mostShown)
 		return nil
 	}
 	if err != nil {
@@ -261,7 +261,7 @@ func (c *logCmd) stream(path string, q url.Values, f *forwarder) error {
 			return err
 		}
 		if err != nil && !said {
-			fmt.Fprintf(safeStderr, "confman: %v; trying again\n", err)
+			warnf("%v; trying again", err)
 		}
 		said = err != nil
 
@@ -331,7 +331,7 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 	for said := false; errors.Is(lock(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
 		if !said {
 			said = true
-			fmt.Fprintf(safeStderr, "confman: another confman log goes on from %s; waiting for its end\n", name)
+			warnf("another confman log goes on from %s; waiting for its end", name)
 		}
 	}
 	text, err := io.ReadAll(io.LimitReader(file, 1000))
@@ -393,7 +393,7 @@ func (f *forwarder) insist(id string, text []byte) {
 		}
 		if said != err.Error() {
 			said = err.Error()
-			fmt.Fprintf(safeStderr, "confman: change %s: %s: %v; trying again, at last every minute\n", id, f.command[0], err)
+			warnf("change %s: %s: %v; trying again, at last every minute", id, f.command[0], err)
 		}
 		time.Sleep(pause)
 	}
@@ -414,7 +414,7 @@ func (f *forwarder) passOver(err error) error {
 	if !ok || gone.trimmedThrough == 0 {
 		return fmt.Errorf("%w; if the server was made anew, delete %s to begin now, or at a revision of the new server with -since", err, f.file.Name())
 	}
-	fmt.Fprintf(safeStderr, "confman: the audit trail no longer has the changes from %s up to revision %d, so %s does not get them\n",
+	warnf("the audit trail no longer has the changes from %s up to revision %d, so %s does not get them",
 		cmp.Or(f.last, "its beginning"), gone.trimmedThrough, f.command[0])
 	f.last = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the last place of a revision
 	return nil

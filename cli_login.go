@@ -119,7 +119,7 @@ func (c *loginCmd) meet(l login, server serverName) (login, error) {
 	isLinked := server.key != ""
 	if !isLinked {
 		if unknown != nil && terminal(os.Stdin) {
-			fmt.Fprintf(safeStderr, "confman: %v\n", unknown)
+			warnf("%v", unknown)
 		}
 		var err error
 		if server, err = c.askKey(server); err != nil {
@@ -447,7 +447,7 @@ func (c *loginCmd) redeem(server serverName, code, verifier string) (key string,
 		return "", errors.New("the server has made no key; sign in again")
 	}
 	if made.Warning != "" {
-		fmt.Fprintln(safeStderr, "confman: "+made.Warning)
+		warnf("%s", made.Warning)
 	}
 	return made.Key, nil
 }
@@ -466,9 +466,9 @@ func (c *keyCmd) removeKey(name string) error {
 	}
 	switch {
 	case issuer != "":
-		fmt.Fprintf(safeStderr, "confman: %s is signed out everywhere%s, and can sign in again unless %s says no\n", name, c.where(), issuer)
+		warnf("%s is signed out everywhere%s, and can sign in again unless %s says no", name, c.where(), issuer)
 	case c.byLogin:
-		fmt.Fprintf(safeStderr, "confman: %s is removed%s\n", name, c.where())
+		warnf("%s is removed%s", name, c.where())
 	}
 	return nil
 }
@@ -832,7 +832,7 @@ func readCertificates(file string) ([]byte, error) {
 // sayWhere says once which server is changed, if another one could be meant.
 func (r *remote) sayWhere() {
 	if r.isUnsure {
-		fmt.Fprintf(safeStderr, "confman: this is for %s, the server %s\n", hostOf(r.urls[0]), r.which)
+		warnf("this is for %s, the server %s", hostOf(r.urls[0]), r.which)
 		r.isUnsure = false
 	}
 }

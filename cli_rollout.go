@@ -316,10 +316,10 @@ func (c *programsCmd) run(args []string) error {
 		return err
 	}
 	if len(unread) > 0 {
-		fmt.Fprintf(safeStderr, "confman: the list may be incomplete: %s\n", harmless(unreadMessage(unread)))
+		warnf("the list may be incomplete: %s", harmless(unreadMessage(unread)))
 	}
 	if len(all) == 0 {
-		fmt.Fprintf(safeStderr, "confman: no program is known that runs with %s; confman run %s -- COMMAND starts one\n", args[0], args[0])
+		warnf("no program is known that runs with %s; confman run %s -- COMMAND starts one", args[0], args[0])
 		return nil
 	}
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)

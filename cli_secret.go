@@ -93,7 +93,7 @@ func (c *cli) seal(ns string, text []byte, selected selection) (sealed sealedFil
 				return sealed, err
 			}
 		}
-		fmt.Fprintf(safeStderr, "confman: %s\n", recipients)
+		warnf("%s", recipients)
 		if recipients.first != "" {
 			secrets[recipientsKey] = recipients.first
 		}
@@ -191,7 +191,7 @@ func secretsAmong(values, there map[string]string, selected selection) (same map
 		case isSealed(was) || selected.has(name) && name != recipientsKey:
 			open = append(open, name)
 			if was != "" && !isSealed(was) {
-				fmt.Fprintf(safeStderr, "confman: %s was not sealed before, and its old value stays in the history; change it where it is used\n", name)
+				warnf("%s was not sealed before, and its old value stays in the history; change it where it is used", name)
 			}
 		}
 	}
@@ -212,10 +212,10 @@ func tellRecipients(ns, before, now string) {
 	old, stay := recipientWords(before), recipientWords(now)
 	gone := slices.DeleteFunc(slices.Clone(old), func(recipient string) bool { return slices.Contains(stay, recipient) })
 	if len(gone) > 0 {
-		fmt.Fprintf(safeStderr, "confman: these are no readers of secrets any more: %s; to add a reader, write the others too\n", strings.Join(gone, " "))
+		warnf("these are no readers of secrets any more: %s; to add a reader, write the others too", strings.Join(gone, " "))
 	}
 	if !slices.Equal(old, stay) {
-		fmt.Fprintf(safeStderr, "confman: the secrets that %s has are for the readers of before, until you call confman reseal %s\n", ns, ns)
+		warnf("the secrets that %s has are for the readers of before, until you call confman reseal %s", ns, ns)
 	}
 }
 
@@ -449,7 +449,7 @@ func (c *resealCmd) run(args []string) error {
 		open.condition = ifStill(done.header)
 		c.printChange(done)
 	}
-	fmt.Fprintf(safeStderr, "confman: %s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters\n", recipients)
+	warnf("%s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters", recipients)
 	return nil
 }
 
@@ -476,7 +476,7 @@ func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names
 	slices.Sort(names)
 	list := strings.Join(names, ", ")
 	if c.yes || !canAsk() {
-		fmt.Fprintf(safeStderr, "confman: not encrypted, though they look like passwords: %s; -secret=%s encrypts them\n", list, strings.Join(names, ","))
+		warnf("not encrypted, though they look like passwords: %s; -secret=%s encrypts them", list, strings.Join(names, ","))
 		return nil, nil
 	}
 
@@ -535,9 +535,9 @@ func (c *cli) firstRecipients(ns string) (recipients, error) {
 		if err != nil {
 			return recipients{}, fmt.Errorf("nothing was changed, because no private key can be kept here: %w", err)
 		}
-		fmt.Fprintf(safeStderr, "confman: your private key is in %s; keep a copy in a password manager, because without it the secrets are lost\n", file)
+		warnf("your private key is in %s; keep a copy in a password manager, because without it the secrets are lost", file)
 	}
-	fmt.Fprintf(safeStderr, "confman: a program on another machine needs a private key too: call confman -keygen age there, and then here confman share %s NAME age1...\n", ns)
+	warnf("a program on another machine needs a private key too: call confman -keygen age there, and then here confman share %s NAME age1...", ns)
 
 	return newRecipients(ns, public, always)
 }

@@ -95,7 +95,7 @@ func (c *setCmd) run(args []string) error {
 	for _, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
 		if value != "" && !isSealed(value) && isSealed(file.values[name]) {
-			fmt.Fprintf(safeStderr, "confman: %s is a secret, and its new value stands in the history of your shell; confman set %s -secret %s asks for it\n", name, ns, name)
+			warnf("%s is a secret, and its new value stands in the history of your shell; confman set %s -secret %s asks for it", name, ns, name)
 		}
 	}
 
@@ -108,7 +108,7 @@ func (c *setCmd) run(args []string) error {
 		return err
 	}
 	if file.isNew {
-		fmt.Fprintf(safeStderr, "confman: %s is a new namespace\n", ns)
+		warnf("%s is a new namespace", ns)
 	}
 	if terminal(os.Stdout) {
 		fmt.Print(harmless(file.changes()))
@@ -191,7 +191,7 @@ func (c *setCmd) linesOfInput() ([]byte, error) {
 		if c.toSeal.isGiven {
 			return nil, mistaken("name the secret, and you are asked for it: confman set NS -secret KEY")
 		}
-		fmt.Fprintln(os.Stderr, "confman: type lines NAME=VALUE, and then Ctrl-D")
+		warnf("type lines NAME=VALUE, and then Ctrl-D")
 	}
 	text, err := readInput(os.Stdin, "standard input")
 	if c.toSeal.isGiven && isPassword(text) {
@@ -206,13 +206,13 @@ func (c *setCmd) checkTyped(key, value string, isLast bool) error {
 		return mistaken("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
-		fmt.Fprintf(safeStderr, "confman: the value of %s is %s; -f %s=%s sets it to what the file holds\n", key, value, key, file)
+		warnf("the value of %s is %s; -f %s=%s sets it to what the file holds", key, value, key, file)
 	}
 	if strings.HasSuffix(value, ",") && !isLast {
-		fmt.Fprintf(safeStderr, "confman: the comma is part of the value of %s; only blanks stand between settings\n", key)
+		warnf("the comma is part of the value of %s; only blanks stand between settings", key)
 	}
 	if value != "" && strings.ContainsRune(curlyQuotes, []rune(value)[0]) {
-		fmt.Fprintf(safeStderr, "confman: the curly quotes are part of the value of %s; type ' or \" for quotes that are not\n", key)
+		warnf("the curly quotes are part of the value of %s; type ' or \" for quotes that are not", key)
 	}
 	return nil
 }
@@ -368,7 +368,7 @@ func nameEarlierEdits() {
 		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
 		pid, _ := strconv.Atoi(number)
 		if !isRunning(pid) {
-			fmt.Fprintf(safeStderr, "confman: an earlier edit was not saved, and is in %s; delete it when you no longer need it\n", name)
+			warnf("an earlier edit was not saved, and is in %s; delete it when you no longer need it", name)
 		}
 	}
 }
@@ -612,7 +612,7 @@ func (c *cli) review(r reviewed) error {
 		return err
 	}
 	for _, key := range would.Left {
-		fmt.Fprintf(safeStderr, "confman: %s was changed since, and stays as it is\n", key)
+		warnf("%s was changed since, and stays as it is", key)
 	}
 	printNotes(would.Notes)
 	before, err := c.programsBefore(r.ns)
@@ -621,7 +621,7 @@ func (c *cli) review(r reviewed) error {
 	}
 	if len(would.Items) == 0 {
 		if change, err := strconv.Atoi(r.q.Get("undo")); err == nil && change > 1 && len(would.Left) > 0 {
-			fmt.Fprintf(safeStderr, "confman: confman undo %s@%d %s also takes back what came later\n", r.ns, change-1, quoteAll(would.Left))
+			warnf("confman undo %s@%d %s also takes back what came later", r.ns, change-1, quoteAll(would.Left))
 		}
 		return c.finish(r.ns, changeAnswer{}, before)
 	}
@@ -660,6 +660,6 @@ func (c *cli) printChange(a changeAnswer) {
 	}
 	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.where())
 	if at, err := time.Parse(time.RFC3339, a.header.Get("Confman-Reverts-At")); err == nil {
-		fmt.Fprintf(safeStderr, "confman: this takes itself back at %s; confman keep %d keeps it\n", clockTime(at), a.Revision)
+		warnf("this takes itself back at %s; confman keep %d keeps it", clockTime(at), a.Revision)
 	}
 }

@@ -170,7 +170,7 @@ func (c *shareCmd) keepName(name string, keys []string) error {
 	}
 	_, err = c.change(http.MethodPatch, namesNamespace, url.Values{}, body)
 	if hasStatus(err, http.StatusForbidden) {
-		fmt.Fprintf(safeStderr, "confman: your API key may not change %s, so the key of %s has no name there\n", namesNamespace, name)
+		warnf("your API key may not change %s, so the key of %s has no name there", namesNamespace, name)
 		return nil
 	}
 	return err
@@ -208,7 +208,7 @@ func (c *shareCmd) listShares(pattern string) error {
 				return err
 			}
 		}
-		fmt.Fprintf(safeStderr, "confman: nobody can open secrets there yet; confman set %s -secret KEY stores the first one\n", ns)
+		warnf("nobody can open secrets there yet; confman set %s -secret KEY stores the first one", ns)
 		return nil
 	}
 	all, err := c.people()
@@ -284,7 +284,7 @@ func (c *unshareCmd) run(args []string) error {
 	if err := c.reshare(lists, fmt.Sprintf("keep %s from opening them?", name)); err != nil {
 		return err
 	}
-	fmt.Fprintf(safeStderr, "confman: %s may have kept these, and the history has their old values; change them where they are used\n", name)
+	warnf("%s may have kept these, and the history has their old values; change them where they are used", name)
 	return nil
 }
 
@@ -346,7 +346,7 @@ func (c *cli) tellEndedReverts(all []openNamespace) error {
 		for _, open := range all {
 			isSecret := func(key string) bool { _, ok := open.secrets[key]; return ok }
 			if open.ns == r.Namespace && slices.ContainsFunc(r.Keys, isSecret) {
-				fmt.Fprintf(safeStderr, "confman: change %d of %s was to take itself back at %s; its secrets stay if they are sealed anew now\n", r.Revision,
+				warnf("change %d of %s was to take itself back at %s; its secrets stay if they are sealed anew now", r.Revision,
 					r.Namespace, r.time())
 			}
 		}

@@ -10,7 +10,6 @@ import (
 	"math"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -106,7 +105,7 @@ func (c *undoCmd) restoreInBatches(ns string, q url.Values, question string, too
 		start = would.Next
 	}
 
-	fmt.Fprintf(os.Stderr, "confman: too large for one write; restoring takes %d revisions\n", len(starts))
+	warnf("too large for one write; restoring takes %d revisions", len(starts))
 	c.sayWhere()
 	if !c.yes {
 		if err := confirm(cmp.Or(question, "change "+ns+" like this?")); err != nil {
@@ -251,7 +250,7 @@ func (c *copyCmd) secretsForCopy(to string, q url.Values) ([]byte, error) {
 		if isSealed(value) {
 			value, err = openSecret(value)
 			if err != nil && !isFirst {
-				fmt.Fprintf(safeStderr, "confman: %s is not sealed for the readers of %s, so programs there may not start: %v\n", d.Key, to, err)
+				warnf("%s is not sealed for the readers of %s, so programs there may not start: %v", d.Key, to, err)
 			}
 			if err != nil {
 				continue
@@ -268,7 +267,7 @@ func (c *copyCmd) secretsForCopy(to string, q url.Values) ([]byte, error) {
 		instead[d.Key], isSealing = &secret, true
 	}
 	if isSealing {
-		fmt.Fprintf(safeStderr, "confman: %s\n", recipients)
+		warnf("%s", recipients)
 	}
 	if len(instead) == 0 {
 		return nil, nil
@@ -341,7 +340,7 @@ func (c *keepCmd) listReverts() error {
 		return err
 	}
 	if !found {
-		fmt.Fprintln(os.Stderr, "confman: no change will take itself back; -revert 30m makes one")
+		warnf("no change will take itself back; -revert 30m makes one")
 		return nil
 	}
 	return w.Flush()

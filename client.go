@@ -83,7 +83,7 @@ func (r *remote) ask(method, path string, q url.Values, body []byte, headers ...
 			return nil, nil, err
 		}
 
-		fmt.Fprintf(safeStderr, "confman: it is not known yet whether the change was made; looking into the audit trail in %v\n", failed.settled)
+		warnf("it is not known yet whether the change was made; looking into the audit trail in %v", failed.settled)
 		time.Sleep(failed.settled)
 		changed, revision, err := r.lookUp(path, id)
 		if err != nil {
@@ -144,7 +144,7 @@ func (r *remote) sayOld(answer http.Header) {
 	if err == nil && ms >= 0 {
 		age = fmt.Sprintf("%d s old", ms/1000+1)
 	}
-	fmt.Fprintf(safeStderr, "confman: the newest state was not to be had within %v, so this may be %s\n", newestTime, age)
+	warnf("the newest state was not to be had within %v, so this may be %s", newestTime, age)
 }
 
 // insist is exchange, again and again while the nodes elect a leader.
@@ -168,7 +168,7 @@ func insist(ask func() error) error {
 		}
 		if !said && time.Since(began) > silence/5 {
 			said = true
-			fmt.Fprintf(safeStderr, "confman: %v; trying for %v\n", err, silence)
+			warnf("%v; trying for %v", err, silence)
 		}
 		time.Sleep(500 * time.Millisecond)
 	}

@@ -69,7 +69,7 @@ func exit(err error) {
 	if status, ok := errors.AsType[exitStatus](err); ok {
 		os.Exit(int(status))
 	}
-	fmt.Fprintf(safeStderr, "confman: %s\n", strings.ReplaceAll(err.Error(), "\n", "\nconfman: "))
+	warnf("%s", strings.ReplaceAll(err.Error(), "\n", "\nconfman: "))
 	if errors.Is(err, errUsage) {
 		os.Exit(2)
 	}
@@ -94,15 +94,15 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		return err
 	case cfg.checks:
 		for _, flaw := range certificateFlaws(cfg) {
-			fmt.Fprintf(safeStderr, "confman: clients will refuse the certificate of the API: %s\n", flaw)
+			warnf("clients will refuse the certificate of the API: %s", flaw)
 		}
 		for _, i := range cfg.Auth.Issuers {
 			if err := i.checkPublicKeys(); err != nil {
-				fmt.Fprintf(safeStderr, "confman: no token of %s will count, because its PublicKeys cannot be read: %v\n", i.Name, err)
+				warnf("no token of %s will count, because its PublicKeys cannot be read: %v", i.Name, err)
 			}
 		}
 		if advice := cfg.bootstrapAdvice(); advice != "" {
-			fmt.Fprintf(safeStderr, "confman: %s\n", advice)
+			warnf("%s", advice)
 		}
 		fmt.Fprintf(stdout, "%s is right for node %s\n", cfg.file, cfg.Cluster.NodeId)
 		if len(cfg.Auth.Issuers) > 0 {

@@ -303,8 +303,8 @@ func TestDurationFlags(t *testing.T) {
 		"soon": 0, "1": 0, "": 0, "-1d": 0, "999999999d": 0, // invalid
 	} {
 		set, _ := findCommand("set").instantiate()
-_, act := findCommand("run").instantiate()
-run := act.(*runCmd)
+		_, act := findCommand("run").instantiate()
+		run := act.(*runCmd)
 		for _, f := range []struct {
 			c    *cli
 			name string

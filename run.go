@@ -235,7 +235,7 @@ func (p *program) chooseFirst() error {
 	if err == nil || p.former == nil {
 		return err
 	}
-	fmt.Fprintf(safeStderr, "confman: %v; the program starts with the settings that it had before\n", err)
+	warnf("%v; the program starts with the settings that it had before", err)
 	p.goBack()
 	p.failure = err.Error()
 	return nil
@@ -290,7 +290,7 @@ func (p *program) run() error {
 			disliked := p.current
 			p.goBack()
 			p.failure = err.Error()
-			fmt.Fprintf(safeStderr, "confman: the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again\n",
+			warnf("the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again",
 				err, trialTime, disliked.since(p.current, p.namespaces))
 		default:
 			return err
@@ -464,7 +464,7 @@ type notices struct {
 
 func (n *notices) add(format string, args ...any) {
 	n.mu.Lock()
-	n.lines = append(n.lines, fmt.Sprintf("confman: "+format+"\n", args...))
+	n.lines = append(n.lines, fmt.Sprintf(format, args...))
 	n.mu.Unlock()
 	if mayWriteMessage() {
 		n.print()
@@ -474,7 +474,9 @@ func (n *notices) add(format string, args ...any) {
 func (n *notices) print() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	fmt.Fprint(safeStderr, strings.Join(n.lines, ""))
+	for _, line := range n.lines {
+		warnf("%s", line)
+	}
 	n.lines = nil
 }
 
@@ -482,7 +484,7 @@ func (n *notices) print() {
 func (p *program) tellNextStart() {
 	isTakenBack := maps.Equal(p.newest.variables(), p.current.variables())
 	if p.untold && !isTakenBack {
-		fmt.Fprintf(safeStderr, "confman: %s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change\n",
+		warnf("%s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change",
 			p.newest.since(p.current, p.namespaces), p.guess.why)
 	}
 	p.untold = false
@@ -671,7 +673,7 @@ func cannotStart(name string, err error) exitStatus {
 	case errors.Is(err, syscall.E2BIG):
 		reason = fmt.Sprintf("%s cannot be started, because its arguments and settings are too long together; have it read some from a file", name)
 	}
-	fmt.Fprintf(safeStderr, "confman: %s\n", reason)
+	warnf("%s", reason)
 	return status
 }
 

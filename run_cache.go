@@ -44,7 +44,7 @@ func (r *remote) firstLayers(namespaces []string) (layers, error) {
 		s, err := hurried.layersOf(namespaces)
 		if err == nil {
 			if err := r.keepLayers(namespaces, s); err != nil {
-				fmt.Fprintf(safeStderr, "confman: the settings are not kept for a start without a node: %v\n", err)
+				warnf("the settings are not kept for a start without a node: %v", err)
 			}
 			for i := range s {
 				s[i] = s[i].open()
@@ -60,7 +60,7 @@ func (r *remote) firstLayers(namespaces []string) (layers, error) {
 		}
 		if !said && time.Since(began) > silence/5 {
 			said = true
-			fmt.Fprintf(safeStderr, "confman: %v; trying for %v\n", err, silence)
+			warnf("%v; trying for %v", err, silence)
 		}
 		time.Sleep(pause)
 	}
@@ -368,7 +368,7 @@ func (r *remote) lastLayers(namespaces []string, unreached error) (layers, error
 			oldest = l.At
 		}
 	}
-	fmt.Fprintf(safeStderr, "confman: %v; the program starts with the settings from %s\n", unreached, ago(time.Since(oldest)))
+	warnf("%v; the program starts with the settings from %s", unreached, ago(time.Since(oldest)))
 	return s, nil
 }
 

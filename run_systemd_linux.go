@@ -46,7 +46,7 @@ func standBeforeSystemd() *systemd {
 		return s
 	}
 	if err := s.listen(); err != nil {
-		fmt.Fprintf(safeStderr, "confman: the program tells systemd nothing: %v\n", err)
+		warnf("the program tells systemd nothing: %v", err)
 		return s
 	}
 	s.address = address
@@ -85,7 +85,7 @@ func (s *systemd) passMessages() {
 	for {
 		n, oobn, _, _, err := s.socket.ReadMsgUnix(message, control)
 		if err != nil {
-			fmt.Fprintf(safeStderr, "confman: the program tells systemd nothing more: %v\n", err)
+			warnf("the program tells systemd nothing more: %v", err)
 			return
 		}
 		sender, files := parseControl(control[:oobn])

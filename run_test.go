@@ -346,7 +346,7 @@ func TestRunOnce(t *testing.T) {
 func TestRunManual(t *testing.T) {
 	t.Parallel()
 	_, act := findCommand("run").instantiate()
-c := act.(*runCmd)
+	c := act.(*runCmd)
 	var want, got []string
 	c.flags.VisitAll(func(f *flag.Flag) { want = append(want, f.Name+" "+cmp.Or(f.DefValue, "none")) })
 	for _, row := range table(t, "docs/run.md", "Flag") {

@@ -211,14 +211,14 @@ func keygenAge(w io.Writer) error {
 		return err
 	}
 	if file != "" {
-		fmt.Fprintf(os.Stderr, "confman: your private key is in %s; keep a copy in a safe place, because without it the secrets are lost\n", file)
+		warnf("your private key is in %s; keep a copy in a safe place, because without it the secrets are lost", file)
 	}
 	keys, err := ownPublicKeys()
 	if err != nil {
 		return err
 	}
 	if file != "" || terminal(os.Stderr) {
-		fmt.Fprintf(os.Stderr, "confman: who can open the secrets of NS lets you open them with: confman share NS YOUR-NAME %s\n", keys[0])
+		warnf("who can open the secrets of NS lets you open them with: confman share NS YOUR-NAME %s", keys[0])
 	}
 	for _, key := range keys {
 		if _, err := fmt.Fprintln(w, key); err != nil {
