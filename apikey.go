@@ -749,7 +749,7 @@ func (a *authenticator) proveAgain() {
 func (a *authenticator) loadKeys() {
 	a.loadMu.Lock()
 	defer a.loadMu.Unlock()
-	hasCaughtUp := a.node.staleness() >= 0
+	hasCaughtUp := a.node.fresh.staleness() >= 0
 	all := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
 		for k, err := range v.keys() {

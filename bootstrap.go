@@ -1,21 +1,26 @@
-// How a node with an empty directory begins: it forms a new cluster with others, or asks the leader of the cluster that is there to let it in.
-// A node that has lost its disk looks like a new one; raft_identity.go tells the two apart.
-// This is a guard. Skip it at first.
+// This file starts a node whose data directory is empty: it either bootstraps a new cluster with
+// its peers, or asks the leader of the existing cluster to admit it.
+//
+// A node that has lost its directory looks like a new one. It would vote with an empty log, and
+// could elect a leader that lacks entries this node had acknowledged. So an empty node does not
+// start Raft until it knows whether it belongs to a new cluster, which starts with the same members
+// everywhere, or to a cluster with data, whose leader must demote it first (membership.handleJoin).
+//
+// To tell the two apart, each directory has a random number, its identity. A node that bootstraps a
+// cluster records the identities of the directories that were empty at the time. A peer that
+// presents one of them has never held data, so it may still bootstrap the same cluster.
 
 package main
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -24,40 +29,54 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// joinOrForm runs on every node with an empty directory, with -join or without. It returns when raft may start: the
-// node has begun a new cluster, or the leader of the cluster that is there has let it in without a vote.
-func (n *raftNode) joinOrForm() error {
-	began := time.Now()
+// startEmpty starts Raft in an empty data directory as soon as this node may take part.
+func (n *raftNode) startEmpty() error {
+	b := bootstrapper{node: n, started: time.Now()}
+	if err := b.run(); err != nil {
+		return err
+	}
+	n.members.waitsFor.Store(nil)
+	return n.startRaft()
+}
+
+// A bootstrapper prepares an empty data directory for Raft. It runs with or without -join.
+type bootstrapper struct {
+	node    *raftNode
+	started time.Time
+	hadData bool // a peer had data in an earlier survey
+}
+
+// run returns when Raft may start: the node has bootstrapped a new cluster, or the leader of the
+// existing one has admitted it as a nonvoter.
+func (b *bootstrapper) run() error {
 	logged := ""
-	hadData := false
 	for {
-		s := n.askAround(began)
-		s.hadData = hadData
+		s := b.survey()
 		next, why := s.decide()
-		hadData = hadData || next == askLeader
 		switch next {
 		case formCluster:
-			return n.formCluster(s.reports)
+			return b.bootstrap(s.reports)
 		case askLeader:
-			index, err := n.askToJoin(s.reports)
+			b.hadData = true
+			index, err := b.node.peers.requestJoin(s.reports)
 			if index > 0 {
-				n.log.Info("joining without a vote")
-				return n.identity.begin(nil, index)
+				b.node.log.Info("joining without a vote")
+				return b.node.identity.begin(nil, index)
 			}
 			if err != nil {
 				why += fmt.Sprintf(": %v", err)
 			} else {
-				why += "; it is no member: add it with " + n.requestToAdd()
+				why += "; it is no member: add it with " + b.requestToAdd()
 			}
 		}
 
-		if why != logged && time.Since(began) > formMoment/4 {
+		if why != logged && time.Since(b.started) > formMoment/4 {
 			logged = why
-			n.log.Warn(why)
+			b.node.log.Warn(why)
 		}
-		n.membership.waitsFor.Store(&why)
-		if !rest(n.ctx, 50*time.Millisecond) {
-			return n.ctx.Err()
+		b.node.members.waitsFor.Store(&why)
+		if !rest(b.node.ctx, 50*time.Millisecond) {
+			return b.node.ctx.Err()
 		}
 	}
 }
@@ -76,17 +95,17 @@ type survey struct {
 	reports  map[string]report // what those of them say that answer, this one among them
 }
 
-// askAround asks the other nodes what they have. began is when this node asked first.
-func (n *raftNode) askAround(began time.Time) survey {
-	moment := max(formMoment, 3*time.Duration(n.cfg.Cluster.LowerElectionTimeout)*time.Millisecond)
-	s := survey{joins: n.cfg.join, needsAll: n.cfg.Cluster.Bootstrap == bootstrapAll, listed: ids(n.configuredNodes())}
+// survey asks the configured nodes whether they have data.
+func (b *bootstrapper) survey() survey {
+	moment := max(formMoment, 3*b.node.electionTimeout())
+	s := survey{joins: b.node.cfg.join, needsAll: b.node.cfg.Cluster.Bootstrap == bootstrapAll, hadData: b.hadData, listed: ids(b.node.members.configured())}
 
 	// The order of these two counts. A node forms a cluster first and calls its members afterwards. So if a listed node
 	// has called before it is asked, its report shows the cluster.
-	s.isCalled = time.Since(time.Unix(0, n.network.called.Load())) < moment
-	s.reports = n.askNodes(n.ctx, s.listed, 0)
+	s.isCalled = time.Since(time.Unix(0, b.node.network.called.Load())) < moment
+	s.reports = b.node.peers.statuses(b.node.ctx, b.node.members.configured())
 
-	s.isLate = time.Since(began) > moment
+	s.isLate = time.Since(b.started) > moment
 	return s
 }
 
@@ -136,21 +155,21 @@ func (s survey) decide() (next beginning, why string) {
 	return waitForOthers, "this node's directory is empty: waiting until the other nodes have said whether they have data"
 }
 
-// formCluster begins a cluster of all nodes in the configuration file. The others begin the same one. reports are from
+// bootstrap begins a cluster of all nodes in the configuration file. The others begin the same one. reports are from
 // those that answered.
-func (n *raftNode) formCluster(reports map[string]report) error {
-	listed := ids(n.configuredNodes())
-	n.log.Info("forming a new cluster", "empty", len(reports), "nodes", len(listed))
-	if n.cfg.file != "" {
-		n.log.Warn("the data directory was empty, so this node begins without data; if it had some, stop it and look whether the volume is mounted",
-			"directory", n.disk.dir)
+func (b *bootstrapper) bootstrap(reports map[string]report) error {
+	listed := ids(b.node.members.configured())
+	b.node.log.Info("forming a new cluster", "empty", len(reports), "nodes", len(listed))
+	if b.node.cfg.file != "" {
+		b.node.log.Warn("the data directory was empty, so this node begins without data; if it had some, stop it and look whether the volume is mounted",
+			"directory", b.node.disk.dir)
 	}
 
 	identities := map[string]uint64{}
 	for id, r := range reports {
 		identities[id] = r.Identity
 	}
-	if err := n.identity.begin(identities, 0); err != nil {
+	if err := b.node.identity.begin(identities, 0); err != nil {
 		return err
 	}
 
@@ -159,186 +178,17 @@ func (n *raftNode) formCluster(reports map[string]report) error {
 		all.Servers = append(all.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
 	conf := raft.DefaultConfig()
-	conf.LocalID = raft.ServerID(n.id)
-	if err := raft.BootstrapCluster(conf, n.logs, n.logs, n.snaps, nil, all); err != nil {
-		return fmt.Errorf("begin a cluster in %s: %w", n.disk.dir, err)
+	conf.LocalID = raft.ServerID(b.node.id)
+	if err := raft.BootstrapCluster(conf, b.node.logs, b.node.logs, b.node.snaps, nil, all); err != nil {
+		return fmt.Errorf("begin a cluster in %s: %w", b.node.disk.dir, err)
 	}
 	return nil
 }
 
-// askToJoin asks the leader to send this node its log. reports, the answers of the other nodes, say who leads. It returns the
-// last raft entry that the leader has applied, or 0 without an error if this node is no member.
-func (n *raftNode) askToJoin(reports map[string]report) (index uint64, err error) {
-	var leader member
-	term := uint64(0)
-	for _, r := range reports {
-		known := parseAddress(r.Leader)
-		if known.Id != "" && r.Term >= term {
-			leader = known
-			term = r.Term
-		}
-	}
-	if leader.Id == "" || leader.Id == n.id {
-		return 0, errors.New("no node that answers knows one")
-	}
-
-	ctx, cancel := context.WithTimeout(n.ctx, 2*n.cfg.requestTimeout())
-	defer cancel()
-	err = n.askAt(ctx, leader.Id, append(n.addresses(leader.Id), leader.at()), "/join", &index)
-	return index, err
-}
-
 // requestToAdd is the request that makes this node a member.
-func (n *raftNode) requestToAdd() string {
-	me := n.cfg.self()
+func (b *bootstrapper) requestToAdd() string {
+	me := b.node.cfg.self()
 	return fmt.Sprintf(`PUT /api/v1/cluster/nodes/%s {"address":"%s","apiPort":%d,"raftPort":%d}`, me.Id, me.Address, me.ApiPort, me.RaftPort)
-}
-
-// answerJoin makes the leader call the node that asks. The answer is the last raft entry that the leader has applied,
-// or 0 if the node is no member. An empty node loses its vote first. A node that has moved is called where it is now.
-func (n *raftNode) answerJoin(ctx context.Context, q url.Values) (any, error) {
-	n.membership.changing.Lock()
-	defer n.membership.changing.Unlock()
-	if !n.leads() {
-		return nil, errNotLeading
-	}
-
-	asking := parseAddress(q.Get("from"))
-	listed, isMember := n.member(asking.Id)
-	if !isMember {
-		isIn, err := n.letIn(ctx, asking, q.Get("identity"))
-		if err != nil || !isIn {
-			return 0, err
-		}
-		listed = asking
-	}
-	actual := listed
-	actual.nodeConfig = asking.nodeConfig
-	actual.bare = false
-
-	said, err := n.askNode(ctx, listed.Id, 0)
-	if err == nil && said.Holds != holdsNothing && actual == listed {
-		return n.store.at().index, nil
-	}
-
-	said, err = n.askEverywhere(ctx, actual, q.Get("identity"))
-	if err != nil {
-		return nil, err
-	}
-	if said.Holds != holdsNothing {
-		if err := n.sameTrail(ctx, said); err != nil {
-			return nil, err
-		}
-	}
-	if said.Holds == holdsNothing && listed.voter {
-		n.log.Warn("a node came back empty: its vote is taken away until it has caught up", "member", listed.Id)
-		if err := n.demote(listed.Id); err != nil {
-			return nil, err
-		}
-	}
-	if actual != listed {
-		n.log.Info("a member has moved", "member", listed.Id, "from", listed.at(), "to", actual.at())
-		if err := n.move(listed, actual); err != nil {
-			return nil, err
-		}
-	}
-
-	// Its vote may have been taken away by a change that no majority has yet. When this command is committed, that is,
-	// too.
-	_, err = n.proposeOwn(&command{Op: "begin"})
-	return n.store.at().index, err
-}
-
-// letIn makes a node a member that this node's file lists, and that has an empty directory. A node that somebody has removed stays
-// out until somebody adds it.
-func (n *raftNode) letIn(ctx context.Context, asking member, identity string) (isIn bool, err error) {
-	isListed := n.cfg.node(asking.Id).Id != ""
-	if !isListed {
-		return false, nil
-	}
-	wasRemoved, err := n.wasRemoved(asking.Id)
-	if err != nil || wasRemoved {
-		return false, err
-	}
-	if err := n.checkOthers(asking); err != nil {
-		return false, err
-	}
-	said, err := n.askEverywhere(ctx, asking, identity)
-	if err != nil || said.Holds != holdsNothing {
-		return false, err
-	}
-
-	n.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.at())
-	added := &note{Action: "node.add", Subject: asking.Id, New: asking.text()}
-	if _, err := n.proposeOwn(&command{Op: "note", Note: added}); err != nil {
-		return false, err
-	}
-	return true, n.setMember(asking)
-}
-
-// A standing is what the trail says of a node up to a revision.
-type standing struct {
-	revision   uint64
-	wasRemoved bool
-}
-
-// wasRemoved reports whether somebody has removed a node, and nobody has added it since.
-func (n *raftNode) wasRemoved(id string) (bool, error) {
-	var s standing
-	if known, ok := n.membership.standings.Load(id); ok {
-		s = known.(standing)
-	}
-	err := n.store.view(func(v *view) error {
-		pos, err := v.position()
-		if err != nil {
-			return err
-		}
-		for e, err := range v.upTo("", endOf(pos.Revision)) {
-			if err != nil {
-				return err
-			}
-			if e.at.Rev <= s.revision {
-				break
-			}
-			action := e.member("action")
-			isAboutIt := (action == "node.add" || action == "node.remove") && e.member("key") == id
-			if isAboutIt {
-				s.wasRemoved = action == "node.remove"
-				break
-			}
-		}
-		s.revision = pos.Revision
-		return nil
-	})
-	if err != nil {
-		return false, err
-	}
-	n.membership.standings.Store(id, s)
-	return s.wasRemoved, nil
-}
-
-// askEverywhere asks a node how it is, at every place where it may be. What one node has stored must not count for
-// another. So it is an error if a node of this id with another identity answers anywhere.
-func (n *raftNode) askEverywhere(ctx context.Context, m member, identity string) (said report, err error) {
-	isFound := false
-	for _, place := range append(n.addresses(m.Id), m.at()) {
-		var r report
-		placeCtx, cancel := context.WithTimeout(ctx, askTime)
-		err = n.askAt(placeCtx, m.Id, []string{place}, "/node", &r)
-		cancel()
-		if err != nil {
-			continue
-		}
-		if strconv.FormatUint(r.Identity, 10) != identity {
-			return report{}, fmt.Errorf("another node answers at %s as node %s; stop one of them", place, m.Id)
-		}
-		said = r
-		isFound = true
-	}
-	if isFound {
-		return said, nil
-	}
-	return report{}, err
 }
 
 // catchingUp reports whether this node joined with an empty disk and has not yet copied all that it may have
@@ -365,16 +215,6 @@ func (n *raftNode) endCatchingUp() error {
 	return r.ReloadConfig(conf)
 }
 
-// The file identity says which data directory this is.
-// This is a guard. Skip it at first.
-//
-// A node whose directory was lost looks like a new one. It would vote with an empty log, for a leader that lacks what this node had
-// confirmed. So an empty node does not start raft before it knows which of two it is: one of a new cluster, which begins with the same
-// members everywhere, or one of a cluster that holds data, whose leader takes its vote away first (raft_join.go).
-//
-// Each directory has a random number. A node that forms a cluster keeps the numbers of the directories that were empty then. A node that
-// asks with one of these has never held data, so it may still form the same cluster.
-
 // A dirIdentity is the file identity of a data directory.
 type dirIdentity struct {
 	dir  string
@@ -384,7 +224,7 @@ type dirIdentity struct {
 		Used   bool              `json:"used"`            // raft has started in this directory
 		Formed map[string]uint64 `json:"formed"`          // the numbers of the directories with which its cluster began, by node
 		Joined uint64            `json:"joined"`          // the last raft entry that this node may have confirmed before its disk was lost, see catchingUp
-		IsOnly bool              `json:"isOnly,omitzero"` // no cluster from before was heard any more, see watchOldCluster
+		IsOnly bool              `json:"isOnly,omitzero"` // no cluster from before was heard any more, see oldClusterGuard.watch
 	}
 	formed atomic.Pointer[map[string]uint64] // file.Formed; nil while the directory is empty
 }

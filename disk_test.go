@@ -454,7 +454,7 @@ func TestRoomForSnapshot(t *testing.T) {
 		to.network.raftRuns.Store(true)
 		go to.network.accept()
 		if m.isOld {
-			go http.Serve(questionStream{to.network, t.Context(), func() {}}, http.NotFoundHandler())
+			go http.Serve(to.network.listen(to.network.http), http.NotFoundHandler())
 		} else {
 			go to.serveQuestions(nil)
 		}

@@ -59,7 +59,7 @@ func (s *server) forward(c *call, leader string) error {
 	deadline := c.start.Add(s.cfg.requestTimeout())
 	ctx, cancel := context.WithDeadline(c.r.Context(), deadline)
 	defer cancel()
-	until, err := s.node.leaderTime(ctx, leader, deadline)
+	until, err := s.node.fresh.leaderTime(ctx, leader, deadline)
 	if err != nil {
 		return err
 	}

@@ -258,7 +258,7 @@ func TestDeadlines(t *testing.T) {
 	// Another node's clock says nothing of this leader's, and neither does a reading of long ago.
 	for leader, age := range map[string]time.Duration{"node3": 0, "node2": time.Minute} {
 		s.node.fresh.clock.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
-		if nanos, err := s.node.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
+		if nanos, err := s.node.fresh.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
 			t.Errorf("of %s, by a reading of node2's clock %v ago: %d, %v", leader, age, nanos, err)
 		}
 	}

@@ -1165,7 +1165,9 @@ func newReader(w *writer) *server {
 	log := slog.New(slog.DiscardHandler)
 	d := newDisk(w.st.dir, 1, log, func(err error) { w.tb.Error(err) })
 	s := newServer(cfg, log)
-	s.begin(w.st, &raftNode{id: "node1", cfg: cfg, log: log, store: w.st, disk: d, ctx: w.tb.Context(), network: new(network), clock: clock{log: log}})
+	n := newRaftNode(w.tb.Context(), cfg, w.st, d, log)
+	n.network = new(network)
+	s.begin(w.st, n)
 	s.auth.hasAllKeys.Store(true)
 	return s
 }

@@ -58,7 +58,7 @@ func (s *server) checkReadiness() readiness {
 		Term:        n.term(),
 		Revision:    pos.Revision,
 		Hash:        hex.EncodeToString(pos.Hash[:]),
-		StalenessMs: n.staleness(),
+		StalenessMs: n.fresh.staleness(),
 		Transport:   n.network.transport(),
 	}
 	r.LeaderID, r.Leader = n.leader()
@@ -73,7 +73,7 @@ func (s *server) checkReadiness() readiness {
 func (s *server) whyNotReady(r readiness) string {
 	n := s.node
 	waitsFor := "" // what the node itself says, if it looks for a leader
-	if why := n.membership.waitsFor.Load(); why != nil {
+	if why := n.members.waitsFor.Load(); why != nil {
 		waitsFor = *why
 	}
 	conflict := n.histories.anyConflict()
@@ -84,9 +84,9 @@ func (s *server) whyNotReady(r readiness) string {
 		return cmp.Or(waitsFor, "starting")
 	case n.old.whyNotLead() != "":
 		return n.old.whyNotLead()
-	case conflict != nil && (r.LeaderID == "" || n.tooOld()):
+	case conflict != nil && (r.LeaderID == "" || n.fresh.tooOld()):
 		return conflict.Error()
-	case n.membership.removed.Load():
+	case n.members.removed.Load():
 		return "this node was removed from the cluster; stop it, and to take it back start it with -join and an empty directory and add it again"
 	case r.LeaderID == "":
 		return cmp.Or(waitsFor, "no leader is known")
@@ -154,7 +154,7 @@ func (s *server) metrics(c *call) error {
 	} else {
 		gauge("staleness_seconds", float64(ready.StalenessMs)/1000)
 	}
-	for id, entries := range n.lag() {
+	for id, entries := range n.members.lag() {
 		gauge(`follower_lag_entries{peer="`+id+`"}`, float64(entries))
 	}
 

@@ -690,7 +690,7 @@ func (s *server) propose(c *call, cmd *command) (*result, error) {
 
 	// Whatever else is stored is small, and counts as a delete.
 	grows := cmd.Op == "describe" || slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil })
-	if !s.node.clusterHasRoom(grows) {
+	if !s.node.members.quorumHasRoom(grows) {
 		return nil, errNoSpace.because("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
 	}
 	if err := c.stillAllowed(); err != nil { // the request may have waited

@@ -246,7 +246,7 @@ func (s *server) shutdown(srv *http.Server, api net.Listener, served <-chan erro
 	defer cancel()
 	s.stage.Store(draining)
 	await(ctx, func() bool { return s.writes.Load() == 0 })
-	if len(s.node.voters()) > 1 {
+	if len(s.node.members.voters()) > 1 {
 		led := s.node.leads()
 		if s.node.handOver() == nil && led {
 			await(ctx, s.node.knowsLeader) // who writes here until the end is passed on to it

@@ -1,4 +1,5 @@
-// Who belongs to the cluster, where each member is, and how the leader keeps raft's list of them right.
+// This file holds cluster membership: the list of members, the leader's changes to it, and the API
+// handlers that list, add and remove nodes and move the leader.
 
 package main
 
@@ -9,6 +10,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -67,8 +69,7 @@ func (m member) text() *string {
 		RaftPort int    `json:"raftPort"`
 		Voter    bool   `json:"voter"`
 	}{m.Id, m.Address, m.ApiPort, m.RaftPort, !m.replica})
-	s := string(b)
-	return &s
+	return new(string(b))
 }
 
 // ids returns the ids of members, sorted.
@@ -80,53 +81,61 @@ func ids(ms []member) (all []string) {
 	return slices.Compact(all)
 }
 
-// membership is what a node knows of the cluster beside raft's configuration.
-type membership struct {
-	waitsFor atomic.Pointer[string] // why no leader calls this node, if that is known
-	removed  atomic.Bool            // the leader said that this node is no member any more
-	moved    sync.Map               // member by id: where nodes that asked something said that they are, if that was news
-	seen     sync.Map               // identity by id, as the nodes answered last
-
-	standings sync.Map // standing by id, of nodes that are no members
-
-	changing sync.Mutex                        // held while the leader changes raft's configuration
-	reports  atomic.Pointer[map[string]report] // on the leader: what the members said last
+// without removes the member with the given ID from members, in place.
+func without(members []member, id string) []member {
+	return slices.DeleteFunc(members, func(m member) bool { return m.Id == id })
 }
 
-// members returns the members of the cluster: those of raft's newest configuration, or those of the file before raft has
-// any.
-func (n *raftNode) members() (ms []member) {
-	r := n.raft.Load()
+// membership reads and changes Raft's configuration, and holds what is known about the members
+// beyond it.
+type membership struct {
+	node *raftNode
+
+	waitsFor  atomic.Pointer[string] // why no leader contacts this node, if known
+	removed   atomic.Bool            // the leader reported that this node is no longer a member
+	standings sync.Map               // by node ID: the standing of a node that is not a member
+
+	changing sync.Mutex                        // held while the leader changes Raft's configuration
+	reports  atomic.Pointer[map[string]report] // on the leader: the latest report of each member
+}
+
+// all returns the members in Raft's latest configuration, or the nodes in the configuration file if
+// Raft has none yet.
+func (ms *membership) all() (members []member) {
+	r := ms.node.raft.Load()
 	if r == nil {
-		return n.configuredNodes()
+		return ms.configured()
 	}
 	for _, s := range r.GetConfiguration().Configuration().Servers {
 		m := parseAddress(string(s.Address))
 		m.voter = s.Suffrage == raft.Voter
 		if m.Address == "" {
 			m.bare = true
-			m.nodeConfig = n.cfg.node(m.Id)
+			m.nodeConfig = ms.node.cfg.node(m.Id)
 			m.Id = string(s.ID)
 		}
-		ms = append(ms, m)
+		members = append(members, m)
 	}
-	if len(ms) == 0 {
-		return n.configuredNodes()
+	if len(members) == 0 {
+		return ms.configured()
 	}
-	return ms
+	return members
 }
 
-// configuredNodes returns the nodes of this node's file.
-func (n *raftNode) configuredNodes() (ms []member) {
-	for _, f := range n.cfg.Cluster.Nodes {
-		ms = append(ms, member{nodeConfig: f})
+// configured returns the nodes in this node's configuration file.
+func (ms *membership) configured() (nodes []member) {
+	for _, c := range ms.node.cfg.Cluster.Nodes {
+		nodes = append(nodes, member{nodeConfig: c})
 	}
-	return ms
+	return nodes
 }
 
-// member finds a member.
-func (n *raftNode) member(id string) (member, bool) {
-	for _, m := range n.members() {
+// known returns the configured nodes followed by the members, so an ID can appear twice.
+func (ms *membership) known() []member { return append(ms.configured(), ms.all()...) }
+
+// get finds a member.
+func (ms *membership) get(id string) (member, bool) {
+	for _, m := range ms.all() {
 		if m.Id == id {
 			return m, true
 		}
@@ -135,47 +144,131 @@ func (n *raftNode) member(id string) (member, bool) {
 }
 
 // voters returns the members that vote.
-func (n *raftNode) voters() []member {
-	return slices.DeleteFunc(n.members(), func(m member) bool { return !m.voter })
+func (ms *membership) voters() []member {
+	return slices.DeleteFunc(ms.all(), func(m member) bool { return !m.voter })
 }
 
 // votesAlone reports whether this node is the only one in its cluster that has a vote.
-func (n *raftNode) votesAlone() bool {
-	voters := n.voters()
-	return len(voters) == 1 && voters[0].Id == n.id && !n.catchingUp()
+func (ms *membership) votesAlone() bool {
+	voters := ms.voters()
+	return len(voters) == 1 && voters[0].Id == ms.node.id && !ms.node.catchingUp()
 }
 
-// addresses returns where a node may be: where this node's file says, where raft's configuration says, and where it
-// said itself that it is.
-func (n *raftNode) addresses(id string) (places []string) {
-	all := append(n.configuredNodes(), n.members()...)
-	if m, ok := n.membership.moved.Load(id); ok {
-		all = append(all, m.(member))
+// quorumHasRoom reports whether this node's disk and those of a majority take a write. A node that has not reported
+// counts as one with room.
+func (ms *membership) quorumHasRoom(grows bool) bool {
+	if !ms.node.disk.hasRoom(grows) {
+		return false
 	}
-	for _, m := range all {
-		if m.Id == id && m.Address != "" && !slices.Contains(places, m.at()) {
-			places = append(places, m.at())
+	var said map[string]report
+	if reports := ms.reports.Load(); reports != nil {
+		said = *reports
+	}
+	voters := ms.voters()
+	withRoom := 0
+	for _, m := range voters {
+		r := said[m.Id]
+		refuses := r.Stuck || grows && r.Full
+		if m.Id == ms.node.id || !refuses {
+			withRoom++
 		}
 	}
-	return places
+	return withRoom > len(voters)/2
 }
 
-// watchMembership looks for the leader when this node has not heard from it for a while, until the node stops. It also
+// lag returns how many raft entries each other member is behind, if this node leads.
+func (ms *membership) lag() map[string]int64 {
+	reports := ms.reports.Load()
+	if reports == nil || !ms.node.leads() {
+		return nil
+	}
+	lag := map[string]int64{}
+	for _, m := range without(ms.all(), ms.node.id) {
+		lag[m.Id] = max(int64(ms.node.store.at().index)-int64((*reports)[m.Id].Applied), 0)
+	}
+	return lag
+}
+
+// A nodeRow is a node as /api/v1/cluster shows it.
+type nodeRow struct {
+	ID            string `json:"id"`
+	Address       string `json:"address"`
+	APIPort       int    `json:"apiPort"`
+	RaftPort      int    `json:"raftPort"`
+	Role          string `json:"role"` // as in /health/ready, or unreachable
+	Voter         bool   `json:"voter"`
+	Revision      uint64 `json:"revision"`
+	Hash          string `json:"hash"`
+	StalenessMs   int64  `json:"stalenessMs"`
+	LastContactMs int64  `json:"lastContactMs"` // since it heard from a leader; 0 on the leader, -1 if unknown
+	Version       string `json:"version"`
+	DiskFreeBytes int64  `json:"diskFreeBytes"`
+}
+
+// rows returns members as they say themselves how they are, asked now.
+func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeRow) {
+	reports := ms.node.peers.statuses(ctx, members)
+	for _, m := range members {
+		row := nodeRow{Role: "unreachable", StalenessMs: -1, LastContactMs: -1, DiskFreeBytes: -1}
+		if said, ok := reports[m.Id]; ok {
+			row = said.nodeRow
+		}
+		row.ID = m.Id
+		row.Address = m.Address
+		row.APIPort = m.ApiPort
+		row.RaftPort = m.RaftPort
+		row.Voter = m.voter
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// change submits a change to Raft's configuration and waits for it to commit. Raft makes one change
+// at a time, and only on the leader. raft.AddNonvoter also updates the address of an existing
+// member, and a voter keeps its vote.
+func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error {
+	r, id, timeout := ms.node.raft.Load(), raft.ServerID(m.Id), ms.node.cfg.requestTimeout()
+	var future raft.Future
+	switch op {
+	case raft.AddNonvoter:
+		future = r.AddNonvoter(id, m.address(), 0, timeout)
+	case raft.AddVoter:
+		future = r.AddVoter(id, m.address(), 0, timeout)
+	case raft.DemoteVoter:
+		future = r.DemoteVoter(id, 0, timeout)
+	case raft.RemoveServer:
+		future = r.RemoveServer(id, 0, timeout)
+	}
+	return within(future, ms.node.ownDeadline())
+}
+
+// move changes a member's address from what raft's configuration has to what the member says.
+func (ms *membership) move(listed, actual member) error {
+	if !listed.bare { // the first address is no change
+		moved := &note{Action: "node.add", Subject: listed.Id, Old: listed.text(), New: actual.text()}
+		if _, err := ms.node.proposeOwn(&command{Op: "note", Note: moved}); err != nil {
+			return err
+		}
+	}
+	return ms.change(raft.AddNonvoter, actual)
+}
+
+// watch looks for the leader when this node has not heard from it for a while, until the node stops. It also
 // says so when the configuration file lists other nodes than the cluster has.
-func (n *raftNode) watchMembership() error {
+func (ms *membership) watch() error {
 	logged := ""
-	for pause := 100 * time.Millisecond; rest(n.ctx, pause); pause = time.Second {
-		if ms := n.staleness(); ms < 0 || ms > 2000 {
-			n.seekLeader()
+	for pause := 100 * time.Millisecond; rest(ms.node.ctx, pause); pause = time.Second {
+		if age := ms.node.fresh.staleness(); age < 0 || age > 2000 {
+			ms.seekLeader()
 			continue
 		}
-		n.membership.removed.Store(false)
-		n.membership.waitsFor.Store(nil)
+		ms.removed.Store(false)
+		ms.waitsFor.Store(nil)
 
-		members := ids(n.members())
+		members := ids(ms.all())
 		if now := strings.Join(members, " "); now != logged {
 			logged = now
-			if err := n.compareWithFile(members); err != nil {
+			if err := ms.compareWithFile(members); err != nil {
 				return err
 			}
 		}
@@ -184,15 +277,15 @@ func (n *raftNode) watchMembership() error {
 }
 
 // compareWithFile says which nodes are in the configuration file and not in the cluster, or the reverse.
-func (n *raftNode) compareWithFile(members []string) error {
-	listed := ids(n.configuredNodes())
+func (ms *membership) compareWithFile(members []string) error {
+	listed := ids(ms.configured())
 	isRight := !slices.ContainsFunc(members, func(id string) bool { return !slices.Contains(listed, id) })
 	var missing []string // no members yet
 	for _, id := range listed {
 		if slices.Contains(members, id) {
 			continue
 		}
-		wasRemoved, err := n.wasRemoved(id)
+		wasRemoved, err := ms.wasRemoved(id)
 		if err != nil {
 			return err
 		}
@@ -204,71 +297,69 @@ func (n *raftNode) compareWithFile(members []string) error {
 	}
 
 	if !isRight {
-		n.log.Warn("Cluster.Nodes in the configuration file does not list the cluster's members; change it, "+
+		ms.node.log.Warn("Cluster.Nodes in the configuration file does not list the cluster's members; change it, "+
 			"because a node that has lost its disk finds the others by it", "members", strings.Join(members, " "))
 	}
 	switch len(missing) {
 	case 0:
 	case 1:
-		n.log.Warn(missing[0] + " is listed, but is no member yet: start it with an empty directory")
+		ms.node.log.Warn(missing[0] + " is listed, but is no member yet: start it with an empty directory")
 	default:
-		n.log.Warn(strings.Join(missing, " and ") + " are listed, but are no members yet: start them with empty directories")
+		ms.node.log.Warn(strings.Join(missing, " and ") + " are listed, but are no members yet: start them with empty directories")
 	}
 	return nil
 }
 
 // seekLeader asks the leader to send this node its log, because no leader does. It may have moved, or it was removed.
-func (n *raftNode) seekLeader() {
-	known := append(n.configuredNodes(), n.members()...)
-	index, err := n.askToJoin(n.askNodes(n.ctx, ids(known), 0))
+func (ms *membership) seekLeader() {
+	index, err := ms.node.peers.requestJoin(ms.node.peers.statuses(ms.node.ctx, ms.known()))
 	if err != nil {
-		why := "no leader is known: " + err.Error()
-		n.membership.waitsFor.Store(&why)
+		ms.waitsFor.Store(new("no leader is known: " + err.Error()))
 		return
 	}
 	isRemoved := index == 0
-	wasRemoved := n.membership.removed.Swap(isRemoved)
+	wasRemoved := ms.removed.Swap(isRemoved)
 	if isRemoved && !wasRemoved {
-		n.log.Warn("this node was removed from the cluster; it is no member any more")
+		ms.node.log.Warn("this node was removed from the cluster; it is no member any more")
 	}
 }
 
-// tendMembers is the leader's work for the members. Each second, and more often while one waits for its vote, it asks them how they are, keeps
-// what they say for clusterHasRoom, hands leadership over if its own disk is full, and corrects raft's configuration.
-func (n *raftNode) tendMembers() error {
+// reconcile is the leader's work for the members. Each second, and more often while one waits for its vote, it asks them how they are, keeps
+// what they say for quorumHasRoom, hands leadership over if its own disk is full, and corrects raft's configuration.
+func (ms *membership) reconcile() error {
 	var looked time.Time
-	for rest(n.ctx, 100*time.Millisecond) {
-		if !n.leads() {
-			n.membership.reports.Store(nil)
+	for rest(ms.node.ctx, 100*time.Millisecond) {
+		if !ms.node.leads() {
+			ms.reports.Store(nil)
 			continue
 		}
-		all := n.members()
+		all := ms.all()
 		isWaiting := slices.ContainsFunc(all, func(m member) bool { return !m.voter && !m.replica })
 		if !isWaiting && time.Since(looked) < time.Second {
 			continue
 		}
 		looked = time.Now()
 
-		reports := n.askNodes(n.ctx, ids(all), 0)
-		maps.DeleteFunc(reports, func(id string, _ report) bool { return n.histories.conflict(id) != nil })
-		n.membership.reports.Store(&reports)
-		n.handOverIfFull(reports)
+		reports := ms.node.peers.statuses(ms.node.ctx, all)
+		maps.DeleteFunc(reports, func(id string, _ report) bool { return ms.node.histories.conflict(id) != nil })
+		ms.reports.Store(&reports)
+		ms.node.handOverIfFull(reports)
 		for _, m := range all {
 			said, ok := reports[m.Id]
 			if !ok {
 				continue
 			}
-			if err := n.correct(m, said); err != nil {
-				n.log.Warn("the members of the cluster are not changed", "member", m.Id, "error", err)
+			if err := ms.reconcileMember(m, said); err != nil {
+				ms.node.log.Warn("the members of the cluster are not changed", "member", m.Id, "error", err)
 			}
 		}
 	}
 	return nil
 }
 
-// correct makes one change if raft's configuration is wrong about a member. listed is what it has, and said is what the
+// reconcileMember makes one change if raft's configuration is wrong about a member. listed is what it has, and said is what the
 // member says of itself.
-func (n *raftNode) correct(listed member, said report) error {
+func (ms *membership) reconcileMember(listed member, said report) error {
 	mustAskToJoin := said.Holds == holdsNothing || listed.bare && !listed.voter
 	if mustAskToJoin {
 		return nil
@@ -282,82 +373,170 @@ func (n *raftNode) correct(listed member, said report) error {
 
 	hasMoved := actual != listed
 	losesVote := listed.voter && listed.replica
-	getsVote := !listed.voter && !listed.replica && n.keepsUp(said)
-	if losesVote && listed.Id == n.id {
-		return n.handOver() // the next leader takes the vote away
+	getsVote := !listed.voter && !listed.replica && ms.node.keepsUp(said)
+	if losesVote && listed.Id == ms.node.id {
+		return ms.node.handOver() // the next leader takes the vote away
 	}
 	if !hasMoved && !losesVote && !getsVote {
 		return nil
 	}
 
-	n.membership.changing.Lock()
-	defer n.membership.changing.Unlock()
-	now, ok := n.member(listed.Id)
+	ms.changing.Lock()
+	defer ms.changing.Unlock()
+	now, ok := ms.get(listed.Id)
 	if !ok || now != listed {
 		return nil // somebody else has changed it, so look again
 	}
 	switch {
 	case hasMoved:
-		return n.move(listed, actual)
+		return ms.move(listed, actual)
 	case losesVote:
-		return n.demote(listed.Id)
+		return ms.change(raft.DemoteVoter, listed)
 	default:
-		return n.giveVote(listed)
+		return ms.promote(listed)
 	}
 }
 
-// giveVote makes a member vote. It asks the member again first, because its disk may have been lost since. A member
+// promote makes a member vote. It asks the member again first, because its disk may have been lost since. A member
 // that is emptied later asks to join, and waits there until this change is made. So it does not vote by what it had
 // before.
-func (n *raftNode) giveVote(m member) error {
-	said, err := n.askNode(n.ctx, m.Id, 0)
+func (ms *membership) promote(m member) error {
+	said, err := ms.node.peers.status(ms.node.ctx, m.Id, 0)
 	if err != nil || said.Holds == holdsNothing || said.Behind {
 		return err
 	}
-	n.log.Info("a node has caught up and votes", "member", m.Id)
-	change := n.raft.Load().AddVoter(raft.ServerID(m.Id), m.address(), 0, n.cfg.requestTimeout())
-	return within(change, n.ownDeadline())
+	ms.node.log.Info("a node has caught up and votes", "member", m.Id)
+	return ms.change(raft.AddVoter, m)
 }
 
-// What follows changes raft's configuration. Raft refuses that if this node does not lead, and makes one change at a time.
+// handleJoin makes the leader call the node that asks. The answer is the last raft entry that the leader has applied,
+// or 0 if the node is no member. An empty node loses its vote first. A node that has moved is called where it is now.
+func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error) {
+	ms.changing.Lock()
+	defer ms.changing.Unlock()
+	if !ms.node.leads() {
+		return nil, errNotLeading
+	}
 
-// setMember makes raft's configuration hold a member's address. A member that votes keeps its vote, and a new one has
-// none.
-func (n *raftNode) setMember(m member) error {
-	change := n.raft.Load().AddNonvoter(raft.ServerID(m.Id), m.address(), 0, n.cfg.requestTimeout())
-	return within(change, n.ownDeadline())
-}
+	asking := parseAddress(q.Get("from"))
+	listed, isMember := ms.get(asking.Id)
+	if !isMember {
+		isIn, err := ms.admit(ctx, asking, q.Get("identity"))
+		if err != nil || !isIn {
+			return 0, err
+		}
+		listed = asking
+	}
+	actual := listed
+	actual.nodeConfig = asking.nodeConfig
+	actual.bare = false
 
-// move changes a member's address from what raft's configuration has to what the member says.
-func (n *raftNode) move(listed, actual member) error {
-	if !listed.bare { // the first address is no change
-		moved := &note{Action: "node.add", Subject: listed.Id, Old: listed.text(), New: actual.text()}
-		if _, err := n.proposeOwn(&command{Op: "note", Note: moved}); err != nil {
-			return err
+	said, err := ms.node.peers.status(ctx, listed.Id, 0)
+	if err == nil && said.Holds != holdsNothing && actual == listed {
+		return ms.node.store.at().index, nil
+	}
+
+	said, err = ms.node.peers.statusEverywhere(ctx, actual, q.Get("identity"))
+	if err != nil {
+		return nil, err
+	}
+	if said.Holds != holdsNothing {
+		if err := ms.node.histories.sameTrail(ctx, said); err != nil {
+			return nil, err
 		}
 	}
-	return n.setMember(actual)
+	if said.Holds == holdsNothing && listed.voter {
+		ms.node.log.Warn("a node came back empty: its vote is taken away until it has caught up", "member", listed.Id)
+		if err := ms.change(raft.DemoteVoter, listed); err != nil {
+			return nil, err
+		}
+	}
+	if actual != listed {
+		ms.node.log.Info("a member has moved", "member", listed.Id, "from", listed.at(), "to", actual.at())
+		if err := ms.move(listed, actual); err != nil {
+			return nil, err
+		}
+	}
+
+	// Its vote may have been taken away by a change that no majority has yet. When this command is committed, that is,
+	// too.
+	_, err = ms.node.proposeOwn(&command{Op: "begin"})
+	return ms.node.store.at().index, err
 }
 
-// demote takes a member's vote away.
-func (n *raftNode) demote(id string) error {
-	change := n.raft.Load().DemoteVoter(raft.ServerID(id), 0, n.cfg.requestTimeout())
-	return within(change, n.ownDeadline())
+// admit makes a node a member that this node's file lists, and that has an empty directory. A node that somebody has removed stays
+// out until somebody adds it.
+func (ms *membership) admit(ctx context.Context, asking member, identity string) (isIn bool, err error) {
+	isListed := ms.node.cfg.node(asking.Id).Id != ""
+	if !isListed {
+		return false, nil
+	}
+	wasRemoved, err := ms.wasRemoved(asking.Id)
+	if err != nil || wasRemoved {
+		return false, err
+	}
+	if err := ms.checkOthers(asking); err != nil {
+		return false, err
+	}
+	said, err := ms.node.peers.statusEverywhere(ctx, asking, identity)
+	if err != nil || said.Holds != holdsNothing {
+		return false, err
+	}
+
+	ms.node.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.at())
+	added := &note{Action: "node.add", Subject: asking.Id, New: asking.text()}
+	if _, err := ms.node.proposeOwn(&command{Op: "note", Note: added}); err != nil {
+		return false, err
+	}
+	return true, ms.change(raft.AddNonvoter, asking)
 }
 
-// removeMember takes a member out of the cluster.
-func (n *raftNode) removeMember(id string) error {
-	change := n.raft.Load().RemoveServer(raft.ServerID(id), 0, n.cfg.requestTimeout())
-	return within(change, n.ownDeadline())
+// A standing is what the trail says of a node up to a revision.
+type standing struct {
+	revision   uint64
+	wasRemoved bool
+}
+
+// wasRemoved reports whether somebody has removed a node, and nobody has added it since.
+func (ms *membership) wasRemoved(id string) (bool, error) {
+	var s standing
+	if known, ok := ms.standings.Load(id); ok {
+		s = known.(standing)
+	}
+	err := ms.node.store.view(func(v *view) error {
+		pos, err := v.position()
+		if err != nil {
+			return err
+		}
+		for e, err := range v.upTo("", endOf(pos.Revision)) {
+			if err != nil {
+				return err
+			}
+			if e.at.Rev <= s.revision {
+				break
+			}
+			action := e.member("action")
+			isAboutIt := (action == "node.add" || action == "node.remove") && e.member("key") == id
+			if isAboutIt {
+				s.wasRemoved = action == "node.remove"
+				break
+			}
+		}
+		s.revision = pos.Revision
+		return nil
+	})
+	if err != nil {
+		return false, err
+	}
+	ms.standings.Store(id, s)
+	return s.wasRemoved, nil
 }
 
 // checkOthers refuses a member whose id or address is that of another one.
-func (n *raftNode) checkOthers(wanted member) error {
+func (ms *membership) checkOthers(wanted member) error {
 	var others []nodeConfig
-	for _, m := range n.members() {
-		if m.Id != wanted.Id {
-			others = append(others, m.nodeConfig)
-		}
+	for _, m := range without(ms.all(), wanted.Id) {
+		others = append(others, m.nodeConfig)
 	}
 	if err := wanted.check(others); err != nil {
 		return errConflict.quoting("%v", err)
@@ -367,13 +546,13 @@ func (n *raftNode) checkOthers(wanted member) error {
 
 // probe makes sure that a node answers at its address, and that it may be let in: with an empty directory, unless it is
 // a member.
-func (n *raftNode) probe(ctx context.Context, m member, isMember bool) error {
+func (ms *membership) probe(ctx context.Context, m member, isMember bool) error {
 	var said report
 	var err error
-	if m.Id == n.id { // it cannot call itself
-		said, err = n.askNode(ctx, m.Id, 0)
+	if m.Id == ms.node.id { // it cannot call itself
+		said, err = ms.node.peers.status(ctx, m.Id, 0)
 	} else {
-		err = n.askAt(ctx, m.Id, []string{m.at()}, "/node", &said)
+		said, err = ms.node.peers.statusAt(ctx, m.Id, m.at(), 0)
 	}
 	if err != nil {
 		return errConflict.because("node %s does not answer at %s: start it there first, with -join, the cluster's secret and an empty directory (%v)",
@@ -391,23 +570,21 @@ func (n *raftNode) probe(ctx context.Context, m member, isMember bool) error {
 	if !isMember {
 		return errConflict.because("node %s holds data: stop it, move its directory away, start it with -join and try again", m.Id)
 	}
-	return n.sameTrail(ctx, said)
+	return ms.node.histories.sameTrail(ctx, said)
 }
-
-// Who belongs to the cluster: nodes are listed, added and removed, and one of them is made the leader.
 
 // getCluster answers who belongs to the cluster, and how each node is.
 func (s *server) getCluster(c *call) error {
 	c.untimed = true // for nodes that do not answer
-	all := s.node.members()
+	all := s.node.members.all()
 	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.Id, b.Id) })
-	leader, _ := s.node.leader()
+	leader := s.node.leaderID()
 	return c.sendJSON(http.StatusOK, struct {
 		LeaderID string    `json:"leaderId"` // empty if unknown
 		Term     uint64    `json:"term"`
 		Revision uint64    `json:"revision"`
 		Nodes    []nodeRow `json:"nodes"` // by id
-	}{leader, s.node.term(), s.store.at().Revision, s.node.rows(c.r.Context(), all...)})
+	}{leader, s.node.term(), s.store.at().Revision, s.node.members.rows(c.r.Context(), all...)})
 }
 
 // putNode adds a node to the cluster, or changes where it is and whether it votes.
@@ -423,16 +600,16 @@ func (s *server) putNode(c *call) error {
 	defer release()
 
 	n := s.node
-	listed, isMember := n.member(wanted.Id)
+	listed, isMember := n.members.get(wanted.Id)
 	if err := checkUntagged(c.r, isMember); err != nil {
 		return err
 	}
 	wanted.voter = listed.voter
 	wanted.bare = listed.bare
 	if isMember && wanted == listed {
-		return c.sendJSON(http.StatusOK, n.rows(ctx, listed)[0])
+		return c.sendJSON(http.StatusOK, n.members.rows(ctx, listed)[0])
 	}
-	if err := n.checkOthers(wanted); err != nil {
+	if err := n.members.checkOthers(wanted); err != nil {
 		return err
 	}
 
@@ -451,7 +628,7 @@ func (s *server) putNode(c *call) error {
 			"with its disk lost it would begin a new cluster. List the new node in the Cluster.Nodes of node %s, too, restart it and try again", n.id)
 	}
 	if wanted.nodeConfig != listed.nodeConfig {
-		if err := n.probe(ctx, wanted, isMember); err != nil {
+		if err := n.members.probe(ctx, wanted, isMember); err != nil {
 			return err
 		}
 	}
@@ -463,32 +640,29 @@ func (s *server) putNode(c *call) error {
 	if _, err := s.propose(c, &command{Op: "note", Note: added}); err != nil {
 		return err
 	}
-	notConfirmed := &problem{kind: errUnknown, detail: "no majority confirmed the change of the members in time; GET /api/v1/cluster shows what became of it"}
-	if err := n.setMember(wanted); err != nil {
-		notConfirmed.cause = err
-		return notConfirmed
+	err = n.members.change(raft.AddNonvoter, wanted)
+	if err == nil && losesVote {
+		err = n.members.change(raft.DemoteVoter, wanted)
 	}
-	if losesVote {
-		if err := n.demote(wanted.Id); err != nil {
-			notConfirmed.cause = err
-			return notConfirmed
-		}
+	if err != nil {
+		detail := "no majority confirmed the change of the members in time; GET /api/v1/cluster shows what became of it"
+		return &problem{kind: errUnknown, cause: err, detail: detail}
 	}
 
-	// tendMembers gives the member its vote when it has caught up. The answer waits for that, if it does not take
+	// membership.reconcile gives the member its vote when it has caught up. The answer waits for that, if it does not take
 	// too long.
 	release()
 	hasItsVote := func() bool {
-		m, _ := n.member(wanted.Id)
+		m, _ := n.members.get(wanted.Id)
 		return m.voter != m.replica
 	}
 	await(ctx, hasItsVote)
-	now, _ := n.member(wanted.Id)
+	now, _ := n.members.get(wanted.Id)
 	status := http.StatusCreated
 	if isMember {
 		status = http.StatusOK
 	}
-	return c.sendJSON(status, n.rows(c.r.Context(), now)[0])
+	return c.sendJSON(status, n.members.rows(c.r.Context(), now)[0])
 }
 
 // readMember reads from the path and the body what a member is to be.
@@ -530,7 +704,7 @@ func (s *server) deleteNode(c *call) error {
 	defer release()
 
 	n := s.node
-	m, isMember := n.member(id)
+	m, isMember := n.members.get(id)
 	if !isMember {
 		return errNotFound.because("there is no node %s", id)
 	}
@@ -551,7 +725,7 @@ func (s *server) deleteNode(c *call) error {
 	if _, err := s.propose(c, &command{Op: "note", Note: removed}); err != nil {
 		return err
 	}
-	if err := n.removeMember(id); err != nil {
+	if err := n.members.change(raft.RemoveServer, m); err != nil {
 		detail := "no majority confirmed the removal in time; GET /api/v1/cluster shows what became of it"
 		return &problem{kind: errUnknown, cause: err, detail: detail}
 	}
@@ -577,7 +751,7 @@ func (s *server) moveLeader(c *call) error {
 	defer release()
 
 	n := s.node
-	next, isMember := n.member(body.Node)
+	next, isMember := n.members.get(body.Node)
 	if !isMember {
 		return errNotFound.quoting("there is no node %q", clip(body.Node, 70))
 	}
@@ -601,7 +775,7 @@ func (s *server) moveLeader(c *call) error {
 // leaveLead hands the leadership from this node to the next one, and waits until that leads.
 func (s *server) leaveLead(ctx context.Context, c *call, next member) error {
 	n := s.node
-	said, err := n.askNode(ctx, next.Id, 0)
+	said, err := n.peers.status(ctx, next.Id, 0)
 	if err != nil || !n.keepsUp(said) {
 		return &problem{kind: errUnavailable, cause: err, detail: fmt.Sprintf("node %s does not answer or has not caught up; try again", next.Id)}
 	}
@@ -609,24 +783,17 @@ func (s *server) leaveLead(ctx context.Context, c *call, next member) error {
 		return errConflict.because("the disk of node %s is nearly full, so it would take deletes only; free some space there first", next.Id)
 	}
 
-	text := func(id string) *string {
-		s := fmt.Sprintf(`{"leader":%q}`, id)
-		return &s
-	}
+	text := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
 	moved := &note{Action: "leader.move", Subject: next.Id, Old: text(n.id), New: text(next.Id)}
 	if _, err := s.propose(c, &command{Op: "note", Note: moved}); err != nil {
 		return err
 	}
 	err = n.transferLeadership(next)
-	if err == nil {
-		nextLeads := func() bool {
-			leader, _ := n.leader()
-			return leader == next.Id
-		}
-		if await(ctx, nextLeads) {
-			return nil
-		}
+	if err == nil && !await(ctx, func() bool { return n.leaderID() == next.Id }) {
 		err = errors.New("it does not lead yet")
+	}
+	if err == nil {
+		return nil
 	}
 
 	// The trail has the change already, and raft may have asked the node to stand for election.
@@ -648,7 +815,7 @@ func (c *call) nodeOf() (string, error) {
 func (s *server) changeMembers(c *call) (ctx context.Context, release func(), err error) {
 	c.untimed = true
 	ctx, cancel := context.WithTimeout(c.r.Context(), time.Until(c.deadline())*3/4)
-	changing := &s.node.membership.changing
+	changing := &s.node.members.changing
 	if !await(ctx, changing.TryLock) {
 		cancel()
 		return nil, nil, errUnavailable.because("another change of the members is under way; try again")
@@ -660,12 +827,12 @@ func (s *server) changeMembers(c *call) (ctx context.Context, release func(), er
 // checkMajorityWithout refuses to take a vote away, unless the voters that are left and answer are a majority of those
 // that are left.
 func (s *server) checkMajorityWithout(c *call, id string) error {
-	left := slices.DeleteFunc(s.node.voters(), func(m member) bool { return m.Id == id })
+	left := without(s.node.members.voters(), id)
 	if !slices.ContainsFunc(left, func(m member) bool { return !m.replica }) {
 		return errConflict.because("node %s is the last one that votes; add another first", id)
 	}
 	live := 0
-	for _, said := range s.node.askNodes(c.r.Context(), ids(left), 0) {
+	for _, said := range s.node.peers.statuses(c.r.Context(), left) {
 		if said.Holds != holdsNothing && !said.Stuck {
 			live++
 		}
@@ -687,7 +854,7 @@ func (s *server) stepAside(c *call) error {
 	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
 	defer cancel()
 	await(ctx, s.node.knowsLeader)
-	if _, err := s.node.leaderRevision(ctx, confirmed); err != nil { // until then the next leader would refuse
+	if _, err := s.node.fresh.leaderRevision(ctx, confirmed); err != nil { // until then the next leader would refuse
 		return err
 	}
 	delete(c.r.Header, headerForwarded) // a follower may have passed it on to this node

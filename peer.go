@@ -1,4 +1,5 @@
-// The questions that nodes ask each other on the Raft port. serveQuestions lists them.
+// This file holds the RPCs that nodes send each other over HTTP on the Raft port: first the client,
+// then the server. serveQuestions lists the paths.
 
 package main
 
@@ -9,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"net"
 	"net/http"
@@ -23,12 +25,231 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// askTime bounds one question to another node.
+const askTime = time.Second
+
+// errUnknownQuestion means that the other node runs a version without the requested path.
+var errUnknownQuestion = errors.New("request not supported by this version")
+
+// A peerRequest is an RPC to another node.
+type peerRequest struct {
+	id, path  string
+	timeout   time.Duration // 0: only the context limits the request
+	addresses []string      // if set, dial these instead of using a pooled connection
+}
+
+// send sends an RPC and decodes the response into out.
+func (nw *network) send(ctx context.Context, rpc peerRequest, out any) error {
+	if rpc.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, rpc.timeout)
+		defer cancel()
+	}
+	transport := nw.asks.Load()
+	if rpc.addresses != nil {
+		transport = &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return nw.dialAny(ctx, "http", rpc.id, rpc.addresses)
+		}}
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+rpc.id+rpc.path, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return fmt.Errorf("ask node %s: %w", rpc.id, err)
+	}
+	defer resp.Body.Close()
+
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 16<<20))
+	switch {
+	case err != nil:
+		return fmt.Errorf("ask node %s: %w", rpc.id, err)
+	case resp.StatusCode == http.StatusNotFound:
+		return fmt.Errorf("ask node %s: %w", rpc.id, errUnknownQuestion)
+	case resp.StatusCode != http.StatusOK:
+		return fmt.Errorf("node %s answers: %s", rpc.id, bytes.TrimSpace(body))
+	}
+	if err := json.Unmarshal(body, out); err != nil {
+		return fmt.Errorf("node %s answers: %w", rpc.id, err)
+	}
+	return nil
+}
+
+// A fanOutResult is the outcome of one call made by fanOut.
+type fanOutResult[T any] struct {
+	target string
+	value  T
+	err    error
+}
+
+// fanOut calls f for all targets concurrently and yields the results as they arrive. If the caller
+// stops early, the remaining calls finish in the background.
+func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[fanOutResult[T]] {
+	return func(yield func(fanOutResult[T]) bool) {
+		results := make(chan fanOutResult[T], len(targets))
+		for _, target := range targets {
+			go func() {
+				value, err := f(target)
+				results <- fanOutResult[T]{target, value, err}
+			}()
+		}
+		for range targets {
+			if !yield(<-results) {
+				return
+			}
+		}
+	}
+}
+
+// A report is the answer to the question "how are you", /node. Its row is what the node says of itself.
+type report struct {
+	nodeRow
+	Identity uint64 `json:"identity"`
+	Holds    string `json:"holds"` // see below
+	Term     uint64 `json:"term"`
+	Applied  uint64 `json:"applied"` // the last raft entry in its state
+	HashAt   string `json:"hashAt"`  // the hash of the newest event up to the revision that was asked for, if it has that
+	Full     bool   `json:"full"`    // its disk takes deletes only
+	Stuck    bool   `json:"stuck"`   // its disk takes nothing
+	Leader   string `json:"leader"`  // the leader's address, if it knows one
+	Behind   bool   `json:"behind"`  // see catchingUp
+
+	Knows []string `json:"knows"` // of laterOps
+}
+
+// A peerClient queries other nodes and keeps track of where they can be reached.
+type peerClient struct {
+	node  *raftNode
+	seen  sync.Map // by node ID: the directory identity in its latest report
+	moved sync.Map // by node ID: the member, if it called from a previously unknown address
+}
+
+// addresses returns where a node may be: where this node's file says, where raft's configuration says, and where it
+// said itself that it is.
+func (p *peerClient) addresses(id string) (places []string) {
+	all := p.node.members.known()
+	if m, ok := p.moved.Load(id); ok {
+		all = append(all, m.(member))
+	}
+	for _, m := range all {
+		if m.Id == id && m.Address != "" && !slices.Contains(places, m.at()) {
+			places = append(places, m.at())
+		}
+	}
+	return places
+}
+
+// noteMove notes where the node is that asks, if that is news. There may be no leader that could change raft's
+// configuration, because this node's vote is missing.
+func (p *peerClient) noteMove(from member, identity uint64) {
+	seen, ok := p.seen.Load(from.Id)
+	if ok && seen == identity && !slices.Contains(p.addresses(from.Id), from.at()) {
+		p.moved.Store(from.Id, from)
+	}
+}
+
+// withSender adds this node's address and directory identity, and a revision, to the path of an RPC.
+func (p *peerClient) withSender(path string, revision uint64) string {
+	return path + "?" + url.Values{
+		"from":     {string(member{nodeConfig: p.node.cfg.self()}.address())},
+		"identity": {strconv.FormatUint(p.node.identity.file.Number, 10)},
+		"revision": {strconv.FormatUint(revision, 10)},
+	}.Encode()
+}
+
+// status returns the report of a node, which may be this one. Unless revision is 0, the report
+// includes the hash at that revision.
+func (p *peerClient) status(ctx context.Context, id string, revision uint64) (report, error) {
+	if id == p.node.id {
+		return p.node.localStatus("", 0, revision)
+	}
+	var r report
+	rpc := peerRequest{id: id, path: p.withSender("/node", revision), timeout: askTime}
+	if err := p.node.network.send(ctx, rpc, &r); err != nil {
+		return report{}, err
+	}
+	p.seen.Store(id, r.Identity)
+	return r, nil
+}
+
+// statuses returns the reports of the nodes that respond, by ID.
+func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]report {
+	reports := map[string]report{}
+	for r := range fanOut(ids(nodes), func(id string) (report, error) { return p.status(ctx, id, 0) }) {
+		if r.err == nil {
+			reports[r.target] = r.value
+		}
+	}
+	return reports
+}
+
+// statusAt returns the report of the node at an address that may not be known as its own.
+func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (r report, err error) {
+	rpc := peerRequest{id: id, path: p.withSender("/node", 0), timeout: timeout, addresses: []string{address}}
+	err = p.node.network.send(ctx, rpc, &r)
+	return r, err
+}
+
+// statusEverywhere queries a node at every address where it may be. One node must not be credited
+// with what another has stored, so it is an error if any of them has the same ID but a different
+// directory identity.
+func (p *peerClient) statusEverywhere(ctx context.Context, m member, identity string) (status report, err error) {
+	found := false
+	for _, address := range append(p.addresses(m.Id), m.at()) {
+		var r report
+		if r, err = p.statusAt(ctx, m.Id, address, askTime); err != nil {
+			continue
+		}
+		if strconv.FormatUint(r.Identity, 10) != identity {
+			return report{}, fmt.Errorf("another node answers at %s as node %s; stop one of them", address, m.Id)
+		}
+		status, found = r, true
+	}
+	if found {
+		return status, nil
+	}
+	return report{}, err
+}
+
+// requestJoin asks the leader to send this node its log. reports, the answers of the other nodes, say who leads. It returns the
+// last raft entry that the leader has applied, or 0 without an error if this node is no member.
+func (p *peerClient) requestJoin(reports map[string]report) (index uint64, err error) {
+	var leader member
+	term := uint64(0)
+	for _, r := range reports {
+		known := parseAddress(r.Leader)
+		if known.Id != "" && r.Term >= term {
+			leader = known
+			term = r.Term
+		}
+	}
+	if leader.Id == "" || leader.Id == p.node.id {
+		return 0, errors.New("no node that answers knows one")
+	}
+
+	err = p.node.network.send(p.node.ctx, peerRequest{
+		id: leader.Id, path: p.withSender("/join", 0), timeout: 2 * p.node.cfg.requestTimeout(),
+		addresses: append(p.addresses(leader.Id), leader.at()),
+	}, &index)
+	return index, err
+}
+
+// keyCount returns the number of keys on a node. It fails for older versions.
+func (p *peerClient) keyCount(ctx context.Context, id string) (keys uint64, err error) {
+	if id == p.node.id {
+		return p.node.store.keyCount()
+	}
+	err = p.node.network.send(ctx, peerRequest{id: id, path: "/keycount", timeout: askTime}, &keys)
+	return keys, err
+}
+
 // serveQuestions answers the other nodes until this one stops. They ask with GET, and a question that cannot be
 // answered is a 503:
 //
 //	/node       how are you: a report
 //	/revision   your revision while you lead, see confirmedRevision
-//	/join       call me, if I am a member, see answerJoin
+//	/join       call me, if I am a member, see membership.handleJoin
 //	/keycount   the number of keys in the store
 //	/room       have you room for a snapshot of so many bytes: "", or why not
 //	/programs   which programs run with a namespace and wait at your API
@@ -37,11 +258,11 @@ import (
 func (n *raftNode) serveQuestions(api http.Handler) error {
 	questions := http.NewServeMux()
 	questions.HandleFunc("GET /node", n.answering(n.answerNode))
-	questions.HandleFunc("GET /revision", n.answering(n.answerRevision))
-	questions.HandleFunc("GET /join", n.answering(n.answerJoin))
+	questions.HandleFunc("GET /revision", n.answering(n.fresh.answerRevision))
+	questions.HandleFunc("GET /join", n.answering(n.members.handleJoin))
 	questions.HandleFunc("GET /keycount", n.answering(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
-	questions.HandleFunc("GET /room", n.answering(n.answerRoom))
-	questions.HandleFunc("GET /programs", n.answering(n.answerPrograms))
+	questions.HandleFunc("GET /room", n.answering(n.disk.answerRoom))
+	questions.HandleFunc("GET /programs", n.answering(n.programs.answerPrograms))
 	all := func(w http.ResponseWriter, r *http.Request) {
 		// After a change of the secrets a connection ends after an answer, and not in the middle of a write that is
 		// passed on.
@@ -67,8 +288,7 @@ func (n *raftNode) serveQuestions(api http.Handler) error {
 		},
 	}
 	context.AfterFunc(n.ctx, func() { srv.Close() })
-	ended, end := context.WithCancel(context.Background())
-	err := srv.Serve(questionStream{n.network, ended, end})
+	err := srv.Serve(n.network.listen(n.network.http))
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}
@@ -89,150 +309,17 @@ func (n *raftNode) answering(answer func(context.Context, url.Values) (any, erro
 	}
 }
 
-// A questionStream is the side of a network on which nodes ask each other. Closing it leaves raft's side open.
-type questionStream struct {
-	*network
-	ended context.Context
-	end   context.CancelFunc
-}
-
-// Accept implements net.Listener.
-func (s questionStream) Accept() (net.Conn, error) { return s.next(s.http, s.ended.Done()) }
-
-// Close implements net.Listener.
-func (s questionStream) Close() error {
-	s.end()
-	return nil
-}
-
-// Addr implements net.Listener.
-func (s questionStream) Addr() net.Addr { return nodeAddr(s.id) }
-
-// askTime bounds one question to another node.
-const askTime = time.Second
-
-// errUnknownQuestion means that the other node runs a version without the requested path.
-var errUnknownQuestion = errors.New("request not supported by this version")
-
-// ask puts a question to another node and decodes its answer into to.
-func ask(ctx context.Context, by http.RoundTripper, id, path string, to any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+id+path, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := by.RoundTrip(req)
-	if err != nil {
-		return fmt.Errorf("ask node %s: %w", id, err)
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(resp.Body, 16<<20))
-	if err != nil {
-		return fmt.Errorf("ask node %s: %w", id, err)
-	}
-	if resp.StatusCode == http.StatusNotFound {
-		return fmt.Errorf("ask node %s: %w", id, errUnknownQuestion)
-	}
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("node %s answers: %s", id, bytes.TrimSpace(b))
-	}
-	if err := json.Unmarshal(b, to); err != nil {
-		return fmt.Errorf("node %s answers: %w", id, err)
-	}
-	return nil
-}
-
-// question is a question to another node that says who asks.
-func (n *raftNode) question(path string, revision uint64) string {
-	return path + "?" + url.Values{
-		"from":     {string(member{nodeConfig: n.cfg.self()}.address())},
-		"identity": {strconv.FormatUint(n.identity.file.Number, 10)},
-		"revision": {strconv.FormatUint(revision, 10)},
-	}.Encode()
-}
-
-// askNode asks a node, which may be this one, how it is, and for the hash at a revision if that is not 0.
-func (n *raftNode) askNode(ctx context.Context, id string, revision uint64) (r report, err error) {
-	if id == n.id {
-		v, err := n.answerNode(ctx, url.Values{"revision": {strconv.FormatUint(revision, 10)}})
-		if err != nil {
-			return report{}, err
-		}
-		return v.(report), nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
-	defer cancel()
-	err = ask(ctx, n.network.asks.Load(), id, n.question("/node", revision), &r)
-	if err != nil {
-		return report{}, err
-	}
-	n.membership.seen.Store(id, r.Identity)
-	return r, nil
-}
-
-// askNodes asks nodes how they are. Those that do not answer are missing.
-func (n *raftNode) askNodes(ctx context.Context, ids []string, revision uint64) map[string]report {
-	var mu sync.Mutex // guards reports
-	reports := map[string]report{}
-	var wg sync.WaitGroup
-	for _, id := range ids {
-		wg.Go(func() {
-			if r, err := n.askNode(ctx, id, revision); err == nil {
-				mu.Lock()
-				reports[id] = r
-				mu.Unlock()
-			}
-		})
-	}
-	wg.Wait()
-	return reports
-}
-
-// askAt puts a question to a node at places that need not be known as its own.
-func (n *raftNode) askAt(ctx context.Context, id string, places []string, path string, to any) error {
-	by := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return n.network.dialAny(ctx, "http", id, places)
-	}}
-	return ask(ctx, by, id, n.question(path, 0), to)
-}
-
-// A report is the answer to the question "how are you", /node. Its row is what the node says of itself.
-type report struct {
-	nodeRow
-	Identity uint64 `json:"identity"`
-	Holds    string `json:"holds"` // see below
-	Term     uint64 `json:"term"`
-	Applied  uint64 `json:"applied"` // the last raft entry in its state
-	HashAt   string `json:"hashAt"`  // the hash of the newest event up to the revision that was asked for, if it has that
-	Full     bool   `json:"full"`    // its disk takes deletes only
-	Stuck    bool   `json:"stuck"`   // its disk takes nothing
-	Leader   string `json:"leader"`  // the leader's address, if it knows one
-	Behind   bool   `json:"behind"`  // see catchingUp
-
-	Knows []string `json:"knows"` // of laterOps
-}
-
-// A nodeRow is a node as /api/v1/cluster shows it.
-type nodeRow struct {
-	ID            string `json:"id"`
-	Address       string `json:"address"`
-	APIPort       int    `json:"apiPort"`
-	RaftPort      int    `json:"raftPort"`
-	Role          string `json:"role"` // as in /health/ready, or unreachable
-	Voter         bool   `json:"voter"`
-	Revision      uint64 `json:"revision"`
-	Hash          string `json:"hash"`
-	StalenessMs   int64  `json:"stalenessMs"`
-	LastContactMs int64  `json:"lastContactMs"` // since it heard from a leader; 0 on the leader, -1 if unknown
-	Version       string `json:"version"`
-	DiskFreeBytes int64  `json:"diskFreeBytes"`
-}
-
-// answerNode answers "how are you".
+// answerNode serves /node.
 func (n *raftNode) answerNode(_ context.Context, q url.Values) (any, error) {
 	from := parseAddress(q.Get("from"))
 	identity, _ := strconv.ParseUint(q.Get("identity"), 10, 64)
-	n.noteMove(from, identity)
+	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
+	n.peers.noteMove(from, identity)
+	return n.localStatus(from.Id, identity, revision)
+}
 
+// localStatus returns this node's report for the caller with the given ID and directory identity.
+func (n *raftNode) localStatus(caller string, identity, revision uint64) (report, error) {
 	pos, me := n.store.at(), n.cfg.self()
 	r := report{
 		nodeRow: nodeRow{
@@ -243,13 +330,13 @@ func (n *raftNode) answerNode(_ context.Context, q url.Values) (any, error) {
 			Role:          n.role(),
 			Revision:      pos.Revision,
 			Hash:          hex.EncodeToString(pos.Hash[:]),
-			StalenessMs:   n.staleness(),
+			StalenessMs:   n.fresh.staleness(),
 			LastContactMs: n.lastContactMs(),
 			Version:       version(),
 			DiskFreeBytes: int64(n.disk.free.Load()),
 		},
 		Identity: n.identity.file.Number,
-		Holds:    n.identity.holds(from.Id, identity),
+		Holds:    n.identity.holds(caller, identity),
 		Term:     n.term(),
 		Applied:  pos.index,
 		Full:     !n.disk.hasRoom(true),
@@ -257,31 +344,20 @@ func (n *raftNode) answerNode(_ context.Context, q url.Values) (any, error) {
 		Knows:    laterOps,
 	}
 	r.Behind = r.Holds != holdsNothing && n.catchingUp()
-	if id, _ := n.leader(); id != "" {
-		leader, _ := n.member(id)
+	if leader, ok := n.members.get(n.leaderID()); ok {
 		r.Leader = string(leader.address())
 	}
 
-	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
 	if revision > 0 {
 		hash, known, err := n.store.hashAt(revision)
 		if err != nil {
-			return nil, err
+			return report{}, err
 		}
 		if known {
 			r.HashAt = hex.EncodeToString(hash[:])
 		}
 	}
 	return r, nil
-}
-
-// noteMove notes where the node is that asks, if that is news. There may be no leader that could change raft's
-// configuration, because this node's vote is missing.
-func (n *raftNode) noteMove(from member, identity uint64) {
-	seen, ok := n.membership.seen.Load(from.Id)
-	if ok && seen == identity && !slices.Contains(n.addresses(from.Id), from.at()) {
-		n.membership.moved.Store(from.Id, from)
-	}
 }
 
 // lastContactMs is how long ago this node heard from a leader, in milliseconds: 0 on the leader, -1 if unknown.
@@ -300,35 +376,5 @@ func (n *raftNode) lastContactMs() int64 {
 	return stalenessMs(&last)
 }
 
-// rows returns members as they say themselves how they are, asked now.
-func (n *raftNode) rows(ctx context.Context, members ...member) (rows []nodeRow) {
-	reports := n.askNodes(ctx, ids(members), 0)
-	for _, m := range members {
-		row := nodeRow{Role: "unreachable", StalenessMs: -1, LastContactMs: -1, DiskFreeBytes: -1}
-		if said, ok := reports[m.Id]; ok {
-			row = said.nodeRow
-		}
-		row.ID = m.Id
-		row.Address = m.Address
-		row.APIPort = m.ApiPort
-		row.RaftPort = m.RaftPort
-		row.Voter = m.voter
-		rows = append(rows, row)
-	}
-	return rows
-}
-
-// lag returns how many raft entries each other member is behind, if this node leads.
-func (n *raftNode) lag() map[string]int64 {
-	reports := n.membership.reports.Load()
-	if reports == nil || !n.leads() {
-		return nil
-	}
-	lag := map[string]int64{}
-	for _, m := range n.members() {
-		if m.Id != n.id {
-			lag[m.Id] = max(int64(n.store.at().index)-int64((*reports)[m.Id].Applied), 0)
-		}
-	}
-	return lag
-}
+// betweenNodes is the context key under which a request from the Raft port has its *peerConn.
+type betweenNodes struct{}

@@ -1,5 +1,7 @@
-// How a program stands with the settings of a namespace. confman run says it with each request that waits for a change, in the header Confman-Running,
-// and nodes keep it in memory. So whoever changes a setting learns what becomes of it.
+// This file holds the status reports of "confman run", which show whoever changes a setting what
+// became of it. Each long poll carries a report in the Confman-Running header. The node that serves
+// the poll keeps it in memory, so listing the reports queries every node. Any reader can send a
+// report, so nothing else may depend on one.
 
 package main
 
@@ -8,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -40,8 +43,6 @@ const (
 )
 
 var states = []string{stateRunning, stateStarting, stateWaiting, stateFailed, stateNextStart}
-
-// Which programs run with the settings of a namespace, as they say themselves. Each tells the node at which it waits, so the nodes ask each other.
 
 // programs are those that have told this node how they stand.
 type programs struct {
@@ -164,58 +165,37 @@ func (p *programs) with(ns string) []heardProgram {
 }
 
 // answerPrograms answers which programs run with a namespace and wait at this node.
-func (n *raftNode) answerPrograms(_ context.Context, q url.Values) (any, error) {
-	return n.programs.with(q.Get("namespace")), nil
+func (p *programs) answerPrograms(_ context.Context, q url.Values) (any, error) {
+	return p.with(q.Get("namespace")), nil
 }
 
 // programsWith returns the programs that run with a namespace, as all nodes know them that answer. Of a program that has gone to another node, the newest
 // word counts. unread lists the nodes whose programs could not be read.
-func (n *raftNode) programsWith(ctx context.Context, ns string) (all []heardProgram, unread []string) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
-	defer cancel()
-	var mu sync.Mutex // guards newest and unread
-	newest := map[runID]heardProgram{}
-	add := func(found []heardProgram) {
-		mu.Lock()
-		defer mu.Unlock()
-		for _, h := range found {
-			id := runID{ns, h.Actor, h.ID}
-			if other, ok := newest[id]; !ok || h.AgeMs < other.AgeMs {
-				newest[id] = h
-			}
-		}
+func (p *peerClient) programsWith(ctx context.Context, ns string) (all []heardProgram, unread []string) {
+	query := func(id string) (found []heardProgram, err error) {
+		rpc := peerRequest{id: id, path: "/programs?namespace=" + url.QueryEscape(ns), timeout: askTime}
+		err = p.node.network.send(ctx, rpc, &found)
+		return found, err
 	}
-
-	var wg sync.WaitGroup
-	for _, m := range n.members() {
-		if m.Id == n.id {
-			continue
+	found := p.node.programs.with(ns)
+	for r := range fanOut(ids(without(p.node.members.all(), p.node.id)), query) {
+		if r.err == nil {
+			found = append(found, r.value...)
+		} else if !errors.Is(r.err, errUnknownQuestion) { // an older node keeps no list
+			unread = append(unread, r.target)
 		}
-		wg.Go(func() {
-			var found []heardProgram
-			err := ask(ctx, n.network.asks.Load(), m.Id, "/programs?namespace="+url.QueryEscape(ns), &found)
-			switch {
-			case err == nil:
-				add(found)
-			case !errors.Is(err, errUnknownQuestion): // an older node keeps no list
-				mu.Lock()
-				defer mu.Unlock()
-				unread = append(unread, m.Id)
-			}
-		})
-	}
-	add(n.programs.with(ns))
-	wg.Wait()
-
-	for _, h := range newest {
-		all = append(all, h)
 	}
 	slices.Sort(unread)
-	return all, unread
-}
 
-// The programs that run with a namespace: each says with the requests that it waits with how it stands, and readers may list them. Nothing follows from
-// what a program says, because anybody may say it who may read.
+	newest := map[runID]heardProgram{}
+	for _, h := range found {
+		id := runID{ns, h.Actor, h.ID}
+		if other, ok := newest[id]; !ok || h.AgeMs < other.AgeMs {
+			newest[id] = h
+		}
+	}
+	return slices.Collect(maps.Values(newest)), unread
+}
 
 // hearProgram notes what a request that waits says of its program. none is what the client has already.
 func (s *server) hearProgram(c *call, none *tags) (leave func(isGone bool), err error) {
@@ -260,8 +240,7 @@ func parseProgramReport(text string) (s programReport, err error) {
 	}
 	s.Since = s.Since.UTC()
 	if s.Until != nil {
-		until := s.Until.UTC()
-		s.Until = &until
+		s.Until = new(s.Until.UTC())
 	}
 	// One time that JSON cannot encode would make the node's whole list unreadable.
 	isOutOfRange := func(t time.Time) bool { return t.Year() < 0 || t.Year() > 9999 }
@@ -283,7 +262,7 @@ func (s *server) listPrograms(c *call) error {
 	}
 
 	c.untimed = true // for nodes that do not answer
-	all, unread := s.node.programsWith(c.r.Context(), c.ns)
+	all, unread := s.node.peers.programsWith(c.r.Context(), c.ns)
 	p.also.UnreadNodes = unread
 	place := func(h heardProgram) string { return fmt.Sprintf("%020d %s %s %s", h.Revision, h.Name, h.Actor, h.ID) }
 	slices.SortFunc(all, func(a, b heardProgram) int { return cmp.Compare(place(a), place(b)) })

@@ -1,14 +1,15 @@
-// The cluster: this file and raft_*.go. This is what the API may rely on:
+// This file holds the Raft node: startup and shutdown, proposals, and the leader's loops. The API
+// relies on these guarantees:
 //
-//	propose         Without an error the change is on the disks of a majority, and every reader of this node sees it. After errUnknown
-//	                it may or may not be made. After any other error it is not made, and never will be.
-//	leaderRevision  A node that has this revision has every change that was confirmed before the call.
-//	staleness       This node's state is not older than that, whatever has failed.
-//	leader, member  What this node knows now. It may have changed already.
+//	propose                   On success the change is on the disks of a quorum and visible to every
+//	                          reader of this node. After errUnknown it may or may not be applied.
+//	                          After any other error it is not applied and never will be.
+//	readIndex.leaderRevision  A node at this revision has every change committed before the call.
+//	readIndex.staleness       This node's state is no older than this, whatever has failed.
+//	leader, membership.get    What this node knows now, which may already be out of date.
 //
-// A node that cannot keep this ends its process, and says what to do.
-//
-// raft_start.go puts the cluster's part of a node together. raft_transport.go has the guards around raft.
+// A node that cannot keep them exits with a message that says what to do. The workarounds for
+// hashicorp/raft are listed in transport.go.
 
 package main
 
@@ -43,23 +44,182 @@ type raftNode struct {
 	disk    *disk
 	network *network // by which the nodes reach each other
 
-	raft        atomic.Pointer[raft.Raft] // nil until the node may take part, see joinOrForm
+	raft        atomic.Pointer[raft.Raft] // nil until the node may take part, see bootstrapper.run
 	logs        *raftLog
 	snaps       *snapshotStore
 	proposals   chan *proposal
 	leadingTerm atomic.Uint64 // the term in which this node leads and has applied all that earlier leaders committed
 
-	clock      clock         // by which the cluster goes while this node leads
-	identity   dirIdentity   // of the data directory
-	membership membership    // who belongs to the cluster
-	fresh      freshness     // how old this node's state can be
-	histories  peerHistories // which peers have a different history
-	old        oldCluster    // that goes on beside this one
-	programs   programs      // that run with the settings
+	clock     clock            // timestamps proposals while this node is the leader
+	identity  dirIdentity      // of the data directory
+	programs  programs         // status reports from "confman run"
+	peers     *peerClient      // sends RPCs to other nodes
+	members   *membership      // reads and changes Raft's configuration
+	fresh     *readIndex       // bounds the staleness of reads
+	histories *historyGuard    // refuses peers with a different history
+	old       *oldClusterGuard // refuses to lead beside an earlier cluster
 
 	ctx   context.Context // ends when the node stops
 	stop  context.CancelFunc
 	tasks errgroup.Group
+}
+
+// newRaftNode returns a node that has neither files nor a network yet; see startNode.
+func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *slog.Logger) *raftNode {
+	n := &raftNode{
+		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: clock{log: logger},
+		proposals: make(chan *proposal, 4*sharedCommands),
+	}
+	n.ctx, n.stop = context.WithCancel(ctx)
+	n.peers = &peerClient{node: n}
+	n.members = &membership{node: n}
+	n.fresh = &readIndex{node: n}
+	n.histories = &historyGuard{node: n, checked: map[string]time.Time{}, conflicts: map[string]error{}}
+	n.old = &oldClusterGuard{node: n}
+	return n
+}
+
+// startNode opens raft's files and takes part in the cluster on ln. If there is nothing of raft's, the node first finds
+// out whether it may begin, see bootstrapper.run. Until then it serves its API without a leader. api answers the writes that
+// other nodes pass on.
+func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
+	n := newRaftNode(context.Background(), cfg, st, d, logger)
+	var err error
+	n.logs, err = openRaftLog(d, func() uint64 { return st.at().index })
+	if err != nil {
+		return nil, err
+	}
+	n.snaps, err = openSnapshots(d, raftLogger(logger))
+	if err != nil {
+		return nil, err
+	}
+	if err := n.checkFiles(); err != nil {
+		return nil, err
+	}
+	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snaps)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.identity.open(d.dir, n.id, hasData); err != nil {
+		return nil, err
+	}
+
+	n.network = newNetwork(n.id, ln, n.peers.addresses, logger)
+	if err := n.network.setSecrets(cfg.secrets); err != nil {
+		return nil, err
+	}
+	go n.network.accept()
+	go d.watchCalls()
+	go d.watchSpace()
+	n.startTask(func() error { return n.serveQuestions(api) })
+
+	if hasData {
+		return n, n.startRaft()
+	}
+	n.tasks.Go(func() error {
+		if err := n.startEmpty(); err != nil && n.ctx.Err() == nil {
+			d.halt(err)
+		}
+		return nil
+	})
+	return n, nil
+}
+
+// startTask runs a background task that the node cannot work without. If the task fails, the node
+// stops. Close returns an error that occurs during shutdown.
+func (n *raftNode) startTask(task func() error) {
+	n.tasks.Go(func() error {
+		err := task()
+		if err != nil && n.ctx.Err() == nil {
+			n.log.Error("background task failed", "error", err)
+			n.disk.halt(fmt.Errorf("background task failed: %w; restart the node", err))
+		}
+		return err
+	})
+}
+
+// startRaft starts raft on the files that are there. A new cluster has begun in them already, see bootstrapper.run.
+func (n *raftNode) startRaft() error {
+	conf, err := n.raftConfig()
+	if err != nil {
+		return err
+	}
+	recent, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs) // replication reads what was just written from memory
+	if err != nil {
+		return err
+	}
+	trans := openTransport(n, conf.Logger)
+	if err := n.identity.use(); err != nil { // before the first vote
+		return err
+	}
+	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snaps, trans)
+	if err != nil {
+		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, rejoinEmpty)
+	}
+	r.RegisterObserver(raft.NewObserver(nil, false, countLeaders(leaderChanges)))
+	n.raft.Store(r)
+	n.old.lookFirst()
+	n.network.raftRuns.Store(true)
+
+	if n.members.votesAlone() {
+		trans.standForElection()
+	}
+	for _, task := range []func() error{
+		n.endCatchingUp, n.old.watch, n.watchLeadership, n.runProposals, n.fresh.proveFreshness,
+		n.members.watch, n.members.reconcile, n.histories.watch, n.takeBackDue, n.trimTrail, n.watchLog,
+	} {
+		n.startTask(task)
+	}
+	return nil
+}
+
+// raftConfig returns raft's settings for this node.
+func (n *raftNode) raftConfig() (*raft.Config, error) {
+	conf := raft.DefaultConfig()
+	conf.LocalID = raft.ServerID(n.id)
+	conf.Logger = raftLogger(n.log)
+	conf.ShutdownOnRemove = false // a removed node stays up and says so
+	conf.NoLegacyTelemetry = true
+
+	conf.LeaderLeaseTimeout = n.electionTimeout()
+	conf.HeartbeatTimeout = n.electionTimeout()
+	conf.ElectionTimeout = n.electionTimeout()
+	if n.identity.file.Joined > 0 {
+		conf.HeartbeatTimeout = time.Hour // until endCatchingUp
+		conf.ElectionTimeout = time.Hour
+	}
+
+	// A follower learns of a commit with the next entries, or after once to twice this time. Shorter times cost an idle
+	// cluster more.
+	conf.CommitTimeout = 20 * time.Millisecond
+	conf.MaxAppendEntries = 64 // sent at once; see also appendBytes
+	conf.TrailingLogs = 1024
+
+	// A state file that holds the newest snapshot need not be made from it again.
+	snapshots, err := n.snaps.List()
+	if err != nil {
+		return nil, err
+	}
+	conf.NoSnapshotRestoreOnStart = len(snapshots) == 0 || n.store.at().index >= snapshots[0].Index
+	return conf, nil
+}
+
+// electionTimeout is how long a follower does without its leader before it may stand for election.
+func (n *raftNode) electionTimeout() time.Duration {
+	return time.Duration(n.cfg.Cluster.LowerElectionTimeout) * time.Millisecond
+}
+
+// Close ends raft. The store is not used by it afterwards.
+func (n *raftNode) Close() error {
+	n.stop()
+	err := n.tasks.Wait() // one of them may be about to start raft
+	if r := n.raft.Load(); r != nil {
+		over := r.Shutdown()
+		n.network.Close() // Shutdown waits for what this node has asked others, and they may wait for this one
+		err = errors.Join(err, over.Error())
+	}
+	n.network.Close()
+	return errors.Join(err, n.logs.db.Close())
 }
 
 // term is raft's current term, 0 before raft has started.
@@ -91,7 +251,7 @@ func (n *raftNode) leader() (id, api string) {
 		return "", ""
 	}
 	_, leader := r.LeaderWithID()
-	m, ok := n.member(string(leader))
+	m, ok := n.members.get(string(leader))
 	mayNotLead := m.Id == n.id && n.old.whyNotLead() != ""
 	if !ok || mayNotLead {
 		return "", ""
@@ -99,11 +259,14 @@ func (n *raftNode) leader() (id, api string) {
 	return m.Id, n.cfg.scheme() + hostPort(m.Address, m.ApiPort)
 }
 
-// knowsLeader reports whether this node knows who leads.
-func (n *raftNode) knowsLeader() bool {
+// leaderID returns the ID of the leader that this node knows, or "".
+func (n *raftNode) leaderID() string {
 	id, _ := n.leader()
-	return id != ""
+	return id
 }
+
+// knowsLeader reports whether this node knows who leads.
+func (n *raftNode) knowsLeader() bool { return n.leaderID() != "" }
 
 // role is what /health/ready calls the node.
 func (n *raftNode) role() string {
@@ -117,7 +280,7 @@ func (n *raftNode) role() string {
 	case r.State() == raft.Leader || r.State() == raft.Candidate:
 		return "candidate"
 	}
-	if m, _ := n.member(n.id); m.voter {
+	if m, _ := n.members.get(n.id); m.voter {
 		return "follower"
 	}
 	return "nonvoter"
@@ -137,8 +300,7 @@ type outcome struct {
 	err error
 }
 
-// Commands that wait together share one raft entry, and so its fsyncs and messages: this many, or so many bytes of
-// values.
+// Commands that wait together share one raft entry, and so its fsyncs and messages: this many, or so many bytes.
 const sharedCommands, sharedBytes = 256, 1 << 20
 
 // propose commits a command and returns what applying it gave. It gives up at the deadline. An error is errUnknown if
@@ -193,7 +355,7 @@ func (n *raftNode) checkOp(op string) error {
 	if err != nil || isNewest {
 		return err
 	}
-	reports := n.askNodes(n.ctx, ids(n.members()), 0)
+	reports := n.peers.statuses(n.ctx, n.members.all())
 	for _, id := range slices.Sorted(maps.Keys(reports)) {
 		if !slices.Contains(reports[id].Knows, op) {
 			return errConflict.because("node %s has an older version, %s, which does not know this and would stop; start the newer one there first", id, reports[id].Version)
@@ -232,7 +394,7 @@ func (n *raftNode) gather(first *proposal) (entry []*proposal) {
 	for p := first; ; p = <-n.proposals {
 		if p.taken.CompareAndSwap(false, true) {
 			entry = append(entry, p)
-			size += p.cmd.size()
+			size += len(p.encoded)
 		}
 		if len(entry) == sharedCommands || size >= sharedBytes || len(n.proposals) == 0 {
 			return entry
@@ -240,28 +402,16 @@ func (n *raftNode) gather(first *proposal) (entry []*proposal) {
 	}
 }
 
-// size is about how many bytes a command takes in the log.
-func (c *command) size() (bytes int) {
-	for _, change := range c.Changes {
-		bytes += len(change.Key)
-		if change.Value != nil {
-			bytes += len(*change.Value)
-		}
-	}
-	return bytes
-}
-
 // submit puts commands into raft's log as one entry. It returns when their outcome is known, or when it is too late for
 // all of them.
 func (n *raftNode) submit(entry []*proposal) {
 	var cmds [][]byte
-	var deadline time.Time // the latest one
+	var latest int64
 	for _, p := range entry {
 		cmds = append(cmds, p.encoded)
-		if t := time.Unix(0, p.cmd.Until); t.After(deadline) {
-			deadline = t
-		}
+		latest = max(latest, p.cmd.Until)
 	}
+	deadline := time.Unix(0, latest)
 
 	f := n.raft.Load().Apply(joinCommands(cmds), max(time.Until(deadline), time.Millisecond))
 	settled := make(chan struct{})
@@ -307,173 +457,163 @@ func resultsOf(f raft.ApplyFuture, commands int) ([]*result, error) {
 func within(f raft.Future, deadline time.Time) error {
 	done := make(chan error, 1)
 	go func() { done <- f.Error() }()
-	timer := time.NewTimer(time.Until(deadline))
-	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
-	case <-timer.C:
+	case <-time.After(time.Until(deadline)):
 		return errors.New("not confirmed in time")
 	}
 }
 
-// How a node's part in the cluster begins and ends: which files are opened, how raft is set, and which tasks run beside it.
-
-// startNode opens raft's files and takes part in the cluster on ln. If there is nothing of raft's, the node first finds
-// out whether it may begin, see joinOrForm. Until then it serves its API without a leader. api answers the writes that
-// other nodes pass on.
-func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
-	n := &raftNode{
-		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: clock{log: logger},
-		proposals: make(chan *proposal, 4*sharedCommands),
-	}
-	n.ctx, n.stop = context.WithCancel(context.Background())
-
-	var err error
-	n.logs, err = openRaftLog(d, func() uint64 { return st.at().index })
-	if err != nil {
-		return nil, err
-	}
-	n.snaps, err = openSnapshots(d, raftLogger(logger))
-	if err != nil {
-		return nil, err
-	}
-	if err := n.checkFiles(); err != nil {
-		return nil, err
-	}
-	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snaps)
-	if err != nil {
-		return nil, err
-	}
-	if err := n.identity.open(d.dir, n.id, hasData); err != nil {
-		return nil, err
-	}
-
-	n.network = newNetwork(n.id, ln, n.addresses, logger)
-	if err := n.network.setSecrets(cfg.secrets); err != nil {
-		return nil, err
-	}
-	go n.network.accept()
-	go d.watchCalls()
-	go d.watchSpace()
-	n.startTask(func() error { return n.serveQuestions(api) })
-
-	if hasData {
-		return n, n.startRaft()
-	}
-	n.tasks.Go(func() error {
-		if err := n.startEmpty(); err != nil && n.ctx.Err() == nil {
-			d.halt(err)
+// watchLeadership sets leadingTerm when this node begins to lead.
+func (n *raftNode) watchLeadership() error {
+	r := n.raft.Load()
+	for {
+		select {
+		case <-n.ctx.Done():
+			return nil
+		case <-r.LeaderCh():
 		}
+		n.leadingTerm.Store(0)
+		for term := r.CurrentTerm(); n.leadsInTerm(term); {
+			// When this command is applied, all that earlier leaders committed is applied, too.
+			_, err := n.proposeOwn(&command{Op: "begin"})
+			if err == nil && n.leadsInTerm(term) {
+				n.leadingTerm.Store(term)
+				n.log.Info("leading", "term", term, "revision", n.store.at().Revision)
+				break
+			}
+			if !rest(n.ctx, 10*time.Millisecond) {
+				return nil
+			}
+		}
+	}
+}
+
+// handOver gives leadership away, if this node has it and another can take it.
+func (n *raftNode) handOver() error {
+	r := n.raft.Load()
+	if r == nil {
 		return nil
-	})
-	return n, nil
-}
+	}
 
-// startTask runs a background task that the node cannot work without. If the task fails, the node
-// stops. Close returns an error that occurs during shutdown.
-func (n *raftNode) startTask(task func() error) {
-	n.tasks.Go(func() error {
-		err := task()
-		if err != nil && n.ctx.Err() == nil {
-			n.log.Error("background task failed", "error", err)
-			n.disk.halt(fmt.Errorf("background task failed: %w; restart the node", err))
+	// Raft gives the next leader one election timeout, which is short on a busy machine. So this tries it three times.
+	err := errors.New("no other node that votes answers and has caught up")
+	failed := "" // the node that did not take over
+	for range 3 {
+		if r.State() != raft.Leader {
+			return nil
 		}
-		return err
-	})
+		next, ok := n.successor(n.peers.statuses(n.ctx, n.members.voters()), failed)
+		if ok {
+			err = n.transferLeadership(next)
+			if err == nil {
+				return nil
+			}
+			failed = next.Id
+		}
+		rest(n.ctx, 50*time.Millisecond)
+	}
+	if r.State() != raft.Leader {
+		return nil
+	}
+	n.log.Warn("leadership not handed over", "error", err)
+	return err
 }
 
-// startEmpty starts raft in an empty directory, as soon as this node may take part.
-func (n *raftNode) startEmpty() error {
-	if err := n.joinOrForm(); err != nil {
-		return err
+// handOverIfFull lets another node lead if the disk of this one is nearly full. Such a leader takes deletes only.
+func (n *raftNode) handOverIfFull(reports map[string]report) {
+	next, ok := n.successor(reports, "")
+	if !ok || !reports[n.id].Full || reports[next.Id].Full {
+		return
 	}
-	n.membership.waitsFor.Store(nil)
-	return n.startRaft()
+	n.log.Warn("another node is to lead, because the disk of this one is nearly full", "leader", next.Id)
+	if err := n.transferLeadership(next); err != nil {
+		n.log.Warn("leadership not handed over", "error", err)
+	}
 }
 
-// Close ends raft. The store is not used by it afterwards.
-func (n *raftNode) Close() error {
-	n.stop()
-	err := n.tasks.Wait() // one of them may be about to start raft
-	if r := n.raft.Load(); r != nil {
-		over := r.Shutdown()
-		n.network.Close() // Shutdown waits for what this node has asked others, and they may wait for this one
-		err = errors.Join(err, over.Error())
+// successor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
+// has room, and it is not the one that has failed to take over. Raft's own choice may be a node that is off.
+func (n *raftNode) successor(reports map[string]report, failed string) (best member, ok bool) {
+	for _, m := range n.members.voters() {
+		said := reports[m.Id]
+		canLead := m.Id != n.id && !m.replica && n.keepsUp(said)
+		isGood := !said.Full && m.Id != failed
+		if canLead && (isGood || !ok) {
+			best = m
+			ok = true
+		}
 	}
-	n.network.Close()
-	return errors.Join(err, n.logs.db.Close())
+	return best, ok
 }
 
-// startRaft starts raft on the files that are there. A new cluster has begun in them already, see joinOrForm.
-func (n *raftNode) startRaft() error {
-	conf, err := n.raftConfig()
-	if err != nil {
-		return err
-	}
-	recent, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs) // replication reads what was just written from memory
-	if err != nil {
-		return err
-	}
-	trans := openTransport(n, conf.Logger)
-	if err := n.identity.use(); err != nil { // before the first vote
-		return err
-	}
-	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snaps, trans)
-	if err != nil {
-		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, rejoinEmpty)
-	}
-	r.RegisterObserver(raft.NewObserver(nil, false, countLeaders(leaderChanges)))
-	n.raft.Store(r)
-	n.lookFirst()
-	n.network.raftRuns.Store(true)
-
-	if n.votesAlone() {
-		trans.standForElection()
-	}
-	for _, task := range []func() error{
-		n.endCatchingUp, n.watchOldCluster, n.watchLeadership, n.runProposals, n.proveFreshness, n.watchMembership, n.tendMembers,
-		n.watchHistories, n.takeBackDue, n.trimTrail, n.watchLog,
-	} {
-		n.startTask(task)
-	}
-	return nil
+// keepsUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
+// long as it hands leadership to a node that is far behind.
+func (n *raftNode) keepsUp(said report) bool {
+	const most = 256 // entries
+	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.at().index
 }
 
-// raftConfig returns raft's settings for this node.
-func (n *raftNode) raftConfig() (*raft.Config, error) {
-	conf := raft.DefaultConfig()
-	conf.LocalID = raft.ServerID(n.id)
-	conf.Logger = raftLogger(n.log)
-	conf.ShutdownOnRemove = false // a removed node stays up and says so
-	conf.NoLegacyTelemetry = true
-
-	conf.LeaderLeaseTimeout = n.electionTimeout()
-	conf.HeartbeatTimeout = n.electionTimeout()
-	conf.ElectionTimeout = n.electionTimeout()
-	if n.identity.file.Joined > 0 {
-		conf.HeartbeatTimeout = time.Hour // until endCatchingUp
-		conf.ElectionTimeout = time.Hour
+// transferLeadership hands leadership over to a member, as soon as that has applied what this node has now. Raft would take no writes while it sends
+// the rest. After a second try with a node whose disk hangs it would never take any again.
+func (n *raftNode) transferLeadership(to member) error {
+	applied := n.store.at().index
+	ctx, cancel := context.WithTimeout(n.ctx, askTime)
+	defer cancel()
+	hasApplied := func() bool {
+		said, err := n.peers.status(ctx, to.Id, 0)
+		return err == nil && said.Applied >= applied
 	}
-
-	// A follower learns of a commit with the next entries, or after once to twice this time. Shorter times cost an idle
-	// cluster more.
-	conf.CommitTimeout = 20 * time.Millisecond
-	conf.MaxAppendEntries = 64 // sent at once; see also appendBytes
-	conf.TrailingLogs = 1024
-
-	// A state file that holds the newest snapshot need not be made from it again.
-	snapshots, err := n.snaps.List()
-	if err != nil {
-		return nil, err
+	if !await(ctx, hasApplied) {
+		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
 	}
-	conf.NoSnapshotRestoreOnStart = len(snapshots) == 0 || n.store.at().index >= snapshots[0].Index
-	return conf, nil
+	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.address()), n.ownDeadline())
 }
 
-// electionTimeout is how long a follower does without its leader before it may stand for election.
-func (n *raftNode) electionTimeout() time.Duration {
-	return time.Duration(n.cfg.Cluster.LowerElectionTimeout) * time.Millisecond
+// A clock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
+// It is the machine's, except after a jump ahead. Times never go back along the log, so events after a jump by mistake would all
+// have the same time for as long as the jump was. Therefore the clock goes on from the time before for a while.
+type clock struct {
+	log *slog.Logger
+
+	mu       sync.Mutex    // guards the rest
+	started  time.Time     // when the machine started, as the clock had it when it was believed last
+	jumpedAt time.Duration // since then, when the clock jumped; 0 if it is believed
+}
+
+const (
+	mostJump = 5 * time.Minute  // what is less is a correction
+	jumpTime = 10 * time.Minute // a clock that is ahead for longer is believed
+)
+
+func (c *clock) now() time.Time { return c.read(time.Now(), sinceStart()) }
+
+// read returns the time that holds while the machine's clock says wall.
+func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
+	wall = wall.Round(0)
+	started := wall.Add(-sinceStart) // another time only when somebody sets the clock
+	ahead := started.Sub(c.started)
+	isJump := !c.started.IsZero() && ahead > mostJump
+	if isJump && c.jumpedAt == 0 {
+		c.jumpedAt = sinceStart
+		c.log.Error("the clock has jumped ahead; changes get the time before the jump for now", "by", ahead, "for", jumpTime)
+	}
+	if isJump && sinceStart < c.jumpedAt+jumpTime {
+		return c.started.Add(sinceStart)
+	}
+
+	if isJump {
+		c.log.Warn("the clock is still ahead; changes get its time from now on", "by", ahead)
+	} else if c.jumpedAt != 0 {
+		c.log.Info("the clock is right again")
+	}
+	c.started = started
+	c.jumpedAt = 0
+	return wall
 }
 
 // countLeaders returns a filter of what raft observes. It counts how often another node leads than before, and lets
@@ -530,149 +670,4 @@ func slogLevel(level hclog.Level) slog.Level {
 		return slog.LevelWarn
 	}
 	return slog.LevelDebug
-}
-
-// What a node does because it leads: it applies what its predecessors committed, takes back changes whose time has come, trims the trail,
-// and hands leadership over.
-
-// watchLeadership sets leadingTerm when this node begins to lead.
-func (n *raftNode) watchLeadership() error {
-	r := n.raft.Load()
-	for {
-		select {
-		case <-n.ctx.Done():
-			return nil
-		case <-r.LeaderCh():
-		}
-		n.leadingTerm.Store(0)
-		for term := r.CurrentTerm(); n.leadsInTerm(term); {
-			// When this command is applied, all that earlier leaders committed is applied, too.
-			_, err := n.proposeOwn(&command{Op: "begin"})
-			if err == nil && n.leadsInTerm(term) {
-				n.leadingTerm.Store(term)
-				n.log.Info("leading", "term", term, "revision", n.store.at().Revision)
-				break
-			}
-			if !rest(n.ctx, 10*time.Millisecond) {
-				return nil
-			}
-		}
-	}
-}
-
-// handOver gives leadership away, if this node has it and another can take it.
-func (n *raftNode) handOver() error {
-	r := n.raft.Load()
-	if r == nil {
-		return nil
-	}
-
-	// Raft gives the next leader one election timeout, which is short on a busy machine. So this tries it three times.
-	err := errors.New("no other node that votes answers and has caught up")
-	failed := "" // the node that did not take over
-	for range 3 {
-		if r.State() != raft.Leader {
-			return nil
-		}
-		next, ok := n.successor(n.askNodes(n.ctx, ids(n.voters()), 0), failed)
-		if ok {
-			err = n.transferLeadership(next)
-			if err == nil {
-				return nil
-			}
-			failed = next.Id
-		}
-		rest(n.ctx, 50*time.Millisecond)
-	}
-	if r.State() != raft.Leader {
-		return nil
-	}
-	n.log.Warn("leadership not handed over", "error", err)
-	return err
-}
-
-// successor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
-// has room, and it is not the one that has failed to take over. Raft's own choice may be a node that is off.
-func (n *raftNode) successor(reports map[string]report, failed string) (best member, ok bool) {
-	for _, m := range n.voters() {
-		said := reports[m.Id]
-		canLead := m.Id != n.id && !m.replica && n.keepsUp(said)
-		isGood := !said.Full && m.Id != failed
-		if canLead && (isGood || !ok) {
-			best = m
-			ok = true
-		}
-	}
-	return best, ok
-}
-
-// keepsUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
-// long as it hands leadership to a node that is far behind.
-func (n *raftNode) keepsUp(said report) bool {
-	const most = 256 // entries
-	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.at().index
-}
-
-// transferLeadership hands leadership over to a member, as soon as that has applied what this node has now. Raft would take no writes while it sends
-// the rest. After a second try with a node whose disk hangs it would never take any again.
-func (n *raftNode) transferLeadership(to member) error {
-	applied := n.store.at().index
-	ctx, cancel := context.WithTimeout(n.ctx, askTime)
-	defer cancel()
-	hasApplied := func() bool {
-		said, err := n.askNode(ctx, to.Id, 0)
-		return err == nil && said.Applied >= applied
-	}
-	if !await(ctx, hasApplied) {
-		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
-	}
-	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.address()), n.ownDeadline())
-}
-
-// The time by which the cluster goes.
-// This is a guard against clocks that jump. Skip it at first.
-
-// A clock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
-// It is the machine's, except after a jump ahead. Times never go back along the log, so events after a jump by mistake would all
-// have the same time for as long as the jump was. Therefore the clock goes on from the time before for a while.
-type clock struct {
-	log *slog.Logger
-
-	mu       sync.Mutex    // guards the rest
-	started  time.Time     // when the machine started, as the clock had it when it was believed last
-	jumpedAt time.Duration // since then, when the clock jumped; 0 if it is believed
-}
-
-const (
-	mostJump = 5 * time.Minute  // what is less is a correction
-	jumpTime = 10 * time.Minute // a clock that is ahead for longer is believed
-)
-
-func (c *clock) now() time.Time { return c.read(time.Now(), sinceStart()) }
-
-// read returns the time that holds while the machine's clock says wall.
-func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
-	wall = wall.Round(0)
-	started := wall.Add(-sinceStart) // another time only when somebody sets the clock
-	ahead := started.Sub(c.started)
-	isJump := !c.started.IsZero() && ahead > mostJump
-	if isJump && c.jumpedAt == 0 {
-		c.jumpedAt = sinceStart
-		c.log.Error("the clock has jumped ahead; changes get the time before the jump for now", "by", ahead, "for", jumpTime)
-	}
-	if isJump && sinceStart < c.jumpedAt+jumpTime {
-		return c.started.Add(sinceStart)
-	}
-
-	if isJump {
-		c.log.Warn("the clock is still ahead; changes get its time from now on", "by", ahead)
-	} else if c.jumpedAt != 0 {
-		c.log.Info("the clock is right again")
-	}
-	c.started = started
-	c.jumpedAt = 0
-	return wall
 }

@@ -1,4 +1,5 @@
-// The file raft.db: raft's log, its term and its vote, each with a checksum.
+// This file holds Raft's storage, with checksums throughout: the log, term and vote in raft.db, and
+// the snapshots from which a node rebuilds its state when the log no longer reaches back far enough.
 
 package main
 
@@ -167,19 +168,6 @@ func (l *raftLog) DeleteRange(min, max uint64) error {
 	return l.do("truncate", checkDisk, func() error { return l.db.DeleteRange(min, max) })
 }
 
-// watchLog takes a snapshot when the log has grown by so many bytes, so that raft can delete the older part of its log.
-// Raft itself counts entries only.
-func (n *raftNode) watchLog() error {
-	const enough = 64 << 20
-	for rest(n.ctx, time.Second) {
-		if size := n.logs.grown.Load(); size >= enough {
-			n.logs.grown.Add(-size)
-			n.raft.Load().Snapshot().Error() // raft logs it
-		}
-	}
-	return nil
-}
-
 // Set implements raft.StableStore. Raft writes a vote in two steps: its term, and then for whom it is. A node that is
 // killed between them would take an older vote for one in the new term, and repeat it whatever the candidate lacks.
 // So the term is written last.
@@ -236,8 +224,6 @@ func (l *raftLog) GetUint64(k []byte) (uint64, error) {
 	}
 	return binary.BigEndian.Uint64(v), nil
 }
-
-// The directory snapshots: whole states, from which a node makes its own again when the log no longer reaches back.
 
 // A snapshotStore is raft's, with a checksum of each snapshot's meta.json in the file meta.sum beside it: CRC-32C in
 // hex. Raft's own checksum covers the state alone, and with a wrong index raft would skip or repeat commands. A
@@ -424,6 +410,19 @@ func (n *raftNode) checkFiles() error {
 		// The node was killed when it had just begun a cluster, for which raft writes the term first. It is still
 		// empty.
 		return n.logs.SetUint64([]byte("CurrentTerm"), 0)
+	}
+	return nil
+}
+
+// watchLog takes a snapshot when the log has grown by so many bytes, so that raft can delete the older part of its log.
+// Raft itself counts entries only.
+func (n *raftNode) watchLog() error {
+	const enough = 64 << 20
+	for rest(n.ctx, time.Second) {
+		if size := n.logs.grown.Load(); size >= enough {
+			n.logs.grown.Add(-size)
+			n.raft.Load().Snapshot().Error() // raft logs it
+		}
 	}
 	return nil
 }

@@ -150,7 +150,7 @@ func (s *server) awaitNewest(c *call, settle bool) error {
 func catchUp(ctx context.Context, n *raftNode, settle bool) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.requestTimeout())
 	defer cancel()
-	rev, err := n.leaderRevision(ctx, settle)
+	rev, err := n.fresh.leaderRevision(ctx, settle)
 	if err != nil {
 		return err
 	}
@@ -165,7 +165,7 @@ func (s *server) awaitSeen(c *call, rev uint64, d time.Duration) error {
 	}
 	ctx, cancel := context.WithTimeout(c.r.Context(), min(d, s.cfg.requestTimeout()))
 	defer cancel()
-	newest, err := s.node.leaderRevision(ctx, confirmed)
+	newest, err := s.node.fresh.leaderRevision(ctx, confirmed)
 	if err != nil {
 		return err
 	}

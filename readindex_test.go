@@ -280,7 +280,7 @@ func TestLeaderAppliesLate(t *testing.T) {
 	if err := apply(&command{Op: "begin"}).Error(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.confirmedRevision(t.Context(), false); !errors.Is(err, errNotLeading) {
+	if _, err := n.fresh.confirmedRevision(t.Context(), false); !errors.Is(err, errNotLeading) {
 		t.Errorf("before it has applied a command of its own term it answers %v", err)
 	}
 	n.leadingTerm.Store(r.CurrentTerm())
@@ -295,11 +295,11 @@ func TestLeaderAppliesLate(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if rev, err := n.confirmedRevision(ctx, false); err == nil {
+	if rev, err := n.fresh.confirmedRevision(ctx, false); err == nil {
 		t.Errorf("with a committed write that is not applied it answers revision %d", rev)
 	}
 	f.Unlock()
-	if rev, err := n.confirmedRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
+	if rev, err := n.fresh.confirmedRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
 		t.Errorf("revision %d, %v, want 1", rev, err)
 	}
 	if now := r.LastIndex(); now != last+1 {

@@ -7,14 +7,14 @@
 //	guardedTransport.SetHeartbeatHandler    a heartbeat changes the term under a leader that is about to write       issue 695 is mended
 //	guardedTransport.check (commit)         a follower applies entries of its own that were never committed          raft looks at what the leader has sent
 //	guardedTransport.check (vote)           a node that has lost its disk votes for one that lacks changes           never
-//	raftNode.foreign                        a node of the cluster before a restore mixes its log into this one       raft names its cluster in each call
-//	raftNode.checkHistory                   the logs of two clusters with the same node IDs are merged               raft names its cluster in each call
+//	oldClusterGuard.foreign                 a node of the cluster before a restore mixes its log into this one       raft names its cluster in each call
+//	historyGuard.check                      the logs of two clusters with the same node IDs are merged               raft names its cluster in each call
 //	raftLog.Set                             a node that is killed while it votes can vote twice in one term          issue 661 is mended
 //	raftLog.DeleteRange                     a node forgets what it has applied, because others have lost it          never
 //	raftLog.closeGap                        after a snapshot the log has a gap, and the next start panics            raft deletes older entries then
 //	snapshotStore.List, Open                raft passes over a damaged snapshot, for an older one or none            raft ends instead
 //	nodeAddr                                two nodes with one listening address win the same term                   raft counts votes by id
-//	raftNode.askMajority                    a leader that was paused answers with what has been replaced since       VerifyLeader counts later answers only
+//	readIndex.askMajority                   a leader that was paused answers with what has been replaced since       VerifyLeader counts later answers only
 //
 // Without these, the cluster stands still for a while, or for ever:
 //
@@ -72,7 +72,7 @@ type guardedTransport struct {
 // openTransport returns raft's transport over this node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
-		Stream: newRaftStream(n.network, n.checkHistory),
+		Stream: raftStream{n.network.listen(n.network.raft), n.histories.check},
 		Logger: log,
 		// One request at a time: with pipelining a rejected append can stop replication while heartbeats look healthy.
 		// Measured here it gains nothing.
@@ -84,7 +84,7 @@ func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 
 	// Raft keeps connections, and all those to a node that was started again since are broken. A vote that fails by
 	// that would cost an election timeout.
-	conf.Stream = callingStream{newRaftStream(n.network, n.checkHistory)}
+	conf.Stream = raftStream{n.network.listen(nil), n.histories.check} // only dials
 	conf.MaxPool = 0
 	return guardTransport(entries, raft.NewNetworkTransportWithConfig(&conf), n)
 }
@@ -127,8 +127,8 @@ func (t *guardedTransport) pass(rpc raft.RPC) {
 // check returns why raft must not see a call. Entries for which the disk has no room are refused before raft touches
 // its log, because raft does not survive an append that fails half-way.
 func (t *guardedTransport) check(rpc raft.RPC) error {
-	if err := t.n.foreign(rpc); err != nil {
-		isNews := err != errVotesAlone && !t.n.couldBeSecond()
+	if err := t.n.old.foreign(rpc); err != nil {
+		isNews := err != errVotesAlone && !t.n.old.couldBeSecond()
 		if isNews && time.Since(time.Unix(0, t.warned.Load())) > 10*time.Second {
 			t.warned.Store(time.Now().UnixNano())
 			t.n.log.Error("refused a leader of another cluster: find out which of the two has your data, and start the nodes of the other one with empty directories",
@@ -136,7 +136,7 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 		}
 		return err
 	}
-	if err := t.n.checkCaller(sender(rpc)); err != nil {
+	if err := t.n.histories.checkCaller(sender(rpc)); err != nil {
 		return err
 	}
 	switch cmd := rpc.Command.(type) {
@@ -229,7 +229,7 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
 	args.Entries = firstEntries(args.Entries)
 	for {
-		m, isMember := t.n.member(string(id))
+		m, isMember := t.n.members.get(string(id))
 		hasJoined := m.voter || !m.bare
 		var err error
 		if conflict := t.n.histories.conflict(m.Id); conflict != nil {
@@ -261,10 +261,9 @@ func firstEntries(entries []*raft.Log) []*raft.Log {
 // InstallSnapshot implements raft.Transport. It asks first whether the other node has room. Raft would send the whole
 // state to it again and again.
 func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	ctx, cancel := context.WithTimeout(t.n.ctx, askTime)
-	defer cancel()
 	var refusal string
-	err := ask(ctx, t.n.network.asks.Load(), string(id), "/room?snapshot="+strconv.FormatInt(args.Size, 10), &refusal)
+	path := "/room?snapshot=" + strconv.FormatInt(args.Size, 10)
+	err := t.n.network.send(t.n.ctx, peerRequest{id: string(id), path: path, timeout: askTime}, &refusal)
 	if err == nil && refusal != "" { // a node that cannot answer may be of an older version
 		return fmt.Errorf("node %s has no room for a snapshot: %s", id, refusal)
 	}
@@ -286,17 +285,10 @@ func (t *guardedTransport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, a
 	return t.votes.TimeoutNow(id, to, args, resp)
 }
 
-// A raftStream is raft's side of a network.
+// A raftStream is the raft.StreamLayer of a network. Closing it closes the whole network.
 type raftStream struct {
-	*network
-	ended context.Context // when raft has closed it
-	end   context.CancelFunc
+	protocolListener
 	admit func(ctx context.Context, id string) error // decides whether Raft may use a new connection
-}
-
-func newRaftStream(nw *network, admit func(context.Context, string) error) raftStream {
-	ended, end := context.WithCancel(context.Background())
-	return raftStream{nw, ended, end, admit}
 }
 
 // Close implements net.Listener.
@@ -324,32 +316,12 @@ func (s raftStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn
 
 // Accept implements net.Listener.
 func (s raftStream) Accept() (net.Conn, error) {
-	c, err := s.next(s.raft, nil)
+	c, err := s.protocolListener.Accept()
 	if err != nil {
 		<-s.ended.Done() // until then raft would log it, and ask again
 	}
 	s.raftAccepted.Store(new(time.Now()))
 	return leaderConn{c, s.network}, err
-}
-
-// Addr implements net.Listener.
-func (s raftStream) Addr() net.Addr { return nodeAddr(s.id) }
-
-// A nodeAddr is a node's id as an address. Raft remembers votes by the bytes of a node's own address, so they must be
-// unique and stay the same.
-type nodeAddr string
-
-func (nodeAddr) Network() string { return "node" }
-
-func (a nodeAddr) String() string { return string(a) }
-
-// A callingStream is a raftStream that only calls.
-type callingStream struct{ raftStream }
-
-// Accept implements net.Listener.
-func (s callingStream) Accept() (net.Conn, error) {
-	<-s.ended.Done()
-	return nil, net.ErrClosed
 }
 
 // A leaderConn ends if it falls silent while raft receives a snapshot. Raft does that in its main loop, so a leader
@@ -375,8 +347,6 @@ func (c leaderConn) Read(b []byte) (int, error) {
 	}
 	return n, err
 }
-
-// The Raft port: how nodes call each other, prove who they are, and share one port between raft and HTTP.
 
 // A network is how a node talks to the others. It takes their calls on the Raft port, and calls them. Two protocols
 // share that port: raft's own, and HTTP, by which the nodes ask each other questions and pass writes on.
@@ -540,24 +510,19 @@ func (nw *network) meet(c *peerConn) (protocol chan net.Conn, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return protocol, nw.answer(c, protocol)
+	if err := nw.register(c); err != nil {
+		return nil, err
+	}
+	if protocol == nw.raft && !nw.raftRuns.Load() {
+		nw.called.Store(time.Now().UnixNano())
+		return nil, errRaftAway
+	}
+	_, err = c.Write([]byte{0})
+	return protocol, err
 }
 
 // errRaftAway is why a call for raft is refused before raft runs.
 var errRaftAway = errors.New("raft does not run yet")
-
-// answer tells a caller that it has reached this node.
-func (nw *network) answer(c *peerConn, protocol chan net.Conn) error {
-	if err := nw.register(c); err != nil {
-		return err
-	}
-	if protocol == nw.raft && !nw.raftRuns.Load() {
-		nw.called.Store(time.Now().UnixNano())
-		return errRaftAway
-	}
-	_, err := c.Write([]byte{0})
-	return err
-}
 
 // logRefused logs why a call was refused, unless that is usual. Strangers must not fill the log.
 func (nw *network) logRefused(raw net.Conn, why error) {
@@ -571,16 +536,48 @@ func (nw *network) logRefused(raw net.Conn, why error) {
 	nw.log.Warn("a connection to the Raft port was refused", "source", raw.RemoteAddr().String(), "error", why)
 }
 
-// next returns the next call for a protocol. It fails when the network or the listener is closed.
-func (nw *network) next(protocol chan net.Conn, closed <-chan struct{}) (net.Conn, error) {
+// A protocolListener is a net.Listener for one of the protocols on the Raft port. Closing it leaves
+// the other protocol open.
+type protocolListener struct {
+	*network
+	conns chan net.Conn
+	ended context.Context // done once the listener is closed
+	end   context.CancelFunc
+}
+
+// listen returns a listener for nw.raft or nw.http. With a nil channel it accepts nothing.
+func (nw *network) listen(conns chan net.Conn) protocolListener {
+	ended, end := context.WithCancel(context.Background())
+	return protocolListener{nw, conns, ended, end}
+}
+
+// Accept implements net.Listener. It fails once the network or the listener is closed.
+func (l protocolListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-protocol:
+	case c := <-l.conns:
 		return c, nil
-	case <-nw.over.Done():
-	case <-closed:
+	case <-l.over.Done():
+	case <-l.ended.Done():
 	}
 	return nil, net.ErrClosed
 }
+
+// Close implements net.Listener.
+func (l protocolListener) Close() error {
+	l.end()
+	return nil
+}
+
+// Addr implements net.Listener.
+func (l protocolListener) Addr() net.Addr { return nodeAddr(l.id) }
+
+// A nodeAddr is a node's id as an address. Raft remembers votes by the bytes of a node's own address, so they must be
+// unique and stay the same.
+type nodeAddr string
+
+func (nodeAddr) Network() string { return "node" }
+
+func (a nodeAddr) String() string { return string(a) }
 
 // dial calls a node.
 func (nw *network) dial(ctx context.Context, protocol, id string) (net.Conn, error) {
@@ -596,34 +593,23 @@ func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses [
 	defer cancel()
 	defer context.AfterFunc(nw.over, cancel)()
 
-	conns := make(chan net.Conn)
-	errs := make(chan error, len(addresses))
-	for _, address := range addresses {
-		go func() {
-			c, err := nw.call(ctx, protocol, id, address)
-			if err != nil {
-				errs <- err
-				return
-			}
-			select {
-			case conns <- c:
-			case <-ctx.Done(): // another address was faster, or it is too late
-				c.Close()
-				errs <- ctx.Err()
-			}
-		}()
-	}
-
-	var all []error
-	for range addresses {
-		select {
-		case c := <-conns:
-			return c, nil
-		case err := <-errs:
-			all = append(all, err)
+	var connected atomic.Bool
+	connect := func(address string) (net.Conn, error) {
+		c, err := nw.call(ctx, protocol, id, address)
+		if err == nil && connected.Swap(true) { // another address was faster
+			c.Close()
+			return nil, net.ErrClosed
 		}
+		return c, err
 	}
-	return nil, notReached(id, errors.Join(all...))
+	var errs []error
+	for r := range fanOut(addresses, connect) {
+		if r.err == nil {
+			return r.value, nil
+		}
+		errs = append(errs, r.err)
+	}
+	return nil, notReached(id, errors.Join(errs...))
 }
 
 // notReached returns the error of a call that did not reach its node.
@@ -761,9 +747,6 @@ func (c *peerConn) Close() error {
 	c.network.mu.Unlock()
 	return c.Conn.Close()
 }
-
-// betweenNodes is the context key under which a request from the Raft port has its *peerConn.
-type betweenNodes struct{}
 
 // A keyring is what a node shows of itself, and by what it knows others. It does not change. A nil keyring is that of a
 // cluster without a secret, whose nodes talk in plain text.

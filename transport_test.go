@@ -95,7 +95,7 @@ func TestRefusedCalls(t *testing.T) {
 		n := newReader(w).node
 		n.disk.free.Store(1 << 40)
 		n.identity.file.Joined = m.joined
-		if at := n.store.at().index; n.foreign(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
+		if at := n.store.at().index; n.old.foreign(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
 			t.Error("a snapshot takes back what was applied")
 		}
 		inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
@@ -152,7 +152,7 @@ func TestStandingLeader(t *testing.T) {
 	half, stop := io.Pipe()
 	defer stop.Close()
 	go func() {
-		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: newRaftStream(p, func(context.Context, string) error { return nil }), Logger: hclog.NewNullLogger(), Timeout: patience})
+		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raft), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: patience})
 		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
 	}()
 	if _, err := stop.Write(make([]byte, 500)); err != nil {
@@ -313,7 +313,7 @@ func askAs(p *network, id string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	var r report
-	err := ask(ctx, p.asks.Load(), id, "/node", &r)
+	err := p.send(ctx, peerRequest{id: id, path: "/node"}, &r)
 	if err == nil && r.ID != id {
 		err = fmt.Errorf("it says that it is %q", r.ID)
 	}

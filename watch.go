@@ -288,7 +288,7 @@ func (e *eventStream) run(bell watcher) error {
 		if c.stillAllowed() != nil {
 			return nil
 		}
-		if e.form != staleRead && s.node.tooOld() { // this node hears nothing new
+		if e.form != staleRead && s.node.fresh.tooOld() { // this node hears nothing new
 			return nil
 		}
 
