@@ -244,18 +244,6 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 	return 0, &then, nil
 }
 
-var span = regexp.MustCompile(`^([0-9]{1,9})([smhd])$`)
-
-// parseSpan reads a time such as 90s, 10m, 2h or 7d. It returns seconds, or -1 if text is none.
-func parseSpan(text string) int64 {
-	match := span.FindStringSubmatch(text)
-	if match == nil {
-		return -1
-	}
-	count, _ := strconv.ParseInt(match[1], 10, 64) // at most nine digits
-	return count * map[string]int64{"s": 1, "m": 60, "h": 3600, "d": 86400}[match[2]]
-}
-
 // maxComment is how many characters a comment may have.
 const maxComment = 500
 

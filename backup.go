@@ -57,16 +57,6 @@ func readBackup(r io.Reader, path string) (backupHeader, error) {
 	return h, errors.Join(err, f.Close())
 }
 
-// saveBackup copies a backup to path and checks it. It is on the disk when saveBackup returns.
-func saveBackup(r io.Reader, path string) (backupHeader, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return backupHeader{}, err
-	}
-	h, err := checkBackup(io.TeeReader(r, f), io.Discard)
-	return h, errors.Join(err, f.Sync(), f.Close())
-}
-
 // checkBackup reads a backup, copies its state file to state, and checks it.
 func checkBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	br := bufio.NewReader(r)

@@ -1,4 +1,4 @@
-// The command table, and what all commands share: argument parsing, prompts and terminal output.
+// The command table, and what all commands share: flags, argument parsing and key lookup.
 // Commands use only the HTTP API, so curl can do whatever they do.
 //
 // Every command guarantees that:
@@ -15,29 +15,19 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"io/fs"
 	"math"
 	"net/http"
 	"net/url"
 	"os"
-	"os/signal"
-	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
-	"unicode"
 	"unicode/utf8"
-
-	"github.com/go-json-experiment/json/jsontext"
-	"golang.org/x/term"
 )
 
 // A subcommand is one row of the command table.
@@ -665,94 +655,6 @@ func (c *cli) keyNamed(ref, name string) (string, error) {
 	return keys.find(name)
 }
 
-// What commands print for people, and ask them.
-
-// harmless keeps values from giving orders to a terminal.
-func harmless(s string) string {
-	if !terminal(os.Stdout) {
-		return s
-	}
-	return replaceControls(s)
-}
-
-// replaceControls replaces invalid UTF-8, and all control characters except newline and tab.
-func replaceControls(s string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) && r != '\n' && r != '\t' {
-			return '·'
-		}
-		return r
-	}, s)
-}
-
-// A safeWriter replaces control characters if its file is a terminal, and otherwise writes the
-// exact bytes. Each write must consist of whole characters.
-type safeWriter struct{ file *os.File }
-
-// Use these for any output that may contain text from a user or a server.
-var safeStdout, safeStderr = safeWriter{os.Stdout}, safeWriter{os.Stderr}
-
-func (w safeWriter) Write(b []byte) (int, error) {
-	if !terminal(w.file) {
-		return w.file.Write(b)
-	}
-	if _, err := w.file.WriteString(replaceControls(string(b))); err != nil {
-		return 0, err
-	}
-	return len(b), nil
-}
-
-// warnf prints a note or an error to standard error.
-func warnf(format string, args ...any) {
-	fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...)
-}
-
-// askSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
-func askSecret(prompt string) (string, error) {
-	if !terminal(os.Stdin) {
-		b, err := readInput(os.Stdin, "standard input")
-		return string(b), err
-	}
-	fmt.Fprint(safeStderr, prompt)
-	defer fmt.Fprintln(os.Stderr)
-
-	fd := int(os.Stdin.Fd())
-	state, err := term.GetState(fd)
-	if err != nil {
-		return "", err
-	}
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, os.Interrupt, syscall.SIGTERM)
-	defer signal.Stop(ended)
-	go func() {
-		<-ended
-		term.Restore(fd, state) // or nobody sees what he types in the shell
-		os.Exit(130)
-	}()
-
-	b, err := term.ReadPassword(fd)
-	if err != nil {
-		return "", err
-	}
-	if discardInput(os.Stdin) { // the shell would take the other lines for commands, and keep them
-		return "", errors.New("there are several lines, and only one can be typed here; put them into a file, and read it with <FILE")
-	}
-	return string(b), nil
-}
-
-// confirm asks a question on the terminal. The error says that the answer was not yes.
-func confirm(question string) error {
-	if !terminal(os.Stdin) {
-		return errors.New("standard input is not a terminal, so nobody can be asked; -y does it without asking")
-	}
-	fmt.Fprintf(safeStderr, "%s [y/N] ", question)
-	answer, _ := bufio.NewReader(os.Stdin).ReadString('\n')
-	if !strings.HasPrefix(strings.ToLower(answer), "y") {
-		return errors.New("nothing was changed")
-	}
-	return nil
-}
-
 // quoteAll joins words into a command line for a shell.
 func quoteAll(words []string) string {
 	var quoted []string
@@ -760,89 +662,4 @@ func quoteAll(words []string) string {
 		quoted = append(quoted, quote(word))
 	}
 	return clip(strings.Join(quoted, " "), 200)
-}
-
-func printLine(out *os.File, b jsontext.Value) error {
-	_, err := fmt.Fprintf(safeWriter{out}, "%s\n", bytes.TrimSpace(b))
-	return err
-}
-
-func printNotes(notes []string) {
-	for _, note := range notes {
-		warnf("%s", note)
-	}
-}
-
-// How a command writes into a file that somebody names: as a whole, or not at all.
-
-// replaceFile replaces a file by what write writes. The new one keeps the owner and the rights of the old one, and is for its owner alone if there was
-// none. If something fails, the file is as it was.
-func replaceFile(name string, write func(f *os.File) error) error {
-	path := linkTarget(name)
-	old, err := os.Stat(path)
-	isNew := errors.Is(err, fs.ErrNotExist)
-	if err != nil && !isNew {
-		return err
-	}
-	if !isNew {
-		if err := mayReplace(path, old); err != nil {
-			return fmt.Errorf("%s cannot be replaced: %w", name, err)
-		}
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return fmt.Errorf("%s cannot be replaced: %w", name, err)
-	}
-	if !isNew {
-		err = keepRights(f, path, old)
-	}
-	if err == nil {
-		err = write(f)
-	}
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil { // Windows renames no open file
-		os.Remove(f.Name())
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil { // it may be mounted alone, as in containers
-		os.Remove(f.Name())
-		return fmt.Errorf("%s cannot be replaced: %w", name, err)
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-// linkTarget returns the file that a name stands for, which need not be there yet.
-func linkTarget(name string) string {
-	for range 40 { // as many links as a system follows
-		// Never clean a path that may contain links: "link/.." is the parent of the link's target.
-		dir, base := filepath.Split(name)
-		dir, err := filepath.EvalSymlinks(dir + ".")
-		if err != nil {
-			break
-		}
-		name = filepath.Join(dir, base)
-		target, err := os.Readlink(name)
-		if err != nil {
-			break
-		}
-		if !filepath.IsAbs(target) {
-			target = dir + string(filepath.Separator) + target
-		}
-		name = target
-	}
-	return name
-}
-
-// mayReplace returns why a file should not be replaced.
-func mayReplace(path string, old fs.FileInfo) error {
-	if !old.Mode().IsRegular() {
-		return errors.New("it is not a file")
-	}
-	if hasOtherNames(old) {
-		return errors.New("it has other names, under which it would stay as it is")
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY, 0) // whoever may not write into it should not replace it
-	if err != nil {
-		return err
-	}
-	return f.Close()
 }

@@ -399,21 +399,9 @@ func (f namespaceFile) compare(there map[string]string) (d comparison, err error
 	}
 	slices.SortFunc(changes, func(a, b change) int { return cmp.Compare(a.Key, b.Key) })
 	for _, ch := range changes {
-		d.differences = append(d.differences, differenceTo(there, ch))
+		d.differences = append(d.differences, differenceOf(ch.Key, there, d.whole))
 	}
 	return d, nil
-}
-
-// differenceTo is what a change makes of settings.
-func differenceTo(there map[string]string, ch change) difference {
-	d := difference{Key: ch.Key}
-	if was, isThere := there[ch.Key]; isThere {
-		d.From = &entry{Value: was}
-	}
-	if ch.Value != nil {
-		d.To = &entry{Value: *ch.Value}
-	}
-	return d
 }
 
 // isOfRules reports whether the namespace holds rules for others, or is to hold some.
@@ -429,17 +417,7 @@ func (d comparison) text() string {
 	if len(d.there) == 0 {
 		text = d.ns + ", which has no settings yet:\n"
 	}
-	for _, of := range d.differences {
-		shown := difference{Key: of.Key}
-		if of.From != nil {
-			shown.From = &entry{Value: shownValue(of.Key, of.From.Value)}
-		}
-		if of.To != nil {
-			shown.To = &entry{Value: shownValue(of.Key, of.To.Value)}
-		}
-		text += shown.text()
-	}
-	return text
+	return text + formatDiff(d.differences, true)
 }
 
 // noteOpenPasswords names new values that look like passwords, which everybody reads who can read the file.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"os"
@@ -54,13 +55,16 @@ func (c *backupCmd) run(args []string) error {
 		return err
 	}
 	defer resp.Body.Close()
-	part := name + ".part"
-	h, err := saveBackup(resp.Body, part)
-	if err == nil {
-		err = os.Rename(part, name)
-	}
+	part, err := createPrivate(name + ".part")
 	if err != nil {
-		os.Remove(part)
+		return err
+	}
+	var h backupHeader
+	err = writeAndRename(part, name, func(f *os.File) (err error) {
+		h, err = checkBackup(io.TeeReader(resp.Body, f), io.Discard)
+		return err
+	})
+	if err != nil {
 		return fmt.Errorf("%w; %s is as it was", err, name)
 	}
 	fmt.Printf("revision %d is in %s\n", h.revision, name)

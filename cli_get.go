@@ -426,7 +426,7 @@ func (c *diffCmd) run(args []string) error {
 			same = append(same, d.Key)
 			return nil
 		}
-		fmt.Print(harmless(d.visible().text()))
+		printDiff(d)
 		differs = true
 		return nil
 	})
@@ -476,30 +476,13 @@ func (c *diffCmd) diffLayers(old, new string) error {
 		}
 	}
 	for _, name := range names {
-		if value, wasThere := before[name]; wasThere {
-			fmt.Print(harmless("- " + name + "=" + quote(visible(value)) + "\n"))
-		}
-		if value, isThere := after[name]; isThere {
-			fmt.Print(harmless("+ " + name + "=" + quote(visible(value)) + "\n"))
-		}
+		printDiff(differenceOf(name, before, after))
 	}
 	noteSameSecrets(same)
 	if len(names) > 0 {
 		return exitStatus(1)
 	}
 	return nil
-}
-
-// visible returns the difference as people see it.
-func (d difference) visible() difference {
-	for _, e := range []**entry{&d.From, &d.To} {
-		if *e != nil {
-			shown := **e
-			shown.Value = visible(shown.Value)
-			*e = &shown
-		}
-	}
-	return d
 }
 
 // Which settings dotenv libraries read differently from what confman get prints. A shell, systemd and docker compose read its lines as they are meant,

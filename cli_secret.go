@@ -4,16 +4,13 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"net/http"
 	"net/url"
-	"os"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -484,15 +481,15 @@ func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names
 	if err != nil {
 		return nil, err
 	}
-	isSafe := sent.isNew || there.areStored()
-	after := "You and your programs can still read them."
+	choices, after := defaultYes, "You and your programs can still read them."
 	switch {
-	case !isSafe:
+	case !sent.isNew && !there.areStored():
+		choices = yesOrNo
 		after = fmt.Sprintf("Programs that run with %s start again only if they have a private key.", ns)
 	case there.areStored() && !there.hasOwn():
 		after = fmt.Sprintf("Whoever can open the secrets of %s can still read them, and you cannot.", ns)
 	}
-	yes, err := askOnTerminal(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, after), isSafe)
+	yes, err := askOnTerminal(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, after), choices)
 	if err != nil || !yes {
 		return nil, err
 	}
@@ -550,44 +547,6 @@ func withoutRepeats(lists ...[]string) (all []string) {
 		}
 	}
 	return all
-}
-
-// canAsk reports whether somebody sits at the terminal to which this command prints.
-func canAsk() bool {
-	return os.Getenv("CI") == "" && terminal(os.Stdout) && terminal(os.Stderr) && inForeground()
-}
-
-// askOnTerminal asks a question on the terminal, also if standard input is a file. Enter means yes if enterIsYes, and otherwise it is no answer.
-func askOnTerminal(question string, enterIsYes bool) (yes bool, err error) {
-	name, choice := "/dev/tty", "[y/n]"
-	if runtime.GOOS == "windows" {
-		name = "CONIN$"
-	}
-	if enterIsYes {
-		choice = "[Y/n]"
-	}
-	tty, err := os.Open(name)
-	if err != nil {
-		return false, err
-	}
-	defer tty.Close()
-
-	lines := bufio.NewReader(tty)
-	for {
-		fmt.Fprintf(safeStderr, "confman: %s %s ", question, choice)
-		line, err := lines.ReadString('\n')
-		if err != nil {
-			fmt.Fprintln(os.Stderr)
-			return false, errors.New("nothing was changed")
-		}
-		answer := strings.ToLower(strings.TrimSpace(line))
-		switch {
-		case strings.HasPrefix(answer, "y"), answer == "" && enterIsYes:
-			return true, nil
-		case strings.HasPrefix(answer, "n"):
-			return false, nil
-		}
-	}
 }
 
 // Which settings look like passwords, by the name or by the value. console/password.js has the same rules for the page.

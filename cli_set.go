@@ -122,31 +122,17 @@ func (c *setCmd) run(args []string) error {
 // changes shows what a file has changed, as undo does. It is for the one who has typed it, and for nobody who looks over his shoulder.
 func (f sealedFile) changes() string {
 	const most = 20
-	var lines []string
+	var diffs []difference
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
-		before, wasThere := f.there[name]
-		after := f.values[name]
-		if wasThere && before == after {
-			continue
+		if before, ok := f.there[name]; !ok || before != f.values[name] {
+			diffs = append(diffs, differenceOf(name, f.there, f.values))
 		}
-		d := difference{Key: name, To: &entry{Value: shownValue(name, after)}}
-		if wasThere {
-			d.From = &entry{Value: shownValue(name, before)}
-		}
-		lines = slices.AppendSeq(lines, strings.Lines(d.text()))
 	}
+	lines := slices.Collect(strings.Lines(formatDiff(diffs, true)))
 	if len(lines) > most {
 		lines = append(lines[:most], fmt.Sprintf("… and %d lines more\n", len(lines)-most))
 	}
 	return strings.Join(lines, "")
-}
-
-// shownValue is a value without what is secret in it.
-func shownValue(name, value string) string {
-	if value != sealedMark && looksLikePassword(name, value) {
-		return "(hidden)"
-	}
-	return visible(value)
 }
 
 // linesToSet makes lines of arguments KEY=VALUE, of the secrets that it asks for, and of the files of -f. Without any it reads standard input.
@@ -625,9 +611,7 @@ func (c *cli) review(r reviewed) error {
 		}
 		return c.finish(r.ns, changeAnswer{}, before)
 	}
-	for _, d := range would.Items {
-		fmt.Print(harmless(d.visible().text()))
-	}
+	printDiff(would.Items...)
 	sayStarts(before)
 
 	var headers []string

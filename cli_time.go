@@ -5,9 +5,7 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"math"
 	"os"
 	"regexp"
 	"slices"
@@ -31,7 +29,7 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 	if isAsNodesReadIt {
 		return words, words, nil
 	}
-	if seconds, ok := typedSpan(strings.TrimSuffix(back, " ago")); ok {
+	if seconds, ok := parseSeconds(strings.TrimSuffix(back, " ago")); ok && seconds <= century {
 		ago := fmt.Sprintf("-%ds", seconds)
 		return ago, ago, nil
 	}
@@ -51,7 +49,7 @@ func parseAhead(text string, now time.Time, examples string) (timeSpan, error) {
 	for _, before := range []string{"until ", "in "} {
 		words = strings.TrimPrefix(words, before)
 	}
-	if seconds, ok := typedSpan(words); ok && seconds > 0 {
+	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= century {
 		then := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
 		return timeSpan{then, then}, nil
 	}
@@ -90,59 +88,6 @@ func isOver(text string) error { return fmt.Errorf("%s is over already", text) }
 
 // plainWords returns what was typed in small letters, with one blank between words.
 func plainWords(text string) string { return strings.Join(strings.Fields(strings.ToLower(text)), " ") }
-
-// typedSpan reads how long something takes: 30m, 1h30m, 1.5 hours, 2 weeks.
-func typedSpan(words string) (seconds int64, ok bool) {
-	sum := 0.0
-	for words != "" {
-		part := spanPart.FindStringSubmatch(words)
-		if part == nil {
-			return 0, false
-		}
-		unit := spanUnits[part[2]]
-		if unit == 0 && len(part[2]) > 2 { // 500ms are no minutes
-			unit = spanUnits[strings.TrimSuffix(part[2], "s")]
-		}
-		count, err := strconv.ParseFloat(strings.Replace(part[1], ",", ".", 1), 64)
-		if err != nil || unit == 0 {
-			return 0, false
-		}
-		sum += count * unit
-		words = words[len(part[0]):]
-		ok = true
-	}
-	const century = 100 * 366 * 86400
-	return int64(math.Round(sum)), ok && sum <= century
-}
-
-// parseDuration parses a Go duration such as 500ms, or a span that typedSpan accepts, such as 1d.
-func parseDuration(text string) (time.Duration, error) {
-	if d, err := time.ParseDuration(text); err == nil {
-		return d, nil
-	}
-	seconds, ok := typedSpan(plainWords(text))
-	if !ok {
-		return 0, errors.New("expected a duration such as 30s, 5m or 1d")
-	}
-	return time.Duration(seconds) * time.Second, nil
-}
-
-// A durationFlag is a flag.Value in the syntax of parseDuration.
-type durationFlag time.Duration
-
-func (d *durationFlag) String() string { return time.Duration(*d).String() }
-
-func (d *durationFlag) Set(text string) error {
-	parsed, err := parseDuration(text)
-	*d = durationFlag(parsed)
-	return err
-}
-
-var spanPart = regexp.MustCompile(`^([0-9]+(?:[.,][0-9]+)?) ?([a-z]+) ?`)
-
-var spanUnits = map[string]float64{
-	"s": 1, "sec": 1, "second": 1, "m": 60, "min": 60, "minute": 60, "h": 3600, "hr": 3600, "hour": 3600, "d": 86400, "day": 86400, "w": 7 * 86400, "week": 7 * 86400,
-}
 
 // parseMoment reads a day, a clock time, or both. It looks for days in one direction: -1 is back, and 1 is ahead.
 func parseMoment(words string, now time.Time, direction int) (s timeSpan, ok bool) {

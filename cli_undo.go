@@ -98,9 +98,7 @@ func (c *undoCmd) restoreInBatches(ns string, q url.Values, question string, too
 			q.Set("from", ns+"@"+would.header.Get("Confman-At")) // pin a relative time such as -10m
 		}
 		printNotes(would.Notes)
-		for _, d := range would.Items {
-			fmt.Print(harmless(d.visible().text()))
-		}
+		printDiff(would.Items...)
 		starts = append(starts, start)
 		start = would.Next
 	}

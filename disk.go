@@ -332,23 +332,6 @@ func syncFile(path string) error {
 	return f.Sync()
 }
 
-// writeFileSync replaces path with data, which is on the disk when it returns.
-func writeFileSync(path string, data []byte) error {
-	tmp := path + ".tmp"
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil { // Windows renames no open file
-		return err
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
 func fileExists(name string) bool {
 	_, err := os.Stat(name)
 	return err == nil

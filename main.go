@@ -39,7 +39,6 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 	"golang.org/x/net/netutil"
-	"golang.org/x/term"
 )
 
 func main() {
@@ -415,7 +414,7 @@ func confirmStart(ctx context.Context, cfg *config) error {
 
 	answered := make(chan bool, 1)
 	go func() {
-		yes, err := askOnTerminal(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.dir()), false)
+		yes, err := askOnTerminal(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.dir()), yesOrNo)
 		answered <- yes && err == nil
 	}()
 	select {
@@ -597,11 +596,6 @@ func ownAgain(dir string, err error) error {
 		dir = filepath.Dir(dir)
 	}
 	return fmt.Errorf(`%w; if sudo has made it, this gives it back to you: sudo chown -R "$(id -u)" %s`, err, quote(dir))
-}
-
-// terminal reports whether a person reads or writes a file on a terminal.
-func terminal(f *os.File) bool {
-	return term.IsTerminal(int(f.Fd()))
 }
 
 // maxInput limits what is read from standard input or from a file that a user names. It leaves room

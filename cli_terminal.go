@@ -1,0 +1,204 @@
+// Terminal input and output: prompts, notes, diffs, and the removal of control characters.
+
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"runtime"
+	"strings"
+	"syscall"
+	"unicode"
+
+	"github.com/go-json-experiment/json/jsontext"
+	"golang.org/x/term"
+)
+
+// Prompt choices. The capital letter is the default; yesOrNo has none.
+const (
+	defaultYes = "[Y/n]"
+	defaultNo  = "[y/N]"
+	yesOrNo    = "[y/n]"
+)
+
+var errDeclined = errors.New("nothing was changed")
+
+// promptYesNo prints a question on standard error and reads the reply from in. With defaultNo,
+// anything but yes means no. Otherwise it repeats the question until the reply is clear.
+func promptYesNo(in io.Reader, question, choices string) (bool, error) {
+	lines := bufio.NewReader(in)
+	for {
+		fmt.Fprintf(safeStderr, "%s %s ", question, choices)
+		line, err := lines.ReadString('\n')
+		if err != nil {
+			fmt.Fprintln(safeStderr)
+			return false, errDeclined
+		}
+		reply := strings.ToLower(strings.TrimSpace(line))
+		switch {
+		case strings.HasPrefix(reply, "y"), reply == "" && choices == defaultYes:
+			return true, nil
+		case strings.HasPrefix(reply, "n"), choices == defaultNo:
+			return false, nil
+		}
+	}
+}
+
+// confirm returns an error unless the user approves a change on standard input.
+func confirm(question string) error {
+	if !terminal(os.Stdin) {
+		return errors.New("cannot ask for confirmation: standard input is not a terminal; use -y")
+	}
+	if yes, _ := promptYesNo(os.Stdin, question, defaultNo); !yes {
+		return errDeclined
+	}
+	return nil
+}
+
+// askOnTerminal prompts on the controlling terminal, so it works while standard input is a file.
+func askOnTerminal(question, choices string) (bool, error) {
+	name := "/dev/tty"
+	if runtime.GOOS == "windows" {
+		name = "CONIN$"
+	}
+	tty, err := os.Open(name)
+	if err != nil {
+		return false, err
+	}
+	defer tty.Close()
+	return promptYesNo(tty, "confman: "+question, choices)
+}
+
+// formatDiff formats differences as "-" and "+" lines, without the values of secrets. If
+// hidePasswords is set, it also hides unencrypted values that look like passwords.
+func formatDiff(diffs []difference, hidePasswords bool) string {
+	redact := func(key string, e *entry) *entry {
+		switch {
+		case e == nil:
+			return nil
+		case hidePasswords && looksLikePassword(key, e.Value):
+			return &entry{Value: "(hidden)"}
+		}
+		return &entry{Value: visible(e.Value)}
+	}
+	var b strings.Builder
+	for _, d := range diffs {
+		d.From, d.To = redact(d.Key, d.From), redact(d.Key, d.To)
+		b.WriteString(d.text())
+	}
+	return b.String()
+}
+
+// printDiff prints differences to standard output.
+func printDiff(diffs ...difference) { fmt.Fprint(safeStdout, formatDiff(diffs, false)) }
+
+// differenceOf returns the difference of one key between two sets of values.
+func differenceOf(key string, before, after map[string]string) difference {
+	d := difference{Key: key}
+	if value, ok := before[key]; ok {
+		d.From = &entry{Value: value}
+	}
+	if value, ok := after[key]; ok {
+		d.To = &entry{Value: value}
+	}
+	return d
+}
+
+// harmless keeps values from giving orders to a terminal.
+func harmless(s string) string {
+	if !terminal(os.Stdout) {
+		return s
+	}
+	return replaceControls(s)
+}
+
+// replaceControls replaces invalid UTF-8, and all control characters except newline and tab.
+func replaceControls(s string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) && r != '\n' && r != '\t' {
+			return '·'
+		}
+		return r
+	}, s)
+}
+
+// A safeWriter replaces control characters if its file is a terminal, and otherwise writes the
+// exact bytes. Each write must consist of whole characters.
+type safeWriter struct{ file *os.File }
+
+// Use these for any output that may contain text from a user or a server.
+var safeStdout, safeStderr = safeWriter{os.Stdout}, safeWriter{os.Stderr}
+
+func (w safeWriter) Write(b []byte) (int, error) {
+	if !terminal(w.file) {
+		return w.file.Write(b)
+	}
+	if _, err := w.file.WriteString(replaceControls(string(b))); err != nil {
+		return 0, err
+	}
+	return len(b), nil
+}
+
+// warnf prints a note or an error to standard error.
+func warnf(format string, args ...any) {
+	fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...)
+}
+
+// askSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
+func askSecret(prompt string) (string, error) {
+	if !terminal(os.Stdin) {
+		b, err := readInput(os.Stdin, "standard input")
+		return string(b), err
+	}
+	fmt.Fprint(safeStderr, prompt)
+	defer fmt.Fprintln(os.Stderr)
+
+	fd := int(os.Stdin.Fd())
+	state, err := term.GetState(fd)
+	if err != nil {
+		return "", err
+	}
+	ended := make(chan os.Signal, 1)
+	signal.Notify(ended, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(ended)
+	go func() {
+		<-ended
+		term.Restore(fd, state) // or nobody sees what he types in the shell
+		os.Exit(130)
+	}()
+
+	b, err := term.ReadPassword(fd)
+	if err != nil {
+		return "", err
+	}
+	if discardInput(os.Stdin) { // the shell would take the other lines for commands, and keep them
+		return "", errors.New("there are several lines, and only one can be typed here; put them into a file, and read it with <FILE")
+	}
+	return string(b), nil
+}
+
+func printLine(out *os.File, b jsontext.Value) error {
+	_, err := fmt.Fprintf(safeWriter{out}, "%s\n", bytes.TrimSpace(b))
+	return err
+}
+
+func printNotes(notes []string) {
+	for _, note := range notes {
+		warnf("%s", note)
+	}
+}
+
+// canAsk reports whether somebody sits at the terminal to which this command prints.
+func canAsk() bool {
+	return os.Getenv("CI") == "" && terminal(os.Stdout) && terminal(os.Stderr) && inForeground()
+}
+
+// terminal reports whether a person reads or writes a file on a terminal.
+func terminal(f *os.File) bool {
+	return term.IsTerminal(int(f.Fd()))
+}
