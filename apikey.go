@@ -226,7 +226,7 @@ func (k keyConfig) apiKey() *apiKey {
 		inFile:    true,
 	}
 	if k.isPlaintext() {
-		key.Digest = fmt.Sprintf("%x", sha256.Sum256([]byte(k.Key)))
+		key.Digest = hashKey(k.Key)
 	} else {
 		key.Digest = strings.ToLower(k.Key[len(hashed):])
 	}
@@ -252,6 +252,9 @@ func keygen(w io.Writer, what string) error {
 		key, hashed, sha256.Sum256([]byte(key)))
 	return err
 }
+
+// hashKey returns the digest under which an API key is stored.
+func hashKey(key string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(key))) }
 
 // newKey makes an API key.
 func newKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
@@ -353,10 +356,14 @@ func (a *keyRing) identify(r *http.Request) (caller, error) {
 	if k.expired() {
 		return k.caller, errUnauthorized.because("this key expired at %s; use another", k.caller.notAfter.UTC().Format(time.RFC3339))
 	}
-	if k.Person != nil {
-		return a.callerAt(k)
+	if k.Person == nil {
+		return k.caller, nil
 	}
-	return k.caller, nil
+	who := a.inherit(k.caller, k.Issuer, k.Person.hasSaid)
+	if who.rights == nil {
+		return who, errNothingFits
+	}
+	return who, nil
 }
 
 var errUnknownKey = errUnauthorized.because("this API key is not known here; it may have a typing mistake, or belong to another cluster")
@@ -446,7 +453,7 @@ func (a *keyRing) keyRows() map[string]keyRow {
 			row.NotAfter = k.caller.end()
 			if k.Person != nil {
 				row.Through = []string{}
-				for _, behind := range a.keysBehind(k) {
+				for _, behind := range a.matching(k.Issuer, k.Person.hasSaid) {
 					row.Through = append(row.Through, behind.Name)
 				}
 			}
@@ -466,7 +473,7 @@ func (a *keyRing) keyRows() map[string]keyRow {
 // in the member key.
 func (a *authenticator) putKey(c *call) error {
 	made := newKey()
-	digest := fmt.Sprintf("%x", sha256.Sum256([]byte(made)))
+	digest := hashKey(made)
 	key, res, err := a.changeKey(c, func(old *apiKey) (*apiKey, error) { return c.nextKey(old, digest) })
 	if err != nil {
 		return err
@@ -507,7 +514,11 @@ func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
 	if err := c.body(&next.keyRights); err != nil {
 		return nil, err
 	}
-	next.keepProof(before)
+	// The issuer and its claims stay unless the request replaces them.
+	next.Issuer = cmp.Or(next.Issuer, before.Issuer)
+	if next.Claims == nil && next.Issuer == before.Issuer {
+		next.Claims = before.Claims
+	}
 	if next.Issuer != "" {
 		next.Digest, next.Old = "", nil
 		if err := c.s.auth.issuers.Load().knows(next.Issuer); err != nil {
@@ -519,16 +530,6 @@ func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
 		return nil, errInvalidValue.quoting("%v", err)
 	}
 	return &next, nil
-}
-
-// keepProof keeps what tokens must say, unless the request says it anew.
-func (k *apiKey) keepProof(before keyRights) {
-	if k.Issuer == "" {
-		k.Issuer = before.Issuer
-	}
-	if k.Claims == nil && k.Issuer == before.Issuer {
-		k.Claims = before.Claims
-	}
 }
 
 // rotate gives a key a new digest. The old one works for as long as the request says.
@@ -790,4 +791,28 @@ func (a *authenticator) setKeys(keys []apiKey) {
 	if old.changes != next.changes {
 		old.end()
 	}
+}
+
+// matching returns the unexpired keys for an issuer whose required claims satisfy match.
+func (a *keyRing) matching(issuer string, match func(claims) bool) (keys []*authKey) {
+	for _, k := range a.keys {
+		if k.Issuer == issuer && k.Person == nil && !k.expired() && match(k.Claims) {
+			keys = append(keys, k)
+		}
+	}
+	return keys
+}
+
+// inherit returns who with the combined rights of the matching keys, which may be none. This is how
+// both JWTs and logins get their rights.
+func (a *keyRing) inherit(who caller, issuer string, match func(claims) bool) caller {
+	who.ctx = a.changes
+	who.rights = nil
+	for _, k := range a.matching(issuer, match) {
+		k.used.Store(time.Now().Unix())
+		who.rights = append(who.rights, k.rights()...)
+		who.through = append(who.through, k.Name)
+	}
+	highestFirst(who.rights)
+	return who
 }

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/ed25519"
@@ -30,6 +31,7 @@ import (
 	"time"
 
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/tailscale/hujson"
 )
 
@@ -179,7 +181,8 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 	if err := json.Unmarshal(b, c, json.MatchCaseInsensitiveNames(true), json.RejectUnknownMembers(true)); err != nil {
 		return nil, mistaken("%s: %s", path, explain(err, b))
 	}
-	if name := findNull(b); name != "" {
+	// The decoder treats null as an absent field, and an API key with absent limits is unrestricted.
+	if name := findToken(b, func(kind jsontext.Kind, _ int) bool { return kind == 'n' }); name != "" {
 		return nil, mistaken("%s: %s: null; leave it out, or give it a value", path, name)
 	}
 	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.nodeHere())
@@ -345,15 +348,11 @@ func (c *config) holdTime() time.Duration {
 // clientIP is the client's address as the connection proves it. If that is a trusted proxy's, it is the last address in
 // X-Forwarded-For that is no trusted proxy's. Clients can forge the addresses before it.
 func (c *config) clientIP(r *http.Request) string {
-	host, _, err := net.SplitHostPort(r.RemoteAddr)
+	remote, err := netip.ParseAddrPort(r.RemoteAddr)
 	if err != nil {
 		return r.RemoteAddr
 	}
-	client, err := netip.ParseAddr(host)
-	if err != nil {
-		return host
-	}
-	client = client.Unmap()
+	client := remote.Addr().Unmap()
 
 	said := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
 	for _, text := range slices.Backward(said) {
@@ -449,40 +448,33 @@ func (c *config) forgetOwnKey(path string) error {
 
 // What may stand in the configuration file, and what is allowed but unwise.
 
-// check finds the first mistake. The error begins with the member's name.
+// check validates c and fills in its derived fields. The error starts with the invalid field.
 func (c *config) check() error {
-	if err := c.checkCluster(); err != nil {
-		return err
+	for _, check := range []func() error{
+		c.checkCluster, c.checkNumbers, c.checkPaths, c.checkKeys, c.checkIssuers, c.readSecrets, c.readProxies,
+	} {
+		if err := check(); err != nil {
+			return err
+		}
 	}
-	if err := c.checkNumbers(); err != nil {
-		return err
+	if c.ownsKey && len(c.secrets) == 0 {
+		c.secrets = []nodeSecret{random256()} // as without a file
 	}
+	return nil
+}
+
+func (c *config) checkPaths() error {
 	if c.Storage.DataPath == "" {
 		return errors.New("Storage.DataPath: empty; leave it out for ./data")
 	}
 	if (c.Tls.Cert == "") != (c.Tls.Key == "") {
 		return errors.New("Tls.Cert and Tls.Key go together; one is missing")
 	}
-	if err := c.checkKeys(); err != nil {
-		return err
-	}
-	if err := c.checkIssuers(); err != nil {
-		return err
-	}
-	if err := c.checkLogins(); err != nil {
-		return err
-	}
-	var err error
-	c.secrets, err = c.readSecrets()
-	if err != nil {
-		return err
-	}
-	if c.ownsKey && len(c.secrets) == 0 {
-		c.secrets = []nodeSecret{random256()} // as without a file
-	}
-	c.proxies, err = c.readProxies()
-	return err
+	return nil
 }
+
+// hasSecret reports whether the file gives the cluster a secret.
+func (c *config) hasSecret() bool { return c.Cluster.Secret != nil || c.Cluster.Secrets != nil }
 
 func (c *config) checkCluster() error {
 	nodes := c.Cluster.Nodes
@@ -567,10 +559,10 @@ func (c *config) checkKeys() error {
 // member's name.
 func (n nodeConfig) check(others []nodeConfig) error {
 	if !nodeID.MatchString(n.Id) {
-		return fmt.Errorf("%s: %q must match %s", "Id", n.Id, nodeID)
+		return fmt.Errorf("Id: %q must match %s", n.Id, nodeID)
 	}
 	if err := checkHost(n.Address); err != nil {
-		return fmt.Errorf("%s: %w", "Address", err)
+		return fmt.Errorf("Address: %w", err)
 	}
 	if err := n.checkPort("ApiPort", n.ApiPort, others); err != nil {
 		return err
@@ -583,7 +575,7 @@ func (n nodeConfig) check(others []nodeConfig) error {
 	}
 	for _, o := range others {
 		if strings.EqualFold(o.Id, n.Id) { // ids name directories, and some file systems ignore case
-			return fmt.Errorf("%s: there is a node %s already", "Id", o.Id)
+			return fmt.Errorf("Id: there is a node %s already", o.Id)
 		}
 	}
 	return nil
@@ -629,8 +621,8 @@ var invalidLabel = regexp.MustCompile(`\.\.|[^.]{64}`)
 // mistypedIP matches what no name ends in: a last part of digits alone, as in 10.0.1.300.
 var mistypedIP = regexp.MustCompile(`(^|\.)[0-9]+\.?$`)
 
-// readProxies returns the addresses and networks of TrustedProxies.
-func (c *config) readProxies() (all []netip.Prefix, err error) {
+// readProxies parses TrustedProxies into c.proxies.
+func (c *config) readProxies() error {
 	for i, text := range c.TrustedProxies {
 		one, err := netip.ParseAddr(text)
 		isOne := err == nil && one.Zone() == ""
@@ -639,47 +631,42 @@ func (c *config) readProxies() (all []netip.Prefix, err error) {
 			p, err = netip.ParsePrefix(text)
 		}
 		if err != nil || p.Addr().Is4In6() {
-			return nil, fmt.Errorf("TrustedProxies[%d]: %q is neither an IP address nor a network such as 10.0.0.0/8", i, text)
+			return fmt.Errorf("TrustedProxies[%d]: %q is neither an IP address nor a network such as 10.0.0.0/8", i, text)
 		}
 		if p.Bits() == 0 {
-			return nil, fmt.Errorf("TrustedProxies[%d]: %s trusts everyone; list only your proxies", i, text)
+			return fmt.Errorf("TrustedProxies[%d]: %s trusts everyone; list only your proxies", i, text)
 		}
-		all = append(all, p.Masked())
+		c.proxies = append(c.proxies, p.Masked())
 	}
-	return all, nil
+	return nil
 }
 
-// readSecrets returns the secrets of Cluster.Secret or Cluster.Secrets, or none if both are missing. The error begins
-// with the member's name.
-func (c *config) readSecrets() ([]nodeSecret, error) {
+// readSecrets parses Cluster.Secret or Cluster.Secrets, which may both be absent, into c.secrets.
+func (c *config) readSecrets() error {
 	one, several := c.Cluster.Secret, c.Cluster.Secrets
-	if one != nil && several != nil {
-		return nil, errors.New("Cluster.Secrets: excludes Cluster.Secret; put the new one first in Secrets")
-	}
-	if one != nil {
+	switch {
+	case one != nil && several != nil:
+		return errors.New("Cluster.Secrets: excludes Cluster.Secret; put the new one first in Secrets")
+	case several != nil && len(several) == 0:
+		return errors.New("Cluster.Secrets: empty; leave it out for a cluster without a secret")
+	case one != nil:
 		s, err := parseSecret(*one)
 		if err != nil {
-			return nil, fmt.Errorf("Cluster.Secret: %w", err)
+			return fmt.Errorf("Cluster.Secret: %w", err)
 		}
-		return []nodeSecret{s}, nil
+		c.secrets = []nodeSecret{s}
 	}
-	if several != nil && len(several) == 0 {
-		return nil, errors.New("Cluster.Secrets: empty; leave it out for a cluster without a secret")
-	}
-
-	var all []nodeSecret
 	for i, text := range several {
 		s, err := parseSecret(text)
 		if err != nil {
-			return nil, fmt.Errorf("Cluster.Secrets[%d]: %w", i, err)
+			return fmt.Errorf("Cluster.Secrets[%d]: %w", i, err)
 		}
-		first := slices.IndexFunc(all, func(other nodeSecret) bool { return string(other) == string(s) })
-		if first >= 0 {
-			return nil, fmt.Errorf("Cluster.Secrets[%d]: the same as Cluster.Secrets[%d]", i, first)
+		if first := slices.IndexFunc(c.secrets, func(other nodeSecret) bool { return bytes.Equal(other, s) }); first >= 0 {
+			return fmt.Errorf("Cluster.Secrets[%d]: the same as Cluster.Secrets[%d]", i, first)
 		}
-		all = append(all, s)
+		c.secrets = append(c.secrets, s)
 	}
-	return all, nil
+	return nil
 }
 
 // bootstrapAdvice returns what -check prints about Cluster.Bootstrap, or "".
@@ -721,7 +708,7 @@ func (c *config) warn(log *slog.Logger) {
 			log.Warn("a file is mounted by itself, so the node does not see another one that replaces it; mount its directory", "file", file)
 		}
 	}
-	hasSecret := c.Cluster.Secret != nil || c.Cluster.Secrets != nil || slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext) ||
+	hasSecret := c.hasSecret() || slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext) ||
 		slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
 	file, err := os.Stat(c.file)
 	if hasSecret && err == nil && file.Mode()&0o004 != 0 {

@@ -280,8 +280,7 @@ func TestClientIP(t *testing.T) {
 		if m.trusted != "" {
 			c.TrustedProxies = []string{m.trusted}
 		}
-		var err error
-		if c.proxies, err = c.readProxies(); err != nil {
+		if err := c.readProxies(); err != nil {
 			t.Fatal(err)
 		}
 		r := &http.Request{RemoteAddr: m.remote, Header: http.Header{}}

@@ -15,6 +15,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -414,7 +415,7 @@ func (r *lineReader) noteUnquoted(at int, name, value string) {
 	if strings.Count(value, `"`) > 1 || strings.Count(value, `'`) > 1 {
 		r.note(at, "the quotes inside are part of the value of %s; put the whole value into quotes if they are not", name)
 	}
-	if hasUnicodeEscape(value) {
+	if unicodeEscape.MatchString(value) {
 		r.note(at, `\u and four digits are part of the value of %s; write the character itself`, name)
 	}
 }
@@ -424,20 +425,12 @@ const (
 	noteRest    = "all that stands behind the = is the value of %s; write one setting a line"
 )
 
-// expands reports whether a shell would replace something in a text that is not in single quotes.
+// expands reports whether a shell would substitute something in text outside single quotes.
 func expands(text string) bool {
-	for i := range len(text) {
-		if text[i] == '`' || text[i] == '$' && i+1 < len(text) && beginsExpansion(text[i+1]) {
-			return true
-		}
-	}
-	return false
+	return strings.ContainsAny(text, "`$") && shellExpansion.MatchString(text) // the first test is faster
 }
 
-// beginsExpansion reports whether a character behind a $ makes a shell replace it.
-func beginsExpansion(c byte) bool {
-	return strings.IndexByte("{($_", c) >= 0 || '0' <= c && c <= '9' || 'A' <= c && c <= 'Z' || 'a' <= c && c <= 'z'
-}
+var shellExpansion = regexp.MustCompile("`|[$][{($_0-9A-Za-z]")
 
 // hasSecondName reports whether a shell would find a second setting in a value without quotes, as in export A=1 B=2.
 func hasSecondName(value string) bool {
@@ -450,15 +443,8 @@ func hasSecondName(value string) bool {
 	return false
 }
 
-// hasUnicodeEscape reports whether a text has an escape such as \u00fc, as Java's properties files do.
-func hasUnicodeEscape(text string) bool {
-	for _, after := range strings.Split(text, `\u`)[1:] {
-		if len(after) >= 4 && strings.Trim(after[:4], "0123456789abcdefABCDEF") == "" {
-			return true
-		}
-	}
-	return false
-}
+// unicodeEscape matches an escape such as \u00fc, which Java properties files use.
+var unicodeEscape = regexp.MustCompile(`\\u[0-9a-fA-F]{4}`)
 
 // readQuoted reads a value that begins with a quote. As in a shell, pieces in quotes and without are joined, and a blank ends them.
 func (r *lineReader) readQuoted(name string) (value, fault string) {
@@ -513,10 +499,8 @@ func (r *lineReader) readQuoted(name string) (value, fault string) {
 
 // holdsSetting reports whether a line of a text after the first one begins like a setting.
 func holdsSetting(text string) bool {
-	_, rest, more := strings.Cut(text, "\n")
-	for more {
-		var line string
-		line, rest, more = strings.Cut(rest, "\n")
+	_, rest, _ := strings.Cut(text, "\n")
+	for line := range strings.SplitSeq(rest, "\n") {
 		line, _ = cutExport(strings.TrimLeft(line, blanks))
 		name, value, _ := strings.Cut(line, "=")
 		if isVariable(name) && value != "" && value != "=" { // these end a text in base64

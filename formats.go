@@ -325,8 +325,8 @@ func decode(b []byte, to any) (mistake string) {
 	if jsontext.Value(b).Kind() == 'n' { // the decoder takes null for a value without members
 		return "the document: wrong kind of value (null)"
 	}
-	if place, deep := tooDeep(b); deep {
-		return fmt.Sprintf("%s: more than %d levels of nesting", memberName(place), maxDepth)
+	if name := findToken(b, tooDeep); name != "" {
+		return fmt.Sprintf("%s: more than %d levels of nesting", name, maxDepth)
 	}
 	return ""
 }
@@ -362,15 +362,19 @@ func explain(err error, b []byte) string {
 // maxDepth is how deeply objects and arrays of a body may nest.
 const maxDepth = 100
 
-// tooDeep returns where a valid JSON text nests more than maxDepth levels, if it does.
-func tooDeep(b []byte) (place jsontext.Pointer, deep bool) {
+func tooDeep(_ jsontext.Kind, depth int) bool { return depth > maxDepth }
+
+// findToken returns the path of the first token in valid JSON for which match is true, or "". depth
+// is the number of objects and arrays that are open after the token.
+func findToken(b []byte, match func(kind jsontext.Kind, depth int) bool) string {
 	d := jsontext.NewDecoder(bytes.NewReader(b))
 	for {
-		if _, err := d.ReadToken(); err != nil {
-			return "", false
+		token, err := d.ReadToken()
+		if err != nil {
+			return ""
 		}
-		if d.StackDepth() > maxDepth {
-			return d.StackPointer(), true
+		if match(token.Kind(), d.StackDepth()) {
+			return memberName(d.StackPointer())
 		}
 	}
 }
@@ -395,21 +399,6 @@ func memberName(p jsontext.Pointer) string {
 		}
 	}
 	return cmp.Or(clip(strings.TrimPrefix(s, "."), 100), "the document")
-}
-
-// findNull returns the name of the first member that is null, or "". The decoder takes null for a member that is
-// missing, and a key whose limits are missing has none.
-func findNull(b []byte) string {
-	d := jsontext.NewDecoder(bytes.NewReader(b))
-	for {
-		token, err := d.ReadToken()
-		if err != nil {
-			return ""
-		}
-		if token.Kind() == 'n' {
-			return memberName(d.StackPointer())
-		}
-	}
 }
 
 // textOf returns the value that a valid JSON value makes: the text of a string, and any other value as it is written.

@@ -10,8 +10,10 @@ import (
 	"math"
 	"net/http"
 	"os"
+	"regexp"
 	"runtime"
 	"strings"
+	"sync"
 
 	"github.com/VictoriaMetrics/metrics"
 )
@@ -21,9 +23,11 @@ func (s *server) health(c *call) error {
 	return c.sendJSON(http.StatusOK, []byte(`{"status":"healthy"}`))
 }
 
-// ready answers 200 if there is no reason against it.
-func (s *server) ready(c *call) error {
-	r := s.checkReadiness()
+// ready serves the readiness check.
+func (s *server) ready(c *call) error { return s.checkReadiness().send(c) }
+
+// send responds with 200 if the node is ready, and with 503 otherwise.
+func (r readiness) send(c *call) error {
 	if r.Reason == "" {
 		return c.sendJSON(http.StatusOK, r)
 	}
@@ -113,11 +117,10 @@ func (s *server) answerEarly(c *call) error {
 		if len(s.cfg.secrets) == 0 {
 			transport = "plaintext"
 		}
-		c.w.Header()["Retry-After"] = []string{"1"}
-		return c.sendJSON(http.StatusServiceUnavailable, readiness{
+		return readiness{
 			Status: "not-ready", Node: s.cfg.Cluster.NodeId, Role: "nonvoter", Hash: strings.Repeat("0", 64), StalenessMs: -1,
 			Transport: transport, Reason: reason,
-		})
+		}.send(c)
 	}
 	return errUnavailable.because("this node is %s; try again, or use another node", reason)
 }
@@ -176,22 +179,14 @@ func (s *server) metrics(c *call) error {
 	metrics.WritePrometheus(&b, true)
 	text := b.Bytes()
 	if _, err := os.ReadFile("/proc/self/io"); err != nil {
-		text = withoutProcessIO(text)
+		text = processIOLines.ReplaceAll(text, nil)
 	}
 	return c.send(http.StatusOK, "text/plain; version=0.0.4; charset=utf-8", text)
 }
 
-// withoutProcessIO leaves out how much the process has read and written. The library shows 0 where the process may not
-// know it: only root may, because hideMemory also hides that.
-func withoutProcessIO(text []byte) []byte {
-	var left []byte
-	for line := range bytes.Lines(text) {
-		if !bytes.Contains(line, []byte("process_io_")) {
-			left = append(left, line...)
-		}
-	}
-	return left
-}
+// processIOLines matches the metrics of the process's I/O. The library reports them as 0 if it
+// cannot read /proc/self/io, which after hideMemory only root can.
+var processIOLines = regexp.MustCompile(`(?m)^.*process_io_.*\n`)
 
 // countKeys returns how many keys and namespaces there are.
 func (s *server) countKeys() (keys, namespaces int, err error) {
@@ -230,3 +225,34 @@ func seconds(name string) *metrics.PrometheusHistogram {
 
 // Some programs take a counter without its type for a gauge.
 func init() { metrics.ExposeMetadata(true) }
+
+// requestMetrics caches the series of each route and status, so that a request does not have to
+// format their names.
+type requestMetrics struct {
+	series sync.Map // requestKey to *requestSeries
+}
+
+type requestKey struct {
+	route  *route
+	status int
+}
+
+type requestSeries struct {
+	total   *metrics.Counter
+	seconds *metrics.PrometheusHistogram
+}
+
+// get returns the series for responses of a route with a status.
+func (m *requestMetrics) get(rt *route, status int) *requestSeries {
+	key := requestKey{rt, status}
+	if s, ok := m.series.Load(key); ok {
+		return s.(*requestSeries)
+	}
+	labels := fmt.Sprintf(`method="%s",route="%s"`, rt.method, rt.pattern)
+	s := &requestSeries{
+		total:   metrics.GetOrCreateCounter(fmt.Sprintf(`confman_requests_total{%s,status="%d"}`, labels, status)),
+		seconds: seconds("confman_request_seconds{" + labels + "}"),
+	}
+	m.series.Store(key, s)
+	return s
+}

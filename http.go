@@ -44,13 +44,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/VictoriaMetrics/metrics"
 	"github.com/go-json-experiment/json"
 )
 
@@ -163,7 +161,7 @@ type server struct {
 
 	streams  streams       // and waits that are open
 	backups  chan struct{} // a token for each that is being sent
-	counters sync.Map      // *counters by *route
+	requests requestMetrics
 
 	stage       atomic.Int32  // starting, serving, draining or handedOver
 	writes      atomic.Int64  // writes that are being answered
@@ -513,22 +511,17 @@ func (c *call) readQuery(operations endpoint) error {
 	return c.checkQuery()
 }
 
-// takes reports whether an operation takes a query parameter.
+// takes reports whether a route accepts a query parameter.
 func (rt *route) takes(param string) bool {
-	if rt.by != "" && param == rt.by {
-		return true
-	}
-	return hasWord(rt.params, param) || hasWord(rt.usualParams(), param)
+	return hasWord(rt.by, param) || hasWord(rt.params, param) || hasWord(rt.usualParams(), param)
 }
 
 // hasWord reports whether a list of words that are separated by spaces has one.
 func hasWord(list, word string) bool {
-	for list != "" {
-		first, rest, _ := strings.Cut(list, " ")
-		if first == word {
+	for w := range strings.FieldsSeq(list) {
+		if w == word {
 			return true
 		}
-		list = rest
 	}
 	return false
 }
@@ -778,16 +771,13 @@ func (c *call) sendProblem(p *problem) {
 	h := c.w.Header()
 	h.Del("ETag")
 	h.Del("Confman-At")
-	h["Content-Type"] = []string{"application/problem+json"}
-	h["Content-Length"] = []string{strconv.Itoa(len(b) + 1)}
 	if p.kind == errUnauthorized {
 		h["Www-Authenticate"] = []string{`Bearer realm="confman"`}
 	}
 	if again := c.retryAfter(p.kind.status); again > 0 && h["Retry-After"] == nil {
 		h["Retry-After"] = []string{strconv.Itoa(again)}
 	}
-	c.w.WriteHeader(p.kind.status)
-	c.w.Write(append(b, '\n'))
+	c.send(p.kind.status, "application/problem+json", append(b, '\n'))
 }
 
 // retryAfter is after how many seconds a request is worth trying again that failed with a status. 0 means that it is
@@ -904,18 +894,22 @@ func (c *call) observe(err error) {
 			status = problemOf(err).kind.status
 		}
 	}
-	name := "none"
-	if c.route != nil {
-		name = c.route.pattern
+	rt := cmp.Or(c.route, unmatchedRoute)
+	series := c.s.requests.get(rt, status)
+	series.total.Inc()
+	if !c.untimed {
+		series.seconds.Update(took.Seconds())
 	}
-	c.count(name, status, took, err)
+	if err != nil && c.writes() && problemOf(err).kind.outcome == "unknown" {
+		unknownOutcomes.Inc()
+	}
 
 	level := c.logLevel(err, took)
 	if !c.s.log.Enabled(context.Background(), level) {
 		return
 	}
 	attrs := []slog.Attr{
-		slog.String("method", clip(c.r.Method, 20)), slog.String("route", name), slog.Int("status", status),
+		slog.String("method", clip(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
 		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.who.principal),
 		slog.Uint64("revision", c.rev), slog.String("source", c.source()),
 	}
@@ -924,6 +918,9 @@ func (c *call) observe(err error) {
 	}
 	c.s.log.LogAttrs(context.Background(), level, "request", attrs...)
 }
+
+// unmatchedRoute labels the metrics and log lines of requests that match no route.
+var unmatchedRoute = &route{method: "none", pattern: "none"}
 
 // slow is how long a successful read may take before it is logged at Info.
 const slow = 100 * time.Millisecond
@@ -949,41 +946,4 @@ func (c *call) logLevel(err error, took time.Duration) slog.Level {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo
-}
-
-// counters are those of one route, so that no request has to put their names together.
-type counters struct {
-	labels   string
-	took     *metrics.PrometheusHistogram
-	statuses sync.Map // *metrics.Counter by status
-}
-
-// count counts the answer to a request.
-func (c *call) count(name string, status int, took time.Duration, err error) {
-	of := c.s.countersOf(c.route, name)
-	n, ok := of.statuses.Load(status)
-	if !ok {
-		n, _ = of.statuses.LoadOrStore(status, metrics.GetOrCreateCounter(fmt.Sprintf(`confman_requests_total{%s,status="%d"}`, of.labels, status)))
-	}
-	n.(*metrics.Counter).Inc()
-	if !c.untimed {
-		of.took.Update(took.Seconds())
-	}
-	if err != nil && c.writes() && problemOf(err).kind.outcome == "unknown" {
-		unknownOutcomes.Inc()
-	}
-}
-
-// countersOf returns the counters of a route, which is nil if nothing matched.
-func (s *server) countersOf(rt *route, name string) *counters {
-	if of, ok := s.counters.Load(rt); ok {
-		return of.(*counters)
-	}
-	method := "none"
-	if rt != nil {
-		method = rt.method
-	}
-	labels := fmt.Sprintf(`method="%s",route="%s"`, method, name)
-	of, _ := s.counters.LoadOrStore(rt, &counters{labels: labels, took: seconds("confman_request_seconds{" + labels + "}")})
-	return of.(*counters)
 }

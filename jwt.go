@@ -65,6 +65,9 @@ func (c *config) checkIssuers() error {
 		if err := issuer.check(fmt.Sprintf("Auth.Issuers[%d]", i), c.Auth.Issuers[:i]); err != nil {
 			return err
 		}
+		if issuer.ClientId != "" && !c.hasSecret() { // the secret lets one node continue a login that another began
+			return fmt.Errorf("Auth.Issuers[%d].ClientId: people can sign in only if the nodes have a secret; confman -keygen secret makes one for Cluster.Secret", i)
+		}
 	}
 	return nil
 }
@@ -170,46 +173,26 @@ func (s statement) fits(wanted claims) bool {
 	return true
 }
 
-// values returns the values of a claim as text: one, those of a list, or none. Numbers stay as they are written. A name such as /realm_access/roles goes into
-// objects.
+// values returns a claim as strings: one value, the items of an array, or none. Numbers keep their
+// spelling. A name such as /realm_access/roles is a path through nested objects.
 func (s statement) values(name string) (all []string) {
 	value := s[name]
 	if path, isPath := strings.CutPrefix(name, "/"); isPath && value == nil {
-		value = s.inside(strings.Split(path, "/"))
+		for field := range strings.SplitSeq(path, "/") {
+			value = s[field]
+			s = nil
+			json.Unmarshal(value, &s) // s stays nil unless value is an object
+		}
 	}
-	if value.Kind() != '[' {
-		return appendText(nil, value)
+	var items []jsontext.Value
+	if json.Unmarshal(value, &items) != nil {
+		items = []jsontext.Value{value}
 	}
-	var list []jsontext.Value
-	json.Unmarshal(value, &list) // it is JSON, because the token was read
-	for _, item := range list {
-		all = appendText(all, item)
-	}
-	return all
-}
-
-func (s statement) inside(path []string) jsontext.Value {
-	value := s[path[0]]
-	if len(path) == 1 {
-		return value
-	}
-	if value.Kind() != '{' {
-		return nil
-	}
-	var next statement
-	json.Unmarshal(value, &next)
-	return next.inside(path[1:])
-}
-
-// appendText appends a value that is a text, a number, true or false.
-func appendText(all []string, value jsontext.Value) []string {
-	switch value.Kind() {
-	case '"':
-		var text string
-		json.Unmarshal(value, &text)
-		return append(all, text)
-	case '0', 't', 'f':
-		return append(all, string(value))
+	for _, item := range items {
+		switch item.Kind() {
+		case '"', '0', 't', 'f':
+			all = append(all, textOf(item))
+		}
 	}
 	return all
 }
@@ -572,11 +555,11 @@ func download(ctx context.Context, address, token string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 }
 
-// verify returns what a token says if one of the issuer's public keys has signed it, else nil.
-func (i *tokenIssuer) verify(token *jose.JSONWebSignature) []byte {
+// hasSigned reports whether one of the issuer's public keys verifies a token.
+func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
 	keys := i.keys.Load()
 	if keys == nil {
-		return nil
+		return false
 	}
 	header := token.Signatures[0].Header
 	for _, k := range *keys {
@@ -585,11 +568,11 @@ func (i *tokenIssuer) verify(token *jose.JSONWebSignature) []byte {
 		if isOther || signsOtherwise {
 			continue
 		}
-		if text, err := token.Verify(k.Key); err == nil {
-			return text
+		if _, err := token.Verify(k.Key); err == nil {
+			return true
 		}
 	}
-	return nil
+	return false
 }
 
 // A proof is a token that an issuer has signed for this cluster, and that is valid now.
@@ -619,17 +602,11 @@ func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
 		return p, errUnauthorized.quoting("this token is from %s, which is none of Auth.Issuers", clip(from, 200))
 	}
 
-	signers := signersOf(named, token)
-	if signers == nil { // by a new key, perhaps
-		for _, i := range named {
-			i.read(ctx, publicKeysRest)
-		}
-		signers = signersOf(named, token)
-	}
-	if away := slices.IndexFunc(named, (*tokenIssuer).isAway); signers == nil && away >= 0 {
+	signers := signersOf(ctx, token, named...)
+	if away := slices.IndexFunc(named, (*tokenIssuer).isAway); len(signers) == 0 && away >= 0 {
 		return p, errUnavailable.because("the public keys of the issuer %s are not known now, because they cannot be read; try again", named[away].Name)
 	}
-	if signers == nil {
+	if len(signers) == 0 {
 		return p, errUnauthorized.because("this token is signed by no public key of %s; if that has a new one, try again in %v", named[0].Name, publicKeysRest)
 	}
 
@@ -641,9 +618,9 @@ func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
 		return p, errUnauthorized.quoting("this token is made for %q, and must be for %s: let the issuer make it for this address, or where confman itself asks for it, set CONFMAN_URL=%s",
 			clip(strings.Join(audiences, ","), 200), s.url, s.url)
 	}
+	said := maps.Clone(p.said)
+	said.dropUnverified()
 	for _, i := range signers {
-		said := maps.Clone(p.said)
-		said.dropUnverified()
 		if said.fits(i.Claims) {
 			return proof{i, said, p.ends}, nil
 		}
@@ -652,13 +629,17 @@ func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
 	return p, errUnauthorized.quoting("%s says %s, and such tokens do not count here", signers[0].Name, p.said.about(wanted))
 }
 
-func signersOf(all []*tokenIssuer, token *jose.JSONWebSignature) (signers []*tokenIssuer) {
-	for _, i := range all {
-		if i.verify(token) != nil {
-			signers = append(signers, i)
-		}
+// signersOf returns those of the issuers that have signed a token. If there is none, it refreshes
+// their JWKS and checks again, because the signing key may be new.
+func signersOf(ctx context.Context, token *jose.JSONWebSignature, all ...*tokenIssuer) []*tokenIssuer {
+	isOther := func(i *tokenIssuer) bool { return !i.hasSigned(token) }
+	if signers := slices.DeleteFunc(slices.Clone(all), isOther); len(signers) > 0 {
+		return signers
 	}
-	return signers
+	for _, i := range all {
+		i.read(ctx, publicKeysRest)
+	}
+	return slices.DeleteFunc(slices.Clone(all), isOther)
 }
 
 func readStatement(text []byte) (said statement, err error) {
@@ -712,7 +693,9 @@ func (a *authenticator) identify(r *http.Request) (caller, error) {
 	if err != nil {
 		return caller{}, err
 	}
-	who = all.callerOf(p)
+	who = caller{principal: p.said.actor(p.issuer.issuerConfig), notAfter: p.ends, isToken: true}
+	who.key = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.said.value("sub")))
+	who = all.inherit(who, p.issuer.Name, p.said.fits)
 	if who.rights == nil && !hasAllKeys {
 		return caller{}, errKeysUnknown
 	}
@@ -723,22 +706,6 @@ func (a *authenticator) identify(r *http.Request) (caller, error) {
 }
 
 var errKeysUnknown = errUnavailable.because("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
-
-// callerOf returns who has a token, with the rights of all keys that fit it.
-func (a *keyRing) callerOf(p proof) caller {
-	who := caller{principal: p.said.actor(p.issuer.issuerConfig), notAfter: p.ends, ctx: a.changes, isToken: true}
-	who.key = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.said.value("sub")))
-	for _, k := range a.keys {
-		if !k.fits(p.issuer.Name, p.said) {
-			continue
-		}
-		k.used.Store(time.Now().Unix())
-		who.rights = append(who.rights, k.rights()...)
-		who.through = append(who.through, k.Name)
-	}
-	highestFirst(who.rights)
-	return who
-}
 
 // claimsOf returns which claims the keys for an issuer's tokens look at.
 func (a *keyRing) claimsOf(issuer string) (names []string) {

@@ -506,7 +506,7 @@ func memberOf(e *entry) jsontext.Value {
 	isSame := e.Type != "string" && e.Type == typeOf(text.Kind()) && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
 	if isSame {
 		// In the object it is one level deeper.
-		if _, deep := tooDeep([]byte("[" + e.Value + "]")); !deep {
+		if findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
 			return text
 		}
 	}

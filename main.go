@@ -441,29 +441,15 @@ func greet(cfg *config, w io.Writer, made bool) {
 		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", at, path, calledAs())
 		return
 	}
-	key := cfg.Auth.ApiKeys[0].Key
-	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, ownChain(cfg)), calledAs())
+	var chain []*x509.Certificate
 	certificate := ""
-	if cfg.Tls.Cert != "" {
+	if pair, err := readPair(cfg.Tls.Cert, cfg.Tls.Key); err == nil {
+		chain = chainOf(pair)
 		certificate = "--cacert " + quote(cfg.Tls.Cert) + " "
 	}
+	key := cfg.Auth.ApiKeys[0].Key
+	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, chain), calledAs())
 	fmt.Fprintf(w, "curl -X PUT %s-H 'X-API-Key: %s' -d '{\"value\":\"hello\"}' %s/api/v1/config/demo/greeting\n", certificate, key, at)
-}
-
-// ownChain returns the certificates that this server sends. Without TLS there are none.
-func ownChain(cfg *config) (chain []*x509.Certificate) {
-	pair, err := readPair(cfg.Tls.Cert, cfg.Tls.Key)
-	if err != nil {
-		return nil
-	}
-	for _, raw := range pair.Certificate {
-		cert, err := x509.ParseCertificate(raw)
-		if err != nil {
-			return nil
-		}
-		chain = append(chain, cert)
-	}
-	return chain
 }
 
 // openPorts opens the port of the API and that for the other nodes. If one is taken, a node without a configuration file takes the next free

@@ -509,7 +509,7 @@ func TestProcessIO(t *testing.T) {
 	const before = "# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total 1\n"
 	const after = "process_open_fds 9\n"
 	const unknown = "# HELP process_io_read_bytes_total\n# TYPE process_io_read_bytes_total gauge\nprocess_io_read_bytes_total 0\n"
-	if got := string(withoutProcessIO([]byte(before + unknown + after))); got != before+after {
+	if got := processIOLines.ReplaceAllString(before+unknown+after, ""); got != before+after {
 		t.Errorf("what is left is %q", got)
 	}
 }

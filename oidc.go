@@ -195,8 +195,8 @@ func (a *authenticator) endLogin(c *call) error {
 		LeftOut: slices.Contains(wanted, "groups") && said.isTooLong("groups"),
 		Seen:    seen,
 	}
-	for _, k := range keys.keys {
-		if k.fits(i.Name, said) && !l.fits(k.Claims) {
+	for _, k := range keys.matching(i.Name, said.fits) {
+		if !l.fits(k.Claims) {
 			l.Fits = append(l.Fits, k.Claims.id()...)
 		}
 	}
@@ -231,13 +231,12 @@ func (a *authenticator) redeemCode(c *call) error {
 	}
 
 	key := loginKey + all.sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
-	digest := fmt.Sprintf("%x", sha256.Sum256([]byte(key)))
 	c.who = caller{principal: l.Name}
 	if c.q.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.q = url.Values{"comment": {"signed in with " + l.Issuer}}
 	}
-	if err := a.signIn(c, l, digest); err != nil {
+	if err := a.signIn(c, l, hashKey(key)); err != nil {
 		return err
 	}
 	answer := struct {
@@ -336,38 +335,6 @@ func (v *view) removedKeySince(name string, rev uint64) (bool, error) {
 	return false, nil
 }
 
-// fits reports whether a key is for tokens of an issuer that say this.
-func (k *authKey) fits(issuer string, said statement) bool {
-	return k.Issuer == issuer && k.Person == nil && !k.expired() && said.fits(k.Claims)
-}
-
-// callerAt returns who sends the key of a login, with the rights of the keys that fit as they are now. The error is errNothingFits if there are none.
-func (a *keyRing) callerAt(login *authKey) (caller, error) {
-	who := login.caller
-	who.ctx = a.changes
-	who.rights = nil
-	for _, k := range a.keysBehind(login) {
-		k.used.Store(time.Now().Unix())
-		who.rights = append(who.rights, k.rights()...)
-		who.through = append(who.through, k.Name)
-	}
-	highestFirst(who.rights)
-	if who.rights == nil {
-		return who, errNothingFits
-	}
-	return who, nil
-}
-
-// keysBehind returns the keys whose rights somebody has who has signed in.
-func (a *keyRing) keysBehind(login *authKey) (all []*authKey) {
-	for _, k := range a.keys {
-		if k.Issuer == login.Issuer && k.Person == nil && !k.expired() && login.Person.hasSaid(k.Claims) {
-			all = append(all, k)
-		}
-	}
-	return all
-}
-
 var (
 	errNothingFits = errForbidden.because("no key fits you any more; sign in again, or ask whoever runs this server")
 	errLoginEnded  = errUnauthorized.because("this login has ended; sign in again")
@@ -461,7 +428,11 @@ func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v visi
 	isMissing := func(name string) bool { return said.values(name) == nil }
 	isSilent := false
 	if at.Userinfo != "" && (isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)) {
-		more, err := askUserinfo(ctx, at.Userinfo, tokens.AccessToken)
+		var more statement // claims that the token lacks, such as Okta's groups
+		body, err := download(ctx, at.Userinfo, tokens.AccessToken)
+		if err == nil {
+			err = json.Unmarshal(body, &more)
+		}
 		if err != nil { // some answer only for their own services
 			i.log.Warn("an issuer says no more of somebody than his token does", "issuer", i.Name, "error", err)
 		}
@@ -495,15 +466,10 @@ func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (stat
 	if err != nil {
 		return nil, errForbidden.because("%s does not sign its tokens with a public key, so nobody can sign in there", i.Name)
 	}
-	signed := i.verify(token)
-	if signed == nil { // by a new key, perhaps
-		i.read(ctx, publicKeysRest)
-		signed = i.verify(token)
-	}
-	if signed == nil {
+	if len(signersOf(ctx, token, i)) == 0 {
 		return nil, errUnavailable.because("the public key with which %s signs is not known yet; sign in again in a moment", i.Name)
 	}
-	said, err := readStatement(signed)
+	said, err := readStatement(token.UnsafePayloadWithoutVerification()) // verified above
 	if err != nil {
 		return nil, err
 	}
@@ -515,15 +481,6 @@ func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (stat
 		return nil, errForbidden.because("the token of %s is for another service, or another login; sign in again", i.Name)
 	}
 	return said, nil
-}
-
-// askUserinfo asks an issuer for what does not stand in its tokens, such as Okta's groups.
-func askUserinfo(ctx context.Context, place, token string) (more statement, err error) {
-	text, err := download(ctx, place, token)
-	if err != nil {
-		return nil, err
-	}
-	return more, json.Unmarshal(text, &more)
 }
 
 // add adds what an issuer says more of the same person. What the token says stays.
@@ -565,17 +522,6 @@ func (i issuerConfig) checkLogin(at string) error {
 	}
 	if lasts := i.lasts(); lasts < time.Minute || lasts > 30*24*time.Hour {
 		return fmt.Errorf("%s.Lasts: %q must be how long a login lasts, such as 12h, from 1m to 30d", at, i.Lasts)
-	}
-	return nil
-}
-
-// checkLogins finds a login that cannot work because the nodes have no secret, by which each of them knows what another one has begun.
-func (c *config) checkLogins() error {
-	hasSecret := c.Cluster.Secret != nil || c.Cluster.Secrets != nil
-	for i, issuer := range c.Auth.Issuers {
-		if issuer.ClientId != "" && !hasSecret {
-			return fmt.Errorf("Auth.Issuers[%d].ClientId: people can sign in only if the nodes have a secret; confman -keygen secret makes one for Cluster.Secret", i)
-		}
 	}
 	return nil
 }
@@ -676,7 +622,7 @@ const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', and begin 
 // nil without TLS. The link has no character that a shell or a chat takes for something else.
 func signInLink(address, key string, chain []*x509.Certificate) string {
 	link := strings.TrimRight(address, "/") + "/#key=" + key
-	if len(chain) == 0 || isKnownHere(chain) {
+	if len(chain) == 0 || isTrusted(chain) {
 		return link
 	}
 	last := chain[len(chain)-1]
@@ -691,16 +637,6 @@ func signInLink(address, key string, chain []*x509.Certificate) string {
 func fingerprint(cert *x509.Certificate) string {
 	sum := sha256.Sum256(cert.Raw)
 	return hex.EncodeToString(sum[:])
-}
-
-// isKnownHere reports whether programs on this system trust a chain of certificates.
-func isKnownHere(chain []*x509.Certificate) bool {
-	others := x509.NewCertPool()
-	for _, cert := range chain[1:] {
-		others.AddCert(cert)
-	}
-	_, err := chain[0].Verify(x509.VerifyOptions{Intermediates: others})
-	return err == nil
 }
 
 // wholeLink matches a link in which nothing is missing, and signs of the text around it.

@@ -533,9 +533,6 @@ func TestLoginMistakes(t *testing.T) {
 		var c config
 		c.Auth.Url, c.Auth.Issuers, c.Cluster.Secret = clusterURL, []issuerConfig{m.issuer}, m.secret
 		err := c.checkIssuers()
-		if err == nil {
-			err = c.checkLogins()
-		}
 		if (err == nil) != (m.want == "") || err != nil && !strings.HasPrefix(err.Error(), m.want) {
 			t.Errorf("%+v: %v, want %q", m.issuer, err, m.want)
 		}

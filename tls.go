@@ -157,7 +157,7 @@ func certificateFlaws(cfg *config) []string {
 	}
 	// Only authorities of many clients say where their own certificate is.
 	needsChain := len(leaf.IssuingCertificateURL) > 0 && len(pair.Certificate) == 1
-	if needsChain && !isTrusted(pair) {
+	if needsChain && !isTrusted(chainOf(pair)) {
 		flaws = append(flaws, lacksChain)
 	}
 	return flaws
@@ -181,14 +181,12 @@ func replaces(old, next *tls.Certificate) error {
 		}
 	}
 
-	for _, der := range old.Certificate[1:] {
-		issuer, err := x509.ParseCertificate(der)
-		isIssuer := err == nil && bytes.Equal(issuer.RawSubject, next.Leaf.RawIssuer)
-		if isIssuer && len(next.Certificate) == 1 {
+	for _, issuer := range chainOf(old)[1:] {
+		if bytes.Equal(issuer.RawSubject, next.Leaf.RawIssuer) && len(next.Certificate) == 1 {
 			return errors.New(lacksChain)
 		}
 	}
-	if isTrusted(old) && !isTrusted(next) {
+	if isTrusted(chainOf(old)) && !isTrusted(chainOf(next)) {
 		return errors.New("this machine does not trust its issuer, as it does for the old one; put the certificates of its issuers behind it in the same file")
 	}
 	return nil
@@ -206,16 +204,24 @@ func checkPeriod(leaf *x509.Certificate) error {
 	return nil
 }
 
-// isTrusted reports whether programs on this machine would trust the chain of a certificate.
-func isTrusted(pair *tls.Certificate) bool {
-	others := x509.NewCertPool()
-	for _, der := range pair.Certificate[1:] {
+// isTrusted reports whether this machine's root CAs verify a chain, which starts with the leaf.
+func isTrusted(chain []*x509.Certificate) bool {
+	intermediates := x509.NewCertPool()
+	for _, cert := range chain[1:] {
+		intermediates.AddCert(cert)
+	}
+	_, err := chain[0].Verify(x509.VerifyOptions{Intermediates: intermediates})
+	return err == nil
+}
+
+// chainOf returns the certificates of a pair that can be parsed, starting with the leaf.
+func chainOf(pair *tls.Certificate) (chain []*x509.Certificate) {
+	for _, der := range pair.Certificate {
 		if cert, err := x509.ParseCertificate(der); err == nil {
-			others.AddCert(cert)
+			chain = append(chain, cert)
 		}
 	}
-	_, err := pair.Leaf.Verify(x509.VerifyOptions{Intermediates: others})
-	return err == nil
+	return chain
 }
 
 const lacksChain = "the certificate of its issuer is missing; put it behind this one in the same file"
