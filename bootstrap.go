@@ -98,12 +98,13 @@ type survey struct {
 // survey asks the configured nodes whether they have data.
 func (b *bootstrapper) survey() survey {
 	moment := max(formMoment, 3*b.node.electionTimeout())
-	s := survey{joins: b.node.cfg.join, needsAll: b.node.cfg.Cluster.Bootstrap == bootstrapAll, hadData: b.hadData, listed: ids(b.node.members.configured())}
+	cfg, listed := b.node.cfg, b.node.members.configured()
+	s := survey{joins: cfg.join, needsAll: cfg.Cluster.Bootstrap == bootstrapAll, hadData: b.hadData, listed: ids(listed)}
 
 	// The order of these two counts. A node forms a cluster first and calls its members afterwards. So if a listed node
 	// has called before it is asked, its report shows the cluster.
 	s.isCalled = time.Since(time.Unix(0, b.node.network.called.Load())) < moment
-	s.reports = b.node.peers.statuses(b.node.ctx, b.node.members.configured())
+	s.reports = b.node.peers.statuses(b.node.ctx, listed)
 
 	s.isLate = time.Since(b.started) > moment
 	return s
@@ -204,8 +205,7 @@ func (n *raftNode) endCatchingUp() error {
 	if n.identity.file.Joined == 0 {
 		return nil
 	}
-	hasCaughtUp := func() bool { return !n.catchingUp() }
-	if !await(n.ctx, hasCaughtUp) {
+	if !await(n.ctx, func() bool { return !n.catchingUp() }) {
 		return nil
 	}
 	r := n.raft.Load()

@@ -185,6 +185,18 @@ func (d *disk) takes(snapshot uint64) error {
 	return err
 }
 
+// answerRoom answers why the disk does not take a snapshot, or "".
+func (d *disk) answerRoom(_ context.Context, q url.Values) (any, error) {
+	size, err := strconv.ParseUint(q.Get("snapshot"), 10, 64)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.takes(size); err != nil {
+		return err.Error(), nil
+	}
+	return "", nil
+}
+
 // roomForCopy keeps room for a copy of the state, such as a snapshot, if there is as much beside other copies. It may
 // use what writes must leave free. Call done when the copy is there, or gone.
 func (d *disk) roomForCopy() (done func(), err error) {
@@ -343,16 +355,4 @@ func whenFull(err error) error {
 		return fmt.Errorf("%w; %s", err, checkDisk)
 	}
 	return err
-}
-
-// answerRoom answers why the disk does not take a snapshot, or "".
-func (d *disk) answerRoom(_ context.Context, q url.Values) (any, error) {
-	size, err := strconv.ParseUint(q.Get("snapshot"), 10, 64)
-	if err != nil {
-		return nil, err
-	}
-	if err := d.takes(size); err != nil {
-		return err.Error(), nil
-	}
-	return "", nil
 }

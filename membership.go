@@ -578,13 +578,12 @@ func (s *server) getCluster(c *call) error {
 	c.untimed = true // for nodes that do not answer
 	all := s.node.members.all()
 	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.Id, b.Id) })
-	leader := s.node.leaderID()
 	return c.sendJSON(http.StatusOK, struct {
 		LeaderID string    `json:"leaderId"` // empty if unknown
 		Term     uint64    `json:"term"`
 		Revision uint64    `json:"revision"`
 		Nodes    []nodeRow `json:"nodes"` // by id
-	}{leader, s.node.term(), s.store.at().Revision, s.node.members.rows(c.r.Context(), all...)})
+	}{s.node.leaderID(), s.node.term(), s.store.at().Revision, s.node.members.rows(c.r.Context(), all...)})
 }
 
 // putNode adds a node to the cluster, or changes where it is and whether it votes.

@@ -106,7 +106,7 @@ func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[
 type report struct {
 	nodeRow
 	Identity uint64 `json:"identity"`
-	Holds    string `json:"holds"` // see below
+	Holds    string `json:"holds"` // one of the holds constants
 	Term     uint64 `json:"term"`
 	Applied  uint64 `json:"applied"` // the last raft entry in its state
 	HashAt   string `json:"hashAt"`  // the hash of the newest event up to the revision that was asked for, if it has that

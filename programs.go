@@ -33,6 +33,8 @@ type programReport struct {
 	Reason   string     `json:"reason"`   // why it has failed
 }
 
+func (s programReport) textSize() int { return len(s.Name) + len(s.Reason) }
+
 // The states of a program.
 const (
 	stateRunning   = "running"    // for 10 s with these settings, or nothing has changed for it
@@ -43,6 +45,41 @@ const (
 )
 
 var states = []string{stateRunning, stateStarting, stateWaiting, stateFailed, stateNextStart}
+
+// maxProgramReport is how long the header Confman-Running may be.
+const maxProgramReport = 4096
+
+// parseProgramReport reads the header Confman-Running. Members that a newer program adds are passed over.
+func parseProgramReport(text string) (s programReport, err error) {
+	isOther := func(r rune) bool { return r < ' ' || r > '~' }
+	if len(text) > maxProgramReport || strings.ContainsFunc(text, isOther) {
+		return s, errBadRequest.because("Confman-Running must be one JSON object in ASCII, with at most %d bytes", maxProgramReport)
+	}
+	if err := json.Unmarshal([]byte(text), &s); err != nil {
+		return s, errBadRequest.quoting("Confman-Running: %s", explain(err, []byte(text)))
+	}
+
+	switch {
+	case !isID(s.ID, 64):
+		return s, errBadRequest.because("Confman-Running: id must be 1 to 64 letters, digits, dots, hyphens and underscores")
+	case !slices.Contains(states, s.State):
+		return s, errBadRequest.because("Confman-Running: state must be one of %s", strings.Join(states, ", "))
+	case s.Name == "" || len(s.Name) > 200 || len(s.Reason) > 1000:
+		return s, errBadRequest.because("Confman-Running: name must have 1 to 200 bytes, and reason at most 1000")
+	case strings.ContainsFunc(s.Name+s.Reason, unicode.IsControl):
+		return s, errBadRequest.because("Confman-Running: name and reason must not hold control characters")
+	}
+	s.Since = s.Since.UTC()
+	if s.Until != nil {
+		s.Until = new(s.Until.UTC())
+	}
+	// One time that JSON cannot encode would make the node's whole list unreadable.
+	isOutOfRange := func(t time.Time) bool { return t.Year() < 0 || t.Year() > 9999 }
+	if isOutOfRange(s.Since) || s.Until != nil && isOutOfRange(*s.Until) {
+		return s, errBadRequest.because("Confman-Running: since and until must be in the years 0 to 9999 (UTC)")
+	}
+	return s, nil
+}
 
 // programs are those that have told this node how they stand.
 type programs struct {
@@ -70,13 +107,11 @@ const goneAfter = 15 * time.Second
 
 // reportTextBudget is how many bytes of names and reasons a node keeps in full for one actor.
 // Further reports are shortened rather than dropped, so that -wait still sees every program. With
-// the default Limits.MaxStreamsPerKey, one actor then fills about a quarter of what ask reads.
+// the default Limits.MaxStreamsPerKey, one actor then fills about a quarter of what network.send reads.
 const reportTextBudget = 512 << 10
 
 // shortNameBytes is the length to which a name is cut once reportTextBudget is used up.
 const shortNameBytes = 32
-
-func (s programReport) textSize() int { return len(s.Name) + len(s.Reason) }
 
 func (h *heardProgram) isGone() bool { return h.waits == 0 && time.Since(h.at) > goneAfter }
 
@@ -213,41 +248,6 @@ func (s *server) hearProgram(c *call, none *tags) (leave func(isGone bool), err 
 	}
 	said.Seen = max(said.Seen, said.Revision)
 	return s.node.programs.hear(c.ns, c.who.principal, said, s.cfg.Limits.MaxStreamsPerKey), nil
-}
-
-// maxProgramReport is how long the header Confman-Running may be.
-const maxProgramReport = 4096
-
-// parseProgramReport reads the header Confman-Running. Members that a newer program adds are passed over.
-func parseProgramReport(text string) (s programReport, err error) {
-	isOther := func(r rune) bool { return r < ' ' || r > '~' }
-	if len(text) > maxProgramReport || strings.ContainsFunc(text, isOther) {
-		return s, errBadRequest.because("Confman-Running must be one JSON object in ASCII, with at most %d bytes", maxProgramReport)
-	}
-	if err := json.Unmarshal([]byte(text), &s); err != nil {
-		return s, errBadRequest.quoting("Confman-Running: %s", explain(err, []byte(text)))
-	}
-
-	switch {
-	case !isID(s.ID, 64):
-		return s, errBadRequest.because("Confman-Running: id must be 1 to 64 letters, digits, dots, hyphens and underscores")
-	case !slices.Contains(states, s.State):
-		return s, errBadRequest.because("Confman-Running: state must be one of %s", strings.Join(states, ", "))
-	case s.Name == "" || len(s.Name) > 200 || len(s.Reason) > 1000:
-		return s, errBadRequest.because("Confman-Running: name must have 1 to 200 bytes, and reason at most 1000")
-	case strings.ContainsFunc(s.Name+s.Reason, unicode.IsControl):
-		return s, errBadRequest.because("Confman-Running: name and reason must not hold control characters")
-	}
-	s.Since = s.Since.UTC()
-	if s.Until != nil {
-		s.Until = new(s.Until.UTC())
-	}
-	// One time that JSON cannot encode would make the node's whole list unreadable.
-	isOutOfRange := func(t time.Time) bool { return t.Year() < 0 || t.Year() > 9999 }
-	if isOutOfRange(s.Since) || s.Until != nil && isOutOfRange(*s.Until) {
-		return s, errBadRequest.because("Confman-Running: since and until must be in the years 0 to 9999 (UTC)")
-	}
-	return s, nil
 }
 
 // listPrograms answers which programs run with a namespace, those with the oldest revision first.

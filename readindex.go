@@ -324,8 +324,7 @@ func (s *shared) do(ctx context.Context, f func() (uint64, error)) (uint64, erro
 		s.mu.Lock() // until here, whoever comes joins this call, because it has not begun
 		defer s.mu.Unlock()
 		s.flight.Forget("")
-		n, err := f()
-		return n, err
+		return f()
 	})
 	select {
 	case r := <-ch:

@@ -191,7 +191,7 @@ func (h *historyGuard) sameTrail(ctx context.Context, said report) error {
 type oldClusterGuard struct {
 	node  *raftNode
 	why   atomic.Pointer[string] // why this node does not lead beside it; nil if it may
-	heard atomic.Bool            // one of its leaders, since oldClusterGuard.watch has looked
+	heard atomic.Bool            // one of its leaders, since watch has looked
 }
 
 // whyNotLead returns why this node does not lead, or "".
