@@ -560,11 +560,7 @@ func (a *authenticator) unmatched(patterns []string) (warning string, err error)
 	var missing []string
 	err = a.store.view(func(v *view) error {
 		for _, p := range patterns {
-			matches, err := v.hasNamespace(p)
-			if err != nil {
-				return err
-			}
-			if !matches {
+			if !v.hasNamespace(p) {
 				missing = append(missing, fmt.Sprintf("there is no namespace %s yet", p))
 			}
 		}
@@ -574,17 +570,14 @@ func (a *authenticator) unmatched(patterns []string) (warning string, err error)
 }
 
 // hasNamespace reports whether a namespace matches a pattern of a key.
-func (v *view) hasNamespace(pattern string) (bool, error) {
+func (v *view) hasNamespace(pattern string) bool {
 	prefix, _, _ := strings.Cut(pattern, "*")
-	for ns, err := range v.namespaces(prefix, "") {
-		if err != nil {
-			return false, err
-		}
+	for ns := range v.namespaces(prefix, "") {
 		if (patterns{pattern}).cover(ns.Path) {
-			return true, nil
+			return true
 		}
 	}
-	return false, nil
+	return false
 }
 
 // deleteKey removes a key.
@@ -659,10 +652,7 @@ func (a *authenticator) beginUpdate(c *call) (done func(), err error) {
 // findKey returns the key of this name that was made through the API, or nil. It is an error if the configuration
 // file has one of this name.
 func (a *authenticator) findKey(name string) (key *apiKey, err error) {
-	err = a.store.view(func(v *view) error {
-		key, err = v.key(name)
-		return err
-	})
+	key, err = inView(a.store, func(v *view) *apiKey { return v.key(name) })
 	if err != nil || key != nil {
 		return key, err
 	}
@@ -753,10 +743,7 @@ func (a *authenticator) loadKeys() {
 	hasCaughtUp := a.node.fresh.staleness() >= 0
 	all := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
-		for k, err := range v.keys() {
-			if err != nil {
-				return err
-			}
+		for k := range v.keys() {
 			if err := k.check("key " + k.Name); err != nil {
 				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
 				continue

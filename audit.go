@@ -66,29 +66,21 @@ type eventRecord struct {
 	json     []byte  // as it is sent
 }
 
-func parseEvent(r raw) (*eventRecord, error) {
-	if len(r.key) != placeSize || len(r.value) < placeSize {
-		return nil, fmt.Errorf("state.db: event %x: %w", r.key, errCorrupt)
+func parseEvent(key, value []byte) *eventRecord {
+	if len(key) != placeSize || len(value) < placeSize {
+		panic(corruptf("event %x", key))
 	}
-	past, rest, err := parseHistory(r.value[placeSize:])
-	if err != nil || len(rest) < 4 {
-		return nil, fmt.Errorf("state.db: event %x: %w", r.key, errCorrupt)
+	past, rest := parseHistory(value[placeSize:])
+	if len(rest) < 4 || uint64(len(rest)-4) < uint64(binary.BigEndian.Uint32(rest)) {
+		panic(corruptf("event %x", key))
 	}
-	size := uint64(binary.BigEndian.Uint32(rest))
-	rest = rest[4:]
-	if uint64(len(rest)) < size {
-		return nil, fmt.Errorf("state.db: event %x: %w", r.key, errCorrupt)
-	}
-	return &eventRecord{at: placeAt(r.key), prev: placeAt(r.value), past: past, replaced: rest[:size], json: rest[size:]}, nil
+	size, rest := binary.BigEndian.Uint32(rest), rest[4:]
+	return &eventRecord{at: placeAt(key), prev: placeAt(value), past: past, replaced: rest[:size], json: rest[size:]}
 }
 
 // event decodes the event.
-func (e *eventRecord) event() (*event, error) {
-	ev := new(event)
-	if err := json.Unmarshal(e.json, ev); err != nil {
-		return nil, fmt.Errorf("state.db: event %v: %w", e.at, errCorrupt)
-	}
-	return ev, nil
+func (e *eventRecord) event() *event {
+	return decodeStored[event](e.at.appendTo(nil), e.json)
 }
 
 // member returns the text of a member that is a string without escapes, such as the action or the time.
@@ -99,13 +91,13 @@ func (e *eventRecord) member(name string) string {
 }
 
 // comment returns the member comment, without decoding the values.
-func (e *eventRecord) comment() (text string, err error) {
+func (e *eventRecord) comment() (text string) {
 	_, rest, _ := bytes.Cut(e.json, []byte(`,"comment":`))
 	quoted, _, _ := bytes.Cut(rest, []byte(`,"correlationId":`))
 	if json.Unmarshal(quoted, &text) != nil {
-		return "", fmt.Errorf("state.db: event %v: %w", e.at, errCorrupt)
+		panic(corruptf("event %v", e.at))
 	}
-	return text, nil
+	return text
 }
 
 // hash is the event's own, from the end of its text.
@@ -128,109 +120,90 @@ func (e *eventRecord) follows(before [32]byte) bool {
 }
 
 // before returns the entry that the event replaced, or nil if the key was not there.
-func (e *eventRecord) before() (*entry, error) {
+func (e *eventRecord) before() *entry {
 	if len(e.replaced) == 0 {
-		return nil, nil
+		return nil
 	}
-	ev, err := e.event()
-	if err != nil {
-		return nil, err
-	}
+	ev := e.event()
 	replaced := new(entry)
 	if json.Unmarshal(e.replaced, replaced) != nil || ev.OldValue == nil {
-		return nil, fmt.Errorf("state.db: event %v: %w", e.at, errCorrupt)
+		panic(corruptf("event %v", e.at))
 	}
 	replaced.Namespace = ev.Namespace
 	replaced.Key = ev.Key
 	replaced.Value = *ev.OldValue
-	return replaced, nil
+	return replaced
 }
 
 // event finds the event at p. It returns nil if the trail does not have it, or no longer.
-func (v *view) event(p place) (*eventRecord, error) {
-	k := p.appendTo(nil)
-	b, err := v.get(bucketTrail, k)
-	if err != nil || b == nil {
-		return nil, err
+func (v *view) event(p place) *eventRecord {
+	return lookup(v, bucketTrail, p.appendTo(nil), parseEvent)
+}
+
+// lastEvent returns the newest event at or before p, or nil if the audit log has none.
+func (v *view) lastEvent(p place) *eventRecord {
+	for e := range v.upTo("", p) {
+		return e
 	}
-	return parseEvent(raw{k, b})
+	return nil
 }
 
 // linkedEvent finds the event at p. Another record names it, so it must be there.
-func (v *view) linkedEvent(p place) (*eventRecord, error) {
-	e, err := v.event(p)
-	if err == nil && e == nil {
-		return nil, fmt.Errorf("state.db: event %v is not there: %w", p, errCorrupt)
+func (v *view) linkedEvent(p place) *eventRecord {
+	e := v.event(p)
+	if e == nil {
+		panic(corruptf("event %v is not there", p))
 	}
-	return e, err
+	return e
 }
 
 // after yields the events after p, oldest first. If p was trimmed, it begins with the oldest event that is left.
-func (v *view) after(p place) iter.Seq2[*eventRecord, error] {
-	return func(yield func(*eventRecord, error) bool) {
-		pos, err := v.position()
-		if err != nil {
-			yield(nil, err)
-			return
-		}
+func (v *view) after(p place) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
+		pos := v.position()
 		last := pos.Cut // what the next event must come after; p itself may be the place of none
-		start, err := first(v.upTo("", p))
-		if err != nil {
-			yield(nil, err)
-			return
-		}
-		if start != nil {
+		if start := v.lastEvent(p); start != nil {
 			last = start.at
 		}
-
-		for e, err := range parsed(v.scan(bucketTrail, nil, last.appendTo(nil)), parseEvent) {
-			if err != nil {
-				yield(nil, err)
-				return
-			}
+		for e := range parsed(v.scan(bucketTrail, nil, last.appendTo(nil)), parseEvent) {
 			if e.at == last {
 				continue
 			}
 			if !e.comesAfter(last) {
-				yield(nil, gapAfter(last))
-				return
+				panic(gapAfter(last))
 			}
-			if !yield(e, nil) {
+			if !yield(e) {
 				return
 			}
 			last = e.at
 		}
 		if last.Rev < pos.Revision {
-			yield(nil, fmt.Errorf("state.db: the trail ends at revision %d, and the store is at %d: %w", last.Rev, pos.Revision, errCorrupt))
+			panic(corruptf("the trail ends at revision %d, and the store is at %d", last.Rev, pos.Revision))
 		}
 	}
 }
 
 // upTo yields the events at or before p, newest first: those of a namespace, or all if ns is empty.
-func (v *view) upTo(ns string, p place) iter.Seq2[*eventRecord, error] {
-	return func(yield func(*eventRecord, error) bool) {
-		var err error
+func (v *view) upTo(ns string, p place) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
 		if ns == "" {
-			err = v.upToAll(p, yield)
+			v.upToAll(p, yield)
 		} else {
-			err = v.upToIn(ns, p, yield)
-		}
-		if err != nil {
-			yield(nil, err)
+			v.upToIn(ns, p, yield)
 		}
 	}
 }
 
 // upToEach is upTo with only the last event of each change and its first ones, as many as most says.
-func (v *view) upToEach(ns string, p place, most uint16) iter.Seq2[*eventRecord, error] {
-	return func(yield func(*eventRecord, error) bool) {
+func (v *view) upToEach(ns string, p place, most uint16) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
 		for isCut := true; isCut; {
 			isCut = false
-			for e, err := range v.upTo(ns, p) {
-				if !yield(e, err) {
+			for e := range v.upTo(ns, p) {
+				if !yield(e) {
 					return
 				}
-				if err == nil && e.at.N > most {
+				if e.at.N > most {
 					p = place{e.at.Rev, most - 1}
 					isCut = true
 					break
@@ -240,16 +213,10 @@ func (v *view) upToEach(ns string, p place, most uint16) iter.Seq2[*eventRecord,
 	}
 }
 
-func (v *view) upToAll(p place, yield func(*eventRecord, error) bool) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+func (v *view) upToAll(p place, yield func(*eventRecord) bool) {
+	pos := v.position()
 	cur := v.tx.Bucket(bucketTrail).Cursor()
-	key, rec, err := seek(cur, bucketTrail, p.appendTo(nil))
-	if err != nil {
-		return err
-	}
+	key, rec := seek(cur, bucketTrail, p.appendTo(nil))
 	if key == nil {
 		key, rec = cur.Last()
 	} else if p.before(placeAt(key)) {
@@ -258,67 +225,49 @@ func (v *view) upToAll(p place, yield func(*eventRecord, error) bool) error {
 
 	var newer *eventRecord
 	for ; key != nil; key, rec = cur.Prev() {
-		value, err := unseal(bucketTrail, key, rec)
-		if err != nil {
-			return err
-		}
-		e, err := parseEvent(raw{key, value})
-		if err != nil {
-			return err
-		}
+		e := parseEvent(key, unseal(bucketTrail, key, rec))
 		if newer == nil && p.Rev >= pos.Revision && e.at.Rev != pos.Revision {
-			return gapAfter(e.at)
+			panic(gapAfter(e.at))
 		}
 		if newer != nil && !newer.comesAfter(e.at) {
-			return gapAfter(e.at)
+			panic(gapAfter(e.at))
 		}
-		if !yield(e, nil) {
-			return nil
+		if !yield(e) {
+			return
 		}
 		newer = e
 	}
 	if newer != nil && !newer.comesAfter(pos.Cut) {
-		return fmt.Errorf("state.db: the trail has no event before %v: %w", newer.at, errCorrupt)
+		panic(corruptf("the trail has no event before %v", newer.at))
 	}
-	return nil
 }
 
 // upToIn follows the events of a namespace, each of which names the one before it.
-func (v *view) upToIn(ns string, p place, yield func(*eventRecord, error) bool) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
-	n, err := v.namespace(ns)
-	if err != nil || n == nil {
-		return err
+func (v *view) upToIn(ns string, p place, yield func(*eventRecord) bool) {
+	pos := v.position()
+	n := v.namespace(ns)
+	if n == nil {
+		return
 	}
 
 	next := n.Last
 	if p.before(next) {
 		// Whoever reads the next page names an event of this namespace. So the newer ones need not be read again.
-		e, err := v.event(p)
-		if err != nil {
-			return err
-		}
+		e := v.event(p)
 		if e != nil && e.member("namespace") == ns {
 			next = p
 		}
 	}
 	for pos.Cut.before(next) {
-		e, err := v.linkedEvent(next)
-		if err != nil {
-			return err
-		}
+		e := v.linkedEvent(next)
 		next = e.prev
 		if p.before(e.at) {
 			continue
 		}
-		if !yield(e, nil) {
-			return nil
+		if !yield(e) {
+			return
 		}
 	}
-	return nil
 }
 
 // comesAfter reports whether no event is missing between p and the event. p may also be endOf a revision.
@@ -331,8 +280,8 @@ func (e *eventRecord) comesAfter(p place) bool {
 	return isNext || beginsRestored
 }
 
-func gapAfter(p place) error {
-	return fmt.Errorf("state.db: the trail has a gap after event %v: %w", p, errCorrupt)
+func gapAfter(p place) txError {
+	return corruptf("the trail has a gap after event %v", p)
 }
 
 // actionRestore is the action of the event that begins a cluster which was made from a backup. Its
@@ -343,83 +292,81 @@ const actionRestore = "store.restore"
 func endOf(rev uint64) place { return place{rev, math.MaxUint16} }
 
 // hashUpTo returns the hash of the last event at or before p, or that of the last one that was trimmed.
-func (v *view) hashUpTo(p place) ([32]byte, error) {
-	pos, err := v.position()
-	if err != nil {
-		return [32]byte{}, err
+func (v *view) hashUpTo(p place) [32]byte {
+	if e := v.lastEvent(p); e != nil {
+		return e.hash()
 	}
-	e, err := first(v.upTo("", p))
-	if err != nil {
-		return [32]byte{}, err
-	}
-	if e == nil {
-		return pos.CutHash, nil
-	}
-	return e.hash(), nil
+	return v.position().CutHash
 }
 
-// checkNewestHashes checks that the trail ends where the position says, and that its last events follow each other.
-// Opening a file would take long if it checked them all.
-func (v *view) checkNewestHashes() error {
-	const most = 1000
-	pos, err := v.position()
-	if err != nil || pos.Revision == 0 {
-		return err
-	}
-
-	var newer *eventRecord
-	checked := 0
-	for e, err := range v.upTo("", endOf(pos.Revision)) {
-		if err != nil {
-			return err
-		}
-		isNewest := newer == nil
-		if isNewest && e.hash() != pos.Hash || !isNewest && !newer.follows(e.hash()) {
-			return fmt.Errorf("state.db: the hashes of the trail do not fit at event %v: %w", e.at, errCorrupt)
-		}
-		newer = e
-		checked++
-		if checked > most {
-			return nil
+// hashChain yields the events after p, oldest first, each with whether its hash follows from its
+// content and the hash of its predecessor.
+func (v *view) hashChain(p place) iter.Seq2[*eventRecord, bool] {
+	return func(yield func(*eventRecord, bool) bool) {
+		hash := v.hashUpTo(p)
+		for e := range v.after(p) {
+			if !yield(e, e.follows(hash)) {
+				return
+			}
+			hash = e.hash()
 		}
 	}
-	if newer == nil || !newer.follows(pos.CutHash) {
-		return fmt.Errorf("state.db: the trail does not begin where it was trimmed: %w", errCorrupt)
-	}
-	return nil
 }
 
-// checkAllHashes checks the hashes of the whole trail.
-func (v *view) checkAllHashes() error {
-	pos, err := v.position()
-	if err != nil {
-		return err
+// checkHashes verifies the hash chain after p, and that it ends in the hash of the position.
+func (v *view) checkHashes(p place) {
+	for e, isValid := range v.hashChain(p) {
+		if !isValid {
+			panic(corruptf("event %v does not follow the one before it", e.at))
+		}
 	}
-	hash := pos.CutHash
-	for e, err := range v.after(pos.Cut) {
-		if err != nil {
+	if pos := v.position(); v.hashUpTo(endOf(pos.Revision)) != pos.Hash {
+		panic(corruptf("the audit log does not end with the hash of revision %d", pos.Revision))
+	}
+}
+
+// checkNewestHashes verifies the last 1000 events. Verifying all would make opening a file slow.
+func (v *view) checkNewestHashes() {
+	var start place
+	events := 0
+	for e := range v.upTo("", endOf(v.position().Revision)) {
+		events++
+		if events > 1000 {
+			start = e.at
+			break
+		}
+	}
+	v.checkHashes(start)
+}
+
+// lookInSteps calls step in one view after another until it reports that nothing more is left. That
+// can take longer than a plain read may be stale, so after the first view the age of the state is
+// still reported but no longer fails the request.
+func (s *server) lookInSteps(c *call, age stateAge, step func(*view) (more bool, err error)) error {
+	for {
+		more := false
+		err := s.look(c, age, func(v *view) (err error) {
+			more, err = step(v)
+			return err
+		})
+		if err != nil || !more {
 			return err
 		}
-		if !e.follows(hash) {
-			return fmt.Errorf("event %v does not follow the one before it: %w", e.at, errCorrupt)
+		if err := c.r.Context().Err(); err != nil {
+			return errClosed.because("%v", err)
 		}
-		hash = e.hash()
+		if age.form == plainRead {
+			age.form = staleRead
+		}
 	}
-	return nil
 }
 
 // checkStreamStart returns why a stream of a namespace, or of everything, cannot go on after p.
 func (v *view) checkStreamStart(ns string, p place) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+	pos := v.position()
 	trimmed := pos.Cut
 	if ns != "" {
-		n, err := v.namespace(ns)
-		if err != nil {
-			return err
-		}
+		n := v.namespace(ns)
 		if n == nil {
 			return neverExisted(ns)
 		}
@@ -432,19 +379,16 @@ func (v *view) checkStreamStart(ns string, p place) error {
 }
 
 // currentAt says who made a revision, and when. If its events were trimmed, only the revision is known.
-func (v *view) currentAt(rev uint64) (*current, error) {
+func (v *view) currentAt(rev uint64) *current {
 	cur := &current{Revision: rev}
-	e, err := v.event(place{rev, 0})
-	if err != nil || e == nil {
-		return cur, err
+	e := v.event(place{rev, 0})
+	if e == nil {
+		return cur
 	}
-	ev, err := e.event()
-	if err != nil {
-		return nil, err
-	}
+	ev := e.event()
 	cur.UpdatedBy = ev.Actor
 	cur.UpdatedAt = ev.Timestamp
-	return cur, nil
+	return cur
 }
 
 // The audit trail: who changed what, as a list, newest first, or as a stream that goes on. /api/v1/verify computes its hashes again.
@@ -494,36 +438,26 @@ func (s *server) audit(c *call) error {
 		return err
 	}
 
-	for isFirst := true; ; isFirst = false {
-		more := false
-		err := s.look(c, age, func(v *view) (err error) {
-			if isFirst {
-				if err := v.checkListStart(c.ns, from); err != nil {
-					return err
-				}
+	isFirst := true
+	err = s.lookInSteps(c, age, func(v *view) (more bool, err error) {
+		if isFirst {
+			if err := v.checkListStart(c.ns, from); err != nil {
+				return false, err
 			}
-			from, more, err = p.addEvents(v.upToEach(c.ns, from, uint16(each)), from, since, filter)
-			return err
-		})
-		if err != nil {
-			return err
+			isFirst = false
 		}
-		if !more {
-			return p.send(c)
-		}
-		age, err = c.betweenViews(age)
-		if err != nil {
-			return err
-		}
+		from, more = p.addEvents(v.upToEach(c.ns, from, uint16(each)), from, since, filter)
+		return more, nil
+	})
+	if err != nil {
+		return err
 	}
+	return p.send(c)
 }
 
 // checkListStart returns why a list of the trail, newest first, cannot begin at p.
 func (v *view) checkListStart(ns string, p place) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+	pos := v.position()
 	if !pos.Cut.before(p) {
 		return pos.gone("name a later moment, or begin without a cursor")
 	}
@@ -535,36 +469,21 @@ func (v *view) checkListStart(ns string, p place) error {
 
 // addEvents puts events into a list, which begins at from, back to the revision since. If there are more than one view
 // may look at, it returns the place of the next one.
-func (p *page) addEvents(events iter.Seq2[*eventRecord, error], from place, since uint64, filter *eventFilter) (next place, more bool, err error) {
+func (p *page) addEvents(events iter.Seq[*eventRecord], from place, since uint64, filter *eventFilter) (next place, more bool) {
 	looked := 0
-	for e, err := range events {
-		if err != nil {
-			return from, false, err
-		}
+	for e := range events {
 		if e.at.Rev <= since {
 			break
 		}
 		if looked == viewEvents {
-			return e.at, true, nil
+			return e.at, true
 		}
 		looked++
 		if filter.match(e) && !p.add(string(e.at.appendTo(nil)), e.json) {
 			break
 		}
 	}
-	return from, false, nil
-}
-
-// betweenViews is called between the views of a read that looks through the trail. That may take longer than a plain
-// read may be old. From then on its age is shown, but is no reason any more to refuse it.
-func (c *call) betweenViews(a stateAge) (stateAge, error) {
-	if err := c.r.Context().Err(); err != nil {
-		return a, errClosed.because("%v", err)
-	}
-	if a.form == plainRead {
-		a.form = staleRead
-	}
-	return a, nil
+	return from, false
 }
 
 // viewEvents is how many events are looked at in one view. A longer one would keep freed pages from being used.
@@ -664,27 +583,16 @@ func (s *server) verify(c *call) error {
 	}
 
 	var res verification
-	for {
-		more := false
-		err := s.look(c, age, func(v *view) error {
-			err := res.begin(v, from, to)
-			if err != nil {
-				return err
-			}
-			more, err = res.goOn(v, to)
-			return err
-		})
-		if err != nil {
-			return err
+	err = s.lookInSteps(c, age, func(v *view) (more bool, err error) {
+		if err := res.begin(v, from, to); err != nil {
+			return false, err
 		}
-		if !more {
-			return c.sendJSON(http.StatusOK, res)
-		}
-		age, err = c.betweenViews(age)
-		if err != nil {
-			return err
-		}
+		return res.goOn(v, to), nil
+	})
+	if err != nil {
+		return err
 	}
+	return c.sendJSON(http.StatusOK, res)
 }
 
 // A verification is the answer of /api/v1/verify.
@@ -697,17 +605,13 @@ type verification struct {
 	Event  string `json:"event,omitzero"` // the first that does not fit
 	Detail string `json:"detail,omitzero"`
 
-	checked place    // everything up to it fits
-	hash    [32]byte // of the event there
+	checked place // everything up to it fits
 }
 
-// begin finds the hash that the first event must follow. Where events were checked already, it does nothing, unless
+// begin finds the place that the first event must follow. Where events were checked already, it does nothing, unless
 // they were trimmed meanwhile.
 func (r *verification) begin(v *view, from, to uint64) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+	pos := v.position()
 	if r.Events > 0 && !r.checked.before(pos.Cut) {
 		return nil
 	}
@@ -718,39 +622,35 @@ func (r *verification) begin(v *view, from, to uint64) error {
 		}
 		before = endOf(pos.Cut.Rev)
 	}
-	hash, err := v.hashUpTo(before)
-	*r = verification{OK: true, checked: before, hash: hash}
-	return err
+	*r = verification{OK: true, checked: before}
+	return nil
 }
 
 // goOn checks the next events, up to revision to. It returns whether there are more than one view may look at.
-func (r *verification) goOn(v *view, to uint64) (more bool, err error) {
+func (r *verification) goOn(v *view, to uint64) (more bool) {
 	looked := 0
-	for e, err := range v.after(r.checked) {
-		if err != nil {
-			return false, err
-		}
+	for e, isValid := range v.hashChain(r.checked) {
 		if e.at.Rev > to {
-			return false, nil
+			return false
 		}
 		if looked == viewEvents {
-			return true, nil
+			return true
 		}
 		looked++
-		if !e.follows(r.hash) {
+		if !isValid {
 			r.OK = false
 			r.Event = e.at.String()
 			r.Detail = "its hash does not follow from its content and the hash of the event before it"
-			return false, nil
+			return false
 		}
 
-		r.checked, r.hash = e.at, e.hash()
+		r.checked = e.at
 		r.Events++
 		r.Last = e.at.String()
-		r.Hash = hex.EncodeToString(r.hash[:])
+		r.Hash = fmt.Sprintf("%x", e.hash())
 		if r.First == "" {
 			r.First = r.Last
 		}
 	}
-	return false, nil
+	return false
 }

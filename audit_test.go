@@ -162,10 +162,7 @@ func differ(want, got any) string {
 
 // check compares a store with the model: every event, and every version of every key.
 func (m *model) check(v *view, r *rand.Rand) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+	pos := v.position()
 	if kept := len(m.events) - m.trimmed; pos.Revision != m.rev || pos.Cut != m.cut() || pos.Events != uint64(kept) {
 		return fmt.Errorf("the store is at %+v, want revision %d, %d events behind %v", pos, m.rev, kept, m.cut())
 	}
@@ -184,14 +181,16 @@ func (m *model) check(v *view, r *rand.Rand) error {
 			}
 		}
 	}
-	return errors.Join(v.check(), v.checkNewestHashes())
+	v.check()
+	v.checkNewestHashes()
+	return nil
 }
 
 func (m *model) checkEvents(v *view, pos *position, r *rand.Rand) error {
 	kept, n := m.events[m.trimmed:], 0
-	for e, err := range v.after(place{}) {
-		if err != nil || n == len(kept) {
-			return fmt.Errorf("behind the newest event: %w", err)
+	for e := range v.after(place{}) {
+		if n == len(kept) {
+			return fmt.Errorf("unexpected event %v", e.at)
 		}
 		want := &kept[n]
 		n++
@@ -227,10 +226,7 @@ func (m *model) checkEvents(v *view, pos *position, r *rand.Rand) error {
 		return all
 	}
 	var after []string
-	for e, err := range v.after(from) {
-		if err != nil {
-			return err
-		}
+	for e := range v.after(from) {
 		after = append(after, e.at.String())
 	}
 	if diff := differ(ids("", from.before), after); diff != "" {
@@ -238,10 +234,7 @@ func (m *model) checkEvents(v *view, pos *position, r *rand.Rand) error {
 	}
 	for _, ns := range append(modelSpaces, "") {
 		var upTo []string
-		for e, err := range v.upTo(ns, from) {
-			if err != nil {
-				return err
-			}
+		for e := range v.upTo(ns, from) {
 			upTo = append(upTo, e.at.String())
 		}
 		slices.Reverse(upTo)
@@ -256,17 +249,13 @@ func (m *model) checkKey(v *view, name string, r *rand.Rand) error {
 	ns, key, _ := strings.Cut(name, "/")
 	all, cut := m.states[name], m.cut()
 	is := all[len(all)-1] // as it is now
-	rec, err := v.record(bucketEntries, entryKey(ns, key))
-	if err != nil {
-		return err
-	}
+	rec := v.record(bucketEntries, entryKey(ns, key))
 	if (rec != nil) != (is.entry != nil) {
 		return fmt.Errorf("there: %t, want %t", rec != nil, is.entry != nil)
 	}
 	if rec != nil {
-		got, err := rec.entry()
-		if diff := differ(is.entry, &got); diff != "" || err != nil {
-			return fmt.Errorf("(-model +store) %v\n%s", err, diff)
+		if diff := differ(is.entry, rec.entry()); diff != "" {
+			return fmt.Errorf("(-model +store)\n%s", diff)
 		}
 		for want := uint64(1); want < rec.version; want++ {
 			i := len(all) - 1 - int(rec.version-want)
@@ -282,20 +271,15 @@ func (m *model) checkKey(v *view, name string, r *rand.Rand) error {
 		if got, err := v.version(rec, rec.version+1); !errors.Is(err, errNotFound) {
 			return fmt.Errorf("a version that is still to come: %+v, %v", got, err)
 		}
-	} else if rec, err = v.record(bucketDeleted, entryKey(ns, key)); err != nil || (rec != nil) != cut.before(is.at) {
-		return fmt.Errorf("deleted at %v, trimmed up to %v: what is left of it is %+v, %v", is.at, cut, rec, err)
+	} else if rec = v.record(bucketDeleted, entryKey(ns, key)); (rec != nil) != cut.before(is.at) {
+		return fmt.Errorf("deleted at %v, trimmed up to %v: what is left of it is %+v", is.at, cut, rec)
 	}
 
 	// What it was at any time, over all its lives.
 	for range 3 {
 		rev := cut.Rev + r.Uint64N(m.rev-cut.Rev+1)
 		rec, err := v.recordAt(ns, key, rev)
-		var got *entry
-		if err == nil && rec != nil {
-			got = new(entry)
-			*got, err = rec.entry()
-		}
-		if diff := differ(m.at(name, rev), got); diff != "" || err != nil {
+		if diff := differ(m.at(name, rev), rec.entry()); diff != "" || err != nil {
 			return fmt.Errorf("at revision %d (-model +store): %v\n%s", rev, err, diff)
 		}
 	}
@@ -311,15 +295,12 @@ func (m *model) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
 			want = append(want, *e)
 		}
 	}
-	for r, err := range v.entriesAt(ns, prefix, "", rev) {
-		if err != nil {
-			return err
-		}
-		e, err := r.entry()
-		if err != nil {
-			return err
-		}
-		got = append(got, e)
+	records, err := v.entriesAt(ns, prefix, "", rev)
+	if err != nil {
+		return err
+	}
+	for r := range records {
+		got = append(got, *r.entry())
 	}
 	if diff := differ(want, got); diff != "" {
 		return fmt.Errorf("at revision %d (-model +store):\n%s", rev, diff)
@@ -329,10 +310,7 @@ func (m *model) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
 
 // checkTag checks that no ETag of a list stands for two different lists.
 func (m *model) checkTag(v *view, ns, prefix string) error {
-	rev, err := v.changed(ns, prefix)
-	if err != nil {
-		return err
-	}
+	rev := v.changed(ns, prefix)
 	var list strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(m.states)) {
 		if e := m.now(name); e != nil && strings.HasPrefix(name, ns+"/"+prefix) {
@@ -482,23 +460,18 @@ func TestTrailDamage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	last := func(events iter.Seq2[*eventRecord, error]) (err error) {
-		for _, err = range events {
-		}
-		return err
+	last := func(events iter.Seq[*eventRecord]) error {
+		return aborted(func() { _ = slices.Collect(events) })
 	}
 	for _, rev := range []uint64{11, 20, 31} {
 		damaged(func(trail *bbolt.Bucket) error { return trail.Delete(place{rev, 0}.appendTo(nil)) }, func(v *view) {
-			rec, err := v.record(bucketEntries, entryKey("app", "k"))
-			if err != nil {
-				t.Fatal(err)
-			}
-			_, versionErr := v.version(rec, rev-1)
+			rec := v.record(bucketEntries, entryKey("app", "k"))
+			versionErr := aborted(func() { v.version(rec, rev-1) })
 			if rev == 31 { // it is the trim
 				versionErr = errCorrupt
 			}
 			for what, err := range map[string]error{
-				"reading on": last(v.after(place{})), "reading back": last(v.upTo("", endOf(math.MaxUint64))), "its version": versionErr, "opening": v.checkNewestHashes(),
+				"reading on": last(v.after(place{})), "reading back": last(v.upTo("", endOf(math.MaxUint64))), "its version": versionErr, "opening": aborted(v.checkNewestHashes),
 			} {
 				if !errors.Is(err, errCorrupt) {
 					t.Errorf("event %d-0 is missing, and %s says %v", rev, what, err)
@@ -513,7 +486,7 @@ func TestTrailDamage(t *testing.T) {
 	k := place{15, 0}.appendTo(nil)
 	err := w.st.db.Update(func(tx *bbolt.Tx) error {
 		trail := tx.Bucket(bucketTrail)
-		return trail.Put(k, seal(k, bytes.Replace(trail.Get(k), []byte(`"newValue":"v14"`), []byte(`"newValue":"v41"`), 1)))
+		return trail.Put(k, seal(k, bytes.Replace(trail.Get(k)[4:], []byte(`"newValue":"v14"`), []byte(`"newValue":"v41"`), 1)))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -540,11 +513,7 @@ func TestTrimmable(t *testing.T) {
 	}
 	look := func(keep uint64, horizon int64) string {
 		t.Helper()
-		var got *trim
-		err := w.st.view(func(v *view) (err error) {
-			got, err = v.trimmable(keep, horizon)
-			return err
-		})
+		got, err := inView(w.st, func(v *view) *trim { return v.trimmable(keep, horizon) })
 		if err != nil {
 			t.Fatal(err)
 		}

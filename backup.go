@@ -164,10 +164,7 @@ func (s *server) writeState(f *os.File) (h backupHeader, err error) {
 	}
 	sum := sha256.New()
 	err = s.store.view(func(v *view) error {
-		pos, err := v.position()
-		if err != nil {
-			return err
-		}
+		pos := v.position()
 		h.revision = pos.Revision
 		h.hash = hex.EncodeToString(pos.Hash[:])
 		h.size, err = v.copyTo(io.MultiWriter(f, sum))
@@ -272,9 +269,12 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys int, pos *pos
 		return 0, nil, fmt.Errorf("the backup is of revision %d, hash %x, and its first line says %d, %s; use another one", pos.Revision, pos.Hash, h.revision, h.hash)
 	}
 	err = guarded(path, func() error {
-		return db.Update(func(tx *bbolt.Tx) (err error) {
-			keys, err = beginRestored(tx, pos, h)
-			return err
+		return db.Update(func(tx *bbolt.Tx) error {
+			// Recover inside Update: after a panic, bbolt would read the damaged pages to roll back.
+			return guarded(path, func() error {
+				keys = beginRestored(tx, pos, h)
+				return nil
+			})
 		})
 	})
 	if err != nil {
@@ -291,28 +291,16 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys int, pos *pos
 }
 
 // beginRestored checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
-func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) (keys int, err error) {
+func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) (keys int) {
 	b := &batch{view: view{tx: tx, pos: pos}}
-	if err := b.check(); err != nil {
-		return 0, err
-	}
-	if err := b.checkAllHashes(); err != nil {
-		return 0, err
-	}
-	for n, err := range b.namespaces("", "") {
-		if err != nil {
-			return 0, err
-		}
-		keys += int(n.Keys)
-	}
+	b.check()
+	b.checkHashes(place{})
+	keys, _ = b.count()
 
 	// Nothing takes itself back in the new cluster.
-	if err := tx.DeleteBucket(bucketReverts); err != nil {
-		return 0, err
-	}
-	if _, err := tx.CreateBucket(bucketReverts); err != nil {
-		return 0, err
-	}
+	abortOn(tx.DeleteBucket(bucketReverts))
+	_, err := tx.CreateBucket(bucketReverts)
+	abortOn(err)
 
 	// Nodes of the old cluster have lower indexes and terms, also if that was made from a backup itself. So raft
 	// takes no log of theirs for the beginning of this one's.
@@ -322,10 +310,9 @@ func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) (keys int, err e
 	c := &command{Actor: "confman -restore", ID: rand.Text(), At: time.Now().UnixNano()}
 	b.beginRevision(c)
 	said := fmt.Sprintf(`{"sha256":"%s","revision":%d}`, h.sum, h.revision)
-	if err := b.addEvent(c, nil, event{Action: actionRestore, Type: "json", NewValue: &said}); err != nil {
-		return 0, err
-	}
-	return keys, b.finish()
+	b.addEvent(c, nil, event{Action: actionRestore, Type: "json", NewValue: &said})
+	b.finish()
+	return keys
 }
 
 // writeRaftFiles writes a raft log that is empty and a snapshot of db, which ends at index.

@@ -224,11 +224,7 @@ func (q *consulQuery) respond(c *call, last bool) (done bool, err error) {
 	if age.asOf == nil { // not even ?stale: from a 404 clients would write empty files
 		return false, errStaleRead.because("this node does not know yet how old its state is; try again")
 	}
-	var found consulFound
-	err = c.s.store.view(func(v *view) error {
-		found, err = q.find(v, c)
-		return err
-	})
+	found, err := inView(c.s.store, func(v *view) consulFound { return q.find(v, c) })
 	if err != nil {
 		return false, err
 	}
@@ -262,82 +258,57 @@ type consulFound struct {
 	namespaces []*namespace // in which the names of a list are
 }
 
-func (q *consulQuery) find(v *view, c *call) (found consulFound, err error) {
-	pos, err := v.position()
-	if err != nil {
-		return found, err
-	}
-	found.revision = pos.Revision
+func (q *consulQuery) find(v *view, c *call) (found consulFound) {
+	found.revision = v.position().Revision
 
 	if q.isList {
-		found.namespaces, err = q.namespaces(v, c)
-		if err != nil {
-			return found, err
-		}
+		found.namespaces = q.namespaces(v, c)
 	} else {
-		r, err := v.record(bucketEntries, entryKey(c.ns, c.key))
-		if err != nil {
-			return found, err
-		}
-		if r != nil {
-			e, err := r.entry()
-			if err != nil {
-				return found, err
-			}
-			found.entry = &e
-		}
+		found.entry = v.entry(c.ns, c.key)
 	}
 
 	if q.index > 0 {
-		found.isKnown, err = q.unchanged(v, c, &found)
+		found.isKnown = q.unchanged(v, c, &found)
 	}
-	return found, err
+	return found
 }
 
 // namespaces returns those in which names of a list can be, as far as the client may see them.
-func (q *consulQuery) namespaces(v *view, c *call) (all []*namespace, err error) {
+func (q *consulQuery) namespaces(v *view, c *call) (all []*namespace) {
 	if q.oneNamespace() {
-		n, err := v.namespace(c.ns)
-		if err != nil || n == nil {
-			return nil, err
+		n := v.namespace(c.ns)
+		if n == nil {
+			return nil
 		}
-		return []*namespace{n}, nil
+		return []*namespace{n}
 	}
-	for n, err := range v.namespaces(q.name, "") {
-		if err != nil {
-			return nil, err
-		}
+	for n := range v.namespaces(q.name, "") {
 		if c.who.may(reader, n.Path) {
 			all = append(all, n)
 		}
 	}
-	return all, nil
+	return all
 }
 
 // unchanged reports whether the answer is what it was at q.index. found is what is there now.
-func (q *consulQuery) unchanged(v *view, c *call, found *consulFound) (bool, error) {
+func (q *consulQuery) unchanged(v *view, c *call, found *consulFound) bool {
 	if found.entry != nil && found.entry.Revision == q.index {
-		return true, nil
+		return true
 	}
 	seen := q.index
 	if seen == emptyIndex {
 		seen = 0
 	}
 	if v.checkStreamStart("", endOf(seen)) != nil {
-		return false, nil // a change may have been forgotten since
+		return false // a change may have been forgotten since
 	}
-	changed, err := q.lastChange(v, c, found.namespaces)
-	return changed <= seen, err
+	return q.lastChange(v, c, found.namespaces) <= seen
 }
 
 // lastChange returns the newest revision that changed what q asks for, deletions included. It is 0 if there was none.
-func (q *consulQuery) lastChange(v *view, c *call, namespaces []*namespace) (uint64, error) {
+func (q *consulQuery) lastChange(v *view, c *call, namespaces []*namespace) uint64 {
 	if !q.isList {
-		r, err := v.latest(entryKey(c.ns, c.key))
-		if err != nil || r == nil {
-			return 0, err
-		}
-		return r.rev, nil
+		return v.lastChanged(c.ns, c.key)
 	}
 	if q.oneNamespace() {
 		return v.changed(c.ns, c.key)
@@ -346,7 +317,7 @@ func (q *consulQuery) lastChange(v *view, c *call, namespaces []*namespace) (uin
 	for _, n := range namespaces {
 		newest = max(newest, n.Revision)
 	}
-	return newest, nil
+	return newest
 }
 
 // indexOf returns the X-Consul-Index of an answer.
@@ -434,10 +405,11 @@ func (l *consulStream) sendNamespace(ns string) error {
 // read adds the entries of a namespace from a key on. It returns the key with which the next piece begins, or nothing at
 // the end.
 func (l *consulStream) read(v *view, ns, from string) (next string, err error) {
-	for r, err := range v.entriesAt(ns, l.c.key, from, l.revision) {
-		if err != nil {
-			return "", err
-		}
+	records, err := v.entriesAt(ns, l.c.key, from, l.revision)
+	if err != nil {
+		return "", err
+	}
+	for r := range records {
 		if len(l.items) > streamChunk {
 			return r.name(), nil
 		}
@@ -458,11 +430,7 @@ func (l *consulStream) add(ns string, r *record) error {
 		l.lastName = name
 		item = name
 	} else {
-		e, err := r.entry()
-		if err != nil {
-			return err
-		}
-		item = consulOf(&e)
+		item = consulOf(r.entry())
 	}
 	text, err := json.Marshal(item)
 	if err != nil {
@@ -585,10 +553,7 @@ func consulDeletePrefix(c *call) error {
 		return errBadRequest.because("the prefix must hold a /, so that not all of several namespaces goes by mistake")
 	}
 	_, err := c.s.readModifyWrite(c, func(v *view) (changes []change, err error) {
-		for r, err := range v.entries(c.ns, c.key, "") {
-			if err != nil {
-				return nil, err
-			}
+		for r := range v.entries(c.ns, c.key, "") {
 			if len(changes) == maxChanges {
 				return nil, errTooMuch
 			}

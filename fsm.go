@@ -186,8 +186,12 @@ func (s *store) apply(logs []*raft.Log) ([]any, error) {
 	b := &batch{unwritten: map[string]*namespace{}}
 	change := func(tx *bbolt.Tx) error {
 		b.view = view{tx: tx, pos: &pos}
-		err := guarded(s.path(), func() error { return b.applyLogs(logs, results) })
+		err := guarded(s.path(), func() error {
+			b.applyLogs(logs, results)
+			return nil
+		})
 		if err != nil {
+			err = fmt.Errorf("raft entry %d: %w", pos.index, err)
 			s.haltIfCorrupt(err) // before bbolt rolls back, which reads the damaged pages again
 		}
 		return err
@@ -209,12 +213,26 @@ type batch struct {
 	touched   []string              // what changed, as watches names it
 }
 
+// put stores a value with its checksum. The value may be given in parts.
+func (b *batch) put(bucket, key []byte, value ...[]byte) {
+	abortOn(b.tx.Bucket(bucket).Put(key, seal(key, value...)))
+}
+
+func (b *batch) delete(bucket, key []byte) {
+	abortOn(b.tx.Bucket(bucket).Delete(key))
+}
+
+// putRecord stores an entry, or what is left of a deleted one.
+func (b *batch) putRecord(bucket []byte, r record) {
+	b.put(bucket, r.key, uint64Bytes(r.rev), uint64Bytes(r.version), r.past.appendTo(nil), r.json)
+}
+
 // applyLogs applies entries and puts the results into results. An entry that is no command, or that was applied
 // before, has none.
-func (b *batch) applyLogs(logs []*raft.Log, results []any) error {
+func (b *batch) applyLogs(logs []*raft.Log, results []any) {
 	trail := b.tx.Bucket(bucketTrail)
 	if trail == nil {
-		return fmt.Errorf("state.db: bucket %s is missing: %w", bucketTrail, errCorrupt)
+		panic(corruptf("bucket %s is missing", bucketTrail))
 	}
 	trail.FillPercent = 0.95 // its keys only grow, so no page is split in the middle
 	for i, l := range logs {
@@ -225,41 +243,30 @@ func (b *batch) applyLogs(logs []*raft.Log, results []any) error {
 		if l.Type != raft.LogCommand { // raft hands over changes of its configuration, too
 			continue
 		}
-		res, err := b.applyLogEntry(l)
-		if err != nil {
-			return fmt.Errorf("raft entry %d: %w", l.Index, err)
-		}
-		results[i] = res
+		results[i] = b.applyLogEntry(l)
 	}
-	return b.finish()
+	b.finish()
 }
 
-func (b *batch) applyLogEntry(l *raft.Log) ([]*result, error) {
+func (b *batch) applyLogEntry(l *raft.Log) []*result {
 	cs, err := decodeCommands(l.Data)
-	if err != nil {
-		return nil, err
-	}
+	abortOn(err)
 	results := make([]*result, len(cs))
 	for i, c := range cs {
 		if l.AppendedAt.UnixNano() > c.Until {
 			results[i] = &result{err: errLate}
 			continue
 		}
-		results[i], err = b.run(c)
-		if err != nil {
-			return nil, err
-		}
+		results[i] = b.run(c)
 	}
-	return results, nil
+	return results
 }
 
-// run applies one command. A refusal is in the result and is decided before anything is written. An error means
-// that the disk fails or that this program cannot read the command.
-func (b *batch) run(c *command) (*result, error) {
+// run applies one command. A refusal is in the result and is decided before anything is written. It aborts the
+// transaction if a write fails or if this version does not know the command.
+func (b *batch) run(c *command) *result {
 	if slices.Contains(laterOps, c.Op) {
-		if err := b.tx.Bucket(bucketMeta).Put(keyFormat, formatNumber(storeFormat)); err != nil {
-			return nil, err
-		}
+		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, formatNumber(storeFormat))) // has no checksum
 	}
 	switch {
 	case c.Op == "set" || c.Op == "delete" || c.Op == "patch":
@@ -279,9 +286,9 @@ func (b *batch) run(c *command) (*result, error) {
 	case c.Op == "note" && c.Note != nil:
 		return b.applyNote(c)
 	case c.Op == "begin": // a new leader's first command, by which it knows that all earlier ones are applied
-		return &result{rev: b.pos.Revision}, nil
+		return &result{rev: b.pos.Revision}
 	}
-	return nil, fmt.Errorf("%w: op %q", errEntry, c.Op)
+	panic(txError{fmt.Errorf("%w: op %q", errEntry, c.Op)})
 }
 
 // beginRevision begins the revision that c makes. Times never go back along the log, whatever the clocks of
@@ -295,13 +302,13 @@ func (b *batch) beginRevision(c *command) {
 
 // addEvent writes an event after the end of the trail, in the revision that has begun. n is nil for an event of no
 // namespace.
-func (b *batch) addEvent(c *command, n *namespace, ev event) error {
-	return b.addEntryEvent(c, n, ev, history{}, nil)
+func (b *batch) addEvent(c *command, n *namespace, ev event) {
+	b.addEntryEvent(c, n, ev, history{}, nil)
 }
 
 // addEntryEvent writes an event about an entry. past is the event's history, and replaced is the entry before, nil
 // if there was none.
-func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, replaced *entry) error {
+func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, replaced *entry) {
 	here := b.nextPlace()
 	b.events++
 	b.pos.Events++
@@ -319,10 +326,7 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, 
 	ev.Comment = c.Comment
 	ev.CorrelationID = c.ID
 	ev.Source = c.Source
-	text, err := json.Marshal(&ev)
-	if err != nil {
-		return err
-	}
+	text := marshalInTx(&ev)
 	b.pos.Hash = hashEvent(b.pos.Hash, text)
 	text = append(text[:len(text)-1], hashMember...)
 	text = hex.AppendEncode(text, b.pos.Hash[:])
@@ -332,29 +336,21 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, 
 	if replaced != nil {
 		e := *replaced
 		e.Namespace, e.Key, e.Value = "", "", "" // the event has them
-		old, err = json.Marshal(&e)
-		if err != nil {
-			return err
-		}
+		old = marshalInTx(&e)
 	}
 
-	rec := make([]byte, 4, 64+len(past.places)+len(old)+len(text))
-	rec = before.appendTo(rec)
-	rec = past.appendTo(rec)
-	rec = binary.BigEndian.AppendUint32(rec, uint32(len(old)))
-	rec = append(rec, old...)
-	rec = append(rec, text...)
-	key := here.appendTo(nil)
-	return b.tx.Bucket(bucketTrail).Put(key, seal(key, rec))
+	head := past.appendTo(before.appendTo(nil))
+	head = binary.BigEndian.AppendUint32(head, uint32(len(old)))
+	b.put(bucketTrail, here.appendTo(nil), head, old, text)
 }
 
 // nextPlace is where the next event will be.
 func (b *batch) nextPlace() place { return place{b.pos.Revision, b.events} }
 
 // namespace finds a namespace as the commands before have left it. It returns nil if there never was one.
-func (b *batch) namespace(ns string) (*namespace, error) {
+func (b *batch) namespace(ns string) *namespace {
 	if n, ok := b.unwritten[ns]; ok {
-		return n, nil
+		return n
 	}
 	return b.view.namespace(ns)
 }
@@ -375,62 +371,39 @@ func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
 }
 
 // changeNamespace writes a namespace's record and the event of its change.
-func (b *batch) changeNamespace(c *command, n *namespace, ev event) error {
+func (b *batch) changeNamespace(c *command, n *namespace, ev event) {
 	n.Revision = b.pos.Revision
 	b.unwritten[n.Path] = n
 	b.touched = append(b.touched, c.NS)
-	return b.addEvent(c, n, ev)
+	b.addEvent(c, n, ev)
 }
 
 // currentNamespace is the namespace as a condition sees it, nil if it is not there.
-func (v *view) currentNamespace(n *namespace) (*current, error) {
+func (v *view) currentNamespace(n *namespace) *current {
 	if !n.there() {
-		return nil, nil
+		return nil
 	}
 	return v.currentAt(n.Revision)
 }
 
 // finish writes what the commands of the transaction share.
-func (b *batch) finish() error {
+func (b *batch) finish() {
 	for ns, n := range b.unwritten {
-		key := []byte(ns)
-		rec, err := sealJSON(key, n)
-		if err != nil {
-			return err
-		}
-		if err := b.tx.Bucket(bucketNamespaces).Put(key, rec); err != nil {
-			return err
-		}
+		b.put(bucketNamespaces, []byte(ns), marshalInTx(n))
 	}
-
-	meta := b.tx.Bucket(bucketMeta)
-	applied := binary.BigEndian.AppendUint64(make([]byte, 4, 12), b.pos.index)
-	if err := meta.Put(keyApplied, seal(keyApplied, applied)); err != nil {
-		return err
-	}
-	pos, err := sealJSON(keyPosition, b.pos)
-	if err != nil {
-		return err
-	}
-	return meta.Put(keyPosition, pos)
+	b.put(bucketMeta, keyApplied, uint64Bytes(b.pos.index))
+	b.put(bucketMeta, keyPosition, marshalInTx(b.pos))
 }
 
 // applyDescribe applies a change of a namespace's metadata, or makes the namespace.
-func (b *batch) applyDescribe(c *command) (*result, error) {
-	n, err := b.namespace(c.NS)
-	if err != nil {
-		return nil, err
-	}
-	cur, err := b.currentNamespace(n)
-	if err != nil {
-		return nil, err
-	}
-	if err := c.If.check(cur); err != nil {
-		return &result{err: err}, nil
+func (b *batch) applyDescribe(c *command) *result {
+	n := b.namespace(c.NS)
+	if err := c.If.check(b.currentNamespace(n)); err != nil {
+		return &result{err: err}
 	}
 	created := !n.there()
 	if !created && n.nsMeta == c.Meta {
-		return &result{rev: b.pos.Revision, etag: n.Revision, body: n.sent()}, nil
+		return &result{rev: b.pos.Revision, etag: n.Revision, body: n.sent()}
 	}
 
 	ev := event{Action: "namespace.set", Type: "json", NewValue: c.Meta.text()}
@@ -440,55 +413,39 @@ func (b *batch) applyDescribe(c *command) (*result, error) {
 	b.beginRevision(c)
 	n = b.ensureNamespace(c, n)
 	n.nsMeta = c.Meta
-	if err := b.changeNamespace(c, n, ev); err != nil {
-		return nil, err
-	}
-	return &result{rev: b.pos.Revision, etag: n.Revision, created: created, body: n.sent()}, nil
+	b.changeNamespace(c, n, ev)
+	return &result{rev: b.pos.Revision, etag: n.Revision, created: created, body: n.sent()}
 }
 
 // applyDrop applies the removal of a namespace that holds no keys.
-func (b *batch) applyDrop(c *command) (*result, error) {
-	n, err := b.namespace(c.NS)
-	if err != nil {
-		return nil, err
-	}
-	cur, err := b.currentNamespace(n)
-	if err != nil {
-		return nil, err
-	}
-	if err := c.If.check(cur); err != nil {
-		return &result{err: err}, nil
+func (b *batch) applyDrop(c *command) *result {
+	n := b.namespace(c.NS)
+	if err := c.If.check(b.currentNamespace(n)); err != nil {
+		return &result{err: err}
 	}
 	if !n.there() {
-		return &result{err: errNotFound.because(frozenNoNamespace, c.NS)}, nil
+		return &result{err: errNotFound.because(frozenNoNamespace, c.NS)}
 	}
 	if n.Keys > 0 {
-		return &result{err: errConflict.because("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}, nil
+		return &result{err: errConflict.because("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}
 	}
 
-	if err := b.dropReverts(c.NS); err != nil {
-		return nil, err
-	}
+	b.dropReverts(c.NS)
 	ev := event{Action: "namespace.delete", Type: "json", OldValue: n.text()}
 	b.beginRevision(c)
 	n.Deleted = true
-	if err := b.changeNamespace(c, n, ev); err != nil {
-		return nil, err
-	}
-	return &result{rev: b.pos.Revision, etag: n.Revision}, nil
+	b.changeNamespace(c, n, ev)
+	return &result{rev: b.pos.Revision, etag: n.Revision}
 }
 
 // applyAPIKey applies the change of an API key; without a new one it removes the key.
-func (b *batch) applyAPIKey(c *command) (*result, error) {
-	old, err := b.key(c.KeyName)
-	if err != nil {
-		return nil, err
-	}
+func (b *batch) applyAPIKey(c *command) *result {
+	old := b.key(c.KeyName)
 	if old == nil && c.NewKey == nil {
-		return &result{err: errNotFound.because(frozenNoKey, c.KeyName)}, nil
+		return &result{err: errNotFound.because(frozenNoKey, c.KeyName)}
 	}
 	if old != nil && reflect.DeepEqual(old, c.NewKey) {
-		return &result{rev: b.pos.Revision}, nil
+		return &result{rev: b.pos.Revision}
 	}
 
 	ev := event{Action: "key.delete", Key: c.KeyName, Type: "json"}
@@ -497,33 +454,24 @@ func (b *batch) applyAPIKey(c *command) (*result, error) {
 	}
 	name := []byte(c.KeyName)
 	if c.NewKey == nil {
-		err = b.tx.Bucket(bucketKeys).Delete(name)
+		b.delete(bucketKeys, name)
 	} else {
 		ev.Action = "key.set"
 		ev.NewValue = c.NewKey.text()
-		err = b.putKey(name, c.NewKey)
-	}
-	if err != nil {
-		return nil, err
+		b.put(bucketKeys, name, marshalInTx(c.NewKey))
 	}
 	b.beginRevision(c)
 	b.touched = append(b.touched, keysSubject)
-	return &result{rev: b.pos.Revision, created: old == nil}, b.addEvent(c, nil, ev)
-}
-
-func (b *batch) putKey(name []byte, k *apiKey) error {
-	rec, err := sealJSON(name, k)
-	if err != nil {
-		return err
-	}
-	return b.tx.Bucket(bucketKeys).Put(name, rec)
+	b.addEvent(c, nil, ev)
+	return &result{rev: b.pos.Revision, created: old == nil}
 }
 
 // applyNote writes the event of a note.
-func (b *batch) applyNote(c *command) (*result, error) {
+func (b *batch) applyNote(c *command) *result {
 	b.beginRevision(c)
 	ev := event{Action: c.Note.Action, Key: c.Note.Subject, Type: "json", OldValue: c.Note.Old, NewValue: c.Note.New}
-	return &result{rev: b.pos.Revision}, b.addEvent(c, nil, ev)
+	b.addEvent(c, nil, ev)
+	return &result{rev: b.pos.Revision}
 }
 
 // Snapshot implements raft.FSM. It only begins a read transaction, so that Apply goes on beside Persist.
@@ -594,38 +542,27 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 // Commands that change keys: set, delete and patch. plan finds out what they would change, and applyChanges does it.
 
 // applyChanges applies set, delete and patch: all changes of the command in one revision, or none.
-func (b *batch) applyChanges(c *command) (*result, error) {
-	n, err := b.namespace(c.NS)
-	if err != nil {
-		return nil, err
-	}
-	p, err := b.plan(c, n)
+func (b *batch) applyChanges(c *command) *result {
+	n := b.namespace(c.NS)
+	p := b.plan(c, n)
 	switch {
-	case err != nil:
-		return nil, err
 	case p.refused != nil:
-		return &result{err: p.refused}, nil
+		return &result{err: p.refused}
 	case c.Dry: // older leaders ask so; today's answer from their own state, see dryRun
 		return b.wouldChange(c, n, p)
 	case len(p.todo) == 0:
-		return b.changedNothing(c, n, p), nil
+		return b.changedNothing(c, n, p)
 	}
 
 	b.beginRevision(c)
 	if c.RevertsAt != 0 {
-		if err := b.addRevert(c, p.todo); err != nil {
-			return nil, err
-		}
+		b.addRevert(c, p.todo)
 	}
 	n = b.ensureNamespace(c, n)
 	n.Revision = b.pos.Revision
 	b.unwritten[n.Path] = n
 	b.touched = append(b.touched, c.NS)
-	rules, err := b.record(bucketEntries, entryKey(c.NS, rulesKey))
-	if err != nil {
-		return nil, err
-	}
-	if rules != nil {
+	if b.get(bucketEntries, entryKey(c.NS, rulesKey)) != nil {
 		b.touched = append(b.touched, rulesSubject)
 	}
 	res := &result{
@@ -641,23 +578,18 @@ func (b *batch) applyChanges(c *command) (*result, error) {
 			b.touched = append(b.touched, rulesSubject)
 		}
 		if w.Value == nil {
-			if err := b.deleteEntry(c, n, w); err != nil {
-				return nil, err
-			}
+			b.deleteEntry(c, n, w)
 			continue
 		}
 		if isSealed(w.oldEntry.Value) && !isSealed(*w.Value) {
 			res.opened = append(res.opened, w.Key)
 		}
-		text, err := b.setEntry(c, n, w)
-		if err != nil {
-			return nil, err
-		}
+		text := b.setEntry(c, n, w)
 		if c.Op == "set" {
 			res.body = text
 		}
 	}
-	return res, nil
+	return res
 }
 
 // A plan is what a command would change.
@@ -676,14 +608,11 @@ type work struct {
 }
 
 // plan finds out what set, delete or patch would change. n is the namespace, nil if there never was one.
-func (v *view) plan(c *command, n *namespace) (plan, error) {
+func (v *view) plan(c *command, n *namespace) plan {
 	var p plan
 	size := 0
 	for i, ch := range c.Changes {
-		w, err := v.workFor(c.NS, ch)
-		if err != nil {
-			return p, err
-		}
+		w := v.workFor(c.NS, ch)
 		if i == 0 {
 			p.first = w
 		}
@@ -696,7 +625,7 @@ func (v *view) plan(c *command, n *namespace) (plan, error) {
 			size += len(*w.Value)
 		}
 		if c.Most > 0 && size > c.Most {
-			return plan{refused: errTooMuch}, nil
+			return plan{refused: errTooMuch}
 		}
 	}
 
@@ -704,29 +633,23 @@ func (v *view) plan(c *command, n *namespace) (plan, error) {
 		// The condition of a patch is about the namespace, and that of the others about the key.
 		cur := p.first.current()
 		if c.Op == "patch" {
-			var err error
-			cur, err = v.currentNamespace(n)
-			if err != nil {
-				return p, err
-			}
+			cur = v.currentNamespace(n)
 		}
 		p.refused = c.If.check(cur)
 	}
 	if p.refused == nil && c.Op == "delete" && p.first.old == nil {
 		p.refused = n.lacks(c.NS, p.first.Key)
 	}
-	return p, nil
+	return p
 }
 
-func (v *view) workFor(ns string, ch change) (work, error) {
+func (v *view) workFor(ns string, ch change) work {
 	w := work{change: ch, entryKey: entryKey(ns, ch.Key)}
-	var err error
-	w.old, err = v.record(bucketEntries, w.entryKey)
-	if err != nil || w.old == nil {
-		return w, err
+	w.old = v.record(bucketEntries, w.entryKey)
+	if w.old != nil {
+		w.oldEntry = *w.old.entry()
 	}
-	w.oldEntry, err = w.old.entry()
-	return w, err
+	return w
 }
 
 // changesNothing reports whether the key already is what the change makes of it.
@@ -747,25 +670,16 @@ func (w *work) current() *current {
 
 // dryRun answers what set, delete or patch would change now, or why it would be refused.
 func (v *view) dryRun(c *command) (*result, error) {
-	n, err := v.namespace(c.NS)
-	if err != nil {
-		return nil, err
-	}
-	p, err := v.plan(c, n)
-	if err != nil {
-		return nil, err
-	}
+	n := v.namespace(c.NS)
+	p := v.plan(c, n)
 	if p.refused != nil {
 		return nil, p.refused
 	}
-	return v.wouldChange(c, n, p)
+	return v.wouldChange(c, n, p), nil
 }
 
-func (v *view) wouldChange(c *command, n *namespace, p plan) (*result, error) {
-	pos, err := v.position()
-	if err != nil {
-		return nil, err
-	}
+func (v *view) wouldChange(c *command, n *namespace, p plan) *result {
+	pos := v.position()
 	res := &result{rev: pos.Revision, dry: true}
 	if c.Op == "patch" && n.there() {
 		res.etag = n.Revision
@@ -783,7 +697,7 @@ func (v *view) wouldChange(c *command, n *namespace, p plan) (*result, error) {
 		}
 		res.would = append(res.would, d)
 	}
-	return res, nil
+	return res
 }
 
 // changedNothing answers a command after which everything is as it was.
@@ -799,7 +713,7 @@ func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
 }
 
 // setEntry gives a key its new value and writes the event. It returns the entry as it is sent.
-func (b *batch) setEntry(c *command, n *namespace, w work) ([]byte, error) {
+func (b *batch) setEntry(c *command, n *namespace, w work) []byte {
 	e := entry{
 		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.pos.Revision,
 		UpdatedAt: stamp(b.pos.Time), UpdatedBy: c.Actor,
@@ -814,47 +728,34 @@ func (b *batch) setEntry(c *command, n *namespace, w work) ([]byte, error) {
 		replaced = &w.oldEntry
 	} else {
 		n.Keys++
-		var err error
-		past, err = b.takeDeleted(w.entryKey)
-		if err != nil {
-			return nil, err
-		}
+		past = b.takeDeleted(w.entryKey)
 	}
 	ev.Version = e.Version
 
 	eventPast, keyPast := past.next(b.nextPlace())
-	if err := b.addEntryEvent(c, n, ev, eventPast, replaced); err != nil {
-		return nil, err
-	}
-	text, err := json.Marshal(&e)
-	if err != nil {
-		return nil, err
-	}
-	r := record{key: w.entryKey, rev: e.Revision, version: e.Version, past: keyPast, json: text}
-	return text, b.tx.Bucket(bucketEntries).Put(w.entryKey, r.seal())
+	b.addEntryEvent(c, n, ev, eventPast, replaced)
+	text := marshalInTx(&e)
+	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, past: keyPast, json: text})
+	return text
 }
 
 // takeDeleted removes what is left of a deleted key and returns its history, which goes on when the key is made
 // anew.
-func (b *batch) takeDeleted(key []byte) (history, error) {
-	left, err := b.record(bucketDeleted, key)
-	if err != nil || left == nil {
-		return history{}, err
+func (b *batch) takeDeleted(key []byte) history {
+	left := b.record(bucketDeleted, key)
+	if left == nil {
+		return history{}
 	}
-	return left.past, b.tx.Bucket(bucketDeleted).Delete(key)
+	b.delete(bucketDeleted, key)
+	return left.past
 }
 
 // deleteEntry deletes a key and writes the event.
-func (b *batch) deleteEntry(c *command, n *namespace, w work) error {
+func (b *batch) deleteEntry(c *command, n *namespace, w work) {
 	ev := event{Action: "config.delete", Key: w.Key, Type: w.oldEntry.Type, Version: w.old.version, OldValue: &w.oldEntry.Value}
 	eventPast, keyPast := w.old.past.next(b.nextPlace())
-	if err := b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry); err != nil {
-		return err
-	}
+	b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry)
 	n.Keys--
-	if err := b.tx.Bucket(bucketEntries).Delete(w.entryKey); err != nil {
-		return err
-	}
-	left := record{key: w.entryKey, rev: b.pos.Revision, version: w.old.version, past: keyPast}
-	return b.tx.Bucket(bucketDeleted).Put(w.entryKey, left.seal())
+	b.delete(bucketEntries, w.entryKey)
+	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.pos.Revision, version: w.old.version, past: keyPast})
 }

@@ -86,17 +86,17 @@ func (a *author) condition(c *command) condition {
 	revs := []uint64{a.Uint64N(a.st.at().Revision + 2)}
 	err := a.st.view(func(v *view) error {
 		if len(c.Changes) == 1 {
-			r, err := v.record(bucketEntries, entryKey(c.NS, c.Changes[0].Key))
+			r := v.record(bucketEntries, entryKey(c.NS, c.Changes[0].Key))
 			if r != nil {
 				revs = append(revs, r.rev)
 			}
-			return err
+			return nil
 		}
-		n, err := v.namespace(c.NS)
+		n := v.namespace(c.NS)
 		if n != nil {
 			revs = append(revs, n.Revision)
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		a.tb.Fatal(err)
@@ -117,10 +117,7 @@ func (a *author) condition(c *command) condition {
 // someRevert names a change that takes itself back, if there is one.
 func (a *author) someRevert() (rev uint64) {
 	err := a.st.view(func(v *view) error {
-		for p, err := range v.reverts(0) {
-			if err != nil {
-				return err
-			}
+		for p := range v.reverts(0) {
 			if rev = p.revision; a.IntN(3) == 0 {
 				break
 			}

@@ -191,13 +191,7 @@ var processIOLines = regexp.MustCompile(`(?m)^.*process_io_.*\n`)
 // countKeys returns how many keys and namespaces there are.
 func (s *server) countKeys() (keys, namespaces int, err error) {
 	err = s.store.view(func(v *view) error {
-		for ns, err := range v.namespaces("", "") {
-			if err != nil {
-				return err
-			}
-			namespaces++
-			keys += int(ns.Keys)
-		}
+		keys, namespaces = v.count()
 		return nil
 	})
 	return keys, namespaces, err

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"math"
@@ -12,8 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // present stands for the newest revision of whatever view looks at it.
@@ -21,10 +20,7 @@ const present = math.MaxUint64
 
 // revisionAt returns the newest revision at a time. Times never go back along the trail.
 func (v *view) revisionAt(t time.Time) (uint64, error) {
-	pos, err := v.position()
-	if err != nil {
-		return 0, err
-	}
+	pos := v.position()
 	latest := stamp(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond())) // t.UnixNano cannot say the year 1600
 
 	// All revisions below low are at or before t, and all above high are later.
@@ -32,10 +28,7 @@ func (v *view) revisionAt(t time.Time) (uint64, error) {
 	low, high := pos.Cut.Rev+1, pos.Revision
 	for low <= high {
 		middle := low + (high-low)/2
-		e, err := first(v.upTo("", endOf(middle))) // where a restored cluster begins, revisions are missing
-		if err != nil {
-			return 0, err
-		}
+		e := v.lastEvent(endOf(middle)) // where a restored cluster begins, revisions are missing
 		if e != nil && e.member("timestamp") > latest {
 			high = e.at.Rev - 1
 			continue
@@ -53,72 +46,54 @@ func (v *view) revisionAt(t time.Time) (uint64, error) {
 
 // recordAt finds a key as it was after a revision. It returns nil if the key was not there.
 func (v *view) recordAt(ns, key string, rev uint64) (*record, error) {
+	if rev == present {
+		return v.record(bucketEntries, entryKey(ns, key)), nil
+	}
 	if err := v.checkNotTrimmed(rev); err != nil {
 		return nil, err
 	}
-	r, err := v.latest(entryKey(ns, key))
-	if err != nil || r == nil {
-		return nil, err
+	r := v.latest(entryKey(ns, key))
+	if r == nil {
+		return nil, nil
 	}
-	return v.rewind(r, rev)
+	return v.rewind(r, rev), nil
 }
 
-// entriesAt is entries as they were after a revision.
-func (v *view) entriesAt(ns, prefix, from string, rev uint64) iter.Seq2[*record, error] {
-	if pos, err := v.position(); err == nil && pos.Revision <= rev {
-		return v.entries(ns, prefix, from)
+// entriesAt is entries as they were after a revision. It fails if the revision was trimmed.
+func (v *view) entriesAt(ns, prefix, from string, rev uint64) (iter.Seq[*record], error) {
+	if v.position().Revision <= rev {
+		return v.entries(ns, prefix, from), nil
 	}
-	return func(yield func(*record, error) bool) {
-		if err := v.checkNotTrimmed(rev); err != nil {
-			yield(nil, err)
-			return
-		}
-		for p, err := range pairs(v.entries(ns, prefix, from), v.records(bucketDeleted, ns, prefix, from)) {
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			newest := p.left
-			if newest == nil {
-				newest = p.right
-			}
-			r, err := v.rewind(newest, rev)
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			if r != nil && !yield(r, nil) {
+	if err := v.checkNotTrimmed(rev); err != nil {
+		return nil, err
+	}
+	return func(yield func(*record) bool) {
+		for live, deleted := range pairs(v.entries(ns, prefix, from), v.records(bucketDeleted, ns, prefix, from)) {
+			if r := v.rewind(cmp.Or(live, deleted), rev); r != nil && !yield(r) {
 				return
 			}
 		}
-	}
+	}, nil
 }
 
 // rewind returns r, the record of an entry or a deleted key, as it was after revision rev, or nil if the key was
 // not there then.
-func (v *view) rewind(r *record, rev uint64) (*record, error) {
+func (v *view) rewind(r *record, rev uint64) *record {
 	isDeleted := len(r.json) == 0
 	if rev == 0 || r.rev <= rev && isDeleted {
-		return nil, nil
+		return nil
 	}
 	if r.rev <= rev {
-		return r, nil
+		return r
 	}
 
 	// The oldest change after rev replaced what was there then.
-	e, err := v.oldest(r.past, func(_ uint64, at place) bool { return at.Rev > rev })
-	if err != nil {
-		return nil, err
+	e := v.oldest(r.past, func(_ uint64, at place) bool { return at.Rev > rev })
+	replaced := e.before()
+	if replaced == nil {
+		return nil
 	}
-	replaced, err := e.before()
-	if err != nil || replaced == nil {
-		return nil, err
-	}
-	text, err := json.Marshal(replaced)
-	if err != nil {
-		return nil, err
-	}
-	return &record{key: r.key, rev: replaced.Revision, version: replaced.Version, json: text}, nil
+	return &record{key: r.key, rev: replaced.Revision, version: replaced.Version, json: marshalInTx(replaced)}
 }
 
 // version returns an earlier version of an entry.
@@ -128,24 +103,18 @@ func (v *view) version(r *record, want uint64) (*entry, error) {
 	}
 	// All changes of the key in its present life made a version. The one after the wanted one replaced it.
 	next := r.past.changes - (r.version - want) + 1
-	e, err := v.oldest(r.past, func(number uint64, _ place) bool { return number >= next })
-	if err != nil {
-		return nil, err
-	}
+	e := v.oldest(r.past, func(number uint64, _ place) bool { return number >= next })
 	if e == nil || e.past.changes != next {
 		return nil, errGone.because("version %d of key %s is older than the audit trail keeps", want, r.name())
 	}
-	return e.before()
+	return e.before(), nil
 }
 
 // oldest finds the oldest event of a key for which isLater holds, and returns nil if it holds for none. If isLater
 // holds for an event, it must hold for all newer ones. It gets the event's number and place. past is that of the
 // key's record.
-func (v *view) oldest(past history, isLater func(number uint64, at place) bool) (*eventRecord, error) {
-	pos, err := v.position()
-	if err != nil {
-		return nil, err
-	}
+func (v *view) oldest(past history, isLater func(number uint64, at place) bool) *eventRecord {
+	pos := v.position()
 	var found *eventRecord
 	for {
 		// The last of the places leads furthest back.
@@ -160,12 +129,9 @@ func (v *view) oldest(past history, isLater func(number uint64, at place) bool) 
 			}
 		}
 		if i < 0 {
-			return found, nil
+			return found
 		}
-		found, err = v.linkedEvent(past.place(i))
-		if err != nil {
-			return nil, err
-		}
+		found = v.linkedEvent(past.place(i))
 		past = found.past
 	}
 }
@@ -177,132 +143,81 @@ type state struct {
 }
 
 // differences yields what differs from one state to another under a prefix, in byte order, from the key start on.
-func (v *view) differences(from, to state, prefix, start string) iter.Seq2[difference, error] {
-	return func(yield func(difference, error) bool) {
-		for p, err := range pairs(v.entriesAt(from.ns, prefix, start, from.rev), v.entriesAt(to.ns, prefix, start, to.rev)) {
-			if err != nil {
-				yield(difference{}, err)
-				return
-			}
-			if p.left != nil && p.right != nil && p.left.rev == p.right.rev { // a revision makes a key once
+func (v *view) differences(from, to state, prefix, start string) (iter.Seq[difference], error) {
+	before, err := v.entriesAt(from.ns, prefix, start, from.rev)
+	if err != nil {
+		return nil, err
+	}
+	after, err := v.entriesAt(to.ns, prefix, start, to.rev)
+	if err != nil {
+		return nil, err
+	}
+	return func(yield func(difference) bool) {
+		for left, right := range pairs(before, after) {
+			inBoth := left != nil && right != nil
+			if inBoth && left.rev == right.rev { // a revision makes a key once
 				continue
 			}
-			d, err := p.difference()
-			if err != nil {
-				yield(difference{}, err)
-				return
-			}
-			if d.From != nil && d.To != nil && d.From.Value == d.To.Value && d.From.Type == d.To.Type {
+			d := difference{Key: cmp.Or(left, right).name(), From: left.entry(), To: right.entry()}
+			if inBoth && d.From.Value == d.To.Value && d.From.Type == d.To.Type {
 				continue
 			}
-			if !yield(d, nil) {
+			if !yield(d) {
 				return
 			}
 		}
-	}
+	}, nil
 }
 
-// A pair has the records of one key in two lists. One of them is nil if its list does not have the key.
-type pair struct{ left, right *record }
-
-// pairs joins two lists of records, both in byte order of their names.
-func pairs(left, right iter.Seq2[*record, error]) iter.Seq2[pair, error] {
-	return func(yield func(pair, error) bool) {
+// pairs joins two lists of records that are sorted by name. It yields both records of each name;
+// one is nil if its list does not have the name.
+func pairs(left, right iter.Seq[*record]) iter.Seq2[*record, *record] {
+	return func(yield func(l, r *record) bool) {
 		nextLeft, stopLeft := pull(left)
 		defer stopLeft()
 		nextRight, stopRight := pull(right)
 		defer stopRight()
 
-		var l, r *record // nil at the end of a list
-		var err error
-		tookLeft, tookRight := true, true
-		for {
-			if tookLeft {
-				l, err = nextLeft()
-				if err != nil {
-					yield(pair{}, err)
-					return
-				}
+		l, r := nextLeft(), nextRight()
+		for more := true; more && (l != nil || r != nil); {
+			switch {
+			case r == nil || l != nil && l.name() < r.name():
+				more = yield(l, nil)
+				l = nextLeft()
+			case l == nil || r.name() < l.name():
+				more = yield(nil, r)
+				r = nextRight()
+			default:
+				more = yield(l, r)
+				l, r = nextLeft(), nextRight()
 			}
-			if tookRight {
-				r, err = nextRight()
-				if err != nil {
-					yield(pair{}, err)
-					return
-				}
-			}
-			if l == nil && r == nil {
-				return
-			}
-
-			p := pair{l, r}
-			if l != nil && r != nil && l.name() < r.name() {
-				p.right = nil
-			}
-			if l != nil && r != nil && l.name() > r.name() {
-				p.left = nil
-			}
-			if !yield(p, nil) {
-				return
-			}
-			tookLeft = p.left != nil
-			tookRight = p.right != nil
 		}
 	}
 }
 
-// pull returns a function that returns the next record of a list, nil at its end, and one that ends the reading.
-func pull(list iter.Seq2[*record, error]) (next func() (*record, error), stop func()) {
-	pull, stop := iter.Pull2(func(yield func(*record, error) bool) {
-		// This is another goroutine. Pull2 would re-raise its panic without the original stack,
+// pull is iter.Pull for use in a transaction. next returns nil at the end of the list.
+func pull(list iter.Seq[*record]) (next func() *record, stop func()) {
+	pull, stop := iter.Pull(func(yield func(*record) bool) {
+		// This is another goroutine. Pull would re-raise its panic without the original stack,
 		// which guarded needs to recognize corruption.
-		if err := guarded("state.db", func() error { list(yield); return nil }); err != nil {
-			yield(nil, err)
-		}
+		abortOn(guarded("state.db", func() error { list(yield); return nil }))
 	})
-	return func() (*record, error) {
-		r, err, _ := pull()
-		return r, err
+	return func() *record {
+		r, _ := pull()
+		return r
 	}, stop
-}
-
-// difference decodes the two entries.
-func (p pair) difference() (d difference, err error) {
-	if p.left != nil {
-		e, err := p.left.entry()
-		if err != nil {
-			return d, err
-		}
-		d.Key = p.left.name()
-		d.From = &e
-	}
-	if p.right != nil {
-		e, err := p.right.entry()
-		if err != nil {
-			return d, err
-		}
-		d.Key = p.right.name()
-		d.To = &e
-	}
-	return d, nil
 }
 
 // changesBack returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
 func (v *view) changesBack(ns string, rev uint64) (changes []change, left []string, err error) {
-	pos, err := v.position()
-	if err != nil {
-		return nil, nil, err
-	}
+	pos := v.position()
 	if 0 < rev && rev <= pos.Cut.Rev {
 		return nil, nil, pos.gone("it can no longer be taken back")
 	}
 	found := false
 	left = []string{}
 	pending := map[uint64]*revert{}
-	for e, err := range v.upTo(ns, endOf(rev)) {
-		if err != nil {
-			return nil, nil, err
-		}
+	for e := range v.upTo(ns, endOf(rev)) {
 		if e.at.Rev != rev {
 			break
 		}
@@ -311,26 +226,13 @@ func (v *view) changesBack(ns string, rev uint64) (changes []change, left []stri
 			continue
 		}
 		found = true
-		ev, err := e.event()
-		if err != nil {
-			return nil, nil, err
-		}
-		newest, err := v.latest(entryKey(ns, ev.Key))
-		if err != nil {
-			return nil, nil, err
-		}
-		if newest == nil || newest.rev != rev {
-			left = append(left, ev.Key)
+		key := e.event().Key
+		if v.lastChanged(ns, key) != rev {
+			left = append(left, key)
 			continue
 		}
-		before, err := v.beforeEvent(e)
-		if err != nil {
-			return nil, nil, err
-		}
-		if before, err = v.lasting(ev.Key, before, pending); err != nil {
-			return nil, nil, err
-		}
-		changes = append(changes, change{ev.Key, before.Value, before.Type})
+		before := v.lasting(key, v.beforeEvent(e), pending)
+		changes = append(changes, change{key, before.Value, before.Type})
 	}
 	if !found {
 		return nil, nil, errNotFound.because("revision %d changed no key of namespace %s; confman log %s shows those that did", rev, ns, ns)
@@ -341,38 +243,30 @@ func (v *view) changesBack(ns string, rev uint64) (changes []change, left []stri
 }
 
 // beforeEvent returns what the key of an event was before it.
-func (v *view) beforeEvent(e *eventRecord) (before former, err error) {
+func (v *view) beforeEvent(e *eventRecord) (before former) {
 	if len(e.past.places) > 0 {
 		before.Revision = placeAt(e.past.places).Rev
 	}
-	replaced, err := e.before()
-	if err != nil || replaced == nil {
-		return before, err
+	replaced := e.before()
+	if replaced == nil {
+		return before
 	}
 	before.Value, before.Type = &replaced.Value, replaced.Type
-	return before, nil
+	return before
 }
 
 // checkMade returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
 // of the cluster before it. Every revision has an event with number 0.
 func (v *view) checkMade(rev uint64) error {
-	pos, err := v.position()
-	if err != nil || rev <= pos.Cut.Rev {
-		return err
-	}
-	e, err := v.event(place{rev, 0})
-	if err == nil && e == nil {
+	if rev > v.position().Cut.Rev && v.event(place{rev, 0}) == nil {
 		return errGone.because("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
 	}
-	return err
+	return nil
 }
 
 // checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
 func (v *view) checkNotTrimmed(rev uint64) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+	pos := v.position()
 	if 0 < rev && rev < pos.Cut.Rev { // before the first revision there was nothing
 		return pos.gone("name a later moment")
 	}
@@ -387,11 +281,10 @@ func (p *position) gone(instead string) error {
 
 // checkExisted returns a 404 if there never was such a namespace.
 func (v *view) checkExisted(ns string) error {
-	n, err := v.namespace(ns)
-	if err == nil && n == nil {
+	if v.namespace(ns) == nil {
 		return neverExisted(ns)
 	}
-	return err
+	return nil
 }
 
 func neverExisted(ns string) error {
@@ -417,18 +310,12 @@ func (s *server) undoChange(c *call) error {
 			return nil, also, err
 		}
 		isOfOneKey := len(changes)+len(also.Left) == 1
-		changes, also.Notes, err = v.withoutOpened(c.ns, changes)
-		if err != nil {
-			return nil, also, err
-		}
+		changes, also.Notes = v.withoutOpened(c.ns, changes)
 		if isOfOneKey { // if that is the list of recipients, whoever takes it back means it
 			return changes, also, nil
 		}
 
-		changes, notes, err := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
-		if err != nil {
-			return nil, also, err
-		}
+		changes, notes := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
 		also.Notes = append(also.Notes, notes...)
 		also.Notes = append(also.Notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes)...)
 		return changes, also, nil
@@ -467,10 +354,7 @@ func (s *server) takeFrom(c *call) error {
 			return nil, also, errTooMuch
 		}
 		if ref.ns == c.ns {
-			changes, also.Notes, err = v.withoutOpened(c.ns, changes)
-			if err != nil {
-				return nil, also, err
-			}
+			changes, also.Notes = v.withoutOpened(c.ns, changes)
 		}
 
 		taken, given, err := c.withValues(changes, instead)
@@ -479,10 +363,7 @@ func (s *server) takeFrom(c *call) error {
 		}
 		if keys == nil {
 			var notes []string
-			taken, notes, err = v.withoutRecipients(c.ns, ref.ns, taken, "name it to change it too")
-			if err != nil {
-				return nil, also, err
-			}
+			taken, notes = v.withoutRecipients(c.ns, ref.ns, taken, "name it to change it too")
 			also.Notes = append(notes, also.Notes...)
 		}
 		also.Notes = append(also.Notes, noteOfSecrets(c.ns, c.q.Get("from"), taken)...)
@@ -493,10 +374,7 @@ func (s *server) takeFrom(c *call) error {
 // checkSource returns why a reference cannot be taken from: its namespace must be there, or have been there at its moment, and it or the target must have
 // had each of the keys.
 func (v *view) checkSource(ref reference, keys []string, target string) error {
-	n, err := v.namespace(ref.ns)
-	if err != nil {
-		return err
-	}
+	n := v.namespace(ref.ns)
 	if n == nil {
 		return neverExisted(ref.ns)
 	}
@@ -537,11 +415,12 @@ func (c *call) withValues(changes []change, values map[string]*string) (others, 
 // It begins at the key start and stops at the limits of one write; next is the first key that did
 // not fit, or empty. Deletions are included only if deletes is set.
 func (v *view) changesInto(before, after state, keys []string, start string, deletes bool) (changes []change, next string, err error) {
+	differences, err := v.differences(before, after, "", start)
+	if err != nil {
+		return nil, "", err
+	}
 	size := 0
-	for d, err := range v.differences(before, after, "", start) {
-		if err != nil {
-			return nil, "", err
-		}
+	for d := range differences {
 		if keys != nil && !slices.Contains(keys, d.Key) || d.To == nil && !deletes {
 			continue
 		}
@@ -563,11 +442,8 @@ func (v *view) changesInto(before, after state, keys []string, start string, del
 
 // checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
 func (v *view) checkKeyExisted(key, ns, other string) error {
-	for _, in := range []string{ns, other} {
-		r, err := v.latest(entryKey(in, key))
-		if err != nil || r != nil {
-			return err
-		}
+	if v.lastChanged(ns, key) != 0 || v.lastChanged(other, key) != 0 {
+		return nil
 	}
 	if ns == other {
 		return errNotFound.quoting(frozenNoKeyEver+"; it may be written in another way", ns, clip(key, 100))
@@ -577,38 +453,31 @@ func (v *view) checkKeyExisted(key, ns, other string) error {
 
 // withoutRecipients takes the list of those who can open secrets out of changes that do not name it, so that no old or foreign list comes back unseen. If a
 // namespace has none any more, its own may come back. advice says how to name it.
-func (v *view) withoutRecipients(ns, from string, changes []change, advice string) (others []change, notes []string, err error) {
-	there, err := v.record(bucketEntries, entryKey(ns, recipientsKey))
-	if err != nil || there == nil && from == ns {
-		return changes, nil, err
+func (v *view) withoutRecipients(ns, from string, changes []change, advice string) (others []change, notes []string) {
+	if v.entry(ns, recipientsKey) == nil && from == ns {
+		return changes, nil
 	}
 	others = slices.DeleteFunc(slices.Clone(changes), func(ch change) bool { return ch.Key == recipientsKey })
 	if len(others) < len(changes) {
 		notes = []string{recipientsKey + " stays as it is, because it says who can read secrets; " + advice}
 	}
-	return others, notes, nil
+	return others, notes
 }
 
 // withoutOpened takes those settings out of changes that are secrets now and were none before: going back makes no password readable again.
-func (v *view) withoutOpened(ns string, changes []change) (others []change, notes []string, err error) {
+func (v *view) withoutOpened(ns string, changes []change) (others []change, notes []string) {
 	var names []string
 	for _, ch := range changes {
-		if ch.Value != nil && !isSealed(*ch.Value) {
-			now, err := v.valueOf(ns, ch.Key)
-			if err != nil {
-				return nil, nil, err
-			}
-			if isSealed(now) {
-				names = append(names, ch.Key)
-				continue
-			}
+		if ch.Value != nil && !isSealed(*ch.Value) && isSealed(v.valueOf(ns, ch.Key)) {
+			names = append(names, ch.Key)
+			continue
 		}
 		others = append(others, ch)
 	}
 	if names != nil {
 		notes = []string{clip(strings.Join(names, ", "), 500) + ": a secret now, and none at that time, so it stays as it is"}
 	}
-	return others, notes, nil
+	return others, notes
 }
 
 // noteOfSecrets names the secrets among changes that take values from another state, because they are sealed for the recipients of that one.
@@ -657,10 +526,11 @@ func (s *server) diff(c *call) error {
 		if err := v.checkExisted(c.ns); err != nil {
 			return err
 		}
-		for d, err := range v.differences(state{other.ns, from}, state{c.ns, to}, c.q.Get("prefix"), p.from) {
-			if err != nil {
-				return err
-			}
+		differences, err := v.differences(state{other.ns, from}, state{c.ns, to}, c.q.Get("prefix"), p.from)
+		if err != nil {
+			return err
+		}
+		for d := range differences {
 			more, err := d.addTo(p)
 			if err != nil || !more {
 				return err

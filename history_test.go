@@ -29,30 +29,26 @@ func TestHistory(t *testing.T) {
 	}
 	w.apply(cmds...)
 	err := w.st.view(func(v *view) error {
-		rec, err := v.record(bucketEntries, entryKey("app", "k"))
-		if err != nil {
-			return err
-		}
+		rec := v.record(bucketEntries, entryKey("app", "k"))
 		for n := uint64(1); n <= changes; n++ {
 			looked := 0
-			e, err := v.oldest(rec.past, func(number uint64, at place) bool {
+			e := v.oldest(rec.past, func(number uint64, at place) bool {
 				if looked++; number != at.Rev {
 					t.Errorf("the event at %v is said to be number %d", at, number)
 				}
 				return number >= n
 			})
-			if err != nil || e == nil || e.at.Rev != n || e.past.changes != n {
-				return fmt.Errorf("change %d: found %+v, %v", n, e, err)
+			if e == nil || e.at.Rev != n || e.past.changes != n {
+				return fmt.Errorf("change %d: found %+v", n, e)
 			}
 			if most := 13 * 13; looked > most {
 				return fmt.Errorf("change %d of %d is found after %d looks, want at most %d", n, changes, looked, most)
 			}
 		}
-		e, err := v.oldest(rec.past, func(n uint64, _ place) bool { return n > changes })
-		if e != nil {
-			err = fmt.Errorf("an event behind the newest: %+v", e)
+		if e := v.oldest(rec.past, func(n uint64, _ place) bool { return n > changes }); e != nil {
+			return fmt.Errorf("an event behind the newest: %+v", e)
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		t.Error(err)
@@ -85,10 +81,11 @@ func stateOf(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (key
 	tb.Helper()
 	entries = map[string]string{}
 	err := st.view(func(v *view) error {
-		for r, err := range v.entriesAt(ns, prefix, from, rev) {
-			if err != nil {
-				return err
-			}
+		records, err := v.entriesAt(ns, prefix, from, rev)
+		if err != nil {
+			return err
+		}
+		for r := range records {
 			keys = append(keys, r.name())
 			entries[r.name()] = string(r.json)
 		}
@@ -129,10 +126,8 @@ func TestPastStates(t *testing.T) {
 		if m.rev < cut {
 			gone++
 			err := w.st.view(func(v *view) error {
-				for _, err := range v.entriesAt("a", "", "", m.rev) {
-					return err
-				}
-				return nil
+				_, err := v.entriesAt("a", "", "", m.rev)
+				return err
 			})
 			if err == nil || problemOf(err).kind != errGone {
 				t.Fatalf("revision %d was trimmed, and reading it gives %v", m.rev, err)
@@ -421,13 +416,7 @@ func TestReverts(t *testing.T) {
 // changedAt returns the revision of a key's newest change.
 func changedAt(t *testing.T, st *store, key string) (rev uint64) {
 	t.Helper()
-	err := st.view(func(v *view) error {
-		r, err := v.latest(entryKey("a", key))
-		if r != nil {
-			rev = r.rev
-		}
-		return err
-	})
+	rev, err := inView(st, func(v *view) uint64 { return v.lastChanged("a", key) })
 	if err != nil {
 		t.Fatal(err)
 	}

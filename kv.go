@@ -59,13 +59,7 @@ func (s *server) getEntry(c *call) error {
 // readEntry finds the entry of a read as it was after revision rev, decides the read's condition and sets the ETag. It
 // returns the entry as it is sent. version is 0 for the newest.
 func (c *call) readEntry(v *view, cond condition, version, rev uint64) ([]byte, error) {
-	var r *record
-	var err error
-	if c.ref.when == "" {
-		r, err = v.record(bucketEntries, entryKey(c.ns, c.key))
-	} else {
-		r, err = v.recordAt(c.ns, c.key, rev)
-	}
+	r, err := v.recordAt(c.ns, c.key, rev)
 	if err != nil {
 		return nil, err
 	}
@@ -80,10 +74,7 @@ func (c *call) readEntry(v *view, cond condition, version, rev uint64) ([]byte, 
 		if err != nil {
 			return nil, err
 		}
-		body, err = json.Marshal(e)
-		if err != nil {
-			return nil, err
-		}
+		body = marshalInTx(e)
 		made = e.Revision
 	}
 	c.setETag(made)
@@ -91,21 +82,13 @@ func (c *call) readEntry(v *view, cond condition, version, rev uint64) ([]byte, 
 		return body, nil
 	}
 
-	current := new(current)
-	if err := json.Unmarshal(body, current); err != nil {
-		return nil, err
-	}
-	return body, cond.checkRead(current)
+	return body, cond.checkRead(decodeStored[current](r.key, body))
 }
 
 // noEntry says that the entry of a read is not there, or was not after revision rev.
 func (c *call) noEntry(v *view, rev uint64) error {
 	if c.ref.when == "" {
-		n, err := v.namespace(c.ns)
-		if err != nil {
-			return err
-		}
-		return n.lacks(c.ns, c.key)
+		return v.namespace(c.ns).lacks(c.ns, c.key)
 	}
 	if err := v.checkExisted(c.ns); err != nil {
 		return err
@@ -199,10 +182,11 @@ func (s *server) listNamespace(c *call, kind byte, plain bool, item func(*record
 		if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
 			return err
 		}
-		for r, err := range v.entriesAt(c.ns, c.q.Get("prefix"), p.from, asked.rev) {
-			if err != nil {
-				return err
-			}
+		records, err := v.entriesAt(c.ns, c.q.Get("prefix"), p.from, asked.rev)
+		if err != nil {
+			return err
+		}
+		for r := range records {
 			if !p.add(r.name(), item(r)) {
 				return nil
 			}
@@ -239,30 +223,26 @@ func (s *server) renameKey(c *call) error {
 	}
 	return s.changeBy(c, func(v *view) ([]change, extras, error) {
 		e, err := v.renamed(c.ns, old, name)
-		return []change{{Key: old}, {Key: name, Value: &e.Value, Type: e.Type}}, extras{}, err
+		if err != nil {
+			return nil, extras{}, err
+		}
+		return []change{{Key: old}, {Key: name, Value: &e.Value, Type: e.Type}}, extras{}, nil
 	})
 }
 
 // renamed returns the entry that gets another name, or why it cannot.
-func (v *view) renamed(ns, old, name string) (e entry, err error) {
+func (v *view) renamed(ns, old, name string) (*entry, error) {
 	if err := v.checkExisted(ns); err != nil {
-		return e, err
+		return nil, err
 	}
-	r, err := v.record(bucketEntries, entryKey(ns, old))
-	if err != nil {
-		return e, err
+	e := v.entry(ns, old)
+	if e == nil {
+		return nil, errNotFound.quoting(frozenNoKey+" in namespace %s", clip(old, 100), ns)
 	}
-	if r == nil {
-		return e, errNotFound.quoting(frozenNoKey+" in namespace %s", clip(old, 100), ns)
+	if v.entry(ns, name) != nil {
+		return nil, errConflict.quoting("there is a key %s already; take another name, or delete it first", clip(name, 100))
 	}
-	taken, err := v.record(bucketEntries, entryKey(ns, name))
-	if err != nil {
-		return e, err
-	}
-	if taken != nil {
-		return e, errConflict.quoting("there is a key %s already; take another name, or delete it first", clip(name, 100))
-	}
-	return r.entry()
+	return e, nil
 }
 
 // changesOf makes changes of a JSON object of keys and their values.
@@ -343,10 +323,7 @@ func (s *server) listNamespaces(c *call) error {
 		return err
 	}
 	return s.sendPage(c, age, p, func(v *view) error {
-		for n, err := range v.namespaces(c.q.Get("prefix"), p.from) {
-			if err != nil {
-				return err
-			}
+		for n := range v.namespaces(c.q.Get("prefix"), p.from) {
 			if c.who.may(reader, n.Path) && !p.add(n.Path, n.sent()) {
 				return nil
 			}
@@ -481,20 +458,18 @@ func (s *server) eachEntry(c *call, f func(*entry)) error {
 		if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
 			return err
 		}
+		records, err := v.entriesAt(c.ns, "", "", asked.rev)
+		if err != nil {
+			return err
+		}
 		size := 0
-		for r, err := range v.entriesAt(c.ns, "", "", asked.rev) {
-			if err != nil {
-				return err
-			}
-			e, err := r.entry()
-			if err != nil {
-				return err
-			}
+		for r := range records {
+			e := r.entry()
 			size += len(e.Key) + len(e.Value)
 			if size > maxText {
 				return errTooLarge.because("the namespace has more than %d bytes; leave %s out to read it in pages", maxText, c.route.by)
 			}
-			f(&e)
+			f(e)
 		}
 		return nil
 	})
@@ -528,10 +503,7 @@ func (s *server) putFile(c *call) error {
 
 	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
 		there, names := map[string]bool{}, newKeyNames()
-		for r, err := range v.entries(c.ns, "", "") {
-			if err != nil {
-				return nil, also, err
-			}
+		for r := range v.entries(c.ns, "", "") {
 			there[r.name()] = true
 			names.add(r.name())
 		}
@@ -558,12 +530,12 @@ func (s *server) putFile(c *call) error {
 			}
 		}
 
-		also.Temporary, err = v.temporary(c.ns, changes)
+		also.Temporary = v.temporary(c.ns, changes)
 		also.Notes = slices.Concat(f.notes) // a copy, and nil if empty
 		for _, t := range also.Temporary {
 			also.Notes = append(also.Notes, t.note())
 		}
-		return changes, also, err
+		return changes, also, nil
 	})
 }
 
@@ -600,18 +572,9 @@ func (c *call) changesOfSettings(v *view, f file, there map[string]bool, names *
 
 // typeFor returns the type that a key gets with a value that has none: the one that it has, if the value fits.
 func (c *call) typeFor(v *view, key, value string) (typ string, err error) {
-	r, err := v.record(bucketEntries, entryKey(c.ns, key))
-	if err != nil {
-		return "", err
-	}
-	if r != nil {
-		e, err := r.entry()
-		if err != nil {
-			return "", err
-		}
-		if e.Value == value || c.checkValue(value, e.Type) == nil {
-			return e.Type, nil
-		}
+	e := v.entry(c.ns, key)
+	if e != nil && (e.Value == value || c.checkValue(value, e.Type) == nil) {
+		return e.Type, nil
 	}
 	return "string", c.checkValue(value, "string")
 }
@@ -631,31 +594,22 @@ func deletesOfOthers(keys iter.Seq[string], changes []change) (deletes []change)
 }
 
 // temporary names the changes that set a key to the value that it has, while that value is to take itself back: it still does.
-func (v *view) temporary(ns string, changes []change) (values []temporaryValue, err error) {
+func (v *view) temporary(ns string, changes []change) (values []temporaryValue) {
 	for _, ch := range changes {
-		r, err := v.record(bucketEntries, entryKey(ns, ch.Key))
-		if err != nil {
-			return nil, err
-		}
+		r := v.record(bucketEntries, entryKey(ns, ch.Key))
 		if r == nil || ch.Value == nil {
 			continue
 		}
-		back, err := v.revert(r.rev)
-		if err != nil {
-			return nil, err
-		}
+		back := v.revert(r.rev)
 		if back == nil {
 			continue
 		}
-		e, err := r.entry()
-		if err != nil {
-			return nil, err
-		}
+		e := r.entry()
 		if e.Value == *ch.Value && e.Type == ch.Type {
 			values = append(values, temporaryValue{ch.Key, back.revision, stamp(back.at)})
 		}
 	}
-	return values, nil
+	return values
 }
 
 // The way of a write on the leader. propose refuses one that is too large, or that the disks have no room for, and hands it to raft. A change that
@@ -787,18 +741,11 @@ func (s *server) readModifyWrite(c *call, changes func(*view) ([]change, error))
 
 // conditionNow checks the client's condition against the view, and returns a new one: that the namespace has not changed since.
 func (v *view) conditionNow(ns string, cond condition) (condition, error) {
-	n, err := v.namespace(ns)
-	if err != nil {
-		return condition{}, err
-	}
+	n := v.namespace(ns)
 	if !n.there() {
 		return condition{None: &tags{Any: true}}, cond.check(nil)
 	}
-	current, err := v.currentAt(n.Revision)
-	if err != nil {
-		return condition{}, err
-	}
-	return condition{Match: &tags{Revisions: []uint64{n.Revision}}}, cond.check(current)
+	return condition{Match: &tags{Revisions: []uint64{n.Revision}}}, cond.check(v.currentAt(n.Revision))
 }
 
 // sendChange answers what a set, delete or patch has changed, or with ?dry-run what it would change.

@@ -504,14 +504,8 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 		s = known.(standing)
 	}
 	err := ms.node.store.view(func(v *view) error {
-		pos, err := v.position()
-		if err != nil {
-			return err
-		}
-		for e, err := range v.upTo("", endOf(pos.Revision)) {
-			if err != nil {
-				return err
-			}
+		pos := v.position()
+		for e := range v.upTo("", endOf(pos.Revision)) {
 			if e.at.Rev <= s.revision {
 				break
 			}

@@ -303,11 +303,7 @@ func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
 	if err != nil {
 		return err
 	}
-	wasRemoved := false
-	err = a.store.view(func(v *view) (err error) {
-		wasRemoved, err = v.removedKeySince(l.Name, l.Seen)
-		return err
-	})
+	wasRemoved, err := inView(a.store, func(v *view) bool { return v.removedKeySince(l.Name, l.Seen) })
 	if err != nil {
 		return err
 	}
@@ -323,16 +319,13 @@ func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
 }
 
 // removedKeySince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
-func (v *view) removedKeySince(name string, rev uint64) (bool, error) {
-	for e, err := range v.after(place{Rev: rev, N: math.MaxUint16}) {
-		if err != nil {
-			return false, err
-		}
+func (v *view) removedKeySince(name string, rev uint64) bool {
+	for e := range v.after(place{Rev: rev, N: math.MaxUint16}) {
 		if e.member("action") == "key.delete" && e.member("key") == name {
-			return true, nil
+			return true
 		}
 	}
-	return false, nil
+	return false
 }
 
 var (

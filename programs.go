@@ -268,10 +268,7 @@ func (s *server) listPrograms(c *call) error {
 	slices.SortFunc(all, func(a, b heardProgram) int { return cmp.Compare(place(a), place(b)) })
 
 	return s.sendPage(c, age, p, func(v *view) error {
-		n, err := v.namespace(c.ns)
-		if err != nil {
-			return err
-		}
+		n := v.namespace(c.ns)
 		if !n.there() && len(all) == 0 {
 			return errNotFound.because(frozenNoNamespace, c.ns)
 		}

@@ -254,18 +254,12 @@ func (s *server) revisionAt(c *call, t time.Time) (rev uint64, err error) {
 // checkClockAfter refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
 // so nobody knows which of them came before the moment. rev is the newest revision at the moment.
 func (v *view) checkClockAfter(rev uint64, now time.Time) error {
-	pos, err := v.position()
-	if err != nil {
-		return err
-	}
+	pos := v.position()
 	ahead := now.Add(time.Minute).UnixNano()
 	if pos.Time <= ahead {
 		return nil
 	}
-	for next, err := range v.after(endOf(rev)) {
-		if err != nil {
-			return err
-		}
+	for next := range v.after(endOf(rev)) {
 		dated := next.member("timestamp")
 		if dated <= stamp(ahead) {
 			return nil
@@ -292,10 +286,7 @@ func (c *call) other(param string) (reference, error) {
 //
 // The ETag of a past state is its revision, for it never changes.
 func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, error) {
-	n, err := v.namespace(c.ns)
-	if err != nil {
-		return nil, err
-	}
+	n := v.namespace(c.ns)
 	if c.ref.when != "" {
 		if n == nil {
 			return nil, v.checkExisted(c.ns)
@@ -309,20 +300,13 @@ func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, e
 	}
 	changed := n.Revision
 	if prefix := c.q.Get("prefix"); prefix != "" {
-		changed, err = v.changed(c.ns, prefix)
-		if err != nil {
-			return nil, err
-		}
+		changed = v.changed(c.ns, prefix)
 	}
 	c.setETag(changed)
 	if !cond.given() {
 		return n, nil
 	}
-	current, err := v.currentAt(changed)
-	if err != nil {
-		return nil, err
-	}
-	return n, cond.checkRead(current)
+	return n, cond.checkRead(v.currentAt(changed))
 }
 
 // checkRead decides the condition of a read. current is what is there. The error is errNotModified or a 412.
@@ -513,10 +497,7 @@ func (s *server) findEntries(c *call) error {
 
 	fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 	return s.sendPage(c, age, p, func(v *view) error {
-		for n, err := range v.namespaces("", fromNamespace) {
-			if err != nil {
-				return err
-			}
+		for n := range v.namespaces("", fromNamespace) {
 			if !c.who.may(reader, n.Path) {
 				continue
 			}
@@ -524,8 +505,9 @@ func (s *server) findEntries(c *call) error {
 			if n.Path == fromNamespace {
 				from = fromKey
 			}
-			if err := v.searchIn(n.Path, from, &sought, p); err != nil || p.next != "" {
-				return err
+			v.searchIn(n.Path, from, &sought, p)
+			if p.next != "" {
+				break
 			}
 		}
 		return nil
@@ -544,46 +526,33 @@ type search struct {
 const maxSearch = 8 << 20
 
 // searchIn adds the entries of a namespace to a page that a search finds, from a key on.
-func (v *view) searchIn(ns, from string, sought *search, p *page) error {
+func (v *view) searchIn(ns, from string, sought *search, p *page) {
 	// A word that only names the namespace would find all that is in it.
 	prefix := strings.ToLower(ns) + "/"
 	if sought.isIn(strings.ToLower(ns)) {
 		prefix = ""
 	}
-	for r, err := range v.entries(ns, "", from) {
-		if err != nil {
-			return err
-		}
+	for r := range v.entries(ns, "", from) {
 		if sought.size >= maxSearch {
 			p.endBefore(string(r.key))
-			return nil
+			return
 		}
-		e, err := r.entry()
-		if err != nil {
-			return err
-		}
-		comment, size, err := v.commentOf(r)
-		if err != nil {
-			return err
-		}
+		e := r.entry()
+		comment, size := v.commentOf(r)
 
 		text := prefix + strings.ToLower(e.Key+"\n"+visible(e.Value)+"\n"+comment)
 		if sought.isIn(text) {
-			item, err := json.Marshal(struct {
+			item := marshalInTx(struct {
 				entry
 				Comment string `json:"comment"`
-			}{e, comment})
-			if err != nil {
-				return err
-			}
+			}{*e, comment})
 			if !p.add(string(r.key), item) {
-				return nil
+				return
 			}
 		}
 		sought.entries++
 		sought.size += len(r.json) + size
 	}
-	return nil
 }
 
 // isIn reports whether a text in small letters has all words.
@@ -598,11 +567,10 @@ func (l *search) isIn(text string) bool {
 
 // commentOf returns the comment of the last change of an entry, or "" if the trail no longer has it. size is how many bytes were read for it: the
 // event has the old value, too.
-func (v *view) commentOf(r *record) (comment string, size int, err error) {
-	e, err := v.event(r.past.place(0))
-	if err != nil || e == nil {
-		return "", 0, err
+func (v *view) commentOf(r *record) (comment string, size int) {
+	e := v.event(r.past.place(0))
+	if e == nil {
+		return "", 0
 	}
-	comment, err = e.comment()
-	return comment, len(e.json), err
+	return e.comment(), len(e.json)
 }

@@ -13,6 +13,7 @@ import (
 	"math/bits"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -25,6 +26,8 @@ import (
 const storeFormat = 2
 
 func formatNumber(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
+
+func uint64Bytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
 // The buckets of the state file and the keys of the bucket meta, see store.
 var (
@@ -65,36 +68,28 @@ type position struct {
 }
 
 // position returns the position that the view sees.
-func (v *view) position() (*position, error) {
+func (v *view) position() *position {
 	if v.pos != nil {
-		return v.pos, nil
+		return v.pos
 	}
 	meta := v.tx.Bucket(bucketMeta)
 	format := meta.Get(keyFormat)
 	if len(format) != 4 || binary.BigEndian.Uint32(format) > storeFormat {
-		return nil, fmt.Errorf("state.db: format %x, and this confman reads format %d and older ones; start the newer one that wrote it", format, storeFormat)
+		abortOn(fmt.Errorf("state.db: format %x, and this confman reads format %d and older ones; start the newer one that wrote it", format, storeFormat))
 	}
 
 	pos := new(position)
 	applied := meta.Get(keyApplied)
 	if applied == nil { // the file is new
 		v.pos = pos
-		return pos, nil
+		return pos
 	}
-	index, err := unseal(bucketMeta, keyApplied, applied)
-	if err != nil {
-		return nil, err
-	}
-	text, err := unseal(bucketMeta, keyPosition, meta.Get(keyPosition))
-	if err != nil {
-		return nil, err
-	}
-	if err := json.Unmarshal(text, pos); err != nil {
-		return nil, err
-	}
+	index := unseal(bucketMeta, keyApplied, applied)
+	text := unseal(bucketMeta, keyPosition, meta.Get(keyPosition))
+	abortOn(json.Unmarshal(text, pos))
 	pos.index = binary.BigEndian.Uint64(index)
 	v.pos = pos
-	return pos, nil
+	return pos
 }
 
 // stamp writes a time of the log, nanoseconds since 1970, as RFC 3339 in UTC. All have nine digits of a second, so
@@ -107,44 +102,31 @@ func stamp(nanos int64) string {
 // old cluster made after the backup has a number as high, so no old ETag or event id fits by accident.
 const restoreGap = 1_000_000_000
 
-// A raw is a record without its checksum.
-type raw struct{ key, value []byte }
-
 // get returns the record of a key without its checksum, or nil if the key is not there.
-func (v *view) get(bucket, key []byte) ([]byte, error) {
-	found, rec, err := seek(v.tx.Bucket(bucket).Cursor(), bucket, key)
-	if err != nil || found == nil || !bytes.Equal(found, key) {
-		return nil, err
+func (v *view) get(bucket, key []byte) []byte {
+	found, rec := seek(v.tx.Bucket(bucket).Cursor(), bucket, key)
+	if found == nil || !bytes.Equal(found, key) {
+		return nil
 	}
 	return unseal(bucket, key, rec)
 }
 
-// scan yields the records whose keys begin with prefix, in byte order, from the key from on.
-func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[raw, error] {
+// scan yields the keys that begin with prefix and their values without the checksum, in byte order,
+// starting at the key from.
+func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
 	if bytes.Compare(from, prefix) < 0 {
 		from = prefix
 	}
-	return func(yield func(raw, error) bool) {
+	return func(yield func(key, value []byte) bool) {
 		cur := v.tx.Bucket(bucket).Cursor()
-		key, rec, err := seek(cur, bucket, from)
-		if err != nil {
-			yield(raw{}, err)
-			return
-		}
-
 		var before []byte
-		for ; key != nil; key, rec = cur.Next() {
+		for key, rec := seek(cur, bucket, from); key != nil; key, rec = cur.Next() {
 			// The record after the last one is checked too: damage may have taken it out of the prefix.
-			value, err := unseal(bucket, key, rec)
-			if err != nil {
-				yield(raw{}, err)
-				return
-			}
+			value := unseal(bucket, key, rec)
 			if bytes.Compare(before, key) >= 0 {
-				yield(raw{}, notInOrder(bucket, key))
-				return
+				panic(notInOrder(bucket, key))
 			}
-			if !bytes.HasPrefix(key, prefix) || !yield(raw{key, value}, nil) {
+			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
 				return
 			}
 			before = key
@@ -152,32 +134,24 @@ func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[raw, error] {
 	}
 }
 
-// parsed yields what parse makes of each record. It ends after an error.
-func parsed[T any](records iter.Seq2[raw, error], parse func(raw) (*T, error)) iter.Seq2[*T, error] {
-	return func(yield func(*T, error) bool) {
-		for r, err := range records {
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			item, err := parse(r)
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			if !yield(item, nil) {
+// parsed yields the result of parse for each record.
+func parsed[T any](records iter.Seq2[[]byte, []byte], parse func(key, value []byte) *T) iter.Seq[*T] {
+	return func(yield func(*T) bool) {
+		for key, value := range records {
+			if !yield(parse(key, value)) {
 				return
 			}
 		}
 	}
 }
 
-// first returns the first item of a list, or nil if there is none.
-func first[T any](list iter.Seq2[*T, error]) (*T, error) {
-	for item, err := range list {
-		return item, err
+// lookup returns the parsed record of a key, or nil if the bucket does not have the key.
+func lookup[T any](v *view, bucket, key []byte, parse func(key, value []byte) *T) *T {
+	value := v.get(bucket, key)
+	if value == nil {
+		return nil
 	}
-	return nil, nil
+	return parse(key, value)
 }
 
 // seek returns the first record of a bucket at or after the key from, or a nil key if there is none.
@@ -185,67 +159,89 @@ func first[T any](list iter.Seq2[*T, error]) (*T, error) {
 // bbolt finds it by comparing keys, so a key that was damaged can lead it to a wrong place. Therefore seek checks
 // the records on both sides of the place, unless it finds from itself: both must be whole, and from must be
 // between them.
-func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte, err error) {
+func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte) {
 	key, rec = cur.Seek(from)
 	if bytes.Equal(key, from) {
-		return key, rec, nil
+		return key, rec
 	}
 
 	var before, recBefore []byte
 	if key != nil {
-		if _, err := unseal(bucket, key, rec); err != nil {
-			return nil, nil, err
-		}
+		unseal(bucket, key, rec)
 		before, recBefore = cur.Prev()
 	} else if k, _ := cur.First(); k != nil { // in a bucket that the transaction has emptied, Last may never return
 		before, recBefore = cur.Last()
 	}
 	if before != nil {
-		if _, err := unseal(bucket, before, recBefore); err != nil {
-			return nil, nil, err
-		}
+		unseal(bucket, before, recBefore)
 	}
 
 	isAfterFrom := key == nil || bytes.Compare(key, from) > 0
 	isBeforeFrom := before == nil || bytes.Compare(before, from) < 0
 	if !isAfterFrom || !isBeforeFrom {
-		return nil, nil, notInOrder(bucket, from)
+		panic(notInOrder(bucket, from))
 	}
-	key, rec = cur.Seek(from) // because the cursor has moved
-	return key, rec, nil
+	return cur.Seek(from) // again, because the cursor has moved
 }
 
-func notInOrder(bucket, key []byte) error {
-	return fmt.Errorf("state.db: bucket %s is not in order at key %q: %w", bucket, key, errCorrupt)
+func notInOrder(bucket, key []byte) txError {
+	return corruptf("bucket %s is not in order at key %q", bucket, key)
 }
 
-// seal puts the checksum of key and record into the record's first four bytes, which the caller left free.
-func seal(key, rec []byte) []byte {
+// seal returns the stored form of a value: the checksum of key and value, then the value, which may
+// be given in parts.
+func seal(key []byte, value ...[]byte) []byte {
+	rec := slices.Concat(append([][]byte{make([]byte, 4)}, value...)...)
 	binary.BigEndian.PutUint32(rec, checksum(key, rec[4:]))
 	return rec
 }
 
-// sealJSON returns v as the JSON of a record, sealed.
-func sealJSON(key []byte, v any) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	return seal(key, append(make([]byte, 4, 4+len(text)), text...)), nil
-}
-
-// unseal returns what follows the checksum, or errCorrupt.
-func unseal(bucket, key, rec []byte) ([]byte, error) {
+// unseal verifies the checksum of a stored record and returns the value that follows it.
+func unseal(bucket, key, rec []byte) []byte {
 	if len(rec) < 4 || binary.BigEndian.Uint32(rec) != checksum(key, rec[4:]) {
-		return nil, fmt.Errorf("state.db: bucket %s, key %q: %w", bucket, key, errCorrupt)
+		panic(corruptf("bucket %s, key %q", bucket, key))
 	}
-	return rec[4:], nil
+	return rec[4:]
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func checksum(key, value []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value)
+}
+
+// A txError is the panic value that aborts a transaction. The code that reads and writes records
+// cannot recover from a corrupt record or a failed write, so it panics instead of returning an
+// error at every level, as encoding/json does. guarded returns err to the caller of the
+// transaction. Nothing that can panic with a txError may run outside guarded.
+type txError struct{ err error }
+
+// corruptf returns the panic value for a damaged state file.
+func corruptf(format string, args ...any) txError {
+	return txError{fmt.Errorf("state.db: %s: %w", fmt.Sprintf(format, args...), errCorrupt)}
+}
+
+// abortOn aborts the transaction if err is not nil. It does not mark the file as corrupt.
+func abortOn(err error) {
+	if err != nil {
+		panic(txError{err})
+	}
+}
+
+// marshalInTx returns v as JSON, or aborts the transaction.
+func marshalInTx(v any, opts ...json.Options) []byte {
+	text, err := json.Marshal(v, opts...)
+	abortOn(err)
+	return text
+}
+
+// decodeStored decodes the JSON text of the record with the given key.
+func decodeStored[T any](key, text []byte) *T {
+	v := new(T)
+	if json.Unmarshal(text, v) != nil { // the error may quote a value, so it is dropped
+		panic(corruptf("invalid JSON in record %q", key))
+	}
+	return v
 }
 
 // errCorrupt is in every error that says that a stored record is not what was written.
@@ -274,14 +270,19 @@ func nextStep(err error, usual string) string {
 // two files, while a snapshot is received three, and the program itself needs some.
 func mapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
 
-// guarded runs f on the file at path. bbolt panics on a page that cannot be right, and the kernel sends a
-// signal for a page that the disk does not give: both become errCorrupt. Any other panic says
-// nothing about the file: it is logged with its stack and becomes errBug.
+// guarded runs f on the file at path and turns a panic into an error. A txError yields the error
+// that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
+// the disk cannot read: both become errCorrupt. Any other panic says nothing about the file: it is
+// logged with its stack and becomes errBug.
 func guarded(path string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		switch p := recover(); {
+		p := recover()
+		abort, isAbort := p.(txError)
+		switch {
 		case p == nil:
+		case isAbort:
+			err = abort.err
 		case isCorruptionPanic(p):
 			err = fmt.Errorf("%s: %v: %w", path, p, errCorrupt)
 		default:
@@ -377,48 +378,40 @@ func (m nsMeta) text() *string {
 }
 
 // namespace finds a namespace, deleted ones too. It returns nil if there never was one.
-func (v *view) namespace(ns string) (*namespace, error) {
-	key := []byte(ns)
-	value, err := v.get(bucketNamespaces, key)
-	if err != nil || value == nil {
-		return nil, err
-	}
-	return parseNamespace(raw{key, value})
+func (v *view) namespace(ns string) *namespace {
+	return lookup(v, bucketNamespaces, []byte(ns), decodeStored[namespace])
 }
 
 // namespaces yields the namespaces whose names begin with prefix, in byte order, from the name from on. Those that
 // were deleted are left out.
-func (v *view) namespaces(prefix, from string) iter.Seq2[*namespace, error] {
-	return func(yield func(*namespace, error) bool) {
-		for n, err := range v.namespacesEver(prefix, from) {
-			if err == nil && n.Deleted {
-				continue
-			}
-			if !yield(n, err) {
+func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
+	return func(yield func(*namespace) bool) {
+		for n := range v.namespacesEver(prefix, from) {
+			if !n.Deleted && !yield(n) {
 				return
 			}
 		}
 	}
 }
 
-// namespacesEver is namespaces with those that were deleted.
-func (v *view) namespacesEver(prefix, from string) iter.Seq2[*namespace, error] {
-	return parsed(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), parseNamespace)
+// count returns the number of keys and of namespaces.
+func (v *view) count() (keys, namespaces int) {
+	for n := range v.namespaces("", "") {
+		keys += int(n.Keys)
+		namespaces++
+	}
+	return keys, namespaces
 }
 
-func parseNamespace(r raw) (*namespace, error) {
-	n := new(namespace)
-	if err := json.Unmarshal(r.value, n); err != nil {
-		return nil, fmt.Errorf("state.db: namespace %.100s: %w", r.value, errCorrupt)
-	}
-	return n, nil
+// namespacesEver is namespaces with those that were deleted.
+func (v *view) namespacesEver(prefix, from string) iter.Seq[*namespace] {
+	return parsed(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
 }
 
 // dropped returns the newest revision of the namespaces that begin with prefix, were deleted, and are open to who.
-// Whoever calls it has read the same records with namespaces, which tells about damage.
 func (v *view) dropped(prefix string, who caller) (rev uint64) {
-	for n, err := range v.namespacesEver(prefix, "") {
-		if err == nil && n.Deleted && who.may(reader, n.Path) {
+	for n := range v.namespacesEver(prefix, "") {
+		if n.Deleted && who.may(reader, n.Path) {
 			rev = max(rev, n.Revision)
 		}
 	}
@@ -440,30 +433,18 @@ func entryKey(ns, key string) []byte {
 	return append(append(append(b, ns...), 0), key...)
 }
 
-func parseRecord(r raw) (*record, error) {
-	if len(r.value) < 16 {
-		return nil, fmt.Errorf("state.db: entry %q: %w", r.key, errCorrupt)
+func parseRecord(key, value []byte) *record {
+	if len(value) < 16 {
+		panic(corruptf("entry %q", key))
 	}
-	past, rest, err := parseHistory(r.value[16:])
-	if err != nil {
-		return nil, err
-	}
+	past, rest := parseHistory(value[16:])
 	return &record{
-		key:     r.key,
-		rev:     binary.BigEndian.Uint64(r.value),
-		version: binary.BigEndian.Uint64(r.value[8:]),
+		key:     key,
+		rev:     binary.BigEndian.Uint64(value),
+		version: binary.BigEndian.Uint64(value[8:]),
 		past:    past,
 		json:    rest,
-	}, nil
-}
-
-// seal returns the record as it is stored.
-func (r *record) seal() []byte {
-	b := make([]byte, 4, 29+len(r.past.places)+len(r.json))
-	b = binary.BigEndian.AppendUint64(b, r.rev)
-	b = binary.BigEndian.AppendUint64(b, r.version)
-	b = r.past.appendTo(b)
-	return seal(r.key, append(b, r.json...))
+	}
 }
 
 // name is the key as clients know it.
@@ -472,60 +453,64 @@ func (r *record) name() string {
 	return string(key)
 }
 
-// entry decodes the entry.
-func (r *record) entry() (entry, error) {
-	var e entry
-	if json.Unmarshal(r.json, &e) != nil { // whose error may quote the value
-		return e, fmt.Errorf("state.db: an entry: %w", errCorrupt)
+// entry decodes the entry. It returns nil if r is nil.
+func (r *record) entry() *entry {
+	if r == nil {
+		return nil
 	}
-	return e, nil
+	return decodeStored[entry](r.key, r.json)
 }
 
 // record finds a key in the bucket entries or deleted. It returns nil if the key is not there.
-func (v *view) record(bucket, key []byte) (*record, error) {
-	b, err := v.get(bucket, key)
-	if err != nil || b == nil {
-		return nil, err
-	}
-	return parseRecord(raw{key, b})
+func (v *view) record(bucket, key []byte) *record {
+	return lookup(v, bucket, key, parseRecord)
+}
+
+// entry returns the current entry of a key, or nil if the key does not exist.
+func (v *view) entry(ns, key string) *entry {
+	return v.record(bucketEntries, entryKey(ns, key)).entry()
 }
 
 // latest finds a key in both buckets. The record of a deleted key has no JSON. It returns nil if nothing is left
 // of the key.
-func (v *view) latest(key []byte) (*record, error) {
-	r, err := v.record(bucketEntries, key)
-	if err != nil || r != nil {
-		return r, err
+func (v *view) latest(key []byte) *record {
+	if r := v.record(bucketEntries, key); r != nil {
+		return r
 	}
 	return v.record(bucketDeleted, key)
 }
 
+// lastChanged returns the revision that last set or deleted a key, or 0 if nothing is left of it.
+func (v *view) lastChanged(ns, key string) uint64 {
+	if r := v.latest(entryKey(ns, key)); r != nil {
+		return r.rev
+	}
+	return 0
+}
+
 // entries yields the entries of a namespace whose keys begin with prefix, in byte order, from the key from on.
-func (v *view) entries(ns, prefix, from string) iter.Seq2[*record, error] {
+func (v *view) entries(ns, prefix, from string) iter.Seq[*record] {
 	return v.records(bucketEntries, ns, prefix, from)
 }
 
-func (v *view) records(bucket []byte, ns, prefix, from string) iter.Seq2[*record, error] {
+func (v *view) records(bucket []byte, ns, prefix, from string) iter.Seq[*record] {
 	return parsed(v.scan(bucket, entryKey(ns, prefix), entryKey(ns, from)), parseRecord)
 }
 
 // changed returns the revision of the newest change under a prefix of a namespace's keys, deletes
 // included; 0 if there was none. A forgotten delete may have been under any prefix, so it counts for all.
-func (v *view) changed(ns, prefix string) (rev uint64, err error) {
-	n, err := v.namespace(ns)
-	if err != nil || n == nil {
-		return 0, err
+func (v *view) changed(ns, prefix string) (rev uint64) {
+	n := v.namespace(ns)
+	if n == nil {
+		return 0
 	}
 	rev = n.Forgotten
 	for _, bucket := range [][]byte{bucketEntries, bucketDeleted} {
-		for r, err := range v.records(bucket, ns, prefix, "") {
-			if err != nil {
-				return 0, err
-			}
+		for r := range v.records(bucket, ns, prefix, "") {
 			rev = max(rev, r.rev)
 		}
 	}
-	return rev, nil
+	return rev
 }
 
 // A place is the position of an event in the trail. The zero place means none.
@@ -584,33 +569,25 @@ func (h history) appendTo(b []byte) []byte {
 	return append(b, h.places...)
 }
 
-func parseHistory(b []byte) (h history, rest []byte, err error) {
+func parseHistory(b []byte) (h history, rest []byte) {
 	if len(b) < 9 || len(b) < 9+int(b[8])*placeSize {
-		return h, nil, fmt.Errorf("state.db: the history of a key: %w", errCorrupt)
+		panic(corruptf("the history of a key"))
 	}
 	end := 9 + int(b[8])*placeSize
-	return history{binary.BigEndian.Uint64(b), b[9:end]}, b[end:], nil
+	return history{binary.BigEndian.Uint64(b), b[9:end]}, b[end:]
 }
 
 // key finds an API key. It returns nil if there is none of this name.
-func (v *view) key(name string) (*apiKey, error) {
-	for k, err := range v.keys() {
-		if err != nil || k.Name == name {
-			return k, err
+func (v *view) key(name string) *apiKey {
+	for k := range v.keys() {
+		if k.Name == name {
+			return k
 		}
 	}
-	return nil, nil
+	return nil
 }
 
 // keys yields the API keys that were made while the cluster runs, by name.
-func (v *view) keys() iter.Seq2[*apiKey, error] {
-	return parsed(v.scan(bucketKeys, nil, nil), parseKey)
-}
-
-func parseKey(r raw) (*apiKey, error) {
-	k := new(apiKey)
-	if json.Unmarshal(r.value, k) != nil {
-		return nil, fmt.Errorf("state.db: key %q: %w", r.key, errCorrupt)
-	}
-	return k, nil
+func (v *view) keys() iter.Seq[*apiKey] {
+	return parsed(v.scan(bucketKeys, nil, nil), decodeStored[apiKey])
 }

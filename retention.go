@@ -18,17 +18,14 @@ type trim struct {
 
 // trimmable returns the next trim of the trail, or nil if none is worth an event: of what is older than horizon,
 // nanoseconds since 1970, and of what is more than the newest keep events. 0 means no limit.
-func (v *view) trimmable(keep uint64, horizon int64) (*trim, error) {
-	pos, err := v.position()
-	if err != nil {
-		return nil, err
-	}
+func (v *view) trimmable(keep uint64, horizon int64) *trim {
+	pos := v.position()
 	excess := uint64(0)
 	if keep > 0 && pos.Events >= keep+max(keep/100, trimLeast) {
 		excess = pos.Events - keep
 	}
 	if excess == 0 && horizon == 0 {
-		return nil, nil
+		return nil
 	}
 
 	tooOld := stamp(horizon)
@@ -41,10 +38,7 @@ func (v *view) trimmable(keep uint64, horizon int64) (*trim, error) {
 		time           string
 		isTrim         bool
 	}
-	for e, err := range v.after(place{}) {
-		if err != nil {
-			return nil, err
-		}
+	for e := range v.after(place{}) {
 		if e.at.N > 0 {
 			current.events++
 			continue
@@ -72,9 +66,9 @@ func (v *view) trimmable(keep uint64, horizon int64) (*trim, error) {
 
 	canWait := excess == 0 && going < trimLeast && oldest >= stamp(horizon-int64(trimLate))
 	if going == 0 || onlyTrims || canWait {
-		return nil, nil
+		return nil
 	}
-	return t, nil
+	return t
 }
 
 const (
@@ -87,22 +81,19 @@ const (
 )
 
 // applyTrim applies a trim. One that was proposed for another state of the trail changes nothing.
-func (b *batch) applyTrim(c *command) (*result, error) {
+func (b *batch) applyTrim(c *command) *result {
 	if c.Trim.After != b.pos.Cut.Rev || c.Trim.Through <= b.pos.Cut.Rev || c.Trim.Through > b.pos.Revision {
-		return &result{rev: b.pos.Revision}, nil
+		return &result{rev: b.pos.Revision}
 	}
 	var trimmed []*eventRecord // first: a cursor is not to be relied on while records are deleted
-	for e, err := range b.after(place{}) {
-		if err != nil {
-			return nil, err
-		}
+	for e := range b.after(place{}) {
 		if e.at.Rev > c.Trim.Through {
 			break
 		}
 		trimmed = append(trimmed, e)
 	}
 	if len(trimmed) == 0 {
-		return &result{rev: b.pos.Revision}, nil
+		return &result{rev: b.pos.Revision}
 	}
 
 	last := trimmed[len(trimmed)-1]
@@ -111,53 +102,41 @@ func (b *batch) applyTrim(c *command) (*result, error) {
 	b.pos.CutTime = last.member("timestamp")
 	b.pos.Events -= uint64(len(trimmed))
 	for _, e := range trimmed {
-		if err := b.forget(e); err != nil {
-			return nil, err
-		}
-		if err := b.tx.Bucket(bucketTrail).Delete(e.at.appendTo(nil)); err != nil {
-			return nil, err
-		}
+		b.forget(e)
+		b.delete(bucketTrail, e.at.appendTo(nil))
 	}
 
 	b.beginRevision(c)
 	said := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%x"}`, b.pos.Cut.Rev, len(trimmed), b.pos.CutHash)
-	err := b.addEvent(c, nil, event{Action: "audit.trim", Type: "json", NewValue: &said})
-	return &result{rev: b.pos.Revision, changed: 1}, err
+	b.addEvent(c, nil, event{Action: "audit.trim", Type: "json", NewValue: &said})
+	return &result{rev: b.pos.Revision, changed: 1}
 }
 
 // forget notes in the namespace of e that e is about to go. If e is the newest event of a deleted key, what is
 // left of the key goes too.
-func (b *batch) forget(e *eventRecord) error {
+func (b *batch) forget(e *eventRecord) {
 	ns := e.member("namespace")
 	if ns == "" {
-		return nil
+		return
 	}
-	n, err := b.namespace(ns)
-	if err != nil {
-		return err
-	}
+	n := b.namespace(ns)
 	n.Cut = e.at
 	b.unwritten[ns] = n
 	if e.member("action") != "config.delete" {
-		return nil
+		return
 	}
 
-	ev, err := e.event()
-	if err != nil {
-		return err
-	}
-	key := entryKey(ns, ev.Key)
-	left, err := b.record(bucketDeleted, key)
-	if err != nil || left == nil || left.rev != e.at.Rev {
-		return err
+	key := entryKey(ns, e.event().Key)
+	left := b.record(bucketDeleted, key)
+	if left == nil || left.rev != e.at.Rev {
+		return
 	}
 	// To take the delete back one must know that nobody has changed the key since.
-	pending, err := b.revert(left.rev)
-	if err != nil || pending != nil {
-		return err
+	if b.revert(left.rev) != nil {
+		return
 	}
 	n.Forgotten = left.rev
-	return b.tx.Bucket(bucketDeleted).Delete(key)
+	b.delete(bucketDeleted, key)
 }
 
 // trimTrail trims the trail as the configuration says, while this node leads.
@@ -186,11 +165,7 @@ func (n *raftNode) trimOnce() (trimmed bool, err error) {
 	if limits.KeepDays > 0 {
 		horizon = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
 	}
-	var t *trim
-	err = n.store.view(func(v *view) (err error) {
-		t, err = v.trimmable(uint64(limits.KeepEvents), horizon)
-		return err
-	})
+	t, err := inView(n.store, func(v *view) *trim { return v.trimmable(uint64(limits.KeepEvents), horizon) })
 	if err != nil || t == nil {
 		return false, err
 	}

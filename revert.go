@@ -36,43 +36,26 @@ type former struct {
 func revertKey(rev uint64) []byte { return binary.BigEndian.AppendUint64(nil, rev) }
 
 // revert finds the revert of a change. It returns nil if none is pending.
-func (v *view) revert(rev uint64) (*revert, error) {
-	key := revertKey(rev)
-	value, err := v.get(bucketReverts, key)
-	if err != nil || value == nil {
-		return nil, err
-	}
-	return parseRevert(raw{key, value})
+func (v *view) revert(rev uint64) *revert {
+	return lookup(v, bucketReverts, revertKey(rev), parseRevert)
 }
 
 // reverts yields the reverts of changes from a revision on.
-func (v *view) reverts(from uint64) iter.Seq2[*revert, error] {
+func (v *view) reverts(from uint64) iter.Seq[*revert] {
 	return parsed(v.scan(bucketReverts, nil, revertKey(from)), parseRevert)
 }
 
 // standingReverts returns those of reverts that matter still. Of the others somebody has taken back or replaced all that was changed.
-func (v *view) standingReverts(from uint64) (standing []*revert, err error) {
-	var all []*revert
-	for r, err := range v.reverts(from) {
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, r)
-	}
-
+func (v *view) standingReverts(from uint64) (standing []*revert) {
 	type made struct {
 		revision uint64
 		key      string
 	}
 	comesBack := map[made]bool{} // what later changes go back to, see lasting
-	for _, r := range slices.Backward(all) {
+	for _, r := range slices.Backward(slices.Collect(v.reverts(from))) {
 		isStanding := false
 		for key, before := range r.Keys {
-			newest, err := v.latest(entryKey(r.Namespace, key))
-			if err != nil {
-				return nil, err
-			}
-			isCurrent := newest != nil && newest.rev == r.revision
+			isCurrent := v.lastChanged(r.Namespace, key) == r.revision
 			if isCurrent || comesBack[made{r.revision, key}] {
 				isStanding = true
 				comesBack[made{before.Revision, key}] = true
@@ -83,33 +66,29 @@ func (v *view) standingReverts(from uint64) (standing []*revert, err error) {
 		}
 	}
 	slices.Reverse(standing)
-	return standing, nil
+	return standing
 }
 
-func parseRevert(r raw) (*revert, error) {
-	p := &revert{revision: binary.BigEndian.Uint64(r.key), at: int64(binary.BigEndian.Uint64(r.value))}
-	if json.Unmarshal(r.value[8:], p) != nil {
-		return nil, fmt.Errorf("state.db: the revert of revision %d: %w", p.revision, errCorrupt)
-	}
-	return p, nil
+func parseRevert(key, value []byte) *revert {
+	r := decodeStored[revert](key, value[8:])
+	r.revision = binary.BigEndian.Uint64(key)
+	r.at = int64(binary.BigEndian.Uint64(value))
+	return r
 }
 
 // dueRevert returns the revision of a change that is to be taken back by now, or 0.
-func (v *view) dueRevert(now time.Time) (uint64, error) {
-	for r, err := range v.scan(bucketReverts, nil, nil) {
-		if err != nil {
-			return 0, err
-		}
-		revision, when := binary.BigEndian.Uint64(r.key), int64(binary.BigEndian.Uint64(r.value))
+func (v *view) dueRevert(now time.Time) uint64 {
+	for key, value := range v.scan(bucketReverts, nil, nil) {
+		revision, when := binary.BigEndian.Uint64(key), int64(binary.BigEndian.Uint64(value))
 		if when <= now.UnixNano() {
-			return revision, nil
+			return revision
 		}
 	}
-	return 0, nil
+	return 0
 }
 
 // addRevert notes how to take back what a command is about to change.
-func (b *batch) addRevert(c *command, todo []work) error {
+func (b *batch) addRevert(c *command, todo []work) {
 	p := &revert{
 		revision:  b.pos.Revision,
 		at:        c.RevertsAt,
@@ -119,46 +98,27 @@ func (b *batch) addRevert(c *command, todo []work) error {
 		Comment:   c.Comment,
 	}
 	for _, w := range todo {
-		newest, err := b.latest(w.entryKey) // also of a deleted key
-		if err != nil {
-			return err
-		}
-		var before former
-		if newest != nil {
-			before.Revision = newest.rev
-		}
+		before := former{Revision: b.lastChanged(c.NS, w.Key)}
 		if w.old != nil {
 			before.Value = &w.oldEntry.Value
 			before.Type = w.oldEntry.Type
 		}
 		p.Keys[w.Key] = before
 	}
-	return b.putRevert(p)
+	b.putRevert(p)
 }
 
-func (b *batch) putRevert(p *revert) error {
-	text, err := json.Marshal(p, json.Deterministic(true))
-	if err != nil {
-		return err
-	}
-	rec := binary.BigEndian.AppendUint64(make([]byte, 4, 12+len(text)), uint64(p.at))
-	key := revertKey(p.revision)
-	return b.tx.Bucket(bucketReverts).Put(key, seal(key, append(rec, text...)))
-}
-
-func (b *batch) deleteRevert(rev uint64) error {
-	return b.tx.Bucket(bucketReverts).Delete(revertKey(rev))
+func (b *batch) putRevert(p *revert) {
+	b.put(bucketReverts, revertKey(p.revision), uint64Bytes(uint64(p.at)), marshalInTx(p, json.Deterministic(true)))
 }
 
 // applyRevert takes back a change whose time has come. Keys that somebody has changed since stay as they are.
-func (b *batch) applyRevert(c *command) (*result, error) {
-	due, err := b.revert(c.Revert)
-	if err != nil || due == nil {
-		return &result{rev: b.pos.Revision}, err
+func (b *batch) applyRevert(c *command) *result {
+	due := b.revert(c.Revert)
+	if due == nil {
+		return &result{rev: b.pos.Revision}
 	}
-	if err := b.deleteRevert(due.revision); err != nil {
-		return nil, err
-	}
+	b.delete(bucketReverts, revertKey(due.revision))
 
 	back := &command{
 		Op:    "patch",
@@ -173,45 +133,32 @@ func (b *batch) applyRevert(c *command) (*result, error) {
 	skipped := map[string]former{} // keys that somebody has changed since, with what the due change had replaced
 	found := map[uint64]*revert{}  // by lasting, which looks each one up once
 	for _, key := range slices.Sorted(maps.Keys(due.Keys)) {
-		newest, err := b.latest(entryKey(due.Namespace, key))
-		if err != nil {
-			return nil, err
-		}
-		if newest == nil || newest.rev != due.revision {
+		if b.lastChanged(due.Namespace, key) != due.revision {
 			skipped[key] = due.Keys[key]
 			continue
 		}
-		before, err := b.lasting(key, due.Keys[key], found)
-		if err != nil {
-			return nil, err
-		}
+		before := b.lasting(key, due.Keys[key], found)
 		back.Changes = append(back.Changes, change{key, before.Value, before.Type})
 	}
 
-	if err := b.redirectReverts(due.revision, skipped); err != nil {
-		return nil, err
-	}
+	b.redirectReverts(due.revision, skipped)
 	if len(back.Changes) == 0 {
-		return &result{rev: b.pos.Revision}, nil
+		return &result{rev: b.pos.Revision}
 	}
 	return b.applyChanges(back)
 }
 
 // lasting returns what a key goes back to, which is before, or something older: if the change that made before is
 // to take itself back too, its value must not return. pending holds the reverts that were looked up already.
-func (v *view) lasting(key string, before former, pending map[uint64]*revert) (former, error) {
+func (v *view) lasting(key string, before former, pending map[uint64]*revert) former {
 	for {
 		p, ok := pending[before.Revision]
 		if !ok {
-			var err error
-			p, err = v.revert(before.Revision)
-			if err != nil {
-				return before, err
-			}
+			p = v.revert(before.Revision)
 			pending[before.Revision] = p
 		}
 		if p == nil {
-			return before, nil
+			return before
 		}
 		before = p.Keys[key]
 	}
@@ -219,12 +166,9 @@ func (v *view) lasting(key string, before former, pending map[uint64]*revert) (f
 
 // redirectReverts makes later reverts skip the values of revision rev, which was taken back itself: they bring
 // back the values before it.
-func (b *batch) redirectReverts(rev uint64, before map[string]former) error {
-	var affected []*revert // first: a cursor is not to be relied on while records change
-	for p, err := range b.reverts(rev) {
-		if err != nil {
-			return err
-		}
+func (b *batch) redirectReverts(rev uint64, before map[string]former) {
+	// Collect first: writing records invalidates the cursor.
+	for _, p := range slices.Collect(b.reverts(rev)) {
 		isAffected := false
 		for key, value := range before {
 			if p.Keys[key].Revision == rev {
@@ -233,60 +177,37 @@ func (b *batch) redirectReverts(rev uint64, before map[string]former) error {
 			}
 		}
 		if isAffected {
-			affected = append(affected, p)
+			b.putRevert(p)
 		}
 	}
-	for _, p := range affected {
-		if err := b.putRevert(p); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // dropReverts removes the reverts of a namespace. Nothing comes back into one that is gone, or that somebody makes
 // anew.
-func (b *batch) dropReverts(ns string) error {
-	var pending []*revert // first: a cursor is not to be relied on while records are deleted
-	for p, err := range b.reverts(0) {
-		if err != nil {
-			return err
-		}
+func (b *batch) dropReverts(ns string) {
+	// Collect first: deleting records invalidates the cursor.
+	for _, p := range slices.Collect(b.reverts(0)) {
 		if p.Namespace == ns {
-			pending = append(pending, p)
+			b.delete(bucketReverts, revertKey(p.revision))
 		}
 	}
-	for _, p := range pending {
-		if err := b.deleteRevert(p.revision); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // applyKeep applies the decision to keep a change that would take itself back.
-func (b *batch) applyKeep(c *command) (*result, error) {
-	kept, err := b.revert(c.Revert)
-	if err != nil {
-		return nil, err
-	}
+func (b *batch) applyKeep(c *command) *result {
+	kept := b.revert(c.Revert)
 	if kept == nil {
-		return &result{err: noRevert(c.Revert)}, nil
+		return &result{err: noRevert(c.Revert)}
 	}
-	n, err := b.namespace(kept.Namespace)
-	if err != nil {
-		return nil, err
-	}
-	if err := b.deleteRevert(kept.revision); err != nil {
-		return nil, err
-	}
+	n := b.namespace(kept.Namespace)
+	b.delete(bucketReverts, revertKey(kept.revision))
 
 	b.beginRevision(c)
 	b.touched = append(b.touched, c.NS)
 	b.unwritten[n.Path] = n // whose revision stays, because no key has changed
 	said := fmt.Sprintf(`{"revision":%d}`, kept.revision)
-	err = b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &said})
-	return &result{rev: b.pos.Revision}, err
+	b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &said})
+	return &result{rev: b.pos.Revision}
 }
 
 func noRevert(rev uint64) error {
@@ -305,11 +226,7 @@ func (n *raftNode) takeBackDue() error {
 
 // takeBackNext takes back the change that is due first. It returns false if there is none, or if that failed.
 func (n *raftNode) takeBackNext() bool {
-	var due uint64 // the revision of the change
-	err := n.store.view(func(v *view) (err error) {
-		due, err = v.dueRevert(n.clock.now())
-		return err
-	})
+	due, err := inView(n.store, func(v *view) uint64 { return v.dueRevert(n.clock.now()) })
 	if err != nil {
 		n.log.Debug("the changes that take themselves back cannot be read", "error", err)
 		return false
@@ -342,15 +259,11 @@ func (s *server) listReverts(c *call) error {
 	}
 
 	return s.sendPage(c, age, p, func(v *view) error {
-		standing, err := v.standingReverts(from)
-		if err != nil {
-			return err
-		}
-		for _, r := range standing {
+		for _, r := range v.standingReverts(from) {
 			if !c.who.may(reader, r.Namespace) {
 				continue
 			}
-			item, err := json.Marshal(struct {
+			item := marshalInTx(struct {
 				Revision  uint64   `json:"revision"`
 				Namespace string   `json:"namespace"`
 				Keys      []string `json:"keys"`
@@ -358,9 +271,6 @@ func (s *server) listReverts(c *call) error {
 				Actor     string   `json:"actor"`
 				Comment   string   `json:"comment"`
 			}{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), stamp(r.at), r.Actor, r.Comment})
-			if err != nil {
-				return err
-			}
 			if !p.add(string(revertKey(r.revision)), item) {
 				return nil
 			}
@@ -378,11 +288,7 @@ func (s *server) keepChange(c *call) error {
 	if err := s.awaitNewest(c, confirmed); err != nil {
 		return err
 	}
-	var standing []*revert
-	err = s.store.view(func(v *view) (err error) {
-		standing, err = v.standingReverts(rev)
-		return err
-	})
+	standing, err := inView(s.store, func(v *view) []*revert { return v.standingReverts(rev) })
 	if err != nil {
 		return err
 	}

@@ -186,22 +186,7 @@ func (b *rulebook) now(st *store) ([]*ruleSet, error) {
 		return b.sets, nil
 	}
 
-	var sets []*ruleSet
-	err := st.view(func(v *view) error {
-		for n, err := range v.namespaces("", "") {
-			if err != nil {
-				return err
-			}
-			set, err := v.ruleSet(n.Path)
-			if err != nil {
-				return err
-			}
-			if set != nil {
-				sets = append(sets, set)
-			}
-		}
-		return nil
-	})
+	sets, err := inView(st, (*view).ruleSets)
 	if err != nil {
 		b.changed.ring()
 		return nil, err
@@ -210,24 +195,19 @@ func (b *rulebook) now(st *store) ([]*ruleSet, error) {
 	return sets, nil
 }
 
-// ruleSet returns the rules that a namespace has for others, or nil.
-func (v *view) ruleSet(ns string) (*ruleSet, error) {
-	r, err := v.record(bucketEntries, entryKey(ns, rulesKey))
-	if err != nil || r == nil {
-		return nil, err
-	}
-	set := &ruleSet{ns: ns, texts: map[string][]string{}}
-	for r, err := range v.entries(ns, "", "") {
-		if err != nil {
-			return nil, err
+// ruleSets returns the rules of every namespace that has RULES_FOR, sorted by namespace.
+func (v *view) ruleSets() (sets []*ruleSet) {
+	for n := range v.namespaces("", "") {
+		if v.entry(n.Path, rulesKey) == nil {
+			continue
 		}
-		e, err := r.entry()
-		if err != nil {
-			return nil, err
+		set := &ruleSet{ns: n.Path, texts: map[string][]string{}}
+		for r := range v.entries(n.Path, "", "") {
+			set.add(r.name(), r.entry().Value)
 		}
-		set.add(e.Key, e.Value)
+		sets = append(sets, set)
 	}
-	return set, nil
+	return sets
 }
 
 // setOf returns the rules that a namespace has for others, or nil.
@@ -397,37 +377,23 @@ func (s *server) faultsAsRules(c *call, cmd *command, isNew bool) (faults []stri
 }
 
 // newValues returns the values that a command gives to settings that have other ones, by key, and with all also those of the settings that stay.
-func (s *server) newValues(cmd *command, all bool) (values map[string]string, err error) {
-	values = map[string]string{}
-	err = s.store.view(func(v *view) error {
+func (s *server) newValues(cmd *command, all bool) (map[string]string, error) {
+	return inView(s.store, func(v *view) map[string]string {
+		values := map[string]string{}
 		if all {
-			for r, err := range v.entries(cmd.NS, "", "") {
-				if err != nil {
-					return err
-				}
-				e, err := r.entry()
-				if err != nil {
-					return err
-				}
-				values[e.Key] = e.Value
+			for r := range v.entries(cmd.NS, "", "") {
+				values[r.name()] = r.entry().Value
 			}
 		}
 		for _, ch := range cmd.Changes {
 			if ch.Value == nil {
 				delete(values, ch.Key)
-				continue
-			}
-			w, err := v.workFor(cmd.NS, ch)
-			if err != nil {
-				return err
-			}
-			if w.old == nil || w.oldEntry.Value != *ch.Value {
+			} else if old := v.entry(cmd.NS, ch.Key); old == nil || old.Value != *ch.Value {
 				values[ch.Key] = *ch.Value
 			}
 		}
-		return nil
+		return values
 	})
-	return values, err
 }
 
 // noteOfRules says for which namespaces the rules of one hold, after it has changed, and which settings there break them. It looks for a second at most,
@@ -440,10 +406,7 @@ func (s *server) noteOfRules(ns string) (notes []string) {
 	}
 	var held []string
 	err = s.store.view(func(v *view) error {
-		for n, err := range v.namespaces("", "") {
-			if err != nil {
-				return err
-			}
+		for n := range v.namespaces("", "") {
 			if set.holds.cover(n.Path) && setOf(sets, n.Path) == nil {
 				held = append(held, n.Path)
 			}
@@ -478,20 +441,12 @@ func (s *server) noteOfRules(ns string) (notes []string) {
 // brokenIn names the settings of some namespaces that break rules. isWhole is false if the time was over before it had looked at all.
 func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (broken []string, isWhole bool) {
 	for _, ns := range namespaces {
-		var ruled []entry // checked after the transaction, which must not last
+		var ruled []*entry // checked after the transaction, which must not last
 		err := s.store.view(func(v *view) error {
-			for r, err := range v.entries(ns, "", "") {
-				if err != nil {
-					return err
+			for r := range v.entries(ns, "", "") {
+				if set.texts[nameOf(r.name())] != nil {
+					ruled = append(ruled, r.entry())
 				}
-				if set.texts[nameOf(r.name())] == nil {
-					continue
-				}
-				e, err := r.entry()
-				if err != nil {
-					return err
-				}
-				ruled = append(ruled, e)
 			}
 			return nil
 		})

@@ -393,25 +393,23 @@ func (s *server) recipientsThere(c *call) (list string, isFirst bool, err error)
 		return "", false, err
 	}
 	err = s.store.view(func(v *view) error {
-		list, err = v.valueOf(c.ns, recipientsKey)
-		if err != nil || list != "" {
-			return err
+		list = v.valueOf(c.ns, recipientsKey)
+		if list != "" {
+			return nil
 		}
 		isFirst = true
-		list, err = v.valueOf(namesNamespace, nameAlways)
-		return err
+		list = v.valueOf(namesNamespace, nameAlways)
+		return nil
 	})
 	return list, isFirst, err
 }
 
 // valueOf returns the value of a key, or "" if it is not there.
-func (v *view) valueOf(ns, key string) (string, error) {
-	r, err := v.record(bucketEntries, entryKey(ns, key))
-	if err != nil || r == nil {
-		return "", err
+func (v *view) valueOf(ns, key string) string {
+	if e := v.entry(ns, key); e != nil {
+		return e.Value
 	}
-	e, err := r.entry()
-	return e.Value, err
+	return ""
 }
 
 // sealAll seals values for a list of recipients. What is sealed already stays as it is.

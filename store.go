@@ -111,7 +111,7 @@ func (s *store) open() error {
 	}
 	s.db = db
 	s.pos.Store(pos)
-	if err := s.view((*view).checkEntries); err != nil {
+	if err := s.view(func(v *view) error { v.checkEntries(); return nil }); err != nil {
 		db.Close()
 		return err
 	}
@@ -169,13 +169,11 @@ func prepareState(db *bbolt.DB) (pos *position, err error) {
 	if err != nil {
 		return nil, err
 	}
-	err = db.View(func(tx *bbolt.Tx) (err error) {
+	err = db.View(func(tx *bbolt.Tx) error {
 		v := &view{tx: tx}
-		pos, err = v.position()
-		if err != nil {
-			return err
-		}
-		return v.checkNewestHashes()
+		pos = v.position()
+		v.checkNewestHashes()
+		return nil
 	})
 	return pos, err
 }
@@ -218,6 +216,15 @@ func (s *store) view(f func(*view) error) error {
 	return err
 }
 
+// inView returns the result of calling f in a view of s.
+func inView[T any](s *store, f func(*view) T) (result T, err error) {
+	err = s.view(func(v *view) error {
+		result = f(v)
+		return nil
+	})
+	return result, err
+}
+
 // haltIfCorrupt ends the process if err says that the state file is damaged: no answer may come from it. The next
 // start makes it again. Where nothing can end the process, haltIfCorrupt returns.
 func (s *store) haltIfCorrupt(err error) {
@@ -234,35 +241,22 @@ func (s *store) haltIfCorrupt(err error) {
 // or has skipped it when it was made from a backup.
 func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 	err = s.view(func(v *view) error {
-		pos, err := v.position()
-		if err != nil || pos.Revision < rev || rev < pos.Cut.Rev {
-			return err
+		cut := v.position().Cut.Rev
+		ok = rev == cut || rev > cut && v.event(place{rev, 0}) != nil
+		if ok {
+			h = v.hashUpTo(endOf(rev))
 		}
-		if rev > pos.Cut.Rev {
-			e, err := v.event(place{rev, 0})
-			if err != nil || e == nil {
-				return err
-			}
-		}
-		h, err = v.hashUpTo(endOf(rev))
-		ok = err == nil
-		return err
+		return nil
 	})
 	return h, ok, err
 }
 
 // keyCount returns the number of keys in all namespaces.
-func (s *store) keyCount() (keys uint64, err error) {
-	err = s.view(func(v *view) error {
-		for ns, err := range v.namespaces("", "") {
-			if err != nil {
-				return err
-			}
-			keys += ns.Keys
-		}
-		return nil
+func (s *store) keyCount() (uint64, error) {
+	return inView(s, func(v *view) uint64 {
+		keys, _ := v.count()
+		return uint64(keys)
 	})
-	return keys, err
 }
 
 // waitFor waits until the store has applied revision rev. It returns false if ctx ends before that.
@@ -338,53 +332,39 @@ func (s *store) Close() error {
 // copyTo writes the state file as the view sees it, page for page, after it has checked that: a copy must
 // not hand on damage.
 func (v *view) copyTo(w io.Writer) (int64, error) {
-	if err := v.check(); err != nil {
-		return 0, err
-	}
+	v.check()
 	return v.tx.WriteTo(w)
 }
 
 // check checks the checksum of every record, and that no entry and no event is missing.
-func (v *view) check() error {
+func (v *view) check() {
+	// The iterators verify whatever they read.
 	for _, name := range [][]byte{bucketDeleted, bucketReverts, bucketKeys} {
-		for _, err := range v.scan(name, nil, nil) {
-			if err != nil {
-				return err
-			}
+		for range v.scan(name, nil, nil) {
 		}
 	}
-	for _, err := range v.after(place{}) {
-		if err != nil {
-			return err
-		}
+	for range v.after(place{}) {
 	}
-	return v.checkEntries()
+	v.checkEntries()
 }
 
 // checkEntries checks that each namespace has as many keys as its record says. A page that was lost takes
 // entries away without a wrong checksum. The trail needs no such check: its events name each other.
-func (v *view) checkEntries() error {
+func (v *view) checkEntries() {
 	found := map[string]uint64{}
-	for r, err := range v.scan(bucketEntries, nil, nil) {
-		if err != nil {
-			return err
-		}
-		ns, _, _ := bytes.Cut(r.key, []byte{0})
+	for key := range v.scan(bucketEntries, nil, nil) {
+		ns, _, _ := bytes.Cut(key, []byte{0})
 		found[string(ns)]++
 	}
-	for n, err := range v.namespaces("", "") {
-		if err != nil {
-			return err
-		}
+	for n := range v.namespaces("", "") {
 		if found[n.Path] != n.Keys {
-			return fmt.Errorf("state.db: namespace %q has %d keys, and there are %d: %w", n.Path, n.Keys, found[n.Path], errCorrupt)
+			panic(corruptf("namespace %q has %d keys, and there are %d", n.Path, n.Keys, found[n.Path]))
 		}
 		delete(found, n.Path)
 	}
 	if len(found) > 0 {
-		return fmt.Errorf("state.db: there are keys of namespaces %q, which are not there: %w", slices.Sorted(maps.Keys(found)), errCorrupt)
+		panic(corruptf("there are keys of namespaces %q, which are not there", slices.Sorted(maps.Keys(found))))
 	}
-	return nil
 }
 
 // What watches wait for, beside an entry (see entryKey) and a namespace.

@@ -154,9 +154,14 @@ func TestStateFile(t *testing.T) {
 // check checks each record of the store, and the hashes of its trail.
 func (w *writer) check() {
 	w.tb.Helper()
-	if err := w.st.view(func(v *view) error { return errors.Join(v.check(), v.checkAllHashes()) }); err != nil {
+	if err := w.st.view(func(v *view) error { v.check(); v.checkHashes(place{}); return nil }); err != nil {
 		w.tb.Error(err)
 	}
+}
+
+// aborted returns the error with which f aborts its transaction, or nil.
+func aborted(f func()) error {
+	return guarded("state.db", func() error { f(); return nil })
 }
 
 // TestDamagedPages turns one bit over in a state file. If it is in a record, its key included, by which bbolt finds its way to
@@ -294,11 +299,10 @@ func TestReplace(t *testing.T) {
 		if err := to.st.replace(bytes.NewReader(snap)); err != nil {
 			return err
 		}
-		r, err := v.record(bucketEntries, entryKey("mine", "k"))
-		if r == nil {
+		if v.entry("mine", "k") == nil {
 			t.Error("a reader has lost its state")
 		}
-		return err
+		return nil
 	})
 	if err != nil || *to.st.at() != then {
 		t.Errorf("%v; at %+v, want %+v", err, *to.st.at(), then)
@@ -399,14 +403,14 @@ func TestDamagedRecords(t *testing.T) {
 			v, b := &view{tx: tx}, tx.Bucket(bucket)
 			k, rec := b.Cursor().First()
 			k, rec = bytes.Clone(k), bytes.Clone(rec)
-			if got, err := v.get(bucket, k); err != nil || !bytes.Equal(got, rec[4:]) {
-				t.Errorf("%s: %q, %v", bucket, got, err)
+			if got := v.get(bucket, k); !bytes.Equal(got, rec[4:]) {
+				t.Errorf("%s: %q", bucket, got)
 			}
 			try := func(what string, key, bad []byte) {
 				if err := b.Put(key, bad); err != nil {
 					t.Fatal(err)
 				}
-				if _, err := v.get(bucket, key); !errors.Is(err, errCorrupt) {
+				if err := aborted(func() { v.get(bucket, key) }); !errors.Is(err, errCorrupt) {
 					t.Errorf("%s, %s: %v", bucket, what, err)
 				}
 			}
@@ -497,12 +501,12 @@ func TestDamageRead(t *testing.T) {
 // state.db for a rebuild.
 func TestPanicInView(t *testing.T) {
 	t.Parallel()
-	entries := func(v *view) error { _, err := first(v.entries("app", "", "")); return err }
-	pulled := func(list iter.Seq2[*record, error]) error {
+	entries := func(v *view) error { v.entry("app", "k"); return nil }
+	pulled := func(list iter.Seq[*record]) error {
 		next, stop := pull(list)
 		defer stop()
-		_, err := next()
-		return err
+		next()
+		return nil
 	}
 	// damaged overwrites the type of the page that holds the entries, and then calls read.
 	damaged := func(read func(*view) error) func(*view) error {
@@ -530,13 +534,20 @@ func TestPanicInView(t *testing.T) {
 			return v.tx.Bucket(bucketEntries).ForEach(func(_, _ []byte) error { panic("bug") })
 		}},
 		{"bug in a pulled iterator", false, func(*view) error {
-			return pulled(func(func(*record, error) bool) { panic("bug") })
+			return pulled(func(func(*record) bool) { panic("bug") })
 		}},
 		{"closed transaction", false, func(v *view) error {
 			cursor := v.tx.Bucket(bucketEntries).Cursor()
 			v.tx.Rollback()
 			cursor.First()
 			return nil
+		}},
+		{"failed write", false, func(v *view) error {
+			(&batch{view: *v}).delete(bucketEntries, entryKey("app", "k")) // the transaction is read-only
+			return nil
+		}},
+		{"bad checksum in a pulled iterator", true, func(*view) error {
+			return pulled(func(func(*record) bool) { unseal(bucketEntries, nil, nil) })
 		}},
 		{"damaged page", true, damaged(entries)},
 		{"damaged page in a pulled iterator", true, damaged(func(v *view) error {
@@ -548,8 +559,8 @@ func TestPanicInView(t *testing.T) {
 			if err := os.Truncate(v.tx.DB().Path(), 2*int64(v.tx.DB().Info().PageSize)); err != nil {
 				return err
 			}
-			_, err := unseal(bucketEntries, key, rec)
-			return err
+			unseal(bucketEntries, key, rec)
+			return nil
 		}},
 	} {
 		w := newWriter(t, t.TempDir())

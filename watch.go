@@ -234,11 +234,10 @@ func (s *server) stream(c *call) error {
 		if err := v.checkStreamStart(c.ns, last); err != nil {
 			return err
 		}
-		newest, err := first(v.upTo("", last))
-		if newest != nil {
+		if newest := v.lastEvent(last); newest != nil {
 			last = newest.at
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return err
@@ -349,15 +348,12 @@ func (e *eventStream) send(b []byte) error {
 
 // next returns the events that follow, as the stream sends them. more means that there is more to look at.
 func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
-	pos, err := v.position()
-	if err != nil {
-		return nil, false, err
-	}
+	pos := v.position()
 	cut := pos.Cut
 	if e.c.ns != "" {
-		n, err := v.namespace(e.c.ns)
-		if err != nil || n == nil {
-			return nil, false, err
+		n := v.namespace(e.c.ns)
+		if n == nil {
+			return nil, false, nil
 		}
 		if !e.last.before(n.Last) {
 			e.last = endOf(pos.Revision) // what others have changed need not be looked at, now or later
@@ -370,10 +366,7 @@ func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
 	}
 
 	looked := 0
-	for ev, err := range v.after(e.last) {
-		if err != nil {
-			return nil, false, err
-		}
+	for ev := range v.after(e.last) {
 		if looked == viewEvents || len(events) > streamChunk {
 			return events, true, nil
 		}
