@@ -515,7 +515,7 @@ func TestKeep(t *testing.T) {
 	if out, _ := s.terminal(nil, "keep"); strings.Contains(fmt.Sprint(out), taken) {
 		t.Errorf("keep lists a change that was taken back: %v", out)
 	}
-	s.fails(1, "change "+taken+" does not take itself back", "keep", taken)
+	s.fails(1, taken+" has no scheduled revert", "keep", taken)
 
 	for _, args := range []string{"rm keep-typed POOL", "undo keep-typed " + said[1] + " -y", "copy keep-typed keep-copy LEVEL -y"} {
 		if code, out, log := s.call("", append(strings.Fields(args), "-revert", "1s")...); code != 0 || !strings.Contains(log, "takes itself back at ") {
@@ -922,7 +922,7 @@ func TestApply(t *testing.T) {
 	const all = "apply-common, which has no settings yet:\n+ LOG_LEVEL=info\napply-shop, which has no settings yet:\n+ DB_POOL=20\n+ TITLE='two words'\n" +
 		"apply-staging:\n- db/pool=20\n+ db/pool=5\n- left=over\napply-texts, which has no settings yet:\n+ HELLO='line 1\nline 2'\n"
 	differs(all)
-	if code, out, log := pipeline.call("", "apply", "settings"); code != 1 || out != all || !strings.Contains(log, "-y does it without asking") {
+	if code, out, log := pipeline.call("", "apply", "settings"); code != 1 || out != all || !strings.Contains(log, "use -y") {
 		t.Errorf("apply without anybody to ask: exit status %d, %s, %s", code, out, log)
 	}
 	if out := pipeline.ok("apply", "settings", "-y", "-m", "merge 7"); !strings.HasPrefix(out, all+"apply-common: 1 changed, revision ") || strings.Count(out, " changed, ") != 4 {

@@ -138,7 +138,7 @@ func (s *shell) saying(what, stdin string, args ...string) {
 func (s *shell) refused(why, stdin string, args ...string) {
 	s.tb.Helper()
 	code, out, log := s.call(stdin, args...)
-	said := saidBeside.ReplaceAllString(log, "")
+	said, _, _ := strings.Cut(saidBeside.ReplaceAllString(log, ""), "Usage: confman ")
 	if code == 0 || out != "" || strings.Count(said, "\n") != 1 || !strings.Contains(log, why) || strings.Contains(log, "hunter") {
 		s.tb.Errorf("confman %q: exit status %d, %q, %s; want one line with %q", args, code, out, log, why)
 	}
@@ -684,8 +684,8 @@ func TestShare(t *testing.T) {
 		bo.saying("sealed for 1 reader", "hunter2", "set", ns, "-secret", "DB_PASSWORD")
 	}
 	bo.refused("no public key of ana is known", "", "share", "shop-*", "ana", "-y")
-	bo.refused("what stands behind ana is no public key", "", "share", "none", "ana", "hunter", "-y")
-	if code, _, log := bo.call("", "share", "shop-*", "ana", anas); code != 1 || !strings.Contains(log, "-y does it without asking") {
+	bo.refused("invalid public key for ana", "", "share", "none", "ana", "hunter", "-y")
+	if code, _, log := bo.call("", "share", "shop-*", "ana", anas); code != 1 || !strings.Contains(log, "use -y") {
 		t.Errorf("in a script without -y: %d, %s", code, log)
 	}
 
