@@ -205,6 +205,15 @@ type reference struct {
 	when string // see parseWhen; empty for now
 }
 
+func (r reference) String() string {
+	if r.isPast() {
+		return r.ns + "@" + r.when
+	}
+	return r.ns
+}
+
+func (r reference) isPast() bool { return r.when != "" }
+
 func parseReference(text string) (reference, error) {
 	ns, when, isPast := strings.Cut(text, "@")
 	if !validNamespace(ns) {
@@ -429,3 +438,17 @@ const nameRule = "use at most 128 letters, digits, dots, hyphens and underscores
 
 // validNamespace reports whether ns matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}.
 func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsAny(ns[:1], "._-") }
+
+// An issuedKey is the response to a request that creates, changes or rotates an API key.
+type issuedKey struct {
+	Name string `json:"name"`
+	keyRights
+	Key     string `json:"key,omitzero"` // only if a new key was generated
+	Warning string `json:"warning,omitzero"`
+}
+
+// loginProviders lists the identity providers that users can sign in with.
+type loginProviders struct {
+	URL     string   `json:"url"` // of the cluster; empty if it is not configured
+	Issuers []string `json:"issuers"`
+}

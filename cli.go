@@ -16,13 +16,13 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"iter"
 	"math"
-	"net/http"
-	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -63,7 +63,7 @@ type action interface {
 	// check validates flags and arguments without contacting a server. It may normalize args in
 	// place. Any error is a usage error.
 	check(args []string) error
-	run(args []string) error
+	run(ctx context.Context, args []string) error
 }
 
 const (
@@ -399,12 +399,13 @@ func runCommand(name string, args []string) error {
 		warnf("the -m comment is truncated to %d characters", maxComment)
 	}
 	c.comment = shortComment(c.comment)
+	ctx := context.Background()
 	if !cmd.standalone {
-		if err := c.find(); err != nil {
+		if err := c.find(ctx); err != nil {
 			return c.explain(err)
 		}
 	}
-	return c.explain(act.run(args))
+	return c.explain(act.run(ctx, args))
 }
 
 // instantiate returns a new action for the command, with all its flags defined.
@@ -440,7 +441,7 @@ var (
 
 // A cli is the state that all commands share.
 type cli struct {
-	remote
+	apiClient
 	flags *flag.FlagSet
 
 	yes           bool          // skip confirmation prompts
@@ -579,7 +580,7 @@ func (c *cli) explain(err error) error {
 	if _, isStatus := errors.AsType[exitStatus](err); err == nil || isStatus {
 		return err
 	}
-	unauthorized := hasStatus(err, http.StatusUnauthorized)
+	unauthorized := errors.Is(err, errUnauthorized)
 	if unauthorized && c.keyFrom != "" {
 		err = fmt.Errorf("%w; it comes from %s", err, c.keyFrom)
 	}
@@ -611,19 +612,19 @@ type keySet struct {
 
 // keysOf returns the keys of a reference, also those that were set a moment ago at another node. With the flag consistent it waits for them as long as a
 // change does.
-func (c *cli) keysOf(ref string, flags ...string) (keySet, error) {
-	q := url.Values{"limit": {"10000"}}
-	for _, name := range flags {
-		q.Set(name, "")
+func newKeySet(keys iter.Seq[string]) keySet {
+	set := keySet{map[string]bool{}, newKeyNames()}
+	for key := range keys {
+		set.there[key] = true
+		set.names.add(key)
 	}
-	keys := keySet{map[string]bool{}, newKeyNames()}
-	path := "/api/v1/namespaces/" + url.PathEscape(ref) + "/keys"
-	err := each(&c.remote, path, q, func(key string) error {
-		keys.there[key] = true
-		keys.names.add(key)
-		return nil
-	})
-	return keys, err
+	return set
+}
+
+// keysOf returns the keys of a namespace. The set is empty after an error.
+func (c *cli) keysOf(ctx context.Context, ref reference, level consistency) (keySet, error) {
+	keys, err := c.listKeyNames(ctx, ref, level)
+	return newKeySet(slices.Values(keys)), err
 }
 
 // find returns the key that a name means: the one that is spelled so, or the one that get prints with this name. If there is none it returns the name.
@@ -641,12 +642,12 @@ func (k keySet) find(name string) (string, error) {
 func isPrintedName(name string) bool { return name != "" && nameOf(name) == name }
 
 // keyNamed returns the key of a reference that a name means.
-func (c *cli) keyNamed(ref, name string) (string, error) {
+func (c *cli) keyNamed(ctx context.Context, ref reference, name string) (string, error) {
 	if !isPrintedName(name) {
 		return name, nil
 	}
-	keys, err := c.keysOf(ref)
-	if hasStatus(err, http.StatusNotFound) {
+	keys, err := c.keysOf(ctx, ref, preferLinearizable)
+	if isMissing(err) {
 		return name, nil // the next request says what is missing
 	}
 	if err != nil {

@@ -5,19 +5,15 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // applyCmd is "confman apply".
@@ -55,7 +51,7 @@ type namespaceFile struct {
 }
 
 // run makes namespaces what files say.
-func (c *applyCmd) run(args []string) error {
+func (c *applyCmd) run(ctx context.Context, args []string) error {
 	files, err := readNamespaceFiles(args)
 	if err != nil {
 		return err
@@ -64,7 +60,7 @@ func (c *applyCmd) run(args []string) error {
 	var rules, others, all []comparison
 	var faults []error
 	for _, f := range files {
-		there, condition, err := c.settingsOf(f.ns)
+		there, version, err := c.settingsOf(ctx, f.ns)
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.ns, err)
 		}
@@ -73,7 +69,7 @@ func (c *applyCmd) run(args []string) error {
 			faults = append(faults, err)
 			continue
 		}
-		d.condition = condition
+		d.version = version
 		all = append(all, d)
 		switch {
 		case len(d.differences) == 0:
@@ -87,7 +83,11 @@ func (c *applyCmd) run(args []string) error {
 		return errors.Join(faults...)
 	}
 
-	err = c.eachRevert(func(r pendingRevert) {
+	reverts, err := c.listPendingReverts(ctx)
+	if err != nil {
+		return err
+	}
+	for _, r := range reverts {
 		for _, d := range all {
 			isSaid := !c.compares && len(d.differences) > 0 // by the node, when it gets them
 			if d.ns == r.Namespace && !isSaid && !slices.ContainsFunc(d.differences, func(of difference) bool { return slices.Contains(r.Keys, of.Key) }) {
@@ -95,15 +95,12 @@ func (c *applyCmd) run(args []string) error {
 					r.Namespace, r.keys(), r.time(), r.Revision, r.Revision)
 			}
 		}
-	})
-	if err != nil {
-		return err
 	}
 	todo := slices.Concat(rules, others) // in this order, because other values may need the new rules
 	for _, d := range todo {
 		printNotes(d.notes)
 		fmt.Print(harmless(d.text()))
-		programs, _ := c.programsBefore(d.ns)
+		programs, _ := c.programsBefore(ctx, d.ns)
 		sayStarts(programs)
 		d.noteOpenPasswords()
 		if before, now := d.there[recipientsKey], d.whole[recipientsKey]; before != "" {
@@ -111,7 +108,7 @@ func (c *applyCmd) run(args []string) error {
 		}
 	}
 	if len(todo) > 0 {
-		if err := c.checkRules(todo); err != nil {
+		if err := c.checkRules(ctx, todo); err != nil {
 			return fmt.Errorf("%w\nnothing was changed", err)
 		}
 	}
@@ -133,11 +130,11 @@ func (c *applyCmd) run(args []string) error {
 		fmt.Println("nothing to change")
 		return nil
 	}
-	return c.applyAll(todo)
+	return c.applyAll(ctx, todo)
 }
 
 // applyAll asks, and then changes one namespace after the other.
-func (c *applyCmd) applyAll(todo []comparison) error {
+func (c *applyCmd) applyAll(ctx context.Context, todo []comparison) error {
 	var names []string
 	var faults []error
 	for _, d := range todo {
@@ -158,7 +155,7 @@ func (c *applyCmd) applyAll(todo []comparison) error {
 		}
 	}
 	for i, d := range todo {
-		err := c.applyTo(d)
+		err := c.applyTo(ctx, d)
 		if err != nil && i == 0 {
 			return fmt.Errorf("%w\nno namespace was changed before; call confman apply again", err)
 		}
@@ -170,13 +167,9 @@ func (c *applyCmd) applyAll(todo []comparison) error {
 }
 
 // applyTo changes a namespace, if nobody has changed it since it was compared.
-func (c *applyCmd) applyTo(d comparison) error {
-	method, q, body, err := d.request()
-	if err != nil {
-		return err
-	}
-	done, err := c.change(method, d.ns, q, body, d.condition...)
-	if hasStatus(err, http.StatusPreconditionFailed) {
+func (c *applyCmd) applyTo(ctx context.Context, d comparison) error {
+	done, err := c.change(ctx, d.request())
+	if errors.Is(err, errPrecondition) {
 		return fmt.Errorf("somebody has changed %s meanwhile, so it stays as it is", d.ns)
 	}
 	if err != nil {
@@ -297,31 +290,24 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 	return f, nil
 }
 
-// settingsOf returns the settings of a namespace by their keys, and the condition that they are still the same.
-func (c *cli) settingsOf(ns string) (values map[string]string, condition []string, err error) {
-	values = map[string]string{}
-	h, b, err := c.ask(http.MethodGet, configPath(ns), url.Values{"map": {""}}, nil)
+// settingsOf returns the settings of a namespace by key. A missing namespace has none.
+func (c *cli) settingsOf(ctx context.Context, ns string) (map[string]string, namespaceVersion, error) {
+	data, err := c.getSettings(ctx, reference{ns: ns}, readFormat{asMap: true})
 	if isMissing(err) {
-		return values, ifStill(http.Header{}), nil
+		return nil, data.version, nil
 	}
 	if err != nil {
-		return nil, nil, err
+		return nil, data.version, err
 	}
-	var members map[string]jsontext.Value
-	if err := json.Unmarshal(b, &members); err != nil {
-		return nil, nil, err
-	}
-	for key, member := range members {
-		values[key] = textOf(member)
-	}
-	return values, ifStill(h), nil
+	values, err := data.values()
+	return values, data.version, err
 }
 
 // A comparison is what differs between a file and its namespace.
 type comparison struct {
 	namespaceFile
 	there       map[string]string // what the namespace holds, by key
-	condition   []string          // that it still does
+	version     namespaceVersion  // at which it was read
 	differences []difference
 	missing     []string          // secrets that there must be, and are not there
 	deleted     []string          // keys
@@ -330,11 +316,7 @@ type comparison struct {
 
 // compare says what must change so that a namespace holds what the file says. The names in it mean keys as they do for nodes, see changesOfSettings.
 func (f namespaceFile) compare(there map[string]string) (d comparison, err error) {
-	keys := keySet{map[string]bool{}, newKeyNames()}
-	for key := range there {
-		keys.there[key] = true
-		keys.names.add(key)
-	}
+	keys := newKeySet(maps.Keys(there))
 	if err := keys.names.check(); err != nil {
 		return d, fmt.Errorf("%s: %s", f.ns, problemOf(err).detail)
 	}
@@ -471,35 +453,26 @@ func (d comparison) checkWhole() error {
 }
 
 // request is the one that changes the namespace. A list without any key would be refused as a mistake, so what only deletes names the keys.
-func (d comparison) request() (method string, q url.Values, body []byte, err error) {
+func (d comparison) request() writeRequest {
 	if len(d.deleted) == len(d.differences) {
-		gone := map[string]any{}
-		for _, key := range d.deleted {
-			gone[key] = nil
-		}
-		body, err = json.Marshal(gone)
-		return http.MethodPatch, url.Values{}, body, err
+		return writeRequest{ns: d.ns, patch: deletions(d.deleted), ifMatch: &d.version}
 	}
-	body, err = file{ns: d.ns, hasKeys: true}.with(d.whole) // a form in which types stay
-	return http.MethodPut, url.Values{"raw": {""}}, body, err
+	return writeRequest{ns: d.ns, replace: true, values: d.whole, ifMatch: &d.version}
 }
 
 // The rules that hold for what files say. A merge request shows with them that a value would be refused, although its key may only read. They are those that
 // the servers have, and in their place those of the files.
 
 // checkRules returns which changes break a rule, as far as the rules may be read.
-func (c *applyCmd) checkRules(todo []comparison) error {
+func (c *applyCmd) checkRules(ctx context.Context, todo []comparison) error {
 	holding := map[string]map[string]string{} // the settings of the namespaces that hold rules
-	err := each(&c.remote, "/api/v1/search", url.Values{"find": {rulesKey}, "limit": {"1000"}}, func(e entry) error {
-		if e.Key != rulesKey {
-			return nil
+	for e, err := range c.searchEntries(ctx, rulesKey, preferLinearizable) {
+		if err == nil && e.Key == rulesKey {
+			holding[e.Namespace], _, err = c.settingsOf(ctx, e.Namespace)
 		}
-		values, _, err := c.settingsOf(e.Namespace)
-		holding[e.Namespace] = values
-		return err
-	})
-	if err != nil {
-		return err
+		if err != nil {
+			return err
+		}
 	}
 	for _, d := range todo {
 		if d.isOfRules() {

@@ -3,12 +3,11 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 )
@@ -31,7 +30,7 @@ func (c *backupCmd) check(args []string) error {
 }
 
 // run writes a backup, checks it, and only then replaces the file.
-func (c *backupCmd) run(args []string) error {
+func (c *backupCmd) run(ctx context.Context, args []string) error {
 	name := args[0]
 	if info, err := os.Stat(name); err == nil {
 		if !info.Mode().IsRegular() { // a device would be replaced
@@ -43,25 +42,21 @@ func (c *backupCmd) run(args []string) error {
 	} else if _, err := os.Readlink(name); err == nil { // the link's target does not exist yet
 		name = linkTarget(name)
 	}
-	q := url.Values{}
-	if c.takesStale {
-		q.Set("stale", "")
-	}
-	resp, err := c.send(http.MethodGet, "/api/v1/backup", q, nil)
-	if e, ok := errors.AsType[*nodeError](err); ok && e.status == http.StatusServiceUnavailable && !c.takesStale {
+	backup, err := c.openBackup(ctx, c.takesStale)
+	if errors.Is(err, errUnavailable) && !c.takesStale {
 		return fmt.Errorf("%w; if most nodes are lost, confman backup -stale takes what this one has", err)
 	}
 	if err != nil {
 		return err
 	}
-	defer resp.Body.Close()
+	defer backup.Close()
 	part, err := createPrivate(name + ".part")
 	if err != nil {
 		return err
 	}
 	var h backupHeader
 	err = writeAndRename(part, name, func(f *os.File) (err error) {
-		h, err = checkBackup(io.TeeReader(resp.Body, f), io.Discard)
+		h, err = checkBackup(io.TeeReader(backup, f), io.Discard)
 		return err
 	})
 	if err != nil {

@@ -3,10 +3,10 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -103,9 +103,9 @@ func (c *completionCmd) check(args []string) error {
 }
 
 // run prints what a shell takes to complete the words of confman.
-func (c *completionCmd) run(args []string) error {
+func (c *completionCmd) run(ctx context.Context, args []string) error {
 	if args[0] == "words" {
-		c.printWords(args[1:])
+		c.printWords(ctx, args[1:])
 		return nil
 	}
 	_, err := fmt.Print(completions[args[0]])
@@ -113,13 +113,13 @@ func (c *completionCmd) run(args []string) error {
 }
 
 // printWords prints what the last one of some words can become. It never says what went wrong, because that would stand in the line that somebody types.
-func (c *completionCmd) printWords(words []string) {
+func (c *completionCmd) printWords(ctx context.Context, words []string) {
 	if len(words) == 0 {
 		return
 	}
 	last := words[len(words)-1]
 	found := make(chan []string, 1)
-	go func() { found <- c.wordsAfter(words[:len(words)-1], last) }()
+	go func() { found <- c.wordsAfter(ctx, words[:len(words)-1], last) }()
 	select {
 	case <-time.After(time.Second): // nobody waits longer for it
 	case all := <-found:
@@ -132,7 +132,7 @@ func (c *completionCmd) printWords(words []string) {
 }
 
 // wordsAfter returns the candidates for the partial word last, which follows before.
-func (c *completionCmd) wordsAfter(before []string, last string) (found []string) {
+func (c *completionCmd) wordsAfter(ctx context.Context, before []string, last string) (found []string) {
 	if len(before) == 0 {
 		for _, cmd := range commands {
 			found = append(found, cmd.name)
@@ -152,34 +152,33 @@ func (c *completionCmd) wordsAfter(before []string, last string) (found []string
 	args := slices.DeleteFunc(slices.Clone(before[1:]), func(word string) bool { return strings.HasPrefix(word, "-") })
 	switch {
 	case len(args) < cmd.complete.namespaces:
-		return c.namespacesAfter(last)
+		return c.namespacesAfter(ctx, last)
 	case cmd.complete.keys:
 		prompts := slices.ContainsFunc(before, func(word string) bool { return strings.TrimLeft(word, "-") == "secret" })
-		return c.namesAfter(args[0], cmd.complete.assigns && !prompts)
+		return c.namesAfter(ctx, args[0], cmd.complete.assigns && !prompts)
 	}
 	return cmd.complete.words
 }
 
 // namespacesAfter returns namespaces. Several may stand in one word, separated by commas.
-func (c *completionCmd) namespacesAfter(last string) (found []string) {
-	if c.find() != nil {
+func (c *completionCmd) namespacesAfter(ctx context.Context, last string) (found []string) {
+	if c.find(ctx) != nil {
 		return nil
 	}
 	earlier := last[:strings.LastIndexByte(last, ',')+1]
-	q := url.Values{"prefix": {last[len(earlier):]}, "limit": {"100"}, "stale": {""}}
-	each(&c.remote, "/api/v1/namespaces", q, func(n namespace) error {
+	all, _ := c.listNamespaces(ctx, last[len(earlier):], allowStale)
+	for _, n := range all {
 		found = append(found, earlier+n.Path)
-		return nil
-	})
+	}
 	return found
 }
 
 // namesAfter returns the names of the settings of a namespace, with = if a value is to follow.
-func (c *completionCmd) namesAfter(ns string, isSet bool) (found []string) {
-	if c.find() != nil {
+func (c *completionCmd) namesAfter(ctx context.Context, ns string, isSet bool) (found []string) {
+	if c.find(ctx) != nil {
 		return nil
 	}
-	keys, _ := c.keysOf(ns)
+	keys, _ := c.keysOf(ctx, reference{ns: ns}, preferLinearizable)
 	for name := range keys.names.keys {
 		if isSet {
 			name += "="

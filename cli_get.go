@@ -3,13 +3,12 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"regexp"
 	"slices"
@@ -29,6 +28,7 @@ type getCmd struct {
 	hide                    bool // replace secrets with a placeholder
 	namesLayers             bool // print the namespace of each setting
 	outFile                 string
+	refs                    references
 }
 
 func (c *getCmd) register(f *flag.FlagSet) {
@@ -65,107 +65,92 @@ func (c *getCmd) check(args []string) (err error) {
 	if err := rejectKeyPath(args[0]); err != nil {
 		return err
 	}
-	args[0], err = withTimes(args[0], time.Now())
+	c.refs, err = parseArgReferences(args[0], time.Now())
 	return err
 }
 
 // run prints the settings of a namespace, or one of them.
-func (c *getCmd) run(args []string) error {
-	if err := c.checkPast(args[0]); err != nil {
-		return err
+func (c *getCmd) run(ctx context.Context, args []string) error {
+	// A script would mistake a namespace that did not exist yet for an empty one.
+	for _, ref := range c.refs {
+		if ref.isPast() {
+			if _, err := c.resolve(ctx, ref, preferLinearizable); err != nil {
+				return err
+			}
+		}
 	}
 	if c.outFile != "" && c.outFile != "-" {
-		return replaceFile(c.outFile, func(f *os.File) error { return c.printSettings(f, args) })
+		return replaceFile(c.outFile, func(f *os.File) error { return c.printSettings(ctx, f, args[1:]) })
 	}
-	return c.printSettings(os.Stdout, args)
+	return c.printSettings(ctx, os.Stdout, args[1:])
 }
 
-// checkPast returns an error if a reference names a moment at which its namespace was not there yet. A script would take it for one without settings.
-func (c *getCmd) checkPast(refs string) error {
-	for ref := range strings.SplitSeq(refs, ",") {
-		if !strings.Contains(ref, "@") {
-			continue
-		}
-		h, _, err := c.ask(http.MethodGet, configPath(ref), url.Values{"limit": {"1"}}, nil)
+// resolve pins a reference to a revision. It fails if the namespace did not exist at that time.
+func (c *cli) resolve(ctx context.Context, ref reference, level consistency) (reference, error) {
+	version, err := c.getVersion(ctx, ref, level)
+	if err != nil || !version.isBeforeCreation() {
+		return version.pin(ref), err
+	}
+	moment := "at change " + ref.when
+	if _, t, err := parseWhen(ref.when, time.Now()); err == nil && t != nil {
+		moment = "at " + clockTime(*t)
+	}
+	return ref, fmt.Errorf("%s had nothing yet %s; confman log %s shows what came later", ref.ns, moment, ref.ns)
+}
+
+// printSettings prints the setting that keys names, or all settings if keys is empty.
+func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string) error {
+	if len(c.refs) > 1 || c.namesLayers {
+		return c.printLayers(ctx, out, keys)
+	}
+	ref := c.refs[0]
+	if len(keys) > 0 {
+		return c.printOne(ctx, out, ref, keys[0])
+	}
+	if c.json {
+		return c.printEntries(ctx, out, ref)
+	}
+
+	showsSecrets := c.show || c.hide || terminal(out) // as they are, or that they are there
+	format := readFormat{asMap: c.asMap, own: c.own, plain: c.plain && !showsSecrets}
+	data, err := c.getSettings(ctx, ref, format)
+	if c.plain && errors.Is(err, errConflict) {
+		return fmt.Errorf("%w; if these are secrets, -show opens them", err)
+	}
+	if err != nil {
+		return err
+	}
+	if format.plain {
+		_, err = safeWriter{out}.Write(data.body)
+		return err
+	}
+	values, err := data.values()
+	if err != nil {
+		return err
+	}
+	if c.asMap {
+		return c.printMap(out, ref, data.body, values)
+	}
+	return c.printLines(out, values, func(string) reference { return ref })
+}
+
+// printEntries prints each entry as a line of JSON.
+func (c *getCmd) printEntries(ctx context.Context, out *os.File, ref reference) error {
+	for text, err := range listEntries[jsontext.Value](ctx, &c.apiClient, ref, preferLinearizable) {
 		if err != nil {
 			return err
 		}
-		if err := wasThere(ref, h); err != nil {
+		if err := printLine(out, text); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// wasThere returns an error if the answer to a read of the past says that there was no such namespace yet.
-func wasThere(ref string, answer http.Header) error {
-	ns, when, _ := strings.Cut(ref, "@")
-	if answer.Get("ETag") != `"0"` {
-		return nil
-	}
-	moment := "at change " + when
-	if _, t, err := parseWhen(when, time.Now()); err == nil && t != nil {
-		moment = "at " + clockTime(*t)
-	}
-	return fmt.Errorf("%s had nothing yet %s; confman log %s shows what came later", ns, moment, ns)
-}
-
-// printSettings prints what get is asked for.
-func (c *getCmd) printSettings(out *os.File, args []string) error {
-	if strings.Contains(args[0], ",") || c.namesLayers {
-		return c.printLayers(out, args)
-	}
-	if len(args) == 2 {
-		return c.printOne(out, args[0], args[1])
-	}
-	if c.json {
-		return each(&c.remote, configPath(args[0]), url.Values{"limit": {"10000"}}, func(e jsontext.Value) error { return printLine(out, e) })
-	}
-
-	q := url.Values{"raw": {""}}
-	if c.asMap {
-		q = url.Values{"map": {""}}
-	}
-	if c.own {
-		q.Set("own", "")
-	}
-	showsSecrets := c.show || c.hide || terminal(out) // as they are, or that they are there
-	if c.plain && !showsSecrets {
-		q.Set("plain", "")
-	}
-	_, b, err := c.ask(http.MethodGet, configPath(args[0]), q, nil)
-	if c.plain && hasStatus(err, http.StatusConflict) {
-		return fmt.Errorf("%w; if these are secrets, -show opens them", err)
-	}
-	if err != nil {
-		return err
-	}
-	if c.asMap {
-		return c.printMap(out, args[0], b)
-	}
-	if showsSecrets || !c.plain {
-		values, err := readValues(b)
-		if err != nil {
-			return err
-		}
-		return c.printLines(out, values, func(string) string { return args[0] })
-	}
-	_, err = safeWriter{out}.Write(b)
-	return err
-}
-
 // printMap prints a JSON object of settings, whose values keep their types. With -show it opens secrets.
-func (c *getCmd) printMap(out *os.File, ref string, object []byte) error {
-	var members map[string]jsontext.Value
-	if err := json.Unmarshal(object, &members); err != nil {
-		return err
-	}
-	secrets := map[string]string{}
-	for key, member := range members {
-		if value := textOf(member); isSealed(value) {
-			secrets[key] = value
-		}
-	}
+func (c *getCmd) printMap(out *os.File, ref reference, object []byte, values map[string]string) error {
+	secrets := maps.Clone(values)
+	maps.DeleteFunc(secrets, func(_, value string) bool { return !isSealed(value) })
 	if !c.show || len(secrets) == 0 {
 		if !terminal(out) {
 			noteSealed(secrets)
@@ -174,7 +159,11 @@ func (c *getCmd) printMap(out *os.File, ref string, object []byte) error {
 		return err
 	}
 
-	if err := c.showSecrets(out, secrets, func(string) string { return ref }); err != nil {
+	if err := c.showSecrets(out, secrets, func(string) reference { return ref }); err != nil {
+		return err
+	}
+	var members map[string]jsontext.Value
+	if err := json.Unmarshal(object, &members); err != nil {
 		return err
 	}
 	for key, value := range secrets {
@@ -192,16 +181,12 @@ func (c *getCmd) printMap(out *os.File, ref string, object []byte) error {
 }
 
 // printOne prints the value of a setting, or with -json its entry.
-func (c *getCmd) printOne(out *os.File, ref, name string) error {
-	key, err := c.keyNamed(ref, name)
+func (c *getCmd) printOne(ctx context.Context, out *os.File, ref reference, name string) error {
+	key, err := c.keyNamed(ctx, ref, name)
 	if err != nil {
 		return err
 	}
-	q := url.Values{}
-	if !c.json {
-		q.Set("raw", "")
-	}
-	_, b, err := c.ask(http.MethodGet, configPath(ref, key), q, nil)
+	b, err := c.getValue(ctx, ref, key, c.json)
 	if err != nil {
 		return err
 	}
@@ -213,12 +198,11 @@ func (c *getCmd) printOne(out *os.File, ref, name string) error {
 }
 
 // printValue prints the value of a setting, without its seal. If that is not possible, it prints nothing: a script would take the sealed text for the value.
-func printValue(out *os.File, ref, name, value string) error {
+func printValue(out *os.File, ref reference, name, value string) error {
 	if isSealed(value) {
-		ns, _, _ := strings.Cut(ref, "@")
 		text, err := openSecret(value)
 		if err != nil {
-			return fmt.Errorf("%s cannot be opened: %w", name, wayOut(ns, err))
+			return fmt.Errorf("%s cannot be opened: %w", name, wayOut(ref.ns, err))
 		}
 		value = text
 	}
@@ -230,27 +214,27 @@ func printValue(out *os.File, ref, name, value string) error {
 }
 
 // printLayers prints the settings of several namespaces together: the last one that has a name wins.
-func (c *getCmd) printLayers(out *os.File, args []string) error {
+func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) error {
 	if c.json {
 		return mistaken("-json prints entries of one namespace; -map prints one object of several")
 	}
-	layers, err := c.layers(args[0])
+	layers, err := c.layers(ctx, c.refs)
 	if err != nil {
 		return err
 	}
 	variables := layers.variables()
-	refOf := func(name string) string { return strings.Split(args[0], ",")[layers.last(name)] }
-	if len(args) == 2 {
-		name := args[1]
+	refOf := func(name string) reference { return c.refs[layers.last(name)] }
+	if len(keys) > 0 {
+		name := keys[0]
 		if _, ok := variables[name]; !ok && name != "" { // it may be a key such as db/host
 			name = nameOf(name)
 		}
 		value, ok := variables[name]
 		if !ok {
-			return fmt.Errorf("there is no setting %s in %s", args[1], args[0])
+			return fmt.Errorf("there is no setting %s in %s", keys[0], c.refs)
 		}
 		if !c.namesLayers {
-			return printValue(out, refOf(name), args[1], value)
+			return printValue(out, refOf(name), keys[0], value)
 		}
 		variables = map[string]string{name: value}
 	} else if !c.own {
@@ -276,31 +260,17 @@ func (c *getCmd) printLayers(out *os.File, args []string) error {
 	return c.printLines(out, variables, refOf)
 }
 
-// layers returns the settings of namespaces that are separated by commas.
-func (c *cli) layers(refs string) (s layers, err error) {
-	namespaces := strings.Split(refs, ",")
-	if !c.readsOld {
-		hurried := c.remote
-		hurried.until = time.Now().Add(newestTime)
-		s, err = hurried.layersOf(namespaces)
-		if !errors.Is(err, errUnreached) {
-			return s, err
-		}
-	}
-	old := c.remote
-	old.readsOld = true
-	err = insist(func() error {
-		s, err = old.layersOf(namespaces)
-		return err
+// layers returns the settings of several namespaces, as an application receives them.
+func (c *cli) layers(ctx context.Context, refs references) (s layers, err error) {
+	err = c.readLatest(ctx, func(ctx context.Context, level consistency) (age time.Duration, err error) {
+		s, err = c.layersOf(ctx, refs, level)
+		return 0, err
 	})
-	if !errors.Is(err, errUnreached) {
-		c.sayOld(http.Header{})
-	}
 	return s, err
 }
 
 // printWhere prints variables as lines NAME=VALUE, with the namespace that each is from in a comment.
-func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf func(name string) string) error {
+func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf func(name string) reference) error {
 	if err := c.showSecrets(out, variables, refOf); err != nil {
 		return err
 	}
@@ -313,7 +283,7 @@ func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf fun
 }
 
 // showSecrets opens secrets with -show, and puts a mark in their place with -hide and on a terminal. refOf says from which namespace a variable is.
-func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf func(name string) string) error {
+func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf func(name string) reference) error {
 	closed := closedSecrets{}
 	for name, value := range variables {
 		switch {
@@ -321,8 +291,7 @@ func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf fu
 		case c.show:
 			text, err := openSecret(value)
 			if err != nil {
-				ns, _, _ := strings.Cut(refOf(name), "@")
-				closed.add(name, wayOut(ns, err))
+				closed.add(name, wayOut(refOf(name).ns, err))
 			}
 			variables[name] = text
 		case c.hide || terminal(out):
@@ -346,7 +315,7 @@ func noteSealed(variables map[string]string) {
 }
 
 // printLines prints variables as lines NAME=VALUE.
-func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf func(name string) string) error {
+func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf func(name string) reference) error {
 	if err := c.showSecrets(out, variables, refOf); err != nil {
 		return err
 	}
@@ -371,24 +340,20 @@ func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf fun
 type lsCmd struct{ *cli }
 
 // run prints the namespaces.
-func (c *lsCmd) run(args []string) error {
-	for i, prefix := range args { // shop* and shop/ mean the same
-		args[i] = strings.TrimRight(prefix, "*/")
-	}
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAMESPACE\tKEYS\tDESCRIPTION")
-	found := false
-	err := each(&c.remote, "/api/v1/namespaces", url.Values{"prefix": args, "limit": {"10000"}}, func(n namespace) error {
-		found = true
-		_, err := fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, harmless(strings.ReplaceAll(n.Description, "\n", " ")))
-		return err
-	})
+func (c *lsCmd) run(ctx context.Context, args []string) error {
+	prefix := strings.TrimRight(strings.Join(args, ""), "*/") // shop* and shop/ mean the same
+	all, err := c.listNamespaces(ctx, prefix, preferLinearizable)
 	if err != nil {
 		return err
 	}
-	if !found {
+	if len(all) == 0 {
 		warnf("there are no such namespaces; confman ls lists all, and confman set NS KEY=VALUE makes one")
 		return nil
+	}
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "NAMESPACE\tKEYS\tDESCRIPTION")
+	for _, n := range all {
+		fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, harmless(strings.ReplaceAll(n.Description, "\n", " ")))
 	}
 	return w.Flush()
 }
@@ -396,42 +361,41 @@ func (c *lsCmd) run(args []string) error {
 // confman diff shows what differs between two namespaces, two moments, or two lists of layers.
 
 // diffCmd is "confman diff".
-type diffCmd struct{ *cli }
+type diffCmd struct {
+	*cli
+	from, to references
+}
 
-func (c *diffCmd) check(args []string) error {
+func (c *diffCmd) check(args []string) (err error) {
 	c.exitsLikeDiff = true
 	if strings.HasPrefix(args[1], "@") {
 		return fmt.Errorf("missing namespace before %s", args[1])
 	}
 	now := time.Now()
-	for i, arg := range args {
-		var err error
-		if args[i], err = withTimes(arg, now); err != nil {
-			return err
-		}
+	if c.from, err = parseArgReferences(args[0], now); err != nil {
+		return err
 	}
-	return nil
+	c.to, err = parseArgReferences(args[1], now)
+	return err
 }
 
 // run prints what differs from one reference to another. It ends as the program diff does: 0 for none, 1 for some, 2 for trouble.
-func (c *diffCmd) run(args []string) error {
-	if strings.Contains(args[0]+args[1], ",") {
-		return c.diffLayers(args[0], args[1])
+func (c *diffCmd) run(ctx context.Context, args []string) error {
+	if len(c.from) > 1 || len(c.to) > 1 {
+		return c.diffLayers(ctx)
 	}
 	differs := false
 	var same []string
-	q := url.Values{"diff": {args[0]}, "limit": {"10000"}}
-	err := each(&c.remote, configPath(args[1]), q, func(d difference) error {
+	for d, err := range c.listDifferences(ctx, c.from[0], c.to[0]) {
+		if err != nil {
+			return err
+		}
 		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
 			same = append(same, d.Key)
-			return nil
+			continue
 		}
 		printDiff(d)
 		differs = true
-		return nil
-	})
-	if err != nil {
-		return err
 	}
 	noteSameSecrets(same)
 	if differs {
@@ -457,12 +421,12 @@ func isSameSecret(a, b string) bool {
 }
 
 // diffLayers is diff for what programs get of several namespaces.
-func (c *diffCmd) diffLayers(old, new string) error {
-	oldLayers, err := c.layers(old)
+func (c *diffCmd) diffLayers(ctx context.Context) error {
+	oldLayers, err := c.layers(ctx, c.from)
 	if err != nil {
 		return err
 	}
-	newLayers, err := c.layers(new)
+	newLayers, err := c.layers(ctx, c.to)
 	if err != nil {
 		return err
 	}

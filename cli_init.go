@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -58,7 +59,7 @@ func (c *initCmd) check(args []string) error {
 }
 
 // run makes the files for nodes at some addresses, or lists the addresses of this machine.
-func (c *initCmd) run(addresses []string) error {
+func (c *initCmd) run(_ context.Context, addresses []string) error {
 	isBetween := func(r rune) bool { return r == ',' || r == ' ' }
 	addresses = strings.FieldsFunc(strings.Join(addresses, " "), isBetween)
 	if len(addresses) == 0 {
@@ -359,7 +360,7 @@ func writeOwn(name string, text []byte) error {
 
 // sayFiles says what there is now.
 func sayFiles(cfg *config, dir string) error {
-	chain, err := readChain(cfg.Tls.Cert)
+	chain, err := apiCertificates(cfg)
 	if err != nil {
 		return err
 	}
@@ -468,7 +469,7 @@ func sayKey(cfg *config, key string) error {
 	if !terminal(os.Stdout) || !terminal(os.Stderr) {
 		return nil
 	}
-	chain, err := readChain(cfg.Tls.Cert)
+	chain, err := apiCertificates(cfg)
 	if err != nil {
 		return err
 	}
@@ -514,7 +515,7 @@ type authority struct {
 // certify writes a certificate for some addresses, and for all that the one before it was for. What is there is used again: the private key of the servers, and
 // the authority. A certificate that somebody else has signed stays.
 func certify(certFile, keyFile string, addresses []string) error {
-	old, err := tls.LoadX509KeyPair(certFile, keyFile)
+	old, err := readPair(certFile, keyFile)
 	if errors.Is(err, fs.ErrNotExist) && fileExists(certFile) {
 		return fmt.Errorf("%s is there, but not its private key %s; bring that back, or move the certificate away", certFile, keyFile)
 	}
@@ -530,7 +531,7 @@ func certify(certFile, keyFile string, addresses []string) error {
 		return a.sign(certFile, key, addresses)
 	}
 	if err != nil {
-		return fmt.Errorf("%s and %s: %w", certFile, keyFile, err)
+		return err
 	}
 
 	a, err := authorityOf(old)
@@ -589,7 +590,7 @@ func newAuthority(address string) (a authority, err error) {
 }
 
 // authorityOf returns the authority that has signed a certificate, without a key if that is somebody else's. A certificate that has signed itself is its own authority.
-func authorityOf(pair tls.Certificate) (a authority, err error) {
+func authorityOf(pair *tls.Certificate) (a authority, err error) {
 	a.cert, err = x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1])
 	if err != nil {
 		return a, err
@@ -669,24 +670,10 @@ func privateKey(file string, write func(name string, text []byte) error) (crypto
 	return key.(crypto.Signer), nil
 }
 
-// readChain reads the certificates in a file. Without a file there are none.
-func readChain(file string) (chain []*x509.Certificate, err error) {
-	if file == "" {
+// apiCertificates returns the certificate chain of the API, or nil without TLS.
+func apiCertificates(cfg *config) ([]*x509.Certificate, error) {
+	if cfg.Tls.Cert == "" {
 		return nil, nil
 	}
-	rest, err := os.ReadFile(file)
-	if err != nil {
-		return nil, err
-	}
-	for {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			return chain, nil
-		}
-		cert, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
-		}
-		chain = append(chain, cert)
-	}
+	return readCertificates(cfg.Tls.Cert)
 }

@@ -4,18 +4,15 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
-	"net/http"
-	"net/url"
 	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // keyCmd is "confman key".
@@ -77,35 +74,37 @@ func (c *keyCmd) check(args []string) error {
 	return nil
 }
 
-func (c *keyCmd) run(args []string) error {
+func (c *keyCmd) run(ctx context.Context, args []string) error {
 	if c.forNamespace != "" {
-		return c.listWhoMay(c.forNamespace)
+		return c.listWhoMay(ctx, c.forNamespace)
 	}
 	if len(args) == 0 {
-		return c.listKeys("")
+		return c.listKeys(ctx, "")
 	}
 	switch name := args[1]; args[0] {
 	case "add":
-		return c.addKey(name)
+		return c.addKey(ctx, name)
 	case "set":
-		return c.setKey(name)
+		return c.setKey(ctx, name)
 	case "rotate":
-		return c.rotateKey(name)
+		return c.rotateKey(ctx, name)
 	default:
-		return c.removeKey(name)
+		return c.removeKey(ctx, name)
 	}
 }
 
-func apiKeyPath(name string) string { return "/api/v1/keys/" + url.PathEscape(name) }
-
 // listKeys prints a key, or without a name all.
-func (c *keyCmd) listKeys(name string) error {
+func (c *keyCmd) listKeys(ctx context.Context, name string) error {
+	keys, err := c.listAPIKeys(ctx)
+	if err != nil {
+		return err
+	}
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
 	var proved []keyRow
-	err := each(&c.remote, "/api/v1/keys", url.Values{}, func(k keyRow) error {
+	for _, k := range keys {
 		if name != "" && k.Name != name {
-			return nil
+			continue
 		}
 		used := "not since its start"
 		if k.LastUsed != nil {
@@ -114,11 +113,7 @@ func (c *keyCmd) listKeys(name string) error {
 		if k.Issuer != "" {
 			proved = append(proved, k)
 		}
-		_, err := fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", cmp.Or(k.Name, k.Principal), k.Role, namespacesOf(k), expiryOf(k), used)
-		return err
-	})
-	if err != nil {
-		return err
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", cmp.Or(k.Name, k.Principal), k.Role, namespacesOf(k), expiryOf(k), used)
 	}
 	if len(proved) > 0 {
 		fmt.Fprintln(w, "\nNAME\tIS A TOKEN OF\tTHAT SAYS")
@@ -148,51 +143,51 @@ func expiryOf(k keyRow) string {
 }
 
 // listWhoMay prints whose keys may read or change a namespace, and by which right.
-func (c *keyCmd) listWhoMay(ns string) error {
+func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 	if !validNamespace(ns) {
 		return mistaken("%q is not a namespace; "+nameRule, clip(ns, 140))
 	}
+	keys, err := c.listAPIKeys(ctx)
+	if err != nil {
+		return err
+	}
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tMAY\tBY THE RIGHT\tEXPIRES")
-	err := each(&c.remote, "/api/v1/keys", url.Values{}, func(k keyRow) error {
+	for _, k := range keys {
 		ends, err := k.ends()
+		if err != nil {
+			return err
+		}
 		isOver := !ends.IsZero() && ends.Before(time.Now())
 		who := caller{rights: k.rights()}
 		by := slices.IndexFunc(who.rights, func(r right) bool { return r.namespaces.cover(ns) })
-		if err != nil || isOver || by < 0 {
-			return err
+		if isOver || by < 0 {
+			continue
 		}
 		may := "read it"
 		if who.may(admin, ns) {
 			may = "read and change it"
 		}
-		_, err = fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), may, who.grants()[by], expiryOf(k))
-		return err
-	})
-	if err != nil {
-		return err
+		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), may, who.grants()[by], expiryOf(k))
 	}
 	return w.Flush()
 }
 
 // addKey makes a key and prints it.
-func (c *keyCmd) addKey(name string) error {
+func (c *keyCmd) addKey(ctx context.Context, name string) error {
 	rights := map[string]any{"role": c.role}
 	if err := c.changeRights(rights); err != nil {
 		return err
 	}
-	body, err := json.Marshal(rights)
-	if err != nil {
-		return err
-	}
-	_, answer, err := c.ask(http.MethodPut, apiKeyPath(name), url.Values{}, body, "If-None-Match", "*")
+	issued, err := c.putAPIKey(ctx, name, rights, true)
 	if err != nil {
 		return err
 	}
 	if c.from != "" {
-		return c.sayWhoMay(answer)
+		c.sayWhoMay(issued)
+		return nil
 	}
-	return c.printKey(name, answer)
+	return c.printKey(ctx, name, issued)
 }
 
 // readClaims reads what the tokens of an issuer must say, as words CLAIM=VALUE.
@@ -215,14 +210,7 @@ func (c *keyCmd) readClaims(words []string) error {
 }
 
 // sayWhoMay says whose tokens are a key now.
-func (c *keyCmd) sayWhoMay(answer []byte) error {
-	var made struct {
-		keyRights
-		Warning string `json:"warning"`
-	}
-	if err := decodeAnswer(answer, &made); err != nil {
-		return err
-	}
+func (c *keyCmd) sayWhoMay(made issuedKey) {
 	if made.Warning != "" {
 		warnf("%s", made.Warning)
 	}
@@ -235,7 +223,6 @@ func (c *keyCmd) sayWhoMay(answer []byte) error {
 		may = append(may, does+cmp.Or(strings.Join(right.Namespaces, ", "), "everything"))
 	}
 	warnf("whoever has a token of %s with %v may now %s%s; there is no key to hand out", c.from, c.claims, strings.Join(may, ", and "), c.where())
-	return nil
 }
 
 // changeRights puts what the flags say into the rights of a key, as the API has them.
@@ -270,101 +257,92 @@ func (c *keyCmd) changeRights(rights map[string]any) (err error) {
 }
 
 // setKey changes what a key may do, and keeps what no flag names.
-func (c *keyCmd) setKey(name string) error {
-	var rights map[string]any
-	err := each(&c.remote, "/api/v1/keys", url.Values{"consistent": {""}}, func(key map[string]any) error {
-		if key["name"] == name && key["source"] != "file" {
-			rights = key
-		}
-		return nil
-	})
+func (c *keyCmd) setKey(ctx context.Context, name string) error {
+	rights, err := c.getAPIKeyFields(ctx, name)
 	if err != nil {
 		return err
 	}
 	if rights == nil {
 		return fmt.Errorf("there is no key %s that can be changed here; confman key lists those that there are, and the file of the nodes has some of its own", name)
 	}
-	for _, shown := range []string{"name", "source", "lastUsed"} { // these are no rights
-		delete(rights, shown)
-	}
 	if err := c.changeRights(rights); err != nil {
 		return err
 	}
-	body, err := json.Marshal(rights)
-	if err != nil {
+	if _, err := c.putAPIKey(ctx, name, rights, false); err != nil {
 		return err
 	}
-	if _, _, err := c.ask(http.MethodPut, apiKeyPath(name), url.Values{}, body); err != nil {
-		return err
-	}
-	return c.listKeys(name)
+	return c.listKeys(ctx, name)
 }
 
 // rotateKey replaces a key by a new one, which it prints.
-func (c *keyCmd) rotateKey(name string) error {
-	_, answer, err := c.ask(http.MethodPut, apiKeyPath(name), url.Values{"rotate": {"1h"}}, nil)
+func (c *keyCmd) rotateKey(ctx context.Context, name string) error {
+	issued, err := c.rotateAPIKey(ctx, name, "1h")
 	if err != nil {
 		return err
 	}
-	if err := c.printKey(name, answer); err != nil {
+	if err := c.printKey(ctx, name, issued); err != nil {
 		return err
 	}
-	var made struct {
-		NotAfter *time.Time `json:"notAfter"`
-	}
-	if err := decodeAnswer(answer, &made); err != nil {
-		return err
-	}
-	if made.NotAfter != nil && made.NotAfter.Before(time.Now()) {
+	if end, _ := issued.ends(); !end.IsZero() && end.Before(time.Now()) {
 		return fmt.Errorf("the key %s has expired, and so has the new one; confman key set %s -expires 90d gives it more time", name, quote(name))
 	}
 	warnf("the old key works for another hour")
 	return nil
 }
 
-// printKey prints the new key in an answer.
-func (c *keyCmd) printKey(name string, answer []byte) error {
-	for {
-		var made struct {
-			Key     string `json:"key"`
-			Warning string `json:"warning"`
-		}
-		if err := decodeAnswer(answer, &made); err != nil {
-			return err
-		}
-		if made.Warning != "" {
-			warnf("%s", made.Warning)
-		}
-		if made.Key != "" {
-			if _, err := fmt.Println(made.Key); err != nil {
-				return fmt.Errorf("the key is made, but could not be printed (%w); confman key rm removes it", err)
-			}
-			if c.byLogin {
-				warnf("this key is made%s", c.where())
-			}
-			if terminal(os.Stdout) && terminal(os.Stderr) {
-				return c.printLink(made.Key)
-			}
-			return nil
-		}
-		// The answer was lost, and the key with it.
-		var err error
-		if _, answer, err = c.ask(http.MethodPut, apiKeyPath(name), url.Values{"rotate": {"0s"}}, nil); err != nil {
+// printKey prints a new API key.
+func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (err error) {
+	for issued.Key == "" { // the response was lost, and the key with it
+		if issued, err = c.rotateAPIKey(ctx, name, "0s"); err != nil {
 			return err
 		}
 	}
+	if issued.Warning != "" {
+		warnf("%s", issued.Warning)
+	}
+	if _, err := fmt.Println(issued.Key); err != nil {
+		return fmt.Errorf("the key is made, but could not be printed (%w); confman key rm removes it", err)
+	}
+	if c.byLogin {
+		warnf("this key is made%s", c.where())
+	}
+	if terminal(os.Stdout) && terminal(os.Stderr) {
+		return c.printLink(ctx, issued.Key)
+	}
+	return nil
 }
 
 // printLink prints the link by which somebody signs in with a new key.
-func (c *keyCmd) printLink(key string) error {
-	chain, err := c.chain(true)
+func (c *keyCmd) printLink(ctx context.Context, key string) error {
+	chain, err := c.chain(ctx, true)
 	if err != nil {
 		return fmt.Errorf("the key is made, but not a link with it: %w", err)
 	}
 	where := "in a browser or by confman login LINK"
-	if at, err := url.Parse(c.urls[0]); err == nil && isLoopback(at.Hostname()) {
+	if isLoopbackURL(c.urls[0]) {
 		where += ", on this machine alone"
 	}
 	warnf("this link signs in with it, %s: %s", where, signInLink(c.urls[0], key, chain))
+	return nil
+}
+
+// removeKey removes a key. If it is somebody's who has signed in, it says what that means.
+func (c *keyCmd) removeKey(ctx context.Context, name string) error {
+	var issuer string
+	keys, _ := c.listAPIKeys(ctx) // if this fails, the next request reports why
+	for _, k := range keys {
+		if k.Name == name && k.Through != nil {
+			issuer = k.Issuer
+		}
+	}
+	if err := c.deleteAPIKey(ctx, name); err != nil {
+		return err
+	}
+	switch {
+	case issuer != "":
+		warnf("%s is signed out everywhere%s, and can sign in again unless %s says no", name, c.where(), issuer)
+	case c.byLogin:
+		warnf("%s is removed%s", name, c.where())
+	}
 	return nil
 }

@@ -5,12 +5,11 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"regexp"
@@ -76,56 +75,46 @@ func (c *logCmd) check(args []string) error {
 }
 
 // run prints events, the newest first. With -f it goes on as they come.
-func (c *logCmd) run(args []string) error {
-	path, q := "/api/v1/audit", url.Values{}
+func (c *logCmd) run(ctx context.Context, args []string) (err error) {
+	filter := auditQuery{since: c.since, until: c.upTo}
 	c.wholeStore = len(args) == 0
 	if !c.wholeStore {
-		path += "/" + url.PathEscape(args[0])
+		filter.ns = args[0]
 	}
 	if len(args) == 2 {
-		key, err := c.keyNamed(args[0], args[1])
-		if err != nil {
+		if filter.key, err = c.keyNamed(ctx, reference{ns: args[0]}, args[1]); err != nil {
 			return err
 		}
-		q.Set("key", key)
-	}
-	if c.since != "" {
-		q.Set("since", c.since)
-	}
-	if c.upTo != "" {
-		q.Set("until", c.upTo)
 	}
 	if c.stateFile != "" {
 		f, err := newForwarder(c.stateFile, c.command, c.by)
 		if err != nil {
 			return err
 		}
-		return c.stream(path, q, f)
+		return c.stream(ctx, filter, f)
 	}
 	if c.follow {
-		return c.stream(path, q, nil)
+		return c.stream(ctx, filter, nil)
 	}
 
 	// Who reads a list on a terminal sees the newest changes. What goes to a file or another program is whole.
 	isCut := c.since == "" && terminal(os.Stdout)
 	shown := 0
-	show := func(e jsontext.Value) error {
-		if isCut && shown == mostShown {
-			return errEnough
+	for text, err := range listEvents[jsontext.Value](ctx, &c.apiClient, filter) {
+		if err != nil {
+			return err
 		}
-		isPrinted, err := c.printEvent(e)
+		if isCut && shown == mostShown {
+			warnf("these are the newest %d; -since -30d shows all of a month", mostShown)
+			break
+		}
+		isPrinted, err := c.printEvent(text)
+		if err != nil {
+			return err
+		}
 		if isPrinted {
 			shown++
 		}
-		return err
-	}
-	err := each(&c.remote, path, q, show)
-	if err == errEnough {
-		warnf("these are the newest %d; -since -30d shows all of a month", mostShown)
-		return nil
-	}
-	if err != nil {
-		return err
 	}
 	if shown == 0 {
 		warnf("there are no such changes")
@@ -158,9 +147,6 @@ func (c *logCmd) readDays(now time.Time) (err error) {
 
 // mostShown is how many events log prints unless -since says from when.
 const mostShown = 50
-
-// errEnough ends a list before its end.
-var errEnough = errors.New("enough is shown")
 
 // printEvent prints an event as a sentence: @1226  12 min ago  ana@ops  db/pool/max  20 → 50  INC-881 spread the load. It prints nothing if -by names
 // somebody else.
@@ -227,11 +213,11 @@ func shortValue(v *string) string {
 }
 
 // stream prints events as they come, from whichever node answers, or gives them to a forwarder.
-func (c *logCmd) stream(path string, q url.Values, f *forwarder) error {
+func (c *logCmd) stream(ctx context.Context, filter auditQuery, f *forwarder) error {
 	began := time.Now().Round(0) // with the wall clock, which goes on while the machine sleeps
 	back, relative := strings.CutPrefix(c.since, "-")
 	span := parseSpan(back)
-	last, said := "", false // the id of the last event; whether it was said that no node answers
+	last := "" // the ID of the last event
 	take := func(_ string, text []byte) error {
 		if text == nil {
 			return nil
@@ -243,39 +229,33 @@ func (c *logCmd) stream(path string, q url.Values, f *forwarder) error {
 		last, take = f.last, f.take
 	}
 
-	for {
+	follow := func() error {
 		if relative && span >= 0 { // counted from the start
-			q.Set("since", fmt.Sprintf("-%ds", span+int64(time.Since(began)/time.Second)))
+			filter.since = fmt.Sprintf("-%ds", span+int64(time.Since(began)/time.Second))
 		}
-		resp, err := c.send(http.MethodGet, path, q, nil, "Accept", "text/event-stream", "Last-Event-ID", last)
-		if f != nil && hasStatus(err, http.StatusGone) {
-			if err = f.passOver(err); err != nil {
-				return err
-			}
-			last = f.last
-			time.Sleep(time.Second)
-			continue
-		}
-		isFull := hasStatus(err, http.StatusTooManyRequests) // as after a restart, when all clients come back at once
-		if err != nil && !errors.Is(err, errUnreached) && !isFull {
+		events, revision, err := c.openEventStream(ctx, filter, last)
+		if err != nil {
 			return err
 		}
-		if err != nil && !said {
-			warnf("%v; trying again", err)
+		defer events.Close()
+		filter.since = cmp.Or(filter.since, revision) // so that an outage loses no events
+		last, err = readStream(events, last, take)
+		return err
+	}
+	reconnect := retryPolicy{
+		retryable: isTransient, // includes 429, as when all clients return after a restart
+		pause:     time.Second,
+		warn:      func(err error) { warnf("%v; trying again", err) },
+	}
+	for ; ; time.Sleep(time.Second) {
+		err := reconnect.do(ctx, follow)
+		if f != nil && errors.Is(err, errGone) {
+			err = f.passOver(err)
+			last = f.last
 		}
-		said = err != nil
-
-		if err == nil {
-			if !q.Has("since") { // what happens while no node answers is not missed
-				q.Set("since", resp.Header.Get("Confman-Revision"))
-			}
-			last, err = readStream(resp.Body, last, take)
-			resp.Body.Close()
-			if err != nil {
-				return err
-			}
+		if err != nil {
+			return err
 		}
-		time.Sleep(time.Second)
 	}
 }
 
@@ -373,30 +353,19 @@ func (f *forwarder) take(id string, text []byte) error {
 		if !e.isBy(f.by) {
 			return nil
 		}
-		f.insist(id, text)
+		forever := retryPolicy{
+			pause:      time.Second,
+			maxPause:   time.Minute,
+			warn:       func(err error) { warnf("change %s: %s: %v; trying again, at last every minute", id, f.command[0], err) },
+			warnOnEach: true,
+		}
+		forever.do(context.Background(), func() error { return f.call(text) })
 	}
 	f.last = id
 	if _, err := f.file.WriteAt([]byte(id+"\n"), 0); err != nil {
 		return err
 	}
 	return f.file.Sync()
-}
-
-// insist calls the command until it ends well.
-func (f *forwarder) insist(id string, text []byte) {
-	const longest = time.Minute
-	said := ""
-	for pause := time.Second; ; pause = min(2*pause, longest) {
-		err := f.call(text)
-		if err == nil {
-			return
-		}
-		if said != err.Error() {
-			said = err.Error()
-			warnf("change %s: %s: %v; trying again, at last every minute", id, f.command[0], err)
-		}
-		time.Sleep(pause)
-	}
 }
 
 // call starts the command once, with an event on its standard input.

@@ -5,26 +5,24 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
 )
 
 // programsBefore returns the programs that run with a namespace, before it is changed. They are nil if neither a person nor -wait asks for them.
-func (c *cli) programsBefore(ns string) ([]runningProgram, error) {
+func (c *cli) programsBefore(ctx context.Context, ns string) ([]runningProgram, error) {
 	if c.wait == 0 && !terminal(os.Stdout) {
 		return nil, nil
 	}
-	all, _, err := c.programsWith(ns, 0) // an unread node must not block the change
-	if c.wait == 0 || isMissing(err) {   // a new namespace has none, and for a person this is not worth an error
+	all, _, err := c.listPrograms(ctx, ns, 0) // an unread node must not block the change
+	if c.wait == 0 || isMissing(err) {        // a new namespace has none, and for a person this is not worth an error
 		return all, nil
 	}
 	return all, err
@@ -83,21 +81,21 @@ func namesOf(all []runningProgram) string {
 }
 
 // finish says what a change has done, and with -wait what the programs make of it. before is what programsBefore has returned.
-func (c *cli) finish(ns string, done changeAnswer, before []runningProgram) error {
+func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []runningProgram) error {
 	c.printChange(done)
 	if c.wait == 0 {
 		return nil
 	}
 	revision := done.Revision
 	if done.Changed == 0 {
-		newest, err := c.revisionOf(ns)
-		if err != nil {
+		current, _, err := c.getNamespace(ctx, ns)
+		if err != nil && !isMissing(err) {
 			return err
 		}
-		revision = newest
+		revision = current.Revision
 	}
 
-	found, err := c.awaitPrograms(ns, revision, before)
+	found, err := c.awaitPrograms(ctx, ns, revision, before)
 	if err != nil {
 		return fmt.Errorf("how the programs stand is not known: %w", err)
 	}
@@ -110,7 +108,7 @@ func (c *cli) finish(ns string, done changeAnswer, before []runningProgram) erro
 		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.isSame(p) && b.State != stateFailed })
 	}
 	if c.revert != "" && done.Changed > 0 && slices.ContainsFunc(found.failed, wasRight) {
-		return c.takeBack(ns, revision, failure)
+		return c.takeBack(ctx, ns, revision, failure)
 	}
 	if found.failed != nil {
 		failure += "; a program that fails goes on with the settings from before"
@@ -118,25 +116,11 @@ func (c *cli) finish(ns string, done changeAnswer, before []runningProgram) erro
 	return errors.New(failure)
 }
 
-// revisionOf returns the revision of a namespace, which is 0 if there is none.
-func (c *cli) revisionOf(ns string) (uint64, error) {
-	_, b, err := c.ask(http.MethodGet, "/api/v1/namespaces/"+url.PathEscape(ns), url.Values{"consistent": {""}}, nil)
-	if isMissing(err) {
-		return 0, nil
-	}
-	if err != nil {
-		return 0, err
-	}
-	var n namespace
-	err = decodeAnswer(b, &n)
-	return n.Revision, err
-}
-
 // takeBack takes a change back that a program has failed with, and returns what has happened.
-func (c *cli) takeBack(ns string, revision uint64, failure string) error {
+func (c *cli) takeBack(ctx context.Context, ns string, revision uint64, failure string) error {
 	own := *c
 	own.revert, own.comment = "", shortComment("Taken back: "+failure)
-	back, err := own.change(http.MethodPut, ns, url.Values{"undo": {fmt.Sprint(revision)}}, nil)
+	back, err := own.change(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
 	printNotes(back.Notes)
 	switch {
 	case err != nil:
@@ -209,12 +193,12 @@ func (p runningProgram) command() string {
 }
 
 // awaitPrograms waits until all programs that run with a namespace have taken a revision, one has failed, or the time of -wait is over.
-func (c *cli) awaitPrograms(ns string, revision uint64, before []runningProgram) (t tally, err error) {
+func (c *cli) awaitPrograms(ctx context.Context, ns string, revision uint64, before []runningProgram) (t tally, err error) {
 	// A program that goes to another node, or is started anew by whoever watches over it, is missing for a moment.
 	const moment = 5 * time.Second
 	end, complete := time.Now().Add(c.wait), time.Now()
 	for ; ; time.Sleep(500 * time.Millisecond) {
-		all, unread, err := c.programsWith(ns, revision)
+		all, unread, err := c.listPrograms(ctx, ns, revision)
 		if errors.Is(err, errUnreached) && time.Now().Before(end) {
 			complete = time.Now() // a node that starts again hears of its programs a moment later
 			continue
@@ -310,8 +294,8 @@ func (c *programsCmd) check(args []string) error {
 }
 
 // run lists the programs that run with a namespace, those with the oldest settings first.
-func (c *programsCmd) run(args []string) error {
-	all, unread, err := c.programsWith(args[0], 0)
+func (c *programsCmd) run(ctx context.Context, args []string) error {
+	all, unread, err := c.listPrograms(ctx, args[0], 0)
 	if err != nil {
 		return err
 	}
@@ -328,20 +312,6 @@ func (c *programsCmd) run(args []string) error {
 		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", harmless(p.Name), args[0], p.Revision, harmless(p.how()), ago(time.Since(p.Since)), p.Actor)
 	}
 	return w.Flush()
-}
-
-// programsWith asks which programs run with a namespace. The node answers once it has the revision.
-// unread lists the nodes whose programs are missing from the result.
-func (c *cli) programsWith(ns string, revision uint64) (all []runningProgram, unread []string, err error) {
-	path, q := "/api/v1/namespaces/"+url.PathEscape(ns)+"/programs", url.Values{"limit": {"10000"}, "stale": {""}}
-	add := func(p runningProgram) error {
-		all = append(all, p)
-		return nil
-	}
-	addUnread := func(e extras) { unread = append(unread, e.UnreadNodes...) }
-	err = eachWithExtras(&c.remote, path, q, add, addUnread, "Confman-Min-Revision", strconv.FormatUint(revision, 10))
-	slices.Sort(unread)
-	return all, slices.Compact(unread), err
 }
 
 // unreadMessage names the nodes whose programs could not be read.

@@ -5,11 +5,10 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -37,7 +36,7 @@ type sealedFile struct {
 }
 
 // seal reads a file for a namespace, and seals the selected settings and those that are secrets there.
-func (c *cli) seal(ns string, text []byte, selected selection) (sealed sealedFile, err error) {
+func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selection) (sealed sealedFile, err error) {
 	f, err := readFile(ns, text)
 	if err != nil {
 		return sealed, errors.New(problemOf(err).detail)
@@ -46,12 +45,12 @@ func (c *cli) seal(ns string, text []byte, selected selection) (sealed sealedFil
 	if err := checkRecipients(values); err != nil {
 		return sealed, err
 	}
-	there, isNew, err := c.valuesThere(f)
+	there, isNew, err := c.valuesThere(ctx, f)
 	if err != nil {
 		return sealed, err
 	}
 	sealed = sealedFile{text, values, there, isNew}
-	offered, err := c.offerToSeal(sealed, ns, selected)
+	offered, err := c.offerToSeal(ctx, sealed, ns, selected)
 	if err != nil {
 		return sealed, err
 	}
@@ -78,22 +77,19 @@ func (c *cli) seal(ns string, text []byte, selected selection) (sealed sealedFil
 		if list == listThere {
 			list = "" // so that it is known who has changed it last
 		}
-		recipients, err := c.recipientsOf(ns, list)
+		recipients, err := c.recipientsOf(ctx, reference{ns: ns}, list)
 		if err == nil && !recipients.areStored() && canAsk() {
-			recipients, err = c.firstRecipients(ns)
+			recipients, err = c.firstRecipients(ctx, ns)
 		}
 		if err != nil {
 			return sealed, err
 		}
-		for _, name := range open {
-			if secrets[name], err = recipients.seal(name, values[name]); err != nil {
-				return sealed, err
-			}
+		encrypted, err := recipients.sealAll(open)
+		if err != nil {
+			return sealed, err
 		}
+		maps.Copy(secrets, encrypted)
 		warnf("%s", recipients)
-		if recipients.first != "" {
-			secrets[recipientsKey] = recipients.first
-		}
 	}
 	maps.Copy(sealed.values, secrets)
 	sealed.text, err = f.with(secrets)
@@ -122,14 +118,14 @@ func checkRecipients(values map[string]string) error {
 
 // valuesThere returns the values that a namespace has now for the names in a file. It asks what the file would change if all its values were empty, so
 // no node sees one of them.
-func (c *cli) valuesThere(f file) (there map[string]string, isNew bool, err error) {
+func (c *cli) valuesThere(ctx context.Context, f file) (there map[string]string, isNew bool, err error) {
 	blank, sameName := map[string]string{}, map[string]string{}
 	for name := range f.values() {
 		blank[name] = ""
 	}
 	hasNames := f.object == nil && !f.hasKeys
 	if !hasNames { // a new key may have the name that a secret has for programs
-		keys, err := c.keysOf(f.ns)
+		keys, err := c.keysOf(ctx, reference{ns: f.ns}, preferLinearizable)
 		if err != nil && !isMissing(err) {
 			return nil, false, err
 		}
@@ -144,7 +140,7 @@ func (c *cli) valuesThere(f file) (there map[string]string, isNew bool, err erro
 	if err != nil {
 		return nil, false, err
 	}
-	would, err := c.change(http.MethodPatch, f.ns, url.Values{"raw": {""}, "dry-run": {""}}, body)
+	would, err := c.preview(ctx, writeRequest{ns: f.ns, file: body})
 	if err != nil {
 		return nil, false, err
 	}
@@ -163,17 +159,17 @@ func (c *cli) valuesThere(f file) (there map[string]string, isNew bool, err erro
 	for key, other := range sameName {
 		there[key] = there[other]
 	}
-	return there, would.header.Get("ETag") == "", nil
+	return there, !would.version.exists(), nil
 }
 
-// secretsAmong returns the secrets whose values do not change, as they are sealed, and the names of those that are still to be sealed.
-func secretsAmong(values, there map[string]string, selected selection) (same map[string]string, open []string, err error) {
+// secretsAmong returns the secrets whose values do not change, as they are sealed, and those that are still to be sealed.
+func secretsAmong(values, there map[string]string, selected selection) (same, open map[string]string, err error) {
 	for _, name := range selected.names {
 		if _, isGiven := values[name]; !isGiven {
 			return nil, nil, mistaken("there is no setting %s to seal; -secret=A,B names lines of a file, and -secret alone seals all", clip(name, 100))
 		}
 	}
-	same = map[string]string{}
+	same, open = map[string]string{}, map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		value, was := values[name], there[name]
 		switch {
@@ -186,7 +182,7 @@ func secretsAmong(values, there map[string]string, selected selection) (same map
 		case value == sealedMark:
 			return nil, nil, fmt.Errorf("%s is no secret there, so %s cannot stand for it; confman copy takes secrets from another namespace", name, sealedMark)
 		case isSealed(was) || selected.has(name) && name != recipientsKey:
-			open = append(open, name)
+			open[name] = value
 			if was != "" && !isSealed(was) {
 				warnf("%s was not sealed before, and its old value stays in the history; change it where it is used", name)
 			}
@@ -228,24 +224,20 @@ type recipients struct {
 func (r recipients) areStored() bool { return len(r.keys) > 0 && r.first == "" }
 
 // recipientsOf returns the recipients of a namespace: those in a new list, the value of AGE_RECIPIENTS, or without one those that it has.
-func (c *cli) recipientsOf(ns, list string) (recipients, error) {
-	r := recipients{ns: ns}
+func (c *cli) recipientsOf(ctx context.Context, ref reference, list string) (recipients, error) {
+	r := recipients{ns: ref.ns}
 	if list == "" {
-		_, b, err := c.ask(http.MethodGet, configPath(ns, recipientsKey), url.Values{"consistent": {""}}, nil)
+		e, err := c.getEntry(ctx, ref, recipientsKey)
 		if isMissing(err) {
-			all, err := c.people()
+			all, err := c.people(ctx)
 			always := all.keysOf(nameAlways)
 			if err != nil || len(always) == 0 { // there are none yet
 				return r, err
 			}
 			own, _ := ownPublicKeys()
-			return newRecipients(ns, own, always)
+			return newRecipients(ref.ns, own, always)
 		}
 		if err != nil {
-			return r, err
-		}
-		var e entry
-		if err := decodeAnswer(b, &e); err != nil {
 			return r, err
 		}
 		list = e.Value
@@ -295,23 +287,29 @@ func (r recipients) check() error {
 	return nil
 }
 
-// seal makes a secret of a setting's value.
-func (r recipients) seal(name, value string) (string, error) {
-	if err := r.check(); err != nil {
-		return "", err
+// sealAll encrypts values for the recipients. If the namespace does not list them yet, the result
+// includes AGE_RECIPIENTS.
+func (r recipients) sealAll(values map[string]string) (sealed map[string]string, err error) {
+	sealed = map[string]string{}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if err := r.check(); err != nil {
+			return nil, err
+		}
+		if sealed[name], err = sealFor(r.keys, values[name]); err != nil {
+			return nil, fmt.Errorf("%s cannot be sealed: %w", name, err)
+		}
 	}
-	secret, err := sealFor(r.keys, value)
-	if err != nil {
-		return "", fmt.Errorf("%s cannot be sealed: %w", name, err)
+	if r.first != "" {
+		sealed[recipientsKey] = r.first
 	}
-	return secret, nil
+	return sealed, nil
 }
 
 // An openNamespace has the secrets of a namespace as this user can open them.
 type openNamespace struct {
-	ns        string
-	condition []string          // that nobody has changed it since
-	secrets   map[string]string // by key
+	ns      string
+	version namespaceVersion  // at which the secrets were read
+	secrets map[string]string // by key
 }
 
 // closedSecrets are the names of secrets that this user cannot open, by the reason.
@@ -334,63 +332,47 @@ func (s closedSecrets) err() error {
 }
 
 // openNamespace opens all secrets of a namespace, or none. One that is not there has none.
-func (c *cli) openNamespace(ns string) (open openNamespace, err error) {
+func (c *cli) openNamespace(ctx context.Context, ns string) (open openNamespace, err error) {
 	open = openNamespace{ns: ns, secrets: map[string]string{}}
-	h, _, err := c.ask(http.MethodGet, "/api/v1/namespaces/"+url.PathEscape(ns), url.Values{"consistent": {""}}, nil)
+	_, open.version, err = c.getNamespace(ctx, ns)
 	if isMissing(err) {
-		open.condition = []string{"If-None-Match", "*"}
 		return open, nil
 	}
 	if err != nil {
 		return open, err
 	}
-	open.condition = ifStill(h)
 	closed := closedSecrets{}
-	err = each(&c.remote, configPath(ns), url.Values{"limit": {"1000"}, "consistent": {""}}, func(e entry) error {
+	for e, err := range listEntries[entry](ctx, &c.apiClient, reference{ns: ns}, linearizable) {
+		if err != nil {
+			return open, err
+		}
 		if !isSealed(e.Value) {
-			return nil
+			continue
 		}
 		value, err := openSecret(e.Value)
 		if err != nil {
 			closed.add(e.Key, wayOut(ns, err))
 		}
 		open.secrets[e.Key] = value
-		return nil
-	})
+	}
 	if err := closed.err(); err != nil {
 		return open, fmt.Errorf("nothing was changed in %s: %w", ns, err)
 	}
-	return open, err
-}
-
-// sealFor makes a file that gives the namespace other recipients, and has its secrets sealed for them.
-func (o openNamespace) sealFor(recipients []string) ([]byte, error) {
-	list := strings.Join(recipients, " ")
-	keys, err := parseRecipients(list)
-	if err != nil {
-		return nil, err
-	}
-	sealed := map[string]string{recipientsKey: list}
-	for key, value := range o.secrets {
-		if sealed[key], err = sealFor(keys, value); err != nil {
-			return nil, fmt.Errorf("%s cannot be sealed: %w", key, err)
-		}
-	}
-	return file{ns: o.ns, hasKeys: true}.with(sealed) // a form in which types stay
+	return open, nil
 }
 
 // resealCmd is "confman reseal".
 type resealCmd struct{ *cli }
 
 // run seals all secrets of a namespace anew, for those who are its recipients now.
-func (c *resealCmd) run(args []string) error {
+func (c *resealCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
-	open, err := c.openNamespace(ns)
+	open, err := c.openNamespace(ctx, ns)
 	if err != nil {
 		return err
 	}
-	recipients, err := c.recipientsOf(ns, "")
+	recipients, err := c.recipientsOf(ctx, reference{ns: ns}, "")
 	if err != nil {
 		return err
 	}
@@ -401,7 +383,7 @@ func (c *resealCmd) run(args []string) error {
 			return err
 		}
 	}
-	if err := c.tellEndedReverts([]openNamespace{open}); err != nil {
+	if err := c.tellEndedReverts(ctx, []openNamespace{open}); err != nil {
 		return err
 	}
 	if len(open.secrets) > 0 && !recipients.hasOwn() && canAsk() && !c.yes {
@@ -409,18 +391,13 @@ func (c *resealCmd) run(args []string) error {
 			return err
 		}
 	}
-	secrets := map[string]string{} // all, before the first one is sent
-	for key, value := range open.secrets {
-		if secrets[key], err = recipients.seal(key, value); err != nil {
-			return err
-		}
-	}
-	if len(secrets) == 0 {
+	if len(open.secrets) == 0 {
 		fmt.Printf("%s has no secrets\n", ns)
 		return nil
 	}
-	if recipients.first != "" {
-		secrets[recipientsKey] = recipients.first
+	secrets, err := recipients.sealAll(open.secrets) // all, before the first one is sent
+	if err != nil {
+		return err
 	}
 
 	for len(secrets) > 0 {
@@ -432,18 +409,14 @@ func (c *resealCmd) run(args []string) error {
 			part[key] = secret
 			delete(secrets, key)
 		}
-		body, err := file{ns: ns, hasKeys: true}.with(part) // a form in which types stay
-		if err != nil {
-			return err
-		}
-		done, err := c.change(http.MethodPatch, ns, url.Values{"raw": {""}}, body, open.condition...)
-		if hasStatus(err, http.StatusPreconditionFailed) {
+		done, err := c.change(ctx, writeRequest{ns: ns, values: part, ifMatch: &open.version})
+		if errors.Is(err, errPrecondition) {
 			return fmt.Errorf("somebody has changed %s meanwhile, so not all secrets are sealed anew; call confman reseal %s again", ns, ns)
 		}
 		if err != nil {
 			return err
 		}
-		open.condition = ifStill(done.header)
+		open.version = done.version
 		c.printChange(done)
 	}
 	warnf("%s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters", recipients)
@@ -455,7 +428,7 @@ func (c *resealCmd) run(args []string) error {
 
 // offerToSeal asks whether settings that look like passwords should be secrets, and returns the names of those that should. Where nobody can be asked, it
 // says how to seal them.
-func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names []string, err error) {
+func (c *cli) offerToSeal(ctx context.Context, sent sealedFile, ns string, selected selection) (names []string, err error) {
 	for name, value := range sent.values {
 		before, isThere := sent.there[name]
 		isOpenThere := isThere && before != "" && !isSealed(before)
@@ -466,7 +439,7 @@ func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names
 	if names == nil {
 		return nil, nil
 	}
-	isRules, err := c.holdsRules(sent, ns)
+	isRules, err := c.holdsRules(ctx, sent, ns)
 	if err != nil || isRules { // what a password must look like is none
 		return nil, err
 	}
@@ -477,7 +450,7 @@ func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names
 		return nil, nil
 	}
 
-	there, err := c.recipientsOf(ns, sent.values[recipientsKey])
+	there, err := c.recipientsOf(ctx, reference{ns: ns}, sent.values[recipientsKey])
 	if err != nil {
 		return nil, err
 	}
@@ -497,11 +470,11 @@ func (c *cli) offerToSeal(sent sealedFile, ns string, selected selection) (names
 }
 
 // holdsRules reports whether a namespace has rules for others, or gets some by what is sent.
-func (c *cli) holdsRules(sent sealedFile, ns string) (bool, error) {
+func (c *cli) holdsRules(ctx context.Context, sent sealedFile, ns string) (bool, error) {
 	if sent.isNew || sent.values[rulesKey] != "" {
 		return sent.values[rulesKey] != "", nil
 	}
-	_, _, err := c.ask(http.MethodGet, configPath(ns, rulesKey), url.Values{"consistent": {""}}, nil)
+	_, err := c.getEntry(ctx, reference{ns: ns}, rulesKey)
 	if isMissing(err) {
 		return false, nil
 	}
@@ -510,8 +483,8 @@ func (c *cli) holdsRules(sent sealedFile, ns string) (bool, error) {
 
 // firstRecipients returns the public keys for a namespace whose secrets nobody can open yet: this user's, for whom it makes a private key if he has none, and
 // those that the name always has.
-func (c *cli) firstRecipients(ns string) (recipients, error) {
-	all, err := c.people()
+func (c *cli) firstRecipients(ctx context.Context, ns string) (recipients, error) {
+	all, err := c.people(ctx)
 	if err != nil {
 		return recipients{}, err
 	}

@@ -6,20 +6,17 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // setCmd is "confman set".
@@ -71,11 +68,11 @@ func (c *setCmd) check(args []string) error {
 }
 
 // run changes settings: those on the command line, or the lines of standard input.
-func (c *setCmd) run(args []string) error {
+func (c *setCmd) run(ctx context.Context, args []string) error {
 	ns, settings := args[0], args[1:]
 	asksForSecret := c.toSeal.isGiven && len(settings) > 0 && !strings.Contains(settings[0], "=")
 	if asksForSecret && !canAsk() { // nobody types a password for which there is no recipient; on a terminal seal makes the first one
-		recipients, err := c.recipientsOf(ns, "")
+		recipients, err := c.recipientsOf(ctx, reference{ns: ns}, "")
 		if err != nil {
 			return err
 		}
@@ -88,7 +85,7 @@ func (c *setCmd) run(args []string) error {
 	if err != nil {
 		return err
 	}
-	file, err := c.seal(ns, text, c.toSeal)
+	file, err := c.seal(ctx, ns, text, c.toSeal)
 	if err != nil {
 		return err
 	}
@@ -99,11 +96,11 @@ func (c *setCmd) run(args []string) error {
 		}
 	}
 
-	before, err := c.programsBefore(ns)
+	before, err := c.programsBefore(ctx, ns)
 	if err != nil {
 		return err
 	}
-	done, err := c.change(http.MethodPatch, ns, url.Values{"raw": {""}}, file.text)
+	done, err := c.change(ctx, writeRequest{ns: ns, file: file.text})
 	if err != nil {
 		return err
 	}
@@ -116,7 +113,7 @@ func (c *setCmd) run(args []string) error {
 	if done.Changed > 0 {
 		sayStarts(before)
 	}
-	return c.finish(ns, done, before)
+	return c.finish(ctx, ns, done, before)
 }
 
 // changes shows what a file has changed, as undo does. It is for the one who has typed it, and for nobody who looks over his shoulder.
@@ -258,16 +255,14 @@ func (c *editCmd) check(args []string) error {
 }
 
 // run opens the settings of a namespace in an editor, and saves them if nobody has changed the namespace meanwhile.
-func (c *editCmd) run(args []string) error {
+func (c *editCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	nameEarlierEdits()
-	h, stored, err := c.ask(http.MethodGet, configPath(ns), url.Values{"raw": {""}}, nil)
-	if hasStatus(err, http.StatusNotFound) { // a new one
-		h, stored, err = http.Header{}, nil, nil
-	}
-	if err != nil {
+	current, err := c.getSettings(ctx, reference{ns: ns}, readFormat{})
+	if err != nil && !isMissing(err) { // a new namespace starts empty
 		return err
 	}
+	stored := current.body
 	before, err := withoutSecrets(stored)
 	if err != nil {
 		return err
@@ -292,16 +287,16 @@ func (c *editCmd) run(args []string) error {
 		return errors.Join(fmt.Errorf("the file is empty, so nothing was saved; confman rm %s deletes all settings", ns), removeEdit(name))
 	}
 
-	sealed, err := c.seal(ns, after, selection{})
+	sealed, err := c.seal(ctx, ns, after, selection{})
 	if err != nil {
 		return fmt.Errorf("%w\nnothing was saved; %s", err, whereLeft(name, stored, before))
 	}
 	if err := writeFileSync(name, sealed.text); err != nil { // it may have to stay
 		return err
 	}
-	programs, _ := c.programsBefore(ns)
-	done, err := c.change(http.MethodPut, ns, url.Values{"raw": {""}}, sealed.text, ifStill(h)...)
-	if hasStatus(err, http.StatusPreconditionFailed) {
+	programs, _ := c.programsBefore(ctx, ns)
+	done, err := c.change(ctx, writeRequest{ns: ns, replace: true, file: sealed.text, ifMatch: &current.version})
+	if errors.Is(err, errPrecondition) {
 		return keepOwnChanges(ns, name, stored, sealed.text)
 	}
 	if err != nil {
@@ -450,17 +445,16 @@ func (c *rmCmd) check(args []string) error {
 }
 
 // run deletes settings, or a whole namespace.
-func (c *rmCmd) run(args []string) error {
+func (c *rmCmd) run(ctx context.Context, args []string) error {
 	if len(args) == 1 {
-		return c.removeNamespace(args[0])
+		return c.removeNamespace(ctx, args[0])
 	}
 
-	keys, err := c.keysOf(args[0], "consistent")
+	keys, err := c.keysOf(ctx, reference{ns: args[0]}, linearizable)
 	if err != nil {
 		return err
 	}
-	gone := map[string]any{}
-	var missing []string
+	var gone, missing []string
 	for _, name := range args[1:] {
 		key, err := keys.find(name)
 		if err != nil {
@@ -469,30 +463,26 @@ func (c *rmCmd) run(args []string) error {
 		if !keys.there[key] {
 			missing = append(missing, name)
 		}
-		gone[key] = nil
+		gone = append(gone, key)
 	}
 	if missing != nil {
 		return fmt.Errorf("%s has no setting %s, so nothing was changed; confman get %s lists those that there are", args[0], strings.Join(missing, ", "), args[0])
 	}
-	body, err := json.Marshal(gone)
+	before, err := c.programsBefore(ctx, args[0])
 	if err != nil {
 		return err
 	}
-	before, err := c.programsBefore(args[0])
-	if err != nil {
-		return err
-	}
-	done, err := c.change(http.MethodPatch, args[0], url.Values{}, body)
+	done, err := c.change(ctx, writeRequest{ns: args[0], patch: deletions(gone)})
 	if err != nil {
 		return err
 	}
 	sayStarts(before)
-	return c.finish(args[0], done, before)
+	return c.finish(ctx, args[0], done, before)
 }
 
 // removeNamespace deletes all settings of a namespace and the namespace itself.
-func (c *rmCmd) removeNamespace(ns string) error {
-	keys, err := c.keysOf(ns, "consistent")
+func (c *rmCmd) removeNamespace(ctx context.Context, ns string) error {
+	keys, err := c.keysOf(ctx, reference{ns: ns}, linearizable)
 	if err != nil {
 		return err
 	}
@@ -503,97 +493,62 @@ func (c *rmCmd) removeNamespace(ns string) error {
 		}
 	}
 	for part := range slices.Chunk(slices.Sorted(maps.Keys(keys.there)), maxChanges) {
-		if err := c.removeBatch(ns, part, question); err != nil {
+		if err := c.removeBatch(ctx, ns, part, question); err != nil {
 			return err
 		}
 	}
-	h, _, err := c.ask(http.MethodDelete, "/api/v1/namespaces/"+url.PathEscape(ns), url.Values{}, nil)
+	revision, err := c.deleteNamespace(ctx, ns)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%s is deleted, revision %s%s\n", ns, h.Get("Confman-Revision"), c.where())
+	fmt.Printf("%s is deleted, revision %s%s\n", ns, revision, c.where())
 	return nil
 }
 
 // removeBatch deletes keys in one write, or halves the batch until the server accepts its size.
 // Only the server knows the sizes of the values and its own limit for a request body.
-func (c *rmCmd) removeBatch(ns string, keys []string, question string) error {
-	gone := map[string]any{}
-	for _, key := range keys {
-		gone[key] = nil
-	}
-	body, err := json.Marshal(gone)
+func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, question string) error {
+	w := writeRequest{ns: ns, patch: deletions(keys)}
+	body, err := w.body()
 	if err != nil {
 		return err
 	}
 	// A server closes the connection on an oversized body, which can hide its 413 from the client.
 	if len(body) <= defaultMaxBodyBytes {
-		err := c.review(reviewed{method: http.MethodPatch, ns: ns, q: url.Values{}, body: body, question: question})
+		err := c.review(ctx, w, question)
 		if err == nil {
 			c.yes = true // for the rest of a large namespace, too
 		}
-		if len(keys) == 1 || !hasStatus(err, http.StatusRequestEntityTooLarge) {
+		if len(keys) == 1 || !errors.Is(err, errTooLarge) {
 			return err
 		}
 	}
 	half := len(keys) / 2
-	if err := c.removeBatch(ns, keys[:half], question); err != nil {
+	if err := c.removeBatch(ctx, ns, keys[:half], question); err != nil {
 		return err
 	}
-	return c.removeBatch(ns, keys[half:], question)
+	return c.removeBatch(ctx, ns, keys[half:], question)
 }
 
 // What the commands that change settings have in common: larger changes are shown and asked about first, and each one says what it has changed.
 
-// A changeAnswer is what nodes answer to a request that changes a namespace.
-type changeAnswer struct {
-	Revision  uint64           `json:"revision"`
-	Changed   uint64           `json:"changed"`
-	Items     []difference     `json:"items"` // with dry-run: what it would change
-	Left      []string         `json:"left"`  // keys that undo leaves alone, because they were changed since
-	Notes     []string         `json:"notes"`
-	Next      string           `json:"next"` // with start: the first key of the next batch
-	Temporary []temporaryValue `json:"temporary"`
-	header    http.Header
+// change sends a write, with the revert that -revert asks for.
+func (c *cli) change(ctx context.Context, w writeRequest) (writeResult, error) {
+	w.revert = c.revert
+	result, err := c.writeSettings(ctx, w)
+	result.rewriteTemporaryNotes()
+	return result, err
 }
 
-// change sends a request that changes a namespace.
-func (c *cli) change(method, ns string, q url.Values, body []byte, headers ...string) (a changeAnswer, err error) {
-	if c.revert != "" && !q.Has("dry-run") {
-		q.Set("revert", c.revert)
-	}
-	h, b, err := c.ask(method, configPath(ns), q, body, headers...)
-	if err != nil {
-		return a, err
-	}
-	a.header = h
-	if err := decodeAnswer(b, &a); err != nil {
-		return a, err
-	}
-	a.rewriteTemporaryNotes()
-	return a, nil
-}
-
-// ifStill is the condition that a namespace is as it was in an answer.
-func ifStill(h http.Header) []string {
-	if tag := h.Get("ETag"); tag != "" {
-		return []string{"If-Match", tag}
-	}
-	return []string{"If-None-Match", "*"}
-}
-
-// A reviewed change is a request that changes a namespace, of which people see first what it would do.
-type reviewed struct {
-	method, ns string
-	q          url.Values
-	body       []byte
-	question   string // ends with a question mark
+// preview returns what a write would change.
+func (c *cli) preview(ctx context.Context, w writeRequest) (writeResult, error) {
+	w.dryRun = true
+	return c.change(ctx, w)
 }
 
 // review shows what a request would change, asks whether to do it, and does it.
-func (c *cli) review(r reviewed) error {
-	r.q.Set("dry-run", "")
-	would, err := c.change(r.method, r.ns, r.q, r.body)
+func (c *cli) review(ctx context.Context, w writeRequest, question string) error {
+	would, err := c.preview(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -601,41 +556,39 @@ func (c *cli) review(r reviewed) error {
 		warnf("%s was changed since, and stays as it is", key)
 	}
 	printNotes(would.Notes)
-	before, err := c.programsBefore(r.ns)
+	before, err := c.programsBefore(ctx, w.ns)
 	if err != nil {
 		return err
 	}
 	if len(would.Items) == 0 {
-		if change, err := strconv.Atoi(r.q.Get("undo")); err == nil && change > 1 && len(would.Left) > 0 {
-			warnf("confman undo %s@%d %s also takes back what came later", r.ns, change-1, quoteAll(would.Left))
+		if change, err := strconv.Atoi(w.undo); err == nil && change > 1 && len(would.Left) > 0 {
+			warnf("confman undo %s@%d %s also takes back what came later", w.ns, change-1, quoteAll(would.Left))
 		}
-		return c.finish(r.ns, changeAnswer{}, before)
+		return c.finish(ctx, w.ns, writeResult{}, before)
 	}
 	printDiff(would.Items...)
 	sayStarts(before)
 
-	var headers []string
 	c.sayWhere()
 	if !c.yes {
-		if err := confirm(cmp.Or(r.question, "change "+r.ns+" like this?")); err != nil {
+		if err := confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
 			return err
 		}
-		headers = ifStill(would.header) // what others have changed meanwhile was not shown
+		w.ifMatch = &would.version // what others have changed meanwhile was not shown
 	}
-	r.q.Del("dry-run")
-	if from, _, hasMoment := strings.Cut(r.q.Get("from"), "@"); hasMoment { // the moment that was shown, because -10m means a later one by now
-		r.q.Set("from", from+"@"+would.header.Get("Confman-At"))
+	if w.from.isPast() {
+		w.from = would.version.pin(w.from)
 	}
-	done, err := c.change(r.method, r.ns, r.q, r.body, headers...)
+	done, err := c.change(ctx, w)
 	if err != nil {
 		return err
 	}
 	done.Notes = slices.DeleteFunc(done.Notes, func(note string) bool { return slices.Contains(would.Notes, note) })
-	return c.finish(r.ns, done, before)
+	return c.finish(ctx, w.ns, done, before)
 }
 
 // printChange says how many keys a write has changed, with the notes of the node.
-func (c *cli) printChange(a changeAnswer) {
+func (c *cli) printChange(a writeResult) {
 	printNotes(a.Notes)
 	// Scripts read both lines of standard output, so their wording is stable.
 	if a.Changed == 0 {
@@ -643,7 +596,7 @@ func (c *cli) printChange(a changeAnswer) {
 		return
 	}
 	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.where())
-	if at, err := time.Parse(time.RFC3339, a.header.Get("Confman-Reverts-At")); err == nil {
-		warnf("this takes itself back at %s; confman keep %d keeps it", clockTime(at), a.Revision)
+	if !a.revertsAt.IsZero() {
+		warnf("this takes itself back at %s; confman keep %d keeps it", clockTime(a.revertsAt), a.Revision)
 	}
 }

@@ -1198,12 +1198,17 @@ func TestApplyAsNodes(t *testing.T) {
 		if len(d.differences) == 0 {
 			continue
 		}
-		method, q, body, err := d.request()
+		w := d.request()
+		method, query := http.MethodPatch, ""
+		if w.replace {
+			method, query = http.MethodPut, "raw"
+		}
+		body, err := w.body()
 		if err != nil {
 			t.Fatal(err)
 		}
 		var done struct{ Changed int }
-		a := n.ask(t, method, "/api/v1/config/"+ns+"?"+q.Encode(), string(body))
+		a := n.ask(t, method, "/api/v1/config/"+ns+"?"+query, string(body))
 		if a.status == http.StatusGatewayTimeout { // the next round reads anew
 			continue
 		}

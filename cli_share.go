@@ -5,17 +5,14 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // people are the settings of confman.names, by name.
@@ -37,44 +34,43 @@ func (p people) nameOf(public string) string {
 func endOfKey(public string) string { return "..." + public[max(0, len(public)-8):] }
 
 // people returns who has a name. Somebody who may not read the names sees none.
-func (c *cli) people() (people, error) {
-	all := people{}
-	err := each(&c.remote, configPath(namesNamespace), url.Values{"limit": {"10000"}, "consistent": {""}}, func(e entry) error {
-		all[e.Key] = e
-		return nil
-	})
-	if isMissing(err) || hasStatus(err, http.StatusForbidden) {
-		return all, nil
+func (c *cli) people(ctx context.Context) (people, error) {
+	entries, err := collect(listEntries[entry](ctx, &c.apiClient, reference{ns: namesNamespace}, linearizable))
+	if err != nil && !isMissing(err) && !errors.Is(err, errForbidden) {
+		return nil, err
 	}
-	return all, err
+	all := people{}
+	for _, e := range entries {
+		all[e.Key] = e
+	}
+	return all, nil
 }
 
 // recipientsIn returns the public keys in AGE_RECIPIENTS of each namespace that a pattern names, which may have one star. Some of these may have secrets
 // that an undo has brought back, and that are sealed for others.
-func (c *cli) recipientsIn(pattern string) (lists map[string][]string, areOld map[string]bool, err error) {
+func (c *cli) recipientsIn(ctx context.Context, pattern string) (lists map[string][]string, areOld map[string]bool, err error) {
 	begin, end, hasStar := strings.Cut(pattern, "*")
 	isMeant := func(ns string) bool {
 		return ns == pattern || hasStar && len(ns) >= len(begin+end) && strings.HasPrefix(ns, begin) && strings.HasSuffix(ns, end)
 	}
 	lists, areOld = map[string][]string{}, map[string]bool{}
-	q := url.Values{"find": {recipientsKey}, "limit": {"1000"}, "consistent": {""}}
-	err = each(&c.remote, "/api/v1/search", q, func(e entry) error {
+	for e, err := range c.searchEntries(ctx, recipientsKey, linearizable) {
+		if err != nil {
+			return nil, nil, err
+		}
 		if e.Key == recipientsKey && isMeant(e.Namespace) {
 			lists[e.Namespace] = recipientWords(e.Value)
 		}
-		return nil
-	})
-	if err != nil {
-		return nil, nil, err
 	}
-	q.Set("find", sealedMark)
-	err = each(&c.remote, "/api/v1/search", q, func(e entry) error {
+	for e, err := range c.searchEntries(ctx, sealedMark, linearizable) {
+		if err != nil {
+			return nil, nil, err
+		}
 		if list := lists[e.Namespace]; list != nil && isSealed(e.Value) && countRecipients(e.Value) != len(withoutRepeats(list)) {
 			areOld[e.Namespace] = true
 		}
-		return nil
-	})
-	return lists, areOld, err
+	}
+	return lists, areOld, nil
 }
 
 // shareCmd is "confman share".
@@ -99,25 +95,25 @@ func (c *shareCmd) check(args []string) error {
 }
 
 // run lets somebody open the secrets of namespaces, or lists who can.
-func (c *shareCmd) run(args []string) error {
+func (c *shareCmd) run(ctx context.Context, args []string) error {
 	if len(args) < 2 {
-		return c.listShares(append(args, "*")[0])
+		return c.listShares(ctx, append(args, "*")[0])
 	}
 	pattern, name, given := args[0], args[1], args[2:]
-	all, err := c.people()
+	all, err := c.people(ctx)
 	if err != nil {
 		return err
 	}
 	keys := withoutRepeats(all.keysOf(name), given)
 	if len(keys) == 0 {
-		if _, err := c.keysOf(pattern); isMissing(err) && !strings.Contains(pattern, "*") {
+		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); isMissing(err) && !strings.Contains(pattern, "*") {
 			return err
 		}
 		return fmt.Errorf("no public key of %s is known; who it is calls confman -keygen age, and you confman share %s %s and what that prints", name,
 			quote(pattern), name)
 	}
 
-	lists, areOld, err := c.recipientsIn(pattern)
+	lists, areOld, err := c.recipientsIn(ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -126,7 +122,7 @@ func (c *shareCmd) run(args []string) error {
 		return fmt.Errorf("no namespace %s has secrets", pattern)
 	}
 	if len(lists) == 0 {
-		if _, err := c.keysOf(pattern); err != nil { // there is no such namespace
+		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); err != nil { // there is no such namespace
 			return err
 		}
 		own, _ := ownPublicKeys()
@@ -143,13 +139,13 @@ func (c *shareCmd) run(args []string) error {
 	question := fmt.Sprintf("let %s open them, whose key ends with %s%s?", name, endOfKey(keys[len(keys)-1]), all.origin(name, given))
 	if len(lists) == 0 {
 		fmt.Printf("%s can open them already\n", name)
-	} else if err := c.reshare(lists, question); err != nil {
+	} else if err := c.reshare(ctx, lists, question); err != nil {
 		return err
 	}
 	if len(given) == 0 || slices.Equal(keys, all.keysOf(name)) {
 		return nil
 	}
-	return c.keepName(name, keys)
+	return c.keepName(ctx, name, keys)
 }
 
 // origin says who has stored the keys of a name, and when. For a new key it is "".
@@ -163,13 +159,10 @@ func (p people) origin(name string, given []string) string {
 }
 
 // keepName stores the public keys of a name. Who may not do that has shared the secrets all the same.
-func (c *shareCmd) keepName(name string, keys []string) error {
-	body, err := json.Marshal(map[string]string{name: strings.Join(keys, " ")})
-	if err != nil {
-		return err
-	}
-	_, err = c.change(http.MethodPatch, namesNamespace, url.Values{}, body)
-	if hasStatus(err, http.StatusForbidden) {
+func (c *shareCmd) keepName(ctx context.Context, name string, keys []string) error {
+	list := strings.Join(keys, " ")
+	_, err := c.change(ctx, writeRequest{ns: namesNamespace, patch: map[string]*string{name: &list}})
+	if errors.Is(err, errForbidden) {
 		warnf("your API key may not change %s, so the key of %s has no name there", namesNamespace, name)
 		return nil
 	}
@@ -195,8 +188,8 @@ func wayOut(ns string, err error) error {
 }
 
 // listShares prints who can open the secrets of namespaces.
-func (c *shareCmd) listShares(pattern string) error {
-	lists, _, err := c.recipientsIn(pattern)
+func (c *shareCmd) listShares(ctx context.Context, pattern string) error {
+	lists, _, err := c.recipientsIn(ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -204,14 +197,14 @@ func (c *shareCmd) listShares(pattern string) error {
 		ns := "NS"
 		if validNamespace(pattern) {
 			ns = pattern
-			if _, err := c.keysOf(ns); isMissing(err) {
+			if _, err := c.keysOf(ctx, reference{ns: ns}, preferLinearizable); isMissing(err) {
 				return err
 			}
 		}
 		warnf("nobody can open secrets there yet; confman set %s -secret KEY stores the first one", ns)
 		return nil
 	}
-	all, err := c.people()
+	all, err := c.people(ctx)
 	if err != nil {
 		return err
 	}
@@ -236,19 +229,19 @@ func (c *shareCmd) listShares(pattern string) error {
 type unshareCmd struct{ *cli }
 
 // run keeps somebody from opening the secrets of namespaces from now on, and lists those that he could read.
-func (c *unshareCmd) run(args []string) error {
+func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	pattern, name := args[0], args[1]
-	all, err := c.people()
+	all, err := c.people(ctx)
 	if err != nil {
 		return err
 	}
 	gone := all.keysOf(name)
-	lists, areOld, err := c.recipientsIn(pattern)
+	lists, areOld, err := c.recipientsIn(ctx, pattern)
 	if err != nil {
 		return err
 	}
 	if len(lists) == 0 && !strings.Contains(pattern, "*") {
-		if _, err := c.keysOf(pattern); err != nil { // there is no such namespace
+		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); err != nil { // there is no such namespace
 			return err
 		}
 	}
@@ -281,7 +274,7 @@ func (c *unshareCmd) run(args []string) error {
 		return fmt.Errorf("%s is none of those who can open secrets there", name)
 	}
 	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
-	if err := c.reshare(lists, fmt.Sprintf("keep %s from opening them?", name)); err != nil {
+	if err := c.reshare(ctx, lists, fmt.Sprintf("keep %s from opening them?", name)); err != nil {
 		return err
 	}
 	warnf("%s may have kept these, and the history has their old values; change them where they are used", name)
@@ -289,13 +282,13 @@ func (c *unshareCmd) run(args []string) error {
 }
 
 // reshare gives the secrets of namespaces other recipients. All secrets are opened before the first namespace changes, and each changes in one revision.
-func (c *cli) reshare(lists map[string][]string, question string) error {
+func (c *cli) reshare(ctx context.Context, lists map[string][]string, question string) error {
 	own, _ := ownPublicKeys()
 	isOwn := func(public string) bool { return slices.Contains(own, public) }
 	var all []openNamespace
 	var faults []error
 	for _, ns := range slices.Sorted(maps.Keys(lists)) {
-		open, err := c.openNamespace(ns)
+		open, err := c.openNamespace(ctx, ns)
 		if err != nil {
 			faults = append(faults, err)
 			continue
@@ -309,7 +302,7 @@ func (c *cli) reshare(lists map[string][]string, question string) error {
 	if faults != nil {
 		return errors.Join(faults...)
 	}
-	if err := c.tellEndedReverts(all); err != nil {
+	if err := c.tellEndedReverts(ctx, all); err != nil {
 		return err
 	}
 	if !c.yes {
@@ -318,31 +311,36 @@ func (c *cli) reshare(lists map[string][]string, question string) error {
 		}
 	}
 
-	sealed := map[string][]byte{} // by namespace
+	// Preview every write first, so that one rejected namespace leaves all of them unchanged.
+	var writes []writeRequest
 	for _, open := range all {
-		text, err := open.sealFor(lists[open.ns])
+		recipients, err := newRecipients(open.ns, lists[open.ns])
 		if err != nil {
 			return err
 		}
-		sealed[open.ns] = text
-	}
-	for _, q := range []url.Values{{"raw": {""}, "dry-run": {""}}, {"raw": {""}}} { // what is refused for one is refused before the first one changes
-		for _, open := range all {
-			done, err := c.change(http.MethodPatch, open.ns, q, sealed[open.ns], open.condition...)
-			if err != nil {
-				return fmt.Errorf("%s: %w", open.ns, err)
-			}
-			if !q.Has("dry-run") {
-				c.printChange(done)
-			}
+		w := writeRequest{ns: open.ns, ifMatch: &open.version}
+		if w.values, err = recipients.sealAll(open.secrets); err != nil {
+			return err
 		}
+		if _, err := c.preview(ctx, w); err != nil {
+			return fmt.Errorf("%s: %w", w.ns, err)
+		}
+		writes = append(writes, w)
+	}
+	for _, w := range writes {
+		done, err := c.change(ctx, w)
+		if err != nil {
+			return fmt.Errorf("%s: %w", w.ns, err)
+		}
+		c.printChange(done)
 	}
 	return nil
 }
 
 // tellEndedReverts says which changes will not take themselves back if the secrets of namespaces are sealed anew.
-func (c *cli) tellEndedReverts(all []openNamespace) error {
-	return c.eachRevert(func(r pendingRevert) {
+func (c *cli) tellEndedReverts(ctx context.Context, all []openNamespace) error {
+	reverts, err := c.listPendingReverts(ctx)
+	for _, r := range reverts {
 		for _, open := range all {
 			isSecret := func(key string) bool { _, ok := open.secrets[key]; return ok }
 			if open.ns == r.Namespace && slices.ContainsFunc(r.Keys, isSecret) {
@@ -350,5 +348,6 @@ func (c *cli) tellEndedReverts(all []openNamespace) error {
 					r.Namespace, r.time())
 			}
 		}
-	})
+	}
+	return err
 }

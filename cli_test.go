@@ -417,7 +417,7 @@ func TestMomentsTyped(t *testing.T) {
 		}
 	}
 	now := time.Date(2026, 10, 26, 9, 30, 0, 0, time.UTC)
-	if refs, err := withTimes("common,web@friday,shop@32,x@-1d", now); err != nil || refs != "common,web@2026-10-23T00:00:00Z,shop@32,x@-1d" {
+	if refs, err := parseArgReferences("common,web@friday,shop@32,x@-1d", now); err != nil || refs.String() != "common,web@2026-10-23T00:00:00Z,shop@32,x@-1d" {
 		t.Errorf("references are %s, %v", refs, err)
 	}
 }

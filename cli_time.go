@@ -182,19 +182,34 @@ func wallTime(shown time.Time, place *time.Location) time.Time {
 	return at(before)
 }
 
-// withTimes writes the moments of references such as common,web@friday as nodes read them.
-func withTimes(refs string, now time.Time) (string, error) {
-	parts := strings.Split(refs, ",")
-	for i, ref := range parts {
-		ns, when, hasMoment := strings.Cut(ref, "@")
-		if !hasMoment {
-			continue
-		}
-		begin, _, err := parsePast(when, now)
-		if err != nil {
-			return "", err
-		}
-		parts[i] = ns + "@" + begin
+// parseArgReference parses an argument such as web@friday, and converts its time to a form that the
+// server accepts. The server validates the name.
+func parseArgReference(arg string, now time.Time) (ref reference, err error) {
+	ns, when, isPast := strings.Cut(arg, "@")
+	if isPast {
+		when, _, err = parsePast(when, now)
 	}
-	return strings.Join(parts, ","), nil
+	return reference{ns, when}, err
+}
+
+// references are namespaces that are merged in order, written as common,web@friday.
+type references []reference
+
+func parseArgReferences(arg string, now time.Time) (refs references, err error) {
+	for part := range strings.SplitSeq(arg, ",") {
+		ref, err := parseArgReference(part, now)
+		if err != nil {
+			return nil, err
+		}
+		refs = append(refs, ref)
+	}
+	return refs, nil
+}
+
+func (refs references) String() string {
+	var parts []string
+	for _, ref := range refs {
+		parts = append(parts, ref.String())
+	}
+	return strings.Join(parts, ",")
 }

@@ -4,98 +4,95 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
-	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
-
-	"github.com/go-json-experiment/json"
 )
 
 // undoCmd is "confman undo".
-type undoCmd struct{ *cli }
+type undoCmd struct {
+	*cli
+	target reference
+}
 
-func (c *undoCmd) check(args []string) error {
+func (c *undoCmd) check(args []string) (err error) {
 	if err := rejectList(args[0]); err != nil {
 		return err
 	}
-	ns, _, hasTime := strings.Cut(args[0], "@")
+	if c.target, err = parseArgReference(args[0], time.Now()); err != nil {
+		return err
+	}
 	hasRevision := len(args) == 2 && isRevision(strings.TrimPrefix(args[1], "@"))
-	if ns == "" || !hasTime && !hasRevision {
+	if c.target.ns == "" || !c.target.isPast() && !hasRevision {
 		return errors.New(`expected NAMESPACE REVISION or NAMESPACE@TIME; "confman log" lists revisions`)
 	}
-	var err error
-	args[0], err = withTimes(args[0], time.Now())
-	return err
+	return nil
 }
 
 // run takes back one change, or brings back settings as they were at a moment.
-func (c *undoCmd) run(args []string) error {
-	ns, when, isMoment := strings.Cut(args[0], "@")
-	if isMoment {
-		return c.goBackTo(ns, when, args[1:])
+func (c *undoCmd) run(ctx context.Context, args []string) error {
+	if c.target.isPast() {
+		return c.goBackTo(ctx, c.target, args[1:])
 	}
 	change := strings.TrimPrefix(args[1], "@") // log prints it before the number
-	return c.review(reviewed{method: http.MethodPut, ns: ns, q: url.Values{"undo": {change}}})
+	return c.review(ctx, writeRequest{ns: c.target.ns, replace: true, undo: change}, "")
 }
 
 func isRevision(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
 
 // goBackTo makes the settings with some names what they were at a moment, or all.
-func (c *undoCmd) goBackTo(ns, when string, names []string) error {
-	then := ns + "@" + when
-	q := url.Values{"from": {then}}
+func (c *undoCmd) goBackTo(ctx context.Context, then reference, names []string) error {
+	w := writeRequest{ns: then.ns, replace: true, from: then}
 	for _, name := range names {
-		key, err := c.keyNamed(then, name)
+		key, err := c.keyNamed(ctx, then, name)
 		if err == nil && key == name { // it may have come later
-			key, err = c.keyNamed(ns, name)
+			key, err = c.keyNamed(ctx, reference{ns: then.ns}, name)
 		}
 		if err != nil {
 			return err
 		}
-		q.Add("key", key)
+		w.keys = append(w.keys, key)
 	}
 
 	question := ""
-	if isRevision(when) && !c.yes { // some people mean that this change is taken back
-		later, err := c.changesAfter(ns, when, q["key"])
+	if isRevision(then.when) && !c.yes { // some people mean that this change is taken back
+		later, err := c.changesAfter(ctx, then, w.keys)
 		if err != nil {
 			return err
 		}
-		question = fmt.Sprintf("keeps change %s, and takes back the %s after it: change %s like this?", when, later, ns)
+		question = fmt.Sprintf("keeps change %s, and takes back the %s after it: change %s like this?", then.when, later, then.ns)
 	}
-	err := c.review(reviewed{method: http.MethodPut, ns: ns, q: q, question: question})
+	err := c.review(ctx, w, question)
 	needsOneRevision := c.revert != "" || c.wait > 0
-	if hasStatus(err, http.StatusRequestEntityTooLarge) && !needsOneRevision {
-		return c.restoreInBatches(ns, q, question, err)
+	if errors.Is(err, errTooLarge) && !needsOneRevision {
+		return c.restoreInBatches(ctx, w, question, err)
 	}
 	return err
 }
 
 // restoreInBatches performs a restore that is too large for one write. It previews every batch
 // before it changes anything. It returns tooLarge if the server does not support batches.
-func (c *undoCmd) restoreInBatches(ns string, q url.Values, question string, tooLarge error) error {
-	var starts, condition []string
-	q.Set("dry-run", "")
+func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question string, tooLarge error) error {
+	var starts []string
+	var version namespaceVersion
 	for start := ""; starts == nil || start != ""; {
-		q.Set("start", start)
-		would, err := c.change(http.MethodPut, ns, q, nil)
-		if hasStatus(err, http.StatusBadRequest) {
+		w.start = &start
+		would, err := c.preview(ctx, w)
+		if errors.Is(err, errBadRequest) {
 			return tooLarge
 		}
 		if err != nil {
 			return err
 		}
 		if starts == nil {
-			condition = ifStill(would.header)
-			q.Set("from", ns+"@"+would.header.Get("Confman-At")) // pin a relative time such as -10m
+			version = would.version
+			w.from = version.pin(w.from)
 		}
 		printNotes(would.Notes)
 		printDiff(would.Items...)
@@ -106,171 +103,168 @@ func (c *undoCmd) restoreInBatches(ns string, q url.Values, question string, too
 	warnf("too large for one write; restoring takes %d revisions", len(starts))
 	c.sayWhere()
 	if !c.yes {
-		if err := confirm(cmp.Or(question, "change "+ns+" like this?")); err != nil {
+		if err := confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
 			return err
 		}
 	}
-	q.Del("dry-run")
+	w.ifMatch = &version
 	for i, start := range starts {
-		q.Set("start", start)
-		done, err := c.change(http.MethodPut, ns, q, nil, condition...)
+		w.start = &start
+		done, err := c.change(ctx, w)
 		if err != nil {
 			const format = "batch %d of %d failed: %w; run \"confman undo %s\" to restore the rest"
-			what := strings.TrimSpace(q.Get("from") + " " + quoteAll(q["key"]))
+			what := strings.TrimSpace(w.from.String() + " " + quoteAll(w.keys))
 			return fmt.Errorf(format, i+1, len(starts), err, what)
 		}
-		c.printChange(changeAnswer{Revision: done.Revision, Changed: done.Changed})
-		condition = ifStill(done.header) // a concurrent write would shift the batch boundaries
+		c.printChange(writeResult{Revision: done.Revision, Changed: done.Changed})
+		w.ifMatch = &done.version // a concurrent write would shift the batch boundaries
 	}
 	return nil
 }
 
 // changesAfter says how many changes of a namespace, or of some keys in it, came after a revision.
-func (c *undoCmd) changesAfter(ns, revision string, keys []string) (count string, err error) {
+func (c *undoCmd) changesAfter(ctx context.Context, then reference, keys []string) (count string, err error) {
 	const most = 1000 // nobody counts more
 	revisions := map[uint64]bool{}
-	err = each(&c.remote, "/api/v1/audit/"+url.PathEscape(ns), url.Values{"since": {revision}, "limit": {"1000"}}, func(e event) error {
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: then.ns, since: then.when, pageSize: "1000"}) {
+		if err != nil {
+			return "", err
+		}
 		if e.Key != "" && (keys == nil || slices.Contains(keys, e.Key)) {
 			revisions[e.Revision] = true
 		}
 		if len(revisions) > most {
-			return errEnough
+			return fmt.Sprintf("more than %d", most), nil
 		}
-		return nil
-	})
-	if err == errEnough {
-		return fmt.Sprintf("more than %d", most), nil
 	}
-	return strconv.Itoa(len(revisions)), err
+	return strconv.Itoa(len(revisions)), nil
 }
 
 // confman copy copies settings from one namespace to another. Secrets are sealed anew, for those who can open them there.
 
 // copyCmd is "confman copy".
-type copyCmd struct{ *cli }
+type copyCmd struct {
+	*cli
+	from reference
+}
 
-func (c *copyCmd) check(args []string) error {
-	from, _, _ := strings.Cut(args[0], "@")
-	if !validNamespace(from) || strings.Contains(args[1], "/") {
-		return errors.New("FROM and TO must each be one namespace")
-	}
-	if err := rejectPast(args[1]); err != nil {
+func (c *copyCmd) check(args []string) (err error) {
+	if c.from, err = parseArgReference(args[0], time.Now()); err != nil {
 		return err
 	}
-	var err error
-	args[0], err = withTimes(args[0], time.Now())
-	return err
+	if !validNamespace(c.from.ns) || strings.Contains(args[1], "/") {
+		return errors.New("FROM and TO must each be one namespace")
+	}
+	return rejectPast(args[1])
 }
 
 // run copies settings from one namespace to another, and deletes nothing there.
-func (c *copyCmd) run(args []string) error {
-	from, to := args[0], args[1]
-	q := url.Values{"from": {from}}
+func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
+	w := writeRequest{ns: args[1]}
 	for _, name := range args[2:] {
-		key, err := c.keyNamed(from, name)
+		key, err := c.keyNamed(ctx, c.from, name)
 		if err != nil {
 			return err
 		}
-		q.Add("key", key)
+		w.keys = append(w.keys, key)
 	}
-	secrets, err := c.secretsForCopy(to, q)
-	if err != nil {
+	// The secrets are encrypted for one state of the source, so the copy must read the same state.
+	if w.from, err = c.resolve(ctx, c.from, linearizable); err != nil {
 		return err
 	}
-	err = c.review(reviewed{method: http.MethodPatch, ns: to, q: q, body: secrets})
-	if secrets != nil && hasStatus(err, http.StatusRequestEntityTooLarge) {
+	if w.patch, err = c.secretsForCopy(ctx, w); err != nil {
+		return err
+	}
+	if w.keys != nil && w.patch[recipientsKey] != nil {
+		w.keys = append(w.keys, recipientsKey)
+	}
+	err = c.review(ctx, w, "")
+	if w.patch != nil && errors.Is(err, errTooLarge) {
 		return fmt.Errorf("%w; these secrets are too large to be copied together, so name some at a time", err)
 	}
 	return err
 }
 
-// secretsForCopy returns what a copy stores instead of the secrets that it takes, as a JSON object: the same, sealed for the recipients in the other
-// namespace, and null for a secret that is there already. It is nil if there is nothing of that kind. q says what is copied, and is bound to what
-// the settings are now.
-func (c *copyCmd) secretsForCopy(to string, q url.Values) ([]byte, error) {
-	h, _, err := c.ask(http.MethodGet, configPath(q.Get("from")), url.Values{"limit": {"1"}, "consistent": {""}}, nil)
+// secretsForCopy returns what a copy stores instead of the source's secrets: the same values,
+// encrypted for the recipients of the target, and nil for a secret that the target already has. The
+// result is nil if the copy involves no secrets.
+func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest) (map[string]*string, error) {
+	would, err := c.preview(ctx, w)
 	if err != nil {
 		return nil, err
 	}
-	if err := wasThere(q.Get("from"), h); err != nil {
-		return nil, err
-	}
-	from, _, _ := strings.Cut(q.Get("from"), "@")
-	q.Set("from", from+"@"+cmp.Or(h.Get("Confman-At"), h.Get("Confman-Revision")))
-	first := maps.Clone(q)
-	first.Set("dry-run", "")
-	would, err := c.change(http.MethodPatch, to, first, nil)
+	recipients, err := c.recipientsForCopy(ctx, w, would.Items)
 	if err != nil {
 		return nil, err
-	}
-	list := ""
-	for _, d := range would.Items {
-		if d.Key == recipientsKey {
-			list = d.To.Value
-		}
-	}
-	recipients, err := c.recipientsOf(to, list)
-	if err != nil {
-		return nil, err
-	}
-	instead, isSealing := map[string]*string{}, false
-	hasSecrets := slices.ContainsFunc(would.Items, func(d difference) bool { return isSealed(d.To.Value) })
-	isFirst := false // the namespace has no list of recipients, and gets that of its source
-	if hasSecrets && !recipients.areStored() {
-		source, err := c.recipientsOf(q.Get("from"), "")
-		if err != nil {
-			return nil, err
-		}
-		all, err := c.people()
-		if err != nil {
-			return nil, err
-		}
-		isFirst = source.areStored()
-		if recipients, err = newRecipients(to, source.public(), all.keysOf(nameAlways)); err != nil {
-			return nil, err
-		}
-	}
-	if isFirst {
-		instead[recipientsKey] = &recipients.first
-		if q.Has("key") {
-			q.Add("key", recipientsKey)
-		}
 	}
 
+	patch, plain := map[string]*string{}, map[string]string{}
 	for _, d := range would.Items {
 		value, was := d.To.Value, ""
 		if d.From != nil {
 			was = d.From.Value
 		}
-		if !isSealed(value) && !isSealed(was) || isSealed(value) && len(recipients.keys) == 0 { // of the latter the nodes' note tells
+		if !isSealed(value) && !isSealed(was) || isSealed(value) && len(recipients.keys) == 0 { // the server warns of the latter
 			continue
 		}
 		if isSealed(value) {
-			value, err = openSecret(value)
-			if err != nil && !isFirst {
-				warnf("%s is not sealed for the readers of %s, so programs there may not start: %v", d.Key, to, err)
-			}
-			if err != nil {
+			if value, err = openSecret(value); err != nil {
+				if recipients.first == "" { // otherwise the target inherits the source's recipients
+					warnf("%s is not sealed for the readers of %s, so programs there may not start: %v", d.Key, w.ns, err)
+				}
 				continue
 			}
 		}
 		if isSealed(was) && isSame(was, value) {
-			instead[d.Key] = nil
-			continue
+			patch[d.Key] = nil
+		} else {
+			plain[d.Key] = value
 		}
-		secret, err := recipients.seal(d.Key, value)
-		if err != nil {
-			return nil, err
-		}
-		instead[d.Key], isSealing = &secret, true
 	}
-	if isSealing {
+	sealed, err := recipients.sealAll(plain)
+	if err != nil {
+		return nil, err
+	}
+	for key, value := range sealed {
+		patch[key] = &value
+	}
+	if len(plain) > 0 {
 		warnf("%s", recipients)
 	}
-	if len(instead) == 0 {
+	if len(patch) == 0 {
 		return nil, nil
 	}
-	return json.Marshal(instead)
+	return patch, nil
+}
+
+// recipientsForCopy returns the recipients of a copy's target. A target that has none and receives
+// secrets inherits those of the source.
+func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes []difference) (recipients, error) {
+	list := ""
+	for _, d := range changes {
+		if d.Key == recipientsKey {
+			list = d.To.Value
+		}
+	}
+	target, err := c.recipientsOf(ctx, reference{ns: w.ns}, list)
+	hasSecrets := slices.ContainsFunc(changes, func(d difference) bool { return isSealed(d.To.Value) })
+	if err != nil || target.areStored() || !hasSecrets {
+		target.first = ""
+		return target, err
+	}
+	source, err := c.recipientsOf(ctx, w.from, "")
+	if err != nil {
+		return target, err
+	}
+	all, err := c.people(ctx)
+	if err != nil {
+		return target, err
+	}
+	target, err = newRecipients(w.ns, source.public(), all.keysOf(nameAlways))
+	if !source.areStored() {
+		target.first = ""
+	}
+	return target, err
 }
 
 // confman keep lists the changes that will take themselves back, as -revert has asked, or keeps one.
@@ -286,12 +280,12 @@ func (c *keepCmd) check(args []string) error {
 }
 
 // run keeps a change that would take itself back, or lists those that there are.
-func (c *keepCmd) run(args []string) error {
+func (c *keepCmd) run(ctx context.Context, args []string) error {
 	if len(args) == 0 {
-		return c.listReverts()
+		return c.listReverts(ctx)
 	}
 	revision := strings.TrimPrefix(args[0], "@")
-	_, _, err := c.ask(http.MethodDelete, "/api/v1/reverts/"+revision, url.Values{}, nil)
+	err := c.cancelRevert(ctx, revision)
 	if isMissing(err) {
 		return fmt.Errorf(`revision %s has no scheduled revert; run "confman keep" to list them`, revision)
 	}
@@ -319,34 +313,26 @@ func (r pendingRevert) time() string {
 	return clockTime(at)
 }
 
-func (c *cli) eachRevert(f func(pendingRevert)) error {
-	return each(&c.remote, "/api/v1/reverts", url.Values{}, func(r pendingRevert) error {
-		f(r)
-		return nil
-	})
-}
-
-func (c *keepCmd) listReverts() error {
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
-	found := false
-	err := c.eachRevert(func(r pendingRevert) {
-		found = true
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keys(), r.time(), r.Actor, r.Comment)
-	})
+func (c *keepCmd) listReverts(ctx context.Context) error {
+	all, err := c.listPendingReverts(ctx)
 	if err != nil {
 		return err
 	}
-	if !found {
+	if len(all) == 0 {
 		warnf("no change will take itself back; -revert 30m makes one")
 		return nil
+	}
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
+	for _, r := range all {
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keys(), r.time(), r.Actor, r.Comment)
 	}
 	return w.Flush()
 }
 
 // rewriteTemporaryNotes rephrases the server's notes about pending reverts with the local time and
 // a command instead of an HTTP request. An older server sends no Temporary, so its notes stay.
-func (a *changeAnswer) rewriteTemporaryNotes() {
+func (a *writeResult) rewriteTemporaryNotes() {
 	for _, t := range a.Temporary {
 		i := slices.Index(a.Notes, t.note())
 		at, err := time.Parse(time.RFC3339, t.RevertsAt)

@@ -1,656 +1,506 @@
-// How commands ask the nodes: the next one if one does not answer, again while there is no leader, and the audit trail if an answer to a change is lost.
+// The typed API client. Commands reach the server only through the client files: this one has a
+// method for each operation, client_transport.go handles failover, retries and errors, and
+// client_login.go chooses the server and the credentials.
 
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"crypto/rand"
-	"crypto/x509"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
-	"net"
+	"iter"
 	"net/http"
-	"net/http/httptrace"
 	"net/url"
-	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
-// A remote is the nodes as a command sees them.
-type remote struct {
-	urls      []string // of the nodes; the first one is asked first
-	server    string   // the smallest address that was typed, by which its last settings are kept
-	key       string
-	keyFile   string     // has the key in its place, see currentKey
-	job       *githubJob // asks for tokens in its place
-	authority string     // the fingerprint in a link, until a node has shown the certificate
-	http      *http.Client
-	comment   string    // why something is changed, for the audit trail
-	until     time.Time // when a request must have its answer; zero if there is time
-	byLogin   bool      // only the last login says which server it is
-	which     string    // which server this is: "that was started here"
-	isUnsure  bool      // another server could be meant, too
-	keyFrom   string    // where the key was found
-	readsOld  bool      // no leader confirms what is new, so reads do without
-	dir       string    // the data of the node that is asked, if it must run on this machine
-}
+func configPath(ref reference) string { return "/api/v1/config/" + url.PathEscape(ref.String()) }
 
-const (
-	// longWait is how long a node may hold an answer until something changes.
-	longWait = 10 * time.Second
-	// silence is how long a node may say nothing. After that it is taken for dead, and the next one is asked.
-	silence = 15 * time.Second
-	// bodySilence is the same within an answer. It is longer than keepAlive, after which a stream gives a sign of life.
-	bodySilence = 25 * time.Second
-	// settleTime is how long the trail may need to know of a change, if no node says so: RequestTimeout, 5 s, and a bit.
-	settleTime = 6 * time.Second
-)
-
-// ask sends a request and returns the answer to it. An unknown outcome of a change is settled by the trail: a write that is not there after a while never
-// will be, and is sent again.
-func (r *remote) ask(method, path string, q url.Values, body []byte, headers ...string) (http.Header, []byte, error) {
-	if method == http.MethodGet {
-		return r.read(path, q, headers...)
-	}
-	if r.comment != "" {
-		q.Set("comment", r.comment)
-	}
-	id := rand.Text()
-	headers = append(headers, "X-Correlation-Id", id)
-	for range 3 {
-		resp, b, err := r.insist(method, path, q, body, headers...)
-		if err == nil {
-			if mayChange(method, q) {
-				r.sayWhere()
-			}
-			return resp.Header, b, nil
-		}
-		failed, ok := errors.AsType[*nodeError](err)
-		if !ok || !failed.unknown {
-			return nil, nil, err
-		}
-
-		warnf("it is not known yet whether the change was made; looking into the audit trail in %v", failed.settled)
-		time.Sleep(failed.settled)
-		changed, revision, err := r.lookUp(path, id)
-		if err != nil {
-			return nil, nil, fmt.Errorf("it is not known whether the change was made: %w", err)
-		}
-		if changed > 0 {
-			r.sayWhere()
-			return http.Header{"Confman-Revision": {strconv.FormatUint(revision, 10)}}, fmt.Appendf(nil, `{"revision":%d,"changed":%d}`, revision, changed), nil
-		}
-		if failed.lost {
-			return nil, nil, errors.New("no answer came, and the audit trail does not have the change; look again in a minute before you repeat it, because it may still arrive")
-		}
-	}
-	return nil, nil, errors.New("nothing was changed in three tries; try again later")
-}
-
-// newestTime is how long a command waits for the newest state. A majority of the nodes must confirm that it is the newest.
-const newestTime = time.Second
-
-// read reads the newest state. If nobody can confirm in time that it is, it takes what a node has, and says once how old that may be.
-func (r *remote) read(path string, q url.Values, headers ...string) (http.Header, []byte, error) {
-	saysHowNew := q.Has("consistent") || q.Has("stale")
-	if !saysHowNew && !r.readsOld {
-		hurried, newest := *r, maps.Clone(q)
-		newest.Set("consistent", "")
-		hurried.until = time.Now().Add(newestTime)
-		resp, b, err := hurried.exchange(http.MethodGet, path, newest, nil, headers...)
-		r.urls = hurried.urls
-		if err == nil {
-			return resp.Header, b, nil
-		}
-		if !errors.Is(err, errUnreached) {
-			return nil, nil, err
-		}
-	}
-
-	resp, b, err := r.insist(http.MethodGet, path, q, nil, headers...)
-	if err != nil {
-		if isMissing(err) && !saysHowNew { // it may be there already
-			r.sayOld(http.Header{})
-		}
-		return nil, nil, err
-	}
-	if !saysHowNew {
-		r.sayOld(resp.Header)
-	}
-	return resp.Header, b, nil
-}
-
-// sayOld says once that what is read may be old. answer has the age, if it is known.
-func (r *remote) sayOld(answer http.Header) {
-	if r.readsOld {
-		return
-	}
-	r.readsOld = true
-	age := "old"
-	ms, err := strconv.Atoi(answer.Get("Confman-Staleness-Ms"))
-	if err == nil && ms >= 0 {
-		age = fmt.Sprintf("%d s old", ms/1000+1)
-	}
-	warnf("the newest state was not to be had within %v, so this may be %s", newestTime, age)
-}
-
-// insist is exchange, again and again while the nodes elect a leader.
-func (r *remote) insist(method, path string, q url.Values, body []byte, headers ...string) (resp *http.Response, b []byte, err error) {
-	err = insist(func() error {
-		resp, b, err = r.exchange(method, path, q, body, headers...)
-		return err
-	})
-	return resp, b, err
-}
-
-// insist calls a function that asks the nodes until one can serve it, but not for longer than silence. Where no node is reached it fails at once.
-func insist(ask func() error) error {
-	began, said := time.Now(), false
-	for {
-		err := ask()
-		_, answered := errors.AsType[*nodeError](err)
-		cannotServeNow := answered && errors.Is(err, errUnreached)
-		if !cannotServeNow || time.Since(began) >= silence {
-			return err
-		}
-		if !said && time.Since(began) > silence/5 {
-			said = true
-			warnf("%v; trying for %v", err, silence)
-		}
-		time.Sleep(500 * time.Millisecond)
-	}
-}
-
-// lookUp asks the audit trail what a write to path has changed, and in which revision. id is the write's correlation id.
-func (r *remote) lookUp(path, id string) (changed int, revision uint64, err error) {
-	trail := "/api/v1/audit" // of everything: API keys are in no namespace
-	for _, of := range []string{"/api/v1/config/", "/api/v1/namespaces/"} {
-		if rest, ok := strings.CutPrefix(path, of); ok {
-			ns, _, _ := strings.Cut(rest, "/")
-			trail += "/" + ns
-		}
-	}
-
-	err = each(r, trail, url.Values{"consistent": {""}, "correlationId": {id}}, func(e event) error {
-		changed++
-		revision = e.Revision
-		return nil
-	})
-	if hasStatus(err, http.StatusNotFound) { // the change would have made the namespace
-		return 0, 0, nil
-	}
-	return changed, revision, err
-}
-
-// each calls f for each item of a list, page by page.
-func each[T any](r *remote, path string, q url.Values, f func(item T) error, headers ...string) error {
-	return eachWithExtras(r, path, q, f, func(extras) {}, headers...)
-}
-
-// eachWithExtras is like each, and also calls onPage with the additional fields of every page.
-func eachWithExtras[T any](r *remote, path string, q url.Values, f func(item T) error, onPage func(extras), headers ...string) error {
-	for {
-		_, b, err := r.ask(http.MethodGet, path, q, nil, headers...)
-		if err != nil {
-			return err
-		}
-		var page struct {
-			Items      []T `json:"items"`
-			Pagination struct {
-				NextCursor string `json:"nextCursor"`
-			} `json:"pagination"`
-			extras
-		}
-		if err := decodeAnswer(b, &page); err != nil {
-			return err
-		}
-		onPage(page.extras)
-		for _, item := range page.Items {
-			if err := f(item); err != nil {
-				return err
-			}
-		}
-		next := page.Pagination.NextCursor
-		if next == "" {
-			return nil
-		}
-		if next == q.Get("cursor") {
-			return errors.New("the list does not go on; does a cache stand between confman and the nodes?")
-		}
-		q.Set("cursor", next)
-	}
-}
-
-// decodeAnswer decodes the JSON that a node answers. Members that a newer node adds are passed over.
-func decodeAnswer(b []byte, to any) error {
-	return json.Unmarshal(b, to, json.MatchCaseInsensitiveNames(true))
-}
-
-// configPath is the path of a reference, or of a key in it.
-func configPath(ref string, key ...string) string {
-	path := "/api/v1/config/" + url.PathEscape(ref)
-	for _, k := range key {
-		for seg := range strings.SplitSeq(k, "/") {
-			path += "/" + url.PathEscape(seg)
-		}
+func entryPath(ref reference, key string) string {
+	path := configPath(ref)
+	for segment := range strings.SplitSeq(key, "/") {
+		path += "/" + url.PathEscape(segment)
 	}
 	return path
 }
 
-// exchange sends a request once and reads the whole answer.
-func (r *remote) exchange(method, path string, q url.Values, body []byte, headers ...string) (*http.Response, []byte, error) {
-	resp, err := r.send(method, path, q, body, headers...)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return nil, nil, &nodeError{status: http.StatusBadGateway, text: err.Error(), unknown: mayChange(method, q), settled: settleTime}
-	}
-	return resp, b, nil
+func namespacePath(name string) string { return "/api/v1/namespaces/" + url.PathEscape(name) }
+
+func apiKeyPath(name string) string { return "/api/v1/keys/" + url.PathEscape(name) }
+
+// auditPath is the path of a namespace's audit log, or of the whole log if ns is empty.
+func auditPath(ns string) string {
+	return strings.TrimSuffix("/api/v1/audit/"+url.PathEscape(ns), "/")
 }
 
-// send sends a request to the nodes, one after the other, until one takes it.
-func (r *remote) send(method, path string, q url.Values, body []byte, headers ...string) (*http.Response, error) {
-	var refused error
-	var unreached []string
-	for i, base := range r.urls {
-		until := r.until
-		isLast := i == len(r.urls)-1
-		if !until.IsZero() && !isLast { // each node has half of the time that is left
-			until = time.Now().Add(time.Until(until) / 2)
-		}
-		resp, err := r.sendTo(base, until, method, path, q, body, headers...)
-		if err == nil {
-			r.urls = append(slices.Clone(r.urls[i:]), r.urls[:i]...) // this one answers
-			return resp, nil
-		}
-
-		answer, answered := errors.AsType[*nodeError](err)
-		hasNoRoom := answered && answer.status == http.StatusTooManyRequests
-		if !errors.Is(err, errUnreached) && !hasNoRoom {
-			return nil, err
-		}
-		if answered {
-			refused = err
-		} else {
-			unreached = append(unreached, err.Error())
-		}
-	}
-	if refused != nil {
-		return nil, refused
-	}
-	return nil, unreachedError(strings.Join(unreached, "; "))
+// A namespaceVersion identifies the state of a namespace that a response describes. The zero value
+// stands for a namespace that does not exist.
+type namespaceVersion struct {
+	etag     string
+	revision string // that the reference in the request resolved to
 }
 
-// sendTo sends a request to one node, which has until then to answer if that is not zero. An answer counts only if it is a node's.
-func (r *remote) sendTo(base string, until time.Time, method, path string, q url.Values, body []byte, headers ...string) (*http.Response, error) {
-	if r.authority != "" {
-		if err := r.trustLinked(base); err != nil {
-			return nil, err
-		}
+func versionOf(h http.Header) namespaceVersion {
+	return namespaceVersion{h.Get("ETag"), cmp.Or(h.Get("Confman-At"), h.Get("Confman-Revision"))}
+}
+
+func (v namespaceVersion) exists() bool { return v.etag != "" }
+
+// isBeforeCreation reports whether a read of the past predates the namespace.
+func (v namespaceVersion) isBeforeCreation() bool { return v.etag == `"0"` }
+
+// pin replaces the time in ref with its revision, because a time such as -10m keeps moving.
+func (v namespaceVersion) pin(ref reference) reference { return reference{ref.ns, v.revision} }
+
+// A readFormat selects how the server renders a namespace.
+type readFormat struct {
+	asMap bool // one JSON object instead of NAME=VALUE lines
+	own   bool // include keys in their own spelling
+	plain bool // omit quotes
+}
+
+// A namespaceData is a whole namespace as the server rendered it.
+type namespaceData struct {
+	version namespaceVersion
+	isMap   bool
+	body    []byte
+}
+
+// values returns the settings: by key from a JSON object, and by name from lines.
+func (d namespaceData) values() (map[string]string, error) {
+	if !d.isMap {
+		return readValues(d.body)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	if !until.IsZero() {
-		ctx, cancel = context.WithDeadline(context.Background(), until)
-	}
-	var connected atomic.Bool // to the last one that was asked, if a node names the leader
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GetConn: func(string) { connected.Store(false) },
-		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
-	})
-	req, err := http.NewRequestWithContext(ctx, method, base+path+"?"+q.Encode(), bytes.NewReader(body))
-	if err != nil {
-		cancel()
+	var fields map[string]jsontext.Value
+	if err := json.Unmarshal(d.body, &fields); err != nil {
 		return nil, err
 	}
-	key, err := r.currentKey()
+	values := map[string]string{}
+	for key, field := range fields {
+		values[key] = textOf(field)
+	}
+	return values, nil
+}
+
+// getSettings reads a whole namespace.
+func (c *apiClient) getSettings(ctx context.Context, ref reference, format readFormat) (namespaceData, error) {
+	req := newGetRequest(configPath(ref))
+	req.setFlag("map", format.asMap)
+	req.setFlag("raw", !format.asMap)
+	req.setFlag("own", format.own)
+	req.setFlag("plain", format.plain)
+	resp, err := c.read(ctx, req, preferLinearizable)
 	if err != nil {
-		cancel()
-		return nil, err
+		return namespaceData{}, err
 	}
-	req.Header.Set("X-API-Key", key)
-	for pair := range slices.Chunk(headers, 2) {
-		req.Header.Set(pair[0], pair[1])
-	}
+	return namespaceData{versionOf(resp.header), format.asMap, resp.body}, nil
+}
 
-	resp, err := r.http.Do(req)
+// A longPoll makes a read wait until the namespace changes.
+type longPoll struct {
+	etag   string // of the settings that the caller has; empty if the namespace was deleted
+	wait   time.Duration
+	report programReport
+}
+
+var errUnchanged = errors.New("not modified")
+
+// pollSettings is getSettings for callers that retry on their own schedule. It makes one attempt,
+// which is a long poll unless poll is nil, and returns errUnchanged if that times out.
+func (c *apiClient) pollSettings(ctx context.Context, ref reference, level consistency, poll *longPoll) (namespaceData, error) {
+	req := newGetRequest(configPath(ref), "map", "")
+	req.setFlag(string(level), level != anyReplica)
+	if poll != nil {
+		req.query.Set("wait", poll.wait.String())
+		req.header.Set("Confman-Running", poll.report.header())
+		if poll.etag != "" {
+			req.header.Set("If-None-Match", poll.etag)
+		}
+	}
+	resp, err := c.do(ctx, req)
+	if errors.Is(err, errBadRequest) { // an older node only serves lines
+		req.query.Del("map")
+		req.query.Set("raw", "")
+		resp, err = c.do(ctx, req)
+	}
 	if err != nil {
-		cancel()
-		r.http.CloseIdleConnections() // they may be as dead as this one
-		return nil, r.unanswered(req, base, err.(*url.Error), connected.Load())
+		return namespaceData{}, err
 	}
-
-	resp.Body = &answerBody{resp.Body, time.AfterFunc(bodySilence, cancel), cancel}
-	if err := refusedBy(resp, base); err != nil {
-		resp.Body.Close()
-		return nil, err
+	if resp.status == http.StatusNotModified && poll != nil {
+		return namespaceData{}, errUnchanged
 	}
-	tag := resp.Header.Get("ETag")
-	if tag != "" {
-		resp.Header.Set("ETag", changedTag.ReplaceAllString(tag, `"$1"`))
+	version := versionOf(resp.header)
+	if resp.status != http.StatusOK || !version.exists() {
+		const format = "%s returned status %d, but the header ETag is missing; a proxy may be changing responses"
+		return namespaceData{}, unreachedError(fmt.Sprintf(format, c.urls[0], resp.status))
 	}
-	return resp, nil
+	return namespaceData{version, req.query.Has("map"), resp.body}, nil
 }
 
-// unanswered says what it means that no answer came to a request. If there was no connection, nobody has it.
-func (r *remote) unanswered(req *http.Request, base string, err *url.Error, wasConnected bool) error {
-	isBroken := wasConnected && !err.Timeout()
-	if isBroken && strings.HasPrefix(base, "http:") && r.wantsHTTPS(base) { // so the server has not read the request
-		return speaksHTTPS(base)
-	}
-	if wasConnected && mayChange(req.Method, req.URL.Query()) {
-		return &nodeError{text: err.Error(), unknown: true, lost: err.Timeout(), settled: settleTime}
-	}
-	return unreachedError(fmt.Sprintf("no answer from %s: %v%s%s", base, causeOf(err), hintOn(err), proxyHint(req)))
+// getVersion resolves a reference without transferring its settings.
+func (c *apiClient) getVersion(ctx context.Context, ref reference, level consistency) (namespaceVersion, error) {
+	resp, err := c.read(ctx, newGetRequest(configPath(ref), "limit", "1"), level)
+	return versionOf(resp.header), err
 }
 
-func speaksHTTPS(base string) error {
-	return unreachedError(fmt.Sprintf("%s speaks HTTPS; write %s", base, strings.Replace(base, "http:", "https:", 1)))
+// getValue returns the value of a key, or its entry as JSON.
+func (c *apiClient) getValue(ctx context.Context, ref reference, key string, asJSON bool) ([]byte, error) {
+	req := newGetRequest(entryPath(ref, key))
+	req.setFlag("raw", !asJSON)
+	resp, err := c.read(ctx, req, preferLinearizable)
+	return resp.body, err
 }
 
-// followNode follows a redirect only if a node sends it, to the leader. Go would follow any other one too, with the API key, and would make a read of a write.
-func followNode(next *http.Request, before []*http.Request) error {
-	namesLeader := isNode(next.Response) && next.Response.StatusCode == http.StatusTemporaryRedirect
-	if namesLeader && len(before) < 3 {
-		return nil
-	}
-	return http.ErrUseLastResponse
+// getEntry returns the entry of a key with a linearizable read.
+func (c *apiClient) getEntry(ctx context.Context, ref reference, key string) (entry, error) {
+	return decodeResponse[entry](c.read(ctx, newGetRequest(entryPath(ref, key)), linearizable))
 }
 
-// changedTag matches a node's ETag, also as a proxy changes it that compresses the answer: W/"35" or "35-gzip".
-var changedTag = regexp.MustCompile(`^(?:W/)?"([0-9]+)(?:[^0-9"][^"]*)?"$`)
-
-// An answerBody is the body of an answer. Reading it fails if nothing comes for bodySilence.
-type answerBody struct {
-	io.ReadCloser
-	timer  *time.Timer // ends the request
-	cancel func()
+// listEntries iterates over the entries of a namespace. T is entry, or jsontext.Value for the exact
+// text.
+func listEntries[T any](ctx context.Context, c *apiClient, ref reference, level consistency) iter.Seq2[T, error] {
+	return listItems[T](ctx, c, newGetRequest(configPath(ref), "limit", "10000"), level)
 }
 
-func (b *answerBody) Read(p []byte) (int, error) {
-	b.timer.Reset(bodySilence)
-	return b.ReadCloser.Read(p)
+func (c *apiClient) listKeyNames(ctx context.Context, ref reference, level consistency) ([]string, error) {
+	return collect(listItems[string](ctx, c, newGetRequest(namespacePath(ref.String())+"/keys", "limit", "10000"), level))
 }
 
-func (b *answerBody) Close() error {
-	b.timer.Stop()
-	b.cancel()
-	return b.ReadCloser.Close()
+func (c *apiClient) listDifferences(ctx context.Context, from, to reference) iter.Seq2[difference, error] {
+	req := newGetRequest(configPath(to), "diff", from.String(), "limit", "10000")
+	return listItems[difference](ctx, c, req, preferLinearizable)
 }
 
-// refusedBy returns the error in an answer, or nil if a node has done what it was asked for.
-func refusedBy(resp *http.Response, base string) error {
-	redirects := resp.StatusCode >= 300 && resp.StatusCode < 400 && resp.StatusCode != http.StatusNotModified
-	if isNode(resp) && redirects {
-		return &nodeError{status: http.StatusServiceUnavailable, text: "the nodes do not agree yet which of them leads; try again"}
-	}
-	if resp.StatusCode >= 500 || isNode(resp) && resp.StatusCode >= 400 {
-		return refusal(resp, base)
-	}
-	if isNode(resp) {
-		return nil
-	}
-
-	to, err := resp.Location()
-	if redirects && err == nil {
-		to.Path, _, _ = strings.Cut(to.Path, "/api/")
-		to.RawPath, to.RawQuery, to.Fragment = "", "", ""
-		return unreachedError(fmt.Sprintf("%s sends confman on to %s, where it does not go with the API key; if Confman is there, set CONFMAN_URL=%s%s",
-			base, to.Redacted(), to.Redacted(), proxyHint(resp.Request)))
-	}
-	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	if resp.StatusCode == http.StatusBadRequest && httpsWanted.Match(page) {
-		return speaksHTTPS(base)
-	}
-	text := fmt.Sprintf("%s answers %s, but not as Confman does: the header Confman-Node is missing, so a sign-in page, a proxy or another program answers there%s",
-		base, resp.Status, proxyHint(resp.Request))
-	if mayChange(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode < 300 {
-		// It may have been a node all the same, whose headers got lost.
-		return errors.New(text + "; it is not known whether the change was made")
-	}
-	return unreachedError(text)
+// searchEntries returns the entries of all readable namespaces that contain text.
+func (c *apiClient) searchEntries(ctx context.Context, text string, level consistency) iter.Seq2[entry, error] {
+	return listItems[entry](ctx, c, newGetRequest("/api/v1/search", "find", text, "limit", "1000"), level)
 }
 
-// isNode reports whether an answer is a node's. Others may stand in between: a proxy, a load balancer, the sign-in page of a network.
-func isNode(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
-
-// refusal is the error in an answer.
-func refusal(resp *http.Response, base string) *nodeError {
-	b, _ := io.ReadAll(resp.Body)
-	var p problemDocument
-	if json.Unmarshal(b, &p) != nil || p.Detail == "" {
-		p.Detail = base + " answers " + resp.Status + proxyHint(resp.Request)
-	}
-
-	if p.TrimmedThrough == 0 {
-		// An older server has the revision only in the detail. Any other text leaves the field zero.
-		fmt.Sscanf(p.Detail, frozenTrimmed, &p.TrimmedThrough)
-	}
-
-	e := &nodeError{status: resp.StatusCode, text: p.Detail, settled: settleTime, trimmedThrough: p.TrimmedThrough}
-	e.unknown = mayChange(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
-	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
-	if err == nil {
-		e.settled = min(max(time.Duration(seconds)*time.Second, time.Second), time.Minute)
-	}
-	return e
+// listNamespaces returns the readable namespaces whose names start with prefix.
+func (c *apiClient) listNamespaces(ctx context.Context, prefix string, level consistency) ([]namespace, error) {
+	req := newGetRequest("/api/v1/namespaces", "limit", "10000")
+	req.setParam("prefix", prefix)
+	return collect(listItems[namespace](ctx, c, req, level))
 }
 
-// mayChange reports whether a request changes something, if a node gets it.
-func mayChange(method string, q url.Values) bool {
-	return method != http.MethodGet && !q.Has("dry-run")
+// getNamespace returns the metadata of a namespace with a linearizable read.
+func (c *apiClient) getNamespace(ctx context.Context, ns string) (namespace, namespaceVersion, error) {
+	resp, err := c.read(ctx, newGetRequest(namespacePath(ns)), linearizable)
+	n, err := decodeResponse[namespace](resp, err)
+	return n, versionOf(resp.header), err
 }
 
-// A nodeError is the answer of a node that did not do what it was asked for. Its text is the node's.
-type nodeError struct {
-	status  int
-	text    string
-	unknown bool          // the change may have been made all the same
-	lost    bool          // no answer came, so the request may still be on its way
-	settled time.Duration // how long until the trail knows
-
-	trimmedThrough uint64 // for a 410: the newest revision removed from the audit log
+// deleteNamespace deletes an empty namespace and returns the new revision.
+func (c *apiClient) deleteNamespace(ctx context.Context, ns string) (revision string, err error) {
+	resp, err := c.mutate(ctx, newRequest(http.MethodDelete, namespacePath(ns)))
+	return resp.header.Get("Confman-Revision"), err
 }
 
-func (e *nodeError) Error() string { return e.text }
+// A writeRequest changes the settings of a namespace in one revision.
+type writeRequest struct {
+	ns      string
+	replace bool // also delete the keys that the request omits
 
-// Is makes a node that cannot serve now the same as one that is not reached.
-func (e *nodeError) Is(err error) bool {
-	cannotServe := e.status >= 500 && e.status != http.StatusInsufficientStorage
-	return err == errUnreached && cannotServe && !e.unknown
+	// The new settings. At most one of these is set.
+	file   []byte             // in any format that the server reads
+	values map[string]string  // by key; existing keys keep their types
+	patch  map[string]*string // by key; nil deletes the key, or excludes it from a copy
+	undo   string             // the revision to roll back
+
+	from  reference // copy or restore from here
+	keys  []string  // with from: only these keys
+	start *string   // with from: one batch of a large restore, beginning at this key
+
+	dryRun  bool
+	revert  string            // revert automatically after this duration
+	ifMatch *namespaceVersion // fail with errPrecondition if the namespace has changed
 }
 
-// hasStatus reports whether an error is an answer with a status.
-func hasStatus(err error, status int) bool {
-	e, ok := errors.AsType[*nodeError](err)
-	return ok && e.status == status
-}
-
-// errUnreached says that no node took a request, so nothing was changed.
-var errUnreached = errors.New("no answer from a node")
-
-// An unreachedError is errUnreached with its cause.
-type unreachedError string
-
-func (e unreachedError) Error() string { return string(e) }
-
-func (e unreachedError) Is(err error) bool { return err == errUnreached }
-
-// causeOf returns what went wrong with a request, without the request.
-func causeOf(err error) error {
-	if e, ok := errors.AsType[*url.Error](err); ok {
-		err = e.Err
+// deletions returns the patch that deletes keys.
+func deletions(keys []string) map[string]*string {
+	patch := map[string]*string{}
+	for _, key := range keys {
+		patch[key] = nil
 	}
-	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "dial" {
-		err = e.Err
+	return patch
+}
+
+func (w writeRequest) body() ([]byte, error) {
+	switch {
+	case w.values != nil:
+		return file{ns: w.ns, hasKeys: true}.with(w.values)
+	case w.patch != nil:
+		return json.Marshal(w.patch)
 	}
+	return w.file, nil
+}
+
+// A writeResult describes what a write changed, or what a dry run would change.
+type writeResult struct {
+	Revision uint64       `json:"revision"`
+	Changed  uint64       `json:"changed"`
+	Items    []difference `json:"items"` // only in a dry run
+	extras
+
+	version   namespaceVersion
+	revertsAt time.Time // zero unless a revert is scheduled
+}
+
+func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result writeResult, err error) {
+	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}))
+	if w.replace {
+		req.method = http.MethodPut
+	}
+	if req.body, err = w.body(); err != nil {
+		return result, err
+	}
+	req.setFlag("raw", w.file != nil || w.values != nil)
+	req.setFlag("dry-run", w.dryRun)
+	req.setParam("undo", w.undo)
+	req.setParam("from", w.from.String())
+	req.query["key"] = w.keys
+	if w.start != nil {
+		req.query.Set("start", *w.start)
+	}
+	if !w.dryRun {
+		req.setParam("revert", w.revert)
+	}
+	switch {
+	case w.ifMatch == nil:
+	case w.ifMatch.exists():
+		req.header.Set("If-Match", w.ifMatch.etag)
+	default:
+		req.header.Set("If-None-Match", "*")
+	}
+
+	resp, err := c.mutate(ctx, req)
+	result, err = decodeResponse[writeResult](resp, err)
+	result.version = versionOf(resp.header)
+	result.revertsAt, _ = time.Parse(time.RFC3339, resp.header.Get("Confman-Reverts-At"))
+	return result, err
+}
+
+func (c *apiClient) listPendingReverts(ctx context.Context) ([]pendingRevert, error) {
+	return collect(listItems[pendingRevert](ctx, c, newGetRequest("/api/v1/reverts"), preferLinearizable))
+}
+
+func (c *apiClient) cancelRevert(ctx context.Context, revision string) error {
+	_, err := c.mutate(ctx, newRequest(http.MethodDelete, "/api/v1/reverts/"+url.PathEscape(revision)))
 	return err
 }
 
-// hintOn says what to do about a server that is not running, speaks HTTP instead of HTTPS, or has a certificate that this machine does not know.
-func hintOn(err error) string {
-	if errors.Is(err, syscall.ECONNREFUSED) {
-		return "; is the server running?"
+// listPrograms returns the programs that run with a namespace, once the node has applied
+// minRevision. unread lists the nodes whose programs are missing from the result.
+func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uint64) (all []runningProgram, unread []string, err error) {
+	req := newGetRequest(namespacePath(ns)+"/programs", "limit", "10000")
+	req.header.Set("Confman-Min-Revision", strconv.FormatUint(minRevision, 10))
+	for p, err := range listPages[runningProgram](ctx, c, req, allowStale) {
+		if err != nil {
+			return nil, nil, err
+		}
+		all = append(all, p.Items...)
+		unread = append(unread, p.UnreadNodes...)
 	}
-	if errors.Is(err, http.ErrSchemeMismatch) {
-		return "; write http:// instead of https://"
-	}
-	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "; the link that confman key add prints makes its certificate known, and so does confman login URL -ca FILE, or CONFMAN_CA"
-	}
-	return ""
+	slices.Sort(unread)
+	return all, slices.Compact(unread), nil
 }
 
-// proxyHint names the proxy through which a request goes, and how to leave it out. It is empty if there is none.
-func proxyHint(req *http.Request) string {
-	proxy, err := http.ProxyFromEnvironment(req)
-	if err != nil || proxy == nil {
-		return ""
-	}
-	return fmt.Sprintf("; the request went to the proxy %s; NO_PROXY=%s leaves the proxy out", proxy.Redacted(), req.URL.Hostname())
+// An auditQuery selects events of the audit log. Empty fields match everything.
+type auditQuery struct {
+	ns, key      string
+	since, until string // see parseWhen
+	pageSize     string // empty for the server's default
 }
 
-// wantsHTTPS reports whether a server refuses requests without TLS. It may do so before it has read a whole request, and then only the connection breaks.
-func (r *remote) wantsHTTPS(base string) bool {
-	resp, err := r.http.Get(base + "/health")
-	if err != nil {
-		return false
-	}
-	defer resp.Body.Close()
-	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	return resp.StatusCode == http.StatusBadRequest && httpsWanted.Match(page)
+func (f auditQuery) request() apiRequest {
+	req := newGetRequest(auditPath(f.ns))
+	req.setParam("key", f.key)
+	req.setParam("since", f.since)
+	req.setParam("until", f.until)
+	req.setParam("limit", f.pageSize)
+	return req
 }
 
-// httpsWanted matches what Go and nginx answer to a request without TLS.
-var httpsWanted = regexp.MustCompile(`HTTP request .*HTTPS`)
-
-// Keys that change by themselves: a file that somebody else renews, and the tokens that GitHub gives its jobs.
-
-// currentKey is the key for the next request.
-func (r *remote) currentKey() (string, error) {
-	if r.keyFile != "" {
-		return keyInFile(r.keyFile)
-	}
-	if r.job != nil {
-		return r.job.token()
-	}
-	return r.key, nil
+// listEvents iterates over the audit log, newest first. T is event, or jsontext.Value for the exact
+// text.
+func listEvents[T any](ctx context.Context, c *apiClient, filter auditQuery) iter.Seq2[T, error] {
+	return listItems[T](ctx, c, filter.request(), preferLinearizable)
 }
 
-// keyInFile reads the file that CONFMAN_KEY_FILE names. It is read for each request, because Kubernetes, for example, puts a new token there each hour.
-func keyInFile(name string) (string, error) {
-	text, err := readInputFile(name)
+// openEventStream opens a stream of server-sent events that resumes after lastID. It also returns
+// the node's current revision.
+func (c *apiClient) openEventStream(ctx context.Context, filter auditQuery, lastID string) (stream io.ReadCloser, revision string, err error) {
+	req := filter.request()
+	req.header.Set("Accept", "text/event-stream")
+	req.header.Set("Last-Event-ID", lastID)
+	resp, err := c.send(ctx, req)
 	if err != nil {
-		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w", err)
+		return nil, "", err
 	}
-	key, err := cleanKey(string(text))
-	if err == nil && key == "" {
-		err = errors.New("the file is empty")
-	}
-	if err != nil {
-		return "", fmt.Errorf("CONFMAN_KEY_FILE: %s: %w", name, err)
-	}
-	return key, nil
+	return resp.Body, resp.Header.Get("Confman-Revision"), nil
 }
 
-// A githubJob is a job of GitHub Actions that may ask for tokens which say what it is.
-type githubJob struct {
-	address  string // where to ask
-	password string // of the job
-	audience string // for whom the tokens are
-
-	mu      sync.Mutex // guards the rest
-	current string
-	renewAt time.Time
+// openBackup starts downloading a backup. A stale backup does not need a quorum.
+func (c *apiClient) openBackup(ctx context.Context, stale bool) (io.ReadCloser, error) {
+	req := newGetRequest("/api/v1/backup")
+	req.setFlag("stale", stale)
+	resp, err := c.send(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return resp.Body, nil
 }
 
-// jobHere returns the job that this process is in, or nil if there is none, or it has no permission id-token: write. Its tokens are for a server.
-func jobHere(server string) *githubJob {
-	address, password := os.Getenv("ACTIONS_ID_TOKEN_REQUEST_URL"), os.Getenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN")
-	if address == "" || password == "" {
-		return nil
-	}
-	return &githubJob{address: address, password: password, audience: server}
+func (c *apiClient) listAPIKeys(ctx context.Context) ([]keyRow, error) {
+	return collect(listItems[keyRow](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable))
 }
 
-// token returns a token that is valid for a while. GitHub's last some minutes.
-func (j *githubJob) token() (string, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if time.Now().Before(j.renewAt) {
-		return j.current, nil
+// getAPIKeyFields returns the editable fields of an API key, or nil if the cluster stores no such
+// key. They are untyped so that an update preserves the fields that a newer server has added.
+func (c *apiClient) getAPIKeyFields(ctx context.Context, name string) (map[string]any, error) {
+	for fields, err := range listItems[map[string]any](ctx, c, newGetRequest("/api/v1/keys"), linearizable) {
+		if err != nil {
+			return nil, err
+		}
+		if fields["name"] == name && fields["source"] != "file" {
+			delete(fields, "name")
+			delete(fields, "source")
+			delete(fields, "lastUsed")
+			return fields, nil
+		}
 	}
-	asked := time.Now()
-	token, err := j.ask()
-	if err != nil {
-		return "", unreachedError(fmt.Sprintf("GitHub gives this job no token: %v", err))
-	}
-	j.current = token
-	j.renewAt = asked.Add(lifetimeOf(token) / 2)
-	return token, nil
+	return nil, nil
 }
 
-func (j *githubJob) ask() (string, error) {
-	u, err := url.Parse(j.address)
-	if err != nil {
-		return "", fmt.Errorf("ACTIONS_ID_TOKEN_REQUEST_URL: %w", err)
+// putAPIKey creates or updates an API key. With mustBeNew it fails if the name is taken.
+func (c *apiClient) putAPIKey(ctx context.Context, name string, fields map[string]any, mustBeNew bool) (key issuedKey, err error) {
+	req := newRequest(http.MethodPut, apiKeyPath(name))
+	if req.body, err = json.Marshal(fields); err != nil {
+		return key, err
 	}
-	q := u.Query()
-	q.Set("audience", j.audience)
-	u.RawQuery = q.Encode()
-	req, err := http.NewRequest(http.MethodGet, u.String(), nil)
-	if err != nil {
-		return "", err
+	if mustBeNew {
+		req.header.Set("If-None-Match", "*")
 	}
-	req.Header.Set("Authorization", "Bearer "+j.password)
-	client := http.Client{Timeout: silence}
-	resp, err := client.Do(req)
-	if err != nil {
-		return "", causeOf(err)
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
-	if err != nil {
-		return "", err
-	}
-	var answer struct {
-		Value string `json:"value"`
-	}
-	if resp.StatusCode != http.StatusOK || json.Unmarshal(body, &answer) != nil || answer.Value == "" {
-		return "", fmt.Errorf("%s answers %s", u.Host, resp.Status)
-	}
-	return answer.Value, nil
+	return decodeResponse[issuedKey](c.mutate(ctx, req))
 }
 
-// lifetimeOf is how long a token lasts from its beginning, as it says itself; 0 if it does not.
-func lifetimeOf(token string) time.Duration {
-	_, rest, _ := strings.Cut(token, ".")
-	body, _, _ := strings.Cut(rest, ".")
-	text, err := base64.RawURLEncoding.DecodeString(body)
-	if err != nil {
-		return 0
+// rotateAPIKey replaces an API key. The old key stays valid for the grace period, such as "1h".
+func (c *apiClient) rotateAPIKey(ctx context.Context, name, grace string) (issuedKey, error) {
+	return decodeResponse[issuedKey](c.mutate(ctx, newRequest(http.MethodPut, apiKeyPath(name), "rotate", grace)))
+}
+
+func (c *apiClient) deleteAPIKey(ctx context.Context, name string) error {
+	_, err := c.mutate(ctx, newRequest(http.MethodDelete, apiKeyPath(name)))
+	return err
+}
+
+func (c *apiClient) whoami(ctx context.Context) (identity, error) {
+	return decodeResponse[identity](c.do(ctx, newGetRequest("/api/v1/whoami")))
+}
+
+func (c *apiClient) listNodes(ctx context.Context) ([]nodeConfig, error) {
+	type cluster struct {
+		Nodes []nodeConfig `json:"nodes"`
 	}
-	var said struct {
-		Iat float64 `json:"iat"`
-		Exp float64 `json:"exp"`
+	found, err := decodeResponse[cluster](c.do(ctx, newGetRequest("/api/v1/cluster")))
+	return found.Nodes, err
+}
+
+func (c *apiClient) getLoginProviders(ctx context.Context) (loginProviders, error) {
+	return decodeResponse[loginProviders](c.do(ctx, newGetRequest("/api/v1/login")))
+}
+
+// browserURLs returns the address at which a user signs in with each identity provider.
+func (p loginProviders) browserURLs(challenge string) (urls []string) {
+	for _, issuer := range p.Issuers {
+		query := url.Values{"challenge": {challenge}}
+		if len(p.Issuers) > 1 {
+			query.Set("issuer", issuer)
+		}
+		urls = append(urls, p.URL+"/login?"+query.Encode())
 	}
-	if json.Unmarshal(text, &said) != nil || said.Iat == 0 {
-		return 0
+	return urls
+}
+
+// redeemLoginCode exchanges the code from a browser login for an API key.
+func (c *apiClient) redeemLoginCode(ctx context.Context, code, verifier string) (key issuedKey, err error) {
+	req := newRequest(http.MethodPost, "/api/v1/login")
+	req.header.Set("Content-Type", "application/json")
+	if req.body, err = json.Marshal(map[string]string{"code": code, "verifier": verifier}); err != nil {
+		return key, err
 	}
-	return time.Duration(said.Exp-said.Iat) * time.Second
+	return decodeResponse[issuedKey](c.doWithRetry(ctx, req))
+}
+
+// A listPage is one page of a list.
+type listPage[T any] struct {
+	Items      []T `json:"items"`
+	Pagination struct {
+		NextCursor string `json:"nextCursor"`
+	} `json:"pagination"`
+	extras
+}
+
+// listPages iterates over the pages of a list. An error ends the sequence.
+func listPages[T any](ctx context.Context, c *apiClient, req apiRequest, level consistency) iter.Seq2[listPage[T], error] {
+	return func(yield func(listPage[T], error) bool) {
+		for {
+			p, err := decodeResponse[listPage[T]](c.read(ctx, req, level))
+			next := p.Pagination.NextCursor
+			if !yield(p, err) || err != nil || next == "" {
+				return
+			}
+			if next == req.query.Get("cursor") {
+				yield(listPage[T]{}, errors.New("the list does not go on; is there a cache between confman and the nodes?"))
+				return
+			}
+			req.query.Set("cursor", next)
+		}
+	}
+}
+
+// listItems iterates over the items of a list, fetching pages as needed. An error ends the sequence.
+func listItems[T any](ctx context.Context, c *apiClient, req apiRequest, level consistency) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		for p, err := range listPages[T](ctx, c, req, level) {
+			if err != nil {
+				var zero T
+				yield(zero, err)
+				return
+			}
+			for _, item := range p.Items {
+				if !yield(item, nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func collect[T any](seq iter.Seq2[T, error]) (all []T, err error) {
+	for item, err := range seq {
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, item)
+	}
+	return all, nil
+}
+
+// decodeResponse decodes the JSON body of a successful request. It ignores unknown fields, which a
+// newer node may add.
+func decodeResponse[T any](resp apiResponse, err error) (T, error) {
+	var v T
+	if err == nil {
+		err = json.Unmarshal(resp.body, &v, json.MatchCaseInsensitiveNames(true))
+	}
+	return v, err
 }

@@ -344,7 +344,7 @@ func TestWaitAway(t *testing.T) {
 		})}
 
 		time.AfterFunc(3*time.Second, func() { w.apply(set("new", "A", "1")) })
-		if found, err := c.awaitPrograms("new", 1, nil); err != nil || found.failure() != "" {
+		if found, err := c.awaitPrograms(t.Context(), "new", 1, nil); err != nil || found.failure() != "" {
 			t.Errorf("the node gets a new namespace later: %+v, %v", found, err)
 		}
 
@@ -356,12 +356,12 @@ func TestWaitAway(t *testing.T) {
 			p.Revision, p.Seen = 2, 2
 			s.node.programs.hear("new", p.Actor, p.programReport, 1)
 		})
-		if found, err := c.awaitPrograms("new", 2, before); err != nil || found.failure() != "" || len(found.running) != 1 {
+		if found, err := c.awaitPrograms(t.Context(), "new", 2, before); err != nil || found.failure() != "" || len(found.running) != 1 {
 			t.Errorf("the node starts again: %+v, %v", found, err)
 		}
 
 		back = time.Now().Add(time.Hour)
-		if found, err := c.awaitPrograms("new", 2, before); !errors.Is(err, errUnreached) {
+		if found, err := c.awaitPrograms(t.Context(), "new", 2, before); !errors.Is(err, errUnreached) {
 			t.Errorf("the node stays away: %+v, %v", found, err)
 		}
 	})

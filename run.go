@@ -8,6 +8,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -46,6 +47,7 @@ type runOptions struct {
 type runCmd struct {
 	*cli
 	options runOptions
+	refs    references
 	signal  string
 }
 
@@ -88,21 +90,21 @@ func (c *runCmd) check(args []string) (err error) {
 	if c.options.once && c.options.isService {
 		return errors.New("-once is for a job and cannot be combined with -splay or -signal")
 	}
-	args[0], err = withTimes(args[0], time.Now())
+	c.refs, err = parseArgReferences(args[0], time.Now())
 	return err
 }
 
-func (c *runCmd) run(args []string) error {
-	return c.runWith(strings.Split(args[0], ","), args[1:], c.options)
+func (c *runCmd) run(ctx context.Context, args []string) error {
+	return c.runWith(ctx, c.refs, args[1:], c.options)
 }
 
 // runWith runs a command with the settings of namespaces, and ends as it does. If the command is a job, this process becomes it.
-func (r *remote) runWith(namespaces, command []string, options runOptions) error {
-	newest, err := r.firstLayers(namespaces)
+func (c *apiClient) runWith(ctx context.Context, namespaces references, command []string, options runOptions) error {
+	newest, err := c.firstLayers(ctx, namespaces)
 	if err != nil {
 		return err
 	}
-	p := &program{runOptions: options, versions: versions{newest: newest}, remote: r, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
+	p := &program{runOptions: options, versions: versions{newest: newest}, client: c, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
 	if err := p.chooseFirst(); err != nil {
 		return err
 	}
@@ -119,12 +121,12 @@ func (r *remote) runWith(namespaces, command []string, options runOptions) error
 	p.changes = changes
 	p.report()
 	for i, ns := range namespaces {
-		if p.once || strings.Contains(ns, "@") { // the past does not change
+		if p.once || ns.isPast() { // the past does not change
 			continue
 		}
-		own := *r // each has its own order of nodes
+		own := *c // each has its own order of nodes
 		stands := func() programReport { return (*p.reports.Load())[i] }
-		go own.watch(ns, newest[i], stands, p.notices.add, func(now layer) {
+		go own.watch(ctx, ns, newest[i], stands, p.notices.add, func(now layer) {
 			noted := make(chan struct{})
 			changes <- layerChange{i, now, noted}
 			<-noted // so the next request says what this change means to the program
@@ -163,8 +165,8 @@ func (r *remote) runWith(namespaces, command []string, options runOptions) error
 type program struct {
 	runOptions
 	versions
-	remote     *remote
-	namespaces []string
+	client     *apiClient
+	namespaces references
 	command    []string
 	id         string                          // of this run, for the nodes
 	reports    atomic.Pointer[[]programReport] // how the program stands with each namespace, see report
@@ -225,7 +227,7 @@ func (p *program) chooseFirst() error {
 		return err
 	}
 
-	had, keptErr := p.remote.keptLayers(p.namespaces, p.words()...)
+	had, keptErr := p.client.keptLayers(p.namespaces, p.words()...)
 	if keptErr == nil {
 		p.follows = true
 		if had.check() == nil && !maps.Equal(had.variables(), variables) {
@@ -243,7 +245,7 @@ func (p *program) chooseFirst() error {
 
 // words tell the program from others on this machine: its command with all its namespaces.
 func (p *program) words() []string {
-	return append([]string{strings.Join(p.namespaces, ",")}, p.command...)
+	return append([]string{p.namespaces.String()}, p.command...)
 }
 
 // run starts the program, and again after each change, until it ends for another reason.
@@ -284,7 +286,7 @@ func (p *program) run() error {
 				p.take() // whatever came since
 			}
 		case err == nil:
-			p.remote.forget(p.namespaces, p.words()...)
+			p.client.forget(p.namespaces, p.words()...)
 			return nil
 		case len(p.former) > 0 && !p.signalled && !isTold && !byHand && !p.guess.isJob():
 			disliked := p.current
@@ -349,7 +351,7 @@ func (p *program) endTrial() {
 		p.turn = nil
 	}
 	if p.isService || p.follows {
-		p.remote.keepLayers(p.namespaces, p.current, p.words()...) // an error was told when the nodes' answer was kept
+		p.client.keepLayers(p.namespaces, p.current, p.words()...) // an error was told when the nodes' answer was kept
 	}
 }
 
@@ -495,7 +497,7 @@ func (p *program) takeTurn() bool {
 	if p.turn != nil {
 		return true
 	}
-	name, err := p.remote.keptIn(strings.Join(p.namespaces, ","))
+	name, err := p.client.keptIn(p.namespaces.String())
 	if err != nil {
 		return true
 	}
@@ -822,16 +824,16 @@ func (p *program) report() {
 	p.reports.Store(&all)
 	isNews := s.State == stateFailed || s.State == stateNextStart // nobody has to wait for either
 	if isNews && isNewState {
-		own := *p.remote
-		go own.tell(p.namespaces, slices.Clone(p.newest), all)
+		own := *p.client
+		go own.tell(context.Background(), p.namespaces, slices.Clone(p.newest), all)
 	}
 }
 
 // tell tells the nodes at once how a program stands. The requests that wait already may do so for a while yet.
-func (r *remote) tell(namespaces []string, now layers, all []programReport) {
-	for i, ns := range namespaces {
-		if !strings.Contains(ns, "@") {
-			r.nextLayer(ns, now[i], all[i], time.Millisecond) // if nobody answers, the next request that waits says it
+func (c *apiClient) tell(ctx context.Context, namespaces references, now layers, all []programReport) {
+	for i, ref := range namespaces {
+		if !ref.isPast() {
+			c.nextLayer(ctx, ref, now[i], all[i], time.Millisecond) // if this fails, the next long poll reports it
 		}
 	}
 }

@@ -5,13 +5,12 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,7 +18,6 @@ import (
 	"time"
 
 	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 // A layer is the settings of one namespace, as a program gets them: NAME=VALUE.
@@ -35,43 +33,36 @@ type layer struct {
 // layers are the settings of several namespaces. Later ones win.
 type layers []layer
 
-// firstLayers returns the settings of all namespaces. If no node answers for a while, it returns the last ones that this user had.
-func (r *remote) firstLayers(namespaces []string) (layers, error) {
-	began, said := time.Now(), false
-	hurried := *r
-	hurried.until = began.Add(silence)
-	for {
-		s, err := hurried.layersOf(namespaces)
-		if err == nil {
-			if err := r.keepLayers(namespaces, s); err != nil {
-				warnf("the settings are not kept for a start without a node: %v", err)
-			}
-			for i := range s {
-				s[i] = s[i].open()
-			}
-			return s, nil
-		}
-		if !errors.Is(err, errUnreached) { // above all a key that is refused
-			return nil, err
-		}
-		const pause = 500 * time.Millisecond
-		if time.Until(hurried.until) < pause {
-			return r.lastLayers(namespaces, err)
-		}
-		if !said && time.Since(began) > silence/5 {
-			said = true
-			warnf("%v; trying for %v", err, silence)
-		}
-		time.Sleep(pause)
+// firstLayers returns the settings of all namespaces. If no node responds for a while, it returns
+// this user's cached settings.
+func (c *apiClient) firstLayers(ctx context.Context, namespaces references) (s layers, err error) {
+	ctx, cancel := context.WithTimeout(ctx, silence)
+	defer cancel()
+	err = untilServed(isUnreached).do(ctx, func() error {
+		s, err = c.layersOf(ctx, namespaces, linearizable)
+		return err
+	})
+	if isUnreached(err) {
+		return c.lastLayers(namespaces, err)
 	}
+	if err != nil { // in particular, a rejected API key must not fall back to the cache
+		return nil, err
+	}
+	if err := c.keepLayers(namespaces, s); err != nil {
+		warnf("the settings are not kept for a start without a node: %v", err)
+	}
+	for i := range s {
+		s[i] = s[i].open()
+	}
+	return s, nil
 }
 
 // layersOf asks for the settings of all namespaces.
-func (r *remote) layersOf(namespaces []string) (s layers, err error) {
-	for _, ns := range namespaces {
-		l, err := r.layerOf(ns)
-		if hasStatus(err, http.StatusForbidden) {
-			return nil, fmt.Errorf("%s: %w", ns, err)
+func (c *apiClient) layersOf(ctx context.Context, namespaces references, level consistency) (s layers, err error) {
+	for _, ref := range namespaces {
+		l, err := c.layerOf(ctx, ref, level)
+		if errors.Is(err, errForbidden) {
+			return nil, fmt.Errorf("%s: %w", ref, err)
 		}
 		if err != nil {
 			return nil, err
@@ -83,76 +74,40 @@ func (r *remote) layersOf(namespaces []string) (s layers, err error) {
 }
 
 // layerOf returns the settings that a namespace has now.
-func (r *remote) layerOf(ns string) (layer, error) {
-	q := url.Values{"map": {""}}
-	if !r.readsOld {
-		q.Set("consistent", "")
-	}
-	s, err := r.readLayer(ns, q)
-	if !isMissing(err) || strings.Contains(ns, "@") {
+func (c *apiClient) layerOf(ctx context.Context, ref reference, level consistency) (layer, error) {
+	s, err := c.readLayer(ctx, ref, level, nil)
+	if !isMissing(err) || ref.isPast() {
 		return s, err
 	}
 
-	// It may have been removed. If it never was, its name may be a typing mistake.
-	_, err = r.readLayer(ns+"@-0s", url.Values{"map": {""}})
+	// A deleted namespace has a history and counts as empty. Any other name is probably a typo.
+	_, err = c.readLayer(ctx, reference{ref.ns, "-0s"}, anyReplica, nil)
 	if isMissing(err) {
-		return s, fmt.Errorf("there is no namespace %s; look at its spelling, or make it with confman set %s NAME=VALUE", ns, ns)
+		return s, fmt.Errorf("there is no namespace %s; look at its spelling, or make it with confman set %s NAME=VALUE", ref, ref)
 	}
 	return layer{At: time.Now()}, err
 }
 
-func isMissing(err error) bool { return hasStatus(err, http.StatusNotFound) }
-
-// readLayer asks a node once for the settings of a namespace. An answer without an ETag is not a whole answer of a node.
-func (r *remote) readLayer(ref string, q url.Values, headers ...string) (layer, error) {
-	resp, b, err := r.exchange(http.MethodGet, configPath(ref), q, nil, headers...)
-	if e, ok := errors.AsType[*nodeError](err); ok && e.status == http.StatusBadRequest && q.Has("map") { // an older node, which knows lines only
-		q.Del("map")
-		q.Set("raw", "")
-		return r.readLayer(ref, q, headers...)
-	}
+// readLayer makes one attempt to read a namespace as environment variables.
+func (c *apiClient) readLayer(ctx context.Context, ref reference, level consistency, poll *longPoll) (layer, error) {
+	data, err := c.pollSettings(ctx, ref, level, poll)
 	if err != nil {
 		return layer{}, err
 	}
-	if resp.StatusCode == http.StatusNotModified && len(headers) > 0 {
-		return layer{}, errSameLayer
+	l := layer{ETag: data.version.etag, At: time.Now(), ns: ref.ns}
+	if l.Values, err = data.values(); err != nil {
+		return layer{}, fmt.Errorf("the settings of %s: %w", ref, err)
 	}
-	ns, _, _ := strings.Cut(ref, "@")
-	tag := resp.Header.Get("ETag")
-	if resp.StatusCode != http.StatusOK || tag == "" {
-		return layer{}, unreachedError(fmt.Sprintf("%s answers %s, but not as Confman does: the header ETag is missing, so something in between changes the answers",
-			r.urls[0], resp.Status))
-	}
-	l := layer{ETag: tag, At: time.Now(), ns: ns}
-	if q.Has("raw") {
-		l.Values, err = readValues(b)
-	} else {
-		l.Values, l.notes, err = variablesOf(ref, b)
+	if data.isMap { // lines already have the names of variables
+		l.Values, l.notes, err = variablesOf(ref, l.Values)
 	}
 	return l, err
 }
 
-// errSameLayer says that settings are those that the client has.
-var errSameLayer = errors.New("not modified")
-
-// variablesOf returns the environment variables that a namespace, one JSON object, makes: each key by its name, and by its own spelling where that
-// can be a variable, such as http_proxy beside HTTP_PROXY.
-func variablesOf(ref string, object []byte) (variables map[string]string, notes []string, err error) {
-	var members map[string]jsontext.Value
-	if err := json.Unmarshal(object, &members); err != nil {
-		return nil, nil, fmt.Errorf("the settings of %s: %w", ref, err)
-	}
-	names, values := newKeyNames(), map[string]string{} // values are by keys
-	for key, v := range members {
-		value := string(v)
-		if v.Kind() == '"' {
-			if err := json.Unmarshal(v, &value); err != nil {
-				return nil, nil, fmt.Errorf("the settings of %s: %w", ref, err)
-			}
-		}
-		values[key] = value
-		names.add(key)
-	}
+// variablesOf converts settings to environment variables. Each key appears under its name, and also
+// in its own spelling if that is a valid variable, such as http_proxy beside HTTP_PROXY.
+func variablesOf(ref reference, values map[string]string) (variables map[string]string, notes []string, err error) {
+	names := newKeySet(maps.Keys(values)).names
 	if err := names.check(); err != nil {
 		return nil, nil, errors.New(problemOf(err).detail)
 	}
@@ -197,28 +152,30 @@ func (l layer) open() layer {
 
 // watch calls f with the settings of a namespace each time they change from s. Meanwhile it tells the nodes how the program stands that has them, and with
 // say whoever has started it what is wrong.
-func (r *remote) watch(ns string, s layer, stands func() programReport, say func(format string, args ...any), f func(layer)) {
-	said := ""
+func (c *apiClient) watch(ctx context.Context, ref reference, s layer, stands func() programReport, say func(format string, args ...any), f func(layer)) {
+	reconnect := retryPolicy{
+		pause:      time.Second,
+		warn:       func(err error) { say("%s: %v; the program goes on with the settings that it has", ref, err) },
+		warnOnEach: true,
+	}
 	for {
-		pause := time.After(time.Second) // whatever the answer, the next question comes later
+		pause := time.After(time.Second) // poll at most once a second
 		now := stands()
-		next, err := r.nextLayer(ns, s, now, now.wait())
-		for isAgain := false; err != nil; isAgain = true {
-			if isAgain && said != err.Error() { // the first time this process may have been stopped meanwhile, by Ctrl-Z
-				said = err.Error()
-				say("%s: %s; the program goes on with the settings that it has", ns, said)
-			}
+		next, err := c.nextLayer(ctx, ref, s, now, now.wait())
+		if err != nil { // not reported, because Ctrl-Z may have suspended this process
 			time.Sleep(time.Second)
-			// The server may be another one now, so that its revisions mean nothing here.
-			next, err = r.layerOf(ns)
+			reconnect.do(ctx, func() error {
+				// The server may have been replaced, so the old ETag means nothing.
+				next, err = c.layerOf(ctx, ref, linearizable)
+				return err
+			})
 		}
-		said = ""
 		if next.ETag != s.ETag || !maps.Equal(next.Values, s.Values) {
 			s = next
 			for _, note := range s.notes {
 				say("%s", note)
 			}
-			if err := r.keepLayers([]string{ns}, layers{s}); err != nil {
+			if err := c.keepLayers(references{ref}, layers{s}); err != nil {
 				say("the settings are not kept for a start without a node: %v", err)
 			}
 			f(s.open())
@@ -228,21 +185,14 @@ func (r *remote) watch(ns string, s layer, stands func() programReport, say func
 }
 
 // nextLayer waits until a namespace has other settings than old. If nothing changes for a while it returns old. It says how the program stands now.
-func (r *remote) nextLayer(ns string, old layer, now programReport, wait time.Duration) (layer, error) {
-	q := url.Values{"map": {""}, "wait": {wait.String()}}
-	if old.ETag != "" {
-		s, err := r.readLayer(ns, q, "If-None-Match", old.ETag, "Confman-Running", now.header())
-		switch {
-		case err == errSameLayer:
-			return old, nil
-		case isMissing(err):
-			return r.layerOf(ns)
-		}
-		return s, err
-	}
-	s, err := r.readLayer(ns, q, "Confman-Running", now.header())
-	if isMissing(err) { // still
+func (c *apiClient) nextLayer(ctx context.Context, ref reference, old layer, now programReport, wait time.Duration) (layer, error) {
+	s, err := c.readLayer(ctx, ref, anyReplica, &longPoll{etag: old.ETag, wait: wait, report: now})
+	isStillDeleted := isMissing(err) && old.ETag == ""
+	if err == errUnchanged || isStillDeleted {
 		return old, nil
+	}
+	if isMissing(err) {
+		return c.layerOf(ctx, ref, linearizable)
 	}
 	return s, err
 }
@@ -321,15 +271,15 @@ func (s layers) last(name string) int {
 }
 
 // since says what has changed from an earlier layers: web@35 (LOG_LEVEL, PORT).
-func (s layers) since(earlier layers, namespaces []string) string {
+func (s layers) since(earlier layers, namespaces references) string {
 	var changes []string
 	for i, ns := range namespaces {
 		switch s[i].ETag {
 		case earlier[i].ETag:
 		case "":
-			changes = append(changes, ns)
+			changes = append(changes, ns.String())
 		default:
-			changes = append(changes, ns+"@"+strings.Trim(s[i].ETag, `"`))
+			changes = append(changes, fmt.Sprintf("%s@%d", ns, s[i].revision()))
 		}
 	}
 	names := changedNames(earlier.variables(), s.variables())
@@ -357,10 +307,10 @@ func changedNames(before, now map[string]string) (names []string) {
 // can read them, and secrets in them are sealed.
 
 // lastLayers returns the settings that are kept for a start without a node. unreached says why they are needed.
-func (r *remote) lastLayers(namespaces []string, unreached error) (layers, error) {
-	s, err := r.keptLayers(namespaces)
+func (c *apiClient) lastLayers(namespaces references, unreached error) (layers, error) {
+	s, err := c.keptLayers(namespaces)
 	if err != nil {
-		return nil, fmt.Errorf("%w; no earlier settings of %s are kept here, so the program is not started", unreached, strings.Join(namespaces, ","))
+		return nil, fmt.Errorf("%w; no earlier settings of %s are kept here, so the program is not started", unreached, namespaces)
 	}
 	oldest := s[0].At
 	for _, l := range s {
@@ -386,15 +336,15 @@ func ago(d time.Duration) string {
 }
 
 // keptLayers returns the last settings that any program had, or one with whose words.
-func (r *remote) keptLayers(namespaces []string, whose ...string) (s layers, err error) {
+func (c *apiClient) keptLayers(namespaces references, whose ...string) (s layers, err error) {
 	for _, ns := range namespaces {
-		name, err := r.keptIn(ns, whose...)
+		name, err := c.keptIn(ns.String(), whose...)
 		if err != nil {
 			return nil, err
 		}
 		b, err := os.ReadFile(name)
 		if errors.Is(err, fs.ErrNotExist) && len(whose) == 0 {
-			b, err = os.ReadFile(r.keptByKey(ns))
+			b, err = os.ReadFile(c.keptByKey(ns.String()))
 		}
 		if err != nil {
 			return nil, err
@@ -409,13 +359,13 @@ func (r *remote) keptLayers(namespaces []string, whose ...string) (s layers, err
 }
 
 // keepLayers stores what keptLayers returns.
-func (r *remote) keepLayers(namespaces []string, s layers, whose ...string) error {
+func (c *apiClient) keepLayers(namespaces references, s layers, whose ...string) error {
 	for i, ns := range namespaces {
 		b, err := json.Marshal(s[i])
 		if err != nil {
 			return err
 		}
-		name, err := r.keptIn(ns, whose...)
+		name, err := c.keptIn(ns.String(), whose...)
 		if err != nil {
 			return err
 		}
@@ -434,9 +384,9 @@ func (r *remote) keepLayers(namespaces []string, s layers, whose ...string) erro
 }
 
 // forget removes what was kept for a program that has done its work. It is no service, and must not be repeated with earlier settings.
-func (r *remote) forget(namespaces []string, whose ...string) {
+func (c *apiClient) forget(namespaces references, whose ...string) {
 	for _, ns := range namespaces {
-		name, err := r.keptIn(ns, whose...)
+		name, err := c.keptIn(ns.String(), whose...)
 		if err == nil {
 			os.Remove(name)
 		}
@@ -445,15 +395,15 @@ func (r *remote) forget(namespaces []string, whose ...string) {
 
 // keptIn is the file of the last settings of a namespace: of those that any program had, or one with whose words. The API key does not matter, because it
 // may change every hour.
-func (r *remote) keptIn(ns string, whose ...string) (string, error) {
+func (c *apiClient) keptIn(ns string, whose ...string) (string, error) {
 	dir, err := os.UserCacheDir()
-	return filepath.Join(dir, "confman", keptName(ns, append([]string{r.server}, whose...))), err
+	return filepath.Join(dir, "confman", keptName(ns, append([]string{c.server}, whose...))), err
 }
 
 // keptByKey is the file in which a confman that was installed earlier has kept the last settings.
-func (r *remote) keptByKey(ns string) string {
+func (c *apiClient) keptByKey(ns string) string {
 	dir, _ := os.UserCacheDir()
-	return filepath.Join(dir, "confman", keptName(ns, []string{os.Getenv("CONFMAN_URL") + " " + r.key}))
+	return filepath.Join(dir, "confman", keptName(ns, []string{os.Getenv("CONFMAN_URL") + " " + c.key}))
 }
 
 func keptName(ns string, whose []string) string {

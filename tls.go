@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -97,6 +98,38 @@ func readPair(certFile, keyFile string) (*tls.Certificate, error) {
 		return nil, fmt.Errorf("Tls.Cert: %s, with Tls.Key %s: %w", certFile, keyFile, err)
 	}
 	return &pair, nil
+}
+
+// readCertificates reads a PEM file that must hold at least one certificate.
+func readCertificates(file string) ([]*x509.Certificate, error) {
+	text, err := readInputFile(file)
+	if err != nil {
+		return nil, err
+	}
+	certs := parseCertificates(text)
+	if len(certs) == 0 {
+		return nil, fmt.Errorf("%s holds no certificate; expected a line -----BEGIN CERTIFICATE-----", file)
+	}
+	return certs, nil
+}
+
+// parseCertificates returns the certificates in PEM text. Like x509.CertPool, it skips other blocks
+// and certificates that it cannot parse.
+func parseCertificates(text []byte) (certs []*x509.Certificate) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
+			certs = append(certs, cert)
+		}
+	}
+	return certs
+}
+
+// encodeCertificates is the inverse of parseCertificates.
+func encodeCertificates(certs ...*x509.Certificate) (text string) {
+	for _, cert := range certs {
+		text += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw}))
+	}
+	return text
 }
 
 // fileMarks changes when a file is written or replaced, or who may read it.

@@ -1,0 +1,73 @@
+// Tests of the two dependency rules of the package.
+
+package main
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// inspectSource calls visit for each declaration in the non-test files that match the patterns.
+func inspectSource(t *testing.T, visit func(file string, decl ast.Decl), patterns ...string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		names, _ := filepath.Glob(pattern)
+		if len(names) == 0 {
+			t.Fatalf("no file matches %s", pattern)
+		}
+		for _, name := range names {
+			if strings.HasSuffix(name, "_test.go") {
+				continue
+			}
+			file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, decl := range file.Decls {
+				visit(name, decl)
+			}
+		}
+	}
+}
+
+// mentions returns the given names that appear as identifiers in node.
+func mentions(node ast.Node, names ...string) (found []string) {
+	ast.Inspect(node, func(n ast.Node) bool {
+		if id, ok := n.(*ast.Ident); ok && slices.Contains(names, id.Name) {
+			found = append(found, id.Name)
+		}
+		return true
+	})
+	return found
+}
+
+// TestCommandsUseClient checks that commands reach the server only through the typed methods of the
+// client.
+func TestCommandsUseClient(t *testing.T) {
+	t.Parallel()
+	inspectSource(t, func(file string, decl ast.Decl) {
+		found := mentions(decl, "http", "url", "apiRequest", "apiResponse", "newRequest", "newGetRequest")
+		if found != nil {
+			t.Errorf("%s uses %v; add a method to client.go instead", file, found)
+		}
+	}, "cli.go", "cli_*.go", "run*.go")
+}
+
+// TestStoreIsIndependent checks that the FSM and the store know nothing of HTTP or of the Raft node.
+func TestStoreIsIndependent(t *testing.T) {
+	t.Parallel()
+	inspectSource(t, func(file string, decl ast.Decl) {
+		method, ok := decl.(*ast.FuncDecl)
+		if !ok || method.Recv == nil || mentions(method.Recv, "fsm", "batch", "store", "view") == nil {
+			return
+		}
+		if found := mentions(method, "http", "server", "call", "raftNode"); found != nil {
+			t.Errorf("%s: method %s uses %v", file, method.Name, found)
+		}
+	}, "*.go")
+}
