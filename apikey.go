@@ -1,20 +1,24 @@
+// This file holds API keys: their stored and configured forms, the key ring that looks them up, and
+// the handlers that list, create, rotate and delete them.
+
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
+	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
-	"os"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -51,6 +55,12 @@ type keyRights struct {
 	Claims claims `json:"claims,omitzero"`
 }
 
+// An oldKey works until its time.
+type oldKey struct {
+	Digest string    `json:"digest"`
+	Until  time.Time `json:"until"`
+}
+
 // rights are what the key may do, the highest right first.
 func (k keyRights) rights() []right {
 	all := []right{{roles[k.Role], k.Namespaces}}
@@ -58,6 +68,19 @@ func (k keyRights) rights() []right {
 		all = append(all, right{reader, k.Reads})
 	}
 	return highestFirst(all)
+}
+
+// ends returns when the key expires, or zero.
+func (k keyRights) ends() (time.Time, error) {
+	if k.NotAfter == nil {
+		return time.Time{}, nil
+	}
+	return time.Parse(time.RFC3339, *k.NotAfter)
+}
+
+// unlimited reports whether a key can do everything for ever, also while no issuer answers.
+func (k keyRights) unlimited() bool {
+	return k.Role == "admin" && k.Namespaces == nil && k.NotAfter == nil && k.Issuer == ""
 }
 
 // isOfFormat1 reports whether the programs that write format 1 understand the key's name and what it may do, see command.
@@ -68,12 +91,6 @@ func (k apiKey) isOfFormat1() bool {
 	}
 	hasPlainName := !strings.ContainsAny(k.Name, "@+'") // else they could not remove it
 	return hasPlainName && k.Reads == nil && k.Issuer == "" && !slices.ContainsFunc(k.Namespaces, endsOtherwise)
-}
-
-// An oldKey works until its time.
-type oldKey struct {
-	Digest string    `json:"digest"`
-	Until  time.Time `json:"until"`
 }
 
 // check finds the first mistake in a key, which is called at. The error begins with the name of the member.
@@ -140,19 +157,6 @@ func (k *apiKey) digest() (d [sha256.Size]byte, err error) {
 	return [sha256.Size]byte(b), nil
 }
 
-// ends returns when the key expires, or zero.
-func (k keyRights) ends() (time.Time, error) {
-	if k.NotAfter == nil {
-		return time.Time{}, nil
-	}
-	return time.Parse(time.RFC3339, *k.NotAfter)
-}
-
-// unlimited reports whether a key can do everything for ever, also while no issuer answers.
-func (k keyRights) unlimited() bool {
-	return k.Role == "admin" && k.Namespaces == nil && k.NotAfter == nil && k.Issuer == ""
-}
-
 // text is the key as events show it.
 func (k *apiKey) text() *string {
 	shown := struct {
@@ -187,6 +191,47 @@ func (k apiKey) valid(now time.Time) []apiKey {
 		all = append(all, before)
 	}
 	return all
+}
+
+// validKeyName reports whether an API key may have a name. Those of people are their addresses.
+func validKeyName(name string) bool { return keyName.MatchString(name) }
+
+var keyName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$`)
+
+// keyNameRule says in an error what validKeyName takes.
+const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', and begin with a letter or a digit"
+
+// newKey makes an API key.
+func newKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
+
+// hashKey returns the digest under which an API key is stored.
+func hashKey(key string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(key))) }
+
+// random256 is 256 random bits.
+func random256() []byte {
+	b := make([]byte, 32)
+	rand.Read(b)
+	return b
+}
+
+// signInLink returns the link that signs in with a key at a server:
+//
+//	https://10.0.1.10:5000/#key=cm_lGg-ojbQ1Wxc7Gq1yD5dxRQUnVe8xnSfdPiOXuCPysI/ca=5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef
+//
+// It opens the page, and confman login takes it, too. A browser sends nothing of what is behind the #, so the key gets into no log. ca is there if this system
+// does not know the server's certificate: it is the fingerprint of the server's authority. chain is what the server sends, its authority's certificate last, and
+// nil without TLS. The link has no character that a shell or a chat takes for something else.
+func signInLink(address, key string, chain []*x509.Certificate) string {
+	link := strings.TrimRight(address, "/") + "/#key=" + key
+	if len(chain) == 0 || isTrusted(chain) {
+		return link
+	}
+	last := chain[len(chain)-1]
+	isOwnIssuer := bytes.Equal(last.RawIssuer, last.RawSubject)
+	if !last.IsCA && !isOwnIssuer { // the server does not send its authority, and this certificate is replaced one day
+		return link
+	}
+	return link + "/ca=" + fingerprint(last)
 }
 
 // A keyConfig is a key in the configuration file.
@@ -241,42 +286,6 @@ func (c *config) apiKeys() (all []apiKey) {
 	return all
 }
 
-// keygen prints a new key and its line for the configuration file, or a new secret.
-func keygen(w io.Writer, what string) error {
-	if what == "secret" {
-		_, err := fmt.Fprintln(w, base64.StdEncoding.EncodeToString(random256()))
-		return err
-	}
-	key := newKey()
-	_, err := fmt.Fprintf(w, "%s\n"+`{"Key": "%s%x", "Name": "what it is for", "Principal": "who@where", "Role": "reader"}`+"\n",
-		key, hashed, sha256.Sum256([]byte(key)))
-	return err
-}
-
-// hashKey returns the digest under which an API key is stored.
-func hashKey(key string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(key))) }
-
-// newKey makes an API key.
-func newKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
-
-// random256 is 256 random bits.
-func random256() []byte {
-	b := make([]byte, 32)
-	rand.Read(b)
-	return b
-}
-
-// A keyRow is a key as the API shows it.
-type keyRow struct {
-	Name string `json:"name"`
-	keyRights
-	Source   string  `json:"source"`   // cluster or file
-	LastUsed *string `json:"lastUsed"` // on this node, since its start; null: never
-
-	// Through are the keys whose rights somebody has who has signed in. Of other keys it is missing.
-	Through []string `json:"through,omitzero"`
-}
-
 // A keyRing is an immutable set of API keys, looked up by digest.
 type keyRing struct {
 	keys    []*authKey
@@ -327,18 +336,6 @@ func newKeyRing(keys []apiKey, before *keyRing) *keyRing {
 	return a
 }
 
-// endedEarly reports whether the clock was set back after the key had expired.
-func (k *authKey) endedEarly() bool {
-	return k.caller.ctx.Err() != nil && !time.Now().After(k.caller.notAfter)
-}
-
-// expired reports whether the key is past its time. A key that expired once stays expired until the keys are loaded again, although the clock may be
-// set back.
-func (k *authKey) expired() bool {
-	expires := !k.caller.notAfter.IsZero()
-	return expires && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
-}
-
 // identify returns who sends a request. The errors are errUnauthorized.
 func (a *keyRing) identify(r *http.Request) (caller, error) {
 	sent, ok := sentKey(r)
@@ -368,18 +365,6 @@ func (a *keyRing) identify(r *http.Request) (caller, error) {
 
 var errUnknownKey = errUnauthorized.because("this API key is not known here; it may have a typing mistake, or belong to another cluster")
 
-// sentKey returns the API key of a request. X-API-Key counts before Authorization.
-func sentKey(r *http.Request) (key string, ok bool) {
-	if v := r.Header["X-Api-Key"]; len(v) > 0 {
-		return v[0], true
-	}
-	if v := r.Header["Authorization"]; len(v) > 0 {
-		scheme, token, ok := strings.Cut(v[0], " ")
-		return strings.TrimLeft(token, " "), ok && strings.EqualFold(scheme, "Bearer")
-	}
-	return "", false
-}
-
 // find returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
 // about which one it is or how much of it is right.
 func (a *keyRing) find(sent string) *authKey {
@@ -395,8 +380,55 @@ func (a *keyRing) find(sent string) *authKey {
 	return a.keys[found]
 }
 
-// API keys: how they are listed, made, rotated and removed through the API, and which ones count on this node now. Those of the configuration
-// file are read again on SIGHUP.
+// inherit returns who with the combined rights of the matching keys, which may be none. This is how
+// both JWTs and logins get their rights.
+func (a *keyRing) inherit(who caller, issuer string, match func(claims) bool) caller {
+	who.ctx = a.changes
+	who.rights = nil
+	for _, k := range a.matching(issuer, match) {
+		k.used.Store(time.Now().Unix())
+		who.rights = append(who.rights, k.rights()...)
+		who.through = append(who.through, k.Name)
+	}
+	highestFirst(who.rights)
+	return who
+}
+
+// matching returns the unexpired keys for an issuer whose required claims satisfy match.
+func (a *keyRing) matching(issuer string, match func(claims) bool) (keys []*authKey) {
+	for _, k := range a.keys {
+		if k.Issuer == issuer && k.Person == nil && !k.expired() && match(k.Claims) {
+			keys = append(keys, k)
+		}
+	}
+	return keys
+}
+
+// claimsOf returns which claims the keys for an issuer's tokens look at.
+func (a *keyRing) claimsOf(issuer string) (names []string) {
+	for _, k := range a.keys {
+		if k.Issuer == issuer && k.Person == nil {
+			names = slices.AppendSeq(names, maps.Keys(k.Claims))
+		}
+	}
+	slices.Sort(names)
+	if names == nil {
+		return []string{"sub"}
+	}
+	return slices.Compact(names)
+}
+
+// expired reports whether the key is past its time. A key that expired once stays expired until the keys are loaded again, although the clock may be
+// set back.
+func (k *authKey) expired() bool {
+	expires := !k.caller.notAfter.IsZero()
+	return expires && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
+}
+
+// endedEarly reports whether the clock was set back after the key had expired.
+func (k *authKey) endedEarly() bool {
+	return k.caller.ctx.Err() != nil && !time.Now().After(k.caller.notAfter)
+}
 
 // whoami answers what the caller's key is. Role and namespaces are those of the highest right.
 func whoami(c *call) error {
@@ -434,6 +466,17 @@ func (a *authenticator) listAPIKeys(c *call) error {
 		}
 	}
 	return p.send(c)
+}
+
+// A keyRow is a key as the API shows it.
+type keyRow struct {
+	Name string `json:"name"`
+	keyRights
+	Source   string  `json:"source"`   // cluster or file
+	LastUsed *string `json:"lastUsed"` // on this node, since its start; null: never
+
+	// Through are the keys whose rights somebody has who has signed in. Of other keys it is missing.
+	Through []string `json:"through,omitzero"`
 }
 
 // keyRows returns a row for each name that was made through the API, and for each key of the file. They are in the
@@ -684,122 +727,4 @@ func (a *authenticator) checkAdminRemains(c *call, name string) error {
 		return errConflict.because("key %s is the last one that can do everything; make another first", name)
 	}
 	return nil
-}
-
-// watchKeys keeps the credentials current until stop is closed. It calls reload for each signal on
-// hup, reloads the cluster's keys when they change, expires keys, and refreshes each JWKS.
-func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-chan struct{}) {
-	tick := time.NewTicker(250 * time.Millisecond) // a timer for the moment itself would not notice that the clock is set
-	defer tick.Stop()
-	changed := a.store.watches.add(keysSubject)
-	a.loadKeys()
-	for {
-		select {
-		case <-hup:
-			reload()
-		case <-changed:
-			a.loadKeys()
-		case <-tick.C:
-			a.endExpired()
-			a.issuers.Load().readDue()
-		case <-stop:
-			return
-		}
-	}
-}
-
-// endExpired ends the streams and waits of keys that have expired since the last call.
-func (a *authenticator) endExpired() {
-	hadTokens := false
-	for _, k := range a.ring.Load().keys {
-		if k.expired() && k.caller.ctx.Err() == nil {
-			k.end()
-			hadTokens = hadTokens || k.Issuer != ""
-			if k.Person == nil { // a login ends each day
-				a.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
-			}
-		}
-	}
-	if hadTokens {
-		a.proveAgain()
-	}
-}
-
-// proveAgain lets streams and waits that began with a token ask again whether they may go on.
-func (a *authenticator) proveAgain() {
-	a.loadMu.Lock()
-	defer a.loadMu.Unlock()
-	old := a.ring.Load()
-	next := &keyRing{keys: old.keys}
-	next.changes, next.end = context.WithCancel(context.Background())
-	a.ring.Store(next)
-	old.end()
-}
-
-// loadKeys makes the keys of the file and those of the cluster the ones that count on this node.
-func (a *authenticator) loadKeys() {
-	a.loadMu.Lock()
-	defer a.loadMu.Unlock()
-	hasCaughtUp := a.node.fresh.staleness() >= 0
-	all := slices.Clone(a.fileKeys)
-	err := a.store.view(func(v *view) error {
-		for k := range v.keys() {
-			if err := k.check("key " + k.Name); err != nil {
-				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
-				continue
-			}
-			if k.Person != nil && !a.issuers.Load().signsIn(k.Issuer) {
-				k.Old = nil // nobody says any more who this is
-			}
-			all = append(all, k.valid(time.Now())...)
-		}
-		return nil
-	})
-	if err != nil {
-		a.log.Error("the keys of the cluster cannot be read; what was read before stays in effect", "error", err)
-		return
-	}
-	a.setKeys(all)
-	if hasCaughtUp {
-		a.hasAllKeys.Store(true)
-	}
-}
-
-// setKeys replaces the keys. Streams and waits of a key that is gone or changed ask again whether they may go on.
-func (a *authenticator) setKeys(keys []apiKey) {
-	old := a.ring.Load()
-	next := newKeyRing(keys, old)
-	a.ring.Store(next)
-	for _, k := range old.keys {
-		if !slices.Contains(next.keys, k) {
-			k.end()
-		}
-	}
-	if old.changes != next.changes {
-		old.end()
-	}
-}
-
-// matching returns the unexpired keys for an issuer whose required claims satisfy match.
-func (a *keyRing) matching(issuer string, match func(claims) bool) (keys []*authKey) {
-	for _, k := range a.keys {
-		if k.Issuer == issuer && k.Person == nil && !k.expired() && match(k.Claims) {
-			keys = append(keys, k)
-		}
-	}
-	return keys
-}
-
-// inherit returns who with the combined rights of the matching keys, which may be none. This is how
-// both JWTs and logins get their rights.
-func (a *keyRing) inherit(who caller, issuer string, match func(claims) bool) caller {
-	who.ctx = a.changes
-	who.rights = nil
-	for _, k := range a.matching(issuer, match) {
-		k.used.Store(time.Now().Unix())
-		who.rights = append(who.rights, k.rights()...)
-		who.through = append(who.through, k.Name)
-	}
-	highestFirst(who.rights)
-	return who
 }

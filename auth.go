@@ -1,4 +1,6 @@
-// API keys: what they allow, and where they are kept. Whether somebody may do something is one question, caller.may.
+// This file holds the requireAuth middleware and what it relies on: the authenticator, which maps a
+// credential to a caller, role-based access control (caller.may), and the rate limiter. The
+// credentials themselves are in apikey.go, jwt.go and oidc.go.
 
 package main
 
@@ -11,7 +13,9 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"net/http"
 	"net/netip"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +26,67 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 )
+
+// requireAuth is the middleware in front of every route. It authenticates the request by its API
+// key or JWT, and calls next only if the caller has the role in the scope. An address that sends
+// too many bad credentials is rate limited; valid credentials are always served.
+func requireAuth(need role, in scope, next handler) handler {
+	if need == public {
+		return next
+	}
+	return func(c *call) error {
+		a := c.s.auth
+		hasAllKeys := a.hasAllKeys.Load() // must be read before the key is looked up
+		err := c.authorize(need, in)
+		switch {
+		case err == nil:
+			return next(c)
+		case errors.Is(err, errUnknownKey) && !hasAllKeys:
+			return errUnavailable.because("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
+		case errors.Is(err, errUnauthorized) && a.limiter.add(c.source(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
+			return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
+		}
+		return err
+	}
+}
+
+// authorize sets c.who, and returns an error unless the caller has the role in the scope. The
+// result does not depend on which namespaces or keys exist.
+func (c *call) authorize(need role, in scope) (err error) {
+	c.who, err = c.s.auth.identify(c.r)
+	if err != nil {
+		return err
+	}
+	if in == namespaceOrPrefix && !listsNamespaces(c) {
+		in = oneNamespace
+	}
+	why := ""
+	switch {
+	case !c.who.maySomewhere(need):
+		why = "this key is a reader's; the request needs an admin's"
+	case in == wholeStore && !c.who.mayEverywhere(need):
+		why = "this key is limited to some namespaces; the request needs one that is not"
+	case in == oneNamespace && need == admin && !c.who.may(need, c.ns) && c.who.may(reader, c.ns):
+		why = "this key may only read this namespace; the request needs an admin's"
+	case in == oneNamespace && !c.who.may(need, c.ns):
+		why = "this key is limited to other namespaces; use another key"
+	default:
+		return nil
+	}
+	if isLogin := c.who.through != nil && !c.who.isToken; isLogin {
+		why += "; if somebody has let you in since you signed in, sign in again"
+	}
+	return errForbidden.because("%s", why)
+}
+
+// stillAllowed returns why a request may not go on, if its key is not what it was when the request came.
+func (c *call) stillAllowed() error {
+	ctx := c.who.ctx
+	if ctx == nil || ctx.Err() == nil {
+		return nil
+	}
+	return c.authorize(c.route.role, c.route.scope)
+}
 
 // A role is what somebody may do. Each role includes the ones before it.
 type role int
@@ -35,10 +100,201 @@ const (
 // roles are the names of the roles.
 var roles = map[string]role{"reader": reader, "admin": admin}
 
-// A right is a role in some namespaces.
-type right struct {
-	role       role
-	namespaces patterns
+// A scope is what a route shows or changes. It decides where the caller needs the role.
+type scope int
+
+const (
+	wholeStore        scope = iota // all namespaces, or the cluster: everywhere
+	oneNamespace                   // the namespace in the path: there
+	ownNamespaces                  // only what the caller may see: somewhere
+	noNamespace                    // no namespace: somewhere
+	namespaceOrPrefix              // Consul reads: ownNamespaces for a list across namespaces, else oneNamespace
+)
+
+// An authenticator maps API keys, JWTs and logins to callers. It keeps the key ring current as the
+// configuration file and the replicated state change.
+type authenticator struct {
+	log   *slog.Logger
+	store *store // nil until begin, like node
+	node  *raftNode
+
+	ring       atomic.Pointer[keyRing]
+	issuers    atomic.Pointer[issuers]
+	hasAllKeys atomic.Bool // the node has caught up since it started, so ring has the cluster's keys
+	limiter    rateLimiter
+
+	updateMu sync.Mutex // serializes writes to API keys; see beginUpdate
+	loadMu   sync.Mutex // serializes replacing ring, and guards fileKeys
+	fileKeys []apiKey   // from the configuration file
+}
+
+// newAuthenticator returns an authenticator that knows only the keys of the configuration file.
+func newAuthenticator(cfg *config, log *slog.Logger) *authenticator {
+	a := &authenticator{log: log, fileKeys: cfg.apiKeys()}
+	a.ring.Store(newKeyRing(a.fileKeys, nil))
+	a.issuers.Store(newIssuers(cfg, log))
+	return a
+}
+
+// begin loads the cluster's keys once the store is open.
+func (a *authenticator) begin(st *store, n *raftNode) {
+	a.store = st
+	a.node = n
+	a.loadKeys()
+}
+
+// identify returns who sends a request: by an API key, or by a token. The errors are errUnauthorized, errForbidden if no key fits the token, and
+// errUnavailable while this node does not know enough.
+func (a *authenticator) identify(r *http.Request) (caller, error) {
+	hasAllKeys := a.hasAllKeys.Load() // before the keys are looked at
+	all := a.ring.Load()
+	who, err := all.identify(r)
+	sent, _ := sentKey(r)
+	if err == errNothingFits && !hasAllKeys {
+		return who, errKeysUnknown
+	}
+	if err == errUnknownKey && hasAllKeys && strings.HasPrefix(sent, loginKey) {
+		return a.findLogin(r, sent)
+	}
+	if err != errUnknownKey || !isToken(sent) {
+		return who, err
+	}
+	trusted := a.issuers.Load()
+	if len(trusted.all) == 0 {
+		return caller{}, errUnauthorized.because("this is a token, and the configuration of this cluster has no Auth.Issuers")
+	}
+	p, err := trusted.prove(r.Context(), sent)
+	if err != nil {
+		return caller{}, err
+	}
+	who = caller{principal: p.said.actor(p.issuer.issuerConfig), notAfter: p.ends, isToken: true}
+	who.key = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.said.value("sub")))
+	who = all.inherit(who, p.issuer.Name, p.said.fits)
+	if who.rights == nil && !hasAllKeys {
+		return caller{}, errKeysUnknown
+	}
+	if who.rights == nil {
+		return who, errForbidden.quoting("%s says %s; no key fits that", p.issuer.Name, p.said.about(all.claimsOf(p.issuer.Name)))
+	}
+	return who, nil
+}
+
+var errKeysUnknown = errUnavailable.because("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
+
+// sentKey returns the API key of a request. X-API-Key counts before Authorization.
+func sentKey(r *http.Request) (key string, ok bool) {
+	if v := r.Header["X-Api-Key"]; len(v) > 0 {
+		return v[0], true
+	}
+	if v := r.Header["Authorization"]; len(v) > 0 {
+		scheme, token, ok := strings.Cut(v[0], " ")
+		return strings.TrimLeft(token, " "), ok && strings.EqualFold(scheme, "Bearer")
+	}
+	return "", false
+}
+
+// watchKeys keeps the credentials current until stop is closed. It calls reload for each signal on
+// hup, reloads the cluster's keys when they change, expires keys, and refreshes each JWKS.
+func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-chan struct{}) {
+	tick := time.NewTicker(250 * time.Millisecond) // a timer for the moment itself would not notice that the clock is set
+	defer tick.Stop()
+	changed := a.store.watches.add(keysSubject)
+	a.loadKeys()
+	for {
+		select {
+		case <-hup:
+			reload()
+		case <-changed:
+			a.loadKeys()
+		case <-tick.C:
+			a.endExpired()
+			a.issuers.Load().readDue()
+		case <-stop:
+			return
+		}
+	}
+}
+
+// reconfigure applies the API keys and issuers of a reloaded configuration.
+func (a *authenticator) reconfigure(cfg *config) {
+	a.loadMu.Lock()
+	a.fileKeys = cfg.apiKeys()
+	a.loadMu.Unlock()
+	a.issuers.Store(newIssuers(cfg, a.log))
+	a.loadKeys()
+	a.proveAgain()
+}
+
+// loadKeys makes the keys of the file and those of the cluster the ones that count on this node.
+func (a *authenticator) loadKeys() {
+	a.loadMu.Lock()
+	defer a.loadMu.Unlock()
+	hasCaughtUp := a.node.fresh.staleness() >= 0
+	all := slices.Clone(a.fileKeys)
+	err := a.store.view(func(v *view) error {
+		for k := range v.keys() {
+			if err := k.check("key " + k.Name); err != nil {
+				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
+				continue
+			}
+			if k.Person != nil && !a.issuers.Load().signsIn(k.Issuer) {
+				k.Old = nil // nobody says any more who this is
+			}
+			all = append(all, k.valid(time.Now())...)
+		}
+		return nil
+	})
+	if err != nil {
+		a.log.Error("the keys of the cluster cannot be read; what was read before stays in effect", "error", err)
+		return
+	}
+	a.setKeys(all)
+	if hasCaughtUp {
+		a.hasAllKeys.Store(true)
+	}
+}
+
+// setKeys replaces the keys. Streams and waits of a key that is gone or changed ask again whether they may go on.
+func (a *authenticator) setKeys(keys []apiKey) {
+	old := a.ring.Load()
+	next := newKeyRing(keys, old)
+	a.ring.Store(next)
+	for _, k := range old.keys {
+		if !slices.Contains(next.keys, k) {
+			k.end()
+		}
+	}
+	if old.changes != next.changes {
+		old.end()
+	}
+}
+
+// endExpired ends the streams and waits of keys that have expired since the last call.
+func (a *authenticator) endExpired() {
+	hadTokens := false
+	for _, k := range a.ring.Load().keys {
+		if k.expired() && k.caller.ctx.Err() == nil {
+			k.end()
+			hadTokens = hadTokens || k.Issuer != ""
+			if k.Person == nil { // a login ends each day
+				a.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
+			}
+		}
+	}
+	if hadTokens {
+		a.proveAgain()
+	}
+}
+
+// proveAgain lets streams and waits that began with a token ask again whether they may go on.
+func (a *authenticator) proveAgain() {
+	a.loadMu.Lock()
+	defer a.loadMu.Unlock()
+	old := a.ring.Load()
+	next := &keyRing{keys: old.keys}
+	next.changes, next.end = context.WithCancel(context.Background())
+	a.ring.Store(next)
+	old.end()
 }
 
 // A caller is who made a request, as the API key proves.
@@ -80,15 +336,17 @@ func (k caller) end() *string {
 	return &t
 }
 
-// A grant is a right as the API shows it.
-type grant struct {
-	Role       string   `json:"role"`
-	Namespaces patterns `json:"namespaces"` // null: all
-}
-
-// String says it in words: admin of web, team-*
-func (g grant) String() string {
-	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")
+// lasts is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
+// nothing new, and comes back with another one.
+func (k caller) lasts() time.Duration {
+	if !k.isToken {
+		return math.MaxInt64
+	}
+	left := time.Until(k.notAfter)
+	if left <= 0 { // it still counts, but a client that comes back with it must not ask again and again
+		left += clockSkew
+	}
+	return min(left, publicKeysTime) // its public key may be withdrawn
 }
 
 // grants are what the caller may do, the highest right first.
@@ -101,6 +359,23 @@ func (k caller) grants() (all []grant) {
 		all = append(all, grant{name, r.namespaces})
 	}
 	return all
+}
+
+// A grant is a right as the API shows it.
+type grant struct {
+	Role       string   `json:"role"`
+	Namespaces patterns `json:"namespaces"` // null: all
+}
+
+// String says it in words: admin of web, team-*
+func (g grant) String() string {
+	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")
+}
+
+// A right is a role in some namespaces.
+type right struct {
+	role       role
+	namespaces patterns
 }
 
 // isForAll reports whether a right is for all namespaces. A star alone is everything for reading only.
@@ -158,114 +433,6 @@ func (p patterns) MarshalJSONTo(to *jsontext.Encoder) error {
 	return json.MarshalEncode(to, []string(p))
 }
 
-// Who sends a request, and whether he may: an API key is looked up by its digest, and its role and namespaces are compared with the route's.
-// An address that sends many wrong keys is told to wait.
-
-// A scope is what a route shows or changes. It decides where the caller needs the role.
-type scope int
-
-const (
-	wholeStore        scope = iota // all namespaces, or the cluster: everywhere
-	oneNamespace                   // the namespace in the path: there
-	ownNamespaces                  // only what the caller may see: somewhere
-	noNamespace                    // no namespace: somewhere
-	namespaceOrPrefix              // Consul reads: ownNamespaces for a list across namespaces, else oneNamespace
-)
-
-// requireAuth is the middleware in front of every route. It authenticates the request by its API
-// key or JWT, and calls next only if the caller has the role in the scope. An address that sends
-// too many bad credentials is rate limited; valid credentials are always served.
-func requireAuth(need role, in scope, next handler) handler {
-	if need == public {
-		return next
-	}
-	return func(c *call) error {
-		a := c.s.auth
-		hasAllKeys := a.hasAllKeys.Load() // must be read before the key is looked up
-		err := c.authorize(need, in)
-		switch {
-		case err == nil:
-			return next(c)
-		case errors.Is(err, errUnknownKey) && !hasAllKeys:
-			return errUnavailable.because("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
-		case errors.Is(err, errUnauthorized) && a.limiter.add(c.source(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
-			return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
-		}
-		return err
-	}
-}
-
-// tooMany tells an address to wait.
-func (c *call) tooMany(why string) error {
-	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
-	return errTooMany.because("%s", why)
-}
-
-// authorize sets c.who, and returns an error unless the caller has the role in the scope. The
-// result does not depend on which namespaces or keys exist.
-func (c *call) authorize(need role, in scope) (err error) {
-	c.who, err = c.s.auth.identify(c.r)
-	if err != nil {
-		return err
-	}
-	if in == namespaceOrPrefix && !listsNamespaces(c) {
-		in = oneNamespace
-	}
-	why := ""
-	switch {
-	case !c.who.maySomewhere(need):
-		why = "this key is a reader's; the request needs an admin's"
-	case in == wholeStore && !c.who.mayEverywhere(need):
-		why = "this key is limited to some namespaces; the request needs one that is not"
-	case in == oneNamespace && need == admin && !c.who.may(need, c.ns) && c.who.may(reader, c.ns):
-		why = "this key may only read this namespace; the request needs an admin's"
-	case in == oneNamespace && !c.who.may(need, c.ns):
-		why = "this key is limited to other namespaces; use another key"
-	default:
-		return nil
-	}
-	if isLogin := c.who.through != nil && !c.who.isToken; isLogin {
-		why += "; if somebody has let you in since you signed in, sign in again"
-	}
-	return errForbidden.because("%s", why)
-}
-
-// stillAllowed returns why a request may not go on, if its key is not what it was when the request came.
-func (c *call) stillAllowed() error {
-	ctx := c.who.ctx
-	if ctx == nil || ctx.Err() == nil {
-		return nil
-	}
-	return c.authorize(c.route.role, c.route.scope)
-}
-
-// lasts is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
-// nothing new, and comes back with another one.
-func (k caller) lasts() time.Duration {
-	if !k.isToken {
-		return math.MaxInt64
-	}
-	left := time.Until(k.notAfter)
-	if left <= 0 { // it still counts, but a client that comes back with it must not ask again and again
-		left += clockSkew
-	}
-	return min(left, publicKeysTime) // its public key may be withdrawn
-}
-
-// source is the address of the client, as far as it is proved.
-func (c *call) source() string {
-	peer, isPassedOn := c.r.Context().Value(betweenNodes{}).(*peerConn)
-	if !isPassedOn {
-		return c.s.cfg.clientIP(c.r)
-	}
-	said := c.r.Header[headerSource]
-	if peer.key != "" && len(said) == 1 && net.ParseIP(said[0]) != nil {
-		return said[0]
-	}
-	host, _, _ := net.SplitHostPort(peer.raw.RemoteAddr().String())
-	return host
-}
-
 const (
 	rateWindow = time.Minute
 	// maxFailedLogins limits the failed logins of one address per window. Each attempt costs a
@@ -319,44 +486,61 @@ func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 	return counts[counter]
 }
 
-// An authenticator maps API keys, JWTs and logins to callers. It keeps the key ring current as the
-// configuration file and the replicated state change.
-type authenticator struct {
-	log   *slog.Logger
-	store *store // nil until begin, like node
-	node  *raftNode
-
-	ring       atomic.Pointer[keyRing]
-	issuers    atomic.Pointer[issuers]
-	hasAllKeys atomic.Bool // the node has caught up since it started, so ring has the cluster's keys
-	limiter    rateLimiter
-
-	updateMu sync.Mutex // serializes writes to API keys; see beginUpdate
-	loadMu   sync.Mutex // serializes replacing ring, and guards fileKeys
-	fileKeys []apiKey   // from the configuration file
+// tooMany tells an address to wait.
+func (c *call) tooMany(why string) error {
+	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
+	return errTooMany.because("%s", why)
 }
 
-// newAuthenticator returns an authenticator that knows only the keys of the configuration file.
-func newAuthenticator(cfg *config, log *slog.Logger) *authenticator {
-	a := &authenticator{log: log, fileKeys: cfg.apiKeys()}
-	a.ring.Store(newKeyRing(a.fileKeys, nil))
-	a.issuers.Store(newIssuers(cfg, log))
-	return a
+// source is the address of the client, as far as it is proved.
+func (c *call) source() string {
+	peer, isPassedOn := c.r.Context().Value(betweenNodes{}).(*peerConn)
+	if !isPassedOn {
+		return c.s.cfg.clientIP(c.r)
+	}
+	said := c.r.Header[headerSource]
+	if peer.key != "" && len(said) == 1 && net.ParseIP(said[0]) != nil {
+		return said[0]
+	}
+	host, _, _ := net.SplitHostPort(peer.raw.RemoteAddr().String())
+	return host
 }
 
-// begin loads the cluster's keys once the store is open.
-func (a *authenticator) begin(st *store, n *raftNode) {
-	a.store = st
-	a.node = n
-	a.loadKeys()
+// clientIP is the client's address as the connection proves it. If that is a trusted proxy's, it is the last address in
+// X-Forwarded-For that is no trusted proxy's. Clients can forge the addresses before it.
+func (c *config) clientIP(r *http.Request) string {
+	remote, err := netip.ParseAddrPort(r.RemoteAddr)
+	if err != nil {
+		return r.RemoteAddr
+	}
+	client := remote.Addr().Unmap()
+
+	said := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
+	for _, text := range slices.Backward(said) {
+		if !c.trusts(client) {
+			break
+		}
+		before, ok := parseForwarded(text)
+		if !ok {
+			break // neither this is believed nor what stands before it
+		}
+		client = before
+	}
+	return client.String()
 }
 
-// reconfigure applies the API keys and issuers of a reloaded configuration.
-func (a *authenticator) reconfigure(cfg *config) {
-	a.loadMu.Lock()
-	a.fileKeys = cfg.apiKeys()
-	a.loadMu.Unlock()
-	a.issuers.Store(newIssuers(cfg, a.log))
-	a.loadKeys()
-	a.proveAgain()
+// parseForwarded reads an address in X-Forwarded-For. Some proxies add the client's port: 203.0.113.5:51234 and
+// [2001:db8::1]:443.
+func parseForwarded(text string) (netip.Addr, bool) {
+	text = strings.Trim(text, " \t")
+	a, err := netip.ParseAddr(strings.Trim(text, "[]"))
+	if withPort, portErr := netip.ParseAddrPort(text); portErr == nil {
+		a = withPort.Addr()
+		err = nil
+	}
+	return a.Unmap(), err == nil && a.Zone() == ""
+}
+
+func (c *config) trusts(a netip.Addr) bool {
+	return slices.ContainsFunc(c.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
 }

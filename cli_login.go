@@ -7,14 +7,17 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode"
 )
 
 // loginCmd is "confman login".
@@ -303,4 +306,40 @@ func (c *loginCmd) redeem(ctx context.Context, server serverName, code, verifier
 		warnf("%s", made.Warning)
 	}
 	return made.Key, nil
+}
+
+// wholeLink matches a link in which nothing is missing, and signs of the text around it.
+var wholeLink = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
+
+// tidyLink returns a link as it was before somebody has pasted it: on one line, and without what stood around it. Other text stays as it is.
+func tidyLink(text string) string {
+	joined := strings.Map(func(c rune) rune {
+		if unicode.IsSpace(c) || !unicode.IsPrint(c) || c == '<' || c == '>' {
+			return -1
+		}
+		return c
+	}, text)
+	m := wholeLink.FindStringSubmatch(joined)
+	if m == nil || strings.Count(m[1], "://") > 1 { // several addresses
+		return text
+	}
+	return m[1]
+}
+
+// splitLink returns what a link has behind #key=: the key, and the fingerprint of the server's authority if there is one.
+func splitLink(text string) (key, authority string, err error) {
+	key, authority, hasAuthority := strings.Cut(text, "/ca=")
+	isPartOfFingerprint := hasAuthority && len(authority) != hex.EncodedLen(sha256.Size)
+	isPartOfName := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/") // of ca
+	if isPartOfFingerprint || isPartOfName {
+		return "", "", errCutOff
+	}
+	return key, authority, nil
+}
+
+var errCutOff = mistaken("the link is cut off; copy it again, to its end")
+
+// isCutOff reports whether a key is only the beginning of one that a server has made.
+func isCutOff(key string) bool {
+	return strings.HasPrefix(key, "cm_") && len(key) < len(newKey())
 }

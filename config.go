@@ -1,4 +1,4 @@
-// The configuration file, and what the program asks about it. config_check.go finds the mistakes in it.
+// This file loads, validates and reloads the configuration file.
 
 package main
 
@@ -18,7 +18,6 @@ import (
 	"log/slog"
 	"math"
 	"net"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
@@ -345,45 +344,6 @@ func (c *config) holdTime() time.Duration {
 	return d
 }
 
-// clientIP is the client's address as the connection proves it. If that is a trusted proxy's, it is the last address in
-// X-Forwarded-For that is no trusted proxy's. Clients can forge the addresses before it.
-func (c *config) clientIP(r *http.Request) string {
-	remote, err := netip.ParseAddrPort(r.RemoteAddr)
-	if err != nil {
-		return r.RemoteAddr
-	}
-	client := remote.Addr().Unmap()
-
-	said := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
-	for _, text := range slices.Backward(said) {
-		if !c.trusts(client) {
-			break
-		}
-		before, ok := parseForwarded(text)
-		if !ok {
-			break // neither this is believed nor what stands before it
-		}
-		client = before
-	}
-	return client.String()
-}
-
-// parseForwarded reads an address in X-Forwarded-For. Some proxies add the client's port: 203.0.113.5:51234 and
-// [2001:db8::1]:443.
-func parseForwarded(text string) (netip.Addr, bool) {
-	text = strings.Trim(text, " \t")
-	a, err := netip.ParseAddr(strings.Trim(text, "[]"))
-	if withPort, portErr := netip.ParseAddrPort(text); portErr == nil {
-		a = withPort.Addr()
-		err = nil
-	}
-	return a.Unmap(), err == nil && a.Zone() == ""
-}
-
-func (c *config) trusts(a netip.Addr) bool {
-	return slices.ContainsFunc(c.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
-}
-
 // adminKeyFile is where a node keeps the admin key that it has made itself.
 const adminKeyFile = "admin.key"
 
@@ -445,8 +405,6 @@ func (c *config) forgetOwnKey(path string) error {
 	}
 	return writeFileSync(c.addressPath(), nil)
 }
-
-// What may stand in the configuration file, and what is allowed but unwise.
 
 // check validates c and fills in its derived fields. The error starts with the invalid field.
 func (c *config) check() error {
@@ -745,8 +703,6 @@ func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
 	return ip != nil && ip.IsLoopback() || strings.EqualFold(host, "localhost")
 }
-
-// The secret that the nodes of a cluster share.
 
 // A nodeSecret is known to the nodes of a cluster and to nobody else. From it every node makes a key for each node, and so
 // knows everyone's public key: there is no CA, nothing to hand out and nothing that expires. Each node has a key of its

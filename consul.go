@@ -1,5 +1,5 @@
-// Programs that were written for Consul's key-value store find the same entries under /v1/kv/NAMESPACE/KEY. This file translates, and has no
-// state of its own. docs/consul.md says what works and what does not.
+// This file serves Consul's KV API, in which a key is /v1/kv/NAMESPACE/KEY. It only translates and has
+// no state of its own. Its routes are rows in server.routes. docs/consul.md lists what is supported.
 
 package main
 
@@ -53,25 +53,30 @@ func translateConsul(r *http.Request) error {
 	return nil
 }
 
-// consulLeader answers the address of the leader's API, which clients ask for to see whether the cluster works.
-func consulLeader(c *call) error {
-	_, api := c.s.node.leader()
-	_, address, _ := strings.Cut(api, "://")
-	return c.sendJSON(http.StatusOK, address)
+// consulError answers an error as text. Some clients take JSON for a write that went well, and 401 for a server without
+// keys.
+func (c *call) consulError(p *problem) {
+	status := p.kind.status
+	if status == http.StatusUnauthorized {
+		status = http.StatusForbidden
+	}
+	c.w.Header().Del("WWW-Authenticate")
+	c.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
+	c.w.WriteHeader(status)
+	fmt.Fprintf(c.w, "%s\n", strings.ToValidUTF8(p.detail, "\uFFFD"))
 }
 
-// consulSelf answers the members of Consul's answer that its clients need before they use the KV store.
-func consulSelf(c *call) error {
-	type config struct {
-		Datacenter string `json:"Datacenter"`
-		NodeName   string `json:"NodeName"`
-		Server     bool   `json:"Server"`
-	}
-	type agent struct {
-		Config config `json:"Config"`
-	}
-	return c.sendJSON(http.StatusOK, agent{config{consulDatacenter, c.s.node.id, true}})
+// consulName returns the path after /v1/kv/: NAMESPACE/KEY, or a prefix of such names.
+func consulName(c *call) string {
+	return strings.TrimPrefix(c.r.PathValue("key"), "/") // Micronaut sends a leading %2F
 }
+
+// listsNamespaces reports whether a Consul read lists a prefix that can match several namespaces.
+func listsNamespaces(c *call) bool {
+	return !strings.Contains(consulName(c), "/") && isConsulList(c.r.URL.Query())
+}
+
+func isConsulList(params url.Values) bool { return params.Has("recurse") || params.Has("keys") }
 
 // What Consul calls its first datacenter, and where its keys are unless a client names another place.
 const (
@@ -113,17 +118,48 @@ func checkConsulQuery(c *call) error {
 	return nil
 }
 
-// consulName returns the path after /v1/kv/: NAMESPACE/KEY, or a prefix of such names.
-func consulName(c *call) string {
-	return strings.TrimPrefix(c.r.PathValue("key"), "/") // Micronaut sends a leading %2F
+// consulLeader answers the address of the leader's API, which clients ask for to see whether the cluster works.
+func consulLeader(c *call) error {
+	_, api := c.s.node.leader()
+	_, address, _ := strings.Cut(api, "://")
+	return c.sendJSON(http.StatusOK, address)
 }
 
-// listsNamespaces reports whether a Consul read lists a prefix that can match several namespaces.
-func listsNamespaces(c *call) bool {
-	return !strings.Contains(consulName(c), "/") && isConsulList(c.r.URL.Query())
+// consulSelf answers the members of Consul's answer that its clients need before they use the KV store.
+func consulSelf(c *call) error {
+	type config struct {
+		Datacenter string `json:"Datacenter"`
+		NodeName   string `json:"NodeName"`
+		Server     bool   `json:"Server"`
+	}
+	type agent struct {
+		Config config `json:"Config"`
+	}
+	return c.sendJSON(http.StatusOK, agent{config{consulDatacenter, c.s.node.id, true}})
 }
 
-func isConsulList(params url.Values) bool { return params.Has("recurse") || params.Has("keys") }
+// consulGet returns a key or a list. With ?index it is a long poll (a blocking query).
+func consulGet(c *call) error {
+	q, err := parseConsulQuery(consulName(c), c.r.URL.Query())
+	if err != nil {
+		return err
+	}
+	if q.index > 0 && q.index != emptyIndex {
+		err := c.s.awaitSeen(c, q.index, q.wait)
+		if err == errBeyond {
+			q.index = 0 // the client's answer is of another cluster
+		} else if err != nil {
+			return err
+		}
+	}
+	if q.index == 0 {
+		_, err := q.respond(c, true)
+		return err
+	}
+	return c.s.hold(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
+		return q.respond(c, last)
+	})
+}
 
 // A consulQuery is what a GET asks for.
 type consulQuery struct {
@@ -190,29 +226,6 @@ func (q *consulQuery) subject(c *call) string {
 		return namespaceSubject(c)
 	}
 	return "" // everything
-}
-
-// consulGet returns a key or a list. With ?index it is a long poll (a blocking query).
-func consulGet(c *call) error {
-	q, err := parseConsulQuery(consulName(c), c.r.URL.Query())
-	if err != nil {
-		return err
-	}
-	if q.index > 0 && q.index != emptyIndex {
-		err := c.s.awaitSeen(c, q.index, q.wait)
-		if err == errBeyond {
-			q.index = 0 // the client's answer is of another cluster
-		} else if err != nil {
-			return err
-		}
-	}
-	if q.index == 0 {
-		_, err := q.respond(c, true)
-		return err
-	}
-	return c.s.hold(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
-		return q.respond(c, last)
-	})
 }
 
 // respond sends the current result. If the client already has it, it is sent only when last is set.
@@ -574,17 +587,4 @@ func checkConsulName(c *call) error {
 		return errBadRequest.quoting(rule, clip(c.ns, 140))
 	}
 	return checkKey(c.key)
-}
-
-// consulError answers an error as text. Some clients take JSON for a write that went well, and 401 for a server without
-// keys.
-func (c *call) consulError(p *problem) {
-	status := p.kind.status
-	if status == http.StatusUnauthorized {
-		status = http.StatusForbidden
-	}
-	c.w.Header().Del("WWW-Authenticate")
-	c.w.Header()["Content-Type"] = []string{"text/plain; charset=utf-8"}
-	c.w.WriteHeader(status)
-	fmt.Fprintf(c.w, "%s\n", strings.ToValidUTF8(p.detail, "\uFFFD"))
 }

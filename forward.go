@@ -53,7 +53,7 @@ func (s *server) forward(c *call, leader string) error {
 	if err := c.readBody(); err != nil {
 		return err
 	}
-	if err := s.seal(c); err != nil {
+	if err := c.seal(); err != nil {
 		return err
 	}
 	deadline := c.start.Add(s.cfg.requestTimeout())
@@ -99,43 +99,6 @@ func (s *server) forward(c *call, leader string) error {
 	return c.write(answer)
 }
 
-// These headers go with a write that a node passes on to the leader: which node passes it on, the client's address, and
-// when that node gives up, by the leader's clock in nanoseconds since 1970. A leader that was paused must not propose
-// what was given up.
-const (
-	headerForwarded = "Confman-Forwarded"
-	headerSource    = "Confman-Source"
-	headerDeadline  = "Confman-Deadline"
-)
-
-// forLeader makes the request that passes a write on. until is when this node gives it up, by the leader's clock.
-func (c *call) forLeader(ctx context.Context, leader string, until int64) (*http.Request, error) {
-	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.payload))
-	if err != nil {
-		return nil, err
-	}
-	req.Header = c.r.Header.Clone()
-	for _, name := range notPassedOn {
-		req.Header.Del(name)
-	}
-	if req.Header["User-Agent"] == nil {
-		req.Header["User-Agent"] = []string{""} // send none rather than Go's
-	}
-	req.Header["X-Correlation-Id"] = []string{c.id}
-	req.Header[headerForwarded] = []string{c.s.node.id}
-	req.Header[headerSource] = []string{c.source()}
-	req.Header[headerDeadline] = []string{strconv.FormatInt(until, 10)}
-	return req, nil
-}
-
-// notPassedOn are the headers of a request that the leader does not get.
-var notPassedOn = []string{
-	"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Content-Length", // of this connection
-	// With these Go's transport sends a write again when its connection breaks, and the second answer would hide that
-	// the first was applied.
-	"Idempotency-Key", "X-Idempotency-Key",
-}
-
 // sendToLeader sends a write that is passed on. The error says whether it may have arrived.
 func (s *server) sendToLeader(req *http.Request) (*http.Response, error) {
 	var connected atomic.Bool // from then on the write may be on its way
@@ -174,6 +137,43 @@ func (s *server) awaitOwn(ctx context.Context, c *call, resp *http.Response) err
 
 // ownHeaders are those of the leader's answer that this node sets itself.
 var ownHeaders = []string{"Confman-Node", "Confman-Revision", "Connection", "Content-Length", "Date"}
+
+// These headers go with a write that a node passes on to the leader: which node passes it on, the client's address, and
+// when that node gives up, by the leader's clock in nanoseconds since 1970. A leader that was paused must not propose
+// what was given up.
+const (
+	headerForwarded = "Confman-Forwarded"
+	headerSource    = "Confman-Source"
+	headerDeadline  = "Confman-Deadline"
+)
+
+// forLeader makes the request that passes a write on. until is when this node gives it up, by the leader's clock.
+func (c *call) forLeader(ctx context.Context, leader string, until int64) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.payload))
+	if err != nil {
+		return nil, err
+	}
+	req.Header = c.r.Header.Clone()
+	for _, name := range notPassedOn {
+		req.Header.Del(name)
+	}
+	if req.Header["User-Agent"] == nil {
+		req.Header["User-Agent"] = []string{""} // send none rather than Go's
+	}
+	req.Header["X-Correlation-Id"] = []string{c.id}
+	req.Header[headerForwarded] = []string{c.s.node.id}
+	req.Header[headerSource] = []string{c.source()}
+	req.Header[headerDeadline] = []string{strconv.FormatInt(until, 10)}
+	return req, nil
+}
+
+// notPassedOn are the headers of a request that the leader does not get.
+var notPassedOn = []string{
+	"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Content-Length", // of this connection
+	// With these Go's transport sends a write again when its connection breaks, and the second answer would hide that
+	// the first was applied.
+	"Idempotency-Key", "X-Idempotency-Key",
+}
 
 // deadline is when a write is given up.
 func (c *call) deadline() time.Time {

@@ -1,12 +1,15 @@
-// How this node is: /health, /health/ready and /metrics.
+// This file holds the health checks (/health and /health/ready), the Prometheus metrics and the
+// request log.
 
 package main
 
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/hex"
 	"fmt"
+	"log/slog"
 	"math"
 	"net/http"
 	"os"
@@ -14,26 +17,18 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/VictoriaMetrics/metrics"
 )
 
-// health answers while the process serves.
-func (s *server) health(c *call) error {
+// serveHealth is the liveness check. It succeeds as long as the process serves requests.
+func serveHealth(c *call) error {
 	return c.sendJSON(http.StatusOK, []byte(`{"status":"healthy"}`))
 }
 
 // ready serves the readiness check.
 func (s *server) ready(c *call) error { return s.checkReadiness().send(c) }
-
-// send responds with 200 if the node is ready, and with 503 otherwise.
-func (r readiness) send(c *call) error {
-	if r.Reason == "" {
-		return c.sendJSON(http.StatusOK, r)
-	}
-	c.w.Header()["Retry-After"] = []string{"1"}
-	return c.sendJSON(http.StatusServiceUnavailable, r)
-}
 
 // A readiness is the answer of /health/ready.
 type readiness struct {
@@ -48,6 +43,15 @@ type readiness struct {
 	StalenessMs int64  `json:"stalenessMs"`
 	Transport   string `json:"transport"`       // between nodes: tls or plaintext
 	Reason      string `json:"reason,omitzero"` // why not ready
+}
+
+// send responds with 200 if the node is ready, and with 503 otherwise.
+func (r readiness) send(c *call) error {
+	if r.Reason == "" {
+		return c.sendJSON(http.StatusOK, r)
+	}
+	c.w.Header()["Retry-After"] = []string{"1"}
+	return c.sendJSON(http.StatusServiceUnavailable, r)
 }
 
 // checkReadiness says how the node is. There is no Reason only if a plain read would be answered here and a leader is
@@ -111,7 +115,7 @@ func (s *server) answerEarly(c *call) error {
 	switch {
 	case c.writes():
 	case c.r.URL.Path == "/health":
-		return s.health(c)
+		return serveHealth(c)
 	case c.r.URL.Path == "/health/ready":
 		transport := "tls"
 		if len(s.cfg.secrets) == 0 {
@@ -197,8 +201,6 @@ func (s *server) countKeys() (keys, namespaces int, err error) {
 	return keys, namespaces, err
 }
 
-// What is counted where it happens. The API's metrics adds what is read when somebody asks.
-
 // These are counted where they happen. The others are read when somebody asks for the metrics, see metrics.
 var (
 	leaderChanges    = metrics.NewCounter("confman_leader_changes_total")
@@ -249,4 +251,68 @@ func (m *requestMetrics) get(rt *route, status int) *requestSeries {
 	}
 	m.series.Store(key, s)
 	return s
+}
+
+// observe counts a request and logs it.
+func (c *call) observe(err error) {
+	took := time.Since(c.start)
+	status := c.w.status
+	if status == 0 {
+		status = http.StatusOK
+		if err != nil {
+			status = problemOf(err).kind.status
+		}
+	}
+	rt := cmp.Or(c.route, unmatchedRoute)
+	series := c.s.requests.get(rt, status)
+	series.total.Inc()
+	if !c.untimed {
+		series.seconds.Update(took.Seconds())
+	}
+	if err != nil && c.writes() && problemOf(err).kind.outcome == "unknown" {
+		unknownOutcomes.Inc()
+	}
+
+	level := c.logLevel(err, took)
+	if !c.s.log.Enabled(context.Background(), level) {
+		return
+	}
+	attrs := []slog.Attr{
+		slog.String("method", clip(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
+		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.who.principal),
+		slog.Uint64("revision", c.rev), slog.String("source", c.source()),
+	}
+	if err != nil {
+		attrs = append(attrs, slog.String("error", err.Error()))
+	}
+	c.s.log.LogAttrs(context.Background(), level, "request", attrs...)
+}
+
+// unmatchedRoute labels the metrics and log lines of requests that match no route.
+var unmatchedRoute = &route{method: "none", pattern: "none"}
+
+// slow is how long a successful read may take before it is logged at Info.
+const slow = 100 * time.Millisecond
+
+// logLevel is Info for writes, errors and slow reads. Refusals of keys, and requests without one, are logged at Debug
+// after the first few of an address, so that nobody can fill the log with them.
+func (c *call) logLevel(err error, took time.Duration) slog.Level {
+	isStranger := c.who.principal == ""
+	if err == nil {
+		isSlow := took > slow && !c.untimed
+		if !c.writes() && !isSlow {
+			return slog.LevelDebug
+		}
+	} else {
+		switch problemOf(err).kind {
+		case errInternal:
+			return slog.LevelError
+		case errUnauthorized, errForbidden, errTooMany:
+			isStranger = true
+		}
+	}
+	if isStranger && c.s.auth.limiter.add(c.source(), logLines, 1) > maxLogLines {
+		return slog.LevelDebug
+	}
+	return slog.LevelInfo
 }

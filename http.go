@@ -30,7 +30,6 @@ package main
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -66,19 +65,6 @@ type route struct {
 
 // A handler serves a request. If it returns an error, call.finish writes the response.
 type handler = func(*call) error
-
-// usualParams are those that all routes of a kind take: reads of replicated state, changes of keys, and other writes.
-func (rt *route) usualParams() string {
-	switch {
-	case rt.method == http.MethodGet && rt.scope == noNamespace:
-		return ""
-	case rt.method == http.MethodGet:
-		return "stale consistent"
-	case strings.HasPrefix(rt.pattern, "/api/v1/config/"):
-		return "dry-run revert comment"
-	}
-	return "comment"
-}
 
 // routes returns the route table.
 func (s *server) routes() []route {
@@ -134,7 +120,7 @@ func (s *server) routes() []route {
 		{"GET", "/{$}", "", public, noNamespace, "", "", serveConsole},
 		{"GET", "/console/{file}", "", public, noNamespace, "", "", serveConsole},
 		{"GET", "/metrics", "", reader, noNamespace, "", "", s.metrics},
-		{"GET", "/health", "", public, noNamespace, "", "", s.health},
+		{"GET", "/health", "", public, noNamespace, "", "", serveHealth},
 		{"GET", "/health/ready", "", public, noNamespace, "", "", s.ready},
 		{"GET", "/openapi.json", "", public, noNamespace, "", "", serveOpenAPI},
 		{"GET", "/swagger", "", public, noNamespace, "", "", serveSwagger},
@@ -189,6 +175,14 @@ func newServer(cfg *config, log *slog.Logger) *server {
 	}
 	s.registerRoutes()
 	return s
+}
+
+// begin has the server answer all requests from now on.
+func (s *server) begin(st *store, n *raftNode) {
+	s.store = st
+	s.node = n
+	s.auth.begin(st, n)
+	s.stage.Store(serving)
 }
 
 // registerRoutes adds every route to the mux, behind requireAuth. It also replaces the mux's own
@@ -263,7 +257,7 @@ func (e endpoint) serve(c *call) error {
 	if err := c.chooseOperation(e); err != nil {
 		return err
 	}
-	if err := c.s.seal(c); err != nil {
+	if err := c.seal(); err != nil {
 		return err
 	}
 	return c.route.serve(c)
@@ -289,14 +283,6 @@ func notFound(c *call) error {
 	return errNotFound.quoting("there is no route %s; /swagger shows all", clip(c.r.URL.Path, 200))
 }
 
-// begin has the server answer all requests from now on.
-func (s *server) begin(st *store, n *raftNode) {
-	s.store = st
-	s.node = n
-	s.auth.begin(st, n)
-	s.stage.Store(serving)
-}
-
 // ServeHTTP looks at the path before the mux does. The mux would clean it by a redirect that keeps the method, so that
 // a PUT to a//b could land on a/b.
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -313,6 +299,21 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s.mux.ServeHTTP(w, r)
+}
+
+// handle answers a request by serve.
+func (s *server) handle(w http.ResponseWriter, r *http.Request, serve handler) {
+	c := s.newCall(w, r)
+	defer func() {
+		p := recover()
+		if p == http.ErrAbortHandler {
+			panic(p)
+		}
+		if p != nil {
+			c.finish(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
+		}
+	}()
+	c.finish(serve(c))
 }
 
 // checkPath refuses what can be no path of the program. The mux deals with an empty last segment.
@@ -339,21 +340,6 @@ func checkPath(r *http.Request) error {
 		}
 	}
 	return nil
-}
-
-// handle answers a request by serve.
-func (s *server) handle(w http.ResponseWriter, r *http.Request, serve handler) {
-	c := s.newCall(w, r)
-	defer func() {
-		p := recover()
-		if p == http.ErrAbortHandler {
-			panic(p)
-		}
-		if p != nil {
-			c.finish(fmt.Errorf("panic: %v\n%s", p, debug.Stack()))
-		}
-	}()
-	c.finish(serve(c))
 }
 
 // A call is one request on its way through the server.
@@ -446,8 +432,6 @@ func (c *call) checkMoment() error {
 	return nil
 }
 
-// What a request says: its id, its query parameters and its body, and how large they may be.
-
 // traceparent is a header of W3C's Trace Context: version, trace, span and flags.
 var traceparent = regexp.MustCompile(`^[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(?:-.*)?$`)
 
@@ -511,9 +495,46 @@ func (c *call) readQuery(operations endpoint) error {
 	return c.checkQuery()
 }
 
+// checkQuery checks the parameters that several routes take.
+func (c *call) checkQuery() error {
+	if c.q.Has("stale") && c.q.Has("consistent") {
+		return errBadRequest.because("stale and consistent exclude each other; leave one out")
+	}
+	if c.ref.when != "" && (c.q.Has("wait") || c.q.Has("version")) {
+		return errBadRequest.because("wait and version are for the present; a past state never changes")
+	}
+	comment := c.q.Get("comment")
+	if utf8.RuneCountInString(comment) > maxComment || strings.ContainsFunc(comment, unicode.IsControl) {
+		return errBadRequest.because("comment must have at most %d characters and no control characters", maxComment)
+	}
+	if c.q.Has("revert") {
+		seconds := parseSpan(c.q.Get("revert"))
+		if seconds < 1 || seconds > 30*86400 {
+			return errBadRequest.quoting("revert must be a time such as 15m, from 1s to 30d, not %q", clip(c.q.Get("revert"), 40))
+		}
+	}
+	if c.q.Has("type") && !c.q.Has("raw") {
+		return errBadRequest.because("type goes with raw; in a JSON body it is the member type")
+	}
+	return nil
+}
+
 // takes reports whether a route accepts a query parameter.
 func (rt *route) takes(param string) bool {
 	return hasWord(rt.by, param) || hasWord(rt.params, param) || hasWord(rt.usualParams(), param)
+}
+
+// usualParams are those that all routes of a kind take: reads of replicated state, changes of keys, and other writes.
+func (rt *route) usualParams() string {
+	switch {
+	case rt.method == http.MethodGet && rt.scope == noNamespace:
+		return ""
+	case rt.method == http.MethodGet:
+		return "stale consistent"
+	case strings.HasPrefix(rt.pattern, "/api/v1/config/"):
+		return "dry-run revert comment"
+	}
+	return "comment"
 }
 
 // hasWord reports whether a list of words that are separated by spaces has one.
@@ -598,30 +619,6 @@ func (c *call) chooseOperation(operations endpoint) error {
 	return errBadRequest.because("%s and %s exclude each other; leave one out", rt.by, others[0])
 }
 
-// checkQuery checks the parameters that several routes take.
-func (c *call) checkQuery() error {
-	if c.q.Has("stale") && c.q.Has("consistent") {
-		return errBadRequest.because("stale and consistent exclude each other; leave one out")
-	}
-	if c.ref.when != "" && (c.q.Has("wait") || c.q.Has("version")) {
-		return errBadRequest.because("wait and version are for the present; a past state never changes")
-	}
-	comment := c.q.Get("comment")
-	if utf8.RuneCountInString(comment) > maxComment || strings.ContainsFunc(comment, unicode.IsControl) {
-		return errBadRequest.because("comment must have at most %d characters and no control characters", maxComment)
-	}
-	if c.q.Has("revert") {
-		seconds := parseSpan(c.q.Get("revert"))
-		if seconds < 1 || seconds > 30*86400 {
-			return errBadRequest.quoting("revert must be a time such as 15m, from 1s to 30d, not %q", clip(c.q.Get("revert"), 40))
-		}
-	}
-	if c.q.Has("type") && !c.q.Has("raw") {
-		return errBadRequest.because("type goes with raw; in a JSON body it is the member type")
-	}
-	return nil
-}
-
 // number reads a parameter that is a whole number.
 func (c *call) number(name string, missing uint64) (uint64, error) {
 	if !c.q.Has(name) {
@@ -696,8 +693,6 @@ func (c *call) body(to any) error {
 	}
 	return errBadRequest.quoting("the body is not valid: %s; send, for example, %s%s", mistake, c.route.example, hint)
 }
-
-// How a request is answered: with JSON, text or a problem, and with the headers that say how new that is. Each answer is counted and logged.
 
 // A response remembers the status that went out.
 type response struct {
@@ -882,68 +877,4 @@ func (c *call) quality(media string) (quality float64, isNamed bool) {
 		}
 	}
 	return quality, best == len(ranges)-1
-}
-
-// observe counts a request and logs it.
-func (c *call) observe(err error) {
-	took := time.Since(c.start)
-	status := c.w.status
-	if status == 0 {
-		status = http.StatusOK
-		if err != nil {
-			status = problemOf(err).kind.status
-		}
-	}
-	rt := cmp.Or(c.route, unmatchedRoute)
-	series := c.s.requests.get(rt, status)
-	series.total.Inc()
-	if !c.untimed {
-		series.seconds.Update(took.Seconds())
-	}
-	if err != nil && c.writes() && problemOf(err).kind.outcome == "unknown" {
-		unknownOutcomes.Inc()
-	}
-
-	level := c.logLevel(err, took)
-	if !c.s.log.Enabled(context.Background(), level) {
-		return
-	}
-	attrs := []slog.Attr{
-		slog.String("method", clip(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
-		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.who.principal),
-		slog.Uint64("revision", c.rev), slog.String("source", c.source()),
-	}
-	if err != nil {
-		attrs = append(attrs, slog.String("error", err.Error()))
-	}
-	c.s.log.LogAttrs(context.Background(), level, "request", attrs...)
-}
-
-// unmatchedRoute labels the metrics and log lines of requests that match no route.
-var unmatchedRoute = &route{method: "none", pattern: "none"}
-
-// slow is how long a successful read may take before it is logged at Info.
-const slow = 100 * time.Millisecond
-
-// logLevel is Info for writes, errors and slow reads. Refusals of keys, and requests without one, are logged at Debug
-// after the first few of an address, so that nobody can fill the log with them.
-func (c *call) logLevel(err error, took time.Duration) slog.Level {
-	isStranger := c.who.principal == ""
-	if err == nil {
-		isSlow := took > slow && !c.untimed
-		if !c.writes() && !isSlow {
-			return slog.LevelDebug
-		}
-	} else {
-		switch problemOf(err).kind {
-		case errInternal:
-			return slog.LevelError
-		case errUnauthorized, errForbidden, errTooMany:
-			isStranger = true
-		}
-	}
-	if isStranger && c.s.auth.limiter.add(c.source(), logLines, 1) > maxLogLines {
-		return slog.LevelDebug
-	}
-	return slog.LevelInfo
 }

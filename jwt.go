@@ -1,4 +1,6 @@
-// Keys that a signed token proves: whose tokens count, what they must say, and who it is that has one. The tokens themselves are checked in http_token.go.
+// This file validates JWTs, which can stand in for API keys. It holds the trusted issuers, their JWKS
+// and claim matching. Start at issuers.prove. A token has no rights of its own: on each request it
+// inherits those of the API keys whose claims it matches (keyRing.inherit).
 
 package main
 
@@ -6,7 +8,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -29,139 +30,178 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// An issuerConfig is somebody who signs tokens that say who somebody is: a CI, a Kubernetes cluster or the company's login.
-type issuerConfig struct {
-	Name       string `json:"Name"`
-	Url        string `json:"Url"`        // as its tokens have it in iss
-	PublicKeys string `json:"PublicKeys"` // a file or an address; missing: where the issuer itself says
-	Claims     claims `json:"Claims"`     // what each of its tokens must say
-	Actor      string `json:"Actor"`      // the claim by which the audit trail names people; missing: their verified address
+const (
+	// clockSkew is how far the clocks of an issuer and of this node may be apart.
+	clockSkew = 10 * time.Second
+	// publicKeysTime is how long the public keys of an issuer count until they are read again.
+	publicKeysTime = time.Hour
+	// publicKeysRest is how long an issuer is left alone after that, whatever strangers send.
+	publicKeysRest = 10 * time.Second
+	// publicKeysAgain is when they are read again if that has failed.
+	publicKeysAgain = time.Minute
+)
 
-	// People sign in there if the issuer knows this cluster as a client, see auth_login.go.
-	ClientId     string   `json:"ClientId"`
-	ClientSecret string   `json:"ClientSecret"` // missing: the issuer wants none
-	Scopes       []string `json:"Scopes"`       // what else the issuer is asked for, beside openid, profile and email
-	Lasts        string   `json:"Lasts"`        // how long a login lasts; missing: usualLogin
+// asymmetric are the ways of signing that count. With a secret that both sides know, a public key could be taken for it.
+var asymmetric = []jose.SignatureAlgorithm{
+	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
 }
 
-// forEverybody are the issuers that sign for all the world, with a claim that tells whose tokens are meant.
-var forEverybody = map[string]string{
-	"https://token.actions.githubusercontent.com": `{"repository_owner_id": "1234"}`,
-	"https://gitlab.com":                          `{"namespace_id": "1234"}`,
-	"https://accounts.google.com":                 `{"hd": "acme.com"}`,
-	"https://agent.buildkite.com":                 `{"organization_slug": "acme"}`,
-	"https://app.terraform.io":                    `{"terraform_organization_name": "acme"}`,
+// isToken reports whether a key is a signed token.
+func isToken(key string) bool { return strings.HasPrefix(key, "ey") && strings.Count(key, ".") == 2 }
+
+// issuers are those of the configuration file. authenticator.issuers is replaced as a whole.
+type issuers struct {
+	url     string // of the cluster: tokens must be made for it
+	all     []*tokenIssuer
+	secrets []nodeSecret // which seal what travels with a browser
 }
 
-// checkIssuers finds the first mistake in Auth.Url and Auth.Issuers.
-func (c *config) checkIssuers() error {
-	if c.Auth.Url != "" && (!isAddress(c.Auth.Url) || strings.ContainsAny(c.Auth.Url, "?#")) {
-		return fmt.Errorf("Auth.Url: %q is not the address of the cluster, such as https://confman.example.com", c.Auth.Url)
+// newIssuers makes the issuers of a configuration. They know the public keys that this node has read before, also if they do not answer now.
+func newIssuers(cfg *config, log *slog.Logger) *issuers {
+	s := &issuers{url: strings.TrimRight(cfg.Auth.Url, "/"), secrets: cfg.secrets}
+	for _, i := range cfg.Auth.Issuers {
+		next := &tokenIssuer{issuerConfig: i, file: filepath.Join(cfg.dir(), "issuers", i.Name), log: log}
+		next.remember()
+		s.all = append(s.all, next)
 	}
-	if len(c.Auth.Issuers) > 0 && c.Auth.Url == "" {
-		return errors.New("Auth.Url: missing; write the address at which clients find the cluster, because a token must be made for it")
-	}
-	for i, issuer := range c.Auth.Issuers {
-		if err := issuer.check(fmt.Sprintf("Auth.Issuers[%d]", i), c.Auth.Issuers[:i]); err != nil {
-			return err
-		}
-		if issuer.ClientId != "" && !c.hasSecret() { // the secret lets one node continue a login that another began
-			return fmt.Errorf("Auth.Issuers[%d].ClientId: people can sign in only if the nodes have a secret; confman -keygen secret makes one for Cluster.Secret", i)
-		}
-	}
-	return nil
+	return s
 }
 
-// check finds what is wrong with an issuer. at is where it stands.
-func (i issuerConfig) check(at string, others []issuerConfig) error {
-	if !nodeID.MatchString(i.Name) {
-		return fmt.Errorf("%s.Name: %q must match %s", at, i.Name, nodeID)
-	}
-	for _, o := range others {
-		if strings.EqualFold(o.Name, i.Name) { // names are files, too
-			return fmt.Errorf("%s.Name: there is an issuer %s already", at, o.Name)
-		}
-	}
-	if i.Url == "" {
-		return fmt.Errorf("%s.Url: missing; it is what the issuer's tokens have as iss", at)
-	}
-	if i.PublicKeys == "" && !isAddress(i.Url) {
-		return fmt.Errorf("%s.Url: %q is no address from which public keys can be read; name them in PublicKeys", at, i.Url)
-	}
-	if err := i.checkLogin(at); err != nil {
-		return err
-	}
-	for _, name := range slices.Sorted(maps.Keys(i.Claims)) {
-		if value := i.Claims[name]; name == "" || value == "" || strings.Contains(value, "*") {
-			return fmt.Errorf("%s.Claims: %s=%s must have a name and a value, and no star", at, name, value)
-		}
-	}
-	for address, example := range forEverybody {
-		if sameAddress(address, i.Url) && len(i.Claims) == 0 {
-			return fmt.Errorf("%s.Claims: missing; %s signs for everybody, so say whose tokens count, such as %s", at, i.Url, example)
-		}
-	}
-	return nil
+// A proof is a token that an issuer has signed for this cluster, and that is valid now.
+type proof struct {
+	issuer *tokenIssuer
+	said   statement
+	ends   time.Time
 }
 
-func isAddress(text string) bool {
-	u, err := url.Parse(text)
-	return err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != ""
-}
-
-// sameAddress reports whether two addresses are the same but for a slash at the end, the usual port, and capitals.
-func sameAddress(a, b string) bool { return plainAddress(a) == plainAddress(b) }
-
-func plainAddress(text string) string {
-	text = strings.TrimRight(strings.ToLower(text), "/")
-	u, err := url.Parse(text)
-	usual := map[string]string{"https": "443", "http": "80"}
-	if err != nil || u.Port() == "" || u.Port() != usual[u.Scheme] {
-		return text
+// prove checks a token. The errors are errUnauthorized, or errUnavailable while nobody can say whether it is right.
+func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
+	token, err := jose.ParseSignedCompact(text, asymmetric)
+	if err != nil {
+		return p, errUnauthorized.because("this is no token with a signature by a public key, as issuers make them")
 	}
-	u.Host = strings.TrimSuffix(u.Host, ":"+u.Port())
-	return u.String()
-}
-
-// claims are what a token must say, by name. Of a key's, one star in a value may stand for any part.
-type claims map[string]string
-
-// MarshalJSONTo implements json.MarshalerTo: in the same order on each node, because it is hashed.
-func (c claims) MarshalJSONTo(to *jsontext.Encoder) error {
-	return json.MarshalEncode(to, map[string]string(c), json.Deterministic(true))
-}
-
-// String lists them: environment=production, repository_id=712345
-func (c claims) String() string {
-	var all []string
-	for _, name := range slices.Sorted(maps.Keys(c)) {
-		all = append(all, name+"="+c[name])
+	if p.said, err = readStatement(token.UnsafePayloadWithoutVerification()); err != nil {
+		return p, err
 	}
-	return strings.Join(all, ", ")
-}
-
-// check finds the first mistake in the claims of a key.
-func (c claims) check() error {
-	if len(c) == 0 {
-		return errors.New("missing; say what the tokens must say, such as {\"repository_id\":\"712345\"}, or every one of the issuer would fit")
-	}
-	for _, name := range slices.Sorted(maps.Keys(c)) {
-		value := c[name]
-		if name == "" || value == "" {
-			return fmt.Errorf("%s=%s lacks a name or a value; is a variable not set?", name, value)
-		}
-		if strings.Count(value, "*") > 1 {
-			return fmt.Errorf("%s=%s has more than one star", name, value)
-		}
-		if strings.ContainsFunc(name+value, unicode.IsControl) {
-			return fmt.Errorf("%q holds a control character", name+"="+value)
+	from := p.said.value("iss")
+	var named []*tokenIssuer // several may have one address, such as Kubernetes clusters
+	for _, i := range s.all {
+		if sameAddress(i.Url, from) {
+			named = append(named, i)
 		}
 	}
-	return nil
+	if named == nil {
+		return p, errUnauthorized.quoting("this token is from %s, which is none of Auth.Issuers", clip(from, 200))
+	}
+
+	signers := signersOf(ctx, token, named...)
+	if away := slices.IndexFunc(named, (*tokenIssuer).isAway); len(signers) == 0 && away >= 0 {
+		return p, errUnavailable.because("the public keys of the issuer %s are not known now, because they cannot be read; try again", named[away].Name)
+	}
+	if len(signers) == 0 {
+		return p, errUnauthorized.because("this token is signed by no public key of %s; if that has a new one, try again in %v", named[0].Name, publicKeysRest)
+	}
+
+	if p.ends, err = p.said.checkTimes(time.Now()); err != nil {
+		return p, err
+	}
+	isForCluster := func(audience string) bool { return sameAddress(audience, s.url) }
+	if audiences := p.said.values("aud"); !slices.ContainsFunc(audiences, isForCluster) {
+		return p, errUnauthorized.quoting("this token is made for %q, and must be for %s: let the issuer make it for this address, or where confman itself asks for it, set CONFMAN_URL=%s",
+			clip(strings.Join(audiences, ","), 200), s.url, s.url)
+	}
+	said := maps.Clone(p.said)
+	said.dropUnverified()
+	for _, i := range signers {
+		if said.fits(i.Claims) {
+			return proof{i, said, p.ends}, nil
+		}
+	}
+	wanted := slices.Sorted(maps.Keys(signers[0].Claims))
+	return p, errUnauthorized.quoting("%s says %s, and such tokens do not count here", signers[0].Name, p.said.about(wanted))
+}
+
+// signersOf returns those of the issuers that have signed a token. If there is none, it refreshes
+// their JWKS and checks again, because the signing key may be new.
+func signersOf(ctx context.Context, token *jose.JSONWebSignature, all ...*tokenIssuer) []*tokenIssuer {
+	isOther := func(i *tokenIssuer) bool { return !i.hasSigned(token) }
+	if signers := slices.DeleteFunc(slices.Clone(all), isOther); len(signers) > 0 {
+		return signers
+	}
+	for _, i := range all {
+		i.read(ctx, publicKeysRest)
+	}
+	return slices.DeleteFunc(slices.Clone(all), isOther)
+}
+
+// hasSigned reports whether one of the issuer's public keys verifies a token.
+func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
+	keys := i.keys.Load()
+	if keys == nil {
+		return false
+	}
+	header := token.Signatures[0].Header
+	for _, k := range *keys {
+		isOther := header.KeyID != "" && k.KeyID != "" && header.KeyID != k.KeyID
+		signsOtherwise := k.Algorithm != "" && header.Algorithm != k.Algorithm
+		if isOther || signsOtherwise {
+			continue
+		}
+		if _, err := token.Verify(k.Key); err == nil {
+			return true
+		}
+	}
+	return false
+}
+
+// knows returns a 422 if the configuration of this node lacks an issuer.
+func (s *issuers) knows(name string) error {
+	var names []string
+	for _, i := range s.all {
+		if i.Name == name {
+			return nil
+		}
+		names = append(names, i.Name)
+	}
+	return errInvalidValue.quoting("there is no issuer %q in Auth.Issuers of the configuration; there are: %s", clip(name, 100), cmp.Or(strings.Join(names, ", "), "none"))
+}
+
+// readDue reads the public keys whose time has come, and waits for nobody.
+func (s *issuers) readDue() {
+	for _, i := range s.all {
+		go i.read(context.Background(), i.pause())
+	}
 }
 
 // A statement is what a token says: its claims by name, as JSON.
 type statement map[string]jsontext.Value
+
+func readStatement(text []byte) (said statement, err error) {
+	if json.Unmarshal(text, &said) != nil || said == nil {
+		return nil, errUnauthorized.because("this token holds no JSON object")
+	}
+	return said, nil
+}
+
+// checkTimes returns when a token ends. The error says that this is over, or that its time has not come.
+func (s statement) checkTimes(now time.Time) (ends time.Time, err error) {
+	moment := func(name string) time.Time {
+		var seconds float64
+		json.Unmarshal(s[name], &seconds)
+		return time.Unix(int64(seconds), 0)
+	}
+	ends = moment("exp")
+	if s["exp"] == nil {
+		return ends, errUnauthorized.because("this token has no end; let the issuer give it one")
+	}
+	if now.After(ends.Add(clockSkew)) {
+		return ends, errUnauthorized.because("this token ended at %s; ask for a new one", ends.UTC().Format(time.RFC3339))
+	}
+	if from := moment("nbf"); s["nbf"] != nil && now.Before(from.Add(-clockSkew)) {
+		return ends, errUnauthorized.because("this token begins at %s; is a clock wrong?", from.UTC().Format(time.RFC3339))
+	}
+	return ends, nil
+}
 
 // fits reports whether a token says all that is wanted.
 func (s statement) fits(wanted claims) bool {
@@ -253,63 +293,41 @@ func (s statement) isTooLong(name string) bool {
 	return elsewhere[name] != "" || name == "groups" && s.value("hasgroups") == "true"
 }
 
-// Signed tokens in place of API keys: whether an issuer of the configuration has signed one, and what its owner may do. What a token may do follows each time
-// from the keys that there are.
+// claims are what a token must say, by name. Of a key's, one star in a value may stand for any part.
+type claims map[string]string
 
-const (
-	// clockSkew is how far the clocks of an issuer and of this node may be apart.
-	clockSkew = 10 * time.Second
-	// publicKeysTime is how long the public keys of an issuer count until they are read again.
-	publicKeysTime = time.Hour
-	// publicKeysRest is how long an issuer is left alone after that, whatever strangers send.
-	publicKeysRest = 10 * time.Second
-	// publicKeysAgain is when they are read again if that has failed.
-	publicKeysAgain = time.Minute
-)
-
-// asymmetric are the ways of signing that count. With a secret that both sides know, a public key could be taken for it.
-var asymmetric = []jose.SignatureAlgorithm{
-	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
+// MarshalJSONTo implements json.MarshalerTo: in the same order on each node, because it is hashed.
+func (c claims) MarshalJSONTo(to *jsontext.Encoder) error {
+	return json.MarshalEncode(to, map[string]string(c), json.Deterministic(true))
 }
 
-// isToken reports whether a key is a signed token.
-func isToken(key string) bool { return strings.HasPrefix(key, "ey") && strings.Count(key, ".") == 2 }
-
-// issuers are those of the configuration file. authenticator.issuers is replaced as a whole.
-type issuers struct {
-	url     string // of the cluster: tokens must be made for it
-	all     []*tokenIssuer
-	secrets []nodeSecret // which seal what travels with a browser
-}
-
-// newIssuers makes the issuers of a configuration. They know the public keys that this node has read before, also if they do not answer now.
-func newIssuers(cfg *config, log *slog.Logger) *issuers {
-	s := &issuers{url: strings.TrimRight(cfg.Auth.Url, "/"), secrets: cfg.secrets}
-	for _, i := range cfg.Auth.Issuers {
-		next := &tokenIssuer{issuerConfig: i, file: filepath.Join(cfg.dir(), "issuers", i.Name), log: log}
-		next.remember()
-		s.all = append(s.all, next)
+// String lists them: environment=production, repository_id=712345
+func (c claims) String() string {
+	var all []string
+	for _, name := range slices.Sorted(maps.Keys(c)) {
+		all = append(all, name+"="+c[name])
 	}
-	return s
+	return strings.Join(all, ", ")
 }
 
-// knows returns a 422 if the configuration of this node lacks an issuer.
-func (s *issuers) knows(name string) error {
-	var names []string
-	for _, i := range s.all {
-		if i.Name == name {
-			return nil
+// check finds the first mistake in the claims of a key.
+func (c claims) check() error {
+	if len(c) == 0 {
+		return errors.New("missing; say what the tokens must say, such as {\"repository_id\":\"712345\"}, or every one of the issuer would fit")
+	}
+	for _, name := range slices.Sorted(maps.Keys(c)) {
+		value := c[name]
+		if name == "" || value == "" {
+			return fmt.Errorf("%s=%s lacks a name or a value; is a variable not set?", name, value)
 		}
-		names = append(names, i.Name)
+		if strings.Count(value, "*") > 1 {
+			return fmt.Errorf("%s=%s has more than one star", name, value)
+		}
+		if strings.ContainsFunc(name+value, unicode.IsControl) {
+			return fmt.Errorf("%q holds a control character", name+"="+value)
+		}
 	}
-	return errInvalidValue.quoting("there is no issuer %q in Auth.Issuers of the configuration; there are: %s", clip(name, 100), cmp.Or(strings.Join(names, ", "), "none"))
-}
-
-// readDue reads the public keys whose time has come, and waits for nobody.
-func (s *issuers) readDue() {
-	for _, i := range s.all {
-		go i.read(context.Background(), i.pause())
-	}
+	return nil
 }
 
 // A tokenIssuer is one of the configuration, with its public keys.
@@ -555,168 +573,96 @@ func download(ctx context.Context, address, token string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 }
 
-// hasSigned reports whether one of the issuer's public keys verifies a token.
-func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
-	keys := i.keys.Load()
-	if keys == nil {
-		return false
-	}
-	header := token.Signatures[0].Header
-	for _, k := range *keys {
-		isOther := header.KeyID != "" && k.KeyID != "" && header.KeyID != k.KeyID
-		signsOtherwise := k.Algorithm != "" && header.Algorithm != k.Algorithm
-		if isOther || signsOtherwise {
-			continue
-		}
-		if _, err := token.Verify(k.Key); err == nil {
-			return true
-		}
-	}
-	return false
+// An issuerConfig is somebody who signs tokens that say who somebody is: a CI, a Kubernetes cluster or the company's login.
+type issuerConfig struct {
+	Name       string `json:"Name"`
+	Url        string `json:"Url"`        // as its tokens have it in iss
+	PublicKeys string `json:"PublicKeys"` // a file or an address; missing: where the issuer itself says
+	Claims     claims `json:"Claims"`     // what each of its tokens must say
+	Actor      string `json:"Actor"`      // the claim by which the audit trail names people; missing: their verified address
+
+	// People sign in there if the issuer knows this cluster as a client, see oidc.go.
+	ClientId     string   `json:"ClientId"`
+	ClientSecret string   `json:"ClientSecret"` // missing: the issuer wants none
+	Scopes       []string `json:"Scopes"`       // what else the issuer is asked for, beside openid, profile and email
+	Lasts        string   `json:"Lasts"`        // how long a login lasts; missing: usualLogin
 }
 
-// A proof is a token that an issuer has signed for this cluster, and that is valid now.
-type proof struct {
-	issuer *tokenIssuer
-	said   statement
-	ends   time.Time
+// forEverybody are the issuers that sign for all the world, with a claim that tells whose tokens are meant.
+var forEverybody = map[string]string{
+	"https://token.actions.githubusercontent.com": `{"repository_owner_id": "1234"}`,
+	"https://gitlab.com":                          `{"namespace_id": "1234"}`,
+	"https://accounts.google.com":                 `{"hd": "acme.com"}`,
+	"https://agent.buildkite.com":                 `{"organization_slug": "acme"}`,
+	"https://app.terraform.io":                    `{"terraform_organization_name": "acme"}`,
 }
 
-// prove checks a token. The errors are errUnauthorized, or errUnavailable while nobody can say whether it is right.
-func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
-	token, err := jose.ParseSignedCompact(text, asymmetric)
-	if err != nil {
-		return p, errUnauthorized.because("this is no token with a signature by a public key, as issuers make them")
+// checkIssuers finds the first mistake in Auth.Url and Auth.Issuers.
+func (c *config) checkIssuers() error {
+	if c.Auth.Url != "" && (!isAddress(c.Auth.Url) || strings.ContainsAny(c.Auth.Url, "?#")) {
+		return fmt.Errorf("Auth.Url: %q is not the address of the cluster, such as https://confman.example.com", c.Auth.Url)
 	}
-	if p.said, err = readStatement(token.UnsafePayloadWithoutVerification()); err != nil {
-		return p, err
+	if len(c.Auth.Issuers) > 0 && c.Auth.Url == "" {
+		return errors.New("Auth.Url: missing; write the address at which clients find the cluster, because a token must be made for it")
 	}
-	from := p.said.value("iss")
-	var named []*tokenIssuer // several may have one address, such as Kubernetes clusters
-	for _, i := range s.all {
-		if sameAddress(i.Url, from) {
-			named = append(named, i)
+	for i, issuer := range c.Auth.Issuers {
+		if err := issuer.check(fmt.Sprintf("Auth.Issuers[%d]", i), c.Auth.Issuers[:i]); err != nil {
+			return err
+		}
+		if issuer.ClientId != "" && !c.hasSecret() { // the secret lets one node continue a login that another began
+			return fmt.Errorf("Auth.Issuers[%d].ClientId: people can sign in only if the nodes have a secret; confman -keygen secret makes one for Cluster.Secret", i)
 		}
 	}
-	if named == nil {
-		return p, errUnauthorized.quoting("this token is from %s, which is none of Auth.Issuers", clip(from, 200))
-	}
+	return nil
+}
 
-	signers := signersOf(ctx, token, named...)
-	if away := slices.IndexFunc(named, (*tokenIssuer).isAway); len(signers) == 0 && away >= 0 {
-		return p, errUnavailable.because("the public keys of the issuer %s are not known now, because they cannot be read; try again", named[away].Name)
+// check finds what is wrong with an issuer. at is where it stands.
+func (i issuerConfig) check(at string, others []issuerConfig) error {
+	if !nodeID.MatchString(i.Name) {
+		return fmt.Errorf("%s.Name: %q must match %s", at, i.Name, nodeID)
 	}
-	if len(signers) == 0 {
-		return p, errUnauthorized.because("this token is signed by no public key of %s; if that has a new one, try again in %v", named[0].Name, publicKeysRest)
-	}
-
-	if p.ends, err = p.said.checkTimes(time.Now()); err != nil {
-		return p, err
-	}
-	isForCluster := func(audience string) bool { return sameAddress(audience, s.url) }
-	if audiences := p.said.values("aud"); !slices.ContainsFunc(audiences, isForCluster) {
-		return p, errUnauthorized.quoting("this token is made for %q, and must be for %s: let the issuer make it for this address, or where confman itself asks for it, set CONFMAN_URL=%s",
-			clip(strings.Join(audiences, ","), 200), s.url, s.url)
-	}
-	said := maps.Clone(p.said)
-	said.dropUnverified()
-	for _, i := range signers {
-		if said.fits(i.Claims) {
-			return proof{i, said, p.ends}, nil
+	for _, o := range others {
+		if strings.EqualFold(o.Name, i.Name) { // names are files, too
+			return fmt.Errorf("%s.Name: there is an issuer %s already", at, o.Name)
 		}
 	}
-	wanted := slices.Sorted(maps.Keys(signers[0].Claims))
-	return p, errUnauthorized.quoting("%s says %s, and such tokens do not count here", signers[0].Name, p.said.about(wanted))
-}
-
-// signersOf returns those of the issuers that have signed a token. If there is none, it refreshes
-// their JWKS and checks again, because the signing key may be new.
-func signersOf(ctx context.Context, token *jose.JSONWebSignature, all ...*tokenIssuer) []*tokenIssuer {
-	isOther := func(i *tokenIssuer) bool { return !i.hasSigned(token) }
-	if signers := slices.DeleteFunc(slices.Clone(all), isOther); len(signers) > 0 {
-		return signers
+	if i.Url == "" {
+		return fmt.Errorf("%s.Url: missing; it is what the issuer's tokens have as iss", at)
 	}
-	for _, i := range all {
-		i.read(ctx, publicKeysRest)
+	if i.PublicKeys == "" && !isAddress(i.Url) {
+		return fmt.Errorf("%s.Url: %q is no address from which public keys can be read; name them in PublicKeys", at, i.Url)
 	}
-	return slices.DeleteFunc(slices.Clone(all), isOther)
-}
-
-func readStatement(text []byte) (said statement, err error) {
-	if json.Unmarshal(text, &said) != nil || said == nil {
-		return nil, errUnauthorized.because("this token holds no JSON object")
+	if err := i.checkLogin(at); err != nil {
+		return err
 	}
-	return said, nil
-}
-
-// checkTimes returns when a token ends. The error says that this is over, or that its time has not come.
-func (s statement) checkTimes(now time.Time) (ends time.Time, err error) {
-	moment := func(name string) time.Time {
-		var seconds float64
-		json.Unmarshal(s[name], &seconds)
-		return time.Unix(int64(seconds), 0)
-	}
-	ends = moment("exp")
-	if s["exp"] == nil {
-		return ends, errUnauthorized.because("this token has no end; let the issuer give it one")
-	}
-	if now.After(ends.Add(clockSkew)) {
-		return ends, errUnauthorized.because("this token ended at %s; ask for a new one", ends.UTC().Format(time.RFC3339))
-	}
-	if from := moment("nbf"); s["nbf"] != nil && now.Before(from.Add(-clockSkew)) {
-		return ends, errUnauthorized.because("this token begins at %s; is a clock wrong?", from.UTC().Format(time.RFC3339))
-	}
-	return ends, nil
-}
-
-// identify returns who sends a request: by an API key, or by a token. The errors are errUnauthorized, errForbidden if no key fits the token, and
-// errUnavailable while this node does not know enough.
-func (a *authenticator) identify(r *http.Request) (caller, error) {
-	hasAllKeys := a.hasAllKeys.Load() // before the keys are looked at
-	all := a.ring.Load()
-	who, err := all.identify(r)
-	sent, _ := sentKey(r)
-	if err == errNothingFits && !hasAllKeys {
-		return who, errKeysUnknown
-	}
-	if err == errUnknownKey && hasAllKeys && strings.HasPrefix(sent, loginKey) {
-		return a.findLogin(r, sent)
-	}
-	if err != errUnknownKey || !isToken(sent) {
-		return who, err
-	}
-	trusted := a.issuers.Load()
-	if len(trusted.all) == 0 {
-		return caller{}, errUnauthorized.because("this is a token, and the configuration of this cluster has no Auth.Issuers")
-	}
-	p, err := trusted.prove(r.Context(), sent)
-	if err != nil {
-		return caller{}, err
-	}
-	who = caller{principal: p.said.actor(p.issuer.issuerConfig), notAfter: p.ends, isToken: true}
-	who.key = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.said.value("sub")))
-	who = all.inherit(who, p.issuer.Name, p.said.fits)
-	if who.rights == nil && !hasAllKeys {
-		return caller{}, errKeysUnknown
-	}
-	if who.rights == nil {
-		return who, errForbidden.quoting("%s says %s; no key fits that", p.issuer.Name, p.said.about(all.claimsOf(p.issuer.Name)))
-	}
-	return who, nil
-}
-
-var errKeysUnknown = errUnavailable.because("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
-
-// claimsOf returns which claims the keys for an issuer's tokens look at.
-func (a *keyRing) claimsOf(issuer string) (names []string) {
-	for _, k := range a.keys {
-		if k.Issuer == issuer && k.Person == nil {
-			names = slices.AppendSeq(names, maps.Keys(k.Claims))
+	for _, name := range slices.Sorted(maps.Keys(i.Claims)) {
+		if value := i.Claims[name]; name == "" || value == "" || strings.Contains(value, "*") {
+			return fmt.Errorf("%s.Claims: %s=%s must have a name and a value, and no star", at, name, value)
 		}
 	}
-	slices.Sort(names)
-	if names == nil {
-		return []string{"sub"}
+	for address, example := range forEverybody {
+		if sameAddress(address, i.Url) && len(i.Claims) == 0 {
+			return fmt.Errorf("%s.Claims: missing; %s signs for everybody, so say whose tokens count, such as %s", at, i.Url, example)
+		}
 	}
-	return slices.Compact(names)
+	return nil
+}
+
+func isAddress(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != ""
+}
+
+// sameAddress reports whether two addresses are the same but for a slash at the end, the usual port, and capitals.
+func sameAddress(a, b string) bool { return plainAddress(a) == plainAddress(b) }
+
+func plainAddress(text string) string {
+	text = strings.TrimRight(strings.ToLower(text), "/")
+	u, err := url.Parse(text)
+	usual := map[string]string{"https": "443", "http": "80"}
+	if err != nil || u.Port() == "" || u.Port() != usual[u.Scheme] {
+		return text
+	}
+	u.Host = strings.TrimSuffix(u.Host, ":"+u.Port())
+	return u.String()
 }

@@ -16,8 +16,10 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"flag"
 	"fmt"
@@ -92,26 +94,7 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		_, err := fmt.Fprintf(stdout, "confman %s %s %s/%s\n", version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		return err
 	case cfg.checks:
-		for _, flaw := range certificateFlaws(cfg) {
-			warnf("clients will refuse the certificate of the API: %s", flaw)
-		}
-		for _, i := range cfg.Auth.Issuers {
-			if err := i.checkPublicKeys(); err != nil {
-				warnf("no token of %s will count, because its PublicKeys cannot be read: %v", i.Name, err)
-			}
-		}
-		if advice := cfg.bootstrapAdvice(); advice != "" {
-			warnf("%s", advice)
-		}
-		fmt.Fprintf(stdout, "%s is right for node %s\n", cfg.file, cfg.Cluster.NodeId)
-		if len(cfg.Auth.Issuers) > 0 {
-			fmt.Fprintf(stdout, "tokens must be made for %s\n", cfg.Auth.Url)
-		}
-		for _, i := range cfg.Auth.Issuers {
-			if i.ClientId != "" {
-				fmt.Fprintf(stdout, "%s must allow confman to send people back to %s\n", i.Name, cfg.loginAddress())
-			}
-		}
+		printCheck(stdout, cfg)
 		return nil
 	case runtime.GOOS == "windows":
 		return errors.New("a node does not run on Windows, but the commands do: start it on Linux, and name it here in CONFMAN_URL")
@@ -119,6 +102,150 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		return restoreNew(cfg, stdout)
 	}
 	return serveNode(ctx, hup, cfg, stdout)
+}
+
+// configure reads the arguments and the file that they name.
+func configure(args []string) (*config, error) {
+	var a arguments
+	flags := a.flags()
+	err := flags.Parse(args)
+	if errors.Is(err, flag.ErrHelp) {
+		printOverview(flags)
+		return nil, err
+	}
+	if err != nil {
+		return nil, mistaken("%v; -help lists the flags", err)
+	}
+	if a.keygen {
+		what, err := a.generates(flags)
+		return &config{keygen: what}, err
+	}
+	if err := a.check(flags); err != nil {
+		return nil, err
+	}
+	if a.version {
+		return &config{version: true}, nil
+	}
+
+	var c *config
+	if a.file == "" {
+		c, err = aloneConfig(a.node)
+	} else {
+		c, err = loadConfig(a.file, a.node)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if a.join && len(c.Cluster.Nodes) < 2 {
+		return nil, mistaken("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.file)
+	}
+	c.Storage.DataPath = cmp.Or(a.data, c.Storage.DataPath)
+	c.args = args
+	c.file = a.file
+	if c.file == "" {
+		c.keepPorts()
+	}
+	c.format = a.log
+	c.join = a.join || c.Cluster.Join
+	c.restore = a.restore
+	c.checks = a.checks
+	return c, nil
+}
+
+// arguments are the flags of a node, by their names. See config for what they mean.
+type arguments struct {
+	file, node, data, log, restore string
+	join, keygen, checks, version  bool
+}
+
+func (a *arguments) flags() *flag.FlagSet {
+	f := flag.NewFlagSet("confman", flag.ContinueOnError)
+	f.SetOutput(io.Discard) // every mistake is one line
+	f.StringVar(&a.file, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
+	f.StringVar(&a.node, "node", "", "`id` of this node in the configuration file")
+	f.StringVar(&a.data, "data", "", "store data in this `directory`, overriding Storage.DataPath")
+	f.StringVar(&a.log, "log", "text", "log `format`: text or json (default text)")
+	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
+	f.StringVar(&a.restore, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
+	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; \"-keygen secret\" a cluster secret; \"-keygen age\" your public key")
+	f.BoolVar(&a.checks, "check", false, "validate the configuration file, and exit")
+	f.BoolVar(&a.version, "version", false, "print the version, and exit")
+	return f
+}
+
+// generates returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
+func (a *arguments) generates(flags *flag.FlagSet) (string, error) {
+	if flags.NFlag() > 1 {
+		return "", mistaken("-keygen goes with no other flag")
+	}
+	what := cmp.Or(flags.Arg(0), "key")
+	if flags.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, what) {
+		return "", mistaken("-keygen %s: the word behind it is key, secret or age", strings.Join(flags.Args(), " "))
+	}
+	return what, nil
+}
+
+// check refuses flags that make no sense together.
+func (a *arguments) check(flags *flag.FlagSet) error {
+	empty := ""
+	flags.Visit(func(f *flag.Flag) {
+		if f.Value.String() == "" {
+			empty = f.Name
+		}
+	})
+	switch {
+	case a.version && flags.NFlag() > 1:
+		return mistaken("-version goes with no other flag")
+	case flags.NArg() > 0:
+		return mistaken("unexpected argument %q; -help lists the flags", flags.Arg(0))
+	case empty != "":
+		return mistaken("-%s is empty; leave it out, or give it a value", empty)
+	case a.log != "text" && a.log != "json":
+		return mistaken("-log %q: must be text or json", a.log)
+	case a.checks && a.file == "":
+		return mistaken("-check goes with -config")
+	case a.join && a.file == "":
+		return mistaken("-join goes with -config")
+	case a.join && a.restore != "":
+		return mistaken("-restore begins a cluster and -join does not; leave one out")
+	}
+	return nil
+}
+
+// printCheck implements -check for a configuration that has loaded without errors.
+func printCheck(stdout io.Writer, cfg *config) {
+	for _, flaw := range certificateFlaws(cfg) {
+		warnf("clients will refuse the certificate of the API: %s", flaw)
+	}
+	for _, i := range cfg.Auth.Issuers {
+		if err := i.checkPublicKeys(); err != nil {
+			warnf("no token of %s will count, because its PublicKeys cannot be read: %v", i.Name, err)
+		}
+	}
+	if advice := cfg.bootstrapAdvice(); advice != "" {
+		warnf("%s", advice)
+	}
+	fmt.Fprintf(stdout, "%s is right for node %s\n", cfg.file, cfg.Cluster.NodeId)
+	if len(cfg.Auth.Issuers) > 0 {
+		fmt.Fprintf(stdout, "tokens must be made for %s\n", cfg.Auth.Url)
+	}
+	for _, i := range cfg.Auth.Issuers {
+		if i.ClientId != "" {
+			fmt.Fprintf(stdout, "%s must allow confman to send people back to %s\n", i.Name, cfg.loginAddress())
+		}
+	}
+}
+
+// keygen prints a new key and its line for the configuration file, or a new secret.
+func keygen(w io.Writer, what string) error {
+	if what == "secret" {
+		_, err := fmt.Fprintln(w, base64.StdEncoding.EncodeToString(random256()))
+		return err
+	}
+	key := newKey()
+	_, err := fmt.Fprintf(w, "%s\n"+`{"Key": "%s%x", "Name": "what it is for", "Principal": "who@where", "Role": "reader"}`+"\n",
+		key, hashed, sha256.Sum256([]byte(key)))
+	return err
 }
 
 // serveNode is the life of a node. It returns when ctx ends and everything is closed, or on an error. If something
@@ -282,118 +409,6 @@ func (s *server) countConnection(_ net.Conn, now http.ConnState) {
 		s.connections.Add(-1)
 	}
 }
-
-// The flags of a node. main.go does what they say.
-
-// configure reads the arguments and the file that they name.
-func configure(args []string) (*config, error) {
-	var a arguments
-	flags := a.flags()
-	err := flags.Parse(args)
-	if errors.Is(err, flag.ErrHelp) {
-		printOverview(flags)
-		return nil, err
-	}
-	if err != nil {
-		return nil, mistaken("%v; -help lists the flags", err)
-	}
-	if a.keygen {
-		what, err := a.generates(flags)
-		return &config{keygen: what}, err
-	}
-	if err := a.check(flags); err != nil {
-		return nil, err
-	}
-	if a.version {
-		return &config{version: true}, nil
-	}
-
-	var c *config
-	if a.file == "" {
-		c, err = aloneConfig(a.node)
-	} else {
-		c, err = loadConfig(a.file, a.node)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if a.join && len(c.Cluster.Nodes) < 2 {
-		return nil, mistaken("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.file)
-	}
-	c.Storage.DataPath = cmp.Or(a.data, c.Storage.DataPath)
-	c.args = args
-	c.file = a.file
-	if c.file == "" {
-		c.keepPorts()
-	}
-	c.format = a.log
-	c.join = a.join || c.Cluster.Join
-	c.restore = a.restore
-	c.checks = a.checks
-	return c, nil
-}
-
-// arguments are the flags of a node, by their names. See config for what they mean.
-type arguments struct {
-	file, node, data, log, restore string
-	join, keygen, checks, version  bool
-}
-
-func (a *arguments) flags() *flag.FlagSet {
-	f := flag.NewFlagSet("confman", flag.ContinueOnError)
-	f.SetOutput(io.Discard) // every mistake is one line
-	f.StringVar(&a.file, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
-	f.StringVar(&a.node, "node", "", "`id` of this node in the configuration file")
-	f.StringVar(&a.data, "data", "", "store data in this `directory`, overriding Storage.DataPath")
-	f.StringVar(&a.log, "log", "text", "log `format`: text or json (default text)")
-	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
-	f.StringVar(&a.restore, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
-	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; \"-keygen secret\" a cluster secret; \"-keygen age\" your public key")
-	f.BoolVar(&a.checks, "check", false, "validate the configuration file, and exit")
-	f.BoolVar(&a.version, "version", false, "print the version, and exit")
-	return f
-}
-
-// generates returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
-func (a *arguments) generates(flags *flag.FlagSet) (string, error) {
-	if flags.NFlag() > 1 {
-		return "", mistaken("-keygen goes with no other flag")
-	}
-	what := cmp.Or(flags.Arg(0), "key")
-	if flags.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, what) {
-		return "", mistaken("-keygen %s: the word behind it is key, secret or age", strings.Join(flags.Args(), " "))
-	}
-	return what, nil
-}
-
-// check refuses flags that make no sense together.
-func (a *arguments) check(flags *flag.FlagSet) error {
-	empty := ""
-	flags.Visit(func(f *flag.Flag) {
-		if f.Value.String() == "" {
-			empty = f.Name
-		}
-	})
-	switch {
-	case a.version && flags.NFlag() > 1:
-		return mistaken("-version goes with no other flag")
-	case flags.NArg() > 0:
-		return mistaken("unexpected argument %q; -help lists the flags", flags.Arg(0))
-	case empty != "":
-		return mistaken("-%s is empty; leave it out, or give it a value", empty)
-	case a.log != "text" && a.log != "json":
-		return mistaken("-log %q: must be text or json", a.log)
-	case a.checks && a.file == "":
-		return mistaken("-check goes with -config")
-	case a.join && a.file == "":
-		return mistaken("-join goes with -config")
-	case a.join && a.restore != "":
-		return mistaken("-restore begins a cluster and -join does not; leave one out")
-	}
-	return nil
-}
-
-// What a server asks whoever starts it on a terminal, and what it tells him.
 
 // confirmStart asks somebody who uses another server whether he wants a new one: perhaps he has typed confman to see its commands.
 func confirmStart(ctx context.Context, cfg *config) error {

@@ -1,13 +1,14 @@
-// People sign in with the company's login, in the way that OAuth has for programs without a secret (PKCE, RFC 7636). The page, or confman login, keeps a
-// verifier and sends its hash to /login. The issuer sends the browser back to /login/callback, which answers with a code. POST /api/v1/login makes a key for the
-// code, if it comes with the verifier.
+// This file implements single sign-on with OpenID Connect and PKCE (RFC 7636). The web UI or
+// "confman login" keeps a verifier and sends its hash to /login. The identity provider redirects the
+// browser to /login/callback, which responds with a code. POST /api/v1/login exchanges the code and
+// the verifier for an API key.
 //
-// Nothing is stored before that, and each request may reach another node. What must be remembered travels with the browser, sealed by the nodes' secret.
+// Nothing is stored before that exchange, and each request may reach a different node. The state of a
+// login therefore travels with the browser, encrypted with the cluster secret.
 
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/aes"
@@ -15,9 +16,7 @@ import (
 	"crypto/hkdf"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/x509"
 	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"html"
@@ -26,17 +25,23 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-json-experiment/json"
 	"golang.org/x/oauth2"
 )
+
+const callbackPath = "/login/callback"
+
+// loginKey begins each key that is made by a login.
+const loginKey = "cm_login_"
+
+// loginCode begins each code, so that nobody takes it for an API key. A code ends with @ and the cluster's address, so that confman login sends it nowhere else.
+const loginCode = "login_"
 
 const (
 	// visitTime is how long somebody may take at the issuer.
@@ -44,65 +49,6 @@ const (
 	// codeTime is how long the code counts that he comes back with.
 	codeTime = 5 * time.Minute
 )
-
-// A visit is what must be remembered while somebody is at the issuer.
-type visit struct {
-	Issuer    string `json:"Issuer"`
-	Challenge string `json:"Challenge"` // the hash of what only the one who began knows
-	Verifier  string `json:"Verifier"`  // this cluster's own, for the issuer
-	Nonce     string `json:"Nonce"`     // which the issuer's token must have
-	Until     int64  `json:"Until"`     // seconds since 1970
-}
-
-// sealed makes a text that only the nodes can read. It is opened with the same purpose.
-func (s *issuers) sealed(value any, purpose string) string {
-	text, _ := json.Marshal(value) // strings and numbers
-	return base64.RawURLEncoding.EncodeToString(sealer(s.secrets[0]).Seal(nil, nil, text, []byte(purpose)))
-}
-
-// open reads what a node has sealed, with any secret that counts now.
-func (s *issuers) open(sealed, purpose string, to any) error {
-	b, err := base64.RawURLEncoding.DecodeString(sealed)
-	if err != nil {
-		return err
-	}
-	for _, secret := range s.secrets {
-		if text, err := sealer(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
-			return json.Unmarshal(text, to)
-		}
-	}
-	return errors.New("no node has sealed this")
-}
-
-func sealer(secret nodeSecret) cipher.AEAD {
-	key, err := hkdf.Key(sha256.New, secret, nil, "confman login 1", 32)
-	if err != nil {
-		panic(err) // the length is wrong, and it is a constant
-	}
-	block, _ := aes.NewCipher(key)
-	aead, _ := cipher.NewGCMWithRandomNonce(block)
-	return aead
-}
-
-// logins are the issuers at which people can sign in.
-func (s *issuers) logins() []*tokenIssuer {
-	return slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return i.ClientId == "" })
-}
-
-// loginAt returns the issuer of a name at which people can sign in, or without a name the first one.
-func (s *issuers) loginAt(name string) (*tokenIssuer, error) {
-	all := s.logins()
-	at := slices.IndexFunc(all, func(i *tokenIssuer) bool { return name == "" || i.Name == name })
-	if at < 0 {
-		return nil, errNotFound.because("people cannot sign in there: the configuration has no such issuer with a ClientId")
-	}
-	return all[at], nil
-}
-
-// signsIn reports whether people can sign in at the issuer of a name.
-func (s *issuers) signsIn(name string) bool {
-	return slices.ContainsFunc(s.logins(), func(i *tokenIssuer) bool { return i.Name == name })
-}
 
 // showLogins answers where people can sign in.
 func (a *authenticator) showLogins(c *call) error {
@@ -115,6 +61,15 @@ func (a *authenticator) showLogins(c *call) error {
 		URL     string   `json:"url"` // of the cluster; empty if the configuration does not say it
 		Issuers []string `json:"issuers"`
 	}{all.url, names})
+}
+
+// A visit is what must be remembered while somebody is at the issuer.
+type visit struct {
+	Issuer    string `json:"Issuer"`
+	Challenge string `json:"Challenge"` // the hash of what only the one who began knows
+	Verifier  string `json:"Verifier"`  // this cluster's own, for the issuer
+	Nonce     string `json:"Nonce"`     // which the issuer's token must have
+	Until     int64  `json:"Until"`     // seconds since 1970
 }
 
 // beginLogin sends the browser to the issuer.
@@ -135,13 +90,6 @@ func (a *authenticator) beginLogin(c *call) error {
 	v := visit{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(visitTime).Unix()}
 	to := all.client(i, at).AuthCodeURL(all.sealed(v, "visit"), oauth2.SetAuthURLParam("nonce", v.Nonce), oauth2.S256ChallengeOption(v.Verifier))
 	return c.sendOn(to)
-}
-
-// sendOn sends the browser to another address. No address of before goes there.
-func (c *call) sendOn(to string) error {
-	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
-	c.w.Header()["Location"] = []string{to}
-	return c.sendNothing(http.StatusSeeOther)
 }
 
 // endLogin takes the browser back from the issuer, and sends it to the page with a code.
@@ -251,39 +199,6 @@ func (a *authenticator) redeemCode(c *call) error {
 	return c.sendJSON(http.StatusOK, answer)
 }
 
-// A madeLogin is what the key of a login says to the nodes.
-type madeLogin struct {
-	Made int64 `json:"m"` // seconds since 1970
-	Ends int64 `json:"e"`
-}
-
-// newLoginTime is how long a node waits for a login that another node has made, and it does not know yet.
-const newLoginTime = 10 * time.Second
-
-// findLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
-func (a *authenticator) findLogin(r *http.Request, key string) (caller, error) {
-	var l madeLogin
-	if a.issuers.Load().open(strings.TrimPrefix(key, loginKey), "key", &l) != nil {
-		return caller{}, errLoginEnded
-	}
-	ends := time.Unix(l.Ends, 0)
-	if time.Now().After(ends) {
-		return caller{}, errUnauthorized.because("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
-	}
-	if time.Since(time.Unix(l.Made, 0)) > newLoginTime {
-		return caller{}, errLoginEnded
-	}
-	if err := catchUp(r.Context(), a.node, confirmed); err != nil {
-		return caller{}, err
-	}
-	a.loadKeys()
-	who, err := a.ring.Load().identify(r)
-	if err == errUnknownKey {
-		return who, errLoginEnded
-	}
-	return who, err
-}
-
 // signIn adds a login to the key of a person.
 func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
 	done, err := a.beginUpdate(c)
@@ -328,10 +243,50 @@ func (v *view) removedKeySince(name string, rev uint64) bool {
 	return false
 }
 
+// A madeLogin is what the key of a login says to the nodes.
+type madeLogin struct {
+	Made int64 `json:"m"` // seconds since 1970
+	Ends int64 `json:"e"`
+}
+
+// newLoginTime is how long a node waits for a login that another node has made, and it does not know yet.
+const newLoginTime = 10 * time.Second
+
+// findLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
+func (a *authenticator) findLogin(r *http.Request, key string) (caller, error) {
+	var l madeLogin
+	if a.issuers.Load().open(strings.TrimPrefix(key, loginKey), "key", &l) != nil {
+		return caller{}, errLoginEnded
+	}
+	ends := time.Unix(l.Ends, 0)
+	if time.Now().After(ends) {
+		return caller{}, errUnauthorized.because("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
+	}
+	if time.Since(time.Unix(l.Made, 0)) > newLoginTime {
+		return caller{}, errLoginEnded
+	}
+	if err := catchUp(r.Context(), a.node, confirmed); err != nil {
+		return caller{}, err
+	}
+	a.loadKeys()
+	who, err := a.ring.Load().identify(r)
+	if err == errUnknownKey {
+		return who, errLoginEnded
+	}
+	return who, err
+}
+
 var (
 	errNothingFits = errForbidden.because("no key fits you any more; sign in again, or ask whoever runs this server")
 	errLoginEnded  = errUnauthorized.because("this login has ended; sign in again")
 )
+
+// sendOn sends the browser to another address. No address of before goes there.
+func (c *call) sendOn(to string) error {
+	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
+	c.w.Header()["Location"] = []string{to}
+	return c.sendNothing(http.StatusSeeOther)
+}
 
 // sendPage answers a problem to somebody who is on his way through the login, with a browser.
 func (c *call) sendPage(p *problem) {
@@ -352,7 +307,121 @@ func (c *call) sendPage(p *problem) {
 	c.send(p.kind.status, "text/html; charset=utf-8", []byte(page))
 }
 
-// What a node asks the issuer at which somebody signs in: where that is, who has come back, and which groups he is in.
+// A signedIn is what a code says of a login that has succeeded.
+type signedIn struct {
+	Issuer  string `json:"i"`
+	Subject string `json:"s"` // the issuer's own name for the person, which nobody else gets
+	Name    string `json:"n"`
+	Ends    int64  `json:"e"`          // the login, in seconds since 1970
+	Until   int64  `json:"u"`          // the code
+	Fits    []byte `json:"f"`          // claims.id of what keys want, and the issuer says
+	LeftOut bool   `json:"l,omitzero"` // the issuer has too many groups for a token
+	Seen    uint64 `json:"r"`          // the revision before the issuer was asked
+}
+
+// fits reports whether the issuer has said what a key wants.
+func (l signedIn) fits(wanted claims) bool {
+	id := wanted.id()
+	for fits := range slices.Chunk(l.Fits, len(id)) {
+		if string(fits) == id {
+			return true
+		}
+	}
+	return false
+}
+
+// next is what a login makes of the person's key. old is nil if there is none yet. digest is that of the text for this login, and said is what fits.
+func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time) (*apiKey, error) {
+	proof := claims{"sub": l.Subject}
+	if old != nil && old.Person == nil {
+		return nil, errConflict.because("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
+	}
+	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, proof)) {
+		return nil, errConflict.because("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
+	}
+	ends := time.Unix(l.Ends, 0).UTC()
+	key := &apiKey{Name: l.Name, Person: &person{said}}
+	key.keyRights = keyRights{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
+	if old != nil {
+		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
+		key.Old = key.Old[max(0, len(key.Old)-maxLogins+1):]
+	}
+	key.Old = append(key.Old, oldKey{digest, ends})
+	last := slices.MaxFunc(key.Old, func(a, b oldKey) int { return a.Until.Compare(b.Until) }).Until.Format(time.RFC3339)
+	key.NotAfter = &last
+	return key, nil
+}
+
+// A person is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
+// person. Each login is one of the texts in apiKey.Old, with its end. Issuer and the claim sub say whose key it is.
+type person struct {
+	Said []claims `json:"said"` // at the last login
+}
+
+// hasSaid reports whether the issuer has said all that a key wants.
+func (p *person) hasSaid(wanted claims) bool {
+	return slices.ContainsFunc(p.Said, func(said claims) bool { return maps.Equal(said, wanted) })
+}
+
+// id is a short name for what a key wants.
+func (c claims) id() string {
+	text, _ := json.Marshal(c) // strings
+	sum := sha256.Sum256(text)
+	return string(sum[:8])
+}
+
+// maxLogins is how many logins of one person last at the same time. One more ends the oldest.
+const maxLogins = 50
+
+// logins are the issuers at which people can sign in.
+func (s *issuers) logins() []*tokenIssuer {
+	return slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return i.ClientId == "" })
+}
+
+// loginAt returns the issuer of a name at which people can sign in, or without a name the first one.
+func (s *issuers) loginAt(name string) (*tokenIssuer, error) {
+	all := s.logins()
+	at := slices.IndexFunc(all, func(i *tokenIssuer) bool { return name == "" || i.Name == name })
+	if at < 0 {
+		return nil, errNotFound.because("people cannot sign in there: the configuration has no such issuer with a ClientId")
+	}
+	return all[at], nil
+}
+
+// signsIn reports whether people can sign in at the issuer of a name.
+func (s *issuers) signsIn(name string) bool {
+	return slices.ContainsFunc(s.logins(), func(i *tokenIssuer) bool { return i.Name == name })
+}
+
+// sealed makes a text that only the nodes can read. It is opened with the same purpose.
+func (s *issuers) sealed(value any, purpose string) string {
+	text, _ := json.Marshal(value) // strings and numbers
+	return base64.RawURLEncoding.EncodeToString(sealer(s.secrets[0]).Seal(nil, nil, text, []byte(purpose)))
+}
+
+// open reads what a node has sealed, with any secret that counts now.
+func (s *issuers) open(sealed, purpose string, to any) error {
+	b, err := base64.RawURLEncoding.DecodeString(sealed)
+	if err != nil {
+		return err
+	}
+	for _, secret := range s.secrets {
+		if text, err := sealer(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
+			return json.Unmarshal(text, to)
+		}
+	}
+	return errors.New("no node has sealed this")
+}
+
+func sealer(secret nodeSecret) cipher.AEAD {
+	key, err := hkdf.Key(sha256.New, secret, nil, "confman login 1", 32)
+	if err != nil {
+		panic(err) // the length is wrong, and it is a constant
+	}
+	block, _ := aes.NewCipher(key)
+	aead, _ := cipher.NewGCMWithRandomNonce(block)
+	return aead
+}
 
 // knownPlaces keep for a while where people sign in, because anybody may begin a login.
 type knownPlaces struct {
@@ -495,8 +564,6 @@ func (s statement) person(i issuerConfig) string {
 	return strings.ToLower(s.value(cmp.Or(i.Actor, "email")))
 }
 
-// People who sign in with the company's login: what the configuration says of it, and what is stored of somebody who has signed in. http_login.go is the way there.
-
 // usualLogin is how long a login lasts if the configuration does not say it.
 const usualLogin = "12h"
 
@@ -521,149 +588,3 @@ func (i issuerConfig) checkLogin(at string) error {
 
 // loginAddress is where an issuer sends people back. The issuer must allow it.
 func (c *config) loginAddress() string { return strings.TrimRight(c.Auth.Url, "/") + callbackPath }
-
-const callbackPath = "/login/callback"
-
-// A person is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
-// person. Each login is one of the texts in apiKey.Old, with its end. Issuer and the claim sub say whose key it is.
-type person struct {
-	Said []claims `json:"said"` // at the last login
-}
-
-// hasSaid reports whether the issuer has said all that a key wants.
-func (p *person) hasSaid(wanted claims) bool {
-	return slices.ContainsFunc(p.Said, func(said claims) bool { return maps.Equal(said, wanted) })
-}
-
-// id is a short name for what a key wants.
-func (c claims) id() string {
-	text, _ := json.Marshal(c) // strings
-	sum := sha256.Sum256(text)
-	return string(sum[:8])
-}
-
-// maxLogins is how many logins of one person last at the same time. One more ends the oldest.
-const maxLogins = 50
-
-// A signedIn is what a code says of a login that has succeeded.
-type signedIn struct {
-	Issuer  string `json:"i"`
-	Subject string `json:"s"` // the issuer's own name for the person, which nobody else gets
-	Name    string `json:"n"`
-	Ends    int64  `json:"e"`          // the login, in seconds since 1970
-	Until   int64  `json:"u"`          // the code
-	Fits    []byte `json:"f"`          // claims.id of what keys want, and the issuer says
-	LeftOut bool   `json:"l,omitzero"` // the issuer has too many groups for a token
-	Seen    uint64 `json:"r"`          // the revision before the issuer was asked
-}
-
-// fits reports whether the issuer has said what a key wants.
-func (l signedIn) fits(wanted claims) bool {
-	id := wanted.id()
-	for fits := range slices.Chunk(l.Fits, len(id)) {
-		if string(fits) == id {
-			return true
-		}
-	}
-	return false
-}
-
-// next is what a login makes of the person's key. old is nil if there is none yet. digest is that of the text for this login, and said is what fits.
-func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time) (*apiKey, error) {
-	proof := claims{"sub": l.Subject}
-	if old != nil && old.Person == nil {
-		return nil, errConflict.because("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
-	}
-	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, proof)) {
-		return nil, errConflict.because("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
-	}
-	ends := time.Unix(l.Ends, 0).UTC()
-	key := &apiKey{Name: l.Name, Person: &person{said}}
-	key.keyRights = keyRights{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
-	if old != nil {
-		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
-		key.Old = key.Old[max(0, len(key.Old)-maxLogins+1):]
-	}
-	key.Old = append(key.Old, oldKey{digest, ends})
-	last := slices.MaxFunc(key.Old, func(a, b oldKey) int { return a.Until.Compare(b.Until) }).Until.Format(time.RFC3339)
-	key.NotAfter = &last
-	return key, nil
-}
-
-// loginKey begins each key that is made by a login.
-const loginKey = "cm_login_"
-
-// loginCode begins each code, so that nobody takes it for an API key. A code ends with @ and the cluster's address, so that confman login sends it nowhere else.
-const loginCode = "login_"
-
-// validKeyName reports whether an API key may have a name. Those of people are their addresses.
-func validKeyName(name string) bool { return keyName.MatchString(name) }
-
-var keyName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$`)
-
-// keyNameRule says in an error what validKeyName takes.
-const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', and begin with a letter or a digit"
-
-// The link by which somebody signs in.
-
-// signInLink returns the link that signs in with a key at a server:
-//
-//	https://10.0.1.10:5000/#key=cm_lGg-ojbQ1Wxc7Gq1yD5dxRQUnVe8xnSfdPiOXuCPysI/ca=5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef
-//
-// It opens the page, and confman login takes it, too. A browser sends nothing of what is behind the #, so the key gets into no log. ca is there if this system
-// does not know the server's certificate: it is the fingerprint of the server's authority. chain is what the server sends, its authority's certificate last, and
-// nil without TLS. The link has no character that a shell or a chat takes for something else.
-func signInLink(address, key string, chain []*x509.Certificate) string {
-	link := strings.TrimRight(address, "/") + "/#key=" + key
-	if len(chain) == 0 || isTrusted(chain) {
-		return link
-	}
-	last := chain[len(chain)-1]
-	isOwnIssuer := bytes.Equal(last.RawIssuer, last.RawSubject)
-	if !last.IsCA && !isOwnIssuer { // the server does not send its authority, and this certificate is replaced one day
-		return link
-	}
-	return link + "/ca=" + fingerprint(last)
-}
-
-// fingerprint is the SHA-256 of a certificate, as openssl x509 -fingerprint -sha256 shows it with colons.
-func fingerprint(cert *x509.Certificate) string {
-	sum := sha256.Sum256(cert.Raw)
-	return hex.EncodeToString(sum[:])
-}
-
-// wholeLink matches a link in which nothing is missing, and signs of the text around it.
-var wholeLink = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
-
-// tidyLink returns a link as it was before somebody has pasted it: on one line, and without what stood around it. Other text stays as it is.
-func tidyLink(text string) string {
-	joined := strings.Map(func(c rune) rune {
-		if unicode.IsSpace(c) || !unicode.IsPrint(c) || c == '<' || c == '>' {
-			return -1
-		}
-		return c
-	}, text)
-	m := wholeLink.FindStringSubmatch(joined)
-	if m == nil || strings.Count(m[1], "://") > 1 { // several addresses
-		return text
-	}
-	return m[1]
-}
-
-// splitLink returns what a link has behind #key=: the key, and the fingerprint of the server's authority if there is one.
-func splitLink(text string) (key, authority string, err error) {
-	key, authority, hasAuthority := strings.Cut(text, "/ca=")
-	isPartOfFingerprint := hasAuthority && len(authority) != hex.EncodedLen(sha256.Size)
-	isPartOfName := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/") // of ca
-	if isPartOfFingerprint || isPartOfName {
-		return "", "", errCutOff
-	}
-	return key, authority, nil
-}
-
-var errCutOff = mistaken("the link is cut off; copy it again, to its end")
-
-// isCutOff reports whether a key is only the beginning of one that a server has made.
-func isCutOff(key string) bool {
-	return strings.HasPrefix(key, "cm_") && len(key) < len(newKey())
-}

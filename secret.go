@@ -290,19 +290,19 @@ func makePrivateKey(name string) error {
 	return syncDir(filepath.Dir(file))
 }
 
-// ?seal: a client that cannot seal secrets itself sends them as they are, and the node that gets the request seals them before they go anywhere.
-// No log, no disk and no other node sees them. What goes on is the request that a client with sealed values would have sent.
-
-// seal implements ?seal: it encrypts the values in the request body to the namespace's recipients.
-func (s *server) seal(c *call) error {
+// seal implements ?seal, for clients that cannot encrypt secrets themselves. The node that receives
+// the request encrypts its values to the namespace's recipients before anything else sees them, so
+// the plaintext reaches no log, disk or other node. The request then continues as if the client had
+// sent encrypted values.
+func (c *call) seal() error {
 	if !c.q.Has("seal") {
 		return nil
 	}
-	sealBody := s.sealFile
+	sealBody := c.sealFile
 	if c.route.method == http.MethodPut {
-		sealBody = s.sealValue
+		sealBody = c.sealValue
 	}
-	if err := sealBody(c); err != nil {
+	if err := sealBody(); err != nil {
 		return err
 	}
 	c.q.Del("seal")
@@ -312,7 +312,7 @@ func (s *server) seal(c *call) error {
 }
 
 // sealValue seals the value of one key.
-func (s *server) sealValue(c *call) error {
+func (c *call) sealValue() error {
 	if c.key == recipientsKey {
 		return errBadRequest.because("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
 	}
@@ -320,7 +320,7 @@ func (s *server) sealValue(c *call) error {
 	if err != nil {
 		return err
 	}
-	list, _, err := s.recipientsThere(c)
+	list, _, err := c.recipientsThere()
 	if err != nil {
 		return err
 	}
@@ -335,7 +335,7 @@ func (s *server) sealValue(c *call) error {
 }
 
 // sealFile seals the values of a file or an object that key names, or all but AGE_RECIPIENTS, which counts already if it is among them.
-func (s *server) sealFile(c *call) error {
+func (c *call) sealFile() error {
 	for _, name := range []string{"from", "rename"} {
 		if c.q.Has(name) {
 			return errBadRequest.because("%s and seal exclude each other; only values that you send are sealed", name)
@@ -371,7 +371,7 @@ func (s *server) sealFile(c *call) error {
 
 	isFirst := false
 	if list == "" {
-		list, isFirst, err = s.recipientsThere(c)
+		list, isFirst, err = c.recipientsThere()
 		if err != nil {
 			return err
 		}
@@ -388,11 +388,11 @@ func (s *server) sealFile(c *call) error {
 }
 
 // recipientsThere returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
-func (s *server) recipientsThere(c *call) (list string, isFirst bool, err error) {
-	if err := s.awaitNewest(c, confirmed); err != nil {
+func (c *call) recipientsThere() (list string, isFirst bool, err error) {
+	if err := c.s.awaitNewest(c, confirmed); err != nil {
 		return "", false, err
 	}
-	err = s.store.view(func(v *view) error {
+	err = c.s.store.view(func(v *view) error {
 		list = v.valueOf(c.ns, recipientsKey)
 		if list != "" {
 			return nil

@@ -4,8 +4,10 @@ package main
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/hex"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -258,3 +260,9 @@ func chainOf(pair *tls.Certificate) (chain []*x509.Certificate) {
 }
 
 const lacksChain = "the certificate of its issuer is missing; put it behind this one in the same file"
+
+// fingerprint is the SHA-256 of a certificate, as openssl x509 -fingerprint -sha256 shows it with colons.
+func fingerprint(cert *x509.Certificate) string {
+	sum := sha256.Sum256(cert.Raw)
+	return hex.EncodeToString(sum[:])
+}

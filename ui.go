@@ -16,10 +16,7 @@ import (
 func serveConsole(c *call) error {
 	name := cmp.Or(c.r.PathValue("file"), "index.html")
 	b, err := consoleFiles.ReadFile("console/" + name)
-	switch {
-	case name == "icon.svg":
-		b = []byte(consoleIcon)
-	case err != nil:
+	if err != nil {
 		return errNotFound.quoting("the console has no file %s", clip(name, 100))
 	}
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
@@ -30,13 +27,6 @@ func serveConsole(c *call) error {
 //
 //go:embed console
 var consoleFiles embed.FS
-
-// consoleIcon is a ruler with four revisions.
-const consoleIcon = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 20 20">
-<style>path { fill: #14171b } path + path { fill: #1d4fd7 } @media (prefers-color-scheme: dark) { path { fill: #e6e9ed } path + path { fill: #8fb1ff } }</style>
-<path d="M1 9h2.5v10H1zM6 5h2.5v14H6zM11 11h2.5v8H11z"/><path d="M16 1h2.5v18H16z"/>
-</svg>
-`
 
 // consolePolicy lets the console load and ask nothing but its own node. A value is never taken for a part of the page.
 const consolePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; " +
