@@ -452,3 +452,27 @@ type loginProviders struct {
 	URL     string   `json:"url"` // of the cluster; empty if it is not configured
 	Issuers []string `json:"issuers"`
 }
+
+// An identity is the response to /api/v1/whoami. The embedded grant is the highest one.
+type identity struct {
+	Actor string `json:"actor"`
+	grant
+	NotAfter *string `json:"notAfter"` // null if the key does not expire
+	Grants   []grant `json:"grants"`   // omitted by older nodes
+}
+
+// A pendingRevert is a change that will be reverted automatically.
+type pendingRevert struct {
+	Revision  uint64   `json:"revision"`
+	Namespace string   `json:"namespace"`
+	Keys      []string `json:"keys"`
+	RevertsAt string   `json:"revertsAt"`
+	Actor     string   `json:"actor"`
+	Comment   string   `json:"comment"`
+}
+
+// A runningProgram is an application that runs with a namespace.
+type runningProgram struct {
+	programReport
+	Actor string `json:"actor"` // the owner of its API key
+}

@@ -433,12 +433,7 @@ func (k *authKey) endedEarly() bool {
 // whoami answers what the caller's key is. Role and namespaces are those of the highest right.
 func whoami(c *call) error {
 	may := c.who.grants()
-	return c.sendJSON(http.StatusOK, struct {
-		Actor string `json:"actor"`
-		grant
-		NotAfter *string `json:"notAfter"` // null: the key does not expire
-		Grants   []grant `json:"grants"`
-	}{c.who.principal, may[0], c.who.end(), may})
+	return c.sendJSON(http.StatusOK, identity{c.who.principal, may[0], c.who.end(), may})
 }
 
 // listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
@@ -528,12 +523,7 @@ func (a *authenticator) putKey(c *call) error {
 	if key.Digest != digest {
 		made = "" // the key has stayed the same
 	}
-	return c.sendJSON(res.putStatus(), struct {
-		Name string `json:"name"`
-		keyRights
-		Key     string `json:"key,omitzero"`
-		Warning string `json:"warning,omitzero"`
-	}{key.Name, key.keyRights, made, warning})
+	return c.sendJSON(res.putStatus(), issuedKey{key.Name, key.keyRights, made, warning})
 }
 
 // nextKey is what a request makes of a key. old is nil if there is none yet. A new key has this digest.

@@ -585,7 +585,7 @@ func (c *cli) explain(err error) error {
 		err = fmt.Errorf("%w; it comes from %s", err, c.keyFrom)
 	}
 	implicitServer := os.Getenv("CONFMAN_URL") == "" && c.which != ""
-	maybeWrongServer := errors.Is(err, errUnreached) || c.isUnsure && (unauthorized || isMissing(err))
+	maybeWrongServer := isUnreached(err) || c.isUnsure && (unauthorized || isMissing(err))
 	if implicitServer && maybeWrongServer {
 		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.which)
 	}

@@ -149,10 +149,8 @@ func (c *applyCmd) applyAll(ctx context.Context, todo []comparison) error {
 	}
 
 	c.sayWhere()
-	if !c.yes {
-		if err := confirm("change " + strings.Join(names, ", ") + " like this?"); err != nil {
-			return err
-		}
+	if err := c.confirm("change " + strings.Join(names, ", ") + " like this?"); err != nil {
+		return err
 	}
 	for i, d := range todo {
 		err := c.applyTo(ctx, d)

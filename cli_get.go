@@ -13,7 +13,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -128,10 +127,11 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if err != nil {
 		return err
 	}
+	refOf := func(string) reference { return ref }
 	if c.asMap {
-		return c.printMap(out, ref, data.body, values)
+		return c.printMap(out, data.body, values, refOf)
 	}
-	return c.printLines(out, values, func(string) reference { return ref })
+	return c.printLines(out, values, refOf)
 }
 
 // printEntries prints each entry as a line of JSON.
@@ -148,7 +148,7 @@ func (c *getCmd) printEntries(ctx context.Context, out *os.File, ref reference) 
 }
 
 // printMap prints a JSON object of settings, whose values keep their types. With -show it opens secrets.
-func (c *getCmd) printMap(out *os.File, ref reference, object []byte, values map[string]string) error {
+func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string, refOf func(name string) reference) error {
 	secrets := maps.Clone(values)
 	maps.DeleteFunc(secrets, func(_, value string) bool { return !isSealed(value) })
 	if !c.show || len(secrets) == 0 {
@@ -159,7 +159,7 @@ func (c *getCmd) printMap(out *os.File, ref reference, object []byte, values map
 		return err
 	}
 
-	if err := c.showSecrets(out, secrets, func(string) reference { return ref }); err != nil {
+	if err := c.showSecrets(out, secrets, refOf); err != nil {
 		return err
 	}
 	var members map[string]jsontext.Value
@@ -241,18 +241,11 @@ func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) e
 		maps.DeleteFunc(variables, func(name, _ string) bool { return nameOf(name) != name })
 	}
 	if c.asMap {
-		if c.show {
-			if err := c.showSecrets(out, variables, refOf); err != nil {
-				return err
-			}
-		} else if !terminal(out) {
-			noteSealed(variables)
-		}
 		b, err := json.Marshal(variables, json.Deterministic(true))
 		if err != nil {
 			return err
 		}
-		return printLine(out, b)
+		return c.printMap(out, append(b, '\n'), variables, refOf)
 	}
 	if c.namesLayers {
 		return c.printWhere(out, variables, refOf)
@@ -350,8 +343,7 @@ func (c *lsCmd) run(ctx context.Context, args []string) error {
 		warnf("there are no such namespaces; confman ls lists all, and confman set NS KEY=VALUE makes one")
 		return nil
 	}
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAMESPACE\tKEYS\tDESCRIPTION")
+	w := newTable("NAMESPACE\tKEYS\tDESCRIPTION")
 	for _, n := range all {
 		fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, harmless(strings.ReplaceAll(n.Description, "\n", " ")))
 	}
@@ -381,34 +373,25 @@ func (c *diffCmd) check(args []string) (err error) {
 
 // run prints what differs from one reference to another. It ends as the program diff does: 0 for none, 1 for some, 2 for trouble.
 func (c *diffCmd) run(ctx context.Context, args []string) error {
-	if len(c.from) > 1 || len(c.to) > 1 {
-		return c.diffLayers(ctx)
+	all, err := c.differences(ctx)
+	if err != nil {
+		return err
 	}
-	differs := false
-	var same []string
-	for d, err := range c.listDifferences(ctx, c.from[0], c.to[0]) {
-		if err != nil {
-			return err
-		}
+	var same []string // secrets that differ only in their ciphertext
+	for _, d := range all {
 		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
 			same = append(same, d.Key)
-			continue
+		} else {
+			printDiff(d)
 		}
-		printDiff(d)
-		differs = true
 	}
-	noteSameSecrets(same)
-	if differs {
-		return exitStatus(1)
-	}
-	return nil
-}
-
-// noteSameSecrets lists the secrets that differ only in their ciphertext.
-func noteSameSecrets(same []string) {
 	if same != nil {
 		warnf("the same secrets, sealed another time: %s", strings.Join(same, ", "))
 	}
+	if len(all) > len(same) {
+		return exitStatus(1)
+	}
+	return nil
 }
 
 // isSameSecret reports whether two values are secrets which this user can open, and have the same value.
@@ -420,33 +403,25 @@ func isSameSecret(a, b string) bool {
 	return err == nil && isSame(b, opened)
 }
 
-// diffLayers is diff for what programs get of several namespaces.
-func (c *diffCmd) diffLayers(ctx context.Context) error {
-	oldLayers, err := c.layers(ctx, c.from)
-	if err != nil {
-		return err
+// differences has the server compare two namespaces. For lists of namespaces, it compares the
+// variables that an application would receive.
+func (c *diffCmd) differences(ctx context.Context) (all []difference, err error) {
+	if len(c.from) == 1 && len(c.to) == 1 {
+		return c.listDifferences(ctx, c.from[0], c.to[0])
 	}
-	newLayers, err := c.layers(ctx, c.to)
+	from, err := c.layers(ctx, c.from)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	before, after := oldLayers.variables(), newLayers.variables()
-	var names, same []string
+	to, err := c.layers(ctx, c.to)
+	if err != nil {
+		return nil, err
+	}
+	before, after := from.variables(), to.variables()
 	for _, name := range changedNames(before, after) {
-		if isSameSecret(before[name], after[name]) {
-			same = append(same, name)
-		} else {
-			names = append(names, name)
-		}
+		all = append(all, differenceOf(name, before, after))
 	}
-	for _, name := range names {
-		printDiff(differenceOf(name, before, after))
-	}
-	noteSameSecrets(same)
-	if len(names) > 0 {
-		return exitStatus(1)
-	}
-	return nil
+	return all, nil
 }
 
 // Which settings dotenv libraries read differently from what confman get prints. A shell, systemd and docker compose read its lines as they are meant,

@@ -11,7 +11,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 )
 
@@ -99,8 +98,7 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
+	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
 	var proved []keyRow
 	for _, k := range keys {
 		if name != "" && k.Name != name {
@@ -151,8 +149,7 @@ func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 	if err != nil {
 		return err
 	}
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tMAY\tBY THE RIGHT\tEXPIRES")
+	w := newTable("NAME\tMAY\tBY THE RIGHT\tEXPIRES")
 	for _, k := range keys {
 		ends, err := k.ends()
 		if err != nil {

@@ -1,4 +1,4 @@
-// confman login and logout keep and forget API keys. Which server and which key a command uses is decided in cli_servers.go.
+// confman login and logout keep and forget API keys. Which server and which key a command uses is decided in client_login.go.
 
 package main
 
@@ -83,11 +83,10 @@ func (c *loginCmd) run(ctx context.Context, args []string) error {
 		l.Nodes = nodes
 		l.Asked = time.Now()
 	}
-	if logins, err = readLogins(); err != nil { // anew, because signing in takes its time, and another command may have changed them
-		return err
-	}
-	logins = slices.DeleteFunc(logins, func(old login) bool { return slices.Equal(old.URLs, l.URLs) })
-	if err := writeLogins(slices.Concat([]login{l}, logins)); err != nil {
+	err = updateLogins(func(logins []login) []login {
+		return slices.Insert(slices.DeleteFunc(logins, l.isSame), 0, l)
+	})
+	if err != nil {
 		return fmt.Errorf("the key is right, but it cannot be kept: %w", err)
 	}
 	fmt.Printf("you are %v at %s\n", who, hostOf(l.URLs[0]))
@@ -220,21 +219,11 @@ func (c *logoutCmd) run(ctx context.Context, args []string) error {
 	if !ok {
 		return fmt.Errorf("you are not signed in to %s; confman login lists the servers", strings.Join(urls, ","))
 	}
-	logins = slices.DeleteFunc(logins, func(other login) bool { return slices.Equal(other.URLs, l.URLs) })
-	if err := writeLogins(logins); err != nil {
+	if err := updateLogins(func(logins []login) []login { return slices.DeleteFunc(logins, l.isSame) }); err != nil {
 		return err
 	}
 	fmt.Printf("the key for %s is forgotten here; confman key rm NAME makes it invalid\n", hostOf(l.URLs[0]))
 	return nil
-}
-
-// A caller's own view of a server: who he is there.
-type identity struct {
-	Actor      string   `json:"actor"`
-	Role       string   `json:"role"`
-	Namespaces []string `json:"namespaces"`
-	NotAfter   string   `json:"notAfter"`
-	Grants     []grant  `json:"grants"` // missing in the answer of an older node
 }
 
 // String says who somebody is: ana@ops (role admin, until 2027-01-31).
@@ -246,8 +235,8 @@ func (who identity) String() string {
 	for _, also := range who.Grants[min(1, len(who.Grants)):] {
 		text += fmt.Sprint(", ", also)
 	}
-	if who.NotAfter != "" {
-		text += ", until " + who.NotAfter
+	if who.NotAfter != nil {
+		text += ", until " + *who.NotAfter
 	}
 	return text + ")"
 }

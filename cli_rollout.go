@@ -12,7 +12,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 )
 
@@ -199,7 +198,7 @@ func (c *cli) awaitPrograms(ctx context.Context, ns string, revision uint64, bef
 	end, complete := time.Now().Add(c.wait), time.Now()
 	for ; ; time.Sleep(500 * time.Millisecond) {
 		all, unread, err := c.listPrograms(ctx, ns, revision)
-		if errors.Is(err, errUnreached) && time.Now().Before(end) {
+		if isUnreached(err) && time.Now().Before(end) {
 			complete = time.Now() // a node that starts again hears of its programs a moment later
 			continue
 		}
@@ -277,12 +276,6 @@ func namesWithHow(all []runningProgram, verb string) (texts []string) {
 
 // confman programs lists the programs that run with the settings of a namespace, and how they stand.
 
-// A runningProgram is a program that runs with a namespace, as nodes list it.
-type runningProgram struct {
-	programReport
-	Actor string `json:"actor"`
-}
-
 // programsCmd is "confman programs".
 type programsCmd struct{ *cli }
 
@@ -306,8 +299,7 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 		warnf("no program is known that runs with %s; confman run %s -- COMMAND starts one", args[0], args[0])
 		return nil
 	}
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
+	w := newTable("PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
 	for _, p := range all {
 		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", harmless(p.Name), args[0], p.Revision, harmless(p.how()), ago(time.Since(p.Since)), p.Actor)
 	}

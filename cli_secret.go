@@ -386,8 +386,8 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 	if err := c.tellEndedReverts(ctx, []openNamespace{open}); err != nil {
 		return err
 	}
-	if len(open.secrets) > 0 && !recipients.hasOwn() && canAsk() && !c.yes {
-		if err := confirm("you could not open the secrets of " + ns + " any more yourself; seal them all the same?"); err != nil {
+	if len(open.secrets) > 0 && !recipients.hasOwn() && canAsk() {
+		if err := c.confirm("you could not open the secrets of " + ns + " any more yourself; seal them all the same?"); err != nil {
 			return err
 		}
 	}

@@ -487,8 +487,8 @@ func (c *rmCmd) removeNamespace(ctx context.Context, ns string) error {
 		return err
 	}
 	question := fmt.Sprintf("delete %s and its settings, %d in all?", ns, len(keys.there))
-	if len(keys.there) == 0 && !c.yes {
-		if err := confirm(fmt.Sprintf("delete %s, which is empty?", ns)); err != nil {
+	if len(keys.there) == 0 {
+		if err := c.confirm(fmt.Sprintf("delete %s, which is empty?", ns)); err != nil {
 			return err
 		}
 	}
@@ -570,10 +570,10 @@ func (c *cli) review(ctx context.Context, w writeRequest, question string) error
 	sayStarts(before)
 
 	c.sayWhere()
+	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
+		return err
+	}
 	if !c.yes {
-		if err := confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
-			return err
-		}
 		w.ifMatch = &would.version // what others have changed meanwhile was not shown
 	}
 	if w.from.isPast() {

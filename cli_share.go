@@ -11,7 +11,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"text/tabwriter"
 	"time"
 )
 
@@ -209,8 +208,7 @@ func (c *shareCmd) listShares(ctx context.Context, pattern string) error {
 		return err
 	}
 	own, _ := ownPublicKeys()
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAMESPACE\tWHO CAN OPEN ITS SECRETS")
+	w := newTable("NAMESPACE\tWHO CAN OPEN ITS SECRETS")
 	for _, ns := range slices.Sorted(maps.Keys(lists)) {
 		var names []string
 		for _, public := range lists[ns] {
@@ -305,10 +303,8 @@ func (c *cli) reshare(ctx context.Context, lists map[string][]string, question s
 	if err := c.tellEndedReverts(ctx, all); err != nil {
 		return err
 	}
-	if !c.yes {
-		if err := confirm(question); err != nil {
-			return err
-		}
+	if err := c.confirm(question); err != nil {
+		return err
 	}
 
 	// Preview every write first, so that one rejected namespace leaves all of them unchanged.

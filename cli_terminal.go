@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"syscall"
+	"text/tabwriter"
 	"unicode"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -50,7 +51,10 @@ func promptYesNo(in io.Reader, question, choices string) (bool, error) {
 }
 
 // confirm returns an error unless the user approves a change on standard input.
-func confirm(question string) error {
+func (c *cli) confirm(question string) error {
+	if c.yes {
+		return nil
+	}
 	if !terminal(os.Stdin) {
 		return errors.New("cannot ask for confirmation: standard input is not a terminal; use -y")
 	}
@@ -201,4 +205,11 @@ func canAsk() bool {
 // terminal reports whether a person reads or writes a file on a terminal.
 func terminal(f *os.File) bool {
 	return term.IsTerminal(int(f.Fd()))
+}
+
+// newTable starts a table on standard output. The caller writes tab-separated rows and flushes it.
+func newTable(heading string) *tabwriter.Writer {
+	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, heading)
+	return w
 }

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 )
 
@@ -102,10 +101,8 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 
 	warnf("too large for one write; restoring takes %d revisions", len(starts))
 	c.sayWhere()
-	if !c.yes {
-		if err := confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
-			return err
-		}
+	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
+		return err
 	}
 	w.ifMatch = &version
 	for i, start := range starts {
@@ -296,16 +293,6 @@ func (c *keepCmd) run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// A pendingRevert is a change that will take itself back.
-type pendingRevert struct {
-	Revision  uint64   `json:"revision"`
-	Namespace string   `json:"namespace"`
-	RevertsAt string   `json:"revertsAt"`
-	Actor     string   `json:"actor"`
-	Comment   string   `json:"comment"`
-	Keys      []string `json:"keys"`
-}
-
 func (r pendingRevert) keys() string { return clip(strings.Join(r.Keys, ","), 60) }
 
 func (r pendingRevert) time() string {
@@ -322,8 +309,7 @@ func (c *keepCmd) listReverts(ctx context.Context) error {
 		warnf("no change will take itself back; -revert 30m makes one")
 		return nil
 	}
-	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
+	w := newTable("CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
 	for _, r := range all {
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keys(), r.time(), r.Actor, r.Comment)
 	}

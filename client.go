@@ -174,9 +174,9 @@ func (c *apiClient) listKeyNames(ctx context.Context, ref reference, level consi
 	return collect(listItems[string](ctx, c, newGetRequest(namespacePath(ref.String())+"/keys", "limit", "10000"), level))
 }
 
-func (c *apiClient) listDifferences(ctx context.Context, from, to reference) iter.Seq2[difference, error] {
+func (c *apiClient) listDifferences(ctx context.Context, from, to reference) ([]difference, error) {
 	req := newGetRequest(configPath(to), "diff", from.String(), "limit", "10000")
-	return listItems[difference](ctx, c, req, preferLinearizable)
+	return collect(listItems[difference](ctx, c, req, preferLinearizable))
 }
 
 // searchEntries returns the entries of all readable namespaces that contain text.

@@ -280,6 +280,8 @@ type login struct {
 // addresses are those of all nodes, in the order in which they are asked.
 func (l login) addresses() []string { return slices.Concat(l.URLs, l.Nodes) }
 
+func (l login) isSame(other login) bool { return slices.Equal(l.URLs, other.URLs) }
+
 // loginFile is where the logins of this user are, the last one first. Only he can read it.
 func loginFile() (string, error) {
 	dir, err := os.UserConfigDir()
@@ -304,7 +306,13 @@ func readLogins() (logins []login, err error) {
 	return logins, nil
 }
 
-func writeLogins(logins []login) error {
+// updateLogins rewrites the saved logins. It reads them again first, because another command may
+// have changed them while this one was waiting for a server or the user.
+func updateLogins(update func([]login) []login) error {
+	logins, err := readLogins()
+	if err != nil {
+		return err
+	}
 	name, err := loginFile()
 	if err != nil {
 		return err
@@ -312,7 +320,7 @@ func writeLogins(logins []login) error {
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return ownAgain(filepath.Dir(name), err)
 	}
-	b, err := json.Marshal(logins, jsontext.WithIndent("  "))
+	b, err := json.Marshal(update(logins), jsontext.WithIndent("  "))
 	if err != nil {
 		return err
 	}
@@ -471,14 +479,12 @@ func (c *apiClient) learnNodes(ctx context.Context, l login) {
 	if err != nil {
 		return // the command itself says what is wrong
 	}
-	logins, err := readLogins() // anew, because another command may have changed them
-	i := slices.IndexFunc(logins, func(now login) bool { return slices.Equal(now.URLs, l.URLs) })
-	if err != nil || i < 0 {
-		return
-	}
-	logins[i].Nodes = nodes
-	logins[i].Asked = time.Now()
-	writeLogins(logins) // if that fails, the next command asks again
+	updateLogins(func(logins []login) []login { // if this fails, the next command asks again
+		if i := slices.IndexFunc(logins, l.isSame); i >= 0 {
+			logins[i].Nodes, logins[i].Asked = nodes, time.Now()
+		}
+		return logins
+	})
 }
 
 // otherNodes returns the nodes of the server that nobody has typed, as it names them itself. Without TLS anybody on the way could name them, so there are none.

@@ -57,10 +57,7 @@ func (a *authenticator) showLogins(c *call) error {
 	for _, i := range all.logins() {
 		names = append(names, i.Name)
 	}
-	return c.sendJSON(http.StatusOK, struct {
-		URL     string   `json:"url"` // of the cluster; empty if the configuration does not say it
-		Issuers []string `json:"issuers"`
-	}{all.url, names})
+	return c.sendJSON(http.StatusOK, loginProviders{all.url, names})
 }
 
 // A visit is what must be remembered while somebody is at the issuer.

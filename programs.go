@@ -276,10 +276,7 @@ func (s *server) listPrograms(c *call) error {
 			if place(h) < p.from {
 				continue
 			}
-			item, err := json.Marshal(struct {
-				programReport
-				Actor string `json:"actor"`
-			}{h.programReport, h.Actor})
+			item, err := json.Marshal(runningProgram{h.programReport, h.Actor})
 			if err != nil {
 				return err
 			}

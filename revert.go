@@ -263,14 +263,7 @@ func (s *server) listReverts(c *call) error {
 			if !c.who.may(reader, r.Namespace) {
 				continue
 			}
-			item := marshalInTx(struct {
-				Revision  uint64   `json:"revision"`
-				Namespace string   `json:"namespace"`
-				Keys      []string `json:"keys"`
-				RevertsAt string   `json:"revertsAt"`
-				Actor     string   `json:"actor"`
-				Comment   string   `json:"comment"`
-			}{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), stamp(r.at), r.Actor, r.Comment})
+			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), stamp(r.at), r.Actor, r.Comment})
 			if !p.add(string(revertKey(r.revision)), item) {
 				return nil
 			}
