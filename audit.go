@@ -380,15 +380,12 @@ func (v *view) checkStreamStart(ns string, p place) error {
 
 // currentAt says who made a revision, and when. If its events were trimmed, only the revision is known.
 func (v *view) currentAt(rev uint64) *current {
-	cur := &current{Revision: rev}
 	e := v.event(place{rev, 0})
 	if e == nil {
-		return cur
+		return &current{Revision: rev}
 	}
 	ev := e.event()
-	cur.UpdatedBy = ev.Actor
-	cur.UpdatedAt = ev.Timestamp
-	return cur
+	return &current{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
 }
 
 // The audit trail: who changed what, as a list, newest first, or as a stream that goes on. /api/v1/verify computes its hashes again.

@@ -259,7 +259,7 @@ func clearRestore(dir string) error {
 
 // writeRestored writes the files of a node that alone has a vote and holds what the state file at path does, in a
 // snapshot. Everything is on the disk when it returns.
-func writeRestored(cfg *config, path string, h backupHeader) (keys int, pos *position, err error) {
+func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *position, err error) {
 	db, pos, err := openState(path)
 	if err != nil {
 		return 0, nil, err
@@ -291,12 +291,10 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys int, pos *pos
 }
 
 // beginRestored checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
-func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) (keys int) {
+func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) uint64 {
 	b := &batch{view: view{tx: tx, pos: pos}}
 	b.check()
 	b.checkHashes(place{})
-	keys, _ = b.count()
-
 	// Nothing takes itself back in the new cluster.
 	abortOn(tx.DeleteBucket(bucketReverts))
 	_, err := tx.CreateBucket(bucketReverts)
@@ -312,7 +310,7 @@ func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) (keys int) {
 	said := fmt.Sprintf(`{"sha256":"%s","revision":%d}`, h.sum, h.revision)
 	b.addEvent(c, nil, event{Action: actionRestore, Type: "json", NewValue: &said})
 	b.finish()
-	return keys
+	return b.count().keys
 }
 
 // writeRaftFiles writes a raft log that is empty and a snapshot of db, which ends at index.

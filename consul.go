@@ -315,20 +315,22 @@ func (q *consulQuery) unchanged(v *view, c *call, found *consulFound) bool {
 	if v.checkStreamStart("", endOf(seen)) != nil {
 		return false // a change may have been forgotten since
 	}
-	return q.lastChange(v, c, found.namespaces) <= seen
+	return q.lastChange(v, c) <= seen
 }
 
 // lastChange returns the newest revision that changed what q asks for, deletions included. It is 0 if there was none.
-func (q *consulQuery) lastChange(v *view, c *call, namespaces []*namespace) uint64 {
+func (q *consulQuery) lastChange(v *view, c *call) uint64 {
 	if !q.isList {
 		return v.lastChanged(c.ns, c.key)
 	}
 	if q.oneNamespace() {
 		return v.changed(c.ns, c.key)
 	}
-	newest := v.dropped(q.name, c.who)
-	for _, n := range namespaces {
-		newest = max(newest, n.Revision)
+	newest := uint64(0)
+	for n := range v.namespacesEver(q.name, "") {
+		if c.who.may(reader, n.Path) {
+			newest = max(newest, n.Revision)
+		}
 	}
 	return newest
 }

@@ -131,7 +131,7 @@ func (s *server) answerEarly(c *call) error {
 
 // metrics answers in Prometheus' text format, whether the node is ready or not.
 func (s *server) metrics(c *call) error {
-	keys, namespaces, err := s.countKeys()
+	total, err := inView(s.store, (*view).count)
 	if err != nil {
 		return err
 	}
@@ -165,8 +165,8 @@ func (s *server) metrics(c *call) error {
 		gauge(`follower_lag_entries{peer="`+id+`"}`, float64(entries))
 	}
 
-	gauge("keys", float64(keys))
-	gauge("namespaces", float64(namespaces))
+	gauge("keys", float64(total.keys))
+	gauge("namespaces", float64(total.namespaces))
 	s.streams.mu.Lock()
 	gauge("streams", float64(s.streams.open))
 	gauge("waits", float64(s.streams.waits))
@@ -191,15 +191,6 @@ func (s *server) metrics(c *call) error {
 // processIOLines matches the metrics of the process's I/O. The library reports them as 0 if it
 // cannot read /proc/self/io, which after hideMemory only root can.
 var processIOLines = regexp.MustCompile(`(?m)^.*process_io_.*\n`)
-
-// countKeys returns how many keys and namespaces there are.
-func (s *server) countKeys() (keys, namespaces int, err error) {
-	err = s.store.view(func(v *view) error {
-		keys, namespaces = v.count()
-		return nil
-	})
-	return keys, namespaces, err
-}
 
 // These are counted where they happen. The others are read when somebody asks for the metrics, see metrics.
 var (

@@ -316,8 +316,7 @@ func (s *server) undoChange(c *call) error {
 		}
 
 		changes, notes := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
-		also.Notes = append(also.Notes, notes...)
-		also.Notes = append(also.Notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes)...)
+		also.Notes = slices.Concat(also.Notes, notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes))
 		return changes, also, nil
 	})
 }

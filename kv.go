@@ -179,10 +179,7 @@ func (s *server) listNamespace(c *call, kind byte, plain bool, item func(*record
 		return err
 	}
 	return s.sendPage(c, asked.age, p, func(v *view) error {
-		if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
-			return err
-		}
-		records, err := v.entriesAt(c.ns, c.q.Get("prefix"), p.from, asked.rev)
+		records, err := c.readEntries(v, asked, p.from)
 		if err != nil {
 			return err
 		}
@@ -314,21 +311,12 @@ func (c *call) checkValue(value, typ string) error {
 // listNamespaces answers the namespaces in byte order of their names. A limited key sees only its own, and a page does
 // not even end at another.
 func (s *server) listNamespaces(c *call) error {
-	p, err := c.page('n', 1000, 10000)
-	if err != nil {
-		return err
-	}
-	age, err := s.awaitFreshness(c)
-	if err != nil {
-		return err
-	}
-	return s.sendPage(c, age, p, func(v *view) error {
+	return s.sendList(c, 'n', 1000, 10000, func(v *view, p *page) {
 		for n := range v.namespaces(c.q.Get("prefix"), p.from) {
 			if c.who.may(reader, n.Path) && !p.add(n.Path, n.sent()) {
-				return nil
+				return
 			}
 		}
-		return nil
 	})
 }
 
@@ -455,10 +443,7 @@ func (s *server) eachEntry(c *call, f func(*entry)) error {
 		return err
 	}
 	return s.look(c, asked.age, func(v *view) error {
-		if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
-			return err
-		}
-		records, err := v.entriesAt(c.ns, "", "", asked.rev)
+		records, err := c.readEntries(v, asked, "")
 		if err != nil {
 			return err
 		}
@@ -742,10 +727,11 @@ func (s *server) readModifyWrite(c *call, changes func(*view) ([]change, error))
 // conditionNow checks the client's condition against the view, and returns a new one: that the namespace has not changed since.
 func (v *view) conditionNow(ns string, cond condition) (condition, error) {
 	n := v.namespace(ns)
+	err := cond.check(v.currentNamespace(n))
 	if !n.there() {
-		return condition{None: &tags{Any: true}}, cond.check(nil)
+		return condition{None: &tags{Any: true}}, err
 	}
-	return condition{Match: &tags{Revisions: []uint64{n.Revision}}}, cond.check(v.currentAt(n.Revision))
+	return condition{Match: &tags{Revisions: []uint64{n.Revision}}}, err
 }
 
 // sendChange answers what a set, delete or patch has changed, or with ?dry-run what it would change.

@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"net/http"
 	"strconv"
 	"strings"
@@ -309,6 +310,15 @@ func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, e
 	return n, cond.checkRead(v.currentAt(changed))
 }
 
+// readEntries checks the namespace as readNamespace does, and returns the entries that the read asks
+// for, starting at the key from.
+func (c *call) readEntries(v *view, asked read, from string) (iter.Seq[*record], error) {
+	if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
+		return nil, err
+	}
+	return v.entriesAt(c.ns, c.q.Get("prefix"), from, asked.rev)
+}
+
 // checkRead decides the condition of a read. current is what is there. The error is errNotModified or a 412.
 func (cond *condition) checkRead(current *current) error {
 	if cond.Match != nil && !cond.Match.match(current) {
@@ -397,6 +407,23 @@ func (s *server) sendPage(c *call, a stateAge, p *page, fill func(*view) error) 
 	return p.send(c)
 }
 
+// sendList responds with one page of a list, read from a state that is as fresh as the request
+// demands. fill adds the items.
+func (s *server) sendList(c *call, kind byte, defaultLimit, maxLimit uint64, fill func(*view, *page)) error {
+	p, err := c.page(kind, defaultLimit, maxLimit)
+	if err != nil {
+		return err
+	}
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	return s.sendPage(c, age, p, func(v *view) error {
+		fill(v, p)
+		return nil
+	})
+}
+
 // send answers with the page.
 func (p *page) send(c *call) error {
 	if p.plain {
@@ -483,20 +510,12 @@ func (c *call) began() time.Time {
 // findEntries answers the entries of all namespaces that the caller may read, in byte order of their names. With ?find
 // they are those that have each of its words in their names, in their value or in the comment of their last change.
 func (s *server) findEntries(c *call) error {
-	p, err := c.page('f', 100, 1000)
-	if err != nil {
-		return err
-	}
-	age, err := s.awaitFreshness(c)
-	if err != nil {
-		return err
-	}
-	p.size = 1 << 20 // whoever types waits for it
-	sought := search{words: strings.Fields(strings.ToLower(c.q.Get("find")))}
-	p.also.Searched = &sought.entries
+	return s.sendList(c, 'f', 100, 1000, func(v *view, p *page) {
+		p.size = 1 << 20 // whoever types waits for it
+		sought := search{words: strings.Fields(strings.ToLower(c.q.Get("find")))}
+		p.also.Searched = &sought.entries
 
-	fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
-	return s.sendPage(c, age, p, func(v *view) error {
+		fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 		for n := range v.namespaces("", fromNamespace) {
 			if !c.who.may(reader, n.Path) {
 				continue
@@ -510,7 +529,6 @@ func (s *server) findEntries(c *call) error {
 				break
 			}
 		}
-		return nil
 	})
 }
 

@@ -394,28 +394,21 @@ func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
 	}
 }
 
-// count returns the number of keys and of namespaces.
-func (v *view) count() (keys, namespaces int) {
+// totals holds the number of keys and of namespaces in a store.
+type totals struct{ keys, namespaces uint64 }
+
+// count returns the totals, without deleted keys and namespaces.
+func (v *view) count() (t totals) {
 	for n := range v.namespaces("", "") {
-		keys += int(n.Keys)
-		namespaces++
+		t.keys += n.Keys
+		t.namespaces++
 	}
-	return keys, namespaces
+	return t
 }
 
 // namespacesEver is namespaces with those that were deleted.
 func (v *view) namespacesEver(prefix, from string) iter.Seq[*namespace] {
 	return parsed(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
-}
-
-// dropped returns the newest revision of the namespaces that begin with prefix, were deleted, and are open to who.
-func (v *view) dropped(prefix string, who caller) (rev uint64) {
-	for n := range v.namespacesEver(prefix, "") {
-		if n.Deleted && who.may(reader, n.Path) {
-			rev = max(rev, n.Revision)
-		}
-	}
-	return rev
 }
 
 // A record is an entry as it is stored, or what is left of one that was deleted.

@@ -244,31 +244,21 @@ func (n *raftNode) takeBackNext() bool {
 
 // listReverts answers the reverts that are pending. A limited key sees those of its namespaces.
 func (s *server) listReverts(c *call) error {
-	p, err := c.page('r', 1000, 10000)
-	if err != nil {
-		return err
-	}
-	age, err := s.awaitFreshness(c)
-	if err != nil {
-		return err
-	}
+	return s.sendList(c, 'r', 1000, 10000, func(v *view, p *page) {
+		from := uint64(0)
+		if len(p.from) == 8 {
+			from = binary.BigEndian.Uint64([]byte(p.from))
+		}
 
-	from := uint64(0)
-	if len(p.from) == 8 {
-		from = binary.BigEndian.Uint64([]byte(p.from))
-	}
-
-	return s.sendPage(c, age, p, func(v *view) error {
 		for _, r := range v.standingReverts(from) {
 			if !c.who.may(reader, r.Namespace) {
 				continue
 			}
 			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), stamp(r.at), r.Actor, r.Comment})
 			if !p.add(string(revertKey(r.revision)), item) {
-				return nil
+				return
 			}
 		}
-		return nil
 	})
 }
 

@@ -404,14 +404,13 @@ func (s *server) noteOfRules(ns string) (notes []string) {
 	if err != nil || set == nil || set.count == 0 { // the change was made all the same
 		return nil
 	}
-	var held []string
-	err = s.store.view(func(v *view) error {
+	held, err := inView(s.store, func(v *view) (held []string) {
 		for n := range v.namespaces("", "") {
 			if set.holds.cover(n.Path) && setOf(sets, n.Path) == nil {
 				held = append(held, n.Path)
 			}
 		}
-		return nil
+		return held
 	})
 	if err != nil {
 		return nil

@@ -253,10 +253,8 @@ func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 
 // keyCount returns the number of keys in all namespaces.
 func (s *store) keyCount() (uint64, error) {
-	return inView(s, func(v *view) uint64 {
-		keys, _ := v.count()
-		return uint64(keys)
-	})
+	t, err := inView(s, (*view).count)
+	return t.keys, err
 }
 
 // waitFor waits until the store has applied revision rev. It returns false if ctx ends before that.
