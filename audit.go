@@ -1,4 +1,5 @@
-// The audit trail: its events, the hashes that chain them, and how to walk along it.
+// The audit log: its events, the hash chain that links them, and the handlers that list and verify
+// them. Event streams are in watch.go.
 
 package main
 
@@ -157,6 +158,19 @@ func (v *view) linkedEvent(p place) *eventRecord {
 	return e
 }
 
+// currentAt says who made a revision, and when. If its events were trimmed, only the revision is known.
+func (v *view) currentAt(rev uint64) *current {
+	e := v.event(place{rev, 0})
+	if e == nil {
+		return &current{Revision: rev}
+	}
+	ev := e.event()
+	return &current{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
+}
+
+// endOf is the place after the last event of a revision.
+func endOf(rev uint64) place { return place{rev, math.MaxUint16} }
+
 // after yields the events after p, oldest first. If p was trimmed, it begins with the oldest event that is left.
 func (v *view) after(p place) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
@@ -284,13 +298,6 @@ func gapAfter(p place) txError {
 	return corruptf("the trail has a gap after event %v", p)
 }
 
-// actionRestore is the action of the event that begins a cluster which was made from a backup. Its
-// revision is restoreGap above the backup's.
-const actionRestore = "store.restore"
-
-// endOf is the place after the last event of a revision.
-func endOf(rev uint64) place { return place{rev, math.MaxUint16} }
-
 // hashUpTo returns the hash of the last event at or before p, or that of the last one that was trimmed.
 func (v *view) hashUpTo(p place) [32]byte {
 	if e := v.lastEvent(p); e != nil {
@@ -338,57 +345,6 @@ func (v *view) checkNewestHashes() {
 	}
 	v.checkHashes(start)
 }
-
-// lookInSteps calls step in one view after another until it reports that nothing more is left. That
-// can take longer than a plain read may be stale, so after the first view the age of the state is
-// still reported but no longer fails the request.
-func (s *server) lookInSteps(c *call, age stateAge, step func(*view) (more bool, err error)) error {
-	for {
-		more := false
-		err := s.look(c, age, func(v *view) (err error) {
-			more, err = step(v)
-			return err
-		})
-		if err != nil || !more {
-			return err
-		}
-		if err := c.r.Context().Err(); err != nil {
-			return errClosed.because("%v", err)
-		}
-		if age.form == plainRead {
-			age.form = staleRead
-		}
-	}
-}
-
-// checkStreamStart returns why a stream of a namespace, or of everything, cannot go on after p.
-func (v *view) checkStreamStart(ns string, p place) error {
-	pos := v.position()
-	trimmed := pos.Cut
-	if ns != "" {
-		n := v.namespace(ns)
-		if n == nil {
-			return neverExisted(ns)
-		}
-		trimmed = n.Cut // the trimmed events of others are not missed
-	}
-	if p.before(trimmed) {
-		return pos.gone("read what is there now, and follow the trail from that answer's Confman-Revision with since")
-	}
-	return v.checkMade(p.Rev)
-}
-
-// currentAt says who made a revision, and when. If its events were trimmed, only the revision is known.
-func (v *view) currentAt(rev uint64) *current {
-	e := v.event(place{rev, 0})
-	if e == nil {
-		return &current{Revision: rev}
-	}
-	ev := e.event()
-	return &current{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
-}
-
-// The audit trail: who changed what, as a list, newest first, or as a stream that goes on. /api/v1/verify computes its hashes again.
 
 // audit answers a page of the trail of a namespace, or of all that the caller may see, newest first.
 func (s *server) audit(c *call) error {
@@ -482,9 +438,6 @@ func (p *page) addEvents(events iter.Seq[*eventRecord], from place, since uint64
 	}
 	return from, false
 }
-
-// viewEvents is how many events are looked at in one view. A longer one would keep freed pages from being used.
-const viewEvents = 10_000
 
 // An eventFilter selects the events that a call may see by their text: each of the parts must occur. A quote inside a
 // JSON string is escaped, so `,"key":"x",` occurs where it is a member and nowhere else.
@@ -650,4 +603,29 @@ func (r *verification) goOn(v *view, to uint64) (more bool) {
 		}
 	}
 	return false
+}
+
+// viewEvents is how many events are looked at in one view. A longer one would keep freed pages from being used.
+const viewEvents = 10_000
+
+// lookInSteps calls step in one view after another until it reports that nothing more is left. That
+// can take longer than a plain read may be stale, so after the first view the age of the state is
+// still reported but no longer fails the request.
+func (s *server) lookInSteps(c *call, age stateAge, step func(*view) (more bool, err error)) error {
+	for {
+		more := false
+		err := s.look(c, age, func(v *view) (err error) {
+			more, err = step(v)
+			return err
+		})
+		if err != nil || !more {
+			return err
+		}
+		if err := c.r.Context().Err(); err != nil {
+			return errClosed.because("%v", err)
+		}
+		if age.form == plainRead {
+			age.form = staleRead
+		}
+	}
 }

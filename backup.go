@@ -1,4 +1,5 @@
-// The form of a backup.
+// Backup and restore. GET /api/v1/backup sends the whole state at one revision, and confman
+// -restore starts a new cluster from it.
 
 package main
 
@@ -47,16 +48,6 @@ func (h *backupHeader) line() string {
 	return fmt.Sprintf(backupLine, h.revision, h.hash, h.size, h.sum)
 }
 
-// readBackup copies the state file of a backup to path and checks it.
-func readBackup(r io.Reader, path string) (backupHeader, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return backupHeader{}, err
-	}
-	h, err := checkBackup(r, f)
-	return h, errors.Join(err, f.Close())
-}
-
 // checkBackup reads a backup, copies its state file to state, and checks it.
 func checkBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	br := bufio.NewReader(r)
@@ -76,8 +67,6 @@ func checkBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	}
 	return h, nil
 }
-
-// GET /api/v1/backup sends the whole state of one revision, and confman -restore begins a new cluster with it.
 
 // maxBackups is how many backups a node sends at once.
 const maxBackups = 4
@@ -178,6 +167,17 @@ func (s *server) writeState(f *os.File) (h backupHeader, err error) {
 	return h, err
 }
 
+// restoreGap is how far above a backup's revision the cluster begins that -restore makes of it. No write that the
+// old cluster made after the backup has a number as high, so no old ETag or event id fits by accident.
+const restoreGap = 1_000_000_000
+
+// actionRestore is the action of the event that begins a cluster which was made from a backup. Its
+// revision is restoreGap above the backup's.
+const actionRestore = "store.restore"
+
+// unfinished is a file that is in a data directory while -restore makes it.
+const unfinished = "restoring"
+
 // restoreNew makes the data directory of a new cluster's first node from the backup that cfg names.
 func restoreNew(cfg *config, stdout io.Writer) error {
 	in, err := os.Open(cfg.restore)
@@ -231,9 +231,6 @@ func restoreNew(cfg *config, stdout io.Writer) error {
 	return err
 }
 
-// unfinished is a file that is in a data directory while -restore makes it.
-const unfinished = "restoring"
-
 // clearRestore refuses a directory that holds data, and removes what an unfinished restore into it has left.
 func clearRestore(dir string) error {
 	files, err := os.ReadDir(dir)
@@ -255,6 +252,16 @@ func clearRestore(dir string) error {
 		}
 	}
 	return nil
+}
+
+// readBackup copies the state file of a backup to path and checks it.
+func readBackup(r io.Reader, path string) (backupHeader, error) {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return backupHeader{}, err
+	}
+	h, err := checkBackup(r, f)
+	return h, errors.Join(err, f.Close())
 }
 
 // writeRestored writes the files of a node that alone has a vote and holds what the state file at path does, in a

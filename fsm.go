@@ -1,13 +1,14 @@
-// The state: fsm*.go apply the commands in raft's log, store*.go keep what comes of them, and audit*.go read the past. This is what
-// the API and the cluster may rely on:
+// The Raft state machine, which applies the commands in the log to the store. The API and the
+// cluster may rely on these guarantees:
 //
 //   - Nodes that have applied the same log have the same state, byte for byte.
-//   - A command is applied whole, with its events, or changes nothing. Its result says which, and why.
-//   - When the result is there, every reader of this node sees the change.
-//   - What is read is what was written. A node that finds damage ends instead of answering.
+//   - A command is applied completely, with its events, or changes nothing. Its result reports
+//     which, and why.
+//   - Once the result is available, every reader on this node sees the change.
+//   - Reads return what was written. A node that detects corruption exits instead of responding.
 //
-// An old program that meets a command which it does not know, or a member of one, stops with a message and loses nothing (errEntry).
-// How something new is added stands at command.
+// An older binary that meets an unknown command or field exits with a message and loses no data
+// (see errEntry). The comment on command explains how to add one.
 
 package main
 
@@ -37,7 +38,7 @@ import (
 // existing commands leave out. An older node stops when it meets that, so no node
 // proposes it by itself, but only when a client uses the new thing, and no node that answers
 // is older: see laterOps.
-// See also grows in http_write.go, and command.size in raft.go.
+// See also grows in server.propose, and command.size in raft.go.
 //
 // The leader that proposes a command decides whatever does not follow from the log, such as the
 // time and the author, and puts it into the command. Apply looks at nothing else, so all nodes come
@@ -213,20 +214,6 @@ type batch struct {
 	touched   []string              // what changed, as watches names it
 }
 
-// put stores a value with its checksum. The value may be given in parts.
-func (b *batch) put(bucket, key []byte, value ...[]byte) {
-	abortOn(b.tx.Bucket(bucket).Put(key, seal(key, value...)))
-}
-
-func (b *batch) delete(bucket, key []byte) {
-	abortOn(b.tx.Bucket(bucket).Delete(key))
-}
-
-// putRecord stores an entry, or what is left of a deleted one.
-func (b *batch) putRecord(bucket []byte, r record) {
-	b.put(bucket, r.key, uint64Bytes(r.rev), uint64Bytes(r.version), r.past.appendTo(nil), r.json)
-}
-
 // applyLogs applies entries and puts the results into results. An entry that is no command, or that was applied
 // before, has none.
 func (b *batch) applyLogs(logs []*raft.Log, results []any) {
@@ -291,256 +278,6 @@ func (b *batch) run(c *command) *result {
 	panic(txError{fmt.Errorf("%w: op %q", errEntry, c.Op)})
 }
 
-// beginRevision begins the revision that c makes. Times never go back along the log, whatever the clocks of
-// successive leaders say.
-func (b *batch) beginRevision(c *command) {
-	b.pos.Revision++
-	b.pos.Time = max(b.pos.Time, c.At)
-	b.events = 0
-	b.touched = append(b.touched, everything)
-}
-
-// addEvent writes an event after the end of the trail, in the revision that has begun. n is nil for an event of no
-// namespace.
-func (b *batch) addEvent(c *command, n *namespace, ev event) {
-	b.addEntryEvent(c, n, ev, history{}, nil)
-}
-
-// addEntryEvent writes an event about an entry. past is the event's history, and replaced is the entry before, nil
-// if there was none.
-func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, replaced *entry) {
-	here := b.nextPlace()
-	b.events++
-	b.pos.Events++
-	var before place // the event before it in the same namespace
-	if n != nil {
-		before = n.Last
-		n.Last = here
-		ev.Namespace = n.Path
-	}
-
-	ev.ID = here.String()
-	ev.Revision = here.Rev
-	ev.Timestamp = stamp(b.pos.Time)
-	ev.Actor = c.Actor
-	ev.Comment = c.Comment
-	ev.CorrelationID = c.ID
-	ev.Source = c.Source
-	text := marshalInTx(&ev)
-	b.pos.Hash = hashEvent(b.pos.Hash, text)
-	text = append(text[:len(text)-1], hashMember...)
-	text = hex.AppendEncode(text, b.pos.Hash[:])
-	text = append(text, hashEnd...)
-
-	var old []byte
-	if replaced != nil {
-		e := *replaced
-		e.Namespace, e.Key, e.Value = "", "", "" // the event has them
-		old = marshalInTx(&e)
-	}
-
-	head := past.appendTo(before.appendTo(nil))
-	head = binary.BigEndian.AppendUint32(head, uint32(len(old)))
-	b.put(bucketTrail, here.appendTo(nil), head, old, text)
-}
-
-// nextPlace is where the next event will be.
-func (b *batch) nextPlace() place { return place{b.pos.Revision, b.events} }
-
-// namespace finds a namespace as the commands before have left it. It returns nil if there never was one.
-func (b *batch) namespace(ns string) *namespace {
-	if n, ok := b.unwritten[ns]; ok {
-		return n
-	}
-	return b.view.namespace(ns)
-}
-
-// ensureNamespace returns n if the namespace is there, and makes one otherwise. A namespace that was deleted keeps
-// its trail.
-func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
-	if n.there() {
-		return n
-	}
-	made := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: stamp(b.pos.Time)}
-	if n != nil {
-		made.Last = n.Last
-		made.Cut = n.Cut
-		made.Forgotten = n.Forgotten
-	}
-	return made
-}
-
-// changeNamespace writes a namespace's record and the event of its change.
-func (b *batch) changeNamespace(c *command, n *namespace, ev event) {
-	n.Revision = b.pos.Revision
-	b.unwritten[n.Path] = n
-	b.touched = append(b.touched, c.NS)
-	b.addEvent(c, n, ev)
-}
-
-// currentNamespace is the namespace as a condition sees it, nil if it is not there.
-func (v *view) currentNamespace(n *namespace) *current {
-	if !n.there() {
-		return nil
-	}
-	return v.currentAt(n.Revision)
-}
-
-// finish writes what the commands of the transaction share.
-func (b *batch) finish() {
-	for ns, n := range b.unwritten {
-		b.put(bucketNamespaces, []byte(ns), marshalInTx(n))
-	}
-	b.put(bucketMeta, keyApplied, uint64Bytes(b.pos.index))
-	b.put(bucketMeta, keyPosition, marshalInTx(b.pos))
-}
-
-// applyDescribe applies a change of a namespace's metadata, or makes the namespace.
-func (b *batch) applyDescribe(c *command) *result {
-	n := b.namespace(c.NS)
-	if err := c.If.check(b.currentNamespace(n)); err != nil {
-		return &result{err: err}
-	}
-	created := !n.there()
-	if !created && n.nsMeta == c.Meta {
-		return &result{rev: b.pos.Revision, etag: n.Revision, body: n.sent()}
-	}
-
-	ev := event{Action: "namespace.set", Type: "json", NewValue: c.Meta.text()}
-	if !created {
-		ev.OldValue = n.text()
-	}
-	b.beginRevision(c)
-	n = b.ensureNamespace(c, n)
-	n.nsMeta = c.Meta
-	b.changeNamespace(c, n, ev)
-	return &result{rev: b.pos.Revision, etag: n.Revision, created: created, body: n.sent()}
-}
-
-// applyDrop applies the removal of a namespace that holds no keys.
-func (b *batch) applyDrop(c *command) *result {
-	n := b.namespace(c.NS)
-	if err := c.If.check(b.currentNamespace(n)); err != nil {
-		return &result{err: err}
-	}
-	if !n.there() {
-		return &result{err: errNotFound.because(frozenNoNamespace, c.NS)}
-	}
-	if n.Keys > 0 {
-		return &result{err: errConflict.because("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}
-	}
-
-	b.dropReverts(c.NS)
-	ev := event{Action: "namespace.delete", Type: "json", OldValue: n.text()}
-	b.beginRevision(c)
-	n.Deleted = true
-	b.changeNamespace(c, n, ev)
-	return &result{rev: b.pos.Revision, etag: n.Revision}
-}
-
-// applyAPIKey applies the change of an API key; without a new one it removes the key.
-func (b *batch) applyAPIKey(c *command) *result {
-	old := b.key(c.KeyName)
-	if old == nil && c.NewKey == nil {
-		return &result{err: errNotFound.because(frozenNoKey, c.KeyName)}
-	}
-	if old != nil && reflect.DeepEqual(old, c.NewKey) {
-		return &result{rev: b.pos.Revision}
-	}
-
-	ev := event{Action: "key.delete", Key: c.KeyName, Type: "json"}
-	if old != nil {
-		ev.OldValue = old.text()
-	}
-	name := []byte(c.KeyName)
-	if c.NewKey == nil {
-		b.delete(bucketKeys, name)
-	} else {
-		ev.Action = "key.set"
-		ev.NewValue = c.NewKey.text()
-		b.put(bucketKeys, name, marshalInTx(c.NewKey))
-	}
-	b.beginRevision(c)
-	b.touched = append(b.touched, keysSubject)
-	b.addEvent(c, nil, ev)
-	return &result{rev: b.pos.Revision, created: old == nil}
-}
-
-// applyNote writes the event of a note.
-func (b *batch) applyNote(c *command) *result {
-	b.beginRevision(c)
-	ev := event{Action: c.Note.Action, Key: c.Note.Subject, Type: "json", OldValue: c.Note.Old, NewValue: c.Note.New}
-	b.addEvent(c, nil, ev)
-	return &result{rev: b.pos.Revision}
-}
-
-// Snapshot implements raft.FSM. It only begins a read transaction, so that Apply goes on beside Persist.
-func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	tx, err := f.store.db.Begin(false)
-	return &snapshot{tx: tx, fsm: f}, err
-}
-
-// A snapshot is the state file as it was when the transaction began, page for page.
-type snapshot struct {
-	tx  *bbolt.Tx
-	fsm *fsm
-}
-
-// Persist implements raft.FSMSnapshot.
-func (s *snapshot) Persist(sink raft.SnapshotSink) error {
-	start := time.Now()
-	size, err := s.writeTo(sink)
-	if err != nil {
-		s.fsm.store.haltIfCorrupt(err)
-		snapshotFailures.Inc()
-		return errors.Join(fmt.Errorf("write snapshot %s: %w", sink.ID(), err), sink.Cancel())
-	}
-	snapshotsTaken.Inc()
-	s.fsm.log.Info("snapshot written", "id", sink.ID(), "bytes", size, "took", time.Since(start))
-	return nil
-}
-
-// writeTo copies the state file to sink and closes it. After an error the caller cancels it.
-func (s *snapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
-	done, err := s.fsm.disk.roomForCopy()
-	if err != nil {
-		return 0, err
-	}
-	defer done()
-	st := s.fsm.store
-	err = guarded(st.path(), func() (err error) {
-		size, err = (&view{tx: s.tx}).copyTo(sink)
-		return err
-	})
-	if err != nil {
-		return 0, err
-	}
-
-	st.mu.RLock()
-	isReplaced := st.db != s.tx.DB()
-	st.mu.RUnlock()
-	if isReplaced { // raft would take this one for its newest
-		return 0, errors.New("the leader has sent a newer one meanwhile")
-	}
-	return size, sink.Close()
-}
-
-// Release implements raft.FSMSnapshot.
-func (s *snapshot) Release() { s.tx.Rollback() }
-
-// Restore implements raft.FSM. On an error raft would take an older snapshot, or ask for this one again and
-// again, so an error ends the process.
-func (f *fsm) Restore(r io.ReadCloser) error {
-	start := time.Now()
-	if err := f.store.replace(r); err != nil {
-		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, nextStep(err, checkDisk)))
-	}
-	f.log.Info("state restored from snapshot", "revision", f.store.at().Revision, "took", time.Since(start))
-	return nil
-}
-
-// Commands that change keys: set, delete and patch. plan finds out what they would change, and applyChanges does it.
-
 // applyChanges applies set, delete and patch: all changes of the command in one revision, or none.
 func (b *batch) applyChanges(c *command) *result {
 	n := b.namespace(c.NS)
@@ -590,6 +327,66 @@ func (b *batch) applyChanges(c *command) *result {
 		}
 	}
 	return res
+}
+
+// changedNothing answers a command after which everything is as it was.
+func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
+	res := &result{rev: b.pos.Revision}
+	if c.Op == "set" {
+		res.etag = p.first.old.rev
+		res.body = bytes.Clone(p.first.old.json)
+	} else if n.there() {
+		res.etag = n.Revision
+	}
+	return res
+}
+
+// setEntry gives a key its new value and writes the event. It returns the entry as it is sent.
+func (b *batch) setEntry(c *command, n *namespace, w work) []byte {
+	e := entry{
+		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.pos.Revision,
+		UpdatedAt: stamp(b.pos.Time), UpdatedBy: c.Actor,
+	}
+	ev := event{Action: "config.set", Key: w.Key, Type: w.Type, NewValue: w.Value}
+	var past history
+	var replaced *entry
+	if w.old != nil {
+		e.Version = w.old.version + 1
+		ev.OldValue = &w.oldEntry.Value
+		past = w.old.past
+		replaced = &w.oldEntry
+	} else {
+		n.Keys++
+		past = b.takeDeleted(w.entryKey)
+	}
+	ev.Version = e.Version
+
+	eventPast, keyPast := past.next(b.nextPlace())
+	b.addEntryEvent(c, n, ev, eventPast, replaced)
+	text := marshalInTx(&e)
+	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, past: keyPast, json: text})
+	return text
+}
+
+// takeDeleted removes what is left of a deleted key and returns its history, which goes on when the key is made
+// anew.
+func (b *batch) takeDeleted(key []byte) history {
+	left := b.record(bucketDeleted, key)
+	if left == nil {
+		return history{}
+	}
+	b.delete(bucketDeleted, key)
+	return left.past
+}
+
+// deleteEntry deletes a key and writes the event.
+func (b *batch) deleteEntry(c *command, n *namespace, w work) {
+	ev := event{Action: "config.delete", Key: w.Key, Type: w.oldEntry.Type, Version: w.old.version, OldValue: &w.oldEntry.Value}
+	eventPast, keyPast := w.old.past.next(b.nextPlace())
+	b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry)
+	n.Keys--
+	b.delete(bucketEntries, w.entryKey)
+	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.pos.Revision, version: w.old.version, past: keyPast})
 }
 
 // A plan is what a command would change.
@@ -700,62 +497,264 @@ func (v *view) wouldChange(c *command, n *namespace, p plan) *result {
 	return res
 }
 
-// changedNothing answers a command after which everything is as it was.
-func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
-	res := &result{rev: b.pos.Revision}
-	if c.Op == "set" {
-		res.etag = p.first.old.rev
-		res.body = bytes.Clone(p.first.old.json)
-	} else if n.there() {
-		res.etag = n.Revision
+// applyDescribe applies a change of a namespace's metadata, or makes the namespace.
+func (b *batch) applyDescribe(c *command) *result {
+	n := b.namespace(c.NS)
+	if err := c.If.check(b.currentNamespace(n)); err != nil {
+		return &result{err: err}
 	}
-	return res
+	created := !n.there()
+	if !created && n.nsMeta == c.Meta {
+		return &result{rev: b.pos.Revision, etag: n.Revision, body: n.sent()}
+	}
+
+	ev := event{Action: "namespace.set", Type: "json", NewValue: c.Meta.text()}
+	if !created {
+		ev.OldValue = n.text()
+	}
+	b.beginRevision(c)
+	n = b.ensureNamespace(c, n)
+	n.nsMeta = c.Meta
+	b.changeNamespace(c, n, ev)
+	return &result{rev: b.pos.Revision, etag: n.Revision, created: created, body: n.sent()}
 }
 
-// setEntry gives a key its new value and writes the event. It returns the entry as it is sent.
-func (b *batch) setEntry(c *command, n *namespace, w work) []byte {
-	e := entry{
-		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.pos.Revision,
-		UpdatedAt: stamp(b.pos.Time), UpdatedBy: c.Actor,
+// applyDrop applies the removal of a namespace that holds no keys.
+func (b *batch) applyDrop(c *command) *result {
+	n := b.namespace(c.NS)
+	if err := c.If.check(b.currentNamespace(n)); err != nil {
+		return &result{err: err}
 	}
-	ev := event{Action: "config.set", Key: w.Key, Type: w.Type, NewValue: w.Value}
-	var past history
-	var replaced *entry
-	if w.old != nil {
-		e.Version = w.old.version + 1
-		ev.OldValue = &w.oldEntry.Value
-		past = w.old.past
-		replaced = &w.oldEntry
+	if !n.there() {
+		return &result{err: errNotFound.because(frozenNoNamespace, c.NS)}
+	}
+	if n.Keys > 0 {
+		return &result{err: errConflict.because("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}
+	}
+
+	b.dropReverts(c.NS)
+	ev := event{Action: "namespace.delete", Type: "json", OldValue: n.text()}
+	b.beginRevision(c)
+	n.Deleted = true
+	b.changeNamespace(c, n, ev)
+	return &result{rev: b.pos.Revision, etag: n.Revision}
+}
+
+// applyAPIKey applies the change of an API key; without a new one it removes the key.
+func (b *batch) applyAPIKey(c *command) *result {
+	old := b.key(c.KeyName)
+	if old == nil && c.NewKey == nil {
+		return &result{err: errNotFound.because(frozenNoKey, c.KeyName)}
+	}
+	if old != nil && reflect.DeepEqual(old, c.NewKey) {
+		return &result{rev: b.pos.Revision}
+	}
+
+	ev := event{Action: "key.delete", Key: c.KeyName, Type: "json"}
+	if old != nil {
+		ev.OldValue = old.text()
+	}
+	name := []byte(c.KeyName)
+	if c.NewKey == nil {
+		b.delete(bucketKeys, name)
 	} else {
-		n.Keys++
-		past = b.takeDeleted(w.entryKey)
+		ev.Action = "key.set"
+		ev.NewValue = c.NewKey.text()
+		b.put(bucketKeys, name, marshalInTx(c.NewKey))
 	}
-	ev.Version = e.Version
-
-	eventPast, keyPast := past.next(b.nextPlace())
-	b.addEntryEvent(c, n, ev, eventPast, replaced)
-	text := marshalInTx(&e)
-	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, past: keyPast, json: text})
-	return text
+	b.beginRevision(c)
+	b.touched = append(b.touched, keysSubject)
+	b.addEvent(c, nil, ev)
+	return &result{rev: b.pos.Revision, created: old == nil}
 }
 
-// takeDeleted removes what is left of a deleted key and returns its history, which goes on when the key is made
-// anew.
-func (b *batch) takeDeleted(key []byte) history {
-	left := b.record(bucketDeleted, key)
-	if left == nil {
-		return history{}
-	}
-	b.delete(bucketDeleted, key)
-	return left.past
+// applyNote writes the event of a note.
+func (b *batch) applyNote(c *command) *result {
+	b.beginRevision(c)
+	ev := event{Action: c.Note.Action, Key: c.Note.Subject, Type: "json", OldValue: c.Note.Old, NewValue: c.Note.New}
+	b.addEvent(c, nil, ev)
+	return &result{rev: b.pos.Revision}
 }
 
-// deleteEntry deletes a key and writes the event.
-func (b *batch) deleteEntry(c *command, n *namespace, w work) {
-	ev := event{Action: "config.delete", Key: w.Key, Type: w.oldEntry.Type, Version: w.old.version, OldValue: &w.oldEntry.Value}
-	eventPast, keyPast := w.old.past.next(b.nextPlace())
-	b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry)
-	n.Keys--
-	b.delete(bucketEntries, w.entryKey)
-	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.pos.Revision, version: w.old.version, past: keyPast})
+// namespace finds a namespace as the commands before have left it. It returns nil if there never was one.
+func (b *batch) namespace(ns string) *namespace {
+	if n, ok := b.unwritten[ns]; ok {
+		return n
+	}
+	return b.view.namespace(ns)
+}
+
+// ensureNamespace returns n if the namespace is there, and makes one otherwise. A namespace that was deleted keeps
+// its trail.
+func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
+	if n.there() {
+		return n
+	}
+	made := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: stamp(b.pos.Time)}
+	if n != nil {
+		made.Last = n.Last
+		made.Cut = n.Cut
+		made.Forgotten = n.Forgotten
+	}
+	return made
+}
+
+// changeNamespace writes a namespace's record and the event of its change.
+func (b *batch) changeNamespace(c *command, n *namespace, ev event) {
+	n.Revision = b.pos.Revision
+	b.unwritten[n.Path] = n
+	b.touched = append(b.touched, c.NS)
+	b.addEvent(c, n, ev)
+}
+
+// currentNamespace is the namespace as a condition sees it, nil if it is not there.
+func (v *view) currentNamespace(n *namespace) *current {
+	if !n.there() {
+		return nil
+	}
+	return v.currentAt(n.Revision)
+}
+
+// beginRevision begins the revision that c makes. Times never go back along the log, whatever the clocks of
+// successive leaders say.
+func (b *batch) beginRevision(c *command) {
+	b.pos.Revision++
+	b.pos.Time = max(b.pos.Time, c.At)
+	b.events = 0
+	b.touched = append(b.touched, everything)
+}
+
+// addEvent writes an event after the end of the trail, in the revision that has begun. n is nil for an event of no
+// namespace.
+func (b *batch) addEvent(c *command, n *namespace, ev event) {
+	b.addEntryEvent(c, n, ev, history{}, nil)
+}
+
+// addEntryEvent writes an event about an entry. past is the event's history, and replaced is the entry before, nil
+// if there was none.
+func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, replaced *entry) {
+	here := b.nextPlace()
+	b.events++
+	b.pos.Events++
+	var before place // the event before it in the same namespace
+	if n != nil {
+		before = n.Last
+		n.Last = here
+		ev.Namespace = n.Path
+	}
+
+	ev.ID = here.String()
+	ev.Revision = here.Rev
+	ev.Timestamp = stamp(b.pos.Time)
+	ev.Actor = c.Actor
+	ev.Comment = c.Comment
+	ev.CorrelationID = c.ID
+	ev.Source = c.Source
+	text := marshalInTx(&ev)
+	b.pos.Hash = hashEvent(b.pos.Hash, text)
+	text = append(text[:len(text)-1], hashMember...)
+	text = hex.AppendEncode(text, b.pos.Hash[:])
+	text = append(text, hashEnd...)
+
+	var old []byte
+	if replaced != nil {
+		e := *replaced
+		e.Namespace, e.Key, e.Value = "", "", "" // the event has them
+		old = marshalInTx(&e)
+	}
+
+	head := past.appendTo(before.appendTo(nil))
+	head = binary.BigEndian.AppendUint32(head, uint32(len(old)))
+	b.put(bucketTrail, here.appendTo(nil), head, old, text)
+}
+
+// nextPlace is where the next event will be.
+func (b *batch) nextPlace() place { return place{b.pos.Revision, b.events} }
+
+// finish writes what the commands of the transaction share.
+func (b *batch) finish() {
+	for ns, n := range b.unwritten {
+		b.put(bucketNamespaces, []byte(ns), marshalInTx(n))
+	}
+	b.put(bucketMeta, keyApplied, uint64Bytes(b.pos.index))
+	b.put(bucketMeta, keyPosition, marshalInTx(b.pos))
+}
+
+// put stores a value with its checksum. The value may be given in parts.
+func (b *batch) put(bucket, key []byte, value ...[]byte) {
+	abortOn(b.tx.Bucket(bucket).Put(key, seal(key, value...)))
+}
+
+func (b *batch) delete(bucket, key []byte) {
+	abortOn(b.tx.Bucket(bucket).Delete(key))
+}
+
+// putRecord stores an entry, or what is left of a deleted one.
+func (b *batch) putRecord(bucket []byte, r record) {
+	b.put(bucket, r.key, uint64Bytes(r.rev), uint64Bytes(r.version), r.past.appendTo(nil), r.json)
+}
+
+// Snapshot implements raft.FSM. It only begins a read transaction, so that Apply goes on beside Persist.
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
+	tx, err := f.store.db.Begin(false)
+	return &snapshot{tx: tx, fsm: f}, err
+}
+
+// A snapshot is the state file as it was when the transaction began, page for page.
+type snapshot struct {
+	tx  *bbolt.Tx
+	fsm *fsm
+}
+
+// Persist implements raft.FSMSnapshot.
+func (s *snapshot) Persist(sink raft.SnapshotSink) error {
+	start := time.Now()
+	size, err := s.writeTo(sink)
+	if err != nil {
+		s.fsm.store.haltIfCorrupt(err)
+		snapshotFailures.Inc()
+		return errors.Join(fmt.Errorf("write snapshot %s: %w", sink.ID(), err), sink.Cancel())
+	}
+	snapshotsTaken.Inc()
+	s.fsm.log.Info("snapshot written", "id", sink.ID(), "bytes", size, "took", time.Since(start))
+	return nil
+}
+
+// writeTo copies the state file to sink and closes it. After an error the caller cancels it.
+func (s *snapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
+	done, err := s.fsm.disk.roomForCopy()
+	if err != nil {
+		return 0, err
+	}
+	defer done()
+	st := s.fsm.store
+	err = guarded(st.path(), func() (err error) {
+		size, err = (&view{tx: s.tx}).copyTo(sink)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+
+	st.mu.RLock()
+	isReplaced := st.db != s.tx.DB()
+	st.mu.RUnlock()
+	if isReplaced { // raft would take this one for its newest
+		return 0, errors.New("the leader has sent a newer one meanwhile")
+	}
+	return size, sink.Close()
+}
+
+// Release implements raft.FSMSnapshot.
+func (s *snapshot) Release() { s.tx.Rollback() }
+
+// Restore implements raft.FSM. On an error raft would take an older snapshot, or ask for this one again and
+// again, so an error ends the process.
+func (f *fsm) Restore(r io.ReadCloser) error {
+	start := time.Now()
+	if err := f.store.replace(r); err != nil {
+		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, nextStep(err, checkDisk)))
+	}
+	f.log.Info("state restored from snapshot", "revision", f.store.at().Revision, "took", time.Since(start))
+	return nil
 }

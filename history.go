@@ -1,5 +1,6 @@
-// The past: what was there after a revision or at a time, what differs between two states, and what takes a change back. All of it is
-// computed from what is there now and the events since.
+// Reads of past revisions and the operations built on them: ?diff compares two states, ?undo rolls
+// back one change, and ?from copies from another namespace or an earlier revision. Past states are
+// computed from the current state and the audit log.
 
 package main
 
@@ -42,6 +43,24 @@ func (v *view) revisionAt(t time.Time) (uint64, error) {
 		return 0, pos.gone("name a later moment")
 	}
 	return found, nil
+}
+
+// checkClockAfter refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
+// so nobody knows which of them came before the moment. rev is the newest revision at the moment.
+func (v *view) checkClockAfter(rev uint64, now time.Time) error {
+	pos := v.position()
+	ahead := now.Add(time.Minute).UnixNano()
+	if pos.Time <= ahead {
+		return nil
+	}
+	for next := range v.after(endOf(rev)) {
+		dated := next.member("timestamp")
+		if dated <= stamp(ahead) {
+			return nil
+		}
+		return errGone.because("the next change is dated %s, because a clock was wrong; name a revision instead of a time", dated)
+	}
+	return nil
 }
 
 // recordAt finds a key as it was after a revision. It returns nil if the key was not there.
@@ -136,6 +155,88 @@ func (v *view) oldest(past history, isLater func(number uint64, at place) bool) 
 	}
 }
 
+// checkMade returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
+// of the cluster before it. Every revision has an event with number 0.
+func (v *view) checkMade(rev uint64) error {
+	if rev > v.position().Cut.Rev && v.event(place{rev, 0}) == nil {
+		return errGone.because("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
+	}
+	return nil
+}
+
+// checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
+func (v *view) checkNotTrimmed(rev uint64) error {
+	pos := v.position()
+	if 0 < rev && rev < pos.Cut.Rev { // before the first revision there was nothing
+		return pos.gone("name a later moment")
+	}
+	return nil
+}
+
+// gone says that what was asked for was trimmed from the trail, and what to do.
+func (p *position) gone(instead string) error {
+	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Cut.Rev, instead)
+	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Cut.Rev}
+}
+
+// checkExisted returns a 404 if there never was such a namespace.
+func (v *view) checkExisted(ns string) error {
+	if v.namespace(ns) == nil {
+		return neverExisted(ns)
+	}
+	return nil
+}
+
+func neverExisted(ns string) error {
+	return errNotFound.because(frozenNoNamespaceEver, ns)
+}
+
+// diff answers what differs from the reference ?diff to that of the path.
+func (s *server) diff(c *call) error {
+	other, err := c.other("diff")
+	if err != nil {
+		return err
+	}
+	p, err := c.page('d', 1000, 10000)
+	if err != nil {
+		return err
+	}
+
+	age, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	from, err := s.resolve(c, other)
+	if err != nil {
+		return err
+	}
+	to, err := s.resolve(c, c.ref)
+	if err != nil {
+		return err
+	}
+
+	p.plain = c.wantsText()
+	return s.sendPage(c, age, p, func(v *view) error {
+		if err := v.checkExisted(other.ns); err != nil {
+			return err
+		}
+		if err := v.checkExisted(c.ns); err != nil {
+			return err
+		}
+		differences, err := v.differences(state{other.ns, from}, state{c.ns, to}, c.q.Get("prefix"), p.from)
+		if err != nil {
+			return err
+		}
+		for d := range differences {
+			more, err := d.addTo(p)
+			if err != nil || !more {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
 // A state is a namespace as it was after a revision.
 type state struct {
 	ns  string
@@ -208,6 +309,33 @@ func pull(list iter.Seq[*record]) (next func() *record, stop func()) {
 	}, stop
 }
 
+// undoChange takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
+// it was before.
+func (s *server) undoChange(c *call) error {
+	rev, err := strconv.ParseUint(c.q.Get("undo"), 10, 64)
+	if err != nil {
+		return errBadRequest.quoting("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", clip(c.q.Get("undo"), 40), c.ns)
+	}
+	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+		if err := v.checkExisted(c.ns); err != nil {
+			return nil, also, err
+		}
+		changes, also.Left, err = v.changesBack(c.ns, rev)
+		if err != nil {
+			return nil, also, err
+		}
+		isOfOneKey := len(changes)+len(also.Left) == 1
+		changes, also.Notes = v.withoutOpened(c.ns, changes)
+		if isOfOneKey { // if that is the list of recipients, whoever takes it back means it
+			return changes, also, nil
+		}
+
+		changes, notes := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
+		also.Notes = slices.Concat(also.Notes, notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes))
+		return changes, also, nil
+	})
+}
+
 // changesBack returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
 func (v *view) changesBack(ns string, rev uint64) (changes []change, left []string, err error) {
 	pos := v.position()
@@ -253,72 +381,6 @@ func (v *view) beforeEvent(e *eventRecord) (before former) {
 	}
 	before.Value, before.Type = &replaced.Value, replaced.Type
 	return before
-}
-
-// checkMade returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
-// of the cluster before it. Every revision has an event with number 0.
-func (v *view) checkMade(rev uint64) error {
-	if rev > v.position().Cut.Rev && v.event(place{rev, 0}) == nil {
-		return errGone.because("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
-	}
-	return nil
-}
-
-// checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
-func (v *view) checkNotTrimmed(rev uint64) error {
-	pos := v.position()
-	if 0 < rev && rev < pos.Cut.Rev { // before the first revision there was nothing
-		return pos.gone("name a later moment")
-	}
-	return nil
-}
-
-// gone says that what was asked for was trimmed from the trail, and what to do.
-func (p *position) gone(instead string) error {
-	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Cut.Rev, instead)
-	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Cut.Rev}
-}
-
-// checkExisted returns a 404 if there never was such a namespace.
-func (v *view) checkExisted(ns string) error {
-	if v.namespace(ns) == nil {
-		return neverExisted(ns)
-	}
-	return nil
-}
-
-func neverExisted(ns string) error {
-	return errNotFound.because(frozenNoNamespaceEver, ns)
-}
-
-// Going back. ?undo takes back one change: each of its keys that nobody has changed since becomes what it was before. ?from makes a namespace what
-// another one is, or what it was at some moment, and ?diff shows what differs. /api/v1/reverts has the changes that take themselves back, as ?revert asks.
-
-// undoChange takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
-// it was before.
-func (s *server) undoChange(c *call) error {
-	rev, err := strconv.ParseUint(c.q.Get("undo"), 10, 64)
-	if err != nil {
-		return errBadRequest.quoting("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", clip(c.q.Get("undo"), 40), c.ns)
-	}
-	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
-		if err := v.checkExisted(c.ns); err != nil {
-			return nil, also, err
-		}
-		changes, also.Left, err = v.changesBack(c.ns, rev)
-		if err != nil {
-			return nil, also, err
-		}
-		isOfOneKey := len(changes)+len(also.Left) == 1
-		changes, also.Notes = v.withoutOpened(c.ns, changes)
-		if isOfOneKey { // if that is the list of recipients, whoever takes it back means it
-			return changes, also, nil
-		}
-
-		changes, notes := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
-		also.Notes = slices.Concat(also.Notes, notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes))
-		return changes, also, nil
-	})
 }
 
 // takeFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
@@ -388,26 +450,15 @@ func (v *view) checkSource(ref reference, keys []string, target string) error {
 	return nil
 }
 
-// withValues parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
-func (c *call) withValues(changes []change, values map[string]*string) (others, given []change, err error) {
-	for _, ch := range changes {
-		value, isGiven := values[ch.Key]
-		if !isGiven {
-			others = append(others, ch)
-		}
-		if value == nil {
-			continue
-		}
-		if c.checkValue(*value, ch.Type) != nil {
-			ch.Type = "string"
-		}
-		if err := c.checkValue(*value, ch.Type); err != nil {
-			return nil, nil, problemOf(err).in(ch.Key)
-		}
-		ch.Value = value
-		given = append(given, ch)
+// checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
+func (v *view) checkKeyExisted(key, ns, other string) error {
+	if v.lastChanged(ns, key) != 0 || v.lastChanged(other, key) != 0 {
+		return nil
 	}
-	return others, given, nil
+	if ns == other {
+		return errNotFound.quoting(frozenNoKeyEver+"; it may be written in another way", ns, clip(key, 100))
+	}
+	return errNotFound.quoting("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, clip(key, 100))
 }
 
 // changesInto returns the changes that turn one state into another. If keys are given, only those change.
@@ -439,15 +490,26 @@ func (v *view) changesInto(before, after state, keys []string, start string, del
 	return changes, "", nil
 }
 
-// checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
-func (v *view) checkKeyExisted(key, ns, other string) error {
-	if v.lastChanged(ns, key) != 0 || v.lastChanged(other, key) != 0 {
-		return nil
+// withValues parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
+func (c *call) withValues(changes []change, values map[string]*string) (others, given []change, err error) {
+	for _, ch := range changes {
+		value, isGiven := values[ch.Key]
+		if !isGiven {
+			others = append(others, ch)
+		}
+		if value == nil {
+			continue
+		}
+		if c.checkValue(*value, ch.Type) != nil {
+			ch.Type = "string"
+		}
+		if err := c.checkValue(*value, ch.Type); err != nil {
+			return nil, nil, problemOf(err).in(ch.Key)
+		}
+		ch.Value = value
+		given = append(given, ch)
 	}
-	if ns == other {
-		return errNotFound.quoting(frozenNoKeyEver+"; it may be written in another way", ns, clip(key, 100))
-	}
-	return errNotFound.quoting("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, clip(key, 100))
+	return others, given, nil
 }
 
 // withoutRecipients takes the list of those who can open secrets out of changes that do not name it, so that no old or foreign list comes back unseen. If a
@@ -491,50 +553,4 @@ func noteOfSecrets(ns, from string, changes []change) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("sealed for the readers of %s: %s; if others read the secrets of %s now, call confman reseal %s", from, clip(strings.Join(names, ", "), 500), ns, ns)}
-}
-
-// diff answers what differs from the reference ?diff to that of the path.
-func (s *server) diff(c *call) error {
-	other, err := c.other("diff")
-	if err != nil {
-		return err
-	}
-	p, err := c.page('d', 1000, 10000)
-	if err != nil {
-		return err
-	}
-
-	age, err := s.awaitFreshness(c)
-	if err != nil {
-		return err
-	}
-	from, err := s.resolve(c, other)
-	if err != nil {
-		return err
-	}
-	to, err := s.resolve(c, c.ref)
-	if err != nil {
-		return err
-	}
-
-	p.plain = c.wantsText()
-	return s.sendPage(c, age, p, func(v *view) error {
-		if err := v.checkExisted(other.ns); err != nil {
-			return err
-		}
-		if err := v.checkExisted(c.ns); err != nil {
-			return err
-		}
-		differences, err := v.differences(state{other.ns, from}, state{c.ns, to}, c.q.Get("prefix"), p.from)
-		if err != nil {
-			return err
-		}
-		for d := range differences {
-			more, err := d.addTo(p)
-			if err != nil || !more {
-				return err
-			}
-		}
-		return nil
-	})
 }

@@ -1,4 +1,7 @@
-// Keys and their values, one by one or a whole namespace, and the namespaces themselves.
+// The handlers for keys and namespaces, and the write path on the leader. With ?raw or ?map, a
+// namespace is read and written as one file: NAME=VALUE lines, a JSON object, or the output of
+// consul kv export. Every write goes through propose; one that depends on the current state goes
+// through readModifyWrite first.
 
 package main
 
@@ -385,9 +388,6 @@ func (s *server) deleteNamespace(c *call) error {
 	return c.sendNothing(http.StatusNoContent)
 }
 
-// A namespace as one file, ?raw and ?map: lines NAME=VALUE, a JSON object, or what consul kv export writes. It is answered whole, and changed by
-// the files that people have.
-
 // getText answers a namespace as lines NAME=VALUE.
 func (s *server) getText(c *call) error {
 	names, values := newKeyNames(), map[string]string{} // both are about keys
@@ -596,9 +596,6 @@ func (v *view) temporary(ns string, changes []change) (values []temporaryValue) 
 	}
 	return values
 }
-
-// The way of a write on the leader. propose refuses one that is too large, or that the disks have no room for, and hands it to raft. A change that
-// depends on what is there goes through readModifyWrite.
 
 // change makes a change of keys and answers it.
 func (s *server) change(c *call, cmd *command) error {

@@ -1,5 +1,6 @@
-// How old the answer to a read may be: usually at most MaxStaleness, with ?stale any age, with ?consistent not older than the request. A read of the
-// past, as in web@-10m, finds its revision here.
+// Read consistency, pagination and search. A read is at most MaxStaleness old by default, of any
+// age with ?stale, and linearizable with ?consistent. A reference to the past, such as web@-10m, is
+// resolved to a revision here.
 
 package main
 
@@ -252,24 +253,6 @@ func (s *server) revisionAt(c *call, t time.Time) (rev uint64, err error) {
 	return rev, err
 }
 
-// checkClockAfter refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
-// so nobody knows which of them came before the moment. rev is the newest revision at the moment.
-func (v *view) checkClockAfter(rev uint64, now time.Time) error {
-	pos := v.position()
-	ahead := now.Add(time.Minute).UnixNano()
-	if pos.Time <= ahead {
-		return nil
-	}
-	for next := range v.after(endOf(rev)) {
-		dated := next.member("timestamp")
-		if dated <= stamp(ahead) {
-			return nil
-		}
-		return errGone.because("the next change is dated %s, because a clock was wrong; name a revision instead of a time", dated)
-	}
-	return nil
-}
-
 // other reads the reference in a query parameter, which the caller must be allowed to read.
 func (c *call) other(param string) (reference, error) {
 	ref, err := parseReference(c.q.Get(param))
@@ -338,9 +321,8 @@ func (cond *condition) checkMissing(err error) error {
 	return err
 }
 
-// Long lists are answered in pages: ?limit says how many items, and ?cursor where the next page begins.
-
-// A page is an answer that lists items.
+// A page is one response of a paginated list. ?limit sets the number of items, and ?cursor where
+// the page starts.
 type page struct {
 	kind     byte // of the list, so that no cursor is used for another one
 	began    time.Time
@@ -505,10 +487,9 @@ func (c *call) began() time.Time {
 	return c.start
 }
 
-// GET /api/v1/search looks for words in the names, values and comments of all namespaces.
-
-// findEntries answers the entries of all namespaces that the caller may read, in byte order of their names. With ?find
-// they are those that have each of its words in their names, in their value or in the comment of their last change.
+// findEntries handles GET /api/v1/search. It lists the entries of all namespaces that the caller
+// may read, sorted by name. With ?find, each word must occur in the name, the value or the comment
+// of the last change.
 func (s *server) findEntries(c *call) error {
 	return s.sendList(c, 'f', 100, 1000, func(v *view, p *page) {
 		p.size = 1 << 20 // whoever types waits for it

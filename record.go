@@ -1,21 +1,16 @@
-// Each kind of record in state.db: how it is written, checked and read.
+// The records in state.db: how each kind is encoded, checksummed and read. The accessors and
+// decoders panic with a txError on corruption, so they may only run inside a transaction.
 
 package main
 
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"iter"
-	"log/slog"
 	"math/bits"
-	"runtime"
-	"runtime/debug"
 	"slices"
-	"strings"
-	"syscall"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -44,8 +39,8 @@ var (
 	keyPosition = []byte("position")
 )
 
-// A view is the state at one moment. It is valid until the function that got it returns, and so are the
-// slices that its methods return.
+// A view is a consistent read of the state. It is valid until the function that received it
+// returns, and so are the slices, records and iterators that its methods return.
 type view struct {
 	tx  *bbolt.Tx
 	pos *position // nil until position has read it
@@ -96,234 +91,6 @@ func (v *view) position() *position {
 // they sort as text.
 func stamp(nanos int64) string {
 	return time.Unix(0, nanos).UTC().Format("2006-01-02T15:04:05.000000000Z")
-}
-
-// restoreGap is how far above a backup's revision the cluster begins that -restore makes of it. No write that the
-// old cluster made after the backup has a number as high, so no old ETag or event id fits by accident.
-const restoreGap = 1_000_000_000
-
-// get returns the record of a key without its checksum, or nil if the key is not there.
-func (v *view) get(bucket, key []byte) []byte {
-	found, rec := seek(v.tx.Bucket(bucket).Cursor(), bucket, key)
-	if found == nil || !bytes.Equal(found, key) {
-		return nil
-	}
-	return unseal(bucket, key, rec)
-}
-
-// scan yields the keys that begin with prefix and their values without the checksum, in byte order,
-// starting at the key from.
-func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
-	if bytes.Compare(from, prefix) < 0 {
-		from = prefix
-	}
-	return func(yield func(key, value []byte) bool) {
-		cur := v.tx.Bucket(bucket).Cursor()
-		var before []byte
-		for key, rec := seek(cur, bucket, from); key != nil; key, rec = cur.Next() {
-			// The record after the last one is checked too: damage may have taken it out of the prefix.
-			value := unseal(bucket, key, rec)
-			if bytes.Compare(before, key) >= 0 {
-				panic(notInOrder(bucket, key))
-			}
-			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
-				return
-			}
-			before = key
-		}
-	}
-}
-
-// parsed yields the result of parse for each record.
-func parsed[T any](records iter.Seq2[[]byte, []byte], parse func(key, value []byte) *T) iter.Seq[*T] {
-	return func(yield func(*T) bool) {
-		for key, value := range records {
-			if !yield(parse(key, value)) {
-				return
-			}
-		}
-	}
-}
-
-// lookup returns the parsed record of a key, or nil if the bucket does not have the key.
-func lookup[T any](v *view, bucket, key []byte, parse func(key, value []byte) *T) *T {
-	value := v.get(bucket, key)
-	if value == nil {
-		return nil
-	}
-	return parse(key, value)
-}
-
-// seek returns the first record of a bucket at or after the key from, or a nil key if there is none.
-//
-// bbolt finds it by comparing keys, so a key that was damaged can lead it to a wrong place. Therefore seek checks
-// the records on both sides of the place, unless it finds from itself: both must be whole, and from must be
-// between them.
-func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte) {
-	key, rec = cur.Seek(from)
-	if bytes.Equal(key, from) {
-		return key, rec
-	}
-
-	var before, recBefore []byte
-	if key != nil {
-		unseal(bucket, key, rec)
-		before, recBefore = cur.Prev()
-	} else if k, _ := cur.First(); k != nil { // in a bucket that the transaction has emptied, Last may never return
-		before, recBefore = cur.Last()
-	}
-	if before != nil {
-		unseal(bucket, before, recBefore)
-	}
-
-	isAfterFrom := key == nil || bytes.Compare(key, from) > 0
-	isBeforeFrom := before == nil || bytes.Compare(before, from) < 0
-	if !isAfterFrom || !isBeforeFrom {
-		panic(notInOrder(bucket, from))
-	}
-	return cur.Seek(from) // again, because the cursor has moved
-}
-
-func notInOrder(bucket, key []byte) txError {
-	return corruptf("bucket %s is not in order at key %q", bucket, key)
-}
-
-// seal returns the stored form of a value: the checksum of key and value, then the value, which may
-// be given in parts.
-func seal(key []byte, value ...[]byte) []byte {
-	rec := slices.Concat(append([][]byte{make([]byte, 4)}, value...)...)
-	binary.BigEndian.PutUint32(rec, checksum(key, rec[4:]))
-	return rec
-}
-
-// unseal verifies the checksum of a stored record and returns the value that follows it.
-func unseal(bucket, key, rec []byte) []byte {
-	if len(rec) < 4 || binary.BigEndian.Uint32(rec) != checksum(key, rec[4:]) {
-		panic(corruptf("bucket %s, key %q", bucket, key))
-	}
-	return rec[4:]
-}
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-func checksum(key, value []byte) uint32 {
-	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value)
-}
-
-// A txError is the panic value that aborts a transaction. The code that reads and writes records
-// cannot recover from a corrupt record or a failed write, so it panics instead of returning an
-// error at every level, as encoding/json does. guarded returns err to the caller of the
-// transaction. Nothing that can panic with a txError may run outside guarded.
-type txError struct{ err error }
-
-// corruptf returns the panic value for a damaged state file.
-func corruptf(format string, args ...any) txError {
-	return txError{fmt.Errorf("state.db: %s: %w", fmt.Sprintf(format, args...), errCorrupt)}
-}
-
-// abortOn aborts the transaction if err is not nil. It does not mark the file as corrupt.
-func abortOn(err error) {
-	if err != nil {
-		panic(txError{err})
-	}
-}
-
-// marshalInTx returns v as JSON, or aborts the transaction.
-func marshalInTx(v any, opts ...json.Options) []byte {
-	text, err := json.Marshal(v, opts...)
-	abortOn(err)
-	return text
-}
-
-// decodeStored decodes the JSON text of the record with the given key.
-func decodeStored[T any](key, text []byte) *T {
-	v := new(T)
-	if json.Unmarshal(text, v) != nil { // the error may quote a value, so it is dropped
-		panic(corruptf("invalid JSON in record %q", key))
-	}
-	return v
-}
-
-// errCorrupt is in every error that says that a stored record is not what was written.
-var errCorrupt = errors.New("checksum mismatch")
-
-// errBug marks a panic in a transaction that was not caused by a damaged file.
-var errBug = errors.New("internal error")
-
-// errNoMemory is in every error that says that a file could not be mapped into memory.
-var errNoMemory = errors.New("this process may use too little address space; raise ulimit -v, or LimitAS in its unit")
-
-// nextStep returns what to do after an error of a file that ends the process.
-func nextStep(err error, usual string) string {
-	switch {
-	case errors.Is(err, errNoMemory):
-		return "then start the node again"
-	case errors.Is(err, errBug):
-		return "keep the data directory, restart the node, and report this bug"
-	case errors.Is(err, errCorrupt):
-		return rejoinEmpty // another start would meet the same
-	}
-	return usual
-}
-
-// mapSize is how much address space the map of a file gets at first: most, or less if the process may not use much. There are
-// two files, while a snapshot is received three, and the program itself needs some.
-func mapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
-
-// guarded runs f on the file at path and turns a panic into an error. A txError yields the error
-// that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
-// the disk cannot read: both become errCorrupt. Any other panic says nothing about the file: it is
-// logged with its stack and becomes errBug.
-func guarded(path string, f func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		p := recover()
-		abort, isAbort := p.(txError)
-		switch {
-		case p == nil:
-		case isAbort:
-			err = abort.err
-		case isCorruptionPanic(p):
-			err = fmt.Errorf("%s: %v: %w", path, p, errCorrupt)
-		default:
-			slog.Error("panic in a transaction", "file", path, "error", p, "stack", string(debug.Stack()))
-			err = fmt.Errorf("%w: panic: %v", errBug, p)
-		}
-	}()
-	err = f()
-	if err != nil && strings.Contains(err.Error(), syscall.ENOMEM.Error()) { // of some errors bbolt hands on the text alone
-		return fmt.Errorf("%w: %w", err, errNoMemory)
-	}
-	return err
-}
-
-// isCorruptionPanic reports whether the panic p indicates a damaged file: it is a memory fault, or
-// the storage library raised it. It inspects the stack, so it must be called from the deferred
-// function that recovered p.
-func isCorruptionPanic(p any) bool {
-	if _, isFault := p.(interface{ Addr() uintptr }); isFault { // see debug.SetPanicOnFault
-		return true
-	}
-	if p == "assertion failed: tx closed" { // raised by bbolt, but the caller is at fault
-		return false
-	}
-
-	pcs := make([]uintptr, 64)
-	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
-	frame, more := frames.Next()
-	ownPackage := frame.Function[:strings.LastIndex(frame.Function, ".")+1]
-	for more && frame.Function != "runtime.gopanic" {
-		frame, more = frames.Next()
-	}
-	// The innermost frame that belongs to the storage library or to this package decides.
-	for more && !strings.HasPrefix(frame.Function, ownPackage) {
-		if strings.HasPrefix(frame.Function, "go.etcd.io/bbolt") ||
-			strings.HasPrefix(frame.Function, "github.com/hashicorp/raft-boltdb") {
-			return true
-		}
-		frame, more = frames.Next()
-	}
-	return false
 }
 
 // A namespace is its record in the store. One that was deleted keeps its record, because its trail can still be
@@ -394,6 +161,11 @@ func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
 	}
 }
 
+// namespacesEver is namespaces with those that were deleted.
+func (v *view) namespacesEver(prefix, from string) iter.Seq[*namespace] {
+	return parsed(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
+}
+
 // totals holds the number of keys and of namespaces in a store.
 type totals struct{ keys, namespaces uint64 }
 
@@ -404,11 +176,6 @@ func (v *view) count() (t totals) {
 		t.namespaces++
 	}
 	return t
-}
-
-// namespacesEver is namespaces with those that were deleted.
-func (v *view) namespacesEver(prefix, from string) iter.Seq[*namespace] {
-	return parsed(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
 }
 
 // A record is an entry as it is stored, or what is left of one that was deleted.
@@ -506,6 +273,21 @@ func (v *view) changed(ns, prefix string) (rev uint64) {
 	return rev
 }
 
+// key finds an API key. It returns nil if there is none of this name.
+func (v *view) key(name string) *apiKey {
+	for k := range v.keys() {
+		if k.Name == name {
+			return k
+		}
+	}
+	return nil
+}
+
+// keys yields the API keys that were made while the cluster runs, by name.
+func (v *view) keys() iter.Seq[*apiKey] {
+	return parsed(v.scan(bucketKeys, nil, nil), decodeStored[apiKey])
+}
+
 // A place is the position of an event in the trail. The zero place means none.
 type place struct {
 	Rev uint64 `json:"rev"`
@@ -570,17 +352,119 @@ func parseHistory(b []byte) (h history, rest []byte) {
 	return history{binary.BigEndian.Uint64(b), b[9:end]}, b[end:]
 }
 
-// key finds an API key. It returns nil if there is none of this name.
-func (v *view) key(name string) *apiKey {
-	for k := range v.keys() {
-		if k.Name == name {
-			return k
-		}
+// get returns the record of a key without its checksum, or nil if the key is not there.
+func (v *view) get(bucket, key []byte) []byte {
+	found, rec := seek(v.tx.Bucket(bucket).Cursor(), bucket, key)
+	if found == nil || !bytes.Equal(found, key) {
+		return nil
 	}
-	return nil
+	return unseal(bucket, key, rec)
 }
 
-// keys yields the API keys that were made while the cluster runs, by name.
-func (v *view) keys() iter.Seq[*apiKey] {
-	return parsed(v.scan(bucketKeys, nil, nil), decodeStored[apiKey])
+// scan yields the keys that begin with prefix and their values without the checksum, in byte order,
+// starting at the key from.
+func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
+	if bytes.Compare(from, prefix) < 0 {
+		from = prefix
+	}
+	return func(yield func(key, value []byte) bool) {
+		cur := v.tx.Bucket(bucket).Cursor()
+		var before []byte
+		for key, rec := seek(cur, bucket, from); key != nil; key, rec = cur.Next() {
+			// The record after the last one is checked too: damage may have taken it out of the prefix.
+			value := unseal(bucket, key, rec)
+			if bytes.Compare(before, key) >= 0 {
+				panic(notInOrder(bucket, key))
+			}
+			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
+				return
+			}
+			before = key
+		}
+	}
+}
+
+// lookup returns the parsed record of a key, or nil if the bucket does not have the key.
+func lookup[T any](v *view, bucket, key []byte, parse func(key, value []byte) *T) *T {
+	value := v.get(bucket, key)
+	if value == nil {
+		return nil
+	}
+	return parse(key, value)
+}
+
+// parsed yields the result of parse for each record.
+func parsed[T any](records iter.Seq2[[]byte, []byte], parse func(key, value []byte) *T) iter.Seq[*T] {
+	return func(yield func(*T) bool) {
+		for key, value := range records {
+			if !yield(parse(key, value)) {
+				return
+			}
+		}
+	}
+}
+
+// seek returns the first record of a bucket at or after the key from, or a nil key if there is none.
+//
+// bbolt finds it by comparing keys, so a key that was damaged can lead it to a wrong place. Therefore seek checks
+// the records on both sides of the place, unless it finds from itself: both must be whole, and from must be
+// between them.
+func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte) {
+	key, rec = cur.Seek(from)
+	if bytes.Equal(key, from) {
+		return key, rec
+	}
+
+	var before, recBefore []byte
+	if key != nil {
+		unseal(bucket, key, rec)
+		before, recBefore = cur.Prev()
+	} else if k, _ := cur.First(); k != nil { // in a bucket that the transaction has emptied, Last may never return
+		before, recBefore = cur.Last()
+	}
+	if before != nil {
+		unseal(bucket, before, recBefore)
+	}
+
+	isAfterFrom := key == nil || bytes.Compare(key, from) > 0
+	isBeforeFrom := before == nil || bytes.Compare(before, from) < 0
+	if !isAfterFrom || !isBeforeFrom {
+		panic(notInOrder(bucket, from))
+	}
+	return cur.Seek(from) // again, because the cursor has moved
+}
+
+func notInOrder(bucket, key []byte) txError {
+	return corruptf("bucket %s is not in order at key %q", bucket, key)
+}
+
+// decodeStored decodes the JSON text of the record with the given key.
+func decodeStored[T any](key, text []byte) *T {
+	v := new(T)
+	if json.Unmarshal(text, v) != nil { // the error may quote a value, so it is dropped
+		panic(corruptf("invalid JSON in record %q", key))
+	}
+	return v
+}
+
+// seal returns the stored form of a value: the checksum of key and value, then the value, which may
+// be given in parts.
+func seal(key []byte, value ...[]byte) []byte {
+	rec := slices.Concat(append([][]byte{make([]byte, 4)}, value...)...)
+	binary.BigEndian.PutUint32(rec, checksum(key, rec[4:]))
+	return rec
+}
+
+// unseal verifies the checksum of a stored record and returns the value that follows it.
+func unseal(bucket, key, rec []byte) []byte {
+	if len(rec) < 4 || binary.BigEndian.Uint32(rec) != checksum(key, rec[4:]) {
+		panic(corruptf("bucket %s, key %q", bucket, key))
+	}
+	return rec[4:]
+}
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+func checksum(key, value []byte) uint32 {
+	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value)
 }

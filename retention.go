@@ -1,4 +1,5 @@
-// How the oldest events leave the trail: which ones are worth it, and how they are removed.
+// Audit log retention: the leader decides which of the oldest events to trim, and every node
+// removes them.
 
 package main
 
@@ -14,6 +15,52 @@ import (
 type trim struct {
 	After   uint64 `json:"after"`   // the newest revision that was trimmed when the leader looked
 	Through uint64 `json:"through"` // the newest revision that goes now
+}
+
+const (
+	// trimMost is about how many events one trim removes, and so how long other writes wait for it.
+	trimMost = 5000
+	// trimLeast is how many events must be too old or too many before it is worth a trim, which adds an event
+	// itself. Events that are too old do not wait longer than trimLate for others.
+	trimLeast = 500
+	trimLate  = time.Hour
+)
+
+// trimTrail trims the trail as the configuration says, while this node leads.
+func (n *raftNode) trimTrail() error {
+	for pause := time.Second; rest(n.ctx, pause); {
+		start := time.Now()
+		trimmed, err := n.trimOnce()
+		if err != nil && !errors.Is(err, context.Canceled) {
+			n.log.Debug("trail not trimmed", "error", err) // the next look finds the same
+		}
+		pause = time.Second
+		if trimmed {
+			pause = 4 * time.Since(start) // other writes go first
+		}
+	}
+	return nil
+}
+
+// trimOnce makes one trim if this node leads and there is enough to remove.
+func (n *raftNode) trimOnce() (trimmed bool, err error) {
+	limits := n.cfg.Audit
+	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.leads() {
+		return false, nil
+	}
+	horizon := int64(0)
+	if limits.KeepDays > 0 {
+		horizon = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
+	}
+	t, err := inView(n.store, func(v *view) *trim { return v.trimmable(uint64(limits.KeepEvents), horizon) })
+	if err != nil || t == nil {
+		return false, err
+	}
+	if _, err := n.proposeOwn(&command{Op: "trim", Trim: t}); err != nil {
+		return false, err
+	}
+	n.log.Info("audit trail trimmed", "through", t.Through)
+	return true, nil
 }
 
 // trimmable returns the next trim of the trail, or nil if none is worth an event: of what is older than horizon,
@@ -70,15 +117,6 @@ func (v *view) trimmable(keep uint64, horizon int64) *trim {
 	}
 	return t
 }
-
-const (
-	// trimMost is about how many events one trim removes, and so how long other writes wait for it.
-	trimMost = 5000
-	// trimLeast is how many events must be too old or too many before it is worth a trim, which adds an event
-	// itself. Events that are too old do not wait longer than trimLate for others.
-	trimLeast = 500
-	trimLate  = time.Hour
-)
 
 // applyTrim applies a trim. One that was proposed for another state of the trail changes nothing.
 func (b *batch) applyTrim(c *command) *result {
@@ -137,41 +175,4 @@ func (b *batch) forget(e *eventRecord) {
 	}
 	n.Forgotten = left.rev
 	b.delete(bucketDeleted, key)
-}
-
-// trimTrail trims the trail as the configuration says, while this node leads.
-func (n *raftNode) trimTrail() error {
-	for pause := time.Second; rest(n.ctx, pause); {
-		start := time.Now()
-		trimmed, err := n.trimOnce()
-		if err != nil && !errors.Is(err, context.Canceled) {
-			n.log.Debug("trail not trimmed", "error", err) // the next look finds the same
-		}
-		pause = time.Second
-		if trimmed {
-			pause = 4 * time.Since(start) // other writes go first
-		}
-	}
-	return nil
-}
-
-// trimOnce makes one trim if this node leads and there is enough to remove.
-func (n *raftNode) trimOnce() (trimmed bool, err error) {
-	limits := n.cfg.Audit
-	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.leads() {
-		return false, nil
-	}
-	horizon := int64(0)
-	if limits.KeepDays > 0 {
-		horizon = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
-	}
-	t, err := inView(n.store, func(v *view) *trim { return v.trimmable(uint64(limits.KeepEvents), horizon) })
-	if err != nil || t == nil {
-		return false, err
-	}
-	if _, err := n.proposeOwn(&command{Op: "trim", Trim: t}); err != nil {
-		return false, err
-	}
-	n.log.Info("audit trail trimmed", "through", t.Through)
-	return true, nil
 }

@@ -1,4 +1,5 @@
-// Changes that take themselves back after a while, unless somebody keeps them.
+// Scheduled reverts: a change made with ?revert is rolled back automatically unless a user keeps
+// it. /api/v1/reverts lists the pending ones.
 
 package main
 
@@ -35,6 +36,13 @@ type former struct {
 
 func revertKey(rev uint64) []byte { return binary.BigEndian.AppendUint64(nil, rev) }
 
+func parseRevert(key, value []byte) *revert {
+	r := decodeStored[revert](key, value[8:])
+	r.revision = binary.BigEndian.Uint64(key)
+	r.at = int64(binary.BigEndian.Uint64(value))
+	return r
+}
+
 // revert finds the revert of a change. It returns nil if none is pending.
 func (v *view) revert(rev uint64) *revert {
 	return lookup(v, bucketReverts, revertKey(rev), parseRevert)
@@ -67,13 +75,6 @@ func (v *view) standingReverts(from uint64) (standing []*revert) {
 	}
 	slices.Reverse(standing)
 	return standing
-}
-
-func parseRevert(key, value []byte) *revert {
-	r := decodeStored[revert](key, value[8:])
-	r.revision = binary.BigEndian.Uint64(key)
-	r.at = int64(binary.BigEndian.Uint64(value))
-	return r
 }
 
 // dueRevert returns the revision of a change that is to be taken back by now, or 0.

@@ -1,4 +1,5 @@
-// The file state.db: its format, and how it is opened, read, replaced and closed.
+// The bbolt file state.db: its format, its lifecycle, its transactions and how they fail, and the
+// notifications that follow a commit.
 
 package main
 
@@ -9,16 +10,21 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"math"
 	"os"
 	"path/filepath"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
+	"github.com/go-json-experiment/json"
 	"go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
 )
@@ -196,9 +202,9 @@ func (s *store) path() string { return filepath.Join(s.dir, "state.db") }
 // at returns the position of what is committed now.
 func (s *store) at() *position { return s.pos.Load() }
 
-// view calls f with the state as it is now. f must not wait for a client: pages that are freed meanwhile
-// cannot be used again. What f is given is valid until it returns, see view in store_record.go.
-// A panic in f becomes an error, and stops the node only if the file is damaged; see guarded.
+// view calls f with the current state. f must not wait for a client, because pages freed meanwhile
+// cannot be reused. A panic in f becomes an error, and stops the node only if the file is corrupt;
+// see guarded.
 func (s *store) view(f func(*view) error) error {
 	err := guarded(s.path(), func() error {
 		s.mu.RLock()
@@ -365,6 +371,173 @@ func (v *view) checkEntries() {
 	}
 }
 
+// A txError is the panic value that aborts a transaction. The code that reads and writes records
+// cannot recover from a corrupt record or a failed write, so it panics instead of returning an
+// error at every level, as encoding/json does. guarded returns err to the caller of the
+// transaction. Nothing that can panic with a txError may run outside guarded.
+type txError struct{ err error }
+
+// corruptf returns the panic value for a damaged state file.
+func corruptf(format string, args ...any) txError {
+	return txError{fmt.Errorf("state.db: %s: %w", fmt.Sprintf(format, args...), errCorrupt)}
+}
+
+// abortOn aborts the transaction if err is not nil. It does not mark the file as corrupt.
+func abortOn(err error) {
+	if err != nil {
+		panic(txError{err})
+	}
+}
+
+// marshalInTx returns v as JSON, or aborts the transaction.
+func marshalInTx(v any, opts ...json.Options) []byte {
+	text, err := json.Marshal(v, opts...)
+	abortOn(err)
+	return text
+}
+
+// errCorrupt is in every error that says that a stored record is not what was written.
+var errCorrupt = errors.New("checksum mismatch")
+
+// errBug marks a panic in a transaction that was not caused by a damaged file.
+var errBug = errors.New("internal error")
+
+// errNoMemory is in every error that says that a file could not be mapped into memory.
+var errNoMemory = errors.New("this process may use too little address space; raise ulimit -v, or LimitAS in its unit")
+
+// nextStep returns what to do after an error of a file that ends the process.
+func nextStep(err error, usual string) string {
+	switch {
+	case errors.Is(err, errNoMemory):
+		return "then start the node again"
+	case errors.Is(err, errBug):
+		return "keep the data directory, restart the node, and report this bug"
+	case errors.Is(err, errCorrupt):
+		return rejoinEmpty // another start would meet the same
+	}
+	return usual
+}
+
+// mapSize is how much address space the map of a file gets at first: most, or less if the process may not use much. There are
+// two files, while a snapshot is received three, and the program itself needs some.
+func mapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
+
+// guarded runs f on the file at path and turns a panic into an error. A txError yields the error
+// that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
+// the disk cannot read: both become errCorrupt. Any other panic says nothing about the file: it is
+// logged with its stack and becomes errBug.
+func guarded(path string, f func() error) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		p := recover()
+		abort, isAbort := p.(txError)
+		switch {
+		case p == nil:
+		case isAbort:
+			err = abort.err
+		case isCorruptionPanic(p):
+			err = fmt.Errorf("%s: %v: %w", path, p, errCorrupt)
+		default:
+			slog.Error("panic in a transaction", "file", path, "error", p, "stack", string(debug.Stack()))
+			err = fmt.Errorf("%w: panic: %v", errBug, p)
+		}
+	}()
+	err = f()
+	if err != nil && strings.Contains(err.Error(), syscall.ENOMEM.Error()) { // of some errors bbolt hands on the text alone
+		return fmt.Errorf("%w: %w", err, errNoMemory)
+	}
+	return err
+}
+
+// isCorruptionPanic reports whether the panic p indicates a damaged file: it is a memory fault, or
+// the storage library raised it. It inspects the stack, so it must be called from the deferred
+// function that recovered p.
+func isCorruptionPanic(p any) bool {
+	if _, isFault := p.(interface{ Addr() uintptr }); isFault { // see debug.SetPanicOnFault
+		return true
+	}
+	if p == "assertion failed: tx closed" { // raised by bbolt, but the caller is at fault
+		return false
+	}
+
+	pcs := make([]uintptr, 64)
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
+	frame, more := frames.Next()
+	ownPackage := frame.Function[:strings.LastIndex(frame.Function, ".")+1]
+	for more && frame.Function != "runtime.gopanic" {
+		frame, more = frames.Next()
+	}
+	// The innermost frame that belongs to the storage library or to this package decides.
+	for more && !strings.HasPrefix(frame.Function, ownPackage) {
+		if strings.HasPrefix(frame.Function, "go.etcd.io/bbolt") ||
+			strings.HasPrefix(frame.Function, "github.com/hashicorp/raft-boltdb") {
+			return true
+		}
+		frame, more = frames.Next()
+	}
+	return false
+}
+
+// The file state.mark records whether state.db can be trusted after a crash or a power failure. It
+// holds one of these words while state.db is not in use, and the result of mountMark while it is.
+const (
+	markClean   = "clean\n"   // the file was closed and is on the disk
+	markOpening = "opening\n" // a process began to open it; if that process is gone, the file is damaged
+	markDamaged = "damaged\n" // a reader found a bad checksum
+)
+
+// How a state file was left that is made again.
+const (
+	rebuildingDamaged = "rebuilding after damage"
+	rebuildingUnclean = "rebuilding after an unclean stop"
+)
+
+// mark writes state.mark.
+func (s *store) mark(text string) error {
+	return writeFileSync(filepath.Join(s.dir, "state.mark"), []byte(text))
+}
+
+// removeUnlessWhole removes a state file that may be damaged. how says how it was left. inUse is what the mark would say
+// of a file that is in use now.
+func (s *store) removeUnlessWhole(inUse string) (how string, err error) {
+	_, err = os.Stat(s.path())
+	if errors.Is(err, fs.ErrNotExist) {
+		return "new", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	mark, err := os.ReadFile(filepath.Join(s.dir, "state.mark"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+
+	isWhole, how := judge(string(mark), inUse)
+	// What a disk did not take, the kernel forgets. It says so to the next one who asks.
+	if isWhole && syncFile(s.path()) != nil {
+		isWhole = false
+		how = rebuildingUnclean
+	}
+	if isWhole {
+		return how, nil
+	}
+	return how, os.Remove(s.path())
+}
+
+// judge tells from the mark whether the state file is whole, and how it was left. If the file still counts as in use,
+// nothing but its process has ended.
+func judge(mark, inUse string) (isWhole bool, how string) {
+	switch mark {
+	case markClean:
+		return true, "kept after a clean stop"
+	case inUse:
+		return true, "kept after a killed process"
+	case markOpening, markDamaged:
+		return false, rebuildingDamaged
+	}
+	return false, rebuildingUnclean
+}
+
 // What watches wait for, beside an entry (see entryKey) and a namespace.
 const (
 	everything   = ""           // every change
@@ -434,66 +607,4 @@ func (w *watches) ringAll() {
 			bell.ring()
 		}
 	}
-}
-
-// The file state.mark says whether state.db is whole after a killed process or a power cut.
-// This is a guard. Skip it at first.
-
-// The words of state.mark when state.db is not in use. While it is in use, the mark is what mountMark says.
-const (
-	markClean   = "clean\n"   // the file was closed and is on the disk
-	markOpening = "opening\n" // a process began to open it; if that process is gone, the file is damaged
-	markDamaged = "damaged\n" // a reader found a bad checksum
-)
-
-// How a state file was left that is made again.
-const (
-	rebuildingDamaged = "rebuilding after damage"
-	rebuildingUnclean = "rebuilding after an unclean stop"
-)
-
-// mark writes state.mark.
-func (s *store) mark(text string) error {
-	return writeFileSync(filepath.Join(s.dir, "state.mark"), []byte(text))
-}
-
-// removeUnlessWhole removes a state file that may be damaged. how says how it was left. inUse is what the mark would say
-// of a file that is in use now.
-func (s *store) removeUnlessWhole(inUse string) (how string, err error) {
-	_, err = os.Stat(s.path())
-	if errors.Is(err, fs.ErrNotExist) {
-		return "new", nil
-	}
-	if err != nil {
-		return "", err
-	}
-	mark, err := os.ReadFile(filepath.Join(s.dir, "state.mark"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
-	}
-
-	isWhole, how := judge(string(mark), inUse)
-	// What a disk did not take, the kernel forgets. It says so to the next one who asks.
-	if isWhole && syncFile(s.path()) != nil {
-		isWhole = false
-		how = rebuildingUnclean
-	}
-	if isWhole {
-		return how, nil
-	}
-	return how, os.Remove(s.path())
-}
-
-// judge tells from the mark whether the state file is whole, and how it was left. If the file still counts as in use,
-// nothing but its process has ended.
-func judge(mark, inUse string) (isWhole bool, how string) {
-	switch mark {
-	case markClean:
-		return true, "kept after a clean stop"
-	case inUse:
-		return true, "kept after a killed process"
-	case markOpening, markDamaged:
-		return false, rebuildingDamaged
-	}
-	return false, rebuildingUnclean
 }

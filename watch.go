@@ -1,4 +1,4 @@
-// ?wait holds the answer to a read until there is something new. Waits and streams have a limited number of places.
+// Long polls (?wait) and event streams, and the limit on how many of them a node holds open.
 
 package main
 
@@ -112,44 +112,6 @@ func (s *server) hold(c *call, subject string, d time.Duration, try func(last bo
 func (c *call) takeTime(d time.Duration) {
 	c.untimed = true
 	http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(d + answerTime))
-}
-
-// streams counts the streams and waits that are open on this node.
-type streams struct {
-	mu          sync.Mutex // guards the rest
-	open, waits int
-	byKey       map[[32]byte]int // both, by the digest of their key
-}
-
-// admit takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
-// back. The error is a 429.
-func (s *server) admit(c *call, count *int) (leave func(), err error) {
-	w := &s.streams
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
-	if w.open+w.waits >= most {
-		return nil, errTooMany.because("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
-	}
-	key := c.who.key // the caller may be another one before the place is given back
-	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
-		return nil, errTooMany.because("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
-	}
-
-	if w.byKey == nil {
-		w.byKey = map[[32]byte]int{}
-	}
-	*count++
-	w.byKey[key]++
-	return func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		*count--
-		w.byKey[key]--
-		if w.byKey[key] == 0 {
-			delete(w.byKey, key)
-		}
-	}, nil
 }
 
 // streamed answers the trail as a stream if the client accepts one, else as a list.
@@ -271,6 +233,23 @@ func (s *server) streamStart(c *call) (last place, given bool, err error) {
 	return place{r, uint16(i)}, true, nil
 }
 
+// checkStreamStart returns why a stream of a namespace, or of everything, cannot go on after p.
+func (v *view) checkStreamStart(ns string, p place) error {
+	pos := v.position()
+	trimmed := pos.Cut
+	if ns != "" {
+		n := v.namespace(ns)
+		if n == nil {
+			return neverExisted(ns)
+		}
+		trimmed = n.Cut // the trimmed events of others are not missed
+	}
+	if p.before(trimmed) {
+		return pos.gone("read what is there now, and follow the trail from that answer's Confman-Revision with since")
+	}
+	return v.checkMade(p.Rev)
+}
+
 // run sends events until the client goes away or the stream may not go on. Then it ends without an error, and the
 // answer to the client's next request says why.
 func (e *eventStream) run(bell watcher) error {
@@ -377,4 +356,42 @@ func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
 		}
 	}
 	return events, false, nil
+}
+
+// streams counts the streams and waits that are open on this node.
+type streams struct {
+	mu          sync.Mutex // guards the rest
+	open, waits int
+	byKey       map[[32]byte]int // both, by the digest of their key
+}
+
+// admit takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
+// back. The error is a 429.
+func (s *server) admit(c *call, count *int) (leave func(), err error) {
+	w := &s.streams
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
+	if w.open+w.waits >= most {
+		return nil, errTooMany.because("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
+	}
+	key := c.who.key // the caller may be another one before the place is given back
+	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
+		return nil, errTooMany.because("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
+	}
+
+	if w.byKey == nil {
+		w.byKey = map[[32]byte]int{}
+	}
+	*count++
+	w.byKey[key]++
+	return func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		*count--
+		w.byKey[key]--
+		if w.byKey[key] == 0 {
+			delete(w.byKey, key)
+		}
+	}, nil
 }
