@@ -343,19 +343,6 @@ func (s *shell) fails2(t *testing.T, want int, why string, args ...string) {
 	}
 }
 
-// TestLongComment checks that -m warns if, and only if, it truncates the comment.
-func TestLongComment(t *testing.T) {
-	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
-	for _, size := range []int{maxComment, maxComment + 1} {
-		comment := strings.Repeat("é", size) + "\n"
-		code, _, log := s.call("", "set", "long-comment", fmt.Sprint("A=", size), "-m", comment)
-		if code != 0 || strings.Contains(log, "500 characters") != (size > maxComment) {
-			t.Errorf("%d characters: exit status %d, %q", size, code, log)
-		}
-	}
-}
-
 // TestPromptOnStderr checks that the y/N prompt stays out of redirected standard output.
 func TestPromptOnStderr(t *testing.T) {
 	t.Parallel()

@@ -15,14 +15,109 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
-	_ "time/tzdata" // the machine may have no time zone database
 
+	"github.com/rogpeppe/go-internal/testscript"
 	"golang.org/x/sys/unix"
 )
+
+// TestCLI runs the scripts in testdata/script. The README there describes their environment.
+func TestCLI(t *testing.T) {
+	t.Parallel()
+	bin := newShell(t, "").binDir()
+	testscript.Run(t, testscript.Params{
+		Dir:                "testdata/script",
+		UpdateScripts:      *update,
+		RequireUniqueNames: true,
+		Setup:              func(env *testscript.Env) error { return setupScript(env, bin) },
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"confman": scriptConfman,
+			"exits":   scriptExits,
+			"http":    scriptHTTP,
+		},
+	})
+}
+
+// setupScript gives a script an empty home directory and its own single-node server. The confman
+// command is in the directory bin.
+func setupScript(env *testscript.Env, bin string) error {
+	tb := env.T().(testing.TB)
+	server := startCluster(tb, 1).nodes[0]
+	env.Values[scriptServer{}] = server
+	env.Setenv("HOME", tb.TempDir())
+	env.Setenv("PATH", bin+string(os.PathListSeparator)+env.Getenv("PATH"))
+	env.Setenv("TZ", "UTC")
+	env.Setenv("CONFMAN_NODE", manualNode)
+	env.Setenv("CONFMAN_URL", server.url)
+	env.Setenv("CONFMAN_KEY", adminKey)
+	env.Setenv("ADMIN_KEY", adminKey)
+	env.Setenv("READER_KEY", readerKey)
+	return nil
+}
+
+// scriptServer is the key under which a script's *node is stored.
+type scriptServer struct{}
+
+// scriptConfman implements "[!] confman ARG...".
+func scriptConfman(ts *testscript.TestScript, neg bool, args []string) {
+	err := ts.Exec("confman", args...)
+	if !neg {
+		ts.Check(err)
+	} else if err == nil {
+		ts.Fatalf("unexpected success")
+	}
+}
+
+// scriptExits implements "exits CODE PROGRAM ARG...".
+func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 2 {
+		ts.Fatalf("usage: exits CODE PROGRAM [ARG...]")
+	}
+	want, err := strconv.Atoi(args[0])
+	ts.Check(err)
+
+	got := 0
+	err = ts.Exec(args[1], args[2:]...)
+	if exitErr, ok := errors.AsType[*exec.ExitError](err); ok {
+		got = exitErr.ExitCode()
+	} else {
+		ts.Check(err)
+	}
+	if got != want {
+		ts.Fatalf("exit code %d, want %d", got, want)
+	}
+}
+
+// scriptHTTP implements "http STATUS METHOD PATH [BODY [HEADER VALUE]...]".
+func scriptHTTP(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 3 {
+		ts.Fatalf("usage: http STATUS METHOD PATH [BODY [HEADER VALUE]...]")
+	}
+	want, err := strconv.Atoi(args[0])
+	ts.Check(err)
+	method, path := args[1], args[2]
+	var body string
+	var headers []string
+	if len(args) > 3 {
+		body, headers = args[3], args[4:]
+	}
+	if len(headers)%2 != 0 {
+		ts.Fatalf("header %s has no value", headers[len(headers)-1])
+	}
+
+	server := ts.Value(scriptServer{}).(*node)
+	resp, err := do(method, server.url+path, ts.Getenv("CONFMAN_KEY"), body, headers...)
+	ts.Check(err)
+	ts.Stdout().Write(resp.body)
+	resp.header.Write(ts.Stderr())
+	if resp.status != want {
+		ts.Fatalf("status %d, want %d", resp.status, want)
+	}
+}
 
 // A caller's shell, in which the client is called as people do.
 type shell struct {
@@ -422,25 +517,9 @@ func TestMomentsTyped(t *testing.T) {
 	}
 }
 
-// TestUnknownZone checks that a local time is refused, not read as UTC, if TZ cannot be loaded.
-func TestUnknownZone(t *testing.T) {
+// TestEmbeddedTimeZones checks that TZ works on machines without a time zone database.
+func TestEmbeddedTimeZones(t *testing.T) {
 	t.Parallel()
-	const ns = "unknown-zone"
-	s := newShell(t, adminKey, common(t).leader())
-	s.env = append(s.env, "TZ=Europe/Nowhere")
-	s.ok("set", ns, "A=1")
-	s.fails(2, "Europe/Nowhere", "log", ns, "-since", "yesterday")
-	s.fails(2, "Europe/Nowhere", "get", ns+"@9:00")
-	s.fails(2, "Europe/Nowhere", "set", ns, "A=2", "-revert", "18:00")
-	s.saying(" UTC", "", "set", ns, "A=3", "-revert", "1h")
-	s.ok("log", ns, "-since", "1h")
-	s.ok("log", ns, "-since", "2020-01-31T12:00:00Z")
-	s.ok("run", "-once", ns, "--", "true")
-	for _, zone := range []string{"", "UTC", ":UTC", "UTC0", "Etc/UTC", ":Asia/Tokyo"} {
-		s.env = append(s.env, "TZ="+zone)
-		s.ok("log", ns, "-since", "yesterday")
-	}
-
 	pkg, err := build.ImportDir(".", 0)
 	if err != nil || !slices.Contains(pkg.Imports, "time/tzdata") {
 		t.Errorf("the time zone database is not embedded: %v", err)
@@ -812,4 +891,28 @@ func TestKeyCommands(t *testing.T) {
 	s.fails(1, "there is no key key-ci", "key", "set", "key-ci", "-role", "admin")
 	s.fails(1, "there is no key key-ci", "key", "rotate", "key-ci")
 	s.fails(2, "is no time to come", "key", "add", "key-ci", "-expires", "soon")
+}
+
+// binDir returns a directory in which this program is called confman. Beside it, note notes a line, noted waits for one, ready says that a setting may change
+// now, and go waits until that has happened.
+func (s *shell) binDir() string {
+	s.tb.Helper()
+	exe, err := os.Executable()
+	if err != nil {
+		s.tb.Fatal(err)
+	}
+	dir := filepath.Join(s.dir, "bin")
+	if err := os.Mkdir(dir, 0o700); errors.Is(err, os.ErrExist) {
+		return dir
+	}
+	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil {
+		s.tb.Fatal(err)
+	}
+	for name, script := range map[string]string{"note": `echo "$*" >>notes`, "ready": `note ready`, "go": `until [ -e gone ]; do sleep 0.1; done`,
+		"noted": `until grep -qs "$1" notes; do sleep 0.1; done`} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
+			s.tb.Fatal(err)
+		}
+	}
+	return dir
 }

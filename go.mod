@@ -27,6 +27,11 @@ require (
 require golang.org/x/term v0.49.0
 
 require (
+	github.com/rogpeppe/go-internal v1.16.0 // tests only
+	golang.org/x/tools v0.52.0 // indirect
+)
+
+require (
 	github.com/go-jose/go-jose/v4 v4.1.9
 	github.com/zitadel/oidc/v3 v3.55.1 // tests only
 	golang.org/x/oauth2 v0.38.0

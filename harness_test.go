@@ -70,7 +70,12 @@ func TestMain(m *testing.M) {
 	}
 	heedSignals()
 	setParallel()
+	// By default the race detector delays the exit of every child process by a second.
+	os.Setenv("GORACE", "atexit_sleep_ms=0")
 	code := m.Run()
+	for _, line := range targetReport {
+		fmt.Println(line)
+	}
 	if suite.end() {
 		code = max(code, 1)
 	}
@@ -781,7 +786,7 @@ func (n *node) start() {
 	}
 	cmd := exec.Command(cmp.Or(n.exe, exe), n.args...)
 	cmd.Dir = n.cwd
-	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+n.id, "GORACE=exitcode=0")
+	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+n.id, "GORACE=exitcode=0 atexit_sleep_ms=0")
 	cmd.Env = append(cmd.Env, n.env...)
 	// Files, not pipes: nobody here has to be awake for the node to write.
 	open := func(path string) *os.File {

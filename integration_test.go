@@ -5,7 +5,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -310,30 +309,6 @@ func (s *shell) newTypist(run string) *typist {
 		}
 	})
 	return w
-}
-
-// binDir returns a directory in which this program is called confman. Beside it, note notes a line, noted waits for one, ready says that a setting may change
-// now, and go waits until that has happened.
-func (s *shell) binDir() string {
-	s.tb.Helper()
-	exe, err := os.Executable()
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	dir := filepath.Join(s.dir, "bin")
-	if err := os.Mkdir(dir, 0o700); errors.Is(err, os.ErrExist) {
-		return dir
-	}
-	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil {
-		s.tb.Fatal(err)
-	}
-	for name, script := range map[string]string{"note": `echo "$*" >>notes`, "ready": `note ready`, "go": `until [ -e gone ]; do sleep 0.1; done`,
-		"noted": `until grep -qs "$1" notes; do sleep 0.1; done`} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
-			s.tb.Fatal(err)
-		}
-	}
-	return dir
 }
 
 func (w *typist) printed() string {
