@@ -13,7 +13,7 @@ import (
 // restore the server's wording instead of updating the test.
 func TestFrozenSentences(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	const ns = "/api/v1/config/frozen"
 	n.ask(t, "PATCH", ns, `{"A":"1"}`)
 	h := n.ask(t, "PATCH", ns+"?revert=1h", `{"A":"2"}`).header

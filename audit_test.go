@@ -432,11 +432,6 @@ func patch(ns string, from, to int, value string) *command {
 	return c
 }
 
-func (c steppedContext) Err() error {
-	c.asked()
-	return c.Context.Err()
-}
-
 // TestTrailDamage: an event that is missing is noticed by whoever reads past it, and one that was changed by who verifies.
 func TestTrailDamage(t *testing.T) {
 	t.Parallel()
@@ -732,64 +727,6 @@ func TestTrimmedSpace(t *testing.T) {
 	}
 	if second, last := sizes[1], sizes[len(sizes)-1]; last > second+second/10 {
 		t.Errorf("after each round the file had %d bytes", sizes)
-	}
-}
-
-// TestLongTrail: lists with a filter and verifications look at a long trail to its end, in several views. What is trimmed between
-// two of them is missing, and nothing else is.
-func TestLongTrail(t *testing.T) {
-	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	first := set("app", "first", "v")
-	first.ID = "first"
-	w.apply(first, set("b", "k", "v"))
-	for i := range 6 {
-		w.apply(patch([]string{"app", "b"}[i%2], 0, viewEvents/2, fmt.Sprint(i)), set("app", "k", fmt.Sprint(i))) // 3 to 14
-	}
-	s := newReader(w)
-	for path, want := range map[string]string{
-		"/api/v1/audit?correlationId=first":           "1-0",
-		"/api/v1/audit/app?correlationId=first":       "1-0",
-		"/api/v1/audit?correlationId=never":           "",
-		"/api/v1/audit?key=k&limit=2":                 "14-0 12-0",
-		"/api/v1/audit?key=k":                         "14-0 12-0 10-0 8-0 6-0 4-0 2-0",
-		"/api/v1/audit?key=k&since=4":                 "14-0 12-0 10-0 8-0 6-0",
-		"/api/v1/audit/b?key=k":                       "2-0",
-		"/api/v1/audit/b?key=k&since=2":               "",
-		"/api/v1/audit?correlationId=first&actor=ops": "",
-	} {
-		if got, _ := eventIDs(tell(t, s, path+"&stale")); got != want {
-			t.Errorf("%s: %s, want %s", path, got, want)
-		}
-	}
-
-	// trimmed reads while the trail is trimmed up to a revision, between the first view and the second.
-	trimmed := func(path string, rev uint64) *answer {
-		asked := 0
-		return tellCtx(t, s, steppedContext{t.Context(), func() {
-			if asked++; asked == 1 {
-				w.apply(w.trimTo(rev))
-			}
-		}}, path+"&stale")
-	}
-	verified := func(events int, first, last string) string {
-		return fmt.Sprintf(`{"ok":true,"events":%d,"first":"%s","last":"%s","hash":"%x"}`+"\n", events, first, last, w.st.at().Hash)
-	}
-	const each = viewEvents/2 + 1
-	if a := tell(t, s, "/api/v1/verify?stale"); string(a.body) != verified(2+6*each, "1-0", "14-0") {
-		t.Errorf("verify: %v", a)
-	}
-	// The first view came to the middle of revision 5.
-	if a := trimmed("/api/v1/verify?", 5); string(a.body) != verified(1+4*each+1, "6-0", "15-0") {
-		t.Errorf("verify, trimmed up to 5 meanwhile: %v", a)
-	}
-	// Now it comes to the middle of revision 9.
-	if a := trimmed("/api/v1/verify?from=6", 9); a.slug() != "gone" {
-		t.Errorf("verify from 6, trimmed up to 9 meanwhile: %v", a)
-	}
-	// A list goes the other way, to the middle of revision 11.
-	if got, _ := eventIDs(trimmed("/api/v1/audit?key=k", 11)); got != "14-0 12-0" {
-		t.Errorf("a list, trimmed up to 11 meanwhile: %s", got)
 	}
 }
 

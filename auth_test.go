@@ -237,7 +237,7 @@ func operationName(rt *route) string {
 // refused, and not by a way around, such as copying from there.
 func TestLimitedKeys(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n := c.nodes[0]
 	for _, ns := range strings.Fields("lk-a lk-m lk-m- lk-m-2 lk-m-3 lk-m-31 lk-m.x lk-ms lk-n lk-z lk-z9 lk-zz lk-zzz") {
 		n.put(t, ns, "k", "v")

@@ -31,7 +31,7 @@ func newHome(t *testing.T) *shell {
 // TestLogin: one command signs in, and the next one shows settings. The key goes to its own server only.
 func TestLogin(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newHome(t)
 	s.fails(1, "confman login URL", "get", "web")
 	if code, _, log := s.call(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "not known here") {
@@ -318,7 +318,7 @@ func TestServerAddresses(t *testing.T) {
 // TestServerMeant: if more than one server could be meant, a change names the one that it was made at, and an error says why that one was asked.
 func TestServerMeant(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newHome(t)
 	s.call(adminKey, "login", n.url)
 	host := strings.TrimPrefix(n.url, "http://")

@@ -27,7 +27,7 @@ var strange = []string{
 // TestClientValues: whatever a value is, it arrives as it was given: from the command line, from standard input, in a shell and in a program's environment.
 func TestClientValues(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	s, ns := newShell(t, adminKey, c.nodes...), "client-values"
 	args := []string{"set", ns, "-m", "all at once"}
 	for i, v := range strange {
@@ -98,7 +98,7 @@ func TestClientValues(t *testing.T) {
 // TestClientFiles: the command reads files and writes them in each form, and finds a key by any name that it prints.
 func TestClientFiles(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	const ns = "client-files"
 	code, out, log := s.call("http_proxy=http://a\ndb/host=$HOME\nKEY=\"1\\n2\"\n", "set", ns)
 	if code != 0 || !strings.HasPrefix(out, "3 changed") || !strings.Contains(log, "confman: in line 2 nothing is expanded") || !strings.Contains(log, "confman: in line 3 ") {
@@ -162,7 +162,7 @@ func TestSetOnce(t *testing.T) {
 // TestSetShows: on a terminal set shows what it has changed, but no password. In a script it prints what it always did.
 func TestSetShows(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.env = append(s.env, "CI=true") // nobody is asked about passwords
 	const ns = "set-shows"
 	shows := func(want string, args ...string) {
@@ -190,38 +190,6 @@ func TestSetShows(t *testing.T) {
 	}
 	if _, out := s.terminal(nil, args...); !strings.Contains(out, "+ K19=19\r\n… and 10 lines more\r\n30 changed") {
 		t.Errorf("set of many settings prints %q", out)
-	}
-}
-
-// TestInputLimit checks that every command stops reading oversized input and names the limit.
-func TestInputLimit(t *testing.T) {
-	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
-	for name, size := range map[string]int64{"big.env": 32<<20 + 1, "full": 32 << 20, "byte": 1} {
-		path := filepath.Join(s.dir, name)
-		writeFile(t, path, "")
-		if err := os.Truncate(path, size); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, line := range []string{
-		"confman set input-limit <big.env",
-		"confman set input-limit -f A=big.env",
-		"confman set input-limit -f A=byte -f B=full",
-		"confman apply big.env",
-		`confman login "$CONFMAN_URL" <big.env`, // the same reader as -secret
-		"CONFMAN_KEY= CONFMAN_KEY_FILE=big.env confman ls",
-		"CONFMAN_CA=big.env confman ls",
-		"CONFMAN_AGE_KEY_FILE=big.env confman -keygen age",
-		"VISUAL='cp big.env' confman edit input-limit",
-		"confman -check -config big.env",
-	} {
-		cmd := exec.Command("sh", "-c", strings.Replace(line, "confman", `"$0"`, 1), s.command().Path)
-		cmd.Dir, cmd.Env = s.dir, append(s.command().Env, "XDG_CONFIG_HOME="+s.dir)
-		out, err := cmd.CombinedOutput()
-		if err == nil || !strings.Contains(string(out), "limit of 32 MiB") {
-			t.Errorf("%s: %v, %.200q", line, err, out)
-		}
 	}
 }
 
@@ -346,7 +314,7 @@ func (s *shell) fails2(t *testing.T, want int, why string, args ...string) {
 // TestPromptOnStderr checks that the y/N prompt stays out of redirected standard output.
 func TestPromptOnStderr(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.ok("set", "prompt-from", "A=1")
 	ptmx, tty := openTerminal(t)
 	defer ptmx.Close()
@@ -369,7 +337,7 @@ var savedIn = regexp.MustCompile(`/\S+/confman/edits/\d+-\d+/\S+\.env`)
 // TestEdit: edit saves what the editor leaves. What it cannot save stays in a file that is named.
 func TestEdit(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	const ns = "edit-live"
 	s.ok("set", ns, "DB_HOST=a b", "OWN=1", "PORT=8080")
 	editor := func(command string) { s.env = append(s.env, "VISUAL="+command) }
@@ -419,7 +387,7 @@ func TestEdit(t *testing.T) {
 // TestEditWindow: an editor with a window of its own returns at once, and edit waits until somebody has saved.
 func TestEditWindow(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.ok("set", "edit-window", "A=1")
 	s.env = append(s.env, `VISUAL=sh -c 'echo "$1" >name' -`)
 	answer := func(printed string) string {
@@ -448,7 +416,7 @@ func TestEditWindow(t *testing.T) {
 // TestEditCut: if the line to a terminal is cut while somebody edits, what he has saved is kept, and the next edit names it.
 func TestEditCut(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.ok("set", "edit-cut", "A=1")
 	s.env = append(s.env, `VISUAL=sh -c 'echo A=2 >"$1"; echo editing; sleep 600' -`)
 	s.terminal(func(printed string) string {
@@ -470,7 +438,7 @@ func TestEditCut(t *testing.T) {
 // TestKeep: what -revert has changed takes itself back, unless somebody keeps it.
 func TestKeep(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "keep-typed"
 	s.ok("set", ns, "LEVEL=info", "POOL=20")
@@ -541,7 +509,7 @@ func TestNotFoundWithoutArguments(t *testing.T) {
 // TestUndoTyped: a change may be named as log prints it. What goes back to a change says that it keeps it.
 func TestUndoTyped(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "undo-typed"
 	var changes []string
@@ -591,57 +559,10 @@ func TestUndoTyped(t *testing.T) {
 	}
 }
 
-// TestLargeNamespace copies into, deletes and restores namespaces that exceed the limits of one
-// write.
-func TestLargeNamespace(t *testing.T) {
-	t.Parallel()
-	n := startCluster(t, 1).leader()
-	n.put(t, "source", "added", "1")
-	for _, tc := range []struct {
-		ns                       string
-		keys, keySize, valueSize int
-	}{
-		{"many-keys", maxChanges + 1, 6, 1},
-		{"large-values", 17, 6, 1 << 20},
-		{"long-keys", 4200, 512, 1},
-	} {
-		t.Run(tc.ns, func(t *testing.T) {
-			s := newShell(t, adminKey, n)
-			path := "/api/v1/config/" + tc.ns
-			var lines strings.Builder
-			for i := range tc.keys {
-				fmt.Fprintf(&lines, "K%0*d=%s\n", tc.keySize-1, i, strings.Repeat("v", tc.valueSize))
-				if lines.Len() >= 1<<20 || i%5000 == 0 || i == tc.keys-1 {
-					if a := n.ask(t, "PATCH", path+"?raw", lines.String()); a.status != 200 {
-						t.Fatal(a)
-					}
-					lines.Reset()
-				}
-			}
-			full := fmt.Sprint(tc.ns, "@", n.newest(t, tc.ns).Revision)
-			if a := n.ask(t, "PATCH", path+"?from=source", ""); a.status != 200 {
-				t.Errorf("copy of one key: %v", a)
-			}
-			if code, _, log := s.call("", "rm", tc.ns, "-y"); code != 0 {
-				t.Fatalf("rm: exit status %d, %s", code, log)
-			}
-			if code, _, _ := s.call("", "undo", full); code != 1 || n.ask(t, "GET", path, "").status != 404 {
-				t.Errorf("undo without confirmation: exit status %d, want 1 and no change", code)
-			}
-			if code, _, log := s.call("", "undo", full, "-y"); code != 0 {
-				t.Fatalf("undo: exit status %d, %s", code, log)
-			}
-			if left := listed(t, n.ask(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
-				t.Errorf("%d keys differ after undo", len(left))
-			}
-		})
-	}
-}
-
 // TestGetFile: get -o leaves what a redirection would, in a file that is replaced as a whole or not at all.
 func TestGetFile(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.ok("set", "get-file", "GREETING=hello world", "PORT=80")
 	in := func(name string) string { return filepath.Join(s.dir, name) }
 	holds := func(name, want string, rights os.FileMode) {
@@ -734,7 +655,7 @@ func TestPlainLines(t *testing.T) {
 // TestGetWhere: a line says from which of several namespaces it is. A shell reads it all the same.
 func TestGetWhere(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.ok("set", "where-common", "LOG=info", "PORT=80", "TITLE=two words")
 	s.ok("set", "where-shop", "db/host=a", "PORT=8080")
 	const lines = "DB_HOST=a # where-shop\nLOG=info # where-common\nPORT=8080 # where-shop\nTITLE='two words' # where-common\n"
@@ -755,7 +676,7 @@ func TestGetWhere(t *testing.T) {
 // TestGetMap: a program that reads JSON gets secrets open too, and all other values with the types that they have.
 func TestGetMap(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "get-map"
 	n.ask(t, "PATCH", "/api/v1/config/"+ns, `{"debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}`)
@@ -779,7 +700,7 @@ func TestGetMap(t *testing.T) {
 // TestGetClosed: get -show names all secrets that it cannot open, and what to do about it.
 func TestGetClosed(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	ana, bob := newShell(t, adminKey, n), newShell(t, adminKey, n)
 	const ns = "get-closed"
 	ana.ok("set", ns, "AGE_RECIPIENTS="+ana.recipient("ana.key"), "PORT=80")
@@ -798,7 +719,7 @@ func TestGetClosed(t *testing.T) {
 // TestLinkedDirectories checks that ".." after a linked directory refers to its real parent.
 func TestLinkedDirectories(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.ok("set", "linked-dirs", "A=1")
 	for _, dir := range []string{"releases/v2", "releases/settings"} {
 		if err := os.MkdirAll(filepath.Join(s.dir, dir), 0o700); err != nil {
@@ -836,7 +757,7 @@ func TestLinkedDirectories(t *testing.T) {
 func TestTerminalEscapes(t *testing.T) {
 	t.Parallel()
 	const ns, value = "escapes", "a\x1b[31m\u009b0m\amark"
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.saying("", "", "set", ns, "A="+value)
 	writeFile(t, filepath.Join(s.dir, value), "")
 	for _, line := range []string{
@@ -879,7 +800,7 @@ func sealedText(t *testing.T, value string) (secret, recipient string) {
 // TestApply is the way of a change through a repository: a merge request shows it, a pipeline makes it, and at night it shows what somebody has changed by hand.
 func TestApply(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	pipeline, reads := newShell(t, adminKey, n), newShell(t, readerKey, n)
 	reads.dir = pipeline.dir
 	file := func(name, text string) { writeFile(t, filepath.Join(pipeline.dir, "settings", name), text) }
@@ -962,7 +883,7 @@ func TestApply(t *testing.T) {
 // TestApplyCut: a file that was cut off deletes nothing, unless somebody says that it is whole.
 func TestApplyCut(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "apply-cut"
 	whole := ""
@@ -996,7 +917,7 @@ func TestApplyCut(t *testing.T) {
 // TestApplySecrets: secrets and who can open them stay, whatever a file says.
 func TestApplySecrets(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "apply-secrets"
 	secret, recipient := sealedText(t, "hunter2")
@@ -1041,7 +962,7 @@ func TestApplySecrets(t *testing.T) {
 // TestApplyRefused: if one namespace cannot be changed, the others that were before it are, and the message says which. Rules come first.
 func TestApplyRefused(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	_, key, _ := s.call("", "key", "add", "apply-refused", "-role", "admin", "-namespaces", "refused-a,refused-c.rules,refused-none", "-reads", "*")
 	limited := newShell(t, strings.TrimSpace(key), n)
@@ -1064,7 +985,7 @@ func TestApplyRefused(t *testing.T) {
 // TestApplyRules: a merge request shows which values rules forbid, also rules that come with them, and then no namespace is changed.
 func TestApplyRules(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	pipeline, reads := newShell(t, adminKey, n), newShell(t, readerKey, n)
 	reads.dir = pipeline.dir
 	file := func(ns, text string) { writeFile(t, filepath.Join(pipeline.dir, ns+".env"), text) }
@@ -1100,7 +1021,7 @@ func TestApplyRules(t *testing.T) {
 // TestApplyTogether: of pipelines at the same time each one makes its whole change, or none.
 func TestApplyTogether(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	const ns = "apply-together"
 	var wg sync.WaitGroup
 	for pipeline := range 2 {
@@ -1135,7 +1056,7 @@ func TestApplyTogether(t *testing.T) {
 // TestApplyAsNodes: what a file means is the same for the command, which compares, and for a node, which changes. After that nothing differs.
 func TestApplyAsNodes(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	r := seeded(t)
 	secret, _ := sealedText(t, "hunter2")
 	const ns = "apply-as-nodes"

@@ -148,7 +148,7 @@ func (s *shell) command(args ...string) *exec.Cmd {
 		s.tb.Fatal(err)
 	}
 	cmd := exec.Command(exe, args...)
-	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
+	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), childRuntimeEnv(s.tb), s.env)
 	return cmd
 }
 
@@ -677,7 +677,7 @@ func TestReadStream(t *testing.T) {
 // TestClientPast goes through the commands that look back: log, diff and undo.
 func TestClientPast(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n, ns := c.nodes[0], "client-past"
 	s := newShell(t, adminKey, c.nodes...)
 	s.ok("set", ns, "pool=20", "level=info")
@@ -808,7 +808,7 @@ func TestClientPast(t *testing.T) {
 // TestLogDays: log takes days in the time zone of the one who asks, and a part of a name.
 func TestLogDays(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "log-days"
 	n.put(t, ns, "A", "1")
@@ -840,7 +840,7 @@ func endOfDay(t time.Time) time.Time {
 // TestKeyCommands makes, changes, replaces and removes a key.
 func TestKeyCommands(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	has := func(row string) {
 		t.Helper()

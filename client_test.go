@@ -9,14 +9,11 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // proxyOf passes requests on to a node.
@@ -52,7 +49,7 @@ func signIn(w http.ResponseWriter, _ *http.Request) {
 // TestClientUnknown: the client settles by the trail whether a change was made whose answer is missing, and makes it again if it was not.
 func TestClientUnknown(t *testing.T) {
 	t.Parallel()
-	n := common(t).nodes[0]
+	n := sharedNode(t)
 	type loss struct {
 		made   bool
 		status int // of a proxy's answer; 0: none
@@ -96,7 +93,7 @@ func TestClientUnknown(t *testing.T) {
 // TestClientTries: a node that cannot serve yet is asked again, whatever the others are like.
 func TestClientTries(t *testing.T) {
 	t.Parallel()
-	n := common(t).nodes[0]
+	n := sharedNode(t)
 	n.put(t, "client-tries", "a", "b")
 	var asked atomic.Int32
 	proxy := proxyOf(t, n)
@@ -190,7 +187,7 @@ func TestClientAnswers(t *testing.T) {
 // program's settings are asked for once a second at most.
 func TestClientTags(t *testing.T) {
 	t.Parallel()
-	n := common(t).nodes[0]
+	n := sharedNode(t)
 	for i, form := range []string{`W/"%s"`, `"%s-gzip"`, `W/"%s;br"`, `"%s"`} {
 		ns := fmt.Sprint("client-tags-", i)
 		n.put(t, ns, "LEVEL", "1")
@@ -232,77 +229,4 @@ func TestClientTags(t *testing.T) {
 		}
 		v.end(7)
 	}
-}
-
-// TestReadNewest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
-func TestReadNewest(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
-	reads := rounds(60, 10_000)
-	took := make([]time.Duration, reads)
-	var old atomic.Int32 // how many answers said that they may be old
-	var shells []*shell
-	for _, n := range c.nodes {
-		shells = append(shells, newShell(t, adminKey, n))
-	}
-	var all errgroup.Group
-	all.SetLimit(2 * runtime.GOMAXPROCS(0))
-	for i := range reads {
-		all.Go(func() error {
-			writer, reader := c.nodes[i%3], i/3%3
-			ns, value := fmt.Sprint("read-newest-", i/9), fmt.Sprint(i) // most are there already
-			key := fmt.Sprint("K", i%9)
-			writer.put(t, ns, key, "before")
-			writer.put(t, ns, key, value)
-
-			began := time.Now()
-			code, out, log := shells[reader].call("", "get", ns, key)
-			took[i] = time.Since(began)
-			saysOld := saidBeside.MatchString(log)
-			if saysOld {
-				old.Add(1)
-			}
-			if !saysOld && (code != 0 || out != value) {
-				t.Errorf("right after a change at %s, get at %s ends with %d, %q, %s", writer.id, c.nodes[reader].id, code, out, log)
-			}
-			return nil
-		})
-		if i%1000 == 999 { // the leader may change at any time
-			c.leader().ask(t, "POST", "/api/v1/cluster/leader", `{"node":"`+c.followers()[0].id+`"}`)
-		}
-	}
-	all.Wait()
-	slices.Sort(took)
-	t.Logf("%d reads took %v in the middle, 99%% at most %v, all at most %v; %d said that they may be old", reads, took[reads/2], took[reads*99/100], took[reads-1], old.Load())
-
-	leader, followers := c.roles()
-	other := followers[0]
-	s := newShell(t, adminKey, other)
-	leader.put(t, "read-new", "A", "1")
-	if code, out, log := s.call("", "get", "read-new"); !saidBeside.MatchString(log) && (code != 0 || out != "A=1\n") {
-		t.Errorf("of a new namespace get prints %q, %s", out, log)
-	}
-	c.converge()
-	if code, out := s.terminal(nil, "get", "read-new", "A"); code != 0 || saidBeside.ReplaceAllString(strings.ReplaceAll(out, "\r", ""), "") != "1\n" {
-		t.Errorf("get on a terminal: exit status %d, %q", code, out)
-	}
-
-	for _, n := range c.nodes {
-		if n.id != other.id {
-			n.stop()
-		}
-	}
-	for args, want := range map[string]string{
-		"log read-new -json": `"newValue":"1"`, "get read-new": "A=1\n", "get read-new A": "1", "get read-new,read-new": "A=1\n", "get read-newer": "", "get read-new NONE": "",
-	} {
-		all.Go(func() error {
-			code, out, log := s.call("", strings.Fields(args)...)
-			said := strings.Count(log, "\n")
-			if (code == 0) != (want != "") || !strings.Contains(out, want) || said != 1+code || !saidBeside.MatchString(log) {
-				t.Errorf("without a leader %s ends with %d, %q, %q", args, code, out, log)
-			}
-			return nil
-		})
-	}
-	all.Wait()
 }

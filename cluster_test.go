@@ -28,11 +28,16 @@ var targetReport []string
 // their targets. Missing a target does not fail the test, because the machine may be slow or busy.
 // The test is not parallel, so that other tests do not distort the measurements.
 func TestTargets(t *testing.T) {
-	c := startCluster(t, 3, func(doc map[string]any) {
+	t.Setenv("TMPDIR", diskTempDir) // write latency includes fsync
+	c := newCluster(t, 3, func(doc map[string]any) {
 		for _, field := range []string{"LowerElectionTimeout", "RequestTimeout", "MaxStaleness"} {
 			delete(doc["Cluster"].(map[string]any), field)
 		}
 	})
+	for _, n := range c.nodes {
+		n.env = []string{"GOMAXPROCS=", "GOGC="} // undo childRuntimeEnv
+	}
+	c.start()
 	leader := c.leader()
 
 	const samples = 100
@@ -159,154 +164,6 @@ func TestFormation(t *testing.T) {
 	}
 	c.ready()
 	alone.put(t, "app", "k", "with a majority again")
-}
-
-// TestRollingRestart: nodes are stopped and started one after another, and no client is left in doubt about a write that was made.
-func TestRollingRestart(t *testing.T) {
-	t.Parallel()
-	// On a busy machine an unplanned election can leave writes in doubt. Such a run proves nothing
-	// and is repeated. The test passes only after a run that leaves no write in doubt.
-	const attempts = 5
-	for range attempts {
-		inconclusive := false
-		passed := t.Run("attempt", func(t *testing.T) { inconclusive = rollingRestart(t) })
-		if !passed || !inconclusive {
-			return
-		}
-	}
-	t.Errorf("all %d attempts had unplanned elections and left committed writes in doubt", attempts)
-}
-
-// rollingRestart restarts each node of a new cluster under load. A committed write whose client did
-// not learn the outcome fails the test, unless an unplanned election makes the run inconclusive.
-func rollingRestart(t *testing.T) (inconclusive bool) {
-	c := startCluster(t, 3, with("Cluster", "RequestTimeout", 30_000)) // a slow machine leaves nobody in doubt
-	_, first, err := c.leader().status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	load, terms := startLoad(c, 8), first.Term
-	for range rounds(1, 10) {
-		for _, n := range c.nodes {
-			load.more(50)
-			if n == c.leader() {
-				terms++
-			}
-			n.stop()
-			load.more(20)
-			n.start()
-			c.ready()
-		}
-	}
-	load.check()
-	_, last, err := c.leader().status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range c.nodes[0].trail(t, "load") {
-		saw, inDoubt := load.unknown[e.CorrelationID]
-		switch {
-		case inDoubt && last.Term > terms:
-			t.Logf("term %d, want %d: %s was committed, but its client saw %s", last.Term, terms, e.CorrelationID, saw)
-			inconclusive = true
-		case inDoubt:
-			t.Errorf("%s was made, and its client saw %s", e.CorrelationID, saw)
-		}
-	}
-	return inconclusive
-}
-
-// TestFaults: whatever happens to the nodes, acknowledged writes stay and are made once, unknown ones can be settled, and consistent
-// reads, writes and conditional writes at all nodes could have been answered by a single copy.
-func TestFaults(t *testing.T) {
-	t.Parallel()
-	rng := seeded(t)
-	c, ways := newLinked(t, nil, quick, with("Cluster", "RequestTimeout", 2000))
-	c.start()
-	load := startLoad(c, 12)
-	work := func() { // while the fault lasts
-		t.Helper()
-		load.more(1 + rng.IntN(rounds(50, 200)))
-	}
-	faults := []struct {
-		name string
-		do   func(leader *node, others []*node)
-	}{
-		{"the leader is killed", func(leader *node, _ []*node) {
-			leader.kill()
-			work()
-			leader.start()
-		}},
-		{"all are killed", func(*node, []*node) {
-			for _, n := range c.nodes {
-				n.signal(syscall.SIGKILL)
-			}
-			for _, n := range c.nodes {
-				n.kill() // waits for its end
-				n.start()
-			}
-		}},
-		{"the leader is paused", func(leader *node, others []*node) {
-			leader.pause()
-			elected(t, others)
-			work()
-			leader.resume()
-		}},
-		{"the followers are paused", func(leader *node, others []*node) {
-			for _, n := range others {
-				n.pause()
-			}
-			until(t, patience, func() error {
-				code, st, err := leader.status()
-				if err == nil && (code == http.StatusOK || st.Role == "leader") {
-					err = fmt.Errorf("without followers %s is %d %+v", leader.id, code, st)
-				}
-				return err
-			})
-			for _, n := range others {
-				n.resume()
-			}
-		}},
-		{"the leader is cut off", func(leader *node, others []*node) {
-			ways.cut(leader, true)
-			elected(t, others)
-			work()
-			ways.cut(leader, false)
-		}},
-		{"the leader is not heard", func(leader *node, others []*node) {
-			hold := func(held bool) {
-				for _, n := range others {
-					ways.of(leader, n).hold(calls, held)
-					ways.of(n, leader).hold(replies, held)
-				}
-			}
-			hold(true)
-			elected(t, others)
-			work()
-			hold(false)
-		}},
-		{"the leader and a follower do not hear each other", func(leader *node, others []*node) {
-			hold := func(held bool) {
-				for _, l := range []*link{ways.of(leader, others[0]), ways.of(others[0], leader)} {
-					l.set(func() { l.held = [2]bool{held, held} })
-				}
-			}
-			hold(true)
-			work()
-			hold(false)
-		}},
-	}
-	for range rounds(1, 10) {
-		for _, i := range rng.Perm(len(faults)) {
-			work()
-			start := time.Now()
-			faults[i].do(c.roles())
-			c.ready()
-			t.Logf("%s: all are ready again after %v", faults[i].name, time.Since(start).Round(time.Millisecond))
-		}
-	}
-	work()
-	load.check()
 }
 
 // What clients see while nodes fail, and whether it could be true.
@@ -833,9 +690,6 @@ func (l *link) pump(from, to net.Conn, way int) {
 	}
 }
 
-// hold holds back one direction, or lets it go.
-func (l *link) hold(way int, held bool) { l.set(func() { l.held[way] = held }) }
-
 // snap breaks all connections, with what is held on them.
 func (l *link) snap() {
 	l.mu.Lock()
@@ -894,15 +748,6 @@ type links map[[2]string]*link
 
 // of returns the link from one node to another.
 func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
-
-// starve keeps from a node the calls that stops picks, or none if it is nil.
-func (ls links) starve(n *node, stops func(call []byte) bool) {
-	for ids, l := range ls {
-		if ids[1] == n.id {
-			l.set(func() { l.stops = stops })
-		}
-	}
-}
 
 // cut holds back all that a node and the others say to each other, or lets it go.
 func (ls links) cut(n *node, held bool) {

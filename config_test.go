@@ -146,7 +146,7 @@ func TestSmallest(t *testing.T) {
 // TestInUse: a second process with the same data or with a port that is taken ends at once. It names the process that has them, on one line.
 func TestInUse(t *testing.T) {
 	t.Parallel()
-	first := common(t).nodes[0]
+	first := sharedNode(t)
 	was := first.put(t, "in-use", "k", "v")
 	code, stdout, stderr := runNode(t, t.TempDir(), first.args...)
 	if code != 1 || stdout != "" {

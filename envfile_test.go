@@ -147,19 +147,6 @@ func FuzzEnvFile(f *testing.F) {
 	})
 }
 
-// TestEnvFileLong: the time to read a file grows with its length and no faster. Otherwise one of these takes many minutes.
-func TestEnvFileLong(t *testing.T) {
-	t.Parallel()
-	for _, part := range []string{
-		"A='\n", "A=\"\n", "A=\"\\\n", "A=''\"\n", "\ufeff", "A=\\\n", "x\n", "export A\n", "A='x' y\n", "A=$B\n", "a=\"'\"'\n", "A=\\\\\n", `\u`, "'\"\n=", "\r", "A=\\\nb", "A=1;",
-	} {
-		settings, notes, err := parseEnvFile([]byte(strings.Repeat(part, 1<<20/len(part))))
-		if len(settings) > 2 || len(notes) > 51 || err != nil && len(problemOf(err).detail) > 10_000 {
-			t.Errorf("%q gives %d settings, %d notes and a long error: %.100v", part, len(settings), len(notes), err)
-		}
-	}
-}
-
 // misreaders returns the names of those who read a value in another way than get prints it.
 func misreaders(value string) string {
 	var names []string

@@ -5,53 +5,34 @@
 package main
 
 import (
+	"bytes"
+	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"math"
+	"math/rand/v2"
 	"net/http"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
-)
 
-// TestOldFiles: two nodes of three, whose files do not list the two that came later, lose their disks while the third is away. They
-// are a majority of their files, and begin no new cluster beside the one that calls them.
-func TestOldFiles(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	first := c.nodes[0]
-	for _, id := range []string{"node4", "node5"} {
-		first.add(t, c.newcomer(id, c.nodes[2]), "")
-	}
-	first.shows(t, "node1", "node2", "node3", "node4", "node5")
-	first.put(t, "app", "k", "v")
-	c.converge()
-	for _, n := range c.nodes[:3] {
-		n.kill()
-	}
-	for _, n := range c.nodes[:2] {
-		n.wipe()
-		n.start()
-	}
-	first.says(t, http.StatusServiceUnavailable, "counts this one as a member")
-	time.Sleep(formMoment + time.Second) // what must not happen has no bell
-	if text := first.logged(); strings.Count(text, "forming a new cluster") != 1 {
-		t.Fatal("node1 begins a cluster of its own")
-	}
-	c.nodes[2].start()
-	c.ready()
-	first.shows(t, "node1", "node2", "node3", "node4", "node5")
-	if e := first.get(t, "app", "k"); e.Value != "v" {
-		t.Errorf("%+v", e)
-	}
-}
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"golang.org/x/sync/errgroup"
+)
 
 // footprint is what a node takes of its machine.
 func (n *node) footprint(tb testing.TB) map[string]int64 {
@@ -167,65 +148,6 @@ func TestSoak(t *testing.T) {
 		}
 	}
 	c.verify()
-}
-
-// TestMembersUnderLoad: three nodes become five and three again, one is replaced by a new one under its id, and the power of all
-// fails, while clients write. Each round begins with the nodes that the one before has left.
-func TestMembersUnderLoad(t *testing.T) {
-	optIn(t, "CONFMAN_LONG")
-	c := startCluster(t, 3)
-	load := startLoad(c, 4)
-	enter := func(id string) {
-		t.Helper()
-		at := c.nodes[0]
-		at.add(t, c.newcomer(id, at), "")
-		load.use(c.nodes)
-	}
-	leave := func(n *node) {
-		t.Helper()
-		c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o *node) bool { return o == n })
-		load.use(c.nodes)
-		if a := c.nodes[0].ask(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); a.status != http.StatusNoContent && a.status != http.StatusNotFound {
-			t.Fatalf("DELETE of %s: %v", n.id, a)
-		}
-		n.kill()
-	}
-	settled := func() {
-		t.Helper()
-		var ids []string
-		for _, n := range c.nodes {
-			ids = append(ids, n.id)
-		}
-		slices.Sort(ids)
-		c.nodes[0].shows(t, ids...)
-		load.more(50)
-	}
-	for round := range 5 {
-		for i := range 2 {
-			enter(fmt.Sprintf("node%d", 4+2*round+i))
-			settled()
-		}
-		lost := c.nodes[2]
-		lost.kill()
-		load.more(50)
-		leave(lost)
-		lost.wipe()
-		enter(lost.id) // at other ports
-		settled()
-		leave(c.leader())
-		settled()
-		leave(c.followers()[0])
-		settled()
-		for _, n := range c.nodes {
-			n.kill()
-			if err := os.Remove(filepath.Join(n.data, "state.mark")); err != nil {
-				t.Fatal(err)
-			}
-		}
-		c.start()
-		settled()
-	}
-	load.check()
 }
 
 // TestPausedLeader pauses the leader with requests in its sockets, again and again, while another leads. What it reads when it goes
@@ -443,4 +365,957 @@ func TestPowerCutInSnapshot(t *testing.T) {
 	if _, st, err := far.status(); err != nil || st.Revision < 1200 {
 		t.Errorf("%s is ready with revision %d, %v", far.id, st.Revision, err)
 	}
+}
+
+// TestElectionsUnderLoad checks that no healthy follower takes itself to be ahead of its leader.
+func TestElectionsUnderLoad(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, quick, with("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
+	load := startLoad(c, 8)
+	for i := range rounds(4, 40) {
+		load.more(50)
+		target := c.nodes[i%3]
+		do("POST", target.url+"/api/v1/cluster/leader", adminKey, `{"node":"`+target.id+`"}`) // may lose a race with an election
+	}
+	load.check()
+	if live := c.live(); len(live) != 3 {
+		t.Errorf("only %d nodes are still running", len(live))
+	}
+}
+
+// TestReadNewest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
+func TestReadNewest(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
+	reads := rounds(60, 10_000)
+	took := make([]time.Duration, reads)
+	var old atomic.Int32 // how many answers said that they may be old
+	var shells []*shell
+	for _, n := range c.nodes {
+		shells = append(shells, newShell(t, adminKey, n))
+	}
+	var all errgroup.Group
+	all.SetLimit(2 * runtime.GOMAXPROCS(0))
+	for i := range reads {
+		all.Go(func() error {
+			writer, reader := c.nodes[i%3], i/3%3
+			ns, value := fmt.Sprint("read-newest-", i/9), fmt.Sprint(i) // most are there already
+			key := fmt.Sprint("K", i%9)
+			writer.put(t, ns, key, "before")
+			writer.put(t, ns, key, value)
+
+			began := time.Now()
+			code, out, log := shells[reader].call("", "get", ns, key)
+			took[i] = time.Since(began)
+			saysOld := saidBeside.MatchString(log)
+			if saysOld {
+				old.Add(1)
+			}
+			if !saysOld && (code != 0 || out != value) {
+				t.Errorf("right after a change at %s, get at %s ends with %d, %q, %s", writer.id, c.nodes[reader].id, code, out, log)
+			}
+			return nil
+		})
+		if i%1000 == 999 { // the leader may change at any time
+			c.leader().ask(t, "POST", "/api/v1/cluster/leader", `{"node":"`+c.followers()[0].id+`"}`)
+		}
+	}
+	all.Wait()
+	slices.Sort(took)
+	t.Logf("%d reads took %v in the middle, 99%% at most %v, all at most %v; %d said that they may be old", reads, took[reads/2], took[reads*99/100], took[reads-1], old.Load())
+
+	leader, followers := c.roles()
+	other := followers[0]
+	s := newShell(t, adminKey, other)
+	leader.put(t, "read-new", "A", "1")
+	if code, out, log := s.call("", "get", "read-new"); !saidBeside.MatchString(log) && (code != 0 || out != "A=1\n") {
+		t.Errorf("of a new namespace get prints %q, %s", out, log)
+	}
+	c.converge()
+	if code, out := s.terminal(nil, "get", "read-new", "A"); code != 0 || saidBeside.ReplaceAllString(strings.ReplaceAll(out, "\r", ""), "") != "1\n" {
+		t.Errorf("get on a terminal: exit status %d, %q", code, out)
+	}
+
+	for _, n := range c.nodes {
+		if n.id != other.id {
+			n.stop()
+		}
+	}
+	for args, want := range map[string]string{
+		"log read-new -json": `"newValue":"1"`, "get read-new": "A=1\n", "get read-new A": "1", "get read-new,read-new": "A=1\n", "get read-newer": "", "get read-new NONE": "",
+	} {
+		all.Go(func() error {
+			code, out, log := s.call("", strings.Fields(args)...)
+			said := strings.Count(log, "\n")
+			if (code == 0) != (want != "") || !strings.Contains(out, want) || said != 1+code || !saidBeside.MatchString(log) {
+				t.Errorf("without a leader %s ends with %d, %q, %q", args, code, out, log)
+			}
+			return nil
+		})
+	}
+	all.Wait()
+}
+
+// TestRollingRestart: nodes are stopped and started one after another, and no client is left in doubt about a write that was made.
+func TestRollingRestart(t *testing.T) {
+	t.Parallel()
+	// On a busy machine an unplanned election can leave writes in doubt. Such a run proves nothing
+	// and is repeated. The test passes only after a run that leaves no write in doubt.
+	const attempts = 5
+	for range attempts {
+		inconclusive := false
+		passed := t.Run("attempt", func(t *testing.T) { inconclusive = rollingRestart(t) })
+		if !passed || !inconclusive {
+			return
+		}
+	}
+	t.Errorf("all %d attempts had unplanned elections and left committed writes in doubt", attempts)
+}
+
+// rollingRestart restarts each node of a new cluster under load. A committed write whose client did
+// not learn the outcome fails the test, unless an unplanned election makes the run inconclusive.
+func rollingRestart(t *testing.T) (inconclusive bool) {
+	c := startCluster(t, 3, with("Cluster", "RequestTimeout", 30_000)) // a slow machine leaves nobody in doubt
+	_, first, err := c.leader().status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	load, terms := startLoad(c, 8), first.Term
+	for range rounds(1, 10) {
+		for _, n := range c.nodes {
+			load.more(50)
+			if n == c.leader() {
+				terms++
+			}
+			n.stop()
+			load.more(20)
+			n.start()
+			c.ready()
+		}
+	}
+	load.check()
+	_, last, err := c.leader().status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range c.nodes[0].trail(t, "load") {
+		saw, inDoubt := load.unknown[e.CorrelationID]
+		switch {
+		case inDoubt && last.Term > terms:
+			t.Logf("term %d, want %d: %s was committed, but its client saw %s", last.Term, terms, e.CorrelationID, saw)
+			inconclusive = true
+		case inDoubt:
+			t.Errorf("%s was made, and its client saw %s", e.CorrelationID, saw)
+		}
+	}
+	return inconclusive
+}
+
+// TestFaults: whatever happens to the nodes, acknowledged writes stay and are made once, unknown ones can be settled, and consistent
+// reads, writes and conditional writes at all nodes could have been answered by a single copy.
+func TestFaults(t *testing.T) {
+	t.Parallel()
+	rng := seeded(t)
+	c, ways := newLinked(t, nil, quick, with("Cluster", "RequestTimeout", 2000))
+	c.start()
+	load := startLoad(c, 12)
+	work := func() { // while the fault lasts
+		t.Helper()
+		load.more(1 + rng.IntN(rounds(50, 200)))
+	}
+	faults := []struct {
+		name string
+		do   func(leader *node, others []*node)
+	}{
+		{"the leader is killed", func(leader *node, _ []*node) {
+			leader.kill()
+			work()
+			leader.start()
+		}},
+		{"all are killed", func(*node, []*node) {
+			for _, n := range c.nodes {
+				n.signal(syscall.SIGKILL)
+			}
+			for _, n := range c.nodes {
+				n.kill() // waits for its end
+				n.start()
+			}
+		}},
+		{"the leader is paused", func(leader *node, others []*node) {
+			leader.pause()
+			elected(t, others)
+			work()
+			leader.resume()
+		}},
+		{"the followers are paused", func(leader *node, others []*node) {
+			for _, n := range others {
+				n.pause()
+			}
+			until(t, patience, func() error {
+				code, st, err := leader.status()
+				if err == nil && (code == http.StatusOK || st.Role == "leader") {
+					err = fmt.Errorf("without followers %s is %d %+v", leader.id, code, st)
+				}
+				return err
+			})
+			for _, n := range others {
+				n.resume()
+			}
+		}},
+		{"the leader is cut off", func(leader *node, others []*node) {
+			ways.cut(leader, true)
+			elected(t, others)
+			work()
+			ways.cut(leader, false)
+		}},
+		{"the leader is not heard", func(leader *node, others []*node) {
+			hold := func(held bool) {
+				for _, n := range others {
+					ways.of(leader, n).hold(calls, held)
+					ways.of(n, leader).hold(replies, held)
+				}
+			}
+			hold(true)
+			elected(t, others)
+			work()
+			hold(false)
+		}},
+		{"the leader and a follower do not hear each other", func(leader *node, others []*node) {
+			hold := func(held bool) {
+				for _, l := range []*link{ways.of(leader, others[0]), ways.of(others[0], leader)} {
+					l.set(func() { l.held = [2]bool{held, held} })
+				}
+			}
+			hold(true)
+			work()
+			hold(false)
+		}},
+	}
+	for range rounds(1, 10) {
+		for _, i := range rng.Perm(len(faults)) {
+			work()
+			start := time.Now()
+			faults[i].do(c.roles())
+			c.ready()
+			t.Logf("%s: all are ready again after %v", faults[i].name, time.Since(start).Round(time.Millisecond))
+		}
+	}
+	work()
+	load.check()
+}
+
+// hold holds back one direction, or lets it go.
+func (l *link) hold(way int, held bool) { l.set(func() { l.held[way] = held }) }
+
+// starve keeps from a node the calls that stops picks, or none if it is nil.
+func (ls links) starve(n *node, stops func(call []byte) bool) {
+	for ids, l := range ls {
+		if ids[1] == n.id {
+			l.set(func() { l.stops = stops })
+		}
+	}
+}
+
+// TestUnknown: a write that its sender has given up is not made later, one whose answer is lost is made once, and the trail says which it was.
+func TestUnknown(t *testing.T) {
+	t.Parallel()
+	// An election takes longer than the pause.
+	c, ways := newLinked(t, nil, with("Cluster", "RequestTimeout", electionTimeout), with("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
+	c.start()
+	path, put := keyPath("app", "k"), `{"value":"v"}`
+	c.leader().put(t, "app", "k", "there")
+	// told expects the answer to a write to be one of some problems, and to say what that means for the write.
+	told := func(t *testing.T, id string, p *pending, slugs ...string) {
+		t.Helper()
+		a, err := p.answer()
+		if err != nil {
+			t.Fatal(err)
+		}
+		outcome := "not-applied"
+		if a.slug() == "outcome-unknown" {
+			outcome = "unknown"
+		}
+		if !slices.Contains(slugs, a.slug()) || !strings.Contains(string(a.body), `"outcome":"`+outcome+`"`) {
+			t.Errorf("%s: %v, want one of %v", id, a, slugs)
+		}
+	}
+
+	t.Run("the answer is lost", func(t *testing.T) {
+		leader, followers := c.roles()
+		f := followers[0]
+		way := ways.of(f, leader)
+		for i, m := range []struct {
+			method  string
+			headers []string
+		}{
+			{"PUT", nil},
+			{"DELETE", nil},
+			{"PUT", []string{"Idempotency-Key", "1"}}, // with these Go's transport would send it again
+			{"DELETE", []string{"X-Idempotency-Key", "2"}},
+		} {
+			id := fmt.Sprintf("lost-%d", i)
+			f.put(t, "app", "warm", id) // so that there is a connection that can be used again
+			way.hold(replies, true)
+			p := newPending(t, f)
+			p.send(m.method, path, put, append([]string{"X-Correlation-Id", id}, m.headers...)...)
+			until(t, patience, func() error {
+				if len(leader.items(t, "/api/v1/audit/app", url.Values{"correlationId": {id}, "stale": {""}})) == 0 {
+					return fmt.Errorf("%s is not made", id)
+				}
+				return nil
+			})
+			way.snap()
+			way.hold(replies, false)
+			told(t, id, p, "outcome-unknown")
+			if events := settle(t, f, "app", id); len(events) != 1 {
+				t.Errorf("%s is in the trail %d times", id, len(events))
+			}
+		}
+	})
+
+	t.Run("the leader stands still", func(t *testing.T) {
+		leader, followers := c.roles()
+		f := followers[0]
+		leader.put(t, "app", "k", "there")
+		writes := []struct{ method, path, body string }{
+			{"PUT", path, `{"value":"given up"}`},
+			{"DELETE", path, ""},
+			{"PATCH", "/api/v1/config/app", `{"k":"given up"}`},
+			{"PUT", "/api/v1/namespaces/app", `{"owner":"given up"}`},
+		}
+		// The follower needs as many connections to the leader, or the writes would not come into the leader's sockets.
+		way := ways.of(f, leader)
+		way.hold(replies, true)
+		var sent []*pending
+		for range writes {
+			p := newPending(t, f)
+			p.send("PUT", path, put)
+			sent = append(sent, p)
+		}
+		until(t, patience, func() error {
+			if got := way.holds(replies); got < len(sent) {
+				return fmt.Errorf("%d writes are on their way", got)
+			}
+			return nil
+		})
+		way.hold(replies, false)
+		for _, p := range sent {
+			if _, err := p.answer(); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		leader.pause()
+		for i, w := range writes {
+			sent[i].send(w.method, w.path, w.body, "X-Correlation-Id", fmt.Sprintf("given-up-%d", i))
+		}
+		for i, p := range sent {
+			told(t, fmt.Sprintf("given-up-%d", i), p, "outcome-unknown", "unavailable", "no-leader")
+		}
+		leader.resume()
+		c.ready()
+		for i := range writes {
+			for _, n := range c.nodes {
+				if events := settle(t, n, "app", fmt.Sprintf("given-up-%d", i)); len(events) > 0 {
+					t.Errorf("given up, and in the trail: %+v", events)
+				}
+			}
+		}
+	})
+
+	t.Run("the body comes too late", func(t *testing.T) {
+		var sent []*pending
+		for i, n := range c.nodes {
+			p := newPending(t, n)
+			p.send("PUT", path, "", "X-Correlation-Id", fmt.Sprintf("too-late-%d", i), "Content-Length", strconv.Itoa(len(put)), "Expect", "100-continue")
+			if a, err := p.answer(); err != nil || a.status != http.StatusContinue { // its time has begun
+				t.Fatal(a, err)
+			}
+			sent = append(sent, p)
+		}
+		time.Sleep(c.requestTimeout() + 100*time.Millisecond)
+		for i, p := range sent {
+			p.write(put)
+			told(t, fmt.Sprintf("too-late-%d", i), p, "unavailable")
+		}
+	})
+
+	t.Run("no majority confirms it yet", func(t *testing.T) {
+		leader, others := c.roles()
+		hold := func(held bool) {
+			for _, n := range others {
+				ways.of(leader, n).hold(calls, held)
+			}
+		}
+		hold(true)
+		write := newPending(t, leader)
+		write.send("PUT", path, put, "X-Correlation-Id", "in-the-log")
+		told(t, "in-the-log", write, "outcome-unknown")
+		var settling []*pending
+		for _, n := range c.nodes {
+			p := newPending(t, n)
+			p.send("GET", "/api/v1/audit/app?consistent&correlationId=in-the-log", "")
+			settling = append(settling, p)
+		}
+		hold(false)
+
+		found := map[int]bool{} // numbers of events
+		for _, p := range settling {
+			a, err := p.answer()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if a.status == http.StatusOK {
+				found[strings.Count(string(a.body), `"correlationId":"in-the-log"`)] = true
+			}
+		}
+		c.ready()
+		for _, n := range c.nodes {
+			found[len(settle(t, n, "app", "in-the-log"))] = true
+		}
+		if len(found) != 1 || found[2] {
+			t.Errorf("a write is settled in different ways, with these numbers of events: %v", found)
+		}
+	})
+
+	t.Run("there is no way to the leader", func(t *testing.T) {
+		leader, followers := c.roles()
+		f := followers[0]
+		way := ways.of(f, leader)
+		way.ln.Close()
+		way.snap()
+		until(t, patience, func() error { // a connection that it still has is found broken first
+			a, err := do("PUT", f.url+path, adminKey, put)
+			if err == nil && a.slug() != "unavailable" {
+				err = fmt.Errorf("a write that cannot reach the leader: %v", a)
+			}
+			return err
+		})
+	})
+
+	for _, e := range c.leader().trail(t, "") {
+		if strings.HasPrefix(e.CorrelationID, "given-up") || strings.HasPrefix(e.CorrelationID, "too-late") {
+			t.Errorf("given up, and in the trail at the end: %s", e.raw)
+		}
+	}
+}
+
+// A remembered state is what two namespaces held at some moment, as the API showed them.
+type remembered struct {
+	rev  string
+	time string
+	was  map[string]string // the answers, by namespace
+}
+
+// TestPastEverywhere: after thousands of random changes through the API, every moment that was kept aside comes back byte for byte: by
+// revision and by time, on a leader, on a node that was killed, and on one that lost its data and was caught up by a snapshot.
+// Meanwhile a change takes itself back, once, although its leader is killed.
+func TestPastEverywhere(t *testing.T) {
+	t.Parallel()
+	r, c := seeded(t), startCluster(t, 3, calm)
+	leader := c.leader()
+	leader.put(t, "a", "first", "1")
+	leader.put(t, "b", "first", "1")
+	var moments []remembered
+	for range rounds(1100, 2000) { // raft keeps the newest 1,024 entries of its log, and these are more
+		patch := map[string]any{}
+		for range 10 {
+			patch[hostileKeys[r.IntN(len(hostileKeys))]] = []any{nil, nil, "1", "it's", 1, 2.50, true, []int{1}}[r.IntN(8)]
+		}
+		body, err := json.Marshal(patch)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ns := []string{"a", "b"}[r.IntN(2)]
+		until(t, patience, func() error { // on a busy machine an election may come in between
+			if a := leader.ask(t, "PATCH", "/api/v1/config/"+ns, string(body)); a.status != 200 {
+				return fmt.Errorf("%s: %v", body, a)
+			}
+			return nil
+		})
+		if r.IntN(8) > 0 {
+			continue
+		}
+		m := remembered{was: map[string]string{}}
+		for _, ns := range []string{"a", "b"} {
+			a := leader.ask(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
+			m.was[ns], m.rev, m.time = string(a.body), a.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
+		}
+		moments = append(moments, m)
+	}
+
+	// A change takes itself back although its leader is gone. A key that was changed meanwhile stays.
+	leader.put(t, "temp", "kept", "0")
+	leader.put(t, "temp", "back", "0")
+	a := leader.ask(t, "PATCH", "/api/v1/config/temp?revert="+moment.String(), `{"back":"1","kept":"1","made":"1"}`)
+	if a.status != 200 || a.header.Get("Confman-Reverts-At") == "" {
+		t.Fatalf("PATCH with revert: %v %v", a, a.header)
+	}
+	leader.put(t, "temp", "kept", "2")
+	leader.kill()
+	until(t, patience, func() error {
+		a := c.leader().ask(t, "GET", "/api/v1/config/temp?raw&consistent", "")
+		if string(a.body) != "BACK=0\nKEPT=2\n" {
+			return fmt.Errorf("the change has not taken itself back: %v", a)
+		}
+		return nil
+	})
+	leader.start()
+
+	// Fill the log until the nodes cut it. Writes that are refused leave nothing else behind; in the log each of their bytes is six.
+	wiped := c.followers()[0]
+	wiped.kill()
+	for range 12 {
+		until(t, patience, func() error {
+			if a := c.leader().ask(t, "PUT", "/api/v1/config/a/big?raw", strings.Repeat("\x01", 1<<20), "If-Match", `"1"`); a.status != http.StatusPreconditionFailed {
+				return fmt.Errorf("%v", a)
+			}
+			return nil
+		})
+	}
+	now := c.leader()
+	until(t, patience, func() error {
+		if !strings.Contains(now.logged(), "snapshot written") {
+			return fmt.Errorf("%s has written no snapshot", now.id)
+		}
+		return nil
+	})
+	if err := os.RemoveAll(wiped.data); err != nil {
+		t.Fatal(err)
+	}
+	wiped.start()
+	c.ready()
+	if !strings.Contains(wiped.logged(), "state restored from snapshot") {
+		t.Errorf("%s was not caught up by a snapshot", wiped.id)
+	}
+	if events := now.trail(t, "temp"); len(events) != 8 || events[6].Actor != "confman" || events[7].Actor != "confman" {
+		t.Errorf("the change did not take itself back once: %+v", events)
+	}
+
+	if len(moments) < 50 {
+		t.Errorf("only %d moments were kept aside", len(moments))
+	}
+	var wg sync.WaitGroup
+	for _, n := range c.nodes {
+		wg.Go(func() {
+			for _, m := range moments {
+				for ns, was := range m.was {
+					for _, when := range []string{m.rev, m.time} {
+						a, err := do("GET", n.url+"/api/v1/config/"+ns+"@"+when+"?stale", adminKey, "")
+						if err != nil || string(a.body) != was || a.header.Get("Confman-At") != m.rev {
+							t.Errorf("%s@%s at %s is %v (%v); it was, at revision %s, %s", ns, when, n.id, a, err, m.rev, was)
+							return
+						}
+					}
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// carriesEntries picks the calls by which raft sends entries, and no heartbeats: its messages name their members.
+func carriesEntries(call []byte) bool { return bytes.Contains(call, []byte("AppendedAt")) }
+
+// TestStaleness: whatever keeps a node from hearing of writes, its plain reads are never older than MaxStaleness, and the header of every read is a bound.
+func TestStaleness(t *testing.T) {
+	t.Parallel()
+	const most = time.Second
+	c, ways := newLinked(t, nil, plaintext, quick, with("Cluster", "MaxStaleness", most.Milliseconds()), with("Cluster", "RequestTimeout", 2*electionTimeout))
+	c.start()
+	c.leader().put(t, "app", "k", "v")
+	c.converge()
+	load := startLoad(c, 9)
+	// reads waits until a plain read at n is answered with a status, while others write.
+	reads := func(n *node, status int) {
+		t.Helper()
+		load.more(2)
+		until(t, patience, func() error {
+			a, err := do("GET", n.url+keyPath("app", "k"), readerKey, "")
+			if err == nil && a.status != status {
+				err = fmt.Errorf("%s answers a plain read with %v, want %d", n.id, a, status)
+			}
+			return err
+		})
+	}
+	// behind waits until a node that hears of no writes says so.
+	behind := func(n *node) {
+		t.Helper()
+		reads(n, http.StatusServiceUnavailable)
+		if code, st, err := n.status(); err != nil || code != http.StatusServiceUnavailable || st.Reason == "" || st.StalenessMs <= most.Milliseconds() {
+			t.Errorf("%s, cut off, is %d %+v (%v)", n.id, code, st, err)
+		}
+	}
+
+	for _, n := range []*node{c.followers()[0], c.leader()} {
+		ways.cut(n, true)
+		behind(n)
+		ways.cut(n, false)
+		reads(n, http.StatusOK)
+
+		n.pause() // a leader may be replaced meanwhile, without knowing
+		for _, other := range c.live() {
+			reads(other, http.StatusOK)
+		}
+		time.Sleep(most) // until all that it knew is too old
+		n.resume()
+		reads(n, http.StatusOK)
+	}
+
+	// Heartbeats pass and entries do not: contact with the leader is perfect.
+	leader, followers := c.roles()
+	f := followers[0]
+	_, before, err := f.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ways.starve(f, carriesEntries)
+	behind(f)
+	if _, st, err := f.status(); err != nil || st.LeaderID != leader.id || st.Term != before.Term {
+		t.Logf("with heartbeats %s is %+v (%v), which shows less than to be a follower of %s in term %d still", f.id, st, err, leader.id, before.Term)
+	}
+	ways.starve(f, nil)
+	reads(f, http.StatusOK)
+
+	load.check()
+	for _, try := range load.told {
+		if try.method == "GET" && try.form == "" && try.staleness > most {
+			t.Errorf("a plain read is older than %v: %v", most, try)
+		}
+	}
+	startBehind(t, c, ways)
+	newLeader(t, c, ways)
+}
+
+// startBehind: a node that starts and has not caught up says so. It answers no plain read with what it has, nor with 404 what it has not.
+func startBehind(t *testing.T, c *cluster, ways links) {
+	late := c.followers()[0]
+	late.kill()
+	ways.starve(late, carriesEntries)
+	want := c.leader().put(t, "app", "k", "new")
+	late.start()
+	reads := []string{keyPath("app", "k"), keyPath("app", "missing"), "/api/v1/config/app", "/api/v1/config/none", "/api/v1/namespaces", "/api/v1/audit/none"}
+	leader := elected(t, slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == late }))
+	asked := ways.of(late, leader).asks()
+	until(t, patience, func() error {
+		for _, path := range reads {
+			if a, err := do("GET", late.url+path, adminKey, ""); err == nil && a.slug() != "stale-read" && a.slug() != "unavailable" { // it may still open its state
+				t.Fatalf("%s has not caught up and answers GET %s with %v", late.id, path, a)
+			}
+		}
+		if now := ways.of(late, leader).asks(); now < asked+3 {
+			return fmt.Errorf("%s has asked %s %d times", late.id, leader.id, now-asked)
+		}
+		return nil
+	})
+	if a := late.ask(t, "GET", keyPath("app", "k")+"?stale", ""); a.status != http.StatusOK || a.header.Get("Confman-Staleness-Ms") != "-1" {
+		t.Errorf("%s has not caught up and answers ?stale with %d, %v", late.id, a.status, a.header)
+	}
+	if a, err := do("GET", late.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || a.status != http.StatusServiceUnavailable {
+		t.Errorf("%s has not caught up and answers ?consistent with %v, %v", late.id, a, err)
+	}
+	ways.starve(late, nil)
+	c.ready()
+	if a := late.ask(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(a.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
+		t.Errorf("the first plain read shows %v", a)
+	}
+}
+
+// newLeader: a leader that has just been elected holds what its predecessor acknowledged, but does not know that it is committed before an entry of its own
+// term is. Until then it answers no consistent read.
+func newLeader(t *testing.T, c *cluster, ways links) {
+	a, others := c.roles()
+	b, third := others[0], others[1]
+	before := a.put(t, "app", "k", "before")
+	c.converge()
+	// Only b gets the entry. So nobody else can be elected, and b does not hear that it is committed.
+	last := false
+	ways.of(a, third).set(func() { ways.of(a, third).stops = carriesEntries })
+	ways.of(a, b).set(func() {
+		ways.of(a, b).stops = func(call []byte) bool {
+			was := last
+			last = last || bytes.Contains(call, []byte("acknowledged"))
+			return was
+		}
+	})
+	want := a.put(t, "app", "k", "acknowledged")
+	ways.of(b, third).set(func() { ways.of(b, third).stops = carriesEntries }) // b leads and commits nothing
+	a.kill()
+	until(t, patience, func() error {
+		_, st, err := b.status()
+		if err == nil && st.Role != "leader" {
+			err = fmt.Errorf("%s is %+v", b.id, st)
+		}
+		return err
+	})
+	if got := b.get(t, "app", "k"); got != before {
+		t.Errorf("%s shows %+v, which it should not know to be committed", b.id, got)
+	}
+	if a, err := do("GET", b.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || a.status != http.StatusServiceUnavailable {
+		t.Errorf("%s has committed nothing and answers a consistent read with %v, %v; %+v is acknowledged", b.id, a, err, want)
+	}
+	b.stop() // although it can commit nothing
+	for _, l := range ways {
+		l.set(func() { l.stops = nil })
+	}
+	b.start()
+	until(t, patience, b.ready)
+	b.knows(t, want)
+	a.start()
+	c.ready()
+}
+
+// TestLateAcknowledgements: what followers said before a read began does not confirm it, however late it arrives. A leader that
+// trusts raft's VerifyLeader is confirmed by it, and shows what was overwritten.
+func TestLateAcknowledgements(t *testing.T) {
+	t.Parallel()
+	c, ways := newLinked(t, func(n *node, doc map[string]any) {
+		lower := 1700 // more than the time between heartbeats of node1, of which an answer is to be held
+		if n.id == "node1" {
+			lower = 8000 // its lease, too: it believes in itself for as long
+		}
+		with("Cluster", "LowerElectionTimeout", lower)(doc)
+	}, plaintext, with("Cluster", "RequestTimeout", 2000))
+	c.start()
+	old, others := c.nodes[0], c.nodes[1:]
+	until(t, patience, func() error {
+		if c.leader() == old {
+			return nil
+		}
+		return fmt.Errorf("%s does not lead: %v", old.id, c.leader().ask(t, "POST", "/api/v1/cluster/leader", `{"node":"node1"}`))
+	})
+	old.put(t, "app", "k", "before")
+	c.converge()
+	for _, n := range others {
+		ways.of(old, n).hold(replies, true)
+		ways.of(n, old).hold(calls, true) // by these it would hear of its successor
+	}
+	want := elected(t, others).put(t, "app", "k", "after")
+	var reads []*pending
+	for range 8 {
+		p := newPending(t, old)
+		p.send("GET", keyPath("app", "k")+"?consistent", "")
+		reads = append(reads, p)
+	}
+	begun := func() { // the old leader has dealt with what came before these
+		for range 100 {
+			if _, st, err := old.status(); err != nil || st.Role != "leader" {
+				t.Logf("%s found out early that it was replaced, which shows less: %+v, %v", old.id, st, err)
+				return
+			}
+		}
+	}
+	begun()
+	for _, n := range others { // one may confirm a question that was asked before the reads, and the next one theirs
+		ways.of(old, n).set(func() { ways.of(old, n).held = [2]bool{calls: true} })
+		begun()
+	}
+	for _, p := range reads {
+		a, err := p.answer()
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got entryDoc
+		if json.Unmarshal(a.body, &got); a.status != http.StatusServiceUnavailable && got != want {
+			t.Errorf("a consistent read is answered with %v, want %+v or a refusal", a, want)
+		}
+	}
+	ways.cut(old, false)
+	c.ready()
+	old.knows(t, want)
+}
+
+// TestStandingLeader: a leader that stands still while it sends a snapshot does not keep the node that receives it from voting.
+func TestStandingLeader(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.nodes[0].put(t, "app", "k", "v")
+	c.converge()
+	leader, others := c.roles()
+	follower, other := others[0], others[1]
+	_, st, err := leader.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := newNetwork(leader.id, nil, func(string) []string { return []string{follower.raft} }, slog.New(slog.DiscardHandler))
+	if err := p.setSecrets(secretsOf(t, clusterSecret)); err != nil {
+		t.Fatal(err)
+	}
+	head := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader.id), Addr: []byte(leader.id)}
+	request := &raft.InstallSnapshotRequest{
+		RPCHeader: head, SnapshotVersion: 1, Term: st.Term, LastLogIndex: 1 << 40, LastLogTerm: st.Term, Size: 1000,
+		Configuration: raft.EncodeConfiguration(raft.Configuration{}),
+	}
+	half, stop := io.Pipe()
+	defer stop.Close()
+	go func() {
+		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raft), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: patience})
+		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
+	}()
+	if _, err := stop.Write(make([]byte, 500)); err != nil {
+		t.Fatal(err)
+	}
+	until(t, patience, func() error {
+		if !strings.Contains(follower.logged(), "snapshot") {
+			return errors.New("the follower receives nothing")
+		}
+		return nil
+	})
+	leader.kill()
+	other.put(t, "app", "k", "v2")
+	leader.start()
+}
+
+// A follower hears the events of a namespace, or all, through whatever ends its streams. Each stream is of another node than the one before.
+type follower struct {
+	ns      string
+	nodes   []*node
+	rng     *rand.Rand
+	streams int
+	wrong   error
+
+	mu  sync.Mutex // guards ids
+	ids []string
+}
+
+// heard returns what has come so far.
+func (f *follower) heard() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.ids)
+}
+
+// follow listens until ctx ends.
+func (f *follower) follow(ctx context.Context) {
+	for at := f.rng.IntN(len(f.nodes)); ctx.Err() == nil; at += 1 + f.rng.IntN(len(f.nodes)-1) {
+		query, headers := "?since=0", []string(nil)
+		if ids := f.heard(); len(ids) > 0 {
+			query, headers = "", []string{"Last-Event-ID", ids[len(ids)-1]}
+		}
+		s, a, err := openStream(f.nodes[at%len(f.nodes)], f.ns, query, headers...)
+		if a != nil && a.status != http.StatusServiceUnavailable {
+			f.wrong = fmt.Errorf("a stream behind %q is refused: %v", headers, a)
+			return
+		}
+		if s == nil {
+			select {
+			case <-ctx.Done():
+			case <-time.After(20 * time.Millisecond): // the pace of the question
+			}
+			continue
+		}
+		f.streams++
+		unhook := context.AfterFunc(ctx, s.close)
+		for most := 50 + f.rng.IntN(300); most > 0 && err == nil; most-- {
+			var e frame
+			if e, err = s.next(); errors.Is(err, errGrammar) {
+				f.wrong = err
+				return
+			} else if err == nil {
+				f.mu.Lock()
+				f.ids = append(f.ids, e.id)
+				f.mu.Unlock()
+			}
+		}
+		unhook()
+		s.close()
+	}
+}
+
+// TestStreams: clients at all nodes hear of every change once and in order, while leaders are killed and every client goes from node to node.
+func TestStreams(t *testing.T) {
+	t.Parallel()
+	followers, changes := 15, 100
+	if os.Getenv("CONFMAN_LONG") != "" {
+		followers, changes = 99, 3000
+	}
+	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
+	spaces := []string{"", "load", "patched"}
+	for _, ns := range spaces[1:] {
+		c.nodes[0].put(t, ns, "first", "v")
+	}
+	c.converge() // a node that has not heard of a namespace yet would answer 404
+	ctx, cancel := context.WithCancel(t.Context())
+	var heard sync.WaitGroup
+	t.Cleanup(func() { // before the nodes go, however the test ends
+		cancel()
+		heard.Wait()
+	})
+	all := make([]*follower, followers)
+	for i := range all {
+		all[i] = &follower{ns: spaces[i%len(spaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
+		heard.Go(func() { all[i].follow(ctx) })
+	}
+	load := startLoad(c, 6)
+	for round := range 3 {
+		for i := range changes / 10 { // these are events that share a revision
+			c.nodes[i%3].ask(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
+		}
+		load.more(changes)
+		if round < 2 {
+			old := c.leader()
+			old.kill()
+			c.leader()
+			old.start()
+			c.ready()
+		}
+	}
+	load.check()
+
+	want := map[string][]string{}
+	for _, e := range c.nodes[0].trail(t, "") {
+		want[""] = append(want[""], e.ID)
+		if e.Namespace != "" {
+			want[e.Namespace] = append(want[e.Namespace], e.ID)
+		}
+	}
+	streams := 0
+	for _, f := range all {
+		until(t, patience, func() error {
+			if got := f.heard(); f.wrong == nil && len(got) < len(want[f.ns]) {
+				return fmt.Errorf("a client of %q has %d events, want %d", f.ns, len(got), len(want[f.ns]))
+			}
+			return nil
+		})
+	}
+	cancel()
+	heard.Wait()
+	for _, f := range all {
+		streams += f.streams
+		if diff := differ(want[f.ns], f.heard()); f.wrong != nil || diff != "" {
+			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.wrong, diff)
+		}
+	}
+	t.Logf("%d events, %d clients, %d streams", len(want[""]), len(all), streams)
+
+	// A node that stops ends its streams and waits as if their time were over.
+	n := c.followers()[0]
+	s, a, err := openStream(n, "load", "")
+	if err != nil || s == nil {
+		t.Fatal(a, err)
+	}
+	defer s.close()
+	p := newPending(t, n)
+	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.ask(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
+	until(t, patience, func() error {
+		if a := n.ask(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
+			!strings.Contains(string(a.body), "\nconfman_waits 1\n") {
+			return errors.New("the node does not count one stream and one wait")
+		}
+		return nil
+	})
+	n.stop()
+	if e, err := s.next(); err != io.EOF {
+		t.Errorf("the stream of a node that stops: %+v, %v, want its end", e, err)
+	}
+	if a, err := p.answer(); err != nil || a.status != http.StatusNotModified {
+		t.Errorf("the wait at a node that stops: %v, %v", a, err)
+	}
+}
+
+// TestScriptsForwarded runs the scripts in testdata/api through a follower. A client must not notice
+// that its writes are forwarded.
+func TestScriptsForwarded(t *testing.T) {
+	t.Parallel()
+	runAPIScripts(t, true)
 }

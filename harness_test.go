@@ -37,6 +37,7 @@ import (
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 )
 
 // The keys every test cluster knows. No log line of any node may hold them.
@@ -72,6 +73,7 @@ func TestMain(m *testing.M) {
 	setParallel()
 	// By default the race detector delays the exit of every child process by a second.
 	os.Setenv("GORACE", "atexit_sleep_ms=0")
+	useRAMDisk()
 	code := m.Run()
 	for _, line := range targetReport {
 		fmt.Println(line)
@@ -129,11 +131,42 @@ func setParallel() {
 	if explicit {
 		return
 	}
-	perCore := 6
+	perCore := 8
 	if raced {
 		perCore = 3
 	}
 	flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0)))
+}
+
+// diskTempDir is the temporary directory as it was before useRAMDisk.
+var diskTempDir = os.TempDir()
+
+// withIntegration reports whether the integration tests are compiled in.
+var withIntegration bool
+
+// useRAMDisk moves temporary files to /dev/shm if that is large enough and allows executables.
+// Otherwise most of the suite's time goes into waiting for fsync. An explicit TMPDIR is respected.
+// Benchmarks and integration tests always use the disk.
+func useRAMDisk() {
+	if withIntegration || os.Getenv("TMPDIR") != "" || flag.Lookup("test.bench").Value.String() != "" {
+		return
+	}
+	const ramDisk, minFree = "/dev/shm", 4 << 30
+	var stat unix.Statfs_t
+	err := unix.Statfs(ramDisk, &stat)
+	if err == nil && stat.Flags&(unix.ST_NOEXEC|unix.ST_RDONLY) == 0 && stat.Bavail*uint64(stat.Bsize) >= minFree {
+		os.Setenv("TMPDIR", ramDisk)
+	}
+}
+
+// childRuntimeEnv tunes the Go runtime of nodes and CLI processes. Dozens of them run at once, so
+// more threads and frequent garbage collections only waste CPU time. The race detector, benchmarks
+// and integration tests get the defaults.
+func childRuntimeEnv(tb testing.TB) []string {
+	if _, isBenchmark := tb.(*testing.B); isBenchmark || raced || withIntegration {
+		return nil
+	}
+	return []string{"GOMAXPROCS=1", "GOGC=400"}
 }
 
 // Timeouts of test clusters, in milliseconds. They leave room for a heavily loaded machine, on which
@@ -262,7 +295,7 @@ func lockPorts() error {
 // lockFile takes the lock called name among all test processes of this machine.
 // Closing the file gives it back.
 func lockFile(name string, how int) (*os.File, error) {
-	dir := filepath.Join(os.TempDir(), "confman-test-locks")
+	dir := filepath.Join(diskTempDir, "confman-test-locks")
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return nil, err
 	}
@@ -422,6 +455,24 @@ func common(t *testing.T) *cluster {
 	return suite.common.of(t)
 }
 
+// sharedSingle returns a single-node cluster that tests share, under the same rules as common.
+// Prefer it unless the test needs followers: it starts at once, and a write costs a third as much.
+func sharedSingle(t *testing.T) *cluster {
+	t.Helper()
+	suite.Lock()
+	defer suite.Unlock()
+	if suite.single == nil {
+		suite.single = startCluster(&suite, 1, calm)
+	}
+	return suite.single.of(t)
+}
+
+// sharedNode returns the node of sharedSingle.
+func sharedNode(t *testing.T) *node {
+	t.Helper()
+	return sharedSingle(t).nodes[0]
+}
+
 // of returns the same cluster for another test, which fails by itself and stops no node.
 func (c *cluster) of(t *testing.T) *cluster {
 	same := *c
@@ -441,6 +492,7 @@ type outliving struct {
 	testing.TB // nil: whatever is not below is not used
 	sync.Mutex // held while common is made
 	common     *cluster
+	single     *cluster
 	cleanups   []func()
 	failed     bool
 }
@@ -474,8 +526,11 @@ func (o *outliving) TempDir() string {
 
 // end ends what was made for the suite, and reports whether something of it failed.
 func (o *outliving) end() bool {
-	if o.common != nil {
-		for _, n := range o.common.nodes {
+	for _, c := range []*cluster{o.common, o.single} {
+		if c == nil {
+			continue
+		}
+		for _, n := range c.nodes {
 			if !n.running() {
 				o.Errorf("%s of the common cluster has ended by itself", n.id)
 			}
@@ -787,7 +842,7 @@ func (n *node) start() {
 	cmd := exec.Command(cmp.Or(n.exe, exe), n.args...)
 	cmd.Dir = n.cwd
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+n.id, "GORACE=exitcode=0 atexit_sleep_ms=0")
-	cmd.Env = append(cmd.Env, n.env...)
+	cmd.Env = slices.Concat(cmd.Env, childRuntimeEnv(n.tb), n.env)
 	// Files, not pipes: nobody here has to be awake for the node to write.
 	open := func(path string) *os.File {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -883,32 +938,6 @@ func (n *node) kill() {
 	n.cmd.Process.Kill() // an error says that it is gone already
 	<-n.gone
 	n.paused = false
-}
-
-// pause stops the process where it stands, as a stalled machine does; its connections stay open. It returns when every thread of the process has stopped,
-// which is after the signal has arrived.
-func (n *node) pause() {
-	n.tb.Helper()
-	n.signal(syscall.SIGSTOP)
-	n.paused = true
-	until(n.tb, patience, func() error {
-		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", n.cmd.Process.Pid))
-		if err != nil || len(threads) == 0 {
-			return fmt.Errorf("no threads of %s: %v", n.id, err)
-		}
-		for _, path := range threads {
-			text, err := os.ReadFile(path)
-			if errors.Is(err, fs.ErrNotExist) {
-				continue // this thread has ended
-			}
-			// The state stands behind the name, which is in brackets.
-			if i := bytes.LastIndexByte(text, ')'); err != nil || !bytes.HasPrefix(text[i+1:], []byte(" T")) {
-				return fmt.Errorf("%s runs: %s (%v)", n.id, text, err)
-			}
-		}
-		return nil
-	})
-	n.pauses = append(n.pauses, pause{start: time.Now()})
 }
 
 // resume ends a pause.

@@ -10,7 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-json-experiment/json"
+	"encoding/json"
+
 	"github.com/google/go-cmp/cmp"
 )
 
@@ -186,7 +187,7 @@ func listed(t *testing.T, a *answer) (items []difference) {
 // TestFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
 func TestFrom(t *testing.T) {
 	t.Parallel()
-	r, c := seeded(t), common(t)
+	r, c := seeded(t), sharedSingle(t)
 	n := c.leader()
 	for i := range 30 {
 		for _, ns := range []string{"from-a", "from-b"} {

@@ -33,72 +33,6 @@ func nativeRoutes() []route {
 // operationsByPath returns the routes by method and path, as the manual and openapi.json list them.
 func operationsByPath() []endpoint { return endpoints(nativeRoutes()) }
 
-// TestLimits sets limits and goes up to them, on a follower.
-func TestLimits(t *testing.T) {
-	t.Parallel()
-	const connections = 16
-	c := startCluster(t, 3, calm, limits("MaxValueBytes", maxValue, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
-	n := c.followers()[0]
-
-	t.Run("sizes", func(t *testing.T) {
-		// Nothing is larger in raft's log than a control character, which is written as six bytes. The second event holds both values.
-		size := 1 << 20
-		if os.Getenv("CONFMAN_LONG") != "" {
-			size = maxValue
-		}
-		large := strings.Repeat("\x01", size)
-		for _, m := range []struct {
-			value          string
-			header, status int
-		}{{large, 10_000, 201}, {large[1:] + "x", 0, 200}, {strings.Repeat("x", maxValue+1), 0, 413}} {
-			a, err := do("PUT", n.url+keyPath("sizes", "k")+"?raw", adminKey, m.value, "X-Padding", strings.Repeat("x", m.header))
-			if err != nil || a.status != m.status {
-				t.Errorf("a value of %d bytes, a header of %d: %.300v, %v, want %d", len(m.value), m.header, a, err, m.status)
-			}
-		}
-		if a := n.ask(t, "GET", keyPath("sizes", "k")+"?raw", ""); string(a.body) != large[1:]+"x" {
-			t.Errorf("%d bytes came back: %.100v", len(a.body), a)
-		}
-		got, err := exchange(n, clientAddr, "GET /health HTTP/1.1\r\nX-Padding: "+strings.Repeat("x", 13_000)) // net/http reads 4 KiB beyond the limit
-		if err != nil || len(got) != 1 || got[0].status != http.StatusRequestHeaderFieldsTooLarge {
-			t.Errorf("a head that is too large: %v, %v", got, err)
-		}
-	})
-
-	t.Run("connections", func(t *testing.T) {
-		transport.CloseIdleConnections()
-		ask := func() *pending {
-			t.Helper()
-			p := newPending(t, n)
-			p.send("GET", "/health", "")
-			return p
-		}
-		// They stay open. How many there is room for depends on what else is open. A connection that there is no room for waits in the kernel.
-		open := []*pending{ask()}
-		if a, err := open[0].answer(); err != nil || a.status != http.StatusOK {
-			t.Fatalf("%v, %v", a, err)
-		}
-		for {
-			p := ask()
-			p.conn.SetDeadline(time.Now().Add(500 * time.Millisecond))
-			if _, err := p.answer(); err != nil {
-				p.conn.SetDeadline(time.Now().Add(patience))
-				open[0].conn.Close()
-				if a, err := p.answer(); err != nil || a.status != http.StatusOK {
-					t.Errorf("a connection that waits when another one leaves: %v, %v", a, err)
-				}
-				break
-			}
-			if open = append(open, p); len(open) > connections {
-				t.Fatalf("%d connections are answered at once, want at most %d", len(open), connections)
-			}
-		}
-		for _, p := range open {
-			p.conn.Close()
-		}
-	})
-}
-
 // keyForm is a key as the contract describes it, except for its length and the segments . and ..
 var keyForm = regexp.MustCompile(`^[^/\x00-\x1f\x7f-\x{9f}]+(/[^/\x00-\x1f\x7f-\x{9f}]+)*$`)
 
@@ -314,11 +248,17 @@ func TestTags(t *testing.T) {
 
 // Requests and their answers as text: what the API says in testdata/api, and what strangers may send in testdata/hostile.txt.
 
-// TestScripts runs the scripts of testdata/api, see scriptCase. Files whose names begin with "alone" run first and one by one: nobody else writes
-// then, so they may count the store's revisions. The others run at the same time, each in namespaces that begin with the name of its file. They run
-// a second time through a follower, because a client must not notice that its writes are passed on.
+// TestScripts runs the scripts in testdata/api; see scriptCase.
 func TestScripts(t *testing.T) {
 	t.Parallel()
+	runAPIScripts(t, false)
+}
+
+// runAPIScripts runs the scripts in testdata/api on a new cluster. Those whose names start with
+// "alone" run first, one at a time, so they can count the store's revisions. The others run
+// concurrently, each in namespaces that start with its name. If forwarded is set, those go through
+// a follower.
+func runAPIScripts(t *testing.T, forwarded bool) {
 	// The last node redirects writes, and is so patient that it never leads.
 	const limited = "cm_test_limited_Vb7kQm2xTn5wRz"
 	c := newCluster(t, 3, calm, addKey(limited, "Others", "reader", "Namespaces", []string{"other"}), limits("AuthFailuresPerMinute", 500),
@@ -350,16 +290,10 @@ func TestScripts(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) { run(t, file, name, false) })
 	}
-	const forwarded = "-forwarded"
-	var namespaces []string
-	for _, name := range others {
-		namespaces = append(namespaces, name, name+forwarded)
+	atOnce(t, others, func(t *testing.T, name string) { run(t, "testdata/api/"+name+".txt", name, forwarded) })
+	if !forwarded {
+		checkStatuses(t, c, limited)
 	}
-	atOnce(t, namespaces, func(t *testing.T, ns string) {
-		name, isForwarded := strings.CutSuffix(ns, forwarded)
-		run(t, "testdata/api/"+name+".txt", ns, isForwarded)
-	})
-	checkStatuses(t, c, limited)
 }
 
 // A scriptCase is one paragraph of a script: a request, and what its answer must be.

@@ -5,8 +5,11 @@
 package main
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +19,10 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 )
+
+func init() { withIntegration = true }
 
 // toolDir has the programs of others that the long run has built.
 var toolDir = filepath.Join(os.TempDir(), "confman-test-tools")
@@ -339,4 +345,39 @@ func (w *typist) awaitNote(want string) {
 		}
 		return nil
 	})
+}
+
+// restore makes the data of a node that does not run from a backup.
+func (n *node) restore(tb testing.TB, backup string) {
+	tb.Helper()
+	n.wipe()
+	if code, _, stderr := runNode(tb, tb.TempDir(), append(slices.Clone(n.args), "-restore", backup)...); code != 0 {
+		tb.Fatal(stderr)
+	}
+}
+
+// pause stops the process where it stands, as a stalled machine does; its connections stay open. It returns when every thread of the process has stopped,
+// which is after the signal has arrived.
+func (n *node) pause() {
+	n.tb.Helper()
+	n.signal(syscall.SIGSTOP)
+	n.paused = true
+	until(n.tb, patience, func() error {
+		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", n.cmd.Process.Pid))
+		if err != nil || len(threads) == 0 {
+			return fmt.Errorf("no threads of %s: %v", n.id, err)
+		}
+		for _, path := range threads {
+			text, err := os.ReadFile(path)
+			if errors.Is(err, fs.ErrNotExist) {
+				continue // this thread has ended
+			}
+			// The state stands behind the name, which is in brackets.
+			if i := bytes.LastIndexByte(text, ')'); err != nil || !bytes.HasPrefix(text[i+1:], []byte(" T")) {
+				return fmt.Errorf("%s runs: %s (%v)", n.id, text, err)
+			}
+		}
+		return nil
+	})
+	n.pauses = append(n.pauses, pause{start: time.Now()})
 }

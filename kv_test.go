@@ -2,66 +2,25 @@ package main
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/base64"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
-
-// TestTooMuch: one write changes at most 16 MiB. More is refused, and the nodes go on. TestManyKeys has the number of keys.
-func TestTooMuch(t *testing.T) {
-	t.Parallel()
-	c := common(t)
-	n := c.leader()
-	value, keys := strings.Repeat("x", 1<<20), map[string]any{}
-	for i := range 20 {
-		key := fmt.Sprint("k", i)
-		if a := n.ask(t, "PUT", "/api/v1/config/much/"+key+"?raw", value); a.status != 201 {
-			t.Fatal(a)
-		}
-		keys[key] = nil
-	}
-	all, err := json.Marshal(keys)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, q := range []struct{ method, path, body string }{
-		{"PATCH", "much", string(all)},
-		{"PATCH", "much?dry-run", string(all)},
-		{"PUT", "much?from=much@0", ""},
-		{"PUT", "much-2?from=much&dry-run", ""},
-		{"PUT", "much-2?from=much", ""},
-		{"PUT", "much?raw", "A=1"},
-	} {
-		if a := n.ask(t, q.method, "/api/v1/config/"+q.path, q.body); a.status != 413 || !strings.Contains(string(a.body), "some keys at a time") {
-			t.Errorf("%s %s: %v", q.method, q.path, a)
-		}
-	}
-	if a := n.ask(t, "GET", "/api/v1/config/much?raw", ""); a.status != 413 || !strings.Contains(string(a.body), "to read it in pages") {
-		t.Errorf("a namespace of 20 MiB as text: %v", a)
-	}
-	if a := n.ask(t, "PUT", "/api/v1/config/much-2?from=much&key=k1&key=k2", ""); a.status != 200 {
-		t.Errorf("two keys of the same: %v", a)
-	}
-	if a := n.ask(t, "PUT", "/api/v1/config/much?from=much@0&key=k1&key=k2&revert=1s", ""); a.status != 200 {
-		t.Errorf("two keys of the same: %v", a)
-	}
-	until(t, patience, func() error {
-		if a := n.ask(t, "GET", "/api/v1/config/much/k2?consistent", ""); a.status != 200 {
-			return fmt.Errorf("it has not come back: %v", a)
-		}
-		return nil
-	})
-	c.ready()
-}
 
 // TestManyKeys changes as many keys as one write may, and one more.
 func TestManyKeys(t *testing.T) {
 	t.Parallel()
-	n := common(t).nodes[0]
+	n := sharedNode(t)
 	patch := func(keys int) string {
 		var b strings.Builder
 		for i := range keys {
@@ -139,7 +98,7 @@ func TestDryRun(t *testing.T) {
 // TestMap: PATCH makes of the object the same values as there were. Those that JSON cannot make with their type become strings.
 func TestMap(t *testing.T) {
 	t.Parallel()
-	r, n := seeded(t), common(t).leader()
+	r, n := seeded(t), sharedNode(t)
 	values := []string{`1`, `1.50`, `-0`, `1e999`, `true`, `null`, `"a"`, `{"a": [1, null]}`, ` {} `, `{"a":1,"a":2}`, "a: 1\n", strings.Repeat("[", 99) + strings.Repeat("]", 99), strings.Repeat("[", 100) + strings.Repeat("]", 100), "", "é\u2028\x00"}
 	for i := range 100 {
 		typ := []string{"string", "number", "bool", "json", "yaml"}[r.IntN(5)]
@@ -187,5 +146,142 @@ func TestTextWhole(t *testing.T) {
 	}
 	if a := tell(t, s, "/api/v1/config/app@1?stale"); a.status != http.StatusGone {
 		t.Errorf("the namespace in a revision that was trimmed: %v", a)
+	}
+}
+
+// TestOwnWrites: a client reads its own write at the node that took it, and with Confman-Min-Revision at any node, in every form.
+func TestOwnWrites(t *testing.T) {
+	t.Parallel()
+	c := common(t)
+	path := keyPath("own-writes", "k")
+	for i := range 10 {
+		want := c.nodes[i%3].put(t, "own-writes", "k", strconv.Itoa(i))
+		if got := c.nodes[i%3].get(t, "own-writes", "k"); got != want { // it may follow, and then has waited for the write
+			t.Errorf("%s answers a write with %+v, and shows %+v", c.nodes[i%3].id, want, got)
+		}
+		for _, n := range c.nodes {
+			for _, form := range readForms {
+				a := n.ask(t, "GET", path+form, "", "Confman-Min-Revision", strconv.FormatUint(want.Revision, 10))
+				var got entryDoc
+				if err := json.Unmarshal(a.body, &got); err != nil || got != want {
+					t.Errorf("%s shows %v to a reader %q of revision %d", n.id, a, form, want.Revision)
+				}
+				if rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64); err != nil || rev < want.Revision {
+					t.Errorf("%s shows revision %q to a reader of %d", n.id, a.header.Get("Confman-Revision"), want.Revision)
+				}
+			}
+		}
+	}
+	for _, v := range []string{"", "x", "-1", "1.5", "1,2", "18446744073709551616", `"1"`} {
+		if a := c.nodes[0].ask(t, "GET", path, "", "Confman-Min-Revision", v); a.status != http.StatusBadRequest {
+			t.Errorf("Confman-Min-Revision %q: %v, want 400", v, a)
+		}
+	}
+	// Every kind of read waits, and the write wakes it.
+	for i, target := range []string{
+		path, "/api/v1/config/own-writes", "/api/v1/namespaces", "/api/v1/namespaces/own-writes/keys", "/api/v1/audit/own-writes",
+		keyPath("own-writes", "missing"),
+	} {
+		n, next := c.nodes[i%3], c.nodes[0].put(t, "own-writes", "k", target).Revision+1
+		p := newPending(t, n)
+		p.send("GET", target, "", "Confman-Min-Revision", strconv.FormatUint(next, 10))
+		c.nodes[0].put(t, "own-writes", "k", "next")
+		a, err := p.answer()
+		if err != nil {
+			t.Fatal(err)
+		}
+		isThere := !strings.HasSuffix(target, "missing")
+		if rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64); err != nil || rev < next || a.status != http.StatusOK && isThere {
+			t.Errorf("GET %s of revision %d at %s: %v, Confman-Revision %d", target, next, n.id, a, rev)
+		}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		w := newWriter(t, t.TempDir())
+		w.apply(set("own-writes", "k", "v"))
+		if a := tell(t, newReader(w), path+"?stale", "Confman-Min-Revision", "2"); a.slug() != "behind" || a.header.Get("Retry-After") == "" {
+			t.Errorf("a revision that does not come: %v, %v; want 503 behind", a, a.header)
+		}
+	})
+}
+
+// TestMoments: all pages of a list count a time back from the same moment. While changes are dated in the future a time means nothing.
+func TestMoments(t *testing.T) {
+	w := newWriter(t, t.TempDir())
+	s, now := newReader(w), time.Now()
+	for i, ago := range []time.Duration{65 * time.Minute, 2 * time.Minute, time.Minute} {
+		w.now = now.Add(-ago).UnixNano()
+		w.apply(set("app", "k", fmt.Sprint(i)))
+	}
+	var page struct{ Pagination struct{ NextCursor string } }
+	a := tell(t, s, "/api/v1/audit/app?stale&since=-10m&limit=1")
+	if err := json.Unmarshal(a.body, &page); err != nil {
+		t.Fatalf("%v: %v", a, err)
+	}
+	b, err := base64.RawURLEncoding.DecodeString(page.Pagination.NextCursor)
+	if err != nil {
+		t.Fatal(err)
+	}
+	binary.BigEndian.PutUint64(b[2:], uint64(now.Add(-time.Hour).UnixNano())) // as if the first page had been an hour ago
+	a = tell(t, s, "/api/v1/audit/app?stale&since=-10m&cursor="+base64.RawURLEncoding.EncodeToString(b))
+	if got := bytes.Count(a.body, []byte(`"config.set"`)); got != 2 {
+		t.Errorf("after an hour the second page has %d changes: %v", got, a)
+	}
+	w.now = now.Add(3 * time.Hour).UnixNano()
+	w.apply(set("app", "k", "when a clock was wrong"))
+	if a := tell(t, s, "/api/v1/config/app@-30s?stale"); a.status != http.StatusGone {
+		t.Errorf("what was 30 seconds ago, while changes are dated in the future: %v", a)
+	}
+	if a := tell(t, s, "/api/v1/config/app@-1h?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"value":"0"`)) {
+		t.Errorf("what was an hour ago: %v", a)
+	}
+}
+
+// TestPages reads lists page by page while keys and namespaces come and go between the pages. What stays is seen exactly once, and in byte order.
+func TestPages(t *testing.T) {
+	t.Parallel()
+	chance := seeded(t)
+	for _, path := range []string{"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?"} {
+		for limit := 1; limit <= 5; limit++ {
+			w := newWriter(t, t.TempDir())
+			s := newReader(w)
+			var stay, seen []string
+			for i := range 10 {
+				name := fmt.Sprintf("k/%d", i)
+				w.apply(set("a", name, "v"))
+				if path == "/api/v1/namespaces?" {
+					name = fmt.Sprintf("n%d", i)
+					w.apply(set(name, "k", "v"))
+				}
+				stay = append(stay, name)
+			}
+			for cursor, more := "", true; more; {
+				var page struct {
+					Items      []any
+					Pagination struct{ NextCursor *string }
+				}
+				a := tell(t, s, fmt.Sprintf("%sstale&limit=%d%s", path, limit, cursor))
+				if err := json.Unmarshal(a.body, &page); err != nil || len(page.Items) > limit {
+					t.Fatalf("%s: %v (%v)", path, a, err)
+				}
+				for _, item := range page.Items {
+					if m, ok := item.(map[string]any); ok {
+						item = cmp.Or(m["key"], m["path"])
+					}
+					seen = append(seen, item.(string))
+				}
+				if more = page.Pagination.NextCursor != nil; more {
+					cursor = "&cursor=" + *page.Pagination.NextCursor
+				}
+				for range 5 {
+					i := chance.IntN(10)
+					w.apply(set("a", fmt.Sprintf("k/%d", i), "w"), set("a", fmt.Sprintf("k/%d-comes", i), "v"), unset("a", fmt.Sprintf("k/%d-comes", chance.IntN(10))),
+						&command{Op: "describe", NS: fmt.Sprintf("n%d-comes", i)}, &command{Op: "drop", NS: fmt.Sprintf("n%d-comes", chance.IntN(10))})
+				}
+			}
+			stayed := slices.DeleteFunc(slices.Clone(seen), func(name string) bool { return strings.HasSuffix(name, "-comes") || name == "a" })
+			if !slices.Equal(stayed, stay) || !slices.IsSorted(seen) || len(slices.Compact(slices.Clone(seen))) != len(seen) {
+				t.Errorf("%s by %d: %q, want %q among them", path, limit, seen, stay)
+			}
+		}
 	}
 }

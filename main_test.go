@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-json-experiment/json"
+	"encoding/json"
 )
 
 // TestDraining: a node that is told to stop finishes the writes that are open, and takes no new ones.

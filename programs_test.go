@@ -193,7 +193,7 @@ func (s *shell) awaitPrograms(ns, want string) {
 // TestProgramsRun: confman run tells how its program stands, and confman programs lists it.
 func TestProgramsRun(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n, ns := c.nodes[0], "programs-run"
 	s := newShell(t, adminKey, c.nodes...)
 	s.fails(1, "there is no namespace programs-run", "programs", ns)
@@ -235,7 +235,7 @@ func TestTally(t *testing.T) {
 // TestWaitTurn: what the rest waits for is no failure, and neither is a namespace with which no program runs.
 func TestWaitTurn(t *testing.T) {
 	t.Parallel()
-	c, ns := common(t), "wait-turn"
+	c, ns := sharedSingle(t), "wait-turn"
 	s := newShell(t, adminKey, c.nodes...)
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")

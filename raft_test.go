@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,12 +14,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	"unsafe"
 
 	"github.com/VictoriaMetrics/metrics"
-	"github.com/go-json-experiment/json"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
@@ -418,4 +420,237 @@ func TestClockOfChanges(t *testing.T) {
 	if off := time.Unix(0, p.cmd.At).Sub(time.Now().Add(-ahead)).Abs(); off > mostJump {
 		t.Errorf("the change is dated %v, %v off", time.Unix(0, p.cmd.At), off)
 	}
+}
+
+// TestDeadlines: a write that is passed on says by the leader's clock when its sender gives it up, however far apart the two clocks
+// are. The leader believes that, but gives no write more time than RequestTimeout.
+func TestDeadlines(t *testing.T) {
+	t.Parallel()
+	s := newReader(newWriter(t, t.TempDir()))
+	timeout := s.cfg.requestTimeout()
+	for _, m := range []struct {
+		name     string
+		deadline string // the header
+		believed bool
+	}{
+		{"none", "", false},
+		{"an earlier one", strconv.FormatInt(time.Now().Add(timeout/2).UnixNano(), 10), true},
+		{"one that is over", strconv.FormatInt(time.Now().Add(-time.Hour).UnixNano(), 10), true},
+		{"a later one", strconv.FormatInt(time.Now().Add(time.Hour).UnixNano(), 10), false},
+		{"no number", "soon", false},
+	} {
+		r := httptest.NewRequest("PUT", keyPath("app", "k"), nil)
+		r.Header.Set("Confman-Deadline", m.deadline)
+		c := s.newCall(httptest.NewRecorder(), r)
+		want := c.start.Add(timeout).UnixNano()
+		if m.believed {
+			want, _ = strconv.ParseInt(m.deadline, 10, 64) // made above
+		}
+		if got := c.deadline().UnixNano(); got != want {
+			t.Errorf("%s: the deadline is %v off", m.name, time.Duration(got-want))
+		}
+	}
+
+	passed := make(chan string, 1)
+	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		passed <- r.Header.Get("Confman-Deadline")
+		w.WriteHeader(http.StatusConflict) // behind a success this node would wait for the revision
+	}))
+	defer leader.Close()
+	s.node.network = &network{}
+	s.node.network.writes.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", leader.Listener.Addr().String())
+	}})
+	for _, ahead := range []time.Duration{time.Hour, -time.Hour} {
+		here := time.Now()
+		there := here.Add(ahead)
+		s.node.fresh.clock.Store(&clockReading{"node2", there.UnixNano(), here})
+		c := s.newCall(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
+		c.route = &route{role: admin}
+		if err := s.forward(c, "node2"); err != nil {
+			t.Fatal(err)
+		}
+		want := there.Add(c.start.Sub(here) + timeout).UnixNano()
+		if got, err := strconv.ParseInt(<-passed, 10, 64); err != nil || got != want {
+			t.Errorf("of a leader whose clock is %v ahead: the deadline is %v off (%v)", ahead, time.Duration(got-want), err)
+		}
+	}
+	// Another node's clock says nothing of this leader's, and neither does a reading of long ago.
+	for leader, age := range map[string]time.Duration{"node3": 0, "node2": time.Minute} {
+		s.node.fresh.clock.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
+		if nanos, err := s.node.fresh.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
+			t.Errorf("of %s, by a reading of node2's clock %v ago: %d, %v", leader, age, nanos, err)
+		}
+	}
+}
+
+// TestPassedOn: what the leader takes, it takes from a follower that passes it on: a head that is as large as allowed, and many
+// writes at once. They push nobody's connections out of the leader's Raft port.
+func TestPassedOn(t *testing.T) {
+	t.Parallel()
+	c := common(t)
+	leader, followers := c.roles()
+	follower := followers[0]
+	head := []string{"X-API-Key: " + adminKey}
+	for range 16000 { // net/http writes each of them with a space more
+		head = append(head, "a:")
+	}
+	for _, n := range []*node{leader, follower} {
+		until(t, patience, func() error {
+			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: head, body: []byte(`{"value":"v"}`)}
+			a, err := r.send()
+			if err == nil && a.status/100 != 2 {
+				err = fmt.Errorf("at %s: %v", n.id, a)
+			}
+			return err
+		})
+	}
+	_, before, err := follower.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const clients = 2 * maxUnknown
+	refused := make(chan string, clients)
+	var all sync.WaitGroup
+	for i := range clients {
+		all.Go(func() {
+			began := time.Now()
+			a, err := do("PUT", follower.url+keyPath("passed-on", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i))
+			if (err != nil || a.status/100 != 2) && time.Since(began) < c.requestTimeout() {
+				refused <- fmt.Sprint(a, err)
+			}
+		})
+	}
+	all.Wait()
+	_, after, err := follower.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(refused) > 0 && after.Term == before.Term { // an election may come at any time
+		t.Errorf("%d of %d writes at once are refused, the first with %s", len(refused), clients, <-refused)
+	}
+}
+
+// knows expects that a consistent read of app/k at n shows want.
+func (n *node) knows(tb testing.TB, want entryDoc) {
+	tb.Helper()
+	a := n.ask(tb, "GET", keyPath("app", "k")+"?consistent", "")
+	var got entryDoc
+	if err := json.Unmarshal(a.body, &got); err != nil || got != want {
+		tb.Errorf("%s answers a consistent read with %v, want %+v", n.id, a, want)
+	}
+}
+
+// A slowFSM applies nothing while its lock is held.
+type slowFSM struct {
+	fsm
+	sync.Mutex
+}
+
+func (f *slowFSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
+
+func (f *slowFSM) ApplyBatch(logs []*raft.Log) []any {
+	f.Lock()
+	defer f.Unlock()
+	return f.fsm.ApplyBatch(logs)
+}
+
+// TestLeaderAppliesLate: followers may have applied and shown what their leader has committed and not applied. So the leader answers
+// no consistent read before it has. That costs no entry in the log. A node whose predecessors' writes may not be applied yet does
+// not answer at all.
+func TestLeaderAppliesLate(t *testing.T) {
+	t.Parallel()
+	n := newReader(newWriter(t, t.TempDir())).node
+	f := &slowFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
+	inMemory(t, n, f, "b")
+	r := n.raft.Load()
+	until(t, patience, func() error {
+		if r.State() != raft.Leader {
+			return errors.New("nobody leads")
+		}
+		return nil
+	})
+	apply := func(cmd *command) raft.ApplyFuture {
+		cmd.Until = time.Now().Add(patience).UnixNano()
+		data, err := encodeCommands([]*command{cmd})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r.Apply(data, 0)
+	}
+	if err := apply(&command{Op: "begin"}).Error(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.fresh.confirmedRevision(t.Context(), false); !errors.Is(err, errNotLeading) {
+		t.Errorf("before it has applied a command of its own term it answers %v", err)
+	}
+	n.leadingTerm.Store(r.CurrentTerm())
+	f.Lock()
+	last := r.LastIndex()
+	set := apply(set("app", "k", "v"))
+	until(t, patience, func() error {
+		if r.CommitIndex() <= last {
+			return errors.New("nothing is committed")
+		}
+		return nil
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if rev, err := n.fresh.confirmedRevision(ctx, false); err == nil {
+		t.Errorf("with a committed write that is not applied it answers revision %d", rev)
+	}
+	f.Unlock()
+	if rev, err := n.fresh.confirmedRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
+		t.Errorf("revision %d, %v, want 1", rev, err)
+	}
+	if now := r.LastIndex(); now != last+1 {
+		t.Errorf("one write and some reads took the log from entry %d to %d", last, now)
+	}
+}
+
+// TestShared: whoever waits for a call gets one that began after he came. One runs at a time, and many share it. Giving up ends the wait and not the call.
+func TestShared(t *testing.T) {
+	t.Parallel()
+	const clients, each = 32, 50
+	var (
+		s          shared
+		begun, now atomic.Int64
+		wg         sync.WaitGroup
+	)
+	f := func() (uint64, error) {
+		if now.Add(1) != 1 {
+			t.Error("two calls run at once")
+		}
+		defer now.Add(-1)
+		n := begun.Add(1)
+		time.Sleep(time.Millisecond) // what a question takes
+		return uint64(n), nil
+	}
+	for range clients {
+		wg.Go(func() {
+			for range each {
+				came := begun.Load()
+				if got, err := s.do(t.Context(), f); err != nil || got <= uint64(came) {
+					t.Errorf("call %d, %v, for one who came during call %d", got, err, came)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if calls := begun.Load(); calls > clients*each/2 {
+		t.Errorf("%d calls for %d who waited", calls, clients*each)
+	}
+	over, cancel := context.WithCancel(t.Context())
+	cancel()
+	ended, gone := make(chan struct{}), make(chan struct{})
+	_, err := s.do(over, func() (uint64, error) {
+		<-gone
+		close(ended)
+		return 0, nil
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("a wait that is given up: %v", err)
+	}
+	close(gone)
+	<-ended
 }

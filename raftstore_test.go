@@ -9,7 +9,6 @@ import (
 	"maps"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -222,59 +221,6 @@ func TestHalfAVote(t *testing.T) {
 		}
 		found.db.Close()
 	}
-}
-
-// TestOldCopy: two nodes of three go on without a confirmed change, because one was off and the other went back to an older copy of its disk. The third, which has
-// applied that change, ends instead of forgetting it, also if nobody writes.
-func TestOldCopy(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, quick)
-	c.nodes[0].put(t, "app", "before", "x")
-	c.converge()
-	faithful, others := c.roles()
-	restored, off := others[0], others[1]
-
-	off.stop()
-	restored.stop()
-	old := filepath.Join(t.TempDir(), "copy")
-	copyDir := func(from, to string) {
-		t.Helper()
-		if out, err := exec.Command("cp", "-a", from, to).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-	}
-	copyDir(restored.data, old)
-	restored.start()
-	until(t, patience, restored.ready)
-	elected(t, []*node{faithful, restored}).put(t, "app", "lost", "x")
-	var before readyDoc
-	until(t, patience, func() (err error) {
-		_, before, err = faithful.status()
-		if err != nil || before.Revision != 2 {
-			return fmt.Errorf("%+v, %v", before, err)
-		}
-		return nil
-	})
-	restored.stop()
-	faithful.stop()
-	restored.wipe()
-	copyDir(old, restored.data)
-
-	// Whoever led last has the newest log, and would have the others end. So the next leader has a later term, as after many elections.
-	restored.setTerm(before.Term + 100)
-	restored.start()
-	off.start()
-	elected(t, []*node{restored, off})
-
-	faithful.start()
-	names(t, faithful.fails(t), "committed changes that the cluster lacks", "from its backup", "move this node's data directory away")
-
-	// What it had is still there.
-	faithful.start()
-	names(t, faithful.fails(t), "committed changes that the cluster lacks")
-	faithful.wipe()
-	faithful.start()
-	c.ready()
 }
 
 // TestDamagedLog turns bits of raft.db over while the node is stopped. The next start ends with one line that names the file and what to do, or the node has

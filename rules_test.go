@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
-	"runtime"
 	"strings"
 	"testing"
 )
@@ -203,46 +202,10 @@ func TestRulesCompiled(t *testing.T) {
 	}
 }
 
-// TestRuleCacheMemory checks the heap that cached rules retain. It is not parallel, because other
-// tests would add to the heap.
-func TestRuleCacheMemory(t *testing.T) {
-	heap := func() int64 {
-		runtime.GC()
-		var stats runtime.MemStats
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
-	for _, tc := range []struct {
-		name, text, value string
-		rules             int
-		limit             int64
-	}{
-		{"repeated class", `[\pL\pN ._-]{1,255}`, "Zoë 7", 20, 10 << 20},
-		{"many classes", strings.Repeat(`\pL`, 200), strings.Repeat("é", 200), 40, 50 << 20},
-	} {
-		var book rulebook
-		before := heap()
-		for i := range tc.rules {
-			r := book.rule(fmt.Sprint(i, tc.text))
-			if !r.fits(fmt.Sprint(i, tc.value)) || r.fits(fmt.Sprint(i, "!")) {
-				t.Fatalf("%s: rule %d matches the wrong values", tc.name, i)
-			}
-			if i%5 != 4 {
-				continue
-			}
-			if held := heap() - before; held > tc.limit {
-				t.Errorf("%s: %d rules retain %d bytes, want at most %d", tc.name, i+1, held, tc.limit)
-				break
-			}
-		}
-		runtime.KeepAlive(&book)
-	}
-}
-
 // TestRules: a rule refuses a wrong value in a command, in a large file and through Consul's API, but not when a change takes itself back.
 func TestRules(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n := c.leader()
 	s := newShell(t, adminKey, c.nodes...)
 	s.ok("set", "ruled-web", "LEVEL=old", "POOL=20")
@@ -294,7 +257,7 @@ func TestRules(t *testing.T) {
 // TestRulesRights: whoever changes rules may change all that they hold for, before and after.
 func TestRulesRights(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n := c.leader()
 	var made struct{ Key string }
 	a := n.ask(t, "PUT", "/api/v1/keys/rulers", `{"role":"admin","namespaces":["rulers-a*"]}`)
@@ -333,7 +296,7 @@ func TestRulesRights(t *testing.T) {
 // cover into a rule namespace.
 func TestRulesExemption(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n := c.leader()
 	writer := c.makeKey("exempt-writer", `{"role":"admin","namespaces":["exempt-*"]}`)
 	owner := c.makeKey("exempt-owner", `{"role":"admin","namespaces":["exempt-*","exempt.rules"]}`)

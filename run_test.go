@@ -134,91 +134,6 @@ func (v *service) ended(status int) {
 	}
 }
 
-// TestRun: a program always runs with the newest settings, whatever the nodes do, and is never started for nothing.
-func TestRun(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	s := newShell(t, adminKey, c.nodes...)
-	c.nodes[0].put(t, "base", "LEVEL", "base")
-	c.nodes[0].put(t, "web", "LEVEL", "0")
-
-	v := s.newService("base,web", "--", "sh", "-c", noting)
-	v.awaitNote("0") // the later namespace wins
-	for i := range 10 {
-		c.nodes[i%3].put(t, "web", "LEVEL", fmt.Sprint(i+1))
-	}
-	v.awaitNote("10")
-	leader := c.leader()
-	leader.kill()
-	c.followers()[0].put(t, "web", "LEVEL", "killed")
-	v.awaitNote("killed")
-	for _, n := range c.live() {
-		n.kill()
-	}
-	c.start()
-	c.nodes[0].put(t, "base", "LEVEL", "hidden")
-	c.nodes[1].put(t, "web", "LEVEL", "up")
-	v.awaitNote("up")
-	all := v.noted()
-	if again := slices.Compact(slices.Clone(all)); len(again) != len(all) {
-		t.Errorf("started for nothing: %q", all)
-	}
-	v.end(7)
-
-	v = s.newService("web", "-signal", "USR1", "--", "sh", "-c", noting)
-	v.awaitNote("up")
-	c.nodes[0].put(t, "web", "LEVEL", "signalled")
-	v.awaitNote("told")
-	v.end(7)
-
-	// A node that is frozen does not use up the time of the others.
-	frozen := c.followers()[0]
-	frozen.pause()
-	urls := s.env[1]
-	s.env[1] = "CONFMAN_URL=" + frozen.url + "," + c.leader().url
-	until(t, patience, func() error {
-		if code, _, log := s.call("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starts with the settings from") {
-			return fmt.Errorf("beside a frozen node: exit status %d, %s", code, log)
-		}
-		return nil
-	})
-	s.env[1] = urls
-	frozen.resume()
-
-	// Where no node is ready the last settings are used. One that has lost its state, as after a power cut, cannot tell whether this key is right.
-	s.env[2] = "CONFMAN_KEY=" + c.makeKey("program", `{"role":"reader"}`)
-	s.ok("run", "web", "--", "true")
-	for _, n := range c.nodes {
-		n.kill()
-	}
-	if err := os.Remove(filepath.Join(c.nodes[0].data, "state.db")); err != nil {
-		t.Fatal(err)
-	}
-	c.nodes[0].start()
-	v = s.newService("web", "--", "sh", "-c", noting)
-	v.awaitNote("signalled")
-	v.end(7)
-	if said := v.said(); !strings.Contains(said, "the program starts with the settings from") {
-		t.Errorf("the start without a node that is ready says %q", said)
-	}
-	kept, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*"))
-	if err != nil || len(kept) < 2 {
-		t.Errorf("kept settings: %q, %v", kept, err)
-	}
-	for _, name := range kept {
-		if st, err := os.Stat(name); err != nil || st.Mode().Perm() != 0o600 {
-			t.Errorf("%s has mode %v (%v)", name, st.Mode(), err)
-		}
-	}
-	c.nodes[1].start()
-	c.nodes[2].start()
-	c.ready()
-	// A key that is refused is an error, although there are settings that were kept for it.
-	c.dropKey("program")
-	c.known(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)
-	s.fails(1, "API key", "run", "web", "--", "true")
-}
-
 // TestRunLayers: a namespace may be empty or removed, but not all of them. One that never was is a mistake.
 func TestRunLayers(t *testing.T) {
 	t.Parallel()
@@ -251,7 +166,7 @@ func TestRunLayers(t *testing.T) {
 // TestRunBack: a program that does not like a change gets back the settings that it had, and the next change is tried again.
 func TestRunBack(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	n, ns := c.nodes[0], "run-back"
 	s := newShell(t, adminKey, c.nodes...)
 	n.put(t, ns, "LEVEL", "1")
@@ -327,7 +242,7 @@ func TestRunBack(t *testing.T) {
 // TestRunOnce: with -once confman becomes the program.
 func TestRunOnce(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedSingle(t)
 	ns := "run-once"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
@@ -461,7 +376,7 @@ func TestRunTogether(t *testing.T) {
 // TestRunSignIn: behind the sign-in page of a network a program starts with the settings that it had, and those stay kept.
 func TestRunSignIn(t *testing.T) {
 	t.Parallel()
-	n, ns := common(t).nodes[0], "run-sign-in"
+	n, ns := sharedNode(t), "run-sign-in"
 	n.put(t, ns, "LEVEL", "1")
 	proxy := proxyOf(t, n)
 	var signedIn atomic.Bool
@@ -507,97 +422,10 @@ func init() {
 	os.Exit(1)
 }
 
-// shows returns the LEVEL of the web program at an address, or nothing if nobody listens there.
-func shows(addr string) string {
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: patience}
-	resp, err := client.Get("http://" + addr)
-	if err != nil {
-		return ""
-	}
-	defer resp.Body.Close()
-	level, _ := io.ReadAll(resp.Body)
-	return string(level)
-}
-
-// TestRunReplicas: changes never take all of three replicas away, also if one of them makes the program crash.
-func TestRunReplicas(t *testing.T) {
-	t.Parallel()
-	c := common(t)
-	n, ns := c.nodes[0], "run-replicas"
-	s := newShell(t, adminKey, c.nodes...)
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.put(t, ns, "LEVEL", "first")
-	become := func(level string, addrs ...string) {
-		t.Helper()
-		until(t, 10*time.Minute, func() error {
-			for _, addr := range addrs {
-				if now := shows(addr); now != level {
-					return fmt.Errorf("the replica at %s shows %q, want %s", addr, now, level)
-				}
-			}
-			return nil
-		})
-	}
-
-	var replicas []*service
-	var addrs []string
-	for range 3 {
-		addr := fmt.Sprintf("127.0.0.1:%d", freePort(t))
-		addrs = append(addrs, addr)
-		replicas = append(replicas, s.newService("-splay", "5s", ns, "--", exe, webProgram, addr))
-	}
-	become("first", addrs...)
-
-	// Five questions in turn without an answer: at the third one the two others were away before and after it, and so all three.
-	done := make(chan struct{})
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		pace := time.NewTicker(10 * time.Millisecond)
-		defer pace.Stop()
-		silent := 0
-		for i := 0; ; i++ {
-			select {
-			case <-done:
-				return
-			case <-pace.C:
-			}
-			silent++
-			if shows(addrs[i%3]) != "" {
-				silent = 0
-			}
-			if silent == 5 {
-				t.Error("all replicas are away")
-			}
-		}
-	})
-	changes := []string{"1", "2", "3", "4", "bad", "5", "6", "7", "8", "9"}
-	for i, level := range changes[:rounds(1, len(changes))] {
-		n.put(t, ns, "LEVEL", level)
-		if level != "bad" {
-			become(level, addrs...)
-			continue
-		}
-		for _, v := range replicas {
-			until(t, 10*time.Minute, func() error {
-				if !strings.Contains(v.said(), "it goes on with the settings that it had before") {
-					return errors.New("a replica has not tried the bad change")
-				}
-				return nil
-			})
-		}
-		become(changes[i-1], addrs...)
-	}
-	close(done)
-	watching.Wait()
-}
-
 // TestRunNames: a program gets names as they are spelled, and keeps what it needs of its surroundings unless a key is spelled exactly so.
 func TestRunNames(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	bin := t.TempDir()
 	writeFile(t, filepath.Join(bin, "hello"), "#!/bin/sh\necho \"$http_proxy $HTTP_PROXY $DB_HOST $home $USER\"\n")
 	if err := os.Chmod(filepath.Join(bin, "hello"), 0o755); err != nil {

@@ -13,9 +13,10 @@ import (
 	"strings"
 	"testing"
 
+	"encoding/json"
+
 	"filippo.io/age"
 	"filippo.io/age/armor"
-	"github.com/go-json-experiment/json"
 	"golang.org/x/sys/unix"
 )
 
@@ -284,7 +285,7 @@ func withoutSecret(t *testing.T, dir, own string) {
 // TestSecretFaults: what cannot be sealed or opened says which setting it is, and what to do. Nothing is stored.
 func TestSecretFaults(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	ana := s.recipient("ana.key")
 	s.ok("set", "faults", "AGE_RECIPIENTS="+ana, "PORT=80")
@@ -365,7 +366,7 @@ func TestSecretFaults(t *testing.T) {
 // TestSecretTyped: what is typed is not shown. Lines that do not belong to it do not reach the shell.
 func TestSecretTyped(t *testing.T) {
 	t.Parallel()
-	n := common(t).leader()
+	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	s.ok("set", "typed", "AGE_RECIPIENTS="+s.recipient("ana.key"))
 	typed := func(text string) func(string) string {
@@ -441,7 +442,7 @@ func TestRunSecrets(t *testing.T) {
 // TestDiffLayerSecrets checks that diff compares the secrets of layers by their plaintext.
 func TestDiffLayerSecrets(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedNode(t))
 	s.env = append(s.env, "XDG_CONFIG_HOME="+s.dir)
 	_, recipient, _ := s.call("", "-keygen", "age")
 	s.ok("set", "layer-common", "A=1")

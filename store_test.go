@@ -12,7 +12,6 @@ import (
 	"io"
 	"iter"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -162,107 +161,6 @@ func (w *writer) check() {
 // aborted returns the error with which f aborts its transaction, or nil.
 func aborted(f func()) error {
 	return guarded("state.db", func() error { f(); return nil })
-}
-
-// TestDamagedPages turns one bit over in a state file. If it is in a record, its key included, by which bbolt finds its way to
-// others, no reader gets a wrong answer: each is the right one or none. If it is in what a page says of its records, so that some of
-// them may be missing, that holds for a store that is opened then, or the file is made again.
-func TestDamagedPages(t *testing.T) {
-	t.Parallel()
-	r := seeded(t)
-	w := newWriter(t, t.TempDir())
-	for i := range 300 {
-		w.apply(set([]string{"app", "bpp", "cpp"}[i%3], fmt.Sprintf("k%03d", i/2), strings.Repeat(fmt.Sprint(i), 40)))
-	}
-	paths := []string{"/api/v1/config/app?limit=10000&", "/api/v1/config/cpp?limit=60&", "/api/v1/config/bpp?prefix=k1&", "/api/v1/namespaces?", "/api/v1/namespaces/bpp/keys?",
-		"/api/v1/namespaces/bpp?", "/api/v1/audit/app?limit=1000&", "/api/v1/audit/cpp?limit=30&", "/api/v1/audit?limit=1000&", "/api/v1/audit?limit=20&since=270&",
-		"/api/v1/verify?", "/api/v1/verify?from=100&to=200&", keyPath("bpp", "k400") + "?", "/api/v1/namespaces/nobody?"}
-	for i := 0; i < 150; i += 9 {
-		paths = append(paths, keyPath([]string{"app", "bpp", "cpp"}[i*2%3], fmt.Sprintf("k%03d", i))+"?")
-	}
-	cursors := regexp.MustCompile(`"nextCursor":"[^"]+"`)
-	ask := func(st *store) (said []string) {
-		s := newReader(&writer{tb: t, st: st})
-		for _, path := range paths {
-			req, rec := httptest.NewRequest("GET", path+"stale", nil), httptest.NewRecorder()
-			req.Header.Set("X-API-Key", adminKey)
-			s.ServeHTTP(rec, req)
-			body := cursors.ReplaceAllString(rec.Body.String(), "") // each holds the time of its list
-			if rec.Code == http.StatusNotFound {
-				body = "" // it has an id of its own
-			}
-			said = append(said, fmt.Sprint(rec.Code, " ", body))
-		}
-		return said
-	}
-	truth := ask(w.st)
-	// Closed, the file holds the list of its free pages. Without that bbolt itself ends the process where it meets damage at the start.
-	if err := w.st.Close(); err != nil {
-		t.Fatal(err)
-	}
-	good, err := os.ReadFile(w.st.path())
-	if err != nil {
-		t.Fatal(err)
-	}
-	f, err := os.OpenFile(w.st.path(), os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	open := newWriter(t, w.st.dir).st // it sees at once what is written to f
-	// Where the pages begin, each with id[8] flags[2] count[2] overflow[4], and flags[4] pos[4] ksize[4] vsize[4] for each record.
-	var leaves []int
-	for page := 2 * 4096; page < len(good); page += 4096 {
-		if head := good[page:]; binary.LittleEndian.Uint16(head[8:]) == 2 && binary.LittleEndian.Uint64(head) == uint64(page/4096) && head[10] > 0 {
-			leaves = append(leaves, page)
-		}
-	}
-	if len(leaves) < 20 {
-		t.Fatalf("the file has %d leaf pages of 4096 bytes", len(leaves))
-	}
-	outcomes := map[string]int{}
-	for round := range rounds(200, 20_000) {
-		page, st, how := leaves[r.IntN(len(leaves))], open, "in use"
-		records := page + 16 + 16*int(binary.LittleEndian.Uint16(good[page+10:]))
-		at, bit := records+r.IntN(page+4096-records), r.IntN(8)
-		if round%4 == 0 {
-			at = page + r.IntN(records-page)
-			bad := bytes.Clone(good)
-			bad[at] ^= 1 << bit
-			dir := t.TempDir()
-			err := os.WriteFile(filepath.Join(dir, "state.db"), bad, 0o600)
-			if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "state.mark"), []byte(markClean), 0o600)); err != nil {
-				t.Fatal(err)
-			}
-			if st, how, err = openStore(dir); err != nil {
-				t.Fatalf("bit %d of byte %d: %v", bit, at, err)
-			}
-		} else if _, err := f.WriteAt([]byte{good[at] ^ 1<<bit}, int64(at)); err != nil {
-			t.Fatal(err)
-		}
-		if strings.HasPrefix(how, "rebuilding") {
-			outcomes[how]++
-		} else {
-			outcome := how + ", never met"
-			for i, said := range ask(st) {
-				if strings.HasPrefix(said, "500 ") || strings.HasPrefix(said, `200 {"ok":false`) {
-					outcome = how + ", refused to answer"
-				} else if said != truth[i] {
-					t.Errorf("bit %d of byte %d, %s: %s says %.200s, want %.200s", bit, at, how, paths[i], said, truth[i])
-				}
-			}
-			outcomes[outcome]++
-		}
-		if st != open {
-			st.db.Close()
-		} else if _, err := f.WriteAt(good[at:at+1], int64(at)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	t.Log(outcomes)
-	if outcomes["in use, refused to answer"] == 0 || outcomes["rebuilding after damage"] == 0 {
-		t.Error("some of the damage was never tried")
-	}
 }
 
 // TestReplace: a snapshot becomes the state, also on the disk. Whoever was reading goes on reading the old one. What is no snapshot

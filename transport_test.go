@@ -128,47 +128,6 @@ func TestRefusedCalls(t *testing.T) {
 	}
 }
 
-// TestStandingLeader: a leader that stands still while it sends a snapshot does not keep the node that receives it from voting.
-func TestStandingLeader(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	c.nodes[0].put(t, "app", "k", "v")
-	c.converge()
-	leader, others := c.roles()
-	follower, other := others[0], others[1]
-	_, st, err := leader.status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := newNetwork(leader.id, nil, func(string) []string { return []string{follower.raft} }, slog.New(slog.DiscardHandler))
-	if err := p.setSecrets(secretsOf(t, clusterSecret)); err != nil {
-		t.Fatal(err)
-	}
-	head := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader.id), Addr: []byte(leader.id)}
-	request := &raft.InstallSnapshotRequest{
-		RPCHeader: head, SnapshotVersion: 1, Term: st.Term, LastLogIndex: 1 << 40, LastLogTerm: st.Term, Size: 1000,
-		Configuration: raft.EncodeConfiguration(raft.Configuration{}),
-	}
-	half, stop := io.Pipe()
-	defer stop.Close()
-	go func() {
-		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raft), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: patience})
-		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
-	}()
-	if _, err := stop.Write(make([]byte, 500)); err != nil {
-		t.Fatal(err)
-	}
-	until(t, patience, func() error {
-		if !strings.Contains(follower.logged(), "snapshot") {
-			return errors.New("the follower receives nothing")
-		}
-		return nil
-	})
-	leader.kill()
-	other.put(t, "app", "k", "v2")
-	leader.start()
-}
-
 // TestVotesAfterRestart: raft keeps connections to the other nodes, and those to a node that was started again are broken. What an election needs goes over
 // new ones.
 func TestVotesAfterRestart(t *testing.T) {
@@ -543,66 +502,6 @@ func (c *cluster) keepsSecret(n *node) {
 		c.tb.Errorf("%s answers plain text", n.id)
 	}
 	c.configure(dropKey("late"), with("Cluster", "Secret", was))
-}
-
-// TestSecretRotation changes the secret of a cluster under load, in three steps. No write fails, and what the old secret opened is
-// shut. A mistake, such as a file without a secret, changes nothing.
-func TestSecretRotation(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, calm, proxies)
-	wantSources(t, c, "sources", clusterSecret)
-	c.expects = append(c.expects, notReadAgain)
-	_, before, _ := c.leader().status()
-	load := startLoad(c, 2)
-	load.more(50)
-	c.keepsSecret(c.nodes[0])
-	load.more(50)
-
-	var old []net.Conn // by the old secret, made when it is about to go
-	for _, secrets := range [][]string{{clusterSecret, otherSecret}, {otherSecret, clusterSecret}, {otherSecret}} {
-		c.configure(plaintext, with("Cluster", "Secrets", secrets))
-		if len(secrets) == 1 {
-			for _, n := range c.nodes {
-				conn, err := portOf(t, another(n), c.nodes, clusterSecret, otherSecret).dial(t.Context(), "http", n.id)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer conn.Close()
-				old = append(old, conn)
-			}
-		}
-		for _, n := range c.nodes {
-			if lines := n.reload(); !strings.Contains(lines, readAgain) || strings.Contains(lines, "after the next start") {
-				t.Errorf("%s: %s", n.id, lines)
-			}
-			load.more(50)
-		}
-	}
-	for i, conn := range old {
-		conn.SetReadDeadline(time.Now().Add(patience))
-		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a connection to %s by the old secret is open still (%v)", c.nodes[i].id, err)
-		}
-	}
-	for _, n := range c.nodes {
-		if err := askAs(portOf(t, another(n), c.nodes, clusterSecret, otherSecret), n.id); err == nil || !strings.Contains(err.Error(), "bad certificate") {
-			t.Errorf("%s takes the old secret: %v", n.id, err)
-		}
-		if err := askAs(portOf(t, another(n), c.nodes, otherSecret), n.id); err != nil {
-			t.Errorf("%s refuses the new secret: %v", n.id, err)
-		}
-		if strings.Contains(n.logged(), otherSecret) {
-			t.Errorf("the log of %s holds the secret", n.id)
-		}
-	}
-	load.check()
-	if _, after, _ := c.leader().status(); len(load.unknown) > 0 && after.Term == before.Term { // an election may come at any time
-		t.Errorf("%d writes of unknown outcome: %v", len(load.unknown), load.unknown)
-	}
-	n := c.followers()[0] // a node that starts now is one of them
-	n.stop()
-	n.start()
-	c.ready()
 }
 
 // TestFirstSecret gives a running cluster its first secret, which it then keeps.

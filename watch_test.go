@@ -2,16 +2,12 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -422,12 +418,6 @@ func eventIDs(a *answer) (ids, cursor string) {
 	return strings.Join(all, " "), page.Pagination.NextCursor
 }
 
-// A steppedContext calls a function each time somebody asks whether it is over, as lists and verifications do between their views.
-type steppedContext struct {
-	context.Context
-	asked func()
-}
-
 // TestStreamForms: what a stream begins with and what a filter leaves out.
 func TestStreamForms(t *testing.T) {
 	t.Parallel()
@@ -752,151 +742,4 @@ func TestStreamOverSnapshot(t *testing.T) {
 			<-l.ended
 		}
 	})
-}
-
-// A follower hears the events of a namespace, or all, through whatever ends its streams. Each stream is of another node than the one before.
-type follower struct {
-	ns      string
-	nodes   []*node
-	rng     *rand.Rand
-	streams int
-	wrong   error
-
-	mu  sync.Mutex // guards ids
-	ids []string
-}
-
-// heard returns what has come so far.
-func (f *follower) heard() []string {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return slices.Clone(f.ids)
-}
-
-// follow listens until ctx ends.
-func (f *follower) follow(ctx context.Context) {
-	for at := f.rng.IntN(len(f.nodes)); ctx.Err() == nil; at += 1 + f.rng.IntN(len(f.nodes)-1) {
-		query, headers := "?since=0", []string(nil)
-		if ids := f.heard(); len(ids) > 0 {
-			query, headers = "", []string{"Last-Event-ID", ids[len(ids)-1]}
-		}
-		s, a, err := openStream(f.nodes[at%len(f.nodes)], f.ns, query, headers...)
-		if a != nil && a.status != http.StatusServiceUnavailable {
-			f.wrong = fmt.Errorf("a stream behind %q is refused: %v", headers, a)
-			return
-		}
-		if s == nil {
-			select {
-			case <-ctx.Done():
-			case <-time.After(20 * time.Millisecond): // the pace of the question
-			}
-			continue
-		}
-		f.streams++
-		unhook := context.AfterFunc(ctx, s.close)
-		for most := 50 + f.rng.IntN(300); most > 0 && err == nil; most-- {
-			var e frame
-			if e, err = s.next(); errors.Is(err, errGrammar) {
-				f.wrong = err
-				return
-			} else if err == nil {
-				f.mu.Lock()
-				f.ids = append(f.ids, e.id)
-				f.mu.Unlock()
-			}
-		}
-		unhook()
-		s.close()
-	}
-}
-
-// TestStreams: clients at all nodes hear of every change once and in order, while leaders are killed and every client goes from node to node.
-func TestStreams(t *testing.T) {
-	t.Parallel()
-	followers, changes := 15, 100
-	if os.Getenv("CONFMAN_LONG") != "" {
-		followers, changes = 99, 3000
-	}
-	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
-	spaces := []string{"", "load", "patched"}
-	for _, ns := range spaces[1:] {
-		c.nodes[0].put(t, ns, "first", "v")
-	}
-	c.converge() // a node that has not heard of a namespace yet would answer 404
-	ctx, cancel := context.WithCancel(t.Context())
-	var heard sync.WaitGroup
-	t.Cleanup(func() { // before the nodes go, however the test ends
-		cancel()
-		heard.Wait()
-	})
-	all := make([]*follower, followers)
-	for i := range all {
-		all[i] = &follower{ns: spaces[i%len(spaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
-		heard.Go(func() { all[i].follow(ctx) })
-	}
-	load := startLoad(c, 6)
-	for round := range 3 {
-		for i := range changes / 10 { // these are events that share a revision
-			c.nodes[i%3].ask(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
-		}
-		load.more(changes)
-		if round < 2 {
-			old := c.leader()
-			old.kill()
-			c.leader()
-			old.start()
-			c.ready()
-		}
-	}
-	load.check()
-
-	want := map[string][]string{}
-	for _, e := range c.nodes[0].trail(t, "") {
-		want[""] = append(want[""], e.ID)
-		if e.Namespace != "" {
-			want[e.Namespace] = append(want[e.Namespace], e.ID)
-		}
-	}
-	streams := 0
-	for _, f := range all {
-		until(t, patience, func() error {
-			if got := f.heard(); f.wrong == nil && len(got) < len(want[f.ns]) {
-				return fmt.Errorf("a client of %q has %d events, want %d", f.ns, len(got), len(want[f.ns]))
-			}
-			return nil
-		})
-	}
-	cancel()
-	heard.Wait()
-	for _, f := range all {
-		streams += f.streams
-		if diff := differ(want[f.ns], f.heard()); f.wrong != nil || diff != "" {
-			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.wrong, diff)
-		}
-	}
-	t.Logf("%d events, %d clients, %d streams", len(want[""]), len(all), streams)
-
-	// A node that stops ends its streams and waits as if their time were over.
-	n := c.followers()[0]
-	s, a, err := openStream(n, "load", "")
-	if err != nil || s == nil {
-		t.Fatal(a, err)
-	}
-	defer s.close()
-	p := newPending(t, n)
-	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.ask(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
-	until(t, patience, func() error {
-		if a := n.ask(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
-			!strings.Contains(string(a.body), "\nconfman_waits 1\n") {
-			return errors.New("the node does not count one stream and one wait")
-		}
-		return nil
-	})
-	n.stop()
-	if e, err := s.next(); err != io.EOF {
-		t.Errorf("the stream of a node that stops: %+v, %v, want its end", e, err)
-	}
-	if a, err := p.answer(); err != nil || a.status != http.StatusNotModified {
-		t.Errorf("the wait at a node that stops: %v, %v", a, err)
-	}
 }
