@@ -699,20 +699,6 @@ func (l *link) snap() {
 	}
 }
 
-// holds returns how many pieces are held back in one direction.
-func (l *link) holds(way int) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.waiting[way]
-}
-
-// asks returns how many questions have come by.
-func (l *link) asks() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.asked
-}
-
 const (
 	calls = iota
 	replies
@@ -745,9 +731,6 @@ func newLink(tb testing.TB) *link {
 
 // links are the ways between the nodes of a cluster, by the ids of the calling and the called node.
 type links map[[2]string]*link
-
-// of returns the link from one node to another.
-func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
 
 // cut holds back all that a node and the others say to each other, or lets it go.
 func (ls links) cut(n *node, held bool) {

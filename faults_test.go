@@ -1319,3 +1319,30 @@ func TestScriptsForwarded(t *testing.T) {
 	t.Parallel()
 	runAPIScripts(t, true)
 }
+
+// holds returns how many pieces are held back in one direction.
+func (l *link) holds(way int) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.waiting[way]
+}
+
+// asks returns how many questions have come by.
+func (l *link) asks() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.asked
+}
+
+// of returns the link from one node to another.
+func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
+
+// knows expects that a consistent read of app/k at n shows want.
+func (n *node) knows(tb testing.TB, want entryDoc) {
+	tb.Helper()
+	a := n.ask(tb, "GET", keyPath("app", "k")+"?consistent", "")
+	var got entryDoc
+	if err := json.Unmarshal(a.body, &got); err != nil || got != want {
+		tb.Errorf("%s answers a consistent read with %v, want %+v", n.id, a, want)
+	}
+}

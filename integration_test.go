@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -380,4 +381,35 @@ func (n *node) pause() {
 		return nil
 	})
 	n.pauses = append(n.pauses, pause{start: time.Now()})
+}
+
+// answers makes a request at the node until it is answered with the status. Before that the node may say that another is about to lead, or what is allowed.
+func (n *node) answers(tb testing.TB, method, path, body string, status int, allowed ...int) {
+	tb.Helper()
+	allowed = append(allowed, status, http.StatusServiceUnavailable)
+	until(tb, patience, func() error {
+		a, err := do(method, n.url+path, adminKey, body)
+		if err != nil {
+			return err
+		}
+		isFull := a.status == http.StatusInsufficientStorage
+		if !slices.Contains(allowed, a.status) || isFull && a.slug() != "no-space" {
+			tb.Fatalf("%s %s at %s: %v", method, path, n.id, a)
+		}
+		if a.status != status {
+			return fmt.Errorf("%s %s at %s: %v, want %d", method, path, n.id, a, status)
+		}
+		return nil
+	})
+}
+
+// addresses writes the addresses of the nodes into the configuration.
+func (c *cluster) addresses() {
+	c.tb.Helper()
+	var rows []any
+	for _, n := range c.nodes {
+		host, _, _ := strings.Cut(n.api, ":")
+		rows = append(rows, n.row(host))
+	}
+	c.configure(with("Cluster", "Nodes", rows))
 }

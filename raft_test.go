@@ -531,16 +531,6 @@ func TestPassedOn(t *testing.T) {
 	}
 }
 
-// knows expects that a consistent read of app/k at n shows want.
-func (n *node) knows(tb testing.TB, want entryDoc) {
-	tb.Helper()
-	a := n.ask(tb, "GET", keyPath("app", "k")+"?consistent", "")
-	var got entryDoc
-	if err := json.Unmarshal(a.body, &got); err != nil || got != want {
-		tb.Errorf("%s answers a consistent read with %v, want %+v", n.id, a, want)
-	}
-}
-
 // A slowFSM applies nothing while its lock is held.
 type slowFSM struct {
 	fsm
