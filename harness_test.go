@@ -132,7 +132,7 @@ func setParallel() {
 		return
 	}
 	perCore := 8
-	if raced {
+	if raced || withIntegration { // the race detector and browsers need far more CPU time
 		perCore = 3
 	}
 	flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0)))
