@@ -45,17 +45,17 @@ var typeName = regexp.MustCompile(`^[a-z][a-z0-9.+-]{0,31}$`)
 func checkKey(key string) error {
 	switch {
 	case key == "":
-		return errBadRequest.because("the key is empty")
+		return errBadRequest.errorf("the key is empty")
 	case len(key) > maxKey:
-		return errBadRequest.because("the key has %d bytes; at most %d are allowed", len(key), maxKey)
+		return errBadRequest.errorf("the key has %d bytes; at most %d are allowed", len(key), maxKey)
 	case !utf8.ValidString(key):
-		return errBadRequest.quoting("the key %q is not UTF-8", clip(key, 100))
+		return errBadRequest.quotef("the key %q is not UTF-8", truncate(key, 100))
 	case strings.ContainsFunc(key, unicode.IsControl):
-		return errBadRequest.quoting("the key %q holds a control character", clip(key, 100))
+		return errBadRequest.quotef("the key %q holds a control character", truncate(key, 100))
 	}
 	for part := range strings.SplitSeq(key, "/") {
 		if part == "" || part == "." || part == ".." {
-			return errBadRequest.quoting("the key %q has an empty segment, or one that is . or ..", clip(key, 100))
+			return errBadRequest.quotef("the key %q has an empty segment, or one that is . or ..", truncate(key, 100))
 		}
 	}
 	return nil
@@ -77,7 +77,7 @@ const (
 // defaultMaxBodyBytes is the default of Limits.MaxBodyBytes.
 const defaultMaxBodyBytes = 2 << 20
 
-var errTooMuch = errTooLarge.because("the write would change more than %d keys, "+
+var errTooMuch = errTooLarge.errorf("the write would change more than %d keys, "+
 	"or more than %d bytes of old and new values together; change some keys at a time", maxChanges, maxChangedBytes)
 
 // A difference is a key that has another value or type in one state than in another.
@@ -100,13 +100,13 @@ func (d difference) text() (lines string) {
 
 // A condition is the If-Match and If-None-Match of a request (RFC 9110, section 13).
 type condition struct {
-	Match *tags `json:"match,omitzero"`
-	None  *tags `json:"none,omitzero"`
+	Match *etagList `json:"match,omitzero"`
+	None  *etagList `json:"none,omitzero"`
 }
 
-// tags are the entity tags of one header. Revisions has those that this program makes. Any other tag is well formed
+// etagList are the entity tags of one header. Revisions has those that this program makes. Any other tag is well formed
 // and matches nothing.
-type tags struct {
+type etagList struct {
 	Any       bool     `json:"any,omitzero"` // *
 	Revisions []uint64 `json:"revisions,omitzero"`
 }
@@ -116,7 +116,7 @@ func conditionOf(r *http.Request) (cond condition, err error) {
 	if header := r.Header["If-Match"]; header != nil {
 		cond.Match, err = parseTags(strings.Join(header, ","))
 		if err != nil {
-			return cond, errBadRequest.quoting("If-Match: %v", err)
+			return cond, errBadRequest.quotef("If-Match: %v", err)
 		}
 	}
 	// Many clients send an empty one before they have a tag. An empty If-Match stays a mistake: the write that it comes
@@ -124,7 +124,7 @@ func conditionOf(r *http.Request) (cond condition, err error) {
 	if header := strings.Join(r.Header["If-None-Match"], ","); header != "" {
 		cond.None, err = parseTags(header)
 		if err != nil {
-			return cond, errBadRequest.quoting("If-None-Match: %v", err)
+			return cond, errBadRequest.quotef("If-None-Match: %v", err)
 		}
 	}
 	return cond, nil
@@ -138,15 +138,15 @@ var entityTag = regexp.MustCompile(`^[ \t,]*(?:W/)?"([^\x00-\x20"\x7f]*)"[ \t]*(
 var revisionTag = regexp.MustCompile(`^(0|[1-9][0-9]*)(?:[^0-9A-Za-z].*)?$`)
 
 // parseTags reads "*" or a list of entity tags.
-func parseTags(list string) (*tags, error) {
+func parseTags(list string) (*etagList, error) {
 	if strings.Trim(list, " \t") == "*" {
-		return &tags{Any: true}, nil
+		return &etagList{Any: true}, nil
 	}
-	t := &tags{}
+	t := &etagList{}
 	for {
 		tag := entityTag.FindStringSubmatch(list)
 		if tag == nil {
-			return nil, fmt.Errorf(`%q is neither * nor a list of entity tags such as "42"`, clip(list, 60))
+			return nil, fmt.Errorf(`%q is neither * nor a list of entity tags such as "42"`, truncate(list, 60))
 		}
 		if ours := revisionTag.FindStringSubmatch(tag[1]); ours != nil {
 			revision, err := strconv.ParseUint(ours[1], 10, 64)
@@ -164,7 +164,7 @@ func parseTags(list string) (*tags, error) {
 func (c *condition) given() bool { return c.Match != nil || c.None != nil }
 
 // check decides the condition of a write. cur is what is there, or nil. The error is a 412 that shows it.
-func (c *condition) check(cur *current) error {
+func (c *condition) check(cur *currentState) error {
 	if c.Match != nil && !c.Match.match(cur) {
 		if cur == nil {
 			return preconditionFailed(nil, "nothing is there; create it with If-None-Match: *")
@@ -195,7 +195,7 @@ func checkUntagged(r *http.Request, exists bool) error {
 }
 
 // match reports whether one of the tags is that of what is there. Of nothing there is no tag.
-func (t *tags) match(cur *current) bool {
+func (t *etagList) match(cur *currentState) bool {
 	return cur != nil && (t.Any || slices.Contains(t.Revisions, cur.Revision))
 }
 
@@ -221,10 +221,10 @@ func parseReference(text string) (reference, error) {
 		if joined := strings.ReplaceAll(ns, "/", "-"); joined != ns && validNamespace(joined) {
 			advice = ", such as " + joined
 		}
-		return reference{}, errBadRequest.quoting("%q is not a namespace; "+nameRule+"%s", clip(ns, 140), advice)
+		return reference{}, errBadRequest.quotef("%q is not a namespace; "+nameRule+"%s", truncate(ns, 140), advice)
 	}
 	if isPast && when == "" {
-		return reference{}, errBadRequest.because("the moment after the @ is missing; write, for example, %s@-10m", ns)
+		return reference{}, errBadRequest.errorf("the moment after the @ is missing; write, for example, %s@-10m", ns)
 	}
 	return reference{ns, when}, nil
 }
@@ -246,9 +246,9 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 
 	then, err := time.Parse(time.RFC3339, strings.Replace(when, " ", "+", 1)) // a + in a query arrives as a space
 	if err != nil {
-		return 0, nil, errBadRequest.quoting("%q is no moment; write a revision such as 41, "+
+		return 0, nil, errBadRequest.quotef("%q is no moment; write a revision such as 41, "+
 			"a time back from now such as -90s, -10m, -2h or -7d, "+
-			"or an RFC 3339 time such as 2026-01-31T12:00:00Z", clip(when, 60))
+			"or an RFC 3339 time such as 2026-01-31T12:00:00Z", truncate(when, 60))
 	}
 	return 0, &then, nil
 }
@@ -261,27 +261,27 @@ const maxComment = 500
 // These are all failures that a client can cause or must expect. Any other error is our own fault: a 500 that tells the
 // client nothing and the log everything.
 var (
-	errBadRequest           = &kind{slug: "bad-request", status: 400, title: "Bad Request"}
-	errUnauthorized         = &kind{slug: "unauthorized", status: 401, title: "Unauthorized"}
-	errForbidden            = &kind{slug: "forbidden", status: 403, title: "Forbidden"}
-	errNotFound             = &kind{slug: "not-found", status: 404, title: "Not Found"}
-	errMethodNotAllowed     = &kind{slug: "method-not-allowed", status: 405, title: "Method Not Allowed"}
-	errConflict             = &kind{slug: "conflict", status: 409, title: "Conflict"}
-	errGone                 = &kind{slug: "gone", status: 410, title: "Not In The Trail"}
-	errPrecondition         = &kind{slug: "precondition-failed", status: 412, title: "Precondition Failed"}
-	errTooLarge             = &kind{slug: "too-large", status: 413, title: "Too Large"}
-	errUnsupportedMediaType = &kind{slug: "unsupported-media-type", status: 415, title: "Unsupported Media Type"}
-	errInvalidValue         = &kind{slug: "invalid-value", status: 422, title: "Invalid Value"}
-	errTooMany              = &kind{slug: "too-many-requests", status: 429, title: "Too Many Requests"}
-	errClosed               = &kind{slug: "closed", status: 499, title: "Client Closed The Request"} // only in the log
-	errNotLeader            = &kind{slug: "not-leader", status: 307, title: "Not The Leader"}
-	errNoLeader             = &kind{slug: "no-leader", status: 503, title: "No Leader"}
-	errStaleRead            = &kind{slug: "stale-read", status: 503, title: "Too Far Behind"}
-	errBehind               = &kind{slug: "behind", status: 503, title: "Behind The Revision Asked For"}
-	errUnavailable          = &kind{slug: "unavailable", status: 503, title: "Unavailable"}
-	errUnknown              = &kind{slug: "outcome-unknown", status: 504, title: "Outcome Unknown", outcome: "unknown"}
-	errNoSpace              = &kind{slug: "no-space", status: 507, title: "No Space"}
-	errInternal             = &kind{slug: "internal", status: 500, title: "Internal Error", outcome: "unknown"}
+	errBadRequest           = &problemKind{slug: "bad-request", status: 400, title: "Bad Request"}
+	errUnauthorized         = &problemKind{slug: "unauthorized", status: 401, title: "Unauthorized"}
+	errForbidden            = &problemKind{slug: "forbidden", status: 403, title: "Forbidden"}
+	errNotFound             = &problemKind{slug: "not-found", status: 404, title: "Not Found"}
+	errMethodNotAllowed     = &problemKind{slug: "method-not-allowed", status: 405, title: "Method Not Allowed"}
+	errConflict             = &problemKind{slug: "conflict", status: 409, title: "Conflict"}
+	errGone                 = &problemKind{slug: "gone", status: 410, title: "Not In The Trail"}
+	errPrecondition         = &problemKind{slug: "precondition-failed", status: 412, title: "Precondition Failed"}
+	errTooLarge             = &problemKind{slug: "too-large", status: 413, title: "Too Large"}
+	errUnsupportedMediaType = &problemKind{slug: "unsupported-media-type", status: 415, title: "Unsupported Media Type"}
+	errInvalidValue         = &problemKind{slug: "invalid-value", status: 422, title: "Invalid Value"}
+	errTooMany              = &problemKind{slug: "too-many-requests", status: 429, title: "Too Many Requests"}
+	errClosed               = &problemKind{slug: "closed", status: 499, title: "Client Closed The Request"} // only in the log
+	errNotLeader            = &problemKind{slug: "not-leader", status: 307, title: "Not The Leader"}
+	errNoLeader             = &problemKind{slug: "no-leader", status: 503, title: "No Leader"}
+	errStaleRead            = &problemKind{slug: "stale-read", status: 503, title: "Too Far Behind"}
+	errBehind               = &problemKind{slug: "behind", status: 503, title: "Behind The Revision Asked For"}
+	errUnavailable          = &problemKind{slug: "unavailable", status: 503, title: "Unavailable"}
+	errUnknown              = &problemKind{slug: "outcome-unknown", status: 504, title: "Outcome Unknown", outcome: "unknown"}
+	errNoSpace              = &problemKind{slug: "no-space", status: 507, title: "No Space"}
+	errInternal             = &problemKind{slug: "internal", status: 500, title: "Internal Error", outcome: "unknown"}
 )
 
 // Released clients match the following text in responses, so it must never be reworded. Text that
@@ -318,23 +318,23 @@ type temporaryValue struct {
 
 // note returns the entry in the response's notes that describes t.
 func (t temporaryValue) note() string {
-	return fmt.Sprintf(frozenTemporaryNote, clip(t.Key, 100), t.RevertsAt, t.Revision, t.Revision)
+	return fmt.Sprintf(frozenTemporaryNote, truncate(t.Key, 100), t.RevertsAt, t.Revision, t.Revision)
 }
 
 // A problem is an error that a client is told about.
 type problem struct {
-	kind    *kind
-	detail  string
-	cause   error    // for the log only
-	current *current // of a failed precondition
-	quotes  bool     // the detail is not for the log
+	kind        *problemKind
+	detail      string
+	cause       error         // for the log only
+	current     *currentState // of a failed precondition
+	quotesInput bool          // the detail is not for the log
 
 	trimmedThrough uint64 // for errGone: the newest revision removed from the audit log
 }
 
 func (p *problem) Error() string {
 	switch {
-	case p.quotes:
+	case p.quotesInput:
 		return p.kind.slug + ": the answer says why, with words of the request"
 	case p.cause != nil:
 		return fmt.Sprintf("%s: %s: %v", p.kind.slug, p.detail, p.cause)
@@ -347,8 +347,8 @@ func (p *problem) Unwrap() error { return p.kind }
 // in says which member of a body the problem is in.
 func (p *problem) in(member string) error {
 	inMember := *p
-	inMember.detail = strconv.Quote(clip(member, 100)) + ": " + p.detail
-	inMember.quotes = true
+	inMember.detail = strconv.Quote(truncate(member, 100)) + ": " + p.detail
+	inMember.quotesInput = true
 	return &inMember
 }
 
@@ -360,39 +360,39 @@ func problemOf(err error) *problem {
 	return &problem{kind: errInternal, detail: "the node's log has the cause under this correlation id", cause: err}
 }
 
-// current is what a failed precondition found: null if nothing is there.
-type current struct {
+// currentState is what a failed precondition found: null if nothing is there.
+type currentState struct {
 	Revision  uint64 `json:"revision"`
 	UpdatedBy string `json:"updatedBy,omitzero"` // missing, like the time, if the trail no longer has the change
 	UpdatedAt string `json:"updatedAt,omitzero"`
 }
 
-func preconditionFailed(cur *current, detail string) error {
+func preconditionFailed(cur *currentState, detail string) error {
 	return &problem{kind: errPrecondition, detail: detail, current: cur}
 }
 
-// A kind is one kind of problem. errors.Is finds it in an error.
-type kind struct {
+// A problemKind is one kind of problem. errors.Is finds it in an error.
+type problemKind struct {
 	slug    string
 	status  int
 	title   string
 	outcome string // of a write; not-applied if empty
 }
 
-func (k *kind) Error() string { return k.slug }
+func (k *problemKind) Error() string { return k.slug }
 
-// because makes a problem of kind k. The text goes to the client and says what to do next.
-func (k *kind) because(format string, args ...any) error {
+// errorf makes a problem of kind k. The text goes to the client and says what to do next.
+func (k *problemKind) errorf(format string, args ...any) error {
 	return &problem{kind: k, detail: fmt.Sprintf(format, args...)}
 }
 
-// quoting is like because, but its text quotes the request and is not logged: it may hold a secret.
-func (k *kind) quoting(format string, args ...any) error {
-	return &problem{kind: k, detail: fmt.Sprintf(format, args...), quotes: true}
+// quotef is like because, but its text quotes the request and is not logged: it may hold a secret.
+func (k *problemKind) quotef(format string, args ...any) error {
+	return &problem{kind: k, detail: fmt.Sprintf(format, args...), quotesInput: true}
 }
 
 // errLate is the outcome of a command whose time was over before raft appended it.
-var errLate = errUnavailable.because("the request took longer than RequestTimeout to arrive or to begin, " +
+var errLate = errUnavailable.errorf("the request took longer than RequestTimeout to arrive or to begin, " +
 	"so nothing was changed; try again")
 
 // settleIt tells a client what to do about an unknown outcome.
@@ -400,20 +400,20 @@ const settleIt = "send it again with If-Match, or look for its correlation id in
 
 // A problemDocument is an RFC 9457 document.
 type problemDocument struct {
-	Type          string    `json:"type"`
-	Title         string    `json:"title"`
-	Status        int       `json:"status"`
-	Detail        string    `json:"detail"`
-	Instance      string    `json:"instance"`
-	CorrelationID string    `json:"correlationId"`
-	Outcome       string    `json:"outcome,omitzero"`
-	Current       **current `json:"current,omitzero"` // of a failed precondition: null if nothing is there
+	Type          string         `json:"type"`
+	Title         string         `json:"title"`
+	Status        int            `json:"status"`
+	Detail        string         `json:"detail"`
+	Instance      string         `json:"instance"`
+	CorrelationID string         `json:"correlationId"`
+	Outcome       string         `json:"outcome,omitzero"`
+	Current       **currentState `json:"current,omitzero"` // of a failed precondition: null if nothing is there
 
 	TrimmedThrough uint64 `json:"trimmedThrough,omitzero"` // see problem
 }
 
-// clip shortens s to at most n bytes for a message, at the border of a character.
-func clip(s string, n int) string {
+// truncate shortens s to at most n bytes for a message, at the border of a character.
+func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}

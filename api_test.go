@@ -15,10 +15,10 @@ func TestFrozenSentences(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	const ns = "/api/v1/config/frozen"
-	n.ask(t, "PATCH", ns, `{"A":"1"}`)
-	h := n.ask(t, "PATCH", ns+"?revert=1h", `{"A":"2"}`).header
+	n.request(t, "PATCH", ns, `{"A":"1"}`)
+	h := n.request(t, "PATCH", ns+"?revert=1h", `{"A":"2"}`).header
 	revision, at := h.Get("Confman-Revision"), h.Get("Confman-Reverts-At")
-	defer n.ask(t, "DELETE", "/api/v1/reverts/"+revision, "")
+	defer n.request(t, "DELETE", "/api/v1/reverts/"+revision, "")
 
 	note := fmt.Sprintf(`"A has this value only until %s, when change %s takes itself back; `+
 		`DELETE /api/v1/reverts/%[2]s keeps it"`, at, revision)
@@ -36,7 +36,7 @@ func TestFrozenSentences(t *testing.T) {
 		{"PATCH", ns + "?raw", "A=2", field},
 		{"PATCH", ns + "?raw&dry-run", "A=2", field},
 	} {
-		if got := n.ask(t, test.method, test.path, test.body).body; !strings.Contains(string(got), test.want) {
+		if got := n.request(t, test.method, test.path, test.body).body; !strings.Contains(string(got), test.want) {
 			t.Errorf("%s %s = %s, want it to contain %s", test.method, test.path, got, test.want)
 		}
 	}

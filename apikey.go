@@ -36,7 +36,7 @@ type apiKey struct {
 	Digest string   `json:"digest"`       // SHA-256 in hex
 	Old    []oldKey `json:"old,omitzero"` // what the key was before it was rotated
 
-	Person *person `json:"person,omitzero"` // whose logins are the key; Old has them
+	Person *oidcUser `json:"person,omitzero"` // whose logins are the key; Old has them
 
 	inFile bool // of this node
 }
@@ -62,10 +62,10 @@ type oldKey struct {
 }
 
 // rights are what the key may do, the highest right first.
-func (k keyRights) rights() []right {
-	all := []right{{roles[k.Role], k.Namespaces}}
+func (k keyRights) rights() []permission {
+	all := []permission{{roles[k.Role], k.Namespaces}}
 	if k.Reads != nil {
-		all = append(all, right{reader, k.Reads})
+		all = append(all, permission{reader, k.Reads})
 	}
 	return highestFirst(all)
 }
@@ -340,7 +340,7 @@ func newKeyRing(keys []apiKey, before *keyRing) *keyRing {
 func (a *keyRing) identify(r *http.Request) (caller, error) {
 	sent, ok := sentKey(r)
 	if !ok {
-		return caller{}, errUnauthorized.because("send a key, as X-API-Key: KEY or Authorization: Bearer KEY")
+		return caller{}, errUnauthorized.errorf("send a key, as X-API-Key: KEY or Authorization: Bearer KEY")
 	}
 	k := a.find(sent)
 	if k == nil {
@@ -351,7 +351,7 @@ func (a *keyRing) identify(r *http.Request) (caller, error) {
 		return k.caller, errLoginEnded
 	}
 	if k.expired() {
-		return k.caller, errUnauthorized.because("this key expired at %s; use another", k.caller.notAfter.UTC().Format(time.RFC3339))
+		return k.caller, errUnauthorized.errorf("this key expired at %s; use another", k.caller.notAfter.UTC().Format(time.RFC3339))
 	}
 	if k.Person == nil {
 		return k.caller, nil
@@ -363,7 +363,7 @@ func (a *keyRing) identify(r *http.Request) (caller, error) {
 	return who, nil
 }
 
-var errUnknownKey = errUnauthorized.because("this API key is not known here; it may have a typing mistake, or belong to another cluster")
+var errUnknownKey = errUnauthorized.errorf("this API key is not known here; it may have a typing mistake, or belong to another cluster")
 
 // find returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
 // about which one it is or how much of it is right.
@@ -431,13 +431,13 @@ func (k *authKey) endedEarly() bool {
 }
 
 // whoami answers what the caller's key is. Role and namespaces are those of the highest right.
-func whoami(c *call) error {
-	may := c.who.grants()
-	return c.sendJSON(http.StatusOK, identity{c.who.principal, may[0], c.who.end(), may})
+func whoami(c *request) error {
+	may := c.caller.grants()
+	return c.sendJSON(http.StatusOK, identity{c.caller.principal, may[0], c.caller.end(), may})
 }
 
 // listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
-func (a *authenticator) listAPIKeys(c *call) error {
+func (a *authenticator) listAPIKeys(c *request) error {
 	p, err := c.page('s', 1000, 10000)
 	if err != nil {
 		return err
@@ -509,7 +509,7 @@ func (a *keyRing) keyRows() map[string]keyRow {
 
 // putKey makes a key, changes the rights of one, or with ?rotate makes a new key for one. A new key is answered once,
 // in the member key.
-func (a *authenticator) putKey(c *call) error {
+func (a *authenticator) putKey(c *request) error {
 	made := newKey()
 	digest := hashKey(made)
 	key, res, err := a.changeKey(c, func(old *apiKey) (*apiKey, error) { return c.nextKey(old, digest) })
@@ -527,16 +527,16 @@ func (a *authenticator) putKey(c *call) error {
 }
 
 // nextKey is what a request makes of a key. old is nil if there is none yet. A new key has this digest.
-func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
+func (c *request) nextKey(old *apiKey, digest string) (*apiKey, error) {
 	next := apiKey{Name: c.r.PathValue("name"), Digest: digest}
 	before := keyRights{}
 	if old != nil && c.r.Header["If-None-Match"] != nil {
-		return nil, errConflict.because("there is a key %s already; take another name, or remove it first", next.Name)
+		return nil, errConflict.errorf("there is a key %s already; take another name, or remove it first", next.Name)
 	}
 	if old != nil && old.Person != nil {
-		return nil, errConflict.because("%s has signed in with %s, and has the rights of the keys that fit; change or add one of those", old.Name, old.Issuer)
+		return nil, errConflict.errorf("%s has signed in with %s, and has the rights of the keys that fit; change or add one of those", old.Name, old.Issuer)
 	}
-	if c.q.Has("rotate") {
+	if c.query.Has("rotate") {
 		return c.rotate(old, digest)
 	}
 	if old != nil {
@@ -544,7 +544,7 @@ func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
 		before = old.keyRights
 		next.keyRights = keyRights{}
 	}
-	if err := c.body(&next.keyRights); err != nil {
+	if err := c.decodeBody(&next.keyRights); err != nil {
 		return nil, err
 	}
 	// The issuer and its claims stay unless the request replaces them.
@@ -560,25 +560,25 @@ func (c *call) nextKey(old *apiKey, digest string) (*apiKey, error) {
 	}
 	next.Principal = cmp.Or(next.Principal, next.Name)
 	if err := next.check(frozenAPIKeyPath); err != nil {
-		return nil, errInvalidValue.quoting("%v", err)
+		return nil, errInvalidValue.quotef("%v", err)
 	}
 	return &next, nil
 }
 
 // rotate gives a key a new digest. The old one works for as long as the request says.
-func (c *call) rotate(old *apiKey, digest string) (*apiKey, error) {
-	lasts := parseSpan(c.q.Get("rotate"))
+func (c *request) rotate(old *apiKey, digest string) (*apiKey, error) {
+	lasts := parseSpan(c.query.Get("rotate"))
 	if lasts < 0 || lasts > 30*86400 {
-		return nil, errBadRequest.quoting("rotate must be how long the old key goes on working, such as 1h, from 0s to 30d, not %q", clip(c.q.Get("rotate"), 40))
+		return nil, errBadRequest.quotef("rotate must be how long the old key goes on working, such as 1h, from 0s to 30d, not %q", truncate(c.query.Get("rotate"), 40))
 	}
 	if c.hasBody() {
-		return nil, errBadRequest.because("rotate keeps what the key may do, so it takes no body; change that in a request of its own")
+		return nil, errBadRequest.errorf("rotate keeps what the key may do, so it takes no body; change that in a request of its own")
 	}
 	if old == nil {
-		return nil, errNotFound.because(frozenNoKey, c.r.PathValue("name"))
+		return nil, errNotFound.errorf(frozenNoKey, c.r.PathValue("name"))
 	}
 	if old.Issuer != "" {
-		return nil, errConflict.because("key %s has no text that could be replaced: tokens of %s prove it", old.Name, old.Issuer)
+		return nil, errConflict.errorf("key %s has no text that could be replaced: tokens of %s prove it", old.Name, old.Issuer)
 	}
 	now := time.Now().UTC()
 	next := *old
@@ -614,21 +614,21 @@ func (v *view) hasNamespace(pattern string) bool {
 }
 
 // deleteKey removes a key.
-func (a *authenticator) deleteKey(c *call) error {
+func (a *authenticator) deleteKey(c *request) error {
 	nothing := func(*apiKey) (*apiKey, error) { return nil, nil }
 	if _, _, err := a.changeKey(c, nothing); err != nil {
 		return err
 	}
-	return c.sendNothing(http.StatusNoContent)
+	return c.sendNoContent(http.StatusNoContent)
 }
 
 // changeKey changes the key in the path and returns what it has become. next says what that is, nil for nothing, given
 // what it was. Other changes of keys wait meanwhile, so two requests cannot undo each other's change, or remove the
 // last two keys of admins together.
-func (a *authenticator) changeKey(c *call, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
+func (a *authenticator) changeKey(c *request, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
 	name := c.r.PathValue("name")
 	if !validKeyName(name) {
-		return nil, nil, errBadRequest.quoting("%q is not a key's name; "+keyNameRule, clip(name, 140))
+		return nil, nil, errBadRequest.quotef("%q is not a key's name; "+keyNameRule, truncate(name, 140))
 	}
 	done, err := a.beginUpdate(c)
 	if err != nil {
@@ -648,7 +648,7 @@ func (a *authenticator) changeKey(c *call, next func(old *apiKey) (*apiKey, erro
 	if err := checkUntagged(c.r, old != nil); err != nil {
 		return nil, nil, err
 	}
-	mayLoseRights := !c.q.Has("rotate") && (key == nil || !key.unlimited())
+	mayLoseRights := !c.query.Has("rotate") && (key == nil || !key.unlimited())
 	if mayLoseRights {
 		if err := a.checkAdminRemains(c, name); err != nil {
 			return nil, nil, err
@@ -664,7 +664,7 @@ func (a *authenticator) changeKey(c *call, next func(old *apiKey) (*apiKey, erro
 
 // beginUpdate starts a write to an API key: it blocks other such writes and brings the key ring up
 // to date. The caller must call done, which makes the write visible on this node before it responds.
-func (a *authenticator) beginUpdate(c *call) (done func(), err error) {
+func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
 	a.updateMu.Lock()
 	if time.Now().After(c.deadline()) {
 		err = errLate
@@ -690,14 +690,14 @@ func (a *authenticator) findKey(name string) (key *apiKey, err error) {
 		return key, err
 	}
 	if slices.ContainsFunc(a.ring.Load().keys, func(k *authKey) bool { return k.Name == name }) {
-		return nil, errConflict.because("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, a.node.id)
+		return nil, errConflict.errorf("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, a.node.id)
 	}
 	return nil, nil
 }
 
 // checkAdminRemains refuses to take the last key away that can do everything for ever, and without ?force that of the
 // caller. Apply cannot decide this, because the files of the nodes may differ.
-func (a *authenticator) checkAdminRemains(c *call, name string) error {
+func (a *authenticator) checkAdminRemains(c *request, name string) error {
 	losesAdmin := false
 	adminRemains := false
 	for _, k := range a.ring.Load().keys {
@@ -707,14 +707,14 @@ func (a *authenticator) checkAdminRemains(c *call, name string) error {
 			adminRemains = adminRemains || isAdmin
 			continue
 		}
-		isOwn := k.caller.key == c.who.key || slices.Contains(c.who.through, k.Name)
-		if isOwn && !c.q.Has("force") {
-			return errConflict.because("key %s is the one that you use; ?force changes it all the same", name)
+		isOwn := k.caller.key == c.caller.key || slices.Contains(c.caller.through, k.Name)
+		if isOwn && !c.query.Has("force") {
+			return errConflict.errorf("key %s is the one that you use; ?force changes it all the same", name)
 		}
 		losesAdmin = losesAdmin || isAdmin
 	}
 	if losesAdmin && !adminRemains {
-		return errConflict.because("key %s is the last one that can do everything; make another first", name)
+		return errConflict.errorf("key %s is the last one that can do everything; make another first", name)
 	}
 	return nil
 }

@@ -16,14 +16,14 @@ import (
 // when it is gone. It is in no trail and no log.
 func TestClusterKeys(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	c.nodes[0].put(t, "cluster-keys", "k", "v")
 	first := c.makeKey("cluster-keys", `{"role":"reader","principal":"svc@keys"}`)
 	status := func(key string, want int) {
 		t.Helper()
 		for _, n := range c.nodes {
-			until(t, patience, func() error {
-				if a := answered(t, "GET", n.url+"/api/v1/whoami", key, ""); a.status != want || want == http.StatusOK && !strings.Contains(string(a.body), `"svc@keys"`) {
+			eventually(t, waitTimeout, func() error {
+				if a := mustDo(t, "GET", n.url+"/api/v1/whoami", key, ""); a.status != want || want == http.StatusOK && !strings.Contains(string(a.body), `"svc@keys"`) {
 					return fmt.Errorf("on %s: %v, want %d", n.id, a, want)
 				}
 				return nil
@@ -48,13 +48,13 @@ func TestClusterKeys(t *testing.T) {
 	c.makeKey("cluster-keys?rotate=1h", "")
 	status(expired, http.StatusUnauthorized) // a rotation gives a key no more time than it had
 	c.dropKey("cluster-keys")
-	for _, e := range c.nodes[0].trail(t, "") {
+	for _, e := range c.nodes[0].auditLog(t, "") {
 		if strings.Contains(e.raw, first) || strings.Contains(e.raw, second) {
 			t.Errorf("the trail holds a key: %s", e.raw)
 		}
 	}
 	for _, n := range c.nodes {
-		if log := n.logged(); strings.Contains(log, first) || strings.Contains(log, second) {
+		if log := n.logOutput(); strings.Contains(log, first) || strings.Contains(log, second) {
 			t.Errorf("the log of %s holds a key", n.id)
 		}
 	}
@@ -114,7 +114,7 @@ func TestKeyChanges(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
-	ask := func(method, target, key, body string) *answer {
+	ask := func(method, target, key, body string) *httpResponse {
 		t.Helper()
 		a, err := do(method, n.url+"/api/v1/"+target, key, body)
 		if err != nil {
@@ -215,7 +215,7 @@ func TestKeyChanges(t *testing.T) {
 // TestKeyRotation: while a key is rotated again and again, no request of a program that takes up the new one fails.
 func TestKeyRotation(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	c.nodes[0].put(t, "key-rotation", "k", "v")
 	var mu sync.Mutex
 	key := c.makeKey("key-rotation", `{"role":"reader","namespaces":["key-rotation"]}`)
@@ -275,7 +275,7 @@ func TestKeysOfLostState(t *testing.T) {
 	}
 
 	n.start() // alone it cannot learn what was committed
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		a, err := do("GET", n.url+"/api/v1/whoami", readerKey, "")
 		if err == nil && a.status != http.StatusOK {
 			err = fmt.Errorf("a key of the file is answered %v", a)
@@ -307,7 +307,7 @@ func TestKeysInBackup(t *testing.T) {
 		t.Errorf("confman key prints\n%s", strings.Join(rows, "\n"))
 	}
 	backup := filepath.Join(t.TempDir(), "backup")
-	if err := os.WriteFile(backup, old.nodes[0].ask(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
+	if err := os.WriteFile(backup, old.nodes[0].request(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c := newCluster(t, 1)
@@ -322,7 +322,7 @@ func TestKeysInBackup(t *testing.T) {
 	if a, err := do("GET", n.url+keyPath("other", "k"), key, ""); err != nil || a.status != http.StatusForbidden {
 		t.Errorf("the key in the new cluster, outside its namespaces: %v, %v", a, err)
 	}
-	for _, e := range n.trail(t, "") {
+	for _, e := range n.auditLog(t, "") {
 		if strings.Contains(e.raw, key) {
 			t.Errorf("the trail holds the key: %s", e.raw)
 		}
@@ -334,7 +334,7 @@ func TestKeysInBackup(t *testing.T) {
 func TestConditionsWithoutETag(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).leader()
-	n.ask(t, "PUT", "/api/v1/config/app/k?revert=1h", `{"value":"v"}`)
+	n.request(t, "PUT", "/api/v1/config/app/k?revert=1h", `{"value":"v"}`)
 	revert := fmt.Sprint("reverts/", n.newest(t, "app").Revision)
 	const reader, node = `{"role":"reader"}`, `{"address":"127.0.0.1","apiPort":1,"raftPort":2}`
 	for _, r := range []struct {
@@ -358,7 +358,7 @@ func TestConditionsWithoutETag(t *testing.T) {
 		{"DELETE", "cluster/nodes/" + n.id, "", "If-Match", `"1"`, 412},
 		{"POST", "cluster/leader", `{"node":"` + n.id + `"}`, "If-Match", `"1"`, 412},
 	} {
-		if a := n.ask(t, r.method, "/api/v1/"+r.path, r.body, r.header, r.tag); a.status != r.want {
+		if a := n.request(t, r.method, "/api/v1/"+r.path, r.body, r.header, r.tag); a.status != r.want {
 			t.Errorf("%s %s with %s: %s: %v, want %d", r.method, r.path, r.header, r.tag, a, r.want)
 		}
 	}

@@ -60,23 +60,23 @@ const (
 
 // An eventRecord is a stored event.
 type eventRecord struct {
-	at       place
-	prev     place   // the event before it in the same namespace
+	at       eventID
+	prev     eventID // the event before it in the same namespace
 	past     history // of its key
 	replaced []byte  // see store
 	json     []byte  // as it is sent
 }
 
 func parseEvent(key, value []byte) *eventRecord {
-	if len(key) != placeSize || len(value) < placeSize {
+	if len(key) != eventIDSize || len(value) < eventIDSize {
 		panic(corruptf("event %x", key))
 	}
-	past, rest := parseHistory(value[placeSize:])
+	past, rest := parseHistory(value[eventIDSize:])
 	if len(rest) < 4 || uint64(len(rest)-4) < uint64(binary.BigEndian.Uint32(rest)) {
 		panic(corruptf("event %x", key))
 	}
 	size, rest := binary.BigEndian.Uint32(rest), rest[4:]
-	return &eventRecord{at: placeAt(key), prev: placeAt(value), past: past, replaced: rest[:size], json: rest[size:]}
+	return &eventRecord{at: decodeEventID(key), prev: decodeEventID(value), past: past, replaced: rest[:size], json: rest[size:]}
 }
 
 // event decodes the event.
@@ -137,12 +137,12 @@ func (e *eventRecord) before() *entry {
 }
 
 // event finds the event at p. It returns nil if the trail does not have it, or no longer.
-func (v *view) event(p place) *eventRecord {
-	return lookup(v, bucketTrail, p.appendTo(nil), parseEvent)
+func (v *view) event(p eventID) *eventRecord {
+	return lookup(v, bucketAudit, p.appendTo(nil), parseEvent)
 }
 
 // lastEvent returns the newest event at or before p, or nil if the audit log has none.
-func (v *view) lastEvent(p place) *eventRecord {
+func (v *view) lastEvent(p eventID) *eventRecord {
 	for e := range v.upTo("", p) {
 		return e
 	}
@@ -150,7 +150,7 @@ func (v *view) lastEvent(p place) *eventRecord {
 }
 
 // linkedEvent finds the event at p. Another record names it, so it must be there.
-func (v *view) linkedEvent(p place) *eventRecord {
+func (v *view) linkedEvent(p eventID) *eventRecord {
 	e := v.event(p)
 	if e == nil {
 		panic(corruptf("event %v is not there", p))
@@ -159,27 +159,27 @@ func (v *view) linkedEvent(p place) *eventRecord {
 }
 
 // currentAt says who made a revision, and when. If its events were trimmed, only the revision is known.
-func (v *view) currentAt(rev uint64) *current {
-	e := v.event(place{rev, 0})
+func (v *view) currentAt(rev uint64) *currentState {
+	e := v.event(eventID{rev, 0})
 	if e == nil {
-		return &current{Revision: rev}
+		return &currentState{Revision: rev}
 	}
 	ev := e.event()
-	return &current{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
+	return &currentState{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
 }
 
 // endOf is the place after the last event of a revision.
-func endOf(rev uint64) place { return place{rev, math.MaxUint16} }
+func endOf(rev uint64) eventID { return eventID{rev, math.MaxUint16} }
 
 // after yields the events after p, oldest first. If p was trimmed, it begins with the oldest event that is left.
-func (v *view) after(p place) iter.Seq[*eventRecord] {
+func (v *view) after(p eventID) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
-		pos := v.position()
+		pos := v.appliedState()
 		last := pos.Cut // what the next event must come after; p itself may be the place of none
 		if start := v.lastEvent(p); start != nil {
 			last = start.at
 		}
-		for e := range parsed(v.scan(bucketTrail, nil, last.appendTo(nil)), parseEvent) {
+		for e := range parsed(v.scan(bucketAudit, nil, last.appendTo(nil)), parseEvent) {
 			if e.at == last {
 				continue
 			}
@@ -198,7 +198,7 @@ func (v *view) after(p place) iter.Seq[*eventRecord] {
 }
 
 // upTo yields the events at or before p, newest first: those of a namespace, or all if ns is empty.
-func (v *view) upTo(ns string, p place) iter.Seq[*eventRecord] {
+func (v *view) upTo(ns string, p eventID) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
 		if ns == "" {
 			v.upToAll(p, yield)
@@ -209,7 +209,7 @@ func (v *view) upTo(ns string, p place) iter.Seq[*eventRecord] {
 }
 
 // upToEach is upTo with only the last event of each change and its first ones, as many as most says.
-func (v *view) upToEach(ns string, p place, most uint16) iter.Seq[*eventRecord] {
+func (v *view) upToEach(ns string, p eventID, most uint16) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
 		for isCut := true; isCut; {
 			isCut = false
@@ -218,7 +218,7 @@ func (v *view) upToEach(ns string, p place, most uint16) iter.Seq[*eventRecord] 
 					return
 				}
 				if e.at.N > most {
-					p = place{e.at.Rev, most - 1}
+					p = eventID{e.at.Rev, most - 1}
 					isCut = true
 					break
 				}
@@ -227,19 +227,19 @@ func (v *view) upToEach(ns string, p place, most uint16) iter.Seq[*eventRecord] 
 	}
 }
 
-func (v *view) upToAll(p place, yield func(*eventRecord) bool) {
-	pos := v.position()
-	cur := v.tx.Bucket(bucketTrail).Cursor()
-	key, rec := seek(cur, bucketTrail, p.appendTo(nil))
+func (v *view) upToAll(p eventID, yield func(*eventRecord) bool) {
+	pos := v.appliedState()
+	cur := v.tx.Bucket(bucketAudit).Cursor()
+	key, rec := seek(cur, bucketAudit, p.appendTo(nil))
 	if key == nil {
 		key, rec = cur.Last()
-	} else if p.before(placeAt(key)) {
+	} else if p.before(decodeEventID(key)) {
 		key, rec = cur.Prev()
 	}
 
 	var newer *eventRecord
 	for ; key != nil; key, rec = cur.Prev() {
-		e := parseEvent(key, unseal(bucketTrail, key, rec))
+		e := parseEvent(key, verifyChecksum(bucketAudit, key, rec))
 		if newer == nil && p.Rev >= pos.Revision && e.at.Rev != pos.Revision {
 			panic(gapAfter(e.at))
 		}
@@ -257,8 +257,8 @@ func (v *view) upToAll(p place, yield func(*eventRecord) bool) {
 }
 
 // upToIn follows the events of a namespace, each of which names the one before it.
-func (v *view) upToIn(ns string, p place, yield func(*eventRecord) bool) {
-	pos := v.position()
+func (v *view) upToIn(ns string, p eventID, yield func(*eventRecord) bool) {
+	pos := v.appliedState()
 	n := v.namespace(ns)
 	if n == nil {
 		return
@@ -285,30 +285,30 @@ func (v *view) upToIn(ns string, p place, yield func(*eventRecord) bool) {
 }
 
 // comesAfter reports whether no event is missing between p and the event. p may also be endOf a revision.
-func (e *eventRecord) comesAfter(p place) bool {
+func (e *eventRecord) comesAfter(p eventID) bool {
 	if e.at.N > 0 {
-		return p == place{e.at.Rev, e.at.N - 1}
+		return p == eventID{e.at.Rev, e.at.N - 1}
 	}
 	isNext := p.Rev+1 == e.at.Rev
 	beginsRestored := p.Rev+restoreGap == e.at.Rev && e.member("action") == actionRestore
 	return isNext || beginsRestored
 }
 
-func gapAfter(p place) txError {
+func gapAfter(p eventID) txError {
 	return corruptf("the trail has a gap after event %v", p)
 }
 
 // hashUpTo returns the hash of the last event at or before p, or that of the last one that was trimmed.
-func (v *view) hashUpTo(p place) [32]byte {
+func (v *view) hashUpTo(p eventID) [32]byte {
 	if e := v.lastEvent(p); e != nil {
 		return e.hash()
 	}
-	return v.position().CutHash
+	return v.appliedState().CutHash
 }
 
 // hashChain yields the events after p, oldest first, each with whether its hash follows from its
 // content and the hash of its predecessor.
-func (v *view) hashChain(p place) iter.Seq2[*eventRecord, bool] {
+func (v *view) hashChain(p eventID) iter.Seq2[*eventRecord, bool] {
 	return func(yield func(*eventRecord, bool) bool) {
 		hash := v.hashUpTo(p)
 		for e := range v.after(p) {
@@ -321,22 +321,22 @@ func (v *view) hashChain(p place) iter.Seq2[*eventRecord, bool] {
 }
 
 // checkHashes verifies the hash chain after p, and that it ends in the hash of the position.
-func (v *view) checkHashes(p place) {
+func (v *view) checkHashes(p eventID) {
 	for e, isValid := range v.hashChain(p) {
 		if !isValid {
 			panic(corruptf("event %v does not follow the one before it", e.at))
 		}
 	}
-	if pos := v.position(); v.hashUpTo(endOf(pos.Revision)) != pos.Hash {
+	if pos := v.appliedState(); v.hashUpTo(endOf(pos.Revision)) != pos.Hash {
 		panic(corruptf("the audit log does not end with the hash of revision %d", pos.Revision))
 	}
 }
 
 // checkNewestHashes verifies the last 1000 events. Verifying all would make opening a file slow.
 func (v *view) checkNewestHashes() {
-	var start place
+	var start eventID
 	events := 0
-	for e := range v.upTo("", endOf(v.position().Revision)) {
+	for e := range v.upTo("", endOf(v.appliedState().Revision)) {
 		events++
 		if events > 1000 {
 			start = e.at
@@ -347,7 +347,7 @@ func (v *view) checkNewestHashes() {
 }
 
 // audit answers a page of the trail of a namespace, or of all that the caller may see, newest first.
-func (s *server) audit(c *call) error {
+func (s *server) audit(c *request) error {
 	c.takeTime(maxWait) // a long trail may not have what is looked for
 	since, err := s.moment(c, "since", 0)
 	if errors.Is(err, errGone) {
@@ -365,10 +365,10 @@ func (s *server) audit(c *call) error {
 	}
 	from := endOf(until)
 	if p.from != "" {
-		if len(p.from) != placeSize {
+		if len(p.from) != eventIDSize {
 			return errCursor
 		}
-		from = placeAt([]byte(p.from))
+		from = decodeEventID([]byte(p.from))
 	}
 
 	filter, err := c.eventFilter()
@@ -380,9 +380,9 @@ func (s *server) audit(c *call) error {
 		return err
 	}
 	if each < 1 || each > math.MaxUint16 {
-		return errBadRequest.because("each must be 1 to %d", math.MaxUint16)
+		return errBadRequest.errorf("each must be 1 to %d", math.MaxUint16)
 	}
-	if c.q.Has("key") {
+	if c.query.Has("key") {
 		each = math.MaxUint16 // a change has one event of a key, which may be any
 	}
 
@@ -409,8 +409,8 @@ func (s *server) audit(c *call) error {
 }
 
 // checkListStart returns why a list of the trail, newest first, cannot begin at p.
-func (v *view) checkListStart(ns string, p place) error {
-	pos := v.position()
+func (v *view) checkListStart(ns string, p eventID) error {
+	pos := v.appliedState()
 	if !pos.Cut.before(p) {
 		return pos.gone("name a later moment, or begin without a cursor")
 	}
@@ -422,7 +422,7 @@ func (v *view) checkListStart(ns string, p place) error {
 
 // addEvents puts events into a list, which begins at from, back to the revision since. If there are more than one view
 // may look at, it returns the place of the next one.
-func (p *page) addEvents(events iter.Seq[*eventRecord], from place, since uint64, filter *eventFilter) (next place, more bool) {
+func (p *page) addEvents(events iter.Seq[*eventRecord], from eventID, since uint64, filter *eventFilter) (next eventID, more bool) {
 	looked := 0
 	for e := range events {
 		if e.at.Rev <= since {
@@ -442,24 +442,24 @@ func (p *page) addEvents(events iter.Seq[*eventRecord], from place, since uint64
 // An eventFilter selects the events that a call may see by their text: each of the parts must occur. A quote inside a
 // JSON string is escaped, so `,"key":"x",` occurs where it is a member and nowhere else.
 type eventFilter struct {
-	c     *call
+	c     *request
 	parts [][]byte
 }
 
 // eventFilter reads the parameters that select events, and the namespace of the route.
-func (c *call) eventFilter() (*eventFilter, error) {
+func (c *request) eventFilter() (*eventFilter, error) {
 	f := &eventFilter{c: c}
 	if c.ns != "" {
 		f.parts = append(f.parts, []byte(`,"namespace":"`+c.ns+`",`))
 	}
 	for _, name := range []string{"key", "actor", "correlationId"} {
-		if !c.q.Has(name) {
+		if !c.query.Has(name) {
 			continue
 		}
-		if c.q.Get(name) == "" {
-			return nil, errBadRequest.because("the parameter %s is empty; give a value or leave it out", name)
+		if c.query.Get(name) == "" {
+			return nil, errBadRequest.errorf("the parameter %s is empty; give a value or leave it out", name)
 		}
-		text, err := json.Marshal(c.q.Get(name))
+		text, err := json.Marshal(c.query.Get(name))
 		if err != nil {
 			return nil, err
 		}
@@ -479,23 +479,23 @@ func (f *eventFilter) match(e *eventRecord) bool {
 
 // maySee reports whether the caller may see an event. Those that belong to no namespace, because they are about API keys
 // or nodes, are for those who may read everything.
-func (c *call) maySee(e *eventRecord) bool {
-	if c.who.mayEverywhere(reader) {
+func (c *request) maySee(e *eventRecord) bool {
+	if c.caller.mayEverywhere(reader) {
 		return true
 	}
 	ns := e.member("namespace")
-	return ns != "" && c.who.may(reader, ns)
+	return ns != "" && c.caller.may(reader, ns)
 }
 
 // moment reads a parameter that names a revision or a time, and returns its revision. Without the parameter it returns usual.
-func (s *server) moment(c *call, name string, usual uint64) (uint64, error) {
-	if !c.q.Has(name) {
+func (s *server) moment(c *request, name string, usual uint64) (uint64, error) {
+	if !c.query.Has(name) {
 		return usual, nil
 	}
-	if rev, err := strconv.ParseUint(c.q.Get(name), 10, 64); err == nil {
+	if rev, err := strconv.ParseUint(c.query.Get(name), 10, 64); err == nil {
 		return rev, nil
 	}
-	rev, err := s.revisionOf(c, c.q.Get(name))
+	rev, err := s.revisionOf(c, c.query.Get(name))
 	if errors.Is(err, errBadRequest) {
 		return 0, problemOf(err).in(name)
 	}
@@ -504,8 +504,8 @@ func (s *server) moment(c *call, name string, usual uint64) (uint64, error) {
 
 // awaitTrail is awaitFreshness for the trail, which settles unknown outcomes: with ?consistent, a write that was given
 // up before and is not in the trail never will be.
-func (s *server) awaitTrail(c *call) (stateAge, error) {
-	if c.q.Has("consistent") {
+func (s *server) awaitTrail(c *request) (stateAge, error) {
+	if c.query.Has("consistent") {
 		if err := s.awaitNewest(c, settled); err != nil {
 			return stateAge{}, err
 		}
@@ -514,7 +514,7 @@ func (s *server) awaitTrail(c *call) (stateAge, error) {
 }
 
 // verify computes the hashes of the trail on this node again, or those of the revisions from ?from to ?to.
-func (s *server) verify(c *call) error {
+func (s *server) verify(c *request) error {
 	c.takeTime(time.Hour)
 	from, err := c.number("from", 0)
 	if err != nil {
@@ -525,7 +525,7 @@ func (s *server) verify(c *call) error {
 		return err
 	}
 	if from > to {
-		return errBadRequest.because("from is greater than to")
+		return errBadRequest.errorf("from is greater than to")
 	}
 	age, err := s.awaitFreshness(c)
 	if err != nil {
@@ -555,13 +555,13 @@ type verification struct {
 	Event  string `json:"event,omitzero"` // the first that does not fit
 	Detail string `json:"detail,omitzero"`
 
-	checked place // everything up to it fits
+	checked eventID // everything up to it fits
 }
 
 // begin finds the place that the first event must follow. Where events were checked already, it does nothing, unless
 // they were trimmed meanwhile.
 func (r *verification) begin(v *view, from, to uint64) error {
-	pos := v.position()
+	pos := v.appliedState()
 	if r.Events > 0 && !r.checked.before(pos.Cut) {
 		return nil
 	}
@@ -611,7 +611,7 @@ const viewEvents = 10_000
 // lookInSteps calls step in one view after another until it reports that nothing more is left. That
 // can take longer than a plain read may be stale, so after the first view the age of the state is
 // still reported but no longer fails the request.
-func (s *server) lookInSteps(c *call, age stateAge, step func(*view) (more bool, err error)) error {
+func (s *server) lookInSteps(c *request, age stateAge, step func(*view) (more bool, err error)) error {
 	for {
 		more := false
 		err := s.look(c, age, func(v *view) (err error) {
@@ -622,7 +622,7 @@ func (s *server) lookInSteps(c *call, age stateAge, step func(*view) (more bool,
 			return err
 		}
 		if err := c.r.Context().Err(); err != nil {
-			return errClosed.because("%v", err)
+			return errClosed.errorf("%v", err)
 		}
 		if age.form == plainRead {
 			age.form = staleRead

@@ -36,7 +36,7 @@ type model struct {
 
 // A keyState is what a key was after an event.
 type keyState struct {
-	at    place
+	at    eventID
 	entry *entry // nil if the key was deleted
 }
 
@@ -73,23 +73,23 @@ func (m *model) keys(ns string) (n int) {
 }
 
 // cut is the place of the newest event that was trimmed.
-func (m *model) cut() place {
+func (m *model) cut() eventID {
 	if m.trimmed == 0 {
-		return place{}
+		return eventID{}
 	}
 	return idPlace(m.events[m.trimmed-1].ID)
 }
 
 // idPlace returns the place that an event's id names.
-func idPlace(id string) (p place) {
+func idPlace(id string) (p eventID) {
 	fmt.Sscanf(id, "%d-%d", &p.Rev, &p.N)
 	return p
 }
 
 // apply makes the changes of a command. It returns false if the store should refuse the command.
 func (m *model) apply(c *command) bool {
-	next := place{m.rev + 1, 0}
-	when := stamp(c.At)
+	next := eventID{m.rev + 1, 0}
+	when := formatTime(c.At)
 	log := func(e eventDoc) {
 		e.ID, e.Revision, e.Timestamp = next.String(), next.Rev, when
 		e.Actor, e.Comment, e.CorrelationID, e.Source = c.Actor, c.Comment, c.ID, c.Source
@@ -162,7 +162,7 @@ func differ(want, got any) string {
 
 // check compares a store with the model: every event, and every version of every key.
 func (m *model) check(v *view, r *rand.Rand) error {
-	pos := v.position()
+	pos := v.appliedState()
 	if kept := len(m.events) - m.trimmed; pos.Revision != m.rev || pos.Cut != m.cut() || pos.Events != uint64(kept) {
 		return fmt.Errorf("the store is at %+v, want revision %d, %d events behind %v", pos, m.rev, kept, m.cut())
 	}
@@ -186,9 +186,9 @@ func (m *model) check(v *view, r *rand.Rand) error {
 	return nil
 }
 
-func (m *model) checkEvents(v *view, pos *position, r *rand.Rand) error {
+func (m *model) checkEvents(v *view, pos *appliedState, r *rand.Rand) error {
 	kept, n := m.events[m.trimmed:], 0
-	for e := range v.after(place{}) {
+	for e := range v.after(eventID{}) {
 		if n == len(kept) {
 			return fmt.Errorf("unexpected event %v", e.at)
 		}
@@ -211,13 +211,13 @@ func (m *model) checkEvents(v *view, pos *position, r *rand.Rand) error {
 	if n < len(kept) {
 		return fmt.Errorf("event %s is missing", kept[n].ID)
 	}
-	if err := checkTrail(kept, readyDoc{Revision: pos.Revision, Hash: fmt.Sprintf("%x", pos.Hash)}); err != nil {
+	if err := checkHashChain(kept, readyDoc{Revision: pos.Revision, Hash: fmt.Sprintf("%x", pos.Hash)}); err != nil {
 		return err
 	}
 
 	// From any place, either way, of all and of one namespace.
-	from := place{r.Uint64N(m.rev + 2), uint16(r.IntN(3))}
-	ids := func(ns string, keep func(place) bool) (all []string) {
+	from := eventID{r.Uint64N(m.rev + 2), uint16(r.IntN(3))}
+	ids := func(ns string, keep func(eventID) bool) (all []string) {
 		for _, e := range kept {
 			if (ns == "" || e.Namespace == ns) && keep(idPlace(e.ID)) {
 				all = append(all, e.ID)
@@ -238,7 +238,7 @@ func (m *model) checkEvents(v *view, pos *position, r *rand.Rand) error {
 			upTo = append(upTo, e.at.String())
 		}
 		slices.Reverse(upTo)
-		if diff := differ(ids(ns, func(p place) bool { return !from.before(p) }), upTo); diff != "" {
+		if diff := differ(ids(ns, func(p eventID) bool { return !from.before(p) }), upTo); diff != "" {
 			return fmt.Errorf("events of %q up to %v (-model +store):\n%s", ns, from, diff)
 		}
 	}
@@ -375,7 +375,7 @@ func TestStoreModel(t *testing.T) {
 	if os.Getenv("CONFMAN_LONG") != "" {
 		steps = 20_000
 	}
-	r := seeded(t)
+	r := seededRand(t)
 	m, w, other := newModel(), newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
 	var logs []*raft.Log // that the other store has not got yet
 	done := map[string]int{}
@@ -445,7 +445,7 @@ func TestTrailDamage(t *testing.T) {
 	damaged := func(change func(trail *bbolt.Bucket) error, f func(v *view)) {
 		t.Helper()
 		err := w.st.db.Update(func(tx *bbolt.Tx) error {
-			if err := change(tx.Bucket(bucketTrail)); err != nil {
+			if err := change(tx.Bucket(bucketAudit)); err != nil {
 				return err
 			}
 			f(&view{tx: tx})
@@ -459,14 +459,14 @@ func TestTrailDamage(t *testing.T) {
 		return aborted(func() { _ = slices.Collect(events) })
 	}
 	for _, rev := range []uint64{11, 20, 31} {
-		damaged(func(trail *bbolt.Bucket) error { return trail.Delete(place{rev, 0}.appendTo(nil)) }, func(v *view) {
+		damaged(func(trail *bbolt.Bucket) error { return trail.Delete(eventID{rev, 0}.appendTo(nil)) }, func(v *view) {
 			rec := v.record(bucketEntries, entryKey("app", "k"))
 			versionErr := aborted(func() { v.version(rec, rev-1) })
 			if rev == 31 { // it is the trim
 				versionErr = errCorrupt
 			}
 			for what, err := range map[string]error{
-				"reading on": last(v.after(place{})), "reading back": last(v.upTo("", endOf(math.MaxUint64))), "its version": versionErr, "opening": aborted(v.checkNewestHashes),
+				"reading on": last(v.after(eventID{})), "reading back": last(v.upTo("", endOf(math.MaxUint64))), "its version": versionErr, "opening": aborted(v.checkNewestHashes),
 			} {
 				if !errors.Is(err, errCorrupt) {
 					t.Errorf("event %d-0 is missing, and %s says %v", rev, what, err)
@@ -478,10 +478,10 @@ func TestTrailDamage(t *testing.T) {
 		})
 	}
 
-	k := place{15, 0}.appendTo(nil)
+	k := eventID{15, 0}.appendTo(nil)
 	err := w.st.db.Update(func(tx *bbolt.Tx) error {
-		trail := tx.Bucket(bucketTrail)
-		return trail.Put(k, seal(k, bytes.Replace(trail.Get(k)[4:], []byte(`"newValue":"v14"`), []byte(`"newValue":"v41"`), 1)))
+		trail := tx.Bucket(bucketAudit)
+		return trail.Put(k, withChecksum(k, bytes.Replace(trail.Get(k)[4:], []byte(`"newValue":"v14"`), []byte(`"newValue":"v41"`), 1)))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -563,7 +563,7 @@ func TestTrimmable(t *testing.T) {
 
 // trimTo makes the command that trims a writer's trail up to a revision.
 func (w *writer) trimTo(rev uint64) *command {
-	return &command{Op: "trim", Trim: &trim{After: w.st.at().Cut.Rev, Through: rev}, Actor: "confman", ID: "of-a-trim"}
+	return &command{Op: "trim", Trim: &trim{After: w.st.applied().Cut.Rev, Through: rev}, Actor: "confman", ID: "of-a-trim"}
 }
 
 // TestTrim: what was trimmed is gone for every reader, and what is kept is what it was; also when the store is opened again or comes from a
@@ -592,14 +592,14 @@ func TestTrim(t *testing.T) {
 		hashes[rev] = h
 	}
 
-	if res := w.apply(w.trimTo(10))[0]; res.err != nil || res.rev != 28 || w.st.at().Events != 19+1 {
-		t.Fatalf("%+v, the store is at %+v", res, w.st.at())
+	if res := w.apply(w.trimTo(10))[0]; res.err != nil || res.rev != 28 || w.st.applied().Events != 19+1 {
+		t.Fatalf("%+v, the store is at %+v", res, w.st.applied())
 	}
-	at := *w.st.at()
+	at := *w.st.applied()
 	for _, no := range []*trim{{After: 0, Through: 12}, {After: 10, Through: 10}, {After: 10, Through: 5}, {After: 10, Through: 29}} {
 		w.apply(&command{Op: "trim", Trim: no})
-		if at.index++; *w.st.at() != at {
-			t.Errorf("trim %+v moved the store from %+v to %+v", no, at, *w.st.at())
+		if at.index++; *w.st.applied() != at {
+			t.Errorf("trim %+v moved the store from %+v to %+v", no, at, *w.st.applied())
 		}
 	}
 
@@ -629,7 +629,7 @@ func TestTrim(t *testing.T) {
 			if err = errors.Join(err, w.st.replace(&snap)); err != nil {
 				t.Fatal(err)
 			}
-			w.index, w.now = w.st.at().index, w.st.at().Time
+			w.index, w.now = w.st.applied().index, w.st.applied().Time
 		}
 		s = newReader(w)
 		for _, m := range []struct {
@@ -716,7 +716,7 @@ func TestTrimmedSpace(t *testing.T) {
 		for i := range 20 {
 			w.apply(patch("app", 100*i, 100*(i+1), fmt.Sprint(round, strings.Repeat("x", 100))))
 		}
-		w.apply(w.trimTo(w.st.at().Revision))
+		w.apply(w.trimTo(w.st.applied().Revision))
 		err := w.st.view(func(v *view) error {
 			sizes = append(sizes, v.tx.Size())
 			return nil

@@ -34,7 +34,7 @@ func requireAuth(need role, in scope, next handler) handler {
 	if need == public {
 		return next
 	}
-	return func(c *call) error {
+	return func(c *request) error {
 		a := c.s.auth
 		hasAllKeys := a.hasAllKeys.Load() // must be read before the key is looked up
 		err := c.authorize(need, in)
@@ -42,7 +42,7 @@ func requireAuth(need role, in scope, next handler) handler {
 		case err == nil:
 			return next(c)
 		case errors.Is(err, errUnknownKey) && !hasAllKeys:
-			return errUnavailable.because("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
+			return errUnavailable.errorf("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
 		case errors.Is(err, errUnauthorized) && a.limiter.add(c.source(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
 			return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
 		}
@@ -52,8 +52,8 @@ func requireAuth(need role, in scope, next handler) handler {
 
 // authorize sets c.who, and returns an error unless the caller has the role in the scope. The
 // result does not depend on which namespaces or keys exist.
-func (c *call) authorize(need role, in scope) (err error) {
-	c.who, err = c.s.auth.identify(c.r)
+func (c *request) authorize(need role, in scope) (err error) {
+	c.caller, err = c.s.auth.identify(c.r)
 	if err != nil {
 		return err
 	}
@@ -62,26 +62,26 @@ func (c *call) authorize(need role, in scope) (err error) {
 	}
 	why := ""
 	switch {
-	case !c.who.maySomewhere(need):
+	case !c.caller.maySomewhere(need):
 		why = "this key is a reader's; the request needs an admin's"
-	case in == wholeStore && !c.who.mayEverywhere(need):
+	case in == wholeStore && !c.caller.mayEverywhere(need):
 		why = "this key is limited to some namespaces; the request needs one that is not"
-	case in == oneNamespace && need == admin && !c.who.may(need, c.ns) && c.who.may(reader, c.ns):
+	case in == oneNamespace && need == admin && !c.caller.may(need, c.ns) && c.caller.may(reader, c.ns):
 		why = "this key may only read this namespace; the request needs an admin's"
-	case in == oneNamespace && !c.who.may(need, c.ns):
+	case in == oneNamespace && !c.caller.may(need, c.ns):
 		why = "this key is limited to other namespaces; use another key"
 	default:
 		return nil
 	}
-	if isLogin := c.who.through != nil && !c.who.isToken; isLogin {
+	if isLogin := c.caller.through != nil && !c.caller.isToken; isLogin {
 		why += "; if somebody has let you in since you signed in, sign in again"
 	}
-	return errForbidden.because("%s", why)
+	return errForbidden.errorf("%s", why)
 }
 
 // stillAllowed returns why a request may not go on, if its key is not what it was when the request came.
-func (c *call) stillAllowed() error {
-	ctx := c.who.ctx
+func (c *request) stillAllowed() error {
+	ctx := c.caller.ctx
 	if ctx == nil || ctx.Err() == nil {
 		return nil
 	}
@@ -161,7 +161,7 @@ func (a *authenticator) identify(r *http.Request) (caller, error) {
 	}
 	trusted := a.issuers.Load()
 	if len(trusted.all) == 0 {
-		return caller{}, errUnauthorized.because("this is a token, and the configuration of this cluster has no Auth.Issuers")
+		return caller{}, errUnauthorized.errorf("this is a token, and the configuration of this cluster has no Auth.Issuers")
 	}
 	p, err := trusted.prove(r.Context(), sent)
 	if err != nil {
@@ -174,12 +174,12 @@ func (a *authenticator) identify(r *http.Request) (caller, error) {
 		return caller{}, errKeysUnknown
 	}
 	if who.rights == nil {
-		return who, errForbidden.quoting("%s says %s; no key fits that", p.issuer.Name, p.said.about(all.claimsOf(p.issuer.Name)))
+		return who, errForbidden.quotef("%s says %s; no key fits that", p.issuer.Name, p.said.about(all.claimsOf(p.issuer.Name)))
 	}
 	return who, nil
 }
 
-var errKeysUnknown = errUnavailable.because("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
+var errKeysUnknown = errUnavailable.errorf("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
 
 // sentKey returns the API key of a request. X-API-Key counts before Authorization.
 func sentKey(r *http.Request) (key string, ok bool) {
@@ -229,7 +229,7 @@ func (a *authenticator) reconfigure(cfg *config) {
 func (a *authenticator) loadKeys() {
 	a.loadMu.Lock()
 	defer a.loadMu.Unlock()
-	hasCaughtUp := a.node.fresh.staleness() >= 0
+	hasCaughtUp := a.node.readIndex.staleness() >= 0
 	all := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
 		for k := range v.keys() {
@@ -300,7 +300,7 @@ func (a *authenticator) proveAgain() {
 // A caller is who made a request, as the API key proves.
 type caller struct {
 	principal string            // the actor in the audit trail; empty on public routes
-	rights    []right           // the highest one first
+	rights    []permission      // the highest one first
 	key       [sha256.Size]byte // the digest of the key
 	notAfter  time.Time         // zero: the key does not expire
 	// ctx ends when the key is gone, expired or changed. Streams and waits then ask again whether they may go on. It
@@ -314,17 +314,17 @@ type caller struct {
 // may reports whether one right of the caller has both a role and a namespace, which need not exist. Two questions would be wrong: whoever reads everything
 // and is the admin of one namespace is no admin of the others.
 func (k caller) may(need role, ns string) bool {
-	return slices.ContainsFunc(k.rights, func(r right) bool { return r.role >= need && r.namespaces.cover(ns) })
+	return slices.ContainsFunc(k.rights, func(r permission) bool { return r.role >= need && r.namespaces.cover(ns) })
 }
 
 // mayEverywhere is may for what concerns all namespaces, or what belongs to none, such as the cluster.
 func (k caller) mayEverywhere(need role) bool {
-	return slices.ContainsFunc(k.rights, func(r right) bool { return r.role >= need && r.isForAll(need) })
+	return slices.ContainsFunc(k.rights, func(r permission) bool { return r.role >= need && r.isForAll(need) })
 }
 
 // maySomewhere is may for what concerns no namespace, or only those of the caller.
 func (k caller) maySomewhere(need role) bool {
-	return slices.ContainsFunc(k.rights, func(r right) bool { return r.role >= need })
+	return slices.ContainsFunc(k.rights, func(r permission) bool { return r.role >= need })
 }
 
 // end is when the key expires, as the API shows it: null if it does not.
@@ -372,26 +372,26 @@ func (g grant) String() string {
 	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")
 }
 
-// A right is a role in some namespaces.
-type right struct {
+// A permission is a role in some namespaces.
+type permission struct {
 	role       role
 	namespaces patterns
 }
 
 // isForAll reports whether a right is for all namespaces. A star alone is everything for reading only.
-func (r right) isForAll(need role) bool {
+func (r permission) isForAll(need role) bool {
 	return r.namespaces == nil || need == reader && slices.Contains(r.namespaces, "*")
 }
 
 // highestFirst sorts rights: those of admins, and then those for everything, come first.
-func highestFirst(rights []right) []right {
-	rank := func(r right) int {
+func highestFirst(rights []permission) []permission {
+	rank := func(r permission) int {
 		if r.isForAll(r.role) {
 			return 2*int(r.role) + 1
 		}
 		return 2 * int(r.role)
 	}
-	slices.SortStableFunc(rights, func(a, b right) int { return rank(b) - rank(a) })
+	slices.SortStableFunc(rights, func(a, b permission) int { return rank(b) - rank(a) })
 	return rights
 }
 
@@ -487,13 +487,13 @@ func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 }
 
 // tooMany tells an address to wait.
-func (c *call) tooMany(why string) error {
+func (c *request) tooMany(why string) error {
 	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
-	return errTooMany.because("%s", why)
+	return errTooMany.errorf("%s", why)
 }
 
 // source is the address of the client, as far as it is proved.
-func (c *call) source() string {
+func (c *request) source() string {
 	peer, isPassedOn := c.r.Context().Value(betweenNodes{}).(*peerConn)
 	if !isPassedOn {
 		return c.s.cfg.clientIP(c.r)

@@ -81,7 +81,7 @@ var access = []struct {
 // makeKey makes a key, or gives it other rights, through the API, and waits until all nodes know it. body is a JSON object.
 func (c *cluster) makeKey(name, body string) (key string) {
 	c.tb.Helper()
-	a := answered(c.tb, "PUT", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, body)
+	a := mustDo(c.tb, "PUT", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, body)
 	var made struct{ Key string }
 	if err := json.Unmarshal(a.body, &made); err != nil || a.status/100 != 2 {
 		c.tb.Fatalf("key %s: %v (%v)", name, a, err)
@@ -97,8 +97,8 @@ func (c *cluster) makeKey(name, body string) (key string) {
 func (c *cluster) known(key string, is bool) {
 	c.tb.Helper()
 	for _, n := range c.nodes {
-		until(c.tb, patience, func() error {
-			if a := answered(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(a.body), "not known here") == is {
+		eventually(c.tb, waitTimeout, func() error {
+			if a := mustDo(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(a.body), "not known here") == is {
 				return fmt.Errorf("%s: %v", n.id, a)
 			}
 			return nil
@@ -109,7 +109,7 @@ func (c *cluster) known(key string, is bool) {
 // dropKey removes a key through the API.
 func (c *cluster) dropKey(name string) {
 	c.tb.Helper()
-	a := answered(c.tb, "DELETE", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, "")
+	a := mustDo(c.tb, "DELETE", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, "")
 	if a.status != http.StatusNoContent {
 		c.tb.Fatalf("key %s: %v", name, a)
 	}
@@ -117,9 +117,9 @@ func (c *cluster) dropKey(name string) {
 }
 
 // caughtUp waits until all nodes have applied a write.
-func (c *cluster) caughtUp(a *answer) {
+func (c *cluster) caughtUp(a *httpResponse) {
 	for _, n := range c.nodes {
-		answered(c.tb, "GET", n.url+"/api/v1/namespaces?limit=1", adminKey, "", "Confman-Min-Revision", a.header.Get("Confman-Revision"))
+		mustDo(c.tb, "GET", n.url+"/api/v1/namespaces?limit=1", adminKey, "", "Confman-Min-Revision", a.header.Get("Confman-Revision"))
 	}
 }
 
@@ -150,7 +150,7 @@ func TestAccess(t *testing.T) {
 		t.Fatalf("routes (-table +program):\n%s", d)
 	}
 
-	c := common(t)
+	c := sharedCluster(t)
 	const in, out = "access-in", "access-out"
 	mine := `,"namespaces":["access-in","access-in-*"]}`
 	expired := c.makeKey("access-expired", `{"role":"admin","notAfter":"2020-01-01T00:00:00Z"}`)
@@ -167,7 +167,7 @@ func TestAccess(t *testing.T) {
 	leader, followers := c.roles()
 	follower := followers[0]
 	for _, n := range []*node{leader, follower} {
-		if a := answered(t, "PUT", n.url+keyPath(out, "k"), revoked, `{"value":"v"}`); a.status/100 != 2 {
+		if a := mustDo(t, "PUT", n.url+keyPath(out, "k"), revoked, `{"value":"v"}`); a.status/100 != 2 {
 			t.Errorf("before it is revoked a key is answered %v at %s", a, n.id)
 		}
 	}
@@ -182,14 +182,14 @@ func TestAccess(t *testing.T) {
 		{"PUT", "/api/v1/config/access-in/of-other?from=access-out", 400}, {"PUT", "/api/v1/config/access-in?from=access-out", 200}, {"PUT", "/api/v1/config/access-out?from=access-in", 403},
 		{"GET", "/api/v1/config/access-in?diff=access-out", 200},
 	} {
-		if a := answered(t, m.method, leader.url+m.path, twoRights, ""); a.status != m.status {
+		if a := mustDo(t, m.method, leader.url+m.path, twoRights, ""); a.status != m.status {
 			t.Errorf("%s %s by a key that may write access-in and read all: %v, want %d", m.method, m.path, a, m.status)
 		}
 	}
 
 	refusal := func(method, url, key, body string) string {
 		var doc map[string]any
-		if a := answered(t, method, url, key, body); json.Unmarshal(a.body, &doc) != nil || a.slug() == "" {
+		if a := mustDo(t, method, url, key, body); json.Unmarshal(a.body, &doc) != nil || a.slug() == "" {
 			t.Errorf("%s %s is refused without a problem: %v", method, url, a)
 		}
 		delete(doc, "instance")
@@ -206,7 +206,7 @@ func TestAccess(t *testing.T) {
 				}
 				target := strings.NewReplacer("NS", who.ns, "WHO", who.name+"-"+n.id).Replace(m.target)
 				for _, method := range strings.Fields(strings.Replace(m.method, "GET", "GET HEAD", 1)) {
-					a := answered(t, method, n.url+target, who.key, m.body)
+					a := mustDo(t, method, n.url+target, who.key, m.body)
 					if a.status != want || (a.header.Get("WWW-Authenticate") != "") != (want == http.StatusUnauthorized) {
 						t.Errorf("%s %s on %s by %s: %v, want %d", method, target, n.id, who.name, a, want)
 					}
@@ -227,10 +227,10 @@ func TestAccess(t *testing.T) {
 
 // operationName is what access calls a route.
 func operationName(rt *route) string {
-	if rt.by == "" {
+	if rt.selector == "" {
 		return rt.method + " " + rt.pattern
 	}
-	return rt.method + " " + rt.pattern + "?" + rt.by
+	return rt.method + " " + rt.pattern + "?" + rt.selector
 }
 
 // TestLimitedKeys: a key that is limited to some namespaces sees no trace of others: not in the list of namespaces, page by page, not by how a request is
@@ -257,7 +257,7 @@ func TestLimitedKeys(t *testing.T) {
 					Items      []struct{ Path string }
 					Pagination struct{ NextCursor *string }
 				}
-				a := answered(t, "GET", n.url+path, key, "")
+				a := mustDo(t, "GET", n.url+path, key, "")
 				if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
 					t.Fatalf("GET %s: %v", path, a)
 				}
@@ -285,7 +285,7 @@ func TestLimitedKeys(t *testing.T) {
 		Items    []entry
 		Searched int
 	}
-	a := answered(t, "GET", n.url+"/api/v1/search?find=lk-+v", key, "")
+	a := mustDo(t, "GET", n.url+"/api/v1/search?find=lk-+v", key, "")
 	if err := json.Unmarshal(a.body, &found); err != nil || len(found.Items) != len(want) || found.Searched != len(want) {
 		t.Errorf("a search in %v: %v", want, a)
 	}
@@ -300,13 +300,13 @@ func TestLimitedKeys(t *testing.T) {
 			name, value, _ := strings.Cut(header, ": ")
 			for _, ns := range []string{"lk-a", "lk-m", "lk-none"} {
 				at := "/api/v1/" + strings.Replace(path, "%", ns, 1)
-				if a := answered(t, method, n.url+at, key, "", name, value); a.status != http.StatusForbidden || a.slug() != "forbidden" || a.header.Get("ETag") != "" {
+				if a := mustDo(t, method, n.url+at, key, "", name, value); a.status != http.StatusForbidden || a.slug() != "forbidden" || a.header.Get("ETag") != "" {
 					t.Errorf("%s %s with %s: %v, want 403", method, at, header, a)
 				}
 			}
 		}
 	}
-	if a := answered(t, "GET", n.url+"/api/v1/config/lk-never", key, ""); a.status != http.StatusNotFound {
+	if a := mustDo(t, "GET", n.url+"/api/v1/config/lk-never", key, ""); a.status != http.StatusNotFound {
 		t.Errorf("a namespace of its own that is not there: %v", a)
 	}
 	c.dropKey("lk")
@@ -405,8 +405,8 @@ func TestMistakenKeys(t *testing.T) {
 type holder struct {
 	tb     testing.TB
 	n      *node
-	events chan error   // nil for an event; at last why there are no more
-	waited chan *answer // of the wait
+	events chan error         // nil for an event; at last why there are no more
+	waited chan *httpResponse // of the wait
 }
 
 // hold opens a stream of a namespace, and a wait for its key awaited, which is not there.
@@ -417,7 +417,7 @@ func hold(tb testing.TB, n *node, ns, key string) *holder {
 		tb.Fatalf("a stream of %s on %s: %v, %v", ns, n.id, a, err)
 	}
 	tb.Cleanup(s.close)
-	h := &holder{tb, n, make(chan error, 100), make(chan *answer, 1)}
+	h := &holder{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
 	go func() {
 		for err := error(nil); err == nil; {
 			_, err = s.next()
@@ -430,7 +430,7 @@ func hold(tb testing.TB, n *node, ns, key string) *holder {
 	go func() {
 		a, err := wait.answer()
 		if err != nil {
-			a = &answer{body: []byte(err.Error())}
+			a = &httpResponse{body: []byte(err.Error())}
 		}
 		h.waited <- a
 	}()
@@ -440,7 +440,7 @@ func hold(tb testing.TB, n *node, ns, key string) *holder {
 // expect waits for the answer to the wait, and for the end of the stream if that is to come, or else for an event.
 func (h *holder) expect(status int) {
 	h.tb.Helper()
-	over := time.After(patience)
+	over := time.After(waitTimeout)
 	for end := false; !end; {
 		select {
 		case err := <-h.events:
@@ -526,7 +526,7 @@ func TestSecretsStayOut(t *testing.T) {
 			if name, v, ok := strings.Cut(s.header, ": "); ok {
 				headers = append(headers, name, v)
 			}
-			a := answered(t, s.method, n.url+s.target, s.key, s.body, headers...)
+			a := mustDo(t, s.method, n.url+s.target, s.key, s.body, headers...)
 			for _, secret := range secrets {
 				if a.status >= 300 && strings.Contains(string(a.body), secret) && !strings.Contains(s.target, secret) && i < named {
 					t.Errorf("%s %s: the answer holds %q: %v", s.method, s.target, secret, a)
@@ -535,8 +535,8 @@ func TestSecretsStayOut(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		until(t, patience, func() error { // an answer does not wait for its line
-			if last := fmt.Sprintf("secrets-%s-%d", n.id, len(send)-1); !strings.Contains(n.logged(), last) {
+		eventually(t, waitTimeout, func() error { // an answer does not wait for its line
+			if last := fmt.Sprintf("secrets-%s-%d", n.id, len(send)-1); !strings.Contains(n.logOutput(), last) {
 				return fmt.Errorf("the log of %s has no line of request %s", n.id, last)
 			}
 			return nil
@@ -559,7 +559,7 @@ func TestSecretsStayOut(t *testing.T) {
 	c.converge()
 
 	for _, n := range c.nodes {
-		seen := map[string]string{"log": n.logged()}
+		seen := map[string]string{"log": n.logOutput()}
 		out, err := os.ReadFile(n.out)
 		if err != nil {
 			t.Fatal(err)
@@ -708,7 +708,7 @@ func TestRevoked(t *testing.T) {
 	n.put(t, "held", "awaited", "v")
 	held["renamed"].expect(http.StatusOK)
 	held["staying"].expect(http.StatusOK)
-	if times := strings.Count(n.logged(), `msg="an API key has expired" `); times != 1 {
+	if times := strings.Count(n.logOutput(), `msg="an API key has expired" `); times != 1 {
 		t.Errorf("the log says %d times that a key has expired, not once", times)
 	}
 }
@@ -731,7 +731,7 @@ func TestRevokedAtOnce(t *testing.T) {
 		{"a stream whose key is gone", stream, 0, [2][]keyConfig{{mine}, {other}}, 5 * time.Second},
 		{"a client that is stuck, its key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine}, {other}}, 5*time.Second + revokedTime},
 		{"a client that is stuck, its key was renamed before it is gone", stream, 4 * time.Second, [2][]keyConfig{{renamed}, {other}}, 5*time.Second + revokedTime},
-		{"a client that is stuck, another key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine, other}, {mine}}, 2*time.Second + answerTime},
+		{"a client that is stuck, another key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine, other}, {mine}}, 2*time.Second + responseTimeout},
 	} {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
@@ -806,11 +806,11 @@ func TestStrangers(t *testing.T) {
 	}
 	minutes := 1 + int(time.Since(start)/rateWindow+1) // that have begun; one on any usual machine, or two
 	for _, from := range []string{"127.0.0.3", "127.0.0.5"} {
-		if lines := strings.Count(n.logged(), "source="+from+" "); lines < maxLogLines || lines > minutes*maxLogLines {
+		if lines := strings.Count(n.logOutput(), "source="+from+" "); lines < maxLogLines || lines > minutes*maxLogLines {
 			t.Errorf("%d lines about %s, want at most %d in a minute", lines, from, maxLogLines)
 		}
 	}
-	if trail := n.trail(t, ""); len(trail) != 1 {
+	if trail := n.auditLog(t, ""); len(trail) != 1 {
 		t.Errorf("the trail has %d events, want that of one write", len(trail))
 	}
 }

@@ -73,11 +73,11 @@ const maxBackups = 4
 
 // getBackup sends the state of one revision. Raft is not asked, so that the last survivor of a cluster can still
 // give a backup.
-func (s *server) getBackup(c *call) error {
+func (s *server) getBackup(c *request) error {
 	select {
 	case s.backups <- struct{}{}:
 	default:
-		return errTooMany.because("this node sends %d backups already; try again, or use another node", maxBackups)
+		return errTooMany.errorf("this node sends %d backups already; try again, or use another node", maxBackups)
 	}
 	defer func() { <-s.backups }()
 	if _, err := s.awaitFreshness(c); err != nil { // its age at the end would not matter: the copy takes longer than some reads may be old
@@ -90,7 +90,7 @@ func (s *server) getBackup(c *call) error {
 	}
 	defer f.Close()
 	line := h.line()
-	c.sawRevision(h.revision)
+	c.setRevision(h.revision)
 	header := c.w.Header()
 	header["Content-Type"] = []string{"application/octet-stream"}
 	header["Content-Disposition"] = []string{fmt.Sprintf(`attachment; filename="confman-%d.backup"`, h.revision)}
@@ -116,11 +116,11 @@ func (s *server) getBackup(c *call) error {
 			return err
 		}
 		select {
-		case <-s.ending:
-			return errUnavailable.because("this node is shutting down; use another node")
+		case <-s.closing:
+			return errUnavailable.errorf("this node is shutting down; use another node")
 		default:
 		}
-		rc.SetWriteDeadline(time.Now().Add(answerTime))
+		rc.SetWriteDeadline(time.Now().Add(responseTimeout))
 		if err := c.write(part[:n]); err != nil {
 			return err
 		}
@@ -132,7 +132,7 @@ func (s *server) getBackup(c *call) error {
 func (s *server) copyState() (*os.File, backupHeader, error) {
 	done, err := s.node.disk.roomForCopy()
 	if err != nil {
-		return nil, backupHeader{}, errNoSpace.because("%v, or use another node", err)
+		return nil, backupHeader{}, errNoSpace.errorf("%v, or use another node", err)
 	}
 	defer done()
 	f, err := os.CreateTemp(s.node.disk.dir, "backup-*.tmp")
@@ -153,7 +153,7 @@ func (s *server) writeState(f *os.File) (h backupHeader, err error) {
 	}
 	sum := sha256.New()
 	err = s.store.view(func(v *view) error {
-		pos := v.position()
+		pos := v.appliedState()
 		h.revision = pos.Revision
 		h.hash = hex.EncodeToString(pos.Hash[:])
 		h.size, err = v.copyTo(io.MultiWriter(f, sum))
@@ -266,7 +266,7 @@ func readBackup(r io.Reader, path string) (backupHeader, error) {
 
 // writeRestored writes the files of a node that alone has a vote and holds what the state file at path does, in a
 // snapshot. Everything is on the disk when it returns.
-func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *position, err error) {
+func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *appliedState, err error) {
 	db, pos, err := openState(path)
 	if err != nil {
 		return 0, nil, err
@@ -275,10 +275,10 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 	if pos.Revision != h.revision || hex.EncodeToString(pos.Hash[:]) != h.hash {
 		return 0, nil, fmt.Errorf("the backup is of revision %d, hash %x, and its first line says %d, %s; use another one", pos.Revision, pos.Hash, h.revision, h.hash)
 	}
-	err = guarded(path, func() error {
+	err = recoverTx(path, func() error {
 		return db.Update(func(tx *bbolt.Tx) error {
 			// Recover inside Update: after a panic, bbolt would read the damaged pages to roll back.
-			return guarded(path, func() error {
+			return recoverTx(path, func() error {
 				keys = beginRestored(tx, pos, h)
 				return nil
 			})
@@ -298,10 +298,10 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 }
 
 // beginRestored checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
-func beginRestored(tx *bbolt.Tx, pos *position, h backupHeader) uint64 {
-	b := &batch{view: view{tx: tx, pos: pos}}
+func beginRestored(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
+	b := &batch{view: view{tx: tx, state: pos}}
 	b.check()
-	b.checkHashes(place{})
+	b.checkHashes(eventID{})
 	// Nothing takes itself back in the new cluster.
 	abortOn(tx.DeleteBucket(bucketReverts))
 	_, err := tx.CreateBucket(bucketReverts)

@@ -32,7 +32,7 @@ type taken struct {
 // backup takes a backup from a node and checks its first line and its headers.
 func (n *node) backup(tb testing.TB, query string) (b taken) {
 	tb.Helper()
-	a := n.ask(tb, "GET", "/api/v1/backup"+query, "")
+	a := n.request(tb, "GET", "/api/v1/backup"+query, "")
 	line, state, _ := bytes.Cut(a.body, []byte("\n"))
 	size, sum := 0, ""
 	if _, err := fmt.Sscanf(string(line), "confman-backup 1 revision=%d hash=%s size=%d sha256=%s", &b.revision, &b.hash, &size, &sum); err != nil || a.status != http.StatusOK {
@@ -80,7 +80,7 @@ func TestBackup(t *testing.T) {
 	n.delete(t, "app", "gone")
 	for path, body := range map[string]string{"/api/v1/config/app": `{"number":1.50,"json":{"a":[1]},"bool":true}`, "/api/v1/namespaces/app": `{"description":"d","owner":"o"}`} {
 		method := map[bool]string{true: "PATCH", false: "PUT"}[strings.Contains(path, "config")]
-		if a := n.ask(t, method, path, body); a.status != http.StatusOK {
+		if a := n.request(t, method, path, body); a.status != http.StatusOK {
 			t.Fatalf("%s %s: %v", method, path, a)
 		}
 	}
@@ -92,7 +92,7 @@ func TestBackup(t *testing.T) {
 		load.more(20)
 	}
 	load.check()
-	trail := n.trail(t, "")
+	trail := n.auditLog(t, "")
 	// upTo returns the part of the trail that a backup has.
 	upTo := func(b taken) []eventDoc {
 		t.Helper()
@@ -138,11 +138,11 @@ func TestBackup(t *testing.T) {
 			}
 		}
 	}
-	old, now := n.ask(t, "GET", "/api/v1/namespaces/app", ""), made.nodes[2].ask(t, "GET", "/api/v1/namespaces/app", "")
+	old, now := n.request(t, "GET", "/api/v1/namespaces/app", ""), made.nodes[2].request(t, "GET", "/api/v1/namespaces/app", "")
 	if !bytes.Equal(old.body, now.body) {
 		t.Errorf("the namespace was %v and is %v", old, now)
 	}
-	got := made.nodes[2].trail(t, "")
+	got := made.nodes[2].auditLog(t, "")
 	same := func(a, b eventDoc) bool { return a.raw == b.raw }
 	if len(got) <= len(was) || !slices.EqualFunc(got[:len(was)], was, same) {
 		t.Errorf("the new trail has %d events and does not begin with the %d of the backup", len(got), len(was))
@@ -160,7 +160,7 @@ func TestBackup(t *testing.T) {
 			n.kill()
 		}
 	}
-	last.says(t, http.StatusServiceUnavailable, "")
+	last.waitForStatus(t, http.StatusServiceUnavailable, "")
 	if b := last.backup(t, "?stale"); b.revision != trail[len(trail)-1].Revision || b.hash != trail[len(trail)-1].Hash {
 		t.Errorf("the last node gives a backup of revision %d, hash %s; the trail ends with %s", b.revision, b.hash, trail[len(trail)-1].raw)
 	}
@@ -210,7 +210,7 @@ func TestRestoreRefused(t *testing.T) {
 		if code, out, stderr := restore(b); code != 1 || out != "" {
 			t.Errorf("%s: exit status %d, %s%s", what, code, out, stderr)
 		} else {
-			names(t, stderr, words...)
+			mustContain(t, stderr, words...)
 		}
 	}
 	line, state, _ := bytes.Cut(good, []byte("\n"))
@@ -220,7 +220,7 @@ func TestRestoreRefused(t *testing.T) {
 		return fmt.Appendf(nil, "%ssha256=%x\n%s", head, sha256.Sum256(state), state)
 	}
 	bit := bytes.Clone(good)
-	bit[len(line)+1+seeded(t).IntN(len(state))] ^= 1
+	bit[len(line)+1+seededRand(t).IntN(len(state))] ^= 1
 	for _, m := range []struct {
 		what  string
 		b     []byte
@@ -243,7 +243,7 @@ func TestRestoreRefused(t *testing.T) {
 	if code, _, stderr := runNode(t, t.TempDir(), n.args...); code != 1 {
 		t.Errorf("a node that is half restored starts: %s", stderr)
 	} else {
-		names(t, stderr, n.data, "run confman -restore again")
+		mustContain(t, stderr, n.data, "run confman -restore again")
 	}
 	if code, out, stderr := restore(good); code != 0 || !strings.Contains(out, "revision 100, 100 keys, 100 events") {
 		t.Fatalf("a good one: exit status %d, %s%s", code, out, stderr)
@@ -262,11 +262,11 @@ func TestRevertsRestored(t *testing.T) {
 	old, made := startCluster(t, 1), newCluster(t, 1)
 	n, file := old.leader(), filepath.Join(t.TempDir(), "all.backup")
 	n.put(t, "web", "k", "1")
-	n.ask(t, "PUT", "/api/v1/config/web/k?revert="+moment.String(), `{"value":"2"}`)
-	if err := os.WriteFile(file, n.ask(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
+	n.request(t, "PUT", "/api/v1/config/web/k?revert="+moment.String(), `{"value":"2"}`)
+	if err := os.WriteFile(file, n.request(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	until(t, patience, func() error { // here it does, so its time has come there, too
+	eventually(t, waitTimeout, func() error { // here it does, so its time has come there, too
 		if e := n.get(t, "web", "k"); e.Value != "1" {
 			return fmt.Errorf("it has not taken itself back: %+v", e)
 		}
@@ -276,7 +276,7 @@ func TestRevertsRestored(t *testing.T) {
 		t.Fatalf("-restore: status %d, %s", code, log)
 	}
 	made.start()
-	if a := made.leader().ask(t, "GET", "/api/v1/reverts?consistent", ""); !strings.HasPrefix(string(a.body), `{"items":[],`) {
+	if a := made.leader().request(t, "GET", "/api/v1/reverts?consistent", ""); !strings.HasPrefix(string(a.body), `{"items":[],`) {
 		t.Errorf("the new cluster has reverts: %v", a)
 	}
 	if e := made.leader().get(t, "web", "k"); e.Value != "2" {
@@ -312,9 +312,9 @@ func TestReleased(t *testing.T) {
 
 			got := ""
 			for _, path := range []string{"/api/v1/config/web?raw", "/api/v1/config/web@3?raw"} {
-				got += string(n.ask(t, "GET", path, "").body)
+				got += string(n.request(t, "GET", path, "").body)
 			}
-			trail := n.ask(t, "GET", "/api/v1/audit/web?limit=1000", "").body
+			trail := n.request(t, "GET", "/api/v1/audit/web?limit=1000", "").body
 			got += strings.Join(found(string(trail), `"hash":"([0-9a-f]+)"`), "\n") + "\n"
 			if got != expected {
 				t.Errorf("what was stored\n%s\nis now\n%s", expected, got)
@@ -351,7 +351,7 @@ func TestOtherData(t *testing.T) {
 		if code != 1 || strings.Count(last, "\n") != 1 {
 			t.Errorf("status %d and %q, want 1 and one line", code, log)
 		}
-		names(t, last, want...)
+		mustContain(t, last, want...)
 	}
 
 	format(storeFormat + 1)
@@ -377,7 +377,7 @@ func TestOtherData(t *testing.T) {
 	}
 
 	c.start()
-	if a := n.ask(t, "GET", keyPath("app", "a"), ""); !strings.Contains(string(a.body), `"value":"1"`) {
+	if a := n.request(t, "GET", keyPath("app", "a"), ""); !strings.Contains(string(a.body), `"value":"1"`) {
 		t.Errorf("the value is %v", a)
 	}
 }

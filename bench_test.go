@@ -116,9 +116,9 @@ func (w *wire) exchange(req []byte) error {
 	return err
 }
 
-// A request is the text of one HTTP request with a number in it that changes
+// A sendRequest is the text of one HTTP request with a number in it that changes
 // from use to use while the length stays.
-type request struct {
+type sendRequest struct {
 	text       []byte
 	key, value int // where the number of the key and that of the value stand; 0 for none
 }
@@ -127,19 +127,19 @@ type request struct {
 const numberWidth = 10
 
 // newGet makes a request that reads a key of the benchmark's namespace.
-func newGet(query string) *request {
+func newGet(query string) *sendRequest {
 	const start = "GET /api/v1/config/bench/k"
-	return &request{
+	return &sendRequest{
 		text: []byte(start + strings.Repeat("0", numberWidth) + query + " HTTP/1.1\r\nHost: bench\r\nX-API-Key: " + adminKey + "\r\n\r\n"),
 		key:  len(start),
 	}
 }
 
 // newPut makes a request that sets a key of the benchmark's namespace.
-func newPut() *request {
+func newPut() *sendRequest {
 	const start = "PUT /api/v1/config/bench/k"
 	body := `{"value":"` + strings.Repeat("x", benchValue-numberWidth) + strings.Repeat("0", numberWidth) + `"}`
-	r := &request{key: len(start)}
+	r := &sendRequest{key: len(start)}
 	r.text = fmt.Appendf(nil, "%s%0*d HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nContent-Length: %d\r\n\r\n%s",
 		start, numberWidth, 0, adminKey, len(body), body)
 	r.value = len(r.text) - len(`"}`) - numberWidth
@@ -147,7 +147,7 @@ func newPut() *request {
 }
 
 // with puts the numbers into the text, which is valid until the next call.
-func (r *request) with(key, value int) []byte {
+func (r *sendRequest) with(key, value int) []byte {
 	for _, f := range []struct{ at, n int }{{r.key, key}, {r.value, value}} {
 		if f.at == 0 {
 			continue
@@ -177,7 +177,7 @@ func preload(tb testing.TB, c *cluster) {
 			body = fmt.Appendf(body, "\"k%0*d\":\"%s\",", numberWidth, k, value)
 		}
 		body[len(body)-1] = '}'
-		if a := leader.ask(tb, "PATCH", "/api/v1/config/bench", string(body)); a.status != http.StatusOK {
+		if a := leader.request(tb, "PATCH", "/api/v1/config/bench", string(body)); a.status != http.StatusOK {
 			tb.Fatalf("PATCH of keys from %d: %v", first, a)
 		}
 	}
@@ -191,7 +191,7 @@ type asker func(request []byte) (body []byte, err error)
 
 // A job is one kind of request to a system.
 type job struct {
-	request func() *request
+	request func() *sendRequest
 	least   int // bytes of an answer that holds what was asked for
 }
 
@@ -249,7 +249,7 @@ func startBinary(tb testing.TB, name, exe string) *system {
 		n.exe = exe
 	}
 	if exe != "" {
-		c.expects = []string{"raft: "} // earlier programs log its lines as errors
+		c.expectedErrors = []string{"raft: "} // earlier programs log its lines as errors
 	}
 	c.start()
 	preload(tb, c)
@@ -270,8 +270,8 @@ func startBinary(tb testing.TB, name, exe string) *system {
 		},
 		dial: dialHTTP,
 		jobs: map[string]job{
-			"read":       {func() *request { return newGet("") }, benchValue},
-			"consistent": {func() *request { return newGet("?consistent") }, benchValue},
+			"read":       {func() *sendRequest { return newGet("") }, benchValue},
+			"consistent": {func() *sendRequest { return newGet("?consistent") }, benchValue},
 			"write":      {newPut, benchValue},
 		},
 	}
@@ -314,9 +314,9 @@ var etcdHead = strings.Repeat("x", 344-numberWidth-len(etcdTail))
 
 // newEtcd makes a request to etcd's gateway whose body is head, the key, and what follows. In what
 // follows, # is the value.
-func newEtcd(path, head, rest string) *request {
+func newEtcd(path, head, rest string) *sendRequest {
 	zeros := strings.Repeat("0", numberWidth)
-	r := &request{}
+	r := &sendRequest{}
 	before, after, valued := strings.Cut(rest, "#")
 	body := head + etcdKey + zeros + before
 	if valued {
@@ -379,7 +379,7 @@ func startEtcd(tb testing.TB) *system {
 	}
 	s.pids = func() []int { return pids }
 	s.node = func(tb testing.TB, role string) (addr string) {
-		until(tb, 30*time.Second, func() error {
+		eventually(tb, 30*time.Second, func() error {
 			for _, addr = range addrs {
 				st, err := post(addr, "/v3/maintenance/status", "{}")
 				if err != nil {
@@ -395,11 +395,11 @@ func startEtcd(tb testing.TB) *system {
 	}
 	s.dial = dialHTTP
 	s.jobs = map[string]job{
-		"read": {func() *request {
+		"read": {func() *sendRequest {
 			return newEtcd("/v3/kv/range", `{"key":"`, `","serializable":true}`)
 		}, 344},
-		"consistent": {func() *request { return newEtcd("/v3/kv/range", `{"key":"`, `"}`) }, 344},
-		"write":      {func() *request { return newEtcd("/v3/kv/put", `{"key":"`, `","value":"#"}`) }, 1},
+		"consistent": {func() *sendRequest { return newEtcd("/v3/kv/range", `{"key":"`, `"}`) }, 344},
+		"write":      {func() *sendRequest { return newEtcd("/v3/kv/put", `{"key":"`, `","value":"#"}`) }, 1},
 	}
 	leader := s.node(tb, "leader")
 	for first := 0; first < benchKeys(); first += batch {
@@ -445,7 +445,7 @@ func startHandler(tb testing.TB, ours *system) *system {
 	cmd.Env = append(os.Environ(), "CONFMAN_HANDLER="+addr)
 	cmd.Stdin = bytes.NewReader(answer)
 	pid := launch(tb, tb.TempDir(), "handler", cmd)
-	until(tb, 10*time.Second, func() error {
+	eventually(tb, 10*time.Second, func() error {
 		got, err := client.Get("http://" + addr)
 		if err != nil {
 			return err
@@ -797,13 +797,13 @@ func BenchmarkRules(b *testing.B) {
 	for k := range 1000 {
 		rules += fmt.Sprintf(`,"K%0*d":"x+[0-9]{%d}"`, numberWidth, k, numberWidth)
 	}
-	if a := ruled.cluster.leader().ask(b, "PATCH", "/api/v1/config/rules", rules+"}"); a.status != http.StatusOK {
+	if a := ruled.cluster.leader().request(b, "PATCH", "/api/v1/config/rules", rules+"}"); a.status != http.StatusOK {
 		b.Fatal(a)
 	}
 	free := *ruled
 	free.name = "without-rules"
 	write := func(ns string) map[string]job {
-		return map[string]job{"write": {func() *request {
+		return map[string]job{"write": {func() *sendRequest {
 			r := newPut()
 			r.text = bytes.Replace(r.text, []byte("/bench/"), []byte("/"+ns+"/"), 1)
 			r.key = 0 // the same one each time
@@ -841,7 +841,7 @@ func samples() int {
 func firstWrite(tb testing.TB, nodes []*node, value string) {
 	tb.Helper()
 	i := 0
-	until(tb, patience, func() error {
+	eventually(tb, waitTimeout, func() error {
 		i++
 		a, err := do("PUT", nodes[i%len(nodes)].url+keyPath("bench", "first"), adminKey, `{"value":"`+value+`"}`)
 		if err == nil && a.status/100 != 2 {
@@ -1019,7 +1019,7 @@ func BenchmarkWaits(b *testing.B) {
 						heard[k] = time.Now()
 					})
 				}
-				until(b, patience, func() error {
+				eventually(b, waitTimeout, func() error {
 					a, err := do("GET", n.url+"/metrics", readerKey, "")
 					if err == nil && !bytes.Contains(a.body, fmt.Appendf(nil, "\nconfman_waits %d\n", clients)) {
 						err = errors.New("not all wait yet")
@@ -1134,7 +1134,7 @@ func BenchmarkPrograms(b *testing.B) {
 		for _, n := range f.c.nodes {
 			if !f.tells {
 				n.exe = os.Getenv("CONFMAN_BEFORE")
-				f.c.expects = []string{"raft: "}
+				f.c.expectedErrors = []string{"raft: "}
 			}
 		}
 		f.c.start()
@@ -1170,7 +1170,7 @@ func BenchmarkPrograms(b *testing.B) {
 				select {
 				case at := <-f.heard:
 					f.took = append(f.took, max(0, at.Sub(written)))
-				case <-time.After(patience):
+				case <-time.After(waitTimeout):
 					b.Fatalf("%s: a program has not heard of a change", f.name)
 				}
 			}
@@ -1199,7 +1199,7 @@ func BenchmarkKeys(b *testing.B) {
 	answers := func(key string, want int) {
 		b.Helper()
 		for _, n := range c.nodes {
-			until(b, patience, func() error {
+			eventually(b, waitTimeout, func() error {
 				a, err := do("GET", n.url+"/api/v1/whoami", key, "")
 				if err == nil && a.status != want {
 					err = fmt.Errorf("%s answers %v", n.id, a)
@@ -1212,7 +1212,7 @@ func BenchmarkKeys(b *testing.B) {
 	for b.Loop() {
 		for i := range samples() {
 			path := fmt.Sprintf("/api/v1/keys/k%d", len(took))
-			a := c.nodes[i%3].ask(b, "PUT", path, `{"role":"reader"}`)
+			a := c.nodes[i%3].request(b, "PUT", path, `{"role":"reader"}`)
 			start := time.Now()
 			var made struct{ Key string }
 			if err := json.Unmarshal(a.body, &made); err != nil {
@@ -1228,7 +1228,7 @@ func BenchmarkKeys(b *testing.B) {
 			if i%2 == 1 {
 				c.nodes[0].lead(b, c.followers()[0])
 			}
-			c.nodes[(i+1)%3].ask(b, "DELETE", path, "")
+			c.nodes[(i+1)%3].request(b, "DELETE", path, "")
 			start = time.Now()
 			answers(made.Key, http.StatusUnauthorized)
 			for _, h := range held {
@@ -1254,7 +1254,7 @@ func BenchmarkPast(b *testing.B) {
 		return c
 	}
 	w.apply(all("web"))
-	old := w.st.at().Revision
+	old := w.st.applied().Revision
 	for range benchKeys() / 200 {
 		for range 20 { // the changes of web are far apart
 			w.apply(set("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), strconv.Itoa(rand.IntN(1_000_000))))
@@ -1267,7 +1267,7 @@ func BenchmarkPast(b *testing.B) {
 		for b.Loop() {
 			start := time.Now()
 			err := w.st.view(func(v *view) error {
-				_, err := v.recordAt("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), rand.Uint64N(w.st.at().Revision))
+				_, err := v.recordAt("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), rand.Uint64N(w.st.applied().Revision))
 				return err
 			})
 			if err != nil {
@@ -1307,7 +1307,7 @@ func BenchmarkFind(b *testing.B) {
 					Searched   int
 					Pagination struct{ NextCursor string }
 				}
-				a := n.ask(b, "GET", path, "")
+				a := n.request(b, "GET", path, "")
 				if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
 					b.Fatalf("a search: %v", a)
 				}

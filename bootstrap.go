@@ -75,7 +75,7 @@ func (b *bootstrapper) run() error {
 			b.node.log.Warn(why)
 		}
 		b.node.members.waitsFor.Store(&why)
-		if !rest(b.node.ctx, 50*time.Millisecond) {
+		if !sleepContext(b.node.ctx, 50*time.Millisecond) {
 			return b.node.ctx.Err()
 		}
 	}
@@ -86,13 +86,13 @@ const formMoment = 3 * time.Second
 
 // A survey is what an empty node knows when it decides how to begin.
 type survey struct {
-	joins    bool              // it was started with -join, so it never forms a cluster
-	needsAll bool              // Cluster.Bootstrap is "all"
-	isCalled bool              // some node counts this one as a member of its cluster
-	isLate   bool              // the others have had enough time to answer
-	hadData  bool              // a node had data when this one asked before
-	listed   []string          // the nodes of the configuration file, this one among them
-	reports  map[string]report // what those of them say that answer, this one among them
+	joins    bool                  // it was started with -join, so it never forms a cluster
+	needsAll bool                  // Cluster.Bootstrap is "all"
+	isCalled bool                  // some node counts this one as a member of its cluster
+	isLate   bool                  // the others have had enough time to answer
+	hadData  bool                  // a node had data when this one asked before
+	listed   []string              // the nodes of the configuration file, this one among them
+	reports  map[string]nodeStatus // what those of them say that answer, this one among them
 }
 
 // survey asks the configured nodes whether they have data.
@@ -158,7 +158,7 @@ func (s survey) decide() (next beginning, why string) {
 
 // bootstrap begins a cluster of all nodes in the configuration file. The others begin the same one. reports are from
 // those that answered.
-func (b *bootstrapper) bootstrap(reports map[string]report) error {
+func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
 	listed := ids(b.node.members.configured())
 	b.node.log.Info("forming a new cluster", "empty", len(reports), "nodes", len(listed))
 	if b.node.cfg.file != "" {
@@ -205,7 +205,7 @@ func (n *raftNode) endCatchingUp() error {
 	if n.identity.file.Joined == 0 {
 		return nil
 	}
-	if !await(n.ctx, func() bool { return !n.catchingUp() }) {
+	if !pollUntil(n.ctx, func() bool { return !n.catchingUp() }) {
 		return nil
 	}
 	r := n.raft.Load()

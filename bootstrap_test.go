@@ -12,41 +12,41 @@ import (
 // TestDecide: an empty node begins a cluster only if nobody can have data from before.
 func TestDecide(t *testing.T) {
 	t.Parallel()
-	empty := report{Holds: holdsNothing}
-	formed := report{Holds: holdsFormation}           // has begun the cluster, but not raft
-	started := report{Holds: holdsFormation, Term: 1} // calls the members of its cluster
-	data := report{Holds: holdsData, Term: 1}
+	empty := nodeStatus{Holds: holdsNothing}
+	formed := nodeStatus{Holds: holdsFormation}           // has begun the cluster, but not raft
+	started := nodeStatus{Holds: holdsFormation, Term: 1} // calls the members of its cluster
+	data := nodeStatus{Holds: holdsData, Term: 1}
 	for _, c := range []struct {
 		name    string
 		s       survey
-		reports []report // of node1, node2 and node3; one that holds "" does not answer
+		reports []nodeStatus // of node1, node2 and node3; one that holds "" does not answer
 		want    beginning
 		why     string
 	}{
-		{"alone at first", survey{}, []report{empty, {}, {}}, waitForOthers, "waiting until the other nodes"},
-		{"alone for long", survey{isLate: true}, []report{empty, {}, {}}, waitForOthers, "waiting until the other nodes"},
-		{"two at first", survey{}, []report{empty, empty, {}}, waitForOthers, "waiting until the other nodes"},
-		{"two for long", survey{isLate: true}, []report{empty, empty, {}}, formCluster, ""},
-		{"two for long, and the third one had data", survey{isLate: true, hadData: true}, []report{empty, empty, {}}, waitForOthers, "had data"},
-		{"one has started, and the third one had data", survey{hadData: true}, []report{empty, started, {}}, waitForOthers, "had data"},
-		{"all, and one had data", survey{hadData: true}, []report{empty, empty, empty}, formCluster, ""},
-		{"all", survey{}, []report{empty, empty, empty}, formCluster, ""},
-		{"all, and one is ahead", survey{}, []report{empty, formed, empty}, formCluster, ""},
-		{"two, and one has started", survey{}, []report{empty, started, {}}, formCluster, ""},
-		{"Bootstrap all, two for long", survey{needsAll: true, isLate: true}, []report{empty, empty, {}}, waitForOthers, "waiting for node3"},
-		{"Bootstrap all, one has started", survey{needsAll: true}, []report{empty, started, {}}, waitForOthers, "waiting for node3"},
-		{"Bootstrap all, peers are forming", survey{needsAll: true}, []report{empty, started, formed}, formCluster, ""},
-		{"Bootstrap all, one has data", survey{needsAll: true}, []report{empty, {}, data}, askLeader, "node3 has data"},
-		{"Bootstrap all, -join", survey{needsAll: true, joins: true}, []report{empty, empty, empty}, waitForOthers, "-join"},
-		{"one has data", survey{isLate: true}, []report{empty, empty, data}, askLeader, "node3 has data"},
-		{"one has data, one forms", survey{isCalled: true}, []report{empty, started, data}, askLeader, "node3 has data"},
-		{"called by a stranger", survey{isCalled: true, isLate: true}, []report{empty, empty, empty}, waitForOthers, "not in Cluster.Nodes"},
-		{"called by a listed node", survey{isCalled: true}, []report{empty, started, empty}, formCluster, ""},
-		{"-join, all are empty", survey{joins: true, isLate: true}, []report{empty, empty, empty}, waitForOthers, "-join"},
-		{"-join, one forms", survey{joins: true}, []report{empty, formed, empty}, askLeader, "node2 has data"},
-		{"-join, one has data", survey{joins: true}, []report{empty, {}, data}, askLeader, "node3 has data"},
+		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForOthers, "waiting until the other nodes"},
+		{"alone for long", survey{isLate: true}, []nodeStatus{empty, {}, {}}, waitForOthers, "waiting until the other nodes"},
+		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForOthers, "waiting until the other nodes"},
+		{"two for long", survey{isLate: true}, []nodeStatus{empty, empty, {}}, formCluster, ""},
+		{"two for long, and the third one had data", survey{isLate: true, hadData: true}, []nodeStatus{empty, empty, {}}, waitForOthers, "had data"},
+		{"one has started, and the third one had data", survey{hadData: true}, []nodeStatus{empty, started, {}}, waitForOthers, "had data"},
+		{"all, and one had data", survey{hadData: true}, []nodeStatus{empty, empty, empty}, formCluster, ""},
+		{"all", survey{}, []nodeStatus{empty, empty, empty}, formCluster, ""},
+		{"all, and one is ahead", survey{}, []nodeStatus{empty, formed, empty}, formCluster, ""},
+		{"two, and one has started", survey{}, []nodeStatus{empty, started, {}}, formCluster, ""},
+		{"Bootstrap all, two for long", survey{needsAll: true, isLate: true}, []nodeStatus{empty, empty, {}}, waitForOthers, "waiting for node3"},
+		{"Bootstrap all, one has started", survey{needsAll: true}, []nodeStatus{empty, started, {}}, waitForOthers, "waiting for node3"},
+		{"Bootstrap all, peers are forming", survey{needsAll: true}, []nodeStatus{empty, started, formed}, formCluster, ""},
+		{"Bootstrap all, one has data", survey{needsAll: true}, []nodeStatus{empty, {}, data}, askLeader, "node3 has data"},
+		{"Bootstrap all, -join", survey{needsAll: true, joins: true}, []nodeStatus{empty, empty, empty}, waitForOthers, "-join"},
+		{"one has data", survey{isLate: true}, []nodeStatus{empty, empty, data}, askLeader, "node3 has data"},
+		{"one has data, one forms", survey{isCalled: true}, []nodeStatus{empty, started, data}, askLeader, "node3 has data"},
+		{"called by a stranger", survey{isCalled: true, isLate: true}, []nodeStatus{empty, empty, empty}, waitForOthers, "not in Cluster.Nodes"},
+		{"called by a listed node", survey{isCalled: true}, []nodeStatus{empty, started, empty}, formCluster, ""},
+		{"-join, all are empty", survey{joins: true, isLate: true}, []nodeStatus{empty, empty, empty}, waitForOthers, "-join"},
+		{"-join, one forms", survey{joins: true}, []nodeStatus{empty, formed, empty}, askLeader, "node2 has data"},
+		{"-join, one has data", survey{joins: true}, []nodeStatus{empty, {}, data}, askLeader, "node3 has data"},
 	} {
-		c.s.reports = map[string]report{}
+		c.s.reports = map[string]nodeStatus{}
 		for i, r := range c.reports {
 			id := fmt.Sprint("node", i+1)
 			c.s.listed = append(c.s.listed, id)
@@ -69,7 +69,7 @@ func TestEmptyDirectory(t *testing.T) {
 	n.stop()
 	n.start()
 	c.ready()
-	if text := n.logged(); strings.Count(text, `level=WARN msg="the data directory was empty`) != 1 {
+	if text := n.logOutput(); strings.Count(text, `level=WARN msg="the data directory was empty`) != 1 {
 		t.Errorf("the log does not say once that the directory was empty:\n%s", text)
 	}
 }
@@ -78,7 +78,7 @@ func TestEmptyDirectory(t *testing.T) {
 // forming a second cluster.
 func TestBootstrapAll(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, quick, with("Cluster", "Bootstrap", "all"))
+	c := startCluster(t, 3, fastElections, with("Cluster", "Bootstrap", "all"))
 	c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
 	c.stop()
@@ -88,11 +88,11 @@ func TestBootstrapAll(t *testing.T) {
 		n.start()
 	}
 	for _, n := range empty {
-		n.says(t, http.StatusServiceUnavailable, `Cluster.Bootstrap is "all": waiting for node3;`)
+		n.waitForStatus(t, http.StatusServiceUnavailable, `Cluster.Bootstrap is "all": waiting for node3;`)
 	}
 	survivor.start()
 	for _, n := range empty {
-		n.says(t, http.StatusServiceUnavailable, "node node3 has data")
+		n.waitForStatus(t, http.StatusServiceUnavailable, "node node3 has data")
 	}
 	c.stop()
 }
@@ -101,8 +101,8 @@ func TestBootstrapAll(t *testing.T) {
 // second cluster from empty directories. node3 stays down with the original data.
 func startSecondCluster(t *testing.T, oldKeys int, edits ...edit) (*cluster, readyDoc) {
 	t.Helper()
-	c := startCluster(t, 3, append(edits, quick)...)
-	c.expects = []string{"different history"}
+	c := startCluster(t, 3, append(edits, fastElections)...)
+	c.expectedErrors = []string{"different history"}
 	for i := range oldKeys {
 		c.nodes[0].put(t, "old", fmt.Sprint("k", i), "v")
 	}
@@ -151,7 +151,7 @@ func TestSplitBrain(t *testing.T) {
 				survivor.setTerm(1000)
 			}
 			survivor.start()
-			survivor.says(t, http.StatusServiceUnavailable, fmt.Sprintf(
+			survivor.waitForStatus(t, http.StatusServiceUnavailable, fmt.Sprintf(
 				"node3 is at revision %[1]d with %[1]d keys, node1 is at revision %[2]d with %[2]d keys", tc.oldKeys, tc.newKeys))
 
 			c.nodes[0].put(t, "new", "later", "v")

@@ -124,7 +124,7 @@ func (b *browser) call(session, method string, params any) json.RawMessage {
 	}
 	select {
 	case m = <-answer:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		b.tb.Fatalf("%s: no answer from the browser", method)
 	}
 	wasLeft := strings.Contains(string(m.Error), "navigated or closed")
@@ -174,7 +174,7 @@ func (b *browser) open(n *node, address string, width, height int) *tab {
 func (b *browser) opened(n *node) *tab {
 	b.tb.Helper()
 	var id string
-	until(b.tb, patience, func() error {
+	eventually(b.tb, waitTimeout, func() error {
 		var targets struct {
 			TargetInfos []struct{ TargetId, Url string }
 		}
@@ -290,7 +290,7 @@ func (t *tab) eval(js string) (v any, err error) {
 // until waits until an expression is true.
 func (t *tab) until(js string) {
 	t.tb.Helper()
-	until(t.tb, patience, func() error {
+	eventually(t.tb, waitTimeout, func() error {
 		v, err := t.eval(js)
 		if err == nil && v != true {
 			text, _ := t.eval(`document.body.innerText`)
@@ -304,7 +304,7 @@ func (t *tab) until(js string) {
 func (t *tab) value(js string) string {
 	t.tb.Helper()
 	var v any
-	until(t.tb, patience, func() (err error) {
+	eventually(t.tb, waitTimeout, func() (err error) {
 		if v, err = t.eval(js); err != nil {
 			return fmt.Errorf("%s: %w", js, err)
 		}
@@ -357,7 +357,7 @@ func (t *tab) click(words string) {
 		return [r.x + Math.min(r.width / 2, 40), r.y + r.height / 2].join(' ')
 	})()`, quoted(words))
 	var x, y float64
-	until(t.tb, patience, func() error {
+	eventually(t.tb, waitTimeout, func() error {
 		if _, err := fmt.Sscan(t.value(find), &x, &y); err != nil {
 			return fmt.Errorf("nothing on the page says %q:\n%.3000s", words, t.value(`document.body.innerText`))
 		}
@@ -435,13 +435,13 @@ func (t *tab) paste(text string) {
 // TestConsoleEverybody lets axe-core look at each view, in light and dark, and in the past.
 func TestConsoleEverybody(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	dir := t.TempDir()
 	install(t, dir, "npm", "install", "axe-core@4.14.1")
 	n, ns := c.nodes[0], "console-everybody"
 	n.patch(t, ns, `{"a/one":1,"text":"one\ntwo\n","json":"{\"a\":[1,2],\"long\":\"0123456789012345678901234567890123456789\"}"}`)
 	first := n.newest(t, ns).Revision
-	n.ask(t, "PUT", keyPath(ns, "a/one")+"?revert=1h&comment=see+https://example.com/1.", `{"value":2}`)
+	n.request(t, "PUT", keyPath(ns, "a/one")+"?revert=1h&comment=see+https://example.com/1.", `{"value":2}`)
 	n.put(t, ns, "text", "one\nTWO\n")
 
 	p := b.open(n, "", 1280, 800)
@@ -498,7 +498,7 @@ func TestConsoleEverybody(t *testing.T) {
 // TestConsoleKeyboard holds that everything can be done without a mouse.
 func TestConsoleKeyboard(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-keyboard"
 	n.patch(t, ns, `{"a/one":"alpha","b/two":"beta","c/three":"gamma"}`)
 	p := b.signedIn(n, adminKey, "#/"+ns)
@@ -569,7 +569,7 @@ func TestConsoleNames(t *testing.T) {
 	for _, ns := range []string{"shop-production", "shop-staging"} {
 		n.patch(t, ns, `{"DATABASE_HOST":"db-`+ns+`.internal","CHRISTMAS_BANNER_TEXT":"Order until 20 December","OPENING_HOURS":"Mo-Fr 9:00-18:00",
 			"CHRISTMAS_BANNER_ENABLED":true,"FEATURES":"a,b"}`)
-		n.ask(t, "PATCH", "/api/v1/config/"+ns+"?comment=open+every+day+until+Christmas,+as+decided+on+Monday", `{"OPENING_HOURS":"Mo-Sa 9:00-18:00","FEATURES":"`+ns+`"}`)
+		n.request(t, "PATCH", "/api/v1/config/"+ns+"?comment=open+every+day+until+Christmas,+as+decided+on+Monday", `{"OPENING_HOURS":"Mo-Sa 9:00-18:00","FEATURES":"`+ns+`"}`)
 	}
 	for _, width := range []int{1280, 900, 390} {
 		p := b.open(n, "#key="+adminKey, width, 800)
@@ -602,7 +602,7 @@ func TestConsoleNames(t *testing.T) {
 // TestConsolePhone holds that the page fits on 360 pixels and can be used there.
 func TestConsolePhone(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-phone"
 	key := "a/" + strings.Repeat("very-long-name-", 12) + "/end"
 	n.put(t, ns, key, strings.Repeat("wide ", 200)+strings.Repeat("w", 500))
@@ -660,7 +660,7 @@ func (n *node) putMany(tb testing.TB, ns string) {
 // TestConsoleLarge holds that 100,000 keys scroll and filter, and that a large value can be read and edited. It measures how long the page stands still.
 func TestConsoleLarge(t *testing.T) {
 	optIn(t, "CONFMAN_LONG") // fails on a busy machine
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-large"
 	n.putMany(t, ns)
 	n.put(t, ns, "text", strings.Repeat("0123456789abcde\n", 1<<16)[:1<<20])
@@ -695,7 +695,7 @@ func TestConsoleLarge(t *testing.T) {
 // TestConsoleSpeed measures what people wait for, in a namespace of 100,000 keys.
 func TestConsoleSpeed(t *testing.T) {
 	optIn(t, "CONFMAN_LONG") // fails on a busy machine
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-speed"
 	n.putMany(t, ns)
 	n.put(t, ns, "a", "1")
@@ -747,7 +747,7 @@ func TestConsoleLeaderKilled(t *testing.T) {
 	p.until(`document.activeElement.ariaLabel === 'Comment'`)
 	leader.kill()
 	p.press("Ctrl+Enter")
-	until(t, patience, func() error { // as somebody would who reads what the page says
+	eventually(t, waitTimeout, func() error { // as somebody would who reads what the page says
 		if p.value(`writing === null`) == "true" {
 			return nil
 		}
@@ -787,7 +787,7 @@ func TestConsoleUnknown(t *testing.T) {
 	for _, f := range followers {
 		f.resume()
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if p.value(`writing === null || document.querySelector('#pane [role=alert]').innerText.includes('It was not saved')`) == "true" {
 			return nil
 		}

@@ -554,7 +554,7 @@ func (c *cli) hasFlag(name string) (found bool) {
 func rejectKeyPath(arg string) error {
 	i := strings.IndexAny(arg, "/:")
 	if i > 0 && validNamespace(arg[:i]) && !strings.ContainsAny(arg, "=,") {
-		return fmt.Errorf("%q is not a namespace; pass the key as a separate argument", clip(arg, 100))
+		return fmt.Errorf("%q is not a namespace; pass the key as a separate argument", truncate(arg, 100))
 	}
 	return nil
 }
@@ -590,7 +590,7 @@ func (c *cli) explain(err error) error {
 		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.which)
 	}
 	if c.exitsLikeDiff {
-		return mistaken("%v", err)
+		return usageErrorf("%v", err)
 	}
 	return err
 }
@@ -662,5 +662,5 @@ func quoteAll(words []string) string {
 	for _, word := range words {
 		quoted = append(quoted, quote(word))
 	}
-	return clip(strings.Join(quoted, " "), 200)
+	return truncate(strings.Join(quoted, " "), 200)
 }

@@ -99,7 +99,7 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 	todo := slices.Concat(rules, others) // in this order, because other values may need the new rules
 	for _, d := range todo {
 		printNotes(d.notes)
-		fmt.Print(harmless(d.text()))
+		fmt.Print(sanitize(d.text()))
 		programs, _ := c.programsBefore(ctx, d.ns)
 		sayStarts(programs)
 		d.noteOpenPasswords()
@@ -434,7 +434,7 @@ func (d comparison) checkWhole() error {
 	}
 	if !d.hasEnd {
 		return fmt.Errorf("%s may have been cut off, because its last line has no end, and it leaves out %s; end the line, or delete them with -delete",
-			d.name, clip(strings.Join(d.deleted, ", "), 200))
+			d.name, truncate(strings.Join(d.deleted, ", "), 200))
 	}
 
 	ordinary := 0 // settings that a file can delete

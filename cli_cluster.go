@@ -34,7 +34,7 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 	name := args[0]
 	if info, err := os.Stat(name); err == nil {
 		if !info.Mode().IsRegular() { // a device would be replaced
-			return mistaken("%s is not a file; name one, such as confman.backup", name)
+			return usageErrorf("%s is not a file; name one, such as confman.backup", name)
 		}
 		if name, err = filepath.EvalSymlinks(name); err != nil {
 			return err

@@ -216,7 +216,7 @@ func printValue(out *os.File, ref reference, name, value string) error {
 // printLayers prints the settings of several namespaces together: the last one that has a name wins.
 func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) error {
 	if c.json {
-		return mistaken("-json prints entries of one namespace; -map prints one object of several")
+		return usageErrorf("-json prints entries of one namespace; -map prints one object of several")
 	}
 	layers, err := c.layers(ctx, c.refs)
 	if err != nil {
@@ -345,7 +345,7 @@ func (c *lsCmd) run(ctx context.Context, args []string) error {
 	}
 	w := newTable("NAMESPACE\tKEYS\tDESCRIPTION")
 	for _, n := range all {
-		fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, harmless(strings.ReplaceAll(n.Description, "\n", " ")))
+		fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, sanitize(strings.ReplaceAll(n.Description, "\n", " ")))
 	}
 	return w.Flush()
 }
@@ -480,7 +480,7 @@ func noteMisread(variables map[string]string) {
 			}
 		}
 		if names != nil {
-			notes = append(notes, fmt.Sprintf("%s (%s)", reader.name, clip(strings.Join(names, ", "), 200)))
+			notes = append(notes, fmt.Sprintf("%s (%s)", reader.name, truncate(strings.Join(names, ", "), 200)))
 		}
 	}
 	if notes != nil {

@@ -109,9 +109,9 @@ func unknownCommand(name string) error {
 	}
 	names = append(names, "-restore", "-keygen", "-check") // server flags that act like commands
 	if match := suggest(name, names, commandSynonyms); match != "" {
-		return mistaken(`unknown command %q; did you mean "confman %s"?`, name, match)
+		return usageErrorf(`unknown command %q; did you mean "confman %s"?`, name, match)
 	}
-	return mistaken(`unknown command %q; run "confman -h" to list commands`, clip(name, 100))
+	return usageErrorf(`unknown command %q; run "confman -h" to list commands`, truncate(name, 100))
 }
 
 // explainFlagError adds a suggestion to the flag package's error for an unknown flag.

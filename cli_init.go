@@ -69,10 +69,10 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 	for _, a := range slices.Concat(addresses, otherNames) {
 		_, _, err := net.SplitHostPort(a)
 		if err == nil || strings.Contains(a, "://") {
-			return mistaken("%s: write the address alone, as in confman init 10.0.1.10; the configuration file has the ports", a)
+			return usageErrorf("%s: write the address alone, as in confman init 10.0.1.10; the configuration file has the ports", a)
 		}
 		if err := checkHost(a); err != nil {
-			return mistaken("%v; confman init without an address lists those of this machine", err)
+			return usageErrorf("%v; confman init without an address lists those of this machine", err)
 		}
 	}
 	tried, err := filepath.Abs("data")
@@ -100,7 +100,7 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		key = newKey()
 	}
 	if c.noTLS && before.Tls.Cert != "" {
-		return mistaken("%s has a certificate already; without Tls in that file there is none", filepath.Join(dir, configFile))
+		return usageErrorf("%s has a certificate already; without Tls in that file there is none", filepath.Join(dir, configFile))
 	}
 	hasTried := dir == serviceConfig && fileExists(filepath.Join(tried, before.Cluster.NodeId))
 	text, err := c.addNodes(old, before, addresses, key, hasData(before, dir), hasTried)
@@ -230,7 +230,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 			nodes[0].Address = addresses[own]
 		}
 		if isBegun && own < 0 && len(addresses) > 1 {
-			return nil, mistaken("the server here has data, so name an address of this machine, too; for other machines alone, call this where no server has run")
+			return nil, usageErrorf("the server here has data, so name an address of this machine, too; for other machines alone, call this where no server has run")
 		}
 		isNamed := nodes[0].Id != "node1" // which a file says that nobody has written
 		if !keepsData && !isNamed {
@@ -506,8 +506,8 @@ const (
 	renewalPeriod     = 60 * 24 * time.Hour // what is left of an authority that signs nothing more
 )
 
-// An authority signs certificates.
-type authority struct {
+// An certAuthority signs certificates.
+type certAuthority struct {
 	cert *x509.Certificate
 	key  crypto.Signer
 }
@@ -567,7 +567,7 @@ func certify(certFile, keyFile string, addresses []string) error {
 }
 
 // newAuthority makes the authority of a cluster, which is called by its first address.
-func newAuthority(address string) (a authority, err error) {
+func newAuthority(address string) (a certAuthority, err error) {
 	a.key, err = privateKey(authorityKeyFile, writeOwn)
 	if err != nil {
 		return a, err
@@ -590,7 +590,7 @@ func newAuthority(address string) (a authority, err error) {
 }
 
 // authorityOf returns the authority that has signed a certificate, without a key if that is somebody else's. A certificate that has signed itself is its own authority.
-func authorityOf(pair *tls.Certificate) (a authority, err error) {
+func authorityOf(pair *tls.Certificate) (a certAuthority, err error) {
 	a.cert, err = x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1])
 	if err != nil {
 		return a, err
@@ -613,7 +613,7 @@ func authorityOf(pair *tls.Certificate) (a authority, err error) {
 }
 
 // sign writes a certificate for some addresses, with that of the authority behind it.
-func (a authority) sign(file string, key crypto.Signer, addresses []string) error {
+func (a certAuthority) sign(file string, key crypto.Signer, addresses []string) error {
 	end := time.Now().Add(certificatePeriod)
 	if end.After(a.cert.NotAfter) {
 		end = a.cert.NotAfter

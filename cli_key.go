@@ -59,7 +59,7 @@ func (c *keyCmd) check(args []string) error {
 	case c.forNamespace != "":
 		return errors.New("-for takes one namespace and no other arguments")
 	case !slices.Contains(keyActions, args[0]):
-		return fmt.Errorf("unknown action %q; expected add, set, rotate or rm", clip(args[0], 100))
+		return fmt.Errorf("unknown action %q; expected add, set, rotate or rm", truncate(args[0], 100))
 	case len(args) < 2:
 		return errTooFewArgs
 	case c.from != "" && !removesOrRotates:
@@ -143,7 +143,7 @@ func expiryOf(k keyRow) string {
 // listWhoMay prints whose keys may read or change a namespace, and by which right.
 func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 	if !validNamespace(ns) {
-		return mistaken("%q is not a namespace; "+nameRule, clip(ns, 140))
+		return usageErrorf("%q is not a namespace; "+nameRule, truncate(ns, 140))
 	}
 	keys, err := c.listAPIKeys(ctx)
 	if err != nil {
@@ -157,7 +157,7 @@ func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 		}
 		isOver := !ends.IsZero() && ends.Before(time.Now())
 		who := caller{rights: k.rights()}
-		by := slices.IndexFunc(who.rights, func(r right) bool { return r.namespaces.cover(ns) })
+		by := slices.IndexFunc(who.rights, func(r permission) bool { return r.namespaces.cover(ns) })
 		if isOver || by < 0 {
 			continue
 		}
@@ -193,15 +193,15 @@ func (c *keyCmd) readClaims(words []string) error {
 	for _, word := range words {
 		name, value, ok := strings.Cut(word, "=")
 		if !ok {
-			return mistaken("%s is not what a token says; write it as repository_id=712345", quote(word))
+			return usageErrorf("%s is not what a token says; write it as repository_id=712345", quote(word))
 		}
 		c.claims[name] = value
 	}
 	if len(words) == 0 {
-		return mistaken("also say which tokens of %s are meant, such as repository_id=712345, or every one would fit", c.from)
+		return usageErrorf("also say which tokens of %s are meant, such as repository_id=712345, or every one would fit", c.from)
 	}
 	if err := c.claims.check(); err != nil {
-		return mistaken("%v", err)
+		return usageErrorf("%v", err)
 	}
 	return nil
 }
@@ -231,11 +231,11 @@ func (c *keyCmd) changeRights(rights map[string]any) (err error) {
 		case "namespaces":
 			rights["namespaces"] = strings.Split(c.namespaces, ",")
 			if c.namespaces == "" {
-				err = mistaken("-namespaces is empty, and the key would be for all; is a variable not set?")
+				err = usageErrorf("-namespaces is empty, and the key would be for all; is a variable not set?")
 			}
 		case "from":
 			if c.from == "" {
-				err = mistaken("-from is empty; is a variable not set?")
+				err = usageErrorf("-from is empty; is a variable not set?")
 			}
 			rights["issuer"], rights["claims"] = c.from, c.claims
 		case "reads":

@@ -130,7 +130,7 @@ func (c *logCmd) readDays(now time.Time) (err error) {
 			return err
 		}
 		if begin, err := time.Parse(time.RFC3339, c.since); err == nil && begin.After(now) {
-			return mistaken("%s is still to come, and -since takes a moment of the past", typed)
+			return usageErrorf("%s is still to come, and -since takes a moment of the past", typed)
 		}
 	}
 	if c.upTo != "" {
@@ -209,7 +209,7 @@ func shortValue(v *string) string {
 	if v == nil {
 		return "–"
 	}
-	return harmless(strings.ReplaceAll(clip(visible(*v), 40), "\n", "⏎"))
+	return sanitize(strings.ReplaceAll(truncate(redact(*v), 40), "\n", "⏎"))
 }
 
 // stream prints events as they come, from whichever node answers, or gives them to a forwarder.
@@ -325,8 +325,8 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 	return &forwarder{command, by, file, last}, nil
 }
 
-// eventID matches the id of an event: its revision, and its number in it.
-var eventID = regexp.MustCompile(`^[0-9]{1,20}-[0-9]{1,5}$`)
+// eventIDPattern matches the id of an event: its revision, and its number in it.
+var eventIDPattern = regexp.MustCompile(`^[0-9]{1,20}-[0-9]{1,5}$`)
 
 // parseLast reads the id in the file of a forwarder. What stands behind the first line is left of a longer one.
 func parseLast(text string) (id string, err error) {
@@ -334,7 +334,7 @@ func parseLast(text string) (id string, err error) {
 	if text == "" {
 		return "", nil
 	}
-	if !hasEnd || !eventID.MatchString(id) {
+	if !hasEnd || !eventIDPattern.MatchString(id) {
 		return "", errors.New("this is no file that confman log has written, such as one with the line 42-0; name another one")
 	}
 	return id, nil
@@ -379,7 +379,7 @@ func (f *forwarder) call(text []byte) error {
 
 // passOver goes on behind what the trail no longer has. It returns the error if that is not what it is about.
 func (f *forwarder) passOver(err error) error {
-	gone, ok := errors.AsType[*nodeError](err)
+	gone, ok := errors.AsType[*apiError](err)
 	if !ok || gone.trimmedThrough == 0 {
 		return fmt.Errorf("%w; if the server was made anew, delete %s to begin now, or at a revision of the new server with -since", err, f.file.Name())
 	}

@@ -326,7 +326,7 @@ func splitLink(text string) (key, authority string, err error) {
 	return key, authority, nil
 }
 
-var errCutOff = mistaken("the link is cut off; copy it again, to its end")
+var errCutOff = usageErrorf("the link is cut off; copy it again, to its end")
 
 // isCutOff reports whether a key is only the beginning of one that a server has made.
 func isCutOff(key string) bool {

@@ -84,7 +84,7 @@ func TestLogin(t *testing.T) {
 		t.Errorf("beside a node that was started here, the list of logins is %q", out)
 	}
 	os.RemoveAll(filepath.Join(s.dir, "data"))
-	until(t, patience, func() error { // a server has 3 s to say who somebody is
+	eventually(t, waitTimeout, func() error { // a server has 3 s to say who somebody is
 		if out := s.ok("login"); !strings.Contains(out, "ops@test (role admin") || !strings.Contains(out, "the server of the last login") {
 			return fmt.Errorf("the list of logins is %q", out)
 		}
@@ -218,7 +218,7 @@ func TestLoginLink(t *testing.T) {
 	// Who has signed in before there were other nodes learns of them by any command.
 	file := filepath.Join(ana.dir, "config", "confman", "servers.json")
 	writeFile(t, file, regexp.MustCompile(`(?s)"(nodes|asked)": (\[.*?\]|".*?"),`).ReplaceAllString(text(t, file), ""))
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		ana.ok("ls")
 		if !strings.Contains(text(t, file), other) {
 			return fmt.Errorf("no command has learned of %s: %s", other, text(t, file))

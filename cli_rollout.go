@@ -48,7 +48,7 @@ func sayStarts(all []runningProgram) {
 		parts = append(parts, atNextStart(later))
 	}
 	if parts != nil {
-		fmt.Println(harmless(strings.Join(parts, "; ")))
+		fmt.Println(sanitize(strings.Join(parts, "; ")))
 	}
 }
 
@@ -98,9 +98,9 @@ func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []
 	if err != nil {
 		return fmt.Errorf("how the programs stand is not known: %w", err)
 	}
-	failure := harmless(found.failure())
+	failure := sanitize(found.failure())
 	if failure == "" {
-		fmt.Println(harmless(found.success(ns)))
+		fmt.Println(sanitize(found.success(ns)))
 		return nil
 	}
 	wasRight := func(p runningProgram) bool {
@@ -293,7 +293,7 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(unread) > 0 {
-		warnf("the list may be incomplete: %s", harmless(unreadMessage(unread)))
+		warnf("the list may be incomplete: %s", sanitize(unreadMessage(unread)))
 	}
 	if len(all) == 0 {
 		warnf("no program is known that runs with %s; confman run %s -- COMMAND starts one", args[0], args[0])
@@ -301,7 +301,7 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 	}
 	w := newTable("PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
 	for _, p := range all {
-		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", harmless(p.Name), args[0], p.Revision, harmless(p.how()), ago(time.Since(p.Since)), p.Actor)
+		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", sanitize(p.Name), args[0], p.Revision, sanitize(p.how()), ago(time.Since(p.Since)), p.Actor)
 	}
 	return w.Flush()
 }

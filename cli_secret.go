@@ -166,7 +166,7 @@ func (c *cli) valuesThere(ctx context.Context, f file) (there map[string]string,
 func secretsAmong(values, there map[string]string, selected selection) (same, open map[string]string, err error) {
 	for _, name := range selected.names {
 		if _, isGiven := values[name]; !isGiven {
-			return nil, nil, mistaken("there is no setting %s to seal; -secret=A,B names lines of a file, and -secret alone seals all", clip(name, 100))
+			return nil, nil, usageErrorf("there is no setting %s to seal; -secret=A,B names lines of a file, and -secret alone seals all", truncate(name, 100))
 		}
 	}
 	same, open = map[string]string{}, map[string]string{}

@@ -108,7 +108,7 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		warnf("%s is a new namespace", ns)
 	}
 	if terminal(os.Stdout) {
-		fmt.Print(harmless(file.changes()))
+		fmt.Print(sanitize(file.changes()))
 	}
 	if done.Changed > 0 {
 		sayStarts(before)
@@ -172,13 +172,13 @@ func (c *setCmd) linesToSet(settings []string) (text []byte, err error) {
 func (c *setCmd) linesOfInput() ([]byte, error) {
 	if terminal(os.Stdin) {
 		if c.toSeal.isGiven {
-			return nil, mistaken("name the secret, and you are asked for it: confman set NS -secret KEY")
+			return nil, usageErrorf("name the secret, and you are asked for it: confman set NS -secret KEY")
 		}
 		warnf("type lines NAME=VALUE, and then Ctrl-D")
 	}
 	text, err := readInput(os.Stdin, "standard input")
 	if c.toSeal.isGiven && isPassword(text) {
-		return nil, mistaken("standard input looks like a password, and not like a line NAME=VALUE; name its setting: confman set NS -secret KEY")
+		return nil, usageErrorf("standard input looks like a password, and not like a line NAME=VALUE; name its setting: confman set NS -secret KEY")
 	}
 	return text, err
 }
@@ -186,7 +186,7 @@ func (c *setCmd) linesOfInput() ([]byte, error) {
 // checkTyped refuses a secret on the command line, and notes what a value that was typed there may have been meant as.
 func (c *setCmd) checkTyped(key, value string, isLast bool) error {
 	if c.toSeal.has(key) {
-		return mistaken("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
+		return usageErrorf("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
 		warnf("the value of %s is %s; -f %s=%s sets it to what the file holds", key, value, key, file)
@@ -205,10 +205,10 @@ func appendSetting(text []byte, key, value string) ([]byte, error) {
 	line := fmt.Appendf(nil, "%s=%s\n", key, quote(value))
 	read, _, err := parseEnvFile(line)
 	if errors.Is(err, errInvalidValue) {
-		return nil, mistaken("the value of %s is not UTF-8; encode binary data, for example as base64", key)
+		return nil, usageErrorf("the value of %s is not UTF-8; encode binary data, for example as base64", key)
 	}
 	if err != nil || len(read) != 1 || read[0].name != key {
-		return nil, mistaken("%q cannot be set like this; use another name, or JSON and curl", key)
+		return nil, usageErrorf("%q cannot be set like this; use another name, or JSON and curl", key)
 	}
 	return append(text, line...), nil
 }
@@ -216,7 +216,7 @@ func appendSetting(text []byte, key, value string) ([]byte, error) {
 // askValue asks for the value of a secret, or reads it from standard input. A single line is taken without its end.
 func askValue(name string) (string, error) {
 	if strings.Contains(name, ",") {
-		return "", mistaken("write -secret=%s to seal these settings of a file", name)
+		return "", usageErrorf("write -secret=%s to seal these settings of a file", name)
 	}
 	value, err := askSecret(name + ": ")
 	if err != nil {
@@ -420,7 +420,7 @@ func withoutSecrets(text []byte) ([]byte, error) {
 		return nil, err
 	}
 	for name, value := range values {
-		values[name] = visible(value)
+		values[name] = redact(value)
 	}
 	shown, err := linesOf(values, false)
 	return []byte(shown), err

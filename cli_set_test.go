@@ -147,7 +147,7 @@ func TestSetOnce(t *testing.T) {
 		return values["confman_log_append_seconds_count"]
 	}
 	value := 0
-	until(t, patience, func() error { // the node may write something of its own meanwhile
+	eventually(t, waitTimeout, func() error { // the node may write something of its own meanwhile
 		value++
 		before, requests := appends(), asked.Load()
 		s.ok("set", "set-once", fmt.Sprint("A=", value))
@@ -247,7 +247,7 @@ func TestClientDaily(t *testing.T) {
 		for i := range maxChanges/2 + 1 {
 			fmt.Fprintf(&lines, "K%d_%d=\n", from, i)
 		}
-		n.ask(t, "PATCH", "/api/v1/config/large?raw", lines.String())
+		n.request(t, "PATCH", "/api/v1/config/large?raw", lines.String())
 	}
 	if code, out, log := s.call("", "rm", "large", "-y"); code != 0 || !strings.Contains(out, "large is deleted") {
 		t.Errorf("rm of a large namespace: %d, %.100q, %s", code, out, log)
@@ -401,7 +401,7 @@ func TestEditWindow(t *testing.T) {
 		writeFile(t, strings.TrimSpace(string(name)), "A=2\n")
 		return "\n"
 	}
-	until(t, patience, func() error { // an editor that takes 3 s to return may be one that has waited itself
+	eventually(t, waitTimeout, func() error { // an editor that takes 3 s to return may be one that has waited itself
 		code, out := s.terminal(answer, "edit", "edit-window")
 		if code != 0 || s.ok("get", "edit-window", "A") != "2" {
 			return fmt.Errorf("exit status %d, %s", code, out)
@@ -477,7 +477,7 @@ func TestKeep(t *testing.T) {
 			t.Errorf("%s -revert 1s: exit status %d, %s%s", args, code, out, log)
 		}
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if out := s.ok("get", ns); out != "LEVEL=debug\nPOOL=20\n" {
 			return fmt.Errorf("it holds %q", out)
 		}
@@ -679,7 +679,7 @@ func TestGetMap(t *testing.T) {
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "get-map"
-	n.ask(t, "PATCH", "/api/v1/config/"+ns, `{"debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}`)
+	n.request(t, "PATCH", "/api/v1/config/"+ns, `{"debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}`)
 	s.ok("set", ns, "AGE_RECIPIENTS="+s.recipient("ana.key"))
 	s.saying("sealed", "two\nlines \"7\"", "set", ns, "-secret", "db/password")
 	s.ok("set", ns+"-office", "TITLE=c")
@@ -1003,7 +1003,7 @@ func TestApplyRules(t *testing.T) {
 			}
 		}
 	}
-	n.ask(t, "PATCH", "/api/v1/config/applied.rules", `{"RULES_FOR":"applied-a applied-b","POOL":"1..100"}`)
+	n.request(t, "PATCH", "/api/v1/config/applied.rules", `{"RULES_FOR":"applied-a applied-b","POOL":"1..100"}`)
 	n.put(t, "applied-a", "POOL", "20")
 
 	file("applied-a", "POOL=30\n")
@@ -1057,7 +1057,7 @@ func TestApplyTogether(t *testing.T) {
 func TestApplyAsNodes(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
-	r := seeded(t)
+	r := seededRand(t)
 	secret, _ := sealedText(t, "hunter2")
 	const ns = "apply-as-nodes"
 	names := []string{"A", "a", "b.c", "B_C", "d/e", "D_E", "http_proxy", "HTTP_PROXY", "f", "G"}
@@ -1116,7 +1116,7 @@ func TestApplyAsNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		var done struct{ Changed int }
-		a := n.ask(t, method, "/api/v1/config/"+ns+"?"+query, string(body))
+		a := n.request(t, method, "/api/v1/config/"+ns+"?"+query, string(body))
 		if a.status == http.StatusGatewayTimeout { // the next round reads anew
 			continue
 		}

@@ -88,7 +88,7 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 		case hidePasswords && looksLikePassword(key, e.Value):
 			return &entry{Value: "(hidden)"}
 		}
-		return &entry{Value: visible(e.Value)}
+		return &entry{Value: redact(e.Value)}
 	}
 	var b strings.Builder
 	for _, d := range diffs {
@@ -113,8 +113,8 @@ func differenceOf(key string, before, after map[string]string) difference {
 	return d
 }
 
-// harmless keeps values from giving orders to a terminal.
-func harmless(s string) string {
+// sanitize keeps values from giving orders to a terminal.
+func sanitize(s string) string {
 	if !terminal(os.Stdout) {
 		return s
 	}

@@ -239,8 +239,8 @@ func (s *shell) terminalWith(stdin io.Reader, answer func(printed string) string
 	if err != nil {
 		s.tb.Fatal(err)
 	}
-	defer time.AfterFunc(patience, func() { cmd.Process.Kill() }).Stop() // it may ask what nobody answers
-	for b := make([]byte, 4096); ; {                                     // until nobody has the terminal any more
+	defer time.AfterFunc(waitTimeout, func() { cmd.Process.Kill() }).Stop() // it may ask what nobody answers
+	for b := make([]byte, 4096); ; {                                        // until nobody has the terminal any more
 		n, err := ptmx.Read(b)
 		out += string(b[:n])
 		if answer != nil {
@@ -557,7 +557,7 @@ func TestForwarder(t *testing.T) {
 	}
 	holds := func(name, text string) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			b, err := os.ReadFile(in(name))
 			if err == nil && !strings.Contains(string(b), text) {
 				err = fmt.Errorf("%s holds %q, without %q", name, b, text)
@@ -589,7 +589,7 @@ func TestForwarder(t *testing.T) {
 	holds("received", put())
 	n.kill()
 	n.start()
-	until(t, patience, n.ready)
+	eventually(t, waitTimeout, n.ready)
 	holds("received", put())
 
 	text, err := os.ReadFile(in("received"))
@@ -626,7 +626,7 @@ func TestForwarderPlace(t *testing.T) {
 	}
 
 	f := &forwarder{command: []string{"true"}, last: "3-1"}
-	gone := &nodeError{status: http.StatusGone, trimmedThrough: 7}
+	gone := &apiError{status: http.StatusGone, trimmedThrough: 7}
 	if err := f.passOver(gone); err != nil || f.last != endOf(7).String() {
 		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.last, err)
 	}

@@ -35,7 +35,7 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 	}
 	s, ok := parseMoment(strings.TrimPrefix(words, "last "), now, -1)
 	if !ok {
-		return "", "", mistaken("%q is no moment; write yesterday, friday, 'friday 9:00' or 2026-01-31, a time back such as 10m or 7d, or a revision such as 41", clip(text, 60))
+		return "", "", usageErrorf("%q is no moment; write yesterday, friday, 'friday 9:00' or 2026-01-31, a time back such as 10m or 7d, or a revision such as 41", truncate(text, 60))
 	}
 	if err := checkZone(strings.TrimPrefix(words, "last ")); err != nil {
 		return "", "", err
@@ -55,7 +55,7 @@ func parseAhead(text string, now time.Time, examples string) (timeSpan, error) {
 	}
 	s, ok := parseMoment(strings.TrimPrefix(words, "next "), now, 1)
 	if !ok {
-		return s, fmt.Errorf("%q is no time to come; write %s", clip(text, 60), examples)
+		return s, fmt.Errorf("%q is no time to come; write %s", truncate(text, 60), examples)
 	}
 	return s, checkZone(strings.TrimPrefix(words, "next "))
 }
@@ -71,7 +71,7 @@ func checkZone(words string) error {
 	if !isZoneUnknown() || zonedTime.MatchString(words) {
 		return nil
 	}
-	return mistaken("cannot interpret %q: unknown time zone TZ=%q; set TZ to a name such as Europe/Berlin",
+	return usageErrorf("cannot interpret %q: unknown time zone TZ=%q; set TZ to a name such as Europe/Berlin",
 		words, os.Getenv("TZ"))
 }
 

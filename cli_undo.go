@@ -271,7 +271,7 @@ type keepCmd struct{ *cli }
 
 func (c *keepCmd) check(args []string) error {
 	if len(args) == 1 && !isRevision(strings.TrimPrefix(args[0], "@")) {
-		return fmt.Errorf("invalid revision %q", clip(args[0], 100))
+		return fmt.Errorf("invalid revision %q", truncate(args[0], 100))
 	}
 	return nil
 }
@@ -293,7 +293,7 @@ func (c *keepCmd) run(ctx context.Context, args []string) error {
 	return nil
 }
 
-func (r pendingRevert) keys() string { return clip(strings.Join(r.Keys, ","), 60) }
+func (r pendingRevert) keys() string { return truncate(strings.Join(r.Keys, ","), 60) }
 
 func (r pendingRevert) time() string {
 	at, _ := time.Parse(time.RFC3339, r.RevertsAt)
@@ -326,7 +326,7 @@ func (a *writeResult) rewriteTemporaryNotes() {
 			continue
 		}
 		a.Notes[i] = fmt.Sprintf("%s has this value only until %s, when change %d takes itself back; confman keep %d keeps it",
-			clip(t.Key, 100), clockTime(at), t.Revision, t.Revision)
+			truncate(t.Key, 100), clockTime(at), t.Revision, t.Revision)
 	}
 }
 

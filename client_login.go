@@ -227,7 +227,7 @@ func parseAddresses(text string) (s serverName, err error) {
 	addresses := strings.FieldsFunc(tidyLink(text), func(c rune) bool { return c == ',' || c == ' ' || c == '\n' || c == '\r' })
 	for _, address := range addresses {
 		if strings.HasPrefix(address, "cm_") {
-			return s, mistaken("an API key stands where the address of a server belongs; write it like http://10.0.1.11:5000")
+			return s, usageErrorf("an API key stands where the address of a server belongs; write it like http://10.0.1.11:5000")
 		}
 		base, fragment, _ := strings.Cut(address, "#")
 		if linked, ok := strings.CutPrefix(fragment, "key="); ok {
@@ -240,12 +240,12 @@ func parseAddresses(text string) (s serverName, err error) {
 		u, err := url.Parse(withScheme(strings.TrimRight(base, "/")))
 		isCut := strings.HasPrefix(base, "http:/") && !strings.HasPrefix(base, "http://") || strings.HasPrefix(base, "https:/") && !strings.HasPrefix(base, "https://")
 		if isCut || err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			return s, mistaken("%q is not the address of a server; write it like http://10.0.1.11:5000, and an IPv6 address in brackets", clip(base, 200))
+			return s, usageErrorf("%q is not the address of a server; write it like http://10.0.1.11:5000, and an IPv6 address in brackets", truncate(base, 200))
 		}
 		s.urls = append(s.urls, u.Scheme+"://"+u.Host+u.Path)
 	}
 	if s.urls == nil {
-		return s, mistaken("there is no address; write it like http://10.0.1.11:5000")
+		return s, usageErrorf("there is no address; write it like http://10.0.1.11:5000")
 	}
 	return s, nil
 }
@@ -433,7 +433,7 @@ func (c *apiClient) chain(ctx context.Context, verify bool) ([]*x509.Certificate
 
 	stranger := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followNode}}
 	_, err := stranger.do(ctx, newGetRequest("/api"))
-	_, answered := errors.AsType[*nodeError](err) // that it has no such route
+	_, answered := errors.AsType[*apiError](err) // that it has no such route
 	if err != nil && !answered {
 		return nil, err
 	}

@@ -58,7 +58,7 @@ func TestClientUnknown(t *testing.T) {
 		"made-504": {true, http.StatusGatewayTimeout}, "lost-504": {false, http.StatusGatewayTimeout}, "made-502": {true, http.StatusBadGateway},
 		"made-503": {true, http.StatusServiceUnavailable}, "made-cut": {true, 0}, "lost-cut": {false, 0},
 	}
-	atOnce(t, slices.Collect(maps.Keys(losses)), func(t *testing.T, name string) {
+	runConcurrently(t, slices.Collect(maps.Keys(losses)), func(t *testing.T, name string) {
 		m := losses[name]
 		// A proxy that loses the answer to the first write, or the write.
 		var writes atomic.Int32
@@ -84,7 +84,7 @@ func TestClientUnknown(t *testing.T) {
 		if code != 0 || !strings.HasPrefix(out, "1 changed, revision ") || writes.Load() != want || !strings.Contains(log, "not known yet") {
 			t.Errorf("exit status %d after %d writes, %q, %q", code, writes.Load(), out, log)
 		}
-		if events := n.trail(t, ns); len(events) != 1 || events[0].Comment != "why" {
+		if events := n.auditLog(t, ns); len(events) != 1 || events[0].Comment != "why" {
 			t.Errorf("the trail has %+v", events)
 		}
 	})
@@ -125,7 +125,7 @@ func TestClientTries(t *testing.T) {
 // TestClientRedirects: only a node's own redirect is followed, to the leader. Any other one is an error that names the address, and nobody there gets the API key.
 func TestClientRedirects(t *testing.T) {
 	t.Parallel()
-	n, ns := common(t).nodes[0], "client-redirects"
+	n, ns := sharedCluster(t).nodes[0], "client-redirects"
 	n.put(t, ns, "A", "1")
 	n.put(t, ns, "B", "2")
 	elsewhere, asked := answering(t, signIn)

@@ -170,7 +170,7 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 		if err == nil && mayChange(req.method, req.query) {
 			c.sayWhere()
 		}
-		failed, ok := errors.AsType[*nodeError](err)
+		failed, ok := errors.AsType[*apiError](err)
 		if !ok || !failed.unknown {
 			return resp, err
 		}
@@ -277,7 +277,7 @@ func (c *apiClient) do(ctx context.Context, req apiRequest) (apiResponse, error)
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
 		unknown := mayChange(req.method, req.query)
-		return apiResponse{}, &nodeError{status: http.StatusBadGateway, text: err.Error(), unknown: unknown, settled: settleTime}
+		return apiResponse{}, &apiError{status: http.StatusBadGateway, text: err.Error(), unknown: unknown, settled: settleTime}
 	}
 	return apiResponse{resp.StatusCode, resp.Header, body}, nil
 }
@@ -295,7 +295,7 @@ func (c *apiClient) send(ctx context.Context, req apiRequest) (*http.Response, e
 		if !isTransient(err) {
 			return nil, err
 		}
-		if _, responded := errors.AsType[*nodeError](err); responded {
+		if _, responded := errors.AsType[*apiError](err); responded {
 			refused = err
 		} else {
 			unreached = append(unreached, err.Error())
@@ -368,7 +368,7 @@ func (c *apiClient) unanswered(req *http.Request, base string, err *url.Error, w
 		return speaksHTTPS(base)
 	}
 	if wasConnected && mayChange(req.Method, req.URL.Query()) {
-		return &nodeError{text: err.Error(), unknown: true, lost: err.Timeout(), settled: settleTime}
+		return &apiError{text: err.Error(), unknown: true, lost: err.Timeout(), settled: settleTime}
 	}
 	return unreachedError(fmt.Sprintf("no answer from %s: %v%s%s", base, causeOf(err), hintOn(err), proxyHint(req)))
 }
@@ -411,7 +411,7 @@ func (b *answerBody) Close() error {
 func refusedBy(resp *http.Response, base string) error {
 	redirects := resp.StatusCode >= 300 && resp.StatusCode < 400 && resp.StatusCode != http.StatusNotModified
 	if isNode(resp) && redirects {
-		return &nodeError{status: http.StatusServiceUnavailable, text: "the nodes do not agree yet which of them leads; try again"}
+		return &apiError{status: http.StatusServiceUnavailable, text: "the nodes do not agree yet which of them leads; try again"}
 	}
 	if resp.StatusCode >= 500 || isNode(resp) && resp.StatusCode >= 400 {
 		return refusal(resp, base)
@@ -444,7 +444,7 @@ func refusedBy(resp *http.Response, base string) error {
 func isNode(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
 
 // refusal is the error in an answer.
-func refusal(resp *http.Response, base string) *nodeError {
+func refusal(resp *http.Response, base string) *apiError {
 	b, _ := io.ReadAll(resp.Body)
 	var p problemDocument
 	if json.Unmarshal(b, &p) != nil || p.Detail == "" {
@@ -456,7 +456,7 @@ func refusal(resp *http.Response, base string) *nodeError {
 		fmt.Sscanf(p.Detail, frozenTrimmed, &p.TrimmedThrough)
 	}
 
-	e := &nodeError{status: resp.StatusCode, text: p.Detail, settled: settleTime, trimmedThrough: p.TrimmedThrough}
+	e := &apiError{status: resp.StatusCode, text: p.Detail, settled: settleTime, trimmedThrough: p.TrimmedThrough}
 	e.unknown = mayChange(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
 	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
 	if err == nil {
@@ -470,8 +470,8 @@ func mayChange(method string, q url.Values) bool {
 	return method != http.MethodGet && !q.Has("dry-run")
 }
 
-// A nodeError is the answer of a node that did not do what it was asked for. Its text is the node's.
-type nodeError struct {
+// A apiError is the answer of a node that did not do what it was asked for. Its text is the node's.
+type apiError struct {
 	status  int
 	text    string
 	unknown bool          // the change may have been made all the same
@@ -481,12 +481,12 @@ type nodeError struct {
 	trimmedThrough uint64 // for a 410: the newest revision removed from the audit log
 }
 
-func (e *nodeError) Error() string { return e.text }
+func (e *apiError) Error() string { return e.text }
 
 // Is matches the kinds of problem that have the same status, such as errNotFound. A node that cannot
 // serve the request now also matches errUnreached.
-func (e *nodeError) Is(target error) bool {
-	if k, ok := target.(*kind); ok {
+func (e *apiError) Is(target error) bool {
+	if k, ok := target.(*problemKind); ok {
 		return e.status == k.status
 	}
 	cannotServe := e.status >= 500 && e.status != http.StatusInsufficientStorage
@@ -501,7 +501,7 @@ func isUnreached(err error) bool { return errors.Is(err, errUnreached) }
 
 // isUnavailable reports whether a node responded that it cannot serve a request now.
 func isUnavailable(err error) bool {
-	_, responded := errors.AsType[*nodeError](err)
+	_, responded := errors.AsType[*apiError](err)
 	return responded && isUnreached(err)
 }
 

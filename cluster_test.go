@@ -44,7 +44,7 @@ func TestTargets(t *testing.T) {
 	var last entryDoc
 	write := percentile99(samples, func(i int) { last = leader.put(t, "app", "key", strconv.Itoa(i)) })
 	read := percentile99(samples, func(i int) {
-		if resp := c.nodes[i%3].ask(t, "GET", keyPath("app", "key"), ""); resp.status != http.StatusOK {
+		if resp := c.nodes[i%3].request(t, "GET", keyPath("app", "key"), ""); resp.status != http.StatusOK {
 			t.Fatalf("read: %v", resp)
 		}
 	})
@@ -52,7 +52,7 @@ func TestTargets(t *testing.T) {
 	leader, followers := c.roles() // a busy machine may have caused an election
 	start := time.Now()
 	leader.kill()
-	successor := elected(t, followers)
+	successor := waitForLeader(t, followers)
 	election := time.Since(start)
 
 	afterFailover := successor.put(t, "app", "failover", "done")
@@ -98,10 +98,10 @@ func formatTarget(name string, got, target time.Duration) string {
 // nothing is acknowledged, and everybody is told so.
 func TestFormation(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, quick, with("Cluster", "RequestTimeout", 2000), with("Cluster", "MaxStaleness", 1000))
+	c := newCluster(t, 3, fastElections, with("Cluster", "RequestTimeout", 2000), with("Cluster", "MaxStaleness", 1000))
 	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
 	first.start()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		code, st, err := first.status()
 		if err == nil && (code != http.StatusServiceUnavailable || st.Status != "not-ready" || st.Reason == "") {
 			t.Fatalf("one of three says %d %+v", code, st)
@@ -136,7 +136,7 @@ func TestFormation(t *testing.T) {
 	for _, n := range others {
 		n.kill()
 	}
-	until(t, patience, func() error { // at first it believes that it leads
+	eventually(t, waitTimeout, func() error { // at first it believes that it leads
 		a, err := do("PUT", alone.url+keyPath("app", "other"), adminKey, `{"value":"x"}`)
 		if err == nil && a.status != http.StatusServiceUnavailable && a.status != http.StatusGatewayTimeout {
 			t.Fatalf("a write without a majority: %v", a)
@@ -146,7 +146,7 @@ func TestFormation(t *testing.T) {
 		}
 		return err
 	})
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		a, err := do("GET", alone.url+keyPath("app", "k"), readerKey, "")
 		if err == nil && a.slug() != "stale-read" {
 			err = fmt.Errorf("a read without a majority: %v", a)
@@ -476,7 +476,7 @@ func (l *workload) ask(try *attempt, url string) (known bool) {
 }
 
 // hear takes from an answer what it says of the key.
-func (try *attempt) hear(a *answer) error {
+func (try *attempt) hear(a *httpResponse) error {
 	var doc struct {
 		Value    string
 		Revision uint64
@@ -503,7 +503,7 @@ func (try *attempt) hear(a *answer) error {
 }
 
 // hearDifference takes from the answer to a dry run what is there.
-func (try *attempt) hearDifference(a *answer) error {
+func (try *attempt) hearDifference(a *httpResponse) error {
 	var page struct{ Items []difference }
 	if err := json.Unmarshal(a.body, &page); err != nil || len(page.Items) != 1 {
 		return fmt.Errorf("it would change %d keys (%v)", len(page.Items), err)
@@ -526,7 +526,7 @@ func (l *workload) more(n int) {
 		return l.writes
 	}
 	want := writes() + n
-	until(l.c.tb, patience, func() error {
+	eventually(l.c.tb, waitTimeout, func() error {
 		if got := writes(); got < want {
 			return fmt.Errorf("%d writes are acknowledged, want %d", got, want)
 		}
@@ -562,7 +562,7 @@ func (l *workload) check() {
 
 	l.c.verify()
 	n := l.c.leader()
-	trail := n.trail(tb, "load")
+	trail := n.auditLog(tb, "load")
 	made, entries := map[string]int{}, map[string]entryDoc{}
 	for _, e := range trail {
 		made[e.CorrelationID]++
@@ -606,7 +606,7 @@ func (l *workload) check() {
 // settle asks a node what became of the write with a correlation id, until the node can say.
 func settle(tb testing.TB, n *node, ns, id string) (events []eventDoc) {
 	tb.Helper()
-	until(tb, patience, func() error {
+	eventually(tb, waitTimeout, func() error {
 		a, err := do("GET", n.url+"/api/v1/audit/"+ns+"?consistent&correlationId="+id, adminKey, "")
 		if err != nil {
 			return err
@@ -771,10 +771,10 @@ func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...ed
 	return c, ways
 }
 
-// elected waits until one of some nodes leads.
-func elected(tb testing.TB, nodes []*node) (leader *node) {
+// waitForLeader waits until one of some nodes leads.
+func waitForLeader(tb testing.TB, nodes []*node) (leader *node) {
 	tb.Helper()
-	until(tb, patience, func() error {
+	eventually(tb, waitTimeout, func() error {
 		for _, n := range nodes {
 			if code, st, err := n.status(); err == nil && code == http.StatusOK && st.Role == "leader" {
 				leader = n

@@ -137,7 +137,7 @@ func aloneConfig(id string) (*config, error) {
 	c := defaults()
 	c.Cluster.NodeId = cmp.Or(id, "node1")
 	if !nodeID.MatchString(c.Cluster.NodeId) {
-		return nil, mistaken("-node %q: must match %s", c.Cluster.NodeId, nodeID)
+		return nil, usageErrorf("-node %q: must match %s", c.Cluster.NodeId, nodeID)
 	}
 	c.Cluster.Nodes = []nodeConfig{{Id: c.Cluster.NodeId, Address: "127.0.0.1", ApiPort: 5000, RaftPort: 5001}}
 	c.ownsKey = true
@@ -150,13 +150,13 @@ func aloneConfig(id string) (*config, error) {
 func loadConfig(path, id string) (*config, error) {
 	b, err := readInputFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, mistaken("%v; bring it back from a backup or another node, or for a new single node write %s into it", err, smallest)
+		return nil, usageErrorf("%v; bring it back from a backup or another node, or for a new single node write %s into it", err, smallest)
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, mistaken("%v; the user who runs the node must be able to read it", err)
+		return nil, usageErrorf("%v; the user who runs the node must be able to read it", err)
 	}
 	if err != nil {
-		return nil, mistaken("%v", err)
+		return nil, usageErrorf("%v", err)
 	}
 	c, err := parseConfig(path, b, id)
 	if err != nil {
@@ -174,19 +174,19 @@ func loadConfig(path, id string) (*config, error) {
 func parseConfig(path string, b []byte, id string) (*config, error) {
 	b, err := withoutComments([]byte(plainText(b)))
 	if err != nil {
-		return nil, mistaken("%s: %v", path, err)
+		return nil, usageErrorf("%s: %v", path, err)
 	}
 	c := defaults()
 	if err := json.Unmarshal(b, c, json.MatchCaseInsensitiveNames(true), json.RejectUnknownMembers(true)); err != nil {
-		return nil, mistaken("%s: %s", path, explain(err, b))
+		return nil, usageErrorf("%s: %s", path, explain(err, b))
 	}
 	// The decoder treats null as an absent field, and an API key with absent limits is unrestricted.
 	if name := findToken(b, func(kind jsontext.Kind, _ int) bool { return kind == 'n' }); name != "" {
-		return nil, mistaken("%s: %s: null; leave it out, or give it a value", path, name)
+		return nil, usageErrorf("%s: %s: null; leave it out, or give it a value", path, name)
 	}
 	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.nodeHere())
 	if err := c.check(); err != nil {
-		return nil, mistaken("%s: %v", path, err)
+		return nil, usageErrorf("%s: %v", path, err)
 	}
 	c.findFiles(filepath.Dir(path))
 	return c, nil

@@ -57,7 +57,7 @@ func wantMistake(tb testing.TB, err error, want string) {
 		tb.Errorf("the error is %v, want a mistake in %q", err, want)
 		return
 	}
-	names(tb, err.Error(), "sample.json: ", want)
+	mustContain(tb, err.Error(), "sample.json: ", want)
 	for _, key := range []string{"abc123", adminKey, clusterSecret[:8]} {
 		if strings.Contains(err.Error(), key) {
 			tb.Errorf("the error shows a key: %v", err)
@@ -122,7 +122,7 @@ func TestSmallest(t *testing.T) {
 	if err == nil || errors.Is(err, errUsage) { // or systemd would not start it again when the machine gets its name
 		t.Errorf("without a node of this machine's name the error is %v, want one that is no mistake", err)
 	} else {
-		names(t, err.Error(), "sample.json: Cluster.NodeId: missing", host)
+		mustContain(t, err.Error(), "sample.json: Cluster.NodeId: missing", host)
 	}
 	writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "node2", host).Replace(sample))
 	if c, err = loadConfig(file, ""); err != nil || c.self().Id != host {
@@ -152,7 +152,7 @@ func TestInUse(t *testing.T) {
 	if code != 1 || stdout != "" {
 		t.Errorf("a second start: exit status %d, %q, want 1 and nothing", code, stdout)
 	}
-	names(t, stderr, "data directory "+first.data, fmt.Sprintf("in use by process %d;", first.cmd.Process.Pid))
+	mustContain(t, stderr, "data directory "+first.data, fmt.Sprintf("in use by process %d;", first.cmd.Process.Pid))
 	for _, port := range []string{"ApiPort", "RaftPort"} {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -166,7 +166,7 @@ func TestInUse(t *testing.T) {
 		if code != 1 || stdout != "" {
 			t.Errorf("with %s in use: exit status %d, %q, want 1 and nothing", port, code, stdout)
 		}
-		names(t, stderr, ln.Addr().String(), "address already in use")
+		mustContain(t, stderr, ln.Addr().String(), "address already in use")
 	}
 	if got := first.put(t, "in-use", "k", "w"); got.Version != was.Version+1 {
 		t.Errorf("afterwards the first process answers %+v, want the version after %d", got, was.Version)
@@ -183,7 +183,7 @@ func TestReload(t *testing.T) {
 	n.args = append(n.args, "-data", "elsewhere")
 	n.data = filepath.Join(c.dir, "elsewhere", n.id)
 	n.start()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		_, err := os.Stat(filepath.Join(n.data, "lock"))
 		return err
 	})
@@ -196,7 +196,7 @@ func TestReload(t *testing.T) {
 		}
 	}
 
-	c.expects = append(c.expects, notReadAgain)
+	c.expectedErrors = append(c.expectedErrors, notReadAgain)
 	next := addKey(nextKey, "next", "reader")
 	for _, m := range []struct {
 		want string

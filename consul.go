@@ -34,7 +34,7 @@ func isConsul(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, consu
 func translateConsul(r *http.Request) error {
 	params, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return errBadRequest.because("query: %v", err)
+		return errBadRequest.errorf("query: %v", err)
 	}
 	if token := cmp.Or(r.Header.Get("X-Consul-Token"), params.Get("token")); token != "" {
 		r.Header["X-Api-Key"] = []string{token}
@@ -45,7 +45,7 @@ func translateConsul(r *http.Request) error {
 
 	const kv = "/v1/kv/"
 	if !strings.HasPrefix(r.URL.EscapedPath()+"/", kv) {
-		return errNotFound.quoting("Confman speaks Consul's KV API only: there is no %s", clip(r.URL.Path, 200))
+		return errNotFound.quotef("Confman speaks Consul's KV API only: there is no %s", truncate(r.URL.Path, 200))
 	}
 	name := r.URL.Path[min(len(kv), len(r.URL.Path)):] // the last slash of kv is optional
 	r.URL.Path = kv + name
@@ -55,7 +55,7 @@ func translateConsul(r *http.Request) error {
 
 // consulError answers an error as text. Some clients take JSON for a write that went well, and 401 for a server without
 // keys.
-func (c *call) consulError(p *problem) {
+func (c *request) consulError(p *problem) {
 	status := p.kind.status
 	if status == http.StatusUnauthorized {
 		status = http.StatusForbidden
@@ -67,12 +67,12 @@ func (c *call) consulError(p *problem) {
 }
 
 // consulName returns the path after /v1/kv/: NAMESPACE/KEY, or a prefix of such names.
-func consulName(c *call) string {
+func consulName(c *request) string {
 	return strings.TrimPrefix(c.r.PathValue("key"), "/") // Micronaut sends a leading %2F
 }
 
 // listsNamespaces reports whether a Consul read lists a prefix that can match several namespaces.
-func listsNamespaces(c *call) bool {
+func listsNamespaces(c *request) bool {
 	return !strings.Contains(consulName(c), "/") && isConsulList(c.r.URL.Query())
 }
 
@@ -86,7 +86,7 @@ const (
 
 // checkConsulQuery rejects the parameters of a KV request that Confman cannot honor. In any other
 // datacenter, namespace or partition, Consul would have different keys with the same names.
-func checkConsulQuery(c *call) error {
+func checkConsulQuery(c *request) error {
 	if c.route.pattern != consulKVPath {
 		return nil
 	}
@@ -100,33 +100,33 @@ func checkConsulQuery(c *call) error {
 		{"partition", header.Get("X-Consul-Partition"), consulDefault},
 	} {
 		if place.given != "" && place.given != place.usual {
-			return errBadRequest.because("%s can only be %s here; leave it out", place.param, place.usual)
+			return errBadRequest.errorf("%s can only be %s here; leave it out", place.param, place.usual)
 		}
 	}
-	if !c.writes() {
+	if !c.isWrite() {
 		return nil
 	}
 	for _, p := range []string{"acquire", "release"} {
 		if params.Has(p) {
-			return errBadRequest.because("there are no sessions and locks, so %s cannot be done; use cas", p)
+			return errBadRequest.errorf("there are no sessions and locks, so %s cannot be done; use cas", p)
 		}
 	}
 	// An empty cas is an error too, because a script may have lost the number.
 	if _, err := strconv.ParseUint(params.Get("cas"), 10, 64); err != nil && params.Has("cas") {
-		return errBadRequest.because("cas is not a whole number")
+		return errBadRequest.errorf("cas is not a whole number")
 	}
 	return nil
 }
 
 // consulLeader answers the address of the leader's API, which clients ask for to see whether the cluster works.
-func consulLeader(c *call) error {
+func consulLeader(c *request) error {
 	_, api := c.s.node.leader()
 	_, address, _ := strings.Cut(api, "://")
 	return c.sendJSON(http.StatusOK, address)
 }
 
 // consulSelf answers the members of Consul's answer that its clients need before they use the KV store.
-func consulSelf(c *call) error {
+func consulSelf(c *request) error {
 	type config struct {
 		Datacenter string `json:"Datacenter"`
 		NodeName   string `json:"NodeName"`
@@ -139,7 +139,7 @@ func consulSelf(c *call) error {
 }
 
 // consulGet returns a key or a list. With ?index it is a long poll (a blocking query).
-func consulGet(c *call) error {
+func consulGet(c *request) error {
 	q, err := parseConsulQuery(consulName(c), c.r.URL.Query())
 	if err != nil {
 		return err
@@ -191,21 +191,21 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 	if params.Has("stale") {
 		q.form = staleRead
 		if params.Has("consistent") {
-			return nil, errBadRequest.because("stale and consistent exclude each other; leave one out")
+			return nil, errBadRequest.errorf("stale and consistent exclude each other; leave one out")
 		}
 	}
 
 	if v := params.Get("index"); v != "" {
 		index, err := strconv.ParseInt(v, 10, 64)
 		if err != nil {
-			return nil, errBadRequest.because("index is not a whole number")
+			return nil, errBadRequest.errorf("index is not a whole number")
 		}
 		q.index = uint64(max(index, 0)) // Spring sends -1 first
 	}
 	if v := params.Get("wait"); v != "" {
 		wait, err := time.ParseDuration(v)
 		if err != nil {
-			return nil, errBadRequest.because("wait is not a time such as 55s or 5m")
+			return nil, errBadRequest.errorf("wait is not a time such as 55s or 5m")
 		}
 		if 0 < wait && wait < maxWait {
 			q.wait = wait
@@ -218,7 +218,7 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 func (q *consulQuery) oneNamespace() bool { return !q.isList || strings.Contains(q.name, "/") }
 
 // subject is what store.watches calls a change of what q asks for.
-func (q *consulQuery) subject(c *call) string {
+func (q *consulQuery) subject(c *request) string {
 	if !q.isList {
 		return entrySubject(c)
 	}
@@ -229,13 +229,13 @@ func (q *consulQuery) subject(c *call) string {
 }
 
 // respond sends the current result. If the client already has it, it is sent only when last is set.
-func (q *consulQuery) respond(c *call, last bool) (done bool, err error) {
+func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
 	age, err := c.s.awaitForm(c, q.form)
 	if err != nil {
 		return false, err
 	}
 	if age.asOf == nil { // not even ?stale: from a 404 clients would write empty files
-		return false, errStaleRead.because("this node does not know yet how old its state is; try again")
+		return false, errStaleRead.errorf("this node does not know yet how old its state is; try again")
 	}
 	found, err := inView(c.s.store, func(v *view) consulFound { return q.find(v, c) })
 	if err != nil {
@@ -255,7 +255,7 @@ func (q *consulQuery) respond(c *call, last bool) (done bool, err error) {
 		return true, q.sendList(c, &found)
 	}
 	if found.entry == nil {
-		return true, c.sendNothing(http.StatusNotFound)
+		return true, c.sendNoContent(http.StatusNotFound)
 	}
 	if q.raw {
 		return true, c.sendText(found.entry.Value)
@@ -271,8 +271,8 @@ type consulFound struct {
 	namespaces []*namespace // in which the names of a list are
 }
 
-func (q *consulQuery) find(v *view, c *call) (found consulFound) {
-	found.revision = v.position().Revision
+func (q *consulQuery) find(v *view, c *request) (found consulFound) {
+	found.revision = v.appliedState().Revision
 
 	if q.isList {
 		found.namespaces = q.namespaces(v, c)
@@ -287,7 +287,7 @@ func (q *consulQuery) find(v *view, c *call) (found consulFound) {
 }
 
 // namespaces returns those in which names of a list can be, as far as the client may see them.
-func (q *consulQuery) namespaces(v *view, c *call) (all []*namespace) {
+func (q *consulQuery) namespaces(v *view, c *request) (all []*namespace) {
 	if q.oneNamespace() {
 		n := v.namespace(c.ns)
 		if n == nil {
@@ -296,7 +296,7 @@ func (q *consulQuery) namespaces(v *view, c *call) (all []*namespace) {
 		return []*namespace{n}
 	}
 	for n := range v.namespaces(q.name, "") {
-		if c.who.may(reader, n.Path) {
+		if c.caller.may(reader, n.Path) {
 			all = append(all, n)
 		}
 	}
@@ -304,7 +304,7 @@ func (q *consulQuery) namespaces(v *view, c *call) (all []*namespace) {
 }
 
 // unchanged reports whether the answer is what it was at q.index. found is what is there now.
-func (q *consulQuery) unchanged(v *view, c *call, found *consulFound) bool {
+func (q *consulQuery) unchanged(v *view, c *request, found *consulFound) bool {
 	if found.entry != nil && found.entry.Revision == q.index {
 		return true
 	}
@@ -319,7 +319,7 @@ func (q *consulQuery) unchanged(v *view, c *call, found *consulFound) bool {
 }
 
 // lastChange returns the newest revision that changed what q asks for, deletions included. It is 0 if there was none.
-func (q *consulQuery) lastChange(v *view, c *call) uint64 {
+func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	if !q.isList {
 		return v.lastChanged(c.ns, c.key)
 	}
@@ -328,7 +328,7 @@ func (q *consulQuery) lastChange(v *view, c *call) uint64 {
 	}
 	newest := uint64(0)
 	for n := range v.namespacesEver(q.name, "") {
-		if c.who.may(reader, n.Path) {
+		if c.caller.may(reader, n.Path) {
 			newest = max(newest, n.Revision)
 		}
 	}
@@ -370,7 +370,7 @@ func consulOf(e *entry) consulEntry {
 
 // A consulStream is a list on its way to the client.
 type consulStream struct {
-	c        *call
+	c        *request
 	q        *consulQuery
 	revision uint64 // at which the list is read
 	items    []byte // that are not sent yet, each with a comma in front
@@ -380,7 +380,7 @@ type consulStream struct {
 
 // sendList sends the entries, or with ?keys the names. It reads and sends them piece by piece, so a long list takes
 // little memory and no view waits for the client.
-func (q *consulQuery) sendList(c *call, found *consulFound) error {
+func (q *consulQuery) sendList(c *request, found *consulFound) error {
 	l := &consulStream{c: c, q: q, revision: found.revision}
 	for _, n := range found.namespaces {
 		if err := l.sendNamespace(n.Path); err != nil {
@@ -393,7 +393,7 @@ func (q *consulQuery) sendList(c *call, found *consulFound) error {
 	if q.name == "" && q.namesOnly {
 		return c.sendJSON(http.StatusOK, []string{})
 	}
-	return c.sendNothing(http.StatusNotFound)
+	return c.sendNoContent(http.StatusNotFound)
 }
 
 func (l *consulStream) sendNamespace(ns string) error {
@@ -480,7 +480,7 @@ func (l *consulStream) send() error {
 		l.c.takeTime(0)
 		l.c.w.Header()["Content-Type"] = []string{"application/json"}
 	}
-	http.NewResponseController(l.c.w).SetWriteDeadline(time.Now().Add(answerTime))
+	http.NewResponseController(l.c.w).SetWriteDeadline(time.Now().Add(responseTimeout))
 	err := l.c.write(l.items)
 	l.items = l.items[:0]
 	return err
@@ -488,28 +488,28 @@ func (l *consulStream) send() error {
 
 // consulCondition returns the condition in ?cas: the ModifyIndex that the key must have, or 0 if it
 // must not exist.
-func consulCondition(c *call) condition {
+func consulCondition(c *request) condition {
 	index, err := strconv.ParseUint(c.r.URL.Query().Get("cas"), 10, 64)
 	switch {
 	case err != nil: // absent; checkConsulQuery has rejected an invalid one
 		return condition{}
 	case index == 0:
-		return condition{None: &tags{Any: true}}
+		return condition{None: &etagList{Any: true}}
 	}
-	return condition{Match: &tags{Revisions: []uint64{index}}}
+	return condition{Match: &etagList{Revisions: []uint64{index}}}
 }
 
 // consulPut sets a key. The response is true, or false if ?cas does not match.
-func consulPut(c *call) error {
-	if len(c.payload) == 0 && isConsulFolder(consulName(c)) {
+func consulPut(c *request) error {
+	if len(c.rawBody) == 0 && isConsulFolder(consulName(c)) {
 		return c.sendJSON(http.StatusOK, true)
 	}
 	if err := checkConsulName(c); err != nil {
 		return err
 	}
-	value := string(c.payload)
+	value := string(c.rawBody)
 	if !utf8.ValidString(value) {
-		return errBadRequest.because("the value is not UTF-8; encode binary data, for example as base64")
+		return errBadRequest.errorf("the value is not UTF-8; encode binary data, for example as base64")
 	}
 	set := change{Key: c.key, Value: &value}
 	err := c.s.store.view(func(v *view) (err error) {
@@ -538,7 +538,7 @@ func isConsulFolder(name string) bool {
 }
 
 // consulDelete deletes a key or a prefix. The response is true, or false if ?cas does not match.
-func consulDelete(c *call) error {
+func consulDelete(c *request) error {
 	if c.r.URL.Query().Has("recurse") {
 		return consulDeletePrefix(c)
 	}
@@ -560,12 +560,12 @@ func consulDelete(c *call) error {
 }
 
 // consulDeletePrefix deletes the keys of a namespace that begin with c.key, in one revision.
-func consulDeletePrefix(c *call) error {
+func consulDeletePrefix(c *request) error {
 	if c.r.URL.Query().Has("cas") {
-		return errBadRequest.because("cas is for one key; leave it or recurse out")
+		return errBadRequest.errorf("cas is for one key; leave it or recurse out")
 	}
 	if !strings.Contains(consulName(c), "/") {
-		return errBadRequest.because("the prefix must hold a /, so that not all of several namespaces goes by mistake")
+		return errBadRequest.errorf("the prefix must hold a /, so that not all of several namespaces goes by mistake")
 	}
 	_, err := c.s.readModifyWrite(c, func(v *view) (changes []change, err error) {
 		for r := range v.entries(c.ns, c.key, "") {
@@ -583,10 +583,10 @@ func consulDeletePrefix(c *call) error {
 }
 
 // checkConsulName returns what is wrong with the name of a write.
-func checkConsulName(c *call) error {
+func checkConsulName(c *request) error {
 	if !validNamespace(c.ns) {
 		const rule = "%q is not a namespace, which the first part of a key must be; " + nameRule
-		return errBadRequest.quoting(rule, clip(c.ns, 140))
+		return errBadRequest.quotef(rule, truncate(c.ns, 140))
 	}
 	return checkKey(c.key)
 }

@@ -17,16 +17,16 @@ import (
 )
 
 // ofConsul asks a node as a client of Consul does, with the header of Consul's own.
-func ofConsul(tb testing.TB, n *node, method, target, token, body string, headers ...string) *answer {
+func ofConsul(tb testing.TB, n *node, method, target, token, body string, headers ...string) *httpResponse {
 	tb.Helper()
 	if token != "" {
 		headers = append(headers, "X-Consul-Token", token)
 	}
-	return answered(tb, method, n.url+"/v1/"+target, "", body, headers...)
+	return mustDo(tb, method, n.url+"/v1/"+target, "", body, headers...)
 }
 
 // consulIndex is X-Consul-Index of an answer.
-func consulIndex(tb testing.TB, a *answer) uint64 {
+func consulIndex(tb testing.TB, a *httpResponse) uint64 {
 	tb.Helper()
 	n, err := strconv.ParseUint(a.header.Get("X-Consul-Index"), 10, 64)
 	if err != nil || n == 0 {
@@ -36,7 +36,7 @@ func consulIndex(tb testing.TB, a *answer) uint64 {
 }
 
 // consulKeys are the keys and values of an answer, as key=value.
-func consulKeys(tb testing.TB, a *answer) (all []string) {
+func consulKeys(tb testing.TB, a *httpResponse) (all []string) {
 	tb.Helper()
 	var items []struct {
 		LockIndex, Flags         *int
@@ -68,7 +68,7 @@ func consulKeys(tb testing.TB, a *answer) (all []string) {
 // answered: text as it stands, or for lists the keys and values.
 func TestConsul(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	for i, n := range []*node{c.leader(), c.followers()[0]} {
 		ns := fmt.Sprintf("consul%d", i)
 		for _, row := range []struct {
@@ -151,7 +151,7 @@ func TestConsul(t *testing.T) {
 			}
 		}
 		// All of it is in the trail, by whose key it was, and the type is string.
-		if e := n.trail(t, ns); len(e) < 8 || e[0].Actor != "ops@test" || e[len(e)-1].Type != "string" {
+		if e := n.auditLog(t, ns); len(e) < 8 || e[0].Actor != "ops@test" || e[len(e)-1].Type != "string" {
 			t.Errorf("the trail has %+v", e)
 		}
 		if a := ofConsul(t, n, "GET", "status/leader", "", ""); string(a.body) != fmt.Sprintf("%q\n", c.leader().api) {
@@ -179,14 +179,14 @@ func TestConsul(t *testing.T) {
 // TestConsulMany: a long list is whole and of one revision, and more than 10,000 keys are not deleted at once.
 func TestConsulMany(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	n, ns := c.followers()[0], "consul-many"
 	for i := range 3 {
 		var b strings.Builder
 		for j := range 4000 {
 			fmt.Fprintf(&b, `,"k/%05d":"%d"`, i*4000+j, i)
 		}
-		if a := n.ask(t, "PATCH", "/api/v1/config/"+ns, "{"+b.String()[1:]+"}"); a.status != 200 {
+		if a := n.request(t, "PATCH", "/api/v1/config/"+ns, "{"+b.String()[1:]+"}"); a.status != 200 {
 			t.Fatal(a)
 		}
 	}
@@ -208,7 +208,7 @@ func TestConsulMany(t *testing.T) {
 // TestConsulWait: an answer is held until the thing that was asked for is another one, and says so by its index.
 func TestConsulWait(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ns := "consul-wait"
 	c.nodes[0].put(t, ns, "a", "1")
 	c.nodes[0].put(t, ns, "p/x", "1")
@@ -295,7 +295,7 @@ func TestConsulFirst(t *testing.T) {
 // TestConsulAccess: every form of a request, by every kind of caller, on the leader and on a follower. Whoever may not is answered 403.
 func TestConsulAccess(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	in, out := "consul-in", "consul-out"
 	for _, ns := range []string{in, out} {
 		c.nodes[0].put(t, ns, "k", "v")
@@ -316,7 +316,7 @@ func TestConsulAccess(t *testing.T) {
 				for i, who := range callers {
 					method, target, _ := strings.Cut(strings.NewReplacer("NS", ns, "WHO", who.name).Replace(m.request), " ")
 					for _, how := range []string{"X-Consul-Token", "Authorization", "token"} {
-						var a *answer
+						var a *httpResponse
 						switch {
 						case how == "X-Consul-Token":
 							a = ofConsul(t, n, method, target, who.key, "")
@@ -343,7 +343,7 @@ func TestConsulAccess(t *testing.T) {
 	index := consulIndex(t, ofConsul(t, c.nodes[0], "GET", "kv/consul-?keys", callers[4].key, ""))
 	c.nodes[0].put(t, out, "k", "v2")
 	c.nodes[0].put(t, "consul-out2", "k", "v")
-	c.nodes[0].ask(t, "DELETE", "/api/v1/namespaces/consul-out2", "")
+	c.nodes[0].request(t, "DELETE", "/api/v1/namespaces/consul-out2", "")
 	if now := consulIndex(t, ofConsul(t, c.nodes[0], "GET", fmt.Sprintf("kv/consul-?keys&wait=50ms&index=%d", index), callers[4].key, "")); now != index {
 		t.Errorf("a change that a limited key may not see ends its wait: index %d after %d", now, index)
 	}
@@ -352,7 +352,7 @@ func TestConsulAccess(t *testing.T) {
 	}
 	for _, n := range c.nodes {
 		for _, who := range callers[4:] {
-			if strings.Contains(n.logged(), who.key) {
+			if strings.Contains(n.logOutput(), who.key) {
 				t.Errorf("the log of %s holds a token", n.id)
 			}
 		}
@@ -372,7 +372,7 @@ func TestConsulFresh(t *testing.T) {
 		other.kill()
 	}
 	n.start()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		_, _, err := n.status()
 		return err
 	})
@@ -407,14 +407,14 @@ func TestConsulFresh(t *testing.T) {
 // that is stopped.
 func TestConsulForward(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, calm, with("Cluster", "Forward", false))
+	c := startCluster(t, 3, stableLeader, with("Cluster", "Forward", false))
 	if a := ofConsul(t, c.followers()[0], "PUT", "kv/app/k", adminKey, "first"); a.status != 200 {
 		t.Errorf("a write at a follower: %v", a)
 	}
 	n := c.leader()
 	client := newPending(t, n)
 	n.signal(syscall.SIGTERM)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		conn, err := net.DialTimeout("tcp", n.api, 50*time.Millisecond)
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return nil
@@ -424,13 +424,13 @@ func TestConsulForward(t *testing.T) {
 		}
 		return fmt.Errorf("it still listens: %v", err)
 	})
-	elected(t, slices.DeleteFunc(slices.Clone(c.nodes), func(other *node) bool { return other == n }))
+	waitForLeader(t, slices.DeleteFunc(slices.Clone(c.nodes), func(other *node) bool { return other == n }))
 	client.send("PUT", "/v1/kv/app/k", "last", "X-Consul-Token", adminKey)
 	a, err := client.answer()
 	if err != nil || a.status != 200 || string(a.body) != "true\n" {
 		t.Errorf("a write at a leader that stops: %v, %v", a, err)
 	}
-	n.ended()
+	n.waitForExit()
 	if got := c.leader().get(t, "app", "k").Value; got != "last" {
 		t.Errorf("the next leader has %q", got)
 	}
@@ -439,7 +439,7 @@ func TestConsulForward(t *testing.T) {
 // TestConsulInvalidUTF8 checks that a write that cannot be encoded is a client error.
 func TestConsulInvalidUTF8(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	for _, n := range []*node{c.leader(), c.followers()[0]} {
 		a := ofConsul(t, n, "DELETE", "kv/caf%e9/?recurse", adminKey, "")
 		if a.status != http.StatusBadRequest {

@@ -28,7 +28,7 @@ func TestLoginOfRoot(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Fatal("needs root: it makes a file of root's")
 	}
-	n := common(t).leader()
+	n := sharedCluster(t).leader()
 	s := newHome(t)
 	dir := filepath.Join(s.dir, "config", "confman")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -253,7 +253,7 @@ func TestPromtool(t *testing.T) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("promtool test rules: %v\n%s", err, out)
 	}
-	a := common(t).leader().ask(t, "GET", "/metrics", "")
+	a := sharedCluster(t).leader().request(t, "GET", "/metrics", "")
 	cmd = exec.Command("promtool", "check", "metrics")
 	cmd.Stdin = bytes.NewReader(a.body)
 	out, _ := cmd.CombinedOutput() // the library writes no help texts, and that is the only complaint
@@ -298,7 +298,7 @@ func onMachine(t *testing.T, script string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", ownMachine+script)...)
 	cmd.WaitDelay = 5 * time.Second
@@ -612,8 +612,8 @@ func TestInit(t *testing.T) {
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
 	previous := older(t)
-	c := newCluster(t, 3, quick)
-	c.expects = []string{"level=ERROR"} // the previous release logs Raft's warnings as errors
+	c := newCluster(t, 3, fastElections)
+	c.expectedErrors = []string{"level=ERROR"} // the previous release logs Raft's warnings as errors
 	for _, n := range c.nodes {
 		n.exe = previous
 	}
@@ -621,7 +621,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	for _, exe := range []string{"", previous} {
 		for _, n := range c.nodes {
 			n.stop()
-			elected(t, c.live()).put(t, "app", n.id, "while it is down"+exe)
+			waitForLeader(t, c.live()).put(t, "app", n.id, "while it is down"+exe)
 			n.exe = exe
 			n.start()
 			c.ready()
@@ -629,7 +629,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		if strings.Contains(n.logged(), "different history") {
+		if strings.Contains(n.logOutput(), "different history") {
 			t.Errorf("%s refused a peer of its own cluster", n.id)
 		}
 	}
@@ -648,7 +648,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	survivor := c.nodes[2]
 	survivor.exe = ""
 	survivor.start()
-	survivor.says(t, http.StatusServiceUnavailable, "revision 9 (key count unknown)")
+	survivor.waitForStatus(t, http.StatusServiceUnavailable, "revision 9 (key count unknown)")
 	if _, st, err := survivor.status(); err != nil || st.Hash != original.Hash {
 		t.Errorf("the survivor's data changed: %+v, %v", st, err)
 	}
@@ -659,8 +659,8 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 func TestWaitOlderNode(t *testing.T) {
 	t.Parallel()
 	exe := older(t)
-	c, ns := newCluster(t, 3, quick), "wait-older"
-	c.expects = []string{"node=node3"} // what raft logged then is not looked at
+	c, ns := newCluster(t, 3, fastElections), "wait-older"
+	c.expectedErrors = []string{"node=node3"} // what raft logged then is not looked at
 	old := c.nodes[2]
 	old.exe = exe
 	c.start()
@@ -700,21 +700,21 @@ func older(t *testing.T) (exe string) {
 func TestOlderProgram(t *testing.T) {
 	t.Parallel()
 	exe := older(t)
-	c := newCluster(t, 3, quick)
-	c.expects = []string{"node=node3"} // what raft logged then is not looked at
+	c := newCluster(t, 3, fastElections)
+	c.expectedErrors = []string{"node=node3"} // what raft logged then is not looked at
 	old := c.nodes[2]
 	old.exe = exe
 	c.start()
 	old.put(t, "app", "k", "v")
 	c.makeKey("plain", `{"role":"admin","namespaces":["app-*"]}`)
 
-	ask := func(body string) *answer {
+	ask := func(body string) *httpResponse {
 		t.Helper()
 		if leader := c.leader(); leader == old {
-			answered(t, "POST", old.url+"/api/v1/cluster/leader", adminKey, `{"node":"node1"}`)
+			mustDo(t, "POST", old.url+"/api/v1/cluster/leader", adminKey, `{"node":"node1"}`)
 		}
 		c.leader()
-		return answered(t, "PUT", c.nodes[0].url+"/api/v1/keys/new", adminKey, body)
+		return mustDo(t, "PUT", c.nodes[0].url+"/api/v1/keys/new", adminKey, body)
 	}
 	newer := []string{`{"role":"admin","namespaces":["app"],"reads":["*"]}`, `{"role":"admin","namespaces":["*-production"]}`}
 	for _, body := range newer {
@@ -740,15 +740,15 @@ func TestOlderProgram(t *testing.T) {
 	stops := func(n *node, words ...string) {
 		t.Helper()
 		n.exe = exe
-		before := len(n.logged())
+		before := len(n.logOutput())
 		n.start()
 		select {
 		case <-n.gone:
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the older program goes on")
 		}
 		for _, want := range words {
-			if log := n.logged()[before:]; !strings.Contains(log, want) {
+			if log := n.logOutput()[before:]; !strings.Contains(log, want) {
 				t.Errorf("the older program does not say %q: %s", want, log[max(0, len(log)-1000):])
 			}
 		}
@@ -776,7 +776,7 @@ func TestOlderProgram(t *testing.T) {
 	}
 
 	alone := newCluster(t, 1)
-	alone.expects = []string{"start the newer one"}
+	alone.expectedErrors = []string{"start the newer one"}
 	alone.nodes[0].exe = exe
 	if code, _, log := runNode(t, alone.dir, append(alone.nodes[0].args, "-restore", backup)...); code != 0 {
 		t.Errorf("this program does not take the backup: %s", log)

@@ -149,7 +149,7 @@ func (v *volume) freeze() (thaw func()) {
 // is asked until the loop device is free.
 func (v *volume) remount() {
 	v.tb.Helper()
-	until(v.tb, patience, func() error {
+	eventually(v.tb, waitTimeout, func() error {
 		if err := syscall.Unmount(v.dir, 0); err != nil && !errors.Is(err, syscall.EINVAL) { // not mounted
 			return fmt.Errorf("unmount %s: %w", v.dir, err)
 		}
@@ -199,7 +199,7 @@ func TestForeignFiles(t *testing.T) {
 		n.exe = "setpriv"
 		n.args = append([]string{"--reuid=65534", "--regid=65534", "--clear-groups", program}, n.args...)
 		n.start()
-		line := n.fails(t)
+		line := n.waitForFailure(t)
 		_, command, ok := strings.Cut(line, "run as root: ")
 		if want := "chown -R " + user + " " + filepath.Join(c.dir, top); !ok || command != want {
 			t.Fatalf("%q, want %q", line, want)
@@ -229,17 +229,17 @@ func TestDiskError(t *testing.T) {
 		{"raft.db", `{"a":` + large + `,"b":` + large + `}`},
 	} {
 		c, vols := newVolumeCluster(t, 1, 64, with("Storage", "MinFreeMiB", 1))
-		c.expects = []string{"the disk is nearly full"}
+		c.expectedErrors = []string{"the disk is nearly full"}
 		n := c.nodes[0]
 		c.start()
 		was := n.put(t, "app", "k", "acknowledged")
-		until(t, patience, func() error { // the new leader's last entry of its own
-			if !strings.Contains(n.logged(), "updating configuration") {
+		eventually(t, waitTimeout, func() error { // the new leader's last entry of its own
+			if !strings.Contains(n.logOutput(), "updating configuration") {
 				return errors.New("it has not written its address yet")
 			}
 			return nil
 		})
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			vols[n].fill(1<<20 + 512<<10)
 			a, err := do("PATCH", n.url+"/api/v1/config/app", adminKey, m.body)
 			if err == nil && a.status == http.StatusInsufficientStorage {
@@ -252,7 +252,7 @@ func TestDiskError(t *testing.T) {
 			}
 			return nil
 		})
-		names(t, n.fails(t), filepath.Join(n.data, m.file), "no space", checkDisk)
+		mustContain(t, n.waitForFailure(t), filepath.Join(n.data, m.file), "no space", checkDisk)
 		vols[n].empty()
 		n.start()
 		c.ready()
@@ -275,17 +275,17 @@ func TestHungDisk(t *testing.T) {
 	old, others := c.roles()
 	load.use(others)
 	thaw := vols[old].freeze()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		vols[old].ioctl(freezeDisk, 0) // whoever saves a virtual machine thaws all its disks
-		if !strings.Contains(old.logged(), "confman: ") {
+		if !strings.Contains(old.logOutput(), "confman: ") {
 			return fmt.Errorf("%s says nothing", old.id)
 		}
 		return nil
 	})
-	elected(t, others)
+	waitForLeader(t, others)
 	load.more(50)
 	thaw()
-	names(t, old.fails(t), old.data, "has hung", checkDisk)
+	mustContain(t, old.waitForFailure(t), old.data, "has hung", checkDisk)
 	old.start()
 	c.ready()
 	load.use(c.nodes)
@@ -296,9 +296,9 @@ func TestHungDisk(t *testing.T) {
 // TestPowerCut takes the power from one node's disk, or from all, under load. No acknowledged write is lost.
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
-	r := seeded(t)
+	r := seededRand(t)
 	c, vols := newVolumeCluster(t, 3, 1024, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
-	c.expects = []string{"input/output error"} // between the cut and the kill
+	c.expectedErrors = []string{"input/output error"} // between the cut and the kill
 	c.start()
 	load := startLoad(c, 8)
 	for round := range rounds(2, 40) {
@@ -360,8 +360,8 @@ func TestNoLimit(t *testing.T) {
 // of the two has room again, writes go on, and the other follows.
 func TestFullDisks(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, calm)
-	c.expects = []string{"the disk is nearly full"}
+	c := newCluster(t, 3, stableLeader)
+	c.expectedErrors = []string{"the disk is nearly full"}
 	c.start()
 	for i := range c.nodes {
 		c.nodes[0].put(t, "app", fmt.Sprint("old", i), "x")
@@ -396,13 +396,13 @@ func TestDisksFillUp(t *testing.T) {
 	t.Parallel()
 	const little, none = 40 << 20, 8 << 20 // bytes free
 	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 64), with("Cluster", "RequestTimeout", 2000), with("Cluster", "LowerElectionTimeout", 3000))
-	c.expects = []string{"the disk is nearly full", "the disk is full"}
+	c.expectedErrors = []string{"the disk is nearly full", "the disk is full"}
 	c.start()
 	load := startLoad(c, 2)
 	load.more(20)
 	old := c.leader()
 	vols[old].fill(little)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if c.leader() == old {
 			return fmt.Errorf("%s leads, whose disk is nearly full", old.id)
 		}
@@ -422,7 +422,7 @@ func TestDisksFillUp(t *testing.T) {
 	load.more(20)
 	load.check()
 	for _, n := range c.nodes {
-		if got := strings.Count(n.logged(), "state opened"); got != 1 {
+		if got := strings.Count(n.logOutput(), "state opened"); got != 1 {
 			t.Errorf("%s was started %d times", n.id, got)
 		}
 	}

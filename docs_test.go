@@ -236,7 +236,7 @@ func helpText(t *testing.T) string {
 func TestManualFiles(t *testing.T) {
 	t.Parallel()
 	manual := text(t, "docs/internals.md")
-	files, err := os.ReadDir(common(t).nodes[0].data)
+	files, err := os.ReadDir(sharedCluster(t).nodes[0].data)
 	if err != nil || len(files) < 5 {
 		t.Errorf("%d files, %v", len(files), err)
 	}
@@ -391,7 +391,7 @@ func TestMetrics(t *testing.T) {
 		_, err := do("GET", n.url+keyPath("secretspace", "b")+"?wait=1m", readerKey, "")
 		waited <- err
 	}()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, n); v["confman_waits"] != "1" {
 			return fmt.Errorf("%s waits", v["confman_waits"])
 		}
@@ -425,7 +425,7 @@ func TestMetrics(t *testing.T) {
 	if err := <-waited; err != nil {
 		t.Error(err)
 	}
-	until(t, patience, func() error { // it looks once a second
+	eventually(t, waitTimeout, func() error { // it looks once a second
 		now, _ := metricsOf(t, n)
 		for _, name := range []string{"state.db", "raft.db"} {
 			info, err := os.Stat(filepath.Join(n.data, name))
@@ -487,8 +487,8 @@ func readYAML(t *testing.T, path string, v any) {
 func TestMetricNames(t *testing.T) {
 	t.Parallel()
 	var types map[string]string
-	leader := common(t).leader()
-	until(t, patience, func() error {
+	leader := sharedCluster(t).leader()
+	eventually(t, waitTimeout, func() error {
 		if _, types = metricsOf(t, leader); types["confman_follower_lag_entries"] == "" {
 			return errors.New("the leader has not asked the others yet how they are")
 		}
@@ -642,12 +642,12 @@ func TestProbes(t *testing.T) {
 		t.Fatalf("the file has no two probes, or no comment at them")
 	}
 
-	insecure := &http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: &cryptotls.Config{InsecureSkipVerify: true}}} // as kubelet does it
+	insecure := &http.Client{Timeout: waitTimeout, Transport: &http.Transport{TLSClientConfig: &cryptotls.Config{InsecureSkipVerify: true}}} // as kubelet does it
 	for scheme, edits := range map[string][]edit{"http": nil, strings.ToLower(change[1]): {tls}} {
 		c := newCluster(t, 1, edits...)
 		c.nodes[0].start()
 		for _, m := range probe.FindAllStringSubmatch(file, -1) {
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				resp, err := insecure.Get(scheme + "://" + c.nodes[0].api + m[1])
 				if err != nil {
 					return err
@@ -674,10 +674,10 @@ func TestProbes(t *testing.T) {
 // TestExternalSecrets asks a node what the manual's example has External Secrets ask, and makes of the answer what its webhook provider makes of it.
 func TestExternalSecrets(t *testing.T) {
 	t.Parallel()
-	n := common(t).of(t).nodes[0]
+	n := sharedCluster(t).of(t).nodes[0]
 	const ns = "external-secrets"
 	body := `{"GREETING":"hello","TEXT":"it's\nline 2","pool":20,"rate":0.5,"debug":false,"limits":{"max":1},"db/host":"10.0.0.7"}`
-	n.ask(t, "PATCH", "/api/v1/config/"+ns, body)
+	n.request(t, "PATCH", "/api/v1/config/"+ns, body)
 
 	var store struct {
 		Kind string

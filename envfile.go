@@ -41,7 +41,7 @@ func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
 		if !slices.ContainsFunc(r.faults, func(f remark) bool { return f.text != notUTF8 }) {
 			kind = errInvalidValue
 		}
-		return nil, nil, kind.quoting("%s", strings.Join(r.faults.sentences(), "\n"))
+		return nil, nil, kind.quotef("%s", strings.Join(r.faults.sentences(), "\n"))
 	}
 
 	last := map[string]int{} // by name, where it stands in settings
@@ -53,7 +53,7 @@ func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
 			continue
 		}
 		if settings[i].value != s.value {
-			r.notes.add(s.line, fmt.Sprintf("%s has another value than in line %d; the last one counts", clip(s.name, 100), settings[i].line))
+			r.notes.add(s.line, fmt.Sprintf("%s has another value than in line %d; the last one counts", truncate(s.name, 100), settings[i].line))
 		}
 		settings[i] = s
 	}
@@ -149,7 +149,7 @@ const curlyQuotes = "‘’‚“”„"
 
 // note notes what other programs read in another way. The format has a place for the name.
 func (r *lineReader) note(line int, format, name string) {
-	r.notes.add(line, fmt.Sprintf(format, clip(name, 100)))
+	r.notes.add(line, fmt.Sprintf(format, truncate(name, 100)))
 }
 
 // take takes n bytes of the text and returns them.

@@ -93,7 +93,7 @@ func unlike(want, got []string) string {
 // TestEnvFileQuoted: what is printed is read back as it was, for any value.
 func TestEnvFileQuoted(t *testing.T) {
 	t.Parallel()
-	r := seeded(t)
+	r := seededRand(t)
 	pieces := []string{"'", `"`, `\`, "$X", "`", "\n", "\r\n", "\r", " ", "#", "=", ";", "\\n", "é", "\t", "C:\\", "\ufeff", "export A=1", "a", "\x00"}
 	for range 5000 {
 		want, printed := map[string]string{}, ""

@@ -52,10 +52,10 @@ func (n *node) footprint(tb testing.TB) map[string]int64 {
 		tb.Fatal(err)
 	}
 	f["descriptors"] = int64(len(fds))
-	said := strings.Count(n.logged(), goroutinesLine)
+	said := strings.Count(n.logOutput(), goroutinesLine)
 	n.signal(syscall.SIGUSR1)
-	until(tb, patience, func() error {
-		log := n.logged()
+	eventually(tb, waitTimeout, func() error {
+		log := n.logOutput()
 		line, _, whole := strings.Cut(log[max(strings.LastIndex(log, goroutinesLine), 0):], "\n")
 		if !whole || strings.Count(log, goroutinesLine) == said {
 			return fmt.Errorf("%s does not say how many goroutines it has", n.id)
@@ -156,7 +156,7 @@ func TestSoak(t *testing.T) {
 func TestPausedLeader(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
-	c := startCluster(t, 3, quick)
+	c := startCluster(t, 3, fastElections)
 	load := startLoad(c, 48)
 	for range 100 {
 		old := c.leader()
@@ -215,7 +215,7 @@ func newMachine(t *testing.T) *farMachine {
 	}
 	t.Cleanup(func() { holder.Process.Kill(); holder.Wait() })
 	m := &farMachine{t, strconv.Itoa(holder.Process.Pid)}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		own, err := os.Readlink("/proc/self/ns/net")
 		there, err2 := os.Readlink("/proc/" + m.pid + "/ns/net")
 		if own == there {
@@ -309,14 +309,14 @@ func TestSlowLine(t *testing.T) {
 	}
 	m.slow("20mbit")
 	far.start()
-	until(t, 4*patience, func() error {
+	eventually(t, 4*waitTimeout, func() error {
 		_, st, err := far.status()
 		if err != nil || st.Revision < 66 {
 			return fmt.Errorf("%s is at revision %d (%v)", far.id, st.Revision, err)
 		}
 		return nil
 	})
-	until(t, patience, far.ready)
+	eventually(t, waitTimeout, far.ready)
 }
 
 // TestPowerCutInSnapshot: a machine loses its power while it receives a snapshot, and is back soon at another address. It does not wait until the leader's
@@ -332,15 +332,15 @@ func TestPowerCutInSnapshot(t *testing.T) {
 	for i := range 1200 {
 		leader.put(t, "many", fmt.Sprint("k", i), strings.Repeat("x", 60_000))
 	}
-	until(t, patience, func() error {
-		if !strings.Contains(leader.logged(), "compacting logs") {
+	eventually(t, waitTimeout, func() error {
+		if !strings.Contains(leader.logOutput(), "compacting logs") {
 			return errors.New("the leader has its whole log")
 		}
 		return nil
 	})
 	m.slow("10mbit")
 	far.start()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if files, _ := filepath.Glob(filepath.Join(far.data, "snapshots", "*.tmp")); files == nil {
 			return errors.New("no snapshot is on its way")
 		}
@@ -361,7 +361,7 @@ func TestPowerCutInSnapshot(t *testing.T) {
 	far.settle(newAddress)
 	c.addresses()
 	far.start()
-	until(t, 30*time.Second, far.ready) // ten of them pass until the leader gives the old connection up, and few more
+	eventually(t, 30*time.Second, far.ready) // ten of them pass until the leader gives the old connection up, and few more
 	if _, st, err := far.status(); err != nil || st.Revision < 1200 {
 		t.Errorf("%s is ready with revision %d, %v", far.id, st.Revision, err)
 	}
@@ -370,7 +370,7 @@ func TestPowerCutInSnapshot(t *testing.T) {
 // TestElectionsUnderLoad checks that no healthy follower takes itself to be ahead of its leader.
 func TestElectionsUnderLoad(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, quick, with("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
+	c := startCluster(t, 3, fastElections, with("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
 	load := startLoad(c, 8)
 	for i := range rounds(4, 40) {
 		load.more(50)
@@ -417,7 +417,7 @@ func TestReadNewest(t *testing.T) {
 			return nil
 		})
 		if i%1000 == 999 { // the leader may change at any time
-			c.leader().ask(t, "POST", "/api/v1/cluster/leader", `{"node":"`+c.followers()[0].id+`"}`)
+			c.leader().request(t, "POST", "/api/v1/cluster/leader", `{"node":"`+c.followers()[0].id+`"}`)
 		}
 	}
 	all.Wait()
@@ -498,7 +498,7 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, e := range c.nodes[0].trail(t, "load") {
+	for _, e := range c.nodes[0].auditLog(t, "load") {
 		saw, inDoubt := load.unknown[e.CorrelationID]
 		switch {
 		case inDoubt && last.Term > terms:
@@ -515,8 +515,8 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 // reads, writes and conditional writes at all nodes could have been answered by a single copy.
 func TestFaults(t *testing.T) {
 	t.Parallel()
-	rng := seeded(t)
-	c, ways := newLinked(t, nil, quick, with("Cluster", "RequestTimeout", 2000))
+	rng := seededRand(t)
+	c, ways := newLinked(t, nil, fastElections, with("Cluster", "RequestTimeout", 2000))
 	c.start()
 	load := startLoad(c, 12)
 	work := func() { // while the fault lasts
@@ -543,7 +543,7 @@ func TestFaults(t *testing.T) {
 		}},
 		{"the leader is paused", func(leader *node, others []*node) {
 			leader.pause()
-			elected(t, others)
+			waitForLeader(t, others)
 			work()
 			leader.resume()
 		}},
@@ -551,7 +551,7 @@ func TestFaults(t *testing.T) {
 			for _, n := range others {
 				n.pause()
 			}
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				code, st, err := leader.status()
 				if err == nil && (code == http.StatusOK || st.Role == "leader") {
 					err = fmt.Errorf("without followers %s is %d %+v", leader.id, code, st)
@@ -564,7 +564,7 @@ func TestFaults(t *testing.T) {
 		}},
 		{"the leader is cut off", func(leader *node, others []*node) {
 			ways.cut(leader, true)
-			elected(t, others)
+			waitForLeader(t, others)
 			work()
 			ways.cut(leader, false)
 		}},
@@ -576,7 +576,7 @@ func TestFaults(t *testing.T) {
 				}
 			}
 			hold(true)
-			elected(t, others)
+			waitForLeader(t, others)
 			work()
 			hold(false)
 		}},
@@ -658,7 +658,7 @@ func TestUnknown(t *testing.T) {
 			way.hold(replies, true)
 			p := newPending(t, f)
 			p.send(m.method, path, put, append([]string{"X-Correlation-Id", id}, m.headers...)...)
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				if len(leader.items(t, "/api/v1/audit/app", url.Values{"correlationId": {id}, "stale": {""}})) == 0 {
 					return fmt.Errorf("%s is not made", id)
 				}
@@ -692,7 +692,7 @@ func TestUnknown(t *testing.T) {
 			p.send("PUT", path, put)
 			sent = append(sent, p)
 		}
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			if got := way.holds(replies); got < len(sent) {
 				return fmt.Errorf("%d writes are on their way", got)
 			}
@@ -784,7 +784,7 @@ func TestUnknown(t *testing.T) {
 		way := ways.of(f, leader)
 		way.ln.Close()
 		way.snap()
-		until(t, patience, func() error { // a connection that it still has is found broken first
+		eventually(t, waitTimeout, func() error { // a connection that it still has is found broken first
 			a, err := do("PUT", f.url+path, adminKey, put)
 			if err == nil && a.slug() != "unavailable" {
 				err = fmt.Errorf("a write that cannot reach the leader: %v", a)
@@ -793,7 +793,7 @@ func TestUnknown(t *testing.T) {
 		})
 	})
 
-	for _, e := range c.leader().trail(t, "") {
+	for _, e := range c.leader().auditLog(t, "") {
 		if strings.HasPrefix(e.CorrelationID, "given-up") || strings.HasPrefix(e.CorrelationID, "too-late") {
 			t.Errorf("given up, and in the trail at the end: %s", e.raw)
 		}
@@ -812,7 +812,7 @@ type remembered struct {
 // Meanwhile a change takes itself back, once, although its leader is killed.
 func TestPastEverywhere(t *testing.T) {
 	t.Parallel()
-	r, c := seeded(t), startCluster(t, 3, calm)
+	r, c := seededRand(t), startCluster(t, 3, stableLeader)
 	leader := c.leader()
 	leader.put(t, "a", "first", "1")
 	leader.put(t, "b", "first", "1")
@@ -827,8 +827,8 @@ func TestPastEverywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		ns := []string{"a", "b"}[r.IntN(2)]
-		until(t, patience, func() error { // on a busy machine an election may come in between
-			if a := leader.ask(t, "PATCH", "/api/v1/config/"+ns, string(body)); a.status != 200 {
+		eventually(t, waitTimeout, func() error { // on a busy machine an election may come in between
+			if a := leader.request(t, "PATCH", "/api/v1/config/"+ns, string(body)); a.status != 200 {
 				return fmt.Errorf("%s: %v", body, a)
 			}
 			return nil
@@ -838,7 +838,7 @@ func TestPastEverywhere(t *testing.T) {
 		}
 		m := remembered{was: map[string]string{}}
 		for _, ns := range []string{"a", "b"} {
-			a := leader.ask(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
+			a := leader.request(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
 			m.was[ns], m.rev, m.time = string(a.body), a.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
 		}
 		moments = append(moments, m)
@@ -847,14 +847,14 @@ func TestPastEverywhere(t *testing.T) {
 	// A change takes itself back although its leader is gone. A key that was changed meanwhile stays.
 	leader.put(t, "temp", "kept", "0")
 	leader.put(t, "temp", "back", "0")
-	a := leader.ask(t, "PATCH", "/api/v1/config/temp?revert="+moment.String(), `{"back":"1","kept":"1","made":"1"}`)
+	a := leader.request(t, "PATCH", "/api/v1/config/temp?revert="+moment.String(), `{"back":"1","kept":"1","made":"1"}`)
 	if a.status != 200 || a.header.Get("Confman-Reverts-At") == "" {
 		t.Fatalf("PATCH with revert: %v %v", a, a.header)
 	}
 	leader.put(t, "temp", "kept", "2")
 	leader.kill()
-	until(t, patience, func() error {
-		a := c.leader().ask(t, "GET", "/api/v1/config/temp?raw&consistent", "")
+	eventually(t, waitTimeout, func() error {
+		a := c.leader().request(t, "GET", "/api/v1/config/temp?raw&consistent", "")
 		if string(a.body) != "BACK=0\nKEPT=2\n" {
 			return fmt.Errorf("the change has not taken itself back: %v", a)
 		}
@@ -866,16 +866,16 @@ func TestPastEverywhere(t *testing.T) {
 	wiped := c.followers()[0]
 	wiped.kill()
 	for range 12 {
-		until(t, patience, func() error {
-			if a := c.leader().ask(t, "PUT", "/api/v1/config/a/big?raw", strings.Repeat("\x01", 1<<20), "If-Match", `"1"`); a.status != http.StatusPreconditionFailed {
+		eventually(t, waitTimeout, func() error {
+			if a := c.leader().request(t, "PUT", "/api/v1/config/a/big?raw", strings.Repeat("\x01", 1<<20), "If-Match", `"1"`); a.status != http.StatusPreconditionFailed {
 				return fmt.Errorf("%v", a)
 			}
 			return nil
 		})
 	}
 	now := c.leader()
-	until(t, patience, func() error {
-		if !strings.Contains(now.logged(), "snapshot written") {
+	eventually(t, waitTimeout, func() error {
+		if !strings.Contains(now.logOutput(), "snapshot written") {
 			return fmt.Errorf("%s has written no snapshot", now.id)
 		}
 		return nil
@@ -885,10 +885,10 @@ func TestPastEverywhere(t *testing.T) {
 	}
 	wiped.start()
 	c.ready()
-	if !strings.Contains(wiped.logged(), "state restored from snapshot") {
+	if !strings.Contains(wiped.logOutput(), "state restored from snapshot") {
 		t.Errorf("%s was not caught up by a snapshot", wiped.id)
 	}
-	if events := now.trail(t, "temp"); len(events) != 8 || events[6].Actor != "confman" || events[7].Actor != "confman" {
+	if events := now.auditLog(t, "temp"); len(events) != 8 || events[6].Actor != "confman" || events[7].Actor != "confman" {
 		t.Errorf("the change did not take itself back once: %+v", events)
 	}
 
@@ -921,7 +921,7 @@ func carriesEntries(call []byte) bool { return bytes.Contains(call, []byte("Appe
 func TestStaleness(t *testing.T) {
 	t.Parallel()
 	const most = time.Second
-	c, ways := newLinked(t, nil, plaintext, quick, with("Cluster", "MaxStaleness", most.Milliseconds()), with("Cluster", "RequestTimeout", 2*electionTimeout))
+	c, ways := newLinked(t, nil, plaintext, fastElections, with("Cluster", "MaxStaleness", most.Milliseconds()), with("Cluster", "RequestTimeout", 2*electionTimeout))
 	c.start()
 	c.leader().put(t, "app", "k", "v")
 	c.converge()
@@ -930,7 +930,7 @@ func TestStaleness(t *testing.T) {
 	reads := func(n *node, status int) {
 		t.Helper()
 		load.more(2)
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			a, err := do("GET", n.url+keyPath("app", "k"), readerKey, "")
 			if err == nil && a.status != status {
 				err = fmt.Errorf("%s answers a plain read with %v, want %d", n.id, a, status)
@@ -995,9 +995,9 @@ func startBehind(t *testing.T, c *cluster, ways links) {
 	want := c.leader().put(t, "app", "k", "new")
 	late.start()
 	reads := []string{keyPath("app", "k"), keyPath("app", "missing"), "/api/v1/config/app", "/api/v1/config/none", "/api/v1/namespaces", "/api/v1/audit/none"}
-	leader := elected(t, slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == late }))
+	leader := waitForLeader(t, slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == late }))
 	asked := ways.of(late, leader).asks()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		for _, path := range reads {
 			if a, err := do("GET", late.url+path, adminKey, ""); err == nil && a.slug() != "stale-read" && a.slug() != "unavailable" { // it may still open its state
 				t.Fatalf("%s has not caught up and answers GET %s with %v", late.id, path, a)
@@ -1008,7 +1008,7 @@ func startBehind(t *testing.T, c *cluster, ways links) {
 		}
 		return nil
 	})
-	if a := late.ask(t, "GET", keyPath("app", "k")+"?stale", ""); a.status != http.StatusOK || a.header.Get("Confman-Staleness-Ms") != "-1" {
+	if a := late.request(t, "GET", keyPath("app", "k")+"?stale", ""); a.status != http.StatusOK || a.header.Get("Confman-Staleness-Ms") != "-1" {
 		t.Errorf("%s has not caught up and answers ?stale with %d, %v", late.id, a.status, a.header)
 	}
 	if a, err := do("GET", late.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || a.status != http.StatusServiceUnavailable {
@@ -1016,7 +1016,7 @@ func startBehind(t *testing.T, c *cluster, ways links) {
 	}
 	ways.starve(late, nil)
 	c.ready()
-	if a := late.ask(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(a.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
+	if a := late.request(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(a.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
 		t.Errorf("the first plain read shows %v", a)
 	}
 }
@@ -1041,7 +1041,7 @@ func newLeader(t *testing.T, c *cluster, ways links) {
 	want := a.put(t, "app", "k", "acknowledged")
 	ways.of(b, third).set(func() { ways.of(b, third).stops = carriesEntries }) // b leads and commits nothing
 	a.kill()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		_, st, err := b.status()
 		if err == nil && st.Role != "leader" {
 			err = fmt.Errorf("%s is %+v", b.id, st)
@@ -1059,7 +1059,7 @@ func newLeader(t *testing.T, c *cluster, ways links) {
 		l.set(func() { l.stops = nil })
 	}
 	b.start()
-	until(t, patience, b.ready)
+	eventually(t, waitTimeout, b.ready)
 	b.knows(t, want)
 	a.start()
 	c.ready()
@@ -1078,11 +1078,11 @@ func TestLateAcknowledgements(t *testing.T) {
 	}, plaintext, with("Cluster", "RequestTimeout", 2000))
 	c.start()
 	old, others := c.nodes[0], c.nodes[1:]
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if c.leader() == old {
 			return nil
 		}
-		return fmt.Errorf("%s does not lead: %v", old.id, c.leader().ask(t, "POST", "/api/v1/cluster/leader", `{"node":"node1"}`))
+		return fmt.Errorf("%s does not lead: %v", old.id, c.leader().request(t, "POST", "/api/v1/cluster/leader", `{"node":"node1"}`))
 	})
 	old.put(t, "app", "k", "before")
 	c.converge()
@@ -1090,7 +1090,7 @@ func TestLateAcknowledgements(t *testing.T) {
 		ways.of(old, n).hold(replies, true)
 		ways.of(n, old).hold(calls, true) // by these it would hear of its successor
 	}
-	want := elected(t, others).put(t, "app", "k", "after")
+	want := waitForLeader(t, others).put(t, "app", "k", "after")
 	var reads []*pending
 	for range 8 {
 		p := newPending(t, old)
@@ -1149,14 +1149,14 @@ func TestStandingLeader(t *testing.T) {
 	half, stop := io.Pipe()
 	defer stop.Close()
 	go func() {
-		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raft), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: patience})
+		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raft), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: waitTimeout})
 		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
 	}()
 	if _, err := stop.Write(make([]byte, 500)); err != nil {
 		t.Fatal(err)
 	}
-	until(t, patience, func() error {
-		if !strings.Contains(follower.logged(), "snapshot") {
+	eventually(t, waitTimeout, func() error {
+		if !strings.Contains(follower.logOutput(), "snapshot") {
 			return errors.New("the follower receives nothing")
 		}
 		return nil
@@ -1249,7 +1249,7 @@ func TestStreams(t *testing.T) {
 	load := startLoad(c, 6)
 	for round := range 3 {
 		for i := range changes / 10 { // these are events that share a revision
-			c.nodes[i%3].ask(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
+			c.nodes[i%3].request(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
 		}
 		load.more(changes)
 		if round < 2 {
@@ -1263,7 +1263,7 @@ func TestStreams(t *testing.T) {
 	load.check()
 
 	want := map[string][]string{}
-	for _, e := range c.nodes[0].trail(t, "") {
+	for _, e := range c.nodes[0].auditLog(t, "") {
 		want[""] = append(want[""], e.ID)
 		if e.Namespace != "" {
 			want[e.Namespace] = append(want[e.Namespace], e.ID)
@@ -1271,7 +1271,7 @@ func TestStreams(t *testing.T) {
 	}
 	streams := 0
 	for _, f := range all {
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			if got := f.heard(); f.wrong == nil && len(got) < len(want[f.ns]) {
 				return fmt.Errorf("a client of %q has %d events, want %d", f.ns, len(got), len(want[f.ns]))
 			}
@@ -1296,9 +1296,9 @@ func TestStreams(t *testing.T) {
 	}
 	defer s.close()
 	p := newPending(t, n)
-	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.ask(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
-	until(t, patience, func() error {
-		if a := n.ask(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
+	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.request(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
+	eventually(t, waitTimeout, func() error {
+		if a := n.request(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
 			!strings.Contains(string(a.body), "\nconfman_waits 1\n") {
 			return errors.New("the node does not count one stream and one wait")
 		}
@@ -1340,7 +1340,7 @@ func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] 
 // knows expects that a consistent read of app/k at n shows want.
 func (n *node) knows(tb testing.TB, want entryDoc) {
 	tb.Helper()
-	a := n.ask(tb, "GET", keyPath("app", "k")+"?consistent", "")
+	a := n.request(tb, "GET", keyPath("app", "k")+"?consistent", "")
 	var got entryDoc
 	if err := json.Unmarshal(a.body, &got); err != nil || got != want {
 		tb.Errorf("%s answers a consistent read with %v, want %+v", n.id, a, want)

@@ -47,7 +47,7 @@ func readFile(ns string, b []byte) (f file, err error) {
 		return f, err
 	}
 	if len(f.settings)+len(f.object) == 0 {
-		return f, errBadRequest.because("there is no line NAME=VALUE, so nothing was changed")
+		return f, errBadRequest.errorf("there is no line NAME=VALUE, so nothing was changed")
 	}
 	f.ns = ns
 	return f, nil
@@ -97,7 +97,7 @@ func (f file) with(values map[string]string) ([]byte, error) {
 // readObject reads a JSON object of keys and values.
 func readObject(text string) (object map[string]jsontext.Value, err error) {
 	if mistake := decode([]byte(text), &object); mistake != "" {
-		return nil, errBadRequest.quoting(`the file is not valid: %s; write, for example, {"pool/max":20}, or lines NAME=VALUE`, mistake)
+		return nil, errBadRequest.quotef(`the file is not valid: %s; write, for example, {"pool/max":20}, or lines NAME=VALUE`, mistake)
 	}
 	for key := range object {
 		if err := checkKey(key); err != nil {
@@ -144,11 +144,11 @@ func readExport(wanted, text string) (f file, err error) {
 	var items []exported
 	err = json.Unmarshal([]byte(text), &items)
 	if err != nil {
-		return f, errBadRequest.because(`this is a JSON list, but not one that consul kv export writes (%s); send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`, explain(err, []byte(text)))
+		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes (%s); send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`, explain(err, []byte(text)))
 	}
 	hasNamespace := func(item exported) bool { return strings.Contains(item.Key, "/") }
 	if !slices.ContainsFunc(items, hasNamespace) {
-		return f, errBadRequest.because(`this is a JSON list, but not one that consul kv export writes, because no key begins with a namespace; send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`)
+		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes, because no key begins with a namespace; send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`)
 	}
 
 	f.hasKeys = true
@@ -168,18 +168,18 @@ func readExport(wanted, text string) (f file, err error) {
 		}
 		value, err := base64.StdEncoding.DecodeString(item.Value)
 		if err != nil || !utf8.Valid(value) {
-			return f, errInvalidValue.quoting("the value of %s is not text in base64; leave the key out of the file", clip(item.Key, 100))
+			return f, errInvalidValue.quotef("the value of %s is not text in base64; leave the key out of the file", truncate(item.Key, 100))
 		}
 		f.settings = append(f.settings, setting{name: key, value: string(value)})
 	}
 
 	var others []string
 	for _, ns := range slices.Sorted(maps.Keys(elsewhere)) {
-		others = append(others, fmt.Sprintf("%s/ (%d)", clip(ns, 100), elsewhere[ns]))
+		others = append(others, fmt.Sprintf("%s/ (%d)", truncate(ns, 100), elsewhere[ns]))
 	}
-	where := clip(strings.Join(others, ", "), 1000)
+	where := truncate(strings.Join(others, ", "), 1000)
 	if len(f.settings) == 0 {
-		return f, errBadRequest.quoting("the file has no keys under %s/, which is where those of this namespace would be; it has keys under %s", wanted, cmp.Or(where, "nothing"))
+		return f, errBadRequest.quotef("the file has no keys under %s/, which is where those of this namespace would be; it has keys under %s", wanted, cmp.Or(where, "nothing"))
 	}
 	if where != "" {
 		f.notes = append(f.notes, "only the keys under "+wanted+"/ were taken; the file also has keys under "+where)
@@ -239,8 +239,8 @@ func (v *keyNames) check() error {
 // clash returns the 409 about a name.
 func (v *keyNames) clash(name string) error {
 	keys := v.clashes[name]
-	return errConflict.quoting("the keys %s and %s would both be called %s; delete one and set it under another name, or use JSON",
-		clip(keys[0], 100), clip(keys[1], 100), clip(name, 100))
+	return errConflict.quotef("the keys %s and %s would both be called %s; delete one and set it under another name, or use JSON",
+		truncate(keys[0], 100), truncate(keys[1], 100), truncate(name, 100))
 }
 
 // checkAfter returns a 409 if changes of the keys that are there would give two of them the same name.
@@ -291,9 +291,9 @@ func linesOf(variables map[string]string, plain bool) (string, error) {
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		value := variables[name]
 		if plain && strings.ContainsAny(value, "\r\n") {
-			several = append(several, clip(name, 100))
+			several = append(several, truncate(name, 100))
 		} else if plain && len(name)+len("=")+len(value) > mostPlain {
-			long = append(long, clip(name, 100))
+			long = append(long, truncate(name, 100))
 		}
 		if !plain {
 			value = quote(value)
@@ -301,12 +301,12 @@ func linesOf(variables map[string]string, plain bool) (string, error) {
 		text.WriteString(name + "=" + value + "\n")
 	}
 	if several != nil {
-		return "", errConflict.quoting("a value of several lines cannot stand in a line NAME=VALUE without quotes, and these have some: %s; leave plain out, or read them one by one",
-			clip(strings.Join(several, ", "), 4000))
+		return "", errConflict.quotef("a value of several lines cannot stand in a line NAME=VALUE without quotes, and these have some: %s; leave plain out, or read them one by one",
+			truncate(strings.Join(several, ", "), 4000))
 	}
 	if long != nil {
-		return "", errConflict.quoting("programs that read plain lines drop one with more than %d bytes, and these have more: %s; leave plain out, or read them one by one",
-			mostPlain, clip(strings.Join(long, ", "), 4000))
+		return "", errConflict.quotef("programs that read plain lines drop one with more than %d bytes, and these have more: %s; leave plain out, or read them one by one",
+			mostPlain, truncate(strings.Join(long, ", "), 4000))
 	}
 	return text.String(), nil
 }
@@ -396,7 +396,7 @@ func memberName(p jsontext.Pointer) string {
 			s += "." + t
 		}
 	}
-	return cmp.Or(clip(strings.TrimPrefix(s, "."), 100), "the document")
+	return cmp.Or(truncate(strings.TrimPrefix(s, "."), 100), "the document")
 }
 
 // textOf returns the value that a valid JSON value makes: the text of a string, and any other value as it is written.

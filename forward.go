@@ -19,37 +19,37 @@ import (
 )
 
 // toLeader decides where a write goes. If done, it is answered. Otherwise this node serves it, or with an error refuses it.
-func (s *server) toLeader(c *call) (done bool, err error) {
+func (s *server) toLeader(c *request) (done bool, err error) {
 	stage := s.stage.Load()
 	if stage == draining {
 		return false, errDraining
 	}
-	if stage == serving && s.node.leads() {
+	if stage == serving && s.node.isLeader() {
 		return false, nil
 	}
 	if why := s.node.old.whyNotLead(); why != "" {
-		return false, errNoLeader.because("this node takes no changes: %s", why)
+		return false, errNoLeader.errorf("this node takes no changes: %s", why)
 	}
 	if c.r.Header[headerForwarded] != nil {
-		return false, errNoLeader.because("this node does not lead, and the write was passed on already; try again")
+		return false, errNoLeader.errorf("this node does not lead, and the write was passed on already; try again")
 	}
 	id, api := s.node.leader()
 	if id == "" || id == s.node.id {
-		return false, errNoLeader.because("no leader is known; try again")
+		return false, errNoLeader.errorf("no leader is known; try again")
 	}
 
 	if s.cfg.Cluster.Forward || isConsul(c.r) { // Consul clients do not follow redirects
 		return true, s.forward(c, id)
 	}
 	c.w.Header()["Location"] = []string{api + c.r.URL.RequestURI()}
-	return false, errNotLeader.because("this node follows; send the write to %s (curl -L does)", api)
+	return false, errNotLeader.errorf("this node follows; send the write to %s (curl -L does)", api)
 }
 
-var errDraining = errUnavailable.because("this node is shutting down; try again, here or on another node")
+var errDraining = errUnavailable.errorf("this node is shutting down; try again, here or on another node")
 
 // forward passes a write on to the leader, with the client's own key and headers, and answers what the leader says once
 // this node has applied the write.
-func (s *server) forward(c *call, leader string) error {
+func (s *server) forward(c *request, leader string) error {
 	if err := c.readBody(); err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (s *server) forward(c *call, leader string) error {
 	deadline := c.start.Add(s.cfg.requestTimeout())
 	ctx, cancel := context.WithDeadline(c.r.Context(), deadline)
 	defer cancel()
-	until, err := s.node.fresh.leaderTime(ctx, leader, deadline)
+	until, err := s.node.readIndex.leaderTime(ctx, leader, deadline)
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (s *server) forward(c *call, leader string) error {
 			h[name] = v
 		}
 	}
-	c.sawRevision(s.store.at().Revision)
+	c.setRevision(s.store.applied().Revision)
 	if resp.StatusCode != http.StatusNoContent {
 		h["Content-Length"] = []string{strconv.Itoa(len(answer))}
 	}
@@ -122,15 +122,15 @@ func brokenHop(err error) error {
 }
 
 // awaitOwn waits until this node has applied a write that the leader has made, so that the client reads it here.
-func (s *server) awaitOwn(ctx context.Context, c *call, resp *http.Response) error {
+func (s *server) awaitOwn(ctx context.Context, c *request, resp *http.Response) error {
 	rev, err := strconv.ParseUint(resp.Header.Get("Confman-Revision"), 10, 64)
 	if err != nil {
 		return brokenHop(fmt.Errorf("leader %s: Confman-Revision: %w", resp.Request.URL.Host, err))
 	}
-	c.sawRevision(rev)
+	c.setRevision(rev)
 	isRemoved := c.r.Method == http.MethodDelete && c.r.PathValue("id") == s.node.id // then this node is sent nothing more
 	if !isRemoved && !s.store.waitFor(ctx, rev) {
-		return errUnknown.because("the leader made the write as revision %d, but this node has not applied it in time", rev)
+		return errUnknown.errorf("the leader made the write as revision %d, but this node has not applied it in time", rev)
 	}
 	return nil
 }
@@ -148,8 +148,8 @@ const (
 )
 
 // forLeader makes the request that passes a write on. until is when this node gives it up, by the leader's clock.
-func (c *call) forLeader(ctx context.Context, leader string, until int64) (*http.Request, error) {
-	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.payload))
+func (c *request) forLeader(ctx context.Context, leader string, until int64) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.rawBody))
 	if err != nil {
 		return nil, err
 	}
@@ -176,7 +176,7 @@ var notPassedOn = []string{
 }
 
 // deadline is when a write is given up.
-func (c *call) deadline() time.Time {
+func (c *request) deadline() time.Time {
 	own := c.start.Add(c.s.cfg.requestTimeout())
 	nanos, err := strconv.ParseInt(c.r.Header.Get(headerDeadline), 10, 64)
 	if err != nil {

@@ -182,12 +182,12 @@ const applyBytes = 256 << 10
 // apply applies entries of raft's log in one transaction, which also notes how far the log is applied. So a
 // crash neither loses a command nor applies it twice.
 func (s *store) apply(logs []*raft.Log) ([]any, error) {
-	pos := *s.at()
+	pos := *s.applied()
 	results := make([]any, len(logs))
 	b := &batch{unwritten: map[string]*namespace{}}
 	change := func(tx *bbolt.Tx) error {
-		b.view = view{tx: tx, pos: &pos}
-		err := guarded(s.path(), func() error {
+		b.view = view{tx: tx, state: &pos}
+		err := recoverTx(s.path(), func() error {
 			b.applyLogs(logs, results)
 			return nil
 		})
@@ -197,12 +197,12 @@ func (s *store) apply(logs []*raft.Log) ([]any, error) {
 		}
 		return err
 	}
-	err := guarded(s.path(), func() error { return s.db.Update(change) })
+	err := recoverTx(s.path(), func() error { return s.db.Update(change) })
 	if err != nil {
 		return nil, err
 	}
-	s.pos.Store(&pos)
-	s.watches.ring(append(b.touched, anyCommit))
+	s.state.Store(&pos)
+	s.watches.notify(append(b.touched, anyCommit))
 	return results, nil
 }
 
@@ -217,16 +217,16 @@ type batch struct {
 // applyLogs applies entries and puts the results into results. An entry that is no command, or that was applied
 // before, has none.
 func (b *batch) applyLogs(logs []*raft.Log, results []any) {
-	trail := b.tx.Bucket(bucketTrail)
+	trail := b.tx.Bucket(bucketAudit)
 	if trail == nil {
-		panic(corruptf("bucket %s is missing", bucketTrail))
+		panic(corruptf("bucket %s is missing", bucketAudit))
 	}
 	trail.FillPercent = 0.95 // its keys only grow, so no page is split in the middle
 	for i, l := range logs {
-		if l.Index <= b.pos.index { // raft replays entries after a restart, and nobody waits for them
+		if l.Index <= b.state.index { // raft replays entries after a restart, and nobody waits for them
 			continue
 		}
-		b.pos.index = l.Index
+		b.state.index = l.Index
 		if l.Type != raft.LogCommand { // raft hands over changes of its configuration, too
 			continue
 		}
@@ -273,7 +273,7 @@ func (b *batch) run(c *command) *result {
 	case c.Op == "note" && c.Note != nil:
 		return b.applyNote(c)
 	case c.Op == "begin": // a new leader's first command, by which it knows that all earlier ones are applied
-		return &result{rev: b.pos.Revision}
+		return &result{rev: b.state.Revision}
 	}
 	panic(txError{fmt.Errorf("%w: op %q", errEntry, c.Op)})
 }
@@ -296,15 +296,15 @@ func (b *batch) applyChanges(c *command) *result {
 		b.addRevert(c, p.todo)
 	}
 	n = b.ensureNamespace(c, n)
-	n.Revision = b.pos.Revision
+	n.Revision = b.state.Revision
 	b.unwritten[n.Path] = n
 	b.touched = append(b.touched, c.NS)
 	if b.get(bucketEntries, entryKey(c.NS, rulesKey)) != nil {
 		b.touched = append(b.touched, rulesSubject)
 	}
 	res := &result{
-		rev:       b.pos.Revision,
-		etag:      b.pos.Revision,
+		rev:       b.state.Revision,
+		etag:      b.state.Revision,
 		changed:   len(p.todo),
 		created:   p.first.old == nil,
 		revertsAt: c.RevertsAt,
@@ -331,11 +331,11 @@ func (b *batch) applyChanges(c *command) *result {
 
 // changedNothing answers a command after which everything is as it was.
 func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
-	res := &result{rev: b.pos.Revision}
+	res := &result{rev: b.state.Revision}
 	if c.Op == "set" {
 		res.etag = p.first.old.rev
 		res.body = bytes.Clone(p.first.old.json)
-	} else if n.there() {
+	} else if n.exists() {
 		res.etag = n.Revision
 	}
 	return res
@@ -344,8 +344,8 @@ func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
 // setEntry gives a key its new value and writes the event. It returns the entry as it is sent.
 func (b *batch) setEntry(c *command, n *namespace, w work) []byte {
 	e := entry{
-		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.pos.Revision,
-		UpdatedAt: stamp(b.pos.Time), UpdatedBy: c.Actor,
+		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.state.Revision,
+		UpdatedAt: formatTime(b.state.Time), UpdatedBy: c.Actor,
 	}
 	ev := event{Action: "config.set", Key: w.Key, Type: w.Type, NewValue: w.Value}
 	var past history
@@ -386,7 +386,7 @@ func (b *batch) deleteEntry(c *command, n *namespace, w work) {
 	b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry)
 	n.Keys--
 	b.delete(bucketEntries, w.entryKey)
-	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.pos.Revision, version: w.old.version, past: keyPast})
+	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.state.Revision, version: w.old.version, past: keyPast})
 }
 
 // A plan is what a command would change.
@@ -458,11 +458,11 @@ func (w *work) changesNothing() bool {
 }
 
 // current is the key as a condition sees it, nil if it is not there.
-func (w *work) current() *current {
+func (w *work) current() *currentState {
 	if w.old == nil {
 		return nil
 	}
-	return &current{w.oldEntry.Revision, w.oldEntry.UpdatedBy, w.oldEntry.UpdatedAt}
+	return &currentState{w.oldEntry.Revision, w.oldEntry.UpdatedBy, w.oldEntry.UpdatedAt}
 }
 
 // dryRun answers what set, delete or patch would change now, or why it would be refused.
@@ -476,9 +476,9 @@ func (v *view) dryRun(c *command) (*result, error) {
 }
 
 func (v *view) wouldChange(c *command, n *namespace, p plan) *result {
-	pos := v.position()
+	pos := v.appliedState()
 	res := &result{rev: pos.Revision, dry: true}
-	if c.Op == "patch" && n.there() {
+	if c.Op == "patch" && n.exists() {
 		res.etag = n.Revision
 	}
 	for _, w := range p.todo {
@@ -489,7 +489,7 @@ func (v *view) wouldChange(c *command, n *namespace, p plan) *result {
 		if w.Value != nil {
 			d.To = &entry{
 				Namespace: c.NS, Key: w.Key, Value: *w.Value, Type: w.Type, Version: w.oldEntry.Version + 1,
-				UpdatedAt: stamp(max(pos.Time, c.At)), UpdatedBy: c.Actor,
+				UpdatedAt: formatTime(max(pos.Time, c.At)), UpdatedBy: c.Actor,
 			}
 		}
 		res.would = append(res.would, d)
@@ -503,9 +503,9 @@ func (b *batch) applyDescribe(c *command) *result {
 	if err := c.If.check(b.currentNamespace(n)); err != nil {
 		return &result{err: err}
 	}
-	created := !n.there()
+	created := !n.exists()
 	if !created && n.nsMeta == c.Meta {
-		return &result{rev: b.pos.Revision, etag: n.Revision, body: n.sent()}
+		return &result{rev: b.state.Revision, etag: n.Revision, body: n.sent()}
 	}
 
 	ev := event{Action: "namespace.set", Type: "json", NewValue: c.Meta.text()}
@@ -516,7 +516,7 @@ func (b *batch) applyDescribe(c *command) *result {
 	n = b.ensureNamespace(c, n)
 	n.nsMeta = c.Meta
 	b.changeNamespace(c, n, ev)
-	return &result{rev: b.pos.Revision, etag: n.Revision, created: created, body: n.sent()}
+	return &result{rev: b.state.Revision, etag: n.Revision, created: created, body: n.sent()}
 }
 
 // applyDrop applies the removal of a namespace that holds no keys.
@@ -525,11 +525,11 @@ func (b *batch) applyDrop(c *command) *result {
 	if err := c.If.check(b.currentNamespace(n)); err != nil {
 		return &result{err: err}
 	}
-	if !n.there() {
-		return &result{err: errNotFound.because(frozenNoNamespace, c.NS)}
+	if !n.exists() {
+		return &result{err: errNotFound.errorf(frozenNoNamespace, c.NS)}
 	}
 	if n.Keys > 0 {
-		return &result{err: errConflict.because("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}
+		return &result{err: errConflict.errorf("namespace %s still holds %d keys; delete them first", c.NS, n.Keys)}
 	}
 
 	b.dropReverts(c.NS)
@@ -537,17 +537,17 @@ func (b *batch) applyDrop(c *command) *result {
 	b.beginRevision(c)
 	n.Deleted = true
 	b.changeNamespace(c, n, ev)
-	return &result{rev: b.pos.Revision, etag: n.Revision}
+	return &result{rev: b.state.Revision, etag: n.Revision}
 }
 
 // applyAPIKey applies the change of an API key; without a new one it removes the key.
 func (b *batch) applyAPIKey(c *command) *result {
 	old := b.key(c.KeyName)
 	if old == nil && c.NewKey == nil {
-		return &result{err: errNotFound.because(frozenNoKey, c.KeyName)}
+		return &result{err: errNotFound.errorf(frozenNoKey, c.KeyName)}
 	}
 	if old != nil && reflect.DeepEqual(old, c.NewKey) {
-		return &result{rev: b.pos.Revision}
+		return &result{rev: b.state.Revision}
 	}
 
 	ev := event{Action: "key.delete", Key: c.KeyName, Type: "json"}
@@ -565,7 +565,7 @@ func (b *batch) applyAPIKey(c *command) *result {
 	b.beginRevision(c)
 	b.touched = append(b.touched, keysSubject)
 	b.addEvent(c, nil, ev)
-	return &result{rev: b.pos.Revision, created: old == nil}
+	return &result{rev: b.state.Revision, created: old == nil}
 }
 
 // applyNote writes the event of a note.
@@ -573,7 +573,7 @@ func (b *batch) applyNote(c *command) *result {
 	b.beginRevision(c)
 	ev := event{Action: c.Note.Action, Key: c.Note.Subject, Type: "json", OldValue: c.Note.Old, NewValue: c.Note.New}
 	b.addEvent(c, nil, ev)
-	return &result{rev: b.pos.Revision}
+	return &result{rev: b.state.Revision}
 }
 
 // namespace finds a namespace as the commands before have left it. It returns nil if there never was one.
@@ -587,10 +587,10 @@ func (b *batch) namespace(ns string) *namespace {
 // ensureNamespace returns n if the namespace is there, and makes one otherwise. A namespace that was deleted keeps
 // its trail.
 func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
-	if n.there() {
+	if n.exists() {
 		return n
 	}
-	made := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: stamp(b.pos.Time)}
+	made := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: formatTime(b.state.Time)}
 	if n != nil {
 		made.Last = n.Last
 		made.Cut = n.Cut
@@ -601,15 +601,15 @@ func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
 
 // changeNamespace writes a namespace's record and the event of its change.
 func (b *batch) changeNamespace(c *command, n *namespace, ev event) {
-	n.Revision = b.pos.Revision
+	n.Revision = b.state.Revision
 	b.unwritten[n.Path] = n
 	b.touched = append(b.touched, c.NS)
 	b.addEvent(c, n, ev)
 }
 
 // currentNamespace is the namespace as a condition sees it, nil if it is not there.
-func (v *view) currentNamespace(n *namespace) *current {
-	if !n.there() {
+func (v *view) currentNamespace(n *namespace) *currentState {
+	if !n.exists() {
 		return nil
 	}
 	return v.currentAt(n.Revision)
@@ -618,8 +618,8 @@ func (v *view) currentNamespace(n *namespace) *current {
 // beginRevision begins the revision that c makes. Times never go back along the log, whatever the clocks of
 // successive leaders say.
 func (b *batch) beginRevision(c *command) {
-	b.pos.Revision++
-	b.pos.Time = max(b.pos.Time, c.At)
+	b.state.Revision++
+	b.state.Time = max(b.state.Time, c.At)
 	b.events = 0
 	b.touched = append(b.touched, everything)
 }
@@ -635,8 +635,8 @@ func (b *batch) addEvent(c *command, n *namespace, ev event) {
 func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, replaced *entry) {
 	here := b.nextPlace()
 	b.events++
-	b.pos.Events++
-	var before place // the event before it in the same namespace
+	b.state.Events++
+	var before eventID // the event before it in the same namespace
 	if n != nil {
 		before = n.Last
 		n.Last = here
@@ -645,15 +645,15 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, 
 
 	ev.ID = here.String()
 	ev.Revision = here.Rev
-	ev.Timestamp = stamp(b.pos.Time)
+	ev.Timestamp = formatTime(b.state.Time)
 	ev.Actor = c.Actor
 	ev.Comment = c.Comment
 	ev.CorrelationID = c.ID
 	ev.Source = c.Source
 	text := marshalInTx(&ev)
-	b.pos.Hash = hashEvent(b.pos.Hash, text)
+	b.state.Hash = hashEvent(b.state.Hash, text)
 	text = append(text[:len(text)-1], hashMember...)
-	text = hex.AppendEncode(text, b.pos.Hash[:])
+	text = hex.AppendEncode(text, b.state.Hash[:])
 	text = append(text, hashEnd...)
 
 	var old []byte
@@ -665,24 +665,24 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, 
 
 	head := past.appendTo(before.appendTo(nil))
 	head = binary.BigEndian.AppendUint32(head, uint32(len(old)))
-	b.put(bucketTrail, here.appendTo(nil), head, old, text)
+	b.put(bucketAudit, here.appendTo(nil), head, old, text)
 }
 
 // nextPlace is where the next event will be.
-func (b *batch) nextPlace() place { return place{b.pos.Revision, b.events} }
+func (b *batch) nextPlace() eventID { return eventID{b.state.Revision, b.events} }
 
 // finish writes what the commands of the transaction share.
 func (b *batch) finish() {
 	for ns, n := range b.unwritten {
 		b.put(bucketNamespaces, []byte(ns), marshalInTx(n))
 	}
-	b.put(bucketMeta, keyApplied, uint64Bytes(b.pos.index))
-	b.put(bucketMeta, keyPosition, marshalInTx(b.pos))
+	b.put(bucketMeta, keyApplied, uint64Bytes(b.state.index))
+	b.put(bucketMeta, keyPosition, marshalInTx(b.state))
 }
 
 // put stores a value with its checksum. The value may be given in parts.
 func (b *batch) put(bucket, key []byte, value ...[]byte) {
-	abortOn(b.tx.Bucket(bucket).Put(key, seal(key, value...)))
+	abortOn(b.tx.Bucket(bucket).Put(key, withChecksum(key, value...)))
 }
 
 func (b *batch) delete(bucket, key []byte) {
@@ -728,7 +728,7 @@ func (s *snapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
 	}
 	defer done()
 	st := s.fsm.store
-	err = guarded(st.path(), func() (err error) {
+	err = recoverTx(st.path(), func() (err error) {
 		size, err = (&view{tx: s.tx}).copyTo(sink)
 		return err
 	})
@@ -755,6 +755,6 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	if err := f.store.replace(r); err != nil {
 		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, nextStep(err, checkDisk)))
 	}
-	f.log.Info("state restored from snapshot", "revision", f.store.at().Revision, "took", time.Since(start))
+	f.log.Info("state restored from snapshot", "revision", f.store.applied().Revision, "took", time.Since(start))
 	return nil
 }

@@ -83,7 +83,7 @@ func (a *author) change(key string, deletes bool) change {
 
 // condition makes a condition about what command c changes. Most are none.
 func (a *author) condition(c *command) condition {
-	revs := []uint64{a.Uint64N(a.st.at().Revision + 2)}
+	revs := []uint64{a.Uint64N(a.st.applied().Revision + 2)}
 	err := a.st.view(func(v *view) error {
 		if len(c.Changes) == 1 {
 			r := v.record(bucketEntries, entryKey(c.NS, c.Changes[0].Key))
@@ -103,13 +103,13 @@ func (a *author) condition(c *command) condition {
 	}
 	switch a.IntN(15) {
 	case 0:
-		return condition{Match: &tags{Any: true}}
+		return condition{Match: &etagList{Any: true}}
 	case 1:
-		return condition{None: &tags{Any: true}}
+		return condition{None: &etagList{Any: true}}
 	case 2:
-		return condition{None: &tags{Revisions: revs}}
+		return condition{None: &etagList{Revisions: revs}}
 	case 3, 4:
-		return condition{Match: &tags{Revisions: revs}}
+		return condition{Match: &etagList{Revisions: revs}}
 	}
 	return condition{}
 }
@@ -161,7 +161,7 @@ func (a *author) command() *command {
 		}
 	case 20:
 		c.Op, c.NS = "begin", ""
-		if pos := a.st.at(); a.IntN(5) == 0 {
+		if pos := a.st.applied(); a.IntN(5) == 0 {
 			c.Op, c.Trim = "trim", &trim{After: pos.Cut.Rev, Through: pos.Cut.Rev + a.Uint64N((pos.Revision-pos.Cut.Rev)/2+1)}
 		}
 	}
@@ -196,7 +196,7 @@ type machine struct {
 // apply delivers entries. To one that it has had it must say nothing, and to one that a restored state lacks what it said before.
 func (m *machine) apply(t *testing.T, logs []*raft.Log) {
 	t.Helper()
-	at := m.store.at().index
+	at := m.store.applied().index
 	out := m.ApplyBatch(logs)
 	if len(out) != len(logs) {
 		t.Fatalf("%d answers to %d entries", len(out), len(logs))
@@ -225,7 +225,7 @@ func (m *machine) apply(t *testing.T, logs []*raft.Log) {
 func TestReplicas(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
-	a := &author{seeded(t), w}
+	a := &author{seededRand(t), w}
 	one, other := &machine{newFSM(t, w.st, nil), map[uint64]string{}}, &machine{newFSM(t, newWriter(t, t.TempDir()).st, nil), map[uint64]string{}}
 
 	// The first machine applies while the log is written, because the author looks at its state.
@@ -258,7 +258,7 @@ func TestReplicas(t *testing.T) {
 
 	var kept []byte // a snapshot of the other machine
 	restored := 0
-	for at := uint64(0); at < uint64(len(log)); at = other.store.at().index {
+	for at := uint64(0); at < uint64(len(log)); at = other.store.applied().index {
 		from := max(0, int(at)-a.IntN(5)*a.IntN(20)) // log[at] is the first that it lacks
 		other.apply(t, log[from:min(len(log), int(at)+1+a.IntN(100))])
 		switch r := a.IntN(20); { // the first time at once, so that it happens whatever chance says
@@ -272,9 +272,9 @@ func TestReplicas(t *testing.T) {
 			restored++
 		}
 	}
-	at := *other.store.at()
-	if other.apply(t, log); at != *other.store.at() || at != *one.store.at() || restored == 0 {
-		t.Errorf("after %d restores at %+v, with the log delivered again at %+v, the other at %+v", restored, at, *other.store.at(), *one.store.at())
+	at := *other.store.applied()
+	if other.apply(t, log); at != *other.store.applied() || at != *one.store.applied() || restored == 0 {
+		t.Errorf("after %d restores at %+v, with the log delivered again at %+v, the other at %+v", restored, at, *other.store.applied(), *one.store.applied())
 	}
 	if diff := cmp.Diff(one.said, other.said); diff != "" {
 		t.Errorf("answers (-one +other):\n%s", diff)
@@ -319,7 +319,7 @@ func TestFailingStore(t *testing.T) {
 	} {
 		w := newWriter(t, t.TempDir())
 		w.apply(set("app", "k", strings.Repeat("x", 3000)), set("app", "l", strings.Repeat("x", 3000)))
-		before, page := *w.st.at(), int64(0)
+		before, page := *w.st.applied(), int64(0)
 		if err := w.st.view(func(v *view) error { page = int64(v.tx.Bucket(bucketEntries).Root()); return nil }); err != nil || page == 0 {
 			t.Fatalf("the entries begin at page %d, %v", page, err)
 		}
@@ -332,9 +332,9 @@ func TestFailingStore(t *testing.T) {
 		}
 		w.st.halt = halt
 		go func() { ended <- fmt.Errorf("ApplyBatch returns %v", newFSM(t, w.st, halt).ApplyBatch(logs)) }()
-		t.Run(m.name, func(t *testing.T) { names(t, (<-ended).Error(), append(m.want, w.st.path())...) })
-		if *w.st.at() != before {
-			t.Errorf("%s: the store moved from %+v to %+v", m.name, before, *w.st.at())
+		t.Run(m.name, func(t *testing.T) { mustContain(t, (<-ended).Error(), append(m.want, w.st.path())...) })
+		if *w.st.applied() != before {
+			t.Errorf("%s: the store moved from %+v to %+v", m.name, before, *w.st.applied())
 		}
 		w.st.db = new(bbolt.DB) // its transaction stays open, and Close would wait for that
 	}
@@ -358,7 +358,7 @@ func TestTransactions(t *testing.T) {
 		}
 		logs, before := w.entries(cmds...), transactions()
 		out := newFSM(t, w.st, nil).ApplyBatch(logs)
-		if got := transactions() - before; got != m.want || len(out) != m.entries || w.st.at().index != w.index {
+		if got := transactions() - before; got != m.want || len(out) != m.entries || w.st.applied().index != w.index {
 			t.Errorf("%d entries of %d bytes: %d answers in %d transactions, want %d", m.entries, m.bytes, len(out), got, m.want)
 		}
 	}
@@ -408,7 +408,7 @@ func TestApplied(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprintf("%x", sum.Sum(nil)); got != want {
-		t.Errorf("%d entries were applied up to revision %d, and the records have the checksum %s, want %s", len(logs), st.at().Revision, got, want)
+		t.Errorf("%d entries were applied up to revision %d, and the records have the checksum %s, want %s", len(logs), st.applied().Revision, got, want)
 	}
 }
 

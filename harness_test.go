@@ -178,9 +178,9 @@ const (
 	testMaxStaleness     = 12_000
 )
 
-// atOnce runs a subtest for each name, as many at the same time as there are cores. With t.Parallel they would wait until every other test has begun, and
+// runConcurrently runs a subtest for each name, as many at the same time as there are cores. With t.Parallel they would wait until every other test has begun, and
 // keep what they share waiting, too.
-func atOnce(t *testing.T, names []string, test func(t *testing.T, name string)) {
+func runConcurrently(t *testing.T, names []string, test func(t *testing.T, name string)) {
 	t.Helper()
 	var all errgroup.Group
 	all.SetLimit(runtime.GOMAXPROCS(0))
@@ -210,15 +210,15 @@ var raced = func() bool {
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }()
 
-// patience is how long a test waits for what must come. It is generous: the machine may do much else, and a test that passes does not wait.
-const patience = 2 * time.Minute
+// waitTimeout is how long a test waits for what must come. It is generous: the machine may do much else, and a test that passes does not wait.
+const waitTimeout = 2 * time.Minute
 
 // moment is long enough for a few requests, even on a loaded machine.
 const moment = 5 * time.Second
 
-// until calls f every 20ms until it returns nil. It fails the test, with f's
+// eventually calls f every 20ms until it returns nil. It fails the test, with f's
 // last complaint, when that takes longer than d.
-func until(tb testing.TB, d time.Duration, f func() error) {
+func eventually(tb testing.TB, d time.Duration, f func() error) {
 	tb.Helper()
 	deadline := time.Now().Add(d)
 	pace := time.NewTicker(20 * time.Millisecond) // the pace of the question, not the answer
@@ -318,12 +318,14 @@ func with(section, member string, v any) edit {
 	return func(doc map[string]any) { doc[section].(map[string]any)[member] = v }
 }
 
-// quick makes elections short, for tests that wait for many of them.
-func quick(doc map[string]any) { with("Cluster", "LowerElectionTimeout", quickElectionTimeout)(doc) }
+// fastElections makes elections short, for tests that wait for many of them.
+func fastElections(doc map[string]any) {
+	with("Cluster", "LowerElectionTimeout", quickElectionTimeout)(doc)
+}
 
-// calm makes elections and unknown outcomes rarer on a busy machine, for tests that are about one leader and about answers that do not
+// stableLeader makes elections and unknown outcomes rarer on a busy machine, for tests that are about one leader and about answers that do not
 // depend on time.
-func calm(doc map[string]any) {
+func stableLeader(doc map[string]any) {
 	with("Cluster", "RequestTimeout", 20_000)(doc)
 	with("Cluster", "LowerElectionTimeout", 3000)(doc)
 	with("Cluster", "UpperElectionTimeout", 6000)(doc)
@@ -348,8 +350,8 @@ type cluster struct {
 	doc    map[string]any
 	nodes  []*node
 
-	finished bool     // finish has run
-	expects  []string // what lines at level Error may hold
+	finished       bool     // finish has run
+	expectedErrors []string // what lines at level Error may hold
 }
 
 // newCluster makes directories, addresses and the configuration file, and
@@ -443,14 +445,14 @@ func dropKey(name string) edit {
 	}
 }
 
-// common returns a cluster of three nodes that tests share. Such a test works in namespaces of its own, whose names begin with
+// sharedCluster returns a cluster of three nodes that tests share. Such a test works in namespaces of its own, whose names begin with
 // the test's, and neither stops a node nor counts revisions of the whole store.
-func common(t *testing.T) *cluster {
+func sharedCluster(t *testing.T) *cluster {
 	t.Helper()
 	suite.Lock()
 	defer suite.Unlock()
 	if suite.common == nil {
-		suite.common = startCluster(&suite, 3, calm)
+		suite.common = startCluster(&suite, 3, stableLeader)
 	}
 	return suite.common.of(t)
 }
@@ -462,7 +464,7 @@ func sharedSingle(t *testing.T) *cluster {
 	suite.Lock()
 	defer suite.Unlock()
 	if suite.single == nil {
-		suite.single = startCluster(&suite, 1, calm)
+		suite.single = startCluster(&suite, 1, stableLeader)
 	}
 	return suite.single.of(t)
 }
@@ -486,9 +488,9 @@ func (c *cluster) of(t *testing.T) *cluster {
 }
 
 // suite is the testing.TB of what outlives a test.
-var suite outliving
+var suite suiteTB
 
-type outliving struct {
+type suiteTB struct {
 	testing.TB // nil: whatever is not below is not used
 	sync.Mutex // held while common is made
 	common     *cluster
@@ -497,25 +499,25 @@ type outliving struct {
 	failed     bool
 }
 
-func (o *outliving) Helper()          {}
-func (o *outliving) Name() string     { return "common" }
-func (o *outliving) Failed() bool     { return o.failed }
-func (o *outliving) Cleanup(f func()) { o.cleanups = append(o.cleanups, f) }
-func (o *outliving) Log(args ...any)  { fmt.Println(args...) }
-func (o *outliving) Logf(format string, args ...any) {
+func (o *suiteTB) Helper()          {}
+func (o *suiteTB) Name() string     { return "common" }
+func (o *suiteTB) Failed() bool     { return o.failed }
+func (o *suiteTB) Cleanup(f func()) { o.cleanups = append(o.cleanups, f) }
+func (o *suiteTB) Log(args ...any)  { fmt.Println(args...) }
+func (o *suiteTB) Logf(format string, args ...any) {
 	fmt.Printf(format+"\n", args...)
 }
-func (o *outliving) Error(args ...any) {
+func (o *suiteTB) Error(args ...any) {
 	o.failed = true
 	o.Log(args...)
 }
-func (o *outliving) Errorf(format string, args ...any) { o.Error(fmt.Sprintf(format, args...)) }
-func (o *outliving) Fatal(args ...any) {
+func (o *suiteTB) Errorf(format string, args ...any) { o.Error(fmt.Sprintf(format, args...)) }
+func (o *suiteTB) Fatal(args ...any) {
 	o.Error(args...)
 	panic("the common cluster failed")
 }
-func (o *outliving) Fatalf(format string, args ...any) { o.Fatal(fmt.Sprintf(format, args...)) }
-func (o *outliving) TempDir() string {
+func (o *suiteTB) Fatalf(format string, args ...any) { o.Fatal(fmt.Sprintf(format, args...)) }
+func (o *suiteTB) TempDir() string {
 	dir, err := os.MkdirTemp("", "confman-test-")
 	if err != nil {
 		o.Fatal(err)
@@ -525,7 +527,7 @@ func (o *outliving) TempDir() string {
 }
 
 // end ends what was made for the suite, and reports whether something of it failed.
-func (o *outliving) end() bool {
+func (o *suiteTB) end() bool {
 	for _, c := range []*cluster{o.common, o.single} {
 		if c == nil {
 			continue
@@ -569,7 +571,7 @@ func (c *cluster) stop() {
 		n.signal(syscall.SIGTERM)
 	}
 	for _, n := range live {
-		n.ended()
+		n.waitForExit()
 	}
 }
 
@@ -577,7 +579,7 @@ func (c *cluster) stop() {
 func (c *cluster) ready() {
 	c.tb.Helper()
 	for _, n := range c.live() {
-		until(c.tb, patience, n.ready)
+		eventually(c.tb, waitTimeout, n.ready)
 	}
 }
 
@@ -590,7 +592,7 @@ func (c *cluster) live() []*node {
 func (c *cluster) leader() *node {
 	c.tb.Helper()
 	var leader *node
-	until(c.tb, patience, func() error {
+	eventually(c.tb, waitTimeout, func() error {
 		leader = nil
 		live := c.live()
 		var says []string
@@ -636,7 +638,7 @@ func (c *cluster) followers() []*node {
 func (c *cluster) converge() readyDoc {
 	c.tb.Helper()
 	var first readyDoc
-	until(c.tb, patience, func() error {
+	eventually(c.tb, waitTimeout, func() error {
 		for i, n := range c.live() {
 			_, st, err := n.status()
 			if err != nil {
@@ -671,9 +673,9 @@ func (c *cluster) finish() {
 	}
 	live := c.live()
 	if len(live) > 0 {
-		until(c.tb, patience, func() error { // a leader may still be about to write its own address
+		eventually(c.tb, waitTimeout, func() error { // a leader may still be about to write its own address
 			st := c.converge()
-			return checkTrail(live[0].trail(c.tb, ""), st)
+			return checkHashChain(live[0].auditLog(c.tb, ""), st)
 		})
 	}
 	c.stop()
@@ -700,14 +702,14 @@ func (c *cluster) dispose() {
 		n.kill()
 	}
 	for _, n := range c.nodes {
-		text := withoutKnownRace(n.logged())
+		text := withoutKnownRace(n.logOutput())
 		for _, bad := range []string{"panic:", "fatal error:", "DATA RACE", adminKey, readerKey, clusterSecret} {
 			if strings.Contains(text, bad) {
 				c.tb.Errorf("the log of %s holds %q", n.id, bad)
 			}
 		}
 		for line := range strings.Lines(text) {
-			if strings.Contains(line, "level=ERROR") && !slices.ContainsFunc(c.expects, func(s string) bool { return strings.Contains(line, s) }) {
+			if strings.Contains(line, "level=ERROR") && !slices.ContainsFunc(c.expectedErrors, func(s string) bool { return strings.Contains(line, s) }) {
 				c.tb.Errorf("%s logs an error: %s", n.id, line)
 			}
 		}
@@ -719,7 +721,7 @@ func (c *cluster) dispose() {
 		return
 	}
 	for _, n := range c.nodes {
-		text := n.logged()
+		text := n.logOutput()
 		if tail := 32 << 10; len(text) > tail {
 			text = "[...]" + text[len(text)-tail:]
 		}
@@ -899,10 +901,10 @@ const (
 // reload has the node read its configuration again and returns what it logs of that.
 func (n *node) reload() (lines string) {
 	n.tb.Helper()
-	before := len(n.logged())
+	before := len(n.logOutput())
 	n.signal(syscall.SIGHUP)
-	until(n.tb, patience, func() error {
-		if lines = n.logged()[before:]; !strings.Contains(lines, readAgain) && !strings.Contains(lines, notReadAgain) {
+	eventually(n.tb, waitTimeout, func() error {
+		if lines = n.logOutput()[before:]; !strings.Contains(lines, readAgain) && !strings.Contains(lines, notReadAgain) {
 			return fmt.Errorf("%s does not say that it has read its configuration again", n.id)
 		}
 		return nil
@@ -910,16 +912,16 @@ func (n *node) reload() (lines string) {
 	return lines
 }
 
-// ended expects the process to end with exit status 0.
-func (n *node) ended() {
+// waitForExit expects the process to end with exit status 0.
+func (n *node) waitForExit() {
 	n.tb.Helper()
 	select {
 	case <-n.gone:
 		if n.err != nil {
 			n.tb.Errorf("%s ended with %v, want exit status 0", n.id, n.err)
 		}
-	case <-time.After(patience):
-		n.tb.Errorf("%s still runs %v after it was told to stop", n.id, patience)
+	case <-time.After(waitTimeout):
+		n.tb.Errorf("%s still runs %v after it was told to stop", n.id, waitTimeout)
 	}
 }
 
@@ -927,7 +929,7 @@ func (n *node) ended() {
 func (n *node) stop() {
 	n.tb.Helper()
 	n.signal(syscall.SIGTERM)
-	n.ended()
+	n.waitForExit()
 }
 
 // kill is the power cord. It waits until the process is gone.
@@ -948,8 +950,8 @@ func (n *node) resume() {
 	n.paused = false
 }
 
-// logged returns what the node has written to standard error so far.
-func (n *node) logged() string {
+// logOutput returns what the node has written to standard error so far.
+func (n *node) logOutput() string {
 	text, err := os.ReadFile(n.log)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		n.tb.Error(err)
@@ -995,12 +997,12 @@ func (n *node) ready() error {
 	return nil
 }
 
-// checkTrail recomputes the hashes of a whole trail the way a stranger would:
+// checkHashChain recomputes the hashes of a whole trail the way a stranger would:
 // SHA-256 of the previous event's hash (64 zeros before the first, or what the newest
 // audit.trim names), a newline, and the event's text without its last member, which is the hash. No revision
 // is missing, none is there twice, no time goes back, and the last hash is the
 // one the node shows.
-func checkTrail(events []eventDoc, st readyDoc) error {
+func checkHashChain(events []eventDoc, st readyDoc) error {
 	last := eventDoc{Hash: strings.Repeat("0", 64)}
 	for _, e := range slices.Backward(events) {
 		if e.Action != "audit.trim" {
@@ -1050,8 +1052,8 @@ func checkTrail(events []eventDoc, st readyDoc) error {
 	return nil
 }
 
-// seeded returns the source of what a test leaves to chance. CONFMAN_SEED repeats a run.
-func seeded(tb testing.TB) *rand.Rand {
+// seededRand returns the source of what a test leaves to chance. CONFMAN_SEED repeats a run.
+func seededRand(tb testing.TB) *rand.Rand {
 	tb.Helper()
 	seed := rand.Uint64()
 	if s := os.Getenv("CONFMAN_SEED"); s != "" {
@@ -1074,7 +1076,7 @@ func (c *cluster) verify() {
 			OK   bool
 			Hash string
 		}
-		a := n.ask(c.tb, "GET", "/api/v1/verify?stale", "")
+		a := n.request(c.tb, "GET", "/api/v1/verify?stale", "")
 		if err := json.Unmarshal(a.body, &v); err != nil || !v.OK || st.Revision > 0 && v.Hash != st.Hash {
 			c.tb.Errorf("%s says of its trail %v, and the last hash is %s (%v)", n.id, a, st.Hash, err)
 		}
@@ -1092,18 +1094,18 @@ func runNode(tb testing.TB, dir string, args ...string) (code int, stdout, stder
 	defer n.kill()
 	select {
 	case <-n.gone:
-	case <-time.After(patience):
-		tb.Fatalf("%q still runs: %s", args, n.logged())
+	case <-time.After(waitTimeout):
+		tb.Fatalf("%q still runs: %s", args, n.logOutput())
 	}
 	text, err := os.ReadFile(n.out)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	return n.cmd.ProcessState.ExitCode(), string(text), n.logged()
+	return n.cmd.ProcessState.ExitCode(), string(text), n.logOutput()
 }
 
-// names complains unless text, one line for an operator, holds all of want.
-func names(tb testing.TB, text string, want ...string) {
+// mustContain complains unless text, one line for an operator, holds all of want.
+func mustContain(tb testing.TB, text string, want ...string) {
 	tb.Helper()
 	if strings.Contains(strings.TrimSuffix(text, "\n"), "\n") {
 		tb.Errorf("not one line: %q", text)
@@ -1131,7 +1133,7 @@ func newWriter(tb testing.TB, dir string) *writer {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { st.db.Close() }) // a second time does nothing
-	w := &writer{tb: tb, st: st, index: st.at().index, now: st.at().Time}
+	w := &writer{tb: tb, st: st, index: st.applied().index, now: st.applied().Time}
 	if w.now == 0 {
 		w.now = time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC).UnixNano()
 	}
@@ -1201,20 +1203,20 @@ func newReader(w *writer) *server {
 	s := newServer(cfg, log)
 	n := newRaftNode(w.tb.Context(), cfg, w.st, d, log)
 	n.network = new(network)
-	s.begin(w.st, n)
+	s.startServing(w.st, n)
 	s.auth.hasAllKeys.Store(true)
 	return s
 }
 
-// fails waits until the process ends by itself with exit status 1, and returns the last line of its log, which is to name what failed and what to do.
-func (n *node) fails(tb testing.TB) string {
+// waitForFailure waits until the process ends by itself with exit status 1, and returns the last line of its log, which is to name what failed and what to do.
+func (n *node) waitForFailure(tb testing.TB) string {
 	tb.Helper()
 	select {
 	case <-n.gone:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		tb.Fatalf("%s still runs", n.id)
 	}
-	lines := strings.Split(strings.TrimSpace(n.logged()), "\n")
+	lines := strings.Split(strings.TrimSpace(n.logOutput()), "\n")
 	line := lines[len(lines)-1]
 	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.HasPrefix(line, "confman: ") {
 		tb.Errorf("%s ended with %v, want exit status 1 and a last line with the reason: %s", n.id, n.err, line)
@@ -1224,7 +1226,7 @@ func (n *node) fails(tb testing.TB) string {
 
 // opened returns what the node's last start said of its state file.
 func (n *node) opened() (how string) {
-	for line := range strings.Lines(n.logged()) {
+	for line := range strings.Lines(n.logOutput()) {
 		if _, rest, ok := strings.Cut(line, `msg="state opened"`); ok {
 			how = rest
 		}

@@ -23,12 +23,12 @@ import (
 )
 
 // serveHealth is the liveness check. It succeeds as long as the process serves requests.
-func serveHealth(c *call) error {
+func serveHealth(c *request) error {
 	return c.sendJSON(http.StatusOK, []byte(`{"status":"healthy"}`))
 }
 
 // ready serves the readiness check.
-func (s *server) ready(c *call) error { return s.checkReadiness().send(c) }
+func (s *server) ready(c *request) error { return s.checkReadiness().send(c) }
 
 // A readiness is the answer of /health/ready.
 type readiness struct {
@@ -46,7 +46,7 @@ type readiness struct {
 }
 
 // send responds with 200 if the node is ready, and with 503 otherwise.
-func (r readiness) send(c *call) error {
+func (r readiness) send(c *request) error {
 	if r.Reason == "" {
 		return c.sendJSON(http.StatusOK, r)
 	}
@@ -58,7 +58,7 @@ func (r readiness) send(c *call) error {
 // known.
 func (s *server) checkReadiness() readiness {
 	n := s.node
-	pos := s.store.at()
+	pos := s.store.applied()
 	r := readiness{
 		Status:      "ready",
 		Node:        n.id,
@@ -66,7 +66,7 @@ func (s *server) checkReadiness() readiness {
 		Term:        n.term(),
 		Revision:    pos.Revision,
 		Hash:        hex.EncodeToString(pos.Hash[:]),
-		StalenessMs: n.fresh.staleness(),
+		StalenessMs: n.readIndex.staleness(),
 		Transport:   n.network.transport(),
 	}
 	r.LeaderID, r.Leader = n.leader()
@@ -92,7 +92,7 @@ func (s *server) whyNotReady(r readiness) string {
 		return cmp.Or(waitsFor, "starting")
 	case n.old.whyNotLead() != "":
 		return n.old.whyNotLead()
-	case conflict != nil && (r.LeaderID == "" || n.fresh.tooOld()):
+	case conflict != nil && (r.LeaderID == "" || n.readIndex.tooOld()):
 		return conflict.Error()
 	case n.members.removed.Load():
 		return "this node was removed from the cluster; stop it, and to take it back start it with -join and an empty directory and add it again"
@@ -110,10 +110,10 @@ func (s *server) whyNotReady(r readiness) string {
 
 // answerEarly answers while the node opens its state and starts raft, which can take minutes. The process lives, and can do
 // nothing else yet.
-func (s *server) answerEarly(c *call) error {
+func (s *server) answerEarly(c *request) error {
 	const reason = "starting: the state is being opened, or made again from the log"
 	switch {
-	case c.writes():
+	case c.isWrite():
 	case c.r.URL.Path == "/health":
 		return serveHealth(c)
 	case c.r.URL.Path == "/health/ready":
@@ -126,11 +126,11 @@ func (s *server) answerEarly(c *call) error {
 			Transport: transport, Reason: reason,
 		}.send(c)
 	}
-	return errUnavailable.because("this node is %s; try again, or use another node", reason)
+	return errUnavailable.errorf("this node is %s; try again, or use another node", reason)
 }
 
 // metrics answers in Prometheus' text format, whether the node is ready or not.
-func (s *server) metrics(c *call) error {
+func (s *server) metrics(c *request) error {
 	total, err := inView(s.store, (*view).count)
 	if err != nil {
 		return err
@@ -245,7 +245,7 @@ func (m *requestMetrics) get(rt *route, status int) *requestSeries {
 }
 
 // observe counts a request and logs it.
-func (c *call) observe(err error) {
+func (c *request) observe(err error) {
 	took := time.Since(c.start)
 	status := c.w.status
 	if status == 0 {
@@ -260,7 +260,7 @@ func (c *call) observe(err error) {
 	if !c.untimed {
 		series.seconds.Update(took.Seconds())
 	}
-	if err != nil && c.writes() && problemOf(err).kind.outcome == "unknown" {
+	if err != nil && c.isWrite() && problemOf(err).kind.outcome == "unknown" {
 		unknownOutcomes.Inc()
 	}
 
@@ -269,8 +269,8 @@ func (c *call) observe(err error) {
 		return
 	}
 	attrs := []slog.Attr{
-		slog.String("method", clip(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
-		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.who.principal),
+		slog.String("method", truncate(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
+		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.caller.principal),
 		slog.Uint64("revision", c.rev), slog.String("source", c.source()),
 	}
 	if err != nil {
@@ -287,11 +287,11 @@ const slow = 100 * time.Millisecond
 
 // logLevel is Info for writes, errors and slow reads. Refusals of keys, and requests without one, are logged at Debug
 // after the first few of an address, so that nobody can fill the log with them.
-func (c *call) logLevel(err error, took time.Duration) slog.Level {
-	isStranger := c.who.principal == ""
+func (c *request) logLevel(err error, took time.Duration) slog.Level {
+	isStranger := c.caller.principal == ""
 	if err == nil {
 		isSlow := took > slow && !c.untimed
-		if !c.writes() && !isSlow {
+		if !c.isWrite() && !isSlow {
 			return slog.LevelDebug
 		}
 	} else {

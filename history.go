@@ -21,8 +21,8 @@ const present = math.MaxUint64
 
 // revisionAt returns the newest revision at a time. Times never go back along the trail.
 func (v *view) revisionAt(t time.Time) (uint64, error) {
-	pos := v.position()
-	latest := stamp(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond())) // t.UnixNano cannot say the year 1600
+	pos := v.appliedState()
+	latest := formatTime(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond())) // t.UnixNano cannot say the year 1600
 
 	// All revisions below low are at or before t, and all above high are later.
 	found := pos.Cut.Rev
@@ -48,17 +48,17 @@ func (v *view) revisionAt(t time.Time) (uint64, error) {
 // checkClockAfter refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
 // so nobody knows which of them came before the moment. rev is the newest revision at the moment.
 func (v *view) checkClockAfter(rev uint64, now time.Time) error {
-	pos := v.position()
+	pos := v.appliedState()
 	ahead := now.Add(time.Minute).UnixNano()
 	if pos.Time <= ahead {
 		return nil
 	}
 	for next := range v.after(endOf(rev)) {
 		dated := next.member("timestamp")
-		if dated <= stamp(ahead) {
+		if dated <= formatTime(ahead) {
 			return nil
 		}
-		return errGone.because("the next change is dated %s, because a clock was wrong; name a revision instead of a time", dated)
+		return errGone.errorf("the next change is dated %s, because a clock was wrong; name a revision instead of a time", dated)
 	}
 	return nil
 }
@@ -80,7 +80,7 @@ func (v *view) recordAt(ns, key string, rev uint64) (*record, error) {
 
 // entriesAt is entries as they were after a revision. It fails if the revision was trimmed.
 func (v *view) entriesAt(ns, prefix, from string, rev uint64) (iter.Seq[*record], error) {
-	if v.position().Revision <= rev {
+	if v.appliedState().Revision <= rev {
 		return v.entries(ns, prefix, from), nil
 	}
 	if err := v.checkNotTrimmed(rev); err != nil {
@@ -107,7 +107,7 @@ func (v *view) rewind(r *record, rev uint64) *record {
 	}
 
 	// The oldest change after rev replaced what was there then.
-	e := v.oldest(r.past, func(_ uint64, at place) bool { return at.Rev > rev })
+	e := v.oldest(r.past, func(_ uint64, at eventID) bool { return at.Rev > rev })
 	replaced := e.before()
 	if replaced == nil {
 		return nil
@@ -118,13 +118,13 @@ func (v *view) rewind(r *record, rev uint64) *record {
 // version returns an earlier version of an entry.
 func (v *view) version(r *record, want uint64) (*entry, error) {
 	if want > r.version {
-		return nil, errNotFound.because("key %s is at version %d", r.name(), r.version)
+		return nil, errNotFound.errorf("key %s is at version %d", r.name(), r.version)
 	}
 	// All changes of the key in its present life made a version. The one after the wanted one replaced it.
 	next := r.past.changes - (r.version - want) + 1
-	e := v.oldest(r.past, func(number uint64, _ place) bool { return number >= next })
+	e := v.oldest(r.past, func(number uint64, _ eventID) bool { return number >= next })
 	if e == nil || e.past.changes != next {
-		return nil, errGone.because("version %d of key %s is older than the audit trail keeps", want, r.name())
+		return nil, errGone.errorf("version %d of key %s is older than the audit trail keeps", want, r.name())
 	}
 	return e.before(), nil
 }
@@ -132,8 +132,8 @@ func (v *view) version(r *record, want uint64) (*entry, error) {
 // oldest finds the oldest event of a key for which isLater holds, and returns nil if it holds for none. If isLater
 // holds for an event, it must hold for all newer ones. It gets the event's number and place. past is that of the
 // key's record.
-func (v *view) oldest(past history, isLater func(number uint64, at place) bool) *eventRecord {
-	pos := v.position()
+func (v *view) oldest(past history, isLater func(number uint64, at eventID) bool) *eventRecord {
+	pos := v.appliedState()
 	var found *eventRecord
 	for {
 		// The last of the places leads furthest back.
@@ -158,15 +158,15 @@ func (v *view) oldest(past history, isLater func(number uint64, at place) bool) 
 // checkMade returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
 // of the cluster before it. Every revision has an event with number 0.
 func (v *view) checkMade(rev uint64) error {
-	if rev > v.position().Cut.Rev && v.event(place{rev, 0}) == nil {
-		return errGone.because("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
+	if rev > v.appliedState().Cut.Rev && v.event(eventID{rev, 0}) == nil {
+		return errGone.errorf("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
 	}
 	return nil
 }
 
 // checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
 func (v *view) checkNotTrimmed(rev uint64) error {
-	pos := v.position()
+	pos := v.appliedState()
 	if 0 < rev && rev < pos.Cut.Rev { // before the first revision there was nothing
 		return pos.gone("name a later moment")
 	}
@@ -174,7 +174,7 @@ func (v *view) checkNotTrimmed(rev uint64) error {
 }
 
 // gone says that what was asked for was trimmed from the trail, and what to do.
-func (p *position) gone(instead string) error {
+func (p *appliedState) gone(instead string) error {
 	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Cut.Rev, instead)
 	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Cut.Rev}
 }
@@ -188,11 +188,11 @@ func (v *view) checkExisted(ns string) error {
 }
 
 func neverExisted(ns string) error {
-	return errNotFound.because(frozenNoNamespaceEver, ns)
+	return errNotFound.errorf(frozenNoNamespaceEver, ns)
 }
 
 // diff answers what differs from the reference ?diff to that of the path.
-func (s *server) diff(c *call) error {
+func (s *server) diff(c *request) error {
 	other, err := c.other("diff")
 	if err != nil {
 		return err
@@ -223,7 +223,7 @@ func (s *server) diff(c *call) error {
 		if err := v.checkExisted(c.ns); err != nil {
 			return err
 		}
-		differences, err := v.differences(state{other.ns, from}, state{c.ns, to}, c.q.Get("prefix"), p.from)
+		differences, err := v.differences(state{other.ns, from}, state{c.ns, to}, c.query.Get("prefix"), p.from)
 		if err != nil {
 			return err
 		}
@@ -301,7 +301,7 @@ func pull(list iter.Seq[*record]) (next func() *record, stop func()) {
 	pull, stop := iter.Pull(func(yield func(*record) bool) {
 		// This is another goroutine. Pull would re-raise its panic without the original stack,
 		// which guarded needs to recognize corruption.
-		abortOn(guarded("state.db", func() error { list(yield); return nil }))
+		abortOn(recoverTx("state.db", func() error { list(yield); return nil }))
 	})
 	return func() *record {
 		r, _ := pull()
@@ -311,10 +311,10 @@ func pull(list iter.Seq[*record]) (next func() *record, stop func()) {
 
 // undoChange takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
 // it was before.
-func (s *server) undoChange(c *call) error {
-	rev, err := strconv.ParseUint(c.q.Get("undo"), 10, 64)
+func (s *server) undoChange(c *request) error {
+	rev, err := strconv.ParseUint(c.query.Get("undo"), 10, 64)
 	if err != nil {
-		return errBadRequest.quoting("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", clip(c.q.Get("undo"), 40), c.ns)
+		return errBadRequest.quotef("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", truncate(c.query.Get("undo"), 40), c.ns)
 	}
 	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
 		if err := v.checkExisted(c.ns); err != nil {
@@ -338,7 +338,7 @@ func (s *server) undoChange(c *call) error {
 
 // changesBack returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
 func (v *view) changesBack(ns string, rev uint64) (changes []change, left []string, err error) {
-	pos := v.position()
+	pos := v.appliedState()
 	if 0 < rev && rev <= pos.Cut.Rev {
 		return nil, nil, pos.gone("it can no longer be taken back")
 	}
@@ -363,7 +363,7 @@ func (v *view) changesBack(ns string, rev uint64) (changes []change, left []stri
 		changes = append(changes, change{key, before.Value, before.Type})
 	}
 	if !found {
-		return nil, nil, errNotFound.because("revision %d changed no key of namespace %s; confman log %s shows those that did", rev, ns, ns)
+		return nil, nil, errNotFound.errorf("revision %d changed no key of namespace %s; confman log %s shows those that did", rev, ns, ns)
 	}
 	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
 	slices.Sort(left)
@@ -373,7 +373,7 @@ func (v *view) changesBack(ns string, rev uint64) (changes []change, left []stri
 // beforeEvent returns what the key of an event was before it.
 func (v *view) beforeEvent(e *eventRecord) (before former) {
 	if len(e.past.places) > 0 {
-		before.Revision = placeAt(e.past.places).Rev
+		before.Revision = decodeEventID(e.past.places).Rev
 	}
 	replaced := e.before()
 	if replaced == nil {
@@ -384,7 +384,7 @@ func (v *view) beforeEvent(e *eventRecord) (before former) {
 }
 
 // takeFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
-func (s *server) takeFrom(c *call) error {
+func (s *server) takeFrom(c *request) error {
 	deletes := c.r.Method == http.MethodPut
 	ref, err := c.other("from")
 	if err != nil {
@@ -395,10 +395,10 @@ func (s *server) takeFrom(c *call) error {
 		return err
 	}
 	before, after := state{c.ns, present}, state{ref.ns, rev}
-	keys := c.q["key"]
+	keys := c.query["key"]
 	var instead map[string]*string // values that the body has for some of the keys
 	if !deletes && c.hasBody() {
-		if err := c.body(&instead); err != nil {
+		if err := c.decodeBody(&instead); err != nil {
 			return err
 		}
 	}
@@ -407,11 +407,11 @@ func (s *server) takeFrom(c *call) error {
 		if err := v.checkSource(ref, keys, c.ns); err != nil {
 			return nil, also, err
 		}
-		changes, also.Next, err = v.changesInto(before, after, keys, c.q.Get("start"), deletes)
+		changes, also.Next, err = v.changesInto(before, after, keys, c.query.Get("start"), deletes)
 		if err != nil {
 			return nil, also, err
 		}
-		if also.Next != "" && !c.q.Has("start") {
+		if also.Next != "" && !c.query.Has("start") {
 			return nil, also, errTooMuch
 		}
 		if ref.ns == c.ns {
@@ -427,7 +427,7 @@ func (s *server) takeFrom(c *call) error {
 			taken, notes = v.withoutRecipients(c.ns, ref.ns, taken, "name it to change it too")
 			also.Notes = append(notes, also.Notes...)
 		}
-		also.Notes = append(also.Notes, noteOfSecrets(c.ns, c.q.Get("from"), taken)...)
+		also.Notes = append(also.Notes, noteOfSecrets(c.ns, c.query.Get("from"), taken)...)
 		return slices.Concat(taken, given), also, nil
 	})
 }
@@ -440,7 +440,7 @@ func (v *view) checkSource(ref reference, keys []string, target string) error {
 		return neverExisted(ref.ns)
 	}
 	if n.Deleted && ref.when == "" {
-		return errNotFound.because(frozenNoNamespace+" any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
+		return errNotFound.errorf(frozenNoNamespace+" any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
 	}
 	for _, key := range keys {
 		if err := v.checkKeyExisted(key, ref.ns, target); err != nil {
@@ -456,9 +456,9 @@ func (v *view) checkKeyExisted(key, ns, other string) error {
 		return nil
 	}
 	if ns == other {
-		return errNotFound.quoting(frozenNoKeyEver+"; it may be written in another way", ns, clip(key, 100))
+		return errNotFound.quotef(frozenNoKeyEver+"; it may be written in another way", ns, truncate(key, 100))
 	}
-	return errNotFound.quoting("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, clip(key, 100))
+	return errNotFound.quotef("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, truncate(key, 100))
 }
 
 // changesInto returns the changes that turn one state into another. If keys are given, only those change.
@@ -491,7 +491,7 @@ func (v *view) changesInto(before, after state, keys []string, start string, del
 }
 
 // withValues parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
-func (c *call) withValues(changes []change, values map[string]*string) (others, given []change, err error) {
+func (c *request) withValues(changes []change, values map[string]*string) (others, given []change, err error) {
 	for _, ch := range changes {
 		value, isGiven := values[ch.Key]
 		if !isGiven {
@@ -536,7 +536,7 @@ func (v *view) withoutOpened(ns string, changes []change) (others []change, note
 		others = append(others, ch)
 	}
 	if names != nil {
-		notes = []string{clip(strings.Join(names, ", "), 500) + ": a secret now, and none at that time, so it stays as it is"}
+		notes = []string{truncate(strings.Join(names, ", "), 500) + ": a secret now, and none at that time, so it stays as it is"}
 	}
 	return others, notes
 }
@@ -552,5 +552,5 @@ func noteOfSecrets(ns, from string, changes []change) []string {
 	if names == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("sealed for the readers of %s: %s; if others read the secrets of %s now, call confman reseal %s", from, clip(strings.Join(names, ", "), 500), ns, ns)}
+	return []string{fmt.Sprintf("sealed for the readers of %s: %s; if others read the secrets of %s now, call confman reseal %s", from, truncate(strings.Join(names, ", "), 500), ns, ns)}
 }

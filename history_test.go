@@ -33,7 +33,7 @@ func TestHistory(t *testing.T) {
 		rec := v.record(bucketEntries, entryKey("app", "k"))
 		for n := uint64(1); n <= changes; n++ {
 			looked := 0
-			e := v.oldest(rec.past, func(number uint64, at place) bool {
+			e := v.oldest(rec.past, func(number uint64, at eventID) bool {
 				if looked++; number != at.Rev {
 					t.Errorf("the event at %v is said to be number %d", at, number)
 				}
@@ -46,7 +46,7 @@ func TestHistory(t *testing.T) {
 				return fmt.Errorf("change %d of %d is found after %d looks, want at most %d", n, changes, looked, most)
 			}
 		}
-		if e := v.oldest(rec.past, func(n uint64, _ place) bool { return n > changes }); e != nil {
+		if e := v.oldest(rec.past, func(n uint64, _ eventID) bool { return n > changes }); e != nil {
 			return fmt.Errorf("an event behind the newest: %+v", e)
 		}
 		return nil
@@ -101,7 +101,7 @@ func stateOf(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (key
 // TestPastStates: after random changes of two namespaces, with trims in between, every revision that the trail reaches gives what was there, entry for entry.
 func TestPastStates(t *testing.T) {
 	t.Parallel()
-	r, w := seeded(t), newWriter(t, t.TempDir())
+	r, w := seededRand(t), newWriter(t, t.TempDir())
 	type moment struct {
 		rev  uint64
 		time int64
@@ -112,17 +112,17 @@ func TestPastStates(t *testing.T) {
 		ns := []string{"a", "b"}[r.IntN(2)]
 		w.apply(randomChanges(r, ns))
 		if i%700 == 699 {
-			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.at().Cut.Rev, Through: w.st.at().Cut.Rev + 200}, Actor: "confman"})
+			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.applied().Cut.Rev, Through: w.st.applied().Cut.Rev + 200}, Actor: "confman"})
 		}
-		if r.IntN(10) == 0 && w.st.at().Revision > 0 { // before the first revision there was nothing, whatever was trimmed
-			m := moment{w.st.at().Revision, w.now, map[string]map[string]string{}}
+		if r.IntN(10) == 0 && w.st.applied().Revision > 0 { // before the first revision there was nothing, whatever was trimmed
+			m := moment{w.st.applied().Revision, w.now, map[string]map[string]string{}}
 			for _, ns := range []string{"a", "b"} {
 				_, m.was[ns] = stateOf(t, w.st, ns, "", "", m.rev) // it is the present
 			}
 			moments = append(moments, m)
 		}
 	}
-	cut, gone := w.st.at().Cut.Rev, 0
+	cut, gone := w.st.applied().Cut.Rev, 0
 	for _, m := range moments {
 		if m.rev < cut {
 			gone++
@@ -175,7 +175,7 @@ func TestPastStates(t *testing.T) {
 }
 
 // listed reads a list of differences.
-func listed(t *testing.T, a *answer) (items []difference) {
+func listed(t *testing.T, a *httpResponse) (items []difference) {
 	t.Helper()
 	var page struct{ Items []difference }
 	if err := json.Unmarshal(a.body, &page); err != nil || a.status != 200 {
@@ -187,7 +187,7 @@ func listed(t *testing.T, a *answer) (items []difference) {
 // TestFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
 func TestFrom(t *testing.T) {
 	t.Parallel()
-	r, c := seeded(t), sharedSingle(t)
+	r, c := seededRand(t), sharedSingle(t)
 	n := c.leader()
 	for i := range 30 {
 		for _, ns := range []string{"from-a", "from-b"} {
@@ -200,15 +200,15 @@ func TestFrom(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				n.ask(t, "PATCH", "/api/v1/config/"+ns, string(body))
+				n.request(t, "PATCH", "/api/v1/config/"+ns, string(body))
 			}
 		}
-		before := n.ask(t, "GET", "/api/v1/namespaces/from-a", "").header.Get("Etag")
+		before := n.request(t, "GET", "/api/v1/namespaces/from-a", "").header.Get("Etag")
 		before = strings.Trim(before, `"`)
 		query := "?from=" + []string{"from-b", "from-a@0", "from-a@" + before}[i%3]
-		want := listed(t, n.ask(t, "PUT", "/api/v1/config/from-a"+query+"&dry-run", ""))
-		n.ask(t, "PUT", "/api/v1/config/from-a"+query, "")
-		got := listed(t, n.ask(t, "GET", "/api/v1/config/from-a?diff=from-a@"+before, ""))
+		want := listed(t, n.request(t, "PUT", "/api/v1/config/from-a"+query+"&dry-run", ""))
+		n.request(t, "PUT", "/api/v1/config/from-a"+query, "")
+		got := listed(t, n.request(t, "GET", "/api/v1/config/from-a?diff=from-a@"+before, ""))
 		for i := range got {
 			if e := got[i].To; e != nil {
 				e.Revision, e.UpdatedAt = 0, ""
@@ -222,7 +222,7 @@ func TestFrom(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Fatalf("PUT %s (-dry run +change):\n%s", query, diff)
 		}
-		if left := listed(t, n.ask(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), "")); len(left) > 0 {
+		if left := listed(t, n.request(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), "")); len(left) > 0 {
 			t.Fatalf("after PUT %s there is a difference: %+v", query, left)
 		}
 	}
@@ -245,12 +245,12 @@ func TestFrom(t *testing.T) {
 		})
 	}
 	for range 10 {
-		a := n.ask(t, "PUT", "/api/v1/config/from-a?from=from-b", "")
+		a := n.request(t, "PUT", "/api/v1/config/from-a?from=from-b", "")
 		at := strings.Trim(a.header.Get("Etag"), `"`)
-		if left := listed(t, n.ask(t, "GET", "/api/v1/config/from-a@"+at+"?diff=from-b", "")); len(left) > 0 {
+		if left := listed(t, n.request(t, "GET", "/api/v1/config/from-a@"+at+"?diff=from-b", "")); len(left) > 0 {
 			t.Errorf("at revision %s, which made the namespaces equal, they differ: %+v", at, left)
 		}
-		if a := n.ask(t, "PUT", "/api/v1/config/from-a?from=from-a", ""); !bytes.Contains(a.body, []byte(`"changed":0`)) {
+		if a := n.request(t, "PUT", "/api/v1/config/from-a?from=from-a", ""); !bytes.Contains(a.body, []byte(`"changed":0`)) {
 			t.Errorf("a namespace that is made what it is takes back what others write: %v", a)
 		}
 	}
@@ -261,17 +261,17 @@ func TestFrom(t *testing.T) {
 // TestPastLimited: a key that is limited to some namespaces compares and copies only these, and sees and keeps only their reverts.
 func TestPastLimited(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	n := c.leader()
 	var made struct{ Key string }
-	a := n.ask(t, "PUT", "/api/v1/keys/past-limited", `{"role":"admin","namespaces":["limited-*"]}`)
+	a := n.request(t, "PUT", "/api/v1/keys/past-limited", `{"role":"admin","namespaces":["limited-*"]}`)
 	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
 		t.Fatalf("%v (%v)", a, err)
 	}
 	reverts := map[string]string{}
 	for _, ns := range []string{"limited-a", "limited-b", "unlimited"} {
 		n.put(t, ns, "k", "1")
-		a := n.ask(t, "PUT", "/api/v1/config/"+ns+"/k?revert=1h", `{"value":"2"}`)
+		a := n.request(t, "PUT", "/api/v1/config/"+ns+"/k?revert=1h", `{"value":"2"}`)
 		reverts[ns] = strings.Trim(a.header.Get("Etag"), `"`)
 		c.caughtUp(a)
 	}
@@ -290,7 +290,7 @@ func TestPastLimited(t *testing.T) {
 		{"DELETE", "reverts/" + reverts["limited-a"], 204},
 	} {
 		for _, at := range c.nodes {
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				a, err := do(q.method, at.url+"/api/v1/"+q.path, made.Key, "")
 				switch {
 				case err != nil:
@@ -321,7 +321,7 @@ func TestPastLimited(t *testing.T) {
 // that nobody has touched since then has the newest value that was meant to last.
 func TestReverts(t *testing.T) {
 	t.Parallel()
-	r, w := seeded(t), newWriter(t, t.TempDir())
+	r, w := seededRand(t), newWriter(t, t.TempDir())
 	type value struct {
 		rev  uint64
 		text string // empty: the key is not there
@@ -330,7 +330,7 @@ func TestReverts(t *testing.T) {
 	history := map[string][]*value{} // by key
 	var pending []uint64             // revisions that will take themselves back
 	now := func(key string) string {
-		_, entries := stateOf(t, w.st, "a", key, key, w.st.at().Revision)
+		_, entries := stateOf(t, w.st, "a", key, key, w.st.applied().Revision)
 		var e entryDoc
 		if entries[key] != "" {
 			if err := json.Unmarshal([]byte(entries[key]), &e); err != nil {
@@ -342,7 +342,7 @@ func TestReverts(t *testing.T) {
 	keys := []string{"k1", "k2", "k3"}
 	returned := 0
 	for i := range 5000 {
-		before := w.st.at().Revision
+		before := w.st.applied().Revision
 		switch op := r.IntN(10); {
 		case op < 5:
 			c := &command{Op: "patch", NS: "a", Actor: "ops@test"}
@@ -400,7 +400,7 @@ func TestReverts(t *testing.T) {
 			}
 			w.apply(&command{Op: "revert", Revert: rev, Actor: "confman"}) // of another leader: nothing happens twice
 		case op == 9:
-			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.at().Cut.Rev, Through: before - uint64(r.IntN(3))}, Actor: "confman"})
+			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.applied().Cut.Rev, Through: before - uint64(r.IntN(3))}, Actor: "confman"})
 		}
 		for _, key := range keys {
 			h := history[key]
@@ -430,8 +430,8 @@ func TestRevertsDropped(t *testing.T) {
 	w.apply(set("app", "k", "1"))
 	w.apply(&command{Op: "delete", NS: "app", Changes: []change{{Key: "k"}}, RevertsAt: 1})
 	w.apply(&command{Op: "drop", NS: "app"})
-	at := w.st.at().Revision
-	if res := w.apply(&command{Op: "revert", Revert: 2})[0]; res.err != nil || w.st.at().Revision != at {
+	at := w.st.applied().Revision
+	if res := w.apply(&command{Op: "revert", Revert: 2})[0]; res.err != nil || w.st.applied().Revision != at {
 		t.Errorf("a deletion in a namespace that is gone takes itself back: %+v", res)
 	}
 }

@@ -55,16 +55,16 @@ import (
 // one that is open to everyone says so.
 type route struct {
 	method, pattern string
-	by              string // the parameter that chooses it; empty if it needs none
+	selector        string // the parameter that chooses it; empty if it needs none
 	role            role
 	scope           scope
-	params          string // the other query parameters that it takes, separated by spaces; see also usualParams
+	params          string // the other query parameters that it takes, separated by spaces; see also commonParams
 	example         string // a correct body, if it takes JSON
 	serve           handler
 }
 
 // A handler serves a request. If it returns an error, call.finish writes the response.
-type handler = func(*call) error
+type handler = func(*request) error
 
 // routes returns the route table.
 func (s *server) routes() []route {
@@ -149,18 +149,18 @@ type server struct {
 	backups  chan struct{} // a token for each that is being sent
 	requests requestMetrics
 
-	stage       atomic.Int32  // starting, serving, draining or handedOver
+	stage       atomic.Int32  // starting, serving, draining or leadershipTransferred
 	writes      atomic.Int64  // writes that are being answered
 	connections atomic.Int64  // of clients
-	ending      chan struct{} // closed when waits and streams are to end
+	closing     chan struct{} // closed when waits and streams are to end
 }
 
 // The stages of a server.
 const (
 	starting = iota // the state is being opened, so store and node are not there
 	serving
-	draining   // readiness and new writes are answered with 503
-	handedOver // new writes go to the new leader
+	draining              // readiness and new writes are answered with 503
+	leadershipTransferred // new writes go to the new leader
 )
 
 // newServer returns a server that serves only health checks until begin is called.
@@ -170,15 +170,15 @@ func newServer(cfg *config, log *slog.Logger) *server {
 		log:     log,
 		mux:     http.NewServeMux(),
 		auth:    newAuthenticator(cfg, log),
-		ending:  make(chan struct{}),
+		closing: make(chan struct{}),
 		backups: make(chan struct{}, maxBackups),
 	}
 	s.registerRoutes()
 	return s
 }
 
-// begin has the server answer all requests from now on.
-func (s *server) begin(st *store, n *raftNode) {
+// startServing has the server answer all requests from now on.
+func (s *server) startServing(st *store, n *raftNode) {
 	s.store = st
 	s.node = n
 	s.auth.begin(st, n)
@@ -222,7 +222,7 @@ func endpoints(routes []route) (all []endpoint) {
 
 // withRoute parses the path, records the matched route and calls next.
 func withRoute(rt *route, next handler) handler {
-	return func(c *call) error {
+	return func(c *request) error {
 		if err := c.readPath(rt.pattern); err != nil {
 			return err
 		}
@@ -233,14 +233,14 @@ func withRoute(rt *route, next handler) handler {
 
 // serve handles an authorized request. The order of its steps decides which error wins when a
 // request has several, and is part of the API (testdata/api/order.txt).
-func (e endpoint) serve(c *call) error {
+func (e endpoint) serve(c *request) error {
 	if err := c.readQuery(e); err != nil {
 		return err
 	}
-	if c.writes() {
+	if c.isWrite() {
 		// Shutdown and the leader wait for writes in progress, but must not wait for the body of a
 		// slow, unauthenticated client.
-		if c.isOpenWrite() {
+		if c.isPublicWrite() {
 			if err := c.readBody(); err != nil {
 				return err
 			}
@@ -270,17 +270,17 @@ func methodNotAllowed(pattern string, methods []string) handler {
 	}
 	slices.Sort(methods)
 	allow := strings.Join(methods, ", ")
-	return func(c *call) error {
+	return func(c *request) error {
 		if err := c.readPath(pattern); err != nil { // a malformed path wins over the method
 			return err
 		}
 		c.w.Header().Set("Allow", allow)
-		return errMethodNotAllowed.because("%s is not for %s; allowed: %s", clip(c.r.Method, 20), pattern, allow)
+		return errMethodNotAllowed.errorf("%s is not for %s; allowed: %s", truncate(c.r.Method, 20), pattern, allow)
 	}
 }
 
-func notFound(c *call) error {
-	return errNotFound.quoting("there is no route %s; /swagger shows all", clip(c.r.URL.Path, 200))
+func notFound(c *request) error {
+	return errNotFound.quotef("there is no route %s; /swagger shows all", truncate(c.r.URL.Path, 200))
 }
 
 // ServeHTTP looks at the path before the mux does. The mux would clean it by a redirect that keeps the method, so that
@@ -295,7 +295,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		prepare = translateConsul
 	}
 	if err := prepare(r); err != nil {
-		s.newCall(w, r).finish(err)
+		s.newRequest(w, r).finish(err)
 		return
 	}
 	s.mux.ServeHTTP(w, r)
@@ -303,7 +303,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // handle answers a request by serve.
 func (s *server) handle(w http.ResponseWriter, r *http.Request, serve handler) {
-	c := s.newCall(w, r)
+	c := s.newRequest(w, r)
 	defer func() {
 		p := recover()
 		if p == http.ErrAbortHandler {
@@ -323,27 +323,27 @@ func checkPath(r *http.Request) error {
 	lacksHost := r.URL.Scheme != "" && r.URL.Host == ""
 	switch {
 	case strings.Contains(r.RequestURI, "#"):
-		return errBadRequest.because("the request target holds a #; write %%23")
+		return errBadRequest.errorf("the request target holds a #; write %%23")
 	case !isPath || lacksHost:
-		return errBadRequest.because("the request target is not a path")
+		return errBadRequest.errorf("the request target is not a path")
 	case !utf8.ValidString(r.URL.Path):
-		return errBadRequest.because("the path is not UTF-8")
+		return errBadRequest.errorf("the path is not UTF-8")
 	case strings.ContainsFunc(r.URL.Path, unicode.IsControl):
-		return errBadRequest.because("the path holds a control character")
+		return errBadRequest.errorf("the path holds a control character")
 	case escaped == "/":
 		return nil
 	}
 	for seg := range strings.SplitSeq(strings.TrimSuffix(escaped[1:], "/"), "/") {
 		name, err := url.PathUnescape(seg)
 		if err != nil || name == "" || name == "." || name == ".." {
-			return errBadRequest.because("the path has an empty segment, or one that is . or ..")
+			return errBadRequest.errorf("the path has an empty segment, or one that is . or ..")
 		}
 	}
 	return nil
 }
 
-// A call is one request on its way through the server.
-type call struct {
+// A request is one request on its way through the server.
+type request struct {
 	s     *server
 	w     *response
 	r     *http.Request
@@ -354,17 +354,17 @@ type call struct {
 	route   *route    // nil if nothing matched
 	ns, key string    // of the path
 	ref     reference // of the path: the namespace, and the moment if one is given
-	q       url.Values
-	who     caller
-	payload []byte // the request's body
+	query   url.Values
+	caller  caller
+	rawBody []byte // the request's body
 
 	// What the answer says about itself.
 	rev     uint64 // its revision
 	untimed bool   // not for the metrics of duration: the request was asked to wait
 }
 
-func (s *server) newCall(w http.ResponseWriter, r *http.Request) *call {
-	c := &call{s: s, w: &response{ResponseWriter: w}, r: r, id: correlationID(r), start: time.Now()}
+func (s *server) newRequest(w http.ResponseWriter, r *http.Request) *request {
+	c := &request{s: s, w: &response{ResponseWriter: w}, r: r, id: correlationID(r), start: time.Now()}
 	h := w.Header()
 	h["X-Correlation-Id"] = []string{c.id}
 	h["Cache-Control"] = []string{"no-store"} // a cache does not know that X-API-Key decides who may see an answer
@@ -375,30 +375,32 @@ func (s *server) newCall(w http.ResponseWriter, r *http.Request) *call {
 	if isLast {
 		h["Connection"] = []string{"close"}
 	}
-	if c.api() {
+	if c.isAPI() {
 		h["Confman-Node"] = []string{s.cfg.Cluster.NodeId}
 		newest := uint64(0)
 		if stage != starting {
-			newest = s.store.at().Revision
+			newest = s.store.applied().Revision
 		}
-		c.sawRevision(newest)
+		c.setRevision(newest)
 	}
 	return c
 }
 
-// api reports whether the request is under /api, or passed on by another node, which needs the same headers.
-func (c *call) api() bool {
+// isAPI reports whether the request is under /api, or passed on by another node, which needs the same headers.
+func (c *request) isAPI() bool {
 	return strings.HasPrefix(c.r.URL.Path, "/api/") || c.r.URL.Path == "/api" || c.r.Header[headerForwarded] != nil
 }
 
-// writes reports whether the request would change something.
-func (c *call) writes() bool { return c.r.Method != http.MethodGet && c.r.Method != http.MethodHead }
+// isWrite reports whether the request would change something.
+func (c *request) isWrite() bool {
+	return c.r.Method != http.MethodGet && c.r.Method != http.MethodHead
+}
 
-// isOpenWrite reports whether the request would change something, and needs no API key.
-func (c *call) isOpenWrite() bool { return c.writes() && c.route.role == public }
+// isPublicWrite reports whether the request would change something, and needs no API key.
+func (c *request) isPublicWrite() bool { return c.isWrite() && c.route.role == public }
 
 // readPath parses the namespace and the key in a path that matches pattern.
-func (c *call) readPath(pattern string) (err error) {
+func (c *request) readPath(pattern string) (err error) {
 	if pattern == consulKVPath { // only writes validate the name; a read finds nothing
 		c.ns, c.key, _ = strings.Cut(consulName(c), "/")
 		return nil
@@ -417,17 +419,17 @@ func (c *call) readPath(pattern string) (err error) {
 	return nil
 }
 
-// checkMoment refuses a moment in the path where only the present counts.
-func (c *call) checkMoment() error {
+// checkPastAllowed refuses a moment in the path where only the present counts.
+func (c *request) checkPastAllowed() error {
 	if c.ref.when == "" {
 		return nil
 	}
-	if c.writes() {
-		return errBadRequest.because("the past cannot be changed; PUT /api/v1/config/%s?from=%s@%s brings it back", c.ns, c.ns, c.ref.when)
+	if c.isWrite() {
+		return errBadRequest.errorf("the past cannot be changed; PUT /api/v1/config/%s?from=%s@%s brings it back", c.ns, c.ns, c.ref.when)
 	}
 	showsPast := strings.HasPrefix(c.route.pattern, "/api/v1/config/") || strings.HasSuffix(c.route.pattern, "/keys")
 	if !showsPast {
-		return errBadRequest.because("this route shows the present only; leave @%s out", c.ref.when)
+		return errBadRequest.errorf("this route shows the present only; leave @%s out", c.ref.when)
 	}
 	return nil
 }
@@ -456,20 +458,20 @@ var flags = []string{"raw", "own", "plain", "map", "stale", "consistent", "force
 
 // readQuery refuses parameters that the route does not take, so that a typing mistake never changes a meaning in
 // silence.
-func (c *call) readQuery(operations endpoint) error {
+func (c *request) readQuery(operations endpoint) error {
 	if isConsul(c.r) { // c.q stays empty, so that parameters such as ?revert have no effect
 		return checkConsulQuery(c)
 	}
-	if err := c.checkMoment(); err != nil || c.r.URL.RawQuery == "" {
+	if err := c.checkPastAllowed(); err != nil || c.r.URL.RawQuery == "" {
 		return err
 	}
 	q, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {
-		return errBadRequest.because("query: %v", err)
+		return errBadRequest.errorf("query: %v", err)
 	}
-	c.q = q
+	c.query = q
 	for name, values := range q {
-		isKnown := slices.ContainsFunc(operations, func(rt *route) bool { return rt.takes(name) })
+		isKnown := slices.ContainsFunc(operations, func(rt *route) bool { return rt.acceptsParam(name) })
 		mayRepeat := name == "key" && (q.Has("from") || q.Has("seal"))
 		isFlag := slices.Contains(flags, name)
 		switch {
@@ -477,15 +479,15 @@ func (c *call) readQuery(operations endpoint) error {
 			q.Del(name) // issuers add what they like
 		case !isKnown:
 			known := strings.Join(paramsOf(operations...), " ")
-			return errBadRequest.quoting("unknown query parameter %q; %s takes: %s", clip(name, 60), c.route.pattern, cmp.Or(known, "none"))
+			return errBadRequest.quotef("unknown query parameter %q; %s takes: %s", truncate(name, 60), c.route.pattern, cmp.Or(known, "none"))
 		case len(values) > 1 && !mayRepeat:
-			return errBadRequest.because("the query parameter %s is given twice", name)
+			return errBadRequest.errorf("the query parameter %s is given twice", name)
 		case slices.ContainsFunc(values, func(v string) bool { return !utf8.ValidString(v) }):
-			return errBadRequest.because("the query parameter %s is not UTF-8", name)
+			return errBadRequest.errorf("the query parameter %s is not UTF-8", name)
 		case isFlag && values[0] != "":
 			isOn, err := strconv.ParseBool(values[0])
 			if err != nil {
-				return errBadRequest.quoting("%s is true or false, not %q; without a value it is true", name, clip(values[0], 40))
+				return errBadRequest.quotef("%s is true or false, not %q; without a value it is true", name, truncate(values[0], 40))
 			}
 			if !isOn {
 				q.Del(name)
@@ -496,36 +498,36 @@ func (c *call) readQuery(operations endpoint) error {
 }
 
 // checkQuery checks the parameters that several routes take.
-func (c *call) checkQuery() error {
-	if c.q.Has("stale") && c.q.Has("consistent") {
-		return errBadRequest.because("stale and consistent exclude each other; leave one out")
+func (c *request) checkQuery() error {
+	if c.query.Has("stale") && c.query.Has("consistent") {
+		return errBadRequest.errorf("stale and consistent exclude each other; leave one out")
 	}
-	if c.ref.when != "" && (c.q.Has("wait") || c.q.Has("version")) {
-		return errBadRequest.because("wait and version are for the present; a past state never changes")
+	if c.ref.when != "" && (c.query.Has("wait") || c.query.Has("version")) {
+		return errBadRequest.errorf("wait and version are for the present; a past state never changes")
 	}
-	comment := c.q.Get("comment")
+	comment := c.query.Get("comment")
 	if utf8.RuneCountInString(comment) > maxComment || strings.ContainsFunc(comment, unicode.IsControl) {
-		return errBadRequest.because("comment must have at most %d characters and no control characters", maxComment)
+		return errBadRequest.errorf("comment must have at most %d characters and no control characters", maxComment)
 	}
-	if c.q.Has("revert") {
-		seconds := parseSpan(c.q.Get("revert"))
+	if c.query.Has("revert") {
+		seconds := parseSpan(c.query.Get("revert"))
 		if seconds < 1 || seconds > 30*86400 {
-			return errBadRequest.quoting("revert must be a time such as 15m, from 1s to 30d, not %q", clip(c.q.Get("revert"), 40))
+			return errBadRequest.quotef("revert must be a time such as 15m, from 1s to 30d, not %q", truncate(c.query.Get("revert"), 40))
 		}
 	}
-	if c.q.Has("type") && !c.q.Has("raw") {
-		return errBadRequest.because("type goes with raw; in a JSON body it is the member type")
+	if c.query.Has("type") && !c.query.Has("raw") {
+		return errBadRequest.errorf("type goes with raw; in a JSON body it is the member type")
 	}
 	return nil
 }
 
-// takes reports whether a route accepts a query parameter.
-func (rt *route) takes(param string) bool {
-	return hasWord(rt.by, param) || hasWord(rt.params, param) || hasWord(rt.usualParams(), param)
+// acceptsParam reports whether a route accepts a query parameter.
+func (rt *route) acceptsParam(param string) bool {
+	return hasWord(rt.selector, param) || hasWord(rt.params, param) || hasWord(rt.commonParams(), param)
 }
 
-// usualParams are those that all routes of a kind take: reads of replicated state, changes of keys, and other writes.
-func (rt *route) usualParams() string {
+// commonParams are those that all routes of a kind take: reads of replicated state, changes of keys, and other writes.
+func (rt *route) commonParams() string {
 	switch {
 	case rt.method == http.MethodGet && rt.scope == noNamespace:
 		return ""
@@ -551,9 +553,9 @@ func hasWord(list, word string) bool {
 func paramsOf(operations ...*route) (names []string) {
 	own := ""
 	for _, rt := range operations {
-		own += " " + rt.by + " " + rt.params
+		own += " " + rt.selector + " " + rt.params
 	}
-	for _, name := range strings.Fields(own + " " + operations[0].usualParams()) {
+	for _, name := range strings.Fields(own + " " + operations[0].commonParams()) {
 		if !slices.Contains(names, name) {
 			names = append(names, name)
 		}
@@ -581,14 +583,14 @@ var advice = []struct{ method, by, others, detail string }{
 }
 
 // chooseOperation finds the operation that the parameters ask for. It refuses those that this one does not take, although others do.
-func (c *call) chooseOperation(operations endpoint) error {
+func (c *request) chooseOperation(operations endpoint) error {
 	if len(operations) == 1 {
 		return nil
 	}
 	for _, rt := range operations {
-		if rt.by == "" {
+		if rt.selector == "" {
 			c.route = rt
-		} else if c.q.Has(rt.by) {
+		} else if c.query.Has(rt.selector) {
 			c.route = rt
 			break
 		}
@@ -596,13 +598,13 @@ func (c *call) chooseOperation(operations endpoint) error {
 
 	rt := c.route
 	var others []string
-	for name := range c.q {
-		if !rt.takes(name) {
+	for name := range c.query {
+		if !rt.acceptsParam(name) {
 			others = append(others, name)
 		}
 	}
-	if rt.by != "" && !c.q.Has(rt.by) {
-		others = append(others, rt.by) // a parameter must choose, and none does
+	if rt.selector != "" && !c.query.Has(rt.selector) {
+		others = append(others, rt.selector) // a parameter must choose, and none does
 	}
 	if others == nil {
 		return nil
@@ -612,75 +614,75 @@ func (c *call) chooseOperation(operations endpoint) error {
 		return names == "" || slices.ContainsFunc(others, func(name string) bool { return hasWord(names, name) })
 	}
 	for _, a := range advice {
-		if a.method == rt.method && (a.by == "" || a.by == rt.by) && isAbout(a.others) {
-			return errBadRequest.because("%s", strings.ReplaceAll(a.detail, "NS", c.ns))
+		if a.method == rt.method && (a.by == "" || a.by == rt.selector) && isAbout(a.others) {
+			return errBadRequest.errorf("%s", strings.ReplaceAll(a.detail, "NS", c.ns))
 		}
 	}
-	return errBadRequest.because("%s and %s exclude each other; leave one out", rt.by, others[0])
+	return errBadRequest.errorf("%s and %s exclude each other; leave one out", rt.selector, others[0])
 }
 
 // number reads a parameter that is a whole number.
-func (c *call) number(name string, missing uint64) (uint64, error) {
-	if !c.q.Has(name) {
+func (c *request) number(name string, missing uint64) (uint64, error) {
+	if !c.query.Has(name) {
 		return missing, nil
 	}
-	n, err := strconv.ParseUint(c.q.Get(name), 10, 64)
+	n, err := strconv.ParseUint(c.query.Get(name), 10, 64)
 	if err != nil {
-		return 0, errBadRequest.quoting("%s must be a whole number, not %q", name, clip(c.q.Get(name), 40))
+		return 0, errBadRequest.quotef("%s must be a whole number, not %q", name, truncate(c.query.Get(name), 40))
 	}
 	return n, nil
 }
 
 // How long a client may take.
 const (
-	headTime   = 5 * time.Second  // to send the head of a request
-	bodyTime   = 30 * time.Second // to send all of it
-	answerTime = 30 * time.Second // to accept an answer or a part of a stream
+	headerTimeout   = 5 * time.Second  // to send the head of a request
+	bodyTimeout     = 30 * time.Second // to send all of it
+	responseTimeout = 30 * time.Second // to accept an answer or a part of a stream
 )
 
 // openBody is how many bytes a body may have for which nobody needs an API key.
 const openBody = 16 << 10
 
 // readBody reads the request body into payload, unless it has done so already.
-func (c *call) readBody() error {
-	isConsulRead := isConsul(c.r) && !c.writes() // its body is ignored
-	if c.r.ContentLength == 0 || c.payload != nil || isConsulRead {
+func (c *request) readBody() error {
+	isConsulRead := isConsul(c.r) && !c.isWrite() // its body is ignored
+	if c.r.ContentLength == 0 || c.rawBody != nil || isConsulRead {
 		return nil
 	}
 	most := int64(c.s.cfg.Limits.MaxBodyBytes)
 	advice := "change fewer keys at a time, or raise Limits.MaxBodyBytes"
-	if c.isOpenWrite() {
+	if c.isPublicWrite() {
 		most = min(most, openBody)
 		advice = "a login needs less"
 	}
 	if c.r.ContentLength > most {
 		c.w.Header()["Connection"] = []string{"close"} // rather than read what is refused
-		return errTooLarge.because("the body has %d bytes; at most %d are allowed: %s", c.r.ContentLength, most, advice)
+		return errTooLarge.errorf("the body has %d bytes; at most %d are allowed: %s", c.r.ContentLength, most, advice)
 	}
 	if c.r.Header["Content-Encoding"] != nil {
-		return errUnsupportedMediaType.because("Content-Encoding is not supported; send the body as it is")
+		return errUnsupportedMediaType.errorf("Content-Encoding is not supported; send the body as it is")
 	}
 
 	b, err := io.ReadAll(http.MaxBytesReader(c.w.ResponseWriter, c.r.Body, most))
 	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
-		return errTooLarge.because("the body has more than %d bytes: %s", most, advice)
+		return errTooLarge.errorf("the body has more than %d bytes: %s", most, advice)
 	}
 	if err != nil {
-		return errBadRequest.because("the body did not arrive whole within %v: %v", bodyTime, err)
+		return errBadRequest.errorf("the body did not arrive whole within %v: %v", bodyTimeout, err)
 	}
-	c.payload = b
+	c.rawBody = b
 	return c.stillAllowed() // the body may have taken its time
 }
 
 // hasBody reports whether there is a body, where it may be missing. Some clients send null instead.
-func (c *call) hasBody() bool {
-	sent := bytes.TrimSpace(c.payload)
+func (c *request) hasBody() bool {
+	sent := bytes.TrimSpace(c.rawBody)
 	return len(sent) > 0 && string(sent) != "null"
 }
 
-// body decodes the JSON of the body. The error names the place and shows a correct body.
-func (c *call) body(to any) error {
-	mistake := decode(c.payload, to)
+// decodeBody decodes the JSON of the body. The error names the place and shows a correct body.
+func (c *request) decodeBody(to any) error {
+	mistake := decode(c.rawBody, to)
 	if mistake == "" {
 		return nil
 	}
@@ -691,7 +693,7 @@ func (c *call) body(to any) error {
 	case "/api/v1/config/{ns}":
 		hint = ", or lines NAME=VALUE with ?raw"
 	}
-	return errBadRequest.quoting("the body is not valid: %s; send, for example, %s%s", mistake, c.route.example, hint)
+	return errBadRequest.quotef("the body is not valid: %s; send, for example, %s%s", mistake, c.route.example, hint)
 }
 
 // A response remembers the status that went out.
@@ -714,11 +716,11 @@ func (w *response) Write(b []byte) (int, error) {
 func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // finish ends a request. It is the only place where an error becomes an answer.
-func (c *call) finish(err error) {
+func (c *request) finish(err error) {
 	if err == errNotModified {
-		err = c.sendNothing(http.StatusNotModified)
+		err = c.sendNoContent(http.StatusNotModified)
 	}
-	readerIsGone := !c.writes() && c.r.Context().Err() != nil
+	readerIsGone := !c.isWrite() && c.r.Context().Err() != nil
 	if readerIsGone && err != nil && problemOf(err).kind.status == http.StatusServiceUnavailable {
 		// The client went away while it waited. That is no failure of this node.
 		err = &problem{kind: errClosed, detail: "the client went away", cause: err}
@@ -745,7 +747,7 @@ func (c *call) finish(err error) {
 var errNotModified = errors.New("not modified")
 
 // sendProblem answers a problem.
-func (c *call) sendProblem(p *problem) {
+func (c *request) sendProblem(p *problem) {
 	doc := problemDocument{
 		Type:           "https://confman/errors/" + p.kind.slug,
 		Title:          p.kind.title,
@@ -758,7 +760,7 @@ func (c *call) sendProblem(p *problem) {
 	if p.kind == errPrecondition {
 		doc.Current = &p.current
 	}
-	if c.writes() {
+	if c.isWrite() {
 		doc.Outcome = cmp.Or(p.kind.outcome, "not-applied")
 	}
 	b, _ := json.Marshal(doc, replaceInvalidUTF8) // strings and numbers
@@ -777,7 +779,7 @@ func (c *call) sendProblem(p *problem) {
 
 // retryAfter is after how many seconds a request is worth trying again that failed with a status. 0 means that it is
 // not.
-func (c *call) retryAfter(status int) int {
+func (c *request) retryAfter(status int) int {
 	switch status {
 	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 		return 1
@@ -788,7 +790,7 @@ func (c *call) retryAfter(status int) int {
 }
 
 // sendJSON answers with v, which is encoded unless it is JSON text already.
-func (c *call) sendJSON(status int, v any) error {
+func (c *request) sendJSON(status int, v any) error {
 	text, ok := v.([]byte)
 	if !ok {
 		var err error
@@ -800,18 +802,18 @@ func (c *call) sendJSON(status int, v any) error {
 	return c.send(status, "application/json", append(text, '\n'))
 }
 
-func (c *call) sendText(s string) error {
+func (c *request) sendText(s string) error {
 	c.w.Header()["X-Content-Type-Options"] = []string{"nosniff"} // a value may look like a page
 	return c.send(http.StatusOK, "text/plain; charset=utf-8", []byte(s))
 }
 
-// sendNothing answers with a status that has no body.
-func (c *call) sendNothing(status int) error {
+// sendNoContent answers with a status that has no body.
+func (c *request) sendNoContent(status int) error {
 	c.w.WriteHeader(status)
 	return nil
 }
 
-func (c *call) send(status int, media string, b []byte) error {
+func (c *request) send(status int, media string, b []byte) error {
 	h := c.w.Header()
 	h["Content-Type"] = []string{media}
 	h["Content-Length"] = []string{strconv.Itoa(len(b))}
@@ -820,36 +822,36 @@ func (c *call) send(status int, media string, b []byte) error {
 }
 
 // write sends the body of an answer.
-func (c *call) write(b []byte) error {
+func (c *request) write(b []byte) error {
 	if _, err := c.w.Write(b); err != nil {
-		return errClosed.because("%v", err)
+		return errClosed.errorf("%v", err)
 	}
 	return nil
 }
 
 // setETag says which revision made the thing that is answered.
-func (c *call) setETag(rev uint64) {
+func (c *request) setETag(rev uint64) {
 	c.w.Header()["Etag"] = []string{`"` + strconv.FormatUint(rev, 10) + `"`}
-	c.sawRevision(rev)
+	c.setRevision(rev)
 }
 
-// sawRevision makes the answer's Confman-Revision at least rev.
-func (c *call) sawRevision(rev uint64) {
-	if c.api() && (rev > c.rev || c.rev == 0) {
+// setRevision makes the answer's Confman-Revision at least rev.
+func (c *request) setRevision(rev uint64) {
+	if c.isAPI() && (rev > c.rev || c.rev == 0) {
 		c.rev = rev
 		c.w.Header()["Confman-Revision"] = []string{strconv.FormatUint(rev, 10)}
 	}
 }
 
 // wantsText reports whether the client would rather have lines than JSON.
-func (c *call) wantsText() bool {
+func (c *request) wantsText() bool {
 	c.w.Header().Set("Vary", "Accept")
 	return c.prefers("text/plain")
 }
 
 // prefers reports whether the client would rather have a media type than JSON. Where it likes both alike it gets JSON,
 // unless it names only the other.
-func (c *call) prefers(media string) bool {
+func (c *request) prefers(media string) bool {
 	quality, isNamed := c.quality(media)
 	ofJSON, namesJSON := c.quality("application/json")
 	if !isNamed || quality == 0 {
@@ -860,7 +862,7 @@ func (c *call) prefers(media string) bool {
 
 // quality returns how much the client wants a media type, from 0 to 1, and whether it names the type (RFC 9110, section
 // 12.5.1).
-func (c *call) quality(media string) (quality float64, isNamed bool) {
+func (c *request) quality(media string) (quality float64, isNamed bool) {
 	kind, _, _ := strings.Cut(media, "/")
 	ranges := []string{"*/*", kind + "/*", media} // the most precise one counts
 	best := -1

@@ -49,7 +49,7 @@ func FuzzPath(f *testing.F) {
 		}
 		rec := httptest.NewRecorder()
 		s.ServeHTTP(rec, r)
-		if err := documented("GET", r.RequestURI, &answer{rec.Code, rec.Header(), rec.Body.Bytes()}); err != nil {
+		if err := documented("GET", r.RequestURI, &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}); err != nil {
 			t.Fatal(err)
 		}
 		if rec.Code != 200 && rec.Code/100 != 4 && rec.Code != 503 {
@@ -90,7 +90,7 @@ func TestRequestLog(t *testing.T) {
 	cause := fmt.Errorf("open state.db: %w", io.ErrUnexpectedEOF)
 	takes := func(d time.Duration, err error) func(http.ResponseWriter, *http.Request) {
 		return func(w http.ResponseWriter, r *http.Request) {
-			s.handle(w, r, func(c *call) error {
+			s.handle(w, r, func(c *request) error {
 				if c.start = c.start.Add(-d); err != nil {
 					return err
 				}
@@ -150,14 +150,14 @@ func TestOldAnswers(t *testing.T) {
 	}{
 		{"what is there", nil, 200},
 		{"that it is the same", errNotModified, 304},
-		{"that nothing is there", errNotFound.because("there is no key"), 404},
+		{"that nothing is there", errNotFound.errorf("there is no key"), 404},
 		{"that it is another one", preconditionFailed(nil, "it is another one"), 412},
 		{"that it failed", errors.New("the disk"), 500},
 	} {
 		for _, late := range []bool{false, true} {
 			rec, now := httptest.NewRecorder(), time.Now()
-			c := s.newCall(rec, httptest.NewRequest("GET", keyPath("app", "k"), nil))
-			s.node.fresh.since.Store(&now)
+			c := s.newRequest(rec, httptest.NewRequest("GET", keyPath("app", "k"), nil))
+			s.node.readIndex.since.Store(&now)
 			age, err := s.awaitFreshness(c)
 			if err != nil {
 				t.Fatal(err)
@@ -170,7 +170,7 @@ func TestOldAnswers(t *testing.T) {
 				if late { // what the node has learned meanwhile does not make younger what was read before
 					*age.asOf = now.Add(-time.Duration(s.cfg.Cluster.MaxStaleness+1) * time.Millisecond)
 					newer := time.Now()
-					s.node.fresh.since.Store(&newer)
+					s.node.readIndex.since.Store(&newer)
 				}
 				return m.found
 			})
@@ -178,7 +178,7 @@ func TestOldAnswers(t *testing.T) {
 				err = c.sendText("v")
 			}
 			c.finish(err)
-			if a := (&answer{rec.Code, rec.Header(), rec.Body.Bytes()}); a.status != want || want == http.StatusServiceUnavailable && a.slug() != "stale-read" {
+			if a := (&httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}); a.status != want || want == http.StatusServiceUnavailable && a.slug() != "stale-read" {
 				t.Errorf("%s, late %v: %v, want %d", m.name, late, a, want)
 			}
 		}
@@ -191,15 +191,15 @@ func TestInvalidUTF8InResponse(t *testing.T) {
 	t.Parallel()
 	const message = "caf\xe9 is closed"
 	s := newReader(newWriter(t, t.TempDir()))
-	refuse := func(*call) error { return errBadRequest.because("%s", message) }
+	refuse := func(*request) error { return errBadRequest.errorf("%s", message) }
 	for _, tc := range []struct {
 		name, path string
-		serve      func(*call) error
+		serve      func(*request) error
 	}{
 		{"problem", "/api/v1/x", refuse},
 		{"Consul error", "/v1/kv/x", refuse},
-		{"document", "/api/v1/x", func(c *call) error { return c.sendJSON(200, []string{message}) }},
-		{"notes of a page", "/api/v1/x", func(c *call) error {
+		{"document", "/api/v1/x", func(c *request) error { return c.sendJSON(200, []string{message}) }},
+		{"notes of a page", "/api/v1/x", func(c *request) error {
 			return c.sendDifferences(nil, extras{Notes: []string{message}})
 		}},
 	} {
@@ -218,7 +218,7 @@ func TestInvalidUTF8InResponse(t *testing.T) {
 // TestInvalidUTF8InRepeatedParameter checks that every value of a query parameter is validated.
 func TestInvalidUTF8InRepeatedParameter(t *testing.T) {
 	t.Parallel()
-	c := &call{r: httptest.NewRequest("PATCH", "/?from=a&key=k&key=caf%e9", nil)}
+	c := &request{r: httptest.NewRequest("PATCH", "/?from=a&key=k&key=caf%e9", nil)}
 	c.route = &route{method: "PATCH", params: "from key"}
 	if err := c.readQuery([]*route{c.route}); !errors.Is(err, errBadRequest) {
 		t.Errorf("got %v, want a bad request", err)
@@ -228,7 +228,7 @@ func TestInvalidUTF8InRepeatedParameter(t *testing.T) {
 // TestTags reads lists of entity tags as RFC 9110 writes them.
 func TestTags(t *testing.T) {
 	t.Parallel()
-	for in, want := range map[string]*tags{
+	for in, want := range map[string]*etagList{
 		`*`: {Any: true}, " *\t": {Any: true}, `"42"`: {Revisions: []uint64{42}}, `"1","2" , "3"`: {Revisions: []uint64{1, 2, 3}}, `, ,"1",,"2",`: {Revisions: []uint64{1, 2}},
 		`"18446744073709551615"`: {Revisions: []uint64{1<<64 - 1}}, `"x", "5"`: {Revisions: []uint64{5}}, `W/"7"`: {Revisions: []uint64{7}},
 		// As nginx, Apache and Jetty send them on when they compress an answer.
@@ -261,14 +261,14 @@ func TestScripts(t *testing.T) {
 func runAPIScripts(t *testing.T, forwarded bool) {
 	// The last node redirects writes, and is so patient that it never leads.
 	const limited = "cm_test_limited_Vb7kQm2xTn5wRz"
-	c := newCluster(t, 3, calm, addKey(limited, "Others", "reader", "Namespaces", []string{"other"}), limits("AuthFailuresPerMinute", 500),
+	c := newCluster(t, 3, stableLeader, addKey(limited, "Others", "reader", "Namespaces", []string{"other"}), limits("AuthFailuresPerMinute", 500),
 		with("Cluster", "Forward", false), with("Cluster", "LowerElectionTimeout", 300_000), with("Cluster", "UpperElectionTimeout", 600_000))
 	own := filepath.Join(c.dir, "redirects.json")
 	if err := os.Rename(c.config, own); err != nil {
 		t.Fatal(err)
 	}
 	c.nodes[2].args[1] = own
-	c.configure(calm, with("Cluster", "Forward", true))
+	c.configure(stableLeader, with("Cluster", "Forward", true))
 	c.start()
 
 	files, err := filepath.Glob("testdata/api/*.txt")
@@ -290,7 +290,7 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 		}
 		t.Run(name, func(t *testing.T) { run(t, file, name, false) })
 	}
-	atOnce(t, others, func(t *testing.T, name string) { run(t, "testdata/api/"+name+".txt", name, forwarded) })
+	runConcurrently(t, others, func(t *testing.T, name string) { run(t, "testdata/api/"+name+".txt", name, forwarded) })
 	if !forwarded {
 		checkStatuses(t, c, limited)
 	}
@@ -453,7 +453,7 @@ func (s *script) runFile(file string) {
 			continue // only the leader says that it leads
 		}
 		if diffs := s.run(sc); len(diffs) > 0 {
-			s.t.Errorf("%s:%d: %s %s\n%s", file, sc.line, sc.method, clip(sc.target, 1000), strings.Join(diffs, "\n"))
+			s.t.Errorf("%s:%d: %s %s\n%s", file, sc.line, sc.method, truncate(sc.target, 1000), strings.Join(diffs, "\n"))
 		}
 	}
 }
@@ -461,9 +461,9 @@ func (s *script) runFile(file string) {
 // run sends one case and returns how the answer differs from what it must be. Leadership may move on a busy machine. So a case is repeated
 // while the answer is that nothing was applied.
 func (s *script) run(sc *scriptCase) (diffs []string) {
-	until(s.t, patience, func() error {
+	eventually(s.t, waitTimeout, func() error {
 		req, err := s.request(sc)
-		var got *answer
+		var got *httpResponse
 		if err == nil {
 			got, err = req.send()
 		}
@@ -539,7 +539,7 @@ func (s *script) request(sc *scriptCase) (*rawRequest, error) {
 		}
 	}
 	if s.at[n.api] < s.seen {
-		until(s.t, patience, func() error {
+		eventually(s.t, waitTimeout, func() error {
 			if _, st, err := n.status(); err != nil || st.Revision < s.seen {
 				return fmt.Errorf("%s is at revision %d, the script has seen %d (%v)", n.id, st.Revision, s.seen, err)
 			}
@@ -566,7 +566,7 @@ func (s *script) request(sc *scriptCase) (*rawRequest, error) {
 }
 
 // differences compares an answer with what the case says of it. What placeholders catch goes into caught.
-func (s *script) differences(sc *scriptCase, got *answer, caught map[string]string) (diffs []string) {
+func (s *script) differences(sc *scriptCase, got *httpResponse, caught map[string]string) (diffs []string) {
 	say := func(format string, args ...any) { diffs = append(diffs, fmt.Sprintf(format, args...)) }
 	if got.status != sc.status {
 		say("status is %d, want %d", got.status, sc.status)
@@ -597,7 +597,7 @@ func (s *script) differences(sc *scriptCase, got *answer, caught map[string]stri
 	if sc.text != nil {
 		want, err := s.expand(strings.Join(sc.text, "\n"))
 		if err != nil || !m.text(want, string(got.body)) {
-			say("body is %q, want %q (%v)", clip(string(got.body), 1000), clip(want, 1000), err)
+			say("body is %q, want %q (%v)", truncate(string(got.body), 1000), truncate(want, 1000), err)
 		}
 	}
 	problem := sc.slug != "" && sc.slug != "raw" && len(got.body) > 0 // HEAD has none
@@ -637,7 +637,7 @@ func (s *script) differences(sc *scriptCase, got *answer, caught map[string]stri
 }
 
 // brokenRules says which of the rules for every answer this one breaks. Those that need nothing but the answer are in openapi.json.
-func (s *script) brokenRules(req *rawRequest, got *answer) (broken []string) {
+func (s *script) brokenRules(req *rawRequest, got *httpResponse) (broken []string) {
 	say := func(format string, args ...any) { broken = append(broken, fmt.Sprintf(format, args...)) }
 	id := got.header.Get("X-Correlation-Id")
 	if sent, ok := req.value("X-Correlation-Id"); ok && isID(sent, 128) != (sent == id) {
@@ -869,7 +869,7 @@ func TestHostile(t *testing.T) {
 	if err != nil || len(all) < 100 {
 		t.Fatalf("testdata/hostile.txt: %d requests, %v", len(all), err)
 	}
-	c := startCluster(t, 1, calm)
+	c := startCluster(t, 1, stableLeader)
 	n := c.nodes[0]
 	n.put(t, "hostile", "k", "v")
 	vars := map[string]string{"host": n.api, "admin": adminKey, "reader": readerKey}
@@ -909,16 +909,16 @@ func TestHostile(t *testing.T) {
 			are = append(are, is)
 		}
 		if strings.Join(are, ", ") != h.answers {
-			t.Errorf("%s: %s\nis answered %q, want %q\n%v", at, clip(request, 300), are, h.answers, got)
+			t.Errorf("%s: %s\nis answered %q, want %q\n%v", at, truncate(request, 300), are, h.answers, got)
 		}
 	}
-	if a := n.ask(t, "GET", keyPath("hostile", "k"), ""); !strings.Contains(string(a.body), `"value":"v"`) {
+	if a := n.request(t, "GET", keyPath("hostile", "k"), ""); !strings.Contains(string(a.body), `"value":"v"`) {
 		t.Errorf("the key is now %v", a)
 	}
-	if events := n.trail(t, ""); len(events) != made {
+	if events := n.auditLog(t, ""); len(events) != made {
 		t.Errorf("the trail has %d events, want %d", len(events), made)
 	}
-	for line := range strings.Lines(n.logged()) { // one that a request wrote would not have the form of ours
+	for line := range strings.Lines(n.logOutput()) { // one that a request wrote would not have the form of ours
 		if !strings.HasPrefix(line, "time=20") || strings.Contains(line, "level=ERROR") {
 			t.Errorf("the log holds the line %q", line)
 		}
@@ -942,19 +942,19 @@ func TestHostile(t *testing.T) {
 	cut := func(what string, clients []*pending, most time.Duration, answers bool) {
 		t.Helper()
 		for _, p := range clients {
-			p.conn.SetDeadline(time.Now().Add(most + patience))
+			p.conn.SetDeadline(time.Now().Add(most + waitTimeout))
 			if b, err := io.ReadAll(p.r); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 != answers {
 				t.Errorf("who sends %s: %.200q, %v, want the connection cut", what, b, err)
 			}
 		}
 	}
-	cut("nothing", clients[0], headTime, false)
-	cut("half a head", clients[1], headTime, false)
+	cut("nothing", clients[0], headerTimeout, false)
+	cut("half a head", clients[1], headerTimeout, false)
 	if os.Getenv("CONFMAN_LONG") != "" {
-		cut("half a body", clients[2], bodyTime, true)
-		time.Sleep(bodyTime + 20*time.Second + answerTime) // the fault's length: as long as a write may take here, and its answer
+		cut("half a body", clients[2], bodyTimeout, true)
+		time.Sleep(bodyTimeout + 20*time.Second + responseTimeout) // the fault's length: as long as a write may take here, and its answer
 		for _, p := range clients[3] {
-			p.conn.SetDeadline(time.Now().Add(patience))
+			p.conn.SetDeadline(time.Now().Add(waitTimeout))
 			if got, err := io.Copy(io.Discard, p.r); errors.Is(err, os.ErrDeadlineExceeded) || got >= 20<<20 {
 				t.Errorf("who takes no answers gets all %d bytes in the end (%v)", got, err)
 			}
@@ -965,7 +965,7 @@ func TestHostile(t *testing.T) {
 // TestProxyTags: a compressed answer has another tag, and it works like the node's own.
 func TestProxyTags(t *testing.T) {
 	t.Parallel()
-	n := common(t).followers()[0]
+	n := sharedCluster(t).followers()[0]
 	for i, tag := range []string{`W/"%s"`, `"%s-gzip"`, `"%s--gzip"`} {
 		throughProxy(t, startProxy(t, n, tag), fmt.Sprint("proxy-tags-", i))
 	}

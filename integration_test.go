@@ -340,7 +340,7 @@ func (w *typist) noted() []string {
 // awaitNote waits for a line in the file notes.
 func (w *typist) awaitNote(want string) {
 	w.tb.Helper()
-	until(w.tb, patience, func() error {
+	eventually(w.tb, waitTimeout, func() error {
 		if !slices.Contains(w.noted(), want) {
 			return fmt.Errorf("the notes are %q, want %s", w.noted(), want)
 		}
@@ -363,7 +363,7 @@ func (n *node) pause() {
 	n.tb.Helper()
 	n.signal(syscall.SIGSTOP)
 	n.paused = true
-	until(n.tb, patience, func() error {
+	eventually(n.tb, waitTimeout, func() error {
 		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", n.cmd.Process.Pid))
 		if err != nil || len(threads) == 0 {
 			return fmt.Errorf("no threads of %s: %v", n.id, err)
@@ -387,7 +387,7 @@ func (n *node) pause() {
 func (n *node) answers(tb testing.TB, method, path, body string, status int, allowed ...int) {
 	tb.Helper()
 	allowed = append(allowed, status, http.StatusServiceUnavailable)
-	until(tb, patience, func() error {
+	eventually(tb, waitTimeout, func() error {
 		a, err := do(method, n.url+path, adminKey, body)
 		if err != nil {
 			return err

@@ -89,7 +89,7 @@ func (p realProxy) start(t *testing.T, n *node) *node {
 		cmd.Wait()
 	})
 	proxy := &node{id: p.program, url: "http://127.0.0.1:" + port + "/confman", api: "127.0.0.1:" + port}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		resp, err := http.Get(proxy.url + "/health")
 		if err != nil {
 			return err
@@ -116,7 +116,7 @@ func findServer(name string) (path string, ok bool) {
 // TestProxies: clients work through nginx, Apache and Varnish, and a cache gives nobody what only a key may read, and nobody what is old.
 func TestProxies(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
-	n := common(t).followers()[0]
+	n := sharedCluster(t).followers()[0]
 	for _, p := range realProxies {
 		t.Run(p.program, func(t *testing.T) {
 			proxy := p.start(t, n)
@@ -187,7 +187,7 @@ func TestClients(t *testing.T) {
 	names := slices.Sorted(maps.Keys(clientMakers))
 	same(t, "programs that make clients", names, slices.Sorted(maps.Keys(commands)))
 
-	atOnce(t, names, func(t *testing.T, name string) {
+	runConcurrently(t, names, func(t *testing.T, name string) {
 		maker := clientMakers[name]
 		dir := t.TempDir()
 		if err := os.CopyFS(dir, os.DirFS(filepath.Join("testdata/clients", name))); err != nil {
@@ -199,7 +199,7 @@ func TestClients(t *testing.T) {
 			install(t, dir, command...)
 		}
 
-		node := startCluster(t, 1, calm).nodes[0]
+		node := startCluster(t, 1, stableLeader).nodes[0]
 		command := func(args ...string) *exec.Cmd {
 			cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 			cmd.Dir = dir
@@ -239,7 +239,7 @@ func TestClients(t *testing.T) {
 // TestCompletion: shells complete commands, flags, namespaces and names.
 func TestCompletion(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedCluster(t).leader())
 	s.ok("set", "complete-me", "LOG_LEVEL=info", "db/host=a")
 	exe := s.command().Path
 	if err := os.Symlink(exe, filepath.Join(s.dir, "confman")); err != nil {
@@ -305,7 +305,7 @@ func TestConsulTemplate(t *testing.T) {
 	}()
 	rendered := func(want string) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			text, err := os.ReadFile(out)
 			if err == nil && !strings.HasPrefix(string(text), "h") {
 				t.Errorf("rendered from an empty answer: %q", text)
@@ -329,7 +329,7 @@ func TestConsulTemplate(t *testing.T) {
 // TestConsulClients runs Consul's own program and clients in other languages, where they can be had.
 func TestConsulClients(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
-	n := common(t).followers()[0]
+	n := sharedCluster(t).followers()[0]
 	run := func(t *testing.T, stdin string, command ...string) string {
 		t.Helper()
 		cmd := exec.Command(command[0], command[1:]...)
@@ -375,7 +375,7 @@ func TestConsulClients(t *testing.T) {
 		}()
 		for _, value := range []string{"1", "2"} {
 			n.put(t, "consul-cli", "a", value)
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				text, err := os.ReadFile(heard)
 				if err == nil && !strings.Contains(string(text), base64.StdEncoding.EncodeToString([]byte(value))) {
 					err = fmt.Errorf("the program that consul watch starts has not heard of %s: %s", value, text)
@@ -513,7 +513,7 @@ func composed(t *testing.T, config []byte) (env []byte) {
 func TestDotenvElsewhere(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
-	r, dir := seeded(t), t.TempDir()
+	r, dir := seededRand(t), t.TempDir()
 	pieces := []string{"a", "b c", " ", "'", `"`, `\`, "$", "${A}", "$A", "{", "}", "`", "#", "\n", "\r", "=", `\n`, "é", "\t", `C:\d`, "://"}
 	values := make([]string, 4000)
 	for i := range values {
@@ -692,7 +692,7 @@ func TestKubernetesTokens(t *testing.T) {
 	})
 	n := c.nodes[0]
 	account := "system:serviceaccount:" + name + ":shop"
-	answered(t, "PUT", n.url+"/api/v1/keys/shop", adminKey, `{"role":"reader","issuer":"eu","claims":{"sub":"`+account+`","/kubernetes.io/namespace":"`+name+`"}}`)
+	mustDo(t, "PUT", n.url+"/api/v1/keys/shop", adminKey, `{"role":"reader","issuer":"eu","claims":{"sub":"`+account+`","/kubernetes.io/namespace":"`+name+`"}}`)
 	for _, m := range []struct {
 		account, audience string
 		status            int
@@ -703,7 +703,7 @@ func TestKubernetesTokens(t *testing.T) {
 		{"other", clusterURL, 403, "no key fits that"},
 	} {
 		token := kubectl("create", "token", m.account, "-n", name, "--audience", m.audience)
-		if a := answered(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != m.status || !strings.Contains(string(a.body), m.says) {
+		if a := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != m.status || !strings.Contains(string(a.body), m.says) {
 			t.Errorf("the token of %s for %s: %v, want %d and %s", m.account, m.audience, a, m.status, m.says)
 		}
 	}
@@ -712,7 +712,7 @@ func TestKubernetesTokens(t *testing.T) {
 // TestShell: a shell that evaluates a namespace gets each value as it is, and runs nothing.
 func TestShell(t *testing.T) {
 	t.Parallel()
-	r, c := seeded(t), common(t)
+	r, c := seededRand(t), sharedCluster(t)
 	n, values := c.leader(), map[string]string{"V0": "a'b\"c$(touch x)", "V1": "`touch x`\n\n", "V2": "\\", "V3": "'\\", "V4": "'; touch x #", "V5": "-n", "V6": " ~ * ", "V7": "\r\n'"}
 	pieces := []string{"'", `"`, `\`, "$(touch x)", "`touch x`", "\n", " ", "$HOME", "${IFS}", ";touch x;", "#", "!", "=", "*", "~", "é", "\t", "&", "a"}
 	for i := range 200 {
@@ -726,8 +726,8 @@ func TestShell(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.ask(t, "PATCH", "/api/v1/config/shell", string(body))
-	text := n.ask(t, "GET", "/api/v1/config/shell?raw&consistent", "").body
+	n.request(t, "PATCH", "/api/v1/config/shell", string(body))
+	text := n.request(t, "GET", "/api/v1/config/shell?raw&consistent", "").body
 	names := slices.Sorted(maps.Keys(values))
 	want := ""
 	for _, name := range names {
@@ -749,7 +749,7 @@ func TestShell(t *testing.T) {
 	}
 
 	// What was downloaded can be sent back.
-	if a := n.ask(t, "PUT", "/api/v1/config/shell?raw", string(text)); string(a.body) != fmt.Sprintf("{\"revision\":%s,\"changed\":0}\n", a.header.Get("Confman-Revision")) && !strings.Contains(string(a.body), `"changed":0`) {
+	if a := n.request(t, "PUT", "/api/v1/config/shell?raw", string(text)); string(a.body) != fmt.Sprintf("{\"revision\":%s,\"changed\":0}\n", a.header.Get("Confman-Revision")) && !strings.Contains(string(a.body), `"changed":0`) {
 		t.Errorf("sent back unchanged, the text changes something: %v", a)
 	}
 }
@@ -758,7 +758,7 @@ func TestShell(t *testing.T) {
 func TestSecretPrograms(t *testing.T) {
 	t.Parallel()
 	requireTool(t, "age")
-	n := common(t).leader()
+	n := sharedCluster(t).leader()
 	s := newShell(t, adminKey, n)
 	public := s.recipient("age.key")
 	s.ok("set", "aged", "AGE_RECIPIENTS="+public)

@@ -67,18 +67,18 @@ func newIssuers(cfg *config, log *slog.Logger) *issuers {
 	return s
 }
 
-// A proof is a token that an issuer has signed for this cluster, and that is valid now.
-type proof struct {
+// A verifiedToken is a token that an issuer has signed for this cluster, and that is valid now.
+type verifiedToken struct {
 	issuer *tokenIssuer
-	said   statement
+	said   tokenClaims
 	ends   time.Time
 }
 
 // prove checks a token. The errors are errUnauthorized, or errUnavailable while nobody can say whether it is right.
-func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
+func (s *issuers) prove(ctx context.Context, text string) (p verifiedToken, err error) {
 	token, err := jose.ParseSignedCompact(text, asymmetric)
 	if err != nil {
-		return p, errUnauthorized.because("this is no token with a signature by a public key, as issuers make them")
+		return p, errUnauthorized.errorf("this is no token with a signature by a public key, as issuers make them")
 	}
 	if p.said, err = readStatement(token.UnsafePayloadWithoutVerification()); err != nil {
 		return p, err
@@ -91,15 +91,15 @@ func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
 		}
 	}
 	if named == nil {
-		return p, errUnauthorized.quoting("this token is from %s, which is none of Auth.Issuers", clip(from, 200))
+		return p, errUnauthorized.quotef("this token is from %s, which is none of Auth.Issuers", truncate(from, 200))
 	}
 
 	signers := signersOf(ctx, token, named...)
 	if away := slices.IndexFunc(named, (*tokenIssuer).isAway); len(signers) == 0 && away >= 0 {
-		return p, errUnavailable.because("the public keys of the issuer %s are not known now, because they cannot be read; try again", named[away].Name)
+		return p, errUnavailable.errorf("the public keys of the issuer %s are not known now, because they cannot be read; try again", named[away].Name)
 	}
 	if len(signers) == 0 {
-		return p, errUnauthorized.because("this token is signed by no public key of %s; if that has a new one, try again in %v", named[0].Name, publicKeysRest)
+		return p, errUnauthorized.errorf("this token is signed by no public key of %s; if that has a new one, try again in %v", named[0].Name, publicKeysRest)
 	}
 
 	if p.ends, err = p.said.checkTimes(time.Now()); err != nil {
@@ -107,18 +107,18 @@ func (s *issuers) prove(ctx context.Context, text string) (p proof, err error) {
 	}
 	isForCluster := func(audience string) bool { return sameAddress(audience, s.url) }
 	if audiences := p.said.values("aud"); !slices.ContainsFunc(audiences, isForCluster) {
-		return p, errUnauthorized.quoting("this token is made for %q, and must be for %s: let the issuer make it for this address, or where confman itself asks for it, set CONFMAN_URL=%s",
-			clip(strings.Join(audiences, ","), 200), s.url, s.url)
+		return p, errUnauthorized.quotef("this token is made for %q, and must be for %s: let the issuer make it for this address, or where confman itself asks for it, set CONFMAN_URL=%s",
+			truncate(strings.Join(audiences, ","), 200), s.url, s.url)
 	}
 	said := maps.Clone(p.said)
 	said.dropUnverified()
 	for _, i := range signers {
 		if said.fits(i.Claims) {
-			return proof{i, said, p.ends}, nil
+			return verifiedToken{i, said, p.ends}, nil
 		}
 	}
 	wanted := slices.Sorted(maps.Keys(signers[0].Claims))
-	return p, errUnauthorized.quoting("%s says %s, and such tokens do not count here", signers[0].Name, p.said.about(wanted))
+	return p, errUnauthorized.quotef("%s says %s, and such tokens do not count here", signers[0].Name, p.said.about(wanted))
 }
 
 // signersOf returns those of the issuers that have signed a token. If there is none, it refreshes
@@ -163,7 +163,7 @@ func (s *issuers) knows(name string) error {
 		}
 		names = append(names, i.Name)
 	}
-	return errInvalidValue.quoting("there is no issuer %q in Auth.Issuers of the configuration; there are: %s", clip(name, 100), cmp.Or(strings.Join(names, ", "), "none"))
+	return errInvalidValue.quotef("there is no issuer %q in Auth.Issuers of the configuration; there are: %s", truncate(name, 100), cmp.Or(strings.Join(names, ", "), "none"))
 }
 
 // readDue reads the public keys whose time has come, and waits for nobody.
@@ -173,18 +173,18 @@ func (s *issuers) readDue() {
 	}
 }
 
-// A statement is what a token says: its claims by name, as JSON.
-type statement map[string]jsontext.Value
+// A tokenClaims is what a token says: its claims by name, as JSON.
+type tokenClaims map[string]jsontext.Value
 
-func readStatement(text []byte) (said statement, err error) {
+func readStatement(text []byte) (said tokenClaims, err error) {
 	if json.Unmarshal(text, &said) != nil || said == nil {
-		return nil, errUnauthorized.because("this token holds no JSON object")
+		return nil, errUnauthorized.errorf("this token holds no JSON object")
 	}
 	return said, nil
 }
 
 // checkTimes returns when a token ends. The error says that this is over, or that its time has not come.
-func (s statement) checkTimes(now time.Time) (ends time.Time, err error) {
+func (s tokenClaims) checkTimes(now time.Time) (ends time.Time, err error) {
 	moment := func(name string) time.Time {
 		var seconds float64
 		json.Unmarshal(s[name], &seconds)
@@ -192,19 +192,19 @@ func (s statement) checkTimes(now time.Time) (ends time.Time, err error) {
 	}
 	ends = moment("exp")
 	if s["exp"] == nil {
-		return ends, errUnauthorized.because("this token has no end; let the issuer give it one")
+		return ends, errUnauthorized.errorf("this token has no end; let the issuer give it one")
 	}
 	if now.After(ends.Add(clockSkew)) {
-		return ends, errUnauthorized.because("this token ended at %s; ask for a new one", ends.UTC().Format(time.RFC3339))
+		return ends, errUnauthorized.errorf("this token ended at %s; ask for a new one", ends.UTC().Format(time.RFC3339))
 	}
 	if from := moment("nbf"); s["nbf"] != nil && now.Before(from.Add(-clockSkew)) {
-		return ends, errUnauthorized.because("this token begins at %s; is a clock wrong?", from.UTC().Format(time.RFC3339))
+		return ends, errUnauthorized.errorf("this token begins at %s; is a clock wrong?", from.UTC().Format(time.RFC3339))
 	}
 	return ends, nil
 }
 
 // fits reports whether a token says all that is wanted.
-func (s statement) fits(wanted claims) bool {
+func (s tokenClaims) fits(wanted claims) bool {
 	for name, pattern := range wanted {
 		if !slices.ContainsFunc(s.values(name), func(value string) bool { return like(pattern, value) }) {
 			return false
@@ -215,7 +215,7 @@ func (s statement) fits(wanted claims) bool {
 
 // values returns a claim as strings: one value, the items of an array, or none. Numbers keep their
 // spelling. A name such as /realm_access/roles is a path through nested objects.
-func (s statement) values(name string) (all []string) {
+func (s tokenClaims) values(name string) (all []string) {
 	value := s[name]
 	if path, isPath := strings.CutPrefix(name, "/"); isPath && value == nil {
 		for field := range strings.SplitSeq(path, "/") {
@@ -238,7 +238,7 @@ func (s statement) values(name string) (all []string) {
 }
 
 // value returns a claim that has one value, or "".
-func (s statement) value(name string) string {
+func (s tokenClaims) value(name string) string {
 	if all := s.values(name); len(all) == 1 {
 		return all[0]
 	}
@@ -246,14 +246,14 @@ func (s statement) value(name string) string {
 }
 
 // dropUnverified removes an address that the issuer has not verified: anybody may say that he is ana@acme.com.
-func (s statement) dropUnverified() {
+func (s tokenClaims) dropUnverified() {
 	if s.value("email_verified") != "true" {
 		delete(s, "email")
 	}
 }
 
 // actor is who has the token, as the audit trail names him: people by their address, and all others with the issuer in front.
-func (s statement) actor(i issuerConfig) string {
+func (s tokenClaims) actor(i issuerConfig) string {
 	person := s.value(cmp.Or(i.Actor, "email"))
 	printable := func(r rune) rune {
 		if unicode.IsControl(r) {
@@ -261,17 +261,17 @@ func (s statement) actor(i issuerConfig) string {
 		}
 		return r
 	}
-	return clip(strings.Map(printable, cmp.Or(person, i.Name+"/"+s.value("sub"))), 500)
+	return truncate(strings.Map(printable, cmp.Or(person, i.Name+"/"+s.value("sub"))), 500)
 }
 
 // about shows some claims to whoever sent the token. Of a list that the issuer has left out, because it is too long for a token, it says so.
-func (s statement) about(names []string) string {
+func (s tokenClaims) about(names []string) string {
 	var all []string
 	for _, name := range names {
 		values := s.values(name)
 		switch {
 		case len(values) > 0:
-			all = append(all, name+"="+clip(strings.Join(values, ","), 300))
+			all = append(all, name+"="+truncate(strings.Join(values, ","), 300))
 		case s.isTooLong(name):
 			all = append(all, "that the list "+name+" is too long for a token")
 		case name == "email":
@@ -284,7 +284,7 @@ func (s statement) about(names []string) string {
 }
 
 // isTooLong reports whether the issuer has left out a list, because it is too long for a token. Microsoft says so in one of two ways.
-func (s statement) isTooLong(name string) bool {
+func (s tokenClaims) isTooLong(name string) bool {
 	if s.values(name) != nil { // it was asked for elsewhere
 		return false
 	}
@@ -525,7 +525,7 @@ var coordinateLength = map[string]int{"P-256": 32, "P-384": 48, "P-521": 66}
 
 // fullLength returns a public key with x and y in their full length. Some issuers leave out a zero at the beginning, or write one too many, and jose refuses both.
 func fullLength(key jsontext.Value) jsontext.Value {
-	var members statement
+	var members tokenClaims
 	json.Unmarshal(key, &members) // it is JSON, because the list was read
 	length, isElliptic := coordinateLength[members.value("crv")]
 	if !isElliptic {

@@ -383,7 +383,7 @@ func TestTokenEnds(t *testing.T) {
 		trusted.all[0].keys.Store(&public)
 		srv.auth.issuers.Store(trusted)
 		now := time.Now()
-		srv.node.fresh.since.Store(&now)
+		srv.node.readIndex.since.Store(&now)
 
 		// ends waits with a token until end is called, after which its requests must be over.
 		ends := func(after time.Duration, status int, end func()) {
@@ -440,7 +440,7 @@ func TestIssuerDown(t *testing.T) {
 		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "ci", "Url": s.url}}
 	})
 	n := c.nodes[0]
-	a := answered(t, "PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","issuer":"ci","claims":{"repository_id":"74"}}`)
+	a := mustDo(t, "PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","issuer":"ci","claims":{"repository_id":"74"}}`)
 	if a.status != http.StatusCreated {
 		t.Fatalf("a key for tokens: %v", a)
 	}
@@ -452,7 +452,7 @@ func TestIssuerDown(t *testing.T) {
 
 	isLetIn := func(when string) {
 		t.Helper()
-		if a := answered(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != http.StatusOK {
+		if a := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != http.StatusOK {
 			t.Errorf("%s: %v", when, a)
 		}
 	}
@@ -516,9 +516,9 @@ func TestTokens(t *testing.T) {
 		t.Errorf("after a change of its rights the key is\n%s", out)
 	}
 
-	ask := func(method, path, token, body string) *answer {
+	ask := func(method, path, token, body string) *httpResponse {
 		t.Helper()
-		return answered(t, method, n.url+path, token, body)
+		return mustDo(t, method, n.url+path, token, body)
 	}
 	production, staging := github.sign(githubSays), github.sign(githubSays, "environment", "staging")
 	for _, m := range []struct {
@@ -549,7 +549,7 @@ func TestTokens(t *testing.T) {
 			t.Errorf("%s: %s %s: %v, want %d and %q", m.what, m.method, m.path, a, m.status, m.says)
 		}
 	}
-	if log := n.logged(); strings.Contains(log, "dev-eu") || strings.Contains(log, "repository_id=75") {
+	if log := n.logOutput(); strings.Contains(log, "dev-eu") || strings.Contains(log, "repository_id=75") {
 		t.Error("the log says what tokens say")
 	}
 
@@ -610,7 +610,7 @@ func TestTokens(t *testing.T) {
 	if err := errors.Join(run.Run(), follow.Start()); err != nil {
 		t.Error(err)
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if more := asked.Load() - before; more < 3 {
 			return fmt.Errorf("a command that goes on has asked for %d tokens", more)
 		}

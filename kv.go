@@ -24,13 +24,13 @@ import (
 )
 
 // getEntry answers one entry. Its ETag is its revision.
-func (s *server) getEntry(c *call) error {
+func (s *server) getEntry(c *request) error {
 	version, err := c.number("version", 0)
 	if err != nil {
 		return err
 	}
-	if version == 0 && c.q.Has("version") {
-		return errBadRequest.because("version counts from 1")
+	if version == 0 && c.query.Has("version") {
+		return errBadRequest.errorf("version counts from 1")
 	}
 	asked, err := s.beginRead(c)
 	if err != nil {
@@ -46,7 +46,7 @@ func (s *server) getEntry(c *call) error {
 		return err
 	}
 
-	if !c.q.Has("raw") {
+	if !c.query.Has("raw") {
 		return c.sendJSON(http.StatusOK, body)
 	}
 	var e entry
@@ -61,7 +61,7 @@ func (s *server) getEntry(c *call) error {
 
 // readEntry finds the entry of a read as it was after revision rev, decides the read's condition and sets the ETag. It
 // returns the entry as it is sent. version is 0 for the newest.
-func (c *call) readEntry(v *view, cond condition, version, rev uint64) ([]byte, error) {
+func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byte, error) {
 	r, err := v.recordAt(c.ns, c.key, rev)
 	if err != nil {
 		return nil, err
@@ -85,22 +85,22 @@ func (c *call) readEntry(v *view, cond condition, version, rev uint64) ([]byte, 
 		return body, nil
 	}
 
-	return body, cond.checkRead(decodeStored[current](r.key, body))
+	return body, cond.checkRead(decodeStored[currentState](r.key, body))
 }
 
 // noEntry says that the entry of a read is not there, or was not after revision rev.
-func (c *call) noEntry(v *view, rev uint64) error {
+func (c *request) noEntry(v *view, rev uint64) error {
 	if c.ref.when == "" {
 		return v.namespace(c.ns).lacks(c.ns, c.key)
 	}
 	if err := v.checkExisted(c.ns); err != nil {
 		return err
 	}
-	return errNotFound.because("there was no key %s in namespace %s at revision %d", c.key, c.ns, rev)
+	return errNotFound.errorf("there was no key %s in namespace %s at revision %d", c.key, c.ns, rev)
 }
 
 // putEntry sets a key.
-func (s *server) putEntry(c *call) error {
+func (s *server) putEntry(c *request) error {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return err
@@ -113,11 +113,11 @@ func (s *server) putEntry(c *call) error {
 }
 
 // sentEntry makes a change of the body, which is a JSON document, or with ?raw the value itself.
-func (c *call) sentEntry() (change, error) {
-	if c.q.Has("raw") {
-		value, typ := string(c.payload), "string"
-		if c.q.Has("type") {
-			typ = c.q.Get("type")
+func (c *request) sentEntry() (change, error) {
+	if c.query.Has("raw") {
+		value, typ := string(c.rawBody), "string"
+		if c.query.Has("type") {
+			typ = c.query.Get("type")
 		}
 		return change{c.key, &value, typ}, c.checkValue(value, typ)
 	}
@@ -126,26 +126,26 @@ func (c *call) sentEntry() (change, error) {
 		Value jsontext.Value `json:"value"`
 		Type  *string        `json:"type"`
 	}
-	if err := c.body(&body); err != nil {
+	if err := c.decodeBody(&body); err != nil {
 		return change{}, err
 	}
 	if body.Value == nil {
-		return change{}, errBadRequest.because("the member value is missing; send, for example, %s", c.route.example)
+		return change{}, errBadRequest.errorf("the member value is missing; send, for example, %s", c.route.example)
 	}
 	if body.Value.Kind() == 'n' {
-		return change{}, errBadRequest.because("value is null; DELETE removes a key")
+		return change{}, errBadRequest.errorf("value is null; DELETE removes a key")
 	}
 	if body.Type == nil {
 		return c.changeTo(c.key, body.Value, "")
 	}
 	if *body.Type == "" {
-		return change{}, errInvalidValue.because("type is empty; leave it out for string")
+		return change{}, errInvalidValue.errorf("type is empty; leave it out for string")
 	}
 	return c.changeTo(c.key, body.Value, *body.Type)
 }
 
 // deleteEntry removes a key.
-func (s *server) deleteEntry(c *call) error {
+func (s *server) deleteEntry(c *request) error {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return err
@@ -154,12 +154,12 @@ func (s *server) deleteEntry(c *call) error {
 }
 
 // listEntries answers the entries of a namespace, or those under ?prefix, in byte order of their keys.
-func (s *server) listEntries(c *call) error {
+func (s *server) listEntries(c *request) error {
 	return s.listNamespace(c, 'c', false, func(r *record) []byte { return r.json })
 }
 
 // listKeys answers the names of a namespace's keys, as JSON or a line each.
-func (s *server) listKeys(c *call) error {
+func (s *server) listKeys(c *request) error {
 	plain := c.wantsText()
 	return s.listNamespace(c, 'k', plain, func(r *record) []byte {
 		if plain {
@@ -171,7 +171,7 @@ func (s *server) listKeys(c *call) error {
 }
 
 // listNamespace answers a page of a namespace's keys. item makes of each what the client gets.
-func (s *server) listNamespace(c *call, kind byte, plain bool, item func(*record) []byte) error {
+func (s *server) listNamespace(c *request, kind byte, plain bool, item func(*record) []byte) error {
 	p, err := c.page(kind, 1000, 10000)
 	if err != nil {
 		return err
@@ -196,13 +196,13 @@ func (s *server) listNamespace(c *call, kind byte, plain bool, item func(*record
 }
 
 // patchEntries applies an RFC 7396 merge patch over a namespace's keys, whole or not at all.
-func (s *server) patchEntries(c *call) error {
+func (s *server) patchEntries(c *request) error {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return err
 	}
 	var object map[string]jsontext.Value
-	if err := c.body(&object); err != nil {
+	if err := c.decodeBody(&object); err != nil {
 		return err
 	}
 	changes, err := c.changesOf(object)
@@ -213,11 +213,11 @@ func (s *server) patchEntries(c *call) error {
 }
 
 // renameKey gives the key ?rename the name ?to. Its value and its type stay.
-func (s *server) renameKey(c *call) error {
-	if !c.q.Has("to") {
-		return errBadRequest.because(howToRename)
+func (s *server) renameKey(c *request) error {
+	if !c.query.Has("to") {
+		return errBadRequest.errorf(howToRename)
 	}
-	old, name := c.q.Get("rename"), c.q.Get("to")
+	old, name := c.query.Get("rename"), c.query.Get("to")
 	if err := checkKey(name); err != nil {
 		return err
 	}
@@ -237,16 +237,16 @@ func (v *view) renamed(ns, old, name string) (*entry, error) {
 	}
 	e := v.entry(ns, old)
 	if e == nil {
-		return nil, errNotFound.quoting(frozenNoKey+" in namespace %s", clip(old, 100), ns)
+		return nil, errNotFound.quotef(frozenNoKey+" in namespace %s", truncate(old, 100), ns)
 	}
 	if v.entry(ns, name) != nil {
-		return nil, errConflict.quoting("there is a key %s already; take another name, or delete it first", clip(name, 100))
+		return nil, errConflict.quotef("there is a key %s already; take another name, or delete it first", truncate(name, 100))
 	}
 	return e, nil
 }
 
 // changesOf makes changes of a JSON object of keys and their values.
-func (c *call) changesOf(object map[string]jsontext.Value) ([]change, error) {
+func (c *request) changesOf(object map[string]jsontext.Value) ([]change, error) {
 	changes := make([]change, 0, len(object))
 	for key, v := range object {
 		if err := checkKey(key); err != nil {
@@ -263,7 +263,7 @@ func (c *call) changesOf(object map[string]jsontext.Value) ([]change, error) {
 
 // changeTo makes a change of a JSON value. Null deletes the key. Any other value has the type of its kind, unless typ
 // names another.
-func (c *call) changeTo(key string, v jsontext.Value, typ string) (change, error) {
+func (c *request) changeTo(key string, v jsontext.Value, typ string) (change, error) {
 	ch := change{Key: key}
 	if v.Kind() == 'n' {
 		return ch, nil
@@ -288,35 +288,35 @@ func typeOf(kind jsontext.Kind) string {
 
 // checkValue returns why a value cannot be stored with a type. Sizes are checked here, where the value comes in,
 // and not where it is applied: nodes with different limits must come to the same state.
-func (c *call) checkValue(value, typ string) error {
+func (c *request) checkValue(value, typ string) error {
 	if most := c.s.cfg.Limits.MaxValueBytes; len(value) > most {
-		return errTooLarge.because("the value has %d bytes; at most %d are allowed: raise Limits.MaxValueBytes, or keep the data elsewhere and its address here", len(value), most)
+		return errTooLarge.errorf("the value has %d bytes; at most %d are allowed: raise Limits.MaxValueBytes, or keep the data elsewhere and its address here", len(value), most)
 	}
 	if !typeName.MatchString(typ) {
-		return errInvalidValue.quoting("the type %q is not a name of the form [a-z][a-z0-9.+-]{0,31}", clip(typ, 40))
+		return errInvalidValue.quotef("the type %q is not a name of the form [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
 	}
 	if !utf8.ValidString(value) {
-		return errInvalidValue.because("the value is not UTF-8; encode binary data, for example as base64")
+		return errInvalidValue.errorf("the value is not UTF-8; encode binary data, for example as base64")
 	}
 	text := jsontext.Value(value)
 	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
 	switch {
 	case typ == "number" && !isNumber:
-		return errInvalidValue.because("the value is not a JSON number, as type number asks")
+		return errInvalidValue.errorf("the value is not a JSON number, as type number asks")
 	case typ == "bool" && value != "true" && value != "false":
-		return errInvalidValue.because("the value is neither true nor false, as type bool asks")
+		return errInvalidValue.errorf("the value is neither true nor false, as type bool asks")
 	case typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
-		return errInvalidValue.because("the value is not one JSON text, as type json asks")
+		return errInvalidValue.errorf("the value is not one JSON text, as type json asks")
 	}
 	return nil
 }
 
 // listNamespaces answers the namespaces in byte order of their names. A limited key sees only its own, and a page does
 // not even end at another.
-func (s *server) listNamespaces(c *call) error {
+func (s *server) listNamespaces(c *request) error {
 	return s.sendList(c, 'n', 1000, 10000, func(v *view, p *page) {
-		for n := range v.namespaces(c.q.Get("prefix"), p.from) {
-			if c.who.may(reader, n.Path) && !p.add(n.Path, n.sent()) {
+		for n := range v.namespaces(c.query.Get("prefix"), p.from) {
+			if c.caller.may(reader, n.Path) && !p.add(n.Path, n.sent()) {
 				return
 			}
 		}
@@ -324,7 +324,7 @@ func (s *server) listNamespaces(c *call) error {
 }
 
 // getNamespace answers one namespace. Its ETag is its revision.
-func (s *server) getNamespace(c *call) error {
+func (s *server) getNamespace(c *request) error {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return err
@@ -349,7 +349,7 @@ func (s *server) getNamespace(c *call) error {
 }
 
 // putNamespace replaces a namespace's metadata. It makes the namespace if need be.
-func (s *server) putNamespace(c *call) error {
+func (s *server) putNamespace(c *request) error {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return err
@@ -358,15 +358,15 @@ func (s *server) putNamespace(c *call) error {
 		Description string  `json:"description"`
 		Owner       *string `json:"owner"`
 	}
-	if err := c.body(&body); err != nil {
+	if err := c.decodeBody(&body); err != nil {
 		return err
 	}
-	meta := nsMeta{Description: body.Description, Owner: c.who.principal}
+	meta := nsMeta{Description: body.Description, Owner: c.caller.principal}
 	if body.Owner != nil {
 		meta.Owner = *body.Owner
 	}
 	if size := len(meta.Description) + len(meta.Owner); size > maxMeta {
-		return errTooLarge.because("description and owner have %d bytes; at most %d are allowed", size, maxMeta)
+		return errTooLarge.errorf("description and owner have %d bytes; at most %d are allowed", size, maxMeta)
 	}
 	res, err := s.propose(c, &command{Op: "describe", NS: c.ns, Meta: meta, If: cond})
 	if err != nil {
@@ -377,7 +377,7 @@ func (s *server) putNamespace(c *call) error {
 }
 
 // deleteNamespace removes a namespace that holds no keys.
-func (s *server) deleteNamespace(c *call) error {
+func (s *server) deleteNamespace(c *request) error {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return err
@@ -385,11 +385,11 @@ func (s *server) deleteNamespace(c *call) error {
 	if _, err := s.propose(c, &command{Op: "drop", NS: c.ns, If: cond}); err != nil {
 		return err
 	}
-	return c.sendNothing(http.StatusNoContent)
+	return c.sendNoContent(http.StatusNoContent)
 }
 
 // getText answers a namespace as lines NAME=VALUE.
-func (s *server) getText(c *call) error {
+func (s *server) getText(c *request) error {
 	names, values := newKeyNames(), map[string]string{} // both are about keys
 	err := s.eachEntry(c, func(e *entry) {
 		names.add(e.Key)
@@ -401,7 +401,7 @@ func (s *server) getText(c *call) error {
 	if err := names.check(); err != nil {
 		return err
 	}
-	if c.q.Has("own") {
+	if c.query.Has("own") {
 		for key := range values {
 			if isVariable(key) {
 				names.keys[key] = key
@@ -413,7 +413,7 @@ func (s *server) getText(c *call) error {
 	for name, key := range names.keys {
 		shown[name] = values[key]
 	}
-	text, err := linesOf(shown, c.q.Has("plain"))
+	text, err := linesOf(shown, c.query.Has("plain"))
 	if err != nil {
 		return err
 	}
@@ -421,7 +421,7 @@ func (s *server) getText(c *call) error {
 }
 
 // getMap answers a namespace as one JSON object, which PATCH takes back.
-func (s *server) getMap(c *call) error {
+func (s *server) getMap(c *request) error {
 	object := []byte("{")
 	err := s.eachEntry(c, func(e *entry) {
 		if len(object) > 1 {
@@ -437,7 +437,7 @@ func (s *server) getMap(c *call) error {
 }
 
 // eachEntry calls f with the entries that a read of a whole namespace asks for.
-func (s *server) eachEntry(c *call, f func(*entry)) error {
+func (s *server) eachEntry(c *request, f func(*entry)) error {
 	asked, err := s.beginRead(c)
 	if err != nil {
 		return err
@@ -452,7 +452,7 @@ func (s *server) eachEntry(c *call, f func(*entry)) error {
 			e := r.entry()
 			size += len(e.Key) + len(e.Value)
 			if size > maxText {
-				return errTooLarge.because("the namespace has more than %d bytes; leave %s out to read it in pages", maxText, c.route.by)
+				return errTooLarge.errorf("the namespace has more than %d bytes; leave %s out to read it in pages", maxText, c.route.selector)
 			}
 			f(e)
 		}
@@ -475,9 +475,9 @@ func memberOf(e *entry) jsontext.Value {
 }
 
 // putFile changes the keys that the body names. PUT also deletes the others. Of lines NAME=VALUE these are the keys that the namespace has as text.
-func (s *server) putFile(c *call) error {
+func (s *server) putFile(c *request) error {
 	deletes := c.r.Method == http.MethodPut
-	f, err := readFile(c.ns, c.payload)
+	f, err := readFile(c.ns, c.rawBody)
 	if err != nil {
 		return err
 	}
@@ -526,7 +526,7 @@ func (s *server) putFile(c *call) error {
 
 // changesOfSettings makes changes of settings. A name that the namespace has as text means that key, and any other name is a key as it stands. A key
 // keeps its type if the value fits.
-func (c *call) changesOfSettings(v *view, f file, there map[string]bool, names *keyNames) (changes []change, err error) {
+func (c *request) changesOfSettings(v *view, f file, there map[string]bool, names *keyNames) (changes []change, err error) {
 	settingOf := map[string]setting{} // by key
 	for _, s := range f.settings {
 		key := s.name
@@ -539,7 +539,7 @@ func (c *call) changesOfSettings(v *view, f file, there map[string]bool, names *
 		}
 		other, twice := settingOf[key]
 		if twice && other.value != s.value {
-			return nil, errBadRequest.quoting("%s and %s both mean the key %s; remove one", clip(other.name, 100), clip(s.name, 100), clip(key, 100))
+			return nil, errBadRequest.quotef("%s and %s both mean the key %s; remove one", truncate(other.name, 100), truncate(s.name, 100), truncate(key, 100))
 		}
 		if twice {
 			continue
@@ -556,7 +556,7 @@ func (c *call) changesOfSettings(v *view, f file, there map[string]bool, names *
 }
 
 // typeFor returns the type that a key gets with a value that has none: the one that it has, if the value fits.
-func (c *call) typeFor(v *view, key, value string) (typ string, err error) {
+func (c *request) typeFor(v *view, key, value string) (typ string, err error) {
 	e := v.entry(c.ns, key)
 	if e != nil && (e.Value == value || c.checkValue(value, e.Type) == nil) {
 		return e.Type, nil
@@ -591,14 +591,14 @@ func (v *view) temporary(ns string, changes []change) (values []temporaryValue) 
 		}
 		e := r.entry()
 		if e.Value == *ch.Value && e.Type == ch.Type {
-			values = append(values, temporaryValue{ch.Key, back.revision, stamp(back.at)})
+			values = append(values, temporaryValue{ch.Key, back.revision, formatTime(back.at)})
 		}
 	}
 	return values
 }
 
 // change makes a change of keys and answers it.
-func (s *server) change(c *call, cmd *command) error {
+func (s *server) change(c *request, cmd *command) error {
 	res, err := s.propose(c, cmd)
 	if err != nil {
 		return err
@@ -608,7 +608,7 @@ func (s *server) change(c *call, cmd *command) error {
 
 // propose fills in who asks and what the parameters say, and proposes the command. It refuses what is too large, what the disks have no room for, what a rule
 // forbids, and a key that has been revoked meanwhile.
-func (s *server) propose(c *call, cmd *command) (*result, error) {
+func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if len(cmd.Changes) > maxChanges {
 		return nil, errTooMuch
 	}
@@ -616,23 +616,23 @@ func (s *server) propose(c *call, cmd *command) (*result, error) {
 		cmd.Most = maxChangedBytes
 		slices.SortFunc(cmd.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
 	}
-	cmd.Actor = c.who.principal
+	cmd.Actor = c.caller.principal
 	cmd.Source = c.source()
 	cmd.ID = c.id
-	cmd.Comment = c.q.Get("comment")
-	if c.q.Has("revert") {
-		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseSpan(c.q.Get("revert"))*int64(time.Second)
+	cmd.Comment = c.query.Get("comment")
+	if c.query.Has("revert") {
+		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseSpan(c.query.Get("revert"))*int64(time.Second)
 	}
 
 	// Whatever else is stored is small, and counts as a delete.
 	grows := cmd.Op == "describe" || slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil })
 	if !s.node.members.quorumHasRoom(grows) {
-		return nil, errNoSpace.because("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
+		return nil, errNoSpace.errorf("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
 	}
 	if err := c.stillAllowed(); err != nil { // the request may have waited
 		return nil, err
 	}
-	if c.q.Has("dry-run") {
+	if c.query.Has("dry-run") {
 		return s.dryRun(c, cmd)
 	}
 	if _, err := s.checkRules(c, cmd); err != nil {
@@ -640,7 +640,7 @@ func (s *server) propose(c *call, cmd *command) (*result, error) {
 	}
 	res, err := s.node.propose(cmd, c.deadline())
 	if res != nil {
-		c.sawRevision(max(res.rev, s.store.at().Revision))
+		c.setRevision(max(res.rev, s.store.applied().Revision))
 	}
 	if err == nil && res.changed > 0 {
 		res.notes = s.noteOfRules(cmd.NS)
@@ -650,7 +650,7 @@ func (s *server) propose(c *call, cmd *command) (*result, error) {
 
 // dryRun answers what a command would change. A question is no write: it costs no log entry, and is as new as a read with ?consistent, also if another node
 // has just begun to lead.
-func (s *server) dryRun(c *call, cmd *command) (res *result, err error) {
+func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	if time.Now().After(c.deadline()) { // readModifyWrite asks again while others write
 		return nil, errLate
 	}
@@ -666,7 +666,7 @@ func (s *server) dryRun(c *call, cmd *command) (res *result, err error) {
 		res, err = v.dryRun(cmd)
 		return err
 	})
-	c.sawRevision(s.store.at().Revision)
+	c.setRevision(s.store.applied().Revision)
 	if err != nil {
 		return nil, err
 	}
@@ -675,7 +675,7 @@ func (s *server) dryRun(c *call, cmd *command) (res *result, err error) {
 }
 
 // changeBy changes a namespace in a way that depends on what is there, and answers what has changed. changes says how, and what else the answer says.
-func (s *server) changeBy(c *call, changes func(*view) ([]change, extras, error)) error {
+func (s *server) changeBy(c *request, changes func(*view) ([]change, extras, error)) error {
 	var also extras
 	res, err := s.readModifyWrite(c, func(v *view) (todo []change, err error) {
 		todo, also, err = changes(v)
@@ -691,7 +691,7 @@ func (s *server) changeBy(c *call, changes func(*view) ([]change, extras, error)
 // is decided here, on the state that changes sees. The command asks only that the namespace is still as it was. If it
 // is not, this begins again, until the request's time is over. So nobody else's change is lost, and a copy of another
 // namespace is what that was at one moment. But others who write the namespace without a pause may win each time.
-func (s *server) readModifyWrite(c *call, changes func(*view) ([]change, error)) (*result, error) {
+func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, error)) (*result, error) {
 	cond, err := conditionOf(c.r)
 	if err != nil {
 		return nil, err
@@ -725,14 +725,14 @@ func (s *server) readModifyWrite(c *call, changes func(*view) ([]change, error))
 func (v *view) conditionNow(ns string, cond condition) (condition, error) {
 	n := v.namespace(ns)
 	err := cond.check(v.currentNamespace(n))
-	if !n.there() {
-		return condition{None: &tags{Any: true}}, err
+	if !n.exists() {
+		return condition{None: &etagList{Any: true}}, err
 	}
-	return condition{Match: &tags{Revisions: []uint64{n.Revision}}}, err
+	return condition{Match: &etagList{Revisions: []uint64{n.Revision}}}, err
 }
 
 // sendChange answers what a set, delete or patch has changed, or with ?dry-run what it would change.
-func (c *call) sendChange(op string, res *result, also extras) error {
+func (c *request) sendChange(op string, res *result, also extras) error {
 	if res.etag != 0 && op != "delete" {
 		c.setETag(res.etag)
 	}
@@ -741,11 +741,11 @@ func (c *call) sendChange(op string, res *result, also extras) error {
 		return c.sendDifferences(res.would, also)
 	}
 	if res.revertsAt != 0 {
-		c.w.Header()["Confman-Reverts-At"] = []string{stamp(res.revertsAt)}
+		c.w.Header()["Confman-Reverts-At"] = []string{formatTime(res.revertsAt)}
 	}
 
 	if res.opened != nil {
-		also.Notes = append(also.Notes, fmt.Sprintf("%s was sealed, and everybody can read it now; with ?seal a value stays a secret", clip(strings.Join(res.opened, ", "), 500)))
+		also.Notes = append(also.Notes, fmt.Sprintf("%s was sealed, and everybody can read it now; with ?seal a value stays a secret", truncate(strings.Join(res.opened, ", "), 500)))
 	}
 	switch op {
 	case "set":
@@ -756,7 +756,7 @@ func (c *call) sendChange(op string, res *result, also extras) error {
 		}
 		return c.sendJSON(res.putStatus(), body)
 	case "delete":
-		return c.sendNothing(http.StatusNoContent)
+		return c.sendNoContent(http.StatusNoContent)
 	}
 	return c.sendJSON(http.StatusOK, struct {
 		Revision uint64 `json:"revision"`
@@ -766,7 +766,7 @@ func (c *call) sendChange(op string, res *result, also extras) error {
 }
 
 // sendDifferences answers what a change would do, as one page.
-func (c *call) sendDifferences(would []difference, also extras) error {
+func (c *request) sendDifferences(would []difference, also extras) error {
 	p := &page{limit: maxChanges, size: math.MaxInt, plain: c.wantsText(), also: also}
 	for _, d := range would {
 		if _, err := d.addTo(p); err != nil {

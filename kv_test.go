@@ -28,14 +28,14 @@ func TestManyKeys(t *testing.T) {
 		}
 		return "{" + b.String()[1:] + "}"
 	}
-	if a := n.ask(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1)); a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "some keys at a time") {
+	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1)); a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "some keys at a time") {
 		t.Errorf("%d keys: %v, want 413", maxChanges+1, a)
 	}
-	if a := n.ask(t, "GET", "/api/v1/config/many-keys?consistent", ""); a.status != http.StatusNotFound {
+	if a := n.request(t, "GET", "/api/v1/config/many-keys?consistent", ""); a.status != http.StatusNotFound {
 		t.Errorf("after the refusal: %v, want 404", a)
 	}
 	var done struct{ Revision, Changed uint64 }
-	if a := n.ask(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges)); json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
+	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges)); json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
 		t.Fatalf("%d keys: %v, want all changed", maxChanges, a)
 	}
 	for i, item := range n.items(t, "/api/v1/namespaces/many-keys/keys", url.Values{"limit": {"10000"}}) {
@@ -43,7 +43,7 @@ func TestManyKeys(t *testing.T) {
 			t.Fatalf("key %d is %s, want %s", i, item, want)
 		}
 	}
-	events := n.trail(t, "many-keys")
+	events := n.auditLog(t, "many-keys")
 	if last := events[len(events)-1]; len(events) != maxChanges || last.ID != fmt.Sprintf("%d-%d", done.Revision, maxChanges-1) {
 		t.Errorf("%d events, the last one %s, want %d of revision %d", len(events), last.ID, maxChanges, done.Revision)
 	}
@@ -52,7 +52,7 @@ func TestManyKeys(t *testing.T) {
 // TestDryRun: a dry run is a question, and no write. Whatever is asked for, on whichever node, no node writes anything to its log.
 func TestDryRun(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, calm)
+	c := startCluster(t, 3, stableLeader)
 	leader := c.leader()
 	leader.put(t, "app", "k", "1")
 	leader.put(t, "app", "k", "2")
@@ -64,7 +64,7 @@ func TestDryRun(t *testing.T) {
 		}
 		return all
 	}
-	until(t, patience, func() error { // a new cluster has entries of its own for a moment
+	eventually(t, waitTimeout, func() error { // a new cluster has entries of its own for a moment
 		before := appends()
 		for _, n := range c.nodes {
 			for _, m := range []struct{ method, path, body string }{
@@ -76,7 +76,7 @@ func TestDryRun(t *testing.T) {
 				{"PUT", "app?undo=2&dry-run", ""},
 				{"PATCH", "app?rename=k&to=l&dry-run", ""},
 			} {
-				items := listed(t, n.ask(t, m.method, "/api/v1/config/"+m.path, m.body))
+				items := listed(t, n.request(t, m.method, "/api/v1/config/"+m.path, m.body))
 				if len(items) == 0 || items[0].From == nil || items[0].From.Value != "2" {
 					t.Errorf("%s %s on %s: %+v", m.method, m.path, n.id, items)
 				}
@@ -98,7 +98,7 @@ func TestDryRun(t *testing.T) {
 // TestMap: PATCH makes of the object the same values as there were. Those that JSON cannot make with their type become strings.
 func TestMap(t *testing.T) {
 	t.Parallel()
-	r, n := seeded(t), sharedNode(t)
+	r, n := seededRand(t), sharedNode(t)
 	values := []string{`1`, `1.50`, `-0`, `1e999`, `true`, `null`, `"a"`, `{"a": [1, null]}`, ` {} `, `{"a":1,"a":2}`, "a: 1\n", strings.Repeat("[", 99) + strings.Repeat("]", 99), strings.Repeat("[", 100) + strings.Repeat("]", 100), "", "é\u2028\x00"}
 	for i := range 100 {
 		typ := []string{"string", "number", "bool", "json", "yaml"}[r.IntN(5)]
@@ -106,11 +106,11 @@ func TestMap(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.ask(t, "PUT", fmt.Sprintf("/api/v1/config/map-a/k%d", i), string(body)) // it may be refused
+		n.request(t, "PUT", fmt.Sprintf("/api/v1/config/map-a/k%d", i), string(body)) // it may be refused
 	}
-	object := n.ask(t, "GET", "/api/v1/config/map-a?map&consistent", "")
+	object := n.request(t, "GET", "/api/v1/config/map-a?map&consistent", "")
 	n.patch(t, "map-b", string(object.body))
-	for _, d := range listed(t, n.ask(t, "GET", "/api/v1/config/map-a?diff=map-b&consistent", "")) {
+	for _, d := range listed(t, n.request(t, "GET", "/api/v1/config/map-a?diff=map-b&consistent", "")) {
 		if d.From == nil || d.To == nil || d.From.Value != d.To.Value || d.From.Type != "string" {
 			t.Errorf("%s was sent back as %+v, and was %+v", d.Key, d.From, d.To)
 		}
@@ -152,7 +152,7 @@ func TestTextWhole(t *testing.T) {
 // TestOwnWrites: a client reads its own write at the node that took it, and with Confman-Min-Revision at any node, in every form.
 func TestOwnWrites(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	path := keyPath("own-writes", "k")
 	for i := range 10 {
 		want := c.nodes[i%3].put(t, "own-writes", "k", strconv.Itoa(i))
@@ -161,7 +161,7 @@ func TestOwnWrites(t *testing.T) {
 		}
 		for _, n := range c.nodes {
 			for _, form := range readForms {
-				a := n.ask(t, "GET", path+form, "", "Confman-Min-Revision", strconv.FormatUint(want.Revision, 10))
+				a := n.request(t, "GET", path+form, "", "Confman-Min-Revision", strconv.FormatUint(want.Revision, 10))
 				var got entryDoc
 				if err := json.Unmarshal(a.body, &got); err != nil || got != want {
 					t.Errorf("%s shows %v to a reader %q of revision %d", n.id, a, form, want.Revision)
@@ -173,7 +173,7 @@ func TestOwnWrites(t *testing.T) {
 		}
 	}
 	for _, v := range []string{"", "x", "-1", "1.5", "1,2", "18446744073709551616", `"1"`} {
-		if a := c.nodes[0].ask(t, "GET", path, "", "Confman-Min-Revision", v); a.status != http.StatusBadRequest {
+		if a := c.nodes[0].request(t, "GET", path, "", "Confman-Min-Revision", v); a.status != http.StatusBadRequest {
 			t.Errorf("Confman-Min-Revision %q: %v, want 400", v, a)
 		}
 	}
@@ -239,7 +239,7 @@ func TestMoments(t *testing.T) {
 // TestPages reads lists page by page while keys and namespaces come and go between the pages. What stays is seen exactly once, and in byte order.
 func TestPages(t *testing.T) {
 	t.Parallel()
-	chance := seeded(t)
+	chance := seededRand(t)
 	for _, path := range []string{"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?"} {
 		for limit := 1; limit <= 5; limit++ {
 			w := newWriter(t, t.TempDir())

@@ -39,26 +39,26 @@ func TestLargeNamespace(t *testing.T) {
 			for i := range tc.keys {
 				fmt.Fprintf(&lines, "K%0*d=%s\n", tc.keySize-1, i, strings.Repeat("v", tc.valueSize))
 				if lines.Len() >= 1<<20 || i%5000 == 0 || i == tc.keys-1 {
-					if a := n.ask(t, "PATCH", path+"?raw", lines.String()); a.status != 200 {
+					if a := n.request(t, "PATCH", path+"?raw", lines.String()); a.status != 200 {
 						t.Fatal(a)
 					}
 					lines.Reset()
 				}
 			}
 			full := fmt.Sprint(tc.ns, "@", n.newest(t, tc.ns).Revision)
-			if a := n.ask(t, "PATCH", path+"?from=source", ""); a.status != 200 {
+			if a := n.request(t, "PATCH", path+"?from=source", ""); a.status != 200 {
 				t.Errorf("copy of one key: %v", a)
 			}
 			if code, _, log := s.call("", "rm", tc.ns, "-y"); code != 0 {
 				t.Fatalf("rm: exit status %d, %s", code, log)
 			}
-			if code, _, _ := s.call("", "undo", full); code != 1 || n.ask(t, "GET", path, "").status != 404 {
+			if code, _, _ := s.call("", "undo", full); code != 1 || n.request(t, "GET", path, "").status != 404 {
 				t.Errorf("undo without confirmation: exit status %d, want 1 and no change", code)
 			}
 			if code, _, log := s.call("", "undo", full, "-y"); code != 0 {
 				t.Fatalf("undo: exit status %d, %s", code, log)
 			}
-			if left := listed(t, n.ask(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
+			if left := listed(t, n.request(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
 				t.Errorf("%d keys differ after undo", len(left))
 			}
 		})
@@ -82,7 +82,7 @@ func TestEnvFileLong(t *testing.T) {
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	const connections = 16
-	c := startCluster(t, 3, calm, limits("MaxValueBytes", maxValue, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
+	c := startCluster(t, 3, stableLeader, limits("MaxValueBytes", maxValue, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
 	n := c.followers()[0]
 
 	t.Run("sizes", func(t *testing.T) {
@@ -101,7 +101,7 @@ func TestLimits(t *testing.T) {
 				t.Errorf("a value of %d bytes, a header of %d: %.300v, %v, want %d", len(m.value), m.header, a, err, m.status)
 			}
 		}
-		if a := n.ask(t, "GET", keyPath("sizes", "k")+"?raw", ""); string(a.body) != large[1:]+"x" {
+		if a := n.request(t, "GET", keyPath("sizes", "k")+"?raw", ""); string(a.body) != large[1:]+"x" {
 			t.Errorf("%d bytes came back: %.100v", len(a.body), a)
 		}
 		got, err := exchange(n, clientAddr, "GET /health HTTP/1.1\r\nX-Padding: "+strings.Repeat("x", 13_000)) // net/http reads 4 KiB beyond the limit
@@ -127,7 +127,7 @@ func TestLimits(t *testing.T) {
 			p := ask()
 			p.conn.SetDeadline(time.Now().Add(500 * time.Millisecond))
 			if _, err := p.answer(); err != nil {
-				p.conn.SetDeadline(time.Now().Add(patience))
+				p.conn.SetDeadline(time.Now().Add(waitTimeout))
 				open[0].conn.Close()
 				if a, err := p.answer(); err != nil || a.status != http.StatusOK {
 					t.Errorf("a connection that waits when another one leaves: %v, %v", a, err)
@@ -178,7 +178,7 @@ func TestLongTrail(t *testing.T) {
 	}
 
 	// trimmed reads while the trail is trimmed up to a revision, between the first view and the second.
-	trimmed := func(path string, rev uint64) *answer {
+	trimmed := func(path string, rev uint64) *httpResponse {
 		asked := 0
 		return tellCtx(t, s, steppedContext{t.Context(), func() {
 			if asked++; asked == 1 {
@@ -187,7 +187,7 @@ func TestLongTrail(t *testing.T) {
 		}}, path+"&stale")
 	}
 	verified := func(events int, first, last string) string {
-		return fmt.Sprintf(`{"ok":true,"events":%d,"first":"%s","last":"%s","hash":"%x"}`+"\n", events, first, last, w.st.at().Hash)
+		return fmt.Sprintf(`{"ok":true,"events":%d,"first":"%s","last":"%s","hash":"%x"}`+"\n", events, first, last, w.st.applied().Hash)
 	}
 	const each = viewEvents/2 + 1
 	if a := tell(t, s, "/api/v1/verify?stale"); string(a.body) != verified(2+6*each, "1-0", "14-0") {
@@ -247,7 +247,7 @@ func TestTooMuch(t *testing.T) {
 	value, keys := strings.Repeat("x", 1<<20), map[string]any{}
 	for i := range 20 {
 		key := fmt.Sprint("k", i)
-		if a := n.ask(t, "PUT", "/api/v1/config/much/"+key+"?raw", value); a.status != 201 {
+		if a := n.request(t, "PUT", "/api/v1/config/much/"+key+"?raw", value); a.status != 201 {
 			t.Fatal(a)
 		}
 		keys[key] = nil
@@ -264,21 +264,21 @@ func TestTooMuch(t *testing.T) {
 		{"PUT", "much-2?from=much", ""},
 		{"PUT", "much?raw", "A=1"},
 	} {
-		if a := n.ask(t, q.method, "/api/v1/config/"+q.path, q.body); a.status != 413 || !strings.Contains(string(a.body), "some keys at a time") {
+		if a := n.request(t, q.method, "/api/v1/config/"+q.path, q.body); a.status != 413 || !strings.Contains(string(a.body), "some keys at a time") {
 			t.Errorf("%s %s: %v", q.method, q.path, a)
 		}
 	}
-	if a := n.ask(t, "GET", "/api/v1/config/much?raw", ""); a.status != 413 || !strings.Contains(string(a.body), "to read it in pages") {
+	if a := n.request(t, "GET", "/api/v1/config/much?raw", ""); a.status != 413 || !strings.Contains(string(a.body), "to read it in pages") {
 		t.Errorf("a namespace of 20 MiB as text: %v", a)
 	}
-	if a := n.ask(t, "PUT", "/api/v1/config/much-2?from=much&key=k1&key=k2", ""); a.status != 200 {
+	if a := n.request(t, "PUT", "/api/v1/config/much-2?from=much&key=k1&key=k2", ""); a.status != 200 {
 		t.Errorf("two keys of the same: %v", a)
 	}
-	if a := n.ask(t, "PUT", "/api/v1/config/much?from=much@0&key=k1&key=k2&revert=1s", ""); a.status != 200 {
+	if a := n.request(t, "PUT", "/api/v1/config/much?from=much@0&key=k1&key=k2&revert=1s", ""); a.status != 200 {
 		t.Errorf("two keys of the same: %v", a)
 	}
-	until(t, patience, func() error {
-		if a := n.ask(t, "GET", "/api/v1/config/much/k2?consistent", ""); a.status != 200 {
+	eventually(t, waitTimeout, func() error {
+		if a := n.request(t, "GET", "/api/v1/config/much/k2?consistent", ""); a.status != 200 {
 			return fmt.Errorf("it has not come back: %v", a)
 		}
 		return nil

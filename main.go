@@ -114,7 +114,7 @@ func configure(args []string) (*config, error) {
 		return nil, err
 	}
 	if err != nil {
-		return nil, mistaken("%v; -help lists the flags", err)
+		return nil, usageErrorf("%v; -help lists the flags", err)
 	}
 	if a.keygen {
 		what, err := a.generates(flags)
@@ -137,7 +137,7 @@ func configure(args []string) (*config, error) {
 		return nil, err
 	}
 	if a.join && len(c.Cluster.Nodes) < 2 {
-		return nil, mistaken("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.file)
+		return nil, usageErrorf("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.file)
 	}
 	c.Storage.DataPath = cmp.Or(a.data, c.Storage.DataPath)
 	c.args = args
@@ -176,11 +176,11 @@ func (a *arguments) flags() *flag.FlagSet {
 // generates returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
 func (a *arguments) generates(flags *flag.FlagSet) (string, error) {
 	if flags.NFlag() > 1 {
-		return "", mistaken("-keygen goes with no other flag")
+		return "", usageErrorf("-keygen goes with no other flag")
 	}
 	what := cmp.Or(flags.Arg(0), "key")
 	if flags.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, what) {
-		return "", mistaken("-keygen %s: the word behind it is key, secret or age", strings.Join(flags.Args(), " "))
+		return "", usageErrorf("-keygen %s: the word behind it is key, secret or age", strings.Join(flags.Args(), " "))
 	}
 	return what, nil
 }
@@ -195,19 +195,19 @@ func (a *arguments) check(flags *flag.FlagSet) error {
 	})
 	switch {
 	case a.version && flags.NFlag() > 1:
-		return mistaken("-version goes with no other flag")
+		return usageErrorf("-version goes with no other flag")
 	case flags.NArg() > 0:
-		return mistaken("unexpected argument %q; -help lists the flags", flags.Arg(0))
+		return usageErrorf("unexpected argument %q; -help lists the flags", flags.Arg(0))
 	case empty != "":
-		return mistaken("-%s is empty; leave it out, or give it a value", empty)
+		return usageErrorf("-%s is empty; leave it out, or give it a value", empty)
 	case a.log != "text" && a.log != "json":
-		return mistaken("-log %q: must be text or json", a.log)
+		return usageErrorf("-log %q: must be text or json", a.log)
 	case a.checks && a.file == "":
-		return mistaken("-check goes with -config")
+		return usageErrorf("-check goes with -config")
 	case a.join && a.file == "":
-		return mistaken("-join goes with -config")
+		return usageErrorf("-join goes with -config")
 	case a.join && a.restore != "":
-		return mistaken("-restore begins a cluster and -join does not; leave one out")
+		return usageErrorf("-restore begins a cluster and -join does not; leave one out")
 	}
 	return nil
 }
@@ -311,16 +311,16 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		return whenFull(err)
 	}
 	st.halt = exit
-	log.Info("state opened", "how", how, "revision", st.at().Revision, "took", time.Since(start))
+	log.Info("state opened", "how", how, "revision", st.applied().Revision, "took", time.Since(start))
 	n, err := startNode(cfg, st, newDisk(dir, uint64(cfg.Storage.MinFreeMiB)<<20, log, exit), peers, s, log)
 	if err != nil {
 		return whenFull(err)
 	}
 
-	s.begin(st, n)
-	go s.auth.watchKeys(hup, s.reload, s.ending)
+	s.startServing(st, n)
+	go s.auth.watchKeys(hup, s.reload, s.closing)
 	fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
-	if greets(cfg) && await(ctx, n.leads) {
+	if greets(cfg) && pollUntil(ctx, n.isLeader) {
 		greet(cfg, stdout, made)
 	}
 
@@ -336,10 +336,10 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 // newHTTPServer makes the server of the API, without its handler.
 func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 	srv := &http.Server{
-		ReadHeaderTimeout: headTime,
-		ReadTimeout:       bodyTime,
+		ReadHeaderTimeout: headerTimeout,
+		ReadTimeout:       bodyTimeout,
 		IdleTimeout:       2 * time.Minute,
-		WriteTimeout:      bodyTime + cfg.requestTimeout() + answerTime, // requests that take longer say so, see takeTime
+		WriteTimeout:      bodyTimeout + cfg.requestTimeout() + responseTimeout, // requests that take longer say so, see takeTime
 		// Limits and deadlines are per connection, and HTTP/2 puts many requests on one.
 		Protocols:      new(http.Protocols),
 		MaxHeaderBytes: cfg.Limits.MaxHeaderBytes,
@@ -354,7 +354,7 @@ func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 		var err error
 		cert, err = openCertificate(cfg.Tls.Cert, cfg.Tls.Key, log)
 		if err != nil {
-			return nil, mistaken("%s: %v", cfg.file, err)
+			return nil, usageErrorf("%s: %v", cfg.file, err)
 		}
 		for _, flaw := range certificateFlaws(cfg) {
 			log.Warn("clients will refuse the certificate of the API", "why", flaw)
@@ -371,30 +371,30 @@ func (s *server) shutdown(srv *http.Server, api net.Listener, served <-chan erro
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.requestTimeout())
 	defer cancel()
 	s.stage.Store(draining)
-	await(ctx, func() bool { return s.writes.Load() == 0 })
+	pollUntil(ctx, func() bool { return s.writes.Load() == 0 })
 	if len(s.node.members.voters()) > 1 {
-		led := s.node.leads()
+		led := s.node.isLeader()
 		if s.node.handOver() == nil && led {
-			await(ctx, s.node.knowsLeader) // who writes here until the end is passed on to it
+			pollUntil(ctx, s.node.knowsLeader) // who writes here until the end is passed on to it
 		}
-		s.stage.Store(handedOver)
+		s.stage.Store(leadershipTransferred)
 	}
 	// Load balancers ask whether this node is ready. Clients that keep connections learn from its answers that these
 	// end.
 	time.Sleep(500 * time.Millisecond)
-	close(s.ending)
+	close(s.closing)
 
 	ctx, cancel = context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	ignoreNew(api)
 	time.Sleep(20 * time.Millisecond) // for connections that are half open
-	await(ctx, func() bool { return waiting(api) == 0 })
+	pollUntil(ctx, func() bool { return waiting(api) == 0 })
 	api.Close()
 	<-served
 	// srv.Shutdown would drop requests that it has not read yet. So the connections end by themselves, each after the
 	// answer that is due.
 	srv.SetKeepAlivesEnabled(false)
-	if !await(ctx, func() bool { return s.connections.Load() == 0 }) {
+	if !pollUntil(ctx, func() bool { return s.connections.Load() == 0 }) {
 		s.log.Warn("requests still open are cut")
 	}
 	return errors.Join(srv.Close(), s.node.Close(), s.store.Close())
@@ -514,13 +514,13 @@ func listen(host string, port int) (net.Listener, error) {
 // errUsage is in every error that is a mistake in the arguments or in the configuration file: exit status 2.
 var errUsage = errors.New("usage")
 
-type mistake string
+type usageError string
 
-func (m mistake) Error() string { return string(m) }
+func (m usageError) Error() string { return string(m) }
 
-func (m mistake) Is(e error) bool { return e == errUsage }
+func (m usageError) Is(e error) bool { return e == errUsage }
 
-func mistaken(format string, args ...any) error { return mistake(fmt.Sprintf(format, args...)) }
+func usageErrorf(format string, args ...any) error { return usageError(fmt.Sprintf(format, args...)) }
 
 // hostPort joins the two. An IPv6 address gets its brackets.
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
@@ -535,8 +535,8 @@ func globIn(dir, pattern string) []string {
 	return paths
 }
 
-// rest waits before something is tried again. It returns false if ctx ends before that.
-func rest(ctx context.Context, d time.Duration) bool {
+// sleepContext waits before something is tried again. It returns false if ctx ends before that.
+func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
@@ -545,10 +545,10 @@ func rest(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// await waits until f holds. It returns false if ctx ends before that. It is for what tells nobody that it has changed.
-func await(ctx context.Context, f func() bool) bool {
+// pollUntil waits until f holds. It returns false if ctx ends before that. It is for what tells nobody that it has changed.
+func pollUntil(ctx context.Context, f func() bool) bool {
 	for !f() {
-		if !rest(ctx, 10*time.Millisecond) {
+		if !sleepContext(ctx, 10*time.Millisecond) {
 			return false
 		}
 	}

@@ -32,7 +32,7 @@ func TestDraining(t *testing.T) {
 		t.Fatalf("a write whose body is waited for: %v, %v", a, err)
 	}
 	n.signal(syscall.SIGTERM)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		code, st, err := n.status()
 		if err == nil && (code != http.StatusServiceUnavailable || st.Reason != "shutting down") {
 			err = fmt.Errorf("/health/ready of a node that shuts down: %d %+v", code, st)
@@ -52,7 +52,7 @@ func TestDraining(t *testing.T) {
 	if a, err := open.answer(); err != nil || a.status != http.StatusCreated {
 		t.Errorf("a write that was open: %v, %v, want 201", a, err)
 	}
-	n.ended()
+	n.waitForExit()
 	n.start()
 	c.ready()
 	if got := n.get(t, "app", "k").Value; got != "open" {
@@ -71,7 +71,7 @@ func TestLastAnswers(t *testing.T) {
 		clients = append(clients, newPending(t, n))
 	}
 	n.signal(syscall.SIGTERM)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		conn, err := net.DialTimeout("tcp", n.api, 50*time.Millisecond)
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return nil
@@ -92,7 +92,7 @@ func TestLastAnswers(t *testing.T) {
 			t.Errorf("%s: %v, %v, want %d", method, a, err, want)
 		}
 	}
-	n.ended()
+	n.waitForExit()
 }
 
 // TestFewFiles: a node that may open few files keeps some for itself, and says so. It ends in time though a client never sends the rest of its request.
@@ -109,8 +109,8 @@ func TestFewFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.start()
-	if !strings.Contains(n.logged(), "fewer connections than Limits.MaxConnections") || !strings.Contains(n.logged(), "connections=550") {
-		t.Errorf("with 1100 files: %s", n.logged())
+	if !strings.Contains(n.logOutput(), "fewer connections than Limits.MaxConnections") || !strings.Contains(n.logOutput(), "connections=550") {
+		t.Errorf("with 1100 files: %s", n.logOutput())
 	}
 	half := newPending(t, n)
 	half.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", "100")
@@ -122,8 +122,8 @@ func TestFewFiles(t *testing.T) {
 	}
 	n.put(t, "app", "k", "beside 600 idle clients")
 	n.stop()
-	if !strings.Contains(n.logged(), "requests still open are cut") {
-		t.Errorf("it ends without a word about the open request: %s", n.logged())
+	if !strings.Contains(n.logOutput(), "requests still open are cut") {
+		t.Errorf("it ends without a word about the open request: %s", n.logOutput())
 	}
 }
 
@@ -221,10 +221,10 @@ func alone(t *testing.T) *node {
 func (n *node) begin() {
 	n.tb.Helper()
 	n.start()
-	until(n.tb, patience, func() error {
+	eventually(n.tb, waitTimeout, func() error {
 		text, err := os.ReadFile(filepath.Join(n.data, "address"))
 		if err != nil && !n.running() {
-			n.tb.Fatalf("%v: %s", err, n.logged())
+			n.tb.Fatalf("%v: %s", err, n.logOutput())
 		}
 		if err != nil {
 			return err
@@ -244,8 +244,8 @@ func TestTakenPort(t *testing.T) {
 	}
 	n.begin()
 	first := n.url
-	if first == "http://127.0.0.1:5000" || !strings.Contains(n.logged(), "a port is taken") {
-		t.Errorf("the server is at %s, and says %s", first, n.logged())
+	if first == "http://127.0.0.1:5000" || !strings.Contains(n.logOutput(), "a port is taken") {
+		t.Errorf("the server is at %s, and says %s", first, n.logOutput())
 	}
 	if code, out, log := runNode(t, n.cwd, "set", "web", "A=1"); code != 0 || !strings.Contains(out, "1 changed") {
 		t.Errorf("confman set ends with %d: %s%s", code, out, log)
@@ -276,7 +276,7 @@ func TestTakenPort(t *testing.T) {
 		t.Errorf("without the server confman get ends with %d, and another program gets %d requests: %s", code, asked.Load(), log)
 	}
 	n.start()
-	names(t, n.fails(t), at, "address already in use")
+	mustContain(t, n.waitForFailure(t), at, "address already in use")
 }
 
 // TestFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node
@@ -305,7 +305,7 @@ func TestFlags(t *testing.T) {
 	}
 	c.start()
 	n.put(t, "app", "k", "v")
-	if !strings.Contains(n.logged(), "chmod o-rwx "+c.config) {
+	if !strings.Contains(n.logOutput(), "chmod o-rwx "+c.config) {
 		t.Error("a start with a file that others can read gives no warning")
 	}
 	if _, st, err := n.status(); err != nil || st.Leader != address {
@@ -320,7 +320,7 @@ func TestFlags(t *testing.T) {
 			}
 		}
 	}
-	for line := range strings.Lines(n.logged()) {
+	for line := range strings.Lines(n.logOutput()) {
 		var doc map[string]any
 		if err := json.Unmarshal([]byte(line), &doc); err != nil || doc["node"] != n.id || doc["msg"] == "" {
 			t.Errorf("%v in %q", err, line)
@@ -370,7 +370,7 @@ func TestMistakenFlags(t *testing.T) {
 			t.Errorf("%s: the error is %v, want a mistake", m.args, err)
 			continue
 		}
-		names(t, err.Error(), m.want)
+		mustContain(t, err.Error(), m.want)
 	}
 	if _, err := configure([]string{"-join", "-config", file}); err != nil {
 		t.Errorf("-join with other nodes in the file: %v", err)
@@ -408,11 +408,11 @@ func TestPrints(t *testing.T) {
 			t.Errorf("%s: exit status %d and %q, want %d and %q", m.args, code, stdout, m.code, m.stdout)
 		}
 		if code == 0 && strings.HasPrefix(m.args, "-check") {
-			names(t, stderr, `add "Bootstrap": "all"`, "before a rollback")
+			mustContain(t, stderr, `add "Bootstrap": "all"`, "before a rollback")
 		} else if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
 			t.Errorf("%s: standard error is %q", m.args, stderr)
 		}
-		names(t, stderr)
+		mustContain(t, stderr)
 	}
 	code, stdout, stderr := runNode(t, dir, "-help")
 	if code != 0 || stderr != "" {
@@ -473,7 +473,7 @@ func TestHealthWhileOpening(t *testing.T) {
 	}
 	n.start()
 
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		_, err := do("GET", n.url+"/health", "", "")
 		return err
 	})

@@ -35,7 +35,7 @@ func TestAlone(t *testing.T) {
 	n := alone(t)
 	printed := func(line string) (found []string) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			text, err := os.ReadFile(n.out)
 			if found = regexp.MustCompile("(?m)^" + line + "$").FindStringSubmatch(string(text)); found == nil {
 				return fmt.Errorf("no line %q in %q (%v)", line, text, err)
@@ -56,29 +56,29 @@ func TestAlone(t *testing.T) {
 		t.Errorf("%q: %v\n%s", sh.Args, err, text)
 	}
 	n.signal(syscall.SIGHUP)
-	until(t, patience, func() error {
-		if !strings.Contains(n.logged(), `level=WARN msg="SIGHUP: there is no configuration file to read again"`) {
+	eventually(t, waitTimeout, func() error {
+		if !strings.Contains(n.logOutput(), `level=WARN msg="SIGHUP: there is no configuration file to read again"`) {
 			return errors.New("SIGHUP leaves no line in the log")
 		}
 		return nil
 	})
 	n.signal(os.Interrupt)
-	n.ended()
+	n.waitForExit()
 
 	if err := os.Remove(n.out); err != nil {
 		t.Fatal(err)
 	}
 	n.begin()
 	printed(`open ` + n.url + `/ with the admin key in data/node1/admin.key`)
-	until(t, patience, n.ready)
+	eventually(t, waitTimeout, n.ready)
 	a, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
 	if err != nil || string(a.body) != "hello" {
 		t.Errorf("after the restart: %v, %v", a, err)
 	}
 	n.stop()
 	text, err := os.ReadFile(n.out)
-	if err != nil || strings.Contains(string(text)+n.logged(), key) {
-		t.Errorf("a later start, or a log, shows the key: %s%s (%v)", text, n.logged(), err)
+	if err != nil || strings.Contains(string(text)+n.logOutput(), key) {
+		t.Errorf("a later start, or a log, shows the key: %s%s (%v)", text, n.logOutput(), err)
 	}
 }
 
@@ -90,7 +90,7 @@ const leaveVolumes = "grep -o '^/dev/loop[0-9]* [^ ]*/mnt ' /proc/mounts | cut -
 // changed instead.
 func TestManualCommands(t *testing.T) {
 	t.Parallel()
-	atOnce(t, pages(t), func(t *testing.T, page string) {
+	runConcurrently(t, pages(t), func(t *testing.T, page string) {
 		all := blocks(t, page)
 		if len(all) == 0 {
 			return
@@ -166,7 +166,7 @@ func runBlocks(t *testing.T, all []block, stage string) (printed []string) {
 		t.Fatal(err)
 	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", script)...)
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode, "HOME="+dir)
@@ -238,7 +238,7 @@ func linesOfSection(t *testing.T, heading string) []string {
 func TestMove(t *testing.T) {
 	t.Parallel()
 	requireTool(t, "jq")
-	n := common(t).leader()
+	n := sharedCluster(t).leader()
 	s := newShell(t, adminKey, n)
 	recipient := s.recipient("age.key")
 	peers, err := filepath.Abs("testdata/peers")
@@ -338,7 +338,7 @@ func TestManualLoops(t *testing.T) {
 	set := func() {
 		t.Helper()
 		number++
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			a, err := do("PUT", c.live()[0].url+keyPath("web", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
 			if err == nil && a.status/100 != 2 {
 				err = errors.New(a.String())
@@ -373,7 +373,7 @@ func TestManualLoops(t *testing.T) {
 		t.Helper()
 		set()
 		for _, f := range all {
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				if f.has != number {

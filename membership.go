@@ -95,8 +95,8 @@ type membership struct {
 	removed   atomic.Bool            // the leader reported that this node is no longer a member
 	standings sync.Map               // by node ID: the standing of a node that is not a member
 
-	changing sync.Mutex                        // held while the leader changes Raft's configuration
-	reports  atomic.Pointer[map[string]report] // on the leader: the latest report of each member
+	changing sync.Mutex                            // held while the leader changes Raft's configuration
+	reports  atomic.Pointer[map[string]nodeStatus] // on the leader: the latest report of each member
 }
 
 // all returns the members in Raft's latest configuration, or the nodes in the configuration file if
@@ -160,7 +160,7 @@ func (ms *membership) quorumHasRoom(grows bool) bool {
 	if !ms.node.disk.hasRoom(grows) {
 		return false
 	}
-	var said map[string]report
+	var said map[string]nodeStatus
 	if reports := ms.reports.Load(); reports != nil {
 		said = *reports
 	}
@@ -179,12 +179,12 @@ func (ms *membership) quorumHasRoom(grows bool) bool {
 // lag returns how many raft entries each other member is behind, if this node leads.
 func (ms *membership) lag() map[string]int64 {
 	reports := ms.reports.Load()
-	if reports == nil || !ms.node.leads() {
+	if reports == nil || !ms.node.isLeader() {
 		return nil
 	}
 	lag := map[string]int64{}
 	for _, m := range without(ms.all(), ms.node.id) {
-		lag[m.Id] = max(int64(ms.node.store.at().index)-int64((*reports)[m.Id].Applied), 0)
+		lag[m.Id] = max(int64(ms.node.store.applied().index)-int64((*reports)[m.Id].Applied), 0)
 	}
 	return lag
 }
@@ -257,8 +257,8 @@ func (ms *membership) move(listed, actual member) error {
 // says so when the configuration file lists other nodes than the cluster has.
 func (ms *membership) watch() error {
 	logged := ""
-	for pause := 100 * time.Millisecond; rest(ms.node.ctx, pause); pause = time.Second {
-		if age := ms.node.fresh.staleness(); age < 0 || age > 2000 {
+	for pause := 100 * time.Millisecond; sleepContext(ms.node.ctx, pause); pause = time.Second {
+		if age := ms.node.readIndex.staleness(); age < 0 || age > 2000 {
 			ms.seekLeader()
 			continue
 		}
@@ -328,8 +328,8 @@ func (ms *membership) seekLeader() {
 // what they say for quorumHasRoom, hands leadership over if its own disk is full, and corrects raft's configuration.
 func (ms *membership) reconcile() error {
 	var looked time.Time
-	for rest(ms.node.ctx, 100*time.Millisecond) {
-		if !ms.node.leads() {
+	for sleepContext(ms.node.ctx, 100*time.Millisecond) {
+		if !ms.node.isLeader() {
 			ms.reports.Store(nil)
 			continue
 		}
@@ -341,7 +341,7 @@ func (ms *membership) reconcile() error {
 		looked = time.Now()
 
 		reports := ms.node.peers.statuses(ms.node.ctx, all)
-		maps.DeleteFunc(reports, func(id string, _ report) bool { return ms.node.histories.conflict(id) != nil })
+		maps.DeleteFunc(reports, func(id string, _ nodeStatus) bool { return ms.node.histories.conflict(id) != nil })
 		ms.reports.Store(&reports)
 		ms.node.handOverIfFull(reports)
 		for _, m := range all {
@@ -359,7 +359,7 @@ func (ms *membership) reconcile() error {
 
 // reconcileMember makes one change if raft's configuration is wrong about a member. listed is what it has, and said is what the
 // member says of itself.
-func (ms *membership) reconcileMember(listed member, said report) error {
+func (ms *membership) reconcileMember(listed member, said nodeStatus) error {
 	mustAskToJoin := said.Holds == holdsNothing || listed.bare && !listed.voter
 	if mustAskToJoin {
 		return nil
@@ -414,7 +414,7 @@ func (ms *membership) promote(m member) error {
 func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error) {
 	ms.changing.Lock()
 	defer ms.changing.Unlock()
-	if !ms.node.leads() {
+	if !ms.node.isLeader() {
 		return nil, errNotLeading
 	}
 
@@ -433,7 +433,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 
 	said, err := ms.node.peers.status(ctx, listed.Id, 0)
 	if err == nil && said.Holds != holdsNothing && actual == listed {
-		return ms.node.store.at().index, nil
+		return ms.node.store.applied().index, nil
 	}
 
 	said, err = ms.node.peers.statusEverywhere(ctx, actual, q.Get("identity"))
@@ -461,7 +461,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 	// Its vote may have been taken away by a change that no majority has yet. When this command is committed, that is,
 	// too.
 	_, err = ms.node.proposeOwn(&command{Op: "begin"})
-	return ms.node.store.at().index, err
+	return ms.node.store.applied().index, err
 }
 
 // admit makes a node a member that this node's file lists, and that has an empty directory. A node that somebody has removed stays
@@ -504,7 +504,7 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 		s = known.(standing)
 	}
 	err := ms.node.store.view(func(v *view) error {
-		pos := v.position()
+		pos := v.appliedState()
 		for e := range v.upTo("", endOf(pos.Revision)) {
 			if e.at.Rev <= s.revision {
 				break
@@ -533,7 +533,7 @@ func (ms *membership) checkOthers(wanted member) error {
 		others = append(others, m.nodeConfig)
 	}
 	if err := wanted.check(others); err != nil {
-		return errConflict.quoting("%v", err)
+		return errConflict.quotef("%v", err)
 	}
 	return nil
 }
@@ -541,7 +541,7 @@ func (ms *membership) checkOthers(wanted member) error {
 // probe makes sure that a node answers at its address, and that it may be let in: with an empty directory, unless it is
 // a member.
 func (ms *membership) probe(ctx context.Context, m member, isMember bool) error {
-	var said report
+	var said nodeStatus
 	var err error
 	if m.Id == ms.node.id { // it cannot call itself
 		said, err = ms.node.peers.status(ctx, m.Id, 0)
@@ -549,26 +549,26 @@ func (ms *membership) probe(ctx context.Context, m member, isMember bool) error 
 		said, err = ms.node.peers.statusAt(ctx, m.Id, m.at(), 0)
 	}
 	if err != nil {
-		return errConflict.because("node %s does not answer at %s: start it there first, with -join, the cluster's secret and an empty directory (%v)",
+		return errConflict.errorf("node %s does not answer at %s: start it there first, with -join, the cluster's secret and an empty directory (%v)",
 			m.Id, m.at(), err)
 	}
 
 	isThere := strings.EqualFold(said.Address, m.Address) && said.APIPort == m.ApiPort && said.RaftPort == m.RaftPort
 	if !isThere {
-		return errConflict.because("by its own file node %s is at %s, API port %d; change that file or the request",
+		return errConflict.errorf("by its own file node %s is at %s, API port %d; change that file or the request",
 			m.Id, hostPort(said.Address, said.RaftPort), said.APIPort)
 	}
 	if said.Holds == holdsNothing {
 		return nil
 	}
 	if !isMember {
-		return errConflict.because("node %s holds data: stop it, move its directory away, start it with -join and try again", m.Id)
+		return errConflict.errorf("node %s holds data: stop it, move its directory away, start it with -join and try again", m.Id)
 	}
 	return ms.node.histories.sameTrail(ctx, said)
 }
 
 // getCluster answers who belongs to the cluster, and how each node is.
-func (s *server) getCluster(c *call) error {
+func (s *server) getCluster(c *request) error {
 	c.untimed = true // for nodes that do not answer
 	all := s.node.members.all()
 	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.Id, b.Id) })
@@ -577,11 +577,11 @@ func (s *server) getCluster(c *call) error {
 		Term     uint64    `json:"term"`
 		Revision uint64    `json:"revision"`
 		Nodes    []nodeRow `json:"nodes"` // by id
-	}{s.node.leaderID(), s.node.term(), s.store.at().Revision, s.node.members.rows(c.r.Context(), all...)})
+	}{s.node.leaderID(), s.node.term(), s.store.applied().Revision, s.node.members.rows(c.r.Context(), all...)})
 }
 
 // putNode adds a node to the cluster, or changes where it is and whether it votes.
-func (s *server) putNode(c *call) error {
+func (s *server) putNode(c *request) error {
 	wanted, err := c.readMember()
 	if err != nil {
 		return err
@@ -617,7 +617,7 @@ func (s *server) putNode(c *call) error {
 		return s.stepAside(c)
 	}
 	if !isMember && len(n.cfg.Cluster.Nodes) == 1 {
-		return errConflict.because("a one-node cluster takes in another node only after its configuration file lists a second one: "+
+		return errConflict.errorf("a one-node cluster takes in another node only after its configuration file lists a second one: "+
 			"with its disk lost it would begin a new cluster. List the new node in the Cluster.Nodes of node %s, too, restart it and try again", n.id)
 	}
 	if wanted.nodeConfig != listed.nodeConfig {
@@ -649,7 +649,7 @@ func (s *server) putNode(c *call) error {
 		m, _ := n.members.get(wanted.Id)
 		return m.voter != m.replica
 	}
-	await(ctx, hasItsVote)
+	pollUntil(ctx, hasItsVote)
 	now, _ := n.members.get(wanted.Id)
 	status := http.StatusCreated
 	if isMember {
@@ -659,7 +659,7 @@ func (s *server) putNode(c *call) error {
 }
 
 // readMember reads from the path and the body what a member is to be.
-func (c *call) readMember() (member, error) {
+func (c *request) readMember() (member, error) {
 	id, err := c.nodeOf()
 	if err != nil {
 		return member{}, err
@@ -670,22 +670,22 @@ func (c *call) readMember() (member, error) {
 		RaftPort int    `json:"raftPort"`
 		Voter    *bool  `json:"voter"` // missing: true
 	}
-	if err := c.body(&body); err != nil {
+	if err := c.decodeBody(&body); err != nil {
 		return member{}, err
 	}
 	if body.Address == "" || body.APIPort == 0 || body.RaftPort == 0 {
-		return member{}, errBadRequest.because("address, apiPort or raftPort is missing; send, for example, %s", c.route.example)
+		return member{}, errBadRequest.errorf("address, apiPort or raftPort is missing; send, for example, %s", c.route.example)
 	}
 	m := member{nodeConfig: nodeConfig{Id: id, Address: body.Address, ApiPort: body.APIPort, RaftPort: body.RaftPort}}
 	m.replica = body.Voter != nil && !*body.Voter
 	if err := m.check(nil); err != nil {
-		return member{}, errInvalidValue.quoting("%v", err)
+		return member{}, errInvalidValue.quotef("%v", err)
 	}
 	return m, nil
 }
 
 // deleteNode removes a node from the cluster.
-func (s *server) deleteNode(c *call) error {
+func (s *server) deleteNode(c *request) error {
 	id, err := c.nodeOf()
 	if err != nil {
 		return err
@@ -699,7 +699,7 @@ func (s *server) deleteNode(c *call) error {
 	n := s.node
 	m, isMember := n.members.get(id)
 	if !isMember {
-		return errNotFound.because("there is no node %s", id)
+		return errNotFound.errorf("there is no node %s", id)
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
@@ -723,19 +723,19 @@ func (s *server) deleteNode(c *call) error {
 		return &problem{kind: errUnknown, cause: err, detail: detail}
 	}
 	n.log.Info("a node is removed", "member", id)
-	return c.sendNothing(http.StatusNoContent)
+	return c.sendNoContent(http.StatusNoContent)
 }
 
 // moveLeader makes another node the leader.
-func (s *server) moveLeader(c *call) error {
+func (s *server) moveLeader(c *request) error {
 	var body struct {
 		Node string `json:"node"`
 	}
-	if err := c.body(&body); err != nil {
+	if err := c.decodeBody(&body); err != nil {
 		return err
 	}
 	if body.Node == "" {
-		return errBadRequest.because("node is missing; send, for example, %s", c.route.example)
+		return errBadRequest.errorf("node is missing; send, for example, %s", c.route.example)
 	}
 	ctx, release, err := s.changeMembers(c)
 	if err != nil {
@@ -746,13 +746,13 @@ func (s *server) moveLeader(c *call) error {
 	n := s.node
 	next, isMember := n.members.get(body.Node)
 	if !isMember {
-		return errNotFound.quoting("there is no node %q", clip(body.Node, 70))
+		return errNotFound.quotef("there is no node %q", truncate(body.Node, 70))
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
 	}
 	if !next.voter || next.replica {
-		return errConflict.because("node %s does not vote, so it cannot lead", next.Id)
+		return errConflict.errorf("node %s does not vote, so it cannot lead", next.Id)
 	}
 	if next.Id != n.id {
 		if err := s.leaveLead(ctx, c, next); err != nil {
@@ -766,14 +766,14 @@ func (s *server) moveLeader(c *call) error {
 }
 
 // leaveLead hands the leadership from this node to the next one, and waits until that leads.
-func (s *server) leaveLead(ctx context.Context, c *call, next member) error {
+func (s *server) leaveLead(ctx context.Context, c *request, next member) error {
 	n := s.node
 	said, err := n.peers.status(ctx, next.Id, 0)
 	if err != nil || !n.keepsUp(said) {
 		return &problem{kind: errUnavailable, cause: err, detail: fmt.Sprintf("node %s does not answer or has not caught up; try again", next.Id)}
 	}
 	if said.Full {
-		return errConflict.because("the disk of node %s is nearly full, so it would take deletes only; free some space there first", next.Id)
+		return errConflict.errorf("the disk of node %s is nearly full, so it would take deletes only; free some space there first", next.Id)
 	}
 
 	text := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
@@ -782,7 +782,7 @@ func (s *server) leaveLead(ctx context.Context, c *call, next member) error {
 		return err
 	}
 	err = n.transferLeadership(next)
-	if err == nil && !await(ctx, func() bool { return n.leaderID() == next.Id }) {
+	if err == nil && !pollUntil(ctx, func() bool { return n.leaderID() == next.Id }) {
 		err = errors.New("it does not lead yet")
 	}
 	if err == nil {
@@ -795,23 +795,23 @@ func (s *server) leaveLead(ctx context.Context, c *call, next member) error {
 }
 
 // nodeOf reads the id in the path.
-func (c *call) nodeOf() (string, error) {
+func (c *request) nodeOf() (string, error) {
 	id := c.r.PathValue("id")
 	if !nodeID.MatchString(id) {
-		return "", errBadRequest.quoting("%q is not a node's id: %s", clip(id, 70), nodeID)
+		return "", errBadRequest.quotef("%q is not a node's id: %s", truncate(id, 70), nodeID)
 	}
 	return id, nil
 }
 
 // changeMembers waits until no other request changes the members, and keeps others out until release is called. ctx
 // ends early enough for the answer to reach a node that passed the request on.
-func (s *server) changeMembers(c *call) (ctx context.Context, release func(), err error) {
+func (s *server) changeMembers(c *request) (ctx context.Context, release func(), err error) {
 	c.untimed = true
 	ctx, cancel := context.WithTimeout(c.r.Context(), time.Until(c.deadline())*3/4)
 	changing := &s.node.members.changing
-	if !await(ctx, changing.TryLock) {
+	if !pollUntil(ctx, changing.TryLock) {
 		cancel()
-		return nil, nil, errUnavailable.because("another change of the members is under way; try again")
+		return nil, nil, errUnavailable.errorf("another change of the members is under way; try again")
 	}
 	context.AfterFunc(ctx, cancel) // the request's end is soon enough
 	return ctx, sync.OnceFunc(changing.Unlock), nil
@@ -819,10 +819,10 @@ func (s *server) changeMembers(c *call) (ctx context.Context, release func(), er
 
 // checkMajorityWithout refuses to take a vote away, unless the voters that are left and answer are a majority of those
 // that are left.
-func (s *server) checkMajorityWithout(c *call, id string) error {
+func (s *server) checkMajorityWithout(c *request, id string) error {
 	left := without(s.node.members.voters(), id)
 	if !slices.ContainsFunc(left, func(m member) bool { return !m.replica }) {
-		return errConflict.because("node %s is the last one that votes; add another first", id)
+		return errConflict.errorf("node %s is the last one that votes; add another first", id)
 	}
 	live := 0
 	for _, said := range s.node.peers.statuses(c.r.Context(), left) {
@@ -831,8 +831,8 @@ func (s *server) checkMajorityWithout(c *call, id string) error {
 		}
 	}
 	needed := len(left)/2 + 1
-	if live < needed && !c.q.Has("force") {
-		return errConflict.because("without node %s, %d voters are left; %d of them can take writes, and %d must: start the others first, or add ?force",
+	if live < needed && !c.query.Has("force") {
+		return errConflict.errorf("without node %s, %d voters are left; %d of them can take writes, and %d must: start the others first, or add ?force",
 			id, len(left), live, needed)
 	}
 	return nil
@@ -840,19 +840,19 @@ func (s *server) checkMajorityWithout(c *call, id string) error {
 
 // stepAside lets another node lead and sends the request there. A leader cannot take its own vote away without an
 // election.
-func (s *server) stepAside(c *call) error {
+func (s *server) stepAside(c *request) error {
 	if err := s.node.handOver(); err != nil {
 		return &problem{kind: errUnavailable, cause: err, detail: "this node leads, and no other could take over; try again"}
 	}
 	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
 	defer cancel()
-	await(ctx, s.node.knowsLeader)
-	if _, err := s.node.fresh.leaderRevision(ctx, confirmed); err != nil { // until then the next leader would refuse
+	pollUntil(ctx, s.node.knowsLeader)
+	if _, err := s.node.readIndex.leaderRevision(ctx, confirmed); err != nil { // until then the next leader would refuse
 		return err
 	}
 	delete(c.r.Header, headerForwarded) // a follower may have passed it on to this node
 	if done, err := s.toLeader(c); done || err != nil {
 		return err
 	}
-	return errUnavailable.because("this node leads again; try again")
+	return errUnavailable.errorf("this node leads again; try again")
 }

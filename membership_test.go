@@ -83,14 +83,14 @@ func (c *cluster) newcomer(id string, beside *node) *node {
 	n.args = append(n.args, "-join")
 	c.nodes = append(slices.Clone(c.nodes), n)
 	n.start()
-	n.says(c.tb, http.StatusServiceUnavailable, "PUT /api/v1/cluster/nodes/"+id+" "+n.body(""))
+	n.waitForStatus(c.tb, http.StatusServiceUnavailable, "PUT /api/v1/cluster/nodes/"+id+" "+n.body(""))
 	return n
 }
 
-// says waits until a node has this status, and a reason that holds part.
-func (n *node) says(tb testing.TB, status int, part string) {
+// waitForStatus waits until a node has this status, and a reason that holds part.
+func (n *node) waitForStatus(tb testing.TB, status int, part string) {
 	tb.Helper()
-	until(tb, patience, func() error {
+	eventually(tb, waitTimeout, func() error {
 		if code, st, err := n.status(); err != nil || code != status || !strings.Contains(st.Reason, part) {
 			return fmt.Errorf("%s is %d %+v (%v), want %d and the reason %q", n.id, code, st, err, status, part)
 		}
@@ -137,7 +137,7 @@ func (n *node) members(tb testing.TB) (doc clusterDoc) {
 // shows waits until a node lists these members and no others. Those that end in - have no vote.
 func (n *node) shows(tb testing.TB, want ...string) {
 	tb.Helper()
-	until(tb, patience, func() error {
+	eventually(tb, waitTimeout, func() error {
 		var got []string
 		for _, row := range n.members(tb).Nodes {
 			if !row.Voter {
@@ -155,8 +155,8 @@ func (n *node) shows(tb testing.TB, want ...string) {
 // add makes a node a member by a request to n; more are members of the body.
 func (n *node) add(tb testing.TB, which *node, more string) {
 	tb.Helper()
-	until(tb, patience, func() error {
-		a := n.ask(tb, "PUT", "/api/v1/cluster/nodes/"+which.id, which.body(more))
+	eventually(tb, waitTimeout, func() error {
+		a := n.request(tb, "PUT", "/api/v1/cluster/nodes/"+which.id, which.body(more))
 		if a.status == http.StatusGatewayTimeout {
 			return errors.New(a.String())
 		}
@@ -170,9 +170,9 @@ func (n *node) add(tb testing.TB, which *node, more string) {
 // lead makes a node the leader by a request to n.
 func (n *node) lead(tb testing.TB, which *node) {
 	tb.Helper()
-	var a *answer
-	until(tb, patience, func() error { // on a busy machine it may not take over in time
-		a = n.ask(tb, "POST", "/api/v1/cluster/leader", `{"node":"`+which.id+`"}`)
+	var a *httpResponse
+	eventually(tb, waitTimeout, func() error { // on a busy machine it may not take over in time
+		a = n.request(tb, "POST", "/api/v1/cluster/leader", `{"node":"`+which.id+`"}`)
 		if a.status >= 500 {
 			return fmt.Errorf("POST leader %s at %s: %v", which.id, n.id, a)
 		}
@@ -186,7 +186,7 @@ func (n *node) lead(tb testing.TB, which *node) {
 // refuses expects that a change of the members is refused with a status and a detail that holds part, and that nothing was done.
 func (n *node) refuses(tb testing.TB, method, path, body string, status int, part string) {
 	tb.Helper()
-	a := n.ask(tb, method, "/api/v1/cluster/"+path, body)
+	a := n.request(tb, method, "/api/v1/cluster/"+path, body)
 	if a.status != status || !bytes.Contains(a.body, []byte(part)) || !bytes.Contains(a.body, []byte(`"outcome":"not-applied"`)) {
 		tb.Errorf("%s %s %s at %s: %v, want %d with %q", method, path, body, n.id, a, status, part)
 	}
@@ -203,7 +203,7 @@ func TestJoin(t *testing.T) {
 	fourth := c.newcomer("node4", beside)
 	leader.refuses(t, "PUT", "nodes/node5", fourth.body(""), 409, "node4") // it does not answer under that name
 	beside.add(t, fourth, `,"voter":false`)
-	fourth.says(t, http.StatusOK, "")
+	fourth.waitForStatus(t, http.StatusOK, "")
 	if e := fourth.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("the replica shows %+v", e)
 	}
@@ -215,7 +215,7 @@ func TestJoin(t *testing.T) {
 		n.kill()
 		n.wipe()
 		n.start()
-		n.says(t, http.StatusOK, "")
+		n.waitForStatus(t, http.StatusOK, "")
 		c.converge()
 	}
 	for _, n := range c.nodes {
@@ -223,7 +223,7 @@ func TestJoin(t *testing.T) {
 	}
 
 	began := time.Now()
-	if a := beside.ask(t, "PUT", "/api/v1/cluster/nodes/node4", fourth.body("")); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":true`)) && time.Since(began) < 3*time.Second {
+	if a := beside.request(t, "PUT", "/api/v1/cluster/nodes/node4", fourth.body("")); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":true`)) && time.Since(began) < 3*time.Second {
 		t.Errorf("the answer does not wait for the vote: %v", a)
 	}
 	leader.shows(t, "node1", "node2", "node3", "node4")
@@ -246,7 +246,7 @@ func TestJoin(t *testing.T) {
 		t.Fatalf("%s leads, not node4", got.id)
 	}
 	for _, n := range c.nodes {
-		until(t, patience, func() error { // a node that does not answer within a second is shown without what it says
+		eventually(t, waitTimeout, func() error { // a node that does not answer within a second is shown without what it says
 			doc := n.members(t)
 			if len(doc.Nodes) != 4 || doc.LeaderID != "node4" {
 				return fmt.Errorf("%s shows %+v", n.id, doc)
@@ -275,7 +275,7 @@ func TestJoin(t *testing.T) {
 
 	c.converge()
 	var said []string
-	for _, e := range leader.trail(t, "") {
+	for _, e := range leader.auditLog(t, "") {
 		if e.Namespace != "" || e.Key != "node4" {
 			continue
 		}
@@ -304,24 +304,24 @@ func TestGrow(t *testing.T) {
 		}
 	})
 	one.start()
-	until(t, patience, one.ready)
+	eventually(t, waitTimeout, one.ready)
 	one.put(t, "app", "k", "v")
 	two.args = append(two.args, "-join")
 	two.start()
-	two.says(t, http.StatusServiceUnavailable, "add it with PUT")
+	two.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT")
 	one.refuses(t, "PUT", "nodes/"+two.id, two.body(""), 409, "Cluster.Nodes")
 	one.stop()
 	two.stop()
 
 	c.own(func(*node, map[string]any) {})
 	one.start()
-	until(t, patience, func() error {
-		if log := one.logged(); !strings.Contains(log, "node2 and node3 are listed, but are no members yet: start them with empty directories") {
+	eventually(t, waitTimeout, func() error {
+		if log := one.logOutput(); !strings.Contains(log, "node2 and node3 are listed, but are no members yet: start them with empty directories") {
 			return fmt.Errorf("%s does not say who is missing", one.id)
 		}
 		return nil
 	})
-	if log := one.logged(); strings.Contains(log, "does not list the cluster's members") {
+	if log := one.logOutput(); strings.Contains(log, "does not list the cluster's members") {
 		t.Errorf("%s complains of a file that is right: %s", one.id, log)
 	}
 	two.start()

@@ -51,7 +51,7 @@ const (
 )
 
 // showLogins answers where people can sign in.
-func (a *authenticator) showLogins(c *call) error {
+func (a *authenticator) showLogins(c *request) error {
 	all := a.issuers.Load()
 	names := []string{}
 	for _, i := range all.logins() {
@@ -60,8 +60,8 @@ func (a *authenticator) showLogins(c *call) error {
 	return c.sendJSON(http.StatusOK, loginProviders{all.url, names})
 }
 
-// A visit is what must be remembered while somebody is at the issuer.
-type visit struct {
+// A oauthState is what must be remembered while somebody is at the issuer.
+type oauthState struct {
 	Issuer    string `json:"Issuer"`
 	Challenge string `json:"Challenge"` // the hash of what only the one who began knows
 	Verifier  string `json:"Verifier"`  // this cluster's own, for the issuer
@@ -70,13 +70,13 @@ type visit struct {
 }
 
 // beginLogin sends the browser to the issuer.
-func (a *authenticator) beginLogin(c *call) error {
+func (a *authenticator) beginLogin(c *request) error {
 	all := a.issuers.Load()
-	challenge := c.q.Get("challenge")
+	challenge := c.query.Get("challenge")
 	if hash, err := base64.RawURLEncoding.DecodeString(challenge); err != nil || len(hash) != sha256.Size {
-		return errBadRequest.because("challenge must be a SHA-256 in base64url; the page of this cluster and confman login make one")
+		return errBadRequest.errorf("challenge must be a SHA-256 in base64url; the page of this cluster and confman login make one")
 	}
-	i, err := all.loginAt(c.q.Get("issuer"))
+	i, err := all.loginAt(c.query.Get("issuer"))
 	if err != nil {
 		return err
 	}
@@ -84,24 +84,24 @@ func (a *authenticator) beginLogin(c *call) error {
 	if err != nil {
 		return err
 	}
-	v := visit{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(visitTime).Unix()}
+	v := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(visitTime).Unix()}
 	to := all.client(i, at).AuthCodeURL(all.sealed(v, "visit"), oauth2.SetAuthURLParam("nonce", v.Nonce), oauth2.S256ChallengeOption(v.Verifier))
 	return c.sendOn(to)
 }
 
 // endLogin takes the browser back from the issuer, and sends it to the page with a code.
-func (a *authenticator) endLogin(c *call) error {
+func (a *authenticator) endLogin(c *request) error {
 	all := a.issuers.Load()
-	var v visit
-	if all.logins() == nil || all.open(c.q.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Until {
-		return errForbidden.because("this login did not begin here, or more than %v ago; begin again", visitTime)
+	var v oauthState
+	if all.logins() == nil || all.open(c.query.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Until {
+		return errForbidden.errorf("this login did not begin here, or more than %v ago; begin again", visitTime)
 	}
 	i, err := all.loginAt(v.Issuer)
 	if err != nil {
 		return err
 	}
-	if why := c.q.Get("error"); why != "" {
-		return errForbidden.quoting("%s refuses the login: %s", i.Name, clip(why+" "+c.q.Get("error_description"), 300))
+	if why := c.query.Get("error"); why != "" {
+		return errForbidden.quotef("%s refuses the login: %s", i.Name, truncate(why+" "+c.query.Get("error_description"), 300))
 	}
 	// The login counts as failed until the issuer has confirmed it.
 	if a.limiter.add(c.source(), failedLogins, 1) > maxFailedLogins {
@@ -113,8 +113,8 @@ func (a *authenticator) endLogin(c *call) error {
 	a.loadKeys()
 	keys := a.ring.Load()
 	wanted := keys.claimsOf(i.Name)
-	seen := a.store.at().Revision // before the issuer is asked: who is removed meanwhile must sign in again
-	said, err := all.learn(c.r.Context(), i, c.q.Get("code"), v, wanted)
+	seen := a.store.applied().Revision // before the issuer is asked: who is removed meanwhile must sign in again
+	said, err := all.learn(c.r.Context(), i, c.query.Get("code"), v, wanted)
 	if err != nil {
 		return err
 	}
@@ -122,13 +122,13 @@ func (a *authenticator) endLogin(c *call) error {
 
 	name := said.person(i.issuerConfig)
 	if name == "" && i.Actor != "" {
-		return errForbidden.because("%s says nothing of %s, and Actor in the configuration wants your name there, so it is not clear who you are", i.Name, i.Actor)
+		return errForbidden.errorf("%s says nothing of %s, and Actor in the configuration wants your name there, so it is not clear who you are", i.Name, i.Actor)
 	}
 	if name == "" {
-		return errForbidden.because("%s says no address of you that it has verified, so it is not clear who you are; Actor in the configuration can name another claim", i.Name)
+		return errForbidden.errorf("%s says no address of you that it has verified, so it is not clear who you are; Actor in the configuration can name another claim", i.Name)
 	}
 	if !validKeyName(name) {
-		return errForbidden.quoting("nobody can be called %q here; "+keyNameRule, clip(name, 140))
+		return errForbidden.quotef("nobody can be called %q here; "+keyNameRule, truncate(name, 140))
 	}
 	now := time.Now()
 	l := signedIn{
@@ -146,7 +146,7 @@ func (a *authenticator) endLogin(c *call) error {
 		}
 	}
 	if l.Fits == nil {
-		return errForbidden.quoting("you are %s, and %s says %s; no key fits that. Whoever runs this server lets you in with confman key add NAME -from %s CLAIM=VALUE",
+		return errForbidden.quotef("you are %s, and %s says %s; no key fits that. Whoever runs this server lets you in with confman key add NAME -from %s CLAIM=VALUE",
 			name, i.Name, said.about(wanted), i.Name)
 	}
 	return c.sendOn(all.url + "/#signed-in?" + url.Values{
@@ -158,12 +158,12 @@ func (a *authenticator) endLogin(c *call) error {
 }
 
 // redeemCode makes a key for somebody who has signed in.
-func (a *authenticator) redeemCode(c *call) error {
+func (a *authenticator) redeemCode(c *request) error {
 	var sent struct {
 		Code     string `json:"code"`
 		Verifier string `json:"verifier"`
 	}
-	if err := c.body(&sent); err != nil {
+	if err := c.decodeBody(&sent); err != nil {
 		return err
 	}
 	all := a.issuers.Load()
@@ -172,14 +172,14 @@ func (a *authenticator) redeemCode(c *call) error {
 	code, _, _ = strings.Cut(code, "@")
 	var l signedIn
 	if !isCode || all.logins() == nil || all.open(code, base64.RawURLEncoding.EncodeToString(challenge[:]), &l) != nil || time.Now().Unix() > l.Until {
-		return errForbidden.because("this code is for another login, or older than %v; sign in again", codeTime)
+		return errForbidden.errorf("this code is for another login, or older than %v; sign in again", codeTime)
 	}
 
 	key := loginKey + all.sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
-	c.who = caller{principal: l.Name}
-	if c.q.Get("comment") == "" {
+	c.caller = caller{principal: l.Name}
+	if c.query.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
-		c.q = url.Values{"comment": {"signed in with " + l.Issuer}}
+		c.query = url.Values{"comment": {"signed in with " + l.Issuer}}
 	}
 	if err := a.signIn(c, l, hashKey(key)); err != nil {
 		return err
@@ -197,7 +197,7 @@ func (a *authenticator) redeemCode(c *call) error {
 }
 
 // signIn adds a login to the key of a person.
-func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
+func (a *authenticator) signIn(c *request, l signedIn, digest string) error {
 	done, err := a.beginUpdate(c)
 	if err != nil {
 		return err
@@ -220,7 +220,7 @@ func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
 		return err
 	}
 	if wasRemoved {
-		return errForbidden.because("somebody has signed out %s everywhere since this login; sign in again", l.Name)
+		return errForbidden.errorf("somebody has signed out %s everywhere since this login; sign in again", l.Name)
 	}
 	next, err := l.next(old, digest, said, time.Now())
 	if err != nil {
@@ -232,7 +232,7 @@ func (a *authenticator) signIn(c *call, l signedIn, digest string) error {
 
 // removedKeySince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
 func (v *view) removedKeySince(name string, rev uint64) bool {
-	for e := range v.after(place{Rev: rev, N: math.MaxUint16}) {
+	for e := range v.after(eventID{Rev: rev, N: math.MaxUint16}) {
 		if e.member("action") == "key.delete" && e.member("key") == name {
 			return true
 		}
@@ -257,7 +257,7 @@ func (a *authenticator) findLogin(r *http.Request, key string) (caller, error) {
 	}
 	ends := time.Unix(l.Ends, 0)
 	if time.Now().After(ends) {
-		return caller{}, errUnauthorized.because("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
+		return caller{}, errUnauthorized.errorf("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
 	}
 	if time.Since(time.Unix(l.Made, 0)) > newLoginTime {
 		return caller{}, errLoginEnded
@@ -274,19 +274,19 @@ func (a *authenticator) findLogin(r *http.Request, key string) (caller, error) {
 }
 
 var (
-	errNothingFits = errForbidden.because("no key fits you any more; sign in again, or ask whoever runs this server")
-	errLoginEnded  = errUnauthorized.because("this login has ended; sign in again")
+	errNothingFits = errForbidden.errorf("no key fits you any more; sign in again, or ask whoever runs this server")
+	errLoginEnded  = errUnauthorized.errorf("this login has ended; sign in again")
 )
 
 // sendOn sends the browser to another address. No address of before goes there.
-func (c *call) sendOn(to string) error {
+func (c *request) sendOn(to string) error {
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
 	c.w.Header()["Location"] = []string{to}
-	return c.sendNothing(http.StatusSeeOther)
+	return c.sendNoContent(http.StatusSeeOther)
 }
 
 // sendPage answers a problem to somebody who is on his way through the login, with a browser.
-func (c *call) sendPage(p *problem) {
+func (c *request) sendPage(p *problem) {
 	home := html.EscapeString(c.s.auth.issuers.Load().url)
 	page := fmt.Sprintf(`<!doctype html>
 <html lang="en">
@@ -331,13 +331,13 @@ func (l signedIn) fits(wanted claims) bool {
 func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time) (*apiKey, error) {
 	proof := claims{"sub": l.Subject}
 	if old != nil && old.Person == nil {
-		return nil, errConflict.because("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
+		return nil, errConflict.errorf("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
 	}
 	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, proof)) {
-		return nil, errConflict.because("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
+		return nil, errConflict.errorf("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
 	}
 	ends := time.Unix(l.Ends, 0).UTC()
-	key := &apiKey{Name: l.Name, Person: &person{said}}
+	key := &apiKey{Name: l.Name, Person: &oidcUser{said}}
 	key.keyRights = keyRights{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
 	if old != nil {
 		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
@@ -349,14 +349,14 @@ func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time)
 	return key, nil
 }
 
-// A person is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
+// A oidcUser is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
 // person. Each login is one of the texts in apiKey.Old, with its end. Issuer and the claim sub say whose key it is.
-type person struct {
+type oidcUser struct {
 	Said []claims `json:"said"` // at the last login
 }
 
 // hasSaid reports whether the issuer has said all that a key wants.
-func (p *person) hasSaid(wanted claims) bool {
+func (p *oidcUser) hasSaid(wanted claims) bool {
 	return slices.ContainsFunc(p.Said, func(said claims) bool { return maps.Equal(said, wanted) })
 }
 
@@ -380,7 +380,7 @@ func (s *issuers) loginAt(name string) (*tokenIssuer, error) {
 	all := s.logins()
 	at := slices.IndexFunc(all, func(i *tokenIssuer) bool { return name == "" || i.Name == name })
 	if at < 0 {
-		return nil, errNotFound.because("people cannot sign in there: the configuration has no such issuer with a ClientId")
+		return nil, errNotFound.errorf("people cannot sign in there: the configuration has no such issuer with a ClientId")
 	}
 	return all[at], nil
 }
@@ -447,7 +447,7 @@ func (i *tokenIssuer) loginPlaces() (discovery, error) {
 	k.asked = time.Now()
 	if k.err != nil {
 		i.log.Warn("nobody can sign in with an issuer that does not answer", "issuer", i.Name, "error", k.err)
-		k.err = errUnavailable.because("%s does not answer this node, so nobody can sign in there now; try again, or use an API key", i.Name)
+		k.err = errUnavailable.errorf("%s does not answer this node, so nobody can sign in there now; try again, or use an API key", i.Name)
 	}
 	return k.last, k.err
 }
@@ -464,7 +464,7 @@ func (s *issuers) client(i *tokenIssuer, at discovery) *oauth2.Config {
 }
 
 // learn asks an issuer who has come back from there with a code. wanted are the claims that keys look at.
-func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v visit, wanted []string) (said statement, err error) {
+func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v oauthState, wanted []string) (said tokenClaims, err error) {
 	at, err := i.loginPlaces()
 	if err != nil {
 		return nil, err
@@ -472,11 +472,11 @@ func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v visi
 	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
 	tokens, err := s.client(i, at).Exchange(ctx, code, oauth2.VerifierOption(v.Verifier))
 	if err != nil {
-		i.log.Warn("an issuer does not say who has signed in", "issuer", i.Name, "error", clip(err.Error(), 300)) // which has the whole answer
+		i.log.Warn("an issuer does not say who has signed in", "issuer", i.Name, "error", truncate(err.Error(), 300)) // which has the whole answer
 		if hasNoAnswer(err) {
 			return nil, i.silent()
 		}
-		return nil, errForbidden.because("%s does not say who you are; sign in again. If that does not help, the node's log has the cause", i.Name)
+		return nil, errForbidden.errorf("%s does not say who you are; sign in again. If that does not help, the node's log has the cause", i.Name)
 	}
 	text, _ := tokens.Extra("id_token").(string)
 	if said, err = i.readIDToken(ctx, text, v.Nonce); err != nil {
@@ -487,7 +487,7 @@ func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v visi
 	isMissing := func(name string) bool { return said.values(name) == nil }
 	isSilent := false
 	if at.Userinfo != "" && (isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)) {
-		var more statement // claims that the token lacks, such as Okta's groups
+		var more tokenClaims // claims that the token lacks, such as Okta's groups
 		body, err := download(ctx, at.Userinfo, tokens.AccessToken)
 		if err == nil {
 			err = json.Unmarshal(body, &more)
@@ -503,7 +503,7 @@ func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v visi
 		return nil, i.silent()
 	}
 	if !said.fits(i.Claims) {
-		return nil, errForbidden.quoting("%s says %s, and such people do not count here", i.Name, said.about(slices.Sorted(maps.Keys(i.Claims))))
+		return nil, errForbidden.quotef("%s says %s, and such people do not count here", i.Name, said.about(slices.Sorted(maps.Keys(i.Claims))))
 	}
 	return said, nil
 }
@@ -516,17 +516,17 @@ func hasNoAnswer(err error) bool {
 
 // silent is the error for somebody who signs in while the issuer does not answer.
 func (i *tokenIssuer) silent() error {
-	return errUnavailable.because("%s does not answer this node; sign in again in a moment", i.Name)
+	return errUnavailable.errorf("%s does not answer this node; sign in again in a moment", i.Name)
 }
 
 // readIDToken returns what the token of a login says, if the issuer has signed it for this cluster and this login.
-func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (statement, error) {
+func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (tokenClaims, error) {
 	token, err := jose.ParseSignedCompact(text, asymmetric)
 	if err != nil {
-		return nil, errForbidden.because("%s does not sign its tokens with a public key, so nobody can sign in there", i.Name)
+		return nil, errForbidden.errorf("%s does not sign its tokens with a public key, so nobody can sign in there", i.Name)
 	}
 	if len(signersOf(ctx, token, i)) == 0 {
-		return nil, errUnavailable.because("the public key with which %s signs is not known yet; sign in again in a moment", i.Name)
+		return nil, errUnavailable.errorf("the public key with which %s signs is not known yet; sign in again in a moment", i.Name)
 	}
 	said, err := readStatement(token.UnsafePayloadWithoutVerification()) // verified above
 	if err != nil {
@@ -537,13 +537,13 @@ func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (stat
 	}
 	isOurs := sameAddress(said.value("iss"), i.Url) && slices.Contains(said.values("aud"), i.ClientId) && said.value("nonce") == nonce
 	if !isOurs || said.value("sub") == "" {
-		return nil, errForbidden.because("the token of %s is for another service, or another login; sign in again", i.Name)
+		return nil, errForbidden.errorf("the token of %s is for another service, or another login; sign in again", i.Name)
 	}
 	return said, nil
 }
 
 // add adds what an issuer says more of the same person. What the token says stays.
-func (s statement) add(more statement) {
+func (s tokenClaims) add(more tokenClaims) {
 	if more.value("sub") != s.value("sub") {
 		return
 	}
@@ -557,7 +557,7 @@ func (s statement) add(more statement) {
 }
 
 // person is the name of somebody who has signed in: his address, in small letters, because he may have typed it in others.
-func (s statement) person(i issuerConfig) string {
+func (s tokenClaims) person(i issuerConfig) string {
 	return strings.ToLower(s.value(cmp.Or(i.Actor, "email")))
 }
 

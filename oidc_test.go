@@ -226,7 +226,7 @@ func (v visitor) keyFor(issuer, user string) (key, refused string) {
 	return made.Key, made.Warning
 }
 
-func (v visitor) redeem(code, verifier string) *answer {
+func (v visitor) redeem(code, verifier string) *httpResponse {
 	v.tb.Helper()
 	return through(v.tb.(*testing.T), "POST", v.cluster+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
 }
@@ -297,7 +297,7 @@ func TestPeopleSignIn(t *testing.T) {
 	if code, out := newHome(t).terminal(typing("API key: ", adminKey+"\n"), "login", address); code != 0 || !strings.Contains(out, "you are ops@test") {
 		t.Errorf("the same prompt with an API key: exit status %d, %s", code, out)
 	}
-	e := c.nodes[0].ask(t, "GET", "/api/v1/audit?consistent&limit=1", "")
+	e := c.nodes[0].request(t, "GET", "/api/v1/audit?consistent&limit=1", "")
 	if !strings.Contains(string(e.body), `"actor":"ana@acme.com"`) || !strings.Contains(string(e.body), "signed in with zitadel") {
 		t.Errorf("the trail says of a login %v", e)
 	}
@@ -318,7 +318,7 @@ func TestPeopleSignIn(t *testing.T) {
 	// Rights are those of the keys, as they are now, while they want the same. Nodes hear of a change one after the other.
 	soon := func(what, want string) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			if got := v.whoami(ana); !strings.Contains(got, want) {
 				return fmt.Errorf("%s: %s, want %s", what, got, want)
 			}
@@ -382,12 +382,12 @@ func TestPeopleSignIn(t *testing.T) {
 	// Who leaves is out at once, also with what waits.
 	acme.says(eva, "")
 	kept, _ := v.signIn(address+"/login?issuer=acme&challenge="+challengeOf("kept"), "")
-	ended := make(chan *answer)
+	ended := make(chan *httpResponse)
 	go func() {
 		ended <- through(t, "GET", c.nodes[1].url+keyPath("shop", "k")+"?wait=60s", first, "", "If-None-Match",
 			fmt.Sprintf("%q", fmt.Sprint(c.nodes[0].newest(t, "shop").Revision)))
 	}()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, c.nodes[1]); v["confman_waits"] != "1" {
 			return fmt.Errorf("%s waits", v["confman_waits"])
 		}
@@ -405,11 +405,11 @@ func TestPeopleSignIn(t *testing.T) {
 		if a.status != http.StatusUnauthorized {
 			t.Errorf("a wait of somebody who has left: %v", a)
 		}
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Error("a wait goes on after its person has left")
 	}
 	for _, n := range c.nodes { // the others hear of it a moment later
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			a, err := do("GET", n.url+"/api/v1/whoami", first, "")
 			if err == nil && a.status != http.StatusUnauthorized {
 				err = fmt.Errorf("who has left is still %v at %s", a, n.id)
@@ -435,7 +435,7 @@ func TestPeopleSignIn(t *testing.T) {
 	}
 
 	// Whoever comes back from the issuer again and again with a wrong code is told to wait, and the issuer is not asked any more.
-	ask := func(target string) (*answer, error) {
+	ask := func(target string) (*httpResponse, error) {
 		return (&rawRequest{node: c.nodes[0], from: "127.0.0.3", method: "GET", target: target}).send()
 	}
 	a, err := ask("/login?issuer=acme&challenge=" + challengeOf("mine"))
@@ -446,7 +446,7 @@ func TestPeopleSignIn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		a, err := ask(callbackPath + "?code=x&state=" + to.Query().Get("state"))
 		if err == nil && a.status != http.StatusTooManyRequests {
 			err = fmt.Errorf("a wrong code is answered %v", a)
@@ -465,7 +465,7 @@ func TestLoginEnds(t *testing.T) {
 		w.apply(set("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
 		srv := newReader(w)
 		now := time.Now()
-		srv.node.fresh.since.Store(&now)
+		srv.node.readIndex.since.Store(&now)
 		okta := &tokenIssuer{issuerConfig: issuerConfig{Name: "okta", ClientId: "client"}}
 		srv.auth.issuers.Store(&issuers{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
 

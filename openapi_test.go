@@ -99,7 +99,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 // TestOpenAPIExamples sends each example of a body as the page of Swagger UI does. A person who tries a request out must not write nonsense.
 func TestOpenAPIExamples(t *testing.T) {
 	t.Parallel()
-	n, d := common(t).nodes[0], apiDocument()
+	n, d := sharedCluster(t).nodes[0], apiDocument()
 	elsewhere := map[string]string{ // these change the cluster
 		"PUT /api/v1/cluster/nodes/{id}": "TestScripts",
 		"POST /api/v1/cluster/leader":    "TestScripts",
@@ -123,7 +123,7 @@ func TestOpenAPIExamples(t *testing.T) {
 				target := strings.NewReplacer("{ns}", "examples", "{key}", "k", "{name}", "examples").Replace(p.path)
 				if ok {
 					// Whoever forgets raw changes nothing.
-					if a := n.ask(t, method, target, body, "Content-Type", kind); a.status != http.StatusBadRequest || !strings.Contains(string(a.body), "raw") {
+					if a := n.request(t, method, target, body, "Content-Type", kind); a.status != http.StatusBadRequest || !strings.Contains(string(a.body), "raw") {
 						t.Errorf("%s with the example as %s and without raw: %v", op.name, kind, a)
 					}
 					target += "?raw"
@@ -135,7 +135,7 @@ func TestOpenAPIExamples(t *testing.T) {
 				if elsewhere[op.name] != "" {
 					continue
 				}
-				if a := n.ask(t, method, target, body, "Content-Type", kind); a.status/100 != 2 {
+				if a := n.request(t, method, target, body, "Content-Type", kind); a.status/100 != 2 {
 					t.Errorf("%s with the example as %s: %v", op.name, kind, a)
 				}
 			}
@@ -371,25 +371,25 @@ func TestOpenAPIRefuses(t *testing.T) {
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "v"))
 	s := newReader(w)
-	ask := func(method, target, key string) *answer {
+	ask := func(method, target, key string) *httpResponse {
 		r, rec := httptest.NewRequest(method, target, nil), httptest.NewRecorder()
 		r.Header.Set("X-API-Key", key)
 		s.ServeHTTP(rec, r)
 		if method == http.MethodHead {
 			rec.Body.Reset() // net/http does it
 		}
-		return &answer{rec.Code, rec.Header(), rec.Body.Bytes()}
+		return &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
 	}
 	const entry, ready, none = "/api/v1/config/app/%6b?stale", "/health/ready", "/nowhere"
-	header := func(name, value string) func(*answer) {
-		return func(a *answer) {
+	header := func(name, value string) func(*httpResponse) {
+		return func(a *httpResponse) {
 			if a.header.Del(name); value != "" {
 				a.header.Set(name, value)
 			}
 		}
 	}
-	body := func(old, new string) func(*answer) {
-		return func(a *answer) {
+	body := func(old, new string) func(*httpResponse) {
+		return func(a *httpResponse) {
 			changed := strings.Replace(string(a.body), old, new, 1)
 			if changed == string(a.body) {
 				t.Errorf("%q is not in %s", old, a.body)
@@ -397,11 +397,11 @@ func TestOpenAPIRefuses(t *testing.T) {
 			a.body = []byte(changed)
 		}
 	}
-	status := func(n int) func(*answer) { return func(a *answer) { a.status = n } }
+	status := func(n int) func(*httpResponse) { return func(a *httpResponse) { a.status = n } }
 	for _, m := range []struct {
 		method, target, key string
 		what, says          string
-		change              func(*answer)
+		change              func(*httpResponse)
 	}{
 		{"GET", entry, adminKey, "another member", "additional properties", body(`{`, `{"more":1,`)},
 		{"GET", entry, adminKey, "a missing member", "missing property", body(`"type":"string",`, ``)},
@@ -409,7 +409,7 @@ func TestOpenAPIRefuses(t *testing.T) {
 		{"GET", entry, adminKey, "a time of another form", "date-time", body(`"updatedAt":"`, `"updatedAt":"on `)},
 		{"GET", entry, adminKey, "no JSON", "not JSON", body(`}`, ``)},
 		{"GET", entry, adminKey, "another status", "status 202", status(202)},
-		{"GET", entry, adminKey, "a status of another body", "type application/json", func(a *answer) {
+		{"GET", entry, adminKey, "a status of another body", "type application/json", func(a *httpResponse) {
 			a.status = 404
 			a.header.Del("ETag")
 			a.header.Del("Vary")
@@ -430,7 +430,7 @@ func TestOpenAPIRefuses(t *testing.T) {
 		{"GET", entry, "", "a problem without a kind", "missing property", body(`"type":"https://confman/errors/unauthorized",`, ``)},
 		{"GET", entry, "", "an outcome of a read", "outcome", body(`{`, `{"outcome":"not-applied",`)},
 		{"GET", entry, "", "no challenge", "Www-Authenticate is missing", header("WWW-Authenticate", "")},
-		{"GET", entry, "", "another status than the problem's", "has status", func(a *answer) {
+		{"GET", entry, "", "another status than the problem's", "has status", func(a *httpResponse) {
 			a.status = 403
 			a.header.Del("WWW-Authenticate")
 		}},
@@ -439,7 +439,7 @@ func TestOpenAPIRefuses(t *testing.T) {
 		{"GET", "/api/v1/config/app?stale", adminKey, "another member within", "additional properties", body(`"items":[{`, `"items":[{"more":1,`)},
 		{"GET", "/api/v1/audit/app?stale", adminKey, "another action", "must be one of", body(`config.set`, `config.get`)},
 		{"GET", "/openapi.json", "", "no policy", "Content-Security-Policy is missing", header("Content-Security-Policy", "")},
-		{"GET", ready, "", "a reason to be ready", "", func(a *answer) { a.status = 200 }},
+		{"GET", ready, "", "a reason to be ready", "", func(a *httpResponse) { a.status = 200 }},
 		{"GET", none, "", "a status of no route", "status 200", status(200)},
 		{"POST", entry, adminKey, "no Allow", "Allow is missing", header("Allow", "")},
 		{"POST", entry, adminKey, "another status for a method", "status 404", status(404)},
@@ -463,8 +463,8 @@ func TestOpenAPISamples(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	good := &answer{200, http.Header{"Content-Type": {"application/json"}, "X-Correlation-Id": {"x"}, "Cache-Control": {"no-store"}}, []byte(`{"status":"healthy"}`)}
-	bad := &answer{200, good.header, []byte(`{"status":"ill"}`)}
+	good := &httpResponse{200, http.Header{"Content-Type": {"application/json"}, "X-Correlation-Id": {"x"}, "Cache-Control": {"no-store"}}, []byte(`{"status":"healthy"}`)}
+	bad := &httpResponse{200, good.header, []byte(`{"status":"ill"}`)}
 	refused := 0
 	for range firstAnswers {
 		if err := d.check("GET", "/health", good); err != nil {
@@ -486,10 +486,10 @@ func TestOpenAPISamples(t *testing.T) {
 func checkStatuses(t *testing.T, c *cluster, limited string) {
 	t.Helper()
 	d, leader := apiDocument(), c.leader()
-	if a := leader.ask(t, "POST", "/api/v1/cluster/leader", `{"node":"`+leader.id+`"}`); a.status != http.StatusOK { // no script knows its name
+	if a := leader.request(t, "POST", "/api/v1/cluster/leader", `{"node":"`+leader.id+`"}`); a.status != http.StatusOK { // no script knows its name
 		t.Errorf("the leader is asked to lead: %v", a)
 	}
-	leader.ask(t, "GET", "/api/v1/cluster", "") // documented looks at it
+	leader.request(t, "GET", "/api/v1/cluster", "") // documented looks at it
 	const stranger = "127.0.0.9"
 	// What the scripts do not do, and who does. A trail that was trimmed, and so is gone, has its own tests.
 	elsewhere := map[string]string{
@@ -570,7 +570,7 @@ func TestSwagger(t *testing.T) {
 			r.Header.Set("Accept-Encoding", encoding)
 		}
 		s.ServeHTTP(rec, r)
-		if err := documented("GET", target, &answer{rec.Code, rec.Header(), rec.Body.Bytes()}); err != nil {
+		if err := documented("GET", target, &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}); err != nil {
 			t.Error(err)
 		}
 		return rec
@@ -717,7 +717,7 @@ func letsAllKeysIn(name string) bool {
 }
 
 // problemKinds are the errors that a client may read.
-var problemKinds = []*kind{
+var problemKinds = []*problemKind{
 	errBadRequest, errUnauthorized, errForbidden, errNotFound, errMethodNotAllowed, errConflict, errGone, errPrecondition, errTooLarge,
 	errUnsupportedMediaType, errInvalidValue, errTooMany, errNotLeader, errNoLeader, errStaleRead, errBehind, errUnavailable, errUnknown, errNoSpace, errInternal,
 }
@@ -1068,7 +1068,7 @@ func (p *docPath) match(segs []string) (literals int) {
 var beforeUs = []int{400, 417, 431, 501, 505}
 
 // check returns what the document does not allow in an answer.
-func (d *document) check(method, target string, a *answer) error {
+func (d *document) check(method, target string, a *httpResponse) error {
 	if a.status < 200 || strings.HasPrefix(pathOf(target), consulPrefix) {
 		return nil // the answer is still to come, or it is Consul's API, which docs/consul.md describes
 	}
@@ -1181,7 +1181,7 @@ func (is *described) checkValues(m *media, header http.Header) error {
 // checkProblem compares an error with the kinds that the program has.
 func checkProblem(method string, status int, problem map[string]any) error {
 	slug := strings.TrimPrefix(problem["type"].(string), "https://confman/errors/")
-	i := slices.IndexFunc(problemKinds, func(k *kind) bool { return k.slug == slug })
+	i := slices.IndexFunc(problemKinds, func(k *problemKind) bool { return k.slug == slug })
 	if i < 0 {
 		return fmt.Errorf("there is no error %s", slug)
 	}
@@ -1209,7 +1209,7 @@ var undocumented struct {
 }
 
 // documented checks an answer that a test got. The error is for the test; TestMain has it too.
-func documented(method, target string, a *answer) error {
+func documented(method, target string, a *httpResponse) error {
 	return noted(method, target, a.status, apiDocument().check(method, target, a))
 }
 
@@ -1230,7 +1230,7 @@ func noted(method, target string, status int, err error) error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("not as openapi.json says: %s %s: %d: %w", method, clip(target, 200), status, err)
+	err = fmt.Errorf("not as openapi.json says: %s %s: %d: %w", method, truncate(target, 200), status, err)
 	undocumented.Lock()
 	defer undocumented.Unlock()
 	if len(undocumented.all) < 20 {

@@ -102,8 +102,8 @@ func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[
 	}
 }
 
-// A report is the answer to the question "how are you", /node. Its row is what the node says of itself.
-type report struct {
+// A nodeStatus is the answer to the question "how are you", /node. Its row is what the node says of itself.
+type nodeStatus struct {
 	nodeRow
 	Identity uint64 `json:"identity"`
 	Holds    string `json:"holds"` // one of the holds constants
@@ -160,23 +160,23 @@ func (p *peerClient) withSender(path string, revision uint64) string {
 
 // status returns the report of a node, which may be this one. Unless revision is 0, the report
 // includes the hash at that revision.
-func (p *peerClient) status(ctx context.Context, id string, revision uint64) (report, error) {
+func (p *peerClient) status(ctx context.Context, id string, revision uint64) (nodeStatus, error) {
 	if id == p.node.id {
 		return p.node.localStatus("", 0, revision)
 	}
-	var r report
+	var r nodeStatus
 	rpc := peerRequest{id: id, path: p.withSender("/node", revision), timeout: askTime}
 	if err := p.node.network.send(ctx, rpc, &r); err != nil {
-		return report{}, err
+		return nodeStatus{}, err
 	}
 	p.seen.Store(id, r.Identity)
 	return r, nil
 }
 
 // statuses returns the reports of the nodes that respond, by ID.
-func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]report {
-	reports := map[string]report{}
-	for r := range fanOut(ids(nodes), func(id string) (report, error) { return p.status(ctx, id, 0) }) {
+func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]nodeStatus {
+	reports := map[string]nodeStatus{}
+	for r := range fanOut(ids(nodes), func(id string) (nodeStatus, error) { return p.status(ctx, id, 0) }) {
 		if r.err == nil {
 			reports[r.target] = r.value
 		}
@@ -185,7 +185,7 @@ func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]re
 }
 
 // statusAt returns the report of the node at an address that may not be known as its own.
-func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (r report, err error) {
+func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (r nodeStatus, err error) {
 	rpc := peerRequest{id: id, path: p.withSender("/node", 0), timeout: timeout, addresses: []string{address}}
 	err = p.node.network.send(ctx, rpc, &r)
 	return r, err
@@ -194,27 +194,27 @@ func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout t
 // statusEverywhere queries a node at every address where it may be. One node must not be credited
 // with what another has stored, so it is an error if any of them has the same ID but a different
 // directory identity.
-func (p *peerClient) statusEverywhere(ctx context.Context, m member, identity string) (status report, err error) {
+func (p *peerClient) statusEverywhere(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
 	found := false
 	for _, address := range append(p.addresses(m.Id), m.at()) {
-		var r report
+		var r nodeStatus
 		if r, err = p.statusAt(ctx, m.Id, address, askTime); err != nil {
 			continue
 		}
 		if strconv.FormatUint(r.Identity, 10) != identity {
-			return report{}, fmt.Errorf("another node answers at %s as node %s; stop one of them", address, m.Id)
+			return nodeStatus{}, fmt.Errorf("another node answers at %s as node %s; stop one of them", address, m.Id)
 		}
 		status, found = r, true
 	}
 	if found {
 		return status, nil
 	}
-	return report{}, err
+	return nodeStatus{}, err
 }
 
 // requestJoin asks the leader to send this node its log. reports, the answers of the other nodes, say who leads. It returns the
 // last raft entry that the leader has applied, or 0 without an error if this node is no member.
-func (p *peerClient) requestJoin(reports map[string]report) (index uint64, err error) {
+func (p *peerClient) requestJoin(reports map[string]nodeStatus) (index uint64, err error) {
 	var leader member
 	term := uint64(0)
 	for _, r := range reports {
@@ -258,7 +258,7 @@ func (p *peerClient) keyCount(ctx context.Context, id string) (keys uint64, err 
 func (n *raftNode) serveQuestions(api http.Handler) error {
 	questions := http.NewServeMux()
 	questions.HandleFunc("GET /node", n.answering(n.answerNode))
-	questions.HandleFunc("GET /revision", n.answering(n.fresh.answerRevision))
+	questions.HandleFunc("GET /revision", n.answering(n.readIndex.answerRevision))
 	questions.HandleFunc("GET /join", n.answering(n.members.handleJoin))
 	questions.HandleFunc("GET /keycount", n.answering(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
 	questions.HandleFunc("GET /room", n.answering(n.disk.answerRoom))
@@ -319,9 +319,9 @@ func (n *raftNode) answerNode(_ context.Context, q url.Values) (any, error) {
 }
 
 // localStatus returns this node's report for the caller with the given ID and directory identity.
-func (n *raftNode) localStatus(caller string, identity, revision uint64) (report, error) {
-	pos, me := n.store.at(), n.cfg.self()
-	r := report{
+func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeStatus, error) {
+	pos, me := n.store.applied(), n.cfg.self()
+	r := nodeStatus{
 		nodeRow: nodeRow{
 			ID:            n.id,
 			Address:       me.Address,
@@ -330,7 +330,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (report
 			Role:          n.role(),
 			Revision:      pos.Revision,
 			Hash:          hex.EncodeToString(pos.Hash[:]),
-			StalenessMs:   n.fresh.staleness(),
+			StalenessMs:   n.readIndex.staleness(),
 			LastContactMs: n.lastContactMs(),
 			Version:       version(),
 			DiskFreeBytes: int64(n.disk.free.Load()),
@@ -351,7 +351,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (report
 	if revision > 0 {
 		hash, known, err := n.store.hashAt(revision)
 		if err != nil {
-			return report{}, err
+			return nodeStatus{}, err
 		}
 		if known {
 			r.HashAt = hex.EncodeToString(hash[:])

@@ -53,21 +53,21 @@ const maxProgramReport = 4096
 func parseProgramReport(text string) (s programReport, err error) {
 	isOther := func(r rune) bool { return r < ' ' || r > '~' }
 	if len(text) > maxProgramReport || strings.ContainsFunc(text, isOther) {
-		return s, errBadRequest.because("Confman-Running must be one JSON object in ASCII, with at most %d bytes", maxProgramReport)
+		return s, errBadRequest.errorf("Confman-Running must be one JSON object in ASCII, with at most %d bytes", maxProgramReport)
 	}
 	if err := json.Unmarshal([]byte(text), &s); err != nil {
-		return s, errBadRequest.quoting("Confman-Running: %s", explain(err, []byte(text)))
+		return s, errBadRequest.quotef("Confman-Running: %s", explain(err, []byte(text)))
 	}
 
 	switch {
 	case !isID(s.ID, 64):
-		return s, errBadRequest.because("Confman-Running: id must be 1 to 64 letters, digits, dots, hyphens and underscores")
+		return s, errBadRequest.errorf("Confman-Running: id must be 1 to 64 letters, digits, dots, hyphens and underscores")
 	case !slices.Contains(states, s.State):
-		return s, errBadRequest.because("Confman-Running: state must be one of %s", strings.Join(states, ", "))
+		return s, errBadRequest.errorf("Confman-Running: state must be one of %s", strings.Join(states, ", "))
 	case s.Name == "" || len(s.Name) > 200 || len(s.Reason) > 1000:
-		return s, errBadRequest.because("Confman-Running: name must have 1 to 200 bytes, and reason at most 1000")
+		return s, errBadRequest.errorf("Confman-Running: name must have 1 to 200 bytes, and reason at most 1000")
 	case strings.ContainsFunc(s.Name+s.Reason, unicode.IsControl):
-		return s, errBadRequest.because("Confman-Running: name and reason must not hold control characters")
+		return s, errBadRequest.errorf("Confman-Running: name and reason must not hold control characters")
 	}
 	s.Since = s.Since.UTC()
 	if s.Until != nil {
@@ -76,7 +76,7 @@ func parseProgramReport(text string) (s programReport, err error) {
 	// One time that JSON cannot encode would make the node's whole list unreadable.
 	isOutOfRange := func(t time.Time) bool { return t.Year() < 0 || t.Year() > 9999 }
 	if isOutOfRange(s.Since) || s.Until != nil && isOutOfRange(*s.Until) {
-		return s, errBadRequest.because("Confman-Running: since and until must be in the years 0 to 9999 (UTC)")
+		return s, errBadRequest.errorf("Confman-Running: since and until must be in the years 0 to 9999 (UTC)")
 	}
 	return s, nil
 }
@@ -141,7 +141,7 @@ func (p *programs) hear(ns, actor string, s programReport, most int) (leave func
 	}
 	others := p.textBytes[actor] - h.textSize()
 	if others+s.textSize() > reportTextBudget {
-		s.Name, s.Reason = clip(s.Name, shortNameBytes), ""
+		s.Name, s.Reason = truncate(s.Name, shortNameBytes), ""
 	}
 	p.textBytes[actor] = others + s.textSize()
 	h.programReport, h.at = s, now
@@ -233,7 +233,7 @@ func (p *peerClient) programsWith(ctx context.Context, ns string) (all []heardPr
 }
 
 // hearProgram notes what a request that waits says of its program. none is what the client has already.
-func (s *server) hearProgram(c *call, none *tags) (leave func(isGone bool), err error) {
+func (s *server) hearProgram(c *request, none *etagList) (leave func(isGone bool), err error) {
 	header := c.r.Header["Confman-Running"]
 	if header == nil {
 		return func(bool) {}, nil
@@ -247,11 +247,11 @@ func (s *server) hearProgram(c *call, none *tags) (leave func(isGone bool), err 
 		said.Seen = slices.Max(none.Revisions)
 	}
 	said.Seen = max(said.Seen, said.Revision)
-	return s.node.programs.hear(c.ns, c.who.principal, said, s.cfg.Limits.MaxStreamsPerKey), nil
+	return s.node.programs.hear(c.ns, c.caller.principal, said, s.cfg.Limits.MaxStreamsPerKey), nil
 }
 
 // listPrograms answers which programs run with a namespace, those with the oldest revision first.
-func (s *server) listPrograms(c *call) error {
+func (s *server) listPrograms(c *request) error {
 	p, err := c.page('p', 1000, 10000)
 	if err != nil {
 		return err
@@ -269,8 +269,8 @@ func (s *server) listPrograms(c *call) error {
 
 	return s.sendPage(c, age, p, func(v *view) error {
 		n := v.namespace(c.ns)
-		if !n.there() && len(all) == 0 {
-			return errNotFound.because(frozenNoNamespace, c.ns)
+		if !n.exists() && len(all) == 0 {
+			return errNotFound.errorf(frozenNoNamespace, c.ns)
 		}
 		for _, h := range all {
 			if place(h) < p.from {

@@ -17,7 +17,7 @@ import (
 // programsOf returns what a node lists as the programs that run with a namespace.
 func (n *node) programsOf(tb testing.TB, ns string) (found []runningProgram) {
 	tb.Helper()
-	a := n.ask(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
+	a := n.request(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
 	var page struct{ Items []runningProgram }
 	if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
 		tb.Fatalf("programs of %s: %v (%v)", ns, a, err)
@@ -28,19 +28,19 @@ func (n *node) programsOf(tb testing.TB, ns string) (found []runningProgram) {
 // TestPrograms: what a program says at one node, all nodes list. Nobody speaks for the program of somebody else, and what is no report is refused.
 func TestPrograms(t *testing.T) {
 	t.Parallel()
-	c, ns := common(t), "programs"
+	c, ns := sharedCluster(t), "programs"
 	n := c.nodes[0]
 	n.put(t, ns, "k", "u") // so that revision 1 is an older one
 	n.put(t, ns, "k", "v")
 	revision := n.newest(t, ns).Revision
-	say := func(n *node, key, report string, headers ...string) *answer {
-		return answered(t, "GET", n.url+"/api/v1/config/"+ns+"?map&wait=1ms", key, "", append(headers, "Confman-Running", report)...)
+	say := func(n *node, key, report string, headers ...string) *httpResponse {
+		return mustDo(t, "GET", n.url+"/api/v1/config/"+ns+"?map&wait=1ms", key, "", append(headers, "Confman-Running", report)...)
 	}
 
 	// Nodes forget a program that says nothing for a while, and leave out what another one does not tell them at once.
 	awaits := func(n *node, report func(), ok func(found []runningProgram) bool) (found []runningProgram) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			report()
 			if found = n.programsOf(t, ns); !ok(found) {
 				return fmt.Errorf("%s lists %+v", n.id, found)
@@ -58,7 +58,7 @@ func TestPrograms(t *testing.T) {
 		say(n, adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"running","name":"api@srv3"}`, revision))
 		fails()
 	}
-	n.ask(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "") // an older client
+	n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "") // an older client
 	for _, n := range c.nodes {
 		found := awaits(n, both, func(found []runningProgram) bool { return len(found) == 2 })
 		failed, runs := found[0], found[1] // the oldest revision comes first
@@ -108,7 +108,7 @@ func TestProgramsGone(t *testing.T) {
 		s := newReader(w)
 		s.cfg.Limits.MaxStreamsPerKey = 2
 		now := time.Now()
-		s.node.fresh.since.Store(&now)
+		s.node.readIndex.since.Store(&now)
 		report := func(id string) string {
 			return fmt.Sprintf(`{"id":%q,"revision":1,"state":"running","name":"api@srv3"}`, id)
 		}
@@ -181,7 +181,7 @@ func TestProgramsBounded(t *testing.T) {
 // awaitPrograms waits until confman programs prints what fits. Some states take 10 s, so it leaves the processor to other tests meanwhile.
 func (s *shell) awaitPrograms(ns, want string) {
 	s.tb.Helper()
-	until(s.tb, patience, func() error {
+	eventually(s.tb, waitTimeout, func() error {
 		if _, out, log := s.call("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
 			time.Sleep(250 * time.Millisecond)
 			return fmt.Errorf("confman programs prints %q and %q, want %s", out, log, want)
@@ -253,7 +253,7 @@ func TestWaitTurn(t *testing.T) {
 	}
 
 	say := func(report string) {
-		n.ask(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
+		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
 	}
 	say(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
 	s.fails2(t, 1, "0 of 1 programs run with it; not yet: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")

@@ -55,7 +55,7 @@ type raftNode struct {
 	programs  programs         // status reports from "confman run"
 	peers     *peerClient      // sends RPCs to other nodes
 	members   *membership      // reads and changes Raft's configuration
-	fresh     *readIndex       // bounds the staleness of reads
+	readIndex *readIndex       // bounds the staleness of reads
 	histories *historyGuard    // refuses peers with a different history
 	old       *oldClusterGuard // refuses to lead beside an earlier cluster
 
@@ -73,7 +73,7 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 	n.ctx, n.stop = context.WithCancel(ctx)
 	n.peers = &peerClient{node: n}
 	n.members = &membership{node: n}
-	n.fresh = &readIndex{node: n}
+	n.readIndex = &readIndex{node: n}
 	n.histories = &historyGuard{node: n, checked: map[string]time.Time{}, conflicts: map[string]error{}}
 	n.old = &oldClusterGuard{node: n}
 	return n
@@ -85,7 +85,7 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
 	n := newRaftNode(context.Background(), cfg, st, d, logger)
 	var err error
-	n.logs, err = openRaftLog(d, func() uint64 { return st.at().index })
+	n.logs, err = openRaftLog(d, func() uint64 { return st.applied().index })
 	if err != nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (n *raftNode) startRaft() error {
 		trans.standForElection()
 	}
 	for _, task := range []func() error{
-		n.endCatchingUp, n.old.watch, n.watchLeadership, n.runProposals, n.fresh.proveFreshness,
+		n.endCatchingUp, n.old.watch, n.watchLeadership, n.runProposals, n.readIndex.proveFreshness,
 		n.members.watch, n.members.reconcile, n.histories.watch, n.takeBackDue, n.trimTrail, n.watchLog,
 	} {
 		n.startTask(task)
@@ -200,7 +200,7 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	conf.NoSnapshotRestoreOnStart = len(snapshots) == 0 || n.store.at().index >= snapshots[0].Index
+	conf.NoSnapshotRestoreOnStart = len(snapshots) == 0 || n.store.applied().index >= snapshots[0].Index
 	return conf, nil
 }
 
@@ -230,9 +230,9 @@ func (n *raftNode) term() uint64 {
 	return 0
 }
 
-// leads reports whether raft takes this node for the leader, and it has caught up with its predecessors. It may have
+// isLeader reports whether raft takes this node for the leader, and it has caught up with its predecessors. It may have
 // been replaced already.
-func (n *raftNode) leads() bool {
+func (n *raftNode) isLeader() bool {
 	r := n.raft.Load()
 	return r != nil && r.State() == raft.Leader && n.leadingTerm.Load() == r.CurrentTerm() && n.old.whyNotLead() == ""
 }
@@ -337,7 +337,7 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		if p.taken.CompareAndSwap(false, true) {
 			return nil, errLate
 		}
-		return nil, errUnknown.because("no majority confirmed the write in time; it may or may not be made: %s", settleIt)
+		return nil, errUnknown.errorf("no majority confirmed the write in time; it may or may not be made: %s", settleIt)
 	}
 }
 
@@ -358,7 +358,7 @@ func (n *raftNode) checkOp(op string) error {
 	reports := n.peers.statuses(n.ctx, n.members.all())
 	for _, id := range slices.Sorted(maps.Keys(reports)) {
 		if !slices.Contains(reports[id].Knows, op) {
-			return errConflict.because("node %s has an older version, %s, which does not know this and would stop; start the newer one there first", id, reports[id].Version)
+			return errConflict.errorf("node %s has an older version, %s, which does not know this and would stop; start the newer one there first", id, reports[id].Version)
 		}
 	}
 	return nil
@@ -440,13 +440,13 @@ func resultsOf(f raft.ApplyFuture, commands int) ([]*result, error) {
 	case err == nil:
 		results, _ := f.Response().([]*result)
 		if len(results) != commands {
-			return nil, errUnknown.because("the write was committed, but this node cannot say what became of it: read the key")
+			return nil, errUnknown.errorf("the write was committed, but this node cannot say what became of it: read the key")
 		}
 		return results, nil
 	case errors.Is(err, raft.ErrNotLeader):
-		return nil, errNoLeader.because("this node ceased to lead before it proposed the write; try again")
+		return nil, errNoLeader.errorf("this node ceased to lead before it proposed the write; try again")
 	case errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return nil, errUnavailable.because("leadership is being handed over; try again")
+		return nil, errUnavailable.errorf("leadership is being handed over; try again")
 	case errors.Is(err, raft.ErrEnqueueTimeout):
 		return nil, errLate
 	}
@@ -480,10 +480,10 @@ func (n *raftNode) watchLeadership() error {
 			_, err := n.proposeOwn(&command{Op: "begin"})
 			if err == nil && n.leadsInTerm(term) {
 				n.leadingTerm.Store(term)
-				n.log.Info("leading", "term", term, "revision", n.store.at().Revision)
+				n.log.Info("leading", "term", term, "revision", n.store.applied().Revision)
 				break
 			}
-			if !rest(n.ctx, 10*time.Millisecond) {
+			if !sleepContext(n.ctx, 10*time.Millisecond) {
 				return nil
 			}
 		}
@@ -512,7 +512,7 @@ func (n *raftNode) handOver() error {
 			}
 			failed = next.Id
 		}
-		rest(n.ctx, 50*time.Millisecond)
+		sleepContext(n.ctx, 50*time.Millisecond)
 	}
 	if r.State() != raft.Leader {
 		return nil
@@ -522,7 +522,7 @@ func (n *raftNode) handOver() error {
 }
 
 // handOverIfFull lets another node lead if the disk of this one is nearly full. Such a leader takes deletes only.
-func (n *raftNode) handOverIfFull(reports map[string]report) {
+func (n *raftNode) handOverIfFull(reports map[string]nodeStatus) {
 	next, ok := n.successor(reports, "")
 	if !ok || !reports[n.id].Full || reports[next.Id].Full {
 		return
@@ -535,7 +535,7 @@ func (n *raftNode) handOverIfFull(reports map[string]report) {
 
 // successor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
 // has room, and it is not the one that has failed to take over. Raft's own choice may be a node that is off.
-func (n *raftNode) successor(reports map[string]report, failed string) (best member, ok bool) {
+func (n *raftNode) successor(reports map[string]nodeStatus, failed string) (best member, ok bool) {
 	for _, m := range n.members.voters() {
 		said := reports[m.Id]
 		canLead := m.Id != n.id && !m.replica && n.keepsUp(said)
@@ -550,22 +550,22 @@ func (n *raftNode) successor(reports map[string]report, failed string) (best mem
 
 // keepsUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
 // long as it hands leadership to a node that is far behind.
-func (n *raftNode) keepsUp(said report) bool {
+func (n *raftNode) keepsUp(said nodeStatus) bool {
 	const most = 256 // entries
-	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.at().index
+	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.applied().index
 }
 
 // transferLeadership hands leadership over to a member, as soon as that has applied what this node has now. Raft would take no writes while it sends
 // the rest. After a second try with a node whose disk hangs it would never take any again.
 func (n *raftNode) transferLeadership(to member) error {
-	applied := n.store.at().index
+	applied := n.store.applied().index
 	ctx, cancel := context.WithTimeout(n.ctx, askTime)
 	defer cancel()
 	hasApplied := func() bool {
 		said, err := n.peers.status(ctx, to.Id, 0)
 		return err == nil && said.Applied >= applied
 	}
-	if !await(ctx, hasApplied) {
+	if !pollUntil(ctx, hasApplied) {
 		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
 	}
 	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.address()), n.ownDeadline())

@@ -43,7 +43,7 @@ func TestOutcomes(t *testing.T) {
 	for _, m := range []struct {
 		name string
 		f    future
-		want *kind // nil: the results
+		want *problemKind // nil: the results
 	}{
 		{"applied", future{response: []*result{one, two}}, nil},
 		{"not the leader", future{err: raft.ErrNotLeader}, errNoLeader},
@@ -72,7 +72,7 @@ func TestOutcomes(t *testing.T) {
 		(<-n.proposals).taken.Store(true)
 		n.stop()
 	}()
-	if _, err := n.propose(&command{}, time.Now().Add(patience)); !errors.Is(err, errUnknown) {
+	if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errUnknown) {
 		t.Errorf("a proposal that was taken: %v", err)
 	}
 }
@@ -91,8 +91,8 @@ func TestUntil(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := res[0].([]*result)[0]; (got.err != nil) != (late > 0) || got.err != nil && !errors.Is(got.err, errUnavailable) || w.st.at().Revision != 1 {
-			t.Errorf("appended %v late: %+v, and the revision is %d", late, got, w.st.at().Revision)
+		if got := res[0].([]*result)[0]; (got.err != nil) != (late > 0) || got.err != nil && !errors.Is(got.err, errUnavailable) || w.st.applied().Revision != 1 {
+			t.Errorf("appended %v late: %+v, and the revision is %d", late, got, w.st.applied().Revision)
 		}
 	}
 
@@ -141,7 +141,7 @@ func TestUntil(t *testing.T) {
 // newTransport makes one of raft's transports on the loopback.
 func newTransport(t *testing.T) *raft.NetworkTransport {
 	t.Helper()
-	tr, err := raft.NewTCPTransportWithLogger("127.0.0.1:0", nil, 4, patience, hclog.NewNullLogger())
+	tr, err := raft.NewTCPTransportWithLogger("127.0.0.1:0", nil, 4, waitTimeout, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,11 +210,11 @@ func TestUnencodableCommand(t *testing.T) {
 	for i, ns := range namespaces {
 		results[i] = make(chan error, 1)
 		go func() {
-			_, err := n.propose(set(ns, "k", "v"), time.Now().Add(2*patience))
+			_, err := n.propose(set(ns, "k", "v"), time.Now().Add(2*waitTimeout))
 			results[i] <- err
 		}()
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if n.raft.Load().State() != raft.Leader || len(n.proposals)+len(results[1]) < 3 {
 			return errors.New("no leader yet, or not all commands are queued")
 		}
@@ -251,7 +251,7 @@ func TestNormalStop(t *testing.T) {
 	c := startCluster(t, 3)
 	for _, n := range c.nodes {
 		n.stop()
-		_, last, _ := strings.Cut(n.logged(), `msg="shutting down"`)
+		_, last, _ := strings.Cut(n.logOutput(), `msg="shutting down"`)
 		if strings.Contains(last, "closed network connection") {
 			t.Errorf("%s complains that it has closed its own connections: %s", n.id, last)
 		}
@@ -260,7 +260,7 @@ func TestNormalStop(t *testing.T) {
 	}
 	c.stop()
 	for _, n := range c.nodes {
-		for line := range strings.Lines(n.logged()) {
+		for line := range strings.Lines(n.logOutput()) {
 			if strings.Contains(line, "level=ERROR") {
 				t.Errorf("%s logs an error: %s", n.id, line)
 			}
@@ -287,8 +287,8 @@ func TestFailedTaskStopsNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer n.Close()
-	until(t, patience, func() error {
-		if !n.leads() {
+	eventually(t, waitTimeout, func() error {
+		if !n.isLeader() {
 			return errors.New("not the leader yet")
 		}
 		return nil
@@ -297,8 +297,8 @@ func TestFailedTaskStopsNode(t *testing.T) {
 	n.network.Close() // fails the task that serves peer requests
 	select {
 	case err := <-halted:
-		names(t, err.Error(), "background task")
-	case <-time.After(patience):
+		mustContain(t, err.Error(), "background task")
+	case <-time.After(waitTimeout):
 		t.Error("the node continues without the task")
 	}
 }
@@ -324,7 +324,7 @@ func TestHandOver(t *testing.T) {
 func TestRetention(t *testing.T) {
 	t.Parallel()
 	const keep = 200
-	c := startCluster(t, 1, calm, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": keep} })
+	c := startCluster(t, 1, stableLeader, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": keep} })
 	n := c.nodes[0]
 	for i := range 10 {
 		keys := map[string]int{}
@@ -335,12 +335,12 @@ func TestRetention(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if a := n.ask(t, "PATCH", "/api/v1/config/app", string(body)); a.status != http.StatusOK {
+		if a := n.request(t, "PATCH", "/api/v1/config/app", string(body)); a.status != http.StatusOK {
 			t.Fatal(a)
 		}
 	}
-	until(t, patience, func() error {
-		if events := len(n.trail(t, "")); events >= keep+trimLeast || events < keep/2 {
+	eventually(t, waitTimeout, func() error {
+		if events := len(n.auditLog(t, "")); events >= keep+trimLeast || events < keep/2 {
 			return fmt.Errorf("%d events are kept, want %d and a few that are not worth a trim yet", events, keep)
 		}
 		return nil
@@ -351,10 +351,10 @@ func TestRetention(t *testing.T) {
 	if e := n.put(t, "app", "k1", "new"); e.Version != 11 {
 		t.Errorf("after the trim a key is at version %d, want 11", e.Version)
 	}
-	if a := n.ask(t, "PUT", "/api/v1/config/app?undo=1", ""); a.slug() != "gone" {
+	if a := n.request(t, "PUT", "/api/v1/config/app?undo=1", ""); a.slug() != "gone" {
 		t.Errorf("undo of a change that was trimmed: %v", a)
 	}
-	if a := n.ask(t, "GET", keyPath("app", "k1")+"?version=1", ""); a.slug() != "gone" {
+	if a := n.request(t, "GET", keyPath("app", "k1")+"?version=1", ""); a.slug() != "gone" {
 		t.Errorf("its first version: %v", a)
 	}
 }
@@ -441,7 +441,7 @@ func TestDeadlines(t *testing.T) {
 	} {
 		r := httptest.NewRequest("PUT", keyPath("app", "k"), nil)
 		r.Header.Set("Confman-Deadline", m.deadline)
-		c := s.newCall(httptest.NewRecorder(), r)
+		c := s.newRequest(httptest.NewRecorder(), r)
 		want := c.start.Add(timeout).UnixNano()
 		if m.believed {
 			want, _ = strconv.ParseInt(m.deadline, 10, 64) // made above
@@ -464,8 +464,8 @@ func TestDeadlines(t *testing.T) {
 	for _, ahead := range []time.Duration{time.Hour, -time.Hour} {
 		here := time.Now()
 		there := here.Add(ahead)
-		s.node.fresh.clock.Store(&clockReading{"node2", there.UnixNano(), here})
-		c := s.newCall(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
+		s.node.readIndex.clock.Store(&clockReading{"node2", there.UnixNano(), here})
+		c := s.newRequest(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
 		c.route = &route{role: admin}
 		if err := s.forward(c, "node2"); err != nil {
 			t.Fatal(err)
@@ -477,8 +477,8 @@ func TestDeadlines(t *testing.T) {
 	}
 	// Another node's clock says nothing of this leader's, and neither does a reading of long ago.
 	for leader, age := range map[string]time.Duration{"node3": 0, "node2": time.Minute} {
-		s.node.fresh.clock.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
-		if nanos, err := s.node.fresh.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
+		s.node.readIndex.clock.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
+		if nanos, err := s.node.readIndex.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
 			t.Errorf("of %s, by a reading of node2's clock %v ago: %d, %v", leader, age, nanos, err)
 		}
 	}
@@ -488,7 +488,7 @@ func TestDeadlines(t *testing.T) {
 // writes at once. They push nobody's connections out of the leader's Raft port.
 func TestPassedOn(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	leader, followers := c.roles()
 	follower := followers[0]
 	head := []string{"X-API-Key: " + adminKey}
@@ -496,7 +496,7 @@ func TestPassedOn(t *testing.T) {
 		head = append(head, "a:")
 	}
 	for _, n := range []*node{leader, follower} {
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: head, body: []byte(`{"value":"v"}`)}
 			a, err := r.send()
 			if err == nil && a.status/100 != 2 {
@@ -554,14 +554,14 @@ func TestLeaderAppliesLate(t *testing.T) {
 	f := &slowFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
 	inMemory(t, n, f, "b")
 	r := n.raft.Load()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if r.State() != raft.Leader {
 			return errors.New("nobody leads")
 		}
 		return nil
 	})
 	apply := func(cmd *command) raft.ApplyFuture {
-		cmd.Until = time.Now().Add(patience).UnixNano()
+		cmd.Until = time.Now().Add(waitTimeout).UnixNano()
 		data, err := encodeCommands([]*command{cmd})
 		if err != nil {
 			t.Fatal(err)
@@ -571,14 +571,14 @@ func TestLeaderAppliesLate(t *testing.T) {
 	if err := apply(&command{Op: "begin"}).Error(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.fresh.confirmedRevision(t.Context(), false); !errors.Is(err, errNotLeading) {
+	if _, err := n.readIndex.confirmedRevision(t.Context(), false); !errors.Is(err, errNotLeading) {
 		t.Errorf("before it has applied a command of its own term it answers %v", err)
 	}
 	n.leadingTerm.Store(r.CurrentTerm())
 	f.Lock()
 	last := r.LastIndex()
 	set := apply(set("app", "k", "v"))
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if r.CommitIndex() <= last {
 			return errors.New("nothing is committed")
 		}
@@ -586,11 +586,11 @@ func TestLeaderAppliesLate(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if rev, err := n.fresh.confirmedRevision(ctx, false); err == nil {
+	if rev, err := n.readIndex.confirmedRevision(ctx, false); err == nil {
 		t.Errorf("with a committed write that is not applied it answers revision %d", rev)
 	}
 	f.Unlock()
-	if rev, err := n.fresh.confirmedRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
+	if rev, err := n.readIndex.confirmedRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
 		t.Errorf("revision %d, %v, want 1", rev, err)
 	}
 	if now := r.LastIndex(); now != last+1 {

@@ -38,7 +38,7 @@ type raftLog struct {
 
 func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
 	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
-	err := guarded(l.path, func() (err error) {
+	err := recoverTx(l.path, func() (err error) {
 		// The file holds the list of its free pages, which makes an append a tenth slower. Without it bbolt looks for
 		// them at the start, in a goroutine of its own, and where it meets damage the process ends with a stack trace
 		// instead of a line that says what to do.
@@ -57,7 +57,7 @@ func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
 // not there is no failure.
 func (l *raftLog) do(what, advice string, f func() error) error {
 	defer l.disk.during(what + " " + l.path)()
-	err := guarded(l.path, f)
+	err := recoverTx(l.path, f)
 	if err == nil || err == raft.ErrLogNotFound || err == raftboltdb.ErrKeyNotFound {
 		return err
 	}
@@ -386,7 +386,7 @@ func (n *raftNode) checkFiles() error {
 		return fmt.Errorf("%s: %w: part of the directory was lost; %s", n.disk.dir, fmt.Errorf(format, args...), rejoinEmpty)
 	}
 
-	if applied := n.store.at().index; applied > end {
+	if applied := n.store.applied().index; applied > end {
 		return incomplete("raft's log and snapshots end at entry %d, but state.db has applied entry %d", end, applied)
 	}
 	if first > snapshotEnd+1 {
@@ -418,7 +418,7 @@ func (n *raftNode) checkFiles() error {
 // Raft itself counts entries only.
 func (n *raftNode) watchLog() error {
 	const enough = 64 << 20
-	for rest(n.ctx, time.Second) {
+	for sleepContext(n.ctx, time.Second) {
 		if size := n.logs.grown.Load(); size >= enough {
 			n.logs.grown.Add(-size)
 			n.raft.Load().Snapshot().Error() // raft logs it

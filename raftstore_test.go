@@ -187,7 +187,7 @@ func TestHalfAVote(t *testing.T) {
 
 	vote := func(candidate string, term uint64) {
 		t.Helper()
-		_, from := raft.NewInmemTransportWithTimeout(raft.ServerAddress(candidate), patience)
+		_, from := raft.NewInmemTransportWithTimeout(raft.ServerAddress(candidate), waitTimeout)
 		from.Connect("c", trans)
 		req := &raft.RequestVoteRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(candidate), Addr: []byte(candidate)},
@@ -227,14 +227,14 @@ func TestHalfAVote(t *testing.T) {
 // everything that it had and takes writes. In long runs bits are chosen by chance, and every second time the state is made again from the log.
 func TestDamagedLog(t *testing.T) {
 	t.Parallel()
-	r := seeded(t)
+	r := seededRand(t)
 	c := startCluster(t, 1)
 	n := c.nodes[0]
 	n.put(t, "app", "first", "a value in the log")
 	for i := range 100 {
 		n.put(t, "app", fmt.Sprint("k", i%30), fmt.Sprint("value ", i))
 	}
-	entries, trail, log, data := n.entriesOf(t, "app"), n.trail(t, "app"), n.log, n.data+".whole"
+	entries, trail, log, data := n.entriesOf(t, "app"), n.auditLog(t, "app"), n.log, n.data+".whole"
 	n.stop()
 	if err := os.Rename(n.data, data); err != nil {
 		t.Fatal(err)
@@ -261,7 +261,7 @@ func TestDamagedLog(t *testing.T) {
 		}
 		n.start()
 		defer n.kill()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			if !n.running() {
 				return nil
 			}
@@ -273,16 +273,16 @@ func TestDamagedLog(t *testing.T) {
 				t.Errorf("%s: a write: %v", what, a)
 			}
 			if err == nil && a.status == http.StatusCreated {
-				same := slices.EqualFunc(n.trail(t, "app"), trail, func(a, b eventDoc) bool { return a.raw == b.raw })
+				same := slices.EqualFunc(n.auditLog(t, "app"), trail, func(a, b eventDoc) bool { return a.raw == b.raw })
 				if got := n.entriesOf(t, "app"); !same || !maps.Equal(got, entries) {
 					t.Errorf("%s: the node has %+v, and had %+v; the trail is the same: %v", what, got, entries, same)
 				}
 				return ""
 			}
 		}
-		line = n.fails(t)
-		if names(t, line, n.data, "; "); strings.Contains(n.logged(), "goroutine ") {
-			t.Errorf("%s: a stack trace: %.2000s", what, n.logged())
+		line = n.waitForFailure(t)
+		if mustContain(t, line, n.data, "; "); strings.Contains(n.logOutput(), "goroutine ") {
+			t.Errorf("%s: a stack trace: %.2000s", what, n.logOutput())
 		}
 		return line
 	}

@@ -50,7 +50,7 @@ type read struct {
 }
 
 // beginRead reads what a request asks for, and waits until the state is as fresh as that needs.
-func (s *server) beginRead(c *call) (r read, err error) {
+func (s *server) beginRead(c *request) (r read, err error) {
 	r.cond, err = conditionOf(c.r)
 	if err != nil {
 		return r, err
@@ -65,12 +65,12 @@ func (s *server) beginRead(c *call) (r read, err error) {
 
 // awaitFreshness waits until what the store holds is as fresh as a read asks for: at most MaxStaleness old, or as
 // ?consistent, ?stale and Confman-Min-Revision say.
-func (s *server) awaitFreshness(c *call) (stateAge, error) {
+func (s *server) awaitFreshness(c *request) (stateAge, error) {
 	form := plainRead
-	if c.q.Has("stale") {
+	if c.query.Has("stale") {
 		form = staleRead
 	}
-	if c.q.Has("consistent") {
+	if c.query.Has("consistent") {
 		form = consistentRead
 	}
 	a, err := s.awaitForm(c, form)
@@ -81,7 +81,7 @@ func (s *server) awaitFreshness(c *call) (stateAge, error) {
 }
 
 // awaitForm is awaitFreshness for a given form, and says nothing in the answer.
-func (s *server) awaitForm(c *call, form readForm) (stateAge, error) {
+func (s *server) awaitForm(c *request, form readForm) (stateAge, error) {
 	need, err := c.minRevision()
 	if err != nil {
 		return stateAge{}, err
@@ -91,7 +91,7 @@ func (s *server) awaitForm(c *call, form readForm) (stateAge, error) {
 			return stateAge{}, err
 		}
 	}
-	if s.store.at().Revision < need {
+	if s.store.applied().Revision < need {
 		ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
 		defer cancel()
 		if err := awaitRevision(ctx, s.store, need); err != nil {
@@ -100,14 +100,14 @@ func (s *server) awaitForm(c *call, form readForm) (stateAge, error) {
 	}
 
 	// Taken before a view begins: what is learned later is not of what it sees.
-	a := stateAge{form, s.node.fresh.since.Load()}
-	c.sawRevision(s.store.at().Revision)
+	a := stateAge{form, s.node.readIndex.since.Load()}
+	c.setRevision(s.store.applied().Revision)
 	return a, nil
 }
 
 // look reads the state by f for an answer, and says there how old that can be. That something is not there, or is still the same, is an answer too. If the
 // state has grown older than promised meanwhile, for example because the process was paused, there is no answer.
-func (s *server) look(c *call, a stateAge, f func(*view) error) error {
+func (s *server) look(c *request, a stateAge, f func(*view) error) error {
 	err := s.store.view(f)
 	isFault := err != nil && err != errNotModified && problemOf(err).kind == errInternal
 	if isFault {
@@ -120,31 +120,31 @@ func (s *server) look(c *call, a stateAge, f func(*view) error) error {
 }
 
 // showAge says in the answer how old it can be. It refuses a plain read of a state that is older than promised.
-func (c *call) showAge(a stateAge) error {
+func (c *request) showAge(a stateAge) error {
 	ms, most := a.ms(), int64(c.s.cfg.Cluster.MaxStaleness)
 	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
 	isProved := 0 <= ms && ms <= most
 	if a.form != plainRead || isProved {
 		return nil
 	}
-	return errStaleRead.because("this node cannot show that it is at most %d ms behind; perhaps it reaches no leader that a majority follows. Read from another node, or with ?stale", most)
+	return errStaleRead.errorf("this node cannot show that it is at most %d ms behind; perhaps it reaches no leader that a majority follows. Read from another node, or with ?stale", most)
 }
 
 // minRevision reads Confman-Min-Revision, which is 0 if it is missing.
-func (c *call) minRevision() (uint64, error) {
+func (c *request) minRevision() (uint64, error) {
 	said := c.r.Header["Confman-Min-Revision"]
 	if said == nil {
 		return 0, nil
 	}
 	rev, err := strconv.ParseUint(said[0], 10, 64)
 	if err != nil || len(said) > 1 {
-		return 0, errBadRequest.because("Confman-Min-Revision must be one whole number")
+		return 0, errBadRequest.errorf("Confman-Min-Revision must be one whole number")
 	}
 	return rev, nil
 }
 
 // awaitNewest waits until this node has applied all that is confirmed now, or with settle all that is settled.
-func (s *server) awaitNewest(c *call, settle bool) error {
+func (s *server) awaitNewest(c *request, settle bool) error {
 	return catchUp(c.r.Context(), s.node, settle)
 }
 
@@ -152,7 +152,7 @@ func (s *server) awaitNewest(c *call, settle bool) error {
 func catchUp(ctx context.Context, n *raftNode, settle bool) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.requestTimeout())
 	defer cancel()
-	rev, err := n.fresh.leaderRevision(ctx, settle)
+	rev, err := n.readIndex.leaderRevision(ctx, settle)
 	if err != nil {
 		return err
 	}
@@ -161,13 +161,13 @@ func catchUp(ctx context.Context, n *raftNode, settle bool) error {
 
 // awaitSeen waits, for at most d, until this node has applied a revision that a client has seen, perhaps at another
 // node. The error is errBeyond if the leader does not have it either.
-func (s *server) awaitSeen(c *call, rev uint64, d time.Duration) error {
-	if s.store.at().Revision >= rev {
+func (s *server) awaitSeen(c *request, rev uint64, d time.Duration) error {
+	if s.store.applied().Revision >= rev {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.r.Context(), min(d, s.cfg.requestTimeout()))
 	defer cancel()
-	newest, err := s.node.fresh.leaderRevision(ctx, confirmed)
+	newest, err := s.node.readIndex.leaderRevision(ctx, confirmed)
 	if err != nil {
 		return err
 	}
@@ -185,12 +185,12 @@ func awaitRevision(ctx context.Context, st *store, rev uint64) error {
 	if st.waitFor(ctx, rev) {
 		return nil
 	}
-	return errBehind.because("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, st.at().Revision)
+	return errBehind.errorf("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, st.applied().Revision)
 }
 
 // resolve returns the revision that a reference means. If the reference names a moment, the answer's Confman-At says
 // which revision that is.
-func (s *server) resolve(c *call, ref reference) (uint64, error) {
+func (s *server) resolve(c *request, ref reference) (uint64, error) {
 	if ref.when == "" {
 		return present, nil
 	}
@@ -199,12 +199,12 @@ func (s *server) resolve(c *call, ref reference) (uint64, error) {
 		return 0, err
 	}
 	c.w.Header()["Confman-At"] = []string{strconv.FormatUint(rev, 10)}
-	c.sawRevision(rev)
+	c.setRevision(rev)
 	return rev, nil
 }
 
 // revisionOf returns the revision that a moment means, once this node's state has come that far.
-func (s *server) revisionOf(c *call, when string) (uint64, error) {
+func (s *server) revisionOf(c *request, when string) (uint64, error) {
 	rev, t, err := parseWhen(when, c.began())
 	if err != nil {
 		return 0, err
@@ -215,7 +215,7 @@ func (s *server) revisionOf(c *call, when string) (uint64, error) {
 
 	err = s.awaitSeen(c, rev, maxWait)
 	if err == errBeyond {
-		return 0, errBadRequest.because("revision %d is still to come; the newest is %d", rev, s.store.at().Revision)
+		return 0, errBadRequest.errorf("revision %d is still to come; the newest is %d", rev, s.store.applied().Revision)
 	}
 	if err != nil {
 		return 0, err
@@ -224,19 +224,19 @@ func (s *server) revisionOf(c *call, when string) (uint64, error) {
 }
 
 // revisionAt returns the newest revision at a time, once this node knows all changes up to then.
-func (s *server) revisionAt(c *call, t time.Time) (rev uint64, err error) {
+func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	now := time.Now()
 	// The leader sets the times, and its clock may be ahead of this node's.
-	newest := time.Unix(0, s.store.at().Time)
+	newest := time.Unix(0, s.store.applied().Time)
 	if t.After(now) && t.After(newest) {
-		return 0, errBadRequest.because("%s is still to come; leave the moment out for the present", t.UTC().Format(time.RFC3339))
+		return 0, errBadRequest.errorf("%s is still to come; leave the moment out for the present", t.UTC().Format(time.RFC3339))
 	}
 
 	// From then on no write of that time is on its way any more.
 	quiet := t.Add(s.cfg.requestTimeout())
-	freshAsOf := s.node.fresh.since.Load()
+	freshAsOf := s.node.readIndex.since.Load()
 	knowsAll := freshAsOf != nil && !freshAsOf.Before(quiet)
-	if !knowsAll && !c.q.Has("stale") {
+	if !knowsAll && !c.query.Has("stale") {
 		settle := now.Before(quiet)
 		if err := s.awaitNewest(c, settle); err != nil {
 			return 0, err
@@ -254,13 +254,13 @@ func (s *server) revisionAt(c *call, t time.Time) (rev uint64, err error) {
 }
 
 // other reads the reference in a query parameter, which the caller must be allowed to read.
-func (c *call) other(param string) (reference, error) {
-	ref, err := parseReference(c.q.Get(param))
+func (c *request) other(param string) (reference, error) {
+	ref, err := parseReference(c.query.Get(param))
 	if err != nil {
 		return ref, err
 	}
-	if !c.who.may(reader, ref.ns) {
-		return ref, errForbidden.because("this key is limited to other namespaces than %s; use another key", ref.ns)
+	if !c.caller.may(reader, ref.ns) {
+		return ref, errForbidden.errorf("this key is limited to other namespaces than %s; use another key", ref.ns)
 	}
 	return ref, nil
 }
@@ -269,21 +269,21 @@ func (c *call) other(param string) (reference, error) {
 // the last change, with ?prefix that of the last change of a key under it.
 //
 // The ETag of a past state is its revision, for it never changes.
-func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, error) {
+func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace, error) {
 	n := v.namespace(c.ns)
 	if c.ref.when != "" {
 		if n == nil {
 			return nil, v.checkExisted(c.ns)
 		}
 		c.setETag(rev)
-		return n, cond.checkRead(&current{Revision: rev})
+		return n, cond.checkRead(&currentState{Revision: rev})
 	}
 
-	if !n.there() {
-		return nil, cond.checkMissing(errNotFound.because(frozenNoNamespace, c.ns))
+	if !n.exists() {
+		return nil, cond.checkMissing(errNotFound.errorf(frozenNoNamespace, c.ns))
 	}
 	changed := n.Revision
-	if prefix := c.q.Get("prefix"); prefix != "" {
+	if prefix := c.query.Get("prefix"); prefix != "" {
 		changed = v.changed(c.ns, prefix)
 	}
 	c.setETag(changed)
@@ -295,15 +295,15 @@ func (c *call) readNamespace(v *view, cond condition, rev uint64) (*namespace, e
 
 // readEntries checks the namespace as readNamespace does, and returns the entries that the read asks
 // for, starting at the key from.
-func (c *call) readEntries(v *view, asked read, from string) (iter.Seq[*record], error) {
+func (c *request) readEntries(v *view, asked read, from string) (iter.Seq[*record], error) {
 	if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
 		return nil, err
 	}
-	return v.entriesAt(c.ns, c.q.Get("prefix"), from, asked.rev)
+	return v.entriesAt(c.ns, c.query.Get("prefix"), from, asked.rev)
 }
 
 // checkRead decides the condition of a read. current is what is there. The error is errNotModified or a 412.
-func (cond *condition) checkRead(current *current) error {
+func (cond *condition) checkRead(current *currentState) error {
 	if cond.Match != nil && !cond.Match.match(current) {
 		return preconditionFailed(current, fmt.Sprintf("it is at revision %d", current.Revision))
 	}
@@ -336,16 +336,16 @@ type page struct {
 }
 
 // page reads ?limit and ?cursor.
-func (c *call) page(kind byte, usual, most uint64) (*page, error) {
+func (c *request) page(kind byte, usual, most uint64) (*page, error) {
 	limit, err := c.number("limit", usual)
 	if err != nil {
 		return nil, err
 	}
 	if limit < 1 || limit > most {
-		return nil, errBadRequest.because("limit must be 1 to %d", most)
+		return nil, errBadRequest.errorf("limit must be 1 to %d", most)
 	}
 	p := &page{kind: kind, began: c.start, limit: int(limit), size: maxPage}
-	if v := c.q.Get("cursor"); v != "" {
+	if v := c.query.Get("cursor"); v != "" {
 		cur, err := parseCursor(v)
 		if err != nil {
 			return nil, err
@@ -382,7 +382,7 @@ func (p *page) add(name string, item []byte) bool {
 func (p *page) endBefore(name string) { p.next = cursor{p.kind, p.began, name}.String() }
 
 // sendPage answers with a page that fill adds items to.
-func (s *server) sendPage(c *call, a stateAge, p *page, fill func(*view) error) error {
+func (s *server) sendPage(c *request, a stateAge, p *page, fill func(*view) error) error {
 	if err := s.look(c, a, fill); err != nil {
 		return err
 	}
@@ -391,7 +391,7 @@ func (s *server) sendPage(c *call, a stateAge, p *page, fill func(*view) error) 
 
 // sendList responds with one page of a list, read from a state that is as fresh as the request
 // demands. fill adds the items.
-func (s *server) sendList(c *call, kind byte, defaultLimit, maxLimit uint64, fill func(*view, *page)) error {
+func (s *server) sendList(c *request, kind byte, defaultLimit, maxLimit uint64, fill func(*view, *page)) error {
 	p, err := c.page(kind, defaultLimit, maxLimit)
 	if err != nil {
 		return err
@@ -407,7 +407,7 @@ func (s *server) sendList(c *call, kind byte, defaultLimit, maxLimit uint64, fil
 }
 
 // send answers with the page.
-func (p *page) send(c *call) error {
+func (p *page) send(c *request) error {
 	if p.plain {
 		if p.next != "" {
 			q := c.r.URL.Query()
@@ -472,7 +472,7 @@ func parseCursor(s string) (cursor, error) {
 	return cursor{kind: b[1], began: time.Unix(0, int64(nanos)), name: string(b[cursorHead:])}, nil
 }
 
-var errCursor = errBadRequest.because("cursor is not one that this list returned; begin without it")
+var errCursor = errBadRequest.errorf("cursor is not one that this list returned; begin without it")
 
 func (c cursor) String() string {
 	b := binary.BigEndian.AppendUint64([]byte{cursorFormat, c.kind}, uint64(c.began.UnixNano()))
@@ -480,8 +480,8 @@ func (c cursor) String() string {
 }
 
 // began is when the first page of this list was asked for. A moment such as -10m is counted from then.
-func (c *call) began() time.Time {
-	if cur, err := parseCursor(c.q.Get("cursor")); err == nil {
+func (c *request) began() time.Time {
+	if cur, err := parseCursor(c.query.Get("cursor")); err == nil {
 		return cur.began
 	}
 	return c.start
@@ -490,15 +490,15 @@ func (c *call) began() time.Time {
 // findEntries handles GET /api/v1/search. It lists the entries of all namespaces that the caller
 // may read, sorted by name. With ?find, each word must occur in the name, the value or the comment
 // of the last change.
-func (s *server) findEntries(c *call) error {
+func (s *server) findEntries(c *request) error {
 	return s.sendList(c, 'f', 100, 1000, func(v *view, p *page) {
 		p.size = 1 << 20 // whoever types waits for it
-		sought := search{words: strings.Fields(strings.ToLower(c.q.Get("find")))}
+		sought := search{words: strings.Fields(strings.ToLower(c.query.Get("find")))}
 		p.also.Searched = &sought.entries
 
 		fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 		for n := range v.namespaces("", fromNamespace) {
-			if !c.who.may(reader, n.Path) {
+			if !c.caller.may(reader, n.Path) {
 				continue
 			}
 			from := ""
@@ -539,7 +539,7 @@ func (v *view) searchIn(ns, from string, sought *search, p *page) {
 		e := r.entry()
 		comment, size := v.commentOf(r)
 
-		text := prefix + strings.ToLower(e.Key+"\n"+visible(e.Value)+"\n"+comment)
+		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
 		if sought.isIn(text) {
 			item := marshalInTx(struct {
 				entry

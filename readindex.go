@@ -41,7 +41,7 @@ func (ri *readIndex) knownFresh(t time.Time) {
 		}
 		if ri.since.CompareAndSwap(old, &t) {
 			if old == nil {
-				ri.node.store.watches.ring([]string{keysSubject})
+				ri.node.store.watches.notify([]string{keysSubject})
 			}
 			return
 		}
@@ -76,7 +76,7 @@ func (ri *readIndex) proveFreshness() error {
 	interval := min(time.Duration(ri.node.cfg.Cluster.MaxStaleness)*time.Millisecond/5, time.Second)
 	const retry = 20 * time.Millisecond
 	wasTooOld := true
-	for pause := time.Duration(0); rest(ri.node.ctx, pause); {
+	for pause := time.Duration(0); sleepContext(ri.node.ctx, pause); {
 		pause = retry
 		if ri.compareWithLeader(max(askTime, 5*interval)) {
 			pause = interval
@@ -84,7 +84,7 @@ func (ri *readIndex) proveFreshness() error {
 
 		isTooOld := ri.tooOld()
 		if isTooOld && !wasTooOld {
-			ri.node.store.watches.ringAll()
+			ri.node.store.watches.notifyAll()
 		}
 		wasTooOld = isTooOld
 	}
@@ -117,7 +117,7 @@ func (ri *readIndex) leaderRevision(ctx context.Context, settle bool) (uint64, e
 	for {
 		leader := ri.node.leaderID()
 		if leader == "" {
-			return 0, errNoLeader.because("no leader is known; try again")
+			return 0, errNoLeader.errorf("no leader is known; try again")
 		}
 		rev, err := ri.askLeader(ctx, leader, settle)
 		if err == nil {
@@ -125,7 +125,7 @@ func (ri *readIndex) leaderRevision(ctx context.Context, settle bool) (uint64, e
 		}
 
 		// The leader may have changed since. Ask the next one, while there is time.
-		if !ri.node.knowsLeader() || !rest(ctx, 20*time.Millisecond) {
+		if !ri.node.knowsLeader() || !sleepContext(ctx, 20*time.Millisecond) {
 			return 0, &problem{kind: errNoLeader, detail: "the leader cannot be confirmed; try again", cause: err}
 		}
 	}
@@ -152,7 +152,7 @@ func (ri *readIndex) askRevision(leader, path string) (uint64, error) {
 	defer cancel()
 	isReplaced := func() bool { return ri.node.leaderID() != leader }
 	whenLate := time.AfterFunc(askTime, func() {
-		if await(ctx, isReplaced) {
+		if pollUntil(ctx, isReplaced) {
 			cancel()
 		}
 	})
@@ -162,7 +162,7 @@ func (ri *readIndex) askRevision(leader, path string) (uint64, error) {
 	asked := time.Now()
 	// Read the local revision first. By the time the response arrives, a healthy follower may have
 	// applied more than the leader reported.
-	applied := ri.node.store.at().Revision
+	applied := ri.node.store.applied().Revision
 	if err := ri.node.network.send(ctx, peerRequest{id: leader, path: path}, &said); err != nil {
 		return 0, err
 	}
@@ -173,7 +173,7 @@ func (ri *readIndex) askRevision(leader, path string) (uint64, error) {
 		return 0, err
 	}
 	ri.clock.Store(&clockReading{leader, said.Time, time.Now()})
-	if ri.node.store.at().Revision >= said.Revision {
+	if ri.node.store.applied().Revision >= said.Revision {
 		ri.knownFresh(asked)
 	}
 	return said.Revision, nil
@@ -191,7 +191,7 @@ func (ri *readIndex) leaderTime(ctx context.Context, leader string, t time.Time)
 		reading = ri.clock.Load()
 	}
 	if reading == nil || reading.leader != leader {
-		return 0, errNoLeader.because("the leader has just changed; try again")
+		return 0, errNoLeader.errorf("the leader has just changed; try again")
 	}
 	return reading.nanos + int64(t.Sub(reading.here)), nil
 }
@@ -230,10 +230,10 @@ func (ri *readIndex) confirmedRevision(ctx context.Context, settle bool) (uint64
 	// A follower may have applied more of what is committed than this leader, and may have shown it.
 	ctx, cancel := context.WithTimeout(ctx, ri.node.cfg.requestTimeout())
 	defer cancel()
-	if !ri.node.store.until(ctx, func(p *position) bool { return p.index >= committed }) {
+	if !ri.node.store.until(ctx, func(p *appliedState) bool { return p.index >= committed }) {
 		return 0, fmt.Errorf("the state has not applied raft entry %d in time", committed)
 	}
-	return ri.node.store.at().Revision, nil
+	return ri.node.store.applied().Revision, nil
 }
 
 // errNotLeading is why a node cannot answer for the leader.
@@ -241,11 +241,11 @@ var errNotLeading = errors.New("this node does not lead")
 
 // settledRevision applies everything that is in the log and returns the revision after it.
 func (ri *readIndex) settledRevision() (uint64, error) {
-	if !ri.node.leads() {
+	if !ri.node.isLeader() {
 		return 0, errNotLeading
 	}
 	_, err := ri.node.proposeOwn(&command{Op: "begin"})
-	return ri.node.store.at().Revision, err
+	return ri.node.store.applied().Revision, err
 }
 
 // confirmedCommit returns the last raft entry that was committed when it was called, if this node leads.
@@ -255,14 +255,14 @@ func (ri *readIndex) settledRevision() (uint64, error) {
 func (ri *readIndex) confirmedCommit() (uint64, error) {
 	asked := time.Now()
 	term := ri.node.leadingTerm.Load()
-	if !ri.node.leads() {
+	if !ri.node.isLeader() {
 		return 0, errNotLeading
 	}
 	committed := ri.node.raft.Load().CommitIndex()
 	if err := ri.askMajority(term); err != nil {
 		return 0, err
 	}
-	if !ri.node.leads() || ri.node.leadingTerm.Load() != term {
+	if !ri.node.isLeader() || ri.node.leadingTerm.Load() != term {
 		return 0, errNotLeading
 	}
 	ri.knownFresh(asked)

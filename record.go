@@ -30,7 +30,7 @@ var (
 	bucketEntries    = []byte("entries")
 	bucketDeleted    = []byte("deleted")
 	bucketNamespaces = []byte("namespaces")
-	bucketTrail      = []byte("trail")
+	bucketAudit      = []byte("trail")
 	bucketReverts    = []byte("reverts")
 	bucketKeys       = []byte("keys")
 
@@ -42,12 +42,12 @@ var (
 // A view is a consistent read of the state. It is valid until the function that received it
 // returns, and so are the slices, records and iterators that its methods return.
 type view struct {
-	tx  *bbolt.Tx
-	pos *position // nil until position has read it
+	tx    *bbolt.Tx
+	state *appliedState // nil until position has read it
 }
 
-// A position says how far a store has come.
-type position struct {
+// A appliedState says how far a store has come.
+type appliedState struct {
 	index uint64 // the last raft entry that is in the file
 
 	Revision uint64   `json:"revision"`
@@ -57,15 +57,15 @@ type position struct {
 
 	// The newest event that was trimmed from the trail, its hash and its time. The first event that is left
 	// follows it.
-	Cut     place    `json:"cut"`
+	Cut     eventID  `json:"cut"`
 	CutHash [32]byte `json:"cutHash"`
 	CutTime string   `json:"cutTime,omitzero"`
 }
 
-// position returns the position that the view sees.
-func (v *view) position() *position {
-	if v.pos != nil {
-		return v.pos
+// appliedState returns the position that the view sees.
+func (v *view) appliedState() *appliedState {
+	if v.state != nil {
+		return v.state
 	}
 	meta := v.tx.Bucket(bucketMeta)
 	format := meta.Get(keyFormat)
@@ -73,23 +73,23 @@ func (v *view) position() *position {
 		abortOn(fmt.Errorf("state.db: format %x, and this confman reads format %d and older ones; start the newer one that wrote it", format, storeFormat))
 	}
 
-	pos := new(position)
+	pos := new(appliedState)
 	applied := meta.Get(keyApplied)
 	if applied == nil { // the file is new
-		v.pos = pos
+		v.state = pos
 		return pos
 	}
-	index := unseal(bucketMeta, keyApplied, applied)
-	text := unseal(bucketMeta, keyPosition, meta.Get(keyPosition))
+	index := verifyChecksum(bucketMeta, keyApplied, applied)
+	text := verifyChecksum(bucketMeta, keyPosition, meta.Get(keyPosition))
 	abortOn(json.Unmarshal(text, pos))
 	pos.index = binary.BigEndian.Uint64(index)
-	v.pos = pos
+	v.state = pos
 	return pos
 }
 
-// stamp writes a time of the log, nanoseconds since 1970, as RFC 3339 in UTC. All have nine digits of a second, so
+// formatTime writes a time of the log, nanoseconds since 1970, as RFC 3339 in UTC. All have nine digits of a second, so
 // they sort as text.
-func stamp(nanos int64) string {
+func formatTime(nanos int64) string {
 	return time.Unix(0, nanos).UTC().Format("2006-01-02T15:04:05.000000000Z")
 }
 
@@ -102,9 +102,9 @@ type namespace struct {
 	Keys      uint64 `json:"keys"`
 	Revision  uint64 `json:"revision"`
 
-	Deleted bool  `json:"deleted,omitzero"`
-	Last    place `json:"last,omitzero"` // its newest event
-	Cut     place `json:"cut,omitzero"`  // its newest event that was trimmed from the trail
+	Deleted bool    `json:"deleted,omitzero"`
+	Last    eventID `json:"last,omitzero"` // its newest event
+	Cut     eventID `json:"cut,omitzero"`  // its newest event that was trimmed from the trail
 	// Forgotten is the newest revision that deleted a key of which nothing is left, see batch.forget.
 	Forgotten uint64 `json:"forgotten,omitzero"`
 }
@@ -119,15 +119,15 @@ type nsMeta struct {
 // namespace's keys writes them too.
 const maxMeta = 16 << 10
 
-// there reports whether the namespace exists now. n may be nil.
-func (n *namespace) there() bool { return n != nil && !n.Deleted }
+// exists reports whether the namespace exists now. n may be nil.
+func (n *namespace) exists() bool { return n != nil && !n.Deleted }
 
 // lacks says that a key is not there, or that not even the namespace is, whose name is ns. n may be nil.
 func (n *namespace) lacks(ns, key string) error {
-	if !n.there() {
-		return errNotFound.because(frozenNoNamespace, ns)
+	if !n.exists() {
+		return errNotFound.errorf(frozenNoNamespace, ns)
 	}
-	return errNotFound.because(frozenNoKey+" in namespace %s", key, ns)
+	return errNotFound.errorf(frozenNoKey+" in namespace %s", key, ns)
 }
 
 // sent is the namespace as the API shows it.
@@ -288,27 +288,27 @@ func (v *view) keys() iter.Seq[*apiKey] {
 	return parsed(v.scan(bucketKeys, nil, nil), decodeStored[apiKey])
 }
 
-// A place is the position of an event in the trail. The zero place means none.
-type place struct {
+// A eventID is the position of an event in the trail. The zero place means none.
+type eventID struct {
 	Rev uint64 `json:"rev"`
 	N   uint16 `json:"n"` // within the revision
 }
 
-const placeSize = 10
+const eventIDSize = 10
 
-func (p place) appendTo(b []byte) []byte {
+func (p eventID) appendTo(b []byte) []byte {
 	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(b, p.Rev), p.N)
 }
 
-func placeAt(b []byte) place {
-	return place{binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:])}
+func decodeEventID(b []byte) eventID {
+	return eventID{binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:])}
 }
 
 // String is the id of the event at p.
-func (p place) String() string { return fmt.Sprintf("%d-%d", p.Rev, p.N) }
+func (p eventID) String() string { return fmt.Sprintf("%d-%d", p.Rev, p.N) }
 
 // before reports whether p comes before q in the trail.
-func (p place) before(q place) bool { return p.Rev < q.Rev || p.Rev == q.Rev && p.N < q.N }
+func (p eventID) before(q eventID) bool { return p.Rev < q.Rev || p.Rev == q.Rev && p.N < q.N }
 
 // A history leads to the events of one key, through all its lives. They are numbered from 1, and form a
 // skip list. Place i of a key's record is that of its newest event whose number is divisible by 2^i.
@@ -319,17 +319,17 @@ type history struct {
 	places  []byte
 }
 
-func (h history) len() int { return len(h.places) / placeSize }
+func (h history) len() int { return len(h.places) / eventIDSize }
 
-func (h history) place(i int) place { return placeAt(h.places[i*placeSize:]) }
+func (h history) place(i int) eventID { return decodeEventID(h.places[i*eventIDSize:]) }
 
 // next returns the history of the key's next event, which is at here, and the history of the key after that event.
-func (h history) next(here place) (event, key history) {
+func (h history) next(here eventID) (event, key history) {
 	n := h.changes + 1
 	powers := bits.TrailingZeros64(n) + 1 // how many powers of 2 divide n
 
-	event = history{n, h.places[:min(powers*placeSize, len(h.places))]}
-	key = history{n, make([]byte, 0, bits.Len64(n)*placeSize)}
+	event = history{n, h.places[:min(powers*eventIDSize, len(h.places))]}
+	key = history{n, make([]byte, 0, bits.Len64(n)*eventIDSize)}
 	for range powers {
 		key.places = here.appendTo(key.places)
 	}
@@ -345,10 +345,10 @@ func (h history) appendTo(b []byte) []byte {
 }
 
 func parseHistory(b []byte) (h history, rest []byte) {
-	if len(b) < 9 || len(b) < 9+int(b[8])*placeSize {
+	if len(b) < 9 || len(b) < 9+int(b[8])*eventIDSize {
 		panic(corruptf("the history of a key"))
 	}
-	end := 9 + int(b[8])*placeSize
+	end := 9 + int(b[8])*eventIDSize
 	return history{binary.BigEndian.Uint64(b), b[9:end]}, b[end:]
 }
 
@@ -358,7 +358,7 @@ func (v *view) get(bucket, key []byte) []byte {
 	if found == nil || !bytes.Equal(found, key) {
 		return nil
 	}
-	return unseal(bucket, key, rec)
+	return verifyChecksum(bucket, key, rec)
 }
 
 // scan yields the keys that begin with prefix and their values without the checksum, in byte order,
@@ -372,7 +372,7 @@ func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
 		var before []byte
 		for key, rec := seek(cur, bucket, from); key != nil; key, rec = cur.Next() {
 			// The record after the last one is checked too: damage may have taken it out of the prefix.
-			value := unseal(bucket, key, rec)
+			value := verifyChecksum(bucket, key, rec)
 			if bytes.Compare(before, key) >= 0 {
 				panic(notInOrder(bucket, key))
 			}
@@ -417,13 +417,13 @@ func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte) {
 
 	var before, recBefore []byte
 	if key != nil {
-		unseal(bucket, key, rec)
+		verifyChecksum(bucket, key, rec)
 		before, recBefore = cur.Prev()
 	} else if k, _ := cur.First(); k != nil { // in a bucket that the transaction has emptied, Last may never return
 		before, recBefore = cur.Last()
 	}
 	if before != nil {
-		unseal(bucket, before, recBefore)
+		verifyChecksum(bucket, before, recBefore)
 	}
 
 	isAfterFrom := key == nil || bytes.Compare(key, from) > 0
@@ -447,16 +447,16 @@ func decodeStored[T any](key, text []byte) *T {
 	return v
 }
 
-// seal returns the stored form of a value: the checksum of key and value, then the value, which may
+// withChecksum returns the stored form of a value: the checksum of key and value, then the value, which may
 // be given in parts.
-func seal(key []byte, value ...[]byte) []byte {
+func withChecksum(key []byte, value ...[]byte) []byte {
 	rec := slices.Concat(append([][]byte{make([]byte, 4)}, value...)...)
 	binary.BigEndian.PutUint32(rec, checksum(key, rec[4:]))
 	return rec
 }
 
-// unseal verifies the checksum of a stored record and returns the value that follows it.
-func unseal(bucket, key, rec []byte) []byte {
+// verifyChecksum verifies the checksum of a stored record and returns the value that follows it.
+func verifyChecksum(bucket, key, rec []byte) []byte {
 	if len(rec) < 4 || binary.BigEndian.Uint32(rec) != checksum(key, rec[4:]) {
 		panic(corruptf("bucket %s, key %q", bucket, key))
 	}

@@ -32,7 +32,7 @@ func TestBackupStale(t *testing.T) {
 	c.nodes[1].kill()
 	c.nodes[2].kill()
 	s := newShell(t, adminKey, last)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		code, out, log := s.call("", "backup", file)
 		if code != 1 || !strings.Contains(log, "confman backup -stale takes what this one has") {
 			return fmt.Errorf("backup: exit status %d, %s%s", code, out, log)
@@ -47,7 +47,7 @@ func TestBackupStale(t *testing.T) {
 // TestFormationKills: nodes that are killed again and again while they begin a cluster have one in the end.
 func TestFormationKills(t *testing.T) {
 	t.Parallel()
-	rng := seeded(t)
+	rng := seededRand(t)
 	for range rounds(1, 20) {
 		c := newCluster(t, 3)
 		for _, n := range c.nodes {
@@ -72,14 +72,14 @@ func TestSplitBrainWithoutWrites(t *testing.T) {
 	survivor := c.nodes[2]
 	survivor.setTerm(1)
 	survivor.start()
-	names(t, survivor.fails(t), "committed changes that the cluster lacks")
+	mustContain(t, survivor.waitForFailure(t), "committed changes that the cluster lacks")
 }
 
 // TestFollowerAheadOfLeader checks that a follower stops if it has applied entries that its leader
 // lacks, even though Raft sees no conflict between their logs.
 func TestFollowerAheadOfLeader(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, quick)
+	c := startCluster(t, 3, fastElections)
 	c.nodes[0].put(t, "app", "before", "x")
 	c.converge()
 	ahead, rolledBack := c.nodes[0], c.nodes[1]
@@ -106,7 +106,7 @@ func TestFollowerAheadOfLeader(t *testing.T) {
 	c.ready()
 	ahead.setTerm(1) // so that it cannot depose the leader
 	ahead.start()
-	names(t, ahead.fails(t), "committed changes that the cluster lacks", "from its backup")
+	mustContain(t, ahead.waitForFailure(t), "committed changes that the cluster lacks", "from its backup")
 }
 
 // TestTampered checks that a replica with a modified state is isolated until it rejoins empty.
@@ -115,7 +115,7 @@ func TestTampered(t *testing.T) {
 	c := startCluster(t, 3)
 	c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
-	c.expects = []string{"different history"}
+	c.expectedErrors = []string{"different history"}
 	n := c.followers()[0]
 	n.stop()
 	before, err := os.ReadFile(filepath.Join(n.data, "state.db"))
@@ -128,7 +128,7 @@ func TestTampered(t *testing.T) {
 	c.converge()
 	n.stop()
 	w := newWriter(t, n.data)
-	index := w.st.at().index
+	index := w.st.applied().index
 	if err := w.st.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func TestTampered(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.start()
-	n.says(t, http.StatusServiceUnavailable, "has a different history at revision 2")
+	n.waitForStatus(t, http.StatusServiceUnavailable, "has a different history at revision 2")
 	n.stop()
 	n.wipe()
 	n.start()
@@ -153,14 +153,14 @@ func TestRestoredMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	first, forgotten, third := c.nodes[0], c.nodes[1], c.nodes[2]
-	c.expects = []string{"the cluster before this one goes on"}
+	c.expectedErrors = []string{"the cluster before this one goes on"}
 	first.put(t, "app", "k", "in the backup")
 	backup := first.backup(t, "?consistent").file
 	restore := func() {
 		t.Helper()
 		first.restore(t, backup)
 		first.start()
-		until(t, patience, first.ready)
+		eventually(t, waitTimeout, first.ready)
 	}
 	first.put(t, "app", "k", "behind the backup")
 	c.converge()
@@ -168,10 +168,10 @@ func TestRestoredMembers(t *testing.T) {
 	third.wipe()
 	restore()
 	forgotten.start()
-	forgotten.says(t, http.StatusServiceUnavailable, "is of another cluster")
+	forgotten.waitForStatus(t, http.StatusServiceUnavailable, "is of another cluster")
 	first.shows(t, "node1", "node2-", "node3-")
 	third.start()
-	until(t, patience, third.ready)
+	eventually(t, waitTimeout, third.ready)
 	first.shows(t, "node1", "node2-", "node3")
 	forgotten.kill()
 	forgotten.wipe()
@@ -211,7 +211,7 @@ func TestRestoredMembers(t *testing.T) {
 func TestOldClusterGoesOn(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expects = []string{"the cluster before this one goes on"}
+	c.expectedErrors = []string{"the cluster before this one goes on"}
 	restored, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	second.put(t, "app", "k", "in the backup")
 	backup := second.backup(t, "?consistent").file
@@ -234,7 +234,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 	givesWay := func(way string) {
 		t.Helper()
 		restored.start()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			a, err := do("PUT", restored.url+keyPath("app", "second"), adminKey, `{"value":"v"}`)
 			if err == nil && a.status < 300 {
 				t.Fatalf("%s: the restored node takes a change beside the others: %v", way, a)
@@ -271,12 +271,12 @@ func TestOldClusterGoesOn(t *testing.T) {
 
 	second.stop()
 	third.stop()
-	until(t, patience, restored.ready)
+	eventually(t, waitTimeout, restored.ready)
 	if e := restored.get(t, "app", "k"); e.Value != "in the backup" {
 		t.Errorf("the new cluster begins with %+v", e)
 	}
 	restored.put(t, "app", "k", "new")
-	until(t, patience, func() error { // so that the next start need not look again
+	eventually(t, waitTimeout, func() error { // so that the next start need not look again
 		if text, err := os.ReadFile(filepath.Join(restored.data, "identity")); !strings.Contains(string(text), `"isOnly":true`) {
 			return fmt.Errorf("the node does not note that it is the only one: %s (%v)", text, err)
 		}
@@ -294,7 +294,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 func TestUnusedServer(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expects = []string{"the cluster before this one goes on", "refused a leader of another cluster", "different history"}
+	c.expectedErrors = []string{"the cluster before this one goes on", "refused a leader of another cluster", "different history"}
 	lost := c.nodes[0]
 	c.nodes[1].put(t, "app", "k", "v")
 	lost.kill()
@@ -308,17 +308,17 @@ func TestUnusedServer(t *testing.T) {
 		n.pause() // a node that they have called begins nothing
 	}
 	lost.start()
-	until(t, patience, lost.ready)
+	eventually(t, waitTimeout, lost.ready)
 	lost.put(t, "demo", "greeting", "hello")
 	lost.stop()
 	for _, n := range others {
 		n.resume()
 	}
-	elected(t, others)
+	waitForLeader(t, others)
 
 	lost.args = usual
 	lost.start()
-	lost.says(t, http.StatusServiceUnavailable, "this node has begun a cluster of its own, and node ")
+	lost.waitForStatus(t, http.StatusServiceUnavailable, "this node has begun a cluster of its own, and node ")
 	if a, err := do("PUT", lost.url+keyPath("app", "k"), adminKey, `{"value":"lost"}`); err == nil && a.status < 300 {
 		t.Errorf("it takes a change beside the cluster: %v", a)
 	}
@@ -350,9 +350,9 @@ func TestOldFiles(t *testing.T) {
 		n.wipe()
 		n.start()
 	}
-	first.says(t, http.StatusServiceUnavailable, "counts this one as a member")
+	first.waitForStatus(t, http.StatusServiceUnavailable, "counts this one as a member")
 	time.Sleep(formMoment + time.Second) // what must not happen has no bell
-	if text := first.logged(); strings.Count(text, "forming a new cluster") != 1 {
+	if text := first.logOutput(); strings.Count(text, "forming a new cluster") != 1 {
 		t.Fatal("node1 begins a cluster of its own")
 	}
 	c.nodes[2].start()
@@ -379,7 +379,7 @@ func TestMembersUnderLoad(t *testing.T) {
 		t.Helper()
 		c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o *node) bool { return o == n })
 		load.use(c.nodes)
-		if a := c.nodes[0].ask(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); a.status != http.StatusNoContent && a.status != http.StatusNotFound {
+		if a := c.nodes[0].request(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); a.status != http.StatusNoContent && a.status != http.StatusNotFound {
 			t.Fatalf("DELETE of %s: %v", n.id, a)
 		}
 		n.kill()
@@ -446,7 +446,7 @@ func TestAddresses(t *testing.T) {
 	known := func(leader *node) {
 		t.Helper()
 		for _, n := range c.nodes {
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				if c.leader() != leader { // an election may come at any time
 					leader.lead(t, leader)
 				}
@@ -469,7 +469,7 @@ func TestAddresses(t *testing.T) {
 	write(c.nodes...)
 	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
 	first.start()
-	first.says(t, http.StatusServiceUnavailable, "waiting until the other nodes")
+	first.waitForStatus(t, http.StatusServiceUnavailable, "waiting until the other nodes")
 	if a, err := do("GET", first.url+"/health", "", ""); err != nil || a.status != http.StatusOK {
 		t.Errorf("/health of one of three: %v, %v", a, err)
 	}
@@ -506,7 +506,7 @@ func TestAddresses(t *testing.T) {
 	write(down[1])
 	load.use(c.nodes)
 	down[1].start()
-	until(t, patience, down[1].ready)
+	eventually(t, waitTimeout, down[1].ready)
 	load.more(20)
 	down[0].start()
 	c.ready()
@@ -527,7 +527,7 @@ func TestAddresses(t *testing.T) {
 // applied that change, ends instead of forgetting it, also if nobody writes.
 func TestOldCopy(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, quick)
+	c := startCluster(t, 3, fastElections)
 	c.nodes[0].put(t, "app", "before", "x")
 	c.converge()
 	faithful, others := c.roles()
@@ -544,10 +544,10 @@ func TestOldCopy(t *testing.T) {
 	}
 	copyDir(restored.data, old)
 	restored.start()
-	until(t, patience, restored.ready)
-	elected(t, []*node{faithful, restored}).put(t, "app", "lost", "x")
+	eventually(t, waitTimeout, restored.ready)
+	waitForLeader(t, []*node{faithful, restored}).put(t, "app", "lost", "x")
 	var before readyDoc
-	until(t, patience, func() (err error) {
+	eventually(t, waitTimeout, func() (err error) {
 		_, before, err = faithful.status()
 		if err != nil || before.Revision != 2 {
 			return fmt.Errorf("%+v, %v", before, err)
@@ -563,14 +563,14 @@ func TestOldCopy(t *testing.T) {
 	restored.setTerm(before.Term + 100)
 	restored.start()
 	off.start()
-	elected(t, []*node{restored, off})
+	waitForLeader(t, []*node{restored, off})
 
 	faithful.start()
-	names(t, faithful.fails(t), "committed changes that the cluster lacks", "from its backup", "move this node's data directory away")
+	mustContain(t, faithful.waitForFailure(t), "committed changes that the cluster lacks", "from its backup", "move this node's data directory away")
 
 	// What it had is still there.
 	faithful.start()
-	names(t, faithful.fails(t), "committed changes that the cluster lacks")
+	mustContain(t, faithful.waitForFailure(t), "committed changes that the cluster lacks")
 	faithful.wipe()
 	faithful.start()
 	c.ready()
@@ -580,9 +580,9 @@ func TestOldCopy(t *testing.T) {
 // shut. A mistake, such as a file without a secret, changes nothing.
 func TestSecretRotation(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, calm, proxies)
+	c := startCluster(t, 3, stableLeader, proxies)
 	wantSources(t, c, "sources", clusterSecret)
-	c.expects = append(c.expects, notReadAgain)
+	c.expectedErrors = append(c.expectedErrors, notReadAgain)
 	_, before, _ := c.leader().status()
 	load := startLoad(c, 2)
 	load.more(50)
@@ -610,7 +610,7 @@ func TestSecretRotation(t *testing.T) {
 		}
 	}
 	for i, conn := range old {
-		conn.SetReadDeadline(time.Now().Add(patience))
+		conn.SetReadDeadline(time.Now().Add(waitTimeout))
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("a connection to %s by the old secret is open still (%v)", c.nodes[i].id, err)
 		}
@@ -622,7 +622,7 @@ func TestSecretRotation(t *testing.T) {
 		if err := askAs(portOf(t, another(n), c.nodes, otherSecret), n.id); err != nil {
 			t.Errorf("%s refuses the new secret: %v", n.id, err)
 		}
-		if strings.Contains(n.logged(), otherSecret) {
+		if strings.Contains(n.logOutput(), otherSecret) {
 			t.Errorf("the log of %s holds the secret", n.id)
 		}
 	}
@@ -640,7 +640,7 @@ func TestSecretRotation(t *testing.T) {
 // does not begin anew beside one that has data.
 func TestLostDisks(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, quick)
+	c := startCluster(t, 3, fastElections)
 	c.nodes[0].put(t, "app", "before", "x")
 	c.converge()
 	a, others := c.roles()
@@ -656,10 +656,10 @@ func TestLostDisks(t *testing.T) {
 	a.kill()
 	laggard.resume()
 	b.start()
-	b.says(t, http.StatusServiceUnavailable, "node "+laggard.id+" has data")
-	tries := func() int { return strings.Count(laggard.logged(), "entering candidate state") }
+	b.waitForStatus(t, http.StatusServiceUnavailable, "node "+laggard.id+" has data")
+	tries := func() int { return strings.Count(laggard.logOutput(), "entering candidate state") }
 	before := tries()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		for _, n := range []*node{b, laggard} {
 			if _, st, err := n.status(); err == nil && st.Role == "leader" {
 				t.Fatalf("without %s, %s says %+v", a.id, n.id, st)
@@ -694,14 +694,14 @@ func TestLostDisks(t *testing.T) {
 		n.start()
 	}
 	for _, n := range []*node{b, laggard} {
-		n.says(t, http.StatusServiceUnavailable, "node "+a.id+" has data")
+		n.waitForStatus(t, http.StatusServiceUnavailable, "node "+a.id+" has data")
 	}
 	if got, err := do("PUT", a.url+keyPath("app", "last"), adminKey, `{"value":"y"}`); err != nil || got.status != http.StatusServiceUnavailable {
 		t.Errorf("a write at the node that is left: %v, %v", got, err)
 	}
 	a.kill() // while it starts again, say, the two are most of all nodes
 	for _, n := range []*node{b, laggard} {
-		n.says(t, http.StatusServiceUnavailable, "another node had data")
+		n.waitForStatus(t, http.StatusServiceUnavailable, "another node had data")
 	}
 
 	// A backup brings them back, as in TestRestoredMembers. A copy of the directory does not: it would vote with what that node knew.
@@ -724,7 +724,7 @@ func TestRemove(t *testing.T) {
 	gone, others := c.roles()
 	beside := others[0]
 	beside.put(t, "app", "k", "v")
-	until(t, patience, func() error { // the cluster may still be adding a node
+	eventually(t, waitTimeout, func() error { // the cluster may still be adding a node
 		a, err := do("DELETE", beside.url+"/api/v1/cluster/nodes/"+gone.id, adminKey, "")
 		if err == nil && a.status != http.StatusNoContent && a.status != http.StatusNotFound {
 			err = errors.New(a.String())
@@ -733,15 +733,15 @@ func TestRemove(t *testing.T) {
 	})
 	left := []string{others[0].id, others[1].id}
 	beside.shows(t, left...)
-	gone.says(t, http.StatusServiceUnavailable, "was removed")
+	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
 	beside.refuses(t, "PUT", "nodes/"+gone.id, gone.body(""), 409, "holds data")
 	gone.kill()
 	gone.start()
-	gone.says(t, http.StatusServiceUnavailable, "was removed")
+	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
 	gone.kill()
 	gone.wipe()
 	gone.start()
-	gone.says(t, http.StatusServiceUnavailable, "add it with PUT /api/v1/cluster/nodes/"+gone.id)
+	gone.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT /api/v1/cluster/nodes/"+gone.id)
 	others[1].shows(t, left...)
 	beside.add(t, gone, "")
 	c.ready()
@@ -749,7 +749,7 @@ func TestRemove(t *testing.T) {
 
 	// A leader gives its own vote away by its word to the next one.
 	leader := c.leader()
-	until(t, patience, func() error { // the connection to it may break when it steps down
+	eventually(t, waitTimeout, func() error { // the connection to it may break when it steps down
 		a, err := do("PUT", leader.url+"/api/v1/cluster/nodes/"+leader.id, adminKey, leader.body(`,"voter":false`))
 		if err != nil || a.status != http.StatusOK {
 			return fmt.Errorf("a leader that is to lose its vote: %v, %v", a, err)
@@ -765,15 +765,15 @@ func TestRemove(t *testing.T) {
 	// A dead node loses its vote at once, so that it counts no more.
 	leader, others = c.roles()
 	others[0].kill()
-	until(t, patience, func() error { // the one that lives must answer within a second
-		a := leader.ask(t, "PUT", "/api/v1/cluster/nodes/"+others[0].id, others[0].body(`,"voter":false`))
+	eventually(t, waitTimeout, func() error { // the one that lives must answer within a second
+		a := leader.request(t, "PUT", "/api/v1/cluster/nodes/"+others[0].id, others[0].body(`,"voter":false`))
 		if a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":false`)) {
 			return fmt.Errorf("a dead node that is to lose its vote: %v", a)
 		}
 		return nil
 	})
 	others[0].start()
-	others[0].says(t, http.StatusOK, "")
+	others[0].waitForStatus(t, http.StatusOK, "")
 	leader.add(t, others[0], "")
 	leader.shows(t, "node1", "node2", "node3")
 
@@ -782,7 +782,7 @@ func TestRemove(t *testing.T) {
 	leader.refuses(t, "DELETE", "nodes/"+others[1].id, "", 409, "?force")
 	leader.refuses(t, "PUT", "nodes/"+others[1].id, others[1].body(`,"voter":false`), 409, "?force")
 	leader.refuses(t, "DELETE", "nodes/"+leader.id, "", 409, "?force")
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		for _, row := range leader.members(t).Nodes {
 			want := rowDoc{ID: row.ID, Address: row.Address, APIPort: row.APIPort, RaftPort: row.RaftPort, Role: "unreachable", Voter: true,
 				StalenessMs: -1, LastContactMs: -1, DiskFreeBytes: -1}
@@ -793,7 +793,7 @@ func TestRemove(t *testing.T) {
 		return nil
 	})
 	// Forced, it is done when the dead one is back.
-	if a := leader.ask(t, "DELETE", "/api/v1/cluster/nodes/"+others[1].id+"?force", ""); a.status != http.StatusGatewayTimeout {
+	if a := leader.request(t, "DELETE", "/api/v1/cluster/nodes/"+others[1].id+"?force", ""); a.status != http.StatusGatewayTimeout {
 		t.Errorf("DELETE with ?force: %v, want 504, since no majority of those that are left is there", a)
 	}
 	others[1].kill()
@@ -811,7 +811,7 @@ func TestRemove(t *testing.T) {
 func TestMembersMistaken(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, with("Cluster", "LowerElectionTimeout", 3*electionTimeout))
-	c.expects = append(c.expects, "the disk is nearly full")
+	c.expectedErrors = append(c.expectedErrors, "the disk is nearly full")
 	c.own(func(n *node, doc map[string]any) {
 		if n.id == "node1" {
 			with("Storage", "MinFreeMiB", 1<<30)(doc)
@@ -819,7 +819,7 @@ func TestMembersMistaken(t *testing.T) {
 	})
 	other := startCluster(t, 1, with("Cluster", "Secret", clusterSecret)) // of the same names, with the same secret
 	c.start()
-	until(t, patience, func() error { // for a node that takes deletes only does not go on leading
+	eventually(t, waitTimeout, func() error { // for a node that takes deletes only does not go on leading
 		if c.leader() == c.nodes[0] {
 			return errors.New("node1 leads")
 		}
@@ -868,7 +868,7 @@ func TestMembersMistaken(t *testing.T) {
 	})
 	second.start()
 	defer second.kill()
-	second.says(t, http.StatusServiceUnavailable, "another node answers at "+beside.raft)
+	second.waitForStatus(t, http.StatusServiceUnavailable, "another node answers at "+beside.raft)
 	leader.shows(t, "node1", "node2", "node3")
 	if rev := leader.members(t).Revision; rev != 1 {
 		t.Errorf("what was refused has left revision %d, want 1", rev)
@@ -880,7 +880,7 @@ func TestMembersMistaken(t *testing.T) {
 // them may be missing, that holds for a store that is opened then, or the file is made again.
 func TestDamagedPages(t *testing.T) {
 	t.Parallel()
-	r := seeded(t)
+	r := seededRand(t)
 	w := newWriter(t, t.TempDir())
 	for i := range 300 {
 		w.apply(set([]string{"app", "bpp", "cpp"}[i%3], fmt.Sprintf("k%03d", i/2), strings.Repeat(fmt.Sprint(i), 40)))

@@ -29,15 +29,15 @@ import (
 	"time"
 )
 
-// An answer is a response, read to its end.
-type answer struct {
+// An httpResponse is a response, read to its end.
+type httpResponse struct {
 	status int
 	header http.Header
 	body   []byte
 }
 
 // slug returns the last part of a problem's type, "" for what is no problem.
-func (a *answer) slug() string {
+func (a *httpResponse) slug() string {
 	var p struct{ Type string }
 	json.Unmarshal(a.body, &p) // what is not JSON has no type
 	slug, _ := strings.CutPrefix(p.Type, "https://confman/errors/")
@@ -45,7 +45,7 @@ func (a *answer) slug() string {
 }
 
 // String shows an answer in a test's complaint.
-func (a *answer) String() string { return fmt.Sprintf("%d %.500s", a.status, a.body) }
+func (a *httpResponse) String() string { return fmt.Sprintf("%d %.500s", a.status, a.body) }
 
 // client takes a redirect for an answer. following goes where it points, as curl -L does.
 var (
@@ -53,10 +53,10 @@ var (
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} // tests about certificates look at them themselves
 	client = &http.Client{
 		Transport:     transport,
-		Timeout:       patience,
+		Timeout:       waitTimeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	following = &http.Client{Transport: transport, Timeout: patience}
+	following = &http.Client{Transport: transport, Timeout: waitTimeout}
 )
 
 // There are three ways to ask a node. do, and ask with it, sends a request and waits for the answer. A pending request is written to a connection of its
@@ -64,12 +64,12 @@ var (
 
 // do sends one request and reads the answer. key is the API key, none if empty; headers are names and values in turn. An answer that openapi.json does not
 // allow comes with an error.
-func do(method, url, key, body string, headers ...string) (*answer, error) {
+func do(method, url, key, body string, headers ...string) (*httpResponse, error) {
 	return doWith(client, method, url, key, body, headers...)
 }
 
 // doWith is do with a client of the caller's choice.
-func doWith(c *http.Client, method, url, key, body string, headers ...string) (*answer, error) {
+func doWith(c *http.Client, method, url, key, body string, headers ...string) (*httpResponse, error) {
 	req, err := http.NewRequest(method, url, strings.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -90,7 +90,7 @@ func doWith(c *http.Client, method, url, key, body string, headers ...string) (*
 }
 
 // readAnswer reads the answer to a request to its end.
-func readAnswer(method, target string, resp *http.Response) (*answer, error) {
+func readAnswer(method, target string, resp *http.Response) (*httpResponse, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	untilClosed := resp.ContentLength < 0 && resp.TransferEncoding == nil
@@ -100,14 +100,14 @@ func readAnswer(method, target string, resp *http.Response) (*answer, error) {
 	if resp.Close {
 		resp.Header.Set("Connection", "close") // net/http takes it out
 	}
-	a := &answer{resp.StatusCode, resp.Header, body}
+	a := &httpResponse{resp.StatusCode, resp.Header, body}
 	return a, documented(method, target, a)
 }
 
-// answered is do for a test that needs an answer. It follows redirects, and asks again while the node cannot serve: an election may come at any time.
-func answered(tb testing.TB, method, url, key, body string, headers ...string) (a *answer) {
+// mustDo is do for a test that needs an answer. It follows redirects, and asks again while the node cannot serve: an election may come at any time.
+func mustDo(tb testing.TB, method, url, key, body string, headers ...string) (a *httpResponse) {
 	tb.Helper()
-	until(tb, patience, func() (err error) {
+	eventually(tb, waitTimeout, func() (err error) {
 		a, err = doWith(following, method, url, key, body, headers...)
 		if err != nil {
 			tb.Fatal(err)
@@ -120,10 +120,10 @@ func answered(tb testing.TB, method, url, key, body string, headers ...string) (
 	return a
 }
 
-// ask is answered for the administrator.
-func (n *node) ask(tb testing.TB, method, path, body string, headers ...string) *answer {
+// request is answered for the administrator.
+func (n *node) request(tb testing.TB, method, path, body string, headers ...string) *httpResponse {
 	tb.Helper()
-	return answered(tb, method, n.url+path, adminKey, body, headers...)
+	return mustDo(tb, method, n.url+path, adminKey, body, headers...)
 }
 
 // entryDoc is an entry as the API shows it.
@@ -148,9 +148,9 @@ func (n *node) put(tb testing.TB, ns, key, value string) (e entryDoc) {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	var a *answer
-	until(tb, patience, func() error { // a write whose answer is lost is sent again, which changes nothing if it was made
-		a = n.ask(tb, "PUT", keyPath(ns, key), string(body))
+	var a *httpResponse
+	eventually(tb, waitTimeout, func() error { // a write whose answer is lost is sent again, which changes nothing if it was made
+		a = n.request(tb, "PUT", keyPath(ns, key), string(body))
 		if a.status == http.StatusGatewayTimeout {
 			return fmt.Errorf("PUT %s/%s at %s: %v", ns, key, n.id, a)
 		}
@@ -168,7 +168,7 @@ func (n *node) put(tb testing.TB, ns, key, value string) (e entryDoc) {
 // get reads a key from this node's own state, as old as that may be.
 func (n *node) get(tb testing.TB, ns, key string) (e entryDoc) {
 	tb.Helper()
-	a := n.ask(tb, "GET", keyPath(ns, key)+"?stale", "")
+	a := n.request(tb, "GET", keyPath(ns, key)+"?stale", "")
 	if a.status != http.StatusOK {
 		tb.Fatalf("GET %s/%s at %s: %v", ns, key, n.id, a)
 	}
@@ -182,8 +182,8 @@ func (n *node) get(tb testing.TB, ns, key string) (e entryDoc) {
 func (n *node) delete(tb testing.TB, ns, key string) {
 	tb.Helper()
 	isAgain := false
-	until(tb, patience, func() error {
-		a := n.ask(tb, "DELETE", keyPath(ns, key), "")
+	eventually(tb, waitTimeout, func() error {
+		a := n.request(tb, "DELETE", keyPath(ns, key), "")
 		if a.status == http.StatusGatewayTimeout {
 			isAgain = true
 			return fmt.Errorf("DELETE %s/%s at %s: %v", ns, key, n.id, a)
@@ -210,7 +210,7 @@ func (n *node) items(tb testing.TB, path string, query url.Values) (all []json.R
 	tb.Helper()
 	query = maps.Clone(query)
 	for {
-		a := n.ask(tb, "GET", path+"?"+query.Encode(), "")
+		a := n.request(tb, "GET", path+"?"+query.Encode(), "")
 		var page struct {
 			Items      []json.RawMessage
 			Pagination struct {
@@ -232,9 +232,9 @@ func (n *node) items(tb testing.TB, path string, query url.Values) (all []json.R
 	}
 }
 
-// trail reads the audit trail of a namespace, of all if ns is empty, from this
+// auditLog reads the audit trail of a namespace, of all if ns is empty, from this
 // node's own state: oldest event first.
-func (n *node) trail(tb testing.TB, ns string) []eventDoc {
+func (n *node) auditLog(tb testing.TB, ns string) []eventDoc {
 	tb.Helper()
 	path := "/api/v1/audit"
 	if ns != "" {
@@ -255,7 +255,7 @@ func (n *node) trail(tb testing.TB, ns string) []eventDoc {
 // newest is the last event of a namespace.
 func (n *node) newest(tb testing.TB, ns string) eventDoc {
 	tb.Helper()
-	events := n.trail(tb, ns)
+	events := n.auditLog(tb, ns)
 	if len(events) == 0 {
 		tb.Fatalf("%s has no events", ns)
 	}
@@ -276,7 +276,7 @@ const clientAddr = "127.0.0.2"
 
 // connect makes a connection to a node from an address of this machine.
 func connect(n *node, from string) (*pending, error) {
-	d := net.Dialer{Timeout: patience, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
+	d := net.Dialer{Timeout: waitTimeout, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	conn, err := d.Dial("tcp", n.api)
 	if err != nil {
 		return nil, err
@@ -303,7 +303,7 @@ func newPending(tb testing.TB, n *node) *pending {
 // write writes a request or a part of one. When it returns, that is in the node's socket, whatever the node does. If it cannot be written, there is no
 // answer either.
 func (p *pending) write(text string) {
-	p.conn.SetDeadline(time.Now().Add(patience))
+	p.conn.SetDeadline(time.Now().Add(waitTimeout))
 	p.written.WriteString(text)
 	io.WriteString(p.conn, text)
 }
@@ -332,13 +332,13 @@ func (p *pending) head() (resp *http.Response, err error) {
 }
 
 // answer reads the answer to the oldest request that has none. "100 Continue" is one, and then comes the other.
-func (p *pending) answer() (*answer, error) {
+func (p *pending) answer() (*httpResponse, error) {
 	resp, err := p.head()
 	if err != nil {
 		return nil, err
 	}
 	if resp.StatusCode < 200 {
-		return &answer{status: resp.StatusCode}, nil
+		return &httpResponse{status: resp.StatusCode}, nil
 	}
 	request := p.request
 	p.request = nil
@@ -392,7 +392,7 @@ type frame struct{ id, event, data string }
 
 // openStream asks a node, as the administrator, for the events of ns, or of all if ns is empty. query is empty or begins with "?". What is no
 // stream comes back as an answer.
-func openStream(n *node, ns, query string, headers ...string) (*stream, *answer, error) {
+func openStream(n *node, ns, query string, headers ...string) (*stream, *httpResponse, error) {
 	path := "/api/v1/audit"
 	if ns != "" {
 		path += "/" + ns
@@ -413,7 +413,7 @@ func openStream(n *node, ns, query string, headers ...string) (*stream, *answer,
 		return nil, a, err
 	}
 	p.conn.SetDeadline(time.Time{}) // it ends when somebody ends it
-	if err := documented("GET", path, &answer{resp.StatusCode, resp.Header, nil}); err != nil {
+	if err := documented("GET", path, &httpResponse{resp.StatusCode, resp.Header, nil}); err != nil {
 		p.conn.Close()
 		return nil, nil, err
 	}
@@ -444,7 +444,7 @@ func (r *rawRequest) value(name string) (v string, ok bool) {
 }
 
 // send returns the answer to the request.
-func (r *rawRequest) send() (*answer, error) {
+func (r *rawRequest) send() (*httpResponse, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s HTTP/1.1\r\n", r.method, r.target)
 	if _, ok := r.value("Host"); !ok {
@@ -464,7 +464,7 @@ func (r *rawRequest) send() (*answer, error) {
 	}
 	got, err := exchange(r.node, cmp.Or(r.from, clientAddr), b.String())
 	if err == nil && len(got) != 1 {
-		err = fmt.Errorf("%s %s has %d answers", r.method, clip(r.target, 200), len(got))
+		err = fmt.Errorf("%s %s has %d answers", r.method, truncate(r.target, 200), len(got))
 	}
 	if err != nil {
 		return nil, err
@@ -473,12 +473,12 @@ func (r *rawRequest) send() (*answer, error) {
 }
 
 // exchange sends text on a connection of its own, and returns the answers to it when the node has closed that.
-func exchange(n *node, from, text string) (got []*answer, err error) {
+func exchange(n *node, from, text string) (got []*httpResponse, err error) {
 	p, err := connect(n, from)
 	if err != nil {
 		return nil, err
 	}
-	p.conn.SetDeadline(time.Now().Add(patience))
+	p.conn.SetDeadline(time.Now().Add(waitTimeout))
 	p.written.WriteString(text)
 	var writing sync.WaitGroup
 	writing.Go(func() { io.WriteString(p.conn, text) }) // a node that has had enough does not take all of it
@@ -556,10 +556,10 @@ func (l *listener) takes(yes bool) {
 }
 
 // answer is what has come so far. The status is 0 while there is no answer.
-func (l *listener) answer() *answer {
+func (l *listener) answer() *httpResponse {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return &answer{l.status, l.header, bytes.Clone(l.body.Bytes())}
+	return &httpResponse{l.status, l.header, bytes.Clone(l.body.Bytes())}
 }
 
 // over reports whether the server is done with the request.
@@ -606,7 +606,7 @@ func newListener(s *server, path string, headers ...string) *listener {
 }
 
 // tell has a server of this process answer the administrator. A stream ends when it has sent what there is.
-func tell(tb testing.TB, s *server, path string, headers ...string) *answer {
+func tell(tb testing.TB, s *server, path string, headers ...string) *httpResponse {
 	tb.Helper()
 	ctx, cancel := context.WithCancel(tb.Context())
 	defer cancel()
@@ -617,11 +617,11 @@ func tell(tb testing.TB, s *server, path string, headers ...string) *answer {
 }
 
 // tellCtx is tell for a client that is there until ctx ends.
-func tellCtx(tb testing.TB, s *server, ctx context.Context, path string, headers ...string) *answer {
+func tellCtx(tb testing.TB, s *server, ctx context.Context, path string, headers ...string) *httpResponse {
 	tb.Helper()
 	rec := httptest.NewRecorder()
 	s.ServeHTTP(rec, requestOf(ctx, path, headers...))
-	a := &answer{rec.Code, rec.Header(), rec.Body.Bytes()}
+	a := &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
 	if err := documented("GET", path, a); err != nil {
 		tb.Error(err)
 	}
@@ -631,7 +631,7 @@ func tellCtx(tb testing.TB, s *server, ctx context.Context, path string, headers
 // patch changes several keys through the API.
 func (n *node) patch(tb testing.TB, ns, body string) {
 	tb.Helper()
-	if a := n.ask(tb, "PATCH", "/api/v1/config/"+ns, body); a.status != http.StatusOK {
+	if a := n.request(tb, "PATCH", "/api/v1/config/"+ns, body); a.status != http.StatusOK {
 		tb.Fatalf("PATCH %s: %v", ns, a)
 	}
 }
@@ -679,7 +679,7 @@ func startProxy(t *testing.T, n *node, tag string) *node {
 }
 
 // through sends a request through a proxy. Its answers are not those that openapi.json describes. Go asks for compressed answers by itself.
-func through(t *testing.T, method, address, key, body string, headers ...string) *answer {
+func through(t *testing.T, method, address, key, body string, headers ...string) *httpResponse {
 	t.Helper()
 	r, err := http.NewRequest(method, address, strings.NewReader(body))
 	if err != nil {
@@ -700,13 +700,13 @@ func through(t *testing.T, method, address, key, body string, headers ...string)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, address, err)
 	}
-	return &answer{resp.StatusCode, resp.Header, text}
+	return &httpResponse{resp.StatusCode, resp.Header, text}
 }
 
 // throughProxy does what clients do with tags and lists. Tags are sent back as they came.
 func throughProxy(t *testing.T, proxy *node, ns string) {
 	t.Helper()
-	get := func(address string, want int, headers ...string) *answer {
+	get := func(address string, want int, headers ...string) *httpResponse {
 		t.Helper()
 		a := through(t, "GET", address, adminKey, "", headers...)
 		if a.status != want {

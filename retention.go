@@ -28,7 +28,7 @@ const (
 
 // trimTrail trims the trail as the configuration says, while this node leads.
 func (n *raftNode) trimTrail() error {
-	for pause := time.Second; rest(n.ctx, pause); {
+	for pause := time.Second; sleepContext(n.ctx, pause); {
 		start := time.Now()
 		trimmed, err := n.trimOnce()
 		if err != nil && !errors.Is(err, context.Canceled) {
@@ -45,7 +45,7 @@ func (n *raftNode) trimTrail() error {
 // trimOnce makes one trim if this node leads and there is enough to remove.
 func (n *raftNode) trimOnce() (trimmed bool, err error) {
 	limits := n.cfg.Audit
-	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.leads() {
+	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.isLeader() {
 		return false, nil
 	}
 	horizon := int64(0)
@@ -66,7 +66,7 @@ func (n *raftNode) trimOnce() (trimmed bool, err error) {
 // trimmable returns the next trim of the trail, or nil if none is worth an event: of what is older than horizon,
 // nanoseconds since 1970, and of what is more than the newest keep events. 0 means no limit.
 func (v *view) trimmable(keep uint64, horizon int64) *trim {
-	pos := v.position()
+	pos := v.appliedState()
 	excess := uint64(0)
 	if keep > 0 && pos.Events >= keep+max(keep/100, trimLeast) {
 		excess = pos.Events - keep
@@ -75,7 +75,7 @@ func (v *view) trimmable(keep uint64, horizon int64) *trim {
 		return nil
 	}
 
-	tooOld := stamp(horizon)
+	tooOld := formatTime(horizon)
 	t := &trim{After: pos.Cut.Rev}
 	going := uint64(0)   // events
 	onlyTrims := true    // trims of trims would go on for ever
@@ -85,7 +85,7 @@ func (v *view) trimmable(keep uint64, horizon int64) *trim {
 		time           string
 		isTrim         bool
 	}
-	for e := range v.after(place{}) {
+	for e := range v.after(eventID{}) {
 		if e.at.N > 0 {
 			current.events++
 			continue
@@ -111,7 +111,7 @@ func (v *view) trimmable(keep uint64, horizon int64) *trim {
 		}
 	}
 
-	canWait := excess == 0 && going < trimLeast && oldest >= stamp(horizon-int64(trimLate))
+	canWait := excess == 0 && going < trimLeast && oldest >= formatTime(horizon-int64(trimLate))
 	if going == 0 || onlyTrims || canWait {
 		return nil
 	}
@@ -120,34 +120,34 @@ func (v *view) trimmable(keep uint64, horizon int64) *trim {
 
 // applyTrim applies a trim. One that was proposed for another state of the trail changes nothing.
 func (b *batch) applyTrim(c *command) *result {
-	if c.Trim.After != b.pos.Cut.Rev || c.Trim.Through <= b.pos.Cut.Rev || c.Trim.Through > b.pos.Revision {
-		return &result{rev: b.pos.Revision}
+	if c.Trim.After != b.state.Cut.Rev || c.Trim.Through <= b.state.Cut.Rev || c.Trim.Through > b.state.Revision {
+		return &result{rev: b.state.Revision}
 	}
 	var trimmed []*eventRecord // first: a cursor is not to be relied on while records are deleted
-	for e := range b.after(place{}) {
+	for e := range b.after(eventID{}) {
 		if e.at.Rev > c.Trim.Through {
 			break
 		}
 		trimmed = append(trimmed, e)
 	}
 	if len(trimmed) == 0 {
-		return &result{rev: b.pos.Revision}
+		return &result{rev: b.state.Revision}
 	}
 
 	last := trimmed[len(trimmed)-1]
-	b.pos.Cut = last.at
-	b.pos.CutHash = last.hash()
-	b.pos.CutTime = last.member("timestamp")
-	b.pos.Events -= uint64(len(trimmed))
+	b.state.Cut = last.at
+	b.state.CutHash = last.hash()
+	b.state.CutTime = last.member("timestamp")
+	b.state.Events -= uint64(len(trimmed))
 	for _, e := range trimmed {
 		b.forget(e)
-		b.delete(bucketTrail, e.at.appendTo(nil))
+		b.delete(bucketAudit, e.at.appendTo(nil))
 	}
 
 	b.beginRevision(c)
-	said := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%x"}`, b.pos.Cut.Rev, len(trimmed), b.pos.CutHash)
+	said := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%x"}`, b.state.Cut.Rev, len(trimmed), b.state.CutHash)
 	b.addEvent(c, nil, event{Action: "audit.trim", Type: "json", NewValue: &said})
-	return &result{rev: b.pos.Revision, changed: 1}
+	return &result{rev: b.state.Revision, changed: 1}
 }
 
 // forget notes in the namespace of e that e is about to go. If e is the newest event of a deleted key, what is

@@ -91,7 +91,7 @@ func (v *view) dueRevert(now time.Time) uint64 {
 // addRevert notes how to take back what a command is about to change.
 func (b *batch) addRevert(c *command, todo []work) {
 	p := &revert{
-		revision:  b.pos.Revision,
+		revision:  b.state.Revision,
 		at:        c.RevertsAt,
 		Namespace: c.NS,
 		Keys:      map[string]former{},
@@ -117,7 +117,7 @@ func (b *batch) putRevert(p *revert) {
 func (b *batch) applyRevert(c *command) *result {
 	due := b.revert(c.Revert)
 	if due == nil {
-		return &result{rev: b.pos.Revision}
+		return &result{rev: b.state.Revision}
 	}
 	b.delete(bucketReverts, revertKey(due.revision))
 
@@ -144,7 +144,7 @@ func (b *batch) applyRevert(c *command) *result {
 
 	b.redirectReverts(due.revision, skipped)
 	if len(back.Changes) == 0 {
-		return &result{rev: b.pos.Revision}
+		return &result{rev: b.state.Revision}
 	}
 	return b.applyChanges(back)
 }
@@ -208,18 +208,18 @@ func (b *batch) applyKeep(c *command) *result {
 	b.unwritten[n.Path] = n // whose revision stays, because no key has changed
 	said := fmt.Sprintf(`{"revision":%d}`, kept.revision)
 	b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &said})
-	return &result{rev: b.pos.Revision}
+	return &result{rev: b.state.Revision}
 }
 
 func noRevert(rev uint64) error {
-	return errNotFound.because("revision %d is not about to take itself back; GET /api/v1/reverts lists the changes that are", rev)
+	return errNotFound.errorf("revision %d is not about to take itself back; GET /api/v1/reverts lists the changes that are", rev)
 }
 
 // takeBackDue takes back changes whose time has come, while this node leads.
 func (n *raftNode) takeBackDue() error {
-	for rest(n.ctx, 250*time.Millisecond) {
+	for sleepContext(n.ctx, 250*time.Millisecond) {
 		n.clock.now() // notices a jump when it happens, also before this node leads
-		for n.leads() && n.takeBackNext() {
+		for n.isLeader() && n.takeBackNext() {
 		}
 	}
 	return nil
@@ -244,7 +244,7 @@ func (n *raftNode) takeBackNext() bool {
 }
 
 // listReverts answers the reverts that are pending. A limited key sees those of its namespaces.
-func (s *server) listReverts(c *call) error {
+func (s *server) listReverts(c *request) error {
 	return s.sendList(c, 'r', 1000, 10000, func(v *view, p *page) {
 		from := uint64(0)
 		if len(p.from) == 8 {
@@ -252,10 +252,10 @@ func (s *server) listReverts(c *call) error {
 		}
 
 		for _, r := range v.standingReverts(from) {
-			if !c.who.may(reader, r.Namespace) {
+			if !c.caller.may(reader, r.Namespace) {
 				continue
 			}
-			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), stamp(r.at), r.Actor, r.Comment})
+			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), formatTime(r.at), r.Actor, r.Comment})
 			if !p.add(string(revertKey(r.revision)), item) {
 				return
 			}
@@ -264,10 +264,10 @@ func (s *server) listReverts(c *call) error {
 }
 
 // keepChange makes a change stay that would take itself back.
-func (s *server) keepChange(c *call) error {
+func (s *server) keepChange(c *request) error {
 	rev, err := strconv.ParseUint(c.r.PathValue("revision"), 10, 64)
 	if err != nil {
-		return errBadRequest.quoting("%q is not a revision; GET /api/v1/reverts lists them", clip(c.r.PathValue("revision"), 40))
+		return errBadRequest.quotef("%q is not a revision; GET /api/v1/reverts lists them", truncate(c.r.PathValue("revision"), 40))
 	}
 	if err := s.awaitNewest(c, confirmed); err != nil {
 		return err
@@ -276,12 +276,12 @@ func (s *server) keepChange(c *call) error {
 	if err != nil {
 		return err
 	}
-	if len(standing) == 0 || standing[0].revision != rev || !c.who.may(reader, standing[0].Namespace) {
+	if len(standing) == 0 || standing[0].revision != rev || !c.caller.may(reader, standing[0].Namespace) {
 		return noRevert(rev)
 	}
 	r := standing[0]
-	if !c.who.may(admin, r.Namespace) {
-		return errForbidden.because("this key may only read %s; the request needs an admin's", r.Namespace)
+	if !c.caller.may(admin, r.Namespace) {
+		return errForbidden.errorf("this key may only read %s; the request needs an admin's", r.Namespace)
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
@@ -289,5 +289,5 @@ func (s *server) keepChange(c *call) error {
 	if _, err := s.propose(c, &command{Op: "keep", NS: r.Namespace, Revert: rev}); err != nil {
 		return err
 	}
-	return c.sendNothing(http.StatusNoContent)
+	return c.sendNoContent(http.StatusNoContent)
 }

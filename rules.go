@@ -33,7 +33,7 @@ const mostFaults = 50
 // checkRules returns why a change is refused: a value breaks a rule, or is no rule where it must be one, or the caller may not change the rules.
 //
 // Commands ask first what is there, by a dry run in which all values are empty, and later send the values. Such a question is answered, with the faults as notes.
-func (s *server) checkRules(c *call, cmd *command) (notes []string, err error) {
+func (s *server) checkRules(c *request, cmd *command) (notes []string, err error) {
 	if cmd.NS == "" { // it changes no setting
 		return nil, nil
 	}
@@ -57,18 +57,18 @@ func (s *server) checkRules(c *call, cmd *command) (notes []string, err error) {
 		}
 	}
 	for _, name := range names {
-		if !c.who.may(admin, name) {
-			return nil, errForbidden.quoting("%s has rules for %s, so only who may change all of these may change it; use another key", cmd.NS, clip(name, 140))
+		if !c.caller.may(admin, name) {
+			return nil, errForbidden.quotef("%s has rules for %s, so only who may change all of these may change it; use another key", cmd.NS, truncate(name, 140))
 		}
 	}
 
 	// A rule namespace is exempt from other rules, so adding or removing RULES_FOR must not let a
 	// caller evade rules that they cannot change.
-	binding := bindingRules(c.who, cmd.NS, sets)
+	binding := bindingRules(c.caller, cmd.NS, sets)
 	if hasRules && own == nil && len(binding) > 0 {
 		const detail = "adding %s would exempt %s from the rules in %s, which this API key may not change; " +
 			"use an API key that may"
-		return nil, errForbidden.quoting(detail, rulesKey, cmd.NS, binding[0].ns)
+		return nil, errForbidden.quotef(detail, rulesKey, cmd.NS, binding[0].ns)
 	}
 
 	var faults []string
@@ -84,10 +84,10 @@ func (s *server) checkRules(c *call, cmd *command) (notes []string, err error) {
 		faults = append(faults[:mostFaults], fmt.Sprintf("and %d more", more))
 	}
 	hasValues := slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
-	if c.q.Has("dry-run") && !hasValues {
+	if c.query.Has("dry-run") && !hasValues {
 		return faults, nil
 	}
-	return nil, errInvalidValue.quoting("%s; nothing was changed", strings.Join(faults, "\n"))
+	return nil, errInvalidValue.quotef("%s; nothing was changed", strings.Join(faults, "\n"))
 }
 
 // bindingRules returns the rule sets that cover a namespace and that the caller may not change.
@@ -104,7 +104,7 @@ func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 
 // faultsByRules says which values break rules, among those that a command changes. With all, it
 // also checks the values that the command leaves unchanged.
-func (s *server) faultsByRules(c *call, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
+func (s *server) faultsByRules(c *request, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
 	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.holds.cover(cmd.NS) })
 	if len(sets) == 0 {
 		return nil, nil
@@ -129,7 +129,7 @@ func (s *server) faultsByRules(c *call, cmd *command, sets []*ruleSet, all bool)
 
 // faultsAsRules says which values cannot stand in a namespace of rules, among those that a command changes. If it had no rules before, what it holds already
 // becomes rules, too.
-func (s *server) faultsAsRules(c *call, cmd *command, isNew bool) (faults []string, err error) {
+func (s *server) faultsAsRules(c *request, cmd *command, isNew bool) (faults []string, err error) {
 	values, err := s.newValues(cmd, isNew)
 	if err != nil {
 		return nil, err
@@ -149,7 +149,7 @@ func (s *server) faultsAsRules(c *call, cmd *command, isNew bool) (faults []stri
 			continue
 		}
 		if _, err := parseRule(values[key]); err != nil {
-			faults = append(faults, fmt.Sprintf("%s %v", clip(key, 100), err))
+			faults = append(faults, fmt.Sprintf("%s %v", truncate(key, 100), err))
 		}
 		if time.Now().After(deadline) {
 			return nil, errLate
@@ -239,7 +239,7 @@ func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (b
 				return broken, false
 			}
 			if _, isBroken := set.broken(e.Key, e.Value, s.rules.rule); isBroken {
-				broken = append(broken, clip(e.Key, 100)+" in "+ns)
+				broken = append(broken, truncate(e.Key, 100)+" in "+ns)
 			}
 		}
 	}
@@ -277,7 +277,7 @@ func (b *rulebook) now(st *store) ([]*ruleSet, error) {
 	defer b.mu.Unlock()
 	if b.changed == nil {
 		b.changed = st.watches.add(rulesSubject)
-		b.changed.ring()
+		b.changed.notify()
 	}
 	select {
 	case <-b.changed:
@@ -287,7 +287,7 @@ func (b *rulebook) now(st *store) ([]*ruleSet, error) {
 
 	sets, err := inView(st, (*view).ruleSets)
 	if err != nil {
-		b.changed.ring()
+		b.changed.notify()
 		return nil, err
 	}
 	b.sets = sets
@@ -376,7 +376,7 @@ func (set *ruleSet) broken(key, value string, compile func(text string) *rule) (
 
 // mustBe says which value a setting must have because of a rule.
 func (set *ruleSet) mustBe(key, text string) string {
-	return fmt.Sprintf("%s must be %s, says %s", clip(key, 100), cmp.Or(clip(text, 200), "empty"), set.ns)
+	return fmt.Sprintf("%s must be %s, says %s", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
 }
 
 const (

@@ -81,7 +81,7 @@ func TestRule(t *testing.T) {
 // TestRuleRanges: a range takes what lies between its ends, however the numbers are written.
 func TestRuleRanges(t *testing.T) {
 	t.Parallel()
-	r := seeded(t)
+	r := seededRand(t)
 	number := func() (hundredths int, text string) {
 		n := r.IntN(4001) - 2000
 		sign := ""
@@ -241,12 +241,12 @@ func TestRules(t *testing.T) {
 	}
 	s.fails(1, "there is no namespace", "get", "ruled-large")
 
-	if a := answered(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != "POOL must be 1..100, says ruled.rules; nothing was changed\n" {
+	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != "POOL must be 1..100, says ruled.rules; nothing was changed\n" {
 		t.Errorf("Consul's API: %v", a)
 	}
 
-	n.ask(t, "PUT", "/api/v1/config/ruled-web/LEVEL?revert=1s", `{"value":"info"}`)
-	until(t, patience, func() error {
+	n.request(t, "PUT", "/api/v1/config/ruled-web/LEVEL?revert=1s", `{"value":"info"}`)
+	eventually(t, waitTimeout, func() error {
 		if e := n.get(t, "ruled-web", "LEVEL"); e.Value != "old" {
 			return fmt.Errorf("LEVEL is %s, and was old", e.Value)
 		}
@@ -260,7 +260,7 @@ func TestRulesRights(t *testing.T) {
 	c := sharedSingle(t)
 	n := c.leader()
 	var made struct{ Key string }
-	a := n.ask(t, "PUT", "/api/v1/keys/rulers", `{"role":"admin","namespaces":["rulers-a*"]}`)
+	a := n.request(t, "PUT", "/api/v1/keys/rulers", `{"role":"admin","namespaces":["rulers-a*"]}`)
 	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
 		t.Fatalf("%v (%v)", a, err)
 	}
@@ -286,7 +286,7 @@ func TestRulesRights(t *testing.T) {
 		{made.Key, "PUT /api/v1/config/rulers-a1/RULES_FOR", `{"value":"rulers-a2"}`, 403},
 	} {
 		method, path, _ := strings.Cut(q.request, " ")
-		if a := answered(t, method, n.url+path, q.key, q.body); a.status != q.want {
+		if a := mustDo(t, method, n.url+path, q.key, q.body); a.status != q.want {
 			t.Errorf("%s %s: %v, want %v", q.request, q.body, a, q.want)
 		}
 	}
@@ -301,9 +301,9 @@ func TestRulesExemption(t *testing.T) {
 	writer := c.makeKey("exempt-writer", `{"role":"admin","namespaces":["exempt-*"]}`)
 	owner := c.makeKey("exempt-owner", `{"role":"admin","namespaces":["exempt-*","exempt.rules"]}`)
 	const web = "/api/v1/config/exempt-web"
-	expect := func(want int, key, method, path, body string) *answer {
+	expect := func(want int, key, method, path, body string) *httpResponse {
 		t.Helper()
-		a := answered(t, method, n.url+path, key, body)
+		a := mustDo(t, method, n.url+path, key, body)
 		if a.status != want {
 			t.Fatalf("%s %s %s: %v, want %d", method, path, body, a, want)
 		}

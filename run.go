@@ -104,7 +104,7 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 	if err != nil {
 		return err
 	}
-	p := &program{runOptions: options, versions: versions{newest: newest}, client: c, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
+	p := &supervisor{runOptions: options, versions: versions{newest: newest}, client: c, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
 	if err := p.chooseFirst(); err != nil {
 		return err
 	}
@@ -161,8 +161,8 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 	return err
 }
 
-// A program is a command that runs with the settings of namespaces as environment variables.
-type program struct {
+// A supervisor is a command that runs with the settings of namespaces as environment variables.
+type supervisor struct {
 	runOptions
 	versions
 	client     *apiClient
@@ -218,7 +218,7 @@ type layerChange struct {
 const trialTime = 10 * time.Second
 
 // chooseFirst decides with which settings the program starts: the newest. A service that has run with others may get those if it cannot live with them.
-func (p *program) chooseFirst() error {
+func (p *supervisor) chooseFirst() error {
 	p.take()
 	p.former = nil
 	err := p.newest.check()
@@ -244,12 +244,12 @@ func (p *program) chooseFirst() error {
 }
 
 // words tell the program from others on this machine: its command with all its namespaces.
-func (p *program) words() []string {
+func (p *supervisor) words() []string {
 	return append([]string{p.namespaces.String()}, p.command...)
 }
 
 // run starts the program, and again after each change, until it ends for another reason.
-func (p *program) run() error {
+func (p *supervisor) run() error {
 	for {
 		if s, ok := p.toldBefore(); ok {
 			return s
@@ -301,7 +301,7 @@ func (p *program) run() error {
 }
 
 // toldBefore returns the signal that wants the program to end while it does not run.
-func (p *program) toldBefore() (endedBy, bool) {
+func (p *supervisor) toldBefore() (endedBy, bool) {
 	for {
 		select {
 		case s := <-p.signals:
@@ -316,7 +316,7 @@ func (p *program) toldBefore() (endedBy, bool) {
 }
 
 // start starts the command. The error is the status that a shell has for it, and the reason is printed.
-func (p *program) start() error {
+func (p *supervisor) start() error {
 	p.phase, p.endsFor, p.late, p.survived = running, 0, nil, nil
 	p.beginTrial()
 	cmd := newCommand(p.command, p.current.variables())
@@ -334,13 +334,13 @@ func (p *program) start() error {
 	return nil
 }
 
-func (p *program) beginTrial() {
+func (p *supervisor) beginTrial() {
 	p.signalled = false
 	p.trialEnd, p.provenAt = time.After(trialTime), time.Now().Add(trialTime)
 }
 
 // endTrial says that the program can live with its settings. If it does not like later ones, it gets these back.
-func (p *program) endTrial() {
+func (p *supervisor) endTrial() {
 	p.trialEnd = nil
 	if p.phase == restarting {
 		return
@@ -356,7 +356,7 @@ func (p *program) endTrial() {
 }
 
 // attend deals with whatever happens until the command has ended.
-func (p *program) attend() {
+func (p *supervisor) attend() {
 	for {
 		p.report()
 		select {
@@ -395,7 +395,7 @@ func (p *program) attend() {
 }
 
 // plan sets when the program gets what has changed: when nothing has changed for a second, and a random part of splay is over.
-func (p *program) plan() {
+func (p *supervisor) plan() {
 	// The program may have them already: another layer hides the change, or one that it did not like was taken back.
 	if maps.Equal(p.newest.variables(), p.current.variables()) {
 		p.adopt()
@@ -410,7 +410,7 @@ func (p *program) plan() {
 }
 
 // update gives the program the newest settings, or says why it does not get them.
-func (p *program) update() {
+func (p *supervisor) update() {
 	p.due = nil
 	if p.phase != running {
 		return
@@ -483,7 +483,7 @@ func (n *notices) print() {
 }
 
 // tellNextStart says what has changed for a job, once for each change.
-func (p *program) tellNextStart() {
+func (p *supervisor) tellNextStart() {
 	isTakenBack := maps.Equal(p.newest.variables(), p.current.variables())
 	if p.untold && !isTakenBack {
 		warnf("%s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change",
@@ -493,7 +493,7 @@ func (p *program) tellNextStart() {
 }
 
 // takeTurn reports whether the program may be restarted now. The random wait keeps replicas on several machines apart. On one machine they take turns.
-func (p *program) takeTurn() bool {
+func (p *supervisor) takeTurn() bool {
 	if p.turn != nil {
 		return true
 	}
@@ -514,7 +514,7 @@ func (p *program) takeTurn() bool {
 }
 
 // handOn sends the program a signal that confman was sent.
-func (p *program) handOn(s syscall.Signal) {
+func (p *supervisor) handOn(s syscall.Signal) {
 	p.signalled = p.signalled || !slices.Contains(aboutTerminal, s)
 	isKey := s == syscall.SIGINT || s == syscall.SIGQUIT
 	if isKey && p.phase == restarting {
@@ -535,7 +535,7 @@ func (p *program) handOn(s syscall.Signal) {
 }
 
 // endRest ends what the program has started and left behind.
-func (p *program) endRest() {
+func (p *supervisor) endRest() {
 	program := p.child.pid()
 	for _, pid := range descendants(program, p.strangers) {
 		terminate(pid)
@@ -779,7 +779,7 @@ func nameHere(command string) string {
 
 // oneLine makes of a text what a node takes: at most n bytes, and no control characters.
 func oneLine(text string, n int) string {
-	return clip(strings.Map(func(r rune) rune {
+	return truncate(strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
 			return ' '
 		}
@@ -788,7 +788,7 @@ func oneLine(text string, n int) string {
 }
 
 // report has the next requests say how the program stands now.
-func (p *program) report() {
+func (p *supervisor) report() {
 	s := programReport{ID: p.id, Name: nameHere(p.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
 	until := func(t time.Time) *time.Time {
 		t = t.UTC().Truncate(time.Millisecond)

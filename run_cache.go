@@ -283,7 +283,7 @@ func (s layers) since(earlier layers, namespaces references) string {
 		}
 	}
 	names := changedNames(earlier.variables(), s.variables())
-	return fmt.Sprintf("%s (%s)", strings.Join(changes, ", "), clip(strings.Join(names, ", "), 200))
+	return fmt.Sprintf("%s (%s)", strings.Join(changes, ", "), truncate(strings.Join(names, ", "), 200))
 }
 
 // changedNames returns the names of the variables that were added, changed or removed.

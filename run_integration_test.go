@@ -47,7 +47,7 @@ func underSystemd(t *testing.T, script string) string {
 		t.Fatalf("this needs groups of processes: %v: %s", err, out)
 	}
 	t.Cleanup(func() {
-		until(t, patience, func() error { // the processes that are left take a moment to end
+		eventually(t, waitTimeout, func() error { // the processes that are left take a moment to end
 			out, err := exec.Command("unshare", "-m", "bash", "-c", group+" && find $group -depth -type d -exec rmdir {} +").CombinedOutput()
 			if err != nil {
 				return fmt.Errorf("%w: %s", err, out)
@@ -78,7 +78,7 @@ WorkingDirectory=$HOME
 ExecStart=/bin/bash -eu script
 END
 exec env -i container=test SYSTEMD_UNIT_PATH=/etc/systemd/system:/run/systemd/system /lib/systemd/systemd --unit=script.service`
-	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*waitTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "unshare", "-m", "bash", "-c", enter+` && exec unshare -C -m -n -u -p -f --kill-child --mount-proc bash -c "$BOOT"`)
 	cmd.Dir = dir
@@ -191,7 +191,7 @@ diff bare alone
 // TestRunEnds: with a program ends what it has started, also if it ignores SIGTERM. What has a session of its own stays. confman ends as a shell does.
 func TestRunEnds(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	n, ns := c.nodes[0], "run-ends"
 	s := newShell(t, adminKey, c.nodes...)
 	n.put(t, ns, "LEVEL", "1")
@@ -224,7 +224,7 @@ func TestRunEnds(t *testing.T) {
 	for i, text := range v.noted() {
 		var pid int
 		fmt.Sscan(text, &pid)
-		until(t, patience, func() error { // who is killed takes a moment to end
+		eventually(t, waitTimeout, func() error { // who is killed takes a moment to end
 			command, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 			if strings.Contains(string(command), "602") {
 				syscall.Kill(pid, syscall.SIGKILL)
@@ -249,7 +249,7 @@ func TestRunEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-ended.ended
-	p := &program{phase: restarting, late: make(chan time.Time), child: ended, systemd: standBeforeSystemd()}
+	p := &supervisor{phase: restarting, late: make(chan time.Time), child: ended, systemd: standBeforeSystemd()}
 	if p.handOn(syscall.SIGTERM); p.phase != leaving || p.late != nil {
 		t.Errorf("after SIGTERM the program is still to be killed: %+v", p)
 	}
@@ -258,7 +258,7 @@ func TestRunEnds(t *testing.T) {
 // TestRunFirst: as process 1 of a container, confman collects the orphans.
 func TestRunFirst(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ns := "run-first"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
@@ -299,7 +299,7 @@ func (r *relay) die(bytes int) {
 // TestRunDeadConnection: a connection that dies without a word, before an answer or within one, keeps no change from a program.
 func TestRunDeadConnection(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ns := "run-dead"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	var services []*service
@@ -319,7 +319,7 @@ func TestRunDeadConnection(t *testing.T) {
 // TestRunTerminal: Ctrl-C in a terminal reaches the program once. If it survives, it goes on as before, and still gets new settings and signals.
 func TestRunTerminal(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	n, ns := c.nodes[0], "run-terminal"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
@@ -379,7 +379,7 @@ func TestRunUnnoticed(t *testing.T) {
 		{name: "Ctrl-Z and fg", isNoJob: true, line: `$RUN sh -c 'echo ready >>notes; until [ -e gone ]; do :; done; note done'`,
 			stages: []stage{{"ready", "\x1a"}, {"prompt 148", "fg\n"}}},
 	}
-	c := common(t)
+	c := sharedCluster(t)
 	for i, test := range cases {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
@@ -422,7 +422,7 @@ func TestRunUnnoticed(t *testing.T) {
 					w.keys(stage.keys)
 				}
 				writeFile(t, filepath.Join(w.dir, "gone"), "")
-				until(t, patience, func() error {
+				eventually(t, waitTimeout, func() error {
 					if n := strings.Count(strings.Join(w.noted(), "\n"), "prompt "); n < prompts {
 						return fmt.Errorf("there are %d prompts, want %d", n, prompts)
 					}
@@ -442,7 +442,7 @@ func TestRunUnnoticed(t *testing.T) {
 // awaitKept waits until the settings that confman run keeps of a namespace have a text.
 func (s *shell) awaitKept(ns, text string) {
 	s.tb.Helper()
-	until(s.tb, patience, func() error {
+	eventually(s.tb, waitTimeout, func() error {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"-*.json"))
 		for _, name := range files {
 			if b, _ := os.ReadFile(name); strings.Contains(string(b), text) {
@@ -460,7 +460,7 @@ func TestRunScripts(t *testing.T) {
 signal.signal(signal.SIGINT, lambda *a: (os.system("note told"), os._exit(0)))
 os.system("ready")
 while 1: time.sleep(1)'`
-	c := common(t)
+	c := sharedCluster(t)
 	c.nodes[0].put(t, "run-scripts", "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
 	path := s.binDir() + ":" + os.Getenv("PATH")
@@ -489,7 +489,7 @@ while 1: time.sleep(1)'`
 			for _, run := range []string{"", "confman run run-scripts --"} {
 				w := &typist{tb: t, dir: t.TempDir()}
 				writeFile(t, filepath.Join(w.dir, "input"), "1\n")
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				cmd := exec.CommandContext(ctx, "bash", "-c", test.script)
 				cmd.Dir = w.dir
@@ -510,7 +510,7 @@ while 1: time.sleep(1)'`
 // TestRunGuess: without -once and -splay confman run starts a service again at a change, and no job. It says so, and which flag was meant.
 func TestRunGuess(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	s := newShell(t, adminKey, c.nodes...)
 	// each notes its LEVEL. A job ends when the file gone is there.
 	const program = `trap 'exit 7' TERM; echo "$LEVEL" >>notes; exec 3<&0; head -n 1 <&3 >/dev/null &
@@ -613,7 +613,7 @@ func TestRunGuess(t *testing.T) {
 // A shell that somebody has open disturbs nobody.
 func TestWaitRevert(t *testing.T) {
 	t.Parallel()
-	c, ns := common(t), "wait-revert"
+	c, ns := sharedCluster(t), "wait-revert"
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, ns, "DB_POOL", "10")
 
@@ -642,7 +642,7 @@ sleep 600 & wait`
 		}
 		return ""
 	}
-	until(t, patience, func() error { // a node that does not answer at once is left out
+	eventually(t, waitTimeout, func() error { // a node that does not answer at once is left out
 		if _, said := s.terminal(no, "rm", ns); !regexp.MustCompile(`starts again: one@\S+, three@\S+, two@\S+; at its next start: bash@`).MatchString(said) {
 			return fmt.Errorf("on a terminal the change says %q", said)
 		}
@@ -669,7 +669,7 @@ sleep 600 & wait`
 // TestRunSignals: confman hands every signal on that a program can use.
 func TestRunSignals(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ns := "run-signals"
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, ns, "LEVEL", "1")
@@ -700,7 +700,7 @@ func TestRunSignals(t *testing.T) {
 // again with the previous settings.
 func TestRunGuessFailedJob(t *testing.T) {
 	t.Parallel()
-	c, ns := common(t), "run-guess-failed"
+	c, ns := sharedCluster(t), "run-guess-failed"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	const program = `echo "$LEVEL" >>notes; [ "$LEVEL" = 2 ] && read line && exit 3
 		[ -e started ] && exit 4; touch started; echo idle >>notes; exec sleep 600`
@@ -722,7 +722,7 @@ func TestRunGuessFailedJob(t *testing.T) {
 // TestRunKillJob: a service in the background of a terminal ends when its shell tells it to, also right after a change.
 func TestRunKillJob(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ns := "run-kill-job"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	w := newShell(t, adminKey, c.nodes...).newTypist("confman run " + ns + " --")
@@ -739,7 +739,7 @@ func TestRunKillJob(t *testing.T) {
 
 // shows returns the LEVEL of the web program at an address, or nothing if nobody listens there.
 func shows(addr string) string {
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: patience}
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	resp, err := client.Get("http://" + addr)
 	if err != nil {
 		return ""
@@ -752,7 +752,7 @@ func shows(addr string) string {
 // TestRunReplicas: changes never take all of three replicas away, also if one of them makes the program crash.
 func TestRunReplicas(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	n, ns := c.nodes[0], "run-replicas"
 	s := newShell(t, adminKey, c.nodes...)
 	exe, err := os.Executable()
@@ -762,7 +762,7 @@ func TestRunReplicas(t *testing.T) {
 	n.put(t, ns, "LEVEL", "first")
 	become := func(level string, addrs ...string) {
 		t.Helper()
-		until(t, 10*time.Minute, func() error {
+		eventually(t, 10*time.Minute, func() error {
 			for _, addr := range addrs {
 				if now := shows(addr); now != level {
 					return fmt.Errorf("the replica at %s shows %q, want %s", addr, now, level)
@@ -811,7 +811,7 @@ func TestRunReplicas(t *testing.T) {
 			continue
 		}
 		for _, v := range replicas {
-			until(t, 10*time.Minute, func() error {
+			eventually(t, 10*time.Minute, func() error {
 				if !strings.Contains(v.said(), "it goes on with the settings that it had before") {
 					return errors.New("a replica has not tried the bad change")
 				}
@@ -866,7 +866,7 @@ func TestRun(t *testing.T) {
 	frozen.pause()
 	urls := s.env[1]
 	s.env[1] = "CONFMAN_URL=" + frozen.url + "," + c.leader().url
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if code, _, log := s.call("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starts with the settings from") {
 			return fmt.Errorf("beside a frozen node: exit status %d, %s", code, log)
 		}

@@ -65,7 +65,7 @@ func (v *service) start() {
 	v.tb.Cleanup(func() {
 		if v.cmd.ProcessState == nil {
 			v.cmd.Process.Signal(syscall.SIGTERM)
-			defer time.AfterFunc(patience, v.killProgram).Stop()
+			defer time.AfterFunc(waitTimeout, v.killProgram).Stop()
 			v.cmd.Wait()
 		}
 		if v.tb.Failed() {
@@ -98,7 +98,7 @@ func (v *service) said() string {
 // awaitNote waits until the last note is the one that is wanted.
 func (v *service) awaitNote(want string) {
 	v.tb.Helper()
-	until(v.tb, patience, func() error {
+	eventually(v.tb, waitTimeout, func() error {
 		all := v.noted()
 		if len(all) == 0 || all[len(all)-1] != want {
 			return fmt.Errorf("the notes are %q, want %s in the end; it says %q", all, want, v.said())
@@ -110,7 +110,7 @@ func (v *service) awaitNote(want string) {
 // awaitWord waits until confman has said something on standard error.
 func (v *service) awaitWord(want string) {
 	v.tb.Helper()
-	until(v.tb, patience, func() error {
+	eventually(v.tb, waitTimeout, func() error {
 		if said := v.said(); !strings.Contains(said, want) {
 			return fmt.Errorf("confman says %q, want %q", said, want)
 		}
@@ -137,8 +137,8 @@ func (v *service) ended(status int) {
 // TestRunLayers: a namespace may be empty or removed, but not all of them. One that never was is a mistake.
 func TestRunLayers(t *testing.T) {
 	t.Parallel()
-	n := common(t).nodes[0]
-	s := newShell(t, adminKey, common(t).nodes...)
+	n := sharedCluster(t).nodes[0]
+	s := newShell(t, adminKey, sharedCluster(t).nodes...)
 	n.put(t, "run-layers-common", "LEVEL", "common")
 	n.put(t, "run-layers-shop", "LEVEL", "shop")
 
@@ -146,7 +146,7 @@ func TestRunLayers(t *testing.T) {
 	v.awaitNote("shop")
 	n.delete(t, "run-layers-shop", "LEVEL")
 	v.awaitNote("common")
-	if a := n.ask(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); a.status != http.StatusNoContent {
+	if a := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); a.status != http.StatusNoContent {
 		t.Fatalf("the namespace is not removed: %v", a)
 	}
 	if out := s.ok("run", "run-layers-common,run-layers-shop", "--", "sh", "-c", `echo "$LEVEL"`); out != "common\n" {
@@ -190,7 +190,7 @@ func TestRunBack(t *testing.T) {
 	v.awaitNote("3")
 
 	// Ten seconds later the program is known to live with its settings. So they are there for its next start.
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
 		kept := 0 // for any program, and for this one
 		for _, name := range files {
@@ -204,7 +204,7 @@ func TestRunBack(t *testing.T) {
 		return nil
 	})
 	n.put(t, ns, "LEVEL", "bad")
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if all := strings.Join(v.noted(), " "); !strings.HasSuffix(all, "3 bad 3") {
 			return fmt.Errorf("started with %s", all)
 		}
@@ -223,7 +223,7 @@ func TestRunBack(t *testing.T) {
 	v = s.newService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
 	v.awaitNote("4")
 	n.put(t, ns, "LEVEL", "5")
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if all := strings.Join(v.noted(), " "); all != "4 4" {
 			return fmt.Errorf("started with %s", all)
 		}
@@ -349,7 +349,7 @@ func (r *relay) answer(number int, node, client net.Conn) {
 // TestRunTogether: on a machine that starts together with the nodes, a program waits for them, and does not start with the settings of yesterday.
 func TestRunTogether(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ns := "run-together"
 	c.nodes[0].put(t, ns, "LEVEL", "yesterday")
 	r := newRelay(t, c.nodes[0])
@@ -359,7 +359,7 @@ func TestRunTogether(t *testing.T) {
 	c.nodes[0].put(t, ns, "LEVEL", "today")
 
 	v := s.newService(ns, "--", "sh", "-c", noting)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if r.closed.Load() == 0 {
 			return errors.New("confman has not looked for the node")
 		}

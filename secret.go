@@ -43,8 +43,8 @@ func isSealed(value string) bool {
 	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), armor.Header)
 }
 
-// visible is a value as people see it.
-func visible(value string) string {
+// redact is a value as people see it.
+func redact(value string) string {
 	if isSealed(value) {
 		return sealedMark
 	}
@@ -268,7 +268,7 @@ func makePrivateKey(name string) error {
 		return err
 	}
 	if strings.HasPrefix(file, data+string(filepath.Separator)) || fileExists(filepath.Join(filepath.Dir(file), "state.db")) {
-		return mistaken("a private key does not belong to the data of a node, which it protects; name another place in CONFMAN_AGE_KEY_FILE")
+		return usageErrorf("a private key does not belong to the data of a node, which it protects; name another place in CONFMAN_AGE_KEY_FILE")
 	}
 
 	key, err := age.GenerateX25519Identity()
@@ -294,8 +294,8 @@ func makePrivateKey(name string) error {
 // the request encrypts its values to the namespace's recipients before anything else sees them, so
 // the plaintext reaches no log, disk or other node. The request then continues as if the client had
 // sent encrypted values.
-func (c *call) seal() error {
-	if !c.q.Has("seal") {
+func (c *request) seal() error {
+	if !c.query.Has("seal") {
 		return nil
 	}
 	sealBody := c.sealFile
@@ -305,16 +305,16 @@ func (c *call) seal() error {
 	if err := sealBody(); err != nil {
 		return err
 	}
-	c.q.Del("seal")
-	c.q.Del("key")
-	c.r.URL.RawQuery = c.q.Encode()
+	c.query.Del("seal")
+	c.query.Del("key")
+	c.r.URL.RawQuery = c.query.Encode()
 	return nil
 }
 
 // sealValue seals the value of one key.
-func (c *call) sealValue() error {
+func (c *request) sealValue() error {
 	if c.key == recipientsKey {
-		return errBadRequest.because("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
+		return errBadRequest.errorf("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
 	}
 	ch, err := c.sentEntry()
 	if err != nil {
@@ -328,38 +328,38 @@ func (c *call) sealValue() error {
 	if err != nil {
 		return err
 	}
-	c.payload = []byte(cmp.Or(secrets[c.key], *ch.Value))
-	c.q.Set("raw", "")
-	c.q.Del("type")
+	c.rawBody = []byte(cmp.Or(secrets[c.key], *ch.Value))
+	c.query.Set("raw", "")
+	c.query.Del("type")
 	return nil
 }
 
 // sealFile seals the values of a file or an object that key names, or all but AGE_RECIPIENTS, which counts already if it is among them.
-func (c *call) sealFile() error {
+func (c *request) sealFile() error {
 	for _, name := range []string{"from", "rename"} {
-		if c.q.Has(name) {
-			return errBadRequest.because("%s and seal exclude each other; only values that you send are sealed", name)
+		if c.query.Has(name) {
+			return errBadRequest.errorf("%s and seal exclude each other; only values that you send are sealed", name)
 		}
 	}
 	f := file{ns: c.ns}
 	var err error
-	if c.q.Has("raw") {
-		f, err = readFile(c.ns, c.payload)
+	if c.query.Has("raw") {
+		f, err = readFile(c.ns, c.rawBody)
 	} else {
-		err = c.body(&f.object)
+		err = c.decodeBody(&f.object)
 	}
 	if err != nil {
 		return err
 	}
 	values := f.values()
 	list := values[recipientsKey]
-	if chosen, ok := c.q["key"]; ok {
+	if chosen, ok := c.query["key"]; ok {
 		all := values
 		values = map[string]string{}
 		for _, name := range chosen {
 			value, ok := all[name]
 			if !ok {
-				return errBadRequest.quoting("key names %s, which has no value here that could be sealed", clip(name, 100))
+				return errBadRequest.quotef("key names %s, which has no value here that could be sealed", truncate(name, 100))
 			}
 			values[name] = value
 		}
@@ -383,12 +383,12 @@ func (c *call) sealFile() error {
 	if isFirst {
 		secrets[recipientsKey] = strings.Join(recipientWords(list), " ")
 	}
-	c.payload, err = f.with(secrets)
+	c.rawBody, err = f.with(secrets)
 	return err
 }
 
 // recipientsThere returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
-func (c *call) recipientsThere() (list string, isFirst bool, err error) {
+func (c *request) recipientsThere() (list string, isFirst bool, err error) {
 	if err := c.s.awaitNewest(c, confirmed); err != nil {
 		return "", false, err
 	}
@@ -413,13 +413,13 @@ func (v *view) valueOf(ns, key string) string {
 }
 
 // sealAll seals values for a list of recipients. What is sealed already stays as it is.
-func (c *call) sealAll(list string, values map[string]string) (secrets map[string]string, err error) {
+func (c *request) sealAll(list string, values map[string]string) (secrets map[string]string, err error) {
 	recipients, err := parseRecipients(list)
 	if err != nil {
-		return nil, errConflict.because("%v", err)
+		return nil, errConflict.errorf("%v", err)
 	}
 	if len(recipients) == 0 {
-		return nil, errConflict.because("nobody could read a secret of %s; send %s with it, the public keys of those who can, from confman -keygen age", c.ns, recipientsKey)
+		return nil, errConflict.errorf("nobody could read a secret of %s; send %s with it, the public keys of those who can, from confman -keygen age", c.ns, recipientsKey)
 	}
 	secrets = map[string]string{}
 	for name, value := range values {
@@ -428,7 +428,7 @@ func (c *call) sealAll(list string, values map[string]string) (secrets map[strin
 		}
 		secrets[name], err = sealFor(recipients, value)
 		if err != nil {
-			return nil, errInvalidValue.quoting("%s cannot be sealed: %v", clip(name, 100), err)
+			return nil, errInvalidValue.quotef("%s cannot be sealed: %v", truncate(name, 100), err)
 		}
 	}
 	return secrets, nil

@@ -23,7 +23,7 @@ import (
 // TestSeal: whichever node gets a value with ?seal, it is stored as a secret that the recipients of the namespace can open. TestSecrets holds that no file has it.
 func TestSeal(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	ana, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
@@ -44,7 +44,7 @@ func TestSeal(t *testing.T) {
 	}
 	ask := func(n *node, method, path, body string, status int, want string) {
 		t.Helper()
-		if a := n.ask(t, method, "/api/v1/config/"+path, body); a.status != status || !strings.Contains(string(a.body), want) {
+		if a := n.request(t, method, "/api/v1/config/"+path, body); a.status != status || !strings.Contains(string(a.body), want) {
 			t.Errorf("%s %s: %v, want %d with %q", method, path, a, status, want)
 		}
 	}
@@ -107,7 +107,7 @@ func TestSeal(t *testing.T) {
 		t.Errorf("the recipients of a new namespace are %q", e.Value)
 	}
 	var answer struct{ Notes []string }
-	if a := c.nodes[0].ask(t, "PATCH", "/api/v1/config/seal-new?seal", `{"PASSWORD":null}`); json.Unmarshal(a.body, &answer) != nil || a.status != http.StatusOK || answer.Notes != nil {
+	if a := c.nodes[0].request(t, "PATCH", "/api/v1/config/seal-new?seal", `{"PASSWORD":null}`); json.Unmarshal(a.body, &answer) != nil || a.status != http.StatusOK || answer.Notes != nil {
 		t.Errorf("a secret is deleted: %v", a)
 	}
 }
@@ -213,7 +213,7 @@ func TestSecrets(t *testing.T) {
 	bob.ok("rm", "own", "-y")
 	s.refused("a colleague who can open it types: confman share live YOUR-NAME "+ana, "", "get", "live", "DB_PASSWORD")
 	s.saying("look like passwords: DB_PASSWORD", "", "set", "plain", "DB_PASSWORD=visible")
-	c.nodes[0].ask(t, "PUT", "/api/v1/config/plain/limits", `{"value":"a: 1","type":"yaml"}`)
+	c.nodes[0].request(t, "PUT", "/api/v1/config/plain/limits", `{"value":"a: 1","type":"yaml"}`)
 	s.saying("sealed for 1 reader", "", "copy", "plain", "live", "-y")
 	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "visible" || !isSealed(c.nodes[0].get(t, "live", "DB_PASSWORD").Value) {
 		t.Errorf("a plain value over a secret is %q", out)
@@ -252,7 +252,7 @@ func TestSecrets(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		if a := n.ask(t, "PATCH", "/api/v1/config/web?seal", `{"SENT_TO_`+n.id+`":"hunter"}`); a.status != 200 {
+		if a := n.request(t, "PATCH", "/api/v1/config/web?seal", `{"SENT_TO_`+n.id+`":"hunter"}`); a.status != 200 {
 			t.Errorf("%s does not seal: %v", n.id, a)
 		}
 	}
@@ -374,7 +374,7 @@ func TestSecretTyped(t *testing.T) {
 			if !strings.Contains(printed, "PASSWORD: ") {
 				return ""
 			}
-			until(t, patience, func() error {
+			eventually(t, waitTimeout, func() error {
 				state, err := unix.IoctlGetTermios(int(s.tty.Fd()), unix.TCGETS)
 				if err == nil && state.Lflag&unix.ECHO != 0 {
 					return errors.New("the terminal shows what is typed")
@@ -401,14 +401,14 @@ func TestSecretTyped(t *testing.T) {
 // TestRunSecrets: a program goes on if a secret is only sealed anew, or cannot be opened.
 func TestRunSecrets(t *testing.T) {
 	t.Parallel()
-	s := newShell(t, adminKey, common(t).leader())
+	s := newShell(t, adminKey, sharedCluster(t).leader())
 	public := s.recipient("age.key")
 	s.ok("set", "sealed", "AGE_RECIPIENTS="+public)
 	s.saying("sealed", "one", "set", "sealed", "-secret", "LEVEL")
 	v := s.newService("sealed", "--", "sh", "-c", noting)
 	v.awaitNote("one")
 
-	bob := newShell(t, adminKey, common(t).leader())
+	bob := newShell(t, adminKey, sharedCluster(t).leader())
 	s.saying("reseal", "", "set", "sealed", "AGE_RECIPIENTS="+public+" "+bob.recipient("bob.key"))
 	s.saying("2 readers", "", "reseal", "sealed")
 	s.saying("no readers of secrets any more: "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bob.recipient("bob.key"))
@@ -422,7 +422,7 @@ func TestRunSecrets(t *testing.T) {
 	}
 
 	// A program is not started with a sealed text, also if it had other settings before.
-	until(t, patience, func() error { // it lives with its settings, so they are kept for its next start
+	eventually(t, waitTimeout, func() error { // it lives with its settings, so they are kept for its next start
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
 		if len(files) < 2 {
 			return fmt.Errorf("kept: %q", files)
@@ -647,7 +647,7 @@ func TestLooksLikePassword(t *testing.T) {
 
 // randomPasswords returns settings that are put together from pieces of the others, with what looksLikePassword says of them.
 func randomPasswords(t *testing.T) (cases []passwordCase) {
-	r, known := seeded(t), append(documentedPasswords(t), ownPasswords()...)
+	r, known := seededRand(t), append(documentedPasswords(t), ownPasswords()...)
 	piece := func(s string) string {
 		from := r.IntN(len(s) + 1)
 		return s[from : from+r.IntN(len(s)-from+1)]
@@ -767,7 +767,7 @@ func TestShare(t *testing.T) {
 	}
 
 	// A node copies no list. Then a copy belongs to whoever seals it anew.
-	n.ask(t, "PATCH", "/api/v1/config/copied-plainly?from=other", "")
+	n.request(t, "PATCH", "/api/v1/config/copied-plainly?from=other", "")
 	bo.saying("sealed for 1 reader", "", "reseal", "copied-plainly")
 	if out := bo.ok("share", "copied-plainly"); !strings.HasSuffix(out, "  you\n") {
 		t.Errorf("the copy can be opened by %q", out)

@@ -101,7 +101,7 @@ func (h *historyGuard) checkCaller(id string) error {
 // proof of one. It compares the newest revision of whichever node is behind. A restore skips
 // revisions, so if the other node lacks that one, it tries this node's oldest.
 func (h *historyGuard) findDivergence(ctx context.Context, id string) (uint64, error) {
-	pos := h.node.store.at()
+	pos := h.node.store.applied()
 	if pos.Revision == 0 {
 		return 0, nil
 	}
@@ -148,7 +148,7 @@ func (h *historyGuard) describeConflict(ctx context.Context, id string, revision
 // watch repeats the comparison with every member, to detect replicas that diverge while
 // they are connected and to readmit a peer whose data directory has been replaced.
 func (h *historyGuard) watch() error {
-	for pause := time.Second; rest(h.node.ctx, pause); {
+	for pause := time.Second; sleepContext(h.node.ctx, pause); {
 		check := func(id string) (any, error) { return nil, h.check(h.node.ctx, id) }
 		for range fanOut(ids(without(h.node.members.all(), h.node.id)), check) {
 			// Wait for every comparison; check records the outcome.
@@ -163,14 +163,14 @@ func (h *historyGuard) watch() error {
 
 // sameTrail refuses a node whose trail is not this cluster's. Clusters that share a secret, or have none, often have
 // nodes of the same names.
-func (h *historyGuard) sameTrail(ctx context.Context, said report) error {
+func (h *historyGuard) sameTrail(ctx context.Context, said nodeStatus) error {
 	if said.Revision == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	h.node.store.waitFor(ctx, said.Revision)
-	if said.Revision < h.node.store.at().Cut.Rev {
+	if said.Revision < h.node.store.applied().Cut.Rev {
 		return nil // it was trimmed, so there is nothing to compare
 	}
 	hash, isKnown, err := h.node.store.hashAt(said.Revision)
@@ -180,7 +180,7 @@ func (h *historyGuard) sameTrail(ctx context.Context, said report) error {
 	if isKnown && hex.EncodeToString(hash[:]) == said.Hash {
 		return nil
 	}
-	return errConflict.because("node %s at %s is of another cluster: this one has no such revision %d",
+	return errConflict.errorf("node %s at %s is of another cluster: this one has no such revision %d",
 		said.ID, hostPort(said.Address, said.RaftPort), said.Revision)
 }
 
@@ -220,7 +220,7 @@ func (g *oldClusterGuard) couldBeSecond() bool {
 }
 
 // isRestored reports whether the cluster was made from a backup. Only then it has such high revisions.
-func (g *oldClusterGuard) isRestored() bool { return g.node.store.at().Revision >= restoreGap }
+func (g *oldClusterGuard) isRestored() bool { return g.node.store.applied().Revision >= restoreGap }
 
 // lookFirst makes a node that could be the second one look for the old cluster before it leads, unless it did so at an earlier start.
 // Without a configuration file no other node has its secret.
@@ -238,7 +238,7 @@ func (g *oldClusterGuard) watch() error {
 	enough := int(max(formMoment, 3*g.node.electionTimeout()) / pause)
 	quiet := 0 // looks since a leader was heard
 	goesOn := false
-	for rest(g.node.ctx, pause) {
+	for sleepContext(g.node.ctx, pause) {
 		if !g.couldBeSecond() {
 			g.why.Store(nil)
 			continue
@@ -282,7 +282,7 @@ func (g *oldClusterGuard) findLeader() string {
 	for _, status := range g.node.peers.statuses(g.node.ctx, slices.DeleteFunc(g.node.members.known(), hasJoined)) {
 		leader := parseAddress(status.Leader).Id
 		isOther := leader != "" && leader != g.node.id
-		peerYields := g.node.leads() && status.Term >= g.node.term()
+		peerYields := g.node.isLeader() && status.Term >= g.node.term()
 		if isOther && !peerYields {
 			return leader
 		}
@@ -299,7 +299,7 @@ func (g *oldClusterGuard) foreign(rpc raft.RPC) error {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
 		isFromLeader = false
 	case *raft.InstallSnapshotRequest:
-		if applied := g.node.store.at().index; cmd.LastLogIndex < applied {
+		if applied := g.node.store.applied().index; cmd.LastLogIndex < applied {
 			return fmt.Errorf("a snapshot ends at entry %d, and this node has applied entry %d", cmd.LastLogIndex, applied)
 		}
 	}

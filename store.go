@@ -68,8 +68,8 @@ type store struct {
 	mu sync.RWMutex // held for reading while a transaction begins, and for writing while replace changes db
 	db *bbolt.DB
 
-	pos     atomic.Pointer[position] // what is committed
-	watches watches                  // rung after each commit that changed what they wait for
+	state   atomic.Pointer[appliedState] // what is committed
+	watches watches                      // rung after each commit that changed what they wait for
 }
 
 // openStore opens dir/state.db, or makes an empty one. It deletes a file that may be damaged, and raft fills a new
@@ -116,7 +116,7 @@ func (s *store) open() error {
 		return err
 	}
 	s.db = db
-	s.pos.Store(pos)
+	s.state.Store(pos)
 	if err := s.view(func(v *view) error { v.checkEntries(); return nil }); err != nil {
 		db.Close()
 		return err
@@ -125,8 +125,8 @@ func (s *store) open() error {
 }
 
 // openState opens a state file, or makes it. The error is errCorrupt if the file is damaged.
-func openState(path string) (db *bbolt.DB, pos *position, err error) {
-	err = guarded(path, func() (err error) {
+func openState(path string) (db *bbolt.DB, pos *appliedState, err error) {
+	err = recoverTx(path, func() (err error) {
 		db, err = bbolt.Open(path, 0o600, &bbolt.Options{
 			Timeout:      time.Second,
 			FreelistType: bbolt.FreelistMapType,
@@ -159,12 +159,12 @@ func openState(path string) (db *bbolt.DB, pos *position, err error) {
 }
 
 // prepareState makes the buckets of a new state file, and looks at the format and the newest events of any.
-func prepareState(db *bbolt.DB) (pos *position, err error) {
+func prepareState(db *bbolt.DB) (pos *appliedState, err error) {
 	err = db.Update(func(tx *bbolt.Tx) error {
 		if tx.Bucket(bucketMeta) != nil {
 			return nil
 		}
-		buckets := [][]byte{bucketMeta, bucketEntries, bucketDeleted, bucketNamespaces, bucketTrail, bucketReverts, bucketKeys}
+		buckets := [][]byte{bucketMeta, bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit, bucketReverts, bucketKeys}
 		for _, name := range buckets {
 			if _, err := tx.CreateBucket(name); err != nil {
 				return err
@@ -177,7 +177,7 @@ func prepareState(db *bbolt.DB) (pos *position, err error) {
 	}
 	err = db.View(func(tx *bbolt.Tx) error {
 		v := &view{tx: tx}
-		pos = v.position()
+		pos = v.appliedState()
 		v.checkNewestHashes()
 		return nil
 	})
@@ -199,14 +199,14 @@ func isDamage(err error) bool {
 
 func (s *store) path() string { return filepath.Join(s.dir, "state.db") }
 
-// at returns the position of what is committed now.
-func (s *store) at() *position { return s.pos.Load() }
+// applied returns the position of what is committed now.
+func (s *store) applied() *appliedState { return s.state.Load() }
 
 // view calls f with the current state. f must not wait for a client, because pages freed meanwhile
 // cannot be reused. A panic in f becomes an error, and stops the node only if the file is corrupt;
 // see guarded.
 func (s *store) view(f func(*view) error) error {
-	err := guarded(s.path(), func() error {
+	err := recoverTx(s.path(), func() error {
 		s.mu.RLock()
 		tx, err := s.db.Begin(false)
 		s.mu.RUnlock()
@@ -247,8 +247,8 @@ func (s *store) haltIfCorrupt(err error) {
 // or has skipped it when it was made from a backup.
 func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 	err = s.view(func(v *view) error {
-		cut := v.position().Cut.Rev
-		ok = rev == cut || rev > cut && v.event(place{rev, 0}) != nil
+		cut := v.appliedState().Cut.Rev
+		ok = rev == cut || rev > cut && v.event(eventID{rev, 0}) != nil
 		if ok {
 			h = v.hashUpTo(endOf(rev))
 		}
@@ -265,17 +265,17 @@ func (s *store) keyCount() (uint64, error) {
 
 // waitFor waits until the store has applied revision rev. It returns false if ctx ends before that.
 func (s *store) waitFor(ctx context.Context, rev uint64) bool {
-	return s.until(ctx, func(p *position) bool { return p.Revision >= rev })
+	return s.until(ctx, func(p *appliedState) bool { return p.Revision >= rev })
 }
 
 // until waits until the position is as f wants it. It returns false if ctx ends before that.
-func (s *store) until(ctx context.Context, f func(*position) bool) bool {
-	if f(s.at()) {
+func (s *store) until(ctx context.Context, f func(*appliedState) bool) bool {
+	if f(s.applied()) {
 		return true
 	}
 	bell := s.watches.add(anyCommit)
 	defer s.watches.remove(anyCommit, bell)
-	for !f(s.at()) {
+	for !f(s.applied()) {
 		select {
 		case <-bell:
 		case <-ctx.Done():
@@ -311,10 +311,10 @@ func (s *store) replace(r io.Reader) error {
 	s.mu.Lock()
 	old := s.db
 	s.db = db
-	s.pos.Store(pos)
+	s.state.Store(pos)
 	s.mu.Unlock()
 	go old.Close() // waits for its readers; a snapshot may be one
-	s.watches.ringAll()
+	s.watches.notifyAll()
 	return nil
 }
 
@@ -347,7 +347,7 @@ func (v *view) check() {
 		for range v.scan(name, nil, nil) {
 		}
 	}
-	for range v.after(place{}) {
+	for range v.after(eventID{}) {
 	}
 	v.checkEntries()
 }
@@ -422,11 +422,11 @@ func nextStep(err error, usual string) string {
 // two files, while a snapshot is received three, and the program itself needs some.
 func mapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
 
-// guarded runs f on the file at path and turns a panic into an error. A txError yields the error
+// recoverTx runs f on the file at path and turns a panic into an error. A txError yields the error
 // that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
 // the disk cannot read: both become errCorrupt. Any other panic says nothing about the file: it is
 // logged with its stack and becomes errBug.
-func guarded(path string, f func() error) (err error) {
+func recoverTx(path string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		p := recover()
@@ -548,15 +548,15 @@ const (
 
 // watches are the doorbells of everyone who waits, by subject.
 type watches struct {
-	mu    sync.Mutex // guards bells
-	bells map[string]map[watcher]struct{}
+	mu       sync.Mutex // guards bells
+	watchers map[string]map[watcher]struct{}
 }
 
 // A watcher is a doorbell. It holds one ring, and whoever hears it reads what has changed. So a slow client costs
 // reads, not memory, and Apply waits for nobody.
 type watcher chan struct{}
 
-func (w watcher) ring() {
+func (w watcher) notify() {
 	select {
 	case w <- struct{}{}:
 	default: // it is ringing already
@@ -568,43 +568,43 @@ func (w *watches) add(subject string) watcher {
 	bell := make(watcher, 1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.bells == nil {
-		w.bells = map[string]map[watcher]struct{}{}
+	if w.watchers == nil {
+		w.watchers = map[string]map[watcher]struct{}{}
 	}
-	if w.bells[subject] == nil {
-		w.bells[subject] = map[watcher]struct{}{}
+	if w.watchers[subject] == nil {
+		w.watchers[subject] = map[watcher]struct{}{}
 	}
-	w.bells[subject][bell] = struct{}{}
+	w.watchers[subject][bell] = struct{}{}
 	return bell
 }
 
 func (w *watches) remove(subject string, bell watcher) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.bells[subject], bell)
-	if len(w.bells[subject]) == 0 {
-		delete(w.bells, subject)
+	delete(w.watchers[subject], bell)
+	if len(w.watchers[subject]) == 0 {
+		delete(w.watchers, subject)
 	}
 }
 
-// ring wakes everyone who waits for one of the subjects. It is called after the commit that changed them.
-func (w *watches) ring(subjects []string) {
+// notify wakes everyone who waits for one of the subjects. It is called after the commit that changed them.
+func (w *watches) notify(subjects []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range subjects {
-		for bell := range w.bells[s] {
-			bell.ring()
+		for bell := range w.watchers[s] {
+			bell.notify()
 		}
 	}
 }
 
-// ringAll wakes everyone, because the whole state was replaced.
-func (w *watches) ringAll() {
+// notifyAll wakes everyone, because the whole state was replaced.
+func (w *watches) notifyAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, bells := range w.bells {
+	for _, bells := range w.watchers {
 		for bell := range bells {
-			bell.ring()
+			bell.notify()
 		}
 	}
 }

@@ -100,7 +100,7 @@ func TestStateFile(t *testing.T) {
 	// An entry of raft's log, which a newer program must read. Each member of a command has a value.
 	all := command{
 		Op: "patch", NS: "app", Changes: brief.Changes, Meta: nsMeta{"d", "o"}, Note: &note{"a", "s", new("old"), new("new")}, Trim: &trim{1, 2},
-		If: condition{&tags{Revisions: []uint64{7}}, &tags{Any: true}}, Actor: "ops@test", Source: "127.0.0.1", ID: "id", Comment: "why",
+		If: condition{&etagList{Revisions: []uint64{7}}, &etagList{Any: true}}, Actor: "ops@test", Source: "127.0.0.1", ID: "id", Comment: "why",
 		RevertsAt: 3, Revert: 4, Most: 5, Dry: true, KeyName: "ci", NewKey: &apiKey{Name: "ci", keyRights: keyRights{Role: "reader"}}, At: 6, Until: 7,
 	}
 	for name, v := range reflect.ValueOf(all).Fields() {
@@ -153,14 +153,14 @@ func TestStateFile(t *testing.T) {
 // check checks each record of the store, and the hashes of its trail.
 func (w *writer) check() {
 	w.tb.Helper()
-	if err := w.st.view(func(v *view) error { v.check(); v.checkHashes(place{}); return nil }); err != nil {
+	if err := w.st.view(func(v *view) error { v.check(); v.checkHashes(eventID{}); return nil }); err != nil {
 		w.tb.Error(err)
 	}
 }
 
 // aborted returns the error with which f aborts its transaction, or nil.
 func aborted(f func()) error {
-	return guarded("state.db", func() error { f(); return nil })
+	return recoverTx("state.db", func() error { f(); return nil })
 }
 
 // TestReplace: a snapshot becomes the state, also on the disk. Whoever was reading goes on reading the old one. What is no snapshot
@@ -169,15 +169,15 @@ func TestReplace(t *testing.T) {
 	t.Parallel()
 	from, to := newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
 	from.apply(set("app", "k", "v"), set("other", "k", "v"))
-	snap, then := snapshotOf(t, from.st), *from.st.at()
+	snap, then := snapshotOf(t, from.st), *from.st.applied()
 	to.apply(set("mine", "k", "v"))
-	own := *to.st.at()
+	own := *to.st.applied()
 	for name, bad := range map[string]io.Reader{
 		"text": strings.NewReader(strings.Repeat("state", 10_000)), "half": bytes.NewReader(snap[:4096]),
 		"a reader that fails": io.MultiReader(bytes.NewReader(snap[:8192]), iotest.ErrReader(io.ErrClosedPipe)),
 	} {
-		if err := to.st.replace(bad); err == nil || *to.st.at() != own {
-			t.Errorf("restoring %s: %v, at %+v", name, err, *to.st.at())
+		if err := to.st.replace(bad); err == nil || *to.st.applied() != own {
+			t.Errorf("restoring %s: %v, at %+v", name, err, *to.st.applied())
 		}
 	}
 	// A disk without room is no damage, and who moves the directory away then has less than before.
@@ -202,8 +202,8 @@ func TestReplace(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil || *to.st.at() != then {
-		t.Errorf("%v; at %+v, want %+v", err, *to.st.at(), then)
+	if err != nil || *to.st.applied() != then {
+		t.Errorf("%v; at %+v, want %+v", err, *to.st.applied(), then)
 	}
 	<-bell
 	to.index, to.now = from.index, from.now
@@ -217,7 +217,7 @@ func TestReplace(t *testing.T) {
 	}
 	equalStores(t, from.st, newWriter(t, to.st.dir).st)
 
-	from.change(func(tx *bbolt.Tx) error { return tx.Bucket(bucketTrail).Delete(place{Rev: 2}.appendTo(nil)) })
+	from.change(func(tx *bbolt.Tx) error { return tx.Bucket(bucketAudit).Delete(eventID{Rev: 2}.appendTo(nil)) })
 	lost, err := newFSM(t, from.st, nil).Snapshot()
 	if err != nil {
 		t.Fatal(err)
@@ -243,7 +243,7 @@ func TestGrowsUnderReader(t *testing.T) {
 		select {
 		case err := <-wrote:
 			return err
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			return errors.New("a reader holds up a writer")
 		}
 	})
@@ -280,7 +280,7 @@ func TestAddressSpace(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.start()
-	names(t, n.fails(t), state, "raise ulimit -v, or LimitAS")
+	mustContain(t, n.waitForFailure(t), state, "raise ulimit -v, or LimitAS")
 	n.exe = ""
 	c.start()
 	if e := n.get(t, "app", "k"); e.Value != "v" {
@@ -296,7 +296,7 @@ func TestDamagedRecords(t *testing.T) {
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "v"), set("app", "k", "w"), set("app", "gone", "v"), unset("app", "gone"))
 	errDone := errors.New("rolled back")
-	for _, bucket := range [][]byte{bucketEntries, bucketDeleted, bucketNamespaces, bucketTrail} {
+	for _, bucket := range [][]byte{bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit} {
 		err := w.st.db.Update(func(tx *bbolt.Tx) error {
 			v, b := &view{tx: tx}, tx.Bucket(bucket)
 			k, rec := b.Cursor().First()
@@ -333,9 +333,9 @@ func TestDamagedRecords(t *testing.T) {
 		rec[len(rec)-3] ^= 1
 		return tx.Bucket(bucketEntries).Put(k, rec)
 	})
-	before := *w.st.at()
-	if out, err := w.st.apply(w.entries(set("app", "other", "v"), set("app", "k", "x"))); !errors.Is(err, errCorrupt) || *w.st.at() != before {
-		t.Errorf("a transaction that meets it gives %v, %v, and moves the store from %+v to %+v", out, err, before, *w.st.at())
+	before := *w.st.applied()
+	if out, err := w.st.apply(w.entries(set("app", "other", "v"), set("app", "k", "x"))); !errors.Is(err, errCorrupt) || *w.st.applied() != before {
+		t.Errorf("a transaction that meets it gives %v, %v, and moves the store from %+v to %+v", out, err, before, *w.st.applied())
 	}
 }
 
@@ -350,7 +350,7 @@ func TestAllDeleted(t *testing.T) {
 		none.Changes = append(none.Changes, change{Key: key})
 	}
 	w.apply(all)
-	late := time.AfterFunc(patience, func() { panic("the transaction does not end") }) // a test that fails would wait for it
+	late := time.AfterFunc(waitTimeout, func() { panic("the transaction does not end") }) // a test that fails would wait for it
 	defer late.Stop()
 	w.apply(none, set("app", "zzz", "v"))
 	w.check()
@@ -369,7 +369,7 @@ func TestDamageRead(t *testing.T) {
 	}
 	defer f.Close()
 	// A concurrent commit can move the intact value to a new page, so repeat until the read fails.
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		for _, at := range regexp.MustCompile(was.Value).FindAllStringIndex(text(t, path), -1) {
 			if _, err := f.WriteAt([]byte("T"), int64(at[0])); err != nil {
 				t.Fatal(err)
@@ -384,7 +384,7 @@ func TestDamageRead(t *testing.T) {
 		}
 		return errors.New("the value is still intact")
 	})
-	names(t, n.fails(t), path)
+	mustContain(t, n.waitForFailure(t), path)
 	n.start()
 	c.ready()
 	if how := n.opened(); !strings.Contains(how, "damage") {
@@ -427,7 +427,7 @@ func TestPanicInView(t *testing.T) {
 		read    func(*view) error
 	}{
 		{"explicit panic", false, func(*view) error { panic("bug") }},
-		{"nil pointer", false, func(v *view) error { return errors.New(v.pos.CutTime) }},
+		{"nil pointer", false, func(v *view) error { return errors.New(v.state.CutTime) }},
 		{"bug in a callback from bbolt", false, func(v *view) error {
 			return v.tx.Bucket(bucketEntries).ForEach(func(_, _ []byte) error { panic("bug") })
 		}},
@@ -445,7 +445,7 @@ func TestPanicInView(t *testing.T) {
 			return nil
 		}},
 		{"bad checksum in a pulled iterator", true, func(*view) error {
-			return pulled(func(func(*record) bool) { unseal(bucketEntries, nil, nil) })
+			return pulled(func(func(*record) bool) { verifyChecksum(bucketEntries, nil, nil) })
 		}},
 		{"damaged page", true, damaged(entries)},
 		{"damaged page in a pulled iterator", true, damaged(func(v *view) error {
@@ -457,7 +457,7 @@ func TestPanicInView(t *testing.T) {
 			if err := os.Truncate(v.tx.DB().Path(), 2*int64(v.tx.DB().Info().PageSize)); err != nil {
 				return err
 			}
-			unseal(bucketEntries, key, rec)
+			verifyChecksum(bucketEntries, key, rec)
 			return nil
 		}},
 	} {
@@ -476,7 +476,7 @@ func TestPanicInView(t *testing.T) {
 // TestMissingBucket checks that a write to a file that has lost a bucket reports corruption.
 func TestMissingBucket(t *testing.T) {
 	t.Parallel()
-	for _, bucket := range [][]byte{bucketMeta, bucketEntries, bucketNamespaces, bucketTrail} {
+	for _, bucket := range [][]byte{bucketMeta, bucketEntries, bucketNamespaces, bucketAudit} {
 		w := newWriter(t, t.TempDir())
 		w.change(func(tx *bbolt.Tx) error { return tx.DeleteBucket(bucket) })
 		if _, err := w.st.apply(w.entries(set("app", "k", "v"))); !errors.Is(err, errCorrupt) {
@@ -592,14 +592,14 @@ func TestOpenStore(t *testing.T) {
 				if err == nil || errors.Is(err, errCorrupt) {
 					t.Fatalf("opened %q, %v", how, err)
 				}
-				names(t, err.Error(), filepath.Join(dir, path), "newer")
+				mustContain(t, err.Error(), filepath.Join(dir, path), "newer")
 				return
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer st.db.Close()
-			if rev := st.at().Revision; how != m.how || rev != map[bool]uint64{true: 4}[strings.HasPrefix(how, "kept")] {
+			if rev := st.applied().Revision; how != m.how || rev != map[bool]uint64{true: 4}[strings.HasPrefix(how, "kept")] {
 				t.Errorf("opened %q at revision %d, want %q", how, rev, m.how)
 			}
 			if again, err := os.ReadFile(filepath.Join(dir, mark)); err != nil || !bytes.Equal(again, inUse) || !bytes.HasPrefix(again, []byte("boot ")) {

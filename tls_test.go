@@ -102,7 +102,7 @@ func TestTLS(t *testing.T) {
 
 	shows := func(want int64) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			conn, err := tls.Dial("tcp", n.api, &tls.Config{InsecureSkipVerify: true})
 			if err != nil {
 				t.Fatalf("a handshake: %v", err)
@@ -115,7 +115,7 @@ func TestTLS(t *testing.T) {
 		})
 	}
 	const notUsed = "the new certificate of the API is not used"
-	c.expects = append(c.expects, notUsed)
+	c.expectedErrors = append(c.expectedErrors, notUsed)
 	shows(1)
 	writeCertificate(t, dir, 2) // in place
 	shows(2)
@@ -123,9 +123,9 @@ func TestTLS(t *testing.T) {
 	if err := os.Rename(cert3, certFile); err != nil { // the key is still that of 2
 		t.Fatal(err)
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		shows(2)
-		if !strings.Contains(n.logged(), notUsed) {
+		if !strings.Contains(n.logOutput(), notUsed) {
 			return errors.New("the log does not say that the files do not fit together")
 		}
 		return nil
@@ -139,13 +139,13 @@ func TestTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	shows(3)
-	if got := strings.Count(n.logged(), notUsed); got != 1 {
+	if got := strings.Count(n.logOutput(), notUsed); got != 1 {
 		t.Errorf("the log says %d times that files are not used", got)
 	}
-	if strings.Contains(n.logged(), "TLS handshake error") {
+	if strings.Contains(n.logOutput(), "TLS handshake error") {
 		t.Error("strangers fill the log")
 	}
-	silent.SetDeadline(time.Now().Add(patience))
+	silent.SetDeadline(time.Now().Add(waitTimeout))
 	if b, err := io.ReadAll(silent); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 {
 		t.Errorf("a connection without a handshake stays open (%q)", b)
 	}
@@ -180,7 +180,7 @@ func TestMistakenCertificates(t *testing.T) {
 		t.Errorf("a start without the certificate: exit status %d, standard output %q", code, stdout)
 	}
 	lines := strings.Split(strings.TrimSpace(stderr), "\n")
-	names(t, lines[len(lines)-1], "cluster.json: Tls.Cert: open "+none)
+	mustContain(t, lines[len(lines)-1], "cluster.json: Tls.Cert: open "+none)
 	for mode, warns := range map[os.FileMode]bool{0o640: false, 0o644: true} {
 		log.Reset()
 		if err := os.Chmod(key, mode); err != nil {
@@ -341,9 +341,9 @@ func TestUnfitCertificates(t *testing.T) {
 	}
 
 	c.nodes[0].url = "https://" + c.nodes[0].api
-	c.expects = append(c.expects, "the new certificate of the API is not used") // it may look at those that come next
-	c.start()                                                                   // with the last one
-	if log := c.nodes[0].logged(); !strings.Contains(log, `msg="clients will refuse the certificate of the API" node=node1 why="the certificate of its issuer is missing`) {
+	c.expectedErrors = append(c.expectedErrors, "the new certificate of the API is not used") // it may look at those that come next
+	c.start()                                                                                 // with the last one
+	if log := c.nodes[0].logOutput(); !strings.Contains(log, `msg="clients will refuse the certificate of the API" node=node1 why="the certificate of its issuer is missing`) {
 		t.Errorf("the start does not warn: %s", log)
 	}
 	next := between.issue(t, "next", usual)
@@ -355,7 +355,7 @@ func TestUnfitCertificates(t *testing.T) {
 	// One that is not valid yet is used when it is.
 	soon := between.issue(t, "soon", with(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(3 * time.Second) }))
 	soon.write(t, certFile, keyFile, between)
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		got := shown()
 		if got != "soon" {
 			api.refused = api.refused.Add(-time.Hour)

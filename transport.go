@@ -240,7 +240,7 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 			err = notReached(m.Id, errors.New("it has not joined since the cluster was made from a backup"))
 		}
 		worthRetrying := isNotReached(err) && isMember && !isHeartbeat && t.n.leadsInTerm(args.Term)
-		if !worthRetrying || !rest(t.n.ctx, 100*time.Millisecond) {
+		if !worthRetrying || !sleepContext(t.n.ctx, 100*time.Millisecond) {
 			return err
 		}
 	}
@@ -468,7 +468,7 @@ func (nw *network) accept() {
 			return
 		}
 		if err != nil {
-			rest(nw.over, 10*time.Millisecond) // too many open files, most likely
+			sleepContext(nw.over, 10*time.Millisecond) // too many open files, most likely
 			continue
 		}
 		nw.mu.Lock()

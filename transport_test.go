@@ -40,7 +40,7 @@ func TestHeartbeats(t *testing.T) {
 	request := func(leader string, term uint64) *raft.AppendEntriesRequest {
 		return &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader), Addr: []byte(leader)}, Term: term}
 	}
-	_, a := raft.NewInmemTransportWithTimeout("a", patience)
+	_, a := raft.NewInmemTransportWithTimeout("a", waitTimeout)
 	a.Connect("b", raftTrans)
 	if err := a.AppendEntries("b", "b", request("a", 7), new(raft.AppendEntriesResponse)); err != nil {
 		t.Fatal(err)
@@ -95,7 +95,7 @@ func TestRefusedCalls(t *testing.T) {
 		n := newReader(w).node
 		n.disk.free.Store(1 << 40)
 		n.identity.file.Joined = m.joined
-		if at := n.store.at().index; n.old.foreign(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
+		if at := n.store.applied().index; n.old.foreign(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
 			t.Error("a snapshot takes back what was applied")
 		}
 		inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
@@ -269,9 +269,9 @@ func portOf(tb testing.TB, self string, nodes []*node, secrets ...string) *netwo
 
 // askAs puts a question to a node as its fellow nodes do, and returns why there is no answer.
 func askAs(p *network, id string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	var r report
+	var r nodeStatus
 	err := p.send(ctx, peerRequest{id: id, path: "/node"}, &r)
 	if err == nil && r.ID != id {
 		err = fmt.Errorf("it says that it is %q", r.ID)
@@ -290,7 +290,7 @@ func another(n *node) string {
 // TestDialEnds: a call that is given up in the moment in which the other node answers ends, too. Raft waits for its calls when a node stops.
 func TestDialEnds(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	target := c.nodes[0]
 	p := portOf(t, another(target), c.nodes, clusterSecret)
 	for range 50 { // chance decides which of the two is seen
@@ -308,7 +308,7 @@ func TestDialEnds(t *testing.T) {
 		p.mu.Unlock()
 		select {
 		case <-ended:
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the call does not end")
 		}
 	}
@@ -318,7 +318,7 @@ func TestDialEnds(t *testing.T) {
 // reaches the node that it means, or none.
 func TestRaftPort(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	target := c.nodes[0]
 	me := another(target)
 	friend := portOf(t, me, c.nodes, clusterSecret)
@@ -366,7 +366,7 @@ func TestRaftPort(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			raw.SetDeadline(time.Now().Add(patience))
+			raw.SetDeadline(time.Now().Add(waitTimeout))
 			conn := raw
 			if !who.plain {
 				conf := &tls.Config{InsecureSkipVerify: true}
@@ -428,12 +428,12 @@ func TestCrowdedPort(t *testing.T) {
 	}
 	conn.Close()
 	for i, conn := range crowd {
-		conn.SetReadDeadline(time.Now().Add(patience))
+		conn.SetReadDeadline(time.Now().Add(waitTimeout))
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("connection %d is not cut off: %v", i, err)
 		}
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if got := waiting(); got > 0 {
 			return fmt.Errorf("%d are unknown still", got)
 		}
@@ -468,12 +468,12 @@ func wantSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	if want["node"] = "192.0.2.66"; secrets == nil {
 		want["node"] = "127.0.0.1"
 	}
-	by := &http.Client{Transport: portOf(t, follower.id, c.nodes, secrets...).asks.Load(), Timeout: patience}
+	by := &http.Client{Transport: portOf(t, follower.id, c.nodes, secrets...).asks.Load(), Timeout: waitTimeout}
 	a, err := doWith(by, "PUT", "http://"+leader.id+keyPath(ns, "node"), adminKey, `{"value":"v"}`, headerSource, "192.0.2.66", headerForwarded, follower.id)
 	if err != nil || a.status != http.StatusCreated {
 		t.Fatalf("a write over the Raft port: %v, %v", a, err)
 	}
-	for _, e := range leader.trail(t, ns) {
+	for _, e := range leader.auditLog(t, ns) {
 		got[e.Key] = e.Source
 	}
 	if d := cmp.Diff(want, got); d != "" {
@@ -507,7 +507,7 @@ func (c *cluster) keepsSecret(n *node) {
 // TestFirstSecret gives a running cluster its first secret, which it then keeps.
 func TestFirstSecret(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 2, calm, plaintext, proxies)
+	c := startCluster(t, 2, stableLeader, plaintext, proxies)
 	wantSources(t, c, "sources")
 	for _, n := range c.nodes {
 		if _, st, err := n.status(); err != nil || st.Transport != "plaintext" {
@@ -518,9 +518,9 @@ func TestFirstSecret(t *testing.T) {
 	for _, n := range c.nodes {
 		n.reload()
 	}
-	c.expects = append(c.expects, notReadAgain)
+	c.expectedErrors = append(c.expectedErrors, notReadAgain)
 	for _, n := range c.nodes {
-		until(t, patience, n.ready)
+		eventually(t, waitTimeout, n.ready)
 		n.put(t, "app", "k", n.id)
 		c.keepsSecret(n)
 	}

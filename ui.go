@@ -13,11 +13,11 @@ import (
 )
 
 // serveConsole serves the console's page or one of its files.
-func serveConsole(c *call) error {
+func serveConsole(c *request) error {
 	name := cmp.Or(c.r.PathValue("file"), "index.html")
 	b, err := consoleFiles.ReadFile("console/" + name)
 	if err != nil {
-		return errNotFound.quoting("the console has no file %s", clip(name, 100))
+		return errNotFound.quotef("the console has no file %s", truncate(name, 100))
 	}
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
 	return c.sendFile(consolePolicy, mime.TypeByExtension(path.Ext(name)), b)
@@ -32,7 +32,7 @@ var consoleFiles embed.FS
 const consolePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; " +
 	"form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-func serveOpenAPI(c *call) error {
+func serveOpenAPI(c *request) error {
 	return c.sendFile(swaggerPolicy, "application/json", openapiJSON)
 }
 
@@ -41,7 +41,7 @@ func serveOpenAPI(c *call) error {
 //go:embed openapi.json
 var openapiJSON []byte
 
-func serveSwagger(c *call) error {
+func serveSwagger(c *request) error {
 	return c.sendFile(swaggerPolicy, "text/html; charset=utf-8", []byte(swaggerPage))
 }
 
@@ -71,14 +71,14 @@ const swaggerPolicy = "default-src 'none'; script-src 'self'; style-src 'self' '
 	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // serveSwaggerFile serves a file that the page loads. The package has the larger ones compressed.
-func serveSwaggerFile(c *call) error {
+func serveSwaggerFile(c *request) error {
 	name := c.r.PathValue("file")
 	if name == "page.js" {
 		return c.sendFile(swaggerPolicy, "text/javascript; charset=utf-8", []byte(swaggerScript))
 	}
 	media, ok := swaggerFiles[name]
 	if !ok {
-		return errNotFound.quoting("the page has no file %s", clip(name, 100))
+		return errNotFound.quotef("the page has no file %s", truncate(name, 100))
 	}
 	if b, err := static.FS.ReadFile(name); err == nil {
 		return c.sendFile(swaggerPolicy, media, b)
@@ -100,7 +100,7 @@ var swaggerFiles = map[string]string{
 
 // sendFile answers with b, which a browser must take for what media says, and ask for again when the node has a new
 // version.
-func (c *call) sendFile(policy, media string, b []byte) error {
+func (c *request) sendFile(policy, media string, b []byte) error {
 	h := c.w.Header()
 	h["X-Content-Type-Options"] = []string{"nosniff"}
 	h["Content-Security-Policy"] = []string{policy}

@@ -22,7 +22,7 @@ import (
 // TestConsoleSignIn holds that a wrong key is refused, that a right one opens the page, and that the link of a new node does the same.
 func TestConsoleSignIn(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	p := b.open(c.nodes[0], "", 1280, 800)
 	p.expect("401")
 	p.until(`document.activeElement.ariaLabel === 'API key'`)
@@ -72,9 +72,9 @@ func TestConsoleSignIn(t *testing.T) {
 // TestConsoleLink holds that the link of a key opens the page, also as people paste it, and that the page asks once whether to stay signed in then, too.
 func TestConsoleLink(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), common(t).nodes[0]
+	b, n := openBrowser(t), sharedCluster(t).nodes[0]
 	var made struct{ Key string }
-	if err := json.Unmarshal(n.ask(t, "PUT", "/api/v1/keys/console-link", `{"role":"reader"}`).body, &made); err != nil {
+	if err := json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/console-link", `{"role":"reader"}`).body, &made); err != nil {
 		t.Fatal(err)
 	}
 	fragment := "#key=" + made.Key + "/ca=" + strings.Repeat("5f", 32)
@@ -94,7 +94,7 @@ func TestConsoleLink(t *testing.T) {
 	p.sees("console-link reader", "#who")
 	p.value(`delete localStorage.stays; location.hash = ` + quoted(fragment))
 	p.sees("Stay signed in on this device?", "#bars")
-	until(t, patience, func() error { // a bar that comes above this one moves it away from under the mouse
+	eventually(t, waitTimeout, func() error { // a bar that comes above this one moves it away from under the mouse
 		p.click("Only in this tab")
 		if p.value(`document.querySelector('#bars').innerText.includes('Stay signed in')`) == "true" {
 			return errors.New("the page still asks whether to stay signed in")
@@ -107,7 +107,7 @@ func TestConsoleLink(t *testing.T) {
 // TestConsoleWrites goes through what people do with one key: create, edit with mistakes, change, undo and delete it.
 func TestConsoleWrites(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.followers()[0]
 	p := b.signedIn(n, adminKey, "#/console-writes/db/pool")
 	p.click("Create")
@@ -170,7 +170,7 @@ func TestConsoleWrites(t *testing.T) {
 	p.click("Delete namespace")
 	p.press("Ctrl+Enter")
 	p.until(`location.hash === '#/' && !spaces.has('console-writes')`)
-	if a := n.ask(t, "GET", "/api/v1/namespaces/console-writes?consistent", ""); a.status != http.StatusNotFound {
+	if a := n.request(t, "GET", "/api/v1/namespaces/console-writes?consistent", ""); a.status != http.StatusNotFound {
 		t.Errorf("the namespace is still there: %v", a)
 	}
 }
@@ -178,10 +178,10 @@ func TestConsoleWrites(t *testing.T) {
 // TestConsoleRules: a value that breaks a rule is refused before it is reviewed, and what was typed stays.
 func TestConsoleRules(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.leader()
-	n.ask(t, "PATCH", "/api/v1/config/console-ruled", `{"POOL":20,"DEBUG":false}`)
-	n.ask(t, "PATCH", "/api/v1/config/console.rules", `{"RULES_FOR":"console-ruled","POOL":"1..100","DEBUG":"false"}`)
+	n.request(t, "PATCH", "/api/v1/config/console-ruled", `{"POOL":20,"DEBUG":false}`)
+	n.request(t, "PATCH", "/api/v1/config/console.rules", `{"RULES_FOR":"console-ruled","POOL":"1..100","DEBUG":"false"}`)
 	p := b.signedIn(n, adminKey, "#/console-ruled/POOL")
 	p.expect("422")
 	p.click("Edit")
@@ -210,7 +210,7 @@ func TestConsoleRules(t *testing.T) {
 // TestConsoleConflict holds that nobody overwrites anybody, and that what was typed stays.
 func TestConsoleConflict(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.nodes[0]
 	n.put(t, "console-conflict", "file", "one\ntwo\nthree\nfour\nfive\n")
 	p := b.signedIn(n, adminKey, "#/console-conflict/file")
@@ -255,7 +255,7 @@ func TestConsoleConflict(t *testing.T) {
 // TestConsolePast walks through the past, compares it with now, and brings parts of it back.
 func TestConsolePast(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-past"
 	n.patch(t, ns, `{"a":1,"b":2,"c":3,"d":4}`)
 	first := n.newest(t, ns).Revision
@@ -353,7 +353,7 @@ func TestConsolePast(t *testing.T) {
 // TestConsoleRevert holds that a change can take itself back, and can be kept.
 func TestConsoleRevert(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-revert"
 	n.put(t, ns, "level", "info")
 	p := b.signedIn(n, adminKey, "#/"+ns+"/level")
@@ -382,7 +382,7 @@ func TestConsoleRevert(t *testing.T) {
 	p.sees("Goes back by itself in 30 min")
 	p.click("Keep it")
 	p.until(`!document.querySelector('#pane').innerText.includes('Goes back')`)
-	n.ask(t, "PUT", keyPath(ns, "level")+"?revert=2s", `{"value":"trace"}`)
+	n.request(t, "PUT", keyPath(ns, "level")+"?revert=2s", `{"value":"trace"}`)
 	p.sees("trace", "pre")
 	p.sees("debug", "pre") // it has taken itself back
 
@@ -401,7 +401,7 @@ func TestConsoleRevert(t *testing.T) {
 // while is taken back if one fails.
 func TestConsolePrograms(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-programs"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes[1])
@@ -509,7 +509,7 @@ func TestConsoleClicks(t *testing.T) {
 // TestConsoleChanges holds that one line stands for a large change, that the list says what was taken back, and that it stands where it was left.
 func TestConsoleChanges(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-changes"
 	n.patch(t, ns, `{"a":1,"b":1,"c":1}`)
 	n.put(t, ns, "a", "2")
@@ -569,7 +569,7 @@ func TestConsoleChanges(t *testing.T) {
 // TestConsoleTyped holds that nothing is lost that was typed, and that a mistake in the address does not end the news.
 func TestConsoleTyped(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-typed"
 	n.put(t, ns, "a", "1")
 	key := c.makeKey(ns, `{"role":"admin","principal":"ops@test"}`)
@@ -629,11 +629,11 @@ func TestConsoleTyped(t *testing.T) {
 // TestConsoleFind holds that one search finds settings everywhere, by name, value and comment, and goes on where a large store is not searched yet.
 func TestConsoleFind(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.nodes[0]
 	n.put(t, "console-find", "db/host", "db3.internal")
 	n.put(t, "console-find", "db/port", "5432")
-	n.ask(t, "PUT", keyPath("console-find-other", "url")+"?comment=for+Black+Friday", `{"value":"http://db3.internal/"}`)
+	n.request(t, "PUT", keyPath("console-find-other", "url")+"?comment=for+Black+Friday", `{"value":"http://db3.internal/"}`)
 	for _, width := range []int{1280, 900, 390} {
 		p := b.open(n, "#key="+adminKey, width, 800)
 		p.until(`document.activeElement.id === 'find' && document.querySelectorAll('.row').length > 0`)
@@ -677,7 +677,7 @@ func TestConsoleFind(t *testing.T) {
 // TestConsoleJobs does everyday jobs from the first page, and counts the clicks.
 func TestConsoleJobs(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.nodes[0]
 	var env strings.Builder
 	for i := range 20 {
@@ -720,7 +720,7 @@ func TestConsoleJobs(t *testing.T) {
 		clicks("paste a file of 20 lines", 4)
 
 		// Another name. The type stays, and each name leads to the other.
-		if a := n.ask(t, "PUT", keyPath(ns, "old/limits")+"?raw&type=yaml", "max: 3"); a.status != http.StatusCreated {
+		if a := n.request(t, "PUT", keyPath(ns, "old/limits")+"?raw&type=yaml", "max: 3"); a.status != http.StatusCreated {
 			t.Fatal(a)
 		}
 		p.value(`document.querySelector('#find').focus()`)
@@ -787,7 +787,7 @@ func TestConsoleJobs(t *testing.T) {
 	p.until(`!document.querySelector('#pane').innerText.includes('It stays')`) // a namespace that is gone does not come back by itself
 	p.click("Delete")
 	p.until(`location.hash === '#/' && !spaces.has('console-jobs')`)
-	if a := n.ask(t, "GET", "/api/v1/namespaces/console-jobs?consistent", ""); a.status != http.StatusNotFound {
+	if a := n.request(t, "GET", "/api/v1/namespaces/console-jobs?consistent", ""); a.status != http.StatusNotFound {
 		t.Errorf("the namespace is still there: %v", a)
 	}
 }
@@ -795,7 +795,7 @@ func TestConsoleJobs(t *testing.T) {
 // TestConsoleKeys makes an API key and revokes it.
 func TestConsoleKeys(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	p := b.signedIn(c.nodes[0], adminKey, "#/-/keys")
 	p.sees("in the configuration file")
 	p.value(`document.querySelector('[aria-label="Name of the key"]').focus()`)
@@ -826,10 +826,10 @@ func TestConsoleKeys(t *testing.T) {
 // TestConsoleFiles holds that a downloaded namespace can be changed and uploaded.
 func TestConsoleFiles(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.nodes[0]
 	n.patch(t, "console-files", `{"big":12345678901234567890.10,"list":[1, 2],"text":"a\"b","on":true}`)
-	n.ask(t, "PUT", keyPath("console-files", "quoted")+"?raw&type=json", `"hello"`)
+	n.request(t, "PUT", keyPath("console-files", "quoted")+"?raw&type=json", `"hello"`)
 	p := b.signedIn(n, adminKey, "#/console-files")
 	p.value(`(() => {
 		const make = URL.createObjectURL
@@ -902,7 +902,7 @@ func TestConsoleFiles(t *testing.T) {
 // TestConsoleSecrets: passwords that are typed or pasted become secrets, which the page never shows and never makes readable.
 func TestConsoleSecrets(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), common(t).nodes[0]
+	b, n := openBrowser(t), sharedCluster(t).nodes[0]
 	s := newShell(t, adminKey, n)
 	p := b.signedIn(n, adminKey, "#/console-secrets/DB_PASSWORD")
 	p.expect("409", "412")
@@ -1027,7 +1027,7 @@ func TestConsoleSecrets(t *testing.T) {
 // TestConsoleRoles holds that a reader is shown nothing that writes, and a limited key only what is its own.
 func TestConsoleRoles(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.nodes[0]
 	n.put(t, "console-roles", "a", "1")
 	n.put(t, "console-roles-other", "a", "1")
@@ -1038,12 +1038,12 @@ func TestConsoleRoles(t *testing.T) {
 			t.Errorf("a reader sees %s", word)
 		}
 	}
-	a := n.ask(t, "PUT", "/api/v1/keys/console-limited", `{"role":"admin","namespaces":["console-roles"]}`)
+	a := n.request(t, "PUT", "/api/v1/keys/console-limited", `{"role":"admin","namespaces":["console-roles"]}`)
 	var made struct{ Key string }
 	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
 		t.Fatalf("a new key: %v", a)
 	}
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if a, err := do("GET", n.url+"/api/v1/whoami", made.Key, ""); err != nil || a.status != 200 {
 			return fmt.Errorf("%v %v", a, err)
 		}
@@ -1056,7 +1056,7 @@ func TestConsoleRoles(t *testing.T) {
 	p.sees("Your API key is not for the namespace")
 
 	// With a second right it reads the others too, and writes only its own.
-	n.ask(t, "PUT", "/api/v1/keys/console-limited", `{"role":"admin","namespaces":["console-roles"],"reads":["*"]}`)
+	n.request(t, "PUT", "/api/v1/keys/console-limited", `{"role":"admin","namespaces":["console-roles"],"reads":["*"]}`)
 	for ns, writes := range map[string]string{"console-roles": "true", "console-roles-other": "false"} {
 		p = b.signedIn(n, made.Key, "#/"+ns+"/a")
 		p.sees("version 1")
@@ -1071,7 +1071,7 @@ func TestConsoleRoles(t *testing.T) {
 // TestConsoleWatches holds that a change made elsewhere shows at once, and disturbs nobody who writes.
 func TestConsoleWatches(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-watches"
 	n.patch(t, ns, `{"a":"1","b":"1"}`)
 	p := b.signedIn(n, adminKey, "#/"+ns)
@@ -1091,7 +1091,7 @@ func TestConsoleWatches(t *testing.T) {
 	p.expect("404", "412")
 	c.nodes[1].delete(t, ns, "b")
 	c.nodes[1].delete(t, ns, "c/new")
-	c.nodes[1].ask(t, "DELETE", "/api/v1/namespaces/"+ns, "")
+	c.nodes[1].request(t, "DELETE", "/api/v1/namespaces/"+ns, "")
 	p.until(`!spaces.has('` + ns + `')`)
 	p.save("")
 	p.sees("Somebody deleted this setting")
@@ -1100,7 +1100,7 @@ func TestConsoleWatches(t *testing.T) {
 // TestConsoleTrue holds that looking at a value does not change it, and that a save ends with the truth, whatever a proxy makes of it.
 func TestConsoleTrue(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-true"
 	n.patch(t, ns, `{"windows":"one\r\ntwo\r\n"}`)
 	p := b.signedIn(n, adminKey, "#/"+ns+"/windows")
@@ -1319,7 +1319,7 @@ func TestMomentsOnPage(t *testing.T) {
 // TestConsoleBelowPath opens the pages below a path, and saves a setting through a proxy that weakens tags.
 func TestConsoleBelowPath(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), common(t)
+	b, c := openBrowser(t), sharedCluster(t)
 	n := c.followers()[0]
 	proxy := startProxy(t, n, `W/"%s"`)
 	n.put(t, "console-proxy", "k", "one")
@@ -1349,7 +1349,7 @@ func TestConsoleBelowPath(t *testing.T) {
 // asks nobody but its node, see tab.heard. The node follows, because a page must work on every node.
 func TestSwaggerPage(t *testing.T) {
 	b := openBrowser(t)
-	n := common(t).followers()[0]
+	n := sharedCluster(t).followers()[0]
 	page := b.open(n, "swagger", 1280, 900)
 	page.expect("data:") // small images in the style sheet
 	press := func(selector string) {

@@ -16,17 +16,17 @@ import (
 
 // waits lets a read take ?wait. While its answer would be that nothing has changed, or that the thing is missing, the
 // answer is held until what subject names changes.
-func (s *server) waits(subject func(*call) string, read func(*call) error) func(*call) error {
-	return func(c *call) error {
-		if !c.q.Has("wait") {
+func (s *server) waits(subject func(*request) string, read func(*request) error) func(*request) error {
+	return func(c *request) error {
+		if !c.query.Has("wait") {
 			return read(c)
 		}
-		d, err := time.ParseDuration(c.q.Get("wait"))
+		d, err := time.ParseDuration(c.query.Get("wait"))
 		if err != nil || d <= 0 || d > maxWait {
-			return errBadRequest.quoting("wait must be a time such as 30s, at most 5m, not %q", clip(c.q.Get("wait"), 40))
+			return errBadRequest.quotef("wait must be a time such as 30s, at most 5m, not %q", truncate(c.query.Get("wait"), 40))
 		}
-		if c.q.Has("version") {
-			return errBadRequest.because("wait and version exclude each other: an earlier version never changes")
+		if c.query.Has("version") {
+			return errBadRequest.errorf("wait and version exclude each other: an earlier version never changes")
 		}
 		cond, err := conditionOf(c.r)
 		if err != nil {
@@ -53,13 +53,13 @@ func (s *server) waits(subject func(*call) string, read func(*call) error) func(
 	}
 }
 
-func entrySubject(c *call) string { return string(entryKey(c.ns, c.key)) }
+func entrySubject(c *request) string { return string(entryKey(c.ns, c.key)) }
 
-func namespaceSubject(c *call) string { return c.ns }
+func namespaceSubject(c *request) string { return c.ns }
 
 // awaitTags waits, for at most d, until this node has the revisions in If-None-Match, which the client may have from
 // another node. So a waiting client never sees an older state.
-func (s *server) awaitTags(c *call, none *tags, d time.Duration) error {
+func (s *server) awaitTags(c *request, none *etagList, d time.Duration) error {
 	if none == nil || len(none.Revisions) == 0 {
 		return nil
 	}
@@ -72,7 +72,7 @@ func (s *server) awaitTags(c *call, none *tags, d time.Duration) error {
 
 // hold holds an answer: it calls try at once and whenever subject changes, until try is done. When the request is d old
 // or the node stops, it calls try for the last time. Limits.MaxWait may end it sooner.
-func (s *server) hold(c *call, subject string, d time.Duration, try func(last bool) (done bool, err error)) error {
+func (s *server) hold(c *request, subject string, d time.Duration, try func(last bool) (done bool, err error)) error {
 	leave, err := s.admit(c, &s.streams.waits)
 	if err != nil {
 		return err
@@ -82,7 +82,7 @@ func (s *server) hold(c *call, subject string, d time.Duration, try func(last bo
 	c.takeTime(d)
 	bell := s.store.watches.add(subject)
 	defer s.store.watches.remove(subject, bell)
-	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.who.lasts()))
+	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.caller.lasts()))
 	defer timer.Stop()
 
 	last := false
@@ -96,27 +96,27 @@ func (s *server) hold(c *call, subject string, d time.Duration, try func(last bo
 		}
 		select {
 		case <-bell:
-		case <-c.who.ctx.Done():
+		case <-c.caller.ctx.Done():
 		case <-timer.C:
 			last = true
-		case <-s.ending:
+		case <-s.closing:
 			last = true
 			c.w.Header()["Connection"] = []string{"close"}
 		case <-c.r.Context().Done():
-			return errClosed.because("the client went away while it waited")
+			return errClosed.errorf("the client went away while it waited")
 		}
 	}
 }
 
-// takeTime lets a request take as long as it was asked to. After d the client has answerTime to accept the answer.
-func (c *call) takeTime(d time.Duration) {
+// takeTime lets a request take as long as it was asked to. After d the client has responseTimeout to accept the answer.
+func (c *request) takeTime(d time.Duration) {
 	c.untimed = true
-	http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(d + answerTime))
+	http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(d + responseTimeout))
 }
 
 // streamed answers the trail as a stream if the client accepts one, else as a list.
-func (s *server) streamed(list func(*call) error) func(*call) error {
-	return func(c *call) error {
+func (s *server) streamed(list func(*request) error) func(*request) error {
+	return func(c *request) error {
 		c.w.Header().Add("Vary", "Accept")
 		if c.prefers("text/event-stream") {
 			return s.stream(c)
@@ -140,10 +140,10 @@ func (s *server) streamed(list func(*call) error) func(*call) error {
 //	event: config.set
 //	data: {"id":"42-0","revision":42,...}
 type eventStream struct {
-	c      *call
+	c      *request
 	form   readForm
 	filter *eventFilter
-	last   place // the last event that was looked at
+	last   eventID // the last event that was looked at
 }
 
 const (
@@ -156,10 +156,10 @@ const (
 
 // stream sends the events of a namespace, or of everything, oldest first, until the client goes away or the node stops.
 // A client that comes back with the id of its last event misses none and sees none twice, on any node.
-func (s *server) stream(c *call) error {
+func (s *server) stream(c *request) error {
 	for _, name := range []string{"limit", "cursor", "each", "until"} {
-		if c.q.Has(name) {
-			return errBadRequest.because("%s is for lists; a stream goes on", name)
+		if c.query.Has(name) {
+			return errBadRequest.errorf("%s is for lists; a stream goes on", name)
 		}
 	}
 	filter, err := c.eventFilter()
@@ -183,11 +183,11 @@ func (s *server) stream(c *call) error {
 	}
 
 	if !given {
-		last = endOf(s.store.at().Revision)
+		last = endOf(s.store.applied().Revision)
 	}
 	err = s.awaitSeen(c, last.Rev, maxWait)
 	if err == errBeyond {
-		return errGone.because("the store never was at revision %d; begin without an id", last.Rev)
+		return errGone.errorf("the store never was at revision %d; begin without an id", last.Rev)
 	}
 	if err != nil {
 		return err
@@ -211,31 +211,31 @@ func (s *server) stream(c *call) error {
 	h["Connection"] = []string{"close"}     // nothing follows a stream
 	c.takeTime(0)
 	if c.r.Method == http.MethodHead {
-		return c.sendNothing(http.StatusOK)
+		return c.sendNoContent(http.StatusOK)
 	}
 	e := &eventStream{c, age.form, filter, last}
 	return e.run(bell)
 }
 
 // streamStart reads after which event a stream begins. given is false for a stream that begins now.
-func (s *server) streamStart(c *call) (last place, given bool, err error) {
+func (s *server) streamStart(c *request) (last eventID, given bool, err error) {
 	said := c.r.Header.Get("Last-Event-Id")
 	if said == "" {
 		rev, err := s.moment(c, "since", 0)
-		return endOf(rev), c.q.Has("since"), err
+		return endOf(rev), c.query.Has("since"), err
 	}
 	rev, index, _ := strings.Cut(said, "-")
 	r, err1 := strconv.ParseUint(rev, 10, 64)
 	i, err2 := strconv.ParseUint(index, 10, 16)
 	if err1 != nil || err2 != nil {
-		return last, false, errBadRequest.quoting("Last-Event-ID %q is not the id of an event, such as 42-0", clip(said, 40))
+		return last, false, errBadRequest.quotef("Last-Event-ID %q is not the id of an event, such as 42-0", truncate(said, 40))
 	}
-	return place{r, uint16(i)}, true, nil
+	return eventID{r, uint16(i)}, true, nil
 }
 
 // checkStreamStart returns why a stream of a namespace, or of everything, cannot go on after p.
-func (v *view) checkStreamStart(ns string, p place) error {
-	pos := v.position()
+func (v *view) checkStreamStart(ns string, p eventID) error {
+	pos := v.appliedState()
 	trimmed := pos.Cut
 	if ns != "" {
 		n := v.namespace(ns)
@@ -256,7 +256,7 @@ func (e *eventStream) run(bell watcher) error {
 	c, s := e.c, e.c.s
 	tick := time.NewTicker(keepAlive)
 	defer tick.Stop()
-	tokenEnds := time.NewTimer(c.who.lasts())
+	tokenEnds := time.NewTimer(c.caller.lasts())
 	defer tokenEnds.Stop()
 	// A client whose connection breaks before the first event comes back with this id, and misses nothing.
 	if err := e.send(fmt.Appendf(nil, "id: %v\n\n", e.last)); err != nil {
@@ -266,7 +266,7 @@ func (e *eventStream) run(bell watcher) error {
 		if c.stillAllowed() != nil {
 			return nil
 		}
-		if e.form != staleRead && s.node.fresh.tooOld() { // this node hears nothing new
+		if e.form != staleRead && s.node.readIndex.tooOld() { // this node hears nothing new
 			return nil
 		}
 
@@ -293,14 +293,14 @@ func (e *eventStream) run(bell watcher) error {
 
 		select {
 		case <-bell:
-		case <-c.who.ctx.Done():
+		case <-c.caller.ctx.Done():
 		case <-tick.C:
 			if err := e.send([]byte(": \n\n")); err != nil {
 				return err
 			}
 		case <-tokenEnds.C:
 			return nil
-		case <-s.ending:
+		case <-s.closing:
 			return nil
 		case <-c.r.Context().Done():
 			return nil
@@ -311,23 +311,23 @@ func (e *eventStream) run(bell watcher) error {
 // send sends a part of the stream at once.
 func (e *eventStream) send(b []byte) error {
 	rc := http.NewResponseController(e.c.w)
-	rc.SetWriteDeadline(time.Now().Add(answerTime))
+	rc.SetWriteDeadline(time.Now().Add(responseTimeout))
 	// A client that does not take what it is sent must not keep a stream that its key has lost. If the key has only
 	// changed, the client comes back.
-	stop := context.AfterFunc(e.c.who.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedTime)) })
+	stop := context.AfterFunc(e.c.caller.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedTime)) })
 	defer stop()
 	if err := e.c.write(b); err != nil {
 		return err
 	}
 	if err := rc.Flush(); err != nil {
-		return errClosed.because("%v", err)
+		return errClosed.errorf("%v", err)
 	}
 	return nil
 }
 
 // next returns the events that follow, as the stream sends them. more means that there is more to look at.
 func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
-	pos := v.position()
+	pos := v.appliedState()
 	cut := pos.Cut
 	if e.c.ns != "" {
 		n := v.namespace(e.c.ns)
@@ -367,17 +367,17 @@ type streams struct {
 
 // admit takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
 // back. The error is a 429.
-func (s *server) admit(c *call, count *int) (leave func(), err error) {
+func (s *server) admit(c *request, count *int) (leave func(), err error) {
 	w := &s.streams
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
 	if w.open+w.waits >= most {
-		return nil, errTooMany.because("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
+		return nil, errTooMany.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
 	}
-	key := c.who.key // the caller may be another one before the place is given back
+	key := c.caller.key // the caller may be another one before the place is given back
 	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
-		return nil, errTooMany.because("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
+		return nil, errTooMany.errorf("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
 	}
 
 	if w.byKey == nil {

@@ -26,7 +26,7 @@ func TestMaxWait(t *testing.T) {
 		s := newReader(w)
 		s.cfg.Limits.MaxWait = "55s"
 		now := time.Now()
-		s.node.fresh.since.Store(&now)
+		s.node.readIndex.since.Store(&now)
 		clients := map[*listener]int{
 			newListener(s, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`): http.StatusNotModified,
 			newListener(s, "/v1/kv/app/k?stale&index=1"):                                 http.StatusOK,
@@ -56,7 +56,7 @@ func TestGoneWhileWaiting(t *testing.T) {
 		w.apply(set("app", "k", "v"))
 		s := newReader(w)
 		now := time.Now()
-		s.node.fresh.since.Store(&now)
+		s.node.readIndex.since.Store(&now)
 		clients := map[string]*listener{
 			"a change":        newListener(s, keyPath("app", "k")+"?wait=5m", "If-None-Match", `"1"`),
 			"Consul's change": newListener(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
@@ -152,7 +152,7 @@ func TestWait(t *testing.T) {
 			if !l.over() || a.status != m.status || !strings.Contains(string(a.body), m.holds) {
 				t.Errorf("%s: after the change the answer is %v, want %d with %s", m.name, a, m.status, m.holds)
 			}
-			if want := fmt.Sprintf(`"%d"`, w.st.at().Revision); a.status == 200 && a.header.Get("ETag") != want {
+			if want := fmt.Sprintf(`"%d"`, w.st.applied().Revision); a.status == 200 && a.header.Get("ETag") != want {
 				t.Errorf("%s: the ETag is %s, want that of the newest change, %s", m.name, a.header.Get("ETag"), want)
 			}
 			l.stop()
@@ -205,15 +205,15 @@ func TestWait(t *testing.T) {
 			newListener(s, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "Connection", "close"): 200,
 		}
 		synctest.Wait()
-		close(s.ending)
+		close(s.closing)
 		synctest.Wait()
 		for l, want := range waits {
 			if a := l.answer(); !l.over() || l.cut || a.status != want || a.header.Get("Connection") != "close" {
 				t.Errorf("at the end of the node: %v, %v, want %d", a, a.header, want)
 			}
 		}
-		if len(s.store.watches.bells) > 0 || s.streams.open+s.streams.waits+len(s.streams.byKey) > 0 {
-			t.Errorf("when nobody waits, %v is watched and the places are %+v", s.store.watches.bells, &s.streams)
+		if len(s.store.watches.watchers) > 0 || s.streams.open+s.streams.waits+len(s.streams.byKey) > 0 {
+			t.Errorf("when nobody waits, %v is watched and the places are %+v", s.store.watches.watchers, &s.streams)
 		}
 	})
 }
@@ -238,12 +238,12 @@ func TestCutOff(t *testing.T) {
 	if err != nil || a != nil {
 		t.Fatalf("%v, %v", a, err)
 	}
-	waited := make(chan *answer, 1)
+	waited := make(chan *httpResponse, 1)
 	go func() {
 		a, _ := do("GET", n.url+keyPath("app", "none")+"?wait=5m", readerKey, "")
 		waited <- a
 	}()
-	until(t, patience, func() error {
+	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, n); v["confman_waits"] != "1" || v["confman_streams"] != "1" {
 			return errors.New("they do not wait yet")
 		}
@@ -269,7 +269,7 @@ func TestMissedDelete(t *testing.T) {
 	const path = "/api/v1/config/app?stale&prefix=db/"
 	tag := tell(t, s, path).header.Get("ETag")
 	w.apply(unset("app", "db/old"))
-	w.apply(w.trimTo(w.st.at().Revision))
+	w.apply(w.trimTo(w.st.applied().Revision))
 	if a := tell(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
 		t.Errorf("%v, %v", a, a.header)
 	}
@@ -285,13 +285,13 @@ func TestAbandoned(t *testing.T) {
 	defer ts.Close()
 	places := func(want int) {
 		t.Helper()
-		until(t, patience, func() error {
+		eventually(t, waitTimeout, func() error {
 			s.streams.mu.Lock()
 			defer s.streams.mu.Unlock()
 			s.store.watches.mu.Lock()
 			defer s.store.watches.mu.Unlock()
 			bells := 0
-			for _, of := range s.store.watches.bells {
+			for _, of := range s.store.watches.watchers {
 				bells += len(of)
 			}
 			if open := s.streams.open + s.streams.waits; open != want || bells != want {
@@ -322,7 +322,7 @@ func TestAbandoned(t *testing.T) {
 // older than what they have seen, and see the last change.
 func TestWaitAnywhere(t *testing.T) {
 	t.Parallel()
-	c := common(t)
+	c := sharedCluster(t)
 	const changes = 40
 	ns := "wait-anywhere"
 	first := c.nodes[0].put(t, ns, "db/k", "0").Revision
@@ -355,7 +355,7 @@ func TestWaitAnywhere(t *testing.T) {
 	for i := range changes {
 		c.nodes[i%len(c.nodes)].put(t, ns, "db/k", fmt.Sprint(i+1))
 	}
-	if a := c.nodes[0].ask(t, "PUT", "/api/v1/namespaces/"+ns, `{"description":"last"}`); a.status != http.StatusOK {
+	if a := c.nodes[0].request(t, "PUT", "/api/v1/namespaces/"+ns, `{"description":"last"}`); a.status != http.StatusOK {
 		t.Error(a)
 	}
 	c.nodes[0].put(t, ns, "db/k", "last")
@@ -379,7 +379,7 @@ func TestWaitAnywhere(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes { // a revision that is still to come was seen in another cluster, if at all
-		if a := n.ask(t, "GET", keyPath(ns, "db/k")+"?wait=5m", "", "If-None-Match", `"123456789012"`); a.status != http.StatusOK {
+		if a := n.request(t, "GET", keyPath(ns, "db/k")+"?wait=5m", "", "If-None-Match", `"123456789012"`); a.status != http.StatusOK {
 			t.Errorf("a tag that is none of this cluster at %s: %v", n.id, a)
 		}
 		for _, id := range []string{"123456789012-0", fmt.Sprintf("%d-0", first+1e6)} {
@@ -394,7 +394,7 @@ func TestWaitAnywhere(t *testing.T) {
 
 // eventIDs returns the ids of the events in a list or a stream, and of a list the cursor behind them. What is neither is
 // returned as its status and slug.
-func eventIDs(a *answer) (ids, cursor string) {
+func eventIDs(a *httpResponse) (ids, cursor string) {
 	if a.status != http.StatusOK {
 		return fmt.Sprint(a.status, " ", a.slug()), ""
 	}
@@ -610,8 +610,8 @@ func TestSlowClient(t *testing.T) {
 		busy.takes(false)
 		w.apply(set("busy", "k", "more"))
 		time.Sleep(time.Second)
-		w.apply(set("busy", "k", "more and more"), w.trimTo(w.st.at().Revision))
-		w.apply(w.trimTo(w.st.at().Revision))
+		w.apply(set("busy", "k", "more and more"), w.trimTo(w.st.applied().Revision))
+		w.apply(w.trimTo(w.st.applied().Revision))
 		busy.takes(true)
 		time.Sleep(time.Second)
 		a := busy.answer()
@@ -628,15 +628,15 @@ func TestSlowClient(t *testing.T) {
 			}
 		}
 		w.apply(set("busy", "k", "and more"), set("busy", "k", "and on")) // the quiet stream has not looked since
-		w.apply(w.trimTo(w.st.at().Revision))
+		w.apply(w.trimTo(w.st.applied().Revision))
 		w.apply(set("quiet", "k", "w"))
 		synctest.Wait()
-		if got, _ := eventIDs(quiet.answer()); got != fmt.Sprintf("%d-0", w.st.at().Revision) || quiet.over() {
+		if got, _ := eventIDs(quiet.answer()); got != fmt.Sprintf("%d-0", w.st.applied().Revision) || quiet.over() {
 			t.Errorf("the stream of another namespace has %s", got)
 		}
 		quiet.stop()
 		<-quiet.ended
-		if n := len(s.store.watches.bells); n > 0 {
+		if n := len(s.store.watches.watchers); n > 0 {
 			t.Errorf("%d subjects are watched when nobody listens", n)
 		}
 	})
@@ -725,7 +725,7 @@ func TestStreamOverSnapshot(t *testing.T) {
 		if err := errors.Join(err, follower.st.replace(&snap)); err != nil {
 			t.Fatal(err)
 		}
-		follower.index = follower.st.at().index
+		follower.index = follower.st.applied().index
 		write(61, 70, follower)
 		synctest.Wait()
 		for l, first := range map[*listener]int{all: 1, app: 10} {
