@@ -90,10 +90,10 @@ type difference struct {
 // text is the difference as lines.
 func (d difference) text() (lines string) {
 	if d.From != nil {
-		lines = "- " + d.Key + "=" + quote(d.From.Value) + "\n"
+		lines = "- " + d.Key + "=" + shellQuote(d.From.Value) + "\n"
 	}
 	if d.To != nil {
-		lines += "+ " + d.Key + "=" + quote(d.To.Value) + "\n"
+		lines += "+ " + d.Key + "=" + shellQuote(d.To.Value) + "\n"
 	}
 	return lines
 }
@@ -442,7 +442,7 @@ func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsA
 // An issuedKey is the response to a request that creates, changes or rotates an API key.
 type issuedKey struct {
 	Name string `json:"name"`
-	keyRights
+	keyPolicy
 	Key     string `json:"key,omitzero"` // only if a new key was generated
 	Warning string `json:"warning,omitzero"`
 }

@@ -32,17 +32,17 @@ import (
 // Keys of the configuration file become the same, see keyConfig. They are how a cluster begins, and the API shows them and does not change them.
 type apiKey struct {
 	Name string `json:"name"`
-	keyRights
-	Digest string   `json:"digest"`       // SHA-256 in hex
-	Old    []oldKey `json:"old,omitzero"` // what the key was before it was rotated
+	keyPolicy
+	Digest string        `json:"digest"`       // SHA-256 in hex
+	Old    []expiringKey `json:"old,omitzero"` // what the key was before it was rotated
 
-	Person *oidcUser `json:"person,omitzero"` // whose logins are the key; Old has them
+	User *oidcUser `json:"person,omitzero"` // whose logins are the key; Old has them
 
-	inFile bool // of this node
+	fromConfig bool // of this node
 }
 
-// keyRights are what a key may do, as requests, answers, events and the state have them.
-type keyRights struct {
+// keyPolicy are what a key may do, as requests, answers, events and the state have them.
+type keyPolicy struct {
 	Role       string   `json:"role"`
 	Principal  string   `json:"principal"`
 	Namespaces patterns `json:"namespaces"` // null: all
@@ -51,40 +51,40 @@ type keyRights struct {
 	Reads patterns `json:"reads,omitzero"` // a second right: what the key may also read
 
 	// In place of a text, tokens of an issuer may prove the key: those that say all of this.
-	Issuer string `json:"issuer,omitzero"`
-	Claims claims `json:"claims,omitzero"`
+	Issuer string         `json:"issuer,omitzero"`
+	Claims requiredClaims `json:"claims,omitzero"`
 }
 
-// An oldKey works until its time.
-type oldKey struct {
+// An expiringKey works until its time.
+type expiringKey struct {
 	Digest string    `json:"digest"`
 	Until  time.Time `json:"until"`
 }
 
-// rights are what the key may do, the highest right first.
-func (k keyRights) rights() []permission {
-	all := []permission{{roles[k.Role], k.Namespaces}}
+// permissions are what the key may do, the highest right first.
+func (k keyPolicy) permissions() []permission {
+	all := []permission{{rolesByName[k.Role], k.Namespaces}}
 	if k.Reads != nil {
 		all = append(all, permission{reader, k.Reads})
 	}
-	return highestFirst(all)
+	return sortPermissions(all)
 }
 
-// ends returns when the key expires, or zero.
-func (k keyRights) ends() (time.Time, error) {
+// expiry returns when the key expires, or zero.
+func (k keyPolicy) expiry() (time.Time, error) {
 	if k.NotAfter == nil {
 		return time.Time{}, nil
 	}
 	return time.Parse(time.RFC3339, *k.NotAfter)
 }
 
-// unlimited reports whether a key can do everything for ever, also while no issuer answers.
-func (k keyRights) unlimited() bool {
+// isFullAdmin reports whether a key can do everything for ever, also while no issuer answers.
+func (k keyPolicy) isFullAdmin() bool {
 	return k.Role == "admin" && k.Namespaces == nil && k.NotAfter == nil && k.Issuer == ""
 }
 
-// isOfFormat1 reports whether the programs that write format 1 understand the key's name and what it may do, see command.
-func (k apiKey) isOfFormat1() bool {
+// fitsFormat1 reports whether the programs that write format 1 understand the key's name and what it may do, see command.
+func (k apiKey) fitsFormat1() bool {
 	endsOtherwise := func(pattern string) bool {
 		_, after, _ := strings.Cut(pattern, "*")
 		return after != ""
@@ -93,13 +93,13 @@ func (k apiKey) isOfFormat1() bool {
 	return hasPlainName && k.Reads == nil && k.Issuer == "" && !slices.ContainsFunc(k.Namespaces, endsOtherwise)
 }
 
-// check finds the first mistake in a key, which is called at. The error begins with the name of the member.
-func (k *apiKey) check(at string) error {
+// validate finds the first mistake in a key, which is called at. The error begins with the name of the member.
+func (k *apiKey) validate(at string) error {
 	if k.Issuer != "" || k.Claims != nil {
-		if err := k.checkProof(at); err != nil {
+		if err := k.validateClaims(at); err != nil {
 			return err
 		}
-	} else if _, err := k.digest(); err != nil {
+	} else if _, err := k.parseDigest(); err != nil {
 		return fmt.Errorf("%s.Key: %w", at, err)
 	}
 	if k.Principal == "" {
@@ -108,35 +108,35 @@ func (k *apiKey) check(at string) error {
 	if strings.ContainsFunc(k.Principal, unicode.IsControl) {
 		return fmt.Errorf("%s.Principal: holds a control character", at)
 	}
-	if roles[k.Role] == public {
+	if rolesByName[k.Role] == public {
 		return fmt.Errorf("%s.Role: %q must be reader or admin", at, k.Role)
 	}
 
 	isForNone := k.Namespaces != nil && len(k.Namespaces) == 0
-	if isForNone && k.Person == nil {
+	if isForNone && k.User == nil {
 		return fmt.Errorf("%s.Namespaces: empty; leave it out for all namespaces, or remove the key", at)
 	}
 	if k.Reads != nil && len(k.Reads) == 0 {
 		return fmt.Errorf("%s.Reads: empty; leave it out, or write [\"*\"] for all namespaces", at)
 	}
-	if err := k.Namespaces.check(); err != nil {
+	if err := k.Namespaces.validate(); err != nil {
 		return fmt.Errorf("%s.Namespaces%w", at, err)
 	}
-	if err := k.Reads.check(); err != nil {
+	if err := k.Reads.validate(); err != nil {
 		return fmt.Errorf("%s.Reads%w", at, err)
 	}
-	if _, err := k.ends(); err != nil {
+	if _, err := k.expiry(); err != nil {
 		return fmt.Errorf("%s.NotAfter: %q is not a time such as 2027-01-31T00:00:00Z", at, *k.NotAfter)
 	}
 	return nil
 }
 
-// checkProof finds the first mistake in what tokens must say. The error begins like those of check.
-func (k *apiKey) checkProof(at string) error {
+// validateClaims finds the first mistake in what tokens must say. The error begins like those of check.
+func (k *apiKey) validateClaims(at string) error {
 	if k.Issuer == "" {
 		return fmt.Errorf("%s.Issuer: missing; name the one of Auth.Issuers who says the claims", at)
 	}
-	if err := k.Claims.check(); err != nil {
+	if err := k.Claims.validate(); err != nil {
 		return fmt.Errorf("%s.Claims: %w", at, err)
 	}
 	if k.Principal != k.Name {
@@ -145,8 +145,8 @@ func (k *apiKey) checkProof(at string) error {
 	return nil
 }
 
-// digest is the SHA-256 of the key as it is sent.
-func (k *apiKey) digest() (d [sha256.Size]byte, err error) {
+// parseDigest is the SHA-256 of the key as it is sent.
+func (k *apiKey) parseDigest() (d [sha256.Size]byte, err error) {
 	b, err := hex.DecodeString(k.Digest)
 	if err != nil || len(b) != len(d) {
 		return d, errors.New("sha256: is not followed by the 64 hex digits of a digest")
@@ -157,12 +157,12 @@ func (k *apiKey) digest() (d [sha256.Size]byte, err error) {
 	return [sha256.Size]byte(b), nil
 }
 
-// text is the key as events show it.
-func (k *apiKey) text() *string {
+// auditValue is the key as events show it.
+func (k *apiKey) auditValue() *string {
 	shown := struct {
-		keyRights
+		keyPolicy
 		OldUntil *time.Time `json:"oldUntil,omitzero"`
-	}{keyRights: k.keyRights}
+	}{keyPolicy: k.keyPolicy}
 	for _, old := range k.Old {
 		if shown.OldUntil == nil || shown.OldUntil.Before(old.Until) {
 			shown.OldUntil = &old.Until
@@ -173,11 +173,11 @@ func (k *apiKey) text() *string {
 	return &s
 }
 
-// valid returns the keys that are let in at a time: the key itself, and what it was before, each with its own end.
-func (k apiKey) valid(now time.Time) []apiKey {
+// versions returns the keys that are let in at a time: the key itself, and what it was before, each with its own end.
+func (k apiKey) versions(now time.Time) []apiKey {
 	all := []apiKey{k}
 	all[0].Old = nil
-	end, _ := k.ends() // checked
+	end, _ := k.expiry() // checked
 	for _, old := range k.Old {
 		if !now.Before(old.Until) {
 			continue
@@ -194,15 +194,15 @@ func (k apiKey) valid(now time.Time) []apiKey {
 }
 
 // validKeyName reports whether an API key may have a name. Those of people are their addresses.
-func validKeyName(name string) bool { return keyName.MatchString(name) }
+func validKeyName(name string) bool { return keyNamePattern.MatchString(name) }
 
-var keyName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$`)
+var keyNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$`)
 
 // keyNameRule says in an error what validKeyName takes.
 const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', and begin with a letter or a digit"
 
-// newKey makes an API key.
-func newKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
+// generateAPIKey makes an API key.
+func generateAPIKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
 
 // hashKey returns the digest under which an API key is stored.
 func hashKey(key string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(key))) }
@@ -246,34 +246,34 @@ type keyConfig struct {
 	NotAfter   *string  `json:"NotAfter"`   // RFC 3339; missing: the key does not expire
 }
 
-// hashed is the prefix of a Key that is a digest.
-const hashed = "sha256:"
+// digestPrefix is the prefix of a Key that is a digest.
+const digestPrefix = "sha256:"
 
 // isPlaintext reports whether the file holds the key itself.
 func (k keyConfig) isPlaintext() bool {
-	return len(k.Key) < len(hashed) || !strings.EqualFold(k.Key[:len(hashed)], hashed)
+	return len(k.Key) < len(digestPrefix) || !strings.EqualFold(k.Key[:len(digestPrefix)], digestPrefix)
 }
 
-// check finds the first mistake in a key, which stands in the file at the place at.
-func (k keyConfig) check(at string) error {
+// validate finds the first mistake in a key, which stands in the file at the place at.
+func (k keyConfig) validate(at string) error {
 	isPrintable := !strings.ContainsFunc(k.Key, func(r rune) bool { return r < ' ' || r > '~' })
 	if k.Key == "" || strings.TrimSpace(k.Key) != k.Key || !isPrintable {
 		return fmt.Errorf("%s.Key: missing, or not printable ASCII as a header needs", at)
 	}
-	return k.apiKey().check(at)
+	return k.apiKey().validate(at)
 }
 
 // apiKey is the key as all others are.
 func (k keyConfig) apiKey() *apiKey {
 	key := &apiKey{
-		Name:      k.Name,
-		keyRights: keyRights{Role: k.Role, Principal: cmp.Or(k.Principal, k.Name), Namespaces: k.Namespaces, Reads: k.Reads, NotAfter: k.NotAfter},
-		inFile:    true,
+		Name:       k.Name,
+		keyPolicy:  keyPolicy{Role: k.Role, Principal: cmp.Or(k.Principal, k.Name), Namespaces: k.Namespaces, Reads: k.Reads, NotAfter: k.NotAfter},
+		fromConfig: true,
 	}
 	if k.isPlaintext() {
 		key.Digest = hashKey(k.Key)
 	} else {
-		key.Digest = strings.ToLower(k.Key[len(hashed):])
+		key.Digest = strings.ToLower(k.Key[len(digestPrefix):])
 	}
 	return key
 }
@@ -288,22 +288,22 @@ func (c *config) apiKeys() (all []apiKey) {
 
 // A keyRing is an immutable set of API keys, looked up by digest.
 type keyRing struct {
-	keys    []*authKey
-	changes context.Context // ends when other keys may fit a token: one is gone, expired, changed or new
-	end     context.CancelFunc
+	keys   []*ringKey
+	ctx    context.Context // ends when other keys may fit a token: one is gone, expired, changed or new
+	cancel context.CancelFunc
 }
 
-type authKey struct {
+type ringKey struct {
 	apiKey
-	used   atomic.Int64 // when it was used last on this node, seconds since 1970
-	caller caller       // whoever sends the key
-	end    context.CancelFunc
+	lastUsed atomic.Int64 // when it was used last on this node, seconds since 1970
+	caller   caller       // whoever sends the key
+	cancel   context.CancelFunc
 }
 
 // newKeyRing makes a ring of checked keys. A key whose rights have not changed is taken from before, so that its streams
 // go on. before may be nil.
 func newKeyRing(keys []apiKey, before *keyRing) *keyRing {
-	old := map[string]*authKey{} // by digest, or by name if tokens prove it
+	old := map[string]*ringKey{} // by digest, or by name if tokens prove it
 	if before != nil {
 		for _, k := range before.keys {
 			old[cmp.Or(k.Digest, k.Name)] = k
@@ -312,66 +312,66 @@ func newKeyRing(keys []apiKey, before *keyRing) *keyRing {
 	a := &keyRing{}
 	for _, k := range keys {
 		was := old[cmp.Or(k.Digest, k.Name)]
-		if was != nil && reflect.DeepEqual(was.apiKey, k) && !was.endedEarly() {
+		if was != nil && reflect.DeepEqual(was.apiKey, k) && !was.clockRewound() {
 			a.keys = append(a.keys, was)
 			continue
 		}
 
-		next := &authKey{apiKey: k}
+		next := &ringKey{apiKey: k}
 		if was != nil {
-			next.used.Store(was.used.Load())
+			next.lastUsed.Store(was.lastUsed.Load())
 		}
-		next.caller = caller{principal: k.Principal, rights: k.rights()}
-		next.caller.key, _ = k.digest()    // checked
-		next.caller.notAfter, _ = k.ends() // checked
-		next.caller.ctx, next.end = context.WithCancel(context.Background())
+		next.caller = caller{principal: k.Principal, permissions: k.permissions()}
+		next.caller.digest, _ = k.parseDigest() // checked
+		next.caller.notAfter, _ = k.expiry()    // checked
+		next.caller.ctx, next.cancel = context.WithCancel(context.Background())
 		a.keys = append(a.keys, next)
 	}
 
 	if before != nil && slices.Equal(a.keys, before.keys) {
-		a.changes, a.end = before.changes, before.end
+		a.ctx, a.cancel = before.ctx, before.cancel
 		return a
 	}
-	a.changes, a.end = context.WithCancel(context.Background())
+	a.ctx, a.cancel = context.WithCancel(context.Background())
 	return a
 }
 
-// identify returns who sends a request. The errors are errUnauthorized.
-func (a *keyRing) identify(r *http.Request) (caller, error) {
-	sent, ok := sentKey(r)
+// authenticate returns who sends a request. The errors are errUnauthorized.
+func (a *keyRing) authenticate(r *http.Request) (caller, error) {
+	sent, ok := requestCredential(r)
 	if !ok {
 		return caller{}, errUnauthorized.errorf("send a key, as X-API-Key: KEY or Authorization: Bearer KEY")
 	}
-	k := a.find(sent)
+	k := a.lookup(sent)
 	if k == nil {
 		return caller{}, errUnknownKey
 	}
-	k.used.Store(time.Now().Unix())
-	if k.expired() && k.Person != nil {
-		return k.caller, errLoginEnded
+	k.lastUsed.Store(time.Now().Unix())
+	if k.expired() && k.User != nil {
+		return k.caller, errLoginExpired
 	}
 	if k.expired() {
 		return k.caller, errUnauthorized.errorf("this key expired at %s; use another", k.caller.notAfter.UTC().Format(time.RFC3339))
 	}
-	if k.Person == nil {
+	if k.User == nil {
 		return k.caller, nil
 	}
-	who := a.inherit(k.caller, k.Issuer, k.Person.hasSaid)
-	if who.rights == nil {
-		return who, errNothingFits
+	who := a.inherit(k.caller, k.Issuer, k.User.match)
+	if who.permissions == nil {
+		return who, errNoMatchingKey
 	}
 	return who, nil
 }
 
 var errUnknownKey = errUnauthorized.errorf("this API key is not known here; it may have a typing mistake, or belong to another cluster")
 
-// find returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
+// lookup returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
 // about which one it is or how much of it is right.
-func (a *keyRing) find(sent string) *authKey {
+func (a *keyRing) lookup(sent string) *ringKey {
 	digest := sha256.Sum256([]byte(sent))
 	found := -1
 	for i, k := range a.keys {
-		isEqual := subtle.ConstantTimeCompare(digest[:], k.caller.key[:])
+		isEqual := subtle.ConstantTimeCompare(digest[:], k.caller.digest[:])
 		found = subtle.ConstantTimeSelect(isEqual, i, found)
 	}
 	if found < 0 {
@@ -382,32 +382,32 @@ func (a *keyRing) find(sent string) *authKey {
 
 // inherit returns who with the combined rights of the matching keys, which may be none. This is how
 // both JWTs and logins get their rights.
-func (a *keyRing) inherit(who caller, issuer string, match func(claims) bool) caller {
-	who.ctx = a.changes
-	who.rights = nil
+func (a *keyRing) inherit(who caller, issuer string, match func(requiredClaims) bool) caller {
+	who.ctx = a.ctx
+	who.permissions = nil
 	for _, k := range a.matching(issuer, match) {
-		k.used.Store(time.Now().Unix())
-		who.rights = append(who.rights, k.rights()...)
-		who.through = append(who.through, k.Name)
+		k.lastUsed.Store(time.Now().Unix())
+		who.permissions = append(who.permissions, k.permissions()...)
+		who.matchedKeys = append(who.matchedKeys, k.Name)
 	}
-	highestFirst(who.rights)
+	sortPermissions(who.permissions)
 	return who
 }
 
 // matching returns the unexpired keys for an issuer whose required claims satisfy match.
-func (a *keyRing) matching(issuer string, match func(claims) bool) (keys []*authKey) {
+func (a *keyRing) matching(issuer string, match func(requiredClaims) bool) (keys []*ringKey) {
 	for _, k := range a.keys {
-		if k.Issuer == issuer && k.Person == nil && !k.expired() && match(k.Claims) {
+		if k.Issuer == issuer && k.User == nil && !k.expired() && match(k.Claims) {
 			keys = append(keys, k)
 		}
 	}
 	return keys
 }
 
-// claimsOf returns which claims the keys for an issuer's tokens look at.
-func (a *keyRing) claimsOf(issuer string) (names []string) {
+// claimNames returns which claims the keys for an issuer's tokens look at.
+func (a *keyRing) claimNames(issuer string) (names []string) {
 	for _, k := range a.keys {
-		if k.Issuer == issuer && k.Person == nil {
+		if k.Issuer == issuer && k.User == nil {
 			names = slices.AppendSeq(names, maps.Keys(k.Claims))
 		}
 	}
@@ -420,20 +420,20 @@ func (a *keyRing) claimsOf(issuer string) (names []string) {
 
 // expired reports whether the key is past its time. A key that expired once stays expired until the keys are loaded again, although the clock may be
 // set back.
-func (k *authKey) expired() bool {
+func (k *ringKey) expired() bool {
 	expires := !k.caller.notAfter.IsZero()
 	return expires && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
 }
 
-// endedEarly reports whether the clock was set back after the key had expired.
-func (k *authKey) endedEarly() bool {
+// clockRewound reports whether the clock was set back after the key had expired.
+func (k *ringKey) clockRewound() bool {
 	return k.caller.ctx.Err() != nil && !time.Now().After(k.caller.notAfter)
 }
 
 // whoami answers what the caller's key is. Role and namespaces are those of the highest right.
 func whoami(c *request) error {
 	may := c.caller.grants()
-	return c.sendJSON(http.StatusOK, identity{c.caller.principal, may[0], c.caller.end(), may})
+	return c.sendJSON(http.StatusOK, identity{c.caller.principal, may[0], c.caller.expiryString(), may})
 }
 
 // listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
@@ -447,7 +447,7 @@ func (a *authenticator) listAPIKeys(c *request) error {
 	}
 	a.loadKeys() // it may not have happened yet
 
-	rows := a.ring.Load().keyRows()
+	rows := a.ring.Load().list()
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
 		if id < p.from {
 			continue
@@ -463,40 +463,40 @@ func (a *authenticator) listAPIKeys(c *request) error {
 	return p.send(c)
 }
 
-// A keyRow is a key as the API shows it.
-type keyRow struct {
+// A keyInfo is a key as the API shows it.
+type keyInfo struct {
 	Name string `json:"name"`
-	keyRights
+	keyPolicy
 	Source   string  `json:"source"`   // cluster or file
 	LastUsed *string `json:"lastUsed"` // on this node, since its start; null: never
 
-	// Through are the keys whose rights somebody has who has signed in. Of other keys it is missing.
-	Through []string `json:"through,omitzero"`
+	// MatchedKeys are the keys whose rights somebody has who has signed in. Of other keys it is missing.
+	MatchedKeys []string `json:"through,omitzero"`
 }
 
-// keyRows returns a row for each name that was made through the API, and for each key of the file. They are in the
+// list returns a row for each name that was made through the API, and for each key of the file. They are in the
 // order of their ids.
-func (a *keyRing) keyRows() map[string]keyRow {
-	rows := map[string]keyRow{}
+func (a *keyRing) list() map[string]keyInfo {
+	rows := map[string]keyInfo{}
 	for i, k := range a.keys {
 		id := k.Name + "\x00"
 		source := "cluster"
-		if k.inFile { // such keys may have any name, also the same one
+		if k.fromConfig { // such keys may have any name, also the same one
 			id += fmt.Sprint(i)
 			source = "file"
 		}
 		row, ok := rows[id]
 		if !ok { // else k was replaced by the one before it
-			row = keyRow{Name: k.Name, keyRights: k.keyRights, Source: source}
-			row.NotAfter = k.caller.end()
-			if k.Person != nil {
-				row.Through = []string{}
-				for _, behind := range a.matching(k.Issuer, k.Person.hasSaid) {
-					row.Through = append(row.Through, behind.Name)
+			row = keyInfo{Name: k.Name, keyPolicy: k.keyPolicy, Source: source}
+			row.NotAfter = k.caller.expiryString()
+			if k.User != nil {
+				row.MatchedKeys = []string{}
+				for _, behind := range a.matching(k.Issuer, k.User.match) {
+					row.MatchedKeys = append(row.MatchedKeys, behind.Name)
 				}
 			}
 		}
-		if used := k.used.Load(); used != 0 {
+		if used := k.lastUsed.Load(); used != 0 {
 			t := time.Unix(used, 0).UTC().Format(time.RFC3339)
 			if row.LastUsed == nil || *row.LastUsed < t {
 				row.LastUsed = &t
@@ -510,41 +510,41 @@ func (a *keyRing) keyRows() map[string]keyRow {
 // putKey makes a key, changes the rights of one, or with ?rotate makes a new key for one. A new key is answered once,
 // in the member key.
 func (a *authenticator) putKey(c *request) error {
-	made := newKey()
+	made := generateAPIKey()
 	digest := hashKey(made)
-	key, res, err := a.changeKey(c, func(old *apiKey) (*apiKey, error) { return c.nextKey(old, digest) })
+	key, res, err := a.updateKey(c, func(old *apiKey) (*apiKey, error) { return c.updatedKey(old, digest) })
 	if err != nil {
 		return err
 	}
-	warning, err := a.unmatched(slices.Concat(key.Namespaces, key.Reads))
+	warning, err := a.unmatchedWarning(slices.Concat(key.Namespaces, key.Reads))
 	if err != nil {
 		return err
 	}
 	if key.Digest != digest {
 		made = "" // the key has stayed the same
 	}
-	return c.sendJSON(res.putStatus(), issuedKey{key.Name, key.keyRights, made, warning})
+	return c.sendJSON(res.putStatus(), issuedKey{key.Name, key.keyPolicy, made, warning})
 }
 
-// nextKey is what a request makes of a key. old is nil if there is none yet. A new key has this digest.
-func (c *request) nextKey(old *apiKey, digest string) (*apiKey, error) {
+// updatedKey is what a request makes of a key. old is nil if there is none yet. A new key has this digest.
+func (c *request) updatedKey(old *apiKey, digest string) (*apiKey, error) {
 	next := apiKey{Name: c.r.PathValue("name"), Digest: digest}
-	before := keyRights{}
+	before := keyPolicy{}
 	if old != nil && c.r.Header["If-None-Match"] != nil {
 		return nil, errConflict.errorf("there is a key %s already; take another name, or remove it first", next.Name)
 	}
-	if old != nil && old.Person != nil {
+	if old != nil && old.User != nil {
 		return nil, errConflict.errorf("%s has signed in with %s, and has the rights of the keys that fit; change or add one of those", old.Name, old.Issuer)
 	}
 	if c.query.Has("rotate") {
-		return c.rotate(old, digest)
+		return c.rotatedKey(old, digest)
 	}
 	if old != nil {
 		next = *old
-		before = old.keyRights
-		next.keyRights = keyRights{}
+		before = old.keyPolicy
+		next.keyPolicy = keyPolicy{}
 	}
-	if err := c.decodeBody(&next.keyRights); err != nil {
+	if err := c.decodeBody(&next.keyPolicy); err != nil {
 		return nil, err
 	}
 	// The issuer and its claims stay unless the request replaces them.
@@ -554,19 +554,19 @@ func (c *request) nextKey(old *apiKey, digest string) (*apiKey, error) {
 	}
 	if next.Issuer != "" {
 		next.Digest, next.Old = "", nil
-		if err := c.s.auth.issuers.Load().knows(next.Issuer); err != nil {
+		if err := c.s.auth.issuers.Load().checkExists(next.Issuer); err != nil {
 			return nil, err
 		}
 	}
 	next.Principal = cmp.Or(next.Principal, next.Name)
-	if err := next.check(frozenAPIKeyPath); err != nil {
+	if err := next.validate(frozenAPIKeyPath); err != nil {
 		return nil, errInvalidValue.quotef("%v", err)
 	}
 	return &next, nil
 }
 
-// rotate gives a key a new digest. The old one works for as long as the request says.
-func (c *request) rotate(old *apiKey, digest string) (*apiKey, error) {
+// rotatedKey gives a key a new digest. The old one works for as long as the request says.
+func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
 	lasts := parseSpan(c.query.Get("rotate"))
 	if lasts < 0 || lasts > 30*86400 {
 		return nil, errBadRequest.quotef("rotate must be how long the old key goes on working, such as 1h, from 0s to 30d, not %q", truncate(c.query.Get("rotate"), 40))
@@ -583,13 +583,13 @@ func (c *request) rotate(old *apiKey, digest string) (*apiKey, error) {
 	now := time.Now().UTC()
 	next := *old
 	next.Digest = digest
-	next.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
-	next.Old = append(next.Old, oldKey{old.Digest, now.Add(time.Duration(lasts) * time.Second)})
+	next.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
+	next.Old = append(next.Old, expiringKey{old.Digest, now.Add(time.Duration(lasts) * time.Second)})
 	return &next, nil
 }
 
-// unmatched says which of a key's namespaces match nothing yet.
-func (a *authenticator) unmatched(patterns []string) (warning string, err error) {
+// unmatchedWarning says which of a key's namespaces match nothing yet.
+func (a *authenticator) unmatchedWarning(patterns []string) (warning string, err error) {
 	var missing []string
 	err = a.store.view(func(v *view) error {
 		for _, p := range patterns {
@@ -606,7 +606,7 @@ func (a *authenticator) unmatched(patterns []string) (warning string, err error)
 func (v *view) hasNamespace(pattern string) bool {
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for ns := range v.namespaces(prefix, "") {
-		if (patterns{pattern}).cover(ns.Path) {
+		if (patterns{pattern}).match(ns.Path) {
 			return true
 		}
 	}
@@ -616,16 +616,16 @@ func (v *view) hasNamespace(pattern string) bool {
 // deleteKey removes a key.
 func (a *authenticator) deleteKey(c *request) error {
 	nothing := func(*apiKey) (*apiKey, error) { return nil, nil }
-	if _, _, err := a.changeKey(c, nothing); err != nil {
+	if _, _, err := a.updateKey(c, nothing); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// changeKey changes the key in the path and returns what it has become. next says what that is, nil for nothing, given
+// updateKey changes the key in the path and returns what it has become. next says what that is, nil for nothing, given
 // what it was. Other changes of keys wait meanwhile, so two requests cannot undo each other's change, or remove the
 // last two keys of admins together.
-func (a *authenticator) changeKey(c *request, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
+func (a *authenticator) updateKey(c *request, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
 	name := c.r.PathValue("name")
 	if !validKeyName(name) {
 		return nil, nil, errBadRequest.quotef("%q is not a key's name; "+keyNameRule, truncate(name, 140))
@@ -648,14 +648,14 @@ func (a *authenticator) changeKey(c *request, next func(old *apiKey) (*apiKey, e
 	if err := checkUntagged(c.r, old != nil); err != nil {
 		return nil, nil, err
 	}
-	mayLoseRights := !c.query.Has("rotate") && (key == nil || !key.unlimited())
+	mayLoseRights := !c.query.Has("rotate") && (key == nil || !key.isFullAdmin())
 	if mayLoseRights {
 		if err := a.checkAdminRemains(c, name); err != nil {
 			return nil, nil, err
 		}
 	}
 	cmd := &command{Op: "key", KeyName: name, NewKey: key}
-	if key != nil && !key.isOfFormat1() {
+	if key != nil && !key.fitsFormat1() {
 		cmd.Op = "grant"
 	}
 	res, err := c.s.propose(c, cmd)
@@ -689,7 +689,7 @@ func (a *authenticator) findKey(name string) (key *apiKey, err error) {
 	if err != nil || key != nil {
 		return key, err
 	}
-	if slices.ContainsFunc(a.ring.Load().keys, func(k *authKey) bool { return k.Name == name }) {
+	if slices.ContainsFunc(a.ring.Load().keys, func(k *ringKey) bool { return k.Name == name }) {
 		return nil, errConflict.errorf("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, a.node.id)
 	}
 	return nil, nil
@@ -701,13 +701,13 @@ func (a *authenticator) checkAdminRemains(c *request, name string) error {
 	losesAdmin := false
 	adminRemains := false
 	for _, k := range a.ring.Load().keys {
-		isAdmin := k.unlimited()
-		isChanged := !k.inFile && k.Name == name
+		isAdmin := k.isFullAdmin()
+		isChanged := !k.fromConfig && k.Name == name
 		if !isChanged {
 			adminRemains = adminRemains || isAdmin
 			continue
 		}
-		isOwn := k.caller.key == c.caller.key || slices.Contains(c.caller.through, k.Name)
+		isOwn := k.caller.digest == c.caller.digest || slices.Contains(c.caller.matchedKeys, k.Name)
 		if isOwn && !c.query.Has("force") {
 			return errConflict.errorf("key %s is the one that you use; ?force changes it all the same", name)
 		}

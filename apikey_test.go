@@ -12,13 +12,13 @@ import (
 	"testing"
 )
 
-// TestClusterKeys: a key that is made through the API works on every node, its old form works as long as a rotation says, and what it holds ends on every node
+// TestAPIKeyLifecycle: a key that is made through the API works on every node, its old form works as long as a rotation says, and what it holds ends on every node
 // when it is gone. It is in no trail and no log.
-func TestClusterKeys(t *testing.T) {
+func TestAPIKeyLifecycle(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	c.nodes[0].put(t, "cluster-keys", "k", "v")
-	first := c.makeKey("cluster-keys", `{"role":"reader","principal":"svc@keys"}`)
+	first := c.putAPIKey("cluster-keys", `{"role":"reader","principal":"svc@keys"}`)
 	status := func(key string, want int) {
 		t.Helper()
 		for _, n := range c.nodes {
@@ -31,23 +31,23 @@ func TestClusterKeys(t *testing.T) {
 		}
 	}
 	status(first, http.StatusOK)
-	second := c.makeKey("cluster-keys?rotate=1h", "")
+	second := c.putAPIKey("cluster-keys?rotate=1h", "")
 	status(first, http.StatusOK)
 	status(second, http.StatusOK)
-	var held []*holder
+	var held []*openWatches
 	for _, n := range c.nodes {
-		held = append(held, hold(t, n, "cluster-keys", first), hold(t, n, "cluster-keys", second))
+		held = append(held, startWatches(t, n, "cluster-keys", first), startWatches(t, n, "cluster-keys", second))
 	}
-	c.dropKey("cluster-keys")
+	c.deleteAPIKey("cluster-keys")
 	for _, h := range held {
 		h.expect(http.StatusUnauthorized)
 	}
 	status(first, http.StatusUnauthorized)
 	status(second, http.StatusUnauthorized)
-	expired := c.makeKey("cluster-keys", `{"role":"reader","notAfter":"2020-01-01T00:00:00Z"}`)
-	c.makeKey("cluster-keys?rotate=1h", "")
+	expired := c.putAPIKey("cluster-keys", `{"role":"reader","notAfter":"2020-01-01T00:00:00Z"}`)
+	c.putAPIKey("cluster-keys?rotate=1h", "")
 	status(expired, http.StatusUnauthorized) // a rotation gives a key no more time than it had
-	c.dropKey("cluster-keys")
+	c.deleteAPIKey("cluster-keys")
 	for _, e := range c.nodes[0].auditLog(t, "") {
 		if strings.Contains(e.raw, first) || strings.Contains(e.raw, second) {
 			t.Errorf("the trail holds a key: %s", e.raw)
@@ -60,12 +60,12 @@ func TestClusterKeys(t *testing.T) {
 	}
 }
 
-// TestKeyMistakes: what would lock somebody out is refused, and what is probably a mistake is said.
-func TestKeyMistakes(t *testing.T) {
+// TestAPIKeyErrors: what would lock somebody out is refused, and what is probably a mistake is said.
+func TestAPIKeyErrors(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
-	boss := c.makeKey("boss", `{"role":"admin"}`)
+	boss := c.putAPIKey("boss", `{"role":"admin"}`)
 	for _, m := range []struct {
 		method, target, key, body string
 		status                    int
@@ -109,8 +109,8 @@ func TestKeyMistakes(t *testing.T) {
 	}
 }
 
-// TestKeyChanges: requests that change keys at the same time do not undo each other, and a key that is gone does nothing more.
-func TestKeyChanges(t *testing.T) {
+// TestAPIKeyUpdates: requests that change keys at the same time do not undo each other, and a key that is gone does nothing more.
+func TestAPIKeyUpdates(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
@@ -125,14 +125,14 @@ func TestKeyChanges(t *testing.T) {
 	works := func(key string) bool { return ask("GET", "whoami", key, "").status == http.StatusOK }
 
 	// A request that began with a key, and sent its body when the key was gone.
-	thief := c.makeKey("thief", `{"role":"admin"}`)
+	thief := c.putAPIKey("thief", `{"role":"admin"}`)
 	const body = `{"role":"admin"}`
 	p := newPending(t, n)
 	p.send("PUT", "/api/v1/keys/backdoor", "", "X-API-Key", thief, "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
 	if a, err := p.answer(); err != nil || a.status != http.StatusContinue { // the node has let the key in
 		t.Fatalf("%v, %v", a, err)
 	}
-	c.dropKey("thief")
+	c.deleteAPIKey("thief")
 	p.write(body)
 	if a, err := p.answer(); err != nil || a.status != http.StatusUnauthorized {
 		t.Errorf("the end of a request whose key is gone: %v, %v", a, err)
@@ -140,7 +140,7 @@ func TestKeyChanges(t *testing.T) {
 
 	// Whatever comes first, a removed key does not come back.
 	for range rounds(5, 100) {
-		old := c.makeKey("ci", `{"role":"reader"}`)
+		old := c.putAPIKey("ci", `{"role":"reader"}`)
 		var both sync.WaitGroup
 		both.Go(func() { do("DELETE", n.url+"/api/v1/keys/ci", adminKey, "") })
 		both.Go(func() { do("PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","principal":"other"}`) })
@@ -152,13 +152,13 @@ func TestKeyChanges(t *testing.T) {
 	}
 
 	// Each rotation lets the keys before it work for their time.
-	first := c.makeKey("ci", `{"role":"reader"}`)
-	second := c.makeKey("ci?rotate=1h", "")
-	third := c.makeKey("ci?rotate=7d", "")
+	first := c.putAPIKey("ci", `{"role":"reader"}`)
+	second := c.putAPIKey("ci?rotate=1h", "")
+	third := c.putAPIKey("ci?rotate=7d", "")
 	if !works(first) || !works(second) || !works(third) {
 		t.Error("a rotation ends a key before its time")
 	}
-	fourth := c.makeKey("ci?rotate=0s", "")
+	fourth := c.putAPIKey("ci?rotate=0s", "")
 	if works(third) || !works(fourth) {
 		t.Error("rotate=0s does not end the old key at once")
 	}
@@ -174,7 +174,7 @@ func TestKeyChanges(t *testing.T) {
 	}
 
 	// Two admins who remove each other.
-	admins := []string{c.makeKey("a0", body), c.makeKey("a1", body)}
+	admins := []string{c.putAPIKey("a0", body), c.putAPIKey("a1", body)}
 	c.configure(dropKey("Operators"))
 	n.reload()
 	for range rounds(5, 100) {
@@ -212,13 +212,13 @@ func TestKeyChanges(t *testing.T) {
 	}
 }
 
-// TestKeyRotation: while a key is rotated again and again, no request of a program that takes up the new one fails.
-func TestKeyRotation(t *testing.T) {
+// TestAPIKeyRotationUnderLoad: while a key is rotated again and again, no request of a program that takes up the new one fails.
+func TestAPIKeyRotationUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	c.nodes[0].put(t, "key-rotation", "k", "v")
 	var mu sync.Mutex
-	key := c.makeKey("key-rotation", `{"role":"reader","namespaces":["key-rotation"]}`)
+	key := c.putAPIKey("key-rotation", `{"role":"reader","namespaces":["key-rotation"]}`)
 	stop, asked := make(chan struct{}), make(chan int)
 	for _, n := range c.nodes {
 		go func() {
@@ -241,7 +241,7 @@ func TestKeyRotation(t *testing.T) {
 		}()
 	}
 	for range 5 {
-		next := c.makeKey("key-rotation?rotate=1h", "")
+		next := c.putAPIKey("key-rotation?rotate=1h", "")
 		mu.Lock()
 		key = next
 		mu.Unlock()
@@ -252,14 +252,14 @@ func TestKeyRotation(t *testing.T) {
 			t.Errorf("only %d requests were made meanwhile", times)
 		}
 	}
-	c.dropKey("key-rotation")
+	c.deleteAPIKey("key-rotation")
 }
 
-// TestKeysOfLostState: a node whose state is being made again from the log refuses no key before it knows them all.
-func TestKeysOfLostState(t *testing.T) {
+// TestAPIKeysDuringLogReplay: a node whose state is being made again from the log refuses no key before it knows them all.
+func TestAPIKeysDuringLogReplay(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
-	key := c.makeKey("made", `{"role":"reader"}`)
+	key := c.putAPIKey("made", `{"role":"reader"}`)
 	c.stop()
 	n := c.nodes[0]
 	if err := os.Remove(filepath.Join(n.data, "state.db")); err != nil {
@@ -292,8 +292,8 @@ func TestKeysOfLostState(t *testing.T) {
 	}
 }
 
-// TestKeysInBackup: a cluster that is made from a backup has the keys, and the client lists, makes and removes them.
-func TestKeysInBackup(t *testing.T) {
+// TestAPIKeysInBackup: a cluster that is made from a backup has the keys, and the client lists, makes and removes them.
+func TestAPIKeysInBackup(t *testing.T) {
 	t.Parallel()
 	old := startCluster(t, 1)
 	s := newShell(t, adminKey, old.nodes[0])

@@ -480,11 +480,11 @@ func (f *eventFilter) match(e *eventRecord) bool {
 // maySee reports whether the caller may see an event. Those that belong to no namespace, because they are about API keys
 // or nodes, are for those who may read everything.
 func (c *request) maySee(e *eventRecord) bool {
-	if c.caller.mayEverywhere(reader) {
+	if c.caller.canEverywhere(reader) {
 		return true
 	}
 	ns := e.member("namespace")
-	return ns != "" && c.caller.may(reader, ns)
+	return ns != "" && c.caller.can(reader, ns)
 }
 
 // moment reads a parameter that names a revision or a time, and returns its revision. Without the parameter it returns usual.

@@ -36,15 +36,15 @@ func requireAuth(need role, in scope, next handler) handler {
 	}
 	return func(c *request) error {
 		a := c.s.auth
-		hasAllKeys := a.hasAllKeys.Load() // must be read before the key is looked up
+		hasAllKeys := a.keysSynced.Load() // must be read before the key is looked up
 		err := c.authorize(need, in)
 		switch {
 		case err == nil:
 			return next(c)
 		case errors.Is(err, errUnknownKey) && !hasAllKeys:
 			return errUnavailable.errorf("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
-		case errors.Is(err, errUnauthorized) && a.limiter.add(c.source(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
-			return c.tooMany("too many requests without a right key came from this address; send one with a right key, which is always served")
+		case errors.Is(err, errUnauthorized) && a.limiter.add(c.clientAddr(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
+			return c.rateLimited("too many requests without a right key came from this address; send one with a right key, which is always served")
 		}
 		return err
 	}
@@ -53,7 +53,7 @@ func requireAuth(need role, in scope, next handler) handler {
 // authorize sets c.who, and returns an error unless the caller has the role in the scope. The
 // result does not depend on which namespaces or keys exist.
 func (c *request) authorize(need role, in scope) (err error) {
-	c.caller, err = c.s.auth.identify(c.r)
+	c.caller, err = c.s.auth.authenticate(c.r)
 	if err != nil {
 		return err
 	}
@@ -62,25 +62,25 @@ func (c *request) authorize(need role, in scope) (err error) {
 	}
 	why := ""
 	switch {
-	case !c.caller.maySomewhere(need):
+	case !c.caller.canSomewhere(need):
 		why = "this key is a reader's; the request needs an admin's"
-	case in == wholeStore && !c.caller.mayEverywhere(need):
+	case in == wholeStore && !c.caller.canEverywhere(need):
 		why = "this key is limited to some namespaces; the request needs one that is not"
-	case in == oneNamespace && need == admin && !c.caller.may(need, c.ns) && c.caller.may(reader, c.ns):
+	case in == oneNamespace && need == admin && !c.caller.can(need, c.ns) && c.caller.can(reader, c.ns):
 		why = "this key may only read this namespace; the request needs an admin's"
-	case in == oneNamespace && !c.caller.may(need, c.ns):
+	case in == oneNamespace && !c.caller.can(need, c.ns):
 		why = "this key is limited to other namespaces; use another key"
 	default:
 		return nil
 	}
-	if isLogin := c.caller.through != nil && !c.caller.isToken; isLogin {
+	if isLogin := c.caller.matchedKeys != nil && !c.caller.isJWT; isLogin {
 		why += "; if somebody has let you in since you signed in, sign in again"
 	}
 	return errForbidden.errorf("%s", why)
 }
 
-// stillAllowed returns why a request may not go on, if its key is not what it was when the request came.
-func (c *request) stillAllowed() error {
+// reauthorize returns why a request may not go on, if its key is not what it was when the request came.
+func (c *request) reauthorize() error {
 	ctx := c.caller.ctx
 	if ctx == nil || ctx.Err() == nil {
 		return nil
@@ -97,8 +97,8 @@ const (
 	admin              // reads and writes
 )
 
-// roles are the names of the roles.
-var roles = map[string]role{"reader": reader, "admin": admin}
+// rolesByName are the names of the roles.
+var rolesByName = map[string]role{"reader": reader, "admin": admin}
 
 // A scope is what a route shows or changes. It decides where the caller needs the role.
 type scope int
@@ -119,8 +119,8 @@ type authenticator struct {
 	node  *raftNode
 
 	ring       atomic.Pointer[keyRing]
-	issuers    atomic.Pointer[issuers]
-	hasAllKeys atomic.Bool // the node has caught up since it started, so ring has the cluster's keys
+	issuers    atomic.Pointer[issuerSet]
+	keysSynced atomic.Bool // the node has caught up since it started, so ring has the cluster's keys
 	limiter    rateLimiter
 
 	updateMu sync.Mutex // serializes writes to API keys; see beginUpdate
@@ -132,57 +132,57 @@ type authenticator struct {
 func newAuthenticator(cfg *config, log *slog.Logger) *authenticator {
 	a := &authenticator{log: log, fileKeys: cfg.apiKeys()}
 	a.ring.Store(newKeyRing(a.fileKeys, nil))
-	a.issuers.Store(newIssuers(cfg, log))
+	a.issuers.Store(newIssuerSet(cfg, log))
 	return a
 }
 
-// begin loads the cluster's keys once the store is open.
-func (a *authenticator) begin(st *store, n *raftNode) {
+// attach loads the cluster's keys once the store is open.
+func (a *authenticator) attach(st *store, n *raftNode) {
 	a.store = st
 	a.node = n
 	a.loadKeys()
 }
 
-// identify returns who sends a request: by an API key, or by a token. The errors are errUnauthorized, errForbidden if no key fits the token, and
+// authenticate returns who sends a request: by an API key, or by a token. The errors are errUnauthorized, errForbidden if no key fits the token, and
 // errUnavailable while this node does not know enough.
-func (a *authenticator) identify(r *http.Request) (caller, error) {
-	hasAllKeys := a.hasAllKeys.Load() // before the keys are looked at
+func (a *authenticator) authenticate(r *http.Request) (caller, error) {
+	hasAllKeys := a.keysSynced.Load() // before the keys are looked at
 	all := a.ring.Load()
-	who, err := all.identify(r)
-	sent, _ := sentKey(r)
-	if err == errNothingFits && !hasAllKeys {
-		return who, errKeysUnknown
+	who, err := all.authenticate(r)
+	sent, _ := requestCredential(r)
+	if err == errNoMatchingKey && !hasAllKeys {
+		return who, errKeysNotSynced
 	}
-	if err == errUnknownKey && hasAllKeys && strings.HasPrefix(sent, loginKey) {
-		return a.findLogin(r, sent)
+	if err == errUnknownKey && hasAllKeys && strings.HasPrefix(sent, loginKeyPrefix) {
+		return a.authenticateNewLogin(r, sent)
 	}
-	if err != errUnknownKey || !isToken(sent) {
+	if err != errUnknownKey || !isJWT(sent) {
 		return who, err
 	}
 	trusted := a.issuers.Load()
 	if len(trusted.all) == 0 {
 		return caller{}, errUnauthorized.errorf("this is a token, and the configuration of this cluster has no Auth.Issuers")
 	}
-	p, err := trusted.prove(r.Context(), sent)
+	p, err := trusted.verifyJWT(r.Context(), sent)
 	if err != nil {
 		return caller{}, err
 	}
-	who = caller{principal: p.said.actor(p.issuer.issuerConfig), notAfter: p.ends, isToken: true}
-	who.key = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.said.value("sub")))
-	who = all.inherit(who, p.issuer.Name, p.said.fits)
-	if who.rights == nil && !hasAllKeys {
-		return caller{}, errKeysUnknown
+	who = caller{principal: p.claims.actor(p.issuer.issuerConfig), notAfter: p.expiry, isJWT: true}
+	who.digest = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.claims.value("sub")))
+	who = all.inherit(who, p.issuer.Name, p.claims.match)
+	if who.permissions == nil && !hasAllKeys {
+		return caller{}, errKeysNotSynced
 	}
-	if who.rights == nil {
-		return who, errForbidden.quotef("%s says %s; no key fits that", p.issuer.Name, p.said.about(all.claimsOf(p.issuer.Name)))
+	if who.permissions == nil {
+		return who, errForbidden.quotef("%s says %s; no key fits that", p.issuer.Name, p.claims.describe(all.claimNames(p.issuer.Name)))
 	}
 	return who, nil
 }
 
-var errKeysUnknown = errUnavailable.errorf("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
+var errKeysNotSynced = errUnavailable.errorf("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
 
-// sentKey returns the API key of a request. X-API-Key counts before Authorization.
-func sentKey(r *http.Request) (key string, ok bool) {
+// requestCredential returns the API key of a request. X-API-Key counts before Authorization.
+func requestCredential(r *http.Request) (key string, ok bool) {
 	if v := r.Header["X-Api-Key"]; len(v) > 0 {
 		return v[0], true
 	}
@@ -207,8 +207,8 @@ func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-ch
 		case <-changed:
 			a.loadKeys()
 		case <-tick.C:
-			a.endExpired()
-			a.issuers.Load().readDue()
+			a.cancelExpired()
+			a.issuers.Load().refreshDue()
 		case <-stop:
 			return
 		}
@@ -220,9 +220,9 @@ func (a *authenticator) reconfigure(cfg *config) {
 	a.loadMu.Lock()
 	a.fileKeys = cfg.apiKeys()
 	a.loadMu.Unlock()
-	a.issuers.Store(newIssuers(cfg, a.log))
+	a.issuers.Store(newIssuerSet(cfg, a.log))
 	a.loadKeys()
-	a.proveAgain()
+	a.recheckTokens()
 }
 
 // loadKeys makes the keys of the file and those of the cluster the ones that count on this node.
@@ -233,14 +233,14 @@ func (a *authenticator) loadKeys() {
 	all := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
 		for k := range v.keys() {
-			if err := k.check("key " + k.Name); err != nil {
+			if err := k.validate("key " + k.Name); err != nil {
 				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
 				continue
 			}
-			if k.Person != nil && !a.issuers.Load().signsIn(k.Issuer) {
+			if k.User != nil && !a.issuers.Load().allowsLogin(k.Issuer) {
 				k.Old = nil // nobody says any more who this is
 			}
-			all = append(all, k.valid(time.Now())...)
+			all = append(all, k.versions(time.Now())...)
 		}
 		return nil
 	})
@@ -250,7 +250,7 @@ func (a *authenticator) loadKeys() {
 	}
 	a.setKeys(all)
 	if hasCaughtUp {
-		a.hasAllKeys.Store(true)
+		a.keysSynced.Store(true)
 	}
 }
 
@@ -261,74 +261,74 @@ func (a *authenticator) setKeys(keys []apiKey) {
 	a.ring.Store(next)
 	for _, k := range old.keys {
 		if !slices.Contains(next.keys, k) {
-			k.end()
+			k.cancel()
 		}
 	}
-	if old.changes != next.changes {
-		old.end()
+	if old.ctx != next.ctx {
+		old.cancel()
 	}
 }
 
-// endExpired ends the streams and waits of keys that have expired since the last call.
-func (a *authenticator) endExpired() {
+// cancelExpired ends the streams and waits of keys that have expired since the last call.
+func (a *authenticator) cancelExpired() {
 	hadTokens := false
 	for _, k := range a.ring.Load().keys {
 		if k.expired() && k.caller.ctx.Err() == nil {
-			k.end()
+			k.cancel()
 			hadTokens = hadTokens || k.Issuer != ""
-			if k.Person == nil { // a login ends each day
+			if k.User == nil { // a login ends each day
 				a.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
 			}
 		}
 	}
 	if hadTokens {
-		a.proveAgain()
+		a.recheckTokens()
 	}
 }
 
-// proveAgain lets streams and waits that began with a token ask again whether they may go on.
-func (a *authenticator) proveAgain() {
+// recheckTokens lets streams and waits that began with a token ask again whether they may go on.
+func (a *authenticator) recheckTokens() {
 	a.loadMu.Lock()
 	defer a.loadMu.Unlock()
 	old := a.ring.Load()
 	next := &keyRing{keys: old.keys}
-	next.changes, next.end = context.WithCancel(context.Background())
+	next.ctx, next.cancel = context.WithCancel(context.Background())
 	a.ring.Store(next)
-	old.end()
+	old.cancel()
 }
 
 // A caller is who made a request, as the API key proves.
 type caller struct {
-	principal string            // the actor in the audit trail; empty on public routes
-	rights    []permission      // the highest one first
-	key       [sha256.Size]byte // the digest of the key
-	notAfter  time.Time         // zero: the key does not expire
+	principal   string            // the actor in the audit trail; empty on public routes
+	permissions []permission      // the highest one first
+	digest      [sha256.Size]byte // the digest of the key
+	notAfter    time.Time         // zero: the key does not expire
 	// ctx ends when the key is gone, expired or changed. Streams and waits then ask again whether they may go on. It
 	// is nil without a key.
 	ctx context.Context
 
-	isToken bool     // which was sent in place of a key
-	through []string // the names of the keys that fit the token
+	isJWT       bool     // which was sent in place of a key
+	matchedKeys []string // the names of the keys that fit the token
 }
 
-// may reports whether one right of the caller has both a role and a namespace, which need not exist. Two questions would be wrong: whoever reads everything
+// can reports whether one right of the caller has both a role and a namespace, which need not exist. Two questions would be wrong: whoever reads everything
 // and is the admin of one namespace is no admin of the others.
-func (k caller) may(need role, ns string) bool {
-	return slices.ContainsFunc(k.rights, func(r permission) bool { return r.role >= need && r.namespaces.cover(ns) })
+func (k caller) can(need role, ns string) bool {
+	return slices.ContainsFunc(k.permissions, func(r permission) bool { return r.role >= need && r.namespaces.match(ns) })
 }
 
-// mayEverywhere is may for what concerns all namespaces, or what belongs to none, such as the cluster.
-func (k caller) mayEverywhere(need role) bool {
-	return slices.ContainsFunc(k.rights, func(r permission) bool { return r.role >= need && r.isForAll(need) })
+// canEverywhere is may for what concerns all namespaces, or what belongs to none, such as the cluster.
+func (k caller) canEverywhere(need role) bool {
+	return slices.ContainsFunc(k.permissions, func(r permission) bool { return r.role >= need && r.coversAll(need) })
 }
 
-// maySomewhere is may for what concerns no namespace, or only those of the caller.
-func (k caller) maySomewhere(need role) bool {
-	return slices.ContainsFunc(k.rights, func(r permission) bool { return r.role >= need })
+// canSomewhere is may for what concerns no namespace, or only those of the caller.
+func (k caller) canSomewhere(need role) bool {
+	return slices.ContainsFunc(k.permissions, func(r permission) bool { return r.role >= need })
 }
 
-// end is when the key expires, as the API shows it: null if it does not.
-func (k caller) end() *string {
+// expiryString is when the key expires, as the API shows it: null if it does not.
+func (k caller) expiryString() *string {
 	if k.notAfter.IsZero() {
 		return nil
 	}
@@ -336,22 +336,22 @@ func (k caller) end() *string {
 	return &t
 }
 
-// lasts is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
+// maxWait is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
 // nothing new, and comes back with another one.
-func (k caller) lasts() time.Duration {
-	if !k.isToken {
+func (k caller) maxWait() time.Duration {
+	if !k.isJWT {
 		return math.MaxInt64
 	}
 	left := time.Until(k.notAfter)
 	if left <= 0 { // it still counts, but a client that comes back with it must not ask again and again
 		left += clockSkew
 	}
-	return min(left, publicKeysTime) // its public key may be withdrawn
+	return min(left, jwksRefreshInterval) // its public key may be withdrawn
 }
 
 // grants are what the caller may do, the highest right first.
 func (k caller) grants() (all []grant) {
-	for _, r := range k.rights {
+	for _, r := range k.permissions {
 		name := "reader"
 		if r.role == admin {
 			name = "admin"
@@ -378,15 +378,15 @@ type permission struct {
 	namespaces patterns
 }
 
-// isForAll reports whether a right is for all namespaces. A star alone is everything for reading only.
-func (r permission) isForAll(need role) bool {
+// coversAll reports whether a right is for all namespaces. A star alone is everything for reading only.
+func (r permission) coversAll(need role) bool {
 	return r.namespaces == nil || need == reader && slices.Contains(r.namespaces, "*")
 }
 
-// highestFirst sorts rights: those of admins, and then those for everything, come first.
-func highestFirst(rights []permission) []permission {
+// sortPermissions sorts rights: those of admins, and then those for everything, come first.
+func sortPermissions(rights []permission) []permission {
 	rank := func(r permission) int {
-		if r.isForAll(r.role) {
+		if r.coversAll(r.role) {
 			return 2*int(r.role) + 1
 		}
 		return 2 * int(r.role)
@@ -398,13 +398,13 @@ func highestFirst(rights []permission) []permission {
 // patterns are the namespaces of a right: names, which may have a star. nil is all. The package json would write that like an empty list, for none.
 type patterns []string
 
-// cover reports whether a namespace, which need not exist, is one of them.
-func (p patterns) cover(ns string) bool {
-	return p == nil || slices.ContainsFunc(p, func(pattern string) bool { return like(pattern, ns) })
+// match reports whether a namespace, which need not exist, is one of them.
+func (p patterns) match(ns string) bool {
+	return p == nil || slices.ContainsFunc(p, func(pattern string) bool { return matchWildcard(pattern, ns) })
 }
 
-// check finds the first one that no namespace can have.
-func (p patterns) check() error {
+// validate finds the first one that no namespace can have.
+func (p patterns) validate() error {
 	for i, pattern := range p {
 		before, after, hasStar := strings.Cut(pattern, "*")
 		canBegin := validNamespace(before) || hasStar && before == ""
@@ -416,8 +416,8 @@ func (p patterns) check() error {
 	return nil
 }
 
-// like reports whether a text is like a pattern, in which one star may stand for any part.
-func like(pattern, text string) bool {
+// matchWildcard reports whether a text is like a pattern, in which one star may stand for any part.
+func matchWildcard(pattern, text string) bool {
 	before, after, hasStar := strings.Cut(pattern, "*")
 	if !hasStar {
 		return pattern == text
@@ -486,14 +486,14 @@ func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 	return counts[counter]
 }
 
-// tooMany tells an address to wait.
-func (c *request) tooMany(why string) error {
+// rateLimited tells an address to wait.
+func (c *request) rateLimited(why string) error {
 	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
 	return errTooMany.errorf("%s", why)
 }
 
-// source is the address of the client, as far as it is proved.
-func (c *request) source() string {
+// clientAddr is the address of the client, as far as it is proved.
+func (c *request) clientAddr() string {
 	peer, isPassedOn := c.r.Context().Value(betweenNodes{}).(*peerConn)
 	if !isPassedOn {
 		return c.s.cfg.clientIP(c.r)
@@ -517,7 +517,7 @@ func (c *config) clientIP(r *http.Request) string {
 
 	said := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
 	for _, text := range slices.Backward(said) {
-		if !c.trusts(client) {
+		if !c.isTrustedProxy(client) {
 			break
 		}
 		before, ok := parseForwarded(text)
@@ -541,6 +541,6 @@ func parseForwarded(text string) (netip.Addr, bool) {
 	return a.Unmap(), err == nil && a.Zone() == ""
 }
 
-func (c *config) trusts(a netip.Addr) bool {
+func (c *config) isTrustedProxy(a netip.Addr) bool {
 	return slices.ContainsFunc(c.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
 }

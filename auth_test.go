@@ -18,12 +18,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// digestOf is a key as a configuration file may hold it.
-func digestOf(key string) string { return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(key))) }
+// configDigest is a key as a configuration file may hold it.
+func configDigest(key string) string { return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(key))) }
 
-// access restates who may use each route of the program. A cell is what one of the callers, in their order, is answered: 1 is 401, 3 is 403 and + is
+// accessMatrix restates who may use each route of the program. A cell is what one of the callers, in their order, is answered: 1 is 401, 3 is 403 and + is
 // status. In a target NS is a namespace, and WHO names the caller and the node that is asked, so that writes do not meet. The requests run in this order.
-var access = []struct {
+var accessMatrix = []struct {
 	method, pattern string
 	cells           string
 	target, body    string
@@ -55,7 +55,7 @@ var access = []struct {
 	{"GET", "/api/v1/whoami", "1111 ++ ++ ++ ++", "/api/v1/whoami", "", 200},
 	{"GET", "/api/v1/login", "++++ ++ ++ ++ ++", "/api/v1/login", "", 200},
 	{"POST", "/api/v1/login", "3333 33 33 33 33", "/api/v1/login", `{"code":"login_x","verifier":"x"}`, 403},
-	{"GET", "/login", "++++ ++ ++ ++ ++", "/login?challenge=" + challengeOf("x"), "", 404},
+	{"GET", "/login", "++++ ++ ++ ++ ++", "/login?challenge=" + pkceChallenge("x"), "", 404},
 	{"GET", "/login/callback", "3333 33 33 33 33", "/login/callback?state=x", "", 403},
 	{"GET", "/api/v1/keys", "1111 3+ 33 33 33", "/api/v1/keys", "", 200},
 	{"PUT", "/api/v1/keys/{name}", "1111 3+ 33 33 33", "/api/v1/keys/access-WHO", `{"role":"reader"}`, 201},
@@ -78,23 +78,23 @@ var access = []struct {
 	{"DELETE", "/api/v1/namespaces/{ns}", "1111 3+ 33 +3 +3", "/api/v1/namespaces/NS-WHO", "", 204},
 }
 
-// makeKey makes a key, or gives it other rights, through the API, and waits until all nodes know it. body is a JSON object.
-func (c *cluster) makeKey(name, body string) (key string) {
+// putAPIKey makes a key, or gives it other rights, through the API, and waits until all nodes know it. body is a JSON object.
+func (c *cluster) putAPIKey(name, body string) (key string) {
 	c.tb.Helper()
 	a := mustDo(c.tb, "PUT", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, body)
 	var made struct{ Key string }
 	if err := json.Unmarshal(a.body, &made); err != nil || a.status/100 != 2 {
 		c.tb.Fatalf("key %s: %v (%v)", name, a, err)
 	}
-	c.caughtUp(a)
+	c.waitWriteApplied(a)
 	if made.Key != "" {
-		c.known(made.Key, true)
+		c.waitKeyKnown(made.Key, true)
 	}
 	return made.Key
 }
 
-// known waits until all nodes know a key, or no longer do: they look at the keys a moment after they have applied a write.
-func (c *cluster) known(key string, is bool) {
+// waitKeyKnown waits until all nodes know a key, or no longer do: they look at the keys a moment after they have applied a write.
+func (c *cluster) waitKeyKnown(key string, is bool) {
 	c.tb.Helper()
 	for _, n := range c.nodes {
 		eventually(c.tb, waitTimeout, func() error {
@@ -106,29 +106,29 @@ func (c *cluster) known(key string, is bool) {
 	}
 }
 
-// dropKey removes a key through the API.
-func (c *cluster) dropKey(name string) {
+// deleteAPIKey removes a key through the API.
+func (c *cluster) deleteAPIKey(name string) {
 	c.tb.Helper()
 	a := mustDo(c.tb, "DELETE", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, "")
 	if a.status != http.StatusNoContent {
 		c.tb.Fatalf("key %s: %v", name, a)
 	}
-	c.caughtUp(a)
+	c.waitWriteApplied(a)
 }
 
-// caughtUp waits until all nodes have applied a write.
-func (c *cluster) caughtUp(a *httpResponse) {
+// waitWriteApplied waits until all nodes have applied a write.
+func (c *cluster) waitWriteApplied(a *httpResponse) {
 	for _, n := range c.nodes {
 		mustDo(c.tb, "GET", n.url+"/api/v1/namespaces?limit=1", adminKey, "", "Confman-Min-Revision", a.header.Get("Confman-Revision"))
 	}
 }
 
-// TestAccess walks every route with every kind of caller, on the leader and on a follower. A route that is not in the table fails the test, so nobody adds one
+// TestAccessMatrix walks every route with every kind of caller, on the leader and on a follower. A route that is not in the table fails the test, so nobody adds one
 // without saying here who may use it. A refusal does not tell whether the thing that it is about exists.
-func TestAccess(t *testing.T) {
+func TestAccessMatrix(t *testing.T) {
 	t.Parallel()
 	var said, are []string
-	for _, m := range access {
+	for _, m := range accessMatrix {
 		said = append(said, m.method+" "+m.pattern)
 	}
 	for _, rt := range nativeRoutes() {
@@ -153,10 +153,10 @@ func TestAccess(t *testing.T) {
 	c := sharedCluster(t)
 	const in, out = "access-in", "access-out"
 	mine := `,"namespaces":["access-in","access-in-*"]}`
-	expired := c.makeKey("access-expired", `{"role":"admin","notAfter":"2020-01-01T00:00:00Z"}`)
-	revoked := c.makeKey("access-revoked", `{"role":"admin"}`)
-	limitedReader, limitedAdmin := c.makeKey("access-reader", `{"role":"reader"`+mine), c.makeKey("access-admin", `{"role":"admin"`+mine)
-	twoRights := c.makeKey("access-two", `{"role":"admin","reads":["*"]`+mine)
+	expired := c.putAPIKey("access-expired", `{"role":"admin","notAfter":"2020-01-01T00:00:00Z"}`)
+	revoked := c.putAPIKey("access-revoked", `{"role":"admin"}`)
+	limitedReader, limitedAdmin := c.putAPIKey("access-reader", `{"role":"reader"`+mine), c.putAPIKey("access-admin", `{"role":"admin"`+mine)
+	twoRights := c.putAPIKey("access-two", `{"role":"admin","reads":["*"]`+mine)
 	callers := []struct{ name, key, ns string }{
 		{"nobody", "", in}, {"wrong", wrongKey, in}, {"expired", expired, in}, {"revoked", revoked, in},
 		{"reader", readerKey, in}, {"admin", adminKey, in},
@@ -171,8 +171,8 @@ func TestAccess(t *testing.T) {
 			t.Errorf("before it is revoked a key is answered %v at %s", a, n.id)
 		}
 	}
-	c.dropKey("access-revoked")
-	c.known(revoked, false)
+	c.deleteAPIKey("access-revoked")
+	c.waitKeyKnown(revoked, false)
 
 	// What is copied or compared wants a right of its own.
 	for _, m := range []struct {
@@ -196,7 +196,7 @@ func TestAccess(t *testing.T) {
 		delete(doc, "correlationId")
 		return fmt.Sprint(doc)
 	}
-	for _, m := range access {
+	for _, m := range accessMatrix {
 		cells := strings.ReplaceAll(m.cells, " ", "")
 		for _, n := range []*node{follower, leader} {
 			for i, who := range callers {
@@ -221,7 +221,7 @@ func TestAccess(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"access-expired", "access-reader", "access-admin", "access-two"} {
-		c.dropKey(name)
+		c.deleteAPIKey(name)
 	}
 }
 
@@ -233,16 +233,16 @@ func operationName(rt *route) string {
 	return rt.method + " " + rt.pattern + "?" + rt.selector
 }
 
-// TestLimitedKeys: a key that is limited to some namespaces sees no trace of others: not in the list of namespaces, page by page, not by how a request is
+// TestNamespaceScopedKeys: a key that is limited to some namespaces sees no trace of others: not in the list of namespaces, page by page, not by how a request is
 // refused, and not by a way around, such as copying from there.
-func TestLimitedKeys(t *testing.T) {
+func TestNamespaceScopedKeys(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.nodes[0]
 	for _, ns := range strings.Fields("lk-a lk-m lk-m- lk-m-2 lk-m-3 lk-m-31 lk-m.x lk-ms lk-n lk-z lk-z9 lk-zz lk-zzz") {
 		n.put(t, ns, "k", "v")
 	}
-	key := c.makeKey("lk", `{"role":"admin","namespaces":["lk-m-*","lk-zz","lk-never"]}`)
+	key := c.putAPIKey("lk", `{"role":"admin","namespaces":["lk-m-*","lk-zz","lk-never"]}`)
 	want := []string{"lk-m-", "lk-m-2", "lk-m-3", "lk-m-31", "lk-zz"}
 	for _, size := range []int{1, 2, 3, 5, 1000} {
 		for _, prefix := range []string{"", "lk-m-", "lk-m", "lk-z"} {
@@ -309,13 +309,13 @@ func TestLimitedKeys(t *testing.T) {
 	if a := mustDo(t, "GET", n.url+"/api/v1/config/lk-never", key, ""); a.status != http.StatusNotFound {
 		t.Errorf("a namespace of its own that is not there: %v", a)
 	}
-	c.dropKey("lk")
+	c.deleteAPIKey("lk")
 }
 
-// TestNamespacesOfKey: a key covers the names that it lists and those that begin as it says.
-func TestNamespacesOfKey(t *testing.T) {
+// TestNamespacePatterns: a key covers the names that it lists and those that begin as it says.
+func TestNamespacePatterns(t *testing.T) {
 	t.Parallel()
-	if old, new := (apiKey{Name: "ana"}), (apiKey{Name: "ana@acme.com"}); !old.isOfFormat1() || new.isOfFormat1() {
+	if old, new := (apiKey{Name: "ana"}), (apiKey{Name: "ana@acme.com"}); !old.fitsFormat1() || new.fitsFormat1() {
 		t.Error("older programs get a key that they cannot remove, or none at all")
 	}
 	for _, m := range []struct {
@@ -333,7 +333,7 @@ func TestNamespacesOfKey(t *testing.T) {
 	} {
 		for want, names := range map[bool]string{true: m.yes, false: m.no} {
 			for _, ns := range strings.Fields(names) {
-				if patterns(m.namespaces).cover(ns) != want {
+				if patterns(m.namespaces).match(ns) != want {
 					t.Errorf("%q covers %s: %t", m.namespaces, ns, !want)
 				}
 			}
@@ -341,10 +341,10 @@ func TestNamespacesOfKey(t *testing.T) {
 	}
 }
 
-// TestMistakenKeys: what is no key, no digest, no role, no namespace and no time is a mistake that names the member. A key and its digest are one key.
-func TestMistakenKeys(t *testing.T) {
+// TestKeyConfigValidation: what is no key, no digest, no role, no namespace and no time is a mistake that names the member. A key and its digest are one key.
+func TestKeyConfigValidation(t *testing.T) {
 	t.Parallel()
-	digest := digestOf("cm_test_mistaken")
+	digest := configDigest("cm_test_mistaken")
 	for _, m := range []struct{ members, want string }{
 		{`"Key": "cm_test_mistaken"`, ""},
 		{`"Key": "` + digest + `"`, ""},
@@ -360,12 +360,12 @@ func TestMistakenKeys(t *testing.T) {
 		{`"Key": "` + digest[:len(digest)-1] + `"`, "Key: "},
 		{`"Key": "` + digest + `00"`, "Key: "},
 		{`"Key": "sha256:"`, "Key: "},
-		{`"Key": "` + digestOf("") + `"`, "Key: sha256: is followed by the digest of nothing"},
+		{`"Key": "` + configDigest("") + `"`, "Key: sha256: is followed by the digest of nothing"},
 		{`"Key": "SHA256:cm_test"`, "Key: "},
 		{`"Key": "` + strings.Replace(digest, ":", ": ", 1) + `"`, "Key: "},
 		{`"Key": "sha256:` + strings.Repeat("g", 64) + `"`, "Key: "},
 		{`"Key": "confman_prod_abc123"`, "Key: the same key as that of Auth.ApiKeys[0]"},
-		{`"Key": "` + strings.ToUpper(digestOf("confman_prod_abc123")) + `"`, "Key: the same key as that of Auth.ApiKeys[0]"},
+		{`"Key": "` + strings.ToUpper(configDigest("confman_prod_abc123")) + `"`, "Key: the same key as that of Auth.ApiKeys[0]"},
 		{`"Key": "k", "Namespaces": []`, "Namespaces: empty"},
 		{`"Key": "k", "Namespaces": null`, "Namespaces: null"},
 		{`"Key": "k", "Namespaces": "prod"`, "Namespaces: wrong kind"},
@@ -401,23 +401,23 @@ func TestMistakenKeys(t *testing.T) {
 	}
 }
 
-// A holder is a stream and a wait that one key holds on one node.
-type holder struct {
+// A openWatches is a stream and a wait that one key holds on one node.
+type openWatches struct {
 	tb     testing.TB
 	n      *node
 	events chan error         // nil for an event; at last why there are no more
-	waited chan *httpResponse // of the wait
+	poll   chan *httpResponse // of the wait
 }
 
-// hold opens a stream of a namespace, and a wait for its key awaited, which is not there.
-func hold(tb testing.TB, n *node, ns, key string) *holder {
+// startWatches opens a stream of a namespace, and a wait for its key awaited, which is not there.
+func startWatches(tb testing.TB, n *node, ns, key string) *openWatches {
 	tb.Helper()
 	s, a, err := openStream(n, ns, "", "X-API-Key", key)
 	if err != nil || a != nil {
 		tb.Fatalf("a stream of %s on %s: %v, %v", ns, n.id, a, err)
 	}
 	tb.Cleanup(s.close)
-	h := &holder{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
+	h := &openWatches{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
 	go func() {
 		for err := error(nil); err == nil; {
 			_, err = s.next()
@@ -432,13 +432,13 @@ func hold(tb testing.TB, n *node, ns, key string) *holder {
 		if err != nil {
 			a = &httpResponse{body: []byte(err.Error())}
 		}
-		h.waited <- a
+		h.poll <- a
 	}()
 	return h
 }
 
 // expect waits for the answer to the wait, and for the end of the stream if that is to come, or else for an event.
-func (h *holder) expect(status int) {
+func (h *openWatches) expect(status int) {
 	h.tb.Helper()
 	over := time.After(waitTimeout)
 	for end := false; !end; {
@@ -452,7 +452,7 @@ func (h *holder) expect(status int) {
 		}
 	}
 	select {
-	case a := <-h.waited:
+	case a := <-h.poll:
 		if a.status != status || (a.header.Get("WWW-Authenticate") != "") != (status == http.StatusUnauthorized) {
 			h.tb.Errorf("the wait on %s is answered %v, want %d", h.n.id, a, status)
 		}
@@ -461,9 +461,9 @@ func (h *holder) expect(status int) {
 	}
 }
 
-// TestSecretsStayOut sends keys and values in every place where they might be taken for something to report, through restarts, the loss of a majority and
+// TestNoSecretsLeak sends keys and values in every place where they might be taken for something to report, through restarts, the loss of a majority and
 // everything that a debugging log says. Then it looks for them in answers, logs, the list of processes, and for files that others can read.
-func TestSecretsStayOut(t *testing.T) {
+func TestNoSecretsLeak(t *testing.T) {
 	t.Parallel()
 	const value = "s3cr3t-value-of-a-key"
 	secrets := []string{adminKey, readerKey, value, clusterSecret}
@@ -585,21 +585,21 @@ func TestSecretsStayOut(t *testing.T) {
 	}
 }
 
-// keysOf returns keys as if a configuration file had them.
-func keysOf(keys ...keyConfig) []apiKey {
+// configKeys returns keys as if a configuration file had them.
+func configKeys(keys ...keyConfig) []apiKey {
 	c := new(config)
 	c.Auth.ApiKeys = keys
 	return c.apiKeys()
 }
 
-// TestIdentify: a caller is known by the whole key, wherever it is sent, and what a node keeps to compare keys with is not the keys.
-func TestIdentify(t *testing.T) {
+// TestKeyRingAuthenticate: a caller is known by the whole key, wherever it is sent, and what a node keeps to compare keys with is not the keys.
+func TestKeyRingAuthenticate(t *testing.T) {
 	t.Parallel()
 	const past = "cm_test_past_Tq1sVb7mXz0hLa"
 	ended := time.Now().Add(-time.Hour).Format(time.RFC3339)
-	keys := keysOf(
+	keys := configKeys(
 		keyConfig{Key: adminKey, Name: "Operators", Principal: "ops@test", Role: "admin"},
-		keyConfig{Key: digestOf(readerKey), Name: "Service", Role: "reader"},
+		keyConfig{Key: configDigest(readerKey), Name: "Service", Role: "reader"},
 		keyConfig{Key: past, Name: "Past", Role: "admin", NotAfter: &ended},
 	)
 	a := newKeyRing(keys, nil)
@@ -626,8 +626,8 @@ func TestIdentify(t *testing.T) {
 		{header("X-API-Key", adminKey), "ops@test", nil},
 		{header("X-API-Key", readerKey), "Service", nil}, // no principal: the name
 		{header("X-API-Key", past), "Past", errUnauthorized},
-		{header("X-API-Key", digestOf(readerKey)), "", errUnauthorized},
-		{header("X-API-Key", digestOf(readerKey)[7:]), "", errUnauthorized},
+		{header("X-API-Key", configDigest(readerKey)), "", errUnauthorized},
+		{header("X-API-Key", configDigest(readerKey)[7:]), "", errUnauthorized},
 		{header("Authorization", "Bearer "+adminKey), "ops@test", nil},
 		{header("Authorization", "bearer  "+adminKey), "ops@test", nil},
 		{header("Authorization", "Basic "+adminKey), "", errUnauthorized},
@@ -635,7 +635,7 @@ func TestIdentify(t *testing.T) {
 		{header("X-API-Key", wrongKey, "Authorization", "Bearer "+adminKey), "", errUnauthorized},
 		{header("X-API-Key", adminKey, "Authorization", "Bearer "+wrongKey), "ops@test", nil},
 	} {
-		who, err := a.identify(&http.Request{Header: m.header})
+		who, err := a.authenticate(&http.Request{Header: m.header})
 		if !errors.Is(err, m.err) || err == nil && who.principal != m.who {
 			t.Errorf("%v: %q, %v; want %q, %v", m.header, who.principal, err, m.who, m.err)
 		}
@@ -647,7 +647,7 @@ func TestIdentify(t *testing.T) {
 		strings.Repeat("k", 10_000), "*", "null", `"` + adminKey + `"`,
 	} {
 		for _, h := range []http.Header{header("X-API-Key", key), header("Authorization", "Bearer "+key)} {
-			_, err := a.identify(&http.Request{Header: h})
+			_, err := a.authenticate(&http.Request{Header: h})
 			if !errors.Is(err, errUnauthorized) {
 				t.Errorf("key %.60q: %v", key, err)
 			}
@@ -659,7 +659,7 @@ func TestIdentify(t *testing.T) {
 	}
 	// A key that has expired stays so when the clock is set back, because its streams have ended, until the file is read again.
 	k := a.keys[2]
-	k.end()
+	k.cancel()
 	k.caller.notAfter = time.Now().Add(time.Hour)
 	later := k.caller.notAfter.Format(time.RFC3339)
 	keys[2].NotAfter = &later
@@ -667,15 +667,15 @@ func TestIdentify(t *testing.T) {
 		a    *keyRing
 		want error
 	}{{a, errUnauthorized}, {newKeyRing(keys, a), nil}} {
-		if _, err := m.a.identify(&http.Request{Header: header("X-API-Key", past)}); !errors.Is(err, m.want) {
+		if _, err := m.a.authenticate(&http.Request{Header: header("X-API-Key", past)}); !errors.Is(err, m.want) {
 			t.Errorf("a key that had expired before the clock was set back: %v, want %v", err, m.want)
 		}
 	}
 }
 
-// TestRevoked: what a key holds ends when SIGHUP finds that the key is gone, or may not have it any more, and when the key expires. What other keys hold goes
-// on, and so does what a key holds that was changed and may still have it. TestRevokedAtOnce shows how soon.
-func TestRevoked(t *testing.T) {
+// TestRevocationOnReload: what a key holds ends when SIGHUP finds that the key is gone, or may not have it any more, and when the key expires. What other keys hold goes
+// on, and so does what a key holds that was changed and may still have it. TestRevocationTiming shows how soon.
+func TestRevocationOnReload(t *testing.T) {
 	t.Parallel()
 	key := func(name string) string { return "cm_test_" + name + "_Xc7mPa2s" }
 	names := []string{"gone", "narrowed", "renamed", "expiring", "staying"}
@@ -686,14 +686,14 @@ func TestRevoked(t *testing.T) {
 	c.start()
 	n := c.nodes[0]
 	n.put(t, "held", "k", "v")
-	held := map[string]*holder{}
+	held := map[string]*openWatches{}
 	for _, name := range names {
-		held[name] = hold(t, n, "held", key(name))
+		held[name] = startWatches(t, n, "held", key(name))
 	}
 	notAfter := time.Now().Round(0).Add(time.Second)
 	c.configure(dropKey("gone"), dropKey("narrowed"), dropKey("renamed"), dropKey("expiring"),
-		addKey(digestOf(key("narrowed")), "narrowed", "admin", "Namespaces", []string{"hel", "held-*"}),
-		addKey(digestOf(key("renamed")), "other name", "reader", "Namespaces", []string{"hel*"}),
+		addKey(configDigest(key("narrowed")), "narrowed", "admin", "Namespaces", []string{"hel", "held-*"}),
+		addKey(configDigest(key("renamed")), "other name", "reader", "Namespaces", []string{"hel*"}),
 		addKey(key("expiring"), "expiring", "reader", "NotAfter", notAfter.Format(time.RFC3339Nano)))
 	n.reload()
 	held["gone"].expect(http.StatusUnauthorized)
@@ -713,8 +713,8 @@ func TestRevoked(t *testing.T) {
 	}
 }
 
-// TestRevokedAtOnce: a wait and a stream end at the moment when their key is gone, and that of a client that takes nothing soon after. Time is made up here.
-func TestRevokedAtOnce(t *testing.T) {
+// TestRevocationTiming: a wait and a stream end at the moment when their key is gone, and that of a client that takes nothing soon after. Time is made up here.
+func TestRevocationTiming(t *testing.T) {
 	t.Parallel()
 	mine := keyConfig{Key: adminKey, Name: "Operators", Role: "admin"}
 	renamed := keyConfig{Key: adminKey, Name: "Others", Role: "reader"}
@@ -738,7 +738,7 @@ func TestRevokedAtOnce(t *testing.T) {
 			w := newWriter(t, dir)
 			w.apply(set("app", "k", "v"))
 			s := newReader(w)
-			s.auth.setKeys(keysOf(mine, other))
+			s.auth.setKeys(configKeys(mine, other))
 			l, start := newListener(s, m.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
 			if m.stuck > 0 {
 				time.AfterFunc(m.stuck, func() {
@@ -747,9 +747,9 @@ func TestRevokedAtOnce(t *testing.T) {
 				})
 			}
 			time.Sleep(3 * time.Second)
-			s.auth.setKeys(keysOf(m.keys[0]...))
+			s.auth.setKeys(configKeys(m.keys[0]...))
 			time.Sleep(2 * time.Second)
-			s.auth.setKeys(keysOf(m.keys[1]...))
+			s.auth.setKeys(configKeys(m.keys[1]...))
 			<-l.ended
 			if took := time.Since(start); took < m.want || took > m.want+100*time.Millisecond { // the listener looks that often
 				t.Errorf("%s ends after %v, want %v", m.name, took, m.want)
@@ -758,9 +758,9 @@ func TestRevokedAtOnce(t *testing.T) {
 	}
 }
 
-// TestStrangers: an address that has sent too many wrong keys is told to wait, and whoever has a right one is not, from the same address. Whatever
+// TestAuthRateLimit: an address that has sent too many wrong keys is told to wait, and whoever has a right one is not, from the same address. Whatever
 // strangers do, they leave a few lines in the log and none in the trail.
-func TestStrangers(t *testing.T) {
+func TestAuthRateLimit(t *testing.T) {
 	t.Parallel()
 	const most, past = 20, "cm_test_past_Qm4xZs8vUc1eRt"
 	c := startCluster(t, 1, addKey(past, "Past", "reader", "NotAfter", "2020-01-01T00:00:00Z"), func(doc map[string]any) {
@@ -815,8 +815,8 @@ func TestStrangers(t *testing.T) {
 	}
 }
 
-// TestRefusals: what is kept of those who are refused is bounded, whatever number of addresses they have, and the next minute begins anew.
-func TestRefusals(t *testing.T) {
+// TestRateLimiter: what is kept of those who are refused is bounded, whatever number of addresses they have, and the next minute begins anew.
+func TestRateLimiter(t *testing.T) {
 	t.Parallel()
 	var r rateLimiter
 	failed := func(addr string) bool { return r.add(addr, authFailures, 1) > 2 }

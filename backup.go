@@ -112,7 +112,7 @@ func (s *server) getBackup(c *request) error {
 		if err != nil {
 			return err
 		}
-		if err := c.stillAllowed(); err != nil {
+		if err := c.reauthorize(); err != nil {
 			return err
 		}
 		select {

@@ -1221,9 +1221,9 @@ func BenchmarkKeys(b *testing.B) {
 			answers(made.Key, http.StatusOK)
 			took = append(took, time.Since(start))
 
-			var held []*holder
+			var held []*openWatches
 			for _, n := range c.nodes {
-				held = append(held, hold(b, n, "held", made.Key))
+				held = append(held, startWatches(b, n, "held", made.Key))
 			}
 			if i%2 == 1 {
 				c.nodes[0].lead(b, c.followers()[0])

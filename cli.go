@@ -607,13 +607,13 @@ func shortComment(s string) string {
 // A keySet is the keys of a namespace, and their names as variables.
 type keySet struct {
 	there map[string]bool
-	names *keyNames
+	names *envNameIndex
 }
 
 // keysOf returns the keys of a reference, also those that were set a moment ago at another node. With the flag consistent it waits for them as long as a
 // change does.
 func newKeySet(keys iter.Seq[string]) keySet {
-	set := keySet{map[string]bool{}, newKeyNames()}
+	set := keySet{map[string]bool{}, newEnvNameIndex()}
 	for key := range keys {
 		set.there[key] = true
 		set.names.add(key)
@@ -632,14 +632,14 @@ func (k keySet) find(name string) (string, error) {
 	if k.there[name] {
 		return name, nil
 	}
-	if _, unclear := k.names.clashes[name]; unclear {
-		return "", errors.New(problemOf(k.names.clash(name)).detail)
+	if _, unclear := k.names.collisions[name]; unclear {
+		return "", errors.New(problemOf(k.names.collisionError(name)).detail)
 	}
 	return cmp.Or(k.names.keys[name], name), nil
 }
 
 // isPrintedName reports whether get prints settings with this name.
-func isPrintedName(name string) bool { return name != "" && nameOf(name) == name }
+func isPrintedName(name string) bool { return name != "" && envName(name) == name }
 
 // keyNamed returns the key of a reference that a name means.
 func (c *cli) keyNamed(ctx context.Context, ref reference, name string) (string, error) {
@@ -660,7 +660,7 @@ func (c *cli) keyNamed(ctx context.Context, ref reference, name string) (string,
 func quoteAll(words []string) string {
 	var quoted []string
 	for _, word := range words {
-		quoted = append(quoted, quote(word))
+		quoted = append(quoted, shellQuote(word))
 	}
 	return truncate(strings.Join(quoted, " "), 200)
 }

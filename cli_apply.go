@@ -261,7 +261,7 @@ func readNamespaceFile(name string) (f namespaceFile, err error) {
 }
 
 func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) {
-	text := plainText(b)
+	text := normalizeText(b)
 	f = namespaceFile{name: name, ns: ns, hasEnd: text == "" || strings.HasSuffix(text, "\n")}
 	inFile := func(sentences string) string {
 		return name + ": " + strings.ReplaceAll(sentences, "\n", "\n"+name+": ")
@@ -277,7 +277,7 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 	values := map[string]string{}
 	for i, s := range settings {
 		if s.name == recipientsKey {
-			settings[i].value = strings.Join(recipientWords(s.value), " ")
+			settings[i].value = strings.Join(splitRecipients(s.value), " ")
 		}
 		values[s.name] = s.value
 	}
@@ -338,13 +338,13 @@ func (f namespaceFile) compare(there map[string]string) (d comparison, err error
 
 		was, isThere := there[key]
 		value := s.value
-		isSecret := isSealed(was)
+		isSecret := isEncrypted(was)
 		switch {
-		case value == sealedMark && isSecret:
+		case value == redactedValue && isSecret:
 			value = was
-		case value == sealedMark:
+		case value == redactedValue:
 			d.missing = append(d.missing, key)
-		case value != was && (isSecret || isSealed(value)):
+		case value != was && (isSecret || isEncrypted(value)):
 			refused = append(refused, s.name)
 		}
 		d.whole[key] = value
@@ -356,7 +356,7 @@ func (f namespaceFile) compare(there map[string]string) (d comparison, err error
 	}
 	if refused != nil {
 		return d, fmt.Errorf("%s: no file gives a secret its value, but this one does: %s; write %s=%s, and confman set %s -secret %s sets it",
-			f.name, strings.Join(refused, ", "), refused[0], sealedMark, f.ns, refused[0])
+			f.name, strings.Join(refused, ", "), refused[0], redactedValue, f.ns, refused[0])
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(there)) {
@@ -364,10 +364,10 @@ func (f namespaceFile) compare(there map[string]string) (d comparison, err error
 			continue
 		}
 		// Beside HTTP_PROXY, http_proxy is in no text, and goes only with it.
-		shown := keys.names.keys[nameOf(key)]
+		shown := keys.names.keys[envName(key)]
 		_, isShownNamed := settingOf[shown]
-		staysWithOther := shown != key && (isShownNamed || isSealed(there[shown]))
-		if isSealed(there[key]) || key == recipientsKey || staysWithOther {
+		staysWithOther := shown != key && (isShownNamed || isEncrypted(there[shown]))
+		if isEncrypted(there[key]) || key == recipientsKey || staysWithOther {
 			d.whole[key] = there[key]
 			continue
 		}
@@ -407,14 +407,14 @@ func (d comparison) noteOpenPasswords() {
 	}
 	var names []string
 	for _, of := range d.differences {
-		isOpen := of.To != nil && of.To.Value != sealedMark
+		isOpen := of.To != nil && of.To.Value != redactedValue
 		if isOpen && looksLikePassword(of.Key, of.To.Value) {
 			names = append(names, of.Key)
 		}
 	}
 	if names != nil {
 		warnf("%s holds what looks like passwords: %s; confman set %s -secret %s encrypts one, and then the file says %s=%s",
-			d.name, strings.Join(names, ", "), d.ns, names[0], names[0], sealedMark)
+			d.name, strings.Join(names, ", "), d.ns, names[0], names[0], redactedValue)
 	}
 }
 
@@ -439,7 +439,7 @@ func (d comparison) checkWhole() error {
 
 	ordinary := 0 // settings that a file can delete
 	for key, value := range d.there {
-		if !isSealed(value) && key != recipientsKey {
+		if !isEncrypted(value) && key != recipientsKey {
 			ordinary++
 		}
 	}
@@ -511,7 +511,7 @@ func (d comparison) broken(sets []*ruleSet) (faults []string) {
 	}
 	for _, of := range d.differences {
 		for _, set := range sets {
-			isChecked := of.To != nil && of.To.Value != sealedMark && set.holds.cover(d.ns)
+			isChecked := of.To != nil && of.To.Value != redactedValue && set.holds.match(d.ns)
 			if !isChecked {
 				continue
 			}

@@ -150,7 +150,7 @@ func (c *getCmd) printEntries(ctx context.Context, out *os.File, ref reference) 
 // printMap prints a JSON object of settings, whose values keep their types. With -show it opens secrets.
 func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string, refOf func(name string) reference) error {
 	secrets := maps.Clone(values)
-	maps.DeleteFunc(secrets, func(_, value string) bool { return !isSealed(value) })
+	maps.DeleteFunc(secrets, func(_, value string) bool { return !isEncrypted(value) })
 	if !c.show || len(secrets) == 0 {
 		if !terminal(out) {
 			noteSealed(secrets)
@@ -199,8 +199,8 @@ func (c *getCmd) printOne(ctx context.Context, out *os.File, ref reference, name
 
 // printValue prints the value of a setting, without its seal. If that is not possible, it prints nothing: a script would take the sealed text for the value.
 func printValue(out *os.File, ref reference, name, value string) error {
-	if isSealed(value) {
-		text, err := openSecret(value)
+	if isEncrypted(value) {
+		text, err := decryptSecret(value)
 		if err != nil {
 			return fmt.Errorf("%s cannot be opened: %w", name, wayOut(ref.ns, err))
 		}
@@ -227,7 +227,7 @@ func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) e
 	if len(keys) > 0 {
 		name := keys[0]
 		if _, ok := variables[name]; !ok && name != "" { // it may be a key such as db/host
-			name = nameOf(name)
+			name = envName(name)
 		}
 		value, ok := variables[name]
 		if !ok {
@@ -238,7 +238,7 @@ func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) e
 		}
 		variables = map[string]string{name: value}
 	} else if !c.own {
-		maps.DeleteFunc(variables, func(name, _ string) bool { return nameOf(name) != name })
+		maps.DeleteFunc(variables, func(name, _ string) bool { return envName(name) != name })
 	}
 	if c.asMap {
 		b, err := json.Marshal(variables, json.Deterministic(true))
@@ -268,7 +268,7 @@ func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf fun
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, quote(variables[name]), refOf(name)); err != nil {
+		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, shellQuote(variables[name]), refOf(name)); err != nil {
 			return err
 		}
 	}
@@ -280,15 +280,15 @@ func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf fu
 	closed := closedSecrets{}
 	for name, value := range variables {
 		switch {
-		case !isSealed(value):
+		case !isEncrypted(value):
 		case c.show:
-			text, err := openSecret(value)
+			text, err := decryptSecret(value)
 			if err != nil {
 				closed.add(name, wayOut(refOf(name).ns, err))
 			}
 			variables[name] = text
 		case c.hide || terminal(out):
-			variables[name] = sealedMark
+			variables[name] = redactedValue
 		}
 	}
 	return closed.err()
@@ -298,7 +298,7 @@ func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf fu
 func noteSealed(variables map[string]string) {
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if isSealed(variables[name]) {
+		if isEncrypted(variables[name]) {
 			names = append(names, name)
 		}
 	}
@@ -315,7 +315,7 @@ func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf fun
 	if c.hide { // whoever can open secrets is no matter of the file
 		delete(variables, recipientsKey)
 	}
-	text, err := linesOf(variables, c.plain)
+	text, err := formatEnvFile(variables, c.plain)
 	if err != nil {
 		return errors.New(problemOf(err).detail)
 	}
@@ -396,10 +396,10 @@ func (c *diffCmd) run(ctx context.Context, args []string) error {
 
 // isSameSecret reports whether two values are secrets which this user can open, and have the same value.
 func isSameSecret(a, b string) bool {
-	if !isSealed(a) || !isSealed(b) {
+	if !isEncrypted(a) || !isEncrypted(b) {
 		return false
 	}
-	opened, err := openSecret(a)
+	opened, err := decryptSecret(a)
 	return err == nil && isSame(b, opened)
 }
 
@@ -475,7 +475,7 @@ func noteMisread(variables map[string]string) {
 		var names []string
 		for _, name := range slices.Sorted(maps.Keys(variables)) {
 			value := variables[name]
-			if value != "" && reader.misreads(value, quote(value)) {
+			if value != "" && reader.misreads(value, shellQuote(value)) {
 				names = append(names, name)
 			}
 		}

@@ -97,7 +97,7 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 	}
 	key := ""
 	if before.ownsKey {
-		key = newKey()
+		key = generateAPIKey()
 	}
 	if c.noTLS && before.Tls.Cert != "" {
 		return usageErrorf("%s has a certificate already; without Tls in that file there is none", filepath.Join(dir, configFile))
@@ -266,7 +266,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 		add(`{"Cert": "api.crt", "Key": "api.key"}`, "Tls")
 	}
 	if key != "" {
-		row := fmt.Sprintf(`{"Key": "%s%x", "Name": "operators", "Role": "admin"}`, hashed, sha256.Sum256([]byte(key)))
+		row := fmt.Sprintf(`{"Key": "%s%x", "Name": "operators", "Role": "admin"}`, digestPrefix, sha256.Sum256([]byte(key)))
 		keys := "[\n    " + row + "\n  ]"
 		auth := doc.Find(memberPath(doc, "Auth"))
 		if auth == nil || len(auth.Value.(*hujson.Object).Members) == 0 {
@@ -417,7 +417,7 @@ func sayCopy(cfg *config, others []nodeConfig, dir string, isNew bool) {
 			name = inDir
 		}
 		if filepath.IsLocal(name) { // what is elsewhere did not come from here
-			files = append(files, quote(name))
+			files = append(files, shellQuote(name))
 		}
 	}
 	if files == nil {
@@ -440,7 +440,7 @@ func sayCopy(cfg *config, others []nodeConfig, dir string, isNew bool) {
 		warnf("then install Confman on the other machines, and give them the same files:")
 	}
 	for _, n := range others {
-		order("%star -C %s -c %s | ssh %s%s '%s'", sudo(), quote(dir), strings.Join(files, " "), root, n.Address, there)
+		order("%star -C %s -c %s | ssh %s%s '%s'", sudo(), shellQuote(dir), strings.Join(files, " "), root, n.Address, there)
 	}
 }
 
@@ -452,9 +452,9 @@ func sayTried(before *config, tried string) {
 	if fileExists(to) {
 		steps += fmt.Sprintf(" && mv %s %s.before", to, to)
 	}
-	steps += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman", quote(from), to, serviceData)
+	steps += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman", shellQuote(from), to, serviceData)
 	warnf("to have the settings of %s there instead, with their history, stop the server that you have tried here, and then:", from)
-	order("%ssh -c %s", sudo(), quote(steps))
+	order("%ssh -c %s", sudo(), shellQuote(steps))
 }
 
 // sayKey prints the first key on standard output, where scripts take it, and on a terminal the link to sign in with it.

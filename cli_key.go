@@ -19,10 +19,10 @@ type keyCmd struct {
 	*cli
 	role, namespaces string
 	reads            string
-	from             string    // the issuer whose tokens prove the key
-	expires          time.Time // zero for never
-	claims           claims    // what they must say
-	forNamespace     string    // list who may read or change it
+	from             string         // the issuer whose tokens prove the key
+	expires          time.Time      // zero for never
+	claims           requiredClaims // what they must say
+	forNamespace     string         // list who may read or change it
 }
 
 func (c *keyCmd) register(f *flag.FlagSet) {
@@ -99,7 +99,7 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 		return err
 	}
 	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
-	var proved []keyRow
+	var proved []keyInfo
 	for _, k := range keys {
 		if name != "" && k.Name != name {
 			continue
@@ -122,9 +122,9 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 	return w.Flush()
 }
 
-func namespacesOf(k keyRow) string {
-	if k.Through != nil {
-		return "what " + cmp.Or(strings.Join(k.Through, ", "), "no key") + " may"
+func namespacesOf(k keyInfo) string {
+	if k.MatchedKeys != nil {
+		return "what " + cmp.Or(strings.Join(k.MatchedKeys, ", "), "no key") + " may"
 	}
 	text := cmp.Or(strings.Join(k.Namespaces, ","), "all")
 	if k.Reads != nil {
@@ -133,7 +133,7 @@ func namespacesOf(k keyRow) string {
 	return text
 }
 
-func expiryOf(k keyRow) string {
+func expiryOf(k keyInfo) string {
 	if k.NotAfter == nil {
 		return "never"
 	}
@@ -151,18 +151,18 @@ func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 	}
 	w := newTable("NAME\tMAY\tBY THE RIGHT\tEXPIRES")
 	for _, k := range keys {
-		ends, err := k.ends()
+		ends, err := k.expiry()
 		if err != nil {
 			return err
 		}
 		isOver := !ends.IsZero() && ends.Before(time.Now())
-		who := caller{rights: k.rights()}
-		by := slices.IndexFunc(who.rights, func(r permission) bool { return r.namespaces.cover(ns) })
+		who := caller{permissions: k.permissions()}
+		by := slices.IndexFunc(who.permissions, func(r permission) bool { return r.namespaces.match(ns) })
 		if isOver || by < 0 {
 			continue
 		}
 		may := "read it"
-		if who.may(admin, ns) {
+		if who.can(admin, ns) {
 			may = "read and change it"
 		}
 		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), may, who.grants()[by], expiryOf(k))
@@ -189,18 +189,18 @@ func (c *keyCmd) addKey(ctx context.Context, name string) error {
 
 // readClaims reads what the tokens of an issuer must say, as words CLAIM=VALUE.
 func (c *keyCmd) readClaims(words []string) error {
-	c.claims = claims{}
+	c.claims = requiredClaims{}
 	for _, word := range words {
 		name, value, ok := strings.Cut(word, "=")
 		if !ok {
-			return usageErrorf("%s is not what a token says; write it as repository_id=712345", quote(word))
+			return usageErrorf("%s is not what a token says; write it as repository_id=712345", shellQuote(word))
 		}
 		c.claims[name] = value
 	}
 	if len(words) == 0 {
 		return usageErrorf("also say which tokens of %s are meant, such as repository_id=712345, or every one would fit", c.from)
 	}
-	if err := c.claims.check(); err != nil {
+	if err := c.claims.validate(); err != nil {
 		return usageErrorf("%v", err)
 	}
 	return nil
@@ -212,7 +212,7 @@ func (c *keyCmd) sayWhoMay(made issuedKey) {
 		warnf("%s", made.Warning)
 	}
 	var may []string
-	for _, right := range (caller{rights: made.rights()}).grants() {
+	for _, right := range (caller{permissions: made.permissions()}).grants() {
 		does := "read "
 		if right.Role == "admin" {
 			does = "read and change "
@@ -280,8 +280,8 @@ func (c *keyCmd) rotateKey(ctx context.Context, name string) error {
 	if err := c.printKey(ctx, name, issued); err != nil {
 		return err
 	}
-	if end, _ := issued.ends(); !end.IsZero() && end.Before(time.Now()) {
-		return fmt.Errorf("the key %s has expired, and so has the new one; confman key set %s -expires 90d gives it more time", name, quote(name))
+	if end, _ := issued.expiry(); !end.IsZero() && end.Before(time.Now()) {
+		return fmt.Errorf("the key %s has expired, and so has the new one; confman key set %s -expires 90d gives it more time", name, shellQuote(name))
 	}
 	warnf("the old key works for another hour")
 	return nil
@@ -328,7 +328,7 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 	var issuer string
 	keys, _ := c.listAPIKeys(ctx) // if this fails, the next request reports why
 	for _, k := range keys {
-		if k.Name == name && k.Through != nil {
+		if k.Name == name && k.MatchedKeys != nil {
 			issuer = k.Issuer
 		}
 	}

@@ -195,7 +195,7 @@ func withoutSame(before, after string) (string, string) {
 	for same < min(len(before), len(after)) && before[same] == after[same] {
 		same++
 	}
-	if same < 30 || isSealed(before) || isSealed(after) {
+	if same < 30 || isEncrypted(before) || isEncrypted(after) {
 		return before, after
 	}
 	for !utf8.RuneStart(before[same-1]) {

@@ -146,7 +146,7 @@ func (c *loginCmd) askKey(ctx context.Context, server serverName) (serverName, e
 	if err != nil {
 		return server, err
 	}
-	if code := strings.TrimSpace(text); strings.HasPrefix(code, loginCode) {
+	if code := strings.TrimSpace(text); strings.HasPrefix(code, loginCodePrefix) {
 		server.key, err = c.redeem(ctx, server, code, verifier)
 		return server, err
 	}
@@ -272,7 +272,7 @@ func (c *loginCmd) offerLogin(ctx context.Context) (prompt, verifier string) {
 
 // isOneOf reports whether an address is one of those that somebody has typed.
 func isOneOf(typed []string, address string) bool {
-	return slices.ContainsFunc(typed, func(one string) bool { return sameAddress(one, address) })
+	return slices.ContainsFunc(typed, func(one string) bool { return sameURL(one, address) })
 }
 
 // redeem gets the key for a code. Only the cluster that has made the code may see it: another server could send people there to sign in, and take the key.
@@ -330,5 +330,5 @@ var errCutOff = usageErrorf("the link is cut off; copy it again, to its end")
 
 // isCutOff reports whether a key is only the beginning of one that a server has made.
 func isCutOff(key string) bool {
-	return strings.HasPrefix(key, "cm_") && len(key) < len(newKey())
+	return strings.HasPrefix(key, "cm_") && len(key) < len(generateAPIKey())
 }

@@ -365,9 +365,9 @@ func TestInitNodes(t *testing.T) {
 	const alone = `{"Cluster": {"Nodes": [{"Id": "shop", "Address": "localhost", "ApiPort": 6000, "RaftPort": 6001}]}, `
 	for _, tt := range []struct{ before, addresses, nodes, listen string }{
 		{text(t, "deploy/package/confman.json"), "srv1.example.com srv2.example.com 10.0.1.12", "[{srv1 srv1.example.com 5000 5001} {srv2 srv2.example.com 5000 5001} {node3 10.0.1.12 5000 5001}]", "0.0.0.0"},
-		{alone + `"Auth": {"ApiKeys": [{"Key": "` + digestOf(adminKey) + `", "Name": "ops", "Role": "admin"}]}}`,
+		{alone + `"Auth": {"ApiKeys": [{"Key": "` + configDigest(adminKey) + `", "Name": "ops", "Role": "admin"}]}}`,
 			"127.0.0.2 10.0.1.11", "[{shop 127.0.0.2 6000 6001} {node2 10.0.1.11 6000 6001}]", "0.0.0.0"},
-		{strings.Replace(alone, "localhost", "10.0.1.10", 1) + `"Auth": {"ApiKeys": [{"Key": "` + digestOf(adminKey) + `", "Name": "ops", "Role": "admin"}]}}`,
+		{strings.Replace(alone, "localhost", "10.0.1.10", 1) + `"Auth": {"ApiKeys": [{"Key": "` + configDigest(adminKey) + `", "Name": "ops", "Role": "admin"}]}}`,
 			"10.0.1.10 10.0.1.11", "[{shop 10.0.1.10 6000 6001} {node2 10.0.1.11 6000 6001}]", ""},
 		{alone + `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "ci", "Url": "https://ci.example.com"}]}}`,
 			"10.0.1.10", "[{shop 10.0.1.10 6000 6001}]", "0.0.0.0"},
@@ -412,7 +412,7 @@ func TestInitOwnCertificate(t *testing.T) {
 		known := x509.NewCertPool()
 		known.AppendCertsFromPEM([]byte(text(t, certFile)))
 		writeFile(t, filepath.Join(s.dir, "confman.json"), `{"Cluster": {"Nodes": [{"Id": "a", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]},
-			"Tls": {"Cert": "api.crt", "Key": "api.key"}, "Auth": {"ApiKeys": [{"Key": "`+digestOf(adminKey)+`", "Name": "ops", "Role": "admin"}]}}`)
+			"Tls": {"Cert": "api.crt", "Key": "api.key"}, "Auth": {"ApiKeys": [{"Key": "`+configDigest(adminKey)+`", "Name": "ops", "Role": "admin"}]}}`)
 
 		endsSoon := left < renewalPeriod
 		for range 2 {

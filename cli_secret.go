@@ -37,7 +37,7 @@ type sealedFile struct {
 
 // seal reads a file for a namespace, and seals the selected settings and those that are secrets there.
 func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selection) (sealed sealedFile, err error) {
-	f, err := readFile(ns, text)
+	f, err := parseImportFile(ns, text)
 	if err != nil {
 		return sealed, errors.New(problemOf(err).detail)
 	}
@@ -61,7 +61,7 @@ func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selecti
 	if err != nil {
 		return sealed, err
 	}
-	list, listThere := strings.Join(recipientWords(values[recipientsKey]), " "), there[recipientsKey]
+	list, listThere := strings.Join(splitRecipients(values[recipientsKey]), " "), there[recipientsKey]
 	if list != values[recipientsKey] {
 		secrets[recipientsKey] = list // with blanks, however it was typed
 	}
@@ -92,14 +92,14 @@ func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selecti
 		warnf("%s", recipients)
 	}
 	maps.Copy(sealed.values, secrets)
-	sealed.text, err = f.with(secrets)
+	sealed.text, err = f.marshalWith(secrets)
 	return sealed, err
 }
 
 // checkRecipients refuses a wrong AGE_RECIPIENTS, before any node sees it.
 func checkRecipients(values map[string]string) error {
 	for name, value := range values {
-		if name != recipientsKey && nameOf(name) == recipientsKey {
+		if name != recipientsKey && envName(name) == recipientsKey {
 			return fmt.Errorf("write %s in capitals: only then it says who can read secrets", recipientsKey)
 		}
 		if name == recipientsKey && strings.TrimSpace(value) == "" {
@@ -110,7 +110,7 @@ func checkRecipients(values map[string]string) error {
 	if err != nil || len(recipients) == 0 {
 		return err
 	}
-	if _, err := sealFor(recipients, ""); err != nil {
+	if _, err := encryptSecret(recipients, ""); err != nil {
 		return fmt.Errorf("no secret can be sealed for all keys of %s together: %w", recipientsKey, err)
 	}
 	return nil
@@ -118,25 +118,25 @@ func checkRecipients(values map[string]string) error {
 
 // valuesThere returns the values that a namespace has now for the names in a file. It asks what the file would change if all its values were empty, so
 // no node sees one of them.
-func (c *cli) valuesThere(ctx context.Context, f file) (there map[string]string, isNew bool, err error) {
+func (c *cli) valuesThere(ctx context.Context, f importFile) (there map[string]string, isNew bool, err error) {
 	blank, sameName := map[string]string{}, map[string]string{}
 	for name := range f.values() {
 		blank[name] = ""
 	}
-	hasNames := f.object == nil && !f.hasKeys
+	hasNames := f.object == nil && !f.isConsulExport
 	if !hasNames { // a new key may have the name that a secret has for programs
 		keys, err := c.keysOf(ctx, reference{ns: f.ns}, preferLinearizable)
 		if err != nil && !isMissing(err) {
 			return nil, false, err
 		}
 		for key := range f.values() {
-			if other, isNamed := keys.names.keys[nameOf(key)]; isNamed && !keys.there[key] {
+			if other, isNamed := keys.names.keys[envName(key)]; isNamed && !keys.there[key] {
 				blank[other] = ""
 				sameName[key] = other
 			}
 		}
 	}
-	body, err := f.with(blank)
+	body, err := f.marshalWith(blank)
 	if err != nil {
 		return nil, false, err
 	}
@@ -152,7 +152,7 @@ func (c *cli) valuesThere(ctx context.Context, f file) (there map[string]string,
 		}
 		name := item.Key
 		if _, isGiven := blank[name]; !isGiven && hasNames {
-			name = nameOf(name)
+			name = envName(name)
 		}
 		there[name] = item.From.Value
 	}
@@ -173,17 +173,17 @@ func secretsAmong(values, there map[string]string, selected selection) (same, op
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		value, was := values[name], there[name]
 		switch {
-		case isSealed(value):
-			if _, err := openSecret(value); err == errDamaged {
+		case isEncrypted(value):
+			if _, err := decryptSecret(value); err == errCorruptSecret {
 				return nil, nil, fmt.Errorf("%s is a damaged text of age, so nothing was changed; copy it again", name)
 			}
-		case isSealed(was) && isSame(was, value):
+		case isEncrypted(was) && isSame(was, value):
 			same[name] = was
-		case value == sealedMark:
-			return nil, nil, fmt.Errorf("%s is no secret there, so %s cannot stand for it; confman copy takes secrets from another namespace", name, sealedMark)
-		case isSealed(was) || selected.has(name) && name != recipientsKey:
+		case value == redactedValue:
+			return nil, nil, fmt.Errorf("%s is no secret there, so %s cannot stand for it; confman copy takes secrets from another namespace", name, redactedValue)
+		case isEncrypted(was) || selected.has(name) && name != recipientsKey:
 			open[name] = value
-			if was != "" && !isSealed(was) {
+			if was != "" && !isEncrypted(was) {
 				warnf("%s was not sealed before, and its old value stays in the history; change it where it is used", name)
 			}
 		}
@@ -193,16 +193,16 @@ func secretsAmong(values, there map[string]string, selected selection) (same, op
 
 // isSame reports whether a value is that of a secret, as far as this user can tell.
 func isSame(secret, value string) bool {
-	if value == sealedMark {
+	if value == redactedValue {
 		return true
 	}
-	opened, err := openSecret(secret)
+	opened, err := decryptSecret(secret)
 	return err == nil && opened == value
 }
 
 // tellRecipients says what a new AGE_RECIPIENTS means: who is left out, and that secrets which are there stay as they are sealed.
 func tellRecipients(ns, before, now string) {
-	old, stay := recipientWords(before), recipientWords(now)
+	old, stay := splitRecipients(before), splitRecipients(now)
 	gone := slices.DeleteFunc(slices.Clone(old), func(recipient string) bool { return slices.Contains(stay, recipient) })
 	if len(gone) > 0 {
 		warnf("these are no readers of secrets any more: %s; to add a reader, write the others too", strings.Join(gone, " "))
@@ -230,7 +230,7 @@ func (c *cli) recipientsOf(ctx context.Context, ref reference, list string) (rec
 		e, err := c.getEntry(ctx, ref, recipientsKey)
 		if isMissing(err) {
 			all, err := c.people(ctx)
-			always := all.keysOf(nameAlways)
+			always := all.keysOf(alwaysRecipient)
 			if err != nil || len(always) == 0 { // there are none yet
 				return r, err
 			}
@@ -295,7 +295,7 @@ func (r recipients) sealAll(values map[string]string) (sealed map[string]string,
 		if err := r.check(); err != nil {
 			return nil, err
 		}
-		if sealed[name], err = sealFor(r.keys, values[name]); err != nil {
+		if sealed[name], err = encryptSecret(r.keys, values[name]); err != nil {
 			return nil, fmt.Errorf("%s cannot be sealed: %w", name, err)
 		}
 	}
@@ -346,10 +346,10 @@ func (c *cli) openNamespace(ctx context.Context, ns string) (open openNamespace,
 		if err != nil {
 			return open, err
 		}
-		if !isSealed(e.Value) {
+		if !isEncrypted(e.Value) {
 			continue
 		}
-		value, err := openSecret(e.Value)
+		value, err := decryptSecret(e.Value)
 		if err != nil {
 			closed.add(e.Key, wayOut(ns, err))
 		}
@@ -431,8 +431,8 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 func (c *cli) offerToSeal(ctx context.Context, sent sealedFile, ns string, selected selection) (names []string, err error) {
 	for name, value := range sent.values {
 		before, isThere := sent.there[name]
-		isOpenThere := isThere && before != "" && !isSealed(before)
-		if !isOpenThere && !isSealed(before) && !selected.has(name) && name != recipientsKey && looksLikePassword(name, value) {
+		isOpenThere := isThere && before != "" && !isEncrypted(before)
+		if !isOpenThere && !isEncrypted(before) && !selected.has(name) && name != recipientsKey && looksLikePassword(name, value) {
 			names = append(names, name)
 		}
 	}
@@ -488,7 +488,7 @@ func (c *cli) firstRecipients(ctx context.Context, ns string) (recipients, error
 	if err != nil {
 		return recipients{}, err
 	}
-	always := all.keysOf(nameAlways)
+	always := all.keysOf(alwaysRecipient)
 	public, missing := ownPublicKeys()
 	if missing != nil && isContainer() && len(always) > 0 {
 		return newRecipients(ns, always)
@@ -498,7 +498,7 @@ func (c *cli) firstRecipients(ctx context.Context, ns string) (recipients, error
 			"call confman set on your own machine, or mount a key and name it in CONFMAN_AGE_KEY_FILE", ns)
 	}
 	if missing != nil {
-		file, err := makeOwnKey()
+		file, err := ensureIdentity()
 		if err == nil {
 			public, err = ownPublicKeys()
 		}
@@ -527,14 +527,14 @@ func withoutRepeats(lists ...[]string) (all []string) {
 // looksLikePassword reports whether a setting seems to hold a password that others should not read.
 func looksLikePassword(name, value string) bool {
 	value = strings.TrimSpace(value)
-	if isSealed(value) || value == sealedMark {
+	if isEncrypted(value) || value == redactedValue {
 		return false
 	}
 	if passwordInValue.MatchString(value) {
 		return true
 	}
 
-	words := nameOf("_" + wordInside.ReplaceAllString(name, "${1}_$2")) // each word begins with _
+	words := envName("_" + wordInside.ReplaceAllString(name, "${1}_$2")) // each word begins with _
 	if !passwordName.MatchString(words) || strings.Contains(words, "_PUBLIC_") {
 		return false
 	}

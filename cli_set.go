@@ -91,7 +91,7 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	}
 	for _, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
-		if value != "" && !isSealed(value) && isSealed(file.values[name]) {
+		if value != "" && !isEncrypted(value) && isEncrypted(file.values[name]) {
 			warnf("%s is a secret, and its new value stands in the history of your shell; confman set %s -secret %s asks for it", name, ns, name)
 		}
 	}
@@ -202,7 +202,7 @@ func (c *setCmd) checkTyped(key, value string, isLast bool) error {
 
 // appendSetting appends a line that is read as this key and this value.
 func appendSetting(text []byte, key, value string) ([]byte, error) {
-	line := fmt.Appendf(nil, "%s=%s\n", key, quote(value))
+	line := fmt.Appendf(nil, "%s=%s\n", key, shellQuote(value))
 	read, _, err := parseEnvFile(line)
 	if errors.Is(err, errInvalidValue) {
 		return nil, usageErrorf("the value of %s is not UTF-8; encode binary data, for example as base64", key)
@@ -235,12 +235,12 @@ func askValue(name string) (string, error) {
 // isPassword reports whether a text is a password that would be read as a line NAME=VALUE, because the name of its setting was
 // forgotten: c2VjcmV0= for example.
 func isPassword(text []byte) bool {
-	values, err := readValues(text)
+	values, err := parseEnvValues(text)
 	if err != nil || len(values) != 1 {
 		return false
 	}
 	for name, value := range values { // the only one
-		return value == "" || !isVariable(name)
+		return value == "" || !isShellVariable(name)
 	}
 	return false
 }
@@ -357,11 +357,11 @@ func nameEarlierEdits() {
 // keepOwnChanges leaves in a file only the settings that its author has changed, so that he can set them without taking back what somebody else has
 // changed meanwhile. The error says how.
 func keepOwnChanges(ns, name string, before, after []byte) error {
-	old, err := readValues(before)
+	old, err := parseEnvValues(before)
 	if err != nil {
 		return err
 	}
-	own, err := readValues(after)
+	own, err := parseEnvValues(after)
 	if err != nil {
 		return err
 	}
@@ -373,7 +373,7 @@ func keepOwnChanges(ns, name string, before, after []byte) error {
 			deleted = append(deleted, name)
 		}
 	}
-	text, err := linesOf(changed, false)
+	text, err := formatEnvFile(changed, false)
 	if err != nil {
 		return err
 	}
@@ -415,14 +415,14 @@ func edited(name string, before []byte) ([]byte, error) {
 
 // withoutSecrets returns lines NAME=VALUE with a word in place of each secret.
 func withoutSecrets(text []byte) ([]byte, error) {
-	values, err := readValues(text)
+	values, err := parseEnvValues(text)
 	if err != nil {
 		return nil, err
 	}
 	for name, value := range values {
 		values[name] = redact(value)
 	}
-	shown, err := linesOf(values, false)
+	shown, err := formatEnvFile(values, false)
 	return []byte(shown), err
 }
 

@@ -40,7 +40,7 @@ func TestClientValues(t *testing.T) {
 		t.Errorf("the trail has %+v", e)
 	}
 	big := strings.Repeat("0123456789 '$x\n\\", 1<<16)[:1<<20]
-	if code, _, log := s.call("BIG="+quote(big)+"\n", "set", ns); code != 0 {
+	if code, _, log := s.call("BIG="+shellQuote(big)+"\n", "set", ns); code != 0 {
 		t.Errorf("1 MiB from standard input: %s", log)
 	}
 	if out := s.ok("get", ns, "BIG"); out != big {
@@ -645,7 +645,7 @@ func TestPlainLines(t *testing.T) {
 	t.Parallel()
 	for length, fits := range map[int]bool{64<<10 - 1: true, 64 << 10: false} {
 		variables := map[string]string{"LONG": strings.Repeat("x", length-len("LONG=")), "PORT": "80"}
-		text, err := linesOf(variables, true)
+		text, err := formatEnvFile(variables, true)
 		if (err == nil) != fits || fits && !strings.HasSuffix(text, "\nPORT=80\n") || !fits && !strings.Contains(problemOf(err).detail, "these have more: LONG;") {
 			t.Errorf("a line of %d bytes: %v", length, err)
 		}
@@ -790,7 +790,7 @@ func sealedText(t *testing.T, value string) (secret, recipient string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	secret, err = sealFor([]age.Recipient{id.Recipient()}, value)
+	secret, err = encryptSecret([]age.Recipient{id.Recipient()}, value)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -1088,7 +1088,7 @@ func TestApplyAsNodes(t *testing.T) {
 			n.put(t, ns, key, value)
 		}
 		there := read()
-		text, err := linesOf(some(), false)
+		text, err := formatEnvFile(some(), false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -1129,7 +1129,7 @@ func TestApplyAsNodes(t *testing.T) {
 			t.Fatalf("%q over %q: afterwards there is %q, and still differs: %+v, %v", text, there, now, again.differences, err)
 		}
 		for key, value := range there {
-			if isSealed(value) && now[key] != value {
+			if isEncrypted(value) && now[key] != value {
 				t.Fatalf("%q over %q has changed the secret %s", text, there, key)
 			}
 		}

@@ -18,12 +18,12 @@ import (
 type people map[string]entry
 
 // keysOf returns the public keys of a name.
-func (p people) keysOf(name string) []string { return recipientWords(p[name].Value) }
+func (p people) keysOf(name string) []string { return splitRecipients(p[name].Value) }
 
 // nameOf returns the name that a public key has, or its end.
 func (p people) nameOf(public string) string {
 	for _, name := range slices.Sorted(maps.Keys(p)) {
-		if name != nameAlways && slices.Contains(p.keysOf(name), public) {
+		if name != alwaysRecipient && slices.Contains(p.keysOf(name), public) {
 			return name
 		}
 	}
@@ -58,14 +58,14 @@ func (c *cli) recipientsIn(ctx context.Context, pattern string) (lists map[strin
 			return nil, nil, err
 		}
 		if e.Key == recipientsKey && isMeant(e.Namespace) {
-			lists[e.Namespace] = recipientWords(e.Value)
+			lists[e.Namespace] = splitRecipients(e.Value)
 		}
 	}
-	for e, err := range c.searchEntries(ctx, sealedMark, linearizable) {
+	for e, err := range c.searchEntries(ctx, redactedValue, linearizable) {
 		if err != nil {
 			return nil, nil, err
 		}
-		if list := lists[e.Namespace]; list != nil && isSealed(e.Value) && countRecipients(e.Value) != len(withoutRepeats(list)) {
+		if list := lists[e.Namespace]; list != nil && isEncrypted(e.Value) && countRecipients(e.Value) != len(withoutRepeats(list)) {
 			areOld[e.Namespace] = true
 		}
 	}
@@ -109,7 +109,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 		return fmt.Errorf("no public key of %s is known; who it is calls confman -keygen age, and you confman share %s %s and what that prints", name,
-			quote(pattern), name)
+			shellQuote(pattern), name)
 	}
 
 	lists, areOld, err := c.recipientsIn(ctx, pattern)
@@ -125,7 +125,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 		own, _ := ownPublicKeys()
-		lists[pattern] = withoutRepeats(own, all.keysOf(nameAlways))
+		lists[pattern] = withoutRepeats(own, all.keysOf(alwaysRecipient))
 	}
 	for ns, list := range lists {
 		isKnown := !slices.ContainsFunc(keys, func(key string) bool { return !slices.Contains(list, key) })
@@ -171,11 +171,11 @@ func (c *shareCmd) keepName(ctx context.Context, name string, keys []string) err
 // wayOut adds to the error about a secret that this user cannot open what a colleague has to type for him. On a terminal his private key is made for that.
 func wayOut(ns string, err error) error {
 	own, missing := ownPublicKeys()
-	if err != errForOthers && missing == nil { // nobody can open it
+	if err != errNotRecipient && missing == nil { // nobody can open it
 		return err
 	}
 	if missing != nil && canAsk() && !isContainer() {
-		if _, err := makeOwnKey(); err != nil {
+		if _, err := ensureIdentity(); err != nil {
 			return err
 		}
 		own, missing = ownPublicKeys()
@@ -183,7 +183,7 @@ func wayOut(ns string, err error) error {
 	if missing != nil {
 		return err
 	}
-	return fmt.Errorf("%w; a colleague who can open it types: confman share %s YOUR-NAME %s", errForOthers, ns, own[0])
+	return fmt.Errorf("%w; a colleague who can open it types: confman share %s YOUR-NAME %s", errNotRecipient, ns, own[0])
 }
 
 // listShares prints who can open the secrets of namespaces.

@@ -201,18 +201,18 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest) (map[strin
 		if d.From != nil {
 			was = d.From.Value
 		}
-		if !isSealed(value) && !isSealed(was) || isSealed(value) && len(recipients.keys) == 0 { // the server warns of the latter
+		if !isEncrypted(value) && !isEncrypted(was) || isEncrypted(value) && len(recipients.keys) == 0 { // the server warns of the latter
 			continue
 		}
-		if isSealed(value) {
-			if value, err = openSecret(value); err != nil {
+		if isEncrypted(value) {
+			if value, err = decryptSecret(value); err != nil {
 				if recipients.first == "" { // otherwise the target inherits the source's recipients
 					warnf("%s is not sealed for the readers of %s, so programs there may not start: %v", d.Key, w.ns, err)
 				}
 				continue
 			}
 		}
-		if isSealed(was) && isSame(was, value) {
+		if isEncrypted(was) && isSame(was, value) {
 			patch[d.Key] = nil
 		} else {
 			plain[d.Key] = value
@@ -244,7 +244,7 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 		}
 	}
 	target, err := c.recipientsOf(ctx, reference{ns: w.ns}, list)
-	hasSecrets := slices.ContainsFunc(changes, func(d difference) bool { return isSealed(d.To.Value) })
+	hasSecrets := slices.ContainsFunc(changes, func(d difference) bool { return isEncrypted(d.To.Value) })
 	if err != nil || target.areStored() || !hasSecrets {
 		target.first = ""
 		return target, err
@@ -257,7 +257,7 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 	if err != nil {
 		return target, err
 	}
-	target, err = newRecipients(w.ns, source.public(), all.keysOf(nameAlways))
+	target, err = newRecipients(w.ns, source.public(), all.keysOf(alwaysRecipient))
 	if !source.areStored() {
 		target.first = ""
 	}

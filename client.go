@@ -77,7 +77,7 @@ type namespaceData struct {
 // values returns the settings: by key from a JSON object, and by name from lines.
 func (d namespaceData) values() (map[string]string, error) {
 	if !d.isMap {
-		return readValues(d.body)
+		return parseEnvValues(d.body)
 	}
 	var fields map[string]jsontext.Value
 	if err := json.Unmarshal(d.body, &fields); err != nil {
@@ -85,7 +85,7 @@ func (d namespaceData) values() (map[string]string, error) {
 	}
 	values := map[string]string{}
 	for key, field := range fields {
-		values[key] = textOf(field)
+		values[key] = jsonValueText(field)
 	}
 	return values, nil
 }
@@ -236,7 +236,7 @@ func deletions(keys []string) map[string]*string {
 func (w writeRequest) body() ([]byte, error) {
 	switch {
 	case w.values != nil:
-		return file{ns: w.ns, hasKeys: true}.with(w.values)
+		return importFile{ns: w.ns, isConsulExport: true}.marshalWith(w.values)
 	case w.patch != nil:
 		return json.Marshal(w.patch)
 	}
@@ -359,8 +359,8 @@ func (c *apiClient) openBackup(ctx context.Context, stale bool) (io.ReadCloser, 
 	return resp.Body, nil
 }
 
-func (c *apiClient) listAPIKeys(ctx context.Context) ([]keyRow, error) {
-	return collect(listItems[keyRow](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable))
+func (c *apiClient) listAPIKeys(ctx context.Context) ([]keyInfo, error) {
+	return collect(listItems[keyInfo](ctx, c, newGetRequest("/api/v1/keys"), preferLinearizable))
 }
 
 // getAPIKeyFields returns the editable fields of an API key, or nil if the cluster stores no such

@@ -172,13 +172,13 @@ func loadConfig(path, id string) (*config, error) {
 
 // parseConfig is loadConfig for a file whose text is known. Cluster.NodeId is empty if this machine is none of the nodes.
 func parseConfig(path string, b []byte, id string) (*config, error) {
-	b, err := withoutComments([]byte(plainText(b)))
+	b, err := withoutComments([]byte(normalizeText(b)))
 	if err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
 	c := defaults()
 	if err := json.Unmarshal(b, c, json.MatchCaseInsensitiveNames(true), json.RejectUnknownMembers(true)); err != nil {
-		return nil, usageErrorf("%s: %s", path, explain(err, b))
+		return nil, usageErrorf("%s: %s", path, describeJSONError(err, b))
 	}
 	// The decoder treats null as an absent field, and an API key with absent limits is unrestricted.
 	if name := findToken(b, func(kind jsontext.Kind, _ int) bool { return kind == 'n' }); name != "" {
@@ -206,7 +206,7 @@ func (c *config) findFiles(dir string) {
 	}
 	find(&c.Tls.Cert, &c.Tls.Key)
 	for i := range c.Auth.Issuers {
-		if issuer := &c.Auth.Issuers[i]; !isAddress(issuer.PublicKeys) {
+		if issuer := &c.Auth.Issuers[i]; !isHTTPURL(issuer.PublicKeys) {
 			find(&issuer.PublicKeys)
 		}
 	}
@@ -375,7 +375,7 @@ func (c *config) ownKey() (made bool, err error) {
 	}
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		b = []byte(newKey() + "\n")
+		b = []byte(generateAPIKey() + "\n")
 		made = true
 		err = writeFileSync(path, b)
 	}
@@ -409,7 +409,7 @@ func (c *config) forgetOwnKey(path string) error {
 // check validates c and fills in its derived fields. The error starts with the invalid field.
 func (c *config) check() error {
 	for _, check := range []func() error{
-		c.checkCluster, c.checkNumbers, c.checkPaths, c.checkKeys, c.checkIssuers, c.readSecrets, c.readProxies,
+		c.checkCluster, c.checkNumbers, c.checkPaths, c.checkKeys, c.validateIssuers, c.readSecrets, c.readProxies,
 	} {
 		if err := check(); err != nil {
 			return err
@@ -500,7 +500,7 @@ func (c *config) checkKeys() error {
 	}
 	places := map[string]int{} // by digest
 	for i, k := range c.Auth.ApiKeys {
-		if err := k.check(fmt.Sprintf("Auth.ApiKeys[%d]", i)); err != nil {
+		if err := k.validate(fmt.Sprintf("Auth.ApiKeys[%d]", i)); err != nil {
 			return err
 		}
 		digest := k.apiKey().Digest

@@ -296,7 +296,7 @@ func (q *consulQuery) namespaces(v *view, c *request) (all []*namespace) {
 		return []*namespace{n}
 	}
 	for n := range v.namespaces(q.name, "") {
-		if c.caller.may(reader, n.Path) {
+		if c.caller.can(reader, n.Path) {
 			all = append(all, n)
 		}
 	}
@@ -328,7 +328,7 @@ func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	}
 	newest := uint64(0)
 	for n := range v.namespacesEver(q.name, "") {
-		if c.caller.may(reader, n.Path) {
+		if c.caller.can(reader, n.Path) {
 			newest = max(newest, n.Revision)
 		}
 	}

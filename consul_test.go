@@ -303,7 +303,7 @@ func TestConsulAccess(t *testing.T) {
 	limited := `,"namespaces":["consul-in"]}`
 	callers := []struct{ name, key string }{
 		{"nobody", ""}, {"wrong", wrongKey}, {"reader", readerKey}, {"admin", adminKey},
-		{"limited-reader", c.makeKey("consul-reader", `{"role":"reader"`+limited)}, {"limited-admin", c.makeKey("consul-admin", `{"role":"admin"`+limited)},
+		{"limited-reader", c.putAPIKey("consul-reader", `{"role":"reader"`+limited)}, {"limited-admin", c.putAPIKey("consul-admin", `{"role":"admin"`+limited)},
 	}
 	for _, m := range []struct{ request, in, out string }{ // + is done, - is 403; by the callers in their order
 		{"GET kv/NS/k", "--++++", "--++--"}, {"GET kv/NS/k?raw", "--++++", "--++--"}, {"HEAD kv/NS/k", "--++++", "--++--"},
@@ -347,7 +347,7 @@ func TestConsulAccess(t *testing.T) {
 	if now := consulIndex(t, ofConsul(t, c.nodes[0], "GET", fmt.Sprintf("kv/consul-?keys&wait=50ms&index=%d", index), callers[4].key, "")); now != index {
 		t.Errorf("a change that a limited key may not see ends its wait: index %d after %d", now, index)
 	}
-	if a := ofConsul(t, c.nodes[0], "GET", "kv/?keys", c.makeKey("consul-none", `{"role":"reader","namespaces":["consul-none"]}`), ""); a.status != 200 || string(a.body) != "[]\n" {
+	if a := ofConsul(t, c.nodes[0], "GET", "kv/?keys", c.putAPIKey("consul-none", `{"role":"reader","namespaces":["consul-none"]}`), ""); a.status != 200 || string(a.body) != "[]\n" {
 		t.Errorf("the names of everything where nothing is: %v", a)
 	}
 	for _, n := range c.nodes {
@@ -358,7 +358,7 @@ func TestConsulAccess(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"consul-reader", "consul-admin", "consul-none"} {
-		c.dropKey(name)
+		c.deleteAPIKey(name)
 	}
 }
 

@@ -526,7 +526,7 @@ func TestInit(t *testing.T) {
 		t.Errorf("a node that runs as a member of daemon cannot read all files, which are for\n%s", group)
 	}
 	cfg, err := loadConfig(file("confman.json"), "")
-	if err != nil || cfg.Cluster.Listen != "0.0.0.0" || len(cfg.secrets) != 1 || cfg.Auth.ApiKeys[0].Key != digestOf(strings.TrimSpace(key)) {
+	if err != nil || cfg.Cluster.Listen != "0.0.0.0" || len(cfg.secrets) != 1 || cfg.Auth.ApiKeys[0].Key != configDigest(strings.TrimSpace(key)) {
 		t.Fatalf("the configuration is %+v, %v", cfg, err)
 	}
 	if flaws := certificateFlaws(cfg); flaws != nil {
@@ -706,7 +706,7 @@ func TestOlderProgram(t *testing.T) {
 	old.exe = exe
 	c.start()
 	old.put(t, "app", "k", "v")
-	c.makeKey("plain", `{"role":"admin","namespaces":["app-*"]}`)
+	c.putAPIKey("plain", `{"role":"admin","namespaces":["app-*"]}`)
 
 	ask := func(body string) *httpResponse {
 		t.Helper()

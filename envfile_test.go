@@ -16,11 +16,11 @@ type envCase struct {
 	file   []byte
 	values map[string]string
 	notes  []string // regular expressions
-	faults []string // the same
+	errs   []string // the same
 	same   []string // programs that read the same
 }
 
-func envCases(t *testing.T) (cases []*envCase) {
+func loadEnvCases(t *testing.T) (cases []*envCase) {
 	t.Helper()
 	c := &envCase{values: map[string]string{}}
 	unquote := func(at int, s string) string {
@@ -46,7 +46,7 @@ func envCases(t *testing.T) (cases []*envCase) {
 		case word == "note":
 			c.notes = append(c.notes, rest)
 		case word == "fault":
-			c.faults = append(c.faults, rest)
+			c.errs = append(c.errs, rest)
 		case word == "same":
 			c.same = strings.Fields(rest)
 		default:
@@ -56,9 +56,9 @@ func envCases(t *testing.T) (cases []*envCase) {
 	return cases
 }
 
-func TestEnvFiles(t *testing.T) {
+func TestParseEnvFile(t *testing.T) {
 	t.Parallel()
-	for _, c := range envCases(t) {
+	for _, c := range loadEnvCases(t) {
 		settings, notes, err := parseEnvFile(c.file)
 		values := map[string]string{}
 		for _, s := range settings {
@@ -71,14 +71,14 @@ func TestEnvFiles(t *testing.T) {
 		if err != nil {
 			faults = strings.Split(problemOf(err).detail, "\n")
 		}
-		if diff := unlike(c.notes, notes) + unlike(c.faults, faults); diff != "" {
+		if diff := diffPatterns(c.notes, notes) + diffPatterns(c.errs, faults); diff != "" {
 			t.Errorf("testdata/envfile.txt:%d: %s", c.line, diff)
 		}
 	}
 }
 
-// unlike says how sentences differ from regular expressions, one for each.
-func unlike(want, got []string) string {
+// diffPatterns says how sentences differ from regular expressions, one for each.
+func diffPatterns(want, got []string) string {
 	if len(want) != len(got) {
 		return fmt.Sprintf("%d sentences, want %d: %q", len(got), len(want), got)
 	}
@@ -90,8 +90,8 @@ func unlike(want, got []string) string {
 	return ""
 }
 
-// TestEnvFileQuoted: what is printed is read back as it was, for any value.
-func TestEnvFileQuoted(t *testing.T) {
+// TestShellQuoteRoundTrip: what is printed is read back as it was, for any value.
+func TestShellQuoteRoundTrip(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
 	pieces := []string{"'", `"`, `\`, "$X", "`", "\n", "\r\n", "\r", " ", "#", "=", ";", "\\n", "é", "\t", "C:\\", "\ufeff", "export A=1", "a", "\x00"}
@@ -103,7 +103,7 @@ func TestEnvFileQuoted(t *testing.T) {
 				value += pieces[r.IntN(len(pieces))]
 			}
 			want[name] = value
-			printed += name + "=" + quote(value) + "\n"
+			printed += name + "=" + shellQuote(value) + "\n"
 		}
 		settings, _, err := parseEnvFile([]byte(printed)) // there are notes about lines in values
 		got := map[string]string{}
@@ -133,7 +133,7 @@ func FuzzEnvFile(f *testing.F) {
 			if s.name == "" || strings.ContainsAny(s.name, " \t\n='\"") {
 				t.Errorf("the name %q", s.name)
 			}
-			printed += s.name + "=" + quote(s.value) + "\n"
+			printed += s.name + "=" + shellQuote(s.value) + "\n"
 		}
 		again, _, err := parseEnvFile([]byte(printed))
 		if err != nil || len(again) != len(settings) {
@@ -147,11 +147,11 @@ func FuzzEnvFile(f *testing.F) {
 	})
 }
 
-// misreaders returns the names of those who read a value in another way than get prints it.
-func misreaders(value string) string {
+// incompatibleParsers returns the names of those who read a value in another way than get prints it.
+func incompatibleParsers(value string) string {
 	var names []string
 	for _, r := range dotenvReaders {
-		if value != "" && r.misreads(value, quote(value)) {
+		if value != "" && r.misreads(value, shellQuote(value)) {
 			names = append(names, r.name)
 		}
 	}
@@ -175,7 +175,7 @@ func TestDotenvReaders(t *testing.T) {
 		"a\r\nb":            "dotenv godotenv python-dotenv viper",
 		"blank \nbefore":    "viper",
 	} {
-		if got := misreaders(value); got != want {
+		if got := incompatibleParsers(value); got != want {
 			t.Errorf("%q is misread by %q, want %q", value, got, want)
 		}
 	}

@@ -22,24 +22,24 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// A file is the desired content of a namespace. The server applies it, and the CLI parses it first
+// A importFile is the desired content of a namespace. The server applies it, and the CLI parses it first
 // to encrypt the secrets in it.
-type file struct {
-	ns       string
-	settings []setting                 // of lines NAME=VALUE, or of consul kv export
-	hasKeys  bool                      // the names of the settings are keys, as consul kv export writes them
-	object   map[string]jsontext.Value // of a JSON object, whose values have types, and where null deletes a key
-	notes    []string                  // about what other programs read in another way
+type importFile struct {
+	ns             string
+	settings       []setting                 // of lines NAME=VALUE, or of consul kv export
+	isConsulExport bool                      // the names of the settings are keys, as consul kv export writes them
+	object         map[string]jsontext.Value // of a JSON object, whose values have types, and where null deletes a key
+	notes          []string                  // about what other programs read in another way
 }
 
-// readFile reads a file for a namespace.
-func readFile(ns string, b []byte) (f file, err error) {
-	text, begin := contentOf(plainText(b))
+// parseImportFile reads a file for a namespace.
+func parseImportFile(ns string, b []byte) (f importFile, err error) {
+	text, begin := sniffFormat(normalizeText(b))
 	switch begin {
 	case '{':
-		f.object, err = readObject(text)
+		f.object, err = parseJSONObject(text)
 	case '[':
-		f, err = readExport(ns, text)
+		f, err = parseConsulExport(ns, text)
 	default:
 		f.settings, f.notes, err = parseEnvFile(b)
 	}
@@ -54,21 +54,21 @@ func readFile(ns string, b []byte) (f file, err error) {
 }
 
 // values returns the values of a file by their names. A key that a JSON object deletes has none.
-func (f file) values() map[string]string {
+func (f importFile) values() map[string]string {
 	values := map[string]string{}
 	for _, s := range f.settings {
 		values[s.name] = s.value
 	}
 	for key, member := range f.object {
 		if member.Kind() != 'n' {
-			values[key] = textOf(member)
+			values[key] = jsonValueText(member)
 		}
 	}
 	return values
 }
 
-// with returns the text of a file of the same form, with some other values.
-func (f file) with(values map[string]string) ([]byte, error) {
+// marshalWith returns the text of a file of the same form, with some other values.
+func (f importFile) marshalWith(values map[string]string) ([]byte, error) {
 	if f.object != nil {
 		object := maps.Clone(f.object)
 		for key, value := range values {
@@ -83,20 +83,20 @@ func (f file) with(values map[string]string) ([]byte, error) {
 
 	all := f.values()
 	maps.Copy(all, values)
-	if f.hasKeys {
-		var items []exported
+	if f.isConsulExport {
+		var items []consulExportItem
 		for key, value := range all {
-			items = append(items, exported{f.ns + "/" + key, base64.StdEncoding.EncodeToString([]byte(value))})
+			items = append(items, consulExportItem{f.ns + "/" + key, base64.StdEncoding.EncodeToString([]byte(value))})
 		}
 		return json.Marshal(items)
 	}
-	text, err := linesOf(all, false)
+	text, err := formatEnvFile(all, false)
 	return []byte(text), err
 }
 
-// readObject reads a JSON object of keys and values.
-func readObject(text string) (object map[string]jsontext.Value, err error) {
-	if mistake := decode([]byte(text), &object); mistake != "" {
+// parseJSONObject reads a JSON object of keys and values.
+func parseJSONObject(text string) (object map[string]jsontext.Value, err error) {
+	if mistake := decodeStrict([]byte(text), &object); mistake != "" {
 		return nil, errBadRequest.quotef(`the file is not valid: %s; write, for example, {"pool/max":20}, or lines NAME=VALUE`, mistake)
 	}
 	for key := range object {
@@ -107,8 +107,8 @@ func readObject(text string) (object map[string]jsontext.Value, err error) {
 	return object, nil
 }
 
-// An exported key is one of the list that consul kv export writes.
-type exported struct {
+// An consulExportItem key is one of the list that consul kv export writes.
+type consulExportItem struct {
 	Key   string `json:"key"`
 	Value string `json:"value"` // base64
 }
@@ -116,10 +116,10 @@ type exported struct {
 // iniSection matches a line with which files of Windows begin.
 var iniSection = regexp.MustCompile(`^\[[\w .-]+\]$`)
 
-// contentOf returns the character with which a text begins, after comments and the fence that chat programs put around it; it is 0 for a file of
+// sniffFormat returns the character with which a text begins, after comments and the fence that chat programs put around it; it is 0 for a file of
 // Windows, whose first line is read like others, to say what is wrong. In the text that it returns lines before that character are empty, so that
 // messages about JSON name the right line.
-func contentOf(text string) (content string, begin byte) {
+func sniffFormat(text string) (content string, begin byte) {
 	skipped := 0
 	for text != "" {
 		line, rest, _ := strings.Cut(text, "\n")
@@ -139,19 +139,19 @@ func contentOf(text string) (content string, begin byte) {
 	return "", 0
 }
 
-// readExport reads what consul kv export writes. It takes the keys under the wanted namespace, and passes over folders.
-func readExport(wanted, text string) (f file, err error) {
-	var items []exported
+// parseConsulExport reads what consul kv export writes. It takes the keys under the wanted namespace, and passes over folders.
+func parseConsulExport(wanted, text string) (f importFile, err error) {
+	var items []consulExportItem
 	err = json.Unmarshal([]byte(text), &items)
 	if err != nil {
-		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes (%s); send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`, explain(err, []byte(text)))
+		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes (%s); send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`, describeJSONError(err, []byte(text)))
 	}
-	hasNamespace := func(item exported) bool { return strings.Contains(item.Key, "/") }
+	hasNamespace := func(item consulExportItem) bool { return strings.Contains(item.Key, "/") }
 	if !slices.ContainsFunc(items, hasNamespace) {
 		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes, because no key begins with a namespace; send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`)
 	}
 
-	f.hasKeys = true
+	f.isConsulExport = true
 	elsewhere := map[string]int{} // keys by their first part
 	for _, item := range items {
 		ns, key, _ := strings.Cut(item.Key, "/")
@@ -187,8 +187,8 @@ func readExport(wanted, text string) (f file, err error) {
 	return f, nil
 }
 
-// nameOf is the name of a key in such a text.
-func nameOf(key string) string {
+// envName is the name of a key in such a text.
+func envName(key string) string {
 	name := strings.Map(func(r rune) rune {
 		switch {
 		case 'a' <= r && r <= 'z':
@@ -204,48 +204,48 @@ func nameOf(key string) string {
 	return name
 }
 
-// keyNames are the keys of a namespace by the names that they have as keyNames. A key that is spelled like a name owns it. So http_proxy and
+// envNameIndex are the keys of a namespace by the names that they have as envNameIndex. A key that is spelled like a name owns it. So http_proxy and
 // HTTP_PROXY stand side by side, and the first one has no name in capitals.
-type keyNames struct {
-	keys    map[string]string    // by name
-	clashes map[string][2]string // keys that would both have a name, by that name
+type envNameIndex struct {
+	keys       map[string]string    // by name
+	collisions map[string][2]string // keys that would both have a name, by that name
 }
 
-func newKeyNames() *keyNames {
-	return &keyNames{map[string]string{}, map[string][2]string{}}
+func newEnvNameIndex() *envNameIndex {
+	return &envNameIndex{map[string]string{}, map[string][2]string{}}
 }
 
 // add gives a key its name.
-func (v *keyNames) add(key string) {
-	name := nameOf(key)
+func (v *envNameIndex) add(key string) {
+	name := envName(key)
 	other, taken := v.keys[name]
 	switch {
 	case !taken || key == name:
 		v.keys[name] = key
-		delete(v.clashes, name)
+		delete(v.collisions, name)
 	case other != name && other != key:
-		v.clashes[name] = [2]string{min(other, key), max(other, key)}
+		v.collisions[name] = [2]string{min(other, key), max(other, key)}
 	}
 }
 
 // check returns a 409 if two keys would have the same name.
-func (v *keyNames) check() error {
-	if len(v.clashes) == 0 {
+func (v *envNameIndex) check() error {
+	if len(v.collisions) == 0 {
 		return nil
 	}
-	return v.clash(slices.Min(slices.Collect(maps.Keys(v.clashes))))
+	return v.collisionError(slices.Min(slices.Collect(maps.Keys(v.collisions))))
 }
 
-// clash returns the 409 about a name.
-func (v *keyNames) clash(name string) error {
-	keys := v.clashes[name]
+// collisionError returns the 409 about a name.
+func (v *envNameIndex) collisionError(name string) error {
+	keys := v.collisions[name]
 	return errConflict.quotef("the keys %s and %s would both be called %s; delete one and set it under another name, or use JSON",
 		truncate(keys[0], 100), truncate(keys[1], 100), truncate(name, 100))
 }
 
 // checkAfter returns a 409 if changes of the keys that are there would give two of them the same name.
-func (v *keyNames) checkAfter(there map[string]bool, changes []change) error {
-	after, changed := newKeyNames(), map[string]bool{}
+func (v *envNameIndex) checkAfter(there map[string]bool, changes []change) error {
+	after, changed := newEnvNameIndex(), map[string]bool{}
 	for _, ch := range changes {
 		changed[ch.Key] = true
 		if ch.Value != nil {
@@ -257,20 +257,20 @@ func (v *keyNames) checkAfter(there map[string]bool, changes []change) error {
 			after.add(key)
 		}
 	}
-	maps.DeleteFunc(after.clashes, func(name string, _ [2]string) bool {
-		_, isOld := v.clashes[name]
+	maps.DeleteFunc(after.collisions, func(name string, _ [2]string) bool {
+		_, isOld := v.collisions[name]
 		return isOld
 	})
 	return after.check()
 }
 
-// plainValue matches values that need no quotes. zsh replaces =NAME by the path of a command.
-var plainValue = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]*$`)
+// shellSafe matches values that need no quotes. zsh replaces =NAME by the path of a command.
+var shellSafe = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]*$`)
 
-// quote writes a value so that a shell reads the same value and runs nothing.
-func quote(v string) string {
+// shellQuote writes a value so that a shell reads the same value and runs nothing.
+func shellQuote(v string) string {
 	switch {
-	case plainValue.MatchString(v):
+	case shellSafe.MatchString(v):
 		return v
 	case !strings.Contains(v, "'") && !strings.HasSuffix(v, `\`):
 		return "'" + v + "'"
@@ -278,25 +278,25 @@ func quote(v string) string {
 	return `"` + strings.NewReplacer(`"`, `\"`, `\`, `\\`, `$`, `\$`, "`", "\\`").Replace(v) + `"`
 }
 
-// maxText is how long a namespace may be as text, in bytes. It is put together in memory, and no environment takes as much.
-const maxText = 16 << 20
+// maxEnvFileSize is how long a namespace may be as text, in bytes. It is put together in memory, and no environment takes as much.
+const maxEnvFileSize = 16 << 20
 
-// mostPlain is how many bytes a line may have that is read by kubectl. It drops a longer one, and all that follow, in silence.
-const mostPlain = 64<<10 - 1
+// maxPlainLine is how many bytes a line may have that is read by kubectl. It drops a longer one, and all that follow, in silence.
+const maxPlainLine = 64<<10 - 1
 
-// linesOf returns variables as lines NAME=VALUE: quoted, or plain. The error is a 409 that names those which cannot be plain.
-func linesOf(variables map[string]string, plain bool) (string, error) {
+// formatEnvFile returns variables as lines NAME=VALUE: quoted, or plain. The error is a 409 that names those which cannot be plain.
+func formatEnvFile(variables map[string]string, plain bool) (string, error) {
 	var text strings.Builder
 	var several, long []string
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		value := variables[name]
 		if plain && strings.ContainsAny(value, "\r\n") {
 			several = append(several, truncate(name, 100))
-		} else if plain && len(name)+len("=")+len(value) > mostPlain {
+		} else if plain && len(name)+len("=")+len(value) > maxPlainLine {
 			long = append(long, truncate(name, 100))
 		}
 		if !plain {
-			value = quote(value)
+			value = shellQuote(value)
 		}
 		text.WriteString(name + "=" + value + "\n")
 	}
@@ -306,7 +306,7 @@ func linesOf(variables map[string]string, plain bool) (string, error) {
 	}
 	if long != nil {
 		return "", errConflict.quotef("programs that read plain lines drop one with more than %d bytes, and these have more: %s; leave plain out, or read them one by one",
-			mostPlain, truncate(strings.Join(long, ", "), 4000))
+			maxPlainLine, truncate(strings.Join(long, ", "), 4000))
 	}
 	return text.String(), nil
 }
@@ -315,27 +315,27 @@ func linesOf(variables map[string]string, plain bool) (string, error) {
 // Use it for messages, which can quote arbitrary bytes, and never for data that is stored.
 var replaceInvalidUTF8 = jsontext.AllowInvalidUTF8(true)
 
-// decode decodes JSON. It returns the first mistake and its place, or "".
-func decode(b []byte, to any) (mistake string) {
+// decodeStrict decodes JSON. It returns the first mistake and its place, or "".
+func decodeStrict(b []byte, to any) (mistake string) {
 	if err := json.Unmarshal(b, to, json.RejectUnknownMembers(true)); err != nil {
-		return explain(err, b)
+		return describeJSONError(err, b)
 	}
 	if jsontext.Value(b).Kind() == 'n' { // the decoder takes null for a value without members
 		return "the document: wrong kind of value (null)"
 	}
 	if name := findToken(b, tooDeep); name != "" {
-		return fmt.Sprintf("%s: more than %d levels of nesting", name, maxDepth)
+		return fmt.Sprintf("%s: more than %d levels of nesting", name, maxJSONDepth)
 	}
 	return ""
 }
 
-// explain says in words where in the JSON text b the decoder stumbled, and why.
-func explain(err error, b []byte) string {
+// describeJSONError says in words where in the JSON text b the decoder stumbled, and why.
+func describeJSONError(err error, b []byte) string {
 	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
 		return "not JSON: it ends early"
 	}
 	if wrong, ok := errors.AsType[*json.SemanticError](err); ok {
-		at := fmt.Sprintf("line %d: %s", lineOf(b, wrong.ByteOffset), memberName(wrong.JSONPointer))
+		at := fmt.Sprintf("line %d: %s", lineNumber(b, wrong.ByteOffset), jsonFieldPath(wrong.JSONPointer))
 		switch {
 		case errors.Is(err, json.ErrUnknownName):
 			return at + ": unknown member"
@@ -347,9 +347,9 @@ func explain(err error, b []byte) string {
 		return fmt.Sprintf("%s: wrong kind of value (%s)", at, wrong.JSONKind)
 	}
 	if wrong, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		line := lineOf(b, wrong.ByteOffset)
+		line := lineNumber(b, wrong.ByteOffset)
 		if errors.Is(err, jsontext.ErrDuplicateName) {
-			return fmt.Sprintf("line %d: %s: given twice", line, memberName(wrong.JSONPointer))
+			return fmt.Sprintf("line %d: %s: given twice", line, jsonFieldPath(wrong.JSONPointer))
 		}
 		cause := quotedText.ReplaceAllString(strings.TrimPrefix(wrong.Error(), "jsontext: "), "")
 		return fmt.Sprintf("line %d: not JSON: %s", line, cause)
@@ -357,10 +357,10 @@ func explain(err error, b []byte) string {
 	return err.Error()
 }
 
-// maxDepth is how deeply objects and arrays of a body may nest.
-const maxDepth = 100
+// maxJSONDepth is how deeply objects and arrays of a body may nest.
+const maxJSONDepth = 100
 
-func tooDeep(_ jsontext.Kind, depth int) bool { return depth > maxDepth }
+func tooDeep(_ jsontext.Kind, depth int) bool { return depth > maxJSONDepth }
 
 // findToken returns the path of the first token in valid JSON for which match is true, or "". depth
 // is the number of objects and arrays that are open after the token.
@@ -372,7 +372,7 @@ func findToken(b []byte, match func(kind jsontext.Kind, depth int) bool) string 
 			return ""
 		}
 		if match(token.Kind(), d.StackDepth()) {
-			return memberName(d.StackPointer())
+			return jsonFieldPath(d.StackPointer())
 		}
 	}
 }
@@ -380,14 +380,14 @@ func findToken(b []byte, match func(kind jsontext.Kind, depth int) bool) string 
 // quotedText matches what an error of the decoder quotes of a value, which may be a secret.
 var quotedText = regexp.MustCompile(" ?`[^`]*`")
 
-// lineOf returns the number of the line in which a byte of b stands.
-func lineOf(b []byte, offset int64) int {
+// lineNumber returns the number of the line in which a byte of b stands.
+func lineNumber(b []byte, offset int64) int {
 	before := b[:min(offset, int64(len(b)))]
 	return 1 + bytes.Count(before, []byte("\n"))
 }
 
-// memberName is a place in a JSON text as the manual names it.
-func memberName(p jsontext.Pointer) string {
+// jsonFieldPath is a place in a JSON text as the manual names it.
+func jsonFieldPath(p jsontext.Pointer) string {
 	s := ""
 	for t := range p.Tokens() {
 		if _, err := strconv.Atoi(t); err == nil {
@@ -399,8 +399,8 @@ func memberName(p jsontext.Pointer) string {
 	return cmp.Or(truncate(strings.TrimPrefix(s, "."), 100), "the document")
 }
 
-// textOf returns the value that a valid JSON value makes: the text of a string, and any other value as it is written.
-func textOf(v jsontext.Value) string {
+// jsonValueText returns the value that a valid JSON value makes: the text of a string, and any other value as it is written.
+func jsonValueText(v jsontext.Value) string {
 	text := string(v)
 	if v.Kind() == '"' {
 		json.Unmarshal(v, &text) // it is valid

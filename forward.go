@@ -53,7 +53,7 @@ func (s *server) forward(c *request, leader string) error {
 	if err := c.readBody(); err != nil {
 		return err
 	}
-	if err := c.seal(); err != nil {
+	if err := c.encryptBody(); err != nil {
 		return err
 	}
 	deadline := c.start.Add(s.cfg.requestTimeout())
@@ -162,7 +162,7 @@ func (c *request) forLeader(ctx context.Context, leader string, until int64) (*h
 	}
 	req.Header["X-Correlation-Id"] = []string{c.id}
 	req.Header[headerForwarded] = []string{c.s.node.id}
-	req.Header[headerSource] = []string{c.source()}
+	req.Header[headerSource] = []string{c.clientAddr()}
 	req.Header[headerDeadline] = []string{strconv.FormatInt(until, 10)}
 	return req, nil
 }

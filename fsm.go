@@ -318,7 +318,7 @@ func (b *batch) applyChanges(c *command) *result {
 			b.deleteEntry(c, n, w)
 			continue
 		}
-		if isSealed(w.oldEntry.Value) && !isSealed(*w.Value) {
+		if isEncrypted(w.oldEntry.Value) && !isEncrypted(*w.Value) {
 			res.opened = append(res.opened, w.Key)
 		}
 		text := b.setEntry(c, n, w)
@@ -552,14 +552,14 @@ func (b *batch) applyAPIKey(c *command) *result {
 
 	ev := event{Action: "key.delete", Key: c.KeyName, Type: "json"}
 	if old != nil {
-		ev.OldValue = old.text()
+		ev.OldValue = old.auditValue()
 	}
 	name := []byte(c.KeyName)
 	if c.NewKey == nil {
 		b.delete(bucketKeys, name)
 	} else {
 		ev.Action = "key.set"
-		ev.NewValue = c.NewKey.text()
+		ev.NewValue = c.NewKey.auditValue()
 		b.put(bucketKeys, name, marshalInTx(c.NewKey))
 	}
 	b.beginRevision(c)

@@ -458,7 +458,7 @@ func TestStateFormat(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	key := &apiKey{Name: "ana", Digest: digestOf("ana")[len(hashed):], keyRights: keyRights{Role: "reader", Principal: "ana"}}
+	key := &apiKey{Name: "ana", Digest: configDigest("ana")[len(digestPrefix):], keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}
 	w.apply(set("app", "k", "v"), &command{Op: "key", KeyName: "ana", NewKey: key})
 	format("00000001")
 	later := *key

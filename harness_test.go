@@ -1204,7 +1204,7 @@ func newReader(w *writer) *server {
 	n := newRaftNode(w.tb.Context(), cfg, w.st, d, log)
 	n.network = new(network)
 	s.startServing(w.st, n)
-	s.auth.hasAllKeys.Store(true)
+	s.auth.keysSynced.Store(true)
 	return s
 }
 

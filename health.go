@@ -102,7 +102,7 @@ func (s *server) whyNotReady(r readiness) string {
 		return "this node has not compared itself with the leader yet"
 	case r.StalenessMs > int64(s.cfg.Cluster.MaxStaleness):
 		return "too far behind the leader"
-	case !s.auth.hasAllKeys.Load():
+	case !s.auth.keysSynced.Load():
 		return "the API keys are being read"
 	}
 	return ""
@@ -271,7 +271,7 @@ func (c *request) observe(err error) {
 	attrs := []slog.Attr{
 		slog.String("method", truncate(c.r.Method, 20)), slog.String("route", rt.pattern), slog.Int("status", status),
 		slog.Duration("duration", took), slog.String("correlationId", c.id), slog.String("principal", c.caller.principal),
-		slog.Uint64("revision", c.rev), slog.String("source", c.source()),
+		slog.Uint64("revision", c.rev), slog.String("source", c.clientAddr()),
 	}
 	if err != nil {
 		attrs = append(attrs, slog.String("error", err.Error()))
@@ -302,7 +302,7 @@ func (c *request) logLevel(err error, took time.Duration) slog.Level {
 			isStranger = true
 		}
 	}
-	if isStranger && c.s.auth.limiter.add(c.source(), logLines, 1) > maxLogLines {
+	if isStranger && c.s.auth.limiter.add(c.clientAddr(), logLines, 1) > maxLogLines {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo

@@ -529,7 +529,7 @@ func (v *view) withoutRecipients(ns, from string, changes []change, advice strin
 func (v *view) withoutOpened(ns string, changes []change) (others []change, notes []string) {
 	var names []string
 	for _, ch := range changes {
-		if ch.Value != nil && !isSealed(*ch.Value) && isSealed(v.valueOf(ns, ch.Key)) {
+		if ch.Value != nil && !isEncrypted(*ch.Value) && isEncrypted(v.valueOrEmpty(ns, ch.Key)) {
 			names = append(names, ch.Key)
 			continue
 		}
@@ -545,7 +545,7 @@ func (v *view) withoutOpened(ns string, changes []change) (others []change, note
 func noteOfSecrets(ns, from string, changes []change) []string {
 	var names []string
 	for _, ch := range changes {
-		if ch.Value != nil && isSealed(*ch.Value) {
+		if ch.Value != nil && isEncrypted(*ch.Value) {
 			names = append(names, ch.Key)
 		}
 	}

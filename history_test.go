@@ -273,7 +273,7 @@ func TestPastLimited(t *testing.T) {
 		n.put(t, ns, "k", "1")
 		a := n.request(t, "PUT", "/api/v1/config/"+ns+"/k?revert=1h", `{"value":"2"}`)
 		reverts[ns] = strings.Trim(a.header.Get("Etag"), `"`)
-		c.caughtUp(a)
+		c.waitWriteApplied(a)
 	}
 	for _, q := range []struct {
 		method, path string

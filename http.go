@@ -104,10 +104,10 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, "limit cursor", "", s.listReverts},
 		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.keepChange},
 		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", whoami},
-		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.auth.showLogins},
+		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.auth.listLoginProviders},
 		{"POST", "/api/v1/login", "", public, noNamespace, "", `{"code":"login_...","verifier":"..."}`, s.auth.redeemCode},
 		{"GET", "/login", "", public, noNamespace, "challenge issuer", "", s.auth.beginLogin},
-		{"GET", callbackPath, "", public, noNamespace, "code state error error_description", "", s.auth.endLogin},
+		{"GET", callbackPath, "", public, noNamespace, "code state error error_description", "", s.auth.loginCallback},
 		{"GET", "/api/v1/keys", "", admin, wholeStore, "limit cursor", "", s.auth.listAPIKeys},
 		{"PUT", "/api/v1/keys/{name}", "", admin, wholeStore, "rotate force", `{"role":"reader","namespaces":["web"]}`, s.auth.putKey},
 		{"DELETE", "/api/v1/keys/{name}", "", admin, wholeStore, "force", "", s.auth.deleteKey},
@@ -181,7 +181,7 @@ func newServer(cfg *config, log *slog.Logger) *server {
 func (s *server) startServing(st *store, n *raftNode) {
 	s.store = st
 	s.node = n
-	s.auth.begin(st, n)
+	s.auth.attach(st, n)
 	s.stage.Store(serving)
 }
 
@@ -257,7 +257,7 @@ func (e endpoint) serve(c *request) error {
 	if err := c.chooseOperation(e); err != nil {
 		return err
 	}
-	if err := c.seal(); err != nil {
+	if err := c.encryptBody(); err != nil {
 		return err
 	}
 	return c.route.serve(c)
@@ -671,7 +671,7 @@ func (c *request) readBody() error {
 		return errBadRequest.errorf("the body did not arrive whole within %v: %v", bodyTimeout, err)
 	}
 	c.rawBody = b
-	return c.stillAllowed() // the body may have taken its time
+	return c.reauthorize() // the body may have taken its time
 }
 
 // hasBody reports whether there is a body, where it may be missing. Some clients send null instead.
@@ -682,7 +682,7 @@ func (c *request) hasBody() bool {
 
 // decodeBody decodes the JSON of the body. The error names the place and shows a correct body.
 func (c *request) decodeBody(to any) error {
-	mistake := decode(c.rawBody, to)
+	mistake := decodeStrict(c.rawBody, to)
 	if mistake == "" {
 		return nil
 	}
@@ -737,7 +737,7 @@ func (c *request) finish(err error) {
 		return
 	}
 	if strings.HasPrefix(c.r.URL.Path, "/login") && c.prefers("text/html") {
-		c.sendPage(problemOf(err))
+		c.sendErrorPage(problemOf(err))
 		return
 	}
 	c.sendProblem(problemOf(err))

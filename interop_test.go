@@ -468,7 +468,7 @@ func TestEnvFilesElsewhere(t *testing.T) {
 		"python":  {"/usr/bin/python3", "-c", `import dotenv, os; os.environ.clear(); dotenv.load_dotenv("env"); print("".join(f"{k}={v}\0" for k, v in os.environ.items()), end="")`},
 		"compose": {"docker-compose", "config", "--format", "json"},
 	}
-	for _, c := range envCases(t) {
+	for _, c := range loadEnvCases(t) {
 		for _, name := range c.same {
 			command := readers[name]
 			path := requireTool(t, command[0])
@@ -520,7 +520,7 @@ func TestDotenvElsewhere(t *testing.T) {
 		for range r.IntN(8) {
 			values[i] += pieces[r.IntN(len(pieces))]
 		}
-		text, err := linesOf(map[string]string{"A": values[i], "B": "it's the next one", "C": `"c"`}, false)
+		text, err := formatEnvFile(map[string]string{"A": values[i], "B": "it's the next one", "C": `"c"`}, false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -536,7 +536,7 @@ func TestDotenvElsewhere(t *testing.T) {
 		needless := 0
 		for i, value := range values {
 			isRight := read[i]["A"] == value && read[i]["B"] == "it's the next one" && read[i]["C"] == `"c"`
-			isNamed := value != "" && reader.misreads(value, quote(value))
+			isNamed := value != "" && reader.misreads(value, shellQuote(value))
 			if !isRight && !isNamed {
 				t.Errorf("%s reads %q as %q, and get does not say so", reader.name, value, read[i])
 			}

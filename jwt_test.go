@@ -26,29 +26,29 @@ import (
 // clusterURL is the address of a cluster for whose tokens these tests ask.
 const clusterURL = "https://confman.example.com"
 
-// A signer signs tokens, as a CI does.
-type signer struct {
-	tb    testing.TB
-	url   string
-	asked atomic.Int32 // how often
-	down  atomic.Bool
-	mu    sync.Mutex // guards the rest
-	key   *ecdsa.PrivateKey
-	name  string // of the key
+// A fakeIssuer signs tokens, as a CI does.
+type fakeIssuer struct {
+	tb       testing.TB
+	url      string
+	requests atomic.Int32 // how often
+	down     atomic.Bool
+	mu       sync.Mutex // guards the rest
+	key      *ecdsa.PrivateKey
+	keyID    string // of the key
 }
 
-func newSigner(tb testing.TB) *signer {
-	s := &signer{tb: tb}
+func newFakeIssuer(tb testing.TB) *fakeIssuer {
+	s := &fakeIssuer{tb: tb}
 	s.rotate("first")
 	srv := httptest.NewUnstartedServer(nil)
 	srv.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.asked.Add(1)
+		s.requests.Add(1)
 		if s.down.Load() {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
 		}
 		if r.URL.Path == "/keys" {
-			w.Write(s.publicKeys())
+			w.Write(s.jwks())
 			return
 		}
 		json.NewEncoder(w).Encode(map[string]string{"issuer": srv.URL, "jwks_uri": srv.URL + "/keys"})
@@ -60,20 +60,20 @@ func newSigner(tb testing.TB) *signer {
 }
 
 // rotate makes a new key, and withdraws the old one.
-func (s *signer) rotate(name string) {
+func (s *fakeIssuer) rotate(name string) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		s.tb.Fatal(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.key, s.name = key, name
+	s.key, s.keyID = key, name
 }
 
-func (s *signer) publicKeys() []byte {
+func (s *fakeIssuer) jwks() []byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	text, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: s.key.Public(), KeyID: s.name, Algorithm: "ES256", Use: "sig"}}})
+	text, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: s.key.Public(), KeyID: s.keyID, Algorithm: "ES256", Use: "sig"}}})
 	if err != nil {
 		s.tb.Error(err)
 	}
@@ -81,7 +81,7 @@ func (s *signer) publicKeys() []byte {
 }
 
 // sign makes a token that lasts five minutes. more are claims and values in turn; nil takes one out.
-func (s *signer) sign(said string, more ...any) string {
+func (s *fakeIssuer) sign(said string, more ...any) string {
 	s.tb.Helper()
 	all := map[string]any{}
 	if err := json.Unmarshal([]byte(said), &all); err != nil {
@@ -97,7 +97,7 @@ func (s *signer) sign(said string, more ...any) string {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return signToken(s.tb, jose.ES256, s.key, s.name, all)
+	return signToken(s.tb, jose.ES256, s.key, s.keyID, all)
 }
 
 func signToken(tb testing.TB, how jose.SignatureAlgorithm, key any, name string, said map[string]any) string {
@@ -123,53 +123,53 @@ func signToken(tb testing.TB, how jose.SignatureAlgorithm, key any, name string,
 
 // What tokens say, as the documentation of their issuers shows it.
 const (
-	githubSays = `{"jti": "example-id", "sub": "repo:octo-org/octo-repo:environment:production", "environment": "production", "ref": "refs/heads/main",
+	githubClaims = `{"jti": "example-id", "sub": "repo:octo-org/octo-repo:environment:production", "environment": "production", "ref": "refs/heads/main",
 		"sha": "example-sha", "repository": "octo-org/octo-repo", "repository_owner": "octo-org", "actor_id": "12", "repository_visibility": "private",
 		"repository_id": "74", "repository_owner_id": "65", "run_id": "example-run-id", "run_number": "10", "run_attempt": "2",
 		"runner_environment": "github-hosted", "actor": "octocat", "workflow": "example-workflow", "head_ref": "", "base_ref": "",
 		"event_name": "workflow_dispatch", "ref_type": "branch",
 		"job_workflow_ref": "octo-org/octo-automation/.github/workflows/oidc.yml@refs/heads/main"}`
-	gitlabSays = `{"namespace_id": "72", "namespace_path": "my-group", "project_id": "20", "project_path": "my-group/my-project", "user_id": "1",
+	gitlabClaims = `{"namespace_id": "72", "namespace_path": "my-group", "project_id": "20", "project_path": "my-group/my-project", "user_id": "1",
 		"user_login": "sample-user", "user_email": "sample-user@example.com", "user_identities": [{"provider": "github", "extern_uid": "2435223452345"}],
 		"pipeline_id": "574", "pipeline_source": "push", "job_id": "302", "ref": "feature-branch-1", "ref_type": "branch",
 		"ref_path": "refs/heads/feature-branch-1", "ref_protected": "false", "groups_direct": ["mygroup/mysubgroup", "myothergroup/myothersubgroup"],
 		"environment": "test-environment2", "environment_protected": "false", "runner_id": 1, "runner_environment": "self-hosted",
 		"sub": "project_path:my-group/my-project:ref_type:branch:ref:feature-branch-1"}`
-	kubernetesSays = `{"sub": "system:serviceaccount:shop:shop", "kubernetes.io": {"namespace": "shop", "pod": {"name": "shop-0", "uid": "4b42b0d5"},
+	kubernetesClaims = `{"sub": "system:serviceaccount:shop:shop", "kubernetes.io": {"namespace": "shop", "pod": {"name": "shop-0", "uid": "4b42b0d5"},
 		"serviceaccount": {"name": "shop", "uid": "1b2a9a3c"}}}`
-	personSays = `{"sub": "00uid4BxXw6I6TV4m0g3", "email": "ana@acme.com", "email_verified": true, "groups": ["dev", "oncall"],
+	userClaims = `{"sub": "00uid4BxXw6I6TV4m0g3", "email": "ana@acme.com", "email_verified": true, "groups": ["dev", "oncall"],
 		"realm_access": {"roles": ["ops"]}, "level": 12345678901234567890}`
 )
 
-// TestStatements: all that a key wants must be in a token, each value whole, but for one star.
-func TestStatements(t *testing.T) {
+// TestClaimMatching: all that a key wants must be in a token, each value whole, but for one star.
+func TestClaimMatching(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct {
 		said string
-		want claims
+		want requiredClaims
 		fits bool
 	}{
-		{githubSays, claims{"repository_id": "74", "environment": "production"}, true},
-		{githubSays, claims{"repository_id": "74", "environment": "staging"}, false},
-		{githubSays, claims{"repository_id": "7"}, false},
-		{githubSays, claims{"job_workflow_ref": "octo-org/octo-automation/*@refs/heads/main"}, true},
-		{githubSays, claims{"nothing": "*"}, false},
-		{gitlabSays, claims{"project_id": "20", "ref_protected": "false", "runner_id": "1"}, true},
-		{gitlabSays, claims{"groups_direct": "mygroup/mysubgroup"}, true},
-		{gitlabSays, claims{"groups_direct": "mygroup"}, false},
-		{gitlabSays, claims{"user_identities": "*"}, false},
-		{kubernetesSays, claims{"/kubernetes.io/namespace": "shop", "/kubernetes.io/serviceaccount/name": "sh*"}, true},
-		{kubernetesSays, claims{"/kubernetes.io/namespace/name": "shop"}, false},
-		{personSays, claims{"groups": "oncall"}, true},
-		{personSays, claims{"groups": "on"}, false},
-		{personSays, claims{"groups": "dev,oncall"}, false},
-		{personSays, claims{"/realm_access/roles": "ops", "level": "12345678901234567890", "email_verified": "true"}, true},
+		{githubClaims, requiredClaims{"repository_id": "74", "environment": "production"}, true},
+		{githubClaims, requiredClaims{"repository_id": "74", "environment": "staging"}, false},
+		{githubClaims, requiredClaims{"repository_id": "7"}, false},
+		{githubClaims, requiredClaims{"job_workflow_ref": "octo-org/octo-automation/*@refs/heads/main"}, true},
+		{githubClaims, requiredClaims{"nothing": "*"}, false},
+		{gitlabClaims, requiredClaims{"project_id": "20", "ref_protected": "false", "runner_id": "1"}, true},
+		{gitlabClaims, requiredClaims{"groups_direct": "mygroup/mysubgroup"}, true},
+		{gitlabClaims, requiredClaims{"groups_direct": "mygroup"}, false},
+		{gitlabClaims, requiredClaims{"user_identities": "*"}, false},
+		{kubernetesClaims, requiredClaims{"/kubernetes.io/namespace": "shop", "/kubernetes.io/serviceaccount/name": "sh*"}, true},
+		{kubernetesClaims, requiredClaims{"/kubernetes.io/namespace/name": "shop"}, false},
+		{userClaims, requiredClaims{"groups": "oncall"}, true},
+		{userClaims, requiredClaims{"groups": "on"}, false},
+		{userClaims, requiredClaims{"groups": "dev,oncall"}, false},
+		{userClaims, requiredClaims{"/realm_access/roles": "ops", "level": "12345678901234567890", "email_verified": "true"}, true},
 	} {
-		said, err := readStatement([]byte(m.said))
+		said, err := parseTokenClaims([]byte(m.said))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if said.fits(m.want) != m.fits {
+		if said.match(m.want) != m.fits {
 			t.Errorf("%v fits %.60s: %t", m.want, m.said, !m.fits)
 		}
 	}
@@ -177,50 +177,50 @@ func TestStatements(t *testing.T) {
 		said, add, actor string
 		issuer           issuerConfig
 	}{
-		{personSays, "", "ana@acme.com", issuerConfig{Name: "okta"}},
-		{personSays, `"email_verified": false`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta"}},
-		{personSays, `"email_verified": null`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta", Actor: "email"}},
-		{personSays, `"preferred_username": "ana@corp"`, "ana@corp", issuerConfig{Name: "entra", Actor: "preferred_username"}},
-		{kubernetesSays, "", "eu/system:serviceaccount:shop:shop", issuerConfig{Name: "eu"}},
+		{userClaims, "", "ana@acme.com", issuerConfig{Name: "okta"}},
+		{userClaims, `"email_verified": false`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta"}},
+		{userClaims, `"email_verified": null`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta", Actor: "email"}},
+		{userClaims, `"preferred_username": "ana@corp"`, "ana@corp", issuerConfig{Name: "entra", Actor: "preferred_username"}},
+		{kubernetesClaims, "", "eu/system:serviceaccount:shop:shop", issuerConfig{Name: "eu"}},
 		{`{"sub": "a\nb"}`, "", "eu/a b", issuerConfig{Name: "eu"}},
 	} {
-		said, err := readStatement([]byte(m.said))
+		said, err := parseTokenClaims([]byte(m.said))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if m.add != "" {
-			more, err := readStatement([]byte("{" + m.add + "}"))
+			more, err := parseTokenClaims([]byte("{" + m.add + "}"))
 			if err != nil {
 				t.Fatal(err)
 			}
 			maps.Copy(said, more)
 		}
-		said.dropUnverified()
+		said.dropUnverifiedEmail()
 		if got := said.actor(m.issuer); got != m.actor {
 			t.Errorf("%.40s with %q is %q, want %q", m.said, m.add, got, m.actor)
 		}
 	}
 }
 
-// TestSameAddress: an address stays the same with a slash at the end, the usual port, or capitals.
-func TestSameAddress(t *testing.T) {
+// TestSameURL: an address stays the same with a slash at the end, the usual port, or capitals.
+func TestSameURL(t *testing.T) {
 	t.Parallel()
 	for _, same := range []string{"https://confman.example.com/", "https://Confman.Example.COM", "HTTPS://confman.example.com:443",
 		"https://confman.example.com:443/"} {
-		if !sameAddress(same, clusterURL) {
+		if !sameURL(same, clusterURL) {
 			t.Errorf("%s is another address", same)
 		}
 	}
 	for _, other := range []string{"", "http://confman.example.com", "https://confman.example.com:8443", "https://confman.example.com/a",
 		"https://confman.example.com.evil.org", "confman.example.com"} {
-		if sameAddress(other, clusterURL) {
+		if sameURL(other, clusterURL) {
 			t.Errorf("%s is the same address", other)
 		}
 	}
 }
 
-// TestIssuerMistakes: the configuration names whose tokens count, so that no stranger gets in.
-func TestIssuerMistakes(t *testing.T) {
+// TestIssuerValidation: the configuration names whose tokens count, so that no stranger gets in.
+func TestIssuerValidation(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct{ url, issuers, want string }{
 		{clusterURL, `{"Name": "okta", "Url": "https://acme.okta.com"}`, ""},
@@ -241,44 +241,44 @@ func TestIssuerMistakes(t *testing.T) {
 		if err := json.Unmarshal([]byte(`{"Url": "`+m.url+`", "Issuers": [`+m.issuers+`]}`), &c.Auth); err != nil {
 			t.Fatal(err)
 		}
-		err := c.checkIssuers()
+		err := c.validateIssuers()
 		if (err == nil) != (m.want == "") || err != nil && !strings.HasPrefix(err.Error(), m.want) {
 			t.Errorf("%s: %v, want %q", m.issuers, err, m.want)
 		}
 	}
 }
 
-// trusting returns the issuers of a configuration with this one, as a node has them that keeps its files in dir.
-func trusting(s *signer, dir string) *issuers {
+// issuerSetFor returns the issuers of a configuration with this one, as a node has them that keeps its files in dir.
+func issuerSetFor(s *fakeIssuer, dir string) *issuerSet {
 	cfg := defaults()
 	cfg.Cluster.NodeId = "node1"
 	cfg.Storage.DataPath = dir
 	cfg.Auth.Url = clusterURL
-	cfg.Auth.Issuers = []issuerConfig{{Name: "ci", Url: s.url, Claims: claims{"repository_owner_id": "65"}}}
-	return newIssuers(cfg, slog.New(slog.DiscardHandler))
+	cfg.Auth.Issuers = []issuerConfig{{Name: "ci", Url: s.url, Claims: requiredClaims{"repository_owner_id": "65"}}}
+	return newIssuerSet(cfg, slog.New(slog.DiscardHandler))
 }
 
-// TestPublicKeys: what an issuer lists counts, and nothing else, also while it does not answer. Whoever sends many forged tokens keeps nobody out, and costs
+// TestVerifyJWT: what an issuer lists counts, and nothing else, also while it does not answer. Whoever sends many forged tokens keeps nobody out, and costs
 // the issuer one request.
-func TestPublicKeys(t *testing.T) {
+func TestVerifyJWT(t *testing.T) {
 	t.Parallel()
-	s, dir := newSigner(t), t.TempDir()
-	trusted := trusting(s, dir)
-	later := func() { // more than publicKeysRest
+	s, dir := newFakeIssuer(t), t.TempDir()
+	trusted := issuerSetFor(s, dir)
+	later := func() { // more than jwksMinInterval
 		ci := trusted.all[0]
 		ci.mu.Lock()
 		defer ci.mu.Unlock()
-		ci.asked = time.Time{}
+		ci.lastFetch = time.Time{}
 	}
 	check := func(what, token string, want error) {
 		t.Helper()
-		if _, err := trusted.prove(t.Context(), token); !errors.Is(err, want) {
+		if _, err := trusted.verifyJWT(t.Context(), token); !errors.Is(err, want) {
 			t.Errorf("%s: %v, want %v", what, err, want)
 		}
 	}
 
 	s.down.Store(true)
-	good := s.sign(githubSays)
+	good := s.sign(githubClaims)
 	check("the issuer has never answered", good, errUnavailable)
 	s.down.Store(false)
 	check("the issuer was asked a moment ago", good, errUnavailable)
@@ -287,63 +287,63 @@ func TestPublicKeys(t *testing.T) {
 	s.down.Store(true)
 	later()
 	check("the issuer does not answer any more", good, nil)
-	trusted = trusting(s, dir)
+	trusted = issuerSetFor(s, dir)
 	check("after a restart it does not answer either", good, nil)
 	s.down.Store(false)
 
 	// Somebody else's signature, one with the public key as a secret, and none.
-	stranger := newSigner(t)
+	stranger := newFakeIssuer(t)
 	stranger.url = s.url
-	trusted.all[0].read(t.Context(), 0)
+	trusted.all[0].refreshJWKS(t.Context(), 0)
 	later()
-	before := s.asked.Load()
+	before := s.requests.Load()
 	var all sync.WaitGroup
 	for i := range 1000 {
 		all.Go(func() {
-			check("a forged token", stranger.sign(githubSays, "jti", i), errUnauthorized)
+			check("a forged token", stranger.sign(githubClaims, "jti", i), errUnauthorized)
 			if i%10 == 0 {
 				check("a good one beside them", good, nil)
 			}
 		})
 	}
 	all.Wait()
-	if asked := s.asked.Load() - before; asked != 1 {
+	if asked := s.requests.Load() - before; asked != 1 {
 		t.Errorf("1000 forged tokens cost the issuer %d requests", asked)
 	}
 	said := map[string]any{"iss": s.url, "aud": clusterURL, "exp": time.Now().Unix() + 60, "repository_owner_id": "65"}
-	check("a signature with a secret", signToken(t, jose.HS256, s.publicKeys(), s.name, said), errUnauthorized)
+	check("a signature with a secret", signToken(t, jose.HS256, s.jwks(), s.keyID, said), errUnauthorized)
 	otherKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	check("a signature of another kind", signToken(t, jose.RS256, otherKey, s.name, said), errUnauthorized)
+	check("a signature of another kind", signToken(t, jose.RS256, otherKey, s.keyID, said), errUnauthorized)
 	_, unsigned, _ := strings.Cut(good, ".")
 	check("no signature", "eyJhbGciOiJub25lIn0."+unsigned, errUnauthorized)
 
 	// Another key takes its place.
 	s.rotate("second")
-	next := s.sign(githubSays)
+	next := s.sign(githubClaims)
 	later()
 	check("a new key", next, nil)
 	check("the old key, which the issuer no longer lists", good, errUnauthorized)
 
 	for what, token := range map[string]string{
-		"for another service":        s.sign(githubSays, "aud", "https://files.example.com"),
-		"for nobody":                 s.sign(githubSays, "aud", nil),
-		"of another owner":           s.sign(githubSays, "repository_owner_id", "66"),
-		"of another issuer":          s.sign(githubSays, "iss", "https://example.com"),
-		"without an end":             s.sign(githubSays, "exp", nil),
-		"that has ended":             s.sign(githubSays, "exp", time.Now().Unix()-11),
-		"whose time has not come":    s.sign(githubSays, "nbf", time.Now().Unix()+15),
+		"for another service":        s.sign(githubClaims, "aud", "https://files.example.com"),
+		"for nobody":                 s.sign(githubClaims, "aud", nil),
+		"of another owner":           s.sign(githubClaims, "repository_owner_id", "66"),
+		"of another issuer":          s.sign(githubClaims, "iss", "https://example.com"),
+		"without an end":             s.sign(githubClaims, "exp", nil),
+		"that has ended":             s.sign(githubClaims, "exp", time.Now().Unix()-11),
+		"whose time has not come":    s.sign(githubClaims, "nbf", time.Now().Unix()+15),
 		"with a key for encryption":  "eyJh.b.c",
-		"with a name for two values": s.sign(githubSays) + "x",
+		"with a name for two values": s.sign(githubClaims) + "x",
 	} {
 		check("a token "+what, token, errUnauthorized)
 	}
 	for what, token := range map[string]string{
-		"for several services":     s.sign(githubSays, "aud", []string{"https://files.example.com", "https://CONFMAN.example.com:443/"}),
-		"by a clock that is slow":  s.sign(githubSays, "exp", time.Now().Unix()-5),
-		"by a clock that is ahead": s.sign(githubSays, "nbf", time.Now().Unix()+5),
+		"for several services":     s.sign(githubClaims, "aud", []string{"https://files.example.com", "https://CONFMAN.example.com:443/"}),
+		"by a clock that is slow":  s.sign(githubClaims, "exp", time.Now().Unix()-5),
+		"by a clock that is ahead": s.sign(githubClaims, "nbf", time.Now().Unix()+5),
 	} {
 		check("a token "+what, token, nil)
 	}
@@ -358,29 +358,29 @@ func TestPublicKeys(t *testing.T) {
 		{"AKdMMu2EzwAzkA0Dady2jrGFyS0YxXyj6FjV-QLL2JVb", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", true},
 		{"AadMMu2EzwAzkA0Dady2jrGFyS0YxXyj6FjV-QLL2JVb", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", false},
 	} {
-		keys, err := publicKeys([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"` + m.x + `","y":"` + m.y + `"}]}`))
+		keys, err := parseJWKS([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"` + m.x + `","y":"` + m.y + `"}]}`))
 		if err != nil || (len(keys) == 1) != m.counts {
 			t.Errorf("of a key with x %s and y %s there are %v, %v", m.x, m.y, keys, err)
 		}
 	}
 }
 
-// TestTokenEnds: when a token ends, its wait is answered as if nothing was new, and its stream ends. When its key is removed, both end at once.
-func TestTokenEnds(t *testing.T) {
+// TestJWTExpiryEndsWatches: when a token ends, its wait is answered as if nothing was new, and its stream ends. When its key is removed, both end at once.
+func TestJWTExpiryEndsWatches(t *testing.T) {
 	t.Parallel()
-	s := newSigner(t)
-	public, err := publicKeys(s.publicKeys())
+	s := newFakeIssuer(t)
+	public, err := parseJWKS(s.jwks())
 	if err != nil {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
-		key := &apiKey{Name: "ci", keyRights: keyRights{Role: "reader", Principal: "ci", Namespaces: patterns{"app"}, Issuer: "ci",
-			Claims: claims{"repository_id": "74"}}}
+		key := &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Namespaces: patterns{"app"}, Issuer: "ci",
+			Claims: requiredClaims{"repository_id": "74"}}}
 		w.apply(set("app", "k", "v"), &command{Op: "grant", KeyName: "ci", NewKey: key})
 		srv := newReader(w)
-		trusted := trusting(s, t.TempDir())
-		trusted.all[0].keys.Store(&public)
+		trusted := issuerSetFor(s, t.TempDir())
+		trusted.all[0].jwks.Store(&public)
 		srv.auth.issuers.Store(trusted)
 		now := time.Now()
 		srv.node.readIndex.since.Store(&now)
@@ -388,7 +388,7 @@ func TestTokenEnds(t *testing.T) {
 		// ends waits with a token until end is called, after which its requests must be over.
 		ends := func(after time.Duration, status int, end func()) {
 			t.Helper()
-			token := s.sign(githubSays)
+			token := s.sign(githubClaims)
 			wait := newListener(srv, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`, "X-API-Key", token)
 			stream := newListener(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", token)
 			time.Sleep(after - time.Second)
@@ -419,10 +419,10 @@ func TestTokenEnds(t *testing.T) {
 		srv.auth.loadKeys()
 		ends(time.Minute, http.StatusForbidden, func() {
 			time.Sleep(time.Second + time.Millisecond)
-			srv.auth.endExpired()
+			srv.auth.cancelExpired()
 		})
-		srv.auth.hasAllKeys.Store(false)
-		late := newListener(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubSays))
+		srv.auth.keysSynced.Store(false)
+		late := newListener(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubClaims))
 		synctest.Wait()
 		if a := late.answer(); a.status != http.StatusServiceUnavailable {
 			t.Errorf("a node that may lack a key answers a token that fits none with %v", a)
@@ -433,7 +433,7 @@ func TestTokenEnds(t *testing.T) {
 // TestIssuerDown: a node starts without an issuer, and knows after a restart what this has said before.
 func TestIssuerDown(t *testing.T) {
 	t.Parallel()
-	s := newSigner(t)
+	s := newFakeIssuer(t)
 	s.down.Store(true)
 	c := startCluster(t, 1, func(doc map[string]any) {
 		doc["Auth"].(map[string]any)["Url"] = clusterURL
@@ -444,7 +444,7 @@ func TestIssuerDown(t *testing.T) {
 	if a.status != http.StatusCreated {
 		t.Fatalf("a key for tokens: %v", a)
 	}
-	token := s.sign(githubSays)
+	token := s.sign(githubClaims)
 	a, err := doWith(following, "GET", n.url+"/api/v1/whoami", token, "")
 	if err != nil || a.status != http.StatusServiceUnavailable || !strings.Contains(string(a.body), "the public keys of the issuer ci are not known now") {
 		t.Errorf("while the issuer has never answered: %v, %v", a, err)
@@ -463,22 +463,22 @@ func TestIssuerDown(t *testing.T) {
 	c.start()
 	isLetIn("after a restart without the issuer")
 	s.rotate("new")
-	a, err = doWith(following, "GET", n.url+"/api/v1/whoami", s.sign(githubSays), "")
+	a, err = doWith(following, "GET", n.url+"/api/v1/whoami", s.sign(githubClaims), "")
 	if err != nil || a.status != http.StatusServiceUnavailable {
 		t.Errorf("a token by a new key while the issuer is down: %v, %v", a, err)
 	}
 }
 
-// TestTokens: a token is a key. It has the rights of all keys that fit it, and the trail says whose it was.
-func TestTokens(t *testing.T) {
+// TestJWTAuth: a token is a key. It has the rights of all keys that fit it, and the trail says whose it was.
+func TestJWTAuth(t *testing.T) {
 	t.Parallel()
-	github, people := newSigner(t), newSigner(t)
-	eu, us := newSigner(t), newSigner(t)
+	github, people := newFakeIssuer(t), newFakeIssuer(t)
+	eu, us := newFakeIssuer(t), newFakeIssuer(t)
 	dir := t.TempDir()
 	c := newCluster(t, 1, func(doc map[string]any) {
 		var rows []any
-		for name, s := range map[string]*signer{"eu": eu, "us": us} { // two clusters, of one address
-			writeFile(t, filepath.Join(dir, name+".jwks"), string(s.publicKeys()))
+		for name, s := range map[string]*fakeIssuer{"eu": eu, "us": us} { // two clusters, of one address
+			writeFile(t, filepath.Join(dir, name+".jwks"), string(s.jwks()))
 			s.url = "https://kubernetes.default.svc.cluster.local"
 			rows = append(rows, map[string]any{"Name": name, "Url": s.url, "PublicKeys": filepath.Join(dir, name+".jwks")})
 		}
@@ -520,7 +520,7 @@ func TestTokens(t *testing.T) {
 		t.Helper()
 		return mustDo(t, method, n.url+path, token, body)
 	}
-	production, staging := github.sign(githubSays), github.sign(githubSays, "environment", "staging")
+	production, staging := github.sign(githubClaims), github.sign(githubClaims, "environment", "staging")
 	for _, m := range []struct {
 		what, method, path, token string
 		status                    int
@@ -532,17 +532,17 @@ func TestTokens(t *testing.T) {
 		{"the rights do not mix", "DELETE", keyPath("shop-staging", "k"), production, 403, "may only read this namespace"},
 		{"one key fits", "GET", keyPath("shop-staging", "k"), staging, 200, `"value":"v"`},
 		{"one key fits", "GET", keyPath("shop-production", "k"), staging, 403, "limited to other namespaces"},
-		{"no key fits", "GET", "/api/v1/whoami", github.sign(githubSays, "repository_id", "75", "environment", "staging"), 403,
+		{"no key fits", "GET", "/api/v1/whoami", github.sign(githubClaims, "repository_id", "75", "environment", "staging"), 403,
 			"github says environment=staging, repository_id=75; no key fits that"},
-		{"for another address", "GET", "/api/v1/whoami", github.sign(githubSays, "aud", "https://files.example.com"), 401, "set CONFMAN_URL=" + clusterURL},
-		{"a pod", "GET", "/api/v1/whoami", eu.sign(kubernetesSays), 200, `"actor":"eu/system:serviceaccount:shop:shop"`},
-		{"a pod of another cluster", "GET", "/api/v1/whoami", us.sign(kubernetesSays), 403, "us says"},
-		{"a person", "GET", "/api/v1/whoami", people.sign(personSays), 200, `"actor":"ana@acme.com","role":"admin","namespaces":null`},
-		{"an address that is not verified", "GET", "/api/v1/whoami", people.sign(personSays, "email_verified", false), 200,
+		{"for another address", "GET", "/api/v1/whoami", github.sign(githubClaims, "aud", "https://files.example.com"), 401, "set CONFMAN_URL=" + clusterURL},
+		{"a pod", "GET", "/api/v1/whoami", eu.sign(kubernetesClaims), 200, `"actor":"eu/system:serviceaccount:shop:shop"`},
+		{"a pod of another cluster", "GET", "/api/v1/whoami", us.sign(kubernetesClaims), 403, "us says"},
+		{"a person", "GET", "/api/v1/whoami", people.sign(userClaims), 200, `"actor":"ana@acme.com","role":"admin","namespaces":null`},
+		{"an address that is not verified", "GET", "/api/v1/whoami", people.sign(userClaims, "email_verified", false), 200,
 			`"actor":"okta/00uid4BxXw6I6TV4m0g3","role":"admin","namespaces":["*-staging"]`},
-		{"groups are compared whole", "GET", "/api/v1/whoami", people.sign(personSays, "email_verified", false, "groups", []string{"dev-eu", "de"}), 403,
+		{"groups are compared whole", "GET", "/api/v1/whoami", people.sign(userClaims, "email_verified", false, "groups", []string{"dev-eu", "de"}), 403,
 			"no verified email, groups=dev-eu,de; no key fits"},
-		{"too many groups", "GET", "/api/v1/whoami", people.sign(personSays, "email", nil, "groups", nil, "_claim_names", map[string]string{"groups": "src1"}), 403,
+		{"too many groups", "GET", "/api/v1/whoami", people.sign(userClaims, "email", nil, "groups", nil, "_claim_names", map[string]string{"groups": "src1"}), 403,
 			"that the list groups is too long for a token"},
 	} {
 		if a := ask(m.method, m.path, m.token, ""); a.status != m.status || !strings.Contains(strings.ReplaceAll(string(a.body), `\"`, `"`), m.says) {
@@ -554,11 +554,11 @@ func TestTokens(t *testing.T) {
 	}
 
 	// A token is not the last key that can do everything, and a key that is made anew is another one.
-	c.dropKey("ana")
-	if a := ask("GET", "/api/v1/whoami", people.sign(personSays), ""); !strings.Contains(string(a.body), `"namespaces":["*-staging"]`) {
+	c.deleteAPIKey("ana")
+	if a := ask("GET", "/api/v1/whoami", people.sign(userClaims), ""); !strings.Contains(string(a.body), `"namespaces":["*-staging"]`) {
 		t.Errorf("without one of her keys a person is %v", a)
 	}
-	c.dropKey("repo")
+	c.deleteAPIKey("repo")
 	a := ask("PUT", "/api/v1/keys/repo", adminKey, `{"role":"reader","issuer":"github","claims":{"repository_id":"75"}}`)
 	if a.status != 201 || strings.Contains(string(a.body), `"key"`) {
 		t.Errorf("a key for tokens is answered %v", a)
@@ -573,7 +573,7 @@ func TestTokens(t *testing.T) {
 	pod := newShell(t, "", n)
 	pod.env = append(pod.env, "CONFMAN_KEY_FILE="+file)
 	pod.fails(1, "which CONFMAN_KEY_FILE names", "get", "shop-staging", "k")
-	writeFile(t, file, eu.sign(kubernetesSays)+"\n")
+	writeFile(t, file, eu.sign(kubernetesClaims)+"\n")
 	if out := pod.ok("get", "shop-staging", "k"); out != "v" {
 		t.Errorf("with a token in a file: %q", out)
 	}
@@ -587,7 +587,7 @@ func TestTokens(t *testing.T) {
 			return
 		}
 		now := time.Now().Unix()
-		json.NewEncoder(w).Encode(map[string]string{"value": github.sign(githubSays, "aud", r.URL.Query().Get("audience"), "exp", now+2)})
+		json.NewEncoder(w).Encode(map[string]string{"value": github.sign(githubClaims, "aud", r.URL.Query().Get("audience"), "exp", now+2)})
 	}))
 	defer ci.Close()
 	job := newShell(t, "", n)

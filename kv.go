@@ -268,7 +268,7 @@ func (c *request) changeTo(key string, v jsontext.Value, typ string) (change, er
 	if v.Kind() == 'n' {
 		return ch, nil
 	}
-	value := textOf(v)
+	value := jsonValueText(v)
 	ch.Value, ch.Type = &value, cmp.Or(typ, typeOf(v.Kind()))
 	return ch, c.checkValue(value, ch.Type)
 }
@@ -316,7 +316,7 @@ func (c *request) checkValue(value, typ string) error {
 func (s *server) listNamespaces(c *request) error {
 	return s.sendList(c, 'n', 1000, 10000, func(v *view, p *page) {
 		for n := range v.namespaces(c.query.Get("prefix"), p.from) {
-			if c.caller.may(reader, n.Path) && !p.add(n.Path, n.sent()) {
+			if c.caller.can(reader, n.Path) && !p.add(n.Path, n.sent()) {
 				return
 			}
 		}
@@ -390,7 +390,7 @@ func (s *server) deleteNamespace(c *request) error {
 
 // getText answers a namespace as lines NAME=VALUE.
 func (s *server) getText(c *request) error {
-	names, values := newKeyNames(), map[string]string{} // both are about keys
+	names, values := newEnvNameIndex(), map[string]string{} // both are about keys
 	err := s.eachEntry(c, func(e *entry) {
 		names.add(e.Key)
 		values[e.Key] = e.Value
@@ -403,7 +403,7 @@ func (s *server) getText(c *request) error {
 	}
 	if c.query.Has("own") {
 		for key := range values {
-			if isVariable(key) {
+			if isShellVariable(key) {
 				names.keys[key] = key
 			}
 		}
@@ -413,7 +413,7 @@ func (s *server) getText(c *request) error {
 	for name, key := range names.keys {
 		shown[name] = values[key]
 	}
-	text, err := linesOf(shown, c.query.Has("plain"))
+	text, err := formatEnvFile(shown, c.query.Has("plain"))
 	if err != nil {
 		return err
 	}
@@ -451,8 +451,8 @@ func (s *server) eachEntry(c *request, f func(*entry)) error {
 		for r := range records {
 			e := r.entry()
 			size += len(e.Key) + len(e.Value)
-			if size > maxText {
-				return errTooLarge.errorf("the namespace has more than %d bytes; leave %s out to read it in pages", maxText, c.route.selector)
+			if size > maxEnvFileSize {
+				return errTooLarge.errorf("the namespace has more than %d bytes; leave %s out to read it in pages", maxEnvFileSize, c.route.selector)
 			}
 			f(e)
 		}
@@ -477,7 +477,7 @@ func memberOf(e *entry) jsontext.Value {
 // putFile changes the keys that the body names. PUT also deletes the others. Of lines NAME=VALUE these are the keys that the namespace has as text.
 func (s *server) putFile(c *request) error {
 	deletes := c.r.Method == http.MethodPut
-	f, err := readFile(c.ns, c.rawBody)
+	f, err := parseImportFile(c.ns, c.rawBody)
 	if err != nil {
 		return err
 	}
@@ -487,13 +487,13 @@ func (s *server) putFile(c *request) error {
 	}
 
 	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
-		there, names := map[string]bool{}, newKeyNames()
+		there, names := map[string]bool{}, newEnvNameIndex()
 		for r := range v.entries(c.ns, "", "") {
 			there[r.name()] = true
 			names.add(r.name())
 		}
 
-		hasNames := f.settings != nil && !f.hasKeys
+		hasNames := f.settings != nil && !f.isConsulExport
 		changes = ofObject
 		if f.settings != nil {
 			changes, err = c.changesOfSettings(v, f, there, names)
@@ -526,15 +526,15 @@ func (s *server) putFile(c *request) error {
 
 // changesOfSettings makes changes of settings. A name that the namespace has as text means that key, and any other name is a key as it stands. A key
 // keeps its type if the value fits.
-func (c *request) changesOfSettings(v *view, f file, there map[string]bool, names *keyNames) (changes []change, err error) {
+func (c *request) changesOfSettings(v *view, f importFile, there map[string]bool, names *envNameIndex) (changes []change, err error) {
 	settingOf := map[string]setting{} // by key
 	for _, s := range f.settings {
 		key := s.name
 		shown, isShown := names.keys[s.name]
-		if isShown && !f.hasKeys && !there[key] {
+		if isShown && !f.isConsulExport && !there[key] {
 			key = shown
-			if _, unclear := names.clashes[s.name]; unclear {
-				return nil, names.clash(s.name)
+			if _, unclear := names.collisions[s.name]; unclear {
+				return nil, names.collisionError(s.name)
 			}
 		}
 		other, twice := settingOf[key]
@@ -617,7 +617,7 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 		slices.SortFunc(cmd.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
 	}
 	cmd.Actor = c.caller.principal
-	cmd.Source = c.source()
+	cmd.Source = c.clientAddr()
 	cmd.ID = c.id
 	cmd.Comment = c.query.Get("comment")
 	if c.query.Has("revert") {
@@ -629,7 +629,7 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if !s.node.members.quorumHasRoom(grows) {
 		return nil, errNoSpace.errorf("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
 	}
-	if err := c.stillAllowed(); err != nil { // the request may have waited
+	if err := c.reauthorize(); err != nil { // the request may have waited
 		return nil, err
 	}
 	if c.query.Has("dry-run") {

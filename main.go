@@ -218,7 +218,7 @@ func printCheck(stdout io.Writer, cfg *config) {
 		warnf("clients will refuse the certificate of the API: %s", flaw)
 	}
 	for _, i := range cfg.Auth.Issuers {
-		if err := i.checkPublicKeys(); err != nil {
+		if err := i.checkJWKSFile(); err != nil {
 			warnf("no token of %s will count, because its PublicKeys cannot be read: %v", i.Name, err)
 		}
 	}
@@ -231,7 +231,7 @@ func printCheck(stdout io.Writer, cfg *config) {
 	}
 	for _, i := range cfg.Auth.Issuers {
 		if i.ClientId != "" {
-			fmt.Fprintf(stdout, "%s must allow confman to send people back to %s\n", i.Name, cfg.loginAddress())
+			fmt.Fprintf(stdout, "%s must allow confman to send people back to %s\n", i.Name, cfg.redirectURL())
 		}
 	}
 }
@@ -242,9 +242,9 @@ func keygen(w io.Writer, what string) error {
 		_, err := fmt.Fprintln(w, base64.StdEncoding.EncodeToString(random256()))
 		return err
 	}
-	key := newKey()
+	key := generateAPIKey()
 	_, err := fmt.Fprintf(w, "%s\n"+`{"Key": "%s%x", "Name": "what it is for", "Principal": "who@where", "Role": "reader"}`+"\n",
-		key, hashed, sha256.Sum256([]byte(key)))
+		key, digestPrefix, sha256.Sum256([]byte(key)))
 	return err
 }
 
@@ -460,7 +460,7 @@ func greet(cfg *config, w io.Writer, made bool) {
 	certificate := ""
 	if pair, err := readPair(cfg.Tls.Cert, cfg.Tls.Key); err == nil {
 		chain = chainOf(pair)
-		certificate = "--cacert " + quote(cfg.Tls.Cert) + " "
+		certificate = "--cacert " + shellQuote(cfg.Tls.Cert) + " "
 	}
 	key := cfg.Auth.ApiKeys[0].Key
 	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, chain), calledAs())
@@ -585,7 +585,7 @@ func calledAs() string {
 	if strings.Contains(os.Args[0], "/go-build") {
 		return "go run ."
 	}
-	return quote(os.Args[0])
+	return shellQuote(os.Args[0])
 }
 
 // ownAgain adds to an error about a directory of this user's own how he gets it back, if it is root's since sudo confman login.
@@ -596,11 +596,11 @@ func ownAgain(dir string, err error) error {
 	for !fileExists(dir) && dir != filepath.Dir(dir) {
 		dir = filepath.Dir(dir)
 	}
-	return fmt.Errorf(`%w; if sudo has made it, this gives it back to you: sudo chown -R "$(id -u)" %s`, err, quote(dir))
+	return fmt.Errorf(`%w; if sudo has made it, this gives it back to you: sudo chown -R "$(id -u)" %s`, err, shellQuote(dir))
 }
 
 // maxInput limits what is read from standard input or from a file that a user names. It leaves room
-// for the largest namespace (maxText) encoded as UTF-16.
+// for the largest namespace (maxEnvFileSize) encoded as UTF-16.
 const maxInput = 32 << 20
 
 // inputTooLarge returns the error for a source that exceeds maxInput.

@@ -442,8 +442,8 @@ func TestKeygen(t *testing.T) {
 		if err != nil || seen[key] {
 			t.Fatalf("%s: %v", line, err)
 		}
-		who, err := newKeyRing(c.apiKeys(), nil).identify(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
-		if err != nil || who.principal != "who@where" || who.maySomewhere(admin) {
+		who, err := newKeyRing(c.apiKeys(), nil).authenticate(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
+		if err != nil || who.principal != "who@where" || who.canSomewhere(admin) {
 			t.Errorf("the new key is %+v, %v", who, err)
 		}
 		b.Reset()

@@ -37,27 +37,27 @@ import (
 
 const callbackPath = "/login/callback"
 
-// loginKey begins each key that is made by a login.
-const loginKey = "cm_login_"
+// loginKeyPrefix begins each key that is made by a login.
+const loginKeyPrefix = "cm_login_"
 
-// loginCode begins each code, so that nobody takes it for an API key. A code ends with @ and the cluster's address, so that confman login sends it nowhere else.
-const loginCode = "login_"
+// loginCodePrefix begins each code, so that nobody takes it for an API key. A code ends with @ and the cluster's address, so that confman login sends it nowhere else.
+const loginCodePrefix = "login_"
 
 const (
-	// visitTime is how long somebody may take at the issuer.
-	visitTime = 10 * time.Minute
-	// codeTime is how long the code counts that he comes back with.
-	codeTime = 5 * time.Minute
+	// oauthStateTTL is how long somebody may take at the issuer.
+	oauthStateTTL = 10 * time.Minute
+	// loginCodeTTL is how long the code counts that he comes back with.
+	loginCodeTTL = 5 * time.Minute
 )
 
-// showLogins answers where people can sign in.
-func (a *authenticator) showLogins(c *request) error {
+// listLoginProviders answers where people can sign in.
+func (a *authenticator) listLoginProviders(c *request) error {
 	all := a.issuers.Load()
 	names := []string{}
-	for _, i := range all.logins() {
+	for _, i := range all.loginProviders() {
 		names = append(names, i.Name)
 	}
-	return c.sendJSON(http.StatusOK, loginProviders{all.url, names})
+	return c.sendJSON(http.StatusOK, loginProviders{all.clusterURL, names})
 }
 
 // A oauthState is what must be remembered while somebody is at the issuer.
@@ -66,7 +66,7 @@ type oauthState struct {
 	Challenge string `json:"Challenge"` // the hash of what only the one who began knows
 	Verifier  string `json:"Verifier"`  // this cluster's own, for the issuer
 	Nonce     string `json:"Nonce"`     // which the issuer's token must have
-	Until     int64  `json:"Until"`     // seconds since 1970
+	Expiry    int64  `json:"Until"`     // seconds since 1970
 }
 
 // beginLogin sends the browser to the issuer.
@@ -76,27 +76,27 @@ func (a *authenticator) beginLogin(c *request) error {
 	if hash, err := base64.RawURLEncoding.DecodeString(challenge); err != nil || len(hash) != sha256.Size {
 		return errBadRequest.errorf("challenge must be a SHA-256 in base64url; the page of this cluster and confman login make one")
 	}
-	i, err := all.loginAt(c.query.Get("issuer"))
+	i, err := all.loginProvider(c.query.Get("issuer"))
 	if err != nil {
 		return err
 	}
-	at, err := i.loginPlaces()
+	at, err := i.loginEndpoints()
 	if err != nil {
 		return err
 	}
-	v := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(visitTime).Unix()}
-	to := all.client(i, at).AuthCodeURL(all.sealed(v, "visit"), oauth2.SetAuthURLParam("nonce", v.Nonce), oauth2.S256ChallengeOption(v.Verifier))
-	return c.sendOn(to)
+	v := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(oauthStateTTL).Unix()}
+	to := all.oauthConfig(i, at).AuthCodeURL(all.encrypt(v, "visit"), oauth2.SetAuthURLParam("nonce", v.Nonce), oauth2.S256ChallengeOption(v.Verifier))
+	return c.redirect(to)
 }
 
-// endLogin takes the browser back from the issuer, and sends it to the page with a code.
-func (a *authenticator) endLogin(c *request) error {
+// loginCallback takes the browser back from the issuer, and sends it to the page with a code.
+func (a *authenticator) loginCallback(c *request) error {
 	all := a.issuers.Load()
 	var v oauthState
-	if all.logins() == nil || all.open(c.query.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Until {
-		return errForbidden.errorf("this login did not begin here, or more than %v ago; begin again", visitTime)
+	if all.loginProviders() == nil || all.decrypt(c.query.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Expiry {
+		return errForbidden.errorf("this login did not begin here, or more than %v ago; begin again", oauthStateTTL)
 	}
-	i, err := all.loginAt(v.Issuer)
+	i, err := all.loginProvider(v.Issuer)
 	if err != nil {
 		return err
 	}
@@ -104,23 +104,23 @@ func (a *authenticator) endLogin(c *request) error {
 		return errForbidden.quotef("%s refuses the login: %s", i.Name, truncate(why+" "+c.query.Get("error_description"), 300))
 	}
 	// The login counts as failed until the issuer has confirmed it.
-	if a.limiter.add(c.source(), failedLogins, 1) > maxFailedLogins {
-		return c.tooMany("too many logins from this address have failed; sign in again in a minute")
+	if a.limiter.add(c.clientAddr(), failedLogins, 1) > maxFailedLogins {
+		return c.rateLimited("too many logins from this address have failed; sign in again in a minute")
 	}
 	if err := c.s.awaitNewest(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
 		return err
 	}
 	a.loadKeys()
 	keys := a.ring.Load()
-	wanted := keys.claimsOf(i.Name)
+	wanted := keys.claimNames(i.Name)
 	seen := a.store.applied().Revision // before the issuer is asked: who is removed meanwhile must sign in again
-	said, err := all.learn(c.r.Context(), i, c.query.Get("code"), v, wanted)
+	said, err := all.exchangeCode(c.r.Context(), i, c.query.Get("code"), v, wanted)
 	if err != nil {
 		return err
 	}
-	a.limiter.add(c.source(), failedLogins, -1)
+	a.limiter.add(c.clientAddr(), failedLogins, -1)
 
-	name := said.person(i.issuerConfig)
+	name := said.userName(i.issuerConfig)
 	if name == "" && i.Actor != "" {
 		return errForbidden.errorf("%s says nothing of %s, and Actor in the configuration wants your name there, so it is not clear who you are", i.Name, i.Actor)
 	}
@@ -131,29 +131,29 @@ func (a *authenticator) endLogin(c *request) error {
 		return errForbidden.quotef("nobody can be called %q here; "+keyNameRule, truncate(name, 140))
 	}
 	now := time.Now()
-	l := signedIn{
-		Issuer:  i.Name,
-		Subject: said.value("sub"),
-		Name:    name,
-		Ends:    now.Add(i.lasts()).Unix(),
-		Until:   now.Add(codeTime).Unix(),
-		LeftOut: slices.Contains(wanted, "groups") && said.isTooLong("groups"),
-		Seen:    seen,
+	l := loginResult{
+		Issuer:        i.Name,
+		Subject:       said.value("sub"),
+		Name:          name,
+		LoginExpiry:   now.Add(i.loginTTL()).Unix(),
+		CodeExpiry:    now.Add(loginCodeTTL).Unix(),
+		GroupsOmitted: slices.Contains(wanted, "groups") && said.hasOverage("groups"),
+		Revision:      seen,
 	}
-	for _, k := range keys.matching(i.Name, said.fits) {
-		if !l.fits(k.Claims) {
-			l.Fits = append(l.Fits, k.Claims.id()...)
+	for _, k := range keys.matching(i.Name, said.match) {
+		if !l.match(k.Claims) {
+			l.Matched = append(l.Matched, k.Claims.id()...)
 		}
 	}
-	if l.Fits == nil {
+	if l.Matched == nil {
 		return errForbidden.quotef("you are %s, and %s says %s; no key fits that. Whoever runs this server lets you in with confman key add NAME -from %s CLAIM=VALUE",
-			name, i.Name, said.about(wanted), i.Name)
+			name, i.Name, said.describe(wanted), i.Name)
 	}
-	return c.sendOn(all.url + "/#signed-in?" + url.Values{
-		"code":      {loginCode + all.sealed(l, v.Challenge) + "@" + all.url},
+	return c.redirect(all.clusterURL + "/#signed-in?" + url.Values{
+		"code":      {loginCodePrefix + all.encrypt(l, v.Challenge) + "@" + all.clusterURL},
 		"challenge": {v.Challenge},
 		"actor":     {name},
-		"until":     {time.Unix(l.Ends, 0).UTC().Format(time.RFC3339)},
+		"until":     {time.Unix(l.LoginExpiry, 0).UTC().Format(time.RFC3339)},
 	}.Encode())
 }
 
@@ -168,20 +168,20 @@ func (a *authenticator) redeemCode(c *request) error {
 	}
 	all := a.issuers.Load()
 	challenge := sha256.Sum256([]byte(sent.Verifier))
-	code, isCode := strings.CutPrefix(strings.TrimSpace(sent.Code), loginCode)
+	code, isCode := strings.CutPrefix(strings.TrimSpace(sent.Code), loginCodePrefix)
 	code, _, _ = strings.Cut(code, "@")
-	var l signedIn
-	if !isCode || all.logins() == nil || all.open(code, base64.RawURLEncoding.EncodeToString(challenge[:]), &l) != nil || time.Now().Unix() > l.Until {
-		return errForbidden.errorf("this code is for another login, or older than %v; sign in again", codeTime)
+	var l loginResult
+	if !isCode || all.loginProviders() == nil || all.decrypt(code, base64.RawURLEncoding.EncodeToString(challenge[:]), &l) != nil || time.Now().Unix() > l.CodeExpiry {
+		return errForbidden.errorf("this code is for another login, or older than %v; sign in again", loginCodeTTL)
 	}
 
-	key := loginKey + all.sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
+	key := loginKeyPrefix + all.encrypt(loginKeyPayload{time.Now().Unix(), l.LoginExpiry}, "key")
 	c.caller = caller{principal: l.Name}
 	if c.query.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.query = url.Values{"comment": {"signed in with " + l.Issuer}}
 	}
-	if err := a.signIn(c, l, hashKey(key)); err != nil {
+	if err := a.storeLogin(c, l, hashKey(key)); err != nil {
 		return err
 	}
 	answer := struct {
@@ -189,25 +189,25 @@ func (a *authenticator) redeemCode(c *request) error {
 		Actor    string `json:"actor"`
 		NotAfter string `json:"notAfter"`
 		Warning  string `json:"warning,omitzero"`
-	}{Key: key, Actor: l.Name, NotAfter: time.Unix(l.Ends, 0).UTC().Format(time.RFC3339)}
-	if l.LeftOut {
+	}{Key: key, Actor: l.Name, NotAfter: time.Unix(l.LoginExpiry, 0).UTC().Format(time.RFC3339)}
+	if l.GroupsOmitted {
 		answer.Warning = l.Issuer + " leaves out your groups, because they are too many for a token; so you lack what they may do"
 	}
 	return c.sendJSON(http.StatusOK, answer)
 }
 
-// signIn adds a login to the key of a person.
-func (a *authenticator) signIn(c *request, l signedIn, digest string) error {
+// storeLogin adds a login to the key of a person.
+func (a *authenticator) storeLogin(c *request, l loginResult, digest string) error {
 	done, err := a.beginUpdate(c)
 	if err != nil {
 		return err
 	}
 	defer done()
 
-	var said []claims
+	var said []requiredClaims
 	for _, k := range a.ring.Load().keys {
-		isNew := !slices.ContainsFunc(said, func(other claims) bool { return maps.Equal(other, k.Claims) })
-		if k.Issuer == l.Issuer && k.Person == nil && l.fits(k.Claims) && isNew {
+		isNew := !slices.ContainsFunc(said, func(other requiredClaims) bool { return maps.Equal(other, k.Claims) })
+		if k.Issuer == l.Issuer && k.User == nil && l.match(k.Claims) && isNew {
 			said = append(said, k.Claims)
 		}
 	}
@@ -215,14 +215,14 @@ func (a *authenticator) signIn(c *request, l signedIn, digest string) error {
 	if err != nil {
 		return err
 	}
-	wasRemoved, err := inView(a.store, func(v *view) bool { return v.removedKeySince(l.Name, l.Seen) })
+	wasRemoved, err := inView(a.store, func(v *view) bool { return v.keyDeletedSince(l.Name, l.Revision) })
 	if err != nil {
 		return err
 	}
 	if wasRemoved {
 		return errForbidden.errorf("somebody has signed out %s everywhere since this login; sign in again", l.Name)
 	}
-	next, err := l.next(old, digest, said, time.Now())
+	next, err := l.userKey(old, digest, said, time.Now())
 	if err != nil {
 		return err
 	}
@@ -230,8 +230,8 @@ func (a *authenticator) signIn(c *request, l signedIn, digest string) error {
 	return err
 }
 
-// removedKeySince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
-func (v *view) removedKeySince(name string, rev uint64) bool {
+// keyDeletedSince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
+func (v *view) keyDeletedSince(name string, rev uint64) bool {
 	for e := range v.after(eventID{Rev: rev, N: math.MaxUint16}) {
 		if e.member("action") == "key.delete" && e.member("key") == name {
 			return true
@@ -240,54 +240,54 @@ func (v *view) removedKeySince(name string, rev uint64) bool {
 	return false
 }
 
-// A madeLogin is what the key of a login says to the nodes.
-type madeLogin struct {
-	Made int64 `json:"m"` // seconds since 1970
-	Ends int64 `json:"e"`
+// A loginKeyPayload is what the key of a login says to the nodes.
+type loginKeyPayload struct {
+	IssuedAt int64 `json:"m"` // seconds since 1970
+	Expiry   int64 `json:"e"`
 }
 
-// newLoginTime is how long a node waits for a login that another node has made, and it does not know yet.
-const newLoginTime = 10 * time.Second
+// loginSyncWindow is how long a node waits for a login that another node has made, and it does not know yet.
+const loginSyncWindow = 10 * time.Second
 
-// findLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
-func (a *authenticator) findLogin(r *http.Request, key string) (caller, error) {
-	var l madeLogin
-	if a.issuers.Load().open(strings.TrimPrefix(key, loginKey), "key", &l) != nil {
-		return caller{}, errLoginEnded
+// authenticateNewLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
+func (a *authenticator) authenticateNewLogin(r *http.Request, key string) (caller, error) {
+	var l loginKeyPayload
+	if a.issuers.Load().decrypt(strings.TrimPrefix(key, loginKeyPrefix), "key", &l) != nil {
+		return caller{}, errLoginExpired
 	}
-	ends := time.Unix(l.Ends, 0)
+	ends := time.Unix(l.Expiry, 0)
 	if time.Now().After(ends) {
 		return caller{}, errUnauthorized.errorf("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
 	}
-	if time.Since(time.Unix(l.Made, 0)) > newLoginTime {
-		return caller{}, errLoginEnded
+	if time.Since(time.Unix(l.IssuedAt, 0)) > loginSyncWindow {
+		return caller{}, errLoginExpired
 	}
 	if err := catchUp(r.Context(), a.node, confirmed); err != nil {
 		return caller{}, err
 	}
 	a.loadKeys()
-	who, err := a.ring.Load().identify(r)
+	who, err := a.ring.Load().authenticate(r)
 	if err == errUnknownKey {
-		return who, errLoginEnded
+		return who, errLoginExpired
 	}
 	return who, err
 }
 
 var (
-	errNothingFits = errForbidden.errorf("no key fits you any more; sign in again, or ask whoever runs this server")
-	errLoginEnded  = errUnauthorized.errorf("this login has ended; sign in again")
+	errNoMatchingKey = errForbidden.errorf("no key fits you any more; sign in again, or ask whoever runs this server")
+	errLoginExpired  = errUnauthorized.errorf("this login has ended; sign in again")
 )
 
-// sendOn sends the browser to another address. No address of before goes there.
-func (c *request) sendOn(to string) error {
+// redirect sends the browser to another address. No address of before goes there.
+func (c *request) redirect(to string) error {
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
 	c.w.Header()["Location"] = []string{to}
 	return c.sendNoContent(http.StatusSeeOther)
 }
 
-// sendPage answers a problem to somebody who is on his way through the login, with a browser.
-func (c *request) sendPage(p *problem) {
-	home := html.EscapeString(c.s.auth.issuers.Load().url)
+// sendErrorPage answers a problem to somebody who is on his way through the login, with a browser.
+func (c *request) sendErrorPage(p *problem) {
+	home := html.EscapeString(c.s.auth.issuers.Load().clusterURL)
 	page := fmt.Sprintf(`<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -304,22 +304,22 @@ func (c *request) sendPage(p *problem) {
 	c.send(p.kind.status, "text/html; charset=utf-8", []byte(page))
 }
 
-// A signedIn is what a code says of a login that has succeeded.
-type signedIn struct {
-	Issuer  string `json:"i"`
-	Subject string `json:"s"` // the issuer's own name for the person, which nobody else gets
-	Name    string `json:"n"`
-	Ends    int64  `json:"e"`          // the login, in seconds since 1970
-	Until   int64  `json:"u"`          // the code
-	Fits    []byte `json:"f"`          // claims.id of what keys want, and the issuer says
-	LeftOut bool   `json:"l,omitzero"` // the issuer has too many groups for a token
-	Seen    uint64 `json:"r"`          // the revision before the issuer was asked
+// A loginResult is what a code says of a login that has succeeded.
+type loginResult struct {
+	Issuer        string `json:"i"`
+	Subject       string `json:"s"` // the issuer's own name for the person, which nobody else gets
+	Name          string `json:"n"`
+	LoginExpiry   int64  `json:"e"`          // the login, in seconds since 1970
+	CodeExpiry    int64  `json:"u"`          // the code
+	Matched       []byte `json:"f"`          // claims.id of what keys want, and the issuer says
+	GroupsOmitted bool   `json:"l,omitzero"` // the issuer has too many groups for a token
+	Revision      uint64 `json:"r"`          // the revision before the issuer was asked
 }
 
-// fits reports whether the issuer has said what a key wants.
-func (l signedIn) fits(wanted claims) bool {
+// match reports whether the issuer has said what a key wants.
+func (l loginResult) match(wanted requiredClaims) bool {
 	id := wanted.id()
-	for fits := range slices.Chunk(l.Fits, len(id)) {
+	for fits := range slices.Chunk(l.Matched, len(id)) {
 		if string(fits) == id {
 			return true
 		}
@@ -327,24 +327,24 @@ func (l signedIn) fits(wanted claims) bool {
 	return false
 }
 
-// next is what a login makes of the person's key. old is nil if there is none yet. digest is that of the text for this login, and said is what fits.
-func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time) (*apiKey, error) {
-	proof := claims{"sub": l.Subject}
-	if old != nil && old.Person == nil {
+// userKey is what a login makes of the person's key. old is nil if there is none yet. digest is that of the text for this login, and said is what fits.
+func (l loginResult) userKey(old *apiKey, digest string, said []requiredClaims, now time.Time) (*apiKey, error) {
+	proof := requiredClaims{"sub": l.Subject}
+	if old != nil && old.User == nil {
 		return nil, errConflict.errorf("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
 	}
 	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, proof)) {
 		return nil, errConflict.errorf("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
 	}
-	ends := time.Unix(l.Ends, 0).UTC()
-	key := &apiKey{Name: l.Name, Person: &oidcUser{said}}
-	key.keyRights = keyRights{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
+	ends := time.Unix(l.LoginExpiry, 0).UTC()
+	key := &apiKey{Name: l.Name, User: &oidcUser{said}}
+	key.keyPolicy = keyPolicy{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
 	if old != nil {
-		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o oldKey) bool { return o.Until.Before(now) })
+		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
 		key.Old = key.Old[max(0, len(key.Old)-maxLogins+1):]
 	}
-	key.Old = append(key.Old, oldKey{digest, ends})
-	last := slices.MaxFunc(key.Old, func(a, b oldKey) int { return a.Until.Compare(b.Until) }).Until.Format(time.RFC3339)
+	key.Old = append(key.Old, expiringKey{digest, ends})
+	last := slices.MaxFunc(key.Old, func(a, b expiringKey) int { return a.Until.Compare(b.Until) }).Until.Format(time.RFC3339)
 	key.NotAfter = &last
 	return key, nil
 }
@@ -352,16 +352,16 @@ func (l signedIn) next(old *apiKey, digest string, said []claims, now time.Time)
 // A oidcUser is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
 // person. Each login is one of the texts in apiKey.Old, with its end. Issuer and the claim sub say whose key it is.
 type oidcUser struct {
-	Said []claims `json:"said"` // at the last login
+	Matched []requiredClaims `json:"said"` // at the last login
 }
 
-// hasSaid reports whether the issuer has said all that a key wants.
-func (p *oidcUser) hasSaid(wanted claims) bool {
-	return slices.ContainsFunc(p.Said, func(said claims) bool { return maps.Equal(said, wanted) })
+// match reports whether the issuer has said all that a key wants.
+func (p *oidcUser) match(wanted requiredClaims) bool {
+	return slices.ContainsFunc(p.Matched, func(said requiredClaims) bool { return maps.Equal(said, wanted) })
 }
 
 // id is a short name for what a key wants.
-func (c claims) id() string {
+func (c requiredClaims) id() string {
 	text, _ := json.Marshal(c) // strings
 	sum := sha256.Sum256(text)
 	return string(sum[:8])
@@ -370,14 +370,14 @@ func (c claims) id() string {
 // maxLogins is how many logins of one person last at the same time. One more ends the oldest.
 const maxLogins = 50
 
-// logins are the issuers at which people can sign in.
-func (s *issuers) logins() []*tokenIssuer {
+// loginProviders are the issuers at which people can sign in.
+func (s *issuerSet) loginProviders() []*tokenIssuer {
 	return slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return i.ClientId == "" })
 }
 
-// loginAt returns the issuer of a name at which people can sign in, or without a name the first one.
-func (s *issuers) loginAt(name string) (*tokenIssuer, error) {
-	all := s.logins()
+// loginProvider returns the issuer of a name at which people can sign in, or without a name the first one.
+func (s *issuerSet) loginProvider(name string) (*tokenIssuer, error) {
+	all := s.loginProviders()
 	at := slices.IndexFunc(all, func(i *tokenIssuer) bool { return name == "" || i.Name == name })
 	if at < 0 {
 		return nil, errNotFound.errorf("people cannot sign in there: the configuration has no such issuer with a ClientId")
@@ -385,32 +385,32 @@ func (s *issuers) loginAt(name string) (*tokenIssuer, error) {
 	return all[at], nil
 }
 
-// signsIn reports whether people can sign in at the issuer of a name.
-func (s *issuers) signsIn(name string) bool {
-	return slices.ContainsFunc(s.logins(), func(i *tokenIssuer) bool { return i.Name == name })
+// allowsLogin reports whether people can sign in at the issuer of a name.
+func (s *issuerSet) allowsLogin(name string) bool {
+	return slices.ContainsFunc(s.loginProviders(), func(i *tokenIssuer) bool { return i.Name == name })
 }
 
-// sealed makes a text that only the nodes can read. It is opened with the same purpose.
-func (s *issuers) sealed(value any, purpose string) string {
+// encrypt makes a text that only the nodes can read. It is opened with the same purpose.
+func (s *issuerSet) encrypt(value any, purpose string) string {
 	text, _ := json.Marshal(value) // strings and numbers
-	return base64.RawURLEncoding.EncodeToString(sealer(s.secrets[0]).Seal(nil, nil, text, []byte(purpose)))
+	return base64.RawURLEncoding.EncodeToString(loginCipher(s.secrets[0]).Seal(nil, nil, text, []byte(purpose)))
 }
 
-// open reads what a node has sealed, with any secret that counts now.
-func (s *issuers) open(sealed, purpose string, to any) error {
+// decrypt reads what a node has sealed, with any secret that counts now.
+func (s *issuerSet) decrypt(sealed, purpose string, to any) error {
 	b, err := base64.RawURLEncoding.DecodeString(sealed)
 	if err != nil {
 		return err
 	}
 	for _, secret := range s.secrets {
-		if text, err := sealer(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
+		if text, err := loginCipher(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
 			return json.Unmarshal(text, to)
 		}
 	}
 	return errors.New("no node has sealed this")
 }
 
-func sealer(secret nodeSecret) cipher.AEAD {
+func loginCipher(secret nodeSecret) cipher.AEAD {
 	key, err := hkdf.Key(sha256.New, secret, nil, "confman login 1", 32)
 	if err != nil {
 		panic(err) // the length is wrong, and it is a constant
@@ -420,130 +420,130 @@ func sealer(secret nodeSecret) cipher.AEAD {
 	return aead
 }
 
-// knownPlaces keep for a while where people sign in, because anybody may begin a login.
-type knownPlaces struct {
-	mu    sync.Mutex // guards the rest; held while the issuer is asked
-	last  discovery
-	err   error
-	asked time.Time
+// endpointCache keep for a while where people sign in, because anybody may begin a login.
+type endpointCache struct {
+	mu        sync.Mutex // guards the rest; held while the issuer is asked
+	doc       oidcDiscovery
+	err       error
+	fetchedAt time.Time
 }
 
-// loginPlaces returns where people sign in at an issuer. The error says that it does not tell.
-func (i *tokenIssuer) loginPlaces() (discovery, error) {
-	k := &i.places
+// loginEndpoints returns where people sign in at an issuer. The error says that it does not tell.
+func (i *tokenIssuer) loginEndpoints() (oidcDiscovery, error) {
+	k := &i.endpoints
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	rest := publicKeysTime
+	rest := jwksRefreshInterval
 	if k.err != nil {
-		rest = publicKeysRest
+		rest = jwksMinInterval
 	}
-	if !k.asked.IsZero() && time.Since(k.asked) < rest {
-		return k.last, k.err
+	if !k.fetchedAt.IsZero() && time.Since(k.fetchedAt) < rest {
+		return k.doc, k.err
 	}
-	k.last, k.err = i.discover()
-	if k.err == nil && !(isAddress(k.last.SignIn) && isAddress(k.last.Token)) {
+	k.doc, k.err = i.discover()
+	if k.err == nil && !(isHTTPURL(k.doc.AuthURL) && isHTTPURL(k.doc.TokenURL)) {
 		k.err = errors.New("it must name authorization_endpoint and token_endpoint")
 	}
-	k.asked = time.Now()
+	k.fetchedAt = time.Now()
 	if k.err != nil {
 		i.log.Warn("nobody can sign in with an issuer that does not answer", "issuer", i.Name, "error", k.err)
 		k.err = errUnavailable.errorf("%s does not answer this node, so nobody can sign in there now; try again, or use an API key", i.Name)
 	}
-	return k.last, k.err
+	return k.doc, k.err
 }
 
-// client is this cluster as an issuer knows it.
-func (s *issuers) client(i *tokenIssuer, at discovery) *oauth2.Config {
+// oauthConfig is this cluster as an issuer knows it.
+func (s *issuerSet) oauthConfig(i *tokenIssuer, at oidcDiscovery) *oauth2.Config {
 	return &oauth2.Config{
 		ClientID:     i.ClientId,
 		ClientSecret: i.ClientSecret,
-		Endpoint:     oauth2.Endpoint{AuthURL: at.SignIn, TokenURL: at.Token},
-		RedirectURL:  s.url + callbackPath,
+		Endpoint:     oauth2.Endpoint{AuthURL: at.AuthURL, TokenURL: at.TokenURL},
+		RedirectURL:  s.clusterURL + callbackPath,
 		Scopes:       append([]string{"openid", "profile", "email"}, i.Scopes...),
 	}
 }
 
-// learn asks an issuer who has come back from there with a code. wanted are the claims that keys look at.
-func (s *issuers) learn(ctx context.Context, i *tokenIssuer, code string, v oauthState, wanted []string) (said tokenClaims, err error) {
-	at, err := i.loginPlaces()
+// exchangeCode asks an issuer who has come back from there with a code. wanted are the claims that keys look at.
+func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code string, v oauthState, wanted []string) (said tokenClaims, err error) {
+	at, err := i.loginEndpoints()
 	if err != nil {
 		return nil, err
 	}
 	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
-	tokens, err := s.client(i, at).Exchange(ctx, code, oauth2.VerifierOption(v.Verifier))
+	tokens, err := s.oauthConfig(i, at).Exchange(ctx, code, oauth2.VerifierOption(v.Verifier))
 	if err != nil {
 		i.log.Warn("an issuer does not say who has signed in", "issuer", i.Name, "error", truncate(err.Error(), 300)) // which has the whole answer
-		if hasNoAnswer(err) {
-			return nil, i.silent()
+		if isNetError(err) {
+			return nil, i.unreachableError()
 		}
 		return nil, errForbidden.errorf("%s does not say who you are; sign in again. If that does not help, the node's log has the cause", i.Name)
 	}
 	text, _ := tokens.Extra("id_token").(string)
-	if said, err = i.readIDToken(ctx, text, v.Nonce); err != nil {
+	if said, err = i.verifyIDToken(ctx, text, v.Nonce); err != nil {
 		return nil, err
 	}
 
 	wanted = slices.Concat(wanted, slices.Collect(maps.Keys(i.Claims)), []string{cmp.Or(i.Actor, "email")})
 	isMissing := func(name string) bool { return said.values(name) == nil }
 	isSilent := false
-	if at.Userinfo != "" && (isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)) {
+	if at.UserinfoURL != "" && (isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)) {
 		var more tokenClaims // claims that the token lacks, such as Okta's groups
-		body, err := download(ctx, at.Userinfo, tokens.AccessToken)
+		body, err := httpGet(ctx, at.UserinfoURL, tokens.AccessToken)
 		if err == nil {
 			err = json.Unmarshal(body, &more)
 		}
 		if err != nil { // some answer only for their own services
 			i.log.Warn("an issuer says no more of somebody than his token does", "issuer", i.Name, "error", err)
 		}
-		isSilent = hasNoAnswer(err)
-		said.add(more)
+		isSilent = isNetError(err)
+		said.mergeUserinfo(more)
 	}
-	said.dropUnverified()
+	said.dropUnverifiedEmail()
 	if isSilent && slices.ContainsFunc(wanted, isMissing) {
-		return nil, i.silent()
+		return nil, i.unreachableError()
 	}
-	if !said.fits(i.Claims) {
-		return nil, errForbidden.quotef("%s says %s, and such people do not count here", i.Name, said.about(slices.Sorted(maps.Keys(i.Claims))))
+	if !said.match(i.Claims) {
+		return nil, errForbidden.quotef("%s says %s, and such people do not count here", i.Name, said.describe(slices.Sorted(maps.Keys(i.Claims))))
 	}
 	return said, nil
 }
 
-// hasNoAnswer reports whether a request has failed on its way, and not because of what the issuer answers.
-func hasNoAnswer(err error) bool {
+// isNetError reports whether a request has failed on its way, and not because of what the issuer answers.
+func isNetError(err error) bool {
 	_, isOnTheWay := errors.AsType[net.Error](err)
 	return isOnTheWay
 }
 
-// silent is the error for somebody who signs in while the issuer does not answer.
-func (i *tokenIssuer) silent() error {
+// unreachableError is the error for somebody who signs in while the issuer does not answer.
+func (i *tokenIssuer) unreachableError() error {
 	return errUnavailable.errorf("%s does not answer this node; sign in again in a moment", i.Name)
 }
 
-// readIDToken returns what the token of a login says, if the issuer has signed it for this cluster and this login.
-func (i *tokenIssuer) readIDToken(ctx context.Context, text, nonce string) (tokenClaims, error) {
-	token, err := jose.ParseSignedCompact(text, asymmetric)
+// verifyIDToken returns what the token of a login says, if the issuer has signed it for this cluster and this login.
+func (i *tokenIssuer) verifyIDToken(ctx context.Context, text, nonce string) (tokenClaims, error) {
+	token, err := jose.ParseSignedCompact(text, jwtAlgorithms)
 	if err != nil {
 		return nil, errForbidden.errorf("%s does not sign its tokens with a public key, so nobody can sign in there", i.Name)
 	}
-	if len(signersOf(ctx, token, i)) == 0 {
+	if len(findSigners(ctx, token, i)) == 0 {
 		return nil, errUnavailable.errorf("the public key with which %s signs is not known yet; sign in again in a moment", i.Name)
 	}
-	said, err := readStatement(token.UnsafePayloadWithoutVerification()) // verified above
+	said, err := parseTokenClaims(token.UnsafePayloadWithoutVerification()) // verified above
 	if err != nil {
 		return nil, err
 	}
 	if _, err := said.checkTimes(time.Now()); err != nil {
 		return nil, err
 	}
-	isOurs := sameAddress(said.value("iss"), i.Url) && slices.Contains(said.values("aud"), i.ClientId) && said.value("nonce") == nonce
+	isOurs := sameURL(said.value("iss"), i.Url) && slices.Contains(said.values("aud"), i.ClientId) && said.value("nonce") == nonce
 	if !isOurs || said.value("sub") == "" {
 		return nil, errForbidden.errorf("the token of %s is for another service, or another login; sign in again", i.Name)
 	}
 	return said, nil
 }
 
-// add adds what an issuer says more of the same person. What the token says stays.
-func (s tokenClaims) add(more tokenClaims) {
+// mergeUserinfo adds what an issuer says more of the same person. What the token says stays.
+func (s tokenClaims) mergeUserinfo(more tokenClaims) {
 	if more.value("sub") != s.value("sub") {
 		return
 	}
@@ -556,32 +556,32 @@ func (s tokenClaims) add(more tokenClaims) {
 	}
 }
 
-// person is the name of somebody who has signed in: his address, in small letters, because he may have typed it in others.
-func (s tokenClaims) person(i issuerConfig) string {
+// userName is the name of somebody who has signed in: his address, in small letters, because he may have typed it in others.
+func (s tokenClaims) userName(i issuerConfig) string {
 	return strings.ToLower(s.value(cmp.Or(i.Actor, "email")))
 }
 
-// usualLogin is how long a login lasts if the configuration does not say it.
-const usualLogin = "12h"
+// defaultLoginTTL is how long a login lasts if the configuration does not say it.
+const defaultLoginTTL = "12h"
 
-// lasts is how long a login lasts, or less than a second if the configuration has a mistake there.
-func (i issuerConfig) lasts() time.Duration {
-	return time.Duration(parseSpan(cmp.Or(i.Lasts, usualLogin))) * time.Second
+// loginTTL is how long a login lasts, or less than a second if the configuration has a mistake there.
+func (i issuerConfig) loginTTL() time.Duration {
+	return time.Duration(parseSpan(cmp.Or(i.Lasts, defaultLoginTTL))) * time.Second
 }
 
-// checkLogin finds what is wrong with how people sign in at an issuer. at is where the issuer stands.
-func (i issuerConfig) checkLogin(at string) error {
+// validateLogin finds what is wrong with how people sign in at an issuer. at is where the issuer stands.
+func (i issuerConfig) validateLogin(at string) error {
 	if i.ClientId == "" && (i.ClientSecret != "" || i.Scopes != nil || i.Lasts != "") {
 		return fmt.Errorf("%s.ClientId: missing; without it nobody can sign in there", at)
 	}
-	if i.ClientId != "" && !isAddress(i.Url) {
+	if i.ClientId != "" && !isHTTPURL(i.Url) {
 		return fmt.Errorf("%s.Url: %q is no address at which people can sign in", at, i.Url)
 	}
-	if lasts := i.lasts(); lasts < time.Minute || lasts > 30*24*time.Hour {
+	if lasts := i.loginTTL(); lasts < time.Minute || lasts > 30*24*time.Hour {
 		return fmt.Errorf("%s.Lasts: %q must be how long a login lasts, such as 12h, from 1m to 30d", at, i.Lasts)
 	}
 	return nil
 }
 
-// loginAddress is where an issuer sends people back. The issuer must allow it.
-func (c *config) loginAddress() string { return strings.TrimRight(c.Auth.Url, "/") + callbackPath }
+// redirectURL is where an issuer sends people back. The issuer must allow it.
+func (c *config) redirectURL() string { return strings.TrimRight(c.Auth.Url, "/") + callbackPath }

@@ -25,10 +25,10 @@ import (
 	"github.com/zitadel/oidc/v3/example/server/storage"
 )
 
-// A staff is who can sign in at a provider, by name.
-type staff map[string]*storage.User
+// A userStore is who can sign in at a provider, by name.
+type userStore map[string]*storage.User
 
-func (s staff) GetUserByID(id string) *storage.User {
+func (s userStore) GetUserByID(id string) *storage.User {
 	for _, u := range s {
 		if u.ID == id {
 			return u
@@ -36,11 +36,11 @@ func (s staff) GetUserByID(id string) *storage.User {
 	}
 	return nil
 }
-func (s staff) GetUserByUsername(name string) *storage.User { return s[name] }
-func (s staff) ExampleClientID() string                     { return "service" }
+func (s userStore) GetUserByUsername(name string) *storage.User { return s[name] }
+func (s userStore) ExampleClientID() string                     { return "service" }
 
-// startProvider starts an OpenID provider, at which the users of a cluster can sign in. Their password is "secret".
-func startProvider(tb testing.TB, cluster string, users staff) (address string) {
+// startZitadel starts an OpenID provider, at which the users of a cluster can sign in. Their password is "secret".
+func startZitadel(tb testing.TB, cluster string, users userStore) (address string) {
 	srv := httptest.NewUnstartedServer(nil)
 	address = "http://" + srv.Listener.Addr().String()
 	client := storage.WebClient("confman", "client secret", cluster+callbackPath)
@@ -51,33 +51,33 @@ func startProvider(tb testing.TB, cluster string, users staff) (address string) 
 	return address
 }
 
-// A company is an issuer that says of whoever comes what the test wants, and asks for no password.
-type company struct {
-	*signer
-	mu   sync.Mutex
-	said string // in the token of the next login
-	more string // at userinfo
+// A fakeProvider is an issuer that says of whoever comes what the test wants, and asks for no password.
+type fakeProvider struct {
+	*fakeIssuer
+	mu       sync.Mutex
+	idToken  string // in the token of the next login
+	userinfo string // at userinfo
 }
 
-// noAnswer in place of what a company says means that it breaks the connection there.
-const noAnswer = "none"
+// dropConnection in place of what a company says means that it breaks the connection there.
+const dropConnection = "none"
 
-func startCompany(tb testing.TB) *company {
-	c := &company{signer: newSigner(tb)}
+func startFakeProvider(tb testing.TB) *fakeProvider {
+	c := &fakeProvider{fakeIssuer: newFakeIssuer(tb)}
 	srv := httptest.NewServer(c)
 	tb.Cleanup(srv.Close)
 	c.url = srv.URL
 	return c
 }
 
-// says sets what the company says of the next one who signs in.
-func (c *company) says(token, userinfo string) {
+// setClaims sets what the company says of the next one who signs in.
+func (c *fakeProvider) setClaims(token, userinfo string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.said, c.more = token, userinfo
+	c.idToken, c.userinfo = token, userinfo
 }
 
-func (c *company) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (c *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w.Header().Set("Content-Type", "application/json")
@@ -87,40 +87,40 @@ func (c *company) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			"issuer": c.url, "jwks_uri": c.url + "/keys", "authorization_endpoint": c.url + "/authorize", "token_endpoint": c.url + "/token", "userinfo_endpoint": c.url + "/userinfo",
 		})
 	case "/keys":
-		w.Write(c.publicKeys())
+		w.Write(c.jwks())
 	case "/authorize":
 		back := url.Values{"state": {r.FormValue("state")}, "code": {r.FormValue("nonce") + "." + r.FormValue("code_challenge")}, "iss": {c.url},
 			"session_state": {"1"}}
 		http.Redirect(w, r, r.FormValue("redirect_uri")+"?"+back.Encode(), http.StatusFound)
 	case "/token":
-		if c.said == noAnswer {
+		if c.idToken == dropConnection {
 			panic(http.ErrAbortHandler)
 		}
 		nonce, challenge, _ := strings.Cut(r.FormValue("code"), ".")
-		if id, secret, _ := r.BasicAuth(); id != "client" || secret != "secret" || challengeOf(r.FormValue("code_verifier")) != challenge {
+		if id, secret, _ := r.BasicAuth(); id != "client" || secret != "secret" || pkceChallenge(r.FormValue("code_verifier")) != challenge {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
-		json.NewEncoder(w).Encode(map[string]string{"access_token": "access", "token_type": "Bearer", "id_token": c.sign(c.said, "aud", "client", "nonce", nonce)})
+		json.NewEncoder(w).Encode(map[string]string{"access_token": "access", "token_type": "Bearer", "id_token": c.sign(c.idToken, "aud", "client", "nonce", nonce)})
 	case "/userinfo":
-		if c.more == noAnswer {
+		if c.userinfo == dropConnection {
 			panic(http.ErrAbortHandler)
 		}
-		if r.Header.Get("Authorization") == "Bearer access" && c.more != "" {
-			io.WriteString(w, c.more)
+		if r.Header.Get("Authorization") == "Bearer access" && c.userinfo != "" {
+			io.WriteString(w, c.userinfo)
 			return
 		}
 		w.WriteHeader(http.StatusForbidden)
 	}
 }
 
-func challengeOf(verifier string) string {
+func pkceChallenge(verifier string) string {
 	sum := sha256.Sum256([]byte(verifier))
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// balance starts a load balancer before the nodes of a cluster, which are below /confman there. It sends each request to another one. nodes is set later.
-func balance(tb testing.TB, nodes *atomic.Pointer[cluster]) (address string) {
+// startLoadBalancer starts a load balancer before the nodes of a cluster, which are below /confman there. It sends each request to another one. nodes is set later.
+func startLoadBalancer(tb testing.TB, nodes *atomic.Pointer[cluster]) (address string) {
 	var turn atomic.Int32
 	srv := httptest.NewServer(http.StripPrefix("/confman", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		all := nodes.Load().nodes
@@ -133,12 +133,12 @@ func balance(tb testing.TB, nodes *atomic.Pointer[cluster]) (address string) {
 	return srv.URL + "/confman"
 }
 
-// startLogins starts a cluster behind a load balancer, at which people sign in with a real provider or with a company of the test.
-func startLogins(tb testing.TB, users staff, edits ...edit) (c *cluster, address string, acme *company) {
+// startSSOCluster starts a cluster behind a load balancer, at which people sign in with a real provider or with a company of the test.
+func startSSOCluster(tb testing.TB, users userStore, edits ...edit) (c *cluster, address string, acme *fakeProvider) {
 	var nodes atomic.Pointer[cluster]
-	address = balance(tb, &nodes)
-	acme = startCompany(tb)
-	real := startProvider(tb, address, users)
+	address = startLoadBalancer(tb, &nodes)
+	acme = startFakeProvider(tb)
+	real := startZitadel(tb, address, users)
 	c = newCluster(tb, 3, append(edits, func(doc map[string]any) {
 		doc["Auth"].(map[string]any)["Url"] = address
 		doc["Auth"].(map[string]any)["Issuers"] = []any{
@@ -151,14 +151,14 @@ func startLogins(tb testing.TB, users staff, edits ...edit) (c *cluster, address
 	return c, address, acme
 }
 
-// A visitor is somebody with a browser without a memory.
-type visitor struct {
+// A ssoClient is somebody with a browser without a memory.
+type ssoClient struct {
 	tb      testing.TB
-	cluster string
+	baseURL string
 }
 
 // signIn signs in at an issuer, and returns what the last address says for the page, or the words on a page that refuses.
-func (v visitor) signIn(link, user string) (said url.Values, refused string) {
+func (v ssoClient) signIn(link, user string) (said url.Values, refused string) {
 	v.tb.Helper()
 	browser := &http.Client{CheckRedirect: func(r *http.Request, _ []*http.Request) error {
 		if r.URL.Fragment != "" {
@@ -185,7 +185,7 @@ func (v visitor) signIn(link, user string) (said url.Values, refused string) {
 	if err != nil {
 		return nil, html.UnescapeString(page)
 	}
-	text, ok := strings.CutPrefix(to.String(), v.cluster+"/#signed-in?")
+	text, ok := strings.CutPrefix(to.String(), v.baseURL+"/#signed-in?")
 	said, err = url.ParseQuery(text)
 	if !ok || err != nil || len(resp.Cookies()) > 0 {
 		v.tb.Fatalf("the browser is sent to %s with the cookies %v", to, resp.Cookies())
@@ -193,7 +193,7 @@ func (v visitor) signIn(link, user string) (said url.Values, refused string) {
 	return said, ""
 }
 
-func (v visitor) send(browser *http.Client, r *http.Request) (*http.Response, string) {
+func (v ssoClient) send(browser *http.Client, r *http.Request) (*http.Response, string) {
 	v.tb.Helper()
 	resp, err := browser.Do(r)
 	if err != nil {
@@ -207,10 +207,10 @@ func (v visitor) send(browser *http.Client, r *http.Request) (*http.Response, st
 	return resp, string(page)
 }
 
-// keyFor signs in at an issuer, as the page does, and returns the key, or why there is none.
-func (v visitor) keyFor(issuer, user string) (key, refused string) {
+// login signs in at an issuer, as the page does, and returns the key, or why there is none.
+func (v ssoClient) login(issuer, user string) (key, refused string) {
 	v.tb.Helper()
-	said, refused := v.signIn(v.cluster+"/login?issuer="+issuer+"&challenge="+challengeOf("mine"), user)
+	said, refused := v.signIn(v.baseURL+"/login?issuer="+issuer+"&challenge="+pkceChallenge("mine"), user)
 	if refused != "" {
 		return "", refused
 	}
@@ -226,25 +226,25 @@ func (v visitor) keyFor(issuer, user string) (key, refused string) {
 	return made.Key, made.Warning
 }
 
-func (v visitor) redeem(code, verifier string) *httpResponse {
+func (v ssoClient) redeem(code, verifier string) *httpResponse {
 	v.tb.Helper()
-	return through(v.tb.(*testing.T), "POST", v.cluster+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
+	return through(v.tb.(*testing.T), "POST", v.baseURL+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
 }
 
-func (v visitor) whoami(key string) string {
+func (v ssoClient) whoami(key string) string {
 	v.tb.Helper()
-	return string(through(v.tb.(*testing.T), "GET", v.cluster+"/api/v1/whoami", key, "").body)
+	return string(through(v.tb.(*testing.T), "GET", v.baseURL+"/api/v1/whoami", key, "").body)
 }
 
-// TestPeopleSignIn: people sign in with the company's login, through a load balancer that asks another node each time. They have the rights of the
+// TestOIDCLogin: people sign in with the company's login, through a load balancer that asks another node each time. They have the rights of the
 // keys that fit them, as these are now.
-func TestPeopleSignIn(t *testing.T) {
+func TestOIDCLogin(t *testing.T) {
 	t.Parallel()
-	c, address, acme := startLogins(t, staff{
+	c, address, acme := startSSOCluster(t, userStore{
 		"ana": {ID: "1", Username: "ana", Password: "secret", Email: "Ana@acme.com", EmailVerified: true},
 		"bob": {ID: "2", Username: "bob", Password: "secret", Email: "bob@acme.com"},
 	}, addKey("cm_test_tom_Rw7kYp3dLx9mHs", "tom@acme.com", "reader"))
-	v := visitor{t, address}
+	v := ssoClient{t, address}
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, "shop", "k", "v")
 	keyAdd := func(args string) {
@@ -266,15 +266,15 @@ func TestPeopleSignIn(t *testing.T) {
 	}
 
 	// With a real provider. What keys want of her stands at its userinfo only.
-	_, why := v.keyFor("zitadel", "ana")
+	_, why := v.login("zitadel", "ana")
 	says("no key fits", why, "no key fits that")
 	keyAdd("add clients -role admin -namespaces shop -from zitadel /custom_claim/client=confman")
-	ana, why := v.keyFor("zitadel", "ana")
+	ana, why := v.login("zitadel", "ana")
 	if ana == "" {
 		t.Fatal(why)
 	}
 	says("ana", v.whoami(ana), `"actor":"ana@acme.com","role":"admin","namespaces":["shop"]`)
-	_, why = v.keyFor("zitadel", "bob")
+	_, why = v.login("zitadel", "bob")
 	says("an address that is not verified", why, "no address of you that it has verified")
 
 	// With confman login on a terminal.
@@ -303,7 +303,7 @@ func TestPeopleSignIn(t *testing.T) {
 	}
 
 	// A code is for the one who began, and a visit for this cluster.
-	said, _ := v.signIn(address+"/login?challenge="+challengeOf("hers"), "ana")
+	said, _ := v.signIn(address+"/login?challenge="+pkceChallenge("hers"), "ana")
 	if len(said.Get("code")) > 1000 { // the line of a terminal has no more on a Mac
 		t.Errorf("a code has %d characters", len(said.Get("code")))
 	}
@@ -327,11 +327,11 @@ func TestPeopleSignIn(t *testing.T) {
 	}
 	keyAdd("set clients -role reader -namespaces shop,web")
 	soon("after a change of the key", `"role":"reader","namespaces":["shop","web"]`)
-	c.dropKey("clients")
+	c.deleteAPIKey("clients")
 	soon("without the key", "no key fits you any more")
 	keyAdd("add clients -from zitadel /custom_claim/client=other")
 	says("with another key of the same name", v.whoami(ana), "no key fits you any more")
-	c.dropKey("clients")
+	c.deleteAPIKey("clients")
 	keyAdd("add clients -from zitadel /custom_claim/client=confman")
 	soon("with the same key again", `"role":"reader","namespaces":null`)
 
@@ -359,14 +359,14 @@ func TestPeopleSignIn(t *testing.T) {
 		{"an address that is not verified", with(eva, "email_verified", "false", "groups", `["dev"]`), "", "no address of you that it has verified", ""},
 		{"verified is another address", `{"sub": "e1", "email": "ana@acme.com", "groups": ["dev"]}`, eva, "no address of you that it has verified", ""},
 		{"too many groups, and nothing else", `{"sub": "e3", "email": "eva@other.com", "email_verified": true, "hasgroups": true}`, "", "that the list groups is too long for a token; no key fits that", ""},
-		{"no answer at userinfo", eva, noAnswer, "acme does not answer this node; sign in again in a moment", ""},
-		{"no answer at userinfo, which nobody needs", with(eva, "groups", `["dev"]`), noAnswer, "", `"role":"admin","namespaces":null`},
-		{"no answer for the code", noAnswer, "", "acme does not answer this node; sign in again in a moment", ""},
+		{"no answer at userinfo", eva, dropConnection, "acme does not answer this node; sign in again in a moment", ""},
+		{"no answer at userinfo, which nobody needs", with(eva, "groups", `["dev"]`), dropConnection, "", `"role":"admin","namespaces":null`},
+		{"no answer for the code", dropConnection, "", "acme does not answer this node; sign in again in a moment", ""},
 		{"the name of a key in the file", `{"sub": "t1", "email": "tom@acme.com", "email_verified": true}`, "", "key tom@acme.com is in the configuration file", ""},
 		{"an address as few have it", `{"sub": "o", "email": "Pat.O'Neil+x@acme.com", "email_verified": true}`, "", "", `"actor":"pat.o'neil+x@acme.com"`},
 	} {
-		acme.says(m.token, m.userinfo)
-		key, why := v.keyFor("acme", "")
+		acme.setClaims(m.token, m.userinfo)
+		key, why := v.login("acme", "")
 		says(m.what, why, m.refused)
 		if (key == "") != (m.may == "") {
 			t.Errorf("%s: the key is %q, %s", m.what, key, why)
@@ -380,8 +380,8 @@ func TestPeopleSignIn(t *testing.T) {
 	}
 
 	// Who leaves is out at once, also with what waits.
-	acme.says(eva, "")
-	kept, _ := v.signIn(address+"/login?issuer=acme&challenge="+challengeOf("kept"), "")
+	acme.setClaims(eva, "")
+	kept, _ := v.signIn(address+"/login?issuer=acme&challenge="+pkceChallenge("kept"), "")
 	ended := make(chan *httpResponse)
 	go func() {
 		ended <- through(t, "GET", c.nodes[1].url+keyPath("shop", "k")+"?wait=60s", first, "", "If-None-Match",
@@ -424,13 +424,13 @@ func TestPeopleSignIn(t *testing.T) {
 		}
 	}
 	comesBack("after key rm")
-	if key, why := v.keyFor("acme", ""); key == "" {
+	if key, why := v.login("acme", ""); key == "" {
 		t.Errorf("eva cannot sign in again: %s", why)
 	}
 	comesBack("after key rm and another login")
 	keyAdd("rm eva@acme.com")
-	acme.says(with(eva, "sub", `"e2"`), "")
-	if key, why := v.keyFor("acme", ""); key == "" {
+	acme.setClaims(with(eva, "sub", `"e2"`), "")
+	if key, why := v.login("acme", ""); key == "" {
 		t.Errorf("the next one with this address: %s", why)
 	}
 
@@ -438,7 +438,7 @@ func TestPeopleSignIn(t *testing.T) {
 	ask := func(target string) (*httpResponse, error) {
 		return (&rawRequest{node: c.nodes[0], from: "127.0.0.3", method: "GET", target: target}).send()
 	}
-	a, err := ask("/login?issuer=acme&challenge=" + challengeOf("mine"))
+	a, err := ask("/login?issuer=acme&challenge=" + pkceChallenge("mine"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -455,26 +455,26 @@ func TestPeopleSignIn(t *testing.T) {
 	})
 }
 
-// TestLoginEnds: when a login ends, whatever waits with it is told to sign in again, and another login of the same person goes on. One person has a limited
+// TestLoginExpiry: when a login ends, whatever waits with it is told to sign in again, and another login of the same person goes on. One person has a limited
 // number of them.
-func TestLoginEnds(t *testing.T) {
+func TestLoginExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
-		devs := &apiKey{Name: "devs", keyRights: keyRights{Role: "reader", Principal: "devs", Issuer: "okta", Claims: claims{"groups": "dev"}}}
+		devs := &apiKey{Name: "devs", keyPolicy: keyPolicy{Role: "reader", Principal: "devs", Issuer: "okta", Claims: requiredClaims{"groups": "dev"}}}
 		w.apply(set("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
 		srv := newReader(w)
 		now := time.Now()
 		srv.node.readIndex.since.Store(&now)
 		okta := &tokenIssuer{issuerConfig: issuerConfig{Name: "okta", ClientId: "client"}}
-		srv.auth.issuers.Store(&issuers{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
+		srv.auth.issuers.Store(&issuerSet{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
 
 		var ana *apiKey
 		signIn := func(lasts time.Duration) (key string) {
 			t.Helper()
-			l := signedIn{Issuer: "okta", Subject: "1", Name: "ana@acme.com", Ends: time.Now().Add(lasts).Unix()}
-			key = loginKey + srv.auth.issuers.Load().sealed(madeLogin{time.Now().Unix(), l.Ends}, "key")
-			next, err := l.next(ana, digestOf(key)[len(hashed):], []claims{devs.Claims}, time.Now())
+			l := loginResult{Issuer: "okta", Subject: "1", Name: "ana@acme.com", LoginExpiry: time.Now().Add(lasts).Unix()}
+			key = loginKeyPrefix + srv.auth.issuers.Load().encrypt(loginKeyPayload{time.Now().Unix(), l.LoginExpiry}, "key")
+			next, err := l.userKey(ana, configDigest(key)[len(digestPrefix):], []requiredClaims{devs.Claims}, time.Now())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -489,7 +489,7 @@ func TestLoginEnds(t *testing.T) {
 		}
 		first, second := wait(short), wait(long)
 		time.Sleep(time.Hour + time.Second)
-		srv.auth.endExpired()
+		srv.auth.cancelExpired()
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if !first.over() || second.over() {
@@ -513,8 +513,8 @@ func TestLoginEnds(t *testing.T) {
 	})
 }
 
-// TestLoginMistakes: people sign in only where that can work.
-func TestLoginMistakes(t *testing.T) {
+// TestLoginConfigValidation: people sign in only where that can work.
+func TestLoginConfigValidation(t *testing.T) {
 	t.Parallel()
 	secret := clusterSecret
 	for _, m := range []struct {
@@ -532,15 +532,15 @@ func TestLoginMistakes(t *testing.T) {
 		m.issuer.Name, m.issuer.Url = "okta", "https://acme.okta.com"
 		var c config
 		c.Auth.Url, c.Auth.Issuers, c.Cluster.Secret = clusterURL, []issuerConfig{m.issuer}, m.secret
-		err := c.checkIssuers()
+		err := c.validateIssuers()
 		if (err == nil) != (m.want == "") || err != nil && !strings.HasPrefix(err.Error(), m.want) {
 			t.Errorf("%+v: %v, want %q", m.issuer, err, m.want)
 		}
 	}
 }
 
-// TestLoginBody: whoever sends a login slowly holds up no node that shuts down, and a large one is refused.
-func TestLoginBody(t *testing.T) {
+// TestLoginBodyLimits: whoever sends a login slowly holds up no node that shuts down, and a large one is refused.
+func TestLoginBodyLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		srv := newReader(newWriter(t, t.TempDir()))

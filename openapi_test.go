@@ -528,12 +528,12 @@ func checkStatuses(t *testing.T, c *cluster, limited string) {
 					r.header = nil
 				case http.StatusForbidden:
 					if letsAllKeysIn(op.name) {
-						continue // TestTokens and TestPeopleSignIn are answered so
+						continue // TestJWTAuth and TestOIDCLogin are answered so
 					}
 					r.header[0] = "X-API-Key: " + limited
 				case http.StatusTooManyRequests:
 					if p.path == callbackPath {
-						continue // TestPeopleSignIn is answered so
+						continue // TestOIDCLogin is answered so
 					}
 					r.from, r.header[0] = stranger, "X-API-Key: "+wrongKey
 				case http.StatusRequestEntityTooLarge:

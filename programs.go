@@ -56,7 +56,7 @@ func parseProgramReport(text string) (s programReport, err error) {
 		return s, errBadRequest.errorf("Confman-Running must be one JSON object in ASCII, with at most %d bytes", maxProgramReport)
 	}
 	if err := json.Unmarshal([]byte(text), &s); err != nil {
-		return s, errBadRequest.quotef("Confman-Running: %s", explain(err, []byte(text)))
+		return s, errBadRequest.quotef("Confman-Running: %s", describeJSONError(err, []byte(text)))
 	}
 
 	switch {

@@ -191,7 +191,7 @@ func TestOpsKnown(t *testing.T) {
 	if err := n.checkOp("login"); !errors.Is(err, errConflict) {
 		t.Errorf("beside a node that does not know it: %v", err)
 	}
-	w.apply(&command{Op: "grant", KeyName: "ci", NewKey: &apiKey{Name: "ci", keyRights: keyRights{Role: "reader", Principal: "ci", Issuer: "ci", Claims: claims{"sub": "1"}}}})
+	w.apply(&command{Op: "grant", KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Issuer: "ci", Claims: requiredClaims{"sub": "1"}}}})
 	if err := n.checkOp("login"); err != nil {
 		t.Errorf("after the first one: %v", err)
 	}

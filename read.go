@@ -259,7 +259,7 @@ func (c *request) other(param string) (reference, error) {
 	if err != nil {
 		return ref, err
 	}
-	if !c.caller.may(reader, ref.ns) {
+	if !c.caller.can(reader, ref.ns) {
 		return ref, errForbidden.errorf("this key is limited to other namespaces than %s; use another key", ref.ns)
 	}
 	return ref, nil
@@ -498,7 +498,7 @@ func (s *server) findEntries(c *request) error {
 
 		fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 		for n := range v.namespaces("", fromNamespace) {
-			if !c.caller.may(reader, n.Path) {
+			if !c.caller.can(reader, n.Path) {
 				continue
 			}
 			from := ""

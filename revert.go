@@ -252,7 +252,7 @@ func (s *server) listReverts(c *request) error {
 		}
 
 		for _, r := range v.standingReverts(from) {
-			if !c.caller.may(reader, r.Namespace) {
+			if !c.caller.can(reader, r.Namespace) {
 				continue
 			}
 			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), formatTime(r.at), r.Actor, r.Comment})
@@ -276,11 +276,11 @@ func (s *server) keepChange(c *request) error {
 	if err != nil {
 		return err
 	}
-	if len(standing) == 0 || standing[0].revision != rev || !c.caller.may(reader, standing[0].Namespace) {
+	if len(standing) == 0 || standing[0].revision != rev || !c.caller.can(reader, standing[0].Namespace) {
 		return noRevert(rev)
 	}
 	r := standing[0]
-	if !c.caller.may(admin, r.Namespace) {
+	if !c.caller.can(admin, r.Namespace) {
 		return errForbidden.errorf("this key may only read %s; the request needs an admin's", r.Namespace)
 	}
 	if err := checkUntagged(c.r, true); err != nil {

@@ -57,7 +57,7 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 		}
 	}
 	for _, name := range names {
-		if !c.caller.may(admin, name) {
+		if !c.caller.can(admin, name) {
 			return nil, errForbidden.quotef("%s has rules for %s, so only who may change all of these may change it; use another key", cmd.NS, truncate(name, 140))
 		}
 	}
@@ -92,9 +92,9 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 
 // bindingRules returns the rule sets that cover a namespace and that the caller may not change.
 func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
-	isDenied := func(name string) bool { return !who.may(admin, name) }
+	isDenied := func(name string) bool { return !who.can(admin, name) }
 	for _, set := range sets {
-		covers := set.ns != ns && set.holds.cover(ns)
+		covers := set.ns != ns && set.holds.match(ns)
 		if covers && (isDenied(set.ns) || slices.ContainsFunc(set.holds, isDenied)) {
 			binding = append(binding, set)
 		}
@@ -105,7 +105,7 @@ func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 // faultsByRules says which values break rules, among those that a command changes. With all, it
 // also checks the values that the command leaves unchanged.
 func (s *server) faultsByRules(c *request, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
-	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.holds.cover(cmd.NS) })
+	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.holds.match(cmd.NS) })
 	if len(sets) == 0 {
 		return nil, nil
 	}
@@ -138,7 +138,7 @@ func (s *server) faultsAsRules(c *request, cmd *command, isNew bool) (faults []s
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if key == rulesKey {
 			names := patterns(strings.Fields(values[key]))
-			if len(names) == 0 || names.check() != nil {
+			if len(names) == 0 || names.validate() != nil {
 				faults = append(faults, rulesKey+" must name namespaces, with blanks between them; shop-* means all that begin with shop-")
 			}
 			if slices.Contains(names, cmd.NS) {
@@ -188,7 +188,7 @@ func (s *server) noteOfRules(ns string) (notes []string) {
 	}
 	held, err := inView(s.store, func(v *view) (held []string) {
 		for n := range v.namespaces("", "") {
-			if set.holds.cover(n.Path) && setOf(sets, n.Path) == nil {
+			if set.holds.match(n.Path) && setOf(sets, n.Path) == nil {
 				held = append(held, n.Path)
 			}
 		}
@@ -225,7 +225,7 @@ func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (b
 		var ruled []*entry // checked after the transaction, which must not last
 		err := s.store.view(func(v *view) error {
 			for r := range v.entries(ns, "", "") {
-				if set.texts[nameOf(r.name())] != nil {
+				if set.texts[envName(r.name())] != nil {
 					ruled = append(ruled, r.entry())
 				}
 			}
@@ -353,7 +353,7 @@ func (set *ruleSet) add(key, value string) {
 		set.holds = strings.Fields(value)
 	}
 	if isRule(key) {
-		set.texts[nameOf(key)] = append(set.texts[nameOf(key)], value)
+		set.texts[envName(key)] = append(set.texts[envName(key)], value)
 		set.count++
 	}
 }
@@ -363,10 +363,10 @@ func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
 
 // broken returns the text of a rule that a setting would break with a value. compile makes the rule that a text is.
 func (set *ruleSet) broken(key, value string, compile func(text string) *rule) (text string, isBroken bool) {
-	if isSealed(value) || len(value) > maxRuled {
+	if isEncrypted(value) || len(value) > maxRuled {
 		return "", false
 	}
-	for _, text := range set.texts[nameOf(key)] {
+	for _, text := range set.texts[envName(key)] {
 		if !compile(text).fits(value) {
 			return text, true
 		}
@@ -406,7 +406,7 @@ var (
 // parseRule reads the value of a setting as a rule. The error does not quote it. What is no rule is one that nothing fits.
 func parseRule(text string) (*rule, error) {
 	r := &rule{size: ruleOverhead + 2*len(text)}
-	if isSealed(text) {
+	if isEncrypted(text) {
 		return r, errors.New("is a secret, and a rule must be readable")
 	}
 	if len(text) > maxRuled {

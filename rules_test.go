@@ -264,7 +264,7 @@ func TestRulesRights(t *testing.T) {
 	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
 		t.Fatalf("%v (%v)", a, err)
 	}
-	c.caughtUp(a)
+	c.waitWriteApplied(a)
 
 	for _, q := range []struct {
 		key, request, body string
@@ -298,8 +298,8 @@ func TestRulesExemption(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.leader()
-	writer := c.makeKey("exempt-writer", `{"role":"admin","namespaces":["exempt-*"]}`)
-	owner := c.makeKey("exempt-owner", `{"role":"admin","namespaces":["exempt-*","exempt.rules"]}`)
+	writer := c.putAPIKey("exempt-writer", `{"role":"admin","namespaces":["exempt-*"]}`)
+	owner := c.putAPIKey("exempt-owner", `{"role":"admin","namespaces":["exempt-*","exempt.rules"]}`)
 	const web = "/api/v1/config/exempt-web"
 	expect := func(want int, key, method, path, body string) *httpResponse {
 		t.Helper()

@@ -665,7 +665,7 @@ func cannotStart(name string, err error) exitStatus {
 	case errors.Is(err, fs.ErrNotExist) && fileExists(name):
 		reason, status = fmt.Sprintf("%s cannot be started, because the program that its first line names, or a library, is not there", name), 127
 	case errors.Is(err, exec.ErrNotFound) && strings.Contains(name, " "):
-		reason, status = fmt.Sprintf("there is no command %s; a shell reads such a line: sh -c %s", quote(name), quote(name)), 127
+		reason, status = fmt.Sprintf("there is no command %s; a shell reads such a line: sh -c %s", shellQuote(name), shellQuote(name)), 127
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
 		reason, status = fmt.Sprintf("there is no command %s; look at its spelling and at PATH", name), 127
 	case errors.Is(err, fs.ErrPermission):

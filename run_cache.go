@@ -121,7 +121,7 @@ func variablesOf(ref reference, values map[string]string) (variables map[string]
 		variables[name] = values[key]
 	}
 	for key, value := range values {
-		if isVariable(key) && (hasCases || nameOf(key) == key) {
+		if isShellVariable(key) && (hasCases || envName(key) == key) {
 			variables[key] = value
 		}
 	}
@@ -138,8 +138,8 @@ func isOfUser(name string) bool {
 func (l layer) open() layer {
 	l.opened = map[string]string{}
 	for name, value := range l.Values {
-		if isSealed(value) {
-			if text, err := openSecret(value); err == nil { // check says why not
+		if isEncrypted(value) {
+			if text, err := decryptSecret(value); err == nil { // check says why not
 				value = text
 			}
 		}
@@ -220,7 +220,7 @@ func (s layers) check() error {
 	largest := ""
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		value := variables[name]
-		if isSealed(value) {
+		if isEncrypted(value) {
 			return s.whySealed(variables)
 		}
 		size := len(name) + len(value)
@@ -247,11 +247,11 @@ func (s layers) check() error {
 func (s layers) whySealed(variables map[string]string) error {
 	closed := closedSecrets{}
 	for name, value := range variables {
-		if !isSealed(value) {
+		if !isEncrypted(value) {
 			continue
 		}
 		l := s[s.last(name)]
-		_, err := openSecret(l.Values[name])
+		_, err := decryptSecret(l.Values[name])
 		if err == nil {
 			err = errors.New("it is sealed twice; set it again")
 		}

@@ -876,7 +876,7 @@ func TestRun(t *testing.T) {
 	frozen.resume()
 
 	// Where no node is ready the last settings are used. One that has lost its state, as after a power cut, cannot tell whether this key is right.
-	s.env[2] = "CONFMAN_KEY=" + c.makeKey("program", `{"role":"reader"}`)
+	s.env[2] = "CONFMAN_KEY=" + c.putAPIKey("program", `{"role":"reader"}`)
 	s.ok("run", "web", "--", "true")
 	for _, n := range c.nodes {
 		n.kill()
@@ -904,7 +904,7 @@ func TestRun(t *testing.T) {
 	c.nodes[2].start()
 	c.ready()
 	// A key that is refused is an error, although there are settings that were kept for it.
-	c.dropKey("program")
-	c.known(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)
+	c.deleteAPIKey("program")
+	c.waitKeyKnown(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)
 	s.fails(1, "API key", "run", "web", "--", "true")
 }

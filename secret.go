@@ -28,25 +28,25 @@ const recipientsKey = "AGE_RECIPIENTS"
 // namesNamespace has the public keys of people and servers under names that others know. Who has the name always can open the secrets of each
 // namespace that is new.
 const (
-	namesNamespace = "confman.names"
-	nameAlways     = "always"
+	namesNamespace  = "confman.names"
+	alwaysRecipient = "always"
 )
 
-// maxSecret is how many bytes a secret may have. Sealed it has a third more, and that must fit into a value.
-const maxSecret = 700 << 10
+// maxSecretSize is how many bytes a secret may have. Sealed it has a third more, and that must fit into a value.
+const maxSecretSize = 700 << 10
 
-// sealedMark stands for a secret where people look at settings.
-const sealedMark = "(sealed)"
+// redactedValue stands for a secret where people look at settings.
+const redactedValue = "(sealed)"
 
-// isSealed reports whether a value is a secret.
-func isSealed(value string) bool {
+// isEncrypted reports whether a value is a secret.
+func isEncrypted(value string) bool {
 	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), armor.Header)
 }
 
 // redact is a value as people see it.
 func redact(value string) string {
-	if isSealed(value) {
-		return sealedMark
+	if isEncrypted(value) {
+		return redactedValue
 	}
 	return value
 }
@@ -56,9 +56,9 @@ func parseRecipients(setting string) (recipients []age.Recipient, err error) {
 	if strings.Contains(setting, "AGE-SECRET-KEY-") {
 		return nil, fmt.Errorf("%s holds a private key; give it the public one, which begins with age1: confman -keygen age prints yours", recipientsKey)
 	}
-	for i, word := range recipientWords(setting) {
+	for i, word := range splitRecipients(setting) {
 		r, err := age.ParseRecipients(strings.NewReader(word))
-		if plugin := pluginKey.FindStringSubmatch(word); err != nil && plugin != nil {
+		if plugin := pluginRecipient.FindStringSubmatch(word); err != nil && plugin != nil {
 			return nil, fmt.Errorf("word %d of %s is a key of the age plugin %s, which programs cannot open; confman -keygen age makes one that they can", i+1, recipientsKey, plugin[1])
 		}
 		if err != nil {
@@ -69,18 +69,18 @@ func parseRecipients(setting string) (recipients []age.Recipient, err error) {
 	return recipients, nil
 }
 
-// pluginKey matches a public key for which age needs a program of its own, such as age1yubikey1....
-var pluginKey = regexp.MustCompile(`^age1([a-z0-9-]+)1[a-z0-9]{20,}$`)
+// pluginRecipient matches a public key for which age needs a program of its own, such as age1yubikey1....
+var pluginRecipient = regexp.MustCompile(`^age1([a-z0-9-]+)1[a-z0-9]{20,}$`)
 
-// recipientWords returns the public keys in a list as people type it. It is stored with blanks, because older commands know only these.
-func recipientWords(list string) []string {
+// splitRecipients returns the public keys in a list as people type it. It is stored with blanks, because older commands know only these.
+func splitRecipients(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// sealFor makes a secret of a value.
-func sealFor(recipients []age.Recipient, value string) (string, error) {
-	if len(value) > maxSecret {
-		return "", fmt.Errorf("it has %d bytes, and a secret at most %d", len(value), maxSecret)
+// encryptSecret makes a secret of a value.
+func encryptSecret(recipients []age.Recipient, value string) (string, error) {
+	if len(value) > maxSecretSize {
+		return "", fmt.Errorf("it has %d bytes, and a secret at most %d", len(value), maxSecretSize)
 	}
 	var text strings.Builder
 	lines := armor.NewWriter(&text)
@@ -104,15 +104,15 @@ func countRecipients(secret string) int {
 	return bytes.Count(head, []byte("\n-> "))
 }
 
-// errForOthers says that this user has a private key, and none for the secret.
-var errForOthers = errors.New("it is sealed for others")
+// errNotRecipient says that this user has a private key, and none for the secret.
+var errNotRecipient = errors.New("it is sealed for others")
 
-// errDamaged says that a secret cannot be opened by anybody.
-var errDamaged = errors.New("its age text is damaged; set it again")
+// errCorruptSecret says that a secret cannot be opened by anybody.
+var errCorruptSecret = errors.New("its age text is damaged; set it again")
 
-// openSecret returns the value of a secret, if this user has a private key for it.
-func openSecret(secret string) (string, error) {
-	keys, missing := privateKeys()
+// decryptSecret returns the value of a secret, if this user has a private key for it.
+func decryptSecret(secret string) (string, error) {
+	keys, missing := loadIdentities()
 	if len(keys) == 0 {
 		return "", missing
 	}
@@ -124,26 +124,26 @@ func openSecret(secret string) (string, error) {
 		case slices.Contains(others.StanzaTypes, "scrypt"):
 			return "", errors.New("it is sealed with a passphrase, which no program can type; set it again")
 		}
-		return "", errForOthers
+		return "", errNotRecipient
 	}
 	if err != nil {
-		return "", errDamaged
+		return "", errCorruptSecret
 	}
 	value, err := io.ReadAll(r)
 	if err != nil {
-		return "", errDamaged
+		return "", errCorruptSecret
 	}
 	return string(value), nil
 }
 
-// privateKeys returns the private keys of this user. The error is about the last file that has none; the others count.
-func privateKeys() (keys []age.Identity, missing error) {
-	names, err := privateKeyFiles()
+// loadIdentities returns the private keys of this user. The error is about the last file that has none; the others count.
+func loadIdentities() (keys []age.Identity, missing error) {
+	names, err := identityFiles()
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range names {
-		b, err := readKeyFile(name)
+		b, err := readIdentityFile(name)
 		if errors.Is(err, os.ErrNotExist) {
 			missing = fmt.Errorf("there is no private key in %s; confman -keygen age makes one there, and CONFMAN_AGE_KEY_FILE names another file", name)
 			if isContainer() {
@@ -156,7 +156,7 @@ func privateKeys() (keys []age.Identity, missing error) {
 			continue
 		}
 		found := false
-		for line := range strings.Lines(plainText(b)) { // others may stand between them, such as keys of plugins
+		for line := range strings.Lines(normalizeText(b)) { // others may stand between them, such as keys of plugins
 			if more, err := age.ParseIdentities(strings.NewReader(line)); err == nil {
 				keys = append(keys, more...)
 				found = true
@@ -169,11 +169,11 @@ func privateKeys() (keys []age.Identity, missing error) {
 	return keys, missing
 }
 
-// pipes has what was read from private key files that can be read only once, as <(...) in a shell makes them.
-var pipes sync.Map
+// pipedIdentities has what was read from private key files that can be read only once, as <(...) in a shell makes them.
+var pipedIdentities sync.Map
 
-func readKeyFile(name string) ([]byte, error) {
-	if b, wasRead := pipes.Load(name); wasRead {
+func readIdentityFile(name string) ([]byte, error) {
+	if b, wasRead := pipedIdentities.Load(name); wasRead {
 		return b.([]byte), nil
 	}
 	info, err := os.Stat(name)
@@ -182,13 +182,13 @@ func readKeyFile(name string) ([]byte, error) {
 	}
 	b, err := readInputFile(name)
 	if err == nil && !info.Mode().IsRegular() {
-		pipes.Store(name, b)
+		pipedIdentities.Store(name, b)
 	}
 	return b, err
 }
 
-// privateKeyFiles returns the names of the files with this user's private keys.
-func privateKeyFiles() ([]string, error) {
+// identityFiles returns the names of the files with this user's private keys.
+func identityFiles() ([]string, error) {
 	if names := filepath.SplitList(os.Getenv("CONFMAN_AGE_KEY_FILE")); len(names) > 0 {
 		return names, nil
 	}
@@ -206,7 +206,7 @@ func privateKeyFiles() ([]string, error) {
 
 // keygenAge prints the public keys of this user. If there is no private key yet, it makes one.
 func keygenAge(w io.Writer) error {
-	file, err := makeOwnKey()
+	file, err := ensureIdentity()
 	if err != nil {
 		return err
 	}
@@ -228,21 +228,21 @@ func keygenAge(w io.Writer) error {
 	return nil
 }
 
-// makeOwnKey makes a private key for this user, if he has none, and returns its file then.
-func makeOwnKey() (file string, err error) {
-	names, err := privateKeyFiles()
+// ensureIdentity makes a private key for this user, if he has none, and returns its file then.
+func ensureIdentity() (file string, err error) {
+	names, err := identityFiles()
 	if err != nil {
 		return "", err
 	}
 	if _, err := os.Stat(names[0]); !errors.Is(err, os.ErrNotExist) {
 		return "", nil
 	}
-	return names[0], makePrivateKey(names[0])
+	return names[0], createIdentityFile(names[0])
 }
 
 // ownPublicKeys returns the public keys of this user. The error says why there is none.
 func ownPublicKeys() (public []string, err error) {
-	keys, missing := privateKeys()
+	keys, missing := loadIdentities()
 	if len(keys) == 0 {
 		return nil, missing
 	}
@@ -257,8 +257,8 @@ func ownPublicKeys() (public []string, err error) {
 	return public, nil
 }
 
-// makePrivateKey makes a file with a new private key, for its owner only.
-func makePrivateKey(name string) error {
+// createIdentityFile makes a file with a new private key, for its owner only.
+func createIdentityFile(name string) error {
 	file, err := filepath.Abs(name)
 	if err != nil {
 		return err
@@ -290,17 +290,17 @@ func makePrivateKey(name string) error {
 	return syncDir(filepath.Dir(file))
 }
 
-// seal implements ?seal, for clients that cannot encrypt secrets themselves. The node that receives
+// encryptBody implements ?seal, for clients that cannot encrypt secrets themselves. The node that receives
 // the request encrypts its values to the namespace's recipients before anything else sees them, so
 // the plaintext reaches no log, disk or other node. The request then continues as if the client had
 // sent encrypted values.
-func (c *request) seal() error {
+func (c *request) encryptBody() error {
 	if !c.query.Has("seal") {
 		return nil
 	}
-	sealBody := c.sealFile
+	sealBody := c.encryptFile
 	if c.route.method == http.MethodPut {
-		sealBody = c.sealValue
+		sealBody = c.encryptValue
 	}
 	if err := sealBody(); err != nil {
 		return err
@@ -311,8 +311,8 @@ func (c *request) seal() error {
 	return nil
 }
 
-// sealValue seals the value of one key.
-func (c *request) sealValue() error {
+// encryptValue seals the value of one key.
+func (c *request) encryptValue() error {
 	if c.key == recipientsKey {
 		return errBadRequest.errorf("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
 	}
@@ -320,11 +320,11 @@ func (c *request) sealValue() error {
 	if err != nil {
 		return err
 	}
-	list, _, err := c.recipientsThere()
+	list, _, err := c.storedRecipients()
 	if err != nil {
 		return err
 	}
-	secrets, err := c.sealAll(list, map[string]string{c.key: *ch.Value})
+	secrets, err := c.encryptValues(list, map[string]string{c.key: *ch.Value})
 	if err != nil {
 		return err
 	}
@@ -334,17 +334,17 @@ func (c *request) sealValue() error {
 	return nil
 }
 
-// sealFile seals the values of a file or an object that key names, or all but AGE_RECIPIENTS, which counts already if it is among them.
-func (c *request) sealFile() error {
+// encryptFile seals the values of a file or an object that key names, or all but AGE_RECIPIENTS, which counts already if it is among them.
+func (c *request) encryptFile() error {
 	for _, name := range []string{"from", "rename"} {
 		if c.query.Has(name) {
 			return errBadRequest.errorf("%s and seal exclude each other; only values that you send are sealed", name)
 		}
 	}
-	f := file{ns: c.ns}
+	f := importFile{ns: c.ns}
 	var err error
 	if c.query.Has("raw") {
-		f, err = readFile(c.ns, c.rawBody)
+		f, err = parseImportFile(c.ns, c.rawBody)
 	} else {
 		err = c.decodeBody(&f.object)
 	}
@@ -371,49 +371,49 @@ func (c *request) sealFile() error {
 
 	isFirst := false
 	if list == "" {
-		list, isFirst, err = c.recipientsThere()
+		list, isFirst, err = c.storedRecipients()
 		if err != nil {
 			return err
 		}
 	}
-	secrets, err := c.sealAll(list, values)
+	secrets, err := c.encryptValues(list, values)
 	if err != nil {
 		return err
 	}
 	if isFirst {
-		secrets[recipientsKey] = strings.Join(recipientWords(list), " ")
+		secrets[recipientsKey] = strings.Join(splitRecipients(list), " ")
 	}
-	c.rawBody, err = f.with(secrets)
+	c.rawBody, err = f.marshalWith(secrets)
 	return err
 }
 
-// recipientsThere returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
-func (c *request) recipientsThere() (list string, isFirst bool, err error) {
+// storedRecipients returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
+func (c *request) storedRecipients() (list string, isFirst bool, err error) {
 	if err := c.s.awaitNewest(c, confirmed); err != nil {
 		return "", false, err
 	}
 	err = c.s.store.view(func(v *view) error {
-		list = v.valueOf(c.ns, recipientsKey)
+		list = v.valueOrEmpty(c.ns, recipientsKey)
 		if list != "" {
 			return nil
 		}
 		isFirst = true
-		list = v.valueOf(namesNamespace, nameAlways)
+		list = v.valueOrEmpty(namesNamespace, alwaysRecipient)
 		return nil
 	})
 	return list, isFirst, err
 }
 
-// valueOf returns the value of a key, or "" if it is not there.
-func (v *view) valueOf(ns, key string) string {
+// valueOrEmpty returns the value of a key, or "" if it is not there.
+func (v *view) valueOrEmpty(ns, key string) string {
 	if e := v.entry(ns, key); e != nil {
 		return e.Value
 	}
 	return ""
 }
 
-// sealAll seals values for a list of recipients. What is sealed already stays as it is.
-func (c *request) sealAll(list string, values map[string]string) (secrets map[string]string, err error) {
+// encryptValues seals values for a list of recipients. What is sealed already stays as it is.
+func (c *request) encryptValues(list string, values map[string]string) (secrets map[string]string, err error) {
 	recipients, err := parseRecipients(list)
 	if err != nil {
 		return nil, errConflict.errorf("%v", err)
@@ -423,10 +423,10 @@ func (c *request) sealAll(list string, values map[string]string) (secrets map[st
 	}
 	secrets = map[string]string{}
 	for name, value := range values {
-		if isSealed(value) {
+		if isEncrypted(value) {
 			continue
 		}
-		secrets[name], err = sealFor(recipients, value)
+		secrets[name], err = encryptSecret(recipients, value)
 		if err != nil {
 			return nil, errInvalidValue.quotef("%s cannot be sealed: %v", truncate(name, 100), err)
 		}

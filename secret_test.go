@@ -215,7 +215,7 @@ func TestSecrets(t *testing.T) {
 	s.saying("look like passwords: DB_PASSWORD", "", "set", "plain", "DB_PASSWORD=visible")
 	c.nodes[0].request(t, "PUT", "/api/v1/config/plain/limits", `{"value":"a: 1","type":"yaml"}`)
 	s.saying("sealed for 1 reader", "", "copy", "plain", "live", "-y")
-	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "visible" || !isSealed(c.nodes[0].get(t, "live", "DB_PASSWORD").Value) {
+	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "visible" || !isEncrypted(c.nodes[0].get(t, "live", "DB_PASSWORD").Value) {
 		t.Errorf("a plain value over a secret is %q", out)
 	}
 	if e := c.nodes[0].get(t, "live", "limits"); e.Type != "yaml" || e.Value != "a: 1" {
@@ -301,10 +301,10 @@ func TestSecretFaults(t *testing.T) {
 	s.refused("history of your shell", "", "set", "faults", "-secret", "PASSWORD=hunter2")
 	s.refused("no value was given for PASSWORD", "\n", "set", "faults", "-secret", "PASSWORD")
 	s.refused("no setting TOKEN to seal", "A=hunter2\n", "set", "faults", "-secret=TOKEN")
-	s.refused("BIG cannot be sealed: it has 716801 bytes", strings.Repeat("x", maxSecret+1), "set", "faults", "-secret", "BIG")
+	s.refused("BIG cannot be sealed: it has 716801 bytes", strings.Repeat("x", maxSecretSize+1), "set", "faults", "-secret", "BIG")
 	s.refused("PORT is no secret there", "", "set", "faults", "PORT=(sealed)")
 	for _, name := range []string{"BIG", "BIGGER"} { // together too large for one revision
-		s.saying("sealed", strings.Repeat("x", maxSecret), "set", "faults", "-secret", name)
+		s.saying("sealed", strings.Repeat("x", maxSecretSize), "set", "faults", "-secret", name)
 	}
 	if code, out, log := s.call("", "reseal", "faults"); code != 0 || strings.Count(out, " changed, revision ") != 2 || !strings.Contains(log, "may have kept") {
 		t.Errorf("reseal of large secrets: %d, %q, %s", code, out, log)
@@ -336,7 +336,7 @@ func TestSecretFaults(t *testing.T) {
 	s.saying("sealed", "hunter2", "set", "faults", "-secret", "db/password")
 	for _, key := range []string{"db.password", "DB_PASSWORD"} {
 		s.saying("sealed", `{"`+key+`":"hunter3"}`, "set", "faults")
-		if e := n.get(t, "faults", key); !isSealed(e.Value) {
+		if e := n.get(t, "faults", key); !isEncrypted(e.Value) {
 			t.Errorf("an object has set %+v", e)
 		}
 		s.ok("rm", "faults", key)
@@ -556,7 +556,7 @@ var passwordMarks = strings.NewReplacer(
 	"{google-key}", "AIza"+strings.Repeat("Sy_x7", 7),
 	"{huggingface-token}", "hf_"+strings.Repeat("aBcDe", 7),
 	"{jwt}", "eyJ"+strings.Repeat("hbGci", 4)+".eyJ"+strings.Repeat("pc3Mi", 8)+"."+strings.Repeat("x9_-Q", 8),
-	"{key}", newKey(),
+	"{key}", generateAPIKey(),
 	"{npm-token}", "npm_"+strings.Repeat("a1B2c3", 6),
 	"{private-key}", "-----BEGIN RSA PRIVATE"+" KEY-----\nMIIE\n-----END RSA PRIVATE"+" KEY-----\n",
 	"{slack-token}", "xoxb-"+strings.Repeat("1234567890-", 2)+strings.Repeat("aB", 12),

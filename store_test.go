@@ -77,7 +77,7 @@ func TestStateFile(t *testing.T) {
 	brief.RevertsAt = w.now
 	w.apply(w.trimTo(252), brief, set("billing", "db.url", "postgres://<db>/?a=\u2028&b=\"\x01\""),
 		&command{Op: "key", KeyName: "ci", NewKey: &apiKey{
-			Name: "ci", keyRights: keyRights{Role: "reader", Principal: "ci@test"}, Digest: strings.Repeat("0", 64),
+			Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci@test"}, Digest: strings.Repeat("0", 64),
 		}},
 		&command{Op: "note", Note: &note{Action: "node.remove", Subject: "node3"}})
 
@@ -101,7 +101,7 @@ func TestStateFile(t *testing.T) {
 	all := command{
 		Op: "patch", NS: "app", Changes: brief.Changes, Meta: nsMeta{"d", "o"}, Note: &note{"a", "s", new("old"), new("new")}, Trim: &trim{1, 2},
 		If: condition{&etagList{Revisions: []uint64{7}}, &etagList{Any: true}}, Actor: "ops@test", Source: "127.0.0.1", ID: "id", Comment: "why",
-		RevertsAt: 3, Revert: 4, Most: 5, Dry: true, KeyName: "ci", NewKey: &apiKey{Name: "ci", keyRights: keyRights{Role: "reader"}}, At: 6, Until: 7,
+		RevertsAt: 3, Revert: 4, Most: 5, Dry: true, KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader"}}, At: 6, Until: 7,
 	}
 	for name, v := range reflect.ValueOf(all).Fields() {
 		if v.IsZero() {

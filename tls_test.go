@@ -87,7 +87,7 @@ func TestTLS(t *testing.T) {
 		}
 	}
 	n.put(t, "app", "k", "v")
-	h := hold(t, n, "app", readerKey)
+	h := startWatches(t, n, "app", readerKey)
 	n.put(t, "app", "awaited", "v")
 	h.expect(http.StatusOK)
 

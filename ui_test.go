@@ -572,7 +572,7 @@ func TestConsoleTyped(t *testing.T) {
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-typed"
 	n.put(t, ns, "a", "1")
-	key := c.makeKey(ns, `{"role":"admin","principal":"ops@test"}`)
+	key := c.putAPIKey(ns, `{"role":"admin","principal":"ops@test"}`)
 	p := b.signedIn(n, key, "#/"+ns)
 	p.expect("400", "401")
 	p.click("New")
@@ -605,8 +605,8 @@ func TestConsoleTyped(t *testing.T) {
 	p.until(`document.querySelector('textarea')?.value === 'typed' && document.activeElement.id !== 'find'`)
 
 	// The key ends before it is saved.
-	c.dropKey(ns)
-	c.known(key, false)
+	c.deleteAPIKey(ns)
+	c.waitKeyKnown(key, false)
 	p.until(`!!document.querySelector('#enter')`) // the page asks every few seconds
 	p.write(adminKey, true)
 	p.press("Enter")
@@ -809,7 +809,7 @@ func TestConsoleKeys(t *testing.T) {
 	p.click("Make")
 	p.sees("Copy it now")
 	key := p.value(`document.querySelector('[aria-label="API key"]').innerText`)
-	c.known(key, true)
+	c.waitKeyKnown(key, true)
 	p.click("All API keys")
 	p.click("Revoke console-keys")
 	p.sees("refused at once")
@@ -817,7 +817,7 @@ func TestConsoleKeys(t *testing.T) {
 	p.value(`(ask => { window.fetch = async (url, how) => { if (how?.method === 'DELETE') await ask(url, how); return ask(url, how) } })(fetch), 0`)
 	p.click("Revoke")
 	p.until(`!document.querySelector('#pane').innerText.includes('console-keys') && document.querySelector('#pane').innerText.includes('New API key')`)
-	c.known(key, false)
+	c.waitKeyKnown(key, false)
 
 	p = b.signedIn(c.nodes[0], readerKey, "#/-/keys")
 	p.sees("Only somebody whose key may change everything")
@@ -923,7 +923,7 @@ func TestConsoleSecrets(t *testing.T) {
 	p.sees("(sealed)", "#rows")
 	opened := func(key, want string) {
 		t.Helper()
-		if !isSealed(n.get(t, "console-secrets", key).Value) {
+		if !isEncrypted(n.get(t, "console-secrets", key).Value) {
 			t.Errorf("everybody can read %s", key)
 		}
 		if got := s.ok("get", "console-secrets", key); got != want {
@@ -1189,7 +1189,7 @@ func TestConsoleTrue(t *testing.T) {
 func TestConsoleLogin(t *testing.T) {
 	t.Parallel()
 	b := openBrowser(t)
-	c, address, _ := startLogins(t, staff{"ana": {ID: "1", Username: "ana", Password: "secret", Email: "ana@acme.com", EmailVerified: true}})
+	c, address, _ := startSSOCluster(t, userStore{"ana": {ID: "1", Username: "ana", Password: "secret", Email: "ana@acme.com", EmailVerified: true}})
 	at, err := url.Parse(address)
 	if err != nil {
 		t.Fatal(err)

@@ -82,12 +82,12 @@ func (s *server) hold(c *request, subject string, d time.Duration, try func(last
 	c.takeTime(d)
 	bell := s.store.watches.add(subject)
 	defer s.store.watches.remove(subject, bell)
-	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.caller.lasts()))
+	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.caller.maxWait()))
 	defer timer.Stop()
 
 	last := false
 	for {
-		if err := c.stillAllowed(); err != nil {
+		if err := c.reauthorize(); err != nil {
 			return err
 		}
 		done, err := try(last)
@@ -256,14 +256,14 @@ func (e *eventStream) run(bell watcher) error {
 	c, s := e.c, e.c.s
 	tick := time.NewTicker(keepAlive)
 	defer tick.Stop()
-	tokenEnds := time.NewTimer(c.caller.lasts())
+	tokenEnds := time.NewTimer(c.caller.maxWait())
 	defer tokenEnds.Stop()
 	// A client whose connection breaks before the first event comes back with this id, and misses nothing.
 	if err := e.send(fmt.Appendf(nil, "id: %v\n\n", e.last)); err != nil {
 		return err
 	}
 	for {
-		if c.stillAllowed() != nil {
+		if c.reauthorize() != nil {
 			return nil
 		}
 		if e.form != staleRead && s.node.readIndex.tooOld() { // this node hears nothing new
@@ -375,7 +375,7 @@ func (s *server) admit(c *request, count *int) (leave func(), err error) {
 	if w.open+w.waits >= most {
 		return nil, errTooMany.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
 	}
-	key := c.caller.key // the caller may be another one before the place is given back
+	key := c.caller.digest // the caller may be another one before the place is given back
 	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
 		return nil, errTooMany.errorf("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
 	}

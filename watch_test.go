@@ -477,11 +477,11 @@ func TestTrailOfKey(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("a", "k", "1"), set("ab", "k", "2"), set("b", "k", "3"), set("a", "k", "4"))
-	key := apiKey{Name: "ci", Digest: fmt.Sprintf("%064x", 1), keyRights: keyRights{Role: "reader", Principal: "ci"}}
+	key := apiKey{Name: "ci", Digest: fmt.Sprintf("%064x", 1), keyPolicy: keyPolicy{Role: "reader", Principal: "ci"}}
 	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", ID: "of-a-key"}, set("c", "k", "6"))
 	s := newReader(w)
 	const readsAll, limited, everyName, other = "cm_test_all_Qm4xZs8vUc1eRt", "cm_test_limited_Qm4xZs8vUc1e", "cm_test_star_Qm4xZs8vUc1eRt", "cm_test_other_Qm4xZs8vUc1eRt"
-	s.auth.setKeys(keysOf(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
+	s.auth.setKeys(configKeys(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
 		keyConfig{Key: everyName, Name: "Star", Role: "reader", Namespaces: []string{"*"}}, keyConfig{Key: other, Name: "Other", Role: "reader", Namespaces: []string{"d"}}))
 
 	for _, m := range []struct{ key, sees string }{
@@ -651,7 +651,7 @@ func TestStreamLimits(t *testing.T) {
 		s := newReader(w)
 		s.cfg.Limits.MaxStreams, s.cfg.Limits.MaxStreamsPerKey = 3, 2
 		const otherKey = "cm_test_other_Qm4xZs8vUc1eRt"
-		keys := keysOf(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
+		keys := configKeys(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
 		s.auth.setKeys(keys)
 		open := func(key string, wait bool) *listener {
 			path, headers := "/api/v1/audit/app?stale", []string{"X-API-Key", key, "Accept", "text/event-stream"}
