@@ -685,7 +685,7 @@ func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
 // findKey returns the key of this name that was made through the API, or nil. It is an error if the configuration
 // file has one of this name.
 func (a *authenticator) findKey(name string) (key *apiKey, err error) {
-	key, err = inView(a.store, func(v *view) *apiKey { return v.key(name) })
+	key, err = inView(a.store, func(v *view) *apiKey { return v.apiKey(name) })
 	if err != nil || key != nil {
 		return key, err
 	}

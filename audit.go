@@ -52,40 +52,40 @@ func hashEvent(before [32]byte, text []byte) [32]byte {
 	return sha256.Sum256(hashed)
 }
 
-// hashMember and hashEnd are how a stored event ends, around the 64 digits of its hash.
+// hashPrefix and hashSuffix are how a stored event ends, around the 64 digits of its hash.
 const (
-	hashMember = `,"hash":"`
-	hashEnd    = `"}`
+	hashPrefix = `,"hash":"`
+	hashSuffix = `"}`
 )
 
 // An eventRecord is a stored event.
 type eventRecord struct {
-	at       eventID
-	prev     eventID // the event before it in the same namespace
-	past     history // of its key
-	replaced []byte  // see store
-	json     []byte  // as it is sent
+	id       eventID
+	prev     eventID    // the event before it in the same namespace
+	history  keyHistory // of its key
+	replaced []byte     // see store
+	json     []byte     // as it is sent
 }
 
 func parseEvent(key, value []byte) *eventRecord {
 	if len(key) != eventIDSize || len(value) < eventIDSize {
 		panic(corruptf("event %x", key))
 	}
-	past, rest := parseHistory(value[eventIDSize:])
+	past, rest := parseKeyHistory(value[eventIDSize:])
 	if len(rest) < 4 || uint64(len(rest)-4) < uint64(binary.BigEndian.Uint32(rest)) {
 		panic(corruptf("event %x", key))
 	}
 	size, rest := binary.BigEndian.Uint32(rest), rest[4:]
-	return &eventRecord{at: decodeEventID(key), prev: decodeEventID(value), past: past, replaced: rest[:size], json: rest[size:]}
+	return &eventRecord{id: decodeEventID(key), prev: decodeEventID(value), history: past, replaced: rest[:size], json: rest[size:]}
 }
 
 // event decodes the event.
 func (e *eventRecord) event() *event {
-	return decodeStored[event](e.at.appendTo(nil), e.json)
+	return decodeStored[event](e.id.appendTo(nil), e.json)
 }
 
-// member returns the text of a member that is a string without escapes, such as the action or the time.
-func (e *eventRecord) member(name string) string {
+// field returns the text of a member that is a string without escapes, such as the action or the time.
+func (e *eventRecord) field(name string) string {
 	_, rest, _ := bytes.Cut(e.json, []byte(`,"`+name+`":"`))
 	text, _, _ := bytes.Cut(rest, []byte(`"`))
 	return string(text)
@@ -96,23 +96,23 @@ func (e *eventRecord) comment() (text string) {
 	_, rest, _ := bytes.Cut(e.json, []byte(`,"comment":`))
 	quoted, _, _ := bytes.Cut(rest, []byte(`,"correlationId":`))
 	if json.Unmarshal(quoted, &text) != nil {
-		panic(corruptf("event %v", e.at))
+		panic(corruptf("event %v", e.id))
 	}
 	return text
 }
 
 // hash is the event's own, from the end of its text.
 func (e *eventRecord) hash() (h [32]byte) {
-	start := len(e.json) - len(hashEnd) - 64
+	start := len(e.json) - len(hashSuffix) - 64
 	if start >= 0 {
 		hex.Decode(h[:], e.json[start:start+64])
 	}
 	return h
 }
 
-// follows reports whether the event has the hash that its text gives after an event with hash before.
-func (e *eventRecord) follows(before [32]byte) bool {
-	end := len(e.json) - len(hashEnd) - 64 - len(hashMember)
+// hashValid reports whether the event has the hash that its text gives after an event with hash before.
+func (e *eventRecord) hashValid(before [32]byte) bool {
+	end := len(e.json) - len(hashSuffix) - 64 - len(hashPrefix)
 	if end < 0 {
 		return false
 	}
@@ -120,15 +120,15 @@ func (e *eventRecord) follows(before [32]byte) bool {
 	return hashEvent(before, text) == e.hash()
 }
 
-// before returns the entry that the event replaced, or nil if the key was not there.
-func (e *eventRecord) before() *entry {
+// oldEntry returns the entry that the event replaced, or nil if the key was not there.
+func (e *eventRecord) oldEntry() *entry {
 	if len(e.replaced) == 0 {
 		return nil
 	}
 	ev := e.event()
 	replaced := new(entry)
 	if json.Unmarshal(e.replaced, replaced) != nil || ev.OldValue == nil {
-		panic(corruptf("event %v", e.at))
+		panic(corruptf("event %v", e.id))
 	}
 	replaced.Namespace = ev.Namespace
 	replaced.Key = ev.Key
@@ -143,14 +143,14 @@ func (v *view) event(p eventID) *eventRecord {
 
 // lastEvent returns the newest event at or before p, or nil if the audit log has none.
 func (v *view) lastEvent(p eventID) *eventRecord {
-	for e := range v.upTo("", p) {
+	for e := range v.eventsBackward("", p) {
 		return e
 	}
 	return nil
 }
 
-// linkedEvent finds the event at p. Another record names it, so it must be there.
-func (v *view) linkedEvent(p eventID) *eventRecord {
+// mustEvent finds the event at p. Another record names it, so it must be there.
+func (v *view) mustEvent(p eventID) *eventRecord {
 	e := v.event(p)
 	if e == nil {
 		panic(corruptf("event %v is not there", p))
@@ -168,28 +168,28 @@ func (v *view) currentAt(rev uint64) *currentState {
 	return &currentState{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
 }
 
-// endOf is the place after the last event of a revision.
-func endOf(rev uint64) eventID { return eventID{rev, math.MaxUint16} }
+// revisionEnd is the place after the last event of a revision.
+func revisionEnd(rev uint64) eventID { return eventID{rev, math.MaxUint16} }
 
-// after yields the events after p, oldest first. If p was trimmed, it begins with the oldest event that is left.
-func (v *view) after(p eventID) iter.Seq[*eventRecord] {
+// eventsAfter yields the events after p, oldest first. If p was trimmed, it begins with the oldest event that is left.
+func (v *view) eventsAfter(p eventID) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
 		pos := v.appliedState()
-		last := pos.Cut // what the next event must come after; p itself may be the place of none
+		last := pos.Trimmed // what the next event must come after; p itself may be the place of none
 		if start := v.lastEvent(p); start != nil {
-			last = start.at
+			last = start.id
 		}
-		for e := range parsed(v.scan(bucketAudit, nil, last.appendTo(nil)), parseEvent) {
-			if e.at == last {
+		for e := range parseEach(v.scan(bucketAudit, nil, last.appendTo(nil)), parseEvent) {
+			if e.id == last {
 				continue
 			}
-			if !e.comesAfter(last) {
+			if !e.follows(last) {
 				panic(gapAfter(last))
 			}
 			if !yield(e) {
 				return
 			}
-			last = e.at
+			last = e.id
 		}
 		if last.Rev < pos.Revision {
 			panic(corruptf("the trail ends at revision %d, and the store is at %d", last.Rev, pos.Revision))
@@ -197,28 +197,28 @@ func (v *view) after(p eventID) iter.Seq[*eventRecord] {
 	}
 }
 
-// upTo yields the events at or before p, newest first: those of a namespace, or all if ns is empty.
-func (v *view) upTo(ns string, p eventID) iter.Seq[*eventRecord] {
+// eventsBackward yields the events at or before p, newest first: those of a namespace, or all if ns is empty.
+func (v *view) eventsBackward(ns string, p eventID) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
 		if ns == "" {
-			v.upToAll(p, yield)
+			v.walkLogBackward(p, yield)
 		} else {
-			v.upToIn(ns, p, yield)
+			v.walkNamespaceBackward(ns, p, yield)
 		}
 	}
 }
 
-// upToEach is upTo with only the last event of each change and its first ones, as many as most says.
-func (v *view) upToEach(ns string, p eventID, most uint16) iter.Seq[*eventRecord] {
+// sampleEventsBackward is upTo with only the last event of each change and its first ones, as many as most says.
+func (v *view) sampleEventsBackward(ns string, p eventID, most uint16) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
 		for isCut := true; isCut; {
 			isCut = false
-			for e := range v.upTo(ns, p) {
+			for e := range v.eventsBackward(ns, p) {
 				if !yield(e) {
 					return
 				}
-				if e.at.N > most {
-					p = eventID{e.at.Rev, most - 1}
+				if e.id.Index > most {
+					p = eventID{e.id.Rev, most - 1}
 					isCut = true
 					break
 				}
@@ -227,7 +227,7 @@ func (v *view) upToEach(ns string, p eventID, most uint16) iter.Seq[*eventRecord
 	}
 }
 
-func (v *view) upToAll(p eventID, yield func(*eventRecord) bool) {
+func (v *view) walkLogBackward(p eventID, yield func(*eventRecord) bool) {
 	pos := v.appliedState()
 	cur := v.tx.Bucket(bucketAudit).Cursor()
 	key, rec := seek(cur, bucketAudit, p.appendTo(nil))
@@ -240,42 +240,42 @@ func (v *view) upToAll(p eventID, yield func(*eventRecord) bool) {
 	var newer *eventRecord
 	for ; key != nil; key, rec = cur.Prev() {
 		e := parseEvent(key, verifyChecksum(bucketAudit, key, rec))
-		if newer == nil && p.Rev >= pos.Revision && e.at.Rev != pos.Revision {
-			panic(gapAfter(e.at))
+		if newer == nil && p.Rev >= pos.Revision && e.id.Rev != pos.Revision {
+			panic(gapAfter(e.id))
 		}
-		if newer != nil && !newer.comesAfter(e.at) {
-			panic(gapAfter(e.at))
+		if newer != nil && !newer.follows(e.id) {
+			panic(gapAfter(e.id))
 		}
 		if !yield(e) {
 			return
 		}
 		newer = e
 	}
-	if newer != nil && !newer.comesAfter(pos.Cut) {
-		panic(corruptf("the trail has no event before %v", newer.at))
+	if newer != nil && !newer.follows(pos.Trimmed) {
+		panic(corruptf("the trail has no event before %v", newer.id))
 	}
 }
 
-// upToIn follows the events of a namespace, each of which names the one before it.
-func (v *view) upToIn(ns string, p eventID, yield func(*eventRecord) bool) {
+// walkNamespaceBackward follows the events of a namespace, each of which names the one before it.
+func (v *view) walkNamespaceBackward(ns string, p eventID, yield func(*eventRecord) bool) {
 	pos := v.appliedState()
 	n := v.namespace(ns)
 	if n == nil {
 		return
 	}
 
-	next := n.Last
+	next := n.LastEvent
 	if p.before(next) {
 		// Whoever reads the next page names an event of this namespace. So the newer ones need not be read again.
 		e := v.event(p)
-		if e != nil && e.member("namespace") == ns {
+		if e != nil && e.field("namespace") == ns {
 			next = p
 		}
 	}
-	for pos.Cut.before(next) {
-		e := v.linkedEvent(next)
+	for pos.Trimmed.before(next) {
+		e := v.mustEvent(next)
 		next = e.prev
-		if p.before(e.at) {
+		if p.before(e.id) {
 			continue
 		}
 		if !yield(e) {
@@ -284,13 +284,13 @@ func (v *view) upToIn(ns string, p eventID, yield func(*eventRecord) bool) {
 	}
 }
 
-// comesAfter reports whether no event is missing between p and the event. p may also be endOf a revision.
-func (e *eventRecord) comesAfter(p eventID) bool {
-	if e.at.N > 0 {
-		return p == eventID{e.at.Rev, e.at.N - 1}
+// follows reports whether no event is missing between p and the event. p may also be revisionEnd a revision.
+func (e *eventRecord) follows(p eventID) bool {
+	if e.id.Index > 0 {
+		return p == eventID{e.id.Rev, e.id.Index - 1}
 	}
-	isNext := p.Rev+1 == e.at.Rev
-	beginsRestored := p.Rev+restoreGap == e.at.Rev && e.member("action") == actionRestore
+	isNext := p.Rev+1 == e.id.Rev
+	beginsRestored := p.Rev+restoreGap == e.id.Rev && e.field("action") == actionRestore
 	return isNext || beginsRestored
 }
 
@@ -298,21 +298,21 @@ func gapAfter(p eventID) txError {
 	return corruptf("the trail has a gap after event %v", p)
 }
 
-// hashUpTo returns the hash of the last event at or before p, or that of the last one that was trimmed.
-func (v *view) hashUpTo(p eventID) [32]byte {
+// chainHash returns the hash of the last event at or before p, or that of the last one that was trimmed.
+func (v *view) chainHash(p eventID) [32]byte {
 	if e := v.lastEvent(p); e != nil {
 		return e.hash()
 	}
-	return v.appliedState().CutHash
+	return v.appliedState().TrimmedHash
 }
 
 // hashChain yields the events after p, oldest first, each with whether its hash follows from its
 // content and the hash of its predecessor.
 func (v *view) hashChain(p eventID) iter.Seq2[*eventRecord, bool] {
 	return func(yield func(*eventRecord, bool) bool) {
-		hash := v.hashUpTo(p)
-		for e := range v.after(p) {
-			if !yield(e, e.follows(hash)) {
+		hash := v.chainHash(p)
+		for e := range v.eventsAfter(p) {
+			if !yield(e, e.hashValid(hash)) {
 				return
 			}
 			hash = e.hash()
@@ -320,42 +320,42 @@ func (v *view) hashChain(p eventID) iter.Seq2[*eventRecord, bool] {
 	}
 }
 
-// checkHashes verifies the hash chain after p, and that it ends in the hash of the position.
-func (v *view) checkHashes(p eventID) {
+// verifyChain verifies the hash chain after p, and that it ends in the hash of the position.
+func (v *view) verifyChain(p eventID) {
 	for e, isValid := range v.hashChain(p) {
 		if !isValid {
-			panic(corruptf("event %v does not follow the one before it", e.at))
+			panic(corruptf("event %v does not follow the one before it", e.id))
 		}
 	}
-	if pos := v.appliedState(); v.hashUpTo(endOf(pos.Revision)) != pos.Hash {
+	if pos := v.appliedState(); v.chainHash(revisionEnd(pos.Revision)) != pos.Hash {
 		panic(corruptf("the audit log does not end with the hash of revision %d", pos.Revision))
 	}
 }
 
-// checkNewestHashes verifies the last 1000 events. Verifying all would make opening a file slow.
-func (v *view) checkNewestHashes() {
+// verifyChainTail verifies the last 1000 events. Verifying all would make opening a file slow.
+func (v *view) verifyChainTail() {
 	var start eventID
 	events := 0
-	for e := range v.upTo("", endOf(v.appliedState().Revision)) {
+	for e := range v.eventsBackward("", revisionEnd(v.appliedState().Revision)) {
 		events++
 		if events > 1000 {
-			start = e.at
+			start = e.id
 			break
 		}
 	}
-	v.checkHashes(start)
+	v.verifyChain(start)
 }
 
-// audit answers a page of the trail of a namespace, or of all that the caller may see, newest first.
-func (s *server) audit(c *request) error {
-	c.takeTime(maxWait) // a long trail may not have what is looked for
-	since, err := s.moment(c, "since", 0)
+// listEvents answers a page of the trail of a namespace, or of all that the caller may see, newest first.
+func (s *server) listEvents(c *request) error {
+	c.extendDeadline(maxWait) // a long trail may not have what is looked for
+	since, err := s.revisionParam(c, "since", 0)
 	if errors.Is(err, errGone) {
 		since = 0 // a list has what is left
 	} else if err != nil {
 		return err
 	}
-	until, err := s.moment(c, "until", math.MaxUint64)
+	until, err := s.revisionParam(c, "until", math.MaxUint64)
 	if err != nil {
 		return err
 	}
@@ -363,7 +363,7 @@ func (s *server) audit(c *request) error {
 	if err != nil {
 		return err
 	}
-	from := endOf(until)
+	from := revisionEnd(until)
 	if p.from != "" {
 		if len(p.from) != eventIDSize {
 			return errCursor
@@ -386,20 +386,20 @@ func (s *server) audit(c *request) error {
 		each = math.MaxUint16 // a change has one event of a key, which may be any
 	}
 
-	age, err := s.awaitTrail(c)
+	age, err := s.awaitAuditLog(c)
 	if err != nil {
 		return err
 	}
 
 	isFirst := true
-	err = s.lookInSteps(c, age, func(v *view) (more bool, err error) {
+	err = s.readInSteps(c, age, func(v *view) (more bool, err error) {
 		if isFirst {
 			if err := v.checkListStart(c.ns, from); err != nil {
 				return false, err
 			}
 			isFirst = false
 		}
-		from, more = p.addEvents(v.upToEach(c.ns, from, uint16(each)), from, since, filter)
+		from, more = p.addEvents(v.sampleEventsBackward(c.ns, from, uint16(each)), from, since, filter)
 		return more, nil
 	})
 	if err != nil {
@@ -411,13 +411,13 @@ func (s *server) audit(c *request) error {
 // checkListStart returns why a list of the trail, newest first, cannot begin at p.
 func (v *view) checkListStart(ns string, p eventID) error {
 	pos := v.appliedState()
-	if !pos.Cut.before(p) {
-		return pos.gone("name a later moment, or begin without a cursor")
+	if !pos.Trimmed.before(p) {
+		return pos.trimmedError("name a later moment, or begin without a cursor")
 	}
 	if ns == "" {
 		return nil
 	}
-	return v.checkExisted(ns)
+	return v.checkNamespaceExisted(ns)
 }
 
 // addEvents puts events into a list, which begins at from, back to the revision since. If there are more than one view
@@ -425,14 +425,14 @@ func (v *view) checkListStart(ns string, p eventID) error {
 func (p *page) addEvents(events iter.Seq[*eventRecord], from eventID, since uint64, filter *eventFilter) (next eventID, more bool) {
 	looked := 0
 	for e := range events {
-		if e.at.Rev <= since {
+		if e.id.Rev <= since {
 			break
 		}
-		if looked == viewEvents {
-			return e.at, true
+		if looked == maxEventsPerView {
+			return e.id, true
 		}
 		looked++
-		if filter.match(e) && !p.add(string(e.at.appendTo(nil)), e.json) {
+		if filter.match(e) && !p.add(string(e.id.appendTo(nil)), e.json) {
 			break
 		}
 	}
@@ -474,21 +474,21 @@ func (f *eventFilter) match(e *eventRecord) bool {
 			return false
 		}
 	}
-	return f.c.maySee(e)
+	return f.c.canSeeEvent(e)
 }
 
-// maySee reports whether the caller may see an event. Those that belong to no namespace, because they are about API keys
+// canSeeEvent reports whether the caller may see an event. Those that belong to no namespace, because they are about API keys
 // or nodes, are for those who may read everything.
-func (c *request) maySee(e *eventRecord) bool {
+func (c *request) canSeeEvent(e *eventRecord) bool {
 	if c.caller.canEverywhere(reader) {
 		return true
 	}
-	ns := e.member("namespace")
+	ns := e.field("namespace")
 	return ns != "" && c.caller.can(reader, ns)
 }
 
-// moment reads a parameter that names a revision or a time, and returns its revision. Without the parameter it returns usual.
-func (s *server) moment(c *request, name string, usual uint64) (uint64, error) {
+// revisionParam reads a parameter that names a revision or a time, and returns its revision. Without the parameter it returns usual.
+func (s *server) revisionParam(c *request, name string, usual uint64) (uint64, error) {
 	if !c.query.Has(name) {
 		return usual, nil
 	}
@@ -502,9 +502,9 @@ func (s *server) moment(c *request, name string, usual uint64) (uint64, error) {
 	return rev, err
 }
 
-// awaitTrail is awaitFreshness for the trail, which settles unknown outcomes: with ?consistent, a write that was given
+// awaitAuditLog is awaitFreshness for the trail, which settles unknown outcomes: with ?consistent, a write that was given
 // up before and is not in the trail never will be.
-func (s *server) awaitTrail(c *request) (stateAge, error) {
+func (s *server) awaitAuditLog(c *request) (stateAge, error) {
 	if c.query.Has("consistent") {
 		if err := s.awaitNewest(c, settled); err != nil {
 			return stateAge{}, err
@@ -513,9 +513,9 @@ func (s *server) awaitTrail(c *request) (stateAge, error) {
 	return s.awaitFreshness(c)
 }
 
-// verify computes the hashes of the trail on this node again, or those of the revisions from ?from to ?to.
-func (s *server) verify(c *request) error {
-	c.takeTime(time.Hour)
+// verifyAuditLog computes the hashes of the trail on this node again, or those of the revisions from ?from to ?to.
+func (s *server) verifyAuditLog(c *request) error {
+	c.extendDeadline(time.Hour)
 	from, err := c.number("from", 0)
 	if err != nil {
 		return err
@@ -532,12 +532,12 @@ func (s *server) verify(c *request) error {
 		return err
 	}
 
-	var res verification
-	err = s.lookInSteps(c, age, func(v *view) (more bool, err error) {
-		if err := res.begin(v, from, to); err != nil {
+	var res verifyResponse
+	err = s.readInSteps(c, age, func(v *view) (more bool, err error) {
+		if err := res.seek(v, from, to); err != nil {
 			return false, err
 		}
-		return res.goOn(v, to), nil
+		return res.advance(v, to), nil
 	})
 	if err != nil {
 		return err
@@ -545,8 +545,8 @@ func (s *server) verify(c *request) error {
 	return c.sendJSON(http.StatusOK, res)
 }
 
-// A verification is the answer of /api/v1/verify.
-type verification struct {
+// A verifyResponse is the answer of /api/v1/verify.
+type verifyResponse struct {
 	OK     bool   `json:"ok"`
 	Events uint64 `json:"events"` // that fit
 	First  string `json:"first"`  // ids; empty if there are none
@@ -558,45 +558,45 @@ type verification struct {
 	checked eventID // everything up to it fits
 }
 
-// begin finds the place that the first event must follow. Where events were checked already, it does nothing, unless
+// seek finds the place that the first event must follow. Where events were checked already, it does nothing, unless
 // they were trimmed meanwhile.
-func (r *verification) begin(v *view, from, to uint64) error {
+func (r *verifyResponse) seek(v *view, from, to uint64) error {
 	pos := v.appliedState()
-	if r.Events > 0 && !r.checked.before(pos.Cut) {
+	if r.Events > 0 && !r.checked.before(pos.Trimmed) {
 		return nil
 	}
-	before := endOf(max(from, 1) - 1)
-	if before.before(pos.Cut) {
-		if from > 0 || to <= pos.Cut.Rev {
-			return pos.gone("leave from out, or name a later revision")
+	before := revisionEnd(max(from, 1) - 1)
+	if before.before(pos.Trimmed) {
+		if from > 0 || to <= pos.Trimmed.Rev {
+			return pos.trimmedError("leave from out, or name a later revision")
 		}
-		before = endOf(pos.Cut.Rev)
+		before = revisionEnd(pos.Trimmed.Rev)
 	}
-	*r = verification{OK: true, checked: before}
+	*r = verifyResponse{OK: true, checked: before}
 	return nil
 }
 
-// goOn checks the next events, up to revision to. It returns whether there are more than one view may look at.
-func (r *verification) goOn(v *view, to uint64) (more bool) {
+// advance checks the next events, up to revision to. It returns whether there are more than one view may look at.
+func (r *verifyResponse) advance(v *view, to uint64) (more bool) {
 	looked := 0
 	for e, isValid := range v.hashChain(r.checked) {
-		if e.at.Rev > to {
+		if e.id.Rev > to {
 			return false
 		}
-		if looked == viewEvents {
+		if looked == maxEventsPerView {
 			return true
 		}
 		looked++
 		if !isValid {
 			r.OK = false
-			r.Event = e.at.String()
+			r.Event = e.id.String()
 			r.Detail = "its hash does not follow from its content and the hash of the event before it"
 			return false
 		}
 
-		r.checked = e.at
+		r.checked = e.id
 		r.Events++
-		r.Last = e.at.String()
+		r.Last = e.id.String()
 		r.Hash = fmt.Sprintf("%x", e.hash())
 		if r.First == "" {
 			r.First = r.Last
@@ -605,13 +605,13 @@ func (r *verification) goOn(v *view, to uint64) (more bool) {
 	return false
 }
 
-// viewEvents is how many events are looked at in one view. A longer one would keep freed pages from being used.
-const viewEvents = 10_000
+// maxEventsPerView is how many events are looked at in one view. A longer one would keep freed pages from being used.
+const maxEventsPerView = 10_000
 
-// lookInSteps calls step in one view after another until it reports that nothing more is left. That
+// readInSteps calls step in one view after another until it reports that nothing more is left. That
 // can take longer than a plain read may be stale, so after the first view the age of the state is
 // still reported but no longer fails the request.
-func (s *server) lookInSteps(c *request, age stateAge, step func(*view) (more bool, err error)) error {
+func (s *server) readInSteps(c *request, age stateAge, step func(*view) (more bool, err error)) error {
 	for {
 		more := false
 		err := s.look(c, age, func(v *view) (err error) {

@@ -24,88 +24,88 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A model is what a store should hold after some commands, kept in the plainest way.
-type model struct {
-	rev     uint64
-	trimmed int                   // how many of events are not in the trail any more
-	events  []eventDoc            // all that were ever made; the hash of each is what the store first said
-	states  map[string][]keyState // of each key, by namespace/key, oldest first
-	spaces  map[string]*nsMeta    // of the namespaces that are there
-	tags    map[string]string     // what was listed, by namespace, prefix and ETag
+// A storeModel is what a store should hold after some commands, kept in the plainest way.
+type storeModel struct {
+	rev        uint64
+	trimmed    int                   // how many of events are not in the trail any more
+	events     []eventDoc            // all that were ever made; the hash of each is what the store first said
+	states     map[string][]keyState // of each key, by namespace/key, oldest first
+	namespaces map[string]*nsMeta    // of the namespaces that are there
+	etags      map[string]string     // what was listed, by namespace, prefix and ETag
 }
 
 // A keyState is what a key was after an event.
 type keyState struct {
-	at    eventID
+	id    eventID
 	entry *entry // nil if the key was deleted
 }
 
-func newModel() *model {
-	return &model{states: map[string][]keyState{}, spaces: map[string]*nsMeta{}, tags: map[string]string{}}
+func newStoreModel() *storeModel {
+	return &storeModel{states: map[string][]keyState{}, namespaces: map[string]*nsMeta{}, etags: map[string]string{}}
 }
 
-// now returns the entry of a key, or nil.
-func (m *model) now(name string) *entry {
+// current returns the entry of a key, or nil.
+func (m *storeModel) current(name string) *entry {
 	if all := m.states[name]; len(all) > 0 {
 		return all[len(all)-1].entry
 	}
 	return nil
 }
 
-// at returns the entry that a key was after a revision, or nil.
-func (m *model) at(name string, rev uint64) (e *entry) {
+// entryAt returns the entry that a key was after a revision, or nil.
+func (m *storeModel) entryAt(name string, rev uint64) (e *entry) {
 	for _, s := range m.states[name] {
-		if s.at.Rev <= rev {
+		if s.id.Rev <= rev {
 			e = s.entry
 		}
 	}
 	return e
 }
 
-// keys counts the keys of a namespace.
-func (m *model) keys(ns string) (n int) {
+// keyCount counts the keys of a namespace.
+func (m *storeModel) keyCount(ns string) (n int) {
 	for name := range m.states {
-		if strings.HasPrefix(name, ns+"/") && m.now(name) != nil {
+		if strings.HasPrefix(name, ns+"/") && m.current(name) != nil {
 			n++
 		}
 	}
 	return n
 }
 
-// cut is the place of the newest event that was trimmed.
-func (m *model) cut() eventID {
+// lastTrimmed is the place of the newest event that was trimmed.
+func (m *storeModel) lastTrimmed() eventID {
 	if m.trimmed == 0 {
 		return eventID{}
 	}
-	return idPlace(m.events[m.trimmed-1].ID)
+	return mustParseEventID(m.events[m.trimmed-1].ID)
 }
 
-// idPlace returns the place that an event's id names.
-func idPlace(id string) (p eventID) {
-	fmt.Sscanf(id, "%d-%d", &p.Rev, &p.N)
+// mustParseEventID returns the place that an event's id names.
+func mustParseEventID(id string) (p eventID) {
+	fmt.Sscanf(id, "%d-%d", &p.Rev, &p.Index)
 	return p
 }
 
 // apply makes the changes of a command. It returns false if the store should refuse the command.
-func (m *model) apply(c *command) bool {
+func (m *storeModel) apply(c *command) bool {
 	next := eventID{m.rev + 1, 0}
-	when := formatTime(c.At)
+	when := formatTime(c.Time)
 	log := func(e eventDoc) {
 		e.ID, e.Revision, e.Timestamp = next.String(), next.Rev, when
-		e.Actor, e.Comment, e.CorrelationID, e.Source = c.Actor, c.Comment, c.ID, c.Source
+		e.Actor, e.Comment, e.CorrelationID, e.Source = c.Actor, c.Comment, c.CorrelationID, c.Source
 		m.events = append(m.events, e)
 		m.rev = next.Rev
-		next.N++
+		next.Index++
 	}
-	there := m.spaces[c.NS]
+	there := m.namespaces[c.NS]
 	switch c.Op {
 	case "set", "delete", "patch":
-		if c.Op == "delete" && m.now(c.NS+"/"+c.Changes[0].Key) == nil {
+		if c.Op == "delete" && m.current(c.NS+"/"+c.Changes[0].Key) == nil {
 			return false
 		}
 		for _, ch := range c.Changes {
 			name := c.NS + "/" + ch.Key
-			was := m.now(name)
+			was := m.current(name)
 			if ch.Value == nil && was == nil || ch.Value != nil && was != nil && was.Value == *ch.Value && was.Type == ch.Type {
 				continue
 			}
@@ -113,7 +113,7 @@ func (m *model) apply(c *command) bool {
 			if was != nil {
 				e.OldValue, e.Version = &was.Value, was.Version+1
 			}
-			is := keyState{at: next}
+			is := keyState{id: next}
 			if ch.Value == nil {
 				e.Action, e.Type, e.Version = "config.delete", was.Type, was.Version
 			} else {
@@ -123,22 +123,22 @@ func (m *model) apply(c *command) bool {
 			m.states[name] = append(m.states[name], is)
 			if there == nil {
 				there = &nsMeta{Owner: c.Actor}
-				m.spaces[c.NS] = there
+				m.namespaces[c.NS] = there
 			}
 		}
 	case "describe":
-		e := eventDoc{Action: "namespace.set", Namespace: c.NS, Type: "json", NewValue: c.Meta.text()}
+		e := eventDoc{Action: "namespace.set", Namespace: c.NS, Type: "json", NewValue: c.Meta.eventValue()}
 		if there != nil {
-			e.OldValue = there.text()
+			e.OldValue = there.eventValue()
 		}
-		m.spaces[c.NS] = &c.Meta
+		m.namespaces[c.NS] = &c.Meta
 		log(e)
 	case "drop":
-		if there == nil || m.keys(c.NS) > 0 {
+		if there == nil || m.keyCount(c.NS) > 0 {
 			return false
 		}
-		log(eventDoc{Action: "namespace.delete", Namespace: c.NS, Type: "json", OldValue: there.text()})
-		delete(m.spaces, c.NS)
+		log(eventDoc{Action: "namespace.delete", Namespace: c.NS, Type: "json", OldValue: there.eventValue()})
+		delete(m.namespaces, c.NS)
 	case "trim":
 		from := m.trimmed
 		for m.events[m.trimmed].Revision <= c.Trim.Through {
@@ -152,8 +152,8 @@ func (m *model) apply(c *command) bool {
 	return true
 }
 
-// differ returns how two values differ, or nothing. Most are equal, and cmp is slow.
-func differ(want, got any) string {
+// fastDiff returns how two values differ, or nothing. Most are equal, and cmp is slow.
+func fastDiff(want, got any) string {
 	if reflect.DeepEqual(want, got) {
 		return ""
 	}
@@ -161,10 +161,10 @@ func differ(want, got any) string {
 }
 
 // check compares a store with the model: every event, and every version of every key.
-func (m *model) check(v *view, r *rand.Rand) error {
+func (m *storeModel) check(v *view, r *rand.Rand) error {
 	pos := v.appliedState()
-	if kept := len(m.events) - m.trimmed; pos.Revision != m.rev || pos.Cut != m.cut() || pos.Events != uint64(kept) {
-		return fmt.Errorf("the store is at %+v, want revision %d, %d events behind %v", pos, m.rev, kept, m.cut())
+	if kept := len(m.events) - m.trimmed; pos.Revision != m.rev || pos.Trimmed != m.lastTrimmed() || pos.Events != uint64(kept) {
+		return fmt.Errorf("the store is at %+v, want revision %d, %d events behind %v", pos, m.rev, kept, m.lastTrimmed())
 	}
 	if err := m.checkEvents(v, pos, r); err != nil {
 		return err
@@ -174,23 +174,23 @@ func (m *model) check(v *view, r *rand.Rand) error {
 			return fmt.Errorf("key %s: %w", name, err)
 		}
 	}
-	for _, ns := range modelSpaces {
+	for _, ns := range modelNamespaces {
 		for _, prefix := range []string{"a", "a/", "b"} {
-			if err := errors.Join(m.checkTag(v, ns, prefix), m.checkPast(v, ns, prefix, r)); err != nil {
+			if err := errors.Join(m.checkETag(v, ns, prefix), m.checkPast(v, ns, prefix, r)); err != nil {
 				return fmt.Errorf("prefix %s of %s: %w", prefix, ns, err)
 			}
 		}
 	}
-	v.check()
-	v.checkNewestHashes()
+	v.verifyAll()
+	v.verifyChainTail()
 	return nil
 }
 
-func (m *model) checkEvents(v *view, pos *appliedState, r *rand.Rand) error {
+func (m *storeModel) checkEvents(v *view, pos *appliedState, r *rand.Rand) error {
 	kept, n := m.events[m.trimmed:], 0
-	for e := range v.after(eventID{}) {
+	for e := range v.eventsAfter(eventID{}) {
 		if n == len(kept) {
-			return fmt.Errorf("unexpected event %v", e.at)
+			return fmt.Errorf("unexpected event %v", e.id)
 		}
 		want := &kept[n]
 		n++
@@ -201,11 +201,11 @@ func (m *model) checkEvents(v *view, pos *appliedState, r *rand.Rand) error {
 			}
 			want.Hash = got.Hash // the whole chain is checked below
 			if diff := cmp.Diff(*want, got, cmp.AllowUnexported(eventDoc{})); diff != "" {
-				return fmt.Errorf("event %v (-model +store):\n%s", e.at, diff)
+				return fmt.Errorf("event %v (-model +store):\n%s", e.id, diff)
 			}
 			want.raw = string(e.json)
 		} else if want.raw != string(e.json) {
-			return fmt.Errorf("event %v was %s and is %s", e.at, want.raw, e.json)
+			return fmt.Errorf("event %v was %s and is %s", e.id, want.raw, e.json)
 		}
 	}
 	if n < len(kept) {
@@ -219,67 +219,67 @@ func (m *model) checkEvents(v *view, pos *appliedState, r *rand.Rand) error {
 	from := eventID{r.Uint64N(m.rev + 2), uint16(r.IntN(3))}
 	ids := func(ns string, keep func(eventID) bool) (all []string) {
 		for _, e := range kept {
-			if (ns == "" || e.Namespace == ns) && keep(idPlace(e.ID)) {
+			if (ns == "" || e.Namespace == ns) && keep(mustParseEventID(e.ID)) {
 				all = append(all, e.ID)
 			}
 		}
 		return all
 	}
 	var after []string
-	for e := range v.after(from) {
-		after = append(after, e.at.String())
+	for e := range v.eventsAfter(from) {
+		after = append(after, e.id.String())
 	}
-	if diff := differ(ids("", from.before), after); diff != "" {
+	if diff := fastDiff(ids("", from.before), after); diff != "" {
 		return fmt.Errorf("events behind %v (-model +store):\n%s", from, diff)
 	}
-	for _, ns := range append(modelSpaces, "") {
+	for _, ns := range append(modelNamespaces, "") {
 		var upTo []string
-		for e := range v.upTo(ns, from) {
-			upTo = append(upTo, e.at.String())
+		for e := range v.eventsBackward(ns, from) {
+			upTo = append(upTo, e.id.String())
 		}
 		slices.Reverse(upTo)
-		if diff := differ(ids(ns, func(p eventID) bool { return !from.before(p) }), upTo); diff != "" {
+		if diff := fastDiff(ids(ns, func(p eventID) bool { return !from.before(p) }), upTo); diff != "" {
 			return fmt.Errorf("events of %q up to %v (-model +store):\n%s", ns, from, diff)
 		}
 	}
 	return nil
 }
 
-func (m *model) checkKey(v *view, name string, r *rand.Rand) error {
+func (m *storeModel) checkKey(v *view, name string, r *rand.Rand) error {
 	ns, key, _ := strings.Cut(name, "/")
-	all, cut := m.states[name], m.cut()
+	all, cut := m.states[name], m.lastTrimmed()
 	is := all[len(all)-1] // as it is now
 	rec := v.record(bucketEntries, entryKey(ns, key))
 	if (rec != nil) != (is.entry != nil) {
 		return fmt.Errorf("there: %t, want %t", rec != nil, is.entry != nil)
 	}
 	if rec != nil {
-		if diff := differ(is.entry, rec.entry()); diff != "" {
+		if diff := fastDiff(is.entry, rec.entry()); diff != "" {
 			return fmt.Errorf("(-model +store)\n%s", diff)
 		}
 		for want := uint64(1); want < rec.version; want++ {
 			i := len(all) - 1 - int(rec.version-want)
-			got, err := v.version(rec, want)
-			if cut.before(all[i+1].at) { // the event that replaced it holds it
-				if diff := differ(all[i].entry, got); diff != "" || err != nil {
+			got, err := v.entryVersion(rec, want)
+			if cut.before(all[i+1].id) { // the event that replaced it holds it
+				if diff := fastDiff(all[i].entry, got); diff != "" || err != nil {
 					return fmt.Errorf("version %d (-model +store): %v\n%s", want, err, diff)
 				}
 			} else if !errors.Is(err, errGone) {
 				return fmt.Errorf("version %d was trimmed: %+v, %v", want, got, err)
 			}
 		}
-		if got, err := v.version(rec, rec.version+1); !errors.Is(err, errNotFound) {
+		if got, err := v.entryVersion(rec, rec.version+1); !errors.Is(err, errNotFound) {
 			return fmt.Errorf("a version that is still to come: %+v, %v", got, err)
 		}
-	} else if rec = v.record(bucketDeleted, entryKey(ns, key)); (rec != nil) != cut.before(is.at) {
-		return fmt.Errorf("deleted at %v, trimmed up to %v: what is left of it is %+v", is.at, cut, rec)
+	} else if rec = v.record(bucketDeleted, entryKey(ns, key)); (rec != nil) != cut.before(is.id) {
+		return fmt.Errorf("deleted at %v, trimmed up to %v: what is left of it is %+v", is.id, cut, rec)
 	}
 
 	// What it was at any time, over all its lives.
 	for range 3 {
 		rev := cut.Rev + r.Uint64N(m.rev-cut.Rev+1)
 		rec, err := v.recordAt(ns, key, rev)
-		if diff := differ(m.at(name, rev), rec.entry()); diff != "" || err != nil {
+		if diff := fastDiff(m.entryAt(name, rev), rec.entry()); diff != "" || err != nil {
 			return fmt.Errorf("at revision %d (-model +store): %v\n%s", rev, err, diff)
 		}
 	}
@@ -287,11 +287,11 @@ func (m *model) checkKey(v *view, name string, r *rand.Rand) error {
 }
 
 // checkPast compares the entries under a prefix as they were after some revision.
-func (m *model) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
-	rev := m.cut().Rev + r.Uint64N(m.rev-m.cut().Rev+1)
+func (m *storeModel) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
+	rev := m.lastTrimmed().Rev + r.Uint64N(m.rev-m.lastTrimmed().Rev+1)
 	want, got := []entry{}, []entry{}
 	for _, name := range slices.Sorted(maps.Keys(m.states)) {
-		if e := m.at(name, rev); e != nil && strings.HasPrefix(name, ns+"/"+prefix) {
+		if e := m.entryAt(name, rev); e != nil && strings.HasPrefix(name, ns+"/"+prefix) {
 			want = append(want, *e)
 		}
 	}
@@ -302,38 +302,38 @@ func (m *model) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
 	for r := range records {
 		got = append(got, *r.entry())
 	}
-	if diff := differ(want, got); diff != "" {
+	if diff := fastDiff(want, got); diff != "" {
 		return fmt.Errorf("at revision %d (-model +store):\n%s", rev, diff)
 	}
 	return nil
 }
 
-// checkTag checks that no ETag of a list stands for two different lists.
-func (m *model) checkTag(v *view, ns, prefix string) error {
-	rev := v.changed(ns, prefix)
+// checkETag checks that no ETag of a list stands for two different lists.
+func (m *storeModel) checkETag(v *view, ns, prefix string) error {
+	rev := v.prefixRevision(ns, prefix)
 	var list strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(m.states)) {
-		if e := m.now(name); e != nil && strings.HasPrefix(name, ns+"/"+prefix) {
+		if e := m.current(name); e != nil && strings.HasPrefix(name, ns+"/"+prefix) {
 			fmt.Fprintf(&list, "%s at %d, ", name, e.Revision)
 		}
 	}
 	id := fmt.Sprintf("%s/%s at %d", ns, prefix, rev)
-	if was, ok := m.tags[id]; ok && was != list.String() {
+	if was, ok := m.etags[id]; ok && was != list.String() {
 		return fmt.Errorf("the ETag %d is that of %q and of %q", rev, was, &list)
 	}
-	m.tags[id] = list.String()
+	m.etags[id] = list.String()
 	return nil
 }
 
 // The names of the model's keys lie beside each other in the store's order.
 var (
-	modelSpaces = []string{"ap", "app"}
-	modelKeys   = strings.Fields("a a.b a/b ab b b/a \u00fc")
+	modelNamespaces = []string{"ap", "app"}
+	modelKeys       = strings.Fields("a a.b a/b ab b b/a \u00fc")
 )
 
 // randomCommand makes a command of a kind that the model knows.
-func (m *model) randomCommand(r *rand.Rand) *command {
-	c := &command{NS: modelSpaces[r.IntN(len(modelSpaces))], Actor: fmt.Sprintf("ops \"%d\"", r.IntN(3)), Source: "::1", Comment: "why <", ID: fmt.Sprint(r.IntN(100))}
+func (m *storeModel) randomCommand(r *rand.Rand) *command {
+	c := &command{NS: modelNamespaces[r.IntN(len(modelNamespaces))], Actor: fmt.Sprintf("ops \"%d\"", r.IntN(3)), Source: "::1", Comment: "why <", CorrelationID: fmt.Sprint(r.IntN(100))}
 	changeOf := func(key string, deletes int) change {
 		if r.IntN(10) < deletes {
 			return change{Key: key}
@@ -357,10 +357,10 @@ func (m *model) randomCommand(r *rand.Rand) *command {
 		c.Op, c.Meta = "describe", nsMeta{fmt.Sprint(r.Uint64()), "team"}
 	case kind == 17:
 		c.Op = "drop"
-	case m.rev > m.cut().Rev:
+	case m.rev > m.lastTrimmed().Rev:
 		c.Op, c.NS = "trim", ""
-		left := m.rev - m.cut().Rev
-		c.Trim = &trim{After: m.cut().Rev, Through: m.cut().Rev + 1 + r.Uint64N(left)/(1+r.Uint64N(8))}
+		left := m.rev - m.lastTrimmed().Rev
+		c.Trim = &trimRequest{After: m.lastTrimmed().Rev, Through: m.lastTrimmed().Rev + 1 + r.Uint64N(left)/(1+r.Uint64N(8))}
 	default:
 		return m.randomCommand(r)
 	}
@@ -376,16 +376,16 @@ func TestStoreModel(t *testing.T) {
 		steps = 20_000
 	}
 	r := seededRand(t)
-	m, w, other := newModel(), newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
+	m, w, other := newStoreModel(), newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
 	var logs []*raft.Log // that the other store has not got yet
 	done := map[string]int{}
 	for step := range steps {
 		c := m.randomCommand(r)
 		switch step % 50 { // a namespace is seldom empty by chance
 		case 48:
-			c = unsetAll("app", modelKeys...)
+			c = deleteKeys("app", modelKeys...)
 		case 49:
-			c = &command{Op: "drop", NS: "app", Actor: "ops@test", ID: "drop"}
+			c = &command{Op: "drop", NS: "app", Actor: "ops@test", CorrelationID: "drop"}
 		}
 		l := w.entry(c)
 		logs = append(logs, l)
@@ -423,23 +423,23 @@ func TestStoreModel(t *testing.T) {
 	t.Logf("revision %d, %d of %d events trimmed", m.rev, m.trimmed, len(m.events))
 }
 
-// patch makes the command that sets the keys with some numbers.
-func patch(ns string, from, to int, value string) *command {
-	c := &command{Op: "patch", NS: ns, Actor: "ops@test", ID: "of-a-patch"}
+// patchRange makes the command that sets the keys with some numbers.
+func patchRange(ns string, from, to int, value string) *command {
+	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "of-a-patch"}
 	for k := from; k < to; k++ {
 		c.Changes = append(c.Changes, change{Key: fmt.Sprintf("k%06d", k), Value: &value, Type: "string"})
 	}
 	return c
 }
 
-// TestTrailDamage: an event that is missing is noticed by whoever reads past it, and one that was changed by who verifies.
-func TestTrailDamage(t *testing.T) {
+// TestAuditLogCorruption: an event that is missing is noticed by whoever reads past it, and one that was changed by who verifies.
+func TestAuditLogCorruption(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	for v := range 30 {
 		w.apply(set("app", "k", fmt.Sprint("v", v)))
 	}
-	w.apply(w.trimTo(10)) // 31
+	w.apply(w.trimCommand(10)) // 31
 	errUndo := errors.New("undo")
 	// damaged calls f with the store after change has been at the trail, and undoes the change.
 	damaged := func(change func(trail *bbolt.Bucket) error, f func(v *view)) {
@@ -456,23 +456,23 @@ func TestTrailDamage(t *testing.T) {
 		}
 	}
 	last := func(events iter.Seq[*eventRecord]) error {
-		return aborted(func() { _ = slices.Collect(events) })
+		return abortError(func() { _ = slices.Collect(events) })
 	}
 	for _, rev := range []uint64{11, 20, 31} {
 		damaged(func(trail *bbolt.Bucket) error { return trail.Delete(eventID{rev, 0}.appendTo(nil)) }, func(v *view) {
 			rec := v.record(bucketEntries, entryKey("app", "k"))
-			versionErr := aborted(func() { v.version(rec, rev-1) })
+			versionErr := abortError(func() { v.entryVersion(rec, rev-1) })
 			if rev == 31 { // it is the trim
 				versionErr = errCorrupt
 			}
 			for what, err := range map[string]error{
-				"reading on": last(v.after(eventID{})), "reading back": last(v.upTo("", endOf(math.MaxUint64))), "its version": versionErr, "opening": aborted(v.checkNewestHashes),
+				"reading on": last(v.eventsAfter(eventID{})), "reading back": last(v.eventsBackward("", revisionEnd(math.MaxUint64))), "its version": versionErr, "opening": abortError(v.verifyChainTail),
 			} {
 				if !errors.Is(err, errCorrupt) {
 					t.Errorf("event %d-0 is missing, and %s says %v", rev, what, err)
 				}
 			}
-			if err := last(v.upTo("app", endOf(math.MaxUint64))); rev != 31 && !errors.Is(err, errCorrupt) {
+			if err := last(v.eventsBackward("app", revisionEnd(math.MaxUint64))); rev != 31 && !errors.Is(err, errCorrupt) {
 				t.Errorf("event %d-0 is missing, and reading the namespace back says %v", rev, err)
 			}
 		})
@@ -495,20 +495,20 @@ func TestTrailDamage(t *testing.T) {
 	}
 }
 
-// TestTrimmable: what a leader finds worth a trim.
-func TestTrimmable(t *testing.T) {
+// TestNextTrim: what a leader finds worth a trim.
+func TestNextTrim(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	began := w.now
 	second := func(n int) int64 { return began + int64(n)*int64(time.Second) }
 	// Revision r is r seconds after began. Revision 3 has a thousand events, each other one has one.
-	w.apply(set("app", "k", "1"), set("app", "k", "2"), patch("app", 0, 1000, "v"))
+	w.apply(set("app", "k", "1"), set("app", "k", "2"), patchRange("app", 0, 1000, "v"))
 	for v := range 997 {
 		w.apply(set("app", "k", fmt.Sprint("v", v)))
 	}
 	look := func(keep uint64, horizon int64) string {
 		t.Helper()
-		got, err := inView(w.st, func(v *view) *trim { return v.trimmable(keep, horizon) })
+		got, err := inView(w.st, func(v *view) *trimRequest { return v.nextTrim(keep, horizon) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -517,7 +517,7 @@ func TestTrimmable(t *testing.T) {
 		}
 		return fmt.Sprintf("%d to %d", got.After+1, got.Through)
 	}
-	hour := int(trimLate / time.Second)
+	hour := int(maxTrimDelay / time.Second)
 	for _, m := range []struct {
 		keep    uint64
 		horizon int64
@@ -544,14 +544,14 @@ func TestTrimmable(t *testing.T) {
 		}
 	}
 	// A few that are too old go when the first has been so for an hour. Trims alone do not go: each would leave another one.
-	w.apply(w.trimTo(998))
+	w.apply(w.trimCommand(998))
 	for horizon, want := range map[int]string{1000: "nothing", 999 + hour: "nothing", 1000 + hour: "999 to 1000"} {
 		if got := look(0, second(horizon)); got != want {
 			t.Errorf("horizon at second %d: %s, want %s", horizon, got, want)
 		}
 	}
-	w.apply(w.trimTo(1000))
-	w.apply(w.trimTo(1001))
+	w.apply(w.trimCommand(1000))
+	w.apply(w.trimCommand(1001))
 	if got := look(0, second(10*hour)); got != "nothing" {
 		t.Errorf("of trims alone: %s", got)
 	}
@@ -561,9 +561,9 @@ func TestTrimmable(t *testing.T) {
 	}
 }
 
-// trimTo makes the command that trims a writer's trail up to a revision.
-func (w *writer) trimTo(rev uint64) *command {
-	return &command{Op: "trim", Trim: &trim{After: w.st.applied().Cut.Rev, Through: rev}, Actor: "confman", ID: "of-a-trim"}
+// trimCommand makes the command that trims a writer's trail up to a revision.
+func (w *writer) trimCommand(rev uint64) *command {
+	return &command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: rev}, Actor: "confman", CorrelationID: "of-a-trim"}
 }
 
 // TestTrim: what was trimmed is gone for every reader, and what is kept is what it was; also when the store is opened again or comes from a
@@ -572,13 +572,13 @@ func TestTrim(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w := newWriter(t, dir)
-	w.apply(set("gone", "k", "v"), unset("gone", "k"), set("quiet", "k", "v"))    // 1 to 3
-	w.apply(&command{Op: "drop", NS: "gone", Actor: "ops@test", ID: "of-a-drop"}) // 4
-	w.apply(patch("app", 0, 600, "v"))                                            // 5
+	w.apply(set("gone", "k", "v"), unset("gone", "k"), set("quiet", "k", "v"))               // 1 to 3
+	w.apply(&command{Op: "drop", NS: "gone", Actor: "ops@test", CorrelationID: "of-a-drop"}) // 4
+	w.apply(patchRange("app", 0, 600, "v"))                                                  // 5
 	for v := range 20 {
 		w.apply(set("app", "k", fmt.Sprint(v))) // 6 to 25
 	}
-	w.apply(patch("other", 0, 3, "v"), set("app", "after", "v")) // 26, 27
+	w.apply(patchRange("other", 0, 3, "v"), set("app", "after", "v")) // 26, 27
 	s := newReader(w)
 	_, deep := eventIDs(tell(t, s, "/api/v1/audit?stale&limit=24"))
 	_, deepApp := eventIDs(tell(t, s, "/api/v1/audit/app?stale&limit=21"))
@@ -592,11 +592,11 @@ func TestTrim(t *testing.T) {
 		hashes[rev] = h
 	}
 
-	if res := w.apply(w.trimTo(10))[0]; res.err != nil || res.rev != 28 || w.st.applied().Events != 19+1 {
+	if res := w.apply(w.trimCommand(10))[0]; res.err != nil || res.rev != 28 || w.st.applied().Events != 19+1 {
 		t.Fatalf("%+v, the store is at %+v", res, w.st.applied())
 	}
 	at := *w.st.applied()
-	for _, no := range []*trim{{After: 0, Through: 12}, {After: 10, Through: 10}, {After: 10, Through: 5}, {After: 10, Through: 29}} {
+	for _, no := range []*trimRequest{{After: 0, Through: 12}, {After: 10, Through: 10}, {After: 10, Through: 5}, {After: 10, Through: 29}} {
 		w.apply(&command{Op: "trim", Trim: no})
 		if at.index++; *w.st.applied() != at {
 			t.Errorf("trim %+v moved the store from %+v to %+v", no, at, *w.st.applied())
@@ -626,7 +626,7 @@ func TestTrim(t *testing.T) {
 				return err
 			})
 			w = newWriter(t, t.TempDir())
-			if err = errors.Join(err, w.st.replace(&snap)); err != nil {
+			if err = errors.Join(err, w.st.restore(&snap)); err != nil {
 				t.Fatal(err)
 			}
 			w.index, w.now = w.st.applied().index, w.st.applied().Time
@@ -701,22 +701,22 @@ func TestTrim(t *testing.T) {
 		}
 	}
 	// Everything can go but the event that says so.
-	w.apply(w.trimTo(28))
+	w.apply(w.trimCommand(28))
 	if got, _ := eventIDs(tell(t, newReader(w), "/api/v1/audit?stale")); got != "29-0" {
 		t.Errorf("the trail has %s", got)
 	}
 }
 
-// TestTrimmedSpace: a store whose trail is trimmed while it grows does not need more and more space.
-func TestTrimmedSpace(t *testing.T) {
+// TestTrimBoundsFileSize: a store whose trail is trimmed while it grows does not need more and more space.
+func TestTrimBoundsFileSize(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	var sizes []int64
 	for round := range 8 {
 		for i := range 20 {
-			w.apply(patch("app", 100*i, 100*(i+1), fmt.Sprint(round, strings.Repeat("x", 100))))
+			w.apply(patchRange("app", 100*i, 100*(i+1), fmt.Sprint(round, strings.Repeat("x", 100))))
 		}
-		w.apply(w.trimTo(w.st.applied().Revision))
+		w.apply(w.trimCommand(w.st.applied().Revision))
 		err := w.st.view(func(v *view) error {
 			sizes = append(sizes, v.tx.Size())
 			return nil
@@ -730,8 +730,8 @@ func TestTrimmedSpace(t *testing.T) {
 	}
 }
 
-// TestTrailPages: whoever reads the trail page by page sees each event that was there once, and in order, whoever writes meanwhile.
-func TestTrailPages(t *testing.T) {
+// TestAuditLogPagination: whoever reads the trail page by page sees each event that was there once, and in order, whoever writes meanwhile.
+func TestAuditLogPagination(t *testing.T) {
 	t.Parallel()
 	var w *writer
 	var s *server
@@ -744,7 +744,7 @@ func TestTrailPages(t *testing.T) {
 		for limit := 1; limit <= 4; limit++ {
 			w = newWriter(t, t.TempDir())
 			s = newReader(w)
-			w.apply(patch("a", 0, 3, "v")) // 1
+			w.apply(patchRange("a", 0, 3, "v")) // 1
 			for i := range 10 {
 				w.apply(set([]string{"a", "b"}[i%2], "k", fmt.Sprint(i))) // 2 to 11
 			}

@@ -198,7 +198,7 @@ func requestCredential(r *http.Request) (key string, ok bool) {
 func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-chan struct{}) {
 	tick := time.NewTicker(250 * time.Millisecond) // a timer for the moment itself would not notice that the clock is set
 	defer tick.Stop()
-	changed := a.store.watches.add(keysSubject)
+	changed := a.store.notifier.subscribe(topicAPIKeys)
 	a.loadKeys()
 	for {
 		select {
@@ -232,7 +232,7 @@ func (a *authenticator) loadKeys() {
 	hasCaughtUp := a.node.readIndex.staleness() >= 0
 	all := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
-		for k := range v.keys() {
+		for k := range v.apiKeys() {
 			if err := k.validate("key " + k.Name); err != nil {
 				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
 				continue

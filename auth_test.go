@@ -729,8 +729,8 @@ func TestRevocationTiming(t *testing.T) {
 		{"a wait whose key is gone", wait, 0, [2][]keyConfig{{mine}, {other}}, 5 * time.Second},
 		{"a wait of another key", wait, 0, [2][]keyConfig{{mine, other}, {mine}}, 4 * time.Minute},
 		{"a stream whose key is gone", stream, 0, [2][]keyConfig{{mine}, {other}}, 5 * time.Second},
-		{"a client that is stuck, its key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine}, {other}}, 5*time.Second + revokedTime},
-		{"a client that is stuck, its key was renamed before it is gone", stream, 4 * time.Second, [2][]keyConfig{{renamed}, {other}}, 5*time.Second + revokedTime},
+		{"a client that is stuck, its key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine}, {other}}, 5*time.Second + revokedStreamGrace},
+		{"a client that is stuck, its key was renamed before it is gone", stream, 4 * time.Second, [2][]keyConfig{{renamed}, {other}}, 5*time.Second + revokedStreamGrace},
 		{"a client that is stuck, another key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine, other}, {mine}}, 2*time.Second + responseTimeout},
 	} {
 		dir := t.TempDir()

@@ -96,7 +96,7 @@ func (s *server) getBackup(c *request) error {
 	header["Content-Disposition"] = []string{fmt.Sprintf(`attachment; filename="confman-%d.backup"`, h.revision)}
 	header["Content-Length"] = []string{strconv.FormatInt(int64(len(line))+h.size, 10)}
 	header["Cache-Control"] = []string{"no-store"}
-	c.takeTime(0)
+	c.extendDeadline(0)
 	c.w.WriteHeader(http.StatusOK)
 	if err := c.write([]byte(line)); err != nil || c.r.Method == http.MethodHead {
 		return err
@@ -202,7 +202,7 @@ func restoreNew(cfg *config, stdout io.Writer) error {
 	if err := writeFileSync(mark, nil); err != nil {
 		return err
 	}
-	path := filepath.Join(dir, "state.db"+restoring)
+	path := filepath.Join(dir, "state.db"+restoreSuffix)
 	defer os.Remove(path)
 	h, err := readBackup(in, path)
 	if err != nil {
@@ -267,7 +267,7 @@ func readBackup(r io.Reader, path string) (backupHeader, error) {
 // writeRestored writes the files of a node that alone has a vote and holds what the state file at path does, in a
 // snapshot. Everything is on the disk when it returns.
 func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *appliedState, err error) {
-	db, pos, err := openState(path)
+	db, pos, err := openStateDB(path)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -300,8 +300,8 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 // beginRestored checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
 func beginRestored(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
 	b := &batch{view: view{tx: tx, state: pos}}
-	b.check()
-	b.checkHashes(eventID{})
+	b.verifyAll()
+	b.verifyChain(eventID{})
 	// Nothing takes itself back in the new cluster.
 	abortOn(tx.DeleteBucket(bucketReverts))
 	_, err := tx.CreateBucket(bucketReverts)
@@ -312,12 +312,12 @@ func beginRestored(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
 	pos.index += restoreGap
 	pos.Revision += restoreGap - 1
 	// Never reword the actor or the value. They are stored in a hashed event.
-	c := &command{Actor: "confman -restore", ID: rand.Text(), At: time.Now().UnixNano()}
+	c := &command{Actor: "confman -restore", CorrelationID: rand.Text(), Time: time.Now().UnixNano()}
 	b.beginRevision(c)
 	said := fmt.Sprintf(`{"sha256":"%s","revision":%d}`, h.sum, h.revision)
 	b.addEvent(c, nil, event{Action: actionRestore, Type: "json", NewValue: &said})
-	b.finish()
-	return b.count().keys
+	b.flush()
+	return b.totals().keys
 }
 
 // writeRaftFiles writes a raft log that is empty and a snapshot of db, which ends at index.

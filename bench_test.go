@@ -1281,7 +1281,7 @@ func BenchmarkPast(b *testing.B) {
 		var took []time.Duration
 		for b.Loop() {
 			start := time.Now()
-			if names, _ := stateOf(b, w.st, "web", "", "", old); len(names) != keys {
+			if names, _ := readNamespaceAt(b, w.st, "web", "", "", old); len(names) != keys {
 				b.Fatalf("web had %d keys", len(names))
 			}
 			took = append(took, time.Since(start))

@@ -627,7 +627,7 @@ func TestForwarderPlace(t *testing.T) {
 
 	f := &forwarder{command: []string{"true"}, last: "3-1"}
 	gone := &apiError{status: http.StatusGone, trimmedThrough: 7}
-	if err := f.passOver(gone); err != nil || f.last != endOf(7).String() {
+	if err := f.passOver(gone); err != nil || f.last != revisionEnd(7).String() {
 		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.last, err)
 	}
 }

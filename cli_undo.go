@@ -1,4 +1,4 @@
-// confman undo takes back one change, or brings back what was there at a moment. The node works out what that means, see undoChange.
+// confman undo takes back one change, or brings back what was there at a moment. The node works out what that means, see undo.
 
 package main
 

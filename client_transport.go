@@ -44,7 +44,7 @@ const (
 	longWait = 10 * time.Second
 	// silence is how long a node may take to respond before the client fails over.
 	silence = 15 * time.Second
-	// bodySilence is the same within a response body. It exceeds keepAlive, the heartbeat of a stream.
+	// bodySilence is the same within a response body. It exceeds streamKeepAlive, the heartbeat of a stream.
 	bodySilence = 25 * time.Second
 	// settleTime is how long a write may take to reach the audit log, unless a node specifies it: the
 	// default RequestTimeout plus a margin.

@@ -156,7 +156,7 @@ func consulGet(c *request) error {
 		_, err := q.respond(c, true)
 		return err
 	}
-	return c.s.hold(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
+	return c.s.longPoll(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
 		return q.respond(c, last)
 	})
 }
@@ -220,10 +220,10 @@ func (q *consulQuery) oneNamespace() bool { return !q.isList || strings.Contains
 // subject is what store.watches calls a change of what q asks for.
 func (q *consulQuery) subject(c *request) string {
 	if !q.isList {
-		return entrySubject(c)
+		return entryTopic(c)
 	}
 	if q.oneNamespace() {
-		return namespaceSubject(c)
+		return namespaceTopic(c)
 	}
 	return "" // everything
 }
@@ -312,7 +312,7 @@ func (q *consulQuery) unchanged(v *view, c *request, found *consulFound) bool {
 	if seen == emptyIndex {
 		seen = 0
 	}
-	if v.checkStreamStart("", endOf(seen)) != nil {
+	if v.checkStreamStart("", revisionEnd(seen)) != nil {
 		return false // a change may have been forgotten since
 	}
 	return q.lastChange(v, c) <= seen
@@ -321,13 +321,13 @@ func (q *consulQuery) unchanged(v *view, c *request, found *consulFound) bool {
 // lastChange returns the newest revision that changed what q asks for, deletions included. It is 0 if there was none.
 func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	if !q.isList {
-		return v.lastChanged(c.ns, c.key)
+		return v.modRevision(c.ns, c.key)
 	}
 	if q.oneNamespace() {
-		return v.changed(c.ns, c.key)
+		return v.prefixRevision(c.ns, c.key)
 	}
 	newest := uint64(0)
-	for n := range v.namespacesEver(q.name, "") {
+	for n := range v.allNamespaces(q.name, "") {
 		if c.caller.can(reader, n.Path) {
 			newest = max(newest, n.Revision)
 		}
@@ -425,7 +425,7 @@ func (l *consulStream) read(v *view, ns, from string) (next string, err error) {
 		return "", err
 	}
 	for r := range records {
-		if len(l.items) > streamChunk {
+		if len(l.items) > streamChunkBytes {
 			return r.name(), nil
 		}
 		if err := l.add(ns, r); err != nil {
@@ -477,7 +477,7 @@ func (l *consulStream) send() error {
 	if !l.isBegun {
 		l.isBegun = true
 		l.items[0] = '[' // instead of the first comma
-		l.c.takeTime(0)
+		l.c.extendDeadline(0)
 		l.c.w.Header()["Content-Type"] = []string{"application/json"}
 	}
 	http.NewResponseController(l.c.w).SetWriteDeadline(time.Now().Add(responseTimeout))

@@ -584,7 +584,7 @@ func TestThinVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := newWriter(t, data)
-	w.apply(patch("app", 0, 10, "v"))
+	w.apply(patchRange("app", 0, 10, "v"))
 	if err := run("sync", "-f", dir); err != nil {
 		t.Fatal(err)
 	}
@@ -597,7 +597,7 @@ func TestThinVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 20 {
-		w.apply(patch("app", 100*i, 100*i+100, strings.Repeat("x", 1000)))
+		w.apply(patchRange("app", 100*i, 100*i+100, strings.Repeat("x", 1000)))
 	}
 	if run("sync", "-f", dir) == nil {
 		t.Fatal("the disk has taken it all")

@@ -820,7 +820,7 @@ func TestPastEverywhere(t *testing.T) {
 	for range rounds(1100, 2000) { // raft keeps the newest 1,024 entries of its log, and these are more
 		patch := map[string]any{}
 		for range 10 {
-			patch[hostileKeys[r.IntN(len(hostileKeys))]] = []any{nil, nil, "1", "it's", 1, 2.50, true, []int{1}}[r.IntN(8)]
+			patch[trickyKeys[r.IntN(len(trickyKeys))]] = []any{nil, nil, "1", "it's", 1, 2.50, true, []int{1}}[r.IntN(8)]
 		}
 		body, err := json.Marshal(patch)
 		if err != nil {
@@ -1282,7 +1282,7 @@ func TestStreams(t *testing.T) {
 	heard.Wait()
 	for _, f := range all {
 		streams += f.streams
-		if diff := differ(want[f.ns], f.heard()); f.wrong != nil || diff != "" {
+		if diff := fastDiff(want[f.ns], f.heard()); f.wrong != nil || diff != "" {
 			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.wrong, diff)
 		}
 	}

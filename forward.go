@@ -129,7 +129,7 @@ func (s *server) awaitOwn(ctx context.Context, c *request, resp *http.Response) 
 	}
 	c.setRevision(rev)
 	isRemoved := c.r.Method == http.MethodDelete && c.r.PathValue("id") == s.node.id // then this node is sent nothing more
-	if !isRemoved && !s.store.waitFor(ctx, rev) {
+	if !isRemoved && !s.store.waitForRevision(ctx, rev) {
 		return errUnknown.errorf("the leader made the write as revision %d, but this node has not applied it in time", rev)
 	}
 	return nil

@@ -8,7 +8,7 @@
 //   - Reads return what was written. A node that detects corruption exits instead of responding.
 //
 // An older binary that meets an unknown command or field exits with a message and loses no data
-// (see errEntry). The comment on command explains how to add one.
+// (see errBadLogEntry). The comment on command explains how to add one.
 
 package main
 
@@ -37,7 +37,7 @@ import (
 // writes, what it refuses, and the text of its events. Something new is a new op, or a new member that the
 // existing commands leave out. An older node stops when it meets that, so no node
 // proposes it by itself, but only when a client uses the new thing, and no node that answers
-// is older: see laterOps.
+// is older: see format2Ops.
 // See also grows in server.propose, and command.size in raft.go.
 //
 // The leader that proposes a command decides whatever does not follow from the log, such as the
@@ -47,42 +47,42 @@ import (
 // A raft entry holds the commands that were proposed together: crc[4] JSON[], where crc is the CRC-32C of the JSON,
 // big-endian, and the JSON is an array. They are applied one after the other, each with a revision of its own.
 type command struct {
-	Op      string   `json:"op"` // see batch.run
-	NS      string   `json:"ns,omitzero"`
-	Changes []change `json:"changes,omitzero"` // of set, delete and patch: in byte order of the keys, each key once
-	Meta    nsMeta   `json:"meta,omitzero"`    // of describe
-	Note    *note    `json:"note,omitzero"`    // of note
-	Trim    *trim    `json:"trim,omitzero"`    // of trim
+	Op      string       `json:"op"` // see batch.run
+	NS      string       `json:"ns,omitzero"`
+	Changes []change     `json:"changes,omitzero"` // of set, delete and patch: in byte order of the keys, each key once
+	Meta    nsMeta       `json:"meta,omitzero"`    // of describe
+	Note    *auditNote   `json:"note,omitzero"`    // of note
+	Trim    *trimRequest `json:"trim,omitzero"`    // of trim
 
-	If      condition `json:"if,omitzero"`      // checked when the command is applied; readModifyWrite decides the client's own before
-	Actor   string    `json:"actor,omitzero"`   // the principal, never the key
-	Source  string    `json:"source,omitzero"`  // the client's IP address
-	ID      string    `json:"id,omitzero"`      // the correlation id
-	Comment string    `json:"comment,omitzero"` // why, in the client's words
+	If            condition `json:"if,omitzero"`      // checked when the command is applied; readModifyWrite decides the client's own before
+	Actor         string    `json:"actor,omitzero"`   // the principal, never the key
+	Source        string    `json:"source,omitzero"`  // the client's IP address
+	CorrelationID string    `json:"id,omitzero"`      // the correlation id
+	Comment       string    `json:"comment,omitzero"` // why, in the client's words
 
 	RevertsAt int64  `json:"revertsAt,omitzero"` // when the change takes itself back, nanoseconds since 1970; 0 if it does not
 	Revert    uint64 `json:"revert,omitzero"`    // of revert and keep: the revision of such a change
 
-	Most int  `json:"most,omitzero"` // how many bytes of old and new values the change may have together; 0 means no limit
-	Dry  bool `json:"dry,omitzero"`  // the command only asks what the change would be; only older leaders put that into the log
+	MaxBytes int  `json:"most,omitzero"` // how many bytes of old and new values the change may have together; 0 means no limit
+	DryRun   bool `json:"dry,omitzero"`  // the command only asks what the change would be; only older leaders put that into the log
 
 	KeyName string  `json:"keyName,omitzero"` // of key: an API key
 	NewKey  *apiKey `json:"newKey,omitzero"`  // what it is from now on; missing: it is removed
 
-	At int64 `json:"at"` // the time of the change by the leader's clock, nanoseconds since 1970
-	// Until is when the leader gives the request up, by its machine's clock. Raft notes when it appends an
+	Time int64 `json:"at"` // the time of the change by the leader's clock, nanoseconds since 1970
+	// Deadline is when the leader gives the request up, by its machine's clock. Raft notes when it appends an
 	// entry to the leader's log. A command that was appended later changes nothing. So whoever was
 	// told "unknown" knows after that time whether the write is in the log or never will be.
-	Until int64 `json:"until"`
+	Deadline int64 `json:"until"`
 }
 
-// laterOps are the ops that programs do not know which write format 1 of the state file. The leader proposes one only if all nodes that answer know it, see
+// format2Ops are the ops that programs do not know which write format 1 of the state file. The leader proposes one only if all nodes that answer know it, see
 // raftNode.checkOp. From its first one on the state file has format 2: an older program stops there with its message, and passes over nothing.
 // With that format nobody is asked any more, so whoever adds ops in a later release must raise storeFormat, too.
-var laterOps = []string{"grant", "login"}
+var format2Ops = []string{"grant", "login"}
 
-// A note is an event about something outside the replicated state, such as the members of the cluster.
-type note struct {
+// A auditNote is an event about something outside the replicated state, such as the members of the cluster.
+type auditNote struct {
 	Action  string  `json:"action"`
 	Subject string  `json:"subject"` // stands in the event's member key
 	Old     *string `json:"old,omitzero"`
@@ -108,16 +108,16 @@ func joinCommands(encoded [][]byte) []byte {
 
 func decodeCommands(data []byte) (cs []*command, err error) {
 	if len(data) < 4 || binary.BigEndian.Uint32(data) != crc32.Checksum(data[4:], castagnoli) {
-		return nil, fmt.Errorf("%w: %w", errEntry, errCorrupt)
+		return nil, fmt.Errorf("%w: %w", errBadLogEntry, errCorrupt)
 	}
 	if err := json.Unmarshal(data[4:], &cs, json.RejectUnknownMembers(true)); err != nil {
-		return nil, fmt.Errorf("%w: %w", errEntry, err)
+		return nil, fmt.Errorf("%w: %w", errBadLogEntry, err)
 	}
 	return cs, nil
 }
 
-// errEntry is in every error about a raft entry that this program cannot read.
-var errEntry = errors.New("not a command that this confman knows")
+// errBadLogEntry is in every error about a raft entry that this program cannot read.
+var errBadLogEntry = errors.New("not a command that this confman knows")
 
 // A result says what became of a command. Every node computes it, and the node that proposed the command
 // reads it.
@@ -129,11 +129,11 @@ type result struct {
 	etag    uint64 // revision of the thing afterwards
 	body    []byte // the entry or namespace afterwards, JSON
 
-	revertsAt int64    // when the change takes itself back; 0 if it does not
-	opened    []string // keys whose value was a secret and is none any more
-	notes     []string // what the leader says of it besides
-	dry       bool     // nothing was changed: would says what the command would do
-	would     []difference
+	revertsAt    int64    // when the change takes itself back; 0 if it does not
+	declassified []string // keys whose value was a secret and is none any more
+	notes        []string // what the leader says of it besides
+	dryRun       bool     // nothing was changed: would says what the command would do
+	diff         []difference
 }
 
 // An fsm applies raft's log to the store.
@@ -154,7 +154,7 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	for len(logs) > 0 {
 		n := 1
 		size := len(logs[0].Data)
-		for n < len(logs) && size+len(logs[n].Data) <= applyBytes {
+		for n < len(logs) && size+len(logs[n].Data) <= maxApplyBytes {
 			size += len(logs[n].Data)
 			n++
 		}
@@ -162,8 +162,8 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 		start := time.Now()
 		some, err := f.store.apply(logs[:n])
 		if err != nil {
-			next := nextStep(err, checkDisk)
-			if errors.Is(err, errEntry) {
+			next := recoveryAdvice(err, checkDisk)
+			if errors.Is(err, errBadLogEntry) {
 				next = "if this confman is older than the others, start the newer one; otherwise " + rejoinEmpty
 			}
 			f.disk.halt(fmt.Errorf("apply raft entries to %s: %w; %s", f.store.path(), err, next))
@@ -175,16 +175,16 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	return results
 }
 
-// applyBytes bounds how much of the log one transaction applies, unless a single entry is larger. Raft hands
+// maxApplyBytes bounds how much of the log one transaction applies, unless a single entry is larger. Raft hands
 // over many entries at once when a node starts, and one transaction for all of them would take long.
-const applyBytes = 256 << 10
+const maxApplyBytes = 256 << 10
 
 // apply applies entries of raft's log in one transaction, which also notes how far the log is applied. So a
 // crash neither loses a command nor applies it twice.
 func (s *store) apply(logs []*raft.Log) ([]any, error) {
 	pos := *s.applied()
 	results := make([]any, len(logs))
-	b := &batch{unwritten: map[string]*namespace{}}
+	b := &batch{dirty: map[string]*namespace{}}
 	change := func(tx *bbolt.Tx) error {
 		b.view = view{tx: tx, state: &pos}
 		err := recoverTx(s.path(), func() error {
@@ -202,16 +202,16 @@ func (s *store) apply(logs []*raft.Log) ([]any, error) {
 		return nil, err
 	}
 	s.state.Store(&pos)
-	s.watches.notify(append(b.touched, anyCommit))
+	s.notifier.notify(append(b.topics, topicCommit))
 	return results, nil
 }
 
 // A batch is the transaction in which commands are applied. Its view sees what they have changed.
 type batch struct {
 	view
-	unwritten map[string]*namespace // that have changed; finish writes them
-	events    uint16                // that the revision has so far
-	touched   []string              // what changed, as watches names it
+	dirty      map[string]*namespace // that have changed; finish writes them
+	eventIndex uint16                // that the revision has so far
+	topics     []string              // what changed, as watches names it
 }
 
 // applyLogs applies entries and puts the results into results. An entry that is no command, or that was applied
@@ -232,7 +232,7 @@ func (b *batch) applyLogs(logs []*raft.Log, results []any) {
 		}
 		results[i] = b.applyLogEntry(l)
 	}
-	b.finish()
+	b.flush()
 }
 
 func (b *batch) applyLogEntry(l *raft.Log) []*result {
@@ -240,20 +240,20 @@ func (b *batch) applyLogEntry(l *raft.Log) []*result {
 	abortOn(err)
 	results := make([]*result, len(cs))
 	for i, c := range cs {
-		if l.AppendedAt.UnixNano() > c.Until {
+		if l.AppendedAt.UnixNano() > c.Deadline {
 			results[i] = &result{err: errLate}
 			continue
 		}
-		results[i] = b.run(c)
+		results[i] = b.applyCommand(c)
 	}
 	return results
 }
 
-// run applies one command. A refusal is in the result and is decided before anything is written. It aborts the
+// applyCommand applies one command. A refusal is in the result and is decided before anything is written. It aborts the
 // transaction if a write fails or if this version does not know the command.
-func (b *batch) run(c *command) *result {
-	if slices.Contains(laterOps, c.Op) {
-		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, formatNumber(storeFormat))) // has no checksum
+func (b *batch) applyCommand(c *command) *result {
+	if slices.Contains(format2Ops, c.Op) {
+		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(storeFormat))) // has no checksum
 	}
 	switch {
 	case c.Op == "set" || c.Op == "delete" || c.Op == "patch":
@@ -275,7 +275,7 @@ func (b *batch) run(c *command) *result {
 	case c.Op == "begin": // a new leader's first command, by which it knows that all earlier ones are applied
 		return &result{rev: b.state.Revision}
 	}
-	panic(txError{fmt.Errorf("%w: op %q", errEntry, c.Op)})
+	panic(txError{fmt.Errorf("%w: op %q", errBadLogEntry, c.Op)})
 }
 
 // applyChanges applies set, delete and patch: all changes of the command in one revision, or none.
@@ -283,43 +283,43 @@ func (b *batch) applyChanges(c *command) *result {
 	n := b.namespace(c.NS)
 	p := b.plan(c, n)
 	switch {
-	case p.refused != nil:
-		return &result{err: p.refused}
-	case c.Dry: // older leaders ask so; today's answer from their own state, see dryRun
-		return b.wouldChange(c, n, p)
-	case len(p.todo) == 0:
-		return b.changedNothing(c, n, p)
+	case p.err != nil:
+		return &result{err: p.err}
+	case c.DryRun: // older leaders ask so; today's answer from their own state, see dryRun
+		return b.dryRunResult(c, n, p)
+	case len(p.writes) == 0:
+		return b.noopResult(c, n, p)
 	}
 
 	b.beginRevision(c)
 	if c.RevertsAt != 0 {
-		b.addRevert(c, p.todo)
+		b.addRevert(c, p.writes)
 	}
 	n = b.ensureNamespace(c, n)
 	n.Revision = b.state.Revision
-	b.unwritten[n.Path] = n
-	b.touched = append(b.touched, c.NS)
+	b.dirty[n.Path] = n
+	b.topics = append(b.topics, c.NS)
 	if b.get(bucketEntries, entryKey(c.NS, rulesKey)) != nil {
-		b.touched = append(b.touched, rulesSubject)
+		b.topics = append(b.topics, topicRules)
 	}
 	res := &result{
 		rev:       b.state.Revision,
 		etag:      b.state.Revision,
-		changed:   len(p.todo),
+		changed:   len(p.writes),
 		created:   p.first.old == nil,
 		revertsAt: c.RevertsAt,
 	}
-	for _, w := range p.todo {
-		b.touched = append(b.touched, string(w.entryKey))
+	for _, w := range p.writes {
+		b.topics = append(b.topics, string(w.entryKey))
 		if w.Key == rulesKey {
-			b.touched = append(b.touched, rulesSubject)
+			b.topics = append(b.topics, topicRules)
 		}
 		if w.Value == nil {
 			b.deleteEntry(c, n, w)
 			continue
 		}
 		if isEncrypted(w.oldEntry.Value) && !isEncrypted(*w.Value) {
-			res.opened = append(res.opened, w.Key)
+			res.declassified = append(res.declassified, w.Key)
 		}
 		text := b.setEntry(c, n, w)
 		if c.Op == "set" {
@@ -329,8 +329,8 @@ func (b *batch) applyChanges(c *command) *result {
 	return res
 }
 
-// changedNothing answers a command after which everything is as it was.
-func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
+// noopResult answers a command after which everything is as it was.
+func (b *batch) noopResult(c *command, n *namespace, p writePlan) *result {
 	res := &result{rev: b.state.Revision}
 	if c.Op == "set" {
 		res.etag = p.first.old.rev
@@ -342,62 +342,62 @@ func (b *batch) changedNothing(c *command, n *namespace, p plan) *result {
 }
 
 // setEntry gives a key its new value and writes the event. It returns the entry as it is sent.
-func (b *batch) setEntry(c *command, n *namespace, w work) []byte {
+func (b *batch) setEntry(c *command, n *namespace, w keyWrite) []byte {
 	e := entry{
 		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.state.Revision,
 		UpdatedAt: formatTime(b.state.Time), UpdatedBy: c.Actor,
 	}
 	ev := event{Action: "config.set", Key: w.Key, Type: w.Type, NewValue: w.Value}
-	var past history
+	var past keyHistory
 	var replaced *entry
 	if w.old != nil {
 		e.Version = w.old.version + 1
 		ev.OldValue = &w.oldEntry.Value
-		past = w.old.past
+		past = w.old.history
 		replaced = &w.oldEntry
 	} else {
 		n.Keys++
-		past = b.takeDeleted(w.entryKey)
+		past = b.removeTombstone(w.entryKey)
 	}
 	ev.Version = e.Version
 
-	eventPast, keyPast := past.next(b.nextPlace())
+	eventPast, keyPast := past.next(b.nextEventID())
 	b.addEntryEvent(c, n, ev, eventPast, replaced)
 	text := marshalInTx(&e)
-	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, past: keyPast, json: text})
+	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, history: keyPast, json: text})
 	return text
 }
 
-// takeDeleted removes what is left of a deleted key and returns its history, which goes on when the key is made
+// removeTombstone removes what is left of a deleted key and returns its history, which goes on when the key is made
 // anew.
-func (b *batch) takeDeleted(key []byte) history {
+func (b *batch) removeTombstone(key []byte) keyHistory {
 	left := b.record(bucketDeleted, key)
 	if left == nil {
-		return history{}
+		return keyHistory{}
 	}
 	b.delete(bucketDeleted, key)
-	return left.past
+	return left.history
 }
 
 // deleteEntry deletes a key and writes the event.
-func (b *batch) deleteEntry(c *command, n *namespace, w work) {
+func (b *batch) deleteEntry(c *command, n *namespace, w keyWrite) {
 	ev := event{Action: "config.delete", Key: w.Key, Type: w.oldEntry.Type, Version: w.old.version, OldValue: &w.oldEntry.Value}
-	eventPast, keyPast := w.old.past.next(b.nextPlace())
+	eventPast, keyPast := w.old.history.next(b.nextEventID())
 	b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry)
 	n.Keys--
 	b.delete(bucketEntries, w.entryKey)
-	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.state.Revision, version: w.old.version, past: keyPast})
+	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.state.Revision, version: w.old.version, history: keyPast})
 }
 
-// A plan is what a command would change.
-type plan struct {
-	refused error // why it changes nothing
-	first   work  // of the command: set and delete have no other
-	todo    []work
+// A writePlan is what a command would change.
+type writePlan struct {
+	err    error    // why it changes nothing
+	first  keyWrite // of the command: set and delete have no other
+	writes []keyWrite
 }
 
-// work is the change of one key.
-type work struct {
+// keyWrite is the change of one key.
+type keyWrite struct {
 	change
 	entryKey []byte
 	old      *record // nil if the key is not there
@@ -405,24 +405,24 @@ type work struct {
 }
 
 // plan finds out what set, delete or patch would change. n is the namespace, nil if there never was one.
-func (v *view) plan(c *command, n *namespace) plan {
-	var p plan
+func (v *view) plan(c *command, n *namespace) writePlan {
+	var p writePlan
 	size := 0
 	for i, ch := range c.Changes {
-		w := v.workFor(c.NS, ch)
+		w := v.newKeyWrite(c.NS, ch)
 		if i == 0 {
 			p.first = w
 		}
-		if w.changesNothing() {
+		if w.isNoop() {
 			continue
 		}
-		p.todo = append(p.todo, w)
+		p.writes = append(p.writes, w)
 		size += len(w.oldEntry.Value)
 		if w.Value != nil {
 			size += len(*w.Value)
 		}
-		if c.Most > 0 && size > c.Most {
-			return plan{refused: errTooMuch}
+		if c.MaxBytes > 0 && size > c.MaxBytes {
+			return writePlan{err: errTooMuch}
 		}
 	}
 
@@ -432,16 +432,16 @@ func (v *view) plan(c *command, n *namespace) plan {
 		if c.Op == "patch" {
 			cur = v.currentNamespace(n)
 		}
-		p.refused = c.If.check(cur)
+		p.err = c.If.check(cur)
 	}
-	if p.refused == nil && c.Op == "delete" && p.first.old == nil {
-		p.refused = n.lacks(c.NS, p.first.Key)
+	if p.err == nil && c.Op == "delete" && p.first.old == nil {
+		p.err = n.notFoundError(c.NS, p.first.Key)
 	}
 	return p
 }
 
-func (v *view) workFor(ns string, ch change) work {
-	w := work{change: ch, entryKey: entryKey(ns, ch.Key)}
+func (v *view) newKeyWrite(ns string, ch change) keyWrite {
+	w := keyWrite{change: ch, entryKey: entryKey(ns, ch.Key)}
 	w.old = v.record(bucketEntries, w.entryKey)
 	if w.old != nil {
 		w.oldEntry = *w.old.entry()
@@ -449,8 +449,8 @@ func (v *view) workFor(ns string, ch change) work {
 	return w
 }
 
-// changesNothing reports whether the key already is what the change makes of it.
-func (w *work) changesNothing() bool {
+// isNoop reports whether the key already is what the change makes of it.
+func (w *keyWrite) isNoop() bool {
 	if w.Value == nil || w.old == nil {
 		return w.Value == nil && w.old == nil
 	}
@@ -458,7 +458,7 @@ func (w *work) changesNothing() bool {
 }
 
 // current is the key as a condition sees it, nil if it is not there.
-func (w *work) current() *currentState {
+func (w *keyWrite) current() *currentState {
 	if w.old == nil {
 		return nil
 	}
@@ -469,19 +469,19 @@ func (w *work) current() *currentState {
 func (v *view) dryRun(c *command) (*result, error) {
 	n := v.namespace(c.NS)
 	p := v.plan(c, n)
-	if p.refused != nil {
-		return nil, p.refused
+	if p.err != nil {
+		return nil, p.err
 	}
-	return v.wouldChange(c, n, p), nil
+	return v.dryRunResult(c, n, p), nil
 }
 
-func (v *view) wouldChange(c *command, n *namespace, p plan) *result {
+func (v *view) dryRunResult(c *command, n *namespace, p writePlan) *result {
 	pos := v.appliedState()
-	res := &result{rev: pos.Revision, dry: true}
+	res := &result{rev: pos.Revision, dryRun: true}
 	if c.Op == "patch" && n.exists() {
 		res.etag = n.Revision
 	}
-	for _, w := range p.todo {
+	for _, w := range p.writes {
 		d := difference{Key: w.Key}
 		if w.old != nil {
 			d.From = &w.oldEntry
@@ -489,10 +489,10 @@ func (v *view) wouldChange(c *command, n *namespace, p plan) *result {
 		if w.Value != nil {
 			d.To = &entry{
 				Namespace: c.NS, Key: w.Key, Value: *w.Value, Type: w.Type, Version: w.oldEntry.Version + 1,
-				UpdatedAt: formatTime(max(pos.Time, c.At)), UpdatedBy: c.Actor,
+				UpdatedAt: formatTime(max(pos.Time, c.Time)), UpdatedBy: c.Actor,
 			}
 		}
-		res.would = append(res.would, d)
+		res.diff = append(res.diff, d)
 	}
 	return res
 }
@@ -505,18 +505,18 @@ func (b *batch) applyDescribe(c *command) *result {
 	}
 	created := !n.exists()
 	if !created && n.nsMeta == c.Meta {
-		return &result{rev: b.state.Revision, etag: n.Revision, body: n.sent()}
+		return &result{rev: b.state.Revision, etag: n.Revision, body: n.apiJSON()}
 	}
 
-	ev := event{Action: "namespace.set", Type: "json", NewValue: c.Meta.text()}
+	ev := event{Action: "namespace.set", Type: "json", NewValue: c.Meta.eventValue()}
 	if !created {
-		ev.OldValue = n.text()
+		ev.OldValue = n.eventValue()
 	}
 	b.beginRevision(c)
 	n = b.ensureNamespace(c, n)
 	n.nsMeta = c.Meta
-	b.changeNamespace(c, n, ev)
-	return &result{rev: b.state.Revision, etag: n.Revision, created: created, body: n.sent()}
+	b.updateNamespace(c, n, ev)
+	return &result{rev: b.state.Revision, etag: n.Revision, created: created, body: n.apiJSON()}
 }
 
 // applyDrop applies the removal of a namespace that holds no keys.
@@ -533,16 +533,16 @@ func (b *batch) applyDrop(c *command) *result {
 	}
 
 	b.dropReverts(c.NS)
-	ev := event{Action: "namespace.delete", Type: "json", OldValue: n.text()}
+	ev := event{Action: "namespace.delete", Type: "json", OldValue: n.eventValue()}
 	b.beginRevision(c)
 	n.Deleted = true
-	b.changeNamespace(c, n, ev)
+	b.updateNamespace(c, n, ev)
 	return &result{rev: b.state.Revision, etag: n.Revision}
 }
 
 // applyAPIKey applies the change of an API key; without a new one it removes the key.
 func (b *batch) applyAPIKey(c *command) *result {
-	old := b.key(c.KeyName)
+	old := b.apiKey(c.KeyName)
 	if old == nil && c.NewKey == nil {
 		return &result{err: errNotFound.errorf(frozenNoKey, c.KeyName)}
 	}
@@ -556,14 +556,14 @@ func (b *batch) applyAPIKey(c *command) *result {
 	}
 	name := []byte(c.KeyName)
 	if c.NewKey == nil {
-		b.delete(bucketKeys, name)
+		b.delete(bucketAPIKeys, name)
 	} else {
 		ev.Action = "key.set"
 		ev.NewValue = c.NewKey.auditValue()
-		b.put(bucketKeys, name, marshalInTx(c.NewKey))
+		b.put(bucketAPIKeys, name, marshalInTx(c.NewKey))
 	}
 	b.beginRevision(c)
-	b.touched = append(b.touched, keysSubject)
+	b.topics = append(b.topics, topicAPIKeys)
 	b.addEvent(c, nil, ev)
 	return &result{rev: b.state.Revision, created: old == nil}
 }
@@ -578,7 +578,7 @@ func (b *batch) applyNote(c *command) *result {
 
 // namespace finds a namespace as the commands before have left it. It returns nil if there never was one.
 func (b *batch) namespace(ns string) *namespace {
-	if n, ok := b.unwritten[ns]; ok {
+	if n, ok := b.dirty[ns]; ok {
 		return n
 	}
 	return b.view.namespace(ns)
@@ -592,18 +592,18 @@ func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
 	}
 	made := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: formatTime(b.state.Time)}
 	if n != nil {
-		made.Last = n.Last
-		made.Cut = n.Cut
-		made.Forgotten = n.Forgotten
+		made.LastEvent = n.LastEvent
+		made.Trimmed = n.Trimmed
+		made.PurgedRev = n.PurgedRev
 	}
 	return made
 }
 
-// changeNamespace writes a namespace's record and the event of its change.
-func (b *batch) changeNamespace(c *command, n *namespace, ev event) {
+// updateNamespace writes a namespace's record and the event of its change.
+func (b *batch) updateNamespace(c *command, n *namespace, ev event) {
 	n.Revision = b.state.Revision
-	b.unwritten[n.Path] = n
-	b.touched = append(b.touched, c.NS)
+	b.dirty[n.Path] = n
+	b.topics = append(b.topics, c.NS)
 	b.addEvent(c, n, ev)
 }
 
@@ -619,27 +619,27 @@ func (v *view) currentNamespace(n *namespace) *currentState {
 // successive leaders say.
 func (b *batch) beginRevision(c *command) {
 	b.state.Revision++
-	b.state.Time = max(b.state.Time, c.At)
-	b.events = 0
-	b.touched = append(b.touched, everything)
+	b.state.Time = max(b.state.Time, c.Time)
+	b.eventIndex = 0
+	b.topics = append(b.topics, topicAll)
 }
 
 // addEvent writes an event after the end of the trail, in the revision that has begun. n is nil for an event of no
 // namespace.
 func (b *batch) addEvent(c *command, n *namespace, ev event) {
-	b.addEntryEvent(c, n, ev, history{}, nil)
+	b.addEntryEvent(c, n, ev, keyHistory{}, nil)
 }
 
 // addEntryEvent writes an event about an entry. past is the event's history, and replaced is the entry before, nil
 // if there was none.
-func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, replaced *entry) {
-	here := b.nextPlace()
-	b.events++
+func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past keyHistory, replaced *entry) {
+	here := b.nextEventID()
+	b.eventIndex++
 	b.state.Events++
 	var before eventID // the event before it in the same namespace
 	if n != nil {
-		before = n.Last
-		n.Last = here
+		before = n.LastEvent
+		n.LastEvent = here
 		ev.Namespace = n.Path
 	}
 
@@ -648,13 +648,13 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, 
 	ev.Timestamp = formatTime(b.state.Time)
 	ev.Actor = c.Actor
 	ev.Comment = c.Comment
-	ev.CorrelationID = c.ID
+	ev.CorrelationID = c.CorrelationID
 	ev.Source = c.Source
 	text := marshalInTx(&ev)
 	b.state.Hash = hashEvent(b.state.Hash, text)
-	text = append(text[:len(text)-1], hashMember...)
+	text = append(text[:len(text)-1], hashPrefix...)
 	text = hex.AppendEncode(text, b.state.Hash[:])
-	text = append(text, hashEnd...)
+	text = append(text, hashSuffix...)
 
 	var old []byte
 	if replaced != nil {
@@ -668,12 +668,12 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past history, 
 	b.put(bucketAudit, here.appendTo(nil), head, old, text)
 }
 
-// nextPlace is where the next event will be.
-func (b *batch) nextPlace() eventID { return eventID{b.state.Revision, b.events} }
+// nextEventID is where the next event will be.
+func (b *batch) nextEventID() eventID { return eventID{b.state.Revision, b.eventIndex} }
 
-// finish writes what the commands of the transaction share.
-func (b *batch) finish() {
-	for ns, n := range b.unwritten {
+// flush writes what the commands of the transaction share.
+func (b *batch) flush() {
+	for ns, n := range b.dirty {
 		b.put(bucketNamespaces, []byte(ns), marshalInTx(n))
 	}
 	b.put(bucketMeta, keyApplied, uint64Bytes(b.state.index))
@@ -691,23 +691,23 @@ func (b *batch) delete(bucket, key []byte) {
 
 // putRecord stores an entry, or what is left of a deleted one.
 func (b *batch) putRecord(bucket []byte, r record) {
-	b.put(bucket, r.key, uint64Bytes(r.rev), uint64Bytes(r.version), r.past.appendTo(nil), r.json)
+	b.put(bucket, r.key, uint64Bytes(r.rev), uint64Bytes(r.version), r.history.appendTo(nil), r.json)
 }
 
 // Snapshot implements raft.FSM. It only begins a read transaction, so that Apply goes on beside Persist.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	tx, err := f.store.db.Begin(false)
-	return &snapshot{tx: tx, fsm: f}, err
+	return &fsmSnapshot{tx: tx, fsm: f}, err
 }
 
-// A snapshot is the state file as it was when the transaction began, page for page.
-type snapshot struct {
+// A fsmSnapshot is the state file as it was when the transaction began, page for page.
+type fsmSnapshot struct {
 	tx  *bbolt.Tx
 	fsm *fsm
 }
 
 // Persist implements raft.FSMSnapshot.
-func (s *snapshot) Persist(sink raft.SnapshotSink) error {
+func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	start := time.Now()
 	size, err := s.writeTo(sink)
 	if err != nil {
@@ -721,7 +721,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 }
 
 // writeTo copies the state file to sink and closes it. After an error the caller cancels it.
-func (s *snapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
+func (s *fsmSnapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
 	done, err := s.fsm.disk.roomForCopy()
 	if err != nil {
 		return 0, err
@@ -746,14 +746,14 @@ func (s *snapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
 }
 
 // Release implements raft.FSMSnapshot.
-func (s *snapshot) Release() { s.tx.Rollback() }
+func (s *fsmSnapshot) Release() { s.tx.Rollback() }
 
 // Restore implements raft.FSM. On an error raft would take an older snapshot, or ask for this one again and
 // again, so an error ends the process.
 func (f *fsm) Restore(r io.ReadCloser) error {
 	start := time.Now()
-	if err := f.store.replace(r); err != nil {
-		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, nextStep(err, checkDisk)))
+	if err := f.store.restore(r); err != nil {
+		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, recoveryAdvice(err, checkDisk)))
 	}
 	f.log.Info("state restored from snapshot", "revision", f.store.applied().Revision, "took", time.Since(start))
 	return nil

@@ -49,8 +49,8 @@ func (s *memorySink) Close() error { s.closed = true; return nil }
 
 func (s *memorySink) Cancel() error { s.closed = false; return nil }
 
-// snapshotOf writes a snapshot as raft does.
-func snapshotOf(tb testing.TB, st *store) []byte {
+// takeSnapshot writes a snapshot as raft does.
+func takeSnapshot(tb testing.TB, st *store) []byte {
 	tb.Helper()
 	snap, err := newFSM(tb, st, nil).Snapshot()
 	if err != nil {
@@ -64,16 +64,16 @@ func snapshotOf(tb testing.TB, st *store) []byte {
 	return sink.Bytes()
 }
 
-// An author makes random commands. It looks at the state that they make, so that conditions often hold and deletes often find something.
-type author struct {
+// An commandGen makes random commands. It looks at the state that they make, so that conditions often hold and deletes often find something.
+type commandGen struct {
 	*rand.Rand
 	*writer
 }
 
-func (a *author) pick(some ...string) string { return some[a.IntN(len(some))] }
+func (a *commandGen) pick(some ...string) string { return some[a.IntN(len(some))] }
 
 // change makes a change of a key: a new value, often one that it has already, or none.
-func (a *author) change(key string, deletes bool) change {
+func (a *commandGen) change(key string, deletes bool) change {
 	if deletes && a.IntN(3) == 0 {
 		return change{Key: key}
 	}
@@ -82,7 +82,7 @@ func (a *author) change(key string, deletes bool) change {
 }
 
 // condition makes a condition about what command c changes. Most are none.
-func (a *author) condition(c *command) condition {
+func (a *commandGen) condition(c *command) condition {
 	revs := []uint64{a.Uint64N(a.st.applied().Revision + 2)}
 	err := a.st.view(func(v *view) error {
 		if len(c.Changes) == 1 {
@@ -114,8 +114,8 @@ func (a *author) condition(c *command) condition {
 	return condition{}
 }
 
-// someRevert names a change that takes itself back, if there is one.
-func (a *author) someRevert() (rev uint64) {
+// pendingRevert names a change that takes itself back, if there is one.
+func (a *commandGen) pendingRevert() (rev uint64) {
 	err := a.st.view(func(v *view) error {
 		for p := range v.reverts(0) {
 			if rev = p.revision; a.IntN(3) == 0 {
@@ -131,10 +131,10 @@ func (a *author) someRevert() (rev uint64) {
 }
 
 // command makes a command. Most are about one of two namespaces, so that the others are often empty.
-func (a *author) command() *command {
+func (a *commandGen) command() *command {
 	c := &command{
 		NS: a.pick("app", "app", "app", "ap", "ap", "empty", "rare", "Z"), Actor: a.pick("ops@test", "svc \"x\"@test"),
-		Source: a.pick("127.0.0.1", "::1"), ID: strconv.Itoa(a.IntN(100)),
+		Source: a.pick("127.0.0.1", "::1"), CorrelationID: strconv.Itoa(a.IntN(100)),
 	}
 	switch a.IntN(40) {
 	default:
@@ -153,7 +153,7 @@ func (a *author) command() *command {
 	case 16, 17:
 		c.Op = "drop"
 	case 18:
-		c.Op, c.Revert = a.pick("revert", "keep"), a.someRevert()
+		c.Op, c.Revert = a.pick("revert", "keep"), a.pendingRevert()
 	case 19:
 		c.Op, c.NS, c.KeyName = "key", "", a.pick("ci", "cd")
 		if a.IntN(2) == 0 {
@@ -162,7 +162,7 @@ func (a *author) command() *command {
 	case 20:
 		c.Op, c.NS = "begin", ""
 		if pos := a.st.applied(); a.IntN(5) == 0 {
-			c.Op, c.Trim = "trim", &trim{After: pos.Cut.Rev, Through: pos.Cut.Rev + a.Uint64N((pos.Revision-pos.Cut.Rev)/2+1)}
+			c.Op, c.Trim = "trim", &trimRequest{After: pos.Trimmed.Rev, Through: pos.Trimmed.Rev + a.Uint64N((pos.Revision-pos.Trimmed.Rev)/2+1)}
 		}
 	}
 	switch keyed := len(c.Changes) > 0; {
@@ -177,9 +177,9 @@ func (a *author) command() *command {
 	if len(c.Changes) > 0 && a.IntN(10) == 0 {
 		c.RevertsAt = a.now
 	}
-	c.At = a.now + a.Int64N(2_000_000_000) - 500_000_000 // clocks of successive leaders differ
-	if c.Until = math.MaxInt64; a.IntN(10) == 0 {
-		c.Until = a.now + 1_500_000_000
+	c.Time = a.now + a.Int64N(2_000_000_000) - 500_000_000 // clocks of successive leaders differ
+	if c.Deadline = math.MaxInt64; a.IntN(10) == 0 {
+		c.Deadline = a.now + 1_500_000_000
 	}
 	return c
 }
@@ -187,14 +187,14 @@ func (a *author) command() *command {
 // randomKeys are few, so that they have long histories, and their names lie beside each other in the store's order.
 var randomKeys = strings.Fields("a a/b a/b/c a.b ab b \u00fc \U0001f600 k1 k10 k100 k2 k3 k4 k5 k6")
 
-// A machine is a state machine under test, and what it said to each log entry.
-type machine struct {
+// A replica is a state machine under test, and what it said to each log entry.
+type replica struct {
 	*fsm
-	said map[uint64]string
+	results map[uint64]string
 }
 
 // apply delivers entries. To one that it has had it must say nothing, and to one that a restored state lacks what it said before.
-func (m *machine) apply(t *testing.T, logs []*raft.Log) {
+func (m *replica) apply(t *testing.T, logs []*raft.Log) {
 	t.Helper()
 	at := m.store.applied().index
 	out := m.ApplyBatch(logs)
@@ -212,21 +212,21 @@ func (m *machine) apply(t *testing.T, logs []*raft.Log) {
 			}
 			text += fmt.Sprintf("revision %d: created %t, changed %d, tag %d, %s\n", res.rev, res.created, res.changed, res.etag, res.body)
 		}
-		if was, ok := m.said[l.Index]; (text != "") != (l.Index > at && l.Type == raft.LogCommand) || text != "" && ok && was != text {
+		if was, ok := m.results[l.Index]; (text != "") != (l.Index > at && l.Type == raft.LogCommand) || text != "" && ok && was != text {
 			t.Fatalf("entry %d of kind %v, at index %d: %q, before %q", l.Index, l.Type, at, text, was)
 		} else if text != "" {
-			m.said[l.Index] = text
+			m.results[l.Index] = text
 		}
 	}
 }
 
-// TestReplicas applies one log of random commands on two state machines. They cut it into different transactions, both are handed
+// TestReplicasConverge applies one log of random commands on two state machines. They cut it into different transactions, both are handed
 // entries again that they have, and one goes back to snapshots of itself. They must end equal, byte by byte, and as the trail says.
-func TestReplicas(t *testing.T) {
+func TestReplicasConverge(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
-	a := &author{seededRand(t), w}
-	one, other := &machine{newFSM(t, w.st, nil), map[uint64]string{}}, &machine{newFSM(t, newWriter(t, t.TempDir()).st, nil), map[uint64]string{}}
+	a := &commandGen{seededRand(t), w}
+	one, other := &replica{newFSM(t, w.st, nil), map[uint64]string{}}, &replica{newFSM(t, newWriter(t, t.TempDir()).st, nil), map[uint64]string{}}
 
 	// The first machine applies while the log is written, because the author looks at its state.
 	var log []*raft.Log
@@ -240,7 +240,7 @@ func TestReplicas(t *testing.T) {
 			}
 			cmds := []*command{a.command()}
 			if len(log) == 0 { // chance may leave this out
-				cmds = []*command{{Op: "drop", NS: "never", At: a.now, Until: math.MaxInt64}}
+				cmds = []*command{{Op: "drop", NS: "never", Time: a.now, Deadline: math.MaxInt64}}
 			}
 			for a.IntN(3) == 0 {
 				cmds = append(cmds, a.command())
@@ -263,7 +263,7 @@ func TestReplicas(t *testing.T) {
 		other.apply(t, log[from:min(len(log), int(at)+1+a.IntN(100))])
 		switch r := a.IntN(20); { // the first time at once, so that it happens whatever chance says
 		case kept == nil && (r < 3 || restored == 0):
-			kept = snapshotOf(t, other.store)
+			kept = takeSnapshot(t, other.store)
 		case kept != nil && (r < 6 || restored == 0):
 			if err := other.Restore(io.NopCloser(bytes.NewReader(kept))); err != nil {
 				t.Fatal(err)
@@ -276,21 +276,21 @@ func TestReplicas(t *testing.T) {
 	if other.apply(t, log); at != *other.store.applied() || at != *one.store.applied() || restored == 0 {
 		t.Errorf("after %d restores at %+v, with the log delivered again at %+v, the other at %+v", restored, at, *other.store.applied(), *one.store.applied())
 	}
-	if diff := cmp.Diff(one.said, other.said); diff != "" {
+	if diff := cmp.Diff(one.results, other.results); diff != "" {
 		t.Errorf("answers (-one +other):\n%s", diff)
 	}
-	equalStores(t, one.store, other.store)
-	w.check()
+	checkStoresEqual(t, one.store, other.store)
+	w.verify()
 	for _, kind := range []string{"revision ", "not-found: there is no key", "not-found: there is no namespace", "conflict: ", "precondition-failed: ", "unavailable: "} {
-		if !slices.ContainsFunc(slices.Collect(maps.Values(one.said)), func(s string) bool { return strings.HasPrefix(s, kind) }) {
+		if !slices.ContainsFunc(slices.Collect(maps.Values(one.results)), func(s string) bool { return strings.HasPrefix(s, kind) }) {
 			t.Errorf("no answer was %q", kind)
 		}
 	}
-	t.Logf("%d entries, revision %d, trimmed up to %v, %d restores", len(log), at.Revision, at.Cut, restored)
+	t.Logf("%d entries, revision %d, trimmed up to %v, %d restores", len(log), at.Revision, at.Trimmed, restored)
 }
 
-// TestFailingStore: a store that cannot apply the log ends the process, with the file and what to do, also where bbolt panics on what it finds.
-func TestFailingStore(t *testing.T) {
+// TestApplyFailureHalts: a store that cannot apply the log ends the process, with the file and what to do, also where bbolt panics on what it finds.
+func TestApplyFailureHalts(t *testing.T) {
 	t.Parallel()
 	flip := func(w *writer, at int64) {
 		f, err := os.OpenFile(w.st.path(), os.O_RDWR, 0)
@@ -323,7 +323,7 @@ func TestFailingStore(t *testing.T) {
 		if err := w.st.view(func(v *view) error { page = int64(v.tx.Bucket(bucketEntries).Root()); return nil }); err != nil || page == 0 {
 			t.Fatalf("the entries begin at page %d, %v", page, err)
 		}
-		logs := w.entries(set("app", "other", "v"), m.cmd)
+		logs := w.logEntries(set("app", "other", "v"), m.cmd)
 		m.fail(w, page*4096)
 		ended := make(chan error, 1)
 		halt := func(err error) {
@@ -340,9 +340,9 @@ func TestFailingStore(t *testing.T) {
 	}
 }
 
-// TestTransactions: what raft hands over at once is applied in transactions of a bounded size, however much it is. So readers
+// TestApplyBatchSplitsTransactions: what raft hands over at once is applied in transactions of a bounded size, however much it is. So readers
 // see changes soon.
-func TestTransactions(t *testing.T) {
+func TestApplyBatchSplitsTransactions(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	transactions := func() (id int) {
@@ -351,12 +351,12 @@ func TestTransactions(t *testing.T) {
 		}
 		return id
 	}
-	for _, m := range []struct{ entries, bytes, want int }{{32, 100, 1}, {8, applyBytes, 8}, {8, applyBytes/2 - 1000, 4}, {1, 3 * applyBytes, 1}} {
+	for _, m := range []struct{ entries, bytes, want int }{{32, 100, 1}, {8, maxApplyBytes, 8}, {8, maxApplyBytes/2 - 1000, 4}, {1, 3 * maxApplyBytes, 1}} {
 		var cmds []*command
 		for i := range m.entries {
 			cmds = append(cmds, set("app", fmt.Sprint("k", i), strings.Repeat("x", m.bytes)))
 		}
-		logs, before := w.entries(cmds...), transactions()
+		logs, before := w.logEntries(cmds...), transactions()
 		out := newFSM(t, w.st, nil).ApplyBatch(logs)
 		if got := transactions() - before; got != m.want || len(out) != m.entries || w.st.applied().index != w.index {
 			t.Errorf("%d entries of %d bytes: %d answers in %d transactions, want %d", m.entries, m.bytes, len(out), got, m.want)
@@ -387,7 +387,7 @@ func TestApplied(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		entry := append(crcOf(nil, []byte(cmds)), cmds...)
+		entry := append(recordCRC(nil, []byte(cmds)), cmds...)
 		logs = append(logs, &raft.Log{Index: uint64(len(logs) + 1), Data: entry, AppendedAt: time.Unix(0, nanos)})
 	}
 	st := newWriter(t, t.TempDir()).st
@@ -420,11 +420,11 @@ func FuzzCommands(f *testing.F) {
 		f.Add([]byte(text), uint(37))
 	}
 	f.Fuzz(func(t *testing.T, text []byte, bit uint) {
-		data := append(crcOf(nil, text), text...)
+		data := append(recordCRC(nil, text), text...)
 		cs, err := decodeCommands(data)
 		bad := bytes.Clone(data)
 		bad[bit/8%uint(len(bad))] ^= 1 << (bit % 8)
-		if _, err := decodeCommands(bad); !errors.Is(err, errCorrupt) || !errors.Is(err, errEntry) {
+		if _, err := decodeCommands(bad); !errors.Is(err, errCorrupt) || !errors.Is(err, errBadLogEntry) {
 			t.Fatalf("%q is read with bit %d changed: %v", text, bit, err)
 		}
 		if err != nil {

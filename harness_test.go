@@ -1159,8 +1159,8 @@ func (w *writer) entry(cmds ...*command) *raft.Log {
 	w.index++
 	for _, c := range cmds {
 		w.now += int64(time.Second)
-		if c.At == 0 {
-			c.At = w.now
+		if c.Time == 0 {
+			c.Time = w.now
 		}
 	}
 	data, err := encodeCommands(cmds)
@@ -1173,7 +1173,7 @@ func (w *writer) entry(cmds ...*command) *raft.Log {
 // apply applies commands in one transaction, each in a log entry of its own.
 func (w *writer) apply(cmds ...*command) (results []*result) {
 	w.tb.Helper()
-	out, err := w.st.apply(w.entries(cmds...))
+	out, err := w.st.apply(w.logEntries(cmds...))
 	if err != nil {
 		w.tb.Fatal(err)
 	}
@@ -1185,12 +1185,12 @@ func (w *writer) apply(cmds ...*command) (results []*result) {
 
 // set makes the command that sets a key to a string.
 func set(ns, key, value string) *command {
-	return &command{Op: "set", NS: ns, Changes: []change{{Key: key, Value: &value, Type: "string"}}, Actor: "ops@test", Source: "127.0.0.1", ID: "id-" + key}
+	return &command{Op: "set", NS: ns, Changes: []change{{Key: key, Value: &value, Type: "string"}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
 }
 
 // unset makes the command that deletes a key.
 func unset(ns, key string) *command {
-	return &command{Op: "delete", NS: ns, Changes: []change{{Key: key}}, Actor: "ops@test", Source: "127.0.0.1", ID: "id-" + key}
+	return &command{Op: "delete", NS: ns, Changes: []change{{Key: key}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
 }
 
 // newReader makes a server of a writer's store, for reads with ?stale.

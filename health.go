@@ -131,7 +131,7 @@ func (s *server) answerEarly(c *request) error {
 
 // metrics answers in Prometheus' text format, whether the node is ready or not.
 func (s *server) metrics(c *request) error {
-	total, err := inView(s.store, (*view).count)
+	total, err := inView(s.store, (*view).totals)
 	if err != nil {
 		return err
 	}
@@ -168,8 +168,8 @@ func (s *server) metrics(c *request) error {
 	gauge("keys", float64(total.keys))
 	gauge("namespaces", float64(total.namespaces))
 	s.streams.mu.Lock()
-	gauge("streams", float64(s.streams.open))
-	gauge("waits", float64(s.streams.waits))
+	gauge("streams", float64(s.streams.streams))
+	gauge("waits", float64(s.streams.polls))
 	s.streams.mu.Unlock()
 
 	gauge("disk_free_bytes", float64(n.disk.free.Load()))

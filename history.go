@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// present stands for the newest revision of whatever view looks at it.
-const present = math.MaxUint64
+// latestRevision stands for the newest revision of whatever view looks at it.
+const latestRevision = math.MaxUint64
 
 // revisionAt returns the newest revision at a time. Times never go back along the trail.
 func (v *view) revisionAt(t time.Time) (uint64, error) {
@@ -25,36 +25,36 @@ func (v *view) revisionAt(t time.Time) (uint64, error) {
 	latest := formatTime(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond())) // t.UnixNano cannot say the year 1600
 
 	// All revisions below low are at or before t, and all above high are later.
-	found := pos.Cut.Rev
-	low, high := pos.Cut.Rev+1, pos.Revision
+	found := pos.Trimmed.Rev
+	low, high := pos.Trimmed.Rev+1, pos.Revision
 	for low <= high {
 		middle := low + (high-low)/2
-		e := v.lastEvent(endOf(middle)) // where a restored cluster begins, revisions are missing
-		if e != nil && e.member("timestamp") > latest {
-			high = e.at.Rev - 1
+		e := v.lastEvent(revisionEnd(middle)) // where a restored cluster begins, revisions are missing
+		if e != nil && e.field("timestamp") > latest {
+			high = e.id.Rev - 1
 			continue
 		}
 		if e != nil {
-			found = e.at.Rev
+			found = e.id.Rev
 		}
 		low = middle + 1
 	}
-	if found == pos.Cut.Rev && pos.CutTime > latest {
-		return 0, pos.gone("name a later moment")
+	if found == pos.Trimmed.Rev && pos.TrimmedTime > latest {
+		return 0, pos.trimmedError("name a later moment")
 	}
 	return found, nil
 }
 
-// checkClockAfter refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
+// checkClockSkew refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
 // so nobody knows which of them came before the moment. rev is the newest revision at the moment.
-func (v *view) checkClockAfter(rev uint64, now time.Time) error {
+func (v *view) checkClockSkew(rev uint64, now time.Time) error {
 	pos := v.appliedState()
 	ahead := now.Add(time.Minute).UnixNano()
 	if pos.Time <= ahead {
 		return nil
 	}
-	for next := range v.after(endOf(rev)) {
-		dated := next.member("timestamp")
+	for next := range v.eventsAfter(revisionEnd(rev)) {
+		dated := next.field("timestamp")
 		if dated <= formatTime(ahead) {
 			return nil
 		}
@@ -65,13 +65,13 @@ func (v *view) checkClockAfter(rev uint64, now time.Time) error {
 
 // recordAt finds a key as it was after a revision. It returns nil if the key was not there.
 func (v *view) recordAt(ns, key string, rev uint64) (*record, error) {
-	if rev == present {
+	if rev == latestRevision {
 		return v.record(bucketEntries, entryKey(ns, key)), nil
 	}
 	if err := v.checkNotTrimmed(rev); err != nil {
 		return nil, err
 	}
-	r := v.latest(entryKey(ns, key))
+	r := v.recordOrTombstone(entryKey(ns, key))
 	if r == nil {
 		return nil, nil
 	}
@@ -87,7 +87,7 @@ func (v *view) entriesAt(ns, prefix, from string, rev uint64) (iter.Seq[*record]
 		return nil, err
 	}
 	return func(yield func(*record) bool) {
-		for live, deleted := range pairs(v.entries(ns, prefix, from), v.records(bucketDeleted, ns, prefix, from)) {
+		for live, deleted := range joinByName(v.entries(ns, prefix, from), v.records(bucketDeleted, ns, prefix, from)) {
 			if r := v.rewind(cmp.Or(live, deleted), rev); r != nil && !yield(r) {
 				return
 			}
@@ -107,58 +107,58 @@ func (v *view) rewind(r *record, rev uint64) *record {
 	}
 
 	// The oldest change after rev replaced what was there then.
-	e := v.oldest(r.past, func(_ uint64, at eventID) bool { return at.Rev > rev })
-	replaced := e.before()
+	e := v.searchHistory(r.history, func(_ uint64, at eventID) bool { return at.Rev > rev })
+	replaced := e.oldEntry()
 	if replaced == nil {
 		return nil
 	}
 	return &record{key: r.key, rev: replaced.Revision, version: replaced.Version, json: marshalInTx(replaced)}
 }
 
-// version returns an earlier version of an entry.
-func (v *view) version(r *record, want uint64) (*entry, error) {
+// entryVersion returns an earlier version of an entry.
+func (v *view) entryVersion(r *record, want uint64) (*entry, error) {
 	if want > r.version {
 		return nil, errNotFound.errorf("key %s is at version %d", r.name(), r.version)
 	}
 	// All changes of the key in its present life made a version. The one after the wanted one replaced it.
-	next := r.past.changes - (r.version - want) + 1
-	e := v.oldest(r.past, func(number uint64, _ eventID) bool { return number >= next })
-	if e == nil || e.past.changes != next {
+	next := r.history.seq - (r.version - want) + 1
+	e := v.searchHistory(r.history, func(number uint64, _ eventID) bool { return number >= next })
+	if e == nil || e.history.seq != next {
 		return nil, errGone.errorf("version %d of key %s is older than the audit trail keeps", want, r.name())
 	}
-	return e.before(), nil
+	return e.oldEntry(), nil
 }
 
-// oldest finds the oldest event of a key for which isLater holds, and returns nil if it holds for none. If isLater
+// searchHistory finds the oldest event of a key for which isLater holds, and returns nil if it holds for none. If isLater
 // holds for an event, it must hold for all newer ones. It gets the event's number and place. past is that of the
 // key's record.
-func (v *view) oldest(past history, isLater func(number uint64, at eventID) bool) *eventRecord {
+func (v *view) searchHistory(past keyHistory, isLater func(number uint64, at eventID) bool) *eventRecord {
 	pos := v.appliedState()
 	var found *eventRecord
 	for {
 		// The last of the places leads furthest back.
 		i := past.len() - 1
 		for ; i >= 0; i-- {
-			number := past.changes >> i << i // of a key's record, see history
+			number := past.seq >> i << i // of a key's record, see history
 			if found != nil {
-				number = past.changes - 1<<i
+				number = past.seq - 1<<i
 			}
-			if pos.Cut.before(past.place(i)) && isLater(number, past.place(i)) {
+			if pos.Trimmed.before(past.link(i)) && isLater(number, past.link(i)) {
 				break
 			}
 		}
 		if i < 0 {
 			return found
 		}
-		found = v.linkedEvent(past.place(i))
-		past = found.past
+		found = v.mustEvent(past.link(i))
+		past = found.history
 	}
 }
 
-// checkMade returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
+// checkNotSkipped returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
 // of the cluster before it. Every revision has an event with number 0.
-func (v *view) checkMade(rev uint64) error {
-	if rev > v.appliedState().Cut.Rev && v.event(eventID{rev, 0}) == nil {
+func (v *view) checkNotSkipped(rev uint64) error {
+	if rev > v.appliedState().Trimmed.Rev && v.event(eventID{rev, 0}) == nil {
 		return errGone.errorf("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
 	}
 	return nil
@@ -167,27 +167,27 @@ func (v *view) checkMade(rev uint64) error {
 // checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
 func (v *view) checkNotTrimmed(rev uint64) error {
 	pos := v.appliedState()
-	if 0 < rev && rev < pos.Cut.Rev { // before the first revision there was nothing
-		return pos.gone("name a later moment")
+	if 0 < rev && rev < pos.Trimmed.Rev { // before the first revision there was nothing
+		return pos.trimmedError("name a later moment")
 	}
 	return nil
 }
 
-// gone says that what was asked for was trimmed from the trail, and what to do.
-func (p *appliedState) gone(instead string) error {
-	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Cut.Rev, instead)
-	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Cut.Rev}
+// trimmedError says that what was asked for was trimmed from the trail, and what to do.
+func (p *appliedState) trimmedError(instead string) error {
+	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Trimmed.Rev, instead)
+	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Trimmed.Rev}
 }
 
-// checkExisted returns a 404 if there never was such a namespace.
-func (v *view) checkExisted(ns string) error {
+// checkNamespaceExisted returns a 404 if there never was such a namespace.
+func (v *view) checkNamespaceExisted(ns string) error {
 	if v.namespace(ns) == nil {
-		return neverExisted(ns)
+		return neverExistedError(ns)
 	}
 	return nil
 }
 
-func neverExisted(ns string) error {
+func neverExistedError(ns string) error {
 	return errNotFound.errorf(frozenNoNamespaceEver, ns)
 }
 
@@ -217,13 +217,13 @@ func (s *server) diff(c *request) error {
 
 	p.plain = c.wantsText()
 	return s.sendPage(c, age, p, func(v *view) error {
-		if err := v.checkExisted(other.ns); err != nil {
+		if err := v.checkNamespaceExisted(other.ns); err != nil {
 			return err
 		}
-		if err := v.checkExisted(c.ns); err != nil {
+		if err := v.checkNamespaceExisted(c.ns); err != nil {
 			return err
 		}
-		differences, err := v.differences(state{other.ns, from}, state{c.ns, to}, c.query.Get("prefix"), p.from)
+		differences, err := v.diff(nsRevision{other.ns, from}, nsRevision{c.ns, to}, c.query.Get("prefix"), p.from)
 		if err != nil {
 			return err
 		}
@@ -237,14 +237,14 @@ func (s *server) diff(c *request) error {
 	})
 }
 
-// A state is a namespace as it was after a revision.
-type state struct {
+// A nsRevision is a namespace as it was after a revision.
+type nsRevision struct {
 	ns  string
 	rev uint64
 }
 
-// differences yields what differs from one state to another under a prefix, in byte order, from the key start on.
-func (v *view) differences(from, to state, prefix, start string) (iter.Seq[difference], error) {
+// diff yields what differs from one state to another under a prefix, in byte order, from the key start on.
+func (v *view) diff(from, to nsRevision, prefix, start string) (iter.Seq[difference], error) {
 	before, err := v.entriesAt(from.ns, prefix, start, from.rev)
 	if err != nil {
 		return nil, err
@@ -254,7 +254,7 @@ func (v *view) differences(from, to state, prefix, start string) (iter.Seq[diffe
 		return nil, err
 	}
 	return func(yield func(difference) bool) {
-		for left, right := range pairs(before, after) {
+		for left, right := range joinByName(before, after) {
 			inBoth := left != nil && right != nil
 			if inBoth && left.rev == right.rev { // a revision makes a key once
 				continue
@@ -270,13 +270,13 @@ func (v *view) differences(from, to state, prefix, start string) (iter.Seq[diffe
 	}, nil
 }
 
-// pairs joins two lists of records that are sorted by name. It yields both records of each name;
+// joinByName joins two lists of records that are sorted by name. It yields both records of each name;
 // one is nil if its list does not have the name.
-func pairs(left, right iter.Seq[*record]) iter.Seq2[*record, *record] {
+func joinByName(left, right iter.Seq[*record]) iter.Seq2[*record, *record] {
 	return func(yield func(l, r *record) bool) {
-		nextLeft, stopLeft := pull(left)
+		nextLeft, stopLeft := pullRecords(left)
 		defer stopLeft()
-		nextRight, stopRight := pull(right)
+		nextRight, stopRight := pullRecords(right)
 		defer stopRight()
 
 		l, r := nextLeft(), nextRight()
@@ -296,8 +296,8 @@ func pairs(left, right iter.Seq[*record]) iter.Seq2[*record, *record] {
 	}
 }
 
-// pull is iter.Pull for use in a transaction. next returns nil at the end of the list.
-func pull(list iter.Seq[*record]) (next func() *record, stop func()) {
+// pullRecords is iter.Pull for use in a transaction. next returns nil at the end of the list.
+func pullRecords(list iter.Seq[*record]) (next func() *record, stop func()) {
 	pull, stop := iter.Pull(func(yield func(*record) bool) {
 		// This is another goroutine. Pull would re-raise its panic without the original stack,
 		// which guarded needs to recognize corruption.
@@ -309,57 +309,57 @@ func pull(list iter.Seq[*record]) (next func() *record, stop func()) {
 	}, stop
 }
 
-// undoChange takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
+// undo takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
 // it was before.
-func (s *server) undoChange(c *request) error {
+func (s *server) undo(c *request) error {
 	rev, err := strconv.ParseUint(c.query.Get("undo"), 10, 64)
 	if err != nil {
 		return errBadRequest.quotef("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", truncate(c.query.Get("undo"), 40), c.ns)
 	}
 	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
-		if err := v.checkExisted(c.ns); err != nil {
+		if err := v.checkNamespaceExisted(c.ns); err != nil {
 			return nil, also, err
 		}
-		changes, also.Left, err = v.changesBack(c.ns, rev)
+		changes, also.Left, err = v.undoChanges(c.ns, rev)
 		if err != nil {
 			return nil, also, err
 		}
 		isOfOneKey := len(changes)+len(also.Left) == 1
-		changes, also.Notes = v.withoutOpened(c.ns, changes)
+		changes, also.Notes = v.skipDeclassified(c.ns, changes)
 		if isOfOneKey { // if that is the list of recipients, whoever takes it back means it
 			return changes, also, nil
 		}
 
-		changes, notes := v.withoutRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
-		also.Notes = slices.Concat(also.Notes, notes, noteOfSecrets(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes))
+		changes, notes := v.skipRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
+		also.Notes = slices.Concat(also.Notes, notes, resealNotes(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes))
 		return changes, also, nil
 	})
 }
 
-// changesBack returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
-func (v *view) changesBack(ns string, rev uint64) (changes []change, left []string, err error) {
+// undoChanges returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
+func (v *view) undoChanges(ns string, rev uint64) (changes []change, left []string, err error) {
 	pos := v.appliedState()
-	if 0 < rev && rev <= pos.Cut.Rev {
-		return nil, nil, pos.gone("it can no longer be taken back")
+	if 0 < rev && rev <= pos.Trimmed.Rev {
+		return nil, nil, pos.trimmedError("it can no longer be taken back")
 	}
 	found := false
 	left = []string{}
 	pending := map[uint64]*revert{}
-	for e := range v.upTo(ns, endOf(rev)) {
-		if e.at.Rev != rev {
+	for e := range v.eventsBackward(ns, revisionEnd(rev)) {
+		if e.id.Rev != rev {
 			break
 		}
-		action := e.member("action")
+		action := e.field("action")
 		if action != "config.set" && action != "config.delete" {
 			continue
 		}
 		found = true
 		key := e.event().Key
-		if v.lastChanged(ns, key) != rev {
+		if v.modRevision(ns, key) != rev {
 			left = append(left, key)
 			continue
 		}
-		before := v.lasting(key, v.beforeEvent(e), pending)
+		before := v.permanentValue(key, v.valueBefore(e), pending)
 		changes = append(changes, change{key, before.Value, before.Type})
 	}
 	if !found {
@@ -370,12 +370,12 @@ func (v *view) changesBack(ns string, rev uint64) (changes []change, left []stri
 	return changes, left, nil
 }
 
-// beforeEvent returns what the key of an event was before it.
-func (v *view) beforeEvent(e *eventRecord) (before former) {
-	if len(e.past.places) > 0 {
-		before.Revision = decodeEventID(e.past.places).Rev
+// valueBefore returns what the key of an event was before it.
+func (v *view) valueBefore(e *eventRecord) (before priorValue) {
+	if len(e.history.links) > 0 {
+		before.Revision = decodeEventID(e.history.links).Rev
 	}
-	replaced := e.before()
+	replaced := e.oldEntry()
 	if replaced == nil {
 		return before
 	}
@@ -383,8 +383,8 @@ func (v *view) beforeEvent(e *eventRecord) (before former) {
 	return before
 }
 
-// takeFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
-func (s *server) takeFrom(c *request) error {
+// copyFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
+func (s *server) copyFrom(c *request) error {
 	deletes := c.r.Method == http.MethodPut
 	ref, err := c.other("from")
 	if err != nil {
@@ -394,7 +394,7 @@ func (s *server) takeFrom(c *request) error {
 	if err != nil {
 		return err
 	}
-	before, after := state{c.ns, present}, state{ref.ns, rev}
+	before, after := nsRevision{c.ns, latestRevision}, nsRevision{ref.ns, rev}
 	keys := c.query["key"]
 	var instead map[string]*string // values that the body has for some of the keys
 	if !deletes && c.hasBody() {
@@ -404,10 +404,10 @@ func (s *server) takeFrom(c *request) error {
 	}
 
 	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
-		if err := v.checkSource(ref, keys, c.ns); err != nil {
+		if err := v.checkCopySource(ref, keys, c.ns); err != nil {
 			return nil, also, err
 		}
-		changes, also.Next, err = v.changesInto(before, after, keys, c.query.Get("start"), deletes)
+		changes, also.Next, err = v.copyChanges(before, after, keys, c.query.Get("start"), deletes)
 		if err != nil {
 			return nil, also, err
 		}
@@ -415,29 +415,29 @@ func (s *server) takeFrom(c *request) error {
 			return nil, also, errTooMuch
 		}
 		if ref.ns == c.ns {
-			changes, also.Notes = v.withoutOpened(c.ns, changes)
+			changes, also.Notes = v.skipDeclassified(c.ns, changes)
 		}
 
-		taken, given, err := c.withValues(changes, instead)
+		taken, given, err := c.applyOverrides(changes, instead)
 		if err != nil {
 			return nil, also, err
 		}
 		if keys == nil {
 			var notes []string
-			taken, notes = v.withoutRecipients(c.ns, ref.ns, taken, "name it to change it too")
+			taken, notes = v.skipRecipients(c.ns, ref.ns, taken, "name it to change it too")
 			also.Notes = append(notes, also.Notes...)
 		}
-		also.Notes = append(also.Notes, noteOfSecrets(c.ns, c.query.Get("from"), taken)...)
+		also.Notes = append(also.Notes, resealNotes(c.ns, c.query.Get("from"), taken)...)
 		return slices.Concat(taken, given), also, nil
 	})
 }
 
-// checkSource returns why a reference cannot be taken from: its namespace must be there, or have been there at its moment, and it or the target must have
+// checkCopySource returns why a reference cannot be taken from: its namespace must be there, or have been there at its moment, and it or the target must have
 // had each of the keys.
-func (v *view) checkSource(ref reference, keys []string, target string) error {
+func (v *view) checkCopySource(ref reference, keys []string, target string) error {
 	n := v.namespace(ref.ns)
 	if n == nil {
-		return neverExisted(ref.ns)
+		return neverExistedError(ref.ns)
 	}
 	if n.Deleted && ref.when == "" {
 		return errNotFound.errorf(frozenNoNamespace+" any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
@@ -452,7 +452,7 @@ func (v *view) checkSource(ref reference, keys []string, target string) error {
 
 // checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
 func (v *view) checkKeyExisted(key, ns, other string) error {
-	if v.lastChanged(ns, key) != 0 || v.lastChanged(other, key) != 0 {
+	if v.modRevision(ns, key) != 0 || v.modRevision(other, key) != 0 {
 		return nil
 	}
 	if ns == other {
@@ -461,11 +461,11 @@ func (v *view) checkKeyExisted(key, ns, other string) error {
 	return errNotFound.quotef("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, truncate(key, 100))
 }
 
-// changesInto returns the changes that turn one state into another. If keys are given, only those change.
+// copyChanges returns the changes that turn one state into another. If keys are given, only those change.
 // It begins at the key start and stops at the limits of one write; next is the first key that did
 // not fit, or empty. Deletions are included only if deletes is set.
-func (v *view) changesInto(before, after state, keys []string, start string, deletes bool) (changes []change, next string, err error) {
-	differences, err := v.differences(before, after, "", start)
+func (v *view) copyChanges(before, after nsRevision, keys []string, start string, deletes bool) (changes []change, next string, err error) {
+	differences, err := v.diff(before, after, "", start)
 	if err != nil {
 		return nil, "", err
 	}
@@ -490,8 +490,8 @@ func (v *view) changesInto(before, after state, keys []string, start string, del
 	return changes, "", nil
 }
 
-// withValues parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
-func (c *request) withValues(changes []change, values map[string]*string) (others, given []change, err error) {
+// applyOverrides parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
+func (c *request) applyOverrides(changes []change, values map[string]*string) (others, given []change, err error) {
 	for _, ch := range changes {
 		value, isGiven := values[ch.Key]
 		if !isGiven {
@@ -512,9 +512,9 @@ func (c *request) withValues(changes []change, values map[string]*string) (other
 	return others, given, nil
 }
 
-// withoutRecipients takes the list of those who can open secrets out of changes that do not name it, so that no old or foreign list comes back unseen. If a
+// skipRecipients takes the list of those who can open secrets out of changes that do not name it, so that no old or foreign list comes back unseen. If a
 // namespace has none any more, its own may come back. advice says how to name it.
-func (v *view) withoutRecipients(ns, from string, changes []change, advice string) (others []change, notes []string) {
+func (v *view) skipRecipients(ns, from string, changes []change, advice string) (others []change, notes []string) {
 	if v.entry(ns, recipientsKey) == nil && from == ns {
 		return changes, nil
 	}
@@ -525,8 +525,8 @@ func (v *view) withoutRecipients(ns, from string, changes []change, advice strin
 	return others, notes
 }
 
-// withoutOpened takes those settings out of changes that are secrets now and were none before: going back makes no password readable again.
-func (v *view) withoutOpened(ns string, changes []change) (others []change, notes []string) {
+// skipDeclassified takes those settings out of changes that are secrets now and were none before: going back makes no password readable again.
+func (v *view) skipDeclassified(ns string, changes []change) (others []change, notes []string) {
 	var names []string
 	for _, ch := range changes {
 		if ch.Value != nil && !isEncrypted(*ch.Value) && isEncrypted(v.valueOrEmpty(ns, ch.Key)) {
@@ -541,8 +541,8 @@ func (v *view) withoutOpened(ns string, changes []change) (others []change, note
 	return others, notes
 }
 
-// noteOfSecrets names the secrets among changes that take values from another state, because they are sealed for the recipients of that one.
-func noteOfSecrets(ns, from string, changes []change) []string {
+// resealNotes names the secrets among changes that take values from another state, because they are sealed for the recipients of that one.
+func resealNotes(ns, from string, changes []change) []string {
 	var names []string
 	for _, ch := range changes {
 		if ch.Value != nil && isEncrypted(*ch.Value) {

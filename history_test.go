@@ -15,8 +15,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestHistory: the event behind any state of a key is found in few steps, however many changes and lives it has had.
-func TestHistory(t *testing.T) {
+// TestKeyHistorySearch: the event behind any state of a key is found in few steps, however many changes and lives it has had.
+func TestKeyHistorySearch(t *testing.T) {
 	t.Parallel()
 	const changes = 1 << 12
 	w := newWriter(t, t.TempDir())
@@ -33,20 +33,20 @@ func TestHistory(t *testing.T) {
 		rec := v.record(bucketEntries, entryKey("app", "k"))
 		for n := uint64(1); n <= changes; n++ {
 			looked := 0
-			e := v.oldest(rec.past, func(number uint64, at eventID) bool {
+			e := v.searchHistory(rec.history, func(number uint64, at eventID) bool {
 				if looked++; number != at.Rev {
 					t.Errorf("the event at %v is said to be number %d", at, number)
 				}
 				return number >= n
 			})
-			if e == nil || e.at.Rev != n || e.past.changes != n {
+			if e == nil || e.id.Rev != n || e.history.seq != n {
 				return fmt.Errorf("change %d: found %+v", n, e)
 			}
 			if most := 13 * 13; looked > most {
 				return fmt.Errorf("change %d of %d is found after %d looks, want at most %d", n, changes, looked, most)
 			}
 		}
-		if e := v.oldest(rec.past, func(n uint64, _ eventID) bool { return n > changes }); e != nil {
+		if e := v.searchHistory(rec.history, func(n uint64, _ eventID) bool { return n > changes }); e != nil {
 			return fmt.Errorf("an event behind the newest: %+v", e)
 		}
 		return nil
@@ -56,14 +56,14 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// hostileKeys are keys that are easily taken for something else.
-var hostileKeys = []string{"a", "a/b", "a/b/c", "a0", "a b", "a'b\"c$(d)`", `back\slash`, "ключ/値", "a=b", "a@41", "-10m", "%2F", "🙂", "A", "z.y-x", "a/b.c", "#no", "export X"}
+// trickyKeys are keys that are easily taken for something else.
+var trickyKeys = []string{"a", "a/b", "a/b/c", "a0", "a b", "a'b\"c$(d)`", `back\slash`, "ключ/値", "a=b", "a@41", "-10m", "%2F", "🙂", "A", "z.y-x", "a/b.c", "#no", "export X"}
 
 // randomChanges makes a set, delete, patch or change of types in ns.
 func randomChanges(r *rand.Rand, ns string) *command {
-	c := &command{Op: "patch", NS: ns, Actor: "ops@test", ID: "id", Comment: "why"}
-	for _, i := range slices.Sorted(slices.Values(r.Perm(len(hostileKeys))[:1+r.IntN(3)*r.IntN(3)])) {
-		ch := change{Key: hostileKeys[i]}
+	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "id", Comment: "why"}
+	for _, i := range slices.Sorted(slices.Values(r.Perm(len(trickyKeys))[:1+r.IntN(3)*r.IntN(3)])) {
+		ch := change{Key: trickyKeys[i]}
 		if r.IntN(3) > 0 {
 			v := fmt.Sprint(r.IntN(4))
 			ch.Value, ch.Type = &v, []string{"string", "number", "json"}[r.IntN(3)]
@@ -77,8 +77,8 @@ func randomChanges(r *rand.Rand, ns string) *command {
 	return c
 }
 
-// stateOf reads a namespace as it was after a revision: the JSON of its entries by key, in the order in which they come.
-func stateOf(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (keys []string, entries map[string]string) {
+// readNamespaceAt reads a namespace as it was after a revision: the JSON of its entries by key, in the order in which they come.
+func readNamespaceAt(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (keys []string, entries map[string]string) {
 	tb.Helper()
 	entries = map[string]string{}
 	err := st.view(func(v *view) error {
@@ -98,8 +98,8 @@ func stateOf(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (key
 	return keys, entries
 }
 
-// TestPastStates: after random changes of two namespaces, with trims in between, every revision that the trail reaches gives what was there, entry for entry.
-func TestPastStates(t *testing.T) {
+// TestPastRevisions: after random changes of two namespaces, with trims in between, every revision that the trail reaches gives what was there, entry for entry.
+func TestPastRevisions(t *testing.T) {
 	t.Parallel()
 	r, w := seededRand(t), newWriter(t, t.TempDir())
 	type moment struct {
@@ -112,17 +112,17 @@ func TestPastStates(t *testing.T) {
 		ns := []string{"a", "b"}[r.IntN(2)]
 		w.apply(randomChanges(r, ns))
 		if i%700 == 699 {
-			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.applied().Cut.Rev, Through: w.st.applied().Cut.Rev + 200}, Actor: "confman"})
+			w.apply(&command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: w.st.applied().Trimmed.Rev + 200}, Actor: "confman"})
 		}
 		if r.IntN(10) == 0 && w.st.applied().Revision > 0 { // before the first revision there was nothing, whatever was trimmed
 			m := moment{w.st.applied().Revision, w.now, map[string]map[string]string{}}
 			for _, ns := range []string{"a", "b"} {
-				_, m.was[ns] = stateOf(t, w.st, ns, "", "", m.rev) // it is the present
+				_, m.was[ns] = readNamespaceAt(t, w.st, ns, "", "", m.rev) // it is the present
 			}
 			moments = append(moments, m)
 		}
 	}
-	cut, gone := w.st.applied().Cut.Rev, 0
+	cut, gone := w.st.applied().Trimmed.Rev, 0
 	for _, m := range moments {
 		if m.rev < cut {
 			gone++
@@ -136,12 +136,12 @@ func TestPastStates(t *testing.T) {
 			continue
 		}
 		for ns, was := range m.was {
-			keys, got := stateOf(t, w.st, ns, "", "", m.rev)
+			keys, got := readNamespaceAt(t, w.st, ns, "", "", m.rev)
 			if diff := cmp.Diff(was, got); diff != "" || !slices.IsSorted(keys) {
 				t.Fatalf("%s@%d (-was +now):\n%s", ns, m.rev, diff)
 			}
-			from := hostileKeys[r.IntN(len(hostileKeys))]
-			part, _ := stateOf(t, w.st, ns, "a", from, m.rev)
+			from := trickyKeys[r.IntN(len(trickyKeys))]
+			part, _ := readNamespaceAt(t, w.st, ns, "a", from, m.rev)
 			want := slices.DeleteFunc(keys, func(k string) bool { return k < from || !strings.HasPrefix(k, "a") })
 			if !slices.Equal(part, want) {
 				t.Fatalf("%s@%d under a from %q: %q, want %q", ns, m.rev, from, part, want)
@@ -150,7 +150,7 @@ func TestPastStates(t *testing.T) {
 				if rev, err := v.revisionAt(time.Unix(0, m.time)); rev != m.rev || err != nil {
 					t.Errorf("at %v the revision was %d, not %d (%v)", time.Unix(0, m.time), m.rev, rev, err)
 				}
-				for _, key := range hostileKeys {
+				for _, key := range trickyKeys {
 					e, err := v.recordAt(ns, key, m.rev)
 					if err != nil {
 						return err
@@ -174,8 +174,8 @@ func TestPastStates(t *testing.T) {
 	}
 }
 
-// listed reads a list of differences.
-func listed(t *testing.T, a *httpResponse) (items []difference) {
+// decodeDiff reads a list of differences.
+func decodeDiff(t *testing.T, a *httpResponse) (items []difference) {
 	t.Helper()
 	var page struct{ Items []difference }
 	if err := json.Unmarshal(a.body, &page); err != nil || a.status != 200 {
@@ -184,8 +184,8 @@ func listed(t *testing.T, a *httpResponse) (items []difference) {
 	return page.Items
 }
 
-// TestFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
-func TestFrom(t *testing.T) {
+// TestCopyFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
+func TestCopyFrom(t *testing.T) {
 	t.Parallel()
 	r, c := seededRand(t), sharedSingle(t)
 	n := c.leader()
@@ -194,7 +194,7 @@ func TestFrom(t *testing.T) {
 			for range 3 {
 				patch := map[string]any{}
 				for range 9 {
-					patch[hostileKeys[r.IntN(len(hostileKeys))]] = []any{nil, "1", 1, true}[r.IntN(4)]
+					patch[trickyKeys[r.IntN(len(trickyKeys))]] = []any{nil, "1", 1, true}[r.IntN(4)]
 				}
 				body, err := json.Marshal(patch)
 				if err != nil {
@@ -206,9 +206,9 @@ func TestFrom(t *testing.T) {
 		before := n.request(t, "GET", "/api/v1/namespaces/from-a", "").header.Get("Etag")
 		before = strings.Trim(before, `"`)
 		query := "?from=" + []string{"from-b", "from-a@0", "from-a@" + before}[i%3]
-		want := listed(t, n.request(t, "PUT", "/api/v1/config/from-a"+query+"&dry-run", ""))
+		want := decodeDiff(t, n.request(t, "PUT", "/api/v1/config/from-a"+query+"&dry-run", ""))
 		n.request(t, "PUT", "/api/v1/config/from-a"+query, "")
-		got := listed(t, n.request(t, "GET", "/api/v1/config/from-a?diff=from-a@"+before, ""))
+		got := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a?diff=from-a@"+before, ""))
 		for i := range got {
 			if e := got[i].To; e != nil {
 				e.Revision, e.UpdatedAt = 0, ""
@@ -222,7 +222,7 @@ func TestFrom(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Fatalf("PUT %s (-dry run +change):\n%s", query, diff)
 		}
-		if left := listed(t, n.request(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), "")); len(left) > 0 {
+		if left := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), "")); len(left) > 0 {
 			t.Fatalf("after PUT %s there is a difference: %+v", query, left)
 		}
 	}
@@ -247,7 +247,7 @@ func TestFrom(t *testing.T) {
 	for range 10 {
 		a := n.request(t, "PUT", "/api/v1/config/from-a?from=from-b", "")
 		at := strings.Trim(a.header.Get("Etag"), `"`)
-		if left := listed(t, n.request(t, "GET", "/api/v1/config/from-a@"+at+"?diff=from-b", "")); len(left) > 0 {
+		if left := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a@"+at+"?diff=from-b", "")); len(left) > 0 {
 			t.Errorf("at revision %s, which made the namespaces equal, they differ: %+v", at, left)
 		}
 		if a := n.request(t, "PUT", "/api/v1/config/from-a?from=from-a", ""); !bytes.Contains(a.body, []byte(`"changed":0`)) {
@@ -258,8 +258,8 @@ func TestFrom(t *testing.T) {
 	wg.Wait()
 }
 
-// TestPastLimited: a key that is limited to some namespaces compares and copies only these, and sees and keeps only their reverts.
-func TestPastLimited(t *testing.T) {
+// TestHistoryWithScopedKey: a key that is limited to some namespaces compares and copies only these, and sees and keeps only their reverts.
+func TestHistoryWithScopedKey(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	n := c.leader()
@@ -317,9 +317,9 @@ func TestPastLimited(t *testing.T) {
 	}
 }
 
-// TestReverts: changes that take themselves back end in any order, between changes that last, some that are kept, and trims. A key
+// TestOverlappingReverts: changes that take themselves back end in any order, between changes that last, some that are kept, and trims. A key
 // that nobody has touched since then has the newest value that was meant to last.
-func TestReverts(t *testing.T) {
+func TestOverlappingReverts(t *testing.T) {
 	t.Parallel()
 	r, w := seededRand(t), newWriter(t, t.TempDir())
 	type value struct {
@@ -330,7 +330,7 @@ func TestReverts(t *testing.T) {
 	history := map[string][]*value{} // by key
 	var pending []uint64             // revisions that will take themselves back
 	now := func(key string) string {
-		_, entries := stateOf(t, w.st, "a", key, key, w.st.applied().Revision)
+		_, entries := readNamespaceAt(t, w.st, "a", key, key, w.st.applied().Revision)
 		var e entryDoc
 		if entries[key] != "" {
 			if err := json.Unmarshal([]byte(entries[key]), &e); err != nil {
@@ -400,12 +400,12 @@ func TestReverts(t *testing.T) {
 			}
 			w.apply(&command{Op: "revert", Revert: rev, Actor: "confman"}) // of another leader: nothing happens twice
 		case op == 9:
-			w.apply(&command{Op: "trim", Trim: &trim{After: w.st.applied().Cut.Rev, Through: before - uint64(r.IntN(3))}, Actor: "confman"})
+			w.apply(&command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: before - uint64(r.IntN(3))}, Actor: "confman"})
 		}
 		for _, key := range keys {
 			h := history[key]
-			if v := now(key); len(h) == 0 && v != "" || len(h) > 0 && h[len(h)-1].text != v || changedAt(t, w.st, key) > before {
-				history[key] = append(h, &value{rev: changedAt(t, w.st, key), text: v})
+			if v := now(key); len(h) == 0 && v != "" || len(h) > 0 && h[len(h)-1].text != v || keyRevision(t, w.st, key) > before {
+				history[key] = append(h, &value{rev: keyRevision(t, w.st, key), text: v})
 			}
 		}
 	}
@@ -414,18 +414,18 @@ func TestReverts(t *testing.T) {
 	}
 }
 
-// changedAt returns the revision of a key's newest change.
-func changedAt(t *testing.T, st *store, key string) (rev uint64) {
+// keyRevision returns the revision of a key's newest change.
+func keyRevision(t *testing.T, st *store, key string) (rev uint64) {
 	t.Helper()
-	rev, err := inView(st, func(v *view) uint64 { return v.lastChanged("a", key) })
+	rev, err := inView(st, func(v *view) uint64 { return v.modRevision("a", key) })
 	if err != nil {
 		t.Fatal(err)
 	}
 	return rev
 }
 
-// TestRevertsDropped: nothing comes back into a namespace that was deleted meanwhile.
-func TestRevertsDropped(t *testing.T) {
+// TestDropNamespaceCancelsReverts: nothing comes back into a namespace that was deleted meanwhile.
+func TestDropNamespaceCancelsReverts(t *testing.T) {
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "1"))
 	w.apply(&command{Op: "delete", NS: "app", Changes: []change{{Key: "k"}}, RevertsAt: 1})

@@ -75,34 +75,34 @@ func (s *server) routes() []route {
 	)
 	// Method, path and parameter choose the row. Then come the role, what the key must cover, the other parameters, an example of a body, and the handler.
 	return []route{
-		{"GET", entry, "", reader, oneNamespace, "raw version wait", "", s.waits(entrySubject, s.getEntry)},
+		{"GET", entry, "", reader, oneNamespace, "raw version wait", "", s.withLongPoll(entryTopic, s.getEntry)},
 		{"PUT", entry, "", admin, oneNamespace, "raw type seal", `{"value":"hello"}`, s.putEntry},
 		{"DELETE", entry, "", admin, oneNamespace, "", "", s.deleteEntry},
 
-		{"GET", entries, "", reader, oneNamespace, "prefix limit cursor wait", "", s.waits(namespaceSubject, s.listEntries)},
-		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.waits(namespaceSubject, s.getText)},
-		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.waits(namespaceSubject, s.getMap)},
+		{"GET", entries, "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
+		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getText)},
+		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getMap)},
 		{"GET", entries, "diff", reader, oneNamespace, "prefix limit cursor", "", s.diff},
-		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.takeFrom},
+		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.copyFrom},
 		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.putFile},
-		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undoChange},
+		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undo},
 		// key says something with from only, but has always been taken without it, too.
-		{"PATCH", entries, "from", admin, oneNamespace, "key", patch, s.takeFrom},
+		{"PATCH", entries, "from", admin, oneNamespace, "key", patch, s.copyFrom},
 		{"PATCH", entries, "raw", admin, oneNamespace, "key seal", "", s.putFile},
 		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
 		{"PATCH", entries, "", admin, oneNamespace, "key seal", patch, s.patchEntries},
 
 		{"GET", "/api/v1/search", "", reader, ownNamespaces, "find limit cursor", "", s.findEntries},
 		{"GET", "/api/v1/namespaces", "", reader, ownNamespaces, "prefix limit cursor", "", s.listNamespaces},
-		{"GET", "/api/v1/namespaces/{ns}", "", reader, oneNamespace, "wait", "", s.waits(namespaceSubject, s.getNamespace)},
+		{"GET", "/api/v1/namespaces/{ns}", "", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getNamespace)},
 		{"PUT", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", `{"description":"the web shop","owner":"ana@ops"}`, s.putNamespace},
 		{"DELETE", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", "", s.deleteNamespace},
-		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, "prefix limit cursor wait", "", s.waits(namespaceSubject, s.listKeys)},
+		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listKeys)},
 		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, "limit cursor", "", s.listPrograms},
-		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, "limit cursor each key actor correlationId since until", "", s.streamed(s.audit)},
-		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor correlationId since until", "", s.streamed(s.audit)},
+		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, "limit cursor each key actor correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor correlationId since until", "", s.withEventStream(s.listEvents)},
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, "limit cursor", "", s.listReverts},
-		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.keepChange},
+		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.cancelRevert},
 		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", whoami},
 		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.auth.listLoginProviders},
 		{"POST", "/api/v1/login", "", public, noNamespace, "", `{"code":"login_...","verifier":"..."}`, s.auth.redeemCode},
@@ -111,7 +111,7 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/keys", "", admin, wholeStore, "limit cursor", "", s.auth.listAPIKeys},
 		{"PUT", "/api/v1/keys/{name}", "", admin, wholeStore, "rotate force", `{"role":"reader","namespaces":["web"]}`, s.auth.putKey},
 		{"DELETE", "/api/v1/keys/{name}", "", admin, wholeStore, "force", "", s.auth.deleteKey},
-		{"GET", "/api/v1/verify", "", admin, wholeStore, "from to", "", s.verify},
+		{"GET", "/api/v1/verify", "", admin, wholeStore, "from to", "", s.verifyAuditLog},
 		{"GET", "/api/v1/cluster", "", reader, noNamespace, "", "", s.getCluster},
 		{"PUT", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", `{"address":"10.0.1.13","apiPort":5000,"raftPort":5001}`, s.putNode},
 		{"DELETE", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", "", s.deleteNode},
@@ -145,7 +145,7 @@ type server struct {
 	auth  *authenticator
 	rules rulebook // which values settings may have
 
-	streams  streams       // and waits that are open
+	streams  watchLimiter  // and waits that are open
 	backups  chan struct{} // a token for each that is being sent
 	requests requestMetrics
 

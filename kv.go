@@ -73,7 +73,7 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 	body := slices.Clone(r.json)
 	made := r.rev
 	if version != 0 && version != r.version {
-		e, err := v.version(r, version)
+		e, err := v.entryVersion(r, version)
 		if err != nil {
 			return nil, err
 		}
@@ -91,9 +91,9 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 // noEntry says that the entry of a read is not there, or was not after revision rev.
 func (c *request) noEntry(v *view, rev uint64) error {
 	if c.ref.when == "" {
-		return v.namespace(c.ns).lacks(c.ns, c.key)
+		return v.namespace(c.ns).notFoundError(c.ns, c.key)
 	}
-	if err := v.checkExisted(c.ns); err != nil {
+	if err := v.checkNamespaceExisted(c.ns); err != nil {
 		return err
 	}
 	return errNotFound.errorf("there was no key %s in namespace %s at revision %d", c.key, c.ns, rev)
@@ -232,7 +232,7 @@ func (s *server) renameKey(c *request) error {
 
 // renamed returns the entry that gets another name, or why it cannot.
 func (v *view) renamed(ns, old, name string) (*entry, error) {
-	if err := v.checkExisted(ns); err != nil {
+	if err := v.checkNamespaceExisted(ns); err != nil {
 		return nil, err
 	}
 	e := v.entry(ns, old)
@@ -316,7 +316,7 @@ func (c *request) checkValue(value, typ string) error {
 func (s *server) listNamespaces(c *request) error {
 	return s.sendList(c, 'n', 1000, 10000, func(v *view, p *page) {
 		for n := range v.namespaces(c.query.Get("prefix"), p.from) {
-			if c.caller.can(reader, n.Path) && !p.add(n.Path, n.sent()) {
+			if c.caller.can(reader, n.Path) && !p.add(n.Path, n.apiJSON()) {
 				return
 			}
 		}
@@ -335,11 +335,11 @@ func (s *server) getNamespace(c *request) error {
 	}
 	var body []byte
 	err = s.look(c, age, func(v *view) error {
-		n, err := c.readNamespace(v, cond, present)
+		n, err := c.readNamespace(v, cond, latestRevision)
 		if err != nil {
 			return err
 		}
-		body = n.sent()
+		body = n.apiJSON()
 		return nil
 	})
 	if err != nil {
@@ -365,8 +365,8 @@ func (s *server) putNamespace(c *request) error {
 	if body.Owner != nil {
 		meta.Owner = *body.Owner
 	}
-	if size := len(meta.Description) + len(meta.Owner); size > maxMeta {
-		return errTooLarge.errorf("description and owner have %d bytes; at most %d are allowed", size, maxMeta)
+	if size := len(meta.Description) + len(meta.Owner); size > maxMetaBytes {
+		return errTooLarge.errorf("description and owner have %d bytes; at most %d are allowed", size, maxMetaBytes)
 	}
 	res, err := s.propose(c, &command{Op: "describe", NS: c.ns, Meta: meta, If: cond})
 	if err != nil {
@@ -591,7 +591,7 @@ func (v *view) temporary(ns string, changes []change) (values []temporaryValue) 
 		}
 		e := r.entry()
 		if e.Value == *ch.Value && e.Type == ch.Type {
-			values = append(values, temporaryValue{ch.Key, back.revision, formatTime(back.at)})
+			values = append(values, temporaryValue{ch.Key, back.revision, formatTime(back.due)})
 		}
 	}
 	return values
@@ -613,12 +613,12 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 		return nil, errTooMuch
 	}
 	if cmd.Changes != nil {
-		cmd.Most = maxChangedBytes
+		cmd.MaxBytes = maxChangedBytes
 		slices.SortFunc(cmd.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
 	}
 	cmd.Actor = c.caller.principal
 	cmd.Source = c.clientAddr()
-	cmd.ID = c.id
+	cmd.CorrelationID = c.id
 	cmd.Comment = c.query.Get("comment")
 	if c.query.Has("revert") {
 		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseSpan(c.query.Get("revert"))*int64(time.Second)
@@ -661,7 +661,7 @@ func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	cmd.At = s.node.clock.now().UnixNano()
+	cmd.Time = s.node.clock.now().UnixNano()
 	err = s.store.view(func(v *view) error {
 		res, err = v.dryRun(cmd)
 		return err
@@ -737,15 +737,15 @@ func (c *request) sendChange(op string, res *result, also extras) error {
 		c.setETag(res.etag)
 	}
 	also.Notes = append(also.Notes, res.notes...)
-	if res.dry {
-		return c.sendDifferences(res.would, also)
+	if res.dryRun {
+		return c.sendDifferences(res.diff, also)
 	}
 	if res.revertsAt != 0 {
 		c.w.Header()["Confman-Reverts-At"] = []string{formatTime(res.revertsAt)}
 	}
 
-	if res.opened != nil {
-		also.Notes = append(also.Notes, fmt.Sprintf("%s was sealed, and everybody can read it now; with ?seal a value stays a secret", truncate(strings.Join(res.opened, ", "), 500)))
+	if res.declassified != nil {
+		also.Notes = append(also.Notes, fmt.Sprintf("%s was sealed, and everybody can read it now; with ?seal a value stays a secret", truncate(strings.Join(res.declassified, ", "), 500)))
 	}
 	switch op {
 	case "set":

@@ -76,7 +76,7 @@ func TestDryRun(t *testing.T) {
 				{"PUT", "app?undo=2&dry-run", ""},
 				{"PATCH", "app?rename=k&to=l&dry-run", ""},
 			} {
-				items := listed(t, n.request(t, m.method, "/api/v1/config/"+m.path, m.body))
+				items := decodeDiff(t, n.request(t, m.method, "/api/v1/config/"+m.path, m.body))
 				if len(items) == 0 || items[0].From == nil || items[0].From.Value != "2" {
 					t.Errorf("%s %s on %s: %+v", m.method, m.path, n.id, items)
 				}
@@ -110,7 +110,7 @@ func TestMap(t *testing.T) {
 	}
 	object := n.request(t, "GET", "/api/v1/config/map-a?map&consistent", "")
 	n.patch(t, "map-b", string(object.body))
-	for _, d := range listed(t, n.request(t, "GET", "/api/v1/config/map-a?diff=map-b&consistent", "")) {
+	for _, d := range decodeDiff(t, n.request(t, "GET", "/api/v1/config/map-a?diff=map-b&consistent", "")) {
 		if d.From == nil || d.To == nil || d.From.Value != d.To.Value || d.From.Type != "string" {
 			t.Errorf("%s was sent back as %+v, and was %+v", d.Key, d.From, d.To)
 		}
@@ -140,7 +140,7 @@ func TestTextWhole(t *testing.T) {
 	<-done
 
 	// Before the first revision there was nothing, whatever the trail still knows.
-	w.apply(w.trimTo(900))
+	w.apply(w.trimCommand(900))
 	if a := tell(t, s, "/api/v1/config/app@0?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"items":[]`)) {
 		t.Errorf("the namespace before everything: %v", a)
 	}

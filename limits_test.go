@@ -58,7 +58,7 @@ func TestLargeNamespace(t *testing.T) {
 			if code, _, log := s.call("", "undo", full, "-y"); code != 0 {
 				t.Fatalf("undo: exit status %d, %s", code, log)
 			}
-			if left := listed(t, n.request(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
+			if left := decodeDiff(t, n.request(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
 				t.Errorf("%d keys differ after undo", len(left))
 			}
 		})
@@ -155,10 +155,10 @@ func TestLongTrail(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	first := set("app", "first", "v")
-	first.ID = "first"
+	first.CorrelationID = "first"
 	w.apply(first, set("b", "k", "v"))
 	for i := range 6 {
-		w.apply(patch([]string{"app", "b"}[i%2], 0, viewEvents/2, fmt.Sprint(i)), set("app", "k", fmt.Sprint(i))) // 3 to 14
+		w.apply(patchRange([]string{"app", "b"}[i%2], 0, maxEventsPerView/2, fmt.Sprint(i)), set("app", "k", fmt.Sprint(i))) // 3 to 14
 	}
 	s := newReader(w)
 	for path, want := range map[string]string{
@@ -182,14 +182,14 @@ func TestLongTrail(t *testing.T) {
 		asked := 0
 		return tellCtx(t, s, steppedContext{t.Context(), func() {
 			if asked++; asked == 1 {
-				w.apply(w.trimTo(rev))
+				w.apply(w.trimCommand(rev))
 			}
 		}}, path+"&stale")
 	}
 	verified := func(events int, first, last string) string {
 		return fmt.Sprintf(`{"ok":true,"events":%d,"first":"%s","last":"%s","hash":"%x"}`+"\n", events, first, last, w.st.applied().Hash)
 	}
-	const each = viewEvents/2 + 1
+	const each = maxEventsPerView/2 + 1
 	if a := tell(t, s, "/api/v1/verify?stale"); string(a.body) != verified(2+6*each, "1-0", "14-0") {
 		t.Errorf("verify: %v", a)
 	}

@@ -339,7 +339,7 @@ func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       bodyTimeout,
 		IdleTimeout:       2 * time.Minute,
-		WriteTimeout:      bodyTimeout + cfg.requestTimeout() + responseTimeout, // requests that take longer say so, see takeTime
+		WriteTimeout:      bodyTimeout + cfg.requestTimeout() + responseTimeout, // requests that take longer say so, see extendDeadline
 		// Limits and deadlines are per connection, and HTTP/2 puts many requests on one.
 		Protocols:      new(http.Protocols),
 		MaxHeaderBytes: cfg.Limits.MaxHeaderBytes,

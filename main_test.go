@@ -496,7 +496,7 @@ func TestHealthWhileOpening(t *testing.T) {
 		}
 	}
 
-	if err := os.WriteFile(mark, []byte(markClean), 0o600); err != nil {
+	if err := os.WriteFile(mark, []byte(markerClean), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.ready()

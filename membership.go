@@ -245,7 +245,7 @@ func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error
 // move changes a member's address from what raft's configuration has to what the member says.
 func (ms *membership) move(listed, actual member) error {
 	if !listed.bare { // the first address is no change
-		moved := &note{Action: "node.add", Subject: listed.Id, Old: listed.text(), New: actual.text()}
+		moved := &auditNote{Action: "node.add", Subject: listed.Id, Old: listed.text(), New: actual.text()}
 		if _, err := ms.node.proposeOwn(&command{Op: "note", Note: moved}); err != nil {
 			return err
 		}
@@ -484,7 +484,7 @@ func (ms *membership) admit(ctx context.Context, asking member, identity string)
 	}
 
 	ms.node.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.at())
-	added := &note{Action: "node.add", Subject: asking.Id, New: asking.text()}
+	added := &auditNote{Action: "node.add", Subject: asking.Id, New: asking.text()}
 	if _, err := ms.node.proposeOwn(&command{Op: "note", Note: added}); err != nil {
 		return false, err
 	}
@@ -505,12 +505,12 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 	}
 	err := ms.node.store.view(func(v *view) error {
 		pos := v.appliedState()
-		for e := range v.upTo("", endOf(pos.Revision)) {
-			if e.at.Rev <= s.revision {
+		for e := range v.eventsBackward("", revisionEnd(pos.Revision)) {
+			if e.id.Rev <= s.revision {
 				break
 			}
-			action := e.member("action")
-			isAboutIt := (action == "node.add" || action == "node.remove") && e.member("key") == id
+			action := e.field("action")
+			isAboutIt := (action == "node.add" || action == "node.remove") && e.field("key") == id
 			if isAboutIt {
 				s.wasRemoved = action == "node.remove"
 				break
@@ -626,7 +626,7 @@ func (s *server) putNode(c *request) error {
 		}
 	}
 
-	added := &note{Action: "node.add", Subject: wanted.Id, New: wanted.text()}
+	added := &auditNote{Action: "node.add", Subject: wanted.Id, New: wanted.text()}
 	if isMember {
 		added.Old = listed.text()
 	}
@@ -714,7 +714,7 @@ func (s *server) deleteNode(c *request) error {
 		return s.stepAside(c)
 	}
 
-	removed := &note{Action: "node.remove", Subject: id, Old: m.text()}
+	removed := &auditNote{Action: "node.remove", Subject: id, Old: m.text()}
 	if _, err := s.propose(c, &command{Op: "note", Note: removed}); err != nil {
 		return err
 	}
@@ -777,7 +777,7 @@ func (s *server) leaveLead(ctx context.Context, c *request, next member) error {
 	}
 
 	text := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
-	moved := &note{Action: "leader.move", Subject: next.Id, Old: text(n.id), New: text(next.Id)}
+	moved := &auditNote{Action: "leader.move", Subject: next.Id, Old: text(n.id), New: text(next.Id)}
 	if _, err := s.propose(c, &command{Op: "note", Note: moved}); err != nil {
 		return err
 	}

@@ -232,8 +232,8 @@ func (a *authenticator) storeLogin(c *request, l loginResult, digest string) err
 
 // keyDeletedSince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
 func (v *view) keyDeletedSince(name string, rev uint64) bool {
-	for e := range v.after(eventID{Rev: rev, N: math.MaxUint16}) {
-		if e.member("action") == "key.delete" && e.member("key") == name {
+	for e := range v.eventsAfter(eventID{Rev: rev, Index: math.MaxUint16}) {
+		if e.field("action") == "key.delete" && e.field("key") == name {
 			return true
 		}
 	}

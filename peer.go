@@ -115,7 +115,7 @@ type nodeStatus struct {
 	Leader   string `json:"leader"`  // the leader's address, if it knows one
 	Behind   bool   `json:"behind"`  // see catchingUp
 
-	Knows []string `json:"knows"` // of laterOps
+	Knows []string `json:"knows"` // of format2Ops
 }
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
@@ -341,7 +341,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Applied:  pos.index,
 		Full:     !n.disk.hasRoom(true),
 		Stuck:    !n.disk.hasRoom(false),
-		Knows:    laterOps,
+		Knows:    format2Ops,
 	}
 	r.Behind = r.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {

@@ -166,7 +166,7 @@ func (n *raftNode) startRaft() error {
 	}
 	for _, task := range []func() error{
 		n.endCatchingUp, n.old.watch, n.watchLeadership, n.runProposals, n.readIndex.proveFreshness,
-		n.members.watch, n.members.reconcile, n.histories.watch, n.takeBackDue, n.trimTrail, n.watchLog,
+		n.members.watch, n.members.reconcile, n.histories.watch, n.revertLoop, n.retentionLoop, n.watchLog,
 	} {
 		n.startTask(task)
 	}
@@ -310,7 +310,7 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	if err := n.checkOp(cmd.Op); err != nil {
 		return nil, err
 	}
-	cmd.At, cmd.Until = n.clock.now().UnixNano(), deadline.UnixNano()
+	cmd.Time, cmd.Deadline = n.clock.now().UnixNano(), deadline.UnixNano()
 	encoded, err := encodeCommand(cmd) // before batching, so that a failure affects no other command
 	if err != nil {
 		return nil, err
@@ -344,12 +344,12 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 // checkOp refuses an op if a node that answers does not know it, and would stop at it. A node that is away now stops when it meets it, and says what to do.
 // Once the state has the newest format, no older program goes on, so nobody is asked.
 func (n *raftNode) checkOp(op string) error {
-	if !slices.Contains(laterOps, op) {
+	if !slices.Contains(format2Ops, op) {
 		return nil
 	}
 	isNewest := false
 	err := n.store.view(func(v *view) error {
-		isNewest = bytes.Equal(v.tx.Bucket(bucketMeta).Get(keyFormat), formatNumber(storeFormat))
+		isNewest = bytes.Equal(v.tx.Bucket(bucketMeta).Get(keyFormat), encodeFormat(storeFormat))
 		return nil
 	})
 	if err != nil || isNewest {
@@ -366,7 +366,7 @@ func (n *raftNode) checkOp(op string) error {
 
 // proposeOwn proposes a command of the cluster's own.
 func (n *raftNode) proposeOwn(c *command) (*result, error) {
-	c.Actor, c.ID = "confman", rand.Text()
+	c.Actor, c.CorrelationID = "confman", rand.Text()
 	return n.propose(c, n.ownDeadline())
 }
 
@@ -409,7 +409,7 @@ func (n *raftNode) submit(entry []*proposal) {
 	var latest int64
 	for _, p := range entry {
 		cmds = append(cmds, p.encoded)
-		latest = max(latest, p.cmd.Until)
+		latest = max(latest, p.cmd.Deadline)
 	}
 	deadline := time.Unix(0, latest)
 

@@ -84,7 +84,7 @@ func TestUntil(t *testing.T) {
 	w, now := newWriter(t, t.TempDir()), time.Now()
 	for i, late := range []time.Duration{0, 1} {
 		cmd := set("app", strconv.Itoa(i), "v")
-		cmd.Until = now.UnixNano()
+		cmd.Deadline = now.UnixNano()
 		entry := w.entry(cmd)
 		entry.AppendedAt = now.Add(late)
 		res, err := w.st.apply([]*raft.Log{entry})
@@ -340,7 +340,7 @@ func TestRetention(t *testing.T) {
 		}
 	}
 	eventually(t, waitTimeout, func() error {
-		if events := len(n.auditLog(t, "")); events >= keep+trimLeast || events < keep/2 {
+		if events := len(n.auditLog(t, "")); events >= keep+minTrimEvents || events < keep/2 {
 			return fmt.Errorf("%d events are kept, want %d and a few that are not worth a trim yet", events, keep)
 		}
 		return nil
@@ -417,8 +417,8 @@ func TestClockOfChanges(t *testing.T) {
 	go n.propose(set("app", "k", "v"), time.Now().Add(time.Minute))
 	p := <-n.proposals
 	p.done <- outcome{res: &result{}}
-	if off := time.Unix(0, p.cmd.At).Sub(time.Now().Add(-ahead)).Abs(); off > mostJump {
-		t.Errorf("the change is dated %v, %v off", time.Unix(0, p.cmd.At), off)
+	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > mostJump {
+		t.Errorf("the change is dated %v, %v off", time.Unix(0, p.cmd.Time), off)
 	}
 }
 
@@ -561,7 +561,7 @@ func TestLeaderAppliesLate(t *testing.T) {
 		return nil
 	})
 	apply := func(cmd *command) raft.ApplyFuture {
-		cmd.Until = time.Now().Add(waitTimeout).UnixNano()
+		cmd.Deadline = time.Now().Add(waitTimeout).UnixNano()
 		data, err := encodeCommands([]*command{cmd})
 		if err != nil {
 			t.Fatal(err)

@@ -43,12 +43,12 @@ func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
 		// them at the start, in a goroutine of its own, and where it meets damage the process ends with a stack trace
 		// instead of a line that says what to do.
 		l.db, err = raftboltdb.New(raftboltdb.Options{Path: l.path, MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{
-			Timeout: time.Second, FreelistType: bbolt.FreelistMapType, NoStatistics: true, InitialMmapSize: mapSize(1 << 30),
+			Timeout: time.Second, FreelistType: bbolt.FreelistMapType, NoStatistics: true, InitialMmapSize: initialMmapSize(1 << 30),
 		}})
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open %s: %w; %s", l.path, err, nextStep(err, checkDisk+"; or, "+rejoinEmpty))
+		return nil, fmt.Errorf("open %s: %w; %s", l.path, err, recoveryAdvice(err, checkDisk+"; or, "+rejoinEmpty))
 	}
 	return l, nil
 }
@@ -61,7 +61,7 @@ func (l *raftLog) do(what, advice string, f func() error) error {
 	if err == nil || err == raft.ErrLogNotFound || err == raftboltdb.ErrKeyNotFound {
 		return err
 	}
-	l.disk.halt(fmt.Errorf("%s %s: %w; %s", what, l.path, err, nextStep(err, advice)))
+	l.disk.halt(fmt.Errorf("%s %s: %w; %s", what, l.path, err, recoveryAdvice(err, advice)))
 	return err
 }
 

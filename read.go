@@ -182,7 +182,7 @@ var errBeyond = errors.New("a revision to come")
 
 // awaitRevision waits until this node has applied a revision.
 func awaitRevision(ctx context.Context, st *store, rev uint64) error {
-	if st.waitFor(ctx, rev) {
+	if st.waitForRevision(ctx, rev) {
 		return nil
 	}
 	return errBehind.errorf("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, st.applied().Revision)
@@ -192,7 +192,7 @@ func awaitRevision(ctx context.Context, st *store, rev uint64) error {
 // which revision that is.
 func (s *server) resolve(c *request, ref reference) (uint64, error) {
 	if ref.when == "" {
-		return present, nil
+		return latestRevision, nil
 	}
 	rev, err := s.revisionOf(c, ref.when)
 	if err != nil {
@@ -220,7 +220,7 @@ func (s *server) revisionOf(c *request, when string) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	return rev, s.store.view(func(v *view) error { return v.checkMade(rev) })
+	return rev, s.store.view(func(v *view) error { return v.checkNotSkipped(rev) })
 }
 
 // revisionAt returns the newest revision at a time, once this node knows all changes up to then.
@@ -248,7 +248,7 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 		if err != nil {
 			return err
 		}
-		return v.checkClockAfter(rev, now)
+		return v.checkClockSkew(rev, now)
 	})
 	return rev, err
 }
@@ -273,7 +273,7 @@ func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace
 	n := v.namespace(c.ns)
 	if c.ref.when != "" {
 		if n == nil {
-			return nil, v.checkExisted(c.ns)
+			return nil, v.checkNamespaceExisted(c.ns)
 		}
 		c.setETag(rev)
 		return n, cond.checkRead(&currentState{Revision: rev})
@@ -284,7 +284,7 @@ func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace
 	}
 	changed := n.Revision
 	if prefix := c.query.Get("prefix"); prefix != "" {
-		changed = v.changed(c.ns, prefix)
+		changed = v.prefixRevision(c.ns, prefix)
 	}
 	c.setETag(changed)
 	if !cond.given() {
@@ -567,7 +567,7 @@ func (l *search) isIn(text string) bool {
 // commentOf returns the comment of the last change of an entry, or "" if the trail no longer has it. size is how many bytes were read for it: the
 // event has the old value, too.
 func (v *view) commentOf(r *record) (comment string, size int) {
-	e := v.event(r.past.place(0))
+	e := v.event(r.history.link(0))
 	if e == nil {
 		return "", 0
 	}

@@ -41,7 +41,7 @@ func (ri *readIndex) knownFresh(t time.Time) {
 		}
 		if ri.since.CompareAndSwap(old, &t) {
 			if old == nil {
-				ri.node.store.watches.notify([]string{keysSubject})
+				ri.node.store.notifier.notify([]string{topicAPIKeys})
 			}
 			return
 		}
@@ -84,7 +84,7 @@ func (ri *readIndex) proveFreshness() error {
 
 		isTooOld := ri.tooOld()
 		if isTooOld && !wasTooOld {
-			ri.node.store.watches.notifyAll()
+			ri.node.store.notifier.notifyAll()
 		}
 		wasTooOld = isTooOld
 	}
@@ -98,7 +98,7 @@ func (ri *readIndex) compareWithLeader(most time.Duration) bool {
 	defer cancel()
 	asked := time.Now()
 	rev, err := ri.leaderRevision(ctx, confirmed)
-	if err != nil || !ri.node.store.waitFor(ctx, rev) {
+	if err != nil || !ri.node.store.waitForRevision(ctx, rev) {
 		return false
 	}
 	ri.knownFresh(asked)
@@ -230,7 +230,7 @@ func (ri *readIndex) confirmedRevision(ctx context.Context, settle bool) (uint64
 	// A follower may have applied more of what is committed than this leader, and may have shown it.
 	ctx, cancel := context.WithTimeout(ctx, ri.node.cfg.requestTimeout())
 	defer cancel()
-	if !ri.node.store.until(ctx, func(p *appliedState) bool { return p.index >= committed }) {
+	if !ri.node.store.waitUntil(ctx, func(p *appliedState) bool { return p.index >= committed }) {
 		return 0, fmt.Errorf("the state has not applied raft entry %d in time", committed)
 	}
 	return ri.node.store.applied().Revision, nil

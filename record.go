@@ -20,7 +20,7 @@ import (
 // storeFormat is the newest version of the state file that this program reads, see store.
 const storeFormat = 2
 
-func formatNumber(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
+func encodeFormat(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
 
 func uint64Bytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
@@ -32,7 +32,7 @@ var (
 	bucketNamespaces = []byte("namespaces")
 	bucketAudit      = []byte("trail")
 	bucketReverts    = []byte("reverts")
-	bucketKeys       = []byte("keys")
+	bucketAPIKeys    = []byte("keys")
 
 	keyFormat   = []byte("format")
 	keyApplied  = []byte("applied")
@@ -57,9 +57,9 @@ type appliedState struct {
 
 	// The newest event that was trimmed from the trail, its hash and its time. The first event that is left
 	// follows it.
-	Cut     eventID  `json:"cut"`
-	CutHash [32]byte `json:"cutHash"`
-	CutTime string   `json:"cutTime,omitzero"`
+	Trimmed     eventID  `json:"cut"`
+	TrimmedHash [32]byte `json:"cutHash"`
+	TrimmedTime string   `json:"cutTime,omitzero"`
 }
 
 // appliedState returns the position that the view sees.
@@ -102,11 +102,11 @@ type namespace struct {
 	Keys      uint64 `json:"keys"`
 	Revision  uint64 `json:"revision"`
 
-	Deleted bool    `json:"deleted,omitzero"`
-	Last    eventID `json:"last,omitzero"` // its newest event
-	Cut     eventID `json:"cut,omitzero"`  // its newest event that was trimmed from the trail
-	// Forgotten is the newest revision that deleted a key of which nothing is left, see batch.forget.
-	Forgotten uint64 `json:"forgotten,omitzero"`
+	Deleted   bool    `json:"deleted,omitzero"`
+	LastEvent eventID `json:"last,omitzero"` // its newest event
+	Trimmed   eventID `json:"cut,omitzero"`  // its newest event that was trimmed from the trail
+	// PurgedRev is the newest revision that deleted a key of which nothing is left, see batch.forget.
+	PurgedRev uint64 `json:"forgotten,omitzero"`
 }
 
 // nsMeta is what an operator says about a namespace.
@@ -115,30 +115,30 @@ type nsMeta struct {
 	Owner       string `json:"owner"`
 }
 
-// maxMeta is how many bytes a description and an owner may have together. Each change of the
+// maxMetaBytes is how many bytes a description and an owner may have together. Each change of the
 // namespace's keys writes them too.
-const maxMeta = 16 << 10
+const maxMetaBytes = 16 << 10
 
 // exists reports whether the namespace exists now. n may be nil.
 func (n *namespace) exists() bool { return n != nil && !n.Deleted }
 
-// lacks says that a key is not there, or that not even the namespace is, whose name is ns. n may be nil.
-func (n *namespace) lacks(ns, key string) error {
+// notFoundError says that a key is not there, or that not even the namespace is, whose name is ns. n may be nil.
+func (n *namespace) notFoundError(ns, key string) error {
 	if !n.exists() {
 		return errNotFound.errorf(frozenNoNamespace, ns)
 	}
 	return errNotFound.errorf(frozenNoKey+" in namespace %s", key, ns)
 }
 
-// sent is the namespace as the API shows it.
-func (n *namespace) sent() []byte {
+// apiJSON is the namespace as the API shows it.
+func (n *namespace) apiJSON() []byte {
 	shown := namespace{Path: n.Path, nsMeta: n.nsMeta, CreatedAt: n.CreatedAt, Keys: n.Keys, Revision: n.Revision}
 	b, _ := json.Marshal(&shown) // strings that were checked, and numbers
 	return b
 }
 
-// text is the metadata as events show it.
-func (m nsMeta) text() *string {
+// eventValue is the metadata as events show it.
+func (m nsMeta) eventValue() *string {
 	b, _ := json.Marshal(m)
 	s := string(b)
 	return &s
@@ -153,7 +153,7 @@ func (v *view) namespace(ns string) *namespace {
 // were deleted are left out.
 func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
 	return func(yield func(*namespace) bool) {
-		for n := range v.namespacesEver(prefix, from) {
+		for n := range v.allNamespaces(prefix, from) {
 			if !n.Deleted && !yield(n) {
 				return
 			}
@@ -161,16 +161,16 @@ func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
 	}
 }
 
-// namespacesEver is namespaces with those that were deleted.
-func (v *view) namespacesEver(prefix, from string) iter.Seq[*namespace] {
-	return parsed(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
+// allNamespaces is namespaces with those that were deleted.
+func (v *view) allNamespaces(prefix, from string) iter.Seq[*namespace] {
+	return parseEach(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
 }
 
-// totals holds the number of keys and of namespaces in a store.
-type totals struct{ keys, namespaces uint64 }
+// storeTotals holds the number of keys and of namespaces in a store.
+type storeTotals struct{ keys, namespaces uint64 }
 
-// count returns the totals, without deleted keys and namespaces.
-func (v *view) count() (t totals) {
+// totals returns the totals, without deleted keys and namespaces.
+func (v *view) totals() (t storeTotals) {
 	for n := range v.namespaces("", "") {
 		t.keys += n.Keys
 		t.namespaces++
@@ -182,7 +182,7 @@ func (v *view) count() (t totals) {
 type record struct {
 	key          []byte // in the bucket
 	rev, version uint64
-	past         history
+	history      keyHistory
 	json         []byte // the entry as it is sent; empty if it was deleted
 }
 
@@ -197,12 +197,12 @@ func parseRecord(key, value []byte) *record {
 	if len(value) < 16 {
 		panic(corruptf("entry %q", key))
 	}
-	past, rest := parseHistory(value[16:])
+	past, rest := parseKeyHistory(value[16:])
 	return &record{
 		key:     key,
 		rev:     binary.BigEndian.Uint64(value),
 		version: binary.BigEndian.Uint64(value[8:]),
-		past:    past,
+		history: past,
 		json:    rest,
 	}
 }
@@ -231,18 +231,18 @@ func (v *view) entry(ns, key string) *entry {
 	return v.record(bucketEntries, entryKey(ns, key)).entry()
 }
 
-// latest finds a key in both buckets. The record of a deleted key has no JSON. It returns nil if nothing is left
+// recordOrTombstone finds a key in both buckets. The record of a deleted key has no JSON. It returns nil if nothing is left
 // of the key.
-func (v *view) latest(key []byte) *record {
+func (v *view) recordOrTombstone(key []byte) *record {
 	if r := v.record(bucketEntries, key); r != nil {
 		return r
 	}
 	return v.record(bucketDeleted, key)
 }
 
-// lastChanged returns the revision that last set or deleted a key, or 0 if nothing is left of it.
-func (v *view) lastChanged(ns, key string) uint64 {
-	if r := v.latest(entryKey(ns, key)); r != nil {
+// modRevision returns the revision that last set or deleted a key, or 0 if nothing is left of it.
+func (v *view) modRevision(ns, key string) uint64 {
+	if r := v.recordOrTombstone(entryKey(ns, key)); r != nil {
 		return r.rev
 	}
 	return 0
@@ -254,17 +254,17 @@ func (v *view) entries(ns, prefix, from string) iter.Seq[*record] {
 }
 
 func (v *view) records(bucket []byte, ns, prefix, from string) iter.Seq[*record] {
-	return parsed(v.scan(bucket, entryKey(ns, prefix), entryKey(ns, from)), parseRecord)
+	return parseEach(v.scan(bucket, entryKey(ns, prefix), entryKey(ns, from)), parseRecord)
 }
 
-// changed returns the revision of the newest change under a prefix of a namespace's keys, deletes
+// prefixRevision returns the revision of the newest change under a prefix of a namespace's keys, deletes
 // included; 0 if there was none. A forgotten delete may have been under any prefix, so it counts for all.
-func (v *view) changed(ns, prefix string) (rev uint64) {
+func (v *view) prefixRevision(ns, prefix string) (rev uint64) {
 	n := v.namespace(ns)
 	if n == nil {
 		return 0
 	}
-	rev = n.Forgotten
+	rev = n.PurgedRev
 	for _, bucket := range [][]byte{bucketEntries, bucketDeleted} {
 		for r := range v.records(bucket, ns, prefix, "") {
 			rev = max(rev, r.rev)
@@ -273,9 +273,9 @@ func (v *view) changed(ns, prefix string) (rev uint64) {
 	return rev
 }
 
-// key finds an API key. It returns nil if there is none of this name.
-func (v *view) key(name string) *apiKey {
-	for k := range v.keys() {
+// apiKey finds an API key. It returns nil if there is none of this name.
+func (v *view) apiKey(name string) *apiKey {
+	for k := range v.apiKeys() {
 		if k.Name == name {
 			return k
 		}
@@ -283,21 +283,21 @@ func (v *view) key(name string) *apiKey {
 	return nil
 }
 
-// keys yields the API keys that were made while the cluster runs, by name.
-func (v *view) keys() iter.Seq[*apiKey] {
-	return parsed(v.scan(bucketKeys, nil, nil), decodeStored[apiKey])
+// apiKeys yields the API keys that were made while the cluster runs, by name.
+func (v *view) apiKeys() iter.Seq[*apiKey] {
+	return parseEach(v.scan(bucketAPIKeys, nil, nil), decodeStored[apiKey])
 }
 
 // A eventID is the position of an event in the trail. The zero place means none.
 type eventID struct {
-	Rev uint64 `json:"rev"`
-	N   uint16 `json:"n"` // within the revision
+	Rev   uint64 `json:"rev"`
+	Index uint16 `json:"n"` // within the revision
 }
 
 const eventIDSize = 10
 
 func (p eventID) appendTo(b []byte) []byte {
-	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(b, p.Rev), p.N)
+	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(b, p.Rev), p.Index)
 }
 
 func decodeEventID(b []byte) eventID {
@@ -305,51 +305,51 @@ func decodeEventID(b []byte) eventID {
 }
 
 // String is the id of the event at p.
-func (p eventID) String() string { return fmt.Sprintf("%d-%d", p.Rev, p.N) }
+func (p eventID) String() string { return fmt.Sprintf("%d-%d", p.Rev, p.Index) }
 
 // before reports whether p comes before q in the trail.
-func (p eventID) before(q eventID) bool { return p.Rev < q.Rev || p.Rev == q.Rev && p.N < q.N }
+func (p eventID) before(q eventID) bool { return p.Rev < q.Rev || p.Rev == q.Rev && p.Index < q.Index }
 
-// A history leads to the events of one key, through all its lives. They are numbered from 1, and form a
+// A keyHistory leads to the events of one key, through all its lives. They are numbered from 1, and form a
 // skip list. Place i of a key's record is that of its newest event whose number is divisible by 2^i.
 // Place i of event n, which has one for each i where 2^i divides n, is that of event n-2^i. So the
 // event that made an earlier state is found in O(log n) steps.
-type history struct {
-	changes uint64 // the number of the event, or of the key's newest one
-	places  []byte
+type keyHistory struct {
+	seq   uint64 // the number of the event, or of the key's newest one
+	links []byte
 }
 
-func (h history) len() int { return len(h.places) / eventIDSize }
+func (h keyHistory) len() int { return len(h.links) / eventIDSize }
 
-func (h history) place(i int) eventID { return decodeEventID(h.places[i*eventIDSize:]) }
+func (h keyHistory) link(i int) eventID { return decodeEventID(h.links[i*eventIDSize:]) }
 
 // next returns the history of the key's next event, which is at here, and the history of the key after that event.
-func (h history) next(here eventID) (event, key history) {
-	n := h.changes + 1
+func (h keyHistory) next(here eventID) (event, key keyHistory) {
+	n := h.seq + 1
 	powers := bits.TrailingZeros64(n) + 1 // how many powers of 2 divide n
 
-	event = history{n, h.places[:min(powers*eventIDSize, len(h.places))]}
-	key = history{n, make([]byte, 0, bits.Len64(n)*eventIDSize)}
+	event = keyHistory{n, h.links[:min(powers*eventIDSize, len(h.links))]}
+	key = keyHistory{n, make([]byte, 0, bits.Len64(n)*eventIDSize)}
 	for range powers {
-		key.places = here.appendTo(key.places)
+		key.links = here.appendTo(key.links)
 	}
-	if len(h.places) > len(key.places) {
-		key.places = append(key.places, h.places[len(key.places):]...)
+	if len(h.links) > len(key.links) {
+		key.links = append(key.links, h.links[len(key.links):]...)
 	}
 	return event, key
 }
 
-func (h history) appendTo(b []byte) []byte {
-	b = append(binary.BigEndian.AppendUint64(b, h.changes), byte(h.len()))
-	return append(b, h.places...)
+func (h keyHistory) appendTo(b []byte) []byte {
+	b = append(binary.BigEndian.AppendUint64(b, h.seq), byte(h.len()))
+	return append(b, h.links...)
 }
 
-func parseHistory(b []byte) (h history, rest []byte) {
+func parseKeyHistory(b []byte) (h keyHistory, rest []byte) {
 	if len(b) < 9 || len(b) < 9+int(b[8])*eventIDSize {
 		panic(corruptf("the history of a key"))
 	}
 	end := 9 + int(b[8])*eventIDSize
-	return history{binary.BigEndian.Uint64(b), b[9:end]}, b[end:]
+	return keyHistory{binary.BigEndian.Uint64(b), b[9:end]}, b[end:]
 }
 
 // get returns the record of a key without its checksum, or nil if the key is not there.
@@ -374,7 +374,7 @@ func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
 			// The record after the last one is checked too: damage may have taken it out of the prefix.
 			value := verifyChecksum(bucket, key, rec)
 			if bytes.Compare(before, key) >= 0 {
-				panic(notInOrder(bucket, key))
+				panic(outOfOrder(bucket, key))
 			}
 			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
 				return
@@ -393,8 +393,8 @@ func lookup[T any](v *view, bucket, key []byte, parse func(key, value []byte) *T
 	return parse(key, value)
 }
 
-// parsed yields the result of parse for each record.
-func parsed[T any](records iter.Seq2[[]byte, []byte], parse func(key, value []byte) *T) iter.Seq[*T] {
+// parseEach yields the result of parse for each record.
+func parseEach[T any](records iter.Seq2[[]byte, []byte], parse func(key, value []byte) *T) iter.Seq[*T] {
 	return func(yield func(*T) bool) {
 		for key, value := range records {
 			if !yield(parse(key, value)) {
@@ -429,12 +429,12 @@ func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte) {
 	isAfterFrom := key == nil || bytes.Compare(key, from) > 0
 	isBeforeFrom := before == nil || bytes.Compare(before, from) < 0
 	if !isAfterFrom || !isBeforeFrom {
-		panic(notInOrder(bucket, from))
+		panic(outOfOrder(bucket, from))
 	}
 	return cur.Seek(from) // again, because the cursor has moved
 }
 
-func notInOrder(bucket, key []byte) txError {
+func outOfOrder(bucket, key []byte) txError {
 	return corruptf("bucket %s is not in order at key %q", bucket, key)
 }
 

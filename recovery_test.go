@@ -942,7 +942,7 @@ func TestDamagedPages(t *testing.T) {
 			bad[at] ^= 1 << bit
 			dir := t.TempDir()
 			err := os.WriteFile(filepath.Join(dir, "state.db"), bad, 0o600)
-			if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "state.mark"), []byte(markClean), 0o600)); err != nil {
+			if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "state.mark"), []byte(markerClean), 0o600)); err != nil {
 				t.Fatal(err)
 			}
 			if st, how, err = openStore(dir); err != nil {

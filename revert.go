@@ -19,16 +19,16 @@ import (
 // A revert is a change that takes itself back. It holds the old values itself, because the trail may be trimmed
 // meanwhile.
 type revert struct {
-	revision  uint64            // of the change
-	at        int64             // when it takes itself back, nanoseconds since 1970
-	Namespace string            `json:"namespace"`
-	Keys      map[string]former `json:"keys"`
-	Actor     string            `json:"actor"`
-	Comment   string            `json:"comment"`
+	revision  uint64                // of the change
+	due       int64                 // when it takes itself back, nanoseconds since 1970
+	Namespace string                `json:"namespace"`
+	Keys      map[string]priorValue `json:"keys"`
+	Actor     string                `json:"actor"`
+	Comment   string                `json:"comment"`
 }
 
-// A former is what a key was before a change.
-type former struct {
+// A priorValue is what a key was before a change.
+type priorValue struct {
 	Revision uint64  `json:"revision"`       // that made it so
 	Value    *string `json:"value,omitzero"` // nil if the key was not there
 	Type     string  `json:"type,omitzero"`
@@ -39,7 +39,7 @@ func revertKey(rev uint64) []byte { return binary.BigEndian.AppendUint64(nil, re
 func parseRevert(key, value []byte) *revert {
 	r := decodeStored[revert](key, value[8:])
 	r.revision = binary.BigEndian.Uint64(key)
-	r.at = int64(binary.BigEndian.Uint64(value))
+	r.due = int64(binary.BigEndian.Uint64(value))
 	return r
 }
 
@@ -50,11 +50,11 @@ func (v *view) revert(rev uint64) *revert {
 
 // reverts yields the reverts of changes from a revision on.
 func (v *view) reverts(from uint64) iter.Seq[*revert] {
-	return parsed(v.scan(bucketReverts, nil, revertKey(from)), parseRevert)
+	return parseEach(v.scan(bucketReverts, nil, revertKey(from)), parseRevert)
 }
 
-// standingReverts returns those of reverts that matter still. Of the others somebody has taken back or replaced all that was changed.
-func (v *view) standingReverts(from uint64) (standing []*revert) {
+// activeReverts returns those of reverts that matter still. Of the others somebody has taken back or replaced all that was changed.
+func (v *view) activeReverts(from uint64) (standing []*revert) {
 	type made struct {
 		revision uint64
 		key      string
@@ -63,7 +63,7 @@ func (v *view) standingReverts(from uint64) (standing []*revert) {
 	for _, r := range slices.Backward(slices.Collect(v.reverts(from))) {
 		isStanding := false
 		for key, before := range r.Keys {
-			isCurrent := v.lastChanged(r.Namespace, key) == r.revision
+			isCurrent := v.modRevision(r.Namespace, key) == r.revision
 			if isCurrent || comesBack[made{r.revision, key}] {
 				isStanding = true
 				comesBack[made{before.Revision, key}] = true
@@ -89,17 +89,17 @@ func (v *view) dueRevert(now time.Time) uint64 {
 }
 
 // addRevert notes how to take back what a command is about to change.
-func (b *batch) addRevert(c *command, todo []work) {
+func (b *batch) addRevert(c *command, todo []keyWrite) {
 	p := &revert{
 		revision:  b.state.Revision,
-		at:        c.RevertsAt,
+		due:       c.RevertsAt,
 		Namespace: c.NS,
-		Keys:      map[string]former{},
+		Keys:      map[string]priorValue{},
 		Actor:     c.Actor,
 		Comment:   c.Comment,
 	}
 	for _, w := range todo {
-		before := former{Revision: b.lastChanged(c.NS, w.Key)}
+		before := priorValue{Revision: b.modRevision(c.NS, w.Key)}
 		if w.old != nil {
 			before.Value = &w.oldEntry.Value
 			before.Type = w.oldEntry.Type
@@ -110,7 +110,7 @@ func (b *batch) addRevert(c *command, todo []work) {
 }
 
 func (b *batch) putRevert(p *revert) {
-	b.put(bucketReverts, revertKey(p.revision), uint64Bytes(uint64(p.at)), marshalInTx(p, json.Deterministic(true)))
+	b.put(bucketReverts, revertKey(p.revision), uint64Bytes(uint64(p.due)), marshalInTx(p, json.Deterministic(true)))
 }
 
 // applyRevert takes back a change whose time has come. Keys that somebody has changed since stay as they are.
@@ -122,23 +122,23 @@ func (b *batch) applyRevert(c *command) *result {
 	b.delete(bucketReverts, revertKey(due.revision))
 
 	back := &command{
-		Op:    "patch",
-		NS:    due.Namespace,
-		Actor: c.Actor,
-		ID:    c.ID,
-		At:    c.At,
+		Op:            "patch",
+		NS:            due.Namespace,
+		Actor:         c.Actor,
+		CorrelationID: c.CorrelationID,
+		Time:          c.Time,
 		// Never reword this comment. Every replica writes it into a hashed event, so replicas of
 		// different versions would diverge.
 		Comment: fmt.Sprintf("takes back revision %d by %s", due.revision, due.Actor),
 	}
-	skipped := map[string]former{} // keys that somebody has changed since, with what the due change had replaced
-	found := map[uint64]*revert{}  // by lasting, which looks each one up once
+	skipped := map[string]priorValue{} // keys that somebody has changed since, with what the due change had replaced
+	found := map[uint64]*revert{}      // by lasting, which looks each one up once
 	for _, key := range slices.Sorted(maps.Keys(due.Keys)) {
-		if b.lastChanged(due.Namespace, key) != due.revision {
+		if b.modRevision(due.Namespace, key) != due.revision {
 			skipped[key] = due.Keys[key]
 			continue
 		}
-		before := b.lasting(key, due.Keys[key], found)
+		before := b.permanentValue(key, due.Keys[key], found)
 		back.Changes = append(back.Changes, change{key, before.Value, before.Type})
 	}
 
@@ -149,9 +149,9 @@ func (b *batch) applyRevert(c *command) *result {
 	return b.applyChanges(back)
 }
 
-// lasting returns what a key goes back to, which is before, or something older: if the change that made before is
+// permanentValue returns what a key goes back to, which is before, or something older: if the change that made before is
 // to take itself back too, its value must not return. pending holds the reverts that were looked up already.
-func (v *view) lasting(key string, before former, pending map[uint64]*revert) former {
+func (v *view) permanentValue(key string, before priorValue, pending map[uint64]*revert) priorValue {
 	for {
 		p, ok := pending[before.Revision]
 		if !ok {
@@ -167,7 +167,7 @@ func (v *view) lasting(key string, before former, pending map[uint64]*revert) fo
 
 // redirectReverts makes later reverts skip the values of revision rev, which was taken back itself: they bring
 // back the values before it.
-func (b *batch) redirectReverts(rev uint64, before map[string]former) {
+func (b *batch) redirectReverts(rev uint64, before map[string]priorValue) {
 	// Collect first: writing records invalidates the cursor.
 	for _, p := range slices.Collect(b.reverts(rev)) {
 		isAffected := false
@@ -198,35 +198,35 @@ func (b *batch) dropReverts(ns string) {
 func (b *batch) applyKeep(c *command) *result {
 	kept := b.revert(c.Revert)
 	if kept == nil {
-		return &result{err: noRevert(c.Revert)}
+		return &result{err: noRevertError(c.Revert)}
 	}
 	n := b.namespace(kept.Namespace)
 	b.delete(bucketReverts, revertKey(kept.revision))
 
 	b.beginRevision(c)
-	b.touched = append(b.touched, c.NS)
-	b.unwritten[n.Path] = n // whose revision stays, because no key has changed
+	b.topics = append(b.topics, c.NS)
+	b.dirty[n.Path] = n // whose revision stays, because no key has changed
 	said := fmt.Sprintf(`{"revision":%d}`, kept.revision)
 	b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &said})
 	return &result{rev: b.state.Revision}
 }
 
-func noRevert(rev uint64) error {
+func noRevertError(rev uint64) error {
 	return errNotFound.errorf("revision %d is not about to take itself back; GET /api/v1/reverts lists the changes that are", rev)
 }
 
-// takeBackDue takes back changes whose time has come, while this node leads.
-func (n *raftNode) takeBackDue() error {
+// revertLoop takes back changes whose time has come, while this node leads.
+func (n *raftNode) revertLoop() error {
 	for sleepContext(n.ctx, 250*time.Millisecond) {
 		n.clock.now() // notices a jump when it happens, also before this node leads
-		for n.isLeader() && n.takeBackNext() {
+		for n.isLeader() && n.revertNext() {
 		}
 	}
 	return nil
 }
 
-// takeBackNext takes back the change that is due first. It returns false if there is none, or if that failed.
-func (n *raftNode) takeBackNext() bool {
+// revertNext takes back the change that is due first. It returns false if there is none, or if that failed.
+func (n *raftNode) revertNext() bool {
 	due, err := inView(n.store, func(v *view) uint64 { return v.dueRevert(n.clock.now()) })
 	if err != nil {
 		n.log.Debug("the changes that take themselves back cannot be read", "error", err)
@@ -251,11 +251,11 @@ func (s *server) listReverts(c *request) error {
 			from = binary.BigEndian.Uint64([]byte(p.from))
 		}
 
-		for _, r := range v.standingReverts(from) {
+		for _, r := range v.activeReverts(from) {
 			if !c.caller.can(reader, r.Namespace) {
 				continue
 			}
-			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), formatTime(r.at), r.Actor, r.Comment})
+			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), formatTime(r.due), r.Actor, r.Comment})
 			if !p.add(string(revertKey(r.revision)), item) {
 				return
 			}
@@ -263,8 +263,8 @@ func (s *server) listReverts(c *request) error {
 	})
 }
 
-// keepChange makes a change stay that would take itself back.
-func (s *server) keepChange(c *request) error {
+// cancelRevert makes a change stay that would take itself back.
+func (s *server) cancelRevert(c *request) error {
 	rev, err := strconv.ParseUint(c.r.PathValue("revision"), 10, 64)
 	if err != nil {
 		return errBadRequest.quotef("%q is not a revision; GET /api/v1/reverts lists them", truncate(c.r.PathValue("revision"), 40))
@@ -272,12 +272,12 @@ func (s *server) keepChange(c *request) error {
 	if err := s.awaitNewest(c, confirmed); err != nil {
 		return err
 	}
-	standing, err := inView(s.store, func(v *view) []*revert { return v.standingReverts(rev) })
+	standing, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })
 	if err != nil {
 		return err
 	}
 	if len(standing) == 0 || standing[0].revision != rev || !c.caller.can(reader, standing[0].Namespace) {
-		return noRevert(rev)
+		return noRevertError(rev)
 	}
 	r := standing[0]
 	if !c.caller.can(admin, r.Namespace) {

@@ -265,7 +265,7 @@ const maxCompiled = 48 << 20
 // A rulebook is the rules of all namespaces, as this node has applied them.
 type rulebook struct {
 	mu       sync.Mutex       // guards the rest
-	changed  watcher          // rung when a namespace of rules has changed; nil before the first write
+	changed  subscription     // rung when a namespace of rules has changed; nil before the first write
 	sets     []*ruleSet       // in the order of their namespaces
 	compiled map[string]*rule // by text
 	size     int              // estimated bytes of these
@@ -276,7 +276,7 @@ func (b *rulebook) now(st *store) ([]*ruleSet, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.changed == nil {
-		b.changed = st.watches.add(rulesSubject)
+		b.changed = st.notifier.subscribe(topicRules)
 		b.changed.notify()
 	}
 	select {

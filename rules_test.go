@@ -175,7 +175,7 @@ func TestRulebook(t *testing.T) {
 	if err := other.st.view(func(v *view) error { _, err := v.copyTo(&copied); return err }); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.st.replace(&copied); err != nil { // as by a snapshot
+	if err := w.st.restore(&copied); err != nil { // as by a snapshot
 		t.Fatal(err)
 	}
 	sees("t[d] 0 ")

@@ -105,7 +105,7 @@ func (h *historyGuard) findDivergence(ctx context.Context, id string) (uint64, e
 	if pos.Revision == 0 {
 		return 0, nil
 	}
-	for _, revision := range []uint64{pos.Revision, max(pos.Cut.Rev, 1)} {
+	for _, revision := range []uint64{pos.Revision, max(pos.Trimmed.Rev, 1)} {
 		peer, err := h.node.peers.status(ctx, id, revision)
 		if err != nil {
 			return 0, err
@@ -169,8 +169,8 @@ func (h *historyGuard) sameTrail(ctx context.Context, said nodeStatus) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	h.node.store.waitFor(ctx, said.Revision)
-	if said.Revision < h.node.store.applied().Cut.Rev {
+	h.node.store.waitForRevision(ctx, said.Revision)
+	if said.Revision < h.node.store.applied().Trimmed.Rev {
 		return nil // it was trimmed, so there is nothing to compare
 	}
 	hash, isKnown, err := h.node.store.hashAt(said.Revision)

@@ -37,7 +37,7 @@ import (
 // follows the crc.
 //
 //	bucket      key           value
-//	meta        "format"      version[4], which is 1, or 2 from the first of laterOps on
+//	meta        "format"      version[4], which is 1, or 2 from the first of format2Ops on
 //	meta        "applied"     crc[4] index[8] of the last raft entry in this file
 //	meta        "position"    crc[4] position[], JSON
 //	entries     ns 00 key     crc[4] rev[8] version[8] history entry[], JSON
@@ -68,8 +68,8 @@ type store struct {
 	mu sync.RWMutex // held for reading while a transaction begins, and for writing while replace changes db
 	db *bbolt.DB
 
-	state   atomic.Pointer[appliedState] // what is committed
-	watches watches                      // rung after each commit that changed what they wait for
+	state    atomic.Pointer[appliedState] // what is committed
+	notifier notifier                     // rung after each commit that changed what they wait for
 }
 
 // openStore opens dir/state.db, or makes an empty one. It deletes a file that may be damaged, and raft fills a new
@@ -80,21 +80,21 @@ func openStore(dir string) (s *store, how string, err error) {
 	if err != nil {
 		return nil, "", err
 	}
-	how, err = s.removeUnlessWhole(inUse)
+	how, err = s.removeIfUnsafe(inUse)
 	if err != nil {
 		return nil, "", err
 	}
-	if err := os.RemoveAll(s.path() + restoring); err != nil { // it may be large
+	if err := os.RemoveAll(s.path() + restoreSuffix); err != nil { // it may be large
 		return nil, "", err
 	}
 
 	// bbolt may end the process while it opens a damaged file. Then the next start finds this mark.
-	if err := s.mark(markOpening); err != nil {
+	if err := s.writeMarker(markerOpening); err != nil {
 		return nil, "", err
 	}
 	err = s.open()
 	if errors.Is(err, errCorrupt) {
-		how = rebuildingDamaged
+		how = rebuildAfterCorruption
 		if err := os.Remove(s.path()); err != nil {
 			return nil, "", err
 		}
@@ -103,7 +103,7 @@ func openStore(dir string) (s *store, how string, err error) {
 	if err != nil {
 		return nil, "", err
 	}
-	if err := s.mark(inUse); err != nil {
+	if err := s.writeMarker(inUse); err != nil {
 		return nil, "", err
 	}
 	return s, how, nil
@@ -111,21 +111,21 @@ func openStore(dir string) (s *store, how string, err error) {
 
 // open opens the file and checks what the checksums of records do not show.
 func (s *store) open() error {
-	db, pos, err := openState(s.path())
+	db, pos, err := openStateDB(s.path())
 	if err != nil {
 		return err
 	}
 	s.db = db
 	s.state.Store(pos)
-	if err := s.view(func(v *view) error { v.checkEntries(); return nil }); err != nil {
+	if err := s.view(func(v *view) error { v.verifyKeyCounts(); return nil }); err != nil {
 		db.Close()
 		return err
 	}
 	return nil
 }
 
-// openState opens a state file, or makes it. The error is errCorrupt if the file is damaged.
-func openState(path string) (db *bbolt.DB, pos *appliedState, err error) {
+// openStateDB opens a state file, or makes it. The error is errCorrupt if the file is damaged.
+func openStateDB(path string) (db *bbolt.DB, pos *appliedState, err error) {
 	err = recoverTx(path, func() (err error) {
 		db, err = bbolt.Open(path, 0o600, &bbolt.Options{
 			Timeout:      time.Second,
@@ -138,12 +138,12 @@ func openState(path string) (db *bbolt.DB, pos *appliedState, err error) {
 			NoStatistics:   true,
 			// This takes address space, not memory. While the file outgrows its map, bbolt stops
 			// all writers until the last reader is done, and then all readers.
-			InitialMmapSize: mapSize(min(16<<30, math.MaxInt/4)),
+			InitialMmapSize: initialMmapSize(min(16<<30, math.MaxInt/4)),
 		})
 		if err != nil {
 			return err
 		}
-		pos, err = prepareState(db)
+		pos, err = initStateDB(db)
 		return err
 	})
 	if err == nil {
@@ -152,25 +152,25 @@ func openState(path string) (db *bbolt.DB, pos *appliedState, err error) {
 	if db != nil {
 		go db.Close() // never returns if bbolt has panicked with its lock taken
 	}
-	if isDamage(err) {
+	if isCorruptionError(err) {
 		err = fmt.Errorf("%w: %w", err, errCorrupt)
 	}
 	return nil, nil, fmt.Errorf("open %s: %w", path, err)
 }
 
-// prepareState makes the buckets of a new state file, and looks at the format and the newest events of any.
-func prepareState(db *bbolt.DB) (pos *appliedState, err error) {
+// initStateDB makes the buckets of a new state file, and looks at the format and the newest events of any.
+func initStateDB(db *bbolt.DB) (pos *appliedState, err error) {
 	err = db.Update(func(tx *bbolt.Tx) error {
 		if tx.Bucket(bucketMeta) != nil {
 			return nil
 		}
-		buckets := [][]byte{bucketMeta, bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit, bucketReverts, bucketKeys}
+		buckets := [][]byte{bucketMeta, bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit, bucketReverts, bucketAPIKeys}
 		for _, name := range buckets {
 			if _, err := tx.CreateBucket(name); err != nil {
 				return err
 			}
 		}
-		return tx.Bucket(bucketMeta).Put(keyFormat, formatNumber(1))
+		return tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(1))
 	})
 	if err != nil {
 		return nil, err
@@ -178,14 +178,14 @@ func prepareState(db *bbolt.DB) (pos *appliedState, err error) {
 	err = db.View(func(tx *bbolt.Tx) error {
 		v := &view{tx: tx}
 		pos = v.appliedState()
-		v.checkNewestHashes()
+		v.verifyChainTail()
 		return nil
 	})
 	return pos, err
 }
 
-// isDamage reports whether bbolt fails because a file is not as it wrote it.
-func isDamage(err error) bool {
+// isCorruptionError reports whether bbolt fails because a file is not as it wrote it.
+func isCorruptionError(err error) bool {
 	for _, damage := range []error{
 		bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch,
 		bolterrors.ErrBucketExists, bolterrors.ErrIncompatibleValue,
@@ -237,7 +237,7 @@ func (s *store) haltIfCorrupt(err error) {
 	if s.halt == nil || !errors.Is(err, errCorrupt) {
 		return
 	}
-	if s.mark(markDamaged) != nil {
+	if s.writeMarker(markerCorrupt) != nil {
 		s.halt(fmt.Errorf("%w; remove %s and start again: it is rebuilt from raft's snapshot and log", err, s.path()))
 	}
 	s.halt(fmt.Errorf("%w; start again: %s is rebuilt from raft's snapshot and log", err, s.path()))
@@ -247,10 +247,10 @@ func (s *store) haltIfCorrupt(err error) {
 // or has skipped it when it was made from a backup.
 func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 	err = s.view(func(v *view) error {
-		cut := v.appliedState().Cut.Rev
+		cut := v.appliedState().Trimmed.Rev
 		ok = rev == cut || rev > cut && v.event(eventID{rev, 0}) != nil
 		if ok {
-			h = v.hashUpTo(endOf(rev))
+			h = v.chainHash(revisionEnd(rev))
 		}
 		return nil
 	})
@@ -259,22 +259,22 @@ func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 
 // keyCount returns the number of keys in all namespaces.
 func (s *store) keyCount() (uint64, error) {
-	t, err := inView(s, (*view).count)
+	t, err := inView(s, (*view).totals)
 	return t.keys, err
 }
 
-// waitFor waits until the store has applied revision rev. It returns false if ctx ends before that.
-func (s *store) waitFor(ctx context.Context, rev uint64) bool {
-	return s.until(ctx, func(p *appliedState) bool { return p.Revision >= rev })
+// waitForRevision waits until the store has applied revision rev. It returns false if ctx ends before that.
+func (s *store) waitForRevision(ctx context.Context, rev uint64) bool {
+	return s.waitUntil(ctx, func(p *appliedState) bool { return p.Revision >= rev })
 }
 
-// until waits until the position is as f wants it. It returns false if ctx ends before that.
-func (s *store) until(ctx context.Context, f func(*appliedState) bool) bool {
+// waitUntil waits until the position is as f wants it. It returns false if ctx ends before that.
+func (s *store) waitUntil(ctx context.Context, f func(*appliedState) bool) bool {
 	if f(s.applied()) {
 		return true
 	}
-	bell := s.watches.add(anyCommit)
-	defer s.watches.remove(anyCommit, bell)
+	bell := s.notifier.subscribe(topicCommit)
+	defer s.notifier.unsubscribe(topicCommit, bell)
 	for !f(s.applied()) {
 		select {
 		case <-bell:
@@ -285,13 +285,13 @@ func (s *store) until(ctx context.Context, f func(*appliedState) bool) bool {
 	return true
 }
 
-// restoring ends the name of a state file that replace has not finished.
-const restoring = ".restore"
+// restoreSuffix ends the name of a state file that replace has not finished.
+const restoreSuffix = ".restore"
 
-// replace makes the state file the one that r holds, as a snapshot wrote it. Only raft's FSM
+// restore makes the state file the one that r holds, as a snapshot wrote it. Only raft's FSM
 // goroutine or NewRaft calls it.
-func (s *store) replace(r io.Reader) error {
-	tmp := s.path() + restoring
+func (s *store) restore(r io.Reader) error {
+	tmp := s.path() + restoreSuffix
 	f, err := os.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -300,7 +300,7 @@ func (s *store) replace(r io.Reader) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return fmt.Errorf("write %s: %w", tmp, err)
 	}
-	db, pos, err := openState(tmp)
+	db, pos, err := openStateDB(tmp)
 	if err != nil {
 		return err
 	}
@@ -314,7 +314,7 @@ func (s *store) replace(r io.Reader) error {
 	s.state.Store(pos)
 	s.mu.Unlock()
 	go old.Close() // waits for its readers; a snapshot may be one
-	s.watches.notifyAll()
+	s.notifier.notifyAll()
 	return nil
 }
 
@@ -330,31 +330,31 @@ func (s *store) Close() error {
 	if err := s.db.Close(); err != nil {
 		return err
 	}
-	return s.mark(markClean)
+	return s.writeMarker(markerClean)
 }
 
 // copyTo writes the state file as the view sees it, page for page, after it has checked that: a copy must
 // not hand on damage.
 func (v *view) copyTo(w io.Writer) (int64, error) {
-	v.check()
+	v.verifyAll()
 	return v.tx.WriteTo(w)
 }
 
-// check checks the checksum of every record, and that no entry and no event is missing.
-func (v *view) check() {
+// verifyAll checks the checksum of every record, and that no entry and no event is missing.
+func (v *view) verifyAll() {
 	// The iterators verify whatever they read.
-	for _, name := range [][]byte{bucketDeleted, bucketReverts, bucketKeys} {
+	for _, name := range [][]byte{bucketDeleted, bucketReverts, bucketAPIKeys} {
 		for range v.scan(name, nil, nil) {
 		}
 	}
-	for range v.after(eventID{}) {
+	for range v.eventsAfter(eventID{}) {
 	}
-	v.checkEntries()
+	v.verifyKeyCounts()
 }
 
-// checkEntries checks that each namespace has as many keys as its record says. A page that was lost takes
+// verifyKeyCounts checks that each namespace has as many keys as its record says. A page that was lost takes
 // entries away without a wrong checksum. The trail needs no such check: its events name each other.
-func (v *view) checkEntries() {
+func (v *view) verifyKeyCounts() {
 	found := map[string]uint64{}
 	for key := range v.scan(bucketEntries, nil, nil) {
 		ns, _, _ := bytes.Cut(key, []byte{0})
@@ -402,13 +402,13 @@ var errCorrupt = errors.New("checksum mismatch")
 // errBug marks a panic in a transaction that was not caused by a damaged file.
 var errBug = errors.New("internal error")
 
-// errNoMemory is in every error that says that a file could not be mapped into memory.
-var errNoMemory = errors.New("this process may use too little address space; raise ulimit -v, or LimitAS in its unit")
+// errAddressSpace is in every error that says that a file could not be mapped into memory.
+var errAddressSpace = errors.New("this process may use too little address space; raise ulimit -v, or LimitAS in its unit")
 
-// nextStep returns what to do after an error of a file that ends the process.
-func nextStep(err error, usual string) string {
+// recoveryAdvice returns what to do after an error of a file that ends the process.
+func recoveryAdvice(err error, usual string) string {
 	switch {
-	case errors.Is(err, errNoMemory):
+	case errors.Is(err, errAddressSpace):
 		return "then start the node again"
 	case errors.Is(err, errBug):
 		return "keep the data directory, restart the node, and report this bug"
@@ -418,9 +418,9 @@ func nextStep(err error, usual string) string {
 	return usual
 }
 
-// mapSize is how much address space the map of a file gets at first: most, or less if the process may not use much. There are
+// initialMmapSize is how much address space the map of a file gets at first: most, or less if the process may not use much. There are
 // two files, while a snapshot is received three, and the program itself needs some.
-func mapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
+func initialMmapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
 
 // recoverTx runs f on the file at path and turns a panic into an error. A txError yields the error
 // that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
@@ -444,7 +444,7 @@ func recoverTx(path string, f func() error) (err error) {
 	}()
 	err = f()
 	if err != nil && strings.Contains(err.Error(), syscall.ENOMEM.Error()) { // of some errors bbolt hands on the text alone
-		return fmt.Errorf("%w: %w", err, errNoMemory)
+		return fmt.Errorf("%w: %w", err, errAddressSpace)
 	}
 	return err
 }
@@ -481,25 +481,25 @@ func isCorruptionPanic(p any) bool {
 // The file state.mark records whether state.db can be trusted after a crash or a power failure. It
 // holds one of these words while state.db is not in use, and the result of mountMark while it is.
 const (
-	markClean   = "clean\n"   // the file was closed and is on the disk
-	markOpening = "opening\n" // a process began to open it; if that process is gone, the file is damaged
-	markDamaged = "damaged\n" // a reader found a bad checksum
+	markerClean   = "clean\n"   // the file was closed and is on the disk
+	markerOpening = "opening\n" // a process began to open it; if that process is gone, the file is damaged
+	markerCorrupt = "damaged\n" // a reader found a bad checksum
 )
 
 // How a state file was left that is made again.
 const (
-	rebuildingDamaged = "rebuilding after damage"
-	rebuildingUnclean = "rebuilding after an unclean stop"
+	rebuildAfterCorruption  = "rebuilding after damage"
+	rebuildAfterUncleanStop = "rebuilding after an unclean stop"
 )
 
-// mark writes state.mark.
-func (s *store) mark(text string) error {
+// writeMarker writes state.mark.
+func (s *store) writeMarker(text string) error {
 	return writeFileSync(filepath.Join(s.dir, "state.mark"), []byte(text))
 }
 
-// removeUnlessWhole removes a state file that may be damaged. how says how it was left. inUse is what the mark would say
+// removeIfUnsafe removes a state file that may be damaged. how says how it was left. inUse is what the mark would say
 // of a file that is in use now.
-func (s *store) removeUnlessWhole(inUse string) (how string, err error) {
+func (s *store) removeIfUnsafe(inUse string) (how string, err error) {
 	_, err = os.Stat(s.path())
 	if errors.Is(err, fs.ErrNotExist) {
 		return "new", nil
@@ -512,11 +512,11 @@ func (s *store) removeUnlessWhole(inUse string) (how string, err error) {
 		return "", err
 	}
 
-	isWhole, how := judge(string(mark), inUse)
+	isWhole, how := classifyMarker(string(mark), inUse)
 	// What a disk did not take, the kernel forgets. It says so to the next one who asks.
 	if isWhole && syncFile(s.path()) != nil {
 		isWhole = false
-		how = rebuildingUnclean
+		how = rebuildAfterUncleanStop
 	}
 	if isWhole {
 		return how, nil
@@ -524,85 +524,85 @@ func (s *store) removeUnlessWhole(inUse string) (how string, err error) {
 	return how, os.Remove(s.path())
 }
 
-// judge tells from the mark whether the state file is whole, and how it was left. If the file still counts as in use,
+// classifyMarker tells from the mark whether the state file is whole, and how it was left. If the file still counts as in use,
 // nothing but its process has ended.
-func judge(mark, inUse string) (isWhole bool, how string) {
+func classifyMarker(mark, inUse string) (isWhole bool, how string) {
 	switch mark {
-	case markClean:
+	case markerClean:
 		return true, "kept after a clean stop"
 	case inUse:
 		return true, "kept after a killed process"
-	case markOpening, markDamaged:
-		return false, rebuildingDamaged
+	case markerOpening, markerCorrupt:
+		return false, rebuildAfterCorruption
 	}
-	return false, rebuildingUnclean
+	return false, rebuildAfterUncleanStop
 }
 
 // What watches wait for, beside an entry (see entryKey) and a namespace.
 const (
-	everything   = ""           // every change
-	keysSubject  = "\x00keys"   // a change of the API keys
-	rulesSubject = "\x00rules"  // a change in a namespace that has or gets RULES_FOR
-	anyCommit    = "\x00commit" // every commit, also of entries that change nothing
+	topicAll     = ""           // every change
+	topicAPIKeys = "\x00keys"   // a change of the API keys
+	topicRules   = "\x00rules"  // a change in a namespace that has or gets RULES_FOR
+	topicCommit  = "\x00commit" // every commit, also of entries that change nothing
 )
 
-// watches are the doorbells of everyone who waits, by subject.
-type watches struct {
-	mu       sync.Mutex // guards bells
-	watchers map[string]map[watcher]struct{}
+// notifier are the doorbells of everyone who waits, by subject.
+type notifier struct {
+	mu     sync.Mutex // guards bells
+	topics map[string]map[subscription]struct{}
 }
 
-// A watcher is a doorbell. It holds one ring, and whoever hears it reads what has changed. So a slow client costs
+// A subscription is a doorbell. It holds one ring, and whoever hears it reads what has changed. So a slow client costs
 // reads, not memory, and Apply waits for nobody.
-type watcher chan struct{}
+type subscription chan struct{}
 
-func (w watcher) notify() {
+func (w subscription) notify() {
 	select {
 	case w <- struct{}{}:
 	default: // it is ringing already
 	}
 }
 
-// add registers a watcher. Register first, then read, then wait, and nothing is missed.
-func (w *watches) add(subject string) watcher {
-	bell := make(watcher, 1)
+// subscribe registers a watcher. Register first, then read, then wait, and nothing is missed.
+func (w *notifier) subscribe(subject string) subscription {
+	bell := make(subscription, 1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.watchers == nil {
-		w.watchers = map[string]map[watcher]struct{}{}
+	if w.topics == nil {
+		w.topics = map[string]map[subscription]struct{}{}
 	}
-	if w.watchers[subject] == nil {
-		w.watchers[subject] = map[watcher]struct{}{}
+	if w.topics[subject] == nil {
+		w.topics[subject] = map[subscription]struct{}{}
 	}
-	w.watchers[subject][bell] = struct{}{}
+	w.topics[subject][bell] = struct{}{}
 	return bell
 }
 
-func (w *watches) remove(subject string, bell watcher) {
+func (w *notifier) unsubscribe(subject string, bell subscription) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.watchers[subject], bell)
-	if len(w.watchers[subject]) == 0 {
-		delete(w.watchers, subject)
+	delete(w.topics[subject], bell)
+	if len(w.topics[subject]) == 0 {
+		delete(w.topics, subject)
 	}
 }
 
 // notify wakes everyone who waits for one of the subjects. It is called after the commit that changed them.
-func (w *watches) notify(subjects []string) {
+func (w *notifier) notify(subjects []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range subjects {
-		for bell := range w.watchers[s] {
+		for bell := range w.topics[s] {
 			bell.notify()
 		}
 	}
 }
 
 // notifyAll wakes everyone, because the whole state was replaced.
-func (w *watches) notifyAll() {
+func (w *notifier) notifyAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, bells := range w.watchers {
+	for _, bells := range w.topics {
 		for bell := range bells {
 			bell.notify()
 		}

@@ -28,8 +28,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// entries makes a log entry of each command.
-func (w *writer) entries(cmds ...*command) (logs []*raft.Log) {
+// logEntries makes a log entry of each command.
+func (w *writer) logEntries(cmds ...*command) (logs []*raft.Log) {
 	w.tb.Helper()
 	for _, c := range cmds {
 		logs = append(logs, w.entry(c))
@@ -37,21 +37,21 @@ func (w *writer) entries(cmds ...*command) (logs []*raft.Log) {
 	return logs
 }
 
-// change changes the state file behind the program's back.
-func (w *writer) change(f func(tx *bbolt.Tx) error) {
+// tamper changes the state file behind the program's back.
+func (w *writer) tamper(f func(tx *bbolt.Tx) error) {
 	w.tb.Helper()
 	if err := w.st.db.Update(f); err != nil {
 		w.tb.Fatal(err)
 	}
 }
 
-// crcOf is the checksum of a record: CRC-32C of the key and of what follows the checksum.
-func crcOf(key, rest []byte) []byte {
+// recordCRC is the checksum of a record: CRC-32C of the key and of what follows the checksum.
+func recordCRC(key, rest []byte) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Checksum(slices.Concat(key, rest), crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// equalStores complains unless two stores are equal, bucket by bucket, "applied" excepted.
-func equalStores(tb testing.TB, a, b *store) {
+// checkStoresEqual complains unless two stores are equal, bucket by bucket, "applied" excepted.
+func checkStoresEqual(tb testing.TB, a, b *store) {
 	tb.Helper()
 	err := a.view(func(va *view) error {
 		return b.view(func(vb *view) error { return diffBuckets("", va.tx, vb.tx) })
@@ -61,10 +61,10 @@ func equalStores(tb testing.TB, a, b *store) {
 	}
 }
 
-// TestStateFile holds the description of the format in store.go against testdata/state.txt, and that against what the program writes. The
+// TestStateFileLayout holds the description of the format in store.go against testdata/state.txt, and that against what the program writes. The
 // file has a line for each record: the bucket, the key, and the value with its binary fields in hex. The last one is an entry of raft's
 // log. After a change of the format go test -run StateFile -update writes it anew.
-func TestStateFile(t *testing.T) {
+func TestStateFileLayout(t *testing.T) {
 	t.Parallel()
 	const path = "testdata/state.txt"
 	w := newWriter(t, t.TempDir())
@@ -75,11 +75,11 @@ func TestStateFile(t *testing.T) {
 	w.apply(cmds...)
 	brief := unset("other", "k")
 	brief.RevertsAt = w.now
-	w.apply(w.trimTo(252), brief, set("billing", "db.url", "postgres://<db>/?a=\u2028&b=\"\x01\""),
+	w.apply(w.trimCommand(252), brief, set("billing", "db.url", "postgres://<db>/?a=\u2028&b=\"\x01\""),
 		&command{Op: "key", KeyName: "ci", NewKey: &apiKey{
 			Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci@test"}, Digest: strings.Repeat("0", 64),
 		}},
-		&command{Op: "note", Note: &note{Action: "node.remove", Subject: "node3"}})
+		&command{Op: "note", Note: &auditNote{Action: "node.remove", Subject: "node3"}})
 
 	var got strings.Builder
 	err := w.st.db.View(func(tx *bbolt.Tx) error {
@@ -99,9 +99,9 @@ func TestStateFile(t *testing.T) {
 	}
 	// An entry of raft's log, which a newer program must read. Each member of a command has a value.
 	all := command{
-		Op: "patch", NS: "app", Changes: brief.Changes, Meta: nsMeta{"d", "o"}, Note: &note{"a", "s", new("old"), new("new")}, Trim: &trim{1, 2},
-		If: condition{&etagList{Revisions: []uint64{7}}, &etagList{Any: true}}, Actor: "ops@test", Source: "127.0.0.1", ID: "id", Comment: "why",
-		RevertsAt: 3, Revert: 4, Most: 5, Dry: true, KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader"}}, At: 6, Until: 7,
+		Op: "patch", NS: "app", Changes: brief.Changes, Meta: nsMeta{"d", "o"}, Note: &auditNote{"a", "s", new("old"), new("new")}, Trim: &trimRequest{1, 2},
+		If: condition{&etagList{Revisions: []uint64{7}}, &etagList{Any: true}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id", Comment: "why",
+		RevertsAt: 3, Revert: 4, MaxBytes: 5, DryRun: true, KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader"}}, Time: 6, Deadline: 7,
 	}
 	for name, v := range reflect.ValueOf(all).Fields() {
 		if v.IsZero() {
@@ -150,33 +150,33 @@ func TestStateFile(t *testing.T) {
 	}
 }
 
-// check checks each record of the store, and the hashes of its trail.
-func (w *writer) check() {
+// verify checks each record of the store, and the hashes of its trail.
+func (w *writer) verify() {
 	w.tb.Helper()
-	if err := w.st.view(func(v *view) error { v.check(); v.checkHashes(eventID{}); return nil }); err != nil {
+	if err := w.st.view(func(v *view) error { v.verifyAll(); v.verifyChain(eventID{}); return nil }); err != nil {
 		w.tb.Error(err)
 	}
 }
 
-// aborted returns the error with which f aborts its transaction, or nil.
-func aborted(f func()) error {
+// abortError returns the error with which f aborts its transaction, or nil.
+func abortError(f func()) error {
 	return recoverTx("state.db", func() error { f(); return nil })
 }
 
-// TestReplace: a snapshot becomes the state, also on the disk. Whoever was reading goes on reading the old one. What is no snapshot
+// TestStoreRestore: a snapshot becomes the state, also on the disk. Whoever was reading goes on reading the old one. What is no snapshot
 // changes nothing, and of a damaged state none is made.
-func TestReplace(t *testing.T) {
+func TestStoreRestore(t *testing.T) {
 	t.Parallel()
 	from, to := newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
 	from.apply(set("app", "k", "v"), set("other", "k", "v"))
-	snap, then := snapshotOf(t, from.st), *from.st.applied()
+	snap, then := takeSnapshot(t, from.st), *from.st.applied()
 	to.apply(set("mine", "k", "v"))
 	own := *to.st.applied()
 	for name, bad := range map[string]io.Reader{
 		"text": strings.NewReader(strings.Repeat("state", 10_000)), "half": bytes.NewReader(snap[:4096]),
 		"a reader that fails": io.MultiReader(bytes.NewReader(snap[:8192]), iotest.ErrReader(io.ErrClosedPipe)),
 	} {
-		if err := to.st.replace(bad); err == nil || *to.st.applied() != own {
+		if err := to.st.restore(bad); err == nil || *to.st.applied() != own {
 			t.Errorf("restoring %s: %v, at %+v", name, err, *to.st.applied())
 		}
 	}
@@ -191,10 +191,10 @@ func TestReplace(t *testing.T) {
 			t.Errorf("a snapshot that cannot be restored: %v, want the advice %q", halted, m.says)
 		}
 	}
-	to.check()
-	bell := to.st.watches.add(anyCommit)
+	to.verify()
+	bell := to.st.notifier.subscribe(topicCommit)
 	err := to.st.view(func(v *view) error {
-		if err := to.st.replace(bytes.NewReader(snap)); err != nil {
+		if err := to.st.restore(bytes.NewReader(snap)); err != nil {
 			return err
 		}
 		if v.entry("mine", "k") == nil {
@@ -209,15 +209,15 @@ func TestReplace(t *testing.T) {
 	to.index, to.now = from.index, from.now
 	for _, w := range []*writer{from, to} {
 		w.apply(set("app", "k", "later"))
-		w.check()
+		w.verify()
 	}
-	equalStores(t, from.st, to.st)
+	checkStoresEqual(t, from.st, to.st)
 	if err := to.st.Close(); err != nil {
 		t.Fatal(err)
 	}
-	equalStores(t, from.st, newWriter(t, to.st.dir).st)
+	checkStoresEqual(t, from.st, newWriter(t, to.st.dir).st)
 
-	from.change(func(tx *bbolt.Tx) error { return tx.Bucket(bucketAudit).Delete(eventID{Rev: 2}.appendTo(nil)) })
+	from.tamper(func(tx *bbolt.Tx) error { return tx.Bucket(bucketAudit).Delete(eventID{Rev: 2}.appendTo(nil)) })
 	lost, err := newFSM(t, from.st, nil).Snapshot()
 	if err != nil {
 		t.Fatal(err)
@@ -228,14 +228,14 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestGrowsUnderReader: a reader who takes its time stops neither writers nor other readers, however much the file grows meanwhile.
-func TestGrowsUnderReader(t *testing.T) {
+// TestSlowReaderDoesNotBlockGrowth: a reader who takes its time stops neither writers nor other readers, however much the file grows meanwhile.
+func TestSlowReaderDoesNotBlockGrowth(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	err := w.st.view(func(*view) error {
 		wrote := make(chan error, 1)
 		value := strings.Repeat("x", 1<<20)
-		logs := w.entries(set("app", "a", value), set("app", "b", value), set("app", "c", value), set("app", "d", value))
+		logs := w.logEntries(set("app", "a", value), set("app", "b", value), set("app", "c", value), set("app", "d", value))
 		go func() {
 			_, err := w.st.apply(logs)
 			wrote <- errors.Join(err, w.st.view(func(*view) error { return nil }))
@@ -250,12 +250,12 @@ func TestGrowsUnderReader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.check()
+	w.verify()
 }
 
-// TestAddressSpace: a node that may use little address space works with smaller maps of its files. If a file needs more than there is, the node says what to
+// TestLimitedAddressSpace: a node that may use little address space works with smaller maps of its files. If a file needs more than there is, the node says what to
 // raise, and goes on where that is done.
-func TestAddressSpace(t *testing.T) {
+func TestLimitedAddressSpace(t *testing.T) {
 	if raced {
 		t.Skip("the race detector needs all address space")
 	}
@@ -289,9 +289,9 @@ func TestAddressSpace(t *testing.T) {
 	n.stop()
 }
 
-// TestDamagedRecords: a record with one byte changed, one that was cut and one that stands under another key is errCorrupt to whoever reads it, and a command
+// TestCorruptRecords: a record with one byte changed, one that was cut and one that stands under another key is errCorrupt to whoever reads it, and a command
 // that meets it is not applied.
-func TestDamagedRecords(t *testing.T) {
+func TestCorruptRecords(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "v"), set("app", "k", "w"), set("app", "gone", "v"), unset("app", "gone"))
@@ -308,7 +308,7 @@ func TestDamagedRecords(t *testing.T) {
 				if err := b.Put(key, bad); err != nil {
 					t.Fatal(err)
 				}
-				if err := aborted(func() { v.get(bucket, key) }); !errors.Is(err, errCorrupt) {
+				if err := abortError(func() { v.get(bucket, key) }); !errors.Is(err, errCorrupt) {
 					t.Errorf("%s, %s: %v", bucket, what, err)
 				}
 			}
@@ -327,20 +327,20 @@ func TestDamagedRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w.change(func(tx *bbolt.Tx) error {
+	w.tamper(func(tx *bbolt.Tx) error {
 		k := entryKey("app", "k")
 		rec := bytes.Clone(tx.Bucket(bucketEntries).Get(k))
 		rec[len(rec)-3] ^= 1
 		return tx.Bucket(bucketEntries).Put(k, rec)
 	})
 	before := *w.st.applied()
-	if out, err := w.st.apply(w.entries(set("app", "other", "v"), set("app", "k", "x"))); !errors.Is(err, errCorrupt) || *w.st.applied() != before {
+	if out, err := w.st.apply(w.logEntries(set("app", "other", "v"), set("app", "k", "x"))); !errors.Is(err, errCorrupt) || *w.st.applied() != before {
 		t.Errorf("a transaction that meets it gives %v, %v, and moves the store from %+v to %+v", out, err, before, *w.st.applied())
 	}
 }
 
-// TestAllDeleted: a transaction that removes every key, of many pages, goes on. bbolt finds no last key there, for ever.
-func TestAllDeleted(t *testing.T) {
+// TestDeleteAllKeysInOneTx: a transaction that removes every key, of many pages, goes on. bbolt finds no last key there, for ever.
+func TestDeleteAllKeysInOneTx(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	value, all, none := strings.Repeat("v", 100), &command{Op: "patch", NS: "app"}, &command{Op: "patch", NS: "app"}
@@ -353,11 +353,11 @@ func TestAllDeleted(t *testing.T) {
 	late := time.AfterFunc(waitTimeout, func() { panic("the transaction does not end") }) // a test that fails would wait for it
 	defer late.Stop()
 	w.apply(none, set("app", "zzz", "v"))
-	w.check()
+	w.verify()
 }
 
-// TestDamageRead: a node that reads a damaged value ends, and makes its state again at the next start.
-func TestDamageRead(t *testing.T) {
+// TestCorruptReadStopsNode: a node that reads a damaged value ends, and makes its state again at the next start.
+func TestCorruptReadStopsNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
@@ -401,7 +401,7 @@ func TestPanicInView(t *testing.T) {
 	t.Parallel()
 	entries := func(v *view) error { v.entry("app", "k"); return nil }
 	pulled := func(list iter.Seq[*record]) error {
-		next, stop := pull(list)
+		next, stop := pullRecords(list)
 		defer stop()
 		next()
 		return nil
@@ -427,7 +427,7 @@ func TestPanicInView(t *testing.T) {
 		read    func(*view) error
 	}{
 		{"explicit panic", false, func(*view) error { panic("bug") }},
-		{"nil pointer", false, func(v *view) error { return errors.New(v.state.CutTime) }},
+		{"nil pointer", false, func(v *view) error { return errors.New(v.state.TrimmedTime) }},
 		{"bug in a callback from bbolt", false, func(v *view) error {
 			return v.tx.Bucket(bucketEntries).ForEach(func(_, _ []byte) error { panic("bug") })
 		}},
@@ -467,7 +467,7 @@ func TestPanicInView(t *testing.T) {
 		w.st.halt = func(error) { halted = true }
 		err := w.st.view(tc.read)
 		mark := text(t, filepath.Join(w.st.dir, "state.mark"))
-		if err == nil || halted != tc.corrupt || (mark == markDamaged) != tc.corrupt {
+		if err == nil || halted != tc.corrupt || (mark == markerCorrupt) != tc.corrupt {
 			t.Errorf("%s: error %v, halted %t, mark %q", tc.name, err, halted, mark)
 		}
 	}
@@ -478,8 +478,8 @@ func TestMissingBucket(t *testing.T) {
 	t.Parallel()
 	for _, bucket := range [][]byte{bucketMeta, bucketEntries, bucketNamespaces, bucketAudit} {
 		w := newWriter(t, t.TempDir())
-		w.change(func(tx *bbolt.Tx) error { return tx.DeleteBucket(bucket) })
-		if _, err := w.st.apply(w.entries(set("app", "k", "v"))); !errors.Is(err, errCorrupt) {
+		w.tamper(func(tx *bbolt.Tx) error { return tx.DeleteBucket(bucket) })
+		if _, err := w.st.apply(w.logEntries(set("app", "k", "v"))); !errors.Is(err, errCorrupt) {
 			t.Errorf("without bucket %s: %v", bucket, err)
 		}
 	}
@@ -523,7 +523,7 @@ func TestOpenStore(t *testing.T) {
 				} else if bytes.Equal(rec, b.Get(k)) {
 					return fmt.Errorf("%s %q has no %q", bucket, key, old)
 				} else if seal {
-					rec = append(crcOf(k, rec[4:]), rec[4:]...)
+					rec = append(recordCRC(k, rec[4:]), rec[4:]...)
 				}
 				return b.Put(k, rec)
 			})

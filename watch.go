@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// waits lets a read take ?wait. While its answer would be that nothing has changed, or that the thing is missing, the
+// withLongPoll lets a read take ?wait. While its answer would be that nothing has changed, or that the thing is missing, the
 // answer is held until what subject names changes.
-func (s *server) waits(subject func(*request) string, read func(*request) error) func(*request) error {
+func (s *server) withLongPoll(subject func(*request) string, read func(*request) error) func(*request) error {
 	return func(c *request) error {
 		if !c.query.Has("wait") {
 			return read(c)
@@ -37,11 +37,11 @@ func (s *server) waits(subject func(*request) string, read func(*request) error)
 			return err
 		}
 		defer func() { leave(c.r.Context().Err() != nil) }()
-		if err := s.awaitTags(c, cond.None, d); err != nil {
+		if err := s.awaitETags(c, cond.None, d); err != nil {
 			return err
 		}
 
-		return s.hold(c, subject(c), d, func(last bool) (done bool, err error) {
+		return s.longPoll(c, subject(c), d, func(last bool) (done bool, err error) {
 			err = read(c)
 			// A client that knows a tag of what is gone is told so at once.
 			nothingNew := err == errNotModified || errors.Is(err, errNotFound) && cond.None == nil
@@ -53,13 +53,13 @@ func (s *server) waits(subject func(*request) string, read func(*request) error)
 	}
 }
 
-func entrySubject(c *request) string { return string(entryKey(c.ns, c.key)) }
+func entryTopic(c *request) string { return string(entryKey(c.ns, c.key)) }
 
-func namespaceSubject(c *request) string { return c.ns }
+func namespaceTopic(c *request) string { return c.ns }
 
-// awaitTags waits, for at most d, until this node has the revisions in If-None-Match, which the client may have from
+// awaitETags waits, for at most d, until this node has the revisions in If-None-Match, which the client may have from
 // another node. So a waiting client never sees an older state.
-func (s *server) awaitTags(c *request, none *etagList, d time.Duration) error {
+func (s *server) awaitETags(c *request, none *etagList, d time.Duration) error {
 	if none == nil || len(none.Revisions) == 0 {
 		return nil
 	}
@@ -70,18 +70,18 @@ func (s *server) awaitTags(c *request, none *etagList, d time.Duration) error {
 	return err
 }
 
-// hold holds an answer: it calls try at once and whenever subject changes, until try is done. When the request is d old
+// longPoll holds an answer: it calls try at once and whenever subject changes, until try is done. When the request is d old
 // or the node stops, it calls try for the last time. Limits.MaxWait may end it sooner.
-func (s *server) hold(c *request, subject string, d time.Duration, try func(last bool) (done bool, err error)) error {
-	leave, err := s.admit(c, &s.streams.waits)
+func (s *server) longPoll(c *request, subject string, d time.Duration, try func(last bool) (done bool, err error)) error {
+	leave, err := s.acquireWatchSlot(c, &s.streams.polls)
 	if err != nil {
 		return err
 	}
 	defer leave()
 	d = min(d, s.cfg.holdTime())
-	c.takeTime(d)
-	bell := s.store.watches.add(subject)
-	defer s.store.watches.remove(subject, bell)
+	c.extendDeadline(d)
+	bell := s.store.notifier.subscribe(subject)
+	defer s.store.notifier.unsubscribe(subject, bell)
 	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.caller.maxWait()))
 	defer timer.Stop()
 
@@ -108,18 +108,18 @@ func (s *server) hold(c *request, subject string, d time.Duration, try func(last
 	}
 }
 
-// takeTime lets a request take as long as it was asked to. After d the client has responseTimeout to accept the answer.
-func (c *request) takeTime(d time.Duration) {
+// extendDeadline lets a request take as long as it was asked to. After d the client has responseTimeout to accept the answer.
+func (c *request) extendDeadline(d time.Duration) {
 	c.untimed = true
 	http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(d + responseTimeout))
 }
 
-// streamed answers the trail as a stream if the client accepts one, else as a list.
-func (s *server) streamed(list func(*request) error) func(*request) error {
+// withEventStream answers the trail as a stream if the client accepts one, else as a list.
+func (s *server) withEventStream(list func(*request) error) func(*request) error {
 	return func(c *request) error {
 		c.w.Header().Add("Vary", "Accept")
 		if c.prefers("text/event-stream") {
-			return s.stream(c)
+			return s.streamEvents(c)
 		}
 		return list(c)
 	}
@@ -140,23 +140,23 @@ func (s *server) streamed(list func(*request) error) func(*request) error {
 //	event: config.set
 //	data: {"id":"42-0","revision":42,...}
 type eventStream struct {
-	c      *request
-	form   readForm
-	filter *eventFilter
-	last   eventID // the last event that was looked at
+	c           *request
+	consistency readForm
+	filter      *eventFilter
+	last        eventID // the last event that was looked at
 }
 
 const (
-	keepAlive = 15 * time.Second
-	// streamChunk is about how much a stream sends at once.
-	streamChunk = 256 << 10
-	// revokedTime is how long a client may still read what it was sent after its key was revoked.
-	revokedTime = 500 * time.Millisecond
+	streamKeepAlive = 15 * time.Second
+	// streamChunkBytes is about how much a stream sends at once.
+	streamChunkBytes = 256 << 10
+	// revokedStreamGrace is how long a client may still read what it was sent after its key was revoked.
+	revokedStreamGrace = 500 * time.Millisecond
 )
 
-// stream sends the events of a namespace, or of everything, oldest first, until the client goes away or the node stops.
+// streamEvents sends the events of a namespace, or of everything, oldest first, until the client goes away or the node stops.
 // A client that comes back with the id of its last event misses none and sees none twice, on any node.
-func (s *server) stream(c *request) error {
+func (s *server) streamEvents(c *request) error {
 	for _, name := range []string{"limit", "cursor", "each", "until"} {
 		if c.query.Has(name) {
 			return errBadRequest.errorf("%s is for lists; a stream goes on", name)
@@ -170,20 +170,20 @@ func (s *server) stream(c *request) error {
 	if err != nil {
 		return err
 	}
-	leave, err := s.admit(c, &s.streams.open)
+	leave, err := s.acquireWatchSlot(c, &s.streams.streams)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	bell := s.store.watches.add(c.ns)
-	defer s.store.watches.remove(c.ns, bell)
-	age, err := s.awaitTrail(c)
+	bell := s.store.notifier.subscribe(c.ns)
+	defer s.store.notifier.unsubscribe(c.ns, bell)
+	age, err := s.awaitAuditLog(c)
 	if err != nil {
 		return err
 	}
 
 	if !given {
-		last = endOf(s.store.applied().Revision)
+		last = revisionEnd(s.store.applied().Revision)
 	}
 	err = s.awaitSeen(c, last.Rev, maxWait)
 	if err == errBeyond {
@@ -197,7 +197,7 @@ func (s *server) stream(c *request) error {
 			return err
 		}
 		if newest := v.lastEvent(last); newest != nil {
-			last = newest.at
+			last = newest.id
 		}
 		return nil
 	})
@@ -209,7 +209,7 @@ func (s *server) stream(c *request) error {
 	h["Content-Type"] = []string{"text/event-stream"}
 	h["X-Accel-Buffering"] = []string{"no"} // proxies that know it pass events on at once
 	h["Connection"] = []string{"close"}     // nothing follows a stream
-	c.takeTime(0)
+	c.extendDeadline(0)
 	if c.r.Method == http.MethodHead {
 		return c.sendNoContent(http.StatusOK)
 	}
@@ -221,8 +221,8 @@ func (s *server) stream(c *request) error {
 func (s *server) streamStart(c *request) (last eventID, given bool, err error) {
 	said := c.r.Header.Get("Last-Event-Id")
 	if said == "" {
-		rev, err := s.moment(c, "since", 0)
-		return endOf(rev), c.query.Has("since"), err
+		rev, err := s.revisionParam(c, "since", 0)
+		return revisionEnd(rev), c.query.Has("since"), err
 	}
 	rev, index, _ := strings.Cut(said, "-")
 	r, err1 := strconv.ParseUint(rev, 10, 64)
@@ -236,25 +236,25 @@ func (s *server) streamStart(c *request) (last eventID, given bool, err error) {
 // checkStreamStart returns why a stream of a namespace, or of everything, cannot go on after p.
 func (v *view) checkStreamStart(ns string, p eventID) error {
 	pos := v.appliedState()
-	trimmed := pos.Cut
+	trimmed := pos.Trimmed
 	if ns != "" {
 		n := v.namespace(ns)
 		if n == nil {
-			return neverExisted(ns)
+			return neverExistedError(ns)
 		}
-		trimmed = n.Cut // the trimmed events of others are not missed
+		trimmed = n.Trimmed // the trimmed events of others are not missed
 	}
 	if p.before(trimmed) {
-		return pos.gone("read what is there now, and follow the trail from that answer's Confman-Revision with since")
+		return pos.trimmedError("read what is there now, and follow the trail from that answer's Confman-Revision with since")
 	}
-	return v.checkMade(p.Rev)
+	return v.checkNotSkipped(p.Rev)
 }
 
 // run sends events until the client goes away or the stream may not go on. Then it ends without an error, and the
 // answer to the client's next request says why.
-func (e *eventStream) run(bell watcher) error {
+func (e *eventStream) run(bell subscription) error {
 	c, s := e.c, e.c.s
-	tick := time.NewTicker(keepAlive)
+	tick := time.NewTicker(streamKeepAlive)
 	defer tick.Stop()
 	tokenEnds := time.NewTimer(c.caller.maxWait())
 	defer tokenEnds.Stop()
@@ -266,7 +266,7 @@ func (e *eventStream) run(bell watcher) error {
 		if c.reauthorize() != nil {
 			return nil
 		}
-		if e.form != staleRead && s.node.readIndex.tooOld() { // this node hears nothing new
+		if e.consistency != staleRead && s.node.readIndex.tooOld() { // this node hears nothing new
 			return nil
 		}
 
@@ -314,7 +314,7 @@ func (e *eventStream) send(b []byte) error {
 	rc.SetWriteDeadline(time.Now().Add(responseTimeout))
 	// A client that does not take what it is sent must not keep a stream that its key has lost. If the key has only
 	// changed, the client comes back.
-	stop := context.AfterFunc(e.c.caller.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedTime)) })
+	stop := context.AfterFunc(e.c.caller.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedStreamGrace)) })
 	defer stop()
 	if err := e.c.write(b); err != nil {
 		return err
@@ -328,52 +328,52 @@ func (e *eventStream) send(b []byte) error {
 // next returns the events that follow, as the stream sends them. more means that there is more to look at.
 func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
 	pos := v.appliedState()
-	cut := pos.Cut
+	cut := pos.Trimmed
 	if e.c.ns != "" {
 		n := v.namespace(e.c.ns)
 		if n == nil {
 			return nil, false, nil
 		}
-		if !e.last.before(n.Last) {
-			e.last = endOf(pos.Revision) // what others have changed need not be looked at, now or later
+		if !e.last.before(n.LastEvent) {
+			e.last = revisionEnd(pos.Revision) // what others have changed need not be looked at, now or later
 			return nil, false, nil
 		}
-		cut = n.Cut
+		cut = n.Trimmed
 	}
 	if e.last.before(cut) {
 		return nil, false, errGone
 	}
 
 	looked := 0
-	for ev := range v.after(e.last) {
-		if looked == viewEvents || len(events) > streamChunk {
+	for ev := range v.eventsAfter(e.last) {
+		if looked == maxEventsPerView || len(events) > streamChunkBytes {
 			return events, true, nil
 		}
 		looked++
-		e.last = ev.at
+		e.last = ev.id
 		if e.filter.match(ev) {
-			events = fmt.Appendf(events, "id: %v\nevent: %s\ndata: %s\n\n", ev.at, ev.member("action"), ev.json)
+			events = fmt.Appendf(events, "id: %v\nevent: %s\ndata: %s\n\n", ev.id, ev.field("action"), ev.json)
 		}
 	}
 	return events, false, nil
 }
 
-// streams counts the streams and waits that are open on this node.
-type streams struct {
-	mu          sync.Mutex // guards the rest
-	open, waits int
-	byKey       map[[32]byte]int // both, by the digest of their key
+// watchLimiter counts the streams and waits that are open on this node.
+type watchLimiter struct {
+	mu             sync.Mutex // guards the rest
+	streams, polls int
+	byKey          map[[32]byte]int // both, by the digest of their key
 }
 
-// admit takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
+// acquireWatchSlot takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
 // back. The error is a 429.
-func (s *server) admit(c *request, count *int) (leave func(), err error) {
+func (s *server) acquireWatchSlot(c *request, count *int) (leave func(), err error) {
 	w := &s.streams
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
-	if w.open+w.waits >= most {
-		return nil, errTooMany.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.open+w.waits)
+	if w.streams+w.polls >= most {
+		return nil, errTooMany.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.streams+w.polls)
 	}
 	key := c.caller.digest // the caller may be another one before the place is given back
 	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {

@@ -17,8 +17,8 @@ import (
 	"time"
 )
 
-// TestMaxWait: no answer is held for longer than Limits.MaxWait, whatever a client asks for, also one that was written for Consul.
-func TestMaxWait(t *testing.T) {
+// TestLongPollMaxWait: no answer is held for longer than Limits.MaxWait, whatever a client asks for, also one that was written for Consul.
+func TestLongPollMaxWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
@@ -48,8 +48,8 @@ func TestMaxWait(t *testing.T) {
 	})
 }
 
-// TestGoneWhileWaiting: a client that goes away while it waits is no failure of the node, however long it has waited, and whatever for.
-func TestGoneWhileWaiting(t *testing.T) {
+// TestLongPollClientDisconnect: a client that goes away while it waits is no failure of the node, however long it has waited, and whatever for.
+func TestLongPollClientDisconnect(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
@@ -79,11 +79,11 @@ func TestGoneWhileWaiting(t *testing.T) {
 	})
 }
 
-// TestWait: a wait is answered when what it asks for changes, and at no other change.
-func TestWait(t *testing.T) {
+// TestLongPoll: a wait is answered when what it asks for changes, and at no other change.
+func TestLongPoll(t *testing.T) {
 	t.Parallel()
 	describe := func(ns, text string) *command {
-		return &command{Op: "describe", NS: ns, Meta: nsMeta{text, "team"}, Actor: "ops@test", ID: "describe"}
+		return &command{Op: "describe", NS: ns, Meta: nsMeta{text, "team"}, Actor: "ops@test", CorrelationID: "describe"}
 	}
 	const all, db = "/api/v1/config/app", "/api/v1/config/app?prefix=db/"
 	k := keyPath("app", "k")
@@ -101,15 +101,15 @@ func TestWait(t *testing.T) {
 			{"a key", k, true,
 				[]*command{set("app", "k2", "v"), set("app2", "k", "v"), set("app", "a", "v"), unset("app", "a"), describe("app", "text"), set("app", "k", "old")},
 				[]*command{set("app", "k", "new")}, 200, `"value":"new"`},
-			{"a key, in a patch", k, true, []*command{patch("app", 0, 3, "v")},
-				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, set("app", "k", "new").Changes[0]}, ID: "p"}}, 200, `"value":"new"`},
+			{"a key, in a patch", k, true, []*command{patchRange("app", 0, 3, "v")},
+				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, set("app", "k", "new").Changes[0]}, CorrelationID: "p"}}, 200, `"value":"new"`},
 			{"a key, deleted", k, true, nil, []*command{unset("app", "k")}, 404, "not-found"},
 			{"a key, deleted and made anew", k, true, nil, []*command{unset("app", "k"), set("app", "k", "anew")}, 200, `"version":1,`},
 			{"a key that is not there", keyPath("app", "missing"), false, []*command{set("app", "missing2", "v"), set("app2", "missing", "v"), unset("app2", "missing")},
 				[]*command{set("app", "missing", "new")}, 200, `"value":"new"`},
 			{"a namespace", all, true, []*command{set("app2", "k", "v"), set("app", "k", "old")}, []*command{set("app", "new", "v")}, 200, `"key":"new"`},
 			{"a namespace, a key deleted", all, true, []*command{unset("app2", "k")}, []*command{unset("app", "db/a")}, 200, `"key":"k"`},
-			{"a namespace, emptied", all, true, nil, []*command{unsetAll("app", "db/a", "db/b", "k")}, 200, `"items":[]`},
+			{"a namespace, emptied", all, true, nil, []*command{deleteKeys("app", "db/a", "db/b", "k")}, 200, `"items":[]`},
 			{"a namespace that is not there", "/api/v1/config/none", false, []*command{set("non", "k", "v"), set("nones", "k", "v")},
 				[]*command{set("none", "k", "v")}, 200, `"key":"k"`},
 			{"a description", "/api/v1/namespaces/app", true, []*command{describe("app2", "text")}, []*command{describe("app", "new text")}, 200, "new text"},
@@ -117,10 +117,10 @@ func TestWait(t *testing.T) {
 			// Keys outside the prefix are others, although they are of the namespace.
 			{"a prefix", db, true,
 				[]*command{set("app", "db", "v"), set("app", "db.x", "v"), set("app", "dba", "v"), set("app", "d", "v"), unset("app", "d"),
-					describe("app", "text"), unsetAll("app", "k", "db", "dba")},
+					describe("app", "text"), deleteKeys("app", "k", "db", "dba")},
 				[]*command{set("app", "db/new", "v")}, 200, `"key":"db/new"`},
 			{"a prefix, a key deleted", db, true, []*command{unset("app", "k")}, []*command{unset("app", "db/a")}, 200, `"items":[{"namespace":"app","key":"db/b"`},
-			{"a prefix, emptied", db, true, nil, []*command{unsetAll("app", "db/a", "db/b")}, 200, `"items":[]`},
+			{"a prefix, emptied", db, true, nil, []*command{deleteKeys("app", "db/a", "db/b")}, 200, `"items":[]`},
 			{"a prefix without keys", "/api/v1/config/app?prefix=none/", true, []*command{set("app", "none", "v")},
 				[]*command{set("app", "none/k", "v")}, 200, `"key":"none/k"`},
 			{"names under a prefix", "/api/v1/namespaces/app/keys?prefix=db/", true, []*command{set("app", "k", "v")},
@@ -212,23 +212,23 @@ func TestWait(t *testing.T) {
 				t.Errorf("at the end of the node: %v, %v, want %d", a, a.header, want)
 			}
 		}
-		if len(s.store.watches.watchers) > 0 || s.streams.open+s.streams.waits+len(s.streams.byKey) > 0 {
-			t.Errorf("when nobody waits, %v is watched and the places are %+v", s.store.watches.watchers, &s.streams)
+		if len(s.store.notifier.topics) > 0 || s.streams.streams+s.streams.polls+len(s.streams.byKey) > 0 {
+			t.Errorf("when nobody waits, %v is watched and the places are %+v", s.store.notifier.topics, &s.streams)
 		}
 	})
 }
 
-// unsetAll makes the patch that deletes some keys.
-func unsetAll(ns string, keys ...string) *command {
-	c := &command{Op: "patch", NS: ns, Actor: "ops@test", ID: "unset"}
+// deleteKeys makes the patch that deletes some keys.
+func deleteKeys(ns string, keys ...string) *command {
+	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "unset"}
 	for _, k := range keys {
 		c.Changes = append(c.Changes, change{Key: k})
 	}
 	return c
 }
 
-// TestCutOff: clients that wait at a node which hears nothing new are told so, and can ask another one.
-func TestCutOff(t *testing.T) {
+// TestWatchOnPartitionedNode: clients that wait at a node which hears nothing new are told so, and can ask another one.
+func TestWatchOnPartitionedNode(t *testing.T) {
 	t.Parallel()
 	c, ways := newLinked(t, nil, with("Cluster", "MaxStaleness", moment.Milliseconds()))
 	c.start()
@@ -260,8 +260,8 @@ func TestCutOff(t *testing.T) {
 	c.ready()
 }
 
-// TestMissedDelete: a client that was away while a key under its prefix was deleted is told so, also when the trail does not have the delete any more.
-func TestMissedDelete(t *testing.T) {
+// TestLongPollSeesTrimmedDelete: a client that was away while a key under its prefix was deleted is told so, also when the trail does not have the delete any more.
+func TestLongPollSeesTrimmedDelete(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "db/old", "v"), set("app", "db/new", "v"))
@@ -269,14 +269,14 @@ func TestMissedDelete(t *testing.T) {
 	const path = "/api/v1/config/app?stale&prefix=db/"
 	tag := tell(t, s, path).header.Get("ETag")
 	w.apply(unset("app", "db/old"))
-	w.apply(w.trimTo(w.st.applied().Revision))
+	w.apply(w.trimCommand(w.st.applied().Revision))
 	if a := tell(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
 		t.Errorf("%v, %v", a, a.header)
 	}
 }
 
-// TestAbandoned: clients that went away while they waited leave nothing behind.
-func TestAbandoned(t *testing.T) {
+// TestAbandonedWatchesAreReleased: clients that went away while they waited leave nothing behind.
+func TestAbandonedWatchesAreReleased(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "v"))
@@ -288,13 +288,13 @@ func TestAbandoned(t *testing.T) {
 		eventually(t, waitTimeout, func() error {
 			s.streams.mu.Lock()
 			defer s.streams.mu.Unlock()
-			s.store.watches.mu.Lock()
-			defer s.store.watches.mu.Unlock()
+			s.store.notifier.mu.Lock()
+			defer s.store.notifier.mu.Unlock()
 			bells := 0
-			for _, of := range s.store.watches.watchers {
+			for _, of := range s.store.notifier.topics {
 				bells += len(of)
 			}
-			if open := s.streams.open + s.streams.waits; open != want || bells != want {
+			if open := s.streams.streams + s.streams.polls; open != want || bells != want {
 				return fmt.Errorf("%d places are taken and %d wait for changes, want %d", open, bells, want)
 			}
 			return nil
@@ -318,9 +318,9 @@ func TestAbandoned(t *testing.T) {
 	places(0)
 }
 
-// TestWaitAnywhere: clients that wait for a key, a prefix and a namespace, each time at another node, are never shown something
+// TestLongPollAcrossNodes: clients that wait for a key, a prefix and a namespace, each time at another node, are never shown something
 // older than what they have seen, and see the last change.
-func TestWaitAnywhere(t *testing.T) {
+func TestLongPollAcrossNodes(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	const changes = 40
@@ -418,12 +418,12 @@ func eventIDs(a *httpResponse) (ids, cursor string) {
 	return strings.Join(all, " "), page.Pagination.NextCursor
 }
 
-// TestStreamForms: what a stream begins with and what a filter leaves out.
-func TestStreamForms(t *testing.T) {
+// TestStreamParameters: what a stream begins with and what a filter leaves out.
+func TestStreamParameters(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("a", "1", "v"), set("b", "1", "v"), set("a", "2", "v"), set("a", "1", "w"), set("b", "2", "v"), unset("a", "2"))
-	w.apply(patch("a", 7, 10, "v")) // 7-0, 7-1 and 7-2
+	w.apply(patchRange("a", 7, 10, "v")) // 7-0, 7-1 and 7-2
 	s := newReader(w)
 	for _, m := range []struct{ path, id, want string }{
 		{"/api/v1/audit?since=0", "", "1-0 2-0 3-0 4-0 5-0 6-0 7-0 7-1 7-2"},
@@ -471,14 +471,14 @@ func TestStreamForms(t *testing.T) {
 	}
 }
 
-// TestTrailOfKey: each key sees the changes of its namespaces, in a list and in a stream. Those that belong to no namespace are for who may read
+// TestAuditLogVisibility: each key sees the changes of its namespaces, in a list and in a stream. Those that belong to no namespace are for who may read
 // everything.
-func TestTrailOfKey(t *testing.T) {
+func TestAuditLogVisibility(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("a", "k", "1"), set("ab", "k", "2"), set("b", "k", "3"), set("a", "k", "4"))
 	key := apiKey{Name: "ci", Digest: fmt.Sprintf("%064x", 1), keyPolicy: keyPolicy{Role: "reader", Principal: "ci"}}
-	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", ID: "of-a-key"}, set("c", "k", "6"))
+	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", CorrelationID: "of-a-key"}, set("c", "k", "6"))
 	s := newReader(w)
 	const readsAll, limited, everyName, other = "cm_test_all_Qm4xZs8vUc1eRt", "cm_test_limited_Qm4xZs8vUc1e", "cm_test_star_Qm4xZs8vUc1eRt", "cm_test_other_Qm4xZs8vUc1eRt"
 	s.auth.setKeys(configKeys(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
@@ -502,9 +502,9 @@ func TestTrailOfKey(t *testing.T) {
 	}
 }
 
-// TestStreamStart: a client whose stream breaks before the first event comes back with the id that the stream began with, and misses nothing. That
+// TestStreamInitialID: a client whose stream breaks before the first event comes back with the id that the stream began with, and misses nothing. That
 // is so in an empty store, behind an id, and where only others have changed something.
-func TestStreamStart(t *testing.T) {
+func TestStreamInitialID(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	s := newReader(w)
@@ -540,8 +540,8 @@ func TestStreamStart(t *testing.T) {
 	}
 }
 
-// TestStreamPace: a stream that has nothing to say says so every 15 seconds, and its client has 30 seconds to take each part.
-func TestStreamPace(t *testing.T) {
+// TestStreamKeepAlive: a stream that has nothing to say says so every 15 seconds, and its client has 30 seconds to take each part.
+func TestStreamKeepAlive(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
@@ -570,10 +570,10 @@ func TestStreamPace(t *testing.T) {
 	})
 }
 
-// TestSlowClient: a client that does not take its events for a while gets all of them, from parts that are not large. One that takes
+// TestStreamSlowClient: a client that does not take its events for a while gets all of them, from parts that are not large. One that takes
 // nothing for too long is cut, and one under whom the trail is trimmed is told so when it comes back. What is trimmed of others does
 // not matter.
-func TestSlowClient(t *testing.T) {
+func TestStreamSlowClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
@@ -601,7 +601,7 @@ func TestSlowClient(t *testing.T) {
 			t.Errorf("a client that was slow has got %s", got)
 		}
 		for _, part := range busy.writes {
-			if part.size > streamChunk+50<<10 {
+			if part.size > streamChunkBytes+50<<10 {
 				t.Errorf("%d bytes were kept for a client that took nothing", part.size)
 			}
 		}
@@ -610,8 +610,8 @@ func TestSlowClient(t *testing.T) {
 		busy.takes(false)
 		w.apply(set("busy", "k", "more"))
 		time.Sleep(time.Second)
-		w.apply(set("busy", "k", "more and more"), w.trimTo(w.st.applied().Revision))
-		w.apply(w.trimTo(w.st.applied().Revision))
+		w.apply(set("busy", "k", "more and more"), w.trimCommand(w.st.applied().Revision))
+		w.apply(w.trimCommand(w.st.applied().Revision))
 		busy.takes(true)
 		time.Sleep(time.Second)
 		a := busy.answer()
@@ -628,7 +628,7 @@ func TestSlowClient(t *testing.T) {
 			}
 		}
 		w.apply(set("busy", "k", "and more"), set("busy", "k", "and on")) // the quiet stream has not looked since
-		w.apply(w.trimTo(w.st.applied().Revision))
+		w.apply(w.trimCommand(w.st.applied().Revision))
 		w.apply(set("quiet", "k", "w"))
 		synctest.Wait()
 		if got, _ := eventIDs(quiet.answer()); got != fmt.Sprintf("%d-0", w.st.applied().Revision) || quiet.over() {
@@ -636,14 +636,14 @@ func TestSlowClient(t *testing.T) {
 		}
 		quiet.stop()
 		<-quiet.ended
-		if n := len(s.store.watches.watchers); n > 0 {
+		if n := len(s.store.notifier.topics); n > 0 {
 			t.Errorf("%d subjects are watched when nobody listens", n)
 		}
 	})
 }
 
-// TestStreamLimits: streams and waits have places, in all and for each key, and give them back, also when the key is taken away and comes back.
-func TestStreamLimits(t *testing.T) {
+// TestWatchLimits: streams and waits have places, in all and for each key, and give them back, also when the key is taken away and comes back.
+func TestWatchLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
@@ -693,14 +693,14 @@ func TestStreamLimits(t *testing.T) {
 				<-l.ended
 			}
 		}
-		if s.streams.open+s.streams.waits+len(s.streams.byKey) > 0 {
+		if s.streams.streams+s.streams.polls+len(s.streams.byKey) > 0 {
 			t.Errorf("places are taken when all have gone: %+v", &s.streams)
 		}
 	})
 }
 
-// TestStreamOverSnapshot: a stream goes on without gap or repeat when the state under it is replaced by a snapshot.
-func TestStreamOverSnapshot(t *testing.T) {
+// TestStreamSurvivesRestore: a stream goes on without gap or repeat when the state under it is replaced by a snapshot.
+func TestStreamSurvivesRestore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		leader, follower := newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
@@ -722,7 +722,7 @@ func TestStreamOverSnapshot(t *testing.T) {
 			_, err := v.copyTo(&snap)
 			return err
 		})
-		if err := errors.Join(err, follower.st.replace(&snap)); err != nil {
+		if err := errors.Join(err, follower.st.restore(&snap)); err != nil {
 			t.Fatal(err)
 		}
 		follower.index = follower.st.applied().index
