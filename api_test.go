@@ -64,7 +64,7 @@ func TestFrozenTrimmed(t *testing.T) {
 			Body:       io.NopCloser(strings.NewReader(body)),
 			Request:    httptest.NewRequest("GET", "/", nil),
 		}
-		if got := refusal(resp, "").trimmedThrough; got != 2 {
+		if got := parseAPIError(resp, "").trimmedThrough; got != 2 {
 			t.Errorf("%s: the client read revision %d, want 2", name, got)
 		}
 	}

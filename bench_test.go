@@ -1083,7 +1083,7 @@ func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
 		if time.Now().Before(due) {
 			now.State, now.Until = stateWaiting, &due
 		}
-		wait, header := longWait, ""
+		wait, header := longPollWait, ""
 		if f.tells {
 			wait, header = now.wait(), "\r\nConfman-Running: "+now.header()
 		}

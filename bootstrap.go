@@ -229,7 +229,7 @@ type dirIdentity struct {
 	formed atomic.Pointer[map[string]uint64] // file.Formed; nil while the directory is empty
 }
 
-// open reads the file, or makes it. hasData says whether raft has state in this directory. An empty directory gets a new
+// open reads the file, or makes it. hasNodeData says whether raft has state in this directory. An empty directory gets a new
 // number if the file is missing or damaged, or says that raft had state. Data of another node than id is refused.
 func (d *dirIdentity) open(dir, id string, hasData bool) error {
 	d.dir = dir

@@ -401,7 +401,7 @@ func runCommand(name string, args []string) error {
 	c.comment = shortComment(c.comment)
 	ctx := context.Background()
 	if !cmd.standalone {
-		if err := c.find(ctx); err != nil {
+		if err := c.selectServer(ctx); err != nil {
 			return c.explain(err)
 		}
 	}
@@ -581,13 +581,13 @@ func (c *cli) explain(err error) error {
 		return err
 	}
 	unauthorized := errors.Is(err, errUnauthorized)
-	if unauthorized && c.keyFrom != "" {
-		err = fmt.Errorf("%w; it comes from %s", err, c.keyFrom)
+	if unauthorized && c.keySource != "" {
+		err = fmt.Errorf("%w; it comes from %s", err, c.keySource)
 	}
-	implicitServer := os.Getenv("CONFMAN_URL") == "" && c.which != ""
-	maybeWrongServer := isUnreached(err) || c.isUnsure && (unauthorized || isMissing(err))
+	implicitServer := os.Getenv("CONFMAN_URL") == "" && c.origin != ""
+	maybeWrongServer := isUnreachable(err) || c.ambiguous && (unauthorized || isNotFound(err))
 	if implicitServer && maybeWrongServer {
-		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.which)
+		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.origin)
 	}
 	if c.exitsLikeDiff {
 		return usageErrorf("%v", err)
@@ -647,7 +647,7 @@ func (c *cli) keyNamed(ctx context.Context, ref reference, name string) (string,
 		return name, nil
 	}
 	keys, err := c.keysOf(ctx, ref, preferLinearizable)
-	if isMissing(err) {
+	if isNotFound(err) {
 		return name, nil // the next request says what is missing
 	}
 	if err != nil {

@@ -104,7 +104,7 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 		sayStarts(programs)
 		d.noteOpenPasswords()
 		if before, now := d.there[recipientsKey], d.whole[recipientsKey]; before != "" {
-			tellRecipients(d.ns, before, now)
+			warnRecipientChange(d.ns, before, now)
 		}
 	}
 	if len(todo) > 0 {
@@ -148,7 +148,7 @@ func (c *applyCmd) applyAll(ctx context.Context, todo []comparison) error {
 		return fmt.Errorf("%w\nnothing was changed", err)
 	}
 
-	c.sayWhere()
+	c.warnIfAmbiguous()
 	if err := c.confirm("change " + strings.Join(names, ", ") + " like this?"); err != nil {
 		return err
 	}
@@ -291,7 +291,7 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 // settingsOf returns the settings of a namespace by key. A missing namespace has none.
 func (c *cli) settingsOf(ctx context.Context, ns string) (map[string]string, namespaceVersion, error) {
 	data, err := c.getSettings(ctx, reference{ns: ns}, readFormat{asMap: true})
-	if isMissing(err) {
+	if isNotFound(err) {
 		return nil, data.version, nil
 	}
 	if err != nil {

@@ -15,11 +15,11 @@ import (
 // backupCmd is "confman backup".
 type backupCmd struct {
 	*cli
-	takesStale bool
+	stale bool
 }
 
 func (c *backupCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.takesStale, "stale", false, "back up one node without a quorum; recent changes may be missing")
+	f.BoolVar(&c.stale, "stale", false, "back up one node without a quorum; recent changes may be missing")
 }
 
 func (c *backupCmd) check(args []string) error {
@@ -42,8 +42,8 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 	} else if _, err := os.Readlink(name); err == nil { // the link's target does not exist yet
 		name = linkTarget(name)
 	}
-	backup, err := c.openBackup(ctx, c.takesStale)
-	if errors.Is(err, errUnavailable) && !c.takesStale {
+	backup, err := c.openBackup(ctx, c.stale)
+	if errors.Is(err, errUnavailable) && !c.stale {
 		return fmt.Errorf("%w; if most nodes are lost, confman backup -stale takes what this one has", err)
 	}
 	if err != nil {

@@ -162,7 +162,7 @@ func (c *completionCmd) wordsAfter(ctx context.Context, before []string, last st
 
 // namespacesAfter returns namespaces. Several may stand in one word, separated by commas.
 func (c *completionCmd) namespacesAfter(ctx context.Context, last string) (found []string) {
-	if c.find(ctx) != nil {
+	if c.selectServer(ctx) != nil {
 		return nil
 	}
 	earlier := last[:strings.LastIndexByte(last, ',')+1]
@@ -175,7 +175,7 @@ func (c *completionCmd) namespacesAfter(ctx context.Context, last string) (found
 
 // namesAfter returns the names of the settings of a namespace, with = if a value is to follow.
 func (c *completionCmd) namesAfter(ctx context.Context, ns string, isSet bool) (found []string) {
-	if c.find(ctx) != nil {
+	if c.selectServer(ctx) != nil {
 		return nil
 	}
 	keys, _ := c.keysOf(ctx, reference{ns: ns}, preferLinearizable)

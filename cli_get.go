@@ -202,7 +202,7 @@ func printValue(out *os.File, ref reference, name, value string) error {
 	if isEncrypted(value) {
 		text, err := decryptSecret(value)
 		if err != nil {
-			return fmt.Errorf("%s cannot be opened: %w", name, wayOut(ref.ns, err))
+			return fmt.Errorf("%s cannot be opened: %w", name, withShareHint(ref.ns, err))
 		}
 		value = text
 	}
@@ -277,14 +277,14 @@ func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf fun
 
 // showSecrets opens secrets with -show, and puts a mark in their place with -hide and on a terminal. refOf says from which namespace a variable is.
 func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf func(name string) reference) error {
-	closed := closedSecrets{}
+	closed := decryptErrors{}
 	for name, value := range variables {
 		switch {
 		case !isEncrypted(value):
 		case c.show:
 			text, err := decryptSecret(value)
 			if err != nil {
-				closed.add(name, wayOut(refOf(name).ns, err))
+				closed.add(name, withShareHint(refOf(name).ns, err))
 			}
 			variables[name] = text
 		case c.hide || terminal(out):
@@ -400,7 +400,7 @@ func isSameSecret(a, b string) bool {
 		return false
 	}
 	opened, err := decryptSecret(a)
-	return err == nil && isSame(b, opened)
+	return err == nil && secretEquals(b, opened)
 }
 
 // differences has the server compare two namespaces. For lists of namespaces, it compares the

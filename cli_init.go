@@ -31,20 +31,20 @@ import (
 	"github.com/tailscale/hujson"
 )
 
-// serviceConfig is the directory of the configuration of a node that systemd starts.
-const serviceConfig = "/etc/confman"
+// serviceConfigDir is the directory of the configuration of a node that systemd starts.
+const serviceConfigDir = "/etc/confman"
 
-const configFile = "confman.json"
+const configFileName = "confman.json"
 
 // initCmd is "confman init".
 type initCmd struct {
 	*cli
-	otherNames string
+	extraNames string
 	noTLS      bool
 }
 
 func (c *initCmd) register(f *flag.FlagSet) {
-	f.StringVar(&c.otherNames, "also", "", "add these comma-separated `names` to the certificate, such as a load balancer's")
+	f.StringVar(&c.extraNames, "also", "", "add these comma-separated `names` to the certificate, such as a load balancer's")
 	f.BoolVar(&c.noTLS, "http", false, "create no certificate, because a proxy or the network encrypts traffic")
 }
 
@@ -63,9 +63,9 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 	isBetween := func(r rune) bool { return r == ',' || r == ' ' }
 	addresses = strings.FieldsFunc(strings.Join(addresses, " "), isBetween)
 	if len(addresses) == 0 {
-		return listAddresses()
+		return printLocalAddresses()
 	}
-	otherNames := strings.FieldsFunc(c.otherNames, isBetween)
+	otherNames := strings.FieldsFunc(c.extraNames, isBetween)
 	for _, a := range slices.Concat(addresses, otherNames) {
 		_, _, err := net.SplitHostPort(a)
 		if err == nil || strings.Contains(a, "://") {
@@ -84,14 +84,14 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		return err
 	}
 
-	old, err := os.ReadFile(configFile)
+	old, err := os.ReadFile(configFileName)
 	if errors.Is(err, fs.ErrNotExist) {
-		old, err = firstConfig(), nil
+		old, err = initialConfig(), nil
 	}
 	if err != nil {
 		return err
 	}
-	before, err := parseConfig(configFile, old, "")
+	before, err := parseConfig(configFileName, old, "")
 	if err != nil {
 		return err
 	}
@@ -100,14 +100,14 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		key = generateAPIKey()
 	}
 	if c.noTLS && before.Tls.Cert != "" {
-		return usageErrorf("%s has a certificate already; without Tls in that file there is none", filepath.Join(dir, configFile))
+		return usageErrorf("%s has a certificate already; without Tls in that file there is none", filepath.Join(dir, configFileName))
 	}
-	hasTried := dir == serviceConfig && fileExists(filepath.Join(tried, before.Cluster.NodeId))
-	text, err := c.addNodes(old, before, addresses, key, hasData(before, dir), hasTried)
+	hasTried := dir == serviceConfigDir && fileExists(filepath.Join(tried, before.Cluster.NodeId))
+	text, err := c.addNodes(old, before, addresses, key, hasNodeData(before, dir), hasTried)
 	if err != nil {
 		return err
 	}
-	after, err := parseConfig(configFile, text, "")
+	after, err := parseConfig(configFileName, text, "")
 	if err != nil {
 		return err
 	}
@@ -116,53 +116,53 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		warnf("%s is not here, so there is a new authority, and everybody has to sign in again", before.Tls.Cert)
 	}
 	if after.Tls.Cert != "" {
-		if err := certify(after.Tls.Cert, after.Tls.Key, slices.Concat(after.addresses(), otherNames)); err != nil {
+		if err := issueCertificate(after.Tls.Cert, after.Tls.Key, slices.Concat(after.addresses(), otherNames)); err != nil {
 			return err
 		}
 	}
 	hasChanged := string(text) != string(old)
 	if hasChanged {
-		if err := writeShared(configFile, text); err != nil {
+		if err := writeGroupReadable(configFileName, text); err != nil {
 			return err
 		}
 	}
 
-	if err := sayFiles(after, dir); err != nil {
+	if err := printInitSummary(after, dir); err != nil {
 		return err
 	}
-	sayMachines(after, dir, hasChanged)
+	printNextSteps(after, dir, hasChanged)
 	if key == "" {
 		return nil
 	}
 	if hasTried {
-		sayTried(before, tried)
+		printMigrationSteps(before, tried)
 	}
-	return sayKey(after, key)
+	return printFirstKey(after, key)
 }
 
 // enterConfigDir goes to the directory of the configuration, because the names of other files in it count from there. It is the present one, if that has a
 // configuration, or else that of the package for root.
 func enterConfigDir() (string, error) {
-	info, err := os.Stat(serviceConfig)
+	info, err := os.Stat(serviceConfigDir)
 	isInstalled := err == nil && info.IsDir()
-	if os.Geteuid() == 0 && isInstalled && !fileExists(configFile) {
-		return serviceConfig, os.Chdir(serviceConfig)
+	if os.Geteuid() == 0 && isInstalled && !fileExists(configFileName) {
+		return serviceConfigDir, os.Chdir(serviceConfigDir)
 	}
 	return os.Getwd()
 }
 
-// hasData reports whether the node of this machine has run before.
-func hasData(cfg *config, dir string) bool {
+// hasNodeData reports whether the node of this machine has run before.
+func hasNodeData(cfg *config, dir string) bool {
 	data := cfg.Storage.DataPath
-	if dir == serviceConfig {
-		data = serviceData
+	if dir == serviceConfigDir {
+		data = serviceDataDir
 	}
 	id := cfg.Cluster.NodeId
 	return id != "" && fileExists(filepath.Join(data, id))
 }
 
-// listAddresses prints at which addresses other machines may reach this one.
-func listAddresses() error {
+// printLocalAddresses prints at which addresses other machines may reach this one.
+func printLocalAddresses() error {
 	networks, err := net.Interfaces()
 	if err != nil {
 		return err
@@ -188,8 +188,8 @@ func listAddresses() error {
 	return nil
 }
 
-// firstConfig is what a package brings, with the ports of the server that has run in this directory without a file.
-func firstConfig() []byte {
+// initialConfig is what a package brings, with the ports of the server that has run in this directory without a file.
+func initialConfig() []byte {
 	cfg, _ := aloneConfig("") // only a wrong id is an error
 	cfg.keepPorts()
 	me := cfg.self()
@@ -205,7 +205,7 @@ func firstConfig() []byte {
 }
 
 // A member of a JSON document, by its JSON pointer.
-type jsonMember struct{ path, value string }
+type configEdit struct{ path, value string }
 
 // addNodes adds nodes at some addresses to a configuration, and leaves all else in it as it is, comments too. A node that only its own machine has reached gets one
 // of the addresses, and what it needs to serve others, the key too, if there is one. isBegun says that it has data, so no other node may begin without that.
@@ -215,9 +215,9 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 	if err != nil {
 		return nil, err
 	}
-	var members []jsonMember
+	var members []configEdit
 	add := func(value string, names ...string) {
-		members = append(members, jsonMember{memberPath(doc, names...), value})
+		members = append(members, configEdit{configPointer(doc, names...), value})
 	}
 
 	nodes := slices.Clone(cfg.Cluster.Nodes)
@@ -268,7 +268,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 	if key != "" {
 		row := fmt.Sprintf(`{"Key": "%s%x", "Name": "operators", "Role": "admin"}`, digestPrefix, sha256.Sum256([]byte(key)))
 		keys := "[\n    " + row + "\n  ]"
-		auth := doc.Find(memberPath(doc, "Auth"))
+		auth := doc.Find(configPointer(doc, "Auth"))
 		if auth == nil || len(auth.Value.(*hujson.Object).Members) == 0 {
 			add(`{"ApiKeys": `+keys+"}", "Auth")
 		} else {
@@ -277,15 +277,15 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 	}
 
 	for _, m := range members {
-		if err := m.set(&doc); err != nil {
+		if err := m.apply(&doc); err != nil {
 			return nil, err
 		}
 	}
 	return doc.Pack(), nil
 }
 
-// set puts a member into a document. A new one gets a line of its own, if the one before it has that.
-func (m jsonMember) set(doc *hujson.Value) error {
+// apply puts a member into a document. A new one gets a line of its own, if the one before it has that.
+func (m configEdit) apply(doc *hujson.Value) error {
 	isThere := doc.Find(m.path) != nil
 	if err := doc.Patch(fmt.Appendf(nil, `[{"op": "add", "path": %q, "value": %s}]`, m.path, m.value)); err != nil {
 		return err
@@ -308,8 +308,8 @@ func (m jsonMember) set(doc *hujson.Value) error {
 	return nil
 }
 
-// memberPath returns the JSON pointer of a member, which the document may spell in small letters.
-func memberPath(doc hujson.Value, names ...string) (path string) {
+// configPointer returns the JSON pointer of a member, which the document may spell in small letters.
+func configPointer(doc hujson.Value, names ...string) (path string) {
 	for _, name := range names {
 		if object, ok := doc.Find(path).Value.(*hujson.Object); ok {
 			for _, m := range object.Members {
@@ -339,8 +339,8 @@ func newNodeID(nodes []nodeConfig, address string) string {
 	}
 }
 
-// writeShared writes a file that the node reads, too: the group of the configuration or its directory may.
-func writeShared(name string, text []byte) error {
+// writeGroupReadable writes a file that the node reads, too: the group of the configuration or its directory may.
+func writeGroupReadable(name string, text []byte) error {
 	isNew := !fileExists(name)
 	return replaceFile(name, func(f *os.File) error {
 		if _, err := f.Write(text); err != nil || !isNew {
@@ -350,16 +350,16 @@ func writeShared(name string, text []byte) error {
 	})
 }
 
-// writeOwn writes a file that nobody else may read.
-func writeOwn(name string, text []byte) error {
+// writeOwnerOnly writes a file that nobody else may read.
+func writeOwnerOnly(name string, text []byte) error {
 	return replaceFile(name, func(f *os.File) error {
 		_, err := f.Write(text)
 		return err
 	})
 }
 
-// sayFiles says what there is now.
-func sayFiles(cfg *config, dir string) error {
+// printInitSummary says what there is now.
+func printInitSummary(cfg *config, dir string) error {
 	chain, err := apiCertificates(cfg)
 	if err != nil {
 		return err
@@ -372,25 +372,25 @@ func sayFiles(cfg *config, dir string) error {
 	return nil
 }
 
-// sayMachines says what to do on each machine. isNew says that the configuration has changed, and not only the certificate.
-func sayMachines(cfg *config, dir string, isNew bool) {
-	me, isService := cfg.self(), dir == serviceConfig
+// printNextSteps says what to do on each machine. isNew says that the configuration has changed, and not only the certificate.
+func printNextSteps(cfg *config, dir string, isNew bool) {
+	me, isService := cfg.self(), dir == serviceConfigDir
 	isHere := me.Id != "" && (isService || isOwnAddress(me.Address))
 	if isHere && isNew {
-		sayStart(cfg, dir)
+		printStartSteps(cfg, dir)
 	}
-	if isHere && !isService && fileExists(serviceConfig) {
-		warnf("the server that systemd runs here has its configuration in %s, which root changes: sudo confman init", serviceConfig)
+	if isHere && !isService && fileExists(serviceConfigDir) {
+		warnf("the server that systemd runs here has its configuration in %s, which root changes: sudo confman init", serviceConfigDir)
 	}
 	others := slices.DeleteFunc(slices.Clone(cfg.Cluster.Nodes), func(n nodeConfig) bool { return isHere && n == me })
 	if len(others) > 0 {
-		sayCopy(cfg, others, dir, isNew)
+		printCopySteps(cfg, others, dir, isNew)
 	}
 }
 
-// sayStart says how the server of this machine gets its new configuration.
-func sayStart(cfg *config, dir string) {
-	isBegun, isService := hasData(cfg, dir), dir == serviceConfig
+// printStartSteps says how the server of this machine gets its new configuration.
+func printStartSteps(cfg *config, dir string) {
+	isBegun, isService := hasNodeData(cfg, dir), dir == serviceConfigDir
 	if isBegun {
 		warnf("start the server here again, and its settings come along:")
 	} else {
@@ -398,19 +398,19 @@ func sayStart(cfg *config, dir string) {
 	}
 	switch {
 	case !isService:
-		order("confman -config %s", configFile)
+		printShellCommand("confman -config %s", configFileName)
 	case isBegun:
-		order("%ssystemctl restart confman", sudo())
+		printShellCommand("%ssystemctl restart confman", sudoPrefix())
 	default:
-		order("%ssystemctl enable --now confman", sudo())
+		printShellCommand("%ssystemctl enable --now confman", sudoPrefix())
 	}
 }
 
-// sayCopy says how other machines get the files, all but authority.key.
-func sayCopy(cfg *config, others []nodeConfig, dir string, isNew bool) {
+// printCopySteps says how other machines get the files, all but authority.key.
+func printCopySteps(cfg *config, others []nodeConfig, dir string, isNew bool) {
 	var files []string
 	if isNew {
-		files = append(files, configFile)
+		files = append(files, configFileName)
 	}
 	for _, name := range []string{cfg.Tls.Cert, cfg.Tls.Key} {
 		if inDir, err := filepath.Rel(dir, name); filepath.IsAbs(name) && err == nil {
@@ -424,43 +424,43 @@ func sayCopy(cfg *config, others []nodeConfig, dir string, isNew bool) {
 		return
 	}
 
-	there := fmt.Sprintf("%star -C %s -x --no-same-owner --overwrite", sudo(), serviceConfig)
+	there := fmt.Sprintf("%star -C %s -x --no-same-owner --overwrite", sudoPrefix(), serviceConfigDir)
 	if isNew {
-		there += fmt.Sprintf(" && %[1]ssystemctl enable confman && %[1]ssystemctl restart confman", sudo())
+		there += fmt.Sprintf(" && %[1]ssystemctl enable confman && %[1]ssystemctl restart confman", sudoPrefix())
 	}
 	root := "root@"
-	if sudo() != "" {
+	if sudoPrefix() != "" {
 		root = ""
 	}
 	if !isNew {
-		warnf("give the other machines the new certificate; one that has no server yet also gets %s, and then systemctl restart confman:", configFile)
+		warnf("give the other machines the new certificate; one that has no server yet also gets %s, and then systemctl restart confman:", configFileName)
 	} else if len(others) == len(cfg.Cluster.Nodes) {
 		warnf("install Confman on these machines, and give them the files:")
 	} else {
 		warnf("then install Confman on the other machines, and give them the same files:")
 	}
 	for _, n := range others {
-		order("%star -C %s -c %s | ssh %s%s '%s'", sudo(), shellQuote(dir), strings.Join(files, " "), root, n.Address, there)
+		printShellCommand("%star -C %s -c %s | ssh %s%s '%s'", sudoPrefix(), shellQuote(dir), strings.Join(files, " "), root, n.Address, there)
 	}
 }
 
-// sayTried says how the settings come along that somebody has tried in the directory where he calls confman init. tried is where they are.
-func sayTried(before *config, tried string) {
+// printMigrationSteps says how the settings come along that somebody has tried in the directory where he calls confman init. tried is where they are.
+func printMigrationSteps(before *config, tried string) {
 	id := before.Cluster.NodeId
-	from, to := filepath.Join(tried, id), filepath.Join(serviceData, id)
+	from, to := filepath.Join(tried, id), filepath.Join(serviceDataDir, id)
 	steps := "systemctl stop confman"
 	if fileExists(to) {
 		steps += fmt.Sprintf(" && mv %s %s.before", to, to)
 	}
-	steps += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman", shellQuote(from), to, serviceData)
+	steps += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman", shellQuote(from), to, serviceDataDir)
 	warnf("to have the settings of %s there instead, with their history, stop the server that you have tried here, and then:", from)
-	order("%ssh -c %s", sudo(), shellQuote(steps))
+	printShellCommand("%ssh -c %s", sudoPrefix(), shellQuote(steps))
 }
 
-// sayKey prints the first key on standard output, where scripts take it, and on a terminal the link to sign in with it.
-func sayKey(cfg *config, key string) error {
-	if cfg.Tls.Cert != "" && fileExists(authorityKeyFile) {
-		warnf("%s stays here; keep a copy in a safe place, because it signs the next certificates", authorityKeyFile)
+// printFirstKey prints the first key on standard output, where scripts take it, and on a terminal the link to sign in with it.
+func printFirstKey(cfg *config, key string) error {
+	if cfg.Tls.Cert != "" && fileExists(caKeyFile) {
+		warnf("%s stays here; keep a copy in a safe place, because it signs the next certificates", caKeyFile)
 	}
 	warnf("this is the first API key, which is shown only now:")
 	if _, err := fmt.Println(key); err != nil {
@@ -479,31 +479,33 @@ func sayKey(cfg *config, key string) error {
 		warning = "; the browser warns until it knows the certificate, or another one takes its place"
 	}
 	warnf("this link signs in with it, in a browser or by confman login LINK%s:", warning)
-	order("%s", signInLink(cfg.scheme()+hostPort(first.Address, first.ApiPort), key, chain))
+	printShellCommand("%s", signInLink(cfg.scheme()+hostPort(first.Address, first.ApiPort), key, chain))
 	return nil
 }
 
-// sudo begins the commands for somebody who is root only by it. He will be so on the other machines, too.
-func sudo() string {
+// sudoPrefix begins the commands for somebody who is root only by it. He will be so on the other machines, too.
+func sudoPrefix() string {
 	if os.Getenv("SUDO_USER") == "" {
 		return ""
 	}
 	return "sudo "
 }
 
-// order prints a command that somebody may copy.
-func order(format string, args ...any) { fmt.Fprintf(safeStderr, "  "+format+"\n", args...) }
+// printShellCommand prints a command that somebody may copy.
+func printShellCommand(format string, args ...any) {
+	fmt.Fprintf(safeStderr, "  "+format+"\n", args...)
+}
 
 // The certificate of a team's servers, and the authority that signs it. Whoever has a copy of one certificate, or the fingerprint of the authority, knows all
 // later ones, too, because the authority's own certificate stands at the end of each.
 
-// authorityKeyFile is where the authority has its private key, on the machine where the first certificate was made.
-const authorityKeyFile = "authority.key"
+// caKeyFile is where the authority has its private key, on the machine where the first certificate was made.
+const caKeyFile = "authority.key"
 
 const (
-	certificatePeriod = 2 * 365 * 24 * time.Hour // Apple's systems take no longer one
-	authorityPeriod   = 20 * 365 * 24 * time.Hour
-	renewalPeriod     = 60 * 24 * time.Hour // what is left of an authority that signs nothing more
+	certLifetime  = 2 * 365 * 24 * time.Hour // Apple's systems take no longer one
+	caLifetime    = 20 * 365 * 24 * time.Hour
+	renewalWindow = 60 * 24 * time.Hour // what is left of an authority that signs nothing more
 )
 
 // An certAuthority signs certificates.
@@ -512,19 +514,19 @@ type certAuthority struct {
 	key  crypto.Signer
 }
 
-// certify writes a certificate for some addresses, and for all that the one before it was for. What is there is used again: the private key of the servers, and
+// issueCertificate writes a certificate for some addresses, and for all that the one before it was for. What is there is used again: the private key of the servers, and
 // the authority. A certificate that somebody else has signed stays.
-func certify(certFile, keyFile string, addresses []string) error {
+func issueCertificate(certFile, keyFile string, addresses []string) error {
 	old, err := readPair(certFile, keyFile)
 	if errors.Is(err, fs.ErrNotExist) && fileExists(certFile) {
 		return fmt.Errorf("%s is there, but not its private key %s; bring that back, or move the certificate away", certFile, keyFile)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		key, err := privateKey(keyFile, writeShared)
+		key, err := loadOrCreateKey(keyFile, writeGroupReadable)
 		if err != nil {
 			return err
 		}
-		a, err := newAuthority(addresses[0])
+		a, err := newCertAuthority(addresses[0])
 		if err != nil {
 			return err
 		}
@@ -534,13 +536,13 @@ func certify(certFile, keyFile string, addresses []string) error {
 		return err
 	}
 
-	a, err := authorityOf(old)
+	a, err := loadCertAuthority(old)
 	if err != nil {
 		return err
 	}
 	if a.key == nil {
-		cause := authorityKeyFile + ", which could change that, is not here: call this on the machine that has it, or replace the certificate first"
-		if fileExists(authorityKeyFile) {
+		cause := caKeyFile + ", which could change that, is not here: call this on the machine that has it, or replace the certificate first"
+		if fileExists(caKeyFile) {
 			cause = "somebody else has signed it: get a new one there"
 		}
 		for _, address := range addresses {
@@ -548,14 +550,14 @@ func certify(certFile, keyFile string, addresses []string) error {
 				return fmt.Errorf("%s is not for %s, and %s", certFile, address, cause)
 			}
 		}
-		if time.Until(old.Leaf.NotAfter) < renewalPeriod {
+		if time.Until(old.Leaf.NotAfter) < renewalWindow {
 			warnf("%s ends on %s, and %s", certFile, old.Leaf.NotAfter.Format(time.DateOnly), cause)
 		}
 		return nil
 	}
-	if time.Until(a.cert.NotAfter) < renewalPeriod {
+	if time.Until(a.cert.NotAfter) < renewalWindow {
 		warnf("the authority comes to its end, so there is a new one, and everybody has to sign in again")
-		if a, err = newAuthority(addresses[0]); err != nil {
+		if a, err = newCertAuthority(addresses[0]); err != nil {
 			return err
 		}
 	}
@@ -563,19 +565,19 @@ func certify(certFile, keyFile string, addresses []string) error {
 	for _, ip := range old.Leaf.IPAddresses {
 		names = append(names, ip.String())
 	}
-	return a.sign(certFile, old.PrivateKey.(crypto.Signer), withoutRepeats(names, addresses))
+	return a.sign(certFile, old.PrivateKey.(crypto.Signer), uniqueStrings(names, addresses))
 }
 
-// newAuthority makes the authority of a cluster, which is called by its first address.
-func newAuthority(address string) (a certAuthority, err error) {
-	a.key, err = privateKey(authorityKeyFile, writeOwn)
+// newCertAuthority makes the authority of a cluster, which is called by its first address.
+func newCertAuthority(address string) (a certAuthority, err error) {
+	a.key, err = loadOrCreateKey(caKeyFile, writeOwnerOnly)
 	if err != nil {
 		return a, err
 	}
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "Confman authority of " + address},
 		NotBefore:             time.Now().Add(-24 * time.Hour), // other clocks may be behind
-		NotAfter:              time.Now().Add(authorityPeriod),
+		NotAfter:              time.Now().Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
@@ -589,15 +591,15 @@ func newAuthority(address string) (a certAuthority, err error) {
 	return a, err
 }
 
-// authorityOf returns the authority that has signed a certificate, without a key if that is somebody else's. A certificate that has signed itself is its own authority.
-func authorityOf(pair *tls.Certificate) (a certAuthority, err error) {
+// loadCertAuthority returns the authority that has signed a certificate, without a key if that is somebody else's. A certificate that has signed itself is its own authority.
+func loadCertAuthority(pair *tls.Certificate) (a certAuthority, err error) {
 	a.cert, err = x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1])
 	if err != nil {
 		return a, err
 	}
 	keys := []crypto.Signer{pair.PrivateKey.(crypto.Signer)}
-	if fileExists(authorityKeyFile) {
-		own, err := privateKey(authorityKeyFile, writeOwn)
+	if fileExists(caKeyFile) {
+		own, err := loadOrCreateKey(caKeyFile, writeOwnerOnly)
 		if err != nil {
 			return a, err
 		}
@@ -614,7 +616,7 @@ func authorityOf(pair *tls.Certificate) (a certAuthority, err error) {
 
 // sign writes a certificate for some addresses, with that of the authority behind it.
 func (a certAuthority) sign(file string, key crypto.Signer, addresses []string) error {
-	end := time.Now().Add(certificatePeriod)
+	end := time.Now().Add(certLifetime)
 	if end.After(a.cert.NotAfter) {
 		end = a.cert.NotAfter
 	}
@@ -638,11 +640,11 @@ func (a certAuthority) sign(file string, key crypto.Signer, addresses []string) 
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})...)
-	return writeShared(file, text)
+	return writeGroupReadable(file, text)
 }
 
-// privateKey reads a private key, or makes one if the file is not there.
-func privateKey(file string, write func(name string, text []byte) error) (crypto.Signer, error) {
+// loadOrCreateKey reads a private key, or makes one if the file is not there.
+func loadOrCreateKey(file string, write func(name string, text []byte) error) (crypto.Signer, error) {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

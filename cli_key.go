@@ -19,7 +19,7 @@ type keyCmd struct {
 	*cli
 	role, namespaces string
 	reads            string
-	from             string         // the issuer whose tokens prove the key
+	issuer           string         // the issuer whose tokens prove the key
 	expires          time.Time      // zero for never
 	claims           requiredClaims // what they must say
 	forNamespace     string         // list who may read or change it
@@ -43,7 +43,7 @@ func (c *keyCmd) register(f *flag.FlagSet) {
 		return err
 	})
 	f.StringVar(&c.namespaces, "namespaces", "", "limit access to these comma-separated `names`; each may contain one *")
-	f.StringVar(&c.from, "from", "", "instead of a secret key, accept JWTs from this `issuer` that match CLAIM=VALUE...")
+	f.StringVar(&c.issuer, "from", "", "instead of a secret key, accept JWTs from this `issuer` that match CLAIM=VALUE...")
 	f.StringVar(&c.reads, "reads", "", "also allow reading these comma-separated `names`; '*' means all")
 }
 
@@ -62,8 +62,8 @@ func (c *keyCmd) check(args []string) error {
 		return fmt.Errorf("unknown action %q; expected add, set, rotate or rm", truncate(args[0], 100))
 	case len(args) < 2:
 		return errTooFewArgs
-	case c.from != "" && !removesOrRotates:
-		return c.readClaims(args[2:])
+	case c.issuer != "" && !removesOrRotates:
+		return c.parseClaimArgs(args[2:])
 	case len(args) > 2:
 		return errTooManyArgs
 	case removesOrRotates:
@@ -75,7 +75,7 @@ func (c *keyCmd) check(args []string) error {
 
 func (c *keyCmd) run(ctx context.Context, args []string) error {
 	if c.forNamespace != "" {
-		return c.listWhoMay(ctx, c.forNamespace)
+		return c.listAccess(ctx, c.forNamespace)
 	}
 	if len(args) == 0 {
 		return c.listKeys(ctx, "")
@@ -111,7 +111,7 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 		if k.Issuer != "" {
 			proved = append(proved, k)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", cmp.Or(k.Name, k.Principal), k.Role, namespacesOf(k), expiryOf(k), used)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", cmp.Or(k.Name, k.Principal), k.Role, formatKeyNamespaces(k), formatKeyExpiry(k), used)
 	}
 	if len(proved) > 0 {
 		fmt.Fprintln(w, "\nNAME\tIS A TOKEN OF\tTHAT SAYS")
@@ -122,7 +122,7 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 	return w.Flush()
 }
 
-func namespacesOf(k keyInfo) string {
+func formatKeyNamespaces(k keyInfo) string {
 	if k.MatchedKeys != nil {
 		return "what " + cmp.Or(strings.Join(k.MatchedKeys, ", "), "no key") + " may"
 	}
@@ -133,15 +133,15 @@ func namespacesOf(k keyInfo) string {
 	return text
 }
 
-func expiryOf(k keyInfo) string {
+func formatKeyExpiry(k keyInfo) string {
 	if k.NotAfter == nil {
 		return "never"
 	}
 	return *k.NotAfter
 }
 
-// listWhoMay prints whose keys may read or change a namespace, and by which right.
-func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
+// listAccess prints whose keys may read or change a namespace, and by which right.
+func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 	if !validNamespace(ns) {
 		return usageErrorf("%q is not a namespace; "+nameRule, truncate(ns, 140))
 	}
@@ -165,7 +165,7 @@ func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 		if who.can(admin, ns) {
 			may = "read and change it"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), may, who.grants()[by], expiryOf(k))
+		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), may, who.grants()[by], formatKeyExpiry(k))
 	}
 	return w.Flush()
 }
@@ -173,22 +173,22 @@ func (c *keyCmd) listWhoMay(ctx context.Context, ns string) error {
 // addKey makes a key and prints it.
 func (c *keyCmd) addKey(ctx context.Context, name string) error {
 	rights := map[string]any{"role": c.role}
-	if err := c.changeRights(rights); err != nil {
+	if err := c.applyFlags(rights); err != nil {
 		return err
 	}
 	issued, err := c.putAPIKey(ctx, name, rights, true)
 	if err != nil {
 		return err
 	}
-	if c.from != "" {
-		c.sayWhoMay(issued)
+	if c.issuer != "" {
+		c.printTokenGrants(issued)
 		return nil
 	}
 	return c.printKey(ctx, name, issued)
 }
 
-// readClaims reads what the tokens of an issuer must say, as words CLAIM=VALUE.
-func (c *keyCmd) readClaims(words []string) error {
+// parseClaimArgs reads what the tokens of an issuer must say, as words CLAIM=VALUE.
+func (c *keyCmd) parseClaimArgs(words []string) error {
 	c.claims = requiredClaims{}
 	for _, word := range words {
 		name, value, ok := strings.Cut(word, "=")
@@ -198,7 +198,7 @@ func (c *keyCmd) readClaims(words []string) error {
 		c.claims[name] = value
 	}
 	if len(words) == 0 {
-		return usageErrorf("also say which tokens of %s are meant, such as repository_id=712345, or every one would fit", c.from)
+		return usageErrorf("also say which tokens of %s are meant, such as repository_id=712345, or every one would fit", c.issuer)
 	}
 	if err := c.claims.validate(); err != nil {
 		return usageErrorf("%v", err)
@@ -206,8 +206,8 @@ func (c *keyCmd) readClaims(words []string) error {
 	return nil
 }
 
-// sayWhoMay says whose tokens are a key now.
-func (c *keyCmd) sayWhoMay(made issuedKey) {
+// printTokenGrants says whose tokens are a key now.
+func (c *keyCmd) printTokenGrants(made issuedKey) {
 	if made.Warning != "" {
 		warnf("%s", made.Warning)
 	}
@@ -219,11 +219,11 @@ func (c *keyCmd) sayWhoMay(made issuedKey) {
 		}
 		may = append(may, does+cmp.Or(strings.Join(right.Namespaces, ", "), "everything"))
 	}
-	warnf("whoever has a token of %s with %v may now %s%s; there is no key to hand out", c.from, c.claims, strings.Join(may, ", and "), c.where())
+	warnf("whoever has a token of %s with %v may now %s%s; there is no key to hand out", c.issuer, c.claims, strings.Join(may, ", and "), c.serverSuffix())
 }
 
-// changeRights puts what the flags say into the rights of a key, as the API has them.
-func (c *keyCmd) changeRights(rights map[string]any) (err error) {
+// applyFlags puts what the flags say into the rights of a key, as the API has them.
+func (c *keyCmd) applyFlags(rights map[string]any) (err error) {
 	c.flags.Visit(func(f *flag.Flag) {
 		switch f.Name {
 		case "role":
@@ -234,10 +234,10 @@ func (c *keyCmd) changeRights(rights map[string]any) (err error) {
 				err = usageErrorf("-namespaces is empty, and the key would be for all; is a variable not set?")
 			}
 		case "from":
-			if c.from == "" {
+			if c.issuer == "" {
 				err = usageErrorf("-from is empty; is a variable not set?")
 			}
-			rights["issuer"], rights["claims"] = c.from, c.claims
+			rights["issuer"], rights["claims"] = c.issuer, c.claims
 		case "reads":
 			rights["reads"] = nil
 			if c.reads != "" {
@@ -262,7 +262,7 @@ func (c *keyCmd) setKey(ctx context.Context, name string) error {
 	if rights == nil {
 		return fmt.Errorf("there is no key %s that can be changed here; confman key lists those that there are, and the file of the nodes has some of its own", name)
 	}
-	if err := c.changeRights(rights); err != nil {
+	if err := c.applyFlags(rights); err != nil {
 		return err
 	}
 	if _, err := c.putAPIKey(ctx, name, rights, false); err != nil {
@@ -300,8 +300,8 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (e
 	if _, err := fmt.Println(issued.Key); err != nil {
 		return fmt.Errorf("the key is made, but could not be printed (%w); confman key rm removes it", err)
 	}
-	if c.byLogin {
-		warnf("this key is made%s", c.where())
+	if c.fromLogin {
+		warnf("this key is made%s", c.serverSuffix())
 	}
 	if terminal(os.Stdout) && terminal(os.Stderr) {
 		return c.printLink(ctx, issued.Key)
@@ -311,7 +311,7 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (e
 
 // printLink prints the link by which somebody signs in with a new key.
 func (c *keyCmd) printLink(ctx context.Context, key string) error {
-	chain, err := c.chain(ctx, true)
+	chain, err := c.fetchCertChain(ctx, true)
 	if err != nil {
 		return fmt.Errorf("the key is made, but not a link with it: %w", err)
 	}
@@ -337,9 +337,9 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 	}
 	switch {
 	case issuer != "":
-		warnf("%s is signed out everywhere%s, and can sign in again unless %s says no", name, c.where(), issuer)
-	case c.byLogin:
-		warnf("%s is removed%s", name, c.where())
+		warnf("%s is signed out everywhere%s, and can sign in again unless %s says no", name, c.serverSuffix(), issuer)
+	case c.fromLogin:
+		warnf("%s is removed%s", name, c.serverSuffix())
 	}
 	return nil
 }

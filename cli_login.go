@@ -46,7 +46,7 @@ func (c *loginCmd) run(ctx context.Context, args []string) error {
 		return c.listLogins(ctx)
 	}
 	text := strings.Join(args, " ") // a link may have been wrapped
-	server, err := parseAddresses(text)
+	server, err := parseServerSpec(text)
 	if err != nil {
 		return err
 	}
@@ -54,8 +54,8 @@ func (c *loginCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	known, _ := loginOf(logins, server.urls)
-	l := login{URLs: server.urls, Certificates: known.Certificates}
+	known, _ := findLogin(logins, server.urls)
+	l := savedLogin{URLs: server.urls, Certificates: known.Certificates}
 	if c.caFile != "" {
 		certs, err := readCertificates(c.caFile)
 		if err != nil {
@@ -64,44 +64,44 @@ func (c *loginCmd) run(ctx context.Context, args []string) error {
 		l.Certificates = encodeCertificates(certs...)
 	}
 
-	if l, err = c.meet(ctx, l, server); err != nil {
+	if l, err = c.obtainCredentials(ctx, l, server); err != nil {
 		return err
 	}
 
-	if err := c.use(l); err != nil {
+	if err := c.configure(l); err != nil {
 		return err
 	}
 	who, err := c.whoami(ctx)
-	if errors.Is(err, errUnauthorized) && isCutOff(l.Key) {
+	if errors.Is(err, errUnauthorized) && isTruncatedKey(l.Key) {
 		return fmt.Errorf("%w; it is shorter than others, so copy it again, to its end", err)
 	}
 	if err != nil {
 		return err
 	}
 
-	if nodes, err := c.otherNodes(ctx, l.URLs); err == nil { // one can work without them
+	if nodes, err := c.discoverNodes(ctx, l.URLs); err == nil { // one can work without them
 		l.Nodes = nodes
-		l.Asked = time.Now()
+		l.NodesFetched = time.Now()
 	}
-	err = updateLogins(func(logins []login) []login {
-		return slices.Insert(slices.DeleteFunc(logins, l.isSame), 0, l)
+	err = updateLogins(func(logins []savedLogin) []savedLogin {
+		return slices.Insert(slices.DeleteFunc(logins, l.sameServer), 0, l)
 	})
 	if err != nil {
 		return fmt.Errorf("the key is right, but it cannot be kept: %w", err)
 	}
-	fmt.Printf("you are %v at %s\n", who, hostOf(l.URLs[0]))
+	fmt.Printf("you are %v at %s\n", who, stripScheme(l.URLs[0]))
 	return nil
 }
 
-// meet looks whether the server is there, and only then asks for its key. It returns the login with the key and the certificates by which the server is known.
-func (c *loginCmd) meet(ctx context.Context, l login, server serverName) (login, error) {
-	if err := c.use(l); err != nil {
+// obtainCredentials looks whether the server is there, and only then asks for its key. It returns the login with the key and the certificates by which the server is known.
+func (c *loginCmd) obtainCredentials(ctx context.Context, l savedLogin, server serverSpec) (savedLogin, error) {
+	if err := c.configure(l); err != nil {
 		return l, err
 	}
-	chain, unknown := c.chain(ctx, true)
+	chain, unknown := c.fetchCertChain(ctx, true)
 	if unknown != nil {
 		var err error
-		if chain, err = c.chain(ctx, false); err != nil {
+		if chain, err = c.fetchCertChain(ctx, false); err != nil {
 			return l, unknown // it is not the certificate
 		}
 	}
@@ -112,11 +112,11 @@ func (c *loginCmd) meet(ctx context.Context, l login, server serverName) (login,
 			warnf("%v", unknown)
 		}
 		var err error
-		if server, err = c.askKey(ctx, server); err != nil {
+		if server, err = c.promptForKey(ctx, server); err != nil {
 			return l, err
 		}
 	}
-	key, err := cleanKey(server.key)
+	key, err := cleanAPIKey(server.key)
 	if err != nil {
 		return l, err
 	}
@@ -125,8 +125,8 @@ func (c *loginCmd) meet(ctx context.Context, l login, server serverName) (login,
 	}
 	l.Key = key
 
-	if server.authority != "" {
-		linked, err := authorityIn(chain, server)
+	if server.caFingerprint != "" {
+		linked, err := findPinnedCA(chain, server)
 		if err != nil && unknown == nil && chain != nil { // it has another certificate now, by which everybody knows it
 			return l, nil
 		}
@@ -139,22 +139,22 @@ func (c *loginCmd) meet(ctx context.Context, l login, server serverName) (login,
 	return l, unknown
 }
 
-// askKey asks for the API key of a server. It takes a link to it as well, or the code of somebody who has signed in.
-func (c *loginCmd) askKey(ctx context.Context, server serverName) (serverName, error) {
-	prompt, verifier := c.offerLogin(ctx)
+// promptForKey asks for the API key of a server. It takes a link to it as well, or the code of somebody who has signed in.
+func (c *loginCmd) promptForKey(ctx context.Context, server serverSpec) (serverSpec, error) {
+	prompt, verifier := c.offerSSO(ctx)
 	text, err := askSecret(prompt)
 	if err != nil {
 		return server, err
 	}
 	if code := strings.TrimSpace(text); strings.HasPrefix(code, loginCodePrefix) {
-		server.key, err = c.redeem(ctx, server, code, verifier)
+		server.key, err = c.redeemCode(ctx, server, code, verifier)
 		return server, err
 	}
 	if !strings.Contains(text, "#key=") {
 		server.key = text
 		return server, nil
 	}
-	linked, err := parseAddresses(text)
+	linked, err := parseServerSpec(text)
 	if err != nil {
 		return server, err
 	}
@@ -172,7 +172,7 @@ func (c *loginCmd) listLogins(ctx context.Context) error {
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
 	for _, l := range logins {
 		var server apiClient
-		if err := server.use(l); err != nil {
+		if err := server.configure(l); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -188,10 +188,10 @@ func (c *loginCmd) listLogins(ctx context.Context) error {
 		return err
 	}
 
-	if err := c.find(ctx); err != nil {
+	if err := c.selectServer(ctx); err != nil {
 		return err
 	}
-	fmt.Printf("here confman uses %s, the server %s\n", strings.Join(c.urls, ","), c.which)
+	fmt.Printf("here confman uses %s, the server %s\n", strings.Join(c.urls, ","), c.origin)
 	return nil
 }
 
@@ -209,20 +209,20 @@ func (c *logoutCmd) run(ctx context.Context, args []string) error {
 	}
 	urls := logins[0].URLs
 	if len(args) == 1 {
-		server, err := parseAddresses(args[0])
+		server, err := parseServerSpec(args[0])
 		if err != nil {
 			return err
 		}
 		urls = server.urls
 	}
-	l, ok := loginOf(logins, urls)
+	l, ok := findLogin(logins, urls)
 	if !ok {
 		return fmt.Errorf("you are not signed in to %s; confman login lists the servers", strings.Join(urls, ","))
 	}
-	if err := updateLogins(func(logins []login) []login { return slices.DeleteFunc(logins, l.isSame) }); err != nil {
+	if err := updateLogins(func(logins []savedLogin) []savedLogin { return slices.DeleteFunc(logins, l.sameServer) }); err != nil {
 		return err
 	}
-	fmt.Printf("the key for %s is forgotten here; confman key rm NAME makes it invalid\n", hostOf(l.URLs[0]))
+	fmt.Printf("the key for %s is forgotten here; confman key rm NAME makes it invalid\n", stripScheme(l.URLs[0]))
 	return nil
 }
 
@@ -243,9 +243,9 @@ func (who identity) String() string {
 
 // confman login with the company's login: somebody signs in with a browser, which shows a code, and the code becomes a key for this terminal.
 
-// offerLogin prints where somebody on a terminal can sign in with a browser, if that is possible. It returns what to ask for then, and what only this command knows
+// offerSSO prints where somebody on a terminal can sign in with a browser, if that is possible. It returns what to ask for then, and what only this command knows
 // of the login.
-func (c *loginCmd) offerLogin(ctx context.Context) (prompt, verifier string) {
+func (c *loginCmd) offerSSO(ctx context.Context) (prompt, verifier string) {
 	const usual = "Link or API key: "
 	if !terminal(os.Stdin) {
 		return usual, ""
@@ -256,7 +256,7 @@ func (c *loginCmd) offerLogin(ctx context.Context) (prompt, verifier string) {
 	if err != nil || len(at.Issuers) == 0 {
 		return usual, "" // an older node, perhaps
 	}
-	if !isOneOf(c.urls, at.URL) { // which takes no code from there
+	if !containsAddress(c.urls, at.URL) { // which takes no code from there
 		fmt.Fprintf(safeStderr, "People sign in here with: confman login %s\n\n", at.URL)
 		return usual, ""
 	}
@@ -270,18 +270,18 @@ func (c *loginCmd) offerLogin(ctx context.Context) (prompt, verifier string) {
 	return "\nCode, link or API key: ", verifier
 }
 
-// isOneOf reports whether an address is one of those that somebody has typed.
-func isOneOf(typed []string, address string) bool {
+// containsAddress reports whether an address is one of those that somebody has typed.
+func containsAddress(typed []string, address string) bool {
 	return slices.ContainsFunc(typed, func(one string) bool { return sameURL(one, address) })
 }
 
-// redeem gets the key for a code. Only the cluster that has made the code may see it: another server could send people there to sign in, and take the key.
-func (c *loginCmd) redeem(ctx context.Context, server serverName, code, verifier string) (key string, err error) {
+// redeemCode gets the key for a code. Only the cluster that has made the code may see it: another server could send people there to sign in, and take the key.
+func (c *loginCmd) redeemCode(ctx context.Context, server serverSpec, code, verifier string) (key string, err error) {
 	_, maker, isWhole := strings.Cut(code, "@")
 	if !isWhole {
 		return "", errors.New("the code is cut off; copy it again, to its end")
 	}
-	if !isOneOf(server.urls, maker) {
+	if !containsAddress(server.urls, maker) {
 		return "", fmt.Errorf("this code is for %s, and not for %s; sign in there with confman login %s", maker, server.urls[0], maker)
 	}
 	made, err := c.redeemLoginCode(ctx, code, verifier)
@@ -297,38 +297,38 @@ func (c *loginCmd) redeem(ctx context.Context, server serverName, code, verifier
 	return made.Key, nil
 }
 
-// wholeLink matches a link in which nothing is missing, and signs of the text around it.
-var wholeLink = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
+// completeLinkPattern matches a link in which nothing is missing, and signs of the text around it.
+var completeLinkPattern = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
 
-// tidyLink returns a link as it was before somebody has pasted it: on one line, and without what stood around it. Other text stays as it is.
-func tidyLink(text string) string {
+// cleanPastedLink returns a link as it was before somebody has pasted it: on one line, and without what stood around it. Other text stays as it is.
+func cleanPastedLink(text string) string {
 	joined := strings.Map(func(c rune) rune {
 		if unicode.IsSpace(c) || !unicode.IsPrint(c) || c == '<' || c == '>' {
 			return -1
 		}
 		return c
 	}, text)
-	m := wholeLink.FindStringSubmatch(joined)
+	m := completeLinkPattern.FindStringSubmatch(joined)
 	if m == nil || strings.Count(m[1], "://") > 1 { // several addresses
 		return text
 	}
 	return m[1]
 }
 
-// splitLink returns what a link has behind #key=: the key, and the fingerprint of the server's authority if there is one.
-func splitLink(text string) (key, authority string, err error) {
+// parseLinkFragment returns what a link has behind #key=: the key, and the fingerprint of the server's authority if there is one.
+func parseLinkFragment(text string) (key, authority string, err error) {
 	key, authority, hasAuthority := strings.Cut(text, "/ca=")
 	isPartOfFingerprint := hasAuthority && len(authority) != hex.EncodedLen(sha256.Size)
 	isPartOfName := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/") // of ca
 	if isPartOfFingerprint || isPartOfName {
-		return "", "", errCutOff
+		return "", "", errTruncatedLink
 	}
 	return key, authority, nil
 }
 
-var errCutOff = usageErrorf("the link is cut off; copy it again, to its end")
+var errTruncatedLink = usageErrorf("the link is cut off; copy it again, to its end")
 
-// isCutOff reports whether a key is only the beginning of one that a server has made.
-func isCutOff(key string) bool {
+// isTruncatedKey reports whether a key is only the beginning of one that a server has made.
+func isTruncatedKey(key string) bool {
 	return strings.HasPrefix(key, "cm_") && len(key) < len(generateAPIKey())
 }

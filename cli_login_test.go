@@ -20,8 +20,8 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 )
 
-// newHome returns the shell of somebody who has no settings in his environment, only a home.
-func newHome(t *testing.T) *shell {
+// newHomeShell returns the shell of somebody who has no settings in his environment, only a home.
+func newHomeShell(t *testing.T) *shell {
 	home := t.TempDir()
 	return &shell{tb: t, dir: home, env: []string{
 		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=", "CONFMAN_KEY=", "HOME=" + home, "XDG_CONFIG_HOME=" + filepath.Join(home, "config"), "XDG_CACHE_HOME=" + filepath.Join(home, "cache"),
@@ -32,7 +32,7 @@ func newHome(t *testing.T) *shell {
 func TestLogin(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
-	s := newHome(t)
+	s := newHomeShell(t)
 	s.fails(1, "confman login URL", "get", "web")
 	if code, _, log := s.call(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "not known here") {
 		t.Errorf("login with a wrong key: %d, %s", code, log)
@@ -115,15 +115,15 @@ func TestLogin(t *testing.T) {
 	}
 }
 
-// TestLoginCertificate: a server with a certificate of a company's own is known by it.
-func TestLoginCertificate(t *testing.T) {
+// TestLoginCustomCA: a server with a certificate of a company's own is known by it.
+func TestLoginCustomCA(t *testing.T) {
 	t.Parallel()
 	node := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		w.Write([]byte(`{"actor":"ana","role":"reader","namespaces":["web"],"notAfter":"2027-01-31T00:00:00Z"}`))
 	}))
 	defer node.Close()
-	s := newHome(t)
+	s := newHomeShell(t)
 	if code, _, log := s.call("k", "login", node.URL); code != 1 || !strings.Contains(log, "-ca") {
 		t.Errorf("login without the certificate: %d, %s", code, log)
 	}
@@ -166,7 +166,7 @@ func TestLoginLink(t *testing.T) {
 		t.Errorf("key add in a script prints %q, %q", out, log)
 	}
 
-	ana := newHome(t)
+	ana := newHomeShell(t)
 	other := c.nodes[1].url
 	key := link[strings.Index(link, "cm_"):strings.Index(link, "/ca=")]
 	wrong := strings.Repeat("0", 64)
@@ -231,7 +231,7 @@ func TestLoginLink(t *testing.T) {
 	}
 
 	// A server may have got a certificate since that everybody knows.
-	known := newHome(t)
+	known := newHomeShell(t)
 	known.env = append(known.env, "SSL_CERT_FILE="+certFile)
 	old := strings.Replace(link, n.url, other, 1)[:len(link)-64] + wrong
 	if out := known.ok("login", old); !strings.HasPrefix(out, "you are ana") {
@@ -242,7 +242,7 @@ func TestLoginLink(t *testing.T) {
 	known.ok("get", "login-link")
 
 	// A program on another machine needs nothing but the link and the other addresses.
-	service := newHome(t)
+	service := newHomeShell(t)
 	service.env = append(service.env, "CONFMAN_URL="+link+","+other)
 	if out := service.ok("run", "-once", "login-link", "--", "sh", "-c", "echo $A"); out != "1\n" {
 		t.Errorf("with the link in CONFMAN_URL, run prints %q", out)
@@ -254,18 +254,18 @@ func TestLoginLink(t *testing.T) {
 	}
 }
 
-// TestLoginLooks: where no server answers, nobody is asked for a key.
-func TestLoginLooks(t *testing.T) {
+// TestLoginUnreachableServer: where no server answers, nobody is asked for a key.
+func TestLoginUnreachableServer(t *testing.T) {
 	t.Parallel()
-	s := newHome(t)
+	s := newHomeShell(t)
 	code, out := s.terminal(nil, "login", unreachable)
 	if code != 1 || !strings.Contains(out, "is the server running?") || strings.Contains(out, "API key") {
 		t.Errorf("exit status %d, %s", code, out)
 	}
 }
 
-// TestLoginElsewhere: people sign in at the cluster's own address, and a code goes to the cluster that has made it, whatever another server says.
-func TestLoginElsewhere(t *testing.T) {
+// TestLoginCodeWrongServer: people sign in at the cluster's own address, and a code goes to the cluster that has made it, whatever another server says.
+func TestLoginCodeWrongServer(t *testing.T) {
 	t.Parallel()
 	var says atomic.Pointer[string] // where people sign in
 	var sent atomic.Int32
@@ -283,7 +283,7 @@ func TestLoginElsewhere(t *testing.T) {
 		{other.URL, "Code, link or API key: ", "login_x", "the code is cut off"},
 	} {
 		says.Store(&m.url)
-		code, out := newHome(t).terminal(typing(m.question, m.code+"\n"), "login", other.URL)
+		code, out := newHomeShell(t).terminal(replyTo(m.question, m.code+"\n"), "login", other.URL)
 		if code != 1 || !strings.Contains(out, m.want) || strings.Contains(out, clusterURL+"/login?") {
 			t.Errorf("%s at a server that says %s: exit status %d, %s", m.code, m.url, code, out)
 		}
@@ -293,7 +293,7 @@ func TestLoginElsewhere(t *testing.T) {
 	}
 }
 
-func TestServerAddresses(t *testing.T) {
+func TestParseServerSpec(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct{ text, want, key string }{
 		{"http://127.0.0.1:5000/#key=cm_x", "http://127.0.0.1:5000", "cm_x"},
@@ -308,25 +308,25 @@ func TestServerAddresses(t *testing.T) {
 		{"", "", ""},
 		{"2001:db8::1:5000:http", "", ""},
 	} {
-		server, err := parseAddresses(m.text)
+		server, err := parseServerSpec(m.text)
 		if diff := gocmp.Diff(m.want, strings.Join(server.urls, " ")); diff != "" || server.key != m.key || (err != nil) != (m.want == "") {
 			t.Errorf("%q: key %q, %v (-want +got):\n%s", m.text, server.key, err, diff)
 		}
 	}
 }
 
-// TestServerMeant: if more than one server could be meant, a change names the one that it was made at, and an error says why that one was asked.
-func TestServerMeant(t *testing.T) {
+// TestAmbiguousServer: if more than one server could be meant, a change names the one that it was made at, and an error says why that one was asked.
+func TestAmbiguousServer(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
-	s := newHome(t)
+	s := newHomeShell(t)
 	s.call(adminKey, "login", n.url)
 	host := strings.TrimPrefix(n.url, "http://")
 	if out := s.ok("set", "server-meant", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") { // and nothing on standard error
 		t.Errorf("with one login set prints %q", out)
 	}
 
-	other, _ := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+	other, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		w.Write([]byte(`{"actor":"ana","role":"admin"}`))
 	})
@@ -373,7 +373,7 @@ func TestInitNodes(t *testing.T) {
 			"10.0.1.10", "[{shop 10.0.1.10 6000 6001}]", "0.0.0.0"},
 		{alone + `"Auth": {}}`, "10.0.1.10", "[{shop 10.0.1.10 6000 6001}]", "0.0.0.0"},
 	} {
-		s := newHome(t)
+		s := newHomeShell(t)
 		file := filepath.Join(s.dir, "confman.json")
 		writeFile(t, file, tt.before)
 		if code, _, said := s.call("", append([]string{"init"}, strings.Fields(tt.addresses)...)...); code != 0 {
@@ -393,11 +393,11 @@ func TestInitNodes(t *testing.T) {
 	}
 }
 
-// TestInitOwnCertificate: a certificate that has signed itself, as earlier manuals made it, is the authority of the next one, unless it ends soon.
-func TestInitOwnCertificate(t *testing.T) {
+// TestInitSelfSignedCertificate: a certificate that has signed itself, as earlier manuals made it, is the authority of the next one, unless it ends soon.
+func TestInitSelfSignedCertificate(t *testing.T) {
 	t.Parallel()
 	for _, left := range []time.Duration{30 * 24 * time.Hour, 300 * 24 * time.Hour} {
-		s := newHome(t)
+		s := newHomeShell(t)
 		certFile, keyFile := writeCertificate(t, s.dir, 1)
 		old, err := readPair(certFile, keyFile)
 		if err != nil {
@@ -414,7 +414,7 @@ func TestInitOwnCertificate(t *testing.T) {
 		writeFile(t, filepath.Join(s.dir, "confman.json"), `{"Cluster": {"Nodes": [{"Id": "a", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]},
 			"Tls": {"Cert": "api.crt", "Key": "api.key"}, "Auth": {"ApiKeys": [{"Key": "`+configDigest(adminKey)+`", "Name": "ops", "Role": "admin"}]}}`)
 
-		endsSoon := left < renewalPeriod
+		endsSoon := left < renewalWindow
 		for range 2 {
 			code, out, said := s.call("", "init", "10.0.1.11")
 			if code != 0 || out != "" || strings.Contains(said, "everybody has to sign in again") != endsSoon {
@@ -425,7 +425,7 @@ func TestInitOwnCertificate(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err = next.Leaf.Verify(x509.VerifyOptions{Roots: known, DNSName: "10.0.1.11"})
-			if (err != nil) != endsSoon || time.Until(next.Leaf.NotAfter) < renewalPeriod {
+			if (err != nil) != endsSoon || time.Until(next.Leaf.NotAfter) < renewalWindow {
 				t.Errorf("with %v left, who knows the old certificate says of the next one: %v", left, err)
 			}
 			if endsSoon {

@@ -21,7 +21,7 @@ func (c *cli) programsBefore(ctx context.Context, ns string) ([]runningProgram, 
 		return nil, nil
 	}
 	all, _, err := c.listPrograms(ctx, ns, 0) // an unread node must not block the change
-	if c.wait == 0 || isMissing(err) {        // a new namespace has none, and for a person this is not worth an error
+	if c.wait == 0 || isNotFound(err) {       // a new namespace has none, and for a person this is not worth an error
 		return all, nil
 	}
 	return all, err
@@ -88,7 +88,7 @@ func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []
 	revision := done.Revision
 	if done.Changed == 0 {
 		current, _, err := c.getNamespace(ctx, ns)
-		if err != nil && !isMissing(err) {
+		if err != nil && !isNotFound(err) {
 			return err
 		}
 		revision = current.Revision
@@ -198,11 +198,11 @@ func (c *cli) awaitPrograms(ctx context.Context, ns string, revision uint64, bef
 	end, complete := time.Now().Add(c.wait), time.Now()
 	for ; ; time.Sleep(500 * time.Millisecond) {
 		all, unread, err := c.listPrograms(ctx, ns, revision)
-		if isUnreached(err) && time.Now().Before(end) {
+		if isUnreachable(err) && time.Now().Before(end) {
 			complete = time.Now() // a node that starts again hears of its programs a moment later
 			continue
 		}
-		isNew := isMissing(err) && revision == 0 // else it is an older node, which does not know programs
+		isNew := isNotFound(err) && revision == 0 // else it is an older node, which does not know programs
 		if err != nil && !isNew {
 			return t, err
 		}

@@ -17,26 +17,26 @@ import (
 	"filippo.io/age"
 )
 
-// A selection is the settings that -secret seals.
-type selection struct {
-	isGiven bool
+// A secretSelection is the settings that -secret seals.
+type secretSelection struct {
+	enabled bool
 	names   []string // without any all settings are meant
 }
 
-func (s selection) has(name string) bool {
-	return s.isGiven && (len(s.names) == 0 || slices.Contains(s.names, name))
+func (s secretSelection) has(name string) bool {
+	return s.enabled && (len(s.names) == 0 || slices.Contains(s.names, name))
 }
 
-// A sealedFile is a file as it is sent to a namespace: no node sees a secret in it.
-type sealedFile struct {
-	text   []byte
-	values map[string]string // by name
-	there  map[string]string // what the namespace has now for these names
-	isNew  bool              // the namespace is not there yet
+// A encryptedFile is a file as it is sent to a namespace: no node sees a secret in it.
+type encryptedFile struct {
+	text     []byte
+	values   map[string]string // by name
+	existing map[string]string // what the namespace has now for these names
+	isNew    bool              // the namespace is not there yet
 }
 
-// seal reads a file for a namespace, and seals the selected settings and those that are secrets there.
-func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selection) (sealed sealedFile, err error) {
+// encryptFile reads a file for a namespace, and seals the selected settings and those that are secrets there.
+func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, selected secretSelection) (sealed encryptedFile, err error) {
 	f, err := parseImportFile(ns, text)
 	if err != nil {
 		return sealed, errors.New(problemOf(err).detail)
@@ -45,19 +45,19 @@ func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selecti
 	if err := checkRecipients(values); err != nil {
 		return sealed, err
 	}
-	there, isNew, err := c.valuesThere(ctx, f)
+	there, isNew, err := c.existingValues(ctx, f)
 	if err != nil {
 		return sealed, err
 	}
-	sealed = sealedFile{text, values, there, isNew}
-	offered, err := c.offerToSeal(ctx, sealed, ns, selected)
+	sealed = encryptedFile{text, values, there, isNew}
+	offered, err := c.offerEncryption(ctx, sealed, ns, selected)
 	if err != nil {
 		return sealed, err
 	}
 	if offered != nil {
-		selected = selection{isGiven: true, names: slices.Concat(selected.names, offered)}
+		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, offered)}
 	}
-	secrets, open, err := secretsAmong(values, there, selected)
+	secrets, open, err := classifySecrets(values, there, selected)
 	if err != nil {
 		return sealed, err
 	}
@@ -66,7 +66,7 @@ func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selecti
 		secrets[recipientsKey] = list // with blanks, however it was typed
 	}
 	if list != "" && listThere != "" {
-		tellRecipients(ns, listThere, list)
+		warnRecipientChange(ns, listThere, list)
 	}
 	if len(secrets)+len(open) == 0 {
 		return sealed, nil // the node has notes about the text
@@ -77,14 +77,14 @@ func (c *cli) seal(ctx context.Context, ns string, text []byte, selected selecti
 		if list == listThere {
 			list = "" // so that it is known who has changed it last
 		}
-		recipients, err := c.recipientsOf(ctx, reference{ns: ns}, list)
-		if err == nil && !recipients.areStored() && canAsk() {
-			recipients, err = c.firstRecipients(ctx, ns)
+		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, list)
+		if err == nil && !recipients.isStored() && canAsk() {
+			recipients, err = c.initialRecipients(ctx, ns)
 		}
 		if err != nil {
 			return sealed, err
 		}
-		encrypted, err := recipients.sealAll(open)
+		encrypted, err := recipients.encryptAll(open)
 		if err != nil {
 			return sealed, err
 		}
@@ -116,9 +116,9 @@ func checkRecipients(values map[string]string) error {
 	return nil
 }
 
-// valuesThere returns the values that a namespace has now for the names in a file. It asks what the file would change if all its values were empty, so
+// existingValues returns the values that a namespace has now for the names in a file. It asks what the file would change if all its values were empty, so
 // no node sees one of them.
-func (c *cli) valuesThere(ctx context.Context, f importFile) (there map[string]string, isNew bool, err error) {
+func (c *cli) existingValues(ctx context.Context, f importFile) (there map[string]string, isNew bool, err error) {
 	blank, sameName := map[string]string{}, map[string]string{}
 	for name := range f.values() {
 		blank[name] = ""
@@ -126,7 +126,7 @@ func (c *cli) valuesThere(ctx context.Context, f importFile) (there map[string]s
 	hasNames := f.object == nil && !f.isConsulExport
 	if !hasNames { // a new key may have the name that a secret has for programs
 		keys, err := c.keysOf(ctx, reference{ns: f.ns}, preferLinearizable)
-		if err != nil && !isMissing(err) {
+		if err != nil && !isNotFound(err) {
 			return nil, false, err
 		}
 		for key := range f.values() {
@@ -162,8 +162,8 @@ func (c *cli) valuesThere(ctx context.Context, f importFile) (there map[string]s
 	return there, !would.version.exists(), nil
 }
 
-// secretsAmong returns the secrets whose values do not change, as they are sealed, and those that are still to be sealed.
-func secretsAmong(values, there map[string]string, selected selection) (same, open map[string]string, err error) {
+// classifySecrets returns the secrets whose values do not change, as they are sealed, and those that are still to be sealed.
+func classifySecrets(values, there map[string]string, selected secretSelection) (same, open map[string]string, err error) {
 	for _, name := range selected.names {
 		if _, isGiven := values[name]; !isGiven {
 			return nil, nil, usageErrorf("there is no setting %s to seal; -secret=A,B names lines of a file, and -secret alone seals all", truncate(name, 100))
@@ -177,7 +177,7 @@ func secretsAmong(values, there map[string]string, selected selection) (same, op
 			if _, err := decryptSecret(value); err == errCorruptSecret {
 				return nil, nil, fmt.Errorf("%s is a damaged text of age, so nothing was changed; copy it again", name)
 			}
-		case isEncrypted(was) && isSame(was, value):
+		case isEncrypted(was) && secretEquals(was, value):
 			same[name] = was
 		case value == redactedValue:
 			return nil, nil, fmt.Errorf("%s is no secret there, so %s cannot stand for it; confman copy takes secrets from another namespace", name, redactedValue)
@@ -191,8 +191,8 @@ func secretsAmong(values, there map[string]string, selected selection) (same, op
 	return same, open, nil
 }
 
-// isSame reports whether a value is that of a secret, as far as this user can tell.
-func isSame(secret, value string) bool {
+// secretEquals reports whether a value is that of a secret, as far as this user can tell.
+func secretEquals(secret, value string) bool {
 	if value == redactedValue {
 		return true
 	}
@@ -200,8 +200,8 @@ func isSame(secret, value string) bool {
 	return err == nil && opened == value
 }
 
-// tellRecipients says what a new AGE_RECIPIENTS means: who is left out, and that secrets which are there stay as they are sealed.
-func tellRecipients(ns, before, now string) {
+// warnRecipientChange says what a new AGE_RECIPIENTS means: who is left out, and that secrets which are there stay as they are sealed.
+func warnRecipientChange(ns, before, now string) {
 	old, stay := splitRecipients(before), splitRecipients(now)
 	gone := slices.DeleteFunc(slices.Clone(old), func(recipient string) bool { return slices.Contains(stay, recipient) })
 	if len(gone) > 0 {
@@ -212,74 +212,74 @@ func tellRecipients(ns, before, now string) {
 	}
 }
 
-// recipients are who can open the secrets of a namespace.
-type recipients struct {
-	ns     string
-	keys   []age.Recipient
-	chosen string // by whom and when
-	first  string // what AGE_RECIPIENTS gets for them in a namespace that has none yet
+// recipientSet are who can open the secrets of a namespace.
+type recipientSet struct {
+	ns         string
+	keys       []age.Recipient
+	lastChange string // by whom and when
+	initial    string // what AGE_RECIPIENTS gets for them in a namespace that has none yet
 }
 
-// areStored reports whether AGE_RECIPIENTS names them, in the namespace or in what is sent.
-func (r recipients) areStored() bool { return len(r.keys) > 0 && r.first == "" }
+// isStored reports whether AGE_RECIPIENTS names them, in the namespace or in what is sent.
+func (r recipientSet) isStored() bool { return len(r.keys) > 0 && r.initial == "" }
 
-// recipientsOf returns the recipients of a namespace: those in a new list, the value of AGE_RECIPIENTS, or without one those that it has.
-func (c *cli) recipientsOf(ctx context.Context, ref reference, list string) (recipients, error) {
-	r := recipients{ns: ref.ns}
+// loadRecipients returns the recipients of a namespace: those in a new list, the value of AGE_RECIPIENTS, or without one those that it has.
+func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (recipientSet, error) {
+	r := recipientSet{ns: ref.ns}
 	if list == "" {
 		e, err := c.getEntry(ctx, ref, recipientsKey)
-		if isMissing(err) {
-			all, err := c.people(ctx)
-			always := all.keysOf(alwaysRecipient)
+		if isNotFound(err) {
+			all, err := c.loadAddressBook(ctx)
+			always := all.publicKeys(alwaysRecipient)
 			if err != nil || len(always) == 0 { // there are none yet
 				return r, err
 			}
 			own, _ := ownPublicKeys()
-			return newRecipients(ref.ns, own, always)
+			return newRecipientSet(ref.ns, own, always)
 		}
 		if err != nil {
 			return r, err
 		}
 		list = e.Value
 		at, _ := time.Parse(time.RFC3339, e.UpdatedAt)
-		r.chosen = fmt.Sprintf(", last changed by %s %s", e.UpdatedBy, ago(time.Since(at)))
+		r.lastChange = fmt.Sprintf(", last changed by %s %s", e.UpdatedBy, ago(time.Since(at)))
 	}
 	var err error
 	r.keys, err = parseRecipients(list)
 	return r, err
 }
 
-// newRecipients returns the first recipients of a namespace.
-func newRecipients(ns string, public ...[]string) (recipients, error) {
-	r := recipients{ns: ns, first: strings.Join(withoutRepeats(public...), " ")}
+// newRecipientSet returns the first recipients of a namespace.
+func newRecipientSet(ns string, public ...[]string) (recipientSet, error) {
+	r := recipientSet{ns: ns, initial: strings.Join(uniqueStrings(public...), " ")}
 	var err error
-	r.keys, err = parseRecipients(r.first)
+	r.keys, err = parseRecipients(r.initial)
 	return r, err
 }
 
-func (r recipients) String() string {
+func (r recipientSet) String() string {
 	if len(r.keys) == 1 {
-		return "sealed for 1 reader" + r.chosen
+		return "sealed for 1 reader" + r.lastChange
 	}
-	return fmt.Sprintf("sealed for %d readers%s", len(r.keys), r.chosen)
+	return fmt.Sprintf("sealed for %d readers%s", len(r.keys), r.lastChange)
 }
 
-// public returns their public keys.
-func (r recipients) public() (all []string) {
+// publicKeys returns their public keys.
+func (r recipientSet) publicKeys() (all []string) {
 	for _, key := range r.keys {
 		all = append(all, fmt.Sprint(key))
 	}
 	return all
 }
 
-// hasOwn reports whether this user is one of the recipients.
-func (r recipients) hasOwn() bool {
+// includesUser reports whether this user is one of the recipients.
+func (r recipientSet) includesUser() bool {
 	own, _ := ownPublicKeys()
-	return slices.ContainsFunc(r.public(), func(key string) bool { return slices.Contains(own, key) })
+	return slices.ContainsFunc(r.publicKeys(), func(key string) bool { return slices.Contains(own, key) })
 }
 
 // check returns an error if there are no recipients.
-func (r recipients) check() error {
+func (r recipientSet) check() error {
 	if len(r.keys) == 0 {
 		return fmt.Errorf(`%s has no readers of secrets yet; confman -keygen age makes a key for you, and then confman set %s %s="$(confman -keygen age)" makes you a reader`,
 			r.ns, r.ns, recipientsKey)
@@ -287,9 +287,9 @@ func (r recipients) check() error {
 	return nil
 }
 
-// sealAll encrypts values for the recipients. If the namespace does not list them yet, the result
+// encryptAll encrypts values for the recipients. If the namespace does not list them yet, the result
 // includes AGE_RECIPIENTS.
-func (r recipients) sealAll(values map[string]string) (sealed map[string]string, err error) {
+func (r recipientSet) encryptAll(values map[string]string) (sealed map[string]string, err error) {
 	sealed = map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if err := r.check(); err != nil {
@@ -299,26 +299,26 @@ func (r recipients) sealAll(values map[string]string) (sealed map[string]string,
 			return nil, fmt.Errorf("%s cannot be sealed: %w", name, err)
 		}
 	}
-	if r.first != "" {
-		sealed[recipientsKey] = r.first
+	if r.initial != "" {
+		sealed[recipientsKey] = r.initial
 	}
 	return sealed, nil
 }
 
-// An openNamespace has the secrets of a namespace as this user can open them.
-type openNamespace struct {
+// An decryptedNamespace has the secrets of a namespace as this user can open them.
+type decryptedNamespace struct {
 	ns      string
 	version namespaceVersion  // at which the secrets were read
 	secrets map[string]string // by key
 }
 
-// closedSecrets are the names of secrets that this user cannot open, by the reason.
-type closedSecrets map[string][]string
+// decryptErrors are the names of secrets that this user cannot open, by the reason.
+type decryptErrors map[string][]string
 
-func (s closedSecrets) add(name string, why error) { s[why.Error()] = append(s[why.Error()], name) }
+func (s decryptErrors) add(name string, why error) { s[why.Error()] = append(s[why.Error()], name) }
 
 // err names them all. Without any it is nil.
-func (s closedSecrets) err() error {
+func (s decryptErrors) err() error {
 	var all []error
 	for _, why := range slices.Sorted(maps.Keys(s)) {
 		names := slices.Sorted(slices.Values(s[why]))
@@ -331,17 +331,17 @@ func (s closedSecrets) err() error {
 	return errors.Join(all...)
 }
 
-// openNamespace opens all secrets of a namespace, or none. One that is not there has none.
-func (c *cli) openNamespace(ctx context.Context, ns string) (open openNamespace, err error) {
-	open = openNamespace{ns: ns, secrets: map[string]string{}}
+// decryptNamespace opens all secrets of a namespace, or none. One that is not there has none.
+func (c *cli) decryptNamespace(ctx context.Context, ns string) (open decryptedNamespace, err error) {
+	open = decryptedNamespace{ns: ns, secrets: map[string]string{}}
 	_, open.version, err = c.getNamespace(ctx, ns)
-	if isMissing(err) {
+	if isNotFound(err) {
 		return open, nil
 	}
 	if err != nil {
 		return open, err
 	}
-	closed := closedSecrets{}
+	closed := decryptErrors{}
 	for e, err := range listEntries[entry](ctx, &c.apiClient, reference{ns: ns}, linearizable) {
 		if err != nil {
 			return open, err
@@ -351,7 +351,7 @@ func (c *cli) openNamespace(ctx context.Context, ns string) (open openNamespace,
 		}
 		value, err := decryptSecret(e.Value)
 		if err != nil {
-			closed.add(e.Key, wayOut(ns, err))
+			closed.add(e.Key, withShareHint(ns, err))
 		}
 		open.secrets[e.Key] = value
 	}
@@ -368,25 +368,25 @@ type resealCmd struct{ *cli }
 func (c *resealCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
-	open, err := c.openNamespace(ctx, ns)
+	open, err := c.decryptNamespace(ctx, ns)
 	if err != nil {
 		return err
 	}
-	recipients, err := c.recipientsOf(ctx, reference{ns: ns}, "")
+	recipients, err := c.loadRecipients(ctx, reference{ns: ns}, "")
 	if err != nil {
 		return err
 	}
 	if len(recipients.keys) == 0 { // a copy has brought secrets into a namespace without any
 		own, _ := ownPublicKeys()
-		recipients, err = newRecipients(ns, own)
+		recipients, err = newRecipientSet(ns, own)
 		if err != nil {
 			return err
 		}
 	}
-	if err := c.tellEndedReverts(ctx, []openNamespace{open}); err != nil {
+	if err := c.warnCanceledReverts(ctx, []decryptedNamespace{open}); err != nil {
 		return err
 	}
-	if len(open.secrets) > 0 && !recipients.hasOwn() && canAsk() {
+	if len(open.secrets) > 0 && !recipients.includesUser() && canAsk() {
 		if err := c.confirm("you could not open the secrets of " + ns + " any more yourself; seal them all the same?"); err != nil {
 			return err
 		}
@@ -395,7 +395,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 		fmt.Printf("%s has no secrets\n", ns)
 		return nil
 	}
-	secrets, err := recipients.sealAll(open.secrets) // all, before the first one is sent
+	secrets, err := recipients.encryptAll(open.secrets) // all, before the first one is sent
 	if err != nil {
 		return err
 	}
@@ -426,11 +426,11 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 // set and edit ask whether to encrypt what looks like a password, before any node sees it. Whoever says yes first in a new namespace becomes the first
 // one who can open its secrets.
 
-// offerToSeal asks whether settings that look like passwords should be secrets, and returns the names of those that should. Where nobody can be asked, it
+// offerEncryption asks whether settings that look like passwords should be secrets, and returns the names of those that should. Where nobody can be asked, it
 // says how to seal them.
-func (c *cli) offerToSeal(ctx context.Context, sent sealedFile, ns string, selected selection) (names []string, err error) {
+func (c *cli) offerEncryption(ctx context.Context, sent encryptedFile, ns string, selected secretSelection) (names []string, err error) {
 	for name, value := range sent.values {
-		before, isThere := sent.there[name]
+		before, isThere := sent.existing[name]
 		isOpenThere := isThere && before != "" && !isEncrypted(before)
 		if !isOpenThere && !isEncrypted(before) && !selected.has(name) && name != recipientsKey && looksLikePassword(name, value) {
 			names = append(names, name)
@@ -439,7 +439,7 @@ func (c *cli) offerToSeal(ctx context.Context, sent sealedFile, ns string, selec
 	if names == nil {
 		return nil, nil
 	}
-	isRules, err := c.holdsRules(ctx, sent, ns)
+	isRules, err := c.isRulesNamespace(ctx, sent, ns)
 	if err != nil || isRules { // what a password must look like is none
 		return nil, err
 	}
@@ -450,16 +450,16 @@ func (c *cli) offerToSeal(ctx context.Context, sent sealedFile, ns string, selec
 		return nil, nil
 	}
 
-	there, err := c.recipientsOf(ctx, reference{ns: ns}, sent.values[recipientsKey])
+	there, err := c.loadRecipients(ctx, reference{ns: ns}, sent.values[recipientsKey])
 	if err != nil {
 		return nil, err
 	}
 	choices, after := defaultYes, "You and your programs can still read them."
 	switch {
-	case !sent.isNew && !there.areStored():
+	case !sent.isNew && !there.isStored():
 		choices = yesOrNo
 		after = fmt.Sprintf("Programs that run with %s start again only if they have a private key.", ns)
-	case there.areStored() && !there.hasOwn():
+	case there.isStored() && !there.includesUser():
 		after = fmt.Sprintf("Whoever can open the secrets of %s can still read them, and you cannot.", ns)
 	}
 	yes, err := askOnTerminal(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, after), choices)
@@ -469,32 +469,32 @@ func (c *cli) offerToSeal(ctx context.Context, sent sealedFile, ns string, selec
 	return names, nil
 }
 
-// holdsRules reports whether a namespace has rules for others, or gets some by what is sent.
-func (c *cli) holdsRules(ctx context.Context, sent sealedFile, ns string) (bool, error) {
+// isRulesNamespace reports whether a namespace has rules for others, or gets some by what is sent.
+func (c *cli) isRulesNamespace(ctx context.Context, sent encryptedFile, ns string) (bool, error) {
 	if sent.isNew || sent.values[rulesKey] != "" {
 		return sent.values[rulesKey] != "", nil
 	}
 	_, err := c.getEntry(ctx, reference{ns: ns}, rulesKey)
-	if isMissing(err) {
+	if isNotFound(err) {
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// firstRecipients returns the public keys for a namespace whose secrets nobody can open yet: this user's, for whom it makes a private key if he has none, and
+// initialRecipients returns the public keys for a namespace whose secrets nobody can open yet: this user's, for whom it makes a private key if he has none, and
 // those that the name always has.
-func (c *cli) firstRecipients(ctx context.Context, ns string) (recipients, error) {
-	all, err := c.people(ctx)
+func (c *cli) initialRecipients(ctx context.Context, ns string) (recipientSet, error) {
+	all, err := c.loadAddressBook(ctx)
 	if err != nil {
-		return recipients{}, err
+		return recipientSet{}, err
 	}
-	always := all.keysOf(alwaysRecipient)
+	always := all.publicKeys(alwaysRecipient)
 	public, missing := ownPublicKeys()
 	if missing != nil && isContainer() && len(always) > 0 {
-		return newRecipients(ns, always)
+		return newRecipientSet(ns, always)
 	}
 	if missing != nil && isContainer() {
-		return recipients{}, fmt.Errorf("nothing was changed: nobody can open secrets of %s yet, and a private key that is made here is lost with this container; "+
+		return recipientSet{}, fmt.Errorf("nothing was changed: nobody can open secrets of %s yet, and a private key that is made here is lost with this container; "+
 			"call confman set on your own machine, or mount a key and name it in CONFMAN_AGE_KEY_FILE", ns)
 	}
 	if missing != nil {
@@ -503,17 +503,17 @@ func (c *cli) firstRecipients(ctx context.Context, ns string) (recipients, error
 			public, err = ownPublicKeys()
 		}
 		if err != nil {
-			return recipients{}, fmt.Errorf("nothing was changed, because no private key can be kept here: %w", err)
+			return recipientSet{}, fmt.Errorf("nothing was changed, because no private key can be kept here: %w", err)
 		}
 		warnf("your private key is in %s; keep a copy in a password manager, because without it the secrets are lost", file)
 	}
 	warnf("a program on another machine needs a private key too: call confman -keygen age there, and then here confman share %s NAME age1...", ns)
 
-	return newRecipients(ns, public, always)
+	return newRecipientSet(ns, public, always)
 }
 
-// withoutRepeats joins lists of public keys.
-func withoutRepeats(lists ...[]string) (all []string) {
+// uniqueStrings joins lists of public keys.
+func uniqueStrings(lists ...[]string) (all []string) {
 	for _, key := range slices.Concat(lists...) {
 		if !slices.Contains(all, key) {
 			all = append(all, key)
@@ -530,30 +530,30 @@ func looksLikePassword(name, value string) bool {
 	if isEncrypted(value) || value == redactedValue {
 		return false
 	}
-	if passwordInValue.MatchString(value) {
+	if passwordValuePattern.MatchString(value) {
 		return true
 	}
 
-	words := envName("_" + wordInside.ReplaceAllString(name, "${1}_$2")) // each word begins with _
-	if !passwordName.MatchString(words) || strings.Contains(words, "_PUBLIC_") {
+	words := envName("_" + camelCaseBoundary.ReplaceAllString(name, "${1}_$2")) // each word begins with _
+	if !passwordNamePattern.MatchString(words) || strings.Contains(words, "_PUBLIC_") {
 		return false
 	}
-	return value != "" && !slices.Contains(switches, strings.ToLower(value)) && !otherValue.MatchString(value)
+	return value != "" && !slices.Contains(booleanWords, strings.ToLower(value)) && !nonPasswordPattern.MatchString(value)
 }
 
-// wordInside is where a word begins in smtpPass.
-var wordInside = regexp.MustCompile(`([a-z0-9])([A-Z])`)
+// camelCaseBoundary is where a word begins in smtpPass.
+var camelCaseBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
 
-// passwordName is for names that end with the word for a password. What follows it in others says that they are about one: TOKEN_TTL, SECRET_NAME.
-var passwordName = regexp.MustCompile(`(` +
+// passwordNamePattern is for names that end with the word for a password. What follows it in others says that they are about one: TOKEN_TTL, SECRET_NAME.
+var passwordNamePattern = regexp.MustCompile(`(` +
 	`(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|API_?KEY)S?` +
 	`|_(DB)?(PASS|PWD|PW)` +
 	`|_SALT` +
 	`|_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|[A-Z]*CRYPT[A-Z]*)_?KEYS?` +
 	`)(_?V?[0-9]+|_(ACCESS|KEY|BASE|VALUE|OLD|NEW|PREVIOUS|TEST|DEV|STAGING|PROD|PRODUCTION))*$`)
 
-// passwordInValue is for values that say themselves what they are. A placeholder for a password, as ${DB_PASSWORD}, is none.
-var passwordInValue = regexp.MustCompile(
+// passwordValuePattern is for values that say themselves what they are. A placeholder for a password, as ${DB_PASSWORD}, is none.
+var passwordValuePattern = regexp.MustCompile(
 	`://[^\s/?#:]*:[^\s/@$<{*][^\s/@]*@` + // in an address
 		`|:[^\s/@:"$<{*][^\s/@:"]*@(tcp|unix)\(` + // of a database in Go
 		`|\b([Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?[^\s"'&;$<{*%]` + // in a connection string
@@ -567,11 +567,11 @@ var passwordInValue = regexp.MustCompile(
 		`|\b([rs]k_(live|test)_\w|whsec_\w|sk-[\w-]{5})[\w-]{15}|\bSG\.[\w-]{16,}\.[\w-]{16}` + // Stripe, OpenAI and others, SendGrid
 		`|^base64:[A-Za-z0-9+/]{43}=$`) // Laravel
 
-// switches are values that turn something on or off, in small letters.
-var switches = []string{"true", "false", "yes", "no", "on", "off", "enabled", "disabled", "null", "nil", "none", "undefined"}
+// booleanWords are values that turn something on or off, in small letters.
+var booleanWords = []string{"true", "false", "yes", "no", "on", "off", "enabled", "disabled", "null", "nil", "none", "undefined"}
 
-// otherValue is for what cannot be a password, although the name says so.
-var otherValue = regexp.MustCompile(`(?s)^(` +
+// nonPasswordPattern is for what cannot be a password, although the name says so.
+var nonPasswordPattern = regexp.MustCompile(`(?s)^(` +
 	`[-+]?[0-9][0-9.,_]*` +
 	`|([0-9]+(\.[0-9]+)?(ns|us|ms|[smhdwy]))+|[0-9]+ ?(second|minute|hour|day|week|month|year)s?|PT?[0-9]+[YMWDHS]` +
 	`|\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|\{\{.*\}\}|<[^>]*>` + // stands for another value

@@ -23,14 +23,14 @@ import (
 type setCmd struct {
 	*cli
 	files  []string // KEY=FILE
-	toSeal selection
+	toSeal secretSelection
 }
 
 func (c *setCmd) register(f *flag.FlagSet) {
 	f.Func("f", "set a key to the contents of a file, given as `KEY=FILE`; repeatable", func(s string) error { c.files = append(c.files, s); return nil })
 	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
 	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file", func(names string) error {
-		c.toSeal = selection{isGiven: true}
+		c.toSeal = secretSelection{enabled: true}
 		if names != "true" {
 			c.toSeal.names = strings.Split(names, ",")
 		}
@@ -52,7 +52,7 @@ func (c *setCmd) check(args []string) error {
 	for i, setting := range settings {
 		// Errors do not echo the argument, which may be a password.
 		key, _, hasValue := strings.Cut(setting, "=")
-		if !hasValue && !c.toSeal.isGiven {
+		if !hasValue && !c.toSeal.enabled {
 			return fmt.Errorf("argument %d is not KEY=VALUE; quote values that contain spaces", i+2)
 		}
 		if key != strings.TrimSpace(key) {
@@ -70,9 +70,9 @@ func (c *setCmd) check(args []string) error {
 // run changes settings: those on the command line, or the lines of standard input.
 func (c *setCmd) run(ctx context.Context, args []string) error {
 	ns, settings := args[0], args[1:]
-	asksForSecret := c.toSeal.isGiven && len(settings) > 0 && !strings.Contains(settings[0], "=")
+	asksForSecret := c.toSeal.enabled && len(settings) > 0 && !strings.Contains(settings[0], "=")
 	if asksForSecret && !canAsk() { // nobody types a password for which there is no recipient; on a terminal seal makes the first one
-		recipients, err := c.recipientsOf(ctx, reference{ns: ns}, "")
+		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, "")
 		if err != nil {
 			return err
 		}
@@ -85,7 +85,7 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	file, err := c.seal(ctx, ns, text, c.toSeal)
+	file, err := c.encryptFile(ctx, ns, text, c.toSeal)
 	if err != nil {
 		return err
 	}
@@ -117,12 +117,12 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 }
 
 // changes shows what a file has changed, as undo does. It is for the one who has typed it, and for nobody who looks over his shoulder.
-func (f sealedFile) changes() string {
+func (f encryptedFile) changes() string {
 	const most = 20
 	var diffs []difference
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
-		if before, ok := f.there[name]; !ok || before != f.values[name] {
-			diffs = append(diffs, differenceOf(name, f.there, f.values))
+		if before, ok := f.existing[name]; !ok || before != f.values[name] {
+			diffs = append(diffs, differenceOf(name, f.existing, f.values))
 		}
 	}
 	lines := slices.Collect(strings.Lines(formatDiff(diffs, true)))
@@ -171,13 +171,13 @@ func (c *setCmd) linesToSet(settings []string) (text []byte, err error) {
 // linesOfInput reads lines NAME=VALUE, or a file of another form, from standard input.
 func (c *setCmd) linesOfInput() ([]byte, error) {
 	if terminal(os.Stdin) {
-		if c.toSeal.isGiven {
+		if c.toSeal.enabled {
 			return nil, usageErrorf("name the secret, and you are asked for it: confman set NS -secret KEY")
 		}
 		warnf("type lines NAME=VALUE, and then Ctrl-D")
 	}
 	text, err := readInput(os.Stdin, "standard input")
-	if c.toSeal.isGiven && isPassword(text) {
+	if c.toSeal.enabled && isPassword(text) {
 		return nil, usageErrorf("standard input looks like a password, and not like a line NAME=VALUE; name its setting: confman set NS -secret KEY")
 	}
 	return text, err
@@ -259,7 +259,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	nameEarlierEdits()
 	current, err := c.getSettings(ctx, reference{ns: ns}, readFormat{})
-	if err != nil && !isMissing(err) { // a new namespace starts empty
+	if err != nil && !isNotFound(err) { // a new namespace starts empty
 		return err
 	}
 	stored := current.body
@@ -287,7 +287,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 		return errors.Join(fmt.Errorf("the file is empty, so nothing was saved; confman rm %s deletes all settings", ns), removeEdit(name))
 	}
 
-	sealed, err := c.seal(ctx, ns, after, selection{})
+	sealed, err := c.encryptFile(ctx, ns, after, secretSelection{})
 	if err != nil {
 		return fmt.Errorf("%w\nnothing was saved; %s", err, whereLeft(name, stored, before))
 	}
@@ -501,7 +501,7 @@ func (c *rmCmd) removeNamespace(ctx context.Context, ns string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%s is deleted, revision %s%s\n", ns, revision, c.where())
+	fmt.Printf("%s is deleted, revision %s%s\n", ns, revision, c.serverSuffix())
 	return nil
 }
 
@@ -569,7 +569,7 @@ func (c *cli) review(ctx context.Context, w writeRequest, question string) error
 	printDiff(would.Items...)
 	sayStarts(before)
 
-	c.sayWhere()
+	c.warnIfAmbiguous()
 	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
 		return err
 	}
@@ -595,7 +595,7 @@ func (c *cli) printChange(a writeResult) {
 		fmt.Println("nothing to change")
 		return
 	}
-	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.where())
+	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.serverSuffix())
 	if !a.revertsAt.IsZero() {
 		warnf("this takes itself back at %s; confman keep %d keeps it", clockTime(a.revertsAt), a.Revision)
 	}

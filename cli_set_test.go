@@ -137,8 +137,8 @@ func TestClientFiles(t *testing.T) {
 func TestSetOnce(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
-	proxy := proxyOf(t, n)
-	url, asked := answering(t, proxy.ServeHTTP)
+	proxy := newNodeProxy(t, n)
+	url, asked := newCountingServer(t, proxy.ServeHTTP)
 	s := newShell(t, adminKey, &node{url: url})
 	s.ok("set", "set-once", "A=0")
 
@@ -464,7 +464,7 @@ func TestKeep(t *testing.T) {
 	s.fails(1, said[1], "keep", said[1])
 
 	// What somebody has taken back is no matter any more.
-	s.saying("takes itself back", "", "set", ns, "POOL=30", "-revert", "1h")
+	s.okWithStderr("takes itself back", "", "set", ns, "POOL=30", "-revert", "1h")
 	taken := fmt.Sprint(n.newest(t, ns).Revision)
 	s.ok("undo", ns, taken, "-y")
 	if out, _ := s.terminal(nil, "keep"); strings.Contains(fmt.Sprint(out), taken) {
@@ -494,7 +494,7 @@ func TestKeep(t *testing.T) {
 // TestNotFoundWithoutArguments checks that a 404 is an ordinary error for commands that list.
 func TestNotFoundWithoutArguments(t *testing.T) {
 	t.Parallel()
-	url, _ := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.WriteHeader(http.StatusNotFound)
@@ -680,8 +680,8 @@ func TestGetMap(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	const ns = "get-map"
 	n.request(t, "PATCH", "/api/v1/config/"+ns, `{"debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}`)
-	s.ok("set", ns, "AGE_RECIPIENTS="+s.recipient("ana.key"))
-	s.saying("sealed", "two\nlines \"7\"", "set", ns, "-secret", "db/password")
+	s.ok("set", ns, "AGE_RECIPIENTS="+s.newAgeKey("ana.key"))
+	s.okWithStderr("sealed", "two\nlines \"7\"", "set", ns, "-secret", "db/password")
 	s.ok("set", ns+"-office", "TITLE=c")
 
 	readers := s.ok("get", ns, "AGE_RECIPIENTS")
@@ -693,8 +693,8 @@ func TestGetMap(t *testing.T) {
 	if out := s.ok("get", ns+","+ns+"-office", "-map", "-show"); out != layers {
 		t.Errorf("get -map -show of two namespaces prints %s, want %s", out, layers)
 	}
-	s.saying("written sealed: db/password; -show opens them", "", "get", ns, "-map")
-	s.saying("written sealed: DB_PASSWORD; -show opens them", "", "get", ns+","+ns+"-office", "-map")
+	s.okWithStderr("written sealed: db/password; -show opens them", "", "get", ns, "-map")
+	s.okWithStderr("written sealed: DB_PASSWORD; -show opens them", "", "get", ns+","+ns+"-office", "-map")
 }
 
 // TestGetClosed: get -show names all secrets that it cannot open, and what to do about it.
@@ -703,9 +703,9 @@ func TestGetClosed(t *testing.T) {
 	n := sharedNode(t)
 	ana, bob := newShell(t, adminKey, n), newShell(t, adminKey, n)
 	const ns = "get-closed"
-	ana.ok("set", ns, "AGE_RECIPIENTS="+ana.recipient("ana.key"), "PORT=80")
-	ana.saying("sealed", "A=1\nB=2\n", "set", ns, "-secret")
-	bobs := bob.recipient("bob.key")
+	ana.ok("set", ns, "AGE_RECIPIENTS="+ana.newAgeKey("ana.key"), "PORT=80")
+	ana.okWithStderr("sealed", "A=1\nB=2\n", "set", ns, "-secret")
+	bobs := bob.newAgeKey("bob.key")
 	for _, args := range [][]string{{"get", ns, "-show"}, {"get", ns + "," + ns, "-show"}, {"get", ns, "-show", "-where"}, {"get", ns, "-show", "-map"}, {"run", ns, "--", "true"}} {
 		bob.fails(1, "A, B are secrets that cannot be opened: it is sealed for others; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
 	}
@@ -758,7 +758,7 @@ func TestTerminalEscapes(t *testing.T) {
 	t.Parallel()
 	const ns, value = "escapes", "a\x1b[31m\u009b0m\amark"
 	s := newShell(t, adminKey, sharedNode(t))
-	s.saying("", "", "set", ns, "A="+value)
+	s.okWithStderr("", "", "set", ns, "A="+value)
 	writeFile(t, filepath.Join(s.dir, value), "")
 	for _, line := range []string{
 		"get escapes", "get escapes A", "get escapes -plain", "get escapes -where", "get escapes -map",
@@ -848,9 +848,9 @@ func TestApply(t *testing.T) {
 	}
 
 	// What is as the files say may be so only for a while.
-	pipeline.saying("takes itself back", "", "set", "apply-common", "LOG_LEVEL=debug", "-revert", "1h")
+	pipeline.okWithStderr("takes itself back", "", "set", "apply-common", "LOG_LEVEL=debug", "-revert", "1h")
 	file("apply-common.env", "LOG_LEVEL=debug\n")
-	reads.saying("apply-common: LOG_LEVEL is like this only until ", "", "apply", "-n", "settings")
+	reads.okWithStderr("apply-common: LOG_LEVEL is like this only until ", "", "apply", "-n", "settings")
 	pipeline.ok("set", "apply-common", "LOG_LEVEL=info")
 	file("apply-common.env", "LOG_LEVEL=info\n")
 

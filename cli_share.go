@@ -14,40 +14,40 @@ import (
 	"time"
 )
 
-// people are the settings of confman.names, by name.
-type people map[string]entry
+// addressBook are the settings of confman.names, by name.
+type addressBook map[string]entry
 
-// keysOf returns the public keys of a name.
-func (p people) keysOf(name string) []string { return splitRecipients(p[name].Value) }
+// publicKeys returns the public keys of a name.
+func (p addressBook) publicKeys(name string) []string { return splitRecipients(p[name].Value) }
 
-// nameOf returns the name that a public key has, or its end.
-func (p people) nameOf(public string) string {
+// displayName returns the name that a public key has, or its end.
+func (p addressBook) displayName(public string) string {
 	for _, name := range slices.Sorted(maps.Keys(p)) {
-		if name != alwaysRecipient && slices.Contains(p.keysOf(name), public) {
+		if name != alwaysRecipient && slices.Contains(p.publicKeys(name), public) {
 			return name
 		}
 	}
-	return endOfKey(public)
+	return abbreviateKey(public)
 }
 
-func endOfKey(public string) string { return "..." + public[max(0, len(public)-8):] }
+func abbreviateKey(public string) string { return "..." + public[max(0, len(public)-8):] }
 
-// people returns who has a name. Somebody who may not read the names sees none.
-func (c *cli) people(ctx context.Context) (people, error) {
+// loadAddressBook returns who has a name. Somebody who may not read the names sees none.
+func (c *cli) loadAddressBook(ctx context.Context) (addressBook, error) {
 	entries, err := collect(listEntries[entry](ctx, &c.apiClient, reference{ns: namesNamespace}, linearizable))
-	if err != nil && !isMissing(err) && !errors.Is(err, errForbidden) {
+	if err != nil && !isNotFound(err) && !errors.Is(err, errForbidden) {
 		return nil, err
 	}
-	all := people{}
+	all := addressBook{}
 	for _, e := range entries {
 		all[e.Key] = e
 	}
 	return all, nil
 }
 
-// recipientsIn returns the public keys in AGE_RECIPIENTS of each namespace that a pattern names, which may have one star. Some of these may have secrets
+// findRecipientLists returns the public keys in AGE_RECIPIENTS of each namespace that a pattern names, which may have one star. Some of these may have secrets
 // that an undo has brought back, and that are sealed for others.
-func (c *cli) recipientsIn(ctx context.Context, pattern string) (lists map[string][]string, areOld map[string]bool, err error) {
+func (c *cli) findRecipientLists(ctx context.Context, pattern string) (lists map[string][]string, areOld map[string]bool, err error) {
 	begin, end, hasStar := strings.Cut(pattern, "*")
 	isMeant := func(ns string) bool {
 		return ns == pattern || hasStar && len(ns) >= len(begin+end) && strings.HasPrefix(ns, begin) && strings.HasSuffix(ns, end)
@@ -65,7 +65,7 @@ func (c *cli) recipientsIn(ctx context.Context, pattern string) (lists map[strin
 		if err != nil {
 			return nil, nil, err
 		}
-		if list := lists[e.Namespace]; list != nil && isEncrypted(e.Value) && countRecipients(e.Value) != len(withoutRepeats(list)) {
+		if list := lists[e.Namespace]; list != nil && isEncrypted(e.Value) && countRecipients(e.Value) != len(uniqueStrings(list)) {
 			areOld[e.Namespace] = true
 		}
 	}
@@ -96,23 +96,23 @@ func (c *shareCmd) check(args []string) error {
 // run lets somebody open the secrets of namespaces, or lists who can.
 func (c *shareCmd) run(ctx context.Context, args []string) error {
 	if len(args) < 2 {
-		return c.listShares(ctx, append(args, "*")[0])
+		return c.listRecipients(ctx, append(args, "*")[0])
 	}
 	pattern, name, given := args[0], args[1], args[2:]
-	all, err := c.people(ctx)
+	all, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return err
 	}
-	keys := withoutRepeats(all.keysOf(name), given)
+	keys := uniqueStrings(all.publicKeys(name), given)
 	if len(keys) == 0 {
-		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); isMissing(err) && !strings.Contains(pattern, "*") {
+		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); isNotFound(err) && !strings.Contains(pattern, "*") {
 			return err
 		}
 		return fmt.Errorf("no public key of %s is known; who it is calls confman -keygen age, and you confman share %s %s and what that prints", name,
 			shellQuote(pattern), name)
 	}
 
-	lists, areOld, err := c.recipientsIn(ctx, pattern)
+	lists, areOld, err := c.findRecipientLists(ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -125,30 +125,30 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 		own, _ := ownPublicKeys()
-		lists[pattern] = withoutRepeats(own, all.keysOf(alwaysRecipient))
+		lists[pattern] = uniqueStrings(own, all.publicKeys(alwaysRecipient))
 	}
 	for ns, list := range lists {
 		isKnown := !slices.ContainsFunc(keys, func(key string) bool { return !slices.Contains(list, key) })
-		lists[ns] = withoutRepeats(list, keys)
+		lists[ns] = uniqueStrings(list, keys)
 		if isKnown && hasStar && !areOld[ns] { // whoever names one namespace may know better
 			delete(lists, ns)
 		}
 	}
 	c.comment = cmp.Or(c.comment, "shared with "+name)
-	question := fmt.Sprintf("let %s open them, whose key ends with %s%s?", name, endOfKey(keys[len(keys)-1]), all.origin(name, given))
+	question := fmt.Sprintf("let %s open them, whose key ends with %s%s?", name, abbreviateKey(keys[len(keys)-1]), all.provenance(name, given))
 	if len(lists) == 0 {
 		fmt.Printf("%s can open them already\n", name)
 	} else if err := c.reshare(ctx, lists, question); err != nil {
 		return err
 	}
-	if len(given) == 0 || slices.Equal(keys, all.keysOf(name)) {
+	if len(given) == 0 || slices.Equal(keys, all.publicKeys(name)) {
 		return nil
 	}
-	return c.keepName(ctx, name, keys)
+	return c.saveName(ctx, name, keys)
 }
 
-// origin says who has stored the keys of a name, and when. For a new key it is "".
-func (p people) origin(name string, given []string) string {
+// provenance says who has stored the keys of a name, and when. For a new key it is "".
+func (p addressBook) provenance(name string, given []string) string {
 	e, isThere := p[name]
 	if len(given) > 0 || !isThere {
 		return ""
@@ -157,8 +157,8 @@ func (p people) origin(name string, given []string) string {
 	return fmt.Sprintf(" and was stored by %s %s", e.UpdatedBy, ago(time.Since(at)))
 }
 
-// keepName stores the public keys of a name. Who may not do that has shared the secrets all the same.
-func (c *shareCmd) keepName(ctx context.Context, name string, keys []string) error {
+// saveName stores the public keys of a name. Who may not do that has shared the secrets all the same.
+func (c *shareCmd) saveName(ctx context.Context, name string, keys []string) error {
 	list := strings.Join(keys, " ")
 	_, err := c.change(ctx, writeRequest{ns: namesNamespace, patch: map[string]*string{name: &list}})
 	if errors.Is(err, errForbidden) {
@@ -168,8 +168,8 @@ func (c *shareCmd) keepName(ctx context.Context, name string, keys []string) err
 	return err
 }
 
-// wayOut adds to the error about a secret that this user cannot open what a colleague has to type for him. On a terminal his private key is made for that.
-func wayOut(ns string, err error) error {
+// withShareHint adds to the error about a secret that this user cannot open what a colleague has to type for him. On a terminal his private key is made for that.
+func withShareHint(ns string, err error) error {
 	own, missing := ownPublicKeys()
 	if err != errNotRecipient && missing == nil { // nobody can open it
 		return err
@@ -186,9 +186,9 @@ func wayOut(ns string, err error) error {
 	return fmt.Errorf("%w; a colleague who can open it types: confman share %s YOUR-NAME %s", errNotRecipient, ns, own[0])
 }
 
-// listShares prints who can open the secrets of namespaces.
-func (c *shareCmd) listShares(ctx context.Context, pattern string) error {
-	lists, _, err := c.recipientsIn(ctx, pattern)
+// listRecipients prints who can open the secrets of namespaces.
+func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
+	lists, _, err := c.findRecipientLists(ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -196,14 +196,14 @@ func (c *shareCmd) listShares(ctx context.Context, pattern string) error {
 		ns := "NS"
 		if validNamespace(pattern) {
 			ns = pattern
-			if _, err := c.keysOf(ctx, reference{ns: ns}, preferLinearizable); isMissing(err) {
+			if _, err := c.keysOf(ctx, reference{ns: ns}, preferLinearizable); isNotFound(err) {
 				return err
 			}
 		}
 		warnf("nobody can open secrets there yet; confman set %s -secret KEY stores the first one", ns)
 		return nil
 	}
-	all, err := c.people(ctx)
+	all, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return err
 	}
@@ -212,13 +212,13 @@ func (c *shareCmd) listShares(ctx context.Context, pattern string) error {
 	for _, ns := range slices.Sorted(maps.Keys(lists)) {
 		var names []string
 		for _, public := range lists[ns] {
-			name := all.nameOf(public)
+			name := all.displayName(public)
 			if slices.Contains(own, public) {
 				name = "you"
 			}
 			names = append(names, name)
 		}
-		fmt.Fprintf(w, "%s\t%s\n", ns, strings.Join(withoutRepeats(names), ", "))
+		fmt.Fprintf(w, "%s\t%s\n", ns, strings.Join(uniqueStrings(names), ", "))
 	}
 	return w.Flush()
 }
@@ -229,12 +229,12 @@ type unshareCmd struct{ *cli }
 // run keeps somebody from opening the secrets of namespaces from now on, and lists those that he could read.
 func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	pattern, name := args[0], args[1]
-	all, err := c.people(ctx)
+	all, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return err
 	}
-	gone := all.keysOf(name)
-	lists, areOld, err := c.recipientsIn(ctx, pattern)
+	gone := all.publicKeys(name)
+	lists, areOld, err := c.findRecipientLists(ctx, pattern)
 	if err != nil {
 		return err
 	}
@@ -244,7 +244,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 		}
 	}
 	end, isEnd := strings.CutPrefix(name, "...") // as share lists a key without a name
-	for _, public := range withoutRepeats(slices.Collect(maps.Values(lists))...) {
+	for _, public := range uniqueStrings(slices.Collect(maps.Values(lists))...) {
 		if public == name || isEnd && strings.HasSuffix(public, end) {
 			gone = append(gone, public)
 		}
@@ -283,10 +283,10 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 func (c *cli) reshare(ctx context.Context, lists map[string][]string, question string) error {
 	own, _ := ownPublicKeys()
 	isOwn := func(public string) bool { return slices.Contains(own, public) }
-	var all []openNamespace
+	var all []decryptedNamespace
 	var faults []error
 	for _, ns := range slices.Sorted(maps.Keys(lists)) {
-		open, err := c.openNamespace(ctx, ns)
+		open, err := c.decryptNamespace(ctx, ns)
 		if err != nil {
 			faults = append(faults, err)
 			continue
@@ -300,7 +300,7 @@ func (c *cli) reshare(ctx context.Context, lists map[string][]string, question s
 	if faults != nil {
 		return errors.Join(faults...)
 	}
-	if err := c.tellEndedReverts(ctx, all); err != nil {
+	if err := c.warnCanceledReverts(ctx, all); err != nil {
 		return err
 	}
 	if err := c.confirm(question); err != nil {
@@ -310,12 +310,12 @@ func (c *cli) reshare(ctx context.Context, lists map[string][]string, question s
 	// Preview every write first, so that one rejected namespace leaves all of them unchanged.
 	var writes []writeRequest
 	for _, open := range all {
-		recipients, err := newRecipients(open.ns, lists[open.ns])
+		recipients, err := newRecipientSet(open.ns, lists[open.ns])
 		if err != nil {
 			return err
 		}
 		w := writeRequest{ns: open.ns, ifMatch: &open.version}
-		if w.values, err = recipients.sealAll(open.secrets); err != nil {
+		if w.values, err = recipients.encryptAll(open.secrets); err != nil {
 			return err
 		}
 		if _, err := c.preview(ctx, w); err != nil {
@@ -333,8 +333,8 @@ func (c *cli) reshare(ctx context.Context, lists map[string][]string, question s
 	return nil
 }
 
-// tellEndedReverts says which changes will not take themselves back if the secrets of namespaces are sealed anew.
-func (c *cli) tellEndedReverts(ctx context.Context, all []openNamespace) error {
+// warnCanceledReverts says which changes will not take themselves back if the secrets of namespaces are sealed anew.
+func (c *cli) warnCanceledReverts(ctx context.Context, all []decryptedNamespace) error {
 	reverts, err := c.listPendingReverts(ctx)
 	for _, r := range reverts {
 		for _, open := range all {

@@ -100,7 +100,7 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 	}
 
 	warnf("too large for one write; restoring takes %d revisions", len(starts))
-	c.sayWhere()
+	c.warnIfAmbiguous()
 	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
 		return err
 	}
@@ -206,19 +206,19 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest) (map[strin
 		}
 		if isEncrypted(value) {
 			if value, err = decryptSecret(value); err != nil {
-				if recipients.first == "" { // otherwise the target inherits the source's recipients
+				if recipients.initial == "" { // otherwise the target inherits the source's recipients
 					warnf("%s is not sealed for the readers of %s, so programs there may not start: %v", d.Key, w.ns, err)
 				}
 				continue
 			}
 		}
-		if isEncrypted(was) && isSame(was, value) {
+		if isEncrypted(was) && secretEquals(was, value) {
 			patch[d.Key] = nil
 		} else {
 			plain[d.Key] = value
 		}
 	}
-	sealed, err := recipients.sealAll(plain)
+	sealed, err := recipients.encryptAll(plain)
 	if err != nil {
 		return nil, err
 	}
@@ -236,30 +236,30 @@ func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest) (map[strin
 
 // recipientsForCopy returns the recipients of a copy's target. A target that has none and receives
 // secrets inherits those of the source.
-func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes []difference) (recipients, error) {
+func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes []difference) (recipientSet, error) {
 	list := ""
 	for _, d := range changes {
 		if d.Key == recipientsKey {
 			list = d.To.Value
 		}
 	}
-	target, err := c.recipientsOf(ctx, reference{ns: w.ns}, list)
+	target, err := c.loadRecipients(ctx, reference{ns: w.ns}, list)
 	hasSecrets := slices.ContainsFunc(changes, func(d difference) bool { return isEncrypted(d.To.Value) })
-	if err != nil || target.areStored() || !hasSecrets {
-		target.first = ""
+	if err != nil || target.isStored() || !hasSecrets {
+		target.initial = ""
 		return target, err
 	}
-	source, err := c.recipientsOf(ctx, w.from, "")
+	source, err := c.loadRecipients(ctx, w.from, "")
 	if err != nil {
 		return target, err
 	}
-	all, err := c.people(ctx)
+	all, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return target, err
 	}
-	target, err = newRecipients(w.ns, source.public(), all.keysOf(alwaysRecipient))
-	if !source.areStored() {
-		target.first = ""
+	target, err = newRecipientSet(w.ns, source.publicKeys(), all.publicKeys(alwaysRecipient))
+	if !source.isStored() {
+		target.initial = ""
 	}
 	return target, err
 }
@@ -283,13 +283,13 @@ func (c *keepCmd) run(ctx context.Context, args []string) error {
 	}
 	revision := strings.TrimPrefix(args[0], "@")
 	err := c.cancelRevert(ctx, revision)
-	if isMissing(err) {
+	if isNotFound(err) {
 		return fmt.Errorf(`revision %s has no scheduled revert; run "confman keep" to list them`, revision)
 	}
 	if err != nil {
 		return err
 	}
-	fmt.Printf("change %s stays%s\n", revision, c.where())
+	fmt.Printf("change %s stays%s\n", revision, c.serverSuffix())
 	return nil
 }
 

@@ -48,7 +48,7 @@ type namespaceVersion struct {
 	revision string // that the reference in the request resolved to
 }
 
-func versionOf(h http.Header) namespaceVersion {
+func parseNamespaceVersion(h http.Header) namespaceVersion {
 	return namespaceVersion{h.Get("ETag"), cmp.Or(h.Get("Confman-At"), h.Get("Confman-Revision"))}
 }
 
@@ -101,7 +101,7 @@ func (c *apiClient) getSettings(ctx context.Context, ref reference, format readF
 	if err != nil {
 		return namespaceData{}, err
 	}
-	return namespaceData{versionOf(resp.header), format.asMap, resp.body}, nil
+	return namespaceData{parseNamespaceVersion(resp.header), format.asMap, resp.body}, nil
 }
 
 // A longPoll makes a read wait until the namespace changes.
@@ -137,10 +137,10 @@ func (c *apiClient) pollSettings(ctx context.Context, ref reference, level consi
 	if resp.status == http.StatusNotModified && poll != nil {
 		return namespaceData{}, errUnchanged
 	}
-	version := versionOf(resp.header)
+	version := parseNamespaceVersion(resp.header)
 	if resp.status != http.StatusOK || !version.exists() {
 		const format = "%s returned status %d, but the header ETag is missing; a proxy may be changing responses"
-		return namespaceData{}, unreachedError(fmt.Sprintf(format, c.urls[0], resp.status))
+		return namespaceData{}, unreachableError(fmt.Sprintf(format, c.urls[0], resp.status))
 	}
 	return namespaceData{version, req.query.Has("map"), resp.body}, nil
 }
@@ -148,7 +148,7 @@ func (c *apiClient) pollSettings(ctx context.Context, ref reference, level consi
 // getVersion resolves a reference without transferring its settings.
 func (c *apiClient) getVersion(ctx context.Context, ref reference, level consistency) (namespaceVersion, error) {
 	resp, err := c.read(ctx, newGetRequest(configPath(ref), "limit", "1"), level)
-	return versionOf(resp.header), err
+	return parseNamespaceVersion(resp.header), err
 }
 
 // getValue returns the value of a key, or its entry as JSON.
@@ -195,7 +195,7 @@ func (c *apiClient) listNamespaces(ctx context.Context, prefix string, level con
 func (c *apiClient) getNamespace(ctx context.Context, ns string) (namespace, namespaceVersion, error) {
 	resp, err := c.read(ctx, newGetRequest(namespacePath(ns)), linearizable)
 	n, err := decodeResponse[namespace](resp, err)
-	return n, versionOf(resp.header), err
+	return n, parseNamespaceVersion(resp.header), err
 }
 
 // deleteNamespace deletes an empty namespace and returns the new revision.
@@ -283,7 +283,7 @@ func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result w
 
 	resp, err := c.mutate(ctx, req)
 	result, err = decodeResponse[writeResult](resp, err)
-	result.version = versionOf(resp.header)
+	result.version = parseNamespaceVersion(resp.header)
 	result.revertsAt, _ = time.Parse(time.RFC3339, resp.header.Get("Confman-Reverts-At"))
 	return result, err
 }

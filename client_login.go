@@ -29,73 +29,73 @@ import (
 
 // credentials are the source of the API key. At most one of key, keyFile and job is set.
 type credentials struct {
-	key     string
-	keyFile string     // read for each request
-	job     *githubJob // requests tokens
-	keyFrom string     // where they were found, for error messages
+	key       string
+	keyFile   string             // read for each request
+	github    *githubTokenSource // requests tokens
+	keySource string             // where they were found, for error messages
 }
 
 // A serverChoice records how find chose the server.
 type serverChoice struct {
-	which    string // completes "the server ...", such as "that was started here"
-	byLogin  bool   // only the last login identifies it
-	isUnsure bool   // the user may have meant another server
-	dir      string // the data directory, if the node must be running on this machine
+	origin       string // completes "the server ...", such as "that was started here"
+	fromLogin    bool   // only the last login identifies it
+	ambiguous    bool   // the user may have meant another server
+	localDataDir string // the data directory, if the node must be running on this machine
 }
 
-// find finds out which server is meant, and what the key for it is.
-func (c *apiClient) find(ctx context.Context) error {
+// selectServer finds out which server is meant, and what the key for it is.
+func (c *apiClient) selectServer(ctx context.Context) error {
 	given := os.Getenv("CONFMAN_URL")
-	here, hereErr := localServerIn("data")
-	usual := usualURL
+	here, hereErr := findLocalServer("data")
+	usual := defaultServerURL
 	if here.dir != "" && isServed(here.dir) {
 		usual = here.url
 	}
-	named, err := parseAddresses(cmp.Or(given, usual))
+	named, err := parseServerSpec(cmp.Or(given, usual))
 	if err != nil {
 		return err
 	}
 	urls := named.urls
-	key, err := cleanKey(cmp.Or(os.Getenv("CONFMAN_KEY"), named.key))
+	key, err := cleanAPIKey(cmp.Or(os.Getenv("CONFMAN_KEY"), named.key))
 	if err != nil {
 		return err
 	}
-	c.keyFrom = "CONFMAN_KEY"
+	c.keySource = "CONFMAN_KEY"
 	if os.Getenv("CONFMAN_KEY") == "" {
-		c.keyFrom = "the link in CONFMAN_URL"
+		c.keySource = "the link in CONFMAN_URL"
 	}
 	if key == "" && os.Getenv("CONFMAN_KEY_FILE") != "" {
 		c.keyFile = os.Getenv("CONFMAN_KEY_FILE")
-		c.keyFrom = "the file " + c.keyFile + ", which CONFMAN_KEY_FILE names"
+		c.keySource = "the file " + c.keyFile + ", which CONFMAN_KEY_FILE names"
 	}
 	hasKey := key != "" || c.keyFile != ""
 	logins, err := readLogins()
 	if err != nil && !hasKey {
 		return err
 	}
-	known, isKnown := loginOf(logins, urls)
-	c.which = "of CONFMAN_URL"
+	known, isKnown := findLogin(logins, urls)
+	c.origin = "of CONFMAN_URL"
 	if hasKey && given == "" {
-		c.which = "on this machine, because CONFMAN_KEY is set"
+		c.origin = "on this machine, because CONFMAN_KEY is set"
 		if c.keyFile != "" {
-			c.which = "on this machine, because CONFMAN_KEY_FILE is set"
+			c.origin = "on this machine, because CONFMAN_KEY_FILE is set"
 		}
-		c.isUnsure = hasOther(logins, urls)
+		c.ambiguous = hasOtherLogin(logins, urls)
 	}
 	if hasKey {
-		c.authority = named.authority
-		return c.use(login{URLs: urls, Key: key, Certificates: known.Certificates})
+		c.caFingerprint = named.caFingerprint
+		return c.configure(savedLogin{URLs: urls, Key: key, Certificates: known.Certificates})
 	}
 
 	// A server that only CONFMAN_URL names gets the key with which somebody signed in to it.
 	if given != "" && !isKnown {
-		known, isKnown = clusterOf(logins, urls)
+		known, isKnown = findClusterLogin(logins, urls)
 	}
 	if given != "" && !isKnown {
-		c.job = jobHere(urls[0])
-		if c.job != nil {
-			c.keyFrom = "GitHub, which has made it for " + urls[0]
-			return c.use(login{URLs: urls})
+		c.github = newGitHubTokenSource(urls[0])
+		if c.github != nil {
+			c.keySource = "GitHub, which has made it for " + urls[0]
+			return c.configure(savedLogin{URLs: urls})
 		}
 		if os.Getenv("GITHUB_ACTIONS") != "" {
 			return fmt.Errorf("there is no API key for %s: give this job permissions: id-token: write, so that it can prove what it is, or set CONFMAN_KEY", given)
@@ -103,56 +103,56 @@ func (c *apiClient) find(ctx context.Context) error {
 		return fmt.Errorf("there is no API key for %s: set CONFMAN_KEY, or sign in with confman login %s", given, urls[0])
 	}
 	if given != "" {
-		c.keyFrom = ofLogin
-		return c.use(login{URLs: urls, Key: known.Key, Certificates: known.Certificates})
+		c.keySource = loginKeySource
+		return c.configure(savedLogin{URLs: urls, Key: known.Key, Certificates: known.Certificates})
 	}
 
 	// Without both it is the node that was started in this directory, else the last login, else the node that systemd runs here.
-	c.keyFrom = "the directory data"
-	isPassedOver := errors.Is(hereErr, errOthersData) && len(logins) > 0 // perhaps no node has made it
+	c.keySource = "the directory data"
+	isPassedOver := errors.Is(hereErr, errForeignDataDir) && len(logins) > 0 // perhaps no node has made it
 	if hereErr != nil && !isPassedOver {
 		return hereErr
 	}
 	if here.key != "" {
-		c.which, c.isUnsure = "that was started here", hasOther(logins, []string{here.url})
-		c.dir = here.dir
-		return c.use(login{URLs: []string{here.url}, Key: here.key, Certificates: known.Certificates})
+		c.origin, c.ambiguous = "that was started here", hasOtherLogin(logins, []string{here.url})
+		c.localDataDir = here.dir
+		return c.configure(savedLogin{URLs: []string{here.url}, Key: here.key, Certificates: known.Certificates})
 	}
 	if len(logins) > 0 {
-		c.keyFrom, c.byLogin = ofLogin, true
-		c.which, c.isUnsure = "of the last login", hasOther(logins, logins[0].URLs) || isPassedOver
-		if err := c.use(logins[0]); err != nil {
+		c.keySource, c.fromLogin = loginKeySource, true
+		c.origin, c.ambiguous = "of the last login", hasOtherLogin(logins, logins[0].URLs) || isPassedOver
+		if err := c.configure(logins[0]); err != nil {
 			return err
 		}
-		c.learnNodes(ctx, logins[0])
+		c.refreshNodes(ctx, logins[0])
 		return nil
 	}
-	c.keyFrom, c.which = serviceData, "that systemd runs here"
-	service, err := localServerIn(serviceData)
+	c.keySource, c.origin = serviceDataDir, "that systemd runs here"
+	service, err := findLocalServer(serviceDataDir)
 	if err != nil {
 		return err
 	}
 	if service.key == "" {
 		return errors.New("there is no API key: sign in with confman login URL, set CONFMAN_KEY, or call confman where a single node was started")
 	}
-	c.dir = service.dir
-	return c.use(login{URLs: []string{service.url}, Key: service.key})
+	c.localDataDir = service.dir
+	return c.configure(savedLogin{URLs: []string{service.url}, Key: service.key})
 }
 
-// hasOther reports whether somebody is signed in to another server than the one that has some of these addresses.
-func hasOther(logins []login, urls []string) bool {
+// hasOtherLogin reports whether somebody is signed in to another server than the one that has some of these addresses.
+func hasOtherLogin(logins []savedLogin, urls []string) bool {
 	isOne := func(url string) bool { return slices.Contains(urls, url) }
-	return slices.ContainsFunc(logins, func(l login) bool { return !slices.ContainsFunc(l.addresses(), isOne) })
+	return slices.ContainsFunc(logins, func(l savedLogin) bool { return !slices.ContainsFunc(l.addresses(), isOne) })
 }
 
-// usualURL is where a single node is if nothing else is said.
-const usualURL = "http://127.0.0.1:5000"
+// defaultServerURL is where a single node is if nothing else is said.
+const defaultServerURL = "http://127.0.0.1:5000"
 
-// ofLogin says where the key of a login is from.
-const ofLogin = "your last confman login there; confman logout forgets it"
+// loginKeySource says where the key of a login is from.
+const loginKeySource = "your last confman login there; confman logout forgets it"
 
-// serviceData is where a node that systemd starts has its data.
-const serviceData = "/var/lib/confman"
+// serviceDataDir is where a node that systemd starts has its data.
+const serviceDataDir = "/var/lib/confman"
 
 // A localServer is a single node of this machine that has made its own key.
 type localServer struct {
@@ -161,18 +161,18 @@ type localServer struct {
 	dir string // of its data; empty if an older program has made it, which does not say where it listens
 }
 
-// localServerIn finds the single node that has its data below a directory. Without one the key is empty.
-func localServerIn(dir string) (local localServer, err error) {
+// findLocalServer finds the single node that has its data below a directory. Without one the key is empty.
+func findLocalServer(dir string) (local localServer, err error) {
 	files := globIn(dir, "*/"+adminKeyFile)
 	if len(files) == 0 {
 		if _, err := os.ReadDir(dir); errors.Is(err, os.ErrPermission) {
-			return local, fmt.Errorf("%s %w", dir, errOthersData)
+			return local, fmt.Errorf("%s %w", dir, errForeignDataDir)
 		}
 		return local, nil
 	}
-	// Anyone can create a data directory in a shared place such as /tmp, but not serviceData.
-	if dir != serviceData && isForeign(files[0]) {
-		return local, fmt.Errorf("%s %w", dir, errOthersData)
+	// Anyone can create a data directory in a shared place such as /tmp, but not serviceDataDir.
+	if dir != serviceDataDir && isForeign(files[0]) {
+		return local, fmt.Errorf("%s %w", dir, errForeignDataDir)
 	}
 	key, err := os.ReadFile(files[0])
 	if errors.Is(err, os.ErrPermission) {
@@ -182,7 +182,7 @@ func localServerIn(dir string) (local localServer, err error) {
 		return local, err
 	}
 	local.key = strings.TrimSpace(string(key))
-	local.url = usualURL
+	local.url = defaultServerURL
 
 	node := filepath.Dir(files[0])
 	address := filepath.Join(node, addressFile)
@@ -204,10 +204,10 @@ func localServerIn(dir string) (local localServer, err error) {
 	return local, nil
 }
 
-var errOthersData = errors.New("belongs to another user, who alone may read the API key in it: call confman as that user, with sudo, or set CONFMAN_KEY")
+var errForeignDataDir = errors.New("belongs to another user, who alone may read the API key in it: call confman as that user, with sudo, or set CONFMAN_KEY")
 
-// cleanKey returns an API key without what editors and Windows put around it.
-func cleanKey(key string) (string, error) {
+// cleanAPIKey returns an API key without what editors and Windows put around it.
+func cleanAPIKey(key string) (string, error) {
 	key = strings.Trim(strings.TrimPrefix(key, byteOrderMark), " \t\r\n'\"")
 	if strings.ContainsFunc(key, func(c rune) bool { return c <= ' ' || c > '~' }) {
 		return "", errors.New("the API key holds a blank or another character that no key has; copy it again")
@@ -215,29 +215,29 @@ func cleanKey(key string) (string, error) {
 	return key, nil
 }
 
-// A serverName is what somebody writes to name a server.
-type serverName struct {
-	urls      []string // of its nodes
-	key       string   // of a link
-	authority string   // the fingerprint in a link, see signInLink
+// A serverSpec is what somebody writes to name a server.
+type serverSpec struct {
+	urls          []string // of its nodes
+	key           string   // of a link
+	caFingerprint string   // the fingerprint in a link, see signInLink
 }
 
-// parseAddresses reads the addresses of a server's nodes, separated by commas or blanks. One may be a link with a key.
-func parseAddresses(text string) (s serverName, err error) {
-	addresses := strings.FieldsFunc(tidyLink(text), func(c rune) bool { return c == ',' || c == ' ' || c == '\n' || c == '\r' })
+// parseServerSpec reads the addresses of a server's nodes, separated by commas or blanks. One may be a link with a key.
+func parseServerSpec(text string) (s serverSpec, err error) {
+	addresses := strings.FieldsFunc(cleanPastedLink(text), func(c rune) bool { return c == ',' || c == ' ' || c == '\n' || c == '\r' })
 	for _, address := range addresses {
 		if strings.HasPrefix(address, "cm_") {
 			return s, usageErrorf("an API key stands where the address of a server belongs; write it like http://10.0.1.11:5000")
 		}
 		base, fragment, _ := strings.Cut(address, "#")
 		if linked, ok := strings.CutPrefix(fragment, "key="); ok {
-			s.key, s.authority, err = splitLink(linked)
-			isInPieces := isCutOff(s.key) && len(addresses) > 1
+			s.key, s.caFingerprint, err = parseLinkFragment(linked)
+			isInPieces := isTruncatedKey(s.key) && len(addresses) > 1
 			if err != nil || isInPieces {
-				return s, errCutOff
+				return s, errTruncatedLink
 			}
 		}
-		u, err := url.Parse(withScheme(strings.TrimRight(base, "/")))
+		u, err := url.Parse(completeURL(strings.TrimRight(base, "/")))
 		isCut := strings.HasPrefix(base, "http:/") && !strings.HasPrefix(base, "http://") || strings.HasPrefix(base, "https:/") && !strings.HasPrefix(base, "https://")
 		if isCut || err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 			return s, usageErrorf("%q is not the address of a server; write it like http://10.0.1.11:5000, and an IPv6 address in brackets", truncate(base, 200))
@@ -250,8 +250,8 @@ func parseAddresses(text string) (s serverName, err error) {
 	return s, nil
 }
 
-// withScheme completes an address that has no scheme. Without a port it is the one that nodes have if nothing else is said.
-func withScheme(address string) string {
+// completeURL completes an address that has no scheme. Without a port it is the one that nodes have if nothing else is said.
+func completeURL(address string) string {
 	if strings.Contains(address, "://") {
 		return address
 	}
@@ -268,28 +268,28 @@ func withScheme(address string) string {
 	return "http://" + address
 }
 
-// A login is a server that somebody has signed in to.
-type login struct {
+// A savedLogin is a server that somebody has signed in to.
+type savedLogin struct {
 	URLs         []string  `json:"urls"`           // of its nodes, as somebody has typed them
 	Nodes        []string  `json:"nodes,omitzero"` // the others, as the server itself has named them
-	Asked        time.Time `json:"asked,omitzero"` // when it has named them
+	NodesFetched time.Time `json:"asked,omitzero"` // when it has named them
 	Key          string    `json:"key"`
 	Certificates string    `json:"certificates,omitzero"` // by which it is known, PEM
 }
 
 // addresses are those of all nodes, in the order in which they are asked.
-func (l login) addresses() []string { return slices.Concat(l.URLs, l.Nodes) }
+func (l savedLogin) addresses() []string { return slices.Concat(l.URLs, l.Nodes) }
 
-func (l login) isSame(other login) bool { return slices.Equal(l.URLs, other.URLs) }
+func (l savedLogin) sameServer(other savedLogin) bool { return slices.Equal(l.URLs, other.URLs) }
 
-// loginFile is where the logins of this user are, the last one first. Only he can read it.
-func loginFile() (string, error) {
+// loginsPath is where the logins of this user are, the last one first. Only he can read it.
+func loginsPath() (string, error) {
 	dir, err := os.UserConfigDir()
 	return filepath.Join(dir, "confman", "servers.json"), err
 }
 
-func readLogins() (logins []login, err error) {
-	name, err := loginFile()
+func readLogins() (logins []savedLogin, err error) {
+	name, err := loginsPath()
 	if err != nil {
 		return nil, nil // without a home there are none
 	}
@@ -308,12 +308,12 @@ func readLogins() (logins []login, err error) {
 
 // updateLogins rewrites the saved logins. It reads them again first, because another command may
 // have changed them while this one was waiting for a server or the user.
-func updateLogins(update func([]login) []login) error {
+func updateLogins(update func([]savedLogin) []savedLogin) error {
 	logins, err := readLogins()
 	if err != nil {
 		return err
 	}
-	name, err := loginFile()
+	name, err := loginsPath()
 	if err != nil {
 		return err
 	}
@@ -327,43 +327,43 @@ func updateLogins(update func([]login) []login) error {
 	return ownAgain(filepath.Dir(name), writeFileSync(linkTarget(name), append(b, '\n')))
 }
 
-// loginOf returns the login of the server that has all of these addresses. No other server may get its key.
-func loginOf(logins []login, urls []string) (login, bool) {
+// findLogin returns the login of the server that has all of these addresses. No other server may get its key.
+func findLogin(logins []savedLogin, urls []string) (savedLogin, bool) {
 	for _, l := range logins {
-		if hasAll(l.URLs, urls) {
+		if containsAll(l.URLs, urls) {
 			return l, true
 		}
 	}
-	return login{}, false
+	return savedLogin{}, false
 }
 
-// clusterOf is loginOf also for nodes that only their cluster has named. It is for that cluster's own key: what a cluster says makes its certificates known for
+// findClusterLogin is findLogin also for nodes that only their cluster has named. It is for that cluster's own key: what a cluster says makes its certificates known for
 // no other one.
-func clusterOf(logins []login, urls []string) (login, bool) {
+func findClusterLogin(logins []savedLogin, urls []string) (savedLogin, bool) {
 	for _, l := range logins {
-		if hasAll(l.addresses(), urls) {
+		if containsAll(l.addresses(), urls) {
 			return l, true
 		}
 	}
-	return login{}, false
+	return savedLogin{}, false
 }
 
-// hasAll reports whether a list has all of some words.
-func hasAll(list, words []string) bool {
+// containsAll reports whether a list has all of some words.
+func containsAll(list, words []string) bool {
 	isMissing := func(word string) bool { return !slices.Contains(list, word) }
 	return !slices.ContainsFunc(words, isMissing)
 }
 
-// use makes r the client of a server.
-func (c *apiClient) use(l login) error {
+// configure makes r the client of a server.
+func (c *apiClient) configure(l savedLogin) error {
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		if c.dir != "" && !isServed(c.dir) { // another program may have the port now, and must not get the key
+		if c.localDataDir != "" && !isServed(c.localDataDir) { // another program may have the port now, and must not get the key
 			start := calledAs()
-			if filepath.Dir(c.dir) == serviceData {
+			if filepath.Dir(c.localDataDir) == serviceDataDir {
 				start = "systemctl start confman"
 			}
-			return nil, fmt.Errorf("the server that has its data in %s does not run; %s starts it again", c.dir, start)
+			return nil, fmt.Errorf("the server that has its data in %s does not run; %s starts it again", c.localDataDir, start)
 		}
 		return (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, network, address)
 	}
@@ -390,36 +390,36 @@ func (c *apiClient) use(l login) error {
 		}
 		t.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
-	c.http = &http.Client{Transport: t, CheckRedirect: followNode}
+	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
 	c.urls, c.key = l.addresses(), l.Key
-	c.server = slices.Min(l.URLs)
+	c.clusterKey = slices.Min(l.URLs)
 	return nil
 }
 
-// sayWhere says once which server is changed, if another one could be meant.
-func (c *apiClient) sayWhere() {
-	if c.isUnsure {
-		warnf("this is for %s, the server %s", hostOf(c.urls[0]), c.which)
-		c.isUnsure = false
+// warnIfAmbiguous says once which server is changed, if another one could be meant.
+func (c *apiClient) warnIfAmbiguous() {
+	if c.ambiguous {
+		warnf("this is for %s, the server %s", stripScheme(c.urls[0]), c.origin)
+		c.ambiguous = false
 	}
 }
 
-// where names the server that was changed, if only a login says which one it is.
-func (c *apiClient) where() string {
-	if !c.byLogin {
+// serverSuffix names the server that was changed, if only a login says which one it is.
+func (c *apiClient) serverSuffix() string {
+	if !c.fromLogin {
 		return ""
 	}
-	return " at " + hostOf(c.urls[0])
+	return " at " + stripScheme(c.urls[0])
 }
 
-func hostOf(address string) string {
+func stripScheme(address string) string {
 	_, host, _ := strings.Cut(address, "://")
 	return host
 }
 
-// chain returns the certificates that the server sends, its authority's last. Without TLS there are none. Nobody gets the API key, so verify may be false: then
+// fetchCertChain returns the certificates that the server sends, its authority's last. Without TLS there are none. Nobody gets the API key, so verify may be false: then
 // the server need not prove yet who it is.
-func (c *apiClient) chain(ctx context.Context, verify bool) ([]*x509.Certificate, error) {
+func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Certificate, error) {
 	var chain atomic.Pointer[[]*x509.Certificate]
 	t := c.http.Transport.(*http.Transport).Clone()
 	if t.TLSClientConfig == nil {
@@ -431,7 +431,7 @@ func (c *apiClient) chain(ctx context.Context, verify bool) ([]*x509.Certificate
 		return nil
 	}
 
-	stranger := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followNode}}
+	stranger := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}}
 	_, err := stranger.do(ctx, newGetRequest("/api"))
 	_, answered := errors.AsType[*apiError](err) // that it has no such route
 	if err != nil && !answered {
@@ -443,9 +443,9 @@ func (c *apiClient) chain(ctx context.Context, verify bool) ([]*x509.Certificate
 	return *chain.Load(), nil
 }
 
-// authorityIn returns the certificate, PEM, whose fingerprint the link to a server has.
-func authorityIn(chain []*x509.Certificate, server serverName) (string, error) {
-	i := slices.IndexFunc(chain, func(cert *x509.Certificate) bool { return fingerprint(cert) == server.authority })
+// findPinnedCA returns the certificate, PEM, whose fingerprint the link to a server has.
+func findPinnedCA(chain []*x509.Certificate, server serverSpec) (string, error) {
+	i := slices.IndexFunc(chain, func(cert *x509.Certificate) bool { return fingerprint(cert) == server.caFingerprint })
 	if i < 0 {
 		return "", fmt.Errorf("%s does not have the certificate that the link names, so it did not get the key; perhaps another machine answers there, or the link is old: ask for a new one",
 			server.urls[0])
@@ -453,43 +453,43 @@ func authorityIn(chain []*x509.Certificate, server serverName) (string, error) {
 	return encodeCertificates(chain[i]), nil
 }
 
-// trustLinked makes the certificate known whose fingerprint is in the link of CONFMAN_URL. A node that does not have it gets no key.
-func (c *apiClient) trustLinked(ctx context.Context, base string) error {
+// trustPinnedCA makes the certificate known whose fingerprint is in the link of CONFMAN_URL. A node that does not have it gets no key.
+func (c *apiClient) trustPinnedCA(ctx context.Context, base string) error {
 	stranger := apiClient{urls: []string{base}, http: c.http}
-	chain, err := stranger.chain(ctx, false)
+	chain, err := stranger.fetchCertChain(ctx, false)
 	if err != nil {
 		return err
 	}
-	certificate, err := authorityIn(chain, serverName{urls: stranger.urls, authority: c.authority})
+	certificate, err := findPinnedCA(chain, serverSpec{urls: stranger.urls, caFingerprint: c.caFingerprint})
 	if err != nil {
-		if known, _ := stranger.chain(ctx, true); known == nil {
-			return unreachedError(err.Error())
+		if known, _ := stranger.fetchCertChain(ctx, true); known == nil {
+			return unreachableError(err.Error())
 		}
 	}
-	c.authority = ""
-	return c.use(login{URLs: c.urls, Key: c.key, Certificates: certificate})
+	c.caFingerprint = ""
+	return c.configure(savedLogin{URLs: c.urls, Key: c.key, Certificates: certificate})
 }
 
-// learnNodes asks the server of a login once a day which nodes it has, so that whoever has signed in at one also knows those that were added later.
-func (c *apiClient) learnNodes(ctx context.Context, l login) {
-	if time.Since(l.Asked) < 24*time.Hour || !hasOnlyHTTPS(l.URLs) {
+// refreshNodes asks the server of a login once a day which nodes it has, so that whoever has signed in at one also knows those that were added later.
+func (c *apiClient) refreshNodes(ctx context.Context, l savedLogin) {
+	if time.Since(l.NodesFetched) < 24*time.Hour || !allHTTPS(l.URLs) {
 		return
 	}
-	nodes, err := c.otherNodes(ctx, l.URLs)
+	nodes, err := c.discoverNodes(ctx, l.URLs)
 	if err != nil {
 		return // the command itself says what is wrong
 	}
-	updateLogins(func(logins []login) []login { // if this fails, the next command asks again
-		if i := slices.IndexFunc(logins, l.isSame); i >= 0 {
-			logins[i].Nodes, logins[i].Asked = nodes, time.Now()
+	updateLogins(func(logins []savedLogin) []savedLogin { // if this fails, the next command asks again
+		if i := slices.IndexFunc(logins, l.sameServer); i >= 0 {
+			logins[i].Nodes, logins[i].NodesFetched = nodes, time.Now()
 		}
 		return logins
 	})
 }
 
-// otherNodes returns the nodes of the server that nobody has typed, as it names them itself. Without TLS anybody on the way could name them, so there are none.
-func (c *apiClient) otherNodes(ctx context.Context, typed []string) (urls []string, err error) {
-	if !hasOnlyHTTPS(typed) {
+// discoverNodes returns the nodes of the server that nobody has typed, as it names them itself. Without TLS anybody on the way could name them, so there are none.
+func (c *apiClient) discoverNodes(ctx context.Context, typed []string) (urls []string, err error) {
+	if !allHTTPS(typed) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -513,28 +513,28 @@ func isLoopbackURL(address string) bool {
 	return err == nil && isLoopback(u.Hostname())
 }
 
-func hasOnlyHTTPS(urls []string) bool {
+func allHTTPS(urls []string) bool {
 	return !slices.ContainsFunc(urls, func(u string) bool { return !strings.HasPrefix(u, "https:") })
 }
 
 // currentKey is the key for the next request.
 func (c credentials) currentKey() (string, error) {
 	if c.keyFile != "" {
-		return keyInFile(c.keyFile)
+		return readAPIKeyFile(c.keyFile)
 	}
-	if c.job != nil {
-		return c.job.token()
+	if c.github != nil {
+		return c.github.token()
 	}
 	return c.key, nil
 }
 
-// keyInFile reads the file that CONFMAN_KEY_FILE names. It is read for each request, because Kubernetes, for example, puts a new token there each hour.
-func keyInFile(name string) (string, error) {
+// readAPIKeyFile reads the file that CONFMAN_KEY_FILE names. It is read for each request, because Kubernetes, for example, puts a new token there each hour.
+func readAPIKeyFile(name string) (string, error) {
 	text, err := readInputFile(name)
 	if err != nil {
 		return "", fmt.Errorf("CONFMAN_KEY_FILE: %w", err)
 	}
-	key, err := cleanKey(string(text))
+	key, err := cleanAPIKey(string(text))
 	if err == nil && key == "" {
 		err = errors.New("the file is empty")
 	}
@@ -544,45 +544,45 @@ func keyInFile(name string) (string, error) {
 	return key, nil
 }
 
-// A githubJob is a job of GitHub Actions that may ask for tokens which say what it is.
-type githubJob struct {
-	address  string // where to ask
-	password string // of the job
-	audience string // for whom the tokens are
+// A githubTokenSource is a job of GitHub Actions that may ask for tokens which say what it is.
+type githubTokenSource struct {
+	requestURL   string // where to ask
+	requestToken string // of the job
+	audience     string // for whom the tokens are
 
 	mu      sync.Mutex // guards the rest
-	current string
+	cached  string
 	renewAt time.Time
 }
 
-// jobHere returns the job that this process is in, or nil if there is none, or it has no permission id-token: write. Its tokens are for a server.
-func jobHere(server string) *githubJob {
+// newGitHubTokenSource returns the job that this process is in, or nil if there is none, or it has no permission id-token: write. Its tokens are for a server.
+func newGitHubTokenSource(server string) *githubTokenSource {
 	address, password := os.Getenv("ACTIONS_ID_TOKEN_REQUEST_URL"), os.Getenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN")
 	if address == "" || password == "" {
 		return nil
 	}
-	return &githubJob{address: address, password: password, audience: server}
+	return &githubTokenSource{requestURL: address, requestToken: password, audience: server}
 }
 
 // token returns a token that is valid for a while. GitHub's last some minutes.
-func (j *githubJob) token() (string, error) {
+func (j *githubTokenSource) token() (string, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if time.Now().Before(j.renewAt) {
-		return j.current, nil
+		return j.cached, nil
 	}
 	asked := time.Now()
-	token, err := j.ask()
+	token, err := j.fetch()
 	if err != nil {
-		return "", unreachedError(fmt.Sprintf("GitHub gives this job no token: %v", err))
+		return "", unreachableError(fmt.Sprintf("GitHub gives this job no token: %v", err))
 	}
-	j.current = token
-	j.renewAt = asked.Add(lifetimeOf(token) / 2)
+	j.cached = token
+	j.renewAt = asked.Add(jwtLifetime(token) / 2)
 	return token, nil
 }
 
-func (j *githubJob) ask() (string, error) {
-	u, err := url.Parse(j.address)
+func (j *githubTokenSource) fetch() (string, error) {
+	u, err := url.Parse(j.requestURL)
 	if err != nil {
 		return "", fmt.Errorf("ACTIONS_ID_TOKEN_REQUEST_URL: %w", err)
 	}
@@ -593,10 +593,10 @@ func (j *githubJob) ask() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	req.Header.Set("Authorization", "Bearer "+j.password)
+	req.Header.Set("Authorization", "Bearer "+j.requestToken)
 	resp, err := (&http.Client{Timeout: silence}).Do(req)
 	if err != nil {
-		return "", causeOf(err)
+		return "", networkCause(err)
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
@@ -612,8 +612,8 @@ func (j *githubJob) ask() (string, error) {
 	return answer.Value, nil
 }
 
-// lifetimeOf is how long a token lasts from its beginning, as it says itself; 0 if it does not.
-func lifetimeOf(token string) time.Duration {
+// jwtLifetime is how long a token lasts from its beginning, as it says itself; 0 if it does not.
+func jwtLifetime(token string) time.Duration {
 	_, rest, _ := strings.Cut(token, ".")
 	body, _, _ := strings.Cut(rest, ".")
 	text, err := base64.RawURLEncoding.DecodeString(body)

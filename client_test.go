@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// proxyOf passes requests on to a node.
-func proxyOf(tb testing.TB, n *node) *httputil.ReverseProxy {
+// newNodeProxy passes requests on to a node.
+func newNodeProxy(tb testing.TB, n *node) *httputil.ReverseProxy {
 	tb.Helper()
 	u, err := url.Parse(n.url)
 	if err != nil {
@@ -28,8 +28,8 @@ func proxyOf(tb testing.TB, n *node) *httputil.ReverseProxy {
 	return proxy
 }
 
-// answering is a program that answers everything in one way, and counts the requests.
-func answering(t *testing.T, answer http.HandlerFunc) (url string, asked *atomic.Int32) {
+// newCountingServer is a program that answers everything in one way, and counts the requests.
+func newCountingServer(t *testing.T, answer http.HandlerFunc) (url string, asked *atomic.Int32) {
 	t.Helper()
 	asked = new(atomic.Int32)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -40,14 +40,14 @@ func answering(t *testing.T, answer http.HandlerFunc) (url string, asked *atomic
 	return srv.URL, asked
 }
 
-// signIn answers as a network does that wants people to sign in first.
-func signIn(w http.ResponseWriter, _ *http.Request) {
+// serveCaptivePortal answers as a network does that wants people to sign in first.
+func serveCaptivePortal(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/html")
 	fmt.Fprint(w, "<html>LEVEL=sign in, please</html>")
 }
 
-// TestClientUnknown: the client settles by the trail whether a change was made whose answer is missing, and makes it again if it was not.
-func TestClientUnknown(t *testing.T) {
+// TestClientUnknownWriteOutcome: the client settles by the trail whether a change was made whose answer is missing, and makes it again if it was not.
+func TestClientUnknownWriteOutcome(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	type loss struct {
@@ -62,7 +62,7 @@ func TestClientUnknown(t *testing.T) {
 		m := losses[name]
 		// A proxy that loses the answer to the first write, or the write.
 		var writes atomic.Int32
-		proxy := proxyOf(t, n)
+		proxy := newNodeProxy(t, n)
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.Method != http.MethodPatch || r.URL.Query().Has("dry-run") || writes.Add(1) > 1 {
 				proxy.ServeHTTP(w, r)
@@ -90,13 +90,13 @@ func TestClientUnknown(t *testing.T) {
 	})
 }
 
-// TestClientTries: a node that cannot serve yet is asked again, whatever the others are like.
-func TestClientTries(t *testing.T) {
+// TestClientRetries: a node that cannot serve yet is asked again, whatever the others are like.
+func TestClientRetries(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	n.put(t, "client-tries", "a", "b")
 	var asked atomic.Int32
-	proxy := proxyOf(t, n)
+	proxy := newNodeProxy(t, n)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if asked.Add(1) < 4 {
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -128,9 +128,9 @@ func TestClientRedirects(t *testing.T) {
 	n, ns := sharedCluster(t).nodes[0], "client-redirects"
 	n.put(t, ns, "A", "1")
 	n.put(t, ns, "B", "2")
-	elsewhere, asked := answering(t, signIn)
+	elsewhere, asked := newCountingServer(t, serveCaptivePortal)
 	for _, status := range []int{301, 302, 303, 307, 308} {
-		moved, _ := answering(t, func(w http.ResponseWriter, r *http.Request) {
+		moved, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, elsewhere+r.URL.Path+"?"+r.URL.RawQuery, status)
 		})
 		s := newShell(t, adminKey, &node{url: moved})
@@ -142,7 +142,7 @@ func TestClientRedirects(t *testing.T) {
 		t.Errorf("%d requests followed a redirect to another program", asked.Load())
 	}
 
-	follower, _ := answering(t, func(w http.ResponseWriter, r *http.Request) {
+	follower, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Confman-Node", "node2")
 		http.Redirect(w, r, n.url+r.URL.Path+"?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
 	})
@@ -154,11 +154,11 @@ func TestClientRedirects(t *testing.T) {
 	}
 }
 
-// TestClientAnswers: what others answer is not taken for a node's answer. If a proxy is in the way, the error names it and NO_PROXY.
-func TestClientAnswers(t *testing.T) {
+// TestClientForeignResponses: what others answer is not taken for a node's answer. If a proxy is in the way, the error names it and NO_PROXY.
+func TestClientForeignResponses(t *testing.T) {
 	t.Parallel()
-	page, _ := answering(t, signIn)
-	forbids, _ := answering(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
+	page, _ := newCountingServer(t, serveCaptivePortal)
+	forbids, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 	direct := newShell(t, adminKey, &node{url: page})
 	direct.fails(1, "Confman-Node is missing", "get", "web")
 	direct.fails(1, "it is not known whether the change was made", "key", "rm", "ci")
@@ -183,23 +183,23 @@ func TestClientAnswers(t *testing.T) {
 	}
 }
 
-// TestClientTags: a proxy that compresses answers changes their tags. Conditions and waits work all the same. Whatever the tags are like, a
+// TestClientProxiedETags: a proxy that compresses answers changes their tags. Conditions and waits work all the same. Whatever the tags are like, a
 // program's settings are asked for once a second at most.
-func TestClientTags(t *testing.T) {
+func TestClientProxiedETags(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	for i, form := range []string{`W/"%s"`, `"%s-gzip"`, `W/"%s;br"`, `"%s"`} {
 		ns := fmt.Sprint("client-tags-", i)
 		n.put(t, ns, "LEVEL", "1")
 		n.put(t, ns, "LEVEL", "2")
-		proxy := proxyOf(t, n)
+		proxy := newNodeProxy(t, n)
 		proxy.ModifyResponse = func(resp *http.Response) error {
 			if tag := resp.Header.Get("ETag"); tag != "" {
 				resp.Header.Set("ETag", fmt.Sprintf(form, strings.Trim(tag, `"`)))
 			}
 			return nil
 		}
-		url, asked := answering(t, func(w http.ResponseWriter, r *http.Request) {
+		url, asked := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
 			if form == `"%s"` { // here nobody ever waits
 				r.Header.Del("If-None-Match")
 			}

@@ -31,24 +31,24 @@ import (
 type apiClient struct {
 	credentials
 	serverChoice
-	urls       []string // of the nodes, in the order in which they are tried
-	server     string   // the smallest configured URL, which identifies the cluster in the cache
-	authority  string   // the CA fingerprint from a sign-in link, until a node has presented the CA
-	http       *http.Client
-	comment    string // recorded in the audit log with each write
-	readsStale bool   // a linearizable read has timed out, so later reads do not attempt one
+	urls          []string // of the nodes, in the order in which they are tried
+	clusterKey    string   // the smallest configured URL, which identifies the cluster in the cache
+	caFingerprint string   // the CA fingerprint from a sign-in link, until a node has presented the CA
+	http          *http.Client
+	comment       string // recorded in the audit log with each write
+	staleReads    bool   // a linearizable read has timed out, so later reads do not attempt one
 }
 
 const (
-	// longWait is how long a node may hold a long poll.
-	longWait = 10 * time.Second
+	// longPollWait is how long a node may hold a long poll.
+	longPollWait = 10 * time.Second
 	// silence is how long a node may take to respond before the client fails over.
 	silence = 15 * time.Second
-	// bodySilence is the same within a response body. It exceeds streamKeepAlive, the heartbeat of a stream.
-	bodySilence = 25 * time.Second
-	// settleTime is how long a write may take to reach the audit log, unless a node specifies it: the
+	// bodyIdleTimeout is the same within a response body. It exceeds streamKeepAlive, the heartbeat of a stream.
+	bodyIdleTimeout = 25 * time.Second
+	// defaultSettleTime is how long a write may take to reach the audit log, unless a node specifies it: the
 	// default RequestTimeout plus a margin.
-	settleTime = 6 * time.Second
+	defaultSettleTime = 6 * time.Second
 	// linearizableTimeout is how long a command waits for a quorum before it accepts stale data.
 	linearizableTimeout = time.Second
 	// probeTimeout limits the requests that a command can do without.
@@ -127,21 +127,21 @@ func (c *apiClient) read(ctx context.Context, req apiRequest, level consistency)
 // readLatest attempts a linearizable read. If no quorum confirms it in time, it reads from any
 // replica and warns once. The read function returns the maximum age of its data, or 0 if unknown.
 func (c *apiClient) readLatest(ctx context.Context, read func(context.Context, consistency) (time.Duration, error)) error {
-	if !c.readsStale {
+	if !c.staleReads {
 		ctx, cancel := context.WithTimeout(ctx, linearizableTimeout)
 		defer cancel()
-		if _, err := read(ctx, linearizable); !isUnreached(err) {
+		if _, err := read(ctx, linearizable); !isUnreachable(err) {
 			return err
 		}
 	}
 
 	var age time.Duration
-	err := untilServed(isUnavailable).do(ctx, func() (err error) {
+	err := electionRetryPolicy(isUnavailable).do(ctx, func() (err error) {
 		age, err = read(ctx, anyReplica)
 		return err
 	})
-	if !c.readsStale && !isUnreached(err) { // a "not found" may be stale too
-		c.readsStale = true
+	if !c.staleReads && !isUnreachable(err) { // a "not found" may be stale too
+		c.staleReads = true
 		old := "old"
 		if age > 0 {
 			old = fmt.Sprintf("%d s old", age/time.Second)
@@ -167,36 +167,36 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 	req.header.Set("X-Correlation-Id", rand.Text())
 	for range 3 {
 		resp, err := c.doWithRetry(ctx, req)
-		if err == nil && mayChange(req.method, req.query) {
-			c.sayWhere()
+		if err == nil && isMutatingRequest(req.method, req.query) {
+			c.warnIfAmbiguous()
 		}
 		failed, ok := errors.AsType[*apiError](err)
-		if !ok || !failed.unknown {
+		if !ok || !failed.outcomeUnknown {
 			return resp, err
 		}
 
-		warnf("it is not known yet whether the change was made; looking into the audit trail in %v", failed.settled)
-		time.Sleep(failed.settled)
-		events, err := c.eventsOf(ctx, req)
+		warnf("it is not known yet whether the change was made; looking into the audit trail in %v", failed.settleTime)
+		time.Sleep(failed.settleTime)
+		events, err := c.eventsForWrite(ctx, req)
 		if err != nil {
 			return resp, fmt.Errorf("it is not known whether the change was made: %w", err)
 		}
 		if len(events) > 0 {
-			c.sayWhere()
+			c.warnIfAmbiguous()
 			revision := events[len(events)-1].Revision
 			resp.header = http.Header{"Confman-Revision": {strconv.FormatUint(revision, 10)}}
 			resp.body = fmt.Appendf(nil, `{"revision":%d,"changed":%d}`, revision, len(events))
 			return resp, nil
 		}
-		if failed.lost {
+		if failed.timedOut {
 			return resp, errors.New("no answer came, and the audit trail does not have the change; look again in a minute before you repeat it, because it may still arrive")
 		}
 	}
 	return apiResponse{}, errors.New("nothing was changed in three tries; try again later")
 }
 
-// eventsOf returns the audit events that a write has caused.
-func (c *apiClient) eventsOf(ctx context.Context, write apiRequest) ([]event, error) {
+// eventsForWrite returns the audit events that a write has caused.
+func (c *apiClient) eventsForWrite(ctx context.Context, write apiRequest) ([]event, error) {
 	path := auditPath("") // API keys belong to no namespace
 	for _, prefix := range []string{"/api/v1/config/", "/api/v1/namespaces/"} {
 		if ns, ok := strings.CutPrefix(write.path, prefix); ok {
@@ -205,7 +205,7 @@ func (c *apiClient) eventsOf(ctx context.Context, write apiRequest) ([]event, er
 	}
 	req := newGetRequest(path, "correlationId", write.header.Get("X-Correlation-Id"))
 	events, err := collect(listItems[event](ctx, c, req, linearizable))
-	if isMissing(err) { // the write would have created the namespace
+	if isNotFound(err) { // the write would have created the namespace
 		return nil, nil
 	}
 	return events, err
@@ -247,8 +247,8 @@ func (p retryPolicy) do(ctx context.Context, attempt func() error) error {
 	}
 }
 
-// untilServed returns the policy that outlasts an election or the restart of a node.
-func untilServed(retryable func(error) bool) retryPolicy {
+// electionRetryPolicy returns the policy that outlasts an election or the restart of a node.
+func electionRetryPolicy(retryable func(error) bool) retryPolicy {
 	return retryPolicy{
 		retryable: retryable,
 		pause:     500 * time.Millisecond,
@@ -260,7 +260,7 @@ func untilServed(retryable func(error) bool) retryPolicy {
 
 // doWithRetry is do, retried during an election. It fails immediately if no node is reachable.
 func (c *apiClient) doWithRetry(ctx context.Context, req apiRequest) (resp apiResponse, err error) {
-	err = untilServed(isUnavailable).do(ctx, func() error {
+	err = electionRetryPolicy(isUnavailable).do(ctx, func() error {
 		resp, err = c.do(ctx, req)
 		return err
 	})
@@ -276,8 +276,8 @@ func (c *apiClient) do(ctx context.Context, req apiRequest) (apiResponse, error)
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		unknown := mayChange(req.method, req.query)
-		return apiResponse{}, &apiError{status: http.StatusBadGateway, text: err.Error(), unknown: unknown, settled: settleTime}
+		unknown := isMutatingRequest(req.method, req.query)
+		return apiResponse{}, &apiError{status: http.StatusBadGateway, message: err.Error(), outcomeUnknown: unknown, settleTime: defaultSettleTime}
 	}
 	return apiResponse{resp.StatusCode, resp.Header, body}, nil
 }
@@ -304,7 +304,7 @@ func (c *apiClient) send(ctx context.Context, req apiRequest) (*http.Response, e
 	if refused != nil {
 		return nil, refused
 	}
-	return nil, unreachedError(strings.Join(unreached, "; "))
+	return nil, unreachableError(strings.Join(unreached, "; "))
 }
 
 // nodeContext gives each node but the last half of the remaining time.
@@ -323,8 +323,8 @@ func (c *apiClient) sendTo(ctx context.Context, base string, r apiRequest, isLas
 			cancel()
 		}
 	}()
-	if c.authority != "" {
-		if err := c.trustLinked(ctx, base); err != nil {
+	if c.caFingerprint != "" {
+		if err := c.trustPinnedCA(ctx, base); err != nil {
 			return nil, err
 		}
 	}
@@ -347,76 +347,76 @@ func (c *apiClient) sendTo(ctx context.Context, base string, r apiRequest, isLas
 	resp, err := c.http.Do(req)
 	if err != nil {
 		c.http.CloseIdleConnections() // they may be dead too
-		return nil, c.unanswered(req, base, err.(*url.Error), connected.Load())
+		return nil, c.transportError(req, base, err.(*url.Error), connected.Load())
 	}
 
-	resp.Body = &answerBody{resp.Body, time.AfterFunc(bodySilence, cancel), cancel}
-	if err := refusedBy(resp, base); err != nil {
+	resp.Body = &idleTimeoutBody{resp.Body, time.AfterFunc(bodyIdleTimeout, cancel), cancel}
+	if err := checkResponse(resp, base); err != nil {
 		resp.Body.Close()
 		return nil, err
 	}
 	if tag := resp.Header.Get("ETag"); tag != "" {
-		resp.Header.Set("ETag", changedTag.ReplaceAllString(tag, `"$1"`))
+		resp.Header.Set("ETag", proxiedETag.ReplaceAllString(tag, `"$1"`))
 	}
 	return resp, nil
 }
 
-// unanswered says what it means that no answer came to a request. If there was no connection, nobody has it.
-func (c *apiClient) unanswered(req *http.Request, base string, err *url.Error, wasConnected bool) error {
+// transportError says what it means that no answer came to a request. If there was no connection, nobody has it.
+func (c *apiClient) transportError(req *http.Request, base string, err *url.Error, wasConnected bool) error {
 	isBroken := wasConnected && !err.Timeout()
-	if isBroken && strings.HasPrefix(base, "http:") && c.wantsHTTPS(base) { // so the server has not read the request
-		return speaksHTTPS(base)
+	if isBroken && strings.HasPrefix(base, "http:") && c.requiresHTTPS(base) { // so the server has not read the request
+		return httpsRequiredError(base)
 	}
-	if wasConnected && mayChange(req.Method, req.URL.Query()) {
-		return &apiError{text: err.Error(), unknown: true, lost: err.Timeout(), settled: settleTime}
+	if wasConnected && isMutatingRequest(req.Method, req.URL.Query()) {
+		return &apiError{message: err.Error(), outcomeUnknown: true, timedOut: err.Timeout(), settleTime: defaultSettleTime}
 	}
-	return unreachedError(fmt.Sprintf("no answer from %s: %v%s%s", base, causeOf(err), hintOn(err), proxyHint(req)))
+	return unreachableError(fmt.Sprintf("no answer from %s: %v%s%s", base, networkCause(err), connectionHint(err), proxyHint(req)))
 }
 
-func speaksHTTPS(base string) error {
-	return unreachedError(fmt.Sprintf("%s speaks HTTPS; write %s", base, strings.Replace(base, "http:", "https:", 1)))
+func httpsRequiredError(base string) error {
+	return unreachableError(fmt.Sprintf("%s speaks HTTPS; write %s", base, strings.Replace(base, "http:", "https:", 1)))
 }
 
-// followNode follows a redirect only if a node sends it, to the leader. Go would follow any other one too, with the API key, and would make a read of a write.
-func followNode(next *http.Request, before []*http.Request) error {
-	namesLeader := isNode(next.Response) && next.Response.StatusCode == http.StatusTemporaryRedirect
+// followLeaderRedirect follows a redirect only if a node sends it, to the leader. Go would follow any other one too, with the API key, and would make a read of a write.
+func followLeaderRedirect(next *http.Request, before []*http.Request) error {
+	namesLeader := isNodeResponse(next.Response) && next.Response.StatusCode == http.StatusTemporaryRedirect
 	if namesLeader && len(before) < 3 {
 		return nil
 	}
 	return http.ErrUseLastResponse
 }
 
-// changedTag matches a node's ETag, also as a proxy changes it that compresses the answer: W/"35" or "35-gzip".
-var changedTag = regexp.MustCompile(`^(?:W/)?"([0-9]+)(?:[^0-9"][^"]*)?"$`)
+// proxiedETag matches a node's ETag, also as a proxy changes it that compresses the answer: W/"35" or "35-gzip".
+var proxiedETag = regexp.MustCompile(`^(?:W/)?"([0-9]+)(?:[^0-9"][^"]*)?"$`)
 
-// An answerBody is the body of an answer. Reading it fails if nothing comes for bodySilence.
-type answerBody struct {
+// An idleTimeoutBody is the body of an answer. Reading it fails if nothing comes for bodyIdleTimeout.
+type idleTimeoutBody struct {
 	io.ReadCloser
 	timer  *time.Timer // ends the request
 	cancel func()
 }
 
-func (b *answerBody) Read(p []byte) (int, error) {
-	b.timer.Reset(bodySilence)
+func (b *idleTimeoutBody) Read(p []byte) (int, error) {
+	b.timer.Reset(bodyIdleTimeout)
 	return b.ReadCloser.Read(p)
 }
 
-func (b *answerBody) Close() error {
+func (b *idleTimeoutBody) Close() error {
 	b.timer.Stop()
 	b.cancel()
 	return b.ReadCloser.Close()
 }
 
-// refusedBy returns the error in an answer, or nil if a node has done what it was asked for.
-func refusedBy(resp *http.Response, base string) error {
+// checkResponse returns the error in an answer, or nil if a node has done what it was asked for.
+func checkResponse(resp *http.Response, base string) error {
 	redirects := resp.StatusCode >= 300 && resp.StatusCode < 400 && resp.StatusCode != http.StatusNotModified
-	if isNode(resp) && redirects {
-		return &apiError{status: http.StatusServiceUnavailable, text: "the nodes do not agree yet which of them leads; try again"}
+	if isNodeResponse(resp) && redirects {
+		return &apiError{status: http.StatusServiceUnavailable, message: "the nodes do not agree yet which of them leads; try again"}
 	}
-	if resp.StatusCode >= 500 || isNode(resp) && resp.StatusCode >= 400 {
-		return refusal(resp, base)
+	if resp.StatusCode >= 500 || isNodeResponse(resp) && resp.StatusCode >= 400 {
+		return parseAPIError(resp, base)
 	}
-	if isNode(resp) {
+	if isNodeResponse(resp) {
 		return nil
 	}
 
@@ -424,27 +424,27 @@ func refusedBy(resp *http.Response, base string) error {
 	if redirects && err == nil {
 		to.Path, _, _ = strings.Cut(to.Path, "/api/")
 		to.RawPath, to.RawQuery, to.Fragment = "", "", ""
-		return unreachedError(fmt.Sprintf("%s sends confman on to %s, where it does not go with the API key; if Confman is there, set CONFMAN_URL=%s%s",
+		return unreachableError(fmt.Sprintf("%s sends confman on to %s, where it does not go with the API key; if Confman is there, set CONFMAN_URL=%s%s",
 			base, to.Redacted(), to.Redacted(), proxyHint(resp.Request)))
 	}
 	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	if resp.StatusCode == http.StatusBadRequest && httpsWanted.Match(page) {
-		return speaksHTTPS(base)
+	if resp.StatusCode == http.StatusBadRequest && httpsRequiredPattern.Match(page) {
+		return httpsRequiredError(base)
 	}
 	text := fmt.Sprintf("%s answers %s, but not as Confman does: the header Confman-Node is missing, so a sign-in page, a proxy or another program answers there%s",
 		base, resp.Status, proxyHint(resp.Request))
-	if mayChange(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode < 300 {
+	if isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode < 300 {
 		// It may have been a node all the same, whose headers got lost.
 		return errors.New(text + "; it is not known whether the change was made")
 	}
-	return unreachedError(text)
+	return unreachableError(text)
 }
 
-// isNode reports whether an answer is a node's. Others may stand in between: a proxy, a load balancer, the sign-in page of a network.
-func isNode(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
+// isNodeResponse reports whether an answer is a node's. Others may stand in between: a proxy, a load balancer, the sign-in page of a network.
+func isNodeResponse(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
 
-// refusal is the error in an answer.
-func refusal(resp *http.Response, base string) *apiError {
+// parseAPIError is the error in an answer.
+func parseAPIError(resp *http.Response, base string) *apiError {
 	b, _ := io.ReadAll(resp.Body)
 	var p problemDocument
 	if json.Unmarshal(b, &p) != nil || p.Detail == "" {
@@ -456,70 +456,70 @@ func refusal(resp *http.Response, base string) *apiError {
 		fmt.Sscanf(p.Detail, frozenTrimmed, &p.TrimmedThrough)
 	}
 
-	e := &apiError{status: resp.StatusCode, text: p.Detail, settled: settleTime, trimmedThrough: p.TrimmedThrough}
-	e.unknown = mayChange(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
+	e := &apiError{status: resp.StatusCode, message: p.Detail, settleTime: defaultSettleTime, trimmedThrough: p.TrimmedThrough}
+	e.outcomeUnknown = isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
 	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
 	if err == nil {
-		e.settled = min(max(time.Duration(seconds)*time.Second, time.Second), time.Minute)
+		e.settleTime = min(max(time.Duration(seconds)*time.Second, time.Second), time.Minute)
 	}
 	return e
 }
 
-// mayChange reports whether a request changes something, if a node gets it.
-func mayChange(method string, q url.Values) bool {
+// isMutatingRequest reports whether a request changes something, if a node gets it.
+func isMutatingRequest(method string, q url.Values) bool {
 	return method != http.MethodGet && !q.Has("dry-run")
 }
 
 // A apiError is the answer of a node that did not do what it was asked for. Its text is the node's.
 type apiError struct {
-	status  int
-	text    string
-	unknown bool          // the change may have been made all the same
-	lost    bool          // no answer came, so the request may still be on its way
-	settled time.Duration // how long until the trail knows
+	status         int
+	message        string
+	outcomeUnknown bool          // the change may have been made all the same
+	timedOut       bool          // no answer came, so the request may still be on its way
+	settleTime     time.Duration // how long until the trail knows
 
 	trimmedThrough uint64 // for a 410: the newest revision removed from the audit log
 }
 
-func (e *apiError) Error() string { return e.text }
+func (e *apiError) Error() string { return e.message }
 
 // Is matches the kinds of problem that have the same status, such as errNotFound. A node that cannot
-// serve the request now also matches errUnreached.
+// serve the request now also matches errUnreachable.
 func (e *apiError) Is(target error) bool {
 	if k, ok := target.(*problemKind); ok {
 		return e.status == k.status
 	}
 	cannotServe := e.status >= 500 && e.status != http.StatusInsufficientStorage
-	return target == errUnreached && cannotServe && !e.unknown
+	return target == errUnreachable && cannotServe && !e.outcomeUnknown
 }
 
-// isMissing reports whether a node responded with 404.
-func isMissing(err error) bool { return errors.Is(err, errNotFound) }
+// isNotFound reports whether a node responded with 404.
+func isNotFound(err error) bool { return errors.Is(err, errNotFound) }
 
-// isUnreached reports whether no node accepted a request.
-func isUnreached(err error) bool { return errors.Is(err, errUnreached) }
+// isUnreachable reports whether no node accepted a request.
+func isUnreachable(err error) bool { return errors.Is(err, errUnreachable) }
 
 // isUnavailable reports whether a node responded that it cannot serve a request now.
 func isUnavailable(err error) bool {
 	_, responded := errors.AsType[*apiError](err)
-	return responded && isUnreached(err)
+	return responded && isUnreachable(err)
 }
 
 // isTransient reports whether another node, or a later attempt, may accept a request.
-func isTransient(err error) bool { return isUnreached(err) || errors.Is(err, errTooMany) }
+func isTransient(err error) bool { return isUnreachable(err) || errors.Is(err, errTooMany) }
 
-// errUnreached says that no node took a request, so nothing was changed.
-var errUnreached = errors.New("no answer from a node")
+// errUnreachable says that no node took a request, so nothing was changed.
+var errUnreachable = errors.New("no answer from a node")
 
-// An unreachedError is errUnreached with its cause.
-type unreachedError string
+// An unreachableError is errUnreachable with its cause.
+type unreachableError string
 
-func (e unreachedError) Error() string { return string(e) }
+func (e unreachableError) Error() string { return string(e) }
 
-func (e unreachedError) Is(err error) bool { return err == errUnreached }
+func (e unreachableError) Is(err error) bool { return err == errUnreachable }
 
-// causeOf returns what went wrong with a request, without the request.
-func causeOf(err error) error {
+// networkCause returns what went wrong with a request, without the request.
+func networkCause(err error) error {
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		err = e.Err
 	}
@@ -529,8 +529,8 @@ func causeOf(err error) error {
 	return err
 }
 
-// hintOn says what to do about a server that is not running, speaks HTTP instead of HTTPS, or has a certificate that this machine does not know.
-func hintOn(err error) string {
+// connectionHint says what to do about a server that is not running, speaks HTTP instead of HTTPS, or has a certificate that this machine does not know.
+func connectionHint(err error) string {
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return "; is the server running?"
 	}
@@ -552,16 +552,16 @@ func proxyHint(req *http.Request) string {
 	return fmt.Sprintf("; the request went to the proxy %s; NO_PROXY=%s leaves the proxy out", proxy.Redacted(), req.URL.Hostname())
 }
 
-// wantsHTTPS reports whether a server refuses requests without TLS. It may do so before it has read a whole request, and then only the connection breaks.
-func (c *apiClient) wantsHTTPS(base string) bool {
+// requiresHTTPS reports whether a server refuses requests without TLS. It may do so before it has read a whole request, and then only the connection breaks.
+func (c *apiClient) requiresHTTPS(base string) bool {
 	resp, err := c.http.Get(base + "/health")
 	if err != nil {
 		return false
 	}
 	defer resp.Body.Close()
 	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	return resp.StatusCode == http.StatusBadRequest && httpsWanted.Match(page)
+	return resp.StatusCode == http.StatusBadRequest && httpsRequiredPattern.Match(page)
 }
 
-// httpsWanted matches what Go and nginx answer to a request without TLS.
-var httpsWanted = regexp.MustCompile(`HTTP request .*HTTPS`)
+// httpsRequiredPattern matches what Go and nginx answer to a request without TLS.
+var httpsRequiredPattern = regexp.MustCompile(`HTTP request .*HTTPS`)

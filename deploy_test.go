@@ -29,7 +29,7 @@ func TestLoginOfRoot(t *testing.T) {
 		t.Fatal("needs root: it makes a file of root's")
 	}
 	n := sharedCluster(t).leader()
-	s := newHome(t)
+	s := newHomeShell(t)
 	dir := filepath.Join(s.dir, "config", "confman")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
@@ -74,11 +74,11 @@ func TestOthersDataDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	url, asked := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+	url, asked := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		fmt.Fprint(w, `{"items":[]}`)
 	})
-	s := newHome(t)
+	s := newHomeShell(t)
 	dir := filepath.Join(s.dir, "data", "node1")
 	must(os.MkdirAll(dir, 0o755))
 	held, err := lockDir(dir)
@@ -503,7 +503,7 @@ confman get web | tee got
 // TestInit makes the files of a server, adds two more, and renews the certificate. Whoever knows the first certificate knows the last one.
 func TestInit(t *testing.T) {
 	t.Parallel()
-	s := newHome(t)
+	s := newHomeShell(t)
 	s.env = append(s.env, "SUDO_USER=")
 	file := func(name string) string { return filepath.Join(s.dir, name) }
 	writeFile(t, file("confman.json"), text(t, "deploy/package/confman.json"))

@@ -760,9 +760,9 @@ func TestSecretPrograms(t *testing.T) {
 	requireTool(t, "age")
 	n := sharedCluster(t).leader()
 	s := newShell(t, adminKey, n)
-	public := s.recipient("age.key")
+	public := s.newAgeKey("age.key")
 	s.ok("set", "aged", "AGE_RECIPIENTS="+public)
-	s.saying("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
+	s.okWithStderr("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
 
 	opens := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
 	opens.Stdin = strings.NewReader(n.get(t, "aged", "PASSWORD").Value)

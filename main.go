@@ -417,8 +417,8 @@ func confirmStart(ctx context.Context, cfg *config) error {
 	if !isBare || !begins || !canAsk() {
 		return nil
 	}
-	named, _ := parseAddresses(os.Getenv("CONFMAN_URL")) // it may be a link, with a key that nobody should see
-	logins, _ := readLogins()                            // without them nobody is signed in
+	named, _ := parseServerSpec(os.Getenv("CONFMAN_URL")) // it may be a link, with a key that nobody should see
+	logins, _ := readLogins()                             // without them nobody is signed in
 	used := named.urls
 	if used == nil && len(logins) > 0 {
 		used = logins[0].URLs

@@ -132,7 +132,7 @@ func TestFewFiles(t *testing.T) {
 func TestStartIsAsked(t *testing.T) {
 	t.Parallel()
 	n := alone(t) // it has the usual ports
-	s := newHome(t)
+	s := newHomeShell(t)
 	s.dir = n.cwd
 	s.env = append(s.env, "CI=", "CONFMAN_URL="+unreachable+"/#key="+adminKey)
 	question := "you use the server at " + unreachable

@@ -240,7 +240,7 @@ func TestMove(t *testing.T) {
 	requireTool(t, "jq")
 	n := sharedCluster(t).leader()
 	s := newShell(t, adminKey, n)
-	recipient := s.recipient("age.key")
+	recipient := s.newAgeKey("age.key")
 	peers, err := filepath.Abs("testdata/peers")
 	if err != nil {
 		t.Fatal(err)
@@ -445,7 +445,7 @@ func TestManualLoops(t *testing.T) {
 // log. The printed request works, with a certificate that nobody knows, too.
 func TestGreetsWithFile(t *testing.T) {
 	t.Parallel()
-	s := newHome(t)
+	s := newHomeShell(t)
 	var none *issuer
 	authority := none.issue(t, "authority", nil)
 	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), authority)

@@ -278,7 +278,7 @@ func TestOIDCLogin(t *testing.T) {
 	says("an address that is not verified", why, "no address of you that it has verified")
 
 	// With confman login on a terminal.
-	home := newHome(t)
+	home := newHomeShell(t)
 	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=zitadel`)
 	code, out := home.terminal(func(printed string) string {
 		to := link.FindString(printed)
@@ -294,7 +294,7 @@ func TestOIDCLogin(t *testing.T) {
 	if out := home.ok("get", "shop", "k"); out != "v" {
 		t.Errorf("after confman login there is %q", out)
 	}
-	if code, out := newHome(t).terminal(typing("API key: ", adminKey+"\n"), "login", address); code != 0 || !strings.Contains(out, "you are ops@test") {
+	if code, out := newHomeShell(t).terminal(replyTo("API key: ", adminKey+"\n"), "login", address); code != 0 || !strings.Contains(out, "you are ops@test") {
 		t.Errorf("the same prompt with an API key: exit status %d, %s", code, out)
 	}
 	e := c.nodes[0].request(t, "GET", "/api/v1/audit?consistent&limit=1", "")

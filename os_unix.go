@@ -128,7 +128,7 @@ func keepRights(f *os.File, path string, old fs.FileInfo) error {
 // shareWithGroup lets the group of the configuration beside a file read it, too, or without one that of the directory, if this user may give it to that group.
 func shareWithGroup(f *os.File) error {
 	dir := filepath.Dir(f.Name())
-	like, err := os.Stat(filepath.Join(dir, configFile))
+	like, err := os.Stat(filepath.Join(dir, configFileName))
 	if err != nil {
 		like, err = os.Stat(dir)
 	}

@@ -361,7 +361,7 @@ func TestWaitAway(t *testing.T) {
 		}
 
 		back = time.Now().Add(time.Hour)
-		if found, err := c.awaitPrograms(t.Context(), "new", 2, before); !errors.Is(err, errUnreached) {
+		if found, err := c.awaitPrograms(t.Context(), "new", 2, before); !errors.Is(err, errUnreachable) {
 			t.Errorf("the node stays away: %+v, %v", found, err)
 		}
 	})

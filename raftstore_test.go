@@ -367,7 +367,7 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 		if d.state.Load() != 3 || d.raft.Load() != 3 || d.snapshots.Load() == 0 {
 			t.Errorf("%s: sizes are %d, %d and %d", name, d.state.Load(), d.raft.Load(), d.snapshots.Load())
 		}
-		if local, err := localServerIn(data); err != nil || local.key != "abc" {
+		if local, err := findLocalServer(data); err != nil || local.key != "abc" {
 			t.Errorf("%s: local server is %+v (error %v)", name, local, err)
 		}
 	}

@@ -864,11 +864,11 @@ func (s programReport) header() string {
 // running in time, whenever it has started meanwhile. What is news is told at once, see report.
 func (s programReport) wait() time.Duration {
 	if s.Until == nil {
-		return longWait
+		return longPollWait
 	}
 	d := time.Until(*s.Until)
 	if s.State == stateWaiting {
 		d += time.Second // until it has started
 	}
-	return min(max(d, time.Second), longWait)
+	return min(max(d, time.Second), longPollWait)
 }

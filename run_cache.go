@@ -38,11 +38,11 @@ type layers []layer
 func (c *apiClient) firstLayers(ctx context.Context, namespaces references) (s layers, err error) {
 	ctx, cancel := context.WithTimeout(ctx, silence)
 	defer cancel()
-	err = untilServed(isUnreached).do(ctx, func() error {
+	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
 		s, err = c.layersOf(ctx, namespaces, linearizable)
 		return err
 	})
-	if isUnreached(err) {
+	if isUnreachable(err) {
 		return c.lastLayers(namespaces, err)
 	}
 	if err != nil { // in particular, a rejected API key must not fall back to the cache
@@ -76,13 +76,13 @@ func (c *apiClient) layersOf(ctx context.Context, namespaces references, level c
 // layerOf returns the settings that a namespace has now.
 func (c *apiClient) layerOf(ctx context.Context, ref reference, level consistency) (layer, error) {
 	s, err := c.readLayer(ctx, ref, level, nil)
-	if !isMissing(err) || ref.isPast() {
+	if !isNotFound(err) || ref.isPast() {
 		return s, err
 	}
 
 	// A deleted namespace has a history and counts as empty. Any other name is probably a typo.
 	_, err = c.readLayer(ctx, reference{ref.ns, "-0s"}, anyReplica, nil)
-	if isMissing(err) {
+	if isNotFound(err) {
 		return s, fmt.Errorf("there is no namespace %s; look at its spelling, or make it with confman set %s NAME=VALUE", ref, ref)
 	}
 	return layer{At: time.Now()}, err
@@ -187,11 +187,11 @@ func (c *apiClient) watch(ctx context.Context, ref reference, s layer, stands fu
 // nextLayer waits until a namespace has other settings than old. If nothing changes for a while it returns old. It says how the program stands now.
 func (c *apiClient) nextLayer(ctx context.Context, ref reference, old layer, now programReport, wait time.Duration) (layer, error) {
 	s, err := c.readLayer(ctx, ref, anyReplica, &longPoll{etag: old.ETag, wait: wait, report: now})
-	isStillDeleted := isMissing(err) && old.ETag == ""
+	isStillDeleted := isNotFound(err) && old.ETag == ""
 	if err == errUnchanged || isStillDeleted {
 		return old, nil
 	}
-	if isMissing(err) {
+	if isNotFound(err) {
 		return c.layerOf(ctx, ref, linearizable)
 	}
 	return s, err
@@ -245,7 +245,7 @@ func (s layers) check() error {
 
 // whySealed says which secrets could not be opened, and why.
 func (s layers) whySealed(variables map[string]string) error {
-	closed := closedSecrets{}
+	closed := decryptErrors{}
 	for name, value := range variables {
 		if !isEncrypted(value) {
 			continue
@@ -255,7 +255,7 @@ func (s layers) whySealed(variables map[string]string) error {
 		if err == nil {
 			err = errors.New("it is sealed twice; set it again")
 		}
-		closed.add(name, wayOut(cmp.Or(l.ns, "NS"), err))
+		closed.add(name, withShareHint(cmp.Or(l.ns, "NS"), err))
 	}
 	return closed.err()
 }
@@ -397,7 +397,7 @@ func (c *apiClient) forget(namespaces references, whose ...string) {
 // may change every hour.
 func (c *apiClient) keptIn(ns string, whose ...string) (string, error) {
 	dir, err := os.UserCacheDir()
-	return filepath.Join(dir, "confman", keptName(ns, append([]string{c.server}, whose...))), err
+	return filepath.Join(dir, "confman", keptName(ns, append([]string{c.clusterKey}, whose...))), err
 }
 
 // keptByKey is the file in which a confman that was installed earlier has kept the last settings.

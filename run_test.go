@@ -378,14 +378,14 @@ func TestRunSignIn(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "run-sign-in"
 	n.put(t, ns, "LEVEL", "1")
-	proxy := proxyOf(t, n)
+	proxy := newNodeProxy(t, n)
 	var signedIn atomic.Bool
 	signedIn.Store(true)
-	url, _ := answering(t, func(w http.ResponseWriter, r *http.Request) {
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
 		if signedIn.Load() {
 			proxy.ServeHTTP(w, r)
 		} else {
-			signIn(w, r)
+			serveCaptivePortal(w, r)
 		}
 	})
 	s := newShell(t, adminKey, &node{url: url})

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestSeal: whichever node gets a value with ?seal, it is stored as a secret that the recipients of the namespace can open. TestSecrets holds that no file has it.
-func TestSeal(t *testing.T) {
+// TestServerSideEncryption: whichever node gets a value with ?seal, it is stored as a secret that the recipients of the namespace can open. TestSecrets holds that no file has it.
+func TestServerSideEncryption(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ana, err := age.GenerateX25519Identity()
@@ -112,8 +112,8 @@ func TestSeal(t *testing.T) {
 	}
 }
 
-// recipient gives a shell another private key, and returns the public one.
-func (s *shell) recipient(name string) (public string) {
+// newAgeKey gives a shell another private key, and returns the public one.
+func (s *shell) newAgeKey(name string) (public string) {
 	s.tb.Helper()
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, name))
 	_, public, _ = s.call("", "-keygen", "age")
@@ -127,16 +127,16 @@ func (s *shell) recipient(name string) (public string) {
 	return strings.TrimSpace(public)
 }
 
-// saying calls the client with some standard input, and wants it to succeed and to say something.
-func (s *shell) saying(what, stdin string, args ...string) {
+// okWithStderr calls the client with some standard input, and wants it to succeed and to say something.
+func (s *shell) okWithStderr(what, stdin string, args ...string) {
 	s.tb.Helper()
 	if code, _, log := s.call(stdin, args...); code != 0 || !strings.Contains(log, what) {
 		s.tb.Errorf("confman %q: exit status %d, %s; want it to say %q", args, code, log, what)
 	}
 }
 
-// refused calls the client with some standard input, and wants one line that says why it fails. The secret is not in it.
-func (s *shell) refused(why, stdin string, args ...string) {
+// failsWithOneLine calls the client with some standard input, and wants one line that says why it fails. The secret is not in it.
+func (s *shell) failsWithOneLine(why, stdin string, args ...string) {
 	s.tb.Helper()
 	code, out, log := s.call(stdin, args...)
 	said, _, _ := strings.Cut(saidBeside.ReplaceAllString(log, ""), "Usage: confman ")
@@ -152,12 +152,12 @@ func TestSecrets(t *testing.T) {
 	c.start()
 	s := newShell(t, adminKey, c.nodes...)
 	bob := newShell(t, adminKey, c.nodes...)
-	ana, bobs := s.recipient("ana.key"), bob.recipient("bob.key")
+	ana, bobs := s.newAgeKey("ana.key"), bob.newAgeKey("bob.key")
 
-	s.refused(`confman set web AGE_RECIPIENTS="$(confman -keygen age)"`, "hunter2\n", "set", "web", "-secret", "DB_PASSWORD")
-	s.saying("look like passwords: API_KEY", "", "set", "web", "AGE_RECIPIENTS="+ana, "API_KEY=plain")
-	s.saying("sealed for 1 reader, last changed by ops@test", "hunter2\r\n", "set", "web", "-secret", "DB_PASSWORD")
-	s.saying("API_KEY was not sealed before", "A=1\nAPI_KEY=hunter3\nPEM=\"hunter4\\nend\"\n", "set", "web", "-secret=API_KEY,PEM")
+	s.failsWithOneLine(`confman set web AGE_RECIPIENTS="$(confman -keygen age)"`, "hunter2\n", "set", "web", "-secret", "DB_PASSWORD")
+	s.okWithStderr("look like passwords: API_KEY", "", "set", "web", "AGE_RECIPIENTS="+ana, "API_KEY=plain")
+	s.okWithStderr("sealed for 1 reader, last changed by ops@test", "hunter2\r\n", "set", "web", "-secret", "DB_PASSWORD")
+	s.okWithStderr("API_KEY was not sealed before", "A=1\nAPI_KEY=hunter3\nPEM=\"hunter4\\nend\"\n", "set", "web", "-secret=API_KEY,PEM")
 	if out := s.ok("get", "web", "-show"); out != "A=1\nAGE_RECIPIENTS="+ana+"\nAPI_KEY=hunter3\nDB_PASSWORD=hunter2\nPEM='hunter4\nend'\n" {
 		t.Errorf("get -show prints %q", out)
 	}
@@ -169,7 +169,7 @@ func TestSecrets(t *testing.T) {
 	if code, out, log := s.call(written, "set", "web"); code != 0 || out != "nothing to change\n" {
 		t.Errorf("secrets that are sealed already: %d, %q, %s", code, out, log)
 	}
-	s.saying("sealed for 1 reader", "AGE_RECIPIENTS="+ana+"\nB=hunter\nC=hunter\n", "set", "file", "-secret")
+	s.okWithStderr("sealed for 1 reader", "AGE_RECIPIENTS="+ana+"\nB=hunter\nC=hunter\n", "set", "file", "-secret")
 	if out := s.ok("get", "file", "-show"); out != "AGE_RECIPIENTS="+ana+"\nB=hunter\nC=hunter\n" {
 		t.Errorf("-secret <FILE has set %q", out)
 	}
@@ -178,11 +178,11 @@ func TestSecrets(t *testing.T) {
 	if code, out, log := s.call("", "set", "web", "DB_PASSWORD=hunter2"); code != 0 || out != "nothing to change\n" || !strings.Contains(log, "history of your shell") {
 		t.Errorf("the same secret again: %d, %q, %s", code, out, log)
 	}
-	s.saying("sealed for", `{"DB_PASSWORD":"hunter5","N":5}`, "set", "web")
-	s.saying("sealed for", `[{"key":"web/DB_PASSWORD","value":"aHVudGVyNg=="}]`, "set", "web")
+	s.okWithStderr("sealed for", `{"DB_PASSWORD":"hunter5","N":5}`, "set", "web")
+	s.okWithStderr("sealed for", `[{"key":"web/DB_PASSWORD","value":"aHVudGVyNg=="}]`, "set", "web")
 	writeFile(t, filepath.Join(s.dir, "editor"), "#!/bin/sh\ngrep hunter \"$1\" && exit 1\nsed -i -e '/^DB_PASSWORD/s/(sealed)/hunter7/' -e s/^A=1/A=2/ \"$1\"\n")
 	s.env = append(s.env, "VISUAL=sh "+filepath.Join(s.dir, "editor"))
-	s.saying("sealed for", "", "edit", "web")
+	s.okWithStderr("sealed for", "", "edit", "web")
 	if out := s.ok("get", "web", "DB_PASSWORD"); out != "hunter7" {
 		t.Errorf("after edit the secret is %q", out)
 	}
@@ -195,44 +195,44 @@ func TestSecrets(t *testing.T) {
 	if e := c.nodes[0].get(t, "commas", "AGE_RECIPIENTS"); e.Value != ana+" "+bobs {
 		t.Errorf("recipients with commas are stored as %q", e.Value)
 	}
-	s.refused("is a key of the age plugin yubikey", "", "set", "commas", "AGE_RECIPIENTS=age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3t")
+	s.failsWithOneLine("is a key of the age plugin yubikey", "", "set", "commas", "AGE_RECIPIENTS=age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3t")
 
 	// A copy is for the readers there. A new reader gets the old secrets by reseal.
 	s.ok("set", "live", "AGE_RECIPIENTS="+bobs)
-	s.saying("sealed for 1 reader", "", "copy", "web", "live", "DB_PASSWORD", "-y")
+	s.okWithStderr("sealed for 1 reader", "", "copy", "web", "live", "DB_PASSWORD", "-y")
 	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "hunter7" {
 		t.Errorf("the copy is %q", out)
 	}
 	bob.ok("set", "own", "AGE_RECIPIENTS="+bobs)
-	bob.saying("", "", "copy", "live", "own", "DB_PASSWORD", "-y")
+	bob.okWithStderr("", "", "copy", "live", "own", "DB_PASSWORD", "-y")
 	if out := bob.ok("copy", "live", "own", "DB_PASSWORD", "-y"); out != "nothing to change\n" {
 		t.Errorf("a second copy prints %q", out)
 	}
-	s.refused("sealed for others", "", "get", "live", "-show")
-	bob.saying("is not sealed for the readers of own", "", "copy", "web", "own", "PEM", "-y")
+	s.failsWithOneLine("sealed for others", "", "get", "live", "-show")
+	bob.okWithStderr("is not sealed for the readers of own", "", "copy", "web", "own", "PEM", "-y")
 	bob.ok("rm", "own", "-y")
-	s.refused("a colleague who can open it types: confman share live YOUR-NAME "+ana, "", "get", "live", "DB_PASSWORD")
-	s.saying("look like passwords: DB_PASSWORD", "", "set", "plain", "DB_PASSWORD=visible")
+	s.failsWithOneLine("a colleague who can open it types: confman share live YOUR-NAME "+ana, "", "get", "live", "DB_PASSWORD")
+	s.okWithStderr("look like passwords: DB_PASSWORD", "", "set", "plain", "DB_PASSWORD=visible")
 	c.nodes[0].request(t, "PUT", "/api/v1/config/plain/limits", `{"value":"a: 1","type":"yaml"}`)
-	s.saying("sealed for 1 reader", "", "copy", "plain", "live", "-y")
+	s.okWithStderr("sealed for 1 reader", "", "copy", "plain", "live", "-y")
 	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "visible" || !isEncrypted(c.nodes[0].get(t, "live", "DB_PASSWORD").Value) {
 		t.Errorf("a plain value over a secret is %q", out)
 	}
 	if e := c.nodes[0].get(t, "live", "limits"); e.Type != "yaml" || e.Value != "a: 1" {
 		t.Errorf("beside a secret copy has made %+v", e)
 	}
-	s.refused("nothing was changed in live: ", "", "reseal", "live")
-	bob.refused("sealed for others", "", "run", "web", "--", "echo", "started")
-	s.saying("until you call confman reseal web", "", "set", "web", "AGE_RECIPIENTS="+ana+" "+bobs)
+	s.failsWithOneLine("nothing was changed in live: ", "", "reseal", "live")
+	bob.failsWithOneLine("sealed for others", "", "run", "web", "--", "echo", "started")
+	s.okWithStderr("until you call confman reseal web", "", "set", "web", "AGE_RECIPIENTS="+ana+" "+bobs)
 	at := fmt.Sprint("web@", c.nodes[0].get(t, "web", "AGE_RECIPIENTS").Revision)
-	s.saying("sealed for 2 readers", "", "reseal", "web")
-	s.saying("the same secrets, sealed another time: API_KEY, DB_PASSWORD, PEM", "", "diff", at, "web")
+	s.okWithStderr("sealed for 2 readers", "", "reseal", "web")
+	s.okWithStderr("the same secrets, sealed another time: API_KEY, DB_PASSWORD, PEM", "", "diff", at, "web")
 	if out := bob.ok("run", "web", "--", "sh", "-c", `printf "$API_KEY, readers: $AGE_RECIPIENTS"`); out != "hunter3, readers: " {
 		t.Errorf("a program gets %q", out)
 	}
 
 	// Going back leaves the readers alone unless they are named.
-	s.saying("AGE_RECIPIENTS stays as it is", "", "undo", "web@2", "-y")
+	s.okWithStderr("AGE_RECIPIENTS stays as it is", "", "undo", "web@2", "-y")
 	if out := s.ok("get", "web", "AGE_RECIPIENTS"); out != ana+" "+bobs {
 		t.Errorf("after undo the readers are %q", out)
 	}
@@ -258,12 +258,12 @@ func TestSecrets(t *testing.T) {
 	}
 	s.ok("backup", "all.backup")
 	for _, dir := range []string{c.dir, s.dir, bob.dir} {
-		withoutSecret(t, dir, "editor")
+		checkNoPlaintext(t, dir, "editor")
 	}
 }
 
-// withoutSecret fails if a file below dir holds a secret, unless it has the name of a test's own file.
-func withoutSecret(t *testing.T, dir, own string) {
+// checkNoPlaintext fails if a file below dir holds a secret, unless it has the name of a test's own file.
+func checkNoPlaintext(t *testing.T, dir, own string) {
 	t.Helper()
 	files := 0
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -282,29 +282,29 @@ func withoutSecret(t *testing.T, dir, own string) {
 	}
 }
 
-// TestSecretFaults: what cannot be sealed or opened says which setting it is, and what to do. Nothing is stored.
-func TestSecretFaults(t *testing.T) {
+// TestSecretErrors: what cannot be sealed or opened says which setting it is, and what to do. Nothing is stored.
+func TestSecretErrors(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
-	ana := s.recipient("ana.key")
+	ana := s.newAgeKey("ana.key")
 	s.ok("set", "faults", "AGE_RECIPIENTS="+ana, "PORT=80")
-	s.saying("sealed", "hunter2", "set", "faults", "-secret", "PASSWORD")
+	s.okWithStderr("sealed", "hunter2", "set", "faults", "-secret", "PASSWORD")
 	private, err := os.ReadFile(filepath.Join(s.dir, "ana.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, secretKey, _ := strings.Cut(strings.TrimSpace(string(private)), "\n")
 
-	s.refused("holds a private key", "", "set", "faults", "AGE_RECIPIENTS="+secretKey)
-	s.refused("word 2 of AGE_RECIPIENTS is no public key", "", "set", "faults", "AGE_RECIPIENTS="+ana+" age1hunter")
-	s.refused("history of your shell", "", "set", "faults", "-secret", "PASSWORD=hunter2")
-	s.refused("no value was given for PASSWORD", "\n", "set", "faults", "-secret", "PASSWORD")
-	s.refused("no setting TOKEN to seal", "A=hunter2\n", "set", "faults", "-secret=TOKEN")
-	s.refused("BIG cannot be sealed: it has 716801 bytes", strings.Repeat("x", maxSecretSize+1), "set", "faults", "-secret", "BIG")
-	s.refused("PORT is no secret there", "", "set", "faults", "PORT=(sealed)")
+	s.failsWithOneLine("holds a private key", "", "set", "faults", "AGE_RECIPIENTS="+secretKey)
+	s.failsWithOneLine("word 2 of AGE_RECIPIENTS is no public key", "", "set", "faults", "AGE_RECIPIENTS="+ana+" age1hunter")
+	s.failsWithOneLine("history of your shell", "", "set", "faults", "-secret", "PASSWORD=hunter2")
+	s.failsWithOneLine("no value was given for PASSWORD", "\n", "set", "faults", "-secret", "PASSWORD")
+	s.failsWithOneLine("no setting TOKEN to seal", "A=hunter2\n", "set", "faults", "-secret=TOKEN")
+	s.failsWithOneLine("BIG cannot be sealed: it has 716801 bytes", strings.Repeat("x", maxSecretSize+1), "set", "faults", "-secret", "BIG")
+	s.failsWithOneLine("PORT is no secret there", "", "set", "faults", "PORT=(sealed)")
 	for _, name := range []string{"BIG", "BIGGER"} { // together too large for one revision
-		s.saying("sealed", strings.Repeat("x", maxSecretSize), "set", "faults", "-secret", name)
+		s.okWithStderr("sealed", strings.Repeat("x", maxSecretSize), "set", "faults", "-secret", name)
 	}
 	if code, out, log := s.call("", "reseal", "faults"); code != 0 || strings.Count(out, " changed, revision ") != 2 || !strings.Contains(log, "may have kept") {
 		t.Errorf("reseal of large secrets: %d, %q, %s", code, out, log)
@@ -313,29 +313,29 @@ func TestSecretFaults(t *testing.T) {
 
 	secret := n.get(t, "faults", "PASSWORD").Value
 	for _, damaged := range []string{secret[:len(secret)/2], secret[:len(secret)-60] + secret[len(secret)-40:], strings.Replace(secret, "\n", "\nhunter\n", 1)} {
-		s.refused("CUT is a damaged text of age", "", "set", "faults", "CUT="+damaged)
+		s.failsWithOneLine("CUT is a damaged text of age", "", "set", "faults", "CUT="+damaged)
 		n.put(t, "faults", "CUT", damaged)
-		s.refused("CUT is a secret that cannot be opened: its age text is damaged; set it again", "", "run", "faults", "--", "echo", "started")
+		s.failsWithOneLine("CUT is a secret that cannot be opened: its age text is damaged; set it again", "", "run", "faults", "--", "echo", "started")
 	}
 	s.ok("rm", "faults", "CUT")
 	s.ok("set", "faults", "CUT=1")
 	if e := n.get(t, "faults", "CUT"); e.Value != "1" {
 		t.Errorf("after a secret was deleted, its name has %+v", e)
 	}
-	s.refused("the key is empty", `{"":"hunter"}`, "set", "faults")
+	s.failsWithOneLine("the key is empty", `{"":"hunter"}`, "set", "faults")
 
 	// A password in the place of a line NAME=VALUE does not become a name.
 	for _, password := range []string{"Jvla4MJKg79ZVnKLhunterQYCcXgyUZxDx4=\n", "p@ss=hunter\n"} {
-		s.refused("looks like a password", password, "set", "faults", "-secret")
+		s.failsWithOneLine("looks like a password", password, "set", "faults", "-secret")
 	}
-	s.refused("write -secret=A,B", "A=1\nB=2\n", "set", "faults", "-secret", "A,B")
-	s.refused("AGE_RECIPIENTS is empty", "", "set", "faults", "AGE_RECIPIENTS=")
-	s.refused("in capitals", "", "set", "faults", "age_recipients="+ana)
+	s.failsWithOneLine("write -secret=A,B", "A=1\nB=2\n", "set", "faults", "-secret", "A,B")
+	s.failsWithOneLine("AGE_RECIPIENTS is empty", "", "set", "faults", "AGE_RECIPIENTS=")
+	s.failsWithOneLine("in capitals", "", "set", "faults", "age_recipients="+ana)
 
 	// Programs get a secret by its name, so a new key with that name is one too.
-	s.saying("sealed", "hunter2", "set", "faults", "-secret", "db/password")
+	s.okWithStderr("sealed", "hunter2", "set", "faults", "-secret", "db/password")
 	for _, key := range []string{"db.password", "DB_PASSWORD"} {
-		s.saying("sealed", `{"`+key+`":"hunter3"}`, "set", "faults")
+		s.okWithStderr("sealed", `{"`+key+`":"hunter3"}`, "set", "faults")
 		if e := n.get(t, "faults", key); !isEncrypted(e.Value) {
 			t.Errorf("an object has set %+v", e)
 		}
@@ -348,27 +348,27 @@ func TestSecretFaults(t *testing.T) {
 
 	// Several files of keys count, and the one that fits opens.
 	bob := newShell(t, adminKey, n)
-	bob.recipient("bob.key")
+	bob.newAgeKey("bob.key")
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key")+":"+filepath.Join(bob.dir, "bob.key")+":"+filepath.Join(s.dir, "ana.key"))
 	if out := bob.ok("get", "faults", "PASSWORD"); out != "hunter2" {
 		t.Errorf("with two files of keys the secret is %q", out)
 	}
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"))
-	bob.refused("there is no private key in", "", "run", "faults", "--", "echo", "started")
+	bob.failsWithOneLine("there is no private key in", "", "run", "faults", "--", "echo", "started")
 	writeFile(t, filepath.Join(bob.dir, "none.key"), "hunter2\n")
-	bob.refused("is no file of private keys", "", "run", "faults", "--", "echo", "started")
+	bob.failsWithOneLine("is no file of private keys", "", "run", "faults", "--", "echo", "started")
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE=data/age.key")
 	if code, _, log := bob.call("", "-keygen", "age"); code != 2 || !strings.Contains(log, "does not belong to the data") {
 		t.Errorf("-keygen age below data: %d, %s", code, log)
 	}
 }
 
-// TestSecretTyped: what is typed is not shown. Lines that do not belong to it do not reach the shell.
-func TestSecretTyped(t *testing.T) {
+// TestSecretPrompt: what is typed is not shown. Lines that do not belong to it do not reach the shell.
+func TestSecretPrompt(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
-	s.ok("set", "typed", "AGE_RECIPIENTS="+s.recipient("ana.key"))
+	s.ok("set", "typed", "AGE_RECIPIENTS="+s.newAgeKey("ana.key"))
 	typed := func(text string) func(string) string {
 		return func(printed string) string {
 			if !strings.Contains(printed, "PASSWORD: ") {
@@ -402,20 +402,20 @@ func TestSecretTyped(t *testing.T) {
 func TestRunSecrets(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedCluster(t).leader())
-	public := s.recipient("age.key")
+	public := s.newAgeKey("age.key")
 	s.ok("set", "sealed", "AGE_RECIPIENTS="+public)
-	s.saying("sealed", "one", "set", "sealed", "-secret", "LEVEL")
+	s.okWithStderr("sealed", "one", "set", "sealed", "-secret", "LEVEL")
 	v := s.newService("sealed", "--", "sh", "-c", noting)
 	v.awaitNote("one")
 
 	bob := newShell(t, adminKey, sharedCluster(t).leader())
-	s.saying("reseal", "", "set", "sealed", "AGE_RECIPIENTS="+public+" "+bob.recipient("bob.key"))
-	s.saying("2 readers", "", "reseal", "sealed")
-	s.saying("no readers of secrets any more: "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bob.recipient("bob.key"))
-	bob.saying("1 reader", "two", "set", "sealed", "-secret", "LEVEL")
+	s.okWithStderr("reseal", "", "set", "sealed", "AGE_RECIPIENTS="+public+" "+bob.newAgeKey("bob.key"))
+	s.okWithStderr("2 readers", "", "reseal", "sealed")
+	s.okWithStderr("no readers of secrets any more: "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bob.newAgeKey("bob.key"))
+	bob.okWithStderr("1 reader", "two", "set", "sealed", "-secret", "LEVEL")
 	v.awaitWord("LEVEL is a secret that cannot be opened: it is sealed for others")
-	s.saying("no readers", "", "set", "sealed", "AGE_RECIPIENTS="+public)
-	s.saying("1 reader", "three", "set", "sealed", "-secret", "LEVEL")
+	s.okWithStderr("no readers", "", "set", "sealed", "AGE_RECIPIENTS="+public)
+	s.okWithStderr("1 reader", "three", "set", "sealed", "-secret", "LEVEL")
 	v.awaitNote("three")
 	if notes := v.noted(); len(notes) != 2 {
 		t.Errorf("the program was started with %q", notes)
@@ -447,8 +447,8 @@ func TestDiffLayerSecrets(t *testing.T) {
 	_, recipient, _ := s.call("", "-keygen", "age")
 	s.ok("set", "layer-common", "A=1")
 	for ns, secret := range map[string]string{"layer-a": "one", "layer-b": "one", "layer-c": "two"} {
-		s.saying("", "", "set", ns, recipientsKey+"="+strings.TrimSpace(recipient))
-		s.saying("", secret, "set", ns, "-secret", "TOKEN")
+		s.okWithStderr("", "", "set", ns, recipientsKey+"="+strings.TrimSpace(recipient))
+		s.okWithStderr("", secret, "set", ns, "-secret", "TOKEN")
 	}
 	for ns, want := range map[string]int{"layer-b": 0, "layer-c": 1} {
 		code, out, log := s.call("", "diff", "layer-common,layer-a", "layer-common,"+ns)
@@ -458,14 +458,14 @@ func TestDiffLayerSecrets(t *testing.T) {
 	}
 }
 
-// newHome gives a shell an empty home, with no private key in it.
-func (s *shell) newHome() {
+// resetHome gives a shell an empty home, with no private key in it.
+func (s *shell) resetHome() {
 	home := s.tb.TempDir()
 	s.env = append(s.env, "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, "config"), "CI=", "TEST_IS_HOST=1", "KUBERNETES_SERVICE_HOST=", "CONFMAN_AGE_KEY_FILE=")
 }
 
-// typing answers a question of a command, once it is asked.
-func typing(question, answer string) func(string) string {
+// replyTo answers a question of a command, once it is asked.
+func replyTo(question, answer string) func(string) string {
 	return func(printed string) string {
 		if strings.Contains(printed, question) {
 			return answer
@@ -474,25 +474,25 @@ func typing(question, answer string) func(string) string {
 	}
 }
 
-// declined answers no to any question, so that no test waits for one that should not be asked.
-func declined(printed string) string {
+// declineEncryption answers no to any question, so that no test waits for one that should not be asked.
+func declineEncryption(printed string) string {
 	if strings.Contains(printed, "Encrypt them?") {
 		return "n\n"
 	}
 	return ""
 }
 
-const usualFile = "DATABASE_URL=postgres://u:hunter2@db/shop\nSMTP_PASS=hunter3\nPORT=8080\n"
+const envFileWithPasswords = "DATABASE_URL=postgres://u:hunter2@db/shop\nSMTP_PASS=hunter3\nPORT=8080\n"
 
-// TestOfferToSeal: whoever imports a file with passwords into a new namespace presses Enter, and no node ever sees them.
-func TestOfferToSeal(t *testing.T) {
+// TestOfferEncryption: whoever imports a file with passwords into a new namespace presses Enter, and no node ever sees them.
+func TestOfferEncryption(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.start()
 	s := newShell(t, adminKey, c.nodes...)
-	s.newHome()
+	s.resetHome()
 
-	code, out := s.terminalWith(strings.NewReader(usualFile), typing("[Y/n]", "\n"), "set", "shop")
+	code, out := s.terminalWith(strings.NewReader(envFileWithPasswords), replyTo("[Y/n]", "\n"), "set", "shop")
 	for _, want := range []string{"these look like passwords: DATABASE_URL, SMTP_PASS. Encrypt them?", "your private key is in ", "confman share shop NAME age1...", "4 changed"} {
 		if code != 0 || !strings.Contains(out, want) {
 			t.Errorf("set <FILE ends with %d and prints %q, want %q", code, out, want)
@@ -503,52 +503,52 @@ func TestOfferToSeal(t *testing.T) {
 	}
 
 	// The second time the same file changes nothing and asks nothing. A new password there is asked about, and "no" stores it as it is.
-	if code, out := s.terminalWith(strings.NewReader(usualFile), declined, "set", "shop"); code != 0 || !strings.Contains(out, "nothing to change") {
+	if code, out := s.terminalWith(strings.NewReader(envFileWithPasswords), declineEncryption, "set", "shop"); code != 0 || !strings.Contains(out, "nothing to change") {
 		t.Errorf("the same file again: %d, %q", code, out)
 	}
-	if _, out := s.terminal(typing("[Y/n]", "\n"), "set", "shop", "NEW_PASS=hunter4"); !strings.Contains(out, "1 changed") {
+	if _, out := s.terminal(replyTo("[Y/n]", "\n"), "set", "shop", "NEW_PASS=hunter4"); !strings.Contains(out, "1 changed") {
 		t.Errorf("a new password: %q", out)
 	}
 	s.ok("backup", "all.backup")
 	for _, dir := range []string{c.dir, s.dir} {
-		withoutSecret(t, dir, "none")
+		checkNoPlaintext(t, dir, "none")
 	}
 
-	if _, out := s.terminal(typing("[Y/n]", "n\n"), "set", "shop", "OTHER_PASS=visible"); !strings.Contains(out, "1 changed") {
+	if _, out := s.terminal(replyTo("[Y/n]", "n\n"), "set", "shop", "OTHER_PASS=visible"); !strings.Contains(out, "1 changed") {
 		t.Errorf("a refused offer: %q", out)
 	}
-	if _, out := s.terminal(declined, "set", "shop", "OTHER_PASS=visible2"); strings.Contains(out, "these look") {
+	if _, out := s.terminal(declineEncryption, "set", "shop", "OTHER_PASS=visible2"); strings.Contains(out, "these look") {
 		t.Errorf("what is readable there is asked about again: %q", out)
 	}
 
 	// Where programs may run that have no private key, Enter alone is no answer.
 	s.ok("set", "old", "PORT=1")
-	asked := typing("only if they have a private key. [y/n]", "\nn\n")
+	asked := replyTo("only if they have a private key. [y/n]", "\nn\n")
 	if code, out := s.terminal(asked, "set", "old", "SMTP_PASS=visible"); code != 0 || strings.Count(out, "[y/n]") != 2 || !strings.Contains(out, "1 changed") {
 		t.Errorf("in an old namespace: %d, %q", code, out)
 	}
 
 	// Nobody is asked in a script, in CI, or with -y.
-	s.saying("-secret=SMTP_PASS encrypts them", "SMTP_PASS=visible\n", "set", "script")
-	if _, out := s.terminal(declined, "set", "quiet", "SMTP_PASS=visible", "-y"); !strings.Contains(out, "-secret=SMTP_PASS") || strings.Contains(out, "these look") {
+	s.okWithStderr("-secret=SMTP_PASS encrypts them", "SMTP_PASS=visible\n", "set", "script")
+	if _, out := s.terminal(declineEncryption, "set", "quiet", "SMTP_PASS=visible", "-y"); !strings.Contains(out, "-secret=SMTP_PASS") || strings.Contains(out, "these look") {
 		t.Errorf("with -y: %q", out)
 	}
 	s.env = append(s.env, "CI=true")
-	if _, out := s.terminal(declined, "set", "ci", "SMTP_PASS=visible"); strings.Contains(out, "Encrypt them?") {
+	if _, out := s.terminal(declineEncryption, "set", "ci", "SMTP_PASS=visible"); strings.Contains(out, "Encrypt them?") {
 		t.Errorf("in CI: %q", out)
 	}
 
 	// In a container no question makes a key that is lost with it.
-	s.newHome()
+	s.resetHome()
 	s.env = append(s.env, "KUBERNETES_SERVICE_HOST=10.0.0.1")
-	if code, out := s.terminal(typing("[Y/n]", "y\n"), "set", "pod", "SMTP_PASS=hunter5"); code != 1 || !strings.Contains(out, "nothing was changed: nobody can open secrets of pod yet") {
+	if code, out := s.terminal(replyTo("[Y/n]", "y\n"), "set", "pod", "SMTP_PASS=hunter5"); code != 1 || !strings.Contains(out, "nothing was changed: nobody can open secrets of pod yet") {
 		t.Errorf("in a container: %d, %q", code, out)
 	}
 	s.fails(1, "there is no namespace", "get", "pod")
 }
 
-// passwordMarks are tokens of known forms, put together here so that nobody takes them for real ones.
-var passwordMarks = strings.NewReplacer(
+// fakeTokens are tokens of known forms, put together here so that nobody takes them for real ones.
+var fakeTokens = strings.NewReplacer(
 	"{aws-id}", "AKIA"+strings.Repeat("Q7", 8),
 	"{aws-secret}", strings.Repeat("wJ4/rX+9kM", 4),
 	"{github-token}", "ghp_"+strings.Repeat("a1B2c3", 6),
@@ -575,7 +575,7 @@ type passwordCase struct {
 func documentedPasswords(t *testing.T) (cases []passwordCase) {
 	t.Helper()
 	for _, line := range regexp.MustCompile(`(?m)^(yes|no) \S+ ([^=\n]+)=(.+)$`).FindAllStringSubmatch(text(t, "testdata/passwords.txt"), -1) {
-		cases = append(cases, passwordCase{line[2], passwordMarks.Replace(line[3]), line[1] == "yes"})
+		cases = append(cases, passwordCase{line[2], fakeTokens.Replace(line[3]), line[1] == "yes"})
 	}
 	if len(cases) != 200 {
 		t.Errorf("testdata/passwords.txt has %d settings, want 200", len(cases))
@@ -583,8 +583,8 @@ func documentedPasswords(t *testing.T) (cases []passwordCase) {
 	return cases
 }
 
-// TestPasswordsOfProjects counts for how many settings of well-known projects the rules are wrong.
-func TestPasswordsOfProjects(t *testing.T) {
+// TestPasswordDetectionAccuracy counts for how many settings of well-known projects the rules are wrong.
+func TestPasswordDetectionAccuracy(t *testing.T) {
 	t.Parallel()
 	var asked, missed []string
 	for _, c := range documentedPasswords(t) {
@@ -602,11 +602,11 @@ func TestPasswordsOfProjects(t *testing.T) {
 	}
 }
 
-// ownPasswords are the edges of the rules.
-func ownPasswords() (cases []passwordCase) {
+// passwordEdgeCases are the edges of the rules.
+func passwordEdgeCases() (cases []passwordCase) {
 	add := func(isPassword bool, settings ...string) {
 		for _, s := range settings {
-			name, value, _ := strings.Cut(passwordMarks.Replace(s), "=")
+			name, value, _ := strings.Cut(fakeTokens.Replace(s), "=")
 			cases = append(cases, passwordCase{name, value, isPassword})
 		}
 	}
@@ -638,7 +638,7 @@ func ownPasswords() (cases []passwordCase) {
 
 func TestLooksLikePassword(t *testing.T) {
 	t.Parallel()
-	for _, c := range ownPasswords() {
+	for _, c := range passwordEdgeCases() {
 		if looksLikePassword(c.Name, c.Value) != c.IsPassword {
 			t.Errorf("%s=%q: %v, want %v", c.Name, c.Value, !c.IsPassword, c.IsPassword)
 		}
@@ -647,7 +647,7 @@ func TestLooksLikePassword(t *testing.T) {
 
 // randomPasswords returns settings that are put together from pieces of the others, with what looksLikePassword says of them.
 func randomPasswords(t *testing.T) (cases []passwordCase) {
-	r, known := seededRand(t), append(documentedPasswords(t), ownPasswords()...)
+	r, known := seededRand(t), append(documentedPasswords(t), passwordEdgeCases()...)
 	piece := func(s string) string {
 		from := r.IntN(len(s) + 1)
 		return s[from : from+r.IntN(len(s)-from+1)]
@@ -661,8 +661,8 @@ func randomPasswords(t *testing.T) (cases []passwordCase) {
 	return cases
 }
 
-// TestPasswordRules: what is a password by its value is one under any name, and a number never is one.
-func TestPasswordRules(t *testing.T) {
+// TestPasswordDetectionProperties: what is a password by its value is one under any name, and a number never is one.
+func TestPasswordDetectionProperties(t *testing.T) {
 	t.Parallel()
 	for _, c := range randomPasswords(t) {
 		if looksLikePassword(c.Name, "8080") || looksLikePassword(c.Name, "") {
@@ -679,18 +679,18 @@ func TestShare(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	bo, ana := newShell(t, adminKey, n), newShell(t, adminKey, n)
-	bos, anas := bo.recipient("bo.key"), ana.recipient("ana.key")
+	bos, anas := bo.newAgeKey("bo.key"), ana.newAgeKey("ana.key")
 	for _, ns := range []string{"shop-production", "shop-staging", "other"} {
 		bo.ok("set", ns, "AGE_RECIPIENTS="+bos, "PORT=1")
-		bo.saying("sealed for 1 reader", "hunter2", "set", ns, "-secret", "DB_PASSWORD")
+		bo.okWithStderr("sealed for 1 reader", "hunter2", "set", ns, "-secret", "DB_PASSWORD")
 	}
-	bo.refused("no public key of ana is known", "", "share", "shop-*", "ana", "-y")
-	bo.refused("invalid public key for ana", "", "share", "none", "ana", "hunter", "-y")
+	bo.failsWithOneLine("no public key of ana is known", "", "share", "shop-*", "ana", "-y")
+	bo.failsWithOneLine("invalid public key for ana", "", "share", "none", "ana", "hunter", "-y")
 	if code, _, log := bo.call("", "share", "shop-*", "ana", anas); code != 1 || !strings.Contains(log, "use -y") {
 		t.Errorf("in a script without -y: %d, %s", code, log)
 	}
 
-	bo.refused("there is no namespace sho", "", "share", "sho", "ana", anas, "-y")
+	bo.failsWithOneLine("there is no namespace sho", "", "share", "sho", "ana", anas, "-y")
 	bo.ok("share", "shop-*", "ana", anas, "-y")
 	if out := bo.ok("share", "shop-*", "ana", "-y"); out != "ana can open them already\n" {
 		t.Errorf("the second time share prints %q", out)
@@ -716,76 +716,76 @@ func TestShare(t *testing.T) {
 	}
 
 	// Her name is known now. On a terminal the question says whose key it is.
-	if code, out := bo.terminal(typing("[y/N]", "n\n"), "share", "other", "ana"); code != 1 || !strings.Contains(out, "whose key ends with ..."+anas[len(anas)-8:]+" and was stored by ops@test") {
+	if code, out := bo.terminal(replyTo("[y/N]", "n\n"), "share", "other", "ana"); code != 1 || !strings.Contains(out, "whose key ends with ..."+anas[len(anas)-8:]+" and was stored by ops@test") {
 		t.Errorf("the question is %q", out)
 	}
-	if code, out := ana.terminal(typing("[y/N]", "n\n"), "unshare", "shop-*", "ana"); code != 1 || !strings.Contains(out, "you could not open those of shop-production any more yourself") {
+	if code, out := ana.terminal(replyTo("[y/N]", "n\n"), "unshare", "shop-*", "ana"); code != 1 || !strings.Contains(out, "you could not open those of shop-production any more yourself") {
 		t.Errorf("whoever shuts himself out is asked %q", out)
 	}
-	ana.saying("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos)
-	if code, out := ana.terminal(typing("[y/N]", "n\n"), "reseal", "shop-staging"); code != 1 || !strings.Contains(out, "you could not open the secrets of shop-staging any more yourself") {
+	ana.okWithStderr("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos)
+	if code, out := ana.terminal(replyTo("[y/N]", "n\n"), "reseal", "shop-staging"); code != 1 || !strings.Contains(out, "you could not open the secrets of shop-staging any more yourself") {
 		t.Errorf("whoever shuts himself out by reseal is asked %q", out)
 	}
-	bo.saying("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos+" "+anas)
-	bo.saying("change them where they are used", "", "unshare", "shop-*", "ana", "-y")
-	ana.refused("sealed for others", "", "get", "shop-staging", "-show")
+	bo.okWithStderr("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos+" "+anas)
+	bo.okWithStderr("change them where they are used", "", "unshare", "shop-*", "ana", "-y")
+	ana.failsWithOneLine("sealed for others", "", "get", "shop-staging", "-show")
 	if out := bo.ok("get", "shop-staging", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("after ana has left bo reads %q", out)
 	}
 
 	// What an undo has brought back is sealed for those of then. Sharing the namespace once more lets her open it.
-	bo.saying("", "hunter4", "set", "other", "-secret", "DB_PASSWORD")
+	bo.okWithStderr("", "hunter4", "set", "other", "-secret", "DB_PASSWORD")
 	changed := n.newest(t, "other").Revision
 	bo.ok("share", "other", "ana", "-y")
-	bo.saying("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", changed-1), "DB_PASSWORD", "-y")
-	ana.refused("confman share other YOUR-NAME "+anas, "", "get", "shop-staging,other", "DB_PASSWORD")
+	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", changed-1), "DB_PASSWORD", "-y")
+	ana.failsWithOneLine("confman share other YOUR-NAME "+anas, "", "get", "shop-staging,other", "DB_PASSWORD")
 	bo.ok("share", "other", "ana", anas, "-y")
 	if out := ana.ok("get", "other", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("after an undo ana reads %q", out)
 	}
 	shared := n.newest(t, "other").Revision
-	bo.saying("change them where they are used", "", "unshare", "other", "ana", "-y")
-	bo.saying("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", shared), "DB_PASSWORD", "-y")
+	bo.okWithStderr("change them where they are used", "", "unshare", "other", "ana", "-y")
+	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", shared), "DB_PASSWORD", "-y")
 	if out := ana.ok("get", "other", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("an undo brings back %q for ana", out)
 	}
-	bo.saying("change them where they are used", "", "unshare", "oth*", "ana", "-y")
-	ana.refused("sealed for others", "", "get", "other", "DB_PASSWORD")
-	bo.refused("ana is none of those who can open secrets there", "", "unshare", "other", "ana", "-y")
+	bo.okWithStderr("change them where they are used", "", "unshare", "oth*", "ana", "-y")
+	ana.failsWithOneLine("sealed for others", "", "get", "other", "DB_PASSWORD")
+	bo.failsWithOneLine("ana is none of those who can open secrets there", "", "unshare", "other", "ana", "-y")
 
 	// Whoever can open secrets can open their copy in a new namespace.
 	bo.ok("share", "other", "ana", "-y")
-	bo.saying("sealed for 2 readers", "", "copy", "other", "copied", "-y")
-	bo.saying("sealed for 2 readers", "", "copy", "other", "copied-key", "DB_PASSWORD", "-y")
+	bo.okWithStderr("sealed for 2 readers", "", "copy", "other", "copied", "-y")
+	bo.okWithStderr("sealed for 2 readers", "", "copy", "other", "copied-key", "DB_PASSWORD", "-y")
 	for _, ns := range []string{"copied", "copied-key"} {
 		if out := bo.ok("share", ns); !strings.HasSuffix(out, "  you, ana\n") {
 			t.Errorf("the copy %s can be opened by %q", ns, out)
 		}
 	}
 	for _, ns := range []string{"copied", "other"} {
-		bo.saying("change them where they are used", "", "unshare", ns, "..."+anas[len(anas)-8:], "-y")
+		bo.okWithStderr("change them where they are used", "", "unshare", ns, "..."+anas[len(anas)-8:], "-y")
 	}
 
 	// A node copies no list. Then a copy belongs to whoever seals it anew.
 	n.request(t, "PATCH", "/api/v1/config/copied-plainly?from=other", "")
-	bo.saying("sealed for 1 reader", "", "reseal", "copied-plainly")
+	bo.okWithStderr("sealed for 1 reader", "", "reseal", "copied-plainly")
 	if out := bo.ok("share", "copied-plainly"); !strings.HasSuffix(out, "  you\n") {
 		t.Errorf("the copy can be opened by %q", out)
 	}
-	bo.saying("takes itself back", "", "set", "copied", "DB_PASSWORD=temporary", "-revert", "1h")
+	bo.okWithStderr("takes itself back", "", "set", "copied", "DB_PASSWORD=temporary", "-revert", "1h")
 
 	// Commas may stand in a list of names, too.
 	bo.ok("set", "confman.names", "both="+anas+", "+bos)
-	bo.saying("its secrets stay if they are sealed anew now", "", "share", "copied", "both", "-y")
+	bo.okWithStderr("its secrets stay if they are sealed anew now", "", "share", "copied", "both", "-y")
 	if list := n.get(t, "copied", "AGE_RECIPIENTS").Value; list != bos+" "+anas {
 		t.Errorf("the recipients are %q", list)
 	}
 
 	// Who has the name always can open what somebody else stores in a new namespace.
 	bo.ok("set", "confman.names", "always="+anas)
-	bo.saying("sealed for 2 readers", "hunter2", "set", "new", "-secret", "DB_PASSWORD")
-	bo.saying("", "", "set", "plainly", "A=1")
-	bo.ok("share", "plainly", "cleo", newShell(t, adminKey, n).recipient("cleo.key"), "-y")
+	bo.okWithStderr("sealed for 2 readers", "hunter2", "set", "new", "-secret", "DB_PASSWORD")
+	bo.okWithStderr("", "", "set", "plainly", "A=1")
+	bo.ok("share", "plainly", "cleo", newShell(t, adminKey, n).newAgeKey("cleo.key"), "-y")
 	if list := n.get(t, "plainly", "AGE_RECIPIENTS").Value; !strings.Contains(list, anas) {
 		t.Errorf("the first share leaves out who has the name always: %q", list)
 	}
@@ -797,13 +797,13 @@ func TestShare(t *testing.T) {
 
 	// If one secret cannot be opened, no namespace changes.
 	ana.ok("set", "shop-ana", "AGE_RECIPIENTS="+anas)
-	ana.saying("sealed for 1 reader", "hunter3", "set", "shop-ana", "-secret", "DB_PASSWORD")
+	ana.okWithStderr("sealed for 1 reader", "hunter3", "set", "shop-ana", "-secret", "DB_PASSWORD")
 	before := bo.ok("share")
-	if code, _, log := bo.call("", "share", "shop-*", "cleo", newShell(t, adminKey, n).recipient("cleo.key"), "-y"); code != 1 || !strings.Contains(log, "nothing was changed in shop-ana: DB_PASSWORD is a secret that cannot be opened") {
+	if code, _, log := bo.call("", "share", "shop-*", "cleo", newShell(t, adminKey, n).newAgeKey("cleo.key"), "-y"); code != 1 || !strings.Contains(log, "nothing was changed in shop-ana: DB_PASSWORD is a secret that cannot be opened") {
 		t.Errorf("a secret that bo cannot open: %d, %s", code, log)
 	}
 	if after := bo.ok("share"); after != before {
 		t.Errorf("after a refusal share prints %q, before %q", after, before)
 	}
-	bo.refused("nobody else can open the secrets of other", "", "unshare", "other", bos, "-y")
+	bo.failsWithOneLine("nobody else can open the secrets of other", "", "unshare", "other", bos, "-y")
 }

@@ -915,7 +915,7 @@ func TestConsoleSecrets(t *testing.T) {
 	// Nobody has a private key yet. What was typed waits, but not where the browser keeps things.
 	p.sees(`confman set console-secrets AGE_RECIPIENTS="$(confman -keygen age)"`)
 	p.until(`document.querySelector('textarea').value === 'hunter2 ' && !JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter2')`)
-	s.ok("set", "console-secrets", "AGE_RECIPIENTS="+s.recipient("age.key"))
+	s.ok("set", "console-secrets", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
 	p.press("Ctrl+Enter")
 	p.sees("new secret, 8 characters, the last one is a blank")
 	p.press("Ctrl+Enter")
@@ -936,7 +936,7 @@ func TestConsoleSecrets(t *testing.T) {
 	p.click("Replace")
 	p.until(`document.activeElement.tagName === 'TEXTAREA' && document.activeElement.value === '' && document.querySelector('[role=switch]').disabled`)
 	p.write("hunter3", false)
-	s.saying("sealed", "hunter4", "set", "console-secrets", "-secret", "DB_PASSWORD")
+	s.okWithStderr("sealed", "hunter4", "set", "console-secrets", "-secret", "DB_PASSWORD")
 	p.save("")
 	p.sees("Somebody has changed this setting meanwhile")
 	p.save("")
@@ -985,7 +985,7 @@ func TestConsoleSecrets(t *testing.T) {
 	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
 	p.value(`document.activeElement.select()`)
 	p.write("hunter10", false)
-	s.saying("its old value stays in the history", "hunter11", "set", "console-secrets", "-secret", "LATE")
+	s.okWithStderr("its old value stays in the history", "hunter11", "set", "console-secrets", "-secret", "LATE")
 	p.save("")
 	p.click("Review mine over theirs")
 	p.sees("secret, 8 characters")
@@ -1220,7 +1220,7 @@ func TestConsoleLogin(t *testing.T) {
 	stranger.sees("Let a terminal act as eve until ", "#enter")
 
 	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=zitadel`)
-	home := newHome(t)
+	home := newHomeShell(t)
 	code, out := home.terminal(func(printed string) string {
 		to := link.FindString(printed)
 		if !strings.Contains(printed, "API key: ") || to == "" {
@@ -1402,7 +1402,7 @@ func TestPasswordsOnPage(t *testing.T) {
 		const cases = JSON.parse(readFileSync('cases.json'))
 		writeFileSync('answers.json', JSON.stringify(cases.map(c => looksLikePassword(c.Name, c.Value))))`)
 
-	cases := slices.Concat(documentedPasswords(t), ownPasswords(), randomPasswords(t))
+	cases := slices.Concat(documentedPasswords(t), passwordEdgeCases(), randomPasswords(t))
 	b, err := json.Marshal(cases)
 	if err != nil {
 		t.Fatal(err)
