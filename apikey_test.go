@@ -298,11 +298,11 @@ func TestAPIKeysInBackup(t *testing.T) {
 	old := startCluster(t, 1)
 	s := newShell(t, adminKey, old.nodes[0])
 	old.nodes[0].put(t, "web", "k", "v")
-	key := strings.TrimSpace(s.ok("key", "add", "ci", "-role", "reader", "-namespaces", "web"))
-	s.fails(1, "there is a key ci already", "key", "add", "ci")
-	s.ok("key", "add", "gone", "-role", "admin")
-	s.ok("key", "rm", "gone")
-	rows := strings.Split(s.ok("key"), "\n")
+	key := strings.TrimSpace(s.mustRun("key", "add", "ci", "-role", "reader", "-namespaces", "web"))
+	s.mustFail(1, "there is a key ci already", "key", "add", "ci")
+	s.mustRun("key", "add", "gone", "-role", "admin")
+	s.mustRun("key", "rm", "gone")
+	rows := strings.Split(s.mustRun("key"), "\n")
 	if len(rows) != 5 || strings.Join(strings.Fields(rows[0]), " ") != "NAME ROLE NAMESPACES EXPIRES LAST USED HERE" || strings.Join(strings.Fields(rows[3]), " ") != "ci reader web never not since its start" {
 		t.Errorf("confman key prints\n%s", strings.Join(rows, "\n"))
 	}

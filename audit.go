@@ -208,7 +208,7 @@ func (v *view) eventsBackward(ns string, p eventID) iter.Seq[*eventRecord] {
 	}
 }
 
-// sampleEventsBackward is upTo with only the last event of each change and its first ones, as many as most says.
+// sampleEventsBackward is until with only the last event of each change and its first ones, as many as most says.
 func (v *view) sampleEventsBackward(ns string, p eventID, most uint16) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
 		for isCut := true; isCut; {

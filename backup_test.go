@@ -93,7 +93,7 @@ func TestBackup(t *testing.T) {
 	}
 	load.check()
 	trail := n.auditLog(t, "")
-	// upTo returns the part of the trail that a backup has.
+	// until returns the part of the trail that a backup has.
 	upTo := func(b taken) []eventDoc {
 		t.Helper()
 		i := slices.IndexFunc(trail, func(e eventDoc) bool { return e.Revision > b.revision })

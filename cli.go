@@ -51,7 +51,7 @@ type example struct{ line, effect string }
 // arity is the number of positional arguments that a command accepts.
 type arity struct{ min, max int }
 
-const many = math.MaxInt
+const unlimited = math.MaxInt
 
 // An action holds the options of one command. Its methods are called in the order listed. Each
 // action embeds *cli, which has defaults for all methods except run.
@@ -145,7 +145,7 @@ var commands = []subcommand{
 			{"set web <web.env", "import a .env or JSON file"},
 			{"set web LEVEL=debug -revert 30m", "revert automatically after 30 minutes"},
 		},
-		args:     arity{1, many},
+		args:     arity{1, unlimited},
 		shared:   commentFlag | rolloutFlags,
 		complete: completion{namespaces: 1, keys: true, assigns: true},
 		new:      func(c *cli) action { return &setCmd{cli: c} },
@@ -171,7 +171,7 @@ var commands = []subcommand{
 			{"rm web GREETING", "delete one key"},
 			{"rm web", "delete the namespace, after confirmation"},
 		},
-		args:     arity{1, many},
+		args:     arity{1, unlimited},
 		shared:   yesFlag | commentFlag | rolloutFlags,
 		complete: completion{namespaces: 1, keys: true},
 		new:      func(c *cli) action { return &rmCmd{cli: c} },
@@ -186,7 +186,7 @@ var commands = []subcommand{
 			{"copy web web-copy", "preview and copy every setting"},
 			{"copy staging prod DB_POOL", "promote one key"},
 		},
-		args:     arity{2, many},
+		args:     arity{2, unlimited},
 		shared:   yesFlag | commentFlag | rolloutFlags,
 		complete: completion{namespaces: 2, keys: true},
 		new:      func(c *cli) action { return &copyCmd{cli: c} },
@@ -200,7 +200,7 @@ var commands = []subcommand{
 			{"apply -n web.env", "show what would change in web"},
 			{"apply -y settings", "apply every .env file in a directory"},
 		},
-		args:   arity{1, many},
+		args:   arity{1, unlimited},
 		shared: yesFlag | commentFlag,
 		new:    func(c *cli) action { return &applyCmd{cli: c} },
 	},
@@ -214,7 +214,7 @@ var commands = []subcommand{
 			{"undo web@-10m", "restore web to its state ten minutes ago"},
 			{"undo web@32 DB_POOL", "restore one key to its value at revision 32"},
 		},
-		args:     arity{1, many},
+		args:     arity{1, unlimited},
 		shared:   yesFlag | commentFlag | rolloutFlags,
 		complete: completion{namespaces: 1, keys: true},
 		new:      func(c *cli) action { return &undoCmd{cli: c} },
@@ -241,7 +241,7 @@ var commands = []subcommand{
 			{"run common,web -- ./server", "run a service; restart it when settings change"},
 			{"run -once web -- ./migrate", "run a job and ignore changes"},
 		},
-		args:     arity{2, many},
+		args:     arity{2, unlimited},
 		complete: completion{namespaces: 1},
 		new:      func(c *cli) action { return &runCmd{cli: c} },
 	},
@@ -265,7 +265,7 @@ var commands = []subcommand{
 			{"share shop ana age1...", `add ana, who ran "confman -keygen age"`},
 			{"share 'shop-*' ana", "add a known recipient to several namespaces"},
 		},
-		args:     arity{0, many},
+		args:     arity{0, unlimited},
 		shared:   yesFlag | commentFlag,
 		complete: completion{namespaces: 1},
 		new:      func(c *cli) action { return &shareCmd{cli: c} },
@@ -302,7 +302,7 @@ var commands = []subcommand{
 			{"init db1 db2 db3", "set up a three-node cluster"},
 			{"init", "list the addresses of this machine"},
 		},
-		args:       arity{0, many},
+		args:       arity{0, unlimited},
 		standalone: true,
 		new:        func(c *cli) action { return &initCmd{cli: c} },
 	},
@@ -315,7 +315,7 @@ var commands = []subcommand{
 			{"login https://confman.example.com", "sign in with an API key or SSO"},
 			{"login", "show which server is in use"},
 		},
-		args:       arity{0, many},
+		args:       arity{0, unlimited},
 		standalone: true,
 		new:        func(c *cli) action { return &loginCmd{cli: c} },
 	},
@@ -340,7 +340,7 @@ var commands = []subcommand{
 			{"key rotate ci", "replace it; the old one works for another hour"},
 			{"key -for web", "list who has access to web"},
 		},
-		args:     arity{0, many},
+		args:     arity{0, unlimited},
 		complete: completion{words: keyActions},
 		new:      func(c *cli) action { return &keyCmd{cli: c} },
 	},
@@ -359,7 +359,7 @@ var commands = []subcommand{
 		summary:    "Print a shell completion script",
 		usage:      []string{"bash|zsh|fish"},
 		examples:   []example{{"completion bash", "print the script for ~/.bashrc to source"}},
-		args:       arity{1, many},
+		args:       arity{1, unlimited},
 		complete:   completion{words: []string{"bash", "fish", "zsh"}},
 		standalone: true,
 		new:        func(c *cli) action { return &completionCmd{cli: c} },
@@ -398,14 +398,14 @@ func runCommand(name string, args []string) error {
 	if utf8.RuneCountInString(strings.Join(strings.Fields(c.comment), " ")) > maxComment {
 		warnf("the -m comment is truncated to %d characters", maxComment)
 	}
-	c.comment = shortComment(c.comment)
+	c.comment = normalizeComment(c.comment)
 	ctx := context.Background()
 	if !cmd.standalone {
 		if err := c.selectServer(ctx); err != nil {
-			return c.explain(err)
+			return c.annotateError(err)
 		}
 	}
-	return c.explain(act.run(ctx, args))
+	return c.annotateError(act.run(ctx, args))
 }
 
 // instantiate returns a new action for the command, with all its flags defined.
@@ -447,12 +447,12 @@ type cli struct {
 	yes           bool          // skip confirmation prompts
 	revert        string        // delay after which the server reverts a change
 	wait          time.Duration // how long to wait for applications to pick up a change
-	exitsLikeDiff bool          // status 1 means "different", so failures exit with 2
+	diffExitCodes bool          // status 1 means "different", so failures exit with 2
 }
 
 func (c *cli) register(*flag.FlagSet) {}
 
-func (c *cli) parse(args []string) ([]string, error) { return c.parseFlags(args, many) }
+func (c *cli) parse(args []string) ([]string, error) { return c.parseFlags(args, unlimited) }
 
 func (c *cli) check([]string) error { return nil }
 
@@ -476,7 +476,7 @@ func (c *cli) registerShared(shared sharedFlags) {
 	}
 	if shared&rolloutFlags != 0 {
 		f.Func("revert", "revert automatically at this `time`, such as 30m or 'monday 8:00'", func(text string) (err error) {
-			c.revert, err = spanUntil(text, time.Now())
+			c.revert, err = parseRevertDelay(text, time.Now())
 			return err
 		})
 		f.Func("wait", "wait up to this `duration` for applications to pick up the change;\nwith -revert, roll back immediately if one fails", func(text string) (err error) {
@@ -500,21 +500,21 @@ func (c *cli) parseFlags(args []string, limit int) ([]string, error) {
 		}
 		rest := c.flags.Args()
 		n := min(1, len(rest))
-		if limit == many && c.hasTerminator(args[:len(args)-len(rest)]) {
+		if limit == unlimited && c.hasTerminator(args[:len(args)-len(rest)]) {
 			n = len(rest)
 		}
 		positional, args = append(positional, rest[:n]...), rest[n:]
 	}
 	for _, arg := range positional {
 		// Word processors and chat clients replace "-" and "--" with these dashes.
-		if name := strings.TrimLeft(arg, longDashes); name != arg && c.flags.Lookup(name) != nil {
+		if name := strings.TrimLeft(arg, typographicDashes); name != arg && c.flags.Lookup(name) != nil {
 			return nil, fmt.Errorf("%s starts with a typographic dash; type -%s", arg, name)
 		}
 	}
 	return append(positional, args...), nil
 }
 
-const longDashes = "–—"
+const typographicDashes = "–—"
 
 // hasTerminator reports whether the parsed flags contain a "--" that is not the value of a flag.
 func (c *cli) hasTerminator(parsed []string) bool {
@@ -575,8 +575,8 @@ func rejectPast(arg string) error {
 	return nil
 }
 
-// explain adds to a command's error which server and API key were used, if that could be the cause.
-func (c *cli) explain(err error) error {
+// annotateError adds to a command's error which server and API key were used, if that could be the cause.
+func (c *cli) annotateError(err error) error {
 	if _, isStatus := errors.AsType[exitStatus](err); err == nil || isStatus {
 		return err
 	}
@@ -589,14 +589,14 @@ func (c *cli) explain(err error) error {
 	if implicitServer && maybeWrongServer {
 		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.origin)
 	}
-	if c.exitsLikeDiff {
+	if c.diffExitCodes {
 		return usageErrorf("%v", err)
 	}
 	return err
 }
 
-// shortComment makes one line of a comment, as long as the trail takes it.
-func shortComment(s string) string {
+// normalizeComment makes one line of a comment, as long as the trail takes it.
+func normalizeComment(s string) string {
 	s = strings.Join(strings.Fields(s), " ")
 	if runes := []rune(s); len(runes) > maxComment {
 		s = string(runes[:maxComment-1]) + "…"
@@ -606,30 +606,30 @@ func shortComment(s string) string {
 
 // A keySet is the keys of a namespace, and their names as variables.
 type keySet struct {
-	there map[string]bool
-	names *envNameIndex
+	exists map[string]bool
+	names  *envNameIndex
 }
 
-// keysOf returns the keys of a reference, also those that were set a moment ago at another node. With the flag consistent it waits for them as long as a
+// fetchKeys returns the keys of a reference, also those that were set a moment ago at another node. With the flag consistent it waits for them as long as a
 // change does.
 func newKeySet(keys iter.Seq[string]) keySet {
 	set := keySet{map[string]bool{}, newEnvNameIndex()}
 	for key := range keys {
-		set.there[key] = true
+		set.exists[key] = true
 		set.names.add(key)
 	}
 	return set
 }
 
-// keysOf returns the keys of a namespace. The set is empty after an error.
-func (c *cli) keysOf(ctx context.Context, ref reference, level consistency) (keySet, error) {
+// fetchKeys returns the keys of a namespace. The set is empty after an error.
+func (c *cli) fetchKeys(ctx context.Context, ref reference, level consistency) (keySet, error) {
 	keys, err := c.listKeyNames(ctx, ref, level)
 	return newKeySet(slices.Values(keys)), err
 }
 
-// find returns the key that a name means: the one that is spelled so, or the one that get prints with this name. If there is none it returns the name.
-func (k keySet) find(name string) (string, error) {
-	if k.there[name] {
+// resolve returns the key that a name means: the one that is spelled so, or the one that get prints with this name. If there is none it returns the name.
+func (k keySet) resolve(name string) (string, error) {
+	if k.exists[name] {
 		return name, nil
 	}
 	if _, unclear := k.names.collisions[name]; unclear {
@@ -638,26 +638,26 @@ func (k keySet) find(name string) (string, error) {
 	return cmp.Or(k.names.keys[name], name), nil
 }
 
-// isPrintedName reports whether get prints settings with this name.
-func isPrintedName(name string) bool { return name != "" && envName(name) == name }
+// isCanonicalName reports whether get prints settings with this name.
+func isCanonicalName(name string) bool { return name != "" && envName(name) == name }
 
-// keyNamed returns the key of a reference that a name means.
-func (c *cli) keyNamed(ctx context.Context, ref reference, name string) (string, error) {
-	if !isPrintedName(name) {
+// resolveKey returns the key of a reference that a name means.
+func (c *cli) resolveKey(ctx context.Context, ref reference, name string) (string, error) {
+	if !isCanonicalName(name) {
 		return name, nil
 	}
-	keys, err := c.keysOf(ctx, ref, preferLinearizable)
+	keys, err := c.fetchKeys(ctx, ref, preferLinearizable)
 	if isNotFound(err) {
 		return name, nil // the next request says what is missing
 	}
 	if err != nil {
 		return "", err
 	}
-	return keys.find(name)
+	return keys.resolve(name)
 }
 
-// quoteAll joins words into a command line for a shell.
-func quoteAll(words []string) string {
+// shellJoin joins words into a command line for a shell.
+func shellJoin(words []string) string {
 	var quoted []string
 	for _, word := range words {
 		quoted = append(quoted, shellQuote(word))

@@ -19,17 +19,17 @@ import (
 // applyCmd is "confman apply".
 type applyCmd struct {
 	*cli
-	compares bool // dry run
-	deletes  bool // allow deletions that look like a truncated file
+	dryRun      bool // dry run
+	allowDelete bool // allow deletions that look like a truncated file
 }
 
 func (c *applyCmd) register(f *flag.FlagSet) {
-	f.BoolVar(&c.compares, "n", false, "dry run: change nothing, and exit with 1 if anything differs")
-	f.BoolVar(&c.deletes, "delete", false, "with -y, delete omitted keys even if a file looks truncated")
+	f.BoolVar(&c.dryRun, "n", false, "dry run: change nothing, and exit with 1 if anything differs")
+	f.BoolVar(&c.allowDelete, "delete", false, "with -y, delete omitted keys even if a file looks truncated")
 }
 
 func (c *applyCmd) check(args []string) error {
-	c.exitsLikeDiff = c.compares
+	c.diffExitCodes = c.dryRun
 	for _, name := range args {
 		if name == "-" {
 			return errors.New("cannot apply standard input, because the file name selects the namespace")
@@ -43,11 +43,11 @@ func (c *applyCmd) check(args []string) error {
 
 // A namespaceFile is what a file says that a namespace holds.
 type namespaceFile struct {
-	name     string
-	ns       string
-	settings []setting
-	notes    []string // about what other programs read in another way
-	hasEnd   bool     // of its last line, which a file that was cut off hardly has
+	name            string
+	ns              string
+	settings        []setting
+	notes           []string // about what other programs read in another way
+	endsWithNewline bool     // of its last line, which a file that was cut off hardly has
 }
 
 // run makes namespaces what files say.
@@ -57,10 +57,10 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	var rules, others, all []comparison
+	var rules, others, all []plan
 	var faults []error
 	for _, f := range files {
-		there, version, err := c.settingsOf(ctx, f.ns)
+		there, version, err := c.fetchSettings(ctx, f.ns)
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.ns, err)
 		}
@@ -73,7 +73,7 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 		all = append(all, d)
 		switch {
 		case len(d.differences) == 0:
-		case d.isOfRules():
+		case d.holdsRules():
 			rules = append(rules, d)
 		default:
 			others = append(others, d)
@@ -89,21 +89,21 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 	}
 	for _, r := range reverts {
 		for _, d := range all {
-			isSaid := !c.compares && len(d.differences) > 0 // by the node, when it gets them
+			isSaid := !c.dryRun && len(d.differences) > 0 // by the node, when it gets them
 			if d.ns == r.Namespace && !isSaid && !slices.ContainsFunc(d.differences, func(of difference) bool { return slices.Contains(r.Keys, of.Key) }) {
 				warnf("%s: %s is like this only until %s, when change %d takes itself back; confman keep %d keeps it",
-					r.Namespace, r.keys(), r.time(), r.Revision, r.Revision)
+					r.Namespace, r.keyList(), r.localTime(), r.Revision, r.Revision)
 			}
 		}
 	}
 	todo := slices.Concat(rules, others) // in this order, because other values may need the new rules
 	for _, d := range todo {
 		printNotes(d.notes)
-		fmt.Print(sanitize(d.text()))
+		fmt.Print(sanitize(d.format()))
 		programs, _ := c.programsBefore(ctx, d.ns)
 		sayStarts(programs)
-		d.noteOpenPasswords()
-		if before, now := d.there[recipientsKey], d.whole[recipientsKey]; before != "" {
+		d.warnPlaintextPasswords()
+		if before, now := d.existing[recipientsKey], d.desired[recipientsKey]; before != "" {
 			warnRecipientChange(d.ns, before, now)
 		}
 	}
@@ -112,12 +112,12 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 			return fmt.Errorf("%w\nnothing was changed", err)
 		}
 	}
-	if c.compares {
+	if c.dryRun {
 		for _, d := range todo {
 			if err := d.checkSecrets(); err != nil {
 				warnf("%v", err)
 			}
-			if err := d.checkWhole(); err != nil && !c.deletes {
+			if err := d.checkTruncation(); err != nil && !c.allowDelete {
 				warnf("apply -y refuses this: %v", err)
 			}
 		}
@@ -134,14 +134,14 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 }
 
 // applyAll asks, and then changes one namespace after the other.
-func (c *applyCmd) applyAll(ctx context.Context, todo []comparison) error {
+func (c *applyCmd) applyAll(ctx context.Context, todo []plan) error {
 	var names []string
 	var faults []error
 	for _, d := range todo {
 		names = append(names, d.ns)
 		faults = append(faults, d.checkSecrets())
-		if c.yes && !c.deletes {
-			faults = append(faults, d.checkWhole())
+		if c.yes && !c.allowDelete {
+			faults = append(faults, d.checkTruncation())
 		}
 	}
 	if err := errors.Join(faults...); err != nil {
@@ -153,7 +153,7 @@ func (c *applyCmd) applyAll(ctx context.Context, todo []comparison) error {
 		return err
 	}
 	for i, d := range todo {
-		err := c.applyTo(ctx, d)
+		err := c.applyPlan(ctx, d)
 		if err != nil && i == 0 {
 			return fmt.Errorf("%w\nno namespace was changed before; call confman apply again", err)
 		}
@@ -164,9 +164,9 @@ func (c *applyCmd) applyAll(ctx context.Context, todo []comparison) error {
 	return nil
 }
 
-// applyTo changes a namespace, if nobody has changed it since it was compared.
-func (c *applyCmd) applyTo(ctx context.Context, d comparison) error {
-	done, err := c.change(ctx, d.request())
+// applyPlan changes a namespace, if nobody has changed it since it was compared.
+func (c *applyCmd) applyPlan(ctx context.Context, d plan) error {
+	done, err := c.submit(ctx, d.request())
 	if errors.Is(err, errPrecondition) {
 		return fmt.Errorf("somebody has changed %s meanwhile, so it stays as it is", d.ns)
 	}
@@ -176,7 +176,7 @@ func (c *applyCmd) applyTo(ctx context.Context, d comparison) error {
 	printNotes(done.Notes)
 	done.Notes = nil
 	fmt.Print(d.ns + ": ")
-	c.printChange(done)
+	c.printResult(done)
 	return nil
 }
 
@@ -192,7 +192,7 @@ func readNamespaceFiles(paths []string) (files []namespaceFile, err error) {
 			names = append(names, path)
 			continue
 		}
-		found, err := envFilesIn(path)
+		found, err := listEnvFiles(path)
 		if err != nil {
 			return nil, err
 		}
@@ -219,8 +219,8 @@ func readNamespaceFiles(paths []string) (files []namespaceFile, err error) {
 	return files, errors.Join(faults...)
 }
 
-// envFilesIn returns the files of a directory that are for namespaces. It names directories in it that have some, too.
-func envFilesIn(dir string) (names []string, err error) {
+// listEnvFiles returns the files of a directory that are for namespaces. It names directories in it that have some, too.
+func listEnvFiles(dir string) (names []string, err error) {
 	if strings.Contains(dir, "..") { // filepath.Join would drop "link/.." without following the link
 		if dir, err = filepath.EvalSymlinks(dir); err != nil {
 			return nil, err
@@ -262,7 +262,7 @@ func readNamespaceFile(name string) (f namespaceFile, err error) {
 
 func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) {
 	text := normalizeText(b)
-	f = namespaceFile{name: name, ns: ns, hasEnd: text == "" || strings.HasSuffix(text, "\n")}
+	f = namespaceFile{name: name, ns: ns, endsWithNewline: text == "" || strings.HasSuffix(text, "\n")}
 	inFile := func(sentences string) string {
 		return name + ": " + strings.ReplaceAll(sentences, "\n", "\n"+name+": ")
 	}
@@ -288,8 +288,8 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 	return f, nil
 }
 
-// settingsOf returns the settings of a namespace by key. A missing namespace has none.
-func (c *cli) settingsOf(ctx context.Context, ns string) (map[string]string, namespaceVersion, error) {
+// fetchSettings returns the settings of a namespace by key. A missing namespace has none.
+func (c *cli) fetchSettings(ctx context.Context, ns string) (map[string]string, namespaceVersion, error) {
 	data, err := c.getSettings(ctx, reference{ns: ns}, readFormat{asMap: true})
 	if isNotFound(err) {
 		return nil, data.version, nil
@@ -301,30 +301,30 @@ func (c *cli) settingsOf(ctx context.Context, ns string) (map[string]string, nam
 	return values, data.version, err
 }
 
-// A comparison is what differs between a file and its namespace.
-type comparison struct {
+// A plan is what differs between a file and its namespace.
+type plan struct {
 	namespaceFile
-	there       map[string]string // what the namespace holds, by key
-	version     namespaceVersion  // at which it was read
-	differences []difference
-	missing     []string          // secrets that there must be, and are not there
-	deleted     []string          // keys
-	whole       map[string]string // what the namespace is to hold, by key
+	existing       map[string]string // what the namespace holds, by key
+	version        namespaceVersion  // at which it was read
+	differences    []difference
+	missingSecrets []string          // secrets that there must be, and are not there
+	deleted        []string          // keys
+	desired        map[string]string // what the namespace is to hold, by key
 }
 
 // compare says what must change so that a namespace holds what the file says. The names in it mean keys as they do for nodes, see changesOfSettings.
-func (f namespaceFile) compare(there map[string]string) (d comparison, err error) {
+func (f namespaceFile) compare(there map[string]string) (d plan, err error) {
 	keys := newKeySet(maps.Keys(there))
 	if err := keys.names.check(); err != nil {
 		return d, fmt.Errorf("%s: %s", f.ns, problemOf(err).detail)
 	}
-	d = comparison{namespaceFile: f, there: there, whole: map[string]string{}}
+	d = plan{namespaceFile: f, existing: there, desired: map[string]string{}}
 
 	settingOf := map[string]setting{} // by key
 	var refused []string
 	var changes []change
 	for _, s := range f.settings {
-		key, err := keys.find(s.name)
+		key, err := keys.resolve(s.name)
 		if err != nil {
 			return d, err
 		}
@@ -343,11 +343,11 @@ func (f namespaceFile) compare(there map[string]string) (d comparison, err error
 		case value == redactedValue && isSecret:
 			value = was
 		case value == redactedValue:
-			d.missing = append(d.missing, key)
+			d.missingSecrets = append(d.missingSecrets, key)
 		case value != was && (isSecret || isEncrypted(value)):
 			refused = append(refused, s.name)
 		}
-		d.whole[key] = value
+		d.desired[key] = value
 		if isThere && value == was {
 			continue
 		}
@@ -368,41 +368,41 @@ func (f namespaceFile) compare(there map[string]string) (d comparison, err error
 		_, isShownNamed := settingOf[shown]
 		staysWithOther := shown != key && (isShownNamed || isEncrypted(there[shown]))
 		if isEncrypted(there[key]) || key == recipientsKey || staysWithOther {
-			d.whole[key] = there[key]
+			d.desired[key] = there[key]
 			continue
 		}
 		d.deleted = append(d.deleted, key)
 		changes = append(changes, change{Key: key})
 	}
-	if err := keys.names.checkAfter(keys.there, changes); err != nil {
+	if err := keys.names.checkAfter(keys.exists, changes); err != nil {
 		return d, fmt.Errorf("%s: %s", f.name, problemOf(err).detail)
 	}
 	slices.SortFunc(changes, func(a, b change) int { return cmp.Compare(a.Key, b.Key) })
 	for _, ch := range changes {
-		d.differences = append(d.differences, differenceOf(ch.Key, there, d.whole))
+		d.differences = append(d.differences, diffKey(ch.Key, there, d.desired))
 	}
 	return d, nil
 }
 
-// isOfRules reports whether the namespace holds rules for others, or is to hold some.
-func (d comparison) isOfRules() bool {
-	_, hasRules := d.there[rulesKey]
-	_, getsRules := d.whole[rulesKey]
+// holdsRules reports whether the namespace holds rules for others, or is to hold some.
+func (d plan) holdsRules() bool {
+	_, hasRules := d.existing[rulesKey]
+	_, getsRules := d.desired[rulesKey]
 	return hasRules || getsRules
 }
 
-// text shows the differences to people, and to the log of a pipeline: without passwords.
-func (d comparison) text() string {
+// format shows the differences to people, and to the log of a pipeline: without passwords.
+func (d plan) format() string {
 	text := d.ns + ":\n"
-	if len(d.there) == 0 {
+	if len(d.existing) == 0 {
 		text = d.ns + ", which has no settings yet:\n"
 	}
 	return text + formatDiff(d.differences, true)
 }
 
-// noteOpenPasswords names new values that look like passwords, which everybody reads who can read the file.
-func (d comparison) noteOpenPasswords() {
-	if d.isOfRules() { // what a password must look like is none
+// warnPlaintextPasswords names new values that look like passwords, which everybody reads who can read the file.
+func (d plan) warnPlaintextPasswords() {
+	if d.holdsRules() { // what a password must look like is none
 		return
 	}
 	var names []string
@@ -419,26 +419,26 @@ func (d comparison) noteOpenPasswords() {
 }
 
 // checkSecrets returns which secrets are missing.
-func (d comparison) checkSecrets() error {
-	if d.missing == nil {
+func (d plan) checkSecrets() error {
+	if d.missingSecrets == nil {
 		return nil
 	}
-	return fmt.Errorf("%s has no such secrets yet: %s; confman set %s -secret %s makes one", d.ns, strings.Join(d.missing, ", "), d.ns, d.missing[0])
+	return fmt.Errorf("%s has no such secrets yet: %s; confman set %s -secret %s makes one", d.ns, strings.Join(d.missingSecrets, ", "), d.ns, d.missingSecrets[0])
 }
 
-// checkWhole returns why a file may have lost its end, so that what it leaves out must not be deleted unseen.
-func (d comparison) checkWhole() error {
+// checkTruncation returns why a file may have lost its end, so that what it leaves out must not be deleted unseen.
+func (d plan) checkTruncation() error {
 	deletes := len(d.deleted)
 	if deletes == 0 {
 		return nil
 	}
-	if !d.hasEnd {
+	if !d.endsWithNewline {
 		return fmt.Errorf("%s may have been cut off, because its last line has no end, and it leaves out %s; end the line, or delete them with -delete",
 			d.name, truncate(strings.Join(d.deleted, ", "), 200))
 	}
 
 	ordinary := 0 // settings that a file can delete
-	for key, value := range d.there {
+	for key, value := range d.existing {
 		if !isEncrypted(value) && key != recipientsKey {
 			ordinary++
 		}
@@ -451,30 +451,30 @@ func (d comparison) checkWhole() error {
 }
 
 // request is the one that changes the namespace. A list without any key would be refused as a mistake, so what only deletes names the keys.
-func (d comparison) request() writeRequest {
+func (d plan) request() writeRequest {
 	if len(d.deleted) == len(d.differences) {
 		return writeRequest{ns: d.ns, patch: deletions(d.deleted), ifMatch: &d.version}
 	}
-	return writeRequest{ns: d.ns, replace: true, values: d.whole, ifMatch: &d.version}
+	return writeRequest{ns: d.ns, replace: true, values: d.desired, ifMatch: &d.version}
 }
 
 // The rules that hold for what files say. A merge request shows with them that a value would be refused, although its key may only read. They are those that
 // the servers have, and in their place those of the files.
 
 // checkRules returns which changes break a rule, as far as the rules may be read.
-func (c *applyCmd) checkRules(ctx context.Context, todo []comparison) error {
+func (c *applyCmd) checkRules(ctx context.Context, todo []plan) error {
 	holding := map[string]map[string]string{} // the settings of the namespaces that hold rules
 	for e, err := range c.searchEntries(ctx, rulesKey, preferLinearizable) {
 		if err == nil && e.Key == rulesKey {
-			holding[e.Namespace], _, err = c.settingsOf(ctx, e.Namespace)
+			holding[e.Namespace], _, err = c.fetchSettings(ctx, e.Namespace)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	for _, d := range todo {
-		if d.isOfRules() {
-			holding[d.ns] = d.whole
+		if d.holdsRules() {
+			holding[d.ns] = d.desired
 		}
 	}
 
@@ -492,9 +492,9 @@ func (c *applyCmd) checkRules(ctx context.Context, todo []comparison) error {
 	}
 	var faults []error
 	for _, d := range todo {
-		broken := d.broken(sets)
+		broken := d.violations(sets)
 		if _, hasRules := holding[d.ns]; hasRules {
-			broken = d.notRules()
+			broken = d.invalidRules()
 		}
 		if broken != nil {
 			faults = append(faults, fmt.Errorf("%s: %s", d.name, strings.Join(broken, "\n"+d.name+": ")))
@@ -503,8 +503,8 @@ func (c *applyCmd) checkRules(ctx context.Context, todo []comparison) error {
 	return errors.Join(faults...)
 }
 
-// broken says which rules the new values of a namespace break.
-func (d comparison) broken(sets []*ruleSet) (faults []string) {
+// violations says which rules the new values of a namespace break.
+func (d plan) violations(sets []*ruleSet) (faults []string) {
 	compile := func(text string) *rule {
 		r, _ := parseRule(text) // what is none fits nothing, as for the servers
 		return r
@@ -523,8 +523,8 @@ func (d comparison) broken(sets []*ruleSet) (faults []string) {
 	return faults
 }
 
-// notRules says which new values of a namespace of rules are none.
-func (d comparison) notRules() (faults []string) {
+// invalidRules says which new values of a namespace of rules are none.
+func (d plan) invalidRules() (faults []string) {
 	for _, of := range d.differences {
 		if of.To == nil || !isRule(of.Key) {
 			continue

@@ -14,7 +14,7 @@ import (
 
 // These scripts call confman completion words with the words of the line up to the cursor, and offer what it prints, a line each. If that is nothing,
 // they offer files. Behind -- stands another command, which the shell completes as usual.
-var completions = map[string]string{
+var completionScripts = map[string]string{
 	"bash": `_confman() {
 	local at
 	for ((at = 1; at < COMP_CWORD; at++)); do
@@ -96,7 +96,7 @@ type completionCmd struct{ *cli }
 func (c *completionCmd) parse(args []string) ([]string, error) { return c.parseFlags(args, 1) }
 
 func (c *completionCmd) check(args []string) error {
-	if args[0] != "words" && (len(args) > 1 || completions[args[0]] == "") {
+	if args[0] != "words" && (len(args) > 1 || completionScripts[args[0]] == "") {
 		return errors.New("expected bash, zsh or fish")
 	}
 	return nil
@@ -105,21 +105,21 @@ func (c *completionCmd) check(args []string) error {
 // run prints what a shell takes to complete the words of confman.
 func (c *completionCmd) run(ctx context.Context, args []string) error {
 	if args[0] == "words" {
-		c.printWords(ctx, args[1:])
+		c.printCandidates(ctx, args[1:])
 		return nil
 	}
-	_, err := fmt.Print(completions[args[0]])
+	_, err := fmt.Print(completionScripts[args[0]])
 	return err
 }
 
-// printWords prints what the last one of some words can become. It never says what went wrong, because that would stand in the line that somebody types.
-func (c *completionCmd) printWords(ctx context.Context, words []string) {
+// printCandidates prints what the last one of some words can become. It never says what went wrong, because that would stand in the line that somebody types.
+func (c *completionCmd) printCandidates(ctx context.Context, words []string) {
 	if len(words) == 0 {
 		return
 	}
 	last := words[len(words)-1]
 	found := make(chan []string, 1)
-	go func() { found <- c.wordsAfter(ctx, words[:len(words)-1], last) }()
+	go func() { found <- c.candidates(ctx, words[:len(words)-1], last) }()
 	select {
 	case <-time.After(time.Second): // nobody waits longer for it
 	case all := <-found:
@@ -131,8 +131,8 @@ func (c *completionCmd) printWords(ctx context.Context, words []string) {
 	}
 }
 
-// wordsAfter returns the candidates for the partial word last, which follows before.
-func (c *completionCmd) wordsAfter(ctx context.Context, before []string, last string) (found []string) {
+// candidates returns the candidates for the partial word last, which follows before.
+func (c *completionCmd) candidates(ctx context.Context, before []string, last string) (found []string) {
 	if len(before) == 0 {
 		for _, cmd := range commands {
 			found = append(found, cmd.name)
@@ -152,16 +152,16 @@ func (c *completionCmd) wordsAfter(ctx context.Context, before []string, last st
 	args := slices.DeleteFunc(slices.Clone(before[1:]), func(word string) bool { return strings.HasPrefix(word, "-") })
 	switch {
 	case len(args) < cmd.complete.namespaces:
-		return c.namespacesAfter(ctx, last)
+		return c.namespaceCandidates(ctx, last)
 	case cmd.complete.keys:
 		prompts := slices.ContainsFunc(before, func(word string) bool { return strings.TrimLeft(word, "-") == "secret" })
-		return c.namesAfter(ctx, args[0], cmd.complete.assigns && !prompts)
+		return c.keyCandidates(ctx, args[0], cmd.complete.assigns && !prompts)
 	}
 	return cmd.complete.words
 }
 
-// namespacesAfter returns namespaces. Several may stand in one word, separated by commas.
-func (c *completionCmd) namespacesAfter(ctx context.Context, last string) (found []string) {
+// namespaceCandidates returns namespaces. Several may stand in one word, separated by commas.
+func (c *completionCmd) namespaceCandidates(ctx context.Context, last string) (found []string) {
 	if c.selectServer(ctx) != nil {
 		return nil
 	}
@@ -173,12 +173,12 @@ func (c *completionCmd) namespacesAfter(ctx context.Context, last string) (found
 	return found
 }
 
-// namesAfter returns the names of the settings of a namespace, with = if a value is to follow.
-func (c *completionCmd) namesAfter(ctx context.Context, ns string, isSet bool) (found []string) {
+// keyCandidates returns the names of the settings of a namespace, with = if a value is to follow.
+func (c *completionCmd) keyCandidates(ctx context.Context, ns string, isSet bool) (found []string) {
 	if c.selectServer(ctx) != nil {
 		return nil
 	}
-	keys, _ := c.keysOf(ctx, reference{ns: ns}, preferLinearizable)
+	keys, _ := c.fetchKeys(ctx, reference{ns: ns}, preferLinearizable)
 	for name := range keys.names.keys {
 		if isSet {
 			name += "="

@@ -25,7 +25,7 @@ type getCmd struct {
 	json, asMap, own, plain bool // output formats
 	show                    bool // decrypt secrets
 	hide                    bool // replace secrets with a placeholder
-	namesLayers             bool // print the namespace of each setting
+	showSource              bool // print the namespace of each setting
 	outFile                 string
 	refs                    references
 }
@@ -36,7 +36,7 @@ func (c *getCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.own, "own", false, "also print keys in their original case, such as http_proxy")
 	f.BoolVar(&c.show, "show", false, "decrypt secrets")
 	f.BoolVar(&c.hide, "hide", false, `print (sealed) in place of secrets, as "confman apply" expects`)
-	f.BoolVar(&c.namesLayers, "where", false, "show which namespace each setting comes from")
+	f.BoolVar(&c.showSource, "where", false, "show which namespace each setting comes from")
 	f.StringVar(&c.outFile, "o", "", "replace this `file` atomically; - is standard output")
 	f.BoolVar(&c.plain, "plain", false, `print values without quotes, for "docker run --env-file"`)
 }
@@ -58,7 +58,7 @@ func (c *getCmd) check(args []string) (err error) {
 		return errors.New("-map cannot be combined with -own, -plain or a key")
 	case c.hide && (c.show || c.asMap || c.json || hasKey):
 		return errors.New("-hide cannot be combined with -show, -map, -json or a key")
-	case c.namesLayers && (c.asMap || c.json || c.plain):
+	case c.showSource && (c.asMap || c.json || c.plain):
 		return errors.New("-where cannot be combined with -map, -json or -plain")
 	}
 	if err := rejectKeyPath(args[0]); err != nil {
@@ -73,7 +73,7 @@ func (c *getCmd) run(ctx context.Context, args []string) error {
 	// A script would mistake a namespace that did not exist yet for an empty one.
 	for _, ref := range c.refs {
 		if ref.isPast() {
-			if _, err := c.resolve(ctx, ref, preferLinearizable); err != nil {
+			if _, err := c.resolveReference(ctx, ref, preferLinearizable); err != nil {
 				return err
 			}
 		}
@@ -84,33 +84,33 @@ func (c *getCmd) run(ctx context.Context, args []string) error {
 	return c.printSettings(ctx, os.Stdout, args[1:])
 }
 
-// resolve pins a reference to a revision. It fails if the namespace did not exist at that time.
-func (c *cli) resolve(ctx context.Context, ref reference, level consistency) (reference, error) {
+// resolveReference pins a reference to a revision. It fails if the namespace did not exist at that time.
+func (c *cli) resolveReference(ctx context.Context, ref reference, level consistency) (reference, error) {
 	version, err := c.getVersion(ctx, ref, level)
 	if err != nil || !version.isBeforeCreation() {
 		return version.pin(ref), err
 	}
 	moment := "at change " + ref.when
 	if _, t, err := parseWhen(ref.when, time.Now()); err == nil && t != nil {
-		moment = "at " + clockTime(*t)
+		moment = "at " + formatLocalMinute(*t)
 	}
 	return ref, fmt.Errorf("%s had nothing yet %s; confman log %s shows what came later", ref.ns, moment, ref.ns)
 }
 
 // printSettings prints the setting that keys names, or all settings if keys is empty.
 func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string) error {
-	if len(c.refs) > 1 || c.namesLayers {
-		return c.printLayers(ctx, out, keys)
+	if len(c.refs) > 1 || c.showSource {
+		return c.printMerged(ctx, out, keys)
 	}
 	ref := c.refs[0]
 	if len(keys) > 0 {
-		return c.printOne(ctx, out, ref, keys[0])
+		return c.printKey(ctx, out, ref, keys[0])
 	}
 	if c.json {
 		return c.printEntries(ctx, out, ref)
 	}
 
-	showsSecrets := c.show || c.hide || terminal(out) // as they are, or that they are there
+	showsSecrets := c.show || c.hide || isTerminal(out) // as they are, or that they are there
 	format := readFormat{asMap: c.asMap, own: c.own, plain: c.plain && !showsSecrets}
 	data, err := c.getSettings(ctx, ref, format)
 	if c.plain && errors.Is(err, errConflict) {
@@ -131,7 +131,7 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if c.asMap {
 		return c.printMap(out, data.body, values, refOf)
 	}
-	return c.printLines(out, values, refOf)
+	return c.printEnv(out, values, refOf)
 }
 
 // printEntries prints each entry as a line of JSON.
@@ -152,14 +152,14 @@ func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string,
 	secrets := maps.Clone(values)
 	maps.DeleteFunc(secrets, func(_, value string) bool { return !isEncrypted(value) })
 	if !c.show || len(secrets) == 0 {
-		if !terminal(out) {
-			noteSealed(secrets)
+		if !isTerminal(out) {
+			warnEncrypted(secrets)
 		}
 		_, err := safeWriter{out}.Write(object)
 		return err
 	}
 
-	if err := c.showSecrets(out, secrets, refOf); err != nil {
+	if err := c.decryptOrMask(out, secrets, refOf); err != nil {
 		return err
 	}
 	var members map[string]jsontext.Value
@@ -180,9 +180,9 @@ func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string,
 	return printLine(out, b)
 }
 
-// printOne prints the value of a setting, or with -json its entry.
-func (c *getCmd) printOne(ctx context.Context, out *os.File, ref reference, name string) error {
-	key, err := c.keyNamed(ctx, ref, name)
+// printKey prints the value of a setting, or with -json its entry.
+func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name string) error {
+	key, err := c.resolveKey(ctx, ref, name)
 	if err != nil {
 		return err
 	}
@@ -206,19 +206,19 @@ func printValue(out *os.File, ref reference, name, value string) error {
 		}
 		value = text
 	}
-	if terminal(out) {
+	if isTerminal(out) {
 		value += "\n"
 	}
 	_, err := io.WriteString(safeWriter{out}, value)
 	return err
 }
 
-// printLayers prints the settings of several namespaces together: the last one that has a name wins.
-func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) error {
+// printMerged prints the settings of several namespaces together: the last one that has a name wins.
+func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) error {
 	if c.json {
 		return usageErrorf("-json prints entries of one namespace; -map prints one object of several")
 	}
-	layers, err := c.layers(ctx, c.refs)
+	layers, err := c.fetchLayers(ctx, c.refs)
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) e
 		if !ok {
 			return fmt.Errorf("there is no setting %s in %s", keys[0], c.refs)
 		}
-		if !c.namesLayers {
+		if !c.showSource {
 			return printValue(out, refOf(name), keys[0], value)
 		}
 		variables = map[string]string{name: value}
@@ -247,14 +247,14 @@ func (c *getCmd) printLayers(ctx context.Context, out *os.File, keys []string) e
 		}
 		return c.printMap(out, append(b, '\n'), variables, refOf)
 	}
-	if c.namesLayers {
-		return c.printWhere(out, variables, refOf)
+	if c.showSource {
+		return c.printSources(out, variables, refOf)
 	}
-	return c.printLines(out, variables, refOf)
+	return c.printEnv(out, variables, refOf)
 }
 
-// layers returns the settings of several namespaces, as an application receives them.
-func (c *cli) layers(ctx context.Context, refs references) (s layers, err error) {
+// fetchLayers returns the settings of several namespaces, as an application receives them.
+func (c *cli) fetchLayers(ctx context.Context, refs references) (s layers, err error) {
 	err = c.readLatest(ctx, func(ctx context.Context, level consistency) (age time.Duration, err error) {
 		s, err = c.layersOf(ctx, refs, level)
 		return 0, err
@@ -262,9 +262,9 @@ func (c *cli) layers(ctx context.Context, refs references) (s layers, err error)
 	return s, err
 }
 
-// printWhere prints variables as lines NAME=VALUE, with the namespace that each is from in a comment.
-func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf func(name string) reference) error {
-	if err := c.showSecrets(out, variables, refOf); err != nil {
+// printSources prints variables as lines NAME=VALUE, with the namespace that each is from in a comment.
+func (c *getCmd) printSources(out *os.File, variables map[string]string, refOf func(name string) reference) error {
+	if err := c.decryptOrMask(out, variables, refOf); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
@@ -275,8 +275,8 @@ func (c *getCmd) printWhere(out *os.File, variables map[string]string, refOf fun
 	return nil
 }
 
-// showSecrets opens secrets with -show, and puts a mark in their place with -hide and on a terminal. refOf says from which namespace a variable is.
-func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf func(name string) reference) error {
+// decryptOrMask opens secrets with -show, and puts a mark in their place with -hide and on a terminal. refOf says from which namespace a variable is.
+func (c *getCmd) decryptOrMask(out *os.File, variables map[string]string, refOf func(name string) reference) error {
 	closed := decryptErrors{}
 	for name, value := range variables {
 		switch {
@@ -287,15 +287,15 @@ func (c *getCmd) showSecrets(out *os.File, variables map[string]string, refOf fu
 				closed.add(name, withShareHint(refOf(name).ns, err))
 			}
 			variables[name] = text
-		case c.hide || terminal(out):
+		case c.hide || isTerminal(out):
 			variables[name] = redactedValue
 		}
 	}
 	return closed.err()
 }
 
-// noteSealed says which of the settings that are written for programs no program can read like this.
-func noteSealed(variables map[string]string) {
+// warnEncrypted says which of the settings that are written for programs no program can read like this.
+func warnEncrypted(variables map[string]string) {
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		if isEncrypted(variables[name]) {
@@ -307,9 +307,9 @@ func noteSealed(variables map[string]string) {
 	}
 }
 
-// printLines prints variables as lines NAME=VALUE.
-func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf func(name string) reference) error {
-	if err := c.showSecrets(out, variables, refOf); err != nil {
+// printEnv prints variables as lines NAME=VALUE.
+func (c *getCmd) printEnv(out *os.File, variables map[string]string, refOf func(name string) reference) error {
+	if err := c.decryptOrMask(out, variables, refOf); err != nil {
 		return err
 	}
 	if c.hide { // whoever can open secrets is no matter of the file
@@ -319,9 +319,9 @@ func (c *getCmd) printLines(out *os.File, variables map[string]string, refOf fun
 	if err != nil {
 		return errors.New(problemOf(err).detail)
 	}
-	if !c.plain && !c.hide && !terminal(out) {
-		noteMisread(variables)
-		noteSealed(variables)
+	if !c.plain && !c.hide && !isTerminal(out) {
+		warnMisread(variables)
+		warnEncrypted(variables)
 	}
 	_, err = io.WriteString(safeWriter{out}, text)
 	return err
@@ -359,7 +359,7 @@ type diffCmd struct {
 }
 
 func (c *diffCmd) check(args []string) (err error) {
-	c.exitsLikeDiff = true
+	c.diffExitCodes = true
 	if strings.HasPrefix(args[1], "@") {
 		return fmt.Errorf("missing namespace before %s", args[1])
 	}
@@ -409,17 +409,17 @@ func (c *diffCmd) differences(ctx context.Context) (all []difference, err error)
 	if len(c.from) == 1 && len(c.to) == 1 {
 		return c.listDifferences(ctx, c.from[0], c.to[0])
 	}
-	from, err := c.layers(ctx, c.from)
+	from, err := c.fetchLayers(ctx, c.from)
 	if err != nil {
 		return nil, err
 	}
-	to, err := c.layers(ctx, c.to)
+	to, err := c.fetchLayers(ctx, c.to)
 	if err != nil {
 		return nil, err
 	}
 	before, after := from.variables(), to.variables()
 	for _, name := range changedNames(before, after) {
-		all = append(all, differenceOf(name, before, after))
+		all = append(all, diffKey(name, before, after))
 	}
 	return all, nil
 }
@@ -427,14 +427,14 @@ func (c *diffCmd) differences(ctx context.Context) (all []difference, err error)
 // Which settings dotenv libraries read differently from what confman get prints. A shell, systemd and docker compose read its lines as they are meant,
 // but the libraries do not agree with them, or with each other, about backslashes and $ in quotes. No form fits all, so the settings are named.
 
-// A dotenvReader is a library or program that reads lines NAME=VALUE in its own way.
-type dotenvReader struct {
+// A dotenvParser is a library or program that reads lines NAME=VALUE in its own way.
+type dotenvParser struct {
 	name string
 	// misreads reports whether a value is read as another one, or makes the next setting be. quoted is how the value is printed.
 	misreads func(value, quoted string) bool
 }
 
-var dotenvReaders = []dotenvReader{
+var dotenvParsers = []dotenvParser{
 	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
 	{"dotenv", func(value, quoted string) bool {
 		return strings.Contains(value, "\r") || quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
@@ -443,14 +443,14 @@ var dotenvReaders = []dotenvReader{
 		return strings.Contains(value, "\r\n") || quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
 	}},
 	{"python-dotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r") || braceVariable.MatchString(value) ||
+		return strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) ||
 			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) || quoted[0] == '\'' && strings.Contains(value, `\\`)
 	}},
 	{"viper", misreadByViper},
 }
 
-// braceVariable matches what python-dotenv replaces, also in single quotes.
-var braceVariable = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
+// braceVariablePattern matches what python-dotenv replaces, also in single quotes.
+var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
 
 // misreadByViper knows how viper looks for the quote that ends a value: in the first line without the blanks at its ends, and then in each other line.
 func misreadByViper(value, quoted string) bool {
@@ -468,10 +468,10 @@ func misreadByViper(value, quoted string) bool {
 	return endsHere == hasLines || hasLines && (line != firstLine || strings.HasSuffix(value, `\`))
 }
 
-// noteMisread names the settings that a library reads differently, if one does.
-func noteMisread(variables map[string]string) {
+// warnMisread names the settings that a library reads differently, if one does.
+func warnMisread(variables map[string]string) {
 	var notes []string
-	for _, reader := range dotenvReaders {
+	for _, reader := range dotenvParsers {
 		var names []string
 		for _, name := range slices.Sorted(maps.Keys(variables)) {
 			value := variables[name]

@@ -466,7 +466,7 @@ func printFirstKey(cfg *config, key string) error {
 	if _, err := fmt.Println(key); err != nil {
 		return err
 	}
-	if !terminal(os.Stdout) || !terminal(os.Stderr) {
+	if !isTerminal(os.Stdout) || !isTerminal(os.Stderr) {
 		return nil
 	}
 	chain, err := apiCertificates(cfg)

@@ -35,10 +35,10 @@ func (c *keyCmd) register(f *flag.FlagSet) {
 		if text == "never" {
 			return nil
 		}
-		s, err := parseAhead(text, now, "90d, a day such as "+day+", or never")
+		s, err := parseFuture(text, now, "90d, a day such as "+day+", or never")
 		c.expires = s.end
 		if err == nil && !s.end.After(now) {
-			err = isOver(text)
+			err = inPastError(text)
 		}
 		return err
 	})
@@ -303,7 +303,7 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (e
 	if c.fromLogin {
 		warnf("this key is made%s", c.serverSuffix())
 	}
-	if terminal(os.Stdout) && terminal(os.Stderr) {
+	if isTerminal(os.Stdout) && isTerminal(os.Stderr) {
 		return c.printLink(ctx, issued.Key)
 	}
 	return nil

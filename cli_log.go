@@ -26,18 +26,18 @@ import (
 // logCmd is "confman log".
 type logCmd struct {
 	*cli
-	since, upTo, by string // filters
-	json, follow    bool
-	wholeStore      bool     // no namespace was given
-	stateFile       string   // records the last event that command accepted
-	command         []string // receives each event
+	since, until, author string // filters
+	json, follow         bool
+	allNamespaces        bool     // no namespace was given
+	stateFile            string   // records the last event that command accepted
+	command              []string // receives each event
 }
 
 func (c *logCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.json, "json", false, "print each change as a line of JSON")
 	f.StringVar(&c.since, "since", "", "start after this revision or `time`, such as 41, -1d, friday or 2026-12-18")
-	f.StringVar(&c.upTo, "until", "", "end with this revision, day or `time`")
-	f.StringVar(&c.by, "by", "", "show only changes by authors whose name contains this `text`")
+	f.StringVar(&c.until, "until", "", "end with this revision, day or `time`")
+	f.StringVar(&c.author, "by", "", "show only changes by authors whose name contains this `text`")
 	f.BoolVar(&c.follow, "f", false, "follow: print changes as they happen")
 	f.StringVar(&c.stateFile, "state", "", "with -f, run COMMAND for each change and record progress in this `file`")
 }
@@ -71,23 +71,23 @@ func (c *logCmd) check(args []string) error {
 			return err
 		}
 	}
-	return c.readDays(time.Now())
+	return c.parseTimeFlags(time.Now())
 }
 
 // run prints events, the newest first. With -f it goes on as they come.
 func (c *logCmd) run(ctx context.Context, args []string) (err error) {
-	filter := auditQuery{since: c.since, until: c.upTo}
-	c.wholeStore = len(args) == 0
-	if !c.wholeStore {
+	filter := auditQuery{since: c.since, until: c.until}
+	c.allNamespaces = len(args) == 0
+	if !c.allNamespaces {
 		filter.ns = args[0]
 	}
 	if len(args) == 2 {
-		if filter.key, err = c.keyNamed(ctx, reference{ns: args[0]}, args[1]); err != nil {
+		if filter.key, err = c.resolveKey(ctx, reference{ns: args[0]}, args[1]); err != nil {
 			return err
 		}
 	}
 	if c.stateFile != "" {
-		f, err := newForwarder(c.stateFile, c.command, c.by)
+		f, err := newForwarder(c.stateFile, c.command, c.author)
 		if err != nil {
 			return err
 		}
@@ -98,14 +98,14 @@ func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 	}
 
 	// Who reads a list on a terminal sees the newest changes. What goes to a file or another program is whole.
-	isCut := c.since == "" && terminal(os.Stdout)
+	isCut := c.since == "" && isTerminal(os.Stdout)
 	shown := 0
 	for text, err := range listEvents[jsontext.Value](ctx, &c.apiClient, filter) {
 		if err != nil {
 			return err
 		}
-		if isCut && shown == mostShown {
-			warnf("these are the newest %d; -since -30d shows all of a month", mostShown)
+		if isCut && shown == terminalLogLimit {
+			warnf("these are the newest %d; -since -30d shows all of a month", terminalLogLimit)
 			break
 		}
 		isPrinted, err := c.printEvent(text)
@@ -122,8 +122,8 @@ func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 	return nil
 }
 
-// readDays makes of what -since and -until name the moments that nodes read. The day of -until is one whose changes are shown.
-func (c *logCmd) readDays(now time.Time) (err error) {
+// parseTimeFlags makes of what -since and -until name the moments that nodes read. The day of -until is one whose changes are shown.
+func (c *logCmd) parseTimeFlags(now time.Time) (err error) {
 	if c.since != "" {
 		typed := c.since
 		if c.since, _, err = parsePast(typed, now); err != nil {
@@ -133,20 +133,20 @@ func (c *logCmd) readDays(now time.Time) (err error) {
 			return usageErrorf("%s is still to come, and -since takes a moment of the past", typed)
 		}
 	}
-	if c.upTo != "" {
-		if _, c.upTo, err = parsePast(c.upTo, now); err != nil {
+	if c.until != "" {
+		if _, c.until, err = parsePast(c.until, now); err != nil {
 			return err
 		}
 	}
-	end, err := time.Parse(time.RFC3339, c.upTo)
+	end, err := time.Parse(time.RFC3339, c.until)
 	if err == nil && end.After(now) {
-		c.upTo = ""
+		c.until = ""
 	}
 	return nil
 }
 
-// mostShown is how many events log prints unless -since says from when.
-const mostShown = 50
+// terminalLogLimit is how many events log prints unless -since says from when.
+const terminalLogLimit = 50
 
 // printEvent prints an event as a sentence: @1226  12 min ago  ana@ops  db/pool/max  20 → 50  INC-881 spread the load. It prints nothing if -by names
 // somebody else.
@@ -155,42 +155,42 @@ func (c *logCmd) printEvent(text jsontext.Value) (isPrinted bool, err error) {
 	if err := json.Unmarshal(text, &e); err != nil {
 		return false, err
 	}
-	if !e.isBy(c.by) {
+	if !e.matchesAuthor(c.author) {
 		return false, nil
 	}
 	if c.json {
 		return true, printLine(os.Stdout, text)
 	}
 	faint, plain := "\x1b[2m", "\x1b[0m"
-	if !terminal(os.Stdout) || os.Getenv("NO_COLOR") != "" {
+	if !isTerminal(os.Stdout) || os.Getenv("NO_COLOR") != "" {
 		faint, plain = "", ""
 	}
 	t, _ := time.Parse(time.RFC3339, e.Timestamp)
 	when := t.Local().Format("2006-01-02 15:04:05 -07:00")
-	if terminal(os.Stdout) && !c.follow { // elsewhere the line is read later
+	if isTerminal(os.Stdout) && !c.follow { // elsewhere the line is read later
 		when = ago(time.Since(t))
 	}
 	what := cmp.Or(e.Key, e.Action)
-	if c.wholeStore && e.Namespace != "" {
+	if c.allNamespaces && e.Namespace != "" {
 		what = e.Namespace + "  " + what
 	}
 	before, after := e.OldValue, e.NewValue
 	if before != nil && after != nil {
-		b, a := withoutSame(*before, *after)
+		b, a := elideCommonPrefix(*before, *after)
 		before, after = &b, &a
 	}
 	_, err = fmt.Printf("%s@%d  %s%s  %s  %s  %s → %s  %s\n",
-		faint, e.Revision, when, plain, e.Actor, what, shortValue(before), shortValue(after), e.Comment)
+		faint, e.Revision, when, plain, e.Actor, what, formatEventValue(before), formatEventValue(after), e.Comment)
 	return true, err
 }
 
-// isBy reports whether somebody has made a change whose name has a part. Capitals do not matter.
-func (e event) isBy(part string) bool {
+// matchesAuthor reports whether somebody has made a change whose name has a part. Capitals do not matter.
+func (e event) matchesAuthor(part string) bool {
 	return strings.Contains(strings.ToLower(e.Actor), strings.ToLower(part))
 }
 
-// withoutSame leaves out how two values begin, if that is so long that their difference would not be shown.
-func withoutSame(before, after string) (string, string) {
+// elideCommonPrefix leaves out how two values begin, if that is so long that their difference would not be shown.
+func elideCommonPrefix(before, after string) (string, string) {
 	same := 0
 	for same < min(len(before), len(after)) && before[same] == after[same] {
 		same++
@@ -204,8 +204,8 @@ func withoutSame(before, after string) (string, string) {
 	return "…" + before[same-1:], "…" + after[same-1:]
 }
 
-// shortValue is a value as an event shows it, on one line. nil is a key that is not there.
-func shortValue(v *string) string {
+// formatEventValue is a value as an event shows it, on one line. nil is a key that is not there.
+func formatEventValue(v *string) string {
 	if v == nil {
 		return "–"
 	}
@@ -226,7 +226,7 @@ func (c *logCmd) stream(ctx context.Context, filter auditQuery, f *forwarder) er
 		return err
 	}
 	if f != nil {
-		last, take = f.last, f.take
+		last, take = f.lastID, f.deliver
 	}
 
 	follow := func() error {
@@ -250,8 +250,8 @@ func (c *logCmd) stream(ctx context.Context, filter auditQuery, f *forwarder) er
 	for ; ; time.Sleep(time.Second) {
 		err := reconnect.do(ctx, follow)
 		if f != nil && errors.Is(err, errGone) {
-			err = f.passOver(err)
-			last = f.last
+			err = f.skipTrimmed(err)
+			last = f.lastID
 		}
 		if err != nil {
 			return err
@@ -294,9 +294,9 @@ func readStream(stream io.Reader, last string, take func(id string, text []byte)
 // A forwarder hands events to a command.
 type forwarder struct {
 	command []string
-	by      string   // part of the name of who has made the changes
+	author  string   // part of the name of who has made the changes
 	file    *os.File // holds the id of the last event that the command has taken, and a line feed
-	last    string   // that id; empty at the first start
+	lastID  string   // that id; empty at the first start
 }
 
 // newForwarder opens the file of a forwarder. While another one has it, it waits.
@@ -318,7 +318,7 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 	if err != nil {
 		return nil, err
 	}
-	last, err := parseLast(string(text))
+	last, err := parseStateFile(string(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
@@ -328,8 +328,8 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 // eventIDPattern matches the id of an event: its revision, and its number in it.
 var eventIDPattern = regexp.MustCompile(`^[0-9]{1,20}-[0-9]{1,5}$`)
 
-// parseLast reads the id in the file of a forwarder. What stands behind the first line is left of a longer one.
-func parseLast(text string) (id string, err error) {
+// parseStateFile reads the id in the file of a forwarder. What stands behind the first line is left of a longer one.
+func parseStateFile(text string) (id string, err error) {
 	id, _, hasEnd := strings.Cut(text, "\n")
 	if text == "" {
 		return "", nil
@@ -340,9 +340,9 @@ func parseLast(text string) (id string, err error) {
 	return id, nil
 }
 
-// take hands an event to the command, until that ends well. Without a text, id is only where the stream begins.
-func (f *forwarder) take(id string, text []byte) error {
-	if text == nil && f.last != "" {
+// deliver hands an event to the command, until that ends well. Without a text, id is only where the stream begins.
+func (f *forwarder) deliver(id string, text []byte) error {
+	if text == nil && f.lastID != "" {
 		return nil
 	}
 	if text != nil {
@@ -350,7 +350,7 @@ func (f *forwarder) take(id string, text []byte) error {
 		if err := json.Unmarshal(text, &e); err != nil {
 			return err
 		}
-		if !e.isBy(f.by) {
+		if !e.matchesAuthor(f.author) {
 			return nil
 		}
 		forever := retryPolicy{
@@ -359,17 +359,17 @@ func (f *forwarder) take(id string, text []byte) error {
 			warn:       func(err error) { warnf("change %s: %s: %v; trying again, at last every minute", id, f.command[0], err) },
 			warnOnEach: true,
 		}
-		forever.do(context.Background(), func() error { return f.call(text) })
+		forever.do(context.Background(), func() error { return f.runOnce(text) })
 	}
-	f.last = id
+	f.lastID = id
 	if _, err := f.file.WriteAt([]byte(id+"\n"), 0); err != nil {
 		return err
 	}
 	return f.file.Sync()
 }
 
-// call starts the command once, with an event on its standard input.
-func (f *forwarder) call(text []byte) error {
+// runOnce starts the command once, with an event on its standard input.
+func (f *forwarder) runOnce(text []byte) error {
 	cmd := exec.Command(f.command[0], f.command[1:]...)
 	cmd.Stdin = strings.NewReader(string(text) + "\n")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
@@ -377,14 +377,14 @@ func (f *forwarder) call(text []byte) error {
 	return cmd.Run()
 }
 
-// passOver goes on behind what the trail no longer has. It returns the error if that is not what it is about.
-func (f *forwarder) passOver(err error) error {
+// skipTrimmed goes on behind what the trail no longer has. It returns the error if that is not what it is about.
+func (f *forwarder) skipTrimmed(err error) error {
 	gone, ok := errors.AsType[*apiError](err)
 	if !ok || gone.trimmedThrough == 0 {
 		return fmt.Errorf("%w; if the server was made anew, delete %s to begin now, or at a revision of the new server with -since", err, f.file.Name())
 	}
 	warnf("the audit trail no longer has the changes from %s up to revision %d, so %s does not get them",
-		cmp.Or(f.last, "its beginning"), gone.trimmedThrough, f.command[0])
-	f.last = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the last place of a revision
+		cmp.Or(f.lastID, "its beginning"), gone.trimmedThrough, f.command[0])
+	f.lastID = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the last place of a revision
 	return nil
 }

@@ -108,7 +108,7 @@ func (c *loginCmd) obtainCredentials(ctx context.Context, l savedLogin, server s
 
 	isLinked := server.key != ""
 	if !isLinked {
-		if unknown != nil && terminal(os.Stdin) {
+		if unknown != nil && isTerminal(os.Stdin) {
 			warnf("%v", unknown)
 		}
 		var err error
@@ -142,7 +142,7 @@ func (c *loginCmd) obtainCredentials(ctx context.Context, l savedLogin, server s
 // promptForKey asks for the API key of a server. It takes a link to it as well, or the code of somebody who has signed in.
 func (c *loginCmd) promptForKey(ctx context.Context, server serverSpec) (serverSpec, error) {
 	prompt, verifier := c.offerSSO(ctx)
-	text, err := askSecret(prompt)
+	text, err := readSecret(prompt)
 	if err != nil {
 		return server, err
 	}
@@ -247,7 +247,7 @@ func (who identity) String() string {
 // of the login.
 func (c *loginCmd) offerSSO(ctx context.Context) (prompt, verifier string) {
 	const usual = "Link or API key: "
-	if !terminal(os.Stdin) {
+	if !isTerminal(os.Stdin) {
 		return usual, ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)

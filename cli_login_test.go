@@ -33,11 +33,11 @@ func TestLogin(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newHomeShell(t)
-	s.fails(1, "confman login URL", "get", "web")
-	if code, _, log := s.call(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "not known here") {
+	s.mustFail(1, "confman login URL", "get", "web")
+	if code, _, log := s.run(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "not known here") {
 		t.Errorf("login with a wrong key: %d, %s", code, log)
 	}
-	if code, out, log := s.call(adminKey+"\r\n", "login", n.url); code != 0 || !strings.HasPrefix(out, "you are ops@test (role admin") {
+	if code, out, log := s.run(adminKey+"\r\n", "login", n.url); code != 0 || !strings.HasPrefix(out, "you are ops@test (role admin") {
 		t.Errorf("login: %d, %q, %s", code, out, log)
 	}
 	file := filepath.Join(s.dir, "config", "confman", "servers.json")
@@ -45,10 +45,10 @@ func TestLogin(t *testing.T) {
 		t.Errorf("the file with the key: %v, %v", info, err)
 	}
 	host := strings.TrimPrefix(n.url, "http://")
-	if out := s.ok("set", "login", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") {
+	if out := s.mustRun("set", "login", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") {
 		t.Errorf("set does not say where: %q", out)
 	}
-	if out := s.ok("get", "login"); out != "A=1\n" {
+	if out := s.mustRun("get", "login"); out != "A=1\n" {
 		t.Errorf("get prints %q", out)
 	}
 
@@ -62,11 +62,11 @@ func TestLogin(t *testing.T) {
 	}))
 	defer other.Close()
 	s.env[1] = "CONFMAN_URL=" + other.URL
-	s.fails(1, "there is no API key for "+other.URL, "get", "login")
+	s.mustFail(1, "there is no API key for "+other.URL, "get", "login")
 	s.env[1] = "CONFMAN_URL=" + n.url + "," + other.URL
-	s.fails(1, "there is no API key for", "get", "login")
+	s.mustFail(1, "there is no API key for", "get", "login")
 	s.env[1] = "CONFMAN_URL=" + n.url + "/"
-	if out := s.ok("set", "login", "A=2"); strings.Contains(out, " at ") {
+	if out := s.mustRun("set", "login", "A=2"); strings.Contains(out, " at ") {
 		t.Errorf("set with CONFMAN_URL prints %q", out)
 	}
 	mu.Lock()
@@ -80,37 +80,37 @@ func TestLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), adminKey)
-	if out := s.ok("login"); !strings.Contains(out, "http://127.0.0.1:5000, the server that was started here") {
+	if out := s.mustRun("login"); !strings.Contains(out, "http://127.0.0.1:5000, the server that was started here") {
 		t.Errorf("beside a node that was started here, the list of logins is %q", out)
 	}
 	os.RemoveAll(filepath.Join(s.dir, "data"))
 	eventually(t, waitTimeout, func() error { // a server has 3 s to say who somebody is
-		if out := s.ok("login"); !strings.Contains(out, "ops@test (role admin") || !strings.Contains(out, "the server of the last login") {
+		if out := s.mustRun("login"); !strings.Contains(out, "ops@test (role admin") || !strings.Contains(out, "the server of the last login") {
 			return fmt.Errorf("the list of logins is %q", out)
 		}
 		return nil
 	})
-	s.fails(2, "separate argument", "get", "prod/web")
+	s.mustFail(2, "separate argument", "get", "prod/web")
 	s.env[1] = "CONFMAN_URL=" + strings.Replace(n.url, "http:", "https:", 1)
 	s.env[2] = "CONFMAN_KEY=" + adminKey
-	s.fails(1, "write http:// instead", "get", "login")
+	s.mustFail(1, "write http:// instead", "get", "login")
 	s.env[1], s.env[2] = "CONFMAN_URL=", "CONFMAN_KEY="
-	s.ok("logout")
-	s.fails(1, "confman login URL", "get", "login")
-	s.fails(1, "signed in nowhere", "logout")
+	s.mustRun("logout")
+	s.mustFail(1, "confman login URL", "get", "login")
+	s.mustFail(1, "signed in nowhere", "logout")
 
 	// While one login waits for its key, another one is made.
 	second := strings.Replace(n.url, "127.0.0.1", "localhost", 1)
-	s.terminal(func(printed string) string {
+	s.runInTerminal(func(printed string) string {
 		if !strings.HasSuffix(printed, "API key: ") {
 			return ""
 		}
-		if code, _, log := s.call(adminKey, "login", second); code != 0 {
+		if code, _, log := s.run(adminKey, "login", second); code != 0 {
 			t.Errorf("a login beside another: %s", log)
 		}
 		return adminKey + "\n"
 	}, "login", n.url)
-	if out := s.ok("login"); !strings.Contains(out, n.url) || !strings.Contains(out, second) {
+	if out := s.mustRun("login"); !strings.Contains(out, n.url) || !strings.Contains(out, second) {
 		t.Errorf("after two logins at the same time the list is %q", out)
 	}
 }
@@ -124,18 +124,18 @@ func TestLoginCustomCA(t *testing.T) {
 	}))
 	defer node.Close()
 	s := newHomeShell(t)
-	if code, _, log := s.call("k", "login", node.URL); code != 1 || !strings.Contains(log, "-ca") {
+	if code, _, log := s.run("k", "login", node.URL); code != 1 || !strings.Contains(log, "-ca") {
 		t.Errorf("login without the certificate: %d, %s", code, log)
 	}
 	ca := filepath.Join(s.dir, "ca.pem")
 	writeFile(t, ca, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: node.Certificate().Raw})))
-	if code, out, log := s.call("k", "login", node.URL, "-ca", ca); code != 0 || !strings.HasPrefix(out, "you are ana (role reader of web, until 2027-01-31T00:00:00Z) at ") {
+	if code, out, log := s.run("k", "login", node.URL, "-ca", ca); code != 0 || !strings.HasPrefix(out, "you are ana (role reader of web, until 2027-01-31T00:00:00Z) at ") {
 		t.Errorf("login with the certificate: %d, %q, %s", code, out, log)
 	}
-	if code, _, log := s.call("another", "login", node.URL); code != 0 { // it is known by now
+	if code, _, log := s.run("another", "login", node.URL); code != 0 { // it is known by now
 		t.Errorf("a second login: %d, %s", code, log)
 	}
-	s.fails(1, "holds no certificate", "login", node.URL, "-ca", "/dev/null")
+	s.mustFail(1, "holds no certificate", "login", node.URL, "-ca", "/dev/null")
 }
 
 // TestLoginLink: the link that key add prints on a terminal signs in with one command at a server whose certificate nobody knows, also as people paste it. A
@@ -156,13 +156,13 @@ func TestLoginLink(t *testing.T) {
 
 	operator := newShell(t, adminKey, n)
 	operator.env = append(operator.env, "CONFMAN_CA="+certFile)
-	code, out := operator.terminal(nil, "key", "add", "ana", "-role", "admin")
+	code, out := operator.runInTerminal(nil, "key", "add", "ana", "-role", "admin")
 	link := regexp.MustCompile(`https://\S+`).FindString(out)
 	fitting := regexp.MustCompile(`^` + n.url + `/#key=cm_[\w-]{43}/ca=` + fingerprint(authority.cert) + `$`)
 	if code != 0 || !fitting.MatchString(link) || !strings.Contains(out, "on this machine alone") {
 		t.Fatalf("key add on a terminal: exit status %d, %s", code, out)
 	}
-	if _, out, log := operator.call("", "key", "add", "script"); !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || log != "" {
+	if _, out, log := operator.run("", "key", "add", "script"); !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || log != "" {
 		t.Errorf("key add in a script prints %q, %q", out, log)
 	}
 
@@ -184,20 +184,20 @@ func TestLoginLink(t *testing.T) {
 		{strings.Replace(link, key, wrongKey, 1), "not known here", 1},
 		{strings.Replace(link, "https:", "http:", 1), "speaks HTTPS", 1},
 	} {
-		ana.fails(m.code, m.says, "login", m.pasted)
+		ana.mustFail(m.code, m.says, "login", m.pasted)
 	}
-	ana.fails(1, "signed in nowhere", "logout")
-	if code, _, log := ana.call(link, "login", other); code != 1 || !strings.Contains(log, "this link is for "+n.url+", and not for "+other) {
+	ana.mustFail(1, "signed in nowhere", "logout")
+	if code, _, log := ana.run(link, "login", other); code != 1 || !strings.Contains(log, "this link is for "+n.url+", and not for "+other) {
 		t.Errorf("a link for another server: exit status %d, %s", code, log)
 	}
 	for _, pasted := range []string{"<" + link + ">", link + ".", "(" + link + "),", link[:70] + "\r\n> " + link[70:], "\u200b" + link + "\u00a0"} {
-		if out := ana.ok("login", pasted); !strings.HasPrefix(out, "you are ana (role admin) at "+n.api) {
+		if out := ana.mustRun("login", pasted); !strings.HasPrefix(out, "you are ana (role admin) at "+n.api) {
 			t.Errorf("login with %q prints %q", pasted, out)
 		}
 	}
-	ana.ok("login", link[:len(link)-20], link[len(link)-20:])
-	ana.ok("logout")
-	code, out = ana.terminal(func(printed string) string {
+	ana.mustRun("login", link[:len(link)-20], link[len(link)-20:])
+	ana.mustRun("logout")
+	code, out = ana.runInTerminal(func(printed string) string {
 		if strings.HasSuffix(printed, "API key: ") {
 			return link + "\n"
 		}
@@ -207,10 +207,10 @@ func TestLoginLink(t *testing.T) {
 		t.Errorf("login with the link where it asks for the key: exit status %d, %s", code, out)
 	}
 
-	ana.ok("set", "login-link", "A=1")
+	ana.mustRun("set", "login-link", "A=1")
 	c.converge()
 	ana.env[1] = "CONFMAN_URL=" + other
-	if out := ana.ok("get", "login-link", "A"); out != "1" {
+	if out := ana.mustRun("get", "login-link", "A"); out != "1" {
 		t.Errorf("at a node that the login has learned of, get prints %q", out)
 	}
 	ana.env[1] = "CONFMAN_URL="
@@ -219,14 +219,14 @@ func TestLoginLink(t *testing.T) {
 	file := filepath.Join(ana.dir, "config", "confman", "servers.json")
 	writeFile(t, file, regexp.MustCompile(`(?s)"(nodes|asked)": (\[.*?\]|".*?"),`).ReplaceAllString(text(t, file), ""))
 	eventually(t, waitTimeout, func() error {
-		ana.ok("ls")
+		ana.mustRun("ls")
 		if !strings.Contains(text(t, file), other) {
 			return fmt.Errorf("no command has learned of %s: %s", other, text(t, file))
 		}
 		return nil
 	})
 	n.stop()
-	if out := ana.ok("get", "login-link", "A"); out != "1" {
+	if out := ana.mustRun("get", "login-link", "A"); out != "1" {
 		t.Errorf("without the node of the link get prints %q", out)
 	}
 
@@ -234,22 +234,22 @@ func TestLoginLink(t *testing.T) {
 	known := newHomeShell(t)
 	known.env = append(known.env, "SSL_CERT_FILE="+certFile)
 	old := strings.Replace(link, n.url, other, 1)[:len(link)-64] + wrong
-	if out := known.ok("login", old); !strings.HasPrefix(out, "you are ana") {
+	if out := known.mustRun("login", old); !strings.HasPrefix(out, "you are ana") {
 		t.Errorf("with an old link login prints %q", out)
 	}
-	known.ok("logout")
+	known.mustRun("logout")
 	known.env = append(known.env, "CONFMAN_URL="+old)
-	known.ok("get", "login-link")
+	known.mustRun("get", "login-link")
 
 	// A program on another machine needs nothing but the link and the other addresses.
 	service := newHomeShell(t)
 	service.env = append(service.env, "CONFMAN_URL="+link+","+other)
-	if out := service.ok("run", "-once", "login-link", "--", "sh", "-c", "echo $A"); out != "1\n" {
+	if out := service.mustRun("run", "-once", "login-link", "--", "sh", "-c", "echo $A"); out != "1\n" {
 		t.Errorf("with the link in CONFMAN_URL, run prints %q", out)
 	}
 	service.env = append(service.env, "CONFMAN_URL="+other+"/#key="+key+"/ca="+wrong)
-	service.fails(1, "so it did not get the key", "get", "login-link")
-	if out := ana.ok("set", "login-link", "A=2"); !strings.HasPrefix(out, "1 changed") {
+	service.mustFail(1, "so it did not get the key", "get", "login-link")
+	if out := ana.mustRun("set", "login-link", "A=2"); !strings.HasPrefix(out, "1 changed") {
 		t.Errorf("without the node of the link set prints %q", out)
 	}
 }
@@ -258,7 +258,7 @@ func TestLoginLink(t *testing.T) {
 func TestLoginUnreachableServer(t *testing.T) {
 	t.Parallel()
 	s := newHomeShell(t)
-	code, out := s.terminal(nil, "login", unreachable)
+	code, out := s.runInTerminal(nil, "login", unreachableURL)
 	if code != 1 || !strings.Contains(out, "is the server running?") || strings.Contains(out, "API key") {
 		t.Errorf("exit status %d, %s", code, out)
 	}
@@ -283,7 +283,7 @@ func TestLoginCodeWrongServer(t *testing.T) {
 		{other.URL, "Code, link or API key: ", "login_x", "the code is cut off"},
 	} {
 		says.Store(&m.url)
-		code, out := newHomeShell(t).terminal(replyTo(m.question, m.code+"\n"), "login", other.URL)
+		code, out := newHomeShell(t).runInTerminal(replyTo(m.question, m.code+"\n"), "login", other.URL)
 		if code != 1 || !strings.Contains(out, m.want) || strings.Contains(out, clusterURL+"/login?") {
 			t.Errorf("%s at a server that says %s: exit status %d, %s", m.code, m.url, code, out)
 		}
@@ -320,9 +320,9 @@ func TestAmbiguousServer(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newHomeShell(t)
-	s.call(adminKey, "login", n.url)
+	s.run(adminKey, "login", n.url)
 	host := strings.TrimPrefix(n.url, "http://")
-	if out := s.ok("set", "server-meant", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") { // and nothing on standard error
+	if out := s.mustRun("set", "server-meant", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") { // and nothing on standard error
 		t.Errorf("with one login set prints %q", out)
 	}
 
@@ -330,14 +330,14 @@ func TestAmbiguousServer(t *testing.T) {
 		w.Header().Set("Confman-Node", "node1")
 		w.Write([]byte(`{"actor":"ana","role":"admin"}`))
 	})
-	s.call(adminKey, "login", other)
-	s.call(adminKey, "login", n.url)
+	s.run(adminKey, "login", other)
+	s.run(adminKey, "login", n.url)
 	const which = "confman: this is for %s, the server of the last login\n"
-	code, out, log := s.call("", "set", "server-meant", "A=2")
+	code, out, log := s.run("", "set", "server-meant", "A=2")
 	if code != 0 || !strings.HasSuffix(out, " at "+host+"\n") || log != fmt.Sprintf(which, host) {
 		t.Errorf("with two logins set ends with %d, %q, %q", code, out, log)
 	}
-	code, out = s.terminal(func(printed string) string {
+	code, out = s.runInTerminal(func(printed string) string {
 		if strings.HasSuffix(printed, "[y/N] ") && strings.Contains(printed, "this is for "+host) {
 			return "y\n"
 		}
@@ -352,8 +352,8 @@ func TestAmbiguousServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), wrongKey)
-	writeFile(t, filepath.Join(s.dir, "data", "node1", addressFile), unreachable)
-	code, _, log = s.call("", "set", "server-meant", "A=3")
+	writeFile(t, filepath.Join(s.dir, "data", "node1", addressFile), unreachableURL)
+	code, _, log = s.run("", "set", "server-meant", "A=3")
 	if code != 1 || !strings.Contains(log, "; this is the server that was started here, and CONFMAN_URL names another one\n") {
 		t.Errorf("where a server was started once, set ends with %d, %q", code, log)
 	}
@@ -376,7 +376,7 @@ func TestInitNodes(t *testing.T) {
 		s := newHomeShell(t)
 		file := filepath.Join(s.dir, "confman.json")
 		writeFile(t, file, tt.before)
-		if code, _, said := s.call("", append([]string{"init"}, strings.Fields(tt.addresses)...)...); code != 0 {
+		if code, _, said := s.run("", append([]string{"init"}, strings.Fields(tt.addresses)...)...); code != 0 {
 			t.Fatalf("init %s: exit status %d, %s", tt.addresses, code, said)
 		}
 		cfg, err := parseConfig(file, []byte(text(t, file)), "")
@@ -416,7 +416,7 @@ func TestInitSelfSignedCertificate(t *testing.T) {
 
 		endsSoon := left < renewalWindow
 		for range 2 {
-			code, out, said := s.call("", "init", "10.0.1.11")
+			code, out, said := s.run("", "init", "10.0.1.11")
 			if code != 0 || out != "" || strings.Contains(said, "everybody has to sign in again") != endsSoon {
 				t.Errorf("init: exit status %d, %q, %s", code, out, said)
 			}

@@ -17,7 +17,7 @@ import (
 
 // programsBefore returns the programs that run with a namespace, before it is changed. They are nil if neither a person nor -wait asks for them.
 func (c *cli) programsBefore(ctx context.Context, ns string) ([]runningProgram, error) {
-	if c.wait == 0 && !terminal(os.Stdout) {
+	if c.wait == 0 && !isTerminal(os.Stdout) {
 		return nil, nil
 	}
 	all, _, err := c.listPrograms(ctx, ns, 0) // an unread node must not block the change
@@ -29,7 +29,7 @@ func (c *cli) programsBefore(ctx context.Context, ns string) ([]runningProgram, 
 
 // sayStarts says on a terminal which programs a change starts again.
 func sayStarts(all []runningProgram) {
-	if !terminal(os.Stdout) {
+	if !isTerminal(os.Stdout) {
 		return
 	}
 	var again, later []runningProgram
@@ -81,7 +81,7 @@ func namesOf(all []runningProgram) string {
 
 // finish says what a change has done, and with -wait what the programs make of it. before is what programsBefore has returned.
 func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []runningProgram) error {
-	c.printChange(done)
+	c.printResult(done)
 	if c.wait == 0 {
 		return nil
 	}
@@ -118,8 +118,8 @@ func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []
 // takeBack takes a change back that a program has failed with, and returns what has happened.
 func (c *cli) takeBack(ctx context.Context, ns string, revision uint64, failure string) error {
 	own := *c
-	own.revert, own.comment = "", shortComment("Taken back: "+failure)
-	back, err := own.change(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
+	own.revert, own.comment = "", normalizeComment("Taken back: "+failure)
+	back, err := own.submit(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
 	printNotes(back.Notes)
 	switch {
 	case err != nil:

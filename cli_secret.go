@@ -78,7 +78,7 @@ func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, selected 
 			list = "" // so that it is known who has changed it last
 		}
 		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, list)
-		if err == nil && !recipients.isStored() && canAsk() {
+		if err == nil && !recipients.isStored() && isInteractive() {
 			recipients, err = c.initialRecipients(ctx, ns)
 		}
 		if err != nil {
@@ -125,12 +125,12 @@ func (c *cli) existingValues(ctx context.Context, f importFile) (there map[strin
 	}
 	hasNames := f.object == nil && !f.isConsulExport
 	if !hasNames { // a new key may have the name that a secret has for programs
-		keys, err := c.keysOf(ctx, reference{ns: f.ns}, preferLinearizable)
+		keys, err := c.fetchKeys(ctx, reference{ns: f.ns}, preferLinearizable)
 		if err != nil && !isNotFound(err) {
 			return nil, false, err
 		}
 		for key := range f.values() {
-			if other, isNamed := keys.names.keys[envName(key)]; isNamed && !keys.there[key] {
+			if other, isNamed := keys.names.keys[envName(key)]; isNamed && !keys.exists[key] {
 				blank[other] = ""
 				sameName[key] = other
 			}
@@ -386,7 +386,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 	if err := c.warnCanceledReverts(ctx, []decryptedNamespace{open}); err != nil {
 		return err
 	}
-	if len(open.secrets) > 0 && !recipients.includesUser() && canAsk() {
+	if len(open.secrets) > 0 && !recipients.includesUser() && isInteractive() {
 		if err := c.confirm("you could not open the secrets of " + ns + " any more yourself; seal them all the same?"); err != nil {
 			return err
 		}
@@ -409,7 +409,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 			part[key] = secret
 			delete(secrets, key)
 		}
-		done, err := c.change(ctx, writeRequest{ns: ns, values: part, ifMatch: &open.version})
+		done, err := c.submit(ctx, writeRequest{ns: ns, values: part, ifMatch: &open.version})
 		if errors.Is(err, errPrecondition) {
 			return fmt.Errorf("somebody has changed %s meanwhile, so not all secrets are sealed anew; call confman reseal %s again", ns, ns)
 		}
@@ -417,7 +417,7 @@ func (c *resealCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 		open.version = done.version
-		c.printChange(done)
+		c.printResult(done)
 	}
 	warnf("%s; whoever was a reader before may have kept what he read; change a secret where it is used if that matters", recipients)
 	return nil
@@ -445,7 +445,7 @@ func (c *cli) offerEncryption(ctx context.Context, sent encryptedFile, ns string
 	}
 	slices.Sort(names)
 	list := strings.Join(names, ", ")
-	if c.yes || !canAsk() {
+	if c.yes || !isInteractive() {
 		warnf("not encrypted, though they look like passwords: %s; -secret=%s encrypts them", list, strings.Join(names, ","))
 		return nil, nil
 	}
@@ -462,7 +462,7 @@ func (c *cli) offerEncryption(ctx context.Context, sent encryptedFile, ns string
 	case there.isStored() && !there.includesUser():
 		after = fmt.Sprintf("Whoever can open the secrets of %s can still read them, and you cannot.", ns)
 	}
-	yes, err := askOnTerminal(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, after), choices)
+	yes, err := promptOnTTY(fmt.Sprintf("these look like passwords: %s. Encrypt them? %s", list, after), choices)
 	if err != nil || !yes {
 		return nil, err
 	}

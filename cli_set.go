@@ -22,17 +22,17 @@ import (
 // setCmd is "confman set".
 type setCmd struct {
 	*cli
-	files  []string // KEY=FILE
-	toSeal secretSelection
+	files     []string // KEY=FILE
+	toEncrypt secretSelection
 }
 
 func (c *setCmd) register(f *flag.FlagSet) {
 	f.Func("f", "set a key to the contents of a file, given as `KEY=FILE`; repeatable", func(s string) error { c.files = append(c.files, s); return nil })
 	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
 	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file", func(names string) error {
-		c.toSeal = secretSelection{enabled: true}
+		c.toEncrypt = secretSelection{enabled: true}
 		if names != "true" {
-			c.toSeal.names = strings.Split(names, ",")
+			c.toEncrypt.names = strings.Split(names, ",")
 		}
 		return nil
 	})
@@ -52,7 +52,7 @@ func (c *setCmd) check(args []string) error {
 	for i, setting := range settings {
 		// Errors do not echo the argument, which may be a password.
 		key, _, hasValue := strings.Cut(setting, "=")
-		if !hasValue && !c.toSeal.enabled {
+		if !hasValue && !c.toEncrypt.enabled {
 			return fmt.Errorf("argument %d is not KEY=VALUE; quote values that contain spaces", i+2)
 		}
 		if key != strings.TrimSpace(key) {
@@ -70,8 +70,8 @@ func (c *setCmd) check(args []string) error {
 // run changes settings: those on the command line, or the lines of standard input.
 func (c *setCmd) run(ctx context.Context, args []string) error {
 	ns, settings := args[0], args[1:]
-	asksForSecret := c.toSeal.enabled && len(settings) > 0 && !strings.Contains(settings[0], "=")
-	if asksForSecret && !canAsk() { // nobody types a password for which there is no recipient; on a terminal seal makes the first one
+	asksForSecret := c.toEncrypt.enabled && len(settings) > 0 && !strings.Contains(settings[0], "=")
+	if asksForSecret && !isInteractive() { // nobody types a password for which there is no recipient; on a terminal seal makes the first one
 		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, "")
 		if err != nil {
 			return err
@@ -81,11 +81,11 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		}
 	}
 
-	text, err := c.linesToSet(settings)
+	text, err := c.buildEnvFile(settings)
 	if err != nil {
 		return err
 	}
-	file, err := c.encryptFile(ctx, ns, text, c.toSeal)
+	file, err := c.encryptFile(ctx, ns, text, c.toEncrypt)
 	if err != nil {
 		return err
 	}
@@ -100,14 +100,14 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	done, err := c.change(ctx, writeRequest{ns: ns, file: file.text})
+	done, err := c.submit(ctx, writeRequest{ns: ns, file: file.text})
 	if err != nil {
 		return err
 	}
 	if file.isNew {
 		warnf("%s is a new namespace", ns)
 	}
-	if terminal(os.Stdout) {
+	if isTerminal(os.Stdout) {
 		fmt.Print(sanitize(file.changes()))
 	}
 	if done.Changed > 0 {
@@ -122,7 +122,7 @@ func (f encryptedFile) changes() string {
 	var diffs []difference
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
 		if before, ok := f.existing[name]; !ok || before != f.values[name] {
-			diffs = append(diffs, differenceOf(name, f.existing, f.values))
+			diffs = append(diffs, diffKey(name, f.existing, f.values))
 		}
 	}
 	lines := slices.Collect(strings.Lines(formatDiff(diffs, true)))
@@ -132,17 +132,17 @@ func (f encryptedFile) changes() string {
 	return strings.Join(lines, "")
 }
 
-// linesToSet makes lines of arguments KEY=VALUE, of the secrets that it asks for, and of the files of -f. Without any it reads standard input.
-func (c *setCmd) linesToSet(settings []string) (text []byte, err error) {
+// buildEnvFile makes lines of arguments KEY=VALUE, of the secrets that it asks for, and of the files of -f. Without any it reads standard input.
+func (c *setCmd) buildEnvFile(settings []string) (text []byte, err error) {
 	if len(settings)+len(c.files) == 0 {
-		return c.linesOfInput()
+		return c.readStdin()
 	}
 	for i, setting := range settings {
 		key, value, hasValue := strings.Cut(setting, "=")
 		if hasValue {
-			err = c.checkTyped(key, value, i == len(settings)-1)
+			err = c.checkArgValue(key, value, i == len(settings)-1)
 		} else {
-			value, err = askValue(key)
+			value, err = readSecretValue(key)
 		}
 		if err != nil {
 			return nil, err
@@ -168,24 +168,24 @@ func (c *setCmd) linesToSet(settings []string) (text []byte, err error) {
 	return text, nil
 }
 
-// linesOfInput reads lines NAME=VALUE, or a file of another form, from standard input.
-func (c *setCmd) linesOfInput() ([]byte, error) {
-	if terminal(os.Stdin) {
-		if c.toSeal.enabled {
+// readStdin reads lines NAME=VALUE, or a file of another form, from standard input.
+func (c *setCmd) readStdin() ([]byte, error) {
+	if isTerminal(os.Stdin) {
+		if c.toEncrypt.enabled {
 			return nil, usageErrorf("name the secret, and you are asked for it: confman set NS -secret KEY")
 		}
 		warnf("type lines NAME=VALUE, and then Ctrl-D")
 	}
 	text, err := readInput(os.Stdin, "standard input")
-	if c.toSeal.enabled && isPassword(text) {
+	if c.toEncrypt.enabled && isBarePassword(text) {
 		return nil, usageErrorf("standard input looks like a password, and not like a line NAME=VALUE; name its setting: confman set NS -secret KEY")
 	}
 	return text, err
 }
 
-// checkTyped refuses a secret on the command line, and notes what a value that was typed there may have been meant as.
-func (c *setCmd) checkTyped(key, value string, isLast bool) error {
-	if c.toSeal.has(key) {
+// checkArgValue refuses a secret on the command line, and notes what a value that was typed there may have been meant as.
+func (c *setCmd) checkArgValue(key, value string, isLast bool) error {
+	if c.toEncrypt.has(key) {
 		return usageErrorf("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
@@ -213,12 +213,12 @@ func appendSetting(text []byte, key, value string) ([]byte, error) {
 	return append(text, line...), nil
 }
 
-// askValue asks for the value of a secret, or reads it from standard input. A single line is taken without its end.
-func askValue(name string) (string, error) {
+// readSecretValue asks for the value of a secret, or reads it from standard input. A single line is taken without its end.
+func readSecretValue(name string) (string, error) {
 	if strings.Contains(name, ",") {
 		return "", usageErrorf("write -secret=%s to seal these settings of a file", name)
 	}
-	value, err := askSecret(name + ": ")
+	value, err := readSecret(name + ": ")
 	if err != nil {
 		return "", err
 	}
@@ -232,9 +232,9 @@ func askValue(name string) (string, error) {
 	return value, nil
 }
 
-// isPassword reports whether a text is a password that would be read as a line NAME=VALUE, because the name of its setting was
+// isBarePassword reports whether a text is a password that would be read as a line NAME=VALUE, because the name of its setting was
 // forgotten: c2VjcmV0= for example.
-func isPassword(text []byte) bool {
+func isBarePassword(text []byte) bool {
 	values, err := parseEnvValues(text)
 	if err != nil || len(values) != 1 {
 		return false
@@ -257,58 +257,58 @@ func (c *editCmd) check(args []string) error {
 // run opens the settings of a namespace in an editor, and saves them if nobody has changed the namespace meanwhile.
 func (c *editCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
-	nameEarlierEdits()
+	warnUnsavedDrafts()
 	current, err := c.getSettings(ctx, reference{ns: ns}, readFormat{})
 	if err != nil && !isNotFound(err) { // a new namespace starts empty
 		return err
 	}
 	stored := current.body
-	before, err := withoutSecrets(stored)
+	before, err := redactEnvFile(stored)
 	if err != nil {
 		return err
 	}
-	name, err := newEdit(ns, before)
+	name, err := createDraft(ns, before)
 	if err != nil {
 		return err
 	}
 
-	after, err := edited(name, before)
+	after, err := runEditor(name, before)
 	if err != nil && !bytes.Equal(before, after) {
-		return fmt.Errorf("%w\nnothing was saved; %s", err, whereLeft(name, stored, before))
+		return fmt.Errorf("%w\nnothing was saved; %s", err, draftLocation(name, stored, before))
 	}
 	if err != nil {
-		return errors.Join(err, removeEdit(name))
+		return errors.Join(err, removeDraft(name))
 	}
 	if bytes.Equal(before, after) {
 		fmt.Println("nothing to change")
-		return removeEdit(name)
+		return removeDraft(name)
 	}
 	if len(bytes.TrimSpace(after)) == 0 { // perhaps by mistake
-		return errors.Join(fmt.Errorf("the file is empty, so nothing was saved; confman rm %s deletes all settings", ns), removeEdit(name))
+		return errors.Join(fmt.Errorf("the file is empty, so nothing was saved; confman rm %s deletes all settings", ns), removeDraft(name))
 	}
 
 	sealed, err := c.encryptFile(ctx, ns, after, secretSelection{})
 	if err != nil {
-		return fmt.Errorf("%w\nnothing was saved; %s", err, whereLeft(name, stored, before))
+		return fmt.Errorf("%w\nnothing was saved; %s", err, draftLocation(name, stored, before))
 	}
 	if err := writeFileSync(name, sealed.text); err != nil { // it may have to stay
 		return err
 	}
 	programs, _ := c.programsBefore(ctx, ns)
-	done, err := c.change(ctx, writeRequest{ns: ns, replace: true, file: sealed.text, ifMatch: &current.version})
+	done, err := c.submit(ctx, writeRequest{ns: ns, replace: true, file: sealed.text, ifMatch: &current.version})
 	if errors.Is(err, errPrecondition) {
-		return keepOwnChanges(ns, name, stored, sealed.text)
+		return saveConflictingEdit(ns, name, stored, sealed.text)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nwhat you wrote is in %s", err, name)
 	}
 	sayStarts(programs)
-	c.printChange(done)
-	return removeEdit(name)
+	c.printResult(done)
+	return removeDraft(name)
 }
 
-// whereLeft says where the text is that somebody has typed and that was not saved.
-func whereLeft(name string, stored, shown []byte) string {
+// draftLocation says where the text is that somebody has typed and that was not saved.
+func draftLocation(name string, stored, shown []byte) string {
 	text := "what you wrote is in " + name
 	if !bytes.Equal(stored, shown) {
 		text += ", with secrets as you typed them, so delete it afterwards"
@@ -316,9 +316,9 @@ func whereLeft(name string, stored, shown []byte) string {
 	return text
 }
 
-// editsDir is where files are while they are edited. Each has a directory of its own that nobody else may read, because editors leave copies beside it.
+// draftsDir is where files are while they are edited. Each has a directory of its own that nobody else may read, because editors leave copies beside it.
 // The directory's name begins with the number of the process.
-func editsDir() string {
+func draftsDir() string {
 	dir, err := os.UserCacheDir()
 	if err != nil {
 		dir = os.TempDir()
@@ -326,9 +326,9 @@ func editsDir() string {
 	return filepath.Join(dir, "confman", "edits")
 }
 
-// newEdit makes a file for an editor.
-func newEdit(ns string, text []byte) (name string, err error) {
-	edits := editsDir()
+// createDraft makes a file for an editor.
+func createDraft(ns string, text []byte) (name string, err error) {
+	edits := draftsDir()
 	if err := os.MkdirAll(edits, 0o700); err != nil {
 		return "", ownAgain(edits, err)
 	}
@@ -340,11 +340,11 @@ func newEdit(ns string, text []byte) (name string, err error) {
 	return name, writeFileSync(name, text)
 }
 
-func removeEdit(name string) error { return os.RemoveAll(filepath.Dir(name)) }
+func removeDraft(name string) error { return os.RemoveAll(filepath.Dir(name)) }
 
-// nameEarlierEdits names the files that were left, because they could not be saved or because the terminal was gone.
-func nameEarlierEdits() {
-	files := globIn(editsDir(), "*/*.env")
+// warnUnsavedDrafts names the files that were left, because they could not be saved or because the terminal was gone.
+func warnUnsavedDrafts() {
+	files := globIn(draftsDir(), "*/*.env")
 	for _, name := range files {
 		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
 		pid, _ := strconv.Atoi(number)
@@ -354,9 +354,9 @@ func nameEarlierEdits() {
 	}
 }
 
-// keepOwnChanges leaves in a file only the settings that its author has changed, so that he can set them without taking back what somebody else has
+// saveConflictingEdit leaves in a file only the settings that its author has changed, so that he can set them without taking back what somebody else has
 // changed meanwhile. The error says how.
-func keepOwnChanges(ns, name string, before, after []byte) error {
+func saveConflictingEdit(ns, name string, before, after []byte) error {
 	old, err := parseEnvValues(before)
 	if err != nil {
 		return err
@@ -391,8 +391,8 @@ func keepOwnChanges(ns, name string, before, after []byte) error {
 	return fmt.Errorf("somebody has changed %s meanwhile, so nothing was saved\n%s", ns, strings.Join(next, ", and "))
 }
 
-// edited opens a file in the user's editor and returns what it holds afterwards, also if the editor fails. before is what it holds now.
-func edited(name string, before []byte) ([]byte, error) {
+// runEditor opens a file in the user's editor and returns what it holds afterwards, also if the editor fails. before is what it holds now.
+func runEditor(name string, before []byte) ([]byte, error) {
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), defaultEditor)
 	cmd := editorCommand(editor, name)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
@@ -405,7 +405,7 @@ func edited(name string, before []byte) ([]byte, error) {
 
 	// An editor with a window of its own may return at once, and nobody has typed anything yet.
 	returnedAtOnce := time.Since(began) < 3*time.Second && bytes.Equal(before, text)
-	if returnedAtOnce && terminal(os.Stdin) && terminal(os.Stdout) {
+	if returnedAtOnce && isTerminal(os.Stdin) && isTerminal(os.Stdout) {
 		fmt.Print("The editor has returned at once. Press Enter when you have saved. ")
 		bufio.NewReader(os.Stdin).ReadString('\n')
 		text, err = readInputFile(name)
@@ -413,8 +413,8 @@ func edited(name string, before []byte) ([]byte, error) {
 	return text, err
 }
 
-// withoutSecrets returns lines NAME=VALUE with a word in place of each secret.
-func withoutSecrets(text []byte) ([]byte, error) {
+// redactEnvFile returns lines NAME=VALUE with a word in place of each secret.
+func redactEnvFile(text []byte) ([]byte, error) {
 	values, err := parseEnvValues(text)
 	if err != nil {
 		return nil, err
@@ -450,17 +450,17 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 		return c.removeNamespace(ctx, args[0])
 	}
 
-	keys, err := c.keysOf(ctx, reference{ns: args[0]}, linearizable)
+	keys, err := c.fetchKeys(ctx, reference{ns: args[0]}, linearizable)
 	if err != nil {
 		return err
 	}
 	var gone, missing []string
 	for _, name := range args[1:] {
-		key, err := keys.find(name)
+		key, err := keys.resolve(name)
 		if err != nil {
 			return err
 		}
-		if !keys.there[key] {
+		if !keys.exists[key] {
 			missing = append(missing, name)
 		}
 		gone = append(gone, key)
@@ -472,7 +472,7 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	done, err := c.change(ctx, writeRequest{ns: args[0], patch: deletions(gone)})
+	done, err := c.submit(ctx, writeRequest{ns: args[0], patch: deletions(gone)})
 	if err != nil {
 		return err
 	}
@@ -482,17 +482,17 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 
 // removeNamespace deletes all settings of a namespace and the namespace itself.
 func (c *rmCmd) removeNamespace(ctx context.Context, ns string) error {
-	keys, err := c.keysOf(ctx, reference{ns: ns}, linearizable)
+	keys, err := c.fetchKeys(ctx, reference{ns: ns}, linearizable)
 	if err != nil {
 		return err
 	}
-	question := fmt.Sprintf("delete %s and its settings, %d in all?", ns, len(keys.there))
-	if len(keys.there) == 0 {
+	question := fmt.Sprintf("delete %s and its settings, %d in all?", ns, len(keys.exists))
+	if len(keys.exists) == 0 {
 		if err := c.confirm(fmt.Sprintf("delete %s, which is empty?", ns)); err != nil {
 			return err
 		}
 	}
-	for part := range slices.Chunk(slices.Sorted(maps.Keys(keys.there)), maxChanges) {
+	for part := range slices.Chunk(slices.Sorted(maps.Keys(keys.exists)), maxChanges) {
 		if err := c.removeBatch(ctx, ns, part, question); err != nil {
 			return err
 		}
@@ -515,7 +515,7 @@ func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, quest
 	}
 	// A server closes the connection on an oversized body, which can hide its 413 from the client.
 	if len(body) <= defaultMaxBodyBytes {
-		err := c.review(ctx, w, question)
+		err := c.confirmAndWrite(ctx, w, question)
 		if err == nil {
 			c.yes = true // for the rest of a large namespace, too
 		}
@@ -532,22 +532,22 @@ func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, quest
 
 // What the commands that change settings have in common: larger changes are shown and asked about first, and each one says what it has changed.
 
-// change sends a write, with the revert that -revert asks for.
-func (c *cli) change(ctx context.Context, w writeRequest) (writeResult, error) {
+// submit sends a write, with the revert that -revert asks for.
+func (c *cli) submit(ctx context.Context, w writeRequest) (writeResult, error) {
 	w.revert = c.revert
 	result, err := c.writeSettings(ctx, w)
-	result.rewriteTemporaryNotes()
+	result.localizeRevertNotes()
 	return result, err
 }
 
 // preview returns what a write would change.
 func (c *cli) preview(ctx context.Context, w writeRequest) (writeResult, error) {
 	w.dryRun = true
-	return c.change(ctx, w)
+	return c.submit(ctx, w)
 }
 
-// review shows what a request would change, asks whether to do it, and does it.
-func (c *cli) review(ctx context.Context, w writeRequest, question string) error {
+// confirmAndWrite shows what a request would change, asks whether to do it, and does it.
+func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question string) error {
 	would, err := c.preview(ctx, w)
 	if err != nil {
 		return err
@@ -562,7 +562,7 @@ func (c *cli) review(ctx context.Context, w writeRequest, question string) error
 	}
 	if len(would.Items) == 0 {
 		if change, err := strconv.Atoi(w.undo); err == nil && change > 1 && len(would.Left) > 0 {
-			warnf("confman undo %s@%d %s also takes back what came later", w.ns, change-1, quoteAll(would.Left))
+			warnf("confman undo %s@%d %s also takes back what came later", w.ns, change-1, shellJoin(would.Left))
 		}
 		return c.finish(ctx, w.ns, writeResult{}, before)
 	}
@@ -579,7 +579,7 @@ func (c *cli) review(ctx context.Context, w writeRequest, question string) error
 	if w.from.isPast() {
 		w.from = would.version.pin(w.from)
 	}
-	done, err := c.change(ctx, w)
+	done, err := c.submit(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -587,8 +587,8 @@ func (c *cli) review(ctx context.Context, w writeRequest, question string) error
 	return c.finish(ctx, w.ns, done, before)
 }
 
-// printChange says how many keys a write has changed, with the notes of the node.
-func (c *cli) printChange(a writeResult) {
+// printResult says how many keys a write has changed, with the notes of the node.
+func (c *cli) printResult(a writeResult) {
 	printNotes(a.Notes)
 	// Scripts read both lines of standard output, so their wording is stable.
 	if a.Changed == 0 {
@@ -597,6 +597,6 @@ func (c *cli) printChange(a writeResult) {
 	}
 	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.serverSuffix())
 	if !a.revertsAt.IsZero() {
-		warnf("this takes itself back at %s; confman keep %d keeps it", clockTime(a.revertsAt), a.Revision)
+		warnf("this takes itself back at %s; confman keep %d keeps it", formatLocalMinute(a.revertsAt), a.Revision)
 	}
 }

@@ -18,53 +18,53 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// strange are values that a careless wrapper would change or, worse, run.
-var strange = []string{
+// trickyValues are values that a careless wrapper would change or, worse, run.
+var trickyValues = []string{
 	"", " ", "two words", " both ends ", "it's", `say "hi"`, `back\slash\`, "$(touch broken)", "`touch broken`", "$HOME ${HOME}", "line\nfeed\n", "tab\there", "# no comment",
 	"a=b=c", "ü€😀", "'", `"`, `\`, "\r\n", `'"$x\`,
 }
 
-// TestClientValues: whatever a value is, it arrives as it was given: from the command line, from standard input, in a shell and in a program's environment.
-func TestClientValues(t *testing.T) {
+// TestValueRoundTrip: whatever a value is, it arrives as it was given: from the command line, from standard input, in a shell and in a program's environment.
+func TestValueRoundTrip(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	s, ns := newShell(t, adminKey, c.nodes...), "client-values"
 	args := []string{"set", ns, "-m", "all at once"}
-	for i, v := range strange {
+	for i, v := range trickyValues {
 		args = append(args, fmt.Sprintf("V%d=%s", i, v))
 	}
-	if out := s.ok(args...); !strings.HasPrefix(out, fmt.Sprint(len(strange), " changed, revision ")) {
+	if out := s.mustRun(args...); !strings.HasPrefix(out, fmt.Sprint(len(trickyValues), " changed, revision ")) {
 		t.Errorf("set prints %q", out)
 	}
 	if e := c.nodes[0].newest(t, ns); e.Comment != "all at once" {
 		t.Errorf("the trail has %+v", e)
 	}
 	big := strings.Repeat("0123456789 '$x\n\\", 1<<16)[:1<<20]
-	if code, _, log := s.call("BIG="+shellQuote(big)+"\n", "set", ns); code != 0 {
+	if code, _, log := s.run("BIG="+shellQuote(big)+"\n", "set", ns); code != 0 {
 		t.Errorf("1 MiB from standard input: %s", log)
 	}
-	if out := s.ok("get", ns, "BIG"); out != big {
+	if out := s.mustRun("get", ns, "BIG"); out != big {
 		t.Errorf("1 MiB comes back as %d bytes", len(out))
 	}
-	s.fails(1, "BIG has 1048576 bytes", "run", ns, "--", "true")
-	if code, _, log := s.call("", "set", ns, "BIG="+strings.Repeat("x", 100_000)); code != 0 {
+	s.mustFail(1, "BIG has 1048576 bytes", "run", ns, "--", "true")
+	if code, _, log := s.run("", "set", ns, "BIG="+strings.Repeat("x", 100_000)); code != 0 {
 		t.Error(log)
 	}
 
-	code, lines, log := s.call("", "get", ns)
+	code, lines, log := s.run("", "get", ns)
 	if code != 0 || !strings.HasPrefix(log, "confman: some settings mean something else to dotenv (") || strings.Count(log, "\n") != 1 {
 		t.Errorf("get: exit status %d, %q", code, log)
 	}
 	if err := os.WriteFile(filepath.Join(s.dir, "all.env"), []byte(lines), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for i, v := range strange {
+	for i, v := range trickyValues {
 		name := fmt.Sprintf("V%d", i)
-		if out := s.ok("get", ns, name); out != v {
+		if out := s.mustRun("get", ns, name); out != v {
 			t.Errorf("%q comes back as %q", v, out)
 		}
 		show := fmt.Sprintf(`printf '%%s|' "$%s"`, name)
-		if out := s.ok("run", ns, "--", "sh", "-c", show); out != v+"|" {
+		if out := s.mustRun("run", ns, "--", "sh", "-c", show); out != v+"|" {
 			t.Errorf("a program is given %q as %q", v, out)
 		}
 		cmd := exec.Command("sh", "-c", `. ./all.env; `+show)
@@ -77,22 +77,22 @@ func TestClientValues(t *testing.T) {
 		t.Error("a command in a value was run")
 	}
 	// The file goes back as it came.
-	if code, out, _ := s.call(lines, "set", ns); code != 0 || out != "nothing to change\n" {
+	if code, out, _ := s.run(lines, "set", ns); code != 0 || out != "nothing to change\n" {
 		t.Errorf("the same lines again: %q", out)
 	}
 
 	// Keys that are no names of variables.
-	s.ok("set", "client-names", "db/primary-host=a", "9lives=b")
-	if out := s.ok("get", "client-names"); out != "DB_PRIMARY_HOST=a\n_9LIVES=b\n" {
+	s.mustRun("set", "client-names", "db/primary-host=a", "9lives=b")
+	if out := s.mustRun("get", "client-names"); out != "DB_PRIMARY_HOST=a\n_9LIVES=b\n" {
 		t.Errorf("get prints %q", out)
 	}
-	s.ok("set", "client-names", "DB_PRIMARY_HOST=c")
+	s.mustRun("set", "client-names", "DB_PRIMARY_HOST=c")
 	if e := c.nodes[0].get(t, "client-names", "db/primary-host"); e.Version != 2 {
 		t.Errorf("the name that get prints means another key: %+v", e)
 	}
-	s.fails(1, "would both be called DB_PRIMARY_HOST", "set", "client-names", "DB/primary_host=d")
+	s.mustFail(1, "would both be called DB_PRIMARY_HOST", "set", "client-names", "DB/primary_host=d")
 	c.nodes[0].put(t, "client-names", "DB/primary_host", "d")
-	s.fails(1, "would both be called DB_PRIMARY_HOST", "get", "client-names")
+	s.mustFail(1, "would both be called DB_PRIMARY_HOST", "get", "client-names")
 }
 
 // TestClientFiles: the command reads files and writes them in each form, and finds a key by any name that it prints.
@@ -100,11 +100,11 @@ func TestClientFiles(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
 	const ns = "client-files"
-	code, out, log := s.call("http_proxy=http://a\ndb/host=$HOME\nKEY=\"1\\n2\"\n", "set", ns)
+	code, out, log := s.run("http_proxy=http://a\ndb/host=$HOME\nKEY=\"1\\n2\"\n", "set", ns)
 	if code != 0 || !strings.HasPrefix(out, "3 changed") || !strings.Contains(log, "confman: in line 2 nothing is expanded") || !strings.Contains(log, "confman: in line 3 ") {
 		t.Errorf("set: exit status %d, %q, %q", code, out, log)
 	}
-	code, out, log = s.call("A 1\nB=2\nC='3\n", "set", ns)
+	code, out, log = s.run("A 1\nB=2\nC='3\n", "set", ns)
 	if code != 1 || out != "" || strings.Count(log, "\n") != 2 || !strings.Contains(log, "confman: in line 1 there is no =") || !strings.Contains(log, "confman: in line 3 a single quote has no end") {
 		t.Errorf("set of a file with faults: exit status %d, %q, %q", code, out, log)
 	}
@@ -117,30 +117,30 @@ func TestClientFiles(t *testing.T) {
 		{"db/host", "$HOME"},
 		{"HTTP_PROXY", "http://a"},
 	} {
-		if out := s.ok(append([]string{"get", ns}, strings.Fields(m.args)...)...); out != m.want {
+		if out := s.mustRun(append([]string{"get", ns}, strings.Fields(m.args)...)...); out != m.want {
 			t.Errorf("get %s prints %q, want %q", m.args, out, m.want)
 		}
 	}
-	s.fails(1, "these have some: KEY", "get", ns, "-plain")
-	if out := s.ok("rm", ns, "KEY"); !strings.HasPrefix(out, "1 changed") {
+	s.mustFail(1, "these have some: KEY", "get", ns, "-plain")
+	if out := s.mustRun("rm", ns, "KEY"); !strings.HasPrefix(out, "1 changed") {
 		t.Errorf("rm prints %q", out)
 	}
-	if out := s.ok("get", ns, "-plain"); out != "DB_HOST=$HOME\nHTTP_PROXY=http://a\n" {
+	if out := s.mustRun("get", ns, "-plain"); out != "DB_HOST=$HOME\nHTTP_PROXY=http://a\n" {
 		t.Errorf("get -plain prints %q", out)
 	}
-	if out := s.ok("rm", ns, "DB_HOST"); !strings.HasPrefix(out, "1 changed") {
+	if out := s.mustRun("rm", ns, "DB_HOST"); !strings.HasPrefix(out, "1 changed") {
 		t.Errorf("rm of a name that get prints: %q", out)
 	}
 }
 
-// TestSetOnce: a change by confman set is two requests, of which the first one only asks and costs the nodes nothing, and one append to the log.
-func TestSetOnce(t *testing.T) {
+// TestSetRequestCount: a change by confman set is two requests, of which the first one only asks and costs the nodes nothing, and one append to the log.
+func TestSetRequestCount(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	proxy := newNodeProxy(t, n)
 	url, asked := newCountingServer(t, proxy.ServeHTTP)
 	s := newShell(t, adminKey, &node{url: url})
-	s.ok("set", "set-once", "A=0")
+	s.mustRun("set", "set-once", "A=0")
 
 	appends := func() string {
 		values, _ := metricsOf(t, n)
@@ -150,7 +150,7 @@ func TestSetOnce(t *testing.T) {
 	eventually(t, waitTimeout, func() error { // the node may write something of its own meanwhile
 		value++
 		before, requests := appends(), asked.Load()
-		s.ok("set", "set-once", fmt.Sprint("A=", value))
+		s.mustRun("set", "set-once", fmt.Sprint("A=", value))
 		after := appends()
 		if b, err := strconv.Atoi(before); err != nil || after != strconv.Itoa(b+1) || asked.Load() != requests+2 {
 			return fmt.Errorf("%d requests, and %s appends after %s", asked.Load()-requests, after, before)
@@ -159,15 +159,15 @@ func TestSetOnce(t *testing.T) {
 	})
 }
 
-// TestSetShows: on a terminal set shows what it has changed, but no password. In a script it prints what it always did.
-func TestSetShows(t *testing.T) {
+// TestSetTerminalDiff: on a terminal set shows what it has changed, but no password. In a script it prints what it always did.
+func TestSetTerminalDiff(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
 	s.env = append(s.env, "CI=true") // nobody is asked about passwords
 	const ns = "set-shows"
 	shows := func(want string, args ...string) {
 		t.Helper()
-		code, out := s.terminal(nil, append([]string{"set", ns}, args...)...)
+		code, out := s.runInTerminal(nil, append([]string{"set", ns}, args...)...)
 		before, _, isDone := strings.Cut(strings.ReplaceAll(out, "\r", ""), "1 changed, revision ")
 		if code != 0 || !isDone || before != want {
 			t.Errorf("set %q: exit status %d, %q, want %q", args, code, out, want)
@@ -178,17 +178,17 @@ func TestSetShows(t *testing.T) {
 	const note = "confman: not encrypted, though they look like passwords: SMTP_PASS; -secret=SMTP_PASS encrypts them\n"
 	shows(note+"+ SMTP_PASS='(hidden)'\n", "SMTP_PASS=hunter2", "URL=http://x/?a=1&b=2")
 	shows("- URL='http://x/?a=1&b=2'\n+ URL='(hidden)'\n", "URL=http://x:hunter2@y/")
-	if code, out := s.terminal(nil, "set", ns, "SMTP_PASS=hunter2"); code != 0 || out != "nothing to change\r\n" {
+	if code, out := s.runInTerminal(nil, "set", ns, "SMTP_PASS=hunter2"); code != 0 || out != "nothing to change\r\n" {
 		t.Errorf("set of the same value: exit status %d, %q", code, out)
 	}
-	if out := s.ok("set", ns, "URL=x"); !strings.HasPrefix(out, "1 changed, revision ") {
+	if out := s.mustRun("set", ns, "URL=x"); !strings.HasPrefix(out, "1 changed, revision ") {
 		t.Errorf("in a script set prints %q", out)
 	}
 	args := []string{"set", ns}
 	for i := range 30 {
 		args = append(args, fmt.Sprintf("K%02d=%d", i, i))
 	}
-	if _, out := s.terminal(nil, args...); !strings.Contains(out, "+ K19=19\r\n… and 10 lines more\r\n30 changed") {
+	if _, out := s.runInTerminal(nil, args...); !strings.Contains(out, "+ K19=19\r\n… and 10 lines more\r\n30 changed") {
 		t.Errorf("set of many settings prints %q", out)
 	}
 }
@@ -201,45 +201,45 @@ func TestClientDaily(t *testing.T) {
 	n := c.nodes[0]
 	s := newShell(t, adminKey, n)
 	writeFile(t, filepath.Join(s.dir, "key.pem"), "line 1\nline 2\n")
-	s.ok("set", "common", "LOG=info", "PORT=80")
-	s.ok("set", "web", "PORT=8080", "db/host=a b", "-f", "KEY=key.pem")
+	s.mustRun("set", "common", "LOG=info", "PORT=80")
+	s.mustRun("set", "web", "PORT=8080", "db/host=a b", "-f", "KEY=key.pem")
 	if e := n.get(t, "web", "KEY"); e.Value != "line 1\nline 2\n" {
 		t.Errorf("-f has set %+v", e)
 	}
-	if code, _, log := s.call("", "set", "web", "FILE=@key.pem"); code != 0 || !strings.Contains(log, "-f FILE=key.pem") {
+	if code, _, log := s.run("", "set", "web", "FILE=@key.pem"); code != 0 || !strings.Contains(log, "-f FILE=key.pem") {
 		t.Errorf("set FILE=@key.pem: %d, %s", code, log)
 	}
-	s.fails(2, "argument 3 is not KEY=VALUE", "set", "web", "GREETING=hello", "world")
+	s.mustFail(2, "argument 3 is not KEY=VALUE", "set", "web", "GREETING=hello", "world")
 
-	if out := s.ok("get", "common,web", "-map"); out != `{"DB_HOST":"a b","FILE":"@key.pem","KEY":"line 1\nline 2\n","LOG":"info","PORT":"8080"}`+"\n" {
+	if out := s.mustRun("get", "common,web", "-map"); out != `{"DB_HOST":"a b","FILE":"@key.pem","KEY":"line 1\nline 2\n","LOG":"info","PORT":"8080"}`+"\n" {
 		t.Errorf("get of two layers prints %s", out)
 	}
-	if out := s.ok("get", "common,web", "PORT"); out != "8080" {
+	if out := s.mustRun("get", "common,web", "PORT"); out != "8080" {
 		t.Errorf("get of one setting of two layers prints %s", out)
 	}
-	if code, out, log := s.call("", "diff", "common", "common,web"); code != 1 || !strings.Contains(out, "- PORT=80\n+ PORT=8080\n") || strings.Contains(out, "LOG") {
+	if code, out, log := s.run("", "diff", "common", "common,web"); code != 1 || !strings.Contains(out, "- PORT=80\n+ PORT=8080\n") || strings.Contains(out, "LOG") {
 		t.Errorf("diff of layers: %d, %q, %s", code, out, log)
 	}
 
 	// copy deletes nothing, and asks.
-	s.ok("set", "live", "OWN=1", "PORT=1")
-	s.fails2(t, 1, "-y", "copy", "web", "live")
-	if out := s.ok("copy", "web", "live", "PORT", "DB_HOST", "-y"); !strings.HasSuffix(out, "2 changed, revision 5\n") {
+	s.mustRun("set", "live", "OWN=1", "PORT=1")
+	s.mustFailAfterPreview(t, 1, "-y", "copy", "web", "live")
+	if out := s.mustRun("copy", "web", "live", "PORT", "DB_HOST", "-y"); !strings.HasSuffix(out, "2 changed, revision 5\n") {
 		t.Errorf("copy prints %q", out)
 	}
-	if out := s.ok("get", "live"); out != "DB_HOST='a b'\nOWN=1\nPORT=8080\n" {
+	if out := s.mustRun("get", "live"); out != "DB_HOST='a b'\nOWN=1\nPORT=8080\n" {
 		t.Errorf("after copy there is %s", out)
 	}
 
-	s.ok("set", "own", "http_proxy=a", "HTTP_PROXY=b")
-	if out := s.ok("get", "common,own", "http_proxy"); out != "a" {
+	s.mustRun("set", "own", "http_proxy=a", "HTTP_PROXY=b")
+	if out := s.mustRun("get", "common,own", "http_proxy"); out != "a" {
 		t.Errorf("get of a key with a name of its own prints %s", out)
 	}
-	s.fails(2, "the namespace is missing", "set", "EMAIL=ana@example.com")
+	s.mustFail(2, "the namespace is missing", "set", "EMAIL=ana@example.com")
 
 	// rm takes several settings, or all.
-	s.fails(1, "live has no setting NONE, so nothing was changed; confman get live lists those that there are", "rm", "live", "PORT", "NONE")
-	if out := s.ok("rm", "live", "PORT", "DB_HOST"); !strings.HasPrefix(out, "2 changed") {
+	s.mustFail(1, "live has no setting NONE, so nothing was changed; confman get live lists those that there are", "rm", "live", "PORT", "NONE")
+	if out := s.mustRun("rm", "live", "PORT", "DB_HOST"); !strings.HasPrefix(out, "2 changed") {
 		t.Errorf("rm of two settings prints %q", out)
 	}
 	for from := range 2 { // more than one request may delete
@@ -249,26 +249,26 @@ func TestClientDaily(t *testing.T) {
 		}
 		n.request(t, "PATCH", "/api/v1/config/large?raw", lines.String())
 	}
-	if code, out, log := s.call("", "rm", "large", "-y"); code != 0 || !strings.Contains(out, "large is deleted") {
+	if code, out, log := s.run("", "rm", "large", "-y"); code != 0 || !strings.Contains(out, "large is deleted") {
 		t.Errorf("rm of a large namespace: %d, %.100q, %s", code, out, log)
 	}
-	s.fails2(t, 1, "-y", "rm", "web")
-	if out := s.ok("rm", "web", "-y"); !strings.Contains(out, "web is deleted") {
+	s.mustFailAfterPreview(t, 1, "-y", "rm", "web")
+	if out := s.mustRun("rm", "web", "-y"); !strings.Contains(out, "web is deleted") {
 		t.Errorf("rm of a namespace prints %q", out)
 	}
-	if out := s.ok("ls"); !strings.Contains(out, "common     2") || strings.Contains(out, "web") {
+	if out := s.mustRun("ls"); !strings.Contains(out, "common     2") || strings.Contains(out, "web") {
 		t.Errorf("ls prints %q", out)
 	}
-	if out := s.ok("list", "comm"); !strings.Contains(out, "common") || strings.Contains(out, "live") {
+	if out := s.mustRun("list", "comm"); !strings.Contains(out, "common") || strings.Contains(out, "live") {
 		t.Errorf("ls of a prefix prints %q", out)
 	}
 
 	// Without a namespace log shows all that the key may read.
-	if out := s.ok("log"); strings.Count(out, "\n") < 12 || !strings.Contains(out, "  live  PORT  ") || strings.Contains(out, " ago ") {
+	if out := s.mustRun("log"); strings.Count(out, "\n") < 12 || !strings.Contains(out, "  live  PORT  ") || strings.Contains(out, " ago ") {
 		t.Errorf("log of everything prints %q", out)
 	}
 	s.env[2] = "CONFMAN_KEY=cm_test_limited_2xTnVb7kQm5wRz"
-	if out := s.ok("log"); !strings.Contains(out, "  common  LOG  ") || strings.Contains(out, "live") {
+	if out := s.mustRun("log"); !strings.Contains(out, "  common  LOG  ") || strings.Contains(out, "live") {
 		t.Errorf("log of a limited key prints %q", out)
 	}
 	s.env[2] = "CONFMAN_KEY=" + adminKey
@@ -276,13 +276,13 @@ func TestClientDaily(t *testing.T) {
 	// A backup replaces the file only when it is whole.
 	file := filepath.Join(s.dir, "b.backup")
 	writeFile(t, file, "old")
-	s.ok("backup", file)
+	s.mustRun("backup", file)
 	good, err := os.ReadFile(file)
 	if err != nil || !strings.HasPrefix(string(good), "confman-backup 1 ") {
 		t.Errorf("the backup is %.40q, %v", good, err)
 	}
-	s.env[1] = "CONFMAN_URL=" + unreachable
-	if code, _, _ := s.call("", "backup", file); code != 1 {
+	s.env[1] = "CONFMAN_URL=" + unreachableURL
+	if code, _, _ := s.run("", "backup", file); code != 1 {
 		t.Errorf("a backup of nothing: exit status %d", code)
 	}
 	if again, err := os.ReadFile(file); err != nil || len(again) != len(good) {
@@ -291,7 +291,7 @@ func TestClientDaily(t *testing.T) {
 	s.env[1] = "CONFMAN_URL=" + n.url
 
 	// A long reason is shortened.
-	if code, _, stderr := s.call("", "set", "common", "LOG=debug", "--message", strings.Repeat("why\n", 300)); code != 0 {
+	if code, _, stderr := s.run("", "set", "common", "LOG=debug", "--message", strings.Repeat("why\n", 300)); code != 0 {
 		t.Errorf("exit status %d: %s", code, stderr)
 	}
 	if e := n.newest(t, "common"); len([]rune(e.Comment)) != 500 {
@@ -299,13 +299,13 @@ func TestClientDaily(t *testing.T) {
 	}
 }
 
-// unreachable is an address where nobody listens.
-const unreachable = "http://127.0.0.1:1"
+// unreachableURL is an address where nobody listens.
+const unreachableURL = "http://127.0.0.1:1"
 
-// fails2 is fails for a command that prints what it would do first.
-func (s *shell) fails2(t *testing.T, want int, why string, args ...string) {
+// mustFailAfterPreview is fails for a command that prints what it would do first.
+func (s *shell) mustFailAfterPreview(t *testing.T, want int, why string, args ...string) {
 	t.Helper()
-	code, out, log := s.call("", args...)
+	code, out, log := s.run("", args...)
 	if code != want || out == "" || !strings.Contains(log, why) {
 		t.Errorf("confman %q: exit status %d, %q, %q; want %d and %q", args, code, out, log, want, fmt.Sprint(why))
 	}
@@ -315,7 +315,7 @@ func (s *shell) fails2(t *testing.T, want int, why string, args ...string) {
 func TestPromptOnStderr(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.ok("set", "prompt-from", "A=1")
+	s.mustRun("set", "prompt-from", "A=1")
 	ptmx, tty := openTerminal(t)
 	defer ptmx.Close()
 	defer tty.Close()
@@ -331,37 +331,37 @@ func TestPromptOnStderr(t *testing.T) {
 	}
 }
 
-// savedIn matches where edit leaves what it could not save.
-var savedIn = regexp.MustCompile(`/\S+/confman/edits/\d+-\d+/\S+\.env`)
+// draftPathPattern matches where edit leaves what it could not save.
+var draftPathPattern = regexp.MustCompile(`/\S+/confman/edits/\d+-\d+/\S+\.env`)
 
 // TestEdit: edit saves what the editor leaves. What it cannot save stays in a file that is named.
 func TestEdit(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
 	const ns = "edit-live"
-	s.ok("set", ns, "DB_HOST=a b", "OWN=1", "PORT=8080")
+	s.mustRun("set", ns, "DB_HOST=a b", "OWN=1", "PORT=8080")
 	editor := func(command string) { s.env = append(s.env, "VISUAL="+command) }
 	unsaved := func(command, why, want string) {
 		t.Helper()
 		editor(command)
-		code, _, log := s.call("", "edit", ns)
-		kept := savedIn.FindString(log)
+		code, _, log := s.run("", "edit", ns)
+		kept := draftPathPattern.FindString(log)
 		text, err := os.ReadFile(kept)
 		if code != 1 || !strings.Contains(log, why) || string(text) != want {
 			t.Errorf("edit: exit status %d, %s, and the file holds %q, %v; want %q", code, log, text, err, want)
 		}
 		editor("true")
-		if _, _, log := s.call("", "edit", ns); !strings.Contains(log, "an earlier edit was not saved, and is in "+kept) {
+		if _, _, log := s.run("", "edit", ns); !strings.Contains(log, "an earlier edit was not saved, and is in "+kept) {
 			t.Errorf("the next edit says %q", log)
 		}
 		os.RemoveAll(filepath.Dir(kept))
 	}
 
 	editor("sed -i d")
-	s.fails(1, "confman rm edit-live deletes all settings", "edit", ns)
+	s.mustFail(1, "confman rm edit-live deletes all settings", "edit", ns)
 	editor("sed -i -e '/OWN/d' -e 's/8080/9090 # the \"new\" one/'")
-	s.ok("edit", ns, "-m", "by hand")
-	if out := s.ok("get", ns); out != "DB_HOST='a b'\nPORT=9090\n" {
+	s.mustRun("edit", ns, "-m", "by hand")
+	if out := s.mustRun("get", ns); out != "DB_HOST='a b'\nPORT=9090\n" {
 		t.Errorf("after edit there is %s", out)
 	}
 
@@ -370,12 +370,12 @@ func TestEdit(t *testing.T) {
 		t.Fatal(err)
 	}
 	unsaved("'"+filepath.Join(s.dir, "the editor")+"'", "somebody has changed edit-live meanwhile", "NEW=1\n")
-	s.ok("set", ns, "PORT=1")
+	s.mustRun("set", ns, "PORT=1")
 	unsaved(`sed -i '$aA=1\nB'`, "line 4", "DB_HOST='a b'\nPORT=1\nA=1\nB\n")
 	editor(`kill -9 $PPID; : `) // as if the line to this machine were cut
-	s.call("", "edit", ns)
+	s.run("", "edit", ns)
 	editor("true")
-	if _, _, log := s.call("", "edit", ns); savedIn.FindString(log) == "" {
+	if _, _, log := s.run("", "edit", ns); draftPathPattern.FindString(log) == "" {
 		t.Errorf("after an edit that was cut, the next one says %q", log)
 	}
 	files, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "edits", "*", "*"))
@@ -384,11 +384,11 @@ func TestEdit(t *testing.T) {
 	}
 }
 
-// TestEditWindow: an editor with a window of its own returns at once, and edit waits until somebody has saved.
-func TestEditWindow(t *testing.T) {
+// TestEditWaitsForGUIEditor: an editor with a window of its own returns at once, and edit waits until somebody has saved.
+func TestEditWaitsForGUIEditor(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.ok("set", "edit-window", "A=1")
+	s.mustRun("set", "edit-window", "A=1")
 	s.env = append(s.env, `VISUAL=sh -c 'echo "$1" >name' -`)
 	answer := func(printed string) string {
 		if !strings.Contains(printed, "Press Enter when you have saved. ") {
@@ -402,33 +402,33 @@ func TestEditWindow(t *testing.T) {
 		return "\n"
 	}
 	eventually(t, waitTimeout, func() error { // an editor that takes 3 s to return may be one that has waited itself
-		code, out := s.terminal(answer, "edit", "edit-window")
-		if code != 0 || s.ok("get", "edit-window", "A") != "2" {
+		code, out := s.runInTerminal(answer, "edit", "edit-window")
+		if code != 0 || s.mustRun("get", "edit-window", "A") != "2" {
 			return fmt.Errorf("exit status %d, %s", code, out)
 		}
 		return nil
 	})
-	if out := s.ok("edit", "edit-window"); out != "nothing to change\n" { // nobody could press Enter
+	if out := s.mustRun("edit", "edit-window"); out != "nothing to change\n" { // nobody could press Enter
 		t.Errorf("in a script edit prints %q", out)
 	}
 }
 
-// TestEditCut: if the line to a terminal is cut while somebody edits, what he has saved is kept, and the next edit names it.
-func TestEditCut(t *testing.T) {
+// TestEditHangupKeepsDraft: if the line to a terminal is cut while somebody edits, what he has saved is kept, and the next edit names it.
+func TestEditHangupKeepsDraft(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.ok("set", "edit-cut", "A=1")
+	s.mustRun("set", "edit-cut", "A=1")
 	s.env = append(s.env, `VISUAL=sh -c 'echo A=2 >"$1"; echo editing; sleep 600' -`)
-	s.terminal(func(printed string) string {
+	s.runInTerminal(func(printed string) string {
 		if strings.Contains(printed, "editing") {
-			s.tty.Close()
+			s.ptmx.Close()
 		}
 		return ""
 	}, "edit", "edit-cut")
 
 	s.env = append(s.env, "VISUAL=true")
-	_, _, log := s.call("", "edit", "edit-cut")
-	kept := savedIn.FindString(log)
+	_, _, log := s.run("", "edit", "edit-cut")
+	kept := draftPathPattern.FindString(log)
 	text, err := os.ReadFile(kept)
 	if !strings.Contains(log, "an earlier edit was not saved") || string(text) != "A=2\n" {
 		t.Errorf("the next edit says %q, and the file holds %q, %v", log, text, err)
@@ -441,52 +441,52 @@ func TestKeep(t *testing.T) {
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "keep-typed"
-	s.ok("set", ns, "LEVEL=info", "POOL=20")
+	s.mustRun("set", ns, "LEVEL=info", "POOL=20")
 
-	code, out, log := s.call("", "set", ns, "LEVEL=debug", "-revert", "tomorrow 8:00")
+	code, out, log := s.run("", "set", ns, "LEVEL=debug", "-revert", "tomorrow 8:00")
 	said := regexp.MustCompile(`^confman: this takes itself back at \d{4}-\d\d-\d\d 08:00; confman keep (\d+) keeps it\n$`).FindStringSubmatch(log)
 	if code != 0 || said == nil {
 		t.Fatalf("set -revert: exit status %d, %s%s", code, out, log)
 	}
-	if out := s.ok("keep"); !regexp.MustCompile(`(?m)^` + said[1] + ` +keep-typed +LEVEL +\d{4}-\d\d-\d\d 08:00 +ops@test`).MatchString(out) {
+	if out := s.mustRun("keep"); !regexp.MustCompile(`(?m)^` + said[1] + ` +keep-typed +LEVEL +\d{4}-\d\d-\d\d 08:00 +ops@test`).MatchString(out) {
 		t.Errorf("keep lists %s", out)
 	}
-	code, _, log = s.call("", "set", ns, "LEVEL=debug")
+	code, _, log = s.run("", "set", ns, "LEVEL=debug")
 	if code != 0 || !strings.HasSuffix(log, "08:00, when change "+said[1]+" takes itself back; confman keep "+said[1]+" keeps it\n") {
 		t.Errorf("set of a value that takes itself back: exit status %d, %s", code, log)
 	}
-	if code, out := s.terminal(nil, "keep"); code != 0 || !strings.Contains(out, said[1]+" ") {
+	if code, out := s.runInTerminal(nil, "keep"); code != 0 || !strings.Contains(out, said[1]+" ") {
 		t.Errorf("keep on a terminal: exit status %d, %s", code, out)
 	}
-	if out := s.ok("keep", "@"+said[1]); out != "change "+said[1]+" stays\n" {
+	if out := s.mustRun("keep", "@"+said[1]); out != "change "+said[1]+" stays\n" {
 		t.Errorf("keep prints %q", out)
 	}
-	s.fails(1, said[1], "keep", said[1])
+	s.mustFail(1, said[1], "keep", said[1])
 
 	// What somebody has taken back is no matter any more.
 	s.okWithStderr("takes itself back", "", "set", ns, "POOL=30", "-revert", "1h")
 	taken := fmt.Sprint(n.newest(t, ns).Revision)
-	s.ok("undo", ns, taken, "-y")
-	if out, _ := s.terminal(nil, "keep"); strings.Contains(fmt.Sprint(out), taken) {
+	s.mustRun("undo", ns, taken, "-y")
+	if out, _ := s.runInTerminal(nil, "keep"); strings.Contains(fmt.Sprint(out), taken) {
 		t.Errorf("keep lists a change that was taken back: %v", out)
 	}
-	s.fails(1, taken+" has no scheduled revert", "keep", taken)
+	s.mustFail(1, taken+" has no scheduled revert", "keep", taken)
 
 	for _, args := range []string{"rm keep-typed POOL", "undo keep-typed " + said[1] + " -y", "copy keep-typed keep-copy LEVEL -y"} {
-		if code, out, log := s.call("", append(strings.Fields(args), "-revert", "1s")...); code != 0 || !strings.Contains(log, "takes itself back at ") {
+		if code, out, log := s.run("", append(strings.Fields(args), "-revert", "1s")...); code != 0 || !strings.Contains(log, "takes itself back at ") {
 			t.Errorf("%s -revert 1s: exit status %d, %s%s", args, code, out, log)
 		}
 	}
 	eventually(t, waitTimeout, func() error {
-		if out := s.ok("get", ns); out != "LEVEL=debug\nPOOL=20\n" {
+		if out := s.mustRun("get", ns); out != "LEVEL=debug\nPOOL=20\n" {
 			return fmt.Errorf("it holds %q", out)
 		}
 		return nil
 	})
-	s.fails(2, "-revert is for single settings", "rm", ns, "-revert", "30m", "-y")
-	s.fails(2, "\"someday\" is no time to come", "set", ns, "A=1", "-revert", "someday")
+	s.mustFail(2, "-revert is for single settings", "rm", ns, "-revert", "30m", "-y")
+	s.mustFail(2, "\"someday\" is no time to come", "set", ns, "A=1", "-revert", "someday")
 
-	if code, out := s.terminal(nil, "set", ns, "LEVEL=info", "-revert", "30m"); code != 0 || !strings.Contains(out, "takes itself back at "+clockTime(time.Now().Add(30 * time.Minute))[:10]) {
+	if code, out := s.runInTerminal(nil, "set", ns, "LEVEL=info", "-revert", "30m"); code != 0 || !strings.Contains(out, "takes itself back at "+formatLocalMinute(time.Now().Add(30 * time.Minute))[:10]) {
 		t.Errorf("set -revert on a terminal: exit status %d, %q", code, out)
 	}
 }
@@ -502,7 +502,7 @@ func TestNotFoundWithoutArguments(t *testing.T) {
 	})
 	s := newShell(t, adminKey, &node{url: url})
 	for _, verb := range []string{"keep", "ls", "log", "key"} {
-		s.fails(1, "there is no key here", verb)
+		s.mustFail(1, "there is no key here", verb)
 	}
 }
 
@@ -517,10 +517,10 @@ func TestUndoTyped(t *testing.T) {
 		n.put(t, ns, "A", fmt.Sprint(i))
 		changes = append(changes, fmt.Sprint("@", n.newest(t, ns).Revision))
 	}
-	if out := s.ok("undo", ns, changes[3], "-y"); !strings.HasPrefix(out, "- A=3\n+ A=2\n1 changed, revision ") {
+	if out := s.mustRun("undo", ns, changes[3], "-y"); !strings.HasPrefix(out, "- A=3\n+ A=2\n1 changed, revision ") {
 		t.Errorf("undo of one change prints %q", out)
 	}
-	code, out := s.terminal(func(printed string) string {
+	code, out := s.runInTerminal(func(printed string) string {
 		if !strings.HasSuffix(printed, "[y/N] ") {
 			return ""
 		}
@@ -532,28 +532,28 @@ func TestUndoTyped(t *testing.T) {
 	if e := n.get(t, ns, "A"); e.Value != "0" {
 		t.Errorf("after it A is %s", e.Value)
 	}
-	s.fails(2, "NAMESPACE REVISION", "undo", ns, "@")
+	s.mustFail(2, "NAMESPACE REVISION", "undo", ns, "@")
 
 	// The same the other way round: one change on a terminal, and a moment in a script.
 	n.put(t, ns, "A", "5")
 	n.put(t, ns, "B", "6")
 	change := n.newest(t, ns).Revision
-	code, out = s.terminal(func(printed string) string {
+	code, out = s.runInTerminal(func(printed string) string {
 		if !strings.HasSuffix(printed, "change "+ns+" like this? [y/N] ") {
 			return ""
 		}
 		return "y\n"
 	}, "undo", ns, fmt.Sprint("@", change))
-	if code != 0 || s.ok("get", ns) != "A=5\n" {
+	if code != 0 || s.mustRun("get", ns) != "A=5\n" {
 		t.Errorf("undo of one change on a terminal: exit status %d, %q", code, out)
 	}
-	if out := s.ok("undo", fmt.Sprint(ns, "@", change), "-y"); !strings.HasPrefix(out, "+ B=6\n1 changed, revision ") {
+	if out := s.mustRun("undo", fmt.Sprint(ns, "@", change), "-y"); !strings.HasPrefix(out, "+ B=6\n1 changed, revision ") {
 		t.Errorf("undo to a change in a script prints %q", out)
 	}
 
 	// What others have changed since stays, and the line that takes it back as well is named.
 	n.put(t, ns, "B", "7")
-	code, out, log := s.call("", "undo", ns, fmt.Sprint(change), "-y")
+	code, out, log := s.run("", "undo", ns, fmt.Sprint(change), "-y")
 	if want := fmt.Sprintf("confman undo %s@%d B also takes back what came later\n", ns, change-1); code != 0 || out != "nothing to change\n" || !strings.HasSuffix(log, want) {
 		t.Errorf("undo of what was changed since: exit status %d, %q, %q, want %q", code, out, log, want)
 	}
@@ -563,7 +563,7 @@ func TestUndoTyped(t *testing.T) {
 func TestGetFile(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.ok("set", "get-file", "GREETING=hello world", "PORT=80")
+	s.mustRun("set", "get-file", "GREETING=hello world", "PORT=80")
 	in := func(name string) string { return filepath.Join(s.dir, name) }
 	holds := func(name, want string, rights os.FileMode) {
 		t.Helper()
@@ -581,16 +581,16 @@ func TestGetFile(t *testing.T) {
 		"get-file": lines, "get-file -plain": "GREETING=hello world\nPORT=80\n", "get-file -map": `{"GREETING":"hello world","PORT":"80"}` + "\n",
 		"get-file PORT": "80", "get-file,get-file": lines, "get-file,get-file PORT": "80",
 	} {
-		if out := s.ok(append([]string{"get", "-o", "new.env"}, strings.Fields(args)...)...); out != "" {
+		if out := s.mustRun(append([]string{"get", "-o", "new.env"}, strings.Fields(args)...)...); out != "" {
 			t.Errorf("get -o prints %q", out)
 		}
 		holds("new.env", want, 0o600)
 	}
-	if code, out := s.terminal(nil, "get", "get-file", "-o", "new.env"); code != 0 || out != "" {
+	if code, out := s.runInTerminal(nil, "get", "get-file", "-o", "new.env"); code != 0 || out != "" {
 		t.Errorf("get -o on a terminal: exit status %d, %q", code, out)
 	}
 	holds("new.env", lines, 0o600)
-	if out := s.ok("get", "get-file", "PORT", "-json", "-o", "new.env"); out != "" {
+	if out := s.mustRun("get", "get-file", "PORT", "-json", "-o", "new.env"); out != "" {
 		t.Errorf("get -json -o prints %q", out)
 	}
 
@@ -605,12 +605,12 @@ func TestGetFile(t *testing.T) {
 	if err := unix.Setxattr(s.dir, "system.posix_acl_default", forUser, 0); err != nil {
 		t.Logf("without access lists: %v", err)
 	}
-	s.fails(1, "there is no namespace", "get", "get-none", "-o", "old.env")
+	s.mustFail(1, "there is no namespace", "get", "get-none", "-o", "old.env")
 	holds("old.env", "old", 0o640)
 	if err := os.Symlink("old.env", in("link.env")); err != nil {
 		t.Fatal(err)
 	}
-	s.ok("get", "get-file", "-o", "link.env")
+	s.mustRun("get", "get-file", "-o", "link.env")
 	holds("old.env", lines, 0o640)
 	if n, err := unix.Getxattr(in("old.env"), "system.posix_acl_access", nil); err == nil {
 		t.Errorf("old.env has got an access list of %d bytes", n)
@@ -621,27 +621,27 @@ func TestGetFile(t *testing.T) {
 	if err := os.Symlink("later.env", in("early.env")); err != nil {
 		t.Fatal(err)
 	}
-	s.ok("get", "get-file", "-o", "early.env")
+	s.mustRun("get", "get-file", "-o", "early.env")
 	holds("later.env", lines, 0o600)
 
 	// What cannot be replaced is refused.
 	if err := os.Link(in("old.env"), in("same.env")); err != nil {
 		t.Fatal(err)
 	}
-	s.fails(1, "old.env cannot be replaced: it has other names", "get", "get-file", "-o", "old.env")
-	s.fails(1, "/dev/null cannot be replaced: it is not a file", "get", "get-file", "-o", "/dev/null")
-	if out := s.ok("get", "get-file", "-o", "-"); out != lines { // as everywhere
+	s.mustFail(1, "old.env cannot be replaced: it has other names", "get", "get-file", "-o", "old.env")
+	s.mustFail(1, "/dev/null cannot be replaced: it is not a file", "get", "get-file", "-o", "/dev/null")
+	if out := s.mustRun("get", "get-file", "-o", "-"); out != lines { // as everywhere
 		t.Errorf("get -o - prints %q", out)
 	}
-	s.fails(1, "cannot be replaced", "get", "get-file", "-o", "none/new.env")
+	s.mustFail(1, "cannot be replaced", "get", "get-file", "-o", "none/new.env")
 	files, err := filepath.Glob(in(".*"))
 	if len(files) > 0 {
 		t.Errorf("there are also %q, %v", files, err)
 	}
 }
 
-// TestPlainLines: a line that kubectl would drop, with all that follow it, is refused.
-func TestPlainLines(t *testing.T) {
+// TestPlainLineLimit: a line that kubectl would drop, with all that follow it, is refused.
+func TestPlainLineLimit(t *testing.T) {
 	t.Parallel()
 	for length, fits := range map[int]bool{64<<10 - 1: true, 64 << 10: false} {
 		variables := map[string]string{"LONG": strings.Repeat("x", length-len("LONG=")), "PORT": "80"}
@@ -656,19 +656,19 @@ func TestPlainLines(t *testing.T) {
 func TestGetWhere(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.ok("set", "where-common", "LOG=info", "PORT=80", "TITLE=two words")
-	s.ok("set", "where-shop", "db/host=a", "PORT=8080")
+	s.mustRun("set", "where-common", "LOG=info", "PORT=80", "TITLE=two words")
+	s.mustRun("set", "where-shop", "db/host=a", "PORT=8080")
 	const lines = "DB_HOST=a # where-shop\nLOG=info # where-common\nPORT=8080 # where-shop\nTITLE='two words' # where-common\n"
-	if out := s.ok("get", "where-common,where-shop", "-where"); out != lines {
+	if out := s.mustRun("get", "where-common,where-shop", "-where"); out != lines {
 		t.Errorf("get -where prints %s", out)
 	}
-	if code, out := s.terminal(nil, "get", "where-common,where-shop", "-where"); code != 0 || strings.ReplaceAll(out, "\r", "") != lines {
+	if code, out := s.runInTerminal(nil, "get", "where-common,where-shop", "-where"); code != 0 || strings.ReplaceAll(out, "\r", "") != lines {
 		t.Errorf("get -where on a terminal: exit status %d, %s", code, out)
 	}
-	if out := s.ok("get", "where-common,where-shop", "PORT", "-where"); out != "PORT=8080 # where-shop\n" {
+	if out := s.mustRun("get", "where-common,where-shop", "PORT", "-where"); out != "PORT=8080 # where-shop\n" {
 		t.Errorf("get -where of one setting prints %s", out)
 	}
-	if code, out, _ := s.call(lines, "set", "where-copy"); code != 0 || !strings.HasPrefix(out, "4 changed") || s.ok("get", "where-copy", "TITLE") != "two words" {
+	if code, out, _ := s.run(lines, "set", "where-copy"); code != 0 || !strings.HasPrefix(out, "4 changed") || s.mustRun("get", "where-copy", "TITLE") != "two words" {
 		t.Errorf("what it prints is set as %q", out)
 	}
 }
@@ -680,17 +680,17 @@ func TestGetMap(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	const ns = "get-map"
 	n.request(t, "PATCH", "/api/v1/config/"+ns, `{"debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}`)
-	s.ok("set", ns, "AGE_RECIPIENTS="+s.newAgeKey("ana.key"))
+	s.mustRun("set", ns, "AGE_RECIPIENTS="+s.newAgeKey("ana.key"))
 	s.okWithStderr("sealed", "two\nlines \"7\"", "set", ns, "-secret", "db/password")
-	s.ok("set", ns+"-office", "TITLE=c")
+	s.mustRun("set", ns+"-office", "TITLE=c")
 
-	readers := s.ok("get", ns, "AGE_RECIPIENTS")
+	readers := s.mustRun("get", ns, "AGE_RECIPIENTS")
 	open := `{"AGE_RECIPIENTS":"` + readers + `","db/password":"two\nlines \"7\"","debug":false,"id":12345678901234567890,"limits":{"max":[1,2]},"title":"<a> & \"b\""}` + "\n"
-	if out := s.ok("get", ns, "-map", "-show"); out != open {
+	if out := s.mustRun("get", ns, "-map", "-show"); out != open {
 		t.Errorf("get -map -show prints %s, want %s", out, open)
 	}
 	layers := `{"AGE_RECIPIENTS":"` + readers + `","DB_PASSWORD":"two\nlines \"7\"","DEBUG":"false","ID":"12345678901234567890","LIMITS":"{\"max\":[1,2]}","TITLE":"c"}` + "\n"
-	if out := s.ok("get", ns+","+ns+"-office", "-map", "-show"); out != layers {
+	if out := s.mustRun("get", ns+","+ns+"-office", "-map", "-show"); out != layers {
 		t.Errorf("get -map -show of two namespaces prints %s, want %s", out, layers)
 	}
 	s.okWithStderr("written sealed: db/password; -show opens them", "", "get", ns, "-map")
@@ -703,24 +703,24 @@ func TestGetClosed(t *testing.T) {
 	n := sharedNode(t)
 	ana, bob := newShell(t, adminKey, n), newShell(t, adminKey, n)
 	const ns = "get-closed"
-	ana.ok("set", ns, "AGE_RECIPIENTS="+ana.newAgeKey("ana.key"), "PORT=80")
+	ana.mustRun("set", ns, "AGE_RECIPIENTS="+ana.newAgeKey("ana.key"), "PORT=80")
 	ana.okWithStderr("sealed", "A=1\nB=2\n", "set", ns, "-secret")
 	bobs := bob.newAgeKey("bob.key")
 	for _, args := range [][]string{{"get", ns, "-show"}, {"get", ns + "," + ns, "-show"}, {"get", ns, "-show", "-where"}, {"get", ns, "-show", "-map"}, {"run", ns, "--", "true"}} {
-		bob.fails(1, "A, B are secrets that cannot be opened: it is sealed for others; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
+		bob.mustFail(1, "A, B are secrets that cannot be opened: it is sealed for others; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
 	}
-	bob.fails(1, "nothing was changed in "+ns+": A, B are secrets", "reseal", ns)
+	bob.mustFail(1, "nothing was changed in "+ns+": A, B are secrets", "reseal", ns)
 
 	// A key that is made in a container is lost with it.
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"), "KUBERNETES_SERVICE_HOST=10.0.0.1")
-	bob.fails(1, "none.key; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", "get", ns, "-show")
+	bob.mustFail(1, "none.key; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", "get", ns, "-show")
 }
 
 // TestLinkedDirectories checks that ".." after a linked directory refers to its real parent.
 func TestLinkedDirectories(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
-	s.ok("set", "linked-dirs", "A=1")
+	s.mustRun("set", "linked-dirs", "A=1")
 	for _, dir := range []string{"releases/v2", "releases/settings"} {
 		if err := os.MkdirAll(filepath.Join(s.dir, dir), 0o700); err != nil {
 			t.Fatal(err)
@@ -741,13 +741,13 @@ func TestLinkedDirectories(t *testing.T) {
 		"indirect":                            "releases/indirect.env",
 		"current/../settings/linked-dirs.env": "releases/settings/linked-dirs.env",
 	} {
-		s.ok("get", "linked-dirs", "-o", name)
+		s.mustRun("get", "linked-dirs", "-o", name)
 		if got, err := os.ReadFile(filepath.Join(s.dir, want)); string(got) != "A=1\n" {
 			t.Errorf("-o %s: %s holds %q, %v", name, want, got, err)
 		}
 	}
-	s.ok("apply", "-n", "current/../settings")
-	s.ok("backup", "latest")
+	s.mustRun("apply", "-n", "current/../settings")
+	s.mustRun("backup", "latest")
 	if !fileExists(filepath.Join(s.dir, "releases/1.backup")) {
 		t.Error("backup did not follow a dangling link")
 	}
@@ -767,24 +767,24 @@ func TestTerminalEscapes(t *testing.T) {
 		"get escapes,escapes " + value, // an error
 		"set escapes-note B=@" + value, // a warning
 	} {
-		_, out := s.terminal(nil, strings.Fields(line)...)
+		_, out := s.runInTerminal(nil, strings.Fields(line)...)
 		if strings.ContainsAny(out, "\x1b\u009b\a") || !strings.Contains(out, "mark") {
 			t.Errorf("%q prints %q", line, out)
 		}
 	}
 
-	if out := s.ok("get", ns, "A"); out != value {
+	if out := s.mustRun("get", ns, "A"); out != value {
 		t.Errorf("a pipe gets %q", out)
 	}
-	s.fails(1, value, "get", "escapes,escapes", value)
-	s.terminal(nil, "get", ns, "A", "-o", "out")
+	s.mustFail(1, value, "get", "escapes,escapes", value)
+	s.runInTerminal(nil, "get", ns, "A", "-o", "out")
 	if got := text(t, filepath.Join(s.dir, "out")); got != value {
 		t.Errorf("a file gets %q", got)
 	}
 }
 
-// sealedText returns a secret that a key of this test can open.
-func sealedText(t *testing.T, value string) (secret, recipient string) {
+// newEncryptedValue returns a secret that a key of this test can open.
+func newEncryptedValue(t *testing.T, value string) (secret, recipient string) {
 	t.Helper()
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
@@ -809,12 +809,12 @@ func TestApply(t *testing.T) {
 	}
 	differs := func(want string) {
 		t.Helper()
-		code, out, log := reads.call("", "apply", "-n", "settings")
+		code, out, log := reads.run("", "apply", "-n", "settings")
 		if (code == 1) != (want != "") || code > 1 || out != want {
 			t.Errorf("apply -n: exit status %d, %s, %s; want %s", code, out, log, want)
 		}
 	}
-	pipeline.fails(1, "settings has no file NS.env", "apply", "settings")
+	pipeline.mustFail(1, "settings has no file NS.env", "apply", "settings")
 
 	file("apply-common.env", "LOG_LEVEL=info\n")
 	file("apply-shop.env", "# reviewed\nDB_POOL=20\nexport TITLE='two words'\n")
@@ -830,17 +830,17 @@ func TestApply(t *testing.T) {
 	const all = "apply-common, which has no settings yet:\n+ LOG_LEVEL=info\napply-shop, which has no settings yet:\n+ DB_POOL=20\n+ TITLE='two words'\n" +
 		"apply-staging:\n- db/pool=20\n+ db/pool=5\n- left=over\napply-texts, which has no settings yet:\n+ HELLO='line 1\nline 2'\n"
 	differs(all)
-	if code, out, log := pipeline.call("", "apply", "settings"); code != 1 || out != all || !strings.Contains(log, "use -y") {
+	if code, out, log := pipeline.run("", "apply", "settings"); code != 1 || out != all || !strings.Contains(log, "use -y") {
 		t.Errorf("apply without anybody to ask: exit status %d, %s, %s", code, out, log)
 	}
-	if out := pipeline.ok("apply", "settings", "-y", "-m", "merge 7"); !strings.HasPrefix(out, all+"apply-common: 1 changed, revision ") || strings.Count(out, " changed, ") != 4 {
+	if out := pipeline.mustRun("apply", "settings", "-y", "-m", "merge 7"); !strings.HasPrefix(out, all+"apply-common: 1 changed, revision ") || strings.Count(out, " changed, ") != 4 {
 		t.Errorf("apply prints %s", out)
 	}
 	if e := n.newest(t, "apply-staging"); e.Comment != "merge 7" {
 		t.Errorf("the trail has %+v", e)
 	}
 	differs("")
-	if out := pipeline.ok("apply", "settings", "-y"); out != "nothing to change\n" {
+	if out := pipeline.mustRun("apply", "settings", "-y"); out != "nothing to change\n" {
 		t.Errorf("the second apply prints %s", out)
 	}
 	if e := n.get(t, "apply-other", "A"); e.Value != "1" {
@@ -851,16 +851,16 @@ func TestApply(t *testing.T) {
 	pipeline.okWithStderr("takes itself back", "", "set", "apply-common", "LOG_LEVEL=debug", "-revert", "1h")
 	file("apply-common.env", "LOG_LEVEL=debug\n")
 	reads.okWithStderr("apply-common: LOG_LEVEL is like this only until ", "", "apply", "-n", "settings")
-	pipeline.ok("set", "apply-common", "LOG_LEVEL=info")
+	pipeline.mustRun("set", "apply-common", "LOG_LEVEL=info")
 	file("apply-common.env", "LOG_LEVEL=info\n")
 
-	pipeline.ok("set", "apply-shop", "DB_POOL=99", "HAND=made")
+	pipeline.mustRun("set", "apply-shop", "DB_POOL=99", "HAND=made")
 	differs("apply-shop:\n- DB_POOL=99\n+ DB_POOL=20\n- HAND=made\n")
-	reads.fails(2, "no such file", "apply", "-n", "none.env")
-	reads.fails(2, "call it NS.env", "apply", "-n", "settings/README.md")
+	reads.mustFail(2, "no such file", "apply", "-n", "none.env")
+	reads.mustFail(2, "call it NS.env", "apply", "-n", "settings/README.md")
 
 	// What somebody changes before the answer was not shown, so it stays.
-	code, out := pipeline.terminal(func(out string) string {
+	code, out := pipeline.runInTerminal(func(out string) string {
 		if !strings.HasSuffix(out, "change apply-shop like this? [y/N] ") {
 			return ""
 		}
@@ -874,7 +874,7 @@ func TestApply(t *testing.T) {
 	// What is wrong in any file is said before the first change.
 	file("apply-common.env", "LOG_LEVEL=debug\n")
 	file("apply-shop.env", "<<<<<<< HEAD\nDB_POOL=20\n=======\n")
-	code, out, log := pipeline.call("", "apply", "settings", "-y")
+	code, out, log := pipeline.run("", "apply", "settings", "-y")
 	if e := n.get(t, "apply-common", "LOG_LEVEL"); code != 1 || out != "" || strings.Count(log, "apply-shop.env: in line ") != 2 || e.Value != "info" {
 		t.Errorf("apply of a file that is not merged: exit status %d, %q, %s; LOG_LEVEL is %s", code, out, log, e.Value)
 	}
@@ -892,24 +892,24 @@ func TestApplyCut(t *testing.T) {
 	}
 	name := filepath.Join(s.dir, ns+".env")
 	writeFile(t, name, whole)
-	s.ok("apply", name, "-y")
+	s.mustRun("apply", name, "-y")
 	lines := strings.SplitAfter(whole, "\n")
 	for _, text := range []string{"", whole[:len(whole)/2], strings.Join(lines[:5], ""), strings.TrimSuffix(strings.Join(lines[:9], ""), "\n")} {
 		writeFile(t, name, text)
-		code, _, log := s.call("", "apply", name, "-y")
+		code, _, log := s.run("", "apply", name, "-y")
 		if code != 1 || !strings.Contains(log, "may have been cut off") || len(n.items(t, "/api/v1/namespaces/"+ns+"/keys", nil)) != 10 {
 			t.Errorf("apply of %d bytes: exit status %d, %s", len(text), code, log)
 		}
-		if code, _, log := s.call("", "apply", "-n", name); code != 1 || !strings.Contains(log, "apply -y refuses this: ") {
+		if code, _, log := s.run("", "apply", "-n", name); code != 1 || !strings.Contains(log, "apply -y refuses this: ") {
 			t.Errorf("apply -n of %d bytes: exit status %d, %s", len(text), code, log)
 		}
 	}
 	writeFile(t, name, strings.Join(lines[:6], ""))
-	if out := s.ok("apply", name, "-y"); !strings.Contains(out, "4 changed") {
+	if out := s.mustRun("apply", name, "-y"); !strings.Contains(out, "4 changed") {
 		t.Errorf("apply of most lines prints %s", out)
 	}
 	writeFile(t, name, "")
-	if out := s.ok("apply", name, "-y", "-delete"); !strings.Contains(out, "6 changed") {
+	if out := s.mustRun("apply", name, "-y", "-delete"); !strings.Contains(out, "6 changed") {
 		t.Errorf("apply -delete of an empty file prints %s", out)
 	}
 }
@@ -920,13 +920,13 @@ func TestApplySecrets(t *testing.T) {
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	const ns = "apply-secrets"
-	secret, recipient := sealedText(t, "hunter2")
+	secret, recipient := newEncryptedValue(t, "hunter2")
 	n.put(t, ns, "DB_PASSWORD", secret)
 	n.put(t, ns, "AGE_RECIPIENTS", recipient)
 	n.put(t, ns, "A", "1")
 	name := filepath.Join(s.dir, ns+".env")
 
-	s.ok("get", ns, "-hide", "-o", name)
+	s.mustRun("get", ns, "-hide", "-o", name)
 	if text, err := os.ReadFile(name); err != nil || string(text) != "A=1\nDB_PASSWORD='(sealed)'\n" {
 		t.Errorf("get -hide writes %s, %v", text, err)
 	}
@@ -938,18 +938,18 @@ func TestApplySecrets(t *testing.T) {
 	} {
 		writeFile(t, name, text)
 		n.put(t, ns, "A", "1")
-		if out := s.ok("apply", name, "-y"); !strings.HasPrefix(out, want) {
+		if out := s.mustRun("apply", name, "-y"); !strings.HasPrefix(out, want) {
 			t.Errorf("apply of %q prints %s", text, out)
 		}
 	}
-	other, _ := sealedText(t, "hunter2")
+	other, _ := newEncryptedValue(t, "hunter2")
 	for text, want := range map[string]string{
 		"DB_PASSWORD=hunter2\n":         "no file gives a secret its value, but this one does: DB_PASSWORD;",
 		"DB_PASSWORD='" + other + "'\n": "no file gives a secret its value, but this one does: DB_PASSWORD;",
 		"TOKEN=(sealed)\nA=2\n":         ns + " has no such secrets yet: TOKEN; confman set " + ns + " -secret TOKEN makes one",
 	} {
 		writeFile(t, name, text)
-		code, out, log := s.call("", "apply", name, "-y")
+		code, out, log := s.run("", "apply", name, "-y")
 		if code != 1 || !strings.Contains(log, want) || strings.Contains(out+log, "hunter2") || strings.Contains(log, "looks like passwords") {
 			t.Errorf("apply of %q: exit status %d, %s, %s", text, code, out, log)
 		}
@@ -964,7 +964,7 @@ func TestApplyRefused(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
-	_, key, _ := s.call("", "key", "add", "apply-refused", "-role", "admin", "-namespaces", "refused-a,refused-c.rules,refused-none", "-reads", "*")
+	_, key, _ := s.run("", "key", "add", "apply-refused", "-role", "admin", "-namespaces", "refused-a,refused-c.rules,refused-none", "-reads", "*")
 	limited := newShell(t, strings.TrimSpace(key), n)
 	dir := filepath.Join(limited.dir, "settings")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -973,11 +973,11 @@ func TestApplyRefused(t *testing.T) {
 	writeFile(t, filepath.Join(dir, "refused-a.env"), "A=1\n")
 	writeFile(t, filepath.Join(dir, "refused-b.env"), "A=1\n")
 	writeFile(t, filepath.Join(dir, "refused-c.rules.env"), "RULES_FOR=refused-a\n")
-	code, out, log := limited.call("", "apply", dir, "-y")
+	code, out, log := limited.run("", "apply", dir, "-y")
 	if code != 1 || !strings.HasPrefix(out, "refused-c.rules, which") || !strings.Contains(log, "changed before: refused-c.rules, refused-a; not yet: refused-b; call confman apply again") {
 		t.Errorf("apply with a key for some namespaces: exit status %d, %s, %s", code, out, log)
 	}
-	if out := s.ok("apply", dir, "-y"); !strings.HasPrefix(out, "refused-b, which has no settings yet:\n+ A=1\nrefused-b: 1 changed") {
+	if out := s.mustRun("apply", dir, "-y"); !strings.HasPrefix(out, "refused-b, which has no settings yet:\n+ A=1\nrefused-b: 1 changed") {
 		t.Errorf("the second apply prints %s", out)
 	}
 }
@@ -997,8 +997,8 @@ func TestApplyRules(t *testing.T) {
 			flag  string
 			code  int
 		}{{reads, "-n", 2}, {pipeline, "-y", 1}} {
-			code, out, log := of.shell.call("", "apply", ".", of.flag)
-			if code != of.code || saidBeside.ReplaceAllString(log, "") != want || strings.Contains(out, "revision") {
+			code, out, log := of.shell.run("", "apply", ".", of.flag)
+			if code != of.code || benignNotes.ReplaceAllString(log, "") != want || strings.Contains(out, "revision") {
 				t.Errorf("apply %s: exit status %d, %s, %s; want %s", of.flag, code, out, log, want)
 			}
 		}
@@ -1013,13 +1013,13 @@ func TestApplyRules(t *testing.T) {
 	refused("applied.rules.env: LEVEL is neither a range such as 1..100 nor a regular expression: missing closing )", "applied-b.env: POOL must be 1..200, says applied.rules")
 	file("applied-b", "POOL=150\n")
 	file("applied.rules", "RULES_FOR='applied-a applied-b'\nPOOL=1..200\nDB_PASSWORD='.{12,}'\n")
-	if code, out, log := pipeline.call("", "apply", ".", "-y"); code != 0 || strings.Count(out, " changed, ") != 3 {
+	if code, out, log := pipeline.run("", "apply", ".", "-y"); code != 0 || strings.Count(out, " changed, ") != 3 {
 		t.Errorf("apply of new rules, and of values that fit them: exit status %d, %s, %s", code, out, log)
 	}
 }
 
-// TestApplyTogether: of pipelines at the same time each one makes its whole change, or none.
-func TestApplyTogether(t *testing.T) {
+// TestConcurrentApply: of pipelines at the same time each one makes its whole change, or none.
+func TestConcurrentApply(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	const ns = "apply-together"
@@ -1032,7 +1032,7 @@ func TestApplyTogether(t *testing.T) {
 				text := "A=" + value + "\nB=" + value + "\nOF_" + fmt.Sprint(pipeline) + "=1\n"
 				name := filepath.Join(s.dir, ns+".env")
 				writeFile(t, name, text)
-				code, out, log := s.call("", "apply", name, "-y", "-delete")
+				code, out, log := s.run("", "apply", name, "-y", "-delete")
 				if code != 0 {
 					if !strings.Contains(log, "somebody has changed "+ns+" meanwhile") {
 						t.Errorf("exit status %d, %s", code, log)
@@ -1044,7 +1044,7 @@ func TestApplyTogether(t *testing.T) {
 				if then == "" { // nothing to change
 					continue
 				}
-				if got := s.ok("get", ns+"@"+then); got != text {
+				if got := s.mustRun("get", ns+"@"+then); got != text {
 					t.Errorf("after it there was %q, want %q", got, text)
 				}
 			}
@@ -1053,12 +1053,12 @@ func TestApplyTogether(t *testing.T) {
 	wg.Wait()
 }
 
-// TestApplyAsNodes: what a file means is the same for the command, which compares, and for a node, which changes. After that nothing differs.
-func TestApplyAsNodes(t *testing.T) {
+// TestApplyPlanMatchesServer: what a file means is the same for the command, which compares, and for a node, which changes. After that nothing differs.
+func TestApplyPlanMatchesServer(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	r := seededRand(t)
-	secret, _ := sealedText(t, "hunter2")
+	secret, _ := newEncryptedValue(t, "hunter2")
 	const ns = "apply-as-nodes"
 	names := []string{"A", "a", "b.c", "B_C", "d/e", "D_E", "http_proxy", "HTTP_PROXY", "f", "G"}
 	values := []string{"", "1", "20", "true", "two words", `{"x":[1, 2]}`, "line 1\nline 2", `C:\new`, "(x)", "it's", "'\"$x\\"}
@@ -1139,8 +1139,8 @@ func TestApplyAsNodes(t *testing.T) {
 	}
 }
 
-// TestApplyFiles: what files say is read before anything else happens.
-func TestApplyFiles(t *testing.T) {
+// TestApplyPlan: what files say is read before anything else happens.
+func TestApplyPlan(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct {
 		text, there, want string
@@ -1161,7 +1161,7 @@ func TestApplyFiles(t *testing.T) {
 			there[key] = value
 		}
 		f, err := parseNamespaceFile("x.env", "x", []byte(m.text))
-		var d comparison
+		var d plan
 		if err == nil {
 			d, err = f.compare(there)
 		}

@@ -105,7 +105,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 	}
 	keys := uniqueStrings(all.publicKeys(name), given)
 	if len(keys) == 0 {
-		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); isNotFound(err) && !strings.Contains(pattern, "*") {
+		if _, err := c.fetchKeys(ctx, reference{ns: pattern}, preferLinearizable); isNotFound(err) && !strings.Contains(pattern, "*") {
 			return err
 		}
 		return fmt.Errorf("no public key of %s is known; who it is calls confman -keygen age, and you confman share %s %s and what that prints", name,
@@ -121,7 +121,7 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 		return fmt.Errorf("no namespace %s has secrets", pattern)
 	}
 	if len(lists) == 0 {
-		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); err != nil { // there is no such namespace
+		if _, err := c.fetchKeys(ctx, reference{ns: pattern}, preferLinearizable); err != nil { // there is no such namespace
 			return err
 		}
 		own, _ := ownPublicKeys()
@@ -160,7 +160,7 @@ func (p addressBook) provenance(name string, given []string) string {
 // saveName stores the public keys of a name. Who may not do that has shared the secrets all the same.
 func (c *shareCmd) saveName(ctx context.Context, name string, keys []string) error {
 	list := strings.Join(keys, " ")
-	_, err := c.change(ctx, writeRequest{ns: namesNamespace, patch: map[string]*string{name: &list}})
+	_, err := c.submit(ctx, writeRequest{ns: namesNamespace, patch: map[string]*string{name: &list}})
 	if errors.Is(err, errForbidden) {
 		warnf("your API key may not change %s, so the key of %s has no name there", namesNamespace, name)
 		return nil
@@ -174,7 +174,7 @@ func withShareHint(ns string, err error) error {
 	if err != errNotRecipient && missing == nil { // nobody can open it
 		return err
 	}
-	if missing != nil && canAsk() && !isContainer() {
+	if missing != nil && isInteractive() && !isContainer() {
 		if _, err := ensureIdentity(); err != nil {
 			return err
 		}
@@ -196,7 +196,7 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 		ns := "NS"
 		if validNamespace(pattern) {
 			ns = pattern
-			if _, err := c.keysOf(ctx, reference{ns: ns}, preferLinearizable); isNotFound(err) {
+			if _, err := c.fetchKeys(ctx, reference{ns: ns}, preferLinearizable); isNotFound(err) {
 				return err
 			}
 		}
@@ -239,7 +239,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(lists) == 0 && !strings.Contains(pattern, "*") {
-		if _, err := c.keysOf(ctx, reference{ns: pattern}, preferLinearizable); err != nil { // there is no such namespace
+		if _, err := c.fetchKeys(ctx, reference{ns: pattern}, preferLinearizable); err != nil { // there is no such namespace
 			return err
 		}
 	}
@@ -324,11 +324,11 @@ func (c *cli) reshare(ctx context.Context, lists map[string][]string, question s
 		writes = append(writes, w)
 	}
 	for _, w := range writes {
-		done, err := c.change(ctx, w)
+		done, err := c.submit(ctx, w)
 		if err != nil {
 			return fmt.Errorf("%s: %w", w.ns, err)
 		}
-		c.printChange(done)
+		c.printResult(done)
 	}
 	return nil
 }
@@ -341,7 +341,7 @@ func (c *cli) warnCanceledReverts(ctx context.Context, all []decryptedNamespace)
 			isSecret := func(key string) bool { _, ok := open.secrets[key]; return ok }
 			if open.ns == r.Namespace && slices.ContainsFunc(r.Keys, isSecret) {
 				warnf("change %d of %s was to take itself back at %s; its secrets stay if they are sealed anew now", r.Revision,
-					r.Namespace, r.time())
+					r.Namespace, r.localTime())
 			}
 		}
 	}

@@ -55,7 +55,7 @@ func (c *cli) confirm(question string) error {
 	if c.yes {
 		return nil
 	}
-	if !terminal(os.Stdin) {
+	if !isTerminal(os.Stdin) {
 		return errors.New("cannot ask for confirmation: standard input is not a terminal; use -y")
 	}
 	if yes, _ := promptYesNo(os.Stdin, question, defaultNo); !yes {
@@ -64,8 +64,8 @@ func (c *cli) confirm(question string) error {
 	return nil
 }
 
-// askOnTerminal prompts on the controlling terminal, so it works while standard input is a file.
-func askOnTerminal(question, choices string) (bool, error) {
+// promptOnTTY prompts on the controlling terminal, so it works while standard input is a file.
+func promptOnTTY(question, choices string) (bool, error) {
 	name := "/dev/tty"
 	if runtime.GOOS == "windows" {
 		name = "CONIN$"
@@ -101,8 +101,8 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 // printDiff prints differences to standard output.
 func printDiff(diffs ...difference) { fmt.Fprint(safeStdout, formatDiff(diffs, false)) }
 
-// differenceOf returns the difference of one key between two sets of values.
-func differenceOf(key string, before, after map[string]string) difference {
+// diffKey returns the difference of one key between two sets of values.
+func diffKey(key string, before, after map[string]string) difference {
 	d := difference{Key: key}
 	if value, ok := before[key]; ok {
 		d.From = &entry{Value: value}
@@ -115,7 +115,7 @@ func differenceOf(key string, before, after map[string]string) difference {
 
 // sanitize keeps values from giving orders to a terminal.
 func sanitize(s string) string {
-	if !terminal(os.Stdout) {
+	if !isTerminal(os.Stdout) {
 		return s
 	}
 	return replaceControls(s)
@@ -139,7 +139,7 @@ type safeWriter struct{ file *os.File }
 var safeStdout, safeStderr = safeWriter{os.Stdout}, safeWriter{os.Stderr}
 
 func (w safeWriter) Write(b []byte) (int, error) {
-	if !terminal(w.file) {
+	if !isTerminal(w.file) {
 		return w.file.Write(b)
 	}
 	if _, err := w.file.WriteString(replaceControls(string(b))); err != nil {
@@ -153,9 +153,9 @@ func warnf(format string, args ...any) {
 	fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...)
 }
 
-// askSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
-func askSecret(prompt string) (string, error) {
-	if !terminal(os.Stdin) {
+// readSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
+func readSecret(prompt string) (string, error) {
+	if !isTerminal(os.Stdin) {
 		b, err := readInput(os.Stdin, "standard input")
 		return string(b), err
 	}
@@ -197,13 +197,13 @@ func printNotes(notes []string) {
 	}
 }
 
-// canAsk reports whether somebody sits at the terminal to which this command prints.
-func canAsk() bool {
-	return os.Getenv("CI") == "" && terminal(os.Stdout) && terminal(os.Stderr) && inForeground()
+// isInteractive reports whether somebody sits at the terminal to which this command prints.
+func isInteractive() bool {
+	return os.Getenv("CI") == "" && isTerminal(os.Stdout) && isTerminal(os.Stderr) && inForeground()
 }
 
-// terminal reports whether a person reads or writes a file on a terminal.
-func terminal(f *os.File) bool {
+// isTerminal reports whether a person reads or writes a file on a terminal.
+func isTerminal(f *os.File) bool {
 	return term.IsTerminal(int(f.Fd()))
 }
 

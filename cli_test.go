@@ -121,10 +121,10 @@ func scriptHTTP(ts *testscript.TestScript, neg bool, args []string) {
 
 // A caller's shell, in which the client is called as people do.
 type shell struct {
-	tb  testing.TB
-	dir string // working directory, and home of the cache
-	env []string
-	tty *os.File // the last terminal, from the side of the person
+	tb   testing.TB
+	dir  string // working directory, and home of the cache
+	env  []string
+	ptmx *os.File // the last terminal, from the side of the person
 }
 
 // newShell returns a shell that knows the nodes of a cluster and a key.
@@ -152,9 +152,9 @@ func (s *shell) command(args ...string) *exec.Cmd {
 	return cmd
 }
 
-// call runs the client with some standard input. It returns the exit status and what was printed. A node of a busy machine may keep a read waiting for longer
+// run runs the client with some standard input. It returns the exit status and what was printed. A node of a busy machine may keep a read waiting for longer
 // than the client does, so then the command is tried again.
-func (s *shell) call(stdin string, args ...string) (code int, stdout, stderr string) {
+func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr string) {
 	s.tb.Helper()
 	for range 3 {
 		var out, log bytes.Buffer
@@ -171,28 +171,28 @@ func (s *shell) call(stdin string, args ...string) (code int, stdout, stderr str
 	return code, stdout, stderr
 }
 
-// tookLong matches what commands say when a busy machine takes long.
-const tookLong = `it is not known yet.*|.*; trying for .*|.* so this may be .*old`
+// slowServerPattern matches what commands say when a busy machine takes long.
+const slowServerPattern = `it is not known yet.*|.*; trying for .*|.* so this may be .*old`
 
-// saidBeside matches what commands say when all goes well, also that set has made a namespace.
-var saidBeside = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|` + tookLong + `)\n`)
+// benignNotes matches what commands say when all goes well, also that set has made a namespace.
+var benignNotes = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|` + slowServerPattern + `)\n`)
 
-// ok is call for what has to go well. It returns what was printed.
-func (s *shell) ok(args ...string) string {
+// mustRun is call for what has to go well. It returns what was printed.
+func (s *shell) mustRun(args ...string) string {
 	s.tb.Helper()
-	code, out, log := s.call("", args...)
-	said := saidBeside.ReplaceAllString(log, "")
+	code, out, log := s.run("", args...)
+	said := benignNotes.ReplaceAllString(log, "")
 	if code != 0 || said != "" {
 		s.tb.Errorf("confman %q: exit status %d, %s", args, code, log)
 	}
 	return out
 }
 
-// fails is call for what has to fail, with one line that says why.
-func (s *shell) fails(want int, why string, args ...string) {
+// mustFail is call for what has to fail, with one line that says why.
+func (s *shell) mustFail(want int, why string, args ...string) {
 	s.tb.Helper()
-	code, out, log := s.call("", args...)
-	said, _, _ := strings.Cut(saidBeside.ReplaceAllString(log, ""), "Usage: confman ")
+	code, out, log := s.run("", args...)
+	said, _, _ := strings.Cut(benignNotes.ReplaceAllString(log, ""), "Usage: confman ")
 	if code != want || out != "" || strings.Count(said, "\n") != 1 || !strings.Contains(said, why) {
 		s.tb.Errorf("confman %q: exit status %d, %q, %q; want %d and one line with %q", args, code, out, log, want, why)
 	}
@@ -216,18 +216,18 @@ func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
 	return ptmx, tty
 }
 
-// terminal runs the client on a terminal. answer says what is typed, given what was printed, and is asked until it says something.
-func (s *shell) terminal(answer func(printed string) string, args ...string) (code int, out string) {
+// runInTerminal runs the client on a terminal. answer says what is typed, given what was printed, and is asked until it says something.
+func (s *shell) runInTerminal(answer func(printed string) string, args ...string) (code int, out string) {
 	s.tb.Helper()
-	return s.terminalWith(nil, answer, args...)
+	return s.runInTerminalWithStdin(nil, answer, args...)
 }
 
-// terminalWith is terminal with another standard input, if one is given.
-func (s *shell) terminalWith(stdin io.Reader, answer func(printed string) string, args ...string) (code int, out string) {
+// runInTerminalWithStdin is terminal with another standard input, if one is given.
+func (s *shell) runInTerminalWithStdin(stdin io.Reader, answer func(printed string) string, args ...string) (code int, out string) {
 	s.tb.Helper()
 	ptmx, tty := openTerminal(s.tb)
 	defer ptmx.Close()
-	s.tty = ptmx
+	s.ptmx = ptmx
 	cmd := s.command(args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
 	if stdin != nil {
@@ -257,12 +257,12 @@ func (s *shell) terminalWith(stdin io.Reader, answer func(printed string) string
 	return cmd.ProcessState.ExitCode(), out
 }
 
-// TestClientHelp: each command's first example works when pasted, and errors name the next step.
-func TestClientHelp(t *testing.T) {
+// TestHelpExamples: each command's first example works when pasted, and errors name the next step.
+func TestHelpExamples(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
-	overview := s.ok("-h")
+	overview := s.mustRun("-h")
 	for _, cmd := range commands {
 		if !strings.Contains(overview, "\n  "+cmd.name+" ") {
 			t.Errorf("confman -h does not list %s", cmd.name)
@@ -277,7 +277,7 @@ func TestClientHelp(t *testing.T) {
 	}
 	for _, verb := range []string{"set", "get", "ls", "log", "diff", "copy", "edit", "rm", "undo", "key", "run", "backup", "completion"} {
 		example := "confman " + findCommand(verb).examples[0].line
-		if help := s.ok("help", verb); !strings.Contains(help, example) {
+		if help := s.mustRun("help", verb); !strings.Contains(help, example) {
 			t.Errorf("confman help %s lacks its example:\n%s", verb, help)
 		}
 		if verb == "undo" || verb == "copy" {
@@ -288,36 +288,36 @@ func TestClientHelp(t *testing.T) {
 		if text, err := cmd.CombinedOutput(); len(text) == 0 || err != nil && !(verb == "diff" && cmd.ProcessState.ExitCode() == 1) {
 			t.Errorf("%s: %v\n%s", example, err, text)
 		}
-		s.ok("set", "web", "GREETING=hello") // undo has taken it away
+		s.mustRun("set", "web", "GREETING=hello") // undo has taken it away
 	}
-	s.fails(2, `did you mean "confman set"?`, "sett", "web")
-	if code, _, log := s.call("", "set"); code != 2 || !strings.Contains(log, "\nUsage: confman set ") || !strings.Contains(log, "\nExample: confman set web") {
+	s.mustFail(2, `did you mean "confman set"?`, "sett", "web")
+	if code, _, log := s.run("", "set"); code != 2 || !strings.Contains(log, "\nUsage: confman set ") || !strings.Contains(log, "\nExample: confman set web") {
 		t.Errorf("confman set: exit status %d, %q", code, log)
 	}
-	s.fails(2, "confman get -h", "get", "-bogus")
-	s.fails(2, "", "diff", "web", ".env")
-	s.fails(1, "confman keep", "keep", "999999999")
-	s.fails(127, "sh -c 'echo hi'", "run", "web", "echo hi")
-	if out := s.ok("ls", "we*"); !strings.Contains(out, "web ") {
+	s.mustFail(2, "confman get -h", "get", "-bogus")
+	s.mustFail(2, "", "diff", "web", ".env")
+	s.mustFail(1, "confman keep", "keep", "999999999")
+	s.mustFail(127, "sh -c 'echo hi'", "run", "web", "echo hi")
+	if out := s.mustRun("ls", "we*"); !strings.Contains(out, "web ") {
 		t.Errorf("confman ls we* prints %q", out)
 	}
-	s.fails(1, "there is no namespace", "get", "nothing")
-	s.fails(1, "there is no namespace", "run", "nothing", "--", "true")
+	s.mustFail(1, "there is no namespace", "get", "nothing")
+	s.mustFail(1, "there is no namespace", "run", "nothing", "--", "true")
 	s.env[2] = "CONFMAN_KEY=" + readerKey
-	s.fails(1, "admin", "set", "web", "a=b")
+	s.mustFail(1, "admin", "set", "web", "a=b")
 	s.env[2] = "CONFMAN_KEY=" + wrongKey
-	s.fails(1, "API key", "get", "web")
+	s.mustFail(1, "API key", "get", "web")
 	s.env[1] = "CONFMAN_URL=127.0.0.1:1"
-	s.fails(1, "no answer from http://127.0.0.1:1: ", "get", "web")
+	s.mustFail(1, "no answer from http://127.0.0.1:1: ", "get", "web")
 	s.env[2] = "CONFMAN_KEY="
-	s.fails(1, "set CONFMAN_KEY", "get", "web")
-	s.fails(2, "set CONFMAN_KEY", "diff", "web", "web")
+	s.mustFail(1, "set CONFMAN_KEY", "get", "web")
+	s.mustFail(2, "set CONFMAN_KEY", "diff", "web", "web")
 	// The key of this directory's node is sent to no other.
 	if err := os.MkdirAll(filepath.Join(s.dir, "data", "node1"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), adminKey)
-	s.fails(1, "set CONFMAN_KEY", "get", "web")
+	s.mustFail(1, "set CONFMAN_KEY", "get", "web")
 }
 
 // parseLine parses and checks a command line without running it.
@@ -426,33 +426,33 @@ func TestDoubleDash(t *testing.T) {
 	}
 }
 
-// A typedMoment is a line of testdata/moments.txt: what somebody types at a time and a place, and what it means.
-type typedMoment struct {
-	Words string
-	Now   time.Time
-	Zone  string
-	past  string // begin to end, "change 41", or a minus
-	ahead string
+// A timeCase is a line of testdata/moments.txt: what somebody types at a time and a place, and what it means.
+type timeCase struct {
+	Words  string
+	Now    time.Time
+	Zone   string
+	past   string // begin to end, "change 41", or a minus
+	future string
 }
 
-const typedTime = "2006-01-02 15:04 -07:00"
+const timeCaseLayout = "2006-01-02 15:04 -07:00"
 
-func typedMoments(t *testing.T) (all []typedMoment) {
+func loadTimeCases(t *testing.T) (all []timeCase) {
 	t.Helper()
-	var at typedMoment
+	var at timeCase
 	for line := range strings.Lines(text(t, "testdata/moments.txt")) {
 		line = strings.TrimSpace(line)
 		if begin, isPlace := strings.CutPrefix(line, "@ "); isPlace {
-			place, _, _ := strings.Cut(begin[len(typedTime)+1:], ":")
+			place, _, _ := strings.Cut(begin[len(timeCaseLayout)+1:], ":")
 			zone, err := time.LoadLocation(place)
 			if err != nil {
 				t.Fatal(err)
 			}
-			now, err := time.ParseInLocation(typedTime, begin[:len(typedTime)], zone)
+			now, err := time.ParseInLocation(timeCaseLayout, begin[:len(timeCaseLayout)], zone)
 			if err != nil {
 				t.Fatal(err)
 			}
-			at = typedMoment{Now: now, Zone: place}
+			at = timeCase{Now: now, Zone: place}
 			continue
 		}
 		if line == "" || strings.HasPrefix(line, "#") {
@@ -463,22 +463,22 @@ func typedMoments(t *testing.T) (all []typedMoment) {
 			t.Fatalf("%q has not three columns", line)
 		}
 		m := at
-		m.Words, m.past, m.ahead = strings.TrimSpace(columns[0]), strings.TrimSpace(columns[1]), strings.TrimSpace(columns[2])
+		m.Words, m.past, m.future = strings.TrimSpace(columns[0]), strings.TrimSpace(columns[1]), strings.TrimSpace(columns[2])
 		all = append(all, m)
 	}
 	return all
 }
 
-// says writes a time as the table has it.
-func (m typedMoment) says(t time.Time) string {
+// format writes a time as the table has it.
+func (m timeCase) format(t time.Time) string {
 	if t.Second() != 0 {
 		return t.In(m.Now.Location()).Format("2006-01-02 15:04:05 -07:00")
 	}
-	return t.In(m.Now.Location()).Format(typedTime)
+	return t.In(m.Now.Location()).Format(timeCaseLayout)
 }
 
-// saysPast writes a moment of the past that nodes read as the table has it.
-func (m typedMoment) saysPast(tb testing.TB, ref string) string {
+// formatPast writes a moment of the past that nodes read as the table has it.
+func (m timeCase) formatPast(tb testing.TB, ref string) string {
 	tb.Helper()
 	rev, t, err := parseWhen(ref, m.Now)
 	if err != nil {
@@ -488,27 +488,27 @@ func (m typedMoment) saysPast(tb testing.TB, ref string) string {
 	if t == nil {
 		return fmt.Sprint("change ", rev)
 	}
-	return m.says(*t)
+	return m.format(*t)
 }
 
-// TestMomentsTyped: the commands take the words of the table.
-func TestMomentsTyped(t *testing.T) {
+// TestParseTimes: the commands take the words of the table.
+func TestParseTimes(t *testing.T) {
 	t.Parallel()
-	for _, m := range typedMoments(t) {
+	for _, m := range loadTimeCases(t) {
 		past := "-"
 		if begin, end, err := parsePast(m.Words, m.Now); err == nil {
-			past = m.saysPast(t, begin)
+			past = m.formatPast(t, begin)
 			if end != begin {
 				after, _ := time.Parse(time.RFC3339, end)
-				past += " to " + m.says(after.Add(time.Nanosecond))
+				past += " to " + m.format(after.Add(time.Nanosecond))
 			}
 		}
 		ahead := "-"
-		if s, err := parseAhead(m.Words, m.Now, "18:00"); err == nil && s.begin.After(m.Now) {
-			ahead = m.says(s.begin)
+		if s, err := parseFuture(m.Words, m.Now, "18:00"); err == nil && s.begin.After(m.Now) {
+			ahead = m.format(s.begin)
 		}
-		if past != m.past || ahead != m.ahead {
-			t.Errorf("%q at %v is %s | %s, want %s | %s", m.Words, m.Now, past, ahead, m.past, m.ahead)
+		if past != m.past || ahead != m.future {
+			t.Errorf("%q at %v is %s | %s, want %s | %s", m.Words, m.Now, past, ahead, m.past, m.future)
 		}
 	}
 	now := time.Date(2026, 10, 26, 9, 30, 0, 0, time.UTC)
@@ -533,8 +533,8 @@ func TestForwarder(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	in := func(name string) string { return filepath.Join(s.dir, name) }
 	writeFile(t, in("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
-	s.fails(2, "-state requires", "log", "-f", "-state", "place")
-	s.fails(127, "there is no command none", "log", "-f", "-state", "place", "--", "none")
+	s.mustFail(2, "-state requires", "log", "-f", "-state", "place")
+	s.mustFail(127, "there is no command none", "log", "-f", "-state", "place", "--", "none")
 
 	said := in("said")
 	begin := func() *exec.Cmd {
@@ -609,14 +609,14 @@ func TestForwarder(t *testing.T) {
 	}
 }
 
-// TestForwarderPlace: the file of a forwarder is read as it was written, and another file is refused. What was trimmed from the trail is passed over.
-func TestForwarderPlace(t *testing.T) {
+// TestForwarderStateFile: the file of a forwarder is read as it was written, and another file is refused. What was trimmed from the trail is passed over.
+func TestForwarderStateFile(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"": "", "42-0\n": "42-0", "42-0\n-17\n": "42-0", "7-65535\n": "7-65535",
 		"42-0": "error", "42\n": "error", "\n42-0\n": "error", "A=1\n": "error", "4 2-0\n": "error", strings.Repeat("1", 21) + "-0\n": "error",
 	} {
-		got, err := parseLast(text)
+		got, err := parseStateFile(text)
 		if err != nil {
 			got = "error"
 		}
@@ -625,18 +625,18 @@ func TestForwarderPlace(t *testing.T) {
 		}
 	}
 
-	f := &forwarder{command: []string{"true"}, last: "3-1"}
+	f := &forwarder{command: []string{"true"}, lastID: "3-1"}
 	gone := &apiError{status: http.StatusGone, trimmedThrough: 7}
-	if err := f.passOver(gone); err != nil || f.last != revisionEnd(7).String() {
-		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.last, err)
+	if err := f.skipTrimmed(gone); err != nil || f.lastID != revisionEnd(7).String() {
+		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.lastID, err)
 	}
 }
 
-// FuzzForwarderPlace: whatever was in a file, what is read of it is an id that nodes take.
-func FuzzForwarderPlace(f *testing.F) {
+// FuzzParseStateFile: whatever was in a file, what is read of it is an id that nodes take.
+func FuzzParseStateFile(f *testing.F) {
 	f.Add("42-0\n-17\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		id, err := parseLast(text)
+		id, err := parseStateFile(text)
 		if err == nil && id != "" && (!strings.HasPrefix(text, id+"\n") || strings.Trim(id, "0123456789-") != "") {
 			t.Errorf("%q is read as %q", text, id)
 		}
@@ -680,37 +680,37 @@ func TestClientPast(t *testing.T) {
 	c := sharedSingle(t)
 	n, ns := c.nodes[0], "client-past"
 	s := newShell(t, adminKey, c.nodes...)
-	s.ok("set", ns, "pool=20", "level=info")
+	s.mustRun("set", ns, "pool=20", "level=info")
 	before := n.newest(t, ns).Revision
-	s.ok("set", ns, "pool=50", "-m", "INC-881 spread the load")
+	s.mustRun("set", ns, "pool=50", "-m", "INC-881 spread the load")
 	then := fmt.Sprintf("%s@%d", ns, before)
 
 	line := regexp.MustCompile(`^@\d+  [-0-9]{10} [:0-9]{8} [-+:0-9]{6}  ops@test  pool  20 → 50  INC-881 spread the load\n$`)
-	if out := s.ok("log", ns, "pool", "-since", fmt.Sprint(before)); !line.MatchString(out) {
+	if out := s.mustRun("log", ns, "pool", "-since", fmt.Sprint(before)); !line.MatchString(out) {
 		t.Errorf("log prints %q", out)
 	}
-	if out := s.ok("log", ns, "-json"); strings.Count(out, "\n") != 3 || !strings.HasPrefix(out, `{"id":`) {
+	if out := s.mustRun("log", ns, "-json"); strings.Count(out, "\n") != 3 || !strings.HasPrefix(out, `{"id":`) {
 		t.Errorf("log -json prints %s", out)
 	}
-	if out := s.ok("get", then); out != "LEVEL=info\nPOOL=20\n" {
+	if out := s.mustRun("get", then); out != "LEVEL=info\nPOOL=20\n" {
 		t.Errorf("get of the past prints %q", out)
 	}
-	if out := s.ok("get", then, "pool"); out != "20" {
+	if out := s.mustRun("get", then, "pool"); out != "20" {
 		t.Errorf("get of a key in the past prints %q", out)
 	}
-	if out := s.ok("get", ns, "-json"); strings.Count(out, "\n") != 2 || !strings.HasPrefix(out, `{"namespace":`) {
+	if out := s.mustRun("get", ns, "-json"); strings.Count(out, "\n") != 2 || !strings.HasPrefix(out, `{"namespace":`) {
 		t.Errorf("get -json prints %s", out)
 	}
-	if out := s.ok("get", then, "POOL"); out != "20" {
+	if out := s.mustRun("get", then, "POOL"); out != "20" {
 		t.Errorf("get of a name that get prints: %q", out)
 	}
-	if out := s.ok("log", ns, "POOL", "-since", fmt.Sprint(before)); !line.MatchString(out) {
+	if out := s.mustRun("log", ns, "POOL", "-since", fmt.Sprint(before)); !line.MatchString(out) {
 		t.Errorf("log of a name that get prints: %q", out)
 	}
-	if code, out, log := s.call("", "log", ns, "NONE"); code != 0 || out != "" || !strings.Contains(log, "no such changes") {
+	if code, out, log := s.run("", "log", ns, "NONE"); code != 0 || out != "" || !strings.Contains(log, "no such changes") {
 		t.Errorf("log of a key that never was: exit status %d, %q, %q", code, out, log)
 	}
-	s.fails(1, "ever had a key NONE", "undo", then, "NONE", "-y")
+	s.mustFail(1, "ever had a key NONE", "undo", then, "NONE", "-y")
 	for _, m := range []struct {
 		args      string
 		code      int
@@ -721,27 +721,27 @@ func TestClientPast(t *testing.T) {
 		{ns + " client-none", 2, "", "namespace client-none"},
 		{ns, 2, "", "not enough arguments"},
 	} {
-		code, out, log := s.call("", append([]string{"diff"}, strings.Fields(m.args)...)...)
+		code, out, log := s.run("", append([]string{"diff"}, strings.Fields(m.args)...)...)
 		if code != m.code || out != m.out || !strings.Contains(log, m.said) {
 			t.Errorf("diff %s: exit status %d, %q, %q", m.args, code, out, log)
 		}
 	}
 	changed := n.put(t, ns, "pool", "60")
 	n.put(t, ns, "level", "warn")
-	if out := s.ok("undo", ns, fmt.Sprint(changed.Revision), "-y"); !strings.HasPrefix(out, "- pool=60\n+ pool=50\n1 changed, revision ") {
+	if out := s.mustRun("undo", ns, fmt.Sprint(changed.Revision), "-y"); !strings.HasPrefix(out, "- pool=60\n+ pool=50\n1 changed, revision ") {
 		t.Errorf("undo of one change prints %q", out)
 	}
-	s.fails(2, "NAMESPACE REVISION", "undo", ns)
+	s.mustFail(2, "NAMESPACE REVISION", "undo", ns)
 
 	// Nobody can answer here, so undo wants -y.
-	if code, out, log := s.call("", "undo", then); code != 1 || !strings.Contains(out, "+ pool=20") || !strings.Contains(log, "-y") {
+	if code, out, log := s.run("", "undo", then); code != 1 || !strings.Contains(out, "+ pool=20") || !strings.Contains(log, "-y") {
 		t.Errorf("undo without -y: exit status %d, %q, %q", code, out, log)
 	}
 	if e := n.get(t, ns, "pool"); e.Value != "50" {
 		t.Errorf("undo without -y has made it %s", e.Value)
 	}
-	s.ok("set", ns, "level=debug")
-	s.ok("undo", then, "pool", "-y", "-m", "calm again")
+	s.mustRun("set", ns, "level=debug")
+	s.mustRun("undo", then, "pool", "-y", "-m", "calm again")
 	if pool, level := n.get(t, ns, "pool"), n.get(t, ns, "level"); pool.Value != "20" || level.Value != "debug" {
 		t.Errorf("after the undo of pool there are %s and %s", pool.Value, level.Value)
 	}
@@ -752,7 +752,7 @@ func TestClientPast(t *testing.T) {
 	// On a terminal undo asks. What somebody else changes before the answer was not shown, so it stays.
 	n.put(t, ns, "pool", "60\r\x1b[1A"+strings.Repeat("x", 50))
 	for _, answer := range []string{"n", "late", "y"} {
-		code, out := s.terminal(func(out string) string {
+		code, out := s.runInTerminal(func(out string) string {
 			if !strings.HasSuffix(out, "[y/N] ") {
 				return ""
 			}
@@ -762,11 +762,11 @@ func TestClientPast(t *testing.T) {
 			return map[string]string{"n": "n\n", "late": "y\n", "y": "y\n"}[answer]
 		}, "undo", then, "pool")
 		want := map[string]string{"n": "60\r\x1b[1A" + strings.Repeat("x", 50), "late": "70", "y": "20"}[answer]
-		if value := s.ok("get", ns, "pool"); value != want || (code == 0) != (answer == "y") {
+		if value := s.mustRun("get", ns, "pool"); value != want || (code == 0) != (answer == "y") {
 			t.Errorf("undo with the answer %s: exit status %d, %q, and the value is %q", answer, code, out, value)
 		}
 	}
-	if code, out := s.terminal(nil, "log", ns, "pool"); code != 0 || !strings.Contains(out, "\x1b[2m@") || !strings.Contains(out, "60··[1Axxxx") ||
+	if code, out := s.runInTerminal(nil, "log", ns, "pool"); code != 0 || !strings.Contains(out, "\x1b[2m@") || !strings.Contains(out, "60··[1Axxxx") ||
 		strings.Contains(out, strings.Repeat("x", 40)) {
 		t.Errorf("log on a terminal: exit status %d, %q", code, out)
 	}
@@ -816,20 +816,20 @@ func TestLogDays(t *testing.T) {
 		"-since yesterday": 1, "-since 8:00 -until 2026-01-01": 0, "-until today": 1, "-until yesterday": 0, "-since 2026-01-02 -until 2026-01-03": 0,
 		"-by OPS": 1, "-by nobody": 0, "-since yesterday -by ops@test -json": 1, "-since 1d": 1, "-since 1h30m": 1,
 	} {
-		code, out, log := s.call("", append([]string{"log", ns}, strings.Fields(args)...)...)
+		code, out, log := s.run("", append([]string{"log", ns}, strings.Fields(args)...)...)
 		if code != 0 || strings.Count(out, "\n") != lines || (lines == 0) != strings.Contains(log, "no such changes") {
 			t.Errorf("log %s: exit status %d, %q, %s", args, code, out, log)
 		}
-		if code, out := s.terminal(nil, append([]string{"log", ns}, strings.Fields(args)...)...); code != 0 || (lines == 0) != strings.Contains(out, "no such changes") {
+		if code, out := s.runInTerminal(nil, append([]string{"log", ns}, strings.Fields(args)...)...); code != 0 || (lines == 0) != strings.Contains(out, "no such changes") {
 			t.Errorf("log %s on a terminal: exit status %d, %q", args, code, out)
 		}
 	}
 	yesterday := time.Now().AddDate(0, 0, -1).Format(time.DateOnly)
 	for _, args := range [][]string{{"get", ns + "@yesterday"}, {"get", ns + "@yesterday", "-map"}, {"get", ns + "," + ns + "@yesterday"}, {"copy", ns + "@yesterday", "log-copy", "-y"}} {
-		s.fails(1, ns+" had nothing yet at "+yesterday+" 00:00; confman log "+ns+" shows what came later", args...)
+		s.mustFail(1, ns+" had nothing yet at "+yesterday+" 00:00; confman log "+ns+" shows what came later", args...)
 	}
-	s.fails(1, "is still to come", "get", ns+"@tomorrow")
-	s.fails(2, `"someday" is no moment; write yesterday, friday,`, "log", ns, "-since", "someday")
+	s.mustFail(1, "is still to come", "get", ns+"@tomorrow")
+	s.mustFail(2, `"someday" is no moment; write yesterday, friday,`, "log", ns, "-since", "someday")
 }
 
 // endOfDay is the last second of a day, as keys show it.
@@ -844,53 +844,53 @@ func TestKeyCommands(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	has := func(row string) {
 		t.Helper()
-		if out := s.ok("key"); !regexp.MustCompile(`(?m)^` + strings.ReplaceAll(row, " ", " +") + ` `).MatchString(out) {
+		if out := s.mustRun("key"); !regexp.MustCompile(`(?m)^` + strings.ReplaceAll(row, " ", " +") + ` `).MatchString(out) {
 			t.Errorf("there is no row %s in\n%s", row, out)
 		}
 	}
-	code, key, log := s.call("", "key", "add", "key-ci", "-namespaces", "key-web,key-x*", "-expires", "90d")
+	code, key, log := s.run("", "key", "add", "key-ci", "-namespaces", "key-web,key-x*", "-expires", "90d")
 	if code != 0 || !strings.HasPrefix(key, "cm_") || !strings.Contains(log, "there is no namespace key-web yet") {
 		t.Fatalf("key add: exit status %d, %q, %s", code, key, log)
 	}
 	key = strings.TrimSpace(key)
 	has(`key-ci reader key-web,key-x\* \d{4}-\d\d-\d\dT\S+Z`)
-	if out := s.ok("key", "set", "key-ci", "-role", "admin"); !regexp.MustCompile(`(?m)^key-ci +admin +key-web,key-x\* +20`).MatchString(out) || strings.Count(out, "\n") != 2 {
+	if out := s.mustRun("key", "set", "key-ci", "-role", "admin"); !regexp.MustCompile(`(?m)^key-ci +admin +key-web,key-x\* +20`).MatchString(out) || strings.Count(out, "\n") != 2 {
 		t.Errorf("key set prints %s", out)
 	}
-	s.ok("key", "set", "key-ci", "-expires", "never")
+	s.mustRun("key", "set", "key-ci", "-expires", "never")
 	has(`key-ci admin key-web,key-x\* never`)
-	if code, out := s.terminal(nil, "key", "set", "key-ci", "-namespaces", "key-web"); code != 0 || !strings.Contains(out, "key-ci") {
+	if code, out := s.runInTerminal(nil, "key", "set", "key-ci", "-namespaces", "key-web"); code != 0 || !strings.Contains(out, "key-ci") {
 		t.Errorf("key set on a terminal: exit status %d, %s", code, out)
 	}
 	has(`key-ci admin key-web never`)
-	if code, out := s.terminal(nil, "key", "add", "key-typed", "-namespaces", "key-web", "-expires", "90d"); code != 0 || !strings.Contains(out, "cm_") {
+	if code, out := s.runInTerminal(nil, "key", "add", "key-typed", "-namespaces", "key-web", "-expires", "90d"); code != 0 || !strings.Contains(out, "cm_") {
 		t.Errorf("key add on a terminal: exit status %d, %s", code, out)
 	}
 	has(`key-typed reader key-web \d{4}-\d\d-\d\dT\S+Z`)
 
-	code, next, log := s.call("", "key", "rotate", "key-ci")
+	code, next, log := s.run("", "key", "rotate", "key-ci")
 	if code != 0 || !strings.HasPrefix(next, "cm_") || !strings.Contains(log, "the old key works for another hour") {
 		t.Fatalf("key rotate: exit status %d, %q, %s", code, next, log)
 	}
 	for _, key := range []string{key, strings.TrimSpace(next)} {
-		newShell(t, key, n).ok("set", "key-web", "A="+key[:10])
+		newShell(t, key, n).mustRun("set", "key-web", "A="+key[:10])
 	}
 
-	if out := s.ok("key", "-for", "key-web"); !regexp.MustCompile(`(?m)^key-ci +read and change it +admin of key-web +never$`).MatchString(out) || !strings.Contains(out, "admin of all") {
+	if out := s.mustRun("key", "-for", "key-web"); !regexp.MustCompile(`(?m)^key-ci +read and change it +admin of key-web +never$`).MatchString(out) || !strings.Contains(out, "admin of all") {
 		t.Errorf("those who may change key-web are\n%s", out)
 	}
-	if code, out := s.terminal(nil, "key", "-for", "key-other"); code != 0 || strings.Contains(out, "key-ci") || !strings.Contains(out, "reader of all") {
+	if code, out := s.runInTerminal(nil, "key", "-for", "key-other"); code != 0 || strings.Contains(out, "key-ci") || !strings.Contains(out, "reader of all") {
 		t.Errorf("those who may read key-other are\n%s", out)
 	}
-	s.fails(2, "confman key set", "key", "rotate", "key-ci", "-expires", "1d")
+	s.mustFail(2, "confman key set", "key", "rotate", "key-ci", "-expires", "1d")
 	today := time.Now().Format("2.1.")
-	s.ok("key", "add", "key-today", "-expires", today)
+	s.mustRun("key", "add", "key-today", "-expires", today)
 	has(`key-today reader all ` + endOfDay(time.Now()).Format(time.RFC3339))
-	s.ok("key", "rm", "key-today")
-	s.ok("key", "rm", "key-ci")
-	s.fails(1, "there is no key key-ci", "key", "set", "key-ci", "-role", "admin")
-	s.fails(1, "there is no key key-ci", "key", "rotate", "key-ci")
-	s.fails(2, "is no time to come", "key", "add", "key-ci", "-expires", "soon")
+	s.mustRun("key", "rm", "key-today")
+	s.mustRun("key", "rm", "key-ci")
+	s.mustFail(1, "there is no key key-ci", "key", "set", "key-ci", "-role", "admin")
+	s.mustFail(1, "there is no key key-ci", "key", "rotate", "key-ci")
+	s.mustFail(2, "is no time to come", "key", "add", "key-ci", "-expires", "soon")
 }
 
 // binDir returns a directory in which this program is called confman. Beside it, note notes a line, noted waits for one, ready says that a setting may change

@@ -15,12 +15,12 @@ import (
 	_ "time/tzdata"
 )
 
-// A timeSpan is what a moment names: a day from 0:00 on, or a point in time, which begins and ends at once.
-type timeSpan struct{ begin, end time.Time }
+// A timeRange is what a moment names: a day from 0:00 on, or a point in time, which begins and ends at once.
+type timeRange struct{ begin, end time.Time }
 
 // parsePast reads a moment of the past, and returns where it begins and ends as nodes read it: a revision, a time back from now, or a time.
 func parsePast(text string, now time.Time) (begin, end string, err error) {
-	words := strings.TrimPrefix(plainWords(text), "@") // log prints it before a revision
+	words := strings.TrimPrefix(normalizeWords(text), "@") // log prints it before a revision
 	if words == "now" {
 		return "-0s", "-0s", nil
 	}
@@ -33,7 +33,7 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 		ago := fmt.Sprintf("-%ds", seconds)
 		return ago, ago, nil
 	}
-	s, ok := parseMoment(strings.TrimPrefix(words, "last "), now, -1)
+	s, ok := parseDateTime(strings.TrimPrefix(words, "last "), now, -1)
 	if !ok {
 		return "", "", usageErrorf("%q is no moment; write yesterday, friday, 'friday 9:00' or 2026-01-31, a time back such as 10m or 7d, or a revision such as 41", truncate(text, 60))
 	}
@@ -43,17 +43,17 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 	return s.begin.Format(time.RFC3339Nano), s.end.Format(time.RFC3339Nano), nil
 }
 
-// parseAhead reads a moment to come, which may also be a span such as 30m, or today. examples are for the error: what can be meant there.
-func parseAhead(text string, now time.Time, examples string) (timeSpan, error) {
-	words := plainWords(text)
+// parseFuture reads a moment to come, which may also be a span such as 30m, or today. examples are for the error: what can be meant there.
+func parseFuture(text string, now time.Time, examples string) (timeRange, error) {
+	words := normalizeWords(text)
 	for _, before := range []string{"until ", "in "} {
 		words = strings.TrimPrefix(words, before)
 	}
 	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= century {
 		then := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
-		return timeSpan{then, then}, nil
+		return timeRange{then, then}, nil
 	}
-	s, ok := parseMoment(strings.TrimPrefix(words, "next "), now, 1)
+	s, ok := parseDateTime(strings.TrimPrefix(words, "next "), now, 1)
 	if !ok {
 		return s, fmt.Errorf("%q is no time to come; write %s", truncate(text, 60), examples)
 	}
@@ -68,7 +68,7 @@ func isZoneUnknown() bool {
 
 // checkZone returns an error if a typed date or time depends on a local zone that is unknown.
 func checkZone(words string) error {
-	if !isZoneUnknown() || zonedTime.MatchString(words) {
+	if !isZoneUnknown() || zonedTimePattern.MatchString(words) {
 		return nil
 	}
 	return usageErrorf("cannot interpret %q: unknown time zone TZ=%q; set TZ to a name such as Europe/Berlin",
@@ -83,19 +83,21 @@ func formatLocal(t time.Time, layout string) string {
 	return t.Local().Format(layout)
 }
 
-// isOver says of a moment that was typed that it is over.
-func isOver(text string) error { return fmt.Errorf("%s is over already", text) }
+// inPastError says of a moment that was typed that it is over.
+func inPastError(text string) error { return fmt.Errorf("%s is over already", text) }
 
-// plainWords returns what was typed in small letters, with one blank between words.
-func plainWords(text string) string { return strings.Join(strings.Fields(strings.ToLower(text)), " ") }
+// normalizeWords returns what was typed in small letters, with one blank between words.
+func normalizeWords(text string) string {
+	return strings.Join(strings.Fields(strings.ToLower(text)), " ")
+}
 
-// parseMoment reads a day, a clock time, or both. It looks for days in one direction: -1 is back, and 1 is ahead.
-func parseMoment(words string, now time.Time, direction int) (s timeSpan, ok bool) {
-	if part := zonedTime.FindStringSubmatch(words); part != nil {
+// parseDateTime reads a day, a clock time, or both. It looks for days in one direction: -1 is back, and 1 is ahead.
+func parseDateTime(words string, now time.Time, direction int) (s timeRange, ok bool) {
+	if part := zonedTimePattern.FindStringSubmatch(words); part != nil {
 		t, err := time.Parse(time.RFC3339, fmt.Sprintf("%sT%s%s%s", part[1], part[2], cmp.Or(part[3], ":00"), strings.ToUpper(part[4])))
-		return timeSpan{t, t}, err == nil
+		return timeRange{t, t}, err == nil
 	}
-	typed := dayAndClock.FindStringSubmatch(words)
+	typed := dayClockPattern.FindStringSubmatch(words)
 	if typed == nil || words == "" {
 		return s, false
 	}
@@ -110,7 +112,7 @@ func parseMoment(words string, now time.Time, direction int) (s timeSpan, ok boo
 	isPassed := func(t time.Time) bool { return t.Sub(now)*time.Duration(direction) <= 0 }
 
 	weekday := slices.IndexFunc(weekdays, func(name string) bool { return len(day) >= 3 && strings.HasPrefix(name, day) })
-	date := typedDate.FindStringSubmatch(day)
+	date := datePattern.FindStringSubmatch(day)
 	switch {
 	case day == "": // the nearest one with this clock time
 		s.begin = daysAway(0)
@@ -163,10 +165,10 @@ func parseMoment(words string, now time.Time, direction int) (s timeSpan, ok boo
 }
 
 var (
-	zonedTime   = regexp.MustCompile(`^([0-9]{4}-[0-9]{2}-[0-9]{2})[ t]([0-9]{2}:[0-9]{2})(:[0-9]{2}(?:\.[0-9]+)?)? ?(z|[-+][0-9]{2}:[0-9]{2})$`) // as log prints it
-	weekdays    = []string{"sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"}
-	dayAndClock = regexp.MustCompile(`^(.*?)(?:(?:^| |t)([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?)?$`)
-	typedDate   = regexp.MustCompile(`^(?:([0-9]{4})-([0-9]{2})-([0-9]{2})|([0-9]{1,2})\.([0-9]{1,2})\.([0-9]{4})?)$`)
+	zonedTimePattern = regexp.MustCompile(`^([0-9]{4}-[0-9]{2}-[0-9]{2})[ t]([0-9]{2}:[0-9]{2})(:[0-9]{2}(?:\.[0-9]+)?)? ?(z|[-+][0-9]{2}:[0-9]{2})$`) // as log prints it
+	weekdays         = []string{"sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"}
+	dayClockPattern  = regexp.MustCompile(`^(.*?)(?:(?:^| |t)([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?)?$`)
+	datePattern      = regexp.MustCompile(`^(?:([0-9]{4})-([0-9]{2})-([0-9]{2})|([0-9]{1,2})\.([0-9]{1,2})\.([0-9]{4})?)$`)
 )
 
 // wallTime returns when clocks at a place show a time, as browsers do: the first time if they show it twice in the night in which they go back, and an hour

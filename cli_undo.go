@@ -37,21 +37,21 @@ func (c *undoCmd) check(args []string) (err error) {
 // run takes back one change, or brings back settings as they were at a moment.
 func (c *undoCmd) run(ctx context.Context, args []string) error {
 	if c.target.isPast() {
-		return c.goBackTo(ctx, c.target, args[1:])
+		return c.restore(ctx, c.target, args[1:])
 	}
 	change := strings.TrimPrefix(args[1], "@") // log prints it before the number
-	return c.review(ctx, writeRequest{ns: c.target.ns, replace: true, undo: change}, "")
+	return c.confirmAndWrite(ctx, writeRequest{ns: c.target.ns, replace: true, undo: change}, "")
 }
 
 func isRevision(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
 
-// goBackTo makes the settings with some names what they were at a moment, or all.
-func (c *undoCmd) goBackTo(ctx context.Context, then reference, names []string) error {
+// restore makes the settings with some names what they were at a moment, or all.
+func (c *undoCmd) restore(ctx context.Context, then reference, names []string) error {
 	w := writeRequest{ns: then.ns, replace: true, from: then}
 	for _, name := range names {
-		key, err := c.keyNamed(ctx, then, name)
+		key, err := c.resolveKey(ctx, then, name)
 		if err == nil && key == name { // it may have come later
-			key, err = c.keyNamed(ctx, reference{ns: then.ns}, name)
+			key, err = c.resolveKey(ctx, reference{ns: then.ns}, name)
 		}
 		if err != nil {
 			return err
@@ -61,13 +61,13 @@ func (c *undoCmd) goBackTo(ctx context.Context, then reference, names []string) 
 
 	question := ""
 	if isRevision(then.when) && !c.yes { // some people mean that this change is taken back
-		later, err := c.changesAfter(ctx, then, w.keys)
+		later, err := c.countChangesSince(ctx, then, w.keys)
 		if err != nil {
 			return err
 		}
 		question = fmt.Sprintf("keeps change %s, and takes back the %s after it: change %s like this?", then.when, later, then.ns)
 	}
-	err := c.review(ctx, w, question)
+	err := c.confirmAndWrite(ctx, w, question)
 	needsOneRevision := c.revert != "" || c.wait > 0
 	if errors.Is(err, errTooLarge) && !needsOneRevision {
 		return c.restoreInBatches(ctx, w, question, err)
@@ -107,20 +107,20 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 	w.ifMatch = &version
 	for i, start := range starts {
 		w.start = &start
-		done, err := c.change(ctx, w)
+		done, err := c.submit(ctx, w)
 		if err != nil {
 			const format = "batch %d of %d failed: %w; run \"confman undo %s\" to restore the rest"
-			what := strings.TrimSpace(w.from.String() + " " + quoteAll(w.keys))
+			what := strings.TrimSpace(w.from.String() + " " + shellJoin(w.keys))
 			return fmt.Errorf(format, i+1, len(starts), err, what)
 		}
-		c.printChange(writeResult{Revision: done.Revision, Changed: done.Changed})
+		c.printResult(writeResult{Revision: done.Revision, Changed: done.Changed})
 		w.ifMatch = &done.version // a concurrent write would shift the batch boundaries
 	}
 	return nil
 }
 
-// changesAfter says how many changes of a namespace, or of some keys in it, came after a revision.
-func (c *undoCmd) changesAfter(ctx context.Context, then reference, keys []string) (count string, err error) {
+// countChangesSince says how many changes of a namespace, or of some keys in it, came after a revision.
+func (c *undoCmd) countChangesSince(ctx context.Context, then reference, keys []string) (count string, err error) {
 	const most = 1000 // nobody counts more
 	revisions := map[uint64]bool{}
 	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: then.ns, since: then.when, pageSize: "1000"}) {
@@ -159,14 +159,14 @@ func (c *copyCmd) check(args []string) (err error) {
 func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	w := writeRequest{ns: args[1]}
 	for _, name := range args[2:] {
-		key, err := c.keyNamed(ctx, c.from, name)
+		key, err := c.resolveKey(ctx, c.from, name)
 		if err != nil {
 			return err
 		}
 		w.keys = append(w.keys, key)
 	}
 	// The secrets are encrypted for one state of the source, so the copy must read the same state.
-	if w.from, err = c.resolve(ctx, c.from, linearizable); err != nil {
+	if w.from, err = c.resolveReference(ctx, c.from, linearizable); err != nil {
 		return err
 	}
 	if w.patch, err = c.secretsForCopy(ctx, w); err != nil {
@@ -175,7 +175,7 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	if w.keys != nil && w.patch[recipientsKey] != nil {
 		w.keys = append(w.keys, recipientsKey)
 	}
-	err = c.review(ctx, w, "")
+	err = c.confirmAndWrite(ctx, w, "")
 	if w.patch != nil && errors.Is(err, errTooLarge) {
 		return fmt.Errorf("%w; these secrets are too large to be copied together, so name some at a time", err)
 	}
@@ -279,7 +279,7 @@ func (c *keepCmd) check(args []string) error {
 // run keeps a change that would take itself back, or lists those that there are.
 func (c *keepCmd) run(ctx context.Context, args []string) error {
 	if len(args) == 0 {
-		return c.listReverts(ctx)
+		return c.printReverts(ctx)
 	}
 	revision := strings.TrimPrefix(args[0], "@")
 	err := c.cancelRevert(ctx, revision)
@@ -293,14 +293,14 @@ func (c *keepCmd) run(ctx context.Context, args []string) error {
 	return nil
 }
 
-func (r pendingRevert) keys() string { return truncate(strings.Join(r.Keys, ","), 60) }
+func (r pendingRevert) keyList() string { return truncate(strings.Join(r.Keys, ","), 60) }
 
-func (r pendingRevert) time() string {
+func (r pendingRevert) localTime() string {
 	at, _ := time.Parse(time.RFC3339, r.RevertsAt)
-	return clockTime(at)
+	return formatLocalMinute(at)
 }
 
-func (c *keepCmd) listReverts(ctx context.Context) error {
+func (c *keepCmd) printReverts(ctx context.Context) error {
 	all, err := c.listPendingReverts(ctx)
 	if err != nil {
 		return err
@@ -311,14 +311,14 @@ func (c *keepCmd) listReverts(ctx context.Context) error {
 	}
 	w := newTable("CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
 	for _, r := range all {
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keys(), r.time(), r.Actor, r.Comment)
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keyList(), r.localTime(), r.Actor, r.Comment)
 	}
 	return w.Flush()
 }
 
-// rewriteTemporaryNotes rephrases the server's notes about pending reverts with the local time and
+// localizeRevertNotes rephrases the server's notes about pending reverts with the local time and
 // a command instead of an HTTP request. An older server sends no Temporary, so its notes stay.
-func (a *writeResult) rewriteTemporaryNotes() {
+func (a *writeResult) localizeRevertNotes() {
 	for _, t := range a.Temporary {
 		i := slices.Index(a.Notes, t.note())
 		at, err := time.Parse(time.RFC3339, t.RevertsAt)
@@ -326,27 +326,27 @@ func (a *writeResult) rewriteTemporaryNotes() {
 			continue
 		}
 		a.Notes[i] = fmt.Sprintf("%s has this value only until %s, when change %d takes itself back; confman keep %d keeps it",
-			truncate(t.Key, 100), clockTime(at), t.Revision, t.Revision)
+			truncate(t.Key, 100), formatLocalMinute(at), t.Revision, t.Revision)
 	}
 }
 
-// clockTime is a moment as people here say it.
-func clockTime(t time.Time) string { return formatLocal(t, "2006-01-02 15:04") }
+// formatLocalMinute is a moment as people here say it.
+func formatLocalMinute(t time.Time) string { return formatLocal(t, "2006-01-02 15:04") }
 
-// mostRevert is how long nodes wait before they take a change back.
-const mostRevert = 30 * 24 * time.Hour
+// maxRevertDelay is how long nodes wait before they take a change back.
+const maxRevertDelay = 30 * 24 * time.Hour
 
-// spanUntil returns how long it is from now until a moment that somebody has typed, as nodes read it.
-func spanUntil(text string, now time.Time) (string, error) {
-	s, err := parseAhead(text, now, "30m or 2h, or a moment such as 18:00, tomorrow or 'monday 8:00'")
+// parseRevertDelay returns how long it is from now until a moment that somebody has typed, as nodes read it.
+func parseRevertDelay(text string, now time.Time) (string, error) {
+	s, err := parseFuture(text, now, "30m or 2h, or a moment such as 18:00, tomorrow or 'monday 8:00'")
 	if err != nil {
 		return "", err
 	}
 	span := s.begin.Sub(now)
 	if span <= 0 {
-		return "", isOver(text)
+		return "", inPastError(text)
 	}
-	if span > mostRevert {
+	if span > maxRevertDelay {
 		return "", errors.New("a change takes itself back within 30 days; write 30d, or an earlier moment")
 	}
 	return fmt.Sprintf("%ds", int64(math.Ceil(span.Seconds()))), nil

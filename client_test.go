@@ -78,7 +78,7 @@ func TestClientUnknownWriteOutcome(t *testing.T) {
 			w.WriteHeader(m.status)
 		}))
 		s, ns := newShell(t, adminKey, &node{url: srv.URL}), "client-unknown-"+name
-		code, out, log := s.call("", "set", ns, "a=b", "-m", "why")
+		code, out, log := s.run("", "set", ns, "a=b", "-m", "why")
 		srv.Close()
 		want := map[bool]int32{true: 1, false: 2}[m.made]
 		if code != 0 || !strings.HasPrefix(out, "1 changed, revision ") || writes.Load() != want || !strings.Contains(log, "not known yet") {
@@ -107,9 +107,9 @@ func TestClientRetries(t *testing.T) {
 	}))
 	defer srv.Close()
 	s := newShell(t, adminKey, &node{url: srv.URL}, &node{url: "http://127.0.0.1:1"})
-	s.ok("set", "client-tries", "a=c")
+	s.mustRun("set", "client-tries", "a=c")
 	asked.Store(0)
-	if out := s.ok("get", "client-tries", "a"); out != "c" {
+	if out := s.mustRun("get", "client-tries", "a"); out != "c" {
 		t.Errorf("get prints %q", out)
 	}
 	full := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -117,7 +117,7 @@ func TestClientRetries(t *testing.T) {
 		fmt.Fprint(w, `{"detail":"this node has 1 streams and waits, Limits.MaxStreams; try another node"}`)
 	}))
 	defer full.Close()
-	if out := newShell(t, adminKey, &node{url: full.URL}, n).ok("get", "client-tries", "a"); out != "c" {
+	if out := newShell(t, adminKey, &node{url: full.URL}, n).mustRun("get", "client-tries", "a"); out != "c" {
 		t.Errorf("where the first node is full, get prints %q", out)
 	}
 }
@@ -134,9 +134,9 @@ func TestClientRedirects(t *testing.T) {
 			http.Redirect(w, r, elsewhere+r.URL.Path+"?"+r.URL.RawQuery, status)
 		})
 		s := newShell(t, adminKey, &node{url: moved})
-		s.fails(1, "CONFMAN_URL="+elsewhere, "rm", ns, "A")
-		s.fails(1, "CONFMAN_URL="+elsewhere, "set", ns, "A=3")
-		s.fails(1, "CONFMAN_URL="+elsewhere, "get", ns)
+		s.mustFail(1, "CONFMAN_URL="+elsewhere, "rm", ns, "A")
+		s.mustFail(1, "CONFMAN_URL="+elsewhere, "set", ns, "A=3")
+		s.mustFail(1, "CONFMAN_URL="+elsewhere, "get", ns)
 	}
 	if asked.Load() != 0 {
 		t.Errorf("%d requests followed a redirect to another program", asked.Load())
@@ -146,10 +146,10 @@ func TestClientRedirects(t *testing.T) {
 		w.Header().Set("Confman-Node", "node2")
 		http.Redirect(w, r, n.url+r.URL.Path+"?"+r.URL.RawQuery, http.StatusTemporaryRedirect)
 	})
-	if out := newShell(t, adminKey, &node{url: follower}).ok("rm", ns, "A"); !strings.HasPrefix(out, "1 changed, revision ") {
+	if out := newShell(t, adminKey, &node{url: follower}).mustRun("rm", ns, "A"); !strings.HasPrefix(out, "1 changed, revision ") {
 		t.Errorf("rm through a follower prints %q", out)
 	}
-	if out := newShell(t, adminKey, n).ok("get", ns); out != "B=2\n" {
+	if out := newShell(t, adminKey, n).mustRun("get", ns); out != "B=2\n" {
 		t.Errorf("then there is %q", out)
 	}
 }
@@ -160,24 +160,24 @@ func TestClientForeignResponses(t *testing.T) {
 	page, _ := newCountingServer(t, serveCaptivePortal)
 	forbids, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 	direct := newShell(t, adminKey, &node{url: page})
-	direct.fails(1, "Confman-Node is missing", "get", "web")
-	direct.fails(1, "it is not known whether the change was made", "key", "rm", "ci")
-	direct.fails(1, "Confman-Node is missing", "set", "web", "A=1")
-	newShell(t, adminKey, &node{url: forbids}).fails(1, "403 Forbidden, but not as Confman does", "rm", "web", "A")
+	direct.mustFail(1, "Confman-Node is missing", "get", "web")
+	direct.mustFail(1, "it is not known whether the change was made", "key", "rm", "ci")
+	direct.mustFail(1, "Confman-Node is missing", "set", "web", "A=1")
+	newShell(t, adminKey, &node{url: forbids}).mustFail(1, "403 Forbidden, but not as Confman does", "rm", "web", "A")
 
 	tls := httptest.NewUnstartedServer(nil)
 	tls.Config.ErrorLog = log.New(io.Discard, "", 0)
 	tls.StartTLS()
 	defer tls.Close()
 	withoutTLS := strings.Replace(tls.URL, "https:", "http:", 1)
-	newShell(t, adminKey, &node{url: withoutTLS}).fails(1, "write "+tls.URL, "get", "web")
+	newShell(t, adminKey, &node{url: withoutTLS}).mustFail(1, "write "+tls.URL, "get", "web")
 
 	for _, proxy := range []string{page, forbids} {
 		for _, scheme := range []string{"http", "https"} {
 			s := newShell(t, adminKey, &node{url: scheme + "://confman.test:5000"})
 			s.env = append(s.env, "http_proxy="+proxy, "https_proxy="+proxy, "HTTP_PROXY=", "HTTPS_PROXY=", "NO_PROXY=", "no_proxy=")
 			for _, command := range []string{"get web", "rm web A", "log web", "set web A=1"} {
-				s.fails(1, proxy+"; NO_PROXY=confman.test", strings.Fields(command)...)
+				s.mustFail(1, proxy+"; NO_PROXY=confman.test", strings.Fields(command)...)
 			}
 		}
 	}
@@ -207,7 +207,7 @@ func TestClientProxiedETags(t *testing.T) {
 		})
 		s := newShell(t, adminKey, &node{url: url})
 		then := fmt.Sprintf("%s@%d", ns, n.newest(t, ns).Revision-1)
-		if code, out := s.terminal(func(out string) string {
+		if code, out := s.runInTerminal(func(out string) string {
 			if strings.HasSuffix(out, "[y/N] ") {
 				return "y\n"
 			}

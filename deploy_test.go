@@ -38,7 +38,7 @@ func TestLoginOfRoot(t *testing.T) {
 	if err := os.Symlink(elsewhere, file); err != nil {
 		t.Fatal(err)
 	}
-	s.call(adminKey, "login", n.url)
+	s.run(adminKey, "login", n.url)
 	if text, err := os.ReadFile(elsewhere); err != nil || !strings.Contains(string(text), adminKey) {
 		t.Errorf("behind the link there is %q, %v", text, err)
 	}
@@ -513,7 +513,7 @@ func TestInit(t *testing.T) {
 	if os.Geteuid() == 0 {
 		runOrFail(t, "chgrp", "daemon", file("confman.json"))
 	}
-	code, key, said := s.call("", "init", "10.0.1.10")
+	code, key, said := s.run("", "init", "10.0.1.10")
 	if code != 0 || !strings.HasPrefix(key, "cm_") || strings.Contains(said, strings.TrimSpace(key)) {
 		t.Fatalf("init: exit status %d, %q, %s", code, key, said)
 	}
@@ -542,7 +542,7 @@ func TestInit(t *testing.T) {
 	// What somebody has written into the file stays.
 	before := strings.Replace(text(t, file("confman.json")), "5001}", "5001}, // in the cellar", 1)
 	writeFile(t, file("confman.json"), before)
-	code, key, said = s.call("", "init", "10.0.1.10,10.0.1.11", "srv3.example.com")
+	code, key, said = s.run("", "init", "10.0.1.10,10.0.1.11", "srv3.example.com")
 	if code != 0 || key != "" || strings.Contains(said, "authority.key") {
 		t.Errorf("init with more addresses: exit status %d, %q, %s", code, key, said)
 	}
@@ -576,7 +576,7 @@ func TestInit(t *testing.T) {
 				t.Errorf("who knows the first certificate refuses the next one: %v", err)
 			}
 		}
-		s.call("", "init", "10.0.1.11")
+		s.run("", "init", "10.0.1.11")
 		if again := text(t, file("confman.json")); again != after {
 			t.Errorf("a renewed certificate changes the configuration to\n%s", again)
 		}
@@ -586,7 +586,7 @@ func TestInit(t *testing.T) {
 	if err := os.Remove(file("authority.key")); err != nil {
 		t.Fatal(err)
 	}
-	s.fails(1, "api.crt is not for 10.0.1.13, and authority.key, which could change that, is not here", "init", "10.0.1.13")
+	s.mustFail(1, "api.crt is not for 10.0.1.13, and authority.key, which could change that, is not here", "init", "10.0.1.13")
 	if text(t, file("confman.json")) != after {
 		t.Error("the configuration has changed all the same")
 	}
@@ -594,14 +594,14 @@ func TestInit(t *testing.T) {
 		t.Fatal(err)
 	}
 	certificate := text(t, file("api.crt"))
-	s.fails(1, "api.crt is there, but not its private key ", "init", "10.0.1.10")
+	s.mustFail(1, "api.crt is there, but not its private key ", "init", "10.0.1.10")
 	if fileExists(file("api.key")) || text(t, file("api.crt")) != certificate {
 		t.Error("there is a new certificate all the same")
 	}
-	s.fails(2, "10.0.1.10:6000: write the address alone", "init", "10.0.1.10:6000")
-	s.fails(2, `"10.0.1.300" is neither an IP address nor a host name`, "init", "10.0.1.300")
+	s.mustFail(2, "10.0.1.10:6000: write the address alone", "init", "10.0.1.10:6000")
+	s.mustFail(2, `"10.0.1.300" is neither an IP address nor a host name`, "init", "10.0.1.300")
 	for _, args := range [][]string{{"init"}, {"init", ","}} {
-		if code, out, said := s.call("", args...); code != 0 || !strings.Contains(said, "confman init ") {
+		if code, out, said := s.run("", args...); code != 0 || !strings.Contains(said, "confman init ") {
 			t.Errorf("%q: exit status %d, %s, %s", args, code, out, said)
 		}
 	}
@@ -670,11 +670,11 @@ func TestWaitOlderNode(t *testing.T) {
 	s.newService(ns, "--", "sh", "-c", noting)
 	follows := there.newService(ns, "--", "sh", "-c", noting)
 	s.awaitPrograms(ns, `sh@\S+ .* running`)
-	if out := s.ok("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs run with it\n") {
+	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs run with it\n") {
 		t.Errorf("beside an older node: %q", out)
 	}
 	follows.awaitNote("2")
-	there.fails2(t, 1, "how the programs stand is not known", "set", ns, "LEVEL=3", "-wait", "1m")
+	there.mustFailAfterPreview(t, 1, "how the programs stand is not known", "set", ns, "LEVEL=3", "-wait", "1m")
 	follows.awaitNote("3")
 }
 

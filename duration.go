@@ -70,7 +70,7 @@ func parseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, nil
 	}
-	seconds, ok := parseSeconds(plainWords(text))
+	seconds, ok := parseSeconds(normalizeWords(text))
 	if !ok || seconds > century {
 		return 0, errors.New("expected a duration such as 30s, 5m or 1d")
 	}

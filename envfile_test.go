@@ -150,7 +150,7 @@ func FuzzEnvFile(f *testing.F) {
 // incompatibleParsers returns the names of those who read a value in another way than get prints it.
 func incompatibleParsers(value string) string {
 	var names []string
-	for _, r := range dotenvReaders {
+	for _, r := range dotenvParsers {
 		if value != "" && r.misreads(value, shellQuote(value)) {
 			names = append(names, r.name)
 		}

@@ -405,9 +405,9 @@ func TestReadNewest(t *testing.T) {
 			writer.put(t, ns, key, value)
 
 			began := time.Now()
-			code, out, log := shells[reader].call("", "get", ns, key)
+			code, out, log := shells[reader].run("", "get", ns, key)
 			took[i] = time.Since(began)
-			saysOld := saidBeside.MatchString(log)
+			saysOld := benignNotes.MatchString(log)
 			if saysOld {
 				old.Add(1)
 			}
@@ -428,11 +428,11 @@ func TestReadNewest(t *testing.T) {
 	other := followers[0]
 	s := newShell(t, adminKey, other)
 	leader.put(t, "read-new", "A", "1")
-	if code, out, log := s.call("", "get", "read-new"); !saidBeside.MatchString(log) && (code != 0 || out != "A=1\n") {
+	if code, out, log := s.run("", "get", "read-new"); !benignNotes.MatchString(log) && (code != 0 || out != "A=1\n") {
 		t.Errorf("of a new namespace get prints %q, %s", out, log)
 	}
 	c.converge()
-	if code, out := s.terminal(nil, "get", "read-new", "A"); code != 0 || saidBeside.ReplaceAllString(strings.ReplaceAll(out, "\r", ""), "") != "1\n" {
+	if code, out := s.runInTerminal(nil, "get", "read-new", "A"); code != 0 || benignNotes.ReplaceAllString(strings.ReplaceAll(out, "\r", ""), "") != "1\n" {
 		t.Errorf("get on a terminal: exit status %d, %q", code, out)
 	}
 
@@ -445,9 +445,9 @@ func TestReadNewest(t *testing.T) {
 		"log read-new -json": `"newValue":"1"`, "get read-new": "A=1\n", "get read-new A": "1", "get read-new,read-new": "A=1\n", "get read-newer": "", "get read-new NONE": "",
 	} {
 		all.Go(func() error {
-			code, out, log := s.call("", strings.Fields(args)...)
+			code, out, log := s.run("", strings.Fields(args)...)
 			said := strings.Count(log, "\n")
-			if (code == 0) != (want != "") || !strings.Contains(out, want) || said != 1+code || !saidBeside.MatchString(log) {
+			if (code == 0) != (want != "") || !strings.Contains(out, want) || said != 1+code || !benignNotes.MatchString(log) {
 				t.Errorf("without a leader %s ends with %d, %q, %q", args, code, out, log)
 			}
 			return nil

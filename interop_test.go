@@ -240,7 +240,7 @@ func TestClients(t *testing.T) {
 func TestCompletion(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedCluster(t).leader())
-	s.ok("set", "complete-me", "LOG_LEVEL=info", "db/host=a")
+	s.mustRun("set", "complete-me", "LOG_LEVEL=info", "db/host=a")
 	exe := s.command().Path
 	if err := os.Symlink(exe, filepath.Join(s.dir, "confman")); err != nil {
 		t.Fatal(err)
@@ -527,7 +527,7 @@ func TestDotenvElsewhere(t *testing.T) {
 		writeFile(t, filepath.Join(dir, fmt.Sprint(i)), text)
 	}
 
-	for _, reader := range dotenvReaders {
+	for _, reader := range dotenvParsers {
 		read := dotenvElsewhere(t, reader.name, dir, len(values))
 		if read == nil {
 			t.Errorf("cannot run %s", reader.name)
@@ -761,7 +761,7 @@ func TestSecretPrograms(t *testing.T) {
 	n := sharedCluster(t).leader()
 	s := newShell(t, adminKey, n)
 	public := s.newAgeKey("age.key")
-	s.ok("set", "aged", "AGE_RECIPIENTS="+public)
+	s.mustRun("set", "aged", "AGE_RECIPIENTS="+public)
 	s.okWithStderr("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
 
 	opens := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
@@ -776,10 +776,10 @@ func TestSecretPrograms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if code, _, log := s.call("", "set", "aged", "TOKEN="+string(secret)); code != 0 {
+	if code, _, log := s.run("", "set", "aged", "TOKEN="+string(secret)); code != 0 {
 		t.Fatal(log)
 	}
-	if out := s.ok("get", "aged", "TOKEN"); out != "hunter3" {
+	if out := s.mustRun("get", "aged", "TOKEN"); out != "hunter3" {
 		t.Errorf("what age has sealed is %q", out)
 	}
 }

@@ -493,7 +493,7 @@ func TestJWTAuth(t *testing.T) {
 	for _, ns := range []string{"shop-production", "shop-staging"} {
 		n.put(t, ns, "k", "v")
 	}
-	code, out, log := s.call("", "key", "add", "shop-deploy", "-role", "admin", "-namespaces", "shop-production", "-from", "github",
+	code, out, log := s.run("", "key", "add", "shop-deploy", "-role", "admin", "-namespaces", "shop-production", "-from", "github",
 		"repository_id=74", "environment=production")
 	says := "a token of github with environment=production, repository_id=74 may now read and change shop-production; there is no key to hand out"
 	if code != 0 || out != "" || !strings.Contains(log, says) {
@@ -503,16 +503,16 @@ func TestJWTAuth(t *testing.T) {
 		"add repo -namespaces shop-staging -from github repository_id=74", "add pods -namespaces shop-* -from eu /kubernetes.io/namespace=shop",
 		"add devs -role admin -namespaces *-staging -reads * -from okta groups=dev", "add ana -role admin -from okta email=ana@acme.com",
 	} {
-		if code, _, log := s.call("", append([]string{"key"}, strings.Fields(line)...)...); code != 0 {
+		if code, _, log := s.run("", append([]string{"key"}, strings.Fields(line)...)...); code != 0 {
 			t.Fatalf("%s: %s", line, log)
 		}
 	}
-	s.fails(2, "also say which", "key", "add", "all", "-from", "github")
-	s.fails(2, "is a variable not set", "key", "add", "all", "-from", "")
-	s.fails(2, "is a variable not set", "key", "add", "all", "-from", "github", "repository_id=")
-	s.fails(1, "there is no issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
-	s.fails(1, "has no text that could be replaced", "key", "rotate", "repo")
-	if out := s.ok("key", "set", "repo", "-expires", "90d"); !strings.Contains(out, "github") || !strings.Contains(out, "repository_id=74") {
+	s.mustFail(2, "also say which", "key", "add", "all", "-from", "github")
+	s.mustFail(2, "is a variable not set", "key", "add", "all", "-from", "")
+	s.mustFail(2, "is a variable not set", "key", "add", "all", "-from", "github", "repository_id=")
+	s.mustFail(1, "there is no issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
+	s.mustFail(1, "has no text that could be replaced", "key", "rotate", "repo")
+	if out := s.mustRun("key", "set", "repo", "-expires", "90d"); !strings.Contains(out, "github") || !strings.Contains(out, "repository_id=74") {
 		t.Errorf("after a change of its rights the key is\n%s", out)
 	}
 
@@ -572,9 +572,9 @@ func TestJWTAuth(t *testing.T) {
 	writeFile(t, file, "none\n")
 	pod := newShell(t, "", n)
 	pod.env = append(pod.env, "CONFMAN_KEY_FILE="+file)
-	pod.fails(1, "which CONFMAN_KEY_FILE names", "get", "shop-staging", "k")
+	pod.mustFail(1, "which CONFMAN_KEY_FILE names", "get", "shop-staging", "k")
 	writeFile(t, file, eu.sign(kubernetesClaims)+"\n")
-	if out := pod.ok("get", "shop-staging", "k"); out != "v" {
+	if out := pod.mustRun("get", "shop-staging", "k"); out != "v" {
 		t.Errorf("with a token in a file: %q", out)
 	}
 
@@ -592,12 +592,12 @@ func TestJWTAuth(t *testing.T) {
 	defer ci.Close()
 	job := newShell(t, "", n)
 	job.env = append(job.env, "GITHUB_ACTIONS=true")
-	job.fails(1, "id-token: write", "get", "shop-production")
+	job.mustFail(1, "id-token: write", "get", "shop-production")
 	job.env = append(job.env, "ACTIONS_ID_TOKEN_REQUEST_URL="+ci.URL+"/?api-version=2.0", "ACTIONS_ID_TOKEN_REQUEST_TOKEN=job")
-	job.fails(1, "set CONFMAN_URL="+clusterURL, "get", "shop-production")
+	job.mustFail(1, "set CONFMAN_URL="+clusterURL, "get", "shop-production")
 	c.configure(func(doc map[string]any) { doc["Auth"].(map[string]any)["Url"] = n.url + "/" })
 	n.reload()
-	code, out, log = job.call("", "set", "shop-production", "DEPLOYED=yes")
+	code, out, log = job.run("", "set", "shop-production", "DEPLOYED=yes")
 	if code != 0 || out != "1 changed, revision "+fmt.Sprint(n.newest(t, "shop-production").Revision)+"\n" {
 		t.Errorf("a job sets a value: exit status %d, %q, %s", code, out, log)
 	}

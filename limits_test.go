@@ -49,13 +49,13 @@ func TestLargeNamespace(t *testing.T) {
 			if a := n.request(t, "PATCH", path+"?from=source", ""); a.status != 200 {
 				t.Errorf("copy of one key: %v", a)
 			}
-			if code, _, log := s.call("", "rm", tc.ns, "-y"); code != 0 {
+			if code, _, log := s.run("", "rm", tc.ns, "-y"); code != 0 {
 				t.Fatalf("rm: exit status %d, %s", code, log)
 			}
-			if code, _, _ := s.call("", "undo", full); code != 1 || n.request(t, "GET", path, "").status != 404 {
+			if code, _, _ := s.run("", "undo", full); code != 1 || n.request(t, "GET", path, "").status != 404 {
 				t.Errorf("undo without confirmation: exit status %d, want 1 and no change", code)
 			}
-			if code, _, log := s.call("", "undo", full, "-y"); code != 0 {
+			if code, _, log := s.run("", "undo", full, "-y"); code != 0 {
 				t.Fatalf("undo: exit status %d, %s", code, log)
 			}
 			if left := decodeDiff(t, n.request(t, "GET", path+"?diff="+full, "")); len(left) > 0 {

@@ -414,7 +414,7 @@ func (s *server) countConnection(_ net.Conn, now http.ConnState) {
 func confirmStart(ctx context.Context, cfg *config) error {
 	isBare := len(cfg.args) == 0
 	begins := !fileExists(filepath.Join(cfg.dir(), "raft.db"))
-	if !isBare || !begins || !canAsk() {
+	if !isBare || !begins || !isInteractive() {
 		return nil
 	}
 	named, _ := parseServerSpec(os.Getenv("CONFMAN_URL")) // it may be a link, with a key that nobody should see
@@ -429,7 +429,7 @@ func confirmStart(ctx context.Context, cfg *config) error {
 
 	answered := make(chan bool, 1)
 	go func() {
-		yes, err := askOnTerminal(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.dir()), yesOrNo)
+		yes, err := promptOnTTY(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.dir()), yesOrNo)
 		answered <- yes && err == nil
 	}()
 	select {
@@ -445,7 +445,7 @@ func confirmStart(ctx context.Context, cfg *config) error {
 
 // greets reports whether a server tells how to use it. One with a configuration file does so if it has made its own key, and somebody reads what it prints.
 func greets(cfg *config) bool {
-	return cfg.file == "" || cfg.ownsKey && terminal(os.Stdout)
+	return cfg.file == "" || cfg.ownsKey && isTerminal(os.Stdout)
 }
 
 // greet tells whoever has started a server how to use it. made says that its key is new.

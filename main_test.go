@@ -134,8 +134,8 @@ func TestStartIsAsked(t *testing.T) {
 	n := alone(t) // it has the usual ports
 	s := newHomeShell(t)
 	s.dir = n.cwd
-	s.env = append(s.env, "CI=", "CONFMAN_URL="+unreachable+"/#key="+adminKey)
-	question := "you use the server at " + unreachable
+	s.env = append(s.env, "CI=", "CONFMAN_URL="+unreachableURL+"/#key="+adminKey)
+	question := "you use the server at " + unreachableURL
 	answer := func(typed string) func(string) string {
 		return func(printed string) string {
 			if strings.HasSuffix(printed, "[y/n] ") {
@@ -145,7 +145,7 @@ func TestStartIsAsked(t *testing.T) {
 		}
 	}
 	for _, typed := range []string{"n\n", "\x03"} {
-		code, out := s.terminal(answer(typed))
+		code, out := s.runInTerminal(answer(typed))
 		if code != 1 || !strings.Contains(out, question+".") || !strings.Contains(out, " -h lists the commands") || fileExists(filepath.Join(s.dir, "data")) {
 			t.Errorf("after %q: exit status %d, %s", typed, code, out)
 		}
@@ -159,17 +159,17 @@ func TestStartIsAsked(t *testing.T) {
 		return ""
 	}
 	isAnswered := false
-	code, out := s.terminal(func(printed string) string {
+	code, out := s.runInTerminal(func(printed string) string {
 		if !isAnswered && strings.HasSuffix(printed, "[y/n] ") {
 			isAnswered = true
-			s.tty.WriteString("y\n")
+			s.ptmx.WriteString("y\n")
 		}
 		return greeted(printed)
 	})
 	if code != 0 || !strings.Contains(out, "/#key=cm_") {
 		t.Errorf("after yes: exit status %d, %s", code, out)
 	}
-	if code, out := s.terminal(greeted); code != 0 || strings.Contains(out, question) {
+	if code, out := s.runInTerminal(greeted); code != 0 || strings.Contains(out, question) {
 		t.Errorf("the second start: exit status %d, %s", code, out)
 	}
 	if b, err := os.ReadFile(filepath.Join(s.dir, "data", ".gitignore")); string(b) != "*\n" {
@@ -181,7 +181,7 @@ func TestStartIsAsked(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(s.dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if code, out := s.terminal(greeted, "-config", "confman.json"); code != 0 {
+	if code, out := s.runInTerminal(greeted, "-config", "confman.json"); code != 0 {
 		t.Errorf("in a project with a directory data: exit status %d, %s", code, out)
 	}
 	if fileExists(filepath.Join(s.dir, "data", ".gitignore")) || !fileExists(filepath.Join(s.dir, "data", "node1", ".gitignore")) {

@@ -172,7 +172,7 @@ func runBlocks(t *testing.T, all []block, stage string) (printed []string) {
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode, "HOME="+dir)
 	cmd.WaitDelay = 5 * time.Second
 	out, err := cmd.Output()
-	out = regexp.MustCompile("confman: (?:"+tookLong+")\n").ReplaceAll(out, nil)
+	out = regexp.MustCompile("confman: (?:"+slowServerPattern+")\n").ReplaceAll(out, nil)
 	out = bytes.ReplaceAll(out, []byte(dir), []byte("/root")) // the home
 	printed = strings.Split(strings.ReplaceAll(string(out), "\r", ""), "\x1e")
 	for i, s := range printed {
@@ -259,7 +259,7 @@ func TestMove(t *testing.T) {
 	const password = "it's $HOME \"q\" \\n\nline 2"
 	for i, line := range linesOfSection(t, "Move in") {
 		ns := fmt.Sprint("moved-", i)
-		s.ok("set", ns, "AGE_RECIPIENTS="+recipient)
+		s.mustRun("set", ns, "AGE_RECIPIENTS="+recipient)
 		output := ""
 		if _, kind, isKubernetes := strings.Cut(line, "kubectl get "); isKubernetes {
 			kind, _, _ = strings.Cut(kind, " ")
@@ -267,7 +267,7 @@ func TestMove(t *testing.T) {
 		}
 		run(output + strings.Replace(line, "confman set web", "confman set "+ns, 1))
 		for key, want := range map[string]string{"DB_HOST": "10.0.0.7", "DB_PASSWORD": password, "DB_POOL": "20"} {
-			if got := s.ok("get", ns, key); got != want {
+			if got := s.mustRun("get", ns, key); got != want {
 				t.Errorf("%s: %s is %q, want %q", line, key, got, want)
 			}
 			isSecret := strings.HasPrefix(n.get(t, ns, key).Value, "-----BEGIN AGE")
@@ -451,13 +451,13 @@ func TestGreetsWithFile(t *testing.T) {
 	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), authority)
 	s.configureOne(t, `"Tls": {"Cert": "api.crt", "Key": "api.key"}`)
 
-	code, out := s.terminal(func(printed string) string {
+	code, out := s.runInTerminal(func(printed string) string {
 		request := regexp.MustCompile(`(?m)^curl .*\r$`).FindString(printed)
 		if request == "" {
 			return ""
 		}
 		link := regexp.MustCompile(`https://\S+/ca=[0-9a-f]{64}`).FindString(printed)
-		if out := s.ok("login", link); !strings.HasPrefix(out, "you are admin (role admin) at 127.0.0.1:") {
+		if out := s.mustRun("login", link); !strings.HasPrefix(out, "you are admin (role admin) at 127.0.0.1:") {
 			t.Errorf("login with %q prints %s", link, out)
 		}
 		sh := exec.Command("sh", "-c", strings.TrimSpace(request))

@@ -249,7 +249,7 @@ func TestOIDCLogin(t *testing.T) {
 	c.nodes[0].put(t, "shop", "k", "v")
 	keyAdd := func(args string) {
 		t.Helper()
-		if code, _, log := s.call("", append([]string{"key"}, strings.Fields(args)...)...); code != 0 {
+		if code, _, log := s.run("", append([]string{"key"}, strings.Fields(args)...)...); code != 0 {
 			t.Fatalf("key %s: %s", args, log)
 		}
 	}
@@ -261,7 +261,7 @@ func TestOIDCLogin(t *testing.T) {
 	}
 
 	allowed := "acme must allow confman to send people back to " + address + "/login/callback"
-	if code, out, _ := s.call("", "-check", "-config", c.config, "-node", "node1"); code != 0 || !strings.Contains(out, allowed) {
+	if code, out, _ := s.run("", "-check", "-config", c.config, "-node", "node1"); code != 0 || !strings.Contains(out, allowed) {
 		t.Errorf("-check prints %s", out)
 	}
 
@@ -280,7 +280,7 @@ func TestOIDCLogin(t *testing.T) {
 	// With confman login on a terminal.
 	home := newHomeShell(t)
 	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=zitadel`)
-	code, out := home.terminal(func(printed string) string {
+	code, out := home.runInTerminal(func(printed string) string {
 		to := link.FindString(printed)
 		if !strings.Contains(printed, "API key: ") || to == "" {
 			return ""
@@ -291,10 +291,10 @@ func TestOIDCLogin(t *testing.T) {
 	if code != 0 || !strings.Contains(out, "you are ana@acme.com (role admin of shop, until ") {
 		t.Errorf("confman login: exit status %d, %s", code, out)
 	}
-	if out := home.ok("get", "shop", "k"); out != "v" {
+	if out := home.mustRun("get", "shop", "k"); out != "v" {
 		t.Errorf("after confman login there is %q", out)
 	}
-	if code, out := newHomeShell(t).terminal(replyTo("API key: ", adminKey+"\n"), "login", address); code != 0 || !strings.Contains(out, "you are ops@test") {
+	if code, out := newHomeShell(t).runInTerminal(replyTo("API key: ", adminKey+"\n"), "login", address); code != 0 || !strings.Contains(out, "you are ops@test") {
 		t.Errorf("the same prompt with an API key: exit status %d, %s", code, out)
 	}
 	e := c.nodes[0].request(t, "GET", "/api/v1/audit?consistent&limit=1", "")
@@ -393,11 +393,11 @@ func TestOIDCLogin(t *testing.T) {
 		}
 		return nil
 	})
-	if out := s.ok("key"); !strings.Contains(out, "eva@acme.com") || !strings.Contains(out, "what all may") {
+	if out := s.mustRun("key"); !strings.Contains(out, "eva@acme.com") || !strings.Contains(out, "what all may") {
 		t.Errorf("the list of keys is\n%s", out)
 	}
-	s.fails(1, "has the rights of the keys that fit", "key", "set", "eva@acme.com", "-role", "admin")
-	if _, _, log := s.call("", "key", "rm", "eva@acme.com"); !strings.Contains(log, "eva@acme.com is signed out everywhere") {
+	s.mustFail(1, "has the rights of the keys that fit", "key", "set", "eva@acme.com", "-role", "admin")
+	if _, _, log := s.run("", "key", "rm", "eva@acme.com"); !strings.Contains(log, "eva@acme.com is signed out everywhere") {
 		t.Errorf("key rm says %q", log)
 	}
 	select {

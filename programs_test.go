@@ -182,7 +182,7 @@ func TestProgramsBounded(t *testing.T) {
 func (s *shell) awaitPrograms(ns, want string) {
 	s.tb.Helper()
 	eventually(s.tb, waitTimeout, func() error {
-		if _, out, log := s.call("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
+		if _, out, log := s.run("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
 			time.Sleep(250 * time.Millisecond)
 			return fmt.Errorf("confman programs prints %q and %q, want %s", out, log, want)
 		}
@@ -196,7 +196,7 @@ func TestProgramsRun(t *testing.T) {
 	c := sharedSingle(t)
 	n, ns := c.nodes[0], "programs-run"
 	s := newShell(t, adminKey, c.nodes...)
-	s.fails(1, "there is no namespace programs-run", "programs", ns)
+	s.mustFail(1, "there is no namespace programs-run", "programs", ns)
 	n.put(t, ns, "LEVEL", "1")
 	first := n.newest(t, ns).Revision
 	v := s.newService(ns, "--", "sh", "-c", noting)
@@ -239,7 +239,7 @@ func TestWaitTurn(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
-	if out := s.ok("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no program is known that runs with "+ns) {
+	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no program is known that runs with "+ns) {
 		t.Errorf("without a program: %q", out)
 	}
 
@@ -248,7 +248,7 @@ func TestWaitTurn(t *testing.T) {
 	there := newPending(t, n)
 	there.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
 	s.awaitPrograms(ns, "api@srv3 .* waiting until")
-	if out := s.ok("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs run with it; api@srv3 is waiting until ") {
+	if out := s.mustRun("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs run with it; api@srv3 is waiting until ") {
 		t.Errorf("a program waits for its turn: %q", out)
 	}
 
@@ -256,15 +256,15 @@ func TestWaitTurn(t *testing.T) {
 		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
 	}
 	say(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
-	s.fails2(t, 1, "0 of 1 programs run with it; not yet: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
+	s.mustFailAfterPreview(t, 1, "0 of 1 programs run with it; not yet: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
 	say(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
-	s.fails2(t, 1, "api@srv3 failed: exit status 3; a program that fails goes on with the settings from before", "set", ns, "LEVEL=5", "-wait", "1m")
-	if _, said := s.terminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(said, "starts again: api@srv3") {
+	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; a program that fails goes on with the settings from before", "set", ns, "LEVEL=5", "-wait", "1m")
+	if _, said := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(said, "starts again: api@srv3") {
 		t.Errorf("on a terminal: %q", said)
 	}
 
-	s.fails(2, "such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
-	s.fails(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
+	s.mustFail(2, "such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
+	s.mustFail(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
 }
 
 // TestWaitUnreadNode checks that -wait fails, and names the node, while a node's programs are
@@ -281,16 +281,16 @@ func TestWaitUnreadNode(t *testing.T) {
 	down.stop()
 
 	s := newShell(t, adminKey, leader)
-	s.fails2(t, 1, down.id, "set", ns, "LEVEL=2", "-wait", "1s")
-	if got := s.ok("get", ns, "LEVEL"); got != "2" {
+	s.mustFailAfterPreview(t, 1, down.id, "set", ns, "LEVEL=2", "-wait", "1s")
+	if got := s.mustRun("get", ns, "LEVEL"); got != "2" {
 		t.Errorf("LEVEL = %q, want 2", got)
 	}
-	if code, _, log := s.call("", "programs", ns); code != 0 || !strings.Contains(log, down.id) {
+	if code, _, log := s.run("", "programs", ns); code != 0 || !strings.Contains(log, down.id) {
 		t.Errorf("programs: exit status %d, %q; want 0 and a warning about %s", code, log, down.id)
 	}
 
 	down.start()
-	s.ok("set", ns, "LEVEL=3", "-wait", "5m")
+	s.mustRun("set", ns, "LEVEL=3", "-wait", "5m")
 }
 
 // TestDurationFlags checks that every duration flag accepts the units that -revert accepts.

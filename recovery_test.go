@@ -33,13 +33,13 @@ func TestBackupStale(t *testing.T) {
 	c.nodes[2].kill()
 	s := newShell(t, adminKey, last)
 	eventually(t, waitTimeout, func() error {
-		code, out, log := s.call("", "backup", file)
+		code, out, log := s.run("", "backup", file)
 		if code != 1 || !strings.Contains(log, "confman backup -stale takes what this one has") {
 			return fmt.Errorf("backup: exit status %d, %s%s", code, out, log)
 		}
 		return nil
 	})
-	if out := s.ok("backup", "-stale", file); !strings.HasPrefix(out, "revision 1 is in ") {
+	if out := s.mustRun("backup", "-stale", file); !strings.HasPrefix(out, "revision 1 is in ") {
 		t.Errorf("backup -stale prints %q", out)
 	}
 }

@@ -208,17 +208,17 @@ func TestRules(t *testing.T) {
 	c := sharedSingle(t)
 	n := c.leader()
 	s := newShell(t, adminKey, c.nodes...)
-	s.ok("set", "ruled-web", "LEVEL=old", "POOL=20")
-	code, out, log := s.call("", "set", "ruled.rules", "RULES_FOR=ruled-*", "LEVEL=debug|info", "POOL=1..100", "DB_PASSWORD=.{12,}")
+	s.mustRun("set", "ruled-web", "LEVEL=old", "POOL=20")
+	code, out, log := s.run("", "set", "ruled.rules", "RULES_FOR=ruled-*", "LEVEL=debug|info", "POOL=1..100", "DB_PASSWORD=.{12,}")
 	want := "confman: 3 rules now hold for ruled-web; LEVEL in ruled-web breaks one, and stays until somebody changes it\n"
-	if code != 0 || saidBeside.ReplaceAllString(log, "") != want {
+	if code != 0 || benignNotes.ReplaceAllString(log, "") != want {
 		t.Errorf("set of rules: exit status %d, %s%s", code, out, log)
 	}
-	s.fails(1, "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n", "set", "ruled-web", "POOL=zwanzig")
-	s.fails(1, "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n", "set", "ruled-web", "POOL=zwanzig", "-revert", "1h")
-	s.fails(1, "RULES_FOR must not name ruled-web itself", "set", "ruled-web", "RULES_FOR=ruled-web", "POOL=always")
+	s.mustFail(1, "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n", "set", "ruled-web", "POOL=zwanzig")
+	s.mustFail(1, "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n", "set", "ruled-web", "POOL=zwanzig", "-revert", "1h")
+	s.mustFail(1, "RULES_FOR must not name ruled-web itself", "set", "ruled-web", "RULES_FOR=ruled-web", "POOL=always")
 	s.env = append(s.env, "EDITOR=sed -i s/20/200/")
-	if code, _, log := s.call("", "edit", "ruled-web"); code != 1 || !strings.HasPrefix(saidBeside.ReplaceAllString(log, ""), "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n") {
+	if code, _, log := s.run("", "edit", "ruled-web"); code != 1 || !strings.HasPrefix(benignNotes.ReplaceAllString(log, ""), "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n") {
 		t.Errorf("edit: exit status %d, %s", code, log)
 	}
 
@@ -230,16 +230,16 @@ func TestRules(t *testing.T) {
 		fmt.Fprintf(&file, "N%04d=wrong%d\n", i, i)
 	}
 	file.WriteString("RIGHT=1\n")
-	if code, _, log := s.call(rules.String(), "set", "ruled.large"); code != 0 {
+	if code, _, log := s.run(rules.String(), "set", "ruled.large"); code != 0 {
 		t.Fatalf("set of many rules: %s", log)
 	}
-	code, out, log = s.call(file.String(), "set", "ruled-large")
-	lines := strings.Split(strings.TrimSuffix(saidBeside.ReplaceAllString(log, ""), "\n"), "\n")
+	code, out, log = s.run(file.String(), "set", "ruled-large")
+	lines := strings.Split(strings.TrimSuffix(benignNotes.ReplaceAllString(log, ""), "\n"), "\n")
 	isNamed := len(lines) == 51 && lines[0] == "confman: N0000 must be 0..0, says ruled.large" && lines[50] == "confman: and 9949 more; nothing was changed"
 	if code != 1 || out != "" || !isNamed || strings.Contains(log, "wrong") {
 		t.Errorf("set of a large file: exit status %d, %s, %d lines: %.200s … %s", code, out, len(lines), log, lines[len(lines)-1])
 	}
-	s.fails(1, "there is no namespace", "get", "ruled-large")
+	s.mustFail(1, "there is no namespace", "get", "ruled-large")
 
 	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != "POOL must be 1..100, says ruled.rules; nothing was changed\n" {
 		t.Errorf("Consul's API: %v", a)

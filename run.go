@@ -68,7 +68,7 @@ func (c *runCmd) parse(args []string) ([]string, error) {
 }
 
 func (c *runCmd) check(args []string) (err error) {
-	if args[1] != "" && strings.Trim(args[1], longDashes) == "" {
+	if args[1] != "" && strings.Trim(args[1], typographicDashes) == "" {
 		return fmt.Errorf("%s is a typographic dash; type --", args[1])
 	}
 	if len(args) > 3 && args[2] == "--" && validNamespace(args[1]) {

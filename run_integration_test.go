@@ -197,15 +197,15 @@ func TestRunEnds(t *testing.T) {
 	n.put(t, ns, "LEVEL", "1")
 
 	writeFile(t, filepath.Join(s.dir, "script"), "echo")
-	s.fails(127, "there is no command no-such-command", "run", ns, "--", "no-such-command")
-	s.fails(127, "there is no command no-such-command", "run", "-once", ns, "--", "no-such-command")
-	s.fails(126, "chmod +x", "run", ns, "--", "./script")
+	s.mustFail(127, "there is no command no-such-command", "run", ns, "--", "no-such-command")
+	s.mustFail(127, "there is no command no-such-command", "run", "-once", ns, "--", "no-such-command")
+	s.mustFail(126, "chmod +x", "run", ns, "--", "./script")
 	if err := os.Chmod(filepath.Join(s.dir, "script"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	s.fails(126, "#!/bin/sh", "run", ns, "--", "./script")
+	s.mustFail(126, "#!/bin/sh", "run", ns, "--", "./script")
 	writeFile(t, filepath.Join(s.dir, "script"), "#!/no/such/shell")
-	s.fails(127, "its first line names", "run", ns, "--", "./script")
+	s.mustFail(127, "its first line names", "run", ns, "--", "./script")
 	for signal, want := range map[string]string{"HUP": "signal: hangup", "INT": "signal: interrupt", "TERM": "signal: terminated", "KILL": "signal: killed",
 		"USR1": "exit status 138", "ABRT": "exit status 134"} {
 		cmd := s.command("run", ns, "--", "sh", "-c", "kill -"+signal+" $$")
@@ -497,7 +497,7 @@ while 1: time.sleep(1)'`
 				cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 				cmd.WaitDelay = time.Second
 				out, err := cmd.CombinedOutput()
-				if err != nil || strings.Contains(saidBeside.ReplaceAllString(string(out), ""), "confman:") {
+				if err != nil || strings.Contains(benignNotes.ReplaceAllString(string(out), ""), "confman:") {
 					t.Errorf("with RUN=%q: %v, %s", run, err, out)
 				}
 				results = append(results, w.noted())
@@ -643,10 +643,10 @@ sleep 600 & wait`
 		return ""
 	}
 	eventually(t, waitTimeout, func() error { // a node that does not answer at once is left out
-		if _, said := s.terminal(no, "rm", ns); !regexp.MustCompile(`starts again: one@\S+, three@\S+, two@\S+; at its next start: bash@`).MatchString(said) {
+		if _, said := s.runInTerminal(no, "rm", ns); !regexp.MustCompile(`starts again: one@\S+, three@\S+, two@\S+; at its next start: bash@`).MatchString(said) {
 			return fmt.Errorf("on a terminal the change says %q", said)
 		}
-		code, out, log := s.call("", "set", ns, "DB_POOL=10", "-wait", "1m")
+		code, out, log := s.run("", "set", ns, "DB_POOL=10", "-wait", "1m")
 		if code != 0 || !regexp.MustCompile(`^nothing to change\n3 of 3 programs run with it; at its next start: bash@\S+\n$`).MatchString(out) {
 			return fmt.Errorf("what has changed nothing says how the programs stand: %d, %q, %q", code, out, log)
 		}
@@ -654,11 +654,11 @@ sleep 600 & wait`
 	})
 
 	s = newShell(t, adminKey, c.nodes[1]) // which knows of the one that fails by itself
-	code, out, log := s.call("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
+	code, out, log := s.run("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
 	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; the change was taken back as revision \d+\n$`).MatchString(log) {
 		t.Errorf("a change that one does not like: %d, %q, %q", code, out, log)
 	}
-	if now := s.ok("get", ns, "DB_POOL"); now != "10" {
+	if now := s.mustRun("get", ns, "DB_POOL"); now != "10" {
 		t.Errorf("DB_POOL is %q afterwards", now)
 	}
 	if all := replicas[1].noted(); strings.Join(all, " ") != "10 10" {
@@ -867,7 +867,7 @@ func TestRun(t *testing.T) {
 	urls := s.env[1]
 	s.env[1] = "CONFMAN_URL=" + frozen.url + "," + c.leader().url
 	eventually(t, waitTimeout, func() error {
-		if code, _, log := s.call("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starts with the settings from") {
+		if code, _, log := s.run("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starts with the settings from") {
 			return fmt.Errorf("beside a frozen node: exit status %d, %s", code, log)
 		}
 		return nil
@@ -877,7 +877,7 @@ func TestRun(t *testing.T) {
 
 	// Where no node is ready the last settings are used. One that has lost its state, as after a power cut, cannot tell whether this key is right.
 	s.env[2] = "CONFMAN_KEY=" + c.putAPIKey("program", `{"role":"reader"}`)
-	s.ok("run", "web", "--", "true")
+	s.mustRun("run", "web", "--", "true")
 	for _, n := range c.nodes {
 		n.kill()
 	}
@@ -906,5 +906,5 @@ func TestRun(t *testing.T) {
 	// A key that is refused is an error, although there are settings that were kept for it.
 	c.deleteAPIKey("program")
 	c.waitKeyKnown(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)
-	s.fails(1, "API key", "run", "web", "--", "true")
+	s.mustFail(1, "API key", "run", "web", "--", "true")
 }

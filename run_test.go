@@ -149,7 +149,7 @@ func TestRunLayers(t *testing.T) {
 	if a := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); a.status != http.StatusNoContent {
 		t.Fatalf("the namespace is not removed: %v", a)
 	}
-	if out := s.ok("run", "run-layers-common,run-layers-shop", "--", "sh", "-c", `echo "$LEVEL"`); out != "common\n" {
+	if out := s.mustRun("run", "run-layers-common,run-layers-shop", "--", "sh", "-c", `echo "$LEVEL"`); out != "common\n" {
 		t.Errorf("beside a removed namespace the program has %q", out)
 	}
 	n.put(t, "run-layers-shop", "LEVEL", "again")
@@ -158,9 +158,9 @@ func TestRunLayers(t *testing.T) {
 	v.awaitNote("common")
 	n.delete(t, "run-layers-common", "LEVEL")
 	v.awaitWord("goes on with the settings that it has")
-	s.fails(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
+	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
 	v.end(7)
-	s.fails(1, "there is no namespace run-layers-comon; look at its spelling", "run", "run-layers-comon,run-layers-shop", "--", "true")
+	s.mustFail(1, "there is no namespace run-layers-comon; look at its spelling", "run", "run-layers-comon,run-layers-shop", "--", "true")
 }
 
 // TestRunBack: a program that does not like a change gets back the settings that it had, and the next change is tried again.
@@ -234,7 +234,7 @@ func TestRunBack(t *testing.T) {
 	n.put(t, ns, "LEVEL", "bad")
 
 	// Another command never had these settings. It just fails.
-	if code, out, log := s.call("", "run", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`); code != 3 || out != "bad\n" || saidBeside.ReplaceAllString(log, "") != "" {
+	if code, out, log := s.run("", "run", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`); code != 3 || out != "bad\n" || benignNotes.ReplaceAllString(log, "") != "" {
 		t.Errorf("a command that fails at once: exit status %d, %q, %q", code, out, log)
 	}
 }
@@ -254,7 +254,7 @@ func TestRunOnce(t *testing.T) {
 	if err != nil || len(lines) != 3 || lines[0] != lines[1] {
 		t.Errorf("the process and its program print %q (%v)", out, err)
 	}
-	s.fails(2, "-once is for a job", "run", "-once", "-splay", "0s", ns, "--", "true")
+	s.mustFail(2, "-once is for a job", "run", "-once", "-splay", "0s", ns, "--", "true")
 }
 
 // TestRunManual: the manual has each flag with its default, and its service starts a program as confman run takes it.
@@ -354,7 +354,7 @@ func TestRunTogether(t *testing.T) {
 	c.nodes[0].put(t, ns, "LEVEL", "yesterday")
 	r := newRelay(t, c.nodes[0])
 	s := newShell(t, adminKey, &node{url: r.url})
-	s.ok("run", ns, "--", "true") // the settings are kept now
+	s.mustRun("run", ns, "--", "true") // the settings are kept now
 	r.isOpen.Store(false)
 	c.nodes[0].put(t, ns, "LEVEL", "today")
 
@@ -389,7 +389,7 @@ func TestRunSignIn(t *testing.T) {
 		}
 	})
 	s := newShell(t, adminKey, &node{url: url})
-	s.ok("run", ns, "--", "true")
+	s.mustRun("run", ns, "--", "true")
 	signedIn.Store(false)
 	v := s.newService(ns, "--", "sh", "-c", noting)
 	other := newShell(t, adminKey, &node{url: url}).newService(ns, "--", "sh", "-c", noting)
@@ -432,8 +432,8 @@ func TestRunNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.env = append(s.env, "USER=me")
-	s.ok("set", "run-names", "http_proxy=a", "db/host=b", "home=c", "user=d", "PATH="+bin+":/bin")
-	code, out, log := s.call("", "run", "run-names", "--", "hello")
+	s.mustRun("set", "run-names", "http_proxy=a", "db/host=b", "home=c", "user=d", "PATH="+bin+":/bin")
+	code, out, log := s.run("", "run", "run-names", "--", "hello")
 	if code != 0 || out != "a a b c me\n" || !strings.Contains(log, "the key home does not replace HOME") {
 		t.Errorf("exit status %d, %q, %q", code, out, log)
 	}

@@ -217,7 +217,7 @@ func keygenAge(w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if file != "" || terminal(os.Stderr) {
+	if file != "" || isTerminal(os.Stderr) {
 		warnf("who can open the secrets of NS lets you open them with: confman share NS YOUR-NAME %s", keys[0])
 	}
 	for _, key := range keys {

@@ -116,11 +116,11 @@ func TestServerSideEncryption(t *testing.T) {
 func (s *shell) newAgeKey(name string) (public string) {
 	s.tb.Helper()
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, name))
-	_, public, _ = s.call("", "-keygen", "age")
+	_, public, _ = s.run("", "-keygen", "age")
 	if !strings.HasPrefix(public, "age1") {
 		s.tb.Fatalf("-keygen age prints %q", public)
 	}
-	again := s.ok("-keygen", "age")
+	again := s.mustRun("-keygen", "age")
 	if info, err := os.Stat(filepath.Join(s.dir, name)); err != nil || info.Mode().Perm() != 0o600 || again != public {
 		s.tb.Errorf("the second time -keygen age prints %q, and its file is %v, %v", again, info, err)
 	}
@@ -130,7 +130,7 @@ func (s *shell) newAgeKey(name string) (public string) {
 // okWithStderr calls the client with some standard input, and wants it to succeed and to say something.
 func (s *shell) okWithStderr(what, stdin string, args ...string) {
 	s.tb.Helper()
-	if code, _, log := s.call(stdin, args...); code != 0 || !strings.Contains(log, what) {
+	if code, _, log := s.run(stdin, args...); code != 0 || !strings.Contains(log, what) {
 		s.tb.Errorf("confman %q: exit status %d, %s; want it to say %q", args, code, log, what)
 	}
 }
@@ -138,8 +138,8 @@ func (s *shell) okWithStderr(what, stdin string, args ...string) {
 // failsWithOneLine calls the client with some standard input, and wants one line that says why it fails. The secret is not in it.
 func (s *shell) failsWithOneLine(why, stdin string, args ...string) {
 	s.tb.Helper()
-	code, out, log := s.call(stdin, args...)
-	said, _, _ := strings.Cut(saidBeside.ReplaceAllString(log, ""), "Usage: confman ")
+	code, out, log := s.run(stdin, args...)
+	said, _, _ := strings.Cut(benignNotes.ReplaceAllString(log, ""), "Usage: confman ")
 	if code == 0 || out != "" || strings.Count(said, "\n") != 1 || !strings.Contains(log, why) || strings.Contains(log, "hunter") {
 		s.tb.Errorf("confman %q: exit status %d, %q, %s; want one line with %q", args, code, out, log, why)
 	}
@@ -158,24 +158,24 @@ func TestSecrets(t *testing.T) {
 	s.okWithStderr("look like passwords: API_KEY", "", "set", "web", "AGE_RECIPIENTS="+ana, "API_KEY=plain")
 	s.okWithStderr("sealed for 1 reader, last changed by ops@test", "hunter2\r\n", "set", "web", "-secret", "DB_PASSWORD")
 	s.okWithStderr("API_KEY was not sealed before", "A=1\nAPI_KEY=hunter3\nPEM=\"hunter4\\nend\"\n", "set", "web", "-secret=API_KEY,PEM")
-	if out := s.ok("get", "web", "-show"); out != "A=1\nAGE_RECIPIENTS="+ana+"\nAPI_KEY=hunter3\nDB_PASSWORD=hunter2\nPEM='hunter4\nend'\n" {
+	if out := s.mustRun("get", "web", "-show"); out != "A=1\nAGE_RECIPIENTS="+ana+"\nAPI_KEY=hunter3\nDB_PASSWORD=hunter2\nPEM='hunter4\nend'\n" {
 		t.Errorf("get -show prints %q", out)
 	}
 
-	_, written, note := s.call("", "get", "web")
+	_, written, note := s.run("", "get", "web")
 	if !strings.Contains(note, "written sealed: API_KEY, DB_PASSWORD, PEM") {
 		t.Errorf("get web says %q", note)
 	}
-	if code, out, log := s.call(written, "set", "web"); code != 0 || out != "nothing to change\n" {
+	if code, out, log := s.run(written, "set", "web"); code != 0 || out != "nothing to change\n" {
 		t.Errorf("secrets that are sealed already: %d, %q, %s", code, out, log)
 	}
 	s.okWithStderr("sealed for 1 reader", "AGE_RECIPIENTS="+ana+"\nB=hunter\nC=hunter\n", "set", "file", "-secret")
-	if out := s.ok("get", "file", "-show"); out != "AGE_RECIPIENTS="+ana+"\nB=hunter\nC=hunter\n" {
+	if out := s.mustRun("get", "file", "-show"); out != "AGE_RECIPIENTS="+ana+"\nB=hunter\nC=hunter\n" {
 		t.Errorf("-secret <FILE has set %q", out)
 	}
 
 	// Whoever sets a secret keeps it one. The same value changes nothing.
-	if code, out, log := s.call("", "set", "web", "DB_PASSWORD=hunter2"); code != 0 || out != "nothing to change\n" || !strings.Contains(log, "history of your shell") {
+	if code, out, log := s.run("", "set", "web", "DB_PASSWORD=hunter2"); code != 0 || out != "nothing to change\n" || !strings.Contains(log, "history of your shell") {
 		t.Errorf("the same secret again: %d, %q, %s", code, out, log)
 	}
 	s.okWithStderr("sealed for", `{"DB_PASSWORD":"hunter5","N":5}`, "set", "web")
@@ -183,39 +183,39 @@ func TestSecrets(t *testing.T) {
 	writeFile(t, filepath.Join(s.dir, "editor"), "#!/bin/sh\ngrep hunter \"$1\" && exit 1\nsed -i -e '/^DB_PASSWORD/s/(sealed)/hunter7/' -e s/^A=1/A=2/ \"$1\"\n")
 	s.env = append(s.env, "VISUAL=sh "+filepath.Join(s.dir, "editor"))
 	s.okWithStderr("sealed for", "", "edit", "web")
-	if out := s.ok("get", "web", "DB_PASSWORD"); out != "hunter7" {
+	if out := s.mustRun("get", "web", "DB_PASSWORD"); out != "hunter7" {
 		t.Errorf("after edit the secret is %q", out)
 	}
-	if out := s.ok("get", "web", "A"); out != "2" {
+	if out := s.mustRun("get", "web", "A"); out != "2" {
 		t.Errorf("after edit A is %q", out)
 	}
 
 	// Commas may be typed between the recipients, and a list is refused if nothing can be sealed for it.
-	s.ok("set", "commas", "AGE_RECIPIENTS="+ana+", "+bobs)
+	s.mustRun("set", "commas", "AGE_RECIPIENTS="+ana+", "+bobs)
 	if e := c.nodes[0].get(t, "commas", "AGE_RECIPIENTS"); e.Value != ana+" "+bobs {
 		t.Errorf("recipients with commas are stored as %q", e.Value)
 	}
 	s.failsWithOneLine("is a key of the age plugin yubikey", "", "set", "commas", "AGE_RECIPIENTS=age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3t")
 
 	// A copy is for the readers there. A new reader gets the old secrets by reseal.
-	s.ok("set", "live", "AGE_RECIPIENTS="+bobs)
+	s.mustRun("set", "live", "AGE_RECIPIENTS="+bobs)
 	s.okWithStderr("sealed for 1 reader", "", "copy", "web", "live", "DB_PASSWORD", "-y")
-	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "hunter7" {
+	if out := bob.mustRun("get", "live", "DB_PASSWORD"); out != "hunter7" {
 		t.Errorf("the copy is %q", out)
 	}
-	bob.ok("set", "own", "AGE_RECIPIENTS="+bobs)
+	bob.mustRun("set", "own", "AGE_RECIPIENTS="+bobs)
 	bob.okWithStderr("", "", "copy", "live", "own", "DB_PASSWORD", "-y")
-	if out := bob.ok("copy", "live", "own", "DB_PASSWORD", "-y"); out != "nothing to change\n" {
+	if out := bob.mustRun("copy", "live", "own", "DB_PASSWORD", "-y"); out != "nothing to change\n" {
 		t.Errorf("a second copy prints %q", out)
 	}
 	s.failsWithOneLine("sealed for others", "", "get", "live", "-show")
 	bob.okWithStderr("is not sealed for the readers of own", "", "copy", "web", "own", "PEM", "-y")
-	bob.ok("rm", "own", "-y")
+	bob.mustRun("rm", "own", "-y")
 	s.failsWithOneLine("a colleague who can open it types: confman share live YOUR-NAME "+ana, "", "get", "live", "DB_PASSWORD")
 	s.okWithStderr("look like passwords: DB_PASSWORD", "", "set", "plain", "DB_PASSWORD=visible")
 	c.nodes[0].request(t, "PUT", "/api/v1/config/plain/limits", `{"value":"a: 1","type":"yaml"}`)
 	s.okWithStderr("sealed for 1 reader", "", "copy", "plain", "live", "-y")
-	if out := bob.ok("get", "live", "DB_PASSWORD"); out != "visible" || !isEncrypted(c.nodes[0].get(t, "live", "DB_PASSWORD").Value) {
+	if out := bob.mustRun("get", "live", "DB_PASSWORD"); out != "visible" || !isEncrypted(c.nodes[0].get(t, "live", "DB_PASSWORD").Value) {
 		t.Errorf("a plain value over a secret is %q", out)
 	}
 	if e := c.nodes[0].get(t, "live", "limits"); e.Type != "yaml" || e.Value != "a: 1" {
@@ -227,22 +227,22 @@ func TestSecrets(t *testing.T) {
 	at := fmt.Sprint("web@", c.nodes[0].get(t, "web", "AGE_RECIPIENTS").Revision)
 	s.okWithStderr("sealed for 2 readers", "", "reseal", "web")
 	s.okWithStderr("the same secrets, sealed another time: API_KEY, DB_PASSWORD, PEM", "", "diff", at, "web")
-	if out := bob.ok("run", "web", "--", "sh", "-c", `printf "$API_KEY, readers: $AGE_RECIPIENTS"`); out != "hunter3, readers: " {
+	if out := bob.mustRun("run", "web", "--", "sh", "-c", `printf "$API_KEY, readers: $AGE_RECIPIENTS"`); out != "hunter3, readers: " {
 		t.Errorf("a program gets %q", out)
 	}
 
 	// Going back leaves the readers alone unless they are named.
 	s.okWithStderr("AGE_RECIPIENTS stays as it is", "", "undo", "web@2", "-y")
-	if out := s.ok("get", "web", "AGE_RECIPIENTS"); out != ana+" "+bobs {
+	if out := s.mustRun("get", "web", "AGE_RECIPIENTS"); out != ana+" "+bobs {
 		t.Errorf("after undo the readers are %q", out)
 	}
-	s.ok("undo", "web@2", "AGE_RECIPIENTS", "-y")
-	if out := s.ok("get", "web", "AGE_RECIPIENTS"); out != ana {
+	s.mustRun("undo", "web@2", "AGE_RECIPIENTS", "-y")
+	if out := s.mustRun("get", "web", "AGE_RECIPIENTS"); out != ana {
 		t.Errorf("after undo of them the readers are %q", out)
 	}
 
 	for _, args := range [][]string{{"log", "web"}, {"log", "web", "-json"}, {"diff", "web@3", "web"}, {"get", "web"}, {"get", "web", "-map"}, {"get", "web", "-json"}} {
-		_, out, log := s.call("", args...)
+		_, out, log := s.run("", args...)
 		if strings.Contains(out+log, "hunter") || out == "" {
 			t.Errorf("confman %q prints %s%s", args, out, log)
 		}
@@ -256,7 +256,7 @@ func TestSecrets(t *testing.T) {
 			t.Errorf("%s does not seal: %v", n.id, a)
 		}
 	}
-	s.ok("backup", "all.backup")
+	s.mustRun("backup", "all.backup")
 	for _, dir := range []string{c.dir, s.dir, bob.dir} {
 		checkNoPlaintext(t, dir, "editor")
 	}
@@ -288,7 +288,7 @@ func TestSecretErrors(t *testing.T) {
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
 	ana := s.newAgeKey("ana.key")
-	s.ok("set", "faults", "AGE_RECIPIENTS="+ana, "PORT=80")
+	s.mustRun("set", "faults", "AGE_RECIPIENTS="+ana, "PORT=80")
 	s.okWithStderr("sealed", "hunter2", "set", "faults", "-secret", "PASSWORD")
 	private, err := os.ReadFile(filepath.Join(s.dir, "ana.key"))
 	if err != nil {
@@ -306,10 +306,10 @@ func TestSecretErrors(t *testing.T) {
 	for _, name := range []string{"BIG", "BIGGER"} { // together too large for one revision
 		s.okWithStderr("sealed", strings.Repeat("x", maxSecretSize), "set", "faults", "-secret", name)
 	}
-	if code, out, log := s.call("", "reseal", "faults"); code != 0 || strings.Count(out, " changed, revision ") != 2 || !strings.Contains(log, "may have kept") {
+	if code, out, log := s.run("", "reseal", "faults"); code != 0 || strings.Count(out, " changed, revision ") != 2 || !strings.Contains(log, "may have kept") {
 		t.Errorf("reseal of large secrets: %d, %q, %s", code, out, log)
 	}
-	s.ok("rm", "faults", "BIG", "BIGGER")
+	s.mustRun("rm", "faults", "BIG", "BIGGER")
 
 	secret := n.get(t, "faults", "PASSWORD").Value
 	for _, damaged := range []string{secret[:len(secret)/2], secret[:len(secret)-60] + secret[len(secret)-40:], strings.Replace(secret, "\n", "\nhunter\n", 1)} {
@@ -317,8 +317,8 @@ func TestSecretErrors(t *testing.T) {
 		n.put(t, "faults", "CUT", damaged)
 		s.failsWithOneLine("CUT is a secret that cannot be opened: its age text is damaged; set it again", "", "run", "faults", "--", "echo", "started")
 	}
-	s.ok("rm", "faults", "CUT")
-	s.ok("set", "faults", "CUT=1")
+	s.mustRun("rm", "faults", "CUT")
+	s.mustRun("set", "faults", "CUT=1")
 	if e := n.get(t, "faults", "CUT"); e.Value != "1" {
 		t.Errorf("after a secret was deleted, its name has %+v", e)
 	}
@@ -339,10 +339,10 @@ func TestSecretErrors(t *testing.T) {
 		if e := n.get(t, "faults", key); !isEncrypted(e.Value) {
 			t.Errorf("an object has set %+v", e)
 		}
-		s.ok("rm", "faults", key)
+		s.mustRun("rm", "faults", key)
 	}
 
-	if _, _, log := s.call("", "set", "faults", "WORD=1", "PASSWORD=hunter2"); !strings.Contains(log, "PASSWORD is a secret, and") || strings.Contains(log, " WORD is") {
+	if _, _, log := s.run("", "set", "faults", "WORD=1", "PASSWORD=hunter2"); !strings.Contains(log, "PASSWORD is a secret, and") || strings.Contains(log, " WORD is") {
 		t.Errorf("a secret on the command line: %s", log)
 	}
 
@@ -350,7 +350,7 @@ func TestSecretErrors(t *testing.T) {
 	bob := newShell(t, adminKey, n)
 	bob.newAgeKey("bob.key")
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key")+":"+filepath.Join(bob.dir, "bob.key")+":"+filepath.Join(s.dir, "ana.key"))
-	if out := bob.ok("get", "faults", "PASSWORD"); out != "hunter2" {
+	if out := bob.mustRun("get", "faults", "PASSWORD"); out != "hunter2" {
 		t.Errorf("with two files of keys the secret is %q", out)
 	}
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"))
@@ -358,7 +358,7 @@ func TestSecretErrors(t *testing.T) {
 	writeFile(t, filepath.Join(bob.dir, "none.key"), "hunter2\n")
 	bob.failsWithOneLine("is no file of private keys", "", "run", "faults", "--", "echo", "started")
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE=data/age.key")
-	if code, _, log := bob.call("", "-keygen", "age"); code != 2 || !strings.Contains(log, "does not belong to the data") {
+	if code, _, log := bob.run("", "-keygen", "age"); code != 2 || !strings.Contains(log, "does not belong to the data") {
 		t.Errorf("-keygen age below data: %d, %s", code, log)
 	}
 }
@@ -368,14 +368,14 @@ func TestSecretPrompt(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
-	s.ok("set", "typed", "AGE_RECIPIENTS="+s.newAgeKey("ana.key"))
+	s.mustRun("set", "typed", "AGE_RECIPIENTS="+s.newAgeKey("ana.key"))
 	typed := func(text string) func(string) string {
 		return func(printed string) string {
 			if !strings.Contains(printed, "PASSWORD: ") {
 				return ""
 			}
 			eventually(t, waitTimeout, func() error {
-				state, err := unix.IoctlGetTermios(int(s.tty.Fd()), unix.TCGETS)
+				state, err := unix.IoctlGetTermios(int(s.ptmx.Fd()), unix.TCGETS)
 				if err == nil && state.Lflag&unix.ECHO != 0 {
 					return errors.New("the terminal shows what is typed")
 				}
@@ -384,16 +384,16 @@ func TestSecretPrompt(t *testing.T) {
 			return text
 		}
 	}
-	if code, out := s.terminal(typed("hunter2\n"), "set", "typed", "-secret", "PASSWORD"); code != 0 || strings.Contains(out, "hunter") {
+	if code, out := s.runInTerminal(typed("hunter2\n"), "set", "typed", "-secret", "PASSWORD"); code != 0 || strings.Contains(out, "hunter") {
 		t.Errorf("typed: %d, %s", code, out)
 	}
-	if out := s.ok("get", "typed", "PASSWORD"); out != "hunter2" {
+	if out := s.mustRun("get", "typed", "PASSWORD"); out != "hunter2" {
 		t.Errorf("what was typed is %q", out)
 	}
-	if code, out := s.terminal(typed("hunter3\nline 2\nline 3"), "set", "typed", "-secret", "PASSWORD"); code == 0 || !strings.Contains(out, "there are several lines") {
+	if code, out := s.runInTerminal(typed("hunter3\nline 2\nline 3"), "set", "typed", "-secret", "PASSWORD"); code == 0 || !strings.Contains(out, "there are several lines") {
 		t.Errorf("several lines: %d, %s", code, out)
 	}
-	if code, out := s.terminal(nil, "get", "typed"); code != 0 || !strings.Contains(out, "PASSWORD='(sealed)'") {
+	if code, out := s.runInTerminal(nil, "get", "typed"); code != 0 || !strings.Contains(out, "PASSWORD='(sealed)'") {
 		t.Errorf("a terminal shows %d, %s", code, out)
 	}
 }
@@ -403,7 +403,7 @@ func TestRunSecrets(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedCluster(t).leader())
 	public := s.newAgeKey("age.key")
-	s.ok("set", "sealed", "AGE_RECIPIENTS="+public)
+	s.mustRun("set", "sealed", "AGE_RECIPIENTS="+public)
 	s.okWithStderr("sealed", "one", "set", "sealed", "-secret", "LEVEL")
 	v := s.newService("sealed", "--", "sh", "-c", noting)
 	v.awaitNote("one")
@@ -430,7 +430,7 @@ func TestRunSecrets(t *testing.T) {
 		return nil
 	})
 	v.end(7)
-	s.ok("set", "sealed", "OTHER=1")
+	s.mustRun("set", "sealed", "OTHER=1")
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "lost.key"))
 	v = s.newService("sealed", "--", "sh", "-c", noting)
 	v.awaitWord("LEVEL is a secret that cannot be opened")
@@ -444,14 +444,14 @@ func TestDiffLayerSecrets(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
 	s.env = append(s.env, "XDG_CONFIG_HOME="+s.dir)
-	_, recipient, _ := s.call("", "-keygen", "age")
-	s.ok("set", "layer-common", "A=1")
+	_, recipient, _ := s.run("", "-keygen", "age")
+	s.mustRun("set", "layer-common", "A=1")
 	for ns, secret := range map[string]string{"layer-a": "one", "layer-b": "one", "layer-c": "two"} {
 		s.okWithStderr("", "", "set", ns, recipientsKey+"="+strings.TrimSpace(recipient))
 		s.okWithStderr("", secret, "set", ns, "-secret", "TOKEN")
 	}
 	for ns, want := range map[string]int{"layer-b": 0, "layer-c": 1} {
-		code, out, log := s.call("", "diff", "layer-common,layer-a", "layer-common,"+ns)
+		code, out, log := s.run("", "diff", "layer-common,layer-a", "layer-common,"+ns)
 		if code != want || strings.Contains(out, "TOKEN") != (want == 1) {
 			t.Errorf("diff with %s: exit status %d, %q, %q", ns, code, out, log)
 		}
@@ -492,59 +492,59 @@ func TestOfferEncryption(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	s.resetHome()
 
-	code, out := s.terminalWith(strings.NewReader(envFileWithPasswords), replyTo("[Y/n]", "\n"), "set", "shop")
+	code, out := s.runInTerminalWithStdin(strings.NewReader(envFileWithPasswords), replyTo("[Y/n]", "\n"), "set", "shop")
 	for _, want := range []string{"these look like passwords: DATABASE_URL, SMTP_PASS. Encrypt them?", "your private key is in ", "confman share shop NAME age1...", "4 changed"} {
 		if code != 0 || !strings.Contains(out, want) {
 			t.Errorf("set <FILE ends with %d and prints %q, want %q", code, out, want)
 		}
 	}
-	if out := s.ok("run", "shop", "--", "sh", "-c", `printf "$DATABASE_URL $SMTP_PASS $PORT"`); out != "postgres://u:hunter2@db/shop hunter3 8080" {
+	if out := s.mustRun("run", "shop", "--", "sh", "-c", `printf "$DATABASE_URL $SMTP_PASS $PORT"`); out != "postgres://u:hunter2@db/shop hunter3 8080" {
 		t.Errorf("a program gets %q", out)
 	}
 
 	// The second time the same file changes nothing and asks nothing. A new password there is asked about, and "no" stores it as it is.
-	if code, out := s.terminalWith(strings.NewReader(envFileWithPasswords), declineEncryption, "set", "shop"); code != 0 || !strings.Contains(out, "nothing to change") {
+	if code, out := s.runInTerminalWithStdin(strings.NewReader(envFileWithPasswords), declineEncryption, "set", "shop"); code != 0 || !strings.Contains(out, "nothing to change") {
 		t.Errorf("the same file again: %d, %q", code, out)
 	}
-	if _, out := s.terminal(replyTo("[Y/n]", "\n"), "set", "shop", "NEW_PASS=hunter4"); !strings.Contains(out, "1 changed") {
+	if _, out := s.runInTerminal(replyTo("[Y/n]", "\n"), "set", "shop", "NEW_PASS=hunter4"); !strings.Contains(out, "1 changed") {
 		t.Errorf("a new password: %q", out)
 	}
-	s.ok("backup", "all.backup")
+	s.mustRun("backup", "all.backup")
 	for _, dir := range []string{c.dir, s.dir} {
 		checkNoPlaintext(t, dir, "none")
 	}
 
-	if _, out := s.terminal(replyTo("[Y/n]", "n\n"), "set", "shop", "OTHER_PASS=visible"); !strings.Contains(out, "1 changed") {
+	if _, out := s.runInTerminal(replyTo("[Y/n]", "n\n"), "set", "shop", "OTHER_PASS=visible"); !strings.Contains(out, "1 changed") {
 		t.Errorf("a refused offer: %q", out)
 	}
-	if _, out := s.terminal(declineEncryption, "set", "shop", "OTHER_PASS=visible2"); strings.Contains(out, "these look") {
+	if _, out := s.runInTerminal(declineEncryption, "set", "shop", "OTHER_PASS=visible2"); strings.Contains(out, "these look") {
 		t.Errorf("what is readable there is asked about again: %q", out)
 	}
 
 	// Where programs may run that have no private key, Enter alone is no answer.
-	s.ok("set", "old", "PORT=1")
+	s.mustRun("set", "old", "PORT=1")
 	asked := replyTo("only if they have a private key. [y/n]", "\nn\n")
-	if code, out := s.terminal(asked, "set", "old", "SMTP_PASS=visible"); code != 0 || strings.Count(out, "[y/n]") != 2 || !strings.Contains(out, "1 changed") {
+	if code, out := s.runInTerminal(asked, "set", "old", "SMTP_PASS=visible"); code != 0 || strings.Count(out, "[y/n]") != 2 || !strings.Contains(out, "1 changed") {
 		t.Errorf("in an old namespace: %d, %q", code, out)
 	}
 
 	// Nobody is asked in a script, in CI, or with -y.
 	s.okWithStderr("-secret=SMTP_PASS encrypts them", "SMTP_PASS=visible\n", "set", "script")
-	if _, out := s.terminal(declineEncryption, "set", "quiet", "SMTP_PASS=visible", "-y"); !strings.Contains(out, "-secret=SMTP_PASS") || strings.Contains(out, "these look") {
+	if _, out := s.runInTerminal(declineEncryption, "set", "quiet", "SMTP_PASS=visible", "-y"); !strings.Contains(out, "-secret=SMTP_PASS") || strings.Contains(out, "these look") {
 		t.Errorf("with -y: %q", out)
 	}
 	s.env = append(s.env, "CI=true")
-	if _, out := s.terminal(declineEncryption, "set", "ci", "SMTP_PASS=visible"); strings.Contains(out, "Encrypt them?") {
+	if _, out := s.runInTerminal(declineEncryption, "set", "ci", "SMTP_PASS=visible"); strings.Contains(out, "Encrypt them?") {
 		t.Errorf("in CI: %q", out)
 	}
 
 	// In a container no question makes a key that is lost with it.
 	s.resetHome()
 	s.env = append(s.env, "KUBERNETES_SERVICE_HOST=10.0.0.1")
-	if code, out := s.terminal(replyTo("[Y/n]", "y\n"), "set", "pod", "SMTP_PASS=hunter5"); code != 1 || !strings.Contains(out, "nothing was changed: nobody can open secrets of pod yet") {
+	if code, out := s.runInTerminal(replyTo("[Y/n]", "y\n"), "set", "pod", "SMTP_PASS=hunter5"); code != 1 || !strings.Contains(out, "nothing was changed: nobody can open secrets of pod yet") {
 		t.Errorf("in a container: %d, %q", code, out)
 	}
-	s.fails(1, "there is no namespace", "get", "pod")
+	s.mustFail(1, "there is no namespace", "get", "pod")
 }
 
 // fakeTokens are tokens of known forms, put together here so that nobody takes them for real ones.
@@ -681,72 +681,72 @@ func TestShare(t *testing.T) {
 	bo, ana := newShell(t, adminKey, n), newShell(t, adminKey, n)
 	bos, anas := bo.newAgeKey("bo.key"), ana.newAgeKey("ana.key")
 	for _, ns := range []string{"shop-production", "shop-staging", "other"} {
-		bo.ok("set", ns, "AGE_RECIPIENTS="+bos, "PORT=1")
+		bo.mustRun("set", ns, "AGE_RECIPIENTS="+bos, "PORT=1")
 		bo.okWithStderr("sealed for 1 reader", "hunter2", "set", ns, "-secret", "DB_PASSWORD")
 	}
 	bo.failsWithOneLine("no public key of ana is known", "", "share", "shop-*", "ana", "-y")
 	bo.failsWithOneLine("invalid public key for ana", "", "share", "none", "ana", "hunter", "-y")
-	if code, _, log := bo.call("", "share", "shop-*", "ana", anas); code != 1 || !strings.Contains(log, "use -y") {
+	if code, _, log := bo.run("", "share", "shop-*", "ana", anas); code != 1 || !strings.Contains(log, "use -y") {
 		t.Errorf("in a script without -y: %d, %s", code, log)
 	}
 
 	bo.failsWithOneLine("there is no namespace sho", "", "share", "sho", "ana", anas, "-y")
-	bo.ok("share", "shop-*", "ana", anas, "-y")
-	if out := bo.ok("share", "shop-*", "ana", "-y"); out != "ana can open them already\n" {
+	bo.mustRun("share", "shop-*", "ana", anas, "-y")
+	if out := bo.mustRun("share", "shop-*", "ana", "-y"); out != "ana can open them already\n" {
 		t.Errorf("the second time share prints %q", out)
 	}
-	if out := bo.ok("log", "shop-staging", "AGE_RECIPIENTS"); !strings.Contains(out, "shared with ana") {
+	if out := bo.mustRun("log", "shop-staging", "AGE_RECIPIENTS"); !strings.Contains(out, "shared with ana") {
 		t.Errorf("the history says %q", out)
 	}
 	for _, ns := range []string{"shop-production", "shop-staging"} {
-		if out := ana.ok("get", ns, "DB_PASSWORD"); out != "hunter2" {
+		if out := ana.mustRun("get", ns, "DB_PASSWORD"); out != "hunter2" {
 			t.Errorf("ana reads %q in %s", out, ns)
 		}
-		if out := bo.ok("get", ns, "DB_PASSWORD"); out != "hunter2" {
+		if out := bo.mustRun("get", ns, "DB_PASSWORD"); out != "hunter2" {
 			t.Errorf("bo reads %q in %s", out, ns)
 		}
 	}
 	want := "NAMESPACE        WHO CAN OPEN ITS SECRETS\nother            you\nshop-production  you, ana\nshop-staging     you, ana\n"
-	if out := bo.ok("share"); out != want {
+	if out := bo.mustRun("share"); out != want {
 		t.Errorf("share prints %q, want %q", out, want)
 	}
 
-	if out := ana.ok("share", "other"); !strings.Contains(out, "..."+bos[len(bos)-8:]) {
+	if out := ana.mustRun("share", "other"); !strings.Contains(out, "..."+bos[len(bos)-8:]) {
 		t.Errorf("a key without a name is shown as %q", out)
 	}
 
 	// Her name is known now. On a terminal the question says whose key it is.
-	if code, out := bo.terminal(replyTo("[y/N]", "n\n"), "share", "other", "ana"); code != 1 || !strings.Contains(out, "whose key ends with ..."+anas[len(anas)-8:]+" and was stored by ops@test") {
+	if code, out := bo.runInTerminal(replyTo("[y/N]", "n\n"), "share", "other", "ana"); code != 1 || !strings.Contains(out, "whose key ends with ..."+anas[len(anas)-8:]+" and was stored by ops@test") {
 		t.Errorf("the question is %q", out)
 	}
-	if code, out := ana.terminal(replyTo("[y/N]", "n\n"), "unshare", "shop-*", "ana"); code != 1 || !strings.Contains(out, "you could not open those of shop-production any more yourself") {
+	if code, out := ana.runInTerminal(replyTo("[y/N]", "n\n"), "unshare", "shop-*", "ana"); code != 1 || !strings.Contains(out, "you could not open those of shop-production any more yourself") {
 		t.Errorf("whoever shuts himself out is asked %q", out)
 	}
 	ana.okWithStderr("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos)
-	if code, out := ana.terminal(replyTo("[y/N]", "n\n"), "reseal", "shop-staging"); code != 1 || !strings.Contains(out, "you could not open the secrets of shop-staging any more yourself") {
+	if code, out := ana.runInTerminal(replyTo("[y/N]", "n\n"), "reseal", "shop-staging"); code != 1 || !strings.Contains(out, "you could not open the secrets of shop-staging any more yourself") {
 		t.Errorf("whoever shuts himself out by reseal is asked %q", out)
 	}
 	bo.okWithStderr("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos+" "+anas)
 	bo.okWithStderr("change them where they are used", "", "unshare", "shop-*", "ana", "-y")
 	ana.failsWithOneLine("sealed for others", "", "get", "shop-staging", "-show")
-	if out := bo.ok("get", "shop-staging", "DB_PASSWORD"); out != "hunter2" {
+	if out := bo.mustRun("get", "shop-staging", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("after ana has left bo reads %q", out)
 	}
 
 	// What an undo has brought back is sealed for those of then. Sharing the namespace once more lets her open it.
 	bo.okWithStderr("", "hunter4", "set", "other", "-secret", "DB_PASSWORD")
 	changed := n.newest(t, "other").Revision
-	bo.ok("share", "other", "ana", "-y")
+	bo.mustRun("share", "other", "ana", "-y")
 	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", changed-1), "DB_PASSWORD", "-y")
 	ana.failsWithOneLine("confman share other YOUR-NAME "+anas, "", "get", "shop-staging,other", "DB_PASSWORD")
-	bo.ok("share", "other", "ana", anas, "-y")
-	if out := ana.ok("get", "other", "DB_PASSWORD"); out != "hunter2" {
+	bo.mustRun("share", "other", "ana", anas, "-y")
+	if out := ana.mustRun("get", "other", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("after an undo ana reads %q", out)
 	}
 	shared := n.newest(t, "other").Revision
 	bo.okWithStderr("change them where they are used", "", "unshare", "other", "ana", "-y")
 	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", shared), "DB_PASSWORD", "-y")
-	if out := ana.ok("get", "other", "DB_PASSWORD"); out != "hunter2" {
+	if out := ana.mustRun("get", "other", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("an undo brings back %q for ana", out)
 	}
 	bo.okWithStderr("change them where they are used", "", "unshare", "oth*", "ana", "-y")
@@ -754,11 +754,11 @@ func TestShare(t *testing.T) {
 	bo.failsWithOneLine("ana is none of those who can open secrets there", "", "unshare", "other", "ana", "-y")
 
 	// Whoever can open secrets can open their copy in a new namespace.
-	bo.ok("share", "other", "ana", "-y")
+	bo.mustRun("share", "other", "ana", "-y")
 	bo.okWithStderr("sealed for 2 readers", "", "copy", "other", "copied", "-y")
 	bo.okWithStderr("sealed for 2 readers", "", "copy", "other", "copied-key", "DB_PASSWORD", "-y")
 	for _, ns := range []string{"copied", "copied-key"} {
-		if out := bo.ok("share", ns); !strings.HasSuffix(out, "  you, ana\n") {
+		if out := bo.mustRun("share", ns); !strings.HasSuffix(out, "  you, ana\n") {
 			t.Errorf("the copy %s can be opened by %q", ns, out)
 		}
 	}
@@ -769,40 +769,40 @@ func TestShare(t *testing.T) {
 	// A node copies no list. Then a copy belongs to whoever seals it anew.
 	n.request(t, "PATCH", "/api/v1/config/copied-plainly?from=other", "")
 	bo.okWithStderr("sealed for 1 reader", "", "reseal", "copied-plainly")
-	if out := bo.ok("share", "copied-plainly"); !strings.HasSuffix(out, "  you\n") {
+	if out := bo.mustRun("share", "copied-plainly"); !strings.HasSuffix(out, "  you\n") {
 		t.Errorf("the copy can be opened by %q", out)
 	}
 	bo.okWithStderr("takes itself back", "", "set", "copied", "DB_PASSWORD=temporary", "-revert", "1h")
 
 	// Commas may stand in a list of names, too.
-	bo.ok("set", "confman.names", "both="+anas+", "+bos)
+	bo.mustRun("set", "confman.names", "both="+anas+", "+bos)
 	bo.okWithStderr("its secrets stay if they are sealed anew now", "", "share", "copied", "both", "-y")
 	if list := n.get(t, "copied", "AGE_RECIPIENTS").Value; list != bos+" "+anas {
 		t.Errorf("the recipients are %q", list)
 	}
 
 	// Who has the name always can open what somebody else stores in a new namespace.
-	bo.ok("set", "confman.names", "always="+anas)
+	bo.mustRun("set", "confman.names", "always="+anas)
 	bo.okWithStderr("sealed for 2 readers", "hunter2", "set", "new", "-secret", "DB_PASSWORD")
 	bo.okWithStderr("", "", "set", "plainly", "A=1")
-	bo.ok("share", "plainly", "cleo", newShell(t, adminKey, n).newAgeKey("cleo.key"), "-y")
+	bo.mustRun("share", "plainly", "cleo", newShell(t, adminKey, n).newAgeKey("cleo.key"), "-y")
 	if list := n.get(t, "plainly", "AGE_RECIPIENTS").Value; !strings.Contains(list, anas) {
 		t.Errorf("the first share leaves out who has the name always: %q", list)
 	}
 	for _, s := range []*shell{bo, ana} {
-		if out := s.ok("get", "new", "DB_PASSWORD"); out != "hunter2" {
+		if out := s.mustRun("get", "new", "DB_PASSWORD"); out != "hunter2" {
 			t.Errorf("in a new namespace the secret is %q", out)
 		}
 	}
 
 	// If one secret cannot be opened, no namespace changes.
-	ana.ok("set", "shop-ana", "AGE_RECIPIENTS="+anas)
+	ana.mustRun("set", "shop-ana", "AGE_RECIPIENTS="+anas)
 	ana.okWithStderr("sealed for 1 reader", "hunter3", "set", "shop-ana", "-secret", "DB_PASSWORD")
-	before := bo.ok("share")
-	if code, _, log := bo.call("", "share", "shop-*", "cleo", newShell(t, adminKey, n).newAgeKey("cleo.key"), "-y"); code != 1 || !strings.Contains(log, "nothing was changed in shop-ana: DB_PASSWORD is a secret that cannot be opened") {
+	before := bo.mustRun("share")
+	if code, _, log := bo.run("", "share", "shop-*", "cleo", newShell(t, adminKey, n).newAgeKey("cleo.key"), "-y"); code != 1 || !strings.Contains(log, "nothing was changed in shop-ana: DB_PASSWORD is a secret that cannot be opened") {
 		t.Errorf("a secret that bo cannot open: %d, %s", code, log)
 	}
-	if after := bo.ok("share"); after != before {
+	if after := bo.mustRun("share"); after != before {
 		t.Errorf("after a refusal share prints %q, before %q", after, before)
 	}
 	bo.failsWithOneLine("nobody else can open the secrets of other", "", "unshare", "other", bos, "-y")

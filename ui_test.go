@@ -915,7 +915,7 @@ func TestConsoleSecrets(t *testing.T) {
 	// Nobody has a private key yet. What was typed waits, but not where the browser keeps things.
 	p.sees(`confman set console-secrets AGE_RECIPIENTS="$(confman -keygen age)"`)
 	p.until(`document.querySelector('textarea').value === 'hunter2 ' && !JSON.stringify({...sessionStorage, ...localStorage}).includes('hunter2')`)
-	s.ok("set", "console-secrets", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
+	s.mustRun("set", "console-secrets", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
 	p.press("Ctrl+Enter")
 	p.sees("new secret, 8 characters, the last one is a blank")
 	p.press("Ctrl+Enter")
@@ -926,7 +926,7 @@ func TestConsoleSecrets(t *testing.T) {
 		if !isEncrypted(n.get(t, "console-secrets", key).Value) {
 			t.Errorf("everybody can read %s", key)
 		}
-		if got := s.ok("get", "console-secrets", key); got != want {
+		if got := s.mustRun("get", "console-secrets", key); got != want {
 			t.Errorf("%s is %q, want %q", key, got, want)
 		}
 	}
@@ -1197,7 +1197,7 @@ func TestConsoleLogin(t *testing.T) {
 	n := &node{id: "proxy", url: address, api: at.Host}
 	c.nodes[0].put(t, "shop", "k", "v")
 	s := newShell(t, adminKey, c.nodes...)
-	if code, _, log := s.call("", "key", "add", "staff", "-role", "admin", "-from", "zitadel", "email=*@acme.com"); code != 0 {
+	if code, _, log := s.run("", "key", "add", "staff", "-role", "admin", "-from", "zitadel", "email=*@acme.com"); code != 0 {
 		t.Fatal(log)
 	}
 	signIn := func(p *tab) {
@@ -1221,7 +1221,7 @@ func TestConsoleLogin(t *testing.T) {
 
 	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=zitadel`)
 	home := newHomeShell(t)
-	code, out := home.terminal(func(printed string) string {
+	code, out := home.runInTerminal(func(printed string) string {
 		to := link.FindString(printed)
 		if !strings.Contains(printed, "API key: ") || to == "" {
 			return ""
@@ -1245,7 +1245,7 @@ func TestConsoleLogin(t *testing.T) {
 	// Who is signed out everywhere signs in again, and is where he was.
 	p.visit("#/-/keys")
 	p.sees("Has signed in, and may do what staff may")
-	if code, _, log := s.call("", "key", "rm", "ana@acme.com"); code != 0 {
+	if code, _, log := s.run("", "key", "rm", "ana@acme.com"); code != 0 {
 		t.Fatal(log)
 	}
 	p.sees("sign in again", "#wrong")
@@ -1261,8 +1261,8 @@ const askMoments = `({momentOf, secondsUntil}) => cases.map(({Words, Now}) =>
 // checkMomentsOnPage compares what the page takes the words of the table for. ask runs askMoments in a time zone.
 func checkMomentsOnPage(t *testing.T, ask func(zone, cases string) (answers string)) {
 	t.Helper()
-	byZone := map[string][]typedMoment{}
-	for _, m := range typedMoments(t) {
+	byZone := map[string][]timeCase{}
+	for _, m := range loadTimeCases(t) {
 		byZone[m.Zone] = append(byZone[m.Zone], m)
 	}
 	for zone, all := range byZone {
@@ -1280,19 +1280,19 @@ func checkMomentsOnPage(t *testing.T, ask func(zone, cases string) (answers stri
 		for i, m := range all {
 			past, ahead := "-", "-"
 			if answer := answers[i].Past; answer != nil && *answer == "" { // now
-				past = m.says(m.Now)
+				past = m.format(m.Now)
 			} else if answer != nil {
-				past = m.saysPast(t, *answer)
+				past = m.formatPast(t, *answer)
 			}
 			if seconds, err := time.ParseDuration(answers[i].Ahead + "s"); err == nil {
-				ahead = m.says(m.Now.Add(seconds))
+				ahead = m.format(m.Now.Add(seconds))
 			}
 			wantPast, _, _ := strings.Cut(m.past, " to ") // the page asks for no ends
-			if then, err := time.Parse(typedTime, wantPast); err == nil && then.After(m.Now) {
+			if then, err := time.Parse(timeCaseLayout, wantPast); err == nil && then.After(m.Now) {
 				wantPast = "-" // and has nothing to show of what is to come
 			}
-			if past != wantPast || ahead != m.ahead {
-				t.Errorf("%q at %v is %s | %s for the page, want %s | %s", m.Words, m.Now, past, ahead, wantPast, m.ahead)
+			if past != wantPast || ahead != m.future {
+				t.Errorf("%q at %v is %s | %s for the page, want %s | %s", m.Words, m.Now, past, ahead, wantPast, m.future)
 			}
 		}
 	}
