@@ -367,7 +367,7 @@ func (c *apiClient) configure(l savedLogin) error {
 		}
 		return (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, network, address)
 	}
-	t.ResponseHeaderTimeout = silence
+	t.ResponseHeaderTimeout = failoverTimeout
 	// After a time-out HTTP/2 would use the same dead connection again.
 	t.Protocols = new(http.Protocols)
 	t.Protocols.SetHTTP1(true)
@@ -594,7 +594,7 @@ func (j *githubTokenSource) fetch() (string, error) {
 		return "", err
 	}
 	req.Header.Set("Authorization", "Bearer "+j.requestToken)
-	resp, err := (&http.Client{Timeout: silence}).Do(req)
+	resp, err := (&http.Client{Timeout: failoverTimeout}).Do(req)
 	if err != nil {
 		return "", networkCause(err)
 	}

@@ -42,8 +42,8 @@ type apiClient struct {
 const (
 	// longPollWait is how long a node may hold a long poll.
 	longPollWait = 10 * time.Second
-	// silence is how long a node may take to respond before the client fails over.
-	silence = 15 * time.Second
+	// failoverTimeout is how long a node may take to respond before the client fails over.
+	failoverTimeout = 15 * time.Second
 	// bodyIdleTimeout is the same within a response body. It exceeds streamKeepAlive, the heartbeat of a stream.
 	bodyIdleTimeout = 25 * time.Second
 	// defaultSettleTime is how long a write may take to reach the audit log, unless a node specifies it: the
@@ -252,9 +252,9 @@ func electionRetryPolicy(retryable func(error) bool) retryPolicy {
 	return retryPolicy{
 		retryable: retryable,
 		pause:     500 * time.Millisecond,
-		limit:     silence,
-		warn:      func(err error) { warnf("%v; trying for %v", err, silence) },
-		warnAfter: silence / 5,
+		limit:     failoverTimeout,
+		warn:      func(err error) { warnf("%v; trying for %v", err, failoverTimeout) },
+		warnAfter: failoverTimeout / 5,
 	}
 }
 

@@ -36,7 +36,7 @@ type layers []layer
 // firstLayers returns the settings of all namespaces. If no node responds for a while, it returns
 // this user's cached settings.
 func (c *apiClient) firstLayers(ctx context.Context, namespaces references) (s layers, err error) {
-	ctx, cancel := context.WithTimeout(ctx, silence)
+	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
 	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
 		s, err = c.layersOf(ctx, namespaces, linearizable)
