@@ -28,26 +28,26 @@ type entry struct {
 }
 
 const (
-	// maxKey is how many bytes a key may have at most.
-	maxKey = 512
-	// maxValue is how many bytes a value may have at most, whatever Limits says. In raft's log it may take six
+	// maxKeyBytes is how many bytes a key may have at most.
+	maxKeyBytes = 512
+	// maxValueBytes is how many bytes a value may have at most, whatever Limits says. In raft's log it may take six
 	// times its size, and the trail keeps the old one beside it.
-	maxValue = 4 << 20
+	maxValueBytes = 4 << 20
 )
 
 // rulesKey is the setting by which a namespace has rules for others, see http_rules.go. Its value names these.
 const rulesKey = "RULES_FOR"
 
-// typeName matches the types that a value can have.
-var typeName = regexp.MustCompile(`^[a-z][a-z0-9.+-]{0,31}$`)
+// typeNamePattern matches the types that a value can have.
+var typeNamePattern = regexp.MustCompile(`^[a-z][a-z0-9.+-]{0,31}$`)
 
 // checkKey returns what is wrong with a key, if anything.
 func checkKey(key string) error {
 	switch {
 	case key == "":
 		return errBadRequest.errorf("the key is empty")
-	case len(key) > maxKey:
-		return errBadRequest.errorf("the key has %d bytes; at most %d are allowed", len(key), maxKey)
+	case len(key) > maxKeyBytes:
+		return errBadRequest.errorf("the key has %d bytes; at most %d are allowed", len(key), maxKeyBytes)
 	case !utf8.ValidString(key):
 		return errBadRequest.quotef("the key %q is not UTF-8", truncate(key, 100))
 	case strings.ContainsFunc(key, unicode.IsControl):
@@ -77,7 +77,7 @@ const (
 // defaultMaxBodyBytes is the default of Limits.MaxBodyBytes.
 const defaultMaxBodyBytes = 2 << 20
 
-var errTooMuch = errTooLarge.errorf("the write would change more than %d keys, "+
+var errWriteTooLarge = errTooLarge.errorf("the write would change more than %d keys, "+
 	"or more than %d bytes of old and new values together; change some keys at a time", maxChanges, maxChangedBytes)
 
 // A difference is a key that has another value or type in one state than in another.
@@ -111,10 +111,10 @@ type etagList struct {
 	Revisions []uint64 `json:"revisions,omitzero"`
 }
 
-// conditionOf reads the conditional headers of a request.
-func conditionOf(r *http.Request) (cond condition, err error) {
+// parseCondition reads the conditional headers of a request.
+func parseCondition(r *http.Request) (cond condition, err error) {
 	if header := r.Header["If-Match"]; header != nil {
-		cond.Match, err = parseTags(strings.Join(header, ","))
+		cond.Match, err = parseETags(strings.Join(header, ","))
 		if err != nil {
 			return cond, errBadRequest.quotef("If-Match: %v", err)
 		}
@@ -122,7 +122,7 @@ func conditionOf(r *http.Request) (cond condition, err error) {
 	// Many clients send an empty one before they have a tag. An empty If-Match stays a mistake: the write that it comes
 	// with must not lose its condition.
 	if header := strings.Join(r.Header["If-None-Match"], ","); header != "" {
-		cond.None, err = parseTags(header)
+		cond.None, err = parseETags(header)
 		if err != nil {
 			return cond, errBadRequest.quotef("If-None-Match: %v", err)
 		}
@@ -130,25 +130,25 @@ func conditionOf(r *http.Request) (cond condition, err error) {
 	return cond, nil
 }
 
-// entityTag is one tag of a list and the comma after it (RFC 9110, sections 8.8.3 and 5.6.1).
-var entityTag = regexp.MustCompile(`^[ \t,]*(?:W/)?"([^\x00-\x20"\x7f]*)"[ \t]*(?:,|$)[ \t,]*`)
+// etagPattern is one tag of a list and the comma after it (RFC 9110, sections 8.8.3 and 5.6.1).
+var etagPattern = regexp.MustCompile(`^[ \t,]*(?:W/)?"([^\x00-\x20"\x7f]*)"[ \t]*(?:,|$)[ \t,]*`)
 
-// revisionTag is a tag that this program makes. A proxy that compresses answers puts W/ before it or something behind it,
+// revisionETagPattern is a tag that this program makes. A proxy that compresses answers puts W/ before it or something behind it,
 // as in "35-gzip". That changes no value, so such a tag is as good as ours, also in If-Match.
-var revisionTag = regexp.MustCompile(`^(0|[1-9][0-9]*)(?:[^0-9A-Za-z].*)?$`)
+var revisionETagPattern = regexp.MustCompile(`^(0|[1-9][0-9]*)(?:[^0-9A-Za-z].*)?$`)
 
-// parseTags reads "*" or a list of entity tags.
-func parseTags(list string) (*etagList, error) {
+// parseETags reads "*" or a list of entity tags.
+func parseETags(list string) (*etagList, error) {
 	if strings.Trim(list, " \t") == "*" {
 		return &etagList{Any: true}, nil
 	}
 	t := &etagList{}
 	for {
-		tag := entityTag.FindStringSubmatch(list)
+		tag := etagPattern.FindStringSubmatch(list)
 		if tag == nil {
 			return nil, fmt.Errorf(`%q is neither * nor a list of entity tags such as "42"`, truncate(list, 60))
 		}
-		if ours := revisionTag.FindStringSubmatch(tag[1]); ours != nil {
+		if ours := revisionETagPattern.FindStringSubmatch(tag[1]); ours != nil {
 			revision, err := strconv.ParseUint(ours[1], 10, 64)
 			if err == nil {
 				t.Revisions = append(t.Revisions, revision)
@@ -161,7 +161,7 @@ func parseTags(list string) (*etagList, error) {
 	}
 }
 
-func (c *condition) given() bool { return c.Match != nil || c.None != nil }
+func (c *condition) isSet() bool { return c.Match != nil || c.None != nil }
 
 // check decides the condition of a write. cur is what is there, or nil. The error is a 412 that shows it.
 func (c *condition) check(cur *currentState) error {
@@ -180,7 +180,7 @@ func (c *condition) check(cur *currentState) error {
 // checkUntagged evaluates the conditional headers of a write to a resource that has no ETag, such
 // as an API key. Only "*" can match such a resource.
 func checkUntagged(r *http.Request, exists bool) error {
-	cond, err := conditionOf(r)
+	cond, err := parseCondition(r)
 	switch {
 	case err != nil:
 		return err
@@ -221,7 +221,7 @@ func parseReference(text string) (reference, error) {
 		if joined := strings.ReplaceAll(ns, "/", "-"); joined != ns && validNamespace(joined) {
 			advice = ", such as " + joined
 		}
-		return reference{}, errBadRequest.quotef("%q is not a namespace; "+nameRule+"%s", truncate(ns, 140), advice)
+		return reference{}, errBadRequest.quotef("%q is not a namespace; "+namespaceSyntax+"%s", truncate(ns, 140), advice)
 	}
 	if isPast && when == "" {
 		return reference{}, errBadRequest.errorf("the moment after the @ is missing; write, for example, %s@-10m", ns)
@@ -253,8 +253,8 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 	return 0, &then, nil
 }
 
-// maxComment is how many characters a comment may have.
-const maxComment = 500
+// maxCommentLen is how many characters a comment may have.
+const maxCommentLen = 500
 
 // The errors that clients are told about. The list of all kinds comes first.
 
@@ -272,14 +272,14 @@ var (
 	errTooLarge             = &problemKind{slug: "too-large", status: 413, title: "Too Large"}
 	errUnsupportedMediaType = &problemKind{slug: "unsupported-media-type", status: 415, title: "Unsupported Media Type"}
 	errInvalidValue         = &problemKind{slug: "invalid-value", status: 422, title: "Invalid Value"}
-	errTooMany              = &problemKind{slug: "too-many-requests", status: 429, title: "Too Many Requests"}
-	errClosed               = &problemKind{slug: "closed", status: 499, title: "Client Closed The Request"} // only in the log
+	errTooManyRequests      = &problemKind{slug: "too-many-requests", status: 429, title: "Too Many Requests"}
+	errClientClosed         = &problemKind{slug: "closed", status: 499, title: "Client Closed The Request"} // only in the log
 	errNotLeader            = &problemKind{slug: "not-leader", status: 307, title: "Not The Leader"}
 	errNoLeader             = &problemKind{slug: "no-leader", status: 503, title: "No Leader"}
 	errStaleRead            = &problemKind{slug: "stale-read", status: 503, title: "Too Far Behind"}
 	errBehind               = &problemKind{slug: "behind", status: 503, title: "Behind The Revision Asked For"}
 	errUnavailable          = &problemKind{slug: "unavailable", status: 503, title: "Unavailable"}
-	errUnknown              = &problemKind{slug: "outcome-unknown", status: 504, title: "Outcome Unknown", outcome: "unknown"}
+	errOutcomeUnknown       = &problemKind{slug: "outcome-unknown", status: 504, title: "Outcome Unknown", outcome: "unknown"}
 	errNoSpace              = &problemKind{slug: "no-space", status: 507, title: "No Space"}
 	errInternal             = &problemKind{slug: "internal", status: 500, title: "Internal Error", outcome: "unknown"}
 )
@@ -344,16 +344,16 @@ func (p *problem) Error() string {
 
 func (p *problem) Unwrap() error { return p.kind }
 
-// in says which member of a body the problem is in.
-func (p *problem) in(member string) error {
+// inField says which member of a body the problem is in.
+func (p *problem) inField(member string) error {
 	inMember := *p
 	inMember.detail = strconv.Quote(truncate(member, 100)) + ": " + p.detail
 	inMember.quotesInput = true
 	return &inMember
 }
 
-// problemOf returns the problem in err, or an internal one that hides err.
-func problemOf(err error) *problem {
+// asProblem returns the problem in err, or an internal one that hides err.
+func asProblem(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
 	}
@@ -391,12 +391,12 @@ func (k *problemKind) quotef(format string, args ...any) error {
 	return &problem{kind: k, detail: fmt.Sprintf(format, args...), quotesInput: true}
 }
 
-// errLate is the outcome of a command whose time was over before raft appended it.
-var errLate = errUnavailable.errorf("the request took longer than RequestTimeout to arrive or to begin, " +
+// errRequestExpired is the outcome of a command whose time was over before raft appended it.
+var errRequestExpired = errUnavailable.errorf("the request took longer than RequestTimeout to arrive or to begin, " +
 	"so nothing was changed; try again")
 
-// settleIt tells a client what to do about an unknown outcome.
-const settleIt = "send it again with If-Match, or look for its correlation id in the audit trail"
+// unknownOutcomeHint tells a client what to do about an unknown outcome.
+const unknownOutcomeHint = "send it again with If-Match, or look for its correlation id in the audit trail"
 
 // A problemDocument is an RFC 9457 document.
 type problemDocument struct {
@@ -433,8 +433,8 @@ func isID(s string, most int) bool {
 	return s != "" && len(s) <= most && !strings.ContainsFunc(s, isOther)
 }
 
-// nameRule says in an error what validNamespace takes.
-const nameRule = "use at most 128 letters, digits, dots, hyphens and underscores, and begin with a letter or a digit"
+// namespaceSyntax says in an error what validNamespace takes.
+const namespaceSyntax = "use at most 128 letters, digits, dots, hyphens and underscores, and begin with a letter or a digit"
 
 // validNamespace reports whether ns matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}.
 func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsAny(ns[:1], "._-") }

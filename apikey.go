@@ -438,7 +438,7 @@ func whoami(c *request) error {
 
 // listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
 func (a *authenticator) listAPIKeys(c *request) error {
-	p, err := c.page('s', 1000, 10000)
+	p, err := c.parsePage('s', 1000, 10000)
 	if err != nil {
 		return err
 	}
@@ -667,9 +667,9 @@ func (a *authenticator) updateKey(c *request, next func(old *apiKey) (*apiKey, e
 func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
 	a.updateMu.Lock()
 	if time.Now().After(c.deadline()) {
-		err = errLate
+		err = errRequestExpired
 	} else {
-		err = c.s.awaitNewest(c, settled) // entries still in the leader's log could affect the write
+		err = c.s.awaitReadIndex(c, settled) // entries still in the leader's log could affect the write
 	}
 	if err != nil {
 		a.updateMu.Unlock()

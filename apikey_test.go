@@ -127,14 +127,14 @@ func TestAPIKeyUpdates(t *testing.T) {
 	// A request that began with a key, and sent its body when the key was gone.
 	thief := c.putAPIKey("thief", `{"role":"admin"}`)
 	const body = `{"role":"admin"}`
-	p := newPending(t, n)
+	p := newRawConn(t, n)
 	p.send("PUT", "/api/v1/keys/backdoor", "", "X-API-Key", thief, "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
-	if a, err := p.answer(); err != nil || a.status != http.StatusContinue { // the node has let the key in
+	if a, err := p.response(); err != nil || a.status != http.StatusContinue { // the node has let the key in
 		t.Fatalf("%v, %v", a, err)
 	}
 	c.deleteAPIKey("thief")
 	p.write(body)
-	if a, err := p.answer(); err != nil || a.status != http.StatusUnauthorized {
+	if a, err := p.response(); err != nil || a.status != http.StatusUnauthorized {
 		t.Errorf("the end of a request whose key is gone: %v, %v", a, err)
 	}
 
@@ -162,14 +162,14 @@ func TestAPIKeyUpdates(t *testing.T) {
 	if works(third) || !works(fourth) {
 		t.Error("rotate=0s does not end the old key at once")
 	}
-	if e := n.newest(t, ""); !strings.Contains(e.raw, "oldUntil") {
+	if e := n.lastEvent(t, ""); !strings.Contains(e.raw, "oldUntil") {
 		t.Errorf("the trail does not show the rotation: %s", e.raw)
 	}
 
 	// What changes nothing makes no revision.
 	ask("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`)
-	was := n.newest(t, "").Revision
-	if a := ask("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`); a.status != http.StatusOK || n.newest(t, "").Revision != was {
+	was := n.lastEvent(t, "").Revision
+	if a := ask("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`); a.status != http.StatusOK || n.lastEvent(t, "").Revision != was {
 		t.Errorf("the same rights again: %v", a)
 	}
 
@@ -335,7 +335,7 @@ func TestConditionsWithoutETag(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).leader()
 	n.request(t, "PUT", "/api/v1/config/app/k?revert=1h", `{"value":"v"}`)
-	revert := fmt.Sprint("reverts/", n.newest(t, "app").Revision)
+	revert := fmt.Sprint("reverts/", n.lastEvent(t, "app").Revision)
 	const reader, node = `{"role":"reader"}`, `{"address":"127.0.0.1","apiPort":1,"raftPort":2}`
 	for _, r := range []struct {
 		method, path, body, header, tag string

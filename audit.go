@@ -359,14 +359,14 @@ func (s *server) listEvents(c *request) error {
 	if err != nil {
 		return err
 	}
-	p, err := c.page('a', 50, 1000)
+	p, err := c.parsePage('a', 50, 1000)
 	if err != nil {
 		return err
 	}
 	from := revisionEnd(until)
 	if p.from != "" {
 		if len(p.from) != eventIDSize {
-			return errCursor
+			return errInvalidCursor
 		}
 		from = decodeEventID([]byte(p.from))
 	}
@@ -375,7 +375,7 @@ func (s *server) listEvents(c *request) error {
 	if err != nil {
 		return err
 	}
-	each, err := c.number("each", math.MaxUint16)
+	each, err := c.uintParam("each", math.MaxUint16)
 	if err != nil {
 		return err
 	}
@@ -495,19 +495,19 @@ func (s *server) revisionParam(c *request, name string, usual uint64) (uint64, e
 	if rev, err := strconv.ParseUint(c.query.Get(name), 10, 64); err == nil {
 		return rev, nil
 	}
-	rev, err := s.revisionOf(c, c.query.Get(name))
+	rev, err := s.resolveWhen(c, c.query.Get(name))
 	if errors.Is(err, errBadRequest) {
-		return 0, problemOf(err).in(name)
+		return 0, asProblem(err).inField(name)
 	}
 	return rev, err
 }
 
 // awaitAuditLog is awaitFreshness for the trail, which settles unknown outcomes: with ?consistent, a write that was given
 // up before and is not in the trail never will be.
-func (s *server) awaitAuditLog(c *request) (stateAge, error) {
+func (s *server) awaitAuditLog(c *request) (freshness, error) {
 	if c.query.Has("consistent") {
-		if err := s.awaitNewest(c, settled); err != nil {
-			return stateAge{}, err
+		if err := s.awaitReadIndex(c, settled); err != nil {
+			return freshness{}, err
 		}
 	}
 	return s.awaitFreshness(c)
@@ -516,11 +516,11 @@ func (s *server) awaitAuditLog(c *request) (stateAge, error) {
 // verifyAuditLog computes the hashes of the trail on this node again, or those of the revisions from ?from to ?to.
 func (s *server) verifyAuditLog(c *request) error {
 	c.extendDeadline(time.Hour)
-	from, err := c.number("from", 0)
+	from, err := c.uintParam("from", 0)
 	if err != nil {
 		return err
 	}
-	to, err := c.number("to", math.MaxUint64)
+	to, err := c.uintParam("to", math.MaxUint64)
 	if err != nil {
 		return err
 	}
@@ -611,10 +611,10 @@ const maxEventsPerView = 10_000
 // readInSteps calls step in one view after another until it reports that nothing more is left. That
 // can take longer than a plain read may be stale, so after the first view the age of the state is
 // still reported but no longer fails the request.
-func (s *server) readInSteps(c *request, age stateAge, step func(*view) (more bool, err error)) error {
+func (s *server) readInSteps(c *request, age freshness, step func(*view) (more bool, err error)) error {
 	for {
 		more := false
-		err := s.look(c, age, func(v *view) (err error) {
+		err := s.viewFresh(c, age, func(v *view) (err error) {
 			more, err = step(v)
 			return err
 		})
@@ -622,10 +622,10 @@ func (s *server) readInSteps(c *request, age stateAge, step func(*view) (more bo
 			return err
 		}
 		if err := c.r.Context().Err(); err != nil {
-			return errClosed.errorf("%v", err)
+			return errClientClosed.errorf("%v", err)
 		}
-		if age.form == plainRead {
-			age.form = staleRead
+		if age.level == boundedRead {
+			age.level = staleRead
 		}
 	}
 }

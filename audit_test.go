@@ -487,10 +487,10 @@ func TestAuditLogCorruption(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := newReader(w)
-	if a := tell(t, s, "/api/v1/verify?stale"); !strings.HasPrefix(string(a.body), `{"ok":false,"events":4,"first":"11-0","last":"14-0",`) || !strings.Contains(string(a.body), `"event":"15-0"`) {
+	if a := serveGet(t, s, "/api/v1/verify?stale"); !strings.HasPrefix(string(a.body), `{"ok":false,"events":4,"first":"11-0","last":"14-0",`) || !strings.Contains(string(a.body), `"event":"15-0"`) {
 		t.Errorf("event 15-0 was changed: %v", a)
 	}
-	if a := tell(t, s, "/api/v1/verify?stale&from=16"); !strings.HasPrefix(string(a.body), `{"ok":true,"events":16,`) {
+	if a := serveGet(t, s, "/api/v1/verify?stale&from=16"); !strings.HasPrefix(string(a.body), `{"ok":true,"events":16,`) {
 		t.Errorf("behind the changed event: %v", a)
 	}
 }
@@ -580,9 +580,9 @@ func TestTrim(t *testing.T) {
 	}
 	w.apply(patchRange("other", 0, 3, "v"), set("app", "after", "v")) // 26, 27
 	s := newReader(w)
-	_, deep := eventIDs(tell(t, s, "/api/v1/audit?stale&limit=24"))
-	_, deepApp := eventIDs(tell(t, s, "/api/v1/audit/app?stale&limit=21"))
-	_, high := eventIDs(tell(t, s, "/api/v1/audit?stale&limit=17"))
+	_, deep := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=24"))
+	_, deepApp := eventIDs(serveGet(t, s, "/api/v1/audit/app?stale&limit=21"))
+	_, high := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=17"))
 	hashes := map[uint64][32]byte{}
 	for rev := uint64(1); rev <= 27; rev++ {
 		h, ok, err := w.st.hashAt(rev)
@@ -665,7 +665,7 @@ func TestTrim(t *testing.T) {
 			{"/api/v1/audit/quiet?since=3", stream, ""},
 			{"/api/v1/audit/gone?", behind("4-0"), ""},
 		} {
-			if got, _ := eventIDs(tell(t, s, m.path+"&stale", m.headers...)); got != m.want {
+			if got, _ := eventIDs(serveGet(t, s, m.path+"&stale", m.headers...)); got != m.want {
 				t.Errorf("%s: %s %q: %s, want %s", stage, m.path, m.headers, got, m.want)
 			}
 		}
@@ -684,7 +684,7 @@ func TestTrim(t *testing.T) {
 			"/api/v1/verify?from=12&to=11":             "400 bad-request",
 			"/api/v1/audit?since=27&key=k&key=another": "400 bad-request",
 		} {
-			a := tell(t, s, path+"&stale")
+			a := serveGet(t, s, path+"&stale")
 			got := fmt.Sprint(a.status, " ", a.slug())
 			if a.status == http.StatusOK {
 				got = "200 " + strings.TrimSpace(string(a.body))
@@ -702,7 +702,7 @@ func TestTrim(t *testing.T) {
 	}
 	// Everything can go but the event that says so.
 	w.apply(w.trimCommand(28))
-	if got, _ := eventIDs(tell(t, newReader(w), "/api/v1/audit?stale")); got != "29-0" {
+	if got, _ := eventIDs(serveGet(t, newReader(w), "/api/v1/audit?stale")); got != "29-0" {
 		t.Errorf("the trail has %s", got)
 	}
 }
@@ -751,7 +751,7 @@ func TestAuditLogPagination(t *testing.T) {
 			var all []string
 			for cursor, more := "", true; more; {
 				var ids string
-				ids, cursor = eventIDs(tell(t, s, fmt.Sprintf("%s&stale&limit=%d%s", path, limit, cursor)))
+				ids, cursor = eventIDs(serveGet(t, s, fmt.Sprintf("%s&stale&limit=%d%s", path, limit, cursor)))
 				all = append(all, ids)
 				more, cursor = cursor != "", "&cursor="+cursor
 				w.apply(set("a", "k", fmt.Sprint(w.index)), set("b", "k", fmt.Sprint(w.index)))
@@ -763,17 +763,17 @@ func TestAuditLogPagination(t *testing.T) {
 	}
 
 	// A cursor shows nothing that its list does not hold, wherever it is from.
-	_, ofAll := eventIDs(tell(t, s, "/api/v1/audit?stale&limit=1"))
-	_, ofA := eventIDs(tell(t, s, "/api/v1/audit/a?stale&limit=1"))
+	_, ofAll := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=1"))
+	_, ofA := eventIDs(serveGet(t, s, "/api/v1/audit/a?stale&limit=1"))
 	for _, path := range []string{"/api/v1/audit/a?cursor=" + ofAll, "/api/v1/audit/b?cursor=" + ofA} {
-		a := tell(t, s, path+"&stale")
+		a := serveGet(t, s, path+"&stale")
 		ns := path[len("/api/v1/audit/"):][:1]
 		if got := strings.Count(string(a.body), `"namespace":"`+ns+`"`); got != strings.Count(string(a.body), `"namespace":`) || got < 5 {
 			t.Errorf("%s: %v", path, a)
 		}
 	}
 	for _, path := range []string{"/api/v1/namespaces?cursor=" + ofA, "/api/v1/config/a?cursor=" + ofA} {
-		if a := tell(t, s, path+"&stale"); a.status != http.StatusBadRequest {
+		if a := serveGet(t, s, path+"&stale"); a.status != http.StatusBadRequest {
 			t.Errorf("%s: %v, want 400", path, a)
 		}
 	}
@@ -784,10 +784,10 @@ func TestAuditLogPagination(t *testing.T) {
 	}
 	pages, events := 0, 0
 	for cursor, more := "", true; more; pages++ {
-		a := tell(t, s, "/api/v1/audit/large?stale&limit=1000"+cursor)
+		a := serveGet(t, s, "/api/v1/audit/large?stale&limit=1000"+cursor)
 		var ids string
 		ids, cursor = eventIDs(a)
-		if events += len(strings.Fields(ids)); len(a.body) > maxPage+3<<20 {
+		if events += len(strings.Fields(ids)); len(a.body) > maxPageBytes+3<<20 {
 			t.Errorf("a page has %d bytes", len(a.body))
 		}
 		more, cursor = cursor != "", "&cursor="+cursor

@@ -489,7 +489,7 @@ func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 // rateLimited tells an address to wait.
 func (c *request) rateLimited(why string) error {
 	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
-	return errTooMany.errorf("%s", why)
+	return errTooManyRequests.errorf("%s", why)
 }
 
 // clientAddr is the address of the client, as far as it is proved.

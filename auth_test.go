@@ -137,7 +137,7 @@ func TestAccessMatrix(t *testing.T) {
 			t.Errorf("%s %s has scope %d", rt.method, rt.pattern, rt.scope)
 		}
 	}
-	for _, operations := range operationsByPath() {
+	for _, operations := range nativeEndpoints() {
 		for _, rt := range operations {
 			if rt.role != operations[0].role {
 				t.Errorf("%s needs another role than %s, and nobody looks at parameters before the caller is known", operationName(rt), operationName(operations[0]))
@@ -424,11 +424,11 @@ func startWatches(tb testing.TB, n *node, ns, key string) *openWatches {
 			h.events <- err
 		}
 	}()
-	wait := newPending(tb, n)
+	wait := newRawConn(tb, n)
 	wait.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "X-API-Key", key)
 	wait.conn.SetDeadline(time.Time{}) // expect has one
 	go func() {
-		a, err := wait.answer()
+		a, err := wait.response()
 		if err != nil {
 			a = &httpResponse{body: []byte(err.Error())}
 		}
@@ -739,10 +739,10 @@ func TestRevocationTiming(t *testing.T) {
 			w.apply(set("app", "k", "v"))
 			s := newReader(w)
 			s.auth.setKeys(configKeys(mine, other))
-			l, start := newListener(s, m.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
+			l, start := startRequest(s, m.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
 			if m.stuck > 0 {
 				time.AfterFunc(m.stuck, func() {
-					l.takes(false)
+					l.setReading(false)
 					w.apply(set("app", "k", "w"))
 				})
 			}
@@ -750,7 +750,7 @@ func TestRevocationTiming(t *testing.T) {
 			s.auth.setKeys(configKeys(m.keys[0]...))
 			time.Sleep(2 * time.Second)
 			s.auth.setKeys(configKeys(m.keys[1]...))
-			<-l.ended
+			<-l.done
 			if took := time.Since(start); took < m.want || took > m.want+100*time.Millisecond { // the listener looks that often
 				t.Errorf("%s ends after %v, want %v", m.name, took, m.want)
 			}

@@ -77,7 +77,7 @@ func (s *server) getBackup(c *request) error {
 	select {
 	case s.backups <- struct{}{}:
 	default:
-		return errTooMany.errorf("this node sends %d backups already; try again, or use another node", maxBackups)
+		return errTooManyRequests.errorf("this node sends %d backups already; try again, or use another node", maxBackups)
 	}
 	defer func() { <-s.backups }()
 	if _, err := s.awaitFreshness(c); err != nil { // its age at the end would not matter: the copy takes longer than some reads may be old

@@ -58,7 +58,7 @@ func (n *node) backup(tb testing.TB, query string) (b taken) {
 func (n *node) entriesOf(tb testing.TB, ns string) map[string]entryDoc {
 	tb.Helper()
 	all := map[string]entryDoc{}
-	for _, raw := range n.items(tb, "/api/v1/config/"+ns, url.Values{"stale": {""}}) {
+	for _, raw := range n.listAll(tb, "/api/v1/config/"+ns, url.Values{"stale": {""}}) {
 		var e entryDoc
 		if err := json.Unmarshal(raw, &e); err != nil {
 			tb.Fatal(err)
@@ -175,9 +175,9 @@ func TestRestoreRefused(t *testing.T) {
 		w.apply(set("app", fmt.Sprint("k", i), "the value of a key"))
 	}
 	s := newReader(w)
-	good := tell(t, s, "/api/v1/backup?stale").body
+	good := serveGet(t, s, "/api/v1/backup?stale").body
 	s.node.disk.free.Store(1 << 20)
-	if a := tell(t, s, "/api/v1/backup?stale"); a.slug() != "no-space" {
+	if a := serveGet(t, s, "/api/v1/backup?stale"); a.slug() != "no-space" {
 		t.Errorf("a backup without room for a copy: %v", a)
 	}
 	snap, err := (&fsm{store: w.st, disk: s.node.disk, log: s.log}).Snapshot()
@@ -192,7 +192,7 @@ func TestRestoreRefused(t *testing.T) {
 	for range maxBackups {
 		s.backups <- struct{}{}
 	}
-	if a := tell(t, s, "/api/v1/backup?stale"); a.status != http.StatusTooManyRequests || a.header.Get("Retry-After") == "" {
+	if a := serveGet(t, s, "/api/v1/backup?stale"); a.status != http.StatusTooManyRequests || a.header.Get("Retry-After") == "" {
 		t.Errorf("one backup too many: %v", a)
 	}
 

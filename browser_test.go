@@ -440,7 +440,7 @@ func TestConsoleEverybody(t *testing.T) {
 	install(t, dir, "npm", "install", "axe-core@4.14.1")
 	n, ns := c.nodes[0], "console-everybody"
 	n.patch(t, ns, `{"a/one":1,"text":"one\ntwo\n","json":"{\"a\":[1,2],\"long\":\"0123456789012345678901234567890123456789\"}"}`)
-	first := n.newest(t, ns).Revision
+	first := n.lastEvent(t, ns).Revision
 	n.request(t, "PUT", keyPath(ns, "a/one")+"?revert=1h&comment=see+https://example.com/1.", `{"value":2}`)
 	n.put(t, ns, "text", "one\nTWO\n")
 

@@ -395,8 +395,8 @@ func runCommand(name string, args []string) error {
 		return exitStatus(2)
 	}
 
-	if utf8.RuneCountInString(strings.Join(strings.Fields(c.comment), " ")) > maxComment {
-		warnf("the -m comment is truncated to %d characters", maxComment)
+	if utf8.RuneCountInString(strings.Join(strings.Fields(c.comment), " ")) > maxCommentLen {
+		warnf("the -m comment is truncated to %d characters", maxCommentLen)
 	}
 	c.comment = normalizeComment(c.comment)
 	ctx := context.Background()
@@ -598,8 +598,8 @@ func (c *cli) annotateError(err error) error {
 // normalizeComment makes one line of a comment, as long as the trail takes it.
 func normalizeComment(s string) string {
 	s = strings.Join(strings.Fields(s), " ")
-	if runes := []rune(s); len(runes) > maxComment {
-		s = string(runes[:maxComment-1]) + "…"
+	if runes := []rune(s); len(runes) > maxCommentLen {
+		s = string(runes[:maxCommentLen-1]) + "…"
 	}
 	return s
 }
@@ -633,7 +633,7 @@ func (k keySet) resolve(name string) (string, error) {
 		return name, nil
 	}
 	if _, unclear := k.names.collisions[name]; unclear {
-		return "", errors.New(problemOf(k.names.collisionError(name)).detail)
+		return "", errors.New(asProblem(k.names.collisionError(name)).detail)
 	}
 	return cmp.Or(k.names.keys[name], name), nil
 }

@@ -268,7 +268,7 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 	}
 	settings, notes, err := parseEnvFile(b)
 	if err != nil {
-		return f, errors.New(inFile(problemOf(err).detail))
+		return f, errors.New(inFile(asProblem(err).detail))
 	}
 	for _, note := range notes {
 		f.notes = append(f.notes, inFile(note))
@@ -312,11 +312,11 @@ type plan struct {
 	desired        map[string]string // what the namespace is to hold, by key
 }
 
-// compare says what must change so that a namespace holds what the file says. The names in it mean keys as they do for nodes, see changesOfSettings.
+// compare says what must change so that a namespace holds what the file says. The names in it mean keys as they do for nodes, see settingChanges.
 func (f namespaceFile) compare(there map[string]string) (d plan, err error) {
 	keys := newKeySet(maps.Keys(there))
 	if err := keys.names.check(); err != nil {
-		return d, fmt.Errorf("%s: %s", f.ns, problemOf(err).detail)
+		return d, fmt.Errorf("%s: %s", f.ns, asProblem(err).detail)
 	}
 	d = plan{namespaceFile: f, existing: there, desired: map[string]string{}}
 
@@ -375,7 +375,7 @@ func (f namespaceFile) compare(there map[string]string) (d plan, err error) {
 		changes = append(changes, change{Key: key})
 	}
 	if err := keys.names.checkAfter(keys.exists, changes); err != nil {
-		return d, fmt.Errorf("%s: %s", f.name, problemOf(err).detail)
+		return d, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
 	}
 	slices.SortFunc(changes, func(a, b change) int { return cmp.Compare(a.Key, b.Key) })
 	for _, ch := range changes {
@@ -484,7 +484,7 @@ func (c *applyCmd) checkRules(ctx context.Context, todo []plan) error {
 			delete(holding, ns)
 			continue
 		}
-		set := &ruleSet{ns: ns, texts: map[string][]string{}}
+		set := &ruleSet{ns: ns, byName: map[string][]string{}}
 		for key, value := range holding[ns] {
 			set.add(key, value)
 		}
@@ -511,12 +511,12 @@ func (d plan) violations(sets []*ruleSet) (faults []string) {
 	}
 	for _, of := range d.differences {
 		for _, set := range sets {
-			isChecked := of.To != nil && of.To.Value != redactedValue && set.holds.match(d.ns)
+			isChecked := of.To != nil && of.To.Value != redactedValue && set.targets.match(d.ns)
 			if !isChecked {
 				continue
 			}
-			if text, isBroken := set.broken(of.Key, of.To.Value, compile); isBroken {
-				faults = append(faults, set.mustBe(of.Key, text))
+			if text, isBroken := set.violatedRule(of.Key, of.To.Value, compile); isBroken {
+				faults = append(faults, set.violationMessage(of.Key, text))
 			}
 		}
 	}

@@ -317,7 +317,7 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, refOf func(
 	}
 	text, err := formatEnvFile(variables, c.plain)
 	if err != nil {
-		return errors.New(problemOf(err).detail)
+		return errors.New(asProblem(err).detail)
 	}
 	if !c.plain && !c.hide && !isTerminal(out) {
 		warnMisread(variables)
@@ -454,7 +454,7 @@ var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
 
 // misreadByViper knows how viper looks for the quote that ends a value: in the first line without the blanks at its ends, and then in each other line.
 func misreadByViper(value, quoted string) bool {
-	isLong := len(quoted) > 64<<10-maxKey // with its name it is more than a line may have
+	isLong := len(quoted) > 64<<10-maxKeyBytes // with its name it is more than a line may have
 	if isLong || strings.Contains(value, "\r") || quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`)) {
 		return true
 	}

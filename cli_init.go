@@ -208,7 +208,7 @@ func initialConfig() []byte {
 type configEdit struct{ path, value string }
 
 // addNodes adds nodes at some addresses to a configuration, and leaves all else in it as it is, comments too. A node that only its own machine has reached gets one
-// of the addresses, and what it needs to serve others, the key too, if there is one. isBegun says that it has data, so no other node may begin without that.
+// of the addresses, and what it needs to serve others, the key too, if there is one. started says that it has data, so no other node may begin without that.
 // hasTried says that it may get the data of a first try, for which it keeps its name.
 func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key string, isBegun, hasTried bool) ([]byte, error) {
 	doc, err := hujson.Parse(text)

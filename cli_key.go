@@ -143,7 +143,7 @@ func formatKeyExpiry(k keyInfo) string {
 // listAccess prints whose keys may read or change a namespace, and by which right.
 func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 	if !validNamespace(ns) {
-		return usageErrorf("%q is not a namespace; "+nameRule, truncate(ns, 140))
+		return usageErrorf("%q is not a namespace; "+namespaceSyntax, truncate(ns, 140))
 	}
 	keys, err := c.listAPIKeys(ctx)
 	if err != nil {

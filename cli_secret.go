@@ -39,7 +39,7 @@ type encryptedFile struct {
 func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, selected secretSelection) (sealed encryptedFile, err error) {
 	f, err := parseImportFile(ns, text)
 	if err != nil {
-		return sealed, errors.New(problemOf(err).detail)
+		return sealed, errors.New(asProblem(err).detail)
 	}
 	values := f.values()
 	if err := checkRecipients(values); err != nil {

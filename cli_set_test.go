@@ -36,7 +36,7 @@ func TestValueRoundTrip(t *testing.T) {
 	if out := s.mustRun(args...); !strings.HasPrefix(out, fmt.Sprint(len(trickyValues), " changed, revision ")) {
 		t.Errorf("set prints %q", out)
 	}
-	if e := c.nodes[0].newest(t, ns); e.Comment != "all at once" {
+	if e := c.nodes[0].lastEvent(t, ns); e.Comment != "all at once" {
 		t.Errorf("the trail has %+v", e)
 	}
 	big := strings.Repeat("0123456789 '$x\n\\", 1<<16)[:1<<20]
@@ -294,7 +294,7 @@ func TestClientDaily(t *testing.T) {
 	if code, _, stderr := s.run("", "set", "common", "LOG=debug", "--message", strings.Repeat("why\n", 300)); code != 0 {
 		t.Errorf("exit status %d: %s", code, stderr)
 	}
-	if e := n.newest(t, "common"); len([]rune(e.Comment)) != 500 {
+	if e := n.lastEvent(t, "common"); len([]rune(e.Comment)) != 500 {
 		t.Errorf("the trail has a comment of %d characters", len([]rune(e.Comment)))
 	}
 }
@@ -465,7 +465,7 @@ func TestKeep(t *testing.T) {
 
 	// What somebody has taken back is no matter any more.
 	s.okWithStderr("takes itself back", "", "set", ns, "POOL=30", "-revert", "1h")
-	taken := fmt.Sprint(n.newest(t, ns).Revision)
+	taken := fmt.Sprint(n.lastEvent(t, ns).Revision)
 	s.mustRun("undo", ns, taken, "-y")
 	if out, _ := s.runInTerminal(nil, "keep"); strings.Contains(fmt.Sprint(out), taken) {
 		t.Errorf("keep lists a change that was taken back: %v", out)
@@ -515,7 +515,7 @@ func TestUndoTyped(t *testing.T) {
 	var changes []string
 	for i := range 4 {
 		n.put(t, ns, "A", fmt.Sprint(i))
-		changes = append(changes, fmt.Sprint("@", n.newest(t, ns).Revision))
+		changes = append(changes, fmt.Sprint("@", n.lastEvent(t, ns).Revision))
 	}
 	if out := s.mustRun("undo", ns, changes[3], "-y"); !strings.HasPrefix(out, "- A=3\n+ A=2\n1 changed, revision ") {
 		t.Errorf("undo of one change prints %q", out)
@@ -537,7 +537,7 @@ func TestUndoTyped(t *testing.T) {
 	// The same the other way round: one change on a terminal, and a moment in a script.
 	n.put(t, ns, "A", "5")
 	n.put(t, ns, "B", "6")
-	change := n.newest(t, ns).Revision
+	change := n.lastEvent(t, ns).Revision
 	code, out = s.runInTerminal(func(printed string) string {
 		if !strings.HasSuffix(printed, "change "+ns+" like this? [y/N] ") {
 			return ""
@@ -646,7 +646,7 @@ func TestPlainLineLimit(t *testing.T) {
 	for length, fits := range map[int]bool{64<<10 - 1: true, 64 << 10: false} {
 		variables := map[string]string{"LONG": strings.Repeat("x", length-len("LONG=")), "PORT": "80"}
 		text, err := formatEnvFile(variables, true)
-		if (err == nil) != fits || fits && !strings.HasSuffix(text, "\nPORT=80\n") || !fits && !strings.Contains(problemOf(err).detail, "these have more: LONG;") {
+		if (err == nil) != fits || fits && !strings.HasSuffix(text, "\nPORT=80\n") || !fits && !strings.Contains(asProblem(err).detail, "these have more: LONG;") {
 			t.Errorf("a line of %d bytes: %v", length, err)
 		}
 	}
@@ -836,7 +836,7 @@ func TestApply(t *testing.T) {
 	if out := pipeline.mustRun("apply", "settings", "-y", "-m", "merge 7"); !strings.HasPrefix(out, all+"apply-common: 1 changed, revision ") || strings.Count(out, " changed, ") != 4 {
 		t.Errorf("apply prints %s", out)
 	}
-	if e := n.newest(t, "apply-staging"); e.Comment != "merge 7" {
+	if e := n.lastEvent(t, "apply-staging"); e.Comment != "merge 7" {
 		t.Errorf("the trail has %+v", e)
 	}
 	differs("")
@@ -897,7 +897,7 @@ func TestApplyCut(t *testing.T) {
 	for _, text := range []string{"", whole[:len(whole)/2], strings.Join(lines[:5], ""), strings.TrimSuffix(strings.Join(lines[:9], ""), "\n")} {
 		writeFile(t, name, text)
 		code, _, log := s.run("", "apply", name, "-y")
-		if code != 1 || !strings.Contains(log, "may have been cut off") || len(n.items(t, "/api/v1/namespaces/"+ns+"/keys", nil)) != 10 {
+		if code != 1 || !strings.Contains(log, "may have been cut off") || len(n.listAll(t, "/api/v1/namespaces/"+ns+"/keys", nil)) != 10 {
 			t.Errorf("apply of %d bytes: exit status %d, %s", len(text), code, log)
 		}
 		if code, _, log := s.run("", "apply", "-n", name); code != 1 || !strings.Contains(log, "apply -y refuses this: ") {
@@ -1073,7 +1073,7 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 	}
 	read := func() map[string]string {
 		there := map[string]string{}
-		for _, item := range n.items(t, "/api/v1/config/"+ns, nil) {
+		for _, item := range n.listAll(t, "/api/v1/config/"+ns, nil) {
 			var e entryDoc
 			if err := json.Unmarshal(item, &e); err != nil {
 				t.Fatal(err)

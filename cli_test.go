@@ -681,7 +681,7 @@ func TestClientPast(t *testing.T) {
 	n, ns := c.nodes[0], "client-past"
 	s := newShell(t, adminKey, c.nodes...)
 	s.mustRun("set", ns, "pool=20", "level=info")
-	before := n.newest(t, ns).Revision
+	before := n.lastEvent(t, ns).Revision
 	s.mustRun("set", ns, "pool=50", "-m", "INC-881 spread the load")
 	then := fmt.Sprintf("%s@%d", ns, before)
 
@@ -745,7 +745,7 @@ func TestClientPast(t *testing.T) {
 	if pool, level := n.get(t, ns, "pool"), n.get(t, ns, "level"); pool.Value != "20" || level.Value != "debug" {
 		t.Errorf("after the undo of pool there are %s and %s", pool.Value, level.Value)
 	}
-	if e := n.newest(t, ns); e.Comment != "calm again" {
+	if e := n.lastEvent(t, ns); e.Comment != "calm again" {
 		t.Errorf("the trail has %+v", e)
 	}
 

@@ -248,7 +248,7 @@ type writeResult struct {
 	Revision uint64       `json:"revision"`
 	Changed  uint64       `json:"changed"`
 	Items    []difference `json:"items"` // only in a dry run
-	extras
+	responseExtras
 
 	version   namespaceVersion
 	revertsAt time.Time // zero unless a revert is scheduled
@@ -446,7 +446,7 @@ type listPage[T any] struct {
 	Pagination struct {
 		NextCursor string `json:"nextCursor"`
 	} `json:"pagination"`
-	extras
+	responseExtras
 }
 
 // listPages iterates over the pages of a list. An error ends the sequence.

@@ -206,7 +206,7 @@ func TestClientProxiedETags(t *testing.T) {
 			proxy.ServeHTTP(w, r)
 		})
 		s := newShell(t, adminKey, &node{url: url})
-		then := fmt.Sprintf("%s@%d", ns, n.newest(t, ns).Revision-1)
+		then := fmt.Sprintf("%s@%d", ns, n.lastEvent(t, ns).Revision-1)
 		if code, out := s.runInTerminal(func(out string) string {
 			if strings.HasSuffix(out, "[y/N] ") {
 				return "y\n"

@@ -506,7 +506,7 @@ func isUnavailable(err error) bool {
 }
 
 // isTransient reports whether another node, or a later attempt, may accept a request.
-func isTransient(err error) bool { return isUnreachable(err) || errors.Is(err, errTooMany) }
+func isTransient(err error) bool { return isUnreachable(err) || errors.Is(err, errTooManyRequests) }
 
 // errUnreachable says that no node took a request, so nothing was changed.
 var errUnreachable = errors.New("no answer from a node")

@@ -471,7 +471,7 @@ func (c *config) checkNumbers() error {
 		{"Storage.MinFreeMiB", c.Storage.MinFreeMiB, 1, 1 << 30},
 		{"Audit.KeepDays", c.Audit.KeepDays, 0, 36_500},
 		{"Audit.KeepEvents", c.Audit.KeepEvents, 0, min(1_000_000_000_000, math.MaxInt)},
-		{"Limits.MaxValueBytes", c.Limits.MaxValueBytes, 1, maxValue},
+		{"Limits.MaxValueBytes", c.Limits.MaxValueBytes, 1, maxValueBytes},
 		{"Limits.MaxBodyBytes", c.Limits.MaxBodyBytes, 1, 8 << 20},
 		{"Limits.MaxHeaderBytes", c.Limits.MaxHeaderBytes, 4 << 10, 1 << 20},
 		{"Limits.MaxConnections", c.Limits.MaxConnections, 16, 1_000_000},

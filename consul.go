@@ -53,9 +53,9 @@ func translateConsul(r *http.Request) error {
 	return nil
 }
 
-// consulError answers an error as text. Some clients take JSON for a write that went well, and 401 for a server without
+// sendConsulError answers an error as text. Some clients take JSON for a write that went well, and 401 for a server without
 // keys.
-func (c *request) consulError(p *problem) {
+func (c *request) sendConsulError(p *problem) {
 	status := p.kind.status
 	if status == http.StatusUnauthorized {
 		status = http.StatusForbidden
@@ -144,9 +144,9 @@ func consulGet(c *request) error {
 	if err != nil {
 		return err
 	}
-	if q.index > 0 && q.index != emptyIndex {
-		err := c.s.awaitSeen(c, q.index, q.wait)
-		if err == errBeyond {
+	if q.index > 0 && q.index != emptyStoreIndex {
+		err := c.s.awaitClientRevision(c, q.index, q.wait)
+		if err == errFutureRevision {
 			q.index = 0 // the client's answer is of another cluster
 		} else if err != nil {
 			return err
@@ -165,31 +165,31 @@ func consulGet(c *request) error {
 type consulQuery struct {
 	name      string   // NAMESPACE/KEY. Of a list, all names begin with it.
 	isList    bool     // with ?recurse or ?keys
-	namesOnly bool     // ?keys
+	keysOnly  bool     // ?keys
 	separator string   // ?keys shows no more of a name than up to the first one after q.name
 	raw       bool     // ?raw: the value alone
-	form      readForm // staleRead or consistentRead
+	level     readForm // staleRead or consistentRead
 
 	index uint64        // X-Consul-Index of an answer that the client has; 0 to be answered at once
 	wait  time.Duration // how long the answer may be held until there is another one
 }
 
-// emptyIndex is the index of a store without any change. No revision reaches it, so who has seen it hears of the first
+// emptyStoreIndex is the index of a store without any change. No revision reaches it, so who has seen it hears of the first
 // change.
-const emptyIndex = 1<<53 - 1
+const emptyStoreIndex = 1<<53 - 1
 
 func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 	q := &consulQuery{
 		name:      name,
 		isList:    isConsulList(params),
-		namesOnly: params.Has("keys"),
+		keysOnly:  params.Has("keys"),
 		separator: cmp.Or(params.Get("separator"), params.Get("seperator")), // Consul takes both spellings
 		raw:       params.Has("raw"),
-		form:      consistentRead,
+		level:     consistentRead,
 		wait:      maxWait,
 	}
 	if params.Has("stale") {
-		q.form = staleRead
+		q.level = staleRead
 		if params.Has("consistent") {
 			return nil, errBadRequest.errorf("stale and consistent exclude each other; leave one out")
 		}
@@ -214,15 +214,15 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 	return q, nil
 }
 
-// oneNamespace reports whether all that q asks for is in one namespace.
-func (q *consulQuery) oneNamespace() bool { return !q.isList || strings.Contains(q.name, "/") }
+// inOneNamespace reports whether all that q asks for is in one namespace.
+func (q *consulQuery) inOneNamespace() bool { return !q.isList || strings.Contains(q.name, "/") }
 
 // subject is what store.watches calls a change of what q asks for.
 func (q *consulQuery) subject(c *request) string {
 	if !q.isList {
 		return entryTopic(c)
 	}
-	if q.oneNamespace() {
+	if q.inOneNamespace() {
 		return namespaceTopic(c)
 	}
 	return "" // everything
@@ -230,25 +230,25 @@ func (q *consulQuery) subject(c *request) string {
 
 // respond sends the current result. If the client already has it, it is sent only when last is set.
 func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
-	age, err := c.s.awaitForm(c, q.form)
+	age, err := c.s.awaitConsistency(c, q.level)
 	if err != nil {
 		return false, err
 	}
 	if age.asOf == nil { // not even ?stale: from a 404 clients would write empty files
 		return false, errStaleRead.errorf("this node does not know yet how old its state is; try again")
 	}
-	found, err := inView(c.s.store, func(v *view) consulFound { return q.find(v, c) })
+	found, err := inView(c.s.store, func(v *view) consulResult { return q.find(v, c) })
 	if err != nil {
 		return false, err
 	}
-	if found.isKnown && !last {
+	if found.unchanged && !last {
 		return false, nil
 	}
 
 	leader, _ := c.s.node.leader()
 	h := c.w.Header()
-	h["X-Consul-Index"] = []string{strconv.FormatUint(q.indexOf(&found), 10)}
-	h["X-Consul-Lastcontact"] = []string{strconv.FormatInt(age.ms(), 10)}
+	h["X-Consul-Index"] = []string{strconv.FormatUint(q.responseIndex(&found), 10)}
+	h["X-Consul-Lastcontact"] = []string{strconv.FormatInt(age.stalenessMs(), 10)}
 	h["X-Consul-Knownleader"] = []string{strconv.FormatBool(leader != "")}
 
 	if q.isList {
@@ -260,18 +260,18 @@ func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
 	if q.raw {
 		return true, c.sendText(found.entry.Value)
 	}
-	return true, c.sendJSON(http.StatusOK, []consulEntry{consulOf(found.entry)})
+	return true, c.sendJSON(http.StatusOK, []consulEntry{newConsulEntry(found.entry)})
 }
 
-// A consulFound is what the store has for a query.
-type consulFound struct {
+// A consulResult is what the store has for a query.
+type consulResult struct {
 	revision   uint64       // of the store
-	isKnown    bool         // the client has the same answer already
+	unchanged  bool         // the client has the same answer already
 	entry      *entry       // nil if it is not there
 	namespaces []*namespace // in which the names of a list are
 }
 
-func (q *consulQuery) find(v *view, c *request) (found consulFound) {
+func (q *consulQuery) find(v *view, c *request) (found consulResult) {
 	found.revision = v.appliedState().Revision
 
 	if q.isList {
@@ -281,14 +281,14 @@ func (q *consulQuery) find(v *view, c *request) (found consulFound) {
 	}
 
 	if q.index > 0 {
-		found.isKnown = q.unchanged(v, c, &found)
+		found.unchanged = q.unchanged(v, c, &found)
 	}
 	return found
 }
 
 // namespaces returns those in which names of a list can be, as far as the client may see them.
 func (q *consulQuery) namespaces(v *view, c *request) (all []*namespace) {
-	if q.oneNamespace() {
+	if q.inOneNamespace() {
 		n := v.namespace(c.ns)
 		if n == nil {
 			return nil
@@ -304,12 +304,12 @@ func (q *consulQuery) namespaces(v *view, c *request) (all []*namespace) {
 }
 
 // unchanged reports whether the answer is what it was at q.index. found is what is there now.
-func (q *consulQuery) unchanged(v *view, c *request, found *consulFound) bool {
+func (q *consulQuery) unchanged(v *view, c *request, found *consulResult) bool {
 	if found.entry != nil && found.entry.Revision == q.index {
 		return true
 	}
 	seen := q.index
-	if seen == emptyIndex {
+	if seen == emptyStoreIndex {
 		seen = 0
 	}
 	if v.checkStreamStart("", revisionEnd(seen)) != nil {
@@ -323,7 +323,7 @@ func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	if !q.isList {
 		return v.modRevision(c.ns, c.key)
 	}
-	if q.oneNamespace() {
+	if q.inOneNamespace() {
 		return v.prefixRevision(c.ns, c.key)
 	}
 	newest := uint64(0)
@@ -335,16 +335,16 @@ func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	return newest
 }
 
-// indexOf returns the X-Consul-Index of an answer.
-func (q *consulQuery) indexOf(found *consulFound) uint64 {
-	if found.isKnown {
+// responseIndex returns the X-Consul-Index of an answer.
+func (q *consulQuery) responseIndex(found *consulResult) uint64 {
+	if found.unchanged {
 		return q.index // any other one is a change to some clients
 	}
 	if found.entry != nil {
 		return found.entry.Revision
 	}
 	if found.revision == 0 {
-		return emptyIndex
+		return emptyStoreIndex
 	}
 	return found.revision
 }
@@ -359,7 +359,7 @@ type consulEntry struct {
 	ModifyIndex uint64  `json:"ModifyIndex"`
 }
 
-func consulOf(e *entry) consulEntry {
+func newConsulEntry(e *entry) consulEntry {
 	shown := consulEntry{Key: e.Namespace + "/" + e.Key, CreateIndex: e.Revision, ModifyIndex: e.Revision}
 	if e.Value != "" {
 		value := base64.StdEncoding.EncodeToString([]byte(e.Value))
@@ -373,24 +373,24 @@ type consulStream struct {
 	c        *request
 	q        *consulQuery
 	revision uint64 // at which the list is read
-	items    []byte // that are not sent yet, each with a comma in front
+	buf      []byte // that are not sent yet, each with a comma in front
 	lastName string // of ?keys
-	isBegun  bool   // a part is sent
+	started  bool   // a part is sent
 }
 
 // sendList sends the entries, or with ?keys the names. It reads and sends them piece by piece, so a long list takes
 // little memory and no view waits for the client.
-func (q *consulQuery) sendList(c *request, found *consulFound) error {
+func (q *consulQuery) sendList(c *request, found *consulResult) error {
 	l := &consulStream{c: c, q: q, revision: found.revision}
 	for _, n := range found.namespaces {
 		if err := l.sendNamespace(n.Path); err != nil {
 			return err
 		}
 	}
-	if l.isBegun {
+	if l.started {
 		return c.write([]byte("]\n"))
 	}
-	if q.name == "" && q.namesOnly {
+	if q.name == "" && q.keysOnly {
 		return c.sendJSON(http.StatusOK, []string{})
 	}
 	return c.sendNoContent(http.StatusNotFound)
@@ -401,13 +401,13 @@ func (l *consulStream) sendNamespace(ns string) error {
 	for {
 		next := ""
 		err := l.c.s.store.view(func(v *view) (err error) {
-			next, err = l.read(v, ns, from)
+			next, err = l.readChunk(v, ns, from)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		if err := l.send(); err != nil {
+		if err := l.flush(); err != nil {
 			return err
 		}
 		if next == "" {
@@ -417,15 +417,15 @@ func (l *consulStream) sendNamespace(ns string) error {
 	}
 }
 
-// read adds the entries of a namespace from a key on. It returns the key with which the next piece begins, or nothing at
+// readChunk adds the entries of a namespace from a key on. It returns the key with which the next piece begins, or nothing at
 // the end.
-func (l *consulStream) read(v *view, ns, from string) (next string, err error) {
+func (l *consulStream) readChunk(v *view, ns, from string) (next string, err error) {
 	records, err := v.entriesAt(ns, l.c.key, from, l.revision)
 	if err != nil {
 		return "", err
 	}
 	for r := range records {
-		if len(l.items) > streamChunkBytes {
+		if len(l.buf) > streamChunkBytes {
 			return r.name(), nil
 		}
 		if err := l.add(ns, r); err != nil {
@@ -437,27 +437,27 @@ func (l *consulStream) read(v *view, ns, from string) (next string, err error) {
 
 func (l *consulStream) add(ns string, r *record) error {
 	var item any
-	if l.q.namesOnly {
-		name := l.q.shorten(ns + "/" + r.name())
+	if l.q.keysOnly {
+		name := l.q.cutAtSeparator(ns + "/" + r.name())
 		if name == l.lastName {
 			return nil
 		}
 		l.lastName = name
 		item = name
 	} else {
-		item = consulOf(r.entry())
+		item = newConsulEntry(r.entry())
 	}
 	text, err := json.Marshal(item)
 	if err != nil {
 		return err
 	}
-	l.items = append(l.items, ',')
-	l.items = append(l.items, text...)
+	l.buf = append(l.buf, ',')
+	l.buf = append(l.buf, text...)
 	return nil
 }
 
-// shorten cuts a name behind the first separator after q.name.
-func (q *consulQuery) shorten(name string) string {
+// cutAtSeparator cuts a name behind the first separator after q.name.
+func (q *consulQuery) cutAtSeparator(name string) string {
 	if q.separator == "" {
 		return name
 	}
@@ -469,20 +469,20 @@ func (q *consulQuery) shorten(name string) string {
 	return q.name + rest[:i+len(q.separator)]
 }
 
-// send sends what has been read.
-func (l *consulStream) send() error {
-	if len(l.items) == 0 {
+// flush sends what has been read.
+func (l *consulStream) flush() error {
+	if len(l.buf) == 0 {
 		return nil
 	}
-	if !l.isBegun {
-		l.isBegun = true
-		l.items[0] = '[' // instead of the first comma
+	if !l.started {
+		l.started = true
+		l.buf[0] = '[' // instead of the first comma
 		l.c.extendDeadline(0)
 		l.c.w.Header()["Content-Type"] = []string{"application/json"}
 	}
 	http.NewResponseController(l.c.w).SetWriteDeadline(time.Now().Add(responseTimeout))
-	err := l.c.write(l.items)
-	l.items = l.items[:0]
+	err := l.c.write(l.buf)
+	l.buf = l.buf[:0]
 	return err
 }
 
@@ -513,7 +513,7 @@ func consulPut(c *request) error {
 	}
 	set := change{Key: c.key, Value: &value}
 	err := c.s.store.view(func(v *view) (err error) {
-		set.Type, err = c.typeFor(v, c.key, value)
+		set.Type, err = c.resolveType(v, c.key, value)
 		return err
 	})
 	if err != nil {
@@ -550,7 +550,7 @@ func consulDelete(c *request) error {
 	}
 	_, err := c.s.propose(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
-		isGone := problemOf(err).current == nil
+		isGone := asProblem(err).current == nil
 		return c.sendJSON(http.StatusOK, isGone)
 	}
 	if err != nil && !errors.Is(err, errNotFound) {
@@ -570,7 +570,7 @@ func consulDeletePrefix(c *request) error {
 	_, err := c.s.readModifyWrite(c, func(v *view) (changes []change, err error) {
 		for r := range v.entries(c.ns, c.key, "") {
 			if len(changes) == maxChanges {
-				return nil, errTooMuch
+				return nil, errWriteTooLarge
 			}
 			changes = append(changes, change{Key: r.name()})
 		}
@@ -585,7 +585,7 @@ func consulDeletePrefix(c *request) error {
 // checkConsulName returns what is wrong with the name of a write.
 func checkConsulName(c *request) error {
 	if !validNamespace(c.ns) {
-		const rule = "%q is not a namespace, which the first part of a key must be; " + nameRule
+		const rule = "%q is not a namespace, which the first part of a key must be; " + namespaceSyntax
 		return errBadRequest.quotef(rule, truncate(c.ns, 140))
 	}
 	return checkKey(c.key)

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// ofConsul asks a node as a client of Consul does, with the header of Consul's own.
-func ofConsul(tb testing.TB, n *node, method, target, token, body string, headers ...string) *httpResponse {
+// consulRequest asks a node as a client of Consul does, with the header of Consul's own.
+func consulRequest(tb testing.TB, n *node, method, target, token, body string, headers ...string) *httpResponse {
 	tb.Helper()
 	if token != "" {
 		headers = append(headers, "X-Consul-Token", token)
@@ -118,7 +118,7 @@ func TestConsul(t *testing.T) {
 			{"DELETE kv/NS/none?recurse", "", 200, "true\n"}, {"DELETE kv/NS/?recurse", "", 200, "true\n"}, {"GET kv/NS/?recurse", "", 404, ""},
 		} {
 			method, target, _ := strings.Cut(strings.ReplaceAll(row.request, "NS", ns), " ")
-			a := ofConsul(t, n, method, target, adminKey, row.body, "Content-Type", "application/x-www-form-urlencoded")
+			a := consulRequest(t, n, method, target, adminKey, row.body, "Content-Type", "application/x-www-form-urlencoded")
 			want, got := strings.ReplaceAll(row.want, "NS", ns), string(a.body)
 			media := "text/plain; charset=utf-8"
 			switch {
@@ -154,30 +154,30 @@ func TestConsul(t *testing.T) {
 		if e := n.auditLog(t, ns); len(e) < 8 || e[0].Actor != "ops@test" || e[len(e)-1].Type != "string" {
 			t.Errorf("the trail has %+v", e)
 		}
-		if a := ofConsul(t, n, "GET", "status/leader", "", ""); string(a.body) != fmt.Sprintf("%q\n", c.leader().api) {
+		if a := consulRequest(t, n, "GET", "status/leader", "", ""); string(a.body) != fmt.Sprintf("%q\n", c.leader().api) {
 			t.Errorf("status/leader: %v", a)
 		}
 		// Terraform's provider sends this datacenter back, and Java's client asks before it does anything else.
 		want := fmt.Sprintf(`{"Config":{"Datacenter":"dc1","NodeName":%q,"Server":true}}`+"\n", n.id)
-		if a := ofConsul(t, n, "GET", "agent/self", readerKey, ""); a.status != 200 || string(a.body) != want {
+		if a := consulRequest(t, n, "GET", "agent/self", readerKey, ""); a.status != 200 || string(a.body) != want {
 			t.Errorf("agent/self: %v, want %s", a, want)
 		}
-		if a := ofConsul(t, n, "GET", "agent/self", "", ""); a.status != 403 {
+		if a := consulRequest(t, n, "GET", "agent/self", "", ""); a.status != 403 {
 			t.Errorf("agent/self without a key: %v", a)
 		}
 		for _, header := range []string{"X-Consul-Namespace", "X-Consul-Partition"} {
-			if a := ofConsul(t, n, "PUT", "kv/"+ns+"/a", adminKey, "2", header, "team"); a.status != 400 {
+			if a := consulRequest(t, n, "PUT", "kv/"+ns+"/a", adminKey, "2", header, "team"); a.status != 400 {
 				t.Errorf("%s of another place: %v", header, a)
 			}
-			if a := ofConsul(t, n, "PUT", "kv/"+ns+"/a", adminKey, "2", header, "default"); a.status != 200 {
+			if a := consulRequest(t, n, "PUT", "kv/"+ns+"/a", adminKey, "2", header, "default"); a.status != 200 {
 				t.Errorf("%s of the usual place: %v", header, a)
 			}
 		}
 	}
 }
 
-// TestConsulMany: a long list is whole and of one revision, and more than 10,000 keys are not deleted at once.
-func TestConsulMany(t *testing.T) {
+// TestConsulLargeList: a long list is whole and of one revision, and more than 10,000 keys are not deleted at once.
+func TestConsulLargeList(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	n, ns := c.followers()[0], "consul-many"
@@ -190,23 +190,23 @@ func TestConsulMany(t *testing.T) {
 			t.Fatal(a)
 		}
 	}
-	all := consulKeys(t, ofConsul(t, n, "GET", "kv/"+ns+"/?recurse", adminKey, ""))
+	all := consulKeys(t, consulRequest(t, n, "GET", "kv/"+ns+"/?recurse", adminKey, ""))
 	if len(all) != 12000 || all[0] != ns+"/k/00000=0" || all[11999] != ns+"/k/11999=2" {
 		t.Errorf("the list has %d entries, from %s", len(all), all[0])
 	}
-	if a := ofConsul(t, n, "DELETE", "kv/"+ns+"/k?recurse", adminKey, ""); a.status != http.StatusRequestEntityTooLarge {
+	if a := consulRequest(t, n, "DELETE", "kv/"+ns+"/k?recurse", adminKey, ""); a.status != http.StatusRequestEntityTooLarge {
 		t.Errorf("12,000 keys are deleted at once: %v", a)
 	}
-	if a := ofConsul(t, n, "DELETE", "kv/"+ns+"/k/0?recurse", adminKey, ""); a.status != 200 {
+	if a := consulRequest(t, n, "DELETE", "kv/"+ns+"/k/0?recurse", adminKey, ""); a.status != 200 {
 		t.Errorf("10,000 keys: %v", a)
 	}
-	if all := consulKeys(t, ofConsul(t, n, "GET", "kv/"+ns+"?recurse", adminKey, "")); len(all) != 2000 {
+	if all := consulKeys(t, consulRequest(t, n, "GET", "kv/"+ns+"?recurse", adminKey, "")); len(all) != 2000 {
 		t.Errorf("%d entries are left", len(all))
 	}
 }
 
-// TestConsulWait: an answer is held until the thing that was asked for is another one, and says so by its index.
-func TestConsulWait(t *testing.T) {
+// TestConsulBlockingQuery: an answer is held until the thing that was asked for is another one, and says so by its index.
+func TestConsulBlockingQuery(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "consul-wait"
@@ -215,11 +215,11 @@ func TestConsulWait(t *testing.T) {
 	for _, n := range []*node{c.leader(), c.followers()[0]} {
 		now := func(target string) uint64 {
 			t.Helper()
-			return consulIndex(t, ofConsul(t, n, "GET", "kv/"+ns+target, adminKey, ""))
+			return consulIndex(t, consulRequest(t, n, "GET", "kv/"+ns+target, adminKey, ""))
 		}
-		held := func(target string, index uint64) *pending {
+		held := func(target string, index uint64) *rawConn {
 			t.Helper()
-			p := newPending(t, n)
+			p := newRawConn(t, n)
 			sep := "?"
 			if strings.Contains(target, "?") {
 				sep = "&"
@@ -227,9 +227,9 @@ func TestConsulWait(t *testing.T) {
 			p.send("GET", fmt.Sprintf("/v1/kv/%s%s%swait=2m&index=%d", ns, target, sep, index), "")
 			return p
 		}
-		answered := func(what string, p *pending, after uint64) uint64 {
+		answered := func(what string, p *rawConn, after uint64) uint64 {
 			t.Helper()
-			a, err := p.answer()
+			a, err := p.response()
 			if err != nil {
 				t.Fatalf("%s: %v", what, err)
 			}
@@ -272,18 +272,18 @@ func TestConsulWait(t *testing.T) {
 	}
 }
 
-// TestConsulFirst: who waits at a store without any change hears of the first one.
-func TestConsulFirst(t *testing.T) {
+// TestConsulBlockingQueryOnEmptyStore: who waits at a store without any change hears of the first one.
+func TestConsulBlockingQueryOnEmptyStore(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
-	index := consulIndex(t, ofConsul(t, n, "GET", "kv/app/k", adminKey, ""))
-	p := newPending(t, n)
+	index := consulIndex(t, consulRequest(t, n, "GET", "kv/app/k", adminKey, ""))
+	p := newRawConn(t, n)
 	p.send("GET", fmt.Sprintf("/v1/kv/app/k?wait=2m&index=%d", index), "")
-	if now := consulIndex(t, ofConsul(t, n, "GET", fmt.Sprintf("kv/app/k?wait=50ms&index=%d", index), adminKey, "")); now != index {
+	if now := consulIndex(t, consulRequest(t, n, "GET", fmt.Sprintf("kv/app/k?wait=50ms&index=%d", index), adminKey, "")); now != index {
 		t.Errorf("while nothing changes the index goes from %d to %d", index, now)
 	}
 	n.put(t, "app", "k", "v")
-	a, err := p.answer()
+	a, err := p.response()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -319,13 +319,13 @@ func TestConsulAccess(t *testing.T) {
 						var a *httpResponse
 						switch {
 						case how == "X-Consul-Token":
-							a = ofConsul(t, n, method, target, who.key, "")
+							a = consulRequest(t, n, method, target, who.key, "")
 						case how == "Authorization":
-							a = ofConsul(t, n, method, target, "", "", how, "Bearer "+who.key)
+							a = consulRequest(t, n, method, target, "", "", how, "Bearer "+who.key)
 						case strings.Contains(target, "?"):
-							a = ofConsul(t, n, method, target+"&token="+who.key, "", "")
+							a = consulRequest(t, n, method, target+"&token="+who.key, "", "")
 						default:
-							a = ofConsul(t, n, method, target+"?token="+who.key, "", "")
+							a = consulRequest(t, n, method, target+"?token="+who.key, "", "")
 						}
 						if may := cells[i] == '+'; may != (a.status == 200) || !may && (a.status != 403 || a.header.Get("WWW-Authenticate") != "") {
 							t.Errorf("%s %s by %s with %s on %s: %v", method, target, who.name, how, n.id, a)
@@ -336,18 +336,18 @@ func TestConsulAccess(t *testing.T) {
 		}
 	}
 	// A list over several namespaces shows a limited key its own.
-	if all := consulKeys(t, ofConsul(t, c.nodes[0], "GET", "kv/consul-?recurse", callers[4].key, "")); strings.Contains(strings.Join(all, " "), out) || len(all) == 0 {
+	if all := consulKeys(t, consulRequest(t, c.nodes[0], "GET", "kv/consul-?recurse", callers[4].key, "")); strings.Contains(strings.Join(all, " "), out) || len(all) == 0 {
 		t.Errorf("a limited key is shown %q", all)
 	}
 	// What happens in other namespaces ends none of its waits.
-	index := consulIndex(t, ofConsul(t, c.nodes[0], "GET", "kv/consul-?keys", callers[4].key, ""))
+	index := consulIndex(t, consulRequest(t, c.nodes[0], "GET", "kv/consul-?keys", callers[4].key, ""))
 	c.nodes[0].put(t, out, "k", "v2")
 	c.nodes[0].put(t, "consul-out2", "k", "v")
 	c.nodes[0].request(t, "DELETE", "/api/v1/namespaces/consul-out2", "")
-	if now := consulIndex(t, ofConsul(t, c.nodes[0], "GET", fmt.Sprintf("kv/consul-?keys&wait=50ms&index=%d", index), callers[4].key, "")); now != index {
+	if now := consulIndex(t, consulRequest(t, c.nodes[0], "GET", fmt.Sprintf("kv/consul-?keys&wait=50ms&index=%d", index), callers[4].key, "")); now != index {
 		t.Errorf("a change that a limited key may not see ends its wait: index %d after %d", now, index)
 	}
-	if a := ofConsul(t, c.nodes[0], "GET", "kv/?keys", c.putAPIKey("consul-none", `{"role":"reader","namespaces":["consul-none"]}`), ""); a.status != 200 || string(a.body) != "[]\n" {
+	if a := consulRequest(t, c.nodes[0], "GET", "kv/?keys", c.putAPIKey("consul-none", `{"role":"reader","namespaces":["consul-none"]}`), ""); a.status != 200 || string(a.body) != "[]\n" {
 		t.Errorf("the names of everything where nothing is: %v", a)
 	}
 	for _, n := range c.nodes {
@@ -362,8 +362,8 @@ func TestConsulAccess(t *testing.T) {
 	}
 }
 
-// TestConsulFresh: a node that does not know how old its state is answers nothing, ?stale included: from a 404 clients would write empty files.
-func TestConsulFresh(t *testing.T) {
+// TestConsulUnknownStaleness: a node that does not know how old its state is answers nothing, ?stale included: from a 404 clients would write empty files.
+func TestConsulUnknownStaleness(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	n := c.followers()[0]
@@ -398,7 +398,7 @@ func TestConsulFresh(t *testing.T) {
 		}
 	}
 	c.ready()
-	if a := ofConsul(t, n, "GET", "kv/web/k?raw&stale", adminKey, ""); string(a.body) != "v" {
+	if a := consulRequest(t, n, "GET", "kv/web/k?raw&stale", adminKey, ""); string(a.body) != "v" {
 		t.Errorf("once it knows: %v", a)
 	}
 }
@@ -408,11 +408,11 @@ func TestConsulFresh(t *testing.T) {
 func TestConsulForward(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader, with("Cluster", "Forward", false))
-	if a := ofConsul(t, c.followers()[0], "PUT", "kv/app/k", adminKey, "first"); a.status != 200 {
+	if a := consulRequest(t, c.followers()[0], "PUT", "kv/app/k", adminKey, "first"); a.status != 200 {
 		t.Errorf("a write at a follower: %v", a)
 	}
 	n := c.leader()
-	client := newPending(t, n)
+	client := newRawConn(t, n)
 	n.signal(syscall.SIGTERM)
 	eventually(t, waitTimeout, func() error {
 		conn, err := net.DialTimeout("tcp", n.api, 50*time.Millisecond)
@@ -426,7 +426,7 @@ func TestConsulForward(t *testing.T) {
 	})
 	waitForLeader(t, slices.DeleteFunc(slices.Clone(c.nodes), func(other *node) bool { return other == n }))
 	client.send("PUT", "/v1/kv/app/k", "last", "X-Consul-Token", adminKey)
-	a, err := client.answer()
+	a, err := client.response()
 	if err != nil || a.status != 200 || string(a.body) != "true\n" {
 		t.Errorf("a write at a leader that stops: %v, %v", a, err)
 	}
@@ -441,7 +441,7 @@ func TestConsulInvalidUTF8(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	for _, n := range []*node{c.leader(), c.followers()[0]} {
-		a := ofConsul(t, n, "DELETE", "kv/caf%e9/?recurse", adminKey, "")
+		a := consulRequest(t, n, "DELETE", "kv/caf%e9/?recurse", adminKey, "")
 		if a.status != http.StatusBadRequest {
 			t.Errorf("%s: got %v, want status 400", n.id, a)
 		}

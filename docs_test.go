@@ -120,7 +120,7 @@ func table(t *testing.T, page, heading string) (rows [][]string) {
 func TestManualRoutes(t *testing.T) {
 	t.Parallel()
 	var want, got []string
-	for _, operations := range operationsByPath() {
+	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
 		path := strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern)
 		who := map[role]string{public: "anyone", reader: "reader", admin: "admin"}[rt.role]
@@ -128,7 +128,7 @@ func TestManualRoutes(t *testing.T) {
 			who += " for all"
 		}
 		everywhere := []string{"stale", "consistent", "comment"} // the text below the table has them
-		params := slices.DeleteFunc(paramsOf(operations...), func(p string) bool { return slices.Contains(everywhere, p) })
+		params := slices.DeleteFunc(acceptedParams(operations...), func(p string) bool { return slices.Contains(everywhere, p) })
 		slices.Sort(params)
 		want = append(want, fmt.Sprint(rt.method, " ", path, ", ", who, ", ", params))
 	}

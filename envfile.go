@@ -304,8 +304,8 @@ func nameError(name, value string, hasValue bool) string {
 			return fmt.Sprintf("the name holds %s (U+%04X); remove it", what, c)
 		}
 	}
-	if len(name) > maxKey {
-		return fmt.Sprintf("the name has more than %d bytes; write NAME=VALUE with a shorter one", maxKey)
+	if len(name) > maxKeyBytes {
+		return fmt.Sprintf("the name has more than %d bytes; write NAME=VALUE with a shorter one", maxKeyBytes)
 	}
 	if checkKey(name) != nil {
 		return "the name has an empty segment, or one that is . or ..; write it without"

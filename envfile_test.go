@@ -69,7 +69,7 @@ func TestParseEnvFile(t *testing.T) {
 		}
 		var faults []string
 		if err != nil {
-			faults = strings.Split(problemOf(err).detail, "\n")
+			faults = strings.Split(asProblem(err).detail, "\n")
 		}
 		if diff := diffPatterns(c.notes, notes) + diffPatterns(c.errs, faults); diff != "" {
 			t.Errorf("testdata/envfile.txt:%d: %s", c.line, diff)

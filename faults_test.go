@@ -625,9 +625,9 @@ func TestUnknown(t *testing.T) {
 	path, put := keyPath("app", "k"), `{"value":"v"}`
 	c.leader().put(t, "app", "k", "there")
 	// told expects the answer to a write to be one of some problems, and to say what that means for the write.
-	told := func(t *testing.T, id string, p *pending, slugs ...string) {
+	told := func(t *testing.T, id string, p *rawConn, slugs ...string) {
 		t.Helper()
-		a, err := p.answer()
+		a, err := p.response()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -656,10 +656,10 @@ func TestUnknown(t *testing.T) {
 			id := fmt.Sprintf("lost-%d", i)
 			f.put(t, "app", "warm", id) // so that there is a connection that can be used again
 			way.hold(replies, true)
-			p := newPending(t, f)
+			p := newRawConn(t, f)
 			p.send(m.method, path, put, append([]string{"X-Correlation-Id", id}, m.headers...)...)
 			eventually(t, waitTimeout, func() error {
-				if len(leader.items(t, "/api/v1/audit/app", url.Values{"correlationId": {id}, "stale": {""}})) == 0 {
+				if len(leader.listAll(t, "/api/v1/audit/app", url.Values{"correlationId": {id}, "stale": {""}})) == 0 {
 					return fmt.Errorf("%s is not made", id)
 				}
 				return nil
@@ -686,9 +686,9 @@ func TestUnknown(t *testing.T) {
 		// The follower needs as many connections to the leader, or the writes would not come into the leader's sockets.
 		way := ways.of(f, leader)
 		way.hold(replies, true)
-		var sent []*pending
+		var sent []*rawConn
 		for range writes {
-			p := newPending(t, f)
+			p := newRawConn(t, f)
 			p.send("PUT", path, put)
 			sent = append(sent, p)
 		}
@@ -700,7 +700,7 @@ func TestUnknown(t *testing.T) {
 		})
 		way.hold(replies, false)
 		for _, p := range sent {
-			if _, err := p.answer(); err != nil {
+			if _, err := p.response(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -724,11 +724,11 @@ func TestUnknown(t *testing.T) {
 	})
 
 	t.Run("the body comes too late", func(t *testing.T) {
-		var sent []*pending
+		var sent []*rawConn
 		for i, n := range c.nodes {
-			p := newPending(t, n)
+			p := newRawConn(t, n)
 			p.send("PUT", path, "", "X-Correlation-Id", fmt.Sprintf("too-late-%d", i), "Content-Length", strconv.Itoa(len(put)), "Expect", "100-continue")
-			if a, err := p.answer(); err != nil || a.status != http.StatusContinue { // its time has begun
+			if a, err := p.response(); err != nil || a.status != http.StatusContinue { // its time has begun
 				t.Fatal(a, err)
 			}
 			sent = append(sent, p)
@@ -748,12 +748,12 @@ func TestUnknown(t *testing.T) {
 			}
 		}
 		hold(true)
-		write := newPending(t, leader)
+		write := newRawConn(t, leader)
 		write.send("PUT", path, put, "X-Correlation-Id", "in-the-log")
 		told(t, "in-the-log", write, "outcome-unknown")
-		var settling []*pending
+		var settling []*rawConn
 		for _, n := range c.nodes {
-			p := newPending(t, n)
+			p := newRawConn(t, n)
 			p.send("GET", "/api/v1/audit/app?consistent&correlationId=in-the-log", "")
 			settling = append(settling, p)
 		}
@@ -761,7 +761,7 @@ func TestUnknown(t *testing.T) {
 
 		found := map[int]bool{} // numbers of events
 		for _, p := range settling {
-			a, err := p.answer()
+			a, err := p.response()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -1091,9 +1091,9 @@ func TestLateAcknowledgements(t *testing.T) {
 		ways.of(n, old).hold(calls, true) // by these it would hear of its successor
 	}
 	want := waitForLeader(t, others).put(t, "app", "k", "after")
-	var reads []*pending
+	var reads []*rawConn
 	for range 8 {
-		p := newPending(t, old)
+		p := newRawConn(t, old)
 		p.send("GET", keyPath("app", "k")+"?consistent", "")
 		reads = append(reads, p)
 	}
@@ -1111,7 +1111,7 @@ func TestLateAcknowledgements(t *testing.T) {
 		begun()
 	}
 	for _, p := range reads {
-		a, err := p.answer()
+		a, err := p.response()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -1207,8 +1207,8 @@ func (f *follower) follow(ctx context.Context) {
 		f.streams++
 		unhook := context.AfterFunc(ctx, s.close)
 		for most := 50 + f.rng.IntN(300); most > 0 && err == nil; most-- {
-			var e frame
-			if e, err = s.next(); errors.Is(err, errGrammar) {
+			var e sseEvent
+			if e, err = s.next(); errors.Is(err, errMalformedStream) {
 				f.wrong = err
 				return
 			} else if err == nil {
@@ -1295,7 +1295,7 @@ func TestStreams(t *testing.T) {
 		t.Fatal(a, err)
 	}
 	defer s.close()
-	p := newPending(t, n)
+	p := newRawConn(t, n)
 	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.request(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
 	eventually(t, waitTimeout, func() error {
 		if a := n.request(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
@@ -1308,7 +1308,7 @@ func TestStreams(t *testing.T) {
 	if e, err := s.next(); err != io.EOF {
 		t.Errorf("the stream of a node that stops: %+v, %v, want its end", e, err)
 	}
-	if a, err := p.answer(); err != nil || a.status != http.StatusNotModified {
+	if a, err := p.response(); err != nil || a.status != http.StatusNotModified {
 		t.Errorf("the wait at a node that stops: %v, %v", a, err)
 	}
 }

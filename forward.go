@@ -118,7 +118,7 @@ func (s *server) sendToLeader(req *http.Request) (*http.Response, error) {
 }
 
 func brokenHop(err error) error {
-	return &problem{kind: errUnknown, cause: err, detail: "the connection to the leader broke with the write under way; it may or may not be made: " + settleIt}
+	return &problem{kind: errOutcomeUnknown, cause: err, detail: "the connection to the leader broke with the write under way; it may or may not be made: " + unknownOutcomeHint}
 }
 
 // awaitOwn waits until this node has applied a write that the leader has made, so that the client reads it here.
@@ -130,7 +130,7 @@ func (s *server) awaitOwn(ctx context.Context, c *request, resp *http.Response) 
 	c.setRevision(rev)
 	isRemoved := c.r.Method == http.MethodDelete && c.r.PathValue("id") == s.node.id // then this node is sent nothing more
 	if !isRemoved && !s.store.waitForRevision(ctx, rev) {
-		return errUnknown.errorf("the leader made the write as revision %d, but this node has not applied it in time", rev)
+		return errOutcomeUnknown.errorf("the leader made the write as revision %d, but this node has not applied it in time", rev)
 	}
 	return nil
 }

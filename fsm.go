@@ -241,7 +241,7 @@ func (b *batch) applyLogEntry(l *raft.Log) []*result {
 	results := make([]*result, len(cs))
 	for i, c := range cs {
 		if l.AppendedAt.UnixNano() > c.Deadline {
-			results[i] = &result{err: errLate}
+			results[i] = &result{err: errRequestExpired}
 			continue
 		}
 		results[i] = b.applyCommand(c)
@@ -422,11 +422,11 @@ func (v *view) plan(c *command, n *namespace) writePlan {
 			size += len(*w.Value)
 		}
 		if c.MaxBytes > 0 && size > c.MaxBytes {
-			return writePlan{err: errTooMuch}
+			return writePlan{err: errWriteTooLarge}
 		}
 	}
 
-	if c.If.given() {
+	if c.If.isSet() {
 		// The condition of a patch is about the namespace, and that of the others about the key.
 		cur := p.first.current()
 		if c.Op == "patch" {

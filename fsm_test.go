@@ -206,7 +206,7 @@ func (m *replica) apply(t *testing.T, logs []*raft.Log) {
 		results, _ := out[i].([]*result)
 		for _, res := range results {
 			if res.err != nil {
-				p := problemOf(res.err)
+				p := asProblem(res.err)
 				text += fmt.Sprintf("%s: %s, %+v\n", p.kind.slug, p.detail, p.current)
 				continue
 			}

@@ -251,7 +251,7 @@ func (c *request) observe(err error) {
 	if status == 0 {
 		status = http.StatusOK
 		if err != nil {
-			status = problemOf(err).kind.status
+			status = asProblem(err).kind.status
 		}
 	}
 	rt := cmp.Or(c.route, unmatchedRoute)
@@ -260,7 +260,7 @@ func (c *request) observe(err error) {
 	if !c.untimed {
 		series.seconds.Update(took.Seconds())
 	}
-	if err != nil && c.isWrite() && problemOf(err).kind.outcome == "unknown" {
+	if err != nil && c.isWrite() && asProblem(err).kind.outcome == "unknown" {
 		unknownOutcomes.Inc()
 	}
 
@@ -295,10 +295,10 @@ func (c *request) logLevel(err error, took time.Duration) slog.Level {
 			return slog.LevelDebug
 		}
 	} else {
-		switch problemOf(err).kind {
+		switch asProblem(err).kind {
 		case errInternal:
 			return slog.LevelError
-		case errUnauthorized, errForbidden, errTooMany:
+		case errUnauthorized, errForbidden, errTooManyRequests:
 			isStranger = true
 		}
 	}

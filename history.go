@@ -193,11 +193,11 @@ func neverExistedError(ns string) error {
 
 // diff answers what differs from the reference ?diff to that of the path.
 func (s *server) diff(c *request) error {
-	other, err := c.other("diff")
+	other, err := c.refParam("diff")
 	if err != nil {
 		return err
 	}
-	p, err := c.page('d', 1000, 10000)
+	p, err := c.parsePage('d', 1000, 10000)
 	if err != nil {
 		return err
 	}
@@ -316,7 +316,7 @@ func (s *server) undo(c *request) error {
 	if err != nil {
 		return errBadRequest.quotef("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", truncate(c.query.Get("undo"), 40), c.ns)
 	}
-	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+	return s.updateKeys(c, func(v *view) (changes []change, also responseExtras, err error) {
 		if err := v.checkNamespaceExisted(c.ns); err != nil {
 			return nil, also, err
 		}
@@ -386,7 +386,7 @@ func (v *view) valueBefore(e *eventRecord) (before priorValue) {
 // copyFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
 func (s *server) copyFrom(c *request) error {
 	deletes := c.r.Method == http.MethodPut
-	ref, err := c.other("from")
+	ref, err := c.refParam("from")
 	if err != nil {
 		return err
 	}
@@ -403,7 +403,7 @@ func (s *server) copyFrom(c *request) error {
 		}
 	}
 
-	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+	return s.updateKeys(c, func(v *view) (changes []change, also responseExtras, err error) {
 		if err := v.checkCopySource(ref, keys, c.ns); err != nil {
 			return nil, also, err
 		}
@@ -412,7 +412,7 @@ func (s *server) copyFrom(c *request) error {
 			return nil, also, err
 		}
 		if also.Next != "" && !c.query.Has("start") {
-			return nil, also, errTooMuch
+			return nil, also, errWriteTooLarge
 		}
 		if ref.ns == c.ns {
 			changes, also.Notes = v.skipDeclassified(c.ns, changes)
@@ -504,7 +504,7 @@ func (c *request) applyOverrides(changes []change, values map[string]*string) (o
 			ch.Type = "string"
 		}
 		if err := c.checkValue(*value, ch.Type); err != nil {
-			return nil, nil, problemOf(err).in(ch.Key)
+			return nil, nil, asProblem(err).inField(ch.Key)
 		}
 		ch.Value = value
 		given = append(given, ch)

@@ -130,7 +130,7 @@ func TestPastRevisions(t *testing.T) {
 				_, err := v.entriesAt("a", "", "", m.rev)
 				return err
 			})
-			if err == nil || problemOf(err).kind != errGone {
+			if err == nil || asProblem(err).kind != errGone {
 				t.Fatalf("revision %d was trimmed, and reading it gives %v", m.rev, err)
 			}
 			continue

@@ -20,7 +20,7 @@
 //	repeated bad API keys or failed logins   429      rateLimiter
 //	too many long polls and streams          429      server.admit
 //	too many concurrent backups              429      server.getBackup
-//	a read on a partitioned node             503      call.showAge
+//	a read on a partitioned node             503      call.checkStaleness
 //	a write that its sender has abandoned    503      call.deadline
 //	a write that does not fit on the disks   507      server.propose
 //	slow clients, or too many                waits    newHTTPServer, serveNode
@@ -60,7 +60,7 @@ type route struct {
 	scope           scope
 	params          string // the other query parameters that it takes, separated by spaces; see also commonParams
 	example         string // a correct body, if it takes JSON
-	serve           handler
+	handler         handler
 }
 
 // A handler serves a request. If it returns an error, call.finish writes the response.
@@ -80,7 +80,7 @@ func (s *server) routes() []route {
 		{"DELETE", entry, "", admin, oneNamespace, "", "", s.deleteEntry},
 
 		{"GET", entries, "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
-		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getText)},
+		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getEnvFile)},
 		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getMap)},
 		{"GET", entries, "diff", reader, oneNamespace, "prefix limit cursor", "", s.diff},
 		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.copyFrom},
@@ -92,7 +92,7 @@ func (s *server) routes() []route {
 		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
 		{"PATCH", entries, "", admin, oneNamespace, "key seal", patch, s.patchEntries},
 
-		{"GET", "/api/v1/search", "", reader, ownNamespaces, "find limit cursor", "", s.findEntries},
+		{"GET", "/api/v1/search", "", reader, ownNamespaces, "find limit cursor", "", s.searchEntries},
 		{"GET", "/api/v1/namespaces", "", reader, ownNamespaces, "prefix limit cursor", "", s.listNamespaces},
 		{"GET", "/api/v1/namespaces/{ns}", "", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getNamespace)},
 		{"PUT", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", `{"description":"the web shop","owner":"ana@ops"}`, s.putNamespace},
@@ -117,8 +117,8 @@ func (s *server) routes() []route {
 		{"DELETE", "/api/v1/cluster/nodes/{id}", "", admin, wholeStore, "force", "", s.deleteNode},
 		{"POST", "/api/v1/cluster/leader", "", admin, wholeStore, "", `{"node":"node2"}`, s.moveLeader},
 		{"GET", "/api/v1/backup", "", reader, wholeStore, "", "", s.getBackup},
-		{"GET", "/{$}", "", public, noNamespace, "", "", serveConsole},
-		{"GET", "/console/{file}", "", public, noNamespace, "", "", serveConsole},
+		{"GET", "/{$}", "", public, noNamespace, "", "", serveUI},
+		{"GET", "/console/{file}", "", public, noNamespace, "", "", serveUI},
 		{"GET", "/metrics", "", reader, noNamespace, "", "", s.metrics},
 		{"GET", "/health", "", public, noNamespace, "", "", serveHealth},
 		{"GET", "/health/ready", "", public, noNamespace, "", "", s.ready},
@@ -143,7 +143,7 @@ type server struct {
 	node  *raftNode
 	mux   *http.ServeMux
 	auth  *authenticator
-	rules rulebook // which values settings may have
+	rules ruleCache // which values settings may have
 
 	streams  watchLimiter  // and waits that are open
 	backups  chan struct{} // a token for each that is being sent
@@ -192,7 +192,7 @@ func (s *server) registerRoutes() {
 		s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { s.handle(w, r, h) })
 	}
 	methods := map[string][]string{} // by path pattern
-	for _, e := range endpoints(s.routes()) {
+	for _, e := range groupEndpoints(s.routes()) {
 		rt := e[0]
 		register(rt.method+" "+rt.pattern, withRoute(rt, requireAuth(rt.role, rt.scope, e.serve)))
 		methods[rt.pattern] = append(methods[rt.pattern], rt.method)
@@ -207,8 +207,8 @@ func (s *server) registerRoutes() {
 // because the caller is authorized before the query selects one of them.
 type endpoint []*route
 
-// endpoints groups routes by method and path.
-func endpoints(routes []route) (all []endpoint) {
+// groupEndpoints groups routes by method and path.
+func groupEndpoints(routes []route) (all []endpoint) {
 	for _, rt := range routes {
 		i := slices.IndexFunc(all, func(e endpoint) bool { return e[0].method == rt.method && e[0].pattern == rt.pattern })
 		if i < 0 {
@@ -223,7 +223,7 @@ func endpoints(routes []route) (all []endpoint) {
 // withRoute parses the path, records the matched route and calls next.
 func withRoute(rt *route, next handler) handler {
 	return func(c *request) error {
-		if err := c.readPath(rt.pattern); err != nil {
+		if err := c.parsePath(rt.pattern); err != nil {
 			return err
 		}
 		c.route = rt
@@ -234,7 +234,7 @@ func withRoute(rt *route, next handler) handler {
 // serve handles an authorized request. The order of its steps decides which error wins when a
 // request has several, and is part of the API (testdata/api/order.txt).
 func (e endpoint) serve(c *request) error {
-	if err := c.readQuery(e); err != nil {
+	if err := c.parseQuery(e); err != nil {
 		return err
 	}
 	if c.isWrite() {
@@ -254,13 +254,13 @@ func (e endpoint) serve(c *request) error {
 	if err := c.readBody(); err != nil {
 		return err
 	}
-	if err := c.chooseOperation(e); err != nil {
+	if err := c.selectRoute(e); err != nil {
 		return err
 	}
 	if err := c.encryptBody(); err != nil {
 		return err
 	}
-	return c.route.serve(c)
+	return c.route.handler(c)
 }
 
 // methodNotAllowed returns the handler for all methods that a path does not support.
@@ -271,7 +271,7 @@ func methodNotAllowed(pattern string, methods []string) handler {
 	slices.Sort(methods)
 	allow := strings.Join(methods, ", ")
 	return func(c *request) error {
-		if err := c.readPath(pattern); err != nil { // a malformed path wins over the method
+		if err := c.parsePath(pattern); err != nil { // a malformed path wins over the method
 			return err
 		}
 		c.w.Header().Set("Allow", allow)
@@ -345,7 +345,7 @@ func checkPath(r *http.Request) error {
 // A request is one request on its way through the server.
 type request struct {
 	s     *server
-	w     *response
+	w     *statusRecorder
 	r     *http.Request
 	id    string // correlation id
 	start time.Time
@@ -364,7 +364,7 @@ type request struct {
 }
 
 func (s *server) newRequest(w http.ResponseWriter, r *http.Request) *request {
-	c := &request{s: s, w: &response{ResponseWriter: w}, r: r, id: correlationID(r), start: time.Now()}
+	c := &request{s: s, w: &statusRecorder{ResponseWriter: w}, r: r, id: correlationID(r), start: time.Now()}
 	h := w.Header()
 	h["X-Correlation-Id"] = []string{c.id}
 	h["Cache-Control"] = []string{"no-store"} // a cache does not know that X-API-Key decides who may see an answer
@@ -399,8 +399,8 @@ func (c *request) isWrite() bool {
 // isPublicWrite reports whether the request would change something, and needs no API key.
 func (c *request) isPublicWrite() bool { return c.isWrite() && c.route.role == public }
 
-// readPath parses the namespace and the key in a path that matches pattern.
-func (c *request) readPath(pattern string) (err error) {
+// parsePath parses the namespace and the key in a path that matches pattern.
+func (c *request) parsePath(pattern string) (err error) {
 	if pattern == consulKVPath { // only writes validate the name; a read finds nothing
 		c.ns, c.key, _ = strings.Cut(consulName(c), "/")
 		return nil
@@ -453,12 +453,12 @@ func correlationID(r *http.Request) string {
 	return trace + "-" + span
 }
 
-// flags are the parameters that are on or off. Without a value they are on.
-var flags = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal"}
+// boolParams are the parameters that are on or off. Without a value they are on.
+var boolParams = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal"}
 
-// readQuery refuses parameters that the route does not take, so that a typing mistake never changes a meaning in
+// parseQuery refuses parameters that the route does not take, so that a typing mistake never changes a meaning in
 // silence.
-func (c *request) readQuery(operations endpoint) error {
+func (c *request) parseQuery(operations endpoint) error {
 	if isConsul(c.r) { // c.q stays empty, so that parameters such as ?revert have no effect
 		return checkConsulQuery(c)
 	}
@@ -473,12 +473,12 @@ func (c *request) readQuery(operations endpoint) error {
 	for name, values := range q {
 		isKnown := slices.ContainsFunc(operations, func(rt *route) bool { return rt.acceptsParam(name) })
 		mayRepeat := name == "key" && (q.Has("from") || q.Has("seal"))
-		isFlag := slices.Contains(flags, name)
+		isFlag := slices.Contains(boolParams, name)
 		switch {
 		case !isKnown && c.route.pattern == callbackPath:
 			q.Del(name) // issuers add what they like
 		case !isKnown:
-			known := strings.Join(paramsOf(operations...), " ")
+			known := strings.Join(acceptedParams(operations...), " ")
 			return errBadRequest.quotef("unknown query parameter %q; %s takes: %s", truncate(name, 60), c.route.pattern, cmp.Or(known, "none"))
 		case len(values) > 1 && !mayRepeat:
 			return errBadRequest.errorf("the query parameter %s is given twice", name)
@@ -506,8 +506,8 @@ func (c *request) checkQuery() error {
 		return errBadRequest.errorf("wait and version are for the present; a past state never changes")
 	}
 	comment := c.query.Get("comment")
-	if utf8.RuneCountInString(comment) > maxComment || strings.ContainsFunc(comment, unicode.IsControl) {
-		return errBadRequest.errorf("comment must have at most %d characters and no control characters", maxComment)
+	if utf8.RuneCountInString(comment) > maxCommentLen || strings.ContainsFunc(comment, unicode.IsControl) {
+		return errBadRequest.errorf("comment must have at most %d characters and no control characters", maxCommentLen)
 	}
 	if c.query.Has("revert") {
 		seconds := parseSpan(c.query.Get("revert"))
@@ -549,8 +549,8 @@ func hasWord(list, word string) bool {
 	return false
 }
 
-// paramsOf returns the query parameters that some operations of a method and path take.
-func paramsOf(operations ...*route) (names []string) {
+// acceptedParams returns the query parameters that some operations of a method and path take.
+func acceptedParams(operations ...*route) (names []string) {
 	own := ""
 	for _, rt := range operations {
 		own += " " + rt.selector + " " + rt.params
@@ -563,12 +563,12 @@ func paramsOf(operations ...*route) (names []string) {
 	return names
 }
 
-// howToRename is also what is missing if only one of the names is there.
-const howToRename = "to rename a key give both names and nothing else: rename=db/host&to=db/primary/host"
+// renameUsage is also what is missing if only one of the names is there.
+const renameUsage = "to rename a key give both names and nothing else: rename=db/host&to=db/primary/host"
 
-// advice says what to do instead if a request has parameters of several operations: by chooses one, which does not take the others. The first row that
+// paramConflicts says what to do instead if a request has parameters of several operations: by chooses one, which does not take the others. The first row that
 // fits counts, and an empty cell fits everything.
-var advice = []struct{ method, by, others, detail string }{
+var paramConflicts = []struct{ method, by, others, detail string }{
 	{"GET", "raw", "diff", "diff and raw exclude each other; for text send Accept: text/plain"},
 	{"GET", "", "map diff", "map answers one JSON object; leave raw and diff out"},
 	{"GET", "", "own plain", "own and plain are about lines NAME=VALUE; add raw"},
@@ -579,11 +579,11 @@ var advice = []struct{ method, by, others, detail string }{
 	{"PUT", "", "start", "start requires from, such as from=NS@-10m&start="},
 	{"PUT", "undo", "", "undo takes back a whole change; for some keys use from, such as from=NS@31&key=log"},
 	{"PUT", "raw", "", "key goes with from; PATCH with raw changes only the keys that its body names"},
-	{"PATCH", "", "rename to key", howToRename},
+	{"PATCH", "", "rename to key", renameUsage},
 }
 
-// chooseOperation finds the operation that the parameters ask for. It refuses those that this one does not take, although others do.
-func (c *request) chooseOperation(operations endpoint) error {
+// selectRoute finds the operation that the parameters ask for. It refuses those that this one does not take, although others do.
+func (c *request) selectRoute(operations endpoint) error {
 	if len(operations) == 1 {
 		return nil
 	}
@@ -613,7 +613,7 @@ func (c *request) chooseOperation(operations endpoint) error {
 	isAbout := func(names string) bool {
 		return names == "" || slices.ContainsFunc(others, func(name string) bool { return hasWord(names, name) })
 	}
-	for _, a := range advice {
+	for _, a := range paramConflicts {
 		if a.method == rt.method && (a.by == "" || a.by == rt.selector) && isAbout(a.others) {
 			return errBadRequest.errorf("%s", strings.ReplaceAll(a.detail, "NS", c.ns))
 		}
@@ -621,8 +621,8 @@ func (c *request) chooseOperation(operations endpoint) error {
 	return errBadRequest.errorf("%s and %s exclude each other; leave one out", rt.selector, others[0])
 }
 
-// number reads a parameter that is a whole number.
-func (c *request) number(name string, missing uint64) (uint64, error) {
+// uintParam reads a parameter that is a whole number.
+func (c *request) uintParam(name string, missing uint64) (uint64, error) {
 	if !c.query.Has(name) {
 		return missing, nil
 	}
@@ -640,8 +640,8 @@ const (
 	responseTimeout = 30 * time.Second // to accept an answer or a part of a stream
 )
 
-// openBody is how many bytes a body may have for which nobody needs an API key.
-const openBody = 16 << 10
+// maxPublicBodyBytes is how many bytes a body may have for which nobody needs an API key.
+const maxPublicBodyBytes = 16 << 10
 
 // readBody reads the request body into payload, unless it has done so already.
 func (c *request) readBody() error {
@@ -652,7 +652,7 @@ func (c *request) readBody() error {
 	most := int64(c.s.cfg.Limits.MaxBodyBytes)
 	advice := "change fewer keys at a time, or raise Limits.MaxBodyBytes"
 	if c.isPublicWrite() {
-		most = min(most, openBody)
+		most = min(most, maxPublicBodyBytes)
 		advice = "a login needs less"
 	}
 	if c.r.ContentLength > most {
@@ -696,24 +696,24 @@ func (c *request) decodeBody(to any) error {
 	return errBadRequest.quotef("the body is not valid: %s; send, for example, %s%s", mistake, c.route.example, hint)
 }
 
-// A response remembers the status that went out.
-type response struct {
+// A statusRecorder remembers the status that went out.
+type statusRecorder struct {
 	http.ResponseWriter
 	status int
 }
 
-func (w *response) WriteHeader(status int) {
+func (w *statusRecorder) WriteHeader(status int) {
 	w.status = cmp.Or(w.status, status)
 	w.ResponseWriter.WriteHeader(status)
 }
 
-func (w *response) Write(b []byte) (int, error) {
+func (w *statusRecorder) Write(b []byte) (int, error) {
 	w.status = cmp.Or(w.status, http.StatusOK)
 	return w.ResponseWriter.Write(b)
 }
 
 // Unwrap serves http.ResponseController.
-func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *statusRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // finish ends a request. It is the only place where an error becomes an answer.
 func (c *request) finish(err error) {
@@ -721,9 +721,9 @@ func (c *request) finish(err error) {
 		err = c.sendNoContent(http.StatusNotModified)
 	}
 	readerIsGone := !c.isWrite() && c.r.Context().Err() != nil
-	if readerIsGone && err != nil && problemOf(err).kind.status == http.StatusServiceUnavailable {
+	if readerIsGone && err != nil && asProblem(err).kind.status == http.StatusServiceUnavailable {
 		// The client went away while it waited. That is no failure of this node.
-		err = &problem{kind: errClosed, detail: "the client went away", cause: err}
+		err = &problem{kind: errClientClosed, detail: "the client went away", cause: err}
 	}
 	c.observe(err)
 	if err == nil {
@@ -733,14 +733,14 @@ func (c *request) finish(err error) {
 		panic(http.ErrAbortHandler) // half an answer is out: cut the connection, so that nobody takes it for a whole one
 	}
 	if isConsul(c.r) {
-		c.consulError(problemOf(err))
+		c.sendConsulError(asProblem(err))
 		return
 	}
 	if strings.HasPrefix(c.r.URL.Path, "/login") && c.prefers("text/html") {
-		c.sendErrorPage(problemOf(err))
+		c.sendErrorPage(asProblem(err))
 		return
 	}
-	c.sendProblem(problemOf(err))
+	c.sendProblem(asProblem(err))
 }
 
 // errNotModified ends a read whose client has what is there. It becomes a 304.
@@ -824,7 +824,7 @@ func (c *request) send(status int, media string, b []byte) error {
 // write sends the body of an answer.
 func (c *request) write(b []byte) error {
 	if _, err := c.w.Write(b); err != nil {
-		return errClosed.errorf("%v", err)
+		return errClientClosed.errorf("%v", err)
 	}
 	return nil
 }
@@ -852,17 +852,17 @@ func (c *request) wantsText() bool {
 // prefers reports whether the client would rather have a media type than JSON. Where it likes both alike it gets JSON,
 // unless it names only the other.
 func (c *request) prefers(media string) bool {
-	quality, isNamed := c.quality(media)
-	ofJSON, namesJSON := c.quality("application/json")
+	quality, isNamed := c.acceptQuality(media)
+	ofJSON, namesJSON := c.acceptQuality("application/json")
 	if !isNamed || quality == 0 {
 		return false
 	}
 	return quality > ofJSON || quality == ofJSON && !namesJSON
 }
 
-// quality returns how much the client wants a media type, from 0 to 1, and whether it names the type (RFC 9110, section
+// acceptQuality returns how much the client wants a media type, from 0 to 1, and whether it names the type (RFC 9110, section
 // 12.5.1).
-func (c *request) quality(media string) (quality float64, isNamed bool) {
+func (c *request) acceptQuality(media string) (quality float64, isNamed bool) {
 	kind, _, _ := strings.Cut(media, "/")
 	ranges := []string{"*/*", kind + "/*", media} // the most precise one counts
 	best := -1

@@ -30,11 +30,11 @@ func nativeRoutes() []route {
 	return slices.DeleteFunc(new(server).routes(), func(rt route) bool { return strings.HasPrefix(rt.pattern, consulPrefix) })
 }
 
-// operationsByPath returns the routes by method and path, as the manual and openapi.json list them.
-func operationsByPath() []endpoint { return endpoints(nativeRoutes()) }
+// nativeEndpoints returns the routes by method and path, as the manual and openapi.json list them.
+func nativeEndpoints() []endpoint { return groupEndpoints(nativeRoutes()) }
 
-// keyForm is a key as the contract describes it, except for its length and the segments . and ..
-var keyForm = regexp.MustCompile(`^[^/\x00-\x1f\x7f-\x{9f}]+(/[^/\x00-\x1f\x7f-\x{9f}]+)*$`)
+// keyPattern is a key as the contract describes it, except for its length and the segments . and ..
+var keyPattern = regexp.MustCompile(`^[^/\x00-\x1f\x7f-\x{9f}]+(/[^/\x00-\x1f\x7f-\x{9f}]+)*$`)
 
 // FuzzPath sends targets of any form. Each is taken for what it says or refused, with no redirect and no fault of ours. Seeds are in testdata/fuzz.
 func FuzzPath(f *testing.F) {
@@ -64,7 +64,7 @@ func FuzzPath(f *testing.F) {
 		key, keyErr := url.PathUnescape(key)
 		ns, _, _ = strings.Cut(ns, "@") // behind it stands a moment
 		segs := strings.Split(key, "/")
-		valid := nsErr == nil && keyErr == nil && namespace.MatchString(ns) && len(key) <= maxKey && utf8.ValidString(key) && keyForm.MatchString(key) &&
+		valid := nsErr == nil && keyErr == nil && namespace.MatchString(ns) && len(key) <= maxKeyBytes && utf8.ValidString(key) && keyPattern.MatchString(key) &&
 			!slices.Contains(segs, ".") && !slices.Contains(segs, "..")
 		if !valid && rec.Code != http.StatusBadRequest {
 			t.Fatalf("%q is no path of an entry, and is answered %d %s", target, rec.Code, rec.Body)
@@ -138,9 +138,9 @@ func TestRequestLog(t *testing.T) {
 	}
 }
 
-// TestOldAnswers: an answer that grew older than promised while it was made, because the process was paused, is not given: neither
+// TestStalenessRecheckedAfterRead: an answer that grew older than promised while it was made, because the process was paused, is not given: neither
 // what is there nor that nothing is.
-func TestOldAnswers(t *testing.T) {
+func TestStalenessRecheckedAfterRead(t *testing.T) {
 	t.Parallel()
 	s := newReader(newWriter(t, t.TempDir()))
 	for _, m := range []struct {
@@ -166,7 +166,7 @@ func TestOldAnswers(t *testing.T) {
 			if late && want != http.StatusInternalServerError {
 				want = http.StatusServiceUnavailable
 			}
-			err = s.look(c, age, func(*view) error {
+			err = s.viewFresh(c, age, func(*view) error {
 				if late { // what the node has learned meanwhile does not make younger what was read before
 					*age.asOf = now.Add(-time.Duration(s.cfg.Cluster.MaxStaleness+1) * time.Millisecond)
 					newer := time.Now()
@@ -200,7 +200,7 @@ func TestInvalidUTF8InResponse(t *testing.T) {
 		{"Consul error", "/v1/kv/x", refuse},
 		{"document", "/api/v1/x", func(c *request) error { return c.sendJSON(200, []string{message}) }},
 		{"notes of a page", "/api/v1/x", func(c *request) error {
-			return c.sendDifferences(nil, extras{Notes: []string{message}})
+			return c.sendDiff(nil, responseExtras{Notes: []string{message}})
 		}},
 	} {
 		rec := httptest.NewRecorder()
@@ -220,13 +220,13 @@ func TestInvalidUTF8InRepeatedParameter(t *testing.T) {
 	t.Parallel()
 	c := &request{r: httptest.NewRequest("PATCH", "/?from=a&key=k&key=caf%e9", nil)}
 	c.route = &route{method: "PATCH", params: "from key"}
-	if err := c.readQuery([]*route{c.route}); !errors.Is(err, errBadRequest) {
+	if err := c.parseQuery([]*route{c.route}); !errors.Is(err, errBadRequest) {
 		t.Errorf("got %v, want a bad request", err)
 	}
 }
 
-// TestTags reads lists of entity tags as RFC 9110 writes them.
-func TestTags(t *testing.T) {
+// TestParseETags reads lists of entity tags as RFC 9110 writes them.
+func TestParseETags(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]*etagList{
 		`*`: {Any: true}, " *\t": {Any: true}, `"42"`: {Revisions: []uint64{42}}, `"1","2" , "3"`: {Revisions: []uint64{1, 2, 3}}, `, ,"1",,"2",`: {Revisions: []uint64{1, 2}},
@@ -239,7 +239,7 @@ func TestTags(t *testing.T) {
 		``: nil, ` , ,`: nil, `42`: nil, `"42`: nil, `42"`: nil, `"1" "2"`: nil, `"1";"2"`: nil, `w/"1"`: nil, `W/1`: nil, `W/ "1"`: nil, `*,"1"`: nil, `"1",*`: nil,
 		`**`: nil, `"a b"`: nil, "\"a\x7f\"": nil, `'1'`: nil,
 	} {
-		got, err := parseTags(in)
+		got, err := parseETags(in)
 		if diff := cmp.Diff(want, got); diff != "" || (err != nil) != (want == nil) {
 			t.Errorf("%q: %v (-want +got):\n%s", in, err, diff)
 		}
@@ -276,7 +276,7 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 		t.Fatalf("no scripts in testdata/api: %v", err)
 	}
 	run := func(t *testing.T, file, ns string, forwarded bool) {
-		s := &script{t: t, c: c.of(t), forwarded: forwarded, at: map[string]uint64{}, vars: map[string]string{
+		s := &script{t: t, c: c.of(t), forwarded: forwarded, seenByNode: map[string]uint64{}, vars: map[string]string{
 			"ns": ns, "admin": adminKey, "reader": readerKey, "source": clientAddr,
 		}}
 		s.runFile(file)
@@ -351,16 +351,16 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 type scriptCase struct {
 	line           int // where the request stands in the file
 	method, target string
-	who, on        string
+	caller, node   string
 	header         []string // lines, as they are sent
 	body           []string // lines; nil if the request has none
 
-	status int
-	slug   string // of an error
-	detail string // regular expression
-	expect []string
-	json   string
-	text   []string // lines; nil if the body is not compared as text
+	status      int
+	slug        string // of an error
+	detail      string // regular expression
+	wantHeaders []string
+	json        string
+	text        []string // lines; nil if the body is not compared as text
 }
 
 var (
@@ -390,12 +390,12 @@ func parseScript(text string) ([]*scriptCase, error) {
 				return nil, fmt.Errorf("line %d: not a request: %s", i+1, line)
 			}
 			f := strings.Fields(line)
-			c = &scriptCase{line: i + 1, method: f[0], target: f[1], who: "admin", on: "leader"}
+			c = &scriptCase{line: i + 1, method: f[0], target: f[1], caller: "admin", node: "leader"}
 			for _, note := range f[2:] {
 				if note = note[1:]; note == "leader" || note == "follower" || note == "redirect" {
-					c.on = note
+					c.node = note
 				} else {
-					c.who = note
+					c.caller = note
 				}
 			}
 			cases = append(cases, c)
@@ -418,7 +418,7 @@ func parseScript(text string) ([]*scriptCase, error) {
 			}
 			i-- // the empty line ends the paragraph
 		case c.status != 0 && c.text == nil && expectLine.MatchString(line):
-			c.expect = append(c.expect, line)
+			c.wantHeaders = append(c.wantHeaders, line)
 		default:
 			return nil, fmt.Errorf("line %d: neither part of a request nor of an expectation: %s", i+1, line)
 		}
@@ -428,12 +428,12 @@ func parseScript(text string) ([]*scriptCase, error) {
 
 // A script is one file while it runs.
 type script struct {
-	t      *testing.T
-	c      *cluster
-	vars   map[string]string
-	leader *node             // nil if unknown
-	seen   uint64            // highest Confman-Revision of an answer
-	at     map[string]uint64 // the same for each node
+	t          *testing.T
+	c          *cluster
+	vars       map[string]string
+	leader     *node             // nil if unknown
+	seen       uint64            // highest Confman-Revision of an answer
+	seenByNode map[string]uint64 // the same for each node
 
 	forwarded bool // what is for the leader goes to a follower that forwards
 }
@@ -476,8 +476,8 @@ func (s *script) run(sc *scriptCase) (diffs []string) {
 			return fmt.Errorf("line %d: %v", sc.line, got)
 		}
 		caught := map[string]string{}
-		if diffs = s.differences(sc, got, caught); sc.slug != "raw" {
-			diffs = append(diffs, s.brokenRules(req, got)...)
+		if diffs = s.compare(sc, got, caught); sc.slug != "raw" {
+			diffs = append(diffs, s.checkInvariants(req, got)...)
 		}
 		maps.Copy(s.vars, caught)
 		if len(diffs) > 0 {
@@ -524,21 +524,21 @@ func (s *script) expand(line string) (string, error) {
 
 // request makes the request of a case, and waits until its node has applied what the script has seen.
 func (s *script) request(sc *scriptCase) (*rawRequest, error) {
-	if s.leader == nil || sc.on == "redirect" { // an election may come at any time
+	if s.leader == nil || sc.node == "redirect" { // an election may come at any time
 		s.leader = s.c.leader()
 		s.vars["leader"] = s.leader.url
 	}
 	n := s.leader
 	switch {
-	case sc.on == "redirect":
+	case sc.node == "redirect":
 		n = s.c.nodes[2]
-	case sc.on == "follower" || s.forwarded:
+	case sc.node == "follower" || s.forwarded:
 		n = s.c.nodes[0]
 		if n == s.leader {
 			n = s.c.nodes[1]
 		}
 	}
-	if s.at[n.api] < s.seen {
+	if s.seenByNode[n.api] < s.seen {
 		eventually(s.t, waitTimeout, func() error {
 			if _, st, err := n.status(); err != nil || st.Revision < s.seen {
 				return fmt.Errorf("%s is at revision %d, the script has seen %d (%v)", n.id, st.Revision, s.seen, err)
@@ -547,7 +547,7 @@ func (s *script) request(sc *scriptCase) (*rawRequest, error) {
 		})
 	}
 	req := &rawRequest{node: n, method: sc.method}
-	if key := map[string]string{"admin": adminKey, "reader": readerKey, "wrong": wrongKey}[sc.who]; key != "" {
+	if key := map[string]string{"admin": adminKey, "reader": readerKey, "wrong": wrongKey}[sc.caller]; key != "" {
 		req.header = append(req.header, "X-API-Key: "+key)
 	}
 	var errs [3]error
@@ -565,14 +565,14 @@ func (s *script) request(sc *scriptCase) (*rawRequest, error) {
 	return req, errors.Join(errs[:]...)
 }
 
-// differences compares an answer with what the case says of it. What placeholders catch goes into caught.
-func (s *script) differences(sc *scriptCase, got *httpResponse, caught map[string]string) (diffs []string) {
+// compare compares an answer with what the case says of it. What placeholders catch goes into caught.
+func (s *script) compare(sc *scriptCase, got *httpResponse, caught map[string]string) (diffs []string) {
 	say := func(format string, args ...any) { diffs = append(diffs, fmt.Sprintf(format, args...)) }
 	if got.status != sc.status {
 		say("status is %d, want %d", got.status, sc.status)
 	}
-	m := &matcher{known: s.vars, caught: caught}
-	for _, line := range sc.expect {
+	m := &matcher{known: s.vars, captured: caught}
+	for _, line := range sc.wantHeaders {
 		line, err := s.expand(line)
 		if err != nil {
 			say("%v", err)
@@ -590,13 +590,13 @@ func (s *script) differences(sc *scriptCase, got *httpResponse, caught map[strin
 			if !regexp.MustCompile(want).MatchString(is) {
 				say("header %s is %q, want what matches %q", name, is, want)
 			}
-		case !present || !m.text(want, is):
+		case !present || !m.match(want, is):
 			say("header %s is %q, want %q", name, values, want)
 		}
 	}
 	if sc.text != nil {
 		want, err := s.expand(strings.Join(sc.text, "\n"))
-		if err != nil || !m.text(want, string(got.body)) {
+		if err != nil || !m.match(want, string(got.body)) {
 			say("body is %q, want %q (%v)", truncate(string(got.body), 1000), truncate(want, 1000), err)
 		}
 	}
@@ -636,11 +636,11 @@ func (s *script) differences(sc *scriptCase, got *httpResponse, caught map[strin
 	return diffs
 }
 
-// brokenRules says which of the rules for every answer this one breaks. Those that need nothing but the answer are in openapi.json.
-func (s *script) brokenRules(req *rawRequest, got *httpResponse) (broken []string) {
+// checkInvariants says which of the rules for every answer this one breaks. Those that need nothing but the answer are in openapi.json.
+func (s *script) checkInvariants(req *rawRequest, got *httpResponse) (broken []string) {
 	say := func(format string, args ...any) { broken = append(broken, fmt.Sprintf(format, args...)) }
 	id := got.header.Get("X-Correlation-Id")
-	if sent, ok := req.value("X-Correlation-Id"); ok && isID(sent, 128) != (sent == id) {
+	if sent, ok := req.headerValue("X-Correlation-Id"); ok && isID(sent, 128) != (sent == id) {
 		say("X-Correlation-Id is %q after %q was sent", id, sent)
 	}
 	path := pathOf(req.target)
@@ -659,10 +659,10 @@ func (s *script) brokenRules(req *rawRequest, got *httpResponse) (broken []strin
 		return broken
 	}
 	rev, err := strconv.ParseUint(got.header.Get("Confman-Revision"), 10, 64)
-	if err != nil || rev < s.at[req.node.api] {
-		say("Confman-Revision is %d (%v), and was %d before", rev, err, s.at[req.node.api])
+	if err != nil || rev < s.seenByNode[req.node.api] {
+		say("Confman-Revision is %d (%v), and was %d before", rev, err, s.seenByNode[req.node.api])
 	}
-	s.at[req.node.api] = max(s.at[req.node.api], rev)
+	s.seenByNode[req.node.api] = max(s.seenByNode[req.node.api], rev)
 	s.seen = max(s.seen, rev)
 	tag, _ := strconv.ParseUint(strings.Trim(got.header.Get("ETag"), `"`), 10, 64) // it may have none
 	if made := max(tag, doc.Revision); made > rev {
@@ -673,8 +673,8 @@ func (s *script) brokenRules(req *rawRequest, got *httpResponse) (broken []strin
 
 // placeholder is what stands for a kind of text in an expectation, and forms is the regular expression of each kind.
 var (
-	placeholder = regexp.MustCompile(`<(rev|int|time|hash|cursor|id|text|any|absent)(?: ([a-z]\w*))?>`)
-	forms       = map[string]string{
+	placeholder         = regexp.MustCompile(`<(rev|int|time|hash|cursor|id|text|any|absent)(?: ([a-z]\w*))?>`)
+	placeholderPatterns = map[string]string{
 		"rev": `[1-9][0-9]*`, "int": `0|[1-9][0-9]*`, "hash": `[0-9a-f]{64}`,
 		"time":   `\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z`,
 		"cursor": `[A-Za-z0-9_-]+`, "id": `[A-Za-z0-9._-]{1,128}`, "text": `(?s:.+)`, "any": `(?s:.*)`,
@@ -696,17 +696,17 @@ func decodeJSON(b []byte) (v any, err error) {
 
 // A matcher compares with patterns and keeps what their placeholders catch.
 type matcher struct {
-	known, caught map[string]string
+	known, captured map[string]string
 }
 
-// text reports whether is has the form of pattern. What it catches is kept only then, and a name that has a value matches nothing else.
-func (m *matcher) text(pattern, is string) bool {
+// match reports whether is has the form of pattern. What it catches is kept only then, and a name that has a value matches nothing else.
+func (m *matcher) match(pattern, is string) bool {
 	var re strings.Builder
 	var names []string
 	at := 0
 	for _, p := range placeholder.FindAllStringSubmatchIndex(pattern, -1) {
 		re.WriteString(regexp.QuoteMeta(pattern[at:p[0]]))
-		re.WriteString("(" + forms[pattern[p[2]:p[3]]] + ")")
+		re.WriteString("(" + placeholderPatterns[pattern[p[2]:p[3]]] + ")")
 		name := ""
 		if p[4] >= 0 {
 			name = pattern[p[4]:p[5]]
@@ -727,14 +727,14 @@ func (m *matcher) text(pattern, is string) bool {
 		if name == "" {
 			continue
 		}
-		for _, vars := range []map[string]string{m.known, m.caught, found} {
+		for _, vars := range []map[string]string{m.known, m.captured, found} {
 			if v, ok := vars[name]; ok && v != groups[i+1] {
 				return false
 			}
 		}
 		found[name] = groups[i+1]
 	}
-	maps.Copy(m.caught, found)
+	maps.Copy(m.captured, found)
 	return true
 }
 
@@ -765,7 +765,7 @@ func (m *matcher) resolve(want, is any) any {
 		} else if number {
 			isText = false
 		}
-		if w == "<any>" || isText && m.text(w, text) {
+		if w == "<any>" || isText && m.match(w, text) {
 			return is
 		}
 	}
@@ -802,14 +802,14 @@ func TestMatcher(t *testing.T) {
 		if werr != nil || err != nil {
 			t.Fatal(werr, err)
 		}
-		m := &matcher{known: map[string]string{"old": "3"}, caught: map[string]string{}}
+		m := &matcher{known: map[string]string{"old": "3"}, captured: map[string]string{}}
 		if ok := cmp.Equal(m.resolve(want, is), is); ok != tt.ok {
 			t.Errorf("%s against %s: %v, want %v", tt.is, tt.want, ok, tt.ok)
 		}
 	}
 }
 
-// A hostile request is a paragraph of testdata/hostile.txt: what is sent, byte for byte, and what all answers to it must be.
+// A hostileCase request is a paragraph of testdata/hostile.txt: what is sent, byte for byte, and what all answers to it must be.
 //
 //	paragraph = { "#" comment LF } answer { ", " answer } LF { line }
 //	answer    = 3DIGIT [ " raw" | " " slug ]    "raw": net/http refuses it, in its own words
@@ -818,14 +818,14 @@ func TestMatcher(t *testing.T) {
 // Lines are joined by CR LF. If none of them is empty there is no body, and two more end the head. In a line ${...} means what it
 // means in a scriptCase, and <crlf> is CR LF. The variables are host, admin and reader; head (Host, the administrator's key and
 // Connection: close); smuggled, a whole request that deletes the key, and hidden, its length; length, how many bytes the body has.
-type hostile struct {
-	line    int
-	answers string
-	request []string
+type hostileCase struct {
+	line      int
+	responses string
+	request   []string
 }
 
 // text is what is sent.
-func (h *hostile) text(vars map[string]string) (string, error) {
+func (h *hostileCase) text(vars map[string]string) (string, error) {
 	s := &script{vars: maps.Clone(vars)}
 	head, body, _ := strings.Cut(strings.Join(h.request, "\r\n"), "\r\n\r\n")
 	body, err := s.expand(body)
@@ -835,18 +835,18 @@ func (h *hostile) text(vars map[string]string) (string, error) {
 	return strings.ReplaceAll(head, "<crlf>", "\r\n") + "\r\n\r\n" + body, errors.Join(err, herr)
 }
 
-var hostileAnswers = regexp.MustCompile(`^[1-5]\d\d( [a-z-]+)?(, [1-5]\d\d( [a-z-]+)?)*$`)
+var hostileStatusLine = regexp.MustCompile(`^[1-5]\d\d( [a-z-]+)?(, [1-5]\d\d( [a-z-]+)?)*$`)
 
 // parseHostile is strict, like parseScript.
-func parseHostile(text string) (all []*hostile, err error) {
-	var h *hostile
+func parseHostile(text string) (all []*hostileCase, err error) {
+	var h *hostileCase
 	for i, line := range strings.Split(text, "\n") {
 		switch {
 		case line == "":
 			h = nil
 		case line[0] == '#' && h == nil:
-		case h == nil && hostileAnswers.MatchString(line):
-			h = &hostile{line: i + 1, answers: line}
+		case h == nil && hostileStatusLine.MatchString(line):
+			h = &hostileCase{line: i + 1, responses: line}
 			all = append(all, h)
 		case h != nil && (line == ">" || strings.HasPrefix(line, "> ")):
 			h.request = append(h.request, strings.TrimPrefix(line[1:], " "))
@@ -857,9 +857,9 @@ func parseHostile(text string) (all []*hostile, err error) {
 	return all, nil
 }
 
-// TestHostile sends what no client of ours would. Each request of testdata/hostile.txt gets exactly the answers that it must, none
+// TestHostileRequests sends what no client of ours would. Each request of testdata/hostile.txt gets exactly the answers that it must, none
 // of them is a fault of ours, and what is refused has changed nothing. Then slow clients come, who hold up nobody else.
-func TestHostile(t *testing.T) {
+func TestHostileRequests(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("testdata/hostile.txt")
 	if err != nil {
@@ -908,8 +908,8 @@ func TestHostile(t *testing.T) {
 			}
 			are = append(are, is)
 		}
-		if strings.Join(are, ", ") != h.answers {
-			t.Errorf("%s: %s\nis answered %q, want %q\n%v", at, truncate(request, 300), are, h.answers, got)
+		if strings.Join(are, ", ") != h.responses {
+			t.Errorf("%s: %s\nis answered %q, want %q\n%v", at, truncate(request, 300), are, h.responses, got)
 		}
 	}
 	if a := n.request(t, "GET", keyPath("hostile", "k"), ""); !strings.Contains(string(a.body), `"value":"v"`) {
@@ -928,9 +928,9 @@ func TestHostile(t *testing.T) {
 	n.put(t, "hostile", "large", strings.Repeat("x", 1<<20))
 	put := fmt.Sprintf("PUT %s HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\nContent-Length: 1000\r\n\r\n{", keyPath("hostile", "slow"), adminKey)
 	get := fmt.Sprintf("GET %s HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\n\r\n", keyPath("hostile", "large"), readerKey)
-	var clients [4][]*pending // those who send nothing, half a head, half a body, and those who take no answers
+	var clients [4][]*rawConn // those who send nothing, half a head, half a body, and those who take no answers
 	for i := range slow {
-		p := newPending(t, n)
+		p := newRawConn(t, n)
 		p.write([]string{"", "GET /health HTTP/1.1\r\nHost: te", put, strings.Repeat(get, 20)}[i%4])
 		clients[i%4] = append(clients[i%4], p)
 	}
@@ -939,7 +939,7 @@ func TestHostile(t *testing.T) {
 			t.Fatalf("beside %d slow clients: %v, %v", slow, a, err)
 		}
 	}
-	cut := func(what string, clients []*pending, most time.Duration, answers bool) {
+	cut := func(what string, clients []*rawConn, most time.Duration, answers bool) {
 		t.Helper()
 		for _, p := range clients {
 			p.conn.SetDeadline(time.Now().Add(most + waitTimeout))
@@ -962,11 +962,11 @@ func TestHostile(t *testing.T) {
 	}
 }
 
-// TestProxyTags: a compressed answer has another tag, and it works like the node's own.
-func TestProxyTags(t *testing.T) {
+// TestETagsThroughProxy: a compressed answer has another tag, and it works like the node's own.
+func TestETagsThroughProxy(t *testing.T) {
 	t.Parallel()
 	n := sharedCluster(t).followers()[0]
 	for i, tag := range []string{`W/"%s"`, `"%s-gzip"`, `"%s--gzip"`} {
-		throughProxy(t, startProxy(t, n, tag), fmt.Sprint("proxy-tags-", i))
+		checkThroughProxy(t, startProxy(t, n, tag), fmt.Sprint("proxy-tags-", i))
 	}
 }

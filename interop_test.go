@@ -121,15 +121,15 @@ func TestProxies(t *testing.T) {
 		t.Run(p.program, func(t *testing.T) {
 			proxy := p.start(t, n)
 			ns := "proxies-" + p.program
-			throughProxy(t, proxy, ns)
+			checkThroughProxy(t, proxy, ns)
 			for _, value := range []string{"one", "two"} {
 				n.put(t, ns, "cached", value)
-				a := through(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", adminKey, "")
+				a := proxyRequest(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", adminKey, "")
 				if string(a.body) != value {
 					t.Errorf("the value is %v, want %s", a, value)
 				}
 			}
-			if a := through(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", "", ""); a.status != http.StatusUnauthorized {
+			if a := proxyRequest(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", "", ""); a.status != http.StatusUnauthorized {
 				t.Errorf("without a key: %v", a)
 			}
 		})

@@ -389,20 +389,20 @@ func TestJWTExpiryEndsWatches(t *testing.T) {
 		ends := func(after time.Duration, status int, end func()) {
 			t.Helper()
 			token := s.sign(githubClaims)
-			wait := newListener(srv, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`, "X-API-Key", token)
-			stream := newListener(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", token)
+			wait := startRequest(srv, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`, "X-API-Key", token)
+			stream := startRequest(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", token)
 			time.Sleep(after - time.Second)
 			synctest.Wait()
-			if wait.over() || stream.over() {
-				t.Errorf("before its time the wait is over: %t, and the stream: %t", wait.over(), stream.over())
+			if wait.isDone() || stream.isDone() {
+				t.Errorf("before its time the wait is over: %t, and the stream: %t", wait.isDone(), stream.isDone())
 			}
 			end()
 			time.Sleep(2 * time.Second)
 			synctest.Wait()
-			if !wait.over() || !stream.over() {
-				t.Fatalf("the wait is over: %t, and the stream: %t", wait.over(), stream.over())
+			if !wait.isDone() || !stream.isDone() {
+				t.Fatalf("the wait is over: %t, and the stream: %t", wait.isDone(), stream.isDone())
 			}
-			if a := wait.answer(); a.status != status {
+			if a := wait.response(); a.status != status {
 				t.Errorf("the wait is answered %v, want %d", a, status)
 			}
 		}
@@ -422,9 +422,9 @@ func TestJWTExpiryEndsWatches(t *testing.T) {
 			srv.auth.cancelExpired()
 		})
 		srv.auth.keysSynced.Store(false)
-		late := newListener(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubClaims))
+		late := startRequest(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubClaims))
 		synctest.Wait()
-		if a := late.answer(); a.status != http.StatusServiceUnavailable {
+		if a := late.response(); a.status != http.StatusServiceUnavailable {
 			t.Errorf("a node that may lack a key answers a token that fits none with %v", a)
 		}
 	})
@@ -445,7 +445,7 @@ func TestIssuerDown(t *testing.T) {
 		t.Fatalf("a key for tokens: %v", a)
 	}
 	token := s.sign(githubClaims)
-	a, err := doWith(following, "GET", n.url+"/api/v1/whoami", token, "")
+	a, err := doWith(redirectingClient, "GET", n.url+"/api/v1/whoami", token, "")
 	if err != nil || a.status != http.StatusServiceUnavailable || !strings.Contains(string(a.body), "the public keys of the issuer ci are not known now") {
 		t.Errorf("while the issuer has never answered: %v, %v", a, err)
 	}
@@ -463,7 +463,7 @@ func TestIssuerDown(t *testing.T) {
 	c.start()
 	isLetIn("after a restart without the issuer")
 	s.rotate("new")
-	a, err = doWith(following, "GET", n.url+"/api/v1/whoami", s.sign(githubClaims), "")
+	a, err = doWith(redirectingClient, "GET", n.url+"/api/v1/whoami", s.sign(githubClaims), "")
 	if err != nil || a.status != http.StatusServiceUnavailable {
 		t.Errorf("a token by a new key while the issuer is down: %v, %v", a, err)
 	}
@@ -598,10 +598,10 @@ func TestJWTAuth(t *testing.T) {
 	c.configure(func(doc map[string]any) { doc["Auth"].(map[string]any)["Url"] = n.url + "/" })
 	n.reload()
 	code, out, log = job.run("", "set", "shop-production", "DEPLOYED=yes")
-	if code != 0 || out != "1 changed, revision "+fmt.Sprint(n.newest(t, "shop-production").Revision)+"\n" {
+	if code != 0 || out != "1 changed, revision "+fmt.Sprint(n.lastEvent(t, "shop-production").Revision)+"\n" {
 		t.Errorf("a job sets a value: exit status %d, %q, %s", code, out, log)
 	}
-	if e := n.newest(t, "shop-production"); e.Actor != "github/repo:octo-org/octo-repo:environment:production" {
+	if e := n.lastEvent(t, "shop-production"); e.Actor != "github/repo:octo-org/octo-repo:environment:production" {
 		t.Errorf("the trail says of a job %s", e.raw)
 	}
 	before := asked.Load()

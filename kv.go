@@ -25,7 +25,7 @@ import (
 
 // getEntry answers one entry. Its ETag is its revision.
 func (s *server) getEntry(c *request) error {
-	version, err := c.number("version", 0)
+	version, err := c.uintParam("version", 0)
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func (s *server) getEntry(c *request) error {
 	}
 
 	var body []byte
-	err = s.look(c, asked.age, func(v *view) (err error) {
+	err = s.viewFresh(c, asked.freshness, func(v *view) (err error) {
 		body, err = c.readEntry(v, asked.cond, version, asked.rev)
 		return err
 	})
@@ -67,7 +67,7 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 		return nil, err
 	}
 	if r == nil {
-		return nil, cond.checkMissing(c.noEntry(v, rev))
+		return nil, cond.checkMissing(c.entryNotFound(v, rev))
 	}
 
 	body := slices.Clone(r.json)
@@ -81,15 +81,15 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 		made = e.Revision
 	}
 	c.setETag(made)
-	if !cond.given() {
+	if !cond.isSet() {
 		return body, nil
 	}
 
 	return body, cond.checkRead(decodeStored[currentState](r.key, body))
 }
 
-// noEntry says that the entry of a read is not there, or was not after revision rev.
-func (c *request) noEntry(v *view, rev uint64) error {
+// entryNotFound says that the entry of a read is not there, or was not after revision rev.
+func (c *request) entryNotFound(v *view, rev uint64) error {
 	if c.ref.when == "" {
 		return v.namespace(c.ns).notFoundError(c.ns, c.key)
 	}
@@ -101,19 +101,19 @@ func (c *request) noEntry(v *view, rev uint64) error {
 
 // putEntry sets a key.
 func (s *server) putEntry(c *request) error {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
-	ch, err := c.sentEntry()
+	ch, err := c.parseEntryBody()
 	if err != nil {
 		return err
 	}
-	return s.change(c, &command{Op: "set", NS: c.ns, Changes: []change{ch}, If: cond})
+	return s.writeKeys(c, &command{Op: "set", NS: c.ns, Changes: []change{ch}, If: cond})
 }
 
-// sentEntry makes a change of the body, which is a JSON document, or with ?raw the value itself.
-func (c *request) sentEntry() (change, error) {
+// parseEntryBody makes a change of the body, which is a JSON document, or with ?raw the value itself.
+func (c *request) parseEntryBody() (change, error) {
 	if c.query.Has("raw") {
 		value, typ := string(c.rawBody), "string"
 		if c.query.Has("type") {
@@ -136,32 +136,32 @@ func (c *request) sentEntry() (change, error) {
 		return change{}, errBadRequest.errorf("value is null; DELETE removes a key")
 	}
 	if body.Type == nil {
-		return c.changeTo(c.key, body.Value, "")
+		return c.jsonChange(c.key, body.Value, "")
 	}
 	if *body.Type == "" {
 		return change{}, errInvalidValue.errorf("type is empty; leave it out for string")
 	}
-	return c.changeTo(c.key, body.Value, *body.Type)
+	return c.jsonChange(c.key, body.Value, *body.Type)
 }
 
 // deleteEntry removes a key.
 func (s *server) deleteEntry(c *request) error {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
-	return s.change(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
+	return s.writeKeys(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
 }
 
 // listEntries answers the entries of a namespace, or those under ?prefix, in byte order of their keys.
 func (s *server) listEntries(c *request) error {
-	return s.listNamespace(c, 'c', false, func(r *record) []byte { return r.json })
+	return s.listRecords(c, 'c', false, func(r *record) []byte { return r.json })
 }
 
 // listKeys answers the names of a namespace's keys, as JSON or a line each.
 func (s *server) listKeys(c *request) error {
 	plain := c.wantsText()
-	return s.listNamespace(c, 'k', plain, func(r *record) []byte {
+	return s.listRecords(c, 'k', plain, func(r *record) []byte {
 		if plain {
 			return []byte(r.name())
 		}
@@ -170,9 +170,9 @@ func (s *server) listKeys(c *request) error {
 	})
 }
 
-// listNamespace answers a page of a namespace's keys. item makes of each what the client gets.
-func (s *server) listNamespace(c *request, kind byte, plain bool, item func(*record) []byte) error {
-	p, err := c.page(kind, 1000, 10000)
+// listRecords answers a page of a namespace's keys. item makes of each what the client gets.
+func (s *server) listRecords(c *request, kind byte, plain bool, item func(*record) []byte) error {
+	p, err := c.parsePage(kind, 1000, 10000)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (s *server) listNamespace(c *request, kind byte, plain bool, item func(*rec
 	if err != nil {
 		return err
 	}
-	return s.sendPage(c, asked.age, p, func(v *view) error {
+	return s.sendPage(c, asked.freshness, p, func(v *view) error {
 		records, err := c.readEntries(v, asked, p.from)
 		if err != nil {
 			return err
@@ -197,7 +197,7 @@ func (s *server) listNamespace(c *request, kind byte, plain bool, item func(*rec
 
 // patchEntries applies an RFC 7396 merge patch over a namespace's keys, whole or not at all.
 func (s *server) patchEntries(c *request) error {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
@@ -205,33 +205,33 @@ func (s *server) patchEntries(c *request) error {
 	if err := c.decodeBody(&object); err != nil {
 		return err
 	}
-	changes, err := c.changesOf(object)
+	changes, err := c.parsePatch(object)
 	if err != nil {
 		return err
 	}
-	return s.change(c, &command{Op: "patch", NS: c.ns, Changes: changes, If: cond})
+	return s.writeKeys(c, &command{Op: "patch", NS: c.ns, Changes: changes, If: cond})
 }
 
 // renameKey gives the key ?rename the name ?to. Its value and its type stay.
 func (s *server) renameKey(c *request) error {
 	if !c.query.Has("to") {
-		return errBadRequest.errorf(howToRename)
+		return errBadRequest.errorf(renameUsage)
 	}
 	old, name := c.query.Get("rename"), c.query.Get("to")
 	if err := checkKey(name); err != nil {
 		return err
 	}
-	return s.changeBy(c, func(v *view) ([]change, extras, error) {
-		e, err := v.renamed(c.ns, old, name)
+	return s.updateKeys(c, func(v *view) ([]change, responseExtras, error) {
+		e, err := v.entryToRename(c.ns, old, name)
 		if err != nil {
-			return nil, extras{}, err
+			return nil, responseExtras{}, err
 		}
-		return []change{{Key: old}, {Key: name, Value: &e.Value, Type: e.Type}}, extras{}, nil
+		return []change{{Key: old}, {Key: name, Value: &e.Value, Type: e.Type}}, responseExtras{}, nil
 	})
 }
 
-// renamed returns the entry that gets another name, or why it cannot.
-func (v *view) renamed(ns, old, name string) (*entry, error) {
+// entryToRename returns the entry that gets another name, or why it cannot.
+func (v *view) entryToRename(ns, old, name string) (*entry, error) {
 	if err := v.checkNamespaceExisted(ns); err != nil {
 		return nil, err
 	}
@@ -245,36 +245,36 @@ func (v *view) renamed(ns, old, name string) (*entry, error) {
 	return e, nil
 }
 
-// changesOf makes changes of a JSON object of keys and their values.
-func (c *request) changesOf(object map[string]jsontext.Value) ([]change, error) {
+// parsePatch makes changes of a JSON object of keys and their values.
+func (c *request) parsePatch(object map[string]jsontext.Value) ([]change, error) {
 	changes := make([]change, 0, len(object))
 	for key, v := range object {
 		if err := checkKey(key); err != nil {
 			return nil, err
 		}
-		ch, err := c.changeTo(key, v, "")
+		ch, err := c.jsonChange(key, v, "")
 		if err != nil {
-			return nil, problemOf(err).in(key)
+			return nil, asProblem(err).inField(key)
 		}
 		changes = append(changes, ch)
 	}
 	return changes, nil
 }
 
-// changeTo makes a change of a JSON value. Null deletes the key. Any other value has the type of its kind, unless typ
+// jsonChange makes a change of a JSON value. Null deletes the key. Any other value has the type of its kind, unless typ
 // names another.
-func (c *request) changeTo(key string, v jsontext.Value, typ string) (change, error) {
+func (c *request) jsonChange(key string, v jsontext.Value, typ string) (change, error) {
 	ch := change{Key: key}
 	if v.Kind() == 'n' {
 		return ch, nil
 	}
 	value := jsonValueText(v)
-	ch.Value, ch.Type = &value, cmp.Or(typ, typeOf(v.Kind()))
+	ch.Value, ch.Type = &value, cmp.Or(typ, inferType(v.Kind()))
 	return ch, c.checkValue(value, ch.Type)
 }
 
-// typeOf is the type of a JSON value that names none.
-func typeOf(kind jsontext.Kind) string {
+// inferType is the type of a JSON value that names none.
+func inferType(kind jsontext.Kind) string {
 	switch kind {
 	case '"':
 		return "string"
@@ -292,7 +292,7 @@ func (c *request) checkValue(value, typ string) error {
 	if most := c.s.cfg.Limits.MaxValueBytes; len(value) > most {
 		return errTooLarge.errorf("the value has %d bytes; at most %d are allowed: raise Limits.MaxValueBytes, or keep the data elsewhere and its address here", len(value), most)
 	}
-	if !typeName.MatchString(typ) {
+	if !typeNamePattern.MatchString(typ) {
 		return errInvalidValue.quotef("the type %q is not a name of the form [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
 	}
 	if !utf8.ValidString(value) {
@@ -325,7 +325,7 @@ func (s *server) listNamespaces(c *request) error {
 
 // getNamespace answers one namespace. Its ETag is its revision.
 func (s *server) getNamespace(c *request) error {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
@@ -334,7 +334,7 @@ func (s *server) getNamespace(c *request) error {
 		return err
 	}
 	var body []byte
-	err = s.look(c, age, func(v *view) error {
+	err = s.viewFresh(c, age, func(v *view) error {
 		n, err := c.readNamespace(v, cond, latestRevision)
 		if err != nil {
 			return err
@@ -350,7 +350,7 @@ func (s *server) getNamespace(c *request) error {
 
 // putNamespace replaces a namespace's metadata. It makes the namespace if need be.
 func (s *server) putNamespace(c *request) error {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
@@ -378,7 +378,7 @@ func (s *server) putNamespace(c *request) error {
 
 // deleteNamespace removes a namespace that holds no keys.
 func (s *server) deleteNamespace(c *request) error {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return err
 	}
@@ -388,8 +388,8 @@ func (s *server) deleteNamespace(c *request) error {
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// getText answers a namespace as lines NAME=VALUE.
-func (s *server) getText(c *request) error {
+// getEnvFile answers a namespace as lines NAME=VALUE.
+func (s *server) getEnvFile(c *request) error {
 	names, values := newEnvNameIndex(), map[string]string{} // both are about keys
 	err := s.eachEntry(c, func(e *entry) {
 		names.add(e.Key)
@@ -428,7 +428,7 @@ func (s *server) getMap(c *request) error {
 			object = append(object, ',')
 		}
 		name, _ := json.Marshal(e.Key) // it is UTF-8
-		object = append(append(append(object, name...), ':'), memberOf(e)...)
+		object = append(append(append(object, name...), ':'), jsonValue(e)...)
 	})
 	if err != nil {
 		return err
@@ -442,7 +442,7 @@ func (s *server) eachEntry(c *request, f func(*entry)) error {
 	if err != nil {
 		return err
 	}
-	return s.look(c, asked.age, func(v *view) error {
+	return s.viewFresh(c, asked.freshness, func(v *view) error {
 		records, err := c.readEntries(v, asked, "")
 		if err != nil {
 			return err
@@ -460,10 +460,10 @@ func (s *server) eachEntry(c *request, f func(*entry)) error {
 	})
 }
 
-// memberOf returns the value of an entry as a member of a JSON object: as JSON if PATCH makes the same value and type of it, else as a string.
-func memberOf(e *entry) jsontext.Value {
+// jsonValue returns the value of an entry as a member of a JSON object: as JSON if PATCH makes the same value and type of it, else as a string.
+func jsonValue(e *entry) jsontext.Value {
 	text := jsontext.Value(e.Value)
-	isSame := e.Type != "string" && e.Type == typeOf(text.Kind()) && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
+	isSame := e.Type != "string" && e.Type == inferType(text.Kind()) && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
 	if isSame {
 		// In the object it is one level deeper.
 		if findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
@@ -481,12 +481,12 @@ func (s *server) putFile(c *request) error {
 	if err != nil {
 		return err
 	}
-	ofObject, err := c.changesOf(f.object)
+	ofObject, err := c.parsePatch(f.object)
 	if err != nil {
 		return err
 	}
 
-	return s.changeBy(c, func(v *view) (changes []change, also extras, err error) {
+	return s.updateKeys(c, func(v *view) (changes []change, also responseExtras, err error) {
 		there, names := map[string]bool{}, newEnvNameIndex()
 		for r := range v.entries(c.ns, "", "") {
 			there[r.name()] = true
@@ -496,7 +496,7 @@ func (s *server) putFile(c *request) error {
 		hasNames := f.settings != nil && !f.isConsulExport
 		changes = ofObject
 		if f.settings != nil {
-			changes, err = c.changesOfSettings(v, f, there, names)
+			changes, err = c.settingChanges(v, f, there, names)
 			if err != nil {
 				return nil, also, err
 			}
@@ -505,9 +505,9 @@ func (s *server) putFile(c *request) error {
 			if err := names.check(); err != nil { // what the text does not show is not deleted
 				return nil, also, err
 			}
-			changes = slices.Concat(changes, deletesOfOthers(maps.Values(names.keys), changes))
+			changes = slices.Concat(changes, pruneChanges(maps.Values(names.keys), changes))
 		} else if deletes {
-			changes = slices.Concat(changes, deletesOfOthers(maps.Keys(there), changes))
+			changes = slices.Concat(changes, pruneChanges(maps.Keys(there), changes))
 		}
 		if hasNames {
 			if err := names.checkAfter(there, changes); err != nil {
@@ -515,7 +515,7 @@ func (s *server) putFile(c *request) error {
 			}
 		}
 
-		also.Temporary = v.temporary(c.ns, changes)
+		also.Temporary = v.temporaryValues(c.ns, changes)
 		also.Notes = slices.Concat(f.notes) // a copy, and nil if empty
 		for _, t := range also.Temporary {
 			also.Notes = append(also.Notes, t.note())
@@ -524,9 +524,9 @@ func (s *server) putFile(c *request) error {
 	})
 }
 
-// changesOfSettings makes changes of settings. A name that the namespace has as text means that key, and any other name is a key as it stands. A key
+// settingChanges makes changes of settings. A name that the namespace has as text means that key, and any other name is a key as it stands. A key
 // keeps its type if the value fits.
-func (c *request) changesOfSettings(v *view, f importFile, there map[string]bool, names *envNameIndex) (changes []change, err error) {
+func (c *request) settingChanges(v *view, f importFile, there map[string]bool, names *envNameIndex) (changes []change, err error) {
 	settingOf := map[string]setting{} // by key
 	for _, s := range f.settings {
 		key := s.name
@@ -546,17 +546,17 @@ func (c *request) changesOfSettings(v *view, f importFile, there map[string]bool
 		}
 		settingOf[key] = s
 
-		typ, err := c.typeFor(v, key, s.value)
+		typ, err := c.resolveType(v, key, s.value)
 		if err != nil {
-			return nil, problemOf(err).in(s.name)
+			return nil, asProblem(err).inField(s.name)
 		}
 		changes = append(changes, change{Key: key, Value: &s.value, Type: typ})
 	}
 	return changes, nil
 }
 
-// typeFor returns the type that a key gets with a value that has none: the one that it has, if the value fits.
-func (c *request) typeFor(v *view, key, value string) (typ string, err error) {
+// resolveType returns the type that a key gets with a value that has none: the one that it has, if the value fits.
+func (c *request) resolveType(v *view, key, value string) (typ string, err error) {
 	e := v.entry(c.ns, key)
 	if e != nil && (e.Value == value || c.checkValue(value, e.Type) == nil) {
 		return e.Type, nil
@@ -564,8 +564,8 @@ func (c *request) typeFor(v *view, key, value string) (typ string, err error) {
 	return "string", c.checkValue(value, "string")
 }
 
-// deletesOfOthers deletes those of some keys that are not among changes.
-func deletesOfOthers(keys iter.Seq[string], changes []change) (deletes []change) {
+// pruneChanges deletes those of some keys that are not among changes.
+func pruneChanges(keys iter.Seq[string], changes []change) (deletes []change) {
 	stay := map[string]bool{}
 	for _, ch := range changes {
 		stay[ch.Key] = true
@@ -578,8 +578,8 @@ func deletesOfOthers(keys iter.Seq[string], changes []change) (deletes []change)
 	return deletes
 }
 
-// temporary names the changes that set a key to the value that it has, while that value is to take itself back: it still does.
-func (v *view) temporary(ns string, changes []change) (values []temporaryValue) {
+// temporaryValues names the changes that set a key to the value that it has, while that value is to take itself back: it still does.
+func (v *view) temporaryValues(ns string, changes []change) (values []temporaryValue) {
 	for _, ch := range changes {
 		r := v.record(bucketEntries, entryKey(ns, ch.Key))
 		if r == nil || ch.Value == nil {
@@ -597,20 +597,20 @@ func (v *view) temporary(ns string, changes []change) (values []temporaryValue) 
 	return values
 }
 
-// change makes a change of keys and answers it.
-func (s *server) change(c *request, cmd *command) error {
+// writeKeys makes a change of keys and answers it.
+func (s *server) writeKeys(c *request, cmd *command) error {
 	res, err := s.propose(c, cmd)
 	if err != nil {
 		return err
 	}
-	return c.sendChange(cmd.Op, res, extras{})
+	return c.sendWriteResult(cmd.Op, res, responseExtras{})
 }
 
 // propose fills in who asks and what the parameters say, and proposes the command. It refuses what is too large, what the disks have no room for, what a rule
 // forbids, and a key that has been revoked meanwhile.
 func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if len(cmd.Changes) > maxChanges {
-		return nil, errTooMuch
+		return nil, errWriteTooLarge
 	}
 	if cmd.Changes != nil {
 		cmd.MaxBytes = maxChangedBytes
@@ -643,7 +643,7 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 		c.setRevision(max(res.rev, s.store.applied().Revision))
 	}
 	if err == nil && res.changed > 0 {
-		res.notes = s.noteOfRules(cmd.NS)
+		res.notes = s.ruleNotes(cmd.NS)
 	}
 	return res, err
 }
@@ -652,9 +652,9 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 // has just begun to lead.
 func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	if time.Now().After(c.deadline()) { // readModifyWrite asks again while others write
-		return nil, errLate
+		return nil, errRequestExpired
 	}
-	if err := s.awaitNewest(c, confirmed); err != nil {
+	if err := s.awaitReadIndex(c, confirmed); err != nil {
 		return nil, err
 	}
 	notes, err := s.checkRules(c, cmd)
@@ -674,9 +674,9 @@ func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	return res, nil
 }
 
-// changeBy changes a namespace in a way that depends on what is there, and answers what has changed. changes says how, and what else the answer says.
-func (s *server) changeBy(c *request, changes func(*view) ([]change, extras, error)) error {
-	var also extras
+// updateKeys changes a namespace in a way that depends on what is there, and answers what has changed. changes says how, and what else the answer says.
+func (s *server) updateKeys(c *request, changes func(*view) ([]change, responseExtras, error)) error {
+	var also responseExtras
 	res, err := s.readModifyWrite(c, func(v *view) (todo []change, err error) {
 		todo, also, err = changes(v)
 		return todo, err
@@ -684,7 +684,7 @@ func (s *server) changeBy(c *request, changes func(*view) ([]change, extras, err
 	if err != nil {
 		return err
 	}
-	return c.sendChange("patch", res, also)
+	return c.sendWriteResult("patch", res, also)
 }
 
 // readModifyWrite changes a namespace in a way that depends on what is there: changes says how. The client's condition
@@ -692,18 +692,18 @@ func (s *server) changeBy(c *request, changes func(*view) ([]change, extras, err
 // is not, this begins again, until the request's time is over. So nobody else's change is lost, and a copy of another
 // namespace is what that was at one moment. But others who write the namespace without a pause may win each time.
 func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, error)) (*result, error) {
-	cond, err := conditionOf(c.r)
+	cond, err := parseCondition(c.r)
 	if err != nil {
 		return nil, err
 	}
 	// A client must not be refused for what has changed since, so this waits for the newest state.
-	if err := s.awaitNewest(c, confirmed); err != nil {
+	if err := s.awaitReadIndex(c, confirmed); err != nil {
 		return nil, err
 	}
 	for {
 		cmd := &command{Op: "patch", NS: c.ns}
 		err := s.store.view(func(v *view) (err error) {
-			cmd.If, err = v.conditionNow(c.ns, cond)
+			cmd.If, err = v.pinNamespace(c.ns, cond)
 			if err != nil {
 				return err
 			}
@@ -721,8 +721,8 @@ func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, erro
 	}
 }
 
-// conditionNow checks the client's condition against the view, and returns a new one: that the namespace has not changed since.
-func (v *view) conditionNow(ns string, cond condition) (condition, error) {
+// pinNamespace checks the client's condition against the view, and returns a new one: that the namespace has not changed since.
+func (v *view) pinNamespace(ns string, cond condition) (condition, error) {
 	n := v.namespace(ns)
 	err := cond.check(v.currentNamespace(n))
 	if !n.exists() {
@@ -731,14 +731,14 @@ func (v *view) conditionNow(ns string, cond condition) (condition, error) {
 	return condition{Match: &etagList{Revisions: []uint64{n.Revision}}}, err
 }
 
-// sendChange answers what a set, delete or patch has changed, or with ?dry-run what it would change.
-func (c *request) sendChange(op string, res *result, also extras) error {
+// sendWriteResult answers what a set, delete or patch has changed, or with ?dry-run what it would change.
+func (c *request) sendWriteResult(op string, res *result, also responseExtras) error {
 	if res.etag != 0 && op != "delete" {
 		c.setETag(res.etag)
 	}
 	also.Notes = append(also.Notes, res.notes...)
 	if res.dryRun {
-		return c.sendDifferences(res.diff, also)
+		return c.sendDiff(res.diff, also)
 	}
 	if res.revertsAt != 0 {
 		c.w.Header()["Confman-Reverts-At"] = []string{formatTime(res.revertsAt)}
@@ -761,13 +761,13 @@ func (c *request) sendChange(op string, res *result, also extras) error {
 	return c.sendJSON(http.StatusOK, struct {
 		Revision uint64 `json:"revision"`
 		Changed  int    `json:"changed"`
-		extras
+		responseExtras
 	}{res.rev, res.changed, also})
 }
 
-// sendDifferences answers what a change would do, as one page.
-func (c *request) sendDifferences(would []difference, also extras) error {
-	p := &page{limit: maxChanges, size: math.MaxInt, plain: c.wantsText(), also: also}
+// sendDiff answers what a change would do, as one page.
+func (c *request) sendDiff(would []difference, also responseExtras) error {
+	p := &page{limit: maxChanges, maxBytes: math.MaxInt, plain: c.wantsText(), extras: also}
 	for _, d := range would {
 		if _, err := d.addTo(p); err != nil {
 			return err

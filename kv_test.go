@@ -17,8 +17,8 @@ import (
 	"time"
 )
 
-// TestManyKeys changes as many keys as one write may, and one more.
-func TestManyKeys(t *testing.T) {
+// TestMaxChangesPerWrite changes as many keys as one write may, and one more.
+func TestMaxChangesPerWrite(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	patch := func(keys int) string {
@@ -38,7 +38,7 @@ func TestManyKeys(t *testing.T) {
 	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges)); json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
 		t.Fatalf("%d keys: %v, want all changed", maxChanges, a)
 	}
-	for i, item := range n.items(t, "/api/v1/namespaces/many-keys/keys", url.Values{"limit": {"10000"}}) {
+	for i, item := range n.listAll(t, "/api/v1/namespaces/many-keys/keys", url.Values{"limit": {"10000"}}) {
 		if want := fmt.Sprintf(`"k%05d"`, i); string(item) != want {
 			t.Fatalf("key %d is %s, want %s", i, item, want)
 		}
@@ -95,8 +95,8 @@ func TestDryRun(t *testing.T) {
 	}
 }
 
-// TestMap: PATCH makes of the object the same values as there were. Those that JSON cannot make with their type become strings.
-func TestMap(t *testing.T) {
+// TestMapRoundTrip: PATCH makes of the object the same values as there were. Those that JSON cannot make with their type become strings.
+func TestMapRoundTrip(t *testing.T) {
 	t.Parallel()
 	r, n := seededRand(t), sharedNode(t)
 	values := []string{`1`, `1.50`, `-0`, `1e999`, `true`, `null`, `"a"`, `{"a": [1, null]}`, ` {} `, `{"a":1,"a":2}`, "a: 1\n", strings.Repeat("[", 99) + strings.Repeat("]", 99), strings.Repeat("[", 100) + strings.Repeat("]", 100), "", "é\u2028\x00"}
@@ -117,8 +117,8 @@ func TestMap(t *testing.T) {
 	}
 }
 
-// TestTextWhole: a namespace as text has the ETag of what it holds, whoever writes meanwhile. A program that waits for a change by that ETag misses none.
-func TestTextWhole(t *testing.T) {
+// TestEnvFileMatchesETag: a namespace as text has the ETag of what it holds, whoever writes meanwhile. A program that waits for a change by that ETag misses none.
+func TestEnvFileMatchesETag(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("app", "k", "1"))
@@ -126,7 +126,7 @@ func TestTextWhole(t *testing.T) {
 	go func() {
 		defer close(done)
 		for seen := ""; seen != "1000"; {
-			a := tell(t, s, "/api/v1/config/app?raw&stale")
+			a := serveGet(t, s, "/api/v1/config/app?raw&stale")
 			seen = strings.Trim(a.header.Get("Etag"), `"`)
 			if want := "K=" + seen + "\n"; string(a.body) != want {
 				t.Errorf("with ETag %s comes %q, want %q", seen, a.body, want)
@@ -141,16 +141,16 @@ func TestTextWhole(t *testing.T) {
 
 	// Before the first revision there was nothing, whatever the trail still knows.
 	w.apply(w.trimCommand(900))
-	if a := tell(t, s, "/api/v1/config/app@0?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"items":[]`)) {
+	if a := serveGet(t, s, "/api/v1/config/app@0?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"items":[]`)) {
 		t.Errorf("the namespace before everything: %v", a)
 	}
-	if a := tell(t, s, "/api/v1/config/app@1?stale"); a.status != http.StatusGone {
+	if a := serveGet(t, s, "/api/v1/config/app@1?stale"); a.status != http.StatusGone {
 		t.Errorf("the namespace in a revision that was trimmed: %v", a)
 	}
 }
 
-// TestOwnWrites: a client reads its own write at the node that took it, and with Confman-Min-Revision at any node, in every form.
-func TestOwnWrites(t *testing.T) {
+// TestReadYourWrites: a client reads its own write at the node that took it, and with Confman-Min-Revision at any node, in every form.
+func TestReadYourWrites(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	path := keyPath("own-writes", "k")
@@ -183,10 +183,10 @@ func TestOwnWrites(t *testing.T) {
 		keyPath("own-writes", "missing"),
 	} {
 		n, next := c.nodes[i%3], c.nodes[0].put(t, "own-writes", "k", target).Revision+1
-		p := newPending(t, n)
+		p := newRawConn(t, n)
 		p.send("GET", target, "", "Confman-Min-Revision", strconv.FormatUint(next, 10))
 		c.nodes[0].put(t, "own-writes", "k", "next")
-		a, err := p.answer()
+		a, err := p.response()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -198,14 +198,14 @@ func TestOwnWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
 		w.apply(set("own-writes", "k", "v"))
-		if a := tell(t, newReader(w), path+"?stale", "Confman-Min-Revision", "2"); a.slug() != "behind" || a.header.Get("Retry-After") == "" {
+		if a := serveGet(t, newReader(w), path+"?stale", "Confman-Min-Revision", "2"); a.slug() != "behind" || a.header.Get("Retry-After") == "" {
 			t.Errorf("a revision that does not come: %v, %v; want 503 behind", a, a.header)
 		}
 	})
 }
 
-// TestMoments: all pages of a list count a time back from the same moment. While changes are dated in the future a time means nothing.
-func TestMoments(t *testing.T) {
+// TestRelativeTimeReads: all pages of a list count a time back from the same moment. While changes are dated in the future a time means nothing.
+func TestRelativeTimeReads(t *testing.T) {
 	w := newWriter(t, t.TempDir())
 	s, now := newReader(w), time.Now()
 	for i, ago := range []time.Duration{65 * time.Minute, 2 * time.Minute, time.Minute} {
@@ -213,7 +213,7 @@ func TestMoments(t *testing.T) {
 		w.apply(set("app", "k", fmt.Sprint(i)))
 	}
 	var page struct{ Pagination struct{ NextCursor string } }
-	a := tell(t, s, "/api/v1/audit/app?stale&since=-10m&limit=1")
+	a := serveGet(t, s, "/api/v1/audit/app?stale&since=-10m&limit=1")
 	if err := json.Unmarshal(a.body, &page); err != nil {
 		t.Fatalf("%v: %v", a, err)
 	}
@@ -222,22 +222,22 @@ func TestMoments(t *testing.T) {
 		t.Fatal(err)
 	}
 	binary.BigEndian.PutUint64(b[2:], uint64(now.Add(-time.Hour).UnixNano())) // as if the first page had been an hour ago
-	a = tell(t, s, "/api/v1/audit/app?stale&since=-10m&cursor="+base64.RawURLEncoding.EncodeToString(b))
+	a = serveGet(t, s, "/api/v1/audit/app?stale&since=-10m&cursor="+base64.RawURLEncoding.EncodeToString(b))
 	if got := bytes.Count(a.body, []byte(`"config.set"`)); got != 2 {
 		t.Errorf("after an hour the second page has %d changes: %v", got, a)
 	}
 	w.now = now.Add(3 * time.Hour).UnixNano()
 	w.apply(set("app", "k", "when a clock was wrong"))
-	if a := tell(t, s, "/api/v1/config/app@-30s?stale"); a.status != http.StatusGone {
+	if a := serveGet(t, s, "/api/v1/config/app@-30s?stale"); a.status != http.StatusGone {
 		t.Errorf("what was 30 seconds ago, while changes are dated in the future: %v", a)
 	}
-	if a := tell(t, s, "/api/v1/config/app@-1h?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"value":"0"`)) {
+	if a := serveGet(t, s, "/api/v1/config/app@-1h?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"value":"0"`)) {
 		t.Errorf("what was an hour ago: %v", a)
 	}
 }
 
-// TestPages reads lists page by page while keys and namespaces come and go between the pages. What stays is seen exactly once, and in byte order.
-func TestPages(t *testing.T) {
+// TestPaginationDuringWrites reads lists page by page while keys and namespaces come and go between the pages. What stays is seen exactly once, and in byte order.
+func TestPaginationDuringWrites(t *testing.T) {
 	t.Parallel()
 	chance := seededRand(t)
 	for _, path := range []string{"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?"} {
@@ -259,7 +259,7 @@ func TestPages(t *testing.T) {
 					Items      []any
 					Pagination struct{ NextCursor *string }
 				}
-				a := tell(t, s, fmt.Sprintf("%sstale&limit=%d%s", path, limit, cursor))
+				a := serveGet(t, s, fmt.Sprintf("%sstale&limit=%d%s", path, limit, cursor))
 				if err := json.Unmarshal(a.body, &page); err != nil || len(page.Items) > limit {
 					t.Fatalf("%s: %v (%v)", path, a, err)
 				}

@@ -45,7 +45,7 @@ func TestLargeNamespace(t *testing.T) {
 					lines.Reset()
 				}
 			}
-			full := fmt.Sprint(tc.ns, "@", n.newest(t, tc.ns).Revision)
+			full := fmt.Sprint(tc.ns, "@", n.lastEvent(t, tc.ns).Revision)
 			if a := n.request(t, "PATCH", path+"?from=source", ""); a.status != 200 {
 				t.Errorf("copy of one key: %v", a)
 			}
@@ -72,7 +72,7 @@ func TestEnvFileLong(t *testing.T) {
 		"A='\n", "A=\"\n", "A=\"\\\n", "A=''\"\n", "\ufeff", "A=\\\n", "x\n", "export A\n", "A='x' y\n", "A=$B\n", "a=\"'\"'\n", "A=\\\\\n", `\u`, "'\"\n=", "\r", "A=\\\nb", "A=1;",
 	} {
 		settings, notes, err := parseEnvFile([]byte(strings.Repeat(part, 1<<20/len(part))))
-		if len(settings) > 2 || len(notes) > 51 || err != nil && len(problemOf(err).detail) > 10_000 {
+		if len(settings) > 2 || len(notes) > 51 || err != nil && len(asProblem(err).detail) > 10_000 {
 			t.Errorf("%q gives %d settings, %d notes and a long error: %.100v", part, len(settings), len(notes), err)
 		}
 	}
@@ -82,20 +82,20 @@ func TestEnvFileLong(t *testing.T) {
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	const connections = 16
-	c := startCluster(t, 3, stableLeader, limits("MaxValueBytes", maxValue, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
+	c := startCluster(t, 3, stableLeader, limits("MaxValueBytes", maxValueBytes, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
 	n := c.followers()[0]
 
 	t.Run("sizes", func(t *testing.T) {
 		// Nothing is larger in raft's log than a control character, which is written as six bytes. The second event holds both values.
 		size := 1 << 20
 		if os.Getenv("CONFMAN_LONG") != "" {
-			size = maxValue
+			size = maxValueBytes
 		}
 		large := strings.Repeat("\x01", size)
 		for _, m := range []struct {
 			value          string
 			header, status int
-		}{{large, 10_000, 201}, {large[1:] + "x", 0, 200}, {strings.Repeat("x", maxValue+1), 0, 413}} {
+		}{{large, 10_000, 201}, {large[1:] + "x", 0, 200}, {strings.Repeat("x", maxValueBytes+1), 0, 413}} {
 			a, err := do("PUT", n.url+keyPath("sizes", "k")+"?raw", adminKey, m.value, "X-Padding", strings.Repeat("x", m.header))
 			if err != nil || a.status != m.status {
 				t.Errorf("a value of %d bytes, a header of %d: %.300v, %v, want %d", len(m.value), m.header, a, err, m.status)
@@ -112,24 +112,24 @@ func TestLimits(t *testing.T) {
 
 	t.Run("connections", func(t *testing.T) {
 		transport.CloseIdleConnections()
-		ask := func() *pending {
+		ask := func() *rawConn {
 			t.Helper()
-			p := newPending(t, n)
+			p := newRawConn(t, n)
 			p.send("GET", "/health", "")
 			return p
 		}
 		// They stay open. How many there is room for depends on what else is open. A connection that there is no room for waits in the kernel.
-		open := []*pending{ask()}
-		if a, err := open[0].answer(); err != nil || a.status != http.StatusOK {
+		open := []*rawConn{ask()}
+		if a, err := open[0].response(); err != nil || a.status != http.StatusOK {
 			t.Fatalf("%v, %v", a, err)
 		}
 		for {
 			p := ask()
 			p.conn.SetDeadline(time.Now().Add(500 * time.Millisecond))
-			if _, err := p.answer(); err != nil {
+			if _, err := p.response(); err != nil {
 				p.conn.SetDeadline(time.Now().Add(waitTimeout))
 				open[0].conn.Close()
-				if a, err := p.answer(); err != nil || a.status != http.StatusOK {
+				if a, err := p.response(); err != nil || a.status != http.StatusOK {
 					t.Errorf("a connection that waits when another one leaves: %v, %v", a, err)
 				}
 				break
@@ -172,7 +172,7 @@ func TestLongTrail(t *testing.T) {
 		"/api/v1/audit/b?key=k&since=2":               "",
 		"/api/v1/audit?correlationId=first&actor=ops": "",
 	} {
-		if got, _ := eventIDs(tell(t, s, path+"&stale")); got != want {
+		if got, _ := eventIDs(serveGet(t, s, path+"&stale")); got != want {
 			t.Errorf("%s: %s, want %s", path, got, want)
 		}
 	}
@@ -180,7 +180,7 @@ func TestLongTrail(t *testing.T) {
 	// trimmed reads while the trail is trimmed up to a revision, between the first view and the second.
 	trimmed := func(path string, rev uint64) *httpResponse {
 		asked := 0
-		return tellCtx(t, s, steppedContext{t.Context(), func() {
+		return serveGetContext(t, s, steppedContext{t.Context(), func() {
 			if asked++; asked == 1 {
 				w.apply(w.trimCommand(rev))
 			}
@@ -190,7 +190,7 @@ func TestLongTrail(t *testing.T) {
 		return fmt.Sprintf(`{"ok":true,"events":%d,"first":"%s","last":"%s","hash":"%x"}`+"\n", events, first, last, w.st.applied().Hash)
 	}
 	const each = maxEventsPerView/2 + 1
-	if a := tell(t, s, "/api/v1/verify?stale"); string(a.body) != verified(2+6*each, "1-0", "14-0") {
+	if a := serveGet(t, s, "/api/v1/verify?stale"); string(a.body) != verified(2+6*each, "1-0", "14-0") {
 		t.Errorf("verify: %v", a)
 	}
 	// The first view came to the middle of revision 5.
@@ -239,7 +239,7 @@ func TestInputLimit(t *testing.T) {
 	}
 }
 
-// TestTooMuch: one write changes at most 16 MiB. More is refused, and the nodes go on. TestManyKeys has the number of keys.
+// TestTooMuch: one write changes at most 16 MiB. More is refused, and the nodes go on. TestMaxChangesPerWrite has the number of keys.
 func TestTooMuch(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
@@ -303,11 +303,11 @@ func TestRuleCacheMemory(t *testing.T) {
 		{"repeated class", `[\pL\pN ._-]{1,255}`, "Zoë 7", 20, 10 << 20},
 		{"many classes", strings.Repeat(`\pL`, 200), strings.Repeat("é", 200), 40, 50 << 20},
 	} {
-		var book rulebook
+		var book ruleCache
 		before := heap()
 		for i := range tc.rules {
-			r := book.rule(fmt.Sprint(i, tc.text))
-			if !r.fits(fmt.Sprint(i, tc.value)) || r.fits(fmt.Sprint(i, "!")) {
+			r := book.compile(fmt.Sprint(i, tc.text))
+			if !r.allows(fmt.Sprint(i, tc.value)) || r.allows(fmt.Sprint(i, "!")) {
 				t.Fatalf("%s: rule %d matches the wrong values", tc.name, i)
 			}
 			if i%5 != 4 {

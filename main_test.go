@@ -26,9 +26,9 @@ func TestDraining(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n, body := c.nodes[0], `{"value":"open"}`
-	open := newPending(t, n)
+	open := newRawConn(t, n)
 	open.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
-	if a, err := open.answer(); err != nil || a.status != http.StatusContinue {
+	if a, err := open.response(); err != nil || a.status != http.StatusContinue {
 		t.Fatalf("a write whose body is waited for: %v, %v", a, err)
 	}
 	n.signal(syscall.SIGTERM)
@@ -49,7 +49,7 @@ func TestDraining(t *testing.T) {
 		}
 	}
 	open.write(body)
-	if a, err := open.answer(); err != nil || a.status != http.StatusCreated {
+	if a, err := open.response(); err != nil || a.status != http.StatusCreated {
 		t.Errorf("a write that was open: %v, %v, want 201", a, err)
 	}
 	n.waitForExit()
@@ -66,9 +66,9 @@ func TestLastAnswers(t *testing.T) {
 	c := startCluster(t, 1)
 	n := c.nodes[0]
 	n.put(t, "app", "k", "v")
-	var clients []*pending
+	var clients []*rawConn
 	for range 10 {
-		clients = append(clients, newPending(t, n))
+		clients = append(clients, newRawConn(t, n))
 	}
 	n.signal(syscall.SIGTERM)
 	eventually(t, waitTimeout, func() error {
@@ -87,7 +87,7 @@ func TestLastAnswers(t *testing.T) {
 			method, want = "PUT", http.StatusServiceUnavailable
 		}
 		client.send(method, keyPath("app", "k"), `{"value":"late"}`)
-		a, err := client.answer()
+		a, err := client.response()
 		if err != nil || a.status != want {
 			t.Errorf("%s: %v, %v, want %d", method, a, err, want)
 		}
@@ -112,13 +112,13 @@ func TestFewFiles(t *testing.T) {
 	if !strings.Contains(n.logOutput(), "fewer connections than Limits.MaxConnections") || !strings.Contains(n.logOutput(), "connections=550") {
 		t.Errorf("with 1100 files: %s", n.logOutput())
 	}
-	half := newPending(t, n)
+	half := newRawConn(t, n)
 	half.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", "100")
-	if a, err := half.answer(); err != nil || a.status != http.StatusContinue {
+	if a, err := half.response(); err != nil || a.status != http.StatusContinue {
 		t.Fatalf("a write whose body is waited for: %v, %v", a, err)
 	}
 	for range 600 {
-		newPending(t, n)
+		newRawConn(t, n)
 	}
 	n.put(t, "app", "k", "beside 600 idle clients")
 	n.stop()

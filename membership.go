@@ -639,7 +639,7 @@ func (s *server) putNode(c *request) error {
 	}
 	if err != nil {
 		detail := "no majority confirmed the change of the members in time; GET /api/v1/cluster shows what became of it"
-		return &problem{kind: errUnknown, cause: err, detail: detail}
+		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
 
 	// membership.reconcile gives the member its vote when it has caught up. The answer waits for that, if it does not take
@@ -720,7 +720,7 @@ func (s *server) deleteNode(c *request) error {
 	}
 	if err := n.members.change(raft.RemoveServer, m); err != nil {
 		detail := "no majority confirmed the removal in time; GET /api/v1/cluster shows what became of it"
-		return &problem{kind: errUnknown, cause: err, detail: detail}
+		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
 	n.log.Info("a node is removed", "member", id)
 	return c.sendNoContent(http.StatusNoContent)
@@ -791,7 +791,7 @@ func (s *server) leaveLead(ctx context.Context, c *request, next member) error {
 
 	// The trail has the change already, and raft may have asked the node to stand for election.
 	detail := fmt.Sprintf("node %s does not lead (%v), for example because its disk is full: GET /api/v1/cluster says who leads", next.Id, err)
-	return &problem{kind: errUnknown, cause: err, detail: detail}
+	return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 }
 
 // nodeOf reads the id in the path.

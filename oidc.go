@@ -107,7 +107,7 @@ func (a *authenticator) loginCallback(c *request) error {
 	if a.limiter.add(c.clientAddr(), failedLogins, 1) > maxFailedLogins {
 		return c.rateLimited("too many logins from this address have failed; sign in again in a minute")
 	}
-	if err := c.s.awaitNewest(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
+	if err := c.s.awaitReadIndex(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
 		return err
 	}
 	a.loadKeys()
@@ -300,7 +300,7 @@ func (c *request) sendErrorPage(p *problem) {
 `, home, html.EscapeString(p.detail), home)
 	h := c.w.Header()
 	h["X-Content-Type-Options"] = []string{"nosniff"}
-	h["Content-Security-Policy"] = []string{consolePolicy}
+	h["Content-Security-Policy"] = []string{uiCSP}
 	c.send(p.kind.status, "text/html; charset=utf-8", []byte(page))
 }
 

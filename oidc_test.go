@@ -228,12 +228,12 @@ func (v ssoClient) login(issuer, user string) (key, refused string) {
 
 func (v ssoClient) redeem(code, verifier string) *httpResponse {
 	v.tb.Helper()
-	return through(v.tb.(*testing.T), "POST", v.baseURL+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
+	return proxyRequest(v.tb.(*testing.T), "POST", v.baseURL+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
 }
 
 func (v ssoClient) whoami(key string) string {
 	v.tb.Helper()
-	return string(through(v.tb.(*testing.T), "GET", v.baseURL+"/api/v1/whoami", key, "").body)
+	return string(proxyRequest(v.tb.(*testing.T), "GET", v.baseURL+"/api/v1/whoami", key, "").body)
 }
 
 // TestOIDCLogin: people sign in with the company's login, through a load balancer that asks another node each time. They have the rights of the
@@ -384,8 +384,8 @@ func TestOIDCLogin(t *testing.T) {
 	kept, _ := v.signIn(address+"/login?issuer=acme&challenge="+pkceChallenge("kept"), "")
 	ended := make(chan *httpResponse)
 	go func() {
-		ended <- through(t, "GET", c.nodes[1].url+keyPath("shop", "k")+"?wait=60s", first, "", "If-None-Match",
-			fmt.Sprintf("%q", fmt.Sprint(c.nodes[0].newest(t, "shop").Revision)))
+		ended <- proxyRequest(t, "GET", c.nodes[1].url+keyPath("shop", "k")+"?wait=60s", first, "", "If-None-Match",
+			fmt.Sprintf("%q", fmt.Sprint(c.nodes[0].lastEvent(t, "shop").Revision)))
 	}()
 	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, c.nodes[1]); v["confman_waits"] != "1" {
@@ -484,22 +484,22 @@ func TestLoginExpiry(t *testing.T) {
 			return key
 		}
 		short, long := signIn(time.Hour), signIn(2*time.Hour)
-		wait := func(key string) *listener {
-			return newListener(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", key)
+		wait := func(key string) *fakeClient {
+			return startRequest(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", key)
 		}
 		first, second := wait(short), wait(long)
 		time.Sleep(time.Hour + time.Second)
 		srv.auth.cancelExpired()
 		time.Sleep(time.Second)
 		synctest.Wait()
-		if !first.over() || second.over() {
-			t.Errorf("after the end of one login its stream is over: %t, and that of the other: %t", first.over(), second.over())
+		if !first.isDone() || second.isDone() {
+			t.Errorf("after the end of one login its stream is over: %t, and that of the other: %t", first.isDone(), second.isDone())
 		}
-		if a := tell(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "sign in again") {
+		if a := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "sign in again") {
 			t.Errorf("a login that has ended: %v", a)
 		}
 		srv.auth.loadKeys()
-		if a := tell(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "this login ended at ") {
+		if a := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "this login ended at ") {
 			t.Errorf("a login that ended long ago: %v", a)
 		}
 		for range maxLogins {
@@ -507,8 +507,8 @@ func TestLoginExpiry(t *testing.T) {
 		}
 		synctest.Wait()
 		time.Sleep(time.Second)
-		if len(ana.Old) != maxLogins || !second.over() {
-			t.Errorf("a person has %d logins, and the oldest is over: %t", len(ana.Old), second.over())
+		if len(ana.Old) != maxLogins || !second.isDone() {
+			t.Errorf("a person has %d logins, and the oldest is over: %t", len(ana.Old), second.isDone())
 		}
 	})
 }
@@ -560,7 +560,7 @@ func TestLoginBodyLimits(t *testing.T) {
 		if s := <-status; s != http.StatusBadRequest {
 			t.Errorf("half a body is answered %d", s)
 		}
-		if s := send(strings.NewReader(strings.Repeat(" ", openBody+1))); s != http.StatusRequestEntityTooLarge {
+		if s := send(strings.NewReader(strings.Repeat(" ", maxPublicBodyBytes+1))); s != http.StatusRequestEntityTooLarge {
 			t.Errorf("a large body is answered %d", s)
 		}
 	})

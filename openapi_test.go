@@ -36,10 +36,10 @@ func TestOpenAPIRoutes(t *testing.T) {
 		Example          any
 	}
 	are, said := map[string]row{}, map[string]row{}
-	for _, operations := range operationsByPath() {
+	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
 		name := rt.method + " " + strings.NewReplacer("{key...}", "{key}", "{$}", "").Replace(rt.pattern)
-		names := paramsOf(operations...)
+		names := acceptedParams(operations...)
 		for _, m := range regexp.MustCompile(`\{(\w+)`).FindAllStringSubmatch(rt.pattern, -1) {
 			names = append(names, "path "+m[1])
 		}
@@ -153,7 +153,7 @@ func TestOpenAPIProblems(t *testing.T) {
 	slices.Sort(known)
 	var are []string
 	for _, m := range regexp.MustCompile(`kind\{slug: "([a-z-]+)", status: (\d+)`).FindAllStringSubmatch(sources(t, false), -1) {
-		if m[1] != errClosed.slug { // nobody reads that one
+		if m[1] != errClientClosed.slug { // nobody reads that one
 			are = append(are, fmt.Sprintf("%s (%s)", m[1], m[2]))
 		}
 	}
@@ -719,7 +719,7 @@ func letsAllKeysIn(name string) bool {
 // problemKinds are the errors that a client may read.
 var problemKinds = []*problemKind{
 	errBadRequest, errUnauthorized, errForbidden, errNotFound, errMethodNotAllowed, errConflict, errGone, errPrecondition, errTooLarge,
-	errUnsupportedMediaType, errInvalidValue, errTooMany, errNotLeader, errNoLeader, errStaleRead, errBehind, errUnavailable, errUnknown, errNoSpace, errInternal,
+	errUnsupportedMediaType, errInvalidValue, errTooManyRequests, errNotLeader, errNoLeader, errStaleRead, errBehind, errUnavailable, errOutcomeUnknown, errNoSpace, errInternal,
 }
 
 // moreHeaders are the headers of answers that the document does not list, or does not promise: what they say, and in which answers they stand. An
@@ -798,7 +798,7 @@ func newDocument(text []byte) (*document, error) {
 	}
 
 	routes := map[string]*route{}
-	for _, operations := range operationsByPath() {
+	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
 		routes[rt.method+" "+strings.NewReplacer("{key...}", "{key}", "{$}", "").Replace(rt.pattern)] = rt
 	}
@@ -1144,7 +1144,7 @@ func (is *described) form(target string) map[string]*media {
 	_, query, _ := strings.Cut(target, "?")
 	params, _ := url.ParseQuery(query) // what it does not understand has asked for nothing
 	for param, forms := range is.asked {
-		isOff := slices.Contains(flags, param) && params.Get(param) != "" && !isTrue(params.Get(param))
+		isOff := slices.Contains(boolParams, param) && params.Get(param) != "" && !isTrue(params.Get(param))
 		if params.Has(param) && !isOff {
 			return forms
 		}

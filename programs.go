@@ -252,7 +252,7 @@ func (s *server) hearProgram(c *request, none *etagList) (leave func(isGone bool
 
 // listPrograms answers which programs run with a namespace, those with the oldest revision first.
 func (s *server) listPrograms(c *request) error {
-	p, err := c.page('p', 1000, 10000)
+	p, err := c.parsePage('p', 1000, 10000)
 	if err != nil {
 		return err
 	}
@@ -263,7 +263,7 @@ func (s *server) listPrograms(c *request) error {
 
 	c.untimed = true // for nodes that do not answer
 	all, unread := s.node.peers.programsWith(c.r.Context(), c.ns)
-	p.also.UnreadNodes = unread
+	p.extras.UnreadNodes = unread
 	place := func(h heardProgram) string { return fmt.Sprintf("%020d %s %s %s", h.Revision, h.Name, h.Actor, h.ID) }
 	slices.SortFunc(all, func(a, b heardProgram) int { return cmp.Compare(place(a), place(b)) })
 

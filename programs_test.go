@@ -32,7 +32,7 @@ func TestPrograms(t *testing.T) {
 	n := c.nodes[0]
 	n.put(t, ns, "k", "u") // so that revision 1 is an older one
 	n.put(t, ns, "k", "v")
-	revision := n.newest(t, ns).Revision
+	revision := n.lastEvent(t, ns).Revision
 	say := func(n *node, key, report string, headers ...string) *httpResponse {
 		return mustDo(t, "GET", n.url+"/api/v1/config/"+ns+"?map&wait=1ms", key, "", append(headers, "Confman-Running", report)...)
 	}
@@ -112,14 +112,14 @@ func TestProgramsGone(t *testing.T) {
 		report := func(id string) string {
 			return fmt.Sprintf(`{"id":%q,"revision":1,"state":"running","name":"api@srv3"}`, id)
 		}
-		wait := func(id, d string) *listener {
-			return newListener(s, keyPath("app", "k")+"?stale&wait="+d, "If-None-Match", `"1"`, "Confman-Running", report(id))
+		wait := func(id, d string) *fakeClient {
+			return startRequest(s, keyPath("app", "k")+"?stale&wait="+d, "If-None-Match", `"1"`, "Confman-Running", report(id))
 		}
 
 		long := wait("long", "5m")
 		short := wait("short", "1s")
-		<-short.ended
-		<-wait("third", "1s").ended
+		<-short.done
+		<-wait("third", "1s").done
 		for _, step := range []struct {
 			after time.Duration
 			want  int
@@ -130,13 +130,13 @@ func TestProgramsGone(t *testing.T) {
 			}
 		}
 		long.stop()
-		<-long.ended
+		<-long.done
 		if found := s.node.programs.with("app"); len(found) != 0 {
 			t.Errorf("the last one has gone, and there is %+v", found)
 		}
 
 		// Their places are free again.
-		<-wait("fourth", "1s").ended
+		<-wait("fourth", "1s").done
 		if found := s.node.programs.with("app"); len(found) != 1 || found[0].ID != "fourth" {
 			t.Errorf("a later program is not noted: %+v", found)
 		}
@@ -198,7 +198,7 @@ func TestProgramsRun(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	s.mustFail(1, "there is no namespace programs-run", "programs", ns)
 	n.put(t, ns, "LEVEL", "1")
-	first := n.newest(t, ns).Revision
+	first := n.lastEvent(t, ns).Revision
 	v := s.newService(ns, "--", "sh", "-c", noting)
 	const state = "(?:starting|running)" // a slow machine may miss the ten seconds of "starting"
 	s.awaitPrograms(ns, fmt.Sprintf(`(?m)^sh@\S+ +%s@%d +%s +\d+ s ago +ops@test$`, ns, first, state))
@@ -207,7 +207,7 @@ func TestProgramsRun(t *testing.T) {
 	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +failed: exit status 3 `, ns, first))
 	n.put(t, ns, "LEVEL", "2")
 	n.put(t, ns, "AGE_RECIPIENTS", "") // which no program gets
-	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.newest(t, ns).Revision))
+	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.lastEvent(t, ns).Revision))
 	v.end(7)
 }
 
@@ -245,7 +245,7 @@ func TestWaitTurn(t *testing.T) {
 
 	until := time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
 	report := fmt.Sprintf(`{"id":"a","revision":1,"seen":1000000,"state":"waiting","name":"api@srv3","until":%q}`, until)
-	there := newPending(t, n)
+	there := newRawConn(t, n)
 	there.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
 	s.awaitPrograms(ns, "api@srv3 .* waiting until")
 	if out := s.mustRun("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs run with it; api@srv3 is waiting until ") {
@@ -335,7 +335,7 @@ func TestWaitAway(t *testing.T) {
 			if time.Now().Before(back) {
 				return nil, syscall.ECONNREFUSED
 			}
-			rec, asked := httptest.NewRecorder(), requestOf(r.Context(), r.URL.RequestURI())
+			rec, asked := httptest.NewRecorder(), newAdminRequest(r.Context(), r.URL.RequestURI())
 			asked.Header = r.Header
 			s.ServeHTTP(rec, asked)
 			resp := rec.Result()

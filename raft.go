@@ -2,7 +2,7 @@
 // relies on these guarantees:
 //
 //	propose                   On success the change is on the disks of a quorum and visible to every
-//	                          reader of this node. After errUnknown it may or may not be applied.
+//	                          reader of this node. After errOutcomeUnknown it may or may not be applied.
 //	                          After any other error it is not applied and never will be.
 //	readIndex.leaderRevision  A node at this revision has every change committed before the call.
 //	readIndex.staleness       This node's state is no older than this, whatever has failed.
@@ -303,7 +303,7 @@ type outcome struct {
 // Commands that wait together share one raft entry, and so its fsyncs and messages: this many, or so many bytes.
 const sharedCommands, sharedBytes = 256, 1 << 20
 
-// propose commits a command and returns what applying it gave. It gives up at the deadline. An error is errUnknown if
+// propose commits a command and returns what applying it gave. It gives up at the deadline. An error is errOutcomeUnknown if
 // the command may or may not be applied. After any other error the command is not applied and will not be.
 func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	start := time.Now()
@@ -319,12 +319,12 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	ctx, cancel := context.WithDeadline(n.ctx, deadline) // when the node stops, nobody takes proposals any more
 	defer cancel()
 	if ctx.Err() != nil { // otherwise chance decides
-		return nil, errLate
+		return nil, errRequestExpired
 	}
 	select {
 	case n.proposals <- p:
 	case <-ctx.Done():
-		return nil, errLate
+		return nil, errRequestExpired
 	}
 	select {
 	case o := <-p.done:
@@ -335,9 +335,9 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		return o.res, o.res.err
 	case <-ctx.Done():
 		if p.taken.CompareAndSwap(false, true) {
-			return nil, errLate
+			return nil, errRequestExpired
 		}
-		return nil, errUnknown.errorf("no majority confirmed the write in time; it may or may not be made: %s", settleIt)
+		return nil, errOutcomeUnknown.errorf("no majority confirmed the write in time; it may or may not be made: %s", unknownOutcomeHint)
 	}
 }
 
@@ -440,7 +440,7 @@ func resultsOf(f raft.ApplyFuture, commands int) ([]*result, error) {
 	case err == nil:
 		results, _ := f.Response().([]*result)
 		if len(results) != commands {
-			return nil, errUnknown.errorf("the write was committed, but this node cannot say what became of it: read the key")
+			return nil, errOutcomeUnknown.errorf("the write was committed, but this node cannot say what became of it: read the key")
 		}
 		return results, nil
 	case errors.Is(err, raft.ErrNotLeader):
@@ -448,9 +448,9 @@ func resultsOf(f raft.ApplyFuture, commands int) ([]*result, error) {
 	case errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return nil, errUnavailable.errorf("leadership is being handed over; try again")
 	case errors.Is(err, raft.ErrEnqueueTimeout):
-		return nil, errLate
+		return nil, errRequestExpired
 	}
-	return nil, &problem{kind: errUnknown, cause: err, detail: "leadership was lost with the write in flight; it may or may not be made: " + settleIt}
+	return nil, &problem{kind: errOutcomeUnknown, cause: err, detail: "leadership was lost with the write in flight; it may or may not be made: " + unknownOutcomeHint}
 }
 
 // within waits for a future of raft's, which has no clock.

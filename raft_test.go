@@ -49,11 +49,11 @@ func TestOutcomes(t *testing.T) {
 		{"not the leader", future{err: raft.ErrNotLeader}, errNoLeader},
 		{"being handed over", future{err: raft.ErrLeadershipTransferInProgress}, errUnavailable},
 		{"not taken in time", future{err: raft.ErrEnqueueTimeout}, errUnavailable},
-		{"leadership lost", future{err: raft.ErrLeadershipLost}, errUnknown},
-		{"shut down", future{err: raft.ErrRaftShutdown}, errUnknown},
-		{"a store's error", future{err: io.ErrShortWrite, response: []*result{one, two}}, errUnknown},
-		{"not seen by the state machine", future{}, errUnknown},
-		{"too few answers", future{response: []*result{one}}, errUnknown},
+		{"leadership lost", future{err: raft.ErrLeadershipLost}, errOutcomeUnknown},
+		{"shut down", future{err: raft.ErrRaftShutdown}, errOutcomeUnknown},
+		{"a store's error", future{err: io.ErrShortWrite, response: []*result{one, two}}, errOutcomeUnknown},
+		{"not seen by the state machine", future{}, errOutcomeUnknown},
+		{"too few answers", future{response: []*result{one}}, errOutcomeUnknown},
 	} {
 		got, err := resultsOf(m.f, 2)
 		if m.want == nil && (err != nil || !slices.Equal(got, []*result{one, two})) || m.want != nil && (got != nil || !errors.Is(err, m.want)) {
@@ -72,7 +72,7 @@ func TestOutcomes(t *testing.T) {
 		(<-n.proposals).taken.Store(true)
 		n.stop()
 	}()
-	if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errUnknown) {
+	if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errOutcomeUnknown) {
 		t.Errorf("a proposal that was taken: %v", err)
 	}
 }

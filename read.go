@@ -23,39 +23,39 @@ import (
 type readForm int
 
 const (
-	plainRead      readForm = iota // at most MaxStaleness, when the answer goes out
+	boundedRead    readForm = iota // at most MaxStaleness, when the answer goes out
 	staleRead                      // of any age
 	consistentRead                 // not older than the request
 )
 
-// A stateAge says how old the state can be from which a request is answered.
-type stateAge struct {
-	form readForm
-	asOf *time.Time // the state has all that was acknowledged before; nil if that is unknown
+// A freshness says how old the state can be from which a request is answered.
+type freshness struct {
+	level readForm
+	asOf  *time.Time // the state has all that was acknowledged before; nil if that is unknown
 }
 
-// ms is an upper bound on the age now, in milliseconds; -1 if there is none.
-func (a stateAge) ms() int64 {
-	if a.form == consistentRead {
+// stalenessMs is an upper bound on the age now, in milliseconds; -1 if there is none.
+func (a freshness) stalenessMs() int64 {
+	if a.level == consistentRead {
 		return 0
 	}
 	return stalenessMs(a.asOf)
 }
 
-// A read is what a request asks of the state.
-type read struct {
-	cond condition
-	rev  uint64 // what the path's reference means
-	age  stateAge
+// A readOptions is what a request asks of the state.
+type readOptions struct {
+	cond      condition
+	rev       uint64 // what the path's reference means
+	freshness freshness
 }
 
 // beginRead reads what a request asks for, and waits until the state is as fresh as that needs.
-func (s *server) beginRead(c *request) (r read, err error) {
-	r.cond, err = conditionOf(c.r)
+func (s *server) beginRead(c *request) (r readOptions, err error) {
+	r.cond, err = parseCondition(c.r)
 	if err != nil {
 		return r, err
 	}
-	r.age, err = s.awaitFreshness(c)
+	r.freshness, err = s.awaitFreshness(c)
 	if err != nil {
 		return r, err
 	}
@@ -65,66 +65,66 @@ func (s *server) beginRead(c *request) (r read, err error) {
 
 // awaitFreshness waits until what the store holds is as fresh as a read asks for: at most MaxStaleness old, or as
 // ?consistent, ?stale and Confman-Min-Revision say.
-func (s *server) awaitFreshness(c *request) (stateAge, error) {
-	form := plainRead
+func (s *server) awaitFreshness(c *request) (freshness, error) {
+	form := boundedRead
 	if c.query.Has("stale") {
 		form = staleRead
 	}
 	if c.query.Has("consistent") {
 		form = consistentRead
 	}
-	a, err := s.awaitForm(c, form)
+	a, err := s.awaitConsistency(c, form)
 	if err != nil {
 		return a, err
 	}
-	return a, c.showAge(a)
+	return a, c.checkStaleness(a)
 }
 
-// awaitForm is awaitFreshness for a given form, and says nothing in the answer.
-func (s *server) awaitForm(c *request, form readForm) (stateAge, error) {
+// awaitConsistency is awaitFreshness for a given form, and says nothing in the answer.
+func (s *server) awaitConsistency(c *request, form readForm) (freshness, error) {
 	need, err := c.minRevision()
 	if err != nil {
-		return stateAge{}, err
+		return freshness{}, err
 	}
 	if form == consistentRead {
-		if err := s.awaitNewest(c, confirmed); err != nil {
-			return stateAge{}, err
+		if err := s.awaitReadIndex(c, confirmed); err != nil {
+			return freshness{}, err
 		}
 	}
 	if s.store.applied().Revision < need {
 		ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
 		defer cancel()
 		if err := awaitRevision(ctx, s.store, need); err != nil {
-			return stateAge{}, err
+			return freshness{}, err
 		}
 	}
 
 	// Taken before a view begins: what is learned later is not of what it sees.
-	a := stateAge{form, s.node.readIndex.since.Load()}
+	a := freshness{form, s.node.readIndex.since.Load()}
 	c.setRevision(s.store.applied().Revision)
 	return a, nil
 }
 
-// look reads the state by f for an answer, and says there how old that can be. That something is not there, or is still the same, is an answer too. If the
+// viewFresh reads the state by f for an answer, and says there how old that can be. That something is not there, or is still the same, is an answer too. If the
 // state has grown older than promised meanwhile, for example because the process was paused, there is no answer.
-func (s *server) look(c *request, a stateAge, f func(*view) error) error {
+func (s *server) viewFresh(c *request, a freshness, f func(*view) error) error {
 	err := s.store.view(f)
-	isFault := err != nil && err != errNotModified && problemOf(err).kind == errInternal
+	isFault := err != nil && err != errNotModified && asProblem(err).kind == errInternal
 	if isFault {
 		return err
 	}
-	if tooOld := c.showAge(a); tooOld != nil {
+	if tooOld := c.checkStaleness(a); tooOld != nil {
 		return tooOld
 	}
 	return err
 }
 
-// showAge says in the answer how old it can be. It refuses a plain read of a state that is older than promised.
-func (c *request) showAge(a stateAge) error {
-	ms, most := a.ms(), int64(c.s.cfg.Cluster.MaxStaleness)
+// checkStaleness says in the answer how old it can be. It refuses a plain read of a state that is older than promised.
+func (c *request) checkStaleness(a freshness) error {
+	ms, most := a.stalenessMs(), int64(c.s.cfg.Cluster.MaxStaleness)
 	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
 	isProved := 0 <= ms && ms <= most
-	if a.form != plainRead || isProved {
+	if a.level != boundedRead || isProved {
 		return nil
 	}
 	return errStaleRead.errorf("this node cannot show that it is at most %d ms behind; perhaps it reaches no leader that a majority follows. Read from another node, or with ?stale", most)
@@ -143,12 +143,12 @@ func (c *request) minRevision() (uint64, error) {
 	return rev, nil
 }
 
-// awaitNewest waits until this node has applied all that is confirmed now, or with settle all that is settled.
-func (s *server) awaitNewest(c *request, settle bool) error {
+// awaitReadIndex waits until this node has applied all that is confirmed now, or with settle all that is settled.
+func (s *server) awaitReadIndex(c *request, settle bool) error {
 	return catchUp(c.r.Context(), s.node, settle)
 }
 
-// catchUp is awaitNewest for callers that have no call.
+// catchUp is awaitReadIndex for callers that have no call.
 func catchUp(ctx context.Context, n *raftNode, settle bool) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.requestTimeout())
 	defer cancel()
@@ -159,9 +159,9 @@ func catchUp(ctx context.Context, n *raftNode, settle bool) error {
 	return awaitRevision(ctx, n.store, rev)
 }
 
-// awaitSeen waits, for at most d, until this node has applied a revision that a client has seen, perhaps at another
-// node. The error is errBeyond if the leader does not have it either.
-func (s *server) awaitSeen(c *request, rev uint64, d time.Duration) error {
+// awaitClientRevision waits, for at most d, until this node has applied a revision that a client has seen, perhaps at another
+// node. The error is errFutureRevision if the leader does not have it either.
+func (s *server) awaitClientRevision(c *request, rev uint64, d time.Duration) error {
 	if s.store.applied().Revision >= rev {
 		return nil
 	}
@@ -172,13 +172,13 @@ func (s *server) awaitSeen(c *request, rev uint64, d time.Duration) error {
 		return err
 	}
 	if rev > newest {
-		return errBeyond
+		return errFutureRevision
 	}
 	return awaitRevision(ctx, s.store, rev)
 }
 
-// errBeyond says that a client has seen a revision that this cluster has not made.
-var errBeyond = errors.New("a revision to come")
+// errFutureRevision says that a client has seen a revision that this cluster has not made.
+var errFutureRevision = errors.New("a revision to come")
 
 // awaitRevision waits until this node has applied a revision.
 func awaitRevision(ctx context.Context, st *store, rev uint64) error {
@@ -194,7 +194,7 @@ func (s *server) resolve(c *request, ref reference) (uint64, error) {
 	if ref.when == "" {
 		return latestRevision, nil
 	}
-	rev, err := s.revisionOf(c, ref.when)
+	rev, err := s.resolveWhen(c, ref.when)
 	if err != nil {
 		return 0, err
 	}
@@ -203,9 +203,9 @@ func (s *server) resolve(c *request, ref reference) (uint64, error) {
 	return rev, nil
 }
 
-// revisionOf returns the revision that a moment means, once this node's state has come that far.
-func (s *server) revisionOf(c *request, when string) (uint64, error) {
-	rev, t, err := parseWhen(when, c.began())
+// resolveWhen returns the revision that a moment means, once this node's state has come that far.
+func (s *server) resolveWhen(c *request, when string) (uint64, error) {
+	rev, t, err := parseWhen(when, c.listStartedAt())
 	if err != nil {
 		return 0, err
 	}
@@ -213,8 +213,8 @@ func (s *server) revisionOf(c *request, when string) (uint64, error) {
 		return s.revisionAt(c, *t)
 	}
 
-	err = s.awaitSeen(c, rev, maxWait)
-	if err == errBeyond {
+	err = s.awaitClientRevision(c, rev, maxWait)
+	if err == errFutureRevision {
 		return 0, errBadRequest.errorf("revision %d is still to come; the newest is %d", rev, s.store.applied().Revision)
 	}
 	if err != nil {
@@ -238,7 +238,7 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	knowsAll := freshAsOf != nil && !freshAsOf.Before(quiet)
 	if !knowsAll && !c.query.Has("stale") {
 		settle := now.Before(quiet)
-		if err := s.awaitNewest(c, settle); err != nil {
+		if err := s.awaitReadIndex(c, settle); err != nil {
 			return 0, err
 		}
 	}
@@ -253,8 +253,8 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	return rev, err
 }
 
-// other reads the reference in a query parameter, which the caller must be allowed to read.
-func (c *request) other(param string) (reference, error) {
+// refParam reads the reference in a query parameter, which the caller must be allowed to read.
+func (c *request) refParam(param string) (reference, error) {
 	ref, err := parseReference(c.query.Get(param))
 	if err != nil {
 		return ref, err
@@ -287,7 +287,7 @@ func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace
 		changed = v.prefixRevision(c.ns, prefix)
 	}
 	c.setETag(changed)
-	if !cond.given() {
+	if !cond.isSet() {
 		return n, nil
 	}
 	return n, cond.checkRead(v.currentAt(changed))
@@ -295,7 +295,7 @@ func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace
 
 // readEntries checks the namespace as readNamespace does, and returns the entries that the read asks
 // for, starting at the key from.
-func (c *request) readEntries(v *view, asked read, from string) (iter.Seq[*record], error) {
+func (c *request) readEntries(v *view, asked readOptions, from string) (iter.Seq[*record], error) {
 	if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
 		return nil, err
 	}
@@ -316,7 +316,7 @@ func (cond *condition) checkRead(current *currentState) error {
 // checkMissing decides the condition of a read that finds nothing. err says so, or what has failed.
 func (cond *condition) checkMissing(err error) error {
 	if cond.Match != nil && errors.Is(err, errNotFound) {
-		return preconditionFailed(nil, problemOf(err).detail)
+		return preconditionFailed(nil, asProblem(err).detail)
 	}
 	return err
 }
@@ -324,53 +324,53 @@ func (cond *condition) checkMissing(err error) error {
 // A page is one response of a paginated list. ?limit sets the number of items, and ?cursor where
 // the page starts.
 type page struct {
-	kind     byte // of the list, so that no cursor is used for another one
-	began    time.Time
-	from     string // the name of the first item; empty for the list's first page
-	limit, n int
-	size     int  // in bytes, at which it ends early
-	plain    bool // a line for each item, not JSON
-	also     extras
-	buf      []byte
-	next     string // cursor of the next page; empty at the end
+	kind         byte // of the list, so that no cursor is used for another one
+	startedAt    time.Time
+	from         string // the name of the first item; empty for the list's first page
+	limit, count int
+	maxBytes     int  // in bytes, at which it ends early
+	plain        bool // a line for each item, not JSON
+	extras       responseExtras
+	buf          []byte
+	next         string // cursor of the next page; empty at the end
 }
 
-// page reads ?limit and ?cursor.
-func (c *request) page(kind byte, usual, most uint64) (*page, error) {
-	limit, err := c.number("limit", usual)
+// parsePage reads ?limit and ?cursor.
+func (c *request) parsePage(kind byte, usual, most uint64) (*page, error) {
+	limit, err := c.uintParam("limit", usual)
 	if err != nil {
 		return nil, err
 	}
 	if limit < 1 || limit > most {
 		return nil, errBadRequest.errorf("limit must be 1 to %d", most)
 	}
-	p := &page{kind: kind, began: c.start, limit: int(limit), size: maxPage}
+	p := &page{kind: kind, startedAt: c.start, limit: int(limit), maxBytes: maxPageBytes}
 	if v := c.query.Get("cursor"); v != "" {
 		cur, err := parseCursor(v)
 		if err != nil {
 			return nil, err
 		}
 		if cur.kind != kind {
-			return nil, errCursor
+			return nil, errInvalidCursor
 		}
-		p.began, p.from = cur.began, cur.name
+		p.startedAt, p.from = cur.startedAt, cur.name
 	}
 	return p, nil
 }
 
-// maxPage is the usual size of a page.
-const maxPage = 8 << 20
+// maxPageBytes is the usual size of a page.
+const maxPageBytes = 8 << 20
 
 // add appends an item. It returns false if the page is full, and the next one then begins with this item.
 func (p *page) add(name string, item []byte) bool {
-	if p.n == p.limit || len(p.buf) >= p.size {
+	if p.count == p.limit || len(p.buf) >= p.maxBytes {
 		p.endBefore(name)
 		return false
 	}
-	if p.n > 0 && !p.plain {
+	if p.count > 0 && !p.plain {
 		p.buf = append(p.buf, ',')
 	}
-	p.n++
+	p.count++
 	p.buf = append(p.buf, item...)
 	if p.plain {
 		p.buf = append(p.buf, '\n')
@@ -379,11 +379,11 @@ func (p *page) add(name string, item []byte) bool {
 }
 
 // endBefore ends the page. The next one begins with the item of this name.
-func (p *page) endBefore(name string) { p.next = cursor{p.kind, p.began, name}.String() }
+func (p *page) endBefore(name string) { p.next = cursor{p.kind, p.startedAt, name}.String() }
 
 // sendPage answers with a page that fill adds items to.
-func (s *server) sendPage(c *request, a stateAge, p *page, fill func(*view) error) error {
-	if err := s.look(c, a, fill); err != nil {
+func (s *server) sendPage(c *request, a freshness, p *page, fill func(*view) error) error {
+	if err := s.viewFresh(c, a, fill); err != nil {
 		return err
 	}
 	return p.send(c)
@@ -392,7 +392,7 @@ func (s *server) sendPage(c *request, a stateAge, p *page, fill func(*view) erro
 // sendList responds with one page of a list, read from a state that is as fresh as the request
 // demands. fill adds the items.
 func (s *server) sendList(c *request, kind byte, defaultLimit, maxLimit uint64, fill func(*view, *page)) error {
-	p, err := c.page(kind, defaultLimit, maxLimit)
+	p, err := c.parsePage(kind, defaultLimit, maxLimit)
 	if err != nil {
 		return err
 	}
@@ -426,7 +426,7 @@ func (p *page) send(c *request) error {
 	b = append(b, p.buf...)
 	b = fmt.Appendf(b, `],"pagination":{"limit":%d,"hasMore":%t,"nextCursor":%s}`, p.limit, p.next != "", cursor)
 
-	also, err := json.Marshal(p.also, replaceInvalidUTF8)
+	also, err := json.Marshal(p.extras, replaceInvalidUTF8)
 	if err != nil {
 		return err
 	}
@@ -437,8 +437,8 @@ func (p *page) send(c *request) error {
 	return c.sendJSON(http.StatusOK, append(b, members...))
 }
 
-// extras are what an answer says beside what has changed.
-type extras struct {
+// responseExtras are what an answer says beside what has changed.
+type responseExtras struct {
 	Notes    []string `json:"notes,omitzero"`    // about the request
 	Left     []string `json:"left,omitzero"`     // keys that were changed since, of a change that is taken back
 	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
@@ -453,48 +453,48 @@ type extras struct {
 //	format[1] kind[1] time[8] name[]
 //
 // The first release wrote no format, and mostly no time. While some nodes are of that release, a cursor counts at nodes
-// of the same release only. The others answer errCursor, and never a wrong page.
+// of the same release only. The others answer errInvalidCursor, and never a wrong page.
 type cursor struct {
-	kind  byte      // of the list
-	began time.Time // when its first page was asked for
-	name  string    // of the next page's first item
+	kind      byte      // of the list
+	startedAt time.Time // when its first page was asked for
+	name      string    // of the next page's first item
 }
 
-const cursorFormat, cursorHead = 1, 10
+const cursorFormat, cursorHeaderLen = 1, 10
 
 func parseCursor(s string) (cursor, error) {
 	b, err := base64.RawURLEncoding.Strict().DecodeString(s)
 	hasLineEnd := strings.ContainsAny(s, "\r\n") // which base64 skips
-	if err != nil || hasLineEnd || len(b) <= cursorHead || b[0] != cursorFormat {
-		return cursor{}, errCursor
+	if err != nil || hasLineEnd || len(b) <= cursorHeaderLen || b[0] != cursorFormat {
+		return cursor{}, errInvalidCursor
 	}
 	nanos := binary.BigEndian.Uint64(b[2:])
-	return cursor{kind: b[1], began: time.Unix(0, int64(nanos)), name: string(b[cursorHead:])}, nil
+	return cursor{kind: b[1], startedAt: time.Unix(0, int64(nanos)), name: string(b[cursorHeaderLen:])}, nil
 }
 
-var errCursor = errBadRequest.errorf("cursor is not one that this list returned; begin without it")
+var errInvalidCursor = errBadRequest.errorf("cursor is not one that this list returned; begin without it")
 
 func (c cursor) String() string {
-	b := binary.BigEndian.AppendUint64([]byte{cursorFormat, c.kind}, uint64(c.began.UnixNano()))
+	b := binary.BigEndian.AppendUint64([]byte{cursorFormat, c.kind}, uint64(c.startedAt.UnixNano()))
 	return base64.RawURLEncoding.EncodeToString(append(b, c.name...))
 }
 
-// began is when the first page of this list was asked for. A moment such as -10m is counted from then.
-func (c *request) began() time.Time {
+// listStartedAt is when the first page of this list was asked for. A moment such as -10m is counted from then.
+func (c *request) listStartedAt() time.Time {
 	if cur, err := parseCursor(c.query.Get("cursor")); err == nil {
-		return cur.began
+		return cur.startedAt
 	}
 	return c.start
 }
 
-// findEntries handles GET /api/v1/search. It lists the entries of all namespaces that the caller
+// searchEntries handles GET /api/v1/search. It lists the entries of all namespaces that the caller
 // may read, sorted by name. With ?find, each word must occur in the name, the value or the comment
 // of the last change.
-func (s *server) findEntries(c *request) error {
+func (s *server) searchEntries(c *request) error {
 	return s.sendList(c, 'f', 100, 1000, func(v *view, p *page) {
-		p.size = 1 << 20 // whoever types waits for it
+		p.maxBytes = 1 << 20 // whoever types waits for it
 		sought := search{words: strings.Fields(strings.ToLower(c.query.Get("find")))}
-		p.also.Searched = &sought.entries
+		p.extras.Searched = &sought.scanned
 
 		fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 		for n := range v.namespaces("", fromNamespace) {
@@ -505,7 +505,7 @@ func (s *server) findEntries(c *request) error {
 			if n.Path == fromNamespace {
 				from = fromKey
 			}
-			v.searchIn(n.Path, from, &sought, p)
+			v.searchNamespace(n.Path, from, &sought, p)
 			if p.next != "" {
 				break
 			}
@@ -513,34 +513,34 @@ func (s *server) findEntries(c *request) error {
 	})
 }
 
-// A search is what findEntries looks for, and how far it has come.
+// A search is what searchEntries looks for, and how far it has come.
 type search struct {
-	words   []string // in small letters; an entry must have all of them
-	entries int      // that were looked at
-	size    int      // of those and their last events, in bytes
+	words        []string // in small letters; an entry must have all of them
+	scanned      int      // that were looked at
+	scannedBytes int      // of those and their last events, in bytes
 }
 
-// maxSearch is how many bytes of entries and of their last events are looked at for a page of a search, so that none keeps the store for long.
+// maxSearchBytes is how many bytes of entries and of their last events are looked at for a page of a search, so that none keeps the store for long.
 // It takes about a tenth of a second.
-const maxSearch = 8 << 20
+const maxSearchBytes = 8 << 20
 
-// searchIn adds the entries of a namespace to a page that a search finds, from a key on.
-func (v *view) searchIn(ns, from string, sought *search, p *page) {
+// searchNamespace adds the entries of a namespace to a page that a search finds, from a key on.
+func (v *view) searchNamespace(ns, from string, sought *search, p *page) {
 	// A word that only names the namespace would find all that is in it.
 	prefix := strings.ToLower(ns) + "/"
-	if sought.isIn(strings.ToLower(ns)) {
+	if sought.matches(strings.ToLower(ns)) {
 		prefix = ""
 	}
 	for r := range v.entries(ns, "", from) {
-		if sought.size >= maxSearch {
+		if sought.scannedBytes >= maxSearchBytes {
 			p.endBefore(string(r.key))
 			return
 		}
 		e := r.entry()
-		comment, size := v.commentOf(r)
+		comment, size := v.lastComment(r)
 
 		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
-		if sought.isIn(text) {
+		if sought.matches(text) {
 			item := marshalInTx(struct {
 				entry
 				Comment string `json:"comment"`
@@ -549,13 +549,13 @@ func (v *view) searchIn(ns, from string, sought *search, p *page) {
 				return
 			}
 		}
-		sought.entries++
-		sought.size += len(r.json) + size
+		sought.scanned++
+		sought.scannedBytes += len(r.json) + size
 	}
 }
 
-// isIn reports whether a text in small letters has all words.
-func (l *search) isIn(text string) bool {
+// matches reports whether a text in small letters has all words.
+func (l *search) matches(text string) bool {
 	for _, word := range l.words {
 		if !strings.Contains(text, word) {
 			return false
@@ -564,9 +564,9 @@ func (l *search) isIn(text string) bool {
 	return true
 }
 
-// commentOf returns the comment of the last change of an entry, or "" if the trail no longer has it. size is how many bytes were read for it: the
+// lastComment returns the comment of the last change of an entry, or "" if the trail no longer has it. size is how many bytes were read for it: the
 // event has the old value, too.
-func (v *view) commentOf(r *record) (comment string, size int) {
+func (v *view) lastComment(r *record) (comment string, size int) {
 	e := v.event(r.history.link(0))
 	if e == nil {
 		return "", 0

@@ -802,7 +802,7 @@ func TestRemove(t *testing.T) {
 	left = []string{leader.id, others[0].id}
 	slices.Sort(left)
 	leader.shows(t, left...)
-	if e := leader.newest(t, ""); e.Action != "node.remove" || e.Key != others[1].id || e.Actor != "ops@test" || e.OldValue == nil || !strings.Contains(*e.OldValue, `"voter":true`) {
+	if e := leader.lastEvent(t, ""); e.Action != "node.remove" || e.Key != others[1].id || e.Actor != "ops@test" || e.OldValue == nil || !strings.Contains(*e.OldValue, `"voter":true`) {
 		t.Errorf("the trail has %s", e.raw)
 	}
 }

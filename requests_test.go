@@ -56,7 +56,7 @@ var (
 		Timeout:       waitTimeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	following = &http.Client{Transport: transport, Timeout: waitTimeout}
+	redirectingClient = &http.Client{Transport: transport, Timeout: waitTimeout}
 )
 
 // There are three ways to ask a node. do, and ask with it, sends a request and waits for the answer. A pending request is written to a connection of its
@@ -86,11 +86,11 @@ func doWith(c *http.Client, method, url, key, body string, headers ...string) (*
 	if err != nil {
 		return nil, err
 	}
-	return readAnswer(resp.Request.Method, resp.Request.URL.RequestURI(), resp)
+	return readResponse(resp.Request.Method, resp.Request.URL.RequestURI(), resp)
 }
 
-// readAnswer reads the answer to a request to its end.
-func readAnswer(method, target string, resp *http.Response) (*httpResponse, error) {
+// readResponse reads the answer to a request to its end.
+func readResponse(method, target string, resp *http.Response) (*httpResponse, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	untilClosed := resp.ContentLength < 0 && resp.TransferEncoding == nil
@@ -108,7 +108,7 @@ func readAnswer(method, target string, resp *http.Response) (*httpResponse, erro
 func mustDo(tb testing.TB, method, url, key, body string, headers ...string) (a *httpResponse) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() (err error) {
-		a, err = doWith(following, method, url, key, body, headers...)
+		a, err = doWith(redirectingClient, method, url, key, body, headers...)
 		if err != nil {
 			tb.Fatal(err)
 		}
@@ -205,8 +205,8 @@ type eventDoc struct {
 	raw string
 }
 
-// items reads a list of the API to its end, page by page.
-func (n *node) items(tb testing.TB, path string, query url.Values) (all []json.RawMessage) {
+// listAll reads a list of the API to its end, page by page.
+func (n *node) listAll(tb testing.TB, path string, query url.Values) (all []json.RawMessage) {
 	tb.Helper()
 	query = maps.Clone(query)
 	for {
@@ -240,7 +240,7 @@ func (n *node) auditLog(tb testing.TB, ns string) []eventDoc {
 	if ns != "" {
 		path += "/" + ns
 	}
-	raws := n.items(tb, path, url.Values{"limit": {"1000"}, "stale": {""}})
+	raws := n.listAll(tb, path, url.Values{"limit": {"1000"}, "stale": {""}})
 	events := make([]eventDoc, len(raws))
 	for i, raw := range raws {
 		e := &events[len(raws)-1-i]
@@ -252,8 +252,8 @@ func (n *node) auditLog(tb testing.TB, ns string) []eventDoc {
 	return events
 }
 
-// newest is the last event of a namespace.
-func (n *node) newest(tb testing.TB, ns string) eventDoc {
+// lastEvent is the last event of a namespace.
+func (n *node) lastEvent(tb testing.TB, ns string) eventDoc {
 	tb.Helper()
 	events := n.auditLog(tb, ns)
 	if len(events) == 0 {
@@ -262,20 +262,20 @@ func (n *node) newest(tb testing.TB, ns string) eventDoc {
 	return events[len(events)-1]
 }
 
-// A pending request is on its way to a node, on a connection of its own.
-type pending struct {
-	conn    net.Conn
-	r       *bufio.Reader
-	written bytes.Buffer  // the requests
-	asked   *bufio.Reader // the same, up to those that have an answer
-	request *http.Request // whose answer has begun with "100 Continue"
+// A rawConn request is on its way to a node, on a connection of its own.
+type rawConn struct {
+	conn       net.Conn
+	r          *bufio.Reader
+	written    bytes.Buffer  // the requests
+	unanswered *bufio.Reader // the same, up to those that have an answer
+	request    *http.Request // whose answer has begun with "100 Continue"
 }
 
 // clientAddr is where requests come from whose source a test looks at. No node is there.
 const clientAddr = "127.0.0.2"
 
-// connect makes a connection to a node from an address of this machine.
-func connect(n *node, from string) (*pending, error) {
+// dialNode makes a connection to a node from an address of this machine.
+func dialNode(n *node, from string) (*rawConn, error) {
 	d := net.Dialer{Timeout: waitTimeout, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	conn, err := d.Dial("tcp", n.api)
 	if err != nil {
@@ -284,15 +284,15 @@ func connect(n *node, from string) (*pending, error) {
 	if strings.HasPrefix(n.url, "https:") {
 		conn = tls.Client(conn, transport.TLSClientConfig)
 	}
-	p := &pending{conn: conn, r: bufio.NewReader(conn)}
-	p.asked = bufio.NewReader(&p.written)
+	p := &rawConn{conn: conn, r: bufio.NewReader(conn)}
+	p.unanswered = bufio.NewReader(&p.written)
 	return p, nil
 }
 
-// newPending makes a connection that lives no longer than the test.
-func newPending(tb testing.TB, n *node) *pending {
+// newRawConn makes a connection that lives no longer than the test.
+func newRawConn(tb testing.TB, n *node) *rawConn {
 	tb.Helper()
-	p, err := connect(n, "127.0.0.1")
+	p, err := dialNode(n, "127.0.0.1")
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -302,14 +302,14 @@ func newPending(tb testing.TB, n *node) *pending {
 
 // write writes a request or a part of one. When it returns, that is in the node's socket, whatever the node does. If it cannot be written, there is no
 // answer either.
-func (p *pending) write(text string) {
+func (p *rawConn) write(text string) {
 	p.conn.SetDeadline(time.Now().Add(waitTimeout))
 	p.written.WriteString(text)
 	io.WriteString(p.conn, text)
 }
 
 // send writes a request of the administrator, or of the key among the headers.
-func (p *pending) send(method, path, body string, headers ...string) {
+func (p *rawConn) send(method, path, body string, headers ...string) {
 	header := http.Header{"Host": {"test"}, "X-Api-Key": {adminKey}, "Content-Length": {strconv.Itoa(len(body))}}
 	for pair := range slices.Chunk(headers, 2) {
 		header.Set(pair[0], pair[1])
@@ -320,10 +320,10 @@ func (p *pending) send(method, path, body string, headers ...string) {
 	p.write(b.String() + "\r\n" + body)
 }
 
-// head reads the head of the answer to the oldest request that has none.
-func (p *pending) head() (resp *http.Response, err error) {
+// readHeader reads the head of the answer to the oldest request that has none.
+func (p *rawConn) readHeader() (resp *http.Response, err error) {
 	if p.request == nil {
-		p.request, err = http.ReadRequest(p.asked)
+		p.request, err = http.ReadRequest(p.unanswered)
 		if err != nil { // then the node answers in words of net/http
 			p.request = &http.Request{Body: http.NoBody}
 		}
@@ -331,9 +331,9 @@ func (p *pending) head() (resp *http.Response, err error) {
 	return http.ReadResponse(p.r, p.request)
 }
 
-// answer reads the answer to the oldest request that has none. "100 Continue" is one, and then comes the other.
-func (p *pending) answer() (*httpResponse, error) {
-	resp, err := p.head()
+// response reads the answer to the oldest request that has none. "100 Continue" is one, and then comes the other.
+func (p *rawConn) response() (*httpResponse, error) {
+	resp, err := p.readHeader()
 	if err != nil {
 		return nil, err
 	}
@@ -343,12 +343,12 @@ func (p *pending) answer() (*httpResponse, error) {
 	request := p.request
 	p.request = nil
 	io.Copy(io.Discard, request.Body) // to the next request
-	return readAnswer(request.Method, request.RequestURI, resp)
+	return readResponse(request.Method, request.RequestURI, resp)
 }
 
 // A stream is a connection to an event stream.
 type stream struct {
-	*pending
+	*rawConn
 	events *bufio.Reader
 }
 
@@ -357,7 +357,7 @@ func (s *stream) close() { s.conn.Close() }
 
 // next reads one event, and passes over comments and the id with which the stream begins. The end of the stream is an error: io.EOF if the answer
 // is whole.
-func (s *stream) next() (f frame, err error) {
+func (s *stream) next() (f sseEvent, err error) {
 	for {
 		line, err := s.events.ReadString('\n')
 		if err != nil {
@@ -369,26 +369,26 @@ func (s *stream) next() (f frame, err error) {
 		case line == "" && f.event != "":
 			var e eventDoc
 			if err := json.Unmarshal([]byte(f.data), &e); err != nil || e.ID != f.id || e.Action != f.event {
-				return f, fmt.Errorf("%w: %+v is not one event (%v)", errGrammar, f, err)
+				return f, fmt.Errorf("%w: %+v is not one event (%v)", errMalformedStream, f, err)
 			}
 			return f, documentedEvent(f.data)
 		case line == "":
-			f = frame{}
+			f = sseEvent{}
 		case strings.HasPrefix(line, ":"):
-		case ok && name == "id" && f == frame{}:
+		case ok && name == "id" && f == sseEvent{}:
 			f.id = value
 		case ok && name == "event" && f.event == "" && f.id != "":
 			f.event = value
 		case ok && name == "data" && f.data == "" && f.event != "":
 			f.data = value
 		default:
-			return f, fmt.Errorf("%w: line %q behind %+v", errGrammar, line, f)
+			return f, fmt.Errorf("%w: line %q behind %+v", errMalformedStream, line, f)
 		}
 	}
 }
 
-// A frame is one event of a stream.
-type frame struct{ id, event, data string }
+// A sseEvent is one event of a stream.
+type sseEvent struct{ id, event, data string }
 
 // openStream asks a node, as the administrator, for the events of ns, or of all if ns is empty. query is empty or begins with "?". What is no
 // stream comes back as an answer.
@@ -397,19 +397,19 @@ func openStream(n *node, ns, query string, headers ...string) (*stream, *httpRes
 	if ns != "" {
 		path += "/" + ns
 	}
-	p, err := connect(n, "127.0.0.1")
+	p, err := dialNode(n, "127.0.0.1")
 	if err != nil {
 		return nil, nil, err
 	}
 	p.send("GET", path+query, "", append([]string{"Accept", "text/event-stream"}, headers...)...)
-	resp, err := p.head()
+	resp, err := p.readHeader()
 	if err != nil {
 		p.conn.Close()
 		return nil, nil, err
 	}
 	if resp.Header.Get("Content-Type") != "text/event-stream" {
 		defer p.conn.Close()
-		a, err := readAnswer("GET", path, resp)
+		a, err := readResponse("GET", path, resp)
 		return nil, a, err
 	}
 	p.conn.SetDeadline(time.Time{}) // it ends when somebody ends it
@@ -420,8 +420,8 @@ func openStream(n *node, ns, query string, headers ...string) (*stream, *httpRes
 	return &stream{p, bufio.NewReader(resp.Body)}, nil, nil
 }
 
-// errGrammar says that a stream sends what is no event.
-var errGrammar = errors.New("event stream")
+// errMalformedStream says that a stream sends what is no event.
+var errMalformedStream = errors.New("event stream")
 
 // A rawRequest is written to the wire as it stands. Go's client would clean the path, refuse the headers and mend the body that these
 // tests are about.
@@ -433,8 +433,8 @@ type rawRequest struct {
 	body           []byte // nil for none
 }
 
-// value returns the value of the last header line of that name.
-func (r *rawRequest) value(name string) (v string, ok bool) {
+// headerValue returns the value of the last header line of that name.
+func (r *rawRequest) headerValue(name string) (v string, ok bool) {
 	for _, h := range r.header {
 		if n, x, _ := strings.Cut(h, ":"); strings.EqualFold(n, name) {
 			v, ok = strings.TrimSpace(x), true
@@ -447,14 +447,14 @@ func (r *rawRequest) value(name string) (v string, ok bool) {
 func (r *rawRequest) send() (*httpResponse, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s HTTP/1.1\r\n", r.method, r.target)
-	if _, ok := r.value("Host"); !ok {
+	if _, ok := r.headerValue("Host"); !ok {
 		fmt.Fprintf(&b, "Host: %s\r\n", r.node.api)
 	}
 	b.WriteString("Connection: close\r\n")
 	for _, h := range r.header {
 		b.WriteString(h + "\r\n")
 	}
-	switch _, chunked := r.value("Transfer-Encoding"); {
+	switch _, chunked := r.headerValue("Transfer-Encoding"); {
 	case chunked:
 		fmt.Fprintf(&b, "\r\n%x\r\n%s\r\n0\r\n\r\n", len(r.body), r.body)
 	case r.body != nil:
@@ -474,7 +474,7 @@ func (r *rawRequest) send() (*httpResponse, error) {
 
 // exchange sends text on a connection of its own, and returns the answers to it when the node has closed that.
 func exchange(n *node, from, text string) (got []*httpResponse, err error) {
-	p, err := connect(n, from)
+	p, err := dialNode(n, from)
 	if err != nil {
 		return nil, err
 	}
@@ -490,7 +490,7 @@ func exchange(n *node, from, text string) (got []*httpResponse, err error) {
 		} else if err != nil {
 			return got, nil
 		}
-		a, err := p.answer()
+		a, err := p.response()
 		if err != nil {
 			return got, err
 		}
@@ -500,44 +500,44 @@ func exchange(n *node, from, text string) (got []*httpResponse, err error) {
 	}
 }
 
-// A listener is a client of a server in this process. It sees an answer while it is written, and it can stop taking it. In the time of synctest it shows
+// A fakeClient is a client of a server in this process. It sees an answer while it is written, and it can stop taking it. In the time of synctest it shows
 // that nothing happens.
-type listener struct {
-	stop  context.CancelFunc // the client goes away
-	ended chan struct{}      // closed when the server is done with the request
+type fakeClient struct {
+	stop context.CancelFunc // the client goes away
+	done chan struct{}      // closed when the server is done with the request
 
 	mu       sync.Mutex // guards the rest
 	header   http.Header
 	status   int
 	body     bytes.Buffer
-	cut      bool // the answer ended before it was whole
-	slow     bool // the client takes nothing
+	aborted  bool // the answer ended before it was whole
+	stalled  bool // the client takes nothing
 	deadline time.Time
-	writes   []write
+	writes   []recordedWrite
 }
 
-func (l *listener) Header() http.Header { return l.header }
-func (l *listener) Flush()              {}
+func (l *fakeClient) Header() http.Header { return l.header }
+func (l *fakeClient) Flush()              {}
 
-func (l *listener) WriteHeader(status int) {
+func (l *fakeClient) WriteHeader(status int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.status = status
 }
 
-func (l *listener) SetWriteDeadline(t time.Time) error {
+func (l *fakeClient) SetWriteDeadline(t time.Time) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.deadline = t
 	return nil
 }
 
-func (l *listener) Write(b []byte) (int, error) {
+func (l *fakeClient) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.status = cmp.Or(l.status, http.StatusOK)
-	l.writes = append(l.writes, write{len(b), time.Until(l.deadline)})
-	for l.slow {
+	l.writes = append(l.writes, recordedWrite{len(b), time.Until(l.deadline)})
+	for l.stalled {
 		if !l.deadline.IsZero() && time.Now().After(l.deadline) {
 			return 0, os.ErrDeadlineExceeded
 		}
@@ -548,38 +548,38 @@ func (l *listener) Write(b []byte) (int, error) {
 	return l.body.Write(b)
 }
 
-// takes says whether the client takes what it is sent.
-func (l *listener) takes(yes bool) {
+// setReading says whether the client takes what it is sent.
+func (l *fakeClient) setReading(yes bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.slow = !yes
+	l.stalled = !yes
 }
 
-// answer is what has come so far. The status is 0 while there is no answer.
-func (l *listener) answer() *httpResponse {
+// response is what has come so far. The status is 0 while there is no answer.
+func (l *fakeClient) response() *httpResponse {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return &httpResponse{l.status, l.header, bytes.Clone(l.body.Bytes())}
 }
 
-// over reports whether the server is done with the request.
-func (l *listener) over() bool {
+// isDone reports whether the server is done with the request.
+func (l *fakeClient) isDone() bool {
 	select {
-	case <-l.ended:
+	case <-l.done:
 		return true
 	default:
 		return false
 	}
 }
 
-// A write is a part of an answer that was sent at once.
-type write struct {
-	size int
-	time time.Duration // that it might take
+// A recordedWrite is a part of an answer that was sent at once.
+type recordedWrite struct {
+	size    int
+	timeout time.Duration // that it might take
 }
 
-// requestOf is a request of the administrator, or of the key among the headers, to a server of this process.
-func requestOf(ctx context.Context, path string, headers ...string) *http.Request {
+// newAdminRequest is a request of the administrator, or of the key among the headers, to a server of this process.
+func newAdminRequest(ctx context.Context, path string, headers ...string) *http.Request {
 	r := httptest.NewRequestWithContext(ctx, "GET", path, nil)
 	r.Header.Set("X-API-Key", adminKey)
 	for pair := range slices.Chunk(headers, 2) {
@@ -588,39 +588,39 @@ func requestOf(ctx context.Context, path string, headers ...string) *http.Reques
 	return r
 }
 
-// newListener sends a request.
-func newListener(s *server, path string, headers ...string) *listener {
+// startRequest sends a request.
+func startRequest(s *server, path string, headers ...string) *fakeClient {
 	ctx, stop := context.WithCancel(context.Background())
-	l := &listener{stop: stop, ended: make(chan struct{}), header: http.Header{}}
+	l := &fakeClient{stop: stop, done: make(chan struct{}), header: http.Header{}}
 	go func() {
-		defer close(l.ended)
+		defer close(l.done)
 		defer func() {
 			p := recover()
-			if l.cut = p == http.ErrAbortHandler; p != nil && !l.cut {
+			if l.aborted = p == http.ErrAbortHandler; p != nil && !l.aborted {
 				panic(p)
 			}
 		}()
-		s.ServeHTTP(l, requestOf(ctx, path, headers...))
+		s.ServeHTTP(l, newAdminRequest(ctx, path, headers...))
 	}()
 	return l
 }
 
-// tell has a server of this process answer the administrator. A stream ends when it has sent what there is.
-func tell(tb testing.TB, s *server, path string, headers ...string) *httpResponse {
+// serveGet has a server of this process answer the administrator. A stream ends when it has sent what there is.
+func serveGet(tb testing.TB, s *server, path string, headers ...string) *httpResponse {
 	tb.Helper()
 	ctx, cancel := context.WithCancel(tb.Context())
 	defer cancel()
 	if slices.Contains(headers, "text/event-stream") {
 		cancel() // a stream looks whether its client is there when there is nothing more to send
 	}
-	return tellCtx(tb, s, ctx, path, headers...)
+	return serveGetContext(tb, s, ctx, path, headers...)
 }
 
-// tellCtx is tell for a client that is there until ctx ends.
-func tellCtx(tb testing.TB, s *server, ctx context.Context, path string, headers ...string) *httpResponse {
+// serveGetContext is tell for a client that is there until ctx ends.
+func serveGetContext(tb testing.TB, s *server, ctx context.Context, path string, headers ...string) *httpResponse {
 	tb.Helper()
 	rec := httptest.NewRecorder()
-	s.ServeHTTP(rec, requestOf(ctx, path, headers...))
+	s.ServeHTTP(rec, newAdminRequest(ctx, path, headers...))
 	a := &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
 	if err := documented("GET", path, a); err != nil {
 		tb.Error(err)
@@ -678,8 +678,8 @@ func startProxy(t *testing.T, n *node, tag string) *node {
 	return &node{id: "proxy", url: server.URL + "/confman", api: server.Listener.Addr().String()}
 }
 
-// through sends a request through a proxy. Its answers are not those that openapi.json describes. Go asks for compressed answers by itself.
-func through(t *testing.T, method, address, key, body string, headers ...string) *httpResponse {
+// proxyRequest sends a request through a proxy. Its answers are not those that openapi.json describes. Go asks for compressed answers by itself.
+func proxyRequest(t *testing.T, method, address, key, body string, headers ...string) *httpResponse {
 	t.Helper()
 	r, err := http.NewRequest(method, address, strings.NewReader(body))
 	if err != nil {
@@ -703,12 +703,12 @@ func through(t *testing.T, method, address, key, body string, headers ...string)
 	return &httpResponse{resp.StatusCode, resp.Header, text}
 }
 
-// throughProxy does what clients do with tags and lists. Tags are sent back as they came.
-func throughProxy(t *testing.T, proxy *node, ns string) {
+// checkThroughProxy does what clients do with tags and lists. Tags are sent back as they came.
+func checkThroughProxy(t *testing.T, proxy *node, ns string) {
 	t.Helper()
 	get := func(address string, want int, headers ...string) *httpResponse {
 		t.Helper()
-		a := through(t, "GET", address, adminKey, "", headers...)
+		a := proxyRequest(t, "GET", address, adminKey, "", headers...)
 		if a.status != want {
 			t.Fatalf("GET %s %q: %v, want %d", address, headers, a, want)
 		}
@@ -717,7 +717,7 @@ func throughProxy(t *testing.T, proxy *node, ns string) {
 	path := proxy.url + keyPath(ns, "k")
 	filler := strings.Repeat("so long that a proxy compresses it ", 100)
 	for _, key := range []string{"a", "b", "k"} {
-		if a := through(t, "PUT", proxy.url+keyPath(ns, key), adminKey, `{"value":"`+filler+`"}`); a.status != http.StatusCreated {
+		if a := proxyRequest(t, "PUT", proxy.url+keyPath(ns, key), adminKey, `{"value":"`+filler+`"}`); a.status != http.StatusCreated {
 			t.Fatalf("PUT: %v", a)
 		}
 	}
@@ -727,7 +727,7 @@ func throughProxy(t *testing.T, proxy *node, ns string) {
 	get(path, http.StatusNotModified, "If-None-Match", tag)
 	get(path+"?wait=50ms", http.StatusNotModified, "If-None-Match", tag)
 	for _, want := range []int{http.StatusOK, http.StatusPreconditionFailed} {
-		if a := through(t, "PUT", path, adminKey, `{"value":"changed"}`, "If-Match", tag); a.status != want {
+		if a := proxyRequest(t, "PUT", path, adminKey, `{"value":"changed"}`, "If-Match", tag); a.status != want {
 			t.Fatalf("PUT with If-Match: %s: %v, want %d", tag, a, want)
 		}
 	}

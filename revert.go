@@ -269,7 +269,7 @@ func (s *server) cancelRevert(c *request) error {
 	if err != nil {
 		return errBadRequest.quotef("%q is not a revision; GET /api/v1/reverts lists them", truncate(c.r.PathValue("revision"), 40))
 	}
-	if err := s.awaitNewest(c, confirmed); err != nil {
+	if err := s.awaitReadIndex(c, confirmed); err != nil {
 		return err
 	}
 	standing, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })

@@ -27,8 +27,8 @@ import (
 	"time"
 )
 
-// mostFaults is how many faults a refusal names.
-const mostFaults = 50
+// maxViolations is how many faults a refusal names.
+const maxViolations = 50
 
 // checkRules returns why a change is refused: a value breaks a rule, or is no rule where it must be one, or the caller may not change the rules.
 //
@@ -37,15 +37,15 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 	if cmd.NS == "" { // it changes no setting
 		return nil, nil
 	}
-	sets, err := s.rules.now(s.store)
+	sets, err := s.rules.current(s.store)
 	if err != nil {
 		return nil, err
 	}
-	own := setOf(sets, cmd.NS)
+	own := findRuleSet(sets, cmd.NS)
 	hasRules := own != nil // after the change
 	var names []string     // for which its rules hold, before and after
 	if own != nil {
-		names = slices.Clone(own.holds)
+		names = slices.Clone(own.targets)
 	}
 	for _, ch := range cmd.Changes {
 		if ch.Key != rulesKey {
@@ -73,15 +73,15 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 
 	var faults []string
 	if hasRules {
-		faults, err = s.faultsAsRules(c, cmd, own == nil)
+		faults, err = s.findInvalidRules(c, cmd, own == nil)
 	} else {
-		faults, err = s.faultsByRules(c, cmd, sets, own != nil && len(binding) > 0)
+		faults, err = s.findViolations(c, cmd, sets, own != nil && len(binding) > 0)
 	}
 	if err != nil || faults == nil {
 		return nil, err
 	}
-	if more := len(faults) - mostFaults; more > 0 {
-		faults = append(faults[:mostFaults], fmt.Sprintf("and %d more", more))
+	if more := len(faults) - maxViolations; more > 0 {
+		faults = append(faults[:maxViolations], fmt.Sprintf("and %d more", more))
 	}
 	hasValues := slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
 	if c.query.Has("dry-run") && !hasValues {
@@ -94,18 +94,18 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 	isDenied := func(name string) bool { return !who.can(admin, name) }
 	for _, set := range sets {
-		covers := set.ns != ns && set.holds.match(ns)
-		if covers && (isDenied(set.ns) || slices.ContainsFunc(set.holds, isDenied)) {
+		covers := set.ns != ns && set.targets.match(ns)
+		if covers && (isDenied(set.ns) || slices.ContainsFunc(set.targets, isDenied)) {
 			binding = append(binding, set)
 		}
 	}
 	return binding
 }
 
-// faultsByRules says which values break rules, among those that a command changes. With all, it
+// findViolations says which values break rules, among those that a command changes. With all, it
 // also checks the values that the command leaves unchanged.
-func (s *server) faultsByRules(c *request, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
-	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.holds.match(cmd.NS) })
+func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
+	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.targets.match(cmd.NS) })
 	if len(sets) == 0 {
 		return nil, nil
 	}
@@ -116,20 +116,20 @@ func (s *server) faultsByRules(c *request, cmd *command, sets []*ruleSet, all bo
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		for _, set := range sets {
-			if text, isBroken := set.broken(key, values[key], s.rules.rule); isBroken {
-				faults = append(faults, set.mustBe(key, text))
+			if text, isBroken := set.violatedRule(key, values[key], s.rules.compile); isBroken {
+				faults = append(faults, set.violationMessage(key, text))
 			}
 			if time.Now().After(deadline) {
-				return nil, errLate
+				return nil, errRequestExpired
 			}
 		}
 	}
 	return faults, nil
 }
 
-// faultsAsRules says which values cannot stand in a namespace of rules, among those that a command changes. If it had no rules before, what it holds already
+// findInvalidRules says which values cannot stand in a namespace of rules, among those that a command changes. If it had no rules before, what it holds already
 // becomes rules, too.
-func (s *server) faultsAsRules(c *request, cmd *command, isNew bool) (faults []string, err error) {
+func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (faults []string, err error) {
 	values, err := s.newValues(cmd, isNew)
 	if err != nil {
 		return nil, err
@@ -152,7 +152,7 @@ func (s *server) faultsAsRules(c *request, cmd *command, isNew bool) (faults []s
 			faults = append(faults, fmt.Sprintf("%s %v", truncate(key, 100), err))
 		}
 		if time.Now().After(deadline) {
-			return nil, errLate
+			return nil, errRequestExpired
 		}
 	}
 	return faults, nil
@@ -178,17 +178,17 @@ func (s *server) newValues(cmd *command, all bool) (map[string]string, error) {
 	})
 }
 
-// noteOfRules says for which namespaces the rules of one hold, after it has changed, and which settings there break them. It looks for a second at most,
+// ruleNotes says for which namespaces the rules of one hold, after it has changed, and which settings there break them. It looks for a second at most,
 // because the answer to the change waits for it.
-func (s *server) noteOfRules(ns string) (notes []string) {
-	sets, err := s.rules.now(s.store)
-	set := setOf(sets, ns)
+func (s *server) ruleNotes(ns string) (notes []string) {
+	sets, err := s.rules.current(s.store)
+	set := findRuleSet(sets, ns)
 	if err != nil || set == nil || set.count == 0 { // the change was made all the same
 		return nil
 	}
 	held, err := inView(s.store, func(v *view) (held []string) {
 		for n := range v.namespaces("", "") {
-			if set.holds.match(n.Path) && setOf(sets, n.Path) == nil {
+			if set.targets.match(n.Path) && findRuleSet(sets, n.Path) == nil {
 				held = append(held, n.Path)
 			}
 		}
@@ -203,15 +203,15 @@ func (s *server) noteOfRules(ns string) (notes []string) {
 		rules, hold = "1 rule", "holds"
 	}
 	if held == nil {
-		return []string{fmt.Sprintf("%s now %s for %s, and there is no such namespace yet", rules, hold, strings.Join(set.holds, " "))}
+		return []string{fmt.Sprintf("%s now %s for %s, and there is no such namespace yet", rules, hold, strings.Join(set.targets, " "))}
 	}
-	note := fmt.Sprintf("%s now %s for %s", rules, hold, inWords(held))
+	note := fmt.Sprintf("%s now %s for %s", rules, hold, joinNames(held))
 
-	broken, isWhole := s.brokenIn(held, set, time.Now().Add(time.Second))
+	broken, isWhole := s.violatingKeys(held, set, time.Now().Add(time.Second))
 	if len(broken) == 1 {
 		note += fmt.Sprintf("; %s breaks one, and stays until somebody changes it", broken[0])
 	} else if len(broken) > 1 {
-		note += fmt.Sprintf("; %s break one, and stay until somebody changes them", inWords(broken))
+		note += fmt.Sprintf("; %s break one, and stay until somebody changes them", joinNames(broken))
 	}
 	if !isWhole {
 		note += "; there are too many settings to look at all"
@@ -219,13 +219,13 @@ func (s *server) noteOfRules(ns string) (notes []string) {
 	return []string{note}
 }
 
-// brokenIn names the settings of some namespaces that break rules. isWhole is false if the time was over before it had looked at all.
-func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (broken []string, isWhole bool) {
+// violatingKeys names the settings of some namespaces that break rules. isWhole is false if the time was over before it had looked at all.
+func (s *server) violatingKeys(namespaces []string, set *ruleSet, until time.Time) (broken []string, isWhole bool) {
 	for _, ns := range namespaces {
 		var ruled []*entry // checked after the transaction, which must not last
 		err := s.store.view(func(v *view) error {
 			for r := range v.entries(ns, "", "") {
-				if set.texts[envName(r.name())] != nil {
+				if set.byName[envName(r.name())] != nil {
 					ruled = append(ruled, r.entry())
 				}
 			}
@@ -238,7 +238,7 @@ func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (b
 			if time.Now().After(until) {
 				return broken, false
 			}
-			if _, isBroken := set.broken(e.Key, e.Value, s.rules.rule); isBroken {
+			if _, isBroken := set.violatedRule(e.Key, e.Value, s.rules.compile); isBroken {
 				broken = append(broken, truncate(e.Key, 100)+" in "+ns)
 			}
 		}
@@ -246,8 +246,8 @@ func (s *server) brokenIn(namespaces []string, set *ruleSet, until time.Time) (b
 	return broken, true
 }
 
-// inWords joins names as a sentence does. Of many it names the first ones.
-func inWords(names []string) string {
+// joinNames joins names as a sentence does. Of many it names the first ones.
+func joinNames(names []string) string {
 	const most = 5
 	if len(names) > most {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
@@ -259,11 +259,11 @@ func inWords(names []string) string {
 	return strings.Join(names[:last], ", ") + " and " + names[last]
 }
 
-// maxCompiled limits the memory of the cache of compiled rules, in bytes.
-const maxCompiled = 48 << 20
+// maxCompiledBytes limits the memory of the cache of compiled rules, in bytes.
+const maxCompiledBytes = 48 << 20
 
-// A rulebook is the rules of all namespaces, as this node has applied them.
-type rulebook struct {
+// A ruleCache is the rules of all namespaces, as this node has applied them.
+type ruleCache struct {
 	mu       sync.Mutex       // guards the rest
 	changed  subscription     // rung when a namespace of rules has changed; nil before the first write
 	sets     []*ruleSet       // in the order of their namespaces
@@ -271,8 +271,8 @@ type rulebook struct {
 	size     int              // estimated bytes of these
 }
 
-// now returns the rules that hold now. They are read again after a change of theirs, and compiled when a value is checked.
-func (b *rulebook) now(st *store) ([]*ruleSet, error) {
+// current returns the rules that hold now. They are read again after a change of theirs, and compiled when a value is checked.
+func (b *ruleCache) current(st *store) ([]*ruleSet, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.changed == nil {
@@ -300,7 +300,7 @@ func (v *view) ruleSets() (sets []*ruleSet) {
 		if v.entry(n.Path, rulesKey) == nil {
 			continue
 		}
-		set := &ruleSet{ns: n.Path, texts: map[string][]string{}}
+		set := &ruleSet{ns: n.Path, byName: map[string][]string{}}
 		for r := range v.entries(n.Path, "", "") {
 			set.add(r.name(), r.entry().Value)
 		}
@@ -309,8 +309,8 @@ func (v *view) ruleSets() (sets []*ruleSet) {
 	return sets
 }
 
-// setOf returns the rules that a namespace has for others, or nil.
-func setOf(sets []*ruleSet, ns string) *ruleSet {
+// findRuleSet returns the rules that a namespace has for others, or nil.
+func findRuleSet(sets []*ruleSet, ns string) *ruleSet {
 	i, isThere := slices.BinarySearchFunc(sets, ns, func(set *ruleSet, ns string) int { return strings.Compare(set.ns, ns) })
 	if !isThere {
 		return nil
@@ -318,8 +318,8 @@ func setOf(sets []*ruleSet, ns string) *ruleSet {
 	return sets[i]
 }
 
-// rule returns the rule that a text is. It is compiled once, unless there are so many that not all are kept.
-func (b *rulebook) rule(text string) *rule {
+// compile returns the rule that a text is. It is compiled once, unless there are so many that not all are kept.
+func (b *ruleCache) compile(text string) *rule {
 	b.mu.Lock()
 	r := b.compiled[text]
 	b.mu.Unlock()
@@ -330,7 +330,7 @@ func (b *rulebook) rule(text string) *rule {
 	r, _ = parseRule(text) // it was checked when it was set
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.compiled == nil || b.size+r.size > maxCompiled {
+	if b.compiled == nil || b.size+r.size > maxCompiledBytes {
 		b.compiled = map[string]*rule{}
 		b.size = 0
 	}
@@ -341,19 +341,19 @@ func (b *rulebook) rule(text string) *rule {
 
 // A ruleSet is the rules of one namespace.
 type ruleSet struct {
-	ns    string
-	holds patterns            // the namespaces in RULES_FOR
-	count int                 // of rules
-	texts map[string][]string // of rules, by the name that a key has as a variable
+	ns      string
+	targets patterns            // the namespaces in RULES_FOR
+	count   int                 // of rules
+	byName  map[string][]string // of rules, by the name that a key has as a variable
 }
 
 // add takes a setting of the namespace.
 func (set *ruleSet) add(key, value string) {
 	if key == rulesKey {
-		set.holds = strings.Fields(value)
+		set.targets = strings.Fields(value)
 	}
 	if isRule(key) {
-		set.texts[envName(key)] = append(set.texts[envName(key)], value)
+		set.byName[envName(key)] = append(set.byName[envName(key)], value)
 		set.count++
 	}
 }
@@ -361,29 +361,29 @@ func (set *ruleSet) add(key, value string) {
 // isRule reports whether a setting of a namespace of rules is one. AGE_RECIPIENTS says there what it says everywhere.
 func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
 
-// broken returns the text of a rule that a setting would break with a value. compile makes the rule that a text is.
-func (set *ruleSet) broken(key, value string, compile func(text string) *rule) (text string, isBroken bool) {
-	if isEncrypted(value) || len(value) > maxRuled {
+// violatedRule returns the text of a rule that a setting would break with a value. compile makes the rule that a text is.
+func (set *ruleSet) violatedRule(key, value string, compile func(text string) *rule) (text string, isBroken bool) {
+	if isEncrypted(value) || len(value) > maxRuleBytes {
 		return "", false
 	}
-	for _, text := range set.texts[envName(key)] {
-		if !compile(text).fits(value) {
+	for _, text := range set.byName[envName(key)] {
+		if !compile(text).allows(value) {
 			return text, true
 		}
 	}
 	return "", false
 }
 
-// mustBe says which value a setting must have because of a rule.
-func (set *ruleSet) mustBe(key, text string) string {
+// violationMessage says which value a setting must have because of a rule.
+func (set *ruleSet) violationMessage(key, text string) string {
 	return fmt.Sprintf("%s must be %s, says %s", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
 }
 
 const (
-	// maxRuled is how many bytes a value may have that is checked, and how many a rule may have.
-	maxRuled = 4 << 10
-	// maxSteps is how large an expression may be once its repetitions are written out. The slowest check takes a fraction of a second.
-	maxSteps = 5_000
+	// maxRuleBytes is how many bytes a value may have that is checked, and how many a rule may have.
+	maxRuleBytes = 4 << 10
+	// maxRegexpSteps is how large an expression may be once its repetitions are written out. The slowest check takes a fraction of a second.
+	maxRegexpSteps = 5_000
 
 	// Upper estimates of the memory of a compiled rule, in bytes. They include unused capacity.
 	ruleOverhead = 1 << 10
@@ -393,14 +393,14 @@ const (
 
 // A rule says which values a setting may have: a range, or a regular expression.
 type rule struct {
-	least, most *big.Rat       // of a range, else nil
-	whole       *regexp.Regexp // nil for a range, and for what is no rule, which nothing fits
-	size        int            // upper estimate of the memory that the rule retains, in bytes
+	min, max *big.Rat       // of a range, else nil
+	re       *regexp.Regexp // nil for a range, and for what is no rule, which nothing fits
+	size     int            // upper estimate of the memory that the rule retains, in bytes
 }
 
 var (
-	numberRange = regexp.MustCompile(`^ *(-?[0-9]+(?:\.[0-9]+)?) *\.\. *(-?[0-9]+(?:\.[0-9]+)?) *$`)
-	plainNumber = regexp.MustCompile(`^-?[0-9]+(?:\.[0-9]+)?$`)
+	rangePattern   = regexp.MustCompile(`^ *(-?[0-9]+(?:\.[0-9]+)?) *\.\. *(-?[0-9]+(?:\.[0-9]+)?) *$`)
+	decimalPattern = regexp.MustCompile(`^-?[0-9]+(?:\.[0-9]+)?$`)
 )
 
 // parseRule reads the value of a setting as a rule. The error does not quote it. What is no rule is one that nothing fits.
@@ -409,16 +409,16 @@ func parseRule(text string) (*rule, error) {
 	if isEncrypted(text) {
 		return r, errors.New("is a secret, and a rule must be readable")
 	}
-	if len(text) > maxRuled {
-		return r, fmt.Errorf("has %d bytes, and a rule at most %d", len(text), maxRuled)
+	if len(text) > maxRuleBytes {
+		return r, fmt.Errorf("has %d bytes, and a rule at most %d", len(text), maxRuleBytes)
 	}
-	if ends := numberRange.FindStringSubmatch(text); ends != nil {
+	if ends := rangePattern.FindStringSubmatch(text); ends != nil {
 		least, _ := new(big.Rat).SetString(ends[1])
 		most, _ := new(big.Rat).SetString(ends[2])
 		if least.Cmp(most) > 0 {
 			return r, errors.New("is a range without a number in it; write the smaller one first")
 		}
-		r.least, r.most = least, most
+		r.min, r.max = least, most
 		return r, nil
 	}
 
@@ -427,35 +427,35 @@ func parseRule(text string) (*rule, error) {
 		cause, _ := errors.AsType[*syntax.Error](err)
 		return r, fmt.Errorf("is neither a range such as 1..100 nor a regular expression: %s", cause.Code)
 	}
-	steps := stepsOf(tree)
-	if steps > maxSteps {
+	steps := countSteps(tree)
+	if steps > maxRegexpSteps {
 		return r, errors.New("is too large an expression; repeat less in it")
 	}
 	// The leading empty group disables the one-pass matcher of package regexp, whose tables copy a
 	// character class for every repetition: 5 MB for [\pL\pN]{1,255}. The other matchers share it.
 	expr := `()\A(?:` + tree.String() + `)\z` // text itself may end within a quotation, \Q
-	r.size += len(expr) + steps*bytesPerStep + runesOf(tree)*bytesPerRune
-	r.whole, err = regexp.Compile(expr)
+	r.size += len(expr) + steps*bytesPerStep + countRunes(tree)*bytesPerRune
+	r.re, err = regexp.Compile(expr)
 	return r, err
 }
 
-// runesOf counts the runes that the literals and character classes of an expression store.
-func runesOf(tree *syntax.Regexp) int {
+// countRunes counts the runes that the literals and character classes of an expression store.
+func countRunes(tree *syntax.Regexp) int {
 	runes := len(tree.Rune)
 	for _, part := range tree.Sub {
-		runes += runesOf(part)
+		runes += countRunes(part)
 	}
 	return runes
 }
 
-// stepsOf is about how large an expression is once its repetitions are written out.
-func stepsOf(tree *syntax.Regexp) int {
+// countSteps is about how large an expression is once its repetitions are written out.
+func countSteps(tree *syntax.Regexp) int {
 	steps := 1
 	if tree.Op == syntax.OpLiteral {
 		steps = len(tree.Rune)
 	}
 	for _, part := range tree.Sub {
-		steps += stepsOf(part)
+		steps += countSteps(part)
 	}
 	if tree.Op == syntax.OpRepeat {
 		steps *= max(tree.Min, tree.Max, 1)
@@ -463,14 +463,14 @@ func stepsOf(tree *syntax.Regexp) int {
 	return steps
 }
 
-// fits reports whether a setting may have a value.
-func (r *rule) fits(value string) bool {
-	if r.least != nil {
-		if !plainNumber.MatchString(value) {
+// allows reports whether a setting may have a value.
+func (r *rule) allows(value string) bool {
+	if r.min != nil {
+		if !decimalPattern.MatchString(value) {
 			return false
 		}
 		n, _ := new(big.Rat).SetString(value)
-		return r.least.Cmp(n) <= 0 && n.Cmp(r.most) <= 0
+		return r.min.Cmp(n) <= 0 && n.Cmp(r.max) <= 0
 	}
-	return r.whole != nil && r.whole.MatchString(value)
+	return r.re != nil && r.re.MatchString(value)
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestRule: which values a rule takes, and what is no rule.
-func TestRule(t *testing.T) {
+// TestParseRule: which values a rule takes, and what is no rule.
+func TestParseRule(t *testing.T) {
 	t.Parallel()
 	for _, r := range []struct{ text, fits, others string }{ // values with blanks between them
 		{"1..100", "1 20 100 2.5 007", "0 101 -1 zwanzig 1e1 +5 0x10 1..100 100.01 99999999999999999999"},
@@ -35,44 +35,44 @@ func TestRule(t *testing.T) {
 			continue
 		}
 		for _, value := range strings.Fields(r.fits) {
-			if !rule.fits(value) {
+			if !rule.allows(value) {
 				t.Errorf("%s refuses %s", r.text, value)
 			}
 		}
 		for _, value := range strings.Fields(r.others) {
-			if rule.fits(value) {
+			if rule.allows(value) {
 				t.Errorf("%s takes %s", r.text, value)
 			}
 		}
-		if rule.fits("debug\n") || rule.fits(" 20") {
+		if rule.allows("debug\n") || rule.allows(" 20") {
 			t.Errorf("%s takes values with white space at the edges", r.text)
 		}
 	}
-	if any, err := parseRule(".+"); err != nil || !any.fits("line 1\nline 2\n") || any.fits("") {
+	if any, err := parseRule(".+"); err != nil || !any.allows("line 1\nline 2\n") || any.allows("") {
 		t.Errorf(".+ refuses a value of two lines, or takes the empty one (%v)", err)
 	}
-	if empty, err := parseRule(""); err != nil || !empty.fits("") || empty.fits("a") {
+	if empty, err := parseRule(""); err != nil || !empty.allows("") || empty.allows("a") {
 		t.Errorf("the empty rule takes other values than the empty one (%v)", err)
 	}
 
 	for text, why := range map[string]string{
 		"2..1": "without a number", "(a": "missing closing )", "a**": "invalid nested repetition", `\`: "trailing backslash", "(?<=a)b": "invalid",
-		"\xff": "invalid UTF-8", strings.Repeat("a", maxRuled+1): "4097 bytes", "(abcdefghij){1000}b{1000}": "too large", "-----BEGIN AGE ENCRYPTED FILE-----": "secret",
+		"\xff": "invalid UTF-8", strings.Repeat("a", maxRuleBytes+1): "4097 bytes", "(abcdefghij){1000}b{1000}": "too large", "-----BEGIN AGE ENCRYPTED FILE-----": "secret",
 	} {
 		rule, err := parseRule(text)
 		if err == nil || !strings.Contains(err.Error(), why) || len(text) > 2 && strings.Contains(err.Error(), text) {
 			t.Errorf("%.40q: %v, want %s", text, err, why)
 		}
-		if rule.fits(text) || rule.fits("") || rule.fits("1") {
+		if rule.allows(text) || rule.allows("") || rule.allows("1") {
 			t.Errorf("%.40q is no rule, and a value fits it", text)
 		}
 	}
 
 	// These take others for ever, and here as long as their size times that of the value.
-	long := strings.Repeat("a", maxRuled)
+	long := strings.Repeat("a", maxRuleBytes)
 	for _, text := range []string{"(a+)+b", "(a|aa)+b", "(a?){700}a{700}", "(.*a){800}b"} {
 		rule, err := parseRule(text)
-		if err != nil || rule.fits(long) {
+		if err != nil || rule.allows(long) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -99,8 +99,8 @@ func TestRuleRanges(t *testing.T) {
 		most, to := number()
 		n, value := number()
 		rule, err := parseRule(from + ".." + to)
-		if (err == nil) != (least <= most) || rule.fits(value) != (least <= n && n <= most) {
-			t.Fatalf("%s..%s takes %s: %t (%v)", from, to, value, rule.fits(value), err)
+		if (err == nil) != (least <= most) || rule.allows(value) != (least <= n && n <= most) {
+			t.Fatalf("%s..%s takes %s: %t (%v)", from, to, value, rule.allows(value), err)
 		}
 	}
 }
@@ -123,30 +123,30 @@ func FuzzRule(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text, value string) {
 		rule, err := parseRule(text)
-		if err != nil || rule.least != nil {
+		if err != nil || rule.min != nil {
 			return
 		}
 		whole, err := regexp.Compile(`(?s)\A(?:` + text + `)\z`)
-		if err == nil && whole.MatchString(value) != rule.fits(value) {
-			t.Errorf("%q takes %q: %t", text, value, rule.fits(value))
+		if err == nil && whole.MatchString(value) != rule.allows(value) {
+			t.Errorf("%q takes %q: %t", text, value, rule.allows(value))
 		}
 	})
 }
 
-// TestRulebook: a node knows the rules of its state, whoever led when they came, and compiles again only those that have changed.
-func TestRulebook(t *testing.T) {
+// TestRuleCacheFollowsState: a node knows the rules of its state, whoever led when they came, and compiles again only those that have changed.
+func TestRuleCacheFollowsState(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	w.apply(set("r", rulesKey, "a b-*"), set("r", "A", "1..2"), set("r", "B", "x"), set("a", "A", "5"))
-	var book rulebook
+	var book ruleCache
 	shown := func() (all string) {
 		t.Helper()
-		sets, err := book.now(w.st)
+		sets, err := book.current(w.st)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, set := range sets {
-			all += fmt.Sprint(set.ns, set.holds, set.count, " ")
+			all += fmt.Sprint(set.ns, set.targets, set.count, " ")
 		}
 		return all
 	}
@@ -159,7 +159,7 @@ func TestRulebook(t *testing.T) {
 	sees("r[a b-*] 2 ")
 	w.apply(set("r", "B", "y"), set("a", "A", "6"))
 	sees("r[a b-*] 2 ")
-	if text, isBroken := setOf(book.sets, "r").broken("b", "x", book.rule); text != "y" || !isBroken {
+	if text, isBroken := findRuleSet(book.sets, "r").violatedRule("b", "x", book.compile); text != "y" || !isBroken {
 		t.Errorf("the rule is %q, and was changed to y", text)
 	}
 	w.apply(set("s", "C", "z"), set("s", rulesKey, "a"), unset("r", "A"))
@@ -181,19 +181,19 @@ func TestRulebook(t *testing.T) {
 	sees("t[d] 0 ")
 }
 
-// TestRulesCompiled: a rule is compiled once, and many large ones do not fill the memory.
-func TestRulesCompiled(t *testing.T) {
+// TestRuleCacheMemoryLimit: a rule is compiled once, and many large ones do not fill the memory.
+func TestRuleCacheMemoryLimit(t *testing.T) {
 	t.Parallel()
-	var book rulebook
-	if first := book.rule("debug|info"); book.rule("debug|info") != first {
+	var book ruleCache
+	if first := book.compile("debug|info"); book.compile("debug|info") != first {
 		t.Error("a rule was compiled twice")
 	}
 	const many = 300
 	for i := range many {
-		if r := book.rule(fmt.Sprintf("%da{1000}b{1000}", i)); r.whole == nil {
+		if r := book.compile(fmt.Sprintf("%da{1000}b{1000}", i)); r.re == nil {
 			t.Fatal("the expression is too large for this test")
 		}
-		if book.size > maxCompiled {
+		if book.size > maxCompiledBytes {
 			t.Fatalf("after %d large rules, %d bytes are kept", i, book.size)
 		}
 	}
@@ -202,8 +202,8 @@ func TestRulesCompiled(t *testing.T) {
 	}
 }
 
-// TestRules: a rule refuses a wrong value in a command, in a large file and through Consul's API, but not when a change takes itself back.
-func TestRules(t *testing.T) {
+// TestRulesEnforced: a rule refuses a wrong value in a command, in a large file and through Consul's API, but not when a change takes itself back.
+func TestRulesEnforced(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.leader()
@@ -254,8 +254,8 @@ func TestRules(t *testing.T) {
 	})
 }
 
-// TestRulesRights: whoever changes rules may change all that they hold for, before and after.
-func TestRulesRights(t *testing.T) {
+// TestRulesPermissions: whoever changes rules may change all that they hold for, before and after.
+func TestRulesPermissions(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.leader()
@@ -317,7 +317,7 @@ func TestRulesExemption(t *testing.T) {
 	expect(200, writer, "PATCH", web, `{"POOL":"9999"}`)
 	expect(422, writer, "DELETE", web+"/RULES_FOR", "")
 	expect(200, writer, "PATCH", web, `{"RULES_FOR":null,"POOL":"20"}`)
-	removed := n.newest(t, "exempt-web").Revision
+	removed := n.lastEvent(t, "exempt-web").Revision
 
 	for _, r := range [][3]string{
 		{"PUT", web + "/RULES_FOR", `{"value":"exempt-none"}`},

@@ -109,7 +109,7 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 func variablesOf(ref reference, values map[string]string) (variables map[string]string, notes []string, err error) {
 	names := newKeySet(maps.Keys(values)).names
 	if err := names.check(); err != nil {
-		return nil, nil, errors.New(problemOf(err).detail)
+		return nil, nil, errors.New(asProblem(err).detail)
 	}
 
 	variables = map[string]string{}

@@ -599,7 +599,7 @@ func TestRunGuess(t *testing.T) {
 				return
 			}
 			v.awaitWord(fmt.Sprintf("%s@%d (LEVEL) has changed, and counts from the next start, because the program %s; with -splay 0s", ns,
-				c.nodes[0].newest(t, ns).Revision, test.why))
+				c.nodes[0].lastEvent(t, ns).Revision, test.why))
 			writeFile(t, filepath.Join(v.cmd.Dir, "gone"), "")
 			v.ended(3)
 			if all := strings.Join(v.noted(), " "); all != "1 end" {

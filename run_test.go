@@ -175,7 +175,7 @@ func TestRunBack(t *testing.T) {
 	n.put(t, ns, "LEVEL", "2")
 	v.awaitNote("2")
 	n.put(t, ns, "LEVEL", "bad")
-	revision := n.newest(t, ns).Revision
+	revision := n.lastEvent(t, ns).Revision
 	v.awaitWord(fmt.Sprintf("%s@%d (LEVEL)", ns, revision))
 	v.awaitNote("2")
 	if all := strings.Join(v.noted(), " "); all != "1 2 bad 2" {

@@ -316,7 +316,7 @@ func (c *request) encryptValue() error {
 	if c.key == recipientsKey {
 		return errBadRequest.errorf("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
 	}
-	ch, err := c.sentEntry()
+	ch, err := c.parseEntryBody()
 	if err != nil {
 		return err
 	}
@@ -389,7 +389,7 @@ func (c *request) encryptFile() error {
 
 // storedRecipients returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
 func (c *request) storedRecipients() (list string, isFirst bool, err error) {
-	if err := c.s.awaitNewest(c, confirmed); err != nil {
+	if err := c.s.awaitReadIndex(c, confirmed); err != nil {
 		return "", false, err
 	}
 	err = c.s.store.view(func(v *view) error {

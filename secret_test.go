@@ -735,7 +735,7 @@ func TestShare(t *testing.T) {
 
 	// What an undo has brought back is sealed for those of then. Sharing the namespace once more lets her open it.
 	bo.okWithStderr("", "hunter4", "set", "other", "-secret", "DB_PASSWORD")
-	changed := n.newest(t, "other").Revision
+	changed := n.lastEvent(t, "other").Revision
 	bo.mustRun("share", "other", "ana", "-y")
 	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", changed-1), "DB_PASSWORD", "-y")
 	ana.failsWithOneLine("confman share other YOUR-NAME "+anas, "", "get", "shop-staging,other", "DB_PASSWORD")
@@ -743,7 +743,7 @@ func TestShare(t *testing.T) {
 	if out := ana.mustRun("get", "other", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("after an undo ana reads %q", out)
 	}
-	shared := n.newest(t, "other").Revision
+	shared := n.lastEvent(t, "other").Revision
 	bo.okWithStderr("change them where they are used", "", "unshare", "other", "ana", "-y")
 	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", shared), "DB_PASSWORD", "-y")
 	if out := ana.mustRun("get", "other", "DB_PASSWORD"); out != "hunter2" {

@@ -12,28 +12,28 @@ import (
 	"github.com/swaggest/swgui/v5/static"
 )
 
-// serveConsole serves the console's page or one of its files.
-func serveConsole(c *request) error {
+// serveUI serves the console's page or one of its files.
+func serveUI(c *request) error {
 	name := cmp.Or(c.r.PathValue("file"), "index.html")
-	b, err := consoleFiles.ReadFile("console/" + name)
+	b, err := uiFiles.ReadFile("console/" + name)
 	if err != nil {
 		return errNotFound.quotef("the console has no file %s", truncate(name, 100))
 	}
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
-	return c.sendFile(consolePolicy, mime.TypeByExtension(path.Ext(name)), b)
+	return c.sendFile(uiCSP, mime.TypeByExtension(path.Ext(name)), b)
 }
 
-// consoleFiles are the console: a page for people, and what it loads.
+// uiFiles are the console: a page for people, and what it loads.
 //
 //go:embed console
-var consoleFiles embed.FS
+var uiFiles embed.FS
 
-// consolePolicy lets the console load and ask nothing but its own node. A value is never taken for a part of the page.
-const consolePolicy = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; " +
+// uiCSP lets the console load and ask nothing but its own node. A value is never taken for a part of the page.
+const uiCSP = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; " +
 	"form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
 func serveOpenAPI(c *request) error {
-	return c.sendFile(swaggerPolicy, "application/json", openapiJSON)
+	return c.sendFile(swaggerCSP, "application/json", openapiJSON)
 }
 
 // openapiJSON is the OpenAPI document of the API. It is written by hand, and the tests hold it against routes and against every answer that they get.
@@ -42,7 +42,7 @@ func serveOpenAPI(c *request) error {
 var openapiJSON []byte
 
 func serveSwagger(c *request) error {
-	return c.sendFile(swaggerPolicy, "text/html; charset=utf-8", []byte(swaggerPage))
+	return c.sendFile(swaggerCSP, "text/html; charset=utf-8", []byte(swaggerPage))
 }
 
 // swaggerPage is a page on which requests can be tried. It loads what stands in swaggerFiles, from its own node.
@@ -65,30 +65,30 @@ const swaggerScript = `SwaggerUIBundle({
 });
 `
 
-// swaggerPolicy lets the page load and ask nothing but its own node. Swagger UI sets styles of elements and has small
+// swaggerCSP lets the page load and ask nothing but its own node. Swagger UI sets styles of elements and has small
 // images in its style sheet.
-const swaggerPolicy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; " +
+const swaggerCSP = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; " +
 	"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // serveSwaggerFile serves a file that the page loads. The package has the larger ones compressed.
 func serveSwaggerFile(c *request) error {
 	name := c.r.PathValue("file")
 	if name == "page.js" {
-		return c.sendFile(swaggerPolicy, "text/javascript; charset=utf-8", []byte(swaggerScript))
+		return c.sendFile(swaggerCSP, "text/javascript; charset=utf-8", []byte(swaggerScript))
 	}
 	media, ok := swaggerFiles[name]
 	if !ok {
 		return errNotFound.quotef("the page has no file %s", truncate(name, 100))
 	}
 	if b, err := static.FS.ReadFile(name); err == nil {
-		return c.sendFile(swaggerPolicy, media, b)
+		return c.sendFile(swaggerCSP, media, b)
 	}
 	b, err := static.FS.ReadFile(name + ".gz")
 	if err != nil {
 		return err
 	}
 	c.w.Header()["Content-Encoding"] = []string{"gzip"} // every browser takes it
-	return c.sendFile(swaggerPolicy, media, b)
+	return c.sendFile(swaggerCSP, media, b)
 }
 
 // swaggerFiles are the files of Swagger UI that the page uses, with their types.

@@ -122,7 +122,7 @@ func TestConsoleWrites(t *testing.T) {
 	if e := n.get(t, "console-writes", "db/pool"); e.Value != "20" || e.Type != "number" {
 		t.Errorf("the page has saved %+v", e)
 	}
-	if e := n.newest(t, "console-writes"); e.Comment != "first & only <b>" || e.Actor != "ops@test" {
+	if e := n.lastEvent(t, "console-writes"); e.Comment != "first & only <b>" || e.Actor != "ops@test" {
 		t.Errorf("the trail has %+v", e)
 	}
 
@@ -258,7 +258,7 @@ func TestConsolePast(t *testing.T) {
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-past"
 	n.patch(t, ns, `{"a":1,"b":2,"c":3,"d":4}`)
-	first := n.newest(t, ns).Revision
+	first := n.lastEvent(t, ns).Revision
 	n.patch(t, ns, `{"a":10,"b":20,"c":null}`)
 	n.patch(t, ns, `{"d":40}`)
 	p := b.signedIn(n, adminKey, "#/"+ns)
@@ -325,7 +325,7 @@ func TestConsolePast(t *testing.T) {
 	// However much has changed since, a moment of the past takes a few requests.
 	busy := ns + "-busy"
 	n.patch(t, busy, `{"a":0,"b":0,"c":0,"d":0}`)
-	begin := n.newest(t, busy).Revision
+	begin := n.lastEvent(t, busy).Revision
 	for i := range 30 {
 		n.patch(t, busy, fmt.Sprintf(`{"a":%d,"b":%[1]d,"c":%[1]d,"d":%[1]d}`, i+1))
 	}
@@ -514,7 +514,7 @@ func TestConsoleChanges(t *testing.T) {
 	n.patch(t, ns, `{"a":1,"b":1,"c":1}`)
 	n.put(t, ns, "a", "2")
 	n.put(t, ns, "b", "2")
-	changedB := n.newest(t, ns).Revision
+	changedB := n.lastEvent(t, ns).Revision
 	var imported strings.Builder
 	for i := range 1200 {
 		fmt.Fprintf(&imported, `,"sku/%04d":%d`, i, i)

@@ -28,7 +28,7 @@ func (s *server) withLongPoll(subject func(*request) string, read func(*request)
 		if c.query.Has("version") {
 			return errBadRequest.errorf("wait and version exclude each other: an earlier version never changes")
 		}
-		cond, err := conditionOf(c.r)
+		cond, err := parseCondition(c.r)
 		if err != nil {
 			return err
 		}
@@ -63,8 +63,8 @@ func (s *server) awaitETags(c *request, none *etagList, d time.Duration) error {
 	if none == nil || len(none.Revisions) == 0 {
 		return nil
 	}
-	err := s.awaitSeen(c, slices.Max(none.Revisions), d)
-	if err == errBeyond {
+	err := s.awaitClientRevision(c, slices.Max(none.Revisions), d)
+	if err == errFutureRevision {
 		return nil // it was seen in another cluster
 	}
 	return err
@@ -103,7 +103,7 @@ func (s *server) longPoll(c *request, subject string, d time.Duration, try func(
 			last = true
 			c.w.Header()["Connection"] = []string{"close"}
 		case <-c.r.Context().Done():
-			return errClosed.errorf("the client went away while it waited")
+			return errClientClosed.errorf("the client went away while it waited")
 		}
 	}
 }
@@ -185,14 +185,14 @@ func (s *server) streamEvents(c *request) error {
 	if !given {
 		last = revisionEnd(s.store.applied().Revision)
 	}
-	err = s.awaitSeen(c, last.Rev, maxWait)
-	if err == errBeyond {
+	err = s.awaitClientRevision(c, last.Rev, maxWait)
+	if err == errFutureRevision {
 		return errGone.errorf("the store never was at revision %d; begin without an id", last.Rev)
 	}
 	if err != nil {
 		return err
 	}
-	err = s.look(c, age, func(v *view) error {
+	err = s.viewFresh(c, age, func(v *view) error {
 		if err := v.checkStreamStart(c.ns, last); err != nil {
 			return err
 		}
@@ -213,7 +213,7 @@ func (s *server) streamEvents(c *request) error {
 	if c.r.Method == http.MethodHead {
 		return c.sendNoContent(http.StatusOK)
 	}
-	e := &eventStream{c, age.form, filter, last}
+	e := &eventStream{c, age.level, filter, last}
 	return e.run(bell)
 }
 
@@ -320,7 +320,7 @@ func (e *eventStream) send(b []byte) error {
 		return err
 	}
 	if err := rc.Flush(); err != nil {
-		return errClosed.errorf("%v", err)
+		return errClientClosed.errorf("%v", err)
 	}
 	return nil
 }
@@ -373,11 +373,11 @@ func (s *server) acquireWatchSlot(c *request, count *int) (leave func(), err err
 	defer w.mu.Unlock()
 	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
 	if w.streams+w.polls >= most {
-		return nil, errTooMany.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.streams+w.polls)
+		return nil, errTooManyRequests.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.streams+w.polls)
 	}
 	key := c.caller.digest // the caller may be another one before the place is given back
 	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
-		return nil, errTooMany.errorf("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
+		return nil, errTooManyRequests.errorf("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
 	}
 
 	if w.byKey == nil {

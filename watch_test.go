@@ -27,21 +27,21 @@ func TestLongPollMaxWait(t *testing.T) {
 		s.cfg.Limits.MaxWait = "55s"
 		now := time.Now()
 		s.node.readIndex.since.Store(&now)
-		clients := map[*listener]int{
-			newListener(s, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`): http.StatusNotModified,
-			newListener(s, "/v1/kv/app/k?stale&index=1"):                                 http.StatusOK,
+		clients := map[*fakeClient]int{
+			startRequest(s, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`): http.StatusNotModified,
+			startRequest(s, "/v1/kv/app/k?stale&index=1"):                                 http.StatusOK,
 		}
 		time.Sleep(54 * time.Second) // synctest's
 		synctest.Wait()
 		for l := range clients {
-			if l.over() {
-				t.Errorf("it is answered before the time is over: %v", l.answer())
+			if l.isDone() {
+				t.Errorf("it is answered before the time is over: %v", l.response())
 			}
 		}
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		for l, want := range clients {
-			if a := l.answer(); a.status != want {
+			if a := l.response(); a.status != want {
 				t.Errorf("after the time: %v, want %d", a, want)
 			}
 		}
@@ -57,10 +57,10 @@ func TestLongPollClientDisconnect(t *testing.T) {
 		s := newReader(w)
 		now := time.Now()
 		s.node.readIndex.since.Store(&now)
-		clients := map[string]*listener{
-			"a change":        newListener(s, keyPath("app", "k")+"?wait=5m", "If-None-Match", `"1"`),
-			"Consul's change": newListener(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
-			"a revision":      newListener(s, keyPath("app", "k"), "Confman-Min-Revision", "2"),
+		clients := map[string]*fakeClient{
+			"a change":        startRequest(s, keyPath("app", "k")+"?wait=5m", "If-None-Match", `"1"`),
+			"Consul's change": startRequest(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
+			"a revision":      startRequest(s, keyPath("app", "k"), "Confman-Min-Revision", "2"),
 		}
 		for _, after := range []time.Duration{4 * time.Second, time.Minute} { // a request for a revision waits for 5 s
 			time.Sleep(after)
@@ -69,8 +69,8 @@ func TestLongPollClientDisconnect(t *testing.T) {
 					continue
 				}
 				l.stop()
-				<-l.ended
-				if a := l.answer(); a.status != 499 {
+				<-l.done
+				if a := l.response(); a.status != 499 {
 					t.Errorf("a client that went away while it waited for %s counts as %v", what, a)
 				}
 			}
@@ -135,33 +135,33 @@ func TestLongPoll(t *testing.T) {
 			}
 			var headers []string
 			if m.known {
-				headers = []string{"If-None-Match", tell(t, s, path).header.Get("ETag")}
+				headers = []string{"If-None-Match", serveGet(t, s, path).header.Get("ETag")}
 			}
-			l := newListener(s, path+"&wait=1m", headers...)
+			l := startRequest(s, path+"&wait=1m", headers...)
 			for i, c := range append([]*command{nil}, m.others...) {
 				if c != nil {
 					w.apply(c)
 				}
-				if synctest.Wait(); l.over() {
-					t.Errorf("%s: after %d changes of something else the answer is %v", m.name, i, l.answer())
+				if synctest.Wait(); l.isDone() {
+					t.Errorf("%s: after %d changes of something else the answer is %v", m.name, i, l.response())
 				}
 			}
 			w.apply(m.change...)
 			synctest.Wait()
-			a := l.answer()
-			if !l.over() || a.status != m.status || !strings.Contains(string(a.body), m.holds) {
+			a := l.response()
+			if !l.isDone() || a.status != m.status || !strings.Contains(string(a.body), m.holds) {
 				t.Errorf("%s: after the change the answer is %v, want %d with %s", m.name, a, m.status, m.holds)
 			}
 			if want := fmt.Sprintf(`"%d"`, w.st.applied().Revision); a.status == 200 && a.header.Get("ETag") != want {
 				t.Errorf("%s: the ETag is %s, want that of the newest change, %s", m.name, a.header.Get("ETag"), want)
 			}
 			l.stop()
-			<-l.ended
+			<-l.done
 		}
 
 		// What is answered at once, and what waits in vain.
 		w.apply(set("app", "k", "v"), set("app", "other", "v"))
-		tag := func(path string) string { return tell(t, s, path+"?stale").header.Get("ETag") }
+		tag := func(path string) string { return serveGet(t, s, path+"?stale").header.Get("ETag") }
 		for _, m := range []struct {
 			path    string
 			headers []string
@@ -181,7 +181,7 @@ func TestLongPoll(t *testing.T) {
 			{"/api/v1/config/never?wait=1m", nil, 404, true},
 		} {
 			start := time.Now()
-			a := tell(t, s, m.path+"&stale", m.headers...)
+			a := serveGet(t, s, m.path+"&stale", m.headers...)
 			took := time.Since(start)
 			if want := map[bool]time.Duration{true: time.Minute}[m.waits]; a.status != m.status || took != want {
 				t.Errorf("%s %q: %v after %v, want %d after %v", m.path, m.headers, a, took, m.status, want)
@@ -192,23 +192,23 @@ func TestLongPoll(t *testing.T) {
 		}
 		for _, path := range []string{k + "?wait=", k + "?wait=x", k + "?wait=5", k + "?wait=-1s", k + "?wait=0s", k + "?wait=5m1s", k + "?wait=1s&version=1",
 			k + "?wait=1s&wait=2s", "/api/v1/namespaces?wait=1s", "/api/v1/audit/app?wait=1s"} {
-			if a := tell(t, s, path+"&stale"); a.status != http.StatusBadRequest {
+			if a := serveGet(t, s, path+"&stale"); a.status != http.StatusBadRequest {
 				t.Errorf("%s: %v, want 400", path, a)
 			}
 		}
 
 		// A node that stops answers as if the time were over, and sends its clients elsewhere.
-		waits := map[*listener]int{
-			newListener(s, k+"?stale&wait=1m", "If-None-Match", tag(k)):                                     304,
-			newListener(s, k+"2?stale&wait=1m"):                                                             404,
-			newListener(s, all+"?stale&wait=1m", "If-None-Match", tag(all)):                                 304,
-			newListener(s, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "Connection", "close"): 200,
+		waits := map[*fakeClient]int{
+			startRequest(s, k+"?stale&wait=1m", "If-None-Match", tag(k)):                                     304,
+			startRequest(s, k+"2?stale&wait=1m"):                                                             404,
+			startRequest(s, all+"?stale&wait=1m", "If-None-Match", tag(all)):                                 304,
+			startRequest(s, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "Connection", "close"): 200,
 		}
 		synctest.Wait()
 		close(s.closing)
 		synctest.Wait()
 		for l, want := range waits {
-			if a := l.answer(); !l.over() || l.cut || a.status != want || a.header.Get("Connection") != "close" {
+			if a := l.response(); !l.isDone() || l.aborted || a.status != want || a.header.Get("Connection") != "close" {
 				t.Errorf("at the end of the node: %v, %v, want %d", a, a.header, want)
 			}
 		}
@@ -267,10 +267,10 @@ func TestLongPollSeesTrimmedDelete(t *testing.T) {
 	w.apply(set("app", "db/old", "v"), set("app", "db/new", "v"))
 	s := newReader(w)
 	const path = "/api/v1/config/app?stale&prefix=db/"
-	tag := tell(t, s, path).header.Get("ETag")
+	tag := serveGet(t, s, path).header.Get("ETag")
 	w.apply(unset("app", "db/old"))
 	w.apply(w.trimCommand(w.st.applied().Revision))
-	if a := tell(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
+	if a := serveGet(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
 		t.Errorf("%v, %v", a, a.header)
 	}
 }
@@ -365,15 +365,15 @@ func TestLongPollAcrossNodes(t *testing.T) {
 	leader, followers := c.roles()
 	for i := range 10 {
 		known := leader.put(t, ns, "db/k", fmt.Sprint("known ", i)).Revision
-		var waits []*pending
+		var waits []*rawConn
 		for _, n := range followers {
-			p := newPending(t, n)
+			p := newRawConn(t, n)
 			waits = append(waits, p)
 			p.send("GET", keyPath(ns, "db/k")+"?stale&wait=30s", "", "If-None-Match", fmt.Sprintf(`"%d"`, known))
 		}
 		next := leader.put(t, ns, "db/k", fmt.Sprint("next ", i)).Revision
 		for _, p := range waits {
-			if a, err := p.answer(); err != nil || a.header.Get("ETag") != fmt.Sprintf(`"%d"`, next) {
+			if a, err := p.response(); err != nil || a.header.Get("ETag") != fmt.Sprintf(`"%d"`, next) {
 				t.Errorf("a follower tells one who knows revision %d, when the next is %d: %v, %v", known, next, a, err)
 			}
 		}
@@ -450,7 +450,7 @@ func TestStreamParameters(t *testing.T) {
 		{"/api/v1/audit/a?sinse=3", "", "400 bad-request"},
 		{"/api/v1/audit/never?since=0", "", "404 not-found"},
 	} {
-		a := tell(t, s, m.path+"&stale", "Accept", "text/event-stream", "Last-Event-ID", m.id)
+		a := serveGet(t, s, m.path+"&stale", "Accept", "text/event-stream", "Last-Event-ID", m.id)
 		if got, _ := eventIDs(a); got != m.want {
 			t.Errorf("%s behind %q: %s, want %s", m.path, m.id, got, m.want)
 		}
@@ -458,14 +458,14 @@ func TestStreamParameters(t *testing.T) {
 			t.Errorf("%s: %v", m.path, h)
 		}
 	}
-	a := tell(t, s, "/api/v1/audit/b?since=4&stale", "Accept", "text/event-stream")
-	data := tell(t, s, "/api/v1/audit/b?limit=1&stale").body
+	a := serveGet(t, s, "/api/v1/audit/b?since=4&stale", "Accept", "text/event-stream")
+	data := serveGet(t, s, "/api/v1/audit/b?limit=1&stale").body
 	data = bytes.TrimPrefix(data[:bytes.Index(data, []byte(`],"pagination"`))], []byte(`{"items":[`))
 	if want := fmt.Sprintf("id: 4-0\n\nid: 5-0\nevent: config.set\ndata: %s\n\n", data); string(a.body) != want {
 		t.Errorf("a stream is %q, want %q", a.body, want)
 	}
 	for _, accept := range []string{"", "*/*", "application/json", "application/json, text/event-stream"} {
-		if a := tell(t, s, "/api/v1/audit/a?since=0&stale", "Accept", accept); a.header.Get("Content-Type") != "application/json" {
+		if a := serveGet(t, s, "/api/v1/audit/a?since=0&stale", "Accept", accept); a.header.Get("Content-Type") != "application/json" {
 			t.Errorf("Accept %q: %v", accept, a.header)
 		}
 	}
@@ -489,14 +489,14 @@ func TestAuditLogVisibility(t *testing.T) {
 	} {
 		var listed []string
 		for cursor, more := "", true; more; more = cursor != "" {
-			ids, next := eventIDs(tell(t, s, "/api/v1/audit?stale&limit=1&cursor="+cursor, "X-API-Key", m.key))
+			ids, next := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=1&cursor="+cursor, "X-API-Key", m.key))
 			listed = append(strings.Fields(ids), listed...)
 			cursor = next
 		}
 		if got := strings.Join(listed, " "); got != m.sees {
 			t.Errorf("%s lists %q, want %q", m.key, got, m.sees)
 		}
-		if got, _ := eventIDs(tell(t, s, "/api/v1/audit?stale&since=0", "X-API-Key", m.key, "Accept", "text/event-stream")); got != m.sees {
+		if got, _ := eventIDs(serveGet(t, s, "/api/v1/audit?stale&since=0", "X-API-Key", m.key, "Accept", "text/event-stream")); got != m.sees {
 			t.Errorf("%s is sent %q, want %q", m.key, got, m.sees)
 		}
 	}
@@ -510,7 +510,7 @@ func TestStreamInitialID(t *testing.T) {
 	s := newReader(w)
 	begin := func(path, last string) string {
 		t.Helper()
-		a := tell(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", last)
+		a := serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", last)
 		id, _, ok := strings.Cut(strings.TrimPrefix(string(a.body), "id: "), "\n\n")
 		if !ok {
 			t.Fatalf("%s begins with %q", path, a.body)
@@ -520,7 +520,7 @@ func TestStreamInitialID(t *testing.T) {
 
 	id := begin("/api/v1/audit?stale", "")
 	w.apply(set("quiet", "k", "v"))
-	if got, _ := eventIDs(tell(t, s, "/api/v1/audit?stale", "Accept", "text/event-stream", "Last-Event-ID", id)); got != "1-0" {
+	if got, _ := eventIDs(serveGet(t, s, "/api/v1/audit?stale", "Accept", "text/event-stream", "Last-Event-ID", id)); got != "1-0" {
 		t.Errorf("behind %s, of an empty store, comes %q", id, got)
 	}
 
@@ -535,7 +535,7 @@ func TestStreamInitialID(t *testing.T) {
 	}
 	id = begin(path, "")
 	w.apply(set("quiet", "k", "w"))
-	if got, _ := eventIDs(tell(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", id)); got != "3-0" {
+	if got, _ := eventIDs(serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", id)); got != "3-0" {
 		t.Errorf("behind %s comes %q, want 3-0", id, got)
 	}
 }
@@ -546,14 +546,14 @@ func TestStreamKeepAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWriter(t, t.TempDir())
 		w.apply(set("app", "k", "v"))
-		l := newListener(newReader(w), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
+		l := startRequest(newReader(w), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
 		time.Sleep(14 * time.Second)
 		w.apply(set("app", "k", "w"))
 		time.Sleep(50 * time.Second)
 		w.apply(set("app", "k", "x"))
 		synctest.Wait()
 		var said []string
-		for part := range strings.SplitSeq(string(l.answer().body), "\n\n") {
+		for part := range strings.SplitSeq(string(l.response().body), "\n\n") {
 			line, _, _ := strings.Cut(part, "\n")
 			said = append(said, line)
 		}
@@ -561,12 +561,12 @@ func TestStreamKeepAlive(t *testing.T) {
 			t.Errorf("it says %q, want %q", said, want)
 		}
 		for i, part := range l.writes {
-			if part.time != 30*time.Second {
-				t.Errorf("part %d may take %v", i, part.time)
+			if part.timeout != 30*time.Second {
+				t.Errorf("part %d may take %v", i, part.timeout)
 			}
 		}
 		l.stop()
-		<-l.ended
+		<-l.done
 	})
 }
 
@@ -580,12 +580,12 @@ func TestStreamSlowClient(t *testing.T) {
 		w.apply(set("busy", "k", "v"), set("quiet", "k", "v"))
 		s := newReader(w)
 		sse := []string{"Accept", "text/event-stream"}
-		busy, stuck, all, quiet := newListener(s, "/api/v1/audit/busy?stale", sse...), newListener(s, "/api/v1/audit/busy?stale", sse...),
-			newListener(s, "/api/v1/audit?stale", sse...), newListener(s, "/api/v1/audit/quiet?stale", sse...)
+		busy, stuck, all, quiet := startRequest(s, "/api/v1/audit/busy?stale", sse...), startRequest(s, "/api/v1/audit/busy?stale", sse...),
+			startRequest(s, "/api/v1/audit?stale", sse...), startRequest(s, "/api/v1/audit/quiet?stale", sse...)
 		synctest.Wait()
-		slow := []*listener{busy, stuck, all}
+		slow := []*fakeClient{busy, stuck, all}
 		for _, l := range slow {
-			l.takes(false)
+			l.setReading(false)
 		}
 		value := strings.Repeat("x", 20<<10)
 		var want []string
@@ -594,10 +594,10 @@ func TestStreamSlowClient(t *testing.T) {
 			want = append(want, fmt.Sprintf("%d-0", i+3))
 		}
 		time.Sleep(20 * time.Second)
-		busy.takes(true)
+		busy.setReading(true)
 		synctest.Wait()
 		time.Sleep(time.Second)
-		if got, _ := eventIDs(busy.answer()); got != strings.Join(want, " ") || busy.over() {
+		if got, _ := eventIDs(busy.response()); got != strings.Join(want, " ") || busy.isDone() {
 			t.Errorf("a client that was slow has got %s", got)
 		}
 		for _, part := range busy.writes {
@@ -607,23 +607,23 @@ func TestStreamSlowClient(t *testing.T) {
 		}
 
 		// Now all events are trimmed that two of them have not got.
-		busy.takes(false)
+		busy.setReading(false)
 		w.apply(set("busy", "k", "more"))
 		time.Sleep(time.Second)
 		w.apply(set("busy", "k", "more and more"), w.trimCommand(w.st.applied().Revision))
 		w.apply(w.trimCommand(w.st.applied().Revision))
-		busy.takes(true)
+		busy.setReading(true)
 		time.Sleep(time.Second)
-		a := busy.answer()
+		a := busy.response()
 		got, _ := eventIDs(a)
-		if last := got[strings.LastIndex(got, " ")+1:]; !busy.over() || busy.cut || last != "103-0" {
-			t.Errorf("a stream that was overtaken goes on or was cut: %t, %t, behind %s", !busy.over(), busy.cut, last)
-		} else if a := tell(t, s, "/api/v1/audit/busy?stale", append([]string{"Last-Event-ID", last}, sse...)...); a.slug() != "gone" {
+		if last := got[strings.LastIndex(got, " ")+1:]; !busy.isDone() || busy.aborted || last != "103-0" {
+			t.Errorf("a stream that was overtaken goes on or was cut: %t, %t, behind %s", !busy.isDone(), busy.aborted, last)
+		} else if a := serveGet(t, s, "/api/v1/audit/busy?stale", append([]string{"Last-Event-ID", last}, sse...)...); a.slug() != "gone" {
 			t.Errorf("its client comes back and is answered %v", a)
 		}
 		time.Sleep(20 * time.Second)
-		for _, l := range []*listener{stuck, all} {
-			if !l.over() || !l.cut {
+		for _, l := range []*fakeClient{stuck, all} {
+			if !l.isDone() || !l.aborted {
 				t.Error("a client that has taken nothing for 40 s has its stream still")
 			}
 		}
@@ -631,11 +631,11 @@ func TestStreamSlowClient(t *testing.T) {
 		w.apply(w.trimCommand(w.st.applied().Revision))
 		w.apply(set("quiet", "k", "w"))
 		synctest.Wait()
-		if got, _ := eventIDs(quiet.answer()); got != fmt.Sprintf("%d-0", w.st.applied().Revision) || quiet.over() {
+		if got, _ := eventIDs(quiet.response()); got != fmt.Sprintf("%d-0", w.st.applied().Revision) || quiet.isDone() {
 			t.Errorf("the stream of another namespace has %s", got)
 		}
 		quiet.stop()
-		<-quiet.ended
+		<-quiet.done
 		if n := len(s.store.notifier.topics); n > 0 {
 			t.Errorf("%d subjects are watched when nobody listens", n)
 		}
@@ -653,44 +653,44 @@ func TestWatchLimits(t *testing.T) {
 		const otherKey = "cm_test_other_Qm4xZs8vUc1eRt"
 		keys := configKeys(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
 		s.auth.setKeys(keys)
-		open := func(key string, wait bool) *listener {
+		open := func(key string, wait bool) *fakeClient {
 			path, headers := "/api/v1/audit/app?stale", []string{"X-API-Key", key, "Accept", "text/event-stream"}
 			if wait {
 				path, headers = keyPath("app", "k")+"?stale&wait=5m", []string{"X-API-Key", key, "If-None-Match", `"1"`}
 			}
-			l := newListener(s, path, headers...)
+			l := startRequest(s, path, headers...)
 			synctest.Wait()
 			return l
 		}
-		refused := func(what string, l *listener, limit string) {
+		refused := func(what string, l *fakeClient, limit string) {
 			t.Helper()
-			if a := l.answer(); a.slug() != "too-many-requests" || a.header.Get("Retry-After") == "" || !strings.Contains(string(a.body), limit+";") {
+			if a := l.response(); a.slug() != "too-many-requests" || a.header.Get("Retry-After") == "" || !strings.Contains(string(a.body), limit+";") {
 				t.Errorf("%s: %v, want a 429 that names %s", what, a, limit)
 			}
 		}
 		for round := range 3 {
-			held := []*listener{open(otherKey, false), open(otherKey, true)}
+			held := []*fakeClient{open(otherKey, false), open(otherKey, true)}
 			refused("a key's third stream", open(otherKey, false), "Limits.MaxStreamsPerKey")
 			refused("a key's third wait", open(otherKey, true), "Limits.MaxStreamsPerKey")
 			held = append(held, open(adminKey, true))
 			refused("a fourth stream", open(adminKey, false), "Limits.MaxStreams")
-			if a := tell(t, s, keyPath("app", "k")+"?stale"); a.status != http.StatusOK {
+			if a := serveGet(t, s, keyPath("app", "k")+"?stale"); a.status != http.StatusOK {
 				t.Errorf("a read beside them: %v", a)
 			}
 			if round == 1 {
 				s.auth.setKeys(keys[:1])
 				synctest.Wait()
-				if !held[0].over() || held[0].cut || !held[1].over() || held[1].answer().status != http.StatusUnauthorized {
-					t.Errorf("the key is gone; its stream is %v and its wait %v", held[0].answer(), held[1].answer())
+				if !held[0].isDone() || held[0].aborted || !held[1].isDone() || held[1].response().status != http.StatusUnauthorized {
+					t.Errorf("the key is gone; its stream is %v and its wait %v", held[0].response(), held[1].response())
 				}
 				s.auth.setKeys(keys)
 			}
 			for _, l := range held {
-				if l.over() != (round == 1 && l != held[2]) {
-					t.Errorf("round %d: it ended: %v", round, l.answer())
+				if l.isDone() != (round == 1 && l != held[2]) {
+					t.Errorf("round %d: it ended: %v", round, l.response())
 				}
 				l.stop()
-				<-l.ended
+				<-l.done
 			}
 		}
 		if s.streams.streams+s.streams.polls+len(s.streams.byKey) > 0 {
@@ -713,8 +713,8 @@ func TestStreamSurvivesRestore(t *testing.T) {
 		}
 		write(1, 20, leader, follower)
 		s := newReader(follower)
-		all := newListener(s, "/api/v1/audit?since=0&stale", "Accept", "text/event-stream")
-		app := newListener(s, "/api/v1/audit/app?since=9&stale", "Accept", "text/event-stream")
+		all := startRequest(s, "/api/v1/audit?since=0&stale", "Accept", "text/event-stream")
+		app := startRequest(s, "/api/v1/audit/app?since=9&stale", "Accept", "text/event-stream")
 		synctest.Wait()
 		write(21, 60, leader) // these the follower does not hear of
 		var snap bytes.Buffer
@@ -728,18 +728,18 @@ func TestStreamSurvivesRestore(t *testing.T) {
 		follower.index = follower.st.applied().index
 		write(61, 70, follower)
 		synctest.Wait()
-		for l, first := range map[*listener]int{all: 1, app: 10} {
+		for l, first := range map[*fakeClient]int{all: 1, app: 10} {
 			var want []string
 			for i := first; i <= 70; i++ {
 				if l == all || i%2 == 0 {
 					want = append(want, fmt.Sprintf("%d-0", i))
 				}
 			}
-			if got, _ := eventIDs(l.answer()); got != strings.Join(want, " ") {
+			if got, _ := eventIDs(l.response()); got != strings.Join(want, " ") {
 				t.Errorf("got %s, want %s", got, want)
 			}
 			l.stop()
-			<-l.ended
+			<-l.done
 		}
 	})
 }
