@@ -238,7 +238,7 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 	}
 
 	back, isBack := strings.CutPrefix(when, "-")
-	seconds := parseSpan(back)
+	seconds := parseAPIDuration(back)
 	if isBack && seconds >= 0 {
 		then := time.Unix(now.Unix()-seconds, int64(now.Nanosecond())) // a time.Duration ends after 292 years
 		return 0, &then, nil

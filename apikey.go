@@ -567,7 +567,7 @@ func (c *request) updatedKey(old *apiKey, digest string) (*apiKey, error) {
 
 // rotatedKey gives a key a new digest. The old one works for as long as the request says.
 func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
-	lasts := parseSpan(c.query.Get("rotate"))
+	lasts := parseAPIDuration(c.query.Get("rotate"))
 	if lasts < 0 || lasts > 30*86400 {
 		return nil, errBadRequest.quotef("rotate must be how long the old key goes on working, such as 1h, from 0s to 30d, not %q", truncate(c.query.Get("rotate"), 40))
 	}

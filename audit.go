@@ -348,7 +348,7 @@ func (v *view) verifyChainTail() {
 
 // listEvents answers a page of the trail of a namespace, or of all that the caller may see, newest first.
 func (s *server) listEvents(c *request) error {
-	c.extendDeadline(maxWait) // a long trail may not have what is looked for
+	c.extendDeadline(maxLongPoll) // a long trail may not have what is looked for
 	since, err := s.revisionParam(c, "since", 0)
 	if errors.Is(err, errGone) {
 		since = 0 // a list has what is left

@@ -389,9 +389,9 @@ func TestKeyConfigValidation(t *testing.T) {
 		if !strings.Contains(members, `"Role"`) {
 			members += `, "Role": "reader"`
 		}
-		_, err := loadSample(t, `"Role": "admin"}`, `"Role": "admin"}, {`+members+`}`)
+		_, err := loadSampleConfig(t, `"Role": "admin"}`, `"Role": "admin"}, {`+members+`}`)
 		if m.want != "" {
-			wantMistake(t, err, "Auth.ApiKeys[1]."+m.want)
+			wantConfigError(t, err, "Auth.ApiKeys[1]."+m.want)
 		} else if err != nil {
 			t.Errorf("%s: %v", m.members, err)
 		}

@@ -42,17 +42,17 @@ type backupHeader struct {
 }
 
 // Scripts in the manual parse this line, so its wording is stable.
-const backupLine = "confman-backup 1 revision=%d hash=%s size=%d sha256=%s\n"
+const backupHeaderFormat = "confman-backup 1 revision=%d hash=%s size=%d sha256=%s\n"
 
 func (h *backupHeader) line() string {
-	return fmt.Sprintf(backupLine, h.revision, h.hash, h.size, h.sum)
+	return fmt.Sprintf(backupHeaderFormat, h.revision, h.hash, h.size, h.sum)
 }
 
-// checkBackup reads a backup, copies its state file to state, and checks it.
-func checkBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
+// verifyBackup reads a backup, copies its state file to state, and checks it.
+func verifyBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	br := bufio.NewReader(r)
 	line, _ := br.ReadSlice('\n') // a line that is too long is none of a backup
-	fmt.Sscanf(string(line), backupLine, &h.revision, &h.hash, &h.size, &h.sum)
+	fmt.Sscanf(string(line), backupHeaderFormat, &h.revision, &h.hash, &h.size, &h.sum)
 	if h.line() != string(line) {
 		return h, errors.New("this is no backup that this confman can read: it must begin with a line confman-backup 1")
 	}
@@ -68,8 +68,8 @@ func checkBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	return h, nil
 }
 
-// maxBackups is how many backups a node sends at once.
-const maxBackups = 4
+// maxConcurrentBackups is how many backups a node sends at once.
+const maxConcurrentBackups = 4
 
 // getBackup sends the state of one revision. Raft is not asked, so that the last survivor of a cluster can still
 // give a backup.
@@ -77,7 +77,7 @@ func (s *server) getBackup(c *request) error {
 	select {
 	case s.backups <- struct{}{}:
 	default:
-		return errTooManyRequests.errorf("this node sends %d backups already; try again, or use another node", maxBackups)
+		return errTooManyRequests.errorf("this node sends %d backups already; try again, or use another node", maxConcurrentBackups)
 	}
 	defer func() { <-s.backups }()
 	if _, err := s.awaitFreshness(c); err != nil { // its age at the end would not matter: the copy takes longer than some reads may be old
@@ -175,17 +175,17 @@ const restoreGap = 1_000_000_000
 // revision is restoreGap above the backup's.
 const actionRestore = "store.restore"
 
-// unfinished is a file that is in a data directory while -restore makes it.
-const unfinished = "restoring"
+// restoreMarker is a file that is in a data directory while -restore makes it.
+const restoreMarker = "restoring"
 
-// restoreNew makes the data directory of a new cluster's first node from the backup that cfg names.
-func restoreNew(cfg *config, stdout io.Writer) error {
-	in, err := os.Open(cfg.restore)
+// restoreBackup makes the data directory of a new cluster's first node from the backup that cfg names.
+func restoreBackup(cfg *config, stdout io.Writer) error {
+	in, err := os.Open(cfg.restoreFile)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	dir := cfg.dir()
+	dir := cfg.nodeDir()
 	if err := makeNodeDir(dir); err != nil {
 		return err
 	}
@@ -195,25 +195,25 @@ func restoreNew(cfg *config, stdout io.Writer) error {
 	}
 	defer lock.Close()
 
-	if err := clearRestore(dir); err != nil {
+	if err := prepareRestoreDir(dir); err != nil {
 		return err
 	}
-	mark := filepath.Join(dir, unfinished)
+	mark := filepath.Join(dir, restoreMarker)
 	if err := writeFileSync(mark, nil); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, "state.db"+restoreSuffix)
 	defer os.Remove(path)
-	h, err := readBackup(in, path)
+	h, err := extractBackup(in, path)
 	if err != nil {
-		return fmt.Errorf("%s: %w", cfg.restore, err)
+		return fmt.Errorf("%s: %w", cfg.restoreFile, err)
 	}
 	keys, pos, err := writeRestored(cfg, path, h)
 	if errors.Is(err, errCorrupt) {
 		err = fmt.Errorf("the backup is damaged: %w; use another one", err)
 	}
 	if err != nil {
-		return fmt.Errorf("restore %s: %w", cfg.restore, err)
+		return fmt.Errorf("restore %s: %w", cfg.restoreFile, err)
 	}
 	if err := os.Remove(mark); err != nil {
 		return err
@@ -227,21 +227,21 @@ func restoreNew(cfg *config, stdout io.Writer) error {
 		next = "Start this node alone and wait until it is ready. Then start the others of Cluster.Nodes with empty directories."
 	}
 	_, err = fmt.Fprintf(stdout, "restored %s: revision %d, %d keys, %d events, into %s; the new cluster begins at revision %d, hash %x\n%s\n",
-		cfg.restore, h.revision, keys, pos.Events-1, dir, pos.Revision, pos.Hash, next)
+		cfg.restoreFile, h.revision, keys, pos.Events-1, dir, pos.Revision, pos.Hash, next)
 	return err
 }
 
-// clearRestore refuses a directory that holds data, and removes what an unfinished restore into it has left.
-func clearRestore(dir string) error {
+// prepareRestoreDir refuses a directory that holds data, and removes what an unfinished restore into it has left.
+func prepareRestoreDir(dir string) error {
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
-	_, err = os.Stat(filepath.Join(dir, unfinished))
+	_, err = os.Stat(filepath.Join(dir, restoreMarker))
 	wasRestoring := err == nil
 	for _, f := range files {
 		name := f.Name()
-		if slices.Contains([]string{"lock", adminKeyFile, addressFile, unfinished, gitIgnore}, name) {
+		if slices.Contains([]string{"lock", adminKeyFile, addressFile, restoreMarker, gitIgnore}, name) {
 			continue
 		}
 		if !wasRestoring {
@@ -254,13 +254,13 @@ func clearRestore(dir string) error {
 	return nil
 }
 
-// readBackup copies the state file of a backup to path and checks it.
-func readBackup(r io.Reader, path string) (backupHeader, error) {
+// extractBackup copies the state file of a backup to path and checks it.
+func extractBackup(r io.Reader, path string) (backupHeader, error) {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return backupHeader{}, err
 	}
-	h, err := checkBackup(r, f)
+	h, err := verifyBackup(r, f)
 	return h, errors.Join(err, f.Close())
 }
 
@@ -279,7 +279,7 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 		return db.Update(func(tx *bbolt.Tx) error {
 			// Recover inside Update: after a panic, bbolt would read the damaged pages to roll back.
 			return recoverTx(path, func() error {
-				keys = beginRestored(tx, pos, h)
+				keys = rebaseRestoredState(tx, pos, h)
 				return nil
 			})
 		})
@@ -291,14 +291,14 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 		return 0, nil, err
 	}
 	var d dirIdentity
-	if err := d.open(cfg.dir(), cfg.Cluster.NodeId, false); err != nil {
+	if err := d.open(cfg.nodeDir(), cfg.Cluster.NodeId, false); err != nil {
 		return 0, nil, err
 	}
-	return keys, pos, d.use()
+	return keys, pos, d.markUsed()
 }
 
-// beginRestored checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
-func beginRestored(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
+// rebaseRestoredState checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
+func rebaseRestoredState(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
 	b := &batch{view: view{tx: tx, state: pos}}
 	b.verifyAll()
 	b.verifyChain(eventID{})
@@ -323,8 +323,8 @@ func beginRestored(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
 // writeRaftFiles writes a raft log that is empty and a snapshot of db, which ends at index.
 func writeRaftFiles(cfg *config, db *bbolt.DB, index uint64) error {
 	term := 2*index + mathrand.N[uint64](restoreGap)
-	quiet := slog.New(slog.DiscardHandler)            // what goes wrong comes back as an error
-	d := newDisk(cfg.dir(), 0, quiet, func(error) {}) // here, too
+	quiet := slog.New(slog.DiscardHandler)                // what goes wrong comes back as an error
+	d := newDisk(cfg.nodeDir(), 0, quiet, func(error) {}) // here, too
 	logs, err := openRaftLog(d, nil)
 	if err != nil {
 		return err
@@ -340,7 +340,7 @@ func writeRaftFiles(cfg *config, db *bbolt.DB, index uint64) error {
 		s := raft.Server{Suffrage: raft.Nonvoter, ID: raft.ServerID(m.Id), Address: raft.ServerAddress(m.Id)}
 		if m.Id == cfg.Cluster.NodeId {
 			s.Suffrage = raft.Voter
-			s.Address = member{nodeConfig: m}.address()
+			s.Address = member{nodeConfig: m}.serverAddress()
 		}
 		all.Servers = append(all.Servers, s)
 	}

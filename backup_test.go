@@ -23,14 +23,14 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A taken backup is a file and what its first line says.
-type taken struct {
+// A testBackup backup is a file and what its first line says.
+type testBackup struct {
 	file, hash string
 	revision   uint64
 }
 
 // backup takes a backup from a node and checks its first line and its headers.
-func (n *node) backup(tb testing.TB, query string) (b taken) {
+func (n *node) backup(tb testing.TB, query string) (b testBackup) {
 	tb.Helper()
 	a := n.request(tb, "GET", "/api/v1/backup"+query, "")
 	line, state, _ := bytes.Cut(a.body, []byte("\n"))
@@ -54,8 +54,8 @@ func (n *node) backup(tb testing.TB, query string) (b taken) {
 	return b
 }
 
-// entriesOf returns the entries of a namespace by key, as a node has them.
-func (n *node) entriesOf(tb testing.TB, ns string) map[string]entryDoc {
+// entriesByKey returns the entries of a namespace by key, as a node has them.
+func (n *node) entriesByKey(tb testing.TB, ns string) map[string]entryDoc {
 	tb.Helper()
 	all := map[string]entryDoc{}
 	for _, raw := range n.listAll(tb, "/api/v1/config/"+ns, url.Values{"stale": {""}}) {
@@ -86,7 +86,7 @@ func TestBackup(t *testing.T) {
 	}
 	load := startLoad(c, 4)
 	load.more(50)
-	var all []taken
+	var all []testBackup
 	for _, n := range c.nodes {
 		all = append(all, n.backup(t, ""))
 		load.more(20)
@@ -94,7 +94,7 @@ func TestBackup(t *testing.T) {
 	load.check()
 	trail := n.auditLog(t, "")
 	// until returns the part of the trail that a backup has.
-	upTo := func(b taken) []eventDoc {
+	upTo := func(b testBackup) []eventDoc {
 		t.Helper()
 		i := slices.IndexFunc(trail, func(e eventDoc) bool { return e.Revision > b.revision })
 		if i < 1 || trail[i-1].Revision != b.revision || trail[i-1].Hash != b.hash {
@@ -107,7 +107,7 @@ func TestBackup(t *testing.T) {
 	}
 	b := all[1]
 	was := upTo(b)
-	want := map[string]map[string]entryDoc{"app": n.entriesOf(t, "app"), "load": {}} // nobody has changed app since
+	want := map[string]map[string]entryDoc{"app": n.entriesByKey(t, "app"), "load": {}} // nobody has changed app since
 	for _, e := range was {
 		if e.Namespace != "load" {
 			continue
@@ -133,7 +133,7 @@ func TestBackup(t *testing.T) {
 	made.ready()
 	for _, n := range made.nodes {
 		for ns, want := range want {
-			if got := n.entriesOf(t, ns); !maps.Equal(got, want) {
+			if got := n.entriesByKey(t, ns); !maps.Equal(got, want) {
 				t.Errorf("%s of the new cluster has in %s %+v, want %+v", n.id, ns, got, want)
 			}
 		}
@@ -166,9 +166,9 @@ func TestBackup(t *testing.T) {
 	}
 }
 
-// TestRestoreRefused: a backup that is damaged, cut or none is refused in one line that names it, and so is a directory that holds data or is in use. What
+// TestRestoreErrors: a backup that is damaged, cut or none is refused in one line that names it, and so is a directory that holds data or is in use. What
 // is refused leaves a directory that does not start as an empty node, and into which a good backup can be restored.
-func TestRestoreRefused(t *testing.T) {
+func TestRestoreErrors(t *testing.T) {
 	t.Parallel()
 	w := newWriter(t, t.TempDir())
 	for i := range 100 {
@@ -189,7 +189,7 @@ func TestRestoreRefused(t *testing.T) {
 	}
 	snap.Release()
 	s.node.disk.free.Store(1 << 40)
-	for range maxBackups {
+	for range maxConcurrentBackups {
 		s.backups <- struct{}{}
 	}
 	if a := serveGet(t, s, "/api/v1/backup?stale"); a.status != http.StatusTooManyRequests || a.header.Get("Retry-After") == "" {
@@ -256,8 +256,8 @@ func TestRestoreRefused(t *testing.T) {
 	}
 }
 
-// TestRevertsRestored: in a cluster that is made from a backup nothing takes itself back.
-func TestRevertsRestored(t *testing.T) {
+// TestRestoreDropsReverts: in a cluster that is made from a backup nothing takes itself back.
+func TestRestoreDropsReverts(t *testing.T) {
 	t.Parallel()
 	old, made := startCluster(t, 1), newCluster(t, 1)
 	n, file := old.leader(), filepath.Join(t.TempDir(), "all.backup")
@@ -284,9 +284,9 @@ func TestRevertsRestored(t *testing.T) {
 	}
 }
 
-// TestReleased: what format 1 holds is there, also where the state file was lost, and in a cluster that is made from a backup.
+// TestReleasedFormat1: what format 1 holds is there, also where the state file was lost, and in a cluster that is made from a backup.
 // testdata/released/1.tar.gz has the data of a node of commit a39086f, a backup of it, and what is expected: the settings now and at revision 3, and the hashes of the events.
-func TestReleased(t *testing.T) {
+func TestReleasedFormat1(t *testing.T) {
 	t.Parallel()
 	for _, way := range []string{"kept", "rebuilt", "restored"} {
 		t.Run(way, func(t *testing.T) {
@@ -323,8 +323,8 @@ func TestReleased(t *testing.T) {
 	}
 }
 
-// TestOtherData: a node says in one line whose data it was given, and changes nothing there.
-func TestOtherData(t *testing.T) {
+// TestIncompatibleDataDirectory: a node says in one line whose data it was given, and changes nothing there.
+func TestIncompatibleDataDirectory(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]

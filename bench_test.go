@@ -1226,7 +1226,7 @@ func BenchmarkKeys(b *testing.B) {
 				held = append(held, startWatches(b, n, "held", made.Key))
 			}
 			if i%2 == 1 {
-				c.nodes[0].lead(b, c.followers()[0])
+				c.nodes[0].moveLeader(b, c.followers()[0])
 			}
 			c.nodes[(i+1)%3].request(b, "DELETE", path, "")
 			start = time.Now()

@@ -35,7 +35,7 @@ func (n *raftNode) startEmpty() error {
 	if err := b.run(); err != nil {
 		return err
 	}
-	n.members.waitsFor.Store(nil)
+	n.members.waitReason.Store(nil)
 	return n.startRaft()
 }
 
@@ -43,7 +43,7 @@ func (n *raftNode) startEmpty() error {
 type bootstrapper struct {
 	node    *raftNode
 	started time.Time
-	hadData bool // a peer had data in an earlier survey
+	sawData bool // a peer had data in an earlier survey
 }
 
 // run returns when Raft may start: the node has bootstrapped a new cluster, or the leader of the
@@ -54,112 +54,112 @@ func (b *bootstrapper) run() error {
 		s := b.survey()
 		next, why := s.decide()
 		switch next {
-		case formCluster:
-			return b.bootstrap(s.reports)
-		case askLeader:
-			b.hadData = true
-			index, err := b.node.peers.requestJoin(s.reports)
+		case bootstrapCluster:
+			return b.bootstrap(s.statuses)
+		case joinCluster:
+			b.sawData = true
+			index, err := b.node.peers.requestJoin(s.statuses)
 			if index > 0 {
 				b.node.log.Info("joining without a vote")
-				return b.node.identity.begin(nil, index)
+				return b.node.identity.recordStart(nil, index)
 			}
 			if err != nil {
 				why += fmt.Sprintf(": %v", err)
 			} else {
-				why += "; it is no member: add it with " + b.requestToAdd()
+				why += "; it is no member: add it with " + b.addNodeRequest()
 			}
 		}
 
-		if why != logged && time.Since(b.started) > formMoment/4 {
+		if why != logged && time.Since(b.started) > bootstrapGrace/4 {
 			logged = why
 			b.node.log.Warn(why)
 		}
-		b.node.members.waitsFor.Store(&why)
+		b.node.members.waitReason.Store(&why)
 		if !sleepContext(b.node.ctx, 50*time.Millisecond) {
 			return b.node.ctx.Err()
 		}
 	}
 }
 
-// formMoment is how long an empty node waits for all others to answer, before a majority is enough.
-const formMoment = 3 * time.Second
+// bootstrapGrace is how long an empty node waits for all others to answer, before a majority is enough.
+const bootstrapGrace = 3 * time.Second
 
 // A survey is what an empty node knows when it decides how to begin.
 type survey struct {
-	joins    bool                  // it was started with -join, so it never forms a cluster
-	needsAll bool                  // Cluster.Bootstrap is "all"
-	isCalled bool                  // some node counts this one as a member of its cluster
-	isLate   bool                  // the others have had enough time to answer
-	hadData  bool                  // a node had data when this one asked before
-	listed   []string              // the nodes of the configuration file, this one among them
-	reports  map[string]nodeStatus // what those of them say that answer, this one among them
+	joinOnly     bool                  // it was started with -join, so it never forms a cluster
+	requireAll   bool                  // Cluster.Bootstrap is "all"
+	contacted    bool                  // some node counts this one as a member of its cluster
+	graceExpired bool                  // the others have had enough time to answer
+	sawData      bool                  // a node had data when this one asked before
+	configured   []string              // the nodes of the configuration file, this one among them
+	statuses     map[string]nodeStatus // what those of them say that answer, this one among them
 }
 
 // survey asks the configured nodes whether they have data.
 func (b *bootstrapper) survey() survey {
-	moment := max(formMoment, 3*b.node.electionTimeout())
+	moment := max(bootstrapGrace, 3*b.node.electionTimeout())
 	cfg, listed := b.node.cfg, b.node.members.configured()
-	s := survey{joins: cfg.join, needsAll: cfg.Cluster.Bootstrap == bootstrapAll, hadData: b.hadData, listed: ids(listed)}
+	s := survey{joinOnly: cfg.join, requireAll: cfg.Cluster.Bootstrap == bootstrapAll, sawData: b.sawData, configured: memberIDs(listed)}
 
 	// The order of these two counts. A node forms a cluster first and calls its members afterwards. So if a listed node
 	// has called before it is asked, its report shows the cluster.
-	s.isCalled = time.Since(time.Unix(0, b.node.network.called.Load())) < moment
-	s.reports = b.node.peers.statuses(b.node.ctx, listed)
+	s.contacted = time.Since(time.Unix(0, b.node.network.called.Load())) < moment
+	s.statuses = b.node.peers.statuses(b.node.ctx, listed)
 
-	s.isLate = time.Since(b.started) > moment
+	s.graceExpired = time.Since(b.started) > moment
 	return s
 }
 
-// A beginning is what an empty node does next.
-type beginning int
+// A bootstrapAction is what an empty node does next.
+type bootstrapAction int
 
 const (
-	waitForOthers beginning = iota
-	askLeader               // of the cluster that is there, to let this node in
-	formCluster             // with all nodes of the configuration file
+	waitForPeers     bootstrapAction = iota
+	joinCluster                      // of the cluster that is there, to let this node in
+	bootstrapCluster                 // with all nodes of the configuration file
 )
 
 // decide says what the node does next. why is the reason if it does not form a cluster.
-func (s survey) decide() (next beginning, why string) {
+func (s survey) decide() (next bootstrapAction, why string) {
 	isForming := false
-	for _, id := range s.listed { // in order, so that the reason does not change each time
-		r := s.reports[id]
-		if r.Holds == holdsData || r.Holds == holdsFormation && s.joins {
-			return askLeader, fmt.Sprintf("this node's directory is empty, but node %s has data: waiting until the leader lets this node in", id)
+	for _, id := range s.configured { // in order, so that the reason does not change each time
+		r := s.statuses[id]
+		if r.Holds == holdsData || r.Holds == holdsFormation && s.joinOnly {
+			return joinCluster, fmt.Sprintf("this node's directory is empty, but node %s has data: waiting until the leader lets this node in", id)
 		}
 		hasStartedRaft := r.Term > 0
 		isForming = isForming || r.Holds == holdsFormation && hasStartedRaft
 	}
-	if s.joins {
-		return waitForOthers, "started with -join: waiting until a node of the cluster answers, one of Cluster.Nodes that has data"
+	if s.joinOnly {
+		return waitForPeers, "started with -join: waiting until a node of the cluster answers, one of Cluster.Nodes that has data"
 	}
-	if s.isCalled && !isForming {
-		return waitForOthers, "a node that is not in Cluster.Nodes counts this one as a member of its cluster: " +
+	if s.contacted && !isForming {
+		return waitForPeers, "a node that is not in Cluster.Nodes counts this one as a member of its cluster: " +
 			"list the other nodes of that cluster, or start those that are listed"
 	}
 
 	// Nobody who answers has older data. Those that have formed a cluster did so with the same members.
-	allAnswer := len(s.reports) == len(s.listed)
-	mostAnswer := len(s.reports) > len(s.listed)/2
-	needNotWait := !s.needsAll && !s.hadData && (s.isLate || isForming)
+	allAnswer := len(s.statuses) == len(s.configured)
+	mostAnswer := len(s.statuses) > len(s.configured)/2
+	needNotWait := !s.requireAll && !s.sawData && (s.graceExpired || isForming)
 	if allAnswer || mostAnswer && needNotWait {
-		return formCluster, ""
+		return bootstrapCluster, ""
 	}
-	if s.hadData {
-		return waitForOthers, "this node's directory is empty, but another node had data: waiting until all nodes answer"
+	if s.sawData {
+		return waitForPeers, "this node's directory is empty, but another node had data: waiting until all nodes answer"
 	}
-	if s.needsAll {
-		silent := slices.DeleteFunc(slices.Clone(s.listed), func(id string) bool { return s.reports[id].Holds != "" })
-		return waitForOthers, fmt.Sprintf(`this node's directory is empty, and Cluster.Bootstrap is "all": waiting for %s; `+
+	if s.requireAll {
+		silent := slices.DeleteFunc(slices.Clone(s.configured), func(id string) bool { return s.statuses[id].Holds != "" })
+		return waitForPeers, fmt.Sprintf(`this node's directory is empty, and Cluster.Bootstrap is "all": waiting for %s; `+
 			"if this node had data, check that its volume is mounted", strings.Join(silent, ", "))
 	}
-	return waitForOthers, "this node's directory is empty: waiting until the other nodes have said whether they have data"
+	return waitForPeers, "this node's directory is empty: waiting until the other nodes have said whether they have data"
 }
 
 // bootstrap begins a cluster of all nodes in the configuration file. The others begin the same one. reports are from
 // those that answered.
 func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
-	listed := ids(b.node.members.configured())
+	listed := memberIDs(b.node.members.configured())
 	b.node.log.Info("forming a new cluster", "empty", len(reports), "nodes", len(listed))
 	if b.node.cfg.file != "" {
 		b.node.log.Warn("the data directory was empty, so this node begins without data; if it had some, stop it and look whether the volume is mounted",
@@ -170,7 +170,7 @@ func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
 	for id, r := range reports {
 		identities[id] = r.Identity
 	}
-	if err := b.node.identity.begin(identities, 0); err != nil {
+	if err := b.node.identity.recordStart(identities, 0); err != nil {
 		return err
 	}
 
@@ -186,8 +186,8 @@ func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
 	return nil
 }
 
-// requestToAdd is the request that makes this node a member.
-func (b *bootstrapper) requestToAdd() string {
+// addNodeRequest is the request that makes this node a member.
+func (b *bootstrapper) addNodeRequest() string {
 	me := b.node.cfg.self()
 	return fmt.Sprintf(`PUT /api/v1/cluster/nodes/%s {"address":"%s","apiPort":%d,"raftPort":%d}`, me.Id, me.Address, me.ApiPort, me.RaftPort)
 }
@@ -200,8 +200,8 @@ func (n *raftNode) catchingUp() bool {
 	return n.identity.file.Joined > 0 && (r == nil || r.LastIndex() < n.identity.file.Joined)
 }
 
-// endCatchingUp lets a node that joined with an empty disk stand for election as soon as it has caught up.
-func (n *raftNode) endCatchingUp() error {
+// enableElectionsAfterCatchUp lets a node that joined with an empty disk stand for election as soon as it has caught up.
+func (n *raftNode) enableElectionsAfterCatchUp() error {
 	if n.identity.file.Joined == 0 {
 		return nil
 	}
@@ -226,7 +226,7 @@ type dirIdentity struct {
 		Joined uint64            `json:"joined"`          // the last raft entry that this node may have confirmed before its disk was lost, see catchingUp
 		IsOnly bool              `json:"isOnly,omitzero"` // no cluster from before was heard any more, see oldClusterGuard.watch
 	}
-	formed atomic.Pointer[map[string]uint64] // file.Formed; nil while the directory is empty
+	founders atomic.Pointer[map[string]uint64] // file.Formed; nil while the directory is empty
 }
 
 // open reads the file, or makes it. hasNodeData says whether raft has state in this directory. An empty directory gets a new
@@ -244,7 +244,7 @@ func (d *dirIdentity) open(dir, id string, hasData bool) error {
 	}
 	d.file.Node = id
 	if hasData {
-		d.formed.Store(&d.file.Formed) // a damaged file names nobody, which is the safe side
+		d.founders.Store(&d.file.Formed) // a damaged file names nobody, which is the safe side
 		return nil
 	}
 	if !isDamaged && !d.file.Used {
@@ -255,24 +255,24 @@ func (d *dirIdentity) open(dir, id string, hasData bool) error {
 	return d.write()
 }
 
-// begin notes with whom the cluster begins, or at which raft entry this node joins it. From now on this node answers that
+// recordStart notes with whom the cluster begins, or at which raft entry this node joins it. From now on this node answers that
 // it has data.
-func (d *dirIdentity) begin(formed map[string]uint64, joined uint64) error {
+func (d *dirIdentity) recordStart(formed map[string]uint64, joined uint64) error {
 	d.file.Formed = formed
 	d.file.Joined = joined
 	err := d.write()
-	d.formed.Store(&formed)
+	d.founders.Store(&formed)
 	return err
 }
 
-// use notes that raft has members here and is about to vote. A node that is killed before is as empty as it was.
-func (d *dirIdentity) use() error {
+// markUsed notes that raft has members here and is about to vote. A node that is killed before is as empty as it was.
+func (d *dirIdentity) markUsed() error {
 	d.file.Used = true
 	return d.write()
 }
 
-// noteOnly notes whether no cluster from before is heard any more.
-func (d *dirIdentity) noteOnly(isOnly bool) error {
+// setNoOldCluster notes whether no cluster from before is heard any more.
+func (d *dirIdentity) setNoOldCluster(isOnly bool) error {
 	if d.file.IsOnly == isOnly {
 		return nil
 	}
@@ -297,9 +297,9 @@ const (
 	holdsFormation = "formation" // data of a cluster that began when the directory of the node that asks was empty
 )
 
-// holds returns what this node holds, for a node that asks with the number of its directory.
-func (d *dirIdentity) holds(asking string, number uint64) string {
-	formed := d.formed.Load()
+// dataStatus returns what this node holds, for a node that asks with the number of its directory.
+func (d *dirIdentity) dataStatus(asking string, number uint64) string {
+	formed := d.founders.Load()
 	if formed == nil {
 		return holdsNothing
 	}

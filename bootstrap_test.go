@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestDecide: an empty node begins a cluster only if nobody can have data from before.
-func TestDecide(t *testing.T) {
+// TestBootstrapDecision: an empty node begins a cluster only if nobody can have data from before.
+func TestBootstrapDecision(t *testing.T) {
 	t.Parallel()
 	empty := nodeStatus{Holds: holdsNothing}
 	formed := nodeStatus{Holds: holdsFormation}           // has begun the cluster, but not raft
@@ -20,49 +20,49 @@ func TestDecide(t *testing.T) {
 		name    string
 		s       survey
 		reports []nodeStatus // of node1, node2 and node3; one that holds "" does not answer
-		want    beginning
+		want    bootstrapAction
 		why     string
 	}{
-		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForOthers, "waiting until the other nodes"},
-		{"alone for long", survey{isLate: true}, []nodeStatus{empty, {}, {}}, waitForOthers, "waiting until the other nodes"},
-		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForOthers, "waiting until the other nodes"},
-		{"two for long", survey{isLate: true}, []nodeStatus{empty, empty, {}}, formCluster, ""},
-		{"two for long, and the third one had data", survey{isLate: true, hadData: true}, []nodeStatus{empty, empty, {}}, waitForOthers, "had data"},
-		{"one has started, and the third one had data", survey{hadData: true}, []nodeStatus{empty, started, {}}, waitForOthers, "had data"},
-		{"all, and one had data", survey{hadData: true}, []nodeStatus{empty, empty, empty}, formCluster, ""},
-		{"all", survey{}, []nodeStatus{empty, empty, empty}, formCluster, ""},
-		{"all, and one is ahead", survey{}, []nodeStatus{empty, formed, empty}, formCluster, ""},
-		{"two, and one has started", survey{}, []nodeStatus{empty, started, {}}, formCluster, ""},
-		{"Bootstrap all, two for long", survey{needsAll: true, isLate: true}, []nodeStatus{empty, empty, {}}, waitForOthers, "waiting for node3"},
-		{"Bootstrap all, one has started", survey{needsAll: true}, []nodeStatus{empty, started, {}}, waitForOthers, "waiting for node3"},
-		{"Bootstrap all, peers are forming", survey{needsAll: true}, []nodeStatus{empty, started, formed}, formCluster, ""},
-		{"Bootstrap all, one has data", survey{needsAll: true}, []nodeStatus{empty, {}, data}, askLeader, "node3 has data"},
-		{"Bootstrap all, -join", survey{needsAll: true, joins: true}, []nodeStatus{empty, empty, empty}, waitForOthers, "-join"},
-		{"one has data", survey{isLate: true}, []nodeStatus{empty, empty, data}, askLeader, "node3 has data"},
-		{"one has data, one forms", survey{isCalled: true}, []nodeStatus{empty, started, data}, askLeader, "node3 has data"},
-		{"called by a stranger", survey{isCalled: true, isLate: true}, []nodeStatus{empty, empty, empty}, waitForOthers, "not in Cluster.Nodes"},
-		{"called by a listed node", survey{isCalled: true}, []nodeStatus{empty, started, empty}, formCluster, ""},
-		{"-join, all are empty", survey{joins: true, isLate: true}, []nodeStatus{empty, empty, empty}, waitForOthers, "-join"},
-		{"-join, one forms", survey{joins: true}, []nodeStatus{empty, formed, empty}, askLeader, "node2 has data"},
-		{"-join, one has data", survey{joins: true}, []nodeStatus{empty, {}, data}, askLeader, "node3 has data"},
+		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting until the other nodes"},
+		{"alone for long", survey{graceExpired: true}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting until the other nodes"},
+		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting until the other nodes"},
+		{"two for long", survey{graceExpired: true}, []nodeStatus{empty, empty, {}}, bootstrapCluster, ""},
+		{"two for long, and the third one had data", survey{graceExpired: true, sawData: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "had data"},
+		{"one has started, and the third one had data", survey{sawData: true}, []nodeStatus{empty, started, {}}, waitForPeers, "had data"},
+		{"all, and one had data", survey{sawData: true}, []nodeStatus{empty, empty, empty}, bootstrapCluster, ""},
+		{"all", survey{}, []nodeStatus{empty, empty, empty}, bootstrapCluster, ""},
+		{"all, and one is ahead", survey{}, []nodeStatus{empty, formed, empty}, bootstrapCluster, ""},
+		{"two, and one has started", survey{}, []nodeStatus{empty, started, {}}, bootstrapCluster, ""},
+		{"Bootstrap all, two for long", survey{requireAll: true, graceExpired: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for node3"},
+		{"Bootstrap all, one has started", survey{requireAll: true}, []nodeStatus{empty, started, {}}, waitForPeers, "waiting for node3"},
+		{"Bootstrap all, peers are forming", survey{requireAll: true}, []nodeStatus{empty, started, formed}, bootstrapCluster, ""},
+		{"Bootstrap all, one has data", survey{requireAll: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
+		{"Bootstrap all, -join", survey{requireAll: true, joinOnly: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "-join"},
+		{"one has data", survey{graceExpired: true}, []nodeStatus{empty, empty, data}, joinCluster, "node3 has data"},
+		{"one has data, one forms", survey{contacted: true}, []nodeStatus{empty, started, data}, joinCluster, "node3 has data"},
+		{"called by a stranger", survey{contacted: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "not in Cluster.Nodes"},
+		{"called by a listed node", survey{contacted: true}, []nodeStatus{empty, started, empty}, bootstrapCluster, ""},
+		{"-join, all are empty", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "-join"},
+		{"-join, one forms", survey{joinOnly: true}, []nodeStatus{empty, formed, empty}, joinCluster, "node2 has data"},
+		{"-join, one has data", survey{joinOnly: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
 	} {
-		c.s.reports = map[string]nodeStatus{}
+		c.s.statuses = map[string]nodeStatus{}
 		for i, r := range c.reports {
 			id := fmt.Sprint("node", i+1)
-			c.s.listed = append(c.s.listed, id)
+			c.s.configured = append(c.s.configured, id)
 			if r.Holds != "" {
-				c.s.reports[id] = r
+				c.s.statuses[id] = r
 			}
 		}
 		next, why := c.s.decide()
-		if next != c.want || !strings.Contains(why, c.why) || (why == "") != (next == formCluster) {
+		if next != c.want || !strings.Contains(why, c.why) || (why == "") != (next == bootstrapCluster) {
 			t.Errorf("%s: %v, %q; want %v, %q", c.name, next, why, c.want, c.why)
 		}
 	}
 }
 
-// TestEmptyDirectory: a node that begins a cluster says that its directory was empty, because a volume may be missing.
-func TestEmptyDirectory(t *testing.T) {
+// TestEmptyDirectoryWarning: a node that begins a cluster says that its directory was empty, because a volume may be missing.
+func TestEmptyDirectoryWarning(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]

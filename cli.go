@@ -378,7 +378,7 @@ func findCommand(name string) *subcommand {
 
 // runCommand runs the named command.
 func runCommand(name string, args []string) error {
-	hideMemory() // it will hold decrypted secrets
+	disableDumping() // it will hold decrypted secrets
 	cmd := findCommand(name)
 	if cmd == nil {
 		return unknownCommand(name)

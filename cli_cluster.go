@@ -40,7 +40,7 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 			return err
 		}
 	} else if _, err := os.Readlink(name); err == nil { // the link's target does not exist yet
-		name = linkTarget(name)
+		name = resolveSymlinks(name)
 	}
 	backup, err := c.openBackup(ctx, c.stale)
 	if errors.Is(err, errUnavailable) && !c.stale {
@@ -56,7 +56,7 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 	}
 	var h backupHeader
 	err = writeAndRename(part, name, func(f *os.File) (err error) {
-		h, err = checkBackup(io.TeeReader(backup, f), io.Discard)
+		h, err = verifyBackup(io.TeeReader(backup, f), io.Discard)
 		return err
 	})
 	if err != nil {

@@ -71,7 +71,7 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		if err == nil || strings.Contains(a, "://") {
 			return usageErrorf("%s: write the address alone, as in confman init 10.0.1.10; the configuration file has the ports", a)
 		}
-		if err := checkHost(a); err != nil {
+		if err := validateHost(a); err != nil {
 			return usageErrorf("%v; confman init without an address lists those of this machine", err)
 		}
 	}
@@ -96,7 +96,7 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		return err
 	}
 	key := ""
-	if before.ownsKey {
+	if before.generatesAdminKey {
 		key = generateAPIKey()
 	}
 	if c.noTLS && before.Tls.Cert != "" {
@@ -190,8 +190,8 @@ func printLocalAddresses() error {
 
 // initialConfig is what a package brings, with the ports of the server that has run in this directory without a file.
 func initialConfig() []byte {
-	cfg, _ := aloneConfig("") // only a wrong id is an error
-	cfg.keepPorts()
+	cfg, _ := standaloneConfig("") // only a wrong id is an error
+	cfg.restorePorts()
 	me := cfg.self()
 	return fmt.Appendf(nil, `{
   "Cluster": {
@@ -225,7 +225,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 	if isLocal {
 		keepsData := isBegun || hasTried
 		nodes[0].Address = addresses[0]
-		own := slices.IndexFunc(addresses, isOwnAddress)
+		own := slices.IndexFunc(addresses, isLocalAddress)
 		if keepsData && own >= 0 {
 			nodes[0].Address = addresses[own]
 		}
@@ -251,7 +251,7 @@ func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key str
 
 	// On its own machine a name may stand for 127.0.1.1, and an address may be that of a gateway.
 	isName := func(a string) bool { return net.ParseIP(a) == nil }
-	isBehindGateway := isLocal && !slices.ContainsFunc(addresses, isOwnAddress)
+	isBehindGateway := isLocal && !slices.ContainsFunc(addresses, isLocalAddress)
 	if cfg.Cluster.Listen == "" && (slices.ContainsFunc(addresses, isName) || isBehindGateway) {
 		add(`"0.0.0.0"`, "Cluster", "Listen")
 	}
@@ -329,7 +329,7 @@ func newNodeID(nodes []nodeConfig, address string) string {
 		return slices.ContainsFunc(nodes, func(n nodeConfig) bool { return strings.EqualFold(n.Id, id) })
 	}
 	short, _, _ := strings.Cut(address, ".")
-	if net.ParseIP(address) == nil && nodeID.MatchString(short) && !isTaken(short) {
+	if net.ParseIP(address) == nil && validNodeID.MatchString(short) && !isTaken(short) {
 		return short
 	}
 	for i := len(nodes) + 1; ; i++ {
@@ -375,7 +375,7 @@ func printInitSummary(cfg *config, dir string) error {
 // printNextSteps says what to do on each machine. isNew says that the configuration has changed, and not only the certificate.
 func printNextSteps(cfg *config, dir string, isNew bool) {
 	me, isService := cfg.self(), dir == serviceConfigDir
-	isHere := me.Id != "" && (isService || isOwnAddress(me.Address))
+	isHere := me.Id != "" && (isService || isLocalAddress(me.Address))
 	if isHere && isNew {
 		printStartSteps(cfg, dir)
 	}
@@ -517,7 +517,7 @@ type certAuthority struct {
 // issueCertificate writes a certificate for some addresses, and for all that the one before it was for. What is there is used again: the private key of the servers, and
 // the authority. A certificate that somebody else has signed stays.
 func issueCertificate(certFile, keyFile string, addresses []string) error {
-	old, err := readPair(certFile, keyFile)
+	old, err := loadKeyPair(certFile, keyFile)
 	if errors.Is(err, fs.ErrNotExist) && fileExists(certFile) {
 		return fmt.Errorf("%s is there, but not its private key %s; bring that back, or move the certificate away", certFile, keyFile)
 	}

@@ -216,7 +216,7 @@ func formatEventValue(v *string) string {
 func (c *logCmd) stream(ctx context.Context, filter auditQuery, f *forwarder) error {
 	began := time.Now().Round(0) // with the wall clock, which goes on while the machine sleeps
 	back, relative := strings.CutPrefix(c.since, "-")
-	span := parseSpan(back)
+	span := parseAPIDuration(back)
 	last := "" // the ID of the last event
 	take := func(_ string, text []byte) error {
 		if text == nil {
@@ -308,7 +308,7 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 	if err != nil {
 		return nil, err
 	}
-	for said := false; errors.Is(lock(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
+	for said := false; errors.Is(tryLockFile(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
 		if !said {
 			said = true
 			warnf("another confman log goes on from %s; waiting for its end", name)

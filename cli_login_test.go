@@ -144,7 +144,7 @@ func TestLoginLink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
-	var none *issuer
+	var none *testCert
 	authority := none.issue(t, "authority", nil)
 	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, certFile, keyFile, authority)
 	c := newCluster(t, 3, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
@@ -399,7 +399,7 @@ func TestInitSelfSignedCertificate(t *testing.T) {
 	for _, left := range []time.Duration{30 * 24 * time.Hour, 300 * 24 * time.Hour} {
 		s := newHomeShell(t)
 		certFile, keyFile := writeCertificate(t, s.dir, 1)
-		old, err := readPair(certFile, keyFile)
+		old, err := loadKeyPair(certFile, keyFile)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -420,7 +420,7 @@ func TestInitSelfSignedCertificate(t *testing.T) {
 			if code != 0 || out != "" || strings.Contains(said, "everybody has to sign in again") != endsSoon {
 				t.Errorf("init: exit status %d, %q, %s", code, out, said)
 			}
-			next, err := readPair(certFile, keyFile)
+			next, err := loadKeyPair(certFile, keyFile)
 			if err != nil {
 				t.Fatal(err)
 			}

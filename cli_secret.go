@@ -490,10 +490,10 @@ func (c *cli) initialRecipients(ctx context.Context, ns string) (recipientSet, e
 	}
 	always := all.publicKeys(alwaysRecipient)
 	public, missing := ownPublicKeys()
-	if missing != nil && isContainer() && len(always) > 0 {
+	if missing != nil && inContainer() && len(always) > 0 {
 		return newRecipientSet(ns, always)
 	}
-	if missing != nil && isContainer() {
+	if missing != nil && inContainer() {
 		return recipientSet{}, fmt.Errorf("nothing was changed: nobody can open secrets of %s yet, and a private key that is made here is lost with this container; "+
 			"call confman set on your own machine, or mount a key and name it in CONFMAN_AGE_KEY_FILE", ns)
 	}

@@ -330,11 +330,11 @@ func draftsDir() string {
 func createDraft(ns string, text []byte) (name string, err error) {
 	edits := draftsDir()
 	if err := os.MkdirAll(edits, 0o700); err != nil {
-		return "", ownAgain(edits, err)
+		return "", withChownHint(edits, err)
 	}
 	dir, err := os.MkdirTemp(edits, fmt.Sprintf("%d-*", os.Getpid()))
 	if err != nil {
-		return "", ownAgain(edits, err)
+		return "", withChownHint(edits, err)
 	}
 	name = filepath.Join(dir, ns+".env")
 	return name, writeFileSync(name, text)
@@ -348,7 +348,7 @@ func warnUnsavedDrafts() {
 	for _, name := range files {
 		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
 		pid, _ := strconv.Atoi(number)
-		if !isRunning(pid) {
+		if !processExists(pid) {
 			warnf("an earlier edit was not saved, and is in %s; delete it when you no longer need it", name)
 		}
 	}

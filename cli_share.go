@@ -174,7 +174,7 @@ func withShareHint(ns string, err error) error {
 	if err != errNotRecipient && missing == nil { // nobody can open it
 		return err
 	}
-	if missing != nil && isInteractive() && !isContainer() {
+	if missing != nil && isInteractive() && !inContainer() {
 		if _, err := ensureIdentity(); err != nil {
 			return err
 		}

@@ -25,11 +25,11 @@ func parsePast(text string, now time.Time) (begin, end string, err error) {
 		return "-0s", "-0s", nil
 	}
 	back, isBack := strings.CutPrefix(words, "-")
-	isAsNodesReadIt := isRevision(words) || isBack && parseSpan(back) >= 0
+	isAsNodesReadIt := isRevision(words) || isBack && parseAPIDuration(back) >= 0
 	if isAsNodesReadIt {
 		return words, words, nil
 	}
-	if seconds, ok := parseSeconds(strings.TrimSuffix(back, " ago")); ok && seconds <= century {
+	if seconds, ok := parseSeconds(strings.TrimSuffix(back, " ago")); ok && seconds <= maxDurationSeconds {
 		ago := fmt.Sprintf("-%ds", seconds)
 		return ago, ago, nil
 	}
@@ -49,7 +49,7 @@ func parseFuture(text string, now time.Time, examples string) (timeRange, error)
 	for _, before := range []string{"until ", "in "} {
 		words = strings.TrimPrefix(words, before)
 	}
-	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= century {
+	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= maxDurationSeconds {
 		then := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
 		return timeRange{then, then}, nil
 	}

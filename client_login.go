@@ -171,7 +171,7 @@ func findLocalServer(dir string) (local localServer, err error) {
 		return local, nil
 	}
 	// Anyone can create a data directory in a shared place such as /tmp, but not serviceDataDir.
-	if dir != serviceDataDir && isForeign(files[0]) {
+	if dir != serviceDataDir && ownedByOtherUser(files[0]) {
 		return local, fmt.Errorf("%s %w", dir, errForeignDataDir)
 	}
 	key, err := os.ReadFile(files[0])
@@ -195,7 +195,7 @@ func findLocalServer(dir string) (local localServer, err error) {
 	}
 	locks := globIn(dir, "*/lock")
 	runsAsAnother := !isServed(node) && slices.ContainsFunc(locks, func(lock string) bool { return isServed(filepath.Dir(lock)) })
-	hasOtherKeys := len(url) == 0 // its node says so, see forgetOwnKey
+	hasOtherKeys := len(url) == 0 // its node says so, see retireAdminKey
 	if runsAsAnother || hasOtherKeys {
 		return localServer{}, nil // this was a first try, before the machine got its part in a cluster
 	}
@@ -298,7 +298,7 @@ func readLogins() (logins []savedLogin, err error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, ownAgain(filepath.Dir(name), err)
+		return nil, withChownHint(filepath.Dir(name), err)
 	}
 	if err := json.Unmarshal(b, &logins); err != nil {
 		return nil, fmt.Errorf("%s is damaged; remove it and sign in again: %w", name, err)
@@ -318,13 +318,13 @@ func updateLogins(update func([]savedLogin) []savedLogin) error {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-		return ownAgain(filepath.Dir(name), err)
+		return withChownHint(filepath.Dir(name), err)
 	}
 	b, err := json.Marshal(update(logins), jsontext.WithIndent("  "))
 	if err != nil {
 		return err
 	}
-	return ownAgain(filepath.Dir(name), writeFileSync(linkTarget(name), append(b, '\n')))
+	return withChownHint(filepath.Dir(name), writeFileSync(resolveSymlinks(name), append(b, '\n')))
 }
 
 // findLogin returns the login of the server that has all of these addresses. No other server may get its key.
@@ -359,7 +359,7 @@ func (c *apiClient) configure(l savedLogin) error {
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if c.localDataDir != "" && !isServed(c.localDataDir) { // another program may have the port now, and must not get the key
-			start := calledAs()
+			start := programName()
 			if filepath.Dir(c.localDataDir) == serviceDataDir {
 				start = "systemctl start confman"
 			}

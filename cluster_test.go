@@ -579,7 +579,7 @@ func (l *workload) check() {
 			tb.Errorf("%s was settled with %d events, and has %d now", id, events, made[id])
 		}
 	}
-	if got := n.entriesOf(tb, "load"); !maps.Equal(entries, got) {
+	if got := n.entriesByKey(tb, "load"); !maps.Equal(entries, got) {
 		tb.Errorf("the newest events say %v, the entries %v", entries, got)
 	}
 
@@ -750,7 +750,7 @@ func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...ed
 		free = append(free, newLink(tb))
 	}
 	c, ways := newCluster(tb, 3, edits...), links{}
-	c.own(func(n *node, doc map[string]any) {
+	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		with("Cluster", "Listen", "127.0.0.1")(doc)
 		for i, row := range doc["Cluster"].(map[string]any)["Nodes"].([]any) {
 			row, to := row.(map[string]any), c.nodes[i]

@@ -86,17 +86,17 @@ type config struct {
 	} `json:"Limits"`
 	TrustedProxies []string `json:"TrustedProxies"` // addresses and networks whose X-Forwarded-For is believed
 
-	args    []string       // of the program
-	file    string         // empty without one
-	format  string         // of the log: text or json
-	join    bool           // this node is new in a cluster that is there
-	restore string         // the backup to make the data directory of; empty: be a node
-	keygen  string         // what to print and end: key, secret or age; empty: be a node
-	checks  bool           // say that the file is right and end
-	version bool           // print which program this is and end
-	ownsKey bool           // nobody has given this node API keys, and it makes one
-	secrets []nodeSecret   // the cluster's
-	proxies []netip.Prefix // TrustedProxies
+	args              []string       // of the program
+	file              string         // empty without one
+	logFormat         string         // of the log: text or json
+	join              bool           // this node is new in a cluster that is there
+	restoreFile       string         // the backup to make the data directory of; empty: be a node
+	keygen            string         // what to print and end: key, secret or age; empty: be a node
+	checkOnly         bool           // say that the file is right and end
+	printVersion      bool           // print which program this is and end
+	generatesAdminKey bool           // nobody has given this node API keys, and it makes one
+	secrets           []nodeSecret   // the cluster's
+	proxies           []netip.Prefix // TrustedProxies
 }
 
 // bootstrapAll is the value of Cluster.Bootstrap with which a new cluster forms only when every
@@ -111,7 +111,7 @@ type nodeConfig struct {
 	RaftPort int    `json:"RaftPort"`
 }
 
-func defaults() *config {
+func defaultConfig() *config {
 	c := &config{}
 	// BenchmarkService found it: with four busy loops and 200 requests a second on two cores no election came in ten
 	// minutes, and followers heard from the leader at least every 300 ms. The rest is for slow disks.
@@ -132,15 +132,15 @@ func defaults() *config {
 	return c
 }
 
-// aloneConfig is the configuration of a node without a file.
-func aloneConfig(id string) (*config, error) {
-	c := defaults()
+// standaloneConfig is the configuration of a node without a file.
+func standaloneConfig(id string) (*config, error) {
+	c := defaultConfig()
 	c.Cluster.NodeId = cmp.Or(id, "node1")
-	if !nodeID.MatchString(c.Cluster.NodeId) {
-		return nil, usageErrorf("-node %q: must match %s", c.Cluster.NodeId, nodeID)
+	if !validNodeID.MatchString(c.Cluster.NodeId) {
+		return nil, usageErrorf("-node %q: must match %s", c.Cluster.NodeId, validNodeID)
 	}
 	c.Cluster.Nodes = []nodeConfig{{Id: c.Cluster.NodeId, Address: "127.0.0.1", ApiPort: 5000, RaftPort: 5001}}
-	c.ownsKey = true
+	c.generatesAdminKey = true
 	c.secrets = []nodeSecret{random256()} // the only node calls nobody, and others of this machine reach its Raft port, too
 	return c, nil
 }
@@ -150,7 +150,7 @@ func aloneConfig(id string) (*config, error) {
 func loadConfig(path, id string) (*config, error) {
 	b, err := readInputFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, usageErrorf("%v; bring it back from a backup or another node, or for a new single node write %s into it", err, smallest)
+		return nil, usageErrorf("%v; bring it back from a backup or another node, or for a new single node write %s into it", err, minimalConfig)
 	}
 	if errors.Is(err, fs.ErrPermission) {
 		return nil, usageErrorf("%v; the user who runs the node must be able to read it", err)
@@ -165,18 +165,18 @@ func loadConfig(path, id string) (*config, error) {
 	if c.Cluster.NodeId == "" {
 		// This is no mistake in the file: a new machine may get its name later. Then systemd has started the node
 		// again.
-		return nil, fmt.Errorf("%s: Cluster.NodeId: missing, and no node has the name of this machine, %q, or alone an address of it; give it here or with -node", path, hostName())
+		return nil, fmt.Errorf("%s: Cluster.NodeId: missing, and no node has the name of this machine, %q, or alone an address of it; give it here or with -node", path, shortHostname())
 	}
 	return c, nil
 }
 
 // parseConfig is loadConfig for a file whose text is known. Cluster.NodeId is empty if this machine is none of the nodes.
 func parseConfig(path string, b []byte, id string) (*config, error) {
-	b, err := withoutComments([]byte(normalizeText(b)))
+	b, err := standardizeJSON([]byte(normalizeText(b)))
 	if err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
-	c := defaults()
+	c := defaultConfig()
 	if err := json.Unmarshal(b, c, json.MatchCaseInsensitiveNames(true), json.RejectUnknownMembers(true)); err != nil {
 		return nil, usageErrorf("%s: %s", path, describeJSONError(err, b))
 	}
@@ -184,16 +184,16 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 	if name := findToken(b, func(kind jsontext.Kind, _ int) bool { return kind == 'n' }); name != "" {
 		return nil, usageErrorf("%s: %s: null; leave it out, or give it a value", path, name)
 	}
-	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.nodeHere())
-	if err := c.check(); err != nil {
+	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.detectNodeID())
+	if err := c.validate(); err != nil {
 		return nil, usageErrorf("%s: %v", path, err)
 	}
-	c.findFiles(filepath.Dir(path))
+	c.resolvePaths(filepath.Dir(path))
 	return c, nil
 }
 
-// findFiles finds the files that the configuration names where they are: in the directory where the program was started, or else beside the configuration.
-func (c *config) findFiles(dir string) {
+// resolvePaths finds the files that the configuration names where they are: in the directory where the program was started, or else beside the configuration.
+func (c *config) resolvePaths(dir string) {
 	find := func(names ...*string) {
 		if !slices.ContainsFunc(names, func(name *string) bool { return !fileExists(*name) }) {
 			return
@@ -212,8 +212,8 @@ func (c *config) findFiles(dir string) {
 	}
 }
 
-// withoutComments makes plain JSON of a file that may have comments, and commas behind the last items. All else stays in its line.
-func withoutComments(b []byte) ([]byte, error) {
+// standardizeJSON makes plain JSON of a file that may have comments, and commas behind the last items. All else stays in its line.
+func standardizeJSON(b []byte) ([]byte, error) {
 	plain, err := hujson.Standardize(slices.Clone(b)) // it writes into what it reads
 	if err == nil {
 		return plain, nil
@@ -227,21 +227,21 @@ func withoutComments(b []byte) ([]byte, error) {
 	return nil, fmt.Errorf("%s: not JSON: %s", line, strings.TrimSpace(cause))
 }
 
-// smallest is a whole configuration file. Its node makes its own admin key.
-const smallest = `{"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]}}`
+// minimalConfig is a whole configuration file. Its node makes its own admin key.
+const minimalConfig = `{"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]}}`
 
-// nodeHere is the node that this machine runs if nobody says which: the only one, the one with the machine's short host name, or
+// detectNodeID is the node that this machine runs if nobody says which: the only one, the one with the machine's short host name, or
 // the only one at an address of this machine. It is empty if there is none.
-func (c *config) nodeHere() string {
+func (c *config) detectNodeID() string {
 	if len(c.Cluster.Nodes) == 1 {
 		return c.Cluster.Nodes[0].Id
 	}
-	if named := c.node(hostName()).Id; named != "" {
+	if named := c.node(shortHostname()).Id; named != "" {
 		return named
 	}
 	var here []string
 	for _, n := range c.Cluster.Nodes {
-		if isOwnAddress(n.Address) {
+		if isLocalAddress(n.Address) {
 			here = append(here, n.Id)
 		}
 	}
@@ -251,12 +251,12 @@ func (c *config) nodeHere() string {
 	return here[0]
 }
 
-// isOwnAddress reports whether an address is this machine's: one of its IP addresses, or its name.
-func isOwnAddress(address string) bool {
+// isLocalAddress reports whether an address is this machine's: one of its IP addresses, or its name.
+func isLocalAddress(address string) bool {
 	ip := net.ParseIP(address)
 	if ip == nil {
 		name, _, _ := strings.Cut(address, ".")
-		return strings.EqualFold(name, hostName())
+		return strings.EqualFold(name, shortHostname())
 	}
 	own, _ := net.InterfaceAddrs() // without them it is none
 	return slices.ContainsFunc(own, func(a net.Addr) bool {
@@ -265,8 +265,8 @@ func isOwnAddress(address string) bool {
 	})
 }
 
-// hostName is the short name of this machine.
-func hostName() string {
+// shortHostname is the short name of this machine.
+func shortHostname() string {
 	name, _ := os.Hostname()
 	short, _, _ := strings.Cut(name, ".")
 	return short
@@ -292,8 +292,8 @@ func (c *config) addresses() (all []string) {
 	return all
 }
 
-// dir is the node's own data directory.
-func (c *config) dir() string { return filepath.Join(c.Storage.DataPath, c.Cluster.NodeId) }
+// nodeDir is the node's own data directory.
+func (c *config) nodeDir() string { return filepath.Join(c.Storage.DataPath, c.Cluster.NodeId) }
 
 // scheme is that of the API's URLs.
 func (c *config) scheme() string {
@@ -308,38 +308,38 @@ func (c *config) requestTimeout() time.Duration {
 	return time.Duration(c.Cluster.RequestTimeout) * time.Millisecond
 }
 
-// logger writes to standard error. With CONFMAN_DEBUG set it writes the lines below Info, too.
-func (c *config) logger() *slog.Logger {
+// newLogger writes to standard error. With CONFMAN_DEBUG set it writes the lines below Info, too.
+func (c *config) newLogger() *slog.Logger {
 	opts := &slog.HandlerOptions{}
 	if os.Getenv("CONFMAN_DEBUG") != "" {
 		opts.Level = slog.LevelDebug
 	}
 	var h slog.Handler = slog.NewTextHandler(os.Stderr, opts)
-	if c.format == "json" {
+	if c.logFormat == "json" {
 		h = slog.NewJSONHandler(os.Stderr, opts)
 	}
 	return slog.New(h).With("node", c.Cluster.NodeId)
 }
 
-// ownFiles is how many open files are reserved for the node's own files and the connections between nodes.
-const ownFiles = 1024
+// reservedFiles is how many open files are reserved for the node's own files and the connections between nodes.
+const reservedFiles = 1024
 
-// connections is how many clients are let in at once: as many as Limits.MaxConnections allows, or fewer where the
+// connectionLimit is how many clients are let in at once: as many as Limits.MaxConnections allows, or fewer where the
 // process may not open so many files. Without files for itself a node would leave its cluster.
-func (c *config) connections() int {
+func (c *config) connectionLimit() int {
 	wanted := c.Limits.MaxConnections
-	files, err := mostFiles()
-	if err != nil || uint64(wanted+ownFiles) <= files {
+	files, err := maxOpenFiles()
+	if err != nil || uint64(wanted+reservedFiles) <= files {
 		return wanted
 	}
-	return max(int(files)-ownFiles, int(files)/2)
+	return max(int(files)-reservedFiles, int(files)/2)
 }
 
-// maxWait is the longest time for which an answer may be held, whatever Limits.MaxWait says.
-const maxWait = 5 * time.Minute
+// maxLongPoll is the longest time for which an answer may be held, whatever Limits.MaxWait says.
+const maxLongPoll = 5 * time.Minute
 
-// holdTime is how long an answer may be held until something changes. It is 0 if the member is none.
-func (c *config) holdTime() time.Duration {
+// longPollLimit is how long an answer may be held until something changes. It is 0 if the member is none.
+func (c *config) longPollLimit() time.Duration {
 	d, _ := time.ParseDuration(c.Limits.MaxWait)
 	return d
 }
@@ -351,10 +351,10 @@ const adminKeyFile = "admin.key"
 // configuration file keeps its ports by it.
 const addressFile = "address"
 
-func (c *config) addressPath() string { return filepath.Join(c.dir(), addressFile) }
+func (c *config) addressPath() string { return filepath.Join(c.nodeDir(), addressFile) }
 
-// keepPorts gives a node without a configuration file the ports that it had before.
-func (c *config) keepPorts() {
+// restorePorts gives a node without a configuration file the ports that it had before.
+func (c *config) restorePorts() {
 	text, _ := os.ReadFile(c.addressPath())
 	_, port, _ := strings.Cut(strings.TrimSpace(string(text)), "127.0.0.1:")
 	if api, err := strconv.Atoi(port); err == nil {
@@ -363,11 +363,11 @@ func (c *config) keepPorts() {
 	}
 }
 
-// ownKey gives a node that is alone and has no API keys its admin key, and keeps the address at which the key counts. made says that the key was made now.
-func (c *config) ownKey() (made bool, err error) {
-	path := filepath.Join(c.dir(), adminKeyFile)
-	if !c.ownsKey {
-		return false, c.forgetOwnKey(path)
+// loadAdminKey gives a node that is alone and has no API keys its admin key, and keeps the address at which the key counts. made says that the key was made now.
+func (c *config) loadAdminKey() (made bool, err error) {
+	path := filepath.Join(c.nodeDir(), adminKeyFile)
+	if !c.generatesAdminKey {
+		return false, c.retireAdminKey(path)
 	}
 	at := c.scheme() + hostPort(c.self().Address, c.self().ApiPort) + "\n"
 	if err := writeFileSync(c.addressPath(), []byte(at)); err != nil {
@@ -390,8 +390,8 @@ func (c *config) ownKey() (made bool, err error) {
 	return made, nil
 }
 
-// forgetOwnKey makes commands on this machine pass over the key that a node has made itself before it had a configuration with others.
-func (c *config) forgetOwnKey(path string) error {
+// retireAdminKey makes commands on this machine pass over the key that a node has made itself before it had a configuration with others.
+func (c *config) retireAdminKey(path string) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -406,22 +406,22 @@ func (c *config) forgetOwnKey(path string) error {
 	return writeFileSync(c.addressPath(), nil)
 }
 
-// check validates c and fills in its derived fields. The error starts with the invalid field.
-func (c *config) check() error {
+// validate validates c and fills in its derived fields. The error starts with the invalid field.
+func (c *config) validate() error {
 	for _, check := range []func() error{
-		c.checkCluster, c.checkNumbers, c.checkPaths, c.checkKeys, c.validateIssuers, c.readSecrets, c.readProxies,
+		c.validateCluster, c.validateRanges, c.validatePaths, c.validateAPIKeys, c.validateIssuers, c.parseSecrets, c.parseProxies,
 	} {
 		if err := check(); err != nil {
 			return err
 		}
 	}
-	if c.ownsKey && len(c.secrets) == 0 {
+	if c.generatesAdminKey && len(c.secrets) == 0 {
 		c.secrets = []nodeSecret{random256()} // as without a file
 	}
 	return nil
 }
 
-func (c *config) checkPaths() error {
+func (c *config) validatePaths() error {
 	if c.Storage.DataPath == "" {
 		return errors.New("Storage.DataPath: empty; leave it out for ./data")
 	}
@@ -434,13 +434,13 @@ func (c *config) checkPaths() error {
 // hasSecret reports whether the file gives the cluster a secret.
 func (c *config) hasSecret() bool { return c.Cluster.Secret != nil || c.Cluster.Secrets != nil }
 
-func (c *config) checkCluster() error {
+func (c *config) validateCluster() error {
 	nodes := c.Cluster.Nodes
 	if len(nodes) == 0 {
 		return errors.New("Cluster.Nodes: missing; list every node with Id, Address, ApiPort and RaftPort")
 	}
 	for i, n := range nodes {
-		if err := n.check(nodes[:i]); err != nil {
+		if err := n.validate(nodes[:i]); err != nil {
 			return fmt.Errorf("Cluster.Nodes[%d].%w", i, err)
 		}
 	}
@@ -454,13 +454,13 @@ func (c *config) checkCluster() error {
 	if listen == "" || net.ParseIP(listen) != nil {
 		return nil
 	}
-	if err := checkHost(listen); err != nil {
+	if err := validateHost(listen); err != nil {
 		return fmt.Errorf("Cluster.Listen: %w", err)
 	}
 	return nil
 }
 
-func (c *config) checkNumbers() error {
+func (c *config) validateRanges() error {
 	for _, m := range []struct {
 		name               string
 		value, least, most int
@@ -483,7 +483,7 @@ func (c *config) checkNumbers() error {
 			return fmt.Errorf("%s: %d must be %d to %d", m.name, m.value, m.least, m.most)
 		}
 	}
-	if c.holdTime() < time.Second || c.holdTime() > maxWait {
+	if c.longPollLimit() < time.Second || c.longPollLimit() > maxLongPoll {
 		return fmt.Errorf("Limits.MaxWait: %q must be a time such as 55s, from 1s to 5m", c.Limits.MaxWait)
 	}
 	if c.Limits.MaxBodyBytes < c.Limits.MaxValueBytes {
@@ -492,10 +492,10 @@ func (c *config) checkNumbers() error {
 	return nil
 }
 
-func (c *config) checkKeys() error {
+func (c *config) validateAPIKeys() error {
 	isAlone := len(c.Cluster.Nodes) == 1 && isLoopback(c.self().Address)
-	c.ownsKey = isAlone && len(c.Auth.ApiKeys) == 0
-	if len(c.Auth.ApiKeys) == 0 && !c.ownsKey {
+	c.generatesAdminKey = isAlone && len(c.Auth.ApiKeys) == 0
+	if len(c.Auth.ApiKeys) == 0 && !c.generatesAdminKey {
 		return errors.New("Auth.ApiKeys: missing; without a key nobody can use the API")
 	}
 	places := map[string]int{} // by digest
@@ -513,19 +513,19 @@ func (c *config) checkKeys() error {
 	return nil
 }
 
-// check finds what is wrong with a node, or what it has in common with one of others. The error begins with the
+// validate finds what is wrong with a node, or what it has in common with one of others. The error begins with the
 // member's name.
-func (n nodeConfig) check(others []nodeConfig) error {
-	if !nodeID.MatchString(n.Id) {
-		return fmt.Errorf("Id: %q must match %s", n.Id, nodeID)
+func (n nodeConfig) validate(others []nodeConfig) error {
+	if !validNodeID.MatchString(n.Id) {
+		return fmt.Errorf("Id: %q must match %s", n.Id, validNodeID)
 	}
-	if err := checkHost(n.Address); err != nil {
+	if err := validateHost(n.Address); err != nil {
 		return fmt.Errorf("Address: %w", err)
 	}
-	if err := n.checkPort("ApiPort", n.ApiPort, others); err != nil {
+	if err := n.validatePort("ApiPort", n.ApiPort, others); err != nil {
 		return err
 	}
-	if err := n.checkPort("RaftPort", n.RaftPort, others); err != nil {
+	if err := n.validatePort("RaftPort", n.RaftPort, others); err != nil {
 		return err
 	}
 	if n.ApiPort == n.RaftPort {
@@ -539,7 +539,7 @@ func (n nodeConfig) check(others []nodeConfig) error {
 	return nil
 }
 
-func (n nodeConfig) checkPort(name string, port int, others []nodeConfig) error {
+func (n nodeConfig) validatePort(name string, port int, others []nodeConfig) error {
 	if port < 1 || port > 65535 {
 		return fmt.Errorf("%s: %d must be 1 to 65535", name, port)
 	}
@@ -552,11 +552,11 @@ func (n nodeConfig) checkPort(name string, port int, others []nodeConfig) error 
 	return nil
 }
 
-// nodeID is what a node may be called. It names a directory.
-var nodeID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
+// validNodeID is what a node may be called. It names a directory.
+var validNodeID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
-// checkHost refuses an address by which other nodes cannot find this one.
-func checkHost(host string) error {
+// validateHost refuses an address by which other nodes cannot find this one.
+func validateHost(host string) error {
 	ip := net.ParseIP(host)
 	if ip != nil && ip.IsUnspecified() {
 		return fmt.Errorf("%s is no node's own address; listen on it with Cluster.Listen", host)
@@ -565,7 +565,7 @@ func checkHost(host string) error {
 		return nil
 	}
 	isTooLong := len(host) > 253
-	if isTooLong || invalidLabel.MatchString(host) || !validHost.MatchString(host) || mistypedIP.MatchString(host) {
+	if isTooLong || invalidLabel.MatchString(host) || !validHost.MatchString(host) || numericTLD.MatchString(host) {
 		return fmt.Errorf("%q is neither an IP address nor a host name", host)
 	}
 	return nil
@@ -576,11 +576,11 @@ var validHost = regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?\
 // invalidLabel matches a host name with a label that is empty or exceeds the DNS limit of 63 bytes.
 var invalidLabel = regexp.MustCompile(`\.\.|[^.]{64}`)
 
-// mistypedIP matches what no name ends in: a last part of digits alone, as in 10.0.1.300.
-var mistypedIP = regexp.MustCompile(`(^|\.)[0-9]+\.?$`)
+// numericTLD matches what no name ends in: a last part of digits alone, as in 10.0.1.300.
+var numericTLD = regexp.MustCompile(`(^|\.)[0-9]+\.?$`)
 
-// readProxies parses TrustedProxies into c.proxies.
-func (c *config) readProxies() error {
+// parseProxies parses TrustedProxies into c.proxies.
+func (c *config) parseProxies() error {
 	for i, text := range c.TrustedProxies {
 		one, err := netip.ParseAddr(text)
 		isOne := err == nil && one.Zone() == ""
@@ -599,8 +599,8 @@ func (c *config) readProxies() error {
 	return nil
 }
 
-// readSecrets parses Cluster.Secret or Cluster.Secrets, which may both be absent, into c.secrets.
-func (c *config) readSecrets() error {
+// parseSecrets parses Cluster.Secret or Cluster.Secrets, which may both be absent, into c.secrets.
+func (c *config) parseSecrets() error {
 	one, several := c.Cluster.Secret, c.Cluster.Secrets
 	switch {
 	case one != nil && several != nil:
@@ -608,14 +608,14 @@ func (c *config) readSecrets() error {
 	case several != nil && len(several) == 0:
 		return errors.New("Cluster.Secrets: empty; leave it out for a cluster without a secret")
 	case one != nil:
-		s, err := parseSecret(*one)
+		s, err := parseNodeSecret(*one)
 		if err != nil {
 			return fmt.Errorf("Cluster.Secret: %w", err)
 		}
 		c.secrets = []nodeSecret{s}
 	}
 	for i, text := range several {
-		s, err := parseSecret(text)
+		s, err := parseNodeSecret(text)
 		if err != nil {
 			return fmt.Errorf("Cluster.Secrets[%d]: %w", i, err)
 		}
@@ -638,8 +638,8 @@ func (c *config) bootstrapAdvice() string {
 	return ""
 }
 
-// warn logs what is allowed in a configuration but unwise.
-func (c *config) warn(log *slog.Logger) {
+// logWarnings logs what is allowed in a configuration but unwise.
+func (c *config) logWarnings(log *slog.Logger) {
 	upper, lower := c.Cluster.UpperElectionTimeout, c.Cluster.LowerElectionTimeout
 	if upper != 0 && upper != 2*lower {
 		log.Warn("Cluster.UpperElectionTimeout is not used: it is always twice LowerElectionTimeout; leave it out")
@@ -662,7 +662,7 @@ func (c *config) warn(log *slog.Logger) {
 	}
 
 	for _, file := range []string{c.file, c.Tls.Cert, c.Tls.Key} {
-		if isMount(file) {
+		if isMountPoint(file) {
 			log.Warn("a file is mounted by itself, so the node does not see another one that replaces it; mount its directory", "file", file)
 		}
 	}
@@ -674,24 +674,24 @@ func (c *config) warn(log *slog.Logger) {
 	}
 }
 
-// warnOfLoopback logs that the other nodes do not reach this one where it listens, because this machine takes its own
+// warnIfBoundToLoopback logs that the other nodes do not reach this one where it listens, because this machine takes its own
 // name for a loopback address. Debian's /etc/hosts says so: 127.0.1.1.
-func (c *config) warnOfLoopback(log *slog.Logger, listens net.Addr) {
+func (c *config) warnIfBoundToLoopback(log *slog.Logger, listens net.Addr) {
 	own := c.self().Address
 	isOwnName := c.Cluster.Listen == "" && net.ParseIP(own) == nil && !isLoopback(own)
 	at, ok := listens.(*net.TCPAddr)
 	if !ok || !at.IP.IsLoopback() || !isOwnName {
 		return
 	}
-	isElsewhere := func(n nodeConfig) bool { return n.Id != c.Cluster.NodeId && n.isElsewhere() }
+	isElsewhere := func(n nodeConfig) bool { return n.Id != c.Cluster.NodeId && n.isRemote() }
 	if slices.ContainsFunc(c.Cluster.Nodes, isElsewhere) {
 		log.Warn("the other nodes do not reach this one, because this machine takes its own name for a loopback address; "+
 			"set Cluster.Listen, for example to 0.0.0.0", "address", own, "listens", at.IP.String())
 	}
 }
 
-// isElsewhere reports whether a node is at an address of another machine, as far as this one knows.
-func (n nodeConfig) isElsewhere() bool {
+// isRemote reports whether a node is at an address of another machine, as far as this one knows.
+func (n nodeConfig) isRemote() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	places, _ := net.DefaultResolver.LookupIPAddr(ctx, n.Address)
@@ -710,12 +710,12 @@ func isLoopback(host string) bool {
 // nodeSecret can be every node.
 type nodeSecret []byte
 
-// minSecret is how many bytes a secret has at least, as many as the keys that are made of it.
-const minSecret = 32
+// minSecretBytes is how many bytes a secret has at least, as many as the keys that are made of it.
+const minSecretBytes = 32
 
-// parseSecret reads a secret in hex or in base64 of either alphabet, padded or not. A text that can be both is hex. The
+// parseNodeSecret reads a secret in hex or in base64 of either alphabet, padded or not. A text that can be both is hex. The
 // error holds nothing of the text.
-func parseSecret(text string) (nodeSecret, error) {
+func parseNodeSecret(text string) (nodeSecret, error) {
 	b, err := hex.DecodeString(text)
 	if err != nil {
 		usual := strings.NewReplacer("-", "+", "_", "/").Replace(strings.TrimRight(text, "="))
@@ -724,14 +724,14 @@ func parseSecret(text string) (nodeSecret, error) {
 	if err != nil || strings.ContainsAny(text, "\r\n") { // base64 skips line ends
 		return nil, errors.New("neither base64 nor hex")
 	}
-	if len(b) < minSecret {
-		return nil, fmt.Errorf("%d bytes; at least %d are needed, drawn at random", len(b), minSecret)
+	if len(b) < minSecretBytes {
+		return nil, fmt.Errorf("%d bytes; at least %d are needed, drawn at random", len(b), minSecretBytes)
 	}
 	return b, nil
 }
 
-// nodeKey makes the key of a node.
-func (s nodeSecret) nodeKey(id string) ed25519.PrivateKey {
+// deriveKey makes the key of a node.
+func (s nodeSecret) deriveKey(id string) ed25519.PrivateKey {
 	seed, err := hkdf.Key(sha256.New, s, nil, "confman node key 1 "+id, ed25519.SeedSize)
 	if err != nil {
 		panic(err) // the length is wrong, and it is a constant
@@ -749,35 +749,35 @@ func (s *server) reload() {
 		s.log.Warn("SIGHUP: there is no configuration file to read again")
 		return
 	}
-	next, err := s.readAgain()
+	next, err := s.reloadConfig()
 	if err != nil {
 		s.log.Error("the configuration file has a mistake; what was read before stays in effect", "error", err)
 		return
 	}
-	next.warn(s.log)
+	next.logWarnings(s.log)
 	s.auth.reconfigure(next)
 
-	changed := changedMembers("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
+	changed := changedFields("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
 	if len(changed) > 0 {
 		s.log.Warn("changed in the configuration file, but in effect after the next start only", "members", strings.Join(changed, " "))
 	}
 	s.log.Info("configuration file read again", "keys", len(next.Auth.ApiKeys), "secrets", len(next.secrets))
 }
 
-// reloaded are the members that SIGHUP puts into effect. Whatever else has changed in the file waits for the next
+// reloadableFields are the members that SIGHUP puts into effect. Whatever else has changed in the file waits for the next
 // start.
-var reloaded = []string{"Auth", "Cluster.Secret", "Cluster.Secrets"}
+var reloadableFields = []string{"Auth", "Cluster.Secret", "Cluster.Secrets"}
 
-// readAgain reads the configuration file, and makes its secrets the ones that the nodes prove to each other.
-func (s *server) readAgain() (*config, error) {
-	next, err := configure(s.cfg.args)
+// reloadConfig reads the configuration file, and makes its secrets the ones that the nodes prove to each other.
+func (s *server) reloadConfig() (*config, error) {
+	next, err := parseServerArgs(s.cfg.args)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := next.ownKey(); err != nil {
+	if _, err := next.loadAdminKey(); err != nil {
 		return nil, err
 	}
-	if s.cfg.ownsKey && len(next.secrets) == 0 {
+	if s.cfg.generatesAdminKey && len(next.secrets) == 0 {
 		next.secrets = s.cfg.secrets // its own, which no other node needs to know
 	}
 	hadSecret := s.node.network.ring.Load() != nil
@@ -787,16 +787,16 @@ func (s *server) readAgain() (*config, error) {
 	return next, s.node.network.setSecrets(next.secrets)
 }
 
-// changedMembers names the members that differ between a and b, except those in reloaded. path is the name of the struct
+// changedFields names the members that differ between a and b, except those in reloaded. path is the name of the struct
 // itself.
-func changedMembers(path string, a, b reflect.Value) (names []string) {
+func changedFields(path string, a, b reflect.Value) (names []string) {
 	for i := range a.NumField() {
 		f := a.Type().Field(i)
 		name := strings.TrimPrefix(path+"."+f.Tag.Get("json"), ".")
 		switch {
-		case !f.IsExported() || slices.Contains(reloaded, name):
+		case !f.IsExported() || slices.Contains(reloadableFields, name):
 		case f.Type.Kind() == reflect.Struct:
-			names = append(names, changedMembers(name, a.Field(i), b.Field(i))...)
+			names = append(names, changedFields(name, a.Field(i), b.Field(i))...)
 		case !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()):
 			names = append(names, name)
 		}

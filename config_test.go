@@ -15,8 +15,8 @@ import (
 	"testing"
 )
 
-// sample is the configuration file of the contract, as it stands there.
-const sample = `{
+// sampleConfig is the configuration file of the contract, as it stands there.
+const sampleConfig = `{
   "Cluster": {
     "NodeId": "node1",
     "Nodes": [
@@ -39,19 +39,19 @@ func writeFile(tb testing.TB, path, text string) {
 	}
 }
 
-// loadSample loads the sample with one thing replaced.
-func loadSample(tb testing.TB, old, new string) (*config, error) {
+// loadSampleConfig loads the sample with one thing replaced.
+func loadSampleConfig(tb testing.TB, old, new string) (*config, error) {
 	tb.Helper()
-	if !strings.Contains(sample, old) {
+	if !strings.Contains(sampleConfig, old) {
 		tb.Fatalf("the sample does not hold %q", old)
 	}
 	path := filepath.Join(tb.TempDir(), "sample.json")
-	writeFile(tb, path, strings.Replace(sample, old, new, 1))
+	writeFile(tb, path, strings.Replace(sampleConfig, old, new, 1))
 	return loadConfig(path, "")
 }
 
-// wantMistake expects an error on one line that names the file and the member, and shows no key.
-func wantMistake(tb testing.TB, err error, want string) {
+// wantConfigError expects an error on one line that names the file and the member, and shows no key.
+func wantConfigError(tb testing.TB, err error, want string) {
 	tb.Helper()
 	if !errors.Is(err, errUsage) {
 		tb.Errorf("the error is %v, want a mistake in %q", err, want)
@@ -65,9 +65,9 @@ func wantMistake(tb testing.TB, err error, want string) {
 	}
 }
 
-// TestSample: the contract's file loads as it stands, for each of its nodes. So does one with the older names of the
+// TestSampleConfig: the contract's file loads as it stands, for each of its nodes. So does one with the older names of the
 // election timeouts, one in small letters, and the files that come with the program.
-func TestSample(t *testing.T) {
+func TestSampleConfig(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct{ old, new string }{
 		{"", ""},
@@ -75,18 +75,18 @@ func TestSample(t *testing.T) {
 		{`"NodeId"`, `"LowerElectionTimeout": 700, "NodeId"`},
 		{`"NodeId"`, `"LowerElectionTimeout": 300, "UpperElectionTimeout": 500, "NodeId"`},
 		{`"NodeId"`, `"Forward": false, "RequestTimeout": 5000, "MaxStaleness": 5000, "Listen": "0.0.0.0", "NodeId"`},
-		{sample, "// Three nodes.\n" + strings.NewReplacer(`"./data"`, `"./data", /* on the fast disk */`, "5001}\n", "5001}, // and no other\n").Replace(sample)},
-		{sample, regexp.MustCompile(`"[A-Za-z]+":`).ReplaceAllStringFunc(sample, strings.ToLower)},
+		{sampleConfig, "// Three nodes.\n" + strings.NewReplacer(`"./data"`, `"./data", /* on the fast disk */`, "5001}\n", "5001}, // and no other\n").Replace(sampleConfig)},
+		{sampleConfig, regexp.MustCompile(`"[A-Za-z]+":`).ReplaceAllStringFunc(sampleConfig, strings.ToLower)},
 	} {
-		c, err := loadSample(t, m.old, m.new)
+		c, err := loadSampleConfig(t, m.old, m.new)
 		if err != nil {
 			t.Errorf("with %q: %v", m.new, err)
-		} else if me := c.self(); me.Address != "10.0.1.10" || me.RaftPort != 5001 || c.dir() != "data/node1" || c.apiKeys()[0].Principal != "svc@prod" {
+		} else if me := c.self(); me.Address != "10.0.1.10" || me.RaftPort != 5001 || c.nodeDir() != "data/node1" || c.apiKeys()[0].Principal != "svc@prod" {
 			t.Errorf("with %q it is read as %+v", m.new, c)
 		}
 	}
 	path := filepath.Join(t.TempDir(), "sample.json")
-	writeFile(t, path, sample)
+	writeFile(t, path, sampleConfig)
 	for _, file := range []string{path, "testdata/cluster.json"} {
 		for _, id := range []string{"node1", "node2", "node3"} {
 			if c, err := loadConfig(file, id); err != nil || c.self().Id != id {
@@ -96,21 +96,21 @@ func TestSample(t *testing.T) {
 	}
 }
 
-// TestSmallest: a file that is missing is asked for with one that works. It may leave out what can be known without it.
-func TestSmallest(t *testing.T) {
+// TestMinimalConfig: a file that is missing is asked for with one that works. It may leave out what can be known without it.
+func TestMinimalConfig(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "sample.json")
-	_, err := configure([]string{"-config", file})
-	wantMistake(t, err, file+": no such file or directory; bring it back")
+	_, err := parseServerArgs([]string{"-config", file})
+	wantConfigError(t, err, file+": no such file or directory; bring it back")
 
 	_, rest, _ := strings.Cut(err.Error(), " write ")
 	writeFile(t, file, strings.TrimSuffix(rest, " into it"))
-	c, err := configure([]string{"-config", file})
+	c, err := parseServerArgs([]string{"-config", file})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.self().Id != "node1" || !c.ownsKey || len(c.secrets) != 1 {
-		t.Errorf("%+v makes its key: %t, and has %d secrets", c.self(), c.ownsKey, len(c.secrets))
+	if c.self().Id != "node1" || !c.generatesAdminKey || len(c.secrets) != 1 {
+		t.Errorf("%+v makes its key: %t, and has %d secrets", c.self(), c.generatesAdminKey, len(c.secrets))
 	}
 
 	host, err := os.Hostname()
@@ -118,13 +118,13 @@ func TestSmallest(t *testing.T) {
 		t.Fatal(err)
 	}
 	host, _, _ = strings.Cut(host, ".")
-	_, err = loadSample(t, `"NodeId": "node1",`, "")
+	_, err = loadSampleConfig(t, `"NodeId": "node1",`, "")
 	if err == nil || errors.Is(err, errUsage) { // or systemd would not start it again when the machine gets its name
 		t.Errorf("without a node of this machine's name the error is %v, want one that is no mistake", err)
 	} else {
 		mustContain(t, err.Error(), "sample.json: Cluster.NodeId: missing", host)
 	}
-	writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "node2", host).Replace(sample))
+	writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "node2", host).Replace(sampleConfig))
 	if c, err = loadConfig(file, ""); err != nil || c.self().Id != host {
 		t.Errorf("this machine, %s, is node %+v: %v", host, c, err)
 	}
@@ -135,7 +135,7 @@ func TestSmallest(t *testing.T) {
 		{"127.0.0.1", host, ""}, // both are here
 		{"10.0.1.10", "node2.example.com", ""},
 	} {
-		writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "10.0.1.10", m.first, "10.0.1.11", m.second).Replace(sample))
+		writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "10.0.1.10", m.first, "10.0.1.11", m.second).Replace(sampleConfig))
 		c, err = loadConfig(file, "")
 		if (err == nil) != (m.want != "") || err == nil && c.self().Id != m.want {
 			t.Errorf("with nodes at %s and %s this machine is %+v (%v), want %q", m.first, m.second, c, err, m.want)
@@ -143,8 +143,8 @@ func TestSmallest(t *testing.T) {
 	}
 }
 
-// TestInUse: a second process with the same data or with a port that is taken ends at once. It names the process that has them, on one line.
-func TestInUse(t *testing.T) {
+// TestDirectoryOrPortInUse: a second process with the same data or with a port that is taken ends at once. It names the process that has them, on one line.
+func TestDirectoryOrPortInUse(t *testing.T) {
 	t.Parallel()
 	first := sharedNode(t)
 	was := first.put(t, "in-use", "k", "v")
@@ -173,9 +173,9 @@ func TestInUse(t *testing.T) {
 	}
 }
 
-// TestReload: SIGHUP puts the keys of the file into effect, all or none. It names what waits for the next start, and reads the file as the start did,
+// TestConfigReload: SIGHUP puts the keys of the file into effect, all or none. It names what waits for the next start, and reads the file as the start did,
 // with the flags that replace its members. A node that is starting is not ended by it.
-func TestReload(t *testing.T) {
+func TestConfigReload(t *testing.T) {
 	t.Parallel()
 	const nextKey = "cm_test_next_Vr2bHs6x"
 	c := newCluster(t, 1)
@@ -280,7 +280,7 @@ func TestClientIP(t *testing.T) {
 		if m.trusted != "" {
 			c.TrustedProxies = []string{m.trusted}
 		}
-		if err := c.readProxies(); err != nil {
+		if err := c.parseProxies(); err != nil {
 			t.Fatal(err)
 		}
 		r := &http.Request{RemoteAddr: m.remote, Header: http.Header{}}
@@ -293,8 +293,8 @@ func TestClientIP(t *testing.T) {
 	}
 }
 
-// TestMistakes: a mistake in the configuration file is one line that names the file and the member.
-func TestMistakes(t *testing.T) {
+// TestInvalidConfig: a mistake in the configuration file is one line that names the file and the member.
+func TestInvalidConfig(t *testing.T) {
 	t.Parallel()
 	const key = `{"Key": "confman_prod_abc123", "Name": "Production Service", "Principal": "svc@prod", "Role": "admin"}`
 	const cluster, limits = `"NodeId": "node1",`, `"Storage"` // before these stands what is added
@@ -309,8 +309,8 @@ func TestMistakes(t *testing.T) {
 		{cluster, `"Forward": null, ` + cluster, "Cluster.Forward: null"},
 		{`"Auth": {`, `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "github", "Url": "https://token.actions.githubusercontent.com"}], `, "Auth.Issuers[0].Claims: missing"},
 		{cluster, `"members": ["10.0.1.10:5000"], ` + cluster, "Cluster.members: unknown member"},
-		{sample, `{"Cluster": {"NodeId": "node1"}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
-		{sample, `{"Cluster": {"NodeId": "node1", "Nodes": []}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
+		{sampleConfig, `{"Cluster": {"NodeId": "node1"}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
+		{sampleConfig, `{"Cluster": {"NodeId": "node1", "Nodes": []}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
 		{`"ApiKeys": [` + "\n    " + key + "\n  ]", "", "Auth.ApiKeys: missing"},
 		{key, "", "Auth.ApiKeys: missing"},
 		{`"Id": "node2"`, `"Id": "Node1"`, "Cluster.Nodes[1].Id: there is a node node1"},
@@ -359,29 +359,29 @@ func TestMistakes(t *testing.T) {
 		{cluster, "/* the first of three", "not JSON: it ends early"},
 		{`"confman_prod_abc123"`, "confman_prod_abc123 // without quotes", "line 12: not JSON: invalid"},
 		{`"./data"}`, `"./data"};`, "line 10: not JSON"},
-		{sample, sample + "{}", "line 15: not JSON"},
-		{sample, strings.TrimRight(sample, "}\n "), "not JSON: it ends early"},
-		{sample, "", "not JSON: it ends early"},
+		{sampleConfig, sampleConfig + "{}", "line 15: not JSON"},
+		{sampleConfig, strings.TrimRight(sampleConfig, "}\n "), "not JSON: it ends early"},
+		{sampleConfig, "", "not JSON: it ends early"},
 	} {
-		_, err := loadSample(t, m.old, m.new)
-		wantMistake(t, err, m.want)
+		_, err := loadSampleConfig(t, m.old, m.new)
+		wantConfigError(t, err, m.want)
 	}
 	// The least and the most that each limit may be.
 	for _, l := range []string{
 		`"MaxValueBytes": 1, "MaxBodyBytes": 1, "MaxHeaderBytes": 4096, "MaxConnections": 16, "MaxStreams": 1, "MaxStreamsPerKey": 1, "AuthFailuresPerMinute": 1`,
 		`"MaxValueBytes": 4194304, "MaxBodyBytes": 8388608, "MaxHeaderBytes": 1048576, "MaxConnections": 1000000`,
 	} {
-		if _, err := loadSample(t, limits, `"Limits": {`+l+`}, `+limits); err != nil {
+		if _, err := loadSampleConfig(t, limits, `"Limits": {`+l+`}, `+limits); err != nil {
 			t.Errorf("%s: %v", l, err)
 		}
 	}
 }
 
-// TestWarnings: what is allowed but unwise is a warning that says what to do.
-func TestWarnings(t *testing.T) {
+// TestConfigWarnings: what is allowed but unwise is a warning that says what to do.
+func TestConfigWarnings(t *testing.T) {
 	t.Parallel()
 	const nodes, api, readable = "the nodes talk in plain text", "the API is served as plain text", "every user of this machine can read the configuration file"
-	local := regexp.MustCompile(`10\.0\.1\.1(\d)`).ReplaceAllString(sample, "127.0.0.$1")
+	local := regexp.MustCompile(`10\.0\.1\.1(\d)`).ReplaceAllString(sampleConfig, "127.0.0.$1")
 	secret := `"Secret": "` + clusterSecret + `", "NodeId"`
 	const digest = `"sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"`
 	for _, m := range []struct {
@@ -390,9 +390,9 @@ func TestWarnings(t *testing.T) {
 		mode       os.FileMode
 		want       []string
 	}{
-		{"on a network", sample, nil, 0o640, []string{nodes, api}},
-		{"on a network with a secret", sample, []string{`"NodeId"`, secret}, 0o600, []string{api}},
-		{"on a network with Tls", sample, []string{`"Storage"`, `"Tls": {"Cert": "a", "Key": "b"}, "Storage"`}, 0o600, []string{nodes}},
+		{"on a network", sampleConfig, nil, 0o640, []string{nodes, api}},
+		{"on a network with a secret", sampleConfig, []string{`"NodeId"`, secret}, 0o600, []string{api}},
+		{"on a network with Tls", sampleConfig, []string{`"Storage"`, `"Tls": {"Cert": "a", "Key": "b"}, "Storage"`}, 0o600, []string{nodes}},
 		{"on loopback", local, nil, 0o600, nil},
 		{"on loopback by name", local, []string{`"NodeId"`, `"Listen": "localhost", "NodeId"`}, 0o600, nil},
 		{"on every address", local, []string{`"NodeId"`, `"Listen": "0.0.0.0", "NodeId"`}, 0o600, []string{nodes, api}},
@@ -406,13 +406,13 @@ func TestWarnings(t *testing.T) {
 		if err := os.Chmod(path, m.mode); err != nil {
 			t.Fatal(err)
 		}
-		c, err := configure([]string{"-config", path})
+		c, err := parseServerArgs([]string{"-config", path})
 		if err != nil {
 			t.Errorf("%s: %v", m.name, err)
 			continue
 		}
 		var b strings.Builder
-		c.warn(slog.New(slog.NewTextHandler(&b, nil)))
+		c.logWarnings(slog.New(slog.NewTextHandler(&b, nil)))
 		got := b.String()
 		if strings.Count(got, "level=WARN") != len(m.want) || strings.Count(got, "\n") != len(m.want) {
 			t.Errorf("%s it warns %q, want %d warnings", m.name, got, len(m.want))
@@ -425,8 +425,8 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-// TestOwnNameOnLoopback: a node that listens where the others do not reach it says what to set.
-func TestOwnNameOnLoopback(t *testing.T) {
+// TestHostnameResolvesToLoopback: a node that listens where the others do not reach it says what to set.
+func TestHostnameResolvesToLoopback(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct {
 		own, other, listen, at string
@@ -438,26 +438,26 @@ func TestOwnNameOnLoopback(t *testing.T) {
 		{"node1", "192.0.2.2", "127.0.0.1", "127.0.0.1", false}, // as somebody wants it
 		{"127.0.0.1", "192.0.2.2", "", "127.0.0.1", false},
 	} {
-		c := defaults()
+		c := defaultConfig()
 		c.Cluster.NodeId = "node1"
 		c.Cluster.Nodes = []nodeConfig{{Id: "node2", Address: m.other}, {Id: "node1", Address: m.own}}
 		c.Cluster.Listen = m.listen
 		var b strings.Builder
-		c.warnOfLoopback(slog.New(slog.NewTextHandler(&b, nil)), &net.TCPAddr{IP: net.ParseIP(m.at)})
+		c.warnIfBoundToLoopback(slog.New(slog.NewTextHandler(&b, nil)), &net.TCPAddr{IP: net.ParseIP(m.at)})
 		if strings.Contains(b.String(), "set Cluster.Listen") != m.warns {
 			t.Errorf("%+v: it warns %q", m, b.String())
 		}
 	}
 }
 
-// TestSecretForms: a secret is the same in each of its forms. What is none, or too short, is refused with the member's name and nothing of what stood there.
-func TestSecretForms(t *testing.T) {
+// TestClusterSecretEncodings: a secret is the same in each of its forms. What is none, or too short, is refused with the member's name and nothing of what stood there.
+func TestClusterSecretEncodings(t *testing.T) {
 	t.Parallel()
 	raw := make([]byte, 33) // base64 of it needs no padding, of the first 32 it does
 	for i := range raw {
 		raw[i] = byte(255 - i) // in base64 with both letters in which the alphabets differ
 	}
-	load := func(member string) (*config, error) { return loadSample(t, `"NodeId"`, member+`, "NodeId"`) }
+	load := func(member string) (*config, error) { return loadSampleConfig(t, `"NodeId"`, member+`, "NodeId"`) }
 	for _, size := range []int{32, 33} {
 		for _, text := range []string{
 			base64.StdEncoding.EncodeToString(raw[:size]), base64.RawStdEncoding.EncodeToString(raw[:size]),
@@ -496,7 +496,7 @@ func TestSecretForms(t *testing.T) {
 		{`"Secret": "` + clusterSecret + `", "Secrets": ["` + otherSecret + `"]`, "Cluster.Secrets: excludes Cluster.Secret"},
 	} {
 		_, err := load(m.member)
-		wantMistake(t, err, m.want)
+		wantConfigError(t, err, m.want)
 		for _, part := range []string{"canary", "Canary", otherSecret[:8], "1234567890", hex.EncodeToString(raw[:8])} {
 			if err != nil && strings.Contains(err.Error(), part) {
 				t.Errorf("%s: the error shows it: %v", m.member, err)

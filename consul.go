@@ -186,7 +186,7 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 		separator: cmp.Or(params.Get("separator"), params.Get("seperator")), // Consul takes both spellings
 		raw:       params.Has("raw"),
 		level:     consistentRead,
-		wait:      maxWait,
+		wait:      maxLongPoll,
 	}
 	if params.Has("stale") {
 		q.level = staleRead
@@ -207,7 +207,7 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 		if err != nil {
 			return nil, errBadRequest.errorf("wait is not a time such as 55s or 5m")
 		}
-		if 0 < wait && wait < maxWait {
+		if 0 < wait && wait < maxLongPoll {
 			q.wait = wait
 		}
 	}

@@ -529,10 +529,10 @@ func TestInit(t *testing.T) {
 	if err != nil || cfg.Cluster.Listen != "0.0.0.0" || len(cfg.secrets) != 1 || cfg.Auth.ApiKeys[0].Key != configDigest(strings.TrimSpace(key)) {
 		t.Fatalf("the configuration is %+v, %v", cfg, err)
 	}
-	if flaws := certificateFlaws(cfg); flaws != nil {
+	if flaws := certificateProblems(cfg); flaws != nil {
 		t.Errorf("clients would refuse the certificate: %q", flaws)
 	}
-	first, err := readPair(cfg.Tls.Cert, cfg.Tls.Key)
+	first, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key)
 	if err != nil || len(first.Certificate) != 2 {
 		t.Fatalf("the chain has %d certificates, %v", len(first.Certificate), err)
 	}
@@ -564,11 +564,11 @@ func TestInit(t *testing.T) {
 
 	// A certificate for a name that somebody has added keeps it, and the next one, too.
 	for range 2 {
-		next, err := readPair(cfg.Tls.Cert, cfg.Tls.Key)
+		next, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := replaces(first, next); err != nil {
+		if err := checkReplacement(first, next); err != nil {
 			t.Errorf("a node would refuse the new certificate: %v", err)
 		}
 		for _, name := range cfg.addresses() {

@@ -217,13 +217,13 @@ func lockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = lock(f)
+	err = tryLockFile(f)
 	for range 10 { // a command may look whether this node runs
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			break
 		}
 		time.Sleep(10 * time.Millisecond)
-		err = lock(f)
+		err = tryLockFile(f)
 	}
 	if err != nil {
 		defer f.Close()
@@ -234,7 +234,7 @@ func lockDir(dir string) (*os.File, error) {
 		return nil, fmt.Errorf("data directory %s is in use by %s; stop that one first, or give this node another directory with -data", dir, holderOf(string(text)))
 	}
 
-	holder := fmt.Appendf(nil, "%d %s\n", os.Getpid(), processSpace())
+	holder := fmt.Appendf(nil, "%d %s\n", os.Getpid(), pidNamespace())
 	_, err = f.WriteAt(holder, 0)
 	if err := errors.Join(err, f.Truncate(int64(len(holder)))); err != nil {
 		f.Close()
@@ -250,14 +250,14 @@ func isServed(dir string) bool {
 		return false
 	}
 	defer f.Close()
-	return errors.Is(lock(f), syscall.EWOULDBLOCK)
+	return errors.Is(tryLockFile(f), syscall.EWOULDBLOCK)
 }
 
 // holderOf names the process that has written a lock file. In another container its number means nothing.
 func holderOf(text string) string {
 	pid, space, _ := strings.Cut(strings.TrimSpace(text), " ")
 	isOwn := pid == strconv.Itoa(os.Getpid()) // so it is another process that has the same number elsewhere
-	if isOwn || space != "" && space != processSpace() {
+	if isOwn || space != "" && space != pidNamespace() {
 		return "a process in another container, or outside of this one"
 	}
 	return "process " + pid
@@ -317,7 +317,7 @@ func checkOwner(dir string) error {
 			if d.Name() == "lost+found" { // of a volume
 				return fs.SkipDir
 			}
-			return mayRead(path)
+			return checkReadable(path)
 		})
 	}
 	if !errors.Is(err, fs.ErrPermission) {

@@ -369,7 +369,7 @@ func TestFullDisks(t *testing.T) {
 	c.nodes[0].put(t, "app", "probe", "x")
 	followers := c.followers()
 	restart := func(n *node, floor int) {
-		c.own(func(_ *node, doc map[string]any) { with("Storage", "MinFreeMiB", floor)(doc) })
+		c.writeNodeConfigs(func(_ *node, doc map[string]any) { with("Storage", "MinFreeMiB", floor)(doc) })
 		n.stop()
 		n.start()
 		c.ready()
@@ -490,19 +490,19 @@ func TestMountedFile(t *testing.T) {
 	}
 	dir := t.TempDir()
 	file, mounted := filepath.Join(dir, "sample.json"), filepath.Join(dir, "mounted.json")
-	writeFile(t, file, sample)
+	writeFile(t, file, sampleConfig)
 	writeFile(t, mounted, "")
 	if out, err := exec.Command("mount", "--bind", file, mounted).CombinedOutput(); err != nil {
 		t.Fatalf("needs a file that can be mounted: %v: %s", err, out)
 	}
 	t.Cleanup(func() { syscall.Unmount(mounted, unix.MNT_DETACH) })
 	for path, warns := range map[string]bool{file: false, mounted: true} {
-		c, err := configure([]string{"-config", path})
+		c, err := parseServerArgs([]string{"-config", path})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var b strings.Builder
-		c.warn(slog.New(slog.NewTextHandler(&b, nil)))
+		c.logWarnings(slog.New(slog.NewTextHandler(&b, nil)))
 		if strings.Contains(b.String(), "a file is mounted by itself") != warns {
 			t.Errorf("%s: it warns %q", path, b.String())
 		}

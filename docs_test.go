@@ -270,7 +270,7 @@ func TestManualConfiguration(t *testing.T) {
 		}
 		want = append(want, path+" "+preset)
 	}
-	walk("", reflect.ValueOf(*defaults()))
+	walk("", reflect.ValueOf(*defaultConfig()))
 	for _, r := range table(t, "docs/operations.md", "Member") {
 		got = append(got, strings.Trim(r[0], "`")+" "+append(found(r[1], "^`([^`]+)`$"), "")[0])
 	}
@@ -525,7 +525,7 @@ func TestDeploy(t *testing.T) {
 		for i, a := range args {
 			args[i] = strings.Replace(a, "/etc/confman/confman.json", "deploy/cluster/confman.json", 1)
 		}
-		cfg, err := configure(args)
+		cfg, err := parseServerArgs(args)
 		if err != nil || cfg.Storage.DataPath != data {
 			t.Fatalf("%s starts the program with %q, and so with data in %q: %v", where, args, data, err)
 		}
@@ -551,7 +551,7 @@ func TestDeploy(t *testing.T) {
 	alone := filepath.Join(t.TempDir(), "confman.json")
 	for where, file := range map[string]string{"the image": found(image, `(?m)^RUN echo '(.*)' >/out/confman.json$`)[0], "the package": text(t, "deploy/package/confman.json")} {
 		writeFile(t, alone, file)
-		if cfg, err := loadConfig(alone, ""); err != nil || !cfg.ownsKey {
+		if cfg, err := loadConfig(alone, ""); err != nil || !cfg.generatesAdminKey {
 			t.Errorf("%s has a configuration whose node makes no key: %v", where, err)
 		}
 	}
@@ -597,7 +597,7 @@ func TestDeploy(t *testing.T) {
 		if s.Restart != "unless-stopped" || !slices.Contains(s.Volumes, id+":/data") {
 			t.Errorf("service %s is not started again with its data: %+v", id, s)
 		}
-		if s.Ulimits.Nofile < cfg.Limits.MaxConnections+ownFiles {
+		if s.Ulimits.Nofile < cfg.Limits.MaxConnections+reservedFiles {
 			t.Errorf("service %s may open %d files, too few for Limits.MaxConnections", id, s.Ulimits.Nofile)
 		}
 		addresses = append(addresses, hostPort(cfg.self().Address, cfg.self().ApiPort))

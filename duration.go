@@ -22,8 +22,8 @@ var unitSeconds = map[string]float64{
 	"w": 7 * 86400, "week": 7 * 86400,
 }
 
-// century is the longest duration that commands accept, in seconds.
-const century = 100 * 366 * 86400
+// maxDurationSeconds is the longest duration that commands accept, in seconds.
+const maxDurationSeconds = 100 * 366 * 86400
 
 // parseSeconds parses a lowercase duration such as "30m", "1h30m", "1.5 hours" or "2 weeks". It
 // returns seconds because the API accepts more than the 292 years that a time.Duration holds.
@@ -54,9 +54,9 @@ func parseSeconds(text string) (seconds int64, ok bool) {
 // apiDuration is the syntax that every released server accepts: one integer and one unit.
 var apiDuration = regexp.MustCompile(`^[0-9]{1,9}[smhd]$`)
 
-// parseSpan parses a duration of the API, such as 90s or 7d. It returns seconds, or -1 if text is
+// parseAPIDuration parses a duration of the API, such as 90s or 7d. It returns seconds, or -1 if text is
 // invalid.
-func parseSpan(text string) int64 {
+func parseAPIDuration(text string) int64 {
 	if !apiDuration.MatchString(text) {
 		return -1
 	}
@@ -71,7 +71,7 @@ func parseDuration(text string) (time.Duration, error) {
 		return d, nil
 	}
 	seconds, ok := parseSeconds(normalizeWords(text))
-	if !ok || seconds > century {
+	if !ok || seconds > maxDurationSeconds {
 		return 0, errors.New("expected a duration such as 30s, 5m or 1d")
 	}
 	return time.Duration(seconds) * time.Second, nil

@@ -291,7 +291,7 @@ func near(t *testing.T, c *cluster, far *node) *node {
 	if leader := c.leader(); leader != far {
 		return leader
 	}
-	c.nodes[0].lead(t, c.nodes[0])
+	c.nodes[0].moveLeader(t, c.nodes[0])
 	return c.nodes[0]
 }
 

@@ -48,14 +48,14 @@ func writeFileSync(path string, data []byte) error {
 // replaceFile durably replaces a file that the user named. It follows symbolic links and preserves
 // the owner and permissions. Only the owner can read a new file.
 func replaceFile(name string, write func(*os.File) error) error {
-	path := linkTarget(name)
+	path := resolveSymlinks(name)
 	old, err := os.Stat(path)
 	exists := err == nil
 	if !exists && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if exists {
-		if err := mayReplace(path, old); err != nil {
+		if err := checkReplaceable(path, old); err != nil {
 			return fmt.Errorf("%s cannot be replaced: %w", name, err)
 		}
 	}
@@ -65,7 +65,7 @@ func replaceFile(name string, write func(*os.File) error) error {
 	}
 	err = writeAndRename(tmp, path, func(f *os.File) error {
 		if exists {
-			if err := keepRights(f, path, old); err != nil {
+			if err := copyPermissions(f, path, old); err != nil {
 				return err
 			}
 		}
@@ -80,8 +80,8 @@ func replaceFile(name string, write func(*os.File) error) error {
 	return syncDir(filepath.Dir(path))
 }
 
-// linkTarget returns the file that a name stands for, which need not be there yet.
-func linkTarget(name string) string {
+// resolveSymlinks returns the file that a name stands for, which need not be there yet.
+func resolveSymlinks(name string) string {
 	for range 40 { // as many links as a system follows
 		// Never clean a path that may contain links: "link/.." is the parent of the link's target.
 		dir, base := filepath.Split(name)
@@ -102,12 +102,12 @@ func linkTarget(name string) string {
 	return name
 }
 
-// mayReplace returns why a file should not be replaced.
-func mayReplace(path string, old fs.FileInfo) error {
+// checkReplaceable returns why a file should not be replaced.
+func checkReplaceable(path string, old fs.FileInfo) error {
 	if !old.Mode().IsRegular() {
 		return errors.New("it is not a file")
 	}
-	if hasOtherNames(old) {
+	if hasHardLinks(old) {
 		return errors.New("it has other names, under which it would stay as it is")
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0) // whoever may not write into it should not replace it

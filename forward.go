@@ -27,7 +27,7 @@ func (s *server) toLeader(c *request) (done bool, err error) {
 	if stage == serving && s.node.isLeader() {
 		return false, nil
 	}
-	if why := s.node.old.whyNotLead(); why != "" {
+	if why := s.node.old.blockReason(); why != "" {
 		return false, errNoLeader.errorf("this node takes no changes: %s", why)
 	}
 	if c.r.Header[headerForwarded] != nil {

@@ -109,7 +109,7 @@ func beNode(id string) {
 		}()
 	}
 	if os.Getenv("TEST_IS_HOST") != "" {
-		containerMarks = nil // this machine may be a container itself
+		containerMarkers = nil // this machine may be a container itself
 	}
 	count := make(chan os.Signal, 1)
 	signal.Notify(count, syscall.SIGUSR1)
@@ -420,7 +420,7 @@ func (c *cluster) configure(edits ...edit) {
 func (c *cluster) requestTimeout() time.Duration {
 	ms, ok := c.doc["Cluster"].(map[string]any)["RequestTimeout"].(int)
 	if !ok {
-		ms = defaults().Cluster.RequestTimeout
+		ms = defaultConfig().Cluster.RequestTimeout
 	}
 	return time.Duration(ms) * time.Millisecond
 }
@@ -1195,7 +1195,7 @@ func unset(ns, key string) *command {
 
 // newReader makes a server of a writer's store, for reads with ?stale.
 func newReader(w *writer) *server {
-	cfg := defaults()
+	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
 	cfg.Auth.ApiKeys = []keyConfig{{Key: adminKey, Name: "Operators", Role: "admin"}}
 	log := slog.New(slog.DiscardHandler)

@@ -27,8 +27,8 @@ func serveHealth(c *request) error {
 	return c.sendJSON(http.StatusOK, []byte(`{"status":"healthy"}`))
 }
 
-// ready serves the readiness check.
-func (s *server) ready(c *request) error { return s.checkReadiness().send(c) }
+// serveReady serves the readiness check.
+func (s *server) serveReady(c *request) error { return s.checkReadiness().send(c) }
 
 // A readiness is the answer of /health/ready.
 type readiness struct {
@@ -70,18 +70,18 @@ func (s *server) checkReadiness() readiness {
 		Transport:   n.network.transport(),
 	}
 	r.LeaderID, r.Leader = n.leader()
-	r.Reason = s.whyNotReady(r)
+	r.Reason = s.notReadyReason(r)
 	if r.Reason != "" {
 		r.Status = "not-ready"
 	}
 	return r
 }
 
-// whyNotReady returns the first reason why clients should ask another node, or "".
-func (s *server) whyNotReady(r readiness) string {
+// notReadyReason returns the first reason why clients should ask another node, or "".
+func (s *server) notReadyReason(r readiness) string {
 	n := s.node
 	waitsFor := "" // what the node itself says, if it looks for a leader
-	if why := n.members.waitsFor.Load(); why != nil {
+	if why := n.members.waitReason.Load(); why != nil {
 		waitsFor = *why
 	}
 	conflict := n.histories.anyConflict()
@@ -90,8 +90,8 @@ func (s *server) whyNotReady(r readiness) string {
 		return "shutting down"
 	case n.raft.Load() == nil:
 		return cmp.Or(waitsFor, "starting")
-	case n.old.whyNotLead() != "":
-		return n.old.whyNotLead()
+	case n.old.blockReason() != "":
+		return n.old.blockReason()
 	case conflict != nil && (r.LeaderID == "" || n.readIndex.tooOld()):
 		return conflict.Error()
 	case n.members.removed.Load():
@@ -108,9 +108,9 @@ func (s *server) whyNotReady(r readiness) string {
 	return ""
 }
 
-// answerEarly answers while the node opens its state and starts raft, which can take minutes. The process lives, and can do
+// serveStarting answers while the node opens its state and starts raft, which can take minutes. The process lives, and can do
 // nothing else yet.
-func (s *server) answerEarly(c *request) error {
+func (s *server) serveStarting(c *request) error {
 	const reason = "starting: the state is being opened, or made again from the log"
 	switch {
 	case c.isWrite():
@@ -129,8 +129,8 @@ func (s *server) answerEarly(c *request) error {
 	return errUnavailable.errorf("this node is %s; try again, or use another node", reason)
 }
 
-// metrics answers in Prometheus' text format, whether the node is ready or not.
-func (s *server) metrics(c *request) error {
+// serveMetrics answers in Prometheus' text format, whether the node is ready or not.
+func (s *server) serveMetrics(c *request) error {
 	total, err := inView(s.store, (*view).totals)
 	if err != nil {
 		return err
@@ -189,7 +189,7 @@ func (s *server) metrics(c *request) error {
 }
 
 // processIOLines matches the metrics of the process's I/O. The library reports them as 0 if it
-// cannot read /proc/self/io, which after hideMemory only root can.
+// cannot read /proc/self/io, which after disableDumping only root can.
 var processIOLines = regexp.MustCompile(`(?m)^.*process_io_.*\n`)
 
 // These are counted where they happen. The others are read when somebody asks for the metrics, see metrics.
@@ -198,13 +198,13 @@ var (
 	unknownOutcomes  = metrics.NewCounter("confman_unknown_outcomes_total")
 	snapshotsTaken   = metrics.NewCounter("confman_snapshots_total")
 	snapshotFailures = metrics.NewCounter("confman_snapshot_failures_total")
-	commitSeconds    = seconds("confman_commit_seconds")
-	applySeconds     = seconds("confman_apply_seconds")
-	appendSeconds    = seconds("confman_log_append_seconds")
+	commitSeconds    = latencyHistogram("confman_commit_seconds")
+	applySeconds     = latencyHistogram("confman_apply_seconds")
+	appendSeconds    = latencyHistogram("confman_log_append_seconds")
 )
 
-// seconds makes a histogram of times. A read takes a tenth of a millisecond, and at RequestTimeout a request is over.
-func seconds(name string) *metrics.PrometheusHistogram {
+// latencyHistogram makes a histogram of times. A read takes a tenth of a millisecond, and at RequestTimeout a request is over.
+func latencyHistogram(name string) *metrics.PrometheusHistogram {
 	return metrics.GetOrCreatePrometheusHistogramExt(name, []float64{
 		.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10,
 	})
@@ -238,7 +238,7 @@ func (m *requestMetrics) get(rt *route, status int) *requestSeries {
 	labels := fmt.Sprintf(`method="%s",route="%s"`, rt.method, rt.pattern)
 	s := &requestSeries{
 		total:   metrics.GetOrCreateCounter(fmt.Sprintf(`confman_requests_total{%s,status="%d"}`, labels, status)),
-		seconds: seconds("confman_request_seconds{" + labels + "}"),
+		seconds: latencyHistogram("confman_request_seconds{" + labels + "}"),
 	}
 	m.series.Store(key, s)
 	return s
@@ -282,15 +282,15 @@ func (c *request) observe(err error) {
 // unmatchedRoute labels the metrics and log lines of requests that match no route.
 var unmatchedRoute = &route{method: "none", pattern: "none"}
 
-// slow is how long a successful read may take before it is logged at Info.
-const slow = 100 * time.Millisecond
+// slowRequest is how long a successful read may take before it is logged at Info.
+const slowRequest = 100 * time.Millisecond
 
 // logLevel is Info for writes, errors and slow reads. Refusals of keys, and requests without one, are logged at Debug
 // after the first few of an address, so that nobody can fill the log with them.
 func (c *request) logLevel(err error, took time.Duration) slog.Level {
 	isStranger := c.caller.principal == ""
 	if err == nil {
-		isSlow := took > slow && !c.untimed
+		isSlow := took > slowRequest && !c.untimed
 		if !c.isWrite() && !isSlow {
 			return slog.LevelDebug
 		}

@@ -119,9 +119,9 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/backup", "", reader, wholeStore, "", "", s.getBackup},
 		{"GET", "/{$}", "", public, noNamespace, "", "", serveUI},
 		{"GET", "/console/{file}", "", public, noNamespace, "", "", serveUI},
-		{"GET", "/metrics", "", reader, noNamespace, "", "", s.metrics},
+		{"GET", "/metrics", "", reader, noNamespace, "", "", s.serveMetrics},
 		{"GET", "/health", "", public, noNamespace, "", "", serveHealth},
-		{"GET", "/health/ready", "", public, noNamespace, "", "", s.ready},
+		{"GET", "/health/ready", "", public, noNamespace, "", "", s.serveReady},
 		{"GET", "/openapi.json", "", public, noNamespace, "", "", serveOpenAPI},
 		{"GET", "/swagger", "", public, noNamespace, "", "", serveSwagger},
 		{"GET", "/swagger/{file}", "", public, noNamespace, "", "", serveSwaggerFile},
@@ -171,7 +171,7 @@ func newServer(cfg *config, log *slog.Logger) *server {
 		mux:     http.NewServeMux(),
 		auth:    newAuthenticator(cfg, log),
 		closing: make(chan struct{}),
-		backups: make(chan struct{}, maxBackups),
+		backups: make(chan struct{}, maxConcurrentBackups),
 	}
 	s.registerRoutes()
 	return s
@@ -287,7 +287,7 @@ func notFound(c *request) error {
 // a PUT to a//b could land on a/b.
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.stage.Load() == starting {
-		s.handle(w, r, s.answerEarly)
+		s.handle(w, r, s.serveStarting)
 		return
 	}
 	prepare := checkPath
@@ -510,7 +510,7 @@ func (c *request) checkQuery() error {
 		return errBadRequest.errorf("comment must have at most %d characters and no control characters", maxCommentLen)
 	}
 	if c.query.Has("revert") {
-		seconds := parseSpan(c.query.Get("revert"))
+		seconds := parseAPIDuration(c.query.Get("revert"))
 		if seconds < 1 || seconds > 30*86400 {
 			return errBadRequest.quotef("revert must be a time such as 15m, from 1s to 30d, not %q", truncate(c.query.Get("revert"), 40))
 		}

@@ -409,7 +409,7 @@ func (c *cluster) addresses() {
 	var rows []any
 	for _, n := range c.nodes {
 		host, _, _ := strings.Cut(n.api, ":")
-		rows = append(rows, n.row(host))
+		rows = append(rows, n.configEntry(host))
 	}
 	c.configure(with("Cluster", "Nodes", rows))
 }

@@ -60,7 +60,7 @@ type issuerSet struct {
 func newIssuerSet(cfg *config, log *slog.Logger) *issuerSet {
 	s := &issuerSet{clusterURL: strings.TrimRight(cfg.Auth.Url, "/"), secrets: cfg.secrets}
 	for _, i := range cfg.Auth.Issuers {
-		next := &tokenIssuer{issuerConfig: i, cacheFile: filepath.Join(cfg.dir(), "issuers", i.Name), log: log}
+		next := &tokenIssuer{issuerConfig: i, cacheFile: filepath.Join(cfg.nodeDir(), "issuers", i.Name), log: log}
 		next.loadCachedJWKS()
 		s.all = append(s.all, next)
 	}
@@ -618,8 +618,8 @@ func (c *config) validateIssuers() error {
 
 // validate finds what is wrong with an issuer. at is where it stands.
 func (i issuerConfig) validate(at string, others []issuerConfig) error {
-	if !nodeID.MatchString(i.Name) {
-		return fmt.Errorf("%s.Name: %q must match %s", at, i.Name, nodeID)
+	if !validNodeID.MatchString(i.Name) {
+		return fmt.Errorf("%s.Name: %q must match %s", at, i.Name, validNodeID)
 	}
 	for _, o := range others {
 		if strings.EqualFold(o.Name, i.Name) { // names are files, too

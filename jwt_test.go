@@ -250,7 +250,7 @@ func TestIssuerValidation(t *testing.T) {
 
 // issuerSetFor returns the issuers of a configuration with this one, as a node has them that keeps its files in dir.
 func issuerSetFor(s *fakeIssuer, dir string) *issuerSet {
-	cfg := defaults()
+	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
 	cfg.Storage.DataPath = dir
 	cfg.Auth.Url = clusterURL

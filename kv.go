@@ -621,12 +621,12 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	cmd.CorrelationID = c.id
 	cmd.Comment = c.query.Get("comment")
 	if c.query.Has("revert") {
-		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseSpan(c.query.Get("revert"))*int64(time.Second)
+		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseAPIDuration(c.query.Get("revert"))*int64(time.Second)
 	}
 
 	// Whatever else is stored is small, and counts as a delete.
 	grows := cmd.Op == "describe" || slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil })
-	if !s.node.members.quorumHasRoom(grows) {
+	if !s.node.members.quorumHasSpace(grows) {
 		return nil, errNoSpace.errorf("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
 	}
 	if err := c.reauthorize(); err != nil { // the request may have waited

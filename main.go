@@ -79,8 +79,8 @@ func exit(err error) {
 
 // run does what the flags say: mostly that is to run a node.
 func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Writer) error {
-	keepPrivate()
-	cfg, err := configure(args)
+	hardenProcess()
+	cfg, err := parseServerArgs(args)
 	if err != nil {
 		return err
 	}
@@ -89,25 +89,25 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		return keygenAge(stdout)
 	case cfg.keygen != "":
 		return keygen(stdout, cfg.keygen)
-	case cfg.version:
+	case cfg.printVersion:
 		// Scripts parse this line: deploy/release takes the second word as the version.
 		_, err := fmt.Fprintf(stdout, "confman %s %s %s/%s\n", version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		return err
-	case cfg.checks:
+	case cfg.checkOnly:
 		printCheck(stdout, cfg)
 		return nil
 	case runtime.GOOS == "windows":
 		return errors.New("a node does not run on Windows, but the commands do: start it on Linux, and name it here in CONFMAN_URL")
-	case cfg.restore != "":
-		return restoreNew(cfg, stdout)
+	case cfg.restoreFile != "":
+		return restoreBackup(cfg, stdout)
 	}
 	return serveNode(ctx, hup, cfg, stdout)
 }
 
-// configure reads the arguments and the file that they name.
-func configure(args []string) (*config, error) {
-	var a arguments
-	flags := a.flags()
+// parseServerArgs reads the arguments and the file that they name.
+func parseServerArgs(args []string) (*config, error) {
+	var a serverFlags
+	flags := a.flagSet()
 	err := flags.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
 		printOverview(flags)
@@ -117,64 +117,64 @@ func configure(args []string) (*config, error) {
 		return nil, usageErrorf("%v; -help lists the flags", err)
 	}
 	if a.keygen {
-		what, err := a.generates(flags)
+		what, err := a.keygenKind(flags)
 		return &config{keygen: what}, err
 	}
-	if err := a.check(flags); err != nil {
+	if err := a.validate(flags); err != nil {
 		return nil, err
 	}
 	if a.version {
-		return &config{version: true}, nil
+		return &config{printVersion: true}, nil
 	}
 
 	var c *config
-	if a.file == "" {
-		c, err = aloneConfig(a.node)
+	if a.configFile == "" {
+		c, err = standaloneConfig(a.nodeID)
 	} else {
-		c, err = loadConfig(a.file, a.node)
+		c, err = loadConfig(a.configFile, a.nodeID)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if a.join && len(c.Cluster.Nodes) < 2 {
-		return nil, usageErrorf("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.file)
+		return nil, usageErrorf("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.configFile)
 	}
-	c.Storage.DataPath = cmp.Or(a.data, c.Storage.DataPath)
+	c.Storage.DataPath = cmp.Or(a.dataDir, c.Storage.DataPath)
 	c.args = args
-	c.file = a.file
+	c.file = a.configFile
 	if c.file == "" {
-		c.keepPorts()
+		c.restorePorts()
 	}
-	c.format = a.log
+	c.logFormat = a.logFormat
 	c.join = a.join || c.Cluster.Join
-	c.restore = a.restore
-	c.checks = a.checks
+	c.restoreFile = a.restore
+	c.checkOnly = a.checkOnly
 	return c, nil
 }
 
-// arguments are the flags of a node, by their names. See config for what they mean.
-type arguments struct {
-	file, node, data, log, restore string
-	join, keygen, checks, version  bool
+// serverFlags are the flags of a node, by their names. See config for what they mean.
+type serverFlags struct {
+	configFile, nodeID, dataDir, logFormat, restore string
+	join, keygen, checkOnly, version                bool
 }
 
-func (a *arguments) flags() *flag.FlagSet {
+func (a *serverFlags) flagSet() *flag.FlagSet {
 	f := flag.NewFlagSet("confman", flag.ContinueOnError)
 	f.SetOutput(io.Discard) // every mistake is one line
-	f.StringVar(&a.file, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
-	f.StringVar(&a.node, "node", "", "`id` of this node in the configuration file")
-	f.StringVar(&a.data, "data", "", "store data in this `directory`, overriding Storage.DataPath")
-	f.StringVar(&a.log, "log", "text", "log `format`: text or json (default text)")
+	f.StringVar(&a.configFile, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
+	f.StringVar(&a.nodeID, "node", "", "`id` of this node in the configuration file")
+	f.StringVar(&a.dataDir, "data", "", "store data in this `directory`, overriding Storage.DataPath")
+	f.StringVar(&a.logFormat, "log", "text", "log `format`: text or json (default text)")
 	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
 	f.StringVar(&a.restore, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
 	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; \"-keygen secret\" a cluster secret; \"-keygen age\" your public key")
-	f.BoolVar(&a.checks, "check", false, "validate the configuration file, and exit")
+	f.BoolVar(&a.checkOnly, "check", false, "validate the configuration file, and exit")
 	f.BoolVar(&a.version, "version", false, "print the version, and exit")
 	return f
 }
 
-// generates returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
-func (a *arguments) generates(flags *flag.FlagSet) (string, error) {
+// keygenKind returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
+func (a *serverFlags) keygenKind(flags *flag.FlagSet) (string, error) {
 	if flags.NFlag() > 1 {
 		return "", usageErrorf("-keygen goes with no other flag")
 	}
@@ -185,8 +185,8 @@ func (a *arguments) generates(flags *flag.FlagSet) (string, error) {
 	return what, nil
 }
 
-// check refuses flags that make no sense together.
-func (a *arguments) check(flags *flag.FlagSet) error {
+// validate refuses flags that make no sense together.
+func (a *serverFlags) validate(flags *flag.FlagSet) error {
 	empty := ""
 	flags.Visit(func(f *flag.Flag) {
 		if f.Value.String() == "" {
@@ -200,11 +200,11 @@ func (a *arguments) check(flags *flag.FlagSet) error {
 		return usageErrorf("unexpected argument %q; -help lists the flags", flags.Arg(0))
 	case empty != "":
 		return usageErrorf("-%s is empty; leave it out, or give it a value", empty)
-	case a.log != "text" && a.log != "json":
-		return usageErrorf("-log %q: must be text or json", a.log)
-	case a.checks && a.file == "":
+	case a.logFormat != "text" && a.logFormat != "json":
+		return usageErrorf("-log %q: must be text or json", a.logFormat)
+	case a.checkOnly && a.configFile == "":
 		return usageErrorf("-check goes with -config")
-	case a.join && a.file == "":
+	case a.join && a.configFile == "":
 		return usageErrorf("-join goes with -config")
 	case a.join && a.restore != "":
 		return usageErrorf("-restore begins a cluster and -join does not; leave one out")
@@ -214,7 +214,7 @@ func (a *arguments) check(flags *flag.FlagSet) error {
 
 // printCheck implements -check for a configuration that has loaded without errors.
 func printCheck(stdout io.Writer, cfg *config) {
-	for _, flaw := range certificateFlaws(cfg) {
+	for _, flaw := range certificateProblems(cfg) {
 		warnf("clients will refuse the certificate of the API: %s", flaw)
 	}
 	for _, i := range cfg.Auth.Issuers {
@@ -252,49 +252,49 @@ func keygen(w io.Writer, what string) error {
 // fails after which the node must not write, such as its disk, exit ends the process at once. Each value from hup makes
 // the node read its configuration file again.
 func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io.Writer) error {
-	log := cfg.logger()
+	log := cfg.newLogger()
 	slog.SetDefault(log)
-	cfg.warn(log)
+	cfg.logWarnings(log)
 
 	if err := confirmStart(ctx, cfg); err != nil {
 		return err
 	}
-	dir := cfg.dir()
+	dir := cfg.nodeDir()
 	if err := makeNodeDir(dir); err != nil {
 		return err
 	}
 	lock, err := lockDir(dir)
 	if err != nil && len(cfg.args) == 0 {
-		return fmt.Errorf("%w; %s -h lists the commands", err, calledAs())
+		return fmt.Errorf("%w; %s -h lists the commands", err, programName())
 	}
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	api, peers, err := openPorts(cfg, log)
+	api, peers, err := openListeners(cfg, log)
 	if err != nil {
 		return err
 	}
-	cfg.warnOfLoopback(log, peers.Addr())
+	cfg.warnIfBoundToLoopback(log, peers.Addr())
 	srv, err := newHTTPServer(cfg, log)
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Join(dir, unfinished)); err == nil {
+	if _, err := os.Stat(filepath.Join(dir, restoreMarker)); err == nil {
 		return fmt.Errorf("a restore into %s did not come to its end: run confman -restore again", dir)
 	}
-	made, err := cfg.ownKey()
+	made, err := cfg.loadAdminKey()
 	if err != nil {
 		return err
 	}
 
-	most := cfg.connections()
+	most := cfg.connectionLimit()
 	if most < cfg.Limits.MaxConnections {
 		log.Warn("fewer connections than Limits.MaxConnections: the process may open too few files", "connections", most)
 	}
 	s := newServer(cfg, log)
 	srv.Handler = s
-	srv.ConnState = s.countConnection
+	srv.ConnState = s.trackConnection
 	served := make(chan error, 1)
 	go func() {
 		clients := netutil.LimitListener(api, most) // others wait in the kernel's queue
@@ -320,8 +320,8 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	s.startServing(st, n)
 	go s.auth.watchKeys(hup, s.reload, s.closing)
 	fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
-	if greets(cfg) && pollUntil(ctx, n.isLeader) {
-		greet(cfg, stdout, made)
+	if shouldPrintWelcome(cfg) && pollUntil(ctx, n.isLeader) {
+		printWelcome(cfg, stdout, made)
 	}
 
 	select {
@@ -349,17 +349,17 @@ func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 	}
 	srv.Protocols.SetHTTP1(true)
 
-	var cert *certificate
+	var cert *certReloader
 	if cfg.Tls.Cert != "" {
 		var err error
-		cert, err = openCertificate(cfg.Tls.Cert, cfg.Tls.Key, log)
+		cert, err = newCertReloader(cfg.Tls.Cert, cfg.Tls.Key, log)
 		if err != nil {
 			return nil, usageErrorf("%s: %v", cfg.file, err)
 		}
-		for _, flaw := range certificateFlaws(cfg) {
+		for _, flaw := range certificateProblems(cfg) {
 			log.Warn("clients will refuse the certificate of the API", "why", flaw)
 		}
-		srv.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: cert.get}
+		srv.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: cert.getCertificate}
 	}
 	metrics.NewGauge("confman_certificate_expiry_seconds", cert.expiry)
 	return srv, nil
@@ -386,9 +386,9 @@ func (s *server) shutdown(srv *http.Server, api net.Listener, served <-chan erro
 
 	ctx, cancel = context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	ignoreNew(api)
+	dropNewConnections(api)
 	time.Sleep(20 * time.Millisecond) // for connections that are half open
-	pollUntil(ctx, func() bool { return waiting(api) == 0 })
+	pollUntil(ctx, func() bool { return acceptQueueLen(api) == 0 })
 	api.Close()
 	<-served
 	// srv.Shutdown would drop requests that it has not read yet. So the connections end by themselves, each after the
@@ -400,8 +400,8 @@ func (s *server) shutdown(srv *http.Server, api net.Listener, served <-chan erro
 	return errors.Join(srv.Close(), s.node.Close(), s.store.Close())
 }
 
-// countConnection counts the connections of clients, as http.Server calls it.
-func (s *server) countConnection(_ net.Conn, now http.ConnState) {
+// trackConnection counts the connections of clients, as http.Server calls it.
+func (s *server) trackConnection(_ net.Conn, now http.ConnState) {
 	switch now {
 	case http.StateNew:
 		s.connections.Add(1)
@@ -413,7 +413,7 @@ func (s *server) countConnection(_ net.Conn, now http.ConnState) {
 // confirmStart asks somebody who uses another server whether he wants a new one: perhaps he has typed confman to see its commands.
 func confirmStart(ctx context.Context, cfg *config) error {
 	isBare := len(cfg.args) == 0
-	begins := !fileExists(filepath.Join(cfg.dir(), "raft.db"))
+	begins := !fileExists(filepath.Join(cfg.nodeDir(), "raft.db"))
 	if !isBare || !begins || !isInteractive() {
 		return nil
 	}
@@ -429,7 +429,7 @@ func confirmStart(ctx context.Context, cfg *config) error {
 
 	answered := make(chan bool, 1)
 	go func() {
-		yes, err := promptOnTTY(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.dir()), yesOrNo)
+		yes, err := promptOnTTY(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.nodeDir()), yesOrNo)
 		answered <- yes && err == nil
 	}()
 	select {
@@ -440,41 +440,41 @@ func confirmStart(ctx context.Context, cfg *config) error {
 	case <-ctx.Done():
 		fmt.Fprintln(os.Stderr)
 	}
-	return fmt.Errorf("no server was started; %s -h lists the commands", calledAs())
+	return fmt.Errorf("no server was started; %s -h lists the commands", programName())
 }
 
-// greets reports whether a server tells how to use it. One with a configuration file does so if it has made its own key, and somebody reads what it prints.
-func greets(cfg *config) bool {
-	return cfg.file == "" || cfg.ownsKey && isTerminal(os.Stdout)
+// shouldPrintWelcome reports whether a server tells how to use it. One with a configuration file does so if it has made its own key, and somebody reads what it prints.
+func shouldPrintWelcome(cfg *config) bool {
+	return cfg.file == "" || cfg.generatesAdminKey && isTerminal(os.Stdout)
 }
 
-// greet tells whoever has started a server how to use it. made says that its key is new.
-func greet(cfg *config, w io.Writer, made bool) {
-	path := filepath.Join(cfg.dir(), adminKeyFile)
+// printWelcome tells whoever has started a server how to use it. made says that its key is new.
+func printWelcome(cfg *config, w io.Writer, made bool) {
+	path := filepath.Join(cfg.nodeDir(), adminKeyFile)
 	at := cfg.scheme() + hostPort(cfg.self().Address, cfg.self().ApiPort)
 	if !made {
-		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", at, path, calledAs())
+		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", at, path, programName())
 		return
 	}
 	var chain []*x509.Certificate
 	certificate := ""
-	if pair, err := readPair(cfg.Tls.Cert, cfg.Tls.Key); err == nil {
-		chain = chainOf(pair)
+	if pair, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key); err == nil {
+		chain = parseChain(pair)
 		certificate = "--cacert " + shellQuote(cfg.Tls.Cert) + " "
 	}
 	key := cfg.Auth.ApiKeys[0].Key
-	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, chain), calledAs())
+	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, chain), programName())
 	fmt.Fprintf(w, "curl -X PUT %s-H 'X-API-Key: %s' -d '{\"value\":\"hello\"}' %s/api/v1/config/demo/greeting\n", certificate, key, at)
 }
 
-// openPorts opens the port of the API and that for the other nodes. If one is taken, a node without a configuration file takes the next free
+// openListeners opens the port of the API and that for the other nodes. If one is taken, a node without a configuration file takes the next free
 // pair at its first start, and keeps it.
-func openPorts(cfg *config, log *slog.Logger) (api, peers net.Listener, err error) {
-	mayMove := cfg.file == "" && !fileExists(filepath.Join(cfg.dir(), "raft.db")) && !fileExists(cfg.addressPath())
+func openListeners(cfg *config, log *slog.Logger) (api, peers net.Listener, err error) {
+	mayMove := cfg.file == "" && !fileExists(filepath.Join(cfg.nodeDir(), "raft.db")) && !fileExists(cfg.addressPath())
 	host := cmp.Or(cfg.Cluster.Listen, cfg.self().Address)
 	me := &cfg.Cluster.Nodes[0]
 	for tried := 0; ; tried++ {
-		api, peers, err = listenTwice(host, cfg.self())
+		api, peers, err = listenBoth(host, cfg.self())
 		isTaken := errors.Is(err, syscall.EADDRINUSE)
 		if !isTaken || !mayMove || tried == 100 {
 			return api, peers, err
@@ -485,8 +485,8 @@ func openPorts(cfg *config, log *slog.Logger) (api, peers net.Listener, err erro
 	}
 }
 
-// listenTwice opens both ports of a node, or none.
-func listenTwice(host string, node nodeConfig) (api, peers net.Listener, err error) {
+// listenBoth opens both ports of a node, or none.
+func listenBoth(host string, node nodeConfig) (api, peers net.Listener, err error) {
 	api, err = listen(host, node.ApiPort)
 	if err != nil {
 		return nil, nil, err
@@ -555,12 +555,12 @@ func pollUntil(ctx context.Context, f func() bool) bool {
 	return true
 }
 
-// containerMarks are files that Docker and Podman put into containers.
-var containerMarks = []string{"/.dockerenv", "/run/.containerenv"}
+// containerMarkers are files that Docker and Podman put into containers.
+var containerMarkers = []string{"/.dockerenv", "/run/.containerenv"}
 
-// isContainer reports whether files that are made here are lost with a container.
-func isContainer() bool {
-	return slices.ContainsFunc(containerMarks, fileExists) || os.Getenv("KUBERNETES_SERVICE_HOST") != ""
+// inContainer reports whether files that are made here are lost with a container.
+func inContainer() bool {
+	return slices.ContainsFunc(containerMarkers, fileExists) || os.Getenv("KUBERNETES_SERVICE_HOST") != ""
 }
 
 // version is the module's version, which the go command makes of the tag or commit that it builds, or devel if it knows
@@ -580,16 +580,16 @@ func version() string {
 	return v
 }
 
-// calledAs is how this program was called. go run gives it a name that is gone when it ends.
-func calledAs() string {
+// programName is how this program was called. go run gives it a name that is gone when it ends.
+func programName() string {
 	if strings.Contains(os.Args[0], "/go-build") {
 		return "go run ."
 	}
 	return shellQuote(os.Args[0])
 }
 
-// ownAgain adds to an error about a directory of this user's own how he gets it back, if it is root's since sudo confman login.
-func ownAgain(dir string, err error) error {
+// withChownHint adds to an error about a directory of this user's own how he gets it back, if it is root's since sudo confman login.
+func withChownHint(dir string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}

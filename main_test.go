@@ -21,8 +21,8 @@ import (
 	"encoding/json"
 )
 
-// TestDraining: a node that is told to stop finishes the writes that are open, and takes no new ones.
-func TestDraining(t *testing.T) {
+// TestShutdownDrainsWrites: a node that is told to stop finishes the writes that are open, and takes no new ones.
+func TestShutdownDrainsWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n, body := c.nodes[0], `{"value":"open"}`
@@ -60,8 +60,8 @@ func TestDraining(t *testing.T) {
 	}
 }
 
-// TestLastAnswers: a node that ends answers each request on a connection that it has accepted, also if the request comes when nobody can connect any more.
-func TestLastAnswers(t *testing.T) {
+// TestShutdownServesAcceptedConnections: a node that ends answers each request on a connection that it has accepted, also if the request comes when nobody can connect any more.
+func TestShutdownServesAcceptedConnections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
@@ -95,8 +95,8 @@ func TestLastAnswers(t *testing.T) {
 	n.waitForExit()
 }
 
-// TestFewFiles: a node that may open few files keeps some for itself, and says so. It ends in time though a client never sends the rest of its request.
-func TestFewFiles(t *testing.T) {
+// TestLowOpenFileLimit: a node that may open few files keeps some for itself, and says so. It ends in time though a client never sends the rest of its request.
+func TestLowOpenFileLimit(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
@@ -127,11 +127,11 @@ func TestFewFiles(t *testing.T) {
 	}
 }
 
-// TestStartIsAsked: who uses a server and types confman on a terminal is asked before another one begins, once. The data that it makes there is nothing for git,
+// TestConfirmStart: who uses a server and types confman on a terminal is asked before another one begins, once. The data that it makes there is nothing for git,
 // and a directory data that was there before stays as it is.
-func TestStartIsAsked(t *testing.T) {
+func TestConfirmStart(t *testing.T) {
 	t.Parallel()
-	n := alone(t) // it has the usual ports
+	n := newStandaloneNode(t) // it has the usual ports
 	s := newHomeShell(t)
 	s.dir = n.cwd
 	s.env = append(s.env, "CI=", "CONFMAN_URL="+unreachableURL+"/#key="+adminKey)
@@ -177,7 +177,7 @@ func TestStartIsAsked(t *testing.T) {
 	}
 
 	s.dir = t.TempDir()
-	s.configureOne(t, "")
+	s.writeSingleNodeConfig(t, "")
 	if err := os.Mkdir(filepath.Join(s.dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -189,8 +189,8 @@ func TestStartIsAsked(t *testing.T) {
 	}
 }
 
-// configureOne writes a configuration file for a single node that makes its own key.
-func (s *shell) configureOne(t *testing.T, more string) {
+// writeSingleNodeConfig writes a configuration file for a single node that makes its own key.
+func (s *shell) writeSingleNodeConfig(t *testing.T, more string) {
 	t.Helper()
 	api, raft := newCluster(t, 1).nodes[0].ports()
 	writeFile(t, filepath.Join(s.dir, "confman.json"), fmt.Sprintf(`{
@@ -199,8 +199,8 @@ func (s *shell) configureOne(t *testing.T, more string) {
 	}`, api, raft, more))
 }
 
-// alone returns a node without a configuration file in a directory of its own. Only one test at a time may have the usual ports.
-func alone(t *testing.T) *node {
+// newStandaloneNode returns a node without a configuration file in a directory of its own. Only one test at a time may have the usual ports.
+func newStandaloneNode(t *testing.T) *node {
 	t.Helper()
 	lock, err := lockFile("alone", 0)
 	if err != nil {
@@ -217,8 +217,8 @@ func alone(t *testing.T) *node {
 	return n
 }
 
-// begin starts a node without a configuration file and finds out where it listens.
-func (n *node) begin() {
+// startStandalone starts a node without a configuration file and finds out where it listens.
+func (n *node) startStandalone() {
 	n.tb.Helper()
 	n.start()
 	eventually(n.tb, waitTimeout, func() error {
@@ -234,15 +234,15 @@ func (n *node) begin() {
 	})
 }
 
-// TestTakenPort: the first start of a server without a configuration file takes the next ports if one of the usual ones is taken, and keeps them. Commands in its
+// TestDefaultPortInUse: the first start of a server without a configuration file takes the next ports if one of the usual ones is taken, and keeps them. Commands in its
 // directory find it there, and no other program that has the port later gets the API key.
-func TestTakenPort(t *testing.T) {
+func TestDefaultPortInUse(t *testing.T) {
 	t.Parallel()
-	n := alone(t)
+	n := newStandaloneNode(t)
 	if ln, err := net.Listen("tcp", "127.0.0.1:5001"); err == nil { // otherwise it is taken already
 		defer ln.Close()
 	}
-	n.begin()
+	n.startStandalone()
 	first := n.url
 	if first == "http://127.0.0.1:5000" || !strings.Contains(n.logOutput(), "a port is taken") {
 		t.Errorf("the server is at %s, and says %s", first, n.logOutput())
@@ -254,7 +254,7 @@ func TestTakenPort(t *testing.T) {
 		t.Errorf("confman beside the server ends with %d: %s", code, log)
 	}
 	n.stop()
-	n.begin()
+	n.startStandalone()
 	if n.url != first {
 		t.Errorf("the next start is at %s, and not at %s", n.url, first)
 	}
@@ -279,9 +279,9 @@ func TestTakenPort(t *testing.T) {
 	mustContain(t, n.waitForFailure(t), at, "address already in use")
 }
 
-// TestFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node
+// TestServerFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node
 // listens there and nowhere else, and is named by its Address. It leaves no core dump, whatever the limit of who starts it.
-func TestFlags(t *testing.T) {
+func TestServerFlags(t *testing.T) {
 	t.Parallel()
 	var core syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_CORE, &core); err != nil {
@@ -335,13 +335,13 @@ func TestFlags(t *testing.T) {
 	}
 }
 
-// TestMistakenFlags: a mistake in the arguments is one line that names it.
-func TestMistakenFlags(t *testing.T) {
+// TestInvalidServerFlags: a mistake in the arguments is one line that names it.
+func TestInvalidServerFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file, alone := filepath.Join(dir, "sample.json"), filepath.Join(dir, "alone.json")
-	writeFile(t, file, sample)
-	writeFile(t, alone, regexp.MustCompile(`(?s),\s*\{"Id": "node2.*?\]`).ReplaceAllString(sample, "]"))
+	writeFile(t, file, sampleConfig)
+	writeFile(t, alone, regexp.MustCompile(`(?s),\s*\{"Id": "node2.*?\]`).ReplaceAllString(sampleConfig, "]"))
 	for _, m := range []struct{ args, want string }{
 		{"-config missing.json", "missing.json"},
 		{"-config FILE -node node7", `Cluster.NodeId: "node7"`},
@@ -365,27 +365,27 @@ func TestMistakenFlags(t *testing.T) {
 		{"-join -config " + alone, "Cluster.Nodes: lists this node alone"},
 		{"-join -config FILE -restore backup", "-restore"},
 	} {
-		_, err := configure(strings.Fields(strings.ReplaceAll(m.args, "FILE", file)))
+		_, err := parseServerArgs(strings.Fields(strings.ReplaceAll(m.args, "FILE", file)))
 		if !errors.Is(err, errUsage) {
 			t.Errorf("%s: the error is %v, want a mistake", m.args, err)
 			continue
 		}
 		mustContain(t, err.Error(), m.want)
 	}
-	if _, err := configure([]string{"-join", "-config", file}); err != nil {
+	if _, err := parseServerArgs([]string{"-join", "-config", file}); err != nil {
 		t.Errorf("-join with other nodes in the file: %v", err)
 	}
 }
 
-// TestPrints: what the program prints when it is no node, and its exit status. A mistake is one line on standard error.
-func TestPrints(t *testing.T) {
+// TestOneShotFlags: what the program prints when it is no node, and its exit status. A mistake is one line on standard error.
+func TestOneShotFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	writeFile(t, filepath.Join(dir, "sample.json"), sample)
-	writeFile(t, filepath.Join(dir, "mistaken.json"), strings.Replace(sample, "Storage", "Storag", 1))
+	writeFile(t, filepath.Join(dir, "sample.json"), sampleConfig)
+	writeFile(t, filepath.Join(dir, "mistaken.json"), strings.Replace(sampleConfig, "Storage", "Storag", 1))
 	const strangers = `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "gitlab", "Url": "https://gitlab.com"}], `
-	writeFile(t, filepath.Join(dir, "strangers.json"), strings.Replace(sample, `"Auth": {`, strangers, 1))
-	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sample, `"Auth": {`, strings.Replace(strangers, "gitlab.com", "gitlab.example.com", 1), 1))
+	writeFile(t, filepath.Join(dir, "strangers.json"), strings.Replace(sampleConfig, `"Auth": {`, strangers, 1))
+	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sampleConfig, `"Auth": {`, strings.Replace(strangers, "gitlab.com", "gitlab.example.com", 1), 1))
 	for _, m := range []struct {
 		args   string
 		code   int
@@ -438,7 +438,7 @@ func TestKeygen(t *testing.T) {
 			t.Fatal(err)
 		}
 		key, line, _ := strings.Cut(b.String(), "\n")
-		c, err := loadSample(t, `"Role": "admin"}`, `"Role": "admin"}, `+line)
+		c, err := loadSampleConfig(t, `"Role": "admin"}`, `"Role": "admin"}, `+line)
 		if err != nil || seen[key] {
 			t.Fatalf("%s: %v", line, err)
 		}
@@ -451,15 +451,15 @@ func TestKeygen(t *testing.T) {
 			t.Fatal(err)
 		}
 		secret := strings.TrimSpace(b.String())
-		if c, err = loadSample(t, `"NodeId"`, `"Secret": "`+secret+`", "NodeId"`); err != nil || len(c.secrets) != 1 || seen[secret] {
+		if c, err = loadSampleConfig(t, `"NodeId"`, `"Secret": "`+secret+`", "NodeId"`); err != nil || len(c.secrets) != 1 || seen[secret] {
 			t.Errorf("a printed secret: %v", err)
 		}
 		seen[key], seen[secret] = true, true
 	}
 }
 
-// TestHealthWhileOpening: a node answers from the beginning that it lives, and that it is not ready, also if its state takes long to open.
-func TestHealthWhileOpening(t *testing.T) {
+// TestHealthDuringStartup: a node answers from the beginning that it lives, and that it is not ready, also if its state takes long to open.
+func TestHealthDuringStartup(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	n := c.nodes[0]
@@ -503,8 +503,8 @@ func TestHealthWhileOpening(t *testing.T) {
 	n.put(t, "app", "k", "v")
 }
 
-// TestProcessIO: where a node may not know what it has read and written, the metrics do not say 0.
-func TestProcessIO(t *testing.T) {
+// TestProcessIOMetricsFilter: where a node may not know what it has read and written, the metrics do not say 0.
+func TestProcessIOMetricsFilter(t *testing.T) {
 	t.Parallel()
 	const before = "# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total 1\n"
 	const after = "process_open_fds 9\n"

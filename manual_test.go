@@ -32,7 +32,7 @@ import (
 // TestAlone: without a file one node serves in a fresh directory, makes a key once and prints a command that works. It finds both again.
 func TestAlone(t *testing.T) {
 	t.Parallel()
-	n := alone(t)
+	n := newStandaloneNode(t)
 	printed := func(line string) (found []string) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
@@ -45,7 +45,7 @@ func TestAlone(t *testing.T) {
 		return found
 	}
 
-	n.begin()
+	n.startStandalone()
 	key := printed(`admin key (cm_[A-Za-z0-9_-]{43}), kept in data/node1/admin.key`)[1]
 	if kept, err := os.ReadFile(filepath.Join(n.data, "admin.key")); err != nil || strings.TrimSpace(string(kept)) != key {
 		t.Errorf("admin.key holds %q, printed is %q (%v)", kept, key, err)
@@ -68,7 +68,7 @@ func TestAlone(t *testing.T) {
 	if err := os.Remove(n.out); err != nil {
 		t.Fatal(err)
 	}
-	n.begin()
+	n.startStandalone()
 	printed(`open ` + n.url + `/ with the admin key in data/node1/admin.key`)
 	eventually(t, waitTimeout, n.ready)
 	a, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
@@ -446,10 +446,10 @@ func TestManualLoops(t *testing.T) {
 func TestGreetsWithFile(t *testing.T) {
 	t.Parallel()
 	s := newHomeShell(t)
-	var none *issuer
+	var none *testCert
 	authority := none.issue(t, "authority", nil)
 	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), authority)
-	s.configureOne(t, `"Tls": {"Cert": "api.crt", "Key": "api.key"}`)
+	s.writeSingleNodeConfig(t, `"Tls": {"Cert": "api.crt", "Key": "api.key"}`)
 
 	code, out := s.runInTerminal(func(printed string) string {
 		request := regexp.MustCompile(`(?m)^curl .*\r$`).FindString(printed)

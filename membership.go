@@ -34,22 +34,22 @@ type member struct {
 	nodeConfig
 	voter   bool
 	replica bool
-	bare    bool // raft has the id alone, and the rest is from this node's file
+	idOnly  bool // raft has the id alone, and the rest is from this node's file
 }
 
-// at is where the node's Raft port is.
-func (c nodeConfig) at() string { return hostPort(c.Address, c.RaftPort) }
+// raftAddr is where the node's Raft port is.
+func (c nodeConfig) raftAddr() string { return hostPort(c.Address, c.RaftPort) }
 
-func (m member) address() raft.ServerAddress {
-	a := fmt.Sprintf("%s@%s/%d", m.Id, m.at(), m.ApiPort)
+func (m member) serverAddress() raft.ServerAddress {
+	a := fmt.Sprintf("%s@%s/%d", m.Id, m.raftAddr(), m.ApiPort)
 	if m.replica {
 		a += "/replica"
 	}
 	return raft.ServerAddress(a)
 }
 
-// parseAddress reads an address, or an id alone.
-func parseAddress(a string) (m member) {
+// parseMember reads an address, or an id alone.
+func parseMember(a string) (m member) {
 	a, m.replica = strings.CutSuffix(a, "/replica")
 	id, at, _ := strings.Cut(a, "@")
 	at, api, _ := strings.Cut(at, "/")
@@ -60,8 +60,8 @@ func parseAddress(a string) (m member) {
 	return m
 }
 
-// text is the member as events show it.
-func (m member) text() *string {
+// auditValue is the member as events show it.
+func (m member) auditValue() *string {
 	b, _ := json.Marshal(struct {
 		ID       string `json:"id"`
 		Address  string `json:"address"`
@@ -72,8 +72,8 @@ func (m member) text() *string {
 	return new(string(b))
 }
 
-// ids returns the ids of members, sorted.
-func ids(ms []member) (all []string) {
+// memberIDs returns the ids of members, sorted.
+func memberIDs(ms []member) (all []string) {
 	for _, m := range ms {
 		all = append(all, m.Id)
 	}
@@ -81,8 +81,8 @@ func ids(ms []member) (all []string) {
 	return slices.Compact(all)
 }
 
-// without removes the member with the given ID from members, in place.
-func without(members []member, id string) []member {
+// withoutMember removes the member with the given ID from members, in place.
+func withoutMember(members []member, id string) []member {
 	return slices.DeleteFunc(members, func(m member) bool { return m.Id == id })
 }
 
@@ -91,12 +91,12 @@ func without(members []member, id string) []member {
 type membership struct {
 	node *raftNode
 
-	waitsFor  atomic.Pointer[string] // why no leader contacts this node, if known
-	removed   atomic.Bool            // the leader reported that this node is no longer a member
-	standings sync.Map               // by node ID: the standing of a node that is not a member
+	waitReason atomic.Pointer[string] // why no leader contacts this node, if known
+	removed    atomic.Bool            // the leader reported that this node is no longer a member
+	removals   sync.Map               // by node ID: the standing of a node that is not a member
 
-	changing sync.Mutex                            // held while the leader changes Raft's configuration
-	reports  atomic.Pointer[map[string]nodeStatus] // on the leader: the latest report of each member
+	changeMu     sync.Mutex                            // held while the leader changes Raft's configuration
+	peerStatuses atomic.Pointer[map[string]nodeStatus] // on the leader: the latest report of each member
 }
 
 // all returns the members in Raft's latest configuration, or the nodes in the configuration file if
@@ -107,10 +107,10 @@ func (ms *membership) all() (members []member) {
 		return ms.configured()
 	}
 	for _, s := range r.GetConfiguration().Configuration().Servers {
-		m := parseAddress(string(s.Address))
+		m := parseMember(string(s.Address))
 		m.voter = s.Suffrage == raft.Voter
 		if m.Address == "" {
-			m.bare = true
+			m.idOnly = true
 			m.nodeConfig = ms.node.cfg.node(m.Id)
 			m.Id = string(s.ID)
 		}
@@ -148,20 +148,20 @@ func (ms *membership) voters() []member {
 	return slices.DeleteFunc(ms.all(), func(m member) bool { return !m.voter })
 }
 
-// votesAlone reports whether this node is the only one in its cluster that has a vote.
-func (ms *membership) votesAlone() bool {
+// isSoleVoter reports whether this node is the only one in its cluster that has a vote.
+func (ms *membership) isSoleVoter() bool {
 	voters := ms.voters()
 	return len(voters) == 1 && voters[0].Id == ms.node.id && !ms.node.catchingUp()
 }
 
-// quorumHasRoom reports whether this node's disk and those of a majority take a write. A node that has not reported
+// quorumHasSpace reports whether this node's disk and those of a majority take a write. A node that has not reported
 // counts as one with room.
-func (ms *membership) quorumHasRoom(grows bool) bool {
+func (ms *membership) quorumHasSpace(grows bool) bool {
 	if !ms.node.disk.hasRoom(grows) {
 		return false
 	}
 	var said map[string]nodeStatus
-	if reports := ms.reports.Load(); reports != nil {
+	if reports := ms.peerStatuses.Load(); reports != nil {
 		said = *reports
 	}
 	voters := ms.voters()
@@ -178,12 +178,12 @@ func (ms *membership) quorumHasRoom(grows bool) bool {
 
 // lag returns how many raft entries each other member is behind, if this node leads.
 func (ms *membership) lag() map[string]int64 {
-	reports := ms.reports.Load()
+	reports := ms.peerStatuses.Load()
 	if reports == nil || !ms.node.isLeader() {
 		return nil
 	}
 	lag := map[string]int64{}
-	for _, m := range without(ms.all(), ms.node.id) {
+	for _, m := range withoutMember(ms.all(), ms.node.id) {
 		lag[m.Id] = max(int64(ms.node.store.applied().index)-int64((*reports)[m.Id].Applied), 0)
 	}
 	return lag
@@ -231,9 +231,9 @@ func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error
 	var future raft.Future
 	switch op {
 	case raft.AddNonvoter:
-		future = r.AddNonvoter(id, m.address(), 0, timeout)
+		future = r.AddNonvoter(id, m.serverAddress(), 0, timeout)
 	case raft.AddVoter:
-		future = r.AddVoter(id, m.address(), 0, timeout)
+		future = r.AddVoter(id, m.serverAddress(), 0, timeout)
 	case raft.DemoteVoter:
 		future = r.DemoteVoter(id, 0, timeout)
 	case raft.RemoveServer:
@@ -242,10 +242,10 @@ func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error
 	return within(future, ms.node.ownDeadline())
 }
 
-// move changes a member's address from what raft's configuration has to what the member says.
-func (ms *membership) move(listed, actual member) error {
-	if !listed.bare { // the first address is no change
-		moved := &auditNote{Action: "node.add", Subject: listed.Id, Old: listed.text(), New: actual.text()}
+// updateAddress changes a member's address from what raft's configuration has to what the member says.
+func (ms *membership) updateAddress(listed, actual member) error {
+	if !listed.idOnly { // the first address is no change
+		moved := &auditNote{Action: "node.add", Subject: listed.Id, Old: listed.auditValue(), New: actual.auditValue()}
 		if _, err := ms.node.proposeOwn(&command{Op: "note", Note: moved}); err != nil {
 			return err
 		}
@@ -253,9 +253,9 @@ func (ms *membership) move(listed, actual member) error {
 	return ms.change(raft.AddNonvoter, actual)
 }
 
-// watch looks for the leader when this node has not heard from it for a while, until the node stops. It also
+// monitorLeader looks for the leader when this node has not heard from it for a while, until the node stops. It also
 // says so when the configuration file lists other nodes than the cluster has.
-func (ms *membership) watch() error {
+func (ms *membership) monitorLeader() error {
 	logged := ""
 	for pause := 100 * time.Millisecond; sleepContext(ms.node.ctx, pause); pause = time.Second {
 		if age := ms.node.readIndex.staleness(); age < 0 || age > 2000 {
@@ -263,12 +263,12 @@ func (ms *membership) watch() error {
 			continue
 		}
 		ms.removed.Store(false)
-		ms.waitsFor.Store(nil)
+		ms.waitReason.Store(nil)
 
-		members := ids(ms.all())
+		members := memberIDs(ms.all())
 		if now := strings.Join(members, " "); now != logged {
 			logged = now
-			if err := ms.compareWithFile(members); err != nil {
+			if err := ms.warnIfConfigDiffers(members); err != nil {
 				return err
 			}
 		}
@@ -276,9 +276,9 @@ func (ms *membership) watch() error {
 	return nil
 }
 
-// compareWithFile says which nodes are in the configuration file and not in the cluster, or the reverse.
-func (ms *membership) compareWithFile(members []string) error {
-	listed := ids(ms.configured())
+// warnIfConfigDiffers says which nodes are in the configuration file and not in the cluster, or the reverse.
+func (ms *membership) warnIfConfigDiffers(members []string) error {
+	listed := memberIDs(ms.configured())
 	isRight := !slices.ContainsFunc(members, func(id string) bool { return !slices.Contains(listed, id) })
 	var missing []string // no members yet
 	for _, id := range listed {
@@ -314,7 +314,7 @@ func (ms *membership) compareWithFile(members []string) error {
 func (ms *membership) seekLeader() {
 	index, err := ms.node.peers.requestJoin(ms.node.peers.statuses(ms.node.ctx, ms.known()))
 	if err != nil {
-		ms.waitsFor.Store(new("no leader is known: " + err.Error()))
+		ms.waitReason.Store(new("no leader is known: " + err.Error()))
 		return
 	}
 	isRemoved := index == 0
@@ -325,12 +325,12 @@ func (ms *membership) seekLeader() {
 }
 
 // reconcile is the leader's work for the members. Each second, and more often while one waits for its vote, it asks them how they are, keeps
-// what they say for quorumHasRoom, hands leadership over if its own disk is full, and corrects raft's configuration.
+// what they say for quorumHasSpace, hands leadership over if its own disk is full, and corrects raft's configuration.
 func (ms *membership) reconcile() error {
 	var looked time.Time
 	for sleepContext(ms.node.ctx, 100*time.Millisecond) {
 		if !ms.node.isLeader() {
-			ms.reports.Store(nil)
+			ms.peerStatuses.Store(nil)
 			continue
 		}
 		all := ms.all()
@@ -342,7 +342,7 @@ func (ms *membership) reconcile() error {
 
 		reports := ms.node.peers.statuses(ms.node.ctx, all)
 		maps.DeleteFunc(reports, func(id string, _ nodeStatus) bool { return ms.node.histories.conflict(id) != nil })
-		ms.reports.Store(&reports)
+		ms.peerStatuses.Store(&reports)
 		ms.node.handOverIfFull(reports)
 		for _, m := range all {
 			said, ok := reports[m.Id]
@@ -360,7 +360,7 @@ func (ms *membership) reconcile() error {
 // reconcileMember makes one change if raft's configuration is wrong about a member. listed is what it has, and said is what the
 // member says of itself.
 func (ms *membership) reconcileMember(listed member, said nodeStatus) error {
-	mustAskToJoin := said.Holds == holdsNothing || listed.bare && !listed.voter
+	mustAskToJoin := said.Holds == holdsNothing || listed.idOnly && !listed.voter
 	if mustAskToJoin {
 		return nil
 	}
@@ -369,7 +369,7 @@ func (ms *membership) reconcileMember(listed member, said nodeStatus) error {
 	actual.Address = said.Address
 	actual.ApiPort = said.APIPort
 	actual.RaftPort = said.RaftPort
-	actual.bare = false
+	actual.idOnly = false
 
 	hasMoved := actual != listed
 	losesVote := listed.voter && listed.replica
@@ -381,15 +381,15 @@ func (ms *membership) reconcileMember(listed member, said nodeStatus) error {
 		return nil
 	}
 
-	ms.changing.Lock()
-	defer ms.changing.Unlock()
+	ms.changeMu.Lock()
+	defer ms.changeMu.Unlock()
 	now, ok := ms.get(listed.Id)
 	if !ok || now != listed {
 		return nil // somebody else has changed it, so look again
 	}
 	switch {
 	case hasMoved:
-		return ms.move(listed, actual)
+		return ms.updateAddress(listed, actual)
 	case losesVote:
 		return ms.change(raft.DemoteVoter, listed)
 	default:
@@ -412,13 +412,13 @@ func (ms *membership) promote(m member) error {
 // handleJoin makes the leader call the node that asks. The answer is the last raft entry that the leader has applied,
 // or 0 if the node is no member. An empty node loses its vote first. A node that has moved is called where it is now.
 func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error) {
-	ms.changing.Lock()
-	defer ms.changing.Unlock()
+	ms.changeMu.Lock()
+	defer ms.changeMu.Unlock()
 	if !ms.node.isLeader() {
 		return nil, errNotLeading
 	}
 
-	asking := parseAddress(q.Get("from"))
+	asking := parseMember(q.Get("from"))
 	listed, isMember := ms.get(asking.Id)
 	if !isMember {
 		isIn, err := ms.admit(ctx, asking, q.Get("identity"))
@@ -429,7 +429,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 	}
 	actual := listed
 	actual.nodeConfig = asking.nodeConfig
-	actual.bare = false
+	actual.idOnly = false
 
 	said, err := ms.node.peers.status(ctx, listed.Id, 0)
 	if err == nil && said.Holds != holdsNothing && actual == listed {
@@ -441,7 +441,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 		return nil, err
 	}
 	if said.Holds != holdsNothing {
-		if err := ms.node.histories.sameTrail(ctx, said); err != nil {
+		if err := ms.node.histories.checkSameHistory(ctx, said); err != nil {
 			return nil, err
 		}
 	}
@@ -452,8 +452,8 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 		}
 	}
 	if actual != listed {
-		ms.node.log.Info("a member has moved", "member", listed.Id, "from", listed.at(), "to", actual.at())
-		if err := ms.move(listed, actual); err != nil {
+		ms.node.log.Info("a member has moved", "member", listed.Id, "from", listed.raftAddr(), "to", actual.raftAddr())
+		if err := ms.updateAddress(listed, actual); err != nil {
 			return nil, err
 		}
 	}
@@ -475,7 +475,7 @@ func (ms *membership) admit(ctx context.Context, asking member, identity string)
 	if err != nil || wasRemoved {
 		return false, err
 	}
-	if err := ms.checkOthers(asking); err != nil {
+	if err := ms.checkUnique(asking); err != nil {
 		return false, err
 	}
 	said, err := ms.node.peers.statusEverywhere(ctx, asking, identity)
@@ -483,25 +483,25 @@ func (ms *membership) admit(ctx context.Context, asking member, identity string)
 		return false, err
 	}
 
-	ms.node.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.at())
-	added := &auditNote{Action: "node.add", Subject: asking.Id, New: asking.text()}
+	ms.node.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.raftAddr())
+	added := &auditNote{Action: "node.add", Subject: asking.Id, New: asking.auditValue()}
 	if _, err := ms.node.proposeOwn(&command{Op: "note", Note: added}); err != nil {
 		return false, err
 	}
 	return true, ms.change(raft.AddNonvoter, asking)
 }
 
-// A standing is what the trail says of a node up to a revision.
-type standing struct {
-	revision   uint64
-	wasRemoved bool
+// A removalStatus is what the trail says of a node up to a revision.
+type removalStatus struct {
+	revision uint64
+	removed  bool
 }
 
 // wasRemoved reports whether somebody has removed a node, and nobody has added it since.
 func (ms *membership) wasRemoved(id string) (bool, error) {
-	var s standing
-	if known, ok := ms.standings.Load(id); ok {
-		s = known.(standing)
+	var s removalStatus
+	if known, ok := ms.removals.Load(id); ok {
+		s = known.(removalStatus)
 	}
 	err := ms.node.store.view(func(v *view) error {
 		pos := v.appliedState()
@@ -512,7 +512,7 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 			action := e.field("action")
 			isAboutIt := (action == "node.add" || action == "node.remove") && e.field("key") == id
 			if isAboutIt {
-				s.wasRemoved = action == "node.remove"
+				s.removed = action == "node.remove"
 				break
 			}
 		}
@@ -522,17 +522,17 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	ms.standings.Store(id, s)
-	return s.wasRemoved, nil
+	ms.removals.Store(id, s)
+	return s.removed, nil
 }
 
-// checkOthers refuses a member whose id or address is that of another one.
-func (ms *membership) checkOthers(wanted member) error {
+// checkUnique refuses a member whose id or address is that of another one.
+func (ms *membership) checkUnique(wanted member) error {
 	var others []nodeConfig
-	for _, m := range without(ms.all(), wanted.Id) {
+	for _, m := range withoutMember(ms.all(), wanted.Id) {
 		others = append(others, m.nodeConfig)
 	}
-	if err := wanted.check(others); err != nil {
+	if err := wanted.validate(others); err != nil {
 		return errConflict.quotef("%v", err)
 	}
 	return nil
@@ -546,11 +546,11 @@ func (ms *membership) probe(ctx context.Context, m member, isMember bool) error 
 	if m.Id == ms.node.id { // it cannot call itself
 		said, err = ms.node.peers.status(ctx, m.Id, 0)
 	} else {
-		said, err = ms.node.peers.statusAt(ctx, m.Id, m.at(), 0)
+		said, err = ms.node.peers.statusAt(ctx, m.Id, m.raftAddr(), 0)
 	}
 	if err != nil {
 		return errConflict.errorf("node %s does not answer at %s: start it there first, with -join, the cluster's secret and an empty directory (%v)",
-			m.Id, m.at(), err)
+			m.Id, m.raftAddr(), err)
 	}
 
 	isThere := strings.EqualFold(said.Address, m.Address) && said.APIPort == m.ApiPort && said.RaftPort == m.RaftPort
@@ -564,7 +564,7 @@ func (ms *membership) probe(ctx context.Context, m member, isMember bool) error 
 	if !isMember {
 		return errConflict.errorf("node %s holds data: stop it, move its directory away, start it with -join and try again", m.Id)
 	}
-	return ms.node.histories.sameTrail(ctx, said)
+	return ms.node.histories.checkSameHistory(ctx, said)
 }
 
 // getCluster answers who belongs to the cluster, and how each node is.
@@ -582,11 +582,11 @@ func (s *server) getCluster(c *request) error {
 
 // putNode adds a node to the cluster, or changes where it is and whether it votes.
 func (s *server) putNode(c *request) error {
-	wanted, err := c.readMember()
+	wanted, err := c.parseMemberRequest()
 	if err != nil {
 		return err
 	}
-	ctx, release, err := s.changeMembers(c)
+	ctx, release, err := s.lockMembership(c)
 	if err != nil {
 		return err
 	}
@@ -598,23 +598,23 @@ func (s *server) putNode(c *request) error {
 		return err
 	}
 	wanted.voter = listed.voter
-	wanted.bare = listed.bare
+	wanted.idOnly = listed.idOnly
 	if isMember && wanted == listed {
 		return c.sendJSON(http.StatusOK, n.members.rows(ctx, listed)[0])
 	}
-	if err := n.members.checkOthers(wanted); err != nil {
+	if err := n.members.checkUnique(wanted); err != nil {
 		return err
 	}
 
 	losesVote := listed.voter && wanted.replica
 	if losesVote {
-		if err := s.checkMajorityWithout(c, wanted.Id); err != nil {
+		if err := s.checkQuorumWithout(c, wanted.Id); err != nil {
 			return err
 		}
 	}
 	if losesVote && wanted.Id == n.id {
 		release()
-		return s.stepAside(c)
+		return s.stepDownAndForward(c)
 	}
 	if !isMember && len(n.cfg.Cluster.Nodes) == 1 {
 		return errConflict.errorf("a one-node cluster takes in another node only after its configuration file lists a second one: "+
@@ -626,9 +626,9 @@ func (s *server) putNode(c *request) error {
 		}
 	}
 
-	added := &auditNote{Action: "node.add", Subject: wanted.Id, New: wanted.text()}
+	added := &auditNote{Action: "node.add", Subject: wanted.Id, New: wanted.auditValue()}
 	if isMember {
-		added.Old = listed.text()
+		added.Old = listed.auditValue()
 	}
 	if _, err := s.propose(c, &command{Op: "note", Note: added}); err != nil {
 		return err
@@ -658,9 +658,9 @@ func (s *server) putNode(c *request) error {
 	return c.sendJSON(status, n.members.rows(c.r.Context(), now)[0])
 }
 
-// readMember reads from the path and the body what a member is to be.
-func (c *request) readMember() (member, error) {
-	id, err := c.nodeOf()
+// parseMemberRequest reads from the path and the body what a member is to be.
+func (c *request) parseMemberRequest() (member, error) {
+	id, err := c.pathNodeID()
 	if err != nil {
 		return member{}, err
 	}
@@ -678,7 +678,7 @@ func (c *request) readMember() (member, error) {
 	}
 	m := member{nodeConfig: nodeConfig{Id: id, Address: body.Address, ApiPort: body.APIPort, RaftPort: body.RaftPort}}
 	m.replica = body.Voter != nil && !*body.Voter
-	if err := m.check(nil); err != nil {
+	if err := m.validate(nil); err != nil {
 		return member{}, errInvalidValue.quotef("%v", err)
 	}
 	return m, nil
@@ -686,11 +686,11 @@ func (c *request) readMember() (member, error) {
 
 // deleteNode removes a node from the cluster.
 func (s *server) deleteNode(c *request) error {
-	id, err := c.nodeOf()
+	id, err := c.pathNodeID()
 	if err != nil {
 		return err
 	}
-	_, release, err := s.changeMembers(c)
+	_, release, err := s.lockMembership(c)
 	if err != nil {
 		return err
 	}
@@ -705,16 +705,16 @@ func (s *server) deleteNode(c *request) error {
 		return err
 	}
 	if m.voter {
-		if err := s.checkMajorityWithout(c, id); err != nil {
+		if err := s.checkQuorumWithout(c, id); err != nil {
 			return err
 		}
 	}
 	if id == n.id {
 		release()
-		return s.stepAside(c)
+		return s.stepDownAndForward(c)
 	}
 
-	removed := &auditNote{Action: "node.remove", Subject: id, Old: m.text()}
+	removed := &auditNote{Action: "node.remove", Subject: id, Old: m.auditValue()}
 	if _, err := s.propose(c, &command{Op: "note", Note: removed}); err != nil {
 		return err
 	}
@@ -737,7 +737,7 @@ func (s *server) moveLeader(c *request) error {
 	if body.Node == "" {
 		return errBadRequest.errorf("node is missing; send, for example, %s", c.route.example)
 	}
-	ctx, release, err := s.changeMembers(c)
+	ctx, release, err := s.lockMembership(c)
 	if err != nil {
 		return err
 	}
@@ -755,7 +755,7 @@ func (s *server) moveLeader(c *request) error {
 		return errConflict.errorf("node %s does not vote, so it cannot lead", next.Id)
 	}
 	if next.Id != n.id {
-		if err := s.leaveLead(ctx, c, next); err != nil {
+		if err := s.transferLeadershipTo(ctx, c, next); err != nil {
 			return err
 		}
 	}
@@ -765,8 +765,8 @@ func (s *server) moveLeader(c *request) error {
 	}{next.Id, n.term()})
 }
 
-// leaveLead hands the leadership from this node to the next one, and waits until that leads.
-func (s *server) leaveLead(ctx context.Context, c *request, next member) error {
+// transferLeadershipTo hands the leadership from this node to the next one, and waits until that leads.
+func (s *server) transferLeadershipTo(ctx context.Context, c *request, next member) error {
 	n := s.node
 	said, err := n.peers.status(ctx, next.Id, 0)
 	if err != nil || !n.keepsUp(said) {
@@ -794,21 +794,21 @@ func (s *server) leaveLead(ctx context.Context, c *request, next member) error {
 	return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 }
 
-// nodeOf reads the id in the path.
-func (c *request) nodeOf() (string, error) {
+// pathNodeID reads the id in the path.
+func (c *request) pathNodeID() (string, error) {
 	id := c.r.PathValue("id")
-	if !nodeID.MatchString(id) {
-		return "", errBadRequest.quotef("%q is not a node's id: %s", truncate(id, 70), nodeID)
+	if !validNodeID.MatchString(id) {
+		return "", errBadRequest.quotef("%q is not a node's id: %s", truncate(id, 70), validNodeID)
 	}
 	return id, nil
 }
 
-// changeMembers waits until no other request changes the members, and keeps others out until release is called. ctx
+// lockMembership waits until no other request changes the members, and keeps others out until release is called. ctx
 // ends early enough for the answer to reach a node that passed the request on.
-func (s *server) changeMembers(c *request) (ctx context.Context, release func(), err error) {
+func (s *server) lockMembership(c *request) (ctx context.Context, release func(), err error) {
 	c.untimed = true
 	ctx, cancel := context.WithTimeout(c.r.Context(), time.Until(c.deadline())*3/4)
-	changing := &s.node.members.changing
+	changing := &s.node.members.changeMu
 	if !pollUntil(ctx, changing.TryLock) {
 		cancel()
 		return nil, nil, errUnavailable.errorf("another change of the members is under way; try again")
@@ -817,10 +817,10 @@ func (s *server) changeMembers(c *request) (ctx context.Context, release func(),
 	return ctx, sync.OnceFunc(changing.Unlock), nil
 }
 
-// checkMajorityWithout refuses to take a vote away, unless the voters that are left and answer are a majority of those
+// checkQuorumWithout refuses to take a vote away, unless the voters that are left and answer are a majority of those
 // that are left.
-func (s *server) checkMajorityWithout(c *request, id string) error {
-	left := without(s.node.members.voters(), id)
+func (s *server) checkQuorumWithout(c *request, id string) error {
+	left := withoutMember(s.node.members.voters(), id)
 	if !slices.ContainsFunc(left, func(m member) bool { return !m.replica }) {
 		return errConflict.errorf("node %s is the last one that votes; add another first", id)
 	}
@@ -838,9 +838,9 @@ func (s *server) checkMajorityWithout(c *request, id string) error {
 	return nil
 }
 
-// stepAside lets another node lead and sends the request there. A leader cannot take its own vote away without an
+// stepDownAndForward lets another node lead and sends the request there. A leader cannot take its own vote away without an
 // election.
-func (s *server) stepAside(c *request) error {
+func (s *server) stepDownAndForward(c *request) error {
 	if err := s.node.handOver(); err != nil {
 		return &problem{kind: errUnavailable, cause: err, detail: "this node leads, and no other could take over; try again"}
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// own gives each node a configuration file of its own, after f has changed it.
-func (c *cluster) own(f func(n *node, doc map[string]any)) {
+// writeNodeConfigs gives each node a configuration file of its own, after f has changed it.
+func (c *cluster) writeNodeConfigs(f func(n *node, doc map[string]any)) {
 	c.tb.Helper()
 	text, err := json.Marshal(c.doc)
 	if err != nil {
@@ -48,42 +48,42 @@ func (n *node) ports() (api, raft int) {
 	return api, raft
 }
 
-// move gives a node other ports. Its configuration is to say so.
-func (n *node) move() {
+// assignNewPorts gives a node other ports. Its configuration is to say so.
+func (n *node) assignNewPorts() {
 	n.tb.Helper()
 	api, raft := freePort(n.tb), freePort(n.tb)
 	n.api, n.raft = fmt.Sprintf("127.0.0.1:%d", api), fmt.Sprintf("127.0.0.1:%d", raft)
 	n.url = "http://" + n.api
 }
 
-// row is what a configuration file says of a node.
-func (n *node) row(address string) map[string]any {
+// configEntry is what a configuration file says of a node.
+func (n *node) configEntry(address string) map[string]any {
 	api, raft := n.ports()
 	return map[string]any{"Id": n.id, "Address": address, "ApiPort": api, "RaftPort": raft}
 }
 
-// body is what a PUT says of a node; more are members behind.
-func (n *node) body(more string) string {
+// memberBody is what a PUT says of a node; more are members behind.
+func (n *node) memberBody(more string) string {
 	api, raft := n.ports()
 	return fmt.Sprintf(`{"address":"127.0.0.1","apiPort":%d,"raftPort":%d%s}`, api, raft, more)
 }
 
-// newcomer starts a node with -join and a file that lists itself and one node of the cluster. It belongs to c.nodes from now on.
-func (c *cluster) newcomer(id string, beside *node) *node {
+// startJoiningNode starts a node with -join and a file that lists itself and one node of the cluster. It belongs to c.nodes from now on.
+func (c *cluster) startJoiningNode(id string, beside *node) *node {
 	c.tb.Helper()
 	n := &node{
 		tb: c.tb, id: id, data: filepath.Join(filepath.Dir(beside.data), id), cwd: c.dir,
 		out: filepath.Join(c.dir, id+".out"), log: filepath.Join(c.dir, id+".log"),
 	}
-	n.move()
+	n.assignNewPorts()
 	alone := &cluster{tb: c.tb, dir: c.dir, doc: c.doc, nodes: []*node{n}}
-	alone.own(func(_ *node, doc map[string]any) {
-		with("Cluster", "Nodes", []any{beside.row("127.0.0.1"), n.row("127.0.0.1")})(doc)
+	alone.writeNodeConfigs(func(_ *node, doc map[string]any) {
+		with("Cluster", "Nodes", []any{beside.configEntry("127.0.0.1"), n.configEntry("127.0.0.1")})(doc)
 	})
 	n.args = append(n.args, "-join")
 	c.nodes = append(slices.Clone(c.nodes), n)
 	n.start()
-	n.waitForStatus(c.tb, http.StatusServiceUnavailable, "PUT /api/v1/cluster/nodes/"+id+" "+n.body(""))
+	n.waitForStatus(c.tb, http.StatusServiceUnavailable, "PUT /api/v1/cluster/nodes/"+id+" "+n.memberBody(""))
 	return n
 }
 
@@ -110,10 +110,10 @@ func (n *node) wipe() {
 type clusterDoc struct {
 	LeaderID       string
 	Term, Revision uint64
-	Nodes          []rowDoc
+	Nodes          []nodeRowDoc
 }
 
-type rowDoc struct {
+type nodeRowDoc struct {
 	ID, Address, Role, Hash, Version          string
 	APIPort, RaftPort                         int
 	Voter                                     bool
@@ -121,8 +121,8 @@ type rowDoc struct {
 	StalenessMs, LastContactMs, DiskFreeBytes int64
 }
 
-// members asks a node who belongs to the cluster.
-func (n *node) members(tb testing.TB) (doc clusterDoc) {
+// clusterStatus asks a node who belongs to the cluster.
+func (n *node) clusterStatus(tb testing.TB) (doc clusterDoc) {
 	tb.Helper()
 	a, err := do("GET", n.url+"/api/v1/cluster", readerKey, "")
 	if err != nil || a.status != http.StatusOK {
@@ -134,12 +134,12 @@ func (n *node) members(tb testing.TB) (doc clusterDoc) {
 	return doc
 }
 
-// shows waits until a node lists these members and no others. Those that end in - have no vote.
-func (n *node) shows(tb testing.TB, want ...string) {
+// waitForMembers waits until a node lists these members and no others. Those that end in - have no vote.
+func (n *node) waitForMembers(tb testing.TB, want ...string) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() error {
 		var got []string
-		for _, row := range n.members(tb).Nodes {
+		for _, row := range n.clusterStatus(tb).Nodes {
 			if !row.Voter {
 				row.ID += "-"
 			}
@@ -152,11 +152,11 @@ func (n *node) shows(tb testing.TB, want ...string) {
 	})
 }
 
-// add makes a node a member by a request to n; more are members of the body.
-func (n *node) add(tb testing.TB, which *node, more string) {
+// addMember makes a node a member by a request to n; more are members of the body.
+func (n *node) addMember(tb testing.TB, which *node, more string) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() error {
-		a := n.request(tb, "PUT", "/api/v1/cluster/nodes/"+which.id, which.body(more))
+		a := n.request(tb, "PUT", "/api/v1/cluster/nodes/"+which.id, which.memberBody(more))
 		if a.status == http.StatusGatewayTimeout {
 			return errors.New(a.String())
 		}
@@ -167,8 +167,8 @@ func (n *node) add(tb testing.TB, which *node, more string) {
 	})
 }
 
-// lead makes a node the leader by a request to n.
-func (n *node) lead(tb testing.TB, which *node) {
+// moveLeader makes a node the leader by a request to n.
+func (n *node) moveLeader(tb testing.TB, which *node) {
 	tb.Helper()
 	var a *httpResponse
 	eventually(tb, waitTimeout, func() error { // on a busy machine it may not take over in time
@@ -183,8 +183,8 @@ func (n *node) lead(tb testing.TB, which *node) {
 	}
 }
 
-// refuses expects that a change of the members is refused with a status and a detail that holds part, and that nothing was done.
-func (n *node) refuses(tb testing.TB, method, path, body string, status int, part string) {
+// wantMembershipError expects that a change of the members is refused with a status and a detail that holds part, and that nothing was done.
+func (n *node) wantMembershipError(tb testing.TB, method, path, body string, status int, part string) {
 	tb.Helper()
 	a := n.request(tb, method, "/api/v1/cluster/"+path, body)
 	if a.status != status || !bytes.Contains(a.body, []byte(part)) || !bytes.Contains(a.body, []byte(`"outcome":"not-applied"`)) {
@@ -192,23 +192,23 @@ func (n *node) refuses(tb testing.TB, method, path, body string, status int, par
 	}
 }
 
-// TestJoin: a new node waits for its PUT, is a replica for as long as it is told to be one, votes and leads when it may. All nodes
+// TestJoinCluster: a new node waits for its PUT, is a replica for as long as it is told to be one, votes and leads when it may. All nodes
 // know where it is, after a restart of all as well, though their files do not.
-func TestJoin(t *testing.T) {
+func TestJoinCluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader, followers := c.roles()
 	beside := followers[0]
 	leader.put(t, "app", "k", "v")
-	fourth := c.newcomer("node4", beside)
-	leader.refuses(t, "PUT", "nodes/node5", fourth.body(""), 409, "node4") // it does not answer under that name
-	beside.add(t, fourth, `,"voter":false`)
+	fourth := c.startJoiningNode("node4", beside)
+	leader.wantMembershipError(t, "PUT", "nodes/node5", fourth.memberBody(""), 409, "node4") // it does not answer under that name
+	beside.addMember(t, fourth, `,"voter":false`)
 	fourth.waitForStatus(t, http.StatusOK, "")
 	if e := fourth.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("the replica shows %+v", e)
 	}
 	fourth.put(t, "app", "k", "w") // which goes to the leader
-	leader.refuses(t, "POST", "leader", `{"node":"node4"}`, 409, "vote")
+	leader.wantMembershipError(t, "POST", "leader", `{"node":"node4"}`, 409, "vote")
 
 	// Whoever has lost its disk gets its vote back, and the replica still has none. This is so for a replica that has lost its disk, too.
 	for _, n := range []*node{fourth, beside} {
@@ -219,18 +219,18 @@ func TestJoin(t *testing.T) {
 		c.converge()
 	}
 	for _, n := range c.nodes {
-		n.shows(t, "node1", "node2", "node3", "node4-")
+		n.waitForMembers(t, "node1", "node2", "node3", "node4-")
 	}
 
 	began := time.Now()
-	if a := beside.request(t, "PUT", "/api/v1/cluster/nodes/node4", fourth.body("")); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":true`)) && time.Since(began) < 3*time.Second {
+	if a := beside.request(t, "PUT", "/api/v1/cluster/nodes/node4", fourth.memberBody("")); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":true`)) && time.Since(began) < 3*time.Second {
 		t.Errorf("the answer does not wait for the vote: %v", a)
 	}
-	leader.shows(t, "node1", "node2", "node3", "node4")
-	before := leader.members(t).Revision
-	beside.add(t, fourth, "") // there is nothing to change
-	beside.add(t, leader, "")
-	if after := leader.members(t).Revision; after != before {
+	leader.waitForMembers(t, "node1", "node2", "node3", "node4")
+	before := leader.clusterStatus(t).Revision
+	beside.addMember(t, fourth, "") // there is nothing to change
+	beside.addMember(t, leader, "")
+	if after := leader.clusterStatus(t).Revision; after != before {
 		t.Errorf("a PUT that changes nothing made revision %d of %d", after, before)
 	}
 
@@ -238,16 +238,16 @@ func TestJoin(t *testing.T) {
 	c.configure(with("Cluster", "Forward", false))
 	c.start()
 	if c.leader() == fourth {
-		fourth.lead(t, beside)
+		fourth.moveLeader(t, beside)
 	}
-	c.leader().lead(t, fourth)
-	fourth.lead(t, fourth) // it leads already
+	c.leader().moveLeader(t, fourth)
+	fourth.moveLeader(t, fourth) // it leads already
 	if got := c.leader(); got != fourth {
 		t.Fatalf("%s leads, not node4", got.id)
 	}
 	for _, n := range c.nodes {
 		eventually(t, waitTimeout, func() error { // a node that does not answer within a second is shown without what it says
-			doc := n.members(t)
+			doc := n.clusterStatus(t)
 			if len(doc.Nodes) != 4 || doc.LeaderID != "node4" {
 				return fmt.Errorf("%s shows %+v", n.id, doc)
 			}
@@ -293,14 +293,14 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// TestGrow: a cluster of one node takes in others when its file lists them, with empty directories and without a request. It says what is missing.
-func TestGrow(t *testing.T) {
+// TestGrowSingleNode: a cluster of one node takes in others when its file lists them, with empty directories and without a request. It says what is missing.
+func TestGrowSingleNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	one, two, three := c.nodes[0], c.nodes[1], c.nodes[2]
-	c.own(func(n *node, doc map[string]any) {
+	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		if n == one {
-			with("Cluster", "Nodes", []any{one.row("127.0.0.1")})(doc)
+			with("Cluster", "Nodes", []any{one.configEntry("127.0.0.1")})(doc)
 		}
 	})
 	one.start()
@@ -309,11 +309,11 @@ func TestGrow(t *testing.T) {
 	two.args = append(two.args, "-join")
 	two.start()
 	two.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT")
-	one.refuses(t, "PUT", "nodes/"+two.id, two.body(""), 409, "Cluster.Nodes")
+	one.wantMembershipError(t, "PUT", "nodes/"+two.id, two.memberBody(""), 409, "Cluster.Nodes")
 	one.stop()
 	two.stop()
 
-	c.own(func(*node, map[string]any) {})
+	c.writeNodeConfigs(func(*node, map[string]any) {})
 	one.start()
 	eventually(t, waitTimeout, func() error {
 		if log := one.logOutput(); !strings.Contains(log, "node2 and node3 are listed, but are no members yet: start them with empty directories") {
@@ -327,7 +327,7 @@ func TestGrow(t *testing.T) {
 	two.start()
 	three.start()
 	c.ready()
-	one.shows(t, "node1", "node2", "node3")
+	one.waitForMembers(t, "node1", "node2", "node3")
 	if e := three.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("a new node shows %+v", e)
 	}

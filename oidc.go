@@ -566,7 +566,7 @@ const defaultLoginTTL = "12h"
 
 // loginTTL is how long a login lasts, or less than a second if the configuration has a mistake there.
 func (i issuerConfig) loginTTL() time.Duration {
-	return time.Duration(parseSpan(cmp.Or(i.Lasts, defaultLoginTTL))) * time.Second
+	return time.Duration(parseAPIDuration(cmp.Or(i.Lasts, defaultLoginTTL))) * time.Second
 }
 
 // validateLogin finds what is wrong with how people sign in at an issuer. at is where the issuer stands.

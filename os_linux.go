@@ -16,17 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hideMemory keeps other processes of this user out of the memory of this one.
-func hideMemory() { unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) }
+// disableDumping keeps other processes of this user out of the memory of this one.
+func disableDumping() { unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) }
 
-// processSpace names the processes among which this one has its number: those of a container have numbers of their own.
-func processSpace() string {
+// pidNamespace names the processes among which this one has its number: those of a container have numbers of their own.
+func pidNamespace() string {
 	space, _ := os.Readlink("/proc/self/ns/pid")
 	return space
 }
 
-// isMount reports whether a file is mounted by itself, and not as a part of its directory.
-func isMount(path string) bool {
+// isMountPoint reports whether a file is mounted by itself, and not as a part of its directory.
+func isMountPoint(path string) bool {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return false
@@ -41,28 +41,28 @@ func isMount(path string) bool {
 	return file.Mnt_id != dir.Mnt_id
 }
 
-// changeOf is another text when a file was written or replaced, or when others may read it.
-func changeOf(info fs.FileInfo) string { return fmt.Sprint(info.Sys().(*syscall.Stat_t).Ctim) }
+// fileStamp is another text when a file was written or replaced, or when others may read it.
+func fileStamp(info fs.FileInfo) string { return fmt.Sprint(info.Sys().(*syscall.Stat_t).Ctim) }
 
-// sinceStart is how long the machine runs, also while it was suspended. Nobody can set it.
-func sinceStart() time.Duration {
+// uptime is how long the machine runs, also while it was suspended. Nobody can set it.
+func uptime() time.Duration {
 	var t unix.Timespec
 	unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail
 	return time.Duration(t.Nano())
 }
 
-// endSilence has a connection end if the other machine does not confirm for so long that it has got what was sent.
+// setTCPUserTimeout has a connection end if the other machine does not confirm for so long that it has got what was sent.
 // Otherwise that takes a quarter of an hour.
-func endSilence(c *net.TCPConn, after time.Duration) {
-	control(c, func(fd int) {
+func setTCPUserTimeout(c *net.TCPConn, after time.Duration) {
+	controlSocket(c, func(fd int) {
 		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(after/time.Millisecond))
 	})
 }
 
-// ignoreNew makes the kernel take no more connections for a listener. Those that it has taken can still be accepted,
+// dropNewConnections makes the kernel take no more connections for a listener. Those that it has taken can still be accepted,
 // and closing the listener would break them. Whoever tries to connect tries again after a second, by TCP's rules, or
 // finds the listener closed.
-func ignoreNew(ln net.Listener) {
+func dropNewConnections(ln net.Listener) {
 	const flags, syn = 13, 2 // of a TCP header: where they are, and the one that begins a connection
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flags},
@@ -71,12 +71,12 @@ func ignoreNew(ln net.Listener) {
 		{Code: unix.BPF_RET | unix.BPF_K, K: math.MaxUint32},
 	}
 	filter := &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-	control(ln, func(fd int) { unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter) })
+	controlSocket(ln, func(fd int) { unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter) })
 }
 
-// waiting returns how many connections the kernel has taken for a listener that are not accepted yet.
-func waiting(ln net.Listener) (n int) {
-	control(ln, func(fd int) {
+// acceptQueueLen returns how many connections the kernel has taken for a listener that are not accepted yet.
+func acceptQueueLen(ln net.Listener) (n int) {
+	controlSocket(ln, func(fd int) {
 		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 		if err == nil {
 			n = int(info.Unacked) // of a listener it is this
@@ -85,7 +85,7 @@ func waiting(ln net.Listener) (n int) {
 	return n
 }
 
-func control(socket any, f func(fd int)) {
+func controlSocket(socket any, f func(fd int)) {
 	conn, err := socket.(syscall.Conn).SyscallConn()
 	if err == nil {
 		conn.Control(func(fd uintptr) { f(int(fd)) })
@@ -95,10 +95,10 @@ func control(socket any, f func(fd int)) {
 // What state.mark says while state.db is in use.
 // This is a guard. Skip it at first.
 
-// mountMark names this boot of the machine, the file system that dir is on, as it was mounted, and dir itself. While
+// mountFingerprint names this boot of the machine, the file system that dir is on, as it was mounted, and dir itself. While
 // all three are the same, the kernel has what a killed process wrote, in memory or on the disk. Where the kernel cannot
 // say, the name is different each time, so that no file is kept.
-func mountMark(dir string) (string, error) {
+func mountFingerprint(dir string) (string, error) {
 	unknown := fmt.Sprintf("unknown-%d\n", time.Now().UnixNano())
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -111,7 +111,7 @@ func mountMark(dir string) (string, error) {
 	}
 
 	device := fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor)
-	mount, ok := superblock(device)
+	mount, ok := superblockID(device)
 	if !ok {
 		// A service and a container get new mounts of the same file system at each start, so this is often another one.
 		mount = fmt.Sprint(st.Mnt_id)
@@ -124,10 +124,10 @@ func mountMark(dir string) (string, error) {
 	return fmt.Sprintf("boot %s device %s mount %s directory %d\n", strings.TrimSpace(string(boot)), device, mount, st.Ino), nil
 }
 
-// superblock names the file system on a block device as the kernel has it in memory. When the last mount of it has
+// superblockID names the file system on a block device as the kernel has it in memory. When the last mount of it has
 // gone, so has what the kernel could not write, for example because the disk was taken away. After that the file system
 // has another name.
-func superblock(device string) (name string, ok bool) {
+func superblockID(device string) (name string, ok bool) {
 	disk, err := os.Readlink("/sys/dev/block/" + device)
 	if err != nil { // there is none, as for NFS and overlays
 		return "", false

@@ -15,32 +15,34 @@ import (
 	"golang.org/x/term"
 )
 
-// keepPrivate keeps what this process writes from other users, and its memory, with keys in it, out of core dumps and from other processes.
-func keepPrivate() {
+// hardenProcess keeps what this process writes from other users, and its memory, with keys in it, out of core dumps and from other processes.
+func hardenProcess() {
 	syscall.Umask(0o077) // raft's snapshot store makes files for everyone
 	syscall.Setrlimit(syscall.RLIMIT_CORE, &syscall.Rlimit{})
-	hideMemory()
+	disableDumping()
 }
 
-// mostFiles is how many files this process may have open.
-func mostFiles() (uint64, error) {
+// maxOpenFiles is how many files this process may have open.
+func maxOpenFiles() (uint64, error) {
 	var files syscall.Rlimit
 	err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 	return uint64(files.Cur), err
 }
 
-// mostAddresses is how many bytes of address space this process may use.
-func mostAddresses() uint64 {
+// maxAddressSpace is how many bytes of address space this process may use.
+func maxAddressSpace() uint64 {
 	space := syscall.Rlimit{Cur: math.MaxUint64}
 	syscall.Getrlimit(syscall.RLIMIT_AS, &space)
 	return uint64(space.Cur)
 }
 
-// lock takes a file for this process until it is closed. The error is EWOULDBLOCK if another process has it.
-func lock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
+// tryLockFile takes a file for this process until it is closed. The error is EWOULDBLOCK if another process has it.
+func tryLockFile(f *os.File) error {
+	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+}
 
-// mayRead returns why this user may not read a file.
-func mayRead(path string) error {
+// checkReadable returns why this user may not read a file.
+func checkReadable(path string) error {
 	if err := unix.Access(path, unix.R_OK); err != nil {
 		return &os.PathError{Op: "open", Path: path, Err: err}
 	}
@@ -87,18 +89,18 @@ func discardInput(terminal *os.File) (found bool) {
 
 // What the commands need of the system, but for confman run.
 
-// hasOtherNames reports whether a file has hard links.
-func hasOtherNames(file fs.FileInfo) bool { return file.Sys().(*syscall.Stat_t).Nlink > 1 }
+// hasHardLinks reports whether a file has hard links.
+func hasHardLinks(file fs.FileInfo) bool { return file.Sys().(*syscall.Stat_t).Nlink > 1 }
 
-// isForeign reports whether a file belongs to another user. For root, no file is foreign.
-func isForeign(path string) bool {
+// ownedByOtherUser reports whether a file belongs to another user. For root, no file is foreign.
+func ownedByOtherUser(path string) bool {
 	info, err := os.Lstat(path)
 	uid := os.Geteuid()
 	return uid != 0 && err == nil && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
 }
 
-// keepRights gives a new file the owner and the rights of the one at a path.
-func keepRights(f *os.File, path string, old fs.FileInfo) error {
+// copyPermissions gives a new file the owner and the rights of the one at a path.
+func copyPermissions(f *os.File, path string, old fs.FileInfo) error {
 	now, err := f.Stat()
 	if err != nil {
 		return err
@@ -148,7 +150,7 @@ func editorCommand(editor, file string) *exec.Cmd {
 	return exec.Command("sh", "-c", editor+` "$@"`, editor, file)
 }
 
-// isRunning reports whether there is a process with a number.
-func isRunning(pid int) bool {
+// processExists reports whether there is a process with a number.
+func processExists(pid int) bool {
 	return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
 }

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-func keepPrivate() {}
+func hardenProcess() {}
 
 // discardInput throws away what was typed on a console and not read. It reports whether that was more than the end of a line, a key that goes up.
 func discardInput(console *os.File) (found bool) {
@@ -24,13 +24,13 @@ func discardInput(console *os.File) (found bool) {
 	return err == nil && events > 8
 }
 
-func mostFiles() (uint64, error) { return 0, errors.ErrUnsupported }
+func maxOpenFiles() (uint64, error) { return 0, errors.ErrUnsupported }
 
-func mostAddresses() uint64 { return math.MaxUint64 }
+func maxAddressSpace() uint64 { return math.MaxUint64 }
 
-func lock(*os.File) error { return errors.ErrUnsupported }
+func tryLockFile(*os.File) error { return errors.ErrUnsupported }
 
-func mayRead(string) error { return errors.ErrUnsupported }
+func checkReadable(string) error { return errors.ErrUnsupported }
 
 func haveSameOwner(string, string) bool { return true } // no server runs here
 
@@ -38,12 +38,12 @@ func freeBytes(string) (uint64, error) { return 0, errors.ErrUnsupported }
 
 // What the commands need of the system, but for confman run.
 
-func hasOtherNames(fs.FileInfo) bool { return false }
+func hasHardLinks(fs.FileInfo) bool { return false }
 
-func isForeign(string) bool { return false } // no server runs on Windows
+func ownedByOtherUser(string) bool { return false } // no server runs on Windows
 
-// keepRights does nothing: a new file has the rights of its directory.
-func keepRights(*os.File, string, fs.FileInfo) error { return nil }
+// copyPermissions does nothing: a new file has the rights of its directory.
+func copyPermissions(*os.File, string, fs.FileInfo) error { return nil }
 
 func shareWithGroup(*os.File) error { return nil }
 
@@ -56,8 +56,8 @@ func editorCommand(editor, file string) *exec.Cmd {
 	return cmd
 }
 
-// isRunning reports whether there is a process with a number.
-func isRunning(pid int) bool {
+// processExists reports whether there is a process with a number.
+func processExists(pid int) bool {
 	p, err := os.FindProcess(pid)
 	if err != nil {
 		return false

@@ -133,8 +133,8 @@ func (p *peerClient) addresses(id string) (places []string) {
 		all = append(all, m.(member))
 	}
 	for _, m := range all {
-		if m.Id == id && m.Address != "" && !slices.Contains(places, m.at()) {
-			places = append(places, m.at())
+		if m.Id == id && m.Address != "" && !slices.Contains(places, m.raftAddr()) {
+			places = append(places, m.raftAddr())
 		}
 	}
 	return places
@@ -144,7 +144,7 @@ func (p *peerClient) addresses(id string) (places []string) {
 // configuration, because this node's vote is missing.
 func (p *peerClient) noteMove(from member, identity uint64) {
 	seen, ok := p.seen.Load(from.Id)
-	if ok && seen == identity && !slices.Contains(p.addresses(from.Id), from.at()) {
+	if ok && seen == identity && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
 		p.moved.Store(from.Id, from)
 	}
 }
@@ -152,7 +152,7 @@ func (p *peerClient) noteMove(from member, identity uint64) {
 // withSender adds this node's address and directory identity, and a revision, to the path of an RPC.
 func (p *peerClient) withSender(path string, revision uint64) string {
 	return path + "?" + url.Values{
-		"from":     {string(member{nodeConfig: p.node.cfg.self()}.address())},
+		"from":     {string(member{nodeConfig: p.node.cfg.self()}.serverAddress())},
 		"identity": {strconv.FormatUint(p.node.identity.file.Number, 10)},
 		"revision": {strconv.FormatUint(revision, 10)},
 	}.Encode()
@@ -176,7 +176,7 @@ func (p *peerClient) status(ctx context.Context, id string, revision uint64) (no
 // statuses returns the reports of the nodes that respond, by ID.
 func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]nodeStatus {
 	reports := map[string]nodeStatus{}
-	for r := range fanOut(ids(nodes), func(id string) (nodeStatus, error) { return p.status(ctx, id, 0) }) {
+	for r := range fanOut(memberIDs(nodes), func(id string) (nodeStatus, error) { return p.status(ctx, id, 0) }) {
 		if r.err == nil {
 			reports[r.target] = r.value
 		}
@@ -196,7 +196,7 @@ func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout t
 // directory identity.
 func (p *peerClient) statusEverywhere(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
 	found := false
-	for _, address := range append(p.addresses(m.Id), m.at()) {
+	for _, address := range append(p.addresses(m.Id), m.raftAddr()) {
 		var r nodeStatus
 		if r, err = p.statusAt(ctx, m.Id, address, askTime); err != nil {
 			continue
@@ -218,7 +218,7 @@ func (p *peerClient) requestJoin(reports map[string]nodeStatus) (index uint64, e
 	var leader member
 	term := uint64(0)
 	for _, r := range reports {
-		known := parseAddress(r.Leader)
+		known := parseMember(r.Leader)
 		if known.Id != "" && r.Term >= term {
 			leader = known
 			term = r.Term
@@ -230,7 +230,7 @@ func (p *peerClient) requestJoin(reports map[string]nodeStatus) (index uint64, e
 
 	err = p.node.network.send(p.node.ctx, peerRequest{
 		id: leader.Id, path: p.withSender("/join", 0), timeout: 2 * p.node.cfg.requestTimeout(),
-		addresses: append(p.addresses(leader.Id), leader.at()),
+		addresses: append(p.addresses(leader.Id), leader.raftAddr()),
 	}, &index)
 	return index, err
 }
@@ -311,7 +311,7 @@ func (n *raftNode) answering(answer func(context.Context, url.Values) (any, erro
 
 // answerNode serves /node.
 func (n *raftNode) answerNode(_ context.Context, q url.Values) (any, error) {
-	from := parseAddress(q.Get("from"))
+	from := parseMember(q.Get("from"))
 	identity, _ := strconv.ParseUint(q.Get("identity"), 10, 64)
 	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
 	n.peers.noteMove(from, identity)
@@ -336,7 +336,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 			DiskFreeBytes: int64(n.disk.free.Load()),
 		},
 		Identity: n.identity.file.Number,
-		Holds:    n.identity.holds(caller, identity),
+		Holds:    n.identity.dataStatus(caller, identity),
 		Term:     n.term(),
 		Applied:  pos.index,
 		Full:     !n.disk.hasRoom(true),
@@ -345,7 +345,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 	}
 	r.Behind = r.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {
-		r.Leader = string(leader.address())
+		r.Leader = string(leader.serverAddress())
 	}
 
 	if revision > 0 {

@@ -213,7 +213,7 @@ func (p *peerClient) programsWith(ctx context.Context, ns string) (all []heardPr
 		return found, err
 	}
 	found := p.node.programs.with(ns)
-	for r := range fanOut(ids(without(p.node.members.all(), p.node.id)), query) {
+	for r := range fanOut(memberIDs(withoutMember(p.node.members.all(), p.node.id)), query) {
 		if r.err == nil {
 			found = append(found, r.value...)
 		} else if !errors.Is(r.err, errUnknownQuestion) { // an older node keeps no list

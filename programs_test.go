@@ -148,7 +148,7 @@ func TestProgramsGone(t *testing.T) {
 func TestProgramsBounded(t *testing.T) {
 	t.Parallel()
 	var p programs
-	most := defaults().Limits.MaxStreamsPerKey
+	most := defaultConfig().Limits.MaxStreamsPerKey
 	long := programReport{State: stateFailed, Name: strings.Repeat(`"`, 200), Reason: strings.Repeat(`"`, 1000)}
 	var leaves []func(bool)
 	for i := range most {

@@ -149,7 +149,7 @@ func (n *raftNode) startRaft() error {
 		return err
 	}
 	trans := openTransport(n, conf.Logger)
-	if err := n.identity.use(); err != nil { // before the first vote
+	if err := n.identity.markUsed(); err != nil { // before the first vote
 		return err
 	}
 	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snaps, trans)
@@ -158,15 +158,15 @@ func (n *raftNode) startRaft() error {
 	}
 	r.RegisterObserver(raft.NewObserver(nil, false, countLeaders(leaderChanges)))
 	n.raft.Store(r)
-	n.old.lookFirst()
+	n.old.blockUntilChecked()
 	n.network.raftRuns.Store(true)
 
-	if n.members.votesAlone() {
+	if n.members.isSoleVoter() {
 		trans.standForElection()
 	}
 	for _, task := range []func() error{
-		n.endCatchingUp, n.old.watch, n.watchLeadership, n.runProposals, n.readIndex.proveFreshness,
-		n.members.watch, n.members.reconcile, n.histories.watch, n.revertLoop, n.retentionLoop, n.watchLog,
+		n.enableElectionsAfterCatchUp, n.old.monitor, n.watchLeadership, n.runProposals, n.readIndex.proveFreshness,
+		n.members.monitorLeader, n.members.reconcile, n.histories.monitor, n.revertLoop, n.retentionLoop, n.watchLog,
 	} {
 		n.startTask(task)
 	}
@@ -185,7 +185,7 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 	conf.HeartbeatTimeout = n.electionTimeout()
 	conf.ElectionTimeout = n.electionTimeout()
 	if n.identity.file.Joined > 0 {
-		conf.HeartbeatTimeout = time.Hour // until endCatchingUp
+		conf.HeartbeatTimeout = time.Hour // until enableElectionsAfterCatchUp
 		conf.ElectionTimeout = time.Hour
 	}
 
@@ -234,7 +234,7 @@ func (n *raftNode) term() uint64 {
 // been replaced already.
 func (n *raftNode) isLeader() bool {
 	r := n.raft.Load()
-	return r != nil && r.State() == raft.Leader && n.leadingTerm.Load() == r.CurrentTerm() && n.old.whyNotLead() == ""
+	return r != nil && r.State() == raft.Leader && n.leadingTerm.Load() == r.CurrentTerm() && n.old.blockReason() == ""
 }
 
 // leadsInTerm reports whether raft takes this node for the leader of a term.
@@ -252,7 +252,7 @@ func (n *raftNode) leader() (id, api string) {
 	}
 	_, leader := r.LeaderWithID()
 	m, ok := n.members.get(string(leader))
-	mayNotLead := m.Id == n.id && n.old.whyNotLead() != ""
+	mayNotLead := m.Id == n.id && n.old.blockReason() != ""
 	if !ok || mayNotLead {
 		return "", ""
 	}
@@ -275,7 +275,7 @@ func (n *raftNode) role() string {
 		return "nonvoter"
 	}
 	switch {
-	case r.State() == raft.Leader && n.old.whyNotLead() == "":
+	case r.State() == raft.Leader && n.old.blockReason() == "":
 		return "leader"
 	case r.State() == raft.Leader || r.State() == raft.Candidate:
 		return "candidate"
@@ -568,7 +568,7 @@ func (n *raftNode) transferLeadership(to member) error {
 	if !pollUntil(ctx, hasApplied) {
 		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
 	}
-	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.address()), n.ownDeadline())
+	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress()), n.ownDeadline())
 }
 
 // A clock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
@@ -587,7 +587,7 @@ const (
 	jumpTime = 10 * time.Minute // a clock that is ahead for longer is believed
 )
 
-func (c *clock) now() time.Time { return c.read(time.Now(), sinceStart()) }
+func (c *clock) now() time.Time { return c.read(time.Now(), uptime()) }
 
 // read returns the time that holds while the machine's clock says wall.
 func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {

@@ -276,7 +276,7 @@ func TestFailedTaskStopsNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	port := ln.Addr().(*net.TCPAddr).Port
-	cfg := defaults()
+	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
 	cfg.Cluster.Nodes = []nodeConfig{{Id: "node1", Address: "127.0.0.1", RaftPort: port}}
 	st := newWriter(t, t.TempDir()).st
@@ -412,7 +412,7 @@ func TestClockOfChanges(t *testing.T) {
 	n.proposals = make(chan *proposal, 1)
 	n.ctx = t.Context()
 	ahead := 2 * 365 * 24 * time.Hour
-	n.clock.read(stepWallClock(t, time.Now(), -ahead), sinceStart()) // so the machine's clock has jumped since
+	n.clock.read(stepWallClock(t, time.Now(), -ahead), uptime()) // so the machine's clock has jumped since
 
 	go n.propose(set("app", "k", "v"), time.Now().Add(time.Minute))
 	p := <-n.proposals

@@ -234,7 +234,7 @@ func TestDamagedLog(t *testing.T) {
 	for i := range 100 {
 		n.put(t, "app", fmt.Sprint("k", i%30), fmt.Sprint("value ", i))
 	}
-	entries, trail, log, data := n.entriesOf(t, "app"), n.auditLog(t, "app"), n.log, n.data+".whole"
+	entries, trail, log, data := n.entriesByKey(t, "app"), n.auditLog(t, "app"), n.log, n.data+".whole"
 	n.stop()
 	if err := os.Rename(n.data, data); err != nil {
 		t.Fatal(err)
@@ -274,7 +274,7 @@ func TestDamagedLog(t *testing.T) {
 			}
 			if err == nil && a.status == http.StatusCreated {
 				same := slices.EqualFunc(n.auditLog(t, "app"), trail, func(a, b eventDoc) bool { return a.raw == b.raw })
-				if got := n.entriesOf(t, "app"); !same || !maps.Equal(got, entries) {
+				if got := n.entriesByKey(t, "app"); !same || !maps.Equal(got, entries) {
 					t.Errorf("%s: the node has %+v, and had %+v; the trail is the same: %v", what, got, entries, same)
 				}
 				return ""
@@ -379,11 +379,11 @@ func TestHolder(t *testing.T) {
 	const elsewhere = "a process in another container, or outside of this one"
 	own := strconv.Itoa(os.Getpid())
 	for text, want := range map[string]string{
-		"1 " + processSpace() + "\n":    "process 1",
+		"1 " + pidNamespace() + "\n":    "process 1",
 		"1\n":                           "process 1", // as older versions write it
 		"1 pid:[1]\n":                   elsewhere,
 		own + "\n":                      elsewhere,
-		own + " " + processSpace() + "": elsewhere,
+		own + " " + pidNamespace() + "": elsewhere,
 	} {
 		if got := holderOf(text); got != want {
 			t.Errorf("%q names %q, want %q", text, got, want)

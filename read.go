@@ -213,7 +213,7 @@ func (s *server) resolveWhen(c *request, when string) (uint64, error) {
 		return s.revisionAt(c, *t)
 	}
 
-	err = s.awaitClientRevision(c, rev, maxWait)
+	err = s.awaitClientRevision(c, rev, maxLongPoll)
 	if err == errFutureRevision {
 		return 0, errBadRequest.errorf("revision %d is still to come; the newest is %d", rev, s.store.applied().Revision)
 	}

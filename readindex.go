@@ -279,7 +279,7 @@ func (ri *readIndex) askMajority(term uint64) error {
 	voters := ri.node.members.voters()
 	inTerm := 0
 	var errs []error
-	for r := range fanOut(ids(voters), func(id string) (uint64, error) { return ri.termOf(ctx, id, term) }) {
+	for r := range fanOut(memberIDs(voters), func(id string) (uint64, error) { return ri.termOf(ctx, id, term) }) {
 		if r.err != nil {
 			errs = append(errs, r.err)
 			continue

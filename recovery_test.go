@@ -169,15 +169,15 @@ func TestRestoredMembers(t *testing.T) {
 	restore()
 	forgotten.start()
 	forgotten.waitForStatus(t, http.StatusServiceUnavailable, "is of another cluster")
-	first.shows(t, "node1", "node2-", "node3-")
+	first.waitForMembers(t, "node1", "node2-", "node3-")
 	third.start()
 	eventually(t, waitTimeout, third.ready)
-	first.shows(t, "node1", "node2-", "node3")
+	first.waitForMembers(t, "node1", "node2-", "node3")
 	forgotten.kill()
 	forgotten.wipe()
 	forgotten.start()
 	c.ready()
-	first.shows(t, "node1", "node2", "node3")
+	first.waitForMembers(t, "node1", "node2", "node3")
 	for _, n := range c.nodes {
 		if e := n.get(t, "app", "k"); e.Value != "in the backup" {
 			t.Errorf("%s shows %+v", n.id, e)
@@ -190,7 +190,7 @@ func TestRestoredMembers(t *testing.T) {
 	first.wipe()
 	first.start()
 	c.ready()
-	third.shows(t, "node1", "node2", "node3")
+	third.waitForMembers(t, "node1", "node2", "node3")
 	if e := first.get(t, "app", "k"); e.Value != "new" {
 		t.Errorf("after the loss of its disk %s shows %+v", first.id, e)
 	}
@@ -221,10 +221,10 @@ func TestOldClusterGoesOn(t *testing.T) {
 	// lists gives the restored node a file of its own with these nodes.
 	lists := func(nodes ...*node) {
 		alone := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{restored}}
-		alone.own(func(_ *node, doc map[string]any) {
+		alone.writeNodeConfigs(func(_ *node, doc map[string]any) {
 			var rows []any
 			for _, n := range nodes {
-				rows = append(rows, n.row("127.0.0.1"))
+				rows = append(rows, n.configEntry("127.0.0.1"))
 			}
 			with("Cluster", "Nodes", rows)(doc)
 		})
@@ -252,7 +252,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 		prepare func()
 	}{
 		{"it only asks", func() {
-			restored.move()
+			restored.assignNewPorts()
 			lists(restored, second, third)
 		}},
 		{"it is only called", func() {
@@ -302,7 +302,7 @@ func TestUnusedServer(t *testing.T) {
 
 	usual := lost.args
 	alone := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{lost}}
-	alone.own(func(n *node, doc map[string]any) { with("Cluster", "Nodes", []any{n.row("127.0.0.1")})(doc) })
+	alone.writeNodeConfigs(func(n *node, doc map[string]any) { with("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc) })
 	others := c.live()
 	for _, n := range others {
 		n.pause() // a node that they have called begins nothing
@@ -338,9 +338,9 @@ func TestOldFiles(t *testing.T) {
 	c := startCluster(t, 3)
 	first := c.nodes[0]
 	for _, id := range []string{"node4", "node5"} {
-		first.add(t, c.newcomer(id, c.nodes[2]), "")
+		first.addMember(t, c.startJoiningNode(id, c.nodes[2]), "")
 	}
-	first.shows(t, "node1", "node2", "node3", "node4", "node5")
+	first.waitForMembers(t, "node1", "node2", "node3", "node4", "node5")
 	first.put(t, "app", "k", "v")
 	c.converge()
 	for _, n := range c.nodes[:3] {
@@ -351,13 +351,13 @@ func TestOldFiles(t *testing.T) {
 		n.start()
 	}
 	first.waitForStatus(t, http.StatusServiceUnavailable, "counts this one as a member")
-	time.Sleep(formMoment + time.Second) // what must not happen has no bell
+	time.Sleep(bootstrapGrace + time.Second) // what must not happen has no bell
 	if text := first.logOutput(); strings.Count(text, "forming a new cluster") != 1 {
 		t.Fatal("node1 begins a cluster of its own")
 	}
 	c.nodes[2].start()
 	c.ready()
-	first.shows(t, "node1", "node2", "node3", "node4", "node5")
+	first.waitForMembers(t, "node1", "node2", "node3", "node4", "node5")
 	if e := first.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("%+v", e)
 	}
@@ -372,7 +372,7 @@ func TestMembersUnderLoad(t *testing.T) {
 	enter := func(id string) {
 		t.Helper()
 		at := c.nodes[0]
-		at.add(t, c.newcomer(id, at), "")
+		at.addMember(t, c.startJoiningNode(id, at), "")
 		load.use(c.nodes)
 	}
 	leave := func(n *node) {
@@ -391,7 +391,7 @@ func TestMembersUnderLoad(t *testing.T) {
 			ids = append(ids, n.id)
 		}
 		slices.Sort(ids)
-		c.nodes[0].shows(t, ids...)
+		c.nodes[0].waitForMembers(t, ids...)
 		load.more(50)
 	}
 	for round := range 5 {
@@ -430,10 +430,10 @@ func TestAddresses(t *testing.T) {
 	names := map[string]string{"node1": "127.0.0.1", "node2": "localhost", "node3": "127.0.0.3"} // of this machine, in each node's file
 	write := func(files ...*node) {
 		of := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: files}
-		of.own(func(n *node, doc map[string]any) {
+		of.writeNodeConfigs(func(n *node, doc map[string]any) {
 			var rows []any
 			for _, m := range c.nodes {
-				rows = append(rows, m.row(names[n.id]))
+				rows = append(rows, m.configEntry(names[n.id]))
 			}
 			if n.id == "node2" {
 				slices.Reverse(rows)
@@ -448,9 +448,9 @@ func TestAddresses(t *testing.T) {
 		for _, n := range c.nodes {
 			eventually(t, waitTimeout, func() error {
 				if c.leader() != leader { // an election may come at any time
-					leader.lead(t, leader)
+					leader.moveLeader(t, leader)
 				}
-				for i, row := range n.members(t).Nodes {
+				for i, row := range n.clusterStatus(t).Nodes {
 					at := c.nodes[i]
 					api, raft := at.ports()
 					if row.ID != at.id || row.Address != names[at.id] || row.APIPort != api || row.RaftPort != raft || !row.Voter {
@@ -488,13 +488,13 @@ func TestAddresses(t *testing.T) {
 	load.more(20)
 	moved := c.followers()[0]
 	moved.stop()
-	moved.move()
+	moved.assignNewPorts()
 	write(moved)
 	load.use(c.nodes)
 	moved.start()
 	c.ready()
 	load.more(20)
-	moved.lead(t, moved)
+	moved.moveLeader(t, moved)
 	known(moved)
 	load.more(20)
 
@@ -502,7 +502,7 @@ func TestAddresses(t *testing.T) {
 	down := c.followers()
 	down[0].stop()
 	down[1].stop()
-	down[1].move()
+	down[1].assignNewPorts()
 	write(down[1])
 	load.use(c.nodes)
 	down[1].start()
@@ -513,7 +513,7 @@ func TestAddresses(t *testing.T) {
 
 	c.stop()
 	for _, n := range c.nodes {
-		n.move()
+		n.assignNewPorts()
 	}
 	write(c.nodes...)
 	load.use(c.nodes)
@@ -680,7 +680,7 @@ func TestLostDisks(t *testing.T) {
 			}
 		}
 	}
-	a.shows(t, "node1", "node2", "node3")
+	a.waitForMembers(t, "node1", "node2", "node3")
 	a.kill() // b's vote is worth something: without it there is no majority
 	b.put(t, "app", "after", "x")
 	a.start()
@@ -732,9 +732,9 @@ func TestRemove(t *testing.T) {
 		return err
 	})
 	left := []string{others[0].id, others[1].id}
-	beside.shows(t, left...)
+	beside.waitForMembers(t, left...)
 	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
-	beside.refuses(t, "PUT", "nodes/"+gone.id, gone.body(""), 409, "holds data")
+	beside.wantMembershipError(t, "PUT", "nodes/"+gone.id, gone.memberBody(""), 409, "holds data")
 	gone.kill()
 	gone.start()
 	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
@@ -742,15 +742,15 @@ func TestRemove(t *testing.T) {
 	gone.wipe()
 	gone.start()
 	gone.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT /api/v1/cluster/nodes/"+gone.id)
-	others[1].shows(t, left...)
-	beside.add(t, gone, "")
+	others[1].waitForMembers(t, left...)
+	beside.addMember(t, gone, "")
 	c.ready()
-	beside.shows(t, "node1", "node2", "node3")
+	beside.waitForMembers(t, "node1", "node2", "node3")
 
 	// A leader gives its own vote away by its word to the next one.
 	leader := c.leader()
 	eventually(t, waitTimeout, func() error { // the connection to it may break when it steps down
-		a, err := do("PUT", leader.url+"/api/v1/cluster/nodes/"+leader.id, adminKey, leader.body(`,"voter":false`))
+		a, err := do("PUT", leader.url+"/api/v1/cluster/nodes/"+leader.id, adminKey, leader.memberBody(`,"voter":false`))
 		if err != nil || a.status != http.StatusOK {
 			return fmt.Errorf("a leader that is to lose its vote: %v, %v", a, err)
 		}
@@ -759,14 +759,14 @@ func TestRemove(t *testing.T) {
 	if got := c.leader(); got == leader {
 		t.Errorf("%s leads without a vote", got.id)
 	}
-	beside.add(t, leader, "")
+	beside.addMember(t, leader, "")
 	c.ready()
 
 	// A dead node loses its vote at once, so that it counts no more.
 	leader, others = c.roles()
 	others[0].kill()
 	eventually(t, waitTimeout, func() error { // the one that lives must answer within a second
-		a := leader.request(t, "PUT", "/api/v1/cluster/nodes/"+others[0].id, others[0].body(`,"voter":false`))
+		a := leader.request(t, "PUT", "/api/v1/cluster/nodes/"+others[0].id, others[0].memberBody(`,"voter":false`))
 		if a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":false`)) {
 			return fmt.Errorf("a dead node that is to lose its vote: %v", a)
 		}
@@ -774,17 +774,17 @@ func TestRemove(t *testing.T) {
 	})
 	others[0].start()
 	others[0].waitForStatus(t, http.StatusOK, "")
-	leader.add(t, others[0], "")
-	leader.shows(t, "node1", "node2", "node3")
+	leader.addMember(t, others[0], "")
+	leader.waitForMembers(t, "node1", "node2", "node3")
 
 	leader, others = c.roles()
 	others[0].kill()
-	leader.refuses(t, "DELETE", "nodes/"+others[1].id, "", 409, "?force")
-	leader.refuses(t, "PUT", "nodes/"+others[1].id, others[1].body(`,"voter":false`), 409, "?force")
-	leader.refuses(t, "DELETE", "nodes/"+leader.id, "", 409, "?force")
+	leader.wantMembershipError(t, "DELETE", "nodes/"+others[1].id, "", 409, "?force")
+	leader.wantMembershipError(t, "PUT", "nodes/"+others[1].id, others[1].memberBody(`,"voter":false`), 409, "?force")
+	leader.wantMembershipError(t, "DELETE", "nodes/"+leader.id, "", 409, "?force")
 	eventually(t, waitTimeout, func() error {
-		for _, row := range leader.members(t).Nodes {
-			want := rowDoc{ID: row.ID, Address: row.Address, APIPort: row.APIPort, RaftPort: row.RaftPort, Role: "unreachable", Voter: true,
+		for _, row := range leader.clusterStatus(t).Nodes {
+			want := nodeRowDoc{ID: row.ID, Address: row.Address, APIPort: row.APIPort, RaftPort: row.RaftPort, Role: "unreachable", Voter: true,
 				StalenessMs: -1, LastContactMs: -1, DiskFreeBytes: -1}
 			if (row == want) != (row.ID == others[0].id) {
 				return fmt.Errorf("with %s dead: %+v", others[0].id, row)
@@ -801,7 +801,7 @@ func TestRemove(t *testing.T) {
 	c.ready()
 	left = []string{leader.id, others[0].id}
 	slices.Sort(left)
-	leader.shows(t, left...)
+	leader.waitForMembers(t, left...)
 	if e := leader.lastEvent(t, ""); e.Action != "node.remove" || e.Key != others[1].id || e.Actor != "ops@test" || e.OldValue == nil || !strings.Contains(*e.OldValue, `"voter":true`) {
 		t.Errorf("the trail has %s", e.raw)
 	}
@@ -812,7 +812,7 @@ func TestMembersMistaken(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, with("Cluster", "LowerElectionTimeout", 3*electionTimeout))
 	c.expectedErrors = append(c.expectedErrors, "the disk is nearly full")
-	c.own(func(n *node, doc map[string]any) {
+	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		if n.id == "node1" {
 			with("Storage", "MinFreeMiB", 1<<30)(doc)
 		}
@@ -832,16 +832,16 @@ func TestMembersMistaken(t *testing.T) {
 	lone.put(t, "app", "k", "another")
 	leader.put(t, "app", "k", "v")
 	dead := &node{tb: t, id: "node9"}
-	dead.move()
+	dead.assignNewPorts()
 	for _, m := range []struct {
 		at                 *node
 		method, path, body string
 		status             int
 		part               string
 	}{
-		{leader, "PUT", "nodes/node9", dead.body(""), 409, "does not answer"},
-		{leader, "PUT", "nodes/node9", beside.body(""), 409, beside.id},
-		{leader, "PUT", "nodes/Node1", dead.body(""), 409, "node1"},
+		{leader, "PUT", "nodes/node9", dead.memberBody(""), 409, "does not answer"},
+		{leader, "PUT", "nodes/node9", beside.memberBody(""), 409, beside.id},
+		{leader, "PUT", "nodes/Node1", dead.memberBody(""), 409, "node1"},
 		{leader, "PUT", "nodes/node9", `{"apiPort":1,"raftPort":2}`, 400, "address"},
 		{leader, "PUT", "nodes/node9", `{"address":"a b","apiPort":1,"raftPort":2}`, 422, "Address"},
 		{leader, "PUT", "nodes/node9", `{"address":"a","apiPort":70000,"raftPort":2}`, 422, "ApiPort"},
@@ -850,27 +850,27 @@ func TestMembersMistaken(t *testing.T) {
 		{leader, "POST", "leader", `{"node":"node9"}`, 404, "node9"},
 		{leader, "POST", "leader", `{"node":"node1"}`, 409, "disk"},
 		{leader, "POST", "leader", `{}`, 400, `{\"node\":\"node2\"}`},
-		{leader, "PUT", "nodes/" + leader.id, dead.body(""), 409, "by its own file"},
-		{leader, "PUT", "nodes/" + beside.id, dead.body(""), 409, "does not answer"},
-		{lone, "PUT", "nodes/node2", c.nodes[1].body(""), 409, "lists a second one"},
+		{leader, "PUT", "nodes/" + leader.id, dead.memberBody(""), 409, "by its own file"},
+		{leader, "PUT", "nodes/" + beside.id, dead.memberBody(""), 409, "does not answer"},
+		{lone, "PUT", "nodes/node2", c.nodes[1].memberBody(""), 409, "lists a second one"},
 		{lone, "DELETE", "nodes/node1", "", 409, "the last one that votes"},
 	} {
-		m.at.refuses(t, m.method, m.path, m.body, m.status, m.part)
+		m.at.wantMembershipError(t, m.method, m.path, m.body, m.status, m.part)
 	}
-	leader.refuses(t, "PUT", "nodes/node1", lone.body(""), 409, "another cluster")
+	leader.wantMembershipError(t, "PUT", "nodes/node1", lone.memberBody(""), 409, "another cluster")
 	// A second node of the same id would confirm what the first one does not have.
 	second := &node{tb: t, id: beside.id, cwd: c.dir, data: filepath.Join(c.dir, "second", beside.id), out: filepath.Join(c.dir, "second.out"), log: filepath.Join(c.dir, "second.log")}
-	second.move()
+	second.assignNewPorts()
 	both := &cluster{tb: t, dir: t.TempDir(), doc: c.doc, nodes: []*node{second}}
-	both.own(func(_ *node, doc map[string]any) {
-		with("Cluster", "Nodes", []any{leader.row("127.0.0.1"), second.row("127.0.0.1")})(doc)
+	both.writeNodeConfigs(func(_ *node, doc map[string]any) {
+		with("Cluster", "Nodes", []any{leader.configEntry("127.0.0.1"), second.configEntry("127.0.0.1")})(doc)
 		with("Storage", "DataPath", filepath.Dir(second.data))(doc)
 	})
 	second.start()
 	defer second.kill()
 	second.waitForStatus(t, http.StatusServiceUnavailable, "another node answers at "+beside.raft)
-	leader.shows(t, "node1", "node2", "node3")
-	if rev := leader.members(t).Revision; rev != 1 {
+	leader.waitForMembers(t, "node1", "node2", "node3")
+	if rev := leader.clusterStatus(t).Revision; rev != 1 {
 		t.Errorf("what was refused has left revision %d, want 1", rev)
 	}
 }

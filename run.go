@@ -505,7 +505,7 @@ func (p *supervisor) takeTurn() bool {
 	if err != nil {
 		return true // nothing can be kept here, which was said when it was tried
 	}
-	if lock(f) == syscall.EWOULDBLOCK {
+	if tryLockFile(f) == syscall.EWOULDBLOCK {
 		f.Close()
 		return false
 	}

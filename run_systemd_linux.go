@@ -74,7 +74,7 @@ func (s *systemd) listen() error {
 		os.Chmod(address, 0o777)
 		os.Chmod(dir, 0o711)
 	}
-	control(s.socket, func(fd int) { err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
+	controlSocket(s.socket, func(fd int) { err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
 	return err
 }
 

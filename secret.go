@@ -146,13 +146,13 @@ func loadIdentities() (keys []age.Identity, missing error) {
 		b, err := readIdentityFile(name)
 		if errors.Is(err, os.ErrNotExist) {
 			missing = fmt.Errorf("there is no private key in %s; confman -keygen age makes one there, and CONFMAN_AGE_KEY_FILE names another file", name)
-			if isContainer() {
+			if inContainer() {
 				missing = fmt.Errorf("there is no private key in %s; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", name)
 			}
 			continue
 		}
 		if err != nil {
-			missing = ownAgain(filepath.Dir(name), err)
+			missing = withChownHint(filepath.Dir(name), err)
 			continue
 		}
 		found := false

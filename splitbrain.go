@@ -145,12 +145,12 @@ func (h *historyGuard) describeConflict(ctx context.Context, id string, revision
 		`so run "confman backup -stale" against both before you choose one`, id, revision, describe(h.node.id), describe(id))
 }
 
-// watch repeats the comparison with every member, to detect replicas that diverge while
+// monitor repeats the comparison with every member, to detect replicas that diverge while
 // they are connected and to readmit a peer whose data directory has been replaced.
-func (h *historyGuard) watch() error {
+func (h *historyGuard) monitor() error {
 	for pause := time.Second; sleepContext(h.node.ctx, pause); {
 		check := func(id string) (any, error) { return nil, h.check(h.node.ctx, id) }
-		for range fanOut(ids(without(h.node.members.all(), h.node.id)), check) {
+		for range fanOut(memberIDs(withoutMember(h.node.members.all(), h.node.id)), check) {
 			// Wait for every comparison; check records the outcome.
 		}
 		pause = 5 * time.Second
@@ -161,9 +161,9 @@ func (h *historyGuard) watch() error {
 	return nil
 }
 
-// sameTrail refuses a node whose trail is not this cluster's. Clusters that share a secret, or have none, often have
+// checkSameHistory refuses a node whose trail is not this cluster's. Clusters that share a secret, or have none, often have
 // nodes of the same names.
-func (h *historyGuard) sameTrail(ctx context.Context, said nodeStatus) error {
+func (h *historyGuard) checkSameHistory(ctx context.Context, said nodeStatus) error {
 	if said.Revision == 0 {
 		return nil
 	}
@@ -189,82 +189,82 @@ func (h *historyGuard) sameTrail(ctx context.Context, said nodeStatus) error {
 // is restored from a backup while its former peers keep running, or when the package on a
 // replacement machine starts a server of its own before it gets the cluster's configuration.
 type oldClusterGuard struct {
-	node  *raftNode
-	why   atomic.Pointer[string] // why this node does not lead beside it; nil if it may
-	heard atomic.Bool            // one of its leaders, since watch has looked
+	node       *raftNode
+	reason     atomic.Pointer[string] // why this node does not lead beside it; nil if it may
+	leaderSeen atomic.Bool            // one of its leaders, since watch has looked
 }
 
-// whyNotLead returns why this node does not lead, or "".
-func (g *oldClusterGuard) whyNotLead() string {
-	if why := g.why.Load(); why != nil {
+// blockReason returns why this node does not lead, or "".
+func (g *oldClusterGuard) blockReason() string {
+	if why := g.reason.Load(); why != nil {
 		return *why
 	}
 	return ""
 }
 
-// heardLeader notes that a node leads the old cluster.
-func (g *oldClusterGuard) heardLeader(leader string) {
+// recordOldLeader notes that a node leads the old cluster.
+func (g *oldClusterGuard) recordOldLeader(leader string) {
 	begin := "made from a backup"
 	if !g.isRestored() {
 		begin = "this node has begun a cluster of its own"
 	}
 	why := fmt.Sprintf("%s, and node %s still leads the cluster before it: to keep that one, move this node's data directory away "+
 		"and start it again; to replace it, stop its nodes and move their data away", begin, leader)
-	g.why.Store(&why)
-	g.heard.Store(true)
+	g.reason.Store(&why)
+	g.leaderSeen.Store(true)
 }
 
-// couldBeSecond reports whether this node alone has a vote, and was made from a backup or is to be one of several.
-func (g *oldClusterGuard) couldBeSecond() bool {
-	return (g.isRestored() || len(g.node.members.configured()) > 1) && g.node.members.votesAlone()
+// atRisk reports whether this node alone has a vote, and was made from a backup or is to be one of several.
+func (g *oldClusterGuard) atRisk() bool {
+	return (g.isRestored() || len(g.node.members.configured()) > 1) && g.node.members.isSoleVoter()
 }
 
 // isRestored reports whether the cluster was made from a backup. Only then it has such high revisions.
 func (g *oldClusterGuard) isRestored() bool { return g.node.store.applied().Revision >= restoreGap }
 
-// lookFirst makes a node that could be the second one look for the old cluster before it leads, unless it did so at an earlier start.
+// blockUntilChecked makes a node that could be the second one look for the old cluster before it leads, unless it did so at an earlier start.
 // Without a configuration file no other node has its secret.
-func (g *oldClusterGuard) lookFirst() {
-	if g.couldBeSecond() && g.node.cfg.file != "" && !g.node.identity.file.IsOnly {
-		g.why.Store(new("looking whether other nodes go on with a cluster that was there before this one"))
+func (g *oldClusterGuard) blockUntilChecked() {
+	if g.atRisk() && g.node.cfg.file != "" && !g.node.identity.file.IsOnly {
+		g.reason.Store(new("looking whether other nodes go on with a cluster that was there before this one"))
 	}
 }
 
-// watch looks for the old cluster for as long as there can be one. Its leader may call this node, see foreign. This
+// monitor looks for the old cluster for as long as there can be one. Its leader may call this node, see foreign. This
 // node may have another address since, so it also asks the others. It leads when it has heard nothing for a while. That is
 // counted in looks, because a process that was paused has heard nothing either.
-func (g *oldClusterGuard) watch() error {
+func (g *oldClusterGuard) monitor() error {
 	const pause = 500 * time.Millisecond
-	enough := int(max(formMoment, 3*g.node.electionTimeout()) / pause)
+	enough := int(max(bootstrapGrace, 3*g.node.electionTimeout()) / pause)
 	quiet := 0 // looks since a leader was heard
 	goesOn := false
 	for sleepContext(g.node.ctx, pause) {
-		if !g.couldBeSecond() {
-			g.why.Store(nil)
+		if !g.atRisk() {
+			g.reason.Store(nil)
 			continue
 		}
 		if leader := g.findLeader(); leader != "" {
-			g.heardLeader(leader)
+			g.recordOldLeader(leader)
 		}
 
 		quiet++
-		isHeard := g.heard.Swap(false)
+		isHeard := g.leaderSeen.Swap(false)
 		if isHeard {
 			quiet = 0
 		}
 		if isHeard && !goesOn {
 			goesOn = true
-			g.node.log.Error("the cluster before this one goes on, so this node takes no changes", "reason", g.whyNotLead())
+			g.node.log.Error("the cluster before this one goes on, so this node takes no changes", "reason", g.blockReason())
 		}
 		isOver := quiet >= enough
 		if isOver {
 			goesOn = false
-			g.why.Store(nil)
+			g.reason.Store(nil)
 		}
 		if !isHeard && !isOver {
 			continue
 		}
-		if err := g.node.identity.noteOnly(isOver); err != nil {
+		if err := g.node.identity.setNoOldCluster(isOver); err != nil {
 			g.node.disk.halt(fmt.Errorf("write %s: %w; %s", g.node.identity.path(), err, checkDisk))
 		}
 	}
@@ -277,10 +277,10 @@ func (g *oldClusterGuard) watch() error {
 func (g *oldClusterGuard) findLeader() string {
 	hasJoined := func(m member) bool {
 		listed, _ := g.node.members.get(m.Id)
-		return listed.voter || listed.Id != "" && !listed.bare
+		return listed.voter || listed.Id != "" && !listed.idOnly
 	}
 	for _, status := range g.node.peers.statuses(g.node.ctx, slices.DeleteFunc(g.node.members.known(), hasJoined)) {
-		leader := parseAddress(status.Leader).Id
+		leader := parseMember(status.Leader).Id
 		isOther := leader != "" && leader != g.node.id
 		peerYields := g.node.isLeader() && status.Term >= g.node.term()
 		if isOther && !peerYields {
@@ -290,10 +290,10 @@ func (g *oldClusterGuard) findLeader() string {
 	return ""
 }
 
-// foreign returns why a call cannot be from a node of this one's cluster. Nodes of the cluster before a restore may still
+// checkRPC returns why a call cannot be from a node of this one's cluster. Nodes of the cluster before a restore may still
 // run under the same ids, and raft would take the one log for the other. So a node that alone has a vote follows nobody, and
 // votes for nobody. No leader lacks what this node has applied, but one of the old cluster does.
-func (g *oldClusterGuard) foreign(rpc raft.RPC) error {
+func (g *oldClusterGuard) checkRPC(rpc raft.RPC) error {
 	isFromLeader := true
 	switch cmd := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
@@ -303,17 +303,17 @@ func (g *oldClusterGuard) foreign(rpc raft.RPC) error {
 			return fmt.Errorf("a snapshot ends at entry %d, and this node has applied entry %d", cmd.LastLogIndex, applied)
 		}
 	}
-	if !g.node.members.votesAlone() {
+	if !g.node.members.isSoleVoter() {
 		return nil
 	}
 	if !isFromLeader {
-		return errVotesAlone
+		return errSoleVoter
 	}
-	if g.couldBeSecond() {
-		g.heardLeader(sender(rpc))
+	if g.atRisk() {
+		g.recordOldLeader(sender(rpc))
 	}
 	return fmt.Errorf("node %s alone has a vote in its cluster, and follows nobody", g.node.id)
 }
 
-// errVotesAlone is why a node votes for no other.
-var errVotesAlone = errors.New("this node alone has a vote in its cluster")
+// errSoleVoter is why a node votes for no other.
+var errSoleVoter = errors.New("this node alone has a vote in its cluster")

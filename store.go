@@ -76,7 +76,7 @@ type store struct {
 // one from its snapshot and log. how says what became of the file.
 func openStore(dir string) (s *store, how string, err error) {
 	s = &store{dir: dir}
-	inUse, err := mountMark(dir)
+	inUse, err := mountFingerprint(dir)
 	if err != nil {
 		return nil, "", err
 	}
@@ -420,7 +420,7 @@ func recoveryAdvice(err error, usual string) string {
 
 // initialMmapSize is how much address space the map of a file gets at first: most, or less if the process may not use much. There are
 // two files, while a snapshot is received three, and the program itself needs some.
-func initialMmapSize(most int) int { return int(min(uint64(most), mostAddresses()/8)) }
+func initialMmapSize(most int) int { return int(min(uint64(most), maxAddressSpace()/8)) }
 
 // recoverTx runs f on the file at path and turns a panic into an error. A txError yields the error
 // that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
@@ -479,7 +479,7 @@ func isCorruptionPanic(p any) bool {
 }
 
 // The file state.mark records whether state.db can be trusted after a crash or a power failure. It
-// holds one of these words while state.db is not in use, and the result of mountMark while it is.
+// holds one of these words while state.db is not in use, and the result of mountFingerprint while it is.
 const (
 	markerClean   = "clean\n"   // the file was closed and is on the disk
 	markerOpening = "opening\n" // a process began to open it; if that process is gone, the file is damaged

@@ -19,61 +19,61 @@ import (
 	"time"
 )
 
-// A certificate is the API's. It is read again when its files have changed.
-type certificate struct {
+// A certReloader is the API's. It is read again when its files have changed.
+type certReloader struct {
 	certFile, keyFile string
 	log               *slog.Logger
 
-	mu      sync.Mutex // guards the rest
-	pair    *tls.Certificate
-	loaded  string    // how the files looked when they were read, see fileMarks
-	looked  time.Time // when that was compared last
-	refused time.Time // when a new pair was not taken, because clients would refuse it; zero if none was
-	isSoon  bool      // the log has said that the pair ends soon
-	isOver  bool      // the log has said that it has ended
+	mu             sync.Mutex // guards the rest
+	pair           *tls.Certificate
+	stamp          string    // how the files looked when they were read, see currentStamp
+	checkedAt      time.Time // when that was compared last
+	rejectedAt     time.Time // when a new pair was not taken, because clients would refuse it; zero if none was
+	warnedExpiring bool      // the log has said that the pair ends soon
+	warnedExpired  bool      // the log has said that it has ended
 }
 
-// openCertificate reads the files of Tls.Cert and Tls.Key. The error begins with the member that is wrong.
-func openCertificate(certFile, keyFile string, log *slog.Logger) (*certificate, error) {
-	c := &certificate{certFile: certFile, keyFile: keyFile, log: log}
-	if err := c.read(); err != nil {
+// newCertReloader reads the files of Tls.Cert and Tls.Key. The error begins with the member that is wrong.
+func newCertReloader(certFile, keyFile string, log *slog.Logger) (*certReloader, error) {
+	c := &certReloader{certFile: certFile, keyFile: keyFile, log: log}
+	if err := c.reload(); err != nil {
 		return nil, err
 	}
-	c.warnOfEnd()
+	c.logExpiry()
 	return c, nil
 }
 
-// get returns the pair for a new connection. It looks at the files at most once a second. While they do not fit
+// getCertificate returns the pair for a new connection. It looks at the files at most once a second. While they do not fit
 // together, because one is written before the other, the old pair is used, and also if clients would refuse the new one.
-func (c *certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.looked) < time.Second {
+	if time.Since(c.checkedAt) < time.Second {
 		return c.pair, nil
 	}
-	c.looked = time.Now()
-	hasChanged := c.fileMarks() != c.loaded
-	mayFitNow := !c.refused.IsZero() && time.Since(c.refused) > time.Minute // it is valid, or the old one is not any more
+	c.checkedAt = time.Now()
+	hasChanged := c.currentStamp() != c.stamp
+	mayFitNow := !c.rejectedAt.IsZero() && time.Since(c.rejectedAt) > time.Minute // it is valid, or the old one is not any more
 	if hasChanged || mayFitNow {
-		if err := c.read(); err != nil && hasChanged {
+		if err := c.reload(); err != nil && hasChanged {
 			c.log.Error("the new certificate of the API is not used; the old one stays", "error", err)
 		}
 	}
-	c.warnOfEnd()
+	c.logExpiry()
 	return c.pair, nil
 }
 
-// read reads the files. On an error the old pair stays.
-func (c *certificate) read() error {
-	c.loaded = c.fileMarks()
-	c.refused = time.Time{}
-	pair, err := readPair(c.certFile, c.keyFile)
+// reload reads the files. On an error the old pair stays.
+func (c *certReloader) reload() error {
+	c.stamp = c.currentStamp()
+	c.rejectedAt = time.Time{}
+	pair, err := loadKeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return err
 	}
 	if c.pair != nil {
-		if err := replaces(c.pair, pair); err != nil {
-			c.refused = time.Now()
+		if err := checkReplacement(c.pair, pair); err != nil {
+			c.rejectedAt = time.Now()
 			return fmt.Errorf("clients would refuse %s: %w (a restart uses it all the same)", c.certFile, err)
 		}
 	}
@@ -85,8 +85,8 @@ func (c *certificate) read() error {
 	return nil
 }
 
-// readPair reads a certificate and its key. The error begins with the member of the configuration that is wrong.
-func readPair(certFile, keyFile string) (*tls.Certificate, error) {
+// loadKeyPair reads a certificate and its key. The error begins with the member of the configuration that is wrong.
+func loadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 	chain, err := readInputFile(certFile)
 	if err != nil {
 		return nil, fmt.Errorf("Tls.Cert: %w", err)
@@ -134,51 +134,51 @@ func encodeCertificates(certs ...*x509.Certificate) (text string) {
 	return text
 }
 
-// fileMarks changes when a file is written or replaced, or who may read it.
-func (c *certificate) fileMarks() string {
+// currentStamp changes when a file is written or replaced, or who may read it.
+func (c *certReloader) currentStamp() string {
 	v := ""
 	for _, name := range []string{c.certFile, c.keyFile} {
 		st, err := os.Stat(name)
 		if err != nil {
 			v += err.Error()
 		} else {
-			v += changeOf(st) + "\n"
+			v += fileStamp(st) + "\n"
 		}
 	}
 	return v
 }
 
-// warnOfEnd logs that the pair ends soon, and that it has ended, once each.
-func (c *certificate) warnOfEnd() {
+// logExpiry logs that the pair ends soon, and that it has ended, once each.
+func (c *certReloader) logExpiry() {
 	end := c.pair.Leaf.NotAfter
 	isOver := time.Now().After(end)
-	isSoon := !isOver && time.Until(end) < certificateNotice
-	if isSoon && !c.isSoon {
+	isSoon := !isOver && time.Until(end) < certExpiryWarning
+	if isSoon && !c.warnedExpiring {
 		c.log.Warn("the certificate of the API expires soon; renew it", "notAfter", end)
 	}
-	if isOver && !c.isOver {
+	if isOver && !c.warnedExpired {
 		c.log.Error("the certificate of the API has expired; clients refuse it", "notAfter", end)
 	}
-	c.isSoon = isSoon
-	c.isOver = isOver
+	c.warnedExpiring = isSoon
+	c.warnedExpired = isOver
 }
 
-// certificateNotice is how long before its end a certificate is to be renewed. deploy/alerts.yml has the same.
-const certificateNotice = 14 * 24 * time.Hour
+// certExpiryWarning is how long before its end a certificate is to be renewed. deploy/alerts.yml has the same.
+const certExpiryWarning = 14 * 24 * time.Hour
 
 // expiry is when the pair that is served ends, in seconds since 1970. Without a certificate it is no number.
-func (c *certificate) expiry() float64 {
+func (c *certReloader) expiry() float64 {
 	if c == nil {
 		return math.NaN()
 	}
-	pair, _ := c.get(nil)
+	pair, _ := c.getCertificate(nil)
 	return float64(pair.Leaf.NotAfter.Unix())
 }
 
-// certificateFlaws returns why clients would refuse the certificate of cfg for this node. It returns none if the files are not there
+// certificateProblems returns why clients would refuse the certificate of cfg for this node. It returns none if the files are not there
 // yet, or cannot be read.
-func certificateFlaws(cfg *config) []string {
-	pair, err := readPair(cfg.Tls.Cert, cfg.Tls.Key)
+func certificateProblems(cfg *config) []string {
+	pair, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key)
 	if err != nil {
 		return nil
 	}
@@ -187,23 +187,23 @@ func certificateFlaws(cfg *config) []string {
 	if leaf.VerifyHostname(cfg.self().Address) != nil {
 		flaws = append(flaws, fmt.Sprintf("it is not for %s, this node's address", cfg.self().Address))
 	}
-	if err := checkPeriod(leaf); err != nil {
+	if err := checkValidity(leaf); err != nil {
 		flaws = append(flaws, err.Error())
 	}
 	// Only authorities of many clients say where their own certificate is.
 	needsChain := len(leaf.IssuingCertificateURL) > 0 && len(pair.Certificate) == 1
-	if needsChain && !isTrusted(chainOf(pair)) {
-		flaws = append(flaws, lacksChain)
+	if needsChain && !isTrusted(parseChain(pair)) {
+		flaws = append(flaws, missingIntermediate)
 	}
 	return flaws
 }
 
-// replaces returns why clients that take the old certificate would refuse the next one.
-func replaces(old, next *tls.Certificate) error {
-	if err := checkPeriod(next.Leaf); err != nil {
+// checkReplacement returns why clients that take the old certificate would refuse the next one.
+func checkReplacement(old, next *tls.Certificate) error {
+	if err := checkValidity(next.Leaf); err != nil {
 		return err
 	}
-	if checkPeriod(old.Leaf) != nil {
+	if checkValidity(old.Leaf) != nil {
 		return nil // no client takes the old one
 	}
 	names := slices.Clone(old.Leaf.DNSNames)
@@ -216,19 +216,19 @@ func replaces(old, next *tls.Certificate) error {
 		}
 	}
 
-	for _, issuer := range chainOf(old)[1:] {
+	for _, issuer := range parseChain(old)[1:] {
 		if bytes.Equal(issuer.RawSubject, next.Leaf.RawIssuer) && len(next.Certificate) == 1 {
-			return errors.New(lacksChain)
+			return errors.New(missingIntermediate)
 		}
 	}
-	if isTrusted(chainOf(old)) && !isTrusted(chainOf(next)) {
+	if isTrusted(parseChain(old)) && !isTrusted(parseChain(next)) {
 		return errors.New("this machine does not trust its issuer, as it does for the old one; put the certificates of its issuers behind it in the same file")
 	}
 	return nil
 }
 
-// checkPeriod returns why a certificate is not valid now.
-func checkPeriod(leaf *x509.Certificate) error {
+// checkValidity returns why a certificate is not valid now.
+func checkValidity(leaf *x509.Certificate) error {
 	now := time.Now()
 	if now.Before(leaf.NotBefore) {
 		return fmt.Errorf("it is valid from %s on", leaf.NotBefore.Format(time.RFC3339))
@@ -249,8 +249,8 @@ func isTrusted(chain []*x509.Certificate) bool {
 	return err == nil
 }
 
-// chainOf returns the certificates of a pair that can be parsed, starting with the leaf.
-func chainOf(pair *tls.Certificate) (chain []*x509.Certificate) {
+// parseChain returns the certificates of a pair that can be parsed, starting with the leaf.
+func parseChain(pair *tls.Certificate) (chain []*x509.Certificate) {
 	for _, der := range pair.Certificate {
 		if cert, err := x509.ParseCertificate(der); err == nil {
 			chain = append(chain, cert)
@@ -259,7 +259,7 @@ func chainOf(pair *tls.Certificate) (chain []*x509.Certificate) {
 	return chain
 }
 
-const lacksChain = "the certificate of its issuer is missing; put it behind this one in the same file"
+const missingIntermediate = "the certificate of its issuer is missing; put it behind this one in the same file"
 
 // fingerprint is the SHA-256 of a certificate, as openssl x509 -fingerprint -sha256 shows it with colons.
 func fingerprint(cert *x509.Certificate) string {

@@ -151,8 +151,8 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// TestMistakenCertificates: a certificate that cannot be served is refused by the name of the member that is wrong. A key that others can read is a warning.
-func TestMistakenCertificates(t *testing.T) {
+// TestCertificateErrors: a certificate that cannot be served is refused by the name of the member that is wrong. A key that others can read is a warning.
+func TestCertificateErrors(t *testing.T) {
 	t.Parallel()
 	dir, other := t.TempDir(), t.TempDir()
 	cert, key := writeCertificate(t, dir, 1)
@@ -170,7 +170,7 @@ func TestMistakenCertificates(t *testing.T) {
 		{cert, cert, "Tls.Key " + cert},
 		{cert, key2, "Tls.Key " + key2},
 	} {
-		if _, err := openCertificate(m.cert, m.key, logger); err == nil || !strings.Contains(err.Error(), m.want) {
+		if _, err := newCertReloader(m.cert, m.key, logger); err == nil || !strings.Contains(err.Error(), m.want) {
 			t.Errorf("%s and %s: %v, want %q", m.cert, m.key, err, m.want)
 		}
 	}
@@ -186,21 +186,21 @@ func TestMistakenCertificates(t *testing.T) {
 		if err := os.Chmod(key, mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openCertificate(cert, key, logger); err != nil || strings.Contains(log.String(), "everyone can read the key") != warns {
+		if _, err := newCertReloader(cert, key, logger); err != nil || strings.Contains(log.String(), "everyone can read the key") != warns {
 			t.Errorf("a key of mode %o: %v, %s", mode, err, log.String())
 		}
 	}
-	api, err := openCertificate(cert, key, logger)
+	api, err := newCertReloader(cert, key, logger)
 	if err != nil {
 		t.Fatal(err)
 	}
-	version := api.fileMarks()
-	if err := os.Chmod(cert, 0o640); err != nil || api.fileMarks() == version {
+	version := api.currentStamp()
+	if err := os.Chmod(cert, 0o640); err != nil || api.currentStamp() == version {
 		t.Errorf("a certificate that the node may read again is not read again (%v)", err)
 	}
 	// It comes to its end while the node runs. Each stage is said once.
-	api.looked = time.Time{}
-	api.get(nil)
+	api.checkedAt = time.Time{}
+	api.getCertificate(nil)
 	for _, m := range []struct {
 		left time.Duration
 		says string
@@ -208,13 +208,13 @@ func TestMistakenCertificates(t *testing.T) {
 		log.Reset()
 		end := time.Now().Add(m.left)
 		for range 2 {
-			api.pair.Leaf.NotAfter, api.looked = end, time.Time{}
+			api.pair.Leaf.NotAfter, api.checkedAt = end, time.Time{}
 			if got := api.expiry(); got != float64(end.Unix()) {
 				t.Errorf("with %v left the metric is %v, want %v", m.left, got, end.Unix())
 			}
 		}
 		want := 1
-		if m.left > certificateNotice {
+		if m.left > certExpiryWarning {
 			want = 0
 		}
 		if said := strings.Count(log.String(), m.says); said != want || strings.Count(log.String(), "\n") != want {
@@ -223,15 +223,15 @@ func TestMistakenCertificates(t *testing.T) {
 	}
 }
 
-// An issuer makes certificates.
-type issuer struct {
+// An testCert makes certificates.
+type testCert struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	der  []byte
 }
 
 // issue makes a certificate, which of itself if i is nil. change may change the usual one.
-func (i *issuer) issue(tb testing.TB, name string, change func(*x509.Certificate)) *issuer {
+func (i *testCert) issue(tb testing.TB, name string, change func(*x509.Certificate)) *testCert {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -256,31 +256,31 @@ func (i *issuer) issue(tb testing.TB, name string, change func(*x509.Certificate
 	if err != nil {
 		tb.Fatal(err)
 	}
-	return &issuer{cert, key, der}
+	return &testCert{cert, key, der}
 }
 
 // write writes the files of Tls, with the certificates of other issuers behind this one.
-func (i *issuer) write(tb testing.TB, certFile, keyFile string, others ...*issuer) {
+func (i *testCert) write(tb testing.TB, certFile, keyFile string, others ...*testCert) {
 	tb.Helper()
 	key, err := x509.MarshalPKCS8PrivateKey(i.key)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	chain := ""
-	for _, c := range append([]*issuer{i}, others...) {
+	for _, c := range append([]*testCert{i}, others...) {
 		chain += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.der}))
 	}
 	writeFile(tb, keyFile, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
 	writeFile(tb, certFile, chain)
 }
 
-// TestUnfitCertificates: a node does not give up its certificate for one that clients refuse. It says why, and takes the next good one. At a start and with -check
+// TestRejectedCertificateReload: a node does not give up its certificate for one that clients refuse. It says why, and takes the next good one. At a start and with -check
 // the same is a warning.
-func TestUnfitCertificates(t *testing.T) {
+func TestRejectedCertificateReload(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
-	var none *issuer
+	var none *testCert
 	root := none.issue(t, "root", nil)
 	between := root.issue(t, "between", nil)
 	usual := func(c *x509.Certificate) {
@@ -297,13 +297,13 @@ func TestUnfitCertificates(t *testing.T) {
 	old := between.issue(t, "old", usual)
 	old.write(t, certFile, keyFile, between)
 	var log bytes.Buffer
-	api, err := openCertificate(certFile, keyFile, slog.New(slog.NewTextHandler(&log, nil)))
+	api, err := newCertReloader(certFile, keyFile, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	shown := func() string {
-		api.looked = time.Time{}
-		pair, err := api.get(nil)
+		api.checkedAt = time.Time{}
+		pair, err := api.getCertificate(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -312,16 +312,16 @@ func TestUnfitCertificates(t *testing.T) {
 
 	c := newCluster(t, 1, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
 	for _, m := range []struct {
-		next   *issuer
-		others []*issuer
+		next   *testCert
+		others []*testCert
 		why    string
 		starts string // what a start and -check say
 	}{
-		{between.issue(t, "another machine's", with(func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.2")} })), []*issuer{between},
+		{between.issue(t, "another machine's", with(func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.2")} })), []*testCert{between},
 			"it is not for 127.0.0.1, as the old one is", "it is not for 127.0.0.1, this node's address"},
-		{between.issue(t, "without a star", with(func(c *x509.Certificate) { c.DNSNames = c.DNSNames[:1] })), []*issuer{between}, "it is not for *.shop.example.com", ""},
-		{between.issue(t, "tomorrow's", with(func(c *x509.Certificate) { c.NotBefore = time.Now().AddDate(0, 0, 1) })), []*issuer{between}, "it is valid from", "it is valid from"},
-		{between.issue(t, "expired", with(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })), []*issuer{between}, "it has expired at", "it has expired at"},
+		{between.issue(t, "without a star", with(func(c *x509.Certificate) { c.DNSNames = c.DNSNames[:1] })), []*testCert{between}, "it is not for *.shop.example.com", ""},
+		{between.issue(t, "tomorrow's", with(func(c *x509.Certificate) { c.NotBefore = time.Now().AddDate(0, 0, 1) })), []*testCert{between}, "it is valid from", "it is valid from"},
+		{between.issue(t, "expired", with(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })), []*testCert{between}, "it has expired at", "it has expired at"},
 		{between.issue(t, "without its chain", usual), nil, "the certificate of its issuer is missing", "the certificate of its issuer is missing"},
 	} {
 		log.Reset()
@@ -358,7 +358,7 @@ func TestUnfitCertificates(t *testing.T) {
 	eventually(t, waitTimeout, func() error {
 		got := shown()
 		if got != "soon" {
-			api.refused = api.refused.Add(-time.Hour)
+			api.rejectedAt = api.rejectedAt.Add(-time.Hour)
 			return fmt.Errorf("%s stays", got)
 		}
 		return nil

@@ -127,8 +127,8 @@ func (t *guardedTransport) pass(rpc raft.RPC) {
 // check returns why raft must not see a call. Entries for which the disk has no room are refused before raft touches
 // its log, because raft does not survive an append that fails half-way.
 func (t *guardedTransport) check(rpc raft.RPC) error {
-	if err := t.n.old.foreign(rpc); err != nil {
-		isNews := err != errVotesAlone && !t.n.old.couldBeSecond()
+	if err := t.n.old.checkRPC(rpc); err != nil {
+		isNews := err != errSoleVoter && !t.n.old.atRisk()
 		if isNews && time.Since(time.Unix(0, t.warned.Load())) > 10*time.Second {
 			t.warned.Store(time.Now().UnixNano())
 			t.n.log.Error("refused a leader of another cluster: find out which of the two has your data, and start the nodes of the other one with empty directories",
@@ -230,7 +230,7 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 	args.Entries = firstEntries(args.Entries)
 	for {
 		m, isMember := t.n.members.get(string(id))
-		hasJoined := m.voter || !m.bare
+		hasJoined := m.voter || !m.idOnly
 		var err error
 		if conflict := t.n.histories.conflict(m.Id); conflict != nil {
 			err = notReached(m.Id, conflict)
@@ -677,7 +677,7 @@ type peerConn struct {
 func (nw *network) newConn(raw net.Conn) *peerConn {
 	if tcp, ok := raw.(*net.TCPConn); ok {
 		tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: deadAfter / 4, Count: 2})
-		endSilence(tcp, deadAfter)
+		setTCPUserTimeout(tcp, deadAfter)
 	}
 	return &peerConn{Conn: raw, raw: raw, network: nw, ring: nw.ring.Load()}
 }
@@ -759,7 +759,7 @@ func newKeyring(secrets []nodeSecret, self string) (*keyring, error) {
 	if len(secrets) == 0 {
 		return nil, nil
 	}
-	key := secrets[0].nodeKey(self)
+	key := secrets[0].deriveKey(self)
 	t := &x509.Certificate{ // only its key counts; the rest is what X.509 asks for
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: self},
 		NotBefore: time.Unix(0, 0).UTC(), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
@@ -773,8 +773,8 @@ func (k *keyring) knows(node, key string) bool {
 	if k == nil {
 		return key == ""
 	}
-	return nodeID.MatchString(node) && slices.ContainsFunc(k.secrets, func(s nodeSecret) bool {
-		return string(s.nodeKey(node).Public().(ed25519.PublicKey)) == key
+	return validNodeID.MatchString(node) && slices.ContainsFunc(k.secrets, func(s nodeSecret) bool {
+		return string(s.deriveKey(node).Public().(ed25519.PublicKey)) == key
 	})
 }
 

@@ -95,7 +95,7 @@ func TestRefusedCalls(t *testing.T) {
 		n := newReader(w).node
 		n.disk.free.Store(1 << 40)
 		n.identity.file.Joined = m.joined
-		if at := n.store.applied().index; n.old.foreign(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
+		if at := n.store.applied().index; n.old.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
 			t.Error("a snapshot takes back what was applied")
 		}
 		inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
@@ -224,7 +224,7 @@ const otherSecret = "8d1f0c6a4be27395d08a1c5e7f3b6294c7e0a9d85b1432f6e4a7c8905d6
 func secretsOf(tb testing.TB, texts ...string) (all []nodeSecret) {
 	tb.Helper()
 	for _, text := range texts {
-		s, err := parseSecret(text)
+		s, err := parseNodeSecret(text)
 		if err != nil {
 			tb.Fatal(err)
 		}
@@ -341,7 +341,7 @@ func TestRaftPort(t *testing.T) {
 	mixed := shows(me, clusterSecret) // the certificate names another node than its key is of
 	nine := shows("node9", clusterSecret)
 	signed, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: me}},
-		&x509.Certificate{Subject: pkix.Name{CommonName: me}}, secretsOf(t, clusterSecret)[0].nodeKey("node9").Public(), nine.own.PrivateKey)
+		&x509.Certificate{Subject: pkix.Name{CommonName: me}}, secretsOf(t, clusterSecret)[0].deriveKey("node9").Public(), nine.own.PrivateKey)
 	if err != nil {
 		t.Fatal(err)
 	}

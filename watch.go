@@ -22,7 +22,7 @@ func (s *server) withLongPoll(subject func(*request) string, read func(*request)
 			return read(c)
 		}
 		d, err := time.ParseDuration(c.query.Get("wait"))
-		if err != nil || d <= 0 || d > maxWait {
+		if err != nil || d <= 0 || d > maxLongPoll {
 			return errBadRequest.quotef("wait must be a time such as 30s, at most 5m, not %q", truncate(c.query.Get("wait"), 40))
 		}
 		if c.query.Has("version") {
@@ -78,7 +78,7 @@ func (s *server) longPoll(c *request, subject string, d time.Duration, try func(
 		return err
 	}
 	defer leave()
-	d = min(d, s.cfg.holdTime())
+	d = min(d, s.cfg.longPollLimit())
 	c.extendDeadline(d)
 	bell := s.store.notifier.subscribe(subject)
 	defer s.store.notifier.unsubscribe(subject, bell)
@@ -185,7 +185,7 @@ func (s *server) streamEvents(c *request) error {
 	if !given {
 		last = revisionEnd(s.store.applied().Revision)
 	}
-	err = s.awaitClientRevision(c, last.Rev, maxWait)
+	err = s.awaitClientRevision(c, last.Rev, maxLongPoll)
 	if err == errFutureRevision {
 		return errGone.errorf("the store never was at revision %d; begin without an id", last.Rev)
 	}
@@ -371,7 +371,7 @@ func (s *server) acquireWatchSlot(c *request, count *int) (leave func(), err err
 	w := &s.streams
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	most := min(s.cfg.Limits.MaxStreams, s.cfg.connections()*3/4) // others must get in, too
+	most := min(s.cfg.Limits.MaxStreams, s.cfg.connectionLimit()*3/4) // others must get in, too
 	if w.streams+w.polls >= most {
 		return nil, errTooManyRequests.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.streams+w.polls)
 	}
