@@ -44,10 +44,10 @@ func TestFrozenSentences(t *testing.T) {
 
 func TestFrozenTrimmed(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("web", "A", "1"), set("web", "A", "2"), set("web", "A", "3"))
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("web", "A", "1"), setCommand("web", "A", "2"), setCommand("web", "A", "3"))
 	w.apply(w.trimCommand(2))
-	body := string(serveGet(t, newReader(w), "/api/v1/config/web@1?stale").body)
+	body := string(serveGet(t, newReadOnlyServer(w), "/api/v1/config/web@1?stale").body)
 	const field = `,"trimmedThrough":2`
 	for _, want := range []string{`"detail":"the audit trail was trimmed up to revision 2;`, field} {
 		if !strings.Contains(body, want) {

@@ -94,7 +94,7 @@ func TestAPIKeyErrors(t *testing.T) {
 	}
 
 	// Once the file has no admin's key, boss is the last one that can do everything.
-	c.configure(dropKey("Operators"))
+	c.configure(withoutAPIKey("Operators"))
 	n.reload()
 	for _, target := range []string{"DELETE boss?force", "PUT boss?force"} {
 		method, name, _ := strings.Cut(target, " ")
@@ -102,7 +102,7 @@ func TestAPIKeyErrors(t *testing.T) {
 			t.Errorf("%s of the last key: %v, %v", method, a, err)
 		}
 	}
-	c.configure(addKey(adminKey, "Operators", "admin"))
+	c.configure(withAPIKey(adminKey, "Operators", "admin"))
 	n.reload()
 	if a, err := do("DELETE", n.url+"/api/v1/keys/boss?force", boss, ""); err != nil || a.status != http.StatusNoContent {
 		t.Errorf("a key removes itself with ?force: %v, %v", a, err)
@@ -175,7 +175,7 @@ func TestAPIKeyUpdates(t *testing.T) {
 
 	// Two admins who remove each other.
 	admins := []string{c.putAPIKey("a0", body), c.putAPIKey("a1", body)}
-	c.configure(dropKey("Operators"))
+	c.configure(withoutAPIKey("Operators"))
 	n.reload()
 	for range rounds(5, 100) {
 		gone := make([]bool, 2)
@@ -200,7 +200,7 @@ func TestAPIKeyUpdates(t *testing.T) {
 		}
 		admins[i] = made.Key
 	}
-	c.configure(addKey(adminKey, "Operators", "admin", "NotAfter", "2099-01-01T00:00:00Z"))
+	c.configure(withAPIKey(adminKey, "Operators", "admin", "NotAfter", "2099-01-01T00:00:00Z"))
 	n.reload()
 	ask("DELETE", "keys/a0?force", admins[1], "")
 	// No key is for ever and for everything now but a1, and of the others none is the last one.
@@ -286,7 +286,7 @@ func TestAPIKeysDuringLogReplay(t *testing.T) {
 		t.Errorf("before the node has caught up, a key that was made is answered %d, and one that never was %d", made, wrong)
 	}
 	c.nodes[1].start()
-	c.ready()
+	c.waitReady()
 	if made, wrong := who(key), who(wrongKey); made != http.StatusOK || wrong != http.StatusUnauthorized {
 		t.Errorf("after that they are answered %d and %d", made, wrong)
 	}

@@ -376,7 +376,7 @@ func TestStoreModel(t *testing.T) {
 		steps = 20_000
 	}
 	r := seededRand(t)
-	m, w, other := newStoreModel(), newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
+	m, w, other := newStoreModel(), newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
 	var logs []*raft.Log // that the other store has not got yet
 	done := map[string]int{}
 	for step := range steps {
@@ -435,9 +435,9 @@ func patchRange(ns string, from, to int, value string) *command {
 // TestAuditLogCorruption: an event that is missing is noticed by whoever reads past it, and one that was changed by who verifies.
 func TestAuditLogCorruption(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	for v := range 30 {
-		w.apply(set("app", "k", fmt.Sprint("v", v)))
+		w.apply(setCommand("app", "k", fmt.Sprint("v", v)))
 	}
 	w.apply(w.trimCommand(10)) // 31
 	errUndo := errors.New("undo")
@@ -486,7 +486,7 @@ func TestAuditLogCorruption(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newReader(w)
+	s := newReadOnlyServer(w)
 	if a := serveGet(t, s, "/api/v1/verify?stale"); !strings.HasPrefix(string(a.body), `{"ok":false,"events":4,"first":"11-0","last":"14-0",`) || !strings.Contains(string(a.body), `"event":"15-0"`) {
 		t.Errorf("event 15-0 was changed: %v", a)
 	}
@@ -498,13 +498,13 @@ func TestAuditLogCorruption(t *testing.T) {
 // TestNextTrim: what a leader finds worth a trim.
 func TestNextTrim(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	began := w.now
 	second := func(n int) int64 { return began + int64(n)*int64(time.Second) }
 	// Revision r is r seconds after began. Revision 3 has a thousand events, each other one has one.
-	w.apply(set("app", "k", "1"), set("app", "k", "2"), patchRange("app", 0, 1000, "v"))
+	w.apply(setCommand("app", "k", "1"), setCommand("app", "k", "2"), patchRange("app", 0, 1000, "v"))
 	for v := range 997 {
-		w.apply(set("app", "k", fmt.Sprint("v", v)))
+		w.apply(setCommand("app", "k", fmt.Sprint("v", v)))
 	}
 	look := func(keep uint64, horizon int64) string {
 		t.Helper()
@@ -555,14 +555,14 @@ func TestNextTrim(t *testing.T) {
 	if got := look(0, second(10*hour)); got != "nothing" {
 		t.Errorf("of trims alone: %s", got)
 	}
-	w.apply(set("app", "k", "after"), set("app", "k", "and on"))
+	w.apply(setCommand("app", "k", "after"), setCommand("app", "k", "and on"))
 	if got := look(0, second(10*hour)); got != "1002 to 1004" {
 		t.Errorf("of a trim and a change: %s", got)
 	}
 }
 
 // trimCommand makes the command that trims a writer's trail up to a revision.
-func (w *writer) trimCommand(rev uint64) *command {
+func (w *testStore) trimCommand(rev uint64) *command {
 	return &command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: rev}, Actor: "confman", CorrelationID: "of-a-trim"}
 }
 
@@ -571,15 +571,15 @@ func (w *writer) trimCommand(rev uint64) *command {
 func TestTrim(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	w := newWriter(t, dir)
-	w.apply(set("gone", "k", "v"), unset("gone", "k"), set("quiet", "k", "v"))               // 1 to 3
-	w.apply(&command{Op: "drop", NS: "gone", Actor: "ops@test", CorrelationID: "of-a-drop"}) // 4
-	w.apply(patchRange("app", 0, 600, "v"))                                                  // 5
+	w := newTestStore(t, dir)
+	w.apply(setCommand("gone", "k", "v"), deleteCommand("gone", "k"), setCommand("quiet", "k", "v")) // 1 to 3
+	w.apply(&command{Op: "drop", NS: "gone", Actor: "ops@test", CorrelationID: "of-a-drop"})         // 4
+	w.apply(patchRange("app", 0, 600, "v"))                                                          // 5
 	for v := range 20 {
-		w.apply(set("app", "k", fmt.Sprint(v))) // 6 to 25
+		w.apply(setCommand("app", "k", fmt.Sprint(v))) // 6 to 25
 	}
-	w.apply(patchRange("other", 0, 3, "v"), set("app", "after", "v")) // 26, 27
-	s := newReader(w)
+	w.apply(patchRange("other", 0, 3, "v"), setCommand("app", "after", "v")) // 26, 27
+	s := newReadOnlyServer(w)
 	_, deep := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=24"))
 	_, deepApp := eventIDs(serveGet(t, s, "/api/v1/audit/app?stale&limit=21"))
 	_, high := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=17"))
@@ -618,20 +618,20 @@ func TestTrim(t *testing.T) {
 			if err := w.st.Close(); err != nil {
 				t.Fatal(err)
 			}
-			w = newWriter(t, dir)
+			w = newTestStore(t, dir)
 		case "from a snapshot":
 			var snap bytes.Buffer
 			err := w.st.view(func(v *view) error {
 				_, err := v.copyTo(&snap)
 				return err
 			})
-			w = newWriter(t, t.TempDir())
+			w = newTestStore(t, t.TempDir())
 			if err = errors.Join(err, w.st.restore(&snap)); err != nil {
 				t.Fatal(err)
 			}
 			w.index, w.now = w.st.applied().index, w.st.applied().Time
 		}
-		s = newReader(w)
+		s = newReadOnlyServer(w)
 		for _, m := range []struct {
 			path    string
 			headers []string
@@ -702,7 +702,7 @@ func TestTrim(t *testing.T) {
 	}
 	// Everything can go but the event that says so.
 	w.apply(w.trimCommand(28))
-	if got, _ := eventIDs(serveGet(t, newReader(w), "/api/v1/audit?stale")); got != "29-0" {
+	if got, _ := eventIDs(serveGet(t, newReadOnlyServer(w), "/api/v1/audit?stale")); got != "29-0" {
 		t.Errorf("the trail has %s", got)
 	}
 }
@@ -710,7 +710,7 @@ func TestTrim(t *testing.T) {
 // TestTrimBoundsFileSize: a store whose trail is trimmed while it grows does not need more and more space.
 func TestTrimBoundsFileSize(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	var sizes []int64
 	for round := range 8 {
 		for i := range 20 {
@@ -733,7 +733,7 @@ func TestTrimBoundsFileSize(t *testing.T) {
 // TestAuditLogPagination: whoever reads the trail page by page sees each event that was there once, and in order, whoever writes meanwhile.
 func TestAuditLogPagination(t *testing.T) {
 	t.Parallel()
-	var w *writer
+	var w *testStore
 	var s *server
 	for path, want := range map[string]string{
 		"/api/v1/audit?":              "11-0 10-0 9-0 8-0 7-0 6-0 5-0 4-0 3-0 2-0 1-2 1-1 1-0",
@@ -742,11 +742,11 @@ func TestAuditLogPagination(t *testing.T) {
 		"/api/v1/audit/b?key=k":       "11-0 9-0 7-0 5-0 3-0",
 	} {
 		for limit := 1; limit <= 4; limit++ {
-			w = newWriter(t, t.TempDir())
-			s = newReader(w)
+			w = newTestStore(t, t.TempDir())
+			s = newReadOnlyServer(w)
 			w.apply(patchRange("a", 0, 3, "v")) // 1
 			for i := range 10 {
-				w.apply(set([]string{"a", "b"}[i%2], "k", fmt.Sprint(i))) // 2 to 11
+				w.apply(setCommand([]string{"a", "b"}[i%2], "k", fmt.Sprint(i))) // 2 to 11
 			}
 			var all []string
 			for cursor, more := "", true; more; {
@@ -754,7 +754,7 @@ func TestAuditLogPagination(t *testing.T) {
 				ids, cursor = eventIDs(serveGet(t, s, fmt.Sprintf("%s&stale&limit=%d%s", path, limit, cursor)))
 				all = append(all, ids)
 				more, cursor = cursor != "", "&cursor="+cursor
-				w.apply(set("a", "k", fmt.Sprint(w.index)), set("b", "k", fmt.Sprint(w.index)))
+				w.apply(setCommand("a", "k", fmt.Sprint(w.index)), setCommand("b", "k", fmt.Sprint(w.index)))
 			}
 			if got := strings.Join(all, " "); got != want {
 				t.Errorf("%s by %d: %s, want %s", path, limit, got, want)
@@ -780,7 +780,7 @@ func TestAuditLogPagination(t *testing.T) {
 
 	// A page of large events ends early, and nothing is lost by that.
 	for i := range 12 {
-		w.apply(set("large", "k", strings.Repeat(fmt.Sprint(i%10), 1<<20)))
+		w.apply(setCommand("large", "k", strings.Repeat(fmt.Sprint(i%10), 1<<20)))
 	}
 	pages, events := 0, 0
 	for cursor, more := "", true; more; pages++ {

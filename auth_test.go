@@ -551,10 +551,10 @@ func TestNoSecretsLeak(t *testing.T) {
 		t.Errorf("without a majority: %v, %v", a, err)
 	}
 	goes.start()
-	c.ready()
+	c.waitReady()
 	stays.stop()
 	stays.start()
-	c.ready()
+	c.waitReady()
 	goes.put(t, "secrets", "k", value+"-again")
 	c.converge()
 
@@ -681,7 +681,7 @@ func TestRevocationOnReload(t *testing.T) {
 	names := []string{"gone", "narrowed", "renamed", "expiring", "staying"}
 	c := newCluster(t, 1)
 	for _, name := range names {
-		c.configure(addKey(key(name), name, "reader"))
+		c.configure(withAPIKey(key(name), name, "reader"))
 	}
 	c.start()
 	n := c.nodes[0]
@@ -691,10 +691,10 @@ func TestRevocationOnReload(t *testing.T) {
 		held[name] = startWatches(t, n, "held", key(name))
 	}
 	notAfter := time.Now().Round(0).Add(time.Second)
-	c.configure(dropKey("gone"), dropKey("narrowed"), dropKey("renamed"), dropKey("expiring"),
-		addKey(configDigest(key("narrowed")), "narrowed", "admin", "Namespaces", []string{"hel", "held-*"}),
-		addKey(configDigest(key("renamed")), "other name", "reader", "Namespaces", []string{"hel*"}),
-		addKey(key("expiring"), "expiring", "reader", "NotAfter", notAfter.Format(time.RFC3339Nano)))
+	c.configure(withoutAPIKey("gone"), withoutAPIKey("narrowed"), withoutAPIKey("renamed"), withoutAPIKey("expiring"),
+		withAPIKey(configDigest(key("narrowed")), "narrowed", "admin", "Namespaces", []string{"hel", "held-*"}),
+		withAPIKey(configDigest(key("renamed")), "other name", "reader", "Namespaces", []string{"hel*"}),
+		withAPIKey(key("expiring"), "expiring", "reader", "NotAfter", notAfter.Format(time.RFC3339Nano)))
 	n.reload()
 	held["gone"].expect(http.StatusUnauthorized)
 	held["narrowed"].expect(http.StatusForbidden)
@@ -735,15 +735,15 @@ func TestRevocationTiming(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
-			w := newWriter(t, dir)
-			w.apply(set("app", "k", "v"))
-			s := newReader(w)
+			w := newTestStore(t, dir)
+			w.apply(setCommand("app", "k", "v"))
+			s := newReadOnlyServer(w)
 			s.auth.setKeys(configKeys(mine, other))
 			l, start := startRequest(s, m.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
 			if m.stuck > 0 {
 				time.AfterFunc(m.stuck, func() {
 					l.setReading(false)
-					w.apply(set("app", "k", "w"))
+					w.apply(setCommand("app", "k", "w"))
 				})
 			}
 			time.Sleep(3 * time.Second)
@@ -763,7 +763,7 @@ func TestRevocationTiming(t *testing.T) {
 func TestAuthRateLimit(t *testing.T) {
 	t.Parallel()
 	const most, past = 20, "cm_test_past_Qm4xZs8vUc1eRt"
-	c := startCluster(t, 1, addKey(past, "Past", "reader", "NotAfter", "2020-01-01T00:00:00Z"), func(doc map[string]any) {
+	c := startCluster(t, 1, withAPIKey(past, "Past", "reader", "NotAfter", "2020-01-01T00:00:00Z"), func(doc map[string]any) {
 		doc["Limits"] = map[string]any{"AuthFailuresPerMinute": most}
 	})
 	n := c.nodes[0]

@@ -126,11 +126,11 @@ func TestBackup(t *testing.T) {
 		t.Fatalf("-restore: exit status %d, %s%s, want %q", code, out, stderr, said)
 	}
 	first.start()
-	made.ready()
+	made.waitReady()
 	for _, n := range made.nodes[1:] {
 		n.start()
 	}
-	made.ready()
+	made.waitReady()
 	for _, n := range made.nodes {
 		for ns, want := range want {
 			if got := n.entriesByKey(t, ns); !maps.Equal(got, want) {
@@ -170,11 +170,11 @@ func TestBackup(t *testing.T) {
 // is refused leaves a directory that does not start as an empty node, and into which a good backup can be restored.
 func TestRestoreErrors(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	for i := range 100 {
-		w.apply(set("app", fmt.Sprint("k", i), "the value of a key"))
+		w.apply(setCommand("app", fmt.Sprint("k", i), "the value of a key"))
 	}
-	s := newReader(w)
+	s := newReadOnlyServer(w)
 	good := serveGet(t, s, "/api/v1/backup?stale").body
 	s.node.disk.free.Store(1 << 20)
 	if a := serveGet(t, s, "/api/v1/backup?stale"); a.slug() != "no-space" {
@@ -262,7 +262,7 @@ func TestRestoreDropsReverts(t *testing.T) {
 	old, made := startCluster(t, 1), newCluster(t, 1)
 	n, file := old.leader(), filepath.Join(t.TempDir(), "all.backup")
 	n.put(t, "web", "k", "1")
-	n.request(t, "PUT", "/api/v1/config/web/k?revert="+moment.String(), `{"value":"2"}`)
+	n.request(t, "PUT", "/api/v1/config/web/k?revert="+shortWait.String(), `{"value":"2"}`)
 	if err := os.WriteFile(file, n.request(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
 		t.Fatal(err)
 	}

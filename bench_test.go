@@ -881,7 +881,7 @@ func BenchmarkElection(b *testing.B) {
 			firstWrite(b, others, strconv.Itoa(len(took)))
 			took = append(took, time.Since(start))
 			leader.start()
-			c.ready()
+			c.waitReady()
 		}
 	}
 	longest(b, took, 5*time.Second)
@@ -1062,7 +1062,7 @@ type fleet struct {
 	took                  []time.Duration
 }
 
-// follow is one program: a second after each change it is started again, and then it is watched for trialTime.
+// follow is one program: a second after each change it is started again, and then it is watched for probationPeriod.
 func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
 	n := f.c.nodes[number%len(f.c.nodes)]
 	w, err := dial(n.api)
@@ -1076,7 +1076,7 @@ func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
 		pause := time.After(time.Second)
 		now := programReport{ID: fmt.Sprint("k3f9-", number), Name: "api@srv3", State: stateRunning, Revision: revision, Seen: revision, Since: changed}
 		due := changed.Add(time.Second)
-		proven := due.Add(trialTime)
+		proven := due.Add(probationPeriod)
 		if time.Now().Before(proven) {
 			now.State, now.Until = stateStarting, &proven
 		}
@@ -1085,7 +1085,7 @@ func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
 		}
 		wait, header := longPollWait, ""
 		if f.tells {
-			wait, header = now.wait(), "\r\nConfman-Running: "+now.header()
+			wait, header = now.pollTimeout(), "\r\nConfman-Running: "+now.header()
 		}
 		err := w.exchange(fmt.Appendf(nil, "GET /api/v1/config/fleet?map&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
 			wait, adminKey, revision, header))
@@ -1244,7 +1244,7 @@ func BenchmarkKeys(b *testing.B) {
 // its own changes ago.
 func BenchmarkPast(b *testing.B) {
 	const keys = 1000
-	w := newWriter(b, b.TempDir())
+	w := newTestStore(b, b.TempDir())
 	all := func(ns string) *command {
 		c := &command{Op: "patch", NS: ns}
 		for i := range keys {
@@ -1257,7 +1257,7 @@ func BenchmarkPast(b *testing.B) {
 	old := w.st.applied().Revision
 	for range benchKeys() / 200 {
 		for range 20 { // the changes of web are far apart
-			w.apply(set("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), strconv.Itoa(rand.IntN(1_000_000))))
+			w.apply(setCommand("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), strconv.Itoa(rand.IntN(1_000_000))))
 		}
 		w.apply(all("other"), all("another"))
 	}

@@ -68,7 +68,7 @@ func TestEmptyDirectoryWarning(t *testing.T) {
 	n := c.nodes[0]
 	n.stop()
 	n.start()
-	c.ready()
+	c.waitReady()
 	if text := n.logOutput(); strings.Count(text, `level=WARN msg="the data directory was empty`) != 1 {
 		t.Errorf("the log does not say once that the directory was empty:\n%s", text)
 	}
@@ -78,7 +78,7 @@ func TestEmptyDirectoryWarning(t *testing.T) {
 // forming a second cluster.
 func TestBootstrapAll(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, fastElections, with("Cluster", "Bootstrap", "all"))
+	c := startCluster(t, 3, fastElections, withConfig("Cluster", "Bootstrap", "all"))
 	c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
 	c.stop()
@@ -112,7 +112,7 @@ func startSecondCluster(t *testing.T, oldKeys int, edits ...edit) (*cluster, rea
 		n.wipe()
 		n.start()
 	}
-	c.ready()
+	c.waitReady()
 	return c, original
 }
 
@@ -168,7 +168,7 @@ func TestSplitBrain(t *testing.T) {
 			survivor.stop()
 			survivor.wipe()
 			survivor.start()
-			c.ready()
+			c.waitReady()
 		})
 	}
 }

@@ -437,7 +437,7 @@ func TestConsoleEverybody(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
 	dir := t.TempDir()
-	install(t, dir, "npm", "install", "axe-core@4.14.1")
+	installTool(t, dir, "npm", "install", "axe-core@4.14.1")
 	n, ns := c.nodes[0], "console-everybody"
 	n.patch(t, ns, `{"a/one":1,"text":"one\ntwo\n","json":"{\"a\":[1,2],\"long\":\"0123456789012345678901234567890123456789\"}"}`)
 	first := n.lastEvent(t, ns).Revision
@@ -760,7 +760,7 @@ func TestConsoleLeaderKilled(t *testing.T) {
 		t.Errorf("after the save it is %+v", e)
 	}
 	leader.start()
-	c.ready()
+	c.waitReady()
 	p.visit("#/-/cluster")
 	p.sees("All trails agree")
 }
@@ -830,7 +830,7 @@ func TestConsoleOutage(t *testing.T) {
 			}
 		}
 		n.start()
-		c.ready()
+		c.waitReady()
 		p.until(`document.querySelector('#bars').innerText === '' && list.entries.get('b')?.value === '` + fmt.Sprint(i) + `'`)
 	}
 	p.until(`document.querySelector('textarea').value === 'typed'`)
@@ -856,7 +856,7 @@ func TestConsoleOutage(t *testing.T) {
 			other.start()
 		}
 	}
-	c.ready()
+	c.waitReady()
 	p.until(`document.querySelector('#bars').innerText === '' && !document.querySelector('#save').disabled`)
 	p.visit("#/shop/b")
 

@@ -100,8 +100,8 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 	for _, d := range todo {
 		printNotes(d.notes)
 		fmt.Print(sanitize(d.format()))
-		programs, _ := c.programsBefore(ctx, d.ns)
-		sayStarts(programs)
+		programs, _ := c.programsBeforeChange(ctx, d.ns)
+		printRestarts(programs)
 		d.warnPlaintextPasswords()
 		if before, now := d.existing[recipientsKey], d.desired[recipientsKey]; before != "" {
 			warnRecipientChange(d.ns, before, now)

@@ -222,7 +222,7 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 	if err != nil {
 		return err
 	}
-	variables := layers.variables()
+	variables := layers.env()
 	refOf := func(name string) reference { return c.refs[layers.last(name)] }
 	if len(keys) > 0 {
 		name := keys[0]
@@ -417,7 +417,7 @@ func (c *diffCmd) differences(ctx context.Context) (all []difference, err error)
 	if err != nil {
 		return nil, err
 	}
-	before, after := from.variables(), to.variables()
+	before, after := from.env(), to.env()
 	for _, name := range changedNames(before, after) {
 		all = append(all, diffKey(name, before, after))
 	}

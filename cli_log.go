@@ -168,7 +168,7 @@ func (c *logCmd) printEvent(text jsontext.Value) (isPrinted bool, err error) {
 	t, _ := time.Parse(time.RFC3339, e.Timestamp)
 	when := t.Local().Format("2006-01-02 15:04:05 -07:00")
 	if isTerminal(os.Stdout) && !c.follow { // elsewhere the line is read later
-		when = ago(time.Since(t))
+		when = formatAge(time.Since(t))
 	}
 	what := cmp.Or(e.Key, e.Action)
 	if c.allNamespaces && e.Namespace != "" {

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// programsBefore returns the programs that run with a namespace, before it is changed. They are nil if neither a person nor -wait asks for them.
-func (c *cli) programsBefore(ctx context.Context, ns string) ([]runningProgram, error) {
+// programsBeforeChange returns the programs that run with a namespace, before it is changed. They are nil if neither a person nor -wait asks for them.
+func (c *cli) programsBeforeChange(ctx context.Context, ns string) ([]runningProgram, error) {
 	if c.wait == 0 && !isTerminal(os.Stdout) {
 		return nil, nil
 	}
@@ -27,8 +27,8 @@ func (c *cli) programsBefore(ctx context.Context, ns string) ([]runningProgram, 
 	return all, err
 }
 
-// sayStarts says on a terminal which programs a change starts again.
-func sayStarts(all []runningProgram) {
+// printRestarts says on a terminal which programs a change starts again.
+func printRestarts(all []runningProgram) {
 	if !isTerminal(os.Stdout) {
 		return
 	}
@@ -42,25 +42,25 @@ func sayStarts(all []runningProgram) {
 	}
 	var parts []string
 	if again != nil {
-		parts = append(parts, "starts again: "+namesOf(again))
+		parts = append(parts, "starts again: "+formatProgramNames(again))
 	}
 	if later != nil {
-		parts = append(parts, atNextStart(later))
+		parts = append(parts, formatNextStart(later))
 	}
 	if parts != nil {
 		fmt.Println(sanitize(strings.Join(parts, "; ")))
 	}
 }
 
-func atNextStart(all []runningProgram) string {
+func formatNextStart(all []runningProgram) string {
 	if len(all) == 1 {
-		return "at its next start: " + namesOf(all)
+		return "at its next start: " + formatProgramNames(all)
 	}
-	return "at their next start: " + namesOf(all)
+	return "at their next start: " + formatProgramNames(all)
 }
 
-// namesOf lists programs by name. Replicas on one machine have the same one.
-func namesOf(all []runningProgram) string {
+// formatProgramNames lists programs by name. Replicas on one machine have the same one.
+func formatProgramNames(all []runningProgram) string {
 	const most = 10
 	times := map[string]int{}
 	for _, p := range all {
@@ -79,8 +79,8 @@ func namesOf(all []runningProgram) string {
 	return strings.Join(names, ", ")
 }
 
-// finish says what a change has done, and with -wait what the programs make of it. before is what programsBefore has returned.
-func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []runningProgram) error {
+// finishChange says what a change has done, and with -wait what the programs make of it. before is what programsBeforeChange has returned.
+func (c *cli) finishChange(ctx context.Context, ns string, done writeResult, before []runningProgram) error {
 	c.printResult(done)
 	if c.wait == 0 {
 		return nil
@@ -94,7 +94,7 @@ func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []
 		revision = current.Revision
 	}
 
-	found, err := c.awaitPrograms(ctx, ns, revision, before)
+	found, err := c.waitForRollout(ctx, ns, revision, before)
 	if err != nil {
 		return fmt.Errorf("how the programs stand is not known: %w", err)
 	}
@@ -104,10 +104,10 @@ func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []
 		return nil
 	}
 	wasRight := func(p runningProgram) bool {
-		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.isSame(p) && b.State != stateFailed })
+		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.sameRun(p) && b.State != stateFailed })
 	}
 	if c.revert != "" && done.Changed > 0 && slices.ContainsFunc(found.failed, wasRight) {
-		return c.takeBack(ctx, ns, revision, failure)
+		return c.rollBackRollout(ctx, ns, revision, failure)
 	}
 	if found.failed != nil {
 		failure += "; a program that fails goes on with the settings from before"
@@ -115,8 +115,8 @@ func (c *cli) finish(ctx context.Context, ns string, done writeResult, before []
 	return errors.New(failure)
 }
 
-// takeBack takes a change back that a program has failed with, and returns what has happened.
-func (c *cli) takeBack(ctx context.Context, ns string, revision uint64, failure string) error {
+// rollBackRollout takes a change back that a program has failed with, and returns what has happened.
+func (c *cli) rollBackRollout(ctx context.Context, ns string, revision uint64, failure string) error {
 	own := *c
 	own.revert, own.comment = "", normalizeComment("Taken back: "+failure)
 	back, err := own.submit(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
@@ -134,24 +134,24 @@ func (c *cli) takeBack(ctx context.Context, ns string, revision uint64, failure 
 	return fmt.Errorf("%s; the change was taken back as revision %d", failure, back.Revision)
 }
 
-// A tally is how the programs that run with a namespace stand with one of its revisions.
-type tally struct {
-	running []runningProgram // with it
-	failed  []runningProgram
-	gone    []runningProgram // since the change, and no other one has taken their place
-	pending []runningProgram // they start, or have not heard of it yet
-	waiting []runningProgram // for their turn
-	later   []runningProgram // jobs, which take it at their next start
-	unread  []string         // nodes whose programs could not be read
+// A rollout is how the programs that run with a namespace stand with one of its revisions.
+type rollout struct {
+	running     []runningProgram // with it
+	failed      []runningProgram
+	gone        []runningProgram // since the change, and no other one has taken their place
+	pending     []runningProgram // they start, or have not heard of it yet
+	waiting     []runningProgram // for their turn
+	deferred    []runningProgram // jobs, which take it at their next start
+	unreadNodes []string         // nodes whose programs could not be read
 }
 
-// newTally returns how programs stand with a revision. before are those that ran before it was made.
-func newTally(all, before []runningProgram, revision uint64) (t tally) {
+// newRollout returns how programs stand with a revision. before are those that ran before it was made.
+func newRollout(all, before []runningProgram, revision uint64) (t rollout) {
 	for _, p := range all {
 		failedLater := p.State == stateFailed && p.Revision >= revision
 		switch {
 		case p.State == stateNextStart:
-			t.later = append(t.later, p)
+			t.deferred = append(t.deferred, p)
 		case p.Seen < revision:
 			t.pending = append(t.pending, p)
 		case p.State == stateRunning || failedLater:
@@ -166,9 +166,9 @@ func newTally(all, before []runningProgram, revision uint64) (t tally) {
 	}
 
 	// Whoever watches over a program may have started it anew, on another machine too.
-	replacements := slices.DeleteFunc(slices.Clone(all), func(p runningProgram) bool { return slices.ContainsFunc(before, p.isSame) })
+	replacements := slices.DeleteFunc(slices.Clone(all), func(p runningProgram) bool { return slices.ContainsFunc(before, p.sameRun) })
 	for _, b := range before {
-		if b.State == stateNextStart || slices.ContainsFunc(all, b.isSame) {
+		if b.State == stateNextStart || slices.ContainsFunc(all, b.sameRun) {
 			continue
 		}
 		i := slices.IndexFunc(replacements, func(p runningProgram) bool { return p.command() == b.command() })
@@ -181,7 +181,7 @@ func newTally(all, before []runningProgram, revision uint64) (t tally) {
 	return t
 }
 
-func (p runningProgram) isSame(other runningProgram) bool {
+func (p runningProgram) sameRun(other runningProgram) bool {
 	return p.ID == other.ID && p.Actor == other.Actor
 }
 
@@ -191,8 +191,8 @@ func (p runningProgram) command() string {
 	return command
 }
 
-// awaitPrograms waits until all programs that run with a namespace have taken a revision, one has failed, or the time of -wait is over.
-func (c *cli) awaitPrograms(ctx context.Context, ns string, revision uint64, before []runningProgram) (t tally, err error) {
+// waitForRollout waits until all programs that run with a namespace have taken a revision, one has failed, or the time of -wait is over.
+func (c *cli) waitForRollout(ctx context.Context, ns string, revision uint64, before []runningProgram) (t rollout, err error) {
 	// A program that goes to another node, or is started anew by whoever watches over it, is missing for a moment.
 	const moment = 5 * time.Second
 	end, complete := time.Now().Add(c.wait), time.Now()
@@ -207,8 +207,8 @@ func (c *cli) awaitPrograms(ctx context.Context, ns string, revision uint64, bef
 			return t, err
 		}
 
-		t = newTally(all, before, revision)
-		t.unread = unread
+		t = newRollout(all, before, revision)
+		t.unreadNodes = unread
 		if t.gone == nil || len(unread) > 0 {
 			complete = time.Now()
 		}
@@ -222,54 +222,54 @@ func (c *cli) awaitPrograms(ctx context.Context, ns string, revision uint64, bef
 	}
 }
 
-// count says how many programs have taken the revision.
-func (t tally) count() string {
+// progress says how many programs have taken the revision.
+func (t rollout) progress() string {
 	all := len(t.running) + len(t.failed) + len(t.gone) + len(t.pending) + len(t.waiting)
 	return fmt.Sprintf("%d of %d programs run with it", len(t.running), all)
 }
 
 // failure says which programs have not taken the revision, although it was their turn. It is empty if there are none.
-func (t tally) failure() string {
+func (t rollout) failure() string {
 	if t.failed != nil { // others may not have had their time
-		return strings.Join(namesWithHow(t.failed, " "), ", ")
+		return strings.Join(formatProgramStates(t.failed, " "), ", ")
 	}
 	var reasons []string
 	if t.gone != nil {
-		reasons = append(reasons, "gone: "+namesOf(t.gone))
+		reasons = append(reasons, "gone: "+formatProgramNames(t.gone))
 	}
 	if t.pending != nil {
-		reasons = append(reasons, "not yet: "+namesOf(t.pending))
+		reasons = append(reasons, "not yet: "+formatProgramNames(t.pending))
 	}
-	if len(t.unread) > 0 {
-		reasons = append(reasons, unreadMessage(t.unread))
+	if len(t.unreadNodes) > 0 {
+		reasons = append(reasons, unreadNodesMessage(t.unreadNodes))
 	}
 	if reasons == nil {
 		return ""
 	}
-	reasons = append(reasons, namesWithHow(t.waiting, " is ")...)
-	return t.count() + "; " + strings.Join(reasons, "; ")
+	reasons = append(reasons, formatProgramStates(t.waiting, " is ")...)
+	return t.progress() + "; " + strings.Join(reasons, "; ")
 }
 
 // success says how the programs stand if none has failed.
-func (t tally) success(ns string) string {
+func (t rollout) success(ns string) string {
 	var parts []string
 	if len(t.running)+len(t.waiting) > 0 {
-		parts = append([]string{t.count()}, namesWithHow(t.waiting, " is ")...)
+		parts = append([]string{t.progress()}, formatProgramStates(t.waiting, " is ")...)
 	}
-	if t.later != nil {
-		parts = append(parts, atNextStart(t.later))
+	if t.deferred != nil {
+		parts = append(parts, formatNextStart(t.deferred))
 	}
 	return cmp.Or(strings.Join(parts, "; "), "no program is known that runs with "+ns)
 }
 
-// namesWithHow lists how programs stand: api@srv3 failed: exit status 3
-func namesWithHow(all []runningProgram, verb string) (texts []string) {
+// formatProgramStates lists how programs stand: api@srv3 failed: exit status 3
+func formatProgramStates(all []runningProgram, verb string) (texts []string) {
 	groups := map[string][]runningProgram{}
 	for _, p := range all {
-		groups[p.how()] = append(groups[p.how()], p)
+		groups[p.describeState()] = append(groups[p.describeState()], p)
 	}
 	for _, how := range slices.Sorted(maps.Keys(groups)) {
-		texts = append(texts, namesOf(groups[how])+verb+how)
+		texts = append(texts, formatProgramNames(groups[how])+verb+how)
 	}
 	return texts
 }
@@ -293,7 +293,7 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(unread) > 0 {
-		warnf("the list may be incomplete: %s", sanitize(unreadMessage(unread)))
+		warnf("the list may be incomplete: %s", sanitize(unreadNodesMessage(unread)))
 	}
 	if len(all) == 0 {
 		warnf("no program is known that runs with %s; confman run %s -- COMMAND starts one", args[0], args[0])
@@ -301,18 +301,18 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 	}
 	w := newTable("PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
 	for _, p := range all {
-		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", sanitize(p.Name), args[0], p.Revision, sanitize(p.how()), ago(time.Since(p.Since)), p.Actor)
+		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", sanitize(p.Name), args[0], p.Revision, sanitize(p.describeState()), formatAge(time.Since(p.Since)), p.Actor)
 	}
 	return w.Flush()
 }
 
-// unreadMessage names the nodes whose programs could not be read.
-func unreadMessage(nodes []string) string {
+// unreadNodesMessage names the nodes whose programs could not be read.
+func unreadNodesMessage(nodes []string) string {
 	return "cannot read the programs connected to " + strings.Join(nodes, ", ")
 }
 
-// how says how a program stands.
-func (s programReport) how() string {
+// describeState says how a program stands.
+func (s programReport) describeState() string {
 	switch {
 	case s.State == stateWaiting && s.Until != nil:
 		return "waiting until " + formatLocal(*s.Until, "15:04:05")

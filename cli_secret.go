@@ -242,7 +242,7 @@ func (c *cli) loadRecipients(ctx context.Context, ref reference, list string) (r
 		}
 		list = e.Value
 		at, _ := time.Parse(time.RFC3339, e.UpdatedAt)
-		r.lastChange = fmt.Sprintf(", last changed by %s %s", e.UpdatedBy, ago(time.Since(at)))
+		r.lastChange = fmt.Sprintf(", last changed by %s %s", e.UpdatedBy, formatAge(time.Since(at)))
 	}
 	var err error
 	r.keys, err = parseRecipients(list)

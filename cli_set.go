@@ -96,7 +96,7 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		}
 	}
 
-	before, err := c.programsBefore(ctx, ns)
+	before, err := c.programsBeforeChange(ctx, ns)
 	if err != nil {
 		return err
 	}
@@ -111,9 +111,9 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		fmt.Print(sanitize(file.changes()))
 	}
 	if done.Changed > 0 {
-		sayStarts(before)
+		printRestarts(before)
 	}
-	return c.finish(ctx, ns, done, before)
+	return c.finishChange(ctx, ns, done, before)
 }
 
 // changes shows what a file has changed, as undo does. It is for the one who has typed it, and for nobody who looks over his shoulder.
@@ -294,7 +294,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	if err := writeFileSync(name, sealed.text); err != nil { // it may have to stay
 		return err
 	}
-	programs, _ := c.programsBefore(ctx, ns)
+	programs, _ := c.programsBeforeChange(ctx, ns)
 	done, err := c.submit(ctx, writeRequest{ns: ns, replace: true, file: sealed.text, ifMatch: &current.version})
 	if errors.Is(err, errPrecondition) {
 		return saveConflictingEdit(ns, name, stored, sealed.text)
@@ -302,7 +302,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return fmt.Errorf("%w\nwhat you wrote is in %s", err, name)
 	}
-	sayStarts(programs)
+	printRestarts(programs)
 	c.printResult(done)
 	return removeDraft(name)
 }
@@ -468,7 +468,7 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 	if missing != nil {
 		return fmt.Errorf("%s has no setting %s, so nothing was changed; confman get %s lists those that there are", args[0], strings.Join(missing, ", "), args[0])
 	}
-	before, err := c.programsBefore(ctx, args[0])
+	before, err := c.programsBeforeChange(ctx, args[0])
 	if err != nil {
 		return err
 	}
@@ -476,8 +476,8 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	sayStarts(before)
-	return c.finish(ctx, args[0], done, before)
+	printRestarts(before)
+	return c.finishChange(ctx, args[0], done, before)
 }
 
 // removeNamespace deletes all settings of a namespace and the namespace itself.
@@ -556,7 +556,7 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 		warnf("%s was changed since, and stays as it is", key)
 	}
 	printNotes(would.Notes)
-	before, err := c.programsBefore(ctx, w.ns)
+	before, err := c.programsBeforeChange(ctx, w.ns)
 	if err != nil {
 		return err
 	}
@@ -564,10 +564,10 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 		if change, err := strconv.Atoi(w.undo); err == nil && change > 1 && len(would.Left) > 0 {
 			warnf("confman undo %s@%d %s also takes back what came later", w.ns, change-1, shellJoin(would.Left))
 		}
-		return c.finish(ctx, w.ns, writeResult{}, before)
+		return c.finishChange(ctx, w.ns, writeResult{}, before)
 	}
 	printDiff(would.Items...)
-	sayStarts(before)
+	printRestarts(before)
 
 	c.warnIfAmbiguous()
 	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
@@ -584,7 +584,7 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 		return err
 	}
 	done.Notes = slices.DeleteFunc(done.Notes, func(note string) bool { return slices.Contains(would.Notes, note) })
-	return c.finish(ctx, w.ns, done, before)
+	return c.finishChange(ctx, w.ns, done, before)
 }
 
 // printResult says how many keys a write has changed, with the notes of the node.

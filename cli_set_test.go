@@ -196,7 +196,7 @@ func TestSetTerminalDiff(t *testing.T) {
 // TestClientDaily goes through the commands that change many settings, and those that look at several namespaces.
 func TestClientDaily(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, addKey("cm_test_limited_2xTnVb7kQm5wRz", "Daily", "reader", "Namespaces", []string{"web", "common"}))
+	c := newCluster(t, 1, withAPIKey("cm_test_limited_2xTnVb7kQm5wRz", "Daily", "reader", "Namespaces", []string{"web", "common"}))
 	c.start()
 	n := c.nodes[0]
 	s := newShell(t, adminKey, n)

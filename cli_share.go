@@ -154,7 +154,7 @@ func (p addressBook) provenance(name string, given []string) string {
 		return ""
 	}
 	at, _ := time.Parse(time.RFC3339, e.UpdatedAt)
-	return fmt.Sprintf(" and was stored by %s %s", e.UpdatedBy, ago(time.Since(at)))
+	return fmt.Sprintf(" and was stored by %s %s", e.UpdatedBy, formatAge(time.Since(at)))
 }
 
 // saveName stores the public keys of a name. Who may not do that has shared the secrets all the same.

@@ -589,7 +589,7 @@ func TestForwarder(t *testing.T) {
 	holds("received", put())
 	n.kill()
 	n.start()
-	eventually(t, waitTimeout, n.ready)
+	eventually(t, waitTimeout, n.checkReady)
 	holds("received", put())
 
 	text, err := os.ReadFile(in("received"))

@@ -218,15 +218,15 @@ func TestClientProxiedETags(t *testing.T) {
 
 		asked.Store(0)
 		began := time.Now()
-		v := s.newService(ns, "--", "sh", "-c", noting)
-		v.awaitNote("1")
+		v := s.startService(ns, "--", "sh", "-c", noteScript)
+		v.waitForNote("1")
 		n.put(t, ns, "LEVEL", "3")
-		v.awaitNote("3")
+		v.waitForNote("3")
 		n.put(t, ns, "LEVEL", "4")
-		v.awaitNote("4")
+		v.waitForNote("4")
 		if most := int32(time.Since(began)/time.Second) + 5; asked.Load() > most {
 			t.Errorf("with tags %s there were %d requests in %v", form, asked.Load(), time.Since(began))
 		}
-		v.end(7)
+		v.stop(7)
 	}
 }

@@ -57,7 +57,7 @@ func TestTargets(t *testing.T) {
 
 	afterFailover := successor.put(t, "app", "failover", "done")
 	leader.start()
-	c.ready()
+	c.waitReady()
 	c.converge()
 	for _, n := range c.nodes {
 		for _, want := range []entryDoc{last, afterFailover} {
@@ -98,7 +98,7 @@ func formatTarget(name string, got, target time.Duration) string {
 // nothing is acknowledged, and everybody is told so.
 func TestFormation(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, fastElections, with("Cluster", "RequestTimeout", 2000), with("Cluster", "MaxStaleness", 1000))
+	c := newCluster(t, 3, fastElections, withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "MaxStaleness", 1000))
 	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
 	first.start()
 	eventually(t, waitTimeout, func() error {
@@ -112,10 +112,10 @@ func TestFormation(t *testing.T) {
 		t.Errorf("/health of one of three: %v, %v", a, err)
 	}
 	second.start()
-	c.ready()
+	c.waitReady()
 	want := []entryDoc{second.put(t, "app", "k", "before the third")}
 	third.start()
-	c.ready()
+	c.waitReady()
 	for _, n := range c.nodes {
 		n.put(t, "app", n.id, "for a moment")
 		n.delete(t, "app", n.id)
@@ -162,7 +162,7 @@ func TestFormation(t *testing.T) {
 	for _, n := range others {
 		n.start()
 	}
-	c.ready()
+	c.waitReady()
 	alone.put(t, "app", "k", "with a majority again")
 }
 
@@ -550,7 +550,7 @@ func (l *workload) check() {
 	tb := l.c.tb
 	tb.Helper()
 	l.end()
-	l.c.ready()
+	l.c.waitReady()
 	settled := map[string]int{}
 	if len(l.unknown) > 0 {
 		time.Sleep(l.c.requestTimeout())
@@ -560,7 +560,7 @@ func (l *workload) check() {
 		}
 	}
 
-	l.c.verify()
+	l.c.verifyAuditLogs()
 	n := l.c.leader()
 	trail := n.auditLog(tb, "load")
 	made, entries := map[string]int{}, map[string]entryDoc{}
@@ -751,7 +751,7 @@ func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...ed
 	}
 	c, ways := newCluster(tb, 3, edits...), links{}
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
-		with("Cluster", "Listen", "127.0.0.1")(doc)
+		withConfig("Cluster", "Listen", "127.0.0.1")(doc)
 		for i, row := range doc["Cluster"].(map[string]any)["Nodes"].([]any) {
 			row, to := row.(map[string]any), c.nodes[i]
 			if to == n {

@@ -188,7 +188,7 @@ func TestConfigReload(t *testing.T) {
 		return err
 	})
 	n.reload()
-	c.ready()
+	c.waitReady()
 	status := func(key string, want int) {
 		t.Helper()
 		if a, err := do("GET", n.url+"/api/v1/namespaces", key, ""); err != nil || a.status != want {
@@ -196,15 +196,15 @@ func TestConfigReload(t *testing.T) {
 		}
 	}
 
-	c.expectedErrors = append(c.expectedErrors, notReadAgain)
-	next := addKey(nextKey, "next", "reader")
+	c.expectedErrors = append(c.expectedErrors, logReloadFailed)
+	next := withAPIKey(nextKey, "next", "reader")
 	for _, m := range []struct {
 		want string
 		make edit
 	}{
-		{"Auth.ApiKeys[3].Role", addKey("cm_test_mistake", "mistake", "root")},
-		{"Auth.ApiKeys[3].Key", addKey(nextKey, "twice", "reader")},
-		{"Storage.MinFreeMiB", with("Storage", "MinFreeMiB", -1)},
+		{"Auth.ApiKeys[3].Role", withAPIKey("cm_test_mistake", "mistake", "root")},
+		{"Auth.ApiKeys[3].Key", withAPIKey(nextKey, "twice", "reader")},
+		{"Storage.MinFreeMiB", withConfig("Storage", "MinFreeMiB", -1)},
 	} {
 		c.configure(next, m.make)
 		lines := n.reload()
@@ -213,16 +213,16 @@ func TestConfigReload(t *testing.T) {
 		}
 		status(nextKey, http.StatusUnauthorized)
 		status(readerKey, http.StatusOK)
-		c.configure(dropKey("next"), dropKey("mistake"), dropKey("twice"), with("Storage", "MinFreeMiB", 100))
+		c.configure(withoutAPIKey("next"), withoutAPIKey("mistake"), withoutAPIKey("twice"), withConfig("Storage", "MinFreeMiB", 100))
 	}
 
-	c.configure(dropKey("Service"), next, with("Storage", "DataPath", "unused"), with("Cluster", "MaxStaleness", 4000), func(doc map[string]any) {
+	c.configure(withoutAPIKey("Service"), next, withConfig("Storage", "DataPath", "unused"), withConfig("Cluster", "MaxStaleness", 4000), func(doc map[string]any) {
 		cl := doc["Cluster"].(map[string]any)
 		cl["Nodes"] = append(cl["Nodes"].([]any), map[string]any{"Id": "node2", "Address": "127.0.0.1", "ApiPort": 1, "RaftPort": 2})
 	})
 	const waiting = `level=WARN msg="changed in the configuration file, but in effect after the next start only" node=node1 members="Cluster.Nodes Cluster.MaxStaleness Storage.MinFreeMiB"`
 	for range 2 { // it is said until the next start
-		if lines := n.reload(); !strings.Contains(lines, waiting) || !strings.Contains(lines, "level=INFO "+readAgain+" node=node1 keys=2 secrets=0\n") {
+		if lines := n.reload(); !strings.Contains(lines, waiting) || !strings.Contains(lines, "level=INFO "+logReloaded+" node=node1 keys=2 secrets=0\n") {
 			t.Errorf("after a change of keys and other members: %s", lines)
 		}
 	}

@@ -397,7 +397,7 @@ func TestConsulUnknownStaleness(t *testing.T) {
 			other.start()
 		}
 	}
-	c.ready()
+	c.waitReady()
 	if a := consulRequest(t, n, "GET", "kv/web/k?raw&stale", adminKey, ""); string(a.body) != "v" {
 		t.Errorf("once it knows: %v", a)
 	}
@@ -407,7 +407,7 @@ func TestConsulUnknownStaleness(t *testing.T) {
 // that is stopped.
 func TestConsulForward(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, stableLeader, with("Cluster", "Forward", false))
+	c := startCluster(t, 3, stableLeader, withConfig("Cluster", "Forward", false))
 	if a := consulRequest(t, c.followers()[0], "PUT", "kv/app/k", adminKey, "first"); a.status != 200 {
 		t.Errorf("a write at a follower: %v", a)
 	}

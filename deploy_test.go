@@ -159,7 +159,7 @@ func TestInitTeam(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := onMachine(t, "export PATH=$PWD:$PATH CONFMAN_NODE="+manualNode+"; ln -s "+exe+" confman\n"+threeMachines+`
+	out := onMachine(t, "export PATH=$PWD:$PATH CONFMAN_NODE="+manualNode+"; ln -s "+exe+" confman\n"+threeMachinesScript+`
 trap 'cat /run/confman.log said | grep -v "msg=\"raft: "' ERR
 installPackage
 until confman set web GREETING=other; do sleep 0.1; done
@@ -300,7 +300,7 @@ func onMachine(t *testing.T, script string) string {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", ownMachine+script)...)
+	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", fakeSystemdMachineScript+script)...)
 	cmd.WaitDelay = 5 * time.Second
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(os.Environ(), "REPOSITORY="+repository)
@@ -441,7 +441,7 @@ func TestPods(t *testing.T) {
 		t.Fatal(err)
 	}
 	configuration := ""
-	for _, b := range blocks(t, "docs/install.md") {
+	for _, b := range manualBlocks(t, "docs/install.md") {
 		if strings.Contains(b.text, "confman init -http") {
 			configuration = b.text
 		}
@@ -624,7 +624,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			waitForLeader(t, c.live()).put(t, "app", n.id, "while it is down"+exe)
 			n.exe = exe
 			n.start()
-			c.ready()
+			c.waitReady()
 			c.converge()
 		}
 	}
@@ -640,7 +640,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 		n.wipe()
 		n.start()
 	}
-	c.ready()
+	c.waitReady()
 	for i := range 9 {
 		c.nodes[0].put(t, "new", fmt.Sprint("k", i), "v")
 	}
@@ -667,15 +667,15 @@ func TestWaitOlderNode(t *testing.T) {
 	old.put(t, ns, "LEVEL", "1")
 
 	s, there := newShell(t, adminKey, c.nodes[0]), newShell(t, adminKey, old)
-	s.newService(ns, "--", "sh", "-c", noting)
-	follows := there.newService(ns, "--", "sh", "-c", noting)
-	s.awaitPrograms(ns, `sh@\S+ .* running`)
+	s.startService(ns, "--", "sh", "-c", noteScript)
+	follows := there.startService(ns, "--", "sh", "-c", noteScript)
+	s.waitForPrograms(ns, `sh@\S+ .* running`)
 	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs run with it\n") {
 		t.Errorf("beside an older node: %q", out)
 	}
-	follows.awaitNote("2")
+	follows.waitForNote("2")
 	there.mustFailAfterPreview(t, 1, "how the programs stand is not known", "set", ns, "LEVEL=3", "-wait", "1m")
-	follows.awaitNote("3")
+	follows.waitForNote("3")
 }
 
 // released is the newest commit that writes format 1 of the state file.
@@ -723,7 +723,7 @@ func TestOlderProgram(t *testing.T) {
 		}
 	}
 	// Only the newer nodes read the file now: the older program would not take it.
-	c.configure(with("Auth", "Url", clusterURL), with("Auth", "Issuers", []any{map[string]any{"Name": "ci", "Url": "https://ci.example.com", "PublicKeys": "none"}}))
+	c.configure(withConfig("Auth", "Url", clusterURL), withConfig("Auth", "Issuers", []any{map[string]any{"Name": "ci", "Url": "https://ci.example.com", "PublicKeys": "none"}}))
 	c.nodes[0].reload()
 	c.nodes[1].reload()
 	if a := ask(`{"role":"reader","issuer":"ci","claims":{"sub":"a"}}`); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node node3 has an older version") {
@@ -743,7 +743,7 @@ func TestOlderProgram(t *testing.T) {
 		before := len(n.logOutput())
 		n.start()
 		select {
-		case <-n.gone:
+		case <-n.exited:
 		case <-time.After(waitTimeout):
 			t.Fatal("the older program goes on")
 		}
@@ -762,7 +762,7 @@ func TestOlderProgram(t *testing.T) {
 	}
 	stops(old, "not a command that this confman knows", "start the newer one")
 	old.start()
-	c.ready()
+	c.waitReady()
 	c.converge()
 
 	// It is put back where the state file has it.
@@ -770,7 +770,7 @@ func TestOlderProgram(t *testing.T) {
 	old.stop()
 	stops(old, "format 00000002", "start the newer one")
 	old.start()
-	c.ready()
+	c.waitReady()
 	if e := old.get(t, "app", "k"); e.Value != "still here" {
 		t.Errorf("after the older program, the node has %+v", e)
 	}

@@ -192,7 +192,7 @@ func TestForeignFiles(t *testing.T) {
 		program := filepath.Join(c.dir, "confman")
 		shell(fmt.Sprintf("cp %s %s && mkdir -p %s && chown -R %s %s", exe, program, filepath.Join(c.dir, filepath.Dir(top)), user, filepath.Dir(c.dir)))
 		n.start()
-		c.ready()
+		c.waitReady()
 		n.put(t, "app", "k", "v")
 		n.stop()
 
@@ -206,7 +206,7 @@ func TestForeignFiles(t *testing.T) {
 		}
 		shell(command)
 		n.start()
-		c.ready()
+		c.waitReady()
 		if e := n.get(t, "app", "k"); e.Value != "v" {
 			t.Errorf("the value is %q", e.Value)
 		}
@@ -216,7 +216,7 @@ func TestForeignFiles(t *testing.T) {
 // probe writes another value until that is answered with the status.
 func (n *node) probe(tb testing.TB, status int, allowed ...int) {
 	tb.Helper()
-	n.answers(tb, "PUT", keyPath("app", "probe"), fmt.Sprintf(`{"value":"%d"}`, time.Now().UnixNano()), status, allowed...)
+	n.retryUntilStatus(tb, "PUT", keyPath("app", "probe"), fmt.Sprintf(`{"value":"%d"}`, time.Now().UnixNano()), status, allowed...)
 }
 
 // TestDiskError lets a write meet the end of the disk in each file. The node ends, says which file it was and what to do, and has
@@ -228,7 +228,7 @@ func TestDiskError(t *testing.T) {
 		{"state.db", `{"a":` + large + `}`},
 		{"raft.db", `{"a":` + large + `,"b":` + large + `}`},
 	} {
-		c, vols := newVolumeCluster(t, 1, 64, with("Storage", "MinFreeMiB", 1))
+		c, vols := newVolumeCluster(t, 1, 64, withConfig("Storage", "MinFreeMiB", 1))
 		c.expectedErrors = []string{"the disk is nearly full"}
 		n := c.nodes[0]
 		c.start()
@@ -255,12 +255,12 @@ func TestDiskError(t *testing.T) {
 		mustContain(t, n.waitForFailure(t), filepath.Join(n.data, m.file), "no space", checkDisk)
 		vols[n].empty()
 		n.start()
-		c.ready()
+		c.waitReady()
 		if got := n.get(t, "app", "k"); got != was {
 			t.Errorf("%s: after it all %+v, want %+v", m.file, got, was)
 		}
 		n.put(t, "app", "k", "with room again")
-		c.verify()
+		c.verifyAuditLogs()
 	}
 }
 
@@ -268,7 +268,7 @@ func TestDiskError(t *testing.T) {
 // started again, and no acknowledged write is lost.
 func TestHungDisk(t *testing.T) {
 	t.Parallel()
-	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
+	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
 	load := startLoad(c, 4)
 	load.more(50)
@@ -287,7 +287,7 @@ func TestHungDisk(t *testing.T) {
 	thaw()
 	mustContain(t, old.waitForFailure(t), old.data, "has hung", checkDisk)
 	old.start()
-	c.ready()
+	c.waitReady()
 	load.use(c.nodes)
 	load.more(50)
 	load.check()
@@ -297,7 +297,7 @@ func TestHungDisk(t *testing.T) {
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
-	c, vols := newVolumeCluster(t, 3, 1024, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
+	c, vols := newVolumeCluster(t, 3, 1024, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
 	c.expectedErrors = []string{"input/output error"} // between the cut and the kill
 	c.start()
 	load := startLoad(c, 8)
@@ -325,10 +325,10 @@ func TestPowerCut(t *testing.T) {
 		for _, n := range victims {
 			n.start()
 		}
-		c.ready()
+		c.waitReady()
 		t.Logf("%d without power are ready again after %v", len(victims), time.Since(start))
 		for _, n := range victims {
-			if how := n.opened(); !strings.Contains(how, "rebuilding after an unclean stop") {
+			if how := n.lastOpenLog(); !strings.Contains(how, "rebuilding after an unclean stop") {
 				t.Errorf("round %d: %s says of its state %s", round, n.id, how)
 			}
 		}
@@ -369,25 +369,25 @@ func TestFullDisks(t *testing.T) {
 	c.nodes[0].put(t, "app", "probe", "x")
 	followers := c.followers()
 	restart := func(n *node, floor int) {
-		c.writeNodeConfigs(func(_ *node, doc map[string]any) { with("Storage", "MinFreeMiB", floor)(doc) })
+		c.writeNodeConfigs(func(_ *node, doc map[string]any) { withConfig("Storage", "MinFreeMiB", floor)(doc) })
 		n.stop()
 		n.start()
-		c.ready()
+		c.waitReady()
 	}
 	for _, n := range followers {
 		restart(n, 1<<30)
 	}
 	c.nodes[0].probe(t, http.StatusInsufficientStorage, http.StatusOK) // the leader asks each second
 	for i, n := range c.nodes {
-		n.answers(t, "PUT", keyPath("app", "new"), `{"value":"x"}`, http.StatusInsufficientStorage)
-		n.answers(t, "PATCH", "/api/v1/config/app", `{"probe":"y","old0":null}`, http.StatusInsufficientStorage)
-		n.answers(t, "PUT", "/api/v1/namespaces/other", `{"description":"d"}`, http.StatusInsufficientStorage)
-		n.answers(t, "GET", keyPath("app", "probe")+"?consistent", "", http.StatusOK)
-		n.answers(t, "DELETE", keyPath("app", fmt.Sprint("old", i)), "", http.StatusNoContent)
+		n.retryUntilStatus(t, "PUT", keyPath("app", "new"), `{"value":"x"}`, http.StatusInsufficientStorage)
+		n.retryUntilStatus(t, "PATCH", "/api/v1/config/app", `{"probe":"y","old0":null}`, http.StatusInsufficientStorage)
+		n.retryUntilStatus(t, "PUT", "/api/v1/namespaces/other", `{"description":"d"}`, http.StatusInsufficientStorage)
+		n.retryUntilStatus(t, "GET", keyPath("app", "probe")+"?consistent", "", http.StatusOK)
+		n.retryUntilStatus(t, "DELETE", keyPath("app", fmt.Sprint("old", i)), "", http.StatusNoContent)
 	}
 	restart(followers[0], 1)
 	c.nodes[0].probe(t, http.StatusOK, http.StatusInsufficientStorage)
-	c.verify()
+	c.verifyAuditLogs()
 }
 
 // TestDisksFillUp fills the disk of the leader under load, and another node leads, with which writes go on. Then it fills the disks of both followers until
@@ -395,7 +395,7 @@ func TestFullDisks(t *testing.T) {
 func TestDisksFillUp(t *testing.T) {
 	t.Parallel()
 	const little, none = 40 << 20, 8 << 20 // bytes free
-	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 64), with("Cluster", "RequestTimeout", 2000), with("Cluster", "LowerElectionTimeout", 3000))
+	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 64), withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "LowerElectionTimeout", 3000))
 	c.expectedErrors = []string{"the disk is nearly full", "the disk is full"}
 	c.start()
 	load := startLoad(c, 2)
@@ -415,7 +415,7 @@ func TestDisksFillUp(t *testing.T) {
 	for _, n := range followers {
 		vols[n].fill(none)
 	}
-	c.nodes[0].answers(t, "DELETE", keyPath("app", "missing"), "", http.StatusInsufficientStorage, http.StatusNotFound, http.StatusGatewayTimeout)
+	c.nodes[0].retryUntilStatus(t, "DELETE", keyPath("app", "missing"), "", http.StatusInsufficientStorage, http.StatusNotFound, http.StatusGatewayTimeout)
 	for _, n := range followers {
 		vols[n].empty()
 	}
@@ -446,7 +446,7 @@ func TestRoomForSnapshot(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		to := newReader(newWriter(t, t.TempDir())).node
+		to := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 		to.disk.floor = size
 		to.disk.free.Store(m.free)
 		to.ctx, to.stop = context.WithCancel(t.Context())
@@ -466,7 +466,7 @@ func TestRoomForSnapshot(t *testing.T) {
 			}
 		}()
 
-		n := newReader(newWriter(t, t.TempDir())).node
+		n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 		n.ctx, n.stop = context.WithCancel(t.Context())
 		n.network = newNetwork("a", nil, func(string) []string { return []string{ln.Addr().String()} }, slog.New(slog.DiscardHandler))
 		if err := n.network.setSecrets(nil); err != nil {
@@ -518,7 +518,7 @@ func TestKilledService(t *testing.T) {
 	n := c.nodes[0]
 	v.hold(n)
 	n.start()
-	c.ready()
+	c.waitReady()
 	n.put(t, "app", "k", "v")
 
 	exe, err := os.Executable()
@@ -529,8 +529,8 @@ func TestKilledService(t *testing.T) {
 	n.kill()
 	n.exe, n.args = "unshare", append([]string{"-m", exe}, args...)
 	n.start()
-	c.ready()
-	if how := n.opened(); !strings.Contains(how, "kept after a killed process") {
+	c.waitReady()
+	if how := n.lastOpenLog(); !strings.Contains(how, "kept after a killed process") {
 		t.Errorf("in new mounts: %s", how)
 	}
 
@@ -538,8 +538,8 @@ func TestKilledService(t *testing.T) {
 	v.remount()
 	n.exe, n.args = "", args
 	n.start()
-	c.ready()
-	if how := n.opened(); !strings.Contains(how, "rebuilding after an unclean stop") {
+	c.waitReady()
+	if how := n.lastOpenLog(); !strings.Contains(how, "rebuilding after an unclean stop") {
 		t.Errorf("after the file system was mounted anew: %s", how)
 	}
 	if e := n.get(t, "app", "k"); e.Value != "v" {
@@ -583,7 +583,7 @@ func TestThinVolume(t *testing.T) {
 	if err := os.Mkdir(data, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	w := newWriter(t, data)
+	w := newTestStore(t, data)
 	w.apply(patchRange("app", 0, 10, "v"))
 	if err := run("sync", "-f", dir); err != nil {
 		t.Fatal(err)
@@ -620,7 +620,7 @@ func TestThinVolume(t *testing.T) {
 // TestHungSuccessor: a node whose disk hangs is to lead, several times. The leader goes on to take changes.
 func TestHungSuccessor(t *testing.T) {
 	t.Parallel()
-	c, vols := newVolumeCluster(t, 3, 512, with("Storage", "MinFreeMiB", 16), with("Cluster", "RequestTimeout", 2000))
+	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
 	leader, followers := c.roles()
 	next := followers[0]
@@ -635,7 +635,7 @@ func TestHungSuccessor(t *testing.T) {
 	thaw()
 	next.kill()
 	next.start()
-	c.ready()
+	c.waitReady()
 }
 
 // TestRoomForCopies: copies of the state that are made at the same time need room for all of them.

@@ -674,7 +674,7 @@ func TestProbes(t *testing.T) {
 // TestExternalSecrets asks a node what the manual's example has External Secrets ask, and makes of the answer what its webhook provider makes of it.
 func TestExternalSecrets(t *testing.T) {
 	t.Parallel()
-	n := sharedCluster(t).of(t).nodes[0]
+	n := sharedCluster(t).forTest(t).nodes[0]
 	const ns = "external-secrets"
 	body := `{"GREETING":"hello","TEXT":"it's\nline 2","pool":20,"rate":0.5,"debug":false,"limits":{"max":1},"db/host":"10.0.0.7"}`
 	n.request(t, "PATCH", "/api/v1/config/"+ns, body)

@@ -52,15 +52,15 @@ func (n *node) footprint(tb testing.TB) map[string]int64 {
 		tb.Fatal(err)
 	}
 	f["descriptors"] = int64(len(fds))
-	said := strings.Count(n.logOutput(), goroutinesLine)
+	said := strings.Count(n.logOutput(), goroutineCountPrefix)
 	n.signal(syscall.SIGUSR1)
 	eventually(tb, waitTimeout, func() error {
 		log := n.logOutput()
-		line, _, whole := strings.Cut(log[max(strings.LastIndex(log, goroutinesLine), 0):], "\n")
-		if !whole || strings.Count(log, goroutinesLine) == said {
+		line, _, whole := strings.Cut(log[max(strings.LastIndex(log, goroutineCountPrefix), 0):], "\n")
+		if !whole || strings.Count(log, goroutineCountPrefix) == said {
 			return fmt.Errorf("%s does not say how many goroutines it has", n.id)
 		}
-		f["goroutines"], err = strconv.ParseInt(strings.TrimPrefix(line, goroutinesLine), 10, 64)
+		f["goroutines"], err = strconv.ParseInt(strings.TrimPrefix(line, goroutineCountPrefix), 10, 64)
 		return err
 	})
 	for name, pattern := range map[string]string{"state.db": "state.db", "raft.db": "raft.db", "snapshots": "snapshots/*/*"} {
@@ -147,7 +147,7 @@ func TestSoak(t *testing.T) {
 			t.Errorf("%s: %s grew from %d to %d", id, what, p[0], p[1])
 		}
 	}
-	c.verify()
+	c.verifyAuditLogs()
 }
 
 // TestPausedLeader pauses the leader with requests in its sockets, again and again, while another leads. What it reads when it goes
@@ -163,7 +163,7 @@ func TestPausedLeader(t *testing.T) {
 		old.pause()
 		load.more(50)
 		old.resume()
-		c.ready()
+		c.waitReady()
 	}
 	load.check()
 
@@ -263,7 +263,7 @@ func startFar(t *testing.T) (c *cluster, m *farMachine, far *node) {
 		}
 		n.settle(address)
 	}
-	c.addresses()
+	c.writeAddresses()
 
 	exe, err := os.Executable()
 	if err != nil {
@@ -316,7 +316,7 @@ func TestSlowLine(t *testing.T) {
 		}
 		return nil
 	})
-	eventually(t, waitTimeout, far.ready)
+	eventually(t, waitTimeout, far.checkReady)
 }
 
 // TestPowerCutInSnapshot: a machine loses its power while it receives a snapshot, and is back soon at another address. It does not wait until the leader's
@@ -359,9 +359,9 @@ func TestPowerCutInSnapshot(t *testing.T) {
 	m.slow("10gbit")
 
 	far.settle(newAddress)
-	c.addresses()
+	c.writeAddresses()
 	far.start()
-	eventually(t, 30*time.Second, far.ready) // ten of them pass until the leader gives the old connection up, and few more
+	eventually(t, 30*time.Second, far.checkReady) // ten of them pass until the leader gives the old connection up, and few more
 	if _, st, err := far.status(); err != nil || st.Revision < 1200 {
 		t.Errorf("%s is ready with revision %d, %v", far.id, st.Revision, err)
 	}
@@ -370,7 +370,7 @@ func TestPowerCutInSnapshot(t *testing.T) {
 // TestElectionsUnderLoad checks that no healthy follower takes itself to be ahead of its leader.
 func TestElectionsUnderLoad(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, fastElections, with("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
+	c := startCluster(t, 3, fastElections, withConfig("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
 	load := startLoad(c, 8)
 	for i := range rounds(4, 40) {
 		load.more(50)
@@ -386,7 +386,7 @@ func TestElectionsUnderLoad(t *testing.T) {
 // TestReadNewest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
 func TestReadNewest(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
+	c := startCluster(t, 3, withConfig("Cluster", "MaxStaleness", 60_000))
 	reads := rounds(60, 10_000)
 	took := make([]time.Duration, reads)
 	var old atomic.Int32 // how many answers said that they may be old
@@ -475,7 +475,7 @@ func TestRollingRestart(t *testing.T) {
 // rollingRestart restarts each node of a new cluster under load. A committed write whose client did
 // not learn the outcome fails the test, unless an unplanned election makes the run inconclusive.
 func rollingRestart(t *testing.T) (inconclusive bool) {
-	c := startCluster(t, 3, with("Cluster", "RequestTimeout", 30_000)) // a slow machine leaves nobody in doubt
+	c := startCluster(t, 3, withConfig("Cluster", "RequestTimeout", 30_000)) // a slow machine leaves nobody in doubt
 	_, first, err := c.leader().status()
 	if err != nil {
 		t.Fatal(err)
@@ -490,7 +490,7 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 			n.stop()
 			load.more(20)
 			n.start()
-			c.ready()
+			c.waitReady()
 		}
 	}
 	load.check()
@@ -516,7 +516,7 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	rng := seededRand(t)
-	c, ways := newLinked(t, nil, fastElections, with("Cluster", "RequestTimeout", 2000))
+	c, ways := newLinked(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
 	load := startLoad(c, 12)
 	work := func() { // while the fault lasts
@@ -596,7 +596,7 @@ func TestFaults(t *testing.T) {
 			work()
 			start := time.Now()
 			faults[i].do(c.roles())
-			c.ready()
+			c.waitReady()
 			t.Logf("%s: all are ready again after %v", faults[i].name, time.Since(start).Round(time.Millisecond))
 		}
 	}
@@ -620,7 +620,7 @@ func (ls links) starve(n *node, stops func(call []byte) bool) {
 func TestUnknown(t *testing.T) {
 	t.Parallel()
 	// An election takes longer than the pause.
-	c, ways := newLinked(t, nil, with("Cluster", "RequestTimeout", electionTimeout), with("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
+	c, ways := newLinked(t, nil, withConfig("Cluster", "RequestTimeout", electionTimeout), withConfig("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
 	c.start()
 	path, put := keyPath("app", "k"), `{"value":"v"}`
 	c.leader().put(t, "app", "k", "there")
@@ -713,7 +713,7 @@ func TestUnknown(t *testing.T) {
 			told(t, fmt.Sprintf("given-up-%d", i), p, "outcome-unknown", "unavailable", "no-leader")
 		}
 		leader.resume()
-		c.ready()
+		c.waitReady()
 		for i := range writes {
 			for _, n := range c.nodes {
 				if events := settle(t, n, "app", fmt.Sprintf("given-up-%d", i)); len(events) > 0 {
@@ -769,7 +769,7 @@ func TestUnknown(t *testing.T) {
 				found[strings.Count(string(a.body), `"correlationId":"in-the-log"`)] = true
 			}
 		}
-		c.ready()
+		c.waitReady()
 		for _, n := range c.nodes {
 			found[len(settle(t, n, "app", "in-the-log"))] = true
 		}
@@ -847,7 +847,7 @@ func TestPastEverywhere(t *testing.T) {
 	// A change takes itself back although its leader is gone. A key that was changed meanwhile stays.
 	leader.put(t, "temp", "kept", "0")
 	leader.put(t, "temp", "back", "0")
-	a := leader.request(t, "PATCH", "/api/v1/config/temp?revert="+moment.String(), `{"back":"1","kept":"1","made":"1"}`)
+	a := leader.request(t, "PATCH", "/api/v1/config/temp?revert="+shortWait.String(), `{"back":"1","kept":"1","made":"1"}`)
 	if a.status != 200 || a.header.Get("Confman-Reverts-At") == "" {
 		t.Fatalf("PATCH with revert: %v %v", a, a.header)
 	}
@@ -884,7 +884,7 @@ func TestPastEverywhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	wiped.start()
-	c.ready()
+	c.waitReady()
 	if !strings.Contains(wiped.logOutput(), "state restored from snapshot") {
 		t.Errorf("%s was not caught up by a snapshot", wiped.id)
 	}
@@ -921,7 +921,7 @@ func carriesEntries(call []byte) bool { return bytes.Contains(call, []byte("Appe
 func TestStaleness(t *testing.T) {
 	t.Parallel()
 	const most = time.Second
-	c, ways := newLinked(t, nil, plaintext, fastElections, with("Cluster", "MaxStaleness", most.Milliseconds()), with("Cluster", "RequestTimeout", 2*electionTimeout))
+	c, ways := newLinked(t, nil, plaintext, fastElections, withConfig("Cluster", "MaxStaleness", most.Milliseconds()), withConfig("Cluster", "RequestTimeout", 2*electionTimeout))
 	c.start()
 	c.leader().put(t, "app", "k", "v")
 	c.converge()
@@ -1015,7 +1015,7 @@ func startBehind(t *testing.T, c *cluster, ways links) {
 		t.Errorf("%s has not caught up and answers ?consistent with %v, %v", late.id, a, err)
 	}
 	ways.starve(late, nil)
-	c.ready()
+	c.waitReady()
 	if a := late.request(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(a.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
 		t.Errorf("the first plain read shows %v", a)
 	}
@@ -1059,10 +1059,10 @@ func newLeader(t *testing.T, c *cluster, ways links) {
 		l.set(func() { l.stops = nil })
 	}
 	b.start()
-	eventually(t, waitTimeout, b.ready)
+	eventually(t, waitTimeout, b.checkReady)
 	b.knows(t, want)
 	a.start()
-	c.ready()
+	c.waitReady()
 }
 
 // TestLateAcknowledgements: what followers said before a read began does not confirm it, however late it arrives. A leader that
@@ -1074,8 +1074,8 @@ func TestLateAcknowledgements(t *testing.T) {
 		if n.id == "node1" {
 			lower = 8000 // its lease, too: it believes in itself for as long
 		}
-		with("Cluster", "LowerElectionTimeout", lower)(doc)
-	}, plaintext, with("Cluster", "RequestTimeout", 2000))
+		withConfig("Cluster", "LowerElectionTimeout", lower)(doc)
+	}, plaintext, withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
 	old, others := c.nodes[0], c.nodes[1:]
 	eventually(t, waitTimeout, func() error {
@@ -1121,7 +1121,7 @@ func TestLateAcknowledgements(t *testing.T) {
 		}
 	}
 	ways.cut(old, false)
-	c.ready()
+	c.waitReady()
 	old.knows(t, want)
 }
 
@@ -1229,7 +1229,7 @@ func TestStreams(t *testing.T) {
 	if os.Getenv("CONFMAN_LONG") != "" {
 		followers, changes = 99, 3000
 	}
-	c := startCluster(t, 3, with("Cluster", "MaxStaleness", 60_000))
+	c := startCluster(t, 3, withConfig("Cluster", "MaxStaleness", 60_000))
 	spaces := []string{"", "load", "patched"}
 	for _, ns := range spaces[1:] {
 		c.nodes[0].put(t, ns, "first", "v")
@@ -1257,7 +1257,7 @@ func TestStreams(t *testing.T) {
 			old.kill()
 			c.leader()
 			old.start()
-			c.ready()
+			c.waitReady()
 		}
 	}
 	load.check()

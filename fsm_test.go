@@ -67,7 +67,7 @@ func takeSnapshot(tb testing.TB, st *store) []byte {
 // An commandGen makes random commands. It looks at the state that they make, so that conditions often hold and deletes often find something.
 type commandGen struct {
 	*rand.Rand
-	*writer
+	*testStore
 }
 
 func (a *commandGen) pick(some ...string) string { return some[a.IntN(len(some))] }
@@ -224,9 +224,9 @@ func (m *replica) apply(t *testing.T, logs []*raft.Log) {
 // entries again that they have, and one goes back to snapshots of itself. They must end equal, byte by byte, and as the trail says.
 func TestReplicasConverge(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	a := &commandGen{seededRand(t), w}
-	one, other := &replica{newFSM(t, w.st, nil), map[uint64]string{}}, &replica{newFSM(t, newWriter(t, t.TempDir()).st, nil), map[uint64]string{}}
+	one, other := &replica{newFSM(t, w.st, nil), map[uint64]string{}}, &replica{newFSM(t, newTestStore(t, t.TempDir()).st, nil), map[uint64]string{}}
 
 	// The first machine applies while the log is written, because the author looks at its state.
 	var log []*raft.Log
@@ -292,7 +292,7 @@ func TestReplicasConverge(t *testing.T) {
 // TestApplyFailureHalts: a store that cannot apply the log ends the process, with the file and what to do, also where bbolt panics on what it finds.
 func TestApplyFailureHalts(t *testing.T) {
 	t.Parallel()
-	flip := func(w *writer, at int64) {
+	flip := func(w *testStore, at int64) {
 		f, err := os.OpenFile(w.st.path(), os.O_RDWR, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -308,22 +308,22 @@ func TestApplyFailureHalts(t *testing.T) {
 	}
 	for _, m := range []struct {
 		name string
-		fail func(w *writer, page int64) // page is where the entries begin in the file
+		fail func(w *testStore, page int64) // page is where the entries begin in the file
 		cmd  *command
 		want []string
 	}{
-		{"closed", func(w *writer, _ int64) { w.st.db.Close() }, set("app", "k", "w"), []string{"not open", checkDisk}},
-		{"damaged record", func(w *writer, page int64) { flip(w, page+4000) }, set("app", "k", "w"), []string{"checksum", "start again"}},
-		{"damaged page", func(w *writer, page int64) { flip(w, page+8) }, set("app", "k", "w"), []string{"page", "start again"}},
-		{"an operation of a newer program", func(*writer, int64) {}, &command{Op: "rename", NS: "app"}, []string{`"rename"`, "start the newer one"}},
+		{"closed", func(w *testStore, _ int64) { w.st.db.Close() }, setCommand("app", "k", "w"), []string{"not open", checkDisk}},
+		{"damaged record", func(w *testStore, page int64) { flip(w, page+4000) }, setCommand("app", "k", "w"), []string{"checksum", "start again"}},
+		{"damaged page", func(w *testStore, page int64) { flip(w, page+8) }, setCommand("app", "k", "w"), []string{"page", "start again"}},
+		{"an operation of a newer program", func(*testStore, int64) {}, &command{Op: "rename", NS: "app"}, []string{`"rename"`, "start the newer one"}},
 	} {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", strings.Repeat("x", 3000)), set("app", "l", strings.Repeat("x", 3000)))
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", strings.Repeat("x", 3000)), setCommand("app", "l", strings.Repeat("x", 3000)))
 		before, page := *w.st.applied(), int64(0)
 		if err := w.st.view(func(v *view) error { page = int64(v.tx.Bucket(bucketEntries).Root()); return nil }); err != nil || page == 0 {
 			t.Fatalf("the entries begin at page %d, %v", page, err)
 		}
-		logs := w.logEntries(set("app", "other", "v"), m.cmd)
+		logs := w.logEntries(setCommand("app", "other", "v"), m.cmd)
 		m.fail(w, page*4096)
 		ended := make(chan error, 1)
 		halt := func(err error) {
@@ -344,7 +344,7 @@ func TestApplyFailureHalts(t *testing.T) {
 // see changes soon.
 func TestApplyBatchSplitsTransactions(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	transactions := func() (id int) {
 		if err := w.st.view(func(v *view) error { id = v.tx.ID(); return nil }); err != nil {
 			t.Fatal(err)
@@ -354,7 +354,7 @@ func TestApplyBatchSplitsTransactions(t *testing.T) {
 	for _, m := range []struct{ entries, bytes, want int }{{32, 100, 1}, {8, maxApplyBytes, 8}, {8, maxApplyBytes/2 - 1000, 4}, {1, 3 * maxApplyBytes, 1}} {
 		var cmds []*command
 		for i := range m.entries {
-			cmds = append(cmds, set("app", fmt.Sprint("k", i), strings.Repeat("x", m.bytes)))
+			cmds = append(cmds, setCommand("app", fmt.Sprint("k", i), strings.Repeat("x", m.bytes)))
 		}
 		logs, before := w.logEntries(cmds...), transactions()
 		out := newFSM(t, w.st, nil).ApplyBatch(logs)
@@ -390,7 +390,7 @@ func TestApplied(t *testing.T) {
 		entry := append(recordCRC(nil, []byte(cmds)), cmds...)
 		logs = append(logs, &raft.Log{Index: uint64(len(logs) + 1), Data: entry, AppendedAt: time.Unix(0, nanos)})
 	}
-	st := newWriter(t, t.TempDir()).st
+	st := newTestStore(t, t.TempDir()).st
 	if _, err := st.apply(logs); err != nil {
 		t.Fatal(err)
 	}
@@ -445,7 +445,7 @@ func FuzzCommands(f *testing.F) {
 func TestStateFormat(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	w := newWriter(t, dir)
+	w := newTestStore(t, dir)
 	format := func(want string) {
 		t.Helper()
 		err := w.st.view(func(v *view) error {
@@ -459,7 +459,7 @@ func TestStateFormat(t *testing.T) {
 		}
 	}
 	key := &apiKey{Name: "ana", Digest: configDigest("ana")[len(digestPrefix):], keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}
-	w.apply(set("app", "k", "v"), &command{Op: "key", KeyName: "ana", NewKey: key})
+	w.apply(setCommand("app", "k", "v"), &command{Op: "key", KeyName: "ana", NewKey: key})
 	format("00000001")
 	later := *key
 	later.Reads = patterns{"*"}
@@ -471,6 +471,6 @@ func TestStateFormat(t *testing.T) {
 	if err := w.st.Close(); err != nil {
 		t.Fatal(err)
 	}
-	w = newWriter(t, dir)
+	w = newTestStore(t, dir)
 	format("00000002")
 }

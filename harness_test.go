@@ -47,8 +47,8 @@ const (
 	wrongKey  = "cm_test_wrong_Qw8rTz4UiOp2AsDf" // nobody's
 )
 
-// goroutinesLine begins the line by which a node of the tests answers SIGUSR1.
-const goroutinesLine = "goroutines: "
+// goroutineCountPrefix begins the line by which a node of the tests answers SIGUSR1.
+const goroutineCountPrefix = "goroutines: "
 
 // The secret of every test cluster of more than one node, so that whatever is tested is tested with
 // TLS between the nodes. No log line may hold it either.
@@ -64,12 +64,12 @@ const manualNode = "manual"
 // TestMain lets the test binary be a node: node.start runs it again with CONFMAN_NODE set.
 func TestMain(m *testing.M) {
 	if id := os.Getenv("CONFMAN_NODE"); id != "" {
-		beNode(id)
+		nodeMain(id)
 	}
 	if addr := os.Getenv("CONFMAN_HANDLER"); addr != "" {
 		serveAnswer(addr)
 	}
-	heedSignals()
+	unignoreSignals()
 	setParallel()
 	// By default the race detector delays the exit of every child process by a second.
 	os.Setenv("GORACE", "atexit_sleep_ms=0")
@@ -78,7 +78,7 @@ func TestMain(m *testing.M) {
 	for _, line := range targetReport {
 		fmt.Println(line)
 	}
-	if suite.end() {
+	if suite.tearDown() {
 		code = max(code, 1)
 	}
 	// A request whose failure its test expects, or takes for a node's, may have failed by this.
@@ -90,8 +90,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// heedSignals keeps programs of the tests from ignoring what the tests ignore, as under nohup.
-func heedSignals() {
+// unignoreSignals keeps programs of the tests from ignoring what the tests ignore, as under nohup.
+func unignoreSignals() {
 	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT} {
 		if signal.Ignored(s) {
 			signal.Notify(make(chan os.Signal, 1), s)
@@ -99,9 +99,9 @@ func heedSignals() {
 	}
 }
 
-// beNode runs the program, which sees an ordinary command line. A node of the tests reads standard input only to notice that they are gone, however they
+// nodeMain runs the program, which sees an ordinary command line. A node of the tests reads standard input only to notice that they are gone, however they
 // went, and says at SIGUSR1 how many goroutines it has.
-func beNode(id string) {
+func nodeMain(id string) {
 	if id != manualNode {
 		go func() {
 			io.Copy(io.Discard, os.Stdin)
@@ -115,7 +115,7 @@ func beNode(id string) {
 	signal.Notify(count, syscall.SIGUSR1)
 	go func() {
 		for range count {
-			fmt.Fprintf(os.Stderr, "%s%d\n", goroutinesLine, runtime.NumGoroutine())
+			fmt.Fprintf(os.Stderr, "%s%d\n", goroutineCountPrefix, runtime.NumGoroutine())
 		}
 	}()
 	main()
@@ -132,7 +132,7 @@ func setParallel() {
 		return
 	}
 	perCore := 8
-	if raced || withIntegration { // the race detector and browsers need far more CPU time
+	if raceEnabled || withIntegration { // the race detector and browsers need far more CPU time
 		perCore = 3
 	}
 	flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0)))
@@ -163,7 +163,7 @@ func useRAMDisk() {
 // more threads and frequent garbage collections only waste CPU time. The race detector, benchmarks
 // and integration tests get the defaults.
 func childRuntimeEnv(tb testing.TB) []string {
-	if _, isBenchmark := tb.(*testing.B); isBenchmark || raced || withIntegration {
+	if _, isBenchmark := tb.(*testing.B); isBenchmark || raceEnabled || withIntegration {
 		return nil
 	}
 	return []string{"GOMAXPROCS=1", "GOGC=400"}
@@ -204,8 +204,8 @@ func rounds(short, long int) int {
 	return short
 }
 
-// raced says that this binary, and so every node, has the race detector in it.
-var raced = func() bool {
+// raceEnabled says that this binary, and so every node, has the race detector in it.
+var raceEnabled = func() bool {
 	info, ok := debug.ReadBuildInfo()
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }()
@@ -213,8 +213,8 @@ var raced = func() bool {
 // waitTimeout is how long a test waits for what must come. It is generous: the machine may do much else, and a test that passes does not wait.
 const waitTimeout = 2 * time.Minute
 
-// moment is long enough for a few requests, even on a loaded machine.
-const moment = 5 * time.Second
+// shortWait is long enough for a few requests, even on a loaded machine.
+const shortWait = 5 * time.Second
 
 // eventually calls f every 20ms until it returns nil. It fails the test, with f's
 // last complaint, when that takes longer than d.
@@ -268,14 +268,14 @@ func freePort(tb testing.TB) int {
 			ln.Close()
 			return port
 		}
-		if err := lockPorts(); err != nil {
+		if err := reservePortBlock(); err != nil {
 			tb.Fatal(err)
 		}
 	}
 }
 
-// lockPorts takes another block. ports is locked.
-func lockPorts() error {
+// reservePortBlock takes another block. ports is locked.
+func reservePortBlock() error {
 	for _, block := range rand.Perm((lastPort - firstPort) / portBlock) {
 		f, err := lockFile(fmt.Sprintf("ports-%d", block), syscall.LOCK_NB)
 		if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -313,27 +313,27 @@ func lockFile(name string, how int) (*os.File, error) {
 // An edit changes a configuration document before it is written.
 type edit = func(doc map[string]any)
 
-// with returns the edit that sets a member of one of the document's sections.
-func with(section, member string, v any) edit {
+// withConfig returns the edit that sets a member of one of the document's sections.
+func withConfig(section, member string, v any) edit {
 	return func(doc map[string]any) { doc[section].(map[string]any)[member] = v }
 }
 
 // fastElections makes elections short, for tests that wait for many of them.
 func fastElections(doc map[string]any) {
-	with("Cluster", "LowerElectionTimeout", quickElectionTimeout)(doc)
+	withConfig("Cluster", "LowerElectionTimeout", quickElectionTimeout)(doc)
 }
 
 // stableLeader makes elections and unknown outcomes rarer on a busy machine, for tests that are about one leader and about answers that do not
 // depend on time.
 func stableLeader(doc map[string]any) {
-	with("Cluster", "RequestTimeout", 20_000)(doc)
-	with("Cluster", "LowerElectionTimeout", 3000)(doc)
-	with("Cluster", "UpperElectionTimeout", 6000)(doc)
-	with("Cluster", "MaxStaleness", 60_000)(doc)
+	withConfig("Cluster", "RequestTimeout", 20_000)(doc)
+	withConfig("Cluster", "LowerElectionTimeout", 3000)(doc)
+	withConfig("Cluster", "UpperElectionTimeout", 6000)(doc)
+	withConfig("Cluster", "MaxStaleness", 60_000)(doc)
 }
 
-// limits returns the edit that sets members of Limits: names and numbers in turn.
-func limits(of ...any) edit {
+// withLimits returns the edit that sets members of Limits: names and numbers in turn.
+func withLimits(of ...any) edit {
 	members := map[string]any{}
 	for pair := range slices.Chunk(of, 2) {
 		members[pair[0].(string)] = pair[1]
@@ -388,16 +388,16 @@ func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
 		}},
 	}
 	if size > 1 {
-		with("Cluster", "Secret", clusterSecret)(c.doc)
+		withConfig("Cluster", "Secret", clusterSecret)(c.doc)
 	}
 	if _, ok := tb.(*testing.B); !ok { // many nodes share this machine; benchmarks measure the default
-		with("Cluster", "LowerElectionTimeout", electionTimeout)(c.doc)
-		with("Cluster", "RequestTimeout", testRequestTimeout)(c.doc)
-		with("Cluster", "MaxStaleness", testMaxStaleness)(c.doc)
+		withConfig("Cluster", "LowerElectionTimeout", electionTimeout)(c.doc)
+		withConfig("Cluster", "RequestTimeout", testRequestTimeout)(c.doc)
+		withConfig("Cluster", "MaxStaleness", testMaxStaleness)(c.doc)
 	}
 	c.configure(edits...)
-	tb.Cleanup(c.dispose)
-	tb.Cleanup(c.finish) // runs first; whatever it finds, dispose still runs
+	tb.Cleanup(c.cleanUp)
+	tb.Cleanup(c.checkAndStop) // runs first; whatever it finds, dispose still runs
 	return c
 }
 
@@ -425,8 +425,8 @@ func (c *cluster) requestTimeout() time.Duration {
 	return time.Duration(ms) * time.Millisecond
 }
 
-// addKey returns the edit that adds a key to the configuration; more are members and values in turn.
-func addKey(key, name, role string, more ...any) edit {
+// withAPIKey returns the edit that adds a key to the configuration; more are members and values in turn.
+func withAPIKey(key, name, role string, more ...any) edit {
 	k := map[string]any{"Key": key, "Name": name, "Role": role}
 	for pair := range slices.Chunk(more, 2) {
 		k[pair[0].(string)] = pair[1]
@@ -437,8 +437,8 @@ func addKey(key, name, role string, more ...any) edit {
 	}
 }
 
-// dropKey returns the edit that takes a key out.
-func dropKey(name string) edit {
+// withoutAPIKey returns the edit that takes a key out.
+func withoutAPIKey(name string) edit {
 	return func(doc map[string]any) {
 		auth := doc["Auth"].(map[string]any)
 		auth["ApiKeys"] = slices.DeleteFunc(slices.Clone(auth["ApiKeys"].([]any)), func(k any) bool { return k.(map[string]any)["Name"] == name })
@@ -451,10 +451,10 @@ func sharedCluster(t *testing.T) *cluster {
 	t.Helper()
 	suite.Lock()
 	defer suite.Unlock()
-	if suite.common == nil {
-		suite.common = startCluster(&suite, 3, stableLeader)
+	if suite.cluster == nil {
+		suite.cluster = startCluster(&suite, 3, stableLeader)
 	}
-	return suite.common.of(t)
+	return suite.cluster.forTest(t)
 }
 
 // sharedSingle returns a single-node cluster that tests share, under the same rules as common.
@@ -466,7 +466,7 @@ func sharedSingle(t *testing.T) *cluster {
 	if suite.single == nil {
 		suite.single = startCluster(&suite, 1, stableLeader)
 	}
-	return suite.single.of(t)
+	return suite.single.forTest(t)
 }
 
 // sharedNode returns the node of sharedSingle.
@@ -475,8 +475,8 @@ func sharedNode(t *testing.T) *node {
 	return sharedSingle(t).nodes[0]
 }
 
-// of returns the same cluster for another test, which fails by itself and stops no node.
-func (c *cluster) of(t *testing.T) *cluster {
+// forTest returns the same cluster for another test, which fails by itself and stops no node.
+func (c *cluster) forTest(t *testing.T) *cluster {
 	same := *c
 	same.tb, same.nodes = t, nil
 	for _, n := range c.nodes {
@@ -493,7 +493,7 @@ var suite suiteTB
 type suiteTB struct {
 	testing.TB // nil: whatever is not below is not used
 	sync.Mutex // held while common is made
-	common     *cluster
+	cluster    *cluster
 	single     *cluster
 	cleanups   []func()
 	failed     bool
@@ -526,9 +526,9 @@ func (o *suiteTB) TempDir() string {
 	return dir
 }
 
-// end ends what was made for the suite, and reports whether something of it failed.
-func (o *suiteTB) end() bool {
-	for _, c := range []*cluster{o.common, o.single} {
+// tearDown ends what was made for the suite, and reports whether something of it failed.
+func (o *suiteTB) tearDown() bool {
+	for _, c := range []*cluster{o.cluster, o.single} {
 		if c == nil {
 			continue
 		}
@@ -560,7 +560,7 @@ func (c *cluster) start() {
 	for _, n := range c.nodes {
 		n.start()
 	}
-	c.ready()
+	c.waitReady()
 }
 
 // stop ends every live node cleanly, all at once, as machines that shut down do.
@@ -575,11 +575,11 @@ func (c *cluster) stop() {
 	}
 }
 
-// ready waits until every live node is ready.
-func (c *cluster) ready() {
+// waitReady waits until every live node is ready.
+func (c *cluster) waitReady() {
 	c.tb.Helper()
 	for _, n := range c.live() {
-		eventually(c.tb, waitTimeout, n.ready)
+		eventually(c.tb, waitTimeout, n.checkReady)
 	}
 }
 
@@ -657,11 +657,11 @@ func (c *cluster) converge() readyDoc {
 	return first
 }
 
-// finish is how every cluster test ends: the live nodes come to the same
+// checkAndStop is how every cluster test ends: the live nodes come to the same
 // revision and hash, the trail's hashes are right, the nodes stop cleanly, and
 // their state files are equal, bucket by bucket. Nodes that the test left dead
 // are not compared.
-func (c *cluster) finish() {
+func (c *cluster) checkAndStop() {
 	if c.finished || c.tb.Failed() {
 		return // a failed test explains itself; dispose shows the logs
 	}
@@ -695,9 +695,9 @@ func withoutKnownRace(log string) string {
 	}), "")
 }
 
-// dispose kills what still runs, looks through what the nodes left on disk and,
+// cleanUp kills what still runs, looks through what the nodes left on disk and,
 // where the test failed, shows it.
-func (c *cluster) dispose() {
+func (c *cluster) cleanUp() {
 	for _, n := range c.nodes {
 		n.kill()
 	}
@@ -725,7 +725,7 @@ func (c *cluster) dispose() {
 		if tail := 32 << 10; len(text) > tail {
 			text = "[...]" + text[len(text)-tail:]
 		}
-		c.tb.Logf("---- %s (%v)\n%s", n.id, n.err, text)
+		c.tb.Logf("---- %s (%v)\n%s", n.id, n.exitErr, text)
 	}
 	if dir := os.Getenv("CONFMAN_LOGS"); dir != "" {
 		kept := filepath.Join(dir, strings.ReplaceAll(c.tb.Name(), "/", "-"))
@@ -760,8 +760,8 @@ func checkModes(dir string) error {
 	})
 }
 
-// bucketed is what a transaction and a bucket of bbolt have in common.
-type bucketed interface {
+// bucketReader is what a transaction and a bucket of bbolt have in common.
+type bucketReader interface {
 	Cursor() *bbolt.Cursor
 	Bucket(name []byte) *bbolt.Bucket
 }
@@ -786,7 +786,7 @@ func diffState(a, b string) error {
 }
 
 // diffBuckets returns the first difference between a and b, which are both called path. How far raft has come may differ: meta's "applied".
-func diffBuckets(path string, a, b bucketed) error {
+func diffBuckets(path string, a, b bucketReader) error {
 	ca, cb := a.Cursor(), b.Cursor()
 	ka, va := ca.First()
 	kb, vb := cb.First()
@@ -824,11 +824,11 @@ type node struct {
 	out  string   // file of its standard output, over all starts
 	log  string   // file of its standard error, over all starts
 
-	cmd    *exec.Cmd
-	gone   chan struct{} // closed when the process has been waited for; nil before the first start
-	err    error         // valid once gone is closed
-	paused bool
-	pauses []pause
+	cmd     *exec.Cmd
+	exited  chan struct{} // closed when the process has been waited for; nil before the first start
+	exitErr error         // valid once gone is closed
+	paused  bool
+	pauses  []pause
 }
 
 // A pause is a time in which a process stood still. It has no end if the process was killed in it.
@@ -864,20 +864,20 @@ func (n *node) start() {
 		n.tb.Fatal(err)
 	}
 	gone := make(chan struct{})
-	n.cmd, n.gone, n.paused = cmd, gone, false
+	n.cmd, n.exited, n.paused = cmd, gone, false
 	go func() {
-		n.err = cmd.Wait()
+		n.exitErr = cmd.Wait()
 		close(gone)
 	}()
 }
 
 // running says whether the process is there, paused or not.
 func (n *node) running() bool {
-	if n.gone == nil {
+	if n.exited == nil {
 		return false
 	}
 	select {
-	case <-n.gone:
+	case <-n.exited:
 		return false
 	default:
 		return true
@@ -894,8 +894,8 @@ func (n *node) signal(sig os.Signal) {
 
 // The lines by which a node says what came of SIGHUP.
 const (
-	readAgain    = `msg="configuration file read again"`
-	notReadAgain = `msg="the configuration file has a mistake; what was read before stays in effect"`
+	logReloaded     = `msg="configuration file read again"`
+	logReloadFailed = `msg="the configuration file has a mistake; what was read before stays in effect"`
 )
 
 // reload has the node read its configuration again and returns what it logs of that.
@@ -904,7 +904,7 @@ func (n *node) reload() (lines string) {
 	before := len(n.logOutput())
 	n.signal(syscall.SIGHUP)
 	eventually(n.tb, waitTimeout, func() error {
-		if lines = n.logOutput()[before:]; !strings.Contains(lines, readAgain) && !strings.Contains(lines, notReadAgain) {
+		if lines = n.logOutput()[before:]; !strings.Contains(lines, logReloaded) && !strings.Contains(lines, logReloadFailed) {
 			return fmt.Errorf("%s does not say that it has read its configuration again", n.id)
 		}
 		return nil
@@ -916,9 +916,9 @@ func (n *node) reload() (lines string) {
 func (n *node) waitForExit() {
 	n.tb.Helper()
 	select {
-	case <-n.gone:
-		if n.err != nil {
-			n.tb.Errorf("%s ended with %v, want exit status 0", n.id, n.err)
+	case <-n.exited:
+		if n.exitErr != nil {
+			n.tb.Errorf("%s ended with %v, want exit status 0", n.id, n.exitErr)
 		}
 	case <-time.After(waitTimeout):
 		n.tb.Errorf("%s still runs %v after it was told to stop", n.id, waitTimeout)
@@ -934,11 +934,11 @@ func (n *node) stop() {
 
 // kill is the power cord. It waits until the process is gone.
 func (n *node) kill() {
-	if n.gone == nil {
+	if n.exited == nil {
 		return // never started
 	}
 	n.cmd.Process.Kill() // an error says that it is gone already
-	<-n.gone
+	<-n.exited
 	n.paused = false
 }
 
@@ -978,12 +978,12 @@ func (n *node) status() (code int, st readyDoc, err error) {
 	return a.status, st, nil
 }
 
-// ready returns nil when the node says that it is ready.
-func (n *node) ready() error {
+// checkReady returns nil when the node says that it is ready.
+func (n *node) checkReady() error {
 	code, st, err := n.status()
 	if err != nil {
 		if !n.running() {
-			return fmt.Errorf("%s has ended: %v", n.id, n.err)
+			return fmt.Errorf("%s has ended: %v", n.id, n.exitErr)
 		}
 		return err
 	}
@@ -1066,10 +1066,10 @@ func seededRand(tb testing.TB) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 0))
 }
 
-// verify waits until all live nodes are equal, and has each of them check its whole trail.
-func (c *cluster) verify() {
+// verifyAuditLogs waits until all live nodes are equal, and has each of them check its whole trail.
+func (c *cluster) verifyAuditLogs() {
 	c.tb.Helper()
-	c.ready()
+	c.waitReady()
 	st := c.converge()
 	for _, n := range c.live() {
 		var v struct {
@@ -1093,7 +1093,7 @@ func runNode(tb testing.TB, dir string, args ...string) (code int, stdout, stder
 	n.start()
 	defer n.kill()
 	select {
-	case <-n.gone:
+	case <-n.exited:
 	case <-time.After(waitTimeout):
 		tb.Fatalf("%q still runs: %s", args, n.logOutput())
 	}
@@ -1117,23 +1117,23 @@ func mustContain(tb testing.TB, text string, want ...string) {
 	}
 }
 
-// A writer is a store without a cluster, and the log that makes it. Every command goes through the bytes that raft carries.
-type writer struct {
+// A testStore is a store without a cluster, and the log that makes it. Every command goes through the bytes that raft carries.
+type testStore struct {
 	tb    testing.TB
 	st    *store
 	index uint64
 	now   int64 // time of the newest command; each is one second after the one before
 }
 
-// newWriter opens the store in dir, an empty directory or one with a state file.
-func newWriter(tb testing.TB, dir string) *writer {
+// newTestStore opens the store in dir, an empty directory or one with a state file.
+func newTestStore(tb testing.TB, dir string) *testStore {
 	tb.Helper()
 	st, _, err := openStore(dir)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { st.db.Close() }) // a second time does nothing
-	w := &writer{tb: tb, st: st, index: st.applied().index, now: st.applied().Time}
+	w := &testStore{tb: tb, st: st, index: st.applied().index, now: st.applied().Time}
 	if w.now == 0 {
 		w.now = time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC).UnixNano()
 	}
@@ -1154,7 +1154,7 @@ func encodeCommands(cmds []*command) ([]byte, error) {
 }
 
 // entry makes the log entry that holds these commands, stamped as a leader does.
-func (w *writer) entry(cmds ...*command) *raft.Log {
+func (w *testStore) entry(cmds ...*command) *raft.Log {
 	w.tb.Helper()
 	w.index++
 	for _, c := range cmds {
@@ -1171,7 +1171,7 @@ func (w *writer) entry(cmds ...*command) *raft.Log {
 }
 
 // apply applies commands in one transaction, each in a log entry of its own.
-func (w *writer) apply(cmds ...*command) (results []*result) {
+func (w *testStore) apply(cmds ...*command) (results []*result) {
 	w.tb.Helper()
 	out, err := w.st.apply(w.logEntries(cmds...))
 	if err != nil {
@@ -1183,18 +1183,18 @@ func (w *writer) apply(cmds ...*command) (results []*result) {
 	return results
 }
 
-// set makes the command that sets a key to a string.
-func set(ns, key, value string) *command {
+// setCommand makes the command that sets a key to a string.
+func setCommand(ns, key, value string) *command {
 	return &command{Op: "set", NS: ns, Changes: []change{{Key: key, Value: &value, Type: "string"}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
 }
 
-// unset makes the command that deletes a key.
-func unset(ns, key string) *command {
+// deleteCommand makes the command that deletes a key.
+func deleteCommand(ns, key string) *command {
 	return &command{Op: "delete", NS: ns, Changes: []change{{Key: key}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
 }
 
-// newReader makes a server of a writer's store, for reads with ?stale.
-func newReader(w *writer) *server {
+// newReadOnlyServer makes a server of a writer's store, for reads with ?stale.
+func newReadOnlyServer(w *testStore) *server {
 	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
 	cfg.Auth.ApiKeys = []keyConfig{{Key: adminKey, Name: "Operators", Role: "admin"}}
@@ -1212,20 +1212,20 @@ func newReader(w *writer) *server {
 func (n *node) waitForFailure(tb testing.TB) string {
 	tb.Helper()
 	select {
-	case <-n.gone:
+	case <-n.exited:
 	case <-time.After(waitTimeout):
 		tb.Fatalf("%s still runs", n.id)
 	}
 	lines := strings.Split(strings.TrimSpace(n.logOutput()), "\n")
 	line := lines[len(lines)-1]
 	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.HasPrefix(line, "confman: ") {
-		tb.Errorf("%s ended with %v, want exit status 1 and a last line with the reason: %s", n.id, n.err, line)
+		tb.Errorf("%s ended with %v, want exit status 1 and a last line with the reason: %s", n.id, n.exitErr, line)
 	}
 	return line
 }
 
-// opened returns what the node's last start said of its state file.
-func (n *node) opened() (how string) {
+// lastOpenLog returns what the node's last start said of its state file.
+func (n *node) lastOpenLog() (how string) {
 	for line := range strings.Lines(n.logOutput()) {
 		if _, rest, ok := strings.Cut(line, `msg="state opened"`); ok {
 			how = rest

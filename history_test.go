@@ -19,12 +19,12 @@ import (
 func TestKeyHistorySearch(t *testing.T) {
 	t.Parallel()
 	const changes = 1 << 12
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	var cmds []*command
 	for n := 1; n <= changes; n++ { // revision and number of the change are the same
-		c := set("app", "k", fmt.Sprint(n))
+		c := setCommand("app", "k", fmt.Sprint(n))
 		if n%1000 == 0 {
-			c = unset("app", "k")
+			c = deleteCommand("app", "k")
 		}
 		cmds = append(cmds, c)
 	}
@@ -101,7 +101,7 @@ func readNamespaceAt(tb testing.TB, st *store, ns, prefix, from string, rev uint
 // TestPastRevisions: after random changes of two namespaces, with trims in between, every revision that the trail reaches gives what was there, entry for entry.
 func TestPastRevisions(t *testing.T) {
 	t.Parallel()
-	r, w := seededRand(t), newWriter(t, t.TempDir())
+	r, w := seededRand(t), newTestStore(t, t.TempDir())
 	type moment struct {
 		rev  uint64
 		time int64
@@ -321,7 +321,7 @@ func TestHistoryWithScopedKey(t *testing.T) {
 // that nobody has touched since then has the newest value that was meant to last.
 func TestOverlappingReverts(t *testing.T) {
 	t.Parallel()
-	r, w := seededRand(t), newWriter(t, t.TempDir())
+	r, w := seededRand(t), newTestStore(t, t.TempDir())
 	type value struct {
 		rev  uint64
 		text string // empty: the key is not there
@@ -426,8 +426,8 @@ func keyRevision(t *testing.T, st *store, key string) (rev uint64) {
 
 // TestDropNamespaceCancelsReverts: nothing comes back into a namespace that was deleted meanwhile.
 func TestDropNamespaceCancelsReverts(t *testing.T) {
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "k", "1"))
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "1"))
 	w.apply(&command{Op: "delete", NS: "app", Changes: []change{{Key: "k"}}, RevertsAt: 1})
 	w.apply(&command{Op: "drop", NS: "app"})
 	at := w.st.applied().Revision

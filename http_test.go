@@ -38,9 +38,9 @@ var keyPattern = regexp.MustCompile(`^[^/\x00-\x1f\x7f-\x{9f}]+(/[^/\x00-\x1f\x7
 
 // FuzzPath sends targets of any form. Each is taken for what it says or refused, with no redirect and no fault of ours. Seeds are in testdata/fuzz.
 func FuzzPath(f *testing.F) {
-	w := newWriter(f, f.TempDir())
-	w.apply(set("app", "k", "v"))
-	s := newReader(w)
+	w := newTestStore(f, f.TempDir())
+	w.apply(setCommand("app", "k", "v"))
+	s := newReadOnlyServer(w)
 	namespace := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$`)
 	f.Fuzz(func(t *testing.T, target string) {
 		r, err := http.ReadRequest(bufio.NewReader(strings.NewReader("GET " + target + " HTTP/1.1\r\nHost: test\r\nX-API-Key: " + adminKey + "\r\n\r\n")))
@@ -81,9 +81,9 @@ func FuzzPath(f *testing.F) {
 // are at Info, other reads at Debug. A fault of ours is at Error with its cause, of which the client is told nothing.
 func TestRequestLog(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "k", "v"))
-	s := newReader(w)
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "v"))
+	s := newReadOnlyServer(w)
 	var logged strings.Builder
 	s.log = slog.New(slog.NewJSONHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	const entry = "/api/v1/config/{ns}/{key...}"
@@ -142,7 +142,7 @@ func TestRequestLog(t *testing.T) {
 // what is there nor that nothing is.
 func TestStalenessRecheckedAfterRead(t *testing.T) {
 	t.Parallel()
-	s := newReader(newWriter(t, t.TempDir()))
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	for _, m := range []struct {
 		name  string
 		found error // what reading the state gives
@@ -190,7 +190,7 @@ func TestStalenessRecheckedAfterRead(t *testing.T) {
 func TestInvalidUTF8InResponse(t *testing.T) {
 	t.Parallel()
 	const message = "caf\xe9 is closed"
-	s := newReader(newWriter(t, t.TempDir()))
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	refuse := func(*request) error { return errBadRequest.errorf("%s", message) }
 	for _, tc := range []struct {
 		name, path string
@@ -261,14 +261,14 @@ func TestScripts(t *testing.T) {
 func runAPIScripts(t *testing.T, forwarded bool) {
 	// The last node redirects writes, and is so patient that it never leads.
 	const limited = "cm_test_limited_Vb7kQm2xTn5wRz"
-	c := newCluster(t, 3, stableLeader, addKey(limited, "Others", "reader", "Namespaces", []string{"other"}), limits("AuthFailuresPerMinute", 500),
-		with("Cluster", "Forward", false), with("Cluster", "LowerElectionTimeout", 300_000), with("Cluster", "UpperElectionTimeout", 600_000))
+	c := newCluster(t, 3, stableLeader, withAPIKey(limited, "Others", "reader", "Namespaces", []string{"other"}), withLimits("AuthFailuresPerMinute", 500),
+		withConfig("Cluster", "Forward", false), withConfig("Cluster", "LowerElectionTimeout", 300_000), withConfig("Cluster", "UpperElectionTimeout", 600_000))
 	own := filepath.Join(c.dir, "redirects.json")
 	if err := os.Rename(c.config, own); err != nil {
 		t.Fatal(err)
 	}
 	c.nodes[2].args[1] = own
-	c.configure(stableLeader, with("Cluster", "Forward", true))
+	c.configure(stableLeader, withConfig("Cluster", "Forward", true))
 	c.start()
 
 	files, err := filepath.Glob("testdata/api/*.txt")
@@ -276,7 +276,7 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 		t.Fatalf("no scripts in testdata/api: %v", err)
 	}
 	run := func(t *testing.T, file, ns string, forwarded bool) {
-		s := &script{t: t, c: c.of(t), forwarded: forwarded, seenByNode: map[string]uint64{}, vars: map[string]string{
+		s := &script{t: t, c: c.forTest(t), forwarded: forwarded, seenByNode: map[string]uint64{}, vars: map[string]string{
 			"ns": ns, "admin": adminKey, "reader": readerKey, "source": clientAddr,
 		}}
 		s.runFile(file)

@@ -28,8 +28,8 @@ func init() { withIntegration = true }
 // toolDir has the programs of others that the long run has built.
 var toolDir = filepath.Join(os.TempDir(), "confman-test-tools")
 
-// havingTool finds a program of somebody else's, if it is here.
-func havingTool(name string) (path string, ok bool) {
+// findTool finds a program of somebody else's, if it is here.
+func findTool(name string) (path string, ok bool) {
 	if path, err := exec.LookPath(name); err == nil {
 		return path, true
 	}
@@ -38,8 +38,8 @@ func havingTool(name string) (path string, ok bool) {
 	return path, err == nil
 }
 
-// install builds a program of somebody else's, or takes it from Debian.
-func install(t *testing.T, dir string, command ...string) {
+// installTool builds a program of somebody else's, or takes it from Debian.
+func installTool(t *testing.T, dir string, command ...string) {
 	t.Helper()
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Dir = dir
@@ -49,22 +49,22 @@ func install(t *testing.T, dir string, command ...string) {
 	}
 }
 
-// A block is shell commands in the manual. If a block without a language follows, that is what they print.
-type block struct {
-	line  int
-	text  string
-	shown string
+// A manualBlock is shell commands in the manual. If a block without a language follows, that is what they print.
+type manualBlock struct {
+	line   int
+	text   string
+	output string
 }
 
-var fenced = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:```\n(.*?)^```\n)?")
+var shellBlockPattern = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:```\n(.*?)^```\n)?")
 
-func blocks(t *testing.T, page string) (all []block) {
+func manualBlocks(t *testing.T, page string) (all []manualBlock) {
 	t.Helper()
 	s := text(t, page)
-	for _, m := range fenced.FindAllStringSubmatchIndex(s, -1) {
-		b := block{line: 1 + strings.Count(s[:m[0]], "\n"), text: s[m[2]:m[3]]}
+	for _, m := range shellBlockPattern.FindAllStringSubmatchIndex(s, -1) {
+		b := manualBlock{line: 1 + strings.Count(s[:m[0]], "\n"), text: s[m[2]:m[3]]}
 		if m[4] >= 0 {
-			b.shown = s[m[4]:m[5]]
+			b.output = s[m[4]:m[5]]
 		}
 		// TestConsulTemplate and TestConsulClients install these two tools.
 		needsDownload := len(found(b.text, `(?m)^(?:\S+=\S+ )?(consul-template|ansible-playbook) `)) > 0
@@ -77,11 +77,11 @@ func blocks(t *testing.T, page string) (all []block) {
 	return all
 }
 
-// single starts the node of README.md.
-const single = "confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done\n"
+// singleNodeScript starts the node of README.md.
+const singleNodeScript = "confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done\n"
 
-// stages is what the commands of a page find, as shell text. A function takes the place of a command that cannot be run in a test.
-var stages = map[string]string{
+// pageSetup is what the commands of a page find, as shell text. A function takes the place of a command that cannot be run in a test.
+var pageSetup = map[string]string{
 	"README.md": `
 mkdir go-build
 ln -s "$(readlink confman)" go-build/confman # where go run puts a program
@@ -93,15 +93,15 @@ go() {
 }
 `,
 	"docs/contributing.md": "go() { :; }\n",
-	"docs/commands.md":     single + `confman() { [ "$1" = login ] || command confman "$@"; }` + "\n", // no server has the address that it signs in to
-	"docs/company.md": single + `confman set common LOG_LEVEL=info
+	"docs/commands.md":     singleNodeScript + `confman() { [ "$1" = login ] || command confman "$@"; }` + "\n", // no server has the address that it signs in to
+	"docs/company.md": singleNodeScript + `confman set common LOG_LEVEL=info
 confman set shop GREETING=hello
 confman set shop-production DB_POOL=20 AGE_RECIPIENTS="$(confman -keygen age)"
 echo hunter2 | confman set shop-production -secret DB_PASSWORD
 kubectl() { :; }
 `,
-	"docs/files.md":     single + "echo A=1 >.env\n",
-	"docs/internals.md": single + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
+	"docs/files.md":     singleNodeScript + "echo A=1 >.env\n",
+	"docs/internals.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	// One machine is all of them. It has the addresses, copies of the system's directories, and of systemd as much as runs the unit as
 	// its user. "enable --now" and "disable --now" are said on every machine, everything else on the first.
 	"docs/operations.md": `
@@ -129,7 +129,7 @@ systemctl() {
 }
 journalctl() { grep -v 'msg="raft: ' node1.log | tail -n 1; }
 `,
-	"docs/install.md": "REPOSITORY=$PWD\n" + ownMachine + threeMachines + `
+	"docs/install.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + `
 set +e
 # People read the link that is printed on a terminal, and copy it to where the manual has LINK.
 confman() {
@@ -159,13 +159,13 @@ docker() { :; }
 kubectl() { :; }
 `,
 	// TestRunSystemd has the real systemd run the same service.
-	"docs/run.md": "REPOSITORY=$PWD\n" + ownMachine + "cp -L confman /usr/bin/\n" + shopProgram + single,
-	"":            single,
+	"docs/run.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
+	"":            singleNodeScript,
 }
 
-// threeMachines is for a script on a machine of its own: this machine gets the address 10.0.1.10, and others appear when ssh or scp names them. installPackage
+// threeMachinesScript is for a script on a machine of its own: this machine gets the address 10.0.1.10, and others appear when ssh or scp names them. installPackage
 // does what the package does, and TestPackage installs a real one. People type more slowly than a server starts, so systemctl waits for it.
-const threeMachines = `
+const threeMachinesScript = `
 ip link add cable type bridge
 ip link set cable up
 ip addr add 10.0.1.10/24 dev cable
@@ -201,13 +201,13 @@ on() {
 ssh() { on "$1" "${*:2}"; }
 `
 
-// shopProgram makes the program of the service in docs/run.md.
-const shopProgram = `printf '#!/bin/sh\necho "$GREETING, the password has ${#DB_PASSWORD} characters"; exec sleep 600\n' >/usr/local/bin/shop
+// shopProgramScript makes the program of the service in docs/run.md.
+const shopProgramScript = `printf '#!/bin/sh\necho "$GREETING, the password has ${#DB_PASSWORD} characters"; exec sleep 600\n' >/usr/local/bin/shop
 chmod +x /usr/local/bin/shop
 `
 
-// loopsInManual returns the loops by language, as the manual marks them.
-func loopsInManual(t *testing.T) map[string]string {
+// manualWatchLoops returns the loops by language, as the manual marks them.
+func manualWatchLoops(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	for _, m := range regexp.MustCompile("(?ms)^```(python|ts)\n(.*?)^```").FindAllStringSubmatch(text(t, "docs/api.md"), -1) {
@@ -219,12 +219,12 @@ func loopsInManual(t *testing.T) map[string]string {
 	return all
 }
 
-// ownMachine begins a shell script that has a machine of its own, and instead of systemd what testdata has.
-const ownMachine = bareMachine + `cp "$REPOSITORY/testdata/systemctl" /usr/bin/systemctl
+// fakeSystemdMachineScript begins a shell script that has a machine of its own, and instead of systemd what testdata has.
+const fakeSystemdMachineScript = isolatedMachineScript + `cp "$REPOSITORY/testdata/systemctl" /usr/bin/systemctl
 `
 
-// bareMachine is ownMachine with the systemctl that is installed. What the script changes in /etc, /usr, /var and /run is gone after it.
-const bareMachine = `set -eu
+// isolatedMachineScript is fakeSystemdMachineScript with the systemctl that is installed. What the script changes in /etc, /usr, /var and /run is gone after it.
+const isolatedMachineScript = `set -eu
 unset CONFMAN_URL CONFMAN_KEY
 export HOME=$PWD
 mount -t tmpfs none /run
@@ -266,8 +266,8 @@ func requireTool(tb testing.TB, name string) string {
 	return path
 }
 
-// A typist has a terminal with an interactive shell on it, in a directory of its own.
-type typist struct {
+// A terminalSession has a terminal with an interactive shell on it, in a directory of its own.
+type terminalSession struct {
 	tb     testing.TB
 	dir    string
 	ptmx   *os.File // what is written to it is typed
@@ -275,10 +275,10 @@ type typist struct {
 	screen strings.Builder // what was printed
 }
 
-// newTypist opens a terminal. In its shell $RUN stands in front of commands: it is empty, or confman run with the settings of a namespace.
-func (s *shell) newTypist(run string) *typist {
+// newTerminalSession opens a terminal. In its shell $RUN stands in front of commands: it is empty, or confman run with the settings of a namespace.
+func (s *shell) newTerminalSession(run string) *terminalSession {
 	s.tb.Helper()
-	w := &typist{tb: s.tb, dir: s.tb.TempDir()}
+	w := &terminalSession{tb: s.tb, dir: s.tb.TempDir()}
 	ptmx, tty := openTerminal(s.tb)
 	w.ptmx = ptmx
 	rc := filepath.Join(s.dir, "rc")
@@ -312,37 +312,37 @@ func (s *shell) newTypist(run string) *typist {
 		ptmx.Close()
 		reading.Wait()
 		if s.tb.Failed() {
-			s.tb.Logf("on the terminal with RUN=%q:\n%s\nnotes: %q", run, w.printed(), w.noted())
+			s.tb.Logf("on the terminal with RUN=%q:\n%s\nnotes: %q", run, w.output(), w.readNotes())
 		}
 	})
 	return w
 }
 
-func (w *typist) printed() string {
+func (w *terminalSession) output() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.screen.String()
 }
 
-func (w *typist) keys(text string) {
+func (w *terminalSession) typeKeys(text string) {
 	w.tb.Helper()
 	if _, err := io.WriteString(w.ptmx, text); err != nil {
 		w.tb.Fatal(err)
 	}
 }
 
-// noted returns the lines of the file notes.
-func (w *typist) noted() []string {
+// readNotes returns the lines of the file notes.
+func (w *terminalSession) readNotes() []string {
 	b, _ := os.ReadFile(filepath.Join(w.dir, "notes"))
 	return strings.FieldsFunc(string(b), func(c rune) bool { return c == '\n' })
 }
 
-// awaitNote waits for a line in the file notes.
-func (w *typist) awaitNote(want string) {
+// waitForNote waits for a line in the file notes.
+func (w *terminalSession) waitForNote(want string) {
 	w.tb.Helper()
 	eventually(w.tb, waitTimeout, func() error {
-		if !slices.Contains(w.noted(), want) {
-			return fmt.Errorf("the notes are %q, want %s", w.noted(), want)
+		if !slices.Contains(w.readNotes(), want) {
+			return fmt.Errorf("the notes are %q, want %s", w.readNotes(), want)
 		}
 		return nil
 	})
@@ -383,8 +383,8 @@ func (n *node) pause() {
 	n.pauses = append(n.pauses, pause{start: time.Now()})
 }
 
-// answers makes a request at the node until it is answered with the status. Before that the node may say that another is about to lead, or what is allowed.
-func (n *node) answers(tb testing.TB, method, path, body string, status int, allowed ...int) {
+// retryUntilStatus makes a request at the node until it is answered with the status. Before that the node may say that another is about to lead, or what is allowed.
+func (n *node) retryUntilStatus(tb testing.TB, method, path, body string, status int, allowed ...int) {
 	tb.Helper()
 	allowed = append(allowed, status, http.StatusServiceUnavailable)
 	eventually(tb, waitTimeout, func() error {
@@ -403,13 +403,13 @@ func (n *node) answers(tb testing.TB, method, path, body string, status int, all
 	})
 }
 
-// addresses writes the addresses of the nodes into the configuration.
-func (c *cluster) addresses() {
+// writeAddresses writes the addresses of the nodes into the configuration.
+func (c *cluster) writeAddresses() {
 	c.tb.Helper()
 	var rows []any
 	for _, n := range c.nodes {
 		host, _, _ := strings.Cut(n.api, ":")
 		rows = append(rows, n.configEntry(host))
 	}
-	c.configure(with("Cluster", "Nodes", rows))
+	c.configure(withConfig("Cluster", "Nodes", rows))
 }

@@ -68,7 +68,7 @@ func (p realProxy) start(t *testing.T, n *node) *node {
 	t.Helper()
 	path, ok := findServer(p.program)
 	if !ok {
-		install(t, "", "apt-get", "install", "-y", "--no-install-recommends", p.pkg)
+		installTool(t, "", "apt-get", "install", "-y", "--no-install-recommends", p.pkg)
 		path, _ = findServer(p.program)
 	}
 	dir, port := t.TempDir(), fmt.Sprint(freePort(t))
@@ -194,9 +194,9 @@ func TestClients(t *testing.T) {
 			t.Fatal(err)
 		}
 		writeFile(t, filepath.Join(dir, "openapi.json"), string(openapiJSON))
-		writeFile(t, filepath.Join(dir, "loop.ts"), loopsInManual(t)["ts"]) // so that its types are checked, too
+		writeFile(t, filepath.Join(dir, "loop.ts"), manualWatchLoops(t)["ts"]) // so that its types are checked, too
 		for _, command := range maker.install {
-			install(t, dir, command...)
+			installTool(t, dir, command...)
 		}
 
 		node := startCluster(t, 1, stableLeader).nodes[0]
@@ -284,9 +284,9 @@ func TestCompletion(t *testing.T) {
 // TestConsulTemplate renders a key and a prefix with consul-template, while they change and while the leader is killed.
 func TestConsulTemplate(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
-	exe, ok := havingTool("consul-template")
+	exe, ok := findTool("consul-template")
 	if !ok {
-		install(t, "", "go", "install", "github.com/hashicorp/consul-template@v0.41.1")
+		installTool(t, "", "go", "install", "github.com/hashicorp/consul-template@v0.41.1")
 	}
 	c := startCluster(t, 3)
 	n := c.followers()[0]
@@ -342,12 +342,12 @@ func TestConsulClients(t *testing.T) {
 		return string(text)
 	}
 	t.Run("consul", func(t *testing.T) {
-		exe, ok := havingTool("consul")
+		exe, ok := findTool("consul")
 		if !ok {
-			exe, ok = havingTool("conda/bin/consul")
+			exe, ok = findTool("conda/bin/consul")
 		}
 		if !ok {
-			install(t, "", "micromamba", "create", "-y", "-p", filepath.Join(toolDir, "conda"), "-c", "conda-forge", "consul")
+			installTool(t, "", "micromamba", "create", "-y", "-p", filepath.Join(toolDir, "conda"), "-c", "conda-forge", "consul")
 		}
 		run(t, "", exe, "kv", "put", "consul-cli/a", "1")
 		if out := run(t, "", exe, "kv", "get", "consul-cli/a"); out != "1\n" {
@@ -403,7 +403,7 @@ func TestConsulClients(t *testing.T) {
 		dir := t.TempDir()
 		writeFile(t, filepath.Join(dir, "go.mod"), "module clients\n")
 		writeFile(t, filepath.Join(dir, "main.go"), text(t, "testdata/consul.go.txt"))
-		install(t, dir, "go", "get", "github.com/hashicorp/consul/api@v1.34.5", "github.com/kvtools/consul@v1.0.2", "github.com/kvtools/valkeyrie@v1.0.0")
+		installTool(t, dir, "go", "get", "github.com/hashicorp/consul/api@v1.34.5", "github.com/kvtools/consul@v1.0.2", "github.com/kvtools/valkeyrie@v1.0.0")
 		run(t, "", "go", "-C", dir, "run", "-mod=mod", ".", n.api, adminKey)
 	})
 	t.Run("javascript", func(t *testing.T) {
@@ -428,7 +428,7 @@ main(process.argv[2].split(':'), process.argv[3]).catch((err) => { console.error
 `
 		dir := t.TempDir()
 		writeFile(t, filepath.Join(dir, "main.js"), program)
-		install(t, dir, "npm", "install", "consul@2.0.1")
+		installTool(t, dir, "npm", "install", "consul@2.0.1")
 		run(t, "", "node", filepath.Join(dir, "main.js"), n.api, adminKey)
 	})
 	t.Run("python", func(t *testing.T) {
@@ -445,14 +445,14 @@ assert len(c.kv.get('consul-python/', recurse=True)[1]) == 1
 assert c.kv.delete('consul-python/', recurse=True) is True
 `
 		if exec.Command("/usr/bin/python3", "-c", "import consul").Run() != nil {
-			install(t, "", "apt-get", "install", "-y", "-q", "python3-consul")
+			installTool(t, "", "apt-get", "install", "-y", "-q", "python3-consul")
 		}
 		_, port, _ := strings.Cut(n.api, ":")
 		run(t, "", "/usr/bin/python3", "-c", program, port, adminKey)
 	})
 	t.Run("ansible", func(t *testing.T) { // TestManualCommands runs it
-		if _, ok := havingTool("ansible-playbook"); !ok {
-			install(t, "", "apt-get", "install", "-y", "-q", "ansible", "python3-consul")
+		if _, ok := findTool("ansible-playbook"); !ok {
+			installTool(t, "", "apt-get", "install", "-y", "-q", "ansible", "python3-consul")
 		}
 	})
 }

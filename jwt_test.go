@@ -374,11 +374,11 @@ func TestJWTExpiryEndsWatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
+		w := newTestStore(t, t.TempDir())
 		key := &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Namespaces: patterns{"app"}, Issuer: "ci",
 			Claims: requiredClaims{"repository_id": "74"}}}
-		w.apply(set("app", "k", "v"), &command{Op: "grant", KeyName: "ci", NewKey: key})
-		srv := newReader(w)
+		w.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "ci", NewKey: key})
+		srv := newReadOnlyServer(w)
 		trusted := issuerSetFor(s, t.TempDir())
 		trusted.all[0].jwks.Store(&public)
 		srv.auth.issuers.Store(trusted)

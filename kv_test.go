@@ -120,9 +120,9 @@ func TestMapRoundTrip(t *testing.T) {
 // TestEnvFileMatchesETag: a namespace as text has the ETag of what it holds, whoever writes meanwhile. A program that waits for a change by that ETag misses none.
 func TestEnvFileMatchesETag(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "k", "1"))
-	s, done := newReader(w), make(chan struct{})
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "1"))
+	s, done := newReadOnlyServer(w), make(chan struct{})
 	go func() {
 		defer close(done)
 		for seen := ""; seen != "1000"; {
@@ -135,7 +135,7 @@ func TestEnvFileMatchesETag(t *testing.T) {
 		}
 	}()
 	for i := range 999 {
-		w.apply(set("app", "k", fmt.Sprint(i+2)))
+		w.apply(setCommand("app", "k", fmt.Sprint(i+2)))
 	}
 	<-done
 
@@ -196,9 +196,9 @@ func TestReadYourWrites(t *testing.T) {
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("own-writes", "k", "v"))
-		if a := serveGet(t, newReader(w), path+"?stale", "Confman-Min-Revision", "2"); a.slug() != "behind" || a.header.Get("Retry-After") == "" {
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("own-writes", "k", "v"))
+		if a := serveGet(t, newReadOnlyServer(w), path+"?stale", "Confman-Min-Revision", "2"); a.slug() != "behind" || a.header.Get("Retry-After") == "" {
 			t.Errorf("a revision that does not come: %v, %v; want 503 behind", a, a.header)
 		}
 	})
@@ -206,11 +206,11 @@ func TestReadYourWrites(t *testing.T) {
 
 // TestRelativeTimeReads: all pages of a list count a time back from the same moment. While changes are dated in the future a time means nothing.
 func TestRelativeTimeReads(t *testing.T) {
-	w := newWriter(t, t.TempDir())
-	s, now := newReader(w), time.Now()
+	w := newTestStore(t, t.TempDir())
+	s, now := newReadOnlyServer(w), time.Now()
 	for i, ago := range []time.Duration{65 * time.Minute, 2 * time.Minute, time.Minute} {
 		w.now = now.Add(-ago).UnixNano()
-		w.apply(set("app", "k", fmt.Sprint(i)))
+		w.apply(setCommand("app", "k", fmt.Sprint(i)))
 	}
 	var page struct{ Pagination struct{ NextCursor string } }
 	a := serveGet(t, s, "/api/v1/audit/app?stale&since=-10m&limit=1")
@@ -227,7 +227,7 @@ func TestRelativeTimeReads(t *testing.T) {
 		t.Errorf("after an hour the second page has %d changes: %v", got, a)
 	}
 	w.now = now.Add(3 * time.Hour).UnixNano()
-	w.apply(set("app", "k", "when a clock was wrong"))
+	w.apply(setCommand("app", "k", "when a clock was wrong"))
 	if a := serveGet(t, s, "/api/v1/config/app@-30s?stale"); a.status != http.StatusGone {
 		t.Errorf("what was 30 seconds ago, while changes are dated in the future: %v", a)
 	}
@@ -242,15 +242,15 @@ func TestPaginationDuringWrites(t *testing.T) {
 	chance := seededRand(t)
 	for _, path := range []string{"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?"} {
 		for limit := 1; limit <= 5; limit++ {
-			w := newWriter(t, t.TempDir())
-			s := newReader(w)
+			w := newTestStore(t, t.TempDir())
+			s := newReadOnlyServer(w)
 			var stay, seen []string
 			for i := range 10 {
 				name := fmt.Sprintf("k/%d", i)
-				w.apply(set("a", name, "v"))
+				w.apply(setCommand("a", name, "v"))
 				if path == "/api/v1/namespaces?" {
 					name = fmt.Sprintf("n%d", i)
-					w.apply(set(name, "k", "v"))
+					w.apply(setCommand(name, "k", "v"))
 				}
 				stay = append(stay, name)
 			}
@@ -274,7 +274,7 @@ func TestPaginationDuringWrites(t *testing.T) {
 				}
 				for range 5 {
 					i := chance.IntN(10)
-					w.apply(set("a", fmt.Sprintf("k/%d", i), "w"), set("a", fmt.Sprintf("k/%d-comes", i), "v"), unset("a", fmt.Sprintf("k/%d-comes", chance.IntN(10))),
+					w.apply(setCommand("a", fmt.Sprintf("k/%d", i), "w"), setCommand("a", fmt.Sprintf("k/%d-comes", i), "v"), deleteCommand("a", fmt.Sprintf("k/%d-comes", chance.IntN(10))),
 						&command{Op: "describe", NS: fmt.Sprintf("n%d-comes", i)}, &command{Op: "drop", NS: fmt.Sprintf("n%d-comes", chance.IntN(10))})
 				}
 			}

@@ -82,7 +82,7 @@ func TestEnvFileLong(t *testing.T) {
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	const connections = 16
-	c := startCluster(t, 3, stableLeader, limits("MaxValueBytes", maxValueBytes, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
+	c := startCluster(t, 3, stableLeader, withLimits("MaxValueBytes", maxValueBytes, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
 	n := c.followers()[0]
 
 	t.Run("sizes", func(t *testing.T) {
@@ -153,14 +153,14 @@ func (c steppedContext) Err() error {
 // two of them is missing, and nothing else is.
 func TestLongTrail(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	first := set("app", "first", "v")
+	w := newTestStore(t, t.TempDir())
+	first := setCommand("app", "first", "v")
 	first.CorrelationID = "first"
-	w.apply(first, set("b", "k", "v"))
+	w.apply(first, setCommand("b", "k", "v"))
 	for i := range 6 {
-		w.apply(patchRange([]string{"app", "b"}[i%2], 0, maxEventsPerView/2, fmt.Sprint(i)), set("app", "k", fmt.Sprint(i))) // 3 to 14
+		w.apply(patchRange([]string{"app", "b"}[i%2], 0, maxEventsPerView/2, fmt.Sprint(i)), setCommand("app", "k", fmt.Sprint(i))) // 3 to 14
 	}
-	s := newReader(w)
+	s := newReadOnlyServer(w)
 	for path, want := range map[string]string{
 		"/api/v1/audit?correlationId=first":           "1-0",
 		"/api/v1/audit/app?correlationId=first":       "1-0",
@@ -283,7 +283,7 @@ func TestTooMuch(t *testing.T) {
 		}
 		return nil
 	})
-	c.ready()
+	c.waitReady()
 }
 
 // TestRuleCacheMemory checks the heap that cached rules retain. It is not parallel, because other

@@ -54,7 +54,7 @@ func TestShutdownDrainsWrites(t *testing.T) {
 	}
 	n.waitForExit()
 	n.start()
-	c.ready()
+	c.waitReady()
 	if got := n.get(t, "app", "k").Value; got != "open" {
 		t.Errorf("after the restart k is %q", got)
 	}
@@ -213,7 +213,7 @@ func newStandaloneNode(t *testing.T) *node {
 		out: filepath.Join(dir, "out"), log: filepath.Join(dir, "log"),
 	}
 	c := &cluster{tb: t, dir: dir, nodes: []*node{n}, finished: true}
-	t.Cleanup(c.dispose)
+	t.Cleanup(c.cleanUp)
 	return n
 }
 
@@ -230,7 +230,7 @@ func (n *node) startStandalone() {
 			return err
 		}
 		n.url = strings.TrimSpace(string(text))
-		return n.ready()
+		return n.checkReady()
 	})
 }
 
@@ -292,7 +292,7 @@ func TestServerFlags(t *testing.T) {
 		t.Fatal(err)
 	}
 	const host = "127.0.0.2" // all of 127/8 is loopback
-	c := newCluster(t, 1, with("Cluster", "Listen", host))
+	c := newCluster(t, 1, withConfig("Cluster", "Listen", host))
 	n := c.nodes[0]
 	address := n.url
 	for _, at := range []*string{&n.url, &n.api, &n.raft} {
@@ -499,7 +499,7 @@ func TestHealthDuringStartup(t *testing.T) {
 	if err := os.WriteFile(mark, []byte(markerClean), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.ready()
+	c.waitReady()
 	n.put(t, "app", "k", "v")
 }
 

@@ -70,7 +70,7 @@ func TestAlone(t *testing.T) {
 	}
 	n.startStandalone()
 	printed(`open ` + n.url + `/ with the admin key in data/node1/admin.key`)
-	eventually(t, waitTimeout, n.ready)
+	eventually(t, waitTimeout, n.checkReady)
 	a, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
 	if err != nil || string(a.body) != "hello" {
 		t.Errorf("after the restart: %v, %v", a, err)
@@ -91,29 +91,29 @@ const leaveVolumes = "grep -o '^/dev/loop[0-9]* [^ ]*/mnt ' /proc/mounts | cut -
 func TestManualCommands(t *testing.T) {
 	t.Parallel()
 	runConcurrently(t, pages(t), func(t *testing.T, page string) {
-		all := blocks(t, page)
+		all := manualBlocks(t, page)
 		if len(all) == 0 {
 			return
 		}
 		if (page == "docs/operations.md" || page == "docs/install.md" || page == "docs/run.md") && os.Getuid() != 0 {
 			t.Fatal("it makes users, and so needs root")
 		}
-		stage, ok := stages[page]
+		stage, ok := pageSetup[page]
 		if !ok {
-			stage = stages[""]
+			stage = pageSetup[""]
 		}
 		printed := runBlocks(t, all, stage)
 		if *update {
 			s := text(t, page)
 			for i, b := range all {
-				if got := printed[i]; mask(got) != mask(b.shown) {
-					s = strings.Replace(s, "```sh\n"+b.text+"```\n```\n"+b.shown+"```\n", "```sh\n"+b.text+"```\n```\n"+got+"```\n", 1)
+				if got := printed[i]; mask(got) != mask(b.output) {
+					s = strings.Replace(s, "```sh\n"+b.text+"```\n```\n"+b.output+"```\n", "```sh\n"+b.text+"```\n```\n"+got+"```\n", 1)
 				}
 			}
 			if err := os.WriteFile(page, []byte(s), 0o644); err != nil {
 				t.Fatal(err)
 			}
-			all = blocks(t, page)
+			all = manualBlocks(t, page)
 		}
 		comparePrinted(t, page, all, printed)
 	})
@@ -122,13 +122,13 @@ func TestManualCommands(t *testing.T) {
 // TestReadmeInProject: the commands of README.md also work as printed in a project that has a directory data. Another program has port 5000 there, as on a Mac.
 func TestReadmeInProject(t *testing.T) {
 	t.Parallel()
-	all := blocks(t, "README.md")
+	all := manualBlocks(t, "README.md")
 	printed := runBlocks(t, all, `
 mkdir data
 echo own >data/own.csv
 python3 -m http.server 5000 --bind 127.0.0.1 >/dev/null 2>&1 &
 until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
-`+stages["README.md"])
+`+pageSetup["README.md"])
 	for i, out := range printed {
 		printed[i] = strings.NewReplacer("127.0.0.1:5002", "127.0.0.1:5000", "127.0.0.1:5003", "127.0.0.1:5001").Replace(out)
 	}
@@ -136,7 +136,7 @@ until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
 }
 
 // runBlocks runs blocks of the manual on a machine of their own, behind the commands of stage, and returns what each prints.
-func runBlocks(t *testing.T, all []block, stage string) (printed []string) {
+func runBlocks(t *testing.T, all []manualBlock, stage string) (printed []string) {
 	t.Helper()
 	own := []string{"-m", "-n", "-u", "-p", "-f", "--kill-child", "--mount-proc"}
 	if os.Getuid() != 0 {
@@ -187,10 +187,10 @@ func runBlocks(t *testing.T, all []block, stage string) (printed []string) {
 }
 
 // comparePrinted compares what blocks of a page have printed with what it shows.
-func comparePrinted(t *testing.T, page string, all []block, printed []string) {
+func comparePrinted(t *testing.T, page string, all []manualBlock, printed []string) {
 	t.Helper()
 	for i, b := range all {
-		if diff := cmp.Diff(strings.Split(mask(b.shown), "\n"), strings.Split(mask(printed[i]), "\n")); diff != "" {
+		if diff := cmp.Diff(strings.Split(mask(b.output), "\n"), strings.Split(mask(printed[i]), "\n")); diff != "" {
 			t.Errorf("%s:%d prints\n%s\n(-manual +printed, without what differs each time):\n%s", page, b.line, printed[i], diff)
 		}
 	}
@@ -350,7 +350,7 @@ func TestManualLoops(t *testing.T) {
 
 	var all []*loop
 	dir := t.TempDir()
-	written := loopsInManual(t)
+	written := manualWatchLoops(t)
 	for language, command := range map[string][]string{"python": {"python3", "-u", "loop.py"}, "ts": {"node", "loop.mjs"}} {
 		writeFile(t, filepath.Join(dir, command[len(command)-1]), written[language])
 		f := &loop{name: language, cmd: exec.Command(command[0], command[1:]...)}
@@ -392,13 +392,13 @@ func TestManualLoops(t *testing.T) {
 		n.stop()
 		upToDate(n.id + " was stopped")
 		n.start()
-		c.ready()
+		c.waitReady()
 
 		leader := c.leader()
 		leader.kill()
 		upToDate(leader.id + ", which led, was killed")
 		leader.start()
-		c.ready()
+		c.waitReady()
 
 		n = c.followers()[0]
 		n.pause()
@@ -425,11 +425,11 @@ func TestManualLoops(t *testing.T) {
 		t.Fatalf("-restore: exit status %d, %s", code, stderr)
 	}
 	first.start()
-	c.ready()
+	c.waitReady()
 	for _, n := range c.nodes[1:] {
 		n.start()
 	}
-	c.ready()
+	c.waitReady()
 	upToDate("the cluster was made anew from a backup")
 
 	for _, f := range all {

@@ -78,7 +78,7 @@ func (c *cluster) startJoiningNode(id string, beside *node) *node {
 	n.assignNewPorts()
 	alone := &cluster{tb: c.tb, dir: c.dir, doc: c.doc, nodes: []*node{n}}
 	alone.writeNodeConfigs(func(_ *node, doc map[string]any) {
-		with("Cluster", "Nodes", []any{beside.configEntry("127.0.0.1"), n.configEntry("127.0.0.1")})(doc)
+		withConfig("Cluster", "Nodes", []any{beside.configEntry("127.0.0.1"), n.configEntry("127.0.0.1")})(doc)
 	})
 	n.args = append(n.args, "-join")
 	c.nodes = append(slices.Clone(c.nodes), n)
@@ -235,7 +235,7 @@ func TestJoinCluster(t *testing.T) {
 	}
 
 	c.stop()
-	c.configure(with("Cluster", "Forward", false))
+	c.configure(withConfig("Cluster", "Forward", false))
 	c.start()
 	if c.leader() == fourth {
 		fourth.moveLeader(t, beside)
@@ -300,11 +300,11 @@ func TestGrowSingleNode(t *testing.T) {
 	one, two, three := c.nodes[0], c.nodes[1], c.nodes[2]
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		if n == one {
-			with("Cluster", "Nodes", []any{one.configEntry("127.0.0.1")})(doc)
+			withConfig("Cluster", "Nodes", []any{one.configEntry("127.0.0.1")})(doc)
 		}
 	})
 	one.start()
-	eventually(t, waitTimeout, one.ready)
+	eventually(t, waitTimeout, one.checkReady)
 	one.put(t, "app", "k", "v")
 	two.args = append(two.args, "-join")
 	two.start()
@@ -326,7 +326,7 @@ func TestGrowSingleNode(t *testing.T) {
 	}
 	two.start()
 	three.start()
-	c.ready()
+	c.waitReady()
 	one.waitForMembers(t, "node1", "node2", "node3")
 	if e := three.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("a new node shows %+v", e)

@@ -243,7 +243,7 @@ func TestOIDCLogin(t *testing.T) {
 	c, address, acme := startSSOCluster(t, userStore{
 		"ana": {ID: "1", Username: "ana", Password: "secret", Email: "Ana@acme.com", EmailVerified: true},
 		"bob": {ID: "2", Username: "bob", Password: "secret", Email: "bob@acme.com"},
-	}, addKey("cm_test_tom_Rw7kYp3dLx9mHs", "tom@acme.com", "reader"))
+	}, withAPIKey("cm_test_tom_Rw7kYp3dLx9mHs", "tom@acme.com", "reader"))
 	v := ssoClient{t, address}
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, "shop", "k", "v")
@@ -460,10 +460,10 @@ func TestOIDCLogin(t *testing.T) {
 func TestLoginExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
+		w := newTestStore(t, t.TempDir())
 		devs := &apiKey{Name: "devs", keyPolicy: keyPolicy{Role: "reader", Principal: "devs", Issuer: "okta", Claims: requiredClaims{"groups": "dev"}}}
-		w.apply(set("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
-		srv := newReader(w)
+		w.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
+		srv := newReadOnlyServer(w)
 		now := time.Now()
 		srv.node.readIndex.since.Store(&now)
 		okta := &tokenIssuer{issuerConfig: issuerConfig{Name: "okta", ClientId: "client"}}
@@ -543,7 +543,7 @@ func TestLoginConfigValidation(t *testing.T) {
 func TestLoginBodyLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		srv := newReader(newWriter(t, t.TempDir()))
+		srv := newReadOnlyServer(newTestStore(t, t.TempDir()))
 		send := func(body io.Reader) int {
 			rec := httptest.NewRecorder()
 			srv.ServeHTTP(rec, httptest.NewRequest("POST", "/api/v1/login", body))

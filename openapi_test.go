@@ -368,9 +368,9 @@ func TestOpenAPIRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "k", "v"))
-	s := newReader(w)
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "v"))
+	s := newReadOnlyServer(w)
 	ask := func(method, target, key string) *httpResponse {
 		r, rec := httptest.NewRequest(method, target, nil), httptest.NewRecorder()
 		r.Header.Set("X-API-Key", key)
@@ -563,7 +563,7 @@ func checkStatuses(t *testing.T, c *cluster, limited string) {
 // TestSwagger gets the page and what it loads from a node, compressed and not.
 func TestSwagger(t *testing.T) {
 	t.Parallel()
-	s := newReader(newWriter(t, t.TempDir()))
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	get := func(target, encoding string) *httptest.ResponseRecorder {
 		r, rec := httptest.NewRequest("GET", target, nil), httptest.NewRecorder()
 		if encoding != "" {

@@ -262,7 +262,7 @@ func (n *raftNode) serveQuestions(api http.Handler) error {
 	questions.HandleFunc("GET /join", n.answering(n.members.handleJoin))
 	questions.HandleFunc("GET /keycount", n.answering(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
 	questions.HandleFunc("GET /room", n.answering(n.disk.answerRoom))
-	questions.HandleFunc("GET /programs", n.answering(n.programs.answerPrograms))
+	questions.HandleFunc("GET /programs", n.answering(n.programs.handleListRPC))
 	all := func(w http.ResponseWriter, r *http.Request) {
 		// After a change of the secrets a connection ends after an answer, and not in the middle of a write that is
 		// passed on.

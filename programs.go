@@ -44,7 +44,7 @@ const (
 	stateNextStart = "next-start" // a job or a shell, which takes them then
 )
 
-var states = []string{stateRunning, stateStarting, stateWaiting, stateFailed, stateNextStart}
+var programStates = []string{stateRunning, stateStarting, stateWaiting, stateFailed, stateNextStart}
 
 // maxProgramReport is how long the header Confman-Running may be.
 const maxProgramReport = 4096
@@ -62,8 +62,8 @@ func parseProgramReport(text string) (s programReport, err error) {
 	switch {
 	case !isID(s.ID, 64):
 		return s, errBadRequest.errorf("Confman-Running: id must be 1 to 64 letters, digits, dots, hyphens and underscores")
-	case !slices.Contains(states, s.State):
-		return s, errBadRequest.errorf("Confman-Running: state must be one of %s", strings.Join(states, ", "))
+	case !slices.Contains(programStates, s.State):
+		return s, errBadRequest.errorf("Confman-Running: state must be one of %s", strings.Join(programStates, ", "))
 	case s.Name == "" || len(s.Name) > 200 || len(s.Reason) > 1000:
 		return s, errBadRequest.errorf("Confman-Running: name must have 1 to 200 bytes, and reason at most 1000")
 	case strings.ContainsFunc(s.Name+s.Reason, unicode.IsControl):
@@ -81,29 +81,29 @@ func parseProgramReport(text string) (s programReport, err error) {
 	return s, nil
 }
 
-// programs are those that have told this node how they stand.
-type programs struct {
-	mu        sync.Mutex // guards the rest
-	heard     map[runID]*heardProgram
-	byActor   map[string]int // how many of them
-	textBytes map[string]int // the sum of their textSize, by actor
-	swept     time.Time      // when those were forgotten that are gone
+// programRegistry are those that have told this node how they stand.
+type programRegistry struct {
+	mu           sync.Mutex // guards the rest
+	entries      map[programKey]*programEntry
+	countByActor map[string]int // how many of them
+	textBytes    map[string]int // the sum of their textSize, by actor
+	lastSweep    time.Time      // when those were forgotten that are gone
 }
 
-// A runID is one run of a program with a namespace. The actor is part of it, so nobody speaks for the program of somebody else.
-type runID struct{ ns, actor, id string }
+// A programKey is one run of a program with a namespace. The actor is part of it, so nobody speaks for the program of somebody else.
+type programKey struct{ ns, actor, id string }
 
-// A heardProgram is what a program has said last.
-type heardProgram struct {
+// A programEntry is what a program has said last.
+type programEntry struct {
 	programReport
-	Actor string    `json:"actor"` // whose API key it has
-	AgeMs int64     `json:"ageMs"` // since it said so; filled in for the node that asks
-	at    time.Time // when it said so
-	waits int       // its requests that wait now
+	Actor       string    `json:"actor"` // whose API key it has
+	AgeMs       int64     `json:"ageMs"` // since it said so; filled in for the node that asks
+	receivedAt  time.Time // when it said so
+	activePolls int       // its requests that wait now
 }
 
-// goneAfter is how long a program is remembered that has ceased to ask.
-const goneAfter = 15 * time.Second
+// programTTL is how long a program is remembered that has ceased to ask.
+const programTTL = 15 * time.Second
 
 // reportTextBudget is how many bytes of names and reasons a node keeps in full for one actor.
 // Further reports are shortened rather than dropped, so that -wait still sees every program. With
@@ -113,23 +113,25 @@ const reportTextBudget = 512 << 10
 // shortNameBytes is the length to which a name is cut once reportTextBudget is used up.
 const shortNameBytes = 32
 
-func (h *heardProgram) isGone() bool { return h.waits == 0 && time.Since(h.at) > goneAfter }
+func (h *programEntry) expired() bool {
+	return h.activePolls == 0 && time.Since(h.receivedAt) > programTTL
+}
 
-// hear notes how a program stands, while its request waits. Whoever waits says with leave whether the client has gone away. What exceeds most programs of
+// register notes how a program stands, while its request waits. Whoever waits says with leave whether the client has gone away. What exceeds most programs of
 // one actor is not noted.
-func (p *programs) hear(ns, actor string, s programReport, most int) (leave func(isGone bool)) {
+func (p *programRegistry) register(ns, actor string, s programReport, most int) (leave func(isGone bool)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.sweep()
-	id := runID{ns, actor, s.ID}
-	h := p.heard[id]
+	id := programKey{ns, actor, s.ID}
+	h := p.entries[id]
 	if h == nil {
-		if p.byActor[actor] >= most {
+		if p.countByActor[actor] >= most {
 			return func(bool) {}
 		}
-		h = &heardProgram{Actor: actor}
-		p.heard[id] = h
-		p.byActor[actor]++
+		h = &programEntry{Actor: actor}
+		p.entries[id] = h
+		p.countByActor[actor]++
 	}
 
 	now := time.Now()
@@ -144,75 +146,75 @@ func (p *programs) hear(ns, actor string, s programReport, most int) (leave func
 		s.Name, s.Reason = truncate(s.Name, shortNameBytes), ""
 	}
 	p.textBytes[actor] = others + s.textSize()
-	h.programReport, h.at = s, now
-	h.waits++
+	h.programReport, h.receivedAt = s, now
+	h.activePolls++
 	return func(isGone bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		h.waits--
-		if isGone && h.waits == 0 {
-			p.forget(id)
+		h.activePolls--
+		if isGone && h.activePolls == 0 {
+			p.evict(id)
 		}
 	}
 }
 
 // sweep forgets now and then the programs that are gone. mu is held.
-func (p *programs) sweep() {
-	if p.heard == nil {
-		p.heard, p.byActor = map[runID]*heardProgram{}, map[string]int{}
+func (p *programRegistry) sweep() {
+	if p.entries == nil {
+		p.entries, p.countByActor = map[programKey]*programEntry{}, map[string]int{}
 		p.textBytes = map[string]int{}
 	}
-	if time.Since(p.swept) < goneAfter {
+	if time.Since(p.lastSweep) < programTTL {
 		return
 	}
-	p.swept = time.Now()
-	for id, h := range p.heard {
-		if h.isGone() {
-			p.forget(id)
+	p.lastSweep = time.Now()
+	for id, h := range p.entries {
+		if h.expired() {
+			p.evict(id)
 		}
 	}
 }
 
-// forget removes a program. mu is held.
-func (p *programs) forget(id runID) {
-	p.textBytes[id.actor] -= p.heard[id].textSize()
-	delete(p.heard, id)
-	p.byActor[id.actor]--
-	if p.byActor[id.actor] == 0 {
-		delete(p.byActor, id.actor)
+// evict removes a program. mu is held.
+func (p *programRegistry) evict(id programKey) {
+	p.textBytes[id.actor] -= p.entries[id].textSize()
+	delete(p.entries, id)
+	p.countByActor[id.actor]--
+	if p.countByActor[id.actor] == 0 {
+		delete(p.countByActor, id.actor)
 		delete(p.textBytes, id.actor)
 	}
 }
 
-// with returns the programs that run with a namespace.
-func (p *programs) with(ns string) []heardProgram {
+// list returns the programs that run with a namespace.
+func (p *programRegistry) list(ns string) []programEntry {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	found := []heardProgram{}
-	for id, h := range p.heard {
-		if id.ns == ns && !h.isGone() {
+	found := []programEntry{}
+	for id, h := range p.entries {
+		if id.ns == ns && !h.expired() {
 			said := *h
-			said.AgeMs = time.Since(h.at).Milliseconds()
+			said.AgeMs = time.Since(h.receivedAt).Milliseconds()
 			found = append(found, said)
 		}
 	}
 	return found
 }
 
-// answerPrograms answers which programs run with a namespace and wait at this node.
-func (p *programs) answerPrograms(_ context.Context, q url.Values) (any, error) {
-	return p.with(q.Get("namespace")), nil
+// handleListRPC answers which programs run with a namespace and wait at this node.
+func (p *programRegistry) handleListRPC(_ context.Context, q url.Values) (any, error) {
+	return p.list(q.Get("namespace")), nil
 }
 
-// programsWith returns the programs that run with a namespace, as all nodes know them that answer. Of a program that has gone to another node, the newest
+// collectPrograms returns the programs that run with a namespace, as all nodes know them that answer. Of a program that has gone to another node, the newest
 // word counts. unread lists the nodes whose programs could not be read.
-func (p *peerClient) programsWith(ctx context.Context, ns string) (all []heardProgram, unread []string) {
-	query := func(id string) (found []heardProgram, err error) {
+func (p *peerClient) collectPrograms(ctx context.Context, ns string) (all []programEntry, unread []string) {
+	query := func(id string) (found []programEntry, err error) {
 		rpc := peerRequest{id: id, path: "/programs?namespace=" + url.QueryEscape(ns), timeout: askTime}
 		err = p.node.network.send(ctx, rpc, &found)
 		return found, err
 	}
-	found := p.node.programs.with(ns)
+	found := p.node.programs.list(ns)
 	for r := range fanOut(memberIDs(withoutMember(p.node.members.all(), p.node.id)), query) {
 		if r.err == nil {
 			found = append(found, r.value...)
@@ -222,9 +224,9 @@ func (p *peerClient) programsWith(ctx context.Context, ns string) (all []heardPr
 	}
 	slices.Sort(unread)
 
-	newest := map[runID]heardProgram{}
+	newest := map[programKey]programEntry{}
 	for _, h := range found {
-		id := runID{ns, h.Actor, h.ID}
+		id := programKey{ns, h.Actor, h.ID}
 		if other, ok := newest[id]; !ok || h.AgeMs < other.AgeMs {
 			newest[id] = h
 		}
@@ -232,8 +234,8 @@ func (p *peerClient) programsWith(ctx context.Context, ns string) (all []heardPr
 	return slices.Collect(maps.Values(newest)), unread
 }
 
-// hearProgram notes what a request that waits says of its program. none is what the client has already.
-func (s *server) hearProgram(c *request, none *etagList) (leave func(isGone bool), err error) {
+// registerProgram notes what a request that waits says of its program. none is what the client has already.
+func (s *server) registerProgram(c *request, none *etagList) (leave func(isGone bool), err error) {
 	header := c.r.Header["Confman-Running"]
 	if header == nil {
 		return func(bool) {}, nil
@@ -247,7 +249,7 @@ func (s *server) hearProgram(c *request, none *etagList) (leave func(isGone bool
 		said.Seen = slices.Max(none.Revisions)
 	}
 	said.Seen = max(said.Seen, said.Revision)
-	return s.node.programs.hear(c.ns, c.caller.principal, said, s.cfg.Limits.MaxStreamsPerKey), nil
+	return s.node.programs.register(c.ns, c.caller.principal, said, s.cfg.Limits.MaxStreamsPerKey), nil
 }
 
 // listPrograms answers which programs run with a namespace, those with the oldest revision first.
@@ -262,10 +264,10 @@ func (s *server) listPrograms(c *request) error {
 	}
 
 	c.untimed = true // for nodes that do not answer
-	all, unread := s.node.peers.programsWith(c.r.Context(), c.ns)
+	all, unread := s.node.peers.collectPrograms(c.r.Context(), c.ns)
 	p.extras.UnreadNodes = unread
-	place := func(h heardProgram) string { return fmt.Sprintf("%020d %s %s %s", h.Revision, h.Name, h.Actor, h.ID) }
-	slices.SortFunc(all, func(a, b heardProgram) int { return cmp.Compare(place(a), place(b)) })
+	place := func(h programEntry) string { return fmt.Sprintf("%020d %s %s %s", h.Revision, h.Name, h.Actor, h.ID) }
+	slices.SortFunc(all, func(a, b programEntry) int { return cmp.Compare(place(a), place(b)) })
 
 	return s.sendPage(c, age, p, func(v *view) error {
 		n := v.namespace(c.ns)

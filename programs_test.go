@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// programsOf returns what a node lists as the programs that run with a namespace.
-func (n *node) programsOf(tb testing.TB, ns string) (found []runningProgram) {
+// listPrograms returns what a node lists as the programs that run with a namespace.
+func (n *node) listPrograms(tb testing.TB, ns string) (found []runningProgram) {
 	tb.Helper()
 	a := n.request(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
 	var page struct{ Items []runningProgram }
@@ -42,7 +42,7 @@ func TestPrograms(t *testing.T) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			report()
-			if found = n.programsOf(t, ns); !ok(found) {
+			if found = n.listPrograms(t, ns); !ok(found) {
 				return fmt.Errorf("%s lists %+v", n.id, found)
 			}
 			return nil
@@ -99,13 +99,13 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
-// TestProgramsGone: a program stays in the list while it waits, however long, and for 15 s after its last question. One API key's owner cannot fill a node.
-func TestProgramsGone(t *testing.T) {
+// TestProgramsExpire: a program stays in the list while it waits, however long, and for 15 s after its last question. One API key's owner cannot fill a node.
+func TestProgramsExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", "v"))
-		s := newReader(w)
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(w)
 		s.cfg.Limits.MaxStreamsPerKey = 2
 		now := time.Now()
 		s.node.readIndex.since.Store(&now)
@@ -125,19 +125,19 @@ func TestProgramsGone(t *testing.T) {
 			want  int
 		}{{13 * time.Second, 2}, {time.Second, 1}, {4 * time.Minute, 1}} {
 			time.Sleep(step.after)
-			if found := s.node.programs.with("app"); len(found) != step.want {
+			if found := s.node.programs.list("app"); len(found) != step.want {
 				t.Errorf("after %v more: %d programs, want %d: %+v", step.after, len(found), step.want, found)
 			}
 		}
 		long.stop()
 		<-long.done
-		if found := s.node.programs.with("app"); len(found) != 0 {
+		if found := s.node.programs.list("app"); len(found) != 0 {
 			t.Errorf("the last one has gone, and there is %+v", found)
 		}
 
 		// Their places are free again.
 		<-wait("fourth", "1s").done
-		if found := s.node.programs.with("app"); len(found) != 1 || found[0].ID != "fourth" {
+		if found := s.node.programs.list("app"); len(found) != 1 || found[0].ID != "fourth" {
 			t.Errorf("a later program is not noted: %+v", found)
 		}
 	})
@@ -147,25 +147,25 @@ func TestProgramsGone(t *testing.T) {
 // below the 16 MiB that a peer reads, and affect no other API key.
 func TestProgramsBounded(t *testing.T) {
 	t.Parallel()
-	var p programs
+	var p programRegistry
 	most := defaultConfig().Limits.MaxStreamsPerKey
 	long := programReport{State: stateFailed, Name: strings.Repeat(`"`, 200), Reason: strings.Repeat(`"`, 1000)}
 	var leaves []func(bool)
 	for i := range most {
 		id := fmt.Sprintf("%064d", i)
 		// A report may also grow after it was admitted.
-		leaves = append(leaves, p.hear("app", "greedy", programReport{ID: id, Name: "a"}, most))
+		leaves = append(leaves, p.register("app", "greedy", programReport{ID: id, Name: "a"}, most))
 		long.ID = id
-		leaves = append(leaves, p.hear("app", "greedy", long, most))
+		leaves = append(leaves, p.register("app", "greedy", long, most))
 	}
-	all := p.with("app")
+	all := p.list("app")
 	if b, err := json.Marshal(all); err != nil || len(b) > 4<<20 || len(all) != most {
 		t.Errorf("%d programs take %d bytes (%v), want %d in at most 4 MiB", len(all), len(b), err, most)
 	}
 
 	isKeptWhole := func(ns, actor string) bool {
-		p.hear(ns, actor, long, most)
-		return p.with(ns)[0].Reason == long.Reason
+		p.register(ns, actor, long, most)
+		return p.list(ns)[0].Reason == long.Reason
 	}
 	if !isKeptWhole("other", "modest") {
 		t.Error("the report of another API key was shortened")
@@ -178,8 +178,8 @@ func TestProgramsBounded(t *testing.T) {
 	}
 }
 
-// awaitPrograms waits until confman programs prints what fits. Some states take 10 s, so it leaves the processor to other tests meanwhile.
-func (s *shell) awaitPrograms(ns, want string) {
+// waitForPrograms waits until confman programs prints what fits. Some states take 10 s, so it leaves the processor to other tests meanwhile.
+func (s *shell) waitForPrograms(ns, want string) {
 	s.tb.Helper()
 	eventually(s.tb, waitTimeout, func() error {
 		if _, out, log := s.run("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
@@ -190,8 +190,8 @@ func (s *shell) awaitPrograms(ns, want string) {
 	})
 }
 
-// TestProgramsRun: confman run tells how its program stands, and confman programs lists it.
-func TestProgramsRun(t *testing.T) {
+// TestRunReportsState: confman run tells how its program stands, and confman programs lists it.
+func TestRunReportsState(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n, ns := c.nodes[0], "programs-run"
@@ -199,41 +199,41 @@ func TestProgramsRun(t *testing.T) {
 	s.mustFail(1, "there is no namespace programs-run", "programs", ns)
 	n.put(t, ns, "LEVEL", "1")
 	first := n.lastEvent(t, ns).Revision
-	v := s.newService(ns, "--", "sh", "-c", noting)
+	v := s.startService(ns, "--", "sh", "-c", noteScript)
 	const state = "(?:starting|running)" // a slow machine may miss the ten seconds of "starting"
-	s.awaitPrograms(ns, fmt.Sprintf(`(?m)^sh@\S+ +%s@%d +%s +\d+ s ago +ops@test$`, ns, first, state))
+	s.waitForPrograms(ns, fmt.Sprintf(`(?m)^sh@\S+ +%s@%d +%s +\d+ s ago +ops@test$`, ns, first, state))
 
 	n.put(t, ns, "LEVEL", "bad")
-	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +failed: exit status 3 `, ns, first))
+	s.waitForPrograms(ns, fmt.Sprintf(`%s@%d +failed: exit status 3 `, ns, first))
 	n.put(t, ns, "LEVEL", "2")
 	n.put(t, ns, "AGE_RECIPIENTS", "") // which no program gets
-	s.awaitPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.lastEvent(t, ns).Revision))
-	v.end(7)
+	s.waitForPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.lastEvent(t, ns).Revision))
+	v.stop(7)
 }
 
-// TestTally: a program that is gone since a change has not taken it, unless another one of its kind has come.
-func TestTally(t *testing.T) {
+// TestRolloutClassification: a program that is gone since a change has not taken it, unless another one of its kind has come.
+func TestRolloutClassification(t *testing.T) {
 	t.Parallel()
 	program := func(id, name, state string, seen uint64) runningProgram {
 		return runningProgram{programReport: programReport{ID: id, Name: name, State: state, Seen: seen}}
 	}
 	before := []runningProgram{program("a", "api@srv3", stateRunning, 1), program("b", "api@srv4", stateRunning, 1), program("c", "bash@ana-mac", stateNextStart, 1)}
 	now := []runningProgram{program("d", "api@srv5", stateRunning, 2), program("e", "web@srv4", stateRunning, 2)}
-	if said := newTally(now, before, 2).failure(); said != "2 of 3 programs run with it; gone: api@srv4" {
+	if said := newRollout(now, before, 2).failure(); said != "2 of 3 programs run with it; gone: api@srv4" {
 		t.Errorf("one is gone, and another one has moved: %q", said)
 	}
 	now = append(now, program("b", "api@srv4", stateFailed, 1))
-	if found := newTally(now, before, 2); found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs run with it; not yet: api@srv4" {
+	if found := newRollout(now, before, 2); found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs run with it; not yet: api@srv4" {
 		t.Errorf("a program that has failed with an earlier change has not heard of this one yet: %+v", found)
 	}
 	now[2].Revision, now[2].Seen = 2, 3
-	if found := newTally(now, before, 2); len(found.running) != 3 || found.failure() != "" {
+	if found := newRollout(now, before, 2); len(found.running) != 3 || found.failure() != "" {
 		t.Errorf("a program that has failed with a later change runs with this one: %+v", found)
 	}
 }
 
-// TestWaitTurn: what the rest waits for is no failure, and neither is a namespace with which no program runs.
-func TestWaitTurn(t *testing.T) {
+// TestWaitDuringSplay: what the rest waits for is no failure, and neither is a namespace with which no program runs.
+func TestWaitDuringSplay(t *testing.T) {
 	t.Parallel()
 	c, ns := sharedSingle(t), "wait-turn"
 	s := newShell(t, adminKey, c.nodes...)
@@ -247,7 +247,7 @@ func TestWaitTurn(t *testing.T) {
 	report := fmt.Sprintf(`{"id":"a","revision":1,"seen":1000000,"state":"waiting","name":"api@srv3","until":%q}`, until)
 	there := newRawConn(t, n)
 	there.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
-	s.awaitPrograms(ns, "api@srv3 .* waiting until")
+	s.waitForPrograms(ns, "api@srv3 .* waiting until")
 	if out := s.mustRun("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs run with it; api@srv3 is waiting until ") {
 		t.Errorf("a program waits for its turn: %q", out)
 	}
@@ -309,7 +309,7 @@ func TestDurationFlags(t *testing.T) {
 			c    *cli
 			name string
 			got  *time.Duration
-		}{{set, "wait", &set.wait}, {run.cli, "splay", &run.options.splay}, {run.cli, "kill", &run.options.kill}} {
+		}{{set, "wait", &set.wait}, {run.cli, "splay", &run.options.splay}, {run.cli, "kill", &run.options.killTimeout}} {
 			err := f.c.flags.Set(f.name, text)
 			if (err != nil) != (want == 0) || err == nil && *f.got != want {
 				t.Errorf("-%s %q = %v, %v; want %v", f.name, text, *f.got, err, want)
@@ -318,20 +318,20 @@ func TestDurationFlags(t *testing.T) {
 	}
 }
 
-// A transportFunc answers requests within this process.
-type transportFunc func(*http.Request) (*http.Response, error)
+// A roundTripFunc answers requests within this process.
+type roundTripFunc func(*http.Request) (*http.Response, error)
 
-func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// TestWaitAway: -wait waits for a node that does not have the change yet, and asks on while none answers. A node that starts again does not know its programs
+// TestWaitSurvivesNodeRestart: -wait waits for a node that does not have the change yet, and asks on while none answers. A node that starts again does not know its programs
 // at once, and they are not gone.
-func TestWaitAway(t *testing.T) {
+func TestWaitSurvivesNodeRestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		s, c, back := newReader(w), new(cli), time.Now()
+		w := newTestStore(t, t.TempDir())
+		s, c, back := newReadOnlyServer(w), new(cli), time.Now()
 		c.wait, c.urls, c.key = time.Minute, []string{"http://node1"}, adminKey
-		c.http = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
+		c.http = &http.Client{Transport: roundTripFunc(func(r *http.Request) (*http.Response, error) {
 			if time.Now().Before(back) {
 				return nil, syscall.ECONNREFUSED
 			}
@@ -343,25 +343,25 @@ func TestWaitAway(t *testing.T) {
 			return resp, nil
 		})}
 
-		time.AfterFunc(3*time.Second, func() { w.apply(set("new", "A", "1")) })
-		if found, err := c.awaitPrograms(t.Context(), "new", 1, nil); err != nil || found.failure() != "" {
+		time.AfterFunc(3*time.Second, func() { w.apply(setCommand("new", "A", "1")) })
+		if found, err := c.waitForRollout(t.Context(), "new", 1, nil); err != nil || found.failure() != "" {
 			t.Errorf("the node gets a new namespace later: %+v, %v", found, err)
 		}
 
 		p := runningProgram{programReport{ID: "a", Name: "api@srv3", State: stateRunning, Revision: 1, Seen: 1}, "ops@test"}
 		before := []runningProgram{p}
-		w.apply(set("new", "A", "2"))
+		w.apply(setCommand("new", "A", "2"))
 		back = time.Now().Add(10 * time.Second)
 		time.AfterFunc(12*time.Second, func() {
 			p.Revision, p.Seen = 2, 2
-			s.node.programs.hear("new", p.Actor, p.programReport, 1)
+			s.node.programs.register("new", p.Actor, p.programReport, 1)
 		})
-		if found, err := c.awaitPrograms(t.Context(), "new", 2, before); err != nil || found.failure() != "" || len(found.running) != 1 {
+		if found, err := c.waitForRollout(t.Context(), "new", 2, before); err != nil || found.failure() != "" || len(found.running) != 1 {
 			t.Errorf("the node starts again: %+v, %v", found, err)
 		}
 
 		back = time.Now().Add(time.Hour)
-		if found, err := c.awaitPrograms(t.Context(), "new", 2, before); !errors.Is(err, errUnreachable) {
+		if found, err := c.waitForRollout(t.Context(), "new", 2, before); !errors.Is(err, errUnreachable) {
 			t.Errorf("the node stays away: %+v, %v", found, err)
 		}
 	})

@@ -52,7 +52,7 @@ type raftNode struct {
 
 	clock     clock            // timestamps proposals while this node is the leader
 	identity  dirIdentity      // of the data directory
-	programs  programs         // status reports from "confman run"
+	programs  programRegistry  // status reports from "confman run"
 	peers     *peerClient      // sends RPCs to other nodes
 	members   *membership      // reads and changes Raft's configuration
 	readIndex *readIndex       // bounds the staleness of reads

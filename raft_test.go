@@ -62,7 +62,7 @@ func TestOutcomes(t *testing.T) {
 	}
 
 	// A proposal that is given up before anybody takes it is not applied, and nobody will propose it. After that its outcome is unknown.
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.ctx, n.stop = context.WithCancel(t.Context())
 	n.proposals = make(chan *proposal, 1)
 	if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.proposals).taken.Load() {
@@ -81,9 +81,9 @@ func TestOutcomes(t *testing.T) {
 // the log and of raft's messages as it went in, to the nanosecond.
 func TestUntil(t *testing.T) {
 	t.Parallel()
-	w, now := newWriter(t, t.TempDir()), time.Now()
+	w, now := newTestStore(t, t.TempDir()), time.Now()
 	for i, late := range []time.Duration{0, 1} {
-		cmd := set("app", strconv.Itoa(i), "v")
+		cmd := setCommand("app", strconv.Itoa(i), "v")
 		cmd.Deadline = now.UnixNano()
 		entry := w.entry(cmd)
 		entry.AppendedAt = now.Add(late)
@@ -110,7 +110,7 @@ func TestUntil(t *testing.T) {
 			t.Errorf("%s: entry %d, appended at %v, comes back with %v", where, got.Index, want, got.AppendedAt)
 		}
 	}
-	l, err := openRaftLog(newReader(w).node.disk, nil)
+	l, err := openRaftLog(newReadOnlyServer(w).node.disk, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,8 +181,8 @@ func TestOpsKnown(t *testing.T) {
 	t.Parallel()
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) }))
 	defer older.Close()
-	w := newWriter(t, t.TempDir())
-	n := newReader(w).node
+	w := newTestStore(t, t.TempDir())
+	n := newReadOnlyServer(w).node
 	n.ctx = t.Context()
 	n.cfg.Cluster.Nodes = []nodeConfig{{Id: "node2"}}
 	n.network.asks.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -201,7 +201,7 @@ func TestOpsKnown(t *testing.T) {
 // that would have shared its Raft entry.
 func TestUnencodableCommand(t *testing.T) {
 	t.Parallel()
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.ctx = t.Context()
 	n.proposals = make(chan *proposal, 3)
 	inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "b")
@@ -210,7 +210,7 @@ func TestUnencodableCommand(t *testing.T) {
 	for i, ns := range namespaces {
 		results[i] = make(chan error, 1)
 		go func() {
-			_, err := n.propose(set(ns, "k", "v"), time.Now().Add(2*waitTimeout))
+			_, err := n.propose(setCommand(ns, "k", "v"), time.Now().Add(2*waitTimeout))
 			results[i] <- err
 		}()
 	}
@@ -256,7 +256,7 @@ func TestNormalStop(t *testing.T) {
 			t.Errorf("%s complains that it has closed its own connections: %s", n.id, last)
 		}
 		n.start()
-		c.ready()
+		c.waitReady()
 	}
 	c.stop()
 	for _, n := range c.nodes {
@@ -279,7 +279,7 @@ func TestFailedTaskStopsNode(t *testing.T) {
 	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
 	cfg.Cluster.Nodes = []nodeConfig{{Id: "node1", Address: "127.0.0.1", RaftPort: port}}
-	st := newWriter(t, t.TempDir()).st
+	st := newTestStore(t, t.TempDir()).st
 	log := slog.New(slog.DiscardHandler)
 	halted := make(chan error, 16)
 	n, err := startNode(cfg, st, newDisk(st.dir, 1, log, func(err error) { halted <- err }), ln, nil, log)
@@ -308,16 +308,16 @@ func TestHandOver(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader, others := c.roles()
-	c.configure(with("Cluster", "LowerElectionTimeout", 600_000))
+	c.configure(withConfig("Cluster", "LowerElectionTimeout", 600_000))
 	for _, n := range others {
 		n.stop()
 		n.start()
-		c.ready()
+		c.waitReady()
 	}
 	leader.stop()
 	others[0].put(t, "app", "k", "v")
 	leader.start()
-	c.ready()
+	c.waitReady()
 }
 
 // TestRetention: a cluster that is told to keep few events trims its trail by itself, and goes on.
@@ -407,14 +407,14 @@ func TestClock(t *testing.T) {
 // TestClockOfChanges: a leader gives changes the time of its clock.
 func TestClockOfChanges(t *testing.T) {
 	t.Parallel()
-	s := newReader(newWriter(t, t.TempDir()))
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	n := s.node
 	n.proposals = make(chan *proposal, 1)
 	n.ctx = t.Context()
 	ahead := 2 * 365 * 24 * time.Hour
 	n.clock.read(stepWallClock(t, time.Now(), -ahead), uptime()) // so the machine's clock has jumped since
 
-	go n.propose(set("app", "k", "v"), time.Now().Add(time.Minute))
+	go n.propose(setCommand("app", "k", "v"), time.Now().Add(time.Minute))
 	p := <-n.proposals
 	p.done <- outcome{res: &result{}}
 	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > mostJump {
@@ -426,7 +426,7 @@ func TestClockOfChanges(t *testing.T) {
 // are. The leader believes that, but gives no write more time than RequestTimeout.
 func TestDeadlines(t *testing.T) {
 	t.Parallel()
-	s := newReader(newWriter(t, t.TempDir()))
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	timeout := s.cfg.requestTimeout()
 	for _, m := range []struct {
 		name     string
@@ -550,7 +550,7 @@ func (f *slowFSM) ApplyBatch(logs []*raft.Log) []any {
 // not answer at all.
 func TestLeaderAppliesLate(t *testing.T) {
 	t.Parallel()
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	f := &slowFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
 	inMemory(t, n, f, "b")
 	r := n.raft.Load()
@@ -577,7 +577,7 @@ func TestLeaderAppliesLate(t *testing.T) {
 	n.leadingTerm.Store(r.CurrentTerm())
 	f.Lock()
 	last := r.LastIndex()
-	set := apply(set("app", "k", "v"))
+	set := apply(setCommand("app", "k", "v"))
 	eventually(t, waitTimeout, func() error {
 		if r.CommitIndex() <= last {
 			return errors.New("nothing is committed")

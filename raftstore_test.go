@@ -24,7 +24,7 @@ import (
 // was lost does not start.
 func TestRaftFiles(t *testing.T) {
 	t.Parallel()
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	halted := error(nil)
 	n.disk.halt = func(err error) { halted = err }
 	open := func() {
@@ -153,7 +153,7 @@ func (l *votingLog) SetUint64(k []byte, v uint64) error {
 // TestHalfAVote: raft writes a vote in two steps. A node that was killed between them does not take an older vote for one in the new term (hashicorp/raft issue 661).
 func TestHalfAVote(t *testing.T) {
 	t.Parallel()
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	logs, err := openRaftLog(n.disk, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -205,7 +205,7 @@ func TestHalfAVote(t *testing.T) {
 		t.Fatalf("a vote takes %d writes, want the term of the node and two of the vote", len(recorder.copies))
 	}
 	for i, dir := range recorder.copies {
-		killed := newReader(newWriter(t, t.TempDir())).node
+		killed := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 		killed.disk.dir = dir
 		found, err := openRaftLog(killed.disk, nil)
 		if err != nil {
@@ -265,7 +265,7 @@ func TestDamagedLog(t *testing.T) {
 			if !n.running() {
 				return nil
 			}
-			return n.ready()
+			return n.checkReady()
 		})
 		if n.running() {
 			a, err := do("PUT", n.url+keyPath("other", "k"), adminKey, `{"value":"x"}`)

@@ -59,9 +59,9 @@ func TestFormationKills(t *testing.T) {
 			n.kill()
 			n.start()
 		}
-		c.ready()
+		c.waitReady()
 		c.leader().put(t, "app", "k", "v")
-		c.finish()
+		c.checkAndStop()
 	}
 }
 
@@ -90,7 +90,7 @@ func TestFollowerAheadOfLeader(t *testing.T) {
 	}
 	ahead.start()
 	rolledBack.start()
-	c.ready()
+	c.waitReady()
 	for i := range 3 {
 		ahead.put(t, "app", fmt.Sprint("k", i), "x")
 	}
@@ -103,7 +103,7 @@ func TestFollowerAheadOfLeader(t *testing.T) {
 	}
 	rolledBack.start()
 	c.nodes[2].start()
-	c.ready()
+	c.waitReady()
 	ahead.setTerm(1) // so that it cannot depose the leader
 	ahead.start()
 	mustContain(t, ahead.waitForFailure(t), "committed changes that the cluster lacks", "from its backup")
@@ -123,19 +123,19 @@ func TestTampered(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.start()
-	c.ready()
+	c.waitReady()
 	c.nodes[0].put(t, "app", "k", "w")
 	c.converge()
 	n.stop()
-	w := newWriter(t, n.data)
+	w := newTestStore(t, n.data)
 	index := w.st.applied().index
 	if err := w.st.Close(); err != nil {
 		t.Fatal(err)
 	}
 	writeFile(t, filepath.Join(n.data, "state.db"), string(before))
-	w = newWriter(t, n.data)
+	w = newTestStore(t, n.data)
 	w.index = index - 1
-	w.apply(set("app", "k", "tampered"))
+	w.apply(setCommand("app", "k", "tampered"))
 	if err := w.st.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +144,7 @@ func TestTampered(t *testing.T) {
 	n.stop()
 	n.wipe()
 	n.start()
-	c.ready()
+	c.waitReady()
 }
 
 // TestRestoredMembers: the other nodes come into a cluster that was made from a backup by themselves, with empty directories. A
@@ -160,7 +160,7 @@ func TestRestoredMembers(t *testing.T) {
 		t.Helper()
 		first.restore(t, backup)
 		first.start()
-		eventually(t, waitTimeout, first.ready)
+		eventually(t, waitTimeout, first.checkReady)
 	}
 	first.put(t, "app", "k", "behind the backup")
 	c.converge()
@@ -171,12 +171,12 @@ func TestRestoredMembers(t *testing.T) {
 	forgotten.waitForStatus(t, http.StatusServiceUnavailable, "is of another cluster")
 	first.waitForMembers(t, "node1", "node2-", "node3-")
 	third.start()
-	eventually(t, waitTimeout, third.ready)
+	eventually(t, waitTimeout, third.checkReady)
 	first.waitForMembers(t, "node1", "node2-", "node3")
 	forgotten.kill()
 	forgotten.wipe()
 	forgotten.start()
-	c.ready()
+	c.waitReady()
 	first.waitForMembers(t, "node1", "node2", "node3")
 	for _, n := range c.nodes {
 		if e := n.get(t, "app", "k"); e.Value != "in the backup" {
@@ -189,7 +189,7 @@ func TestRestoredMembers(t *testing.T) {
 	first.kill()
 	first.wipe()
 	first.start()
-	c.ready()
+	c.waitReady()
 	third.waitForMembers(t, "node1", "node2", "node3")
 	if e := first.get(t, "app", "k"); e.Value != "new" {
 		t.Errorf("after the loss of its disk %s shows %+v", first.id, e)
@@ -202,7 +202,7 @@ func TestRestoredMembers(t *testing.T) {
 	forgotten.wipe()
 	restore()
 	forgotten.start()
-	c.ready()
+	c.waitReady()
 	third.put(t, "app", "k", "after the second restore")
 }
 
@@ -226,7 +226,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 			for _, n := range nodes {
 				rows = append(rows, n.configEntry("127.0.0.1"))
 			}
-			with("Cluster", "Nodes", rows)(doc)
+			withConfig("Cluster", "Nodes", rows)(doc)
 		})
 	}
 
@@ -271,7 +271,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 
 	second.stop()
 	third.stop()
-	eventually(t, waitTimeout, restored.ready)
+	eventually(t, waitTimeout, restored.checkReady)
 	if e := restored.get(t, "app", "k"); e.Value != "in the backup" {
 		t.Errorf("the new cluster begins with %+v", e)
 	}
@@ -286,7 +286,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 		n.wipe()
 		n.start()
 	}
-	c.ready()
+	c.waitReady()
 }
 
 // TestUnusedServer: a machine takes the place of a lost one, and its package has begun a server of its own there before it got the cluster's configuration.
@@ -302,13 +302,15 @@ func TestUnusedServer(t *testing.T) {
 
 	usual := lost.args
 	alone := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{lost}}
-	alone.writeNodeConfigs(func(n *node, doc map[string]any) { with("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc) })
+	alone.writeNodeConfigs(func(n *node, doc map[string]any) {
+		withConfig("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc)
+	})
 	others := c.live()
 	for _, n := range others {
 		n.pause() // a node that they have called begins nothing
 	}
 	lost.start()
-	eventually(t, waitTimeout, lost.ready)
+	eventually(t, waitTimeout, lost.checkReady)
 	lost.put(t, "demo", "greeting", "hello")
 	lost.stop()
 	for _, n := range others {
@@ -325,7 +327,7 @@ func TestUnusedServer(t *testing.T) {
 	lost.kill()
 	lost.wipe()
 	lost.start()
-	c.ready()
+	c.waitReady()
 	if e := lost.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("in the place of the lost node there is %+v", e)
 	}
@@ -356,7 +358,7 @@ func TestOldFiles(t *testing.T) {
 		t.Fatal("node1 begins a cluster of its own")
 	}
 	c.nodes[2].start()
-	c.ready()
+	c.waitReady()
 	first.waitForMembers(t, "node1", "node2", "node3", "node4", "node5")
 	if e := first.get(t, "app", "k"); e.Value != "v" {
 		t.Errorf("%+v", e)
@@ -438,8 +440,8 @@ func TestAddresses(t *testing.T) {
 			if n.id == "node2" {
 				slices.Reverse(rows)
 			}
-			with("Cluster", "Nodes", rows)(doc)
-			with("Cluster", "Listen", "0.0.0.0")(doc)
+			withConfig("Cluster", "Nodes", rows)(doc)
+			withConfig("Cluster", "Listen", "0.0.0.0")(doc)
 		})
 	}
 	// known waits until all nodes show where each one is, by its own file, and that this one leads.
@@ -474,10 +476,10 @@ func TestAddresses(t *testing.T) {
 		t.Errorf("/health of one of three: %v, %v", a, err)
 	}
 	second.start()
-	c.ready()
+	c.waitReady()
 	second.put(t, "early", "k", "before the third")
 	third.start()
-	c.ready()
+	c.waitReady()
 	c.converge()
 	if e := third.get(t, "early", "k"); e.Value != "before the third" {
 		t.Errorf("the third shows %+v", e)
@@ -492,7 +494,7 @@ func TestAddresses(t *testing.T) {
 	write(moved)
 	load.use(c.nodes)
 	moved.start()
-	c.ready()
+	c.waitReady()
 	load.more(20)
 	moved.moveLeader(t, moved)
 	known(moved)
@@ -506,10 +508,10 @@ func TestAddresses(t *testing.T) {
 	write(down[1])
 	load.use(c.nodes)
 	down[1].start()
-	eventually(t, waitTimeout, down[1].ready)
+	eventually(t, waitTimeout, down[1].checkReady)
 	load.more(20)
 	down[0].start()
-	c.ready()
+	c.waitReady()
 
 	c.stop()
 	for _, n := range c.nodes {
@@ -544,7 +546,7 @@ func TestOldCopy(t *testing.T) {
 	}
 	copyDir(restored.data, old)
 	restored.start()
-	eventually(t, waitTimeout, restored.ready)
+	eventually(t, waitTimeout, restored.checkReady)
 	waitForLeader(t, []*node{faithful, restored}).put(t, "app", "lost", "x")
 	var before readyDoc
 	eventually(t, waitTimeout, func() (err error) {
@@ -573,7 +575,7 @@ func TestOldCopy(t *testing.T) {
 	mustContain(t, faithful.waitForFailure(t), "committed changes that the cluster lacks")
 	faithful.wipe()
 	faithful.start()
-	c.ready()
+	c.waitReady()
 }
 
 // TestSecretRotation changes the secret of a cluster under load, in three steps. No write fails, and what the old secret opened is
@@ -582,7 +584,7 @@ func TestSecretRotation(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader, proxies)
 	wantSources(t, c, "sources", clusterSecret)
-	c.expectedErrors = append(c.expectedErrors, notReadAgain)
+	c.expectedErrors = append(c.expectedErrors, logReloadFailed)
 	_, before, _ := c.leader().status()
 	load := startLoad(c, 2)
 	load.more(50)
@@ -591,7 +593,7 @@ func TestSecretRotation(t *testing.T) {
 
 	var old []net.Conn // by the old secret, made when it is about to go
 	for _, secrets := range [][]string{{clusterSecret, otherSecret}, {otherSecret, clusterSecret}, {otherSecret}} {
-		c.configure(plaintext, with("Cluster", "Secrets", secrets))
+		c.configure(plaintext, withConfig("Cluster", "Secrets", secrets))
 		if len(secrets) == 1 {
 			for _, n := range c.nodes {
 				conn, err := portOf(t, another(n), c.nodes, clusterSecret, otherSecret).dial(t.Context(), "http", n.id)
@@ -603,7 +605,7 @@ func TestSecretRotation(t *testing.T) {
 			}
 		}
 		for _, n := range c.nodes {
-			if lines := n.reload(); !strings.Contains(lines, readAgain) || strings.Contains(lines, "after the next start") {
+			if lines := n.reload(); !strings.Contains(lines, logReloaded) || strings.Contains(lines, "after the next start") {
 				t.Errorf("%s: %s", n.id, lines)
 			}
 			load.more(50)
@@ -633,7 +635,7 @@ func TestSecretRotation(t *testing.T) {
 	n := c.followers()[0] // a node that starts now is one of them
 	n.stop()
 	n.start()
-	c.ready()
+	c.waitReady()
 }
 
 // TestLostDisks: a node that has lost its disk votes for nobody who lacks what it had acknowledged, and a majority of such nodes
@@ -671,7 +673,7 @@ func TestLostDisks(t *testing.T) {
 		return nil
 	})
 	a.start()
-	c.ready()
+	c.waitReady()
 	c.converge()
 	for _, n := range c.nodes {
 		for i := range 20 {
@@ -684,7 +686,7 @@ func TestLostDisks(t *testing.T) {
 	a.kill() // b's vote is worth something: without it there is no majority
 	b.put(t, "app", "after", "x")
 	a.start()
-	c.ready()
+	c.waitReady()
 
 	// Two have lost their disks, and the third one alone takes no writes.
 	c.stop()
@@ -744,7 +746,7 @@ func TestRemove(t *testing.T) {
 	gone.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT /api/v1/cluster/nodes/"+gone.id)
 	others[1].waitForMembers(t, left...)
 	beside.addMember(t, gone, "")
-	c.ready()
+	c.waitReady()
 	beside.waitForMembers(t, "node1", "node2", "node3")
 
 	// A leader gives its own vote away by its word to the next one.
@@ -760,7 +762,7 @@ func TestRemove(t *testing.T) {
 		t.Errorf("%s leads without a vote", got.id)
 	}
 	beside.addMember(t, leader, "")
-	c.ready()
+	c.waitReady()
 
 	// A dead node loses its vote at once, so that it counts no more.
 	leader, others = c.roles()
@@ -798,7 +800,7 @@ func TestRemove(t *testing.T) {
 	}
 	others[1].kill()
 	others[0].start()
-	c.ready()
+	c.waitReady()
 	left = []string{leader.id, others[0].id}
 	slices.Sort(left)
 	leader.waitForMembers(t, left...)
@@ -810,14 +812,14 @@ func TestRemove(t *testing.T) {
 // TestMembersMistaken: what an operator with bad luck asks for. Nothing of it is done.
 func TestMembersMistaken(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, with("Cluster", "LowerElectionTimeout", 3*electionTimeout))
+	c := newCluster(t, 3, withConfig("Cluster", "LowerElectionTimeout", 3*electionTimeout))
 	c.expectedErrors = append(c.expectedErrors, "the disk is nearly full")
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		if n.id == "node1" {
-			with("Storage", "MinFreeMiB", 1<<30)(doc)
+			withConfig("Storage", "MinFreeMiB", 1<<30)(doc)
 		}
 	})
-	other := startCluster(t, 1, with("Cluster", "Secret", clusterSecret)) // of the same names, with the same secret
+	other := startCluster(t, 1, withConfig("Cluster", "Secret", clusterSecret)) // of the same names, with the same secret
 	c.start()
 	eventually(t, waitTimeout, func() error { // for a node that takes deletes only does not go on leading
 		if c.leader() == c.nodes[0] {
@@ -863,8 +865,8 @@ func TestMembersMistaken(t *testing.T) {
 	second.assignNewPorts()
 	both := &cluster{tb: t, dir: t.TempDir(), doc: c.doc, nodes: []*node{second}}
 	both.writeNodeConfigs(func(_ *node, doc map[string]any) {
-		with("Cluster", "Nodes", []any{leader.configEntry("127.0.0.1"), second.configEntry("127.0.0.1")})(doc)
-		with("Storage", "DataPath", filepath.Dir(second.data))(doc)
+		withConfig("Cluster", "Nodes", []any{leader.configEntry("127.0.0.1"), second.configEntry("127.0.0.1")})(doc)
+		withConfig("Storage", "DataPath", filepath.Dir(second.data))(doc)
 	})
 	second.start()
 	defer second.kill()
@@ -881,9 +883,9 @@ func TestMembersMistaken(t *testing.T) {
 func TestDamagedPages(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	for i := range 300 {
-		w.apply(set([]string{"app", "bpp", "cpp"}[i%3], fmt.Sprintf("k%03d", i/2), strings.Repeat(fmt.Sprint(i), 40)))
+		w.apply(setCommand([]string{"app", "bpp", "cpp"}[i%3], fmt.Sprintf("k%03d", i/2), strings.Repeat(fmt.Sprint(i), 40)))
 	}
 	paths := []string{"/api/v1/config/app?limit=10000&", "/api/v1/config/cpp?limit=60&", "/api/v1/config/bpp?prefix=k1&", "/api/v1/namespaces?", "/api/v1/namespaces/bpp/keys?",
 		"/api/v1/namespaces/bpp?", "/api/v1/audit/app?limit=1000&", "/api/v1/audit/cpp?limit=30&", "/api/v1/audit?limit=1000&", "/api/v1/audit?limit=20&since=270&",
@@ -893,7 +895,7 @@ func TestDamagedPages(t *testing.T) {
 	}
 	cursors := regexp.MustCompile(`"nextCursor":"[^"]+"`)
 	ask := func(st *store) (said []string) {
-		s := newReader(&writer{tb: t, st: st})
+		s := newReadOnlyServer(&testStore{tb: t, st: st})
 		for _, path := range paths {
 			req, rec := httptest.NewRequest("GET", path+"stale", nil), httptest.NewRecorder()
 			req.Header.Set("X-API-Key", adminKey)
@@ -920,7 +922,7 @@ func TestDamagedPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	open := newWriter(t, w.st.dir).st // it sees at once what is written to f
+	open := newTestStore(t, w.st.dir).st // it sees at once what is written to f
 	// Where the pages begin, each with id[8] flags[2] count[2] overflow[4], and flags[4] pos[4] ksize[4] vsize[4] for each record.
 	var leaves []int
 	for page := 2 * 4096; page < len(good); page += 4096 {

@@ -136,8 +136,8 @@ func FuzzRule(f *testing.F) {
 // TestRuleCacheFollowsState: a node knows the rules of its state, whoever led when they came, and compiles again only those that have changed.
 func TestRuleCacheFollowsState(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("r", rulesKey, "a b-*"), set("r", "A", "1..2"), set("r", "B", "x"), set("a", "A", "5"))
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("r", rulesKey, "a b-*"), setCommand("r", "A", "1..2"), setCommand("r", "B", "x"), setCommand("a", "A", "5"))
 	var book ruleCache
 	shown := func() (all string) {
 		t.Helper()
@@ -157,21 +157,21 @@ func TestRuleCacheFollowsState(t *testing.T) {
 		}
 	}
 	sees("r[a b-*] 2 ")
-	w.apply(set("r", "B", "y"), set("a", "A", "6"))
+	w.apply(setCommand("r", "B", "y"), setCommand("a", "A", "6"))
 	sees("r[a b-*] 2 ")
 	if text, isBroken := findRuleSet(book.sets, "r").violatedRule("b", "x", book.compile); text != "y" || !isBroken {
 		t.Errorf("the rule is %q, and was changed to y", text)
 	}
-	w.apply(set("s", "C", "z"), set("s", rulesKey, "a"), unset("r", "A"))
+	w.apply(setCommand("s", "C", "z"), setCommand("s", rulesKey, "a"), deleteCommand("r", "A"))
 	sees("r[a b-*] 1 s[a] 1 ")
-	w.apply(unset("r", rulesKey), set("s", recipientsKey, "age1"))
+	w.apply(deleteCommand("r", rulesKey), setCommand("s", recipientsKey, "age1"))
 	sees("s[a] 1 ")
-	w.apply(set("r", rulesKey, "c"))
+	w.apply(setCommand("r", rulesKey, "c"))
 	sees("r[c] 1 s[a] 1 ")
 
 	var copied bytes.Buffer
-	other := newWriter(t, t.TempDir())
-	other.apply(set("t", rulesKey, "d"))
+	other := newTestStore(t, t.TempDir())
+	other.apply(setCommand("t", rulesKey, "d"))
 	if err := other.st.view(func(v *view) error { _, err := v.copyTo(&copied); return err }); err != nil {
 		t.Fatal(err)
 	}

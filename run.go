@@ -36,11 +36,11 @@ import (
 
 // runOptions are the flags of confman run.
 type runOptions struct {
-	once      bool           // it is a job, which changes do not concern
-	isService bool           // it is a service, which gets every change
-	onChange  syscall.Signal // what the program is sent instead of being started again; 0 for none
-	splay     time.Duration  // a random part of it passes before a restart
-	kill      time.Duration  // how long the program may take to end
+	once         bool           // it is a job, which changes do not concern
+	isService    bool           // it is a service, which gets every change
+	reloadSignal syscall.Signal // what the program is sent instead of being started again; 0 for none
+	splay        time.Duration  // a random part of it passes before a restart
+	killTimeout  time.Duration  // how long the program may take to end
 }
 
 // runCmd is "confman run".
@@ -55,8 +55,8 @@ func (c *runCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.options.once, "once", false, "treat the command as a job: run it once and ignore changes")
 	f.StringVar(&c.signal, "signal", "", "on a change, send this `signal`, such as HUP, instead of restarting")
 	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of replicas by a random delay up to this `duration`")
-	c.options.kill = 10 * time.Second
-	f.Var((*durationFlag)(&c.options.kill), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
+	c.options.killTimeout = 10 * time.Second
+	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
 }
 
 // parse stops at the name of the child command, whose flags are its own.
@@ -76,7 +76,7 @@ func (c *runCmd) check(args []string) (err error) {
 			return errors.New("separate namespaces with commas, as in common,web")
 		}
 	}
-	if c.options.splay < 0 || c.options.kill < 0 {
+	if c.options.splay < 0 || c.options.killTimeout < 0 {
 		return errors.New("-splay and -kill must not be negative")
 	}
 	if c.signal != "" {
@@ -84,7 +84,7 @@ func (c *runCmd) check(args []string) (err error) {
 		if !ok {
 			return fmt.Errorf("-signal %s: must be %s", c.signal, cmp.Or(strings.Join(slices.Sorted(maps.Keys(signals)), ", "), "left out, because this system has no signals"))
 		}
-		c.options.onChange = s
+		c.options.reloadSignal = s
 	}
 	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal")
 	if c.options.once && c.options.isService {
@@ -100,18 +100,18 @@ func (c *runCmd) run(ctx context.Context, args []string) error {
 
 // runWith runs a command with the settings of namespaces, and ends as it does. If the command is a job, this process becomes it.
 func (c *apiClient) runWith(ctx context.Context, namespaces references, command []string, options runOptions) error {
-	newest, err := c.firstLayers(ctx, namespaces)
+	newest, err := c.initialLayers(ctx, namespaces)
 	if err != nil {
 		return err
 	}
-	p := &supervisor{runOptions: options, versions: versions{newest: newest}, client: c, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
-	if err := p.chooseFirst(); err != nil {
+	p := &supervisor{runOptions: options, settingsState: settingsState{latest: newest}, client: c, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
+	if err := p.chooseInitialSettings(); err != nil {
 		return err
 	}
 
 	isFirst := os.Getpid() == 1 // the first process of a container, which also has to collect orphans
 	if p.once && !isFirst {
-		err := become(newCommand(command, p.current.variables()))
+		err := become(newCommand(command, p.current.env()))
 		if !errors.Is(err, errors.ErrUnsupported) {
 			return cannotStart(command[0], err)
 		}
@@ -119,14 +119,14 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 
 	changes := make(chan layerChange)
 	p.changes = changes
-	p.report()
+	p.publishReports()
 	for i, ns := range namespaces {
 		if p.once || ns.isPast() { // the past does not change
 			continue
 		}
 		own := *c // each has its own order of nodes
 		stands := func() programReport { return (*p.reports.Load())[i] }
-		go own.watch(ctx, ns, newest[i], stands, p.notices.add, func(now layer) {
+		go own.watchLayer(ctx, ns, newest[i], stands, p.notices.add, func(now layer) {
 			noted := make(chan struct{})
 			changes <- layerChange{i, now, noted}
 			<-noted // so the next request says what this change means to the program
@@ -139,24 +139,24 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 	// A message to a pipe that nobody reads must not end confman.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 
-	p.children = adoptOrphans()
-	p.strangers = map[int]bool{}
+	p.sigchld = adoptOrphans()
+	p.preexisting = map[int]bool{}
 	for _, pid := range descendants(0, nil) {
-		p.strangers[pid] = true
+		p.preexisting[pid] = true
 	}
 	if !p.once && !p.isService {
-		p.guess = newGuess()
+		p.detector = newJobDetector()
 	}
-	if p.guess != nil || hasTerminal() {
-		p.looks = time.Tick(time.Second)
+	if p.detector != nil || hasTerminal() {
+		p.ticker = time.Tick(time.Second)
 	}
 	p.systemd = standBeforeSystemd()
 
 	runtime.LockOSThread() // the program is killed when the thread ends that has started it, see tie
 	err = p.run()
 	p.systemd.end()
-	if s, ok := errors.AsType[endedBy](err); ok {
-		return s.repeat(isFirst)
+	if s, ok := errors.AsType[signalError](err); ok {
+		return s.reraise(isFirst)
 	}
 	return err
 }
@@ -164,150 +164,150 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 // A supervisor is a command that runs with the settings of namespaces as environment variables.
 type supervisor struct {
 	runOptions
-	versions
+	settingsState
 	client     *apiClient
 	namespaces references
 	command    []string
 	id         string                          // of this run, for the nodes
 	reports    atomic.Pointer[[]programReport] // how the program stands with each namespace, see report
-	notices    notices
+	notices    noticeQueue
 
-	phase     phase
-	child     *child         // the command while it runs
-	follows   bool           // a change has started it again, and it has never ended with status 0 since: so it is a service
-	guess     *guess         // whether it is a job; nil if somebody has said what it is
-	untold    bool           // what has changed counts from the next start, and nobody has been told
-	signalled bool           // somebody has sent it a signal since it got its settings
-	endsFor   syscall.Signal // somebody has sent this one when it was told to end already, for a restart; or 0
-	strangers map[int]bool   // processes below this one that the program has not started
+	phase          phase
+	child          *child         // the command while it runs
+	restarted      bool           // a change has started it again, and it has never ended with status 0 since: so it is a service
+	detector       *jobDetector   // whether it is a job; nil if somebody has said what it is
+	deferredChange bool           // what has changed counts from the next start, and nobody has been told
+	signalled      bool           // somebody has sent it a signal since it got its settings
+	stopSignal     syscall.Signal // somebody has sent this one when it was told to end already, for a restart; or 0
+	preexisting    map[int]bool   // processes below this one that the program has not started
 
-	changes  <-chan layerChange
-	signals  chan os.Signal
-	ignored  []os.Signal      // signals that the program begins to ignore, as under nohup
-	children <-chan os.Signal // rings when a child has ended or stopped
-	systemd  *systemd         // nil if the program is no service of it
+	changes <-chan layerChange
+	signals chan os.Signal
+	ignored []os.Signal      // signals that the program begins to ignore, as under nohup
+	sigchld <-chan os.Signal // rings when a child has ended or stopped
+	systemd *systemd         // nil if the program is no service of it
 
-	turn     *os.File         // locked while the program is restarted and on trial, so that other replicas on this machine are not; or nil
-	planned  time.Time        // not before this moment the program gets what has changed
-	expected time.Time        // about when it will get it, for people
-	due      <-chan time.Time // when it gets what has changed; nil if nothing has
-	trialEnd <-chan time.Time // when it has shown that it can live with its settings
-	provenAt time.Time        // when that will be, for people
-	late     <-chan time.Time // when it is killed, because it was told to end and has not
-	survived <-chan time.Time // when it was not ended by a Ctrl-C
-	looks    <-chan time.Time // when guess looks again, and whether the terminal takes notices
+	restartLock    *os.File         // locked while the program is restarted and on trial, so that other replicas on this machine are not; or nil
+	splayEnd       time.Time        // not before this moment the program gets what has changed
+	updateAt       time.Time        // about when it will get it, for people
+	updateTimer    <-chan time.Time // when it gets what has changed; nil if nothing has
+	probationTimer <-chan time.Time // when it has shown that it can live with its settings
+	probationEnd   time.Time        // when that will be, for people
+	killTimer      <-chan time.Time // when it is killed, because it was told to end and has not
+	interruptTimer <-chan time.Time // when it was not ended by a Ctrl-C
+	ticker         <-chan time.Time // when guess looks again, and whether the terminal takes notices
 }
 
 // A phase is what is to become of a program.
 type phase int
 
 const (
-	running    phase = iota
-	restarting       // it was told to end, and is started again then
-	leaving          // whoever started confman wants it to end
+	phaseRunning    phase = iota
+	phaseRestarting       // it was told to end, and is started again then
+	phaseStopping         // whoever started confman wants it to end
 )
 
 // A layerChange says that the settings of a layer are other ones now.
 type layerChange struct {
-	number int
-	now    layer
-	noted  chan struct{} // closed when the program's programReport has it
+	index int
+	layer layer
+	done  chan struct{} // closed when the program's programReport has it
 }
 
-// trialTime is how long a service is watched after it got new settings. If it ends with an error before that, it gets back what it had.
-const trialTime = 10 * time.Second
+// probationPeriod is how long a service is watched after it got new settings. If it ends with an error before that, it gets back what it had.
+const probationPeriod = 10 * time.Second
 
-// chooseFirst decides with which settings the program starts: the newest. A service that has run with others may get those if it cannot live with them.
-func (p *supervisor) chooseFirst() error {
-	p.take()
-	p.former = nil
-	err := p.newest.check()
-	variables := p.newest.variables()
+// chooseInitialSettings decides with which settings the program starts: the newest. A service that has run with others may get those if it cannot live with them.
+func (p *supervisor) chooseInitialSettings() error {
+	p.advance()
+	p.fallbacks = nil
+	err := p.latest.validate()
+	variables := p.latest.env()
 	if len(variables) == 0 || p.once {
 		return err
 	}
 
-	had, keptErr := p.client.keptLayers(p.namespaces, p.words()...)
+	had, keptErr := p.client.readCache(p.namespaces, p.cacheKey()...)
 	if keptErr == nil {
-		p.follows = true
-		if had.check() == nil && !maps.Equal(had.variables(), variables) {
-			p.former = []layers{had}
+		p.restarted = true
+		if had.validate() == nil && !maps.Equal(had.env(), variables) {
+			p.fallbacks = []layers{had}
 		}
 	}
-	if err == nil || p.former == nil {
+	if err == nil || p.fallbacks == nil {
 		return err
 	}
 	warnf("%v; the program starts with the settings that it had before", err)
-	p.goBack()
+	p.rollBack()
 	p.failure = err.Error()
 	return nil
 }
 
-// words tell the program from others on this machine: its command with all its namespaces.
-func (p *supervisor) words() []string {
+// cacheKey tell the program from others on this machine: its command with all its namespaces.
+func (p *supervisor) cacheKey() []string {
 	return append([]string{p.namespaces.String()}, p.command...)
 }
 
 // run starts the program, and again after each change, until it ends for another reason.
 func (p *supervisor) run() error {
 	for {
-		if s, ok := p.toldBefore(); ok {
+		if s, ok := p.pendingStopSignal(); ok {
 			return s
 		}
 		err := p.start()
 		if err == nil {
-			p.attend()
-			p.guess.look() // a job may fail before the first periodic check
+			p.supervise()
+			p.detector.check() // a job may fail before the first periodic check
 			p.systemd.beginRestart()
-			err = p.child.status()
-			p.endRest()
-			p.notices.print()
-			p.tellNextStart()
+			err = p.child.exitError()
+			p.killDescendants()
+			p.notices.flush()
+			p.warnDeferredChange()
 		}
 
 		// Who tells the whole process group to end, as kill %1 does, has told the program first.
-		late, isTold := p.toldBefore()
-		if isTold && p.phase == restarting {
+		late, isTold := p.pendingStopSignal()
+		if isTold && p.phase == phaseRestarting {
 			return late
 		}
-		isHangup := err == endedBy(syscall.SIGHUP) && p.onChange != syscall.SIGHUP // else it should have read its settings again
-		byHand := isHangup || err == endedBy(syscall.SIGINT) || err == endedBy(syscall.SIGTERM)
+		isHangup := err == signalError(syscall.SIGHUP) && p.reloadSignal != syscall.SIGHUP // else it should have read its settings again
+		byHand := isHangup || err == signalError(syscall.SIGINT) || err == signalError(syscall.SIGTERM)
 
 		switch {
-		case p.phase == leaving:
-			if p.endsFor != 0 && err == endedBy(syscall.SIGTERM) {
-				return endedBy(p.endsFor)
+		case p.phase == phaseStopping:
+			if p.stopSignal != 0 && err == signalError(syscall.SIGTERM) {
+				return signalError(p.stopSignal)
 			}
 			return err
-		case p.phase == restarting:
-			if err := p.newest.check(); err != nil {
+		case p.phase == phaseRestarting:
+			if err := p.latest.validate(); err != nil {
 				p.failure = err.Error()
 			} else {
-				p.take() // whatever came since
+				p.advance() // whatever came since
 			}
 		case err == nil:
-			p.client.forget(p.namespaces, p.words()...)
+			p.client.evictCache(p.namespaces, p.cacheKey()...)
 			return nil
-		case len(p.former) > 0 && !p.signalled && !isTold && !byHand && !p.guess.isJob():
+		case len(p.fallbacks) > 0 && !p.signalled && !isTold && !byHand && !p.detector.isJob():
 			disliked := p.current
-			p.goBack()
+			p.rollBack()
 			p.failure = err.Error()
 			warnf("the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again",
-				err, trialTime, disliked.since(p.current, p.namespaces))
+				err, probationPeriod, disliked.describeChange(p.current, p.namespaces))
 		default:
 			return err
 		}
 	}
 }
 
-// toldBefore returns the signal that wants the program to end while it does not run.
-func (p *supervisor) toldBefore() (endedBy, bool) {
+// pendingStopSignal returns the signal that wants the program to end while it does not run.
+func (p *supervisor) pendingStopSignal() (signalError, bool) {
 	for {
 		select {
 		case s := <-p.signals:
 			isWishToEnd := s == syscall.SIGTERM || s == syscall.SIGINT || s == syscall.SIGQUIT
 			if isWishToEnd && !slices.Contains(p.ignored, s) {
-				return endedBy(s.(syscall.Signal)), true
+				return signalError(s.(syscall.Signal)), true
 			}
 		default:
 			return 0, false
@@ -317,9 +317,9 @@ func (p *supervisor) toldBefore() (endedBy, bool) {
 
 // start starts the command. The error is the status that a shell has for it, and the reason is printed.
 func (p *supervisor) start() error {
-	p.phase, p.endsFor, p.late, p.survived = running, 0, nil, nil
-	p.beginTrial()
-	cmd := newCommand(p.command, p.current.variables())
+	p.phase, p.stopSignal, p.killTimer, p.interruptTimer = phaseRunning, 0, nil, nil
+	p.startProbation()
+	cmd := newCommand(p.command, p.current.env())
 	p.systemd.prepare(cmd)
 
 	if len(p.ignored) > 0 {
@@ -334,146 +334,146 @@ func (p *supervisor) start() error {
 	return nil
 }
 
-func (p *supervisor) beginTrial() {
+func (p *supervisor) startProbation() {
 	p.signalled = false
-	p.trialEnd, p.provenAt = time.After(trialTime), time.Now().Add(trialTime)
+	p.probationTimer, p.probationEnd = time.After(probationPeriod), time.Now().Add(probationPeriod)
 }
 
-// endTrial says that the program can live with its settings. If it does not like later ones, it gets these back.
-func (p *supervisor) endTrial() {
-	p.trialEnd = nil
-	if p.phase == restarting {
+// passProbation says that the program can live with its settings. If it does not like later ones, it gets these back.
+func (p *supervisor) passProbation() {
+	p.probationTimer = nil
+	if p.phase == phaseRestarting {
 		return
 	}
-	p.former = nil
-	if p.turn != nil {
-		p.turn.Close()
-		p.turn = nil
+	p.fallbacks = nil
+	if p.restartLock != nil {
+		p.restartLock.Close()
+		p.restartLock = nil
 	}
-	if p.isService || p.follows {
-		p.client.keepLayers(p.namespaces, p.current, p.words()...) // an error was told when the nodes' answer was kept
+	if p.isService || p.restarted {
+		p.client.writeCache(p.namespaces, p.current, p.cacheKey()...) // an error was told when the nodes' answer was kept
 	}
 }
 
-// attend deals with whatever happens until the command has ended.
-func (p *supervisor) attend() {
+// supervise deals with whatever happens until the command has ended.
+func (p *supervisor) supervise() {
 	for {
-		p.report()
+		p.publishReports()
 		select {
 		case c := <-p.changes:
-			p.newest[c.number] = c.now
-			p.plan()
-			p.report()
-			close(c.noted)
-		case <-p.due:
+			p.latest[c.index] = c.layer
+			p.scheduleUpdate()
+			p.publishReports()
+			close(c.done)
+		case <-p.updateTimer:
 			p.update()
-		case <-p.trialEnd:
-			p.endTrial()
+		case <-p.probationTimer:
+			p.passProbation()
 		case s := <-p.signals:
-			p.handOn(s.(syscall.Signal))
-		case <-p.survived:
-			p.phase, p.survived = running, nil
+			p.forwardSignal(s.(syscall.Signal))
+		case <-p.interruptTimer:
+			p.phase, p.interruptTimer = phaseRunning, nil
 			p.update()
-		case <-p.late:
-			p.notices.add("the program has not ended %v after SIGTERM, so it is killed; -kill gives it more time", p.kill)
+		case <-p.killTimer:
+			p.notices.add("the program has not ended %v after SIGTERM, so it is killed; -kill gives it more time", p.killTimeout)
 			p.child.tell(syscall.SIGKILL)
-		case <-p.looks:
-			p.guess.look()
+		case <-p.ticker:
+			p.detector.check()
 			if mayWriteMessage() {
-				p.notices.print()
-				p.tellNextStart()
+				p.notices.flush()
+				p.warnDeferredChange()
 			}
-		case <-p.children:
+		case <-p.sigchld:
 			collectOrphans(p.child.pid())
-			if p.child.shares {
+			if p.child.sharesGroup {
 				stopWith(p.child.pid())
 			}
-		case <-p.child.ended:
+		case <-p.child.exited:
 			return
 		}
 	}
 }
 
-// plan sets when the program gets what has changed: when nothing has changed for a second, and a random part of splay is over.
-func (p *supervisor) plan() {
+// scheduleUpdate sets when the program gets what has changed: when nothing has changed for a second, and a random part of splay is over.
+func (p *supervisor) scheduleUpdate() {
 	// The program may have them already: another layer hides the change, or one that it did not like was taken back.
-	if maps.Equal(p.newest.variables(), p.current.variables()) {
-		p.adopt()
-		p.due = nil
+	if maps.Equal(p.latest.env(), p.current.env()) {
+		p.markCurrent()
+		p.updateTimer = nil
 		return
 	}
-	if p.due == nil {
-		p.planned = time.Now().Add(rand.N(p.splay + 1))
+	if p.updateTimer == nil {
+		p.splayEnd = time.Now().Add(rand.N(p.splay + 1))
 	}
-	wait := max(time.Until(p.planned), time.Second)
-	p.due, p.expected = time.After(wait), time.Now().Add(wait)
+	wait := max(time.Until(p.splayEnd), time.Second)
+	p.updateTimer, p.updateAt = time.After(wait), time.Now().Add(wait)
 }
 
 // update gives the program the newest settings, or says why it does not get them.
 func (p *supervisor) update() {
-	p.due = nil
-	if p.phase != running {
+	p.updateTimer = nil
+	if p.phase != phaseRunning {
 		return
 	}
-	variables := p.newest.variables()
-	if maps.Equal(variables, p.tried.variables()) {
+	variables := p.latest.env()
+	if maps.Equal(variables, p.attempted.env()) {
 		return
 	}
-	if err := p.newest.check(); err != nil {
+	if err := p.latest.validate(); err != nil {
 		p.notices.add("%v; the program goes on with the settings that it has", err)
 		p.failure = err.Error()
 		return
 	}
-	if maps.Equal(variables, p.current.variables()) { // it has gone back to these meanwhile
-		p.adopt()
+	if maps.Equal(variables, p.current.env()) { // it has gone back to these meanwhile
+		p.markCurrent()
 		return
 	}
 
-	p.guess.look()
-	if p.guess.isJob() {
-		p.tried, p.untold = slices.Clone(p.newest), true
+	p.detector.check()
+	if p.detector.isJob() {
+		p.attempted, p.deferredChange = slices.Clone(p.latest), true
 		if mayWriteMessage() {
-			p.tellNextStart()
+			p.warnDeferredChange()
 		}
 		return
 	}
-	if p.splay > 0 && !p.takeTurn() {
-		p.due, p.expected = time.After(time.Second), time.Now().Add(trialTime) // the one before it is on trial
+	if p.splay > 0 && !p.tryRestartLock() {
+		p.updateTimer, p.updateAt = time.After(time.Second), time.Now().Add(probationPeriod) // the one before it is on trial
 		return
 	}
-	if p.onChange != 0 {
-		p.take()
-		p.beginTrial()
-		p.child.tell(p.onChange)
+	if p.reloadSignal != 0 {
+		p.advance()
+		p.startProbation()
+		p.child.tell(p.reloadSignal)
 		return
 	}
 
-	if p.guess != nil && !p.follows {
-		p.notices.add("%s has changed, so the program is started again; a job, which must run only once, wants -once", p.newest.since(p.current, p.namespaces))
+	if p.detector != nil && !p.restarted {
+		p.notices.add("%s has changed, so the program is started again; a job, which must run only once, wants -once", p.latest.describeChange(p.current, p.namespaces))
 	}
-	p.follows = true
-	p.phase = restarting
+	p.restarted = true
+	p.phase = phaseRestarting
 	p.systemd.beginRestart()
-	p.late = time.After(p.kill)
+	p.killTimer = time.After(p.killTimeout)
 	p.child.tell(syscall.SIGTERM)
 }
 
-// notices are lines for whoever has started a program. On a terminal they wait while the program draws there, or somebody types a password.
-type notices struct {
+// noticeQueue are lines for whoever has started a program. On a terminal they wait while the program draws there, or somebody types a password.
+type noticeQueue struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (n *notices) add(format string, args ...any) {
+func (n *noticeQueue) add(format string, args ...any) {
 	n.mu.Lock()
 	n.lines = append(n.lines, fmt.Sprintf(format, args...))
 	n.mu.Unlock()
 	if mayWriteMessage() {
-		n.print()
+		n.flush()
 	}
 }
 
-func (n *notices) print() {
+func (n *noticeQueue) flush() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, line := range n.lines {
@@ -482,22 +482,22 @@ func (n *notices) print() {
 	n.lines = nil
 }
 
-// tellNextStart says what has changed for a job, once for each change.
-func (p *supervisor) tellNextStart() {
-	isTakenBack := maps.Equal(p.newest.variables(), p.current.variables())
-	if p.untold && !isTakenBack {
+// warnDeferredChange says what has changed for a job, once for each change.
+func (p *supervisor) warnDeferredChange() {
+	isTakenBack := maps.Equal(p.latest.env(), p.current.env())
+	if p.deferredChange && !isTakenBack {
 		warnf("%s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change",
-			p.newest.since(p.current, p.namespaces), p.guess.why)
+			p.latest.describeChange(p.current, p.namespaces), p.detector.reason)
 	}
-	p.untold = false
+	p.deferredChange = false
 }
 
-// takeTurn reports whether the program may be restarted now. The random wait keeps replicas on several machines apart. On one machine they take turns.
-func (p *supervisor) takeTurn() bool {
-	if p.turn != nil {
+// tryRestartLock reports whether the program may be restarted now. The random wait keeps replicas on several machines apart. On one machine they take turns.
+func (p *supervisor) tryRestartLock() bool {
+	if p.restartLock != nil {
 		return true
 	}
-	name, err := p.client.keptIn(p.namespaces.String())
+	name, err := p.client.cachePath(p.namespaces.String())
 	if err != nil {
 		return true
 	}
@@ -509,46 +509,46 @@ func (p *supervisor) takeTurn() bool {
 		f.Close()
 		return false
 	}
-	p.turn = f
+	p.restartLock = f
 	return true
 }
 
-// handOn sends the program a signal that confman was sent.
-func (p *supervisor) handOn(s syscall.Signal) {
+// forwardSignal sends the program a signal that confman was sent.
+func (p *supervisor) forwardSignal(s syscall.Signal) {
 	p.signalled = p.signalled || !slices.Contains(aboutTerminal, s)
 	isKey := s == syscall.SIGINT || s == syscall.SIGQUIT
-	if isKey && p.phase == restarting {
-		p.endsFor = s
+	if isKey && p.phase == phaseRestarting {
+		p.stopSignal = s
 	}
 	if s == syscall.SIGTERM { // whoever sends it decides how long the program may take
-		p.phase, p.survived, p.late = leaving, nil, nil
+		p.phase, p.interruptTimer, p.killTimer = phaseStopping, nil, nil
 		p.systemd.leave()
 	}
-	if isKey && (p.phase != leaving || p.survived != nil) {
-		p.phase, p.survived = leaving, time.After(p.kill)
+	if isKey && (p.phase != phaseStopping || p.interruptTimer != nil) {
+		p.phase, p.interruptTimer = phaseStopping, time.After(p.killTimeout)
 	}
 	// A terminal has sent its signals to the program already.
-	if isKey && p.child.shares && inForeground() {
+	if isKey && p.child.sharesGroup && inForeground() {
 		return
 	}
 	p.child.tell(s)
 }
 
-// endRest ends what the program has started and left behind.
-func (p *supervisor) endRest() {
+// killDescendants ends what the program has started and left behind.
+func (p *supervisor) killDescendants() {
 	program := p.child.pid()
-	for _, pid := range descendants(program, p.strangers) {
+	for _, pid := range descendants(program, p.preexisting) {
 		terminate(pid)
 	}
 
 	kills := 0
 	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 		collectOrphans(program)
-		rest := descendants(program, p.strangers)
+		rest := descendants(program, p.preexisting)
 		if len(rest) == 0 || kills > 50 { // after a second of SIGKILLs, what is left cannot be killed
 			return
 		}
-		if time.Since(began) > p.kill {
+		if time.Since(began) > p.killTimeout {
 			kills++
 			for _, pid := range rest {
 				signalProcess(pid, syscall.SIGKILL)
@@ -557,31 +557,31 @@ func (p *supervisor) endRest() {
 	}
 }
 
-// versions are the settings that a program has, those that it had, and those that it could have.
-type versions struct {
-	newest  layers   // what the nodes have
-	tried   layers   // the newest that the program was given, also if it did not like it
-	current layers   // what it has
-	former  []layers // what it had before, the oldest first, while it is on trial with the current ones
-	failure string   // why it does not have the newest ones; empty if it has them, or was not given them yet
+// settingsState are the settings that a program has, those that it had, and those that it could have.
+type settingsState struct {
+	latest    layers   // what the nodes have
+	attempted layers   // the newest that the program was given, also if it did not like it
+	current   layers   // what it has
+	fallbacks []layers // what it had before, the oldest first, while it is on trial with the current ones
+	failure   string   // why it does not have the newest ones; empty if it has them, or was not given them yet
 }
 
-// take makes the newest settings those that the program has.
-func (v *versions) take() {
+// advance makes the newest settings those that the program has.
+func (v *settingsState) advance() {
 	const most = 10 // a program that gets new settings all the time is always on trial
-	v.former = append(v.former[max(0, len(v.former)-most):], v.current)
-	v.adopt()
+	v.fallbacks = append(v.fallbacks[max(0, len(v.fallbacks)-most):], v.current)
+	v.markCurrent()
 }
 
-// adopt notes that the program has the newest settings.
-func (v *versions) adopt() {
-	v.current, v.tried, v.failure = slices.Clone(v.newest), slices.Clone(v.newest), ""
+// markCurrent notes that the program has the newest settings.
+func (v *settingsState) markCurrent() {
+	v.current, v.attempted, v.failure = slices.Clone(v.latest), slices.Clone(v.latest), ""
 }
 
-// goBack makes the settings before the current ones those that the program has.
-func (v *versions) goBack() {
-	last := len(v.former) - 1
-	v.current, v.former = v.former[last], v.former[:last]
+// rollBack makes the settings before the current ones those that the program has.
+func (v *settingsState) rollBack() {
+	last := len(v.fallbacks) - 1
+	v.current, v.fallbacks = v.fallbacks[last], v.fallbacks[:last]
 }
 
 // The command under confman run as a process: how it is started, told something, and how it has ended.
@@ -590,7 +590,7 @@ func (v *versions) goBack() {
 func newCommand(command []string, variables map[string]string) *exec.Cmd {
 	file := command[0]
 	if path, given := variables["PATH"]; given {
-		file = findIn(path, file)
+		file = lookPathIn(path, file)
 	}
 	cmd := exec.Command(file, command[1:]...)
 	cmd.Args[0] = command[0]
@@ -605,8 +605,8 @@ func newCommand(command []string, variables map[string]string) *exec.Cmd {
 	return cmd
 }
 
-// findIn returns the file of a command in a PATH, or the command itself if it is not there.
-func findIn(path, command string) string {
+// lookPathIn returns the file of a command in a PATH, or the command itself if it is not there.
+func lookPathIn(path, command string) string {
 	if strings.ContainsRune(command, os.PathSeparator) {
 		return command
 	}
@@ -621,22 +621,22 @@ func findIn(path, command string) string {
 
 // A child is a command while it runs.
 type child struct {
-	cmd    *exec.Cmd
-	ended  chan struct{} // closed at its end
-	shares bool          // it is in confman's process group, so a terminal and a shell send their signals to both
+	cmd         *exec.Cmd
+	exited      chan struct{} // closed at its end
+	sharesGroup bool          // it is in confman's process group, so a terminal and a shell send their signals to both
 }
 
 // startChild starts a command. On a terminal it stays in this process group, so that all keys, fg, make and scripts mean both. Elsewhere it has a group
 // of its own, so that whoever tells this group something tells it only once.
 func startChild(cmd *exec.Cmd) (*child, error) {
-	c := &child{cmd: cmd, ended: make(chan struct{}), shares: hasTerminal()}
-	tie(cmd, !c.shares)
+	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal()}
+	tie(cmd, !c.sharesGroup)
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	go func() {
 		cmd.Wait()
-		close(c.ended)
+		close(c.exited)
 	}()
 	return c, nil
 }
@@ -646,11 +646,11 @@ func (c *child) pid() int { return c.cmd.Process.Pid }
 // tell sends the command a signal. What it has started hears of it from the command, as without confman.
 func (c *child) tell(s syscall.Signal) { signalCommand(c.cmd, s) }
 
-// status returns how the command has ended. nil is success.
-func (c *child) status() error {
+// exitError returns how the command has ended. nil is success.
+func (c *child) exitError() error {
 	status := c.cmd.ProcessState.Sys().(syscall.WaitStatus)
 	if status.Signaled() {
-		return endedBy(status.Signal())
+		return signalError(status.Signal())
 	}
 	if status.ExitStatus() != 0 {
 		return exitStatus(status.ExitStatus())
@@ -684,14 +684,14 @@ type exitStatus int
 
 func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
-// endedBy is the error of a command that a signal has ended.
-type endedBy syscall.Signal
+// signalError is the error of a command that a signal has ended.
+type signalError syscall.Signal
 
-func (e endedBy) Error() string { return fmt.Sprintf("signal %d (%v)", int(e), syscall.Signal(e)) }
+func (e signalError) Error() string { return fmt.Sprintf("signal %d (%v)", int(e), syscall.Signal(e)) }
 
-// repeat ends this process as the command has ended, so that scripts, make and systemd see what they would see without confman. Process 1 cannot end by
+// reraise ends this process as the command has ended, so that scripts, make and systemd see what they would see without confman. Process 1 cannot end by
 // a signal, and a core dump of confman would be of no use. They get the status that a shell has for it.
-func (e endedBy) repeat(isFirst bool) error {
+func (e signalError) reraise(isFirst bool) error {
 	s := syscall.Signal(e)
 	if !isFirst && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, s) {
 		endBy(s)
@@ -703,19 +703,19 @@ func (e endedBy) repeat(isFirst bool) error {
 // Whether a program is a job, if nobody has said so with -once or -splay. A job may not be started again at a change: it would write its first lines
 // twice, miss what it has read already, or be torn from somebody's hands.
 
-// A guess is what has been seen of a program that tells whether a second one could do the same work. What was seen once counts until its end.
-type guess struct {
-	why string // as the end of a sentence, what makes the program a job; empty as long as it may be a service
+// A jobDetector is what has been seen of a program that tells whether a second one could do the same work. What was seen once counts until its end.
+type jobDetector struct {
+	reason string // as the end of a sentence, what makes the program a job; empty as long as it may be a service
 
-	begin     int64       // where its input began, if that is a file
-	inputCame func() bool // reports whether something has come on its input, if that is a pipe or a socket
+	stdinOffset  int64       // where its input began, if that is a file
+	inputArrived func() bool // reports whether something has come on its input, if that is a pipe or a socket
 }
 
-// newGuess begins to look, before the program starts.
-func newGuess() *guess {
-	g := &guess{begin: -1}
-	if writesOwnFile() {
-		g.why = "writes into a file"
+// newJobDetector begins to look, before the program starts.
+func newJobDetector() *jobDetector {
+	g := &jobDetector{stdinOffset: -1}
+	if stdoutIsOutputFile() {
+		g.reason = "writes into a file"
 	}
 
 	in, err := os.Stdin.Stat()
@@ -723,21 +723,21 @@ func newGuess() *guess {
 		return g
 	}
 	if in.Mode().IsRegular() {
-		g.begin, _ = os.Stdin.Seek(0, io.SeekCurrent)
+		g.stdinOffset, _ = os.Stdin.Seek(0, io.SeekCurrent)
 	}
 	// Supervisors and cron give services a pipe on which nothing ever comes.
 	if in.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
-		g.inputCame, err = watchInput()
-		if err != nil && g.why == "" { // running a job twice is worse than not restarting a service
-			g.why = "has a pipe or socket as its input that cannot be watched"
+		g.inputArrived, err = watchInput()
+		if err != nil && g.reason == "" { // running a job twice is worse than not restarting a service
+			g.reason = "has a pipe or socket as its input that cannot be watched"
 		}
 	}
 	return g
 }
 
-// writesOwnFile reports whether standard output is a file that would hold the first lines of the program twice, as in confman run web -- pg_dump >dump.
+// stdoutIsOutputFile reports whether standard output is a file that would hold the first lines of the program twice, as in confman run web -- pg_dump >dump.
 // A log is opened for appending, or is that of standard error, too.
-func writesOwnFile() bool {
+func stdoutIsOutputFile() bool {
 	out, err := os.Stdout.Stat()
 	if err != nil || !out.Mode().IsRegular() || isAppended(os.Stdout) {
 		return false
@@ -746,27 +746,27 @@ func writesOwnFile() bool {
 	return err != nil || !os.SameFile(out, log)
 }
 
-// look looks at the program again.
-func (g *guess) look() {
-	if g == nil || g.why != "" {
+// check looks at the program again.
+func (g *jobDetector) check() {
+	if g == nil || g.reason != "" {
 		return
 	}
-	if g.begin >= 0 {
+	if g.stdinOffset >= 0 {
 		now, err := os.Stdin.Seek(0, io.SeekCurrent)
-		if err == nil && now != g.begin {
-			g.why = "reads a file"
+		if err == nil && now != g.stdinOffset {
+			g.reason = "reads a file"
 		}
 	}
-	if g.inputCame != nil && g.inputCame() {
-		g.why = "reads its input"
+	if g.inputArrived != nil && g.inputArrived() {
+		g.reason = "reads its input"
 	}
 	if isTerminalTaken() {
-		g.why = "uses the terminal"
+		g.reason = "uses the terminal"
 	}
 }
 
 // isJob reports whether the program must not be started again.
-func (g *guess) isJob() bool { return g != nil && g.why != "" }
+func (g *jobDetector) isJob() bool { return g != nil && g.reason != "" }
 
 // What confman run tells the nodes: how its program stands with the settings of each namespace. Requests that wait for a change say it.
 
@@ -774,11 +774,11 @@ func (g *guess) isJob() bool { return g != nil && g.why != "" }
 func nameHere(command string) string {
 	host, _ := os.Hostname()
 	host, _, _ = strings.Cut(host, ".")
-	return oneLine(filepath.Base(command), 60) + "@" + oneLine(cmp.Or(host, "unknown"), 60)
+	return singleLine(filepath.Base(command), 60) + "@" + singleLine(cmp.Or(host, "unknown"), 60)
 }
 
-// oneLine makes of a text what a node takes: at most n bytes, and no control characters.
-func oneLine(text string, n int) string {
+// singleLine makes of a text what a node takes: at most n bytes, and no control characters.
+func singleLine(text string, n int) string {
 	return truncate(strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
 			return ' '
@@ -787,24 +787,24 @@ func oneLine(text string, n int) string {
 	}, text), n)
 }
 
-// report has the next requests say how the program stands now.
-func (p *supervisor) report() {
+// publishReports has the next requests say how the program stands now.
+func (p *supervisor) publishReports() {
 	s := programReport{ID: p.id, Name: nameHere(p.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
 	until := func(t time.Time) *time.Time {
 		t = t.UTC().Truncate(time.Millisecond)
 		return &t
 	}
 	switch {
-	case p.guess.isJob():
+	case p.detector.isJob():
 		s.State = stateNextStart
-	case p.phase == restarting:
+	case p.phase == phaseRestarting:
 		s.State = stateStarting
-	case p.due != nil:
-		s.State, s.Until = stateWaiting, until(p.expected)
+	case p.updateTimer != nil:
+		s.State, s.Until = stateWaiting, until(p.updateAt)
 	case p.failure != "":
-		s.State, s.Reason = stateFailed, oneLine(p.failure, 200)
-	case p.trialEnd != nil:
-		s.State, s.Until = stateStarting, until(p.provenAt)
+		s.State, s.Reason = stateFailed, singleLine(p.failure, 200)
+	case p.probationTimer != nil:
+		s.State, s.Until = stateStarting, until(p.probationEnd)
 	case p.child == nil:
 		s.State = stateStarting
 	default:
@@ -818,22 +818,22 @@ func (p *supervisor) report() {
 
 	var all []programReport
 	for i := range p.namespaces {
-		s.Revision, s.Seen = p.current[i].revision(), p.newest[i].revision()
+		s.Revision, s.Seen = p.current[i].revision(), p.latest[i].revision()
 		all = append(all, s)
 	}
 	p.reports.Store(&all)
 	isNews := s.State == stateFailed || s.State == stateNextStart // nobody has to wait for either
 	if isNews && isNewState {
 		own := *p.client
-		go own.tell(context.Background(), p.namespaces, slices.Clone(p.newest), all)
+		go own.sendReports(context.Background(), p.namespaces, slices.Clone(p.latest), all)
 	}
 }
 
-// tell tells the nodes at once how a program stands. The requests that wait already may do so for a while yet.
-func (c *apiClient) tell(ctx context.Context, namespaces references, now layers, all []programReport) {
+// sendReports tells the nodes at once how a program stands. The requests that wait already may do so for a while yet.
+func (c *apiClient) sendReports(ctx context.Context, namespaces references, now layers, all []programReport) {
 	for i, ref := range namespaces {
 		if !ref.isPast() {
-			c.nextLayer(ctx, ref, now[i], all[i], time.Millisecond) // if this fails, the next long poll reports it
+			c.pollLayer(ctx, ref, now[i], all[i], time.Millisecond) // if this fails, the next long poll reports it
 		}
 	}
 }
@@ -860,9 +860,9 @@ func (s programReport) header() string {
 	return b.String()
 }
 
-// wait is how long a request may wait that says this: until the program stands in another way. It is no longer than trialTime, so that a program counts as
+// pollTimeout is how long a request may wait that says this: until the program stands in another way. It is no longer than probationPeriod, so that a program counts as
 // running in time, whenever it has started meanwhile. What is news is told at once, see report.
-func (s programReport) wait() time.Duration {
+func (s programReport) pollTimeout() time.Duration {
 	if s.Until == nil {
 		return longPollWait
 	}

@@ -22,20 +22,20 @@ import (
 
 // A layer is the settings of one namespace, as a program gets them: NAME=VALUE.
 type layer struct {
-	Values map[string]string `json:"values"` // as they are stored: secrets are sealed
-	ETag   string            `json:"etag"`   // empty if the namespace was removed
-	At     time.Time         `json:"at"`     // when a node said so
-	ns     string            // whose settings these are, if a node has answered them now
-	notes  []string          // about keys that are no variables
-	opened map[string]string // what a program gets of them, see open
+	Values    map[string]string `json:"values"` // as they are stored: secrets are sealed
+	ETag      string            `json:"etag"`   // empty if the namespace was removed
+	At        time.Time         `json:"at"`     // when a node said so
+	ns        string            // whose settings these are, if a node has answered them now
+	notes     []string          // about keys that are no variables
+	decrypted map[string]string // what a program gets of them, see open
 }
 
 // layers are the settings of several namespaces. Later ones win.
 type layers []layer
 
-// firstLayers returns the settings of all namespaces. If no node responds for a while, it returns
+// initialLayers returns the settings of all namespaces. If no node responds for a while, it returns
 // this user's cached settings.
-func (c *apiClient) firstLayers(ctx context.Context, namespaces references) (s layers, err error) {
+func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (s layers, err error) {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
 	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
@@ -43,16 +43,16 @@ func (c *apiClient) firstLayers(ctx context.Context, namespaces references) (s l
 		return err
 	})
 	if isUnreachable(err) {
-		return c.lastLayers(namespaces, err)
+		return c.fallbackLayers(namespaces, err)
 	}
 	if err != nil { // in particular, a rejected API key must not fall back to the cache
 		return nil, err
 	}
-	if err := c.keepLayers(namespaces, s); err != nil {
+	if err := c.writeCache(namespaces, s); err != nil {
 		warnf("the settings are not kept for a start without a node: %v", err)
 	}
 	for i := range s {
-		s[i] = s[i].open()
+		s[i] = s[i].decrypt()
 	}
 	return s, nil
 }
@@ -60,7 +60,7 @@ func (c *apiClient) firstLayers(ctx context.Context, namespaces references) (s l
 // layersOf asks for the settings of all namespaces.
 func (c *apiClient) layersOf(ctx context.Context, namespaces references, level consistency) (s layers, err error) {
 	for _, ref := range namespaces {
-		l, err := c.layerOf(ctx, ref, level)
+		l, err := c.fetchLayer(ctx, ref, level)
 		if errors.Is(err, errForbidden) {
 			return nil, fmt.Errorf("%s: %w", ref, err)
 		}
@@ -73,8 +73,8 @@ func (c *apiClient) layersOf(ctx context.Context, namespaces references, level c
 	return s, nil
 }
 
-// layerOf returns the settings that a namespace has now.
-func (c *apiClient) layerOf(ctx context.Context, ref reference, level consistency) (layer, error) {
+// fetchLayer returns the settings that a namespace has now.
+func (c *apiClient) fetchLayer(ctx context.Context, ref reference, level consistency) (layer, error) {
 	s, err := c.readLayer(ctx, ref, level, nil)
 	if !isNotFound(err) || ref.isPast() {
 		return s, err
@@ -99,14 +99,14 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 		return layer{}, fmt.Errorf("the settings of %s: %w", ref, err)
 	}
 	if data.isMap { // lines already have the names of variables
-		l.Values, l.notes, err = variablesOf(ref, l.Values)
+		l.Values, l.notes, err = settingsToEnv(ref, l.Values)
 	}
 	return l, err
 }
 
-// variablesOf converts settings to environment variables. Each key appears under its name, and also
+// settingsToEnv converts settings to environment variables. Each key appears under its name, and also
 // in its own spelling if that is a valid variable, such as http_proxy beside HTTP_PROXY.
-func variablesOf(ref reference, values map[string]string) (variables map[string]string, notes []string, err error) {
+func settingsToEnv(ref reference, values map[string]string) (variables map[string]string, notes []string, err error) {
 	names := newKeySet(maps.Keys(values)).names
 	if err := names.check(); err != nil {
 		return nil, nil, errors.New(asProblem(err).detail)
@@ -114,7 +114,7 @@ func variablesOf(ref reference, values map[string]string) (variables map[string]
 
 	variables = map[string]string{}
 	for name, key := range names.keys {
-		if isOfUser(name) && key != name {
+		if isProtectedVariable(name) && key != name {
 			notes = append(notes, fmt.Sprintf("%s: the key %s does not replace %s, which programs need; a key that is called %s does", ref, key, name, name))
 			continue
 		}
@@ -128,15 +128,15 @@ func variablesOf(ref reference, values map[string]string) (variables map[string]
 	return variables, notes, nil
 }
 
-// isOfUser reports whether a variable says where a program and its user are. Without the right one hardly any program runs.
-func isOfUser(name string) bool {
+// isProtectedVariable reports whether a variable says where a program and its user are. Without the right one hardly any program runs.
+func isProtectedVariable(name string) bool {
 	names := slices.Concat(ofSystem, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
 	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name)
 }
 
-// open opens the secrets, as far as this user can, for a program. It does not get AGE_RECIPIENTS, so that a new recipient restarts none.
-func (l layer) open() layer {
-	l.opened = map[string]string{}
+// decrypt opens the secrets, as far as this user can, for a program. It does not get AGE_RECIPIENTS, so that a new recipient restarts none.
+func (l layer) decrypt() layer {
+	l.decrypted = map[string]string{}
 	for name, value := range l.Values {
 		if isEncrypted(value) {
 			if text, err := decryptSecret(value); err == nil { // check says why not
@@ -144,15 +144,15 @@ func (l layer) open() layer {
 			}
 		}
 		if name != recipientsKey {
-			l.opened[name] = value
+			l.decrypted[name] = value
 		}
 	}
 	return l
 }
 
-// watch calls f with the settings of a namespace each time they change from s. Meanwhile it tells the nodes how the program stands that has them, and with
+// watchLayer calls f with the settings of a namespace each time they change from s. Meanwhile it tells the nodes how the program stands that has them, and with
 // say whoever has started it what is wrong.
-func (c *apiClient) watch(ctx context.Context, ref reference, s layer, stands func() programReport, say func(format string, args ...any), f func(layer)) {
+func (c *apiClient) watchLayer(ctx context.Context, ref reference, s layer, stands func() programReport, say func(format string, args ...any), f func(layer)) {
 	reconnect := retryPolicy{
 		pause:      time.Second,
 		warn:       func(err error) { say("%s: %v; the program goes on with the settings that it has", ref, err) },
@@ -161,12 +161,12 @@ func (c *apiClient) watch(ctx context.Context, ref reference, s layer, stands fu
 	for {
 		pause := time.After(time.Second) // poll at most once a second
 		now := stands()
-		next, err := c.nextLayer(ctx, ref, s, now, now.wait())
+		next, err := c.pollLayer(ctx, ref, s, now, now.pollTimeout())
 		if err != nil { // not reported, because Ctrl-Z may have suspended this process
 			time.Sleep(time.Second)
 			reconnect.do(ctx, func() error {
 				// The server may have been replaced, so the old ETag means nothing.
-				next, err = c.layerOf(ctx, ref, linearizable)
+				next, err = c.fetchLayer(ctx, ref, linearizable)
 				return err
 			})
 		}
@@ -175,34 +175,34 @@ func (c *apiClient) watch(ctx context.Context, ref reference, s layer, stands fu
 			for _, note := range s.notes {
 				say("%s", note)
 			}
-			if err := c.keepLayers(references{ref}, layers{s}); err != nil {
+			if err := c.writeCache(references{ref}, layers{s}); err != nil {
 				say("the settings are not kept for a start without a node: %v", err)
 			}
-			f(s.open())
+			f(s.decrypt())
 		}
 		<-pause
 	}
 }
 
-// nextLayer waits until a namespace has other settings than old. If nothing changes for a while it returns old. It says how the program stands now.
-func (c *apiClient) nextLayer(ctx context.Context, ref reference, old layer, now programReport, wait time.Duration) (layer, error) {
+// pollLayer waits until a namespace has other settings than old. If nothing changes for a while it returns old. It says how the program stands now.
+func (c *apiClient) pollLayer(ctx context.Context, ref reference, old layer, now programReport, wait time.Duration) (layer, error) {
 	s, err := c.readLayer(ctx, ref, anyReplica, &longPoll{etag: old.ETag, wait: wait, report: now})
 	isStillDeleted := isNotFound(err) && old.ETag == ""
 	if err == errUnchanged || isStillDeleted {
 		return old, nil
 	}
 	if isNotFound(err) {
-		return c.layerOf(ctx, ref, linearizable)
+		return c.fetchLayer(ctx, ref, linearizable)
 	}
 	return s, err
 }
 
-// variables returns the settings as environment variables.
-func (s layers) variables() map[string]string {
+// env returns the settings as environment variables.
+func (s layers) env() map[string]string {
 	all := map[string]string{}
 	for _, l := range s {
-		if l.opened != nil {
-			maps.Copy(all, l.opened)
+		if l.decrypted != nil {
+			maps.Copy(all, l.decrypted)
 		} else {
 			maps.Copy(all, l.Values)
 		}
@@ -210,9 +210,9 @@ func (s layers) variables() map[string]string {
 	return all
 }
 
-// check returns why no program can be given these settings.
-func (s layers) check() error {
-	variables := s.variables()
+// validate returns why no program can be given these settings.
+func (s layers) validate() error {
+	variables := s.env()
 	if len(variables) == 0 {
 		return errors.New("there are no settings at all, and a program is not started without any; confman set makes the first one")
 	}
@@ -221,7 +221,7 @@ func (s layers) check() error {
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		value := variables[name]
 		if isEncrypted(value) {
-			return s.whySealed(variables)
+			return s.decryptionError(variables)
 		}
 		size := len(name) + len(value)
 		total += size + 10
@@ -243,8 +243,8 @@ func (s layers) check() error {
 	return nil
 }
 
-// whySealed says which secrets could not be opened, and why.
-func (s layers) whySealed(variables map[string]string) error {
+// decryptionError says which secrets could not be opened, and why.
+func (s layers) decryptionError(variables map[string]string) error {
 	closed := decryptErrors{}
 	for name, value := range variables {
 		if !isEncrypted(value) {
@@ -270,8 +270,8 @@ func (s layers) last(name string) int {
 	return 0
 }
 
-// since says what has changed from an earlier layers: web@35 (LOG_LEVEL, PORT).
-func (s layers) since(earlier layers, namespaces references) string {
+// describeChange says what has changed from an earlier layers: web@35 (LOG_LEVEL, PORT).
+func (s layers) describeChange(earlier layers, namespaces references) string {
 	var changes []string
 	for i, ns := range namespaces {
 		switch s[i].ETag {
@@ -282,7 +282,7 @@ func (s layers) since(earlier layers, namespaces references) string {
 			changes = append(changes, fmt.Sprintf("%s@%d", ns, s[i].revision()))
 		}
 	}
-	names := changedNames(earlier.variables(), s.variables())
+	names := changedNames(earlier.env(), s.env())
 	return fmt.Sprintf("%s (%s)", strings.Join(changes, ", "), truncate(strings.Join(names, ", "), 200))
 }
 
@@ -306,9 +306,9 @@ func changedNames(before, now map[string]string) (names []string) {
 // The last settings of this user's programs on this machine, so that a program starts without a server, and a service gets back what it had. Only the user
 // can read them, and secrets in them are sealed.
 
-// lastLayers returns the settings that are kept for a start without a node. unreached says why they are needed.
-func (c *apiClient) lastLayers(namespaces references, unreached error) (layers, error) {
-	s, err := c.keptLayers(namespaces)
+// fallbackLayers returns the settings that are kept for a start without a node. unreached says why they are needed.
+func (c *apiClient) fallbackLayers(namespaces references, unreached error) (layers, error) {
+	s, err := c.readCache(namespaces)
 	if err != nil {
 		return nil, fmt.Errorf("%w; no earlier settings of %s are kept here, so the program is not started", unreached, namespaces)
 	}
@@ -318,12 +318,12 @@ func (c *apiClient) lastLayers(namespaces references, unreached error) (layers, 
 			oldest = l.At
 		}
 	}
-	warnf("%v; the program starts with the settings from %s", unreached, ago(time.Since(oldest)))
+	warnf("%v; the program starts with the settings from %s", unreached, formatAge(time.Since(oldest)))
 	return s, nil
 }
 
-// ago says how long ago something was.
-func ago(d time.Duration) string {
+// formatAge says how long ago something was.
+func formatAge(d time.Duration) string {
 	switch {
 	case d < time.Minute:
 		return fmt.Sprintf("%d s ago", max(int(d.Seconds()), 0))
@@ -335,16 +335,16 @@ func ago(d time.Duration) string {
 	return fmt.Sprintf("%d days ago", int(d.Hours()/24))
 }
 
-// keptLayers returns the last settings that any program had, or one with whose words.
-func (c *apiClient) keptLayers(namespaces references, whose ...string) (s layers, err error) {
+// readCache returns the last settings that any program had, or one with whose words.
+func (c *apiClient) readCache(namespaces references, whose ...string) (s layers, err error) {
 	for _, ns := range namespaces {
-		name, err := c.keptIn(ns.String(), whose...)
+		name, err := c.cachePath(ns.String(), whose...)
 		if err != nil {
 			return nil, err
 		}
 		b, err := os.ReadFile(name)
 		if errors.Is(err, fs.ErrNotExist) && len(whose) == 0 {
-			b, err = os.ReadFile(c.keptByKey(ns.String()))
+			b, err = os.ReadFile(c.legacyCachePath(ns.String()))
 		}
 		if err != nil {
 			return nil, err
@@ -353,19 +353,19 @@ func (c *apiClient) keptLayers(namespaces references, whose ...string) (s layers
 		if err := json.Unmarshal(b, &l); err != nil {
 			return nil, err
 		}
-		s = append(s, l.open())
+		s = append(s, l.decrypt())
 	}
 	return s, nil
 }
 
-// keepLayers stores what keptLayers returns.
-func (c *apiClient) keepLayers(namespaces references, s layers, whose ...string) error {
+// writeCache stores what readCache returns.
+func (c *apiClient) writeCache(namespaces references, s layers, whose ...string) error {
 	for i, ns := range namespaces {
 		b, err := json.Marshal(s[i])
 		if err != nil {
 			return err
 		}
-		name, err := c.keptIn(ns.String(), whose...)
+		name, err := c.cachePath(ns.String(), whose...)
 		if err != nil {
 			return err
 		}
@@ -383,30 +383,30 @@ func (c *apiClient) keepLayers(namespaces references, s layers, whose ...string)
 	return nil
 }
 
-// forget removes what was kept for a program that has done its work. It is no service, and must not be repeated with earlier settings.
-func (c *apiClient) forget(namespaces references, whose ...string) {
+// evictCache removes what was kept for a program that has done its work. It is no service, and must not be repeated with earlier settings.
+func (c *apiClient) evictCache(namespaces references, whose ...string) {
 	for _, ns := range namespaces {
-		name, err := c.keptIn(ns.String(), whose...)
+		name, err := c.cachePath(ns.String(), whose...)
 		if err == nil {
 			os.Remove(name)
 		}
 	}
 }
 
-// keptIn is the file of the last settings of a namespace: of those that any program had, or one with whose words. The API key does not matter, because it
+// cachePath is the file of the last settings of a namespace: of those that any program had, or one with whose words. The API key does not matter, because it
 // may change every hour.
-func (c *apiClient) keptIn(ns string, whose ...string) (string, error) {
+func (c *apiClient) cachePath(ns string, whose ...string) (string, error) {
 	dir, err := os.UserCacheDir()
-	return filepath.Join(dir, "confman", keptName(ns, append([]string{c.clusterKey}, whose...))), err
+	return filepath.Join(dir, "confman", cacheFileName(ns, append([]string{c.clusterKey}, whose...))), err
 }
 
-// keptByKey is the file in which a confman that was installed earlier has kept the last settings.
-func (c *apiClient) keptByKey(ns string) string {
+// legacyCachePath is the file in which a confman that was installed earlier has kept the last settings.
+func (c *apiClient) legacyCachePath(ns string) string {
 	dir, _ := os.UserCacheDir()
-	return filepath.Join(dir, "confman", keptName(ns, []string{os.Getenv("CONFMAN_URL") + " " + c.key}))
+	return filepath.Join(dir, "confman", cacheFileName(ns, []string{os.Getenv("CONFMAN_URL") + " " + c.key}))
 }
 
-func keptName(ns string, whose []string) string {
+func cacheFileName(ns string, whose []string) string {
 	sum := sha256.Sum256([]byte(strings.Join(whose, "\x00")))
 	return fmt.Sprintf("%s-%x.json", ns, sum[:8])
 }

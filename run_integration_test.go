@@ -56,7 +56,7 @@ func underSystemd(t *testing.T, script string) string {
 		})
 	})
 
-	boot := bareMachine + `
+	boot := isolatedMachineScript + `
 mount --make-rshared / # or services do not see what is mounted for them
 mount -t cgroup2 none /sys/fs/cgroup
 cp -L "$PROGRAM" /usr/bin/confman
@@ -97,8 +97,8 @@ exec env -i container=test SYSTEMD_UNIT_PATH=/etc/systemd/system:/run/systemd/sy
 func TestRunSystemd(t *testing.T) {
 	t.Parallel()
 	script := `trap 'set +x; tail -n 50 /run/*.log log; systemctl status --no-pager "*.service"' ERR
-` + shopProgram + single
-	for _, b := range blocks(t, "docs/run.md") {
+` + shopProgramScript + singleNodeScript
+	for _, b := range manualBlocks(t, "docs/run.md") {
 		script += b.text
 	}
 	script += `
@@ -188,8 +188,8 @@ diff bare alone
 	}
 }
 
-// TestRunEnds: with a program ends what it has started, also if it ignores SIGTERM. What has a session of its own stays. confman ends as a shell does.
-func TestRunEnds(t *testing.T) {
+// TestRunKillsDescendants: with a program ends what it has started, also if it ignores SIGTERM. What has a session of its own stays. confman ends as a shell does.
+func TestRunKillsDescendants(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	n, ns := c.nodes[0], "run-ends"
@@ -219,9 +219,9 @@ func TestRunEnds(t *testing.T) {
 	const family = `sh -c 'echo $$ >>notes; exec sleep 601' &
 		sh -c 'trap "kill -STOP $0; sleep 3; kill -CONT $0" TERM; echo $$ >>notes; while :; do sleep 1; done' $PPID &
 		setsid sh -c 'echo $$ >>notes; exec sleep 602' & until [ $(wc -l <notes) = 3 ]; do sleep 0.1; done; exit 5`
-	v := s.newService("-kill", "1s", ns, "--", "sh", "-c", "touch notes; "+family)
-	v.ended(5)
-	for i, text := range v.noted() {
+	v := s.startService("-kill", "1s", ns, "--", "sh", "-c", "touch notes; "+family)
+	v.waitForExit(5)
+	for i, text := range v.readNotes() {
 		var pid int
 		fmt.Sscan(text, &pid)
 		eventually(t, waitTimeout, func() error { // who is killed takes a moment to end
@@ -235,28 +235,28 @@ func TestRunEnds(t *testing.T) {
 		})
 	}
 
-	v = s.newService("-kill", "1s", ns, "--", "sh", "-c", `trap "" TERM; echo "$LEVEL" >>notes; while :; do sleep 1; done`)
-	v.awaitNote("1")
+	v = s.startService("-kill", "1s", ns, "--", "sh", "-c", `trap "" TERM; echo "$LEVEL" >>notes; while :; do sleep 1; done`)
+	v.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
-	v.awaitNote("2")
-	v.awaitWord("-kill gives it more time")
+	v.waitForNote("2")
+	v.waitForStderr("-kill gives it more time")
 	v.cmd.Process.Signal(syscall.SIGUSR1) // that ends it
-	v.ended(128 + int(syscall.SIGUSR1))
+	v.waitForExit(128 + int(syscall.SIGUSR1))
 
 	// Who tells confman to end decides how long the program may take, also if it ends for a change already.
 	ended, err := startChild(newCommand([]string{"true"}, nil))
 	if err != nil {
 		t.Fatal(err)
 	}
-	<-ended.ended
-	p := &supervisor{phase: restarting, late: make(chan time.Time), child: ended, systemd: standBeforeSystemd()}
-	if p.handOn(syscall.SIGTERM); p.phase != leaving || p.late != nil {
+	<-ended.exited
+	p := &supervisor{phase: phaseRestarting, killTimer: make(chan time.Time), child: ended, systemd: standBeforeSystemd()}
+	if p.forwardSignal(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
 		t.Errorf("after SIGTERM the program is still to be killed: %+v", p)
 	}
 }
 
-// TestRunFirst: as process 1 of a container, confman collects the orphans.
-func TestRunFirst(t *testing.T) {
+// TestRunAsPID1: as process 1 of a container, confman collects the orphans.
+func TestRunAsPID1(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-first"
@@ -287,8 +287,8 @@ func TestRunFirst(t *testing.T) {
 	}
 }
 
-// die lets the connections that are open pass on only so many more bytes of answers.
-func (r *relay) die(bytes int) {
+// stallAfter lets the connections that are open pass on only so many more bytes of answers.
+func (r *relay) stallAfter(bytes int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range r.left {
@@ -305,14 +305,14 @@ func TestRunDeadConnection(t *testing.T) {
 	var services []*service
 	for _, left := range []int{0, 50} {
 		r := newRelay(t, c.nodes[0])
-		v := newShell(t, adminKey, &node{url: r.url}).newService(ns, "--", "sh", "-c", noting)
-		v.awaitNote("1")
+		v := newShell(t, adminKey, &node{url: r.url}).startService(ns, "--", "sh", "-c", noteScript)
+		v.waitForNote("1")
 		services = append(services, v)
-		r.die(left)
+		r.stallAfter(left)
 	}
 	c.nodes[0].put(t, ns, "LEVEL", "2")
 	for _, v := range services {
-		v.awaitNote("2")
+		v.waitForNote("2")
 	}
 }
 
@@ -326,26 +326,26 @@ func TestRunTerminal(t *testing.T) {
 	ptmx, tty := openTerminal(t)
 	defer ptmx.Close()
 	go io.Copy(io.Discard, ptmx)
-	v := s.prepareService("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noting)
+	v := s.prepareService("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
 	v.cmd.Stdin = tty
 	v.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	v.start()
 	tty.Close()
-	v.awaitNote("1")
+	v.waitForNote("1")
 	ptmx.WriteString("\x03")
-	v.awaitNote("key")
+	v.waitForNote("key")
 	v.cmd.Process.Signal(syscall.SIGUSR1)
-	v.awaitNote("told")
+	v.waitForNote("told")
 	n.put(t, ns, "LEVEL", "2")
-	v.awaitNote("2")
-	v.end(7)
-	if all := strings.Join(v.noted(), " "); all != "1 key told 2" {
+	v.waitForNote("2")
+	v.stop(7)
+	if all := strings.Join(v.readNotes(), " "); all != "1 key told 2" {
 		t.Errorf("the notes are %s", all)
 	}
 }
 
-// TestRunUnnoticed: with confman run in front of them, programs on a terminal do the same as without it, also if a setting changes while they work.
-func TestRunUnnoticed(t *testing.T) {
+// TestRunTransparentOnTerminal: with confman run in front of them, programs on a terminal do the same as without it, also if a setting changes while they work.
+func TestRunTransparentOnTerminal(t *testing.T) {
 	t.Parallel()
 	type stage struct{ note, keys string } // after this note these keys are typed
 	cases := []struct {
@@ -391,18 +391,18 @@ func TestRunUnnoticed(t *testing.T) {
 			s := newShell(t, adminKey, c.nodes...)
 			var results [][]string
 			for _, run := range []string{"", "confman run " + ns + " --"} {
-				w := s.newTypist(run)
+				w := s.newTerminalSession(run)
 				for name, text := range test.files {
 					writeFile(t, filepath.Join(w.dir, name), text)
 				}
-				w.awaitNote("prompt 0")
-				w.keys(test.line + "\n")
+				w.waitForNote("prompt 0")
+				w.typeKeys(test.line + "\n")
 				change := func() {
 					if run == "" || test.isNoJob {
 						return
 					}
 					c.nodes[0].put(t, ns, "LEVEL", "2")
-					s.awaitKept(ns, `"LEVEL":"2"`)
+					s.waitForCache(ns, `"LEVEL":"2"`)
 					time.Sleep(2 * time.Second) // confman run waits for a second whether more changes come
 				}
 				stages, prompts := test.stages, 2
@@ -414,21 +414,21 @@ func TestRunUnnoticed(t *testing.T) {
 						prompts++
 					}
 					if stage.note != "" {
-						w.awaitNote(stage.note)
+						w.waitForNote(stage.note)
 					}
 					if stage.note == "ready" {
 						change()
 					}
-					w.keys(stage.keys)
+					w.typeKeys(stage.keys)
 				}
 				writeFile(t, filepath.Join(w.dir, "gone"), "")
 				eventually(t, waitTimeout, func() error {
-					if n := strings.Count(strings.Join(w.noted(), "\n"), "prompt "); n < prompts {
+					if n := strings.Count(strings.Join(w.readNotes(), "\n"), "prompt "); n < prompts {
 						return fmt.Errorf("there are %d prompts, want %d", n, prompts)
 					}
 					return nil
 				})
-				notes := w.noted()
+				notes := w.readNotes()
 				if last := len(notes) - 1; notes[last] == "prompt 2" { // make was told later than its child
 					notes[last] = "prompt 130"
 				}
@@ -439,8 +439,8 @@ func TestRunUnnoticed(t *testing.T) {
 	}
 }
 
-// awaitKept waits until the settings that confman run keeps of a namespace have a text.
-func (s *shell) awaitKept(ns, text string) {
+// waitForCache waits until the settings that confman run keeps of a namespace have a text.
+func (s *shell) waitForCache(ns, text string) {
 	s.tb.Helper()
 	eventually(s.tb, waitTimeout, func() error {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"-*.json"))
@@ -453,8 +453,8 @@ func (s *shell) awaitKept(ns, text string) {
 	})
 }
 
-// TestRunScripts: in scripts without a terminal, too, programs do the same with confman run in front of them, and those who have started them see the same.
-func TestRunScripts(t *testing.T) {
+// TestRunTransparentInScripts: in scripts without a terminal, too, programs do the same with confman run in front of them, and those who have started them see the same.
+func TestRunTransparentInScripts(t *testing.T) {
 	t.Parallel()
 	const catches = `python3 -c 'import signal, os, sys, time
 signal.signal(signal.SIGINT, lambda *a: (os.system("note told"), os._exit(0)))
@@ -487,7 +487,7 @@ while 1: time.sleep(1)'`
 			t.Parallel()
 			var results [][]string
 			for _, run := range []string{"", "confman run run-scripts --"} {
-				w := &typist{tb: t, dir: t.TempDir()}
+				w := &terminalSession{tb: t, dir: t.TempDir()}
 				writeFile(t, filepath.Join(w.dir, "input"), "1\n")
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
@@ -500,7 +500,7 @@ while 1: time.sleep(1)'`
 				if err != nil || strings.Contains(benignNotes.ReplaceAllString(string(out), ""), "confman:") {
 					t.Errorf("with RUN=%q: %v, %s", run, err, out)
 				}
-				results = append(results, w.noted())
+				results = append(results, w.readNotes())
 			}
 			same(t, "what it does under confman run", results[0], results[1])
 		})
@@ -588,21 +588,21 @@ func TestRunGuess(t *testing.T) {
 			v := s.prepareService(append(test.flags, ns, "--", "sh", "-c", program)...)
 			test.give(t, v.cmd)
 			v.start()
-			v.awaitNote("1")
+			v.waitForNote("1")
 			c.nodes[0].put(t, ns, "LEVEL", "2")
 			if test.why == "" {
-				v.awaitNote("2")
-				if wantsOnce := strings.Contains(v.said(), "wants -once"); wantsOnce != (test.flags == nil) {
-					t.Errorf("after the first change it says %q", v.said())
+				v.waitForNote("2")
+				if wantsOnce := strings.Contains(v.errorOutput(), "wants -once"); wantsOnce != (test.flags == nil) {
+					t.Errorf("after the first change it says %q", v.errorOutput())
 				}
-				v.end(7)
+				v.stop(7)
 				return
 			}
-			v.awaitWord(fmt.Sprintf("%s@%d (LEVEL) has changed, and counts from the next start, because the program %s; with -splay 0s", ns,
+			v.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) has changed, and counts from the next start, because the program %s; with -splay 0s", ns,
 				c.nodes[0].lastEvent(t, ns).Revision, test.why))
 			writeFile(t, filepath.Join(v.cmd.Dir, "gone"), "")
-			v.ended(3)
-			if all := strings.Join(v.noted(), " "); all != "1 end" {
+			v.waitForExit(3)
+			if all := strings.Join(v.readNotes(), " "); all != "1 end" {
 				t.Errorf("the job notes %s", all)
 			}
 		})
@@ -629,12 +629,12 @@ sleep 600 & wait`
 			t.Fatal(err)
 		}
 		own := newShell(t, adminKey, c.nodes[i])
-		replicas = append(replicas, own.newService(ns, "--", script))
+		replicas = append(replicas, own.startService(ns, "--", script))
 	}
-	w := s.newTypist("confman run " + ns)
-	w.keys("$RUN bash --norc\n")
-	s.awaitPrograms(ns, `(?s)(running.*){3}`)
-	s.awaitPrograms(ns, `bash@\S+ .* next-start`)
+	w := s.newTerminalSession("confman run " + ns)
+	w.typeKeys("$RUN bash --norc\n")
+	s.waitForPrograms(ns, `(?s)(running.*){3}`)
+	s.waitForPrograms(ns, `bash@\S+ .* next-start`)
 
 	no := func(printed string) string {
 		if strings.Contains(printed, "[y/N]") {
@@ -661,21 +661,21 @@ sleep 600 & wait`
 	if now := s.mustRun("get", ns, "DB_POOL"); now != "10" {
 		t.Errorf("DB_POOL is %q afterwards", now)
 	}
-	if all := replicas[1].noted(); strings.Join(all, " ") != "10 10" {
+	if all := replicas[1].readNotes(); strings.Join(all, " ") != "10 10" {
 		t.Errorf("the one that failed was started with %q", all)
 	}
 }
 
-// TestRunSignals: confman hands every signal on that a program can use.
-func TestRunSignals(t *testing.T) {
+// TestRunForwardsSignals: confman hands every signal on that a program can use.
+func TestRunForwardsSignals(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-signals"
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, ns, "LEVEL", "1")
-	v := s.newService(ns, "--", "bash", "-c", `for s in HUP INT QUIT TRAP ABRT USR1 USR2 ALRM TERM CONT WINCH IO PWR SYS RTMAX; do trap "echo $s >>notes" $s; done
+	v := s.startService(ns, "--", "bash", "-c", `for s in HUP INT QUIT TRAP ABRT USR1 USR2 ALRM TERM CONT WINCH IO PWR SYS RTMAX; do trap "echo $s >>notes" $s; done
 		mkfifo wait; exec 3<>wait; echo ready >>notes; while :; do read -t 0.1 -u 3; done`)
-	v.awaitNote("ready")
+	v.waitForNote("ready")
 	for name, number := range map[string]syscall.Signal{
 		"HUP": 1, "INT": 2, "QUIT": 3, "TRAP": 5, "ABRT": 6, "USR1": 10, "USR2": 12, "ALRM": 14, "TERM": 15, "CONT": 18, "WINCH": 28, "IO": 29, "PWR": 30, "SYS": 31, "RTMAX": 64,
 	} {
@@ -683,17 +683,17 @@ func TestRunSignals(t *testing.T) {
 			continue
 		}
 		v.cmd.Process.Signal(number)
-		v.awaitNote(name)
+		v.waitForNote(name)
 	}
 	v.cmd.Process.Signal(syscall.SIGTTIN) // it would stop confman, which has no terminal, and nobody would hear of it
 	v.cmd.Process.Signal(syscall.SIGCONT)
-	v.awaitNote("CONT")
-	if slices.Contains(v.noted(), "TTIN") {
+	v.waitForNote("CONT")
+	if slices.Contains(v.readNotes(), "TTIN") {
 		t.Error("a signal that stops processes was handed on")
 	}
 	v.cmd.Process.Signal(syscall.SIGTERM)
-	v.killProgram()
-	v.ended(-1) // by the same signal
+	v.killChild()
+	v.waitForExit(-1) // by the same signal
 }
 
 // TestRunGuessFailedJob checks that a job which reads its input and fails immediately is not run
@@ -714,31 +714,31 @@ func TestRunGuessFailedJob(t *testing.T) {
 	defer input.Close()
 	v.cmd.Stdin = input
 	v.start()
-	v.awaitNote("idle")
+	v.waitForNote("idle")
 	c.nodes[0].put(t, ns, "LEVEL", "2")
-	v.ended(3)
+	v.waitForExit(3)
 }
 
-// TestRunKillJob: a service in the background of a terminal ends when its shell tells it to, also right after a change.
-func TestRunKillJob(t *testing.T) {
+// TestRunKillBackgroundJob: a service in the background of a terminal ends when its shell tells it to, also right after a change.
+func TestRunKillBackgroundJob(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-kill-job"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
-	w := newShell(t, adminKey, c.nodes...).newTypist("confman run " + ns + " --")
-	w.keys("$RUN sh -c 'note level $LEVEL; exec sleep 60' &\n")
-	w.awaitNote("level 1")
+	w := newShell(t, adminKey, c.nodes...).newTerminalSession("confman run " + ns + " --")
+	w.typeKeys("$RUN sh -c 'note level $LEVEL; exec sleep 60' &\n")
+	w.waitForNote("level 1")
 	c.nodes[0].put(t, ns, "LEVEL", "2")
-	w.awaitNote("level 2")
-	w.keys("kill %1; wait %1; note ended $?\n")
-	w.awaitNote("ended 143")
-	if all := strings.Join(w.noted(), " "); strings.Count(all, "level") != 2 || strings.Contains(w.printed(), "settings that it had before") {
+	w.waitForNote("level 2")
+	w.typeKeys("kill %1; wait %1; note ended $?\n")
+	w.waitForNote("ended 143")
+	if all := strings.Join(w.readNotes(), " "); strings.Count(all, "level") != 2 || strings.Contains(w.output(), "settings that it had before") {
 		t.Errorf("the notes are %s", all)
 	}
 }
 
-// shows returns the LEVEL of the web program at an address, or nothing if nobody listens there.
-func shows(addr string) string {
+// fetchLevel returns the LEVEL of the web program at an address, or nothing if nobody listens there.
+func fetchLevel(addr string) string {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	resp, err := client.Get("http://" + addr)
 	if err != nil {
@@ -764,7 +764,7 @@ func TestRunReplicas(t *testing.T) {
 		t.Helper()
 		eventually(t, 10*time.Minute, func() error {
 			for _, addr := range addrs {
-				if now := shows(addr); now != level {
+				if now := fetchLevel(addr); now != level {
 					return fmt.Errorf("the replica at %s shows %q, want %s", addr, now, level)
 				}
 			}
@@ -777,7 +777,7 @@ func TestRunReplicas(t *testing.T) {
 	for range 3 {
 		addr := fmt.Sprintf("127.0.0.1:%d", freePort(t))
 		addrs = append(addrs, addr)
-		replicas = append(replicas, s.newService("-splay", "5s", ns, "--", exe, webProgram, addr))
+		replicas = append(replicas, s.startService("-splay", "5s", ns, "--", exe, webProgram, addr))
 	}
 	become("first", addrs...)
 
@@ -795,7 +795,7 @@ func TestRunReplicas(t *testing.T) {
 			case <-pace.C:
 			}
 			silent++
-			if shows(addrs[i%3]) != "" {
+			if fetchLevel(addrs[i%3]) != "" {
 				silent = 0
 			}
 			if silent == 5 {
@@ -812,7 +812,7 @@ func TestRunReplicas(t *testing.T) {
 		}
 		for _, v := range replicas {
 			eventually(t, 10*time.Minute, func() error {
-				if !strings.Contains(v.said(), "it goes on with the settings that it had before") {
+				if !strings.Contains(v.errorOutput(), "it goes on with the settings that it had before") {
 					return errors.New("a replica has not tried the bad change")
 				}
 				return nil
@@ -832,34 +832,34 @@ func TestRun(t *testing.T) {
 	c.nodes[0].put(t, "base", "LEVEL", "base")
 	c.nodes[0].put(t, "web", "LEVEL", "0")
 
-	v := s.newService("base,web", "--", "sh", "-c", noting)
-	v.awaitNote("0") // the later namespace wins
+	v := s.startService("base,web", "--", "sh", "-c", noteScript)
+	v.waitForNote("0") // the later namespace wins
 	for i := range 10 {
 		c.nodes[i%3].put(t, "web", "LEVEL", fmt.Sprint(i+1))
 	}
-	v.awaitNote("10")
+	v.waitForNote("10")
 	leader := c.leader()
 	leader.kill()
 	c.followers()[0].put(t, "web", "LEVEL", "killed")
-	v.awaitNote("killed")
+	v.waitForNote("killed")
 	for _, n := range c.live() {
 		n.kill()
 	}
 	c.start()
 	c.nodes[0].put(t, "base", "LEVEL", "hidden")
 	c.nodes[1].put(t, "web", "LEVEL", "up")
-	v.awaitNote("up")
-	all := v.noted()
+	v.waitForNote("up")
+	all := v.readNotes()
 	if again := slices.Compact(slices.Clone(all)); len(again) != len(all) {
 		t.Errorf("started for nothing: %q", all)
 	}
-	v.end(7)
+	v.stop(7)
 
-	v = s.newService("web", "-signal", "USR1", "--", "sh", "-c", noting)
-	v.awaitNote("up")
+	v = s.startService("web", "-signal", "USR1", "--", "sh", "-c", noteScript)
+	v.waitForNote("up")
 	c.nodes[0].put(t, "web", "LEVEL", "signalled")
-	v.awaitNote("told")
-	v.end(7)
+	v.waitForNote("told")
+	v.stop(7)
 
 	// A node that is frozen does not use up the time of the others.
 	frozen := c.followers()[0]
@@ -885,10 +885,10 @@ func TestRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0].start()
-	v = s.newService("web", "--", "sh", "-c", noting)
-	v.awaitNote("signalled")
-	v.end(7)
-	if said := v.said(); !strings.Contains(said, "the program starts with the settings from") {
+	v = s.startService("web", "--", "sh", "-c", noteScript)
+	v.waitForNote("signalled")
+	v.stop(7)
+	if said := v.errorOutput(); !strings.Contains(said, "the program starts with the settings from") {
 		t.Errorf("the start without a node that is ready says %q", said)
 	}
 	kept, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*"))
@@ -902,7 +902,7 @@ func TestRun(t *testing.T) {
 	}
 	c.nodes[1].start()
 	c.nodes[2].start()
-	c.ready()
+	c.waitReady()
 	// A key that is refused is an error, although there are settings that were kept for it.
 	c.deleteAPIKey("program")
 	c.waitKeyKnown(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)

@@ -23,18 +23,18 @@ import (
 
 // A service is a program under confman run. It notes what happens to it, a line each.
 type service struct {
-	tb     testing.TB
-	cmd    *exec.Cmd // confman
-	notes  string    // the file of its notes
-	stderr string
+	tb        testing.TB
+	cmd       *exec.Cmd // confman
+	notesFile string    // the file of its notes
+	stderr    string
 }
 
-// noting is a program that notes the LEVEL with which it was started, and the signals USR1. Told to end it ends with status 7. Where LEVEL is
+// noteScript is a program that notes the LEVEL with which it was started, and the signals USR1. Told to end it ends with status 7. Where LEVEL is
 // bad it fails.
-const noting = `trap 'echo told >>notes' USR1; trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; [ "$LEVEL" = bad ] && exit 3; while :; do sleep 600 & wait; done`
+const noteScript = `trap 'echo told >>notes' USR1; trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; [ "$LEVEL" = bad ] && exit 3; while :; do sleep 600 & wait; done`
 
-// newService starts confman run with args, which end with the program. It ends with the test.
-func (s *shell) newService(args ...string) *service {
+// startService starts confman run with args, which end with the program. It ends with the test.
+func (s *shell) startService(args ...string) *service {
 	s.tb.Helper()
 	v := s.prepareService(args...)
 	v.start()
@@ -65,17 +65,17 @@ func (v *service) start() {
 	v.tb.Cleanup(func() {
 		if v.cmd.ProcessState == nil {
 			v.cmd.Process.Signal(syscall.SIGTERM)
-			defer time.AfterFunc(waitTimeout, v.killProgram).Stop()
+			defer time.AfterFunc(waitTimeout, v.killChild).Stop()
 			v.cmd.Wait()
 		}
 		if v.tb.Failed() {
-			v.tb.Logf("%q: %v\nnotes: %q\n%s", v.cmd.Args[1:], v.cmd.ProcessState, v.noted(), v.said())
+			v.tb.Logf("%q: %v\nnotes: %q\n%s", v.cmd.Args[1:], v.cmd.ProcessState, v.readNotes(), v.errorOutput())
 		}
 	})
 }
 
-// killProgram ends the program, which may not hear SIGTERM.
-func (v *service) killProgram() {
+// killChild ends the program, which may not hear SIGTERM.
+func (v *service) killChild() {
 	for _, q := range processes() {
 		if q.parent == v.cmd.Process.Pid {
 			syscall.Kill(q.pid, syscall.SIGKILL)
@@ -83,69 +83,69 @@ func (v *service) killProgram() {
 	}
 }
 
-// noted returns the notes.
-func (v *service) noted() []string {
-	b, _ := os.ReadFile(v.notes)
+// readNotes returns the notes.
+func (v *service) readNotes() []string {
+	b, _ := os.ReadFile(v.notesFile)
 	return strings.Fields(string(b))
 }
 
-// said returns what confman and the program have printed on standard error.
-func (v *service) said() string {
+// errorOutput returns what confman and the program have printed on standard error.
+func (v *service) errorOutput() string {
 	b, _ := os.ReadFile(v.stderr)
 	return string(b)
 }
 
-// awaitNote waits until the last note is the one that is wanted.
-func (v *service) awaitNote(want string) {
+// waitForNote waits until the last note is the one that is wanted.
+func (v *service) waitForNote(want string) {
 	v.tb.Helper()
 	eventually(v.tb, waitTimeout, func() error {
-		all := v.noted()
+		all := v.readNotes()
 		if len(all) == 0 || all[len(all)-1] != want {
-			return fmt.Errorf("the notes are %q, want %s in the end; it says %q", all, want, v.said())
+			return fmt.Errorf("the notes are %q, want %s in the end; it says %q", all, want, v.errorOutput())
 		}
 		return nil
 	})
 }
 
-// awaitWord waits until confman has said something on standard error.
-func (v *service) awaitWord(want string) {
+// waitForStderr waits until confman has said something on standard error.
+func (v *service) waitForStderr(want string) {
 	v.tb.Helper()
 	eventually(v.tb, waitTimeout, func() error {
-		if said := v.said(); !strings.Contains(said, want) {
+		if said := v.errorOutput(); !strings.Contains(said, want) {
 			return fmt.Errorf("confman says %q, want %q", said, want)
 		}
 		return nil
 	})
 }
 
-// end tells confman to end, and waits until it has.
-func (v *service) end(status int) {
+// stop tells confman to end, and waits until it has.
+func (v *service) stop(status int) {
 	v.tb.Helper()
 	v.cmd.Process.Signal(syscall.SIGTERM)
-	v.ended(status)
+	v.waitForExit(status)
 }
 
-// ended waits until confman has ended.
-func (v *service) ended(status int) {
+// waitForExit waits until confman has ended.
+func (v *service) waitForExit(status int) {
 	v.tb.Helper()
 	v.cmd.Wait()
 	if code := v.cmd.ProcessState.ExitCode(); code != status {
-		v.tb.Errorf("confman run has ended with status %d, want %d; it says %q", code, status, v.said())
+		v.tb.Errorf("confman run has ended with status %d, want %d; it says %q", code, status, v.errorOutput())
 	}
 }
 
-// TestRunLayers: a namespace may be empty or removed, but not all of them. One that never was is a mistake.
-func TestRunLayers(t *testing.T) {
+// TestRunEmptyAndDeletedNamespaces: a namespace may be empty or removed, but not all of them. One that never was is a mistake.
+func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	t.Parallel()
 	n := sharedCluster(t).nodes[0]
 	s := newShell(t, adminKey, sharedCluster(t).nodes...)
 	n.put(t, "run-layers-common", "LEVEL", "common")
 	n.put(t, "run-layers-shop", "LEVEL", "shop")
 
-	v := s.newService("run-layers-common,run-layers-shop", "--", "sh", "-c", noting)
-	v.awaitNote("shop")
+	v := s.startService("run-layers-common,run-layers-shop", "--", "sh", "-c", noteScript)
+	v.waitForNote("shop")
 	n.delete(t, "run-layers-shop", "LEVEL")
-	v.awaitNote("common")
+	v.waitForNote("common")
 	if a := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); a.status != http.StatusNoContent {
 		t.Fatalf("the namespace is not removed: %v", a)
 	}
@@ -153,41 +153,41 @@ func TestRunLayers(t *testing.T) {
 		t.Errorf("beside a removed namespace the program has %q", out)
 	}
 	n.put(t, "run-layers-shop", "LEVEL", "again")
-	v.awaitNote("again")
+	v.waitForNote("again")
 	n.delete(t, "run-layers-shop", "LEVEL")
-	v.awaitNote("common")
+	v.waitForNote("common")
 	n.delete(t, "run-layers-common", "LEVEL")
-	v.awaitWord("goes on with the settings that it has")
+	v.waitForStderr("goes on with the settings that it has")
 	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
-	v.end(7)
+	v.stop(7)
 	s.mustFail(1, "there is no namespace run-layers-comon; look at its spelling", "run", "run-layers-comon,run-layers-shop", "--", "true")
 }
 
-// TestRunBack: a program that does not like a change gets back the settings that it had, and the next change is tried again.
-func TestRunBack(t *testing.T) {
+// TestRunRollsBackFailedChange: a program that does not like a change gets back the settings that it had, and the next change is tried again.
+func TestRunRollsBackFailedChange(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n, ns := c.nodes[0], "run-back"
 	s := newShell(t, adminKey, c.nodes...)
 	n.put(t, ns, "LEVEL", "1")
-	v := s.newService(ns, "--", "sh", "-c", noting)
-	v.awaitNote("1")
+	v := s.startService(ns, "--", "sh", "-c", noteScript)
+	v.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
-	v.awaitNote("2")
+	v.waitForNote("2")
 	n.put(t, ns, "LEVEL", "bad")
 	revision := n.lastEvent(t, ns).Revision
-	v.awaitWord(fmt.Sprintf("%s@%d (LEVEL)", ns, revision))
-	v.awaitNote("2")
-	if all := strings.Join(v.noted(), " "); all != "1 2 bad 2" {
+	v.waitForStderr(fmt.Sprintf("%s@%d (LEVEL)", ns, revision))
+	v.waitForNote("2")
+	if all := strings.Join(v.readNotes(), " "); all != "1 2 bad 2" {
 		t.Errorf("started with %s", all)
 	}
 
 	// What no program can be given does not end the one that runs. The line names the setting.
 	n.put(t, ns, "LARGE", strings.Repeat("x", mostVariable))
-	v.awaitWord("LARGE has ")
+	v.waitForStderr("LARGE has ")
 	n.delete(t, ns, "LARGE")
 	n.put(t, ns, "LEVEL", "3")
-	v.awaitNote("3")
+	v.waitForNote("3")
 
 	// Ten seconds later the program is known to live with its settings. So they are there for its next start.
 	eventually(t, waitTimeout, func() error {
@@ -205,31 +205,31 @@ func TestRunBack(t *testing.T) {
 	})
 	n.put(t, ns, "LEVEL", "bad")
 	eventually(t, waitTimeout, func() error {
-		if all := strings.Join(v.noted(), " "); !strings.HasSuffix(all, "3 bad 3") {
+		if all := strings.Join(v.readNotes(), " "); !strings.HasSuffix(all, "3 bad 3") {
 			return fmt.Errorf("started with %s", all)
 		}
 		return nil
 	})
-	v.end(7)
-	v = s.newService(ns, "--", "sh", "-c", noting)
-	v.awaitNote("3")
-	if all := strings.Join(v.noted(), " "); all != "bad 3" {
+	v.stop(7)
+	v = s.startService(ns, "--", "sh", "-c", noteScript)
+	v.waitForNote("3")
+	if all := strings.Join(v.readNotes(), " "); all != "bad 3" {
 		t.Errorf("the next start begins with %s", all)
 	}
-	v.end(7)
+	v.stop(7)
 
 	// Who does not know the signal that tells him to read his settings again is ended by it, and goes on with those from before.
 	n.put(t, ns, "LEVEL", "4")
-	v = s.newService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
-	v.awaitNote("4")
+	v = s.startService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
+	v.waitForNote("4")
 	n.put(t, ns, "LEVEL", "5")
 	eventually(t, waitTimeout, func() error {
-		if all := strings.Join(v.noted(), " "); all != "4 4" {
+		if all := strings.Join(v.readNotes(), " "); all != "4 4" {
 			return fmt.Errorf("started with %s", all)
 		}
 		return nil
 	})
-	v.end(7)
+	v.stop(7)
 
 	n.put(t, ns, "LEVEL", "bad")
 
@@ -239,8 +239,8 @@ func TestRunBack(t *testing.T) {
 	}
 }
 
-// TestRunOnce: with -once confman becomes the program.
-func TestRunOnce(t *testing.T) {
+// TestRunOnceExecs: with -once confman becomes the program.
+func TestRunOnceExecs(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	ns := "run-once"
@@ -303,14 +303,14 @@ func newRelay(tb testing.TB, n *node) *relay {
 			if err != nil {
 				return
 			}
-			r.connect(client, n)
+			r.proxy(client, n)
 		}
 	}()
 	return r
 }
 
-// connect passes on what a client says, and what the node answers.
-func (r *relay) connect(client net.Conn, n *node) {
+// proxy passes on what a client says, and what the node answers.
+func (r *relay) proxy(client net.Conn, n *node) {
 	if !r.isOpen.Load() {
 		r.closed.Add(1)
 		client.Close()
@@ -326,11 +326,11 @@ func (r *relay) connect(client net.Conn, n *node) {
 	number := len(r.left) - 1
 	r.mu.Unlock()
 	go io.Copy(node, client)
-	go r.answer(number, node, client)
+	go r.copyResponses(number, node, client)
 }
 
-// answer passes the answers of a node on.
-func (r *relay) answer(number int, node, client net.Conn) {
+// copyResponses passes the answers of a node on.
+func (r *relay) copyResponses(number int, node, client net.Conn) {
 	b := make([]byte, 4096)
 	for {
 		n, err := node.Read(b)
@@ -346,8 +346,8 @@ func (r *relay) answer(number int, node, client net.Conn) {
 	}
 }
 
-// TestRunTogether: on a machine that starts together with the nodes, a program waits for them, and does not start with the settings of yesterday.
-func TestRunTogether(t *testing.T) {
+// TestRunWaitsForServer: on a machine that starts together with the nodes, a program waits for them, and does not start with the settings of yesterday.
+func TestRunWaitsForServer(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-together"
@@ -358,7 +358,7 @@ func TestRunTogether(t *testing.T) {
 	r.isOpen.Store(false)
 	c.nodes[0].put(t, ns, "LEVEL", "today")
 
-	v := s.newService(ns, "--", "sh", "-c", noting)
+	v := s.startService(ns, "--", "sh", "-c", noteScript)
 	eventually(t, waitTimeout, func() error {
 		if r.closed.Load() == 0 {
 			return errors.New("confman has not looked for the node")
@@ -366,15 +366,15 @@ func TestRunTogether(t *testing.T) {
 		return nil
 	})
 	r.isOpen.Store(true)
-	v.awaitNote("today")
-	v.end(7)
-	if all := v.noted(); len(all) != 1 {
+	v.waitForNote("today")
+	v.stop(7)
+	if all := v.readNotes(); len(all) != 1 {
 		t.Errorf("started with %q", all)
 	}
 }
 
-// TestRunSignIn: behind the sign-in page of a network a program starts with the settings that it had, and those stay kept.
-func TestRunSignIn(t *testing.T) {
+// TestRunBehindCaptivePortal: behind the sign-in page of a network a program starts with the settings that it had, and those stay kept.
+func TestRunBehindCaptivePortal(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "run-sign-in"
 	n.put(t, ns, "LEVEL", "1")
@@ -391,19 +391,19 @@ func TestRunSignIn(t *testing.T) {
 	s := newShell(t, adminKey, &node{url: url})
 	s.mustRun("run", ns, "--", "true")
 	signedIn.Store(false)
-	v := s.newService(ns, "--", "sh", "-c", noting)
-	other := newShell(t, adminKey, &node{url: url}).newService(ns, "--", "sh", "-c", noting)
-	v.awaitNote("1")
-	v.awaitWord("Confman-Node is missing")
-	v.end(7)
+	v := s.startService(ns, "--", "sh", "-c", noteScript)
+	other := newShell(t, adminKey, &node{url: url}).startService(ns, "--", "sh", "-c", noteScript)
+	v.waitForNote("1")
+	v.waitForStderr("Confman-Node is missing")
+	v.stop(7)
 	if kept, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*")); len(kept) != 1 || !strings.Contains(text(t, kept[0]), `"LEVEL":"1"`) {
 		t.Errorf("after the sign-in page there is %q", kept)
 	}
 
 	// Without earlier settings it does not start.
-	other.ended(1)
-	if len(other.noted()) > 0 || !strings.Contains(other.said(), "Confman-Node is missing") {
-		t.Errorf("without earlier settings: %q, %q", other.noted(), other.said())
+	other.waitForExit(1)
+	if len(other.readNotes()) > 0 || !strings.Contains(other.errorOutput(), "Confman-Node is missing") {
+		t.Errorf("without earlier settings: %q, %q", other.readNotes(), other.errorOutput())
 	}
 }
 
@@ -422,8 +422,8 @@ func init() {
 	os.Exit(1)
 }
 
-// TestRunNames: a program gets names as they are spelled, and keeps what it needs of its surroundings unless a key is spelled exactly so.
-func TestRunNames(t *testing.T) {
+// TestRunVariableNames: a program gets names as they are spelled, and keeps what it needs of its surroundings unless a key is spelled exactly so.
+func TestRunVariableNames(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
 	bin := t.TempDir()
@@ -439,9 +439,9 @@ func TestRunNames(t *testing.T) {
 	}
 }
 
-// TestGuessFastReader checks that a child which consumes its input before any other goroutine has
+// TestJobDetectorFastReader checks that a child which consumes its input before any other goroutine has
 // run is still recognized as a job. It replaces standard input, so it must not run in parallel.
-func TestGuessFastReader(t *testing.T) {
+func TestJobDetectorFastReader(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	must := func(t *testing.T, err error) {
 		t.Helper()
@@ -482,15 +482,15 @@ func TestGuessFastReader(t *testing.T) {
 				if when == "before" {
 					send()
 				}
-				g := newGuess()
-				g.why = "" // standard output may be a file
+				g := newJobDetector()
+				g.reason = "" // standard output may be a file
 				if when == "after" {
 					send()
 				}
 				_, err := syscall.Read(0, make([]byte, 1))
 				must(t, err)
-				if g.look(); g.why != "reads its input" {
-					t.Errorf("reason = %q, want the consumed input", g.why)
+				if g.check(); g.reason != "reads its input" {
+					t.Errorf("reason = %q, want the consumed input", g.reason)
 				}
 			})
 		}
@@ -505,8 +505,8 @@ func TestGuessFastReader(t *testing.T) {
 			must(t, syscall.Setfsuid(65534))
 			defer syscall.Setfsuid(0)
 		}
-		if g := newGuess(); !strings.Contains(g.why, "cannot be watched") {
-			t.Errorf("reason = %q, want the unwatched input", g.why)
+		if g := newJobDetector(); !strings.Contains(g.reason, "cannot be watched") {
+			t.Errorf("reason = %q, want the unwatched input", g.reason)
 		}
 	})
 }

@@ -405,19 +405,19 @@ func TestRunSecrets(t *testing.T) {
 	public := s.newAgeKey("age.key")
 	s.mustRun("set", "sealed", "AGE_RECIPIENTS="+public)
 	s.okWithStderr("sealed", "one", "set", "sealed", "-secret", "LEVEL")
-	v := s.newService("sealed", "--", "sh", "-c", noting)
-	v.awaitNote("one")
+	v := s.startService("sealed", "--", "sh", "-c", noteScript)
+	v.waitForNote("one")
 
 	bob := newShell(t, adminKey, sharedCluster(t).leader())
 	s.okWithStderr("reseal", "", "set", "sealed", "AGE_RECIPIENTS="+public+" "+bob.newAgeKey("bob.key"))
 	s.okWithStderr("2 readers", "", "reseal", "sealed")
 	s.okWithStderr("no readers of secrets any more: "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bob.newAgeKey("bob.key"))
 	bob.okWithStderr("1 reader", "two", "set", "sealed", "-secret", "LEVEL")
-	v.awaitWord("LEVEL is a secret that cannot be opened: it is sealed for others")
+	v.waitForStderr("LEVEL is a secret that cannot be opened: it is sealed for others")
 	s.okWithStderr("no readers", "", "set", "sealed", "AGE_RECIPIENTS="+public)
 	s.okWithStderr("1 reader", "three", "set", "sealed", "-secret", "LEVEL")
-	v.awaitNote("three")
-	if notes := v.noted(); len(notes) != 2 {
+	v.waitForNote("three")
+	if notes := v.readNotes(); len(notes) != 2 {
 		t.Errorf("the program was started with %q", notes)
 	}
 
@@ -429,13 +429,13 @@ func TestRunSecrets(t *testing.T) {
 		}
 		return nil
 	})
-	v.end(7)
+	v.stop(7)
 	s.mustRun("set", "sealed", "OTHER=1")
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "lost.key"))
-	v = s.newService("sealed", "--", "sh", "-c", noting)
-	v.awaitWord("LEVEL is a secret that cannot be opened")
-	if strings.Contains(v.said(), "starts with") {
-		t.Errorf("without the private key: %s", v.said())
+	v = s.startService("sealed", "--", "sh", "-c", noteScript)
+	v.waitForStderr("LEVEL is a secret that cannot be opened")
+	if strings.Contains(v.errorOutput(), "starts with") {
+		t.Errorf("without the private key: %s", v.errorOutput())
 	}
 }
 

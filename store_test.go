@@ -29,7 +29,7 @@ import (
 )
 
 // logEntries makes a log entry of each command.
-func (w *writer) logEntries(cmds ...*command) (logs []*raft.Log) {
+func (w *testStore) logEntries(cmds ...*command) (logs []*raft.Log) {
 	w.tb.Helper()
 	for _, c := range cmds {
 		logs = append(logs, w.entry(c))
@@ -38,7 +38,7 @@ func (w *writer) logEntries(cmds ...*command) (logs []*raft.Log) {
 }
 
 // tamper changes the state file behind the program's back.
-func (w *writer) tamper(f func(tx *bbolt.Tx) error) {
+func (w *testStore) tamper(f func(tx *bbolt.Tx) error) {
 	w.tb.Helper()
 	if err := w.st.db.Update(f); err != nil {
 		w.tb.Fatal(err)
@@ -67,15 +67,15 @@ func checkStoresEqual(tb testing.TB, a, b *store) {
 func TestStateFileLayout(t *testing.T) {
 	t.Parallel()
 	const path = "testdata/state.txt"
-	w := newWriter(t, t.TempDir())
-	cmds := []*command{{Op: "describe", NS: "app", Meta: nsMeta{"The shop", "team-a"}}, set("gone", "k", "v"), unset("gone", "k"), {Op: "drop", NS: "gone"}}
+	w := newTestStore(t, t.TempDir())
+	cmds := []*command{{Op: "describe", NS: "app", Meta: nsMeta{"The shop", "team-a"}}, setCommand("gone", "k", "v"), deleteCommand("gone", "k"), {Op: "drop", NS: "gone"}}
 	for i := len(cmds) + 1; i < 256; i++ {
-		cmds = append(cmds, set("other", "k", fmt.Sprint("v", i)))
+		cmds = append(cmds, setCommand("other", "k", fmt.Sprint("v", i)))
 	}
 	w.apply(cmds...)
-	brief := unset("other", "k")
+	brief := deleteCommand("other", "k")
 	brief.RevertsAt = w.now
-	w.apply(w.trimCommand(252), brief, set("billing", "db.url", "postgres://<db>/?a=\u2028&b=\"\x01\""),
+	w.apply(w.trimCommand(252), brief, setCommand("billing", "db.url", "postgres://<db>/?a=\u2028&b=\"\x01\""),
 		&command{Op: "key", KeyName: "ci", NewKey: &apiKey{
 			Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci@test"}, Digest: strings.Repeat("0", 64),
 		}},
@@ -151,7 +151,7 @@ func TestStateFileLayout(t *testing.T) {
 }
 
 // verify checks each record of the store, and the hashes of its trail.
-func (w *writer) verify() {
+func (w *testStore) verify() {
 	w.tb.Helper()
 	if err := w.st.view(func(v *view) error { v.verifyAll(); v.verifyChain(eventID{}); return nil }); err != nil {
 		w.tb.Error(err)
@@ -167,10 +167,10 @@ func abortError(f func()) error {
 // changes nothing, and of a damaged state none is made.
 func TestStoreRestore(t *testing.T) {
 	t.Parallel()
-	from, to := newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
-	from.apply(set("app", "k", "v"), set("other", "k", "v"))
+	from, to := newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
+	from.apply(setCommand("app", "k", "v"), setCommand("other", "k", "v"))
 	snap, then := takeSnapshot(t, from.st), *from.st.applied()
-	to.apply(set("mine", "k", "v"))
+	to.apply(setCommand("mine", "k", "v"))
 	own := *to.st.applied()
 	for name, bad := range map[string]io.Reader{
 		"text": strings.NewReader(strings.Repeat("state", 10_000)), "half": bytes.NewReader(snap[:4096]),
@@ -207,15 +207,15 @@ func TestStoreRestore(t *testing.T) {
 	}
 	<-bell
 	to.index, to.now = from.index, from.now
-	for _, w := range []*writer{from, to} {
-		w.apply(set("app", "k", "later"))
+	for _, w := range []*testStore{from, to} {
+		w.apply(setCommand("app", "k", "later"))
 		w.verify()
 	}
 	checkStoresEqual(t, from.st, to.st)
 	if err := to.st.Close(); err != nil {
 		t.Fatal(err)
 	}
-	checkStoresEqual(t, from.st, newWriter(t, to.st.dir).st)
+	checkStoresEqual(t, from.st, newTestStore(t, to.st.dir).st)
 
 	from.tamper(func(tx *bbolt.Tx) error { return tx.Bucket(bucketAudit).Delete(eventID{Rev: 2}.appendTo(nil)) })
 	lost, err := newFSM(t, from.st, nil).Snapshot()
@@ -231,11 +231,11 @@ func TestStoreRestore(t *testing.T) {
 // TestSlowReaderDoesNotBlockGrowth: a reader who takes its time stops neither writers nor other readers, however much the file grows meanwhile.
 func TestSlowReaderDoesNotBlockGrowth(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	err := w.st.view(func(*view) error {
 		wrote := make(chan error, 1)
 		value := strings.Repeat("x", 1<<20)
-		logs := w.logEntries(set("app", "a", value), set("app", "b", value), set("app", "c", value), set("app", "d", value))
+		logs := w.logEntries(setCommand("app", "a", value), setCommand("app", "b", value), setCommand("app", "c", value), setCommand("app", "d", value))
 		go func() {
 			_, err := w.st.apply(logs)
 			wrote <- errors.Join(err, w.st.view(func(*view) error { return nil }))
@@ -256,7 +256,7 @@ func TestSlowReaderDoesNotBlockGrowth(t *testing.T) {
 // TestLimitedAddressSpace: a node that may use little address space works with smaller maps of its files. If a file needs more than there is, the node says what to
 // raise, and goes on where that is done.
 func TestLimitedAddressSpace(t *testing.T) {
-	if raced {
+	if raceEnabled {
 		t.Skip("the race detector needs all address space")
 	}
 	t.Parallel()
@@ -293,8 +293,8 @@ func TestLimitedAddressSpace(t *testing.T) {
 // that meets it is not applied.
 func TestCorruptRecords(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "k", "v"), set("app", "k", "w"), set("app", "gone", "v"), unset("app", "gone"))
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "v"), setCommand("app", "k", "w"), setCommand("app", "gone", "v"), deleteCommand("app", "gone"))
 	errDone := errors.New("rolled back")
 	for _, bucket := range [][]byte{bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit} {
 		err := w.st.db.Update(func(tx *bbolt.Tx) error {
@@ -334,7 +334,7 @@ func TestCorruptRecords(t *testing.T) {
 		return tx.Bucket(bucketEntries).Put(k, rec)
 	})
 	before := *w.st.applied()
-	if out, err := w.st.apply(w.logEntries(set("app", "other", "v"), set("app", "k", "x"))); !errors.Is(err, errCorrupt) || *w.st.applied() != before {
+	if out, err := w.st.apply(w.logEntries(setCommand("app", "other", "v"), setCommand("app", "k", "x"))); !errors.Is(err, errCorrupt) || *w.st.applied() != before {
 		t.Errorf("a transaction that meets it gives %v, %v, and moves the store from %+v to %+v", out, err, before, *w.st.applied())
 	}
 }
@@ -342,7 +342,7 @@ func TestCorruptRecords(t *testing.T) {
 // TestDeleteAllKeysInOneTx: a transaction that removes every key, of many pages, goes on. bbolt finds no last key there, for ever.
 func TestDeleteAllKeysInOneTx(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
+	w := newTestStore(t, t.TempDir())
 	value, all, none := strings.Repeat("v", 100), &command{Op: "patch", NS: "app"}, &command{Op: "patch", NS: "app"}
 	for i := range 1000 {
 		key := fmt.Sprintf("k%03d", i)
@@ -352,7 +352,7 @@ func TestDeleteAllKeysInOneTx(t *testing.T) {
 	w.apply(all)
 	late := time.AfterFunc(waitTimeout, func() { panic("the transaction does not end") }) // a test that fails would wait for it
 	defer late.Stop()
-	w.apply(none, set("app", "zzz", "v"))
+	w.apply(none, setCommand("app", "zzz", "v"))
 	w.verify()
 }
 
@@ -386,8 +386,8 @@ func TestCorruptReadStopsNode(t *testing.T) {
 	})
 	mustContain(t, n.waitForFailure(t), path)
 	n.start()
-	c.ready()
-	if how := n.opened(); !strings.Contains(how, "damage") {
+	c.waitReady()
+	if how := n.lastOpenLog(); !strings.Contains(how, "damage") {
 		t.Errorf("the next start opens the state %s", how)
 	}
 	if got := n.get(t, "app", "k"); got != was {
@@ -461,8 +461,8 @@ func TestPanicInView(t *testing.T) {
 			return nil
 		}},
 	} {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", strings.Repeat("x", os.Getpagesize()))) // too large to be inlined
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", strings.Repeat("x", os.Getpagesize()))) // too large to be inlined
 		halted := false
 		w.st.halt = func(error) { halted = true }
 		err := w.st.view(tc.read)
@@ -477,9 +477,9 @@ func TestPanicInView(t *testing.T) {
 func TestMissingBucket(t *testing.T) {
 	t.Parallel()
 	for _, bucket := range [][]byte{bucketMeta, bucketEntries, bucketNamespaces, bucketAudit} {
-		w := newWriter(t, t.TempDir())
+		w := newTestStore(t, t.TempDir())
 		w.tamper(func(tx *bbolt.Tx) error { return tx.DeleteBucket(bucket) })
-		if _, err := w.st.apply(w.logEntries(set("app", "k", "v"))); !errors.Is(err, errCorrupt) {
+		if _, err := w.st.apply(w.logEntries(setCommand("app", "k", "v"))); !errors.Is(err, errCorrupt) {
 			t.Errorf("without bucket %s: %v", bucket, err)
 		}
 	}
@@ -576,8 +576,8 @@ func TestOpenStore(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			w := newWriter(t, dir)
-			w.apply(set("app", "k", "v"), set("app", "k", "w"), set("app", "l", "v"), set("app", "k", "x"))
+			w := newTestStore(t, dir)
+			w.apply(setCommand("app", "k", "v"), setCommand("app", "k", "w"), setCommand("app", "l", "v"), setCommand("app", "k", "x"))
 			inUse, err := os.ReadFile(filepath.Join(dir, mark))
 			end := w.st.db.Close // what is left of a process that was killed: the kernel has its pages, and not its locks
 			if m.closed {

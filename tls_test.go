@@ -63,7 +63,7 @@ func TestTLS(t *testing.T) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(chain)
-	c := newCluster(t, 1, addKey(gone, "gone", "reader"), func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
+	c := newCluster(t, 1, withAPIKey(gone, "gone", "reader"), func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
 	n := c.nodes[0]
 	n.url = "https://" + n.api
 	c.start()
@@ -130,7 +130,7 @@ func TestTLS(t *testing.T) {
 		}
 		return nil
 	})
-	c.configure(dropKey("gone"))
+	c.configure(withoutAPIKey("gone"))
 	n.reload()
 	if a, err := do("GET", n.url+"/api/v1/namespaces", gone, ""); err != nil || a.status != http.StatusUnauthorized {
 		t.Errorf("a key that was removed meanwhile is answered %v, %v", a, err)

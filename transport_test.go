@@ -32,7 +32,7 @@ import (
 // says nothing new is answered at once, whatever the loop does.
 func TestHeartbeats(t *testing.T) {
 	t.Parallel()
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	raftTrans := inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
 	to, from := newTransport(t), newTransport(t)
 	guarded := guardTransport(to, nil, n)
@@ -90,9 +90,9 @@ func TestRefusedCalls(t *testing.T) {
 		{[]raft.ServerID{"a", "b"}, 1, true, true}, // its log ends there
 		{[]raft.ServerID{"a", "b"}, 2, true, false},
 	} {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", "v"))
-		n := newReader(w).node
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", "v"))
+		n := newReadOnlyServer(w).node
 		n.disk.free.Store(1 << 40)
 		n.identity.file.Joined = m.joined
 		if at := n.store.applied().index; n.old.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
@@ -138,7 +138,7 @@ func TestVotesAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.set(func() { l.to = ln.Addr().String() })
-	to := newReader(newWriter(t, t.TempDir())).node
+	to := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	to.network = newNetwork("b", ln, nil, slog.New(slog.DiscardHandler))
 	to.network.raftRuns.Store(true)
 	go to.network.accept()
@@ -155,7 +155,7 @@ func TestVotesAfterRestart(t *testing.T) {
 		}
 	}()
 
-	n := newReader(newWriter(t, t.TempDir())).node
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.network = newNetwork("a", nil, func(string) []string { return []string{l.ln.Addr().String()} }, slog.New(slog.DiscardHandler))
 	from := openTransport(n, hclog.NewNullLogger())
 	for range 2 {
@@ -488,8 +488,8 @@ func (c *cluster) keepsSecret(n *node) {
 	c.tb.Helper()
 	cl := c.doc["Cluster"].(map[string]any)
 	was := cl["Secret"]
-	c.configure(plaintext, addKey("cm_test_late_Wn5uYc2", "late", "reader"))
-	if lines := n.reload(); !strings.Contains(lines, notReadAgain) || !strings.Contains(lines, c.config+": Cluster.Secret: missing") {
+	c.configure(plaintext, withAPIKey("cm_test_late_Wn5uYc2", "late", "reader"))
+	if lines := n.reload(); !strings.Contains(lines, logReloadFailed) || !strings.Contains(lines, c.config+": Cluster.Secret: missing") {
 		c.tb.Errorf("%s reads a file without a secret: %s", n.id, lines)
 	}
 	if a, err := do("GET", n.url+"/api/v1/namespaces", "cm_test_late_Wn5uYc2", ""); err != nil || a.status != http.StatusUnauthorized {
@@ -501,7 +501,7 @@ func (c *cluster) keepsSecret(n *node) {
 	if err := askAs(portOf(c.tb, another(n), c.nodes), n.id); err == nil {
 		c.tb.Errorf("%s answers plain text", n.id)
 	}
-	c.configure(dropKey("late"), with("Cluster", "Secret", was))
+	c.configure(withoutAPIKey("late"), withConfig("Cluster", "Secret", was))
 }
 
 // TestFirstSecret gives a running cluster its first secret, which it then keeps.
@@ -514,13 +514,13 @@ func TestFirstSecret(t *testing.T) {
 			t.Errorf("the transport of %s is %q (%v)", n.id, st.Transport, err)
 		}
 	}
-	c.configure(with("Cluster", "Secret", clusterSecret))
+	c.configure(withConfig("Cluster", "Secret", clusterSecret))
 	for _, n := range c.nodes {
 		n.reload()
 	}
-	c.expectedErrors = append(c.expectedErrors, notReadAgain)
+	c.expectedErrors = append(c.expectedErrors, logReloadFailed)
 	for _, n := range c.nodes {
-		eventually(t, waitTimeout, n.ready)
+		eventually(t, waitTimeout, n.checkReady)
 		n.put(t, "app", "k", n.id)
 		c.keepsSecret(n)
 	}

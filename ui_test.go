@@ -405,10 +405,10 @@ func TestConsolePrograms(t *testing.T) {
 	n, ns := c.nodes[0], "console-programs"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes[1])
-	v := s.newService(ns, "--", "sh", "-c", noting)
-	w := s.newTypist("confman run " + ns)
-	w.keys("$RUN bash --norc\n")
-	s.awaitPrograms(ns, `bash@\S+ .* next-start`)
+	v := s.startService(ns, "--", "sh", "-c", noteScript)
+	w := s.newTerminalSession("confman run " + ns)
+	w.typeKeys("$RUN bash --norc\n")
+	s.waitForPrograms(ns, `bash@\S+ .* next-start`)
 
 	p := b.signedIn(n, adminKey, "#/"+ns+"/LEVEL")
 	review := func(level string) {
@@ -424,7 +424,7 @@ func TestConsolePrograms(t *testing.T) {
 	p.click("Save")
 	p.saved()
 	p.sees("1 of 1 programs run with it", "#say")
-	v.awaitNote("2")
+	v.waitForNote("2")
 
 	// The page goes on asking after a question without an answer, and after one to a node that has just started and knows no program yet.
 	review("bad")
@@ -436,7 +436,7 @@ func TestConsolePrograms(t *testing.T) {
 	p.click("Save")
 	p.sees("failed: exit status 3. So change", "#bars")
 	p.sees("2", "pre")
-	v.awaitNote("2")
+	v.waitForNote("2")
 	p.click("Close")
 	p.until(`!document.querySelector('#bars').innerText.includes('failed')`)
 

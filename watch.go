@@ -32,7 +32,7 @@ func (s *server) withLongPoll(subject func(*request) string, read func(*request)
 		if err != nil {
 			return err
 		}
-		leave, err := s.hearProgram(c, cond.None)
+		leave, err := s.registerProgram(c, cond.None)
 		if err != nil {
 			return err
 		}

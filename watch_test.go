@@ -21,9 +21,9 @@ import (
 func TestLongPollMaxWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", "v"))
-		s := newReader(w)
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(w)
 		s.cfg.Limits.MaxWait = "55s"
 		now := time.Now()
 		s.node.readIndex.since.Store(&now)
@@ -52,9 +52,9 @@ func TestLongPollMaxWait(t *testing.T) {
 func TestLongPollClientDisconnect(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", "v"))
-		s := newReader(w)
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(w)
 		now := time.Now()
 		s.node.readIndex.since.Store(&now)
 		clients := map[string]*fakeClient{
@@ -88,7 +88,7 @@ func TestLongPoll(t *testing.T) {
 	const all, db = "/api/v1/config/app", "/api/v1/config/app?prefix=db/"
 	k := keyPath("app", "k")
 	synctest.Test(t, func(t *testing.T) {
-		var w *writer
+		var w *testStore
 		var s *server
 		for _, m := range []struct {
 			name, path string
@@ -99,36 +99,36 @@ func TestLongPoll(t *testing.T) {
 			holds      string // what the answer's body holds
 		}{
 			{"a key", k, true,
-				[]*command{set("app", "k2", "v"), set("app2", "k", "v"), set("app", "a", "v"), unset("app", "a"), describe("app", "text"), set("app", "k", "old")},
-				[]*command{set("app", "k", "new")}, 200, `"value":"new"`},
+				[]*command{setCommand("app", "k2", "v"), setCommand("app2", "k", "v"), setCommand("app", "a", "v"), deleteCommand("app", "a"), describe("app", "text"), setCommand("app", "k", "old")},
+				[]*command{setCommand("app", "k", "new")}, 200, `"value":"new"`},
 			{"a key, in a patch", k, true, []*command{patchRange("app", 0, 3, "v")},
-				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, set("app", "k", "new").Changes[0]}, CorrelationID: "p"}}, 200, `"value":"new"`},
-			{"a key, deleted", k, true, nil, []*command{unset("app", "k")}, 404, "not-found"},
-			{"a key, deleted and made anew", k, true, nil, []*command{unset("app", "k"), set("app", "k", "anew")}, 200, `"version":1,`},
-			{"a key that is not there", keyPath("app", "missing"), false, []*command{set("app", "missing2", "v"), set("app2", "missing", "v"), unset("app2", "missing")},
-				[]*command{set("app", "missing", "new")}, 200, `"value":"new"`},
-			{"a namespace", all, true, []*command{set("app2", "k", "v"), set("app", "k", "old")}, []*command{set("app", "new", "v")}, 200, `"key":"new"`},
-			{"a namespace, a key deleted", all, true, []*command{unset("app2", "k")}, []*command{unset("app", "db/a")}, 200, `"key":"k"`},
+				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, setCommand("app", "k", "new").Changes[0]}, CorrelationID: "p"}}, 200, `"value":"new"`},
+			{"a key, deleted", k, true, nil, []*command{deleteCommand("app", "k")}, 404, "not-found"},
+			{"a key, deleted and made anew", k, true, nil, []*command{deleteCommand("app", "k"), setCommand("app", "k", "anew")}, 200, `"version":1,`},
+			{"a key that is not there", keyPath("app", "missing"), false, []*command{setCommand("app", "missing2", "v"), setCommand("app2", "missing", "v"), deleteCommand("app2", "missing")},
+				[]*command{setCommand("app", "missing", "new")}, 200, `"value":"new"`},
+			{"a namespace", all, true, []*command{setCommand("app2", "k", "v"), setCommand("app", "k", "old")}, []*command{setCommand("app", "new", "v")}, 200, `"key":"new"`},
+			{"a namespace, a key deleted", all, true, []*command{deleteCommand("app2", "k")}, []*command{deleteCommand("app", "db/a")}, 200, `"key":"k"`},
 			{"a namespace, emptied", all, true, nil, []*command{deleteKeys("app", "db/a", "db/b", "k")}, 200, `"items":[]`},
-			{"a namespace that is not there", "/api/v1/config/none", false, []*command{set("non", "k", "v"), set("nones", "k", "v")},
-				[]*command{set("none", "k", "v")}, 200, `"key":"k"`},
+			{"a namespace that is not there", "/api/v1/config/none", false, []*command{setCommand("non", "k", "v"), setCommand("nones", "k", "v")},
+				[]*command{setCommand("none", "k", "v")}, 200, `"key":"k"`},
 			{"a description", "/api/v1/namespaces/app", true, []*command{describe("app2", "text")}, []*command{describe("app", "new text")}, 200, "new text"},
-			{"names of keys", "/api/v1/namespaces/app/keys", true, []*command{set("app2", "new", "v")}, []*command{set("app", "new", "v")}, 200, `"new"`},
+			{"names of keys", "/api/v1/namespaces/app/keys", true, []*command{setCommand("app2", "new", "v")}, []*command{setCommand("app", "new", "v")}, 200, `"new"`},
 			// Keys outside the prefix are others, although they are of the namespace.
 			{"a prefix", db, true,
-				[]*command{set("app", "db", "v"), set("app", "db.x", "v"), set("app", "dba", "v"), set("app", "d", "v"), unset("app", "d"),
+				[]*command{setCommand("app", "db", "v"), setCommand("app", "db.x", "v"), setCommand("app", "dba", "v"), setCommand("app", "d", "v"), deleteCommand("app", "d"),
 					describe("app", "text"), deleteKeys("app", "k", "db", "dba")},
-				[]*command{set("app", "db/new", "v")}, 200, `"key":"db/new"`},
-			{"a prefix, a key deleted", db, true, []*command{unset("app", "k")}, []*command{unset("app", "db/a")}, 200, `"items":[{"namespace":"app","key":"db/b"`},
+				[]*command{setCommand("app", "db/new", "v")}, 200, `"key":"db/new"`},
+			{"a prefix, a key deleted", db, true, []*command{deleteCommand("app", "k")}, []*command{deleteCommand("app", "db/a")}, 200, `"items":[{"namespace":"app","key":"db/b"`},
 			{"a prefix, emptied", db, true, nil, []*command{deleteKeys("app", "db/a", "db/b")}, 200, `"items":[]`},
-			{"a prefix without keys", "/api/v1/config/app?prefix=none/", true, []*command{set("app", "none", "v")},
-				[]*command{set("app", "none/k", "v")}, 200, `"key":"none/k"`},
-			{"names under a prefix", "/api/v1/namespaces/app/keys?prefix=db/", true, []*command{set("app", "k", "v")},
-				[]*command{unset("app", "db/b")}, 200, `"items":["db/a"]`},
+			{"a prefix without keys", "/api/v1/config/app?prefix=none/", true, []*command{setCommand("app", "none", "v")},
+				[]*command{setCommand("app", "none/k", "v")}, 200, `"key":"none/k"`},
+			{"names under a prefix", "/api/v1/namespaces/app/keys?prefix=db/", true, []*command{setCommand("app", "k", "v")},
+				[]*command{deleteCommand("app", "db/b")}, 200, `"items":["db/a"]`},
 		} {
-			w = newWriter(t, t.TempDir())
-			s = newReader(w)
-			w.apply(set("app", "db/a", "old"), set("app", "db/b", "old"), set("app", "k", "old"), set("app2", "k", "old"))
+			w = newTestStore(t, t.TempDir())
+			s = newReadOnlyServer(w)
+			w.apply(setCommand("app", "db/a", "old"), setCommand("app", "db/b", "old"), setCommand("app", "k", "old"), setCommand("app2", "k", "old"))
 			path := m.path + "?stale"
 			if strings.Contains(m.path, "?") {
 				path = m.path + "&stale"
@@ -160,7 +160,7 @@ func TestLongPoll(t *testing.T) {
 		}
 
 		// What is answered at once, and what waits in vain.
-		w.apply(set("app", "k", "v"), set("app", "other", "v"))
+		w.apply(setCommand("app", "k", "v"), setCommand("app", "other", "v"))
 		tag := func(path string) string { return serveGet(t, s, path+"?stale").header.Get("ETag") }
 		for _, m := range []struct {
 			path    string
@@ -230,7 +230,7 @@ func deleteKeys(ns string, keys ...string) *command {
 // TestWatchOnPartitionedNode: clients that wait at a node which hears nothing new are told so, and can ask another one.
 func TestWatchOnPartitionedNode(t *testing.T) {
 	t.Parallel()
-	c, ways := newLinked(t, nil, with("Cluster", "MaxStaleness", moment.Milliseconds()))
+	c, ways := newLinked(t, nil, withConfig("Cluster", "MaxStaleness", shortWait.Milliseconds()))
 	c.start()
 	n := c.followers()[0]
 	n.put(t, "app", "k", "v")
@@ -257,18 +257,18 @@ func TestWatchOnPartitionedNode(t *testing.T) {
 		t.Errorf("a wait at a node that is cut off: %v", a)
 	}
 	ways.cut(n, false)
-	c.ready()
+	c.waitReady()
 }
 
 // TestLongPollSeesTrimmedDelete: a client that was away while a key under its prefix was deleted is told so, also when the trail does not have the delete any more.
 func TestLongPollSeesTrimmedDelete(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "db/old", "v"), set("app", "db/new", "v"))
-	s := newReader(w)
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "db/old", "v"), setCommand("app", "db/new", "v"))
+	s := newReadOnlyServer(w)
 	const path = "/api/v1/config/app?stale&prefix=db/"
 	tag := serveGet(t, s, path).header.Get("ETag")
-	w.apply(unset("app", "db/old"))
+	w.apply(deleteCommand("app", "db/old"))
 	w.apply(w.trimCommand(w.st.applied().Revision))
 	if a := serveGet(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
 		t.Errorf("%v, %v", a, a.header)
@@ -278,9 +278,9 @@ func TestLongPollSeesTrimmedDelete(t *testing.T) {
 // TestAbandonedWatchesAreReleased: clients that went away while they waited leave nothing behind.
 func TestAbandonedWatchesAreReleased(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("app", "k", "v"))
-	s := newReader(w)
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("app", "k", "v"))
+	s := newReadOnlyServer(w)
 	ts := httptest.NewServer(s)
 	defer ts.Close()
 	places := func(want int) {
@@ -421,10 +421,10 @@ func eventIDs(a *httpResponse) (ids, cursor string) {
 // TestStreamParameters: what a stream begins with and what a filter leaves out.
 func TestStreamParameters(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("a", "1", "v"), set("b", "1", "v"), set("a", "2", "v"), set("a", "1", "w"), set("b", "2", "v"), unset("a", "2"))
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("a", "1", "v"), setCommand("b", "1", "v"), setCommand("a", "2", "v"), setCommand("a", "1", "w"), setCommand("b", "2", "v"), deleteCommand("a", "2"))
 	w.apply(patchRange("a", 7, 10, "v")) // 7-0, 7-1 and 7-2
-	s := newReader(w)
+	s := newReadOnlyServer(w)
 	for _, m := range []struct{ path, id, want string }{
 		{"/api/v1/audit?since=0", "", "1-0 2-0 3-0 4-0 5-0 6-0 7-0 7-1 7-2"},
 		{"/api/v1/audit/a?since=0", "", "1-0 3-0 4-0 6-0 7-0 7-1 7-2"},
@@ -475,11 +475,11 @@ func TestStreamParameters(t *testing.T) {
 // everything.
 func TestAuditLogVisibility(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	w.apply(set("a", "k", "1"), set("ab", "k", "2"), set("b", "k", "3"), set("a", "k", "4"))
+	w := newTestStore(t, t.TempDir())
+	w.apply(setCommand("a", "k", "1"), setCommand("ab", "k", "2"), setCommand("b", "k", "3"), setCommand("a", "k", "4"))
 	key := apiKey{Name: "ci", Digest: fmt.Sprintf("%064x", 1), keyPolicy: keyPolicy{Role: "reader", Principal: "ci"}}
-	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", CorrelationID: "of-a-key"}, set("c", "k", "6"))
-	s := newReader(w)
+	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", CorrelationID: "of-a-key"}, setCommand("c", "k", "6"))
+	s := newReadOnlyServer(w)
 	const readsAll, limited, everyName, other = "cm_test_all_Qm4xZs8vUc1eRt", "cm_test_limited_Qm4xZs8vUc1e", "cm_test_star_Qm4xZs8vUc1eRt", "cm_test_other_Qm4xZs8vUc1eRt"
 	s.auth.setKeys(configKeys(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
 		keyConfig{Key: everyName, Name: "Star", Role: "reader", Namespaces: []string{"*"}}, keyConfig{Key: other, Name: "Other", Role: "reader", Namespaces: []string{"d"}}))
@@ -506,8 +506,8 @@ func TestAuditLogVisibility(t *testing.T) {
 // is so in an empty store, behind an id, and where only others have changed something.
 func TestStreamInitialID(t *testing.T) {
 	t.Parallel()
-	w := newWriter(t, t.TempDir())
-	s := newReader(w)
+	w := newTestStore(t, t.TempDir())
+	s := newReadOnlyServer(w)
 	begin := func(path, last string) string {
 		t.Helper()
 		a := serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", last)
@@ -519,12 +519,12 @@ func TestStreamInitialID(t *testing.T) {
 	}
 
 	id := begin("/api/v1/audit?stale", "")
-	w.apply(set("quiet", "k", "v"))
+	w.apply(setCommand("quiet", "k", "v"))
 	if got, _ := eventIDs(serveGet(t, s, "/api/v1/audit?stale", "Accept", "text/event-stream", "Last-Event-ID", id)); got != "1-0" {
 		t.Errorf("behind %s, of an empty store, comes %q", id, got)
 	}
 
-	w.apply(set("busy", "k", "v"))
+	w.apply(setCommand("busy", "k", "v"))
 	const path = "/api/v1/audit/quiet?stale"
 	for _, m := range []struct{ path, last, want string }{
 		{path, "", "2-0"}, {path, "1-0", "1-0"}, {path + "&since=1", "", "1-0"},
@@ -534,7 +534,7 @@ func TestStreamInitialID(t *testing.T) {
 		}
 	}
 	id = begin(path, "")
-	w.apply(set("quiet", "k", "w"))
+	w.apply(setCommand("quiet", "k", "w"))
 	if got, _ := eventIDs(serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", id)); got != "3-0" {
 		t.Errorf("behind %s comes %q, want 3-0", id, got)
 	}
@@ -544,13 +544,13 @@ func TestStreamInitialID(t *testing.T) {
 func TestStreamKeepAlive(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", "v"))
-		l := startRequest(newReader(w), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", "v"))
+		l := startRequest(newReadOnlyServer(w), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
 		time.Sleep(14 * time.Second)
-		w.apply(set("app", "k", "w"))
+		w.apply(setCommand("app", "k", "w"))
 		time.Sleep(50 * time.Second)
-		w.apply(set("app", "k", "x"))
+		w.apply(setCommand("app", "k", "x"))
 		synctest.Wait()
 		var said []string
 		for part := range strings.SplitSeq(string(l.response().body), "\n\n") {
@@ -576,9 +576,9 @@ func TestStreamKeepAlive(t *testing.T) {
 func TestStreamSlowClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("busy", "k", "v"), set("quiet", "k", "v"))
-		s := newReader(w)
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("busy", "k", "v"), setCommand("quiet", "k", "v"))
+		s := newReadOnlyServer(w)
 		sse := []string{"Accept", "text/event-stream"}
 		busy, stuck, all, quiet := startRequest(s, "/api/v1/audit/busy?stale", sse...), startRequest(s, "/api/v1/audit/busy?stale", sse...),
 			startRequest(s, "/api/v1/audit?stale", sse...), startRequest(s, "/api/v1/audit/quiet?stale", sse...)
@@ -590,7 +590,7 @@ func TestStreamSlowClient(t *testing.T) {
 		value := strings.Repeat("x", 20<<10)
 		var want []string
 		for i := range 100 {
-			w.apply(set("busy", "k", fmt.Sprint(i, value)))
+			w.apply(setCommand("busy", "k", fmt.Sprint(i, value)))
 			want = append(want, fmt.Sprintf("%d-0", i+3))
 		}
 		time.Sleep(20 * time.Second)
@@ -608,9 +608,9 @@ func TestStreamSlowClient(t *testing.T) {
 
 		// Now all events are trimmed that two of them have not got.
 		busy.setReading(false)
-		w.apply(set("busy", "k", "more"))
+		w.apply(setCommand("busy", "k", "more"))
 		time.Sleep(time.Second)
-		w.apply(set("busy", "k", "more and more"), w.trimCommand(w.st.applied().Revision))
+		w.apply(setCommand("busy", "k", "more and more"), w.trimCommand(w.st.applied().Revision))
 		w.apply(w.trimCommand(w.st.applied().Revision))
 		busy.setReading(true)
 		time.Sleep(time.Second)
@@ -627,9 +627,9 @@ func TestStreamSlowClient(t *testing.T) {
 				t.Error("a client that has taken nothing for 40 s has its stream still")
 			}
 		}
-		w.apply(set("busy", "k", "and more"), set("busy", "k", "and on")) // the quiet stream has not looked since
+		w.apply(setCommand("busy", "k", "and more"), setCommand("busy", "k", "and on")) // the quiet stream has not looked since
 		w.apply(w.trimCommand(w.st.applied().Revision))
-		w.apply(set("quiet", "k", "w"))
+		w.apply(setCommand("quiet", "k", "w"))
 		synctest.Wait()
 		if got, _ := eventIDs(quiet.response()); got != fmt.Sprintf("%d-0", w.st.applied().Revision) || quiet.isDone() {
 			t.Errorf("the stream of another namespace has %s", got)
@@ -646,9 +646,9 @@ func TestStreamSlowClient(t *testing.T) {
 func TestWatchLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWriter(t, t.TempDir())
-		w.apply(set("app", "k", "v"))
-		s := newReader(w)
+		w := newTestStore(t, t.TempDir())
+		w.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(w)
 		s.cfg.Limits.MaxStreams, s.cfg.Limits.MaxStreamsPerKey = 3, 2
 		const otherKey = "cm_test_other_Qm4xZs8vUc1eRt"
 		keys := configKeys(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
@@ -703,16 +703,16 @@ func TestWatchLimits(t *testing.T) {
 func TestStreamSurvivesRestore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		leader, follower := newWriter(t, t.TempDir()), newWriter(t, t.TempDir())
-		write := func(from, to int, writers ...*writer) {
+		leader, follower := newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
+		write := func(from, to int, writers ...*testStore) {
 			for i := from; i <= to; i++ {
 				for _, w := range writers {
-					w.apply(set([]string{"app", "other"}[i%2], "k", fmt.Sprint(i)))
+					w.apply(setCommand([]string{"app", "other"}[i%2], "k", fmt.Sprint(i)))
 				}
 			}
 		}
 		write(1, 20, leader, follower)
-		s := newReader(follower)
+		s := newReadOnlyServer(follower)
 		all := startRequest(s, "/api/v1/audit?since=0&stale", "Accept", "text/event-stream")
 		app := startRequest(s, "/api/v1/audit/app?since=9&stale", "Accept", "text/event-stream")
 		synctest.Wait()
