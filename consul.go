@@ -163,12 +163,12 @@ func consulGet(c *request) error {
 
 // A consulQuery is what a GET asks for.
 type consulQuery struct {
-	name      string   // NAMESPACE/KEY. Of a list, all names begin with it.
-	isList    bool     // with ?recurse or ?keys
-	keysOnly  bool     // ?keys
-	separator string   // ?keys shows no more of a name than up to the first one after q.name
-	raw       bool     // ?raw: the value alone
-	level     readForm // staleRead or consistentRead
+	name      string    // NAMESPACE/KEY. Of a list, all names begin with it.
+	isList    bool      // with ?recurse or ?keys
+	keysOnly  bool      // ?keys
+	separator string    // ?keys shows no more of a name than up to the first one after q.name
+	raw       bool      // ?raw: the value alone
+	level     readLevel // staleRead or consistentRead
 
 	index uint64        // X-Consul-Index of an answer that the client has; 0 to be answered at once
 	wait  time.Duration // how long the answer may be held until there is another one

@@ -19,18 +19,18 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// A readForm says how old the answer to a read may be.
-type readForm int
+// A readLevel says how old the answer to a read may be.
+type readLevel int
 
 const (
-	boundedRead    readForm = iota // at most MaxStaleness, when the answer goes out
-	staleRead                      // of any age
-	consistentRead                 // not older than the request
+	boundedRead    readLevel = iota // at most MaxStaleness, when the answer goes out
+	staleRead                       // of any age
+	consistentRead                  // not older than the request
 )
 
 // A freshness says how old the state can be from which a request is answered.
 type freshness struct {
-	level readForm
+	level readLevel
 	asOf  *time.Time // the state has all that was acknowledged before; nil if that is unknown
 }
 
@@ -81,7 +81,7 @@ func (s *server) awaitFreshness(c *request) (freshness, error) {
 }
 
 // awaitConsistency is awaitFreshness for a given form, and says nothing in the answer.
-func (s *server) awaitConsistency(c *request, form readForm) (freshness, error) {
+func (s *server) awaitConsistency(c *request, form readLevel) (freshness, error) {
 	need, err := c.minRevision()
 	if err != nil {
 		return freshness{}, err

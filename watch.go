@@ -141,7 +141,7 @@ func (s *server) withEventStream(list func(*request) error) func(*request) error
 //	data: {"id":"42-0","revision":42,...}
 type eventStream struct {
 	c           *request
-	consistency readForm
+	consistency readLevel
 	filter      *eventFilter
 	last        eventID // the last event that was looked at
 }
