@@ -669,7 +669,7 @@ func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
 	if time.Now().After(c.deadline()) {
 		err = errRequestExpired
 	} else {
-		err = c.s.awaitReadIndex(c, settled) // entries still in the leader's log could affect the write
+		err = c.s.awaitReadIndex(c, withBarrier) // entries still in the leader's log could affect the write
 	}
 	if err != nil {
 		a.updateMu.Unlock()

@@ -506,7 +506,7 @@ func (s *server) revisionParam(c *request, name string, usual uint64) (uint64, e
 // up before and is not in the trail never will be.
 func (s *server) awaitAuditLog(c *request) (freshness, error) {
 	if c.query.Has("consistent") {
-		if err := s.awaitReadIndex(c, settled); err != nil {
+		if err := s.awaitReadIndex(c, withBarrier); err != nil {
 			return freshness{}, err
 		}
 	}

@@ -494,12 +494,12 @@ func (c *request) rateLimited(why string) error {
 
 // clientAddr is the address of the client, as far as it is proved.
 func (c *request) clientAddr() string {
-	peer, isPassedOn := c.r.Context().Value(betweenNodes{}).(*peerConn)
+	peer, isPassedOn := c.r.Context().Value(peerConnKey{}).(*peerConn)
 	if !isPassedOn {
 		return c.s.cfg.clientIP(c.r)
 	}
 	said := c.r.Header[headerSource]
-	if peer.key != "" && len(said) == 1 && net.ParseIP(said[0]) != nil {
+	if peer.peerKey != "" && len(said) == 1 && net.ParseIP(said[0]) != nil {
 		return said[0]
 	}
 	host, _, _ := net.SplitHostPort(peer.raw.RemoteAddr().String())

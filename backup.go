@@ -130,7 +130,7 @@ func (s *server) getBackup(c *request) error {
 // copyState copies the state into a file that ends with the process, and returns it open at its beginning. A
 // client may take hours to read a backup, and pages that are freed during a view cannot be used again.
 func (s *server) copyState() (*os.File, backupHeader, error) {
-	done, err := s.node.disk.roomForCopy()
+	done, err := s.node.disk.reserveCopy()
 	if err != nil {
 		return nil, backupHeader{}, errNoSpace.errorf("%v, or use another node", err)
 	}
@@ -186,7 +186,7 @@ func restoreBackup(cfg *config, stdout io.Writer) error {
 	}
 	defer in.Close()
 	dir := cfg.nodeDir()
-	if err := makeNodeDir(dir); err != nil {
+	if err := createDataDir(dir); err != nil {
 		return err
 	}
 	lock, err := lockDir(dir)
@@ -344,7 +344,7 @@ func writeRaftFiles(cfg *config, db *bbolt.DB, index uint64) error {
 		}
 		all.Servers = append(all.Servers, s)
 	}
-	snaps, err := openSnapshots(d, raftLogger(quiet))
+	snaps, err := openSnapshotStore(d, newRaftLogger(quiet))
 	if err != nil {
 		return err
 	}

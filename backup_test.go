@@ -84,12 +84,12 @@ func TestBackup(t *testing.T) {
 			t.Fatalf("%s %s: %v", method, path, a)
 		}
 	}
-	load := startLoad(c, 4)
-	load.more(50)
+	load := startWorkload(c, 4)
+	load.awaitWrites(50)
 	var all []testBackup
 	for _, n := range c.nodes {
 		all = append(all, n.backup(t, ""))
-		load.more(20)
+		load.awaitWrites(20)
 	}
 	load.check()
 	trail := n.auditLog(t, "")

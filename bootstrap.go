@@ -103,7 +103,7 @@ func (b *bootstrapper) survey() survey {
 
 	// The order of these two counts. A node forms a cluster first and calls its members afterwards. So if a listed node
 	// has called before it is asked, its report shows the cluster.
-	s.contacted = time.Since(time.Unix(0, b.node.network.called.Load())) < moment
+	s.contacted = time.Since(time.Unix(0, b.node.network.lastEarlyDial.Load())) < moment
 	s.statuses = b.node.peers.statuses(b.node.ctx, listed)
 
 	s.graceExpired = time.Since(b.started) > moment
@@ -180,7 +180,7 @@ func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
 	}
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(b.node.id)
-	if err := raft.BootstrapCluster(conf, b.node.logs, b.node.logs, b.node.snaps, nil, all); err != nil {
+	if err := raft.BootstrapCluster(conf, b.node.logs, b.node.logs, b.node.snapshots, nil, all); err != nil {
 		return fmt.Errorf("begin a cluster in %s: %w", b.node.disk.dir, err)
 	}
 	return nil

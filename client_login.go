@@ -48,7 +48,7 @@ func (c *apiClient) selectServer(ctx context.Context) error {
 	given := os.Getenv("CONFMAN_URL")
 	here, hereErr := findLocalServer("data")
 	usual := defaultServerURL
-	if here.dir != "" && isServed(here.dir) {
+	if here.dir != "" && isDirLocked(here.dir) {
 		usual = here.url
 	}
 	named, err := parseServerSpec(cmp.Or(given, usual))
@@ -194,7 +194,7 @@ func findLocalServer(dir string) (local localServer, err error) {
 		return localServer{}, fmt.Errorf("%s does not belong to the user whose API key is beside it; remove it, and start the server again (%v)", address, err)
 	}
 	locks := globIn(dir, "*/lock")
-	runsAsAnother := !isServed(node) && slices.ContainsFunc(locks, func(lock string) bool { return isServed(filepath.Dir(lock)) })
+	runsAsAnother := !isDirLocked(node) && slices.ContainsFunc(locks, func(lock string) bool { return isDirLocked(filepath.Dir(lock)) })
 	hasOtherKeys := len(url) == 0 // its node says so, see retireAdminKey
 	if runsAsAnother || hasOtherKeys {
 		return localServer{}, nil // this was a first try, before the machine got its part in a cluster
@@ -358,7 +358,7 @@ func containsAll(list, words []string) bool {
 func (c *apiClient) configure(l savedLogin) error {
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		if c.localDataDir != "" && !isServed(c.localDataDir) { // another program may have the port now, and must not get the key
+		if c.localDataDir != "" && !isDirLocked(c.localDataDir) { // another program may have the port now, and must not get the key
 			start := programName()
 			if filepath.Dir(c.localDataDir) == serviceDataDir {
 				start = "systemctl start confman"

@@ -94,9 +94,9 @@ func formatTarget(name string, got, target time.Duration) string {
 	return fmt.Sprintf("%-20s %9v  target %v: %s", name, got.Round(10*time.Microsecond), target, verdict)
 }
 
-// TestFormation: nodes that start one after another form one cluster as soon as a majority is there, and all of them take writes. Without a majority
+// TestClusterFormation: nodes that start one after another form one cluster as soon as a majority is there, and all of them take writes. Without a majority
 // nothing is acknowledged, and everybody is told so.
-func TestFormation(t *testing.T) {
+func TestClusterFormation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, fastElections, withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "MaxStaleness", 1000))
 	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
@@ -168,45 +168,45 @@ func TestFormation(t *testing.T) {
 
 // What clients see while nodes fail, and whether it could be true.
 
-// readForms are the forms of a read.
-var readForms = []string{"", "?stale", "?consistent"}
+// readModes are the forms of a read.
+var readModes = []string{"", "?stale", "?consistent"}
 
-// An attempt is a request of a client for one key, and what it was told.
-type attempt struct {
-	node   *node
-	method string
-	form   string // of a read
-	key    string
-	id     string // the correlation id, and the value of a write: no two are alike
-	create bool   // If-None-Match: *
-	match  uint64 // If-Match with this revision, if it is not 0
+// An clientOp is a request of a client for one key, and what it was told.
+type clientOp struct {
+	node    *node
+	method  string
+	query   string // of a read
+	key     string
+	id      string // the correlation id, and the value of a write: no two are alike
+	create  bool   // If-None-Match: *
+	ifMatch uint64 // If-Match with this revision, if it is not 0
 
-	sent, over time.Time
+	start, end time.Time
 	status     int
 	value      string
 	revision   uint64        // of the entry that the answer shows, 0 if it shows none
 	staleness  time.Duration // how much older than the request the answer may be
 }
 
-func (try *attempt) String() string {
+func (try *clientOp) String() string {
 	return fmt.Sprintf("%s %s%s by %s at %s (create %t, match %d): %d, %q of revision %d, at most %v old",
-		try.method, try.key, try.form, try.id, try.node.id, try.create, try.match, try.status, try.value, try.revision, try.staleness)
+		try.method, try.key, try.query, try.id, try.node.id, try.create, try.ifMatch, try.status, try.value, try.revision, try.staleness)
 }
 
-// fits reports whether the attempt could end as it did when the key was as the event now left it. For a write that was made, now is the event of that
+// consistentWith reports whether the attempt could end as it did when the key was as the event now left it. For a write that was made, now is the event of that
 // write, and before is the one before it.
-func (try *attempt) fits(before, now *eventDoc) bool {
-	found := now.revisionOfEntry()
+func (try *clientOp) consistentWith(before, now *eventDoc) bool {
+	found := now.keyRevision()
 	switch try.status {
 	case http.StatusNotFound:
 		return found == 0
 	case http.StatusPreconditionFailed:
-		return try.revision == found && !try.allowedAt(found)
+		return try.revision == found && !try.preconditionHolds(found)
 	}
 	if try.method == "GET" {
 		return found != 0 && try.revision == found && try.value == *now.NewValue
 	}
-	if try.id != now.CorrelationID || !try.allowedAt(before.revisionOfEntry()) {
+	if try.id != now.CorrelationID || !try.preconditionHolds(before.keyRevision()) {
 		return false
 	}
 	if try.method == "DELETE" {
@@ -215,16 +215,16 @@ func (try *attempt) fits(before, now *eventDoc) bool {
 	return try.revision == now.Revision && (try.status == http.StatusCreated) == (before.NewValue == nil)
 }
 
-// allowedAt reports whether the condition of a write holds when its key has this revision, 0 if it is not there.
-func (try *attempt) allowedAt(revision uint64) bool {
+// preconditionHolds reports whether the condition of a write holds when its key has this revision, 0 if it is not there.
+func (try *clientOp) preconditionHolds(revision uint64) bool {
 	if try.create {
 		return revision == 0
 	}
-	return try.match == 0 || try.match == revision
+	return try.ifMatch == 0 || try.ifMatch == revision
 }
 
-// revisionOfEntry is the revision that the key has after the event, 0 if it is not there.
-func (e *eventDoc) revisionOfEntry() uint64 {
+// keyRevision is the revision that the key has after the event, 0 if it is not there.
+func (e *eventDoc) keyRevision() uint64 {
 	if e.NewValue == nil {
 		return 0
 	}
@@ -237,10 +237,10 @@ func (e *eventDoc) isAfter(t time.Time) bool {
 	return err == nil && made.After(t.Add(time.Second))
 }
 
-// impossible returns the attempts that no single copy of the data could have answered, if it was changed as the trail says and asked by one client at a
+// nonLinearizable returns the attempts that no single copy of the data could have answered, if it was changed as the trail says and asked by one client at a
 // time. What somebody has been told is true from then on: whoever asks later must not be told what was true before. A stale answer is that to a question
 // that was asked so much earlier.
-func impossible(all []*attempt, trail []eventDoc) (wrong []*attempt) {
+func nonLinearizable(all []*clientOp, trail []eventDoc) (wrong []*clientOp) {
 	histories := map[string][]*eventDoc{} // by key
 	for i := range trail {
 		key := trail[i].Key
@@ -252,17 +252,17 @@ func impossible(all []*attempt, trail []eventDoc) (wrong []*attempt) {
 
 	type moment struct {
 		time time.Time
-		try  *attempt
+		try  *clientOp
 		over bool
 	}
 	var moments []moment
 	for _, try := range all {
-		moments = append(moments, moment{try.sent.Add(-try.staleness), try, false}, moment{try.over, try, true})
+		moments = append(moments, moment{try.start.Add(-try.staleness), try, false}, moment{try.end, try, true})
 	}
 	slices.SortStableFunc(moments, func(a, b moment) int { return a.time.Compare(b.time) })
 
 	newest := uint64(0) // the newest revision that anybody has been told of
-	known := map[*attempt]uint64{}
+	known := map[*clientOp]uint64{}
 	for _, m := range moments {
 		if !m.over {
 			known[m.try] = newest
@@ -274,10 +274,10 @@ func impossible(all []*attempt, trail []eventDoc) (wrong []*attempt) {
 		}
 		// The first event that was not replaced before the attempt began.
 		i := sort.Search(len(history)-1, func(i int) bool { return history[i+1].Revision > known[m.try] })
-		for i < len(history) && !m.try.fits(history[max(i-1, 0)], history[i]) {
+		for i < len(history) && !m.try.consistentWith(history[max(i-1, 0)], history[i]) {
 			i++
 		}
-		if i == len(history) || history[i].isAfter(m.try.over) {
+		if i == len(history) || history[i].isAfter(m.try.end) {
 			wrong = append(wrong, m.try)
 			continue
 		}
@@ -286,8 +286,8 @@ func impossible(all []*attempt, trail []eventDoc) (wrong []*attempt) {
 	return wrong
 }
 
-// TestImpossible: whatever no single copy could answer is found.
-func TestImpossible(t *testing.T) {
+// TestLinearizabilityChecker: whatever no single copy could answer is found.
+func TestLinearizabilityChecker(t *testing.T) {
 	t.Parallel()
 	a, b := "a", "b"
 	start := time.Now()
@@ -298,11 +298,11 @@ func TestImpossible(t *testing.T) {
 		{Key: "k", Revision: 4, CorrelationID: "a2", NewValue: &a},
 		{Key: "other", Revision: 5, CorrelationID: "d", NewValue: &b},
 	}
-	try := func(sent, over int, method string, status int, value string, revision uint64) *attempt {
-		return &attempt{node: new(node), key: "k", id: value, method: method, value: value, status: status, revision: revision,
-			sent: start.Add(time.Duration(sent) * time.Second), over: start.Add(time.Duration(over) * time.Second)}
+	try := func(sent, over int, method string, status int, value string, revision uint64) *clientOp {
+		return &clientOp{node: new(node), key: "k", id: value, method: method, value: value, status: status, revision: revision,
+			start: start.Add(time.Duration(sent) * time.Second), end: start.Add(time.Duration(over) * time.Second)}
 	}
-	with := func(try *attempt, f func(*attempt)) *attempt {
+	with := func(try *clientOp, f func(*clientOp)) *clientOp {
 		f(try)
 		return try
 	}
@@ -311,34 +311,34 @@ func TestImpossible(t *testing.T) {
 	last := try(20, 21, "PUT", 201, "a2", 4)
 	for _, m := range []struct {
 		name string
-		all  []*attempt
+		all  []*clientOp
 		ok   bool
 	}{
-		{"a read of what was written", []*attempt{put, try(3, 4, "GET", 200, "a", 1)}, true},
-		{"a read of what is not there any more", []*attempt{put, next, try(7, 8, "GET", 200, "a", 1)}, false},
-		{"reads beside a write", []*attempt{put, next, try(4, 5, "GET", 200, "a", 1), try(4, 5, "GET", 200, "b", 2)}, true},
-		{"reads that go back in time", []*attempt{put, try(4, 5, "GET", 200, "b", 2), try(6, 7, "GET", 200, "a", 1)}, false},
-		{"a stale read", []*attempt{put, next, with(try(7, 8, "GET", 200, "a", 1), func(try *attempt) { try.staleness = 2 * time.Second })}, true},
-		{"a read that is staler than it says", []*attempt{put, next, with(try(9, 10, "GET", 200, "a", 1), func(try *attempt) { try.staleness = 2 * time.Second })}, false},
-		{"a read of another value", []*attempt{try(3, 4, "GET", 200, "b", 1)}, false},
-		{"nothing where something is", []*attempt{last, try(22, 23, "GET", 404, "", 0)}, false},
-		{"nothing before the first write", []*attempt{try(0, 1, "GET", 404, "", 0), put}, true},
-		{"nothing between two writes", []*attempt{next, try(12, 13, "GET", 404, "", 0), last}, true},
-		{"nothing, where it was deleted later", []*attempt{next, try(7, 8, "GET", 404, "", 0)}, false},
-		{"a change of another key that is known, and not the one before it", []*attempt{
-			with(try(1, 2, "PUT", 201, "d", 5), func(try *attempt) { try.key = "other" }), try(3, 4, "GET", 404, "", 0)}, false},
-		{"a write that is in no trail", []*attempt{try(1, 2, "PUT", 201, "lost", 1)}, false},
-		{"a write of another revision", []*attempt{try(1, 2, "PUT", 200, "b", 3)}, false},
-		{"a write that took effect before it was sent", []*attempt{next, try(7, 8, "PUT", 201, "a", 1)}, false},
-		{"a key that was there and is called new", []*attempt{try(3, 4, "PUT", 201, "b", 2)}, false},
-		{"a delete", []*attempt{next, try(10, 12, "DELETE", 204, "c", 0)}, true},
-		{"a condition that holds", []*attempt{with(try(3, 6, "PUT", 200, "b", 2), func(try *attempt) { try.match = 1 })}, true},
-		{"a condition that does not hold", []*attempt{with(try(3, 6, "PUT", 200, "b", 2), func(try *attempt) { try.match = 7 })}, false},
-		{"a refusal", []*attempt{with(try(3, 6, "PUT", 412, "x", 2), func(try *attempt) { try.match = 1 })}, true},
-		{"a refusal without a reason", []*attempt{with(try(3, 6, "PUT", 412, "x", 2), func(try *attempt) { try.match = 2 })}, false},
-		{"a new key where one is", []*attempt{with(try(3, 6, "PUT", 200, "b", 2), func(try *attempt) { try.create = true })}, false},
+		{"a read of what was written", []*clientOp{put, try(3, 4, "GET", 200, "a", 1)}, true},
+		{"a read of what is not there any more", []*clientOp{put, next, try(7, 8, "GET", 200, "a", 1)}, false},
+		{"reads beside a write", []*clientOp{put, next, try(4, 5, "GET", 200, "a", 1), try(4, 5, "GET", 200, "b", 2)}, true},
+		{"reads that go back in time", []*clientOp{put, try(4, 5, "GET", 200, "b", 2), try(6, 7, "GET", 200, "a", 1)}, false},
+		{"a stale read", []*clientOp{put, next, with(try(7, 8, "GET", 200, "a", 1), func(try *clientOp) { try.staleness = 2 * time.Second })}, true},
+		{"a read that is staler than it says", []*clientOp{put, next, with(try(9, 10, "GET", 200, "a", 1), func(try *clientOp) { try.staleness = 2 * time.Second })}, false},
+		{"a read of another value", []*clientOp{try(3, 4, "GET", 200, "b", 1)}, false},
+		{"nothing where something is", []*clientOp{last, try(22, 23, "GET", 404, "", 0)}, false},
+		{"nothing before the first write", []*clientOp{try(0, 1, "GET", 404, "", 0), put}, true},
+		{"nothing between two writes", []*clientOp{next, try(12, 13, "GET", 404, "", 0), last}, true},
+		{"nothing, where it was deleted later", []*clientOp{next, try(7, 8, "GET", 404, "", 0)}, false},
+		{"a change of another key that is known, and not the one before it", []*clientOp{
+			with(try(1, 2, "PUT", 201, "d", 5), func(try *clientOp) { try.key = "other" }), try(3, 4, "GET", 404, "", 0)}, false},
+		{"a write that is in no trail", []*clientOp{try(1, 2, "PUT", 201, "lost", 1)}, false},
+		{"a write of another revision", []*clientOp{try(1, 2, "PUT", 200, "b", 3)}, false},
+		{"a write that took effect before it was sent", []*clientOp{next, try(7, 8, "PUT", 201, "a", 1)}, false},
+		{"a key that was there and is called new", []*clientOp{try(3, 4, "PUT", 201, "b", 2)}, false},
+		{"a delete", []*clientOp{next, try(10, 12, "DELETE", 204, "c", 0)}, true},
+		{"a condition that holds", []*clientOp{with(try(3, 6, "PUT", 200, "b", 2), func(try *clientOp) { try.ifMatch = 1 })}, true},
+		{"a condition that does not hold", []*clientOp{with(try(3, 6, "PUT", 200, "b", 2), func(try *clientOp) { try.ifMatch = 7 })}, false},
+		{"a refusal", []*clientOp{with(try(3, 6, "PUT", 412, "x", 2), func(try *clientOp) { try.ifMatch = 1 })}, true},
+		{"a refusal without a reason", []*clientOp{with(try(3, 6, "PUT", 412, "x", 2), func(try *clientOp) { try.ifMatch = 2 })}, false},
+		{"a new key where one is", []*clientOp{with(try(3, 6, "PUT", 200, "b", 2), func(try *clientOp) { try.create = true })}, false},
 	} {
-		if wrong := impossible(m.all, trail); (len(wrong) == 0) != m.ok {
+		if wrong := nonLinearizable(m.all, trail); (len(wrong) == 0) != m.ok {
 			t.Errorf("%s: impossible are %v", m.name, wrong)
 		}
 	}
@@ -350,44 +350,44 @@ type workload struct {
 	quit chan struct{}
 	wg   sync.WaitGroup
 
-	mu      sync.Mutex // protects the rest
-	targets []target   // client i uses one of them, so that a node that stands still holds up only its own clients
-	writes  int        // acknowledged
-	told    []*attempt
-	unknown map[string]string // what the client saw of a write whose outcome it does not know, by correlation id
-	refused map[string]bool   // by correlation id: writes that were not made, says the answer
-	wrong   []string          // answers that the contract does not know
+	mu         sync.Mutex       // protects the rest
+	targets    []workloadTarget // client i uses one of them, so that a node that stands still holds up only its own clients
+	writes     int              // acknowledged
+	completed  []*clientOp
+	unknown    map[string]string // what the client saw of a write whose outcome it does not know, by correlation id
+	rejected   map[string]bool   // by correlation id: writes that were not made, says the answer
+	unexpected []string          // answers that the contract does not know
 }
 
-// A target is a node, and where it was when the clients were sent to it.
-type target struct {
+// A workloadTarget is a node, and where it was when the clients were sent to it.
+type workloadTarget struct {
 	node *node
 	url  string
 }
 
-// startLoad sets clients to work on all nodes of c until end or check.
-func startLoad(c *cluster, clients int) *workload {
-	l := &workload{c: c, quit: make(chan struct{}), unknown: map[string]string{}, refused: map[string]bool{}}
-	l.use(c.nodes)
-	c.tb.Cleanup(l.end) // before the nodes go, if the test has not done it
+// startWorkload sets clients to work on all nodes of c until end or check.
+func startWorkload(c *cluster, clients int) *workload {
+	l := &workload{c: c, quit: make(chan struct{}), unknown: map[string]string{}, rejected: map[string]bool{}}
+	l.setTargets(c.nodes)
+	c.tb.Cleanup(l.stop) // before the nodes go, if the test has not done it
 	for client := range clients {
-		l.wg.Go(func() { l.work(client) })
+		l.wg.Go(func() { l.runClient(client) })
 	}
 	return l
 }
 
-// use has the clients ask these nodes from now on.
-func (l *workload) use(nodes []*node) {
+// setTargets has the clients ask these nodes from now on.
+func (l *workload) setTargets(nodes []*node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.targets = nil
 	for _, n := range nodes {
-		l.targets = append(l.targets, target{n, n.url})
+		l.targets = append(l.targets, workloadTarget{n, n.url})
 	}
 }
 
-// work is one client.
-func (l *workload) work(client int) {
+// runClient is one client.
+func (l *workload) runClient(client int) {
 	seen := map[string]uint64{} // the revision that this client has last seen, by key
 	for i := 0; ; i++ {
 		select {
@@ -399,29 +399,29 @@ func (l *workload) work(client int) {
 		to := l.targets[client%len(l.targets)]
 		l.mu.Unlock()
 
-		try := &attempt{node: to.node, method: "PUT", key: fmt.Sprintf("k%d", rand.IntN(8)), id: fmt.Sprintf("c%d-%06d", client, i)}
+		try := &clientOp{node: to.node, method: "PUT", key: fmt.Sprintf("k%d", rand.IntN(8)), id: fmt.Sprintf("c%d-%06d", client, i)}
 		switch rand.IntN(10) {
 		case 0:
 			try.method = "DELETE"
 		case 1:
 			try.create = true
 		case 2, 3:
-			try.match = seen[try.key]
+			try.ifMatch = seen[try.key]
 		case 4, 5:
-			try.method, try.form = "GET", readForms[rand.IntN(len(readForms))]
+			try.method, try.query = "GET", readModes[rand.IntN(len(readModes))]
 		case 6:
-			try.method, try.form = "GET", "?dry-run" // of a write: it shows what is there, and so is a read
+			try.method, try.query = "GET", "?dry-run" // of a write: it shows what is there, and so is a read
 		}
-		if l.ask(try, to.url) {
+		if l.send(try, to.url) {
 			seen[try.key] = try.revision
 		}
 	}
 }
 
-// ask sends an attempt and notes what becomes of it. It reports whether the answer says that.
-func (l *workload) ask(try *attempt, url string) (known bool) {
+// send sends an attempt and notes what becomes of it. It reports whether the answer says that.
+func (l *workload) send(try *clientOp, url string) (known bool) {
 	method, body, headers := try.method, "", []string{"X-Correlation-Id", try.id}
-	if try.form == "?dry-run" {
+	if try.query == "?dry-run" {
 		method = "PUT"
 	}
 	if method == "PUT" {
@@ -430,12 +430,12 @@ func (l *workload) ask(try *attempt, url string) (known bool) {
 	if try.create {
 		headers = append(headers, "If-None-Match", "*")
 	}
-	if try.match != 0 {
-		headers = append(headers, "If-Match", fmt.Sprintf(`"%d"`, try.match))
+	if try.ifMatch != 0 {
+		headers = append(headers, "If-Match", fmt.Sprintf(`"%d"`, try.ifMatch))
 	}
-	try.sent = time.Now()
-	a, err := do(method, url+keyPath("load", try.key)+try.form, adminKey, body, headers...)
-	try.over = time.Now()
+	try.start = time.Now()
+	a, err := do(method, url+keyPath("load", try.key)+try.query, adminKey, body, headers...)
+	try.end = time.Now()
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -444,7 +444,7 @@ func (l *workload) ask(try *attempt, url string) (known bool) {
 		return false // a read without an answer says nothing
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		l.refused[try.id] = true
+		l.rejected[try.id] = true
 		return false
 	}
 	if err != nil {
@@ -454,7 +454,7 @@ func (l *workload) ask(try *attempt, url string) (known bool) {
 
 	switch a.status { // documented looks whether a problem says the same of the write's outcome
 	case http.StatusServiceUnavailable, http.StatusInsufficientStorage:
-		l.refused[try.id] = true
+		l.rejected[try.id] = true
 		return false
 	case http.StatusGatewayTimeout:
 		l.unknown[try.id] = a.String()
@@ -465,18 +465,18 @@ func (l *workload) ask(try *attempt, url string) (known bool) {
 		}
 	case http.StatusNotFound, http.StatusPreconditionFailed:
 	default:
-		l.wrong = append(l.wrong, fmt.Sprintf("%v: %v", try, a))
+		l.unexpected = append(l.unexpected, fmt.Sprintf("%v: %v", try, a))
 		return false
 	}
-	if err := try.hear(a); err != nil {
-		l.wrong = append(l.wrong, fmt.Sprintf("%v: %v", try, err))
+	if err := try.parseResponse(a); err != nil {
+		l.unexpected = append(l.unexpected, fmt.Sprintf("%v: %v", try, err))
 	}
-	l.told = append(l.told, try)
+	l.completed = append(l.completed, try)
 	return true
 }
 
-// hear takes from an answer what it says of the key.
-func (try *attempt) hear(a *httpResponse) error {
+// parseResponse takes from an answer what it says of the key.
+func (try *clientOp) parseResponse(a *httpResponse) error {
 	var doc struct {
 		Value    string
 		Revision uint64
@@ -487,23 +487,23 @@ func (try *attempt) hear(a *httpResponse) error {
 	if try.method != "GET" {
 		return nil
 	}
-	if try.form == "?dry-run" {
-		return try.hearDifference(a)
+	if try.query == "?dry-run" {
+		return try.parseDryRun(a)
 	}
 
 	ms, err := strconv.ParseInt(a.header.Get("Confman-Staleness-Ms"), 10, 64)
 	try.staleness = time.Duration(ms) * time.Millisecond
-	if ms == -1 && try.form == "?stale" { // the node does not know
+	if ms == -1 && try.query == "?stale" { // the node does not know
 		try.staleness = time.Since(time.Time{})
 	}
-	if err != nil || try.staleness < 0 || ms != 0 && try.form == "?consistent" {
+	if err != nil || try.staleness < 0 || ms != 0 && try.query == "?consistent" {
 		return fmt.Errorf("Confman-Staleness-Ms is %q", a.header.Get("Confman-Staleness-Ms"))
 	}
 	return nil
 }
 
-// hearDifference takes from the answer to a dry run what is there.
-func (try *attempt) hearDifference(a *httpResponse) error {
+// parseDryRun takes from the answer to a dry run what is there.
+func (try *clientOp) parseDryRun(a *httpResponse) error {
 	var page struct{ Items []difference }
 	if err := json.Unmarshal(a.body, &page); err != nil || len(page.Items) != 1 {
 		return fmt.Errorf("it would change %d keys (%v)", len(page.Items), err)
@@ -517,8 +517,8 @@ func (try *attempt) hearDifference(a *httpResponse) error {
 	return nil
 }
 
-// more waits until n more writes are acknowledged.
-func (l *workload) more(n int) {
+// awaitWrites waits until n more writes are acknowledged.
+func (l *workload) awaitWrites(n int) {
 	l.c.tb.Helper()
 	writes := func() int {
 		l.mu.Lock()
@@ -534,8 +534,8 @@ func (l *workload) more(n int) {
 	})
 }
 
-// end waits until all clients have stopped.
-func (l *workload) end() {
+// stop waits until all clients have stopped.
+func (l *workload) stop() {
 	select {
 	case <-l.quit:
 	default:
@@ -549,14 +549,14 @@ func (l *workload) end() {
 func (l *workload) check() {
 	tb := l.c.tb
 	tb.Helper()
-	l.end()
+	l.stop()
 	l.c.waitReady()
 	settled := map[string]int{}
 	if len(l.unknown) > 0 {
 		time.Sleep(l.c.requestTimeout())
 		for id := range l.unknown {
 			n := l.c.nodes[rand.IntN(len(l.c.nodes))]
-			settled[id] = len(settle(tb, n, "load", id))
+			settled[id] = len(resolveWrite(tb, n, "load", id))
 		}
 	}
 
@@ -566,7 +566,7 @@ func (l *workload) check() {
 	made, entries := map[string]int{}, map[string]entryDoc{}
 	for _, e := range trail {
 		made[e.CorrelationID]++
-		if made[e.CorrelationID] > 1 || l.refused[e.CorrelationID] {
+		if made[e.CorrelationID] > 1 || l.rejected[e.CorrelationID] {
 			tb.Errorf("%s was refused, or is in the trail twice: %s", e.CorrelationID, e.raw)
 		}
 		delete(entries, e.Key)
@@ -585,26 +585,26 @@ func (l *workload) check() {
 
 	// Nothing was asked of a process that stood still before it went on.
 	counts := map[string]int{}
-	for _, try := range l.told {
-		counts[fmt.Sprintf("%s%s %d", try.method, try.form, try.status)]++
+	for _, try := range l.completed {
+		counts[fmt.Sprintf("%s%s %d", try.method, try.query, try.status)]++
 		for _, p := range try.node.pauses {
-			if try.sent.After(p.start) && try.sent.Before(p.end) {
-				try.sent = p.end
+			if try.start.After(p.start) && try.start.Before(p.end) {
+				try.start = p.end
 			}
 		}
 	}
-	tb.Logf("answers: %v; %d writes were refused, and %d are of unknown outcome", counts, len(l.refused), len(l.unknown))
-	for _, w := range l.wrong {
+	tb.Logf("answers: %v; %d writes were refused, and %d are of unknown outcome", counts, len(l.rejected), len(l.unknown))
+	for _, w := range l.unexpected {
 		tb.Errorf("unexpected answer to %s", w)
 	}
-	wrong := impossible(l.told, trail)
+	wrong := nonLinearizable(l.completed, trail)
 	for _, try := range wrong[:min(len(wrong), 10)] {
 		tb.Errorf("one of %d impossible answers: %v", len(wrong), try)
 	}
 }
 
-// settle asks a node what became of the write with a correlation id, until the node can say.
-func settle(tb testing.TB, n *node, ns, id string) (events []eventDoc) {
+// resolveWrite asks a node what became of the write with a correlation id, until the node can say.
+func resolveWrite(tb testing.TB, n *node, ns, id string) (events []eventDoc) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() error {
 		a, err := do("GET", n.url+"/api/v1/audit/"+ns+"?consistent&correlationId="+id, adminKey, "")
@@ -632,24 +632,24 @@ type link struct {
 	to string // the address of the node that is called
 
 	mu      sync.Mutex             // protects the rest
-	change  *sync.Cond             // rung when one of the next two changes
-	held    [2]bool                // calls and replies
-	stops   func(call []byte) bool // picks calls that are held, too; nil for none. Only plain text can be told apart
+	changed *sync.Cond             // rung when one of the next two changes
+	blocked [2]bool                // calls and replies
+	blockIf func(call []byte) bool // picks calls that are held, too; nil for none. Only plain text can be told apart
 	waiting [2]int                 // how many pieces are held now
-	asked   int                    // questions that have come by, in plain text
-	open    map[net.Conn]bool      // both ends of each connection
+	rpcs    int                    // questions that have come by, in plain text
+	conns   map[net.Conn]bool      // both ends of each connection
 }
 
-// set changes the rules.
-func (l *link) set(f func()) {
+// update changes the rules.
+func (l *link) update(f func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f()
-	l.change.Broadcast()
+	l.changed.Broadcast()
 }
 
-// carry serves one connection until either end closes it.
-func (l *link) carry(from net.Conn) {
+// proxy serves one connection until either end closes it.
+func (l *link) proxy(from net.Conn) {
 	l.mu.Lock()
 	addr := l.to
 	l.mu.Unlock()
@@ -658,12 +658,12 @@ func (l *link) carry(from net.Conn) {
 		from.Close()
 		return
 	}
-	l.set(func() { l.open[from], l.open[to] = true, true })
+	l.update(func() { l.conns[from], l.conns[to] = true, true })
 	var pumps sync.WaitGroup
-	pumps.Go(func() { l.pump(from, to, calls) })
-	pumps.Go(func() { l.pump(to, from, replies) })
+	pumps.Go(func() { l.pump(from, to, outbound) })
+	pumps.Go(func() { l.pump(to, from, inbound) })
 	pumps.Wait()
-	l.set(func() { delete(l.open, from); delete(l.open, to) })
+	l.update(func() { delete(l.conns, from); delete(l.conns, to) })
 }
 
 // pump passes on what one end sends, one read at a time. A message of raft's is written at once, so a large one shows in its first piece.
@@ -677,10 +677,10 @@ func (l *link) pump(from, to net.Conn, way int) {
 			return
 		}
 		l.mu.Lock()
-		l.asked += bytes.Count(buf[:n], []byte("GET /"))
+		l.rpcs += bytes.Count(buf[:n], []byte("GET /"))
 		l.waiting[way]++
-		for l.held[way] || way == calls && l.stops != nil && l.stops(buf[:n]) {
-			l.change.Wait()
+		for l.blocked[way] || way == outbound && l.blockIf != nil && l.blockIf(buf[:n]) {
+			l.changed.Wait()
 		}
 		l.waiting[way]--
 		l.mu.Unlock()
@@ -690,18 +690,18 @@ func (l *link) pump(from, to net.Conn, way int) {
 	}
 }
 
-// snap breaks all connections, with what is held on them.
-func (l *link) snap() {
+// closeConns breaks all connections, with what is held on them.
+func (l *link) closeConns() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for c := range l.open {
+	for c := range l.conns {
 		c.Close()
 	}
 }
 
 const (
-	calls = iota
-	replies
+	outbound = iota
+	inbound
 )
 
 func newLink(tb testing.TB) *link {
@@ -710,21 +710,21 @@ func newLink(tb testing.TB) *link {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	l := &link{ln: ln, open: map[net.Conn]bool{}}
-	l.change = sync.NewCond(&l.mu)
+	l := &link{ln: ln, conns: map[net.Conn]bool{}}
+	l.changed = sync.NewCond(&l.mu)
 	go func() {
 		for {
 			from, err := ln.Accept()
 			if err != nil {
 				return
 			}
-			go l.carry(from)
+			go l.proxy(from)
 		}
 	}()
 	tb.Cleanup(func() {
 		ln.Close()
-		l.set(func() { l.held, l.stops = [2]bool{}, nil })
-		l.snap()
+		l.update(func() { l.blocked, l.blockIf = [2]bool{}, nil })
+		l.closeConns()
 	})
 	return l
 }
@@ -732,18 +732,18 @@ func newLink(tb testing.TB) *link {
 // links are the ways between the nodes of a cluster, by the ids of the calling and the called node.
 type links map[[2]string]*link
 
-// cut holds back all that a node and the others say to each other, or lets it go.
-func (ls links) cut(n *node, held bool) {
+// partition holds back all that a node and the others say to each other, or lets it go.
+func (ls links) partition(n *node, held bool) {
 	for ids, l := range ls {
 		if ids[0] == n.id || ids[1] == n.id {
-			l.set(func() { l.held = [2]bool{held, held} })
+			l.update(func() { l.blocked = [2]bool{held, held} })
 		}
 	}
 }
 
-// newLinked makes a cluster whose nodes reach each other by links alone: the address that a node gives for itself leads nowhere. own, if not nil,
+// newLinkedCluster makes a cluster whose nodes reach each other by links alone: the address that a node gives for itself leads nowhere. own, if not nil,
 // changes the configuration of one node.
-func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
+func newLinkedCluster(tb testing.TB, own func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
 	tb.Helper()
 	var free []*link // made first, so that they outlive the nodes
 	for range 6 {
@@ -760,7 +760,7 @@ func newLinked(tb testing.TB, own func(n *node, doc map[string]any), edits ...ed
 			}
 			l := free[0]
 			free = free[1:]
-			l.set(func() { l.to = to.raft })
+			l.update(func() { l.to = to.raft })
 			ways[[2]string{n.id, to.id}] = l
 			row["RaftPort"] = l.ln.Addr().(*net.TCPAddr).Port
 		}

@@ -780,7 +780,7 @@ func (s *server) reloadConfig() (*config, error) {
 	if s.cfg.generatesAdminKey && len(next.secrets) == 0 {
 		next.secrets = s.cfg.secrets // its own, which no other node needs to know
 	}
-	hadSecret := s.node.network.ring.Load() != nil
+	hadSecret := s.node.network.keyring.Load() != nil
 	if hadSecret && len(next.secrets) == 0 {
 		return nil, fmt.Errorf("%s: Cluster.Secret: missing; without it everybody could use the Raft port, so a running node keeps it", next.file)
 	}

@@ -1,8 +1,8 @@
 // What a node does as its disk runs full, hangs or fails. With less and less space:
 //
-//	free < needed      the leader refuses with 507 what adds something (propose in kv.go), and another node is to lead (handOverIfFull)
-//	no roomForCopy     there are no snapshots and no backups
-//	free < lastBytes   deletes are refused, too, and followers take no entries (takes)
+//	free < needed      the leader refuses with 507 what adds something (propose in kv.go), and another node is to lead (stepDownIfDiskFull)
+//	no reserveCopy     there are no snapshots and no backups
+//	free < minAppendSpace   deletes are refused, too, and followers take no entries (takes)
 //	an append fails    the process ends (raftLog.do)
 
 package main
@@ -28,83 +28,83 @@ import (
 
 // What to do next, for errors that end the process.
 const (
-	rejoinEmpty = "if the other nodes have the data, move this node's data directory away and start again: it rejoins empty"
-	checkDisk   = "check the disk and the space on it, then start the node again"
-	// keepOrRejoin is for a node that may have the only copy of something.
-	keepOrRejoin = "to keep them, stop the other nodes, start this one again and make a new cluster from its backup; to do without them, move this node's data directory away and start again"
+	adviceRejoin    = "if the other nodes have the data, move this node's data directory away and start again: it rejoins empty"
+	adviceCheckDisk = "check the disk and the space on it, then start the node again"
+	// adviceRecoverOrRejoin is for a node that may have the only copy of something.
+	adviceRecoverOrRejoin = "to keep them, stop the other nodes, start this one again and make a new cluster from its backup; to do without them, move this node's data directory away and start again"
 )
 
 // A disk is what a node knows of the file system under its data directory.
 type disk struct {
-	dir   string
-	floor uint64 // bytes that must stay free, Storage.MinFreeMiB
-	log   *slog.Logger
-	halt  func(error) // ends the process and does not return
+	dir     string
+	minFree uint64 // bytes that must stay free, Storage.MinFreeMiB
+	log     *slog.Logger
+	halt    func(error) // ends the process and does not return
 
-	free      atomic.Uint64 // bytes free, as look found them
-	state     atomic.Uint64 // bytes of the state file
-	raft      atomic.Uint64 // bytes of raft.db
-	snapshots atomic.Uint64 // bytes of all snapshots
-	copies    atomic.Uint64 // bytes that copies of the state need which are being made
+	free          atomic.Uint64 // bytes free, as look found them
+	stateSize     atomic.Uint64 // bytes of the state file
+	raftSize      atomic.Uint64 // bytes of raft.db
+	snapshotsSize atomic.Uint64 // bytes of all snapshots
+	reserved      atomic.Uint64 // bytes that copies of the state need which are being made
 
-	mu      sync.Mutex // guards the rest
-	busy    map[*stall]bool
-	refuses bool // what the leader sent last had no room
+	mu        sync.Mutex // guards the rest
+	inFlight  map[*diskOp]bool
+	rejecting bool // what the leader sent last had no room
 }
 
-// A stall is a call that has not returned from the disk yet.
-type stall struct {
-	what  string
+// A diskOp is a call that has not returned from the disk yet.
+type diskOp struct {
+	name  string
 	ticks int // of the watchdog since it began
 }
 
 const (
-	diskTick = 500 * time.Millisecond
-	// stallTicks is how long one call may take: 10 s. The watchdog counts its own ticks and not the time, so that a
+	watchdogInterval = 500 * time.Millisecond
+	// maxStallTicks is how long one call may take: 10 s. The watchdog counts its own ticks and not the time, so that a
 	// process that was paused does not end when it wakes.
-	stallTicks = 20
-	// lastBytes is how much must be free for any entry of the log: for deletes, too, and for a new leader's first one.
-	lastBytes = 16 << 20
+	maxStallTicks = 20
+	// minAppendSpace is how much must be free for any entry of the log: for deletes, too, and for a new leader's first one.
+	minAppendSpace = 16 << 20
 )
 
 func newDisk(dir string, floor uint64, log *slog.Logger, halt func(error)) *disk {
-	d := &disk{dir: dir, floor: floor, log: log, halt: halt, busy: map[*stall]bool{}}
-	d.look()
+	d := &disk{dir: dir, minFree: floor, log: log, halt: halt, inFlight: map[*diskOp]bool{}}
+	d.refreshUsage()
 	return d
 }
 
-// watchCalls ends the process if a call to the disk does not return.
-func (d *disk) watchCalls() {
-	for range time.Tick(diskTick) {
-		if what := d.hanging(); what != "" {
-			d.halt(fmt.Errorf("%s has hung for %v; %s", what, stallTicks*diskTick, checkDisk))
+// watchStalls ends the process if a call to the disk does not return.
+func (d *disk) watchStalls() {
+	for range time.Tick(watchdogInterval) {
+		if what := d.findStalledOp(); what != "" {
+			d.halt(fmt.Errorf("%s has hung for %v; %s", what, maxStallTicks*watchdogInterval, adviceCheckDisk))
 		}
 	}
 }
 
-// hanging counts a tick for each call that is under way, and returns one that takes too long.
-func (d *disk) hanging() (what string) {
+// findStalledOp counts a tick for each call that is under way, and returns one that takes too long.
+func (d *disk) findStalledOp() (what string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for call := range d.busy {
+	for call := range d.inFlight {
 		call.ticks++
-		if call.ticks >= stallTicks {
-			what = call.what
+		if call.ticks >= maxStallTicks {
+			what = call.name
 		}
 	}
 	return what
 }
 
-// watchSpace looks how much space there is, as long as the process runs. It hangs with the disk, so watchCalls cannot
+// watchSpace looks how much space there is, as long as the process runs. It hangs with the disk, so watchStalls cannot
 // do this.
 func (d *disk) watchSpace() {
 	isFull := false
-	for range time.Tick(2 * diskTick) {
-		d.look()
+	for range time.Tick(2 * watchdogInterval) {
+		d.refreshUsage()
 		wasFull := isFull
-		isFull = !d.hasRoom(true)
+		isFull = !d.hasSpace(true)
 		if isFull && !wasFull {
-			d.log.Error("the disk is nearly full: as leader this node takes deletes only", "free", d.free.Load(), "minimum", d.needed())
+			d.log.Error("the disk is nearly full: as leader this node takes deletes only", "free", d.free.Load(), "minimum", d.requiredFree())
 		}
 		if !isFull && wasFull {
 			d.log.Info("the disk has room again", "free", d.free.Load())
@@ -112,18 +112,18 @@ func (d *disk) watchSpace() {
 	}
 }
 
-// look finds out how large the files are and how much is free.
-func (d *disk) look() {
-	d.state.Store(sizeOf(filepath.Join(d.dir, "state.db")))
-	d.raft.Store(sizeOf(filepath.Join(d.dir, "raft.db")))
-	d.snapshots.Store(sizeOf(globIn(d.dir, "snapshots/*/*")...))
+// refreshUsage finds out how large the files are and how much is free.
+func (d *disk) refreshUsage() {
+	d.stateSize.Store(totalFileSize(filepath.Join(d.dir, "state.db")))
+	d.raftSize.Store(totalFileSize(filepath.Join(d.dir, "raft.db")))
+	d.snapshotsSize.Store(totalFileSize(globIn(d.dir, "snapshots/*/*")...))
 	if free, err := freeBytes(d.dir); err == nil {
 		d.free.Store(free)
 	}
 }
 
-// sizeOf returns the total size of the files that exist.
-func sizeOf(files ...string) (bytes uint64) {
+// totalFileSize returns the total size of the files that exist.
+func totalFileSize(files ...string) (bytes uint64) {
 	for _, f := range files {
 		info, err := os.Stat(f)
 		if err != nil {
@@ -134,43 +134,43 @@ func sizeOf(files ...string) (bytes uint64) {
 	return bytes
 }
 
-// during brackets a call to the disk. A leader whose disk hangs would lead for ever, because its heartbeats need no
+// trackOp brackets a call to the disk. A leader whose disk hangs would lead for ever, because its heartbeats need no
 // disk. Call what during returns when the call is over.
-func (d *disk) during(what string) (done func()) {
-	call := &stall{what: what}
+func (d *disk) trackOp(what string) (done func()) {
+	call := &diskOp{name: what}
 	d.mu.Lock()
-	d.busy[call] = true
+	d.inFlight[call] = true
 	d.mu.Unlock()
 	return func() {
 		d.mu.Lock()
-		delete(d.busy, call)
+		delete(d.inFlight, call)
 		d.mu.Unlock()
 	}
 }
 
-// needed is how many bytes must be free for a write that adds something: the floor, or twice the state file if that is
+// requiredFree is how many bytes must be free for a write that adds something: the floor, or twice the state file if that is
 // more.
-func (d *disk) needed() uint64 { return max(d.floor, 2*d.state.Load()) }
+func (d *disk) requiredFree() uint64 { return max(d.minFree, 2*d.stateSize.Load()) }
 
-// hasRoom reports whether the disk takes a write. A delete needs less room than a write that adds something.
-func (d *disk) hasRoom(grows bool) bool {
+// hasSpace reports whether the disk takes a write. A delete needs less room than a write that adds something.
+func (d *disk) hasSpace(grows bool) bool {
 	if grows {
-		return d.free.Load() >= d.needed()
+		return d.free.Load() >= d.requiredFree()
 	}
-	return d.free.Load() >= min(d.floor, lastBytes)
+	return d.free.Load() >= min(d.minFree, minAppendSpace)
 }
 
-// takes returns an error if there is no room for what a leader sends: entries, or a snapshot of so many bytes.
-func (d *disk) takes(snapshot uint64) error {
-	need := min(d.floor, lastBytes)
+// checkReplicationSpace returns an error if there is no room for what a leader sends: entries, or a snapshot of so many bytes.
+func (d *disk) checkReplicationSpace(snapshot uint64) error {
+	need := min(d.minFree, minAppendSpace)
 	if snapshot > 0 {
-		need = d.floor + 2*snapshot // it is stored, and then made the state beside the old one
+		need = d.minFree + 2*snapshot // it is stored, and then made the state beside the old one
 	}
 	free := d.free.Load()
 
 	d.mu.Lock()
-	refused := d.refuses
-	d.refuses = free < need
+	refused := d.rejecting
+	d.rejecting = free < need
 	d.mu.Unlock()
 	if free >= need {
 		if refused {
@@ -185,29 +185,29 @@ func (d *disk) takes(snapshot uint64) error {
 	return err
 }
 
-// answerRoom answers why the disk does not take a snapshot, or "".
-func (d *disk) answerRoom(_ context.Context, q url.Values) (any, error) {
+// handleSpaceCheck answers why the disk does not take a snapshot, or "".
+func (d *disk) handleSpaceCheck(_ context.Context, q url.Values) (any, error) {
 	size, err := strconv.ParseUint(q.Get("snapshot"), 10, 64)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.takes(size); err != nil {
+	if err := d.checkReplicationSpace(size); err != nil {
 		return err.Error(), nil
 	}
 	return "", nil
 }
 
-// roomForCopy keeps room for a copy of the state, such as a snapshot, if there is as much beside other copies. It may
+// reserveCopy keeps room for a copy of the state, such as a snapshot, if there is as much beside other copies. It may
 // use what writes must leave free. Call done when the copy is there, or gone.
-func (d *disk) roomForCopy() (done func(), err error) {
-	size := d.state.Load()
-	needed := d.copies.Add(size) + lastBytes
+func (d *disk) reserveCopy() (done func(), err error) {
+	size := d.stateSize.Load()
+	needed := d.reserved.Add(size) + minAppendSpace
 	free := d.free.Load()
 	if free < needed {
-		d.copies.Add(-size)
+		d.reserved.Add(-size)
 		return nil, fmt.Errorf("the disk has %d bytes free, and copies of the state need %d: free some space", free, needed)
 	}
-	return func() { d.copies.Add(-size) }, nil
+	return func() { d.reserved.Add(-size) }, nil
 }
 
 // lockDir takes the data directory for this process until it ends. The lock file holds the process's number, and in
@@ -231,7 +231,7 @@ func lockDir(dir string) (*os.File, error) {
 			return nil, fmt.Errorf("lock %s: %w", dir, err)
 		}
 		text, _ := io.ReadAll(f)
-		return nil, fmt.Errorf("data directory %s is in use by %s; stop that one first, or give this node another directory with -data", dir, holderOf(string(text)))
+		return nil, fmt.Errorf("data directory %s is in use by %s; stop that one first, or give this node another directory with -data", dir, describeLockHolder(string(text)))
 	}
 
 	holder := fmt.Appendf(nil, "%d %s\n", os.Getpid(), pidNamespace())
@@ -243,8 +243,8 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// isServed reports whether a node runs on a data directory.
-func isServed(dir string) bool {
+// isDirLocked reports whether a node runs on a data directory.
+func isDirLocked(dir string) bool {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if err != nil {
 		return false
@@ -253,8 +253,8 @@ func isServed(dir string) bool {
 	return errors.Is(tryLockFile(f), syscall.EWOULDBLOCK)
 }
 
-// holderOf names the process that has written a lock file. In another container its number means nothing.
-func holderOf(text string) string {
+// describeLockHolder names the process that has written a lock file. In another container its number means nothing.
+func describeLockHolder(text string) string {
 	pid, space, _ := strings.Cut(strings.TrimSpace(text), " ")
 	isOwn := pid == strconv.Itoa(os.Getpid()) // so it is another process that has the same number elsewhere
 	if isOwn || space != "" && space != pidNamespace() {
@@ -263,10 +263,10 @@ func holderOf(text string) string {
 	return "process " + pid
 }
 
-// makeDir makes a data directory that is there after a power cut: a file that is fsynced is lost with a directory above
+// mkdirSync makes a data directory that is there after a power cut: a file that is fsynced is lost with a directory above
 // it whose name is not on the disk.
-func makeDir(dir string) error {
-	if err := checkOwner(dir); err != nil {
+func mkdirSync(dir string) error {
+	if err := checkDirAccess(dir); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -280,15 +280,15 @@ func makeDir(dir string) error {
 	return nil
 }
 
-// makeNodeDir makes the data directory of a node. In a directory where somebody works, git passes over it, because it has keys and settings: what is made now
+// createDataDir makes the data directory of a node. In a directory where somebody works, git passes over it, because it has keys and settings: what is made now
 // gets a .gitignore, and a directory that was there before stays as it is.
-func makeNodeDir(dir string) error {
+func createDataDir(dir string) error {
 	top := filepath.Dir(dir)
 	if fileExists(top) {
 		top = dir
 	}
 	isNew := !fileExists(top)
-	if err := makeDir(dir); err != nil {
+	if err := mkdirSync(dir); err != nil {
 		return err
 	}
 	if !isNew || filepath.IsAbs(dir) {
@@ -299,9 +299,9 @@ func makeNodeDir(dir string) error {
 
 const gitIgnore = ".gitignore"
 
-// checkOwner refuses a data directory with files that this user may not use. The first of them that the node needs
+// checkDirAccess refuses a data directory with files that this user may not use. The first of them that the node needs
 // would say so, but not what to do.
-func checkOwner(dir string) error {
+func checkDirAccess(dir string) error {
 	top := dir
 	_, err := os.Stat(dir)
 	if errors.Is(err, fs.ErrPermission) {
@@ -349,10 +349,10 @@ func fileExists(name string) bool {
 	return err == nil
 }
 
-// whenFull adds to an error what to do if the disk has no room.
-func whenFull(err error) error {
+// withDiskFullAdvice adds to an error what to do if the disk has no room.
+func withDiskFullAdvice(err error) error {
 	if errors.Is(err, syscall.ENOSPC) {
-		return fmt.Errorf("%w; %s", err, checkDisk)
+		return fmt.Errorf("%w; %s", err, adviceCheckDisk)
 	}
 	return err
 }

@@ -62,8 +62,8 @@ func newVolume(tb testing.TB, mib int64) *volume {
 	return v
 }
 
-// hold puts the node's data directory on the volume.
-func (v *volume) hold(n *node) {
+// attach puts the node's data directory on the volume.
+func (v *volume) attach(n *node) {
 	n.args = append(n.args, "-data", v.dir)
 	n.data = filepath.Join(v.dir, n.id)
 }
@@ -77,19 +77,19 @@ func newVolumeCluster(tb testing.TB, size int, mib int64, edits ...edit) (*clust
 	}
 	c, of := newCluster(tb, size, edits...), map[*node]*volume{}
 	for i, n := range c.nodes {
-		all[i].hold(n)
+		all[i].attach(n)
 		of[n] = all[i]
 	}
 	return c, of
 }
 
-func (v *volume) filler() string { return filepath.Join(v.dir, "filler") }
+func (v *volume) fillerPath() string { return filepath.Join(v.dir, "filler") }
 
 // fill leaves as many bytes free; empty gives the rest back.
 func (v *volume) fill(leave int64) {
 	v.tb.Helper()
 	var st syscall.Statfs_t
-	f, err := os.OpenFile(v.filler(), os.O_CREATE|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(v.fillerPath(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
 		defer f.Close()
 		err = syscall.Statfs(v.dir, &st)
@@ -102,24 +102,24 @@ func (v *volume) fill(leave int64) {
 	}
 }
 
-func (v *volume) empty() {
+func (v *volume) unfill() {
 	v.tb.Helper()
-	if err := os.Remove(v.filler()); err != nil {
+	if err := os.Remove(v.fillerPath()); err != nil {
 		v.tb.Fatal(err)
 	}
 }
 
 // These are requests to the file system.
 const (
-	freezeDisk = 0xc0045877 // FIFREEZE: every write hangs
-	thawDisk   = 0xc0045878 // FITHAW
-	cutPower   = 0x8004587d // EXT4_IOC_SHUTDOWN: nothing reaches the disk any more, and every call fails
+	ioctlFreeze   = 0xc0045877 // FIFREEZE: every write hangs
+	ioctlThaw     = 0xc0045878 // FITHAW
+	ioctlShutdown = 0x8004587d // EXT4_IOC_SHUTDOWN: nothing reaches the disk any more, and every call fails
 )
 
-// The arguments of cutPower.
+// The arguments of ioctlShutdown.
 const (
-	cutFlush = 0 // what the journal holds reaches the disk
-	cutHard  = 2 // not even that
+	shutdownLogFlush   = 0 // what the journal holds reaches the disk
+	shutdownNoLogFlush = 2 // not even that
 )
 
 func (v *volume) ioctl(request uintptr, arg uint32) {
@@ -130,7 +130,7 @@ func (v *volume) ioctl(request uintptr, arg uint32) {
 	}
 	defer d.Close()
 	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, d.Fd(), request, uintptr(unsafe.Pointer(&arg)))
-	already := request == freezeDisk && errno == syscall.EBUSY || request == thawDisk && errno == syscall.EINVAL
+	already := request == ioctlFreeze && errno == syscall.EBUSY || request == ioctlThaw && errno == syscall.EINVAL
 	if errno != 0 && !already {
 		v.tb.Fatalf("ioctl %#x %s: %v", request, v.dir, errno)
 	}
@@ -139,8 +139,8 @@ func (v *volume) ioctl(request uintptr, arg uint32) {
 // freeze makes the disk hang, until thaw or the end of the test: a process does not end before its disk answers.
 func (v *volume) freeze() (thaw func()) {
 	v.tb.Helper()
-	v.ioctl(freezeDisk, 0)
-	thaw = sync.OnceFunc(func() { v.ioctl(thawDisk, 0) })
+	v.ioctl(ioctlFreeze, 0)
+	thaw = sync.OnceFunc(func() { v.ioctl(ioctlThaw, 0) })
 	v.tb.Cleanup(thaw)
 	return thaw
 }
@@ -169,8 +169,8 @@ func (v *volume) remount() {
 	})
 }
 
-// TestForeignFiles: a node that root has started before says to its own user how to get its files back, and then starts.
-func TestForeignFiles(t *testing.T) {
+// TestDataDirOwnedByRoot: a node that root has started before says to its own user how to get its files back, and then starts.
+func TestDataDirOwnedByRoot(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Fatal("needs root")
@@ -213,8 +213,8 @@ func TestForeignFiles(t *testing.T) {
 	}
 }
 
-// probe writes another value until that is answered with the status.
-func (n *node) probe(tb testing.TB, status int, allowed ...int) {
+// writeUntilStatus writes another value until that is answered with the status.
+func (n *node) writeUntilStatus(tb testing.TB, status int, allowed ...int) {
 	tb.Helper()
 	n.retryUntilStatus(tb, "PUT", keyPath("app", "probe"), fmt.Sprintf(`{"value":"%d"}`, time.Now().UnixNano()), status, allowed...)
 }
@@ -243,8 +243,8 @@ func TestDiskError(t *testing.T) {
 			vols[n].fill(1<<20 + 512<<10)
 			a, err := do("PATCH", n.url+"/api/v1/config/app", adminKey, m.body)
 			if err == nil && a.status == http.StatusInsufficientStorage {
-				vols[n].empty()
-				n.probe(t, http.StatusOK, http.StatusCreated, http.StatusInsufficientStorage)
+				vols[n].unfill()
+				n.writeUntilStatus(t, http.StatusOK, http.StatusCreated, http.StatusInsufficientStorage)
 				return errors.New("the node has seen the full disk before the write")
 			}
 			if err == nil && a.status != http.StatusGatewayTimeout {
@@ -252,8 +252,8 @@ func TestDiskError(t *testing.T) {
 			}
 			return nil
 		})
-		mustContain(t, n.waitForFailure(t), filepath.Join(n.data, m.file), "no space", checkDisk)
-		vols[n].empty()
+		mustContain(t, n.waitForFailure(t), filepath.Join(n.data, m.file), "no space", adviceCheckDisk)
+		vols[n].unfill()
 		n.start()
 		c.waitReady()
 		if got := n.get(t, "app", "k"); got != was {
@@ -270,26 +270,26 @@ func TestHungDisk(t *testing.T) {
 	t.Parallel()
 	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
-	load := startLoad(c, 4)
-	load.more(50)
+	load := startWorkload(c, 4)
+	load.awaitWrites(50)
 	old, others := c.roles()
-	load.use(others)
+	load.setTargets(others)
 	thaw := vols[old].freeze()
 	eventually(t, waitTimeout, func() error {
-		vols[old].ioctl(freezeDisk, 0) // whoever saves a virtual machine thaws all its disks
+		vols[old].ioctl(ioctlFreeze, 0) // whoever saves a virtual machine thaws all its disks
 		if !strings.Contains(old.logOutput(), "confman: ") {
 			return fmt.Errorf("%s says nothing", old.id)
 		}
 		return nil
 	})
 	waitForLeader(t, others)
-	load.more(50)
+	load.awaitWrites(50)
 	thaw()
-	mustContain(t, old.waitForFailure(t), old.data, "has hung", checkDisk)
+	mustContain(t, old.waitForFailure(t), old.data, "has hung", adviceCheckDisk)
 	old.start()
 	c.waitReady()
-	load.use(c.nodes)
-	load.more(50)
+	load.setTargets(c.nodes)
+	load.awaitWrites(50)
 	load.check()
 }
 
@@ -300,23 +300,23 @@ func TestPowerCut(t *testing.T) {
 	c, vols := newVolumeCluster(t, 3, 1024, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
 	c.expectedErrors = []string{"input/output error"} // between the cut and the kill
 	c.start()
-	load := startLoad(c, 8)
+	load := startWorkload(c, 8)
 	for round := range rounds(2, 40) {
-		load.more(50 + r.IntN(rounds(50, 1000)))
+		load.awaitWrites(50 + r.IntN(rounds(50, 1000)))
 		victims := c.nodes
 		if round%2 == 0 {
 			victims = []*node{c.nodes[r.IntN(3)]}
 		}
-		how := []uint32{cutFlush, cutHard}[r.IntN(2)]
+		how := []uint32{shutdownLogFlush, shutdownNoLogFlush}[r.IntN(2)]
 		for _, n := range victims {
-			vols[n].ioctl(cutPower, how)
+			vols[n].ioctl(ioctlShutdown, how)
 			n.cmd.Process.Kill() // a machine without power computes nothing
 		}
 		for _, n := range victims {
 			n.kill()
 		}
 		if len(victims) == 1 {
-			load.more(20)
+			load.awaitWrites(20)
 		}
 		for _, n := range victims {
 			vols[n].remount()
@@ -336,8 +336,8 @@ func TestPowerCut(t *testing.T) {
 	load.check()
 }
 
-// TestNoLimit: a file system without a size, as containers have them in memory, is never full.
-func TestNoLimit(t *testing.T) {
+// TestUnlimitedFileSystem: a file system without a size, as containers have them in memory, is never full.
+func TestUnlimitedFileSystem(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Fatal("needs root: it mounts a file system")
@@ -348,10 +348,10 @@ func TestNoLimit(t *testing.T) {
 	}
 	t.Cleanup(func() { syscall.Unmount(dir, unix.MNT_DETACH) })
 	d := newDisk(dir, 256<<20, slog.Default(), func(err error) { t.Error(err) })
-	if !d.hasRoom(true) {
+	if !d.hasSpace(true) {
 		t.Errorf("%d bytes are free, and so the node takes deletes only", d.free.Load())
 	}
-	if _, err := d.roomForCopy(); err != nil {
+	if _, err := d.reserveCopy(); err != nil {
 		t.Error(err)
 	}
 }
@@ -377,7 +377,7 @@ func TestFullDisks(t *testing.T) {
 	for _, n := range followers {
 		restart(n, 1<<30)
 	}
-	c.nodes[0].probe(t, http.StatusInsufficientStorage, http.StatusOK) // the leader asks each second
+	c.nodes[0].writeUntilStatus(t, http.StatusInsufficientStorage, http.StatusOK) // the leader asks each second
 	for i, n := range c.nodes {
 		n.retryUntilStatus(t, "PUT", keyPath("app", "new"), `{"value":"x"}`, http.StatusInsufficientStorage)
 		n.retryUntilStatus(t, "PATCH", "/api/v1/config/app", `{"probe":"y","old0":null}`, http.StatusInsufficientStorage)
@@ -386,7 +386,7 @@ func TestFullDisks(t *testing.T) {
 		n.retryUntilStatus(t, "DELETE", keyPath("app", fmt.Sprint("old", i)), "", http.StatusNoContent)
 	}
 	restart(followers[0], 1)
-	c.nodes[0].probe(t, http.StatusOK, http.StatusInsufficientStorage)
+	c.nodes[0].writeUntilStatus(t, http.StatusOK, http.StatusInsufficientStorage)
 	c.verifyAuditLogs()
 }
 
@@ -398,8 +398,8 @@ func TestDisksFillUp(t *testing.T) {
 	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 64), withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "LowerElectionTimeout", 3000))
 	c.expectedErrors = []string{"the disk is nearly full", "the disk is full"}
 	c.start()
-	load := startLoad(c, 2)
-	load.more(20)
+	load := startWorkload(c, 2)
+	load.awaitWrites(20)
 	old := c.leader()
 	vols[old].fill(little)
 	eventually(t, waitTimeout, func() error {
@@ -408,8 +408,8 @@ func TestDisksFillUp(t *testing.T) {
 		}
 		return nil
 	})
-	load.more(100)
-	vols[old].empty()
+	load.awaitWrites(100)
+	vols[old].unfill()
 
 	followers := c.followers()
 	for _, n := range followers {
@@ -417,9 +417,9 @@ func TestDisksFillUp(t *testing.T) {
 	}
 	c.nodes[0].retryUntilStatus(t, "DELETE", keyPath("app", "missing"), "", http.StatusInsufficientStorage, http.StatusNotFound, http.StatusGatewayTimeout)
 	for _, n := range followers {
-		vols[n].empty()
+		vols[n].unfill()
 	}
-	load.more(20)
+	load.awaitWrites(20)
 	load.check()
 	for _, n := range c.nodes {
 		if got := strings.Count(n.logOutput(), "state opened"); got != 1 {
@@ -428,8 +428,8 @@ func TestDisksFillUp(t *testing.T) {
 	}
 }
 
-// TestRoomForSnapshot: a leader asks whether a node has room for a snapshot before it sends one. A node of an older version does not know the question.
-func TestRoomForSnapshot(t *testing.T) {
+// TestSnapshotSpaceCheck: a leader asks whether a node has room for a snapshot before it sends one. A node of an older version does not know the question.
+func TestSnapshotSpaceCheck(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
 	for _, m := range []struct {
@@ -447,16 +447,16 @@ func TestRoomForSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		to := newReadOnlyServer(newTestStore(t, t.TempDir())).node
-		to.disk.floor = size
+		to.disk.minFree = size
 		to.disk.free.Store(m.free)
 		to.ctx, to.stop = context.WithCancel(t.Context())
 		to.network = newNetwork("b", ln, nil, slog.New(slog.DiscardHandler))
-		to.network.raftRuns.Store(true)
-		go to.network.accept()
+		to.network.raftStarted.Store(true)
+		go to.network.acceptLoop()
 		if m.isOld {
-			go http.Serve(to.network.listen(to.network.http), http.NotFoundHandler())
+			go http.Serve(to.network.listen(to.network.httpConns), http.NotFoundHandler())
 		} else {
-			go to.serveQuestions(nil)
+			go to.servePeers(nil)
 		}
 		taken := openTransport(to, hclog.NewNullLogger())
 		go func() {
@@ -482,8 +482,8 @@ func TestRoomForSnapshot(t *testing.T) {
 	}
 }
 
-// TestMountedFile: a configuration file that is mounted by itself is a warning, because the node goes on reading the old one when an editor replaces it.
-func TestMountedFile(t *testing.T) {
+// TestBindMountedConfig: a configuration file that is mounted by itself is a warning, because the node goes on reading the old one when an editor replaces it.
+func TestBindMountedConfig(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
 		t.Fatal("needs root: it mounts a file")
@@ -516,7 +516,7 @@ func TestKilledService(t *testing.T) {
 	v := newVolume(t, 1024)
 	c := newCluster(t, 1)
 	n := c.nodes[0]
-	v.hold(n)
+	v.attach(n)
 	n.start()
 	c.waitReady()
 	n.put(t, "app", "k", "v")
@@ -638,33 +638,33 @@ func TestHungSuccessor(t *testing.T) {
 	c.waitReady()
 }
 
-// TestRoomForCopies: copies of the state that are made at the same time need room for all of them.
-func TestRoomForCopies(t *testing.T) {
+// TestReserveCopy: copies of the state that are made at the same time need room for all of them.
+func TestReserveCopy(t *testing.T) {
 	d := newDisk(t.TempDir(), 1, slog.New(slog.DiscardHandler), nil)
-	d.state.Store(100)
-	d.free.Store(199 + lastBytes)
-	done, err := d.roomForCopy()
+	d.stateSize.Store(100)
+	d.free.Store(199 + minAppendSpace)
+	done, err := d.reserveCopy()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.roomForCopy(); err == nil {
+	if _, err := d.reserveCopy(); err == nil {
 		t.Error("two copies are made where there is room for one")
 	}
 	done()
-	if _, err := d.roomForCopy(); err != nil {
+	if _, err := d.reserveCopy(); err != nil {
 		t.Errorf("after a copy there is no room for the next: %v", err)
 	}
 }
 
-// TestMakeDir: the directories that a node makes are on the disk before anything in them is.
-func TestMakeDir(t *testing.T) {
+// TestMkdirSync: the directories that a node makes are on the disk before anything in them is.
+func TestMkdirSync(t *testing.T) {
 	t.Parallel()
 	v := newVolume(t, 64)
 	dir := filepath.Join(v.dir, "var", "confman", "node1")
-	if err := makeDir(dir); err != nil {
+	if err := mkdirSync(dir); err != nil {
 		t.Fatal(err)
 	}
-	v.ioctl(cutPower, cutHard)
+	v.ioctl(ioctlShutdown, shutdownNoLogFlush)
 	v.remount()
 	if info, err := os.Stat(dir); err != nil || info.Mode() != fs.ModeDir|0o700 {
 		t.Errorf("after a power cut: %v, %v", info, err)

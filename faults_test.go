@@ -34,8 +34,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// footprint is what a node takes of its machine.
-func (n *node) footprint(tb testing.TB) map[string]int64 {
+// resourceUsage is what a node takes of its machine.
+func (n *node) resourceUsage(tb testing.TB) map[string]int64 {
 	tb.Helper()
 	f, proc := map[string]int64{}, fmt.Sprintf("/proc/%d", n.cmd.Process.Pid)
 	status, err := os.ReadFile(proc + "/status")
@@ -85,8 +85,8 @@ func TestSoak(t *testing.T) {
 		}
 	}
 	c := startCluster(t, 3)
-	load := startLoad(c, 8)
-	load.more(1)
+	load := startWorkload(c, 8)
+	load.awaitWrites(1)
 	c.converge() // so that every node has the namespace
 	quit, streams := make(chan struct{}), sync.WaitGroup{}
 	for i := range 12 {
@@ -122,7 +122,7 @@ func TestSoak(t *testing.T) {
 	for start := time.Now(); time.Since(start) < length; time.Sleep(length / 100) {
 		part := int(5 * time.Since(start) / length)
 		for _, n := range c.nodes {
-			for what, size := range n.footprint(t) {
+			for what, size := range n.resourceUsage(t) {
 				p := peaks[n.id+" "+what]
 				if part == 1 {
 					p[0] = max(p[0], size)
@@ -135,7 +135,7 @@ func TestSoak(t *testing.T) {
 	}
 	close(quit)
 	streams.Wait()
-	load.end()
+	load.stop()
 	for what, p := range peaks {
 		t.Logf("%s: %d, then %d", what, p[0], p[1])
 		id, what, _ := strings.Cut(what, " ")
@@ -157,11 +157,11 @@ func TestPausedLeader(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
 	c := startCluster(t, 3, fastElections)
-	load := startLoad(c, 48)
+	load := startWorkload(c, 48)
 	for range 100 {
 		old := c.leader()
 		old.pause()
-		load.more(50)
+		load.awaitWrites(50)
 		old.resume()
 		c.waitReady()
 	}
@@ -171,8 +171,8 @@ func TestPausedLeader(t *testing.T) {
 	c.leader().stop() // a node that hangs does not keep it
 }
 
-// onNetwork runs a test again in a process with a network of its own. It returns false where the test has run there already.
-func onNetwork(t *testing.T) (inside bool) {
+// inNetworkNamespace runs a test again in a process with a network of its own. It returns false where the test has run there already.
+func inNetworkNamespace(t *testing.T) (inside bool) {
 	t.Helper()
 	if os.Getenv("TEST_NETWORK") != "" {
 		runOrFail(t, "ip", "link", "set", "lo", "up")
@@ -196,25 +196,25 @@ func onNetwork(t *testing.T) (inside bool) {
 
 // The addresses of a machine, and of the other end of its cable, where the tests are.
 const (
-	testAddress = "10.9.0.1"
-	farAddress  = "10.9.0.2"
-	newAddress  = "10.9.0.3"
+	testAddress   = "10.9.0.1"
+	remoteAddress = "10.9.0.2"
+	newAddress    = "10.9.0.3"
 )
 
-// A farMachine has a network of its own and a cable to that of the tests.
-type farMachine struct {
+// A remoteHost has a network of its own and a cable to that of the tests.
+type remoteHost struct {
 	tb  testing.TB
 	pid string // of a process there
 }
 
-func newMachine(t *testing.T) *farMachine {
+func newRemoteHost(t *testing.T) *remoteHost {
 	t.Helper()
 	holder := exec.Command("unshare", "-n", "sleep", "infinity")
 	if err := holder.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { holder.Process.Kill(); holder.Wait() })
-	m := &farMachine{t, strconv.Itoa(holder.Process.Pid)}
+	m := &remoteHost{t, strconv.Itoa(holder.Process.Pid)}
 	eventually(t, waitTimeout, func() error {
 		own, err := os.Readlink("/proc/self/ns/net")
 		there, err2 := os.Readlink("/proc/" + m.pid + "/ns/net")
@@ -230,19 +230,19 @@ func newMachine(t *testing.T) *farMachine {
 	runOrFail(t, "ip", "address", "add", testAddress+"/24", "dev", "near")
 	runOrFail(t, "ip", "link", "set", "near", "up")
 	m.run("ip", "link", "set", "lo", "up")
-	m.run("ip", "address", "add", farAddress+"/24", "dev", "far")
+	m.run("ip", "address", "add", remoteAddress+"/24", "dev", "far")
 	m.run("ip", "link", "set", "far", "up")
 	return m
 }
 
 // run runs a command on the machine.
-func (m *farMachine) run(args ...string) string {
+func (m *remoteHost) run(args ...string) string {
 	m.tb.Helper()
 	return runOrFail(m.tb, "nsenter", append([]string{"--net=/proc/" + m.pid + "/ns/net"}, args...)...)
 }
 
-// slow limits what the tests' end of the cable sends.
-func (m *farMachine) slow(rate string) {
+// throttle limits what the tests' end of the cable sends.
+func (m *remoteHost) throttle(rate string) {
 	m.tb.Helper()
 	out, err := exec.Command("tc", "qdisc", "replace", "dev", "near", "root", "tbf", "rate", rate, "burst", "64kb", "latency", "100ms").CombinedOutput()
 	if err != nil {
@@ -250,18 +250,18 @@ func (m *farMachine) slow(rate string) {
 	}
 }
 
-// startFar starts three nodes, the last one on another machine.
-func startFar(t *testing.T) (c *cluster, m *farMachine, far *node) {
+// startWithRemoteNode starts three nodes, the last one on another machine.
+func startWithRemoteNode(t *testing.T) (c *cluster, m *remoteHost, far *node) {
 	t.Helper()
-	m = newMachine(t)
+	m = newRemoteHost(t)
 	c = newCluster(t, 3)
 	far = c.nodes[2]
 	for _, n := range c.nodes {
 		address := testAddress
 		if n == far {
-			address = farAddress
+			address = remoteAddress
 		}
-		n.settle(address)
+		n.setAddress(address)
 	}
 	c.writeAddresses()
 
@@ -278,15 +278,15 @@ func startFar(t *testing.T) (c *cluster, m *farMachine, far *node) {
 	return c, m, far
 }
 
-// settle gives a node another address.
-func (n *node) settle(address string) {
+// setAddress gives a node another address.
+func (n *node) setAddress(address string) {
 	api, raft := n.ports()
 	n.api, n.raft = hostPort(address, api), hostPort(address, raft)
 	n.url = "http://" + n.api
 }
 
-// near returns a node that leads and is not the far one.
-func near(t *testing.T, c *cluster, far *node) *node {
+// localLeader returns a node that leads and is not the far one.
+func localLeader(t *testing.T, c *cluster, far *node) *node {
 	t.Helper()
 	if leader := c.leader(); leader != far {
 		return leader
@@ -295,19 +295,19 @@ func near(t *testing.T, c *cluster, far *node) *node {
 	return c.nodes[0]
 }
 
-// TestSlowLine: a node behind a line of 20 Mbit/s catches up with 66 values of 900 kB that were written while it was off.
-func TestSlowLine(t *testing.T) {
+// TestSlowNetwork: a node behind a line of 20 Mbit/s catches up with 66 values of 900 kB that were written while it was off.
+func TestSlowNetwork(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
-	if !onNetwork(t) {
+	if !inNetworkNamespace(t) {
 		return
 	}
-	c, m, far := startFar(t)
-	leader := near(t, c, far)
+	c, m, far := startWithRemoteNode(t)
+	leader := localLeader(t, c, far)
 	far.stop()
 	for i := range 66 {
 		leader.put(t, "large", fmt.Sprint("k", i), strings.Repeat("x", 900_000))
 	}
-	m.slow("20mbit")
+	m.throttle("20mbit")
 	far.start()
 	eventually(t, 4*waitTimeout, func() error {
 		_, st, err := far.status()
@@ -322,11 +322,11 @@ func TestSlowLine(t *testing.T) {
 // TestPowerCutInSnapshot: a machine loses its power while it receives a snapshot, and is back soon at another address. It does not wait until the leader's
 // connection to the old one ends by itself, which takes a quarter of an hour.
 func TestPowerCutInSnapshot(t *testing.T) {
-	if !onNetwork(t) {
+	if !inNetworkNamespace(t) {
 		return
 	}
-	c, m, far := startFar(t)
-	leader := near(t, c, far)
+	c, m, far := startWithRemoteNode(t)
+	leader := localLeader(t, c, far)
 	far.stop()
 	// More entries than raft keeps behind a snapshot, and as many bytes as make it take one.
 	for i := range 1200 {
@@ -338,7 +338,7 @@ func TestPowerCutInSnapshot(t *testing.T) {
 		}
 		return nil
 	})
-	m.slow("10mbit")
+	m.throttle("10mbit")
 	far.start()
 	eventually(t, waitTimeout, func() error {
 		if files, _ := filepath.Glob(filepath.Join(far.data, "snapshots", "*.tmp")); files == nil {
@@ -355,10 +355,10 @@ func TestPowerCutInSnapshot(t *testing.T) {
 	m.run("ip", "address", "flush", "dev", "far")
 	m.run("ip", "address", "add", newAddress+"/24", "dev", "far")
 	m.run("ip", "link", "set", "far", "up")
-	runOrFail(t, "ip", "neighbour", "replace", farAddress, "lladdr", hardware, "nud", "permanent", "dev", "near")
-	m.slow("10gbit")
+	runOrFail(t, "ip", "neighbour", "replace", remoteAddress, "lladdr", hardware, "nud", "permanent", "dev", "near")
+	m.throttle("10gbit")
 
-	far.settle(newAddress)
+	far.setAddress(newAddress)
 	c.writeAddresses()
 	far.start()
 	eventually(t, 30*time.Second, far.checkReady) // ten of them pass until the leader gives the old connection up, and few more
@@ -371,9 +371,9 @@ func TestPowerCutInSnapshot(t *testing.T) {
 func TestElectionsUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, fastElections, withConfig("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
-	load := startLoad(c, 8)
+	load := startWorkload(c, 8)
 	for i := range rounds(4, 40) {
-		load.more(50)
+		load.awaitWrites(50)
 		target := c.nodes[i%3]
 		do("POST", target.url+"/api/v1/cluster/leader", adminKey, `{"node":"`+target.id+`"}`) // may lose a race with an election
 	}
@@ -383,8 +383,8 @@ func TestElectionsUnderLoad(t *testing.T) {
 	}
 }
 
-// TestReadNewest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
-func TestReadNewest(t *testing.T) {
+// TestCLIReadsLatest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
+func TestCLIReadsLatest(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, withConfig("Cluster", "MaxStaleness", 60_000))
 	reads := rounds(60, 10_000)
@@ -480,15 +480,15 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	load, terms := startLoad(c, 8), first.Term
+	load, terms := startWorkload(c, 8), first.Term
 	for range rounds(1, 10) {
 		for _, n := range c.nodes {
-			load.more(50)
+			load.awaitWrites(50)
 			if n == c.leader() {
 				terms++
 			}
 			n.stop()
-			load.more(20)
+			load.awaitWrites(20)
 			n.start()
 			c.waitReady()
 		}
@@ -516,12 +516,12 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	rng := seededRand(t)
-	c, ways := newLinked(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
+	c, ways := newLinkedCluster(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
-	load := startLoad(c, 12)
+	load := startWorkload(c, 12)
 	work := func() { // while the fault lasts
 		t.Helper()
-		load.more(1 + rng.IntN(rounds(50, 200)))
+		load.awaitWrites(1 + rng.IntN(rounds(50, 200)))
 	}
 	faults := []struct {
 		name string
@@ -563,16 +563,16 @@ func TestFaults(t *testing.T) {
 			}
 		}},
 		{"the leader is cut off", func(leader *node, others []*node) {
-			ways.cut(leader, true)
+			ways.partition(leader, true)
 			waitForLeader(t, others)
 			work()
-			ways.cut(leader, false)
+			ways.partition(leader, false)
 		}},
 		{"the leader is not heard", func(leader *node, others []*node) {
 			hold := func(held bool) {
 				for _, n := range others {
-					ways.of(leader, n).hold(calls, held)
-					ways.of(n, leader).hold(replies, held)
+					ways.between(leader, n).block(outbound, held)
+					ways.between(n, leader).block(inbound, held)
 				}
 			}
 			hold(true)
@@ -582,8 +582,8 @@ func TestFaults(t *testing.T) {
 		}},
 		{"the leader and a follower do not hear each other", func(leader *node, others []*node) {
 			hold := func(held bool) {
-				for _, l := range []*link{ways.of(leader, others[0]), ways.of(others[0], leader)} {
-					l.set(func() { l.held = [2]bool{held, held} })
+				for _, l := range []*link{ways.between(leader, others[0]), ways.between(others[0], leader)} {
+					l.update(func() { l.blocked = [2]bool{held, held} })
 				}
 			}
 			hold(true)
@@ -604,23 +604,23 @@ func TestFaults(t *testing.T) {
 	load.check()
 }
 
-// hold holds back one direction, or lets it go.
-func (l *link) hold(way int, held bool) { l.set(func() { l.held[way] = held }) }
+// block holds back one direction, or lets it go.
+func (l *link) block(way int, held bool) { l.update(func() { l.blocked[way] = held }) }
 
-// starve keeps from a node the calls that stops picks, or none if it is nil.
-func (ls links) starve(n *node, stops func(call []byte) bool) {
+// blockRequests keeps from a node the calls that stops picks, or none if it is nil.
+func (ls links) blockRequests(n *node, stops func(call []byte) bool) {
 	for ids, l := range ls {
 		if ids[1] == n.id {
-			l.set(func() { l.stops = stops })
+			l.update(func() { l.blockIf = stops })
 		}
 	}
 }
 
-// TestUnknown: a write that its sender has given up is not made later, one whose answer is lost is made once, and the trail says which it was.
-func TestUnknown(t *testing.T) {
+// TestUnknownOutcome: a write that its sender has given up is not made later, one whose answer is lost is made once, and the trail says which it was.
+func TestUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	// An election takes longer than the pause.
-	c, ways := newLinked(t, nil, withConfig("Cluster", "RequestTimeout", electionTimeout), withConfig("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
+	c, ways := newLinkedCluster(t, nil, withConfig("Cluster", "RequestTimeout", electionTimeout), withConfig("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
 	c.start()
 	path, put := keyPath("app", "k"), `{"value":"v"}`
 	c.leader().put(t, "app", "k", "there")
@@ -643,7 +643,7 @@ func TestUnknown(t *testing.T) {
 	t.Run("the answer is lost", func(t *testing.T) {
 		leader, followers := c.roles()
 		f := followers[0]
-		way := ways.of(f, leader)
+		way := ways.between(f, leader)
 		for i, m := range []struct {
 			method  string
 			headers []string
@@ -655,7 +655,7 @@ func TestUnknown(t *testing.T) {
 		} {
 			id := fmt.Sprintf("lost-%d", i)
 			f.put(t, "app", "warm", id) // so that there is a connection that can be used again
-			way.hold(replies, true)
+			way.block(inbound, true)
 			p := newRawConn(t, f)
 			p.send(m.method, path, put, append([]string{"X-Correlation-Id", id}, m.headers...)...)
 			eventually(t, waitTimeout, func() error {
@@ -664,10 +664,10 @@ func TestUnknown(t *testing.T) {
 				}
 				return nil
 			})
-			way.snap()
-			way.hold(replies, false)
+			way.closeConns()
+			way.block(inbound, false)
 			told(t, id, p, "outcome-unknown")
-			if events := settle(t, f, "app", id); len(events) != 1 {
+			if events := resolveWrite(t, f, "app", id); len(events) != 1 {
 				t.Errorf("%s is in the trail %d times", id, len(events))
 			}
 		}
@@ -684,8 +684,8 @@ func TestUnknown(t *testing.T) {
 			{"PUT", "/api/v1/namespaces/app", `{"owner":"given up"}`},
 		}
 		// The follower needs as many connections to the leader, or the writes would not come into the leader's sockets.
-		way := ways.of(f, leader)
-		way.hold(replies, true)
+		way := ways.between(f, leader)
+		way.block(inbound, true)
 		var sent []*rawConn
 		for range writes {
 			p := newRawConn(t, f)
@@ -693,12 +693,12 @@ func TestUnknown(t *testing.T) {
 			sent = append(sent, p)
 		}
 		eventually(t, waitTimeout, func() error {
-			if got := way.holds(replies); got < len(sent) {
+			if got := way.blockedCount(inbound); got < len(sent) {
 				return fmt.Errorf("%d writes are on their way", got)
 			}
 			return nil
 		})
-		way.hold(replies, false)
+		way.block(inbound, false)
 		for _, p := range sent {
 			if _, err := p.response(); err != nil {
 				t.Fatal(err)
@@ -716,7 +716,7 @@ func TestUnknown(t *testing.T) {
 		c.waitReady()
 		for i := range writes {
 			for _, n := range c.nodes {
-				if events := settle(t, n, "app", fmt.Sprintf("given-up-%d", i)); len(events) > 0 {
+				if events := resolveWrite(t, n, "app", fmt.Sprintf("given-up-%d", i)); len(events) > 0 {
 					t.Errorf("given up, and in the trail: %+v", events)
 				}
 			}
@@ -744,7 +744,7 @@ func TestUnknown(t *testing.T) {
 		leader, others := c.roles()
 		hold := func(held bool) {
 			for _, n := range others {
-				ways.of(leader, n).hold(calls, held)
+				ways.between(leader, n).block(outbound, held)
 			}
 		}
 		hold(true)
@@ -771,7 +771,7 @@ func TestUnknown(t *testing.T) {
 		}
 		c.waitReady()
 		for _, n := range c.nodes {
-			found[len(settle(t, n, "app", "in-the-log"))] = true
+			found[len(resolveWrite(t, n, "app", "in-the-log"))] = true
 		}
 		if len(found) != 1 || found[2] {
 			t.Errorf("a write is settled in different ways, with these numbers of events: %v", found)
@@ -781,9 +781,9 @@ func TestUnknown(t *testing.T) {
 	t.Run("there is no way to the leader", func(t *testing.T) {
 		leader, followers := c.roles()
 		f := followers[0]
-		way := ways.of(f, leader)
+		way := ways.between(f, leader)
 		way.ln.Close()
-		way.snap()
+		way.closeConns()
 		eventually(t, waitTimeout, func() error { // a connection that it still has is found broken first
 			a, err := do("PUT", f.url+path, adminKey, put)
 			if err == nil && a.slug() != "unavailable" {
@@ -800,23 +800,23 @@ func TestUnknown(t *testing.T) {
 	}
 }
 
-// A remembered state is what two namespaces held at some moment, as the API showed them.
-type remembered struct {
-	rev  string
-	time string
-	was  map[string]string // the answers, by namespace
+// A pastState state is what two namespaces held at some moment, as the API showed them.
+type pastState struct {
+	rev       string
+	time      string
+	responses map[string]string // the answers, by namespace
 }
 
-// TestPastEverywhere: after thousands of random changes through the API, every moment that was kept aside comes back byte for byte: by
+// TestHistoryOnAllNodes: after thousands of random changes through the API, every moment that was kept aside comes back byte for byte: by
 // revision and by time, on a leader, on a node that was killed, and on one that lost its data and was caught up by a snapshot.
 // Meanwhile a change takes itself back, once, although its leader is killed.
-func TestPastEverywhere(t *testing.T) {
+func TestHistoryOnAllNodes(t *testing.T) {
 	t.Parallel()
 	r, c := seededRand(t), startCluster(t, 3, stableLeader)
 	leader := c.leader()
 	leader.put(t, "a", "first", "1")
 	leader.put(t, "b", "first", "1")
-	var moments []remembered
+	var moments []pastState
 	for range rounds(1100, 2000) { // raft keeps the newest 1,024 entries of its log, and these are more
 		patch := map[string]any{}
 		for range 10 {
@@ -836,10 +836,10 @@ func TestPastEverywhere(t *testing.T) {
 		if r.IntN(8) > 0 {
 			continue
 		}
-		m := remembered{was: map[string]string{}}
+		m := pastState{responses: map[string]string{}}
 		for _, ns := range []string{"a", "b"} {
 			a := leader.request(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
-			m.was[ns], m.rev, m.time = string(a.body), a.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
+			m.responses[ns], m.rev, m.time = string(a.body), a.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
 		}
 		moments = append(moments, m)
 	}
@@ -899,7 +899,7 @@ func TestPastEverywhere(t *testing.T) {
 	for _, n := range c.nodes {
 		wg.Go(func() {
 			for _, m := range moments {
-				for ns, was := range m.was {
+				for ns, was := range m.responses {
 					for _, when := range []string{m.rev, m.time} {
 						a, err := do("GET", n.url+"/api/v1/config/"+ns+"@"+when+"?stale", adminKey, "")
 						if err != nil || string(a.body) != was || a.header.Get("Confman-At") != m.rev {
@@ -921,15 +921,15 @@ func carriesEntries(call []byte) bool { return bytes.Contains(call, []byte("Appe
 func TestStaleness(t *testing.T) {
 	t.Parallel()
 	const most = time.Second
-	c, ways := newLinked(t, nil, plaintext, fastElections, withConfig("Cluster", "MaxStaleness", most.Milliseconds()), withConfig("Cluster", "RequestTimeout", 2*electionTimeout))
+	c, ways := newLinkedCluster(t, nil, plaintext, fastElections, withConfig("Cluster", "MaxStaleness", most.Milliseconds()), withConfig("Cluster", "RequestTimeout", 2*electionTimeout))
 	c.start()
 	c.leader().put(t, "app", "k", "v")
 	c.converge()
-	load := startLoad(c, 9)
+	load := startWorkload(c, 9)
 	// reads waits until a plain read at n is answered with a status, while others write.
 	reads := func(n *node, status int) {
 		t.Helper()
-		load.more(2)
+		load.awaitWrites(2)
 		eventually(t, waitTimeout, func() error {
 			a, err := do("GET", n.url+keyPath("app", "k"), readerKey, "")
 			if err == nil && a.status != status {
@@ -948,9 +948,9 @@ func TestStaleness(t *testing.T) {
 	}
 
 	for _, n := range []*node{c.followers()[0], c.leader()} {
-		ways.cut(n, true)
+		ways.partition(n, true)
 		behind(n)
-		ways.cut(n, false)
+		ways.partition(n, false)
 		reads(n, http.StatusOK)
 
 		n.pause() // a leader may be replaced meanwhile, without knowing
@@ -969,41 +969,41 @@ func TestStaleness(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ways.starve(f, carriesEntries)
+	ways.blockRequests(f, carriesEntries)
 	behind(f)
 	if _, st, err := f.status(); err != nil || st.LeaderID != leader.id || st.Term != before.Term {
 		t.Logf("with heartbeats %s is %+v (%v), which shows less than to be a follower of %s in term %d still", f.id, st, err, leader.id, before.Term)
 	}
-	ways.starve(f, nil)
+	ways.blockRequests(f, nil)
 	reads(f, http.StatusOK)
 
 	load.check()
-	for _, try := range load.told {
-		if try.method == "GET" && try.form == "" && try.staleness > most {
+	for _, try := range load.completed {
+		if try.method == "GET" && try.query == "" && try.staleness > most {
 			t.Errorf("a plain read is older than %v: %v", most, try)
 		}
 	}
-	startBehind(t, c, ways)
-	newLeader(t, c, ways)
+	testStartBehind(t, c, ways)
+	testNewLeader(t, c, ways)
 }
 
-// startBehind: a node that starts and has not caught up says so. It answers no plain read with what it has, nor with 404 what it has not.
-func startBehind(t *testing.T, c *cluster, ways links) {
+// testStartBehind: a node that starts and has not caught up says so. It answers no plain read with what it has, nor with 404 what it has not.
+func testStartBehind(t *testing.T, c *cluster, ways links) {
 	late := c.followers()[0]
 	late.kill()
-	ways.starve(late, carriesEntries)
+	ways.blockRequests(late, carriesEntries)
 	want := c.leader().put(t, "app", "k", "new")
 	late.start()
 	reads := []string{keyPath("app", "k"), keyPath("app", "missing"), "/api/v1/config/app", "/api/v1/config/none", "/api/v1/namespaces", "/api/v1/audit/none"}
 	leader := waitForLeader(t, slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == late }))
-	asked := ways.of(late, leader).asks()
+	asked := ways.between(late, leader).rpcCount()
 	eventually(t, waitTimeout, func() error {
 		for _, path := range reads {
 			if a, err := do("GET", late.url+path, adminKey, ""); err == nil && a.slug() != "stale-read" && a.slug() != "unavailable" { // it may still open its state
 				t.Fatalf("%s has not caught up and answers GET %s with %v", late.id, path, a)
 			}
 		}
-		if now := ways.of(late, leader).asks(); now < asked+3 {
+		if now := ways.between(late, leader).rpcCount(); now < asked+3 {
 			return fmt.Errorf("%s has asked %s %d times", late.id, leader.id, now-asked)
 		}
 		return nil
@@ -1014,32 +1014,32 @@ func startBehind(t *testing.T, c *cluster, ways links) {
 	if a, err := do("GET", late.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || a.status != http.StatusServiceUnavailable {
 		t.Errorf("%s has not caught up and answers ?consistent with %v, %v", late.id, a, err)
 	}
-	ways.starve(late, nil)
+	ways.blockRequests(late, nil)
 	c.waitReady()
 	if a := late.request(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(a.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
 		t.Errorf("the first plain read shows %v", a)
 	}
 }
 
-// newLeader: a leader that has just been elected holds what its predecessor acknowledged, but does not know that it is committed before an entry of its own
+// testNewLeader: a leader that has just been elected holds what its predecessor acknowledged, but does not know that it is committed before an entry of its own
 // term is. Until then it answers no consistent read.
-func newLeader(t *testing.T, c *cluster, ways links) {
+func testNewLeader(t *testing.T, c *cluster, ways links) {
 	a, others := c.roles()
 	b, third := others[0], others[1]
 	before := a.put(t, "app", "k", "before")
 	c.converge()
 	// Only b gets the entry. So nobody else can be elected, and b does not hear that it is committed.
 	last := false
-	ways.of(a, third).set(func() { ways.of(a, third).stops = carriesEntries })
-	ways.of(a, b).set(func() {
-		ways.of(a, b).stops = func(call []byte) bool {
+	ways.between(a, third).update(func() { ways.between(a, third).blockIf = carriesEntries })
+	ways.between(a, b).update(func() {
+		ways.between(a, b).blockIf = func(call []byte) bool {
 			was := last
 			last = last || bytes.Contains(call, []byte("acknowledged"))
 			return was
 		}
 	})
 	want := a.put(t, "app", "k", "acknowledged")
-	ways.of(b, third).set(func() { ways.of(b, third).stops = carriesEntries }) // b leads and commits nothing
+	ways.between(b, third).update(func() { ways.between(b, third).blockIf = carriesEntries }) // b leads and commits nothing
 	a.kill()
 	eventually(t, waitTimeout, func() error {
 		_, st, err := b.status()
@@ -1056,11 +1056,11 @@ func newLeader(t *testing.T, c *cluster, ways links) {
 	}
 	b.stop() // although it can commit nothing
 	for _, l := range ways {
-		l.set(func() { l.stops = nil })
+		l.update(func() { l.blockIf = nil })
 	}
 	b.start()
 	eventually(t, waitTimeout, b.checkReady)
-	b.knows(t, want)
+	b.checkConsistentRead(t, want)
 	a.start()
 	c.waitReady()
 }
@@ -1069,7 +1069,7 @@ func newLeader(t *testing.T, c *cluster, ways links) {
 // trusts raft's VerifyLeader is confirmed by it, and shows what was overwritten.
 func TestLateAcknowledgements(t *testing.T) {
 	t.Parallel()
-	c, ways := newLinked(t, func(n *node, doc map[string]any) {
+	c, ways := newLinkedCluster(t, func(n *node, doc map[string]any) {
 		lower := 1700 // more than the time between heartbeats of node1, of which an answer is to be held
 		if n.id == "node1" {
 			lower = 8000 // its lease, too: it believes in itself for as long
@@ -1087,8 +1087,8 @@ func TestLateAcknowledgements(t *testing.T) {
 	old.put(t, "app", "k", "before")
 	c.converge()
 	for _, n := range others {
-		ways.of(old, n).hold(replies, true)
-		ways.of(n, old).hold(calls, true) // by these it would hear of its successor
+		ways.between(old, n).block(inbound, true)
+		ways.between(n, old).block(outbound, true) // by these it would hear of its successor
 	}
 	want := waitForLeader(t, others).put(t, "app", "k", "after")
 	var reads []*rawConn
@@ -1107,7 +1107,7 @@ func TestLateAcknowledgements(t *testing.T) {
 	}
 	begun()
 	for _, n := range others { // one may confirm a question that was asked before the reads, and the next one theirs
-		ways.of(old, n).set(func() { ways.of(old, n).held = [2]bool{calls: true} })
+		ways.between(old, n).update(func() { ways.between(old, n).blocked = [2]bool{outbound: true} })
 		begun()
 	}
 	for _, p := range reads {
@@ -1120,13 +1120,13 @@ func TestLateAcknowledgements(t *testing.T) {
 			t.Errorf("a consistent read is answered with %v, want %+v or a refusal", a, want)
 		}
 	}
-	ways.cut(old, false)
+	ways.partition(old, false)
 	c.waitReady()
-	old.knows(t, want)
+	old.checkConsistentRead(t, want)
 }
 
-// TestStandingLeader: a leader that stands still while it sends a snapshot does not keep the node that receives it from voting.
-func TestStandingLeader(t *testing.T) {
+// TestLeaderStallsInSnapshot: a leader that stands still while it sends a snapshot does not keep the node that receives it from voting.
+func TestLeaderStallsInSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.nodes[0].put(t, "app", "k", "v")
@@ -1138,7 +1138,7 @@ func TestStandingLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := newNetwork(leader.id, nil, func(string) []string { return []string{follower.raft} }, slog.New(slog.DiscardHandler))
-	if err := p.setSecrets(secretsOf(t, clusterSecret)); err != nil {
+	if err := p.setSecrets(parseTestSecrets(t, clusterSecret)); err != nil {
 		t.Fatal(err)
 	}
 	head := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader.id), Addr: []byte(leader.id)}
@@ -1149,7 +1149,7 @@ func TestStandingLeader(t *testing.T) {
 	half, stop := io.Pipe()
 	defer stop.Close()
 	go func() {
-		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raft), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: waitTimeout})
+		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raftConns), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: waitTimeout})
 		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
 	}()
 	if _, err := stop.Write(make([]byte, 500)); err != nil {
@@ -1166,35 +1166,35 @@ func TestStandingLeader(t *testing.T) {
 	leader.start()
 }
 
-// A follower hears the events of a namespace, or all, through whatever ends its streams. Each stream is of another node than the one before.
-type follower struct {
+// A streamClient hears the events of a namespace, or all, through whatever ends its streams. Each stream is of another node than the one before.
+type streamClient struct {
 	ns      string
 	nodes   []*node
 	rng     *rand.Rand
 	streams int
-	wrong   error
+	err     error
 
 	mu  sync.Mutex // guards ids
 	ids []string
 }
 
-// heard returns what has come so far.
-func (f *follower) heard() []string {
+// received returns what has come so far.
+func (f *streamClient) received() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.ids)
 }
 
 // follow listens until ctx ends.
-func (f *follower) follow(ctx context.Context) {
+func (f *streamClient) follow(ctx context.Context) {
 	for at := f.rng.IntN(len(f.nodes)); ctx.Err() == nil; at += 1 + f.rng.IntN(len(f.nodes)-1) {
 		query, headers := "?since=0", []string(nil)
-		if ids := f.heard(); len(ids) > 0 {
+		if ids := f.received(); len(ids) > 0 {
 			query, headers = "", []string{"Last-Event-ID", ids[len(ids)-1]}
 		}
 		s, a, err := openStream(f.nodes[at%len(f.nodes)], f.ns, query, headers...)
 		if a != nil && a.status != http.StatusServiceUnavailable {
-			f.wrong = fmt.Errorf("a stream behind %q is refused: %v", headers, a)
+			f.err = fmt.Errorf("a stream behind %q is refused: %v", headers, a)
 			return
 		}
 		if s == nil {
@@ -1209,7 +1209,7 @@ func (f *follower) follow(ctx context.Context) {
 		for most := 50 + f.rng.IntN(300); most > 0 && err == nil; most-- {
 			var e sseEvent
 			if e, err = s.next(); errors.Is(err, errMalformedStream) {
-				f.wrong = err
+				f.err = err
 				return
 			} else if err == nil {
 				f.mu.Lock()
@@ -1222,8 +1222,8 @@ func (f *follower) follow(ctx context.Context) {
 	}
 }
 
-// TestStreams: clients at all nodes hear of every change once and in order, while leaders are killed and every client goes from node to node.
-func TestStreams(t *testing.T) {
+// TestStreamFailover: clients at all nodes hear of every change once and in order, while leaders are killed and every client goes from node to node.
+func TestStreamFailover(t *testing.T) {
 	t.Parallel()
 	followers, changes := 15, 100
 	if os.Getenv("CONFMAN_LONG") != "" {
@@ -1241,17 +1241,17 @@ func TestStreams(t *testing.T) {
 		cancel()
 		heard.Wait()
 	})
-	all := make([]*follower, followers)
+	all := make([]*streamClient, followers)
 	for i := range all {
-		all[i] = &follower{ns: spaces[i%len(spaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
+		all[i] = &streamClient{ns: spaces[i%len(spaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
 		heard.Go(func() { all[i].follow(ctx) })
 	}
-	load := startLoad(c, 6)
+	load := startWorkload(c, 6)
 	for round := range 3 {
 		for i := range changes / 10 { // these are events that share a revision
 			c.nodes[i%3].request(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
 		}
-		load.more(changes)
+		load.awaitWrites(changes)
 		if round < 2 {
 			old := c.leader()
 			old.kill()
@@ -1272,7 +1272,7 @@ func TestStreams(t *testing.T) {
 	streams := 0
 	for _, f := range all {
 		eventually(t, waitTimeout, func() error {
-			if got := f.heard(); f.wrong == nil && len(got) < len(want[f.ns]) {
+			if got := f.received(); f.err == nil && len(got) < len(want[f.ns]) {
 				return fmt.Errorf("a client of %q has %d events, want %d", f.ns, len(got), len(want[f.ns]))
 			}
 			return nil
@@ -1282,8 +1282,8 @@ func TestStreams(t *testing.T) {
 	heard.Wait()
 	for _, f := range all {
 		streams += f.streams
-		if diff := fastDiff(want[f.ns], f.heard()); f.wrong != nil || diff != "" {
-			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.wrong, diff)
+		if diff := fastDiff(want[f.ns], f.received()); f.err != nil || diff != "" {
+			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.err, diff)
 		}
 	}
 	t.Logf("%d events, %d clients, %d streams", len(want[""]), len(all), streams)
@@ -1320,25 +1320,25 @@ func TestScriptsForwarded(t *testing.T) {
 	runAPIScripts(t, true)
 }
 
-// holds returns how many pieces are held back in one direction.
-func (l *link) holds(way int) int {
+// blockedCount returns how many pieces are held back in one direction.
+func (l *link) blockedCount(way int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.waiting[way]
 }
 
-// asks returns how many questions have come by.
-func (l *link) asks() int {
+// rpcCount returns how many questions have come by.
+func (l *link) rpcCount() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.asked
+	return l.rpcs
 }
 
-// of returns the link from one node to another.
-func (ls links) of(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
+// between returns the link from one node to another.
+func (ls links) between(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
 
-// knows expects that a consistent read of app/k at n shows want.
-func (n *node) knows(tb testing.TB, want entryDoc) {
+// checkConsistentRead expects that a consistent read of app/k at n shows want.
+func (n *node) checkConsistentRead(tb testing.TB, want entryDoc) {
 	tb.Helper()
 	a := n.request(tb, "GET", keyPath("app", "k")+"?consistent", "")
 	var got entryDoc

@@ -18,8 +18,8 @@ import (
 	"time"
 )
 
-// toLeader decides where a write goes. If done, it is answered. Otherwise this node serves it, or with an error refuses it.
-func (s *server) toLeader(c *request) (done bool, err error) {
+// routeWrite decides where a write goes. If done, it is answered. Otherwise this node serves it, or with an error refuses it.
+func (s *server) routeWrite(c *request) (done bool, err error) {
 	stage := s.stage.Load()
 	if stage == draining {
 		return false, errDraining
@@ -27,7 +27,7 @@ func (s *server) toLeader(c *request) (done bool, err error) {
 	if stage == serving && s.node.isLeader() {
 		return false, nil
 	}
-	if why := s.node.old.blockReason(); why != "" {
+	if why := s.node.oldCluster.blockReason(); why != "" {
 		return false, errNoLeader.errorf("this node takes no changes: %s", why)
 	}
 	if c.r.Header[headerForwarded] != nil {
@@ -63,7 +63,7 @@ func (s *server) forward(c *request, leader string) error {
 	if err != nil {
 		return err
 	}
-	req, err := c.forLeader(ctx, leader, until)
+	req, err := c.newForwardRequest(ctx, leader, until)
 	if err != nil {
 		return err
 	}
@@ -74,11 +74,11 @@ func (s *server) forward(c *request, leader string) error {
 	defer resp.Body.Close()
 	answer, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return brokenHop(err)
+		return forwardingInterrupted(err)
 	}
 
 	if resp.StatusCode < 300 {
-		if err := s.awaitOwn(ctx, c, resp); err != nil {
+		if err := s.awaitForwardedWrite(ctx, c, resp); err != nil {
 			return err
 		}
 		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") { // a new key is used at once
@@ -87,7 +87,7 @@ func (s *server) forward(c *request, leader string) error {
 	}
 	h := c.w.Header()
 	for name, v := range resp.Header {
-		if !slices.Contains(ownHeaders, name) {
+		if !slices.Contains(localResponseHeaders, name) {
 			h[name] = v
 		}
 	}
@@ -104,7 +104,7 @@ func (s *server) sendToLeader(req *http.Request) (*http.Response, error) {
 	var connected atomic.Bool // from then on the write may be on its way
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
 	ctx := httptrace.WithClientTrace(req.Context(), trace)
-	resp, err := s.node.network.writes.Load().RoundTrip(req.WithContext(ctx))
+	resp, err := s.node.network.forwardTransport.Load().RoundTrip(req.WithContext(ctx))
 	if err == nil {
 		return resp, nil
 	}
@@ -114,18 +114,18 @@ func (s *server) sendToLeader(req *http.Request) (*http.Response, error) {
 	if !connected.Load() || redialed {
 		return nil, &problem{kind: errUnavailable, detail: "the leader was not reached in time; try again", cause: err}
 	}
-	return nil, brokenHop(err)
+	return nil, forwardingInterrupted(err)
 }
 
-func brokenHop(err error) error {
+func forwardingInterrupted(err error) error {
 	return &problem{kind: errOutcomeUnknown, cause: err, detail: "the connection to the leader broke with the write under way; it may or may not be made: " + unknownOutcomeHint}
 }
 
-// awaitOwn waits until this node has applied a write that the leader has made, so that the client reads it here.
-func (s *server) awaitOwn(ctx context.Context, c *request, resp *http.Response) error {
+// awaitForwardedWrite waits until this node has applied a write that the leader has made, so that the client reads it here.
+func (s *server) awaitForwardedWrite(ctx context.Context, c *request, resp *http.Response) error {
 	rev, err := strconv.ParseUint(resp.Header.Get("Confman-Revision"), 10, 64)
 	if err != nil {
-		return brokenHop(fmt.Errorf("leader %s: Confman-Revision: %w", resp.Request.URL.Host, err))
+		return forwardingInterrupted(fmt.Errorf("leader %s: Confman-Revision: %w", resp.Request.URL.Host, err))
 	}
 	c.setRevision(rev)
 	isRemoved := c.r.Method == http.MethodDelete && c.r.PathValue("id") == s.node.id // then this node is sent nothing more
@@ -135,8 +135,8 @@ func (s *server) awaitOwn(ctx context.Context, c *request, resp *http.Response) 
 	return nil
 }
 
-// ownHeaders are those of the leader's answer that this node sets itself.
-var ownHeaders = []string{"Confman-Node", "Confman-Revision", "Connection", "Content-Length", "Date"}
+// localResponseHeaders are those of the leader's answer that this node sets itself.
+var localResponseHeaders = []string{"Confman-Node", "Confman-Revision", "Connection", "Content-Length", "Date"}
 
 // These headers go with a write that a node passes on to the leader: which node passes it on, the client's address, and
 // when that node gives up, by the leader's clock in nanoseconds since 1970. A leader that was paused must not propose
@@ -147,14 +147,14 @@ const (
 	headerDeadline  = "Confman-Deadline"
 )
 
-// forLeader makes the request that passes a write on. until is when this node gives it up, by the leader's clock.
-func (c *request) forLeader(ctx context.Context, leader string, until int64) (*http.Request, error) {
+// newForwardRequest makes the request that passes a write on. until is when this node gives it up, by the leader's clock.
+func (c *request) newForwardRequest(ctx context.Context, leader string, until int64) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.rawBody))
 	if err != nil {
 		return nil, err
 	}
 	req.Header = c.r.Header.Clone()
-	for _, name := range notPassedOn {
+	for _, name := range strippedRequestHeaders {
 		req.Header.Del(name)
 	}
 	if req.Header["User-Agent"] == nil {
@@ -167,8 +167,8 @@ func (c *request) forLeader(ctx context.Context, leader string, until int64) (*h
 	return req, nil
 }
 
-// notPassedOn are the headers of a request that the leader does not get.
-var notPassedOn = []string{
+// strippedRequestHeaders are the headers of a request that the leader does not get.
+var strippedRequestHeaders = []string{
 	"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Content-Length", // of this connection
 	// With these Go's transport sends a write again when its connection breaks, and the second answer would hide that
 	// the first was applied.

@@ -77,7 +77,7 @@ type command struct {
 }
 
 // format2Ops are the ops that programs do not know which write format 1 of the state file. The leader proposes one only if all nodes that answer know it, see
-// raftNode.checkOp. From its first one on the state file has format 2: an older program stops there with its message, and passes over nothing.
+// raftNode.checkOpSupported. From its first one on the state file has format 2: an older program stops there with its message, and passes over nothing.
 // With that format nobody is asked any more, so whoever adds ops in a later release must raise storeFormat, too.
 var format2Ops = []string{"grant", "login"}
 
@@ -162,9 +162,9 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 		start := time.Now()
 		some, err := f.store.apply(logs[:n])
 		if err != nil {
-			next := recoveryAdvice(err, checkDisk)
+			next := recoveryAdvice(err, adviceCheckDisk)
 			if errors.Is(err, errBadLogEntry) {
-				next = "if this confman is older than the others, start the newer one; otherwise " + rejoinEmpty
+				next = "if this confman is older than the others, start the newer one; otherwise " + adviceRejoin
 			}
 			f.disk.halt(fmt.Errorf("apply raft entries to %s: %w; %s", f.store.path(), err, next))
 		}
@@ -722,7 +722,7 @@ func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 
 // writeTo copies the state file to sink and closes it. After an error the caller cancels it.
 func (s *fsmSnapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
-	done, err := s.fsm.disk.roomForCopy()
+	done, err := s.fsm.disk.reserveCopy()
 	if err != nil {
 		return 0, err
 	}
@@ -753,7 +753,7 @@ func (s *fsmSnapshot) Release() { s.tx.Rollback() }
 func (f *fsm) Restore(r io.ReadCloser) error {
 	start := time.Now()
 	if err := f.store.restore(r); err != nil {
-		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, recoveryAdvice(err, checkDisk)))
+		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, recoveryAdvice(err, adviceCheckDisk)))
 	}
 	f.log.Info("state restored from snapshot", "revision", f.store.applied().Revision, "took", time.Since(start))
 	return nil

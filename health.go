@@ -67,7 +67,7 @@ func (s *server) checkReadiness() readiness {
 		Revision:    pos.Revision,
 		Hash:        hex.EncodeToString(pos.Hash[:]),
 		StalenessMs: n.readIndex.staleness(),
-		Transport:   n.network.transport(),
+		Transport:   n.network.securityMode(),
 	}
 	r.LeaderID, r.Leader = n.leader()
 	r.Reason = s.notReadyReason(r)
@@ -90,9 +90,9 @@ func (s *server) notReadyReason(r readiness) string {
 		return "shutting down"
 	case n.raft.Load() == nil:
 		return cmp.Or(waitsFor, "starting")
-	case n.old.blockReason() != "":
-		return n.old.blockReason()
-	case conflict != nil && (r.LeaderID == "" || n.readIndex.tooOld()):
+	case n.oldCluster.blockReason() != "":
+		return n.oldCluster.blockReason()
+	case conflict != nil && (r.LeaderID == "" || n.readIndex.isTooStale()):
 		return conflict.Error()
 	case n.members.removed.Load():
 		return "this node was removed from the cluster; stop it, and to take it back start it with -join and an empty directory and add it again"
@@ -173,10 +173,10 @@ func (s *server) serveMetrics(c *request) error {
 	s.streams.mu.Unlock()
 
 	gauge("disk_free_bytes", float64(n.disk.free.Load()))
-	gauge("disk_needed_bytes", float64(n.disk.needed()))
-	gauge(`file_bytes{file="state.db"}`, float64(n.disk.state.Load()))
-	gauge(`file_bytes{file="raft.db"}`, float64(n.disk.raft.Load()))
-	gauge(`file_bytes{file="snapshots"}`, float64(n.disk.snapshots.Load()))
+	gauge("disk_needed_bytes", float64(n.disk.requiredFree()))
+	gauge(`file_bytes{file="state.db"}`, float64(n.disk.stateSize.Load()))
+	gauge(`file_bytes{file="raft.db"}`, float64(n.disk.raftSize.Load()))
+	gauge(`file_bytes{file="snapshots"}`, float64(n.disk.snapshotsSize.Load()))
 
 	var b bytes.Buffer
 	now.WritePrometheus(&b)

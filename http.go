@@ -247,7 +247,7 @@ func (e endpoint) serve(c *request) error {
 		}
 		c.s.writes.Add(1)
 		defer c.s.writes.Add(-1)
-		if done, err := c.s.toLeader(c); done || err != nil {
+		if done, err := c.s.routeWrite(c); done || err != nil {
 			return err
 		}
 	}

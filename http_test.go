@@ -157,7 +157,7 @@ func TestStalenessRecheckedAfterRead(t *testing.T) {
 		for _, late := range []bool{false, true} {
 			rec, now := httptest.NewRecorder(), time.Now()
 			c := s.newRequest(rec, httptest.NewRequest("GET", keyPath("app", "k"), nil))
-			s.node.readIndex.since.Store(&now)
+			s.node.readIndex.freshAsOf.Store(&now)
 			age, err := s.awaitFreshness(c)
 			if err != nil {
 				t.Fatal(err)
@@ -170,7 +170,7 @@ func TestStalenessRecheckedAfterRead(t *testing.T) {
 				if late { // what the node has learned meanwhile does not make younger what was read before
 					*age.asOf = now.Add(-time.Duration(s.cfg.Cluster.MaxStaleness+1) * time.Millisecond)
 					newer := time.Now()
-					s.node.readIndex.since.Store(&newer)
+					s.node.readIndex.freshAsOf.Store(&newer)
 				}
 				return m.found
 			})

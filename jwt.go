@@ -427,7 +427,7 @@ func (i *tokenIssuer) fetchJWKS() error {
 	if old, err := os.ReadFile(i.cacheFile); err == nil && bytes.Equal(old, kept) {
 		return nil
 	}
-	if err := makeDir(filepath.Dir(i.cacheFile)); err != nil {
+	if err := mkdirSync(filepath.Dir(i.cacheFile)); err != nil {
 		return err
 	}
 	return writeFileSync(i.cacheFile, kept)

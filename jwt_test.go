@@ -383,7 +383,7 @@ func TestJWTExpiryEndsWatches(t *testing.T) {
 		trusted.all[0].jwks.Store(&public)
 		srv.auth.issuers.Store(trusted)
 		now := time.Now()
-		srv.node.readIndex.since.Store(&now)
+		srv.node.readIndex.freshAsOf.Store(&now)
 
 		// ends waits with a token until end is called, after which its requests must be over.
 		ends := func(after time.Duration, status int, end func()) {

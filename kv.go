@@ -654,7 +654,7 @@ func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	if time.Now().After(c.deadline()) { // readModifyWrite asks again while others write
 		return nil, errRequestExpired
 	}
-	if err := s.awaitReadIndex(c, confirmed); err != nil {
+	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
 	notes, err := s.checkRules(c, cmd)
@@ -697,7 +697,7 @@ func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, erro
 		return nil, err
 	}
 	// A client must not be refused for what has changed since, so this waits for the newest state.
-	if err := s.awaitReadIndex(c, confirmed); err != nil {
+	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
 	for {

@@ -160,7 +160,7 @@ func TestReadYourWrites(t *testing.T) {
 			t.Errorf("%s answers a write with %+v, and shows %+v", c.nodes[i%3].id, want, got)
 		}
 		for _, n := range c.nodes {
-			for _, form := range readForms {
+			for _, form := range readModes {
 				a := n.request(t, "GET", path+form, "", "Confman-Min-Revision", strconv.FormatUint(want.Revision, 10))
 				var got entryDoc
 				if err := json.Unmarshal(a.body, &got); err != nil || got != want {

@@ -260,7 +260,7 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		return err
 	}
 	dir := cfg.nodeDir()
-	if err := makeNodeDir(dir); err != nil {
+	if err := createDataDir(dir); err != nil {
 		return err
 	}
 	lock, err := lockDir(dir)
@@ -308,13 +308,13 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	start := time.Now()
 	st, how, err := openStore(dir)
 	if err != nil {
-		return whenFull(err)
+		return withDiskFullAdvice(err)
 	}
 	st.halt = exit
 	log.Info("state opened", "how", how, "revision", st.applied().Revision, "took", time.Since(start))
 	n, err := startNode(cfg, st, newDisk(dir, uint64(cfg.Storage.MinFreeMiB)<<20, log, exit), peers, s, log)
 	if err != nil {
-		return whenFull(err)
+		return withDiskFullAdvice(err)
 	}
 
 	s.startServing(st, n)
@@ -374,8 +374,8 @@ func (s *server) shutdown(srv *http.Server, api net.Listener, served <-chan erro
 	pollUntil(ctx, func() bool { return s.writes.Load() == 0 })
 	if len(s.node.members.voters()) > 1 {
 		led := s.node.isLeader()
-		if s.node.handOver() == nil && led {
-			pollUntil(ctx, s.node.knowsLeader) // who writes here until the end is passed on to it
+		if s.node.stepDown() == nil && led {
+			pollUntil(ctx, s.node.hasLeader) // who writes here until the end is passed on to it
 		}
 		s.stage.Store(leadershipTransferred)
 	}

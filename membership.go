@@ -157,7 +157,7 @@ func (ms *membership) isSoleVoter() bool {
 // quorumHasSpace reports whether this node's disk and those of a majority take a write. A node that has not reported
 // counts as one with room.
 func (ms *membership) quorumHasSpace(grows bool) bool {
-	if !ms.node.disk.hasRoom(grows) {
+	if !ms.node.disk.hasSpace(grows) {
 		return false
 	}
 	var said map[string]nodeStatus
@@ -239,14 +239,14 @@ func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error
 	case raft.RemoveServer:
 		future = r.RemoveServer(id, 0, timeout)
 	}
-	return within(future, ms.node.ownDeadline())
+	return awaitFuture(future, ms.node.internalDeadline())
 }
 
 // updateAddress changes a member's address from what raft's configuration has to what the member says.
 func (ms *membership) updateAddress(listed, actual member) error {
 	if !listed.idOnly { // the first address is no change
 		moved := &auditNote{Action: "node.add", Subject: listed.Id, Old: listed.auditValue(), New: actual.auditValue()}
-		if _, err := ms.node.proposeOwn(&command{Op: "note", Note: moved}); err != nil {
+		if _, err := ms.node.proposeInternal(&command{Op: "note", Note: moved}); err != nil {
 			return err
 		}
 	}
@@ -343,7 +343,7 @@ func (ms *membership) reconcile() error {
 		reports := ms.node.peers.statuses(ms.node.ctx, all)
 		maps.DeleteFunc(reports, func(id string, _ nodeStatus) bool { return ms.node.histories.conflict(id) != nil })
 		ms.peerStatuses.Store(&reports)
-		ms.node.handOverIfFull(reports)
+		ms.node.stepDownIfDiskFull(reports)
 		for _, m := range all {
 			said, ok := reports[m.Id]
 			if !ok {
@@ -373,9 +373,9 @@ func (ms *membership) reconcileMember(listed member, said nodeStatus) error {
 
 	hasMoved := actual != listed
 	losesVote := listed.voter && listed.replica
-	getsVote := !listed.voter && !listed.replica && ms.node.keepsUp(said)
+	getsVote := !listed.voter && !listed.replica && ms.node.isCaughtUp(said)
 	if losesVote && listed.Id == ms.node.id {
-		return ms.node.handOver() // the next leader takes the vote away
+		return ms.node.stepDown() // the next leader takes the vote away
 	}
 	if !hasMoved && !losesVote && !getsVote {
 		return nil
@@ -415,7 +415,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 	ms.changeMu.Lock()
 	defer ms.changeMu.Unlock()
 	if !ms.node.isLeader() {
-		return nil, errNotLeading
+		return nil, errNotCurrentLeader
 	}
 
 	asking := parseMember(q.Get("from"))
@@ -436,7 +436,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 		return ms.node.store.applied().index, nil
 	}
 
-	said, err = ms.node.peers.statusEverywhere(ctx, actual, q.Get("identity"))
+	said, err = ms.node.peers.statusAtAllAddresses(ctx, actual, q.Get("identity"))
 	if err != nil {
 		return nil, err
 	}
@@ -460,7 +460,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 
 	// Its vote may have been taken away by a change that no majority has yet. When this command is committed, that is,
 	// too.
-	_, err = ms.node.proposeOwn(&command{Op: "begin"})
+	_, err = ms.node.proposeInternal(&command{Op: "begin"})
 	return ms.node.store.applied().index, err
 }
 
@@ -478,14 +478,14 @@ func (ms *membership) admit(ctx context.Context, asking member, identity string)
 	if err := ms.checkUnique(asking); err != nil {
 		return false, err
 	}
-	said, err := ms.node.peers.statusEverywhere(ctx, asking, identity)
+	said, err := ms.node.peers.statusAtAllAddresses(ctx, asking, identity)
 	if err != nil || said.Holds != holdsNothing {
 		return false, err
 	}
 
 	ms.node.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.raftAddr())
 	added := &auditNote{Action: "node.add", Subject: asking.Id, New: asking.auditValue()}
-	if _, err := ms.node.proposeOwn(&command{Op: "note", Note: added}); err != nil {
+	if _, err := ms.node.proposeInternal(&command{Op: "note", Note: added}); err != nil {
 		return false, err
 	}
 	return true, ms.change(raft.AddNonvoter, asking)
@@ -769,7 +769,7 @@ func (s *server) moveLeader(c *request) error {
 func (s *server) transferLeadershipTo(ctx context.Context, c *request, next member) error {
 	n := s.node
 	said, err := n.peers.status(ctx, next.Id, 0)
-	if err != nil || !n.keepsUp(said) {
+	if err != nil || !n.isCaughtUp(said) {
 		return &problem{kind: errUnavailable, cause: err, detail: fmt.Sprintf("node %s does not answer or has not caught up; try again", next.Id)}
 	}
 	if said.Full {
@@ -841,17 +841,17 @@ func (s *server) checkQuorumWithout(c *request, id string) error {
 // stepDownAndForward lets another node lead and sends the request there. A leader cannot take its own vote away without an
 // election.
 func (s *server) stepDownAndForward(c *request) error {
-	if err := s.node.handOver(); err != nil {
+	if err := s.node.stepDown(); err != nil {
 		return &problem{kind: errUnavailable, cause: err, detail: "this node leads, and no other could take over; try again"}
 	}
 	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
 	defer cancel()
-	pollUntil(ctx, s.node.knowsLeader)
-	if _, err := s.node.readIndex.leaderRevision(ctx, confirmed); err != nil { // until then the next leader would refuse
+	pollUntil(ctx, s.node.hasLeader)
+	if _, err := s.node.readIndex.leaderRevision(ctx, noBarrier); err != nil { // until then the next leader would refuse
 		return err
 	}
 	delete(c.r.Header, headerForwarded) // a follower may have passed it on to this node
-	if done, err := s.toLeader(c); done || err != nil {
+	if done, err := s.routeWrite(c); done || err != nil {
 		return err
 	}
 	return errUnavailable.errorf("this node leads again; try again")

@@ -107,7 +107,7 @@ func (a *authenticator) loginCallback(c *request) error {
 	if a.limiter.add(c.clientAddr(), failedLogins, 1) > maxFailedLogins {
 		return c.rateLimited("too many logins from this address have failed; sign in again in a minute")
 	}
-	if err := c.s.awaitReadIndex(c, confirmed); err != nil { // somebody may have let him in a moment ago, at another node
+	if err := c.s.awaitReadIndex(c, noBarrier); err != nil { // somebody may have let him in a moment ago, at another node
 		return err
 	}
 	a.loadKeys()
@@ -262,7 +262,7 @@ func (a *authenticator) authenticateNewLogin(r *http.Request, key string) (calle
 	if time.Since(time.Unix(l.IssuedAt, 0)) > loginSyncWindow {
 		return caller{}, errLoginExpired
 	}
-	if err := catchUp(r.Context(), a.node, confirmed); err != nil {
+	if err := catchUp(r.Context(), a.node, noBarrier); err != nil {
 		return caller{}, err
 	}
 	a.loadKeys()

@@ -465,7 +465,7 @@ func TestLoginExpiry(t *testing.T) {
 		w.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
 		srv := newReadOnlyServer(w)
 		now := time.Now()
-		srv.node.readIndex.since.Store(&now)
+		srv.node.readIndex.freshAsOf.Store(&now)
 		okta := &tokenIssuer{issuerConfig: issuerConfig{Name: "okta", ClientId: "client"}}
 		srv.auth.issuers.Store(&issuerSet{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
 

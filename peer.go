@@ -1,5 +1,5 @@
 // This file holds the RPCs that nodes send each other over HTTP on the Raft port: first the client,
-// then the server. serveQuestions lists the paths.
+// then the server. servePeers lists the paths.
 
 package main
 
@@ -25,11 +25,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// askTime bounds one question to another node.
-const askTime = time.Second
+// rpcTimeout bounds one question to another node.
+const rpcTimeout = time.Second
 
-// errUnknownQuestion means that the other node runs a version without the requested path.
-var errUnknownQuestion = errors.New("request not supported by this version")
+// errUnsupportedRPC means that the other node runs a version without the requested path.
+var errUnsupportedRPC = errors.New("request not supported by this version")
 
 // A peerRequest is an RPC to another node.
 type peerRequest struct {
@@ -45,7 +45,7 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) error {
 		ctx, cancel = context.WithTimeout(ctx, rpc.timeout)
 		defer cancel()
 	}
-	transport := nw.asks.Load()
+	transport := nw.rpcTransport.Load()
 	if rpc.addresses != nil {
 		transport = &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return nw.dialAny(ctx, "http", rpc.id, rpc.addresses)
@@ -66,7 +66,7 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) error {
 	case err != nil:
 		return fmt.Errorf("ask node %s: %w", rpc.id, err)
 	case resp.StatusCode == http.StatusNotFound:
-		return fmt.Errorf("ask node %s: %w", rpc.id, errUnknownQuestion)
+		return fmt.Errorf("ask node %s: %w", rpc.id, errUnsupportedRPC)
 	case resp.StatusCode != http.StatusOK:
 		return fmt.Errorf("node %s answers: %s", rpc.id, bytes.TrimSpace(body))
 	}
@@ -120,9 +120,9 @@ type nodeStatus struct {
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
 type peerClient struct {
-	node  *raftNode
-	seen  sync.Map // by node ID: the directory identity in its latest report
-	moved sync.Map // by node ID: the member, if it called from a previously unknown address
+	node       *raftNode
+	identities sync.Map // by node ID: the directory identity in its latest report
+	moved      sync.Map // by node ID: the member, if it called from a previously unknown address
 }
 
 // addresses returns where a node may be: where this node's file says, where raft's configuration says, and where it
@@ -140,10 +140,10 @@ func (p *peerClient) addresses(id string) (places []string) {
 	return places
 }
 
-// noteMove notes where the node is that asks, if that is news. There may be no leader that could change raft's
+// recordMove notes where the node is that asks, if that is news. There may be no leader that could change raft's
 // configuration, because this node's vote is missing.
-func (p *peerClient) noteMove(from member, identity uint64) {
-	seen, ok := p.seen.Load(from.Id)
+func (p *peerClient) recordMove(from member, identity uint64) {
+	seen, ok := p.identities.Load(from.Id)
 	if ok && seen == identity && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
 		p.moved.Store(from.Id, from)
 	}
@@ -165,11 +165,11 @@ func (p *peerClient) status(ctx context.Context, id string, revision uint64) (no
 		return p.node.localStatus("", 0, revision)
 	}
 	var r nodeStatus
-	rpc := peerRequest{id: id, path: p.withSender("/node", revision), timeout: askTime}
+	rpc := peerRequest{id: id, path: p.withSender("/node", revision), timeout: rpcTimeout}
 	if err := p.node.network.send(ctx, rpc, &r); err != nil {
 		return nodeStatus{}, err
 	}
-	p.seen.Store(id, r.Identity)
+	p.identities.Store(id, r.Identity)
 	return r, nil
 }
 
@@ -191,14 +191,14 @@ func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout t
 	return r, err
 }
 
-// statusEverywhere queries a node at every address where it may be. One node must not be credited
+// statusAtAllAddresses queries a node at every address where it may be. One node must not be credited
 // with what another has stored, so it is an error if any of them has the same ID but a different
 // directory identity.
-func (p *peerClient) statusEverywhere(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
+func (p *peerClient) statusAtAllAddresses(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
 	found := false
 	for _, address := range append(p.addresses(m.Id), m.raftAddr()) {
 		var r nodeStatus
-		if r, err = p.statusAt(ctx, m.Id, address, askTime); err != nil {
+		if r, err = p.statusAt(ctx, m.Id, address, rpcTimeout); err != nil {
 			continue
 		}
 		if strconv.FormatUint(r.Identity, 10) != identity {
@@ -240,33 +240,33 @@ func (p *peerClient) keyCount(ctx context.Context, id string) (keys uint64, err 
 	if id == p.node.id {
 		return p.node.store.keyCount()
 	}
-	err = p.node.network.send(ctx, peerRequest{id: id, path: "/keycount", timeout: askTime}, &keys)
+	err = p.node.network.send(ctx, peerRequest{id: id, path: "/keycount", timeout: rpcTimeout}, &keys)
 	return keys, err
 }
 
-// serveQuestions answers the other nodes until this one stops. They ask with GET, and a question that cannot be
+// servePeers answers the other nodes until this one stops. They ask with GET, and a question that cannot be
 // answered is a 503:
 //
 //	/node       how are you: a report
-//	/revision   your revision while you lead, see confirmedRevision
+//	/revision   your revision while you lead, see linearizableRevision
 //	/join       call me, if I am a member, see membership.handleJoin
 //	/keycount   the number of keys in the store
 //	/room       have you room for a snapshot of so many bytes: "", or why not
 //	/programs   which programs run with a namespace and wait at your API
 //
 // Under /api/ and /v1/ is the API, for writes that they pass on.
-func (n *raftNode) serveQuestions(api http.Handler) error {
+func (n *raftNode) servePeers(api http.Handler) error {
 	questions := http.NewServeMux()
-	questions.HandleFunc("GET /node", n.answering(n.answerNode))
-	questions.HandleFunc("GET /revision", n.answering(n.readIndex.answerRevision))
-	questions.HandleFunc("GET /join", n.answering(n.members.handleJoin))
-	questions.HandleFunc("GET /keycount", n.answering(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
-	questions.HandleFunc("GET /room", n.answering(n.disk.answerRoom))
-	questions.HandleFunc("GET /programs", n.answering(n.programs.handleListRPC))
+	questions.HandleFunc("GET /node", n.rpcHandler(n.handleNode))
+	questions.HandleFunc("GET /revision", n.rpcHandler(n.readIndex.handleRevision))
+	questions.HandleFunc("GET /join", n.rpcHandler(n.members.handleJoin))
+	questions.HandleFunc("GET /keycount", n.rpcHandler(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
+	questions.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
+	questions.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
 	all := func(w http.ResponseWriter, r *http.Request) {
 		// After a change of the secrets a connection ends after an answer, and not in the middle of a write that is
 		// passed on.
-		if c := r.Context().Value(betweenNodes{}).(*peerConn); c.ring != n.network.ring.Load() {
+		if c := r.Context().Value(peerConnKey{}).(*peerConn); c.keyring != n.network.keyring.Load() {
 			w.Header().Set("Connection", "close")
 		}
 		isAPI := strings.HasPrefix(r.URL.Path, "/api/") || strings.HasPrefix(r.URL.Path, consulPrefix)
@@ -281,22 +281,22 @@ func (n *raftNode) serveQuestions(api http.Handler) error {
 		// The head of a write that is passed on has a few members more than its client's, and net/http writes "a:" as
 		// "A: ".
 		MaxHeaderBytes: n.cfg.Limits.MaxHeaderBytes*5/4 + 8<<10,
-		IdleTimeout:    peerIdle,
+		IdleTimeout:    peerIdleTimeout,
 		ErrorLog:       slog.NewLogLogger(n.log.Handler(), slog.LevelWarn),
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			return context.WithValue(ctx, betweenNodes{}, c)
+			return context.WithValue(ctx, peerConnKey{}, c)
 		},
 	}
 	context.AfterFunc(n.ctx, func() { srv.Close() })
-	err := srv.Serve(n.network.listen(n.network.http))
+	err := srv.Serve(n.network.listen(n.network.httpConns))
 	if errors.Is(err, http.ErrServerClosed) {
 		return nil
 	}
 	return err
 }
 
-// answering makes a handler of a function that answers a question.
-func (n *raftNode) answering(answer func(context.Context, url.Values) (any, error)) http.HandlerFunc {
+// rpcHandler makes a handler of a function that answers a question.
+func (n *raftNode) rpcHandler(answer func(context.Context, url.Values) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 2*n.cfg.requestTimeout())
 		defer cancel()
@@ -309,12 +309,12 @@ func (n *raftNode) answering(answer func(context.Context, url.Values) (any, erro
 	}
 }
 
-// answerNode serves /node.
-func (n *raftNode) answerNode(_ context.Context, q url.Values) (any, error) {
+// handleNode serves /node.
+func (n *raftNode) handleNode(_ context.Context, q url.Values) (any, error) {
 	from := parseMember(q.Get("from"))
 	identity, _ := strconv.ParseUint(q.Get("identity"), 10, 64)
 	revision, _ := strconv.ParseUint(q.Get("revision"), 10, 64)
-	n.peers.noteMove(from, identity)
+	n.peers.recordMove(from, identity)
 	return n.localStatus(from.Id, identity, revision)
 }
 
@@ -339,8 +339,8 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Holds:    n.identity.dataStatus(caller, identity),
 		Term:     n.term(),
 		Applied:  pos.index,
-		Full:     !n.disk.hasRoom(true),
-		Stuck:    !n.disk.hasRoom(false),
+		Full:     !n.disk.hasSpace(true),
+		Stuck:    !n.disk.hasSpace(false),
 		Knows:    format2Ops,
 	}
 	r.Behind = r.Holds != holdsNothing && n.catchingUp()
@@ -376,5 +376,5 @@ func (n *raftNode) lastContactMs() int64 {
 	return stalenessMs(&last)
 }
 
-// betweenNodes is the context key under which a request from the Raft port has its *peerConn.
-type betweenNodes struct{}
+// peerConnKey is the context key under which a request from the Raft port has its *peerConn.
+type peerConnKey struct{}

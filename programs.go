@@ -210,7 +210,7 @@ func (p *programRegistry) handleListRPC(_ context.Context, q url.Values) (any, e
 // word counts. unread lists the nodes whose programs could not be read.
 func (p *peerClient) collectPrograms(ctx context.Context, ns string) (all []programEntry, unread []string) {
 	query := func(id string) (found []programEntry, err error) {
-		rpc := peerRequest{id: id, path: "/programs?namespace=" + url.QueryEscape(ns), timeout: askTime}
+		rpc := peerRequest{id: id, path: "/programs?namespace=" + url.QueryEscape(ns), timeout: rpcTimeout}
 		err = p.node.network.send(ctx, rpc, &found)
 		return found, err
 	}
@@ -218,7 +218,7 @@ func (p *peerClient) collectPrograms(ctx context.Context, ns string) (all []prog
 	for r := range fanOut(memberIDs(withoutMember(p.node.members.all(), p.node.id)), query) {
 		if r.err == nil {
 			found = append(found, r.value...)
-		} else if !errors.Is(r.err, errUnknownQuestion) { // an older node keeps no list
+		} else if !errors.Is(r.err, errUnsupportedRPC) { // an older node keeps no list
 			unread = append(unread, r.target)
 		}
 	}

@@ -108,7 +108,7 @@ func TestProgramsExpire(t *testing.T) {
 		s := newReadOnlyServer(w)
 		s.cfg.Limits.MaxStreamsPerKey = 2
 		now := time.Now()
-		s.node.readIndex.since.Store(&now)
+		s.node.readIndex.freshAsOf.Store(&now)
 		report := func(id string) string {
 			return fmt.Sprintf(`{"id":%q,"revision":1,"state":"running","name":"api@srv3"}`, id)
 		}

@@ -44,20 +44,20 @@ type raftNode struct {
 	disk    *disk
 	network *network // by which the nodes reach each other
 
-	raft        atomic.Pointer[raft.Raft] // nil until the node may take part, see bootstrapper.run
-	logs        *raftLog
-	snaps       *snapshotStore
-	proposals   chan *proposal
-	leadingTerm atomic.Uint64 // the term in which this node leads and has applied all that earlier leaders committed
+	raft       atomic.Pointer[raft.Raft] // nil until the node may take part, see bootstrapper.run
+	logs       *raftLog
+	snapshots  *snapshotStore
+	proposals  chan *proposal
+	leaderTerm atomic.Uint64 // the term in which this node leads and has applied all that earlier leaders committed
 
-	clock     clock            // timestamps proposals while this node is the leader
-	identity  dirIdentity      // of the data directory
-	programs  programRegistry  // status reports from "confman run"
-	peers     *peerClient      // sends RPCs to other nodes
-	members   *membership      // reads and changes Raft's configuration
-	readIndex *readIndex       // bounds the staleness of reads
-	histories *historyGuard    // refuses peers with a different history
-	old       *oldClusterGuard // refuses to lead beside an earlier cluster
+	clock      leaderClock      // timestamps proposals while this node is the leader
+	identity   dirIdentity      // of the data directory
+	programs   programRegistry  // status reports from "confman run"
+	peers      *peerClient      // sends RPCs to other nodes
+	members    *membership      // reads and changes Raft's configuration
+	readIndex  *readIndex       // bounds the staleness of reads
+	histories  *historyGuard    // refuses peers with a different history
+	oldCluster *oldClusterGuard // refuses to lead beside an earlier cluster
 
 	ctx   context.Context // ends when the node stops
 	stop  context.CancelFunc
@@ -67,15 +67,15 @@ type raftNode struct {
 // newRaftNode returns a node that has neither files nor a network yet; see startNode.
 func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *slog.Logger) *raftNode {
 	n := &raftNode{
-		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: clock{log: logger},
-		proposals: make(chan *proposal, 4*sharedCommands),
+		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: leaderClock{log: logger},
+		proposals: make(chan *proposal, 4*maxBatchCommands),
 	}
 	n.ctx, n.stop = context.WithCancel(ctx)
 	n.peers = &peerClient{node: n}
 	n.members = &membership{node: n}
 	n.readIndex = &readIndex{node: n}
 	n.histories = &historyGuard{node: n, checked: map[string]time.Time{}, conflicts: map[string]error{}}
-	n.old = &oldClusterGuard{node: n}
+	n.oldCluster = &oldClusterGuard{node: n}
 	return n
 }
 
@@ -89,14 +89,14 @@ func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handle
 	if err != nil {
 		return nil, err
 	}
-	n.snaps, err = openSnapshots(d, raftLogger(logger))
+	n.snapshots, err = openSnapshotStore(d, newRaftLogger(logger))
 	if err != nil {
 		return nil, err
 	}
-	if err := n.checkFiles(); err != nil {
+	if err := n.checkStorage(); err != nil {
 		return nil, err
 	}
-	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snaps)
+	hasData, err := raft.HasExistingState(n.logs, n.logs, n.snapshots)
 	if err != nil {
 		return nil, err
 	}
@@ -108,10 +108,10 @@ func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handle
 	if err := n.network.setSecrets(cfg.secrets); err != nil {
 		return nil, err
 	}
-	go n.network.accept()
-	go d.watchCalls()
+	go n.network.acceptLoop()
+	go d.watchStalls()
 	go d.watchSpace()
-	n.startTask(func() error { return n.serveQuestions(api) })
+	n.startTask(func() error { return n.servePeers(api) })
 
 	if hasData {
 		return n, n.startRaft()
@@ -152,21 +152,21 @@ func (n *raftNode) startRaft() error {
 	if err := n.identity.markUsed(); err != nil { // before the first vote
 		return err
 	}
-	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snaps, trans)
+	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snapshots, trans)
 	if err != nil {
-		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, rejoinEmpty)
+		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, adviceRejoin)
 	}
-	r.RegisterObserver(raft.NewObserver(nil, false, countLeaders(leaderChanges)))
+	r.RegisterObserver(raft.NewObserver(nil, false, countLeaderChanges(leaderChanges)))
 	n.raft.Store(r)
-	n.old.blockUntilChecked()
-	n.network.raftRuns.Store(true)
+	n.oldCluster.blockUntilChecked()
+	n.network.raftStarted.Store(true)
 
 	if n.members.isSoleVoter() {
-		trans.standForElection()
+		trans.campaign()
 	}
 	for _, task := range []func() error{
-		n.enableElectionsAfterCatchUp, n.old.monitor, n.watchLeadership, n.runProposals, n.readIndex.proveFreshness,
-		n.members.monitorLeader, n.members.reconcile, n.histories.monitor, n.revertLoop, n.retentionLoop, n.watchLog,
+		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.runProposals, n.readIndex.pollLeader,
+		n.members.monitorLeader, n.members.reconcile, n.histories.monitor, n.revertLoop, n.retentionLoop, n.snapshotOnLogGrowth,
 	} {
 		n.startTask(task)
 	}
@@ -177,7 +177,7 @@ func (n *raftNode) startRaft() error {
 func (n *raftNode) raftConfig() (*raft.Config, error) {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(n.id)
-	conf.Logger = raftLogger(n.log)
+	conf.Logger = newRaftLogger(n.log)
 	conf.ShutdownOnRemove = false // a removed node stays up and says so
 	conf.NoLegacyTelemetry = true
 
@@ -192,11 +192,11 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 	// A follower learns of a commit with the next entries, or after once to twice this time. Shorter times cost an idle
 	// cluster more.
 	conf.CommitTimeout = 20 * time.Millisecond
-	conf.MaxAppendEntries = 64 // sent at once; see also appendBytes
+	conf.MaxAppendEntries = 64 // sent at once; see also maxAppendBytes
 	conf.TrailingLogs = 1024
 
 	// A state file that holds the newest snapshot need not be made from it again.
-	snapshots, err := n.snaps.List()
+	snapshots, err := n.snapshots.List()
 	if err != nil {
 		return nil, err
 	}
@@ -234,11 +234,11 @@ func (n *raftNode) term() uint64 {
 // been replaced already.
 func (n *raftNode) isLeader() bool {
 	r := n.raft.Load()
-	return r != nil && r.State() == raft.Leader && n.leadingTerm.Load() == r.CurrentTerm() && n.old.blockReason() == ""
+	return r != nil && r.State() == raft.Leader && n.leaderTerm.Load() == r.CurrentTerm() && n.oldCluster.blockReason() == ""
 }
 
-// leadsInTerm reports whether raft takes this node for the leader of a term.
-func (n *raftNode) leadsInTerm(term uint64) bool {
+// isLeaderInTerm reports whether raft takes this node for the leader of a term.
+func (n *raftNode) isLeaderInTerm(term uint64) bool {
 	r := n.raft.Load()
 	return r != nil && r.State() == raft.Leader && r.CurrentTerm() == term
 }
@@ -252,7 +252,7 @@ func (n *raftNode) leader() (id, api string) {
 	}
 	_, leader := r.LeaderWithID()
 	m, ok := n.members.get(string(leader))
-	mayNotLead := m.Id == n.id && n.old.blockReason() != ""
+	mayNotLead := m.Id == n.id && n.oldCluster.blockReason() != ""
 	if !ok || mayNotLead {
 		return "", ""
 	}
@@ -265,8 +265,8 @@ func (n *raftNode) leaderID() string {
 	return id
 }
 
-// knowsLeader reports whether this node knows who leads.
-func (n *raftNode) knowsLeader() bool { return n.leaderID() != "" }
+// hasLeader reports whether this node knows who leads.
+func (n *raftNode) hasLeader() bool { return n.leaderID() != "" }
 
 // role is what /health/ready calls the node.
 func (n *raftNode) role() string {
@@ -275,7 +275,7 @@ func (n *raftNode) role() string {
 		return "nonvoter"
 	}
 	switch {
-	case r.State() == raft.Leader && n.old.blockReason() == "":
+	case r.State() == raft.Leader && n.oldCluster.blockReason() == "":
 		return "leader"
 	case r.State() == raft.Leader || r.State() == raft.Candidate:
 		return "candidate"
@@ -289,25 +289,25 @@ func (n *raftNode) role() string {
 // A proposal is a command on its way into raft's log.
 type proposal struct {
 	cmd     *command
-	encoded []byte       // cmd as JSON
-	taken   atomic.Bool  // once runProposals has taken the command, or propose has given it up
-	done    chan outcome // has room for the one that comes
+	encoded []byte              // cmd as JSON
+	claimed atomic.Bool         // once runProposals has taken the command, or propose has given it up
+	done    chan proposalResult // has room for the one that comes
 }
 
-// An outcome is what became of a proposal.
-type outcome struct {
+// An proposalResult is what became of a proposal.
+type proposalResult struct {
 	res *result
 	err error
 }
 
 // Commands that wait together share one raft entry, and so its fsyncs and messages: this many, or so many bytes.
-const sharedCommands, sharedBytes = 256, 1 << 20
+const maxBatchCommands, maxBatchBytes = 256, 1 << 20
 
 // propose commits a command and returns what applying it gave. It gives up at the deadline. An error is errOutcomeUnknown if
 // the command may or may not be applied. After any other error the command is not applied and will not be.
 func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	start := time.Now()
-	if err := n.checkOp(cmd.Op); err != nil {
+	if err := n.checkOpSupported(cmd.Op); err != nil {
 		return nil, err
 	}
 	cmd.Time, cmd.Deadline = n.clock.now().UnixNano(), deadline.UnixNano()
@@ -315,7 +315,7 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &proposal{cmd: cmd, encoded: encoded, done: make(chan outcome, 1)}
+	p := &proposal{cmd: cmd, encoded: encoded, done: make(chan proposalResult, 1)}
 	ctx, cancel := context.WithDeadline(n.ctx, deadline) // when the node stops, nobody takes proposals any more
 	defer cancel()
 	if ctx.Err() != nil { // otherwise chance decides
@@ -334,16 +334,16 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		commitSeconds.UpdateDuration(start)
 		return o.res, o.res.err
 	case <-ctx.Done():
-		if p.taken.CompareAndSwap(false, true) {
+		if p.claimed.CompareAndSwap(false, true) {
 			return nil, errRequestExpired
 		}
 		return nil, errOutcomeUnknown.errorf("no majority confirmed the write in time; it may or may not be made: %s", unknownOutcomeHint)
 	}
 }
 
-// checkOp refuses an op if a node that answers does not know it, and would stop at it. A node that is away now stops when it meets it, and says what to do.
+// checkOpSupported refuses an op if a node that answers does not know it, and would stop at it. A node that is away now stops when it meets it, and says what to do.
 // Once the state has the newest format, no older program goes on, so nobody is asked.
-func (n *raftNode) checkOp(op string) error {
+func (n *raftNode) checkOpSupported(op string) error {
 	if !slices.Contains(format2Ops, op) {
 		return nil
 	}
@@ -364,14 +364,14 @@ func (n *raftNode) checkOp(op string) error {
 	return nil
 }
 
-// proposeOwn proposes a command of the cluster's own.
-func (n *raftNode) proposeOwn(c *command) (*result, error) {
+// proposeInternal proposes a command of the cluster's own.
+func (n *raftNode) proposeInternal(c *command) (*result, error) {
 	c.Actor, c.CorrelationID = "confman", rand.Text()
-	return n.propose(c, n.ownDeadline())
+	return n.propose(c, n.internalDeadline())
 }
 
-// ownDeadline is when an operation of the cluster's own is given up that begins now.
-func (n *raftNode) ownDeadline() time.Time { return time.Now().Add(n.cfg.requestTimeout()) }
+// internalDeadline is when an operation of the cluster's own is given up that begins now.
+func (n *raftNode) internalDeadline() time.Time { return time.Now().Add(n.cfg.requestTimeout()) }
 
 // runProposals puts commands into raft's log until the node stops. One entry is on its way at a time, and meanwhile
 // commands gather for the next one.
@@ -379,8 +379,8 @@ func (n *raftNode) runProposals() error {
 	for {
 		select {
 		case first := <-n.proposals:
-			if entry := n.gather(first); len(entry) > 0 {
-				n.submit(entry)
+			if entry := n.collectBatch(first); len(entry) > 0 {
+				n.submitBatch(entry)
 			}
 		case <-n.ctx.Done():
 			return nil
@@ -388,23 +388,23 @@ func (n *raftNode) runProposals() error {
 	}
 }
 
-// gather returns the proposals for the next entry: those that wait now, without any that were given up.
-func (n *raftNode) gather(first *proposal) (entry []*proposal) {
+// collectBatch returns the proposals for the next entry: those that wait now, without any that were given up.
+func (n *raftNode) collectBatch(first *proposal) (entry []*proposal) {
 	size := 0
 	for p := first; ; p = <-n.proposals {
-		if p.taken.CompareAndSwap(false, true) {
+		if p.claimed.CompareAndSwap(false, true) {
 			entry = append(entry, p)
 			size += len(p.encoded)
 		}
-		if len(entry) == sharedCommands || size >= sharedBytes || len(n.proposals) == 0 {
+		if len(entry) == maxBatchCommands || size >= maxBatchBytes || len(n.proposals) == 0 {
 			return entry
 		}
 	}
 }
 
-// submit puts commands into raft's log as one entry. It returns when their outcome is known, or when it is too late for
+// submitBatch puts commands into raft's log as one entry. It returns when their outcome is known, or when it is too late for
 // all of them.
-func (n *raftNode) submit(entry []*proposal) {
+func (n *raftNode) submitBatch(entry []*proposal) {
 	var cmds [][]byte
 	var latest int64
 	for _, p := range entry {
@@ -417,12 +417,12 @@ func (n *raftNode) submit(entry []*proposal) {
 	settled := make(chan struct{})
 	go func() {
 		defer close(settled)
-		results, err := resultsOf(f, len(entry))
+		results, err := awaitResults(f, len(entry))
 		for i, p := range entry {
 			if err != nil {
-				p.done <- outcome{err: err}
+				p.done <- proposalResult{err: err}
 			} else {
-				p.done <- outcome{res: results[i]}
+				p.done <- proposalResult{res: results[i]}
 			}
 		}
 	}()
@@ -433,8 +433,8 @@ func (n *raftNode) submit(entry []*proposal) {
 	}
 }
 
-// resultsOf waits for an entry and returns the results of its commands.
-func resultsOf(f raft.ApplyFuture, commands int) ([]*result, error) {
+// awaitResults waits for an entry and returns the results of its commands.
+func awaitResults(f raft.ApplyFuture, commands int) ([]*result, error) {
 	err := f.Error()
 	switch {
 	case err == nil:
@@ -453,8 +453,8 @@ func resultsOf(f raft.ApplyFuture, commands int) ([]*result, error) {
 	return nil, &problem{kind: errOutcomeUnknown, cause: err, detail: "leadership was lost with the write in flight; it may or may not be made: " + unknownOutcomeHint}
 }
 
-// within waits for a future of raft's, which has no clock.
-func within(f raft.Future, deadline time.Time) error {
+// awaitFuture waits for a future of raft's, which has no clock.
+func awaitFuture(f raft.Future, deadline time.Time) error {
 	done := make(chan error, 1)
 	go func() { done <- f.Error() }()
 	select {
@@ -465,7 +465,7 @@ func within(f raft.Future, deadline time.Time) error {
 	}
 }
 
-// watchLeadership sets leadingTerm when this node begins to lead.
+// watchLeadership sets leaderTerm when this node begins to lead.
 func (n *raftNode) watchLeadership() error {
 	r := n.raft.Load()
 	for {
@@ -474,12 +474,12 @@ func (n *raftNode) watchLeadership() error {
 			return nil
 		case <-r.LeaderCh():
 		}
-		n.leadingTerm.Store(0)
-		for term := r.CurrentTerm(); n.leadsInTerm(term); {
+		n.leaderTerm.Store(0)
+		for term := r.CurrentTerm(); n.isLeaderInTerm(term); {
 			// When this command is applied, all that earlier leaders committed is applied, too.
-			_, err := n.proposeOwn(&command{Op: "begin"})
-			if err == nil && n.leadsInTerm(term) {
-				n.leadingTerm.Store(term)
+			_, err := n.proposeInternal(&command{Op: "begin"})
+			if err == nil && n.isLeaderInTerm(term) {
+				n.leaderTerm.Store(term)
 				n.log.Info("leading", "term", term, "revision", n.store.applied().Revision)
 				break
 			}
@@ -490,8 +490,8 @@ func (n *raftNode) watchLeadership() error {
 	}
 }
 
-// handOver gives leadership away, if this node has it and another can take it.
-func (n *raftNode) handOver() error {
+// stepDown gives leadership away, if this node has it and another can take it.
+func (n *raftNode) stepDown() error {
 	r := n.raft.Load()
 	if r == nil {
 		return nil
@@ -504,7 +504,7 @@ func (n *raftNode) handOver() error {
 		if r.State() != raft.Leader {
 			return nil
 		}
-		next, ok := n.successor(n.peers.statuses(n.ctx, n.members.voters()), failed)
+		next, ok := n.pickSuccessor(n.peers.statuses(n.ctx, n.members.voters()), failed)
 		if ok {
 			err = n.transferLeadership(next)
 			if err == nil {
@@ -521,9 +521,9 @@ func (n *raftNode) handOver() error {
 	return err
 }
 
-// handOverIfFull lets another node lead if the disk of this one is nearly full. Such a leader takes deletes only.
-func (n *raftNode) handOverIfFull(reports map[string]nodeStatus) {
-	next, ok := n.successor(reports, "")
+// stepDownIfDiskFull lets another node lead if the disk of this one is nearly full. Such a leader takes deletes only.
+func (n *raftNode) stepDownIfDiskFull(reports map[string]nodeStatus) {
+	next, ok := n.pickSuccessor(reports, "")
 	if !ok || !reports[n.id].Full || reports[next.Id].Full {
 		return
 	}
@@ -533,12 +533,12 @@ func (n *raftNode) handOverIfFull(reports map[string]nodeStatus) {
 	}
 }
 
-// successor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
+// pickSuccessor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
 // has room, and it is not the one that has failed to take over. Raft's own choice may be a node that is off.
-func (n *raftNode) successor(reports map[string]nodeStatus, failed string) (best member, ok bool) {
+func (n *raftNode) pickSuccessor(reports map[string]nodeStatus, failed string) (best member, ok bool) {
 	for _, m := range n.members.voters() {
 		said := reports[m.Id]
-		canLead := m.Id != n.id && !m.replica && n.keepsUp(said)
+		canLead := m.Id != n.id && !m.replica && n.isCaughtUp(said)
 		isGood := !said.Full && m.Id != failed
 		if canLead && (isGood || !ok) {
 			best = m
@@ -548,9 +548,9 @@ func (n *raftNode) successor(reports map[string]nodeStatus, failed string) (best
 	return best, ok
 }
 
-// keepsUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
+// isCaughtUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
 // long as it hands leadership to a node that is far behind.
-func (n *raftNode) keepsUp(said nodeStatus) bool {
+func (n *raftNode) isCaughtUp(said nodeStatus) bool {
 	const most = 256 // entries
 	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.applied().index
 }
@@ -559,7 +559,7 @@ func (n *raftNode) keepsUp(said nodeStatus) bool {
 // the rest. After a second try with a node whose disk hangs it would never take any again.
 func (n *raftNode) transferLeadership(to member) error {
 	applied := n.store.applied().index
-	ctx, cancel := context.WithTimeout(n.ctx, askTime)
+	ctx, cancel := context.WithTimeout(n.ctx, rpcTimeout)
 	defer cancel()
 	hasApplied := func() bool {
 		said, err := n.peers.status(ctx, to.Id, 0)
@@ -568,42 +568,42 @@ func (n *raftNode) transferLeadership(to member) error {
 	if !pollUntil(ctx, hasApplied) {
 		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
 	}
-	return within(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress()), n.ownDeadline())
+	return awaitFuture(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress()), n.internalDeadline())
 }
 
-// A clock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
+// A leaderClock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
 // It is the machine's, except after a jump ahead. Times never go back along the log, so events after a jump by mistake would all
 // have the same time for as long as the jump was. Therefore the clock goes on from the time before for a while.
-type clock struct {
+type leaderClock struct {
 	log *slog.Logger
 
 	mu       sync.Mutex    // guards the rest
-	started  time.Time     // when the machine started, as the clock had it when it was believed last
+	bootTime time.Time     // when the machine started, as the clock had it when it was believed last
 	jumpedAt time.Duration // since then, when the clock jumped; 0 if it is believed
 }
 
 const (
-	mostJump = 5 * time.Minute  // what is less is a correction
-	jumpTime = 10 * time.Minute // a clock that is ahead for longer is believed
+	clockJumpThreshold = 5 * time.Minute  // what is less is a correction
+	clockJumpGrace     = 10 * time.Minute // a clock that is ahead for longer is believed
 )
 
-func (c *clock) now() time.Time { return c.read(time.Now(), uptime()) }
+func (c *leaderClock) now() time.Time { return c.adjust(time.Now(), uptime()) }
 
-// read returns the time that holds while the machine's clock says wall.
-func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {
+// adjust returns the time that holds while the machine's clock says wall.
+func (c *leaderClock) adjust(wall time.Time, sinceStart time.Duration) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
 	wall = wall.Round(0)
 	started := wall.Add(-sinceStart) // another time only when somebody sets the clock
-	ahead := started.Sub(c.started)
-	isJump := !c.started.IsZero() && ahead > mostJump
+	ahead := started.Sub(c.bootTime)
+	isJump := !c.bootTime.IsZero() && ahead > clockJumpThreshold
 	if isJump && c.jumpedAt == 0 {
 		c.jumpedAt = sinceStart
-		c.log.Error("the clock has jumped ahead; changes get the time before the jump for now", "by", ahead, "for", jumpTime)
+		c.log.Error("the clock has jumped ahead; changes get the time before the jump for now", "by", ahead, "for", clockJumpGrace)
 	}
-	if isJump && sinceStart < c.jumpedAt+jumpTime {
-		return c.started.Add(sinceStart)
+	if isJump && sinceStart < c.jumpedAt+clockJumpGrace {
+		return c.bootTime.Add(sinceStart)
 	}
 
 	if isJump {
@@ -611,14 +611,14 @@ func (c *clock) read(wall time.Time, sinceStart time.Duration) time.Time {
 	} else if c.jumpedAt != 0 {
 		c.log.Info("the clock is right again")
 	}
-	c.started = started
+	c.bootTime = started
 	c.jumpedAt = 0
 	return wall
 }
 
-// countLeaders returns a filter of what raft observes. It counts how often another node leads than before, and lets
+// countLeaderChanges returns a filter of what raft observes. It counts how often another node leads than before, and lets
 // nothing through.
-func countLeaders(changes *metrics.Counter) raft.FilterFn {
+func countLeaderChanges(changes *metrics.Counter) raft.FilterFn {
 	last := raft.ServerID("")
 	return func(o *raft.Observation) bool {
 		l, ok := o.Data.(raft.LeaderObservation)
@@ -630,8 +630,8 @@ func countLeaders(changes *metrics.Counter) raft.FilterFn {
 	}
 }
 
-// raftLogger passes raft's log lines on to slog.
-func raftLogger(to *slog.Logger) hclog.Logger {
+// newRaftLogger passes raft's log lines on to slog.
+func newRaftLogger(to *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Debug})
 	l.RegisterSink(slogSink{to})
 	return l

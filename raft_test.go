@@ -25,37 +25,37 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A future is an entry whose end is known.
-type future struct {
+// A fakeFuture is an entry whose end is known.
+type fakeFuture struct {
 	raft.ApplyFuture // what is not asked
 	err              error
 	response         any
 }
 
-func (f future) Error() error { return f.err }
+func (f fakeFuture) Error() error { return f.err }
 
-func (f future) Response() any { return f.response }
+func (f fakeFuture) Response() any { return f.response }
 
-// TestOutcomes: a write is called not applied only where raft says that its entry never was in the log.
-func TestOutcomes(t *testing.T) {
+// TestProposalOutcomes: a write is called not applied only where raft says that its entry never was in the log.
+func TestProposalOutcomes(t *testing.T) {
 	t.Parallel()
 	one, two := &result{rev: 1}, &result{rev: 2}
 	for _, m := range []struct {
 		name string
-		f    future
+		f    fakeFuture
 		want *problemKind // nil: the results
 	}{
-		{"applied", future{response: []*result{one, two}}, nil},
-		{"not the leader", future{err: raft.ErrNotLeader}, errNoLeader},
-		{"being handed over", future{err: raft.ErrLeadershipTransferInProgress}, errUnavailable},
-		{"not taken in time", future{err: raft.ErrEnqueueTimeout}, errUnavailable},
-		{"leadership lost", future{err: raft.ErrLeadershipLost}, errOutcomeUnknown},
-		{"shut down", future{err: raft.ErrRaftShutdown}, errOutcomeUnknown},
-		{"a store's error", future{err: io.ErrShortWrite, response: []*result{one, two}}, errOutcomeUnknown},
-		{"not seen by the state machine", future{}, errOutcomeUnknown},
-		{"too few answers", future{response: []*result{one}}, errOutcomeUnknown},
+		{"applied", fakeFuture{response: []*result{one, two}}, nil},
+		{"not the leader", fakeFuture{err: raft.ErrNotLeader}, errNoLeader},
+		{"being handed over", fakeFuture{err: raft.ErrLeadershipTransferInProgress}, errUnavailable},
+		{"not taken in time", fakeFuture{err: raft.ErrEnqueueTimeout}, errUnavailable},
+		{"leadership lost", fakeFuture{err: raft.ErrLeadershipLost}, errOutcomeUnknown},
+		{"shut down", fakeFuture{err: raft.ErrRaftShutdown}, errOutcomeUnknown},
+		{"a store's error", fakeFuture{err: io.ErrShortWrite, response: []*result{one, two}}, errOutcomeUnknown},
+		{"not seen by the state machine", fakeFuture{}, errOutcomeUnknown},
+		{"too few answers", fakeFuture{response: []*result{one}}, errOutcomeUnknown},
 	} {
-		got, err := resultsOf(m.f, 2)
+		got, err := awaitResults(m.f, 2)
 		if m.want == nil && (err != nil || !slices.Equal(got, []*result{one, two})) || m.want != nil && (got != nil || !errors.Is(err, m.want)) {
 			t.Errorf("%s: %v, %v", m.name, got, err)
 		}
@@ -65,11 +65,11 @@ func TestOutcomes(t *testing.T) {
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.ctx, n.stop = context.WithCancel(t.Context())
 	n.proposals = make(chan *proposal, 1)
-	if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.proposals).taken.Load() {
+	if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.proposals).claimed.Load() {
 		t.Errorf("a proposal that nobody took: %v", err)
 	}
 	go func() {
-		(<-n.proposals).taken.Store(true)
+		(<-n.proposals).claimed.Store(true)
 		n.stop()
 	}()
 	if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errOutcomeUnknown) {
@@ -77,9 +77,9 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// TestUntil: an entry that was appended after the time of its command changes nothing. All nodes see the same time: it comes out of
+// TestCommandDeadline: an entry that was appended after the time of its command changes nothing. All nodes see the same time: it comes out of
 // the log and of raft's messages as it went in, to the nanosecond.
-func TestUntil(t *testing.T) {
+func TestCommandDeadline(t *testing.T) {
 	t.Parallel()
 	w, now := newTestStore(t, t.TempDir()), time.Now()
 	for i, late := range []time.Duration{0, 1} {
@@ -125,7 +125,7 @@ func TestUntil(t *testing.T) {
 		}
 		same("log", &got)
 	}
-	from, to := newTransport(t), newTransport(t)
+	from, to := newTCPTransport(t), newTCPTransport(t)
 	go func() {
 		rpc := <-to.Consumer()
 		for _, got := range rpc.Command.(*raft.AppendEntriesRequest).Entries {
@@ -138,8 +138,8 @@ func TestUntil(t *testing.T) {
 	}
 }
 
-// newTransport makes one of raft's transports on the loopback.
-func newTransport(t *testing.T) *raft.NetworkTransport {
+// newTCPTransport makes one of raft's transports on the loopback.
+func newTCPTransport(t *testing.T) *raft.NetworkTransport {
 	t.Helper()
 	tr, err := raft.NewTCPTransportWithLogger("127.0.0.1:0", nil, 4, waitTimeout, hclog.NewNullLogger())
 	if err != nil {
@@ -149,8 +149,8 @@ func newTransport(t *testing.T) *raft.NetworkTransport {
 	return tr
 }
 
-// inMemory starts a raft of a node called b that keeps everything in memory. Two nodes are a cluster in which nobody stands for election; alone it leads.
-func inMemory(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID) *raft.InmemTransport {
+// startInmemRaft starts a raft of a node called b that keeps everything in memory. Two nodes are a cluster in which nobody stands for election; alone it leads.
+func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID) *raft.InmemTransport {
 	t.Helper()
 	conf := raft.DefaultConfig()
 	conf.LocalID, conf.Logger, conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = "b", hclog.NewNullLogger(), time.Hour, time.Hour, time.Hour
@@ -176,8 +176,8 @@ func inMemory(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID) *raft
 	return trans
 }
 
-// TestOpsKnown: the nodes are asked whether they know a later op until the first one is applied. After that a login does not wait for a machine that is off.
-func TestOpsKnown(t *testing.T) {
+// TestCheckOpSupported: the nodes are asked whether they know a later op until the first one is applied. After that a login does not wait for a machine that is off.
+func TestCheckOpSupported(t *testing.T) {
 	t.Parallel()
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) }))
 	defer older.Close()
@@ -185,14 +185,14 @@ func TestOpsKnown(t *testing.T) {
 	n := newReadOnlyServer(w).node
 	n.ctx = t.Context()
 	n.cfg.Cluster.Nodes = []nodeConfig{{Id: "node2"}}
-	n.network.asks.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	n.network.rpcTransport.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", older.Listener.Addr().String())
 	}})
-	if err := n.checkOp("login"); !errors.Is(err, errConflict) {
+	if err := n.checkOpSupported("login"); !errors.Is(err, errConflict) {
 		t.Errorf("beside a node that does not know it: %v", err)
 	}
 	w.apply(&command{Op: "grant", KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Issuer: "ci", Claims: requiredClaims{"sub": "1"}}}})
-	if err := n.checkOp("login"); err != nil {
+	if err := n.checkOpSupported("login"); err != nil {
 		t.Errorf("after the first one: %v", err)
 	}
 }
@@ -204,7 +204,7 @@ func TestUnencodableCommand(t *testing.T) {
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.ctx = t.Context()
 	n.proposals = make(chan *proposal, 3)
-	inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "b")
+	startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "b")
 	namespaces := []string{"app", "caf\xe9", "web"}
 	results := make([]chan error, len(namespaces))
 	for i, ns := range namespaces {
@@ -220,7 +220,7 @@ func TestUnencodableCommand(t *testing.T) {
 		}
 		return nil
 	})
-	n.submit(n.gather(<-n.proposals))
+	n.submitBatch(n.collectBatch(<-n.proposals))
 	for i, want := range []error{nil, errBadRequest, nil} {
 		if err := <-results[i]; !errors.Is(err, want) {
 			t.Errorf("write to %q: got %v, want %v", namespaces[i], err, want)
@@ -232,7 +232,7 @@ func TestUnencodableCommand(t *testing.T) {
 func TestLeaderChanges(t *testing.T) {
 	t.Parallel()
 	changes := metrics.NewSet().NewCounter("changes")
-	observe := countLeaders(changes)
+	observe := countLeaderChanges(changes)
 	for _, leader := range []raft.ServerID{"node1", "", "node1", "", "node2", "node1"} {
 		if observe(&raft.Observation{Data: raft.LeaderObservation{LeaderID: leader}}) {
 			t.Error("an observation is let through")
@@ -244,9 +244,9 @@ func TestLeaderChanges(t *testing.T) {
 	}
 }
 
-// TestNormalStop: nodes that are stopped and started again leave no line with ERROR, neither in their own log nor in those of the others, so that an alert can
+// TestCleanShutdownLogsNoErrors: nodes that are stopped and started again leave no line with ERROR, neither in their own log nor in those of the others, so that an alert can
 // watch all of them.
-func TestNormalStop(t *testing.T) {
+func TestCleanShutdownLogsNoErrors(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for _, n := range c.nodes {
@@ -303,8 +303,8 @@ func TestFailedTaskStopsNode(t *testing.T) {
 	}
 }
 
-// TestHandOver: a leader that is stopped lets another node lead first. Nobody waits for an election, which would take longer than the test here.
-func TestHandOver(t *testing.T) {
+// TestStepDownOnShutdown: a leader that is stopped lets another node lead first. Nobody waits for an election, which would take longer than the test here.
+func TestStepDownOnShutdown(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	leader, others := c.roles()
@@ -376,12 +376,12 @@ func stepWallClock(t *testing.T, now time.Time, d time.Duration) time.Time {
 	return stepped
 }
 
-// TestClock: a jump of the machine's clock is not followed before it has lasted, and a correction is.
-func TestClock(t *testing.T) {
+// TestClockJump: a jump of the machine's clock is not followed before it has lasted, and a correction is.
+func TestClockJump(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
 	began := time.Now() // has a monotonic reading, as in production
-	c := &clock{log: slog.New(slog.DiscardHandler)}
+	c := &leaderClock{log: slog.New(slog.DiscardHandler)}
 	for _, m := range []struct {
 		after, ahead, want time.Duration // since the beginning, and how far the clock and the time of changes are ahead
 	}{
@@ -392,39 +392,39 @@ func TestClock(t *testing.T) {
 		{3*time.Hour + time.Minute, 2 * year, -time.Minute},
 		{3*time.Hour + 2*time.Minute, 0, 0}, // somebody has set it right
 		{5 * time.Hour, time.Hour, 0},
-		{5*time.Hour + jumpTime - 1, time.Hour, 0},
-		{5*time.Hour + jumpTime, time.Hour, time.Hour}, // the machine may have stood still
+		{5*time.Hour + clockJumpGrace - 1, time.Hour, 0},
+		{5*time.Hour + clockJumpGrace, time.Hour, time.Hour}, // the machine may have stood still
 		{6 * time.Hour, time.Hour, time.Hour},
 		{7 * time.Hour, 0, 0},
 	} {
-		got := c.read(stepWallClock(t, began.Add(m.after), m.ahead), time.Minute+m.after)
+		got := c.adjust(stepWallClock(t, began.Add(m.after), m.ahead), time.Minute+m.after)
 		if got := got.Round(0).Sub(began) - m.after; got != m.want {
 			t.Errorf("after %v, with a clock that is %v ahead, the time is %v ahead, want %v", m.after, m.ahead, got, m.want)
 		}
 	}
 }
 
-// TestClockOfChanges: a leader gives changes the time of its clock.
-func TestClockOfChanges(t *testing.T) {
+// TestProposalTimestamp: a leader gives changes the time of its clock.
+func TestProposalTimestamp(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	n := s.node
 	n.proposals = make(chan *proposal, 1)
 	n.ctx = t.Context()
 	ahead := 2 * 365 * 24 * time.Hour
-	n.clock.read(stepWallClock(t, time.Now(), -ahead), uptime()) // so the machine's clock has jumped since
+	n.clock.adjust(stepWallClock(t, time.Now(), -ahead), uptime()) // so the machine's clock has jumped since
 
 	go n.propose(setCommand("app", "k", "v"), time.Now().Add(time.Minute))
 	p := <-n.proposals
-	p.done <- outcome{res: &result{}}
-	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > mostJump {
+	p.done <- proposalResult{res: &result{}}
+	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > clockJumpThreshold {
 		t.Errorf("the change is dated %v, %v off", time.Unix(0, p.cmd.Time), off)
 	}
 }
 
-// TestDeadlines: a write that is passed on says by the leader's clock when its sender gives it up, however far apart the two clocks
+// TestForwardDeadline: a write that is passed on says by the leader's clock when its sender gives it up, however far apart the two clocks
 // are. The leader believes that, but gives no write more time than RequestTimeout.
-func TestDeadlines(t *testing.T) {
+func TestForwardDeadline(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
 	timeout := s.cfg.requestTimeout()
@@ -458,13 +458,13 @@ func TestDeadlines(t *testing.T) {
 	}))
 	defer leader.Close()
 	s.node.network = &network{}
-	s.node.network.writes.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	s.node.network.forwardTransport.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", leader.Listener.Addr().String())
 	}})
 	for _, ahead := range []time.Duration{time.Hour, -time.Hour} {
 		here := time.Now()
 		there := here.Add(ahead)
-		s.node.readIndex.clock.Store(&clockReading{"node2", there.UnixNano(), here})
+		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", there.UnixNano(), here})
 		c := s.newRequest(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
 		c.route = &route{role: admin}
 		if err := s.forward(c, "node2"); err != nil {
@@ -477,16 +477,16 @@ func TestDeadlines(t *testing.T) {
 	}
 	// Another node's clock says nothing of this leader's, and neither does a reading of long ago.
 	for leader, age := range map[string]time.Duration{"node3": 0, "node2": time.Minute} {
-		s.node.readIndex.clock.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
+		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
 		if nanos, err := s.node.readIndex.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
 			t.Errorf("of %s, by a reading of node2's clock %v ago: %d, %v", leader, age, nanos, err)
 		}
 	}
 }
 
-// TestPassedOn: what the leader takes, it takes from a follower that passes it on: a head that is as large as allowed, and many
+// TestForwardLimits: what the leader takes, it takes from a follower that passes it on: a head that is as large as allowed, and many
 // writes at once. They push nobody's connections out of the leader's Raft port.
-func TestPassedOn(t *testing.T) {
+func TestForwardLimits(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	leader, followers := c.roles()
@@ -509,7 +509,7 @@ func TestPassedOn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const clients = 2 * maxUnknown
+	const clients = 2 * maxHandshakes
 	refused := make(chan string, clients)
 	var all sync.WaitGroup
 	for i := range clients {
@@ -531,28 +531,28 @@ func TestPassedOn(t *testing.T) {
 	}
 }
 
-// A slowFSM applies nothing while its lock is held.
-type slowFSM struct {
+// A pausableFSM applies nothing while its lock is held.
+type pausableFSM struct {
 	fsm
 	sync.Mutex
 }
 
-func (f *slowFSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
+func (f *pausableFSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-func (f *slowFSM) ApplyBatch(logs []*raft.Log) []any {
+func (f *pausableFSM) ApplyBatch(logs []*raft.Log) []any {
 	f.Lock()
 	defer f.Unlock()
 	return f.fsm.ApplyBatch(logs)
 }
 
-// TestLeaderAppliesLate: followers may have applied and shown what their leader has committed and not applied. So the leader answers
+// TestReadIndexWaitsForApply: followers may have applied and shown what their leader has committed and not applied. So the leader answers
 // no consistent read before it has. That costs no entry in the log. A node whose predecessors' writes may not be applied yet does
 // not answer at all.
-func TestLeaderAppliesLate(t *testing.T) {
+func TestReadIndexWaitsForApply(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
-	f := &slowFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
-	inMemory(t, n, f, "b")
+	f := &pausableFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
+	startInmemRaft(t, n, f, "b")
 	r := n.raft.Load()
 	eventually(t, waitTimeout, func() error {
 		if r.State() != raft.Leader {
@@ -571,10 +571,10 @@ func TestLeaderAppliesLate(t *testing.T) {
 	if err := apply(&command{Op: "begin"}).Error(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.readIndex.confirmedRevision(t.Context(), false); !errors.Is(err, errNotLeading) {
+	if _, err := n.readIndex.linearizableRevision(t.Context(), false); !errors.Is(err, errNotCurrentLeader) {
 		t.Errorf("before it has applied a command of its own term it answers %v", err)
 	}
-	n.leadingTerm.Store(r.CurrentTerm())
+	n.leaderTerm.Store(r.CurrentTerm())
 	f.Lock()
 	last := r.LastIndex()
 	set := apply(setCommand("app", "k", "v"))
@@ -586,11 +586,11 @@ func TestLeaderAppliesLate(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if rev, err := n.readIndex.confirmedRevision(ctx, false); err == nil {
+	if rev, err := n.readIndex.linearizableRevision(ctx, false); err == nil {
 		t.Errorf("with a committed write that is not applied it answers revision %d", rev)
 	}
 	f.Unlock()
-	if rev, err := n.readIndex.confirmedRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
+	if rev, err := n.readIndex.linearizableRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
 		t.Errorf("revision %d, %v, want 1", rev, err)
 	}
 	if now := r.LastIndex(); now != last+1 {
@@ -598,12 +598,12 @@ func TestLeaderAppliesLate(t *testing.T) {
 	}
 }
 
-// TestShared: whoever waits for a call gets one that began after he came. One runs at a time, and many share it. Giving up ends the wait and not the call.
-func TestShared(t *testing.T) {
+// TestCoalescedCall: whoever waits for a call gets one that began after he came. One runs at a time, and many share it. Giving up ends the wait and not the call.
+func TestCoalescedCall(t *testing.T) {
 	t.Parallel()
 	const clients, each = 32, 50
 	var (
-		s          shared
+		s          coalescedCall
 		begun, now atomic.Int64
 		wg         sync.WaitGroup
 	)

@@ -27,17 +27,17 @@ import (
 // a checksum in Log.Extensions, which the leader makes, and each value ends with one. Any error ends the process: after
 // a failed fsync nobody knows what is on the disk.
 type raftLog struct {
-	db    *raftboltdb.BoltStore
-	path  string
-	disk  *disk
-	grown atomic.Int64 // bytes appended since watchLog took a snapshot
+	db            *raftboltdb.BoltStore
+	path          string
+	disk          *disk
+	appendedBytes atomic.Int64 // bytes appended since snapshotOnLogGrowth took a snapshot
 
-	applied  func() uint64 // the last entry that is in this node's state
-	voteTerm []byte        // the term of the vote that is about to be written
+	appliedIndex    func() uint64 // the last entry that is in this node's state
+	pendingVoteTerm []byte        // the term of the vote that is about to be written
 }
 
 func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
-	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
+	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, appliedIndex: applied}
 	err := recoverTx(l.path, func() (err error) {
 		// The file holds the list of its free pages, which makes an append a tenth slower. Without it bbolt looks for
 		// them at the start, in a goroutine of its own, and where it meets damage the process ends with a stack trace
@@ -48,15 +48,15 @@ func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open %s: %w; %s", l.path, err, recoveryAdvice(err, checkDisk+"; or, "+rejoinEmpty))
+		return nil, fmt.Errorf("open %s: %w; %s", l.path, err, recoveryAdvice(err, adviceCheckDisk+"; or, "+adviceRejoin))
 	}
 	return l, nil
 }
 
-// do calls f, which uses the file, and ends the process if that fails. advice says what to do then. That something is
+// mustDo calls f, which uses the file, and ends the process if that fails. advice says what to do then. That something is
 // not there is no failure.
-func (l *raftLog) do(what, advice string, f func() error) error {
-	defer l.disk.during(what + " " + l.path)()
+func (l *raftLog) mustDo(what, advice string, f func() error) error {
+	defer l.disk.trackOp(what + " " + l.path)()
 	err := recoverTx(l.path, f)
 	if err == nil || err == raft.ErrLogNotFound || err == raftboltdb.ErrKeyNotFound {
 		return err
@@ -67,18 +67,18 @@ func (l *raftLog) do(what, advice string, f func() error) error {
 
 // StoreLogs implements raft.LogStore.
 func (l *raftLog) StoreLogs(logs []*raft.Log) error {
-	return l.do("append to", checkDisk, func() error {
+	return l.mustDo("append to", adviceCheckDisk, func() error {
 		start := time.Now()
 		if err := l.closeGap(logs[0].Index); err != nil {
 			return err
 		}
 		for _, e := range logs {
 			if e.Extensions == nil {
-				e.Extensions = entrySum(e)
-			} else if !bytes.Equal(e.Extensions, entrySum(e)) {
+				e.Extensions = entryChecksum(e)
+			} else if !bytes.Equal(e.Extensions, entryChecksum(e)) {
 				return fmt.Errorf("entry %d: %w", e.Index, errCorrupt)
 			}
-			l.grown.Add(int64(len(e.Data)))
+			l.appendedBytes.Add(int64(len(e.Data)))
 		}
 		err := l.db.StoreLogs(logs)
 		appendSeconds.UpdateDuration(start)
@@ -101,25 +101,25 @@ func (l *raftLog) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e
 
 // GetLog implements raft.LogStore.
 func (l *raftLog) GetLog(index uint64, e *raft.Log) error {
-	return l.do("read", rejoinEmpty, func() error {
+	return l.mustDo("read", adviceRejoin, func() error {
 		*e = raft.Log{} // the decoder would write into slices that the cache may share
 		err := l.db.GetLog(index, e)
-		if err == raft.ErrLogNotFound && l.lacks(index) {
+		if err == raft.ErrLogNotFound && l.hasGapAt(index) {
 			return fmt.Errorf("entry %d is missing: %w", index, errCorrupt)
 		}
 		if err != nil {
 			return err
 		}
-		if e.Index != index || !bytes.Equal(e.Extensions, entrySum(e)) {
+		if e.Index != index || !bytes.Equal(e.Extensions, entryChecksum(e)) {
 			return fmt.Errorf("entry %d: %w", index, errCorrupt)
 		}
 		return nil
 	})
 }
 
-// lacks reports whether an entry is missing between others. One that is not there because the log was just cut or has
+// hasGapAt reports whether an entry is missing between others. One that is not there because the log was just cut or has
 // just grown is not.
-func (l *raftLog) lacks(index uint64) bool {
+func (l *raftLog) hasGapAt(index uint64) bool {
 	first, err := l.db.FirstIndex()
 	if err != nil || index <= first {
 		return false
@@ -131,8 +131,8 @@ func (l *raftLog) lacks(index uint64) bool {
 	return l.db.GetLog(index, new(raft.Log)) == raft.ErrLogNotFound
 }
 
-// entrySum is the checksum of an entry.
-func entrySum(e *raft.Log) []byte {
+// entryChecksum is the checksum of an entry.
+func entryChecksum(e *raft.Log) []byte {
 	b := binary.BigEndian.AppendUint64(nil, e.Index)
 	b = binary.BigEndian.AppendUint64(b, e.Term)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.AppendedAt.UnixNano()))
@@ -142,13 +142,13 @@ func entrySum(e *raft.Log) []byte {
 
 // FirstIndex implements raft.LogStore.
 func (l *raftLog) FirstIndex() (index uint64, err error) {
-	err = l.do("read", rejoinEmpty, func() (err error) { index, err = l.db.FirstIndex(); return err })
+	err = l.mustDo("read", adviceRejoin, func() (err error) { index, err = l.db.FirstIndex(); return err })
 	return index, err
 }
 
 // LastIndex implements raft.LogStore.
 func (l *raftLog) LastIndex() (index uint64, err error) {
-	err = l.do("read", rejoinEmpty, func() (err error) { index, err = l.db.LastIndex(); return err })
+	err = l.mustDo("read", adviceRejoin, func() (err error) { index, err = l.db.LastIndex(); return err })
 	return index, err
 }
 
@@ -160,12 +160,12 @@ func (l *raftLog) DeleteRange(min, max uint64) error {
 	if err != nil {
 		return err
 	}
-	if applied := l.applied(); max == last && min <= applied {
+	if applied := l.appliedIndex(); max == last && min <= applied {
 		err := fmt.Errorf("this node has committed changes that the cluster lacks: it has applied entry %d, but the leader's log differs from entry %d", applied, min)
-		l.disk.halt(fmt.Errorf("%w; %s", err, keepOrRejoin))
+		l.disk.halt(fmt.Errorf("%w; %s", err, adviceRecoverOrRejoin))
 		return err
 	}
-	return l.do("truncate", checkDisk, func() error { return l.db.DeleteRange(min, max) })
+	return l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(min, max) })
 }
 
 // Set implements raft.StableStore. Raft writes a vote in two steps: its term, and then for whom it is. A node that is
@@ -174,31 +174,31 @@ func (l *raftLog) DeleteRange(min, max uint64) error {
 func (l *raftLog) Set(k, v []byte) error {
 	switch string(k) {
 	case "LastVoteTerm":
-		l.voteTerm = v
+		l.pendingVoteTerm = v
 		return nil
 	case "LastVoteCand":
-		if err := l.write(k, v); err != nil {
+		if err := l.setWithChecksum(k, v); err != nil {
 			return err
 		}
-		return l.write([]byte("LastVoteTerm"), l.voteTerm)
+		return l.setWithChecksum([]byte("LastVoteTerm"), l.pendingVoteTerm)
 	}
-	return l.write(k, v)
+	return l.setWithChecksum(k, v)
 }
 
-func (l *raftLog) write(k, v []byte) error {
-	return l.do("write term or vote to", checkDisk, func() error { return l.db.Set(k, slices.Concat(v, valueSum(k, v))) })
+func (l *raftLog) setWithChecksum(k, v []byte) error {
+	return l.mustDo("write term or vote to", adviceCheckDisk, func() error { return l.db.Set(k, slices.Concat(v, valueChecksum(k, v))) })
 }
 
 // Get implements raft.StableStore.
 func (l *raftLog) Get(k []byte) (v []byte, err error) {
-	err = l.do("read", rejoinEmpty, func() error {
+	err = l.mustDo("read", adviceRejoin, func() error {
 		b, err := l.db.Get(k)
 		if err != nil {
 			return err
 		}
 		end := max(len(b)-4, 0)
 		v = b[:end]
-		if !bytes.Equal(b[end:], valueSum(k, v)) {
+		if !bytes.Equal(b[end:], valueChecksum(k, v)) {
 			return fmt.Errorf("%s: %w", k, errCorrupt)
 		}
 		return nil
@@ -206,8 +206,8 @@ func (l *raftLog) Get(k []byte) (v []byte, err error) {
 	return v, err
 }
 
-// valueSum is the checksum of a value.
-func valueSum(k, v []byte) []byte {
+// valueChecksum is the checksum of a value.
+func valueChecksum(k, v []byte) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(k, castagnoli), castagnoli, v))
 }
 
@@ -234,7 +234,7 @@ type snapshotStore struct {
 	disk *disk
 }
 
-func openSnapshots(d *disk, log hclog.Logger) (*snapshotStore, error) {
+func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
 	files, err := raft.NewFileSnapshotStoreWithLogger(d.dir, 2, log)
 	if err != nil {
 		return nil, fmt.Errorf("open %s/snapshots: %w", d.dir, err)
@@ -245,7 +245,7 @@ func openSnapshots(d *disk, log hclog.Logger) (*snapshotStore, error) {
 		return nil, err
 	}
 	for _, dir := range dirs {
-		if err := s.check(dir.Name()); !errors.Is(err, fs.ErrNotExist) {
+		if err := s.verifyMeta(dir.Name()); !errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		log.Warn("removing a snapshot of which a part is missing", "name", dir.Name())
@@ -259,13 +259,13 @@ func openSnapshots(d *disk, log hclog.Logger) (*snapshotStore, error) {
 // Create implements raft.SnapshotStore.
 func (s *snapshotStore) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, cIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
 	sink, err := s.FileSnapshotStore.Create(v, index, term, c, cIndex, t)
-	return &snapshotSink{SnapshotSink: sink, of: s}, err
+	return &snapshotSink{SnapshotSink: sink, store: s}, err
 }
 
 // A snapshotSink adds meta.sum when the snapshot is finished.
 type snapshotSink struct {
 	raft.SnapshotSink
-	of     *snapshotStore
+	store  *snapshotStore
 	closed bool
 }
 
@@ -285,11 +285,11 @@ func (s *snapshotSink) finish() error {
 	if err := s.SnapshotSink.Close(); err != nil {
 		return err
 	}
-	sum, err := s.of.sum(s.ID())
+	sum, err := s.store.metaChecksum(s.ID())
 	if err != nil {
 		return err
 	}
-	return writeFileSync(filepath.Join(s.of.dir, s.ID(), "meta.sum"), sum)
+	return writeFileSync(filepath.Join(s.store.dir, s.ID(), "meta.sum"), sum)
 }
 
 // Cancel implements raft.SnapshotSink. Raft's own leaves behind what a full disk did not take whole.
@@ -302,7 +302,7 @@ func (s *snapshotSink) Cancel() error {
 }
 
 func (s *snapshotSink) remove() error {
-	dir := filepath.Join(s.of.dir, s.ID())
+	dir := filepath.Join(s.store.dir, s.ID())
 	return errors.Join(os.RemoveAll(dir+".tmp"), os.RemoveAll(dir))
 }
 
@@ -315,12 +315,12 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 	finished := map[string]bool{}
 	for _, path := range globIn(s.dir, "*/meta.sum") {
 		dir := filepath.Dir(path)
-		err := s.check(filepath.Base(dir))
+		err := s.verifyMeta(filepath.Base(dir))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // removed meanwhile, for a newer one
 		}
 		if err != nil {
-			return nil, fmt.Errorf("snapshot %s: meta.json: %w; %s", dir, err, rejoinEmpty)
+			return nil, fmt.Errorf("snapshot %s: meta.json: %w; %s", dir, err, adviceRejoin)
 		}
 		finished[filepath.Base(dir)] = true
 	}
@@ -332,13 +332,13 @@ func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
 func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, r, err := s.FileSnapshotStore.Open(id)
 	if err != nil && !errors.Is(err, os.ErrNotExist) { // removed meanwhile, for a newer one
-		s.disk.halt(fmt.Errorf("read snapshot %s: %w; %s", filepath.Join(s.dir, id), err, rejoinEmpty))
+		s.disk.halt(fmt.Errorf("read snapshot %s: %w; %s", filepath.Join(s.dir, id), err, adviceRejoin))
 	}
 	return meta, r, err
 }
 
-// sum returns what meta.sum has to say of a snapshot.
-func (s *snapshotStore) sum(id string) ([]byte, error) {
+// metaChecksum returns what meta.sum has to say of a snapshot.
+func (s *snapshotStore) metaChecksum(id string) ([]byte, error) {
 	b, err := os.ReadFile(filepath.Join(s.dir, id, "meta.json"))
 	if err != nil {
 		return nil, err
@@ -346,13 +346,13 @@ func (s *snapshotStore) sum(id string) ([]byte, error) {
 	return fmt.Appendf(nil, "%08x\n", crc32.Checksum(b, castagnoli)), nil
 }
 
-// check compares a snapshot's meta.json with its checksum.
-func (s *snapshotStore) check(id string) error {
+// verifyMeta compares a snapshot's meta.json with its checksum.
+func (s *snapshotStore) verifyMeta(id string) error {
 	want, err := os.ReadFile(filepath.Join(s.dir, id, "meta.sum"))
 	if err != nil {
 		return err
 	}
-	got, err := s.sum(id)
+	got, err := s.metaChecksum(id)
 	if err != nil {
 		return err
 	}
@@ -362,10 +362,10 @@ func (s *snapshotStore) check(id string) error {
 	return nil
 }
 
-// checkFiles refuses files that do not fit together: part of what the node acknowledged was lost then. One case is a
+// checkStorage refuses files that do not fit together: part of what the node acknowledged was lost then. One case is a
 // damaged page of raft.db, by which bbolt goes back one commit without a word.
-func (n *raftNode) checkFiles() error {
-	snapshots, err := n.snaps.List()
+func (n *raftNode) checkStorage() error {
+	snapshots, err := n.snapshots.List()
 	if err != nil {
 		return err
 	}
@@ -383,7 +383,7 @@ func (n *raftNode) checkFiles() error {
 	}
 	end := max(last, snapshotEnd)
 	incomplete := func(format string, args ...any) error {
-		return fmt.Errorf("%s: %w: part of the directory was lost; %s", n.disk.dir, fmt.Errorf(format, args...), rejoinEmpty)
+		return fmt.Errorf("%s: %w: part of the directory was lost; %s", n.disk.dir, fmt.Errorf(format, args...), adviceRejoin)
 	}
 
 	if applied := n.store.applied().index; applied > end {
@@ -414,13 +414,13 @@ func (n *raftNode) checkFiles() error {
 	return nil
 }
 
-// watchLog takes a snapshot when the log has grown by so many bytes, so that raft can delete the older part of its log.
+// snapshotOnLogGrowth takes a snapshot when the log has grown by so many bytes, so that raft can delete the older part of its log.
 // Raft itself counts entries only.
-func (n *raftNode) watchLog() error {
+func (n *raftNode) snapshotOnLogGrowth() error {
 	const enough = 64 << 20
 	for sleepContext(n.ctx, time.Second) {
-		if size := n.logs.grown.Load(); size >= enough {
-			n.logs.grown.Add(-size)
+		if size := n.logs.appendedBytes.Load(); size >= enough {
+			n.logs.appendedBytes.Add(-size)
 			n.raft.Load().Snapshot().Error() // raft logs it
 		}
 	}

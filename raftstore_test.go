@@ -20,9 +20,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestRaftFiles: what raft finds of its log and its snapshots. A log has no gap, a damaged or unfinished snapshot is never used, and a node of which a part
+// TestRaftStorage: what raft finds of its log and its snapshots. A log has no gap, a damaged or unfinished snapshot is never used, and a node of which a part
 // was lost does not start.
-func TestRaftFiles(t *testing.T) {
+func TestRaftStorage(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	halted := error(nil)
@@ -30,7 +30,7 @@ func TestRaftFiles(t *testing.T) {
 	open := func() {
 		t.Helper()
 		var err error
-		if n.snaps, err = openSnapshots(n.disk, hclog.NewNullLogger()); err != nil {
+		if n.snapshots, err = openSnapshotStore(n.disk, hclog.NewNullLogger()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -43,8 +43,8 @@ func TestRaftFiles(t *testing.T) {
 
 	// A node that was killed when it had just begun a cluster is as empty as it was.
 	n.logs.SetUint64([]byte("CurrentTerm"), 1)
-	err = n.checkFiles()
-	if has, herr := raft.HasExistingState(n.logs, n.logs, n.snaps); has || err != nil || herr != nil {
+	err = n.checkStorage()
+	if has, herr := raft.HasExistingState(n.logs, n.logs, n.snapshots); has || err != nil || herr != nil {
 		t.Errorf("with a term and nothing else a node has data: %t, %v, %v", has, err, herr)
 	}
 
@@ -65,7 +65,7 @@ func TestRaftFiles(t *testing.T) {
 
 	sink := func(index uint64) raft.SnapshotSink {
 		t.Helper()
-		sink, err := n.snaps.Create(1, index, 1, raft.Configuration{}, 1, nil)
+		sink, err := n.snapshots.Create(1, index, 1, raft.Configuration{}, 1, nil)
 		if err == nil {
 			_, err = sink.Write([]byte("the state"))
 		}
@@ -81,14 +81,14 @@ func TestRaftFiles(t *testing.T) {
 	for _, missing := range []string{"meta.sum", "meta.json"} { // of a snapshot that was not finished, and of one that was not removed
 		cut := sink(300)
 		sink(400) // the node is killed now
-		if err := errors.Join(cut.Close(), sink(500).Cancel(), os.Remove(filepath.Join(n.snaps.dir, cut.ID(), missing))); err != nil {
+		if err := errors.Join(cut.Close(), sink(500).Cancel(), os.Remove(filepath.Join(n.snapshots.dir, cut.ID(), missing))); err != nil {
 			t.Fatal(err)
 		}
 		open()
-		if all, err := n.snaps.List(); err != nil || len(all) != 1 || all[0].Index != 200 {
+		if all, err := n.snapshots.List(); err != nil || len(all) != 1 || all[0].Index != 200 {
 			t.Errorf("without %s of one there are the snapshots %+v (%v), want the one that is whole", missing, all, err)
 		}
-		if left, err := os.ReadDir(n.snaps.dir); err != nil || len(left) != 1 {
+		if left, err := os.ReadDir(n.snapshots.dir); err != nil || len(left) != 1 {
 			t.Errorf("without %s a snapshot leaves %v (%v)", missing, left, err)
 		}
 	}
@@ -108,7 +108,7 @@ func TestRaftFiles(t *testing.T) {
 		if m.from > 0 {
 			n.logs.StoreLog(&raft.Log{Index: m.from, Term: 1})
 		}
-		if err := n.checkFiles(); (err == nil) != (m.says == "") || err != nil && !strings.Contains(err.Error(), m.says) {
+		if err := n.checkStorage(); (err == nil) != (m.says == "") || err != nil && !strings.Contains(err.Error(), m.says) {
 			t.Errorf("with a log from %d, and a term: %t: %v, want %q", m.from, m.term, err, m.says)
 		}
 	}
@@ -117,10 +117,10 @@ func TestRaftFiles(t *testing.T) {
 		file string
 		fail func() error
 	}{
-		{"state.bin", func() error { n.snaps.Open(good.ID()); return halted }},
-		{"meta.json", func() error { _, err := n.snaps.List(); return err }},
+		{"state.bin", func() error { n.snapshots.Open(good.ID()); return halted }},
+		{"meta.json", func() error { _, err := n.snapshots.List(); return err }},
 	} {
-		path := filepath.Join(n.snaps.dir, good.ID(), m.file)
+		path := filepath.Join(n.snapshots.dir, good.ID(), m.file)
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -133,25 +133,25 @@ func TestRaftFiles(t *testing.T) {
 	}
 }
 
-// A votingLog copies its file after each write.
-type votingLog struct {
+// A recordingLog copies its file after each write.
+type recordingLog struct {
 	*raftLog
-	copies []string
-	copy   func() string
+	copies   []string
+	saveCopy func() string
 }
 
-func (l *votingLog) Set(k, v []byte) error {
-	defer func() { l.copies = append(l.copies, l.copy()) }()
+func (l *recordingLog) Set(k, v []byte) error {
+	defer func() { l.copies = append(l.copies, l.saveCopy()) }()
 	return l.raftLog.Set(k, v)
 }
 
-func (l *votingLog) SetUint64(k []byte, v uint64) error {
-	defer func() { l.copies = append(l.copies, l.copy()) }()
+func (l *recordingLog) SetUint64(k []byte, v uint64) error {
+	defer func() { l.copies = append(l.copies, l.saveCopy()) }()
 	return l.raftLog.SetUint64(k, v)
 }
 
-// TestHalfAVote: raft writes a vote in two steps. A node that was killed between them does not take an older vote for one in the new term (hashicorp/raft issue 661).
-func TestHalfAVote(t *testing.T) {
+// TestCrashDuringVote: raft writes a vote in two steps. A node that was killed between them does not take an older vote for one in the new term (hashicorp/raft issue 661).
+func TestCrashDuringVote(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	logs, err := openRaftLog(n.disk, nil)
@@ -159,8 +159,8 @@ func TestHalfAVote(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer logs.db.Close()
-	recorder := &votingLog{raftLog: logs}
-	recorder.copy = func() string {
+	recorder := &recordingLog{raftLog: logs}
+	recorder.saveCopy = func() string {
 		text, err := os.ReadFile(logs.path)
 		if err != nil {
 			t.Fatal(err)
@@ -223,9 +223,9 @@ func TestHalfAVote(t *testing.T) {
 	}
 }
 
-// TestDamagedLog turns bits of raft.db over while the node is stopped. The next start ends with one line that names the file and what to do, or the node has
+// TestCorruptRaftLog turns bits of raft.db over while the node is stopped. The next start ends with one line that names the file and what to do, or the node has
 // everything that it had and takes writes. In long runs bits are chosen by chance, and every second time the state is made again from the log.
-func TestDamagedLog(t *testing.T) {
+func TestCorruptRaftLog(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
 	c := startCluster(t, 1)
@@ -345,11 +345,11 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 	for _, name := range []string{"confman[prod]", "confman[", `conf\man`} {
 		data := filepath.Join(t.TempDir(), name)
 		d := newDisk(filepath.Join(data, "node1"), 1, slog.New(slog.DiscardHandler), nil)
-		snaps, err := openSnapshots(d, hclog.NewNullLogger())
+		snaps, err := openSnapshotStore(d, hclog.NewNullLogger())
 		if err != nil {
 			t.Fatal(err)
 		}
-		sink, err := snaps.Create(1, 7, 1, raft.Configuration{}, 1, newTransport(t))
+		sink, err := snaps.Create(1, 7, 1, raft.Configuration{}, 1, newTCPTransport(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -363,9 +363,9 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 		for _, file := range []string{"state.db", "raft.db", adminKeyFile} {
 			writeFile(t, filepath.Join(d.dir, file), "abc")
 		}
-		d.look()
-		if d.state.Load() != 3 || d.raft.Load() != 3 || d.snapshots.Load() == 0 {
-			t.Errorf("%s: sizes are %d, %d and %d", name, d.state.Load(), d.raft.Load(), d.snapshots.Load())
+		d.refreshUsage()
+		if d.stateSize.Load() != 3 || d.raftSize.Load() != 3 || d.snapshotsSize.Load() == 0 {
+			t.Errorf("%s: sizes are %d, %d and %d", name, d.stateSize.Load(), d.raftSize.Load(), d.snapshotsSize.Load())
 		}
 		if local, err := findLocalServer(data); err != nil || local.key != "abc" {
 			t.Errorf("%s: local server is %+v (error %v)", name, local, err)
@@ -373,8 +373,8 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 	}
 }
 
-// TestHolder: the process that has a data directory is named by its number only where that means something.
-func TestHolder(t *testing.T) {
+// TestDescribeLockHolder: the process that has a data directory is named by its number only where that means something.
+func TestDescribeLockHolder(t *testing.T) {
 	t.Parallel()
 	const elsewhere = "a process in another container, or outside of this one"
 	own := strconv.Itoa(os.Getpid())
@@ -385,7 +385,7 @@ func TestHolder(t *testing.T) {
 		own + "\n":                      elsewhere,
 		own + " " + pidNamespace() + "": elsewhere,
 	} {
-		if got := holderOf(text); got != want {
+		if got := describeLockHolder(text); got != want {
 			t.Errorf("%q names %q, want %q", text, got, want)
 		}
 	}

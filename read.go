@@ -87,7 +87,7 @@ func (s *server) awaitConsistency(c *request, form readLevel) (freshness, error)
 		return freshness{}, err
 	}
 	if form == consistentRead {
-		if err := s.awaitReadIndex(c, confirmed); err != nil {
+		if err := s.awaitReadIndex(c, noBarrier); err != nil {
 			return freshness{}, err
 		}
 	}
@@ -100,7 +100,7 @@ func (s *server) awaitConsistency(c *request, form readLevel) (freshness, error)
 	}
 
 	// Taken before a view begins: what is learned later is not of what it sees.
-	a := freshness{form, s.node.readIndex.since.Load()}
+	a := freshness{form, s.node.readIndex.freshAsOf.Load()}
 	c.setRevision(s.store.applied().Revision)
 	return a, nil
 }
@@ -167,7 +167,7 @@ func (s *server) awaitClientRevision(c *request, rev uint64, d time.Duration) er
 	}
 	ctx, cancel := context.WithTimeout(c.r.Context(), min(d, s.cfg.requestTimeout()))
 	defer cancel()
-	newest, err := s.node.readIndex.leaderRevision(ctx, confirmed)
+	newest, err := s.node.readIndex.leaderRevision(ctx, noBarrier)
 	if err != nil {
 		return err
 	}
@@ -234,7 +234,7 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 
 	// From then on no write of that time is on its way any more.
 	quiet := t.Add(s.cfg.requestTimeout())
-	freshAsOf := s.node.readIndex.since.Load()
+	freshAsOf := s.node.readIndex.freshAsOf.Load()
 	knowsAll := freshAsOf != nil && !freshAsOf.Before(quiet)
 	if !knowsAll && !c.query.Has("stale") {
 		settle := now.Before(quiet)

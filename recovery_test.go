@@ -370,17 +370,17 @@ func TestOldFiles(t *testing.T) {
 func TestMembersUnderLoad(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	c := startCluster(t, 3)
-	load := startLoad(c, 4)
+	load := startWorkload(c, 4)
 	enter := func(id string) {
 		t.Helper()
 		at := c.nodes[0]
 		at.addMember(t, c.startJoiningNode(id, at), "")
-		load.use(c.nodes)
+		load.setTargets(c.nodes)
 	}
 	leave := func(n *node) {
 		t.Helper()
 		c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o *node) bool { return o == n })
-		load.use(c.nodes)
+		load.setTargets(c.nodes)
 		if a := c.nodes[0].request(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); a.status != http.StatusNoContent && a.status != http.StatusNotFound {
 			t.Fatalf("DELETE of %s: %v", n.id, a)
 		}
@@ -394,7 +394,7 @@ func TestMembersUnderLoad(t *testing.T) {
 		}
 		slices.Sort(ids)
 		c.nodes[0].waitForMembers(t, ids...)
-		load.more(50)
+		load.awaitWrites(50)
 	}
 	for round := range 5 {
 		for i := range 2 {
@@ -403,7 +403,7 @@ func TestMembersUnderLoad(t *testing.T) {
 		}
 		lost := c.nodes[2]
 		lost.kill()
-		load.more(50)
+		load.awaitWrites(50)
 		leave(lost)
 		lost.wipe()
 		enter(lost.id) // at other ports
@@ -486,19 +486,19 @@ func TestAddresses(t *testing.T) {
 	}
 	known(c.leader())
 
-	load := startLoad(c, 4)
-	load.more(20)
+	load := startWorkload(c, 4)
+	load.awaitWrites(20)
 	moved := c.followers()[0]
 	moved.stop()
 	moved.assignNewPorts()
 	write(moved)
-	load.use(c.nodes)
+	load.setTargets(c.nodes)
 	moved.start()
 	c.waitReady()
-	load.more(20)
+	load.awaitWrites(20)
 	moved.moveLeader(t, moved)
 	known(moved)
-	load.more(20)
+	load.awaitWrites(20)
 
 	// A node moves whose vote is needed, so no leader can say where it is. The last one had written on for a moment, and only it can lead.
 	down := c.followers()
@@ -506,10 +506,10 @@ func TestAddresses(t *testing.T) {
 	down[1].stop()
 	down[1].assignNewPorts()
 	write(down[1])
-	load.use(c.nodes)
+	load.setTargets(c.nodes)
 	down[1].start()
 	eventually(t, waitTimeout, down[1].checkReady)
-	load.more(20)
+	load.awaitWrites(20)
 	down[0].start()
 	c.waitReady()
 
@@ -518,10 +518,10 @@ func TestAddresses(t *testing.T) {
 		n.assignNewPorts()
 	}
 	write(c.nodes...)
-	load.use(c.nodes)
+	load.setTargets(c.nodes)
 	c.start()
 	known(c.leader())
-	load.more(20)
+	load.awaitWrites(20)
 	load.check()
 }
 
@@ -582,21 +582,21 @@ func TestOldCopy(t *testing.T) {
 // shut. A mistake, such as a file without a secret, changes nothing.
 func TestSecretRotation(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, stableLeader, proxies)
-	wantSources(t, c, "sources", clusterSecret)
+	c := startCluster(t, 3, stableLeader, withTrustedProxies)
+	checkAuditSources(t, c, "sources", clusterSecret)
 	c.expectedErrors = append(c.expectedErrors, logReloadFailed)
 	_, before, _ := c.leader().status()
-	load := startLoad(c, 2)
-	load.more(50)
-	c.keepsSecret(c.nodes[0])
-	load.more(50)
+	load := startWorkload(c, 2)
+	load.awaitWrites(50)
+	c.checkSecretRemovalRejected(c.nodes[0])
+	load.awaitWrites(50)
 
 	var old []net.Conn // by the old secret, made when it is about to go
 	for _, secrets := range [][]string{{clusterSecret, otherSecret}, {otherSecret, clusterSecret}, {otherSecret}} {
 		c.configure(plaintext, withConfig("Cluster", "Secrets", secrets))
 		if len(secrets) == 1 {
 			for _, n := range c.nodes {
-				conn, err := portOf(t, another(n), c.nodes, clusterSecret, otherSecret).dial(t.Context(), "http", n.id)
+				conn, err := newPeerNetwork(t, otherNodeID(n), c.nodes, clusterSecret, otherSecret).dial(t.Context(), "http", n.id)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -608,7 +608,7 @@ func TestSecretRotation(t *testing.T) {
 			if lines := n.reload(); !strings.Contains(lines, logReloaded) || strings.Contains(lines, "after the next start") {
 				t.Errorf("%s: %s", n.id, lines)
 			}
-			load.more(50)
+			load.awaitWrites(50)
 		}
 	}
 	for i, conn := range old {
@@ -618,10 +618,10 @@ func TestSecretRotation(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		if err := askAs(portOf(t, another(n), c.nodes, clusterSecret, otherSecret), n.id); err == nil || !strings.Contains(err.Error(), "bad certificate") {
+		if err := pingPeer(newPeerNetwork(t, otherNodeID(n), c.nodes, clusterSecret, otherSecret), n.id); err == nil || !strings.Contains(err.Error(), "bad certificate") {
 			t.Errorf("%s takes the old secret: %v", n.id, err)
 		}
-		if err := askAs(portOf(t, another(n), c.nodes, otherSecret), n.id); err != nil {
+		if err := pingPeer(newPeerNetwork(t, otherNodeID(n), c.nodes, otherSecret), n.id); err != nil {
 			t.Errorf("%s refuses the new secret: %v", n.id, err)
 		}
 		if strings.Contains(n.logOutput(), otherSecret) {

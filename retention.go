@@ -56,7 +56,7 @@ func (n *raftNode) trimOnce() (trimmed bool, err error) {
 	if err != nil || t == nil {
 		return false, err
 	}
-	if _, err := n.proposeOwn(&command{Op: "trim", Trim: t}); err != nil {
+	if _, err := n.proposeInternal(&command{Op: "trim", Trim: t}); err != nil {
 		return false, err
 	}
 	n.log.Info("audit trail trimmed", "through", t.Through)

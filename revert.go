@@ -235,7 +235,7 @@ func (n *raftNode) revertNext() bool {
 	if due == 0 {
 		return false
 	}
-	if _, err := n.proposeOwn(&command{Op: "revert", Revert: due}); err != nil {
+	if _, err := n.proposeInternal(&command{Op: "revert", Revert: due}); err != nil {
 		n.log.Debug("a change is not taken back yet", "revision", due, "error", err)
 		return false
 	}
@@ -269,7 +269,7 @@ func (s *server) cancelRevert(c *request) error {
 	if err != nil {
 		return errBadRequest.quotef("%q is not a revision; GET /api/v1/reverts lists them", truncate(c.r.PathValue("revision"), 40))
 	}
-	if err := s.awaitReadIndex(c, confirmed); err != nil {
+	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return err
 	}
 	standing, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })

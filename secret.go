@@ -389,7 +389,7 @@ func (c *request) encryptFile() error {
 
 // storedRecipients returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
 func (c *request) storedRecipients() (list string, isFirst bool, err error) {
-	if err := c.s.awaitReadIndex(c, confirmed); err != nil {
+	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
 		return "", false, err
 	}
 	err = c.s.store.view(func(v *view) error {

@@ -88,7 +88,7 @@ func (h *historyGuard) check(ctx context.Context, id string) error {
 // older versions do not. The comparison is repeated only after a new connection, which may come
 // from a restarted peer, and it is brief so that it cannot make an election time out.
 func (h *historyGuard) checkCaller(id string) error {
-	accepted := h.node.network.raftAccepted.Load()
+	accepted := h.node.network.lastRaftAccept.Load()
 	if accepted == nil || h.checkedSince(id, *accepted) {
 		return h.conflict(id)
 	}
@@ -167,7 +167,7 @@ func (h *historyGuard) checkSameHistory(ctx context.Context, said nodeStatus) er
 	if said.Revision == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	h.node.store.waitForRevision(ctx, said.Revision)
 	if said.Revision < h.node.store.applied().Trimmed.Rev {
@@ -265,7 +265,7 @@ func (g *oldClusterGuard) monitor() error {
 			continue
 		}
 		if err := g.node.identity.setNoOldCluster(isOver); err != nil {
-			g.node.disk.halt(fmt.Errorf("write %s: %w; %s", g.node.identity.path(), err, checkDisk))
+			g.node.disk.halt(fmt.Errorf("write %s: %w; %s", g.node.identity.path(), err, adviceCheckDisk))
 		}
 	}
 	return nil
@@ -310,7 +310,7 @@ func (g *oldClusterGuard) checkRPC(rpc raft.RPC) error {
 		return errSoleVoter
 	}
 	if g.atRisk() {
-		g.recordOldLeader(sender(rpc))
+		g.recordOldLeader(rpcSender(rpc))
 	}
 	return fmt.Errorf("node %s alone has a vote in its cluster, and follows nobody", g.node.id)
 }

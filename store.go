@@ -413,7 +413,7 @@ func recoveryAdvice(err error, usual string) string {
 	case errors.Is(err, errBug):
 		return "keep the data directory, restart the node, and report this bug"
 	case errors.Is(err, errCorrupt):
-		return rejoinEmpty // another start would meet the same
+		return adviceRejoin // another start would meet the same
 	}
 	return usual
 }

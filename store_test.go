@@ -184,7 +184,7 @@ func TestStoreRestore(t *testing.T) {
 	for _, m := range []struct {
 		r         io.Reader
 		says, not string
-	}{{iotest.ErrReader(syscall.ENOSPC), checkDisk, rejoinEmpty}, {strings.NewReader("junk"), rejoinEmpty, checkDisk}} {
+	}{{iotest.ErrReader(syscall.ENOSPC), adviceCheckDisk, adviceRejoin}, {strings.NewReader("junk"), adviceRejoin, adviceCheckDisk}} {
 		var halted error
 		newFSM(t, to.st, func(err error) { halted = err }).Restore(io.NopCloser(m.r))
 		if halted == nil || !strings.Contains(halted.Error(), m.says) || strings.Contains(halted.Error(), m.not) {

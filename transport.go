@@ -14,7 +14,7 @@
 //	raftLog.closeGap                        after a snapshot the log has a gap, and the next start panics            raft deletes older entries then
 //	snapshotStore.List, Open                raft passes over a damaged snapshot, for an older one or none            raft ends instead
 //	nodeAddr                                two nodes with one listening address win the same term                   raft counts votes by id
-//	readIndex.askMajority                   a leader that was paused answers with what has been replaced since       VerifyLeader counts later answers only
+//	readIndex.verifyQuorum                   a leader that was paused answers with what has been replaced since       VerifyLeader counts later answers only
 //
 // Without these, the cluster stands still for a while, or for ever:
 //
@@ -22,13 +22,13 @@
 //	guardedTransport.check (room)           a full disk ends the node, or raft takes for stored what is not          raft outlives an append that fails
 //	disk.during                             a leader whose disk hangs leads for ever, and takes no change            issues 503 and 666 are mended
 //	raftNode.transferLeadership             a leader that could not hand over takes no change any more               issue 696 is mended
-//	raftNode.keepsUp                        nobody can write while the next leader catches up                        raft hands over to the nearest only
+//	raftNode.isCaughtUp                        nobody can write while the next leader catches up                        raft hands over to the nearest only
 //	within                                  who waits for raft can wait for ever                                     issue 498 is mended
 //	guardedTransport.AppendEntries (again)  a node that is back waits up to ten seconds for entries                  raft waits less (issue 73)
 //	guardedTransport.AppendEntries (bytes)  64 large values at once never pass a slow line in time                   raft counts bytes
 //	guardedTransport.InstallSnapshot        a full disk gets the whole state again and again                         raft asks first
 //	guardedTransport.RequestVote            an election fails by connections that a restart has broken               raft calls anew
-//	leaderConn                              a leader that stands still in a snapshot keeps its receiver from voting  raft receives beside its main loop
+//	inboundRaftConn                              a leader that stands still in a snapshot keeps its receiver from voting  raft receives beside its main loop
 
 package main
 
@@ -62,17 +62,17 @@ import (
 // A guardedTransport stands between raft and the network. It keeps from raft what raft cannot deal with.
 type guardedTransport struct {
 	*raft.NetworkTransport
-	n     *raftNode
+	node  *raftNode
 	votes *raft.NetworkTransport // for calls whose connection must be new
 	rpcs  chan raft.RPC          // what raft gets to see
 
-	warned atomic.Int64 // when a leader of another cluster was last logged, in Unix nanoseconds
+	lastWarning atomic.Int64 // when a leader of another cluster was last logged, in Unix nanoseconds
 }
 
 // openTransport returns raft's transport over this node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
-		Stream: raftStream{n.network.listen(n.network.raft), n.histories.check},
+		Stream: raftStream{n.network.listen(n.network.raftConns), n.histories.check},
 		Logger: log,
 		// One request at a time: with pipelining a rejected append can stop replication while heartbeats look healthy.
 		// Measured here it gains nothing.
@@ -86,18 +86,18 @@ func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	// that would cost an election timeout.
 	conf.Stream = raftStream{n.network.listen(nil), n.histories.check} // only dials
 	conf.MaxPool = 0
-	return guardTransport(entries, raft.NewNetworkTransportWithConfig(&conf), n)
+	return newGuardedTransport(entries, raft.NewNetworkTransportWithConfig(&conf), n)
 }
 
-func guardTransport(entries, votes *raft.NetworkTransport, n *raftNode) *guardedTransport {
-	t := &guardedTransport{NetworkTransport: entries, votes: votes, n: n, rpcs: make(chan raft.RPC)}
+func newGuardedTransport(entries, votes *raft.NetworkTransport, n *raftNode) *guardedTransport {
+	t := &guardedTransport{NetworkTransport: entries, votes: votes, node: n, rpcs: make(chan raft.RPC)}
 	go func() {
 		for rpc := range entries.Consumer() {
 			if err := t.check(rpc); err != nil {
-				refuse(rpc, err)
+				rejectRPC(rpc, err)
 				continue
 			}
-			t.pass(rpc)
+			t.deliver(rpc)
 		}
 	}()
 	return t
@@ -111,58 +111,58 @@ func (t *guardedTransport) Close() error {
 // Consumer implements raft.Transport.
 func (t *guardedTransport) Consumer() <-chan raft.RPC { return t.rpcs }
 
-// pass hands raft a call.
-func (t *guardedTransport) pass(rpc raft.RPC) {
+// deliver hands raft a call.
+func (t *guardedTransport) deliver(rpc raft.RPC) {
 	_, isSnapshot := rpc.Command.(*raft.InstallSnapshotRequest)
 	if isSnapshot {
-		t.n.network.receiving.Store(true)
+		t.node.network.receivingSnapshot.Store(true)
 	}
 	t.rpcs <- rpc
 	// Raft takes one call after another. So when it has taken this one, it has received the snapshot before it.
 	if !isSnapshot {
-		t.n.network.receiving.Store(false)
+		t.node.network.receivingSnapshot.Store(false)
 	}
 }
 
 // check returns why raft must not see a call. Entries for which the disk has no room are refused before raft touches
 // its log, because raft does not survive an append that fails half-way.
 func (t *guardedTransport) check(rpc raft.RPC) error {
-	if err := t.n.old.checkRPC(rpc); err != nil {
-		isNews := err != errSoleVoter && !t.n.old.atRisk()
-		if isNews && time.Since(time.Unix(0, t.warned.Load())) > 10*time.Second {
-			t.warned.Store(time.Now().UnixNano())
-			t.n.log.Error("refused a leader of another cluster: find out which of the two has your data, and start the nodes of the other one with empty directories",
-				"from", sender(rpc), "error", err)
+	if err := t.node.oldCluster.checkRPC(rpc); err != nil {
+		isNews := err != errSoleVoter && !t.node.oldCluster.atRisk()
+		if isNews && time.Since(time.Unix(0, t.lastWarning.Load())) > 10*time.Second {
+			t.lastWarning.Store(time.Now().UnixNano())
+			t.node.log.Error("refused a leader of another cluster: find out which of the two has your data, and start the nodes of the other one with empty directories",
+				"from", rpcSender(rpc), "error", err)
 		}
 		return err
 	}
-	if err := t.n.histories.checkCaller(sender(rpc)); err != nil {
+	if err := t.node.histories.checkCaller(rpcSender(rpc)); err != nil {
 		return err
 	}
 	switch cmd := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
-		if t.n.catchingUp() {
+		if t.node.catchingUp() {
 			return errors.New("this node lost its disk and has not caught up, so it does not vote")
 		}
 	case *raft.AppendEntriesRequest:
 		// Behind what the leader sends, this log may hold entries that were never committed, and raft would apply them.
 		cmd.LeaderCommitIndex = min(cmd.LeaderCommitIndex, cmd.PrevLogEntry+uint64(len(cmd.Entries)))
 		if len(cmd.Entries) > 0 {
-			return t.n.disk.takes(0)
+			return t.node.disk.checkReplicationSpace(0)
 		}
 	case *raft.InstallSnapshotRequest:
-		return t.n.disk.takes(uint64(cmd.Size))
+		return t.node.disk.checkReplicationSpace(uint64(cmd.Size))
 	}
 	return nil
 }
 
-// sender returns the ID of the node that sent an RPC.
-func sender(rpc raft.RPC) string {
+// rpcSender returns the ID of the node that sent an RPC.
+func rpcSender(rpc raft.RPC) string {
 	return string(rpc.Command.(raft.WithRPCHeader).GetRPCHeader().ID)
 }
 
-// refuse answers a call that raft does not see.
-func refuse(rpc raft.RPC, err error) {
+// rejectRPC answers a call that raft does not see.
+func rejectRPC(rpc raft.RPC, err error) {
 	if rpc.Reader == nil {
 		rpc.Respond(nil, err)
 		return
@@ -173,8 +173,8 @@ func refuse(rpc raft.RPC, err error) {
 	}()
 }
 
-// standForElection makes this node stand for election at once, instead of when it has heard from no leader for a while.
-func (t *guardedTransport) standForElection() {
+// campaign makes this node stand for election at once, instead of when it has heard from no leader for a while.
+func (t *guardedTransport) campaign() {
 	t.rpcs <- raft.RPC{
 		Command:  &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}},
 		RespChan: make(chan raft.RPCResponse, 1),
@@ -189,11 +189,11 @@ func (t *guardedTransport) standForElection() {
 func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		if err := t.check(rpc); err != nil {
-			refuse(rpc, err)
+			rejectRPC(rpc, err)
 			return
 		}
 		heartbeat := rpc.Command.(*raft.AppendEntriesRequest)
-		r := t.n.raft.Load()
+		r := t.node.raft.Load()
 		_, leader := r.LeaderWithID()
 		saysNothingNew := r.State() == raft.Follower && r.CurrentTerm() == heartbeat.Term && string(leader) == string(heartbeat.ID)
 		if !saysNothingNew {
@@ -215,10 +215,10 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 	})
 }
 
-// appendBytes is about how many bytes of entries a leader sends at once, and a follower writes at once. They pass a
+// maxAppendBytes is about how many bytes of entries a leader sends at once, and a follower writes at once. They pass a
 // line of 20 Mbit/s in two seconds. With fewer bytes raft would read large entries more often: each time it reads 64,
 // and what is not sent is read again.
-const appendBytes = 4 << 20
+const maxAppendBytes = 4 << 20
 
 // AppendEntries implements raft.Transport. Raft counts the entries that it sends at once, and not their bytes. So this
 // sends the first ones, and raft goes on behind the last one that is left in args.
@@ -227,31 +227,31 @@ const appendBytes = 4 << 20
 // So a call that sends some does not return before the node is there, or this one has ceased to lead.
 func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
-	args.Entries = firstEntries(args.Entries)
+	args.Entries = limitEntries(args.Entries)
 	for {
-		m, isMember := t.n.members.get(string(id))
+		m, isMember := t.node.members.get(string(id))
 		hasJoined := m.voter || !m.idOnly
 		var err error
-		if conflict := t.n.histories.conflict(m.Id); conflict != nil {
-			err = notReached(m.Id, conflict)
+		if conflict := t.node.histories.conflict(m.Id); conflict != nil {
+			err = peerDialError(m.Id, conflict)
 		} else if hasJoined {
 			err = t.NetworkTransport.AppendEntries(id, to, args, resp)
 		} else {
-			err = notReached(m.Id, errors.New("it has not joined since the cluster was made from a backup"))
+			err = peerDialError(m.Id, errors.New("it has not joined since the cluster was made from a backup"))
 		}
-		worthRetrying := isNotReached(err) && isMember && !isHeartbeat && t.n.leadsInTerm(args.Term)
-		if !worthRetrying || !sleepContext(t.n.ctx, 100*time.Millisecond) {
+		worthRetrying := isDialError(err) && isMember && !isHeartbeat && t.node.isLeaderInTerm(args.Term)
+		if !worthRetrying || !sleepContext(t.node.ctx, 100*time.Millisecond) {
 			return err
 		}
 	}
 }
 
-// firstEntries returns the first one of some entries, and those after it with which they have no more than appendBytes.
-func firstEntries(entries []*raft.Log) []*raft.Log {
+// limitEntries returns the first one of some entries, and those after it with which they have no more than maxAppendBytes.
+func limitEntries(entries []*raft.Log) []*raft.Log {
 	size := 0
 	for i, e := range entries {
 		size += len(e.Data)
-		if i > 0 && size > appendBytes {
+		if i > 0 && size > maxAppendBytes {
 			return entries[:i]
 		}
 	}
@@ -263,7 +263,7 @@ func firstEntries(entries []*raft.Log) []*raft.Log {
 func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	var refusal string
 	path := "/room?snapshot=" + strconv.FormatInt(args.Size, 10)
-	err := t.n.network.send(t.n.ctx, peerRequest{id: string(id), path: path, timeout: askTime}, &refusal)
+	err := t.node.network.send(t.node.ctx, peerRequest{id: string(id), path: path, timeout: rpcTimeout}, &refusal)
 	if err == nil && refusal != "" { // a node that cannot answer may be of an older version
 		return fmt.Errorf("node %s has no room for a snapshot: %s", id, refusal)
 	}
@@ -293,7 +293,7 @@ type raftStream struct {
 
 // Close implements net.Listener.
 func (s raftStream) Close() error {
-	s.end()
+	s.stopListening()
 	return s.network.Close()
 }
 
@@ -309,7 +309,7 @@ func (s raftStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn
 	// Checking after the dial ensures that the outcome applies to the process behind c.
 	if err := s.admit(ctx, id); err != nil {
 		c.Close()
-		return nil, notReached(id, err)
+		return nil, peerDialError(id, err)
 	}
 	return c, nil
 }
@@ -318,31 +318,31 @@ func (s raftStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn
 func (s raftStream) Accept() (net.Conn, error) {
 	c, err := s.protocolListener.Accept()
 	if err != nil {
-		<-s.ended.Done() // until then raft would log it, and ask again
+		<-s.listenCtx.Done() // until then raft would log it, and ask again
 	}
-	s.raftAccepted.Store(new(time.Now()))
-	return leaderConn{c, s.network}, err
+	s.lastRaftAccept.Store(new(time.Now()))
+	return inboundRaftConn{c, s.network}, err
 }
 
-// A leaderConn ends if it falls silent while raft receives a snapshot. Raft does that in its main loop, so a leader
+// A inboundRaftConn ends if it falls silent while raft receives a snapshot. Raft does that in its main loop, so a leader
 // that stands still would keep this node from voting for another.
-type leaderConn struct {
+type inboundRaftConn struct {
 	net.Conn
 	network *network
 }
 
 // Read implements net.Conn.
-func (c leaderConn) Read(b []byte) (int, error) {
+func (c inboundRaftConn) Read(b []byte) (int, error) {
 	var end time.Time
-	if c.network.receiving.Load() {
-		end = time.Now().Add(helloTime)
+	if c.network.receivingSnapshot.Load() {
+		end = time.Now().Add(handshakeTimeout)
 	}
 	c.SetReadDeadline(end)
 	n, err := c.Conn.Read(b)
 	if err != nil {
 		c.Close() // raft reads on
 	}
-	if err != nil && c.network.over.Err() != nil {
+	if err != nil && c.network.ctx.Err() != nil {
 		err = io.EOF // this node ends, and raft would log anything else
 	}
 	return n, err
@@ -360,50 +360,50 @@ type network struct {
 	ln        net.Listener
 	addresses func(id string) []string // where a node may be: host:port
 	log       *slog.Logger
-	raft      chan net.Conn   // calls for raft
-	http      chan net.Conn   // calls with questions and writes
-	over      context.Context // ends when the network is closed
-	end       context.CancelFunc
+	raftConns chan net.Conn   // calls for raft
+	httpConns chan net.Conn   // calls with questions and writes
+	ctx       context.Context // ends when the network is closed
+	cancel    context.CancelFunc
 
-	raftRuns  atomic.Bool  // raft takes connections
-	called    atomic.Int64 // when another node's raft called before that, nanoseconds since 1970
-	receiving atomic.Bool  // raft receives a snapshot
+	raftStarted       atomic.Bool  // raft takes connections
+	lastEarlyDial     atomic.Int64 // when another node's raft called before that, nanoseconds since 1970
+	receivingSnapshot atomic.Bool  // raft receives a snapshot
 
-	raftAccepted atomic.Pointer[time.Time] // when the latest Raft connection was accepted
+	lastRaftAccept atomic.Pointer[time.Time] // when the latest Raft connection was accepted
 
-	ring   atomic.Pointer[keyring]        // nil: plain text
-	asks   atomic.Pointer[http.Transport] // for questions
-	writes atomic.Pointer[http.Transport] // for writes that are passed on
+	keyring          atomic.Pointer[keyring]        // nil: plain text
+	rpcTransport     atomic.Pointer[http.Transport] // for questions
+	forwardTransport atomic.Pointer[http.Transport] // for writes that are passed on
 
-	mu      sync.Mutex // guards the rest
-	unknown []net.Conn // callers that have not proved yet who they are, the oldest first
-	live    map[*peerConn]bool
-	warned  time.Time // when a refused connection was logged last
+	mu          sync.Mutex // guards the rest
+	handshaking []net.Conn // callers that have not proved yet who they are, the oldest first
+	conns       map[*peerConn]bool
+	lastWarning time.Time // when a refused connection was logged last
 }
 
 const (
-	// helloTime is how long a caller may take until it is known, and how long a call may take to get there.
-	helloTime = 5 * time.Second
-	// maxUnknown is how many callers may be unknown at once. When there are more, the oldest connection is closed: a
+	// handshakeTimeout is how long a caller may take until it is known, and how long a call may take to get there.
+	handshakeTimeout = 5 * time.Second
+	// maxHandshakes is how many callers may be unknown at once. When there are more, the oldest connection is closed: a
 	// node needs two ways through the network before as many others come after it.
-	maxUnknown = 256
-	// maxWrites is how many writes are on their way to the leader at once. Others wait, so that a burst does not push
+	maxHandshakes = 256
+	// maxForwardedWrites is how many writes are on their way to the leader at once. Others wait, so that a burst does not push
 	// other connections out of the leader's port.
-	maxWrites = maxUnknown / 2
-	// deadAfter is how long the other end of a connection may confirm nothing before the connection ends. A machine
+	maxForwardedWrites = maxHandshakes / 2
+	// deadPeerTimeout is how long the other end of a connection may confirm nothing before the connection ends. A machine
 	// that has lost its power does not say so.
-	deadAfter = 10 * time.Second
-	// peerIdle is how long a connection for questions may be idle.
-	peerIdle = 2 * time.Minute
+	deadPeerTimeout = 10 * time.Second
+	// peerIdleTimeout is how long a connection for questions may be idle.
+	peerIdleTimeout = 2 * time.Minute
 )
 
 func newNetwork(id string, ln net.Listener, addresses func(string) []string, log *slog.Logger) *network {
 	nw := &network{
 		id: id, ln: ln, addresses: addresses, log: log,
-		raft: make(chan net.Conn), http: make(chan net.Conn),
-		live: map[*peerConn]bool{},
+		raftConns: make(chan net.Conn), httpConns: make(chan net.Conn),
+		conns: map[*peerConn]bool{},
 	}
-	nw.over, nw.end = context.WithCancel(context.Background())
+	nw.ctx, nw.cancel = context.WithCancel(context.Background())
 	return nw
 }
 
@@ -415,18 +415,18 @@ func (nw *network) setSecrets(secrets []nodeSecret) error {
 		return err
 	}
 	nw.mu.Lock()
-	nw.ring.Store(ring)
-	for c := range nw.live {
-		if !ring.knows(c.node, c.key) {
+	nw.keyring.Store(ring)
+	for c := range nw.conns {
+		if !ring.trusts(c.peerID, c.peerKey) {
 			c.raw.Close() // whoever uses it finds out; a goodbye by TLS could wait
-			delete(nw.live, c)
+			delete(nw.conns, c)
 		}
 	}
 	nw.mu.Unlock()
 
 	for _, old := range []*http.Transport{
-		nw.asks.Swap(nw.newTransport(16)),
-		nw.writes.Swap(nw.newTransport(maxWrites)),
+		nw.rpcTransport.Swap(nw.newTransport(16)),
+		nw.forwardTransport.Swap(nw.newTransport(maxForwardedWrites)),
 	} {
 		if old != nil {
 			old.CloseIdleConnections() // what is in use ends when it is idle
@@ -447,65 +447,65 @@ func (nw *network) newTransport(maxConns int) *http.Transport {
 		},
 		MaxConnsPerHost:     maxConns,
 		MaxIdleConnsPerHost: maxConns,
-		IdleConnTimeout:     peerIdle / 2,
+		IdleConnTimeout:     peerIdleTimeout / 2,
 		DisableCompression:  true,
 	}
 }
 
-// transport is how the nodes talk to each other, as /health/ready calls it.
-func (nw *network) transport() string {
-	if nw.ring.Load() == nil {
+// securityMode is how the nodes talk to each other, as /health/ready calls it.
+func (nw *network) securityMode() string {
+	if nw.keyring.Load() == nil {
 		return "plaintext"
 	}
 	return "tls"
 }
 
-// accept takes calls until the network is closed.
-func (nw *network) accept() {
+// acceptLoop takes calls until the network is closed.
+func (nw *network) acceptLoop() {
 	for {
 		c, err := nw.ln.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
 		if err != nil {
-			sleepContext(nw.over, 10*time.Millisecond) // too many open files, most likely
+			sleepContext(nw.ctx, 10*time.Millisecond) // too many open files, most likely
 			continue
 		}
 		nw.mu.Lock()
-		if len(nw.unknown) == maxUnknown {
-			nw.unknown[0].Close()
-			nw.unknown = slices.Delete(nw.unknown, 0, 1)
+		if len(nw.handshaking) == maxHandshakes {
+			nw.handshaking[0].Close()
+			nw.handshaking = slices.Delete(nw.handshaking, 0, 1)
 		}
-		nw.unknown = append(nw.unknown, c)
+		nw.handshaking = append(nw.handshaking, c)
 		nw.mu.Unlock()
-		go nw.greet(c)
+		go nw.handleConn(c)
 	}
 }
 
-// greet finds out who calls and hands the connection to its protocol.
-func (nw *network) greet(raw net.Conn) {
-	raw.SetDeadline(time.Now().Add(helloTime))
+// handleConn finds out who calls and hands the connection to its protocol.
+func (nw *network) handleConn(raw net.Conn) {
+	raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	c := nw.newConn(raw)
-	protocol, err := nw.meet(c)
+	protocol, err := nw.acceptHandshake(c)
 	if err != nil {
 		c.Close()
-		nw.logRefused(raw, err)
+		nw.logRejected(raw, err)
 		return
 	}
 	raw.SetDeadline(time.Time{})
 
 	select {
 	case protocol <- c:
-	case <-nw.over.Done():
+	case <-nw.ctx.Done():
 		c.Close()
 	}
 }
 
-// meet finds out who calls and what the caller wants, and tells it that it has reached this node.
-func (nw *network) meet(c *peerConn) (protocol chan net.Conn, err error) {
-	protocol, err = c.hello()
+// acceptHandshake finds out who calls and what the caller wants, and tells it that it has reached this node.
+func (nw *network) acceptHandshake(c *peerConn) (protocol chan net.Conn, err error) {
+	protocol, err = c.serverHandshake()
 	nw.mu.Lock()
-	nw.unknown = slices.DeleteFunc(nw.unknown, func(o net.Conn) bool { return o == c.raw })
+	nw.handshaking = slices.DeleteFunc(nw.handshaking, func(o net.Conn) bool { return o == c.raw })
 	nw.mu.Unlock()
 	if err != nil {
 		return nil, err
@@ -513,26 +513,26 @@ func (nw *network) meet(c *peerConn) (protocol chan net.Conn, err error) {
 	if err := nw.register(c); err != nil {
 		return nil, err
 	}
-	if protocol == nw.raft && !nw.raftRuns.Load() {
-		nw.called.Store(time.Now().UnixNano())
-		return nil, errRaftAway
+	if protocol == nw.raftConns && !nw.raftStarted.Load() {
+		nw.lastEarlyDial.Store(time.Now().UnixNano())
+		return nil, errRaftNotStarted
 	}
 	_, err = c.Write([]byte{0})
 	return protocol, err
 }
 
-// errRaftAway is why a call for raft is refused before raft runs.
-var errRaftAway = errors.New("raft does not run yet")
+// errRaftNotStarted is why a call for raft is refused before raft runs.
+var errRaftNotStarted = errors.New("raft does not run yet")
 
-// logRefused logs why a call was refused, unless that is usual. Strangers must not fill the log.
-func (nw *network) logRefused(raw net.Conn, why error) {
-	isUsual := nw.over.Err() != nil || errors.Is(why, errRaftAway) || errors.Is(why, io.EOF) || errors.Is(why, syscall.ECONNRESET)
+// logRejected logs why a call was refused, unless that is usual. Strangers must not fill the log.
+func (nw *network) logRejected(raw net.Conn, why error) {
+	isUsual := nw.ctx.Err() != nil || errors.Is(why, errRaftNotStarted) || errors.Is(why, io.EOF) || errors.Is(why, syscall.ECONNRESET)
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	if isUsual || time.Since(nw.warned) < 10*time.Second {
+	if isUsual || time.Since(nw.lastWarning) < 10*time.Second {
 		return
 	}
-	nw.warned = time.Now()
+	nw.lastWarning = time.Now()
 	nw.log.Warn("a connection to the Raft port was refused", "source", raw.RemoteAddr().String(), "error", why)
 }
 
@@ -540,9 +540,9 @@ func (nw *network) logRefused(raw net.Conn, why error) {
 // the other protocol open.
 type protocolListener struct {
 	*network
-	conns chan net.Conn
-	ended context.Context // done once the listener is closed
-	end   context.CancelFunc
+	incoming      chan net.Conn
+	listenCtx     context.Context // done once the listener is closed
+	stopListening context.CancelFunc
 }
 
 // listen returns a listener for nw.raft or nw.http. With a nil channel it accepts nothing.
@@ -554,17 +554,17 @@ func (nw *network) listen(conns chan net.Conn) protocolListener {
 // Accept implements net.Listener. It fails once the network or the listener is closed.
 func (l protocolListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.conns:
+	case c := <-l.incoming:
 		return c, nil
-	case <-l.over.Done():
-	case <-l.ended.Done():
+	case <-l.ctx.Done():
+	case <-l.listenCtx.Done():
 	}
 	return nil, net.ErrClosed
 }
 
 // Close implements net.Listener.
 func (l protocolListener) Close() error {
-	l.end()
+	l.stopListening()
 	return nil
 }
 
@@ -589,13 +589,13 @@ func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses [
 	if len(addresses) == 0 {
 		return nil, fmt.Errorf("dial node %s: no address is known", id)
 	}
-	ctx, cancel := context.WithTimeout(ctx, helloTime)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	defer context.AfterFunc(nw.over, cancel)()
+	defer context.AfterFunc(nw.ctx, cancel)()
 
 	var connected atomic.Bool
 	connect := func(address string) (net.Conn, error) {
-		c, err := nw.call(ctx, protocol, id, address)
+		c, err := nw.dialAddress(ctx, protocol, id, address)
 		if err == nil && connected.Swap(true) { // another address was faster
 			c.Close()
 			return nil, net.ErrClosed
@@ -609,29 +609,29 @@ func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses [
 		}
 		errs = append(errs, r.err)
 	}
-	return nil, notReached(id, errors.Join(errs...))
+	return nil, peerDialError(id, errors.Join(errs...))
 }
 
-// notReached returns the error of a call that did not reach its node.
-func notReached(id string, cause error) error {
+// peerDialError returns the error of a call that did not reach its node.
+func peerDialError(id string, cause error) error {
 	return &net.OpError{Op: "dial", Net: "node " + id, Err: cause}
 }
 
-// isNotReached reports whether a call failed because it did not reach its node.
-func isNotReached(err error) bool {
+// isDialError reports whether a call failed because it did not reach its node.
+func isDialError(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "dial"
 }
 
-// call calls a node at an address.
-func (nw *network) call(ctx context.Context, protocol, id, address string) (net.Conn, error) {
+// dialAddress calls a node at an address.
+func (nw *network) dialAddress(ctx context.Context, protocol, id, address string) (net.Conn, error) {
 	var d net.Dialer
 	raw, err := d.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
 	c := nw.newConn(raw)
-	if err := c.introduce(ctx, protocol, id); err != nil {
+	if err := c.clientHandshake(ctx, protocol, id); err != nil {
 		raw.Close()
 		return nil, fmt.Errorf("%s: %w", address, err)
 	}
@@ -642,23 +642,23 @@ func (nw *network) call(ctx context.Context, protocol, id, address string) (net.
 func (nw *network) register(c *peerConn) error {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	if !nw.ring.Load().knows(c.node, c.key) {
+	if !nw.keyring.Load().trusts(c.peerID, c.peerKey) {
 		return errors.New("the cluster's secrets have just changed")
 	}
-	if nw.over.Err() != nil {
+	if nw.ctx.Err() != nil {
 		return net.ErrClosed
 	}
-	nw.live[c] = true
+	nw.conns[c] = true
 	return nil
 }
 
 // Close ends the listeners of both protocols and all connections, so that nobody waits for a node that does not answer.
 // It may be called more than once.
 func (nw *network) Close() error {
-	nw.end()
+	nw.cancel()
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	for c := range nw.live {
+	for c := range nw.conns {
 		c.raw.Close()
 	}
 	return nw.ln.Close()
@@ -669,24 +669,24 @@ type peerConn struct {
 	net.Conn // TLS, or raw
 	raw      net.Conn
 	network  *network
-	ring     *keyring // by which it was made
-	node     string   // which node the other end has proved to be; "" in plain text
-	key      string   // and by which public key
+	keyring  *keyring // by which it was made
+	peerID   string   // which node the other end has proved to be; "" in plain text
+	peerKey  string   // and by which public key
 }
 
 func (nw *network) newConn(raw net.Conn) *peerConn {
 	if tcp, ok := raw.(*net.TCPConn); ok {
-		tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: deadAfter / 4, Count: 2})
-		setTCPUserTimeout(tcp, deadAfter)
+		tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout / 2, Interval: deadPeerTimeout / 4, Count: 2})
+		setTCPUserTimeout(tcp, deadPeerTimeout)
 	}
-	return &peerConn{Conn: raw, raw: raw, network: nw, ring: nw.ring.Load()}
+	return &peerConn{Conn: raw, raw: raw, network: nw, keyring: nw.keyring.Load()}
 }
 
-// hello begins a connection that another node has made. It returns the protocol that the caller wants.
-func (c *peerConn) hello() (protocol chan net.Conn, err error) {
-	if c.ring != nil {
+// serverHandshake begins a connection that another node has made. It returns the protocol that the caller wants.
+func (c *peerConn) serverHandshake() (protocol chan net.Conn, err error) {
+	if c.keyring != nil {
 		isOther := func(node string) bool { return node != c.network.id }
-		if err := c.secure(tls.Server(c.raw, c.ring.config(isOther))); err != nil {
+		if err := c.startTLS(tls.Server(c.raw, c.keyring.tlsConfig(isOther))); err != nil {
 			return nil, err
 		}
 	}
@@ -701,20 +701,20 @@ func (c *peerConn) hello() (protocol chan net.Conn, err error) {
 	}
 	switch name {
 	case "raft":
-		return c.network.raft, nil
+		return c.network.raftConns, nil
 	case "http":
-		return c.network.http, nil
+		return c.network.httpConns, nil
 	}
 	return nil, errors.New("it speaks no protocol of this port")
 }
 
-// introduce begins a connection to a node that this one has called. After an error the caller closes it.
-func (c *peerConn) introduce(ctx context.Context, protocol, id string) error {
+// clientHandshake begins a connection to a node that this one has called. After an error the caller closes it.
+func (c *peerConn) clientHandshake(ctx context.Context, protocol, id string) error {
 	stop := context.AfterFunc(ctx, func() { c.raw.Close() })
 	defer stop()
-	if c.ring != nil {
+	if c.keyring != nil {
 		isMeant := func(node string) bool { return node == id }
-		if err := c.secure(tls.Client(c.raw, c.ring.config(isMeant))); err != nil {
+		if err := c.startTLS(tls.Client(c.raw, c.keyring.tlsConfig(isMeant))); err != nil {
 			return err
 		}
 	}
@@ -730,20 +730,20 @@ func (c *peerConn) introduce(ctx context.Context, protocol, id string) error {
 	return c.network.register(c)
 }
 
-// secure makes the connection one by TLS, and notes who is at the other end.
-func (c *peerConn) secure(t *tls.Conn) error {
+// startTLS makes the connection one by TLS, and notes who is at the other end.
+func (c *peerConn) startTLS(t *tls.Conn) error {
 	if err := t.Handshake(); err != nil {
 		return err
 	}
 	c.Conn = t
-	c.node, c.key = proved(t.ConnectionState())
+	c.peerID, c.peerKey = peerIdentity(t.ConnectionState())
 	return nil
 }
 
 // Close implements net.Conn.
 func (c *peerConn) Close() error {
 	c.network.mu.Lock()
-	delete(c.network.live, c)
+	delete(c.network.conns, c)
 	c.network.mu.Unlock()
 	return c.Conn.Close()
 }
@@ -751,7 +751,7 @@ func (c *peerConn) Close() error {
 // A keyring is what a node shows of itself, and by what it knows others. It does not change. A nil keyring is that of a
 // cluster without a secret, whose nodes talk in plain text.
 type keyring struct {
-	own     tls.Certificate // made with the first secret
+	cert    tls.Certificate // made with the first secret
 	secrets []nodeSecret    // all are accepted
 }
 
@@ -765,11 +765,11 @@ func newKeyring(secrets []nodeSecret, self string) (*keyring, error) {
 		NotBefore: time.Unix(0, 0).UTC(), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
-	return &keyring{own: tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, secrets: secrets}, err
+	return &keyring{cert: tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, secrets: secrets}, err
 }
 
-// knows reports whether a public key is that of a node. In plain text there is none: "".
-func (k *keyring) knows(node, key string) bool {
+// trusts reports whether a public key is that of a node. In plain text there is none: "".
+func (k *keyring) trusts(node, key string) bool {
 	if k == nil {
 		return key == ""
 	}
@@ -778,16 +778,16 @@ func (k *keyring) knows(node, key string) bool {
 	})
 }
 
-// config is for either end of a connection. The other end must prove to be a node for which meant holds.
-func (k *keyring) config(meant func(node string) bool) *tls.Config {
+// tlsConfig is for either end of a connection. The other end must prove to be a node for which meant holds.
+func (k *keyring) tlsConfig(meant func(node string) bool) *tls.Config {
 	return &tls.Config{
-		Certificates:       []tls.Certificate{k.own},
+		Certificates:       []tls.Certificate{k.cert},
 		MinVersion:         tls.VersionTLS13,
 		ClientAuth:         tls.RequireAnyClientCert,
 		InsecureSkipVerify: true, // there is no CA; VerifyConnection looks at the key instead
 		VerifyConnection: func(s tls.ConnectionState) error {
-			node, key := proved(s)
-			if !k.knows(node, key) {
+			node, key := peerIdentity(s)
+			if !k.trusts(node, key) {
 				return errors.New("the other end does not have this cluster's secret; compare Cluster.Secret or Cluster.Secrets in both configuration files")
 			}
 			if !meant(node) {
@@ -799,8 +799,8 @@ func (k *keyring) config(meant func(node string) bool) *tls.Config {
 	}
 }
 
-// proved is who the other end of a connection says it is, and the public key that it has proved to have.
-func proved(s tls.ConnectionState) (node, key string) {
+// peerIdentity is who the other end of a connection says it is, and the public key that it has proved to have.
+func peerIdentity(s tls.ConnectionState) (node, key string) {
 	if len(s.PeerCertificates) == 0 {
 		return "", ""
 	}

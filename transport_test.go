@@ -33,9 +33,9 @@ import (
 func TestHeartbeats(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
-	raftTrans := inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
-	to, from := newTransport(t), newTransport(t)
-	guarded := guardTransport(to, nil, n)
+	raftTrans := startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
+	to, from := newTCPTransport(t), newTCPTransport(t)
+	guarded := newGuardedTransport(to, nil, n)
 	guarded.SetHeartbeatHandler(func(raft.RPC) { t.Error("raft's own handler is used") })
 	request := func(leader string, term uint64) *raft.AppendEntriesRequest {
 		return &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader), Addr: []byte(leader)}, Term: term}
@@ -74,9 +74,9 @@ func TestHeartbeats(t *testing.T) {
 	}
 }
 
-// TestRefusedCalls: a node that alone has a vote follows nobody and votes for nobody, because a node of the cluster before a restore may still run. A node that lost its disk
+// TestRejectedRPCs: a node that alone has a vote follows nobody and votes for nobody, because a node of the cluster before a restore may still run. A node that lost its disk
 // votes for nobody before it has copied what it may have acknowledged.
-func TestRefusedCalls(t *testing.T) {
+func TestRejectedRPCs(t *testing.T) {
 	t.Parallel()
 	head := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
 	for _, m := range []struct {
@@ -95,13 +95,13 @@ func TestRefusedCalls(t *testing.T) {
 		n := newReadOnlyServer(w).node
 		n.disk.free.Store(1 << 40)
 		n.identity.file.Joined = m.joined
-		if at := n.store.applied().index; n.old.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
+		if at := n.store.applied().index; n.oldCluster.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
 			t.Error("a snapshot takes back what was applied")
 		}
-		inMemory(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
-		to, from := newTransport(t), newTransport(t)
+		startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
+		to, from := newTCPTransport(t), newTCPTransport(t)
 		go func() {
-			for rpc := range guardTransport(to, nil, n).Consumer() {
+			for rpc := range newGuardedTransport(to, nil, n).Consumer() {
 				switch cmd := rpc.Command.(type) {
 				case *raft.AppendEntriesRequest:
 					if cmd.LeaderCommitIndex != 1 {
@@ -137,11 +137,11 @@ func TestVotesAfterRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.set(func() { l.to = ln.Addr().String() })
+	l.update(func() { l.to = ln.Addr().String() })
 	to := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	to.network = newNetwork("b", ln, nil, slog.New(slog.DiscardHandler))
-	to.network.raftRuns.Store(true)
-	go to.network.accept()
+	to.network.raftStarted.Store(true)
+	go to.network.acceptLoop()
 	go func() {
 		for rpc := range openTransport(to, hclog.NewNullLogger()).Consumer() {
 			switch rpc.Command.(type) {
@@ -168,12 +168,12 @@ func TestVotesAfterRestart(t *testing.T) {
 		if err := from.TimeoutNow("b", "b", &raft.TimeoutNowRequest{}, new(raft.TimeoutNowResponse)); err != nil {
 			t.Errorf("TimeoutNow: %v", err)
 		}
-		l.snap()
+		l.closeConns()
 	}
 }
 
-// TestFirstEntries: a leader sends about appendBytes at once, and an entry that is larger alone.
-func TestFirstEntries(t *testing.T) {
+// TestLimitEntries: a leader sends about maxAppendBytes at once, and an entry that is larger alone.
+func TestLimitEntries(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct {
 		sizes []int
@@ -181,22 +181,22 @@ func TestFirstEntries(t *testing.T) {
 	}{
 		{nil, 0},
 		{[]int{100, 100, 100}, 3},
-		{[]int{appendBytes / 3, appendBytes / 3, appendBytes / 3, appendBytes / 3}, 3},
-		{[]int{3 * appendBytes, 1}, 1},
-		{[]int{1, 3 * appendBytes}, 1},
+		{[]int{maxAppendBytes / 3, maxAppendBytes / 3, maxAppendBytes / 3, maxAppendBytes / 3}, 3},
+		{[]int{3 * maxAppendBytes, 1}, 1},
+		{[]int{1, 3 * maxAppendBytes}, 1},
 	} {
 		var entries []*raft.Log
 		for _, size := range m.sizes {
 			entries = append(entries, &raft.Log{Data: make([]byte, size)})
 		}
-		if got := len(firstEntries(entries)); got != m.want {
+		if got := len(limitEntries(entries)); got != m.want {
 			t.Errorf("of entries of %d bytes %d are sent, want %d", m.sizes, got, m.want)
 		}
 	}
 }
 
-// TestGuards: the table at the top of transport.go names what is there.
-func TestGuards(t *testing.T) {
+// TestWorkaroundTable: the table at the top of transport.go names what is there.
+func TestWorkaroundTable(t *testing.T) {
 	t.Parallel()
 	program := sources(t, false)
 	guards := found(text(t, "transport.go"), `(?m)^//\t([\w.]+)[ ,].*  `)
@@ -220,8 +220,8 @@ func TestGuards(t *testing.T) {
 // otherSecret is not that of any cluster until one changes to it.
 const otherSecret = "8d1f0c6a4be27395d08a1c5e7f3b6294c7e0a9d85b1432f6e4a7c8905d6b1f23"
 
-// secretsOf reads secrets as a file has them.
-func secretsOf(tb testing.TB, texts ...string) (all []nodeSecret) {
+// parseTestSecrets reads secrets as a file has them.
+func parseTestSecrets(tb testing.TB, texts ...string) (all []nodeSecret) {
 	tb.Helper()
 	for _, text := range texts {
 		s, err := parseNodeSecret(text)
@@ -236,21 +236,21 @@ func secretsOf(tb testing.TB, texts ...string) (all []nodeSecret) {
 // TestNodeKeys: what a secret makes never changes, or nodes of two versions would be strangers. The key was computed with OpenSSL.
 func TestNodeKeys(t *testing.T) {
 	t.Parallel()
-	k, err := newKeyring(secretsOf(t, "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f"), "node1")
+	k, err := newKeyring(parseTestSecrets(t, "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f"), "node1")
 	if err != nil {
 		t.Fatal(err)
 	}
 	key, err := hex.DecodeString("5229eee86ad9fb8e9f81a23375efced32c5f5be9d7e0f7c9dff305bc8ff66a2b")
-	if err != nil || !k.knows("node1", string(key)) || k.knows("node2", string(key)) || k.knows("", "") {
+	if err != nil || !k.trusts("node1", string(key)) || k.trusts("node2", string(key)) || k.trusts("", "") {
 		t.Error("node1 does not have the key that it had in earlier versions")
 	}
-	if !bytes.Contains(k.own.Certificate[0], []byte("99991231235959Z")) {
+	if !bytes.Contains(k.cert.Certificate[0], []byte("99991231235959Z")) {
 		t.Error("the certificate of a node has an end")
 	}
 }
 
-// portOf returns a port that calls nodes as their fellow self does, with these secrets.
-func portOf(tb testing.TB, self string, nodes []*node, secrets ...string) *network {
+// newPeerNetwork returns a port that calls nodes as their fellow self does, with these secrets.
+func newPeerNetwork(tb testing.TB, self string, nodes []*node, secrets ...string) *network {
 	tb.Helper()
 	p := newNetwork(self, nil, func(id string) (places []string) {
 		for _, n := range nodes {
@@ -260,15 +260,15 @@ func portOf(tb testing.TB, self string, nodes []*node, secrets ...string) *netwo
 		}
 		return places
 	}, slog.New(slog.DiscardHandler))
-	if err := p.setSecrets(secretsOf(tb, secrets...)); err != nil {
+	if err := p.setSecrets(parseTestSecrets(tb, secrets...)); err != nil {
 		tb.Fatal(err)
 	}
-	tb.Cleanup(func() { p.asks.Load().CloseIdleConnections() })
+	tb.Cleanup(func() { p.rpcTransport.Load().CloseIdleConnections() })
 	return p
 }
 
-// askAs puts a question to a node as its fellow nodes do, and returns why there is no answer.
-func askAs(p *network, id string) error {
+// pingPeer puts a question to a node as its fellow nodes do, and returns why there is no answer.
+func pingPeer(p *network, id string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	var r nodeStatus
@@ -279,20 +279,20 @@ func askAs(p *network, id string) error {
 	return err
 }
 
-// another is the id of a fellow of n.
-func another(n *node) string {
+// otherNodeID is the id of a fellow of n.
+func otherNodeID(n *node) string {
 	if n.id == "node1" {
 		return "node2"
 	}
 	return "node1"
 }
 
-// TestDialEnds: a call that is given up in the moment in which the other node answers ends, too. Raft waits for its calls when a node stops.
-func TestDialEnds(t *testing.T) {
+// TestDialCanceled: a call that is given up in the moment in which the other node answers ends, too. Raft waits for its calls when a node stops.
+func TestDialCanceled(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	target := c.nodes[0]
-	p := portOf(t, another(target), c.nodes, clusterSecret)
+	p := newPeerNetwork(t, otherNodeID(target), c.nodes, clusterSecret)
 	for range 50 { // chance decides which of the two is seen
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan struct{})
@@ -314,15 +314,15 @@ func TestDialEnds(t *testing.T) {
 	}
 }
 
-// TestRaftPort: who does not have the secret is cut off at the Raft port, whatever it says. Who has it is held to the node that it says it is, and
+// TestRaftPortAuthentication: who does not have the secret is cut off at the Raft port, whatever it says. Who has it is held to the node that it says it is, and
 // reaches the node that it means, or none.
-func TestRaftPort(t *testing.T) {
+func TestRaftPortAuthentication(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	target := c.nodes[0]
-	me := another(target)
-	friend := portOf(t, me, c.nodes, clusterSecret)
-	if err := askAs(friend, target.id); err != nil {
+	me := otherNodeID(target)
+	friend := newPeerNetwork(t, me, c.nodes, clusterSecret)
+	if err := pingPeer(friend, target.id); err != nil {
 		t.Fatalf("a node is refused: %v", err)
 	}
 	if conn, err := friend.dial(t.Context(), "raft", target.id); err != nil {
@@ -332,7 +332,7 @@ func TestRaftPort(t *testing.T) {
 	}
 
 	shows := func(id, secret string) *keyring {
-		k, err := newKeyring(secretsOf(t, secret), id)
+		k, err := newKeyring(parseTestSecrets(t, secret), id)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -341,11 +341,11 @@ func TestRaftPort(t *testing.T) {
 	mixed := shows(me, clusterSecret) // the certificate names another node than its key is of
 	nine := shows("node9", clusterSecret)
 	signed, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: me}},
-		&x509.Certificate{Subject: pkix.Name{CommonName: me}}, secretsOf(t, clusterSecret)[0].deriveKey("node9").Public(), nine.own.PrivateKey)
+		&x509.Certificate{Subject: pkix.Name{CommonName: me}}, parseTestSecrets(t, clusterSecret)[0].deriveKey("node9").Public(), nine.cert.PrivateKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	mixed.own = tls.Certificate{Certificate: [][]byte{signed}, PrivateKey: nine.own.PrivateKey}
+	mixed.cert = tls.Certificate{Certificate: [][]byte{signed}, PrivateKey: nine.cert.PrivateKey}
 	for _, who := range []struct {
 		name  string
 		ring  *keyring // what it shows; nil: no certificate
@@ -371,7 +371,7 @@ func TestRaftPort(t *testing.T) {
 			if !who.plain {
 				conf := &tls.Config{InsecureSkipVerify: true}
 				if who.ring != nil {
-					conf.Certificates = []tls.Certificate{who.ring.own}
+					conf.Certificates = []tls.Certificate{who.ring.cert}
 				}
 				conn = tls.Client(raw, conf)
 			}
@@ -384,34 +384,34 @@ func TestRaftPort(t *testing.T) {
 		}
 	}
 
-	astray := portOf(t, me, []*node{{id: "node3", raft: target.raft}}, clusterSecret)
-	if err := askAs(astray, "node3"); err == nil || !strings.Contains(err.Error(), "node "+target.id+" is at the other end") {
+	astray := newPeerNetwork(t, me, []*node{{id: "node3", raft: target.raft}}, clusterSecret)
+	if err := pingPeer(astray, "node3"); err == nil || !strings.Contains(err.Error(), "node "+target.id+" is at the other end") {
 		t.Errorf("a call for node3 that reaches %s: %v", target.id, err)
 	}
 }
 
-// TestCrowdedPort: when too many callers are unknown, the oldest ones are cut off, and whoever has the secret still comes in. None of the others may stay.
-func TestCrowdedPort(t *testing.T) {
+// TestHandshakeLimit: when too many callers are unknown, the oldest ones are cut off, and whoever has the secret still comes in. None of the others may stay.
+func TestHandshakeLimit(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := newNetwork("node1", ln, nil, slog.New(slog.DiscardHandler))
-	if err := p.setSecrets(secretsOf(t, clusterSecret)); err != nil {
+	if err := p.setSecrets(parseTestSecrets(t, clusterSecret)); err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	go p.accept()
+	go p.acceptLoop()
 	most := 0
 	waiting := func() int {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		most = max(most, len(p.unknown))
-		return len(p.unknown)
+		most = max(most, len(p.handshaking))
+		return len(p.handshaking)
 	}
 	var crowd []net.Conn
-	for range maxUnknown + 50 {
+	for range maxHandshakes + 50 {
 		conn, err := net.Dial("tcp", ln.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -420,8 +420,8 @@ func TestCrowdedPort(t *testing.T) {
 		crowd = append(crowd, conn)
 		waiting()
 	}
-	caller := portOf(t, "node2", []*node{{id: "node1", raft: ln.Addr().String()}}, clusterSecret)
-	go func() { (<-p.http).Close() }()
+	caller := newPeerNetwork(t, "node2", []*node{{id: "node1", raft: ln.Addr().String()}}, clusterSecret)
+	go func() { (<-p.httpConns).Close() }()
 	conn, err := caller.dial(t.Context(), "http", "node1")
 	if err != nil {
 		t.Fatalf("a node does not come in: %v", err)
@@ -439,15 +439,15 @@ func TestCrowdedPort(t *testing.T) {
 		}
 		return nil
 	})
-	if most > maxUnknown {
-		t.Errorf("%d callers were unknown at once, want at most %d", most, maxUnknown)
+	if most > maxHandshakes {
+		t.Errorf("%d callers were unknown at once, want at most %d", most, maxHandshakes)
 	}
 }
 
-// wantSources checks where the trail says that writes come from: the address that the last trusted proxy saw, at the leader and
+// checkAuditSources checks where the trail says that writes come from: the address that the last trusted proxy saw, at the leader and
 // through a follower, and never one that a client makes up. The trusted proxies are 127.0.0.1, where the nodes are, and 127.0.0.2. A
 // node is believed about its client only if it has proved to be a node.
-func wantSources(t *testing.T, c *cluster, ns string, secrets ...string) {
+func checkAuditSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	t.Helper()
 	leader, followers := c.roles()
 	follower := followers[0]
@@ -468,7 +468,7 @@ func wantSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	if want["node"] = "192.0.2.66"; secrets == nil {
 		want["node"] = "127.0.0.1"
 	}
-	by := &http.Client{Transport: portOf(t, follower.id, c.nodes, secrets...).asks.Load(), Timeout: waitTimeout}
+	by := &http.Client{Transport: newPeerNetwork(t, follower.id, c.nodes, secrets...).rpcTransport.Load(), Timeout: waitTimeout}
 	a, err := doWith(by, "PUT", "http://"+leader.id+keyPath(ns, "node"), adminKey, `{"value":"v"}`, headerSource, "192.0.2.66", headerForwarded, follower.id)
 	if err != nil || a.status != http.StatusCreated {
 		t.Fatalf("a write over the Raft port: %v, %v", a, err)
@@ -481,10 +481,12 @@ func wantSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	}
 }
 
-func proxies(doc map[string]any) { doc["TrustedProxies"] = []string{"127.0.0.1", "127.0.0.2/32"} }
+func withTrustedProxies(doc map[string]any) {
+	doc["TrustedProxies"] = []string{"127.0.0.1", "127.0.0.2/32"}
+}
 
-// keepsSecret has a node read a file without a secret, and expects it to refuse that whole file.
-func (c *cluster) keepsSecret(n *node) {
+// checkSecretRemovalRejected has a node read a file without a secret, and expects it to refuse that whole file.
+func (c *cluster) checkSecretRemovalRejected(n *node) {
 	c.tb.Helper()
 	cl := c.doc["Cluster"].(map[string]any)
 	was := cl["Secret"]
@@ -498,17 +500,17 @@ func (c *cluster) keepsSecret(n *node) {
 	if _, st, err := n.status(); err != nil || st.Transport != "tls" {
 		c.tb.Errorf("the transport of %s is %q (%v)", n.id, st.Transport, err)
 	}
-	if err := askAs(portOf(c.tb, another(n), c.nodes), n.id); err == nil {
+	if err := pingPeer(newPeerNetwork(c.tb, otherNodeID(n), c.nodes), n.id); err == nil {
 		c.tb.Errorf("%s answers plain text", n.id)
 	}
 	c.configure(withoutAPIKey("late"), withConfig("Cluster", "Secret", was))
 }
 
-// TestFirstSecret gives a running cluster its first secret, which it then keeps.
-func TestFirstSecret(t *testing.T) {
+// TestEnableClusterSecret gives a running cluster its first secret, which it then keeps.
+func TestEnableClusterSecret(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 2, stableLeader, plaintext, proxies)
-	wantSources(t, c, "sources")
+	c := startCluster(t, 2, stableLeader, plaintext, withTrustedProxies)
+	checkAuditSources(t, c, "sources")
 	for _, n := range c.nodes {
 		if _, st, err := n.status(); err != nil || st.Transport != "plaintext" {
 			t.Errorf("the transport of %s is %q (%v)", n.id, st.Transport, err)
@@ -522,6 +524,6 @@ func TestFirstSecret(t *testing.T) {
 	for _, n := range c.nodes {
 		eventually(t, waitTimeout, n.checkReady)
 		n.put(t, "app", "k", n.id)
-		c.keepsSecret(n)
+		c.checkSecretRemovalRejected(n)
 	}
 }

@@ -266,7 +266,7 @@ func (e *eventStream) run(bell subscription) error {
 		if c.reauthorize() != nil {
 			return nil
 		}
-		if e.consistency != staleRead && s.node.readIndex.tooOld() { // this node hears nothing new
+		if e.consistency != staleRead && s.node.readIndex.isTooStale() { // this node hears nothing new
 			return nil
 		}
 

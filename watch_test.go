@@ -26,7 +26,7 @@ func TestLongPollMaxWait(t *testing.T) {
 		s := newReadOnlyServer(w)
 		s.cfg.Limits.MaxWait = "55s"
 		now := time.Now()
-		s.node.readIndex.since.Store(&now)
+		s.node.readIndex.freshAsOf.Store(&now)
 		clients := map[*fakeClient]int{
 			startRequest(s, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`): http.StatusNotModified,
 			startRequest(s, "/v1/kv/app/k?stale&index=1"):                                 http.StatusOK,
@@ -56,7 +56,7 @@ func TestLongPollClientDisconnect(t *testing.T) {
 		w.apply(setCommand("app", "k", "v"))
 		s := newReadOnlyServer(w)
 		now := time.Now()
-		s.node.readIndex.since.Store(&now)
+		s.node.readIndex.freshAsOf.Store(&now)
 		clients := map[string]*fakeClient{
 			"a change":        startRequest(s, keyPath("app", "k")+"?wait=5m", "If-None-Match", `"1"`),
 			"Consul's change": startRequest(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
@@ -230,7 +230,7 @@ func deleteKeys(ns string, keys ...string) *command {
 // TestWatchOnPartitionedNode: clients that wait at a node which hears nothing new are told so, and can ask another one.
 func TestWatchOnPartitionedNode(t *testing.T) {
 	t.Parallel()
-	c, ways := newLinked(t, nil, withConfig("Cluster", "MaxStaleness", shortWait.Milliseconds()))
+	c, ways := newLinkedCluster(t, nil, withConfig("Cluster", "MaxStaleness", shortWait.Milliseconds()))
 	c.start()
 	n := c.followers()[0]
 	n.put(t, "app", "k", "v")
@@ -249,14 +249,14 @@ func TestWatchOnPartitionedNode(t *testing.T) {
 		}
 		return nil
 	})
-	ways.cut(n, true)
+	ways.partition(n, true)
 	for err == nil {
 		_, err = s.next()
 	}
 	if a := <-waited; a == nil || a.slug() != "stale-read" {
 		t.Errorf("a wait at a node that is cut off: %v", a)
 	}
-	ways.cut(n, false)
+	ways.partition(n, false)
 	c.waitReady()
 }
 
