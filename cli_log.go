@@ -302,7 +302,7 @@ type forwarder struct {
 // newForwarder opens the file of a forwarder. While another one has it, it waits.
 func newForwarder(name string, command []string, by string) (*forwarder, error) {
 	if _, err := exec.LookPath(command[0]); err != nil {
-		return nil, cannotStart(command[0], err)
+		return nil, reportStartError(command[0], err)
 	}
 	file, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -373,7 +373,7 @@ func (f *forwarder) runOnce(text []byte) error {
 	cmd := exec.Command(f.command[0], f.command[1:]...)
 	cmd.Stdin = strings.NewReader(string(text) + "\n")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	tie(cmd, false) // or it could still be at work when the next forwarder begins
+	setProcAttr(cmd, false) // or it could still be at work when the next forwarder begins
 	return cmd.Run()
 }
 

@@ -111,9 +111,9 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 
 	isFirst := os.Getpid() == 1 // the first process of a container, which also has to collect orphans
 	if p.once && !isFirst {
-		err := become(newCommand(command, p.current.env()))
+		err := execCommand(newCommand(command, p.current.env()))
 		if !errors.Is(err, errors.ErrUnsupported) {
-			return cannotStart(command[0], err)
+			return reportStartError(command[0], err)
 		}
 	}
 
@@ -135,11 +135,11 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 
 	p.ignored = ignoredSignals()
 	p.signals = make(chan os.Signal, 8)
-	signal.Notify(p.signals, passedOn...)
+	signal.Notify(p.signals, forwardedSignals...)
 	// A message to a pipe that nobody reads must not end confman.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 
-	p.sigchld = adoptOrphans()
+	p.sigchld = becomeSubreaper()
 	p.preexisting = map[int]bool{}
 	for _, pid := range descendants(0, nil) {
 		p.preexisting[pid] = true
@@ -150,7 +150,7 @@ func (c *apiClient) runWith(ctx context.Context, namespaces references, command 
 	if p.detector != nil || hasTerminal() {
 		p.ticker = time.Tick(time.Second)
 	}
-	p.systemd = standBeforeSystemd()
+	p.systemd = newSystemdProxy()
 
 	runtime.LockOSThread() // the program is killed when the thread ends that has started it, see tie
 	err = p.run()
@@ -326,9 +326,9 @@ func (p *supervisor) start() error {
 		signal.Ignore(p.ignored...)
 	}
 	child, err := startChild(cmd)
-	signal.Notify(p.signals, passedOn...)
+	signal.Notify(p.signals, forwardedSignals...)
 	if err != nil {
-		return cannotStart(p.command[0], err)
+		return reportStartError(p.command[0], err)
 	}
 	p.child = child
 	return nil
@@ -379,14 +379,14 @@ func (p *supervisor) supervise() {
 			p.child.tell(syscall.SIGKILL)
 		case <-p.ticker:
 			p.detector.check()
-			if mayWriteMessage() {
+			if canPrintNotice() {
 				p.notices.flush()
 				p.warnDeferredChange()
 			}
 		case <-p.sigchld:
-			collectOrphans(p.child.pid())
+			reapOrphans(p.child.pid())
 			if p.child.sharesGroup {
-				stopWith(p.child.pid())
+				suspendWithChild(p.child.pid())
 			}
 		case <-p.child.exited:
 			return
@@ -432,7 +432,7 @@ func (p *supervisor) update() {
 	p.detector.check()
 	if p.detector.isJob() {
 		p.attempted, p.deferredChange = slices.Clone(p.latest), true
-		if mayWriteMessage() {
+		if canPrintNotice() {
 			p.warnDeferredChange()
 		}
 		return
@@ -468,7 +468,7 @@ func (n *noticeQueue) add(format string, args ...any) {
 	n.mu.Lock()
 	n.lines = append(n.lines, fmt.Sprintf(format, args...))
 	n.mu.Unlock()
-	if mayWriteMessage() {
+	if canPrintNotice() {
 		n.flush()
 	}
 }
@@ -515,7 +515,7 @@ func (p *supervisor) tryRestartLock() bool {
 
 // forwardSignal sends the program a signal that confman was sent.
 func (p *supervisor) forwardSignal(s syscall.Signal) {
-	p.signalled = p.signalled || !slices.Contains(aboutTerminal, s)
+	p.signalled = p.signalled || !slices.Contains(terminalSignals, s)
 	isKey := s == syscall.SIGINT || s == syscall.SIGQUIT
 	if isKey && p.phase == phaseRestarting {
 		p.stopSignal = s
@@ -543,7 +543,7 @@ func (p *supervisor) killDescendants() {
 
 	kills := 0
 	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-		collectOrphans(program)
+		reapOrphans(program)
 		rest := descendants(program, p.preexisting)
 		if len(rest) == 0 || kills > 50 { // after a second of SIGKILLs, what is left cannot be killed
 			return
@@ -630,7 +630,7 @@ type child struct {
 // of its own, so that whoever tells this group something tells it only once.
 func startChild(cmd *exec.Cmd) (*child, error) {
 	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal()}
-	tie(cmd, !c.sharesGroup)
+	setProcAttr(cmd, !c.sharesGroup)
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -658,8 +658,8 @@ func (c *child) exitError() error {
 	return nil
 }
 
-// cannotStart says why a command cannot be started. It returns the status with which a shell would end.
-func cannotStart(name string, err error) exitStatus {
+// reportStartError says why a command cannot be started. It returns the status with which a shell would end.
+func reportStartError(name string, err error) exitStatus {
 	reason, status := err.Error(), exitStatus(126)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && fileExists(name):
@@ -694,7 +694,7 @@ func (e signalError) Error() string { return fmt.Sprintf("signal %d (%v)", int(e
 func (e signalError) reraise(isFirst bool) error {
 	s := syscall.Signal(e)
 	if !isFirst && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, s) {
-		endBy(s)
+		raise(s)
 		time.Sleep(time.Second) // it may take a moment, or this process ignores the signal
 	}
 	return exitStatus(128 + int(s))
@@ -739,7 +739,7 @@ func newJobDetector() *jobDetector {
 // A log is opened for appending, or is that of standard error, too.
 func stdoutIsOutputFile() bool {
 	out, err := os.Stdout.Stat()
-	if err != nil || !out.Mode().IsRegular() || isAppended(os.Stdout) {
+	if err != nil || !out.Mode().IsRegular() || isAppendMode(os.Stdout) {
 		return false
 	}
 	log, err := os.Stderr.Stat()
@@ -760,7 +760,7 @@ func (g *jobDetector) check() {
 	if g.inputArrived != nil && g.inputArrived() {
 		g.reason = "reads its input"
 	}
-	if isTerminalTaken() {
+	if childUsesTerminal() {
 		g.reason = "uses the terminal"
 	}
 }

@@ -121,7 +121,7 @@ func settingsToEnv(ref reference, values map[string]string) (variables map[strin
 		variables[name] = values[key]
 	}
 	for key, value := range values {
-		if isShellVariable(key) && (hasCases || envName(key) == key) {
+		if isShellVariable(key) && (envCaseSensitive || envName(key) == key) {
 			variables[key] = value
 		}
 	}
@@ -130,7 +130,7 @@ func settingsToEnv(ref reference, values map[string]string) (variables map[strin
 
 // isProtectedVariable reports whether a variable says where a program and its user are. Without the right one hardly any program runs.
 func isProtectedVariable(name string) bool {
-	names := slices.Concat(ofSystem, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
+	names := slices.Concat(systemVariables, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
 	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name)
 }
 
@@ -225,9 +225,9 @@ func (s layers) validate() error {
 		}
 		size := len(name) + len(value)
 		total += size + 10
-		if size > mostVariable {
+		if size > maxVariableSize {
 			return fmt.Errorf("%s has %d bytes, and the system gives a program at most %d in a variable; have the program read it from a file that confman get writes",
-				name, len(value), mostVariable)
+				name, len(value), maxVariableSize)
 		}
 		if strings.Contains(value, "\x00") {
 			return fmt.Errorf("%s holds a zero byte, which no variable can; write it in another way", name)
@@ -236,9 +236,9 @@ func (s layers) validate() error {
 			largest = name
 		}
 	}
-	if total > mostVariables {
+	if total > maxEnvSize {
 		return fmt.Errorf("the settings have more than the %d bytes that the system gives a program in variables; have it read some from a file, above all %s, which has %d",
-			mostVariables, largest, len(variables[largest]))
+			maxEnvSize, largest, len(variables[largest]))
 	}
 	return nil
 }

@@ -13,7 +13,9 @@ const (
 	getTermios = unix.TIOCGETA
 )
 
-func tie(cmd *exec.Cmd, ownGroup bool) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: ownGroup} }
+func setProcAttr(cmd *exec.Cmd, ownGroup bool) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: ownGroup}
+}
 
 // descendants returns the process group of a program, if somebody is left in it.
 func descendants(program int, _ map[int]bool) []int {
@@ -23,8 +25,8 @@ func descendants(program int, _ map[int]bool) []int {
 	return nil
 }
 
-// isBelow reports whether a process runs because of this one.
-func isBelow(pid int) bool {
+// isDescendant reports whether a process runs because of this one.
+func isDescendant(pid int) bool {
 	for pid > 1 {
 		p, err := unix.SysctlKinfoProc("kern.proc.pid", pid)
 		if err != nil {

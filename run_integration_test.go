@@ -249,7 +249,7 @@ func TestRunKillsDescendants(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-ended.exited
-	p := &supervisor{phase: phaseRestarting, killTimer: make(chan time.Time), child: ended, systemd: standBeforeSystemd()}
+	p := &supervisor{phase: phaseRestarting, killTimer: make(chan time.Time), child: ended, systemd: newSystemdProxy()}
 	if p.forwardSignal(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
 		t.Errorf("after SIGTERM the program is still to be killed: %+v", p)
 	}

@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mostVariable is how long the name and the value of an environment variable may be, together. All variables may have
-// about mostVariables.
-const mostVariable, mostVariables = 128<<10 - 2, 2<<20 - 64<<10
+// maxVariableSize is how long the name and the value of an environment variable may be, together. All variables may have
+// about maxEnvSize.
+const maxVariableSize, maxEnvSize = 128<<10 - 2, 2<<20 - 64<<10
 
 const (
 	lastSignal = 64
@@ -25,22 +25,22 @@ const (
 )
 
 // tie has a command killed when confman is killed, as whoever kills a program expects. On request it gets a process group of its own.
-func tie(cmd *exec.Cmd, ownGroup bool) {
+func setProcAttr(cmd *exec.Cmd, ownGroup bool) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: ownGroup, Pdeathsig: syscall.SIGKILL}
 }
 
-// adoptOrphans makes this process the parent of whatever its children leave behind, as process 1 is without being
+// becomeSubreaper makes this process the parent of whatever its children leave behind, as process 1 is without being
 // asked. changed rings when a child has ended or stopped.
-func adoptOrphans() (changed <-chan os.Signal) {
+func becomeSubreaper() (changed <-chan os.Signal) {
 	unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	c := make(chan os.Signal, 1)
 	signal.Notify(c, syscall.SIGCHLD)
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP) // Ctrl-Z stops confman when it has stopped the program, see stopWith
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP) // Ctrl-Z stops confman when it has stopped the program, see suspendWithChild
 	return c
 }
 
-// stopWith stops this process if a child is stopped, so that the shell which has started both takes the terminal back. fg continues both.
-func stopWith(child int) {
+// suspendWithChild stops this process if a child is stopped, so that the shell which has started both takes the terminal back. fg continues both.
+func suspendWithChild(child int) {
 	var info unix.Siginfo
 	err := unix.Waitid(unix.P_PID, child, &info, unix.WSTOPPED|unix.WNOHANG, nil)
 	isStopped := err == nil && info.Signo != 0
@@ -55,9 +55,9 @@ func stopWith(child int) {
 	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP), uintptr(unsafe.Pointer(&caught)), 0, size, 0, 0)
 }
 
-// collectOrphans asks for the status of the children that have ended, but for that of a program, so that the kernel can
+// reapOrphans asks for the status of the children that have ended, but for that of a program, so that the kernel can
 // forget them.
-func collectOrphans(program int) {
+func reapOrphans(program int) {
 	if !hasChildren() {
 		return
 	}
@@ -92,10 +92,10 @@ func descendants(_ int, strangers map[int]bool) (pids []int) {
 	return pids
 }
 
-// isBelow reports whether a process runs because of this one.
-func isBelow(pid int) bool {
+// isDescendant reports whether a process runs because of this one.
+func isDescendant(pid int) bool {
 	for pid > 1 {
-		p, err := processOf(pid)
+		p, err := readProcess(pid)
 		if err != nil {
 			return false
 		}
@@ -127,7 +127,7 @@ func processes() (all []process) {
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {
 		pid, _ := strconv.Atoi(filepath.Base(dir))
-		p, err := processOf(pid)
+		p, err := readProcess(pid)
 		if err == nil { // else it has ended meanwhile
 			all = append(all, p)
 		}
@@ -135,7 +135,7 @@ func processes() (all []process) {
 	return all
 }
 
-func processOf(pid int) (process, error) {
+func readProcess(pid int) (process, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return process{}, err

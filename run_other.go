@@ -8,15 +8,15 @@ import (
 	"os/exec"
 )
 
-// mostVariable and mostVariables fit macOS, which has one limit for all variables, and Windows, which has one for each.
-const mostVariable, mostVariables = 32<<10 - 2, 1<<20 - 64<<10
+// maxVariableSize and maxEnvSize fit macOS, which has one limit for all variables, and Windows, which has one for each.
+const maxVariableSize, maxEnvSize = 32<<10 - 2, 1<<20 - 64<<10
 
-// adoptOrphans does nothing: elsewhere orphans belong to process 1.
-func adoptOrphans() (changed <-chan os.Signal) { return nil }
+// becomeSubreaper does nothing: elsewhere orphans belong to process 1.
+func becomeSubreaper() (changed <-chan os.Signal) { return nil }
 
-func collectOrphans(int) {}
+func reapOrphans(int) {}
 
-func stopWith(int) {}
+func suspendWithChild(int) {}
 
 // watchInput fails, because only Linux reports that another process has read from a pipe.
 func watchInput() (arrived func() bool, err error) { return nil, errors.ErrUnsupported }
@@ -24,7 +24,7 @@ func watchInput() (arrived func() bool, err error) { return nil, errors.ErrUnsup
 // A systemd is only on Linux.
 type systemd struct{}
 
-func standBeforeSystemd() *systemd { return nil }
+func newSystemdProxy() *systemd { return nil }
 
 func (*systemd) prepare(*exec.Cmd) {}
 

@@ -38,8 +38,8 @@ type systemd struct {
 // startTime is how long a program may take, after a change, until it pings the watchdog itself. systemd gives a service as long to start.
 const startTime = 90 * time.Second
 
-// standBeforeSystemd begins to take the messages of the program.
-func standBeforeSystemd() *systemd {
+// newSystemdProxy begins to take the messages of the program.
+func newSystemdProxy() *systemd {
 	s := &systemd{passed: make(chan struct{})}
 	address := os.Getenv("NOTIFY_SOCKET")
 	if !strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "@") { // in a virtual machine it may be another kind, which the program can use itself
@@ -253,6 +253,6 @@ func init() {
 			os.Setenv(name, strconv.Itoa(os.Getpid()))
 		}
 	}
-	err := become(&exec.Cmd{Path: os.Args[1], Args: os.Args[2:]})
-	os.Exit(int(cannotStart(os.Args[1], err)))
+	err := execCommand(&exec.Cmd{Path: os.Args[1], Args: os.Args[2:]})
+	os.Exit(int(reportStartError(os.Args[1], err)))
 }

@@ -183,7 +183,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 	}
 
 	// What no program can be given does not end the one that runs. The line names the setting.
-	n.put(t, ns, "LARGE", strings.Repeat("x", mostVariable))
+	n.put(t, ns, "LARGE", strings.Repeat("x", maxVariableSize))
 	v.waitForStderr("LARGE has ")
 	n.delete(t, ns, "LARGE")
 	n.put(t, ns, "LEVEL", "3")

@@ -14,17 +14,17 @@ import (
 	"golang.org/x/term"
 )
 
-// hasCases says that path and PATH are two variables.
-const hasCases = true
+// envCaseSensitive says that path and PATH are two variables.
+const envCaseSensitive = true
 
-// ofSystem are variables that programs need on this system alone.
-var ofSystem []string
+// systemVariables are variables that programs need on this system alone.
+var systemVariables []string
 
 // signals are those that confman run -signal can send, by name.
 var signals = map[string]syscall.Signal{"HUP": syscall.SIGHUP, "USR1": syscall.SIGUSR1, "USR2": syscall.SIGUSR2, "TERM": syscall.SIGTERM, "INT": syscall.SIGINT}
 
-// passedOn are the signals that confman run hands to its command: all that a program can use.
-var passedOn = func() (all []os.Signal) {
+// forwardedSignals are the signals that confman run hands to its command: all that a program can use.
+var forwardedSignals = func() (all []os.Signal) {
 	others := []syscall.Signal{
 		syscall.SIGKILL, syscall.SIGSTOP, // nobody can catch them
 		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, // they stop confman itself
@@ -39,8 +39,8 @@ var passedOn = func() (all []os.Signal) {
 	return all
 }()
 
-// aboutTerminal are signals by which nobody wants anything of a program: its window has another size, and it goes on after Ctrl-Z.
-var aboutTerminal = []syscall.Signal{syscall.SIGWINCH, syscall.SIGCONT}
+// terminalSignals are signals by which nobody wants anything of a program: its window has another size, and it goes on after Ctrl-Z.
+var terminalSignals = []syscall.Signal{syscall.SIGWINCH, syscall.SIGCONT}
 
 // ignoredSignals returns the signals that this process was started to ignore, so that its command does, too. Go's runtime keeps only two of them, and the
 // others follow from who ignores them.
@@ -58,7 +58,7 @@ func ignoredSignals() (ignored []os.Signal) {
 }
 
 // become makes this process the command. It returns only if that fails.
-func become(cmd *exec.Cmd) error {
+func execCommand(cmd *exec.Cmd) error {
 	if cmd.Err != nil {
 		return cmd.Err
 	}
@@ -80,8 +80,8 @@ func terminate(pid int) {
 	syscall.Kill(pid, syscall.SIGCONT)
 }
 
-// endBy ends this process by a signal.
-func endBy(s syscall.Signal) {
+// raise ends this process by a signal.
+func raise(s syscall.Signal) {
 	signal.Reset(s)
 	syscall.Kill(os.Getpid(), s)
 }
@@ -109,9 +109,9 @@ func foregroundGroup() (group int, ok bool) {
 	return group, err == nil
 }
 
-// isTerminalTaken reports whether a program below this process uses the terminal itself, as shells, editors and prompts do: then a group of its own has
+// childUsesTerminal reports whether a program below this process uses the terminal itself, as shells, editors and prompts do: then a group of its own has
 // the terminal, or keys do not wait for the end of a line. While somebody else has the terminal, its state says nothing about the program.
-func isTerminalTaken() bool {
+func childUsesTerminal() bool {
 	group, ok := foregroundGroup()
 	if !ok {
 		return false
@@ -119,7 +119,7 @@ func isTerminalTaken() bool {
 	if group == unix.Getpgrp() {
 		return !isInLineMode()
 	}
-	return isBelow(group)
+	return isDescendant(group)
 }
 
 // isInLineMode reports whether a terminal collects lines and shows what is typed, so that a message does no harm on it. It is true without a terminal.
@@ -145,11 +145,11 @@ func terminalMode() (lines, echo bool) {
 	return state.Lflag&unix.ICANON != 0, state.Lflag&unix.ECHO != 0
 }
 
-// mayWriteMessage reports whether a message would not disturb what a program draws.
-func mayWriteMessage() bool { return !term.IsTerminal(int(os.Stderr.Fd())) || isInLineMode() }
+// canPrintNotice reports whether a message would not disturb what a program draws.
+func canPrintNotice() bool { return !term.IsTerminal(int(os.Stderr.Fd())) || isInLineMode() }
 
-// isAppended reports whether whatever is written goes to the end of a file.
-func isAppended(f *os.File) bool {
+// isAppendMode reports whether whatever is written goes to the end of a file.
+func isAppendMode(f *os.File) bool {
 	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
 	return err == nil && flags&unix.O_APPEND != 0
 }

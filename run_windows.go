@@ -12,40 +12,40 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-const hasCases = false
+const envCaseSensitive = false
 
-var ofSystem = []string{"APPDATA", "COMSPEC", "LOCALAPPDATA", "PATHEXT", "PROGRAMDATA", "SYSTEMROOT", "TEMP", "TMP", "USERPROFILE", "WINDIR"}
+var systemVariables = []string{"APPDATA", "COMSPEC", "LOCALAPPDATA", "PATHEXT", "PROGRAMDATA", "SYSTEMROOT", "TEMP", "TMP", "USERPROFILE", "WINDIR"}
 
 // signals is empty: Windows has none that a program could be sent.
 var signals = map[string]syscall.Signal{}
 
-var passedOn = []os.Signal{os.Interrupt, syscall.SIGTERM}
+var forwardedSignals = []os.Signal{os.Interrupt, syscall.SIGTERM}
 
-var aboutTerminal []syscall.Signal
+var terminalSignals []syscall.Signal
 
 func ignoredSignals() []os.Signal { return nil }
 
 // become is left to systems where a process can do that. Here confman waits for the program.
-func become(*exec.Cmd) error { return errors.ErrUnsupported }
+func execCommand(*exec.Cmd) error { return errors.ErrUnsupported }
 
-func endBy(syscall.Signal) {}
+func raise(syscall.Signal) {}
 
 // hasTerminal is true, because a console tells all its programs of Ctrl-C.
 func hasTerminal() bool { return true }
 
 func inForeground() bool { return true }
 
-// isTerminalTaken reports whether keys do not wait for the end of a line, as in editors and at prompts.
-func isTerminalTaken() bool {
+// childUsesTerminal reports whether keys do not wait for the end of a line, as in editors and at prompts.
+func childUsesTerminal() bool {
 	var mode uint32
 	err := windows.GetConsoleMode(windows.Handle(os.Stdin.Fd()), &mode)
 	return err == nil && mode&windows.ENABLE_LINE_INPUT == 0
 }
 
-func mayWriteMessage() bool { return !isTerminalTaken() }
+func canPrintNotice() bool { return !childUsesTerminal() }
 
-// isAppended reports whether a file had something in it when it was opened for writing: the system does not say more.
-func isAppended(f *os.File) bool {
+// isAppendMode reports whether a file had something in it when it was opened for writing: the system does not say more.
+func isAppendMode(f *os.File) bool {
 	end, err := f.Seek(0, io.SeekCurrent)
 	return err == nil && end > 0
 }
@@ -54,7 +54,7 @@ func isAppended(f *os.File) bool {
 // nobody hears of Ctrl-C until its first process wants to.
 const groupLeader = "confman: a program in a group"
 
-func tie(cmd *exec.Cmd, _ bool) {
+func setProcAttr(cmd *exec.Cmd, _ bool) {
 	exe, err := os.Executable()
 	if err != nil || cmd.Err != nil {
 		return
@@ -69,10 +69,10 @@ func init() {
 		return
 	}
 	windows.NewLazySystemDLL("kernel32.dll").NewProc("SetConsoleCtrlHandler").Call(0, 0) // Ctrl-C counts again
-	signal.Notify(make(chan os.Signal, 1), passedOn...)                                  // the program decides
+	signal.Notify(make(chan os.Signal, 1), forwardedSignals...)                          // the program decides
 	cmd := &exec.Cmd{Path: os.Args[1], Args: os.Args[2:], Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	if err := cmd.Start(); err != nil {
-		os.Exit(int(cannotStart(os.Args[1], err)))
+		os.Exit(int(reportStartError(os.Args[1], err)))
 	}
 	cmd.Wait()
 	os.Exit(cmd.ProcessState.ExitCode())
