@@ -457,6 +457,9 @@ func parseAPIError(resp *http.Response, base string) *apiError {
 	}
 
 	e := &apiError{status: resp.StatusCode, message: p.Detail, settleTime: defaultSettleTime, trimmedThrough: p.TrimmedThrough}
+	if e.status == http.StatusNotFound {
+		e.message += notFoundHint(resp.Request.URL)
+	}
 	e.outcomeUnknown = isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
 	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
 	if err == nil {
