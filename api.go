@@ -1,4 +1,5 @@
-// The words of the API: an entry, a change, the condition of a write (If-Match), a reference such as web@-10m, and the limits that they have.
+// This file holds the API's wire types (entries, changes, preconditions and references such as
+// web@-10m), their limits, and the problem documents that report errors to clients.
 
 package main
 
@@ -15,79 +16,79 @@ import (
 	"unicode/utf8"
 )
 
-// An entry is one setting. It is stored as the JSON that is sent, so a read is a lookup and a copy.
+// An entry is one setting. It is stored in its wire format, so a read needs no encoding.
 type entry struct {
 	Namespace string `json:"namespace"`
 	Key       string `json:"key"`
 	Value     string `json:"value"`
 	Type      string `json:"type"`
-	Version   uint64 `json:"version"`  // counts the changes of the key, and begins at 1 when a deleted key is made again
-	Revision  uint64 `json:"revision"` // the store's revision that made it
+	Version   uint64 `json:"version"`  // counts the key's changes; restarts at 1 after a delete
+	Revision  uint64 `json:"revision"` // the store revision that last modified it
 	UpdatedAt string `json:"updatedAt"`
 	UpdatedBy string `json:"updatedBy"`
 }
 
 const (
-	// maxKeyBytes is how many bytes a key may have at most.
 	maxKeyBytes = 512
-	// maxValueBytes is how many bytes a value may have at most, whatever Limits says. In raft's log it may take six
-	// times its size, and the trail keeps the old one beside it.
+	// maxValueBytes is a hard cap on Limits.MaxValueBytes. A value can take six times its size in
+	// the Raft log, and the audit log also stores the old value.
 	maxValueBytes = 4 << 20
 )
 
-// rulesKey is the setting by which a namespace has rules for others, see http_rules.go. Its value names these.
+// rulesKey marks a rule namespace. Its value lists the namespaces that the rules apply to. See
+// rules.go.
 const rulesKey = "RULES_FOR"
 
-// typeNamePattern matches the types that a value can have.
+// typeNamePattern matches a valid name for the type of a value.
 var typeNamePattern = regexp.MustCompile(`^[a-z][a-z0-9.+-]{0,31}$`)
 
-// checkKey returns what is wrong with a key, if anything.
+// checkKey validates the name of a key.
 func checkKey(key string) error {
 	switch {
 	case key == "":
 		return errBadRequest.errorf("the key is empty")
 	case len(key) > maxKeyBytes:
-		return errBadRequest.errorf("the key has %d bytes; at most %d are allowed", len(key), maxKeyBytes)
+		return errBadRequest.errorf("the key is %d bytes long, over the limit of %d", len(key), maxKeyBytes)
 	case !utf8.ValidString(key):
-		return errBadRequest.quotef("the key %q is not UTF-8", truncate(key, 100))
+		return errBadRequest.quotef("the key %q is not valid UTF-8", truncate(key, 100))
 	case strings.ContainsFunc(key, unicode.IsControl):
-		return errBadRequest.quotef("the key %q holds a control character", truncate(key, 100))
+		return errBadRequest.quotef("the key %q contains a control character", truncate(key, 100))
 	}
 	for part := range strings.SplitSeq(key, "/") {
 		if part == "" || part == "." || part == ".." {
-			return errBadRequest.quotef("the key %q has an empty segment, or one that is . or ..", truncate(key, 100))
+			return errBadRequest.quotef(`the key %q has an empty segment, or a "." or ".." segment`, truncate(key, 100))
 		}
 	}
 	return nil
 }
 
-// A change is a new value of one key. Without a value it deletes the key.
+// A change sets one key, or deletes it if Value is nil.
 type change struct {
 	Key   string  `json:"k"`
 	Value *string `json:"v,omitzero"`
 	Type  string  `json:"t,omitzero"`
 }
 
-// What one write may change at most. Other writes wait for it.
+// Limits on a single write, which blocks all other writes while it is applied.
 const (
 	maxChanges      = 10_000   // keys
-	maxChangedBytes = 16 << 20 // bytes of their old and new values together
+	maxChangedBytes = 16 << 20 // total size of the old and new values
 )
 
 // defaultMaxBodyBytes is the default of Limits.MaxBodyBytes.
 const defaultMaxBodyBytes = 2 << 20
 
-var errWriteTooLarge = errTooLarge.errorf("the write would change more than %d keys, "+
-	"or more than %d bytes of old and new values together; change some keys at a time", maxChanges, maxChangedBytes)
+var errWriteTooLarge = errTooLarge.errorf("the write exceeds the limit of %d keys "+
+	"or %d bytes of old and new values; change fewer keys at a time", maxChanges, maxChangedBytes)
 
-// A difference is a key that has another value or type in one state than in another.
+// A difference is a key whose value or type differs between two states.
 type difference struct {
 	Key  string `json:"key"`
-	From *entry `json:"from"` // null if the key is not there
+	From *entry `json:"from"` // null if the key does not exist
 	To   *entry `json:"to"`
 }
 
-// text is the difference as lines.
+// text formats d as "-" and "+" lines.
 func (d difference) text() (lines string) {
 	if d.From != nil {
 		lines = "- " + d.Key + "=" + shellQuote(d.From.Value) + "\n"
@@ -98,20 +99,20 @@ func (d difference) text() (lines string) {
 	return lines
 }
 
-// A condition is the If-Match and If-None-Match of a request (RFC 9110, section 13).
+// A condition holds a request's If-Match and If-None-Match headers (RFC 9110, section 13).
 type condition struct {
 	Match *etagList `json:"match,omitzero"`
 	None  *etagList `json:"none,omitzero"`
 }
 
-// etagList are the entity tags of one header. Revisions has those that this program makes. Any other tag is well formed
-// and matches nothing.
+// An etagList holds the entity tags of one header. Well-formed tags that are not revisions match
+// nothing, and are dropped.
 type etagList struct {
 	Any       bool     `json:"any,omitzero"` // *
 	Revisions []uint64 `json:"revisions,omitzero"`
 }
 
-// parseCondition reads the conditional headers of a request.
+// parseCondition parses the conditional headers of a request.
 func parseCondition(r *http.Request) (cond condition, err error) {
 	if header := r.Header["If-Match"]; header != nil {
 		cond.Match, err = parseETags(strings.Join(header, ","))
@@ -119,8 +120,8 @@ func parseCondition(r *http.Request) (cond condition, err error) {
 			return cond, errBadRequest.quotef("If-Match: %v", err)
 		}
 	}
-	// Many clients send an empty one before they have a tag. An empty If-Match stays a mistake: the write that it comes
-	// with must not lose its condition.
+	// Many clients send an empty If-None-Match until they have an ETag, so ignore it. An empty
+	// If-Match is an error, because ignoring it would make the write unconditional.
 	if header := strings.Join(r.Header["If-None-Match"], ","); header != "" {
 		cond.None, err = parseETags(header)
 		if err != nil {
@@ -130,14 +131,15 @@ func parseCondition(r *http.Request) (cond condition, err error) {
 	return cond, nil
 }
 
-// etagPattern is one tag of a list and the comma after it (RFC 9110, sections 8.8.3 and 5.6.1).
+// etagPattern matches the first tag of a list, and the comma after it (RFC 9110, sections 8.8.3 and
+// 5.6.1).
 var etagPattern = regexp.MustCompile(`^[ \t,]*(?:W/)?"([^\x00-\x20"\x7f]*)"[ \t]*(?:,|$)[ \t,]*`)
 
-// revisionETagPattern is a tag that this program makes. A proxy that compresses answers puts W/ before it or something behind it,
-// as in "35-gzip". That changes no value, so such a tag is as good as ours, also in If-Match.
+// revisionETagPattern matches a tag that Confman issued. A compressing proxy may add W/ or a
+// suffix, as in "35-gzip". The value is the same, so such a tag is accepted, even in If-Match.
 var revisionETagPattern = regexp.MustCompile(`^(0|[1-9][0-9]*)(?:[^0-9A-Za-z].*)?$`)
 
-// parseETags reads "*" or a list of entity tags.
+// parseETags parses "*" or a list of entity tags.
 func parseETags(list string) (*etagList, error) {
 	if strings.Trim(list, " \t") == "*" {
 		return &etagList{Any: true}, nil
@@ -148,8 +150,8 @@ func parseETags(list string) (*etagList, error) {
 		if tag == nil {
 			return nil, fmt.Errorf(`%q is neither * nor a list of entity tags such as "42"`, truncate(list, 60))
 		}
-		if ours := revisionETagPattern.FindStringSubmatch(tag[1]); ours != nil {
-			revision, err := strconv.ParseUint(ours[1], 10, 64)
+		if m := revisionETagPattern.FindStringSubmatch(tag[1]); m != nil {
+			revision, err := strconv.ParseUint(m[1], 10, 64)
 			if err == nil {
 				t.Revisions = append(t.Revisions, revision)
 			}
@@ -163,16 +165,19 @@ func parseETags(list string) (*etagList, error) {
 
 func (c *condition) isSet() bool { return c.Match != nil || c.None != nil }
 
-// check decides the condition of a write. cur is what is there, or nil. The error is a 412 that shows it.
+// check evaluates the condition of a write. cur is nil if the resource does not exist. The error is
+// a 412 that includes cur.
 func (c *condition) check(cur *currentState) error {
 	if c.Match != nil && !c.Match.match(cur) {
 		if cur == nil {
-			return preconditionFailed(nil, "nothing is there; create it with If-None-Match: *")
+			return preconditionFailed(nil, "the resource does not exist; create it with If-None-Match: *")
 		}
-		return preconditionFailed(cur, fmt.Sprintf("it is at revision %d now; read it again and decide anew", cur.Revision))
+		return preconditionFailed(cur,
+			fmt.Sprintf("the current revision is %d; read the resource again and retry", cur.Revision))
 	}
 	if c.None != nil && c.None.match(cur) {
-		return preconditionFailed(cur, fmt.Sprintf("it is there, at revision %d; change it with If-Match", cur.Revision))
+		return preconditionFailed(cur,
+			fmt.Sprintf("the resource exists at revision %d; update it with If-Match", cur.Revision))
 	}
 	return nil
 }
@@ -194,15 +199,15 @@ func checkUntagged(r *http.Request, exists bool) error {
 	return nil
 }
 
-// match reports whether one of the tags is that of what is there. Of nothing there is no tag.
+// match reports whether the list matches the current resource. A missing resource matches no ETag.
 func (t *etagList) match(cur *currentState) bool {
 	return cur != nil && (t.Any || slices.Contains(t.Revisions, cur.Revision))
 }
 
-// A reference is NAMESPACE, or NAMESPACE@WHEN for the namespace as it was at some moment.
+// A reference is NAMESPACE, or NAMESPACE@WHEN for the namespace at a past revision or time.
 type reference struct {
 	ns   string
-	when string // see parseWhen; empty for now
+	when string // see parseWhen; empty for the current state
 }
 
 func (r reference) String() string {
@@ -217,19 +222,19 @@ func (r reference) isPast() bool { return r.when != "" }
 func parseReference(text string) (reference, error) {
 	ns, when, isPast := strings.Cut(text, "@")
 	if !validNamespace(ns) {
-		advice := ""
+		example := ""
 		if joined := strings.ReplaceAll(ns, "/", "-"); joined != ns && validNamespace(joined) {
-			advice = ", such as " + joined
+			example = ", such as " + joined
 		}
-		return reference{}, errBadRequest.quotef("%q is not a namespace; "+namespaceSyntax+"%s", truncate(ns, 140), advice)
+		return reference{}, errBadRequest.quotef("invalid namespace %q; "+namespaceSyntax+"%s", truncate(ns, 140), example)
 	}
 	if isPast && when == "" {
-		return reference{}, errBadRequest.errorf("the moment after the @ is missing; write, for example, %s@-10m", ns)
+		return reference{}, errBadRequest.errorf("missing revision or time after the @; use a reference such as %s@-10m", ns)
 	}
 	return reference{ns, when}, nil
 }
 
-// parseWhen reads a moment: a revision such as 41, a time back from now such as -10m, or an RFC 3339 time. Of a
+// parseWhen parses a revision such as 41, a relative time such as -10m, or an RFC 3339 time. For a
 // revision, t is nil.
 func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error) {
 	rev, err = strconv.ParseUint(when, 10, 64)
@@ -237,29 +242,27 @@ func parseWhen(when string, now time.Time) (rev uint64, t *time.Time, err error)
 		return rev, nil, nil
 	}
 
-	back, isBack := strings.CutPrefix(when, "-")
-	seconds := parseAPIDuration(back)
-	if isBack && seconds >= 0 {
-		then := time.Unix(now.Unix()-seconds, int64(now.Nanosecond())) // a time.Duration ends after 292 years
+	ago, relative := strings.CutPrefix(when, "-")
+	seconds := parseAPIDuration(ago)
+	if relative && seconds >= 0 {
+		then := time.Unix(now.Unix()-seconds, int64(now.Nanosecond())) // Add overflows at 292 years
 		return 0, &then, nil
 	}
 
 	then, err := time.Parse(time.RFC3339, strings.Replace(when, " ", "+", 1)) // a + in a query arrives as a space
 	if err != nil {
-		return 0, nil, errBadRequest.quotef("%q is no moment; write a revision such as 41, "+
-			"a time back from now such as -90s, -10m, -2h or -7d, "+
+		return 0, nil, errBadRequest.quotef("invalid revision or time %q; use a revision such as 41, "+
+			"a relative time such as -90s, -10m, -2h or -7d, "+
 			"or an RFC 3339 time such as 2026-01-31T12:00:00Z", truncate(when, 60))
 	}
 	return 0, &then, nil
 }
 
-// maxCommentLen is how many characters a comment may have.
+// maxCommentLen limits the comment of a change, in characters.
 const maxCommentLen = 500
 
-// The errors that clients are told about. The list of all kinds comes first.
-
-// These are all failures that a client can cause or must expect. Any other error is our own fault: a 500 that tells the
-// client nothing and the log everything.
+// These are all the failures that a client can cause or must expect. Any other error is internal:
+// the client gets a generic 500, and only the log has the cause.
 var (
 	errBadRequest           = &problemKind{slug: "bad-request", status: 400, title: "Bad Request"}
 	errUnauthorized         = &problemKind{slug: "unauthorized", status: 401, title: "Unauthorized"}
@@ -267,17 +270,17 @@ var (
 	errNotFound             = &problemKind{slug: "not-found", status: 404, title: "Not Found"}
 	errMethodNotAllowed     = &problemKind{slug: "method-not-allowed", status: 405, title: "Method Not Allowed"}
 	errConflict             = &problemKind{slug: "conflict", status: 409, title: "Conflict"}
-	errGone                 = &problemKind{slug: "gone", status: 410, title: "Not In The Trail"}
+	errGone                 = &problemKind{slug: "gone", status: 410, title: "History Unavailable"}
 	errPrecondition         = &problemKind{slug: "precondition-failed", status: 412, title: "Precondition Failed"}
 	errTooLarge             = &problemKind{slug: "too-large", status: 413, title: "Too Large"}
 	errUnsupportedMediaType = &problemKind{slug: "unsupported-media-type", status: 415, title: "Unsupported Media Type"}
 	errInvalidValue         = &problemKind{slug: "invalid-value", status: 422, title: "Invalid Value"}
 	errTooManyRequests      = &problemKind{slug: "too-many-requests", status: 429, title: "Too Many Requests"}
-	errClientClosed         = &problemKind{slug: "closed", status: 499, title: "Client Closed The Request"} // only in the log
-	errNotLeader            = &problemKind{slug: "not-leader", status: 307, title: "Not The Leader"}
+	errClientClosed         = &problemKind{slug: "closed", status: 499, title: "Client Closed Request"} // only logged
+	errNotLeader            = &problemKind{slug: "not-leader", status: 307, title: "Not Leader"}
 	errNoLeader             = &problemKind{slug: "no-leader", status: 503, title: "No Leader"}
-	errStaleRead            = &problemKind{slug: "stale-read", status: 503, title: "Too Far Behind"}
-	errBehind               = &problemKind{slug: "behind", status: 503, title: "Behind The Revision Asked For"}
+	errStaleRead            = &problemKind{slug: "stale-read", status: 503, title: "Stale Read"}
+	errBehind               = &problemKind{slug: "behind", status: 503, title: "Revision Not Yet Applied"}
 	errUnavailable          = &problemKind{slug: "unavailable", status: 503, title: "Unavailable"}
 	errOutcomeUnknown       = &problemKind{slug: "outcome-unknown", status: 504, title: "Outcome Unknown", outcome: "unknown"}
 	errNoSpace              = &problemKind{slug: "no-space", status: 507, title: "No Space"}
@@ -321,13 +324,13 @@ func (t temporaryValue) note() string {
 	return fmt.Sprintf(frozenTemporaryNote, truncate(t.Key, 100), t.RevertsAt, t.Revision, t.Revision)
 }
 
-// A problem is an error that a client is told about.
+// A problem is an error that is reported to the client.
 type problem struct {
 	kind        *problemKind
 	detail      string
 	cause       error         // for the log only
-	current     *currentState // of a failed precondition
-	quotesInput bool          // the detail is not for the log
+	current     *currentState // for errPrecondition
+	quotesInput bool          // the detail may contain a secret and must not be logged
 
 	trimmedThrough uint64 // for errGone: the newest revision removed from the audit log
 }
@@ -335,7 +338,7 @@ type problem struct {
 func (p *problem) Error() string {
 	switch {
 	case p.quotesInput:
-		return p.kind.slug + ": the answer says why, with words of the request"
+		return p.kind.slug + ": detail omitted because it quotes the request"
 	case p.cause != nil:
 		return fmt.Sprintf("%s: %s: %v", p.kind.slug, p.detail, p.cause)
 	}
@@ -344,26 +347,27 @@ func (p *problem) Error() string {
 
 func (p *problem) Unwrap() error { return p.kind }
 
-// inField says which member of a body the problem is in.
-func (p *problem) inField(member string) error {
-	inMember := *p
-	inMember.detail = strconv.Quote(truncate(member, 100)) + ": " + p.detail
-	inMember.quotesInput = true
-	return &inMember
+// inField returns a copy of p whose detail names the request field that caused it.
+func (p *problem) inField(name string) error {
+	named := *p
+	named.detail = strconv.Quote(truncate(name, 100)) + ": " + p.detail
+	named.quotesInput = true
+	return &named
 }
 
-// asProblem returns the problem in err, or an internal one that hides err.
+// asProblem returns the problem that err wraps, or an internal error that hides err from the
+// client.
 func asProblem(err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
 	}
-	return &problem{kind: errInternal, detail: "the node's log has the cause under this correlation id", cause: err}
+	return &problem{kind: errInternal, detail: "internal error; search the node's log for this correlation ID", cause: err}
 }
 
-// currentState is what a failed precondition found: null if nothing is there.
+// A currentState describes the resource that a precondition is evaluated against.
 type currentState struct {
 	Revision  uint64 `json:"revision"`
-	UpdatedBy string `json:"updatedBy,omitzero"` // missing, like the time, if the trail no longer has the change
+	UpdatedBy string `json:"updatedBy,omitzero"` // omitted, like UpdatedAt, once the change is trimmed
 	UpdatedAt string `json:"updatedAt,omitzero"`
 }
 
@@ -371,34 +375,35 @@ func preconditionFailed(cur *currentState, detail string) error {
 	return &problem{kind: errPrecondition, detail: detail, current: cur}
 }
 
-// A problemKind is one kind of problem. errors.Is finds it in an error.
+// A problemKind is a class of problems. Test for it with errors.Is.
 type problemKind struct {
 	slug    string
 	status  int
 	title   string
-	outcome string // of a write; not-applied if empty
+	outcome string // reported for a write; empty means "not-applied"
 }
 
 func (k *problemKind) Error() string { return k.slug }
 
-// errorf makes a problem of kind k. The text goes to the client and says what to do next.
+// errorf returns a problem of kind k. The text is sent to the client and should name the next step.
 func (k *problemKind) errorf(format string, args ...any) error {
 	return &problem{kind: k, detail: fmt.Sprintf(format, args...)}
 }
 
-// quotef is like because, but its text quotes the request and is not logged: it may hold a secret.
+// quotef is like errorf, for text that quotes the request. It is not logged, because it may contain
+// a secret.
 func (k *problemKind) quotef(format string, args ...any) error {
 	return &problem{kind: k, detail: fmt.Sprintf(format, args...), quotesInput: true}
 }
 
-// errRequestExpired is the outcome of a command whose time was over before raft appended it.
-var errRequestExpired = errUnavailable.errorf("the request took longer than RequestTimeout to arrive or to begin, " +
+// errRequestExpired reports a write whose deadline passed before it was appended to the Raft log.
+var errRequestExpired = errUnavailable.errorf("the request exceeded RequestTimeout before the write began, " +
 	"so nothing was changed; try again")
 
 // unknownOutcomeHint tells a client what to do about an unknown outcome.
-const unknownOutcomeHint = "send it again with If-Match, or look for its correlation id in the audit trail"
+const unknownOutcomeHint = "retry with If-Match, or search the audit log for its correlation ID"
 
-// A problemDocument is an RFC 9457 document.
+// A problemDocument is the body of an error response (RFC 9457).
 type problemDocument struct {
 	Type          string         `json:"type"`
 	Title         string         `json:"title"`
@@ -407,12 +412,12 @@ type problemDocument struct {
 	Instance      string         `json:"instance"`
 	CorrelationID string         `json:"correlationId"`
 	Outcome       string         `json:"outcome,omitzero"`
-	Current       **currentState `json:"current,omitzero"` // of a failed precondition: null if nothing is there
+	Current       **currentState `json:"current,omitzero"` // for a 412; null if the resource does not exist
 
 	TrimmedThrough uint64 `json:"trimmedThrough,omitzero"` // see problem
 }
 
-// truncate shortens s to at most n bytes for a message, at the border of a character.
+// truncate shortens s to at most n bytes plus an ellipsis, without splitting a character.
 func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
@@ -423,18 +428,15 @@ func truncate(s string, n int) string {
 	return s[:n] + "…"
 }
 
-// isID reports whether s has 1 to most of the characters A-Z a-z 0-9 . _ and -.
-func isID(s string, most int) bool {
-	isOther := func(r rune) bool {
-		isLetter := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z'
-		isDigit := '0' <= r && r <= '9'
-		return !isLetter && !isDigit && r != '.' && r != '_' && r != '-'
-	}
-	return s != "" && len(s) <= most && !strings.ContainsFunc(s, isOther)
+// isID reports whether s consists of 1 to maxLen ASCII letters, digits, dots, underscores and
+// hyphens.
+func isID(s string, maxLen int) bool {
+	const chars = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
+	return s != "" && len(s) <= maxLen && strings.TrimLeft(s, chars) == ""
 }
 
-// namespaceSyntax says in an error what validNamespace takes.
-const namespaceSyntax = "use at most 128 letters, digits, dots, hyphens and underscores, and begin with a letter or a digit"
+// namespaceSyntax describes validNamespace in error messages.
+const namespaceSyntax = "use up to 128 letters, digits, dots, hyphens and underscores, starting with a letter or digit"
 
 // validNamespace reports whether ns matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}.
 func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsAny(ns[:1], "._-") }
@@ -449,7 +451,7 @@ type issuedKey struct {
 
 // loginProviders lists the identity providers that users can sign in with.
 type loginProviders struct {
-	URL     string   `json:"url"` // of the cluster; empty if it is not configured
+	URL     string   `json:"url"` // the cluster's URL; empty if not configured
 	Issuers []string `json:"issuers"`
 }
 

@@ -1008,9 +1008,9 @@ func TestApplyRules(t *testing.T) {
 
 	file("applied-a", "POOL=30\n")
 	file("applied-b", "POOL=many\n")
-	refused("applied-b.env: POOL must be 1..100, says applied.rules")
+	refused("applied-b.env: POOL must be 1..100 (rule in applied.rules)")
 	file("applied.rules", "RULES_FOR='applied-a applied-b'\nPOOL=1..200\nLEVEL='(info'\nDB_PASSWORD='.{12,}'\n")
-	refused("applied.rules.env: LEVEL is neither a range such as 1..100 nor a regular expression: missing closing )", "applied-b.env: POOL must be 1..200, says applied.rules")
+	refused("applied.rules.env: LEVEL is neither a range such as 1..100 nor a regular expression: missing closing )", "applied-b.env: POOL must be 1..200 (rule in applied.rules)")
 	file("applied-b", "POOL=150\n")
 	file("applied.rules", "RULES_FOR='applied-a applied-b'\nPOOL=1..200\nDB_PASSWORD='.{12,}'\n")
 	if code, out, log := pipeline.run("", "apply", ".", "-y"); code != 0 || strings.Count(out, " changed, ") != 3 {

@@ -828,7 +828,7 @@ func TestLogDays(t *testing.T) {
 	for _, args := range [][]string{{"get", ns + "@yesterday"}, {"get", ns + "@yesterday", "-map"}, {"get", ns + "," + ns + "@yesterday"}, {"copy", ns + "@yesterday", "log-copy", "-y"}} {
 		s.mustFail(1, ns+" had nothing yet at "+yesterday+" 00:00; confman log "+ns+" shows what came later", args...)
 	}
-	s.mustFail(1, "is still to come", "get", ns+"@tomorrow")
+	s.mustFail(1, "is in the future", "get", ns+"@tomorrow")
 	s.mustFail(2, `"someday" is no moment; write yesterday, friday,`, "log", ns, "-since", "someday")
 }
 

@@ -1,5 +1,6 @@
-// This file serves Consul's KV API, in which a key is /v1/kv/NAMESPACE/KEY. It only translates and has
-// no state of its own. Its routes are rows in server.routes. docs/consul.md lists what is supported.
+// This file serves Consul's KV API, in which a key is /v1/kv/NAMESPACE/KEY. It only translates
+// requests and keeps no state. Its routes are in server.routes; docs/consul.md lists what is
+// supported.
 
 package main
 
@@ -34,7 +35,7 @@ func isConsul(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, consu
 func translateConsul(r *http.Request) error {
 	params, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return errBadRequest.errorf("query: %v", err)
+		return errBadRequest.errorf("invalid query string: %v", err)
 	}
 	if token := cmp.Or(r.Header.Get("X-Consul-Token"), params.Get("token")); token != "" {
 		r.Header["X-Api-Key"] = []string{token}
@@ -45,7 +46,7 @@ func translateConsul(r *http.Request) error {
 
 	const kv = "/v1/kv/"
 	if !strings.HasPrefix(r.URL.EscapedPath()+"/", kv) {
-		return errNotFound.quotef("Confman speaks Consul's KV API only: there is no %s", truncate(r.URL.Path, 200))
+		return errNotFound.quotef("%s is not supported; Confman implements only Consul's KV API", truncate(r.URL.Path, 200))
 	}
 	name := r.URL.Path[min(len(kv), len(r.URL.Path)):] // the last slash of kv is optional
 	r.URL.Path = kv + name
@@ -53,8 +54,8 @@ func translateConsul(r *http.Request) error {
 	return nil
 }
 
-// sendConsulError answers an error as text. Some clients take JSON for a write that went well, and 401 for a server without
-// keys.
+// sendConsulError responds with a plain-text error, and with 403 instead of 401. Some clients treat
+// any JSON as a successful write, and 401 as a server that has ACLs disabled.
 func (c *request) sendConsulError(p *problem) {
 	status := p.kind.status
 	if status == http.StatusUnauthorized {
@@ -78,7 +79,7 @@ func listsNamespaces(c *request) bool {
 
 func isConsulList(params url.Values) bool { return params.Has("recurse") || params.Has("keys") }
 
-// What Consul calls its first datacenter, and where its keys are unless a client names another place.
+// Consul's default datacenter, and its default namespace and partition.
 const (
 	consulDatacenter = "dc1"
 	consulDefault    = "default"
@@ -91,7 +92,7 @@ func checkConsulQuery(c *request) error {
 		return nil
 	}
 	header, params := c.r.Header, c.r.URL.Query()
-	for _, place := range []struct{ param, given, usual string }{
+	for _, p := range []struct{ name, value, allowed string }{
 		{"dc", params.Get("dc"), consulDatacenter},
 		{"datacenter", params.Get("datacenter"), consulDatacenter},
 		{"ns", params.Get("ns"), consulDefault},
@@ -99,8 +100,8 @@ func checkConsulQuery(c *request) error {
 		{"partition", params.Get("partition"), consulDefault},
 		{"partition", header.Get("X-Consul-Partition"), consulDefault},
 	} {
-		if place.given != "" && place.given != place.usual {
-			return errBadRequest.errorf("%s can only be %s here; leave it out", place.param, place.usual)
+		if p.value != "" && p.value != p.allowed {
+			return errBadRequest.errorf("%s must be %s or omitted", p.name, p.allowed)
 		}
 	}
 	if !c.isWrite() {
@@ -108,34 +109,32 @@ func checkConsulQuery(c *request) error {
 	}
 	for _, p := range []string{"acquire", "release"} {
 		if params.Has(p) {
-			return errBadRequest.errorf("there are no sessions and locks, so %s cannot be done; use cas", p)
+			return errBadRequest.errorf("%s is not supported because Confman has no sessions or locks; use cas", p)
 		}
 	}
-	// An empty cas is an error too, because a script may have lost the number.
+	// An empty cas is an error too, because it may come from an unset variable in a script.
 	if _, err := strconv.ParseUint(params.Get("cas"), 10, 64); err != nil && params.Has("cas") {
-		return errBadRequest.errorf("cas is not a whole number")
+		return errBadRequest.errorf("cas must be a non-negative integer")
 	}
 	return nil
 }
 
-// consulLeader answers the address of the leader's API, which clients ask for to see whether the cluster works.
+// consulLeader returns the leader's API address. Clients use it as a health check.
 func consulLeader(c *request) error {
 	_, api := c.s.node.leader()
 	_, address, _ := strings.Cut(api, "://")
 	return c.sendJSON(http.StatusOK, address)
 }
 
-// consulSelf answers the members of Consul's answer that its clients need before they use the KV store.
+// consulSelf returns the fields of the agent's configuration that clients need before they use the
+// KV store.
 func consulSelf(c *request) error {
 	type config struct {
 		Datacenter string `json:"Datacenter"`
 		NodeName   string `json:"NodeName"`
 		Server     bool   `json:"Server"`
 	}
-	type agent struct {
-		Config config `json:"Config"`
-	}
-	return c.sendJSON(http.StatusOK, agent{config{consulDatacenter, c.s.node.id, true}})
+	return c.sendJSON(http.StatusOK, map[string]config{"Config": {consulDatacenter, c.s.node.id, true}})
 }
 
 // consulGet returns a key or a list. With ?index it is a long poll (a blocking query).
@@ -147,7 +146,7 @@ func consulGet(c *request) error {
 	if q.index > 0 && q.index != emptyStoreIndex {
 		err := c.s.awaitClientRevision(c, q.index, q.wait)
 		if err == errFutureRevision {
-			q.index = 0 // the client's answer is of another cluster
+			q.index = 0 // the client's index came from another cluster
 		} else if err != nil {
 			return err
 		}
@@ -156,26 +155,26 @@ func consulGet(c *request) error {
 		_, err := q.respond(c, true)
 		return err
 	}
-	return c.s.longPoll(c, q.subject(c), q.wait, func(last bool) (done bool, err error) {
+	return c.s.longPoll(c, q.topic(c), q.wait, func(last bool) (done bool, err error) {
 		return q.respond(c, last)
 	})
 }
 
-// A consulQuery is what a GET asks for.
+// A consulQuery is a parsed GET request.
 type consulQuery struct {
-	name      string    // NAMESPACE/KEY. Of a list, all names begin with it.
-	isList    bool      // with ?recurse or ?keys
+	name      string    // NAMESPACE/KEY, or the prefix of a list
+	isList    bool      // ?recurse or ?keys
 	keysOnly  bool      // ?keys
-	separator string    // ?keys shows no more of a name than up to the first one after q.name
-	raw       bool      // ?raw: the value alone
+	separator string    // ?keys cuts each name at the first separator after the prefix
+	raw       bool      // ?raw: return only the value
 	level     readLevel // staleRead or consistentRead
 
-	index uint64        // X-Consul-Index of an answer that the client has; 0 to be answered at once
-	wait  time.Duration // how long the answer may be held until there is another one
+	index uint64        // the X-Consul-Index that the client has seen; 0 means do not block
+	wait  time.Duration // how long to block
 }
 
-// emptyStoreIndex is the index of a store without any change. No revision reaches it, so who has seen it hears of the first
-// change.
+// emptyStoreIndex is the X-Consul-Index of a store that has never been written to. No revision
+// reaches it, so a client that blocks on it is woken by the first write.
 const emptyStoreIndex = 1<<53 - 1
 
 func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
@@ -183,7 +182,7 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 		name:      name,
 		isList:    isConsulList(params),
 		keysOnly:  params.Has("keys"),
-		separator: cmp.Or(params.Get("separator"), params.Get("seperator")), // Consul takes both spellings
+		separator: cmp.Or(params.Get("separator"), params.Get("seperator")), // Consul accepts both spellings
 		raw:       params.Has("raw"),
 		level:     consistentRead,
 		wait:      maxLongPoll,
@@ -191,21 +190,21 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 	if params.Has("stale") {
 		q.level = staleRead
 		if params.Has("consistent") {
-			return nil, errBadRequest.errorf("stale and consistent exclude each other; leave one out")
+			return nil, errBadRequest.errorf("stale and consistent are mutually exclusive")
 		}
 	}
 
 	if v := params.Get("index"); v != "" {
 		index, err := strconv.ParseInt(v, 10, 64)
 		if err != nil {
-			return nil, errBadRequest.errorf("index is not a whole number")
+			return nil, errBadRequest.errorf("index must be an integer")
 		}
 		q.index = uint64(max(index, 0)) // Spring sends -1 first
 	}
 	if v := params.Get("wait"); v != "" {
 		wait, err := time.ParseDuration(v)
 		if err != nil {
-			return nil, errBadRequest.errorf("wait is not a time such as 55s or 5m")
+			return nil, errBadRequest.errorf("wait must be a duration such as 55s or 5m")
 		}
 		if 0 < wait && wait < maxLongPoll {
 			q.wait = wait
@@ -214,11 +213,11 @@ func parseConsulQuery(name string, params url.Values) (*consulQuery, error) {
 	return q, nil
 }
 
-// inOneNamespace reports whether all that q asks for is in one namespace.
+// inOneNamespace reports whether the query is confined to one namespace.
 func (q *consulQuery) inOneNamespace() bool { return !q.isList || strings.Contains(q.name, "/") }
 
-// subject is what store.watches calls a change of what q asks for.
-func (q *consulQuery) subject(c *request) string {
+// topic returns the notifier topic for changes that can affect the result.
+func (q *consulQuery) topic(c *request) string {
 	if !q.isList {
 		return entryTopic(c)
 	}
@@ -230,63 +229,65 @@ func (q *consulQuery) subject(c *request) string {
 
 // respond sends the current result. If the client already has it, it is sent only when last is set.
 func (q *consulQuery) respond(c *request, last bool) (done bool, err error) {
-	age, err := c.s.awaitConsistency(c, q.level)
+	fresh, err := c.s.awaitConsistency(c, q.level)
 	if err != nil {
 		return false, err
 	}
-	if age.asOf == nil { // not even ?stale: from a 404 clients would write empty files
-		return false, errStaleRead.errorf("this node does not know yet how old its state is; try again")
+	// Refuse even a ?stale read: the store may still be empty, and clients render a 404 as an
+	// empty file.
+	if fresh.asOf == nil {
+		return false, errStaleRead.errorf("this node has not yet synchronized with the leader; try again")
 	}
-	found, err := inView(c.s.store, func(v *view) consulResult { return q.find(v, c) })
+	res, err := inView(c.s.store, func(v *view) consulResult { return q.find(v, c) })
 	if err != nil {
 		return false, err
 	}
-	if found.unchanged && !last {
+	if res.unchanged && !last {
 		return false, nil
 	}
 
 	leader, _ := c.s.node.leader()
 	h := c.w.Header()
-	h["X-Consul-Index"] = []string{strconv.FormatUint(q.responseIndex(&found), 10)}
-	h["X-Consul-Lastcontact"] = []string{strconv.FormatInt(age.stalenessMs(), 10)}
+	h["X-Consul-Index"] = []string{strconv.FormatUint(q.responseIndex(&res), 10)}
+	h["X-Consul-Lastcontact"] = []string{strconv.FormatInt(fresh.stalenessMs(), 10)}
 	h["X-Consul-Knownleader"] = []string{strconv.FormatBool(leader != "")}
 
 	if q.isList {
-		return true, q.sendList(c, &found)
+		return true, q.sendList(c, &res)
 	}
-	if found.entry == nil {
+	if res.entry == nil {
 		return true, c.sendNoContent(http.StatusNotFound)
 	}
 	if q.raw {
-		return true, c.sendText(found.entry.Value)
+		return true, c.sendText(res.entry.Value)
 	}
-	return true, c.sendJSON(http.StatusOK, []consulEntry{newConsulEntry(found.entry)})
+	return true, c.sendJSON(http.StatusOK, []consulEntry{newConsulEntry(res.entry)})
 }
 
-// A consulResult is what the store has for a query.
+// A consulResult is what the store holds for a query.
 type consulResult struct {
-	revision   uint64       // of the store
-	unchanged  bool         // the client has the same answer already
-	entry      *entry       // nil if it is not there
-	namespaces []*namespace // in which the names of a list are
+	revision   uint64       // the store's revision
+	unchanged  bool         // the client already has this result
+	entry      *entry       // nil if the key does not exist
+	namespaces []*namespace // the namespaces that a list covers
 }
 
-func (q *consulQuery) find(v *view, c *request) (found consulResult) {
-	found.revision = v.appliedState().Revision
+func (q *consulQuery) find(v *view, c *request) (res consulResult) {
+	res.revision = v.appliedState().Revision
 
 	if q.isList {
-		found.namespaces = q.namespaces(v, c)
+		res.namespaces = q.namespaces(v, c)
 	} else {
-		found.entry = v.entry(c.ns, c.key)
+		res.entry = v.entry(c.ns, c.key)
 	}
 
 	if q.index > 0 {
-		found.unchanged = q.unchanged(v, c, &found)
+		res.unchanged = q.unchanged(v, c, &res)
 	}
-	return found
+	return res
 }
 
-// namespaces returns those in which names of a list can be, as far as the client may see them.
+// namespaces returns the namespaces that a list covers and that the caller can read.
 func (q *consulQuery) namespaces(v *view, c *request) (all []*namespace) {
 	if q.inOneNamespace() {
 		n := v.namespace(c.ns)
@@ -303,9 +304,9 @@ func (q *consulQuery) namespaces(v *view, c *request) (all []*namespace) {
 	return all
 }
 
-// unchanged reports whether the answer is what it was at q.index. found is what is there now.
-func (q *consulQuery) unchanged(v *view, c *request, found *consulResult) bool {
-	if found.entry != nil && found.entry.Revision == q.index {
+// unchanged reports whether res is the same result as at q.index.
+func (q *consulQuery) unchanged(v *view, c *request, res *consulResult) bool {
+	if res.entry != nil && res.entry.Revision == q.index {
 		return true
 	}
 	seen := q.index
@@ -313,12 +314,13 @@ func (q *consulQuery) unchanged(v *view, c *request, found *consulResult) bool {
 		seen = 0
 	}
 	if v.checkStreamStart("", revisionEnd(seen)) != nil {
-		return false // a change may have been forgotten since
+		return false // later changes may have been trimmed
 	}
 	return q.lastChange(v, c) <= seen
 }
 
-// lastChange returns the newest revision that changed what q asks for, deletions included. It is 0 if there was none.
+// lastChange returns the latest revision that affected the result, including by a delete, or 0 if
+// there is none.
 func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	if !q.isList {
 		return v.modRevision(c.ns, c.key)
@@ -326,68 +328,64 @@ func (q *consulQuery) lastChange(v *view, c *request) uint64 {
 	if q.inOneNamespace() {
 		return v.prefixRevision(c.ns, c.key)
 	}
-	newest := uint64(0)
+	latest := uint64(0)
 	for n := range v.allNamespaces(q.name, "") {
 		if c.caller.can(reader, n.Path) {
-			newest = max(newest, n.Revision)
+			latest = max(latest, n.Revision)
 		}
 	}
-	return newest
+	return latest
 }
 
-// responseIndex returns the X-Consul-Index of an answer.
-func (q *consulQuery) responseIndex(found *consulResult) uint64 {
-	if found.unchanged {
-		return q.index // any other one is a change to some clients
+// responseIndex returns the X-Consul-Index for a result.
+func (q *consulQuery) responseIndex(res *consulResult) uint64 {
+	if res.unchanged {
+		return q.index // some clients treat any other index as a change
 	}
-	if found.entry != nil {
-		return found.entry.Revision
+	if res.entry != nil {
+		return res.entry.Revision
 	}
-	if found.revision == 0 {
-		return emptyStoreIndex
-	}
-	return found.revision
+	return cmp.Or(res.revision, emptyStoreIndex)
 }
 
-// A consulEntry is an entry as Consul shows it.
+// A consulEntry is an entry in Consul's wire format.
 type consulEntry struct {
 	LockIndex   int     `json:"LockIndex"`
 	Key         string  `json:"Key"`
 	Flags       int     `json:"Flags"`
-	Value       *string `json:"Value"` // base64; null if it is empty
+	Value       *string `json:"Value"` // base64; null if empty
 	CreateIndex uint64  `json:"CreateIndex"`
 	ModifyIndex uint64  `json:"ModifyIndex"`
 }
 
 func newConsulEntry(e *entry) consulEntry {
-	shown := consulEntry{Key: e.Namespace + "/" + e.Key, CreateIndex: e.Revision, ModifyIndex: e.Revision}
+	ce := consulEntry{Key: e.Namespace + "/" + e.Key, CreateIndex: e.Revision, ModifyIndex: e.Revision}
 	if e.Value != "" {
-		value := base64.StdEncoding.EncodeToString([]byte(e.Value))
-		shown.Value = &value
+		ce.Value = new(base64.StdEncoding.EncodeToString([]byte(e.Value)))
 	}
-	return shown
+	return ce
 }
 
-// A consulStream is a list on its way to the client.
+// A consulStream writes a list to the client in chunks.
 type consulStream struct {
 	c        *request
 	q        *consulQuery
-	revision uint64 // at which the list is read
-	buf      []byte // that are not sent yet, each with a comma in front
-	lastName string // of ?keys
-	started  bool   // a part is sent
+	revision uint64 // every chunk is read at this revision
+	buf      []byte // unsent items, each preceded by a comma
+	lastName string // for removing duplicates from ?keys
+	started  bool   // part of the response has been sent
 }
 
-// sendList sends the entries, or with ?keys the names. It reads and sends them piece by piece, so a long list takes
-// little memory and no view waits for the client.
-func (q *consulQuery) sendList(c *request, found *consulResult) error {
-	l := &consulStream{c: c, q: q, revision: found.revision}
-	for _, n := range found.namespaces {
-		if err := l.sendNamespace(n.Path); err != nil {
+// sendList sends the entries, or with ?keys their names. It works in chunks, so that a long list
+// needs little memory and no transaction waits for the client.
+func (q *consulQuery) sendList(c *request, res *consulResult) error {
+	cs := &consulStream{c: c, q: q, revision: res.revision}
+	for _, n := range res.namespaces {
+		if err := cs.sendNamespace(n.Path); err != nil {
 			return err
 		}
 	}
-	if l.started {
+	if cs.started {
 		return c.write([]byte("]\n"))
 	}
 	if q.name == "" && q.keysOnly {
@@ -396,53 +394,48 @@ func (q *consulQuery) sendList(c *request, found *consulResult) error {
 	return c.sendNoContent(http.StatusNotFound)
 }
 
-func (l *consulStream) sendNamespace(ns string) error {
+func (cs *consulStream) sendNamespace(ns string) error {
 	from := ""
 	for {
-		next := ""
-		err := l.c.s.store.view(func(v *view) (err error) {
-			next, err = l.readChunk(v, ns, from)
+		err := cs.c.s.store.view(func(v *view) (err error) {
+			from, err = cs.readChunk(v, ns, from)
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		if err := l.flush(); err != nil {
+		if err := cs.flush(); err != nil || from == "" {
 			return err
 		}
-		if next == "" {
-			return nil
-		}
-		from = next
 	}
 }
 
-// readChunk adds the entries of a namespace from a key on. It returns the key with which the next piece begins, or nothing at
-// the end.
-func (l *consulStream) readChunk(v *view, ns, from string) (next string, err error) {
-	records, err := v.entriesAt(ns, l.c.key, from, l.revision)
+// readChunk buffers one chunk of ns, starting at the key from. It returns the first key of the next
+// chunk, or "" at the end.
+func (cs *consulStream) readChunk(v *view, ns, from string) (next string, err error) {
+	records, err := v.entriesAt(ns, cs.c.key, from, cs.revision)
 	if err != nil {
 		return "", err
 	}
 	for r := range records {
-		if len(l.buf) > streamChunkBytes {
+		if len(cs.buf) > streamChunkBytes {
 			return r.name(), nil
 		}
-		if err := l.add(ns, r); err != nil {
+		if err := cs.add(ns, r); err != nil {
 			return "", err
 		}
 	}
 	return "", nil
 }
 
-func (l *consulStream) add(ns string, r *record) error {
+func (cs *consulStream) add(ns string, r *record) error {
 	var item any
-	if l.q.keysOnly {
-		name := l.q.cutAtSeparator(ns + "/" + r.name())
-		if name == l.lastName {
+	if cs.q.keysOnly {
+		name := cs.q.cutAtSeparator(ns + "/" + r.name())
+		if name == cs.lastName {
 			return nil
 		}
-		l.lastName = name
+		cs.lastName = name
 		item = name
 	} else {
 		item = newConsulEntry(r.entry())
@@ -451,38 +444,34 @@ func (l *consulStream) add(ns string, r *record) error {
 	if err != nil {
 		return err
 	}
-	l.buf = append(l.buf, ',')
-	l.buf = append(l.buf, text...)
+	cs.buf = append(cs.buf, ',')
+	cs.buf = append(cs.buf, text...)
 	return nil
 }
 
-// cutAtSeparator cuts a name behind the first separator after q.name.
+// cutAtSeparator truncates name after the first separator that follows the prefix.
 func (q *consulQuery) cutAtSeparator(name string) string {
-	if q.separator == "" {
+	folder, _, ok := strings.Cut(strings.TrimPrefix(name, q.name), q.separator)
+	if !ok || q.separator == "" {
 		return name
 	}
-	rest := strings.TrimPrefix(name, q.name)
-	i := strings.Index(rest, q.separator)
-	if i < 0 {
-		return name
-	}
-	return q.name + rest[:i+len(q.separator)]
+	return q.name + folder + q.separator
 }
 
-// flush sends what has been read.
-func (l *consulStream) flush() error {
-	if len(l.buf) == 0 {
+// flush sends the buffered items.
+func (cs *consulStream) flush() error {
+	if len(cs.buf) == 0 {
 		return nil
 	}
-	if !l.started {
-		l.started = true
-		l.buf[0] = '[' // instead of the first comma
-		l.c.extendDeadline(0)
-		l.c.w.Header()["Content-Type"] = []string{"application/json"}
+	if !cs.started {
+		cs.started = true
+		cs.buf[0] = '[' // instead of the first comma
+		cs.c.extendDeadline(0)
+		cs.c.w.Header()["Content-Type"] = []string{"application/json"}
 	}
-	http.NewResponseController(l.c.w).SetWriteDeadline(time.Now().Add(responseTimeout))
-	err := l.c.write(l.buf)
-	l.buf = l.buf[:0]
+	http.NewResponseController(cs.c.w).SetWriteDeadline(time.Now().Add(responseTimeout))
+	err := cs.c.write(cs.buf)
+	cs.buf = cs.buf[:0]
 	return err
 }
 
@@ -509,7 +498,7 @@ func consulPut(c *request) error {
 	}
 	value := string(c.rawBody)
 	if !utf8.ValidString(value) {
-		return errBadRequest.errorf("the value is not UTF-8; encode binary data, for example as base64")
+		return errBadRequest.errorf("the value is not valid UTF-8; encode binary data as base64")
 	}
 	set := change{Key: c.key, Value: &value}
 	err := c.s.store.view(func(v *view) (err error) {
@@ -530,8 +519,8 @@ func consulPut(c *request) error {
 	return c.sendJSON(http.StatusOK, true)
 }
 
-// isConsulFolder reports whether a name without a value is that of a folder, as Consul's page makes them. Nothing of it is
-// stored. Old versions of "consul kv import" send it without the slash at its end.
+// isConsulFolder reports whether a name without a value is a folder, as Consul's UI creates them.
+// Folders are not stored. Old versions of "consul kv import" omit the trailing slash.
 func isConsulFolder(name string) bool {
 	isNamespace := name != "" && !strings.Contains(name, "/")
 	return isNamespace || strings.HasSuffix(name, "/")
@@ -550,8 +539,7 @@ func consulDelete(c *request) error {
 	}
 	_, err := c.s.propose(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
-		isGone := asProblem(err).current == nil
-		return c.sendJSON(http.StatusOK, isGone)
+		return c.sendJSON(http.StatusOK, asProblem(err).current == nil) // true if already deleted
 	}
 	if err != nil && !errors.Is(err, errNotFound) {
 		return err
@@ -559,13 +547,13 @@ func consulDelete(c *request) error {
 	return c.sendJSON(http.StatusOK, true)
 }
 
-// consulDeletePrefix deletes the keys of a namespace that begin with c.key, in one revision.
+// consulDeletePrefix deletes the keys of a namespace that start with c.key, in one revision.
 func consulDeletePrefix(c *request) error {
 	if c.r.URL.Query().Has("cas") {
-		return errBadRequest.errorf("cas is for one key; leave it or recurse out")
+		return errBadRequest.errorf("cas and recurse are mutually exclusive")
 	}
 	if !strings.Contains(consulName(c), "/") {
-		return errBadRequest.errorf("the prefix must hold a /, so that not all of several namespaces goes by mistake")
+		return errBadRequest.errorf("the prefix must contain a /, to avoid deleting several namespaces by mistake")
 	}
 	_, err := c.s.readModifyWrite(c, func(v *view) (changes []change, err error) {
 		for r := range v.entries(c.ns, c.key, "") {
@@ -582,11 +570,10 @@ func consulDeletePrefix(c *request) error {
 	return c.sendJSON(http.StatusOK, true)
 }
 
-// checkConsulName returns what is wrong with the name of a write.
+// checkConsulName validates the namespace and the key of a write.
 func checkConsulName(c *request) error {
 	if !validNamespace(c.ns) {
-		const rule = "%q is not a namespace, which the first part of a key must be; " + namespaceSyntax
-		return errBadRequest.quotef(rule, truncate(c.ns, 140))
+		return errBadRequest.quotef("invalid namespace %q at the start of the key; "+namespaceSyntax, truncate(c.ns, 140))
 	}
 	return checkKey(c.key)
 }

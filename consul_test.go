@@ -97,7 +97,7 @@ func TestConsul(t *testing.T) {
 			{"GET kv/NS/?keys&separator=/", "", 200, `["NS/a","NS/a/","NS/ab","NS/z/"]`}, {"GET kv/NS/a/?keys&separator=/", "", 200, `["NS/a/b","NS/a/c/"]`},
 			{"GET kv/NS?keys&separator=/", "", 200, `["NS/"]`}, {"GET kv/NS?keys&seperator=/", "", 200, `["NS/"]`},
 			// What is refused.
-			{"GET kv/NS/a?stale&consistent", "", 400, "exclude"}, {"GET kv/NS/a?dc=east", "", 400, "dc"}, {"GET kv/NS/a?ns=x", "", 400, "ns"},
+			{"GET kv/NS/a?stale&consistent", "", 400, "exclusive"}, {"GET kv/NS/a?dc=east", "", 400, "dc"}, {"GET kv/NS/a?ns=x", "", 400, "ns"},
 			{"PUT kv/NS/a?partition=x", "2", 400, "partition"}, {"PUT kv/NS/a?datacenter=east", "2", 400, "datacenter"},
 			{"PUT kv/NS/a?cas=", "2", 400, "cas"}, {"PUT kv/NS/a?cas", "2", 400, "cas"}, {"DELETE kv/NS/a?cas=", "", 400, "cas"},
 			{"DELETE kv/NS/a?recurse&cas=1", "", 400, "cas"}, {"DELETE kv/NS/a?recurse&cas=", "", 400, "cas"}, {"GET kv/NS/a", "", 200, "NS/a=1"},

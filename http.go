@@ -16,12 +16,12 @@
 //
 //	input                                    status   guard
 //	an ambiguous path                        400      checkPath
-//	an oversized request                     413      call.readBody, server.propose
+//	an oversized request                     413      request.readBody, server.propose
 //	repeated bad API keys or failed logins   429      rateLimiter
-//	too many long polls and streams          429      server.admit
+//	too many long polls and streams          429      server.acquireWatchSlot
 //	too many concurrent backups              429      server.getBackup
-//	a read on a partitioned node             503      call.checkStaleness
-//	a write that its sender has abandoned    503      call.deadline
+//	a read on a partitioned node             503      request.checkStaleness
+//	a write that its sender has abandoned    503      request.deadline
 //	a write that does not fit on the disks   507      server.propose
 //	slow clients, or too many                waits    newHTTPServer, serveNode
 
@@ -51,19 +51,19 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// A route is one operation of the API. Where several have the same method and path, a query parameter chooses. A route must name a role and a scope, so
-// one that is open to everyone says so.
+// A route is one API operation. If several routes share a method and a pattern, a query parameter
+// selects one. Every route must name a role and a scope, so none is public by accident.
 type route struct {
 	method, pattern string
-	selector        string // the parameter that chooses it; empty if it needs none
+	selector        string // the query parameter that selects this route; empty for the default
 	role            role
 	scope           scope
-	params          string // the other query parameters that it takes, separated by spaces; see also commonParams
-	example         string // a correct body, if it takes JSON
+	params          string // other query parameters, space-separated; see also commonParams
+	example         string // a valid JSON body, shown in error messages
 	handler         handler
 }
 
-// A handler serves a request. If it returns an error, call.finish writes the response.
+// A handler serves a request. If it returns an error, request.finish writes the response.
 type handler = func(*request) error
 
 // routes returns the route table.
@@ -73,7 +73,7 @@ func (s *server) routes() []route {
 		entries = "/api/v1/config/{ns}"
 		patch   = `{"pool/max":20,"pool/min":null}`
 	)
-	// Method, path and parameter choose the row. Then come the role, what the key must cover, the other parameters, an example of a body, and the handler.
+	// Columns: method, pattern, selector, role, scope, params, example, handler.
 	return []route{
 		{"GET", entry, "", reader, oneNamespace, "raw version wait", "", s.withLongPoll(entryTopic, s.getEntry)},
 		{"PUT", entry, "", admin, oneNamespace, "raw type seal", `{"value":"hello"}`, s.putEntry},
@@ -86,7 +86,7 @@ func (s *server) routes() []route {
 		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.copyFrom},
 		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.putFile},
 		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undo},
-		// key says something with from only, but has always been taken without it, too.
+		// ?key only has an effect with ?from. The other rows accept it for compatibility.
 		{"PATCH", entries, "from", admin, oneNamespace, "key", patch, s.copyFrom},
 		{"PATCH", entries, "raw", admin, oneNamespace, "key seal", "", s.putFile},
 		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
@@ -135,7 +135,7 @@ func (s *server) routes() []route {
 	}
 }
 
-// A server answers the API of one node.
+// A server serves the HTTP API of one node.
 type server struct {
 	cfg   *config
 	log   *slog.Logger
@@ -143,27 +143,27 @@ type server struct {
 	node  *raftNode
 	mux   *http.ServeMux
 	auth  *authenticator
-	rules ruleCache // which values settings may have
+	rules ruleCache
 
-	streams  watchLimiter  // and waits that are open
-	backups  chan struct{} // a token for each that is being sent
+	streams  watchLimiter  // counts open long polls and event streams
+	backups  chan struct{} // semaphore for backups in progress
 	requests requestMetrics
 
 	stage       atomic.Int32  // starting, serving, draining or leadershipTransferred
-	writes      atomic.Int64  // writes that are being answered
-	connections atomic.Int64  // of clients
-	closing     chan struct{} // closed when waits and streams are to end
+	writes      atomic.Int64  // writes in progress
+	connections atomic.Int64  // open client connections
+	closing     chan struct{} // closed on shutdown to end long polls and streams
 }
 
-// The stages of a server.
+// The lifecycle stages of a server.
 const (
-	starting = iota // the state is being opened, so store and node are not there
+	starting = iota // the store is being opened; store and node are nil
 	serving
-	draining              // readiness and new writes are answered with 503
+	draining              // readiness checks and new writes get a 503
 	leadershipTransferred // new writes go to the new leader
 )
 
-// newServer returns a server that serves only health checks until begin is called.
+// newServer returns a server that serves only health checks until startServing is called.
 func newServer(cfg *config, log *slog.Logger) *server {
 	s := &server{
 		cfg:     cfg,
@@ -177,7 +177,7 @@ func newServer(cfg *config, log *slog.Logger) *server {
 	return s
 }
 
-// startServing has the server answer all requests from now on.
+// startServing attaches the store and the Raft node, and starts serving all routes.
 func (s *server) startServing(st *store, n *raftNode) {
 	s.store = st
 	s.node = n
@@ -203,8 +203,8 @@ func (s *server) registerRoutes() {
 	register("/", notFound)
 }
 
-// An endpoint is the routes that share a method and a path. They also share a role and a scope,
-// because the caller is authorized before the query selects one of them.
+// An endpoint is the set of routes that share a method and a path. They also share a role and a
+// scope, because the caller is authorized before the query selects one of them.
 type endpoint []*route
 
 // groupEndpoints groups routes by method and path.
@@ -275,16 +275,17 @@ func methodNotAllowed(pattern string, methods []string) handler {
 			return err
 		}
 		c.w.Header().Set("Allow", allow)
-		return errMethodNotAllowed.errorf("%s is not for %s; allowed: %s", truncate(c.r.Method, 20), pattern, allow)
+		return errMethodNotAllowed.errorf("method %s is not supported for %s; allowed: %s",
+			truncate(c.r.Method, 20), pattern, allow)
 	}
 }
 
 func notFound(c *request) error {
-	return errNotFound.quotef("there is no route %s; /swagger shows all", truncate(c.r.URL.Path, 200))
+	return errNotFound.quotef("no route matches %s; see /swagger for the API", truncate(c.r.URL.Path, 200))
 }
 
-// ServeHTTP looks at the path before the mux does. The mux would clean it by a redirect that keeps the method, so that
-// a PUT to a//b could land on a/b.
+// ServeHTTP validates the path before the mux sees it. The mux cleans a path with a redirect that
+// preserves the method, so a PUT to a//b could otherwise overwrite a/b.
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if s.stage.Load() == starting {
 		s.handle(w, r, s.serveStarting)
@@ -301,7 +302,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mux.ServeHTTP(w, r)
 }
 
-// handle answers a request by serve.
+// handle runs a handler and turns its error or panic into a response.
 func (s *server) handle(w http.ResponseWriter, r *http.Request, serve handler) {
 	c := s.newRequest(w, r)
 	defer func() {
@@ -316,87 +317,88 @@ func (s *server) handle(w http.ResponseWriter, r *http.Request, serve handler) {
 	c.finish(serve(c))
 }
 
-// checkPath refuses what can be no path of the program. The mux deals with an empty last segment.
+// checkPath rejects malformed and ambiguous paths. It leaves a trailing slash to the mux.
 func checkPath(r *http.Request) error {
 	escaped := r.URL.EscapedPath()
 	isPath := strings.HasPrefix(escaped, "/") && strings.HasPrefix(r.URL.Path, "/")
 	lacksHost := r.URL.Scheme != "" && r.URL.Host == ""
 	switch {
 	case strings.Contains(r.RequestURI, "#"):
-		return errBadRequest.errorf("the request target holds a #; write %%23")
+		return errBadRequest.errorf("the request target contains a #; escape it as %%23")
 	case !isPath || lacksHost:
 		return errBadRequest.errorf("the request target is not a path")
 	case !utf8.ValidString(r.URL.Path):
-		return errBadRequest.errorf("the path is not UTF-8")
+		return errBadRequest.errorf("the path is not valid UTF-8")
 	case strings.ContainsFunc(r.URL.Path, unicode.IsControl):
-		return errBadRequest.errorf("the path holds a control character")
+		return errBadRequest.errorf("the path contains a control character")
 	case escaped == "/":
 		return nil
 	}
 	for seg := range strings.SplitSeq(strings.TrimSuffix(escaped[1:], "/"), "/") {
 		name, err := url.PathUnescape(seg)
 		if err != nil || name == "" || name == "." || name == ".." {
-			return errBadRequest.errorf("the path has an empty segment, or one that is . or ..")
+			return errBadRequest.errorf(`the path has an empty segment, or a "." or ".." segment`)
 		}
 	}
 	return nil
 }
 
-// A request is one request on its way through the server.
+// A request holds the state of one HTTP request and its response.
 type request struct {
 	s     *server
 	w     *statusRecorder
 	r     *http.Request
-	id    string // correlation id
+	id    string // correlation ID
 	start time.Time
 
 	// The parsed request.
-	route   *route    // nil if nothing matched
-	ns, key string    // of the path
-	ref     reference // of the path: the namespace, and the moment if one is given
+	route   *route    // nil if no route matched
+	ns, key string    // from the path
+	ref     reference // from the path: ns, and the revision or time if any
 	query   url.Values
 	caller  caller
-	rawBody []byte // the request's body
+	rawBody []byte
 
-	// What the answer says about itself.
-	rev     uint64 // its revision
-	untimed bool   // not for the metrics of duration: the request was asked to wait
+	// Response state.
+	rev     uint64 // the value of Confman-Revision
+	untimed bool   // the request waits by design, so latency metrics skip it
 }
 
+// newRequest starts a request and sets the headers that every response carries.
 func (s *server) newRequest(w http.ResponseWriter, r *http.Request) *request {
 	c := &request{s: s, w: &statusRecorder{ResponseWriter: w}, r: r, id: correlationID(r), start: time.Now()}
 	h := w.Header()
 	h["X-Correlation-Id"] = []string{c.id}
-	h["Cache-Control"] = []string{"no-store"} // a cache does not know that X-API-Key decides who may see an answer
-	// The server closes the connection after a chunked request, because a proxy may see its end elsewhere (RFC 9112,
-	// section 6.1).
+	h["Cache-Control"] = []string{"no-store"} // caches do not treat X-API-Key as a credential
+
+	// Close the connection after a chunked request, because a proxy may disagree about where the
+	// request ends (RFC 9112, section 6.1).
 	stage := s.stage.Load()
-	isLast := r.TransferEncoding != nil || stage != serving
-	if isLast {
+	if r.TransferEncoding != nil || stage != serving {
 		h["Connection"] = []string{"close"}
 	}
 	if c.isAPI() {
 		h["Confman-Node"] = []string{s.cfg.Cluster.NodeId}
-		newest := uint64(0)
+		var rev uint64
 		if stage != starting {
-			newest = s.store.applied().Revision
+			rev = s.store.applied().Revision
 		}
-		c.setRevision(newest)
+		c.setRevision(rev)
 	}
 	return c
 }
 
-// isAPI reports whether the request is under /api, or passed on by another node, which needs the same headers.
+// isAPI reports whether the response needs the Confman-* headers: the request is under /api, or
+// another node forwarded it.
 func (c *request) isAPI() bool {
 	return strings.HasPrefix(c.r.URL.Path, "/api/") || c.r.URL.Path == "/api" || c.r.Header[headerForwarded] != nil
 }
 
-// isWrite reports whether the request would change something.
 func (c *request) isWrite() bool {
 	return c.r.Method != http.MethodGet && c.r.Method != http.MethodHead
 }
 
-// isPublicWrite reports whether the request would change something, and needs no API key.
+// isPublicWrite reports whether the request is a write that needs no API key.
 func (c *request) isPublicWrite() bool { return c.isWrite() && c.route.role == public }
 
 // parsePath parses the namespace and the key in a path that matches pattern.
@@ -419,25 +421,25 @@ func (c *request) parsePath(pattern string) (err error) {
 	return nil
 }
 
-// checkPastAllowed refuses a moment in the path where only the present counts.
+// checkPastAllowed rejects NAMESPACE@WHEN on routes that only work on the current state.
 func (c *request) checkPastAllowed() error {
-	if c.ref.when == "" {
+	if !c.ref.isPast() {
 		return nil
 	}
 	if c.isWrite() {
-		return errBadRequest.errorf("the past cannot be changed; PUT /api/v1/config/%s?from=%s@%s brings it back", c.ns, c.ns, c.ref.when)
+		return errBadRequest.errorf("a past state is read-only; restore it with PUT /api/v1/config/%s?from=%s", c.ns, c.ref)
 	}
-	showsPast := strings.HasPrefix(c.route.pattern, "/api/v1/config/") || strings.HasSuffix(c.route.pattern, "/keys")
-	if !showsPast {
-		return errBadRequest.errorf("this route shows the present only; leave @%s out", c.ref.when)
+	if !strings.HasPrefix(c.route.pattern, "/api/v1/config/") && !strings.HasSuffix(c.route.pattern, "/keys") {
+		return errBadRequest.errorf("this route only serves the current state; remove @%s", c.ref.when)
 	}
 	return nil
 }
 
-// traceparent is a header of W3C's Trace Context: version, trace, span and flags.
+// traceparent matches the W3C Trace Context header: version, trace ID, span ID and flags.
 var traceparent = regexp.MustCompile(`^[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(?:-.*)?$`)
 
-// correlationID returns the id that a request brings, or that of its trace and span, or a new one.
+// correlationID returns the request's X-Correlation-Id, or else its trace and span IDs, or else a
+// random ID.
 func correlationID(r *http.Request) string {
 	if given := r.Header["X-Correlation-Id"]; len(given) == 1 && isID(given[0], 128) {
 		return given[0]
@@ -447,19 +449,19 @@ func correlationID(r *http.Request) string {
 		return rand.Text()
 	}
 	trace, span := ids[1], ids[2]
-	if strings.Trim(trace, "0") == "" || strings.Trim(span, "0") == "" { // which is no id
+	if strings.Trim(trace, "0") == "" || strings.Trim(span, "0") == "" { // all-zero IDs are invalid
 		return rand.Text()
 	}
 	return trace + "-" + span
 }
 
-// boolParams are the parameters that are on or off. Without a value they are on.
+// boolParams are the boolean query parameters. One that has no value is true.
 var boolParams = []string{"raw", "own", "plain", "map", "stale", "consistent", "force", "dry-run", "seal"}
 
-// parseQuery refuses parameters that the route does not take, so that a typing mistake never changes a meaning in
-// silence.
-func (c *request) parseQuery(operations endpoint) error {
-	if isConsul(c.r) { // c.q stays empty, so that parameters such as ?revert have no effect
+// parseQuery parses and validates the query string. It rejects parameters that no route of the
+// endpoint accepts, and drops boolean parameters that are false.
+func (c *request) parseQuery(e endpoint) error {
+	if isConsul(c.r) { // c.query stays empty, so that parameters such as ?revert have no effect
 		return checkConsulQuery(c)
 	}
 	if err := c.checkPastAllowed(); err != nil || c.r.URL.RawQuery == "" {
@@ -467,29 +469,30 @@ func (c *request) parseQuery(operations endpoint) error {
 	}
 	q, err := url.ParseQuery(c.r.URL.RawQuery)
 	if err != nil {
-		return errBadRequest.errorf("query: %v", err)
+		return errBadRequest.errorf("invalid query string: %v", err)
 	}
 	c.query = q
 	for name, values := range q {
-		isKnown := slices.ContainsFunc(operations, func(rt *route) bool { return rt.acceptsParam(name) })
+		known := slices.ContainsFunc(e, func(rt *route) bool { return rt.acceptsParam(name) })
 		mayRepeat := name == "key" && (q.Has("from") || q.Has("seal"))
-		isFlag := slices.Contains(boolParams, name)
+		isBool := slices.Contains(boolParams, name)
 		switch {
-		case !isKnown && c.route.pattern == callbackPath:
-			q.Del(name) // issuers add what they like
-		case !isKnown:
-			known := strings.Join(acceptedParams(operations...), " ")
-			return errBadRequest.quotef("unknown query parameter %q; %s takes: %s", truncate(name, 60), c.route.pattern, cmp.Or(known, "none"))
+		case !known && c.route.pattern == callbackPath:
+			q.Del(name) // identity providers add parameters of their own
+		case !known:
+			accepted := strings.Join(acceptedParams(e...), " ")
+			return errBadRequest.quotef("unknown query parameter %q; %s accepts: %s",
+				truncate(name, 60), c.route.pattern, cmp.Or(accepted, "none"))
 		case len(values) > 1 && !mayRepeat:
-			return errBadRequest.errorf("the query parameter %s is given twice", name)
+			return errBadRequest.errorf("query parameter %s is given twice", name)
 		case slices.ContainsFunc(values, func(v string) bool { return !utf8.ValidString(v) }):
-			return errBadRequest.errorf("the query parameter %s is not UTF-8", name)
-		case isFlag && values[0] != "":
-			isOn, err := strconv.ParseBool(values[0])
+			return errBadRequest.errorf("query parameter %s is not valid UTF-8", name)
+		case isBool && values[0] != "":
+			on, err := strconv.ParseBool(values[0])
 			if err != nil {
-				return errBadRequest.quotef("%s is true or false, not %q; without a value it is true", name, truncate(values[0], 40))
+				return errBadRequest.quotef("%s must be true or false, not %q", name, truncate(values[0], 40))
 			}
-			if !isOn {
+			if !on {
 				q.Del(name)
 			}
 		}
@@ -497,13 +500,13 @@ func (c *request) parseQuery(operations endpoint) error {
 	return c.checkQuery()
 }
 
-// checkQuery checks the parameters that several routes take.
+// checkQuery validates the parameters that several routes share.
 func (c *request) checkQuery() error {
 	if c.query.Has("stale") && c.query.Has("consistent") {
-		return errBadRequest.errorf("stale and consistent exclude each other; leave one out")
+		return errBadRequest.errorf("stale and consistent are mutually exclusive")
 	}
 	if c.ref.when != "" && (c.query.Has("wait") || c.query.Has("version")) {
-		return errBadRequest.errorf("wait and version are for the present; a past state never changes")
+		return errBadRequest.errorf("wait and version cannot be used with a past revision or time")
 	}
 	comment := c.query.Get("comment")
 	if utf8.RuneCountInString(comment) > maxCommentLen || strings.ContainsFunc(comment, unicode.IsControl) {
@@ -512,21 +515,22 @@ func (c *request) checkQuery() error {
 	if c.query.Has("revert") {
 		seconds := parseAPIDuration(c.query.Get("revert"))
 		if seconds < 1 || seconds > 30*86400 {
-			return errBadRequest.quotef("revert must be a time such as 15m, from 1s to 30d, not %q", truncate(c.query.Get("revert"), 40))
+			return errBadRequest.quotef("revert must be a duration from 1s to 30d, such as 15m, not %q",
+				truncate(c.query.Get("revert"), 40))
 		}
 	}
 	if c.query.Has("type") && !c.query.Has("raw") {
-		return errBadRequest.errorf("type goes with raw; in a JSON body it is the member type")
+		return errBadRequest.errorf(`the type parameter requires raw; in a JSON body, use the "type" field`)
 	}
 	return nil
 }
 
-// acceptsParam reports whether a route accepts a query parameter.
 func (rt *route) acceptsParam(param string) bool {
 	return hasWord(rt.selector, param) || hasWord(rt.params, param) || hasWord(rt.commonParams(), param)
 }
 
-// commonParams are those that all routes of a kind take: reads of replicated state, changes of keys, and other writes.
+// commonParams returns the parameters that a route accepts because of its kind: a read of
+// replicated state, a write of keys, or another write.
 func (rt *route) commonParams() string {
 	switch {
 	case rt.method == http.MethodGet && rt.scope == noNamespace:
@@ -539,7 +543,7 @@ func (rt *route) commonParams() string {
 	return "comment"
 }
 
-// hasWord reports whether a list of words that are separated by spaces has one.
+// hasWord reports whether a space-separated list contains word.
 func hasWord(list, word string) bool {
 	for w := range strings.FieldsSeq(list) {
 		if w == word {
@@ -549,13 +553,13 @@ func hasWord(list, word string) bool {
 	return false
 }
 
-// acceptedParams returns the query parameters that some operations of a method and path take.
-func acceptedParams(operations ...*route) (names []string) {
-	own := ""
-	for _, rt := range operations {
-		own += " " + rt.selector + " " + rt.params
+// acceptedParams returns the query parameters that any of the routes of one endpoint accepts.
+func acceptedParams(routes ...*route) (names []string) {
+	specific := ""
+	for _, rt := range routes {
+		specific += " " + rt.selector + " " + rt.params
 	}
-	for _, name := range strings.Fields(own + " " + operations[0].commonParams()) {
+	for _, name := range strings.Fields(specific + " " + routes[0].commonParams()) {
 		if !slices.Contains(names, name) {
 			names = append(names, name)
 		}
@@ -563,31 +567,33 @@ func acceptedParams(operations ...*route) (names []string) {
 	return names
 }
 
-// renameUsage is also what is missing if only one of the names is there.
-const renameUsage = "to rename a key give both names and nothing else: rename=db/host&to=db/primary/host"
+// renameUsage is the error detail for a rename with missing or extra parameters.
+const renameUsage = "to rename a key, specify only rename and to: rename=db/host&to=db/primary/host"
 
-// paramConflicts says what to do instead if a request has parameters of several operations: by chooses one, which does not take the others. The first row that
-// fits counts, and an empty cell fits everything.
-var paramConflicts = []struct{ method, by, others, detail string }{
-	{"GET", "raw", "diff", "diff and raw exclude each other; for text send Accept: text/plain"},
-	{"GET", "", "map diff", "map answers one JSON object; leave raw and diff out"},
-	{"GET", "", "own plain", "own and plain are about lines NAME=VALUE; add raw"},
-	{"GET", "diff", "", "diff does not wait; wait for a change of the namespace, and then ask for the difference"},
-	{"GET", "raw", "", "with raw the whole namespace is answered; leave limit, cursor and prefix out"},
-	{"GET", "map", "", "with map the whole namespace is answered; leave limit, cursor and prefix out"},
-	{"PUT", "", "from raw undo", "give either from, such as from=NS@-10m, or raw and a body of lines NAME=VALUE, or undo, such as undo=32"},
+// paramConflicts holds the errors for a request that mixes parameters of different routes. A row
+// applies if the selected route has its method and selector, and rejects one of its params. An
+// empty cell matches anything, and the first matching row wins.
+var paramConflicts = []struct{ method, selector, params, detail string }{
+	{"GET", "raw", "diff", "diff and raw are mutually exclusive; for a text diff, send Accept: text/plain"},
+	{"GET", "", "map diff", "map cannot be combined with raw or diff"},
+	{"GET", "", "own plain", "own and plain only apply to NAME=VALUE lines; add raw"},
+	{"GET", "diff", "", "diff does not support wait; long poll the namespace, then request the diff"},
+	{"GET", "raw", "", "raw returns the whole namespace; remove limit, cursor and prefix"},
+	{"GET", "map", "", "map returns the whole namespace; remove limit, cursor and prefix"},
+	{"PUT", "", "from raw undo", "specify exactly one of from (from=NS@-10m), raw (with NAME=VALUE lines) and undo (undo=32)"},
 	{"PUT", "", "start", "start requires from, such as from=NS@-10m&start="},
-	{"PUT", "undo", "", "undo takes back a whole change; for some keys use from, such as from=NS@31&key=log"},
-	{"PUT", "raw", "", "key goes with from; PATCH with raw changes only the keys that its body names"},
+	{"PUT", "undo", "", "undo applies to a whole change; to restore some keys, use from=NS@31&key=log"},
+	{"PUT", "raw", "", "key requires from; to change only the keys in the body, use PATCH with raw"},
 	{"PATCH", "", "rename to key", renameUsage},
 }
 
-// selectRoute finds the operation that the parameters ask for. It refuses those that this one does not take, although others do.
-func (c *request) selectRoute(operations endpoint) error {
-	if len(operations) == 1 {
+// selectRoute picks the route of e that the query selects. It rejects parameters that belong to
+// the other routes.
+func (c *request) selectRoute(e endpoint) error {
+	if len(e) == 1 {
 		return nil
 	}
-	for _, rt := range operations {
+	for _, rt := range e {
 		if rt.selector == "" {
 			c.route = rt
 		} else if c.query.Has(rt.selector) {
@@ -597,106 +603,105 @@ func (c *request) selectRoute(operations endpoint) error {
 	}
 
 	rt := c.route
-	var others []string
+	var invalid []string
 	for name := range c.query {
 		if !rt.acceptsParam(name) {
-			others = append(others, name)
+			invalid = append(invalid, name)
 		}
 	}
 	if rt.selector != "" && !c.query.Has(rt.selector) {
-		others = append(others, rt.selector) // a parameter must choose, and none does
+		invalid = append(invalid, rt.selector) // the endpoint has no default route
 	}
-	if others == nil {
+	if invalid == nil {
 		return nil
 	}
 
-	isAbout := func(names string) bool {
-		return names == "" || slices.ContainsFunc(others, func(name string) bool { return hasWord(names, name) })
-	}
-	for _, a := range paramConflicts {
-		if a.method == rt.method && (a.by == "" || a.by == rt.selector) && isAbout(a.others) {
-			return errBadRequest.errorf("%s", strings.ReplaceAll(a.detail, "NS", c.ns))
+	for _, row := range paramConflicts {
+		routeMatches := row.method == rt.method && (row.selector == "" || row.selector == rt.selector)
+		listed := func(name string) bool { return row.params == "" || hasWord(row.params, name) }
+		if routeMatches && slices.ContainsFunc(invalid, listed) {
+			return errBadRequest.errorf("%s", strings.ReplaceAll(row.detail, "NS", c.ns))
 		}
 	}
-	return errBadRequest.errorf("%s and %s exclude each other; leave one out", rt.selector, others[0])
+	return errBadRequest.errorf("%s and %s are mutually exclusive", rt.selector, invalid[0])
 }
 
-// uintParam reads a parameter that is a whole number.
-func (c *request) uintParam(name string, missing uint64) (uint64, error) {
+// uintParam returns an integer query parameter, or fallback if it is absent.
+func (c *request) uintParam(name string, fallback uint64) (uint64, error) {
 	if !c.query.Has(name) {
-		return missing, nil
+		return fallback, nil
 	}
 	n, err := strconv.ParseUint(c.query.Get(name), 10, 64)
 	if err != nil {
-		return 0, errBadRequest.quotef("%s must be a whole number, not %q", name, truncate(c.query.Get(name), 40))
+		return 0, errBadRequest.quotef("%s must be a non-negative integer, not %q", name, truncate(c.query.Get(name), 40))
 	}
 	return n, nil
 }
 
-// How long a client may take.
+// Timeouts for slow clients.
 const (
-	headerTimeout   = 5 * time.Second  // to send the head of a request
-	bodyTimeout     = 30 * time.Second // to send all of it
-	responseTimeout = 30 * time.Second // to accept an answer or a part of a stream
+	headerTimeout   = 5 * time.Second  // for sending the request header
+	bodyTimeout     = 30 * time.Second // for sending the whole request
+	responseTimeout = 30 * time.Second // for receiving a response, or one chunk of a stream
 )
 
-// maxPublicBodyBytes is how many bytes a body may have for which nobody needs an API key.
+// maxPublicBodyBytes limits the body of a request that needs no API key.
 const maxPublicBodyBytes = 16 << 10
 
-// readBody reads the request body into payload, unless it has done so already.
+// readBody reads the request body into c.rawBody, unless it has already done so.
 func (c *request) readBody() error {
 	isConsulRead := isConsul(c.r) && !c.isWrite() // its body is ignored
 	if c.r.ContentLength == 0 || c.rawBody != nil || isConsulRead {
 		return nil
 	}
-	most := int64(c.s.cfg.Limits.MaxBodyBytes)
-	advice := "change fewer keys at a time, or raise Limits.MaxBodyBytes"
+	limit := int64(c.s.cfg.Limits.MaxBodyBytes)
+	hint := "change fewer keys at a time, or raise Limits.MaxBodyBytes"
 	if c.isPublicWrite() {
-		most = min(most, maxPublicBodyBytes)
-		advice = "a login needs less"
+		limit = min(limit, maxPublicBodyBytes)
+		hint = "send only the login code and the verifier"
 	}
-	if c.r.ContentLength > most {
-		c.w.Header()["Connection"] = []string{"close"} // rather than read what is refused
-		return errTooLarge.errorf("the body has %d bytes; at most %d are allowed: %s", c.r.ContentLength, most, advice)
+	if c.r.ContentLength > limit {
+		c.w.Header()["Connection"] = []string{"close"} // instead of draining the body
+		return errTooLarge.errorf("the request body is %d bytes, over the limit of %d; %s", c.r.ContentLength, limit, hint)
 	}
 	if c.r.Header["Content-Encoding"] != nil {
-		return errUnsupportedMediaType.errorf("Content-Encoding is not supported; send the body as it is")
+		return errUnsupportedMediaType.errorf("Content-Encoding is not supported; send the body uncompressed")
 	}
 
-	b, err := io.ReadAll(http.MaxBytesReader(c.w.ResponseWriter, c.r.Body, most))
-	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
-		return errTooLarge.errorf("the body has more than %d bytes: %s", most, advice)
+	b, err := io.ReadAll(http.MaxBytesReader(c.w.ResponseWriter, c.r.Body, limit))
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return errTooLarge.errorf("the request body exceeds the limit of %d bytes; %s", limit, hint)
 	}
 	if err != nil {
-		return errBadRequest.errorf("the body did not arrive whole within %v: %v", bodyTimeout, err)
+		return errBadRequest.errorf("the request body was not fully received within %v: %v", bodyTimeout, err)
 	}
 	c.rawBody = b
-	return c.reauthorize() // the body may have taken its time
+	return c.reauthorize() // the API key may have been revoked during a slow upload
 }
 
-// hasBody reports whether there is a body, where it may be missing. Some clients send null instead.
+// hasBody reports whether an optional body is present. Some clients send null for an absent one.
 func (c *request) hasBody() bool {
-	sent := bytes.TrimSpace(c.rawBody)
-	return len(sent) > 0 && string(sent) != "null"
+	body := bytes.TrimSpace(c.rawBody)
+	return len(body) > 0 && string(body) != "null"
 }
 
-// decodeBody decodes the JSON of the body. The error names the place and shows a correct body.
-func (c *request) decodeBody(to any) error {
-	mistake := decodeStrict(c.rawBody, to)
-	if mistake == "" {
+// decodeBody decodes the JSON body into v. The error locates the problem and shows a valid body.
+func (c *request) decodeBody(v any) error {
+	reason := decodeStrict(c.rawBody, v)
+	if reason == "" {
 		return nil
 	}
 	hint := ""
 	switch c.route.pattern {
 	case "/api/v1/config/{ns}/{key...}":
-		hint = ", or the value itself with ?raw"
+		hint = ", or the bare value with ?raw"
 	case "/api/v1/config/{ns}":
-		hint = ", or lines NAME=VALUE with ?raw"
+		hint = ", or NAME=VALUE lines with ?raw"
 	}
-	return errBadRequest.quotef("the body is not valid: %s; send, for example, %s%s", mistake, c.route.example, hint)
+	return errBadRequest.quotef("invalid request body: %s; send JSON such as %s%s", reason, c.route.example, hint)
 }
 
-// A statusRecorder remembers the status that went out.
+// A statusRecorder is a ResponseWriter that records the status it has sent.
 type statusRecorder struct {
 	http.ResponseWriter
 	status int
@@ -712,25 +717,26 @@ func (w *statusRecorder) Write(b []byte) (int, error) {
 	return w.ResponseWriter.Write(b)
 }
 
-// Unwrap serves http.ResponseController.
+// Unwrap supports http.ResponseController.
 func (w *statusRecorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// finish ends a request. It is the only place where an error becomes an answer.
+// finish logs and counts a request. It is the only place that turns an error into a response.
 func (c *request) finish(err error) {
 	if err == errNotModified {
 		err = c.sendNoContent(http.StatusNotModified)
 	}
-	readerIsGone := !c.isWrite() && c.r.Context().Err() != nil
-	if readerIsGone && err != nil && asProblem(err).kind.status == http.StatusServiceUnavailable {
-		// The client went away while it waited. That is no failure of this node.
-		err = &problem{kind: errClientClosed, detail: "the client went away", cause: err}
+	readCanceled := !c.isWrite() && c.r.Context().Err() != nil
+	if readCanceled && err != nil && asProblem(err).kind.status == http.StatusServiceUnavailable {
+		// The client gave up waiting, which must not count as a failure of this node.
+		err = &problem{kind: errClientClosed, detail: "the client disconnected", cause: err}
 	}
 	c.observe(err)
 	if err == nil {
 		return
 	}
 	if c.w.status != 0 {
-		panic(http.ErrAbortHandler) // half an answer is out: cut the connection, so that nobody takes it for a whole one
+		// Part of the response has been sent. Abort, so that the client sees it is incomplete.
+		panic(http.ErrAbortHandler)
 	}
 	if isConsul(c.r) {
 		c.sendConsulError(asProblem(err))
@@ -743,10 +749,10 @@ func (c *request) finish(err error) {
 	c.sendProblem(asProblem(err))
 }
 
-// errNotModified ends a read whose client has what is there. It becomes a 304.
+// errNotModified ends a conditional read with a 304.
 var errNotModified = errors.New("not modified")
 
-// sendProblem answers a problem.
+// sendProblem responds with a problem document.
 func (c *request) sendProblem(p *problem) {
 	doc := problemDocument{
 		Type:           "https://confman/errors/" + p.kind.slug,
@@ -763,7 +769,7 @@ func (c *request) sendProblem(p *problem) {
 	if c.isWrite() {
 		doc.Outcome = cmp.Or(p.kind.outcome, "not-applied")
 	}
-	b, _ := json.Marshal(doc, replaceInvalidUTF8) // strings and numbers
+	b, _ := json.Marshal(doc, replaceInvalidUTF8) // cannot fail
 
 	h := c.w.Header()
 	h.Del("ETag")
@@ -771,25 +777,18 @@ func (c *request) sendProblem(p *problem) {
 	if p.kind == errUnauthorized {
 		h["Www-Authenticate"] = []string{`Bearer realm="confman"`}
 	}
-	if again := c.retryAfter(p.kind.status); again > 0 && h["Retry-After"] == nil {
-		h["Retry-After"] = []string{strconv.Itoa(again)}
+	if h["Retry-After"] == nil {
+		switch p.kind.status {
+		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
+			h.Set("Retry-After", "1")
+		case http.StatusGatewayTimeout: // by then the audit log shows whether the write was applied
+			h.Set("Retry-After", strconv.Itoa(int(c.s.cfg.requestTimeout()/time.Second)+1))
+		}
 	}
 	c.send(p.kind.status, "application/problem+json", append(b, '\n'))
 }
 
-// retryAfter is after how many seconds a request is worth trying again that failed with a status. 0 means that it is
-// not.
-func (c *request) retryAfter(status int) int {
-	switch status {
-	case http.StatusServiceUnavailable, http.StatusTooManyRequests:
-		return 1
-	case http.StatusGatewayTimeout: // then the trail can decide
-		return int(c.s.cfg.requestTimeout()/time.Second) + 1
-	}
-	return 0
-}
-
-// sendJSON answers with v, which is encoded unless it is JSON text already.
+// sendJSON responds with v as JSON. A []byte is taken to be encoded already.
 func (c *request) sendJSON(status int, v any) error {
 	text, ok := v.([]byte)
 	if !ok {
@@ -803,25 +802,25 @@ func (c *request) sendJSON(status int, v any) error {
 }
 
 func (c *request) sendText(s string) error {
-	c.w.Header()["X-Content-Type-Options"] = []string{"nosniff"} // a value may look like a page
+	c.w.Header()["X-Content-Type-Options"] = []string{"nosniff"} // a value may look like HTML
 	return c.send(http.StatusOK, "text/plain; charset=utf-8", []byte(s))
 }
 
-// sendNoContent answers with a status that has no body.
+// sendNoContent responds with a status and no body.
 func (c *request) sendNoContent(status int) error {
 	c.w.WriteHeader(status)
 	return nil
 }
 
-func (c *request) send(status int, media string, b []byte) error {
+func (c *request) send(status int, mediaType string, b []byte) error {
 	h := c.w.Header()
-	h["Content-Type"] = []string{media}
+	h["Content-Type"] = []string{mediaType}
 	h["Content-Length"] = []string{strconv.Itoa(len(b))}
 	c.w.WriteHeader(status)
 	return c.write(b)
 }
 
-// write sends the body of an answer.
+// write sends part or all of the response body.
 func (c *request) write(b []byte) error {
 	if _, err := c.w.Write(b); err != nil {
 		return errClientClosed.errorf("%v", err)
@@ -829,13 +828,13 @@ func (c *request) write(b []byte) error {
 	return nil
 }
 
-// setETag says which revision made the thing that is answered.
+// setETag sets the ETag to the revision that last modified the resource.
 func (c *request) setETag(rev uint64) {
 	c.w.Header()["Etag"] = []string{`"` + strconv.FormatUint(rev, 10) + `"`}
 	c.setRevision(rev)
 }
 
-// setRevision makes the answer's Confman-Revision at least rev.
+// setRevision raises the response's Confman-Revision to at least rev.
 func (c *request) setRevision(rev uint64) {
 	if c.isAPI() && (rev > c.rev || c.rev == 0) {
 		c.rev = rev
@@ -843,36 +842,36 @@ func (c *request) setRevision(rev uint64) {
 	}
 }
 
-// wantsText reports whether the client would rather have lines than JSON.
+// wantsText reports whether the client prefers plain text to JSON, and sets Vary accordingly.
 func (c *request) wantsText() bool {
 	c.w.Header().Set("Vary", "Accept")
 	return c.prefers("text/plain")
 }
 
-// prefers reports whether the client would rather have a media type than JSON. Where it likes both alike it gets JSON,
-// unless it names only the other.
-func (c *request) prefers(media string) bool {
-	quality, isNamed := c.acceptQuality(media)
-	ofJSON, namesJSON := c.acceptQuality("application/json")
-	if !isNamed || quality == 0 {
+// prefers reports whether the client prefers a media type to JSON. JSON wins a tie, unless the
+// Accept header names only the other type.
+func (c *request) prefers(mediaType string) bool {
+	quality, explicit := c.acceptQuality(mediaType)
+	jsonQuality, jsonExplicit := c.acceptQuality("application/json")
+	if !explicit || quality == 0 {
 		return false
 	}
-	return quality > ofJSON || quality == ofJSON && !namesJSON
+	return quality > jsonQuality || quality == jsonQuality && !jsonExplicit
 }
 
-// acceptQuality returns how much the client wants a media type, from 0 to 1, and whether it names the type (RFC 9110, section
-// 12.5.1).
-func (c *request) acceptQuality(media string) (quality float64, isNamed bool) {
-	kind, _, _ := strings.Cut(media, "/")
-	ranges := []string{"*/*", kind + "/*", media} // the most precise one counts
+// acceptQuality returns the quality, from 0 to 1, that the Accept header gives a media type, and
+// whether the header names it without a wildcard (RFC 9110, section 12.5.1).
+func (c *request) acceptQuality(mediaType string) (quality float64, explicit bool) {
+	kind, _, _ := strings.Cut(mediaType, "/")
+	ranges := []string{"*/*", kind + "/*", mediaType} // the most specific range wins
 	best := -1
 	for item := range strings.SplitSeq(strings.Join(c.r.Header["Accept"], ","), ",") {
 		name, params, err := mime.ParseMediaType(item)
-		precision := slices.Index(ranges, name)
-		if err != nil || precision <= best {
+		specificity := slices.Index(ranges, name)
+		if err != nil || specificity <= best {
 			continue
 		}
-		best = precision
+		best = specificity
 		quality = 1
 		if q, err := strconv.ParseFloat(params["q"], 64); err == nil {
 			quality = q

@@ -1,7 +1,7 @@
-// The handlers for keys and namespaces, and the write path on the leader. With ?raw or ?map, a
-// namespace is read and written as one file: NAME=VALUE lines, a JSON object, or the output of
-// consul kv export. Every write goes through propose; one that depends on the current state goes
-// through readModifyWrite first.
+// This file holds the handlers for keys and namespaces, and the leader's write path. With ?raw or
+// ?map, a namespace is read and written as one file: NAME=VALUE lines, a JSON object, or the output
+// of "consul kv export". Every write goes through propose. One that depends on the current state
+// goes through readModifyWrite first.
 
 package main
 
@@ -9,7 +9,6 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
-	"fmt"
 	"iter"
 	"maps"
 	"math"
@@ -23,23 +22,19 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// getEntry answers one entry. Its ETag is its revision.
+// getEntry returns one entry, with its revision as the ETag.
 func (s *server) getEntry(c *request) error {
 	version, err := c.uintParam("version", 0)
 	if err != nil {
 		return err
 	}
 	if version == 0 && c.query.Has("version") {
-		return errBadRequest.errorf("version counts from 1")
-	}
-	asked, err := s.beginRead(c)
-	if err != nil {
-		return err
+		return errBadRequest.errorf("version must be at least 1")
 	}
 
 	var body []byte
-	err = s.viewFresh(c, asked.freshness, func(v *view) (err error) {
-		body, err = c.readEntry(v, asked.cond, version, asked.rev)
+	err = s.readState(c, func(v *view, cond condition, rev uint64) (err error) {
+		body, err = c.readEntry(v, cond, version, rev)
 		return err
 	})
 	if err != nil {
@@ -59,8 +54,8 @@ func (s *server) getEntry(c *request) error {
 	return c.sendText(e.Value)
 }
 
-// readEntry finds the entry of a read as it was after revision rev, decides the read's condition and sets the ETag. It
-// returns the entry as it is sent. version is 0 for the newest.
+// readEntry returns the requested entry as of revision rev, in its wire format. It also sets the
+// ETag and evaluates cond. A version of 0 selects the latest.
 func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byte, error) {
 	r, err := v.recordAt(c.ns, c.key, rev)
 	if err != nil {
@@ -71,16 +66,16 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 	}
 
 	body := slices.Clone(r.json)
-	made := r.rev
+	modified := r.rev
 	if version != 0 && version != r.version {
 		e, err := v.entryVersion(r, version)
 		if err != nil {
 			return nil, err
 		}
 		body = marshalInTx(e)
-		made = e.Revision
+		modified = e.Revision
 	}
-	c.setETag(made)
+	c.setETag(modified)
 	if !cond.isSet() {
 		return body, nil
 	}
@@ -88,7 +83,7 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 	return body, cond.checkRead(decodeStored[currentState](r.key, body))
 }
 
-// entryNotFound says that the entry of a read is not there, or was not after revision rev.
+// entryNotFound returns the 404 for an entry that does not exist as of revision rev.
 func (c *request) entryNotFound(v *view, rev uint64) error {
 	if c.ref.when == "" {
 		return v.namespace(c.ns).notFoundError(c.ns, c.key)
@@ -96,7 +91,7 @@ func (c *request) entryNotFound(v *view, rev uint64) error {
 	if err := v.checkNamespaceExisted(c.ns); err != nil {
 		return err
 	}
-	return errNotFound.errorf("there was no key %s in namespace %s at revision %d", c.key, c.ns, rev)
+	return errNotFound.errorf("key %s did not exist in namespace %s at revision %d", c.key, c.ns, rev)
 }
 
 // putEntry sets a key.
@@ -112,7 +107,8 @@ func (s *server) putEntry(c *request) error {
 	return s.writeKeys(c, &command{Op: "set", NS: c.ns, Changes: []change{ch}, If: cond})
 }
 
-// parseEntryBody makes a change of the body, which is a JSON document, or with ?raw the value itself.
+// parseEntryBody converts the body to a change. The body is a JSON document, or with ?raw the bare
+// value.
 func (c *request) parseEntryBody() (change, error) {
 	if c.query.Has("raw") {
 		value, typ := string(c.rawBody), "string"
@@ -130,16 +126,16 @@ func (c *request) parseEntryBody() (change, error) {
 		return change{}, err
 	}
 	if body.Value == nil {
-		return change{}, errBadRequest.errorf("the member value is missing; send, for example, %s", c.route.example)
+		return change{}, errBadRequest.errorf(`the "value" field is missing; send JSON such as %s`, c.route.example)
 	}
 	if body.Value.Kind() == 'n' {
-		return change{}, errBadRequest.errorf("value is null; DELETE removes a key")
+		return change{}, errBadRequest.errorf("value is null; use DELETE to remove a key")
 	}
 	if body.Type == nil {
 		return c.jsonChange(c.key, body.Value, "")
 	}
 	if *body.Type == "" {
-		return change{}, errInvalidValue.errorf("type is empty; leave it out for string")
+		return change{}, errInvalidValue.errorf("type is empty; omit it to store a string")
 	}
 	return c.jsonChange(c.key, body.Value, *body.Type)
 }
@@ -153,49 +149,39 @@ func (s *server) deleteEntry(c *request) error {
 	return s.writeKeys(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
 }
 
-// listEntries answers the entries of a namespace, or those under ?prefix, in byte order of their keys.
+// listEntries lists the entries of a namespace, or those under ?prefix, in byte order of their
+// keys.
 func (s *server) listEntries(c *request) error {
 	return s.listRecords(c, 'c', false, func(r *record) []byte { return r.json })
 }
 
-// listKeys answers the names of a namespace's keys, as JSON or a line each.
+// listKeys lists the key names of a namespace, as JSON or one per line.
 func (s *server) listKeys(c *request) error {
 	plain := c.wantsText()
 	return s.listRecords(c, 'k', plain, func(r *record) []byte {
 		if plain {
 			return []byte(r.name())
 		}
-		name, _ := json.Marshal(r.name()) // it is UTF-8
+		name, _ := json.Marshal(r.name()) // cannot fail: it is valid UTF-8
 		return name
 	})
 }
 
-// listRecords answers a page of a namespace's keys. item makes of each what the client gets.
-func (s *server) listRecords(c *request, kind byte, plain bool, item func(*record) []byte) error {
+// listRecords responds with one page of a namespace. format encodes each item.
+func (s *server) listRecords(c *request, kind byte, plain bool, format func(*record) []byte) error {
 	p, err := c.parsePage(kind, 1000, 10000)
 	if err != nil {
 		return err
 	}
 	p.plain = plain
-	asked, err := s.beginRead(c)
+	err = s.scanEntries(c, p.from, func(r *record) bool { return p.add(r.name(), format(r)) })
 	if err != nil {
 		return err
 	}
-	return s.sendPage(c, asked.freshness, p, func(v *view) error {
-		records, err := c.readEntries(v, asked, p.from)
-		if err != nil {
-			return err
-		}
-		for r := range records {
-			if !p.add(r.name(), item(r)) {
-				return nil
-			}
-		}
-		return nil
-	})
+	return p.send(c)
 }
 
-// patchEntries applies an RFC 7396 merge patch over a namespace's keys, whole or not at all.
+// patchEntries atomically applies a JSON merge patch (RFC 7396) to the keys of a namespace.
 func (s *server) patchEntries(c *request) error {
 	cond, err := parseCondition(c.r)
 	if err != nil {
@@ -212,40 +198,32 @@ func (s *server) patchEntries(c *request) error {
 	return s.writeKeys(c, &command{Op: "patch", NS: c.ns, Changes: changes, If: cond})
 }
 
-// renameKey gives the key ?rename the name ?to. Its value and its type stay.
+// renameKey renames the key ?rename to ?to, keeping its value and type.
 func (s *server) renameKey(c *request) error {
 	if !c.query.Has("to") {
 		return errBadRequest.errorf(renameUsage)
 	}
-	old, name := c.query.Get("rename"), c.query.Get("to")
-	if err := checkKey(name); err != nil {
+	from, to := c.query.Get("rename"), c.query.Get("to")
+	if err := checkKey(to); err != nil {
 		return err
 	}
-	return s.updateKeys(c, func(v *view) ([]change, responseExtras, error) {
-		e, err := v.entryToRename(c.ns, old, name)
-		if err != nil {
-			return nil, responseExtras{}, err
+	return s.updateKeys(c, func(v *view) (_ []change, extras responseExtras, _ error) {
+		if err := v.checkNamespaceExisted(c.ns); err != nil {
+			return nil, extras, err
 		}
-		return []change{{Key: old}, {Key: name, Value: &e.Value, Type: e.Type}}, responseExtras{}, nil
+		e := v.entry(c.ns, from)
+		if e == nil {
+			return nil, extras, errNotFound.quotef(frozenNoKey+" in namespace %s", truncate(from, 100), c.ns)
+		}
+		if v.entry(c.ns, to) != nil {
+			return nil, extras, errConflict.quotef("key %s already exists; choose another name or delete it first",
+				truncate(to, 100))
+		}
+		return []change{{Key: from}, {Key: to, Value: &e.Value, Type: e.Type}}, extras, nil
 	})
 }
 
-// entryToRename returns the entry that gets another name, or why it cannot.
-func (v *view) entryToRename(ns, old, name string) (*entry, error) {
-	if err := v.checkNamespaceExisted(ns); err != nil {
-		return nil, err
-	}
-	e := v.entry(ns, old)
-	if e == nil {
-		return nil, errNotFound.quotef(frozenNoKey+" in namespace %s", truncate(old, 100), ns)
-	}
-	if v.entry(ns, name) != nil {
-		return nil, errConflict.quotef("there is a key %s already; take another name, or delete it first", truncate(name, 100))
-	}
-	return e, nil
-}
-
-// parsePatch makes changes of a JSON object of keys and their values.
+// parsePatch converts a JSON object of keys and values to changes.
 func (c *request) parsePatch(object map[string]jsontext.Value) ([]change, error) {
 	changes := make([]change, 0, len(object))
 	for key, v := range object {
@@ -261,19 +239,18 @@ func (c *request) parsePatch(object map[string]jsontext.Value) ([]change, error)
 	return changes, nil
 }
 
-// jsonChange makes a change of a JSON value. Null deletes the key. Any other value has the type of its kind, unless typ
-// names another.
+// jsonChange converts a JSON value to a change. Null deletes the key. If typ is empty, the type is
+// inferred from the value.
 func (c *request) jsonChange(key string, v jsontext.Value, typ string) (change, error) {
-	ch := change{Key: key}
 	if v.Kind() == 'n' {
-		return ch, nil
+		return change{Key: key}, nil
 	}
 	value := jsonValueText(v)
-	ch.Value, ch.Type = &value, cmp.Or(typ, inferType(v.Kind()))
-	return ch, c.checkValue(value, ch.Type)
+	typ = cmp.Or(typ, inferType(v.Kind()))
+	return change{key, &value, typ}, c.checkValue(value, typ)
 }
 
-// inferType is the type of a JSON value that names none.
+// inferType returns the default type for a kind of JSON value.
 func inferType(kind jsontext.Kind) string {
 	switch kind {
 	case '"':
@@ -286,33 +263,34 @@ func inferType(kind jsontext.Kind) string {
 	return "number"
 }
 
-// checkValue returns why a value cannot be stored with a type. Sizes are checked here, where the value comes in,
-// and not where it is applied: nodes with different limits must come to the same state.
+// checkValue validates a value against its type and the size limit. The limit is enforced here and
+// not in the FSM, because nodes with different limits must reach the same state.
 func (c *request) checkValue(value, typ string) error {
-	if most := c.s.cfg.Limits.MaxValueBytes; len(value) > most {
-		return errTooLarge.errorf("the value has %d bytes; at most %d are allowed: raise Limits.MaxValueBytes, or keep the data elsewhere and its address here", len(value), most)
+	if limit := c.s.cfg.Limits.MaxValueBytes; len(value) > limit {
+		return errTooLarge.errorf("the value is %d bytes, over the limit of %d; "+
+			"raise Limits.MaxValueBytes, or store the data elsewhere and its URL here", len(value), limit)
 	}
 	if !typeNamePattern.MatchString(typ) {
-		return errInvalidValue.quotef("the type %q is not a name of the form [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
+		return errInvalidValue.quotef("invalid type %q; it must match [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
 	}
 	if !utf8.ValidString(value) {
-		return errInvalidValue.errorf("the value is not UTF-8; encode binary data, for example as base64")
+		return errInvalidValue.errorf("the value is not valid UTF-8; encode binary data as base64")
 	}
 	text := jsontext.Value(value)
 	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
 	switch {
 	case typ == "number" && !isNumber:
-		return errInvalidValue.errorf("the value is not a JSON number, as type number asks")
+		return errInvalidValue.errorf("a value of type number must be a JSON number")
 	case typ == "bool" && value != "true" && value != "false":
-		return errInvalidValue.errorf("the value is neither true nor false, as type bool asks")
+		return errInvalidValue.errorf("a value of type bool must be true or false")
 	case typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
-		return errInvalidValue.errorf("the value is not one JSON text, as type json asks")
+		return errInvalidValue.errorf("a value of type json must be a single valid JSON value")
 	}
 	return nil
 }
 
-// listNamespaces answers the namespaces in byte order of their names. A limited key sees only its own, and a page does
-// not even end at another.
+// listNamespaces lists the namespaces that the caller can read, in byte order. Not even the cursor
+// reveals the name of any other.
 func (s *server) listNamespaces(c *request) error {
 	return s.sendList(c, 'n', 1000, 10000, func(v *view, p *page) {
 		for n := range v.namespaces(c.query.Get("prefix"), p.from) {
@@ -323,32 +301,20 @@ func (s *server) listNamespaces(c *request) error {
 	})
 }
 
-// getNamespace answers one namespace. Its ETag is its revision.
+// getNamespace returns a namespace's metadata, with its revision as the ETag.
 func (s *server) getNamespace(c *request) error {
-	cond, err := parseCondition(c.r)
-	if err != nil {
+	var n *namespace
+	err := s.readState(c, func(v *view, cond condition, rev uint64) (err error) {
+		n, err = c.readNamespace(v, cond, rev)
 		return err
-	}
-	age, err := s.awaitFreshness(c)
-	if err != nil {
-		return err
-	}
-	var body []byte
-	err = s.viewFresh(c, age, func(v *view) error {
-		n, err := c.readNamespace(v, cond, latestRevision)
-		if err != nil {
-			return err
-		}
-		body = n.apiJSON()
-		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return c.sendJSON(http.StatusOK, body)
+	return c.sendJSON(http.StatusOK, n.apiJSON())
 }
 
-// putNamespace replaces a namespace's metadata. It makes the namespace if need be.
+// putNamespace replaces a namespace's metadata, creating the namespace if necessary.
 func (s *server) putNamespace(c *request) error {
 	cond, err := parseCondition(c.r)
 	if err != nil {
@@ -366,7 +332,7 @@ func (s *server) putNamespace(c *request) error {
 		meta.Owner = *body.Owner
 	}
 	if size := len(meta.Description) + len(meta.Owner); size > maxMetaBytes {
-		return errTooLarge.errorf("description and owner have %d bytes; at most %d are allowed", size, maxMetaBytes)
+		return errTooLarge.errorf("description and owner total %d bytes, over the limit of %d", size, maxMetaBytes)
 	}
 	res, err := s.propose(c, &command{Op: "describe", NS: c.ns, Meta: meta, If: cond})
 	if err != nil {
@@ -376,7 +342,7 @@ func (s *server) putNamespace(c *request) error {
 	return c.sendJSON(res.putStatus(), res.body)
 }
 
-// deleteNamespace removes a namespace that holds no keys.
+// deleteNamespace deletes an empty namespace.
 func (s *server) deleteNamespace(c *request) error {
 	cond, err := parseCondition(c.r)
 	if err != nil {
@@ -388,9 +354,9 @@ func (s *server) deleteNamespace(c *request) error {
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// getEnvFile answers a namespace as lines NAME=VALUE.
+// getEnvFile returns a namespace as NAME=VALUE lines.
 func (s *server) getEnvFile(c *request) error {
-	names, values := newEnvNameIndex(), map[string]string{} // both are about keys
+	names, values := newEnvNameIndex(), map[string]string{} // values is indexed by key
 	err := s.eachEntry(c, func(e *entry) {
 		names.add(e.Key)
 		values[e.Key] = e.Value
@@ -409,25 +375,25 @@ func (s *server) getEnvFile(c *request) error {
 		}
 	}
 
-	shown := map[string]string{}
+	vars := map[string]string{}
 	for name, key := range names.keys {
-		shown[name] = values[key]
+		vars[name] = values[key]
 	}
-	text, err := formatEnvFile(shown, c.query.Has("plain"))
+	text, err := formatEnvFile(vars, c.query.Has("plain"))
 	if err != nil {
 		return err
 	}
 	return c.sendText(text)
 }
 
-// getMap answers a namespace as one JSON object, which PATCH takes back.
+// getMap returns a namespace as one JSON object, in the form that PATCH accepts.
 func (s *server) getMap(c *request) error {
 	object := []byte("{")
 	err := s.eachEntry(c, func(e *entry) {
 		if len(object) > 1 {
 			object = append(object, ',')
 		}
-		name, _ := json.Marshal(e.Key) // it is UTF-8
+		name, _ := json.Marshal(e.Key) // cannot fail: it is valid UTF-8
 		object = append(append(append(object, name...), ':'), jsonValue(e)...)
 	})
 	if err != nil {
@@ -436,115 +402,111 @@ func (s *server) getMap(c *request) error {
 	return c.sendJSON(200, append(object, '}'))
 }
 
-// eachEntry calls f with the entries that a read of a whole namespace asks for.
+// eachEntry calls f for every entry of the requested namespace, up to maxEnvFileSize in total.
 func (s *server) eachEntry(c *request, f func(*entry)) error {
-	asked, err := s.beginRead(c)
-	if err != nil {
-		return err
-	}
-	return s.viewFresh(c, asked.freshness, func(v *view) error {
-		records, err := c.readEntries(v, asked, "")
-		if err != nil {
-			return err
-		}
-		size := 0
-		for r := range records {
-			e := r.entry()
-			size += len(e.Key) + len(e.Value)
-			if size > maxEnvFileSize {
-				return errTooLarge.errorf("the namespace has more than %d bytes; leave %s out to read it in pages", maxEnvFileSize, c.route.selector)
-			}
-			f(e)
-		}
-		return nil
+	size := 0
+	err := s.scanEntries(c, "", func(r *record) bool {
+		e := r.entry()
+		f(e)
+		size += len(e.Key) + len(e.Value)
+		return size <= maxEnvFileSize
 	})
+	if err == nil && size > maxEnvFileSize {
+		return errTooLarge.errorf("the namespace exceeds %d bytes; omit %s to read it in pages",
+			maxEnvFileSize, c.route.selector)
+	}
+	return err
 }
 
-// jsonValue returns the value of an entry as a member of a JSON object: as JSON if PATCH makes the same value and type of it, else as a string.
+// jsonValue encodes an entry's value for getMap: verbatim if PATCH would restore the same value and
+// type from it, and as a string otherwise.
 func jsonValue(e *entry) jsontext.Value {
 	text := jsontext.Value(e.Value)
-	isSame := e.Type != "string" && e.Type == inferType(text.Kind()) && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
-	if isSame {
-		// In the object it is one level deeper.
-		if findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
-			return text
-		}
+	typeMatches := e.Type != "string" && e.Type == inferType(text.Kind())
+	roundTrips := typeMatches && text.IsValid() && strings.TrimSpace(e.Value) == e.Value
+	// The enclosing object adds one level of nesting.
+	if roundTrips && findToken([]byte("["+e.Value+"]"), tooDeep) == "" {
+		return text
 	}
-	quoted, _ := json.Marshal(e.Value) // it is UTF-8
+	quoted, _ := json.Marshal(e.Value) // cannot fail: it is valid UTF-8
 	return quoted
 }
 
-// putFile changes the keys that the body names. PUT also deletes the others. Of lines NAME=VALUE these are the keys that the namespace has as text.
+// putFile sets the keys in an uploaded file. PUT also deletes all other keys; for NAME=VALUE lines,
+// only those that getEnvFile would return.
 func (s *server) putFile(c *request) error {
-	deletes := c.r.Method == http.MethodPut
 	f, err := parseImportFile(c.ns, c.rawBody)
 	if err != nil {
 		return err
 	}
-	ofObject, err := c.parsePatch(f.object)
+	patch, err := c.parsePatch(f.object)
 	if err != nil {
 		return err
 	}
+	isEnvFile := f.settings != nil && !f.isConsulExport
 
-	return s.updateKeys(c, func(v *view) (changes []change, also responseExtras, err error) {
-		there, names := map[string]bool{}, newEnvNameIndex()
+	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
+		existing, names := map[string]bool{}, newEnvNameIndex()
 		for r := range v.entries(c.ns, "", "") {
-			there[r.name()] = true
+			existing[r.name()] = true
 			names.add(r.name())
 		}
 
-		hasNames := f.settings != nil && !f.isConsulExport
-		changes = ofObject
+		changes = patch
 		if f.settings != nil {
-			changes, err = c.settingChanges(v, f, there, names)
+			changes, err = c.settingChanges(v, f, existing, names)
 			if err != nil {
-				return nil, also, err
+				return nil, extras, err
 			}
 		}
-		if deletes && hasNames {
-			if err := names.check(); err != nil { // what the text does not show is not deleted
-				return nil, also, err
+		if c.r.Method == http.MethodPut {
+			prunable := maps.Keys(existing)
+			if isEnvFile { // never delete a key that the file could not have listed
+				if err := names.check(); err != nil {
+					return nil, extras, err
+				}
+				prunable = maps.Values(names.keys)
 			}
-			changes = slices.Concat(changes, pruneChanges(maps.Values(names.keys), changes))
-		} else if deletes {
-			changes = slices.Concat(changes, pruneChanges(maps.Keys(there), changes))
+			changes = slices.Concat(changes, pruneChanges(prunable, changes))
 		}
-		if hasNames {
-			if err := names.checkAfter(there, changes); err != nil {
-				return nil, also, err
+		if isEnvFile {
+			if err := names.checkAfter(existing, changes); err != nil {
+				return nil, extras, err
 			}
 		}
 
-		also.Temporary = v.temporaryValues(c.ns, changes)
-		also.Notes = slices.Concat(f.notes) // a copy, and nil if empty
-		for _, t := range also.Temporary {
-			also.Notes = append(also.Notes, t.note())
+		extras.Temporary = v.temporaryValues(c.ns, changes)
+		extras.Notes = slices.Concat(f.notes) // a copy, and nil if empty
+		for _, t := range extras.Temporary {
+			extras.Notes = append(extras.Notes, t.note())
 		}
-		return changes, also, nil
+		return changes, extras, nil
 	})
 }
 
-// settingChanges makes changes of settings. A name that the namespace has as text means that key, and any other name is a key as it stands. A key
-// keeps its type if the value fits.
-func (c *request) settingChanges(v *view, f importFile, there map[string]bool, names *envNameIndex) (changes []change, err error) {
-	settingOf := map[string]setting{} // by key
+// settingChanges converts the settings in f to changes. The variable name of an existing key refers
+// to that key; any other name is used as the key verbatim.
+func (c *request) settingChanges(v *view, f importFile, existing map[string]bool, names *envNameIndex) ([]change, error) {
+	var changes []change
+	seen := map[string]setting{} // by key
 	for _, s := range f.settings {
 		key := s.name
-		shown, isShown := names.keys[s.name]
-		if isShown && !f.isConsulExport && !there[key] {
-			key = shown
-			if _, unclear := names.collisions[s.name]; unclear {
+		mapped, ok := names.keys[s.name]
+		if ok && !f.isConsulExport && !existing[key] {
+			key = mapped
+			if _, ambiguous := names.collisions[s.name]; ambiguous {
 				return nil, names.collisionError(s.name)
 			}
 		}
-		other, twice := settingOf[key]
-		if twice && other.value != s.value {
-			return nil, errBadRequest.quotef("%s and %s both mean the key %s; remove one", truncate(other.name, 100), truncate(s.name, 100), truncate(key, 100))
+		first, duplicate := seen[key]
+		if duplicate && first.value != s.value {
+			return nil, errBadRequest.quotef("%s and %s both refer to the key %s; remove one",
+				truncate(first.name, 100), truncate(s.name, 100), truncate(key, 100))
 		}
-		if twice {
+		if duplicate {
 			continue
 		}
-		settingOf[key] = s
+		seen[key] = s
 
 		typ, err := c.resolveType(v, key, s.value)
 		if err != nil {
@@ -555,7 +517,8 @@ func (c *request) settingChanges(v *view, f importFile, there map[string]bool, n
 	return changes, nil
 }
 
-// resolveType returns the type that a key gets with a value that has none: the one that it has, if the value fits.
+// resolveType returns the type for an untyped value: the key's current type if the value is valid
+// for it, and string otherwise.
 func (c *request) resolveType(v *view, key, value string) (typ string, err error) {
 	e := v.entry(c.ns, key)
 	if e != nil && (e.Value == value || c.checkValue(value, e.Type) == nil) {
@@ -564,40 +527,41 @@ func (c *request) resolveType(v *view, key, value string) (typ string, err error
 	return "string", c.checkValue(value, "string")
 }
 
-// pruneChanges deletes those of some keys that are not among changes.
+// pruneChanges returns a delete for each of keys that changes does not mention.
 func pruneChanges(keys iter.Seq[string], changes []change) (deletes []change) {
-	stay := map[string]bool{}
+	keep := map[string]bool{}
 	for _, ch := range changes {
-		stay[ch.Key] = true
+		keep[ch.Key] = true
 	}
 	for key := range keys {
-		if !stay[key] {
+		if !keep[key] {
 			deletes = append(deletes, change{Key: key})
 		}
 	}
 	return deletes
 }
 
-// temporaryValues names the changes that set a key to the value that it has, while that value is to take itself back: it still does.
+// temporaryValues returns the keys that changes would set to their current value while a revert is
+// pending for them. Such a write is a no-op, so the revert still happens.
 func (v *view) temporaryValues(ns string, changes []change) (values []temporaryValue) {
 	for _, ch := range changes {
 		r := v.record(bucketEntries, entryKey(ns, ch.Key))
 		if r == nil || ch.Value == nil {
 			continue
 		}
-		back := v.revert(r.rev)
-		if back == nil {
+		pending := v.revert(r.rev)
+		if pending == nil {
 			continue
 		}
 		e := r.entry()
 		if e.Value == *ch.Value && e.Type == ch.Type {
-			values = append(values, temporaryValue{ch.Key, back.revision, formatTime(back.due)})
+			values = append(values, temporaryValue{ch.Key, pending.revision, formatTime(pending.due)})
 		}
 	}
 	return values
 }
 
-// writeKeys makes a change of keys and answers it.
+// writeKeys proposes a set, delete or patch command and responds with the result.
 func (s *server) writeKeys(c *request, cmd *command) error {
 	res, err := s.propose(c, cmd)
 	if err != nil {
@@ -606,8 +570,8 @@ func (s *server) writeKeys(c *request, cmd *command) error {
 	return c.sendWriteResult(cmd.Op, res, responseExtras{})
 }
 
-// propose fills in who asks and what the parameters say, and proposes the command. It refuses what is too large, what the disks have no room for, what a rule
-// forbids, and a key that has been revoked meanwhile.
+// propose adds the caller and the query parameters to cmd, and proposes it. It rejects a write that
+// is too large, does not fit on the disks, violates a rule, or whose API key has been revoked.
 func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if len(cmd.Changes) > maxChanges {
 		return nil, errWriteTooLarge
@@ -624,12 +588,13 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseAPIDuration(c.query.Get("revert"))*int64(time.Second)
 	}
 
-	// Whatever else is stored is small, and counts as a delete.
+	// Other commands store little, so they need only as much free space as a delete.
 	grows := cmd.Op == "describe" || slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil })
 	if !s.node.members.quorumHasSpace(grows) {
-		return nil, errNoSpace.errorf("the disks of the leader or of too many other nodes are nearly full: free some space or enlarge the volumes. Deletes need less")
+		return nil, errNoSpace.errorf("disk nearly full on the leader or on too many followers; " +
+			"free some space or enlarge the volumes (deletes may still succeed)")
 	}
-	if err := c.reauthorize(); err != nil { // the request may have waited
+	if err := c.reauthorize(); err != nil { // the API key may have been revoked in the meantime
 		return nil, err
 	}
 	if c.query.Has("dry-run") {
@@ -648,10 +613,10 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	return res, err
 }
 
-// dryRun answers what a command would change. A question is no write: it costs no log entry, and is as new as a read with ?consistent, also if another node
-// has just begun to lead.
+// dryRun returns what cmd would change, without appending to the Raft log. The result is
+// linearizable, even if another node has just become the leader.
 func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
-	if time.Now().After(c.deadline()) { // readModifyWrite asks again while others write
+	if time.Now().After(c.deadline()) { // ends the retry loop in readModifyWrite
 		return nil, errRequestExpired
 	}
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
@@ -674,29 +639,33 @@ func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	return res, nil
 }
 
-// updateKeys changes a namespace in a way that depends on what is there, and answers what has changed. changes says how, and what else the answer says.
-func (s *server) updateKeys(c *request, changes func(*view) ([]change, responseExtras, error)) error {
-	var also responseExtras
-	res, err := s.readModifyWrite(c, func(v *view) (todo []change, err error) {
-		todo, also, err = changes(v)
-		return todo, err
+// updateKeys runs a readModifyWrite and responds with the result. plan returns the changes and any
+// additional response fields.
+func (s *server) updateKeys(c *request, plan func(*view) ([]change, responseExtras, error)) error {
+	var extras responseExtras
+	res, err := s.readModifyWrite(c, func(v *view) (changes []change, err error) {
+		changes, extras, err = plan(v)
+		return changes, err
 	})
 	if err != nil {
 		return err
 	}
-	return c.sendWriteResult("patch", res, also)
+	return c.sendWriteResult("patch", res, extras)
 }
 
-// readModifyWrite changes a namespace in a way that depends on what is there: changes says how. The client's condition
-// is decided here, on the state that changes sees. The command asks only that the namespace is still as it was. If it
-// is not, this begins again, until the request's time is over. So nobody else's change is lost, and a copy of another
-// namespace is what that was at one moment. But others who write the namespace without a pause may win each time.
-func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, error)) (*result, error) {
+// readModifyWrite applies the changes that plan derives from the current state, using optimistic
+// concurrency control. The client's condition is evaluated in the view that plan sees. The command
+// only requires that the namespace has not changed since, and is retried until the deadline if it
+// has.
+//
+// No concurrent write is lost, and a copy of another namespace is a consistent snapshot. However,
+// continuous writes to the namespace can starve the request.
+func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error)) (*result, error) {
 	cond, err := parseCondition(c.r)
 	if err != nil {
 		return nil, err
 	}
-	// A client must not be refused for what has changed since, so this waits for the newest state.
+	// Catch up first, so that a request is never rejected because of stale state.
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
@@ -707,7 +676,7 @@ func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, erro
 			if err != nil {
 				return err
 			}
-			cmd.Changes, err = changes(v)
+			cmd.Changes, err = plan(v)
 			return err
 		})
 		if err != nil {
@@ -721,7 +690,8 @@ func (s *server) readModifyWrite(c *request, changes func(*view) ([]change, erro
 	}
 }
 
-// pinNamespace checks the client's condition against the view, and returns a new one: that the namespace has not changed since.
+// pinNamespace checks cond against the view, and returns a condition that holds only while the
+// namespace is unchanged.
 func (v *view) pinNamespace(ns string, cond condition) (condition, error) {
 	n := v.namespace(ns)
 	err := cond.check(v.currentNamespace(n))
@@ -731,27 +701,28 @@ func (v *view) pinNamespace(ns string, cond condition) (condition, error) {
 	return condition{Match: &etagList{Revisions: []uint64{n.Revision}}}, err
 }
 
-// sendWriteResult answers what a set, delete or patch has changed, or with ?dry-run what it would change.
-func (c *request) sendWriteResult(op string, res *result, also responseExtras) error {
+// sendWriteResult responds with what a set, delete or patch changed, or with ?dry-run would change.
+func (c *request) sendWriteResult(op string, res *result, extras responseExtras) error {
 	if res.etag != 0 && op != "delete" {
 		c.setETag(res.etag)
 	}
-	also.Notes = append(also.Notes, res.notes...)
+	extras.Notes = append(extras.Notes, res.notes...)
 	if res.dryRun {
-		return c.sendDiff(res.diff, also)
+		return c.sendDiff(res.diff, extras)
 	}
 	if res.revertsAt != 0 {
 		c.w.Header()["Confman-Reverts-At"] = []string{formatTime(res.revertsAt)}
 	}
 
 	if res.declassified != nil {
-		also.Notes = append(also.Notes, fmt.Sprintf("%s was sealed, and everybody can read it now; with ?seal a value stays a secret", truncate(strings.Join(res.declassified, ", "), 500)))
+		extras.Notes = append(extras.Notes, truncate(strings.Join(res.declassified, ", "), 500)+
+			" is no longer encrypted, so any reader can see it; use ?seal to keep a value secret")
 	}
 	switch op {
 	case "set":
 		body := res.body
-		if also.Notes != nil {
-			notes, _ := json.Marshal(also.Notes, replaceInvalidUTF8) // cannot fail
+		if extras.Notes != nil {
+			notes, _ := json.Marshal(extras.Notes, replaceInvalidUTF8) // cannot fail
 			body = slices.Concat(bytes.TrimSuffix(body, []byte("}")), []byte(`,"notes":`), notes, []byte("}"))
 		}
 		return c.sendJSON(res.putStatus(), body)
@@ -762,13 +733,13 @@ func (c *request) sendWriteResult(op string, res *result, also responseExtras) e
 		Revision uint64 `json:"revision"`
 		Changed  int    `json:"changed"`
 		responseExtras
-	}{res.rev, res.changed, also})
+	}{res.rev, res.changed, extras})
 }
 
-// sendDiff answers what a change would do, as one page.
-func (c *request) sendDiff(would []difference, also responseExtras) error {
-	p := &page{limit: maxChanges, maxBytes: math.MaxInt, plain: c.wantsText(), extras: also}
-	for _, d := range would {
+// sendDiff responds with the result of a dry run, as a single page.
+func (c *request) sendDiff(diff []difference, extras responseExtras) error {
+	p := &page{limit: maxChanges, maxBytes: math.MaxInt, plain: c.wantsText(), extras: extras}
+	for _, d := range diff {
 		if _, err := d.addTo(p); err != nil {
 			return err
 		}
@@ -776,7 +747,7 @@ func (c *request) sendDiff(would []difference, also responseExtras) error {
 	return p.send(c)
 }
 
-// addTo puts the difference into a list. It returns false if the page is full.
+// addTo adds d to a page. It returns false if the page is full.
 func (d difference) addTo(p *page) (bool, error) {
 	if p.plain {
 		return p.add(d.Key, []byte(strings.TrimSuffix(d.text(), "\n"))), nil
@@ -788,7 +759,7 @@ func (d difference) addTo(p *page) (bool, error) {
 	return p.add(d.Key, item), nil
 }
 
-// putStatus is 201 if something was made, and 200 if it was there.
+// putStatus returns 201 if the write created the resource, and 200 otherwise.
 func (r *result) putStatus() int {
 	if r.created {
 		return http.StatusCreated

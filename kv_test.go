@@ -28,7 +28,7 @@ func TestMaxChangesPerWrite(t *testing.T) {
 		}
 		return "{" + b.String()[1:] + "}"
 	}
-	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1)); a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "some keys at a time") {
+	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1)); a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "fewer keys at a time") {
 		t.Errorf("%d keys: %v, want 413", maxChanges+1, a)
 	}
 	if a := n.request(t, "GET", "/api/v1/config/many-keys?consistent", ""); a.status != http.StatusNotFound {

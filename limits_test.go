@@ -264,7 +264,7 @@ func TestTooMuch(t *testing.T) {
 		{"PUT", "much-2?from=much", ""},
 		{"PUT", "much?raw", "A=1"},
 	} {
-		if a := n.request(t, q.method, "/api/v1/config/"+q.path, q.body); a.status != 413 || !strings.Contains(string(a.body), "some keys at a time") {
+		if a := n.request(t, q.method, "/api/v1/config/"+q.path, q.body); a.status != 413 || !strings.Contains(string(a.body), "fewer keys at a time") {
 			t.Errorf("%s %s: %v", q.method, q.path, a)
 		}
 	}

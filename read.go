@@ -1,16 +1,16 @@
-// Read consistency, pagination and search. A read is at most MaxStaleness old by default, of any
-// age with ?stale, and linearizable with ?consistent. A reference to the past, such as web@-10m, is
-// resolved to a revision here.
+// This file implements read consistency, pagination and search. A read is at most MaxStaleness old
+// by default, of any age with ?stale, and linearizable with ?consistent. A reference to the past,
+// such as web@-10m, is resolved to a revision here.
 
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"iter"
 	"net/http"
 	"strconv"
 	"strings"
@@ -19,177 +19,174 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// A readLevel says how old the answer to a read may be.
+// A readLevel is the consistency that a read requires.
 type readLevel int
 
 const (
-	boundedRead    readLevel = iota // at most MaxStaleness, when the answer goes out
-	staleRead                       // of any age
-	consistentRead                  // not older than the request
+	boundedRead    readLevel = iota // at most MaxStaleness old when the response is sent
+	staleRead                       // any age
+	consistentRead                  // linearizable: no older than the request
 )
 
-// A freshness says how old the state can be from which a request is answered.
+// A freshness describes how old the state behind a response may be.
 type freshness struct {
 	level readLevel
-	asOf  *time.Time // the state has all that was acknowledged before; nil if that is unknown
+	asOf  *time.Time // the state includes every write acknowledged before this; nil if unknown
 }
 
-// stalenessMs is an upper bound on the age now, in milliseconds; -1 if there is none.
-func (a freshness) stalenessMs() int64 {
-	if a.level == consistentRead {
+// stalenessMs returns an upper bound on the state's current age in milliseconds, or -1 if unknown.
+func (f freshness) stalenessMs() int64 {
+	if f.level == consistentRead {
 		return 0
 	}
-	return stalenessMs(a.asOf)
+	return stalenessMs(f.asOf)
 }
 
-// A readOptions is what a request asks of the state.
-type readOptions struct {
-	cond      condition
-	rev       uint64 // what the path's reference means
-	freshness freshness
-}
-
-// beginRead reads what a request asks for, and waits until the state is as fresh as that needs.
-func (s *server) beginRead(c *request) (r readOptions, err error) {
-	r.cond, err = parseCondition(c.r)
+// readState waits until the state is as fresh as the request demands, and calls read with a view,
+// the request's condition, and the revision that its path refers to.
+func (s *server) readState(c *request, read func(v *view, cond condition, rev uint64) error) error {
+	cond, err := parseCondition(c.r)
 	if err != nil {
-		return r, err
+		return err
 	}
-	r.freshness, err = s.awaitFreshness(c)
+	fresh, err := s.awaitFreshness(c)
 	if err != nil {
-		return r, err
+		return err
 	}
-	r.rev, err = s.resolve(c, c.ref)
-	return r, err
+	rev, err := s.resolve(c, c.ref)
+	if err != nil {
+		return err
+	}
+	return s.viewFresh(c, fresh, func(v *view) error { return read(v, cond, rev) })
 }
 
-// awaitFreshness waits until what the store holds is as fresh as a read asks for: at most MaxStaleness old, or as
-// ?consistent, ?stale and Confman-Min-Revision say.
+// awaitFreshness waits until the state satisfies the request's ?consistent, ?stale and
+// Confman-Min-Revision. By default it fails if the state may be older than MaxStaleness.
 func (s *server) awaitFreshness(c *request) (freshness, error) {
-	form := boundedRead
+	level := boundedRead
 	if c.query.Has("stale") {
-		form = staleRead
+		level = staleRead
 	}
 	if c.query.Has("consistent") {
-		form = consistentRead
+		level = consistentRead
 	}
-	a, err := s.awaitConsistency(c, form)
+	fresh, err := s.awaitConsistency(c, level)
 	if err != nil {
-		return a, err
+		return fresh, err
 	}
-	return a, c.checkStaleness(a)
+	return fresh, c.checkStaleness(fresh)
 }
 
-// awaitConsistency is awaitFreshness for a given form, and says nothing in the answer.
-func (s *server) awaitConsistency(c *request, form readLevel) (freshness, error) {
-	need, err := c.minRevision()
+// awaitConsistency is like awaitFreshness for a given level, but neither checks nor reports the
+// staleness.
+func (s *server) awaitConsistency(c *request, level readLevel) (freshness, error) {
+	minRev, err := c.minRevision()
 	if err != nil {
 		return freshness{}, err
 	}
-	if form == consistentRead {
+	if level == consistentRead {
 		if err := s.awaitReadIndex(c, noBarrier); err != nil {
 			return freshness{}, err
 		}
 	}
-	if s.store.applied().Revision < need {
+	if s.store.applied().Revision < minRev {
 		ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.requestTimeout())
 		defer cancel()
-		if err := awaitRevision(ctx, s.store, need); err != nil {
+		if err := awaitRevision(ctx, s.store, minRev); err != nil {
 			return freshness{}, err
 		}
 	}
 
-	// Taken before a view begins: what is learned later is not of what it sees.
-	a := freshness{form, s.node.readIndex.freshAsOf.Load()}
+	// Load this before the view opens. A later value could cover writes that the view lacks.
+	fresh := freshness{level, s.node.readIndex.freshAsOf.Load()}
 	c.setRevision(s.store.applied().Revision)
-	return a, nil
+	return fresh, nil
 }
 
-// viewFresh reads the state by f for an answer, and says there how old that can be. That something is not there, or is still the same, is an answer too. If the
-// state has grown older than promised meanwhile, for example because the process was paused, there is no answer.
-func (s *server) viewFresh(c *request, a freshness, f func(*view) error) error {
-	err := s.store.view(f)
-	isFault := err != nil && err != errNotModified && asProblem(err).kind == errInternal
-	if isFault {
+// viewFresh calls read in a view and then checks the staleness again, because the process may have
+// been paused in between. The check also overrides a 304, 404 or 412, which can be just as stale.
+func (s *server) viewFresh(c *request, fresh freshness, read func(*view) error) error {
+	err := s.store.view(read)
+	if err != nil && err != errNotModified && asProblem(err).kind == errInternal {
 		return err
 	}
-	if tooOld := c.checkStaleness(a); tooOld != nil {
-		return tooOld
-	}
-	return err
+	return cmp.Or(c.checkStaleness(fresh), err)
 }
 
-// checkStaleness says in the answer how old it can be. It refuses a plain read of a state that is older than promised.
-func (c *request) checkStaleness(a freshness) error {
-	ms, most := a.stalenessMs(), int64(c.s.cfg.Cluster.MaxStaleness)
+// checkStaleness sets Confman-Staleness-Ms, and rejects a bounded read that exceeds MaxStaleness.
+func (c *request) checkStaleness(fresh freshness) error {
+	ms, limit := fresh.stalenessMs(), int64(c.s.cfg.Cluster.MaxStaleness)
 	c.w.Header()["Confman-Staleness-Ms"] = []string{strconv.FormatInt(ms, 10)}
-	isProved := 0 <= ms && ms <= most
-	if a.level != boundedRead || isProved {
-		return nil
+	if fresh.level == boundedRead && (ms < 0 || ms > limit) {
+		return errStaleRead.errorf("cannot guarantee data newer than %v; the cluster may have lost quorum. "+
+			"Use another node, or read with ?stale", time.Duration(limit)*time.Millisecond)
 	}
-	return errStaleRead.errorf("this node cannot show that it is at most %d ms behind; perhaps it reaches no leader that a majority follows. Read from another node, or with ?stale", most)
+	return nil
 }
 
-// minRevision reads Confman-Min-Revision, which is 0 if it is missing.
+// minRevision returns the Confman-Min-Revision header, or 0 if it is absent.
 func (c *request) minRevision() (uint64, error) {
-	said := c.r.Header["Confman-Min-Revision"]
-	if said == nil {
+	values := c.r.Header["Confman-Min-Revision"]
+	if values == nil {
 		return 0, nil
 	}
-	rev, err := strconv.ParseUint(said[0], 10, 64)
-	if err != nil || len(said) > 1 {
-		return 0, errBadRequest.errorf("Confman-Min-Revision must be one whole number")
+	rev, err := strconv.ParseUint(values[0], 10, 64)
+	if err != nil || len(values) > 1 {
+		return 0, errBadRequest.errorf("Confman-Min-Revision must be a single non-negative integer")
 	}
 	return rev, nil
 }
 
-// awaitReadIndex waits until this node has applied all that is confirmed now, or with settle all that is settled.
-func (s *server) awaitReadIndex(c *request, settle bool) error {
-	return catchUp(c.r.Context(), s.node, settle)
+// awaitReadIndex waits until this node has applied every write that is committed now. With barrier,
+// it also waits for writes that are still in flight on the leader.
+func (s *server) awaitReadIndex(c *request, barrier bool) error {
+	return catchUp(c.r.Context(), s.node, barrier)
 }
 
-// catchUp is awaitReadIndex for callers that have no call.
-func catchUp(ctx context.Context, n *raftNode, settle bool) error {
+// catchUp is awaitReadIndex for callers that have no request.
+func catchUp(ctx context.Context, n *raftNode, barrier bool) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.requestTimeout())
 	defer cancel()
-	rev, err := n.readIndex.leaderRevision(ctx, settle)
+	rev, err := n.readIndex.leaderRevision(ctx, barrier)
 	if err != nil {
 		return err
 	}
 	return awaitRevision(ctx, n.store, rev)
 }
 
-// awaitClientRevision waits, for at most d, until this node has applied a revision that a client has seen, perhaps at another
-// node. The error is errFutureRevision if the leader does not have it either.
+// awaitClientRevision waits up to d until this node has applied a revision that the client has
+// seen, possibly on another node. It returns errFutureRevision if the leader does not have it
+// either.
 func (s *server) awaitClientRevision(c *request, rev uint64, d time.Duration) error {
 	if s.store.applied().Revision >= rev {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.r.Context(), min(d, s.cfg.requestTimeout()))
 	defer cancel()
-	newest, err := s.node.readIndex.leaderRevision(ctx, noBarrier)
+	latest, err := s.node.readIndex.leaderRevision(ctx, noBarrier)
 	if err != nil {
 		return err
 	}
-	if rev > newest {
+	if rev > latest {
 		return errFutureRevision
 	}
 	return awaitRevision(ctx, s.store, rev)
 }
 
-// errFutureRevision says that a client has seen a revision that this cluster has not made.
-var errFutureRevision = errors.New("a revision to come")
+// errFutureRevision reports a revision that this cluster has not reached.
+var errFutureRevision = errors.New("revision does not exist yet")
 
 // awaitRevision waits until this node has applied a revision.
 func awaitRevision(ctx context.Context, st *store, rev uint64) error {
 	if st.waitForRevision(ctx, rev) {
 		return nil
 	}
-	return errBehind.errorf("this node has not applied revision %d in time; it is at %d; try again, or ask another node", rev, st.applied().Revision)
+	return errBehind.errorf("timed out waiting for revision %d (this node is at %d); retry, or use another node",
+		rev, st.applied().Revision)
 }
 
-// resolve returns the revision that a reference means. If the reference names a moment, the answer's Confman-At says
-// which revision that is.
+// resolve returns the revision that ref refers to. For a reference to the past, it also reports
+// that revision in Confman-At.
 func (s *server) resolve(c *request, ref reference) (uint64, error) {
 	if ref.when == "" {
 		return latestRevision, nil
@@ -203,7 +200,7 @@ func (s *server) resolve(c *request, ref reference) (uint64, error) {
 	return rev, nil
 }
 
-// resolveWhen returns the revision that a moment means, once this node's state has come that far.
+// resolveWhen converts a revision or time to a revision, and waits until this node has applied it.
 func (s *server) resolveWhen(c *request, when string) (uint64, error) {
 	rev, t, err := parseWhen(when, c.listStartedAt())
 	if err != nil {
@@ -215,7 +212,7 @@ func (s *server) resolveWhen(c *request, when string) (uint64, error) {
 
 	err = s.awaitClientRevision(c, rev, maxLongPoll)
 	if err == errFutureRevision {
-		return 0, errBadRequest.errorf("revision %d is still to come; the newest is %d", rev, s.store.applied().Revision)
+		return 0, errBadRequest.errorf("revision %d does not exist yet; the latest is %d", rev, s.store.applied().Revision)
 	}
 	if err != nil {
 		return 0, err
@@ -223,22 +220,23 @@ func (s *server) resolveWhen(c *request, when string) (uint64, error) {
 	return rev, s.store.view(func(v *view) error { return v.checkNotSkipped(rev) })
 }
 
-// revisionAt returns the newest revision at a time, once this node knows all changes up to then.
+// revisionAt returns the latest revision at time t, once this node has every change up to then.
 func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	now := time.Now()
-	// The leader sets the times, and its clock may be ahead of this node's.
-	newest := time.Unix(0, s.store.applied().Time)
-	if t.After(now) && t.After(newest) {
-		return 0, errBadRequest.errorf("%s is still to come; leave the moment out for the present", t.UTC().Format(time.RFC3339))
+	// Timestamps come from the leader, whose clock may be ahead of this node's.
+	lastWrite := time.Unix(0, s.store.applied().Time)
+	if t.After(now) && t.After(lastWrite) {
+		return 0, errBadRequest.errorf("%s is in the future; omit the time to read the current state",
+			t.UTC().Format(time.RFC3339))
 	}
 
-	// From then on no write of that time is on its way any more.
-	quiet := t.Add(s.cfg.requestTimeout())
+	// A write with a timestamp up to t can be in flight for at most RequestTimeout.
+	settled := t.Add(s.cfg.requestTimeout())
 	freshAsOf := s.node.readIndex.freshAsOf.Load()
-	knowsAll := freshAsOf != nil && !freshAsOf.Before(quiet)
-	if !knowsAll && !c.query.Has("stale") {
-		settle := now.Before(quiet)
-		if err := s.awaitReadIndex(c, settle); err != nil {
+	upToDate := freshAsOf != nil && !freshAsOf.Before(settled)
+	if !upToDate && !c.query.Has("stale") {
+		barrier := now.Before(settled)
+		if err := s.awaitReadIndex(c, barrier); err != nil {
 			return 0, err
 		}
 	}
@@ -253,22 +251,21 @@ func (s *server) revisionAt(c *request, t time.Time) (rev uint64, err error) {
 	return rev, err
 }
 
-// refParam reads the reference in a query parameter, which the caller must be allowed to read.
+// refParam parses the reference in a query parameter, and checks that the caller can read it.
 func (c *request) refParam(param string) (reference, error) {
 	ref, err := parseReference(c.query.Get(param))
 	if err != nil {
 		return ref, err
 	}
 	if !c.caller.can(reader, ref.ns) {
-		return ref, errForbidden.errorf("this key is limited to other namespaces than %s; use another key", ref.ns)
+		return ref, errForbidden.errorf("this API key cannot read namespace %s", ref.ns)
 	}
 	return ref, nil
 }
 
-// readNamespace finds the namespace of a read, decides the read's condition and sets the ETag: the revision of
-// the last change, with ?prefix that of the last change of a key under it.
-//
-// The ETag of a past state is its revision, for it never changes.
+// readNamespace returns the requested namespace, sets the ETag and evaluates cond. The ETag is the
+// revision of the last change in the namespace, or under ?prefix. A past state never changes, so
+// its ETag is rev.
 func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace, error) {
 	n := v.namespace(c.ns)
 	if c.ref.when != "" {
@@ -282,30 +279,37 @@ func (c *request) readNamespace(v *view, cond condition, rev uint64) (*namespace
 	if !n.exists() {
 		return nil, cond.checkMissing(errNotFound.errorf(frozenNoNamespace, c.ns))
 	}
-	changed := n.Revision
+	modified := n.Revision
 	if prefix := c.query.Get("prefix"); prefix != "" {
-		changed = v.prefixRevision(c.ns, prefix)
+		modified = v.prefixRevision(c.ns, prefix)
 	}
-	c.setETag(changed)
+	c.setETag(modified)
 	if !cond.isSet() {
 		return n, nil
 	}
-	return n, cond.checkRead(v.currentAt(changed))
+	return n, cond.checkRead(v.currentAt(modified))
 }
 
-// readEntries checks the namespace as readNamespace does, and returns the entries that the read asks
-// for, starting at the key from.
-func (c *request) readEntries(v *view, asked readOptions, from string) (iter.Seq[*record], error) {
-	if _, err := c.readNamespace(v, asked.cond, asked.rev); err != nil {
-		return nil, err
-	}
-	return v.entriesAt(c.ns, c.query.Get("prefix"), from, asked.rev)
+// scanEntries calls yield for the requested entries, starting at the key from, until it returns
+// false. It checks freshness like readState, and the namespace like readNamespace.
+func (s *server) scanEntries(c *request, from string, yield func(*record) bool) error {
+	return s.readState(c, func(v *view, cond condition, rev uint64) error {
+		if _, err := c.readNamespace(v, cond, rev); err != nil {
+			return err
+		}
+		records, err := v.entriesAt(c.ns, c.query.Get("prefix"), from, rev)
+		if err != nil {
+			return err
+		}
+		records(yield)
+		return nil
+	})
 }
 
-// checkRead decides the condition of a read. current is what is there. The error is errNotModified or a 412.
+// checkRead evaluates the condition of a read. It returns nil, errNotModified or a 412.
 func (cond *condition) checkRead(current *currentState) error {
 	if cond.Match != nil && !cond.Match.match(current) {
-		return preconditionFailed(current, fmt.Sprintf("it is at revision %d", current.Revision))
+		return preconditionFailed(current, fmt.Sprintf("the current revision is %d", current.Revision))
 	}
 	if cond.None != nil && cond.None.match(current) {
 		return errNotModified
@@ -313,7 +317,8 @@ func (cond *condition) checkRead(current *currentState) error {
 	return nil
 }
 
-// checkMissing decides the condition of a read that finds nothing. err says so, or what has failed.
+// checkMissing turns a 404 into a 412 if the read has If-Match. Other errors are returned
+// unchanged.
 func (cond *condition) checkMissing(err error) error {
 	if cond.Match != nil && errors.Is(err, errNotFound) {
 		return preconditionFailed(nil, asProblem(err).detail)
@@ -324,25 +329,25 @@ func (cond *condition) checkMissing(err error) error {
 // A page is one response of a paginated list. ?limit sets the number of items, and ?cursor where
 // the page starts.
 type page struct {
-	kind         byte // of the list, so that no cursor is used for another one
+	kind         byte // identifies the list, so that a cursor cannot be used with another
 	startedAt    time.Time
-	from         string // the name of the first item; empty for the list's first page
+	from         string // name of the first item; empty on the first page
 	limit, count int
-	maxBytes     int  // in bytes, at which it ends early
-	plain        bool // a line for each item, not JSON
+	maxBytes     int  // the page ends early at this size
+	plain        bool // one line per item instead of JSON
 	extras       responseExtras
 	buf          []byte
-	next         string // cursor of the next page; empty at the end
+	next         string // cursor of the next page; empty on the last page
 }
 
-// parsePage reads ?limit and ?cursor.
-func (c *request) parsePage(kind byte, usual, most uint64) (*page, error) {
-	limit, err := c.uintParam("limit", usual)
+// parsePage returns an empty page as described by ?limit and ?cursor.
+func (c *request) parsePage(kind byte, defaultLimit, maxLimit uint64) (*page, error) {
+	limit, err := c.uintParam("limit", defaultLimit)
 	if err != nil {
 		return nil, err
 	}
-	if limit < 1 || limit > most {
-		return nil, errBadRequest.errorf("limit must be 1 to %d", most)
+	if limit < 1 || limit > maxLimit {
+		return nil, errBadRequest.errorf("limit must be between 1 and %d", maxLimit)
 	}
 	p := &page{kind: kind, startedAt: c.start, limit: int(limit), maxBytes: maxPageBytes}
 	if v := c.query.Get("cursor"); v != "" {
@@ -358,10 +363,11 @@ func (c *request) parsePage(kind byte, usual, most uint64) (*page, error) {
 	return p, nil
 }
 
-// maxPageBytes is the usual size of a page.
+// maxPageBytes is the default size at which a page ends early.
 const maxPageBytes = 8 << 20
 
-// add appends an item. It returns false if the page is full, and the next one then begins with this item.
+// add appends an item. If the page is full it returns false, and the next page starts with that
+// item.
 func (p *page) add(name string, item []byte) bool {
 	if p.count == p.limit || len(p.buf) >= p.maxBytes {
 		p.endBefore(name)
@@ -378,12 +384,12 @@ func (p *page) add(name string, item []byte) bool {
 	return true
 }
 
-// endBefore ends the page. The next one begins with the item of this name.
+// endBefore ends the page, so that the next one starts with the named item.
 func (p *page) endBefore(name string) { p.next = cursor{p.kind, p.startedAt, name}.String() }
 
-// sendPage answers with a page that fill adds items to.
-func (s *server) sendPage(c *request, a freshness, p *page, fill func(*view) error) error {
-	if err := s.viewFresh(c, a, fill); err != nil {
+// sendPage responds with p after fill has added the items.
+func (s *server) sendPage(c *request, fresh freshness, p *page, fill func(*view) error) error {
+	if err := s.viewFresh(c, fresh, fill); err != nil {
 		return err
 	}
 	return p.send(c)
@@ -396,23 +402,24 @@ func (s *server) sendList(c *request, kind byte, defaultLimit, maxLimit uint64, 
 	if err != nil {
 		return err
 	}
-	age, err := s.awaitFreshness(c)
+	fresh, err := s.awaitFreshness(c)
 	if err != nil {
 		return err
 	}
-	return s.sendPage(c, age, p, func(v *view) error {
+	return s.sendPage(c, fresh, p, func(v *view) error {
 		fill(v, p)
 		return nil
 	})
 }
 
-// send answers with the page.
+// send writes the page as the response.
 func (p *page) send(c *request) error {
 	if p.plain {
 		if p.next != "" {
 			q := c.r.URL.Query()
 			q.Set("cursor", p.next)
-			c.w.Header().Set("Link", "<?"+q.Encode()+`>; rel="next"`) // of the same path, which a proxy may have changed
+			// The link is relative because a proxy may have rewritten the path.
+			c.w.Header().Set("Link", "<?"+q.Encode()+`>; rel="next"`)
 		}
 		return c.sendText(string(p.buf))
 	}
@@ -426,60 +433,62 @@ func (p *page) send(c *request) error {
 	b = append(b, p.buf...)
 	b = fmt.Appendf(b, `],"pagination":{"limit":%d,"hasMore":%t,"nextCursor":%s}`, p.limit, p.next != "", cursor)
 
-	also, err := json.Marshal(p.extras, replaceInvalidUTF8)
+	extras, err := json.Marshal(p.extras, replaceInvalidUTF8)
 	if err != nil {
 		return err
 	}
-	members := also[1:] // with the end of the object
-	if len(members) > 1 {
+	fields := extras[1:] // includes the closing brace
+	if len(fields) > 1 {
 		b = append(b, ',')
 	}
-	return c.sendJSON(http.StatusOK, append(b, members...))
+	return c.sendJSON(http.StatusOK, append(b, fields...))
 }
 
-// responseExtras are what an answer says beside what has changed.
+// responseExtras are the optional fields of a page or of the response to a write.
 type responseExtras struct {
-	Notes    []string `json:"notes,omitzero"`    // about the request
-	Left     []string `json:"left,omitzero"`     // keys that were changed since, of a change that is taken back
+	Notes    []string `json:"notes,omitzero"`    // warnings and hints for the user
+	Left     []string `json:"left,omitzero"`     // keys that an undo skipped because they changed since
 	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
-	Searched *int     `json:"searched,omitzero"` // how many entries a search has looked at
+	Searched *int     `json:"searched,omitzero"` // number of entries that a search scanned
 
 	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
 	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
 }
 
-// A cursor says where the next page of a list begins. A client has it as base64url of
+// A cursor marks where the next page of a list starts. Clients see it as the base64url encoding of
 //
 //	format[1] kind[1] time[8] name[]
 //
-// The first release wrote no format, and mostly no time. While some nodes are of that release, a cursor counts at nodes
-// of the same release only. The others answer errInvalidCursor, and never a wrong page.
+// The first release wrote no format byte, and usually no time. In a cluster that mixes it with
+// later releases, a cursor is only valid on nodes of the release that issued it. The others return
+// errInvalidCursor, never a wrong page.
 type cursor struct {
-	kind      byte      // of the list
-	startedAt time.Time // when its first page was asked for
-	name      string    // of the next page's first item
+	kind      byte      // see page.kind
+	startedAt time.Time // when the first page was requested
+	name      string    // name of the next page's first item
 }
 
 const cursorFormat, cursorHeaderLen = 1, 10
 
 func parseCursor(s string) (cursor, error) {
 	b, err := base64.RawURLEncoding.Strict().DecodeString(s)
-	hasLineEnd := strings.ContainsAny(s, "\r\n") // which base64 skips
-	if err != nil || hasLineEnd || len(b) <= cursorHeaderLen || b[0] != cursorFormat {
+	hasNewline := strings.ContainsAny(s, "\r\n") // the decoder ignores these
+	if err != nil || hasNewline || len(b) <= cursorHeaderLen || b[0] != cursorFormat {
 		return cursor{}, errInvalidCursor
 	}
 	nanos := binary.BigEndian.Uint64(b[2:])
 	return cursor{kind: b[1], startedAt: time.Unix(0, int64(nanos)), name: string(b[cursorHeaderLen:])}, nil
 }
 
-var errInvalidCursor = errBadRequest.errorf("cursor is not one that this list returned; begin without it")
+var errInvalidCursor = errBadRequest.errorf("invalid cursor for this list; request the first page without one")
 
 func (c cursor) String() string {
 	b := binary.BigEndian.AppendUint64([]byte{cursorFormat, c.kind}, uint64(c.startedAt.UnixNano()))
 	return base64.RawURLEncoding.EncodeToString(append(b, c.name...))
 }
 
-// listStartedAt is when the first page of this list was asked for. A moment such as -10m is counted from then.
+// listStartedAt returns when the first page of the list was requested. Relative times such as -10m
+// are measured from then, so that all pages agree.
 func (c *request) listStartedAt() time.Time {
 	if cur, err := parseCursor(c.query.Get("cursor")); err == nil {
 		return cur.startedAt
@@ -492,9 +501,9 @@ func (c *request) listStartedAt() time.Time {
 // of the last change.
 func (s *server) searchEntries(c *request) error {
 	return s.sendList(c, 'f', 100, 1000, func(v *view, p *page) {
-		p.maxBytes = 1 << 20 // whoever types waits for it
-		sought := search{words: strings.Fields(strings.ToLower(c.query.Get("find")))}
-		p.extras.Searched = &sought.scanned
+		p.maxBytes = 1 << 20 // small, because the web UI searches as the user types
+		query := search{words: strings.Fields(strings.ToLower(c.query.Get("find")))}
+		p.extras.Searched = &query.scanned
 
 		fromNamespace, fromKey, _ := strings.Cut(p.from, "\x00")
 		for n := range v.namespaces("", fromNamespace) {
@@ -505,7 +514,7 @@ func (s *server) searchEntries(c *request) error {
 			if n.Path == fromNamespace {
 				from = fromKey
 			}
-			v.searchNamespace(n.Path, from, &sought, p)
+			v.searchNamespace(n.Path, from, &query, p)
 			if p.next != "" {
 				break
 			}
@@ -513,26 +522,26 @@ func (s *server) searchEntries(c *request) error {
 	})
 }
 
-// A search is what searchEntries looks for, and how far it has come.
+// A search holds the query and the progress of searchEntries.
 type search struct {
-	words        []string // in small letters; an entry must have all of them
-	scanned      int      // that were looked at
-	scannedBytes int      // of those and their last events, in bytes
+	words        []string // lowercase; an entry must contain all of them
+	scanned      int      // number of entries scanned
+	scannedBytes int      // size of those entries and their last events
 }
 
-// maxSearchBytes is how many bytes of entries and of their last events are looked at for a page of a search, so that none keeps the store for long.
-// It takes about a tenth of a second.
+// maxSearchBytes limits how much one page of a search scans, so that it holds its transaction for
+// only about 100 ms.
 const maxSearchBytes = 8 << 20
 
-// searchNamespace adds the entries of a namespace to a page that a search finds, from a key on.
-func (v *view) searchNamespace(ns, from string, sought *search, p *page) {
-	// A word that only names the namespace would find all that is in it.
+// searchNamespace adds the matching entries of ns to p, starting at the key from.
+func (v *view) searchNamespace(ns, from string, query *search, p *page) {
+	// If the namespace's name alone matches the query, ignore it, or every entry would match.
 	prefix := strings.ToLower(ns) + "/"
-	if sought.matches(strings.ToLower(ns)) {
+	if query.matches(strings.ToLower(ns)) {
 		prefix = ""
 	}
 	for r := range v.entries(ns, "", from) {
-		if sought.scannedBytes >= maxSearchBytes {
+		if query.scannedBytes >= maxSearchBytes {
 			p.endBefore(string(r.key))
 			return
 		}
@@ -540,7 +549,7 @@ func (v *view) searchNamespace(ns, from string, sought *search, p *page) {
 		comment, size := v.lastComment(r)
 
 		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
-		if sought.matches(text) {
+		if query.matches(text) {
 			item := marshalInTx(struct {
 				entry
 				Comment string `json:"comment"`
@@ -549,14 +558,14 @@ func (v *view) searchNamespace(ns, from string, sought *search, p *page) {
 				return
 			}
 		}
-		sought.scanned++
-		sought.scannedBytes += len(r.json) + size
+		query.scanned++
+		query.scannedBytes += len(r.json) + size
 	}
 }
 
-// matches reports whether a text in small letters has all words.
-func (l *search) matches(text string) bool {
-	for _, word := range l.words {
+// matches reports whether lowercase text contains every word of the query.
+func (s *search) matches(text string) bool {
+	for _, word := range s.words {
 		if !strings.Contains(text, word) {
 			return false
 		}
@@ -564,8 +573,8 @@ func (l *search) matches(text string) bool {
 	return true
 }
 
-// lastComment returns the comment of the last change of an entry, or "" if the trail no longer has it. size is how many bytes were read for it: the
-// event has the old value, too.
+// lastComment returns the comment of an entry's last change, or "" if that has been trimmed from
+// the audit log. size is the size of the event, which includes the old value.
 func (v *view) lastComment(r *record) (comment string, size int) {
 	e := v.event(r.history.link(0))
 	if e == nil {

@@ -1,5 +1,5 @@
-// Value validation. In a namespace that has the key RULES_FOR, each other key is a rule for the
-// values of that key in other namespaces:
+// This file implements value validation. In a namespace that has the key RULES_FOR, every other key
+// is a rule for the values of that key in other namespaces:
 //
 //	RULES_FOR='shop-* web'   the namespaces that the rules apply to
 //	DB_POOL=1..100           a number from 1 to 100
@@ -27,14 +27,16 @@ import (
 	"time"
 )
 
-// maxViolations is how many faults a refusal names.
+// maxViolations limits how many violations an error lists.
 const maxViolations = 50
 
-// checkRules returns why a change is refused: a value breaks a rule, or is no rule where it must be one, or the caller may not change the rules.
+// checkRules rejects a write if a value violates a rule, a new rule is invalid, or the caller may
+// not change the rules.
 //
-// Commands ask first what is there, by a dry run in which all values are empty, and later send the values. Such a question is answered, with the faults as notes.
+// Clients first send a dry run with empty values to learn what exists, and send the real values
+// later. Such a dry run succeeds, and its violations are returned as notes.
 func (s *server) checkRules(c *request, cmd *command) (notes []string, err error) {
-	if cmd.NS == "" { // it changes no setting
+	if cmd.NS == "" { // not a write to a namespace
 		return nil, nil
 	}
 	sets, err := s.rules.current(s.store)
@@ -43,9 +45,9 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 	}
 	own := findRuleSet(sets, cmd.NS)
 	hasRules := own != nil // after the change
-	var names []string     // for which its rules hold, before and after
+	var targets []string   // the namespaces that its rules cover, before and after
 	if own != nil {
-		names = slices.Clone(own.targets)
+		targets = slices.Clone(own.targets)
 	}
 	for _, ch := range cmd.Changes {
 		if ch.Key != rulesKey {
@@ -53,12 +55,13 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 		}
 		hasRules = ch.Value != nil
 		if hasRules {
-			names = append(names, strings.Fields(*ch.Value)...)
+			targets = append(targets, strings.Fields(*ch.Value)...)
 		}
 	}
-	for _, name := range names {
+	for _, name := range targets {
 		if !c.caller.can(admin, name) {
-			return nil, errForbidden.quotef("%s has rules for %s, so only who may change all of these may change it; use another key", cmd.NS, truncate(name, 140))
+			return nil, errForbidden.quotef("%s has rules for %s, so changing it requires the admin role there too",
+				cmd.NS, truncate(name, 140))
 		}
 	}
 
@@ -67,45 +70,44 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 	binding := bindingRules(c.caller, cmd.NS, sets)
 	if hasRules && own == nil && len(binding) > 0 {
 		const detail = "adding %s would exempt %s from the rules in %s, which this API key may not change; " +
-			"use an API key that may"
+			"use one that may"
 		return nil, errForbidden.quotef(detail, rulesKey, cmd.NS, binding[0].ns)
 	}
 
-	var faults []string
+	var violations []string
 	if hasRules {
-		faults, err = s.findInvalidRules(c, cmd, own == nil)
+		violations, err = s.findInvalidRules(c, cmd, own == nil)
 	} else {
-		faults, err = s.findViolations(c, cmd, sets, own != nil && len(binding) > 0)
+		violations, err = s.findViolations(c, cmd, sets, own != nil && len(binding) > 0)
 	}
-	if err != nil || faults == nil {
+	if err != nil || violations == nil {
 		return nil, err
 	}
-	if more := len(faults) - maxViolations; more > 0 {
-		faults = append(faults[:maxViolations], fmt.Sprintf("and %d more", more))
+	if more := len(violations) - maxViolations; more > 0 {
+		violations = append(violations[:maxViolations], fmt.Sprintf("and %d more", more))
 	}
 	hasValues := slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
 	if c.query.Has("dry-run") && !hasValues {
-		return faults, nil
+		return violations, nil
 	}
-	return nil, errInvalidValue.quotef("%s; nothing was changed", strings.Join(faults, "\n"))
+	return nil, errInvalidValue.quotef("%s; nothing was changed", strings.Join(violations, "\n"))
 }
 
 // bindingRules returns the rule sets that cover a namespace and that the caller may not change.
-func bindingRules(who caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
-	isDenied := func(name string) bool { return !who.can(admin, name) }
+func bindingRules(c caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
+	isDenied := func(name string) bool { return !c.can(admin, name) }
 	for _, set := range sets {
-		covers := set.ns != ns && set.targets.match(ns)
-		if covers && (isDenied(set.ns) || slices.ContainsFunc(set.targets, isDenied)) {
+		if set.covers(ns) && (isDenied(set.ns) || slices.ContainsFunc(set.targets, isDenied)) {
 			binding = append(binding, set)
 		}
 	}
 	return binding
 }
 
-// findViolations says which values break rules, among those that a command changes. With all, it
-// also checks the values that the command leaves unchanged.
-func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (faults []string, err error) {
-	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return set.ns == cmd.NS || !set.targets.match(cmd.NS) })
+// findViolations checks the values that cmd changes against the rules. With all, it also checks the
+// values that cmd leaves unchanged.
+func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (violations []string, err error) {
+	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return !set.covers(cmd.NS) })
 	if len(sets) == 0 {
 		return nil, nil
 	}
@@ -116,20 +118,20 @@ func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all b
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		for _, set := range sets {
-			if text, isBroken := set.violatedRule(key, values[key], s.rules.compile); isBroken {
-				faults = append(faults, set.violationMessage(key, text))
+			if text, violated := set.violatedRule(key, values[key], s.rules.compile); violated {
+				violations = append(violations, set.violationMessage(key, text))
 			}
 			if time.Now().After(deadline) {
 				return nil, errRequestExpired
 			}
 		}
 	}
-	return faults, nil
+	return violations, nil
 }
 
-// findInvalidRules says which values cannot stand in a namespace of rules, among those that a command changes. If it had no rules before, what it holds already
-// becomes rules, too.
-func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (faults []string, err error) {
+// findInvalidRules validates the rules that cmd writes to a rule namespace. If the namespace is
+// only now becoming one (isNew), its existing values are validated too.
+func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violations []string, err error) {
 	values, err := s.newValues(cmd, isNew)
 	if err != nil {
 		return nil, err
@@ -137,28 +139,31 @@ func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (faults 
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if key == rulesKey {
-			names := patterns(strings.Fields(values[key]))
-			if len(names) == 0 || names.validate() != nil {
-				faults = append(faults, rulesKey+" must name namespaces, with blanks between them; shop-* means all that begin with shop-")
+			targets := patterns(strings.Fields(values[key]))
+			if len(targets) == 0 || targets.validate() != nil {
+				violations = append(violations,
+					rulesKey+" must be a space-separated list of namespaces or patterns such as shop-*")
 			}
-			if slices.Contains(names, cmd.NS) {
-				faults = append(faults, rulesKey+" must not name "+cmd.NS+" itself, because its settings are the rules")
+			if slices.Contains(targets, cmd.NS) {
+				violations = append(violations,
+					rulesKey+" must not name "+cmd.NS+" itself, because its keys are the rules")
 			}
 		}
 		if !isRule(key) {
 			continue
 		}
 		if _, err := parseRule(values[key]); err != nil {
-			faults = append(faults, fmt.Sprintf("%s %v", truncate(key, 100), err))
+			violations = append(violations, fmt.Sprintf("%s %v", truncate(key, 100), err))
 		}
 		if time.Now().After(deadline) {
 			return nil, errRequestExpired
 		}
 	}
-	return faults, nil
+	return violations, nil
 }
 
-// newValues returns the values that a command gives to settings that have other ones, by key, and with all also those of the settings that stay.
+// newValues returns the values that cmd changes, by key. With all, it includes the namespace's
+// unchanged values.
 func (s *server) newValues(cmd *command, all bool) (map[string]string, error) {
 	return inView(s.store, func(v *view) map[string]string {
 		values := map[string]string{}
@@ -178,119 +183,116 @@ func (s *server) newValues(cmd *command, all bool) (map[string]string, error) {
 	})
 }
 
-// ruleNotes says for which namespaces the rules of one hold, after it has changed, and which settings there break them. It looks for a second at most,
-// because the answer to the change waits for it.
-func (s *server) ruleNotes(ns string) (notes []string) {
+// ruleNotes describes the effect of a write to a rule namespace: which namespaces the rules cover,
+// and which existing values violate them. The response waits for it, so it stops after a second.
+// It ignores errors, because the write has already been applied.
+func (s *server) ruleNotes(ns string) []string {
 	sets, err := s.rules.current(s.store)
 	set := findRuleSet(sets, ns)
-	if err != nil || set == nil || set.count == 0 { // the change was made all the same
+	if err != nil || set == nil || set.count == 0 {
 		return nil
 	}
-	held, err := inView(s.store, func(v *view) (held []string) {
+	covered, err := inView(s.store, func(v *view) (covered []string) {
 		for n := range v.namespaces("", "") {
 			if set.targets.match(n.Path) && findRuleSet(sets, n.Path) == nil {
-				held = append(held, n.Path)
+				covered = append(covered, n.Path)
 			}
 		}
-		return held
+		return covered
 	})
 	if err != nil {
 		return nil
 	}
 
-	rules, hold := fmt.Sprint(set.count, " rules"), "hold"
+	note := fmt.Sprintf("%d rules now apply to ", set.count)
 	if set.count == 1 {
-		rules, hold = "1 rule", "holds"
+		note = "1 rule now applies to "
 	}
-	if held == nil {
-		return []string{fmt.Sprintf("%s now %s for %s, and there is no such namespace yet", rules, hold, strings.Join(set.targets, " "))}
+	if covered == nil {
+		return []string{note + strings.Join(set.targets, " ") + ", but no such namespace exists yet"}
 	}
-	note := fmt.Sprintf("%s now %s for %s", rules, hold, joinNames(held))
+	note += joinNames(covered)
 
-	broken, isWhole := s.violatingKeys(held, set, time.Now().Add(time.Second))
-	if len(broken) == 1 {
-		note += fmt.Sprintf("; %s breaks one, and stays until somebody changes it", broken[0])
-	} else if len(broken) > 1 {
-		note += fmt.Sprintf("; %s break one, and stay until somebody changes them", joinNames(broken))
+	keys, complete := s.violatingKeys(covered, set, time.Now().Add(time.Second))
+	if keys != nil {
+		note += "; existing values that violate a rule are kept: " + joinNames(keys)
 	}
-	if !isWhole {
-		note += "; there are too many settings to look at all"
+	if !complete {
+		note += "; there are too many values to check them all"
 	}
 	return []string{note}
 }
 
-// violatingKeys names the settings of some namespaces that break rules. isWhole is false if the time was over before it had looked at all.
-func (s *server) violatingKeys(namespaces []string, set *ruleSet, until time.Time) (broken []string, isWhole bool) {
+// violatingKeys lists the keys in namespaces whose values violate set. complete is false if it
+// could not check them all before the deadline.
+func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.Time) (keys []string, complete bool) {
 	for _, ns := range namespaces {
-		var ruled []*entry // checked after the transaction, which must not last
-		err := s.store.view(func(v *view) error {
+		// Matching can be slow, so do it outside the transaction.
+		entries, err := inView(s.store, func(v *view) (entries []*entry) {
 			for r := range v.entries(ns, "", "") {
 				if set.byName[envName(r.name())] != nil {
-					ruled = append(ruled, r.entry())
+					entries = append(entries, r.entry())
 				}
 			}
-			return nil
+			return entries
 		})
 		if err != nil {
-			return broken, false
+			return keys, false
 		}
-		for _, e := range ruled {
-			if time.Now().After(until) {
-				return broken, false
+		for _, e := range entries {
+			if time.Now().After(deadline) {
+				return keys, false
 			}
-			if _, isBroken := set.violatedRule(e.Key, e.Value, s.rules.compile); isBroken {
-				broken = append(broken, truncate(e.Key, 100)+" in "+ns)
+			if _, violated := set.violatedRule(e.Key, e.Value, s.rules.compile); violated {
+				keys = append(keys, truncate(e.Key, 100)+" in "+ns)
 			}
 		}
 	}
-	return broken, true
+	return keys, true
 }
 
-// joinNames joins names as a sentence does. Of many it names the first ones.
+// joinNames formats a list for a message, abbreviating a long one.
 func joinNames(names []string) string {
-	const most = 5
-	if len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	const limit = 5
+	if len(names) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 	}
-	last := len(names) - 1
-	if last == 0 {
-		return names[0]
-	}
-	return strings.Join(names[:last], ", ") + " and " + names[last]
+	return strings.Join(names, ", ")
 }
 
 // maxCompiledBytes limits the memory of the cache of compiled rules, in bytes.
 const maxCompiledBytes = 48 << 20
 
-// A ruleCache is the rules of all namespaces, as this node has applied them.
+// A ruleCache caches the rules in this node's store, and their compiled form.
 type ruleCache struct {
-	mu       sync.Mutex       // guards the rest
-	changed  subscription     // rung when a namespace of rules has changed; nil before the first write
-	sets     []*ruleSet       // in the order of their namespaces
-	compiled map[string]*rule // by text
-	size     int              // estimated bytes of these
+	mu       sync.Mutex       // guards the fields below
+	changed  subscription     // notified when a rule namespace changes; nil until first use
+	sets     []*ruleSet       // sorted by namespace
+	compiled map[string]*rule // by source text
+	size     int              // estimated memory of compiled, in bytes
 }
 
-// current returns the rules that hold now. They are read again after a change of theirs, and compiled when a value is checked.
-func (b *ruleCache) current(st *store) ([]*ruleSet, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.changed == nil {
-		b.changed = st.notifier.subscribe(topicRules)
-		b.changed.notify()
+// current returns all rule sets, reloading them if a rule namespace has changed. It does not
+// compile them.
+func (rc *ruleCache) current(st *store) ([]*ruleSet, error) {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if rc.changed == nil {
+		rc.changed = st.notifier.subscribe(topicRules)
+		rc.changed.notify()
 	}
 	select {
-	case <-b.changed:
+	case <-rc.changed:
 	default:
-		return b.sets, nil
+		return rc.sets, nil
 	}
 
 	sets, err := inView(st, (*view).ruleSets)
 	if err != nil {
-		b.changed.notify()
+		rc.changed.notify()
 		return nil, err
 	}
-	b.sets = sets
+	rc.sets = sets
 	return sets, nil
 }
 
@@ -309,45 +311,46 @@ func (v *view) ruleSets() (sets []*ruleSet) {
 	return sets
 }
 
-// findRuleSet returns the rules that a namespace has for others, or nil.
+// findRuleSet returns the rules defined in ns, or nil.
 func findRuleSet(sets []*ruleSet, ns string) *ruleSet {
-	i, isThere := slices.BinarySearchFunc(sets, ns, func(set *ruleSet, ns string) int { return strings.Compare(set.ns, ns) })
-	if !isThere {
+	i, ok := slices.BinarySearchFunc(sets, ns, func(set *ruleSet, ns string) int { return strings.Compare(set.ns, ns) })
+	if !ok {
 		return nil
 	}
 	return sets[i]
 }
 
-// compile returns the rule that a text is. It is compiled once, unless there are so many that not all are kept.
-func (b *ruleCache) compile(text string) *rule {
-	b.mu.Lock()
-	r := b.compiled[text]
-	b.mu.Unlock()
+// compile returns the compiled form of a rule. The cache is emptied whenever it would exceed
+// maxCompiledBytes.
+func (rc *ruleCache) compile(text string) *rule {
+	rc.mu.Lock()
+	r := rc.compiled[text]
+	rc.mu.Unlock()
 	if r != nil {
 		return r
 	}
 
-	r, _ = parseRule(text) // it was checked when it was set
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.compiled == nil || b.size+r.size > maxCompiledBytes {
-		b.compiled = map[string]*rule{}
-		b.size = 0
+	r, _ = parseRule(text) // validated when it was written
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	if rc.compiled == nil || rc.size+r.size > maxCompiledBytes {
+		rc.compiled = map[string]*rule{}
+		rc.size = 0
 	}
-	b.compiled[text] = r
-	b.size += r.size
+	rc.compiled[text] = r
+	rc.size += r.size
 	return r
 }
 
-// A ruleSet is the rules of one namespace.
+// A ruleSet holds the rules defined in one namespace.
 type ruleSet struct {
 	ns      string
 	targets patterns            // the namespaces in RULES_FOR
-	count   int                 // of rules
-	byName  map[string][]string // of rules, by the name that a key has as a variable
+	count   int                 // number of rules
+	byName  map[string][]string // source text of the rules, by the key's variable name
 }
 
-// add takes a setting of the namespace.
+// add records one key of the rule namespace.
 func (set *ruleSet) add(key, value string) {
 	if key == rulesKey {
 		set.targets = strings.Fields(value)
@@ -358,11 +361,16 @@ func (set *ruleSet) add(key, value string) {
 	}
 }
 
-// isRule reports whether a setting of a namespace of rules is one. AGE_RECIPIENTS says there what it says everywhere.
+// covers reports whether the rules apply to ns. They never apply to their own namespace.
+func (set *ruleSet) covers(ns string) bool { return set.ns != ns && set.targets.match(ns) }
+
+// isRule reports whether a key of a rule namespace is a rule. AGE_RECIPIENTS keeps its normal
+// meaning there.
 func isRule(key string) bool { return key != rulesKey && key != recipientsKey }
 
-// violatedRule returns the text of a rule that a setting would break with a value. compile makes the rule that a text is.
-func (set *ruleSet) violatedRule(key, value string, compile func(text string) *rule) (text string, isBroken bool) {
+// violatedRule returns the source text of the first rule that value violates. Secrets and values
+// longer than maxRuleBytes are not checked.
+func (set *ruleSet) violatedRule(key, value string, compile func(text string) *rule) (text string, violated bool) {
 	if isEncrypted(value) || len(value) > maxRuleBytes {
 		return "", false
 	}
@@ -374,15 +382,16 @@ func (set *ruleSet) violatedRule(key, value string, compile func(text string) *r
 	return "", false
 }
 
-// violationMessage says which value a setting must have because of a rule.
+// violationMessage describes a violated rule. It never includes the value.
 func (set *ruleSet) violationMessage(key, text string) string {
-	return fmt.Sprintf("%s must be %s, says %s", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
+	return fmt.Sprintf("%s must be %s (rule in %s)", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
 }
 
 const (
-	// maxRuleBytes is how many bytes a value may have that is checked, and how many a rule may have.
+	// maxRuleBytes limits the length of a rule, and of the values that are checked.
 	maxRuleBytes = 4 << 10
-	// maxRegexpSteps is how large an expression may be once its repetitions are written out. The slowest check takes a fraction of a second.
+	// maxRegexpSteps limits the size of an expression with its repetitions expanded. At this size
+	// the slowest match takes a fraction of a second.
 	maxRegexpSteps = 5_000
 
 	// Upper estimates of the memory of a compiled rule, in bytes. They include unused capacity.
@@ -391,10 +400,10 @@ const (
 	bytesPerRune = 8   // one end of a range in a character class
 )
 
-// A rule says which values a setting may have: a range, or a regular expression.
+// A rule constrains a value with a numeric range or a regular expression.
 type rule struct {
-	min, max *big.Rat       // of a range, else nil
-	re       *regexp.Regexp // nil for a range, and for what is no rule, which nothing fits
+	min, max *big.Rat       // bounds of a range; otherwise nil
+	re       *regexp.Regexp // nil for a range or an invalid rule
 	size     int            // upper estimate of the memory that the rule retains, in bytes
 }
 
@@ -403,67 +412,62 @@ var (
 	decimalPattern = regexp.MustCompile(`^-?[0-9]+(?:\.[0-9]+)?$`)
 )
 
-// parseRule reads the value of a setting as a rule. The error does not quote it. What is no rule is one that nothing fits.
+// parseRule compiles a rule. On error it returns a rule that allows nothing. The error is worded to
+// follow the key's name, and does not quote text.
 func parseRule(text string) (*rule, error) {
 	r := &rule{size: ruleOverhead + 2*len(text)}
 	if isEncrypted(text) {
-		return r, errors.New("is a secret, and a rule must be readable")
+		return r, errors.New("is a secret, but a rule cannot be encrypted")
 	}
 	if len(text) > maxRuleBytes {
-		return r, fmt.Errorf("has %d bytes, and a rule at most %d", len(text), maxRuleBytes)
+		return r, fmt.Errorf("is %d bytes long, over the limit of %d for a rule", len(text), maxRuleBytes)
 	}
-	if ends := rangePattern.FindStringSubmatch(text); ends != nil {
-		least, _ := new(big.Rat).SetString(ends[1])
-		most, _ := new(big.Rat).SetString(ends[2])
-		if least.Cmp(most) > 0 {
-			return r, errors.New("is a range without a number in it; write the smaller one first")
+	if bounds := rangePattern.FindStringSubmatch(text); bounds != nil {
+		lo, _ := new(big.Rat).SetString(bounds[1])
+		hi, _ := new(big.Rat).SetString(bounds[2])
+		if lo.Cmp(hi) > 0 {
+			return r, errors.New("is an empty range; put the lower bound first")
 		}
-		r.min, r.max = least, most
+		r.min, r.max = lo, hi
 		return r, nil
 	}
 
-	tree, err := syntax.Parse(text, syntax.Perl|syntax.DotNL) // a certificate is .+, too
+	tree, err := syntax.Parse(text, syntax.Perl|syntax.DotNL) // so that .+ matches multi-line values
 	if err != nil {
 		cause, _ := errors.AsType[*syntax.Error](err)
 		return r, fmt.Errorf("is neither a range such as 1..100 nor a regular expression: %s", cause.Code)
 	}
-	steps := countSteps(tree)
+	steps, runes := regexpSize(tree)
 	if steps > maxRegexpSteps {
-		return r, errors.New("is too large an expression; repeat less in it")
+		return r, errors.New("is too large a regular expression; use smaller repeat counts")
 	}
 	// The leading empty group disables the one-pass matcher of package regexp, whose tables copy a
 	// character class for every repetition: 5 MB for [\pL\pN]{1,255}. The other matchers share it.
-	expr := `()\A(?:` + tree.String() + `)\z` // text itself may end within a quotation, \Q
-	r.size += len(expr) + steps*bytesPerStep + countRunes(tree)*bytesPerRune
+	expr := `()\A(?:` + tree.String() + `)\z` // not text, which may end inside \Q
+	r.size += len(expr) + steps*bytesPerStep + runes*bytesPerRune
 	r.re, err = regexp.Compile(expr)
 	return r, err
 }
 
-// countRunes counts the runes that the literals and character classes of an expression store.
-func countRunes(tree *syntax.Regexp) int {
-	runes := len(tree.Rune)
-	for _, part := range tree.Sub {
-		runes += countRunes(part)
-	}
-	return runes
-}
-
-// countSteps is about how large an expression is once its repetitions are written out.
-func countSteps(tree *syntax.Regexp) int {
-	steps := 1
+// regexpSize returns the approximate size of an expression with its repetitions expanded, and the
+// number of runes that its literals and character classes store.
+func regexpSize(tree *syntax.Regexp) (steps, runes int) {
+	steps, runes = 1, len(tree.Rune)
 	if tree.Op == syntax.OpLiteral {
-		steps = len(tree.Rune)
+		steps = runes
 	}
-	for _, part := range tree.Sub {
-		steps += countSteps(part)
+	for _, sub := range tree.Sub {
+		subSteps, subRunes := regexpSize(sub)
+		steps += subSteps
+		runes += subRunes
 	}
 	if tree.Op == syntax.OpRepeat {
 		steps *= max(tree.Min, tree.Max, 1)
 	}
-	return steps
+	return steps, runes
 }
 
-// allows reports whether a setting may have a value.
+// allows reports whether value satisfies the rule.
 func (r *rule) allows(value string) bool {
 	if r.min != nil {
 		if !decimalPattern.MatchString(value) {

@@ -56,7 +56,7 @@ func TestParseRule(t *testing.T) {
 	}
 
 	for text, why := range map[string]string{
-		"2..1": "without a number", "(a": "missing closing )", "a**": "invalid nested repetition", `\`: "trailing backslash", "(?<=a)b": "invalid",
+		"2..1": "empty range", "(a": "missing closing )", "a**": "invalid nested repetition", `\`: "trailing backslash", "(?<=a)b": "invalid",
 		"\xff": "invalid UTF-8", strings.Repeat("a", maxRuleBytes+1): "4097 bytes", "(abcdefghij){1000}b{1000}": "too large", "-----BEGIN AGE ENCRYPTED FILE-----": "secret",
 	} {
 		rule, err := parseRule(text)
@@ -210,15 +210,15 @@ func TestRulesEnforced(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	s.mustRun("set", "ruled-web", "LEVEL=old", "POOL=20")
 	code, out, log := s.run("", "set", "ruled.rules", "RULES_FOR=ruled-*", "LEVEL=debug|info", "POOL=1..100", "DB_PASSWORD=.{12,}")
-	want := "confman: 3 rules now hold for ruled-web; LEVEL in ruled-web breaks one, and stays until somebody changes it\n"
+	want := "confman: 3 rules now apply to ruled-web; existing values that violate a rule are kept: LEVEL in ruled-web\n"
 	if code != 0 || benignNotes.ReplaceAllString(log, "") != want {
 		t.Errorf("set of rules: exit status %d, %s%s", code, out, log)
 	}
-	s.mustFail(1, "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n", "set", "ruled-web", "POOL=zwanzig")
-	s.mustFail(1, "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n", "set", "ruled-web", "POOL=zwanzig", "-revert", "1h")
+	s.mustFail(1, "confman: POOL must be 1..100 (rule in ruled.rules); nothing was changed\n", "set", "ruled-web", "POOL=zwanzig")
+	s.mustFail(1, "confman: POOL must be 1..100 (rule in ruled.rules); nothing was changed\n", "set", "ruled-web", "POOL=zwanzig", "-revert", "1h")
 	s.mustFail(1, "RULES_FOR must not name ruled-web itself", "set", "ruled-web", "RULES_FOR=ruled-web", "POOL=always")
 	s.env = append(s.env, "EDITOR=sed -i s/20/200/")
-	if code, _, log := s.run("", "edit", "ruled-web"); code != 1 || !strings.HasPrefix(benignNotes.ReplaceAllString(log, ""), "confman: POOL must be 1..100, says ruled.rules; nothing was changed\n") {
+	if code, _, log := s.run("", "edit", "ruled-web"); code != 1 || !strings.HasPrefix(benignNotes.ReplaceAllString(log, ""), "confman: POOL must be 1..100 (rule in ruled.rules); nothing was changed\n") {
 		t.Errorf("edit: exit status %d, %s", code, log)
 	}
 
@@ -235,13 +235,13 @@ func TestRulesEnforced(t *testing.T) {
 	}
 	code, out, log = s.run(file.String(), "set", "ruled-large")
 	lines := strings.Split(strings.TrimSuffix(benignNotes.ReplaceAllString(log, ""), "\n"), "\n")
-	isNamed := len(lines) == 51 && lines[0] == "confman: N0000 must be 0..0, says ruled.large" && lines[50] == "confman: and 9949 more; nothing was changed"
+	isNamed := len(lines) == 51 && lines[0] == "confman: N0000 must be 0..0 (rule in ruled.large)" && lines[50] == "confman: and 9949 more; nothing was changed"
 	if code != 1 || out != "" || !isNamed || strings.Contains(log, "wrong") {
 		t.Errorf("set of a large file: exit status %d, %s, %d lines: %.200s … %s", code, out, len(lines), log, lines[len(lines)-1])
 	}
 	s.mustFail(1, "there is no namespace", "get", "ruled-large")
 
-	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != "POOL must be 1..100, says ruled.rules; nothing was changed\n" {
+	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != "POOL must be 1..100 (rule in ruled.rules); nothing was changed\n" {
 		t.Errorf("Consul's API: %v", a)
 	}
 

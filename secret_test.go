@@ -67,8 +67,8 @@ func TestServerSideEncryption(t *testing.T) {
 			t.Errorf("%s has stored %q", n.id, got)
 		}
 
-		ask(n, "PATCH", ns+"?seal&from=web", "", http.StatusBadRequest, "exclude each other")
-		ask(n, "PATCH", ns+"?seal&rename=TOKEN&to=T", "", http.StatusBadRequest, "exclude each other")
+		ask(n, "PATCH", ns+"?seal&from=web", "", http.StatusBadRequest, "mutually exclusive")
+		ask(n, "PATCH", ns+"?seal&rename=TOKEN&to=T", "", http.StatusBadRequest, "mutually exclusive")
 		ask(n, "PUT", ns+"?seal&undo=1", "", http.StatusBadRequest, "seal")
 		ask(n, "PUT", ns+"/AGE_RECIPIENTS?seal", `{"value":"x"}`, http.StatusBadRequest, "leave seal out")
 
@@ -87,8 +87,8 @@ func TestServerSideEncryption(t *testing.T) {
 		}
 
 		// Without ?seal a secret becomes readable, which is said.
-		ask(n, "PUT", ns+"/pin", `{"value":"8"}`, http.StatusOK, `"notes":["pin was sealed`)
-		ask(n, "PATCH", ns, `{"TOKEN":"f","PORT":null}`, http.StatusOK, `"notes":["TOKEN was sealed`)
+		ask(n, "PUT", ns+"/pin", `{"value":"8"}`, http.StatusOK, `"notes":["pin is no longer encrypted`)
+		ask(n, "PATCH", ns, `{"TOKEN":"f","PORT":null}`, http.StatusOK, `"notes":["TOKEN is no longer encrypted`)
 	}
 
 	// Who has the name always can open what a new namespace begins with.

@@ -188,7 +188,7 @@ func TestConsoleRules(t *testing.T) {
 	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
 	p.write("200", true)
 	p.press("Ctrl+Enter")
-	p.sees("POOL must be 1..100, says console.rules; nothing was changed")
+	p.sees("POOL must be 1..100 (rule in console.rules); nothing was changed")
 	p.write("30", true)
 	p.save("")
 	p.saved()
@@ -199,12 +199,12 @@ func TestConsoleRules(t *testing.T) {
 	p.visit("#/console-ruled/DEBUG")
 	p.until(`!!document.querySelector('#pane [role=switch]')`)
 	p.value(`document.querySelector('#pane [role=switch]').click()`)
-	p.sees("DEBUG must be false, says console.rules", "#say")
+	p.sees("DEBUG must be false (rule in console.rules)", "#say")
 	p.visit("#/-/upload/console-ruled")
 	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
 	p.write("POOL=many\n", true)
 	p.press("Ctrl+Enter")
-	p.sees("POOL must be 1..100, says console.rules")
+	p.sees("POOL must be 1..100 (rule in console.rules)")
 }
 
 // TestConsoleConflict holds that nobody overwrites anybody, and that what was typed stays.
@@ -620,7 +620,7 @@ func TestConsoleTyped(t *testing.T) {
 	}
 
 	p.value(`location.hash = '#/` + ns + `@99999999'`)
-	p.sees("still to come")
+	p.sees("does not exist yet")
 	p.click("Back")
 	c.nodes[1].put(t, ns, "a", "news")
 	p.sees("news", "#rows")
