@@ -143,7 +143,7 @@ func TestManualRoutes(t *testing.T) {
 // TestManualErrors: the table of errors has each kind with its status and with what it says of a write.
 func TestManualErrors(t *testing.T) {
 	t.Parallel()
-	kind := regexp.MustCompile(`&kind\{slug: "([a-z-]+)", status: (\d+), title: "[^"]+"(, outcome: "unknown")?\}`)
+	kind := regexp.MustCompile(`&problemKind\{slug: "([a-z-]+)", status: (\d+), title: "[^"]+"(, outcome: "unknown")?\}`)
 	var want, got []string
 	for _, m := range kind.FindAllStringSubmatch(sources(t, false), -1) {
 		outcome := "not made"
