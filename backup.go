@@ -1,5 +1,5 @@
-// Backup and restore. GET /api/v1/backup sends the whole state at one revision, and confman
-// -restore starts a new cluster from it.
+// This file holds backup and restore. GET /api/v1/backup sends the whole state at one revision, and
+// "confman -restore" creates a new cluster from it.
 
 package main
 
@@ -24,13 +24,14 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A backup is one line of text and the state file after it, page for page, as one view saw it:
+// A backupHeader is the first line of a backup. A page-for-page copy of the state file, taken in
+// one read transaction, follows it.
 //
 //	confman-backup 1 revision=N hash=HEX size=BYTES sha256=HEX LF
 //
-// 1 is the version of this form. revision is the store's, and hash that of its newest event, 64 zeros if there is
-// none. size and sha256 are of the bytes after the line, which are described at store. For example, cut where the
-// dots are:
+// 1 is the format version. revision is the store's revision, and hash is the hash of its newest
+// event, or 64 zeros if there is none. size and sha256 cover the bytes after the line, which are an
+// ordinary state.db. An abbreviated example:
 //
 //	confman-backup 1 revision=258 hash=5dc2…7f01 size=65536 sha256=90ae…c4d2
 //	00 00 00 00 00 00 00 00 04 00 00 00 00 00 00 00 ed da 0c ed 02 00 00 00 00 10 00 00 …
@@ -48,13 +49,13 @@ func (h *backupHeader) line() string {
 	return fmt.Sprintf(backupHeaderFormat, h.revision, h.hash, h.size, h.sum)
 }
 
-// verifyBackup reads a backup, copies its state file to state, and checks it.
+// verifyBackup reads a backup, copies its state file to state, and verifies the size and checksum.
 func verifyBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	br := bufio.NewReader(r)
-	line, _ := br.ReadSlice('\n') // a line that is too long is none of a backup
+	line, _ := br.ReadSlice('\n') // a truncated or overlong line fails the comparison below
 	fmt.Sscanf(string(line), backupHeaderFormat, &h.revision, &h.hash, &h.size, &h.sum)
 	if h.line() != string(line) {
-		return h, errors.New("this is no backup that this confman can read: it must begin with a line confman-backup 1")
+		return h, errors.New(`not a backup that this version can read: expected a first line starting with "confman-backup 1"`)
 	}
 	sum := sha256.New()
 	n, err := io.Copy(io.MultiWriter(state, sum), br)
@@ -63,24 +64,25 @@ func verifyBackup(r io.Reader, state io.Writer) (h backupHeader, err error) {
 	}
 	got := hex.EncodeToString(sum.Sum(nil))
 	if n != h.size || got != h.sum {
-		return h, fmt.Errorf("the backup is damaged: its first line promises %d bytes with the SHA-256 %s, and there are %d with %s; copy it again, or use another one", h.size, h.sum, n, got)
+		return h, fmt.Errorf("the backup is corrupt: expected %d bytes with SHA-256 %s, got %d with %s; "+
+			"copy it again or use another backup", h.size, h.sum, n, got)
 	}
 	return h, nil
 }
 
-// maxConcurrentBackups is how many backups a node sends at once.
 const maxConcurrentBackups = 4
 
-// getBackup sends the state of one revision. Raft is not asked, so that the last survivor of a cluster can still
-// give a backup.
+// getBackup serves GET /api/v1/backup. It does not go through Raft, so with ?stale even the last
+// surviving node of a cluster can provide a backup.
 func (s *server) getBackup(c *request) error {
 	select {
 	case s.backups <- struct{}{}:
 	default:
-		return errTooManyRequests.errorf("this node sends %d backups already; try again, or use another node", maxConcurrentBackups)
+		return errTooManyRequests.errorf("this node is already sending %d backups; try again or use another node", maxConcurrentBackups)
 	}
 	defer func() { <-s.backups }()
-	if _, err := s.awaitFreshness(c); err != nil { // its age at the end would not matter: the copy takes longer than some reads may be old
+	// Check freshness only before the copy, which can take longer than the staleness limit.
+	if _, err := s.awaitFreshness(c); err != nil {
 		return err
 	}
 
@@ -92,10 +94,10 @@ func (s *server) getBackup(c *request) error {
 	line := h.line()
 	c.setRevision(h.revision)
 	header := c.w.Header()
-	header["Content-Type"] = []string{"application/octet-stream"}
-	header["Content-Disposition"] = []string{fmt.Sprintf(`attachment; filename="confman-%d.backup"`, h.revision)}
-	header["Content-Length"] = []string{strconv.FormatInt(int64(len(line))+h.size, 10)}
-	header["Cache-Control"] = []string{"no-store"}
+	header.Set("Content-Type", "application/octet-stream")
+	header.Set("Content-Disposition", fmt.Sprintf(`attachment; filename="confman-%d.backup"`, h.revision))
+	header.Set("Content-Length", strconv.FormatInt(int64(len(line))+h.size, 10))
+	header.Set("Cache-Control", "no-store")
 	c.extendDeadline(0)
 	c.w.WriteHeader(http.StatusOK)
 	if err := c.write([]byte(line)); err != nil || c.r.Method == http.MethodHead {
@@ -103,9 +105,9 @@ func (s *server) getBackup(c *request) error {
 	}
 
 	rc := http.NewResponseController(c.w)
-	part := make([]byte, 64<<10)
+	buf := make([]byte, 64<<10)
 	for {
-		n, err := f.Read(part)
+		n, err := f.Read(buf)
 		if err == io.EOF {
 			return nil
 		}
@@ -121,20 +123,21 @@ func (s *server) getBackup(c *request) error {
 		default:
 		}
 		rc.SetWriteDeadline(time.Now().Add(responseTimeout))
-		if err := c.write(part[:n]); err != nil {
+		if err := c.write(buf[:n]); err != nil {
 			return err
 		}
 	}
 }
 
-// copyState copies the state into a file that ends with the process, and returns it open at its beginning. A
-// client may take hours to read a backup, and pages that are freed during a view cannot be used again.
+// copyState copies the state to an unlinked temporary file, and returns that file positioned at its
+// start. A client may take hours to read a backup, and bbolt cannot reuse freed pages while a read
+// transaction is open, so the backup is not streamed from one.
 func (s *server) copyState() (*os.File, backupHeader, error) {
-	done, err := s.node.disk.reserveCopy()
+	release, err := s.node.disk.reserveCopy()
 	if err != nil {
 		return nil, backupHeader{}, errNoSpace.errorf("%v, or use another node", err)
 	}
-	defer done()
+	defer release()
 	f, err := os.CreateTemp(s.node.disk.dir, "backup-*.tmp")
 	if err != nil {
 		return nil, backupHeader{}, err
@@ -147,6 +150,7 @@ func (s *server) copyState() (*os.File, backupHeader, error) {
 	return f, h, nil
 }
 
+// writeState unlinks f, fills it with the state and rewinds it.
 func (s *server) writeState(f *os.File) (h backupHeader, err error) {
 	if err := os.Remove(f.Name()); err != nil {
 		return h, err
@@ -167,20 +171,21 @@ func (s *server) writeState(f *os.File) (h backupHeader, err error) {
 	return h, err
 }
 
-// restoreGap is how far above a backup's revision the cluster begins that -restore makes of it. No write that the
-// old cluster made after the backup has a number as high, so no old ETag or event id fits by accident.
+// restoreGap is how far above the backup's revision a restored cluster starts. No write that the
+// old cluster accepted after the backup has a revision that high, so an old ETag or event ID cannot
+// match by accident.
 const restoreGap = 1_000_000_000
 
-// actionRestore is the action of the event that begins a cluster which was made from a backup. Its
-// revision is restoreGap above the backup's.
+// actionRestore is the action of the first event in a restored cluster.
 const actionRestore = "store.restore"
 
-// restoreMarker is a file that is in a data directory while -restore makes it.
+// restoreMarker is a file that exists in the data directory while a restore is incomplete.
 const restoreMarker = "restoring"
 
-// restoreBackup makes the data directory of a new cluster's first node from the backup that cfg names.
+// restoreBackup implements -restore. It creates the data directory of a new cluster's first node.
 func restoreBackup(cfg *config, stdout io.Writer) error {
-	in, err := os.Open(cfg.restoreFile)
+	file := cfg.flags.restoreFile
+	in, err := os.Open(file)
 	if err != nil {
 		return err
 	}
@@ -198,24 +203,24 @@ func restoreBackup(cfg *config, stdout io.Writer) error {
 	if err := prepareRestoreDir(dir); err != nil {
 		return err
 	}
-	mark := filepath.Join(dir, restoreMarker)
-	if err := writeFileSync(mark, nil); err != nil {
+	marker := filepath.Join(dir, restoreMarker)
+	if err := writeFileSync(marker, nil); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, "state.db"+restoreSuffix)
 	defer os.Remove(path)
 	h, err := extractBackup(in, path)
 	if err != nil {
-		return fmt.Errorf("%s: %w", cfg.restoreFile, err)
+		return fmt.Errorf("%s: %w", file, err)
 	}
 	keys, pos, err := writeRestored(cfg, path, h)
 	if errors.Is(err, errCorrupt) {
-		err = fmt.Errorf("the backup is damaged: %w; use another one", err)
+		err = fmt.Errorf("the backup is corrupt: %w; use another backup", err)
 	}
 	if err != nil {
-		return fmt.Errorf("restore %s: %w", cfg.restoreFile, err)
+		return fmt.Errorf("restore %s: %w", file, err)
 	}
-	if err := os.Remove(mark); err != nil {
+	if err := os.Remove(marker); err != nil {
 		return err
 	}
 	if err := syncDir(dir); err != nil {
@@ -224,28 +229,29 @@ func restoreBackup(cfg *config, stdout io.Writer) error {
 
 	next := "Start this node."
 	if len(cfg.Cluster.Nodes) > 1 {
-		next = "Start this node alone and wait until it is ready. Then start the others of Cluster.Nodes with empty directories."
+		next = "Start this node alone and wait until it is ready. Then start the other nodes with empty data directories."
 	}
-	_, err = fmt.Fprintf(stdout, "restored %s: revision %d, %d keys, %d events, into %s; the new cluster begins at revision %d, hash %x\n%s\n",
-		cfg.restoreFile, h.revision, keys, pos.Events-1, dir, pos.Revision, pos.Hash, next)
+	_, err = fmt.Fprintf(stdout, "restored %s: revision %d, %d keys, %d events, into %s; "+
+		"the new cluster begins at revision %d, hash %x\n%s\n",
+		file, h.revision, keys, pos.Events-1, dir, pos.Revision, pos.Hash, next)
 	return err
 }
 
-// prepareRestoreDir refuses a directory that holds data, and removes what an unfinished restore into it has left.
+// prepareRestoreDir rejects a directory that contains data, unless an interrupted restore left that
+// data behind, in which case it is removed.
 func prepareRestoreDir(dir string) error {
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
-	_, err = os.Stat(filepath.Join(dir, restoreMarker))
-	wasRestoring := err == nil
+	interrupted := fileExists(filepath.Join(dir, restoreMarker))
 	for _, f := range files {
 		name := f.Name()
 		if slices.Contains([]string{"lock", adminKeyFile, addressFile, restoreMarker, gitIgnore}, name) {
 			continue
 		}
-		if !wasRestoring {
-			return fmt.Errorf("%s is not empty: it holds %s; a backup is restored into a new directory", dir, name)
+		if !interrupted {
+			return fmt.Errorf("%s is not empty (it contains %s); restore into a new directory", dir, name)
 		}
 		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return err
@@ -254,9 +260,9 @@ func prepareRestoreDir(dir string) error {
 	return nil
 }
 
-// extractBackup copies the state file of a backup to path and checks it.
+// extractBackup verifies a backup and writes its state file to path.
 func extractBackup(r io.Reader, path string) (backupHeader, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := createPrivate(path)
 	if err != nil {
 		return backupHeader{}, err
 	}
@@ -264,8 +270,8 @@ func extractBackup(r io.Reader, path string) (backupHeader, error) {
 	return h, errors.Join(err, f.Close())
 }
 
-// writeRestored writes the files of a node that alone has a vote and holds what the state file at path does, in a
-// snapshot. Everything is on the disk when it returns.
+// writeRestored durably writes the files of a sole voter whose snapshot is the state file at path.
+// It returns the number of keys and the new applied state.
 func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *appliedState, err error) {
 	db, pos, err := openStateDB(path)
 	if err != nil {
@@ -273,7 +279,8 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 	}
 	defer db.Close()
 	if pos.Revision != h.revision || hex.EncodeToString(pos.Hash[:]) != h.hash {
-		return 0, nil, fmt.Errorf("the backup is of revision %d, hash %x, and its first line says %d, %s; use another one", pos.Revision, pos.Hash, h.revision, h.hash)
+		return 0, nil, fmt.Errorf("the backup contains revision %d with hash %x, but its header specifies %d with %s; "+
+			"use another backup", pos.Revision, pos.Hash, h.revision, h.hash)
 	}
 	err = recoverTx(path, func() error {
 		return db.Update(func(tx *bbolt.Tx) error {
@@ -297,34 +304,36 @@ func writeRestored(cfg *config, path string, h backupHeader) (keys uint64, pos *
 	return keys, pos, d.markUsed()
 }
 
-// rebaseRestoredState checks the state of a backup and begins a new cluster with it. It returns how many keys there are.
+// rebaseRestoredState verifies a backup's state and turns it into the initial state of a new
+// cluster. It returns the number of keys.
 func rebaseRestoredState(tx *bbolt.Tx, pos *appliedState, h backupHeader) uint64 {
 	b := &batch{view: view{tx: tx, state: pos}}
 	b.verifyAll()
 	b.verifyChain(eventID{})
-	// Nothing takes itself back in the new cluster.
+	// Scheduled reverts do not carry over to the new cluster.
 	abortOn(tx.DeleteBucket(bucketReverts))
 	_, err := tx.CreateBucket(bucketReverts)
 	abortOn(err)
 
-	// Nodes of the old cluster have lower indexes and terms, also if that was made from a backup itself. So raft
-	// takes no log of theirs for the beginning of this one's.
+	// Skip ahead of the old cluster's indexes and terms, even if it was itself restored, so that
+	// Raft cannot mistake one of its logs for a prefix of the new one.
 	pos.index += restoreGap
 	pos.Revision += restoreGap - 1
 	// Never reword the actor or the value. They are stored in a hashed event.
 	c := &command{Actor: "confman -restore", CorrelationID: rand.Text(), Time: time.Now().UnixNano()}
 	b.beginRevision(c)
-	said := fmt.Sprintf(`{"sha256":"%s","revision":%d}`, h.sum, h.revision)
-	b.addEvent(c, nil, event{Action: actionRestore, Type: "json", NewValue: &said})
+	value := fmt.Sprintf(`{"sha256":"%s","revision":%d}`, h.sum, h.revision)
+	b.addEvent(c, nil, event{Action: actionRestore, Type: "json", NewValue: &value})
 	b.flush()
 	return b.totals().keys
 }
 
-// writeRaftFiles writes a raft log that is empty and a snapshot of db, which ends at index.
+// writeRaftFiles writes an empty Raft log and a snapshot of db that ends at index.
 func writeRaftFiles(cfg *config, db *bbolt.DB, index uint64) error {
 	term := 2*index + mathrand.N[uint64](restoreGap)
-	quiet := slog.New(slog.DiscardHandler)                // what goes wrong comes back as an error
-	d := newDisk(cfg.nodeDir(), 0, quiet, func(error) {}) // here, too
+	// Failures are returned as errors, so there is no need to log or halt.
+	quiet := slog.New(slog.DiscardHandler)
+	d := newDisk(cfg.nodeDir(), 0, quiet, func(error) {})
 	logs, err := openRaftLog(d, nil)
 	if err != nil {
 		return err
@@ -334,22 +343,23 @@ func writeRaftFiles(cfg *config, db *bbolt.DB, index uint64) error {
 		return err
 	}
 
-	// This node alone has a vote, and nobody calls the others before they ask, see AppendEntries.
-	var all raft.Configuration
+	// This node is the sole voter. The others are listed by ID only, so the leader does not contact
+	// them until they request to join; see guardedTransport.AppendEntries.
+	var conf raft.Configuration
 	for _, m := range cfg.Cluster.Nodes {
 		s := raft.Server{Suffrage: raft.Nonvoter, ID: raft.ServerID(m.Id), Address: raft.ServerAddress(m.Id)}
 		if m.Id == cfg.Cluster.NodeId {
 			s.Suffrage = raft.Voter
 			s.Address = member{nodeConfig: m}.serverAddress()
 		}
-		all.Servers = append(all.Servers, s)
+		conf.Servers = append(conf.Servers, s)
 	}
 	snaps, err := openSnapshotStore(d, newRaftLogger(quiet))
 	if err != nil {
 		return err
 	}
 	_, trans := raft.NewInmemTransport("")
-	sink, err := snaps.Create(raft.SnapshotVersionMax, index, term, all, index, trans)
+	sink, err := snaps.Create(raft.SnapshotVersionMax, index, term, conf, index, trans)
 	if err != nil {
 		return err
 	}

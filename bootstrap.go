@@ -1,5 +1,5 @@
-// This file starts a node whose data directory is empty: it either bootstraps a new cluster with
-// its peers, or asks the leader of the existing cluster to admit it.
+// This file starts a node whose data directory is empty. The node either bootstraps a new cluster
+// with its peers, or asks the leader of the existing cluster to admit it.
 //
 // A node that has lost its directory looks like a new one. It would vote with an empty log, and
 // could elect a leader that lacks entries this node had acknowledged. So an empty node does not
@@ -52,7 +52,7 @@ func (b *bootstrapper) run() error {
 	logged := ""
 	for {
 		s := b.survey()
-		next, why := s.decide()
+		next, reason := s.decide()
 		switch next {
 		case bootstrapCluster:
 			return b.bootstrap(s.statuses)
@@ -60,53 +60,58 @@ func (b *bootstrapper) run() error {
 			b.sawData = true
 			index, err := b.node.peers.requestJoin(s.statuses)
 			if index > 0 {
-				b.node.log.Info("joining without a vote")
+				b.node.log.Info("joining the cluster as a nonvoter")
 				return b.node.identity.recordStart(nil, index)
 			}
 			if err != nil {
-				why += fmt.Sprintf(": %v", err)
+				reason += fmt.Sprintf(": %v", err)
 			} else {
-				why += "; it is no member: add it with " + b.addNodeRequest()
+				reason += "; this node is not a member, so add it with " + b.addNodeRequest()
 			}
 		}
 
-		if why != logged && time.Since(b.started) > bootstrapGrace/4 {
-			logged = why
-			b.node.log.Warn(why)
+		if reason != logged && time.Since(b.started) > bootstrapGrace/4 {
+			logged = reason
+			b.node.log.Warn(reason)
 		}
-		b.node.members.waitReason.Store(&why)
+		b.node.members.waitReason.Store(&reason)
 		if !sleepContext(b.node.ctx, 50*time.Millisecond) {
 			return b.node.ctx.Err()
 		}
 	}
 }
 
-// bootstrapGrace is how long an empty node waits for all others to answer, before a majority is enough.
+// bootstrapGrace is how long an empty node waits for all of its peers before a quorum is enough.
 const bootstrapGrace = 3 * time.Second
 
-// A survey is what an empty node knows when it decides how to begin.
+// A survey is the input to an empty node's decision whether to bootstrap, join or wait.
 type survey struct {
-	joinOnly     bool                  // it was started with -join, so it never forms a cluster
+	joinOnly     bool                  // -join or Cluster.Join forbids bootstrapping
 	requireAll   bool                  // Cluster.Bootstrap is "all"
-	contacted    bool                  // some node counts this one as a member of its cluster
-	graceExpired bool                  // the others have had enough time to answer
-	sawData      bool                  // a node had data when this one asked before
-	configured   []string              // the nodes of the configuration file, this one among them
-	statuses     map[string]nodeStatus // what those of them say that answer, this one among them
+	contacted    bool                  // a node recently dialed this one as a member of its cluster
+	graceExpired bool                  // the peers have had enough time to respond
+	sawData      bool                  // a peer had data in an earlier survey
+	configured   []string              // the IDs in Cluster.Nodes, including this node's
+	statuses     map[string]nodeStatus // by ID, for the configured nodes that responded
 }
 
 // survey asks the configured nodes whether they have data.
 func (b *bootstrapper) survey() survey {
-	moment := max(bootstrapGrace, 3*b.node.electionTimeout())
-	cfg, listed := b.node.cfg, b.node.members.configured()
-	s := survey{joinOnly: cfg.join, requireAll: cfg.Cluster.Bootstrap == bootstrapAll, sawData: b.sawData, configured: memberIDs(listed)}
+	grace := max(bootstrapGrace, 3*b.node.electionTimeout())
+	cfg, configured := b.node.cfg, b.node.members.configured()
+	s := survey{
+		joinOnly:   cfg.join,
+		requireAll: cfg.Cluster.Bootstrap == bootstrapAll,
+		sawData:    b.sawData,
+		configured: memberIDs(configured),
+	}
 
-	// The order of these two counts. A node forms a cluster first and calls its members afterwards. So if a listed node
-	// has called before it is asked, its report shows the cluster.
-	s.contacted = time.Since(time.Unix(0, b.node.network.lastEarlyDial.Load())) < moment
-	s.statuses = b.node.peers.statuses(b.node.ctx, listed)
+	// The order of these two lines matters. A node bootstraps before it dials its members, so if a
+	// configured node has dialed, the status that it reports afterwards shows its cluster.
+	s.contacted = time.Since(time.Unix(0, b.node.network.lastEarlyDial.Load())) < grace
+	s.statuses = b.node.peers.statuses(b.node.ctx, configured)
 
-	s.graceExpired = time.Since(b.started) > moment
+	s.graceExpired = time.Since(b.started) > grace
 	return s
 }
 
@@ -115,59 +120,61 @@ type bootstrapAction int
 
 const (
 	waitForPeers     bootstrapAction = iota
-	joinCluster                      // of the cluster that is there, to let this node in
-	bootstrapCluster                 // with all nodes of the configuration file
+	joinCluster                      // ask the leader of the existing cluster for admission
+	bootstrapCluster                 // form a new cluster of all configured nodes
 )
 
-// decide says what the node does next. why is the reason if it does not form a cluster.
-func (s survey) decide() (next bootstrapAction, why string) {
-	isForming := false
-	for _, id := range s.configured { // in order, so that the reason does not change each time
+// decide returns the next action and, unless that is to bootstrap, the reason.
+func (s survey) decide() (next bootstrapAction, reason string) {
+	peerBootstrapped := false
+	for _, id := range s.configured { // sorted, so that the reason is stable
 		r := s.statuses[id]
 		if r.Holds == holdsData || r.Holds == holdsFormation && s.joinOnly {
-			return joinCluster, fmt.Sprintf("this node's directory is empty, but node %s has data: waiting until the leader lets this node in", id)
+			return joinCluster, fmt.Sprintf("the data directory is empty, but node %s has data; waiting for the leader to admit this node", id)
 		}
-		hasStartedRaft := r.Term > 0
-		isForming = isForming || r.Holds == holdsFormation && hasStartedRaft
+		if r.Holds == holdsFormation && r.Term > 0 { // the peer has started Raft
+			peerBootstrapped = true
+		}
 	}
 	if s.joinOnly {
-		return waitForPeers, "started with -join: waiting until a node of the cluster answers, one of Cluster.Nodes that has data"
+		return waitForPeers, "started with -join; waiting for a response from a node in Cluster.Nodes that has data"
 	}
-	if s.contacted && !isForming {
-		return waitForPeers, "a node that is not in Cluster.Nodes counts this one as a member of its cluster: " +
-			"list the other nodes of that cluster, or start those that are listed"
+	if s.contacted && !peerBootstrapped {
+		return waitForPeers, "a node that is not in Cluster.Nodes considers this node a member of its cluster; " +
+			"list that cluster's nodes, or start the listed ones"
 	}
 
-	// Nobody who answers has older data. Those that have formed a cluster did so with the same members.
-	allAnswer := len(s.statuses) == len(s.configured)
-	mostAnswer := len(s.statuses) > len(s.configured)/2
-	needNotWait := !s.requireAll && !s.sawData && (s.graceExpired || isForming)
-	if allAnswer || mostAnswer && needNotWait {
+	// No node that responded has older data. Any that has bootstrapped did so with the same
+	// members.
+	allResponded := len(s.statuses) == len(s.configured)
+	quorumResponded := len(s.statuses) > len(s.configured)/2
+	quorumSuffices := !s.requireAll && !s.sawData && (s.graceExpired || peerBootstrapped)
+	if allResponded || quorumResponded && quorumSuffices {
 		return bootstrapCluster, ""
 	}
 	if s.sawData {
-		return waitForPeers, "this node's directory is empty, but another node had data: waiting until all nodes answer"
+		return waitForPeers, "the data directory is empty, but another node had data; waiting for all nodes to respond"
 	}
 	if s.requireAll {
 		silent := slices.DeleteFunc(slices.Clone(s.configured), func(id string) bool { return s.statuses[id].Holds != "" })
-		return waitForPeers, fmt.Sprintf(`this node's directory is empty, and Cluster.Bootstrap is "all": waiting for %s; `+
+		return waitForPeers, fmt.Sprintf(`the data directory is empty, and Cluster.Bootstrap is "all": waiting for %s; `+
 			"if this node had data, check that its volume is mounted", strings.Join(silent, ", "))
 	}
-	return waitForPeers, "this node's directory is empty: waiting until the other nodes have said whether they have data"
+	return waitForPeers, "the data directory is empty; waiting for the other nodes to report whether they have data"
 }
 
-// bootstrap begins a cluster of all nodes in the configuration file. The others begin the same one. reports are from
-// those that answered.
-func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
-	listed := memberIDs(b.node.members.configured())
-	b.node.log.Info("forming a new cluster", "empty", len(reports), "nodes", len(listed))
+// bootstrap initializes Raft with all configured nodes as voters, exactly as its peers do. statuses
+// holds the nodes that responded.
+func (b *bootstrapper) bootstrap(statuses map[string]nodeStatus) error {
+	configured := memberIDs(b.node.members.configured())
+	b.node.log.Info("bootstrapping a new cluster", "empty", len(statuses), "nodes", len(configured))
 	if b.node.cfg.file != "" {
-		b.node.log.Warn("the data directory was empty, so this node begins without data; if it had some, stop it and look whether the volume is mounted",
+		b.node.log.Warn("the data directory was empty; if this node had data, stop it and check that its volume is mounted",
 			"directory", b.node.disk.dir)
 	}
 
 	identities := map[string]uint64{}
-	for id, r := range reports {
+	for id, r := range statuses {
 		identities[id] = r.Identity
 	}
 	if err := b.node.identity.recordStart(identities, 0); err != nil {
@@ -175,37 +182,37 @@ func (b *bootstrapper) bootstrap(reports map[string]nodeStatus) error {
 	}
 
 	var all raft.Configuration
-	for _, id := range listed {
+	for _, id := range configured {
 		all.Servers = append(all.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(b.node.id)
 	if err := raft.BootstrapCluster(conf, b.node.logs, b.node.logs, b.node.snapshots, nil, all); err != nil {
-		return fmt.Errorf("begin a cluster in %s: %w", b.node.disk.dir, err)
+		return fmt.Errorf("bootstrap a cluster in %s: %w", b.node.disk.dir, err)
 	}
 	return nil
 }
 
-// addNodeRequest is the request that makes this node a member.
+// addNodeRequest returns the API request with which an operator adds this node to the cluster.
 func (b *bootstrapper) addNodeRequest() string {
-	me := b.node.cfg.self()
-	return fmt.Sprintf(`PUT /api/v1/cluster/nodes/%s {"address":"%s","apiPort":%d,"raftPort":%d}`, me.Id, me.Address, me.ApiPort, me.RaftPort)
+	self := b.node.cfg.self()
+	return fmt.Sprintf(`PUT /api/v1/cluster/nodes/%s {"address":"%s","apiPort":%d,"raftPort":%d}`,
+		self.Id, self.Address, self.ApiPort, self.RaftPort)
 }
 
-// catchingUp reports whether this node joined with an empty disk and has not yet copied all that it may have
-// acknowledged before. Until then it votes for nobody, and does not stand for election. Raft would let it do both: it
-// knows of no members yet, or of those that there were long ago, perhaps itself alone.
+// catchingUp reports whether this node joined with an empty disk and still lacks entries that it
+// may have acknowledged earlier. Until it has them, it must neither vote nor start an election.
+// Raft would allow both, because the node has no configuration yet, or an old one in which it may
+// be the only voter.
 func (n *raftNode) catchingUp() bool {
 	r := n.raft.Load()
 	return n.identity.file.Joined > 0 && (r == nil || r.LastIndex() < n.identity.file.Joined)
 }
 
-// enableElectionsAfterCatchUp lets a node that joined with an empty disk stand for election as soon as it has caught up.
+// enableElectionsAfterCatchUp restores the normal election timeouts once a node that joined with an
+// empty disk has caught up.
 func (n *raftNode) enableElectionsAfterCatchUp() error {
-	if n.identity.file.Joined == 0 {
-		return nil
-	}
-	if !pollUntil(n.ctx, func() bool { return !n.catchingUp() }) {
+	if n.identity.file.Joined == 0 || !pollUntil(n.ctx, func() bool { return !n.catchingUp() }) {
 		return nil
 	}
 	r := n.raft.Load()
@@ -215,39 +222,48 @@ func (n *raftNode) enableElectionsAfterCatchUp() error {
 	return r.ReloadConfig(conf)
 }
 
-// A dirIdentity is the file identity of a data directory.
+// A dirIdentity manages the JSON file "identity" in a data directory.
 type dirIdentity struct {
 	dir  string
-	file struct { // as JSON
-		Node   string            `json:"node"` // whose directory this is; empty in a file of an older program
-		Number uint64            `json:"identity"`
-		Used   bool              `json:"used"`            // raft has started in this directory
-		Formed map[string]uint64 `json:"formed"`          // the numbers of the directories with which its cluster began, by node
-		Joined uint64            `json:"joined"`          // the last raft entry that this node may have confirmed before its disk was lost, see catchingUp
-		IsOnly bool              `json:"isOnly,omitzero"` // no cluster from before was heard any more, see oldClusterGuard.watch
+	file struct {
+		Node   string `json:"node"` // ID of the owning node; older versions omit it
+		Number uint64 `json:"identity"`
+		Used   bool   `json:"used"` // Raft has started in this directory
+
+		// Formed holds, by node ID, the identities of the directories that bootstrapped the cluster.
+		Formed map[string]uint64 `json:"formed"`
+
+		// Joined is the last Raft index that this node may have acknowledged before it lost its
+		// disk. See catchingUp.
+		Joined uint64 `json:"joined"`
+
+		// NoOldCluster is set once oldClusterGuard.monitor has found no earlier cluster running.
+		NoOldCluster bool `json:"isOnly,omitzero"`
 	}
 	founders atomic.Pointer[map[string]uint64] // file.Formed; nil while the directory is empty
 }
 
-// open reads the file, or makes it. hasNodeData says whether raft has state in this directory. An empty directory gets a new
-// number if the file is missing or damaged, or says that raft had state. Data of another node than id is refused.
+// open loads or creates the identity file. hasData reports whether dir contains Raft state, which
+// must then belong to node id. A directory without state gets a new identity if the file is missing
+// or corrupt, or shows that there once was state.
 func (d *dirIdentity) open(dir, id string, hasData bool) error {
 	d.dir = dir
 	text, err := os.ReadFile(d.path())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	isDamaged := json.Unmarshal(text, &d.file) != nil
+	corrupt := json.Unmarshal(text, &d.file) != nil
 	owner := cmp.Or(d.file.Node, id)
 	if hasData && owner != id {
-		return fmt.Errorf("%s holds the data of node %s: start it as %s, or move the directory away, so that %s gets its data from the other nodes", dir, owner, owner, id)
+		return fmt.Errorf("%s holds the data of node %s; start it as %[2]s, or move the directory aside "+
+			"so that %s can replicate from its peers", dir, owner, id)
 	}
 	d.file.Node = id
 	if hasData {
-		d.founders.Store(&d.file.Formed) // a damaged file names nobody, which is the safe side
+		d.founders.Store(&d.file.Formed) // a corrupt file lists no founders, which is safe
 		return nil
 	}
-	if !isDamaged && !d.file.Used {
+	if !corrupt && !d.file.Used {
 		return nil
 	}
 	d.file.Number = uint64(rand.Int64())
@@ -255,28 +271,29 @@ func (d *dirIdentity) open(dir, id string, hasData bool) error {
 	return d.write()
 }
 
-// recordStart notes with whom the cluster begins, or at which raft entry this node joins it. From now on this node answers that
-// it has data.
-func (d *dirIdentity) recordStart(formed map[string]uint64, joined uint64) error {
-	d.file.Formed = formed
+// recordStart records the founders of a new cluster, or the Raft index at which this node joins an
+// existing one. From then on, the node reports that it has data.
+func (d *dirIdentity) recordStart(founders map[string]uint64, joined uint64) error {
+	d.file.Formed = founders
 	d.file.Joined = joined
 	err := d.write()
-	d.founders.Store(&formed)
+	d.founders.Store(&founders)
 	return err
 }
 
-// markUsed notes that raft has members here and is about to vote. A node that is killed before is as empty as it was.
+// markUsed records that Raft has a configuration and may vote. A node that is killed before this
+// point keeps its identity, because it is still empty.
 func (d *dirIdentity) markUsed() error {
 	d.file.Used = true
 	return d.write()
 }
 
-// setNoOldCluster notes whether no cluster from before is heard any more.
-func (d *dirIdentity) setNoOldCluster(isOnly bool) error {
-	if d.file.IsOnly == isOnly {
+// setNoOldCluster records whether the earlier cluster, if there was one, has gone silent.
+func (d *dirIdentity) setNoOldCluster(gone bool) error {
+	if d.file.NoOldCluster == gone {
 		return nil
 	}
-	d.file.IsOnly = isOnly
+	d.file.NoOldCluster = gone
 	return d.write()
 }
 
@@ -290,20 +307,20 @@ func (d *dirIdentity) write() error {
 	return writeFileSync(d.path(), text)
 }
 
-// What a node holds.
+// The values of nodeStatus.Holds. They are part of the peer protocol.
 const (
-	holdsNothing   = "nothing"   // raft has no state there
-	holdsData      = "data"      // the node that asks may have had part in it
-	holdsFormation = "formation" // data of a cluster that began when the directory of the node that asks was empty
+	holdsNothing   = "nothing"   // no Raft state
+	holdsData      = "data"      // data that the caller may have acknowledged
+	holdsFormation = "formation" // data of a cluster that the caller's directory helped to found
 )
 
-// dataStatus returns what this node holds, for a node that asks with the number of its directory.
-func (d *dirIdentity) dataStatus(asking string, number uint64) string {
-	formed := d.founders.Load()
-	if formed == nil {
+// dataStatus returns nodeStatus.Holds for the caller with the given node ID and directory identity.
+func (d *dirIdentity) dataStatus(caller string, number uint64) string {
+	founders := d.founders.Load()
+	if founders == nil {
 		return holdsNothing
 	}
-	if number != 0 && (*formed)[asking] == number {
+	if number != 0 && (*founders)[caller] == number {
 		return holdsFormation
 	}
 	return holdsData

@@ -34,43 +34,46 @@ import (
 	"github.com/tailscale/hujson"
 )
 
-// A config is the configuration file. Times are milliseconds. The names of members are read without regard to case.
+// A config is the configuration file, plus what is derived from it and from the flags. Field names
+// are matched case-insensitively, and integer durations are in milliseconds.
 type config struct {
 	Cluster struct {
-		NodeId string       `json:"NodeId"` // which of Nodes this is; -node overrides it
+		NodeId string       `json:"NodeId"` // this node's ID in Nodes; -node overrides it
 		Nodes  []nodeConfig `json:"Nodes"`
-		Listen string       `json:"Listen"` // host to listen on; missing: the node's own Address
-		// A follower that hears nothing from its leader for LowerElectionTimeout, or up to twice as long, stands for
-		// election. See defaults.
+		Listen string       `json:"Listen"` // host to listen on; defaults to the node's Address
+		// A follower starts an election after hearing nothing from the leader for between one and
+		// two times LowerElectionTimeout.
 		LowerElectionTimeout int  `json:"LowerElectionTimeout"`
-		UpperElectionTimeout int  `json:"UpperElectionTimeout"` // not used: it is always twice the lower one
-		RequestTimeout       int  `json:"RequestTimeout"`       // how long a write may take
-		MaxStaleness         int  `json:"MaxStaleness"`         // how far behind a plain read may be
-		Forward              bool `json:"Forward"`              // a follower passes writes on to the leader; else it redirects
-		// Secret is what the nodes prove to each other that they have, see nodeSecret. Secrets stands in its place while
-		// it is changed: the first is shown and all are accepted.
+		UpperElectionTimeout int  `json:"UpperElectionTimeout"` // ignored; always twice the lower one
+		RequestTimeout       int  `json:"RequestTimeout"`       // time limit for a write
+		MaxStaleness         int  `json:"MaxStaleness"`         // staleness limit for a default read
+		Forward              bool `json:"Forward"`              // followers forward writes instead of redirecting
+		// Secret authenticates the nodes to each other; see nodeSecret. Secrets replaces it during
+		// a rotation: a node presents the first and accepts any.
 		Secret  *string  `json:"Secret"`
 		Secrets []string `json:"Secrets"`
-		Join    bool     `json:"Join"` // one of Nodes has data, so the others wait until it lets them in, as with -join
+		Join    bool     `json:"Join"` // never bootstrap a new cluster, like -join
 		// Bootstrap is bootstrapAll, or empty if a quorum of empty nodes may form a new cluster.
 		Bootstrap string `json:"Bootstrap"`
 	} `json:"Cluster"`
 	Storage struct {
 		DataPath   string `json:"DataPath"`
-		MinFreeMiB int    `json:"MinFreeMiB"` // with less free than this, or than twice the state, only deletes are taken
+		MinFreeMiB int    `json:"MinFreeMiB"` // below this, or twice the state size, only deletes succeed
 	} `json:"Storage"`
 	Auth struct {
 		ApiKeys []keyConfig    `json:"ApiKeys"`
-		Url     string         `json:"Url"` // of the cluster, as clients know it: tokens must be made for it
+		Url     string         `json:"Url"` // the cluster's public URL, and the audience of tokens
 		Issuers []issuerConfig `json:"Issuers"`
 	} `json:"Auth"`
 	Audit struct {
-		// The leader trims events that are older than KeepDays or not among the newest KeepEvents. 0 is no limit.
+		// The leader trims events that are older than KeepDays or not among the newest KeepEvents.
+		// Zero means no limit.
 		KeepDays   int `json:"KeepDays"`
 		KeepEvents int `json:"KeepEvents"`
 	} `json:"Audit"`
 	Tls struct {
-		// PEM files of the API's certificate chain and private key. Without them, the API is plain HTTP.
+		// PEM files with the API's certificate chain and private key. Without them, the API uses
+		// plain HTTP.
 		Cert string `json:"Cert"`
 		Key  string `json:"Key"`
 	} `json:"Tls"`
@@ -78,32 +81,27 @@ type config struct {
 		MaxValueBytes         int    `json:"MaxValueBytes"`
 		MaxBodyBytes          int    `json:"MaxBodyBytes"`
 		MaxHeaderBytes        int    `json:"MaxHeaderBytes"`
-		MaxConnections        int    `json:"MaxConnections"` // of clients
-		MaxStreams            int    `json:"MaxStreams"`     // streams and waits
+		MaxConnections        int    `json:"MaxConnections"` // client connections
+		MaxStreams            int    `json:"MaxStreams"`     // event streams and long polls
 		MaxStreamsPerKey      int    `json:"MaxStreamsPerKey"`
-		MaxWait               string `json:"MaxWait"`               // how long an answer may be held
-		AuthFailuresPerMinute int    `json:"AuthFailuresPerMinute"` // of one address
+		MaxWait               string `json:"MaxWait"`               // time limit for a long poll
+		AuthFailuresPerMinute int    `json:"AuthFailuresPerMinute"` // per client address
 	} `json:"Limits"`
-	TrustedProxies []string `json:"TrustedProxies"` // addresses and networks whose X-Forwarded-For is believed
+	TrustedProxies []string `json:"TrustedProxies"` // addresses and networks allowed to set X-Forwarded-For
 
-	args              []string       // of the program
-	file              string         // empty without one
-	logFormat         string         // of the log: text or json
-	join              bool           // this node is new in a cluster that is there
-	restoreFile       string         // the backup to make the data directory of; empty: be a node
-	keygen            string         // what to print and end: key, secret or age; empty: be a node
-	checkOnly         bool           // say that the file is right and end
-	printVersion      bool           // print which program this is and end
-	generatesAdminKey bool           // nobody has given this node API keys, and it makes one
-	secrets           []nodeSecret   // the cluster's
-	proxies           []netip.Prefix // TrustedProxies
+	flags             serverFlags
+	file              string         // path of the configuration file, or ""
+	join              bool           // -join or Cluster.Join
+	generatesAdminKey bool           // no API keys are configured, so the node creates one
+	secrets           []nodeSecret   // parsed from Cluster.Secret or Cluster.Secrets
+	proxies           []netip.Prefix // parsed from TrustedProxies
 }
 
 // bootstrapAll is the value of Cluster.Bootstrap with which a new cluster forms only when every
 // listed node is reachable and empty.
 const bootstrapAll = "all"
 
-// A nodeConfig says where a node is reached.
+// A nodeConfig holds the ID and address of a node.
 type nodeConfig struct {
 	Id       string `json:"Id"`
 	Address  string `json:"Address"`
@@ -113,8 +111,9 @@ type nodeConfig struct {
 
 func defaultConfig() *config {
 	c := &config{}
-	// BenchmarkService found it: with four busy loops and 200 requests a second on two cores no election came in ten
-	// minutes, and followers heard from the leader at least every 300 ms. The rest is for slow disks.
+	// Chosen with BenchmarkService. With four busy loops and 200 requests per second on two cores,
+	// there was no election in ten minutes, and followers heard from the leader at least every 300
+	// ms. The remainder is a margin for slow disks.
 	c.Cluster.LowerElectionTimeout = 500
 	c.Cluster.RequestTimeout = 5000
 	c.Cluster.MaxStaleness = 5000
@@ -132,7 +131,7 @@ func defaultConfig() *config {
 	return c
 }
 
-// standaloneConfig is the configuration of a node without a file.
+// standaloneConfig returns the configuration of a node that runs without a configuration file.
 func standaloneConfig(id string) (*config, error) {
 	c := defaultConfig()
 	c.Cluster.NodeId = cmp.Or(id, "node1")
@@ -141,19 +140,20 @@ func standaloneConfig(id string) (*config, error) {
 	}
 	c.Cluster.Nodes = []nodeConfig{{Id: c.Cluster.NodeId, Address: "127.0.0.1", ApiPort: 5000, RaftPort: 5001}}
 	c.generatesAdminKey = true
-	c.secrets = []nodeSecret{random256()} // the only node calls nobody, and others of this machine reach its Raft port, too
+	c.secrets = []nodeSecret{random256()} // keeps other local users off the Raft port
 	return c, nil
 }
 
-// loadConfig reads a configuration file and checks it. id, if not empty, replaces Cluster.NodeId. The error names file
-// and member, on one line.
+// loadConfig reads and validates a configuration file. A non-empty id overrides Cluster.NodeId. An
+// error is a single line that names the file and the field.
 func loadConfig(path, id string) (*config, error) {
 	b, err := readInputFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, usageErrorf("%v; bring it back from a backup or another node, or for a new single node write %s into it", err, minimalConfig)
+		return nil, usageErrorf("%v; restore it from a backup or another node, or start a new single node with: %s",
+			err, minimalConfig)
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, usageErrorf("%v; the user who runs the node must be able to read it", err)
+		return nil, usageErrorf("%v; make it readable by the user who runs the node", err)
 	}
 	if err != nil {
 		return nil, usageErrorf("%v", err)
@@ -163,14 +163,16 @@ func loadConfig(path, id string) (*config, error) {
 		return nil, err
 	}
 	if c.Cluster.NodeId == "" {
-		// This is no mistake in the file: a new machine may get its name later. Then systemd has started the node
-		// again.
-		return nil, fmt.Errorf("%s: Cluster.NodeId: missing, and no node has the name of this machine, %q, or alone an address of it; give it here or with -node", path, shortHostname())
+		// This is not a usage error. A new machine may receive its hostname later, so systemd
+		// should keep restarting the node.
+		return nil, fmt.Errorf("%s: Cluster.NodeId: missing, and cannot be inferred from the hostname %q or the local addresses; "+
+			"set it or use -node", path, shortHostname())
 	}
 	return c, nil
 }
 
-// parseConfig is loadConfig for a file whose text is known. Cluster.NodeId is empty if this machine is none of the nodes.
+// parseConfig is like loadConfig, but takes the file's contents. It leaves Cluster.NodeId empty if
+// it cannot tell which node this machine is.
 func parseConfig(path string, b []byte, id string) (*config, error) {
 	b, err := standardizeJSON([]byte(normalizeText(b)))
 	if err != nil {
@@ -182,7 +184,7 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 	}
 	// The decoder treats null as an absent field, and an API key with absent limits is unrestricted.
 	if name := findToken(b, func(kind jsontext.Kind, _ int) bool { return kind == 'n' }); name != "" {
-		return nil, usageErrorf("%s: %s: null; leave it out, or give it a value", path, name)
+		return nil, usageErrorf("%s: %s: null is not allowed; set a value or omit the field", path, name)
 	}
 	c.Cluster.NodeId = cmp.Or(id, c.Cluster.NodeId, c.detectNodeID())
 	if err := c.validate(); err != nil {
@@ -192,9 +194,11 @@ func parseConfig(path string, b []byte, id string) (*config, error) {
 	return c, nil
 }
 
-// resolvePaths finds the files that the configuration names where they are: in the directory where the program was started, or else beside the configuration.
+// resolvePaths resolves the relative paths in the configuration. It prefers the working directory,
+// and falls back to dir, the directory of the configuration file. A certificate and its private key
+// are resolved together.
 func (c *config) resolvePaths(dir string) {
-	find := func(names ...*string) {
+	resolve := func(names ...*string) {
 		if !slices.ContainsFunc(names, func(name *string) bool { return !fileExists(*name) }) {
 			return
 		}
@@ -204,34 +208,34 @@ func (c *config) resolvePaths(dir string) {
 			}
 		}
 	}
-	find(&c.Tls.Cert, &c.Tls.Key)
+	resolve(&c.Tls.Cert, &c.Tls.Key)
 	for i := range c.Auth.Issuers {
 		if issuer := &c.Auth.Issuers[i]; !isHTTPURL(issuer.PublicKeys) {
-			find(&issuer.PublicKeys)
+			resolve(&issuer.PublicKeys)
 		}
 	}
 }
 
-// standardizeJSON makes plain JSON of a file that may have comments, and commas behind the last items. All else stays in its line.
+// standardizeJSON removes comments and trailing commas. It preserves line numbers.
 func standardizeJSON(b []byte) ([]byte, error) {
-	plain, err := hujson.Standardize(slices.Clone(b)) // it writes into what it reads
+	plain, err := hujson.Standardize(slices.Clone(b)) // Standardize modifies its input
 	if err == nil {
 		return plain, nil
 	}
 	if errors.Is(err, io.ErrUnexpectedEOF) {
-		return nil, errors.New("not JSON: it ends early")
+		return nil, errors.New("invalid JSON: unexpected end of file")
 	}
 	line, cause, _ := strings.Cut(strings.TrimPrefix(err.Error(), "hujson: "), ", column ")
 	_, cause, _ = strings.Cut(cause, ": ")
-	cause, _, _ = strings.Cut(cause, "literal: ") // which may be a secret without its quotes
-	return nil, fmt.Errorf("%s: not JSON: %s", line, strings.TrimSpace(cause))
+	cause, _, _ = strings.Cut(cause, "literal: ") // the literal may be an unquoted secret
+	return nil, fmt.Errorf("%s: invalid JSON: %s", line, strings.TrimSpace(cause))
 }
 
-// minimalConfig is a whole configuration file. Its node makes its own admin key.
+// minimalConfig is the smallest valid configuration file. Its node generates its own admin key.
 const minimalConfig = `{"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]}}`
 
-// detectNodeID is the node that this machine runs if nobody says which: the only one, the one with the machine's short host name, or
-// the only one at an address of this machine. It is empty if there is none.
+// detectNodeID infers which node this machine runs: the only node, the node named after the short
+// hostname, or the only node with a local address. It returns "" if none applies.
 func (c *config) detectNodeID() string {
 	if len(c.Cluster.Nodes) == 1 {
 		return c.Cluster.Nodes[0].Id
@@ -239,43 +243,43 @@ func (c *config) detectNodeID() string {
 	if named := c.node(shortHostname()).Id; named != "" {
 		return named
 	}
-	var here []string
+	var local []string
 	for _, n := range c.Cluster.Nodes {
 		if isLocalAddress(n.Address) {
-			here = append(here, n.Id)
+			local = append(local, n.Id)
 		}
 	}
-	if len(here) != 1 {
+	if len(local) != 1 {
 		return ""
 	}
-	return here[0]
+	return local[0]
 }
 
-// isLocalAddress reports whether an address is this machine's: one of its IP addresses, or its name.
+// isLocalAddress reports whether address is this machine's hostname or one of its IP addresses.
 func isLocalAddress(address string) bool {
 	ip := net.ParseIP(address)
 	if ip == nil {
 		name, _, _ := strings.Cut(address, ".")
 		return strings.EqualFold(name, shortHostname())
 	}
-	own, _ := net.InterfaceAddrs() // without them it is none
-	return slices.ContainsFunc(own, func(a net.Addr) bool {
+	ours, _ := net.InterfaceAddrs() // on error, nothing matches
+	return slices.ContainsFunc(ours, func(a net.Addr) bool {
 		network, ok := a.(*net.IPNet)
 		return ok && network.IP.Equal(ip)
 	})
 }
 
-// shortHostname is the short name of this machine.
+// shortHostname returns the hostname without its domain.
 func shortHostname() string {
 	name, _ := os.Hostname()
 	short, _, _ := strings.Cut(name, ".")
 	return short
 }
 
-// self is the node that this process is.
+// self returns this node's entry in Cluster.Nodes.
 func (c *config) self() nodeConfig { return c.node(c.Cluster.NodeId) }
 
-// node finds one of Nodes.
+// node returns the entry in Cluster.Nodes with the given ID, or the zero value.
 func (c *config) node(id string) nodeConfig {
 	i := slices.IndexFunc(c.Cluster.Nodes, func(n nodeConfig) bool { return n.Id == id })
 	if i < 0 {
@@ -284,7 +288,7 @@ func (c *config) node(id string) nodeConfig {
 	return c.Cluster.Nodes[i]
 }
 
-// addresses are those of all nodes.
+// addresses returns the Address of every node.
 func (c *config) addresses() (all []string) {
 	for _, n := range c.Cluster.Nodes {
 		all = append(all, n.Address)
@@ -292,10 +296,16 @@ func (c *config) addresses() (all []string) {
 	return all
 }
 
-// nodeDir is the node's own data directory.
+// nodeDir returns this node's data directory.
 func (c *config) nodeDir() string { return filepath.Join(c.Storage.DataPath, c.Cluster.NodeId) }
 
-// scheme is that of the API's URLs.
+// hasRaftLog reports whether a node has run in the data directory before.
+func (c *config) hasRaftLog() bool { return fileExists(filepath.Join(c.nodeDir(), "raft.db")) }
+
+// apiURL returns the base URL of this node's API.
+func (c *config) apiURL() string { return c.scheme() + hostPort(c.self().Address, c.self().ApiPort) }
+
+// scheme returns the prefix of the API's URLs.
 func (c *config) scheme() string {
 	if c.Tls.Cert != "" {
 		return "https://"
@@ -303,57 +313,56 @@ func (c *config) scheme() string {
 	return "http://"
 }
 
-// requestTimeout is how long a request may take.
 func (c *config) requestTimeout() time.Duration {
 	return time.Duration(c.Cluster.RequestTimeout) * time.Millisecond
 }
 
-// newLogger writes to standard error. With CONFMAN_DEBUG set it writes the lines below Info, too.
+// newLogger returns a logger that writes to standard error. CONFMAN_DEBUG enables debug messages.
 func (c *config) newLogger() *slog.Logger {
 	opts := &slog.HandlerOptions{}
 	if os.Getenv("CONFMAN_DEBUG") != "" {
 		opts.Level = slog.LevelDebug
 	}
 	var h slog.Handler = slog.NewTextHandler(os.Stderr, opts)
-	if c.logFormat == "json" {
+	if c.flags.logFormat == "json" {
 		h = slog.NewJSONHandler(os.Stderr, opts)
 	}
 	return slog.New(h).With("node", c.Cluster.NodeId)
 }
 
-// reservedFiles is how many open files are reserved for the node's own files and the connections between nodes.
+// reservedFiles is the number of file descriptors set aside for storage and peer connections.
 const reservedFiles = 1024
 
-// connectionLimit is how many clients are let in at once: as many as Limits.MaxConnections allows, or fewer where the
-// process may not open so many files. Without files for itself a node would leave its cluster.
+// connectionLimit returns Limits.MaxConnections, reduced if necessary to fit the open file limit. A
+// node whose clients used up its file descriptors would drop out of the cluster.
 func (c *config) connectionLimit() int {
-	wanted := c.Limits.MaxConnections
+	limit := c.Limits.MaxConnections
 	files, err := maxOpenFiles()
-	if err != nil || uint64(wanted+reservedFiles) <= files {
-		return wanted
+	if err != nil || uint64(limit+reservedFiles) <= files {
+		return limit
 	}
 	return max(int(files)-reservedFiles, int(files)/2)
 }
 
-// maxLongPoll is the longest time for which an answer may be held, whatever Limits.MaxWait says.
+// maxLongPoll is the upper bound of Limits.MaxWait.
 const maxLongPoll = 5 * time.Minute
 
-// longPollLimit is how long an answer may be held until something changes. It is 0 if the member is none.
+// longPollLimit returns Limits.MaxWait as a duration, or 0 if it is invalid.
 func (c *config) longPollLimit() time.Duration {
 	d, _ := time.ParseDuration(c.Limits.MaxWait)
 	return d
 }
 
-// adminKeyFile is where a node keeps the admin key that it has made itself.
+// adminKeyFile is the file in the data directory that holds a generated admin key.
 const adminKeyFile = "admin.key"
 
-// addressFile is where a node keeps the address of its API that has made its own admin key. Commands that use the key read it, and a node without a
-// configuration file keeps its ports by it.
+// addressFile is the file next to adminKeyFile that holds the node's API URL. Commands that use the
+// admin key read it, and a node without a configuration file recovers its ports from it.
 const addressFile = "address"
 
 func (c *config) addressPath() string { return filepath.Join(c.nodeDir(), addressFile) }
 
-// restorePorts gives a node without a configuration file the ports that it had before.
+// restorePorts gives a node without a configuration file the ports of its previous run.
 func (c *config) restorePorts() {
 	text, _ := os.ReadFile(c.addressPath())
 	_, port, _ := strings.Cut(strings.TrimSpace(string(text)), "127.0.0.1:")
@@ -363,20 +372,20 @@ func (c *config) restorePorts() {
 	}
 }
 
-// loadAdminKey gives a node that is alone and has no API keys its admin key, and keeps the address at which the key counts. made says that the key was made now.
-func (c *config) loadAdminKey() (made bool, err error) {
+// loadAdminKey loads or generates the admin key of a single node that has no configured API keys,
+// and records the URL at which the key is valid. It reports whether the key is new.
+func (c *config) loadAdminKey() (generated bool, err error) {
 	path := filepath.Join(c.nodeDir(), adminKeyFile)
 	if !c.generatesAdminKey {
 		return false, c.retireAdminKey(path)
 	}
-	at := c.scheme() + hostPort(c.self().Address, c.self().ApiPort) + "\n"
-	if err := writeFileSync(c.addressPath(), []byte(at)); err != nil {
+	if err := writeFileSync(c.addressPath(), []byte(c.apiURL()+"\n")); err != nil {
 		return false, err
 	}
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		b = []byte(generateAPIKey() + "\n")
-		made = true
+		generated = true
 		err = writeFileSync(path, b)
 	}
 	if err != nil {
@@ -384,13 +393,14 @@ func (c *config) loadAdminKey() (made bool, err error) {
 	}
 	key := strings.TrimSpace(string(b))
 	if key == "" {
-		return false, fmt.Errorf("%s is empty; remove it and a new key is made", path)
+		return false, fmt.Errorf("%s is empty; remove it to generate a new admin key", path)
 	}
 	c.Auth.ApiKeys = []keyConfig{{Key: key, Name: "admin", Principal: "admin", Role: "admin"}}
-	return made, nil
+	return generated, nil
 }
 
-// retireAdminKey makes commands on this machine pass over the key that a node has made itself before it had a configuration with others.
+// retireAdminKey stops local commands from using a previously generated admin key, unless the
+// configuration lists that key.
 func (c *config) retireAdminKey(path string) error {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -399,14 +409,14 @@ func (c *config) retireAdminKey(path string) error {
 	if err != nil {
 		return err
 	}
-	own := keyConfig{Key: strings.TrimSpace(string(text))}.apiKey().Digest
-	if slices.ContainsFunc(c.Auth.ApiKeys, func(k keyConfig) bool { return k.apiKey().Digest == own }) {
+	ours := keyConfig{Key: strings.TrimSpace(string(text))}.apiKey().Digest
+	if slices.ContainsFunc(c.Auth.ApiKeys, func(k keyConfig) bool { return k.apiKey().Digest == ours }) {
 		return nil
 	}
 	return writeFileSync(c.addressPath(), nil)
 }
 
-// validate validates c and fills in its derived fields. The error starts with the invalid field.
+// validate checks c and fills in its derived fields. The error starts with the invalid field.
 func (c *config) validate() error {
 	for _, check := range []func() error{
 		c.validateCluster, c.validateRanges, c.validatePaths, c.validateAPIKeys, c.validateIssuers, c.parseSecrets, c.parseProxies,
@@ -416,22 +426,22 @@ func (c *config) validate() error {
 		}
 	}
 	if c.generatesAdminKey && len(c.secrets) == 0 {
-		c.secrets = []nodeSecret{random256()} // as without a file
+		c.secrets = []nodeSecret{random256()} // see standaloneConfig
 	}
 	return nil
 }
 
 func (c *config) validatePaths() error {
 	if c.Storage.DataPath == "" {
-		return errors.New("Storage.DataPath: empty; leave it out for ./data")
+		return errors.New("Storage.DataPath: empty; omit it to use ./data")
 	}
 	if (c.Tls.Cert == "") != (c.Tls.Key == "") {
-		return errors.New("Tls.Cert and Tls.Key go together; one is missing")
+		return errors.New("Tls.Cert and Tls.Key must be set together")
 	}
 	return nil
 }
 
-// hasSecret reports whether the file gives the cluster a secret.
+// hasSecret reports whether the file sets a cluster secret.
 func (c *config) hasSecret() bool { return c.Cluster.Secret != nil || c.Cluster.Secrets != nil }
 
 func (c *config) validateCluster() error {
@@ -462,8 +472,8 @@ func (c *config) validateCluster() error {
 
 func (c *config) validateRanges() error {
 	for _, m := range []struct {
-		name               string
-		value, least, most int
+		name            string
+		value, min, max int
 	}{
 		{"Cluster.LowerElectionTimeout", c.Cluster.LowerElectionTimeout, 10, 600_000},
 		{"Cluster.RequestTimeout", c.Cluster.RequestTimeout, 100, 600_000},
@@ -479,15 +489,15 @@ func (c *config) validateRanges() error {
 		{"Limits.MaxStreamsPerKey", c.Limits.MaxStreamsPerKey, 1, 1_000_000},
 		{"Limits.AuthFailuresPerMinute", c.Limits.AuthFailuresPerMinute, 1, 1_000_000},
 	} {
-		if m.value < m.least || m.value > m.most {
-			return fmt.Errorf("%s: %d must be %d to %d", m.name, m.value, m.least, m.most)
+		if m.value < m.min || m.value > m.max {
+			return fmt.Errorf("%s: %d must be between %d and %d", m.name, m.value, m.min, m.max)
 		}
 	}
 	if c.longPollLimit() < time.Second || c.longPollLimit() > maxLongPoll {
-		return fmt.Errorf("Limits.MaxWait: %q must be a time such as 55s, from 1s to 5m", c.Limits.MaxWait)
+		return fmt.Errorf("Limits.MaxWait: %q must be a duration between 1s and 5m", c.Limits.MaxWait)
 	}
 	if c.Limits.MaxBodyBytes < c.Limits.MaxValueBytes {
-		return fmt.Errorf("Limits.MaxBodyBytes: %d is less than MaxValueBytes, %d", c.Limits.MaxBodyBytes, c.Limits.MaxValueBytes)
+		return fmt.Errorf("Limits.MaxBodyBytes: %d is less than MaxValueBytes (%d)", c.Limits.MaxBodyBytes, c.Limits.MaxValueBytes)
 	}
 	return nil
 }
@@ -496,25 +506,24 @@ func (c *config) validateAPIKeys() error {
 	isAlone := len(c.Cluster.Nodes) == 1 && isLoopback(c.self().Address)
 	c.generatesAdminKey = isAlone && len(c.Auth.ApiKeys) == 0
 	if len(c.Auth.ApiKeys) == 0 && !c.generatesAdminKey {
-		return errors.New("Auth.ApiKeys: missing; without a key nobody can use the API")
+		return errors.New("Auth.ApiKeys: missing; add at least one API key")
 	}
-	places := map[string]int{} // by digest
+	seen := map[string]int{} // digest to index
 	for i, k := range c.Auth.ApiKeys {
 		if err := k.validate(fmt.Sprintf("Auth.ApiKeys[%d]", i)); err != nil {
 			return err
 		}
 		digest := k.apiKey().Digest
-		first, isTwice := places[digest]
-		if isTwice {
-			return fmt.Errorf("Auth.ApiKeys[%d].Key: the same key as that of Auth.ApiKeys[%d]", i, first)
+		if first, ok := seen[digest]; ok {
+			return fmt.Errorf("Auth.ApiKeys[%d].Key: duplicate of Auth.ApiKeys[%d]", i, first)
 		}
-		places[digest] = i
+		seen[digest] = i
 	}
 	return nil
 }
 
-// validate finds what is wrong with a node, or what it has in common with one of others. The error begins with the
-// member's name.
+// validate checks n, and that it shares neither its ID nor a port with one of others. The error
+// starts with the invalid field.
 func (n nodeConfig) validate(others []nodeConfig) error {
 	if !validNodeID.MatchString(n.Id) {
 		return fmt.Errorf("Id: %q must match %s", n.Id, validNodeID)
@@ -529,11 +538,11 @@ func (n nodeConfig) validate(others []nodeConfig) error {
 		return err
 	}
 	if n.ApiPort == n.RaftPort {
-		return fmt.Errorf("RaftPort: %d is the ApiPort, too", n.RaftPort)
+		return fmt.Errorf("RaftPort: %d must differ from ApiPort", n.RaftPort)
 	}
 	for _, o := range others {
-		if strings.EqualFold(o.Id, n.Id) { // ids name directories, and some file systems ignore case
-			return fmt.Errorf("Id: there is a node %s already", o.Id)
+		if strings.EqualFold(o.Id, n.Id) { // IDs name directories, and some file systems ignore case
+			return fmt.Errorf("Id: duplicate of node %s", o.Id)
 		}
 	}
 	return nil
@@ -541,31 +550,29 @@ func (n nodeConfig) validate(others []nodeConfig) error {
 
 func (n nodeConfig) validatePort(name string, port int, others []nodeConfig) error {
 	if port < 1 || port > 65535 {
-		return fmt.Errorf("%s: %d must be 1 to 65535", name, port)
+		return fmt.Errorf("%s: %d must be between 1 and 65535", name, port)
 	}
 	for _, o := range others {
-		isSameHost := strings.EqualFold(o.Address, n.Address)
-		if isSameHost && (port == o.ApiPort || port == o.RaftPort) {
-			return fmt.Errorf("%s: %s is an address of node %s", name, hostPort(n.Address, port), o.Id)
+		if strings.EqualFold(o.Address, n.Address) && (port == o.ApiPort || port == o.RaftPort) {
+			return fmt.Errorf("%s: %s is already used by node %s", name, hostPort(n.Address, port), o.Id)
 		}
 	}
 	return nil
 }
 
-// validNodeID is what a node may be called. It names a directory.
+// validNodeID matches a node ID, which must be safe to use as a directory name.
 var validNodeID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
-// validateHost refuses an address by which other nodes cannot find this one.
+// validateHost rejects an address that other nodes could not dial.
 func validateHost(host string) error {
 	ip := net.ParseIP(host)
 	if ip != nil && ip.IsUnspecified() {
-		return fmt.Errorf("%s is no node's own address; listen on it with Cluster.Listen", host)
+		return fmt.Errorf("%s is a wildcard address; use it in Cluster.Listen instead", host)
 	}
 	if ip != nil {
 		return nil
 	}
-	isTooLong := len(host) > 253
-	if isTooLong || invalidLabel.MatchString(host) || !validHost.MatchString(host) || numericTLD.MatchString(host) {
+	if len(host) > 253 || invalidLabel.MatchString(host) || !validHost.MatchString(host) || numericTLD.MatchString(host) {
 		return fmt.Errorf("%q is neither an IP address nor a host name", host)
 	}
 	return nil
@@ -576,16 +583,16 @@ var validHost = regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?\
 // invalidLabel matches a host name with a label that is empty or exceeds the DNS limit of 63 bytes.
 var invalidLabel = regexp.MustCompile(`\.\.|[^.]{64}`)
 
-// numericTLD matches what no name ends in: a last part of digits alone, as in 10.0.1.300.
+// numericTLD matches a name whose last label is all digits, such as the mistyped address
+// 10.0.1.300.
 var numericTLD = regexp.MustCompile(`(^|\.)[0-9]+\.?$`)
 
 // parseProxies parses TrustedProxies into c.proxies.
 func (c *config) parseProxies() error {
 	for i, text := range c.TrustedProxies {
-		one, err := netip.ParseAddr(text)
-		isOne := err == nil && one.Zone() == ""
-		p := netip.PrefixFrom(one, one.BitLen())
-		if !isOne {
+		addr, err := netip.ParseAddr(text)
+		p := netip.PrefixFrom(addr, addr.BitLen())
+		if err != nil || addr.Zone() != "" {
 			p, err = netip.ParsePrefix(text)
 		}
 		if err != nil || p.Addr().Is4In6() {
@@ -601,26 +608,26 @@ func (c *config) parseProxies() error {
 
 // parseSecrets parses Cluster.Secret or Cluster.Secrets, which may both be absent, into c.secrets.
 func (c *config) parseSecrets() error {
-	one, several := c.Cluster.Secret, c.Cluster.Secrets
+	single, list := c.Cluster.Secret, c.Cluster.Secrets
 	switch {
-	case one != nil && several != nil:
-		return errors.New("Cluster.Secrets: excludes Cluster.Secret; put the new one first in Secrets")
-	case several != nil && len(several) == 0:
-		return errors.New("Cluster.Secrets: empty; leave it out for a cluster without a secret")
-	case one != nil:
-		s, err := parseNodeSecret(*one)
+	case single != nil && list != nil:
+		return errors.New("Cluster.Secrets: cannot be combined with Cluster.Secret; list both in Secrets, the new one first")
+	case list != nil && len(list) == 0:
+		return errors.New("Cluster.Secrets: empty; omit it to run without a secret")
+	case single != nil:
+		s, err := parseNodeSecret(*single)
 		if err != nil {
 			return fmt.Errorf("Cluster.Secret: %w", err)
 		}
 		c.secrets = []nodeSecret{s}
 	}
-	for i, text := range several {
+	for i, text := range list {
 		s, err := parseNodeSecret(text)
 		if err != nil {
 			return fmt.Errorf("Cluster.Secrets[%d]: %w", i, err)
 		}
 		if first := slices.IndexFunc(c.secrets, func(other nodeSecret) bool { return bytes.Equal(other, s) }); first >= 0 {
-			return fmt.Errorf("Cluster.Secrets[%d]: the same as Cluster.Secrets[%d]", i, first)
+			return fmt.Errorf("Cluster.Secrets[%d]: duplicate of Cluster.Secrets[%d]", i, first)
 		}
 		c.secrets = append(c.secrets, s)
 	}
@@ -633,125 +640,127 @@ func (c *config) bootstrapAdvice() string {
 	case c.Cluster.Bootstrap != "":
 		return "older versions reject Cluster.Bootstrap; remove it before a rollback"
 	case len(c.Cluster.Nodes) > 1 && !c.Cluster.Join:
-		return `a quorum of empty nodes can form a second cluster; add "Bootstrap": "all" to Cluster after upgrading every node, and remove it before a rollback`
+		return `a quorum of empty nodes can form a second cluster; add "Bootstrap": "all" to Cluster ` +
+			"after upgrading every node, and remove it before a rollback"
 	}
 	return ""
 }
 
-// logWarnings logs what is allowed in a configuration but unwise.
+// logWarnings logs settings that are valid but unsafe or ineffective.
 func (c *config) logWarnings(log *slog.Logger) {
 	upper, lower := c.Cluster.UpperElectionTimeout, c.Cluster.LowerElectionTimeout
 	if upper != 0 && upper != 2*lower {
-		log.Warn("Cluster.UpperElectionTimeout is not used: it is always twice LowerElectionTimeout; leave it out")
+		log.Warn("Cluster.UpperElectionTimeout is ignored and is always twice LowerElectionTimeout; remove it")
 	}
 
-	listens := cmp.Or(c.Cluster.Listen, c.self().Address)
+	listenHost := cmp.Or(c.Cluster.Listen, c.self().Address)
 	hasRemoteNode := slices.ContainsFunc(c.Cluster.Nodes, func(n nodeConfig) bool { return !isLoopback(n.Address) })
-	if len(c.secrets) == 0 && (!isLoopback(listens) || hasRemoteNode) {
-		log.Warn("the nodes talk in plain text: whoever reaches a Raft port owns the data; give the cluster a secret, Cluster.Secret")
+	if len(c.secrets) == 0 && (!isLoopback(listenHost) || hasRemoteNode) {
+		log.Warn("peer traffic is unencrypted, and anyone who can reach a Raft port has full access; set Cluster.Secret")
 	}
-	if c.Tls.Cert == "" && !isLoopback(listens) {
-		log.Warn("the API is served as plain text: keys and values can be read on the way; set Tls", "address", listens)
+	if c.Tls.Cert == "" && !isLoopback(listenHost) {
+		log.Warn("API traffic is unencrypted, which exposes API keys and values; set Tls", "address", listenHost)
 	}
 
 	for _, i := range c.Auth.Issuers {
-		from := cmp.Or(i.PublicKeys, i.Url)
-		if u, err := url.Parse(from); err == nil && u.Scheme == "http" && !isLoopback(u.Hostname()) {
-			log.Warn("the public keys of an issuer come in plain text: whoever is on the way can sign tokens; use https", "issuer", i.Name, "address", from)
+		source := cmp.Or(i.PublicKeys, i.Url)
+		if u, err := url.Parse(source); err == nil && u.Scheme == "http" && !isLoopback(u.Hostname()) {
+			log.Warn("an issuer's public keys are fetched over HTTP, so an attacker on the network can forge tokens; use HTTPS",
+				"issuer", i.Name, "address", source)
 		}
 	}
 
 	for _, file := range []string{c.file, c.Tls.Cert, c.Tls.Key} {
 		if isMountPoint(file) {
-			log.Warn("a file is mounted by itself, so the node does not see another one that replaces it; mount its directory", "file", file)
+			log.Warn("the node will not see replacements of a bind-mounted file; mount its directory instead", "file", file)
 		}
 	}
 	hasSecret := c.hasSecret() || slices.ContainsFunc(c.Auth.ApiKeys, keyConfig.isPlaintext) ||
 		slices.ContainsFunc(c.Auth.Issuers, func(i issuerConfig) bool { return i.ClientSecret != "" })
-	file, err := os.Stat(c.file)
-	if hasSecret && err == nil && file.Mode()&0o004 != 0 {
-		log.Warn("every user of this machine can read the configuration file, and it holds secrets in clear", "do", "chmod o-rwx "+c.file)
+	info, err := os.Stat(c.file)
+	if hasSecret && err == nil && info.Mode()&0o004 != 0 {
+		log.Warn("the configuration file is world-readable and contains secrets", "do", "chmod o-rwx "+c.file)
 	}
 }
 
-// warnIfBoundToLoopback logs that the other nodes do not reach this one where it listens, because this machine takes its own
-// name for a loopback address. Debian's /etc/hosts says so: 127.0.1.1.
-func (c *config) warnIfBoundToLoopback(log *slog.Logger, listens net.Addr) {
-	own := c.self().Address
-	isOwnName := c.Cluster.Listen == "" && net.ParseIP(own) == nil && !isLoopback(own)
-	at, ok := listens.(*net.TCPAddr)
-	if !ok || !at.IP.IsLoopback() || !isOwnName {
+// warnIfBoundToLoopback warns if remote peers cannot reach this node because its hostname resolves
+// to a loopback address locally. Debian's /etc/hosts maps the hostname to 127.0.1.1.
+func (c *config) warnIfBoundToLoopback(log *slog.Logger, bound net.Addr) {
+	host := c.self().Address
+	boundByName := c.Cluster.Listen == "" && net.ParseIP(host) == nil && !isLoopback(host)
+	addr, ok := bound.(*net.TCPAddr)
+	if !ok || !addr.IP.IsLoopback() || !boundByName {
 		return
 	}
-	isElsewhere := func(n nodeConfig) bool { return n.Id != c.Cluster.NodeId && n.isRemote() }
-	if slices.ContainsFunc(c.Cluster.Nodes, isElsewhere) {
-		log.Warn("the other nodes do not reach this one, because this machine takes its own name for a loopback address; "+
-			"set Cluster.Listen, for example to 0.0.0.0", "address", own, "listens", at.IP.String())
+	isRemotePeer := func(n nodeConfig) bool { return n.Id != c.Cluster.NodeId && n.isRemote() }
+	if slices.ContainsFunc(c.Cluster.Nodes, isRemotePeer) {
+		log.Warn("peers cannot reach this node because its hostname resolves to a loopback address; "+
+			"set Cluster.Listen, for example to 0.0.0.0", "address", host, "listens", addr.IP.String())
 	}
 }
 
-// isRemote reports whether a node is at an address of another machine, as far as this one knows.
+// isRemote reports whether the node's Address resolves to a non-loopback address.
 func (n nodeConfig) isRemote() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	places, _ := net.DefaultResolver.LookupIPAddr(ctx, n.Address)
-	return slices.ContainsFunc(places, func(a net.IPAddr) bool { return !a.IP.IsLoopback() })
+	addrs, _ := net.DefaultResolver.LookupIPAddr(ctx, n.Address)
+	return slices.ContainsFunc(addrs, func(a net.IPAddr) bool { return !a.IP.IsLoopback() })
 }
 
-// isLoopback reports whether only this machine reaches a host.
+// isLoopback reports whether host is "localhost" or a loopback IP address.
 func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
 	return ip != nil && ip.IsLoopback() || strings.EqualFold(host, "localhost")
 }
 
-// A nodeSecret is known to the nodes of a cluster and to nobody else. From it every node makes a key for each node, and so
-// knows everyone's public key: there is no CA, nothing to hand out and nothing that expires. Each node has a key of its
-// own so that a connection to a wrong address fails. That does not protect from a treacherous node: whoever has the
-// nodeSecret can be every node.
+// A nodeSecret is shared by the nodes of a cluster. Each node derives every node's private key from
+// it and therefore knows every public key, so there is no CA, nothing to distribute and nothing
+// that expires. The keys differ per node so that a connection to the wrong address fails. They do
+// not protect against a compromised node: anyone with the secret can impersonate any node.
 type nodeSecret []byte
 
-// minSecretBytes is how many bytes a secret has at least, as many as the keys that are made of it.
+// minSecretBytes is the minimum length of a secret, which equals that of the derived keys.
 const minSecretBytes = 32
 
-// parseNodeSecret reads a secret in hex or in base64 of either alphabet, padded or not. A text that can be both is hex. The
-// error holds nothing of the text.
+// parseNodeSecret decodes hex, or standard or URL-safe base64 with optional padding. Text that is
+// valid as both is hex. The error never quotes the text.
 func parseNodeSecret(text string) (nodeSecret, error) {
 	b, err := hex.DecodeString(text)
 	if err != nil {
-		usual := strings.NewReplacer("-", "+", "_", "/").Replace(strings.TrimRight(text, "="))
-		b, err = base64.RawStdEncoding.Strict().DecodeString(usual)
+		standard := strings.NewReplacer("-", "+", "_", "/").Replace(strings.TrimRight(text, "="))
+		b, err = base64.RawStdEncoding.Strict().DecodeString(standard)
 	}
-	if err != nil || strings.ContainsAny(text, "\r\n") { // base64 skips line ends
+	if err != nil || strings.ContainsAny(text, "\r\n") { // the base64 decoder ignores newlines
 		return nil, errors.New("neither base64 nor hex")
 	}
 	if len(b) < minSecretBytes {
-		return nil, fmt.Errorf("%d bytes; at least %d are needed, drawn at random", len(b), minSecretBytes)
+		return nil, fmt.Errorf("%d bytes is too short; use at least %d random bytes", len(b), minSecretBytes)
 	}
 	return b, nil
 }
 
-// deriveKey makes the key of a node.
+// deriveKey returns the private key of the node with the given ID.
 func (s nodeSecret) deriveKey(id string) ed25519.PrivateKey {
 	seed, err := hkdf.Key(sha256.New, s, nil, "confman node key 1 "+id, ed25519.SeedSize)
 	if err != nil {
-		panic(err) // the length is wrong, and it is a constant
+		panic(err) // only an invalid length fails, and the length is constant
 	}
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-// Format implements fmt.Formatter. No verb shows a secret.
+// Format implements fmt.Formatter. It redacts the secret for every verb.
 func (nodeSecret) Format(w fmt.State, _ rune) { io.WriteString(w, "(secret)") }
 
-// reload reads the arguments and the configuration file again and puts the members of reloaded into effect: all of
-// them, or none if something is wrong.
+// reload handles SIGHUP. It reads the configuration file again and applies all of reloadableFields,
+// or none of them if the file is invalid.
 func (s *server) reload() {
 	if s.cfg.file == "" {
-		s.log.Warn("SIGHUP: there is no configuration file to read again")
+		s.log.Warn("ignoring SIGHUP: no configuration file to reload")
 		return
 	}
 	next, err := s.reloadConfig()
 	if err != nil {
-		s.log.Error("the configuration file has a mistake; what was read before stays in effect", "error", err)
+		s.log.Error("configuration reload failed; keeping the previous configuration", "error", err)
 		return
 	}
 	next.logWarnings(s.log)
@@ -759,18 +768,17 @@ func (s *server) reload() {
 
 	changed := changedFields("", reflect.ValueOf(*s.cfg), reflect.ValueOf(*next))
 	if len(changed) > 0 {
-		s.log.Warn("changed in the configuration file, but in effect after the next start only", "members", strings.Join(changed, " "))
+		s.log.Warn("some configuration changes require a restart", "members", strings.Join(changed, " "))
 	}
-	s.log.Info("configuration file read again", "keys", len(next.Auth.ApiKeys), "secrets", len(next.secrets))
+	s.log.Info("configuration reloaded", "keys", len(next.Auth.ApiKeys), "secrets", len(next.secrets))
 }
 
-// reloadableFields are the members that SIGHUP puts into effect. Whatever else has changed in the file waits for the next
-// start.
+// reloadableFields are the fields that SIGHUP applies. Other changes require a restart.
 var reloadableFields = []string{"Auth", "Cluster.Secret", "Cluster.Secrets"}
 
-// reloadConfig reads the configuration file, and makes its secrets the ones that the nodes prove to each other.
+// reloadConfig loads the configuration with the original flags and installs its cluster secrets.
 func (s *server) reloadConfig() (*config, error) {
-	next, err := parseServerArgs(s.cfg.args)
+	next, err := parseServerArgs(s.cfg.flags.args)
 	if err != nil {
 		return nil, err
 	}
@@ -778,17 +786,17 @@ func (s *server) reloadConfig() (*config, error) {
 		return nil, err
 	}
 	if s.cfg.generatesAdminKey && len(next.secrets) == 0 {
-		next.secrets = s.cfg.secrets // its own, which no other node needs to know
+		next.secrets = s.cfg.secrets // keep the random secret from startup
 	}
 	hadSecret := s.node.network.keyring.Load() != nil
 	if hadSecret && len(next.secrets) == 0 {
-		return nil, fmt.Errorf("%s: Cluster.Secret: missing; without it everybody could use the Raft port, so a running node keeps it", next.file)
+		return nil, fmt.Errorf("%s: Cluster.Secret: missing; a running node keeps its secret to protect the Raft port", next.file)
 	}
 	return next, s.node.network.setSecrets(next.secrets)
 }
 
-// changedFields names the members that differ between a and b, except those in reloaded. path is the name of the struct
-// itself.
+// changedFields returns the names of the fields that differ between the structs a and b, other than
+// reloadableFields. path is the name of the struct itself.
 func changedFields(path string, a, b reflect.Value) (names []string) {
 	for i := range a.NumField() {
 		f := a.Type().Field(i)

@@ -1,5 +1,5 @@
-// Durations with days and weeks, which time.ParseDuration lacks. parseSeconds is the parser; the API
-// accepts a subset of its syntax, and flags also accept Go's.
+// This file parses durations with days and weeks, which time.ParseDuration lacks. The API accepts a
+// subset of the syntax of parseSeconds, and flags also accept Go's syntax.
 
 package main
 
@@ -22,7 +22,7 @@ var unitSeconds = map[string]float64{
 	"w": 7 * 86400, "week": 7 * 86400,
 }
 
-// maxDurationSeconds is the longest duration that commands accept, in seconds.
+// maxDurationSeconds is the longest duration that commands accept: a century.
 const maxDurationSeconds = 100 * 366 * 86400
 
 // parseSeconds parses a lowercase duration such as "30m", "1h30m", "1.5 hours" or "2 weeks". It
@@ -54,8 +54,8 @@ func parseSeconds(text string) (seconds int64, ok bool) {
 // apiDuration is the syntax that every released server accepts: one integer and one unit.
 var apiDuration = regexp.MustCompile(`^[0-9]{1,9}[smhd]$`)
 
-// parseAPIDuration parses a duration of the API, such as 90s or 7d. It returns seconds, or -1 if text is
-// invalid.
+// parseAPIDuration parses a duration in an API request, such as 90s or 7d. It returns seconds, or
+// -1 if text is invalid.
 func parseAPIDuration(text string) int64 {
 	if !apiDuration.MatchString(text) {
 		return -1

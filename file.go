@@ -1,10 +1,11 @@
-// Atomic file replacement.
+// This file holds file helpers: atomic and durable replacement, globbing, and size-limited reads.
 
 package main
 
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -56,12 +57,12 @@ func replaceFile(name string, write func(*os.File) error) error {
 	}
 	if exists {
 		if err := checkReplaceable(path, old); err != nil {
-			return fmt.Errorf("%s cannot be replaced: %w", name, err)
+			return fmt.Errorf("cannot replace %s: %w", name, err)
 		}
 	}
 	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
-		return fmt.Errorf("%s cannot be replaced: %w", name, err)
+		return fmt.Errorf("cannot replace %s: %w", name, err)
 	}
 	err = writeAndRename(tmp, path, func(f *os.File) error {
 		if exists {
@@ -72,7 +73,7 @@ func replaceFile(name string, write func(*os.File) error) error {
 		return write(f)
 	})
 	if _, renameFailed := errors.AsType[*os.LinkError](err); renameFailed {
-		return fmt.Errorf("%s cannot be replaced: %w", name, err)
+		return fmt.Errorf("cannot replace %s: %w", name, err)
 	}
 	if err != nil {
 		return err
@@ -80,9 +81,9 @@ func replaceFile(name string, write func(*os.File) error) error {
 	return syncDir(filepath.Dir(path))
 }
 
-// resolveSymlinks returns the file that a name stands for, which need not be there yet.
+// resolveSymlinks follows symbolic links like filepath.EvalSymlinks, but the target need not exist.
 func resolveSymlinks(name string) string {
-	for range 40 { // as many links as a system follows
+	for range 40 { // Linux's limit on nested links
 		// Never clean a path that may contain links: "link/.." is the parent of the link's target.
 		dir, base := filepath.Split(name)
 		dir, err := filepath.EvalSymlinks(dir + ".")
@@ -102,17 +103,55 @@ func resolveSymlinks(name string) string {
 	return name
 }
 
-// checkReplaceable returns why a file should not be replaced.
+// checkReplaceable returns an error unless path is a writable regular file without hard links.
 func checkReplaceable(path string, old fs.FileInfo) error {
 	if !old.Mode().IsRegular() {
-		return errors.New("it is not a file")
+		return errors.New("not a regular file")
 	}
 	if hasHardLinks(old) {
-		return errors.New("it has other names, under which it would stay as it is")
+		return errors.New("its other hard links would keep the old contents")
 	}
-	f, err := os.OpenFile(path, os.O_WRONLY, 0) // whoever may not write into it should not replace it
+	f, err := os.OpenFile(path, os.O_WRONLY, 0) // a rename would ignore the file's permissions
 	if err != nil {
 		return err
 	}
 	return f.Close()
+}
+
+// globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it
+// takes dir literally, so dir may contain characters such as "[". I/O errors are ignored.
+func globIn(dir, pattern string) []string {
+	paths, _ := fs.Glob(os.DirFS(filepath.Clean(dir)), pattern) // fails only for a malformed pattern
+	for i, path := range paths {
+		paths[i] = filepath.Join(dir, path)
+	}
+	return paths
+}
+
+// maxInput limits what is read from standard input or from a file that a user names. It leaves room
+// for the largest namespace (maxEnvFileSize) encoded as UTF-16.
+const maxInput = 32 << 20
+
+// inputTooLarge returns the error for a source that exceeds maxInput.
+func inputTooLarge(source string) error {
+	return fmt.Errorf("%s exceeds the input limit of %d MiB", source, maxInput>>20)
+}
+
+// readInput is io.ReadAll limited to maxInput bytes. source names r in the error.
+func readInput(r io.Reader, source string) ([]byte, error) {
+	b, err := io.ReadAll(io.LimitReader(r, maxInput+1))
+	if len(b) > maxInput {
+		return nil, inputTooLarge(source)
+	}
+	return b, err
+}
+
+// readInputFile is os.ReadFile limited to maxInput bytes.
+func readInputFile(name string) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return readInput(f, name)
 }

@@ -27,10 +27,10 @@ func serveHealth(c *request) error {
 	return c.sendJSON(http.StatusOK, []byte(`{"status":"healthy"}`))
 }
 
-// serveReady serves the readiness check.
+// serveReady is the readiness check.
 func (s *server) serveReady(c *request) error { return s.checkReadiness().send(c) }
 
-// A readiness is the answer of /health/ready.
+// A readiness is the response of /health/ready.
 type readiness struct {
 	Status      string `json:"status"` // ready or not-ready
 	Node        string `json:"node"`
@@ -39,10 +39,10 @@ type readiness struct {
 	LeaderID    string `json:"leaderId"` // empty if unknown
 	Term        uint64 `json:"term"`
 	Revision    uint64 `json:"revision"`
-	Hash        string `json:"hash"` // of the newest event, 64 zeros before the first
+	Hash        string `json:"hash"` // hash of the newest event, or 64 zeros
 	StalenessMs int64  `json:"stalenessMs"`
 	Transport   string `json:"transport"`       // between nodes: tls or plaintext
-	Reason      string `json:"reason,omitzero"` // why not ready
+	Reason      string `json:"reason,omitzero"` // why the node is not ready
 }
 
 // send responds with 200 if the node is ready, and with 503 otherwise.
@@ -50,12 +50,12 @@ func (r readiness) send(c *request) error {
 	if r.Reason == "" {
 		return c.sendJSON(http.StatusOK, r)
 	}
-	c.w.Header()["Retry-After"] = []string{"1"}
+	c.w.Header().Set("Retry-After", "1")
 	return c.sendJSON(http.StatusServiceUnavailable, r)
 }
 
-// checkReadiness says how the node is. There is no Reason only if a plain read would be answered here and a leader is
-// known.
+// checkReadiness returns the node's status. A node is ready if it knows a leader and can serve a
+// read with the default consistency.
 func (s *server) checkReadiness() readiness {
 	n := s.node
 	pos := s.store.applied()
@@ -77,41 +77,41 @@ func (s *server) checkReadiness() readiness {
 	return r
 }
 
-// notReadyReason returns the first reason why clients should ask another node, or "".
+// notReadyReason returns the most important reason why clients should use another node, or "".
 func (s *server) notReadyReason(r readiness) string {
 	n := s.node
-	waitsFor := "" // what the node itself says, if it looks for a leader
-	if why := n.members.waitReason.Load(); why != nil {
-		waitsFor = *why
+	waitReason := "" // set while the node is looking for a leader
+	if reason := n.members.waitReason.Load(); reason != nil {
+		waitReason = *reason
 	}
 	conflict := n.histories.anyConflict()
 	switch {
 	case s.stage.Load() != serving:
 		return "shutting down"
 	case n.raft.Load() == nil:
-		return cmp.Or(waitsFor, "starting")
+		return cmp.Or(waitReason, "starting")
 	case n.oldCluster.blockReason() != "":
 		return n.oldCluster.blockReason()
 	case conflict != nil && (r.LeaderID == "" || n.readIndex.isTooStale()):
 		return conflict.Error()
 	case n.members.removed.Load():
-		return "this node was removed from the cluster; stop it, and to take it back start it with -join and an empty directory and add it again"
+		return "this node was removed from the cluster; stop it, or start it with -join and a new data directory and add it again"
 	case r.LeaderID == "":
-		return cmp.Or(waitsFor, "no leader is known")
+		return cmp.Or(waitReason, "no leader is known")
 	case r.StalenessMs < 0:
-		return "this node has not compared itself with the leader yet"
+		return "not yet synchronized with the leader"
 	case r.StalenessMs > int64(s.cfg.Cluster.MaxStaleness):
 		return "too far behind the leader"
 	case !s.auth.keysSynced.Load():
-		return "the API keys are being read"
+		return "loading API keys"
 	}
 	return ""
 }
 
-// serveStarting answers while the node opens its state and starts raft, which can take minutes. The process lives, and can do
-// nothing else yet.
+// serveStarting handles requests while the node opens its store and starts Raft, which can take
+// minutes. Only the liveness check succeeds.
 func (s *server) serveStarting(c *request) error {
-	const reason = "starting: the state is being opened, or made again from the log"
+	const reason = "starting: opening the store or rebuilding it from the log"
 	switch {
 	case c.isWrite():
 	case c.r.URL.Path == "/health":
@@ -122,25 +122,25 @@ func (s *server) serveStarting(c *request) error {
 			transport = "plaintext"
 		}
 		return readiness{
-			Status: "not-ready", Node: s.cfg.Cluster.NodeId, Role: "nonvoter", Hash: strings.Repeat("0", 64), StalenessMs: -1,
-			Transport: transport, Reason: reason,
+			Status: "not-ready", Reason: reason, Node: s.cfg.Cluster.NodeId, Role: "nonvoter",
+			Hash: strings.Repeat("0", 64), StalenessMs: -1, Transport: transport,
 		}.send(c)
 	}
-	return errUnavailable.errorf("this node is %s; try again, or use another node", reason)
+	return errUnavailable.errorf("this node is %s; try again or use another node", reason)
 }
 
-// serveMetrics answers in Prometheus' text format, whether the node is ready or not.
+// serveMetrics serves /metrics in the Prometheus text format, whether or not the node is ready.
 func (s *server) serveMetrics(c *request) error {
 	total, err := inView(s.store, (*view).totals)
 	if err != nil {
 		return err
 	}
-	now := metrics.NewSet()
+	set := metrics.NewSet()
 	gauge := func(name string, value float64) {
-		now.NewGauge("confman_"+name, func() float64 { return value })
+		set.NewGauge("confman_"+name, func() float64 { return value })
 	}
-	flag := func(name string, holds bool) {
-		if holds {
+	boolGauge := func(name string, on bool) {
+		if on {
 			gauge(name, 1)
 		} else {
 			gauge(name, 0)
@@ -149,12 +149,12 @@ func (s *server) serveMetrics(c *request) error {
 
 	n := s.node
 	ready := s.checkReadiness()
-	flag(fmt.Sprintf(`build_info{version="%s",goversion="%s"}`, version(), runtime.Version()), true)
-	flag("ready", ready.Reason == "")
+	boolGauge(fmt.Sprintf(`build_info{version="%s",goversion="%s"}`, version(), runtime.Version()), true)
+	boolGauge("ready", ready.Reason == "")
 	gauge("revision", float64(ready.Revision))
 	gauge("term", float64(ready.Term))
 	for _, role := range []string{"leader", "follower", "candidate", "nonvoter"} {
-		flag(`role{role="`+role+`"}`, ready.Role == role)
+		boolGauge(`role{role="`+role+`"}`, ready.Role == role)
 	}
 	if ready.StalenessMs < 0 {
 		gauge("staleness_seconds", math.NaN())
@@ -179,7 +179,7 @@ func (s *server) serveMetrics(c *request) error {
 	gauge(`file_bytes{file="snapshots"}`, float64(n.disk.snapshotsSize.Load()))
 
 	var b bytes.Buffer
-	now.WritePrometheus(&b)
+	set.WritePrometheus(&b)
 	metrics.WritePrometheus(&b, true)
 	text := b.Bytes()
 	if _, err := os.ReadFile("/proc/self/io"); err != nil {
@@ -188,11 +188,11 @@ func (s *server) serveMetrics(c *request) error {
 	return c.send(http.StatusOK, "text/plain; version=0.0.4; charset=utf-8", text)
 }
 
-// processIOLines matches the metrics of the process's I/O. The library reports them as 0 if it
-// cannot read /proc/self/io, which after disableDumping only root can.
+// processIOLines matches the process I/O metrics. The library reports them as 0 if it cannot read
+// /proc/self/io, which only root can after disableDumping.
 var processIOLines = regexp.MustCompile(`(?m)^.*process_io_.*\n`)
 
-// These are counted where they happen. The others are read when somebody asks for the metrics, see metrics.
+// These metrics are updated as events occur. serveMetrics samples the others on each scrape.
 var (
 	leaderChanges    = metrics.NewCounter("confman_leader_changes_total")
 	unknownOutcomes  = metrics.NewCounter("confman_unknown_outcomes_total")
@@ -203,14 +203,15 @@ var (
 	appendSeconds    = latencyHistogram("confman_log_append_seconds")
 )
 
-// latencyHistogram makes a histogram of times. A read takes a tenth of a millisecond, and at RequestTimeout a request is over.
+// latencyHistogram returns a histogram whose buckets range from a typical read (0.1 ms) to beyond
+// the default RequestTimeout.
 func latencyHistogram(name string) *metrics.PrometheusHistogram {
 	return metrics.GetOrCreatePrometheusHistogramExt(name, []float64{
 		.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10,
 	})
 }
 
-// Some programs take a counter without its type for a gauge.
+// Some scrapers treat a counter without a TYPE line as a gauge.
 func init() { metrics.ExposeMetadata(true) }
 
 // requestMetrics caches the series of each route and status, so that a request does not have to
@@ -282,16 +283,16 @@ func (c *request) observe(err error) {
 // unmatchedRoute labels the metrics and log lines of requests that match no route.
 var unmatchedRoute = &route{method: "none", pattern: "none"}
 
-// slowRequest is how long a successful read may take before it is logged at Info.
+// slowRequest is the duration above which a successful read is logged at Info.
 const slowRequest = 100 * time.Millisecond
 
-// logLevel is Info for writes, errors and slow reads. Refusals of keys, and requests without one, are logged at Debug
-// after the first few of an address, so that nobody can fill the log with them.
+// logLevel returns Error for internal errors, and Info for writes, other errors and slow reads.
+// Unauthenticated and rejected requests drop to Debug after the first few from an address, so that
+// they cannot flood the log.
 func (c *request) logLevel(err error, took time.Duration) slog.Level {
-	isStranger := c.caller.principal == ""
+	throttle := c.caller.principal == ""
 	if err == nil {
-		isSlow := took > slowRequest && !c.untimed
-		if !c.isWrite() && !isSlow {
+		if !c.isWrite() && (took <= slowRequest || c.untimed) {
 			return slog.LevelDebug
 		}
 	} else {
@@ -299,10 +300,10 @@ func (c *request) logLevel(err error, took time.Duration) slog.Level {
 		case errInternal:
 			return slog.LevelError
 		case errUnauthorized, errForbidden, errTooManyRequests:
-			isStranger = true
+			throttle = true
 		}
 	}
-	if isStranger && c.s.auth.limiter.add(c.clientAddr(), logLines, 1) > maxLogLines {
+	if throttle && c.s.auth.limiter.add(c.clientAddr(), logLines, 1) > maxLogLines {
 		return slog.LevelDebug
 	}
 	return slog.LevelInfo

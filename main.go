@@ -1,5 +1,10 @@
-// Confman keeps configuration for distributed systems. One program runs on every node of a small cluster, agrees by
-// Raft and is used with curl.
+// Confman is a self-hosted configuration and secrets service. One binary contains the server, its
+// HTTP API and web UI, and the command-line client.
+//
+// A cluster replicates one log with Raft, and every change receives the next value of one revision
+// number. The audit log, watches, history, undo and backups are all views of that log.
+//
+// The server is invoked as follows. Any first argument that is not a flag names a client command.
 //
 //	confman [-config FILE] [-node ID] [-data DIR] [-log text|json] [-join]
 //	confman -restore FILE [-config FILE] [-node ID] [-data DIR]
@@ -7,10 +12,12 @@
 //	confman -keygen [key|secret|age]
 //	confman -version
 //
-// Without -config it is a cluster of one node on 127.0.0.1, with data in ./data and an admin key that it makes and
-// prints. README.md is the manual.
+// Without -config, it runs a single node on 127.0.0.1, stores its data in ./data, and generates and
+// prints an admin key. README.md is the manual.
 //
-// Begin reading at run, below, and at routes in http.go. docs/contributing.md has a map of the files.
+// Start reading at serveNode in this file, at the route table in http.go, and at the command table
+// in cli.go. A write travels from kv.go through raft.go to fsm.go, which applies it to the store.
+// docs/contributing.md has a map of the files.
 package main
 
 import (
@@ -56,16 +63,17 @@ func main() {
 		}
 		return
 	}
-	hup := make(chan os.Signal, 1) // first: until then the signal ends the process
+	hup := make(chan os.Signal, 1) // register early, because by default SIGHUP kills the process
 	signal.Notify(hup, syscall.SIGHUP)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
 	if err := run(ctx, hup, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
 		exit(err)
 	}
 }
 
-// exit ends the process with an error: status 2 for a mistake of the user, else 1.
+// exit prints err and terminates the process, with status 2 for a usage error and 1 otherwise. An
+// exitStatus sets the status and prints nothing.
 func exit(err error) {
 	if status, ok := errors.AsType[exitStatus](err); ok {
 		os.Exit(int(status))
@@ -77,7 +85,7 @@ func exit(err error) {
 	os.Exit(1)
 }
 
-// run does what the flags say: mostly that is to run a node.
+// run starts a node, unless args select a one-shot action such as -check or -restore.
 func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Writer) error {
 	hardenProcess()
 	cfg, err := parseServerArgs(args)
@@ -85,141 +93,130 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		return err
 	}
 	switch {
-	case cfg.keygen == "age":
-		return keygenAge(stdout)
-	case cfg.keygen != "":
-		return keygen(stdout, cfg.keygen)
-	case cfg.printVersion:
+	case cfg.flags.keygen:
+		return keygen(stdout, cfg.flags.keygenKind)
+	case cfg.flags.version:
 		// Scripts parse this line: deploy/release takes the second word as the version.
 		_, err := fmt.Fprintf(stdout, "confman %s %s %s/%s\n", version(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		return err
-	case cfg.checkOnly:
+	case cfg.flags.checkOnly:
 		printCheck(stdout, cfg)
 		return nil
 	case runtime.GOOS == "windows":
-		return errors.New("a node does not run on Windows, but the commands do: start it on Linux, and name it here in CONFMAN_URL")
-	case cfg.restoreFile != "":
+		return errors.New("the server does not run on Windows; start it on Linux and set CONFMAN_URL to its address")
+	case cfg.flags.restoreFile != "":
 		return restoreBackup(cfg, stdout)
 	}
 	return serveNode(ctx, hup, cfg, stdout)
 }
 
-// parseServerArgs reads the arguments and the file that they name.
+// parseServerArgs parses the server's flags and loads the configuration that they select. For
+// -keygen and -version, only the flags field of the result is set.
 func parseServerArgs(args []string) (*config, error) {
-	var a serverFlags
-	flags := a.flagSet()
-	err := flags.Parse(args)
+	f := serverFlags{args: args}
+	set := f.flagSet()
+	err := set.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
-		printOverview(flags)
+		printOverview(set)
 		return nil, err
 	}
 	if err != nil {
-		return nil, usageErrorf("%v; -help lists the flags", err)
+		return nil, usageErrorf("%v; run with -help to list the flags", err)
 	}
-	if a.keygen {
-		what, err := a.keygenKind(flags)
-		return &config{keygen: what}, err
-	}
-	if err := a.validate(flags); err != nil {
+	f.keygenKind = cmp.Or(set.Arg(0), "key")
+	if err := f.validate(set); err != nil {
 		return nil, err
 	}
-	if a.version {
-		return &config{printVersion: true}, nil
+	if f.keygen || f.version {
+		return &config{flags: f}, nil
 	}
 
 	var c *config
-	if a.configFile == "" {
-		c, err = standaloneConfig(a.nodeID)
+	if f.configFile == "" {
+		c, err = standaloneConfig(f.nodeID)
 	} else {
-		c, err = loadConfig(a.configFile, a.nodeID)
+		c, err = loadConfig(f.configFile, f.nodeID)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if a.join && len(c.Cluster.Nodes) < 2 {
-		return nil, usageErrorf("%s: Cluster.Nodes: lists this node alone; with -join, list a node of the cluster, too", a.configFile)
+	if f.join && len(c.Cluster.Nodes) < 2 {
+		return nil, usageErrorf("%s: Cluster.Nodes: lists only this node; -join also needs a node of the cluster", f.configFile)
 	}
-	c.Storage.DataPath = cmp.Or(a.dataDir, c.Storage.DataPath)
-	c.args = args
-	c.file = a.configFile
+	c.flags = f
+	c.file = f.configFile
+	c.join = f.join || c.Cluster.Join
+	c.Storage.DataPath = cmp.Or(f.dataDir, c.Storage.DataPath)
 	if c.file == "" {
 		c.restorePorts()
 	}
-	c.logFormat = a.logFormat
-	c.join = a.join || c.Cluster.Join
-	c.restoreFile = a.restore
-	c.checkOnly = a.checkOnly
 	return c, nil
 }
 
-// serverFlags are the flags of a node, by their names. See config for what they mean.
+// serverFlags holds the server's command line. flagSet describes each flag.
 type serverFlags struct {
-	configFile, nodeID, dataDir, logFormat, restore string
-	join, keygen, checkOnly, version                bool
+	configFile, nodeID, dataDir, logFormat, restoreFile string
+	join, keygen, checkOnly, version                    bool
+
+	keygenKind string   // the argument of -keygen: key, secret or age
+	args       []string // the whole command line, which a reload parses again
 }
 
-func (a *serverFlags) flagSet() *flag.FlagSet {
-	f := flag.NewFlagSet("confman", flag.ContinueOnError)
-	f.SetOutput(io.Discard) // every mistake is one line
-	f.StringVar(&a.configFile, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
-	f.StringVar(&a.nodeID, "node", "", "`id` of this node in the configuration file")
-	f.StringVar(&a.dataDir, "data", "", "store data in this `directory`, overriding Storage.DataPath")
-	f.StringVar(&a.logFormat, "log", "text", "log `format`: text or json (default text)")
-	f.BoolVar(&a.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
-	f.StringVar(&a.restore, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
-	f.BoolVar(&a.keygen, "keygen", false, "print a new API key; \"-keygen secret\" a cluster secret; \"-keygen age\" your public key")
-	f.BoolVar(&a.checkOnly, "check", false, "validate the configuration file, and exit")
-	f.BoolVar(&a.version, "version", false, "print the version, and exit")
-	return f
+func (f *serverFlags) flagSet() *flag.FlagSet {
+	set := flag.NewFlagSet("confman", flag.ContinueOnError)
+	set.SetOutput(io.Discard) // the caller reports errors, without the flag list
+	set.StringVar(&f.configFile, "config", "", "read this configuration `file`; without it, run a single node on 127.0.0.1")
+	set.StringVar(&f.nodeID, "node", "", "`id` of this node in the configuration file")
+	set.StringVar(&f.dataDir, "data", "", "store data in this `directory`, overriding Storage.DataPath")
+	set.StringVar(&f.logFormat, "log", "text", "log `format`: text or json (default text)")
+	set.BoolVar(&f.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
+	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
+	set.BoolVar(&f.keygen, "keygen", false, `print a new API key; "-keygen secret" a cluster secret; "-keygen age" your public key`)
+	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
+	set.BoolVar(&f.version, "version", false, "print the version, and exit")
+	return set
 }
 
-// keygenKind returns what -keygen prints: an API key, a secret of the nodes, or a user's public key for secrets.
-func (a *serverFlags) keygenKind(flags *flag.FlagSet) (string, error) {
-	if flags.NFlag() > 1 {
-		return "", usageErrorf("-keygen goes with no other flag")
-	}
-	what := cmp.Or(flags.Arg(0), "key")
-	if flags.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, what) {
-		return "", usageErrorf("-keygen %s: the word behind it is key, secret or age", strings.Join(flags.Args(), " "))
-	}
-	return what, nil
-}
-
-// validate refuses flags that make no sense together.
-func (a *serverFlags) validate(flags *flag.FlagSet) error {
+// validate rejects empty values, stray arguments and flags that cannot be combined.
+func (f *serverFlags) validate(set *flag.FlagSet) error {
 	empty := ""
-	flags.Visit(func(f *flag.Flag) {
-		if f.Value.String() == "" {
-			empty = f.Name
+	set.Visit(func(given *flag.Flag) {
+		if given.Value.String() == "" {
+			empty = given.Name
 		}
 	})
 	switch {
-	case a.version && flags.NFlag() > 1:
-		return usageErrorf("-version goes with no other flag")
-	case flags.NArg() > 0:
-		return usageErrorf("unexpected argument %q; -help lists the flags", flags.Arg(0))
+	case f.keygen && set.NFlag() > 1:
+		return usageErrorf("-keygen cannot be combined with other flags")
+	case f.keygen && (set.NArg() > 1 || !slices.Contains([]string{"key", "secret", "age"}, f.keygenKind)):
+		return usageErrorf("-keygen %s: expected key, secret or age", strings.Join(set.Args(), " "))
+	case f.version && set.NFlag() > 1:
+		return usageErrorf("-version cannot be combined with other flags")
+	case !f.keygen && set.NArg() > 0:
+		return usageErrorf("unexpected argument %q; run with -help to list the flags", set.Arg(0))
 	case empty != "":
-		return usageErrorf("-%s is empty; leave it out, or give it a value", empty)
-	case a.logFormat != "text" && a.logFormat != "json":
-		return usageErrorf("-log %q: must be text or json", a.logFormat)
-	case a.checkOnly && a.configFile == "":
-		return usageErrorf("-check goes with -config")
-	case a.join && a.configFile == "":
-		return usageErrorf("-join goes with -config")
-	case a.join && a.restore != "":
-		return usageErrorf("-restore begins a cluster and -join does not; leave one out")
+		return usageErrorf("-%s is empty; give it a value or omit it", empty)
+	case f.logFormat != "text" && f.logFormat != "json":
+		return usageErrorf("-log %q: must be text or json", f.logFormat)
+	case f.checkOnly && f.configFile == "":
+		return usageErrorf("-check requires -config")
+	case f.join && f.configFile == "":
+		return usageErrorf("-join requires -config")
+	case f.join && f.restoreFile != "":
+		return usageErrorf("-restore creates a new cluster and cannot be combined with -join")
 	}
 	return nil
 }
 
-// printCheck implements -check for a configuration that has loaded without errors.
+// printCheck implements -check for a configuration that has loaded without errors. Scripts may read
+// its standard output, so that wording is stable.
 func printCheck(stdout io.Writer, cfg *config) {
-	for _, flaw := range certificateProblems(cfg) {
-		warnf("clients will refuse the certificate of the API: %s", flaw)
+	for _, reason := range certificateProblems(cfg) {
+		warnf("clients will reject the API certificate: %s", reason)
 	}
 	for _, i := range cfg.Auth.Issuers {
 		if err := i.checkJWKSFile(); err != nil {
-			warnf("no token of %s will count, because its PublicKeys cannot be read: %v", i.Name, err)
+			warnf("tokens from %s will be rejected: cannot read PublicKeys: %v", i.Name, err)
 		}
 	}
 	if advice := cfg.bootstrapAdvice(); advice != "" {
@@ -236,9 +233,13 @@ func printCheck(stdout io.Writer, cfg *config) {
 	}
 }
 
-// keygen prints a new key and its line for the configuration file, or a new secret.
-func keygen(w io.Writer, what string) error {
-	if what == "secret" {
+// keygen implements -keygen. It prints the user's age public key, a new cluster secret, or a new
+// API key followed by its entry for the configuration file.
+func keygen(w io.Writer, kind string) error {
+	switch kind {
+	case "age":
+		return keygenAge(w)
+	case "secret":
 		_, err := fmt.Fprintln(w, base64.StdEncoding.EncodeToString(random256()))
 		return err
 	}
@@ -248,9 +249,9 @@ func keygen(w io.Writer, what string) error {
 	return err
 }
 
-// serveNode is the life of a node. It returns when ctx ends and everything is closed, or on an error. If something
-// fails after which the node must not write, such as its disk, exit ends the process at once. Each value from hup makes
-// the node read its configuration file again.
+// serveNode runs a node until ctx is canceled, and returns after it has shut down. A failure that
+// makes further writes unsafe, such as a disk error, exits the process instead. Each signal on hup
+// reloads the configuration file.
 func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io.Writer) error {
 	log := cfg.newLogger()
 	slog.SetDefault(log)
@@ -264,8 +265,8 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 		return err
 	}
 	lock, err := lockDir(dir)
-	if err != nil && len(cfg.args) == 0 {
-		return fmt.Errorf("%w; %s -h lists the commands", err, programName())
+	if err != nil && len(cfg.flags.args) == 0 {
+		return fmt.Errorf(`%w; run "%s -h" to list the commands`, err, programName())
 	}
 	if err != nil {
 		return err
@@ -280,28 +281,28 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Join(dir, restoreMarker)); err == nil {
-		return fmt.Errorf("a restore into %s did not come to its end: run confman -restore again", dir)
+	if fileExists(filepath.Join(dir, restoreMarker)) {
+		return fmt.Errorf("incomplete restore in %s; run confman -restore again", dir)
 	}
-	made, err := cfg.loadAdminKey()
+	keyIsNew, err := cfg.loadAdminKey()
 	if err != nil {
 		return err
 	}
 
-	most := cfg.connectionLimit()
-	if most < cfg.Limits.MaxConnections {
-		log.Warn("fewer connections than Limits.MaxConnections: the process may open too few files", "connections", most)
+	maxConns := cfg.connectionLimit()
+	if maxConns < cfg.Limits.MaxConnections {
+		log.Warn("the open file limit allows fewer connections than Limits.MaxConnections", "connections", maxConns)
 	}
 	s := newServer(cfg, log)
 	srv.Handler = s
 	srv.ConnState = s.trackConnection
-	served := make(chan error, 1)
+	serveErr := make(chan error, 1)
 	go func() {
-		clients := netutil.LimitListener(api, most) // others wait in the kernel's queue
+		clients := netutil.LimitListener(api, maxConns) // excess connections wait in the accept queue
 		if srv.TLSConfig != nil {
-			served <- srv.ServeTLS(clients, "", "")
+			serveErr <- srv.ServeTLS(clients, "", "")
 		} else {
-			served <- srv.Serve(clients)
+			serveErr <- srv.Serve(clients)
 		}
 	}()
 
@@ -320,33 +321,39 @@ func serveNode(ctx context.Context, hup <-chan os.Signal, cfg *config, stdout io
 	s.startServing(st, n)
 	go s.auth.watchKeys(hup, s.reload, s.closing)
 	fmt.Fprintf(stdout, "listening http=%s raft=%s\n", api.Addr(), peers.Addr())
-	if shouldPrintWelcome(cfg) && pollUntil(ctx, n.isLeader) {
-		printWelcome(cfg, stdout, made)
+	welcome := cfg.file == "" || cfg.generatesAdminKey && isTerminal(os.Stdout)
+	if welcome && pollUntil(ctx, n.isLeader) {
+		printWelcome(cfg, stdout, keyIsNew)
 	}
 
 	select {
-	case err := <-served:
+	case err := <-serveErr:
 		return fmt.Errorf("serve %s: %w", api.Addr(), err)
 	case <-ctx.Done():
 	}
 	log.Info("shutting down")
-	return s.shutdown(srv, api, served)
+	return s.shutdown(srv, api, serveErr)
 }
 
-// newHTTPServer makes the server of the API, without its handler.
+// newHTTPServer configures the API's HTTP server. The caller sets the handler.
 func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 	srv := &http.Server{
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       bodyTimeout,
 		IdleTimeout:       2 * time.Minute,
-		WriteTimeout:      bodyTimeout + cfg.requestTimeout() + responseTimeout, // requests that take longer say so, see extendDeadline
-		// Limits and deadlines are per connection, and HTTP/2 puts many requests on one.
-		Protocols:      new(http.Protocols),
-		MaxHeaderBytes: cfg.Limits.MaxHeaderBytes,
-		// OPTIONS * is answered like any other target that is no path.
+		MaxHeaderBytes:    cfg.Limits.MaxHeaderBytes,
+		Protocols:         new(http.Protocols),
+
+		// Handlers that need more time call extendDeadline.
+		WriteTimeout: bodyTimeout + cfg.requestTimeout() + responseTimeout,
+
+		// Treat "OPTIONS *" like any other request target that is not a path.
 		DisableGeneralOptionsHandler: true,
-		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug), // what strangers do
+
+		// Unauthenticated clients can trigger these errors, so they must not fill the log.
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
+	// Limits and deadlines apply per connection, so HTTP/2 multiplexing would bypass them.
 	srv.Protocols.SetHTTP1(true)
 
 	var cert *certReloader
@@ -356,8 +363,8 @@ func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 		if err != nil {
 			return nil, usageErrorf("%s: %v", cfg.file, err)
 		}
-		for _, flaw := range certificateProblems(cfg) {
-			log.Warn("clients will refuse the certificate of the API", "why", flaw)
+		for _, reason := range certificateProblems(cfg) {
+			log.Warn("clients will reject the API certificate", "why", reason)
 		}
 		srv.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: cert.getCertificate}
 	}
@@ -365,44 +372,45 @@ func newHTTPServer(cfg *config, log *slog.Logger) (*http.Server, error) {
 	return srv, nil
 }
 
-// shutdown ends a node in the order that costs its clients least: no new write begins, those that are open end, another
-// node leads and is named to whoever still writes here. Then the node answers what it has accepted, and ends.
-func (s *server) shutdown(srv *http.Server, api net.Listener, served <-chan error) error {
+// shutdown stops the node gracefully. It rejects new writes, waits for those in flight, and
+// transfers leadership so that late writes can go to the new leader. Then it serves the connections
+// that it has already accepted and closes the Raft node and the store.
+func (s *server) shutdown(srv *http.Server, api net.Listener, serveErr <-chan error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.requestTimeout())
 	defer cancel()
 	s.stage.Store(draining)
 	pollUntil(ctx, func() bool { return s.writes.Load() == 0 })
 	if len(s.node.members.voters()) > 1 {
-		led := s.node.isLeader()
-		if s.node.stepDown() == nil && led {
-			pollUntil(ctx, s.node.hasLeader) // who writes here until the end is passed on to it
+		wasLeader := s.node.isLeader()
+		if s.node.stepDown() == nil && wasLeader {
+			pollUntil(ctx, s.node.hasLeader) // late writes are forwarded to the new leader
 		}
 		s.stage.Store(leadershipTransferred)
 	}
-	// Load balancers ask whether this node is ready. Clients that keep connections learn from its answers that these
-	// end.
+	// Give load balancers time to see the readiness check fail, and keep-alive clients time to
+	// receive "Connection: close".
 	time.Sleep(500 * time.Millisecond)
 	close(s.closing)
 
 	ctx, cancel = context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	dropNewConnections(api)
-	time.Sleep(20 * time.Millisecond) // for connections that are half open
+	time.Sleep(20 * time.Millisecond) // let TCP handshakes in progress complete
 	pollUntil(ctx, func() bool { return acceptQueueLen(api) == 0 })
 	api.Close()
-	<-served
-	// srv.Shutdown would drop requests that it has not read yet. So the connections end by themselves, each after the
-	// answer that is due.
+	<-serveErr
+	// srv.Shutdown would drop requests that it has not read yet. Instead, let each connection close
+	// after its next response.
 	srv.SetKeepAlivesEnabled(false)
 	if !pollUntil(ctx, func() bool { return s.connections.Load() == 0 }) {
-		s.log.Warn("requests still open are cut")
+		s.log.Warn("shutdown timed out; aborting open requests")
 	}
 	return errors.Join(srv.Close(), s.node.Close(), s.store.Close())
 }
 
-// trackConnection counts the connections of clients, as http.Server calls it.
-func (s *server) trackConnection(_ net.Conn, now http.ConnState) {
-	switch now {
+// trackConnection is the http.Server's ConnState hook. It counts open client connections.
+func (s *server) trackConnection(_ net.Conn, state http.ConnState) {
+	switch state {
 	case http.StateNew:
 		s.connections.Add(1)
 	case http.StateClosed:
@@ -410,82 +418,77 @@ func (s *server) trackConnection(_ net.Conn, now http.ConnState) {
 	}
 }
 
-// confirmStart asks somebody who uses another server whether he wants a new one: perhaps he has typed confman to see its commands.
+// confirmStart prompts before a bare "confman" creates a new server for a user who already has one.
+// That user probably expected a list of commands.
 func confirmStart(ctx context.Context, cfg *config) error {
-	isBare := len(cfg.args) == 0
-	begins := !fileExists(filepath.Join(cfg.nodeDir(), "raft.db"))
-	if !isBare || !begins || !isInteractive() {
+	if len(cfg.flags.args) > 0 || cfg.hasRaftLog() || !isInteractive() {
 		return nil
 	}
-	named, _ := parseServerSpec(os.Getenv("CONFMAN_URL")) // it may be a link, with a key that nobody should see
-	logins, _ := readLogins()                             // without them nobody is signed in
-	used := named.urls
-	if used == nil && len(logins) > 0 {
-		used = logins[0].URLs
+	spec, _ := parseServerSpec(os.Getenv("CONFMAN_URL")) // strips the API key from a sign-in link
+	urls := spec.urls
+	if logins, _ := readLogins(); urls == nil && len(logins) > 0 {
+		urls = logins[0].URLs
 	}
-	if used == nil {
+	if urls == nil {
 		return nil
 	}
 
-	answered := make(chan bool, 1)
+	confirmed := make(chan bool, 1)
 	go func() {
-		yes, err := promptOnTTY(fmt.Sprintf("you use the server at %s. Start another one, with its data in %s?", used[0], cfg.nodeDir()), yesOrNo)
-		answered <- yes && err == nil
+		prompt := fmt.Sprintf("you already use the server at %s. Start another one, with its data in %s?", urls[0], cfg.nodeDir())
+		yes, err := promptOnTTY(prompt, yesOrNo)
+		confirmed <- yes && err == nil
 	}()
 	select {
-	case yes := <-answered:
+	case yes := <-confirmed:
 		if yes {
 			return nil
 		}
 	case <-ctx.Done():
 		fmt.Fprintln(os.Stderr)
 	}
-	return fmt.Errorf("no server was started; %s -h lists the commands", programName())
+	return fmt.Errorf(`server not started; run "%s -h" to list the commands`, programName())
 }
 
-// shouldPrintWelcome reports whether a server tells how to use it. One with a configuration file does so if it has made its own key, and somebody reads what it prints.
-func shouldPrintWelcome(cfg *config) bool {
-	return cfg.file == "" || cfg.generatesAdminKey && isTerminal(os.Stdout)
-}
-
-// printWelcome tells whoever has started a server how to use it. made says that its key is new.
-func printWelcome(cfg *config, w io.Writer, made bool) {
+// printWelcome explains how to use a server that generates its own admin key. It shows the key only
+// on the start that created it.
+func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 	path := filepath.Join(cfg.nodeDir(), adminKeyFile)
-	at := cfg.scheme() + hostPort(cfg.self().Address, cfg.self().ApiPort)
-	if !made {
-		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", at, path, programName())
+	baseURL := cfg.apiURL()
+	if !keyIsNew {
+		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", baseURL, path, programName())
 		return
 	}
 	var chain []*x509.Certificate
-	certificate := ""
+	caFlag := ""
 	if pair, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key); err == nil {
 		chain = parseChain(pair)
-		certificate = "--cacert " + shellQuote(cfg.Tls.Cert) + " "
+		caFlag = "--cacert " + shellQuote(cfg.Tls.Cert) + " "
 	}
 	key := cfg.Auth.ApiKeys[0].Key
-	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n%s -h lists the commands\nor try:\n", key, path, signInLink(at, key, chain), programName())
-	fmt.Fprintf(w, "curl -X PUT %s-H 'X-API-Key: %s' -d '{\"value\":\"hello\"}' %s/api/v1/config/demo/greeting\n", certificate, key, at)
+	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n", key, path, signInLink(baseURL, key, chain))
+	fmt.Fprintf(w, "%s -h lists the commands\nor try:\n", programName())
+	fmt.Fprintf(w, `curl -X PUT %s-H 'X-API-Key: %s' -d '{"value":"hello"}' %s/api/v1/config/demo/greeting`+"\n", caFlag, key, baseURL)
 }
 
-// openListeners opens the port of the API and that for the other nodes. If one is taken, a node without a configuration file takes the next free
-// pair at its first start, and keeps it.
+// openListeners opens the API and Raft ports. If one is in use on the first start of a node without
+// a configuration file, the node moves to the next free pair and keeps it from then on.
 func openListeners(cfg *config, log *slog.Logger) (api, peers net.Listener, err error) {
-	mayMove := cfg.file == "" && !fileExists(filepath.Join(cfg.nodeDir(), "raft.db")) && !fileExists(cfg.addressPath())
+	mayMove := cfg.file == "" && !cfg.hasRaftLog() && !fileExists(cfg.addressPath())
 	host := cmp.Or(cfg.Cluster.Listen, cfg.self().Address)
-	me := &cfg.Cluster.Nodes[0]
+	self := &cfg.Cluster.Nodes[0]
 	for tried := 0; ; tried++ {
 		api, peers, err = listenBoth(host, cfg.self())
-		isTaken := errors.Is(err, syscall.EADDRINUSE)
-		if !isTaken || !mayMove || tried == 100 {
+		if !errors.Is(err, syscall.EADDRINUSE) || !mayMove || tried == 100 {
 			return api, peers, err
 		}
-		me.ApiPort += 2
-		me.RaftPort += 2
-		log.Info("a port is taken, so this server tries the next two", "error", err, "ports", fmt.Sprintf("%d and %d", me.ApiPort, me.RaftPort))
+		self.ApiPort += 2
+		self.RaftPort += 2
+		log.Info("port in use; trying the next pair", "error", err, "ports", fmt.Sprintf("%d and %d", self.ApiPort, self.RaftPort))
 	}
 }
 
-// listenBoth opens both ports of a node, or none.
+// listenBoth opens both of a node's ports, or neither.
 func listenBoth(host string, node nodeConfig) (api, peers net.Listener, err error) {
 	api, err = listen(host, node.ApiPort)
 	if err != nil {
@@ -503,7 +506,7 @@ func listenBoth(host string, node nodeConfig) (api, peers net.Listener, err erro
 func listen(host string, port int) (net.Listener, error) {
 	ln, err := net.Listen("tcp", hostPort(host, port))
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		return nil, fmt.Errorf("%w: this machine does not have the address; correct Cluster.Nodes in the configuration file, or set Cluster.Listen there", err)
+		return nil, fmt.Errorf("%w; use an address of this machine in Cluster.Nodes, or set Cluster.Listen", err)
 	}
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, fmt.Errorf(`%w; run "ss -ltnp" as root to find the process that uses it`, err)
@@ -511,7 +514,8 @@ func listen(host string, port int) (net.Listener, error) {
 	return ln, err
 }
 
-// errUsage is in every error that is a mistake in the arguments or in the configuration file: exit status 2.
+// errUsage matches every error in the arguments or the configuration file. These exit with status
+// 2.
 var errUsage = errors.New("usage")
 
 type usageError string
@@ -522,20 +526,10 @@ func (m usageError) Is(e error) bool { return e == errUsage }
 
 func usageErrorf(format string, args ...any) error { return usageError(fmt.Sprintf(format, args...)) }
 
-// hostPort joins the two. An IPv6 address gets its brackets.
+// hostPort is net.JoinHostPort for a numeric port.
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
-// globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it
-// takes dir literally, so dir may contain characters such as "[". I/O errors are ignored.
-func globIn(dir, pattern string) []string {
-	paths, _ := fs.Glob(os.DirFS(filepath.Clean(dir)), pattern) // fails only for a malformed pattern
-	for i, path := range paths {
-		paths[i] = filepath.Join(dir, path)
-	}
-	return paths
-}
-
-// sleepContext waits before something is tried again. It returns false if ctx ends before that.
+// sleepContext sleeps for d. It returns false if ctx is done first.
 func sleepContext(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -545,7 +539,8 @@ func sleepContext(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// pollUntil waits until f holds. It returns false if ctx ends before that. It is for what tells nobody that it has changed.
+// pollUntil waits until f returns true, for conditions that offer no notification. It returns false
+// if ctx is done first.
 func pollUntil(ctx context.Context, f func() bool) bool {
 	for !f() {
 		if !sleepContext(ctx, 10*time.Millisecond) {
@@ -555,16 +550,16 @@ func pollUntil(ctx context.Context, f func() bool) bool {
 	return true
 }
 
-// containerMarkers are files that Docker and Podman put into containers.
+// containerMarkers are files that Docker and Podman create in their containers.
 var containerMarkers = []string{"/.dockerenv", "/run/.containerenv"}
 
-// inContainer reports whether files that are made here are lost with a container.
+// inContainer reports whether the process runs in a container, where files may be ephemeral.
 func inContainer() bool {
 	return slices.ContainsFunc(containerMarkers, fileExists) || os.Getenv("KUBERNETES_SERVICE_HOST") != ""
 }
 
-// version is the module's version, which the go command makes of the tag or commit that it builds, or devel if it knows
-// neither. It names the commit.
+// version returns the module version that the go command derived from the tag or commit, or "devel"
+// if there is none. The result includes the commit if it is known.
 func version() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok || info.Main.Version == "" || info.Main.Version == "(devel)" {
@@ -573,14 +568,15 @@ func version() string {
 	v := info.Main.Version
 	for _, s := range info.Settings {
 		commit := fmt.Sprintf("%.12s", s.Value)
-		if s.Key == "vcs.revision" && !strings.Contains(v, commit) { // a tag does not name it
+		if s.Key == "vcs.revision" && !strings.Contains(v, commit) { // only a pseudo-version includes it
 			v += "+" + commit
 		}
 	}
 	return v
 }
 
-// programName is how this program was called. go run gives it a name that is gone when it ends.
+// programName returns the shell command that runs this program again. Under "go run", os.Args[0] is
+// a temporary file.
 func programName() string {
 	if strings.Contains(os.Args[0], "/go-build") {
 		return "go run ."
@@ -588,7 +584,8 @@ func programName() string {
 	return shellQuote(os.Args[0])
 }
 
-// withChownHint adds to an error about a directory of this user's own how he gets it back, if it is root's since sudo confman login.
+// withChownHint adds advice to a permission error in one of the user's own directories. The usual
+// cause is that "sudo confman login" created the directory as root.
 func withChownHint(dir string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
@@ -596,33 +593,5 @@ func withChownHint(dir string, err error) error {
 	for !fileExists(dir) && dir != filepath.Dir(dir) {
 		dir = filepath.Dir(dir)
 	}
-	return fmt.Errorf(`%w; if sudo has made it, this gives it back to you: sudo chown -R "$(id -u)" %s`, err, shellQuote(dir))
-}
-
-// maxInput limits what is read from standard input or from a file that a user names. It leaves room
-// for the largest namespace (maxEnvFileSize) encoded as UTF-16.
-const maxInput = 32 << 20
-
-// inputTooLarge returns the error for a source that exceeds maxInput.
-func inputTooLarge(source string) error {
-	return fmt.Errorf("%s exceeds the input limit of %d MiB", source, maxInput>>20)
-}
-
-// readInput is io.ReadAll limited to maxInput bytes. source names r in the error.
-func readInput(r io.Reader, source string) ([]byte, error) {
-	b, err := io.ReadAll(io.LimitReader(r, maxInput+1))
-	if len(b) > maxInput {
-		return nil, inputTooLarge(source)
-	}
-	return b, err
-}
-
-// readInputFile is os.ReadFile limited to maxInput bytes.
-func readInputFile(name string) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return readInput(f, name)
+	return fmt.Errorf(`%w; if it was created with sudo, run: sudo chown -R "$(id -u)" %s`, err, shellQuote(dir))
 }

@@ -22,22 +22,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A member is a node of the cluster. Raft's configuration is the only list of them.
+// A member is a node of the cluster. Raft's configuration is the only list of members.
 //
-// Raft holds for each member an address of the form ID@HOST:RAFTPORT/APIPORT, for example node2@10.0.1.11:5001/5000.
-// That of a replica, which never gets a vote, ends in /replica. Every other member without a vote gets one when it has
-// caught up.
+// Raft stores each member's address as ID@HOST:RAFTPORT/APIPORT, for example
+// node2@10.0.1.11:5001/5000. The suffix /replica marks a permanent nonvoter. Any other nonvoter is
+// promoted once it has caught up.
 //
-// A cluster begins with ids alone, because the files of its nodes may name the same hosts differently. The leader adds
-// what each member says of itself.
+// A cluster bootstraps with IDs only, because the nodes' configuration files may use different
+// names for the same hosts. The leader then fills in the address that each member reports.
 type member struct {
 	nodeConfig
 	voter   bool
 	replica bool
-	idOnly  bool // raft has the id alone, and the rest is from this node's file
+	idOnly  bool // Raft stores only the ID; the address comes from this node's configuration file
 }
 
-// raftAddr is where the node's Raft port is.
 func (c nodeConfig) raftAddr() string { return hostPort(c.Address, c.RaftPort) }
 
 func (m member) serverAddress() raft.ServerAddress {
@@ -48,19 +47,19 @@ func (m member) serverAddress() raft.ServerAddress {
 	return raft.ServerAddress(a)
 }
 
-// parseMember reads an address, or an id alone.
+// parseMember is the inverse of serverAddress. It also accepts a bare ID.
 func parseMember(a string) (m member) {
 	a, m.replica = strings.CutSuffix(a, "/replica")
-	id, at, _ := strings.Cut(a, "@")
-	at, api, _ := strings.Cut(at, "/")
-	host, port, _ := net.SplitHostPort(at)
+	id, rest, _ := strings.Cut(a, "@")
+	raftAddr, api, _ := strings.Cut(rest, "/")
+	host, port, _ := net.SplitHostPort(raftAddr)
 	m.nodeConfig = nodeConfig{Id: id, Address: host}
 	m.RaftPort, _ = strconv.Atoi(port)
 	m.ApiPort, _ = strconv.Atoi(api)
 	return m
 }
 
-// auditValue is the member as events show it.
+// auditValue returns the JSON that represents the member in audit events.
 func (m member) auditValue() *string {
 	b, _ := json.Marshal(struct {
 		ID       string `json:"id"`
@@ -72,7 +71,7 @@ func (m member) auditValue() *string {
 	return new(string(b))
 }
 
-// memberIDs returns the ids of members, sorted.
+// memberIDs returns the sorted, distinct IDs of the members.
 func memberIDs(ms []member) (all []string) {
 	for _, m := range ms {
 		all = append(all, m.Id)
@@ -93,10 +92,10 @@ type membership struct {
 
 	waitReason atomic.Pointer[string] // why no leader contacts this node, if known
 	removed    atomic.Bool            // the leader reported that this node is no longer a member
-	removals   sync.Map               // by node ID: the standing of a node that is not a member
+	removals   sync.Map               // node ID to removalStatus; caches wasRemoved
 
 	changeMu     sync.Mutex                            // held while the leader changes Raft's configuration
-	peerStatuses atomic.Pointer[map[string]nodeStatus] // on the leader: the latest report of each member
+	peerStatuses atomic.Pointer[map[string]nodeStatus] // on the leader: each member's latest status
 }
 
 // all returns the members in Raft's latest configuration, or the nodes in the configuration file if
@@ -133,7 +132,6 @@ func (ms *membership) configured() (nodes []member) {
 // known returns the configured nodes followed by the members, so an ID can appear twice.
 func (ms *membership) known() []member { return append(ms.configured(), ms.all()...) }
 
-// get finds a member.
 func (ms *membership) get(id string) (member, bool) {
 	for _, m := range ms.all() {
 		if m.Id == id {
@@ -143,53 +141,51 @@ func (ms *membership) get(id string) (member, bool) {
 	return member{}, false
 }
 
-// voters returns the members that vote.
 func (ms *membership) voters() []member {
 	return slices.DeleteFunc(ms.all(), func(m member) bool { return !m.voter })
 }
 
-// isSoleVoter reports whether this node is the only one in its cluster that has a vote.
+// isSoleVoter reports whether this node is the only voter in its cluster.
 func (ms *membership) isSoleVoter() bool {
 	voters := ms.voters()
 	return len(voters) == 1 && voters[0].Id == ms.node.id && !ms.node.catchingUp()
 }
 
-// quorumHasSpace reports whether this node's disk and those of a majority take a write. A node that has not reported
-// counts as one with room.
+// quorumHasSpace reports whether this node and a quorum of voters have disk space for a write. A
+// voter that has not reported its status is assumed to have space.
 func (ms *membership) quorumHasSpace(grows bool) bool {
 	if !ms.node.disk.hasSpace(grows) {
 		return false
 	}
-	var said map[string]nodeStatus
-	if reports := ms.peerStatuses.Load(); reports != nil {
-		said = *reports
+	var statuses map[string]nodeStatus
+	if p := ms.peerStatuses.Load(); p != nil {
+		statuses = *p
 	}
 	voters := ms.voters()
-	withRoom := 0
+	withSpace := 0
 	for _, m := range voters {
-		r := said[m.Id]
-		refuses := r.Stuck || grows && r.Full
-		if m.Id == ms.node.id || !refuses {
-			withRoom++
+		full := statuses[m.Id].Stuck || grows && statuses[m.Id].Full
+		if m.Id == ms.node.id || !full {
+			withSpace++
 		}
 	}
-	return withRoom > len(voters)/2
+	return withSpace > len(voters)/2
 }
 
-// lag returns how many raft entries each other member is behind, if this node leads.
+// lag returns how many Raft entries each other member is behind. It returns nil on a follower.
 func (ms *membership) lag() map[string]int64 {
-	reports := ms.peerStatuses.Load()
-	if reports == nil || !ms.node.isLeader() {
+	statuses := ms.peerStatuses.Load()
+	if statuses == nil || !ms.node.isLeader() {
 		return nil
 	}
 	lag := map[string]int64{}
 	for _, m := range withoutMember(ms.all(), ms.node.id) {
-		lag[m.Id] = max(int64(ms.node.store.applied().index)-int64((*reports)[m.Id].Applied), 0)
+		lag[m.Id] = max(int64(ms.node.store.applied().index)-int64((*statuses)[m.Id].Applied), 0)
 	}
 	return lag
 }
 
-// A nodeRow is a node as /api/v1/cluster shows it.
+// A nodeRow describes a node in the response of GET /api/v1/cluster.
 type nodeRow struct {
 	ID            string `json:"id"`
 	Address       string `json:"address"`
@@ -200,18 +196,18 @@ type nodeRow struct {
 	Revision      uint64 `json:"revision"`
 	Hash          string `json:"hash"`
 	StalenessMs   int64  `json:"stalenessMs"`
-	LastContactMs int64  `json:"lastContactMs"` // since it heard from a leader; 0 on the leader, -1 if unknown
+	LastContactMs int64  `json:"lastContactMs"` // since the last contact with a leader; 0 on the leader, -1 if unknown
 	Version       string `json:"version"`
 	DiskFreeBytes int64  `json:"diskFreeBytes"`
 }
 
-// rows returns members as they say themselves how they are, asked now.
+// rows queries the given members for their current status.
 func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeRow) {
-	reports := ms.node.peers.statuses(ctx, members)
+	statuses := ms.node.peers.statuses(ctx, members)
 	for _, m := range members {
 		row := nodeRow{Role: "unreachable", StalenessMs: -1, LastContactMs: -1, DiskFreeBytes: -1}
-		if said, ok := reports[m.Id]; ok {
-			row = said.nodeRow
+		if status, ok := statuses[m.Id]; ok {
+			row = status.nodeRow
 		}
 		row.ID = m.Id
 		row.Address = m.Address
@@ -242,19 +238,23 @@ func (ms *membership) change(op raft.ConfigurationChangeCommand, m member) error
 	return awaitFuture(future, ms.node.internalDeadline())
 }
 
-// updateAddress changes a member's address from what raft's configuration has to what the member says.
-func (ms *membership) updateAddress(listed, actual member) error {
-	if !listed.idOnly { // the first address is no change
-		moved := &auditNote{Action: "node.add", Subject: listed.Id, Old: listed.auditValue(), New: actual.auditValue()}
-		if _, err := ms.node.proposeInternal(&command{Op: "note", Note: moved}); err != nil {
+// updateAddress replaces a member's address in Raft's configuration with the one it reports.
+func (ms *membership) updateAddress(current, reported member) error {
+	if !current.idOnly { // filling in the first address is not worth an audit event
+		if _, err := ms.node.proposeInternal(nodeAddCommand(current.auditValue(), reported)); err != nil {
 			return err
 		}
 	}
-	return ms.change(raft.AddNonvoter, actual)
+	return ms.change(raft.AddNonvoter, reported)
 }
 
-// monitorLeader looks for the leader when this node has not heard from it for a while, until the node stops. It also
-// says so when the configuration file lists other nodes than the cluster has.
+// nodeAddCommand returns the command that records m in the audit log. old is nil for a new member.
+func nodeAddCommand(old *string, m member) *command {
+	return &command{Op: "note", Note: &auditNote{Action: "node.add", Subject: m.Id, Old: old, New: m.auditValue()}}
+}
+
+// monitorLeader runs until the node stops, and looks for the leader whenever contact is lost. It
+// also warns when the configuration file and the cluster disagree about the members.
 func (ms *membership) monitorLeader() error {
 	logged := ""
 	for pause := 100 * time.Millisecond; sleepContext(ms.node.ctx, pause); pause = time.Second {
@@ -266,8 +266,8 @@ func (ms *membership) monitorLeader() error {
 		ms.waitReason.Store(nil)
 
 		members := memberIDs(ms.all())
-		if now := strings.Join(members, " "); now != logged {
-			logged = now
+		if joined := strings.Join(members, " "); joined != logged {
+			logged = joined
 			if err := ms.warnIfConfigDiffers(members); err != nil {
 				return err
 			}
@@ -276,141 +276,139 @@ func (ms *membership) monitorLeader() error {
 	return nil
 }
 
-// warnIfConfigDiffers says which nodes are in the configuration file and not in the cluster, or the reverse.
+// warnIfConfigDiffers compares Cluster.Nodes with the IDs of the cluster's members.
 func (ms *membership) warnIfConfigDiffers(members []string) error {
-	listed := memberIDs(ms.configured())
-	isRight := !slices.ContainsFunc(members, func(id string) bool { return !slices.Contains(listed, id) })
-	var missing []string // no members yet
-	for _, id := range listed {
+	configured := memberIDs(ms.configured())
+	outdated := slices.ContainsFunc(members, func(id string) bool { return !slices.Contains(configured, id) })
+	var pending []string // configured, but never joined
+	for _, id := range configured {
 		if slices.Contains(members, id) {
 			continue
 		}
-		wasRemoved, err := ms.wasRemoved(id)
+		removed, err := ms.wasRemoved(id)
 		if err != nil {
 			return err
 		}
-		if wasRemoved {
-			isRight = false
+		if removed {
+			outdated = true
 		} else {
-			missing = append(missing, id)
+			pending = append(pending, id)
 		}
 	}
 
-	if !isRight {
-		ms.node.log.Warn("Cluster.Nodes in the configuration file does not list the cluster's members; change it, "+
-			"because a node that has lost its disk finds the others by it", "members", strings.Join(members, " "))
+	if outdated {
+		ms.node.log.Warn("Cluster.Nodes does not match the cluster's members; update it so that a node "+
+			"that loses its disk can find its peers", "members", strings.Join(members, " "))
 	}
-	switch len(missing) {
-	case 0:
-	case 1:
-		ms.node.log.Warn(missing[0] + " is listed, but is no member yet: start it with an empty directory")
-	default:
-		ms.node.log.Warn(strings.Join(missing, " and ") + " are listed, but are no members yet: start them with empty directories")
+	if len(pending) > 0 {
+		ms.node.log.Warn("some configured nodes have not joined yet; start them with empty data directories",
+			"nodes", strings.Join(pending, " "))
 	}
 	return nil
 }
 
-// seekLeader asks the leader to send this node its log, because no leader does. It may have moved, or it was removed.
+// seekLeader asks the leader to resume replication to this node. The leader may have stopped
+// because this node's address changed or because it was removed.
 func (ms *membership) seekLeader() {
 	index, err := ms.node.peers.requestJoin(ms.node.peers.statuses(ms.node.ctx, ms.known()))
 	if err != nil {
 		ms.waitReason.Store(new("no leader is known: " + err.Error()))
 		return
 	}
-	isRemoved := index == 0
-	wasRemoved := ms.removed.Swap(isRemoved)
-	if isRemoved && !wasRemoved {
-		ms.node.log.Warn("this node was removed from the cluster; it is no member any more")
+	removed := index == 0
+	if wasRemoved := ms.removed.Swap(removed); removed && !wasRemoved {
+		ms.node.log.Warn("this node was removed from the cluster")
 	}
 }
 
-// reconcile is the leader's work for the members. Each second, and more often while one waits for its vote, it asks them how they are, keeps
-// what they say for quorumHasSpace, hands leadership over if its own disk is full, and corrects raft's configuration.
+// reconcile is the leader's membership loop. It polls the members every second, or more often while
+// one awaits promotion. It saves their statuses for quorumHasSpace, steps down if its own disk is
+// full, and corrects Raft's configuration.
 func (ms *membership) reconcile() error {
-	var looked time.Time
+	var lastPoll time.Time
 	for sleepContext(ms.node.ctx, 100*time.Millisecond) {
 		if !ms.node.isLeader() {
 			ms.peerStatuses.Store(nil)
 			continue
 		}
 		all := ms.all()
-		isWaiting := slices.ContainsFunc(all, func(m member) bool { return !m.voter && !m.replica })
-		if !isWaiting && time.Since(looked) < time.Second {
+		promotionPending := slices.ContainsFunc(all, func(m member) bool { return !m.voter && !m.replica })
+		if !promotionPending && time.Since(lastPoll) < time.Second {
 			continue
 		}
-		looked = time.Now()
+		lastPoll = time.Now()
 
-		reports := ms.node.peers.statuses(ms.node.ctx, all)
-		maps.DeleteFunc(reports, func(id string, _ nodeStatus) bool { return ms.node.histories.conflict(id) != nil })
-		ms.peerStatuses.Store(&reports)
-		ms.node.stepDownIfDiskFull(reports)
+		statuses := ms.node.peers.statuses(ms.node.ctx, all)
+		maps.DeleteFunc(statuses, func(id string, _ nodeStatus) bool { return ms.node.histories.conflict(id) != nil })
+		ms.peerStatuses.Store(&statuses)
+		ms.node.stepDownIfDiskFull(statuses)
 		for _, m := range all {
-			said, ok := reports[m.Id]
+			status, ok := statuses[m.Id]
 			if !ok {
 				continue
 			}
-			if err := ms.reconcileMember(m, said); err != nil {
-				ms.node.log.Warn("the members of the cluster are not changed", "member", m.Id, "error", err)
+			if err := ms.reconcileMember(m, status); err != nil {
+				ms.node.log.Warn("membership change failed", "member", m.Id, "error", err)
 			}
 		}
 	}
 	return nil
 }
 
-// reconcileMember makes one change if raft's configuration is wrong about a member. listed is what it has, and said is what the
-// member says of itself.
-func (ms *membership) reconcileMember(listed member, said nodeStatus) error {
-	mustAskToJoin := said.Holds == holdsNothing || listed.idOnly && !listed.voter
-	if mustAskToJoin {
-		return nil
+// reconcileMember makes at most one change to bring a member's entry in Raft's configuration in
+// line with the status that the member reports.
+func (ms *membership) reconcileMember(current member, status nodeStatus) error {
+	if status.Holds == holdsNothing || current.idOnly && !current.voter {
+		return nil // the node must request to join first; see handleJoin
 	}
 
-	actual := listed
-	actual.Address = said.Address
-	actual.ApiPort = said.APIPort
-	actual.RaftPort = said.RaftPort
-	actual.idOnly = false
+	reported := current
+	reported.Address = status.Address
+	reported.ApiPort = status.APIPort
+	reported.RaftPort = status.RaftPort
+	reported.idOnly = false
 
-	hasMoved := actual != listed
-	losesVote := listed.voter && listed.replica
-	getsVote := !listed.voter && !listed.replica && ms.node.isCaughtUp(said)
-	if losesVote && listed.Id == ms.node.id {
-		return ms.node.stepDown() // the next leader takes the vote away
+	moved := reported != current
+	demote := current.voter && current.replica
+	promote := !current.voter && !current.replica && ms.node.isCaughtUp(status)
+	if demote && current.Id == ms.node.id {
+		return ms.node.stepDown() // the next leader demotes this node
 	}
-	if !hasMoved && !losesVote && !getsVote {
+	if !moved && !demote && !promote {
 		return nil
 	}
 
 	ms.changeMu.Lock()
 	defer ms.changeMu.Unlock()
-	now, ok := ms.get(listed.Id)
-	if !ok || now != listed {
-		return nil // somebody else has changed it, so look again
+	if latest, ok := ms.get(current.Id); !ok || latest != current {
+		return nil // changed concurrently; the next round sees the result
 	}
 	switch {
-	case hasMoved:
-		return ms.updateAddress(listed, actual)
-	case losesVote:
-		return ms.change(raft.DemoteVoter, listed)
+	case moved:
+		return ms.updateAddress(current, reported)
+	case demote:
+		return ms.change(raft.DemoteVoter, current)
 	default:
-		return ms.promote(listed)
+		return ms.promote(current)
 	}
 }
 
-// promote makes a member vote. It asks the member again first, because its disk may have been lost since. A member
-// that is emptied later asks to join, and waits there until this change is made. So it does not vote by what it had
-// before.
+// promote makes a member a voter. It first queries the member again, in case it has lost its disk
+// since the last poll. A member that loses its disk after that must request to join, and handleJoin
+// waits for this change before it demotes the member. So an empty node never votes on the strength
+// of data that it no longer has.
 func (ms *membership) promote(m member) error {
-	said, err := ms.node.peers.status(ms.node.ctx, m.Id, 0)
-	if err != nil || said.Holds == holdsNothing || said.Behind {
+	status, err := ms.node.peers.status(ms.node.ctx, m.Id, 0)
+	if err != nil || status.Holds == holdsNothing || status.Behind {
 		return err
 	}
-	ms.node.log.Info("a node has caught up and votes", "member", m.Id)
+	ms.node.log.Info("promoting a node that has caught up", "member", m.Id)
 	return ms.change(raft.AddVoter, m)
 }
 
-// handleJoin makes the leader call the node that asks. The answer is the last raft entry that the leader has applied,
-// or 0 if the node is no member. An empty node loses its vote first. A node that has moved is called where it is now.
+// handleJoin serves the /join RPC, with which a node asks the leader to replicate to it. It demotes
+// a node that has lost its data, and updates the address of one that has moved. It returns the
+// leader's applied index, or 0 if the caller is not a member.
 func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error) {
 	ms.changeMu.Lock()
 	defer ms.changeMu.Unlock()
@@ -418,90 +416,88 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 		return nil, errNotCurrentLeader
 	}
 
-	asking := parseMember(q.Get("from"))
-	listed, isMember := ms.get(asking.Id)
+	caller := parseMember(q.Get("from"))
+	current, isMember := ms.get(caller.Id)
 	if !isMember {
-		isIn, err := ms.admit(ctx, asking, q.Get("identity"))
-		if err != nil || !isIn {
+		admitted, err := ms.admit(ctx, caller, q.Get("identity"))
+		if err != nil || !admitted {
 			return 0, err
 		}
-		listed = asking
+		current = caller
 	}
-	actual := listed
-	actual.nodeConfig = asking.nodeConfig
-	actual.idOnly = false
+	reported := current
+	reported.nodeConfig = caller.nodeConfig
+	reported.idOnly = false
 
-	said, err := ms.node.peers.status(ctx, listed.Id, 0)
-	if err == nil && said.Holds != holdsNothing && actual == listed {
+	status, err := ms.node.peers.status(ctx, current.Id, 0)
+	if err == nil && status.Holds != holdsNothing && reported == current {
 		return ms.node.store.applied().index, nil
 	}
 
-	said, err = ms.node.peers.statusAtAllAddresses(ctx, actual, q.Get("identity"))
+	status, err = ms.node.peers.statusAtAllAddresses(ctx, reported, q.Get("identity"))
 	if err != nil {
 		return nil, err
 	}
-	if said.Holds != holdsNothing {
-		if err := ms.node.histories.checkSameHistory(ctx, said); err != nil {
+	if status.Holds != holdsNothing {
+		if err := ms.node.histories.checkSameHistory(ctx, status); err != nil {
 			return nil, err
 		}
 	}
-	if said.Holds == holdsNothing && listed.voter {
-		ms.node.log.Warn("a node came back empty: its vote is taken away until it has caught up", "member", listed.Id)
-		if err := ms.change(raft.DemoteVoter, listed); err != nil {
+	if status.Holds == holdsNothing && current.voter {
+		ms.node.log.Warn("demoting a node that lost its data until it has caught up", "member", current.Id)
+		if err := ms.change(raft.DemoteVoter, current); err != nil {
 			return nil, err
 		}
 	}
-	if actual != listed {
-		ms.node.log.Info("a member has moved", "member", listed.Id, "from", listed.raftAddr(), "to", actual.raftAddr())
-		if err := ms.updateAddress(listed, actual); err != nil {
+	if reported != current {
+		ms.node.log.Info("member address changed", "member", current.Id, "from", current.raftAddr(), "to", reported.raftAddr())
+		if err := ms.updateAddress(current, reported); err != nil {
 			return nil, err
 		}
 	}
 
-	// Its vote may have been taken away by a change that no majority has yet. When this command is committed, that is,
-	// too.
+	// An earlier demotion of the caller may still be uncommitted. Committing this command commits
+	// that, too.
 	_, err = ms.node.proposeInternal(&command{Op: "begin"})
 	return ms.node.store.applied().index, err
 }
 
-// admit makes a node a member that this node's file lists, and that has an empty directory. A node that somebody has removed stays
-// out until somebody adds it.
-func (ms *membership) admit(ctx context.Context, asking member, identity string) (isIn bool, err error) {
-	isListed := ms.node.cfg.node(asking.Id).Id != ""
-	if !isListed {
+// admit adds the caller as a nonvoter if this node's configuration file lists it and its data
+// directory is empty. A removed node is not admitted until an operator adds it again.
+func (ms *membership) admit(ctx context.Context, caller member, identity string) (admitted bool, err error) {
+	if ms.node.cfg.node(caller.Id).Id == "" {
 		return false, nil
 	}
-	wasRemoved, err := ms.wasRemoved(asking.Id)
+	wasRemoved, err := ms.wasRemoved(caller.Id)
 	if err != nil || wasRemoved {
 		return false, err
 	}
-	if err := ms.checkUnique(asking); err != nil {
+	if err := ms.checkUnique(caller); err != nil {
 		return false, err
 	}
-	said, err := ms.node.peers.statusAtAllAddresses(ctx, asking, identity)
-	if err != nil || said.Holds != holdsNothing {
+	status, err := ms.node.peers.statusAtAllAddresses(ctx, caller, identity)
+	if err != nil || status.Holds != holdsNothing {
 		return false, err
 	}
 
-	ms.node.log.Info("a node comes in that the configuration file lists", "member", asking.Id, "at", asking.raftAddr())
-	added := &auditNote{Action: "node.add", Subject: asking.Id, New: asking.auditValue()}
-	if _, err := ms.node.proposeInternal(&command{Op: "note", Note: added}); err != nil {
+	ms.node.log.Info("admitting a node listed in Cluster.Nodes", "member", caller.Id, "at", caller.raftAddr())
+	if _, err := ms.node.proposeInternal(nodeAddCommand(nil, caller)); err != nil {
 		return false, err
 	}
-	return true, ms.change(raft.AddNonvoter, asking)
+	return true, ms.change(raft.AddNonvoter, caller)
 }
 
-// A removalStatus is what the trail says of a node up to a revision.
+// A removalStatus records whether a node was removed according to the audit log up to a revision.
 type removalStatus struct {
 	revision uint64
 	removed  bool
 }
 
-// wasRemoved reports whether somebody has removed a node, and nobody has added it since.
+// wasRemoved reports whether the latest membership event about a node is its removal.
 func (ms *membership) wasRemoved(id string) (bool, error) {
 	var s removalStatus
-	if known, ok := ms.removals.Load(id); ok {
-		s = known.(removalStatus)
+	if cached, ok := ms.removals.Load(id); ok {
+		s = cached.(removalStatus)
 	}
 	err := ms.node.store.view(func(v *view) error {
 		pos := v.appliedState()
@@ -510,8 +506,7 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 				break
 			}
 			action := e.field("action")
-			isAboutIt := (action == "node.add" || action == "node.remove") && e.field("key") == id
-			if isAboutIt {
+			if (action == "node.add" || action == "node.remove") && e.field("key") == id {
 				s.removed = action == "node.remove"
 				break
 			}
@@ -526,63 +521,63 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 	return s.removed, nil
 }
 
-// checkUnique refuses a member whose id or address is that of another one.
-func (ms *membership) checkUnique(wanted member) error {
+// checkUnique rejects a member whose ID or address clashes with that of another member.
+func (ms *membership) checkUnique(desired member) error {
 	var others []nodeConfig
-	for _, m := range withoutMember(ms.all(), wanted.Id) {
+	for _, m := range withoutMember(ms.all(), desired.Id) {
 		others = append(others, m.nodeConfig)
 	}
-	if err := wanted.validate(others); err != nil {
+	if err := desired.validate(others); err != nil {
 		return errConflict.quotef("%v", err)
 	}
 	return nil
 }
 
-// probe makes sure that a node answers at its address, and that it may be let in: with an empty directory, unless it is
-// a member.
+// probe verifies that a node responds at the requested address and is safe to add. It must have an
+// empty data directory, or be a member with the same history.
 func (ms *membership) probe(ctx context.Context, m member, isMember bool) error {
-	var said nodeStatus
+	var status nodeStatus
 	var err error
-	if m.Id == ms.node.id { // it cannot call itself
-		said, err = ms.node.peers.status(ctx, m.Id, 0)
+	if m.Id == ms.node.id { // a node cannot dial itself
+		status, err = ms.node.peers.status(ctx, m.Id, 0)
 	} else {
-		said, err = ms.node.peers.statusAt(ctx, m.Id, m.raftAddr(), 0)
+		status, err = ms.node.peers.statusAt(ctx, m.Id, m.raftAddr(), 0)
 	}
 	if err != nil {
-		return errConflict.errorf("node %s does not answer at %s: start it there first, with -join, the cluster's secret and an empty directory (%v)",
-			m.Id, m.raftAddr(), err)
+		return errConflict.errorf("cannot reach node %s at %s; start it with -join, the cluster secret "+
+			"and an empty data directory (%v)", m.Id, m.raftAddr(), err)
 	}
 
-	isThere := strings.EqualFold(said.Address, m.Address) && said.APIPort == m.ApiPort && said.RaftPort == m.RaftPort
-	if !isThere {
-		return errConflict.errorf("by its own file node %s is at %s, API port %d; change that file or the request",
-			m.Id, hostPort(said.Address, said.RaftPort), said.APIPort)
+	if !strings.EqualFold(status.Address, m.Address) || status.APIPort != m.ApiPort || status.RaftPort != m.RaftPort {
+		return errConflict.errorf("node %s is configured as %s with API port %d; correct its configuration file or the request",
+			m.Id, hostPort(status.Address, status.RaftPort), status.APIPort)
 	}
-	if said.Holds == holdsNothing {
+	if status.Holds == holdsNothing {
 		return nil
 	}
 	if !isMember {
-		return errConflict.errorf("node %s holds data: stop it, move its directory away, start it with -join and try again", m.Id)
+		return errConflict.errorf("node %s already has data; stop it, move its data directory aside, "+
+			"start it with -join and try again", m.Id)
 	}
-	return ms.node.histories.checkSameHistory(ctx, said)
+	return ms.node.histories.checkSameHistory(ctx, status)
 }
 
-// getCluster answers who belongs to the cluster, and how each node is.
+// getCluster serves GET /api/v1/cluster, which lists the members and their status.
 func (s *server) getCluster(c *request) error {
-	c.untimed = true // for nodes that do not answer
+	c.untimed = true // an unreachable node makes the request slow
 	all := s.node.members.all()
 	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.Id, b.Id) })
 	return c.sendJSON(http.StatusOK, struct {
 		LeaderID string    `json:"leaderId"` // empty if unknown
 		Term     uint64    `json:"term"`
 		Revision uint64    `json:"revision"`
-		Nodes    []nodeRow `json:"nodes"` // by id
+		Nodes    []nodeRow `json:"nodes"` // sorted by ID
 	}{s.node.leaderID(), s.node.term(), s.store.applied().Revision, s.node.members.rows(c.r.Context(), all...)})
 }
 
-// putNode adds a node to the cluster, or changes where it is and whether it votes.
+// putNode adds a node to the cluster, or changes its address or whether it votes.
 func (s *server) putNode(c *request) error {
-	wanted, err := c.parseMemberRequest()
+	desired, err := c.parseMemberRequest()
 	if err != nil {
 		return err
 	}
@@ -593,72 +588,70 @@ func (s *server) putNode(c *request) error {
 	defer release()
 
 	n := s.node
-	listed, isMember := n.members.get(wanted.Id)
+	current, isMember := n.members.get(desired.Id)
 	if err := checkUntagged(c.r, isMember); err != nil {
 		return err
 	}
-	wanted.voter = listed.voter
-	wanted.idOnly = listed.idOnly
-	if isMember && wanted == listed {
-		return c.sendJSON(http.StatusOK, n.members.rows(ctx, listed)[0])
+	desired.voter = current.voter
+	desired.idOnly = current.idOnly
+	if isMember && desired == current {
+		return c.sendJSON(http.StatusOK, n.members.rows(ctx, current)[0])
 	}
-	if err := n.members.checkUnique(wanted); err != nil {
+	if err := n.members.checkUnique(desired); err != nil {
 		return err
 	}
 
-	losesVote := listed.voter && wanted.replica
-	if losesVote {
-		if err := s.checkQuorumWithout(c, wanted.Id); err != nil {
+	demote := current.voter && desired.replica
+	if demote {
+		if err := s.checkQuorumWithout(c, desired.Id); err != nil {
 			return err
 		}
 	}
-	if losesVote && wanted.Id == n.id {
+	if demote && desired.Id == n.id {
 		release()
 		return s.stepDownAndForward(c)
 	}
 	if !isMember && len(n.cfg.Cluster.Nodes) == 1 {
-		return errConflict.errorf("a one-node cluster takes in another node only after its configuration file lists a second one: "+
-			"with its disk lost it would begin a new cluster. List the new node in the Cluster.Nodes of node %s, too, restart it and try again", n.id)
+		// If a node that lists only itself lost its disk, it would bootstrap a second cluster.
+		return errConflict.errorf("node %s is configured as a single-node cluster; "+
+			"add the new node to its Cluster.Nodes, restart it and try again", n.id)
 	}
-	if wanted.nodeConfig != listed.nodeConfig {
-		if err := n.members.probe(ctx, wanted, isMember); err != nil {
+	if desired.nodeConfig != current.nodeConfig {
+		if err := n.members.probe(ctx, desired, isMember); err != nil {
 			return err
 		}
 	}
 
-	added := &auditNote{Action: "node.add", Subject: wanted.Id, New: wanted.auditValue()}
+	var old *string
 	if isMember {
-		added.Old = listed.auditValue()
+		old = current.auditValue()
 	}
-	if _, err := s.propose(c, &command{Op: "note", Note: added}); err != nil {
+	if _, err := s.propose(c, nodeAddCommand(old, desired)); err != nil {
 		return err
 	}
-	err = n.members.change(raft.AddNonvoter, wanted)
-	if err == nil && losesVote {
-		err = n.members.change(raft.DemoteVoter, wanted)
+	err = n.members.change(raft.AddNonvoter, desired)
+	if err == nil && demote {
+		err = n.members.change(raft.DemoteVoter, desired)
 	}
 	if err != nil {
-		detail := "no majority confirmed the change of the members in time; GET /api/v1/cluster shows what became of it"
+		detail := "the membership change was not committed in time; check GET /api/v1/cluster for the outcome"
 		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
 
-	// membership.reconcile gives the member its vote when it has caught up. The answer waits for that, if it does not take
-	// too long.
+	// Wait, as long as the deadline allows, for reconcile to promote the member.
 	release()
-	hasItsVote := func() bool {
-		m, _ := n.members.get(wanted.Id)
-		return m.voter != m.replica
-	}
-	pollUntil(ctx, hasItsVote)
-	now, _ := n.members.get(wanted.Id)
+	pollUntil(ctx, func() bool {
+		current, _ = n.members.get(desired.Id)
+		return current.voter != current.replica
+	})
 	status := http.StatusCreated
 	if isMember {
 		status = http.StatusOK
 	}
-	return c.sendJSON(status, n.members.rows(c.r.Context(), now)[0])
+	return c.sendJSON(status, n.members.rows(c.r.Context(), current)[0])
 }
 
-// parseMemberRequest reads from the path and the body what a member is to be.
+// parseMemberRequest returns the member that the request's path and body describe.
 func (c *request) parseMemberRequest() (member, error) {
 	id, err := c.pathNodeID()
 	if err != nil {
@@ -668,13 +661,13 @@ func (c *request) parseMemberRequest() (member, error) {
 		Address  string `json:"address"`
 		APIPort  int    `json:"apiPort"`
 		RaftPort int    `json:"raftPort"`
-		Voter    *bool  `json:"voter"` // missing: true
+		Voter    *bool  `json:"voter"` // defaults to true
 	}
 	if err := c.decodeBody(&body); err != nil {
 		return member{}, err
 	}
 	if body.Address == "" || body.APIPort == 0 || body.RaftPort == 0 {
-		return member{}, errBadRequest.errorf("address, apiPort or raftPort is missing; send, for example, %s", c.route.example)
+		return member{}, errBadRequest.errorf("address, apiPort and raftPort are required, as in %s", c.route.example)
 	}
 	m := member{nodeConfig: nodeConfig{Id: id, Address: body.Address, ApiPort: body.APIPort, RaftPort: body.RaftPort}}
 	m.replica = body.Voter != nil && !*body.Voter
@@ -699,7 +692,7 @@ func (s *server) deleteNode(c *request) error {
 	n := s.node
 	m, isMember := n.members.get(id)
 	if !isMember {
-		return errNotFound.errorf("there is no node %s", id)
+		return errNotFound.errorf("node %s not found", id)
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
@@ -719,14 +712,14 @@ func (s *server) deleteNode(c *request) error {
 		return err
 	}
 	if err := n.members.change(raft.RemoveServer, m); err != nil {
-		detail := "no majority confirmed the removal in time; GET /api/v1/cluster shows what became of it"
+		detail := "the removal was not committed in time; check GET /api/v1/cluster for the outcome"
 		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
-	n.log.Info("a node is removed", "member", id)
+	n.log.Info("node removed", "member", id)
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// moveLeader makes another node the leader.
+// moveLeader transfers leadership to the node named in the request.
 func (s *server) moveLeader(c *request) error {
 	var body struct {
 		Node string `json:"node"`
@@ -735,7 +728,7 @@ func (s *server) moveLeader(c *request) error {
 		return err
 	}
 	if body.Node == "" {
-		return errBadRequest.errorf("node is missing; send, for example, %s", c.route.example)
+		return errBadRequest.errorf("node is required, as in %s", c.route.example)
 	}
 	ctx, release, err := s.lockMembership(c)
 	if err != nil {
@@ -746,13 +739,13 @@ func (s *server) moveLeader(c *request) error {
 	n := s.node
 	next, isMember := n.members.get(body.Node)
 	if !isMember {
-		return errNotFound.quotef("there is no node %q", truncate(body.Node, 70))
+		return errNotFound.quotef("node %q not found", truncate(body.Node, 70))
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
 	}
 	if !next.voter || next.replica {
-		return errConflict.errorf("node %s does not vote, so it cannot lead", next.Id)
+		return errConflict.errorf("node %s is not a voter and cannot become the leader", next.Id)
 	}
 	if next.Id != n.id {
 		if err := s.transferLeadershipTo(ctx, c, next); err != nil {
@@ -765,94 +758,99 @@ func (s *server) moveLeader(c *request) error {
 	}{next.Id, n.term()})
 }
 
-// transferLeadershipTo hands the leadership from this node to the next one, and waits until that leads.
+// transferLeadershipTo transfers leadership from this node to next, and waits until next has won
+// the election.
 func (s *server) transferLeadershipTo(ctx context.Context, c *request, next member) error {
 	n := s.node
-	said, err := n.peers.status(ctx, next.Id, 0)
-	if err != nil || !n.isCaughtUp(said) {
-		return &problem{kind: errUnavailable, cause: err, detail: fmt.Sprintf("node %s does not answer or has not caught up; try again", next.Id)}
+	status, err := n.peers.status(ctx, next.Id, 0)
+	if err != nil || !n.isCaughtUp(status) {
+		detail := fmt.Sprintf("node %s is unreachable or has not caught up; try again", next.Id)
+		return &problem{kind: errUnavailable, cause: err, detail: detail}
 	}
-	if said.Full {
-		return errConflict.errorf("the disk of node %s is nearly full, so it would take deletes only; free some space there first", next.Id)
+	if status.Full {
+		return errConflict.errorf("node %s is low on disk space and would accept only deletes; free some space first", next.Id)
 	}
 
-	text := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
-	moved := &auditNote{Action: "leader.move", Subject: next.Id, Old: text(n.id), New: text(next.Id)}
+	leaderValue := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
+	moved := &auditNote{Action: "leader.move", Subject: next.Id, Old: leaderValue(n.id), New: leaderValue(next.Id)}
 	if _, err := s.propose(c, &command{Op: "note", Note: moved}); err != nil {
 		return err
 	}
 	err = n.transferLeadership(next)
 	if err == nil && !pollUntil(ctx, func() bool { return n.leaderID() == next.Id }) {
-		err = errors.New("it does not lead yet")
+		err = errors.New("timed out")
 	}
 	if err == nil {
 		return nil
 	}
 
-	// The trail has the change already, and raft may have asked the node to stand for election.
-	detail := fmt.Sprintf("node %s does not lead (%v), for example because its disk is full: GET /api/v1/cluster says who leads", next.Id, err)
+	// The outcome is unknown: the audit event is committed, and the election may still succeed.
+	detail := fmt.Sprintf("node %s did not become the leader (%v), possibly because its disk is full; "+
+		"check GET /api/v1/cluster for the current leader", next.Id, err)
 	return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 }
 
-// pathNodeID reads the id in the path.
+// pathNodeID returns the validated node ID in the request's path.
 func (c *request) pathNodeID() (string, error) {
 	id := c.r.PathValue("id")
 	if !validNodeID.MatchString(id) {
-		return "", errBadRequest.quotef("%q is not a node's id: %s", truncate(id, 70), validNodeID)
+		return "", errBadRequest.quotef("invalid node ID %q: must match %s", truncate(id, 70), validNodeID)
 	}
 	return id, nil
 }
 
-// lockMembership waits until no other request changes the members, and keeps others out until release is called. ctx
-// ends early enough for the answer to reach a node that passed the request on.
+// lockMembership excludes other membership changes until release is called, which is safe to do
+// more than once. The returned context expires early enough for the response to reach a follower
+// that forwarded the request.
 func (s *server) lockMembership(c *request) (ctx context.Context, release func(), err error) {
 	c.untimed = true
 	ctx, cancel := context.WithTimeout(c.r.Context(), time.Until(c.deadline())*3/4)
-	changing := &s.node.members.changeMu
-	if !pollUntil(ctx, changing.TryLock) {
+	mu := &s.node.members.changeMu
+	if !pollUntil(ctx, mu.TryLock) {
 		cancel()
-		return nil, nil, errUnavailable.errorf("another change of the members is under way; try again")
+		return nil, nil, errUnavailable.errorf("another membership change is in progress; try again")
 	}
-	context.AfterFunc(ctx, cancel) // the request's end is soon enough
-	return ctx, sync.OnceFunc(changing.Unlock), nil
+	context.AfterFunc(ctx, cancel) // at the latest when the request ends
+	return ctx, sync.OnceFunc(mu.Unlock), nil
 }
 
-// checkQuorumWithout refuses to take a vote away, unless the voters that are left and answer are a majority of those
-// that are left.
+// checkQuorumWithout rejects removing or demoting a voter unless a quorum of the remaining voters
+// is healthy. ?force overrides that, but cannot remove the last voter.
 func (s *server) checkQuorumWithout(c *request, id string) error {
-	left := withoutMember(s.node.members.voters(), id)
-	if !slices.ContainsFunc(left, func(m member) bool { return !m.replica }) {
-		return errConflict.errorf("node %s is the last one that votes; add another first", id)
+	remaining := withoutMember(s.node.members.voters(), id)
+	if !slices.ContainsFunc(remaining, func(m member) bool { return !m.replica }) {
+		return errConflict.errorf("node %s is the last voter; add another first", id)
 	}
-	live := 0
-	for _, said := range s.node.peers.statuses(c.r.Context(), left) {
-		if said.Holds != holdsNothing && !said.Stuck {
-			live++
+	healthy := 0
+	for _, status := range s.node.peers.statuses(c.r.Context(), remaining) {
+		if status.Holds != holdsNothing && !status.Stuck {
+			healthy++
 		}
 	}
-	needed := len(left)/2 + 1
-	if live < needed && !c.query.Has("force") {
-		return errConflict.errorf("without node %s, %d voters are left; %d of them can take writes, and %d must: start the others first, or add ?force",
-			id, len(left), live, needed)
+	quorum := len(remaining)/2 + 1
+	if healthy < quorum && !c.query.Has("force") {
+		return errConflict.errorf("without node %s, %d of %d voters could accept writes, but a quorum is %d; "+
+			"start the others first, or add ?force", id, healthy, len(remaining), quorum)
 	}
 	return nil
 }
 
-// stepDownAndForward lets another node lead and sends the request there. A leader cannot take its own vote away without an
-// election.
+// stepDownAndForward transfers leadership and passes the request to the new leader. A leader that
+// demoted or removed itself would leave the cluster without one until the next election.
 func (s *server) stepDownAndForward(c *request) error {
 	if err := s.node.stepDown(); err != nil {
-		return &problem{kind: errUnavailable, cause: err, detail: "this node leads, and no other could take over; try again"}
+		return &problem{kind: errUnavailable, cause: err, detail: "no other node could take over as leader; try again"}
 	}
 	ctx, cancel := context.WithDeadline(c.r.Context(), c.deadline())
 	defer cancel()
 	pollUntil(ctx, s.node.hasLeader)
-	if _, err := s.node.readIndex.leaderRevision(ctx, noBarrier); err != nil { // until then the next leader would refuse
+	// The new leader rejects the request until it has confirmed its leadership.
+	if _, err := s.node.readIndex.leaderRevision(ctx, noBarrier); err != nil {
 		return err
 	}
-	delete(c.r.Header, headerForwarded) // a follower may have passed it on to this node
+	delete(c.r.Header, headerForwarded) // allow a second hop
 	if done, err := s.routeWrite(c); done || err != nil {
 		return err
 	}
-	return errUnavailable.errorf("this node leads again; try again")
+	return errUnavailable.errorf("this node became the leader again; try again")
 }

@@ -1,4 +1,4 @@
-// What the program needs of Linux. os_other.go has what stands in its place on other systems.
+// This file holds the system calls that only Linux offers. os_other.go has the fallbacks.
 
 package main
 
@@ -16,16 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disableDumping keeps other processes of this user out of the memory of this one.
+// disableDumping stops other processes of the same user from reading this process's memory.
 func disableDumping() { unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0) }
 
-// pidNamespace names the processes among which this one has its number: those of a container have numbers of their own.
+// pidNamespace identifies this process's PID namespace. A PID is meaningful only within it.
 func pidNamespace() string {
 	space, _ := os.Readlink("/proc/self/ns/pid")
 	return space
 }
 
-// isMountPoint reports whether a file is mounted by itself, and not as a part of its directory.
+// isMountPoint reports whether path is on a different mount than its directory, as a bind-mounted
+// file is.
 func isMountPoint(path string) bool {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {
@@ -41,29 +42,30 @@ func isMountPoint(path string) bool {
 	return file.Mnt_id != dir.Mnt_id
 }
 
-// fileStamp is another text when a file was written or replaced, or when others may read it.
+// fileStamp returns a string that changes whenever the file is written or replaced, or its mode
+// changes.
 func fileStamp(info fs.FileInfo) string { return fmt.Sprint(info.Sys().(*syscall.Stat_t).Ctim) }
 
-// uptime is how long the machine runs, also while it was suspended. Nobody can set it.
+// uptime returns the time since boot, including suspension. Setting the clock does not affect it.
 func uptime() time.Duration {
 	var t unix.Timespec
 	unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail
 	return time.Duration(t.Nano())
 }
 
-// setTCPUserTimeout has a connection end if the other machine does not confirm for so long that it has got what was sent.
-// Otherwise that takes a quarter of an hour.
-func setTCPUserTimeout(c *net.TCPConn, after time.Duration) {
+// setTCPUserTimeout makes the connection fail if sent data remains unacknowledged for timeout. The
+// kernel's default is about 15 minutes.
+func setTCPUserTimeout(c *net.TCPConn, timeout time.Duration) {
 	controlSocket(c, func(fd int) {
-		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(after/time.Millisecond))
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout/time.Millisecond))
 	})
 }
 
-// dropNewConnections makes the kernel take no more connections for a listener. Those that it has taken can still be accepted,
-// and closing the listener would break them. Whoever tries to connect tries again after a second, by TCP's rules, or
-// finds the listener closed.
+// dropNewConnections makes the kernel drop SYN packets for ln. Connections in the accept queue,
+// which closing ln would reset, can still be accepted. A new client retransmits its SYN after a
+// second, and then finds the port closed.
 func dropNewConnections(ln net.Listener) {
-	const flags, syn = 13, 2 // of a TCP header: where they are, and the one that begins a connection
+	const flags, syn = 13, 2 // offset of the flags in a TCP header, and the SYN bit
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flags},
 		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: syn, Jf: 1},
@@ -74,12 +76,12 @@ func dropNewConnections(ln net.Listener) {
 	controlSocket(ln, func(fd int) { unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter) })
 }
 
-// acceptQueueLen returns how many connections the kernel has taken for a listener that are not accepted yet.
+// acceptQueueLen returns the number of established connections that ln has not accepted yet.
 func acceptQueueLen(ln net.Listener) (n int) {
 	controlSocket(ln, func(fd int) {
 		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 		if err == nil {
-			n = int(info.Unacked) // of a listener it is this
+			n = int(info.Unacked) // on a listening socket, this field is the queue length
 		}
 	})
 	return n
@@ -92,19 +94,18 @@ func controlSocket(socket any, f func(fd int)) {
 	}
 }
 
-// What state.mark says while state.db is in use.
-// This is a guard. Skip it at first.
-
-// mountFingerprint names this boot of the machine, the file system that dir is on, as it was mounted, and dir itself. While
-// all three are the same, the kernel has what a killed process wrote, in memory or on the disk. Where the kernel cannot
-// say, the name is different each time, so that no file is kept.
+// mountFingerprint returns the contents of state.mark while state.db is in use. It identifies the
+// current boot, the mounted file system that contains dir, and dir itself. As long as all three are
+// unchanged, the kernel still has everything that a killed process wrote, in the page cache or on
+// disk. If the kernel cannot identify them, every call returns a different value, so the state file
+// is not trusted.
 func mountFingerprint(dir string) (string, error) {
 	unknown := fmt.Sprintf("unknown-%d\n", time.Now().UnixNano())
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return unknown, nil
 	}
-	const mountIDUnique = 0x4000 // Linux 6.8; the older id may be used again after an unmount
+	const mountIDUnique = 0x4000 // Linux 6.8; the older ID can be reused after an unmount
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_INO|unix.STATX_MNT_ID|mountIDUnique, &st); err != nil {
 		return "", &os.PathError{Op: "statx", Path: dir, Err: err}
@@ -113,27 +114,28 @@ func mountFingerprint(dir string) (string, error) {
 	device := fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor)
 	mount, ok := superblockID(device)
 	if !ok {
-		// A service and a container get new mounts of the same file system at each start, so this is often another one.
+		// This fallback changes more often than necessary: systemd services and containers get new
+		// mounts of the same file system on every start.
 		mount = fmt.Sprint(st.Mnt_id)
 		ok = st.Mask&(unix.STATX_MNT_ID|mountIDUnique) != 0
 	}
 	if !ok {
 		return unknown, nil
 	}
-	// A copy of the directory has another inode. It may have been made while the file was written.
+	// The inode detects a copy of the directory, which may have been taken during a write.
 	return fmt.Sprintf("boot %s device %s mount %s directory %d\n", strings.TrimSpace(string(boot)), device, mount, st.Ino), nil
 }
 
-// superblockID names the file system on a block device as the kernel has it in memory. When the last mount of it has
-// gone, so has what the kernel could not write, for example because the disk was taken away. After that the file system
-// has another name.
+// superblockID identifies the kernel's in-memory instance of the file system on a block device.
+// When the last mount goes away, so does any data that the kernel could not write back, for example
+// because the disk was detached. The next mount then has a different ID.
 func superblockID(device string) (name string, ok bool) {
 	disk, err := os.Readlink("/sys/dev/block/" + device)
-	if err != nil { // there is none, as for NFS and overlays
+	if err != nil { // no block device, as with NFS and overlayfs
 		return "", false
 	}
-	// Ext4, XFS and others have a directory such as /sys/fs/ext4/sda1. Its inode number is never used again before the
-	// machine starts anew.
+	// Ext4, XFS and others have a directory such as /sys/fs/ext4/sda1. Its inode number is not
+	// reused until the next boot.
 	found, _ := filepath.Glob("/sys/fs/*/" + filepath.Base(disk))
 	if len(found) != 1 {
 		return "", false

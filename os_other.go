@@ -1,5 +1,7 @@
 //go:build !linux
 
+// This file holds fallbacks for the functions in os_linux.go.
+
 package main
 
 import (
@@ -19,18 +21,18 @@ func fileStamp(info fs.FileInfo) string {
 	return fmt.Sprint(info.ModTime().UnixNano(), info.Size(), info.Mode())
 }
 
-// uptime goes with the clock, so no jump of it is noticed.
+// uptime follows the wall clock, so clock jumps go undetected.
 func uptime() time.Duration { return time.Duration(time.Now().UnixNano()) }
 
-// setTCPUserTimeout leaves it to the system when a connection to a machine ends that does not answer.
+// setTCPUserTimeout keeps the system's default timeout.
 func setTCPUserTimeout(*net.TCPConn, time.Duration) {}
 
-// dropNewConnections and waiting do nothing, so a connection may break that comes while a node ends.
+// dropNewConnections does nothing, so a connection that arrives during shutdown may be reset.
 func dropNewConnections(net.Listener) {}
 
 func acceptQueueLen(net.Listener) int { return 0 }
 
-// mountFingerprint is different each time, so that a state file is kept only if it was closed.
+// mountFingerprint differs on every call, so a state file is trusted only after a clean shutdown.
 func mountFingerprint(string) (string, error) {
 	return fmt.Sprintf("unknown-%d\n", time.Now().UnixNano()), nil
 }

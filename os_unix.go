@@ -1,5 +1,8 @@
 //go:build unix
 
+// This file holds the system calls that all Unix systems share. Those of "confman run" are in
+// run_unix.go.
+
 package main
 
 import (
@@ -15,33 +18,35 @@ import (
 	"golang.org/x/term"
 )
 
-// hardenProcess keeps what this process writes from other users, and its memory, with keys in it, out of core dumps and from other processes.
+// hardenProcess makes new files private, and keeps the keys in this process's memory out of core
+// dumps and away from other processes.
 func hardenProcess() {
-	syscall.Umask(0o077) // raft's snapshot store makes files for everyone
+	syscall.Umask(0o077) // Raft's snapshot store would create world-readable files
 	syscall.Setrlimit(syscall.RLIMIT_CORE, &syscall.Rlimit{})
 	disableDumping()
 }
 
-// maxOpenFiles is how many files this process may have open.
+// maxOpenFiles returns the process's limit on file descriptors.
 func maxOpenFiles() (uint64, error) {
 	var files syscall.Rlimit
 	err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 	return uint64(files.Cur), err
 }
 
-// maxAddressSpace is how many bytes of address space this process may use.
+// maxAddressSpace returns the process's limit on virtual memory, in bytes.
 func maxAddressSpace() uint64 {
 	space := syscall.Rlimit{Cur: math.MaxUint64}
 	syscall.Getrlimit(syscall.RLIMIT_AS, &space)
 	return uint64(space.Cur)
 }
 
-// tryLockFile takes a file for this process until it is closed. The error is EWOULDBLOCK if another process has it.
+// tryLockFile locks f exclusively until it is closed. It returns EWOULDBLOCK if another process
+// holds the lock.
 func tryLockFile(f *os.File) error {
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 }
 
-// checkReadable returns why this user may not read a file.
+// checkReadable returns an error if the current user cannot read path.
 func checkReadable(path string) error {
 	if err := unix.Access(path, unix.R_OK); err != nil {
 		return &os.PathError{Op: "open", Path: path, Err: err}
@@ -51,24 +56,24 @@ func checkReadable(path string) error {
 
 // haveSameOwner reports whether two files belong to the same user.
 func haveSameOwner(a, b string) bool {
-	var ofA, ofB syscall.Stat_t
-	return syscall.Lstat(a, &ofA) == nil && syscall.Stat(b, &ofB) == nil && ofA.Uid == ofB.Uid
+	var statA, statB syscall.Stat_t
+	return syscall.Lstat(a, &statA) == nil && syscall.Stat(b, &statB) == nil && statA.Uid == statB.Uid
 }
 
-// freeBytes is how much a file system has free for this user.
+// freeBytes returns the space available to the current user on the file system that contains dir.
 func freeBytes(dir string) (uint64, error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(dir, &st); err != nil {
 		return 0, err
 	}
-	hasNoSize := st.Blocks == 0 // such as a container's tmpfs
-	if hasNoSize {
+	if st.Blocks == 0 { // no size limit, as with a container's tmpfs
 		return math.MaxInt64, nil
 	}
 	return uint64(st.Bavail) * uint64(st.Bsize), nil
 }
 
-// discardInput throws away what was typed on a terminal and not read, also a line that has no end yet. It reports whether there was something.
+// discardInput discards unread terminal input, including an unfinished line. It reports whether
+// there was any.
 func discardInput(terminal *os.File) (found bool) {
 	fd := int(terminal.Fd())
 	state, err := term.MakeRaw(fd)
@@ -87,57 +92,57 @@ func discardInput(terminal *os.File) (found bool) {
 	}
 }
 
-// What the commands need of the system, but for confman run.
-
-// hasHardLinks reports whether a file has hard links.
+// hasHardLinks reports whether a file has more than one name.
 func hasHardLinks(file fs.FileInfo) bool { return file.Sys().(*syscall.Stat_t).Nlink > 1 }
 
-// ownedByOtherUser reports whether a file belongs to another user. For root, no file is foreign.
+// ownedByOtherUser reports whether path belongs to another user. It is always false for root.
 func ownedByOtherUser(path string) bool {
 	info, err := os.Lstat(path)
 	uid := os.Geteuid()
 	return uid != 0 && err == nil && info.Sys().(*syscall.Stat_t).Uid != uint32(uid)
 }
 
-// copyPermissions gives a new file the owner and the rights of the one at a path.
+// copyPermissions gives f the owner, mode and ACL of the file at path, which old describes.
 func copyPermissions(f *os.File, path string, old fs.FileInfo) error {
-	now, err := f.Stat()
+	info, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	was, is := old.Sys().(*syscall.Stat_t), now.Sys().(*syscall.Stat_t)
-	if was.Uid != is.Uid || was.Gid != is.Gid {
-		if err := f.Chown(int(was.Uid), int(was.Gid)); err != nil {
+	want, have := old.Sys().(*syscall.Stat_t), info.Sys().(*syscall.Stat_t)
+	if want.Uid != have.Uid || want.Gid != have.Gid {
+		if err := f.Chown(int(want.Uid), int(want.Gid)); err != nil {
 			return err
 		}
 	}
 
-	const accessList = "system.posix_acl_access" // of setfacl, on Linux
+	const aclAttr = "system.posix_acl_access" // where Linux stores the ACL
 
-	// The directory may have given the new file a list, which Chmod would bring into force. An error says that there is none.
-	_ = unix.Fremovexattr(int(f.Fd()), accessList)
+	// Remove any ACL inherited from the directory, because Chmod would activate it. An error means
+	// that there is none.
+	_ = unix.Fremovexattr(int(f.Fd()), aclAttr)
 	if err := f.Chmod(old.Mode()); err != nil {
 		return err
 	}
-	list := make([]byte, 64<<10)
-	n, err := unix.Getxattr(path, accessList, list)
+	acl := make([]byte, 64<<10)
+	n, err := unix.Getxattr(path, aclAttr, acl)
 	if err != nil {
-		return nil // there is none
+		return nil // the old file has no ACL
 	}
-	return unix.Fsetxattr(int(f.Fd()), accessList, list[:n], 0)
+	return unix.Fsetxattr(int(f.Fd()), aclAttr, acl[:n], 0)
 }
 
-// shareWithGroup lets the group of the configuration beside a file read it, too, or without one that of the directory, if this user may give it to that group.
+// shareWithGroup makes f readable by the group of the configuration file next to it, or else by the
+// group of its directory. It does nothing if the user may not assign that group.
 func shareWithGroup(f *os.File) error {
 	dir := filepath.Dir(f.Name())
-	like, err := os.Stat(filepath.Join(dir, configFileName))
+	ref, err := os.Stat(filepath.Join(dir, configFileName))
 	if err != nil {
-		like, err = os.Stat(dir)
+		ref, err = os.Stat(dir)
 	}
 	if err != nil {
 		return err
 	}
-	if f.Chown(-1, int(like.Sys().(*syscall.Stat_t).Gid)) != nil {
+	if f.Chown(-1, int(ref.Sys().(*syscall.Stat_t).Gid)) != nil {
 		return nil
 	}
 	return f.Chmod(0o640)
@@ -145,12 +150,13 @@ func shareWithGroup(f *os.File) error {
 
 const defaultEditor = "vi"
 
-// editorCommand opens a file in an editor. A shell reads the editor, as for git, so it may have arguments and quotes.
+// editorCommand returns the command that opens file in editor. As in Git, a shell interprets
+// editor, so it may contain arguments and quotes.
 func editorCommand(editor, file string) *exec.Cmd {
 	return exec.Command("sh", "-c", editor+` "$@"`, editor, file)
 }
 
-// processExists reports whether there is a process with a number.
+// processExists reports whether a process with the given PID exists.
 func processExists(pid int) bool {
 	return pid > 0 && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH)
 }

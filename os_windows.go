@@ -1,3 +1,6 @@
+// This file holds the Windows versions of the functions in os_unix.go. The server does not run on
+// Windows, so those that only it needs are stubs.
+
 package main
 
 import (
@@ -15,9 +18,10 @@ import (
 
 func hardenProcess() {}
 
-// discardInput throws away what was typed on a console and not read. It reports whether that was more than the end of a line, a key that goes up.
+// discardInput discards unread console input. It reports whether there was more than the key events
+// of a final Enter.
 func discardInput(console *os.File) (found bool) {
-	time.Sleep(100 * time.Millisecond) // a text that is pasted comes in pieces
+	time.Sleep(100 * time.Millisecond) // pasted text arrives in chunks
 	in, events := windows.Handle(console.Fd()), uint32(0)
 	err := windows.GetNumberOfConsoleInputEvents(in, &events)
 	windows.FlushConsoleInputBuffer(in)
@@ -32,31 +36,30 @@ func tryLockFile(*os.File) error { return errors.ErrUnsupported }
 
 func checkReadable(string) error { return errors.ErrUnsupported }
 
-func haveSameOwner(string, string) bool { return true } // no server runs here
+func haveSameOwner(string, string) bool { return true }
 
 func freeBytes(string) (uint64, error) { return 0, errors.ErrUnsupported }
 
-// What the commands need of the system, but for confman run.
-
 func hasHardLinks(fs.FileInfo) bool { return false }
 
-func ownedByOtherUser(string) bool { return false } // no server runs on Windows
+func ownedByOtherUser(string) bool { return false }
 
-// copyPermissions does nothing: a new file has the rights of its directory.
+// copyPermissions does nothing, because a new file inherits its directory's ACL.
 func copyPermissions(*os.File, string, fs.FileInfo) error { return nil }
 
 func shareWithGroup(*os.File) error { return nil }
 
 const defaultEditor = "notepad"
 
-// editorCommand opens a file in an editor. A shell reads the editor, so it may have arguments and quotes.
+// editorCommand returns the command that opens file in editor. A shell interprets editor, so it may
+// contain arguments and quotes.
 func editorCommand(editor, file string) *exec.Cmd {
 	cmd := exec.Command("cmd")
 	cmd.SysProcAttr = &syscall.SysProcAttr{CmdLine: fmt.Sprintf(`cmd /S /C "%s "%s""`, editor, file)}
 	return cmd
 }
 
-// processExists reports whether there is a process with a number.
+// processExists reports whether a process with the given PID exists.
 func processExists(pid int) bool {
 	p, err := os.FindProcess(pid)
 	if err != nil {

@@ -84,9 +84,9 @@ func (h *historyGuard) check(ctx context.Context, id string) error {
 	return conflict
 }
 
-// checkCaller is check for the sender of a Raft RPC. The sender checks when it dials, but
-// older versions do not. The comparison is repeated only after a new connection, which may come
-// from a restarted peer, and it is brief so that it cannot make an election time out.
+// checkCaller is check for the sender of a Raft RPC. The sender checks when it dials, but older
+// versions do not. The comparison is repeated only after a new connection, which may come from a
+// restarted peer, and it is brief so that it cannot make an election time out.
 func (h *historyGuard) checkCaller(id string) error {
 	accepted := h.node.network.lastRaftAccept.Load()
 	if accepted == nil || h.checkedSince(id, *accepted) {
@@ -145,8 +145,8 @@ func (h *historyGuard) describeConflict(ctx context.Context, id string, revision
 		`so run "confman backup -stale" against both before you choose one`, id, revision, describe(h.node.id), describe(id))
 }
 
-// monitor repeats the comparison with every member, to detect replicas that diverge while
-// they are connected and to readmit a peer whose data directory has been replaced.
+// monitor repeats the comparison with every member, to detect replicas that diverge while they are
+// connected and to readmit a peer whose data directory has been replaced.
 func (h *historyGuard) monitor() error {
 	for pause := time.Second; sleepContext(h.node.ctx, pause); {
 		check := func(id string) (any, error) { return nil, h.check(h.node.ctx, id) }
@@ -161,83 +161,87 @@ func (h *historyGuard) monitor() error {
 	return nil
 }
 
-// checkSameHistory refuses a node whose trail is not this cluster's. Clusters that share a secret, or have none, often have
-// nodes of the same names.
-func (h *historyGuard) checkSameHistory(ctx context.Context, said nodeStatus) error {
-	if said.Revision == 0 {
+// checkSameHistory rejects a joining node whose latest revision is not part of this cluster's
+// history. Clusters that share a secret, or have none, often use the same node IDs.
+func (h *historyGuard) checkSameHistory(ctx context.Context, peer nodeStatus) error {
+	if peer.Revision == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	h.node.store.waitForRevision(ctx, said.Revision)
-	if said.Revision < h.node.store.applied().Trimmed.Rev {
-		return nil // it was trimmed, so there is nothing to compare
+	h.node.store.waitForRevision(ctx, peer.Revision)
+	if peer.Revision < h.node.store.applied().Trimmed.Rev {
+		return nil // trimmed, so there is nothing to compare
 	}
-	hash, isKnown, err := h.node.store.hashAt(said.Revision)
+	hash, ok, err := h.node.store.hashAt(peer.Revision)
 	if err != nil {
 		return err
 	}
-	if isKnown && hex.EncodeToString(hash[:]) == said.Hash {
+	if ok && hex.EncodeToString(hash[:]) == peer.Hash {
 		return nil
 	}
-	return errConflict.errorf("node %s at %s is of another cluster: this one has no such revision %d",
-		said.ID, hostPort(said.Address, said.RaftPort), said.Revision)
+	return errConflict.errorf("node %s at %s belongs to another cluster: its revision %d is not in this cluster's history",
+		peer.ID, hostPort(peer.Address, peer.RaftPort), peer.Revision)
 }
 
-// An oldClusterGuard keeps this node from leading while it hears a leader of an earlier cluster.
+// An oldClusterGuard keeps this node from acting as leader while an earlier cluster still has one.
 // Otherwise two clusters would accept writes under the same node IDs. That can happen when one node
 // is restored from a backup while its former peers keep running, or when the package on a
-// replacement machine starts a server of its own before it gets the cluster's configuration.
+// replacement machine starts its own server before the cluster's configuration is installed.
 type oldClusterGuard struct {
 	node       *raftNode
-	reason     atomic.Pointer[string] // why this node does not lead beside it; nil if it may
-	leaderSeen atomic.Bool            // one of its leaders, since watch has looked
+	reason     atomic.Pointer[string] // why this node must not act as leader; nil if it may
+	leaderSeen atomic.Bool            // the old cluster's leader was seen since the last poll
 }
 
-// blockReason returns why this node does not lead, or "".
+// blockReason returns why this node must not act as leader, or "".
 func (g *oldClusterGuard) blockReason() string {
-	if why := g.reason.Load(); why != nil {
-		return *why
+	if reason := g.reason.Load(); reason != nil {
+		return *reason
 	}
 	return ""
 }
 
-// recordOldLeader notes that a node leads the old cluster.
+// recordOldLeader blocks this node because the old cluster has a leader.
 func (g *oldClusterGuard) recordOldLeader(leader string) {
-	begin := "made from a backup"
+	origin := "was restored from a backup"
 	if !g.isRestored() {
-		begin = "this node has begun a cluster of its own"
+		origin = "bootstrapped its own cluster"
 	}
-	why := fmt.Sprintf("%s, and node %s still leads the cluster before it: to keep that one, move this node's data directory away "+
-		"and start it again; to replace it, stop its nodes and move their data away", begin, leader)
-	g.reason.Store(&why)
+	g.reason.Store(new(fmt.Sprintf("this node %s, but node %s still leads the previous cluster; "+
+		"either may be the only copy, so back up both; "+
+		"to keep that cluster, move this node's data directory aside and restart the node; "+
+		"to replace that cluster, stop its nodes and move their data directories aside", origin, leader)))
 	g.leaderSeen.Store(true)
 }
 
-// atRisk reports whether this node alone has a vote, and was made from a backup or is to be one of several.
+// atRisk reports whether this node could be a second cluster: it is the sole voter, and was either
+// restored from a backup or configured with peers.
 func (g *oldClusterGuard) atRisk() bool {
 	return (g.isRestored() || len(g.node.members.configured()) > 1) && g.node.members.isSoleVoter()
 }
 
-// isRestored reports whether the cluster was made from a backup. Only then it has such high revisions.
+// isRestored reports whether the cluster was restored from a backup. No other reaches restoreGap.
 func (g *oldClusterGuard) isRestored() bool { return g.node.store.applied().Revision >= restoreGap }
 
-// blockUntilChecked makes a node that could be the second one look for the old cluster before it leads, unless it did so at an earlier start.
-// Without a configuration file no other node has its secret.
+// blockUntilChecked blocks a node at risk until monitor has looked for the old cluster, unless an
+// earlier run already did. A node without a configuration file is exempt, because no other node
+// knows its secret.
 func (g *oldClusterGuard) blockUntilChecked() {
-	if g.atRisk() && g.node.cfg.file != "" && !g.node.identity.file.IsOnly {
-		g.reason.Store(new("looking whether other nodes go on with a cluster that was there before this one"))
+	if g.atRisk() && g.node.cfg.file != "" && !g.node.identity.file.NoOldCluster {
+		g.reason.Store(new("checking whether a previous cluster is still running"))
 	}
 }
 
-// monitor looks for the old cluster for as long as there can be one. Its leader may call this node, see foreign. This
-// node may have another address since, so it also asks the others. It leads when it has heard nothing for a while. That is
-// counted in looks, because a process that was paused has heard nothing either.
+// monitor looks for the old cluster for as long as this node is at risk. The old leader may contact
+// this node (see checkRPC), but the node's address may have changed, so it also polls its peers. It
+// lifts the block after a quiet period. That period is counted in polls rather than time, because a
+// suspended process hears nothing either.
 func (g *oldClusterGuard) monitor() error {
 	const pause = 500 * time.Millisecond
-	enough := int(max(bootstrapGrace, 3*g.node.electionTimeout()) / pause)
-	quiet := 0 // looks since a leader was heard
-	goesOn := false
+	quietPollsNeeded := int(max(bootstrapGrace, 3*g.node.electionTimeout()) / pause)
+	quietPolls := 0 // polls since the old leader was last seen
+	logged := false
 	for sleepContext(g.node.ctx, pause) {
 		if !g.atRisk() {
 			g.reason.Store(nil)
@@ -247,24 +251,24 @@ func (g *oldClusterGuard) monitor() error {
 			g.recordOldLeader(leader)
 		}
 
-		quiet++
-		isHeard := g.leaderSeen.Swap(false)
-		if isHeard {
-			quiet = 0
+		quietPolls++
+		seen := g.leaderSeen.Swap(false)
+		if seen {
+			quietPolls = 0
 		}
-		if isHeard && !goesOn {
-			goesOn = true
-			g.node.log.Error("the cluster before this one goes on, so this node takes no changes", "reason", g.blockReason())
+		if seen && !logged {
+			logged = true
+			g.node.log.Error("rejecting writes because the previous cluster is still running", "reason", g.blockReason())
 		}
-		isOver := quiet >= enough
-		if isOver {
-			goesOn = false
+		gone := quietPolls >= quietPollsNeeded
+		if gone {
+			logged = false
 			g.reason.Store(nil)
 		}
-		if !isHeard && !isOver {
+		if !seen && !gone {
 			continue
 		}
-		if err := g.node.identity.setNoOldCluster(isOver); err != nil {
+		if err := g.node.identity.setNoOldCluster(gone); err != nil {
 			g.node.disk.halt(fmt.Errorf("write %s: %w; %s", g.node.identity.path(), err, adviceCheckDisk))
 		}
 	}
@@ -290,30 +294,31 @@ func (g *oldClusterGuard) findLeader() string {
 	return ""
 }
 
-// checkRPC returns why a call cannot be from a node of this one's cluster. Nodes of the cluster before a restore may still
-// run under the same ids, and raft would take the one log for the other. So a node that alone has a vote follows nobody, and
-// votes for nobody. No leader lacks what this node has applied, but one of the old cluster does.
+// checkRPC returns an error if a Raft RPC cannot come from this node's cluster. After a restore,
+// the old cluster's nodes may still run under the same IDs, and Raft would confuse the two logs. A
+// sole voter therefore neither follows nor votes for another node. A snapshot that ends before this
+// node's applied index is also rejected, because only a leader of the old cluster could send one.
 func (g *oldClusterGuard) checkRPC(rpc raft.RPC) error {
-	isFromLeader := true
+	fromLeader := true
 	switch cmd := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
-		isFromLeader = false
+		fromLeader = false
 	case *raft.InstallSnapshotRequest:
 		if applied := g.node.store.applied().index; cmd.LastLogIndex < applied {
-			return fmt.Errorf("a snapshot ends at entry %d, and this node has applied entry %d", cmd.LastLogIndex, applied)
+			return fmt.Errorf("snapshot ends at index %d, but this node has applied index %d", cmd.LastLogIndex, applied)
 		}
 	}
 	if !g.node.members.isSoleVoter() {
 		return nil
 	}
-	if !isFromLeader {
+	if !fromLeader {
 		return errSoleVoter
 	}
 	if g.atRisk() {
 		g.recordOldLeader(rpcSender(rpc))
 	}
-	return fmt.Errorf("node %s alone has a vote in its cluster, and follows nobody", g.node.id)
+	return fmt.Errorf("node %s is the sole voter of its cluster and cannot follow another leader", g.node.id)
 }
 
-// errSoleVoter is why a node votes for no other.
-var errSoleVoter = errors.New("this node alone has a vote in its cluster")
+// errSoleVoter rejects a vote request to the sole voter of a cluster.
+var errSoleVoter = errors.New("this node is the sole voter of its cluster")

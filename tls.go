@@ -1,4 +1,5 @@
-// The certificate of the API. When its files change, it is read again, without a restart.
+// This file loads the API's TLS certificate, reloads it when its files change, and holds helpers
+// for X.509 certificates.
 
 package main
 
@@ -19,21 +20,21 @@ import (
 	"time"
 )
 
-// A certReloader is the API's. It is read again when its files have changed.
+// A certReloader serves the API's certificate and reloads it when its files change.
 type certReloader struct {
 	certFile, keyFile string
 	log               *slog.Logger
 
-	mu             sync.Mutex // guards the rest
+	mu             sync.Mutex // guards the fields below
 	pair           *tls.Certificate
-	stamp          string    // how the files looked when they were read, see currentStamp
-	checkedAt      time.Time // when that was compared last
-	rejectedAt     time.Time // when a new pair was not taken, because clients would refuse it; zero if none was
-	warnedExpiring bool      // the log has said that the pair ends soon
-	warnedExpired  bool      // the log has said that it has ended
+	stamp          string    // currentStamp at the latest reload
+	checkedAt      time.Time // when stamp was last compared with the files
+	rejectedAt     time.Time // when checkReplacement rejected the files; zero if it did not
+	warnedExpiring bool
+	warnedExpired  bool
 }
 
-// newCertReloader reads the files of Tls.Cert and Tls.Key. The error begins with the member that is wrong.
+// newCertReloader loads Tls.Cert and Tls.Key. The error starts with the invalid field.
 func newCertReloader(certFile, keyFile string, log *slog.Logger) (*certReloader, error) {
 	c := &certReloader{certFile: certFile, keyFile: keyFile, log: log}
 	if err := c.reload(); err != nil {
@@ -43,8 +44,9 @@ func newCertReloader(certFile, keyFile string, log *slog.Logger) (*certReloader,
 	return c, nil
 }
 
-// getCertificate returns the pair for a new connection. It looks at the files at most once a second. While they do not fit
-// together, because one is written before the other, the old pair is used, and also if clients would refuse the new one.
+// getCertificate implements tls.Config.GetCertificate. It checks the files at most once a second.
+// It keeps serving the old certificate if the files do not match, as happens when one is written
+// before the other, or if clients would reject the new one.
 func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -52,18 +54,19 @@ func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, e
 		return c.pair, nil
 	}
 	c.checkedAt = time.Now()
-	hasChanged := c.currentStamp() != c.stamp
-	mayFitNow := !c.rejectedAt.IsZero() && time.Since(c.rejectedAt) > time.Minute // it is valid, or the old one is not any more
-	if hasChanged || mayFitNow {
-		if err := c.reload(); err != nil && hasChanged {
-			c.log.Error("the new certificate of the API is not used; the old one stays", "error", err)
+	changed := c.currentStamp() != c.stamp
+	// A rejected certificate may have become valid since, or the old one may have expired.
+	retry := !c.rejectedAt.IsZero() && time.Since(c.rejectedAt) > time.Minute
+	if changed || retry {
+		if err := c.reload(); err != nil && changed {
+			c.log.Error("cannot use the new API certificate; keeping the old one", "error", err)
 		}
 	}
 	c.logExpiry()
 	return c.pair, nil
 }
 
-// reload reads the files. On an error the old pair stays.
+// reload reads the files. On error, the old certificate remains in use.
 func (c *certReloader) reload() error {
 	c.stamp = c.currentStamp()
 	c.rejectedAt = time.Time{}
@@ -74,18 +77,20 @@ func (c *certReloader) reload() error {
 	if c.pair != nil {
 		if err := checkReplacement(c.pair, pair); err != nil {
 			c.rejectedAt = time.Now()
-			return fmt.Errorf("clients would refuse %s: %w (a restart uses it all the same)", c.certFile, err)
+			return fmt.Errorf("clients would reject %s: %w (restart to use it anyway)", c.certFile, err)
 		}
 	}
 	c.pair = pair
-	c.log.Info("certificate of the API", "subject", pair.Leaf.Subject.String(), "serial", pair.Leaf.SerialNumber.Text(16), "notAfter", pair.Leaf.NotAfter)
-	if st, err := os.Stat(c.keyFile); err == nil && st.Mode().Perm()&0o007 != 0 {
-		c.log.Warn("everyone can read the key of the API; chmod o= " + c.keyFile)
+	c.log.Info("API certificate loaded",
+		"subject", pair.Leaf.Subject.String(), "serial", pair.Leaf.SerialNumber.Text(16), "notAfter", pair.Leaf.NotAfter)
+	if info, err := os.Stat(c.keyFile); err == nil && info.Mode().Perm()&0o007 != 0 {
+		c.log.Warn("the API's private key is world-readable; run chmod o= " + c.keyFile)
 	}
 	return nil
 }
 
-// loadKeyPair reads a certificate and its key. The error begins with the member of the configuration that is wrong.
+// loadKeyPair reads a certificate chain and its private key. The error starts with the invalid
+// configuration field.
 func loadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 	chain, err := readInputFile(certFile)
 	if err != nil {
@@ -110,7 +115,7 @@ func readCertificates(file string) ([]*x509.Certificate, error) {
 	}
 	certs := parseCertificates(text)
 	if len(certs) == 0 {
-		return nil, fmt.Errorf("%s holds no certificate; expected a line -----BEGIN CERTIFICATE-----", file)
+		return nil, fmt.Errorf("%s contains no certificate; expected a line -----BEGIN CERTIFICATE-----", file)
 	}
 	return certs, nil
 }
@@ -134,39 +139,37 @@ func encodeCertificates(certs ...*x509.Certificate) (text string) {
 	return text
 }
 
-// currentStamp changes when a file is written or replaced, or who may read it.
-func (c *certReloader) currentStamp() string {
-	v := ""
+// currentStamp returns a string that changes whenever the contents or mode of either file do.
+func (c *certReloader) currentStamp() (stamp string) {
 	for _, name := range []string{c.certFile, c.keyFile} {
-		st, err := os.Stat(name)
-		if err != nil {
-			v += err.Error()
+		if info, err := os.Stat(name); err != nil {
+			stamp += err.Error()
 		} else {
-			v += fileStamp(st) + "\n"
+			stamp += fileStamp(info) + "\n"
 		}
 	}
-	return v
+	return stamp
 }
 
-// logExpiry logs that the pair ends soon, and that it has ended, once each.
+// logExpiry logs once when the certificate is about to expire, and once when it has expired.
 func (c *certReloader) logExpiry() {
-	end := c.pair.Leaf.NotAfter
-	isOver := time.Now().After(end)
-	isSoon := !isOver && time.Until(end) < certExpiryWarning
-	if isSoon && !c.warnedExpiring {
-		c.log.Warn("the certificate of the API expires soon; renew it", "notAfter", end)
+	notAfter := c.pair.Leaf.NotAfter
+	expired := time.Now().After(notAfter)
+	expiring := !expired && time.Until(notAfter) < certExpiryWarning
+	if expiring && !c.warnedExpiring {
+		c.log.Warn("the API certificate expires soon; renew it", "notAfter", notAfter)
 	}
-	if isOver && !c.warnedExpired {
-		c.log.Error("the certificate of the API has expired; clients refuse it", "notAfter", end)
+	if expired && !c.warnedExpired {
+		c.log.Error("the API certificate has expired, so clients reject it; renew it", "notAfter", notAfter)
 	}
-	c.warnedExpiring = isSoon
-	c.warnedExpired = isOver
+	c.warnedExpiring = expiring
+	c.warnedExpired = expired
 }
 
-// certExpiryWarning is how long before its end a certificate is to be renewed. deploy/alerts.yml has the same.
+// certExpiryWarning is how long before expiry the node warns. It matches deploy/alerts.yml.
 const certExpiryWarning = 14 * 24 * time.Hour
 
-// expiry is when the pair that is served ends, in seconds since 1970. Without a certificate it is no number.
+// expiry returns the Unix time at which the served certificate expires, or NaN if c is nil.
 func (c *certReloader) expiry() float64 {
 	if c == nil {
 		return math.NaN()
@@ -175,36 +178,36 @@ func (c *certReloader) expiry() float64 {
 	return float64(pair.Leaf.NotAfter.Unix())
 }
 
-// certificateProblems returns why clients would refuse the certificate of cfg for this node. It returns none if the files are not there
-// yet, or cannot be read.
+// certificateProblems returns the reasons why clients would reject this node's certificate. It
+// returns nil if the files are missing or unreadable.
 func certificateProblems(cfg *config) []string {
 	pair, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key)
 	if err != nil {
 		return nil
 	}
-	var flaws []string
+	var problems []string
 	leaf := pair.Leaf
 	if leaf.VerifyHostname(cfg.self().Address) != nil {
-		flaws = append(flaws, fmt.Sprintf("it is not for %s, this node's address", cfg.self().Address))
+		problems = append(problems, fmt.Sprintf("not valid for this node's address %s", cfg.self().Address))
 	}
 	if err := checkValidity(leaf); err != nil {
-		flaws = append(flaws, err.Error())
+		problems = append(problems, err.Error())
 	}
-	// Only authorities of many clients say where their own certificate is.
+	// A leaf with an issuer URL usually comes from a public CA, and needs an intermediate.
 	needsChain := len(leaf.IssuingCertificateURL) > 0 && len(pair.Certificate) == 1
 	if needsChain && !isTrusted(parseChain(pair)) {
-		flaws = append(flaws, missingIntermediate)
+		problems = append(problems, missingIntermediate)
 	}
-	return flaws
+	return problems
 }
 
-// checkReplacement returns why clients that take the old certificate would refuse the next one.
+// checkReplacement returns an error if clients that accept old would reject next.
 func checkReplacement(old, next *tls.Certificate) error {
 	if err := checkValidity(next.Leaf); err != nil {
 		return err
 	}
 	if checkValidity(old.Leaf) != nil {
-		return nil // no client takes the old one
+		return nil // clients already reject the old one
 	}
 	names := slices.Clone(old.Leaf.DNSNames)
 	for _, ip := range old.Leaf.IPAddresses {
@@ -212,7 +215,7 @@ func checkReplacement(old, next *tls.Certificate) error {
 	}
 	for _, name := range names {
 		if next.Leaf.VerifyHostname(name) != nil {
-			return fmt.Errorf("it is not for %s, as the old one is", name)
+			return fmt.Errorf("not valid for %s, which the old certificate covers", name)
 		}
 	}
 
@@ -222,19 +225,19 @@ func checkReplacement(old, next *tls.Certificate) error {
 		}
 	}
 	if isTrusted(parseChain(old)) && !isTrusted(parseChain(next)) {
-		return errors.New("this machine does not trust its issuer, as it does for the old one; put the certificates of its issuers behind it in the same file")
+		return errors.New("this machine trusts the old issuer but not the new one; append the intermediate certificates to the file")
 	}
 	return nil
 }
 
-// checkValidity returns why a certificate is not valid now.
+// checkValidity returns an error if the certificate has expired or is not yet valid.
 func checkValidity(leaf *x509.Certificate) error {
 	now := time.Now()
 	if now.Before(leaf.NotBefore) {
-		return fmt.Errorf("it is valid from %s on", leaf.NotBefore.Format(time.RFC3339))
+		return fmt.Errorf("not valid before %s", leaf.NotBefore.Format(time.RFC3339))
 	}
 	if now.After(leaf.NotAfter) {
-		return fmt.Errorf("it has expired at %s", leaf.NotAfter.Format(time.RFC3339))
+		return fmt.Errorf("expired at %s", leaf.NotAfter.Format(time.RFC3339))
 	}
 	return nil
 }
@@ -249,7 +252,7 @@ func isTrusted(chain []*x509.Certificate) bool {
 	return err == nil
 }
 
-// parseChain returns the certificates of a pair that can be parsed, starting with the leaf.
+// parseChain returns the certificates of pair, leaf first. It skips any that cannot be parsed.
 func parseChain(pair *tls.Certificate) (chain []*x509.Certificate) {
 	for _, der := range pair.Certificate {
 		if cert, err := x509.ParseCertificate(der); err == nil {
@@ -259,9 +262,10 @@ func parseChain(pair *tls.Certificate) (chain []*x509.Certificate) {
 	return chain
 }
 
-const missingIntermediate = "the certificate of its issuer is missing; put it behind this one in the same file"
+const missingIntermediate = "the intermediate certificate is missing; append it to the file"
 
-// fingerprint is the SHA-256 of a certificate, as openssl x509 -fingerprint -sha256 shows it with colons.
+// fingerprint returns the SHA-256 of a certificate in hex. "openssl x509 -fingerprint -sha256"
+// prints the same digits with colons.
 func fingerprint(cert *x509.Certificate) string {
 	sum := sha256.Sum256(cert.Raw)
 	return hex.EncodeToString(sum[:])
