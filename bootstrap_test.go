@@ -23,9 +23,9 @@ func TestBootstrapDecision(t *testing.T) {
 		want    bootstrapAction
 		why     string
 	}{
-		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting until the other nodes"},
-		{"alone for long", survey{graceExpired: true}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting until the other nodes"},
-		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting until the other nodes"},
+		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
+		{"alone for long", survey{graceExpired: true}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
+		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for the other nodes"},
 		{"two for long", survey{graceExpired: true}, []nodeStatus{empty, empty, {}}, bootstrapCluster, ""},
 		{"two for long, and the third one had data", survey{graceExpired: true, sawData: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "had data"},
 		{"one has started, and the third one had data", survey{sawData: true}, []nodeStatus{empty, started, {}}, waitForPeers, "had data"},

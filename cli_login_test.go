@@ -135,7 +135,7 @@ func TestLoginCustomCA(t *testing.T) {
 	if code, _, log := s.run("another", "login", node.URL); code != 0 { // it is known by now
 		t.Errorf("a second login: %d, %s", code, log)
 	}
-	s.mustFail(1, "holds no certificate", "login", node.URL, "-ca", "/dev/null")
+	s.mustFail(1, "no certificate", "login", node.URL, "-ca", "/dev/null")
 }
 
 // TestLoginLink: the link that key add prints on a terminal signs in with one command at a server whose certificate nobody knows, also as people paste it. A

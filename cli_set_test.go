@@ -628,12 +628,12 @@ func TestGetFile(t *testing.T) {
 	if err := os.Link(in("old.env"), in("same.env")); err != nil {
 		t.Fatal(err)
 	}
-	s.mustFail(1, "old.env cannot be replaced: it has other names", "get", "get-file", "-o", "old.env")
-	s.mustFail(1, "/dev/null cannot be replaced: it is not a file", "get", "get-file", "-o", "/dev/null")
+	s.mustFail(1, "cannot replace old.env: its other hard links", "get", "get-file", "-o", "old.env")
+	s.mustFail(1, "cannot replace /dev/null: not a regular file", "get", "get-file", "-o", "/dev/null")
 	if out := s.mustRun("get", "get-file", "-o", "-"); out != lines { // as everywhere
 		t.Errorf("get -o - prints %q", out)
 	}
-	s.mustFail(1, "cannot be replaced", "get", "get-file", "-o", "none/new.env")
+	s.mustFail(1, "cannot replace", "get", "get-file", "-o", "none/new.env")
 	files, err := filepath.Glob(in(".*"))
 	if len(files) > 0 {
 		t.Errorf("there are also %q, %v", files, err)

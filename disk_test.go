@@ -503,7 +503,7 @@ func TestBindMountedConfig(t *testing.T) {
 		}
 		var b strings.Builder
 		c.logWarnings(slog.New(slog.NewTextHandler(&b, nil)))
-		if strings.Contains(b.String(), "a file is mounted by itself") != warns {
+		if strings.Contains(b.String(), "bind-mounted file") != warns {
 			t.Errorf("%s: it warns %q", path, b.String())
 		}
 	}

@@ -894,8 +894,8 @@ func (n *node) signal(sig os.Signal) {
 
 // The lines by which a node says what came of SIGHUP.
 const (
-	logReloaded     = `msg="configuration file read again"`
-	logReloadFailed = `msg="the configuration file has a mistake; what was read before stays in effect"`
+	logReloaded     = `msg="configuration reloaded"`
+	logReloadFailed = `msg="configuration reload failed; keeping the previous configuration"`
 )
 
 // reload has the node read its configuration again and returns what it logs of that.

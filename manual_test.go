@@ -57,7 +57,7 @@ func TestAlone(t *testing.T) {
 	}
 	n.signal(syscall.SIGHUP)
 	eventually(t, waitTimeout, func() error {
-		if !strings.Contains(n.logOutput(), `level=WARN msg="SIGHUP: there is no configuration file to read again"`) {
+		if !strings.Contains(n.logOutput(), `level=WARN msg="ignoring SIGHUP: no configuration file to reload"`) {
 			return errors.New("SIGHUP leaves no line in the log")
 		}
 		return nil

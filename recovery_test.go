@@ -153,7 +153,7 @@ func TestRestoredMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	first, forgotten, third := c.nodes[0], c.nodes[1], c.nodes[2]
-	c.expectedErrors = []string{"the cluster before this one goes on"}
+	c.expectedErrors = []string{"previous cluster is still running"}
 	first.put(t, "app", "k", "in the backup")
 	backup := first.backup(t, "?consistent").file
 	restore := func() {
@@ -168,7 +168,7 @@ func TestRestoredMembers(t *testing.T) {
 	third.wipe()
 	restore()
 	forgotten.start()
-	forgotten.waitForStatus(t, http.StatusServiceUnavailable, "is of another cluster")
+	forgotten.waitForStatus(t, http.StatusServiceUnavailable, "belongs to another cluster")
 	first.waitForMembers(t, "node1", "node2-", "node3-")
 	third.start()
 	eventually(t, waitTimeout, third.checkReady)
@@ -211,7 +211,7 @@ func TestRestoredMembers(t *testing.T) {
 func TestOldClusterGoesOn(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expectedErrors = []string{"the cluster before this one goes on"}
+	c.expectedErrors = []string{"previous cluster is still running"}
 	restored, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	second.put(t, "app", "k", "in the backup")
 	backup := second.backup(t, "?consistent").file
@@ -240,7 +240,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 				t.Fatalf("%s: the restored node takes a change beside the others: %v", way, a)
 			}
 			code, st, err := restored.status()
-			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(st.Reason, "still leads the cluster before it") {
+			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(st.Reason, "still leads the previous cluster") {
 				return fmt.Errorf("%s: %d %+v (%v)", way, code, st, err)
 			}
 			return nil
@@ -294,7 +294,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 func TestUnusedServer(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expectedErrors = []string{"the cluster before this one goes on", "refused a leader of another cluster", "different history"}
+	c.expectedErrors = []string{"previous cluster is still running", "refused a leader of another cluster", "different history"}
 	lost := c.nodes[0]
 	c.nodes[1].put(t, "app", "k", "v")
 	lost.kill()
@@ -320,7 +320,7 @@ func TestUnusedServer(t *testing.T) {
 
 	lost.args = usual
 	lost.start()
-	lost.waitForStatus(t, http.StatusServiceUnavailable, "this node has begun a cluster of its own, and node ")
+	lost.waitForStatus(t, http.StatusServiceUnavailable, "bootstrapped its own cluster")
 	if a, err := do("PUT", lost.url+keyPath("app", "k"), adminKey, `{"value":"lost"}`); err == nil && a.status < 300 {
 		t.Errorf("it takes a change beside the cluster: %v", a)
 	}
@@ -352,9 +352,9 @@ func TestOldFiles(t *testing.T) {
 		n.wipe()
 		n.start()
 	}
-	first.waitForStatus(t, http.StatusServiceUnavailable, "counts this one as a member")
+	first.waitForStatus(t, http.StatusServiceUnavailable, "considers this node a member")
 	time.Sleep(bootstrapGrace + time.Second) // what must not happen has no bell
-	if text := first.logOutput(); strings.Count(text, "forming a new cluster") != 1 {
+	if text := first.logOutput(); strings.Count(text, "bootstrapping a new cluster") != 1 {
 		t.Fatal("node1 begins a cluster of its own")
 	}
 	c.nodes[2].start()
@@ -471,7 +471,7 @@ func TestAddresses(t *testing.T) {
 	write(c.nodes...)
 	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
 	first.start()
-	first.waitForStatus(t, http.StatusServiceUnavailable, "waiting until the other nodes")
+	first.waitForStatus(t, http.StatusServiceUnavailable, "waiting for the other nodes")
 	if a, err := do("GET", first.url+"/health", "", ""); err != nil || a.status != http.StatusOK {
 		t.Errorf("/health of one of three: %v, %v", a, err)
 	}
@@ -605,7 +605,7 @@ func TestSecretRotation(t *testing.T) {
 			}
 		}
 		for _, n := range c.nodes {
-			if lines := n.reload(); !strings.Contains(lines, logReloaded) || strings.Contains(lines, "after the next start") {
+			if lines := n.reload(); !strings.Contains(lines, logReloaded) || strings.Contains(lines, "require a restart") {
 				t.Errorf("%s: %s", n.id, lines)
 			}
 			load.awaitWrites(50)
@@ -736,7 +736,7 @@ func TestRemove(t *testing.T) {
 	left := []string{others[0].id, others[1].id}
 	beside.waitForMembers(t, left...)
 	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
-	beside.wantMembershipError(t, "PUT", "nodes/"+gone.id, gone.memberBody(""), 409, "holds data")
+	beside.wantMembershipError(t, "PUT", "nodes/"+gone.id, gone.memberBody(""), 409, "already has data")
 	gone.kill()
 	gone.start()
 	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
@@ -852,10 +852,10 @@ func TestMembersMistaken(t *testing.T) {
 		{leader, "POST", "leader", `{"node":"node9"}`, 404, "node9"},
 		{leader, "POST", "leader", `{"node":"node1"}`, 409, "disk"},
 		{leader, "POST", "leader", `{}`, 400, `{\"node\":\"node2\"}`},
-		{leader, "PUT", "nodes/" + leader.id, dead.memberBody(""), 409, "by its own file"},
+		{leader, "PUT", "nodes/" + leader.id, dead.memberBody(""), 409, "is configured as"},
 		{leader, "PUT", "nodes/" + beside.id, dead.memberBody(""), 409, "does not answer"},
-		{lone, "PUT", "nodes/node2", c.nodes[1].memberBody(""), 409, "lists a second one"},
-		{lone, "DELETE", "nodes/node1", "", 409, "the last one that votes"},
+		{lone, "PUT", "nodes/node2", c.nodes[1].memberBody(""), 409, "single-node cluster"},
+		{lone, "DELETE", "nodes/node1", "", 409, "last voter"},
 	} {
 		m.at.wantMembershipError(t, m.method, m.path, m.body, m.status, m.part)
 	}

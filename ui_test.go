@@ -48,11 +48,11 @@ func TestConsoleSignIn(t *testing.T) {
 
 	// A node that has just started may not know its keys yet.
 	p.call(p.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `(ask => {
-		const early = Response.json({detail: 'the API keys are being read'}, {status: 503, headers: {'Confman-Node': 'node1'}}), answers = [early]
+		const early = Response.json({detail: 'loading API keys'}, {status: 503, headers: {'Confman-Node': 'node1'}}), answers = [early]
 		window.fetch = async (url, how) => url.endsWith('whoami') && answers.pop() || ask(url, how)
 	})(fetch)`})
 	p.call(p.session, "Page.reload", nil)
-	p.sees("the API keys are being read", "#say")
+	p.sees("loading API keys", "#say")
 	p.sees("ops@test admin", "#who")
 	p = b.signedIn(c.nodes[1], adminKey, "")
 	if strings.Contains(p.value(`location.href`), adminKey) {
