@@ -429,7 +429,7 @@ func (cmd *subcommand) parseArgs(act action, args []string) ([]string, error) {
 	case len(args) > cmd.args.max:
 		return nil, errTooManyArgs
 	case len(args) > 0 && args[0] == "":
-		return nil, errors.New("the first argument is empty; is a variable not set?")
+		return nil, errors.New("the first argument is empty; is a shell variable unset?")
 	}
 	return args, act.check(args)
 }
@@ -475,11 +475,14 @@ func (c *cli) registerShared(shared sharedFlags) {
 		f.StringVar(&c.comment, "message", "", "same as -m `reason`")
 	}
 	if shared&rolloutFlags != 0 {
-		f.Func("revert", "revert automatically at this `time`, such as 30m or 'monday 8:00'", func(text string) (err error) {
+		const revertUsage = "revert automatically at this `time`, such as 30m or 'monday 8:00'"
+		f.Func("revert", revertUsage, func(text string) (err error) {
 			c.revert, err = parseRevertDelay(text, time.Now())
 			return err
 		})
-		f.Func("wait", "wait up to this `duration` for applications to pick up the change;\nwith -revert, roll back immediately if one fails", func(text string) (err error) {
+		const waitUsage = "wait up to this `duration` for applications to pick up the change;\n" +
+			"with -revert, roll back immediately if one fails"
+		f.Func("wait", waitUsage, func(text string) (err error) {
 			c.wait, err = parseDuration(text)
 			if err != nil || c.wait <= 0 {
 				return errors.New("expected a positive duration such as 1m")
@@ -489,9 +492,9 @@ func (c *cli) registerShared(shared sharedFlags) {
 	}
 }
 
-// parseFlags parses flags, which may appear anywhere, and returns the positional arguments. If limit
-// is not many, everything after that number of positional arguments belongs to another command line
-// and is returned untouched, and "--" is only a separator.
+// parseFlags parses flags, which may appear anywhere, and returns the positional arguments. With a
+// limit, everything after that many positional arguments belongs to another command line and is
+// returned untouched, and "--" is only a separator.
 func (c *cli) parseFlags(args []string, limit int) ([]string, error) {
 	var positional []string
 	for len(args) > 0 && len(positional) < limit {
@@ -575,19 +578,20 @@ func rejectPast(arg string) error {
 	return nil
 }
 
-// annotateError adds to a command's error which server and API key were used, if that could be the cause.
+// annotateError adds the server and the source of the API key to an error that they may have
+// caused.
 func (c *cli) annotateError(err error) error {
 	if _, isStatus := errors.AsType[exitStatus](err); err == nil || isStatus {
 		return err
 	}
 	unauthorized := errors.Is(err, errUnauthorized)
 	if unauthorized && c.keySource != "" {
-		err = fmt.Errorf("%w; it comes from %s", err, c.keySource)
+		err = fmt.Errorf("%w; the API key was read from %s", err, c.keySource)
 	}
 	implicitServer := os.Getenv("CONFMAN_URL") == "" && c.origin != ""
 	maybeWrongServer := isUnreachable(err) || c.ambiguous && (unauthorized || isNotFound(err))
 	if implicitServer && maybeWrongServer {
-		err = fmt.Errorf("%w; this is the server %s, and CONFMAN_URL names another one", err, c.origin)
+		err = fmt.Errorf("%w; using the server %s (set CONFMAN_URL to choose another)", err, c.origin)
 	}
 	if c.diffExitCodes {
 		return usageErrorf("%v", err)
@@ -595,7 +599,7 @@ func (c *cli) annotateError(err error) error {
 	return err
 }
 
-// normalizeComment makes one line of a comment, as long as the trail takes it.
+// normalizeComment collapses whitespace and truncates a comment to the audit log's limit.
 func normalizeComment(s string) string {
 	s = strings.Join(strings.Fields(s), " ")
 	if runes := []rune(s); len(runes) > maxCommentLen {
@@ -604,14 +608,12 @@ func normalizeComment(s string) string {
 	return s
 }
 
-// A keySet is the keys of a namespace, and their names as variables.
+// A keySet indexes the keys of a namespace, both as stored and by environment variable name.
 type keySet struct {
 	exists map[string]bool
 	names  *envNameIndex
 }
 
-// fetchKeys returns the keys of a reference, also those that were set a moment ago at another node. With the flag consistent it waits for them as long as a
-// change does.
 func newKeySet(keys iter.Seq[string]) keySet {
 	set := keySet{map[string]bool{}, newEnvNameIndex()}
 	for key := range keys {
@@ -627,28 +629,26 @@ func (c *cli) fetchKeys(ctx context.Context, ref reference, level consistency) (
 	return newKeySet(slices.Values(keys)), err
 }
 
-// resolve returns the key that a name means: the one that is spelled so, or the one that get prints with this name. If there is none it returns the name.
+// resolve returns the key that name refers to: an exact match, or else the key whose environment
+// variable name it is. If there is neither, it returns name.
 func (k keySet) resolve(name string) (string, error) {
 	if k.exists[name] {
 		return name, nil
 	}
-	if _, unclear := k.names.collisions[name]; unclear {
+	if _, ambiguous := k.names.collisions[name]; ambiguous {
 		return "", errors.New(asProblem(k.names.collisionError(name)).detail)
 	}
 	return cmp.Or(k.names.keys[name], name), nil
 }
 
-// isCanonicalName reports whether get prints settings with this name.
-func isCanonicalName(name string) bool { return name != "" && envName(name) == name }
-
-// resolveKey returns the key of a reference that a name means.
+// resolveKey is like keySet.resolve, but fetches the keys only if name could be a variable name.
 func (c *cli) resolveKey(ctx context.Context, ref reference, name string) (string, error) {
-	if !isCanonicalName(name) {
+	if name == "" || envName(name) != name {
 		return name, nil
 	}
 	keys, err := c.fetchKeys(ctx, ref, preferLinearizable)
 	if isNotFound(err) {
-		return name, nil // the next request says what is missing
+		return name, nil // the next request reports the missing namespace
 	}
 	if err != nil {
 		return "", err
@@ -656,7 +656,7 @@ func (c *cli) resolveKey(ctx context.Context, ref reference, name string) (strin
 	return keys.resolve(name)
 }
 
-// shellJoin joins words into a command line for a shell.
+// shellJoin quotes and joins words for display in a message, truncating long results.
 func shellJoin(words []string) string {
 	var quoted []string
 	for _, word := range words {

@@ -1,5 +1,7 @@
-// confman apply makes namespaces what files say, above all those of a repository in Git. Each file NS.env is a whole namespace, without the values of its
-// secrets. All files are read and compared first. Then each namespace changes at once, if nobody has changed it meanwhile.
+// The apply command, which makes namespaces match files, typically from a Git repository (GitOps).
+// Each file NAMESPACE.env describes a whole namespace, apart from the values of its secrets. All
+// files are read and compared first. Each namespace is then updated atomically, with a
+// compare-and-swap.
 
 package main
 
@@ -41,146 +43,159 @@ func (c *applyCmd) check(args []string) error {
 	return nil
 }
 
-// A namespaceFile is what a file says that a namespace holds.
+// A namespaceFile is the parsed desired state of a namespace.
 type namespaceFile struct {
 	name            string
 	ns              string
 	settings        []setting
-	notes           []string // about what other programs read in another way
-	endsWithNewline bool     // of its last line, which a file that was cut off hardly has
+	notes           []string // the parser's warnings about ambiguous syntax
+	endsWithNewline bool     // rarely true of a truncated file
 }
 
-// run makes namespaces what files say.
 func (c *applyCmd) run(ctx context.Context, args []string) error {
 	files, err := readNamespaceFiles(args)
 	if err != nil {
 		return err
 	}
-
-	var rules, others, all []plan
-	var faults []error
-	for _, f := range files {
-		there, version, err := c.fetchSettings(ctx, f.ns)
-		if err != nil {
-			return fmt.Errorf("%s: %w", f.ns, err)
-		}
-		d, err := f.compare(there)
-		if err != nil {
-			faults = append(faults, err)
-			continue
-		}
-		d.version = version
-		all = append(all, d)
-		switch {
-		case len(d.differences) == 0:
-		case d.holdsRules():
-			rules = append(rules, d)
-		default:
-			others = append(others, d)
-		}
-	}
-	if faults != nil {
-		return errors.Join(faults...)
-	}
-
-	reverts, err := c.listPendingReverts(ctx)
+	plans, err := c.makePlans(ctx, files)
 	if err != nil {
 		return err
 	}
-	for _, r := range reverts {
-		for _, d := range all {
-			isSaid := !c.dryRun && len(d.differences) > 0 // by the node, when it gets them
-			if d.ns == r.Namespace && !isSaid && !slices.ContainsFunc(d.differences, func(of difference) bool { return slices.Contains(r.Keys, of.Key) }) {
-				warnf("%s: %s is like this only until %s, when change %d takes itself back; confman keep %d keeps it",
-					r.Namespace, r.keyList(), r.localTime(), r.Revision, r.Revision)
-			}
+	if err := c.warnScheduledReverts(ctx, plans); err != nil {
+		return err
+	}
+
+	// Rules go first, because the other changes may be valid only under the new rules.
+	var rules, others []plan
+	for _, p := range plans {
+		switch {
+		case len(p.differences) == 0:
+		case p.holdsRules():
+			rules = append(rules, p)
+		default:
+			others = append(others, p)
 		}
 	}
-	todo := slices.Concat(rules, others) // in this order, because other values may need the new rules
-	for _, d := range todo {
-		printNotes(d.notes)
-		fmt.Print(sanitize(d.format()))
-		programs, _ := c.programsBeforeChange(ctx, d.ns)
-		printRestarts(programs)
-		d.warnPlaintextPasswords()
-		if before, now := d.existing[recipientsKey], d.desired[recipientsKey]; before != "" {
-			warnRecipientChange(d.ns, before, now)
-		}
-	}
-	if len(todo) > 0 {
-		if err := c.checkRules(ctx, todo); err != nil {
-			return fmt.Errorf("%w\nnothing was changed", err)
-		}
-	}
-	if c.dryRun {
-		for _, d := range todo {
-			if err := d.checkSecrets(); err != nil {
-				warnf("%v", err)
-			}
-			if err := d.checkTruncation(); err != nil && !c.allowDelete {
-				warnf("apply -y refuses this: %v", err)
-			}
-		}
-		if len(todo) > 0 {
-			return exitStatus(1)
+	pending := slices.Concat(rules, others)
+	if len(pending) == 0 {
+		if !c.dryRun {
+			fmt.Println("nothing to change")
 		}
 		return nil
 	}
-	if len(todo) == 0 {
-		fmt.Println("nothing to change")
-		return nil
+
+	for _, p := range pending {
+		c.printPlan(ctx, p)
 	}
-	return c.applyAll(ctx, todo)
+	if err := c.checkRules(ctx, pending); err != nil {
+		return fmt.Errorf("%w\nnothing was changed", err)
+	}
+	if !c.dryRun {
+		return c.applyAll(ctx, pending)
+	}
+	for _, p := range pending {
+		if err := p.checkSecrets(); err != nil {
+			warnf("%v", err)
+		}
+		if err := p.checkTruncation(); err != nil && !c.allowDelete {
+			warnf("apply -y would fail: %v", err)
+		}
+	}
+	return exitStatus(1)
 }
 
-// applyAll asks, and then changes one namespace after the other.
-func (c *applyCmd) applyAll(ctx context.Context, todo []plan) error {
-	var names []string
-	var faults []error
-	for _, d := range todo {
-		names = append(names, d.ns)
-		faults = append(faults, d.checkSecrets())
-		if c.yes && !c.allowDelete {
-			faults = append(faults, d.checkTruncation())
+// makePlans compares each file with its namespace. It reports the errors of all files together.
+func (c *applyCmd) makePlans(ctx context.Context, files []namespaceFile) (plans []plan, err error) {
+	var errs []error
+	for _, f := range files {
+		existing, version, err := c.fetchSettings(ctx, f.ns)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", f.ns, err)
+		}
+		p, err := f.compare(existing)
+		p.version = version
+		plans, errs = append(plans, p), append(errs, err)
+	}
+	return plans, errors.Join(errs...)
+}
+
+// warnScheduledReverts warns about settings that match their file only until a scheduled revert.
+func (c *applyCmd) warnScheduledReverts(ctx context.Context, plans []plan) error {
+	reverts, err := c.listPendingReverts(ctx)
+	for _, r := range reverts {
+		affected := func(d difference) bool { return slices.Contains(r.Keys, d.Key) }
+		for _, p := range plans {
+			serverWarns := !c.dryRun && len(p.differences) > 0 // in its response to the write
+			if p.ns == r.Namespace && !serverWarns && !slices.ContainsFunc(p.differences, affected) {
+				warnf("%s: %s", p.ns, revertNote(r.keyList(), r.localTime(), r.Revision))
+			}
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	return err
+}
+
+// printPlan prints a plan's diff and warnings. It hides passwords, because CI logs the output.
+func (c *applyCmd) printPlan(ctx context.Context, p plan) {
+	printNotes(p.notes)
+	heading := p.ns
+	if len(p.existing) == 0 {
+		heading += ", which has no settings yet"
+	}
+	fmt.Fprintf(safeStdout, "%s:\n%s", heading, formatDiff(p.differences, true))
+	programs, _ := c.programsBeforeChange(ctx, p.ns)
+	printRestarts(programs)
+	p.warnPlaintextPasswords()
+	if old := p.existing[recipientsKey]; old != "" {
+		warnRecipientChange(p.ns, old, p.desired[recipientsKey])
+	}
+}
+
+// applyAll asks for confirmation and then applies the plans in order, stopping at the first error.
+func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
+	var names []string
+	var errs []error
+	for _, p := range plans {
+		names = append(names, p.ns)
+		errs = append(errs, p.checkSecrets())
+		if c.yes && !c.allowDelete {
+			errs = append(errs, p.checkTruncation())
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w\nnothing was changed", err)
 	}
 
-	c.warnIfAmbiguous()
-	if err := c.confirm("change " + strings.Join(names, ", ") + " like this?"); err != nil {
+	if err := c.confirmChanges(strings.Join(names, ", "), ""); err != nil {
 		return err
 	}
-	for i, d := range todo {
-		err := c.applyPlan(ctx, d)
-		if err != nil && i == 0 {
-			return fmt.Errorf("%w\nno namespace was changed before; call confman apply again", err)
-		}
-		if err != nil {
-			return fmt.Errorf("%w\nchanged before: %s; not yet: %s; call confman apply again", err, strings.Join(names[:i], ", "), strings.Join(names[i:], ", "))
+	for i, p := range plans {
+		if err := c.applyPlan(ctx, p); err != nil {
+			applied := cmp.Or(strings.Join(names[:i], ", "), "none")
+			return fmt.Errorf("%w\napplied: %s; remaining: %s; run \"confman apply\" again",
+				err, applied, strings.Join(names[i:], ", "))
 		}
 	}
 	return nil
 }
 
-// applyPlan changes a namespace, if nobody has changed it since it was compared.
-func (c *applyCmd) applyPlan(ctx context.Context, d plan) error {
-	done, err := c.submit(ctx, d.request())
+// applyPlan updates a namespace, unless it has changed since the plan was made.
+func (c *applyCmd) applyPlan(ctx context.Context, p plan) error {
+	result, err := c.submit(ctx, p.request())
 	if errors.Is(err, errPrecondition) {
-		return fmt.Errorf("somebody has changed %s meanwhile, so it stays as it is", d.ns)
+		return fmt.Errorf("%s was modified concurrently, so it was not updated", p.ns)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", d.ns, err)
+		return fmt.Errorf("%s: %w", p.ns, err)
 	}
-	printNotes(done.Notes)
-	done.Notes = nil
-	fmt.Print(d.ns + ": ")
-	c.printResult(done)
+	printNotes(result.Notes)
+	result.Notes = nil
+	fmt.Print(p.ns + ": ")
+	c.printResult(result)
 	return nil
 }
 
-// readNamespaceFiles reads the files that are named, and those of directories. The error names all that is wrong with them.
+// readNamespaceFiles reads the given files and the .env files in the given directories. It reports
+// the errors of all files together.
 func readNamespaceFiles(paths []string) (files []namespaceFile, err error) {
 	var names []string
 	for _, path := range paths {
@@ -197,29 +212,31 @@ func readNamespaceFiles(paths []string) (files []namespaceFile, err error) {
 			return nil, err
 		}
 		if found == nil {
-			return nil, fmt.Errorf("%s has no file NS.env; confman get NS -hide -o %s writes the first one", path, filepath.Join(path, "NS.env"))
+			return nil, fmt.Errorf(`%s has no .env files; create one with "confman get NAMESPACE -hide -o %s"`,
+				path, filepath.Join(path, "NAMESPACE.env"))
 		}
 		names = append(names, found...)
 	}
 
-	var faults []error
-	fileOf := map[string]string{} // by namespace
+	var errs []error
+	seen := map[string]string{} // namespace to file name
 	for _, name := range names {
 		f, err := readNamespaceFile(name)
 		if err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 			continue
 		}
-		if other, isTwice := fileOf[f.ns]; isTwice {
-			faults = append(faults, fmt.Errorf("%s and %s are both for %s", other, name, f.ns))
+		if other, dup := seen[f.ns]; dup {
+			errs = append(errs, fmt.Errorf("%s and %s both describe %s", other, name, f.ns))
 		}
-		fileOf[f.ns] = name
+		seen[f.ns] = name
 		files = append(files, f)
 	}
-	return files, errors.Join(faults...)
+	return files, errors.Join(errs...)
 }
 
-// listEnvFiles returns the files of a directory that are for namespaces. It names directories in it that have some, too.
+// listEnvFiles returns the .env files in dir. It does not recurse, but warns about subdirectories
+// that contain some.
 func listEnvFiles(dir string) (names []string, err error) {
 	if strings.Contains(dir, "..") { // filepath.Join would drop "link/.." without following the link
 		if dir, err = filepath.EvalSymlinks(dir); err != nil {
@@ -232,13 +249,12 @@ func listEnvFiles(dir string) (names []string, err error) {
 	}
 	for _, e := range entries {
 		name := filepath.Join(dir, e.Name())
-		isHidden := strings.HasPrefix(e.Name(), ".")
 		switch {
-		case isHidden:
+		case strings.HasPrefix(e.Name(), "."):
 		case e.IsDir():
-			below, _ := os.ReadDir(name)
-			if slices.ContainsFunc(below, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == ".env" }) {
-				warnf("%s is a directory of its own, and was passed over; name it to apply it, too", name)
+			children, _ := os.ReadDir(name)
+			if slices.ContainsFunc(children, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == ".env" }) {
+				warnf("skipping subdirectory %s; pass it as an argument to apply it", name)
 			}
 		case filepath.Ext(name) == ".env":
 			names = append(names, name)
@@ -247,11 +263,11 @@ func listEnvFiles(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// readNamespaceFile reads a file whose name says which namespace it is for.
+// readNamespaceFile reads a file named NAMESPACE.env.
 func readNamespaceFile(name string) (f namespaceFile, err error) {
 	ns, isEnv := strings.CutSuffix(filepath.Base(name), ".env")
 	if !isEnv || !validNamespace(ns) {
-		return f, fmt.Errorf("%s does not say which namespace it is for; call it NS.env, such as shop.env", name)
+		return f, fmt.Errorf("cannot derive a namespace from %s; name the file NAMESPACE.env", name)
 	}
 	b, err := readInputFile(name)
 	if err != nil {
@@ -263,15 +279,12 @@ func readNamespaceFile(name string) (f namespaceFile, err error) {
 func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) {
 	text := normalizeText(b)
 	f = namespaceFile{name: name, ns: ns, endsWithNewline: text == "" || strings.HasSuffix(text, "\n")}
-	inFile := func(sentences string) string {
-		return name + ": " + strings.ReplaceAll(sentences, "\n", "\n"+name+": ")
-	}
 	settings, notes, err := parseEnvFile(b)
 	if err != nil {
-		return f, errors.New(inFile(asProblem(err).detail))
+		return f, errors.New(prefixLines(name, asProblem(err).detail))
 	}
 	for _, note := range notes {
-		f.notes = append(f.notes, inFile(note))
+		f.notes = append(f.notes, prefixLines(name, note))
 	}
 
 	values := map[string]string{}
@@ -282,10 +295,15 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 		values[s.name] = s.value
 	}
 	if err := checkRecipients(values); err != nil {
-		return f, errors.New(inFile(err.Error()))
+		return f, errors.New(prefixLines(name, err.Error()))
 	}
 	f.settings = settings
 	return f, nil
+}
+
+// prefixLines prefixes each line of a message with a file name.
+func prefixLines(file, message string) string {
+	return file + ": " + strings.ReplaceAll(message, "\n", "\n"+file+": ")
 }
 
 // fetchSettings returns the settings of a namespace by key. A missing namespace has none.
@@ -301,237 +319,229 @@ func (c *cli) fetchSettings(ctx context.Context, ns string) (map[string]string, 
 	return values, data.version, err
 }
 
-// A plan is what differs between a file and its namespace.
+// A plan is the set of changes that makes a namespace match its file.
 type plan struct {
 	namespaceFile
-	existing       map[string]string // what the namespace holds, by key
-	version        namespaceVersion  // at which it was read
+	existing       map[string]string // current settings, by key
+	version        namespaceVersion  // of existing
 	differences    []difference
-	missingSecrets []string          // secrets that there must be, and are not there
+	missingSecrets []string          // placeholders in the file that match no stored secret
 	deleted        []string          // keys
-	desired        map[string]string // what the namespace is to hold, by key
+	desired        map[string]string // settings after the change, by key
 }
 
-// compare says what must change so that a namespace holds what the file says. The names in it mean keys as they do for nodes, see settingChanges.
-func (f namespaceFile) compare(there map[string]string) (d plan, err error) {
-	keys := newKeySet(maps.Keys(there))
+// compare returns the plan that turns existing into the file's settings. It must resolve names to
+// keys exactly as the server does; see settingChanges.
+func (f namespaceFile) compare(existing map[string]string) (p plan, err error) {
+	keys := newKeySet(maps.Keys(existing))
 	if err := keys.names.check(); err != nil {
-		return d, fmt.Errorf("%s: %s", f.ns, asProblem(err).detail)
+		return p, fmt.Errorf("%s: %s", f.ns, asProblem(err).detail)
 	}
-	d = plan{namespaceFile: f, existing: there, desired: map[string]string{}}
+	p = plan{namespaceFile: f, existing: existing, desired: map[string]string{}}
 
-	settingOf := map[string]setting{} // by key
-	var refused []string
+	byKey := map[string]setting{}
+	var secretValues []string
 	var changes []change
 	for _, s := range f.settings {
 		key, err := keys.resolve(s.name)
 		if err != nil {
-			return d, err
+			return p, err
 		}
-		if other, isTwice := settingOf[key]; isTwice {
+		if other, dup := byKey[key]; dup {
 			if other.value != s.value {
-				return d, fmt.Errorf("%s: %s and %s both mean the key %s; remove one", f.name, other.name, s.name, key)
+				return p, fmt.Errorf("%s: %s and %s both refer to the key %s; remove one", f.name, other.name, s.name, key)
 			}
 			continue
 		}
-		settingOf[key] = s
+		byKey[key] = s
 
-		was, isThere := there[key]
+		old, exists := existing[key]
 		value := s.value
-		isSecret := isEncrypted(was)
+		isSecret := isEncrypted(old)
 		switch {
 		case value == redactedValue && isSecret:
-			value = was
+			value = old
 		case value == redactedValue:
-			d.missingSecrets = append(d.missingSecrets, key)
-		case value != was && (isSecret || isEncrypted(value)):
-			refused = append(refused, s.name)
+			p.missingSecrets = append(p.missingSecrets, key)
+		case value != old && (isSecret || isEncrypted(value)):
+			secretValues = append(secretValues, s.name)
 		}
-		d.desired[key] = value
-		if isThere && value == was {
-			continue
+		p.desired[key] = value
+		if !exists || value != old {
+			changes = append(changes, change{Key: key, Value: &value})
 		}
-		change := change{Key: key, Value: &value}
-		changes = append(changes, change)
 	}
-	if refused != nil {
-		return d, fmt.Errorf("%s: no file gives a secret its value, but this one does: %s; write %s=%s, and confman set %s -secret %s sets it",
-			f.name, strings.Join(refused, ", "), refused[0], redactedValue, f.ns, refused[0])
+	if secretValues != nil {
+		return p, fmt.Errorf(`%s: a file cannot set secrets: %s; write %s=%s and run "confman set %s -secret %[3]s"`,
+			f.name, strings.Join(secretValues, ", "), secretValues[0], redactedValue, f.ns)
 	}
 
-	for _, key := range slices.Sorted(maps.Keys(there)) {
-		if _, isNamed := settingOf[key]; isNamed {
+	for _, key := range slices.Sorted(maps.Keys(existing)) {
+		if _, inFile := byKey[key]; inFile {
 			continue
 		}
-		// Beside HTTP_PROXY, http_proxy is in no text, and goes only with it.
-		shown := keys.names.keys[envName(key)]
-		_, isShownNamed := settingOf[shown]
-		staysWithOther := shown != key && (isShownNamed || isEncrypted(there[shown]))
-		if isEncrypted(there[key]) || key == recipientsKey || staysWithOther {
-			d.desired[key] = there[key]
+		// If both exist, HTTP_PROXY hides http_proxy from files, so the two are deleted together.
+		visible := keys.names.keys[envName(key)]
+		_, visibleInFile := byKey[visible]
+		shadowed := visible != key && (visibleInFile || isEncrypted(existing[visible]))
+		if isEncrypted(existing[key]) || key == recipientsKey || shadowed {
+			p.desired[key] = existing[key]
 			continue
 		}
-		d.deleted = append(d.deleted, key)
+		p.deleted = append(p.deleted, key)
 		changes = append(changes, change{Key: key})
 	}
 	if err := keys.names.checkAfter(keys.exists, changes); err != nil {
-		return d, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
+		return p, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
 	}
 	slices.SortFunc(changes, func(a, b change) int { return cmp.Compare(a.Key, b.Key) })
 	for _, ch := range changes {
-		d.differences = append(d.differences, diffKey(ch.Key, there, d.desired))
+		p.differences = append(p.differences, diffKey(ch.Key, existing, p.desired))
 	}
-	return d, nil
+	return p, nil
 }
 
-// holdsRules reports whether the namespace holds rules for others, or is to hold some.
-func (d plan) holdsRules() bool {
-	_, hasRules := d.existing[rulesKey]
-	_, getsRules := d.desired[rulesKey]
-	return hasRules || getsRules
+// holdsRules reports whether the namespace holds validation rules, before or after the change.
+func (p plan) holdsRules() bool {
+	_, hasRules := p.existing[rulesKey]
+	_, willHaveRules := p.desired[rulesKey]
+	return hasRules || willHaveRules
 }
 
-// format shows the differences to people, and to the log of a pipeline: without passwords.
-func (d plan) format() string {
-	text := d.ns + ":\n"
-	if len(d.existing) == 0 {
-		text = d.ns + ", which has no settings yet:\n"
-	}
-	return text + formatDiff(d.differences, true)
-}
-
-// warnPlaintextPasswords names new values that look like passwords, which everybody reads who can read the file.
-func (d plan) warnPlaintextPasswords() {
-	if d.holdsRules() { // what a password must look like is none
+// warnPlaintextPasswords warns about new values that look like passwords, because anyone with
+// access to the file can read them.
+func (p plan) warnPlaintextPasswords() {
+	if p.holdsRules() { // a rule for a password is not a password
 		return
 	}
 	var names []string
-	for _, of := range d.differences {
-		isOpen := of.To != nil && of.To.Value != redactedValue
-		if isOpen && looksLikePassword(of.Key, of.To.Value) {
-			names = append(names, of.Key)
+	for _, d := range p.differences {
+		if d.To != nil && d.To.Value != redactedValue && looksLikePassword(d.Key, d.To.Value) {
+			names = append(names, d.Key)
 		}
 	}
 	if names != nil {
-		warnf("%s holds what looks like passwords: %s; confman set %s -secret %s encrypts one, and then the file says %s=%s",
-			d.name, strings.Join(names, ", "), d.ns, names[0], names[0], redactedValue)
+		warnf(`%s seems to contain passwords: %s; run "confman set %s -secret %s" and write %[4]s=%[5]s in the file`,
+			p.name, strings.Join(names, ", "), p.ns, names[0], redactedValue)
 	}
 }
 
-// checkSecrets returns which secrets are missing.
-func (d plan) checkSecrets() error {
-	if d.missingSecrets == nil {
+// checkSecrets returns an error if the file has placeholders for secrets that do not exist.
+func (p plan) checkSecrets() error {
+	if p.missingSecrets == nil {
 		return nil
 	}
-	return fmt.Errorf("%s has no such secrets yet: %s; confman set %s -secret %s makes one", d.ns, strings.Join(d.missingSecrets, ", "), d.ns, d.missingSecrets[0])
+	return fmt.Errorf(`missing secrets in %s: %s; run "confman set %[1]s -secret %[3]s"`,
+		p.ns, strings.Join(p.missingSecrets, ", "), p.missingSecrets[0])
 }
 
-// checkTruncation returns why a file may have lost its end, so that what it leaves out must not be deleted unseen.
-func (d plan) checkTruncation() error {
-	deletes := len(d.deleted)
-	if deletes == 0 {
+// checkTruncation returns an error if the file looks truncated, in which case the keys that it
+// omits must not be deleted without review.
+func (p plan) checkTruncation() error {
+	deleted := len(p.deleted)
+	if deleted == 0 {
 		return nil
 	}
-	if !d.endsWithNewline {
-		return fmt.Errorf("%s may have been cut off, because its last line has no end, and it leaves out %s; end the line, or delete them with -delete",
-			d.name, truncate(strings.Join(d.deleted, ", "), 200))
+	if !p.endsWithNewline {
+		return fmt.Errorf("%s may be truncated: it has no final newline and omits %s; add the newline or use -delete",
+			p.name, truncate(strings.Join(p.deleted, ", "), 200))
 	}
 
-	ordinary := 0 // settings that a file can delete
-	for key, value := range d.existing {
+	deletable := 0
+	for key, value := range p.existing {
 		if !isEncrypted(value) && key != recipientsKey {
-			ordinary++
+			deletable++
 		}
 	}
-	isOneOfTwo := deletes == 1 && ordinary == 2
-	if 2*deletes < ordinary || isOneOfTwo {
+	isOneOfTwo := deleted == 1 && deletable == 2
+	if 2*deleted < deletable || isOneOfTwo {
 		return nil
 	}
-	return fmt.Errorf("%s may have been cut off, because it leaves out %d of the %d settings of %s; -delete deletes them", d.name, deletes, ordinary, d.ns)
+	return fmt.Errorf("%s may be truncated: it omits %d of the %d settings in %s; use -delete to delete them",
+		p.name, deleted, deletable, p.ns)
 }
 
-// request is the one that changes the namespace. A list without any key would be refused as a mistake, so what only deletes names the keys.
-func (d plan) request() writeRequest {
-	if len(d.deleted) == len(d.differences) {
-		return writeRequest{ns: d.ns, patch: deletions(d.deleted), ifMatch: &d.version}
+// request returns the write that applies the plan. The server rejects a replacement with no keys,
+// so a plan that only deletes is sent as a patch.
+func (p plan) request() writeRequest {
+	if len(p.deleted) == len(p.differences) {
+		return writeRequest{ns: p.ns, patch: deletions(p.deleted), ifMatch: &p.version}
 	}
-	return writeRequest{ns: d.ns, replace: true, values: d.desired, ifMatch: &d.version}
+	return writeRequest{ns: p.ns, replace: true, values: p.desired, ifMatch: &p.version}
 }
 
-// The rules that hold for what files say. A merge request shows with them that a value would be refused, although its key may only read. They are those that
-// the servers have, and in their place those of the files.
-
-// checkRules returns which changes break a rule, as far as the rules may be read.
-func (c *applyCmd) checkRules(ctx context.Context, todo []plan) error {
-	holding := map[string]map[string]string{} // the settings of the namespaces that hold rules
+// checkRules validates the plans against the rules that the API key can read, with rules in the
+// files replacing the stored ones. This runs in the client so that CI can check a pull request with
+// a read-only API key.
+func (c *applyCmd) checkRules(ctx context.Context, plans []plan) error {
+	ruleNamespaces := map[string]map[string]string{} // settings by namespace
 	for e, err := range c.searchEntries(ctx, rulesKey, preferLinearizable) {
 		if err == nil && e.Key == rulesKey {
-			holding[e.Namespace], _, err = c.fetchSettings(ctx, e.Namespace)
+			ruleNamespaces[e.Namespace], _, err = c.fetchSettings(ctx, e.Namespace)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	for _, d := range todo {
-		if d.holdsRules() {
-			holding[d.ns] = d.desired
+	for _, p := range plans {
+		if p.holdsRules() {
+			ruleNamespaces[p.ns] = p.desired
 		}
 	}
 
 	var sets []*ruleSet
-	for _, ns := range slices.Sorted(maps.Keys(holding)) {
-		if _, hasRules := holding[ns][rulesKey]; !hasRules { // the file removes them
-			delete(holding, ns)
+	for _, ns := range slices.Sorted(maps.Keys(ruleNamespaces)) {
+		if _, hasRules := ruleNamespaces[ns][rulesKey]; !hasRules { // the file removes them
+			delete(ruleNamespaces, ns)
 			continue
 		}
 		set := &ruleSet{ns: ns, byName: map[string][]string{}}
-		for key, value := range holding[ns] {
+		for key, value := range ruleNamespaces[ns] {
 			set.add(key, value)
 		}
 		sets = append(sets, set)
 	}
-	var faults []error
-	for _, d := range todo {
-		broken := d.violations(sets)
-		if _, hasRules := holding[d.ns]; hasRules {
-			broken = d.invalidRules()
+	var errs []error
+	for _, p := range plans {
+		problems := p.violations(sets)
+		if _, hasRules := ruleNamespaces[p.ns]; hasRules {
+			problems = p.invalidRules()
 		}
-		if broken != nil {
-			faults = append(faults, fmt.Errorf("%s: %s", d.name, strings.Join(broken, "\n"+d.name+": ")))
+		if problems != nil {
+			errs = append(errs, errors.New(prefixLines(p.name, strings.Join(problems, "\n"))))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// violations says which rules the new values of a namespace break.
-func (d plan) violations(sets []*ruleSet) (faults []string) {
+// violations returns a message for each new value that violates a rule.
+func (p plan) violations(sets []*ruleSet) (messages []string) {
 	compile := func(text string) *rule {
-		r, _ := parseRule(text) // what is none fits nothing, as for the servers
+		r, _ := parseRule(text) // as on the server, an invalid rule matches nothing
 		return r
 	}
-	for _, of := range d.differences {
+	for _, d := range p.differences {
 		for _, set := range sets {
-			isChecked := of.To != nil && of.To.Value != redactedValue && set.targets.match(d.ns)
-			if !isChecked {
+			if d.To == nil || d.To.Value == redactedValue || !set.targets.match(p.ns) {
 				continue
 			}
-			if text, isBroken := set.violatedRule(of.Key, of.To.Value, compile); isBroken {
-				faults = append(faults, set.violationMessage(of.Key, text))
+			if text, violated := set.violatedRule(d.Key, d.To.Value, compile); violated {
+				messages = append(messages, set.violationMessage(d.Key, text))
 			}
 		}
 	}
-	return faults
+	return messages
 }
 
-// invalidRules says which new values of a namespace of rules are none.
-func (d plan) invalidRules() (faults []string) {
-	for _, of := range d.differences {
-		if of.To == nil || !isRule(of.Key) {
+// invalidRules returns a message for each new rule that does not parse.
+func (p plan) invalidRules() (messages []string) {
+	for _, d := range p.differences {
+		if d.To == nil || !isRule(d.Key) {
 			continue
 		}
-		if _, err := parseRule(of.To.Value); err != nil {
-			faults = append(faults, of.Key+" "+err.Error())
+		if _, err := parseRule(d.To.Value); err != nil {
+			messages = append(messages, d.Key+" "+err.Error())
 		}
 	}
-	return faults
+	return messages
 }

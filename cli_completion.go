@@ -1,4 +1,5 @@
-// confman completion prints what shells need to complete commands, and answers their questions while somebody types.
+// Shell completion: the scripts for bash, zsh and fish, and the hidden "confman completion words"
+// command that they call.
 
 package main
 
@@ -12,8 +13,9 @@ import (
 	"time"
 )
 
-// These scripts call confman completion words with the words of the line up to the cursor, and offer what it prints, a line each. If that is nothing,
-// they offer files. Behind -- stands another command, which the shell completes as usual.
+// completionScripts maps a shell to its script. Each script passes the words up to the cursor to
+// "confman completion words", which prints one candidate per line, and falls back to file names if
+// there are none. After "--", the shell completes the wrapped command as usual.
 var completionScripts = map[string]string{
 	"bash": `_confman() {
 	local at
@@ -33,7 +35,7 @@ var completionScripts = map[string]string{
 	[[ "$line" == *' ' ]] && words+=('')
 	cur="${words[${#words[@]}-1]}"
 	COMPREPLY=($(confman completion words "${words[@]:1}" 2>/dev/null))
-	# bash takes = and : for borders of words, and completes only what stands behind them.
+	# bash splits words at = and :, and completes only the part after them.
 	local begin="${cur%"${cur##*[=:]}"}" i
 	for i in "${!COMPREPLY[@]}"; do COMPREPLY[i]="${COMPREPLY[i]#"$begin"}"; done
 	[[ "${#COMPREPLY[@]}" == 1 && "${COMPREPLY[0]}" == *= ]] && compopt -o nospace 2>/dev/null
@@ -102,28 +104,26 @@ func (c *completionCmd) check(args []string) error {
 	return nil
 }
 
-// run prints what a shell takes to complete the words of confman.
 func (c *completionCmd) run(ctx context.Context, args []string) error {
-	if args[0] == "words" {
-		c.printCandidates(ctx, args[1:])
-		return nil
+	if args[0] != "words" {
+		_, err := fmt.Print(completionScripts[args[0]])
+		return err
 	}
-	_, err := fmt.Print(completionScripts[args[0]])
-	return err
+	if len(args) > 1 {
+		c.printCandidates(ctx, args[1:len(args)-1], args[len(args)-1])
+	}
+	return nil
 }
 
-// printCandidates prints what the last one of some words can become. It never says what went wrong, because that would stand in the line that somebody types.
-func (c *completionCmd) printCandidates(ctx context.Context, words []string) {
-	if len(words) == 0 {
-		return
-	}
-	last := words[len(words)-1]
+// printCandidates prints the completions of the partial word last, or nothing if that takes over a
+// second. It reports no errors, because they would garble the user's command line.
+func (c *completionCmd) printCandidates(ctx context.Context, before []string, last string) {
 	found := make(chan []string, 1)
-	go func() { found <- c.candidates(ctx, words[:len(words)-1], last) }()
+	go func() { found <- c.candidates(ctx, before, last) }()
 	select {
-	case <-time.After(time.Second): // nobody waits longer for it
-	case all := <-found:
-		for _, word := range all {
+	case <-time.After(time.Second):
+	case words := <-found:
+		for _, word := range words {
 			if strings.HasPrefix(word, last) {
 				fmt.Println(word)
 			}
@@ -160,7 +160,7 @@ func (c *completionCmd) candidates(ctx context.Context, before []string, last st
 	return cmd.complete.words
 }
 
-// namespaceCandidates returns namespaces. Several may stand in one word, separated by commas.
+// namespaceCandidates completes the last namespace of a comma-separated list.
 func (c *completionCmd) namespaceCandidates(ctx context.Context, last string) (found []string) {
 	if c.selectServer(ctx) != nil {
 		return nil
@@ -173,14 +173,14 @@ func (c *completionCmd) namespaceCandidates(ctx context.Context, last string) (f
 	return found
 }
 
-// keyCandidates returns the names of the settings of a namespace, with = if a value is to follow.
-func (c *completionCmd) keyCandidates(ctx context.Context, ns string, isSet bool) (found []string) {
+// keyCandidates returns the variable names of a namespace, followed by "=" if assigns is set.
+func (c *completionCmd) keyCandidates(ctx context.Context, ns string, assigns bool) (found []string) {
 	if c.selectServer(ctx) != nil {
 		return nil
 	}
 	keys, _ := c.fetchKeys(ctx, reference{ns: ns}, preferLinearizable)
 	for name := range keys.names.keys {
-		if isSet {
+		if assigns {
 			name += "="
 		}
 		found = append(found, name)

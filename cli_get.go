@@ -1,4 +1,4 @@
-// confman get prints settings: of one namespace, or of several as a program gets them.
+// The commands that read settings: get, ls and diff.
 
 package main
 
@@ -68,7 +68,6 @@ func (c *getCmd) check(args []string) (err error) {
 	return err
 }
 
-// run prints the settings of a namespace, or one of them.
 func (c *getCmd) run(ctx context.Context, args []string) error {
 	// A script would mistake a namespace that did not exist yet for an empty one.
 	for _, ref := range c.refs {
@@ -90,11 +89,11 @@ func (c *cli) resolveReference(ctx context.Context, ref reference, level consist
 	if err != nil || !version.isBeforeCreation() {
 		return version.pin(ref), err
 	}
-	moment := "at change " + ref.when
+	when := "revision " + ref.when
 	if _, t, err := parseWhen(ref.when, time.Now()); err == nil && t != nil {
-		moment = "at " + formatLocalMinute(*t)
+		when = formatLocalMinute(*t)
 	}
-	return ref, fmt.Errorf("%s had nothing yet %s; confman log %s shows what came later", ref.ns, moment, ref.ns)
+	return ref, fmt.Errorf(`%s did not exist at %s; run "confman log %[1]s" to see its history`, ref.ns, when)
 }
 
 // printSettings prints the setting that keys names, or all settings if keys is empty.
@@ -110,11 +109,11 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 		return c.printEntries(ctx, out, ref)
 	}
 
-	showsSecrets := c.show || c.hide || isTerminal(out) // as they are, or that they are there
-	format := readFormat{asMap: c.asMap, own: c.own, plain: c.plain && !showsSecrets}
+	rewritesSecrets := c.show || c.hide || isTerminal(out) // by decrypting or masking them
+	format := readFormat{asMap: c.asMap, own: c.own, plain: c.plain && !rewritesSecrets}
 	data, err := c.getSettings(ctx, ref, format)
 	if c.plain && errors.Is(err, errConflict) {
-		return fmt.Errorf("%w; if these are secrets, -show opens them", err)
+		return fmt.Errorf("%w; if these are secrets, use -show to decrypt them", err)
 	}
 	if err != nil {
 		return err
@@ -127,12 +126,15 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if err != nil {
 		return err
 	}
-	refOf := func(string) reference { return ref }
+	source := func(string) reference { return ref }
 	if c.asMap {
-		return c.printMap(out, data.body, values, refOf)
+		return c.printMap(out, data.body, values, source)
 	}
-	return c.printEnv(out, values, refOf)
+	return c.printEnv(out, values, source)
 }
+
+// A sourceFunc returns the namespace that a setting comes from.
+type sourceFunc func(name string) reference
 
 // printEntries prints each entry as a line of JSON.
 func (c *getCmd) printEntries(ctx context.Context, out *os.File, ref reference) error {
@@ -147,8 +149,9 @@ func (c *getCmd) printEntries(ctx context.Context, out *os.File, ref reference) 
 	return nil
 }
 
-// printMap prints a JSON object of settings, whose values keep their types. With -show it opens secrets.
-func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string, refOf func(name string) reference) error {
+// printMap prints a JSON object of settings, preserving the types of its values. With -show it
+// decrypts secrets.
+func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string, source sourceFunc) error {
 	secrets := maps.Clone(values)
 	maps.DeleteFunc(secrets, func(_, value string) bool { return !isEncrypted(value) })
 	if !c.show || len(secrets) == 0 {
@@ -159,21 +162,20 @@ func (c *getCmd) printMap(out *os.File, object []byte, values map[string]string,
 		return err
 	}
 
-	if err := c.decryptOrMask(out, secrets, refOf); err != nil {
+	err := c.decryptOrMask(out, secrets, source)
+	if err != nil {
 		return err
 	}
-	var members map[string]jsontext.Value
-	if err := json.Unmarshal(object, &members); err != nil {
+	var fields map[string]jsontext.Value
+	if err := json.Unmarshal(object, &fields); err != nil {
 		return err
 	}
 	for key, value := range secrets {
-		member, err := json.Marshal(value)
-		if err != nil {
+		if fields[key], err = json.Marshal(value); err != nil {
 			return err
 		}
-		members[key] = member
 	}
-	b, err := json.Marshal(members, json.Deterministic(true))
+	b, err := json.Marshal(fields, json.Deterministic(true))
 	if err != nil {
 		return err
 	}
@@ -197,12 +199,13 @@ func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name
 	return printValue(out, ref, name, string(b))
 }
 
-// printValue prints the value of a setting, without its seal. If that is not possible, it prints nothing: a script would take the sealed text for the value.
+// printValue prints a value, decrypting it if necessary. If decryption fails it prints nothing,
+// because a script would mistake the ciphertext for the value.
 func printValue(out *os.File, ref reference, name, value string) error {
 	if isEncrypted(value) {
 		text, err := decryptSecret(value)
 		if err != nil {
-			return fmt.Errorf("%s cannot be opened: %w", name, withShareHint(ref.ns, err))
+			return fmt.Errorf("cannot decrypt %s: %w", name, withShareHint(ref.ns, err))
 		}
 		value = text
 	}
@@ -213,17 +216,17 @@ func printValue(out *os.File, ref reference, name, value string) error {
 	return err
 }
 
-// printMerged prints the settings of several namespaces together: the last one that has a name wins.
+// printMerged prints the merged settings of several namespaces. The last one wins.
 func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) error {
 	if c.json {
-		return usageErrorf("-json prints entries of one namespace; -map prints one object of several")
+		return usageErrorf("-json takes one namespace; use -map to merge several")
 	}
 	layers, err := c.fetchLayers(ctx, c.refs)
 	if err != nil {
 		return err
 	}
 	variables := layers.env()
-	refOf := func(name string) reference { return c.refs[layers.last(name)] }
+	source := func(name string) reference { return c.refs[layers.last(name)] }
 	if len(keys) > 0 {
 		name := keys[0]
 		if _, ok := variables[name]; !ok && name != "" { // it may be a key such as db/host
@@ -231,10 +234,10 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		}
 		value, ok := variables[name]
 		if !ok {
-			return fmt.Errorf("there is no setting %s in %s", keys[0], c.refs)
+			return fmt.Errorf(`key %s not found in %s; run "confman get %[2]s" to list keys`, keys[0], c.refs)
 		}
 		if !c.showSource {
-			return printValue(out, refOf(name), keys[0], value)
+			return printValue(out, source(name), keys[0], value)
 		}
 		variables = map[string]string{name: value}
 	} else if !c.own {
@@ -245,12 +248,12 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 		if err != nil {
 			return err
 		}
-		return c.printMap(out, append(b, '\n'), variables, refOf)
+		return c.printMap(out, append(b, '\n'), variables, source)
 	}
 	if c.showSource {
-		return c.printSources(out, variables, refOf)
+		return c.printSources(out, variables, source)
 	}
-	return c.printEnv(out, variables, refOf)
+	return c.printEnv(out, variables, source)
 }
 
 // fetchLayers returns the settings of several namespaces, as an application receives them.
@@ -262,57 +265,59 @@ func (c *cli) fetchLayers(ctx context.Context, refs references) (s layers, err e
 	return s, err
 }
 
-// printSources prints variables as lines NAME=VALUE, with the namespace that each is from in a comment.
-func (c *getCmd) printSources(out *os.File, variables map[string]string, refOf func(name string) reference) error {
-	if err := c.decryptOrMask(out, variables, refOf); err != nil {
+// printSources prints NAME=VALUE lines, each with its namespace in a comment.
+func (c *getCmd) printSources(out *os.File, variables map[string]string, source sourceFunc) error {
+	if err := c.decryptOrMask(out, variables, source); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, shellQuote(variables[name]), refOf(name)); err != nil {
+		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, shellQuote(variables[name]), source(name)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// decryptOrMask opens secrets with -show, and puts a mark in their place with -hide and on a terminal. refOf says from which namespace a variable is.
-func (c *getCmd) decryptOrMask(out *os.File, variables map[string]string, refOf func(name string) reference) error {
-	closed := decryptErrors{}
+// decryptOrMask rewrites the secrets in variables. It decrypts them with -show, and masks them with
+// -hide or on a terminal.
+func (c *getCmd) decryptOrMask(out *os.File, variables map[string]string, source sourceFunc) error {
+	errs := decryptErrors{}
 	for name, value := range variables {
 		switch {
 		case !isEncrypted(value):
 		case c.show:
-			text, err := decryptSecret(value)
+			plaintext, err := decryptSecret(value)
 			if err != nil {
-				closed.add(name, withShareHint(refOf(name).ns, err))
+				errs.add(name, withShareHint(source(name).ns, err))
 			}
-			variables[name] = text
+			variables[name] = plaintext
 		case c.hide || isTerminal(out):
 			variables[name] = redactedValue
 		}
 	}
-	return closed.err()
+	return errs.err()
 }
 
-// warnEncrypted says which of the settings that are written for programs no program can read like this.
+// warnEncrypted warns about values that are printed as ciphertext, which applications cannot use.
 func warnEncrypted(variables map[string]string) {
-	var names []string
-	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		if isEncrypted(variables[name]) {
-			names = append(names, name)
-		}
-	}
-	if names != nil {
-		warnf("written sealed: %s; -show opens them, and confman run gives them to a program", strings.Join(names, ", "))
+	if names := namesWhere(variables, isEncrypted); names != "" {
+		warnf(`printed as ciphertext: %s; use -show to decrypt, or "confman run"`, names)
 	}
 }
 
-// printEnv prints variables as lines NAME=VALUE.
-func (c *getCmd) printEnv(out *os.File, variables map[string]string, refOf func(name string) reference) error {
-	if err := c.decryptOrMask(out, variables, refOf); err != nil {
+// namesWhere returns the sorted, comma-separated names of the variables whose values match.
+func namesWhere(variables map[string]string, match func(value string) bool) string {
+	names := slices.Sorted(maps.Keys(variables))
+	names = slices.DeleteFunc(names, func(name string) bool { return !match(variables[name]) })
+	return strings.Join(names, ", ")
+}
+
+// printEnv prints NAME=VALUE lines.
+func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sourceFunc) error {
+	if err := c.decryptOrMask(out, variables, source); err != nil {
 		return err
 	}
-	if c.hide { // whoever can open secrets is no matter of the file
+	if c.hide { // recipients are not managed by "confman apply"
 		delete(variables, recipientsKey)
 	}
 	text, err := formatEnvFile(variables, c.plain)
@@ -327,20 +332,17 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, refOf func(
 	return err
 }
 
-// confman ls lists the namespaces, a line each.
-
 // lsCmd is "confman ls".
 type lsCmd struct{ *cli }
 
-// run prints the namespaces.
 func (c *lsCmd) run(ctx context.Context, args []string) error {
-	prefix := strings.TrimRight(strings.Join(args, ""), "*/") // shop* and shop/ mean the same
+	prefix := strings.TrimRight(strings.Join(args, ""), "*/") // accept shop* and shop/ for shop
 	all, err := c.listNamespaces(ctx, prefix, preferLinearizable)
 	if err != nil {
 		return err
 	}
 	if len(all) == 0 {
-		warnf("there are no such namespaces; confman ls lists all, and confman set NS KEY=VALUE makes one")
+		warnf(`no namespaces found; run "confman set NAMESPACE KEY=VALUE" to create one`)
 		return nil
 	}
 	w := newTable("NAMESPACE\tKEYS\tDESCRIPTION")
@@ -349,8 +351,6 @@ func (c *lsCmd) run(ctx context.Context, args []string) error {
 	}
 	return w.Flush()
 }
-
-// confman diff shows what differs between two namespaces, two moments, or two lists of layers.
 
 // diffCmd is "confman diff".
 type diffCmd struct {
@@ -371,7 +371,7 @@ func (c *diffCmd) check(args []string) (err error) {
 	return err
 }
 
-// run prints what differs from one reference to another. It ends as the program diff does: 0 for none, 1 for some, 2 for trouble.
+// run exits like diff(1): 0 if there are no differences, 1 if there are some, and 2 on an error.
 func (c *diffCmd) run(ctx context.Context, args []string) error {
 	all, err := c.differences(ctx)
 	if err != nil {
@@ -386,7 +386,7 @@ func (c *diffCmd) run(ctx context.Context, args []string) error {
 		}
 	}
 	if same != nil {
-		warnf("the same secrets, sealed another time: %s", strings.Join(same, ", "))
+		warnf("re-encrypted but unchanged: %s", strings.Join(same, ", "))
 	}
 	if len(all) > len(same) {
 		return exitStatus(1)
@@ -394,13 +394,13 @@ func (c *diffCmd) run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// isSameSecret reports whether two values are secrets which this user can open, and have the same value.
+// isSameSecret reports whether a and b are secrets that this user can decrypt to the same value.
 func isSameSecret(a, b string) bool {
 	if !isEncrypted(a) || !isEncrypted(b) {
 		return false
 	}
-	opened, err := decryptSecret(a)
-	return err == nil && secretEquals(b, opened)
+	plaintext, err := decryptSecret(a)
+	return err == nil && secretEquals(b, plaintext)
 }
 
 // differences has the server compare two namespaces. For lists of namespaces, it compares the
@@ -424,13 +424,13 @@ func (c *diffCmd) differences(ctx context.Context) (all []difference, err error)
 	return all, nil
 }
 
-// Which settings dotenv libraries read differently from what confman get prints. A shell, systemd and docker compose read its lines as they are meant,
-// but the libraries do not agree with them, or with each other, about backslashes and $ in quotes. No form fits all, so the settings are named.
-
-// A dotenvParser is a library or program that reads lines NAME=VALUE in its own way.
+// A dotenvParser is a library or tool that misreads some .env output. Shells and systemd read it
+// correctly, but these disagree with them, and with each other, about backslashes and $ inside
+// quotes. No syntax suits them all, so "confman get" warns about the affected settings.
 type dotenvParser struct {
 	name string
-	// misreads reports whether a value is read as another one, or makes the next setting be. quoted is how the value is printed.
+	// misreads reports whether the parser gets this value or the next one wrong. quoted is the
+	// value as printed.
 	misreads func(value, quoted string) bool
 }
 
@@ -444,46 +444,43 @@ var dotenvParsers = []dotenvParser{
 	}},
 	{"python-dotenv", func(value, quoted string) bool {
 		return strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) ||
-			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) || quoted[0] == '\'' && strings.Contains(value, `\\`)
+			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) ||
+			quoted[0] == '\'' && strings.Contains(value, `\\`)
 	}},
 	{"viper", misreadByViper},
 }
 
-// braceVariablePattern matches what python-dotenv replaces, also in single quotes.
+// braceVariablePattern matches what python-dotenv expands, even inside single quotes.
 var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
 
-// misreadByViper knows how viper looks for the quote that ends a value: in the first line without the blanks at its ends, and then in each other line.
+// misreadByViper models how viper finds the closing quote: first in the trimmed first line, and
+// then in each following line.
 func misreadByViper(value, quoted string) bool {
-	isLong := len(quoted) > 64<<10-maxKeyBytes // with its name it is more than a line may have
-	if isLong || strings.Contains(value, "\r") || quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`)) {
+	isLong := len(quoted) > 64<<10-maxKeyBytes // together with its name, it may exceed the line limit
+	hasEscape := quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`))
+	if isLong || hasEscape || strings.Contains(value, "\r") {
 		return true
 	}
-	if quoted == value { // without quotes
+	if quoted == value { // unquoted
 		return false
 	}
-	firstLine, _, hasLines := strings.Cut(quoted, "\n")
+	firstLine, _, multiline := strings.Cut(quoted, "\n")
 	line := strings.TrimSpace(firstLine)
 	end := strings.LastIndex(strings.TrimSpace(line[1:]), quoted[:1])
-	endsHere := end >= 0 && line[end] != '\\'
-	return endsHere == hasLines || hasLines && (line != firstLine || strings.HasSuffix(value, `\`))
+	closed := end >= 0 && line[end] != '\\'
+	return closed == multiline || multiline && (line != firstLine || strings.HasSuffix(value, `\`))
 }
 
-// warnMisread names the settings that a library reads differently, if one does.
+// warnMisread warns about settings that a dotenv parser would misread.
 func warnMisread(variables map[string]string) {
 	var notes []string
-	for _, reader := range dotenvParsers {
-		var names []string
-		for _, name := range slices.Sorted(maps.Keys(variables)) {
-			value := variables[name]
-			if value != "" && reader.misreads(value, shellQuote(value)) {
-				names = append(names, name)
-			}
-		}
-		if names != nil {
-			notes = append(notes, fmt.Sprintf("%s (%s)", reader.name, truncate(strings.Join(names, ", "), 200)))
+	for _, p := range dotenvParsers {
+		names := namesWhere(variables, func(v string) bool { return v != "" && p.misreads(v, shellQuote(v)) })
+		if names != "" {
+			notes = append(notes, fmt.Sprintf("%s (%s)", p.name, truncate(names, 200)))
 		}
 	}
 	if notes != nil {
-		warnf("some settings mean something else to %s; confman run gives a program the settings themselves", strings.Join(notes, ", "))
+		warnf(`some values would be misread by %s; use "confman run" to pass them unchanged`, strings.Join(notes, ", "))
 	}
 }

@@ -1,4 +1,5 @@
-// confman log prints the changes in the audit trail, and with -f those to come.
+// The log command, which prints or follows the audit log, and forwards its events to another
+// command.
 
 package main
 
@@ -74,7 +75,7 @@ func (c *logCmd) check(args []string) error {
 	return c.parseTimeFlags(time.Now())
 }
 
-// run prints events, the newest first. With -f it goes on as they come.
+// run prints events, newest first. With -f it prints them as they happen.
 func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 	filter := auditQuery{since: c.since, until: c.until}
 	c.allNamespaces = len(args) == 0
@@ -86,51 +87,45 @@ func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 			return err
 		}
 	}
-	if c.stateFile != "" {
-		f, err := newForwarder(c.stateFile, c.command, c.author)
-		if err != nil {
-			return err
-		}
-		return c.stream(ctx, filter, f)
-	}
 	if c.follow {
-		return c.stream(ctx, filter, nil)
+		return c.stream(ctx, filter)
 	}
 
-	// Who reads a list on a terminal sees the newest changes. What goes to a file or another program is whole.
-	isCut := c.since == "" && isTerminal(os.Stdout)
+	// A terminal shows only the newest events. Files and pipes get all of them.
+	limited := c.since == "" && isTerminal(os.Stdout)
 	shown := 0
 	for text, err := range listEvents[jsontext.Value](ctx, &c.apiClient, filter) {
 		if err != nil {
 			return err
 		}
-		if isCut && shown == terminalLogLimit {
-			warnf("these are the newest %d; -since -30d shows all of a month", terminalLogLimit)
+		if limited && shown == terminalLogLimit {
+			warnf("showing the newest %d changes; use -since to see more", terminalLogLimit)
 			break
 		}
-		isPrinted, err := c.printEvent(text)
+		printed, err := c.printEvent(text)
 		if err != nil {
 			return err
 		}
-		if isPrinted {
+		if printed {
 			shown++
 		}
 	}
 	if shown == 0 {
-		warnf("there are no such changes")
+		warnf("no matching changes")
 	}
 	return nil
 }
 
-// parseTimeFlags makes of what -since and -until name the moments that nodes read. The day of -until is one whose changes are shown.
+// parseTimeFlags converts -since and -until to the API's syntax. -until includes the whole of a
+// day.
 func (c *logCmd) parseTimeFlags(now time.Time) (err error) {
 	if c.since != "" {
-		typed := c.since
-		if c.since, _, err = parsePast(typed, now); err != nil {
+		arg := c.since
+		if c.since, _, err = parsePast(arg, now); err != nil {
 			return err
 		}
 		if begin, err := time.Parse(time.RFC3339, c.since); err == nil && begin.After(now) {
-			return usageErrorf("%s is still to come, and -since takes a moment of the past", typed)
+			return usageErrorf("-since %s is in the future", arg)
 		}
 	}
 	if c.until != "" {
@@ -145,12 +140,13 @@ func (c *logCmd) parseTimeFlags(now time.Time) (err error) {
 	return nil
 }
 
-// terminalLogLimit is how many events log prints unless -since says from when.
+// terminalLogLimit is the number of events that a terminal shows without -since.
 const terminalLogLimit = 50
 
-// printEvent prints an event as a sentence: @1226  12 min ago  ana@ops  db/pool/max  20 → 50  INC-881 spread the load. It prints nothing if -by names
-// somebody else.
-func (c *logCmd) printEvent(text jsontext.Value) (isPrinted bool, err error) {
+// printEvent prints an event on one line, unless -by excludes it:
+//
+//	@1226  12 min ago  ana@ops  db/pool/max  20 → 50  INC-881 spread the load
+func (c *logCmd) printEvent(text jsontext.Value) (printed bool, err error) {
 	var e event
 	if err := json.Unmarshal(text, &e); err != nil {
 		return false, err
@@ -161,18 +157,18 @@ func (c *logCmd) printEvent(text jsontext.Value) (isPrinted bool, err error) {
 	if c.json {
 		return true, printLine(os.Stdout, text)
 	}
-	faint, plain := "\x1b[2m", "\x1b[0m"
+	faint, reset := "\x1b[2m", "\x1b[0m"
 	if !isTerminal(os.Stdout) || os.Getenv("NO_COLOR") != "" {
-		faint, plain = "", ""
+		faint, reset = "", ""
 	}
 	t, _ := time.Parse(time.RFC3339, e.Timestamp)
 	when := t.Local().Format("2006-01-02 15:04:05 -07:00")
-	if isTerminal(os.Stdout) && !c.follow { // elsewhere the line is read later
+	if isTerminal(os.Stdout) && !c.follow { // otherwise a relative time would go stale
 		when = formatAge(time.Since(t))
 	}
-	what := cmp.Or(e.Key, e.Action)
+	subject := cmp.Or(e.Key, e.Action)
 	if c.allNamespaces && e.Namespace != "" {
-		what = e.Namespace + "  " + what
+		subject = e.Namespace + "  " + subject
 	}
 	before, after := e.OldValue, e.NewValue
 	if before != nil && after != nil {
@@ -180,31 +176,32 @@ func (c *logCmd) printEvent(text jsontext.Value) (isPrinted bool, err error) {
 		before, after = &b, &a
 	}
 	_, err = fmt.Printf("%s@%d  %s%s  %s  %s  %s → %s  %s\n",
-		faint, e.Revision, when, plain, e.Actor, what, formatEventValue(before), formatEventValue(after), e.Comment)
+		faint, e.Revision, when, reset, e.Actor, subject, formatEventValue(before), formatEventValue(after), e.Comment)
 	return true, err
 }
 
-// matchesAuthor reports whether somebody has made a change whose name has a part. Capitals do not matter.
+// matchesAuthor reports whether the author's name contains part, ignoring case.
 func (e event) matchesAuthor(part string) bool {
 	return strings.Contains(strings.ToLower(e.Actor), strings.ToLower(part))
 }
 
-// elideCommonPrefix leaves out how two values begin, if that is so long that their difference would not be shown.
+// elideCommonPrefix removes a common prefix that is long enough to hide the difference between two
+// truncated values.
 func elideCommonPrefix(before, after string) (string, string) {
-	same := 0
-	for same < min(len(before), len(after)) && before[same] == after[same] {
-		same++
+	n := 0
+	for n < min(len(before), len(after)) && before[n] == after[n] {
+		n++
 	}
-	if same < 30 || isEncrypted(before) || isEncrypted(after) {
+	if n < 30 || isEncrypted(before) || isEncrypted(after) {
 		return before, after
 	}
-	for !utf8.RuneStart(before[same-1]) {
-		same--
+	for !utf8.RuneStart(before[n-1]) {
+		n--
 	}
-	return "…" + before[same-1:], "…" + after[same-1:]
+	return "…" + before[n-1:], "…" + after[n-1:]
 }
 
-// formatEventValue is a value as an event shows it, on one line. nil is a key that is not there.
+// formatEventValue shortens a value to fit on one line. nil means that the key does not exist.
 func formatEventValue(v *string) string {
 	if v == nil {
 		return "–"
@@ -212,46 +209,50 @@ func formatEventValue(v *string) string {
 	return sanitize(strings.ReplaceAll(truncate(redact(*v), 40), "\n", "⏎"))
 }
 
-// stream prints events as they come, from whichever node answers, or gives them to a forwarder.
-func (c *logCmd) stream(ctx context.Context, filter auditQuery, f *forwarder) error {
-	began := time.Now().Round(0) // with the wall clock, which goes on while the machine sleeps
-	back, relative := strings.CutPrefix(c.since, "-")
-	span := parseAPIDuration(back)
-	last := "" // the ID of the last event
-	take := func(_ string, text []byte) error {
-		if text == nil {
-			return nil
+// stream follows the audit log, reconnecting to any available node. It prints each event, or with
+// -state passes it to the command.
+func (c *logCmd) stream(ctx context.Context, filter auditQuery) (err error) {
+	lastID := ""
+	handle := func(_ string, text []byte) (err error) {
+		if text != nil {
+			_, err = c.printEvent(text)
 		}
-		_, err := c.printEvent(text)
 		return err
 	}
-	if f != nil {
-		last, take = f.lastID, f.deliver
+	var f *forwarder
+	if c.stateFile != "" {
+		if f, err = newForwarder(c.stateFile, c.command, c.author); err != nil {
+			return err
+		}
+		lastID, handle = f.lastID, f.deliver
 	}
 
+	start := time.Now().Round(0) // use the wall clock, which keeps running during suspend
+	duration, relative := strings.CutPrefix(c.since, "-")
+	seconds := parseAPIDuration(duration)
 	follow := func() error {
-		if relative && span >= 0 { // counted from the start
-			filter.since = fmt.Sprintf("-%ds", span+int64(time.Since(began)/time.Second))
+		if relative && seconds >= 0 { // keep -since anchored to the start across reconnects
+			filter.since = fmt.Sprintf("-%ds", seconds+int64(time.Since(start)/time.Second))
 		}
-		events, revision, err := c.openEventStream(ctx, filter, last)
+		events, revision, err := c.openEventStream(ctx, filter, lastID)
 		if err != nil {
 			return err
 		}
 		defer events.Close()
 		filter.since = cmp.Or(filter.since, revision) // so that an outage loses no events
-		last, err = readStream(events, last, take)
+		lastID, err = readStream(events, lastID, handle)
 		return err
 	}
 	reconnect := retryPolicy{
 		retryable: isTransient, // includes 429, as when all clients return after a restart
 		pause:     time.Second,
-		warn:      func(err error) { warnf("%v; trying again", err) },
+		warn:      func(err error) { warnf("%v; retrying", err) },
 	}
 	for ; ; time.Sleep(time.Second) {
 		err := reconnect.do(ctx, follow)
 		if f != nil && errors.Is(err, errGone) {
 			err = f.skipTrimmed(err)
-			last = f.lastID
+			lastID = f.lastID
 		}
 		if err != nil {
 			return err
@@ -259,48 +260,48 @@ func (c *logCmd) stream(ctx context.Context, filter auditQuery, f *forwarder) er
 	}
 }
 
-// readStream gives the events of a stream to take until it ends, each with its id. It returns the id of the last one. The stream begins with an id without an
-// event. The error is that of take.
-func readStream(stream io.Reader, last string, take func(id string, text []byte) error) (string, error) {
+// readStream calls handle for each server-sent event until the stream ends or handle fails, and
+// returns the last ID that was handled. A stream starts with an ID without data, for which text is
+// nil. Read errors are not reported, because the caller reconnects.
+func readStream(stream io.Reader, lastID string, handle func(id string, text []byte) error) (string, error) {
 	lines := bufio.NewReader(stream)
-	id := last
+	id := lastID
 	for {
 		line, err := lines.ReadString('\n')
-		if err != nil { // a part of a line says nothing
-			return last, nil
+		if err != nil { // discard a partial line
+			return lastID, nil
 		}
 		line = strings.TrimSuffix(line, "\n")
 		var text []byte
-		if given, isID := strings.CutPrefix(line, "id: "); isID {
-			id = given
+		if value, isID := strings.CutPrefix(line, "id: "); isID {
+			id = value
 		}
 		if data, isEvent := strings.CutPrefix(line, "data: "); isEvent {
 			text = []byte(data)
 		}
-		isStart := line == "" && id != last
+		isStart := line == "" && id != lastID
 		if text == nil && !isStart {
 			continue
 		}
-		if err := take(id, text); err != nil {
-			return last, err
+		if err := handle(id, text); err != nil {
+			return lastID, err
 		}
-		last = id
+		lastID = id
 	}
 }
 
-// confman log -f -state FILE -- COMMAND hands each change to a command, which passes it on to somebody else. FILE has the place in the audit trail up to
-// which that is done, so that no change is lost when this program, the command or a node fails. One may come twice, but none comes out of order.
-
-// A forwarder hands events to a command.
+// A forwarder pipes each event to a command, for "confman log -f -state FILE -- COMMAND". FILE
+// records its position, so events are delivered in order and at least once even if confman, the
+// command or a node fails.
 type forwarder struct {
 	command []string
-	author  string   // part of the name of who has made the changes
-	file    *os.File // holds the id of the last event that the command has taken, and a line feed
-	lastID  string   // that id; empty at the first start
+	author  string   // the -by filter
+	file    *os.File // holds lastID and a newline
+	lastID  string   // of the last event that the command accepted; empty on the first run
 }
 
-// newForwarder opens the file of a forwarder. While another one has it, it waits.
-func newForwarder(name string, command []string, by string) (*forwarder, error) {
+// newForwarder opens and locks a state file, waiting while another process holds it.
+func newForwarder(name string, command []string, author string) (*forwarder, error) {
 	if _, err := exec.LookPath(command[0]); err != nil {
 		return nil, reportStartError(command[0], err)
 	}
@@ -308,39 +309,41 @@ func newForwarder(name string, command []string, by string) (*forwarder, error) 
 	if err != nil {
 		return nil, err
 	}
-	for said := false; errors.Is(tryLockFile(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
-		if !said {
-			said = true
-			warnf("another confman log goes on from %s; waiting for its end", name)
+	for warned := false; errors.Is(tryLockFile(file), syscall.EWOULDBLOCK); time.Sleep(100 * time.Millisecond) {
+		if !warned {
+			warned = true
+			warnf("%s is locked by another process; waiting", name)
 		}
 	}
 	text, err := io.ReadAll(io.LimitReader(file, 1000))
 	if err != nil {
 		return nil, err
 	}
-	last, err := parseStateFile(string(text))
+	lastID, err := parseStateFile(string(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	return &forwarder{command, by, file, last}, nil
+	return &forwarder{command, author, file, lastID}, nil
 }
 
-// eventIDPattern matches the id of an event: its revision, and its number in it.
+// eventIDPattern matches an event ID: a revision and an index within it.
 var eventIDPattern = regexp.MustCompile(`^[0-9]{1,20}-[0-9]{1,5}$`)
 
-// parseStateFile reads the id in the file of a forwarder. What stands behind the first line is left of a longer one.
+// parseStateFile returns the event ID in a state file. The file is overwritten in place, so
+// anything after the first line is left over from a longer ID.
 func parseStateFile(text string) (id string, err error) {
-	id, _, hasEnd := strings.Cut(text, "\n")
+	id, _, hasNewline := strings.Cut(text, "\n")
 	if text == "" {
 		return "", nil
 	}
-	if !hasEnd || !eventIDPattern.MatchString(id) {
-		return "", errors.New("this is no file that confman log has written, such as one with the line 42-0; name another one")
+	if !hasNewline || !eventIDPattern.MatchString(id) {
+		return "", errors.New("not a state file (expected an event ID such as 42-0); choose another file")
 	}
 	return id, nil
 }
 
-// deliver hands an event to the command, until that ends well. Without a text, id is only where the stream begins.
+// deliver runs the command for an event until it succeeds, and then records id. If text is nil, id
+// marks the start of the stream.
 func (f *forwarder) deliver(id string, text []byte) error {
 	if text == nil && f.lastID != "" {
 		return nil
@@ -356,7 +359,7 @@ func (f *forwarder) deliver(id string, text []byte) error {
 		forever := retryPolicy{
 			pause:      time.Second,
 			maxPause:   time.Minute,
-			warn:       func(err error) { warnf("change %s: %s: %v; trying again, at last every minute", id, f.command[0], err) },
+			warn:       func(err error) { warnf("event %s: %s: %v; retrying with backoff", id, f.command[0], err) },
 			warnOnEach: true,
 		}
 		forever.do(context.Background(), func() error { return f.runOnce(text) })
@@ -368,23 +371,25 @@ func (f *forwarder) deliver(id string, text []byte) error {
 	return f.file.Sync()
 }
 
-// runOnce starts the command once, with an event on its standard input.
+// runOnce runs the command with an event on its standard input.
 func (f *forwarder) runOnce(text []byte) error {
 	cmd := exec.Command(f.command[0], f.command[1:]...)
 	cmd.Stdin = strings.NewReader(string(text) + "\n")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	setProcAttr(cmd, false) // or it could still be at work when the next forwarder begins
+	setProcAttr(cmd, false) // otherwise it could overlap with the next forwarder
 	return cmd.Run()
 }
 
-// skipTrimmed goes on behind what the trail no longer has. It returns the error if that is not what it is about.
+// skipTrimmed handles a 410 by skipping the events that retention has removed from the audit log.
+// It returns an error if the 410 has another cause.
 func (f *forwarder) skipTrimmed(err error) error {
 	gone, ok := errors.AsType[*apiError](err)
 	if !ok || gone.trimmedThrough == 0 {
-		return fmt.Errorf("%w; if the server was made anew, delete %s to begin now, or at a revision of the new server with -since", err, f.file.Name())
+		return fmt.Errorf("%w; if the server was recreated, delete %s to start from now or from -since",
+			err, f.file.Name())
 	}
-	warnf("the audit trail no longer has the changes from %s up to revision %d, so %s does not get them",
-		cmp.Or(f.lastID, "its beginning"), gone.trimmedThrough, f.command[0])
-	f.lastID = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the last place of a revision
+	warnf("the audit log was trimmed from %s through revision %d; %s will miss those changes",
+		cmp.Or(f.lastID, "the start"), gone.trimmedThrough, f.command[0])
+	f.lastID = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the highest index within a revision
 	return nil
 }

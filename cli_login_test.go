@@ -354,7 +354,7 @@ func TestAmbiguousServer(t *testing.T) {
 	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), wrongKey)
 	writeFile(t, filepath.Join(s.dir, "data", "node1", addressFile), unreachableURL)
 	code, _, log = s.run("", "set", "server-meant", "A=3")
-	if code != 1 || !strings.Contains(log, "; this is the server that was started here, and CONFMAN_URL names another one\n") {
+	if code != 1 || !strings.Contains(log, "set CONFMAN_URL to choose another") {
 		t.Errorf("where a server was started once, set ends with %d, %q", code, log)
 	}
 }

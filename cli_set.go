@@ -1,4 +1,5 @@
-// confman set changes settings: those on the command line, or the lines of a file.
+// The commands that change settings directly (set, edit and rm), and the preview, confirmation and
+// reporting that all writes share.
 
 package main
 
@@ -27,7 +28,10 @@ type setCmd struct {
 }
 
 func (c *setCmd) register(f *flag.FlagSet) {
-	f.Func("f", "set a key to the contents of a file, given as `KEY=FILE`; repeatable", func(s string) error { c.files = append(c.files, s); return nil })
+	f.Func("f", "set a key to the contents of a file, given as `KEY=FILE`; repeatable", func(s string) error {
+		c.files = append(c.files, s)
+		return nil
+	})
 	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
 	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file", func(names string) error {
 		c.toEncrypt = secretSelection{enabled: true}
@@ -67,11 +71,11 @@ func (c *setCmd) check(args []string) error {
 	return rejectPast(ns)
 }
 
-// run changes settings: those on the command line, or the lines of standard input.
 func (c *setCmd) run(ctx context.Context, args []string) error {
 	ns, settings := args[0], args[1:]
-	asksForSecret := c.toEncrypt.enabled && len(settings) > 0 && !strings.Contains(settings[0], "=")
-	if asksForSecret && !isInteractive() { // nobody types a password for which there is no recipient; on a terminal seal makes the first one
+	readsSecret := c.toEncrypt.enabled && len(settings) > 0 && !strings.Contains(settings[0], "=")
+	// Fail before reading a secret that has no recipient. An interactive user becomes the first one.
+	if readsSecret && !isInteractive() {
 		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, "")
 		if err != nil {
 			return err
@@ -92,15 +96,15 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	for _, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
 		if value != "" && !isEncrypted(value) && isEncrypted(file.values[name]) {
-			warnf("%s is a secret, and its new value stands in the history of your shell; confman set %s -secret %s asks for it", name, ns, name)
+			warnf(`secret %s is now in your shell history; next time, use "confman set %s -secret %[1]s"`, name, ns)
 		}
 	}
 
-	before, err := c.programsBeforeChange(ctx, ns)
+	programs, err := c.programsBeforeChange(ctx, ns)
 	if err != nil {
 		return err
 	}
-	done, err := c.submit(ctx, writeRequest{ns: ns, file: file.text})
+	result, err := c.submit(ctx, writeRequest{ns: ns, file: file.text})
 	if err != nil {
 		return err
 	}
@@ -108,17 +112,18 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 		warnf("%s is a new namespace", ns)
 	}
 	if isTerminal(os.Stdout) {
-		fmt.Print(sanitize(file.changes()))
+		fmt.Fprint(safeStdout, file.diffSummary())
 	}
-	if done.Changed > 0 {
-		printRestarts(before)
+	if result.Changed > 0 {
+		printRestarts(programs)
 	}
-	return c.finishChange(ctx, ns, done, before)
+	return c.finishChange(ctx, ns, result, programs)
 }
 
-// changes shows what a file has changed, as undo does. It is for the one who has typed it, and for nobody who looks over his shoulder.
-func (f encryptedFile) changes() string {
-	const most = 20
+// diffSummary returns the first lines of the diff that the file causes. It hides passwords, because
+// other people may see the screen.
+func (f encryptedFile) diffSummary() string {
+	const maxLines = 20
 	var diffs []difference
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
 		if before, ok := f.existing[name]; !ok || before != f.values[name] {
@@ -126,13 +131,14 @@ func (f encryptedFile) changes() string {
 		}
 	}
 	lines := slices.Collect(strings.Lines(formatDiff(diffs, true)))
-	if len(lines) > most {
-		lines = append(lines[:most], fmt.Sprintf("… and %d lines more\n", len(lines)-most))
+	if len(lines) > maxLines {
+		lines = append(lines[:maxLines], fmt.Sprintf("… and %d more lines\n", len(lines)-maxLines))
 	}
 	return strings.Join(lines, "")
 }
 
-// buildEnvFile makes lines of arguments KEY=VALUE, of the secrets that it asks for, and of the files of -f. Without any it reads standard input.
+// buildEnvFile returns a .env file with the KEY=VALUE arguments, the secrets that it prompts for,
+// and the -f files. If there are none, it returns standard input.
 func (c *setCmd) buildEnvFile(settings []string) (text []byte, err error) {
 	if len(settings)+len(c.files) == 0 {
 		return c.readStdin()
@@ -168,55 +174,57 @@ func (c *setCmd) buildEnvFile(settings []string) (text []byte, err error) {
 	return text, nil
 }
 
-// readStdin reads lines NAME=VALUE, or a file of another form, from standard input.
+// readStdin reads a file of settings, in any supported format, from standard input.
 func (c *setCmd) readStdin() ([]byte, error) {
 	if isTerminal(os.Stdin) {
 		if c.toEncrypt.enabled {
-			return nil, usageErrorf("name the secret, and you are asked for it: confman set NS -secret KEY")
+			return nil, usageErrorf(`-secret needs a key; run "confman set NAMESPACE -secret KEY"`)
 		}
-		warnf("type lines NAME=VALUE, and then Ctrl-D")
+		warnf("enter NAME=VALUE lines, then press Ctrl-D")
 	}
 	text, err := readInput(os.Stdin, "standard input")
 	if c.toEncrypt.enabled && isBarePassword(text) {
-		return nil, usageErrorf("standard input looks like a password, and not like a line NAME=VALUE; name its setting: confman set NS -secret KEY")
+		return nil, usageErrorf(`standard input looks like a bare password; run "confman set NAMESPACE -secret KEY"`)
 	}
 	return text, err
 }
 
-// checkArgValue refuses a secret on the command line, and notes what a value that was typed there may have been meant as.
+// checkArgValue rejects a secret on the command line, and warns about likely typing mistakes.
 func (c *setCmd) checkArgValue(key, value string, isLast bool) error {
 	if c.toEncrypt.has(key) {
-		return usageErrorf("the value of %s would stand in the history of your shell; set %s in a command of its own, with -secret and without its value, and you are asked for it", key, key)
+		return usageErrorf("the value of %s would be saved in your shell history; "+
+			"use -secret %[1]s in a separate command to be prompted for it", key)
 	}
 	if file, isFile := strings.CutPrefix(value, "@"); isFile && fileExists(file) {
-		warnf("the value of %s is %s; -f %s=%s sets it to what the file holds", key, value, key, file)
+		warnf("%s is set to the literal text %s; use -f %[1]s=%[3]s to read the file", key, value, file)
 	}
 	if strings.HasSuffix(value, ",") && !isLast {
-		warnf("the comma is part of the value of %s; only blanks stand between settings", key)
+		warnf("the comma is part of the value of %s; separate settings with spaces only", key)
 	}
 	if value != "" && strings.ContainsRune(curlyQuotes, []rune(value)[0]) {
-		warnf("the curly quotes are part of the value of %s; type ' or \" for quotes that are not", key)
+		warnf("the curly quotes are part of the value of %s; use ' or \" for quoting", key)
 	}
 	return nil
 }
 
-// appendSetting appends a line that is read as this key and this value.
+// appendSetting appends a KEY=VALUE line, and verifies that it parses back to the same key.
 func appendSetting(text []byte, key, value string) ([]byte, error) {
 	line := fmt.Appendf(nil, "%s=%s\n", key, shellQuote(value))
-	read, _, err := parseEnvFile(line)
+	parsed, _, err := parseEnvFile(line)
 	if errors.Is(err, errInvalidValue) {
 		return nil, usageErrorf("the value of %s is not UTF-8; encode binary data, for example as base64", key)
 	}
-	if err != nil || len(read) != 1 || read[0].name != key {
-		return nil, usageErrorf("%q cannot be set like this; use another name, or JSON and curl", key)
+	if err != nil || len(parsed) != 1 || parsed[0].name != key {
+		return nil, usageErrorf("cannot set key %q from the command line; use another name, or import it as JSON", key)
 	}
 	return append(text, line...), nil
 }
 
-// readSecretValue asks for the value of a secret, or reads it from standard input. A single line is taken without its end.
+// readSecretValue prompts for a secret or reads it from standard input. It strips the newline from
+// a single-line value.
 func readSecretValue(name string) (string, error) {
 	if strings.Contains(name, ",") {
-		return "", usageErrorf("write -secret=%s to seal these settings of a file", name)
+		return "", usageErrorf("use -secret=%s to encrypt these keys of a file", name)
 	}
 	value, err := readSecret(name + ": ")
 	if err != nil {
@@ -227,25 +235,23 @@ func readSecretValue(name string) (string, error) {
 		value = line
 	}
 	if value == "" {
-		return "", fmt.Errorf("no value was given for %s, so nothing was changed", name)
+		return "", fmt.Errorf("no value given for %s; nothing was changed", name)
 	}
 	return value, nil
 }
 
-// isBarePassword reports whether a text is a password that would be read as a line NAME=VALUE, because the name of its setting was
-// forgotten: c2VjcmV0= for example.
+// isBarePassword reports whether text looks like a password without a key that happens to parse as
+// NAME=VALUE, such as c2VjcmV0=.
 func isBarePassword(text []byte) bool {
 	values, err := parseEnvValues(text)
 	if err != nil || len(values) != 1 {
 		return false
 	}
-	for name, value := range values { // the only one
+	for name, value := range values {
 		return value == "" || !isShellVariable(name)
 	}
 	return false
 }
-
-// confman edit opens the settings of a namespace in an editor, and saves what it leaves.
 
 // editCmd is "confman edit".
 type editCmd struct{ *cli }
@@ -254,7 +260,7 @@ func (c *editCmd) check(args []string) error {
 	return cmp.Or(rejectList(args[0]), rejectKeyPath(args[0]), rejectPast(args[0]))
 }
 
-// run opens the settings of a namespace in an editor, and saves them if nobody has changed the namespace meanwhile.
+// run opens a namespace in an editor, and saves the result unless the namespace has changed since.
 func (c *editCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	warnUnsavedDrafts()
@@ -262,62 +268,60 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	if err != nil && !isNotFound(err) { // a new namespace starts empty
 		return err
 	}
-	stored := current.body
-	before, err := redactEnvFile(stored)
+	before, err := redactEnvFile(current.body)
 	if err != nil {
 		return err
 	}
-	name, err := createDraft(ns, before)
+	draft, err := createDraft(ns, before)
 	if err != nil {
+		return err
+	}
+	keepDraft := func(err error) error {
+		err = fmt.Errorf("%w\nnothing was saved; your draft is in %s", err, draft)
+		if !bytes.Equal(current.body, before) {
+			err = fmt.Errorf("%w (delete it afterwards: any secrets that you typed are unencrypted)", err)
+		}
 		return err
 	}
 
-	after, err := runEditor(name, before)
-	if err != nil && !bytes.Equal(before, after) {
-		return fmt.Errorf("%w\nnothing was saved; %s", err, draftLocation(name, stored, before))
-	}
-	if err != nil {
-		return errors.Join(err, removeDraft(name))
-	}
-	if bytes.Equal(before, after) {
+	after, err := runEditor(draft, before)
+	switch unchanged := bytes.Equal(before, after); {
+	case unchanged && err == nil:
 		fmt.Println("nothing to change")
-		return removeDraft(name)
-	}
-	if len(bytes.TrimSpace(after)) == 0 { // perhaps by mistake
-		return errors.Join(fmt.Errorf("the file is empty, so nothing was saved; confman rm %s deletes all settings", ns), removeDraft(name))
+		return removeDraft(draft)
+	case unchanged:
+		return errors.Join(err, removeDraft(draft))
+	case err != nil:
+		return keepDraft(err)
+	case len(bytes.TrimSpace(after)) == 0: // probably a mistake
+		err := fmt.Errorf(`the file is empty, so nothing was saved; run "confman rm %s" to delete every setting`, ns)
+		return errors.Join(err, removeDraft(draft))
 	}
 
-	sealed, err := c.encryptFile(ctx, ns, after, secretSelection{})
+	file, err := c.encryptFile(ctx, ns, after, secretSelection{})
 	if err != nil {
-		return fmt.Errorf("%w\nnothing was saved; %s", err, draftLocation(name, stored, before))
+		return keepDraft(err)
 	}
-	if err := writeFileSync(name, sealed.text); err != nil { // it may have to stay
+	// The draft stays on disk if the write fails, so replace its plaintext secrets first.
+	if err := writeFileSync(draft, file.text); err != nil {
 		return err
 	}
 	programs, _ := c.programsBeforeChange(ctx, ns)
-	done, err := c.submit(ctx, writeRequest{ns: ns, replace: true, file: sealed.text, ifMatch: &current.version})
+	result, err := c.submit(ctx, writeRequest{ns: ns, replace: true, file: file.text, ifMatch: &current.version})
 	if errors.Is(err, errPrecondition) {
-		return saveConflictingEdit(ns, name, stored, sealed.text)
+		return saveConflictingEdit(ns, draft, current.body, file.text)
 	}
 	if err != nil {
-		return fmt.Errorf("%w\nwhat you wrote is in %s", err, name)
+		return fmt.Errorf("%w\nyour draft is in %s", err, draft)
 	}
 	printRestarts(programs)
-	c.printResult(done)
-	return removeDraft(name)
+	c.printResult(result)
+	return removeDraft(draft)
 }
 
-// draftLocation says where the text is that somebody has typed and that was not saved.
-func draftLocation(name string, stored, shown []byte) string {
-	text := "what you wrote is in " + name
-	if !bytes.Equal(stored, shown) {
-		text += ", with secrets as you typed them, so delete it afterwards"
-	}
-	return text
-}
-
-// draftsDir is where files are while they are edited. Each has a directory of its own that nobody else may read, because editors leave copies beside it.
-// The directory's name begins with the number of the process.
+// draftsDir returns the directory for files that are being edited. Each draft has a private
+// subdirectory, because editors leave backup copies next to it. The subdirectory's name starts with
+// the process ID.
 func draftsDir() string {
 	dir, err := os.UserCacheDir()
 	if err != nil {
@@ -326,15 +330,15 @@ func draftsDir() string {
 	return filepath.Join(dir, "confman", "edits")
 }
 
-// createDraft makes a file for an editor.
+// createDraft writes text to a new draft and returns its path.
 func createDraft(ns string, text []byte) (name string, err error) {
-	edits := draftsDir()
-	if err := os.MkdirAll(edits, 0o700); err != nil {
-		return "", withChownHint(edits, err)
+	parent := draftsDir()
+	if err := os.MkdirAll(parent, 0o700); err != nil {
+		return "", withChownHint(parent, err)
 	}
-	dir, err := os.MkdirTemp(edits, fmt.Sprintf("%d-*", os.Getpid()))
+	dir, err := os.MkdirTemp(parent, fmt.Sprintf("%d-*", os.Getpid()))
 	if err != nil {
-		return "", withChownHint(edits, err)
+		return "", withChownHint(parent, err)
 	}
 	name = filepath.Join(dir, ns+".env")
 	return name, writeFileSync(name, text)
@@ -342,32 +346,31 @@ func createDraft(ns string, text []byte) (name string, err error) {
 
 func removeDraft(name string) error { return os.RemoveAll(filepath.Dir(name)) }
 
-// warnUnsavedDrafts names the files that were left, because they could not be saved or because the terminal was gone.
+// warnUnsavedDrafts warns about drafts that a failed save or a hangup left behind.
 func warnUnsavedDrafts() {
-	files := globIn(draftsDir(), "*/*.env")
-	for _, name := range files {
-		number, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
-		pid, _ := strconv.Atoi(number)
+	for _, name := range globIn(draftsDir(), "*/*.env") {
+		prefix, _, _ := strings.Cut(filepath.Base(filepath.Dir(name)), "-")
+		pid, _ := strconv.Atoi(prefix)
 		if !processExists(pid) {
-			warnf("an earlier edit was not saved, and is in %s; delete it when you no longer need it", name)
+			warnf("an unsaved draft is in %s; delete it when you no longer need it", name)
 		}
 	}
 }
 
-// saveConflictingEdit leaves in a file only the settings that its author has changed, so that he can set them without taking back what somebody else has
-// changed meanwhile. The error says how.
+// saveConflictingEdit reduces a draft to the settings that the user changed, so that they can be
+// applied without overwriting a concurrent change. The returned error explains how.
 func saveConflictingEdit(ns, name string, before, after []byte) error {
 	old, err := parseEnvValues(before)
 	if err != nil {
 		return err
 	}
-	own, err := parseEnvValues(after)
+	edited, err := parseEnvValues(after)
 	if err != nil {
 		return err
 	}
 	changed, deleted := map[string]string{}, []string(nil)
-	for _, name := range changedNames(old, own) {
-		if value, stays := own[name]; stays {
+	for _, name := range changedNames(old, edited) {
+		if value, ok := edited[name]; ok {
 			changed[name] = value
 		} else {
 			deleted = append(deleted, name)
@@ -383,37 +386,42 @@ func saveConflictingEdit(ns, name string, before, after []byte) error {
 
 	var next []string
 	if len(changed) > 0 {
-		next = append(next, fmt.Sprintf("confman set %s <%s sets what you have changed", ns, name))
+		next = append(next, fmt.Sprintf(`"confman set %s <%s"`, ns, name))
 	}
 	if deleted != nil {
-		next = append(next, fmt.Sprintf("confman rm %s %s deletes what you have deleted", ns, strings.Join(deleted, " ")))
+		next = append(next, fmt.Sprintf(`"confman rm %s %s"`, ns, strings.Join(deleted, " ")))
 	}
-	return fmt.Errorf("somebody has changed %s meanwhile, so nothing was saved\n%s", ns, strings.Join(next, ", and "))
+	err = fmt.Errorf("%s was modified concurrently, so nothing was saved", ns)
+	if next == nil {
+		return err
+	}
+	return fmt.Errorf("%w\nto apply only your changes, run %s", err, strings.Join(next, " and "))
 }
 
-// runEditor opens a file in the user's editor and returns what it holds afterwards, also if the editor fails. before is what it holds now.
+// runEditor opens a file in the user's editor and returns its new contents, even if the editor
+// fails. before is its current contents.
 func runEditor(name string, before []byte) ([]byte, error) {
 	editor := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), defaultEditor)
 	cmd := editorCommand(editor, name)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	began := time.Now()
-	failed := cmd.Run()
+	start := time.Now()
+	runErr := cmd.Run()
 	text, err := readInputFile(name)
-	if failed != nil {
-		return text, fmt.Errorf("the editor %s: %w; VISUAL or EDITOR names another one", editor, failed)
+	if runErr != nil {
+		return text, fmt.Errorf("editor %s: %w; set VISUAL or EDITOR to use another", editor, runErr)
 	}
 
-	// An editor with a window of its own may return at once, and nobody has typed anything yet.
-	returnedAtOnce := time.Since(began) < 3*time.Second && bytes.Equal(before, text)
-	if returnedAtOnce && isTerminal(os.Stdin) && isTerminal(os.Stdout) {
-		fmt.Print("The editor has returned at once. Press Enter when you have saved. ")
+	// A GUI editor may return immediately, before the user has typed anything.
+	detached := time.Since(start) < 3*time.Second && bytes.Equal(before, text)
+	if detached && isTerminal(os.Stdin) && isTerminal(os.Stdout) {
+		fmt.Print("The editor exited immediately. Press Enter when you have saved. ")
 		bufio.NewReader(os.Stdin).ReadString('\n')
 		text, err = readInputFile(name)
 	}
 	return text, err
 }
 
-// redactEnvFile returns lines NAME=VALUE with a word in place of each secret.
+// redactEnvFile replaces each secret in a .env file with a placeholder.
 func redactEnvFile(text []byte) ([]byte, error) {
 	values, err := parseEnvValues(text)
 	if err != nil {
@@ -422,11 +430,9 @@ func redactEnvFile(text []byte) ([]byte, error) {
 	for name, value := range values {
 		values[name] = redact(value)
 	}
-	shown, err := formatEnvFile(values, false)
-	return []byte(shown), err
+	redacted, err := formatEnvFile(values, false)
+	return []byte(redacted), err
 }
-
-// confman rm deletes settings, or a whole namespace.
 
 // rmCmd is "confman rm".
 type rmCmd struct{ *cli }
@@ -434,28 +440,27 @@ type rmCmd struct{ *cli }
 func (c *rmCmd) check(args []string) error {
 	ns, keys := args[0], args[1:]
 	switch {
-	case len(keys) == 0 && c.revert != "":
-		return errors.New("-revert is for single settings; name the keys to delete")
-	case len(keys) == 0 && c.wait > 0:
-		return errors.New("-wait is for single settings; name the keys to delete")
+	case len(keys) == 0 && (c.revert != "" || c.wait > 0):
+		return errors.New("-revert and -wait do not apply to a whole namespace; name the keys to delete")
 	case slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(key, "=") }):
 		return errors.New("expected keys without values")
 	}
 	return cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns))
 }
 
-// run deletes settings, or a whole namespace.
 func (c *rmCmd) run(ctx context.Context, args []string) error {
-	if len(args) == 1 {
-		return c.removeNamespace(ctx, args[0])
-	}
-
-	keys, err := c.fetchKeys(ctx, reference{ns: args[0]}, linearizable)
+	ns, names := args[0], args[1:]
+	keys, err := c.fetchKeys(ctx, reference{ns: ns}, linearizable)
 	if err != nil {
 		return err
 	}
-	var gone, missing []string
-	for _, name := range args[1:] {
+	if len(names) == 0 {
+		return c.removeNamespace(ctx, ns, slices.Sorted(maps.Keys(keys.exists)))
+	}
+
+	patch := map[string]*string{}
+	var missing []string
+	for _, name := range names {
 		key, err := keys.resolve(name)
 		if err != nil {
 			return err
@@ -463,37 +468,34 @@ func (c *rmCmd) run(ctx context.Context, args []string) error {
 		if !keys.exists[key] {
 			missing = append(missing, name)
 		}
-		gone = append(gone, key)
+		patch[key] = nil
 	}
 	if missing != nil {
-		return fmt.Errorf("%s has no setting %s, so nothing was changed; confman get %s lists those that there are", args[0], strings.Join(missing, ", "), args[0])
+		return fmt.Errorf(`%s has no key %s, so nothing was changed; run "confman get %[1]s" to list keys`,
+			ns, strings.Join(missing, ", "))
 	}
-	before, err := c.programsBeforeChange(ctx, args[0])
+	programs, err := c.programsBeforeChange(ctx, ns)
 	if err != nil {
 		return err
 	}
-	done, err := c.submit(ctx, writeRequest{ns: args[0], patch: deletions(gone)})
+	result, err := c.submit(ctx, writeRequest{ns: ns, patch: patch})
 	if err != nil {
 		return err
 	}
-	printRestarts(before)
-	return c.finishChange(ctx, args[0], done, before)
+	printRestarts(programs)
+	return c.finishChange(ctx, ns, result, programs)
 }
 
-// removeNamespace deletes all settings of a namespace and the namespace itself.
-func (c *rmCmd) removeNamespace(ctx context.Context, ns string) error {
-	keys, err := c.fetchKeys(ctx, reference{ns: ns}, linearizable)
-	if err != nil {
-		return err
-	}
-	question := fmt.Sprintf("delete %s and its settings, %d in all?", ns, len(keys.exists))
-	if len(keys.exists) == 0 {
-		if err := c.confirm(fmt.Sprintf("delete %s, which is empty?", ns)); err != nil {
+// removeNamespace deletes all keys of a namespace, and then the namespace itself.
+func (c *rmCmd) removeNamespace(ctx context.Context, ns string, keys []string) error {
+	if len(keys) == 0 {
+		if err := c.confirm(fmt.Sprintf("Delete the empty namespace %s?", ns)); err != nil {
 			return err
 		}
 	}
-	for part := range slices.Chunk(slices.Sorted(maps.Keys(keys.exists)), maxChanges) {
-		if err := c.removeBatch(ctx, ns, part, question); err != nil {
+	question := fmt.Sprintf("Delete %s and its %d setting(s)?", ns, len(keys))
+	for batch := range slices.Chunk(keys, maxChanges) {
+		if err := c.removeBatch(ctx, ns, batch, question); err != nil {
 			return err
 		}
 	}
@@ -517,7 +519,7 @@ func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, quest
 	if len(body) <= defaultMaxBodyBytes {
 		err := c.confirmAndWrite(ctx, w, question)
 		if err == nil {
-			c.yes = true // for the rest of a large namespace, too
+			c.yes = true // one confirmation covers all batches
 		}
 		if len(keys) == 1 || !errors.Is(err, errTooLarge) {
 			return err
@@ -530,9 +532,7 @@ func (c *rmCmd) removeBatch(ctx context.Context, ns string, keys []string, quest
 	return c.removeBatch(ctx, ns, keys[half:], question)
 }
 
-// What the commands that change settings have in common: larger changes are shown and asked about first, and each one says what it has changed.
-
-// submit sends a write, with the revert that -revert asks for.
+// submit sends a write, scheduling a revert if -revert was given.
 func (c *cli) submit(ctx context.Context, w writeRequest) (writeResult, error) {
 	w.revert = c.revert
 	result, err := c.writeSettings(ctx, w)
@@ -546,57 +546,64 @@ func (c *cli) preview(ctx context.Context, w writeRequest) (writeResult, error) 
 	return c.submit(ctx, w)
 }
 
-// confirmAndWrite shows what a request would change, asks whether to do it, and does it.
+// confirmAndWrite previews a write, asks for confirmation, and submits it. An empty question
+// selects the default prompt.
 func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question string) error {
-	would, err := c.preview(ctx, w)
+	preview, err := c.preview(ctx, w)
 	if err != nil {
 		return err
 	}
-	for _, key := range would.Left {
-		warnf("%s was changed since, and stays as it is", key)
+	for _, key := range preview.Left {
+		warnf("skipping %s, which has been modified since", key)
 	}
-	printNotes(would.Notes)
-	before, err := c.programsBeforeChange(ctx, w.ns)
+	printNotes(preview.Notes)
+	programs, err := c.programsBeforeChange(ctx, w.ns)
 	if err != nil {
 		return err
 	}
-	if len(would.Items) == 0 {
-		if change, err := strconv.Atoi(w.undo); err == nil && change > 1 && len(would.Left) > 0 {
-			warnf("confman undo %s@%d %s also takes back what came later", w.ns, change-1, shellJoin(would.Left))
+	if len(preview.Items) == 0 {
+		if revision, err := strconv.Atoi(w.undo); err == nil && revision > 1 && len(preview.Left) > 0 {
+			warnf(`run "confman undo %s@%d %s" to roll back the later changes too`,
+				w.ns, revision-1, shellJoin(preview.Left))
 		}
-		return c.finishChange(ctx, w.ns, writeResult{}, before)
+		return c.finishChange(ctx, w.ns, writeResult{}, programs)
 	}
-	printDiff(would.Items...)
-	printRestarts(before)
+	printDiff(preview.Items...)
+	printRestarts(programs)
 
-	c.warnIfAmbiguous()
-	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
+	if err := c.confirmChanges(w.ns, question); err != nil {
 		return err
 	}
 	if !c.yes {
-		w.ifMatch = &would.version // what others have changed meanwhile was not shown
+		w.ifMatch = &preview.version // the user approved only the changes in the preview
 	}
 	if w.from.isPast() {
-		w.from = would.version.pin(w.from)
+		w.from = preview.version.pin(w.from)
 	}
-	done, err := c.submit(ctx, w)
+	result, err := c.submit(ctx, w)
 	if err != nil {
 		return err
 	}
-	done.Notes = slices.DeleteFunc(done.Notes, func(note string) bool { return slices.Contains(would.Notes, note) })
-	return c.finishChange(ctx, w.ns, done, before)
+	result.Notes = slices.DeleteFunc(result.Notes, func(note string) bool { return slices.Contains(preview.Notes, note) })
+	return c.finishChange(ctx, w.ns, result, programs)
 }
 
-// printResult says how many keys a write has changed, with the notes of the node.
-func (c *cli) printResult(a writeResult) {
-	printNotes(a.Notes)
+// confirmChanges asks the user to approve the previewed changes to target.
+func (c *cli) confirmChanges(target, question string) error {
+	c.warnIfAmbiguous()
+	return c.confirm(cmp.Or(question, "Apply these changes to "+target+"?"))
+}
+
+// printResult prints the outcome of a write and the server's notes.
+func (c *cli) printResult(r writeResult) {
+	printNotes(r.Notes)
 	// Scripts read both lines of standard output, so their wording is stable.
-	if a.Changed == 0 {
+	if r.Changed == 0 {
 		fmt.Println("nothing to change")
 		return
 	}
-	fmt.Printf("%d changed, revision %d%s\n", a.Changed, a.Revision, c.serverSuffix())
-	if !a.revertsAt.IsZero() {
-		warnf("this takes itself back at %s; confman keep %d keeps it", formatLocalMinute(a.revertsAt), a.Revision)
+	fmt.Printf("%d changed, revision %d%s\n", r.Changed, r.Revision, c.serverSuffix())
+	if !r.revertsAt.IsZero() {
+		warnf("%s", revertNote("this change", formatLocalMinute(r.revertsAt), r.Revision))
 	}
 }

@@ -81,7 +81,7 @@ func promptOnTTY(question, choices string) (bool, error) {
 // formatDiff formats differences as "-" and "+" lines, without the values of secrets. If
 // hidePasswords is set, it also hides unencrypted values that look like passwords.
 func formatDiff(diffs []difference, hidePasswords bool) string {
-	redact := func(key string, e *entry) *entry {
+	mask := func(key string, e *entry) *entry {
 		switch {
 		case e == nil:
 			return nil
@@ -92,7 +92,7 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 	}
 	var b strings.Builder
 	for _, d := range diffs {
-		d.From, d.To = redact(d.Key, d.From), redact(d.Key, d.To)
+		d.From, d.To = mask(d.Key, d.From), mask(d.Key, d.To)
 		b.WriteString(d.text())
 	}
 	return b.String()
@@ -113,7 +113,8 @@ func diffKey(key string, before, after map[string]string) difference {
 	return d
 }
 
-// sanitize keeps values from giving orders to a terminal.
+// sanitize replaces control characters if standard output is a terminal, which prevents escape
+// sequence injection.
 func sanitize(s string) string {
 	if !isTerminal(os.Stdout) {
 		return s
@@ -153,7 +154,8 @@ func warnf(format string, args ...any) {
 	fmt.Fprintf(safeStderr, "confman: "+format+"\n", args...)
 }
 
-// readSecret asks for something that nobody else may read on the screen. Without a terminal it is standard input.
+// readSecret prompts for a line with echo turned off. If standard input is not a terminal, it reads
+// all of it instead.
 func readSecret(prompt string) (string, error) {
 	if !isTerminal(os.Stdin) {
 		b, err := readInput(os.Stdin, "standard input")
@@ -167,12 +169,12 @@ func readSecret(prompt string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, os.Interrupt, syscall.SIGTERM)
-	defer signal.Stop(ended)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(signals)
 	go func() {
-		<-ended
-		term.Restore(fd, state) // or nobody sees what he types in the shell
+		<-signals
+		term.Restore(fd, state) // otherwise the shell is left with echo off
 		os.Exit(130)
 	}()
 
@@ -180,8 +182,8 @@ func readSecret(prompt string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if discardInput(os.Stdin) { // the shell would take the other lines for commands, and keep them
-		return "", errors.New("there are several lines, and only one can be typed here; put them into a file, and read it with <FILE")
+	if discardInput(os.Stdin) { // the shell would run the remaining lines and save them in its history
+		return "", errors.New("the prompt accepts only one line; redirect a multiline value from a file with <FILE")
 	}
 	return string(b), nil
 }
@@ -197,15 +199,12 @@ func printNotes(notes []string) {
 	}
 }
 
-// isInteractive reports whether somebody sits at the terminal to which this command prints.
+// isInteractive reports whether a user is present to reply to a prompt.
 func isInteractive() bool {
 	return os.Getenv("CI") == "" && isTerminal(os.Stdout) && isTerminal(os.Stderr) && inForeground()
 }
 
-// isTerminal reports whether a person reads or writes a file on a terminal.
-func isTerminal(f *os.File) bool {
-	return term.IsTerminal(int(f.Fd()))
-}
+func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
 // newTable starts a table on standard output. The caller writes tab-separated rows and flushes it.
 func newTable(heading string) *tabwriter.Writer {

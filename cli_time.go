@@ -1,5 +1,6 @@
-// Moments as people type them: friday, yesterday 9:00, 2026-12-18, 2 days ago, in 30 min. They are meant in the time zone of the one who asks, so the command
-// makes times of them, and nodes see only those. The page has the same rules in console/moment.js, and testdata/moments.txt tests both.
+// Parsing of dates and times such as "friday", "yesterday 9:00", "2026-12-18" or "2 days ago". They
+// are in the user's time zone, so the CLI converts them before it sends a request.
+// console/moment.js implements the same rules for the web UI, and testdata/moments.txt tests both.
 
 package main
 
@@ -15,49 +16,52 @@ import (
 	_ "time/tzdata"
 )
 
-// A timeRange is what a moment names: a day from 0:00 on, or a point in time, which begins and ends at once.
+// A timeRange is a whole day, or an instant if begin equals end.
 type timeRange struct{ begin, end time.Time }
 
-// parsePast reads a moment of the past, and returns where it begins and ends as nodes read it: a revision, a time back from now, or a time.
+// parsePast parses a revision or a past time. It returns the bounds in a form that the API accepts:
+// a revision, a negative duration or an RFC 3339 time.
 func parsePast(text string, now time.Time) (begin, end string, err error) {
-	words := strings.TrimPrefix(normalizeWords(text), "@") // log prints it before a revision
+	words := strings.TrimPrefix(normalizeWords(text), "@") // "confman log" prints revisions as @41
 	if words == "now" {
 		return "-0s", "-0s", nil
 	}
-	back, isBack := strings.CutPrefix(words, "-")
-	isAsNodesReadIt := isRevision(words) || isBack && parseAPIDuration(back) >= 0
-	if isAsNodesReadIt {
+	duration, isNegative := strings.CutPrefix(words, "-")
+	if isRevision(words) || isNegative && parseAPIDuration(duration) >= 0 {
 		return words, words, nil
 	}
-	if seconds, ok := parseSeconds(strings.TrimSuffix(back, " ago")); ok && seconds <= maxDurationSeconds {
+	if seconds, ok := parseSeconds(strings.TrimSuffix(duration, " ago")); ok && seconds <= maxDurationSeconds {
 		ago := fmt.Sprintf("-%ds", seconds)
 		return ago, ago, nil
 	}
-	s, ok := parseDateTime(strings.TrimPrefix(words, "last "), now, -1)
+	words = strings.TrimPrefix(words, "last ")
+	r, ok := parseDateTime(words, now, -1)
 	if !ok {
-		return "", "", usageErrorf("%q is no moment; write yesterday, friday, 'friday 9:00' or 2026-01-31, a time back such as 10m or 7d, or a revision such as 41", truncate(text, 60))
+		return "", "", usageErrorf("invalid revision or time %q; try 41, 10m, 7d, yesterday, 'friday 9:00' or 2026-01-31",
+			truncate(text, 60))
 	}
-	if err := checkZone(strings.TrimPrefix(words, "last ")); err != nil {
+	if err := checkZone(words); err != nil {
 		return "", "", err
 	}
-	return s.begin.Format(time.RFC3339Nano), s.end.Format(time.RFC3339Nano), nil
+	return r.begin.Format(time.RFC3339Nano), r.end.Format(time.RFC3339Nano), nil
 }
 
-// parseFuture reads a moment to come, which may also be a span such as 30m, or today. examples are for the error: what can be meant there.
+// parseFuture parses a future time, a duration such as 30m, or "today". The error suggests
+// examples.
 func parseFuture(text string, now time.Time, examples string) (timeRange, error) {
 	words := normalizeWords(text)
-	for _, before := range []string{"until ", "in "} {
-		words = strings.TrimPrefix(words, before)
+	for _, prefix := range []string{"until ", "in "} {
+		words = strings.TrimPrefix(words, prefix)
 	}
 	if seconds, ok := parseSeconds(words); ok && seconds > 0 && seconds <= maxDurationSeconds {
-		then := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
-		return timeRange{then, then}, nil
+		t := time.Unix(now.Unix()+seconds, int64(now.Nanosecond())).In(now.Location())
+		return timeRange{t, t}, nil
 	}
-	s, ok := parseDateTime(strings.TrimPrefix(words, "next "), now, 1)
+	r, ok := parseDateTime(strings.TrimPrefix(words, "next "), now, 1)
 	if !ok {
-		return s, fmt.Errorf("%q is no time to come; write %s", truncate(text, 60), examples)
+		return r, fmt.Errorf("invalid time %q; try %s", truncate(text, 60), examples)
 	}
-	return s, checkZone(strings.TrimPrefix(words, "next "))
+	return r, checkZone(strings.TrimPrefix(words, "next "))
 }
 
 // isZoneUnknown reports whether Go fell back to UTC because it could not load the zone in TZ.
@@ -83,58 +87,59 @@ func formatLocal(t time.Time, layout string) string {
 	return t.Local().Format(layout)
 }
 
-// inPastError says of a moment that was typed that it is over.
-func inPastError(text string) error { return fmt.Errorf("%s is over already", text) }
+func inPastError(text string) error { return fmt.Errorf("%s is in the past", text) }
 
-// normalizeWords returns what was typed in small letters, with one blank between words.
+// normalizeWords lowercases text and collapses whitespace.
 func normalizeWords(text string) string {
 	return strings.Join(strings.Fields(strings.ToLower(text)), " ")
 }
 
-// parseDateTime reads a day, a clock time, or both. It looks for days in one direction: -1 is back, and 1 is ahead.
-func parseDateTime(words string, now time.Time, direction int) (s timeRange, ok bool) {
-	if part := zonedTimePattern.FindStringSubmatch(words); part != nil {
-		t, err := time.Parse(time.RFC3339, fmt.Sprintf("%sT%s%s%s", part[1], part[2], cmp.Or(part[3], ":00"), strings.ToUpper(part[4])))
+// parseDateTime parses a day, a time of day, or both. direction selects the occurrence of an
+// incomplete date: -1 for the previous one and 1 for the next.
+func parseDateTime(words string, now time.Time, direction int) (r timeRange, ok bool) {
+	if m := zonedTimePattern.FindStringSubmatch(words); m != nil {
+		t, err := time.Parse(time.RFC3339, m[1]+"T"+m[2]+cmp.Or(m[3], ":00")+strings.ToUpper(m[4]))
 		return timeRange{t, t}, err == nil
 	}
-	typed := dayClockPattern.FindStringSubmatch(words)
-	if typed == nil || words == "" {
-		return s, false
+	match := dayClockPattern.FindStringSubmatch(words)
+	if match == nil || words == "" {
+		return r, false
 	}
-	day, hasClock := typed[1], typed[2] != ""
-	hour, _ := strconv.Atoi(typed[2])
-	minute, _ := strconv.Atoi(typed[3])
-	second, _ := strconv.Atoi(typed[4])
+	day, hasClock := match[1], match[2] != ""
+	hour, _ := strconv.Atoi(match[2])
+	minute, _ := strconv.Atoi(match[3])
+	second, _ := strconv.Atoi(match[4])
 	on := func(year int, month time.Month, day int) time.Time {
 		return wallTime(time.Date(year, month, day, hour, minute, second, 0, time.UTC), now.Location())
 	}
-	daysAway := func(days int) time.Time { return on(now.Year(), now.Month(), now.Day()+days) }
-	isPassed := func(t time.Time) bool { return t.Sub(now)*time.Duration(direction) <= 0 }
+	addDays := func(days int) time.Time { return on(now.Year(), now.Month(), now.Day()+days) }
+	// wrongSide reports whether t is not strictly in the requested direction from now.
+	wrongSide := func(t time.Time) bool { return t.Sub(now)*time.Duration(direction) <= 0 }
 
 	weekday := slices.IndexFunc(weekdays, func(name string) bool { return len(day) >= 3 && strings.HasPrefix(name, day) })
 	date := datePattern.FindStringSubmatch(day)
 	switch {
-	case day == "": // the nearest one with this clock time
-		s.begin = daysAway(0)
-		if isPassed(s.begin) {
-			s.begin = daysAway(direction)
+	case day == "": // the nearest occurrence of this time of day
+		r.begin = addDays(0)
+		if wrongSide(r.begin) {
+			r.begin = addDays(direction)
 		}
 	case day == "today":
-		s.begin = daysAway(0)
+		r.begin = addDays(0)
 	case day == "yesterday":
-		s.begin = daysAway(-1)
+		r.begin = addDays(-1)
 	case day == "tomorrow":
-		s.begin = daysAway(1)
+		r.begin = addDays(1)
 	case weekday >= 0:
 		days := direction
-		if hasClock && direction > 0 && !isPassed(daysAway(0)) {
-			days = 0 // today, if it is that day
+		if hasClock && direction > 0 && !wrongSide(addDays(0)) {
+			days = 0 // later today, if the weekday matches
 		}
-		for int(daysAway(days).Weekday()) != weekday {
+		for int(addDays(days).Weekday()) != weekday {
 			days += direction
 		}
-		s.begin = daysAway(days)
-	case date != nil: // 2026-12-18, 18.12.2026, or 18.12. for the nearest one
+		r.begin = addDays(days)
+	case date != nil: // 2026-12-18, 18.12.2026, or 18.12. for the nearest occurrence
 		year, _ := strconv.Atoi(date[1] + date[6])
 		month, _ := strconv.Atoi(date[2] + date[5])
 		dayOfMonth, _ := strconv.Atoi(date[3] + date[4])
@@ -142,43 +147,45 @@ func parseDateTime(words string, now time.Time, direction int) (s timeRange, ok 
 		if !hasYear {
 			year = now.Year()
 		}
-		s.begin = on(year, time.Month(month), dayOfMonth)
-		last := s.begin
-		if !hasClock && direction > 0 { // today is still to come
+		r.begin = on(year, time.Month(month), dayOfMonth)
+		last := r.begin
+		if !hasClock && direction > 0 { // today counts as future until it ends
 			last = on(year, time.Month(month), dayOfMonth+1)
 		}
-		if !hasYear && isPassed(last) {
-			s.begin = on(year+direction, time.Month(month), dayOfMonth)
+		if !hasYear && wrongSide(last) {
+			r.begin = on(year+direction, time.Month(month), dayOfMonth)
 		}
-		if s.begin.Month() != time.Month(month) || s.begin.Day() != dayOfMonth { // there is no 31.2.
-			return s, false
+		if r.begin.Month() != time.Month(month) || r.begin.Day() != dayOfMonth { // an invalid date such as 31.2.
+			return r, false
 		}
 	default:
-		return s, false
+		return r, false
 	}
 
-	s.end = s.begin
+	r.end = r.begin
 	if !hasClock {
-		s.end = on(s.begin.Year(), s.begin.Month(), s.begin.Day()+1).Add(-time.Nanosecond)
+		r.end = on(r.begin.Year(), r.begin.Month(), r.begin.Day()+1).Add(-time.Nanosecond)
 	}
-	return s, true
+	return r, true
 }
 
 var (
-	zonedTimePattern = regexp.MustCompile(`^([0-9]{4}-[0-9]{2}-[0-9]{2})[ t]([0-9]{2}:[0-9]{2})(:[0-9]{2}(?:\.[0-9]+)?)? ?(z|[-+][0-9]{2}:[0-9]{2})$`) // as log prints it
-	weekdays         = []string{"sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"}
-	dayClockPattern  = regexp.MustCompile(`^(.*?)(?:(?:^| |t)([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?)?$`)
-	datePattern      = regexp.MustCompile(`^(?:([0-9]{4})-([0-9]{2})-([0-9]{2})|([0-9]{1,2})\.([0-9]{1,2})\.([0-9]{4})?)$`)
+	// zonedTimePattern matches RFC 3339, and the format that "confman log" prints.
+	zonedTimePattern = regexp.MustCompile(`^([0-9]{4}-[0-9]{2}-[0-9]{2})[ t]([0-9]{2}:[0-9]{2})(:[0-9]{2}(?:\.[0-9]+)?)?` +
+		` ?(z|[-+][0-9]{2}:[0-9]{2})$`)
+	weekdays        = []string{"sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"}
+	dayClockPattern = regexp.MustCompile(`^(.*?)(?:(?:^| |t)([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?)?$`)
+	datePattern     = regexp.MustCompile(`^(?:([0-9]{4})-([0-9]{2})-([0-9]{2})|([0-9]{1,2})\.([0-9]{1,2})\.([0-9]{4})?)$`)
 )
 
-// wallTime returns when clocks at a place show a time, as browsers do: the first time if they show it twice in the night in which they go back, and an hour
-// later if they pass over it.
-func wallTime(shown time.Time, place *time.Location) time.Time {
-	at := func(offset int) time.Time { return shown.Add(-time.Duration(offset) * time.Second).In(place) }
-	isShown := func(t time.Time) bool { return t.Format(time.DateTime) == shown.Format(time.DateTime) }
+// wallTime returns the instant at which clocks in loc show wall. It handles daylight saving time as
+// browsers do: an ambiguous time means its first occurrence, and a skipped time moves forward.
+func wallTime(wall time.Time, loc *time.Location) time.Time {
+	at := func(offset int) time.Time { return wall.Add(-time.Duration(offset) * time.Second).In(loc) }
+	matches := func(t time.Time) bool { return t.Format(time.DateTime) == wall.Format(time.DateTime) }
 	_, before := at(0).Add(-24 * time.Hour).Zone()
 	_, after := at(0).Add(24 * time.Hour).Zone()
-	if !isShown(at(before)) && isShown(at(after)) {
+	if !matches(at(before)) && matches(at(after)) {
 		return at(after)
 	}
 	return at(before)

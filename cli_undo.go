@@ -1,9 +1,9 @@
-// confman undo takes back one change, or brings back what was there at a moment. The node works out what that means, see undo.
+// The commands that roll back and copy changes: undo, copy and keep. The server computes what an
+// undo changes; see history.go.
 
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,24 +34,23 @@ func (c *undoCmd) check(args []string) (err error) {
 	return nil
 }
 
-// run takes back one change, or brings back settings as they were at a moment.
 func (c *undoCmd) run(ctx context.Context, args []string) error {
 	if c.target.isPast() {
 		return c.restore(ctx, c.target, args[1:])
 	}
-	change := strings.TrimPrefix(args[1], "@") // log prints it before the number
-	return c.confirmAndWrite(ctx, writeRequest{ns: c.target.ns, replace: true, undo: change}, "")
+	revision := strings.TrimPrefix(args[1], "@") // "confman log" prints revisions as @41
+	return c.confirmAndWrite(ctx, writeRequest{ns: c.target.ns, replace: true, undo: revision}, "")
 }
 
 func isRevision(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
 
-// restore makes the settings with some names what they were at a moment, or all.
-func (c *undoCmd) restore(ctx context.Context, then reference, names []string) error {
-	w := writeRequest{ns: then.ns, replace: true, from: then}
+// restore returns the named keys, or the whole namespace if there are none, to their state at past.
+func (c *undoCmd) restore(ctx context.Context, past reference, names []string) error {
+	w := writeRequest{ns: past.ns, replace: true, from: past}
 	for _, name := range names {
-		key, err := c.resolveKey(ctx, then, name)
-		if err == nil && key == name { // it may have come later
-			key, err = c.resolveKey(ctx, reference{ns: then.ns}, name)
+		key, err := c.resolveKey(ctx, past, name)
+		if err == nil && key == name { // the key may have been created since
+			key, err = c.resolveKey(ctx, reference{ns: past.ns}, name)
 		}
 		if err != nil {
 			return err
@@ -60,12 +59,12 @@ func (c *undoCmd) restore(ctx context.Context, then reference, names []string) e
 	}
 
 	question := ""
-	if isRevision(then.when) && !c.yes { // some people mean that this change is taken back
-		later, err := c.countChangesSince(ctx, then, w.keys)
+	if isRevision(past.when) && !c.yes { // web@32 is easily mistaken for "undo revision 32"
+		later, err := c.countChangesSince(ctx, past, w.keys)
 		if err != nil {
 			return err
 		}
-		question = fmt.Sprintf("keeps change %s, and takes back the %s after it: change %s like this?", then.when, later, then.ns)
+		question = fmt.Sprintf("Restore %s to revision %s, undoing %s later change(s)?", past.ns, past.when, later)
 	}
 	err := c.confirmAndWrite(ctx, w, question)
 	needsOneRevision := c.revert != "" || c.wait > 0
@@ -82,7 +81,7 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 	var version namespaceVersion
 	for start := ""; starts == nil || start != ""; {
 		w.start = &start
-		would, err := c.preview(ctx, w)
+		preview, err := c.preview(ctx, w)
 		if errors.Is(err, errBadRequest) {
 			return tooLarge
 		}
@@ -90,56 +89,55 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 			return err
 		}
 		if starts == nil {
-			version = would.version
+			version = preview.version
 			w.from = version.pin(w.from)
 		}
-		printNotes(would.Notes)
-		printDiff(would.Items...)
+		printNotes(preview.Notes)
+		printDiff(preview.Items...)
 		starts = append(starts, start)
-		start = would.Next
+		start = preview.Next
 	}
 
 	warnf("too large for one write; restoring takes %d revisions", len(starts))
-	c.warnIfAmbiguous()
-	if err := c.confirm(cmp.Or(question, "change "+w.ns+" like this?")); err != nil {
+	if err := c.confirmChanges(w.ns, question); err != nil {
 		return err
 	}
 	w.ifMatch = &version
 	for i, start := range starts {
 		w.start = &start
-		done, err := c.submit(ctx, w)
+		result, err := c.submit(ctx, w)
 		if err != nil {
 			const format = "batch %d of %d failed: %w; run \"confman undo %s\" to restore the rest"
 			what := strings.TrimSpace(w.from.String() + " " + shellJoin(w.keys))
 			return fmt.Errorf(format, i+1, len(starts), err, what)
 		}
-		c.printResult(writeResult{Revision: done.Revision, Changed: done.Changed})
-		w.ifMatch = &done.version // a concurrent write would shift the batch boundaries
+		c.printResult(writeResult{Revision: result.Revision, Changed: result.Changed})
+		w.ifMatch = &result.version // a concurrent write would shift the batch boundaries
 	}
 	return nil
 }
 
-// countChangesSince says how many changes of a namespace, or of some keys in it, came after a revision.
-func (c *undoCmd) countChangesSince(ctx context.Context, then reference, keys []string) (count string, err error) {
-	const most = 1000 // nobody counts more
+// countChangesSince counts, for a prompt, the revisions after past that changed any of keys, or any
+// key at all if keys is nil.
+func (c *undoCmd) countChangesSince(ctx context.Context, past reference, keys []string) (count string, err error) {
+	const limit = 1000
 	revisions := map[uint64]bool{}
-	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: then.ns, since: then.when, pageSize: "1000"}) {
+	query := auditQuery{ns: past.ns, since: past.when, pageSize: "1000"}
+	for e, err := range listEvents[event](ctx, &c.apiClient, query) {
 		if err != nil {
 			return "", err
 		}
 		if e.Key != "" && (keys == nil || slices.Contains(keys, e.Key)) {
 			revisions[e.Revision] = true
 		}
-		if len(revisions) > most {
-			return fmt.Sprintf("more than %d", most), nil
+		if len(revisions) > limit {
+			return fmt.Sprintf("more than %d", limit), nil
 		}
 	}
 	return strconv.Itoa(len(revisions)), nil
 }
 
-// confman copy copies settings from one namespace to another. Secrets are sealed anew, for those who can open them there.
-
-// copyCmd is "confman copy".
+// copyCmd is "confman copy". It re-encrypts secrets for the recipients of the target.
 type copyCmd struct {
 	*cli
 	from reference
@@ -155,7 +153,6 @@ func (c *copyCmd) check(args []string) (err error) {
 	return rejectPast(args[1])
 }
 
-// run copies settings from one namespace to another, and deletes nothing there.
 func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	w := writeRequest{ns: args[1]}
 	for _, name := range args[2:] {
@@ -177,7 +174,7 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	}
 	err = c.confirmAndWrite(ctx, w, "")
 	if w.patch != nil && errors.Is(err, errTooLarge) {
-		return fmt.Errorf("%w; these secrets are too large to be copied together, so name some at a time", err)
+		return fmt.Errorf("%w; copy the secrets a few keys at a time", err)
 	}
 	return err
 }
@@ -186,46 +183,47 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 // encrypted for the recipients of the target, and nil for a secret that the target already has. The
 // result is nil if the copy involves no secrets.
 func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest) (map[string]*string, error) {
-	would, err := c.preview(ctx, w)
+	preview, err := c.preview(ctx, w)
 	if err != nil {
 		return nil, err
 	}
-	recipients, err := c.recipientsForCopy(ctx, w, would.Items)
+	recipients, err := c.recipientsForCopy(ctx, w, preview.Items)
 	if err != nil {
 		return nil, err
 	}
 
-	patch, plain := map[string]*string{}, map[string]string{}
-	for _, d := range would.Items {
-		value, was := d.To.Value, ""
+	patch, plaintexts := map[string]*string{}, map[string]string{}
+	for _, d := range preview.Items {
+		value, old := d.To.Value, ""
 		if d.From != nil {
-			was = d.From.Value
+			old = d.From.Value
 		}
-		if !isEncrypted(value) && !isEncrypted(was) || isEncrypted(value) && len(recipients.keys) == 0 { // the server warns of the latter
+		// The server warns about a secret that is copied to a namespace without recipients.
+		if !isEncrypted(value) && !isEncrypted(old) || isEncrypted(value) && len(recipients.keys) == 0 {
 			continue
 		}
 		if isEncrypted(value) {
 			if value, err = decryptSecret(value); err != nil {
 				if recipients.initial == "" { // otherwise the target inherits the source's recipients
-					warnf("%s is not sealed for the readers of %s, so programs there may not start: %v", d.Key, w.ns, err)
+					warnf("cannot re-encrypt %s for %s, so its applications may fail to start: %v", d.Key, w.ns, err)
 				}
 				continue
 			}
 		}
-		if isEncrypted(was) && secretEquals(was, value) {
+		if isEncrypted(old) && secretEquals(old, value) {
 			patch[d.Key] = nil
 		} else {
-			plain[d.Key] = value
+			plaintexts[d.Key] = value
 		}
 	}
-	sealed, err := recipients.encryptAll(plain)
+	encrypted, err := recipients.encryptAll(plaintexts)
 	if err != nil {
 		return nil, err
 	}
-	for key, value := range sealed {
+	for key, value := range encrypted {
 		patch[key] = &value
 	}
-	if len(plain) > 0 {
+	if len(plaintexts) > 0 {
 		warnf("%s", recipients)
 	}
 	if len(patch) == 0 {
@@ -253,18 +251,16 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 	if err != nil {
 		return target, err
 	}
-	all, err := c.loadAddressBook(ctx)
+	book, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return target, err
 	}
-	target, err = newRecipientSet(w.ns, source.publicKeys(), all.publicKeys(alwaysRecipient))
+	target, err = newRecipientSet(w.ns, source.publicKeys(), book.publicKeys(alwaysRecipient))
 	if !source.isStored() {
 		target.initial = ""
 	}
 	return target, err
 }
-
-// confman keep lists the changes that will take themselves back, as -revert has asked, or keeps one.
 
 // keepCmd is "confman keep".
 type keepCmd struct{ *cli }
@@ -276,7 +272,6 @@ func (c *keepCmd) check(args []string) error {
 	return nil
 }
 
-// run keeps a change that would take itself back, or lists those that there are.
 func (c *keepCmd) run(ctx context.Context, args []string) error {
 	if len(args) == 0 {
 		return c.printReverts(ctx)
@@ -289,7 +284,7 @@ func (c *keepCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("change %s stays%s\n", revision, c.serverSuffix())
+	fmt.Printf("kept revision %s%s\n", revision, c.serverSuffix())
 	return nil
 }
 
@@ -306,48 +301,49 @@ func (c *keepCmd) printReverts(ctx context.Context) error {
 		return err
 	}
 	if len(all) == 0 {
-		warnf("no change will take itself back; -revert 30m makes one")
+		warnf("no reverts are scheduled; use -revert to make a change temporary")
 		return nil
 	}
-	w := newTable("CHANGE\tNAMESPACE\tKEYS\tTAKEN BACK AT\tBY\tWHY")
+	w := newTable("REVISION\tNAMESPACE\tKEYS\tREVERTS AT\tAUTHOR\tREASON")
 	for _, r := range all {
 		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\n", r.Revision, r.Namespace, r.keyList(), r.localTime(), r.Actor, r.Comment)
 	}
 	return w.Flush()
 }
 
-// localizeRevertNotes rephrases the server's notes about pending reverts with the local time and
+// localizeRevertNotes rephrases the server's notes about scheduled reverts with the local time and
 // a command instead of an HTTP request. An older server sends no Temporary, so its notes stay.
-func (a *writeResult) localizeRevertNotes() {
-	for _, t := range a.Temporary {
-		i := slices.Index(a.Notes, t.note())
-		at, err := time.Parse(time.RFC3339, t.RevertsAt)
-		if i < 0 || err != nil {
-			continue
+func (r *writeResult) localizeRevertNotes() {
+	for _, t := range r.Temporary {
+		i := slices.Index(r.Notes, t.note())
+		if at, err := time.Parse(time.RFC3339, t.RevertsAt); i >= 0 && err == nil {
+			r.Notes[i] = revertNote(truncate(t.Key, 100), formatLocalMinute(at), t.Revision)
 		}
-		a.Notes[i] = fmt.Sprintf("%s has this value only until %s, when change %d takes itself back; confman keep %d keeps it",
-			truncate(t.Key, 100), formatLocalMinute(at), t.Revision, t.Revision)
 	}
 }
 
-// formatLocalMinute is a moment as people here say it.
+// revertNote describes a scheduled revert and how to cancel it.
+func revertNote(subject, at string, revision uint64) string {
+	return fmt.Sprintf(`%s reverts at %s; run "confman keep %d" to make it permanent`, subject, at, revision)
+}
+
 func formatLocalMinute(t time.Time) string { return formatLocal(t, "2006-01-02 15:04") }
 
-// maxRevertDelay is how long nodes wait before they take a change back.
+// maxRevertDelay is the longest delay that the server accepts for a revert.
 const maxRevertDelay = 30 * 24 * time.Hour
 
-// parseRevertDelay returns how long it is from now until a moment that somebody has typed, as nodes read it.
+// parseRevertDelay parses the value of -revert and returns the delay in the API's duration syntax.
 func parseRevertDelay(text string, now time.Time) (string, error) {
-	s, err := parseFuture(text, now, "30m or 2h, or a moment such as 18:00, tomorrow or 'monday 8:00'")
+	r, err := parseFuture(text, now, "30m, 2h, 18:00, tomorrow or 'monday 8:00'")
 	if err != nil {
 		return "", err
 	}
-	span := s.begin.Sub(now)
-	if span <= 0 {
+	delay := r.begin.Sub(now)
+	if delay <= 0 {
 		return "", inPastError(text)
 	}
-	if span > maxRevertDelay {
-		return "", errors.New("a change takes itself back within 30 days; write 30d, or an earlier moment")
+	if delay > maxRevertDelay {
+		return "", errors.New("the maximum is 30 days")
 	}
-	return fmt.Sprintf("%ds", int64(math.Ceil(span.Seconds()))), nil
+	return fmt.Sprintf("%ds", int64(math.Ceil(delay.Seconds()))), nil
 }

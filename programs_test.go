@@ -264,7 +264,7 @@ func TestWaitDuringSplay(t *testing.T) {
 	}
 
 	s.mustFail(2, "such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
-	s.mustFail(2, "-wait is for single settings", "rm", ns, "-wait", "1m")
+	s.mustFail(2, "name the keys to delete", "rm", ns, "-wait", "1m")
 }
 
 // TestWaitUnreadNode checks that -wait fails, and names the node, while a node's programs are

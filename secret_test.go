@@ -163,7 +163,7 @@ func TestSecrets(t *testing.T) {
 	}
 
 	_, written, note := s.run("", "get", "web")
-	if !strings.Contains(note, "written sealed: API_KEY, DB_PASSWORD, PEM") {
+	if !strings.Contains(note, "ciphertext: API_KEY, DB_PASSWORD, PEM") {
 		t.Errorf("get web says %q", note)
 	}
 	if code, out, log := s.run(written, "set", "web"); code != 0 || out != "nothing to change\n" {
@@ -175,7 +175,7 @@ func TestSecrets(t *testing.T) {
 	}
 
 	// Whoever sets a secret keeps it one. The same value changes nothing.
-	if code, out, log := s.run("", "set", "web", "DB_PASSWORD=hunter2"); code != 0 || out != "nothing to change\n" || !strings.Contains(log, "history of your shell") {
+	if code, out, log := s.run("", "set", "web", "DB_PASSWORD=hunter2"); code != 0 || out != "nothing to change\n" || !strings.Contains(log, "shell history") {
 		t.Errorf("the same secret again: %d, %q, %s", code, out, log)
 	}
 	s.okWithStderr("sealed for", `{"DB_PASSWORD":"hunter5","N":5}`, "set", "web")
@@ -209,7 +209,7 @@ func TestSecrets(t *testing.T) {
 		t.Errorf("a second copy prints %q", out)
 	}
 	s.failsWithOneLine("sealed for others", "", "get", "live", "-show")
-	bob.okWithStderr("is not sealed for the readers of own", "", "copy", "web", "own", "PEM", "-y")
+	bob.okWithStderr("cannot re-encrypt PEM for own", "", "copy", "web", "own", "PEM", "-y")
 	bob.mustRun("rm", "own", "-y")
 	s.failsWithOneLine("a colleague who can open it types: confman share live YOUR-NAME "+ana, "", "get", "live", "DB_PASSWORD")
 	s.okWithStderr("look like passwords: DB_PASSWORD", "", "set", "plain", "DB_PASSWORD=visible")
@@ -226,7 +226,7 @@ func TestSecrets(t *testing.T) {
 	s.okWithStderr("until you call confman reseal web", "", "set", "web", "AGE_RECIPIENTS="+ana+" "+bobs)
 	at := fmt.Sprint("web@", c.nodes[0].get(t, "web", "AGE_RECIPIENTS").Revision)
 	s.okWithStderr("sealed for 2 readers", "", "reseal", "web")
-	s.okWithStderr("the same secrets, sealed another time: API_KEY, DB_PASSWORD, PEM", "", "diff", at, "web")
+	s.okWithStderr("unchanged: API_KEY, DB_PASSWORD, PEM", "", "diff", at, "web")
 	if out := bob.mustRun("run", "web", "--", "sh", "-c", `printf "$API_KEY, readers: $AGE_RECIPIENTS"`); out != "hunter3, readers: " {
 		t.Errorf("a program gets %q", out)
 	}
@@ -298,8 +298,8 @@ func TestSecretErrors(t *testing.T) {
 
 	s.failsWithOneLine("holds a private key", "", "set", "faults", "AGE_RECIPIENTS="+secretKey)
 	s.failsWithOneLine("word 2 of AGE_RECIPIENTS is no public key", "", "set", "faults", "AGE_RECIPIENTS="+ana+" age1hunter")
-	s.failsWithOneLine("history of your shell", "", "set", "faults", "-secret", "PASSWORD=hunter2")
-	s.failsWithOneLine("no value was given for PASSWORD", "\n", "set", "faults", "-secret", "PASSWORD")
+	s.failsWithOneLine("shell history", "", "set", "faults", "-secret", "PASSWORD=hunter2")
+	s.failsWithOneLine("no value given for PASSWORD", "\n", "set", "faults", "-secret", "PASSWORD")
 	s.failsWithOneLine("no setting TOKEN to seal", "A=hunter2\n", "set", "faults", "-secret=TOKEN")
 	s.failsWithOneLine("BIG cannot be sealed: it has 716801 bytes", strings.Repeat("x", maxSecretSize+1), "set", "faults", "-secret", "BIG")
 	s.failsWithOneLine("PORT is no secret there", "", "set", "faults", "PORT=(sealed)")
@@ -326,7 +326,7 @@ func TestSecretErrors(t *testing.T) {
 
 	// A password in the place of a line NAME=VALUE does not become a name.
 	for _, password := range []string{"Jvla4MJKg79ZVnKLhunterQYCcXgyUZxDx4=\n", "p@ss=hunter\n"} {
-		s.failsWithOneLine("looks like a password", password, "set", "faults", "-secret")
+		s.failsWithOneLine("bare password", password, "set", "faults", "-secret")
 	}
 	s.failsWithOneLine("write -secret=A,B", "A=1\nB=2\n", "set", "faults", "-secret", "A,B")
 	s.failsWithOneLine("AGE_RECIPIENTS is empty", "", "set", "faults", "AGE_RECIPIENTS=")
@@ -390,7 +390,7 @@ func TestSecretPrompt(t *testing.T) {
 	if out := s.mustRun("get", "typed", "PASSWORD"); out != "hunter2" {
 		t.Errorf("what was typed is %q", out)
 	}
-	if code, out := s.runInTerminal(typed("hunter3\nline 2\nline 3"), "set", "typed", "-secret", "PASSWORD"); code == 0 || !strings.Contains(out, "there are several lines") {
+	if code, out := s.runInTerminal(typed("hunter3\nline 2\nline 3"), "set", "typed", "-secret", "PASSWORD"); code == 0 || !strings.Contains(out, "only one line") {
 		t.Errorf("several lines: %d, %s", code, out)
 	}
 	if code, out := s.runInTerminal(nil, "get", "typed"); code != 0 || !strings.Contains(out, "PASSWORD='(sealed)'") {
@@ -772,7 +772,7 @@ func TestShare(t *testing.T) {
 	if out := bo.mustRun("share", "copied-plainly"); !strings.HasSuffix(out, "  you\n") {
 		t.Errorf("the copy can be opened by %q", out)
 	}
-	bo.okWithStderr("takes itself back", "", "set", "copied", "DB_PASSWORD=temporary", "-revert", "1h")
+	bo.okWithStderr("reverts at", "", "set", "copied", "DB_PASSWORD=temporary", "-revert", "1h")
 
 	// Commas may stand in a list of names, too.
 	bo.mustRun("set", "confman.names", "both="+anas+", "+bos)
