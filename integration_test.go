@@ -54,15 +54,17 @@ type manualBlock struct {
 	line   int
 	text   string
 	output string
+	hidden bool // scaffolding in an HTML comment, "<!-- test" to "-->", whose output is ignored
 }
 
-var shellBlockPattern = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:```\n(.*?)^```\n)?")
+var shellBlockPattern = regexp.MustCompile("(?ms)^(?:```sh|<!-- test)\n(.*?)^(?:```|-->)\n(?:```\n(.*?)^```\n)?")
 
 func manualBlocks(t *testing.T, page string) (all []manualBlock) {
 	t.Helper()
 	s := text(t, page)
 	for _, m := range shellBlockPattern.FindAllStringSubmatchIndex(s, -1) {
 		b := manualBlock{line: 1 + strings.Count(s[:m[0]], "\n"), text: s[m[2]:m[3]]}
+		b.hidden = s[m[0]] == '<'
 		if m[4] >= 0 {
 			b.output = s[m[4]:m[5]]
 		}

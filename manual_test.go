@@ -106,7 +106,7 @@ func TestManualCommands(t *testing.T) {
 		if *update {
 			s := text(t, page)
 			for i, b := range all {
-				if got := printed[i]; mask(got) != mask(b.output) {
+				if got := printed[i]; !b.matches(got) {
 					s = strings.Replace(s, "```sh\n"+b.text+"```\n```\n"+b.output+"```\n", "```sh\n"+b.text+"```\n```\n"+got+"```\n", 1)
 				}
 			}
@@ -190,10 +190,25 @@ func runBlocks(t *testing.T, all []manualBlock, stage string) (printed []string)
 func comparePrinted(t *testing.T, page string, all []manualBlock, printed []string) {
 	t.Helper()
 	for i, b := range all {
-		if diff := cmp.Diff(strings.Split(mask(b.output), "\n"), strings.Split(mask(printed[i]), "\n")); diff != "" {
+		if !b.matches(printed[i]) {
+			diff := cmp.Diff(strings.Split(mask(b.output), "\n"), strings.Split(mask(printed[i]), "\n"))
 			t.Errorf("%s:%d prints\n%s\n(-manual +printed, without what differs each time):\n%s", page, b.line, printed[i], diff)
 		}
 	}
+}
+
+// matches reports whether the block's commands printed what the manual shows. There, "..." stands
+// for any text within a line, and on a line of its own for any number of lines.
+func (b manualBlock) matches(printed string) bool {
+	var pattern strings.Builder
+	for line := range strings.Lines(mask(b.output)) {
+		if line == "...\n" {
+			pattern.WriteString(`(?:.*\n)*`)
+		} else {
+			pattern.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), `\.\.\.`, `.*`))
+		}
+	}
+	return b.hidden || regexp.MustCompile(`\A`+pattern.String()+`\z`).MatchString(mask(printed))
 }
 
 // printedAnew is what the same commands print differently each time.
