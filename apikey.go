@@ -28,49 +28,51 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// An apiKey is a key as the state has it if it was made through the API: its JSON is stored. Only the digest of the key itself is kept.
-// Keys of the configuration file become the same, see keyConfig. They are how a cluster begins, and the API shows them and does not change them.
+// An apiKey is a named credential with a policy. Only the digest of its secret is kept. Keys
+// created through the API are stored as this JSON. Keys from the configuration file (see keyConfig)
+// bootstrap a cluster; the API lists them but cannot change them.
 type apiKey struct {
 	Name string `json:"name"`
 	keyPolicy
-	Digest string        `json:"digest"`       // SHA-256 in hex
-	Old    []expiringKey `json:"old,omitzero"` // what the key was before it was rotated
+	Digest string        `json:"digest"`       // hex SHA-256 of the secret
+	Old    []expiringKey `json:"old,omitzero"` // secrets replaced by rotation, or a user's logins
 
-	User *oidcUser `json:"person,omitzero"` // whose logins are the key; Old has them
+	User *oidcUser `json:"person,omitzero"` // set if the key represents an SSO user
 
-	fromConfig bool // of this node
+	fromConfig bool // defined in this node's configuration file
 }
 
-// keyPolicy are what a key may do, as requests, answers, events and the state have them.
+// A keyPolicy defines what an API key may do. Requests, responses, audit events and the store all
+// use this form.
 type keyPolicy struct {
 	Role       string   `json:"role"`
 	Principal  string   `json:"principal"`
-	Namespaces patterns `json:"namespaces"` // null: all
-	NotAfter   *string  `json:"notAfter"`   // null: the key does not expire
+	Namespaces patterns `json:"namespaces"` // null means all
+	NotAfter   *string  `json:"notAfter"`   // null means never expires
 
-	Reads patterns `json:"reads,omitzero"` // a second right: what the key may also read
+	Reads patterns `json:"reads,omitzero"` // additional namespaces that the key may read
 
-	// In place of a text, tokens of an issuer may prove the key: those that say all of this.
+	// A key with an Issuer has no secret. It applies to that issuer's JWTs that match all Claims.
 	Issuer string         `json:"issuer,omitzero"`
 	Claims requiredClaims `json:"claims,omitzero"`
 }
 
-// An expiringKey works until its time.
+// An expiringKey is an additional secret that an API key accepts for a limited time.
 type expiringKey struct {
 	Digest string    `json:"digest"`
 	Until  time.Time `json:"until"`
 }
 
-// permissions are what the key may do, the highest right first.
+// permissions returns the key's permissions, most privileged first.
 func (k keyPolicy) permissions() []permission {
-	all := []permission{{rolesByName[k.Role], k.Namespaces}}
+	perms := []permission{{rolesByName[k.Role], k.Namespaces}}
 	if k.Reads != nil {
-		all = append(all, permission{reader, k.Reads})
+		perms = append(perms, permission{reader, k.Reads})
 	}
-	return sortPermissions(all)
+	return sortPermissions(perms)
 }
 
-// expiry returns when the key expires, or zero.
+// expiry parses NotAfter. It returns the zero time if the key never expires.
 func (k keyPolicy) expiry() (time.Time, error) {
 	if k.NotAfter == nil {
 		return time.Time{}, nil
@@ -78,198 +80,195 @@ func (k keyPolicy) expiry() (time.Time, error) {
 	return time.Parse(time.RFC3339, *k.NotAfter)
 }
 
-// isFullAdmin reports whether a key can do everything for ever, also while no issuer answers.
+// isFullAdmin reports whether the key is an unrestricted admin key that never expires and does not
+// depend on an issuer being reachable.
 func (k keyPolicy) isFullAdmin() bool {
 	return k.Role == "admin" && k.Namespaces == nil && k.NotAfter == nil && k.Issuer == ""
 }
 
-// fitsFormat1 reports whether the programs that write format 1 understand the key's name and what it may do, see command.
+// fitsFormat1 reports whether binaries that write store format 1 can handle the key's name and
+// policy. See command.
 func (k apiKey) fitsFormat1() bool {
-	endsOtherwise := func(pattern string) bool {
-		_, after, _ := strings.Cut(pattern, "*")
-		return after != ""
+	hasSuffixPattern := func(pattern string) bool {
+		_, suffix, _ := strings.Cut(pattern, "*")
+		return suffix != ""
 	}
-	hasPlainName := !strings.ContainsAny(k.Name, "@+'") // else they could not remove it
-	return hasPlainName && k.Reads == nil && k.Issuer == "" && !slices.ContainsFunc(k.Namespaces, endsOtherwise)
+	hasPlainName := !strings.ContainsAny(k.Name, "@+'") // otherwise they could not delete it
+	return hasPlainName && k.Reads == nil && k.Issuer == "" && !slices.ContainsFunc(k.Namespaces, hasSuffixPattern)
 }
 
-// validate finds the first mistake in a key, which is called at. The error begins with the name of the member.
-func (k *apiKey) validate(at string) error {
+// validate returns the first problem with the key. The error starts with path and the field name.
+func (k *apiKey) validate(path string) error {
 	if k.Issuer != "" || k.Claims != nil {
-		if err := k.validateClaims(at); err != nil {
+		if err := k.validateClaims(path); err != nil {
 			return err
 		}
 	} else if _, err := k.parseDigest(); err != nil {
-		return fmt.Errorf("%s.Key: %w", at, err)
+		return fmt.Errorf("%s.Key: %w", path, err)
 	}
 	if k.Principal == "" {
-		return fmt.Errorf("%s.Name: missing, and so is Principal; the audit trail needs one", at)
+		return fmt.Errorf("%s.Name: missing; the audit log requires a Name or a Principal", path)
 	}
 	if strings.ContainsFunc(k.Principal, unicode.IsControl) {
-		return fmt.Errorf("%s.Principal: holds a control character", at)
+		return fmt.Errorf("%s.Principal: contains a control character", path)
 	}
 	if rolesByName[k.Role] == public {
-		return fmt.Errorf("%s.Role: %q must be reader or admin", at, k.Role)
+		return fmt.Errorf("%s.Role: %q must be reader or admin", path, k.Role)
 	}
 
-	isForNone := k.Namespaces != nil && len(k.Namespaces) == 0
-	if isForNone && k.User == nil {
-		return fmt.Errorf("%s.Namespaces: empty; leave it out for all namespaces, or remove the key", at)
+	if k.Namespaces != nil && len(k.Namespaces) == 0 && k.User == nil {
+		return fmt.Errorf("%s.Namespaces: empty; omit it to allow all namespaces, or remove the key", path)
 	}
 	if k.Reads != nil && len(k.Reads) == 0 {
-		return fmt.Errorf("%s.Reads: empty; leave it out, or write [\"*\"] for all namespaces", at)
+		return fmt.Errorf("%s.Reads: empty; omit it, or use [\"*\"] for all namespaces", path)
 	}
 	if err := k.Namespaces.validate(); err != nil {
-		return fmt.Errorf("%s.Namespaces%w", at, err)
+		return fmt.Errorf("%s.Namespaces%w", path, err)
 	}
 	if err := k.Reads.validate(); err != nil {
-		return fmt.Errorf("%s.Reads%w", at, err)
+		return fmt.Errorf("%s.Reads%w", path, err)
 	}
 	if _, err := k.expiry(); err != nil {
-		return fmt.Errorf("%s.NotAfter: %q is not a time such as 2027-01-31T00:00:00Z", at, *k.NotAfter)
+		return fmt.Errorf("%s.NotAfter: %q is not an RFC 3339 time such as 2027-01-31T00:00:00Z", path, *k.NotAfter)
 	}
 	return nil
 }
 
-// validateClaims finds the first mistake in what tokens must say. The error begins like those of check.
-func (k *apiKey) validateClaims(at string) error {
+// validateClaims is the part of validate that applies to keys for JWTs.
+func (k *apiKey) validateClaims(path string) error {
 	if k.Issuer == "" {
-		return fmt.Errorf("%s.Issuer: missing; name the one of Auth.Issuers who says the claims", at)
+		return fmt.Errorf("%s.Issuer: missing; claims require an issuer from Auth.Issuers", path)
 	}
 	if err := k.Claims.validate(); err != nil {
-		return fmt.Errorf("%s.Claims: %w", at, err)
+		return fmt.Errorf("%s.Claims: %w", path, err)
 	}
 	if k.Principal != k.Name {
-		return fmt.Errorf("%s.Principal: a token says itself whose it is; leave it out", at)
+		return fmt.Errorf("%s.Principal: not allowed with an issuer, because the token identifies the caller", path)
 	}
 	return nil
 }
 
-// parseDigest is the SHA-256 of the key as it is sent.
 func (k *apiKey) parseDigest() (d [sha256.Size]byte, err error) {
 	b, err := hex.DecodeString(k.Digest)
 	if err != nil || len(b) != len(d) {
-		return d, errors.New("sha256: is not followed by the 64 hex digits of a digest")
+		return d, errors.New("sha256: must be followed by 64 hex digits")
 	}
 	if [sha256.Size]byte(b) == sha256.Sum256(nil) {
-		return d, errors.New("sha256: is followed by the digest of nothing; was a variable empty?")
+		return d, errors.New("this is the digest of an empty string; was a variable unset?")
 	}
 	return [sha256.Size]byte(b), nil
 }
 
-// auditValue is the key as events show it.
+// auditValue returns the key as it appears in audit events, without digests.
 func (k *apiKey) auditValue() *string {
-	shown := struct {
+	value := struct {
 		keyPolicy
 		OldUntil *time.Time `json:"oldUntil,omitzero"`
 	}{keyPolicy: k.keyPolicy}
 	for _, old := range k.Old {
-		if shown.OldUntil == nil || shown.OldUntil.Before(old.Until) {
-			shown.OldUntil = &old.Until
+		if value.OldUntil == nil || value.OldUntil.Before(old.Until) {
+			value.OldUntil = &old.Until
 		}
 	}
-	b, _ := json.Marshal(shown) // strings that were checked
-	s := string(b)
-	return &s
+	b, _ := json.Marshal(value) // cannot fail: the strings were validated
+	return new(string(b))
 }
 
-// versions returns the keys that are let in at a time: the key itself, and what it was before, each with its own end.
+// versions returns one apiKey per secret: the current one, followed by each old one that is still
+// valid at now. An old secret never outlives the key itself.
 func (k apiKey) versions(now time.Time) []apiKey {
-	all := []apiKey{k}
-	all[0].Old = nil
-	end, _ := k.expiry() // checked
+	current := k
+	current.Old = nil
+	versions := []apiKey{current}
+	expiry, _ := k.expiry() // already validated
 	for _, old := range k.Old {
 		if !now.Before(old.Until) {
 			continue
 		}
-		before := all[0]
-		before.Digest = old.Digest
-		if end.IsZero() || old.Until.Before(end) {
-			until := old.Until.Format(time.RFC3339Nano)
-			before.NotAfter = &until
+		v := current
+		v.Digest = old.Digest
+		if expiry.IsZero() || old.Until.Before(expiry) {
+			v.NotAfter = new(old.Until.Format(time.RFC3339Nano))
 		}
-		all = append(all, before)
+		versions = append(versions, v)
 	}
-	return all
+	return versions
 }
 
-// validKeyName reports whether an API key may have a name. Those of people are their addresses.
-func validKeyName(name string) bool { return keyNamePattern.MatchString(name) }
-
+// keyNamePattern matches valid API key names. It allows email addresses, which name SSO users.
 var keyNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._@+'-]{0,127}$`)
 
-// keyNameRule says in an error what validKeyName takes.
-const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', and begin with a letter or a digit"
+// keyNameRule describes keyNamePattern in error messages.
+const keyNameRule = "use at most 128 letters, digits and . - _ @ + ', starting with a letter or digit"
 
-// generateAPIKey makes an API key.
 func generateAPIKey() string { return "cm_" + base64.RawURLEncoding.EncodeToString(random256()) }
 
 // hashKey returns the digest under which an API key is stored.
 func hashKey(key string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(key))) }
 
-// random256 is 256 random bits.
+// random256 returns 256 random bits.
 func random256() []byte {
 	b := make([]byte, 32)
 	rand.Read(b)
 	return b
 }
 
-// signInLink returns the link that signs in with a key at a server:
+// signInLink returns a link that signs in to the server at address with an API key:
 //
-//	https://10.0.1.10:5000/#key=cm_lGg-ojbQ1Wxc7Gq1yD5dxRQUnVe8xnSfdPiOXuCPysI/ca=5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef
+//	https://10.0.1.10:5000/#key=cm_lGg-ojbQ1Wxc7Gq1yD5dxRQUnVe8xnSfdPiOXuCPysI/ca=5f70bf18...
 //
-// It opens the page, and confman login takes it, too. A browser sends nothing of what is behind the #, so the key gets into no log. ca is there if this system
-// does not know the server's certificate: it is the fingerprint of the server's authority. chain is what the server sends, its authority's certificate last, and
-// nil without TLS. The link has no character that a shell or a chat takes for something else.
+// The link opens the web UI, and "confman login" accepts it too. Browsers do not send the fragment,
+// so the key stays out of logs. No character in it is special to a shell or a chat client.
+//
+// chain is the server's certificate chain with the CA last, or nil without TLS. If the system does
+// not trust it, the link includes the CA's fingerprint.
 func signInLink(address, key string, chain []*x509.Certificate) string {
 	link := strings.TrimRight(address, "/") + "/#key=" + key
 	if len(chain) == 0 || isTrusted(chain) {
 		return link
 	}
 	last := chain[len(chain)-1]
-	isOwnIssuer := bytes.Equal(last.RawIssuer, last.RawSubject)
-	if !last.IsCA && !isOwnIssuer { // the server does not send its authority, and this certificate is replaced one day
+	selfSigned := bytes.Equal(last.RawIssuer, last.RawSubject)
+	if !last.IsCA && !selfSigned { // no CA to pin, and the leaf will eventually be replaced
 		return link
 	}
 	return link + "/ca=" + fingerprint(last)
 }
 
-// A keyConfig is a key in the configuration file.
+// A keyConfig is an API key in the configuration file.
 type keyConfig struct {
-	// Key is the key as it is sent, or sha256: and its digest in hex. Whoever sends the digest is not let in.
+	// Key is the secret, or "sha256:" followed by its hex digest. The digest itself is not accepted
+	// as a credential.
 	Key        string   `json:"Key"`
 	Name       string   `json:"Name"`
-	Principal  string   `json:"Principal"` // missing: the name
+	Principal  string   `json:"Principal"` // defaults to Name
 	Role       string   `json:"Role"`
-	Namespaces []string `json:"Namespaces"` // missing: all
-	Reads      []string `json:"Reads"`      // what the key may also read
-	NotAfter   *string  `json:"NotAfter"`   // RFC 3339; missing: the key does not expire
+	Namespaces []string `json:"Namespaces"` // defaults to all
+	Reads      []string `json:"Reads"`      // additional namespaces that the key may read
+	NotAfter   *string  `json:"NotAfter"`   // RFC 3339; by default the key never expires
 }
 
-// digestPrefix is the prefix of a Key that is a digest.
 const digestPrefix = "sha256:"
 
-// isPlaintext reports whether the file holds the key itself.
+// isPlaintext reports whether Key is the secret rather than its digest.
 func (k keyConfig) isPlaintext() bool {
 	return len(k.Key) < len(digestPrefix) || !strings.EqualFold(k.Key[:len(digestPrefix)], digestPrefix)
 }
 
-// validate finds the first mistake in a key, which stands in the file at the place at.
-func (k keyConfig) validate(at string) error {
+// validate returns the first problem with the key, which is at path in the configuration file.
+func (k keyConfig) validate(path string) error {
 	isPrintable := !strings.ContainsFunc(k.Key, func(r rune) bool { return r < ' ' || r > '~' })
 	if k.Key == "" || strings.TrimSpace(k.Key) != k.Key || !isPrintable {
-		return fmt.Errorf("%s.Key: missing, or not printable ASCII as a header needs", at)
+		return fmt.Errorf("%s.Key: missing, or not printable ASCII as an HTTP header requires", path)
 	}
-	return k.apiKey().validate(at)
+	return k.apiKey().validate(path)
 }
 
-// apiKey is the key as all others are.
 func (k keyConfig) apiKey() *apiKey {
-	key := &apiKey{
-		Name:       k.Name,
-		keyPolicy:  keyPolicy{Role: k.Role, Principal: cmp.Or(k.Principal, k.Name), Namespaces: k.Namespaces, Reads: k.Reads, NotAfter: k.NotAfter},
-		fromConfig: true,
-	}
+	key := &apiKey{Name: k.Name, fromConfig: true, keyPolicy: keyPolicy{
+		Role: k.Role, Principal: cmp.Or(k.Principal, k.Name),
+		Namespaces: k.Namespaces, Reads: k.Reads, NotAfter: k.NotAfter,
+	}}
 	if k.isPlaintext() {
 		key.Digest = hashKey(k.Key)
 	} else {
@@ -278,71 +277,72 @@ func (k keyConfig) apiKey() *apiKey {
 	return key
 }
 
-// apiKeys returns the keys of the configuration file.
-func (c *config) apiKeys() (all []apiKey) {
+// apiKeys returns the API keys in the configuration file.
+func (c *config) apiKeys() (keys []apiKey) {
 	for _, k := range c.Auth.ApiKeys {
-		all = append(all, *k.apiKey())
+		keys = append(keys, *k.apiKey())
 	}
-	return all
+	return keys
 }
 
 // A keyRing is an immutable set of API keys, looked up by digest.
 type keyRing struct {
 	keys   []*ringKey
-	ctx    context.Context // ends when other keys may fit a token: one is gone, expired, changed or new
+	ctx    context.Context // canceled when the set of keys that match a JWT may have changed
 	cancel context.CancelFunc
 }
 
+// A ringKey is an API key with its runtime state.
 type ringKey struct {
 	apiKey
-	lastUsed atomic.Int64 // when it was used last on this node, seconds since 1970
-	caller   caller       // whoever sends the key
-	cancel   context.CancelFunc
+	lastUsed atomic.Int64 // on this node, in Unix seconds
+	caller   caller
+	cancel   context.CancelFunc // cancels caller.ctx
 }
 
-// newKeyRing makes a ring of checked keys. A key whose rights have not changed is taken from before, so that its streams
-// go on. before may be nil.
-func newKeyRing(keys []apiKey, before *keyRing) *keyRing {
-	old := map[string]*ringKey{} // by digest, or by name if tokens prove it
-	if before != nil {
-		for _, k := range before.keys {
-			old[cmp.Or(k.Digest, k.Name)] = k
+// newKeyRing builds a ring from validated keys. Unchanged keys are carried over from prev, which
+// may be nil, so that their streams continue.
+func newKeyRing(keys []apiKey, prev *keyRing) *keyRing {
+	existing := map[string]*ringKey{} // by digest, or by name if the key has no secret
+	if prev != nil {
+		for _, k := range prev.keys {
+			existing[cmp.Or(k.Digest, k.Name)] = k
 		}
 	}
-	a := &keyRing{}
+	ring := &keyRing{}
 	for _, k := range keys {
-		was := old[cmp.Or(k.Digest, k.Name)]
-		if was != nil && reflect.DeepEqual(was.apiKey, k) && !was.clockRewound() {
-			a.keys = append(a.keys, was)
+		old := existing[cmp.Or(k.Digest, k.Name)]
+		if old != nil && reflect.DeepEqual(old.apiKey, k) && !old.clockRewound() {
+			ring.keys = append(ring.keys, old)
 			continue
 		}
 
 		next := &ringKey{apiKey: k}
-		if was != nil {
-			next.lastUsed.Store(was.lastUsed.Load())
+		if old != nil {
+			next.lastUsed.Store(old.lastUsed.Load())
 		}
 		next.caller = caller{principal: k.Principal, permissions: k.permissions()}
-		next.caller.digest, _ = k.parseDigest() // checked
-		next.caller.notAfter, _ = k.expiry()    // checked
+		next.caller.digest, _ = k.parseDigest()
+		next.caller.notAfter, _ = k.expiry()
 		next.caller.ctx, next.cancel = context.WithCancel(context.Background())
-		a.keys = append(a.keys, next)
+		ring.keys = append(ring.keys, next)
 	}
 
-	if before != nil && slices.Equal(a.keys, before.keys) {
-		a.ctx, a.cancel = before.ctx, before.cancel
-		return a
+	if prev != nil && slices.Equal(ring.keys, prev.keys) {
+		ring.ctx, ring.cancel = prev.ctx, prev.cancel
+		return ring
 	}
-	a.ctx, a.cancel = context.WithCancel(context.Background())
-	return a
+	ring.ctx, ring.cancel = context.WithCancel(context.Background())
+	return ring
 }
 
-// authenticate returns who sends a request. The errors are errUnauthorized.
-func (a *keyRing) authenticate(r *http.Request) (caller, error) {
-	sent, ok := requestCredential(r)
+// authenticate identifies the caller by the request's API key or login key.
+func (ring *keyRing) authenticate(r *http.Request) (caller, error) {
+	secret, ok := requestCredential(r)
 	if !ok {
-		return caller{}, errUnauthorized.errorf("send a key, as X-API-Key: KEY or Authorization: Bearer KEY")
+		return caller{}, errUnauthorized.errorf("API key required; send X-API-Key: KEY or Authorization: Bearer KEY")
 	}
-	k := a.lookup(sent)
+	k := ring.lookup(secret)
 	if k == nil {
 		return caller{}, errUnknownKey
 	}
@@ -351,41 +351,41 @@ func (a *keyRing) authenticate(r *http.Request) (caller, error) {
 		return k.caller, errLoginExpired
 	}
 	if k.expired() {
-		return k.caller, errUnauthorized.errorf("this key expired at %s; use another", k.caller.notAfter.UTC().Format(time.RFC3339))
+		return k.caller, errUnauthorized.errorf("API key expired at %s", formatUTCSeconds(k.caller.notAfter))
 	}
 	if k.User == nil {
 		return k.caller, nil
 	}
-	who := a.inherit(k.caller, k.Issuer, k.User.match)
+	who := ring.inherit(k.caller, k.Issuer, k.User.match)
 	if who.permissions == nil {
 		return who, errNoMatchingKey
 	}
 	return who, nil
 }
 
-var errUnknownKey = errUnauthorized.errorf("this API key is not known here; it may have a typing mistake, or belong to another cluster")
+var errUnknownKey = errUnauthorized.errorf("unknown API key; check for typos and that it belongs to this cluster")
 
-// lookup returns the key that was sent, or nil. It compares all keys, each in constant time. So the time says nothing
-// about which one it is or how much of it is right.
-func (a *keyRing) lookup(sent string) *ringKey {
-	digest := sha256.Sum256([]byte(sent))
+// lookup returns the key with the given secret, or nil. It compares against every key in constant
+// time, so timing reveals neither which key matched nor how close a guess was.
+func (ring *keyRing) lookup(secret string) *ringKey {
+	digest := sha256.Sum256([]byte(secret))
 	found := -1
-	for i, k := range a.keys {
-		isEqual := subtle.ConstantTimeCompare(digest[:], k.caller.digest[:])
-		found = subtle.ConstantTimeSelect(isEqual, i, found)
+	for i, k := range ring.keys {
+		equal := subtle.ConstantTimeCompare(digest[:], k.caller.digest[:])
+		found = subtle.ConstantTimeSelect(equal, i, found)
 	}
 	if found < 0 {
 		return nil
 	}
-	return a.keys[found]
+	return ring.keys[found]
 }
 
-// inherit returns who with the combined rights of the matching keys, which may be none. This is how
-// both JWTs and logins get their rights.
-func (a *keyRing) inherit(who caller, issuer string, match func(requiredClaims) bool) caller {
-	who.ctx = a.ctx
+// inherit returns who with the combined permissions of all matching keys, which may be none. JWTs
+// and logins both get their permissions this way.
+func (ring *keyRing) inherit(who caller, issuer string, match func(requiredClaims) bool) caller {
+	who.ctx = ring.ctx
 	who.permissions = nil
-	for _, k := range a.matching(issuer, match) {
+	for _, k := range ring.matching(issuer, match) {
 		k.lastUsed.Store(time.Now().Unix())
 		who.permissions = append(who.permissions, k.permissions()...)
 		who.matchedKeys = append(who.matchedKeys, k.Name)
@@ -395,8 +395,8 @@ func (a *keyRing) inherit(who caller, issuer string, match func(requiredClaims) 
 }
 
 // matching returns the unexpired keys for an issuer whose required claims satisfy match.
-func (a *keyRing) matching(issuer string, match func(requiredClaims) bool) (keys []*ringKey) {
-	for _, k := range a.keys {
+func (ring *keyRing) matching(issuer string, match func(requiredClaims) bool) (keys []*ringKey) {
+	for _, k := range ring.keys {
 		if k.Issuer == issuer && k.User == nil && !k.expired() && match(k.Claims) {
 			keys = append(keys, k)
 		}
@@ -404,9 +404,10 @@ func (a *keyRing) matching(issuer string, match func(requiredClaims) bool) (keys
 	return keys
 }
 
-// claimNames returns which claims the keys for an issuer's tokens look at.
-func (a *keyRing) claimNames(issuer string) (names []string) {
-	for _, k := range a.keys {
+// claimNames returns the sorted names of the claims that an issuer's keys require, or "sub" if the
+// issuer has no keys.
+func (ring *keyRing) claimNames(issuer string) (names []string) {
+	for _, k := range ring.keys {
 		if k.Issuer == issuer && k.User == nil {
 			names = slices.AppendSeq(names, maps.Keys(k.Claims))
 		}
@@ -418,100 +419,101 @@ func (a *keyRing) claimNames(issuer string) (names []string) {
 	return slices.Compact(names)
 }
 
-// expired reports whether the key is past its time. A key that expired once stays expired until the keys are loaded again, although the clock may be
-// set back.
+// expired reports whether the key has expired. Once canceled, it stays expired until the keys are
+// reloaded, even if the clock is set back.
 func (k *ringKey) expired() bool {
-	expires := !k.caller.notAfter.IsZero()
-	return expires && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
+	return !k.caller.notAfter.IsZero() && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
 }
 
-// clockRewound reports whether the clock was set back after the key had expired.
+// clockRewound reports whether the clock was set back after the key expired.
 func (k *ringKey) clockRewound() bool {
 	return k.caller.ctx.Err() != nil && !time.Now().After(k.caller.notAfter)
 }
 
-// whoami answers what the caller's key is. Role and namespaces are those of the highest right.
+// whoami describes the caller. The top-level role and namespaces are those of the most privileged
+// grant.
 func whoami(c *request) error {
-	may := c.caller.grants()
-	return c.sendJSON(http.StatusOK, identity{c.caller.principal, may[0], c.caller.expiryString(), may})
+	grants := c.caller.grants()
+	return c.sendJSON(http.StatusOK, identity{c.caller.principal, grants[0], c.caller.expiryString(), grants})
 }
 
-// listAPIKeys answers all keys, those of this node's file too, without the keys themselves.
+// listAPIKeys lists all API keys without their secrets, including those in this node's
+// configuration file.
 func (a *authenticator) listAPIKeys(c *request) error {
-	p, err := c.parsePage('s', 1000, 10000)
+	pg, err := c.parsePage('s', 1000, 10000)
 	if err != nil {
 		return err
 	}
 	if _, err := c.s.awaitFreshness(c); err != nil {
 		return err
 	}
-	a.loadKeys() // it may not have happened yet
+	a.loadKeys() // watchKeys may not have seen the latest change yet
 
-	rows := a.ring.Load().list()
-	for _, id := range slices.Sorted(maps.Keys(rows)) {
-		if id < p.from {
+	infos := a.ring.Load().list()
+	for _, id := range slices.Sorted(maps.Keys(infos)) {
+		if id < pg.from {
 			continue
 		}
-		item, err := json.Marshal(rows[id])
+		item, err := json.Marshal(infos[id])
 		if err != nil {
 			return err
 		}
-		if !p.add(id, item) {
+		if !pg.add(id, item) {
 			break
 		}
 	}
-	return p.send(c)
+	return pg.send(c)
 }
 
-// A keyInfo is a key as the API shows it.
+// A keyInfo is an API key as listAPIKeys returns it.
 type keyInfo struct {
 	Name string `json:"name"`
 	keyPolicy
-	Source   string  `json:"source"`   // cluster or file
-	LastUsed *string `json:"lastUsed"` // on this node, since its start; null: never
+	Source   string  `json:"source"`   // "cluster" or "file"
+	LastUsed *string `json:"lastUsed"` // on this node since startup; null if unused
 
-	// MatchedKeys are the keys whose rights somebody has who has signed in. Of other keys it is missing.
+	// MatchedKeys names the keys whose permissions an SSO user inherits. Other keys omit it.
 	MatchedKeys []string `json:"through,omitzero"`
 }
 
-// list returns a row for each name that was made through the API, and for each key of the file. They are in the
-// order of their ids.
-func (a *keyRing) list() map[string]keyInfo {
-	rows := map[string]keyInfo{}
-	for i, k := range a.keys {
+// list describes each key once, however many secrets it has. The map keys are pagination cursors
+// and sort in listing order.
+func (ring *keyRing) list() map[string]keyInfo {
+	infos := map[string]keyInfo{}
+	for i, k := range ring.keys {
 		id := k.Name + "\x00"
 		source := "cluster"
-		if k.fromConfig { // such keys may have any name, also the same one
+		if k.fromConfig { // names in the file need not be unique
 			id += fmt.Sprint(i)
 			source = "file"
 		}
-		row, ok := rows[id]
-		if !ok { // else k was replaced by the one before it
-			row = keyInfo{Name: k.Name, keyPolicy: k.keyPolicy, Source: source}
-			row.NotAfter = k.caller.expiryString()
+		info, ok := infos[id]
+		if !ok { // otherwise k is an old secret of a key that is already listed
+			info = keyInfo{Name: k.Name, keyPolicy: k.keyPolicy, Source: source}
+			info.NotAfter = k.caller.expiryString()
 			if k.User != nil {
-				row.MatchedKeys = []string{}
-				for _, behind := range a.matching(k.Issuer, k.User.match) {
-					row.MatchedKeys = append(row.MatchedKeys, behind.Name)
+				info.MatchedKeys = []string{}
+				for _, matched := range ring.matching(k.Issuer, k.User.match) {
+					info.MatchedKeys = append(info.MatchedKeys, matched.Name)
 				}
 			}
 		}
 		if used := k.lastUsed.Load(); used != 0 {
-			t := time.Unix(used, 0).UTC().Format(time.RFC3339)
-			if row.LastUsed == nil || *row.LastUsed < t {
-				row.LastUsed = &t
+			t := formatUTCSeconds(time.Unix(used, 0))
+			if info.LastUsed == nil || *info.LastUsed < t {
+				info.LastUsed = &t
 			}
 		}
-		rows[id] = row
+		infos[id] = info
 	}
-	return rows
+	return infos
 }
 
-// putKey makes a key, changes the rights of one, or with ?rotate makes a new key for one. A new key is answered once,
-// in the member key.
+// putKey creates an API key, updates its policy or, with ?rotate, replaces its secret. A new secret
+// appears only in this response.
 func (a *authenticator) putKey(c *request) error {
-	made := generateAPIKey()
-	digest := hashKey(made)
+	secret := generateAPIKey()
+	digest := hashKey(secret)
 	key, res, err := a.updateKey(c, func(old *apiKey) (*apiKey, error) { return c.updatedKey(old, digest) })
 	if err != nil {
 		return err
@@ -521,36 +523,38 @@ func (a *authenticator) putKey(c *request) error {
 		return err
 	}
 	if key.Digest != digest {
-		made = "" // the key has stayed the same
+		secret = "" // the key kept its secret
 	}
-	return c.sendJSON(res.putStatus(), issuedKey{key.Name, key.keyPolicy, made, warning})
+	return c.sendJSON(res.putStatus(), issuedKey{key.Name, key.keyPolicy, secret, warning})
 }
 
-// updatedKey is what a request makes of a key. old is nil if there is none yet. A new key has this digest.
+// updatedKey returns the key that results from applying the request to old, which is nil for a new
+// key. digest is used if the key needs a new secret.
 func (c *request) updatedKey(old *apiKey, digest string) (*apiKey, error) {
 	next := apiKey{Name: c.r.PathValue("name"), Digest: digest}
-	before := keyPolicy{}
+	oldPolicy := keyPolicy{}
 	if old != nil && c.r.Header["If-None-Match"] != nil {
-		return nil, errConflict.errorf("there is a key %s already; take another name, or remove it first", next.Name)
+		return nil, errConflict.errorf("API key %s already exists; choose another name or remove it first", next.Name)
 	}
 	if old != nil && old.User != nil {
-		return nil, errConflict.errorf("%s has signed in with %s, and has the rights of the keys that fit; change or add one of those", old.Name, old.Issuer)
+		return nil, errConflict.errorf("%s is an SSO user from %s and inherits permissions; change or add a matching API key instead",
+			old.Name, old.Issuer)
 	}
 	if c.query.Has("rotate") {
 		return c.rotatedKey(old, digest)
 	}
 	if old != nil {
 		next = *old
-		before = old.keyPolicy
+		oldPolicy = old.keyPolicy
 		next.keyPolicy = keyPolicy{}
 	}
 	if err := c.decodeBody(&next.keyPolicy); err != nil {
 		return nil, err
 	}
 	// The issuer and its claims stay unless the request replaces them.
-	next.Issuer = cmp.Or(next.Issuer, before.Issuer)
-	if next.Claims == nil && next.Issuer == before.Issuer {
-		next.Claims = before.Claims
+	next.Issuer = cmp.Or(next.Issuer, oldPolicy.Issuer)
+	if next.Claims == nil && next.Issuer == oldPolicy.Issuer {
+		next.Claims = oldPolicy.Claims
 	}
 	if next.Issuer != "" {
 		next.Digest, next.Old = "", nil
@@ -565,36 +569,38 @@ func (c *request) updatedKey(old *apiKey, digest string) (*apiKey, error) {
 	return &next, nil
 }
 
-// rotatedKey gives a key a new digest. The old one works for as long as the request says.
+// rotatedKey returns old with a new digest. The previous secret stays valid for the grace period
+// given by ?rotate.
 func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
-	lasts := parseAPIDuration(c.query.Get("rotate"))
-	if lasts < 0 || lasts > 30*86400 {
-		return nil, errBadRequest.quotef("rotate must be how long the old key goes on working, such as 1h, from 0s to 30d, not %q", truncate(c.query.Get("rotate"), 40))
+	grace := parseAPIDuration(c.query.Get("rotate"))
+	if grace < 0 || grace > 30*86400 {
+		return nil, errBadRequest.quotef("invalid rotate %q; use a grace period from 0s to 30d, such as 1h",
+			truncate(c.query.Get("rotate"), 40))
 	}
 	if c.hasBody() {
-		return nil, errBadRequest.errorf("rotate keeps what the key may do, so it takes no body; change that in a request of its own")
+		return nil, errBadRequest.errorf("rotate does not accept a body; change permissions in a separate request")
 	}
 	if old == nil {
 		return nil, errNotFound.errorf(frozenNoKey, c.r.PathValue("name"))
 	}
 	if old.Issuer != "" {
-		return nil, errConflict.errorf("key %s has no text that could be replaced: tokens of %s prove it", old.Name, old.Issuer)
+		return nil, errConflict.errorf("API key %s has no secret to rotate; it matches tokens from %s", old.Name, old.Issuer)
 	}
 	now := time.Now().UTC()
 	next := *old
 	next.Digest = digest
 	next.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
-	next.Old = append(next.Old, expiringKey{old.Digest, now.Add(time.Duration(lasts) * time.Second)})
+	next.Old = append(next.Old, expiringKey{old.Digest, now.Add(time.Duration(grace) * time.Second)})
 	return &next, nil
 }
 
-// unmatchedWarning says which of a key's namespaces match nothing yet.
-func (a *authenticator) unmatchedWarning(patterns []string) (warning string, err error) {
+// unmatchedWarning returns a warning about the patterns that match no existing namespace, or "".
+func (a *authenticator) unmatchedWarning(namespaces []string) (warning string, err error) {
 	var missing []string
 	err = a.store.view(func(v *view) error {
-		for _, p := range patterns {
+		for _, p := range namespaces {
 			if !v.hasNamespace(p) {
-				missing = append(missing, fmt.Sprintf("there is no namespace %s yet", p))
+				missing = append(missing, fmt.Sprintf("namespace %s does not exist yet", p))
 			}
 		}
 		return nil
@@ -602,33 +608,33 @@ func (a *authenticator) unmatchedWarning(patterns []string) (warning string, err
 	return strings.Join(missing, "; "), err
 }
 
-// hasNamespace reports whether a namespace matches a pattern of a key.
+// hasNamespace reports whether any namespace matches pattern.
 func (v *view) hasNamespace(pattern string) bool {
 	prefix, _, _ := strings.Cut(pattern, "*")
 	for ns := range v.namespaces(prefix, "") {
-		if (patterns{pattern}).match(ns.Path) {
+		if matchWildcard(pattern, ns.Path) {
 			return true
 		}
 	}
 	return false
 }
 
-// deleteKey removes a key.
+// deleteKey revokes an API key.
 func (a *authenticator) deleteKey(c *request) error {
-	nothing := func(*apiKey) (*apiKey, error) { return nil, nil }
-	if _, _, err := a.updateKey(c, nothing); err != nil {
+	remove := func(*apiKey) (*apiKey, error) { return nil, nil }
+	if _, _, err := a.updateKey(c, remove); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// updateKey changes the key in the path and returns what it has become. next says what that is, nil for nothing, given
-// what it was. Other changes of keys wait meanwhile, so two requests cannot undo each other's change, or remove the
-// last two keys of admins together.
-func (a *authenticator) updateKey(c *request, next func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
+// updateKey replaces the API key named in the path with update(old), or deletes it if that is nil.
+// Updates are serialized, so concurrent requests cannot overwrite each other or remove the last two
+// admin keys at the same time.
+func (a *authenticator) updateKey(c *request, update func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
 	name := c.r.PathValue("name")
-	if !validKeyName(name) {
-		return nil, nil, errBadRequest.quotef("%q is not a key's name; "+keyNameRule, truncate(name, 140))
+	if !keyNamePattern.MatchString(name) {
+		return nil, nil, errBadRequest.quotef("invalid API key name %q; "+keyNameRule, truncate(name, 140))
 	}
 	done, err := a.beginUpdate(c)
 	if err != nil {
@@ -640,16 +646,16 @@ func (a *authenticator) updateKey(c *request, next func(old *apiKey) (*apiKey, e
 	if err != nil {
 		return nil, nil, err
 	}
-	key, err := next(old)
+	key, err := update(old)
 	if err != nil {
 		return nil, nil, err
 	}
-	// This follows next, which reports a PUT with If-None-Match on an existing API key as a 409.
+	// Check this after update, which reports If-None-Match on an existing API key as a 409.
 	if err := checkUntagged(c.r, old != nil); err != nil {
 		return nil, nil, err
 	}
-	mayLoseRights := !c.query.Has("rotate") && (key == nil || !key.isFullAdmin())
-	if mayLoseRights {
+	mayLoseAccess := !c.query.Has("rotate") && (key == nil || !key.isFullAdmin())
+	if mayLoseAccess {
 		if err := a.checkAdminRemains(c, name); err != nil {
 			return nil, nil, err
 		}
@@ -662,8 +668,8 @@ func (a *authenticator) updateKey(c *request, next func(old *apiKey) (*apiKey, e
 	return key, res, err
 }
 
-// beginUpdate starts a write to an API key: it blocks other such writes and brings the key ring up
-// to date. The caller must call done, which makes the write visible on this node before it responds.
+// beginUpdate locks out other writes to API keys and brings the key ring up to date. The caller
+// must call done before responding, so that the write is already in effect on this node.
 func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
 	a.updateMu.Lock()
 	if time.Now().After(c.deadline()) {
@@ -682,39 +688,38 @@ func (a *authenticator) beginUpdate(c *request) (done func(), err error) {
 	}, nil
 }
 
-// findKey returns the key of this name that was made through the API, or nil. It is an error if the configuration
-// file has one of this name.
+// findKey returns the stored API key with the given name, or nil. It returns a 409 if the name
+// belongs to a key in the configuration file.
 func (a *authenticator) findKey(name string) (key *apiKey, err error) {
 	key, err = inView(a.store, func(v *view) *apiKey { return v.apiKey(name) })
 	if err != nil || key != nil {
 		return key, err
 	}
 	if slices.ContainsFunc(a.ring.Load().keys, func(k *ringKey) bool { return k.Name == name }) {
-		return nil, errConflict.errorf("key %s is in the configuration file of node %s, or in its admin.key; change it there, or take another name", name, a.node.id)
+		return nil, errConflict.errorf("API key %s is defined in the configuration file or admin.key of node %s; "+
+			"edit it there or choose another name", name, a.node.id)
 	}
 	return nil, nil
 }
 
-// checkAdminRemains refuses to take the last key away that can do everything for ever, and without ?force that of the
-// caller. Apply cannot decide this, because the files of the nodes may differ.
+// checkAdminRemains refuses to remove or restrict the last full admin key or, without ?force, the
+// caller's own key. The FSM cannot check this, because configuration files may differ between
+// nodes.
 func (a *authenticator) checkAdminRemains(c *request, name string) error {
-	losesAdmin := false
-	adminRemains := false
+	var losesAdmin, adminRemains bool
 	for _, k := range a.ring.Load().keys {
-		isAdmin := k.isFullAdmin()
-		isChanged := !k.fromConfig && k.Name == name
-		if !isChanged {
-			adminRemains = adminRemains || isAdmin
+		if k.fromConfig || k.Name != name {
+			adminRemains = adminRemains || k.isFullAdmin()
 			continue
 		}
 		isOwn := k.caller.digest == c.caller.digest || slices.Contains(c.caller.matchedKeys, k.Name)
 		if isOwn && !c.query.Has("force") {
-			return errConflict.errorf("key %s is the one that you use; ?force changes it all the same", name)
+			return errConflict.errorf("API key %s is the one you are using; add ?force to change it anyway", name)
 		}
-		losesAdmin = losesAdmin || isAdmin
+		losesAdmin = losesAdmin || k.isFullAdmin()
 	}
 	if losesAdmin && !adminRemains {
-		return errConflict.errorf("key %s is the last one that can do everything; make another first", name)
+		return errConflict.errorf("API key %s is the last unrestricted admin key; create another one first", name)
 	}
 	return nil
 }

@@ -1,6 +1,6 @@
-// This file holds the requireAuth middleware and what it relies on: the authenticator, which maps a
-// credential to a caller, role-based access control (caller.may), and the rate limiter. The
-// credentials themselves are in apikey.go, jwt.go and oidc.go.
+// This file holds the requireAuth middleware and its parts: the authenticator, which maps a
+// credential to a caller; role-based access control (RBAC, see caller.can); and the rate limiter.
+// The credentials themselves are in apikey.go, jwt.go and oidc.go.
 
 package main
 
@@ -28,30 +28,33 @@ import (
 )
 
 // requireAuth is the middleware in front of every route. It authenticates the request by its API
-// key or JWT, and calls next only if the caller has the role in the scope. An address that sends
-// too many bad credentials is rate limited; valid credentials are always served.
+// key or JWT, and calls next only if the caller has the required role in the scope. An address that
+// sends too many bad credentials is rate limited; valid credentials are always served.
 func requireAuth(need role, in scope, next handler) handler {
 	if need == public {
 		return next
 	}
 	return func(c *request) error {
 		a := c.s.auth
-		hasAllKeys := a.keysSynced.Load() // must be read before the key is looked up
+		synced := a.keysSynced.Load() // must be read before the key is looked up
 		err := c.authorize(need, in)
 		switch {
 		case err == nil:
 			return next(c)
-		case errors.Is(err, errUnknownKey) && !hasAllKeys:
-			return errUnavailable.errorf("this node has not caught up since it started, and does not know this API key yet; try again, or use another node")
-		case errors.Is(err, errUnauthorized) && a.limiter.add(c.clientAddr(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute:
-			return c.rateLimited("too many requests without a right key came from this address; send one with a right key, which is always served")
+		case errors.Is(err, errUnknownKey) && !synced:
+			return errKeysNotSynced
+		case errors.Is(err, errUnauthorized):
+			if a.limiter.add(c.clientAddr(), authFailures, 1) > c.s.cfg.Limits.AuthFailuresPerMinute {
+				return c.rateLimited("too many failed authentication attempts from this address; " +
+					"requests with a valid API key are still served")
+			}
 		}
 		return err
 	}
 }
 
-// authorize sets c.who, and returns an error unless the caller has the role in the scope. The
-// result does not depend on which namespaces or keys exist.
+// authorize sets c.caller, and returns an error unless the caller has the required role in the
+// scope. The result does not reveal which namespaces or keys exist.
 func (c *request) authorize(need role, in scope) (err error) {
 	c.caller, err = c.s.auth.authenticate(c.r)
 	if err != nil {
@@ -60,26 +63,27 @@ func (c *request) authorize(need role, in scope) (err error) {
 	if in == namespaceOrPrefix && !listsNamespaces(c) {
 		in = oneNamespace
 	}
-	why := ""
+	reason := ""
 	switch {
 	case !c.caller.canSomewhere(need):
-		why = "this key is a reader's; the request needs an admin's"
+		reason = "admin role required"
 	case in == wholeStore && !c.caller.canEverywhere(need):
-		why = "this key is limited to some namespaces; the request needs one that is not"
+		reason = "this request requires an API key with access to all namespaces"
 	case in == oneNamespace && need == admin && !c.caller.can(need, c.ns) && c.caller.can(reader, c.ns):
-		why = "this key may only read this namespace; the request needs an admin's"
+		reason = "this API key has read-only access to this namespace; admin role required"
 	case in == oneNamespace && !c.caller.can(need, c.ns):
-		why = "this key is limited to other namespaces; use another key"
+		reason = "this API key is limited to other namespaces"
 	default:
 		return nil
 	}
 	if isLogin := c.caller.matchedKeys != nil && !c.caller.isJWT; isLogin {
-		why += "; if somebody has let you in since you signed in, sign in again"
+		reason += "; if you were granted access recently, sign in again"
 	}
-	return errForbidden.errorf("%s", why)
+	return errForbidden.errorf("%s", reason)
 }
 
-// reauthorize returns why a request may not go on, if its key is not what it was when the request came.
+// reauthorize repeats the authorization check if the caller's API key has changed, expired or been
+// revoked since the request arrived.
 func (c *request) reauthorize() error {
 	ctx := c.caller.ctx
 	if ctx == nil || ctx.Err() == nil {
@@ -88,39 +92,39 @@ func (c *request) reauthorize() error {
 	return c.authorize(c.route.role, c.route.scope)
 }
 
-// A role is what somebody may do. Each role includes the ones before it.
+// A role is a level of access. Each role includes the ones before it.
 type role int
 
 const (
-	public role = iota // no key is needed
-	reader             // reads
-	admin              // reads and writes
+	public role = iota // no credentials required
+	reader             // read-only
+	admin              // read and write
 )
 
-// rolesByName are the names of the roles.
 var rolesByName = map[string]role{"reader": reader, "admin": admin}
 
-// A scope is what a route shows or changes. It decides where the caller needs the role.
+// A scope is the part of the store that a route reads or writes. It determines the namespaces in
+// which the caller must have the route's role.
 type scope int
 
 const (
-	wholeStore        scope = iota // all namespaces, or the cluster: everywhere
-	oneNamespace                   // the namespace in the path: there
-	ownNamespaces                  // only what the caller may see: somewhere
-	noNamespace                    // no namespace: somewhere
-	namespaceOrPrefix              // Consul reads: ownNamespaces for a list across namespaces, else oneNamespace
+	wholeStore        scope = iota // all namespaces, or the cluster; needs the role everywhere
+	oneNamespace                   // the namespace in the path; needs the role in that namespace
+	ownNamespaces                  // results are filtered for the caller; needs the role somewhere
+	noNamespace                    // not namespaced; needs the role somewhere
+	namespaceOrPrefix              // Consul: ownNamespaces when listing across namespaces, else oneNamespace
 )
 
 // An authenticator maps API keys, JWTs and logins to callers. It keeps the key ring current as the
 // configuration file and the replicated state change.
 type authenticator struct {
 	log   *slog.Logger
-	store *store // nil until begin, like node
+	store *store // store and node are nil until attach
 	node  *raftNode
 
 	ring       atomic.Pointer[keyRing]
 	issuers    atomic.Pointer[issuerSet]
-	keysSynced atomic.Bool // the node has caught up since it started, so ring has the cluster's keys
+	keysSynced atomic.Bool // the node has caught up since startup, so ring is complete
 	limiter    rateLimiter
 
 	updateMu sync.Mutex // serializes writes to API keys; see beginUpdate
@@ -128,7 +132,7 @@ type authenticator struct {
 	fileKeys []apiKey   // from the configuration file
 }
 
-// newAuthenticator returns an authenticator that knows only the keys of the configuration file.
+// newAuthenticator returns an authenticator that has only the keys in the configuration file.
 func newAuthenticator(cfg *config, log *slog.Logger) *authenticator {
 	a := &authenticator{log: log, fileKeys: cfg.apiKeys()}
 	a.ring.Store(newKeyRing(a.fileKeys, nil))
@@ -143,45 +147,45 @@ func (a *authenticator) attach(st *store, n *raftNode) {
 	a.loadKeys()
 }
 
-// authenticate returns who sends a request: by an API key, or by a token. The errors are errUnauthorized, errForbidden if no key fits the token, and
-// errUnavailable while this node does not know enough.
+// authenticate identifies the caller by API key, SSO login or JWT. It returns errUnauthorized for
+// bad credentials, errForbidden if the claims match no API key, and errUnavailable if this node
+// cannot tell yet.
 func (a *authenticator) authenticate(r *http.Request) (caller, error) {
-	hasAllKeys := a.keysSynced.Load() // before the keys are looked at
-	all := a.ring.Load()
-	who, err := all.authenticate(r)
-	sent, _ := requestCredential(r)
-	if err == errNoMatchingKey && !hasAllKeys {
+	synced := a.keysSynced.Load() // must be read before the ring
+	ring := a.ring.Load()
+	who, err := ring.authenticate(r)
+	credential, _ := requestCredential(r)
+	switch {
+	case err == errNoMatchingKey && !synced:
 		return who, errKeysNotSynced
-	}
-	if err == errUnknownKey && hasAllKeys && strings.HasPrefix(sent, loginKeyPrefix) {
-		return a.authenticateNewLogin(r, sent)
-	}
-	if err != errUnknownKey || !isJWT(sent) {
+	case err == errUnknownKey && synced && strings.HasPrefix(credential, loginKeyPrefix):
+		return a.authenticateNewLogin(r, credential)
+	case err != errUnknownKey || !isJWT(credential):
 		return who, err
 	}
-	trusted := a.issuers.Load()
-	if len(trusted.all) == 0 {
-		return caller{}, errUnauthorized.errorf("this is a token, and the configuration of this cluster has no Auth.Issuers")
-	}
-	p, err := trusted.verifyJWT(r.Context(), sent)
+
+	token, err := a.issuers.Load().verifyJWT(r.Context(), credential)
 	if err != nil {
 		return caller{}, err
 	}
-	who = caller{principal: p.claims.actor(p.issuer.issuerConfig), notAfter: p.expiry, isJWT: true}
-	who.digest = sha256.Sum256([]byte("token\x00" + p.issuer.Name + "\x00" + p.claims.value("sub")))
-	who = all.inherit(who, p.issuer.Name, p.claims.match)
-	if who.permissions == nil && !hasAllKeys {
+	issuer := token.issuer.Name
+	who = caller{principal: token.claims.actor(token.issuer.issuerConfig), notAfter: token.expiry, isJWT: true}
+	who.digest = sha256.Sum256([]byte("token\x00" + issuer + "\x00" + token.claims.value("sub")))
+	who = ring.inherit(who, issuer, token.claims.match)
+	if who.permissions == nil && !synced {
 		return caller{}, errKeysNotSynced
 	}
 	if who.permissions == nil {
-		return who, errForbidden.quotef("%s says %s; no key fits that", p.issuer.Name, p.claims.describe(all.claimNames(p.issuer.Name)))
+		return who, errForbidden.quotef("no API key matches this token from %s (%s)",
+			issuer, token.claims.describe(ring.claimNames(issuer)))
 	}
 	return who, nil
 }
 
-var errKeysNotSynced = errUnavailable.errorf("this node has not caught up since it started, and does not know all API keys yet; try again, or use another node")
+var errKeysNotSynced = errUnavailable.errorf("this node is still loading API keys after startup; retry or use another node")
 
-// requestCredential returns the API key of a request. X-API-Key counts before Authorization.
+// requestCredential returns the request's API key or JWT. X-API-Key takes precedence over
+// Authorization.
 func requestCredential(r *http.Request) (key string, ok bool) {
 	if v := r.Header["X-Api-Key"]; len(v) > 0 {
 		return v[0], true
@@ -196,7 +200,8 @@ func requestCredential(r *http.Request) (key string, ok bool) {
 // watchKeys keeps the credentials current until stop is closed. It calls reload for each signal on
 // hup, reloads the cluster's keys when they change, expires keys, and refreshes each JWKS.
 func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-chan struct{}) {
-	tick := time.NewTicker(250 * time.Millisecond) // a timer for the moment itself would not notice that the clock is set
+	// Poll for expiry, because a timer would miss changes to the wall clock.
+	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
 	changed := a.store.notifier.subscribe(topicAPIKeys)
 	a.loadKeys()
@@ -225,36 +230,37 @@ func (a *authenticator) reconfigure(cfg *config) {
 	a.recheckTokens()
 }
 
-// loadKeys makes the keys of the file and those of the cluster the ones that count on this node.
+// loadKeys rebuilds the key ring from the configuration file's keys and the replicated ones.
 func (a *authenticator) loadKeys() {
 	a.loadMu.Lock()
 	defer a.loadMu.Unlock()
-	hasCaughtUp := a.node.readIndex.staleness() >= 0
-	all := slices.Clone(a.fileKeys)
+	caughtUp := a.node.readIndex.staleness() >= 0
+	keys := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
 		for k := range v.apiKeys() {
 			if err := k.validate("key " + k.Name); err != nil {
-				a.log.Error("a key of the cluster cannot be used; make it again", "error", err)
+				a.log.Error("ignoring invalid API key; create it again", "error", err)
 				continue
 			}
 			if k.User != nil && !a.issuers.Load().allowsLogin(k.Issuer) {
-				k.Old = nil // nobody says any more who this is
+				k.Old = nil // the identity provider was removed, which ends its logins
 			}
-			all = append(all, k.versions(time.Now())...)
+			keys = append(keys, k.versions(time.Now())...)
 		}
 		return nil
 	})
 	if err != nil {
-		a.log.Error("the keys of the cluster cannot be read; what was read before stays in effect", "error", err)
+		a.log.Error("cannot load API keys; keeping the previous set", "error", err)
 		return
 	}
-	a.setKeys(all)
-	if hasCaughtUp {
+	a.setKeys(keys)
+	if caughtUp {
 		a.keysSynced.Store(true)
 	}
 }
 
-// setKeys replaces the keys. Streams and waits of a key that is gone or changed ask again whether they may go on.
+// setKeys replaces the key ring. Streams and long polls whose API key was changed or removed are
+// reauthorized.
 func (a *authenticator) setKeys(keys []apiKey) {
 	old := a.ring.Load()
 	next := newKeyRing(keys, old)
@@ -269,24 +275,24 @@ func (a *authenticator) setKeys(keys []apiKey) {
 	}
 }
 
-// cancelExpired ends the streams and waits of keys that have expired since the last call.
+// cancelExpired ends the streams and long polls of API keys that have expired since the last call.
 func (a *authenticator) cancelExpired() {
-	hadTokens := false
+	affectsTokens := false
 	for _, k := range a.ring.Load().keys {
 		if k.expired() && k.caller.ctx.Err() == nil {
 			k.cancel()
-			hadTokens = hadTokens || k.Issuer != ""
-			if k.User == nil { // a login ends each day
-				a.log.Warn("an API key has expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
+			affectsTokens = affectsTokens || k.Issuer != ""
+			if k.User == nil { // logins expire routinely
+				a.log.Warn("API key expired", "principal", k.caller.principal, "notAfter", k.caller.notAfter)
 			}
 		}
 	}
-	if hadTokens {
+	if affectsTokens {
 		a.recheckTokens()
 	}
 }
 
-// recheckTokens lets streams and waits that began with a token ask again whether they may go on.
+// recheckTokens forces the streams and long polls of JWTs and logins to reauthorize.
 func (a *authenticator) recheckTokens() {
 	a.loadMu.Lock()
 	defer a.loadMu.Unlock()
@@ -297,149 +303,155 @@ func (a *authenticator) recheckTokens() {
 	old.cancel()
 }
 
-// A caller is who made a request, as the API key proves.
+// A caller is the authenticated identity behind a request.
 type caller struct {
-	principal   string            // the actor in the audit trail; empty on public routes
-	permissions []permission      // the highest one first
-	digest      [sha256.Size]byte // the digest of the key
-	notAfter    time.Time         // zero: the key does not expire
-	// ctx ends when the key is gone, expired or changed. Streams and waits then ask again whether they may go on. It
-	// is nil without a key.
+	principal   string            // the actor in the audit log; empty on public routes
+	permissions []permission      // most privileged first
+	digest      [sha256.Size]byte // identifies the credential
+	notAfter    time.Time         // zero if the credential never expires
+
+	// ctx is canceled when the API key is changed, removed or expires, which makes streams and long
+	// polls reauthorize. It is nil for unauthenticated requests.
 	ctx context.Context
 
-	isJWT       bool     // which was sent in place of a key
-	matchedKeys []string // the names of the keys that fit the token
+	isJWT       bool
+	matchedKeys []string // for a JWT or login, the API keys whose permissions it inherits
 }
 
-// can reports whether one right of the caller has both a role and a namespace, which need not exist. Two questions would be wrong: whoever reads everything
-// and is the admin of one namespace is no admin of the others.
+// can reports whether the caller has the role in ns, which need not exist. A single permission must
+// grant both: being admin of one namespace and reader of all does not make one admin of all.
 func (k caller) can(need role, ns string) bool {
-	return slices.ContainsFunc(k.permissions, func(r permission) bool { return r.role >= need && r.namespaces.match(ns) })
+	return slices.ContainsFunc(k.permissions, func(p permission) bool { return p.role >= need && p.namespaces.match(ns) })
 }
 
-// canEverywhere is may for what concerns all namespaces, or what belongs to none, such as the cluster.
+// canEverywhere reports whether the caller has the role in all namespaces, as cluster-wide
+// operations require.
 func (k caller) canEverywhere(need role) bool {
-	return slices.ContainsFunc(k.permissions, func(r permission) bool { return r.role >= need && r.coversAll(need) })
+	return slices.ContainsFunc(k.permissions, func(p permission) bool { return p.role >= need && p.coversAll(need) })
 }
 
-// canSomewhere is may for what concerns no namespace, or only those of the caller.
+// canSomewhere reports whether the caller has the role in any namespace.
 func (k caller) canSomewhere(need role) bool {
-	return slices.ContainsFunc(k.permissions, func(r permission) bool { return r.role >= need })
+	return slices.ContainsFunc(k.permissions, func(p permission) bool { return p.role >= need })
 }
 
-// expiryString is when the key expires, as the API shows it: null if it does not.
+// expiryString returns the credential's expiry for API responses, or nil if it never expires.
 func (k caller) expiryString() *string {
 	if k.notAfter.IsZero() {
 		return nil
 	}
-	t := k.notAfter.UTC().Format(time.RFC3339)
-	return &t
+	return new(formatUTCSeconds(k.notAfter))
 }
 
-// maxWait is how long an answer may be held for the caller. A token that ends is no reason to refuse what began with it: the client is told that there is
-// nothing new, and comes back with another one.
+// formatUTCSeconds formats t as RFC 3339 in UTC, without fractional seconds.
+func formatUTCSeconds(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// maxWait limits how long a long poll or stream stays open for the caller. When a JWT expires, its
+// requests end normally rather than fail, and the client reconnects with a fresh token.
 func (k caller) maxWait() time.Duration {
 	if !k.isJWT {
 		return math.MaxInt64
 	}
 	left := time.Until(k.notAfter)
-	if left <= 0 { // it still counts, but a client that comes back with it must not ask again and again
+	if left <= 0 { // still valid within clockSkew; keep the client from polling in a tight loop
 		left += clockSkew
 	}
-	return min(left, jwksRefreshInterval) // its public key may be withdrawn
+	return min(left, jwksRefreshInterval) // the signing key may be revoked
 }
 
-// grants are what the caller may do, the highest right first.
-func (k caller) grants() (all []grant) {
-	for _, r := range k.permissions {
+// grants returns the caller's permissions for API responses, most privileged first.
+func (k caller) grants() (grants []grant) {
+	for _, p := range k.permissions {
 		name := "reader"
-		if r.role == admin {
+		if p.role == admin {
 			name = "admin"
 		}
-		all = append(all, grant{name, r.namespaces})
+		grants = append(grants, grant{name, p.namespaces})
 	}
-	return all
+	return grants
 }
 
-// A grant is a right as the API shows it.
+// A grant is the wire form of a permission.
 type grant struct {
 	Role       string   `json:"role"`
-	Namespaces patterns `json:"namespaces"` // null: all
+	Namespaces patterns `json:"namespaces"` // null means all
 }
 
-// String says it in words: admin of web, team-*
+// String returns a description such as "admin of web,team-*".
 func (g grant) String() string {
 	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")
 }
 
-// A permission is a role in some namespaces.
+// A permission is a role in a set of namespaces.
 type permission struct {
 	role       role
 	namespaces patterns
 }
 
-// coversAll reports whether a right is for all namespaces. A star alone is everything for reading only.
-func (r permission) coversAll(need role) bool {
-	return r.namespaces == nil || need == reader && slices.Contains(r.namespaces, "*")
+// coversAll reports whether p applies to the whole store. The pattern "*" does so only for reads.
+func (p permission) coversAll(need role) bool {
+	return p.namespaces == nil || need == reader && slices.Contains(p.namespaces, "*")
 }
 
-// sortPermissions sorts rights: those of admins, and then those for everything, come first.
-func sortPermissions(rights []permission) []permission {
-	rank := func(r permission) int {
-		if r.coversAll(r.role) {
-			return 2*int(r.role) + 1
+// sortPermissions sorts in place, most privileged first: by role, then unrestricted before limited.
+func sortPermissions(perms []permission) []permission {
+	rank := func(p permission) int {
+		if p.coversAll(p.role) {
+			return 2*int(p.role) + 1
 		}
-		return 2 * int(r.role)
+		return 2 * int(p.role)
 	}
-	slices.SortStableFunc(rights, func(a, b permission) int { return rank(b) - rank(a) })
-	return rights
+	slices.SortStableFunc(perms, func(a, b permission) int { return rank(b) - rank(a) })
+	return perms
 }
 
-// patterns are the namespaces of a right: names, which may have a star. nil is all. The package json would write that like an empty list, for none.
+// patterns is a set of namespace names, each of which may contain one wildcard. A nil value matches
+// every namespace, and an empty one matches none.
 type patterns []string
 
-// match reports whether a namespace, which need not exist, is one of them.
+// match reports whether any pattern matches ns.
 func (p patterns) match(ns string) bool {
 	return p == nil || slices.ContainsFunc(p, func(pattern string) bool { return matchWildcard(pattern, ns) })
 }
 
-// validate finds the first one that no namespace can have.
+// validate rejects patterns that cannot match a valid namespace name.
 func (p patterns) validate() error {
 	for i, pattern := range p {
-		before, after, hasStar := strings.Cut(pattern, "*")
-		canBegin := validNamespace(before) || hasStar && before == ""
-		canEnd := after == "" || isID(after, 128)
-		if !canBegin || !canEnd {
-			return fmt.Errorf("[%d]: %q is neither a namespace nor one with a star for a part of its name, such as team-* or *-production", i, pattern)
+		prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
+		validPrefix := validNamespace(prefix) || hasWildcard && prefix == ""
+		validSuffix := suffix == "" || isID(suffix, 128)
+		if !validPrefix || !validSuffix {
+			return fmt.Errorf("[%d]: %q is not a namespace or a pattern such as team-* or *-production", i, pattern)
 		}
 	}
 	return nil
 }
 
-// matchWildcard reports whether a text is like a pattern, in which one star may stand for any part.
-func matchWildcard(pattern, text string) bool {
-	before, after, hasStar := strings.Cut(pattern, "*")
-	if !hasStar {
-		return pattern == text
+// matchWildcard reports whether s matches pattern, in which the first "*" matches any substring.
+func matchWildcard(pattern, s string) bool {
+	prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
+	if !hasWildcard {
+		return pattern == s
 	}
-	return len(text) >= len(before)+len(after) && strings.HasPrefix(text, before) && strings.HasSuffix(text, after)
+	return len(s) >= len(prefix)+len(suffix) && strings.HasPrefix(s, prefix) && strings.HasSuffix(s, suffix)
 }
 
-// MarshalJSONTo implements json.MarshalerTo.
-func (p patterns) MarshalJSONTo(to *jsontext.Encoder) error {
+// MarshalJSONTo implements json.MarshalerTo. It encodes nil as null, because the default, [], would
+// mean no namespaces.
+func (p patterns) MarshalJSONTo(enc *jsontext.Encoder) error {
 	if p == nil {
-		return to.WriteToken(jsontext.Null)
+		return enc.WriteToken(jsontext.Null)
 	}
-	return json.MarshalEncode(to, []string(p))
+	return json.MarshalEncode(enc, []string(p))
 }
 
 const (
 	rateWindow = time.Minute
-	// maxFailedLogins limits the failed logins of one address per window. Each attempt costs a
-	// request to the issuer that is made with this cluster's client secret.
+	// maxFailedLogins limits failed logins per address and window. Each attempt costs a request to
+	// the identity provider, authenticated with this cluster's client secret.
 	maxFailedLogins = 30
-	// maxLogLines limits how many denied or unauthenticated requests of one address are logged at
-	// Info per window.
+	// maxLogLines limits how many denied or unauthenticated requests are logged at Info, per
+	// address and window.
 	maxLogLines = 10
 	// maxAddresses bounds the limiter's memory. All further addresses share one set of counts.
 	maxAddresses = 1 << 16
@@ -447,7 +459,7 @@ const (
 
 // A rateLimiter counts events per client address in fixed windows.
 type rateLimiter struct {
-	mu     sync.Mutex // guards the rest
+	mu     sync.Mutex // guards the fields below
 	start  time.Time  // of the current window
 	counts map[netip.Prefix][numRateCounters]int
 }
@@ -462,8 +474,8 @@ const (
 	numRateCounters
 )
 
-// add adds n to a counter of an address and returns the total for the current window. An IPv6
-// address counts as its /64, which is what one machine is assigned.
+// add adds n to one of an address's counters and returns the total for the current window. IPv6
+// addresses are grouped by /64, the usual allocation for a single host.
 func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 	var source netip.Prefix
 	if a, err := netip.ParseAddr(addr); err == nil {
@@ -486,28 +498,29 @@ func (l *rateLimiter) add(addr string, counter rateCounter, n int) int {
 	return counts[counter]
 }
 
-// rateLimited tells an address to wait.
-func (c *request) rateLimited(why string) error {
+// rateLimited sets Retry-After and returns a 429.
+func (c *request) rateLimited(detail string) error {
 	c.w.Header()["Retry-After"] = []string{strconv.Itoa(int(rateWindow / time.Second))}
-	return errTooManyRequests.errorf("%s", why)
+	return errTooManyRequests.errorf("%s", detail)
 }
 
-// clientAddr is the address of the client, as far as it is proved.
+// clientAddr returns the client's IP address. For a forwarded request it trusts the address that
+// the forwarding node reports, provided that the node is authenticated.
 func (c *request) clientAddr() string {
-	peer, isPassedOn := c.r.Context().Value(peerConnKey{}).(*peerConn)
-	if !isPassedOn {
+	peer, forwarded := c.r.Context().Value(peerConnKey{}).(*peerConn)
+	if !forwarded {
 		return c.s.cfg.clientIP(c.r)
 	}
-	said := c.r.Header[headerSource]
-	if peer.peerKey != "" && len(said) == 1 && net.ParseIP(said[0]) != nil {
-		return said[0]
+	reported := c.r.Header[headerSource]
+	if peer.peerKey != "" && len(reported) == 1 && net.ParseIP(reported[0]) != nil {
+		return reported[0]
 	}
 	host, _, _ := net.SplitHostPort(peer.raw.RemoteAddr().String())
 	return host
 }
 
-// clientIP is the client's address as the connection proves it. If that is a trusted proxy's, it is the last address in
-// X-Forwarded-For that is no trusted proxy's. Clients can forge the addresses before it.
+// clientIP returns the connection's remote address or, if that is a trusted proxy, the rightmost
+// untrusted address in X-Forwarded-For. Clients can forge the entries to the left of it.
 func (c *config) clientIP(r *http.Request) string {
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)
 	if err != nil {
@@ -515,30 +528,26 @@ func (c *config) clientIP(r *http.Request) string {
 	}
 	client := remote.Addr().Unmap()
 
-	said := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
-	for _, text := range slices.Backward(said) {
-		if !c.isTrustedProxy(client) {
+	hops := strings.Split(strings.Join(r.Header["X-Forwarded-For"], ","), ",")
+	for _, hop := range slices.Backward(hops) {
+		addr, ok := parseForwarded(hop)
+		if !ok || !c.isTrustedProxy(client) {
 			break
 		}
-		before, ok := parseForwarded(text)
-		if !ok {
-			break // neither this is believed nor what stands before it
-		}
-		client = before
+		client = addr
 	}
 	return client.String()
 }
 
-// parseForwarded reads an address in X-Forwarded-For. Some proxies add the client's port: 203.0.113.5:51234 and
-// [2001:db8::1]:443.
-func parseForwarded(text string) (netip.Addr, bool) {
-	text = strings.Trim(text, " \t")
-	a, err := netip.ParseAddr(strings.Trim(text, "[]"))
-	if withPort, portErr := netip.ParseAddrPort(text); portErr == nil {
-		a = withPort.Addr()
-		err = nil
+// parseForwarded parses one X-Forwarded-For entry. Some proxies include the client's port, as in
+// 203.0.113.5:51234 or [2001:db8::1]:443.
+func parseForwarded(hop string) (netip.Addr, bool) {
+	hop = strings.Trim(hop, " \t")
+	addr, _ := netip.ParseAddr(strings.Trim(hop, "[]"))
+	if withPort, err := netip.ParseAddrPort(hop); err == nil {
+		addr = withPort.Addr()
 	}
-	return a.Unmap(), err == nil && a.Zone() == ""
+	return addr.Unmap(), addr.IsValid() && addr.Zone() == ""
 }
 
 func (c *config) isTrustedProxy(a netip.Addr) bool {

@@ -98,7 +98,7 @@ func (c *cluster) waitKeyKnown(key string, is bool) {
 	c.tb.Helper()
 	for _, n := range c.nodes {
 		eventually(c.tb, waitTimeout, func() error {
-			if a := mustDo(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(a.body), "not known here") == is {
+			if a := mustDo(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(a.body), "unknown API key") == is {
 				return fmt.Errorf("%s: %v", n.id, a)
 			}
 			return nil

@@ -34,7 +34,7 @@ func TestLogin(t *testing.T) {
 	n := sharedNode(t)
 	s := newHomeShell(t)
 	s.mustFail(1, "confman login URL", "get", "web")
-	if code, _, log := s.run(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "not known here") {
+	if code, _, log := s.run(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "unknown API key") {
 		t.Errorf("login with a wrong key: %d, %s", code, log)
 	}
 	if code, out, log := s.run(adminKey+"\r\n", "login", n.url); code != 0 || !strings.HasPrefix(out, "you are ops@test (role admin") {
@@ -181,7 +181,7 @@ func TestLoginLink(t *testing.T) {
 		{link[:len(link)-90], "perhaps the link is cut off", 1},
 		{link[:60] + "\n" + link[60:80], "the link is cut off", 2},
 		{link[:len(link)-64] + wrong, "does not have the certificate that the link names, so it did not get the key", 1},
-		{strings.Replace(link, key, wrongKey, 1), "not known here", 1},
+		{strings.Replace(link, key, wrongKey, 1), "unknown API key", 1},
 		{strings.Replace(link, "https:", "http:", 1), "speaks HTTPS", 1},
 	} {
 		ana.mustFail(m.code, m.says, "login", m.pasted)

@@ -90,9 +90,9 @@ func TestValueRoundTrip(t *testing.T) {
 	if e := c.nodes[0].get(t, "client-names", "db/primary-host"); e.Version != 2 {
 		t.Errorf("the name that get prints means another key: %+v", e)
 	}
-	s.mustFail(1, "would both be called DB_PRIMARY_HOST", "set", "client-names", "DB/primary_host=d")
+	s.mustFail(1, "both map to the variable DB_PRIMARY_HOST", "set", "client-names", "DB/primary_host=d")
 	c.nodes[0].put(t, "client-names", "DB/primary_host", "d")
-	s.mustFail(1, "would both be called DB_PRIMARY_HOST", "get", "client-names")
+	s.mustFail(1, "both map to the variable DB_PRIMARY_HOST", "get", "client-names")
 }
 
 // TestClientFiles: the command reads files and writes them in each form, and finds a key by any name that it prints.
@@ -101,11 +101,11 @@ func TestClientFiles(t *testing.T) {
 	s := newShell(t, adminKey, sharedNode(t))
 	const ns = "client-files"
 	code, out, log := s.run("http_proxy=http://a\ndb/host=$HOME\nKEY=\"1\\n2\"\n", "set", ns)
-	if code != 0 || !strings.HasPrefix(out, "3 changed") || !strings.Contains(log, "confman: in line 2 nothing is expanded") || !strings.Contains(log, "confman: in line 3 ") {
+	if code != 0 || !strings.HasPrefix(out, "3 changed") || !strings.Contains(log, "which is not expanded") || !strings.Contains(log, "confman: line 3: ") {
 		t.Errorf("set: exit status %d, %q, %q", code, out, log)
 	}
 	code, out, log = s.run("A 1\nB=2\nC='3\n", "set", ns)
-	if code != 1 || out != "" || strings.Count(log, "\n") != 2 || !strings.Contains(log, "confman: in line 1 there is no =") || !strings.Contains(log, "confman: in line 3 a single quote has no end") {
+	if code != 1 || out != "" || strings.Count(log, "\n") != 2 || !strings.Contains(log, "confman: line 1: missing =") || !strings.Contains(log, "line 3: unterminated single quote") {
 		t.Errorf("set of a file with faults: exit status %d, %q, %q", code, out, log)
 	}
 
@@ -121,7 +121,7 @@ func TestClientFiles(t *testing.T) {
 			t.Errorf("get %s prints %q, want %q", m.args, out, m.want)
 		}
 	}
-	s.mustFail(1, "these have some: KEY", "get", ns, "-plain")
+	s.mustFail(1, "multi-line values: KEY", "get", ns, "-plain")
 	if out := s.mustRun("rm", ns, "KEY"); !strings.HasPrefix(out, "1 changed") {
 		t.Errorf("rm prints %q", out)
 	}
@@ -646,7 +646,7 @@ func TestPlainLineLimit(t *testing.T) {
 	for length, fits := range map[int]bool{64<<10 - 1: true, 64 << 10: false} {
 		variables := map[string]string{"LONG": strings.Repeat("x", length-len("LONG=")), "PORT": "80"}
 		text, err := formatEnvFile(variables, true)
-		if (err == nil) != fits || fits && !strings.HasSuffix(text, "\nPORT=80\n") || !fits && !strings.Contains(asProblem(err).detail, "these have more: LONG;") {
+		if (err == nil) != fits || fits && !strings.HasSuffix(text, "\nPORT=80\n") || !fits && !strings.Contains(asProblem(err).detail, "bytes: LONG;") {
 			t.Errorf("a line of %d bytes: %v", length, err)
 		}
 	}
@@ -707,13 +707,13 @@ func TestGetClosed(t *testing.T) {
 	ana.okWithStderr("sealed", "A=1\nB=2\n", "set", ns, "-secret")
 	bobs := bob.newAgeKey("bob.key")
 	for _, args := range [][]string{{"get", ns, "-show"}, {"get", ns + "," + ns, "-show"}, {"get", ns, "-show", "-where"}, {"get", ns, "-show", "-map"}, {"run", ns, "--", "true"}} {
-		bob.mustFail(1, "A, B are secrets that cannot be opened: it is sealed for others; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
+		bob.mustFail(1, "A, B are secrets that cannot be opened: it is encrypted for other recipients; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
 	}
 	bob.mustFail(1, "nothing was changed in "+ns+": A, B are secrets", "reseal", ns)
 
 	// A key that is made in a container is lost with it.
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"), "KUBERNETES_SERVICE_HOST=10.0.0.1")
-	bob.mustFail(1, "none.key; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", "get", ns, "-show")
+	bob.mustFail(1, "none.key; mount one into the container", "get", ns, "-show")
 }
 
 // TestLinkedDirectories checks that ".." after a linked directory refers to its real parent.
@@ -1149,9 +1149,9 @@ func TestApplyPlan(t *testing.T) {
 		{"A=1\n", "a=1", ""},
 		{"A=1\na=2\n", "a=1", "x.env: A and a both mean the key a; remove one"},
 		{"A=1\n", "B=1 C=1", "+A -B -C"},
-		{"A: 1\nB\n", "", "x.env: in line 1 write NAME=VALUE instead of NAME: VALUE\nx.env: in line 2 there is no ="},
+		{"A: 1\nB\n", "", "x.env: line 1: use NAME=VALUE instead of NAME: VALUE\nx.env: line 2: missing ="},
 		{"AGE_RECIPIENTS=\n", "", "AGE_RECIPIENTS is empty"},
-		{"b.c=1\nb/c=1\n", "", "would both be called B_C"},
+		{"b.c=1\nb/c=1\n", "", "both map to the variable B_C"},
 		{"\ufeffA=1\r\nB=2\r\n", "A=1 B=3", "+B"},
 		{"S=(sealed)\n", "S=1", "+S"},
 	} {

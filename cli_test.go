@@ -849,7 +849,7 @@ func TestKeyCommands(t *testing.T) {
 		}
 	}
 	code, key, log := s.run("", "key", "add", "key-ci", "-namespaces", "key-web,key-x*", "-expires", "90d")
-	if code != 0 || !strings.HasPrefix(key, "cm_") || !strings.Contains(log, "there is no namespace key-web yet") {
+	if code != 0 || !strings.HasPrefix(key, "cm_") || !strings.Contains(log, "key-web does not exist yet") {
 		t.Fatalf("key add: exit status %d, %q, %s", code, key, log)
 	}
 	key = strings.TrimSpace(key)

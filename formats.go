@@ -1,6 +1,6 @@
-// This file holds the text formats of a namespace: the files that users import (NAME=VALUE lines, a
-// JSON object, or the output of "consul kv export"), variable names and shell quoting, and strict JSON
-// decoding. JSON errors name the location and never quote a value. envfile.go parses NAME=VALUE lines.
+// This file holds the text formats of a namespace: the files that users import (.env, a JSON
+// object, or the output of "consul kv export"), environment variable names, shell quoting, and
+// strict JSON decoding. The .env parser itself is in envfile.go.
 
 package main
 
@@ -22,20 +22,20 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// A importFile is the desired content of a namespace. The server applies it, and the CLI parses it first
-// to encrypt the secrets in it.
+// An importFile is the desired content of a namespace. The server applies it; the CLI parses it
+// first to encrypt the secrets in it.
 type importFile struct {
 	ns             string
-	settings       []setting                 // of lines NAME=VALUE, or of consul kv export
-	isConsulExport bool                      // the names of the settings are keys, as consul kv export writes them
-	object         map[string]jsontext.Value // of a JSON object, whose values have types, and where null deletes a key
-	notes          []string                  // about what other programs read in another way
+	settings       []setting                 // from a .env file or a Consul export
+	isConsulExport bool                      // settings are named by key, not by variable name
+	object         map[string]jsontext.Value // from a JSON object; values are typed, null deletes
+	notes          []string                  // warnings about lines that other tools read differently
 }
 
-// parseImportFile reads a file for a namespace.
+// parseImportFile detects the format of b and parses it for namespace ns.
 func parseImportFile(ns string, b []byte) (f importFile, err error) {
-	text, begin := sniffFormat(normalizeText(b))
-	switch begin {
+	text, first := sniffFormat(normalizeText(b))
+	switch first {
 	case '{':
 		f.object, err = parseJSONObject(text)
 	case '[':
@@ -47,36 +47,36 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 		return f, err
 	}
 	if len(f.settings)+len(f.object) == 0 {
-		return f, errBadRequest.errorf("there is no line NAME=VALUE, so nothing was changed")
+		return f, errBadRequest.errorf("the file has no NAME=VALUE lines; nothing was changed")
 	}
 	f.ns = ns
 	return f, nil
 }
 
-// values returns the values of a file by their names. A key that a JSON object deletes has none.
+// values returns the file's values by name, omitting keys that a JSON object deletes.
 func (f importFile) values() map[string]string {
 	values := map[string]string{}
 	for _, s := range f.settings {
 		values[s.name] = s.value
 	}
-	for key, member := range f.object {
-		if member.Kind() != 'n' {
-			values[key] = jsonValueText(member)
+	for key, raw := range f.object {
+		if raw.Kind() != 'n' {
+			values[key] = jsonValueText(raw)
 		}
 	}
 	return values
 }
 
-// marshalWith returns the text of a file of the same form, with some other values.
+// marshalWith encodes the file in its original format, with the given values replaced or added.
 func (f importFile) marshalWith(values map[string]string) ([]byte, error) {
 	if f.object != nil {
 		object := maps.Clone(f.object)
 		for key, value := range values {
-			member, err := json.Marshal(value)
+			raw, err := json.Marshal(value)
 			if err != nil {
 				return nil, err
 			}
-			object[key] = member
+			object[key] = raw
 		}
 		return json.Marshal(object)
 	}
@@ -94,10 +94,9 @@ func (f importFile) marshalWith(values map[string]string) ([]byte, error) {
 	return []byte(text), err
 }
 
-// parseJSONObject reads a JSON object of keys and values.
 func parseJSONObject(text string) (object map[string]jsontext.Value, err error) {
-	if mistake := decodeStrict([]byte(text), &object); mistake != "" {
-		return nil, errBadRequest.quotef(`the file is not valid: %s; write, for example, {"pool/max":20}, or lines NAME=VALUE`, mistake)
+	if msg := decodeStrict([]byte(text), &object); msg != "" {
+		return nil, errBadRequest.quotef(`invalid file: %s; use an object such as {"pool/max":20}, or NAME=VALUE lines`, msg)
 	}
 	for key := range object {
 		if err := checkKey(key); err != nil {
@@ -107,19 +106,19 @@ func parseJSONObject(text string) (object map[string]jsontext.Value, err error) 
 	return object, nil
 }
 
-// An consulExportItem key is one of the list that consul kv export writes.
+// A consulExportItem is one element of the array that "consul kv export" writes.
 type consulExportItem struct {
 	Key   string `json:"key"`
 	Value string `json:"value"` // base64
 }
 
-// iniSection matches a line with which files of Windows begin.
+// iniSection matches the section header of an INI file.
 var iniSection = regexp.MustCompile(`^\[[\w .-]+\]$`)
 
-// sniffFormat returns the character with which a text begins, after comments and the fence that chat programs put around it; it is 0 for a file of
-// Windows, whose first line is read like others, to say what is wrong. In the text that it returns lines before that character are empty, so that
-// messages about JSON name the right line.
-func sniffFormat(text string) (content string, begin byte) {
+// sniffFormat returns the first significant byte of text, skipping comments and Markdown code
+// fences. For an INI file it returns 0, so that the .env parser reports the section header. In the
+// returned content the skipped lines are empty, which keeps line numbers in JSON errors correct.
+func sniffFormat(text string) (content string, first byte) {
 	skipped := 0
 	for text != "" {
 		line, rest, _ := strings.Cut(text, "\n")
@@ -139,28 +138,28 @@ func sniffFormat(text string) (content string, begin byte) {
 	return "", 0
 }
 
-// parseConsulExport reads what consul kv export writes. It takes the keys under the wanted namespace, and passes over folders.
-func parseConsulExport(wanted, text string) (f importFile, err error) {
+// parseConsulExport parses the output of "consul kv export". It imports the keys under ns, and
+// skips folders.
+func parseConsulExport(ns, text string) (f importFile, err error) {
+	const hint = `use an object such as {"LOG_LEVEL":"info"}, or NAME=VALUE lines`
 	var items []consulExportItem
-	err = json.Unmarshal([]byte(text), &items)
-	if err != nil {
-		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes (%s); send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`, describeJSONError(err, []byte(text)))
+	if err := json.Unmarshal([]byte(text), &items); err != nil {
+		return f, errBadRequest.errorf("this JSON array is not a Consul KV export (%s); %s",
+			describeJSONError(err, []byte(text)), hint)
 	}
-	hasNamespace := func(item consulExportItem) bool { return strings.Contains(item.Key, "/") }
-	if !slices.ContainsFunc(items, hasNamespace) {
-		return f, errBadRequest.errorf(`this is a JSON list, but not one that consul kv export writes, because no key begins with a namespace; send an object such as {"LOG_LEVEL":"info"}, or lines NAME=VALUE`)
+	if !slices.ContainsFunc(items, func(item consulExportItem) bool { return strings.Contains(item.Key, "/") }) {
+		return f, errBadRequest.errorf("this JSON array is not a Consul KV export (no key starts with a namespace); %s", hint)
 	}
 
 	f.isConsulExport = true
-	elsewhere := map[string]int{} // keys by their first part
+	skipped := map[string]int{} // number of keys outside ns, by prefix
 	for _, item := range items {
-		ns, key, _ := strings.Cut(item.Key, "/")
-		isFolder := key == "" || strings.HasSuffix(key, "/")
-		if isFolder {
+		prefix, key, _ := strings.Cut(item.Key, "/")
+		if key == "" || strings.HasSuffix(key, "/") { // a folder
 			continue
 		}
-		if ns != wanted {
-			elsewhere[ns]++
+		if prefix != ns {
+			skipped[prefix]++
 			continue
 		}
 		if err := checkKey(key); err != nil {
@@ -168,26 +167,26 @@ func parseConsulExport(wanted, text string) (f importFile, err error) {
 		}
 		value, err := base64.StdEncoding.DecodeString(item.Value)
 		if err != nil || !utf8.Valid(value) {
-			return f, errInvalidValue.quotef("the value of %s is not text in base64; leave the key out of the file", truncate(item.Key, 100))
+			return f, errInvalidValue.quotef("the value of %s is not base64-encoded UTF-8; remove the key from the file", truncate(item.Key, 100))
 		}
 		f.settings = append(f.settings, setting{name: key, value: string(value)})
 	}
 
 	var others []string
-	for _, ns := range slices.Sorted(maps.Keys(elsewhere)) {
-		others = append(others, fmt.Sprintf("%s/ (%d)", truncate(ns, 100), elsewhere[ns]))
+	for _, prefix := range slices.Sorted(maps.Keys(skipped)) {
+		others = append(others, fmt.Sprintf("%s/ (%d)", truncate(prefix, 100), skipped[prefix]))
 	}
-	where := truncate(strings.Join(others, ", "), 1000)
+	otherList := truncate(strings.Join(others, ", "), 1000)
 	if len(f.settings) == 0 {
-		return f, errBadRequest.quotef("the file has no keys under %s/, which is where those of this namespace would be; it has keys under %s", wanted, cmp.Or(where, "nothing"))
+		return f, errBadRequest.quotef("the export has no keys under %s/; prefixes found: %s", ns, cmp.Or(otherList, "none"))
 	}
-	if where != "" {
-		f.notes = append(f.notes, "only the keys under "+wanted+"/ were taken; the file also has keys under "+where)
+	if otherList != "" {
+		f.notes = append(f.notes, "imported only the keys under "+ns+"/; skipped "+otherList)
 	}
 	return f, nil
 }
 
-// envName is the name of a key in such a text.
+// envName converts a key to an environment variable name: db/pool.max becomes DB_POOL_MAX.
 func envName(key string) string {
 	name := strings.Map(func(r rune) rune {
 		switch {
@@ -204,47 +203,46 @@ func envName(key string) string {
 	return name
 }
 
-// envNameIndex are the keys of a namespace by the names that they have as envNameIndex. A key that is spelled like a name owns it. So http_proxy and
-// HTTP_PROXY stand side by side, and the first one has no name in capitals.
+// An envNameIndex maps environment variable names to a namespace's keys. A key that is spelled
+// exactly like a name takes precedence, so http_proxy and HTTP_PROXY can coexist; the former then
+// has no uppercase name.
 type envNameIndex struct {
 	keys       map[string]string    // by name
-	collisions map[string][2]string // keys that would both have a name, by that name
+	collisions map[string][2]string // pairs of keys that map to the same name, by that name
 }
 
 func newEnvNameIndex() *envNameIndex {
 	return &envNameIndex{map[string]string{}, map[string][2]string{}}
 }
 
-// add gives a key its name.
-func (v *envNameIndex) add(key string) {
+func (x *envNameIndex) add(key string) {
 	name := envName(key)
-	other, taken := v.keys[name]
+	other, taken := x.keys[name]
 	switch {
 	case !taken || key == name:
-		v.keys[name] = key
-		delete(v.collisions, name)
+		x.keys[name] = key
+		delete(x.collisions, name)
 	case other != name && other != key:
-		v.collisions[name] = [2]string{min(other, key), max(other, key)}
+		x.collisions[name] = [2]string{min(other, key), max(other, key)}
 	}
 }
 
-// check returns a 409 if two keys would have the same name.
-func (v *envNameIndex) check() error {
-	if len(v.collisions) == 0 {
+// check returns a 409 if two keys map to the same name.
+func (x *envNameIndex) check() error {
+	if len(x.collisions) == 0 {
 		return nil
 	}
-	return v.collisionError(slices.Min(slices.Collect(maps.Keys(v.collisions))))
+	return x.collisionError(slices.Min(slices.Collect(maps.Keys(x.collisions))))
 }
 
-// collisionError returns the 409 about a name.
-func (v *envNameIndex) collisionError(name string) error {
-	keys := v.collisions[name]
-	return errConflict.quotef("the keys %s and %s would both be called %s; delete one and set it under another name, or use JSON",
+func (x *envNameIndex) collisionError(name string) error {
+	keys := x.collisions[name]
+	return errConflict.quotef("keys %s and %s both map to the variable %s; rename one of them, or use JSON",
 		truncate(keys[0], 100), truncate(keys[1], 100), truncate(name, 100))
 }
 
-// checkAfter returns a 409 if changes of the keys that are there would give two of them the same name.
-func (v *envNameIndex) checkAfter(there map[string]bool, changes []change) error {
+// checkAfter returns a 409 if applying changes to the existing keys would create a new collision.
+func (x *envNameIndex) checkAfter(existing map[string]bool, changes []change) error {
 	after, changed := newEnvNameIndex(), map[string]bool{}
 	for _, ch := range changes {
 		changed[ch.Key] = true
@@ -252,22 +250,23 @@ func (v *envNameIndex) checkAfter(there map[string]bool, changes []change) error
 			after.add(ch.Key)
 		}
 	}
-	for key := range there {
+	for key := range existing {
 		if !changed[key] {
 			after.add(key)
 		}
 	}
 	maps.DeleteFunc(after.collisions, func(name string, _ [2]string) bool {
-		_, isOld := v.collisions[name]
-		return isOld
+		_, existed := x.collisions[name]
+		return existed
 	})
 	return after.check()
 }
 
-// shellSafe matches values that need no quotes. zsh replaces =NAME by the path of a command.
+// shellSafe matches values that need no quoting. It excludes "=", because zsh expands =NAME to the
+// path of a command.
 var shellSafe = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]*$`)
 
-// shellQuote writes a value so that a shell reads the same value and runs nothing.
+// shellQuote quotes v so that a shell reads it literally and executes nothing.
 func shellQuote(v string) string {
 	switch {
 	case shellSafe.MatchString(v):
@@ -278,35 +277,38 @@ func shellQuote(v string) string {
 	return `"` + strings.NewReplacer(`"`, `\"`, `\`, `\\`, `$`, `\$`, "`", "\\`").Replace(v) + `"`
 }
 
-// maxEnvFileSize is how long a namespace may be as text, in bytes. It is put together in memory, and no environment takes as much.
+// maxEnvFileSize limits the size in bytes of a namespace rendered as text. The text is built in
+// memory, and no process environment can be this large.
 const maxEnvFileSize = 16 << 20
 
-// maxPlainLine is how many bytes a line may have that is read by kubectl. It drops a longer one, and all that follow, in silence.
+// maxPlainLine is the longest line, in bytes, that kubectl reads. It silently drops a longer line
+// and everything after it.
 const maxPlainLine = 64<<10 - 1
 
-// formatEnvFile returns variables as lines NAME=VALUE: quoted, or plain. The error is a 409 that names those which cannot be plain.
-func formatEnvFile(variables map[string]string, plain bool) (string, error) {
+// formatEnvFile renders variables as NAME=VALUE lines, with shell quoting unless plain is set. It
+// returns a 409 that lists the variables that cannot be written without quotes.
+func formatEnvFile(vars map[string]string, plain bool) (string, error) {
 	var text strings.Builder
-	var several, long []string
-	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		value := variables[name]
-		if plain && strings.ContainsAny(value, "\r\n") {
-			several = append(several, truncate(name, 100))
-		} else if plain && len(name)+len("=")+len(value) > maxPlainLine {
-			long = append(long, truncate(name, 100))
-		}
-		if !plain {
+	var multiline, tooLong []string
+	for _, name := range slices.Sorted(maps.Keys(vars)) {
+		value := vars[name]
+		switch {
+		case !plain:
 			value = shellQuote(value)
+		case strings.ContainsAny(value, "\r\n"):
+			multiline = append(multiline, truncate(name, 100))
+		case len(name)+len("=")+len(value) > maxPlainLine:
+			tooLong = append(tooLong, truncate(name, 100))
 		}
 		text.WriteString(name + "=" + value + "\n")
 	}
-	if several != nil {
-		return "", errConflict.quotef("a value of several lines cannot stand in a line NAME=VALUE without quotes, and these have some: %s; leave plain out, or read them one by one",
-			truncate(strings.Join(several, ", "), 4000))
+	if multiline != nil {
+		return "", errConflict.quotef("plain output cannot hold multi-line values: %s; omit plain, or read them individually",
+			truncate(strings.Join(multiline, ", "), 4000))
 	}
-	if long != nil {
-		return "", errConflict.quotef("programs that read plain lines drop one with more than %d bytes, and these have more: %s; leave plain out, or read them one by one",
-			maxPlainLine, truncate(strings.Join(long, ", "), 4000))
+	if tooLong != nil {
+		return "", errConflict.quotef("plain output cannot hold lines over %d bytes: %s; omit plain, or read them individually",
+			maxPlainLine, truncate(strings.Join(tooLong, ", "), 4000))
 	}
 	return text.String(), nil
 }
@@ -315,55 +317,57 @@ func formatEnvFile(variables map[string]string, plain bool) (string, error) {
 // Use it for messages, which can quote arbitrary bytes, and never for data that is stored.
 var replaceInvalidUTF8 = jsontext.AllowInvalidUTF8(true)
 
-// decodeStrict decodes JSON. It returns the first mistake and its place, or "".
-func decodeStrict(b []byte, to any) (mistake string) {
-	if err := json.Unmarshal(b, to, json.RejectUnknownMembers(true)); err != nil {
+// decodeStrict decodes JSON, rejecting unknown fields, a null document and excessive nesting. It
+// returns a description of the first error, or "".
+func decodeStrict(b []byte, v any) (msg string) {
+	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true)); err != nil {
 		return describeJSONError(err, b)
 	}
-	if jsontext.Value(b).Kind() == 'n' { // the decoder takes null for a value without members
-		return "the document: wrong kind of value (null)"
+	if jsontext.Value(b).Kind() == 'n' { // Unmarshal treats null as the zero value
+		return "document: wrong type (null)"
 	}
-	if name := findToken(b, tooDeep); name != "" {
-		return fmt.Sprintf("%s: more than %d levels of nesting", name, maxJSONDepth)
+	if path := findToken(b, tooDeep); path != "" {
+		return fmt.Sprintf("%s: more than %d levels of nesting", path, maxJSONDepth)
 	}
 	return ""
 }
 
-// describeJSONError says in words where in the JSON text b the decoder stumbled, and why.
+// describeJSONError explains where and why decoding b failed. It never quotes a value, which may be
+// a secret.
 func describeJSONError(err error, b []byte) string {
 	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
-		return "not JSON: it ends early"
+		return "invalid JSON: unexpected end of input"
 	}
-	if wrong, ok := errors.AsType[*json.SemanticError](err); ok {
-		at := fmt.Sprintf("line %d: %s", lineNumber(b, wrong.ByteOffset), jsonFieldPath(wrong.JSONPointer))
+	if e, ok := errors.AsType[*json.SemanticError](err); ok {
+		location := fmt.Sprintf("line %d: %s", lineNumber(b, e.ByteOffset), jsonFieldPath(e.JSONPointer))
 		switch {
 		case errors.Is(err, json.ErrUnknownName):
-			return at + ": unknown member"
-		case wrong.JSONKind == '{':
-			return at + ": wrong kind of value (object)"
-		case wrong.JSONKind == '[':
-			return at + ": wrong kind of value (array)"
+			return location + ": unknown field"
+		case e.JSONKind == '{':
+			return location + ": wrong type (object)"
+		case e.JSONKind == '[':
+			return location + ": wrong type (array)"
 		}
-		return fmt.Sprintf("%s: wrong kind of value (%s)", at, wrong.JSONKind)
+		return fmt.Sprintf("%s: wrong type (%s)", location, e.JSONKind)
 	}
-	if wrong, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		line := lineNumber(b, wrong.ByteOffset)
+	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		line := lineNumber(b, e.ByteOffset)
 		if errors.Is(err, jsontext.ErrDuplicateName) {
-			return fmt.Sprintf("line %d: %s: given twice", line, jsonFieldPath(wrong.JSONPointer))
+			return fmt.Sprintf("line %d: %s: duplicate field", line, jsonFieldPath(e.JSONPointer))
 		}
-		cause := quotedText.ReplaceAllString(strings.TrimPrefix(wrong.Error(), "jsontext: "), "")
-		return fmt.Sprintf("line %d: not JSON: %s", line, cause)
+		cause := quotedText.ReplaceAllString(strings.TrimPrefix(e.Error(), "jsontext: "), "")
+		return fmt.Sprintf("line %d: invalid JSON: %s", line, cause)
 	}
 	return err.Error()
 }
 
-// maxJSONDepth is how deeply objects and arrays of a body may nest.
+// maxJSONDepth limits the nesting of objects and arrays in a request body.
 const maxJSONDepth = 100
 
 func tooDeep(_ jsontext.Kind, depth int) bool { return depth > maxJSONDepth }
 
-// findToken returns the path of the first token in valid JSON for which match is true, or "". depth
-// is the number of objects and arrays that are open after the token.
+// findToken returns the path of the first token in valid JSON that satisfies match, or "". depth is
+// the number of objects and arrays that are open after the token.
 func findToken(b []byte, match func(kind jsontext.Kind, depth int) bool) string {
 	d := jsontext.NewDecoder(bytes.NewReader(b))
 	for {
@@ -377,16 +381,16 @@ func findToken(b []byte, match func(kind jsontext.Kind, depth int) bool) string 
 	}
 }
 
-// quotedText matches what an error of the decoder quotes of a value, which may be a secret.
+// quotedText matches the part of a decoder error that quotes the input.
 var quotedText = regexp.MustCompile(" ?`[^`]*`")
 
-// lineNumber returns the number of the line in which a byte of b stands.
+// lineNumber returns the line of b that contains offset, counting from 1.
 func lineNumber(b []byte, offset int64) int {
 	before := b[:min(offset, int64(len(b)))]
 	return 1 + bytes.Count(before, []byte("\n"))
 }
 
-// jsonFieldPath is a place in a JSON text as the manual names it.
+// jsonFieldPath formats a JSON pointer in the manual's notation, such as Auth.ApiKeys[0].Role.
 func jsonFieldPath(p jsontext.Pointer) string {
 	s := ""
 	for t := range p.Tokens() {
@@ -396,14 +400,14 @@ func jsonFieldPath(p jsontext.Pointer) string {
 			s += "." + t
 		}
 	}
-	return cmp.Or(truncate(strings.TrimPrefix(s, "."), 100), "the document")
+	return cmp.Or(truncate(strings.TrimPrefix(s, "."), 100), "document")
 }
 
-// jsonValueText returns the value that a valid JSON value makes: the text of a string, and any other value as it is written.
+// jsonValueText returns the content of a JSON string, or any other JSON value as written.
 func jsonValueText(v jsontext.Value) string {
 	text := string(v)
 	if v.Kind() == '"' {
-		json.Unmarshal(v, &text) // it is valid
+		json.Unmarshal(v, &text) // cannot fail: v is valid JSON
 	}
 	return text
 }

@@ -699,8 +699,8 @@ func TestKubernetesTokens(t *testing.T) {
 		says              string
 	}{
 		{"shop", clusterURL, 200, `"actor":"eu/` + account + `"`},
-		{"shop", "https://files.example.com", 401, "must be for " + clusterURL},
-		{"other", clusterURL, 403, "no key fits that"},
+		{"shop", "https://files.example.com", 401, "not " + clusterURL},
+		{"other", clusterURL, 403, "no API key matches"},
 	} {
 		token := kubectl("create", "token", m.account, "-n", name, "--audience", m.audience)
 		if a := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != m.status || !strings.Contains(string(a.body), m.says) {

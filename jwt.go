@@ -1,6 +1,6 @@
-// This file validates JWTs, which can stand in for API keys. It holds the trusted issuers, their JWKS
-// and claim matching. Start at issuers.prove. A token has no rights of its own: on each request it
-// inherits those of the API keys whose claims it matches (keyRing.inherit).
+// This file validates JWTs, which clients can send instead of API keys. It holds the trusted
+// issuers, their JWKS, and claim matching; start at issuerSet.verifyJWT. A token has no permissions
+// of its own: on each request it inherits those of the API keys that its claims match.
 
 package main
 
@@ -31,110 +31,118 @@ import (
 )
 
 const (
-	// clockSkew is how far the clocks of an issuer and of this node may be apart.
+	// clockSkew is the tolerated difference between an issuer's clock and this node's.
 	clockSkew = 10 * time.Second
-	// jwksRefreshInterval is how long the public keys of an issuer count until they are read again.
+	// jwksRefreshInterval is how often each issuer's JWKS is fetched.
 	jwksRefreshInterval = time.Hour
-	// jwksMinInterval is how long an issuer is left alone after that, whatever strangers send.
-	jwksMinInterval = 10 * time.Second
-	// jwksRetryInterval is when they are read again if that has failed.
+	// jwksRetryInterval replaces jwksRefreshInterval after a failed fetch.
 	jwksRetryInterval = time.Minute
+	// jwksMinInterval is the minimum time between fetches, so that unauthenticated clients cannot
+	// make this node flood the issuer.
+	jwksMinInterval = 10 * time.Second
 )
 
-// jwtAlgorithms are the ways of signing that count. With a secret that both sides know, a public key could be taken for it.
+// jwtAlgorithms are the accepted signature algorithms. HMAC is excluded, because a public key could
+// be mistaken for the shared secret.
 var jwtAlgorithms = []jose.SignatureAlgorithm{
-	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
+	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512,
+	jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
 }
 
-// isJWT reports whether a key is a signed token.
-func isJWT(key string) bool { return strings.HasPrefix(key, "ey") && strings.Count(key, ".") == 2 }
+// isJWT reports whether a credential looks like a JWT.
+func isJWT(s string) bool { return strings.HasPrefix(s, "ey") && strings.Count(s, ".") == 2 }
 
-// issuerSet are those of the configuration file. authenticator.issuers is replaced as a whole.
+// An issuerSet holds the configured JWT issuers. A reload replaces the whole set.
 type issuerSet struct {
-	clusterURL string // of the cluster: tokens must be made for it
+	clusterURL string // the audience that tokens must have
 	all        []*tokenIssuer
-	secrets    []nodeSecret // which seal what travels with a browser
+	secrets    []nodeSecret // encrypt the login state that passes through the browser
 }
 
-// newIssuerSet makes the issuers of a configuration. They know the public keys that this node has read before, also if they do not answer now.
+// newIssuerSet returns the issuers in cfg. Each starts with its cached JWKS, so tokens can be
+// verified even if the issuer is down.
 func newIssuerSet(cfg *config, log *slog.Logger) *issuerSet {
 	s := &issuerSet{clusterURL: strings.TrimRight(cfg.Auth.Url, "/"), secrets: cfg.secrets}
 	for _, i := range cfg.Auth.Issuers {
-		next := &tokenIssuer{issuerConfig: i, cacheFile: filepath.Join(cfg.nodeDir(), "issuers", i.Name), log: log}
-		next.loadCachedJWKS()
-		s.all = append(s.all, next)
+		issuer := &tokenIssuer{issuerConfig: i, cacheFile: filepath.Join(cfg.nodeDir(), "issuers", i.Name), log: log}
+		issuer.loadCachedJWKS()
+		s.all = append(s.all, issuer)
 	}
 	return s
 }
 
-// A verifiedToken is a token that an issuer has signed for this cluster, and that is valid now.
+// A verifiedToken is a currently valid JWT that a trusted issuer signed for this cluster.
 type verifiedToken struct {
 	issuer *tokenIssuer
 	claims tokenClaims
 	expiry time.Time
 }
 
-// verifyJWT checks a token. The errors are errUnauthorized, or errUnavailable while nobody can say whether it is right.
-func (s *issuerSet) verifyJWT(ctx context.Context, text string) (p verifiedToken, err error) {
-	token, err := jose.ParseSignedCompact(text, jwtAlgorithms)
+// verifyJWT validates a token's signature, lifetime, audience and the claims that its issuer's
+// configuration requires. It returns errUnauthorized for an invalid token, and errUnavailable if
+// the signature cannot be checked because the JWKS is unavailable.
+func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, error) {
+	if len(s.all) == 0 {
+		return nil, errUnauthorized.errorf("this cluster does not accept JWTs; configure Auth.Issuers or use an API key")
+	}
+	token, err := jose.ParseSignedCompact(raw, jwtAlgorithms)
 	if err != nil {
-		return p, errUnauthorized.errorf("this is no token with a signature by a public key, as issuers make them")
+		return nil, errUnauthorized.errorf("token is not a JWT with an asymmetric signature")
 	}
-	if p.claims, err = parseTokenClaims(token.UnsafePayloadWithoutVerification()); err != nil {
-		return p, err
+	claims, err := parseTokenClaims(token.UnsafePayloadWithoutVerification())
+	if err != nil {
+		return nil, err
 	}
-	from := p.claims.value("iss")
-	var named []*tokenIssuer // several may have one address, such as Kubernetes clusters
-	for _, i := range s.all {
-		if sameURL(i.Url, from) {
-			named = append(named, i)
-		}
-	}
-	if named == nil {
-		return p, errUnauthorized.quotef("this token is from %s, which is none of Auth.Issuers", truncate(from, 200))
+	// Several issuers can share a URL, as Kubernetes clusters do.
+	iss := claims.value("iss")
+	candidates := slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return !sameURL(i.Url, iss) })
+	if len(candidates) == 0 {
+		return nil, errUnauthorized.quotef("token issuer %s is not in Auth.Issuers", truncate(iss, 200))
 	}
 
-	signers := findSigners(ctx, token, named...)
-	if away := slices.IndexFunc(named, (*tokenIssuer).jwksStale); len(signers) == 0 && away >= 0 {
-		return p, errUnavailable.errorf("the public keys of the issuer %s are not known now, because they cannot be read; try again", named[away].Name)
-	}
+	signers := findSigners(ctx, token, candidates...)
 	if len(signers) == 0 {
-		return p, errUnauthorized.errorf("this token is signed by no public key of %s; if that has a new one, try again in %v", named[0].Name, jwksMinInterval)
+		if stale := slices.IndexFunc(candidates, (*tokenIssuer).jwksStale); stale >= 0 {
+			return nil, errUnavailable.errorf("cannot fetch the JWKS of issuer %s; try again", candidates[stale].Name)
+		}
+		return nil, errUnauthorized.errorf("token signature matches no public key of %s; if the signing key is new, retry in %v",
+			candidates[0].Name, jwksMinInterval)
 	}
 
-	if p.expiry, err = p.claims.checkTimes(time.Now()); err != nil {
-		return p, err
+	expiry, err := claims.checkTimes(time.Now())
+	if err != nil {
+		return nil, err
 	}
-	isForCluster := func(audience string) bool { return sameURL(audience, s.clusterURL) }
-	if audiences := p.claims.values("aud"); !slices.ContainsFunc(audiences, isForCluster) {
-		return p, errUnauthorized.quotef("this token is made for %q, and must be for %s: let the issuer make it for this address, or where confman itself asks for it, set CONFMAN_URL=%s",
-			truncate(strings.Join(audiences, ","), 200), s.clusterURL, s.clusterURL)
+	audiences := claims.values("aud")
+	if !slices.ContainsFunc(audiences, func(aud string) bool { return sameURL(aud, s.clusterURL) }) {
+		return nil, errUnauthorized.quotef("token audience is %q, not %s; request that audience or, if confman requests the token, "+
+			"set CONFMAN_URL=%s", truncate(strings.Join(audiences, ","), 200), s.clusterURL, s.clusterURL)
 	}
-	said := maps.Clone(p.claims)
-	said.dropUnverifiedEmail()
+	verified := maps.Clone(claims)
+	verified.dropUnverifiedEmail()
 	for _, i := range signers {
-		if said.match(i.Claims) {
-			return verifiedToken{i, said, p.expiry}, nil
+		if verified.match(i.Claims) {
+			return &verifiedToken{i, verified, expiry}, nil
 		}
 	}
-	wanted := slices.Sorted(maps.Keys(signers[0].Claims))
-	return p, errUnauthorized.quotef("%s says %s, and such tokens do not count here", signers[0].Name, p.claims.describe(wanted))
+	return nil, errUnauthorized.quotef("token lacks the claims required for issuer %s (%s)",
+		signers[0].Name, claims.describe(slices.Sorted(maps.Keys(signers[0].Claims))))
 }
 
-// findSigners returns those of the issuers that have signed a token. If there is none, it refreshes
-// their JWKS and checks again, because the signing key may be new.
-func findSigners(ctx context.Context, token *jose.JSONWebSignature, all ...*tokenIssuer) []*tokenIssuer {
-	isOther := func(i *tokenIssuer) bool { return !i.hasSigned(token) }
-	if signers := slices.DeleteFunc(slices.Clone(all), isOther); len(signers) > 0 {
+// findSigners returns the candidates that signed token. If none did, it refreshes their JWKS and
+// checks again, because the signing key may be new.
+func findSigners(ctx context.Context, token *jose.JSONWebSignature, candidates ...*tokenIssuer) []*tokenIssuer {
+	notSigner := func(i *tokenIssuer) bool { return !i.hasSigned(token) }
+	if signers := slices.DeleteFunc(slices.Clone(candidates), notSigner); len(signers) > 0 {
 		return signers
 	}
-	for _, i := range all {
+	for _, i := range candidates {
 		i.refreshJWKS(ctx, jwksMinInterval)
 	}
-	return slices.DeleteFunc(slices.Clone(all), isOther)
+	return slices.DeleteFunc(slices.Clone(candidates), notSigner)
 }
 
-// hasSigned reports whether one of the issuer's public keys verifies a token.
+// hasSigned reports whether a key in the issuer's JWKS verifies token.
 func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
 	keys := i.jwks.Load()
 	if keys == nil {
@@ -142,9 +150,9 @@ func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
 	}
 	header := token.Signatures[0].Header
 	for _, k := range *keys {
-		isOther := header.KeyID != "" && k.KeyID != "" && header.KeyID != k.KeyID
-		signsOtherwise := k.Algorithm != "" && header.Algorithm != k.Algorithm
-		if isOther || signsOtherwise {
+		wrongID := header.KeyID != "" && k.KeyID != "" && header.KeyID != k.KeyID
+		wrongAlgorithm := k.Algorithm != "" && header.Algorithm != k.Algorithm
+		if wrongID || wrongAlgorithm {
 			continue
 		}
 		if _, err := token.Verify(k.Key); err == nil {
@@ -154,7 +162,7 @@ func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
 	return false
 }
 
-// checkExists returns a 422 if the configuration of this node lacks an issuer.
+// checkExists returns a 422 unless the named issuer is in this node's configuration.
 func (s *issuerSet) checkExists(name string) error {
 	var names []string
 	for _, i := range s.all {
@@ -163,65 +171,65 @@ func (s *issuerSet) checkExists(name string) error {
 		}
 		names = append(names, i.Name)
 	}
-	return errInvalidValue.quotef("there is no issuer %q in Auth.Issuers of the configuration; there are: %s", truncate(name, 100), cmp.Or(strings.Join(names, ", "), "none"))
+	return errInvalidValue.quotef("unknown issuer %q; Auth.Issuers has: %s",
+		truncate(name, 100), cmp.Or(strings.Join(names, ", "), "none"))
 }
 
-// refreshDue reads the public keys whose time has come, and waits for nobody.
+// refreshDue starts a background refresh of each JWKS that is due.
 func (s *issuerSet) refreshDue() {
 	for _, i := range s.all {
 		go i.refreshJWKS(context.Background(), i.refreshInterval())
 	}
 }
 
-// A tokenClaims is what a token says: its claims by name, as JSON.
+// tokenClaims holds a JWT's claims as raw JSON, by name.
 type tokenClaims map[string]jsontext.Value
 
-func parseTokenClaims(text []byte) (said tokenClaims, err error) {
-	if json.Unmarshal(text, &said) != nil || said == nil {
-		return nil, errUnauthorized.errorf("this token holds no JSON object")
+func parseTokenClaims(payload []byte) (claims tokenClaims, err error) {
+	if json.Unmarshal(payload, &claims) != nil || claims == nil {
+		return nil, errUnauthorized.errorf("token payload is not a JSON object")
 	}
-	return said, nil
+	return claims, nil
 }
 
-// checkTimes returns when a token ends. The error says that this is over, or that its time has not come.
-func (s tokenClaims) checkTimes(now time.Time) (ends time.Time, err error) {
-	moment := func(name string) time.Time {
+// checkTimes validates the exp and nbf claims and returns the token's expiry.
+func (c tokenClaims) checkTimes(now time.Time) (expiry time.Time, err error) {
+	timeClaim := func(name string) time.Time {
 		var seconds float64
-		json.Unmarshal(s[name], &seconds)
+		json.Unmarshal(c[name], &seconds)
 		return time.Unix(int64(seconds), 0)
 	}
-	ends = moment("exp")
-	if s["exp"] == nil {
-		return ends, errUnauthorized.errorf("this token has no end; let the issuer give it one")
+	expiry, notBefore := timeClaim("exp"), timeClaim("nbf")
+	switch {
+	case c["exp"] == nil:
+		err = errUnauthorized.errorf("token has no exp claim; configure the issuer to set one")
+	case now.After(expiry.Add(clockSkew)):
+		err = errUnauthorized.errorf("token expired at %s; request a new one", formatUTCSeconds(expiry))
+	case c["nbf"] != nil && now.Before(notBefore.Add(-clockSkew)):
+		err = errUnauthorized.errorf("token is not valid before %s; check for clock skew", formatUTCSeconds(notBefore))
 	}
-	if now.After(ends.Add(clockSkew)) {
-		return ends, errUnauthorized.errorf("this token ended at %s; ask for a new one", ends.UTC().Format(time.RFC3339))
-	}
-	if from := moment("nbf"); s["nbf"] != nil && now.Before(from.Add(-clockSkew)) {
-		return ends, errUnauthorized.errorf("this token begins at %s; is a clock wrong?", from.UTC().Format(time.RFC3339))
-	}
-	return ends, nil
+	return expiry, err
 }
 
-// match reports whether a token says all that is wanted.
-func (s tokenClaims) match(wanted requiredClaims) bool {
-	for name, pattern := range wanted {
-		if !slices.ContainsFunc(s.values(name), func(value string) bool { return matchWildcard(pattern, value) }) {
+// match reports whether the token has every required claim. For an array, any element may match.
+func (c tokenClaims) match(required requiredClaims) bool {
+	for name, pattern := range required {
+		if !slices.ContainsFunc(c.values(name), func(value string) bool { return matchWildcard(pattern, value) }) {
 			return false
 		}
 	}
 	return true
 }
 
-// values returns a claim as strings: one value, the items of an array, or none. Numbers keep their
-// spelling. A name such as /realm_access/roles is a path through nested objects.
-func (s tokenClaims) values(name string) (all []string) {
-	value := s[name]
+// values returns a claim as strings: a scalar, the elements of an array, or nil. Numbers keep their
+// original spelling. A name such as /realm_access/roles is a path through nested objects.
+func (c tokenClaims) values(name string) (values []string) {
+	value := c[name]
 	if path, isPath := strings.CutPrefix(name, "/"); isPath && value == nil {
 		for field := range strings.SplitSeq(path, "/") {
-			value = s[field]
-			s = nil
-			json.Unmarshal(value, &s) // s stays nil unless value is an object
+			value = c[field]
+			c = nil
+			json.Unmarshal(value, &c) // c stays nil unless value is an object
 		}
 	}
 	var items []jsontext.Value
@@ -231,122 +239,126 @@ func (s tokenClaims) values(name string) (all []string) {
 	for _, item := range items {
 		switch item.Kind() {
 		case '"', '0', 't', 'f':
-			all = append(all, jsonValueText(item))
+			values = append(values, jsonValueText(item))
 		}
 	}
-	return all
+	return values
 }
 
-// value returns a claim that has one value, or "".
-func (s tokenClaims) value(name string) string {
-	if all := s.values(name); len(all) == 1 {
-		return all[0]
+// value returns a single-valued claim, or "".
+func (c tokenClaims) value(name string) string {
+	if values := c.values(name); len(values) == 1 {
+		return values[0]
 	}
 	return ""
 }
 
-// dropUnverifiedEmail removes an address that the issuer has not verified: anybody may say that he is ana@acme.com.
-func (s tokenClaims) dropUnverifiedEmail() {
-	if s.value("email_verified") != "true" {
-		delete(s, "email")
+// dropUnverifiedEmail removes the email claim unless the issuer has verified it. Otherwise anyone
+// could claim to be ana@acme.com.
+func (c tokenClaims) dropUnverifiedEmail() {
+	if c.value("email_verified") != "true" {
+		delete(c, "email")
 	}
 }
 
-// actor is who has the token, as the audit trail names him: people by their address, and all others with the issuer in front.
-func (s tokenClaims) actor(i issuerConfig) string {
-	person := s.value(cmp.Or(i.Actor, "email"))
+// actor returns the caller's name for the audit log: the email address for a user, and otherwise
+// ISSUER/SUBJECT.
+func (c tokenClaims) actor(i issuerConfig) string {
+	user := c.value(cmp.Or(i.Actor, "email"))
 	printable := func(r rune) rune {
 		if unicode.IsControl(r) {
 			return ' '
 		}
 		return r
 	}
-	return truncate(strings.Map(printable, cmp.Or(person, i.Name+"/"+s.value("sub"))), 500)
+	return truncate(strings.Map(printable, cmp.Or(user, i.Name+"/"+c.value("sub"))), 500)
 }
 
-// describe shows some claims to whoever sent the token. Of a list that the issuer has left out, because it is too long for a token, it says so.
-func (s tokenClaims) describe(names []string) string {
-	var all []string
+// describe formats the named claims for an error message to the token's holder.
+func (c tokenClaims) describe(names []string) string {
+	var parts []string
 	for _, name := range names {
-		values := s.values(name)
+		values := c.values(name)
 		switch {
 		case len(values) > 0:
-			all = append(all, name+"="+truncate(strings.Join(values, ","), 300))
-		case s.hasOverage(name):
-			all = append(all, "that the list "+name+" is too long for a token")
+			parts = append(parts, name+"="+truncate(strings.Join(values, ","), 300))
+		case c.hasOverage(name):
+			parts = append(parts, name+" omitted because the list is too long for a token")
 		case name == "email":
-			all = append(all, "no verified email")
+			parts = append(parts, "no verified email")
 		default:
-			all = append(all, "nothing of "+name)
+			parts = append(parts, "no "+name+" claim")
 		}
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(parts, ", ")
 }
 
-// hasOverage reports whether the issuer has left out a list, because it is too long for a token. Microsoft says so in one of two ways.
-func (s tokenClaims) hasOverage(name string) bool {
-	if s.values(name) != nil { // it was asked for elsewhere
+// hasOverage reports whether the issuer omitted a list claim because it is too long for a token.
+// Microsoft Entra ID signals this in one of two ways.
+func (c tokenClaims) hasOverage(name string) bool {
+	if c.values(name) != nil { // supplied by the userinfo endpoint
 		return false
 	}
-	var elsewhere map[string]string
-	json.Unmarshal(s["_claim_names"], &elsewhere)
-	return elsewhere[name] != "" || name == "groups" && s.value("hasgroups") == "true"
+	var distributed map[string]string
+	json.Unmarshal(c["_claim_names"], &distributed)
+	return distributed[name] != "" || name == "groups" && c.value("hasgroups") == "true"
 }
 
-// requiredClaims are what a token must say, by name. Of a key's, one star in a value may stand for any part.
+// requiredClaims maps claim names to the values that a token must have. In an API key, each value
+// may contain one wildcard.
 type requiredClaims map[string]string
 
-// MarshalJSONTo implements json.MarshalerTo: in the same order on each node, because it is hashed.
-func (c requiredClaims) MarshalJSONTo(to *jsontext.Encoder) error {
-	return json.MarshalEncode(to, map[string]string(c), json.Deterministic(true))
+// MarshalJSONTo implements json.MarshalerTo. The output is hashed, so it must be deterministic.
+func (c requiredClaims) MarshalJSONTo(enc *jsontext.Encoder) error {
+	return json.MarshalEncode(enc, map[string]string(c), json.Deterministic(true))
 }
 
-// String lists them: environment=production, repository_id=712345
+// String returns a list such as "environment=production, repository_id=712345".
 func (c requiredClaims) String() string {
-	var all []string
+	var pairs []string
 	for _, name := range slices.Sorted(maps.Keys(c)) {
-		all = append(all, name+"="+c[name])
+		pairs = append(pairs, name+"="+c[name])
 	}
-	return strings.Join(all, ", ")
+	return strings.Join(pairs, ", ")
 }
 
-// validate finds the first mistake in the claims of a key.
+// validate returns the first problem with an API key's claims.
 func (c requiredClaims) validate() error {
 	if len(c) == 0 {
-		return errors.New("missing; say what the tokens must say, such as {\"repository_id\":\"712345\"}, or every one of the issuer would fit")
+		return errors.New(`missing; require a claim such as {"repository_id":"712345"}, or every token would match`)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c)) {
 		value := c[name]
 		if name == "" || value == "" {
-			return fmt.Errorf("%s=%s lacks a name or a value; is a variable not set?", name, value)
+			return fmt.Errorf("%s=%s has an empty name or value; is a variable unset?", name, value)
 		}
 		if strings.Count(value, "*") > 1 {
-			return fmt.Errorf("%s=%s has more than one star", name, value)
+			return fmt.Errorf("%s=%s has more than one wildcard", name, value)
 		}
 		if strings.ContainsFunc(name+value, unicode.IsControl) {
-			return fmt.Errorf("%q holds a control character", name+"="+value)
+			return fmt.Errorf("%q contains a control character", name+"="+value)
 		}
 	}
 	return nil
 }
 
-// A tokenIssuer is one of the configuration, with its public keys.
+// A tokenIssuer is a configured issuer with its JWKS.
 type tokenIssuer struct {
 	issuerConfig
-	cacheFile string // what keeps the public keys for the next start
+	cacheFile string // preserves the JWKS across restarts
 	log       *slog.Logger
 
-	// Only fetch uses these.
-	jwksURI      string    // the address of the public keys, as the issuer says it
-	discoveredAt time.Time // when it said so
+	// The result of OIDC discovery. Only fetchJWKS uses these, and it never runs concurrently.
+	jwksURI      string
+	discoveredAt time.Time
 
-	jwks      atomic.Pointer[[]jose.JSONWebKey] // nil: not known yet
-	endpoints endpointCache                     // where people sign in
+	jwks      atomic.Pointer[[]jose.JSONWebKey] // nil until loaded
+	endpoints endpointCache                     // for SSO logins
 
-	mu          sync.Mutex    // guards the rest
-	lastFetch   time.Time     // when they were read last, or could not be
-	fetchFailed bool          // they could not be
-	fetchDone   chan struct{} // closed when they have been read; nil if nobody reads them now
+	mu          sync.Mutex // guards the fields below
+	lastFetch   time.Time  // when the last attempt started
+	fetchFailed bool
+	fetchDone   chan struct{} // closed when the fetch in progress ends; nil if there is none
 }
 
 func (i *tokenIssuer) refreshInterval() time.Duration {
@@ -358,28 +370,29 @@ func (i *tokenIssuer) refreshInterval() time.Duration {
 	return jwksRefreshInterval
 }
 
-// jwksStale reports whether the public keys could not be read the last time, so that there may be new ones.
+// jwksStale reports whether the JWKS is missing or may be outdated because the last fetch failed.
 func (i *tokenIssuer) jwksStale() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.fetchFailed || i.jwks.Load() == nil
 }
 
-// refreshJWKS reads the public keys, unless that was tried within rest, and returns when it is done or ctx ends. Whoever calls it meanwhile waits for the same.
-func (i *tokenIssuer) refreshJWKS(ctx context.Context, rest time.Duration) {
+// refreshJWKS fetches the JWKS unless the last attempt was less than minAge ago, and waits until
+// the fetch ends or ctx is done. Concurrent callers share one fetch.
+func (i *tokenIssuer) refreshJWKS(ctx context.Context, minAge time.Duration) {
 	i.mu.Lock()
-	if i.fetchDone == nil && time.Since(i.lastFetch) >= rest {
+	if i.fetchDone == nil && time.Since(i.lastFetch) >= minAge {
 		i.fetchDone = make(chan struct{})
 		i.lastFetch = time.Now()
 		go i.runRefresh(i.fetchDone)
 	}
-	reading := i.fetchDone
+	done := i.fetchDone
 	i.mu.Unlock()
-	if reading == nil {
+	if done == nil {
 		return
 	}
 	select {
-	case <-reading:
+	case <-done:
 	case <-ctx.Done():
 	}
 }
@@ -391,170 +404,172 @@ func (i *tokenIssuer) runRefresh(done chan struct{}) {
 	defer i.mu.Unlock()
 	i.fetchDone = nil
 	if err != nil && !i.fetchFailed {
-		i.log.Warn("the public keys of an issuer cannot be read; those from before stay in effect", "issuer", i.Name, "error", err)
+		i.log.Warn("cannot fetch JWKS; keeping the previous keys", "issuer", i.Name, "error", err)
 	}
 	if err == nil && i.fetchFailed {
-		i.log.Info("the public keys of an issuer are read again", "issuer", i.Name)
+		i.log.Info("JWKS fetch recovered", "issuer", i.Name)
 	}
 	i.fetchFailed = err != nil
 }
 
-// fetchJWKS makes the public keys that the issuer lists the ones that count, and keeps them.
+// fetchJWKS downloads the issuer's JWKS, starts using it, and caches it on disk.
 func (i *tokenIssuer) fetchJWKS() error {
 	if i.PublicKeys == "" && time.Since(i.discoveredAt) >= jwksRefreshInterval {
-		d, err := i.discover()
+		doc, err := i.discover()
 		if err != nil {
 			return err
 		}
-		i.jwksURI, i.discoveredAt = d.JWKSURI, time.Now()
+		i.jwksURI, i.discoveredAt = doc.JWKSURI, time.Now()
 	}
-	from := cmp.Or(i.PublicKeys, i.jwksURI)
-	text, err := readFileOrURL(from)
+	source := cmp.Or(i.PublicKeys, i.jwksURI)
+	body, err := readFileOrURL(source)
 	if err != nil {
-		i.discoveredAt = time.Time{} // they may have another address now
+		i.discoveredAt = time.Time{} // the JWKS may have moved, so repeat discovery
 		return err
 	}
-	keys, err := parseJWKS(text)
+	keys, err := parseJWKS(body)
 	if err != nil {
-		return fmt.Errorf("%s: %w", from, err)
+		return fmt.Errorf("%s: %w", source, err)
 	}
 
 	i.jwks.Store(&keys)
-	kept, err := json.Marshal(cachedJWKS{i.Url, i.PublicKeys, text})
+	cached, err := json.Marshal(cachedJWKS{i.Url, i.PublicKeys, body})
 	if err != nil {
 		return err
 	}
-	if old, err := os.ReadFile(i.cacheFile); err == nil && bytes.Equal(old, kept) {
+	if old, err := os.ReadFile(i.cacheFile); err == nil && bytes.Equal(old, cached) {
 		return nil
 	}
 	if err := mkdirSync(filepath.Dir(i.cacheFile)); err != nil {
 		return err
 	}
-	return writeFileSync(i.cacheFile, kept)
+	return writeFileSync(i.cacheFile, cached)
 }
 
-// A oidcDiscovery is what an issuer says of itself.
+// An oidcDiscovery is an issuer's OIDC discovery document.
 type oidcDiscovery struct {
 	Issuer  string `json:"issuer"`
 	JWKSURI string `json:"jwks_uri"`
 
-	// People sign in there.
+	// Used only for SSO logins.
 	AuthURL     string `json:"authorization_endpoint"`
 	TokenURL    string `json:"token_endpoint"`
 	UserinfoURL string `json:"userinfo_endpoint"`
 }
 
-// discover asks an issuer what it says of itself.
-func (i issuerConfig) discover() (d oidcDiscovery, err error) {
-	at := strings.TrimRight(i.Url, "/") + "/.well-known/openid-configuration"
-	text, err := readFileOrURL(at)
+// discover fetches and validates the issuer's OIDC discovery document.
+func (i issuerConfig) discover() (doc oidcDiscovery, err error) {
+	docURL := strings.TrimRight(i.Url, "/") + "/.well-known/openid-configuration"
+	body, err := httpGet(context.Background(), docURL, "")
 	if err != nil {
-		return d, err
+		return doc, err
 	}
-	if err := json.Unmarshal(text, &d); err != nil {
-		return d, fmt.Errorf("%s: %w", at, err)
+	if err := json.Unmarshal(body, &doc); err != nil {
+		return doc, fmt.Errorf("%s: %w", docURL, err)
 	}
-	if !sameURL(d.Issuer, i.Url) {
-		return d, fmt.Errorf("%s is of the issuer %q; write this as Url", at, d.Issuer)
+	if !sameURL(doc.Issuer, i.Url) {
+		return doc, fmt.Errorf("%s reports the issuer %q; set Url to that value", docURL, doc.Issuer)
 	}
-	if !isHTTPURL(d.JWKSURI) {
-		return d, fmt.Errorf("%s names no address of public keys", at)
+	if !isHTTPURL(doc.JWKSURI) {
+		return doc, fmt.Errorf("%s has no valid jwks_uri", docURL)
 	}
-	return d, nil
+	return doc, nil
 }
 
-// cachedJWKS is the file of an issuer's public keys.
+// cachedJWKS is the format of tokenIssuer.cacheFile. URL and PublicKeys record the configuration
+// under which the JWKS was fetched.
 type cachedJWKS struct {
 	URL        string         `json:"url"`
-	PublicKeys string         `json:"publicKeys"` // of the configuration
-	JWKS       jsontext.Value `json:"text"`       // what was there: a JSON Web Key Set
+	PublicKeys string         `json:"publicKeys"`
+	JWKS       jsontext.Value `json:"text"`
 }
 
-// loadCachedJWKS takes the public keys of the last time, if the configuration still means the same ones.
+// loadCachedJWKS loads the JWKS from the cache file, unless the issuer's configuration has changed.
 func (i *tokenIssuer) loadCachedJWKS() {
-	text, err := os.ReadFile(i.cacheFile)
+	b, err := os.ReadFile(i.cacheFile)
 	if err != nil {
-		return // usually there is none yet
+		return // usually not cached yet
 	}
-	var kept cachedJWKS
-	if json.Unmarshal(text, &kept) != nil || kept.URL != i.Url || kept.PublicKeys != i.PublicKeys {
+	var cached cachedJWKS
+	if json.Unmarshal(b, &cached) != nil || cached.URL != i.Url || cached.PublicKeys != i.PublicKeys {
 		return
 	}
-	if keys, err := parseJWKS(kept.JWKS); err == nil {
+	if keys, err := parseJWKS(cached.JWKS); err == nil {
 		i.jwks.Store(&keys)
 	}
 }
 
-// parseJWKS reads a JSON Web Key Set. Keys that are secret, for encryption, or of an unknown kind are left out.
-func parseJWKS(text []byte) (keys []jose.JSONWebKey, err error) {
+// parseJWKS parses a JSON Web Key Set. It skips private, symmetric, encryption and unknown keys.
+func parseJWKS(b []byte) (keys []jose.JSONWebKey, err error) {
 	var set struct {
 		Keys []jsontext.Value `json:"keys"`
 	}
-	if err := json.Unmarshal(text, &set); err != nil {
+	if err := json.Unmarshal(b, &set); err != nil {
 		return nil, err
 	}
 	if set.Keys == nil {
-		return nil, errors.New("this is no list of public keys: it has no member keys")
+		return nil, errors.New(`missing "keys" field`)
 	}
-	for _, one := range set.Keys {
+	for _, raw := range set.Keys {
 		var k jose.JSONWebKey
-		if k.UnmarshalJSON(padECCoordinates(one)) == nil && k.IsPublic() && k.Use != "enc" {
+		if k.UnmarshalJSON(padECCoordinates(raw)) == nil && k.IsPublic() && k.Use != "enc" {
 			keys = append(keys, k)
 		}
 	}
 	return keys, nil
 }
 
-// checkJWKSFile returns what is wrong with a file of public keys. An issuer that has none may be away for a while.
+// checkJWKSFile validates PublicKeys if it names a file. URLs are not checked, because an issuer
+// may be temporarily down.
 func (i issuerConfig) checkJWKSFile() error {
 	if i.PublicKeys == "" || isHTTPURL(i.PublicKeys) {
 		return nil
 	}
-	text, err := readInputFile(i.PublicKeys)
+	b, err := readInputFile(i.PublicKeys)
 	if err != nil {
 		return err
 	}
-	if _, err := parseJWKS(text); err != nil {
-		return fmt.Errorf("%s is no JSON Web Key Set: %w", i.PublicKeys, err)
+	if _, err := parseJWKS(b); err != nil {
+		return fmt.Errorf("%s is not a valid JWKS: %w", i.PublicKeys, err)
 	}
 	return nil
 }
 
-// ecCoordinateSize is how many bytes x and y of a public key have, by its curve.
+// ecCoordinateSize is the size in bytes of a public key's x and y, by curve.
 var ecCoordinateSize = map[string]int{"P-256": 32, "P-384": 48, "P-521": 66}
 
-// padECCoordinates returns a public key with x and y in their full length. Some issuers leave out a zero at the beginning, or write one too many, and jose refuses both.
+// padECCoordinates normalizes the x and y of an elliptic-curve JWK to their exact size. Some
+// issuers drop a leading zero byte or add an extra one, and jose rejects both.
 func padECCoordinates(key jsontext.Value) jsontext.Value {
-	var members tokenClaims
-	json.Unmarshal(key, &members) // it is JSON, because the list was read
-	length, isElliptic := ecCoordinateSize[members.value("crv")]
-	if !isElliptic {
+	var fields tokenClaims
+	json.Unmarshal(key, &fields) // valid JSON: the enclosing set was parsed
+	size, isEC := ecCoordinateSize[fields.value("crv")]
+	if !isEC {
 		return key
 	}
 	for _, name := range []string{"x", "y"} {
-		number, err := base64.RawURLEncoding.DecodeString(members.value(name))
-		number = bytes.TrimLeft(number, "\x00")
-		if err != nil || len(number) > length {
+		coord, err := base64.RawURLEncoding.DecodeString(fields.value(name))
+		coord = bytes.TrimLeft(coord, "\x00")
+		if err != nil || len(coord) > size {
 			return key
 		}
-		full := append(make([]byte, length-len(number)), number...)
-		members[name] = jsontext.Value(`"` + base64.RawURLEncoding.EncodeToString(full) + `"`)
+		padded := append(make([]byte, size-len(coord)), coord...)
+		fields[name] = jsontext.Value(`"` + base64.RawURLEncoding.EncodeToString(padded) + `"`)
 	}
-	text, _ := json.Marshal(members) // members that were read
-	return text
+	b, _ := json.Marshal(fields) // cannot fail: all fields are valid JSON
+	return b
 }
 
-// readFileOrURL reads what is at an address or in a file.
-func readFileOrURL(place string) ([]byte, error) {
-	if !isHTTPURL(place) {
-		return readInputFile(place)
+func readFileOrURL(source string) ([]byte, error) {
+	if !isHTTPURL(source) {
+		return readInputFile(source)
 	}
-	return httpGet(context.Background(), place, "")
+	return httpGet(context.Background(), source, "")
 }
 
-// httpGet reads what is at an address, which may ask for a token.
-func httpGet(ctx context.Context, address, token string) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+// httpGet returns up to 1 MiB of the response body. If token is set, it is sent as a bearer token.
+func httpGet(ctx context.Context, target, token string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -568,27 +583,29 @@ func httpGet(ctx context.Context, address, token string) ([]byte, error) {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s answers %s", address, resp.Status)
+		return nil, fmt.Errorf("%s returned %s", target, resp.Status)
 	}
 	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 }
 
-// An issuerConfig is somebody who signs tokens that say who somebody is: a CI, a Kubernetes cluster or the company's login.
+// An issuerConfig is a trusted JWT issuer in the configuration file, such as a CI system, a
+// Kubernetes cluster or an identity provider.
 type issuerConfig struct {
 	Name       string         `json:"Name"`
-	Url        string         `json:"Url"`        // as its tokens have it in iss
-	PublicKeys string         `json:"PublicKeys"` // a file or an address; missing: where the issuer itself says
-	Claims     requiredClaims `json:"Claims"`     // what each of its tokens must say
-	Actor      string         `json:"Actor"`      // the claim by which the audit trail names people; missing: their verified address
+	Url        string         `json:"Url"`        // the iss claim of its tokens
+	PublicKeys string         `json:"PublicKeys"` // JWKS file or URL; defaults to OIDC discovery
+	Claims     requiredClaims `json:"Claims"`     // required in all of its tokens
+	Actor      string         `json:"Actor"`      // claim that names users; defaults to email
 
-	// People sign in there if the issuer knows this cluster as a client, see oidc.go.
+	// Setting ClientId enables SSO logins. See oidc.go.
 	ClientId     string   `json:"ClientId"`
-	ClientSecret string   `json:"ClientSecret"` // missing: the issuer wants none
-	Scopes       []string `json:"Scopes"`       // what else the issuer is asked for, beside openid, profile and email
-	Lasts        string   `json:"Lasts"`        // how long a login lasts; missing: defaultLoginTTL
+	ClientSecret string   `json:"ClientSecret"` // empty for a public client
+	Scopes       []string `json:"Scopes"`       // in addition to openid, profile and email
+	Lasts        string   `json:"Lasts"`        // login lifetime; defaults to defaultLoginTTL
 }
 
-// multiTenantIssuers are the issuers that sign for all the world, with a claim that tells whose tokens are meant.
+// multiTenantIssuers lists issuers from which anyone can get a token, each with an example of a
+// claim that restricts it to one tenant.
 var multiTenantIssuers = map[string]string{
 	"https://token.actions.githubusercontent.com": `{"repository_owner_id": "1234"}`,
 	"https://gitlab.com":                          `{"namespace_id": "1234"}`,
@@ -597,71 +614,73 @@ var multiTenantIssuers = map[string]string{
 	"https://app.terraform.io":                    `{"terraform_organization_name": "acme"}`,
 }
 
-// validateIssuers finds the first mistake in Auth.Url and Auth.Issuers.
+// validateIssuers returns the first problem with Auth.Url or Auth.Issuers.
 func (c *config) validateIssuers() error {
 	if c.Auth.Url != "" && (!isHTTPURL(c.Auth.Url) || strings.ContainsAny(c.Auth.Url, "?#")) {
-		return fmt.Errorf("Auth.Url: %q is not the address of the cluster, such as https://confman.example.com", c.Auth.Url)
+		return fmt.Errorf("Auth.Url: %q is not a valid cluster URL, such as https://confman.example.com", c.Auth.Url)
 	}
 	if len(c.Auth.Issuers) > 0 && c.Auth.Url == "" {
-		return errors.New("Auth.Url: missing; write the address at which clients find the cluster, because a token must be made for it")
+		return errors.New("Auth.Url: missing; set it to the cluster's public URL, which tokens must have as their audience")
 	}
 	for i, issuer := range c.Auth.Issuers {
 		if err := issuer.validate(fmt.Sprintf("Auth.Issuers[%d]", i), c.Auth.Issuers[:i]); err != nil {
 			return err
 		}
-		if issuer.ClientId != "" && !c.hasSecret() { // the secret lets one node continue a login that another began
-			return fmt.Errorf("Auth.Issuers[%d].ClientId: people can sign in only if the nodes have a secret; confman -keygen secret makes one for Cluster.Secret", i)
+		// The secret lets one node continue a login that another node started.
+		if issuer.ClientId != "" && !c.hasSecret() {
+			return fmt.Errorf(`Auth.Issuers[%d].ClientId: SSO requires Cluster.Secret; generate one with "confman -keygen secret"`, i)
 		}
 	}
 	return nil
 }
 
-// validate finds what is wrong with an issuer. at is where it stands.
-func (i issuerConfig) validate(at string, others []issuerConfig) error {
+// validate returns the first problem with the issuer, which is at path in the configuration file.
+// earlier holds the issuers listed before it.
+func (i issuerConfig) validate(path string, earlier []issuerConfig) error {
 	if !validNodeID.MatchString(i.Name) {
-		return fmt.Errorf("%s.Name: %q must match %s", at, i.Name, validNodeID)
+		return fmt.Errorf("%s.Name: %q must match %s", path, i.Name, validNodeID)
 	}
-	for _, o := range others {
-		if strings.EqualFold(o.Name, i.Name) { // names are files, too
-			return fmt.Errorf("%s.Name: there is an issuer %s already", at, o.Name)
+	for _, o := range earlier {
+		if strings.EqualFold(o.Name, i.Name) { // also a file name, and file systems may ignore case
+			return fmt.Errorf("%s.Name: duplicate issuer %s", path, o.Name)
 		}
 	}
 	if i.Url == "" {
-		return fmt.Errorf("%s.Url: missing; it is what the issuer's tokens have as iss", at)
+		return fmt.Errorf("%s.Url: missing; set it to the iss claim of the issuer's tokens", path)
 	}
 	if i.PublicKeys == "" && !isHTTPURL(i.Url) {
-		return fmt.Errorf("%s.Url: %q is no address from which public keys can be read; name them in PublicKeys", at, i.Url)
+		return fmt.Errorf("%s.Url: %q is not an HTTP URL, so OIDC discovery cannot work; set PublicKeys", path, i.Url)
 	}
-	if err := i.validateLogin(at); err != nil {
+	if err := i.validateLogin(path); err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(i.Claims)) {
 		if value := i.Claims[name]; name == "" || value == "" || strings.Contains(value, "*") {
-			return fmt.Errorf("%s.Claims: %s=%s must have a name and a value, and no star", at, name, value)
+			return fmt.Errorf("%s.Claims: %s=%s must have a name and a value without wildcards", path, name, value)
 		}
 	}
-	for address, example := range multiTenantIssuers {
-		if sameURL(address, i.Url) && len(i.Claims) == 0 {
-			return fmt.Errorf("%s.Claims: missing; %s signs for everybody, so say whose tokens count, such as %s", at, i.Url, example)
+	for issuerURL, example := range multiTenantIssuers {
+		if sameURL(issuerURL, i.Url) && len(i.Claims) == 0 {
+			return fmt.Errorf("%s.Claims: missing; anyone can get a token from %s, so require a claim such as %s", path, i.Url, example)
 		}
 	}
 	return nil
 }
 
-func isHTTPURL(text string) bool {
-	u, err := url.Parse(text)
+func isHTTPURL(s string) bool {
+	u, err := url.Parse(s)
 	return err == nil && (u.Scheme == "https" || u.Scheme == "http") && u.Host != ""
 }
 
-// sameURL reports whether two addresses are the same but for a slash at the end, the usual port, and capitals.
+// sameURL reports whether two URLs are equal, ignoring case, trailing slashes and default ports.
 func sameURL(a, b string) bool { return canonicalURL(a) == canonicalURL(b) }
 
-func canonicalURL(text string) string {
-	text = strings.TrimRight(strings.ToLower(text), "/")
-	u, err := url.Parse(text)
-	usual := map[string]string{"https": "443", "http": "80"}
-	if err != nil || u.Port() == "" || u.Port() != usual[u.Scheme] {
-		return text
+func canonicalURL(s string) string {
+	s = strings.TrimRight(strings.ToLower(s), "/")
+	u, err := url.Parse(s)
+	defaultPorts := map[string]string{"https": "443", "http": "80"}
+	if err != nil || u.Port() == "" || u.Port() != defaultPorts[u.Scheme] {
+		return s
 	}
 	u.Host = strings.TrimSuffix(u.Host, ":"+u.Port())
 	return u.String()

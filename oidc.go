@@ -1,10 +1,10 @@
-// This file implements single sign-on with OpenID Connect and PKCE (RFC 7636). The web UI or
-// "confman login" keeps a verifier and sends its hash to /login. The identity provider redirects the
-// browser to /login/callback, which responds with a code. POST /api/v1/login exchanges the code and
-// the verifier for an API key.
+// This file implements single sign-on (SSO) with OpenID Connect (OIDC) and PKCE (RFC 7636). The web
+// UI or "confman login" keeps a verifier and sends its hash to /login. The identity provider
+// redirects the browser to /login/callback, which responds with a login code. POST /api/v1/login
+// exchanges the code and the verifier for an API key.
 //
-// Nothing is stored before that exchange, and each request may reach a different node. The state of a
-// login therefore travels with the browser, encrypted with the cluster secret.
+// Nothing is stored before that exchange, and each request may reach a different node. The login
+// state therefore travels with the browser, encrypted with the cluster secret.
 
 package main
 
@@ -35,202 +35,211 @@ import (
 	"golang.org/x/oauth2"
 )
 
-const callbackPath = "/login/callback"
-
-// loginKeyPrefix begins each key that is made by a login.
-const loginKeyPrefix = "cm_login_"
-
-// loginCodePrefix begins each code, so that nobody takes it for an API key. A code ends with @ and the cluster's address, so that confman login sends it nowhere else.
-const loginCodePrefix = "login_"
-
 const (
-	// oauthStateTTL is how long somebody may take at the issuer.
+	callbackPath = "/login/callback"
+
+	// loginKeyPrefix marks an API key that was issued by a login.
+	loginKeyPrefix = "cm_login_"
+	// loginCodePrefix distinguishes a login code from an API key. A code ends with "@" and the
+	// cluster's URL, so that "confman login" does not send it anywhere else.
+	loginCodePrefix = "login_"
+
+	// oauthStateTTL is how long a user has to sign in at the identity provider.
 	oauthStateTTL = 10 * time.Minute
-	// loginCodeTTL is how long the code counts that he comes back with.
+	// loginCodeTTL is how long a login code can be redeemed.
 	loginCodeTTL = 5 * time.Minute
 )
 
-// listLoginProviders answers where people can sign in.
+// listLoginProviders lists the issuers that offer SSO.
 func (a *authenticator) listLoginProviders(c *request) error {
-	all := a.issuers.Load()
+	issuers := a.issuers.Load()
 	names := []string{}
-	for _, i := range all.loginProviders() {
+	for _, i := range issuers.loginProviders() {
 		names = append(names, i.Name)
 	}
-	return c.sendJSON(http.StatusOK, loginProviders{all.clusterURL, names})
+	return c.sendJSON(http.StatusOK, loginProviders{issuers.clusterURL, names})
 }
 
-// A oauthState is what must be remembered while somebody is at the issuer.
+// An oauthState is the OAuth state parameter, which carries a login to the identity provider and
+// back.
 type oauthState struct {
 	Issuer    string `json:"Issuer"`
-	Challenge string `json:"Challenge"` // the hash of what only the one who began knows
-	Verifier  string `json:"Verifier"`  // this cluster's own, for the issuer
-	Nonce     string `json:"Nonce"`     // which the issuer's token must have
-	Expiry    int64  `json:"Until"`     // seconds since 1970
+	Challenge string `json:"Challenge"` // hash of the client's PKCE verifier
+	Verifier  string `json:"Verifier"`  // the cluster's own PKCE verifier, for the provider
+	Nonce     string `json:"Nonce"`     // must appear in the ID token
+	Expiry    int64  `json:"Until"`     // Unix seconds
 }
 
-// beginLogin sends the browser to the issuer.
+// beginLogin redirects the browser to the identity provider.
 func (a *authenticator) beginLogin(c *request) error {
-	all := a.issuers.Load()
+	issuers := a.issuers.Load()
 	challenge := c.query.Get("challenge")
 	if hash, err := base64.RawURLEncoding.DecodeString(challenge); err != nil || len(hash) != sha256.Size {
-		return errBadRequest.errorf("challenge must be a SHA-256 in base64url; the page of this cluster and confman login make one")
+		return errBadRequest.errorf("challenge must be a base64url SHA-256 hash; sign in through the web UI or confman login")
 	}
-	i, err := all.loginProvider(c.query.Get("issuer"))
+	i, err := issuers.loginProvider(c.query.Get("issuer"))
 	if err != nil {
 		return err
 	}
-	at, err := i.loginEndpoints()
+	endpoints, err := i.loginEndpoints()
 	if err != nil {
 		return err
 	}
-	v := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(oauthStateTTL).Unix()}
-	to := all.oauthConfig(i, at).AuthCodeURL(all.encrypt(v, "visit"), oauth2.SetAuthURLParam("nonce", v.Nonce), oauth2.S256ChallengeOption(v.Verifier))
-	return c.redirect(to)
+	state := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(oauthStateTTL).Unix()}
+	return c.redirect(issuers.oauthConfig(i, endpoints).AuthCodeURL(issuers.encrypt(state, "visit"),
+		oauth2.SetAuthURLParam("nonce", state.Nonce), oauth2.S256ChallengeOption(state.Verifier)))
 }
 
-// loginCallback takes the browser back from the issuer, and sends it to the page with a code.
+// loginCallback handles the redirect back from the identity provider. It verifies the user and
+// redirects to the web UI with a login code.
 func (a *authenticator) loginCallback(c *request) error {
-	all := a.issuers.Load()
-	var v oauthState
-	if all.loginProviders() == nil || all.decrypt(c.query.Get("state"), "visit", &v) != nil || time.Now().Unix() > v.Expiry {
-		return errForbidden.errorf("this login did not begin here, or more than %v ago; begin again", oauthStateTTL)
+	issuers := a.issuers.Load()
+	var state oauthState
+	valid := issuers.loginProviders() != nil && issuers.decrypt(c.query.Get("state"), "visit", &state) == nil
+	if !valid || time.Now().Unix() > state.Expiry {
+		return errForbidden.errorf("this login was not started here or is older than %v; sign in again", oauthStateTTL)
 	}
-	i, err := all.loginProvider(v.Issuer)
+	i, err := issuers.loginProvider(state.Issuer)
 	if err != nil {
 		return err
 	}
-	if why := c.query.Get("error"); why != "" {
-		return errForbidden.quotef("%s refuses the login: %s", i.Name, truncate(why+" "+c.query.Get("error_description"), 300))
+	if reason := c.query.Get("error"); reason != "" {
+		return errForbidden.quotef("%s rejected the login: %s",
+			i.Name, truncate(reason+" "+c.query.Get("error_description"), 300))
 	}
-	// The login counts as failed until the issuer has confirmed it.
+	// Count the login as failed until the provider confirms it.
 	if a.limiter.add(c.clientAddr(), failedLogins, 1) > maxFailedLogins {
-		return c.rateLimited("too many logins from this address have failed; sign in again in a minute")
+		return c.rateLimited("too many failed logins from this address; try again in a minute")
 	}
-	if err := c.s.awaitReadIndex(c, noBarrier); err != nil { // somebody may have let him in a moment ago, at another node
+	// Access may have just been granted through another node.
+	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
 		return err
 	}
 	a.loadKeys()
-	keys := a.ring.Load()
-	wanted := keys.claimNames(i.Name)
-	seen := a.store.applied().Revision // before the issuer is asked: who is removed meanwhile must sign in again
-	said, err := all.exchangeCode(c.r.Context(), i, c.query.Get("code"), v, wanted)
+	ring := a.ring.Load()
+	claimNames := ring.claimNames(i.Name)
+	// Read the revision before contacting the provider, so that a user who is removed in the
+	// meantime has to sign in again.
+	rev := a.store.applied().Revision
+	claims, err := issuers.exchangeCode(c.r.Context(), i, c.query.Get("code"), state, claimNames)
 	if err != nil {
 		return err
 	}
 	a.limiter.add(c.clientAddr(), failedLogins, -1)
 
-	name := said.userName(i.issuerConfig)
+	name := claims.userName(i.issuerConfig)
 	if name == "" && i.Actor != "" {
-		return errForbidden.errorf("%s says nothing of %s, and Actor in the configuration wants your name there, so it is not clear who you are", i.Name, i.Actor)
+		return errForbidden.errorf("cannot identify you: %s sent no %s claim, which the issuer's Actor setting requires", i.Name, i.Actor)
 	}
 	if name == "" {
-		return errForbidden.errorf("%s says no address of you that it has verified, so it is not clear who you are; Actor in the configuration can name another claim", i.Name)
+		return errForbidden.errorf("cannot identify you: %s sent no verified email; an admin can set Actor to another claim", i.Name)
 	}
-	if !validKeyName(name) {
-		return errForbidden.quotef("nobody can be called %q here; "+keyNameRule, truncate(name, 140))
+	if !keyNamePattern.MatchString(name) {
+		return errForbidden.quotef("invalid user name %q; "+keyNameRule, truncate(name, 140))
 	}
 	now := time.Now()
-	l := loginResult{
+	login := loginResult{
 		Issuer:        i.Name,
-		Subject:       said.value("sub"),
+		Subject:       claims.value("sub"),
 		Name:          name,
 		LoginExpiry:   now.Add(i.loginTTL()).Unix(),
 		CodeExpiry:    now.Add(loginCodeTTL).Unix(),
-		GroupsOmitted: slices.Contains(wanted, "groups") && said.hasOverage("groups"),
-		Revision:      seen,
+		GroupsOmitted: slices.Contains(claimNames, "groups") && claims.hasOverage("groups"),
+		Revision:      rev,
 	}
-	for _, k := range keys.matching(i.Name, said.match) {
-		if !l.match(k.Claims) {
-			l.Matched = append(l.Matched, k.Claims.id()...)
+	for _, k := range ring.matching(i.Name, claims.match) {
+		if !login.match(k.Claims) {
+			login.Matched = append(login.Matched, k.Claims.id()...)
 		}
 	}
-	if l.Matched == nil {
-		return errForbidden.quotef("you are %s, and %s says %s; no key fits that. Whoever runs this server lets you in with confman key add NAME -from %s CLAIM=VALUE",
-			name, i.Name, said.describe(wanted), i.Name)
+	if login.Matched == nil {
+		return errForbidden.quotef(`no API key matches %s (%s); ask an admin to run "confman key add NAME -from %s CLAIM=VALUE"`,
+			name, claims.describe(claimNames), i.Name)
 	}
-	return c.redirect(all.clusterURL + "/#signed-in?" + url.Values{
-		"code":      {loginCodePrefix + all.encrypt(l, v.Challenge) + "@" + all.clusterURL},
-		"challenge": {v.Challenge},
+	return c.redirect(issuers.clusterURL + "/#signed-in?" + url.Values{
+		"code":      {loginCodePrefix + issuers.encrypt(login, state.Challenge) + "@" + issuers.clusterURL},
+		"challenge": {state.Challenge},
 		"actor":     {name},
-		"until":     {time.Unix(l.LoginExpiry, 0).UTC().Format(time.RFC3339)},
+		"until":     {formatUTCSeconds(time.Unix(login.LoginExpiry, 0))},
 	}.Encode())
 }
 
-// redeemCode makes a key for somebody who has signed in.
+// redeemCode exchanges a login code and its PKCE verifier for an API key.
 func (a *authenticator) redeemCode(c *request) error {
-	var sent struct {
+	var body struct {
 		Code     string `json:"code"`
 		Verifier string `json:"verifier"`
 	}
-	if err := c.decodeBody(&sent); err != nil {
+	if err := c.decodeBody(&body); err != nil {
 		return err
 	}
-	all := a.issuers.Load()
-	challenge := sha256.Sum256([]byte(sent.Verifier))
-	code, isCode := strings.CutPrefix(strings.TrimSpace(sent.Code), loginCodePrefix)
+	issuers := a.issuers.Load()
+	challenge := oauth2.S256ChallengeFromVerifier(body.Verifier)
+	code, isCode := strings.CutPrefix(strings.TrimSpace(body.Code), loginCodePrefix)
 	code, _, _ = strings.Cut(code, "@")
-	var l loginResult
-	if !isCode || all.loginProviders() == nil || all.decrypt(code, base64.RawURLEncoding.EncodeToString(challenge[:]), &l) != nil || time.Now().Unix() > l.CodeExpiry {
-		return errForbidden.errorf("this code is for another login, or older than %v; sign in again", loginCodeTTL)
+	var login loginResult
+	valid := isCode && issuers.loginProviders() != nil && issuers.decrypt(code, challenge, &login) == nil
+	if !valid || time.Now().Unix() > login.CodeExpiry {
+		return errForbidden.errorf("this code belongs to another login or is older than %v; sign in again", loginCodeTTL)
 	}
 
-	key := loginKeyPrefix + all.encrypt(loginKeyPayload{time.Now().Unix(), l.LoginExpiry}, "key")
-	c.caller = caller{principal: l.Name}
+	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry}, "key")
+	c.caller = caller{principal: login.Name}
 	if c.query.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
-		c.query = url.Values{"comment": {"signed in with " + l.Issuer}}
+		c.query = url.Values{"comment": {"signed in with " + login.Issuer}}
 	}
-	if err := a.storeLogin(c, l, hashKey(key)); err != nil {
+	if err := a.storeLogin(c, login, hashKey(key)); err != nil {
 		return err
 	}
-	answer := struct {
+	resp := struct {
 		Key      string `json:"key"`
 		Actor    string `json:"actor"`
 		NotAfter string `json:"notAfter"`
 		Warning  string `json:"warning,omitzero"`
-	}{Key: key, Actor: l.Name, NotAfter: time.Unix(l.LoginExpiry, 0).UTC().Format(time.RFC3339)}
-	if l.GroupsOmitted {
-		answer.Warning = l.Issuer + " leaves out your groups, because they are too many for a token; so you lack what they may do"
+	}{Key: key, Actor: login.Name, NotAfter: formatUTCSeconds(time.Unix(login.LoginExpiry, 0))}
+	if login.GroupsOmitted {
+		resp.Warning = login.Issuer + " omitted your groups because there are too many for a token; group permissions do not apply"
 	}
-	return c.sendJSON(http.StatusOK, answer)
+	return c.sendJSON(http.StatusOK, resp)
 }
 
-// storeLogin adds a login to the key of a person.
-func (a *authenticator) storeLogin(c *request, l loginResult, digest string) error {
+// storeLogin adds a login to the user's API key, creating the key if necessary.
+func (a *authenticator) storeLogin(c *request, login loginResult, digest string) error {
 	done, err := a.beginUpdate(c)
 	if err != nil {
 		return err
 	}
 	defer done()
 
-	var said []requiredClaims
+	var matched []requiredClaims
 	for _, k := range a.ring.Load().keys {
-		isNew := !slices.ContainsFunc(said, func(other requiredClaims) bool { return maps.Equal(other, k.Claims) })
-		if k.Issuer == l.Issuer && k.User == nil && l.match(k.Claims) && isNew {
-			said = append(said, k.Claims)
+		isNew := !slices.ContainsFunc(matched, func(other requiredClaims) bool { return maps.Equal(other, k.Claims) })
+		if k.Issuer == login.Issuer && k.User == nil && login.match(k.Claims) && isNew {
+			matched = append(matched, k.Claims)
 		}
 	}
-	old, err := a.findKey(l.Name)
+	old, err := a.findKey(login.Name)
 	if err != nil {
 		return err
 	}
-	wasRemoved, err := inView(a.store, func(v *view) bool { return v.keyDeletedSince(l.Name, l.Revision) })
+	revoked, err := inView(a.store, func(v *view) bool { return v.keyDeletedSince(login.Name, login.Revision) })
 	if err != nil {
 		return err
 	}
-	if wasRemoved {
-		return errForbidden.errorf("somebody has signed out %s everywhere since this login; sign in again", l.Name)
+	if revoked {
+		return errForbidden.errorf("all logins of %s have since been revoked; sign in again", login.Name)
 	}
-	next, err := l.userKey(old, digest, said, time.Now())
+	next, err := login.userKey(old, digest, matched, time.Now())
 	if err != nil {
 		return err
 	}
-	_, err = c.s.propose(c, &command{Op: "login", KeyName: l.Name, NewKey: next})
+	_, err = c.s.propose(c, &command{Op: "login", KeyName: login.Name, NewKey: next})
 	return err
 }
 
-// keyDeletedSince reports whether somebody has removed an API key after a revision. Who leaves must not come back with a code from before.
+// keyDeletedSince reports whether the named API key was deleted after rev. This keeps a removed
+// user from returning with a login code that they obtained earlier.
 func (v *view) keyDeletedSince(name string, rev uint64) bool {
 	for e := range v.eventsAfter(eventID{Rev: rev, Index: math.MaxUint16}) {
 		if e.field("action") == "key.delete" && e.field("key") == name {
@@ -240,26 +249,28 @@ func (v *view) keyDeletedSince(name string, rev uint64) bool {
 	return false
 }
 
-// A loginKeyPayload is what the key of a login says to the nodes.
+// A loginKeyPayload is the encrypted content of a login's API key. Times are in Unix seconds.
 type loginKeyPayload struct {
-	IssuedAt int64 `json:"m"` // seconds since 1970
+	IssuedAt int64 `json:"m"`
 	Expiry   int64 `json:"e"`
 }
 
-// loginSyncWindow is how long a node waits for a login that another node has made, and it does not know yet.
+// loginSyncWindow is how long after a login a node that does not know its key catches up with the
+// leader before rejecting it.
 const loginSyncWindow = 10 * time.Second
 
-// authenticateNewLogin returns who sends the key of a login that this node does not know. Behind a load balancer that is usual for a moment.
+// authenticateNewLogin handles a login key that is not in the key ring. Behind a load balancer, the
+// first requests after a login often reach a node that has not applied it yet.
 func (a *authenticator) authenticateNewLogin(r *http.Request, key string) (caller, error) {
-	var l loginKeyPayload
-	if a.issuers.Load().decrypt(strings.TrimPrefix(key, loginKeyPrefix), "key", &l) != nil {
+	var payload loginKeyPayload
+	if a.issuers.Load().decrypt(strings.TrimPrefix(key, loginKeyPrefix), "key", &payload) != nil {
 		return caller{}, errLoginExpired
 	}
-	ends := time.Unix(l.Expiry, 0)
-	if time.Now().After(ends) {
-		return caller{}, errUnauthorized.errorf("this login ended at %s; sign in again", ends.UTC().Format(time.RFC3339))
+	expiry := time.Unix(payload.Expiry, 0)
+	if time.Now().After(expiry) {
+		return caller{}, errUnauthorized.errorf("login expired at %s; sign in again", formatUTCSeconds(expiry))
 	}
-	if time.Since(time.Unix(l.IssuedAt, 0)) > loginSyncWindow {
+	if time.Since(time.Unix(payload.IssuedAt, 0)) > loginSyncWindow {
 		return caller{}, errLoginExpired
 	}
 	if err := catchUp(r.Context(), a.node, noBarrier); err != nil {
@@ -274,18 +285,18 @@ func (a *authenticator) authenticateNewLogin(r *http.Request, key string) (calle
 }
 
 var (
-	errNoMatchingKey = errForbidden.errorf("no key fits you any more; sign in again, or ask whoever runs this server")
-	errLoginExpired  = errUnauthorized.errorf("this login has ended; sign in again")
+	errNoMatchingKey = errForbidden.errorf("no API key matches your login any more; sign in again or ask an admin")
+	errLoginExpired  = errUnauthorized.errorf("login expired or was revoked; sign in again")
 )
 
-// redirect sends the browser to another address. No address of before goes there.
-func (c *request) redirect(to string) error {
+// redirect responds with a 303, and keeps the browser from sending a Referer to the target.
+func (c *request) redirect(target string) error {
 	c.w.Header()["Referrer-Policy"] = []string{"no-referrer"}
-	c.w.Header()["Location"] = []string{to}
+	c.w.Header()["Location"] = []string{target}
 	return c.sendNoContent(http.StatusSeeOther)
 }
 
-// sendErrorPage answers a problem to somebody who is on his way through the login, with a browser.
+// sendErrorPage renders a problem as HTML, for a browser in the middle of a login.
 func (c *request) sendErrorPage(p *problem) {
 	home := html.EscapeString(c.s.auth.issuers.Load().clusterURL)
 	page := fmt.Sprintf(`<!doctype html>
@@ -304,284 +315,292 @@ func (c *request) sendErrorPage(p *problem) {
 	c.send(p.kind.status, "text/html; charset=utf-8", []byte(page))
 }
 
-// A loginResult is what a code says of a login that has succeeded.
+// A loginResult is the encrypted content of a login code. Times are in Unix seconds.
 type loginResult struct {
 	Issuer        string `json:"i"`
-	Subject       string `json:"s"` // the issuer's own name for the person, which nobody else gets
+	Subject       string `json:"s"` // the sub claim, which is never reassigned
 	Name          string `json:"n"`
-	LoginExpiry   int64  `json:"e"`          // the login, in seconds since 1970
-	CodeExpiry    int64  `json:"u"`          // the code
-	Matched       []byte `json:"f"`          // claims.id of what keys want, and the issuer says
-	GroupsOmitted bool   `json:"l,omitzero"` // the issuer has too many groups for a token
-	Revision      uint64 `json:"r"`          // the revision before the issuer was asked
+	LoginExpiry   int64  `json:"e"`
+	CodeExpiry    int64  `json:"u"`
+	Matched       []byte `json:"f"`          // concatenated IDs of the requiredClaims that matched
+	GroupsOmitted bool   `json:"l,omitzero"` // the user has too many groups for a token
+	Revision      uint64 `json:"r"`          // applied before the provider was contacted
 }
 
-// match reports whether the issuer has said what a key wants.
-func (l loginResult) match(wanted requiredClaims) bool {
-	id := wanted.id()
-	for fits := range slices.Chunk(l.Matched, len(id)) {
-		if string(fits) == id {
+// match reports whether the user's claims matched required at login.
+func (l loginResult) match(required requiredClaims) bool {
+	id := required.id()
+	for matched := range slices.Chunk(l.Matched, len(id)) {
+		if string(matched) == id {
 			return true
 		}
 	}
 	return false
 }
 
-// userKey is what a login makes of the person's key. old is nil if there is none yet. digest is that of the text for this login, and said is what fits.
-func (l loginResult) userKey(old *apiKey, digest string, said []requiredClaims, now time.Time) (*apiKey, error) {
-	proof := requiredClaims{"sub": l.Subject}
+// userKey returns the user's API key with this login added. old is nil at the first login, digest
+// identifies the new login's secret, and matched lists the required claims that the user satisfies.
+func (l loginResult) userKey(old *apiKey, digest string, matched []requiredClaims, now time.Time) (*apiKey, error) {
+	subject := requiredClaims{"sub": l.Subject}
 	if old != nil && old.User == nil {
-		return nil, errConflict.errorf("there is an API key %s already; somebody must remove it before a person of this name can sign in", l.Name)
+		return nil, errConflict.errorf("an API key named %s already exists; an admin must remove it before you can sign in", l.Name)
 	}
-	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, proof)) {
-		return nil, errConflict.errorf("%s was somebody else before, with another account; confman key rm %s lets the new one in", l.Name, l.Name)
+	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, subject)) {
+		return nil, errConflict.errorf(`%s belongs to a different account; ask an admin to run "confman key rm %s"`, l.Name, l.Name)
 	}
-	ends := time.Unix(l.LoginExpiry, 0).UTC()
-	key := &apiKey{Name: l.Name, User: &oidcUser{said}}
-	key.keyPolicy = keyPolicy{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: proof}
+	key := &apiKey{Name: l.Name, User: &oidcUser{matched}}
+	key.keyPolicy = keyPolicy{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: subject}
 	if old != nil {
 		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
 		key.Old = key.Old[max(0, len(key.Old)-maxLogins+1):]
 	}
-	key.Old = append(key.Old, expiringKey{digest, ends})
-	last := slices.MaxFunc(key.Old, func(a, b expiringKey) int { return a.Until.Compare(b.Until) }).Until.Format(time.RFC3339)
-	key.NotAfter = &last
+	key.Old = append(key.Old, expiringKey{digest, time.Unix(l.LoginExpiry, 0).UTC()})
+	last := slices.MaxFunc(key.Old, func(a, b expiringKey) int { return a.Until.Compare(b.Until) })
+	key.NotAfter = new(last.Until.Format(time.RFC3339))
 	return key, nil
 }
 
-// A oidcUser is somebody who signs in. The key of this name has no rights of its own. It has those of the keys for tokens that want what the issuer has said of the
-// person. Each login is one of the texts in apiKey.Old, with its end. Issuer and the claim sub say whose key it is.
+// An oidcUser marks an API key as representing an SSO user, identified by the key's Issuer and sub
+// claim. Such a key has no permissions of its own; it inherits those of the keys whose required
+// claims the user matched. Each login is an entry in apiKey.Old.
 type oidcUser struct {
-	Matched []requiredClaims `json:"said"` // at the last login
+	Matched []requiredClaims `json:"said"` // as of the most recent login
 }
 
-// match reports whether the issuer has said all that a key wants.
-func (p *oidcUser) match(wanted requiredClaims) bool {
-	return slices.ContainsFunc(p.Matched, func(said requiredClaims) bool { return maps.Equal(said, wanted) })
+// match reports whether the user's claims matched required at their most recent login.
+func (u *oidcUser) match(required requiredClaims) bool {
+	return slices.ContainsFunc(u.Matched, func(c requiredClaims) bool { return maps.Equal(c, required) })
 }
 
-// id is a short name for what a key wants.
+// id returns an 8-byte hash of c, which keeps login codes short.
 func (c requiredClaims) id() string {
-	text, _ := json.Marshal(c) // strings
-	sum := sha256.Sum256(text)
+	b, _ := json.Marshal(c) // cannot fail: only strings
+	sum := sha256.Sum256(b)
 	return string(sum[:8])
 }
 
-// maxLogins is how many logins of one person last at the same time. One more ends the oldest.
+// maxLogins limits a user's concurrent logins. A further login ends the oldest one.
 const maxLogins = 50
 
-// loginProviders are the issuers at which people can sign in.
+// loginProviders returns the issuers that offer SSO.
 func (s *issuerSet) loginProviders() []*tokenIssuer {
 	return slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return i.ClientId == "" })
 }
 
-// loginProvider returns the issuer of a name at which people can sign in, or without a name the first one.
+// loginProvider returns the named SSO provider, or the first one if name is empty.
 func (s *issuerSet) loginProvider(name string) (*tokenIssuer, error) {
-	all := s.loginProviders()
-	at := slices.IndexFunc(all, func(i *tokenIssuer) bool { return name == "" || i.Name == name })
-	if at < 0 {
-		return nil, errNotFound.errorf("people cannot sign in there: the configuration has no such issuer with a ClientId")
+	for _, i := range s.loginProviders() {
+		if name == "" || i.Name == name {
+			return i, nil
+		}
 	}
-	return all[at], nil
+	return nil, errNotFound.errorf("SSO is not configured for this issuer; it needs a ClientId in Auth.Issuers")
 }
 
-// allowsLogin reports whether people can sign in at the issuer of a name.
+// allowsLogin reports whether the named issuer offers SSO.
 func (s *issuerSet) allowsLogin(name string) bool {
 	return slices.ContainsFunc(s.loginProviders(), func(i *tokenIssuer) bool { return i.Name == name })
 }
 
-// encrypt makes a text that only the nodes can read. It is opened with the same purpose.
+// encrypt returns value as a URL-safe string that only the cluster's nodes can decrypt. purpose is
+// authenticated, so decrypt must be given the same one.
 func (s *issuerSet) encrypt(value any, purpose string) string {
-	text, _ := json.Marshal(value) // strings and numbers
-	return base64.RawURLEncoding.EncodeToString(loginCipher(s.secrets[0]).Seal(nil, nil, text, []byte(purpose)))
+	plaintext, _ := json.Marshal(value) // cannot fail: only strings and numbers
+	return base64.RawURLEncoding.EncodeToString(loginCipher(s.secrets[0]).Seal(nil, nil, plaintext, []byte(purpose)))
 }
 
-// decrypt reads what a node has sealed, with any secret that counts now.
-func (s *issuerSet) decrypt(sealed, purpose string, to any) error {
-	b, err := base64.RawURLEncoding.DecodeString(sealed)
+// decrypt reverses encrypt, trying each of the current cluster secrets.
+func (s *issuerSet) decrypt(ciphertext, purpose string, value any) error {
+	b, err := base64.RawURLEncoding.DecodeString(ciphertext)
 	if err != nil {
 		return err
 	}
 	for _, secret := range s.secrets {
-		if text, err := loginCipher(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
-			return json.Unmarshal(text, to)
+		if plaintext, err := loginCipher(secret).Open(nil, nil, b, []byte(purpose)); err == nil {
+			return json.Unmarshal(plaintext, value)
 		}
 	}
-	return errors.New("no node has sealed this")
+	return errors.New("not encrypted with a cluster secret")
 }
 
+// loginCipher derives the AES-GCM cipher for login state. The HKDF label must never change.
 func loginCipher(secret nodeSecret) cipher.AEAD {
 	key, err := hkdf.Key(sha256.New, secret, nil, "confman login 1", 32)
 	if err != nil {
-		panic(err) // the length is wrong, and it is a constant
+		panic(err) // only possible for an invalid key length
 	}
 	block, _ := aes.NewCipher(key)
 	aead, _ := cipher.NewGCMWithRandomNonce(block)
 	return aead
 }
 
-// endpointCache keep for a while where people sign in, because anybody may begin a login.
+// An endpointCache caches the result of OIDC discovery, because unauthenticated clients can start a
+// login.
 type endpointCache struct {
-	mu        sync.Mutex // guards the rest; held while the issuer is asked
+	mu        sync.Mutex // guards the fields below; held during discovery
 	doc       oidcDiscovery
 	err       error
 	fetchedAt time.Time
 }
 
-// loginEndpoints returns where people sign in at an issuer. The error says that it does not tell.
+// loginEndpoints returns the provider's discovery document, or errUnavailable.
 func (i *tokenIssuer) loginEndpoints() (oidcDiscovery, error) {
-	k := &i.endpoints
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	rest := jwksRefreshInterval
-	if k.err != nil {
-		rest = jwksMinInterval
+	cache := &i.endpoints
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	ttl := jwksRefreshInterval
+	if cache.err != nil {
+		ttl = jwksMinInterval
 	}
-	if !k.fetchedAt.IsZero() && time.Since(k.fetchedAt) < rest {
-		return k.doc, k.err
+	if !cache.fetchedAt.IsZero() && time.Since(cache.fetchedAt) < ttl {
+		return cache.doc, cache.err
 	}
-	k.doc, k.err = i.discover()
-	if k.err == nil && !(isHTTPURL(k.doc.AuthURL) && isHTTPURL(k.doc.TokenURL)) {
-		k.err = errors.New("it must name authorization_endpoint and token_endpoint")
+	cache.doc, cache.err = i.discover()
+	if cache.err == nil && !(isHTTPURL(cache.doc.AuthURL) && isHTTPURL(cache.doc.TokenURL)) {
+		cache.err = errors.New("discovery document lacks authorization_endpoint or token_endpoint")
 	}
-	k.fetchedAt = time.Now()
-	if k.err != nil {
-		i.log.Warn("nobody can sign in with an issuer that does not answer", "issuer", i.Name, "error", k.err)
-		k.err = errUnavailable.errorf("%s does not answer this node, so nobody can sign in there now; try again, or use an API key", i.Name)
+	cache.fetchedAt = time.Now()
+	if cache.err != nil {
+		i.log.Warn("OIDC discovery failed; SSO is unavailable", "issuer", i.Name, "error", cache.err)
+		cache.err = errUnavailable.errorf("cannot reach identity provider %s; try again or use an API key", i.Name)
 	}
-	return k.doc, k.err
+	return cache.doc, cache.err
 }
 
-// oauthConfig is this cluster as an issuer knows it.
-func (s *issuerSet) oauthConfig(i *tokenIssuer, at oidcDiscovery) *oauth2.Config {
+// oauthConfig returns this cluster's OAuth client configuration for a provider.
+func (s *issuerSet) oauthConfig(i *tokenIssuer, endpoints oidcDiscovery) *oauth2.Config {
 	return &oauth2.Config{
 		ClientID:     i.ClientId,
 		ClientSecret: i.ClientSecret,
-		Endpoint:     oauth2.Endpoint{AuthURL: at.AuthURL, TokenURL: at.TokenURL},
+		Endpoint:     oauth2.Endpoint{AuthURL: endpoints.AuthURL, TokenURL: endpoints.TokenURL},
 		RedirectURL:  s.clusterURL + callbackPath,
 		Scopes:       append([]string{"openid", "profile", "email"}, i.Scopes...),
 	}
 }
 
-// exchangeCode asks an issuer who has come back from there with a code. wanted are the claims that keys look at.
-func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code string, v oauthState, wanted []string) (said tokenClaims, err error) {
-	at, err := i.loginEndpoints()
+// exchangeCode redeems an OAuth authorization code and returns the user's verified claims. wanted
+// names the claims that API keys require; any that the ID token lacks are requested from the
+// userinfo endpoint.
+func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code string, state oauthState, wanted []string) (tokenClaims, error) {
+	endpoints, err := i.loginEndpoints()
 	if err != nil {
 		return nil, err
 	}
+	errUnreachable := errUnavailable.errorf("cannot reach identity provider %s; sign in again in a moment", i.Name)
 	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
-	tokens, err := s.oauthConfig(i, at).Exchange(ctx, code, oauth2.VerifierOption(v.Verifier))
+	tokens, err := s.oauthConfig(i, endpoints).Exchange(ctx, code, oauth2.VerifierOption(state.Verifier))
 	if err != nil {
-		i.log.Warn("an issuer does not say who has signed in", "issuer", i.Name, "error", truncate(err.Error(), 300)) // which has the whole answer
+		// The error includes the entire response body.
+		i.log.Warn("OIDC code exchange failed", "issuer", i.Name, "error", truncate(err.Error(), 300))
 		if isNetError(err) {
-			return nil, i.unreachableError()
+			return nil, errUnreachable
 		}
-		return nil, errForbidden.errorf("%s does not say who you are; sign in again. If that does not help, the node's log has the cause", i.Name)
+		return nil, errForbidden.errorf("%s did not confirm your identity; sign in again, or check the node's log", i.Name)
 	}
-	text, _ := tokens.Extra("id_token").(string)
-	if said, err = i.verifyIDToken(ctx, text, v.Nonce); err != nil {
+	idToken, _ := tokens.Extra("id_token").(string)
+	claims, err := i.verifyIDToken(ctx, idToken, state.Nonce)
+	if err != nil {
 		return nil, err
 	}
 
 	wanted = slices.Concat(wanted, slices.Collect(maps.Keys(i.Claims)), []string{cmp.Or(i.Actor, "email")})
-	isMissing := func(name string) bool { return said.values(name) == nil }
-	isSilent := false
-	if at.UserinfoURL != "" && (isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)) {
-		var more tokenClaims // claims that the token lacks, such as Okta's groups
-		body, err := httpGet(ctx, at.UserinfoURL, tokens.AccessToken)
+	isMissing := func(name string) bool { return claims.values(name) == nil }
+	incomplete := isMissing("email") || isMissing("email_verified") || slices.ContainsFunc(wanted, isMissing)
+	userinfoDown := false
+	if endpoints.UserinfoURL != "" && incomplete {
+		var userinfo tokenClaims // Okta, for example, reports groups only here
+		body, err := httpGet(ctx, endpoints.UserinfoURL, tokens.AccessToken)
 		if err == nil {
-			err = json.Unmarshal(body, &more)
+			err = json.Unmarshal(body, &userinfo)
 		}
-		if err != nil { // some answer only for their own services
-			i.log.Warn("an issuer says no more of somebody than his token does", "issuer", i.Name, "error", err)
+		if err != nil { // not fatal: some providers serve userinfo only to their own services
+			i.log.Warn("OIDC userinfo request failed; using the ID token only", "issuer", i.Name, "error", err)
 		}
-		isSilent = isNetError(err)
-		said.mergeUserinfo(more)
+		userinfoDown = isNetError(err)
+		claims.mergeUserinfo(userinfo)
 	}
-	said.dropUnverifiedEmail()
-	if isSilent && slices.ContainsFunc(wanted, isMissing) {
-		return nil, i.unreachableError()
+	claims.dropUnverifiedEmail()
+	if userinfoDown && slices.ContainsFunc(wanted, isMissing) {
+		return nil, errUnreachable
 	}
-	if !said.match(i.Claims) {
-		return nil, errForbidden.quotef("%s says %s, and such people do not count here", i.Name, said.describe(slices.Sorted(maps.Keys(i.Claims))))
+	if !claims.match(i.Claims) {
+		return nil, errForbidden.quotef("your account lacks the claims required for issuer %s (%s)",
+			i.Name, claims.describe(slices.Sorted(maps.Keys(i.Claims))))
 	}
-	return said, nil
+	return claims, nil
 }
 
-// isNetError reports whether a request has failed on its way, and not because of what the issuer answers.
+// isNetError reports whether a request failed in transit, as opposed to being rejected.
 func isNetError(err error) bool {
-	_, isOnTheWay := errors.AsType[net.Error](err)
-	return isOnTheWay
+	_, ok := errors.AsType[net.Error](err)
+	return ok
 }
 
-// unreachableError is the error for somebody who signs in while the issuer does not answer.
-func (i *tokenIssuer) unreachableError() error {
-	return errUnavailable.errorf("%s does not answer this node; sign in again in a moment", i.Name)
-}
-
-// verifyIDToken returns what the token of a login says, if the issuer has signed it for this cluster and this login.
-func (i *tokenIssuer) verifyIDToken(ctx context.Context, text, nonce string) (tokenClaims, error) {
-	token, err := jose.ParseSignedCompact(text, jwtAlgorithms)
+// verifyIDToken checks that the provider signed an ID token for this client and this login, and
+// returns its claims.
+func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tokenClaims, error) {
+	token, err := jose.ParseSignedCompact(raw, jwtAlgorithms)
 	if err != nil {
-		return nil, errForbidden.errorf("%s does not sign its tokens with a public key, so nobody can sign in there", i.Name)
+		return nil, errForbidden.errorf("%s must sign ID tokens with an asymmetric algorithm", i.Name)
 	}
 	if len(findSigners(ctx, token, i)) == 0 {
-		return nil, errUnavailable.errorf("the public key with which %s signs is not known yet; sign in again in a moment", i.Name)
+		return nil, errUnavailable.errorf("the signing key of %s is not in its cached JWKS; sign in again in a moment", i.Name)
 	}
-	said, err := parseTokenClaims(token.UnsafePayloadWithoutVerification()) // verified above
+	claims, err := parseTokenClaims(token.UnsafePayloadWithoutVerification()) // verified above
 	if err != nil {
 		return nil, err
 	}
-	if _, err := said.checkTimes(time.Now()); err != nil {
+	if _, err := claims.checkTimes(time.Now()); err != nil {
 		return nil, err
 	}
-	isOurs := sameURL(said.value("iss"), i.Url) && slices.Contains(said.values("aud"), i.ClientId) && said.value("nonce") == nonce
-	if !isOurs || said.value("sub") == "" {
-		return nil, errForbidden.errorf("the token of %s is for another service, or another login; sign in again", i.Name)
+	isOurs := sameURL(claims.value("iss"), i.Url) && slices.Contains(claims.values("aud"), i.ClientId) &&
+		claims.value("nonce") == nonce
+	if !isOurs || claims.value("sub") == "" {
+		return nil, errForbidden.errorf("the ID token from %s is for another client or login; sign in again", i.Name)
 	}
-	return said, nil
+	return claims, nil
 }
 
-// mergeUserinfo adds what an issuer says more of the same person. What the token says stays.
-func (s tokenClaims) mergeUserinfo(more tokenClaims) {
-	if more.value("sub") != s.value("sub") {
+// mergeUserinfo adds the claims from a userinfo response for the same subject. The ID token takes
+// precedence, and email_verified is ignored if it refers to a different address.
+func (c tokenClaims) mergeUserinfo(userinfo tokenClaims) {
+	if userinfo.value("sub") != c.value("sub") {
 		return
 	}
-	isOtherAddress := s["email"] != nil && s.value("email") != more.value("email")
-	for name, value := range more {
-		isOfOther := name == "email_verified" && isOtherAddress
-		if s[name] == nil && !isOfOther {
-			s[name] = value
+	sameEmail := c["email"] == nil || c.value("email") == userinfo.value("email")
+	for name, value := range userinfo {
+		if c[name] == nil && (name != "email_verified" || sameEmail) {
+			c[name] = value
 		}
 	}
 }
 
-// userName is the name of somebody who has signed in: his address, in small letters, because he may have typed it in others.
-func (s tokenClaims) userName(i issuerConfig) string {
-	return strings.ToLower(s.value(cmp.Or(i.Actor, "email")))
+// userName returns the name of an SSO user, by default their email address. It is lowercased,
+// because some providers report it as the user typed it.
+func (c tokenClaims) userName(i issuerConfig) string {
+	return strings.ToLower(c.value(cmp.Or(i.Actor, "email")))
 }
 
-// defaultLoginTTL is how long a login lasts if the configuration does not say it.
 const defaultLoginTTL = "12h"
 
-// loginTTL is how long a login lasts, or less than a second if the configuration has a mistake there.
+// loginTTL returns the lifetime of a login. The result is negative if Lasts is invalid.
 func (i issuerConfig) loginTTL() time.Duration {
 	return time.Duration(parseAPIDuration(cmp.Or(i.Lasts, defaultLoginTTL))) * time.Second
 }
 
-// validateLogin finds what is wrong with how people sign in at an issuer. at is where the issuer stands.
-func (i issuerConfig) validateLogin(at string) error {
+// validateLogin is the part of validate that checks the SSO settings.
+func (i issuerConfig) validateLogin(path string) error {
 	if i.ClientId == "" && (i.ClientSecret != "" || i.Scopes != nil || i.Lasts != "") {
-		return fmt.Errorf("%s.ClientId: missing; without it nobody can sign in there", at)
+		return fmt.Errorf("%s.ClientId: missing; ClientSecret, Scopes and Lasts require it", path)
 	}
 	if i.ClientId != "" && !isHTTPURL(i.Url) {
-		return fmt.Errorf("%s.Url: %q is no address at which people can sign in", at, i.Url)
+		return fmt.Errorf("%s.Url: %q is not an HTTP URL, which SSO requires", path, i.Url)
 	}
-	if lasts := i.loginTTL(); lasts < time.Minute || lasts > 30*24*time.Hour {
-		return fmt.Errorf("%s.Lasts: %q must be how long a login lasts, such as 12h, from 1m to 30d", at, i.Lasts)
+	if ttl := i.loginTTL(); ttl < time.Minute || ttl > 30*24*time.Hour {
+		return fmt.Errorf("%s.Lasts: %q must be a duration from 1m to 30d, such as 12h", path, i.Lasts)
 	}
 	return nil
 }
 
-// redirectURL is where an issuer sends people back. The issuer must allow it.
+// redirectURL returns the OAuth redirect URL, which must be registered with the identity provider.
 func (c *config) redirectURL() string { return strings.TrimRight(c.Auth.Url, "/") + callbackPath }

@@ -80,11 +80,11 @@ func TestPrograms(t *testing.T) {
 	}
 
 	for report, why := range map[string]string{
-		"":                                       "ends early",
-		"running":                                "not JSON",
+		"":                                       "unexpected end",
+		"running":                                "invalid JSON",
 		`{"id":"one"}`:                           "state must be one of",
 		`{"id":"a b"}`:                           "id must be",
-		`{"id":1}`:                               "wrong kind of value",
+		`{"id":1}`:                               "wrong type",
 		`{"id":"a","state":"gone"}`:              "state must be one of running",
 		`{"id":"a","state":"running","name":""}`: "name must have",
 		`{"id":"a","state":"running","name":"a","until":"9999-12-31T23:59:59-01:00"}`: "years 0 to 9999",

@@ -1,5 +1,6 @@
-// Secrets: values that only programs can read. A command seals one before it sends it, as a text that the program age opens too, and opens it where a
-// program starts. So no node ever has the value, or a key for it.
+// This file encrypts and decrypts secrets, which are values in age's ASCII-armored format. The CLI
+// encrypts a secret before sending it and decrypts it on the machine that runs the application, so
+// nodes never store the plaintext or a private key. The API calls an encrypted value "sealed".
 
 package main
 
@@ -22,28 +23,29 @@ import (
 	"filippo.io/age/armor"
 )
 
-// recipientsKey is the setting that lists who can open the secrets of a namespace: public keys of age, separated by blanks.
+// recipientsKey names the setting that lists a namespace's recipients: the space-separated age
+// public keys that can decrypt its secrets.
 const recipientsKey = "AGE_RECIPIENTS"
 
-// namesNamespace has the public keys of people and servers under names that others know. Who has the name always can open the secrets of each
-// namespace that is new.
+// namesNamespace maps the names of users and servers to their public keys. Its alwaysRecipient key
+// holds recipients that are added to every new namespace.
 const (
 	namesNamespace  = "confman.names"
 	alwaysRecipient = "always"
 )
 
-// maxSecretSize is how many bytes a secret may have. Sealed it has a third more, and that must fit into a value.
+// maxSecretSize is the plaintext limit in bytes. Armoring adds a third, and the result must fit in
+// a value.
 const maxSecretSize = 700 << 10
 
-// redactedValue stands for a secret where people look at settings.
+// redactedValue is displayed in place of a secret.
 const redactedValue = "(sealed)"
 
-// isEncrypted reports whether a value is a secret.
 func isEncrypted(value string) bool {
 	return strings.HasPrefix(strings.TrimLeft(value, " \t\r\n"), armor.Header)
 }
 
-// redact is a value as people see it.
+// redact returns value, or redactedValue if it is a secret.
 func redact(value string) string {
 	if isEncrypted(value) {
 		return redactedValue
@@ -51,78 +53,82 @@ func redact(value string) string {
 	return value
 }
 
-// parseRecipients returns the public keys in the setting AGE_RECIPIENTS. The error quotes nothing, for it may be a private key.
-func parseRecipients(setting string) (recipients []age.Recipient, err error) {
-	if strings.Contains(setting, "AGE-SECRET-KEY-") {
-		return nil, fmt.Errorf("%s holds a private key; give it the public one, which begins with age1: confman -keygen age prints yours", recipientsKey)
+// parseRecipients parses the value of AGE_RECIPIENTS. Errors never quote the input, which may be a
+// private key.
+func parseRecipients(list string) (recipients []age.Recipient, err error) {
+	if strings.Contains(list, "AGE-SECRET-KEY-") {
+		return nil, fmt.Errorf(`%s contains a private key; use the public key (age1...) that "confman -keygen age" prints`, recipientsKey)
 	}
-	for i, word := range splitRecipients(setting) {
-		r, err := age.ParseRecipients(strings.NewReader(word))
-		if plugin := pluginRecipient.FindStringSubmatch(word); err != nil && plugin != nil {
-			return nil, fmt.Errorf("word %d of %s is a key of the age plugin %s, which programs cannot open; confman -keygen age makes one that they can", i+1, recipientsKey, plugin[1])
+	for i, key := range splitRecipients(list) {
+		r, err := age.ParseRecipients(strings.NewReader(key))
+		if plugin := pluginRecipient.FindStringSubmatch(key); err != nil && plugin != nil {
+			return nil, fmt.Errorf(`entry %d of %s needs the age plugin %s, which is not supported; `+
+				`generate a key with "confman -keygen age"`, i+1, recipientsKey, plugin[1])
 		}
 		if err != nil {
-			return nil, fmt.Errorf("word %d of %s is no public key of age; one begins with age1, and confman -keygen age prints yours", i+1, recipientsKey)
+			return nil, fmt.Errorf(`entry %d of %s is not an age public key (age1...); "confman -keygen age" prints yours`,
+				i+1, recipientsKey)
 		}
 		recipients = append(recipients, r...)
 	}
 	return recipients, nil
 }
 
-// pluginRecipient matches a public key for which age needs a program of its own, such as age1yubikey1....
+// pluginRecipient matches a public key that requires an age plugin, such as age1yubikey1....
 var pluginRecipient = regexp.MustCompile(`^age1([a-z0-9-]+)1[a-z0-9]{20,}$`)
 
-// splitRecipients returns the public keys in a list as people type it. It is stored with blanks, because older commands know only these.
+// splitRecipients splits a list of public keys at commas and whitespace. Lists must be stored with
+// spaces, because older clients do not accept commas.
 func splitRecipients(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// encryptSecret makes a secret of a value.
+// encryptSecret encrypts value to the recipients and returns the armored ciphertext.
 func encryptSecret(recipients []age.Recipient, value string) (string, error) {
 	if len(value) > maxSecretSize {
-		return "", fmt.Errorf("it has %d bytes, and a secret at most %d", len(value), maxSecretSize)
+		return "", fmt.Errorf("the value has %d bytes; secrets are limited to %d", len(value), maxSecretSize)
 	}
-	var text strings.Builder
-	lines := armor.NewWriter(&text)
-	w, err := age.Encrypt(lines, recipients...)
+	var ciphertext strings.Builder
+	armored := armor.NewWriter(&ciphertext)
+	w, err := age.Encrypt(armored, recipients...)
 	if err != nil {
 		return "", err
 	}
 	if _, err := io.WriteString(w, value); err != nil {
 		return "", err
 	}
-	if err := errors.Join(w.Close(), lines.Close()); err != nil {
+	if err := errors.Join(w.Close(), armored.Close()); err != nil {
 		return "", err
 	}
-	return text.String(), nil
+	return ciphertext.String(), nil
 }
 
-// countRecipients returns for how many a secret is sealed. Each has a line in its head.
+// countRecipients returns the number of recipient stanzas in a secret's age header.
 func countRecipients(secret string) int {
-	head, _ := io.ReadAll(armor.NewReader(strings.NewReader(secret)))
-	head, _, _ = bytes.Cut(head, []byte("\n---"))
-	return bytes.Count(head, []byte("\n-> "))
+	header, _ := io.ReadAll(armor.NewReader(strings.NewReader(secret)))
+	header, _, _ = bytes.Cut(header, []byte("\n---"))
+	return bytes.Count(header, []byte("\n-> "))
 }
 
-// errNotRecipient says that this user has a private key, and none for the secret.
-var errNotRecipient = errors.New("it is sealed for others")
+// errNotRecipient means that none of the user's private keys can decrypt a secret.
+var errNotRecipient = errors.New("it is encrypted for other recipients")
 
-// errCorruptSecret says that a secret cannot be opened by anybody.
-var errCorruptSecret = errors.New("its age text is damaged; set it again")
+// errCorruptSecret means that a secret is malformed, so that nobody can decrypt it.
+var errCorruptSecret = errors.New("its ciphertext is corrupt; set it again")
 
-// decryptSecret returns the value of a secret, if this user has a private key for it.
+// decryptSecret decrypts a secret with the user's private keys.
 func decryptSecret(secret string) (string, error) {
-	keys, missing := loadIdentities()
-	if len(keys) == 0 {
-		return "", missing
+	identities, loadErr := loadIdentities()
+	if len(identities) == 0 {
+		return "", loadErr
 	}
-	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), keys...)
-	if others, isForOthers := errors.AsType[*age.NoIdentityMatchError](err); isForOthers {
+	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), identities...)
+	if noMatch, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
 		switch {
-		case missing != nil:
-			return "", missing
-		case slices.Contains(others.StanzaTypes, "scrypt"):
-			return "", errors.New("it is sealed with a passphrase, which no program can type; set it again")
+		case loadErr != nil:
+			return "", loadErr
+		case slices.Contains(noMatch.StanzaTypes, "scrypt"):
+			return "", errors.New("it is encrypted with a passphrase, which is not supported; set it again")
 		}
 		return "", errNotRecipient
 	}
@@ -136,173 +142,176 @@ func decryptSecret(secret string) (string, error) {
 	return string(value), nil
 }
 
-// loadIdentities returns the private keys of this user. The error is about the last file that has none; the others count.
-func loadIdentities() (keys []age.Identity, missing error) {
-	names, err := identityFiles()
+// loadIdentities returns the user's private keys. It can return both keys and an error, which then
+// describes the last file that yielded none.
+func loadIdentities() (identities []age.Identity, lastErr error) {
+	paths, err := identityFiles()
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range names {
-		b, err := readIdentityFile(name)
-		if errors.Is(err, os.ErrNotExist) {
-			missing = fmt.Errorf("there is no private key in %s; confman -keygen age makes one there, and CONFMAN_AGE_KEY_FILE names another file", name)
-			if inContainer() {
-				missing = fmt.Errorf("there is no private key in %s; mount a file with one into this container, and name it in CONFMAN_AGE_KEY_FILE", name)
-			}
-			continue
-		}
-		if err != nil {
-			missing = withChownHint(filepath.Dir(name), err)
-			continue
-		}
-		found := false
-		for line := range strings.Lines(normalizeText(b)) { // others may stand between them, such as keys of plugins
-			if more, err := age.ParseIdentities(strings.NewReader(line)); err == nil {
-				keys = append(keys, more...)
-				found = true
-			}
-		}
-		if !found {
-			missing = fmt.Errorf("%s is no file of private keys, with lines that begin with AGE-SECRET-KEY-", name)
-		}
+	for _, path := range paths {
+		found, err := parseIdentityFile(path)
+		identities = append(identities, found...)
+		lastErr = cmp.Or(err, lastErr)
 	}
-	return keys, missing
+	return identities, lastErr
 }
 
-// pipedIdentities has what was read from private key files that can be read only once, as <(...) in a shell makes them.
+// parseIdentityFile returns the private keys in a file. It skips other lines, such as plugin
+// identities.
+func parseIdentityFile(path string) (identities []age.Identity, err error) {
+	b, err := readIdentityFile(path)
+	switch {
+	case errors.Is(err, os.ErrNotExist) && inContainer():
+		return nil, fmt.Errorf("no private key in %s; mount one into the container and set CONFMAN_AGE_KEY_FILE", path)
+	case errors.Is(err, os.ErrNotExist):
+		return nil, fmt.Errorf(`no private key in %s; run "confman -keygen age" or set CONFMAN_AGE_KEY_FILE`, path)
+	case err != nil:
+		return nil, withChownHint(filepath.Dir(path), err)
+	}
+	for line := range strings.Lines(normalizeText(b)) {
+		if found, err := age.ParseIdentities(strings.NewReader(line)); err == nil {
+			identities = append(identities, found...)
+		}
+	}
+	if len(identities) == 0 {
+		return nil, fmt.Errorf("%s is not a private key file; expected a line that starts with AGE-SECRET-KEY-", path)
+	}
+	return identities, nil
+}
+
+// pipedIdentities caches private key files that can be read only once, such as a shell's <(...).
 var pipedIdentities sync.Map
 
-func readIdentityFile(name string) ([]byte, error) {
-	if b, wasRead := pipedIdentities.Load(name); wasRead {
+func readIdentityFile(path string) ([]byte, error) {
+	if b, ok := pipedIdentities.Load(path); ok {
 		return b.([]byte), nil
 	}
-	info, err := os.Stat(name)
+	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
-	b, err := readInputFile(name)
+	b, err := readInputFile(path)
 	if err == nil && !info.Mode().IsRegular() {
-		pipedIdentities.Store(name, b)
+		pipedIdentities.Store(path, b)
 	}
 	return b, err
 }
 
-// identityFiles returns the names of the files with this user's private keys.
+// identityFiles returns the paths of the user's private key files.
 func identityFiles() ([]string, error) {
-	if names := filepath.SplitList(os.Getenv("CONFMAN_AGE_KEY_FILE")); len(names) > 0 {
-		return names, nil
+	if paths := filepath.SplitList(os.Getenv("CONFMAN_AGE_KEY_FILE")); len(paths) > 0 {
+		return paths, nil
 	}
-	// systemd gives it to a service that has LoadCredential=age.key:FILE.
+	// systemd provides this file to a service with LoadCredential=age.key:FILE.
 	credential := filepath.Join(os.Getenv("CREDENTIALS_DIRECTORY"), "age.key")
 	if _, err := os.Stat(credential); err == nil && filepath.IsAbs(credential) {
 		return []string{credential}, nil
 	}
 	dir, err := os.UserConfigDir()
 	if err != nil {
-		return nil, errors.New("it is not known where your private key is; CONFMAN_AGE_KEY_FILE names its file")
+		return nil, errors.New("cannot locate your private key; set CONFMAN_AGE_KEY_FILE")
 	}
 	return []string{filepath.Join(dir, "confman", "age.key")}, nil
 }
 
-// keygenAge prints the public keys of this user. If there is no private key yet, it makes one.
+// keygenAge prints the user's public keys, first generating a private key if there is none.
 func keygenAge(w io.Writer) error {
-	file, err := ensureIdentity()
+	created, err := ensureIdentity()
 	if err != nil {
 		return err
 	}
-	if file != "" {
-		warnf("your private key is in %s; keep a copy in a safe place, because without it the secrets are lost", file)
+	if created != "" {
+		warnf("your private key is in %s; back it up, because secrets cannot be recovered without it", created)
 	}
 	keys, err := ownPublicKeys()
 	if err != nil {
 		return err
 	}
-	if file != "" || isTerminal(os.Stderr) {
-		warnf("who can open the secrets of NS lets you open them with: confman share NS YOUR-NAME %s", keys[0])
+	if created != "" || isTerminal(os.Stderr) {
+		warnf("to decrypt the secrets in NS, ask one of its recipients to run: confman share NS YOUR-NAME %s", keys[0])
 	}
-	for _, key := range keys {
-		if _, err := fmt.Fprintln(w, key); err != nil {
-			return err
-		}
-	}
-	return nil
+	_, err = fmt.Fprintln(w, strings.Join(keys, "\n"))
+	return err
 }
 
-// ensureIdentity makes a private key for this user, if he has none, and returns its file then.
-func ensureIdentity() (file string, err error) {
-	names, err := identityFiles()
+// ensureIdentity generates a private key if the user has none. It returns the path of the new file,
+// or "" if one already existed.
+func ensureIdentity() (created string, err error) {
+	paths, err := identityFiles()
 	if err != nil {
 		return "", err
 	}
-	if _, err := os.Stat(names[0]); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(paths[0]); !errors.Is(err, os.ErrNotExist) {
 		return "", nil
 	}
-	return names[0], createIdentityFile(names[0])
+	return paths[0], createIdentityFile(paths[0])
 }
 
-// ownPublicKeys returns the public keys of this user. The error says why there is none.
+// ownPublicKeys returns the user's public keys, or an error if there are none.
 func ownPublicKeys() (public []string, err error) {
-	keys, missing := loadIdentities()
-	if len(keys) == 0 {
-		return nil, missing
+	identities, err := loadIdentities()
+	if len(identities) == 0 {
+		return nil, err
 	}
-	for _, key := range keys {
-		switch key := key.(type) {
+	for _, id := range identities {
+		switch id := id.(type) {
 		case *age.X25519Identity:
-			public = append(public, key.Recipient().String())
+			public = append(public, id.Recipient().String())
 		case *age.HybridIdentity:
-			public = append(public, key.Recipient().String())
+			public = append(public, id.Recipient().String())
 		}
 	}
 	return public, nil
 }
 
-// createIdentityFile makes a file with a new private key, for its owner only.
+// createIdentityFile writes a new private key to a file that only its owner can read.
 func createIdentityFile(name string) error {
-	file, err := filepath.Abs(name)
+	path, err := filepath.Abs(name)
 	if err != nil {
 		return err
 	}
-	data, err := filepath.Abs("data")
+	dataDir, err := filepath.Abs("data")
 	if err != nil {
 		return err
 	}
-	if strings.HasPrefix(file, data+string(filepath.Separator)) || fileExists(filepath.Join(filepath.Dir(file), "state.db")) {
-		return usageErrorf("a private key does not belong to the data of a node, which it protects; name another place in CONFMAN_AGE_KEY_FILE")
+	underDataDir := strings.HasPrefix(path, dataDir+string(filepath.Separator))
+	if underDataDir || fileExists(filepath.Join(filepath.Dir(path), "state.db")) {
+		return usageErrorf("a private key must not be stored with a node's data; set CONFMAN_AGE_KEY_FILE to another location")
 	}
 
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(f, "# public key: %s\n%s\n", key.Recipient(), key)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		os.Remove(file) // nobody has its public key yet
+		os.Remove(path) // safe, because the public key has not been shared yet
 		return err
 	}
-	return syncDir(filepath.Dir(file))
+	return syncDir(filepath.Dir(path))
 }
 
-// encryptBody implements ?seal, for clients that cannot encrypt secrets themselves. The node that receives
-// the request encrypts its values to the namespace's recipients before anything else sees them, so
-// the plaintext reaches no log, disk or other node. The request then continues as if the client had
-// sent encrypted values.
+// encryptBody implements ?seal, for clients that cannot encrypt secrets themselves. The node that
+// receives the request encrypts its values to the namespace's recipients before anything else sees
+// them, so the plaintext reaches no log, disk or other node. The request then continues as if the
+// client had sent encrypted values.
 func (c *request) encryptBody() error {
 	if !c.query.Has("seal") {
 		return nil
 	}
-	sealBody := c.encryptFile
+	encrypt := c.encryptFile
 	if c.route.method == http.MethodPut {
-		sealBody = c.encryptValue
+		encrypt = c.encryptValue
 	}
-	if err := sealBody(); err != nil {
+	if err := encrypt(); err != nil {
 		return err
 	}
 	c.query.Del("seal")
@@ -311,10 +320,10 @@ func (c *request) encryptBody() error {
 	return nil
 }
 
-// encryptValue seals the value of one key.
+// encryptValue encrypts a request that sets a single key.
 func (c *request) encryptValue() error {
 	if c.key == recipientsKey {
-		return errBadRequest.errorf("%s says who can open secrets, and is none itself; leave seal out", recipientsKey)
+		return errBadRequest.errorf("%s lists the recipients and cannot be encrypted; omit seal", recipientsKey)
 	}
 	ch, err := c.parseEntryBody()
 	if err != nil {
@@ -334,11 +343,12 @@ func (c *request) encryptValue() error {
 	return nil
 }
 
-// encryptFile seals the values of a file or an object that key names, or all but AGE_RECIPIENTS, which counts already if it is among them.
+// encryptFile encrypts the values in a file or JSON object: those selected by ?key, or else all of
+// them. AGE_RECIPIENTS is never encrypted; if the body sets it, the new recipients apply.
 func (c *request) encryptFile() error {
 	for _, name := range []string{"from", "rename"} {
 		if c.query.Has(name) {
-			return errBadRequest.errorf("%s and seal exclude each other; only values that you send are sealed", name)
+			return errBadRequest.errorf("%s and seal are mutually exclusive; only values in the request body can be encrypted", name)
 		}
 	}
 	f := importFile{ns: c.ns}
@@ -353,13 +363,13 @@ func (c *request) encryptFile() error {
 	}
 	values := f.values()
 	list := values[recipientsKey]
-	if chosen, ok := c.query["key"]; ok {
+	if selected, ok := c.query["key"]; ok {
 		all := values
 		values = map[string]string{}
-		for _, name := range chosen {
+		for _, name := range selected {
 			value, ok := all[name]
 			if !ok {
-				return errBadRequest.quotef("key names %s, which has no value here that could be sealed", truncate(name, 100))
+				return errBadRequest.quotef("cannot encrypt %s: the request has no value for it", truncate(name, 100))
 			}
 			values[name] = value
 		}
@@ -369,9 +379,9 @@ func (c *request) encryptFile() error {
 		return nil
 	}
 
-	isFirst := false
+	isDefault := false
 	if list == "" {
-		list, isFirst, err = c.storedRecipients()
+		list, isDefault, err = c.storedRecipients()
 		if err != nil {
 			return err
 		}
@@ -380,31 +390,28 @@ func (c *request) encryptFile() error {
 	if err != nil {
 		return err
 	}
-	if isFirst {
+	if isDefault {
 		secrets[recipientsKey] = strings.Join(splitRecipients(list), " ")
 	}
 	c.rawBody, err = f.marshalWith(secrets)
 	return err
 }
 
-// storedRecipients returns the AGE_RECIPIENTS of the request's namespace. isFirst says that it has none yet. Then whoever can always open secrets counts.
-func (c *request) storedRecipients() (list string, isFirst bool, err error) {
+// storedRecipients returns the AGE_RECIPIENTS of the request's namespace. If it has none, the result
+// is the list under alwaysRecipient, and isDefault is true.
+func (c *request) storedRecipients() (list string, isDefault bool, err error) {
 	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
 		return "", false, err
 	}
 	err = c.s.store.view(func(v *view) error {
-		list = v.valueOrEmpty(c.ns, recipientsKey)
-		if list != "" {
-			return nil
-		}
-		isFirst = true
-		list = v.valueOrEmpty(namesNamespace, alwaysRecipient)
+		own := v.valueOrEmpty(c.ns, recipientsKey)
+		list, isDefault = cmp.Or(own, v.valueOrEmpty(namesNamespace, alwaysRecipient)), own == ""
 		return nil
 	})
-	return list, isFirst, err
+	return list, isDefault, err
 }
 
-// valueOrEmpty returns the value of a key, or "" if it is not there.
+// valueOrEmpty returns the value of a key, or "" if the key does not exist.
 func (v *view) valueOrEmpty(ns, key string) string {
 	if e := v.entry(ns, key); e != nil {
 		return e.Value
@@ -412,14 +419,16 @@ func (v *view) valueOrEmpty(ns, key string) string {
 	return ""
 }
 
-// encryptValues seals values for a list of recipients. What is sealed already stays as it is.
+// encryptValues encrypts values to a list of recipients. Values that are already encrypted are left
+// out of the result.
 func (c *request) encryptValues(list string, values map[string]string) (secrets map[string]string, err error) {
 	recipients, err := parseRecipients(list)
 	if err != nil {
 		return nil, errConflict.errorf("%v", err)
 	}
 	if len(recipients) == 0 {
-		return nil, errConflict.errorf("nobody could read a secret of %s; send %s with it, the public keys of those who can, from confman -keygen age", c.ns, recipientsKey)
+		return nil, errConflict.errorf(`namespace %s has no recipients; set %s to public keys from "confman -keygen age"`,
+			c.ns, recipientsKey)
 	}
 	secrets = map[string]string{}
 	for name, value := range values {
@@ -428,7 +437,7 @@ func (c *request) encryptValues(list string, values map[string]string) (secrets 
 		}
 		secrets[name], err = encryptSecret(recipients, value)
 		if err != nil {
-			return nil, errInvalidValue.quotef("%s cannot be sealed: %v", truncate(name, 100), err)
+			return nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)
 		}
 	}
 	return secrets, nil

@@ -51,7 +51,7 @@ func TestServerSideEncryption(t *testing.T) {
 
 	for i, n := range c.nodes {
 		ns := fmt.Sprintf("seal-%d", i)
-		ask(n, "PUT", ns+"/PASSWORD?seal", `{"value":"a"}`, http.StatusConflict, "nobody could read a secret")
+		ask(n, "PUT", ns+"/PASSWORD?seal", `{"value":"a"}`, http.StatusConflict, "has no recipients")
 		ask(n, "PATCH", ns+"?seal", `{"AGE_RECIPIENTS":"`+recipients+`","PORT":5432,"db/password":"b","gone":null}`, http.StatusOK, `"changed":3`)
 		ask(n, "PATCH", ns+"?raw&seal=true", "DB_PASSWORD='c d'\nTOKEN=e\n", http.StatusOK, `"changed":2`)
 		ask(n, "PUT", ns+"/PASSWORD?seal&comment=new", `{"value":20}`, http.StatusCreated, "BEGIN AGE")
@@ -70,7 +70,7 @@ func TestServerSideEncryption(t *testing.T) {
 		ask(n, "PATCH", ns+"?seal&from=web", "", http.StatusBadRequest, "mutually exclusive")
 		ask(n, "PATCH", ns+"?seal&rename=TOKEN&to=T", "", http.StatusBadRequest, "mutually exclusive")
 		ask(n, "PUT", ns+"?seal&undo=1", "", http.StatusBadRequest, "seal")
-		ask(n, "PUT", ns+"/AGE_RECIPIENTS?seal", `{"value":"x"}`, http.StatusBadRequest, "leave seal out")
+		ask(n, "PUT", ns+"/AGE_RECIPIENTS?seal", `{"value":"x"}`, http.StatusBadRequest, "omit seal")
 
 		// Going back makes no secret readable.
 		ask(n, "PUT", ns+"/late", `{"value":"h"}`, http.StatusCreated, "")
@@ -195,7 +195,7 @@ func TestSecrets(t *testing.T) {
 	if e := c.nodes[0].get(t, "commas", "AGE_RECIPIENTS"); e.Value != ana+" "+bobs {
 		t.Errorf("recipients with commas are stored as %q", e.Value)
 	}
-	s.failsWithOneLine("is a key of the age plugin yubikey", "", "set", "commas", "AGE_RECIPIENTS=age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3t")
+	s.failsWithOneLine("age plugin yubikey", "", "set", "commas", "AGE_RECIPIENTS=age1yubikey1qwt50d05nh5vutpdzmlg5wn80xq5negm4uj9ghv0snvdd3yysf5yw3rhl3t")
 
 	// A copy is for the readers there. A new reader gets the old secrets by reseal.
 	s.mustRun("set", "live", "AGE_RECIPIENTS="+bobs)
@@ -208,7 +208,7 @@ func TestSecrets(t *testing.T) {
 	if out := bob.mustRun("copy", "live", "own", "DB_PASSWORD", "-y"); out != "nothing to change\n" {
 		t.Errorf("a second copy prints %q", out)
 	}
-	s.failsWithOneLine("sealed for others", "", "get", "live", "-show")
+	s.failsWithOneLine("encrypted for other recipients", "", "get", "live", "-show")
 	bob.okWithStderr("cannot re-encrypt PEM for own", "", "copy", "web", "own", "PEM", "-y")
 	bob.mustRun("rm", "own", "-y")
 	s.failsWithOneLine("a colleague who can open it types: confman share live YOUR-NAME "+ana, "", "get", "live", "DB_PASSWORD")
@@ -222,7 +222,7 @@ func TestSecrets(t *testing.T) {
 		t.Errorf("beside a secret copy has made %+v", e)
 	}
 	s.failsWithOneLine("nothing was changed in live: ", "", "reseal", "live")
-	bob.failsWithOneLine("sealed for others", "", "run", "web", "--", "echo", "started")
+	bob.failsWithOneLine("encrypted for other recipients", "", "run", "web", "--", "echo", "started")
 	s.okWithStderr("until you call confman reseal web", "", "set", "web", "AGE_RECIPIENTS="+ana+" "+bobs)
 	at := fmt.Sprint("web@", c.nodes[0].get(t, "web", "AGE_RECIPIENTS").Revision)
 	s.okWithStderr("sealed for 2 readers", "", "reseal", "web")
@@ -296,12 +296,12 @@ func TestSecretErrors(t *testing.T) {
 	}
 	_, secretKey, _ := strings.Cut(strings.TrimSpace(string(private)), "\n")
 
-	s.failsWithOneLine("holds a private key", "", "set", "faults", "AGE_RECIPIENTS="+secretKey)
-	s.failsWithOneLine("word 2 of AGE_RECIPIENTS is no public key", "", "set", "faults", "AGE_RECIPIENTS="+ana+" age1hunter")
+	s.failsWithOneLine("contains a private key", "", "set", "faults", "AGE_RECIPIENTS="+secretKey)
+	s.failsWithOneLine("entry 2 of AGE_RECIPIENTS", "", "set", "faults", "AGE_RECIPIENTS="+ana+" age1hunter")
 	s.failsWithOneLine("shell history", "", "set", "faults", "-secret", "PASSWORD=hunter2")
 	s.failsWithOneLine("no value given for PASSWORD", "\n", "set", "faults", "-secret", "PASSWORD")
 	s.failsWithOneLine("no setting TOKEN to seal", "A=hunter2\n", "set", "faults", "-secret=TOKEN")
-	s.failsWithOneLine("BIG cannot be sealed: it has 716801 bytes", strings.Repeat("x", maxSecretSize+1), "set", "faults", "-secret", "BIG")
+	s.failsWithOneLine("716801 bytes", strings.Repeat("x", maxSecretSize+1), "set", "faults", "-secret", "BIG")
 	s.failsWithOneLine("PORT is no secret there", "", "set", "faults", "PORT=(sealed)")
 	for _, name := range []string{"BIG", "BIGGER"} { // together too large for one revision
 		s.okWithStderr("sealed", strings.Repeat("x", maxSecretSize), "set", "faults", "-secret", name)
@@ -315,7 +315,7 @@ func TestSecretErrors(t *testing.T) {
 	for _, damaged := range []string{secret[:len(secret)/2], secret[:len(secret)-60] + secret[len(secret)-40:], strings.Replace(secret, "\n", "\nhunter\n", 1)} {
 		s.failsWithOneLine("CUT is a damaged text of age", "", "set", "faults", "CUT="+damaged)
 		n.put(t, "faults", "CUT", damaged)
-		s.failsWithOneLine("CUT is a secret that cannot be opened: its age text is damaged; set it again", "", "run", "faults", "--", "echo", "started")
+		s.failsWithOneLine("CUT is a secret that cannot be opened: its ciphertext is corrupt", "", "run", "faults", "--", "echo", "started")
 	}
 	s.mustRun("rm", "faults", "CUT")
 	s.mustRun("set", "faults", "CUT=1")
@@ -354,11 +354,11 @@ func TestSecretErrors(t *testing.T) {
 		t.Errorf("with two files of keys the secret is %q", out)
 	}
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(bob.dir, "none.key"))
-	bob.failsWithOneLine("there is no private key in", "", "run", "faults", "--", "echo", "started")
+	bob.failsWithOneLine("no private key in", "", "run", "faults", "--", "echo", "started")
 	writeFile(t, filepath.Join(bob.dir, "none.key"), "hunter2\n")
-	bob.failsWithOneLine("is no file of private keys", "", "run", "faults", "--", "echo", "started")
+	bob.failsWithOneLine("is not a private key file", "", "run", "faults", "--", "echo", "started")
 	bob.env = append(bob.env, "CONFMAN_AGE_KEY_FILE=data/age.key")
-	if code, _, log := bob.run("", "-keygen", "age"); code != 2 || !strings.Contains(log, "does not belong to the data") {
+	if code, _, log := bob.run("", "-keygen", "age"); code != 2 || !strings.Contains(log, "with a node's data") {
 		t.Errorf("-keygen age below data: %d, %s", code, log)
 	}
 }
@@ -413,7 +413,7 @@ func TestRunSecrets(t *testing.T) {
 	s.okWithStderr("2 readers", "", "reseal", "sealed")
 	s.okWithStderr("no readers of secrets any more: "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bob.newAgeKey("bob.key"))
 	bob.okWithStderr("1 reader", "two", "set", "sealed", "-secret", "LEVEL")
-	v.waitForStderr("LEVEL is a secret that cannot be opened: it is sealed for others")
+	v.waitForStderr("LEVEL is a secret that cannot be opened: it is encrypted for other recipients")
 	s.okWithStderr("no readers", "", "set", "sealed", "AGE_RECIPIENTS="+public)
 	s.okWithStderr("1 reader", "three", "set", "sealed", "-secret", "LEVEL")
 	v.waitForNote("three")
@@ -728,7 +728,7 @@ func TestShare(t *testing.T) {
 	}
 	bo.okWithStderr("", "", "set", "shop-staging", "AGE_RECIPIENTS="+bos+" "+anas)
 	bo.okWithStderr("change them where they are used", "", "unshare", "shop-*", "ana", "-y")
-	ana.failsWithOneLine("sealed for others", "", "get", "shop-staging", "-show")
+	ana.failsWithOneLine("encrypted for other recipients", "", "get", "shop-staging", "-show")
 	if out := bo.mustRun("get", "shop-staging", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("after ana has left bo reads %q", out)
 	}
@@ -750,7 +750,7 @@ func TestShare(t *testing.T) {
 		t.Errorf("an undo brings back %q for ana", out)
 	}
 	bo.okWithStderr("change them where they are used", "", "unshare", "oth*", "ana", "-y")
-	ana.failsWithOneLine("sealed for others", "", "get", "other", "DB_PASSWORD")
+	ana.failsWithOneLine("encrypted for other recipients", "", "get", "other", "DB_PASSWORD")
 	bo.failsWithOneLine("ana is none of those who can open secrets there", "", "unshare", "other", "ana", "-y")
 
 	// Whoever can open secrets can open their copy in a new namespace.
