@@ -718,7 +718,7 @@ func TestOlderProgram(t *testing.T) {
 	}
 	newer := []string{`{"role":"admin","namespaces":["app"],"reads":["*"]}`, `{"role":"admin","namespaces":["*-production"]}`}
 	for _, body := range newer {
-		if a := ask(body); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node node3 has an older version") {
+		if a := ask(body); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node3 runs an older version") {
 			t.Errorf("%s beside an older node: %v", body, a)
 		}
 	}
@@ -726,7 +726,7 @@ func TestOlderProgram(t *testing.T) {
 	c.configure(withConfig("Auth", "Url", clusterURL), withConfig("Auth", "Issuers", []any{map[string]any{"Name": "ci", "Url": "https://ci.example.com", "PublicKeys": "none"}}))
 	c.nodes[0].reload()
 	c.nodes[1].reload()
-	if a := ask(`{"role":"reader","issuer":"ci","claims":{"sub":"a"}}`); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node node3 has an older version") {
+	if a := ask(`{"role":"reader","issuer":"ci","claims":{"sub":"a"}}`); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node3 runs an older version") {
 		t.Errorf("a key for tokens beside an older node: %v", a)
 	}
 	c.configure(func(doc map[string]any) {

@@ -1,9 +1,11 @@
-// What a node does as its disk runs full, hangs or fails. With less and less space:
+// This file manages the data directory: creating and locking it, and reacting to a disk that fills
+// up or hangs. As free space shrinks, a node degrades in these steps:
 //
-//	free < needed      the leader refuses with 507 what adds something (propose in kv.go), and another node is to lead (stepDownIfDiskFull)
-//	no reserveCopy     there are no snapshots and no backups
-//	free < minAppendSpace   deletes are refused, too, and followers take no entries (takes)
-//	an append fails    the process ends (raftLog.do)
+//  1. Below requiredFree, the leader rejects writes that add data with 507, and tries to transfer
+//     leadership (stepDownIfDiskFull).
+//  2. Without space for a copy of the store, snapshots and backups fail (reserveCopy).
+//  3. Below minAppendSpace, deletes fail too, and followers reject entries (checkReplicationSpace).
+//  4. If an append fails, the process exits (raftLog.mustDo).
 
 package main
 
@@ -26,93 +28,120 @@ import (
 	"time"
 )
 
-// What to do next, for errors that end the process.
+// Next steps for fatal errors.
 const (
-	adviceRejoin    = "if the other nodes have the data, move this node's data directory away and start again: it rejoins empty"
-	adviceCheckDisk = "check the disk and the space on it, then start the node again"
-	// adviceRecoverOrRejoin is for a node that may have the only copy of something.
-	adviceRecoverOrRejoin = "to keep them, stop the other nodes, start this one again and make a new cluster from its backup; to do without them, move this node's data directory away and start again"
+	adviceRejoin    = "if the other nodes have the data, move this node's data directory away and restart it to rejoin empty"
+	adviceCheckDisk = "check the disk and its free space, then restart the node"
+
+	// adviceRecoverOrRejoin is for a node that may have the only copy of some changes.
+	adviceRecoverOrRejoin = "to keep them, stop the other nodes, restart this one and create a new cluster from its backup; " +
+		"to discard them, move this node's data directory away and restart it"
 )
-
-// A disk is what a node knows of the file system under its data directory.
-type disk struct {
-	dir     string
-	minFree uint64 // bytes that must stay free, Storage.MinFreeMiB
-	log     *slog.Logger
-	halt    func(error) // ends the process and does not return
-
-	free          atomic.Uint64 // bytes free, as look found them
-	stateSize     atomic.Uint64 // bytes of the state file
-	raftSize      atomic.Uint64 // bytes of raft.db
-	snapshotsSize atomic.Uint64 // bytes of all snapshots
-	reserved      atomic.Uint64 // bytes that copies of the state need which are being made
-
-	mu        sync.Mutex // guards the rest
-	inFlight  map[*diskOp]bool
-	rejecting bool // what the leader sent last had no room
-}
-
-// A diskOp is a call that has not returned from the disk yet.
-type diskOp struct {
-	name  string
-	ticks int // of the watchdog since it began
-}
 
 const (
 	watchdogInterval = 500 * time.Millisecond
-	// maxStallTicks is how long one call may take: 10 s. The watchdog counts its own ticks and not the time, so that a
-	// process that was paused does not end when it wakes.
+
+	// maxStallTicks limits one disk operation to 10 s. The watchdog counts ticks instead of elapsed
+	// time, so that a paused process does not exit when it resumes.
 	maxStallTicks = 20
-	// minAppendSpace is how much must be free for any entry of the log: for deletes, too, and for a new leader's first one.
+
+	// minAppendSpace is the free space required for any log entry, including a delete or a new
+	// leader's first entry.
 	minAppendSpace = 16 << 20
 )
 
-func newDisk(dir string, floor uint64, log *slog.Logger, halt func(error)) *disk {
-	d := &disk{dir: dir, minFree: floor, log: log, halt: halt, inFlight: map[*diskOp]bool{}}
+// A disk monitors the file system that holds the data directory. All sizes are in bytes.
+type disk struct {
+	dir     string
+	minFree uint64 // from Storage.MinFreeMiB
+	log     *slog.Logger
+	halt    func(error) // exits the process
+
+	free          atomic.Uint64 // as of the last refreshUsage, like the three sizes
+	stateSize     atomic.Uint64 // state.db
+	raftSize      atomic.Uint64 // raft.db
+	snapshotsSize atomic.Uint64
+	reserved      atomic.Uint64 // for copies of the store that are being written
+
+	mu        sync.Mutex // guards the fields below
+	inFlight  map[*diskOp]bool
+	rejecting bool // whether the last checkReplicationSpace failed
+}
+
+// A diskOp is a disk operation in progress.
+type diskOp struct {
+	name  string
+	ticks int // watchdog ticks since it started
+}
+
+func newDisk(dir string, minFree uint64, log *slog.Logger, halt func(error)) *disk {
+	d := &disk{dir: dir, minFree: minFree, log: log, halt: halt, inFlight: map[*diskOp]bool{}}
 	d.refreshUsage()
 	return d
 }
 
-// watchStalls ends the process if a call to the disk does not return.
+// haltDiverged exits because this node has committed changes that the leader does not have. The
+// arguments describe the evidence.
+func (d *disk) haltDiverged(format string, args ...any) error {
+	err := fmt.Errorf("this node has committed changes that the cluster lacks: %s", fmt.Sprintf(format, args...))
+	d.halt(fmt.Errorf("%w; %s", err, adviceRecoverOrRejoin))
+	return err
+}
+
+// trackOp registers a disk operation with the watchdog until done is called. Heartbeats do not
+// touch the disk, so a leader with a hung disk would otherwise remain the leader forever.
+func (d *disk) trackOp(name string) (done func()) {
+	op := &diskOp{name: name}
+	d.mu.Lock()
+	d.inFlight[op] = true
+	d.mu.Unlock()
+	return func() {
+		d.mu.Lock()
+		delete(d.inFlight, op)
+		d.mu.Unlock()
+	}
+}
+
+// watchStalls is the watchdog. It exits the process if a disk operation hangs.
 func (d *disk) watchStalls() {
 	for range time.Tick(watchdogInterval) {
-		if what := d.findStalledOp(); what != "" {
-			d.halt(fmt.Errorf("%s has hung for %v; %s", what, maxStallTicks*watchdogInterval, adviceCheckDisk))
+		if name := d.findStalledOp(); name != "" {
+			d.halt(fmt.Errorf("%s has hung for %v; %s", name, maxStallTicks*watchdogInterval, adviceCheckDisk))
 		}
 	}
 }
 
-// findStalledOp counts a tick for each call that is under way, and returns one that takes too long.
-func (d *disk) findStalledOp() (what string) {
+// findStalledOp adds a tick to every operation in progress and returns the name of one that has
+// reached the limit, or "".
+func (d *disk) findStalledOp() (name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for call := range d.inFlight {
-		call.ticks++
-		if call.ticks >= maxStallTicks {
-			what = call.name
+	for op := range d.inFlight {
+		op.ticks++
+		if op.ticks >= maxStallTicks {
+			name = op.name
 		}
 	}
-	return what
+	return name
 }
 
-// watchSpace looks how much space there is, as long as the process runs. It hangs with the disk, so watchStalls cannot
-// do this.
+// watchSpace monitors free space for the life of the process. It is separate from watchStalls
+// because it blocks when the disk hangs.
 func (d *disk) watchSpace() {
-	isFull := false
+	wasFull := false
 	for range time.Tick(2 * watchdogInterval) {
 		d.refreshUsage()
-		wasFull := isFull
-		isFull = !d.hasSpace(true)
-		if isFull && !wasFull {
-			d.log.Error("the disk is nearly full: as leader this node takes deletes only", "free", d.free.Load(), "minimum", d.requiredFree())
+		full := !d.hasSpace(true)
+		if full && !wasFull {
+			d.log.Error("disk nearly full; as leader, this node accepts only deletes", "free", d.free.Load(), "minimum", d.requiredFree())
+		} else if !full && wasFull {
+			d.log.Info("disk space is available again", "free", d.free.Load())
 		}
-		if !isFull && wasFull {
-			d.log.Info("the disk has room again", "free", d.free.Load())
-		}
+		wasFull = full
 	}
 }
 
-// refreshUsage finds out how large the files are and how much is free.
+// refreshUsage measures the data files and the free space.
 func (d *disk) refreshUsage() {
 	d.stateSize.Store(totalFileSize(filepath.Join(d.dir, "state.db")))
 	d.raftSize.Store(totalFileSize(filepath.Join(d.dir, "raft.db")))
@@ -123,69 +152,53 @@ func (d *disk) refreshUsage() {
 }
 
 // totalFileSize returns the total size of the files that exist.
-func totalFileSize(files ...string) (bytes uint64) {
+func totalFileSize(files ...string) (total uint64) {
 	for _, f := range files {
-		info, err := os.Stat(f)
-		if err != nil {
-			continue // it is gone meanwhile
+		if info, err := os.Stat(f); err == nil {
+			total += uint64(info.Size())
 		}
-		bytes += uint64(info.Size())
 	}
-	return bytes
+	return total
 }
 
-// trackOp brackets a call to the disk. A leader whose disk hangs would lead for ever, because its heartbeats need no
-// disk. Call what during returns when the call is over.
-func (d *disk) trackOp(what string) (done func()) {
-	call := &diskOp{name: what}
-	d.mu.Lock()
-	d.inFlight[call] = true
-	d.mu.Unlock()
-	return func() {
-		d.mu.Lock()
-		delete(d.inFlight, call)
-		d.mu.Unlock()
-	}
-}
-
-// requiredFree is how many bytes must be free for a write that adds something: the floor, or twice the state file if that is
-// more.
+// requiredFree returns the free space required for a write that adds data.
 func (d *disk) requiredFree() uint64 { return max(d.minFree, 2*d.stateSize.Load()) }
 
-// hasSpace reports whether the disk takes a write. A delete needs less room than a write that adds something.
-func (d *disk) hasSpace(grows bool) bool {
-	if grows {
+// hasSpace reports whether there is space for a write. One that adds data needs more than a delete.
+func (d *disk) hasSpace(addsData bool) bool {
+	if addsData {
 		return d.free.Load() >= d.requiredFree()
 	}
 	return d.free.Load() >= min(d.minFree, minAppendSpace)
 }
 
-// checkReplicationSpace returns an error if there is no room for what a leader sends: entries, or a snapshot of so many bytes.
-func (d *disk) checkReplicationSpace(snapshot uint64) error {
+// checkReplicationSpace returns an error if there is no space for a snapshot of the given size from
+// the leader, or for log entries if snapshotSize is 0.
+func (d *disk) checkReplicationSpace(snapshotSize uint64) error {
 	need := min(d.minFree, minAppendSpace)
-	if snapshot > 0 {
-		need = d.minFree + 2*snapshot // it is stored, and then made the state beside the old one
+	if snapshotSize > 0 {
+		need = d.minFree + 2*snapshotSize // it is saved, then restored next to the old store
 	}
 	free := d.free.Load()
 
 	d.mu.Lock()
-	refused := d.rejecting
+	wasRejecting := d.rejecting
 	d.rejecting = free < need
 	d.mu.Unlock()
 	if free >= need {
-		if refused {
-			d.log.Info("the leader's entries are taken again")
+		if wasRejecting {
+			d.log.Info("accepting entries from the leader again")
 		}
 		return nil
 	}
-	err := fmt.Errorf("%s has %d bytes free, and %d are needed", d.dir, free, need)
-	if !refused {
-		d.log.Error("the disk is full: the leader's entries are refused", "error", err)
+	err := fmt.Errorf("%s has %d bytes free, but %d are required", d.dir, free, need)
+	if !wasRejecting {
+		d.log.Error("disk full; rejecting entries from the leader", "error", err)
 	}
 	return err
 }
 
-// handleSpaceCheck answers why the disk does not take a snapshot, or "".
+// handleSpaceCheck serves the /room RPC. It returns the reason why a snapshot would not fit, or "".
 func (d *disk) handleSpaceCheck(_ context.Context, q url.Values) (any, error) {
 	size, err := strconv.ParseUint(q.Get("snapshot"), 10, 64)
 	if err != nil {
@@ -197,53 +210,59 @@ func (d *disk) handleSpaceCheck(_ context.Context, q url.Values) (any, error) {
 	return "", nil
 }
 
-// reserveCopy keeps room for a copy of the state, such as a snapshot, if there is as much beside other copies. It may
-// use what writes must leave free. Call done when the copy is there, or gone.
-func (d *disk) reserveCopy() (done func(), err error) {
+// reserveCopy reserves space for a copy of the store, such as a snapshot, on top of other copies in
+// progress. A copy may use the space that writes must leave free. Call release once the copy is
+// complete or deleted.
+func (d *disk) reserveCopy() (release func(), err error) {
 	size := d.stateSize.Load()
-	needed := d.reserved.Add(size) + minAppendSpace
-	free := d.free.Load()
-	if free < needed {
+	need := d.reserved.Add(size) + minAppendSpace
+	if free := d.free.Load(); free < need {
 		d.reserved.Add(-size)
-		return nil, fmt.Errorf("the disk has %d bytes free, and copies of the state need %d: free some space", free, needed)
+		return nil, fmt.Errorf("copying the store requires %d bytes, but the disk has %d free; free some space", need, free)
 	}
 	return func() { d.reserved.Add(-size) }, nil
 }
 
-// lockDir takes the data directory for this process until it ends. The lock file holds the process's number, and in
-// which container it counts.
+// withDiskFullAdvice adds the next step to err if it reports a full disk.
+func withDiskFullAdvice(err error) error {
+	if errors.Is(err, syscall.ENOSPC) {
+		return fmt.Errorf("%w; %s", err, adviceCheckDisk)
+	}
+	return err
+}
+
+// lockDir locks the data directory until the returned file is closed or the process exits. The lock
+// file contains the holder's PID and PID namespace, separated by a space.
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	err = tryLockFile(f)
-	for range 10 { // a command may look whether this node runs
-		if !errors.Is(err, syscall.EWOULDBLOCK) {
-			break
-		}
+	// Retry, because isDirLocked in another process holds the lock briefly.
+	for i := 0; i < 10 && errors.Is(err, syscall.EWOULDBLOCK); i++ {
 		time.Sleep(10 * time.Millisecond)
 		err = tryLockFile(f)
 	}
-	if err != nil {
+	if errors.Is(err, syscall.EWOULDBLOCK) {
 		defer f.Close()
-		if !errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, fmt.Errorf("lock %s: %w", dir, err)
-		}
-		text, _ := io.ReadAll(f)
-		return nil, fmt.Errorf("data directory %s is in use by %s; stop that one first, or give this node another directory with -data", dir, describeLockHolder(string(text)))
+		holder, _ := io.ReadAll(f)
+		return nil, fmt.Errorf("data directory %s is in use by %s; stop it, or choose another directory with -data",
+			dir, describeLockHolder(string(holder)))
 	}
-
-	holder := fmt.Appendf(nil, "%d %s\n", os.Getpid(), pidNamespace())
-	_, err = f.WriteAt(holder, 0)
-	if err := errors.Join(err, f.Truncate(int64(len(holder)))); err != nil {
+	if err == nil {
+		holder := fmt.Appendf(nil, "%d %s\n", os.Getpid(), pidNamespace())
+		_, err = f.WriteAt(holder, 0)
+		err = errors.Join(err, f.Truncate(int64(len(holder))))
+	}
+	if err != nil {
 		f.Close()
 		return nil, fmt.Errorf("lock %s: %w", dir, err)
 	}
 	return f, nil
 }
 
-// isDirLocked reports whether a node runs on a data directory.
+// isDirLocked reports whether a running node is using the data directory.
 func isDirLocked(dir string) bool {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if err != nil {
@@ -253,18 +272,36 @@ func isDirLocked(dir string) bool {
 	return errors.Is(tryLockFile(f), syscall.EWOULDBLOCK)
 }
 
-// describeLockHolder names the process that has written a lock file. In another container its number means nothing.
-func describeLockHolder(text string) string {
-	pid, space, _ := strings.Cut(strings.TrimSpace(text), " ")
-	isOwn := pid == strconv.Itoa(os.Getpid()) // so it is another process that has the same number elsewhere
-	if isOwn || space != "" && space != pidNamespace() {
-		return "a process in another container, or outside of this one"
+// describeLockHolder describes the process named in a lock file. It omits a PID from another PID
+// namespace, which would be misleading here.
+func describeLockHolder(contents string) string {
+	pid, namespace, _ := strings.Cut(strings.TrimSpace(contents), " ")
+	samePID := pid == strconv.Itoa(os.Getpid()) // only possible in another namespace
+	if samePID || namespace != "" && namespace != pidNamespace() {
+		return "a process in another container or on the host"
 	}
 	return "process " + pid
 }
 
-// mkdirSync makes a data directory that is there after a power cut: a file that is fsynced is lost with a directory above
-// it whose name is not on the disk.
+const gitIgnore = ".gitignore"
+
+// createDataDir creates a node's data directory. A relative path may be inside a Git working tree,
+// and the directory holds API keys and settings, so a newly created one gets a .gitignore. Existing
+// directories are left alone.
+func createDataDir(dir string) error {
+	top := filepath.Dir(dir)
+	if fileExists(top) {
+		top = dir
+	}
+	existed := fileExists(top)
+	if err := mkdirSync(dir); err != nil || existed || filepath.IsAbs(dir) {
+		return err
+	}
+	return os.WriteFile(filepath.Join(top, gitIgnore), []byte("*\n"), 0o600)
+}
+
+// mkdirSync creates dir and syncs all of its ancestors. Otherwise a power failure could lose a
+// directory entry, and with it every synced file below.
 func mkdirSync(dir string) error {
 	if err := checkDirAccess(dir); err != nil {
 		return err
@@ -273,34 +310,16 @@ func mkdirSync(dir string) error {
 		return err
 	}
 	for d := dir; d != filepath.Dir(d); d = filepath.Dir(d) {
-		if err := syncDir(filepath.Dir(d)); err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EINVAL) {
+		err := syncDir(filepath.Dir(d))
+		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EINVAL) {
 			return err
 		}
 	}
 	return nil
 }
 
-// createDataDir makes the data directory of a node. In a directory where somebody works, git passes over it, because it has keys and settings: what is made now
-// gets a .gitignore, and a directory that was there before stays as it is.
-func createDataDir(dir string) error {
-	top := filepath.Dir(dir)
-	if fileExists(top) {
-		top = dir
-	}
-	isNew := !fileExists(top)
-	if err := mkdirSync(dir); err != nil {
-		return err
-	}
-	if !isNew || filepath.IsAbs(dir) {
-		return nil
-	}
-	return os.WriteFile(filepath.Join(top, gitIgnore), []byte("*\n"), 0o600)
-}
-
-const gitIgnore = ".gitignore"
-
-// checkDirAccess refuses a data directory with files that this user may not use. The first of them that the node needs
-// would say so, but not what to do.
+// checkDirAccess returns an error if dir contains files that this user cannot read. Opening one of
+// them would fail too, but without explaining the fix.
 func checkDirAccess(dir string) error {
 	top := dir
 	_, err := os.Stat(dir)
@@ -308,13 +327,12 @@ func checkDirAccess(dir string) error {
 		top = filepath.Dir(dir)
 	} else {
 		err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			if errors.Is(err, fs.ErrNotExist) {
+			switch {
+			case errors.Is(err, fs.ErrNotExist):
 				return nil
-			}
-			if err != nil {
+			case err != nil:
 				return err
-			}
-			if d.Name() == "lost+found" { // of a volume
+			case d.Name() == "lost+found": // dir is the root of a volume
 				return fs.SkipDir
 			}
 			return checkReadable(path)
@@ -323,10 +341,11 @@ func checkDirAccess(dir string) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	return fmt.Errorf("%w; if another user, such as root, has started this node before, run as root: chown -R %d:%d %s", err, os.Getuid(), os.Getgid(), top)
+	return fmt.Errorf("%w; if this node previously ran as another user, run as root: chown -R %d:%d %s",
+		err, os.Getuid(), os.Getgid(), top)
 }
 
-// syncDir makes the names in dir durable. Windows does so by itself, and refuses to be asked.
+// syncDir makes the entries of dir durable. Windows does that automatically and rejects the call.
 func syncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil
@@ -334,7 +353,7 @@ func syncDir(dir string) error {
 	return syncFile(dir)
 }
 
-// syncFile waits until all that anybody has written to a file is on the disk.
+// syncFile flushes a file to disk, including data written by other processes.
 func syncFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -347,12 +366,4 @@ func syncFile(path string) error {
 func fileExists(name string) bool {
 	_, err := os.Stat(name)
 	return err == nil
-}
-
-// withDiskFullAdvice adds to an error what to do if the disk has no room.
-func withDiskFullAdvice(err error) error {
-	if errors.Is(err, syscall.ENOSPC) {
-		return fmt.Errorf("%w; %s", err, adviceCheckDisk)
-	}
-	return err
 }

@@ -229,7 +229,7 @@ func TestDiskError(t *testing.T) {
 		{"raft.db", `{"a":` + large + `,"b":` + large + `}`},
 	} {
 		c, vols := newVolumeCluster(t, 1, 64, withConfig("Storage", "MinFreeMiB", 1))
-		c.expectedErrors = []string{"the disk is nearly full"}
+		c.expectedErrors = []string{"disk nearly full"}
 		n := c.nodes[0]
 		c.start()
 		was := n.put(t, "app", "k", "acknowledged")
@@ -361,7 +361,7 @@ func TestUnlimitedFileSystem(t *testing.T) {
 func TestFullDisks(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, stableLeader)
-	c.expectedErrors = []string{"the disk is nearly full"}
+	c.expectedErrors = []string{"disk nearly full"}
 	c.start()
 	for i := range c.nodes {
 		c.nodes[0].put(t, "app", fmt.Sprint("old", i), "x")
@@ -396,7 +396,7 @@ func TestDisksFillUp(t *testing.T) {
 	t.Parallel()
 	const little, none = 40 << 20, 8 << 20 // bytes free
 	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 64), withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "LowerElectionTimeout", 3000))
-	c.expectedErrors = []string{"the disk is nearly full", "the disk is full"}
+	c.expectedErrors = []string{"disk nearly full", "disk full"}
 	c.start()
 	load := startWorkload(c, 2)
 	load.awaitWrites(20)

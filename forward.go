@@ -1,14 +1,13 @@
-// A write goes to the leader. A node that does not lead passes it on, or answers with the leader's address, and waits until it has the write too.
+// This file routes writes to the leader. A follower either redirects the client, or forwards the
+// write and responds once it has applied the write itself.
 
 package main
 
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptrace"
 	"slices"
@@ -18,8 +17,34 @@ import (
 	"time"
 )
 
-// routeWrite decides where a write goes. If done, it is answered. Otherwise this node serves it, or with an error refuses it.
-func (s *server) routeWrite(c *request) (done bool, err error) {
+// A forwarded write carries these headers.
+const (
+	headerForwarded = "Confman-Forwarded" // ID of the forwarding node
+	headerSource    = "Confman-Source"    // address of the client
+
+	// headerDeadline is when the forwarding node gives up, in Unix nanoseconds on the leader's
+	// clock. It keeps a leader that was paused from proposing an abandoned write.
+	headerDeadline = "Confman-Deadline"
+)
+
+// strippedRequestHeaders are not forwarded to the leader.
+var strippedRequestHeaders = []string{
+	// These apply to the client's connection only.
+	"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
+	"Expect", "Content-Length",
+	// These make net/http resend a request when the connection breaks, and the second response
+	// would hide that the first write was applied.
+	"Idempotency-Key", "X-Idempotency-Key",
+}
+
+// localResponseHeaders are set by this node and not copied from the leader's response.
+var localResponseHeaders = []string{"Confman-Node", "Confman-Revision", "Connection", "Content-Length", "Date"}
+
+var errDraining = errUnavailable.errorf("this node is shutting down; try again on any node")
+
+// routeWrite forwards, redirects or rejects a write that this node cannot serve. If it returns
+// false and no error, this node is the leader and the caller must serve the write.
+func (s *server) routeWrite(c *request) (forwarded bool, err error) {
 	stage := s.stage.Load()
 	if stage == draining {
 		return false, errDraining
@@ -27,13 +52,13 @@ func (s *server) routeWrite(c *request) (done bool, err error) {
 	if stage == serving && s.node.isLeader() {
 		return false, nil
 	}
-	if why := s.node.oldCluster.blockReason(); why != "" {
-		return false, errNoLeader.errorf("this node takes no changes: %s", why)
+	if reason := s.node.oldCluster.blockReason(); reason != "" {
+		return false, errNoLeader.errorf("this node is not accepting writes: %s", reason)
 	}
 	if c.r.Header[headerForwarded] != nil {
-		return false, errNoLeader.errorf("this node does not lead, and the write was passed on already; try again")
+		return false, errNoLeader.errorf("the write was forwarded to a node that is not the leader; try again")
 	}
-	id, api := s.node.leader()
+	id, apiURL := s.node.leader()
 	if id == "" || id == s.node.id {
 		return false, errNoLeader.errorf("no leader is known; try again")
 	}
@@ -41,14 +66,12 @@ func (s *server) routeWrite(c *request) (done bool, err error) {
 	if s.cfg.Cluster.Forward || isConsul(c.r) { // Consul clients do not follow redirects
 		return true, s.forward(c, id)
 	}
-	c.w.Header()["Location"] = []string{api + c.r.URL.RequestURI()}
-	return false, errNotLeader.errorf("this node follows; send the write to %s (curl -L does)", api)
+	c.w.Header()["Location"] = []string{apiURL + c.r.URL.RequestURI()}
+	return false, errNotLeader.errorf("this node is not the leader; send the write to %s (or use curl -L)", apiURL)
 }
 
-var errDraining = errUnavailable.errorf("this node is shutting down; try again, here or on another node")
-
-// forward passes a write on to the leader, with the client's own key and headers, and answers what the leader says once
-// this node has applied the write.
+// forward sends a write to the leader with the client's credentials and headers, and relays the
+// response. After a successful write it first waits until this node has applied it.
 func (s *server) forward(c *request, leader string) error {
 	if err := c.readBody(); err != nil {
 		return err
@@ -59,11 +82,11 @@ func (s *server) forward(c *request, leader string) error {
 	deadline := c.start.Add(s.cfg.requestTimeout())
 	ctx, cancel := context.WithDeadline(c.r.Context(), deadline)
 	defer cancel()
-	until, err := s.node.readIndex.leaderTime(ctx, leader, deadline)
+	leaderDeadline, err := s.node.readIndex.leaderTime(ctx, leader, deadline)
 	if err != nil {
 		return err
 	}
-	req, err := c.newForwardRequest(ctx, leader, until)
+	req, err := c.newForwardRequest(ctx, leader, leaderDeadline)
 	if err != nil {
 		return err
 	}
@@ -72,7 +95,7 @@ func (s *server) forward(c *request, leader string) error {
 		return err
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(resp.Body)
+	body, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return forwardingInterrupted(err)
 	}
@@ -81,7 +104,7 @@ func (s *server) forward(c *request, leader string) error {
 		if err := s.awaitForwardedWrite(ctx, c, resp); err != nil {
 			return err
 		}
-		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") { // a new key is used at once
+		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") { // a new API key must work immediately
 			s.auth.loadKeys()
 		}
 	}
@@ -93,62 +116,14 @@ func (s *server) forward(c *request, leader string) error {
 	}
 	c.setRevision(s.store.applied().Revision)
 	if resp.StatusCode != http.StatusNoContent {
-		h["Content-Length"] = []string{strconv.Itoa(len(answer))}
+		h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	}
 	c.w.WriteHeader(resp.StatusCode)
-	return c.write(answer)
+	return c.write(body)
 }
 
-// sendToLeader sends a write that is passed on. The error says whether it may have arrived.
-func (s *server) sendToLeader(req *http.Request) (*http.Response, error) {
-	var connected atomic.Bool // from then on the write may be on its way
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
-	ctx := httptrace.WithClientTrace(req.Context(), trace)
-	resp, err := s.node.network.forwardTransport.Load().RoundTrip(req.WithContext(ctx))
-	if err == nil {
-		return resp, nil
-	}
-	// Go's transport dials anew only if nothing was sent on the old connection.
-	op, ok := errors.AsType[*net.OpError](err)
-	redialed := ok && op.Op == "dial"
-	if !connected.Load() || redialed {
-		return nil, &problem{kind: errUnavailable, detail: "the leader was not reached in time; try again", cause: err}
-	}
-	return nil, forwardingInterrupted(err)
-}
-
-func forwardingInterrupted(err error) error {
-	return &problem{kind: errOutcomeUnknown, cause: err, detail: "the connection to the leader broke with the write under way; it may or may not be made: " + unknownOutcomeHint}
-}
-
-// awaitForwardedWrite waits until this node has applied a write that the leader has made, so that the client reads it here.
-func (s *server) awaitForwardedWrite(ctx context.Context, c *request, resp *http.Response) error {
-	rev, err := strconv.ParseUint(resp.Header.Get("Confman-Revision"), 10, 64)
-	if err != nil {
-		return forwardingInterrupted(fmt.Errorf("leader %s: Confman-Revision: %w", resp.Request.URL.Host, err))
-	}
-	c.setRevision(rev)
-	isRemoved := c.r.Method == http.MethodDelete && c.r.PathValue("id") == s.node.id // then this node is sent nothing more
-	if !isRemoved && !s.store.waitForRevision(ctx, rev) {
-		return errOutcomeUnknown.errorf("the leader made the write as revision %d, but this node has not applied it in time", rev)
-	}
-	return nil
-}
-
-// localResponseHeaders are those of the leader's answer that this node sets itself.
-var localResponseHeaders = []string{"Confman-Node", "Confman-Revision", "Connection", "Content-Length", "Date"}
-
-// These headers go with a write that a node passes on to the leader: which node passes it on, the client's address, and
-// when that node gives up, by the leader's clock in nanoseconds since 1970. A leader that was paused must not propose
-// what was given up.
-const (
-	headerForwarded = "Confman-Forwarded"
-	headerSource    = "Confman-Source"
-	headerDeadline  = "Confman-Deadline"
-)
-
-// newForwardRequest makes the request that passes a write on. until is when this node gives it up, by the leader's clock.
-func (c *request) newForwardRequest(ctx context.Context, leader string, until int64) (*http.Request, error) {
+// newForwardRequest builds the request to the leader. deadline is the value of headerDeadline.
+func (c *request) newForwardRequest(ctx context.Context, leader string, deadline int64) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.rawBody))
 	if err != nil {
 		return nil, err
@@ -158,33 +133,59 @@ func (c *request) newForwardRequest(ctx context.Context, leader string, until in
 		req.Header.Del(name)
 	}
 	if req.Header["User-Agent"] == nil {
-		req.Header["User-Agent"] = []string{""} // send none rather than Go's
+		req.Header["User-Agent"] = []string{""} // suppress net/http's default
 	}
 	req.Header["X-Correlation-Id"] = []string{c.id}
 	req.Header[headerForwarded] = []string{c.s.node.id}
 	req.Header[headerSource] = []string{c.clientAddr()}
-	req.Header[headerDeadline] = []string{strconv.FormatInt(until, 10)}
+	req.Header[headerDeadline] = []string{strconv.FormatInt(deadline, 10)}
 	return req, nil
 }
 
-// strippedRequestHeaders are the headers of a request that the leader does not get.
-var strippedRequestHeaders = []string{
-	"Connection", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade", "Expect", "Content-Length", // of this connection
-	// With these Go's transport sends a write again when its connection breaks, and the second answer would hide that
-	// the first was applied.
-	"Idempotency-Key", "X-Idempotency-Key",
+// sendToLeader sends a forwarded write. The error is errUnavailable if the write cannot have
+// reached the leader, and errOutcomeUnknown otherwise.
+func (s *server) sendToLeader(req *http.Request) (*http.Response, error) {
+	var connected atomic.Bool
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	ctx := httptrace.WithClientTrace(req.Context(), trace)
+	resp, err := s.node.network.forwardTransport.Load().RoundTrip(req.WithContext(ctx))
+	if err == nil {
+		return resp, nil
+	}
+	// net/http redials only if it sent nothing on the previous connection.
+	if !connected.Load() || isDialError(err) {
+		return nil, &problem{kind: errUnavailable, detail: "cannot reach the leader; try again", cause: err}
+	}
+	return nil, forwardingInterrupted(err)
 }
 
-// deadline is when a write is given up.
-func (c *request) deadline() time.Time {
-	own := c.start.Add(c.s.cfg.requestTimeout())
-	nanos, err := strconv.ParseInt(c.r.Header.Get(headerDeadline), 10, 64)
+func forwardingInterrupted(err error) error {
+	return outcomeUnknown("the connection to the leader was lost", err)
+}
+
+// awaitForwardedWrite waits until this node has applied the write that resp acknowledges, so that
+// the client can read its own write here.
+func (s *server) awaitForwardedWrite(ctx context.Context, c *request, resp *http.Response) error {
+	rev, err := strconv.ParseUint(resp.Header.Get("Confman-Revision"), 10, 64)
 	if err != nil {
-		return own
+		return forwardingInterrupted(fmt.Errorf("leader %s: Confman-Revision: %w", resp.Request.URL.Host, err))
 	}
-	// A client that makes this header up can only shorten its own time.
-	if said := time.Unix(0, nanos); said.Before(own) {
-		return said
+	c.setRevision(rev)
+	// A node that was just removed from the cluster receives no more entries.
+	removed := c.r.Method == http.MethodDelete && c.r.PathValue("id") == s.node.id
+	if !removed && !s.store.waitForRevision(ctx, rev) {
+		return errOutcomeUnknown.errorf("the leader committed the write as revision %d, but this node did not apply it in time", rev)
 	}
-	return own
+	return nil
+}
+
+// deadline returns when a write expires: after RequestTimeout, or earlier if headerDeadline says
+// so. A client that forges the header can only shorten its own timeout.
+func (c *request) deadline() time.Time {
+	local := c.start.Add(c.s.cfg.requestTimeout())
+	nanos, err := strconv.ParseInt(c.r.Header.Get(headerDeadline), 10, 64)
+	if forwarded := time.Unix(0, nanos); err == nil && forwarded.Before(local) {
+		return forwarded
+	}
+	return local
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// rpcTimeout bounds one question to another node.
+// rpcTimeout is the default timeout for an RPC to another node.
 const rpcTimeout = time.Second
 
 // errUnsupportedRPC means that the other node runs a version without the requested path.
@@ -34,12 +34,17 @@ var errUnsupportedRPC = errors.New("request not supported by this version")
 // A peerRequest is an RPC to another node.
 type peerRequest struct {
 	id, path  string
-	timeout   time.Duration // 0: only the context limits the request
+	timeout   time.Duration // if 0, only the context limits the request
 	addresses []string      // if set, dial these instead of using a pooled connection
 }
 
 // send sends an RPC and decodes the response into out.
-func (nw *network) send(ctx context.Context, rpc peerRequest, out any) error {
+func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("request to node %s: %w", rpc.id, err)
+		}
+	}()
 	if rpc.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, rpc.timeout)
@@ -47,9 +52,10 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) error {
 	}
 	transport := nw.rpcTransport.Load()
 	if rpc.addresses != nil {
-		transport = &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return nw.dialAny(ctx, "http", rpc.id, rpc.addresses)
-		}}
+		}
+		transport = &http.Transport{DisableKeepAlives: true, DialContext: dial}
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+rpc.id+rpc.path, nil)
 	if err != nil {
@@ -57,23 +63,20 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) error {
 	}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return fmt.Errorf("ask node %s: %w", rpc.id, err)
+		return err
 	}
 	defer resp.Body.Close()
 
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 16<<20))
 	switch {
 	case err != nil:
-		return fmt.Errorf("ask node %s: %w", rpc.id, err)
+		return err
 	case resp.StatusCode == http.StatusNotFound:
-		return fmt.Errorf("ask node %s: %w", rpc.id, errUnsupportedRPC)
+		return errUnsupportedRPC
 	case resp.StatusCode != http.StatusOK:
-		return fmt.Errorf("node %s answers: %s", rpc.id, bytes.TrimSpace(body))
+		return errors.New(string(bytes.TrimSpace(body)))
 	}
-	if err := json.Unmarshal(body, out); err != nil {
-		return fmt.Errorf("node %s answers: %w", rpc.id, err)
-	}
-	return nil
+	return json.Unmarshal(body, out)
 }
 
 // A fanOutResult is the outcome of one call made by fanOut.
@@ -102,54 +105,54 @@ func fanOut[T any](targets []string, f func(target string) (T, error)) iter.Seq[
 	}
 }
 
-// A nodeStatus is the answer to the question "how are you", /node. Its row is what the node says of itself.
+// A nodeStatus is a node's report about itself, and the response to the /node RPC.
 type nodeStatus struct {
 	nodeRow
-	Identity uint64 `json:"identity"`
-	Holds    string `json:"holds"` // one of the holds constants
+	Identity uint64 `json:"identity"` // identifies its data directory
+	Holds    string `json:"holds"`    // see dirIdentity.dataStatus
 	Term     uint64 `json:"term"`
-	Applied  uint64 `json:"applied"` // the last raft entry in its state
-	HashAt   string `json:"hashAt"`  // the hash of the newest event up to the revision that was asked for, if it has that
-	Full     bool   `json:"full"`    // its disk takes deletes only
-	Stuck    bool   `json:"stuck"`   // its disk takes nothing
-	Leader   string `json:"leader"`  // the leader's address, if it knows one
-	Behind   bool   `json:"behind"`  // see catchingUp
+	Applied  uint64 `json:"applied"` // last applied Raft index
+	HashAt   string `json:"hashAt"`  // audit log hash at the requested revision, if known
+	Full     bool   `json:"full"`    // its disk has space only for deletes
+	Stuck    bool   `json:"stuck"`   // its disk has no space for any entry
+	Leader   string `json:"leader"`  // the leader's address, if known
+	Behind   bool   `json:"behind"`  // see raftNode.catchingUp
 
-	Knows []string `json:"knows"` // of format2Ops
+	Knows []string `json:"knows"` // the ops in format2Ops that it supports
 }
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
 type peerClient struct {
 	node       *raftNode
-	identities sync.Map // by node ID: the directory identity in its latest report
-	moved      sync.Map // by node ID: the member, if it called from a previously unknown address
+	identities sync.Map // node ID to the directory identity in its latest status
+	moved      sync.Map // node ID to member, for nodes that have reported a new address
 }
 
-// addresses returns where a node may be: where this node's file says, where raft's configuration says, and where it
-// said itself that it is.
-func (p *peerClient) addresses(id string) (places []string) {
-	all := p.node.members.known()
+// addresses returns the candidate addresses of a node: from the configuration file, from the Raft
+// configuration, and from the node itself.
+func (p *peerClient) addresses(id string) (addrs []string) {
+	candidates := p.node.members.known()
 	if m, ok := p.moved.Load(id); ok {
-		all = append(all, m.(member))
+		candidates = append(candidates, m.(member))
 	}
-	for _, m := range all {
-		if m.Id == id && m.Address != "" && !slices.Contains(places, m.raftAddr()) {
-			places = append(places, m.raftAddr())
+	for _, m := range candidates {
+		if m.Id == id && m.Address != "" && !slices.Contains(addrs, m.raftAddr()) {
+			addrs = append(addrs, m.raftAddr())
 		}
 	}
-	return places
+	return addrs
 }
 
-// recordMove notes where the node is that asks, if that is news. There may be no leader that could change raft's
-// configuration, because this node's vote is missing.
+// recordMove remembers the new address of a known node. This cannot wait for a change to the Raft
+// configuration, because the cluster may have no quorum until the node is reachable again.
 func (p *peerClient) recordMove(from member, identity uint64) {
-	seen, ok := p.identities.Load(from.Id)
-	if ok && seen == identity && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
+	known, ok := p.identities.Load(from.Id)
+	if ok && known == identity && !slices.Contains(p.addresses(from.Id), from.raftAddr()) {
 		p.moved.Store(from.Id, from)
 	}
 }
 
-// withSender adds this node's address and directory identity, and a revision, to the path of an RPC.
+// withSender adds this node's address and directory identity, and a revision, to an RPC path.
 func (p *peerClient) withSender(path string, revision uint64) string {
 	return path + "?" + url.Values{
 		"from":     {string(member{nodeConfig: p.node.cfg.self()}.serverAddress())},
@@ -158,53 +161,53 @@ func (p *peerClient) withSender(path string, revision uint64) string {
 	}.Encode()
 }
 
-// status returns the report of a node, which may be this one. Unless revision is 0, the report
+// status returns the status of a node, which may be this one. Unless revision is 0, the status
 // includes the hash at that revision.
 func (p *peerClient) status(ctx context.Context, id string, revision uint64) (nodeStatus, error) {
 	if id == p.node.id {
 		return p.node.localStatus("", 0, revision)
 	}
-	var r nodeStatus
+	var status nodeStatus
 	rpc := peerRequest{id: id, path: p.withSender("/node", revision), timeout: rpcTimeout}
-	if err := p.node.network.send(ctx, rpc, &r); err != nil {
+	if err := p.node.network.send(ctx, rpc, &status); err != nil {
 		return nodeStatus{}, err
 	}
-	p.identities.Store(id, r.Identity)
-	return r, nil
+	p.identities.Store(id, status.Identity)
+	return status, nil
 }
 
-// statuses returns the reports of the nodes that respond, by ID.
+// statuses returns the status of each node that responds, by ID.
 func (p *peerClient) statuses(ctx context.Context, nodes []member) map[string]nodeStatus {
-	reports := map[string]nodeStatus{}
+	statuses := map[string]nodeStatus{}
 	for r := range fanOut(memberIDs(nodes), func(id string) (nodeStatus, error) { return p.status(ctx, id, 0) }) {
 		if r.err == nil {
-			reports[r.target] = r.value
+			statuses[r.target] = r.value
 		}
 	}
-	return reports
+	return statuses
 }
 
-// statusAt returns the report of the node at an address that may not be known as its own.
-func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (r nodeStatus, err error) {
+// statusAt returns the status of a node at a specific address, which need not be a known one.
+func (p *peerClient) statusAt(ctx context.Context, id, address string, timeout time.Duration) (status nodeStatus, err error) {
 	rpc := peerRequest{id: id, path: p.withSender("/node", 0), timeout: timeout, addresses: []string{address}}
-	err = p.node.network.send(ctx, rpc, &r)
-	return r, err
+	err = p.node.network.send(ctx, rpc, &status)
+	return status, err
 }
 
-// statusAtAllAddresses queries a node at every address where it may be. One node must not be credited
-// with what another has stored, so it is an error if any of them has the same ID but a different
-// directory identity.
+// statusAtAllAddresses queries a node at each of its candidate addresses. One node must not be
+// credited with what another has stored, so it fails if any response has the same ID but a
+// different directory identity.
 func (p *peerClient) statusAtAllAddresses(ctx context.Context, m member, identity string) (status nodeStatus, err error) {
 	found := false
 	for _, address := range append(p.addresses(m.Id), m.raftAddr()) {
-		var r nodeStatus
-		if r, err = p.statusAt(ctx, m.Id, address, rpcTimeout); err != nil {
+		var s nodeStatus
+		if s, err = p.statusAt(ctx, m.Id, address, rpcTimeout); err != nil {
 			continue
 		}
-		if strconv.FormatUint(r.Identity, 10) != identity {
-			return nodeStatus{}, fmt.Errorf("another node answers at %s as node %s; stop one of them", address, m.Id)
+		if strconv.FormatUint(s.Identity, 10) != identity {
+			return nodeStatus{}, fmt.Errorf("another node at %s also has the ID %s; stop one of them", address, m.Id)
 		}
-		status, found = r, true
+		status, found = s, true
 	}
 	if found {
 		return status, nil
@@ -212,20 +215,18 @@ func (p *peerClient) statusAtAllAddresses(ctx context.Context, m member, identit
 	return nodeStatus{}, err
 }
 
-// requestJoin asks the leader to send this node its log. reports, the answers of the other nodes, say who leads. It returns the
-// last raft entry that the leader has applied, or 0 without an error if this node is no member.
-func (p *peerClient) requestJoin(reports map[string]nodeStatus) (index uint64, err error) {
+// requestJoin asks the leader, as named in the peers' statuses, to start replicating to this node.
+// It returns the leader's applied index, or 0 and no error if this node is not a member.
+func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (index uint64, err error) {
 	var leader member
-	term := uint64(0)
-	for _, r := range reports {
-		known := parseMember(r.Leader)
-		if known.Id != "" && r.Term >= term {
-			leader = known
-			term = r.Term
+	var term uint64
+	for _, s := range statuses {
+		if m := parseMember(s.Leader); m.Id != "" && s.Term >= term {
+			leader, term = m, s.Term
 		}
 	}
 	if leader.Id == "" || leader.Id == p.node.id {
-		return 0, errors.New("no node that answers knows one")
+		return 0, errors.New("no reachable node knows a leader")
 	}
 
 	err = p.node.network.send(p.node.ctx, peerRequest{
@@ -244,42 +245,41 @@ func (p *peerClient) keyCount(ctx context.Context, id string) (keys uint64, err 
 	return keys, err
 }
 
-// servePeers answers the other nodes until this one stops. They ask with GET, and a question that cannot be
-// answered is a 503:
+// peerConnKey is the context key for the *peerConn of a request that arrived on the Raft port.
+type peerConnKey struct{}
+
+// servePeers serves HTTP on the Raft port until the node stops. Forwarded writes, under /api/ and
+// /v1/, go to api. Everything else is an RPC: a GET that returns JSON, or 503 on failure.
 //
-//	/node       how are you: a report
-//	/revision   your revision while you lead, see linearizableRevision
-//	/join       call me, if I am a member, see membership.handleJoin
+//	/node       this node's status
+//	/revision   the read index; see readIndex.linearizableRevision
+//	/join       start replicating to the caller, if it is a member; see membership.handleJoin
 //	/keycount   the number of keys in the store
-//	/room       have you room for a snapshot of so many bytes: "", or why not
-//	/programs   which programs run with a namespace and wait at your API
-//
-// Under /api/ and /v1/ is the API, for writes that they pass on.
+//	/room       why a snapshot of the given size would not fit on the disk, or ""
+//	/programs   the programs that use a namespace and are connected to this node
 func (n *raftNode) servePeers(api http.Handler) error {
-	questions := http.NewServeMux()
-	questions.HandleFunc("GET /node", n.rpcHandler(n.handleNode))
-	questions.HandleFunc("GET /revision", n.rpcHandler(n.readIndex.handleRevision))
-	questions.HandleFunc("GET /join", n.rpcHandler(n.members.handleJoin))
-	questions.HandleFunc("GET /keycount", n.rpcHandler(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
-	questions.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
-	questions.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
-	all := func(w http.ResponseWriter, r *http.Request) {
-		// After a change of the secrets a connection ends after an answer, and not in the middle of a write that is
-		// passed on.
+	rpcs := http.NewServeMux()
+	rpcs.HandleFunc("GET /node", n.rpcHandler(n.handleNode))
+	rpcs.HandleFunc("GET /revision", n.rpcHandler(n.readIndex.handleRevision))
+	rpcs.HandleFunc("GET /join", n.rpcHandler(n.members.handleJoin))
+	rpcs.HandleFunc("GET /keycount", n.rpcHandler(func(context.Context, url.Values) (any, error) { return n.store.keyCount() }))
+	rpcs.HandleFunc("GET /room", n.rpcHandler(n.disk.handleSpaceCheck))
+	rpcs.HandleFunc("GET /programs", n.rpcHandler(n.programs.handleListRPC))
+	handler := func(w http.ResponseWriter, r *http.Request) {
+		// After a secret rotation, retire old connections between requests, so that they are not
+		// cut in the middle of a forwarded write later.
 		if c := r.Context().Value(peerConnKey{}).(*peerConn); c.keyring != n.network.keyring.Load() {
 			w.Header().Set("Connection", "close")
 		}
-		isAPI := strings.HasPrefix(r.URL.Path, "/api/") || strings.HasPrefix(r.URL.Path, consulPrefix)
-		if !isAPI {
-			questions.ServeHTTP(w, r)
-			return
+		if strings.HasPrefix(r.URL.Path, "/api/") || strings.HasPrefix(r.URL.Path, consulPrefix) {
+			api.ServeHTTP(w, r) // bypass the mux, which would clean the path
+		} else {
+			rpcs.ServeHTTP(w, r)
 		}
-		api.ServeHTTP(w, r) // not through the mux, which would clean the path
 	}
 	srv := &http.Server{
-		Handler: http.HandlerFunc(all),
-		// The head of a write that is passed on has a few members more than its client's, and net/http writes "a:" as
-		// "A: ".
+		Handler: http.HandlerFunc(handler),
+		// Forwarding adds a few headers, and net/http rewrites "a:" as "A: ".
 		MaxHeaderBytes: n.cfg.Limits.MaxHeaderBytes*5/4 + 8<<10,
 		IdleTimeout:    peerIdleTimeout,
 		ErrorLog:       slog.NewLogLogger(n.log.Handler(), slog.LevelWarn),
@@ -288,28 +288,27 @@ func (n *raftNode) servePeers(api http.Handler) error {
 		},
 	}
 	context.AfterFunc(n.ctx, func() { srv.Close() })
-	err := srv.Serve(n.network.listen(n.network.httpConns))
-	if errors.Is(err, http.ErrServerClosed) {
-		return nil
+	if err := srv.Serve(n.network.listen(n.network.httpConns)); !errors.Is(err, http.ErrServerClosed) {
+		return err
 	}
-	return err
+	return nil
 }
 
-// rpcHandler makes a handler of a function that answers a question.
-func (n *raftNode) rpcHandler(answer func(context.Context, url.Values) (any, error)) http.HandlerFunc {
+// rpcHandler adapts an RPC implementation to HTTP.
+func (n *raftNode) rpcHandler(handle func(context.Context, url.Values) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 2*n.cfg.requestTimeout())
 		defer cancel()
-		v, err := answer(ctx, r.URL.Query())
+		v, err := handle(ctx, r.URL.Query())
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
-		json.MarshalWrite(w, v, replaceInvalidUTF8) // who asks notices half an answer
+		json.MarshalWrite(w, v, replaceInvalidUTF8) // the caller detects a truncated response
 	}
 }
 
-// handleNode serves /node.
+// handleNode serves the /node RPC.
 func (n *raftNode) handleNode(_ context.Context, q url.Values) (any, error) {
 	from := parseMember(q.Get("from"))
 	identity, _ := strconv.ParseUint(q.Get("identity"), 10, 64)
@@ -318,18 +317,18 @@ func (n *raftNode) handleNode(_ context.Context, q url.Values) (any, error) {
 	return n.localStatus(from.Id, identity, revision)
 }
 
-// localStatus returns this node's report for the caller with the given ID and directory identity.
+// localStatus returns this node's status for the caller with the given ID and directory identity.
 func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeStatus, error) {
-	pos, me := n.store.applied(), n.cfg.self()
-	r := nodeStatus{
+	applied, self := n.store.applied(), n.cfg.self()
+	status := nodeStatus{
 		nodeRow: nodeRow{
 			ID:            n.id,
-			Address:       me.Address,
-			APIPort:       me.ApiPort,
-			RaftPort:      me.RaftPort,
+			Address:       self.Address,
+			APIPort:       self.ApiPort,
+			RaftPort:      self.RaftPort,
 			Role:          n.role(),
-			Revision:      pos.Revision,
-			Hash:          hex.EncodeToString(pos.Hash[:]),
+			Revision:      applied.Revision,
+			Hash:          hex.EncodeToString(applied.Hash[:]),
 			StalenessMs:   n.readIndex.staleness(),
 			LastContactMs: n.lastContactMs(),
 			Version:       version(),
@@ -338,14 +337,14 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Identity: n.identity.file.Number,
 		Holds:    n.identity.dataStatus(caller, identity),
 		Term:     n.term(),
-		Applied:  pos.index,
+		Applied:  applied.index,
 		Full:     !n.disk.hasSpace(true),
 		Stuck:    !n.disk.hasSpace(false),
 		Knows:    format2Ops,
 	}
-	r.Behind = r.Holds != holdsNothing && n.catchingUp()
+	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {
-		r.Leader = string(leader.serverAddress())
+		status.Leader = string(leader.serverAddress())
 	}
 
 	if revision > 0 {
@@ -354,13 +353,14 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 			return nodeStatus{}, err
 		}
 		if known {
-			r.HashAt = hex.EncodeToString(hash[:])
+			status.HashAt = hex.EncodeToString(hash[:])
 		}
 	}
-	return r, nil
+	return status, nil
 }
 
-// lastContactMs is how long ago this node heard from a leader, in milliseconds: 0 on the leader, -1 if unknown.
+// lastContactMs returns the milliseconds since this node last heard from a leader. It returns 0 on
+// the leader and -1 if unknown.
 func (n *raftNode) lastContactMs() int64 {
 	r := n.raft.Load()
 	if r == nil {
@@ -369,12 +369,8 @@ func (n *raftNode) lastContactMs() int64 {
 	if r.State() == raft.Leader {
 		return 0
 	}
-	last := r.LastContact()
-	if last.IsZero() {
-		return -1
+	if last := r.LastContact(); !last.IsZero() {
+		return stalenessMs(&last)
 	}
-	return stalenessMs(&last)
+	return -1
 }
-
-// peerConnKey is the context key under which a request from the Raft port has its *peerConn.
-type peerConnKey struct{}

@@ -1,15 +1,16 @@
-// This file holds the Raft node: startup and shutdown, proposals, and the leader's loops. The API
-// relies on these guarantees:
+// This file holds the Raft node: startup and shutdown, proposals, and leadership. The API relies on
+// these guarantees:
 //
-//	propose                   On success the change is on the disks of a quorum and visible to every
-//	                          reader of this node. After errOutcomeUnknown it may or may not be applied.
-//	                          After any other error it is not applied and never will be.
-//	readIndex.leaderRevision  A node at this revision has every change committed before the call.
-//	readIndex.staleness       This node's state is no older than this, whatever has failed.
-//	leader, membership.get    What this node knows now, which may already be out of date.
+//   - If propose succeeds, the change is durable on a quorum and visible to every reader of this
+//     node. After errOutcomeUnknown it may or may not be applied. After any other error it is not
+//     applied and never will be.
+//   - A node that has reached readIndex.leaderRevision has every change committed before that call.
+//     This is the read index, which makes reads linearizable.
+//   - The local state is no older than readIndex.staleness, whatever has failed.
+//   - leader and membership.get return the local view, which may already be out of date.
 //
-// A node that cannot keep them exits with a message that says what to do. The workarounds for
-// hashicorp/raft are listed in transport.go.
+// A node that cannot keep these guarantees exits with a message that names the next step. The
+// workarounds for hashicorp/raft are listed in transport.go.
 
 package main
 
@@ -35,36 +36,39 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// A raftNode is this process's part in the cluster: raft and its files.
+// A raftNode is this process's member of the cluster: a Raft instance, its storage and its network.
 type raftNode struct {
 	id      string
 	cfg     *config
 	log     *slog.Logger
 	store   *store
 	disk    *disk
-	network *network // by which the nodes reach each other
+	network *network
 
-	raft       atomic.Pointer[raft.Raft] // nil until the node may take part, see bootstrapper.run
-	logs       *raftLog
-	snapshots  *snapshotStore
-	proposals  chan *proposal
-	leaderTerm atomic.Uint64 // the term in which this node leads and has applied all that earlier leaders committed
+	raft      atomic.Pointer[raft.Raft] // nil until the node has bootstrapped or joined
+	logs      *raftLog
+	snapshots *snapshotStore
+	proposals chan *proposal
+
+	// leaderTerm is the term in which this node is the leader. It is set only after the node has
+	// applied everything that earlier leaders committed.
+	leaderTerm atomic.Uint64
 
 	clock      leaderClock      // timestamps proposals while this node is the leader
-	identity   dirIdentity      // of the data directory
+	identity   dirIdentity      // identifies the data directory
 	programs   programRegistry  // status reports from "confman run"
 	peers      *peerClient      // sends RPCs to other nodes
-	members    *membership      // reads and changes Raft's configuration
-	readIndex  *readIndex       // bounds the staleness of reads
-	histories  *historyGuard    // refuses peers with a different history
-	oldCluster *oldClusterGuard // refuses to lead beside an earlier cluster
+	members    *membership      // reads and changes the Raft configuration
+	readIndex  *readIndex       // serves linearizable reads and bounds staleness
+	histories  *historyGuard    // rejects peers with a different history
+	oldCluster *oldClusterGuard // blocks writes while an earlier cluster is still running
 
-	ctx   context.Context // ends when the node stops
+	ctx   context.Context // canceled when the node stops
 	stop  context.CancelFunc
 	tasks errgroup.Group
 }
 
-// newRaftNode returns a node that has neither files nor a network yet; see startNode.
+// newRaftNode returns a node without Raft storage or a network. startNode adds those.
 func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *slog.Logger) *raftNode {
 	n := &raftNode{
 		id: cfg.Cluster.NodeId, cfg: cfg, log: logger, store: st, disk: d, clock: leaderClock{log: logger},
@@ -79,9 +83,9 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 	return n
 }
 
-// startNode opens raft's files and takes part in the cluster on ln. If there is nothing of raft's, the node first finds
-// out whether it may begin, see bootstrapper.run. Until then it serves its API without a leader. api answers the writes that
-// other nodes pass on.
+// startNode opens the Raft storage and starts serving peers on ln. api handles the writes that they
+// forward. A node without Raft state bootstraps or joins in the background (see bootstrapper.run)
+// and has no leader until then.
 func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
 	n := newRaftNode(context.Background(), cfg, st, d, logger)
 	var err error
@@ -126,7 +130,7 @@ func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handle
 }
 
 // startTask runs a background task that the node cannot work without. If the task fails, the node
-// stops. Close returns an error that occurs during shutdown.
+// exits. If it fails during shutdown, Close returns the error.
 func (n *raftNode) startTask(task func() error) {
 	n.tasks.Go(func() error {
 		err := task()
@@ -138,21 +142,23 @@ func (n *raftNode) startTask(task func() error) {
 	})
 }
 
-// startRaft starts raft on the files that are there. A new cluster has begun in them already, see bootstrapper.run.
+// startRaft starts Raft and the tasks that depend on it. A new cluster must have been bootstrapped
+// in the storage already.
 func (n *raftNode) startRaft() error {
 	conf, err := n.raftConfig()
 	if err != nil {
 		return err
 	}
-	recent, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs) // replication reads what was just written from memory
+	// The cache lets replication read new entries from memory.
+	cachedLogs, err := raft.NewLogCache(2*conf.MaxAppendEntries, n.logs)
 	if err != nil {
 		return err
 	}
 	trans := openTransport(n, conf.Logger)
-	if err := n.identity.markUsed(); err != nil { // before the first vote
+	if err := n.identity.markUsed(); err != nil { // must precede the first vote
 		return err
 	}
-	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, recent, n.logs, n.snapshots, trans)
+	r, err := raft.NewRaft(conf, &fsm{store: n.store, disk: n.disk, log: n.log}, cachedLogs, n.logs, n.snapshots, trans)
 	if err != nil {
 		return fmt.Errorf("start raft in %s: %w; %s", n.disk.dir, err, adviceRejoin)
 	}
@@ -165,37 +171,37 @@ func (n *raftNode) startRaft() error {
 		trans.campaign()
 	}
 	for _, task := range []func() error{
-		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.runProposals, n.readIndex.pollLeader,
-		n.members.monitorLeader, n.members.reconcile, n.histories.monitor, n.revertLoop, n.retentionLoop, n.snapshotOnLogGrowth,
+		n.enableElectionsAfterCatchUp, n.oldCluster.monitor, n.watchLeadership, n.runProposals,
+		n.readIndex.pollLeader, n.members.monitorLeader, n.members.reconcile, n.histories.monitor,
+		n.revertLoop, n.retentionLoop, n.snapshotOnLogGrowth,
 	} {
 		n.startTask(task)
 	}
 	return nil
 }
 
-// raftConfig returns raft's settings for this node.
 func (n *raftNode) raftConfig() (*raft.Config, error) {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(n.id)
 	conf.Logger = newRaftLogger(n.log)
-	conf.ShutdownOnRemove = false // a removed node stays up and says so
+	conf.ShutdownOnRemove = false // a removed node stays up and reports its removal
 	conf.NoLegacyTelemetry = true
 
 	conf.LeaderLeaseTimeout = n.electionTimeout()
 	conf.HeartbeatTimeout = n.electionTimeout()
 	conf.ElectionTimeout = n.electionTimeout()
 	if n.identity.file.Joined > 0 {
-		conf.HeartbeatTimeout = time.Hour // until enableElectionsAfterCatchUp
+		conf.HeartbeatTimeout = time.Hour // until enableElectionsAfterCatchUp lowers them
 		conf.ElectionTimeout = time.Hour
 	}
 
-	// A follower learns of a commit with the next entries, or after once to twice this time. Shorter times cost an idle
-	// cluster more.
+	// A follower learns of a commit with the next entries, or after one to two times this timeout.
+	// A shorter timeout would increase the load on an idle cluster.
 	conf.CommitTimeout = 20 * time.Millisecond
-	conf.MaxAppendEntries = 64 // sent at once; see also maxAppendBytes
+	conf.MaxAppendEntries = 64 // see also maxAppendBytes
 	conf.TrailingLogs = 1024
 
-	// A state file that holds the newest snapshot need not be made from it again.
+	// Skip the restore if the store already contains the latest snapshot.
 	snapshots, err := n.snapshots.List()
 	if err != nil {
 		return nil, err
@@ -204,25 +210,26 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 	return conf, nil
 }
 
-// electionTimeout is how long a follower does without its leader before it may stand for election.
+// electionTimeout returns how long a follower waits for its leader before it may start an election.
 func (n *raftNode) electionTimeout() time.Duration {
 	return time.Duration(n.cfg.Cluster.LowerElectionTimeout) * time.Millisecond
 }
 
-// Close ends raft. The store is not used by it afterwards.
+// Close shuts the node down. It does not use the store after Close returns.
 func (n *raftNode) Close() error {
 	n.stop()
-	err := n.tasks.Wait() // one of them may be about to start raft
+	err := n.tasks.Wait() // a task may be about to start Raft
 	if r := n.raft.Load(); r != nil {
-		over := r.Shutdown()
-		n.network.Close() // Shutdown waits for what this node has asked others, and they may wait for this one
-		err = errors.Join(err, over.Error())
+		shutdown := r.Shutdown()
+		// Shutdown waits for outstanding RPCs, and the peers may in turn be waiting for this node.
+		n.network.Close()
+		err = errors.Join(err, shutdown.Error())
 	}
 	n.network.Close()
 	return errors.Join(err, n.logs.db.Close())
 }
 
-// term is raft's current term, 0 before raft has started.
+// term returns the current term, or 0 before Raft has started.
 func (n *raftNode) term() uint64 {
 	if r := n.raft.Load(); r != nil {
 		return r.CurrentTerm()
@@ -230,51 +237,51 @@ func (n *raftNode) term() uint64 {
 	return 0
 }
 
-// isLeader reports whether raft takes this node for the leader, and it has caught up with its predecessors. It may have
-// been replaced already.
+// isLeader reports whether this node considers itself the leader and is ready to accept writes. It
+// may have been deposed without knowing it.
 func (n *raftNode) isLeader() bool {
 	r := n.raft.Load()
-	return r != nil && r.State() == raft.Leader && n.leaderTerm.Load() == r.CurrentTerm() && n.oldCluster.blockReason() == ""
+	return r != nil && r.State() == raft.Leader && n.leaderTerm.Load() == r.CurrentTerm() &&
+		n.oldCluster.blockReason() == ""
 }
 
-// isLeaderInTerm reports whether raft takes this node for the leader of a term.
+// isLeaderInTerm reports whether Raft is in the leader state in the given term.
 func (n *raftNode) isLeaderInTerm(term uint64) bool {
 	r := n.raft.Load()
 	return r != nil && r.State() == raft.Leader && r.CurrentTerm() == term
 }
 
-// leader returns the id of the leader that this node knows and the base URL of its API, or "". The address is never
-// taken from a request, because a client's key follows a redirect.
-func (n *raftNode) leader() (id, api string) {
+// leader returns the leader's ID and the base URL of its API, or empty strings if no leader is
+// known. The URL never comes from a request, because clients send their API key to it.
+func (n *raftNode) leader() (id, apiURL string) {
 	r := n.raft.Load()
 	if r == nil {
 		return "", ""
 	}
 	_, leader := r.LeaderWithID()
 	m, ok := n.members.get(string(leader))
-	mayNotLead := m.Id == n.id && n.oldCluster.blockReason() != ""
-	if !ok || mayNotLead {
+	blocked := m.Id == n.id && n.oldCluster.blockReason() != ""
+	if !ok || blocked {
 		return "", ""
 	}
 	return m.Id, n.cfg.scheme() + hostPort(m.Address, m.ApiPort)
 }
 
-// leaderID returns the ID of the leader that this node knows, or "".
+// leaderID returns the leader's ID, or "" if no leader is known.
 func (n *raftNode) leaderID() string {
 	id, _ := n.leader()
 	return id
 }
 
-// hasLeader reports whether this node knows who leads.
+// hasLeader reports whether a leader is known.
 func (n *raftNode) hasLeader() bool { return n.leaderID() != "" }
 
-// role is what /health/ready calls the node.
+// role returns the node's role as reported by /health/ready.
 func (n *raftNode) role() string {
 	r := n.raft.Load()
-	if r == nil {
-		return "nonvoter"
-	}
 	switch {
+	case r == nil:
+		return "nonvoter"
 	case r.State() == raft.Leader && n.oldCluster.blockReason() == "":
 		return "leader"
 	case r.State() == raft.Leader || r.State() == raft.Candidate:
@@ -286,25 +293,26 @@ func (n *raftNode) role() string {
 	return "nonvoter"
 }
 
-// A proposal is a command on its way into raft's log.
+// A proposal is a command waiting to be appended to the Raft log.
 type proposal struct {
 	cmd     *command
 	encoded []byte              // cmd as JSON
-	claimed atomic.Bool         // once runProposals has taken the command, or propose has given it up
-	done    chan proposalResult // has room for the one that comes
+	claimed atomic.Bool         // set by collectBatch to submit it, or by propose to abandon it
+	done    chan proposalResult // buffered; receives at most one value
 }
 
-// An proposalResult is what became of a proposal.
 type proposalResult struct {
 	res *result
 	err error
 }
 
-// Commands that wait together share one raft entry, and so its fsyncs and messages: this many, or so many bytes.
+// Concurrent commands are batched into one log entry, up to these limits, so that they share its
+// fsyncs and network round trips.
 const maxBatchCommands, maxBatchBytes = 256, 1 << 20
 
-// propose commits a command and returns what applying it gave. It gives up at the deadline. An error is errOutcomeUnknown if
-// the command may or may not be applied. After any other error the command is not applied and will not be.
+// propose commits a command and returns the result of applying it, waiting until deadline at most.
+// After errOutcomeUnknown the command may or may not be applied. After any other error it is not
+// applied and never will be.
 func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 	start := time.Now()
 	if err := n.checkOpSupported(cmd.Op); err != nil {
@@ -316,9 +324,9 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		return nil, err
 	}
 	p := &proposal{cmd: cmd, encoded: encoded, done: make(chan proposalResult, 1)}
-	ctx, cancel := context.WithDeadline(n.ctx, deadline) // when the node stops, nobody takes proposals any more
+	ctx, cancel := context.WithDeadline(n.ctx, deadline) // nothing drains the queue after shutdown
 	defer cancel()
-	if ctx.Err() != nil { // otherwise chance decides
+	if ctx.Err() != nil { // select would choose at random
 		return nil, errRequestExpired
 	}
 	select {
@@ -327,60 +335,68 @@ func (n *raftNode) propose(cmd *command, deadline time.Time) (*result, error) {
 		return nil, errRequestExpired
 	}
 	select {
-	case o := <-p.done:
-		if o.err != nil {
-			return nil, o.err
+	case outcome := <-p.done:
+		if outcome.err != nil {
+			return nil, outcome.err
 		}
 		commitSeconds.UpdateDuration(start)
-		return o.res, o.res.err
+		return outcome.res, outcome.res.err
 	case <-ctx.Done():
 		if p.claimed.CompareAndSwap(false, true) {
 			return nil, errRequestExpired
 		}
-		return nil, errOutcomeUnknown.errorf("no majority confirmed the write in time; it may or may not be made: %s", unknownOutcomeHint)
+		return nil, outcomeUnknown("timed out waiting for a quorum", nil)
 	}
 }
 
-// checkOpSupported refuses an op if a node that answers does not know it, and would stop at it. A node that is away now stops when it meets it, and says what to do.
-// Once the state has the newest format, no older program goes on, so nobody is asked.
+// outcomeUnknown returns the error for a write that may or may not be applied. cause may be nil.
+func outcomeUnknown(reason string, cause error) error {
+	detail := reason + ", so the write may or may not be applied; " + unknownOutcomeHint
+	return &problem{kind: errOutcomeUnknown, detail: detail, cause: cause}
+}
+
+// checkOpSupported returns an error if a reachable node is too old to apply op and would exit on
+// it. An old node that is currently down exits with instructions when it reaches the entry. Once
+// the store has the latest format, old binaries cannot run anyway, and the check is skipped.
 func (n *raftNode) checkOpSupported(op string) error {
 	if !slices.Contains(format2Ops, op) {
 		return nil
 	}
-	isNewest := false
+	upgraded := false
 	err := n.store.view(func(v *view) error {
-		isNewest = bytes.Equal(v.tx.Bucket(bucketMeta).Get(keyFormat), encodeFormat(storeFormat))
+		upgraded = bytes.Equal(v.tx.Bucket(bucketMeta).Get(keyFormat), encodeFormat(storeFormat))
 		return nil
 	})
-	if err != nil || isNewest {
+	if err != nil || upgraded {
 		return err
 	}
-	reports := n.peers.statuses(n.ctx, n.members.all())
-	for _, id := range slices.Sorted(maps.Keys(reports)) {
-		if !slices.Contains(reports[id].Knows, op) {
-			return errConflict.errorf("node %s has an older version, %s, which does not know this and would stop; start the newer one there first", id, reports[id].Version)
+	statuses := n.peers.statuses(n.ctx, n.members.all())
+	for _, id := range slices.Sorted(maps.Keys(statuses)) {
+		if !slices.Contains(statuses[id].Knows, op) {
+			return errConflict.errorf("node %s runs an older version (%s) that does not support this operation; "+
+				"upgrade it first", id, statuses[id].Version)
 		}
 	}
 	return nil
 }
 
-// proposeInternal proposes a command of the cluster's own.
+// proposeInternal proposes a command on behalf of the cluster rather than a client.
 func (n *raftNode) proposeInternal(c *command) (*result, error) {
 	c.Actor, c.CorrelationID = "confman", rand.Text()
 	return n.propose(c, n.internalDeadline())
 }
 
-// internalDeadline is when an operation of the cluster's own is given up that begins now.
+// internalDeadline returns the deadline for an internal operation that starts now.
 func (n *raftNode) internalDeadline() time.Time { return time.Now().Add(n.cfg.requestTimeout()) }
 
-// runProposals puts commands into raft's log until the node stops. One entry is on its way at a time, and meanwhile
-// commands gather for the next one.
+// runProposals submits queued proposals until the node stops. One entry is in flight at a time,
+// while the next batch accumulates.
 func (n *raftNode) runProposals() error {
 	for {
 		select {
 		case first := <-n.proposals:
-			if entry := n.collectBatch(first); len(entry) > 0 {
-				n.submitBatch(entry)
+			if batch := n.collectBatch(first); len(batch) > 0 {
+				n.submitBatch(batch)
 			}
 		case <-n.ctx.Done():
 			return nil
@@ -388,37 +404,37 @@ func (n *raftNode) runProposals() error {
 	}
 }
 
-// collectBatch returns the proposals for the next entry: those that wait now, without any that were given up.
-func (n *raftNode) collectBatch(first *proposal) (entry []*proposal) {
+// collectBatch claims first and the proposals already queued behind it, skipping abandoned ones.
+func (n *raftNode) collectBatch(first *proposal) (batch []*proposal) {
 	size := 0
 	for p := first; ; p = <-n.proposals {
 		if p.claimed.CompareAndSwap(false, true) {
-			entry = append(entry, p)
+			batch = append(batch, p)
 			size += len(p.encoded)
 		}
-		if len(entry) == maxBatchCommands || size >= maxBatchBytes || len(n.proposals) == 0 {
-			return entry
+		if len(batch) == maxBatchCommands || size >= maxBatchBytes || len(n.proposals) == 0 {
+			return batch
 		}
 	}
 }
 
-// submitBatch puts commands into raft's log as one entry. It returns when their outcome is known, or when it is too late for
-// all of them.
-func (n *raftNode) submitBatch(entry []*proposal) {
+// submitBatch appends a batch to the Raft log as one entry. It returns when the outcome is known or
+// every deadline in the batch has passed.
+func (n *raftNode) submitBatch(batch []*proposal) {
 	var cmds [][]byte
 	var latest int64
-	for _, p := range entry {
+	for _, p := range batch {
 		cmds = append(cmds, p.encoded)
 		latest = max(latest, p.cmd.Deadline)
 	}
 	deadline := time.Unix(0, latest)
 
 	f := n.raft.Load().Apply(joinCommands(cmds), max(time.Until(deadline), time.Millisecond))
-	settled := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(settled)
-		results, err := awaitResults(f, len(entry))
-		for i, p := range entry {
+		defer close(done)
+		results, err := awaitResults(f, len(batch))
+		for i, p := range batch {
 			if err != nil {
 				p.done <- proposalResult{err: err}
 			} else {
@@ -427,33 +443,33 @@ func (n *raftNode) submitBatch(entry []*proposal) {
 		}
 	}()
 	select {
-	case <-settled:
-	case <-time.After(time.Until(deadline)): // followers may refuse the entry because their disks are full
+	case <-done:
+	case <-time.After(time.Until(deadline)): // followers with full disks may keep rejecting the entry
 	case <-n.ctx.Done():
 	}
 }
 
-// awaitResults waits for an entry and returns the results of its commands.
+// awaitResults waits for an entry to be applied and returns one result for each of its commands.
 func awaitResults(f raft.ApplyFuture, commands int) ([]*result, error) {
 	err := f.Error()
 	switch {
 	case err == nil:
 		results, _ := f.Response().([]*result)
 		if len(results) != commands {
-			return nil, errOutcomeUnknown.errorf("the write was committed, but this node cannot say what became of it: read the key")
+			return nil, errOutcomeUnknown.errorf("the write was committed, but its result is unavailable; read the key to check")
 		}
 		return results, nil
 	case errors.Is(err, raft.ErrNotLeader):
-		return nil, errNoLeader.errorf("this node ceased to lead before it proposed the write; try again")
+		return nil, errNoLeader.errorf("this node lost leadership before proposing the write; try again")
 	case errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return nil, errUnavailable.errorf("leadership is being handed over; try again")
+		return nil, errUnavailable.errorf("leadership transfer in progress; try again")
 	case errors.Is(err, raft.ErrEnqueueTimeout):
 		return nil, errRequestExpired
 	}
-	return nil, &problem{kind: errOutcomeUnknown, cause: err, detail: "leadership was lost with the write in flight; it may or may not be made: " + unknownOutcomeHint}
+	return nil, outcomeUnknown("leadership was lost", err)
 }
 
-// awaitFuture waits for a future of raft's, which has no clock.
+// awaitFuture waits for f until deadline. Raft's futures have no timeout of their own.
 func awaitFuture(f raft.Future, deadline time.Time) error {
 	done := make(chan error, 1)
 	go func() { done <- f.Error() }()
@@ -461,11 +477,11 @@ func awaitFuture(f raft.Future, deadline time.Time) error {
 	case err := <-done:
 		return err
 	case <-time.After(time.Until(deadline)):
-		return errors.New("not confirmed in time")
+		return errors.New("timed out waiting for Raft")
 	}
 }
 
-// watchLeadership sets leaderTerm when this node begins to lead.
+// watchLeadership maintains leaderTerm as this node gains and loses leadership.
 func (n *raftNode) watchLeadership() error {
 	r := n.raft.Load()
 	for {
@@ -476,11 +492,11 @@ func (n *raftNode) watchLeadership() error {
 		}
 		n.leaderTerm.Store(0)
 		for term := r.CurrentTerm(); n.isLeaderInTerm(term); {
-			// When this command is applied, all that earlier leaders committed is applied, too.
+			// "begin" is a barrier: once it is applied, so is everything earlier leaders committed.
 			_, err := n.proposeInternal(&command{Op: "begin"})
 			if err == nil && n.isLeaderInTerm(term) {
 				n.leaderTerm.Store(term)
-				n.log.Info("leading", "term", term, "revision", n.store.applied().Revision)
+				n.log.Info("became leader", "term", term, "revision", n.store.applied().Revision)
 				break
 			}
 			if !sleepContext(n.ctx, 10*time.Millisecond) {
@@ -490,136 +506,136 @@ func (n *raftNode) watchLeadership() error {
 	}
 }
 
-// stepDown gives leadership away, if this node has it and another can take it.
+// stepDown transfers leadership to another voter. It does nothing if this node is not the leader.
 func (n *raftNode) stepDown() error {
 	r := n.raft.Load()
 	if r == nil {
 		return nil
 	}
 
-	// Raft gives the next leader one election timeout, which is short on a busy machine. So this tries it three times.
-	err := errors.New("no other node that votes answers and has caught up")
-	failed := "" // the node that did not take over
+	// Raft gives the successor one election timeout, which is short on a busy machine, so retry.
+	err := errors.New("no other voter is reachable and caught up")
+	lastFailed := ""
 	for range 3 {
 		if r.State() != raft.Leader {
 			return nil
 		}
-		next, ok := n.pickSuccessor(n.peers.statuses(n.ctx, n.members.voters()), failed)
-		if ok {
-			err = n.transferLeadership(next)
-			if err == nil {
+		if next, ok := n.pickSuccessor(n.peers.statuses(n.ctx, n.members.voters()), lastFailed); ok {
+			if err = n.transferLeadership(next); err == nil {
 				return nil
 			}
-			failed = next.Id
+			lastFailed = next.Id
 		}
 		sleepContext(n.ctx, 50*time.Millisecond)
 	}
 	if r.State() != raft.Leader {
 		return nil
 	}
-	n.log.Warn("leadership not handed over", "error", err)
+	n.log.Warn("leadership transfer failed", "error", err)
 	return err
 }
 
-// stepDownIfDiskFull lets another node lead if the disk of this one is nearly full. Such a leader takes deletes only.
-func (n *raftNode) stepDownIfDiskFull(reports map[string]nodeStatus) {
-	next, ok := n.pickSuccessor(reports, "")
-	if !ok || !reports[n.id].Full || reports[next.Id].Full {
+// stepDownIfDiskFull transfers leadership if this node's disk is nearly full and the successor's is
+// not. A leader with a nearly full disk accepts only deletes.
+func (n *raftNode) stepDownIfDiskFull(statuses map[string]nodeStatus) {
+	next, ok := n.pickSuccessor(statuses, "")
+	if !ok || !statuses[n.id].Full || statuses[next.Id].Full {
 		return
 	}
-	n.log.Warn("another node is to lead, because the disk of this one is nearly full", "leader", next.Id)
+	n.log.Warn("disk nearly full; transferring leadership", "leader", next.Id)
 	if err := n.transferLeadership(next); err != nil {
-		n.log.Warn("leadership not handed over", "error", err)
+		n.log.Warn("leadership transfer failed", "error", err)
 	}
 }
 
-// pickSuccessor returns the node that can best lead instead of this one. It answers and keeps up. If there is a choice, its disk
-// has room, and it is not the one that has failed to take over. Raft's own choice may be a node that is off.
-func (n *raftNode) pickSuccessor(reports map[string]nodeStatus, failed string) (best member, ok bool) {
+// pickSuccessor returns a reachable, caught-up voter to transfer leadership to. It prefers one that
+// has disk space and is not the node named by avoid. Raft's own choice could be a node that is
+// down.
+func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (best member, ok bool) {
 	for _, m := range n.members.voters() {
-		said := reports[m.Id]
-		canLead := m.Id != n.id && !m.replica && n.isCaughtUp(said)
-		isGood := !said.Full && m.Id != failed
-		if canLead && (isGood || !ok) {
-			best = m
-			ok = true
+		status := statuses[m.Id]
+		eligible := m.Id != n.id && !m.replica && n.isCaughtUp(status)
+		preferred := !status.Full && m.Id != avoid
+		if eligible && (preferred || !ok) {
+			best, ok = m, true
 		}
 	}
 	return best, ok
 }
 
-// isCaughtUp reports whether a node is so close to the leader that it may vote and lead. Raft 1.8 takes no writes for as
-// long as it hands leadership to a node that is far behind.
-func (n *raftNode) isCaughtUp(said nodeStatus) bool {
-	const most = 256 // entries
-	return said.Term > 0 && !said.Behind && said.Applied+most >= n.store.applied().index
+// isCaughtUp reports whether a node is close enough to the leader to vote or take over. Raft 1.8
+// rejects writes for as long as it is transferring leadership to a node that is far behind.
+func (n *raftNode) isCaughtUp(status nodeStatus) bool {
+	const maxLag = 256 // log entries
+	return status.Term > 0 && !status.Behind && status.Applied+maxLag >= n.store.applied().index
 }
 
-// transferLeadership hands leadership over to a member, as soon as that has applied what this node has now. Raft would take no writes while it sends
-// the rest. After a second try with a node whose disk hangs it would never take any again.
+// transferLeadership waits until a member has applied what this node has, then makes it the leader.
+// Without the wait, Raft would reject writes while it sends the missing entries, and would reject
+// them forever after a second attempt on a node whose disk hangs.
 func (n *raftNode) transferLeadership(to member) error {
 	applied := n.store.applied().index
 	ctx, cancel := context.WithTimeout(n.ctx, rpcTimeout)
 	defer cancel()
 	hasApplied := func() bool {
-		said, err := n.peers.status(ctx, to.Id, 0)
-		return err == nil && said.Applied >= applied
+		status, err := n.peers.status(ctx, to.Id, 0)
+		return err == nil && status.Applied >= applied
 	}
 	if !pollUntil(ctx, hasApplied) {
-		return fmt.Errorf("node %s does not answer, or applies nothing", to.Id)
+		return fmt.Errorf("node %s is unreachable or is not applying entries", to.Id)
 	}
-	return awaitFuture(n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress()), n.internalDeadline())
+	f := n.raft.Load().LeadershipTransferToServer(raft.ServerID(to.Id), to.serverAddress())
+	return awaitFuture(f, n.internalDeadline())
 }
 
-// A leaderClock gives the time by which the cluster goes: that of events, of changes that take themselves back, and of the trail's end.
-// It is the machine's, except after a jump ahead. Times never go back along the log, so events after a jump by mistake would all
-// have the same time for as long as the jump was. Therefore the clock goes on from the time before for a while.
+// A leaderClock supplies the time for audit events, scheduled reverts and retention. It follows the
+// system clock, but ignores a large forward jump for a grace period. Timestamps never decrease
+// along the log, so following a mistaken jump would freeze them until real time caught up.
 type leaderClock struct {
 	log *slog.Logger
 
-	mu       sync.Mutex    // guards the rest
-	bootTime time.Time     // when the machine started, as the clock had it when it was believed last
-	jumpedAt time.Duration // since then, when the clock jumped; 0 if it is believed
+	mu       sync.Mutex    // guards the fields below
+	bootTime time.Time     // the machine's boot time according to the last trusted reading
+	jumpedAt time.Duration // uptime when the jump was detected; 0 while the clock is trusted
 }
 
 const (
-	clockJumpThreshold = 5 * time.Minute  // what is less is a correction
-	clockJumpGrace     = 10 * time.Minute // a clock that is ahead for longer is believed
+	clockJumpThreshold = 5 * time.Minute  // smaller steps are accepted as corrections
+	clockJumpGrace     = 10 * time.Minute // a jump that lasts longer is accepted
 )
 
 func (c *leaderClock) now() time.Time { return c.adjust(time.Now(), uptime()) }
 
-// adjust returns the time that holds while the machine's clock says wall.
-func (c *leaderClock) adjust(wall time.Time, sinceStart time.Duration) time.Time {
+// adjust returns the time to use, given the system clock and the machine's uptime.
+func (c *leaderClock) adjust(wall time.Time, uptime time.Duration) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Strip the monotonic reading. Sub would prefer it, and it does not move when the clock is set.
 	wall = wall.Round(0)
-	started := wall.Add(-sinceStart) // another time only when somebody sets the clock
-	ahead := started.Sub(c.bootTime)
-	isJump := !c.bootTime.IsZero() && ahead > clockJumpThreshold
-	if isJump && c.jumpedAt == 0 {
-		c.jumpedAt = sinceStart
-		c.log.Error("the clock has jumped ahead; changes get the time before the jump for now", "by", ahead, "for", clockJumpGrace)
+	bootTime := wall.Add(-uptime) // changes only when the clock is set
+	ahead := bootTime.Sub(c.bootTime)
+	jumped := !c.bootTime.IsZero() && ahead > clockJumpThreshold
+	if jumped && c.jumpedAt == 0 {
+		c.jumpedAt = uptime
+		c.log.Error("system clock jumped ahead; ignoring the jump for now", "by", ahead, "for", clockJumpGrace)
 	}
-	if isJump && sinceStart < c.jumpedAt+clockJumpGrace {
-		return c.bootTime.Add(sinceStart)
+	if jumped && uptime < c.jumpedAt+clockJumpGrace {
+		return c.bootTime.Add(uptime)
 	}
 
-	if isJump {
-		c.log.Warn("the clock is still ahead; changes get its time from now on", "by", ahead)
+	if jumped {
+		c.log.Warn("system clock is still ahead; accepting the new time", "by", ahead)
 	} else if c.jumpedAt != 0 {
-		c.log.Info("the clock is right again")
+		c.log.Info("system clock is back to normal")
 	}
-	c.bootTime = started
-	c.jumpedAt = 0
+	c.bootTime, c.jumpedAt = bootTime, 0
 	return wall
 }
 
-// countLeaderChanges returns a filter of what raft observes. It counts how often another node leads than before, and lets
-// nothing through.
+// countLeaderChanges returns an observer filter that increments changes whenever a different node
+// becomes the leader. It lets no observation through.
 func countLeaderChanges(changes *metrics.Counter) raft.FilterFn {
-	last := raft.ServerID("")
+	var last raft.ServerID
 	return func(o *raft.Observation) bool {
 		l, ok := o.Data.(raft.LeaderObservation)
 		if ok && l.LeaderID != "" && l.LeaderID != last {
@@ -630,44 +646,39 @@ func countLeaderChanges(changes *metrics.Counter) raft.FilterFn {
 	}
 }
 
-// newRaftLogger passes raft's log lines on to slog.
-func newRaftLogger(to *slog.Logger) hclog.Logger {
+// newRaftLogger returns a logger for Raft that writes to log.
+func newRaftLogger(log *slog.Logger) hclog.Logger {
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Debug})
-	l.RegisterSink(slogSink{to})
+	l.RegisterSink(slogSink{log})
 	return l
 }
 
-// A slogSink is a hclog.SinkAdapter.
 type slogSink struct{ *slog.Logger }
 
 // Accept implements hclog.SinkAdapter.
-func (s slogSink) Accept(_ string, level hclog.Level, msg string, args ...any) {
+func (s slogSink) Accept(_ string, raftLevel hclog.Level, msg string, args ...any) {
 	var attrs []any
 	for pair := range slices.Chunk(args, 2) {
-		if err, ok := pair[len(pair)-1].(error); ok && errors.Is(err, net.ErrClosed) { // this node has closed the connection itself
-			return
+		if err, ok := pair[len(pair)-1].(error); ok && errors.Is(err, net.ErrClosed) {
+			return // this node closed the connection itself
 		}
 		switch v := pair[len(pair)-1].(type) {
-		case *raft.Raft: // this node, which every line names
-			continue
+		case *raft.Raft: // every line already names this node
 		case hclog.Format:
-			text := fmt.Sprintf(fmt.Sprint(v[0]), v[1:]...)
-			attrs = append(attrs, pair[0], text)
+			attrs = append(attrs, pair[0], fmt.Sprintf(fmt.Sprint(v[0]), v[1:]...))
 		default:
 			attrs = append(attrs, pair...)
 		}
 	}
-	s.Log(context.Background(), slogLevel(level), "raft: "+msg, attrs...)
-}
 
-// slogLevel returns the level of a line of raft's. What raft calls an error is a warning: mostly another node has ended or has yet
-// to catch up. What somebody must look at, such as a failing disk, this program says itself.
-func slogLevel(level hclog.Level) slog.Level {
-	switch level {
+	level := slog.LevelDebug
+	switch raftLevel {
 	case hclog.Info:
-		return slog.LevelInfo
+		level = slog.LevelInfo
 	case hclog.Warn, hclog.Error:
-		return slog.LevelWarn
+		// Most of Raft's errors only mean that a peer is down or catching up. Confman logs its own
+		// error when an operator must act, for example on a disk failure.
+		level = slog.LevelWarn
 	}
-	return slog.LevelDebug
+	s.Log(context.Background(), level, "raft: "+msg, attrs...)
 }

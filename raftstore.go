@@ -1,5 +1,5 @@
 // This file holds Raft's storage, with checksums throughout: the log, term and vote in raft.db, and
-// the snapshots from which a node rebuilds its state when the log no longer reaches back far enough.
+// the snapshots from which a node rebuilds its state once the log has been compacted.
 
 package main
 
@@ -23,28 +23,30 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A raftLog is raft's log, term and vote in the file raft.db. bbolt does not check what it reads. So each entry carries
-// a checksum in Log.Extensions, which the leader makes, and each value ends with one. Any error ends the process: after
-// a failed fsync nobody knows what is on the disk.
+// A raftLog stores the Raft log, term and vote in raft.db. bbolt does not verify what it reads, so
+// each entry carries a checksum in Log.Extensions, computed by the leader, and each stable value
+// ends with one. Any error is fatal, because the disk's contents are unknown after a failed fsync.
 type raftLog struct {
 	db            *raftboltdb.BoltStore
 	path          string
 	disk          *disk
-	appendedBytes atomic.Int64 // bytes appended since snapshotOnLogGrowth took a snapshot
+	appendedBytes atomic.Int64 // since snapshotOnLogGrowth last took a snapshot
 
-	appliedIndex    func() uint64 // the last entry that is in this node's state
-	pendingVoteTerm []byte        // the term of the vote that is about to be written
+	appliedIndex    func() uint64 // returns the last index applied to the store
+	pendingVoteTerm []byte        // see Set
 }
 
-func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
-	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, appliedIndex: applied}
+func openRaftLog(d *disk, appliedIndex func() uint64) (*raftLog, error) {
+	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, appliedIndex: appliedIndex}
 	err := recoverTx(l.path, func() (err error) {
-		// The file holds the list of its free pages, which makes an append a tenth slower. Without it bbolt looks for
-		// them at the start, in a goroutine of its own, and where it meets damage the process ends with a stack trace
-		// instead of a line that says what to do.
-		l.db, err = raftboltdb.New(raftboltdb.Options{Path: l.path, MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{
-			Timeout: time.Second, FreelistType: bbolt.FreelistMapType, NoStatistics: true, InitialMmapSize: initialMmapSize(1 << 30),
-		}})
+		// Syncing the freelist makes appends about 10% slower. With NoFreelistSync, however, bbolt
+		// rebuilds it at startup in its own goroutine, where corruption causes a panic that we
+		// cannot turn into a useful message.
+		opts := &bbolt.Options{
+			Timeout: time.Second, FreelistType: bbolt.FreelistMapType, NoStatistics: true,
+			InitialMmapSize: initialMmapSize(1 << 30),
+		}
+		l.db, err = raftboltdb.New(raftboltdb.Options{Path: l.path, MsgpackUseNewTimeFormat: true, BoltOptions: opts})
 		return err
 	})
 	if err != nil {
@@ -53,17 +55,19 @@ func openRaftLog(d *disk, applied func() uint64) (*raftLog, error) {
 	return l, nil
 }
 
-// mustDo calls f, which uses the file, and ends the process if that fails. advice says what to do then. That something is
-// not there is no failure.
-func (l *raftLog) mustDo(what, advice string, f func() error) error {
-	defer l.disk.trackOp(what + " " + l.path)()
+// mustDo runs f under the disk watchdog. It exits with the given advice on any error other than a
+// missing entry or key.
+func (l *raftLog) mustDo(op, advice string, f func() error) error {
+	defer l.disk.trackOp(op + " " + l.path)()
 	err := recoverTx(l.path, f)
-	if err == nil || err == raft.ErrLogNotFound || err == raftboltdb.ErrKeyNotFound {
-		return err
+	if err != nil && err != raft.ErrLogNotFound && err != raftboltdb.ErrKeyNotFound {
+		l.disk.halt(fmt.Errorf("%s %s: %w; %s", op, l.path, err, recoveryAdvice(err, advice)))
 	}
-	l.disk.halt(fmt.Errorf("%s %s: %w; %s", what, l.path, err, recoveryAdvice(err, advice)))
 	return err
 }
+
+// StoreLog implements raft.LogStore.
+func (l *raftLog) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
 
 // StoreLogs implements raft.LogStore.
 func (l *raftLog) StoreLogs(logs []*raft.Log) error {
@@ -80,14 +84,13 @@ func (l *raftLog) StoreLogs(logs []*raft.Log) error {
 			}
 			l.appendedBytes.Add(int64(len(e.Data)))
 		}
-		err := l.db.StoreLogs(logs)
-		appendSeconds.UpdateDuration(start)
-		return err
+		defer appendSeconds.UpdateDuration(start)
+		return l.db.StoreLogs(logs)
 	})
 }
 
-// closeGap deletes all entries if the next one does not follow them. After a snapshot from the leader raft keeps older
-// entries, and with those that follow the snapshot they would be a log with a gap.
+// closeGap deletes all entries if appending index next would leave a gap. That happens after
+// installing a snapshot from the leader, because Raft keeps the older entries.
 func (l *raftLog) closeGap(next uint64) error {
 	last, err := l.db.LastIndex()
 	if err != nil || last == 0 || next <= last+1 {
@@ -96,13 +99,10 @@ func (l *raftLog) closeGap(next uint64) error {
 	return l.db.DeleteRange(0, last)
 }
 
-// StoreLog implements raft.LogStore.
-func (l *raftLog) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
-
 // GetLog implements raft.LogStore.
 func (l *raftLog) GetLog(index uint64, e *raft.Log) error {
 	return l.mustDo("read", adviceRejoin, func() error {
-		*e = raft.Log{} // the decoder would write into slices that the cache may share
+		*e = raft.Log{} // the decoder would reuse slices that the log cache may share
 		err := l.db.GetLog(index, e)
 		if err == raft.ErrLogNotFound && l.hasGapAt(index) {
 			return fmt.Errorf("entry %d is missing: %w", index, errCorrupt)
@@ -117,27 +117,29 @@ func (l *raftLog) GetLog(index uint64, e *raft.Log) error {
 	})
 }
 
-// hasGapAt reports whether an entry is missing between others. One that is not there because the log was just cut or has
-// just grown is not.
+// hasGapAt reports whether an entry is missing from the middle of the log. It reads the entry again
+// so that a concurrent truncation or append is not mistaken for a gap.
 func (l *raftLog) hasGapAt(index uint64) bool {
-	first, err := l.db.FirstIndex()
-	if err != nil || index <= first {
+	if first, err := l.db.FirstIndex(); err != nil || index <= first {
 		return false
 	}
-	last, err := l.db.LastIndex()
-	if err != nil || index >= last {
+	if last, err := l.db.LastIndex(); err != nil || index >= last {
 		return false
 	}
 	return l.db.GetLog(index, new(raft.Log)) == raft.ErrLogNotFound
 }
 
-// entryChecksum is the checksum of an entry.
+// entryChecksum returns the CRC-32C of an entry's index, term, append time, type and data.
 func entryChecksum(e *raft.Log) []byte {
-	b := binary.BigEndian.AppendUint64(nil, e.Index)
-	b = binary.BigEndian.AppendUint64(b, e.Term)
-	b = binary.BigEndian.AppendUint64(b, uint64(e.AppendedAt.UnixNano()))
-	b = append(b, byte(e.Type))
-	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(b, castagnoli), castagnoli, e.Data))
+	header := binary.BigEndian.AppendUint64(nil, e.Index)
+	header = binary.BigEndian.AppendUint64(header, e.Term)
+	header = binary.BigEndian.AppendUint64(header, uint64(e.AppendedAt.UnixNano()))
+	return valueChecksum(append(header, byte(e.Type)), e.Data)
+}
+
+// valueChecksum returns the CRC-32C of k followed by v, as 4 big-endian bytes.
+func valueChecksum(k, v []byte) []byte {
+	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(k, castagnoli), castagnoli, v))
 }
 
 // FirstIndex implements raft.LogStore.
@@ -152,25 +154,23 @@ func (l *raftLog) LastIndex() (index uint64, err error) {
 	return index, err
 }
 
-// DeleteRange implements raft.LogStore. Raft deletes the end of the log if the leader has other entries there. What was
-// applied was confirmed by a majority. If the leader lacks it, other nodes have lost it, and this one may have the only
-// copy.
-func (l *raftLog) DeleteRange(min, max uint64) error {
+// DeleteRange implements raft.LogStore. Raft truncates the tail of the log when it conflicts with
+// the leader's. An applied entry was committed by a quorum, so if the leader lacks one, other nodes
+// have lost data and this node may have the only copy. In that case it exits instead.
+func (l *raftLog) DeleteRange(from, to uint64) error {
 	last, err := l.LastIndex()
 	if err != nil {
 		return err
 	}
-	if applied := l.appliedIndex(); max == last && min <= applied {
-		err := fmt.Errorf("this node has committed changes that the cluster lacks: it has applied entry %d, but the leader's log differs from entry %d", applied, min)
-		l.disk.halt(fmt.Errorf("%w; %s", err, adviceRecoverOrRejoin))
-		return err
+	if applied := l.appliedIndex(); to == last && from <= applied {
+		return l.disk.haltDiverged("it has applied entry %d, but the leader's log differs from entry %d", applied, from)
 	}
-	return l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(min, max) })
+	return l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(from, to) })
 }
 
-// Set implements raft.StableStore. Raft writes a vote in two steps: its term, and then for whom it is. A node that is
-// killed between them would take an older vote for one in the new term, and repeat it whatever the candidate lacks.
-// So the term is written last.
+// Set implements raft.StableStore. Raft records a vote in two writes: the term, then the candidate.
+// After a crash between them, the node would treat its previous vote as cast in the new term, and
+// grant it again without checking the candidate's log. Set therefore writes the term last.
 func (l *raftLog) Set(k, v []byte) error {
 	switch string(k) {
 	case "LastVoteTerm":
@@ -186,7 +186,8 @@ func (l *raftLog) Set(k, v []byte) error {
 }
 
 func (l *raftLog) setWithChecksum(k, v []byte) error {
-	return l.mustDo("write term or vote to", adviceCheckDisk, func() error { return l.db.Set(k, slices.Concat(v, valueChecksum(k, v))) })
+	value := slices.Concat(v, valueChecksum(k, v))
+	return l.mustDo("write term or vote to", adviceCheckDisk, func() error { return l.db.Set(k, value) })
 }
 
 // Get implements raft.StableStore.
@@ -196,7 +197,7 @@ func (l *raftLog) Get(k []byte) (v []byte, err error) {
 		if err != nil {
 			return err
 		}
-		end := max(len(b)-4, 0)
+		end := max(len(b)-crc32.Size, 0)
 		v = b[:end]
 		if !bytes.Equal(b[end:], valueChecksum(k, v)) {
 			return fmt.Errorf("%s: %w", k, errCorrupt)
@@ -204,11 +205,6 @@ func (l *raftLog) Get(k []byte) (v []byte, err error) {
 		return nil
 	})
 	return v, err
-}
-
-// valueChecksum is the checksum of a value.
-func valueChecksum(k, v []byte) []byte {
-	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(k, castagnoli), castagnoli, v))
 }
 
 // SetUint64 implements raft.StableStore.
@@ -225,15 +221,18 @@ func (l *raftLog) GetUint64(k []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(v), nil
 }
 
-// A snapshotStore is raft's, with a checksum of each snapshot's meta.json in the file meta.sum beside it: CRC-32C in
-// hex. Raft's own checksum covers the state alone, and with a wrong index raft would skip or repeat commands. A
-// snapshot without meta.sum was not finished.
+// A snapshotStore extends Raft's file store with a checksum of each snapshot's meta.json. Raft's
+// own checksum covers only the state, and a corrupt index would make it skip or repeat commands.
+//
+// The checksum is in meta.sum, next to meta.json: a CRC-32C as 8 hex digits and a newline. A
+// snapshot without that file is incomplete.
 type snapshotStore struct {
 	*raft.FileSnapshotStore
 	dir  string
 	disk *disk
 }
 
+// openSnapshotStore opens the snapshot directory and removes incomplete snapshots.
 func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
 	files, err := raft.NewFileSnapshotStoreWithLogger(d.dir, 2, log)
 	if err != nil {
@@ -248,7 +247,7 @@ func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
 		if err := s.verifyMeta(dir.Name()); !errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		log.Warn("removing a snapshot of which a part is missing", "name", dir.Name())
+		log.Warn("removing incomplete snapshot", "name", dir.Name())
 		if err := os.RemoveAll(filepath.Join(s.dir, dir.Name())); err != nil {
 			return nil, err
 		}
@@ -256,20 +255,75 @@ func openSnapshotStore(d *disk, log hclog.Logger) (*snapshotStore, error) {
 	return s, nil
 }
 
+// List implements raft.SnapshotStore. Unlike Raft's store, it fails on a corrupt snapshot instead
+// of skipping it.
+func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
+	metas, err := s.FileSnapshotStore.List()
+	if err != nil {
+		return nil, err
+	}
+	complete := map[string]bool{}
+	for _, path := range globIn(s.dir, "*/meta.sum") {
+		dir := filepath.Dir(path)
+		err := s.verifyMeta(filepath.Base(dir))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // just replaced by a newer snapshot
+		}
+		if err != nil {
+			return nil, fmt.Errorf("snapshot %s: meta.json: %w; %s", dir, err, adviceRejoin)
+		}
+		complete[filepath.Base(dir)] = true
+	}
+	return slices.DeleteFunc(metas, func(m *raft.SnapshotMeta) bool { return !complete[m.ID] }), nil
+}
+
+// Open implements raft.SnapshotStore. A corrupt snapshot is fatal, because Raft would either skip
+// it or retry sending it forever. A missing one has just been replaced by a newer snapshot.
+func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, r, err := s.FileSnapshotStore.Open(id)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		s.disk.halt(fmt.Errorf("read snapshot %s: %w; %s", filepath.Join(s.dir, id), err, adviceRejoin))
+	}
+	return meta, r, err
+}
+
+// metaChecksum computes the contents of a snapshot's meta.sum.
+func (s *snapshotStore) metaChecksum(id string) ([]byte, error) {
+	b, err := os.ReadFile(filepath.Join(s.dir, id, "meta.json"))
+	if err != nil {
+		return nil, err
+	}
+	return fmt.Appendf(nil, "%08x\n", crc32.Checksum(b, castagnoli)), nil
+}
+
+// verifyMeta checks a snapshot's meta.json against its meta.sum.
+func (s *snapshotStore) verifyMeta(id string) error {
+	want, err := os.ReadFile(filepath.Join(s.dir, id, "meta.sum"))
+	if err != nil {
+		return err
+	}
+	got, err := s.metaChecksum(id)
+	if err == nil && !bytes.Equal(got, want) {
+		return errCorrupt
+	}
+	return err
+}
+
 // Create implements raft.SnapshotStore.
-func (s *snapshotStore) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, cIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
-	sink, err := s.FileSnapshotStore.Create(v, index, term, c, cIndex, t)
+func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
+	conf raft.Configuration, confIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+	sink, err := s.FileSnapshotStore.Create(version, index, term, conf, confIndex, trans)
 	return &snapshotSink{SnapshotSink: sink, store: s}, err
 }
 
-// A snapshotSink adds meta.sum when the snapshot is finished.
+// A snapshotSink writes meta.sum once the snapshot is complete.
 type snapshotSink struct {
 	raft.SnapshotSink
 	store  *snapshotStore
 	closed bool
 }
 
-// Close implements io.Closer.
+// Close implements raft.SnapshotSink.
 func (s *snapshotSink) Close() error {
 	if s.closed {
 		return nil
@@ -292,7 +346,7 @@ func (s *snapshotSink) finish() error {
 	return writeFileSync(filepath.Join(s.store.dir, s.ID(), "meta.sum"), sum)
 }
 
-// Cancel implements raft.SnapshotSink. Raft's own leaves behind what a full disk did not take whole.
+// Cancel implements raft.SnapshotSink. Raft's sink leaves partial files behind if the disk is full.
 func (s *snapshotSink) Cancel() error {
 	if s.closed {
 		return nil
@@ -306,64 +360,9 @@ func (s *snapshotSink) remove() error {
 	return errors.Join(os.RemoveAll(dir+".tmp"), os.RemoveAll(dir))
 }
 
-// List implements raft.SnapshotStore. Raft passes over snapshots that it cannot read; here they are an error.
-func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
-	metas, err := s.FileSnapshotStore.List()
-	if err != nil {
-		return nil, err
-	}
-	finished := map[string]bool{}
-	for _, path := range globIn(s.dir, "*/meta.sum") {
-		dir := filepath.Dir(path)
-		err := s.verifyMeta(filepath.Base(dir))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue // removed meanwhile, for a newer one
-		}
-		if err != nil {
-			return nil, fmt.Errorf("snapshot %s: meta.json: %w; %s", dir, err, adviceRejoin)
-		}
-		finished[filepath.Base(dir)] = true
-	}
-	return slices.DeleteFunc(metas, func(m *raft.SnapshotMeta) bool { return !finished[m.ID] }), nil
-}
-
-// Open implements raft.SnapshotStore. Raft passes over a damaged snapshot, or sends it again for ever, so that ends the
-// process.
-func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	meta, r, err := s.FileSnapshotStore.Open(id)
-	if err != nil && !errors.Is(err, os.ErrNotExist) { // removed meanwhile, for a newer one
-		s.disk.halt(fmt.Errorf("read snapshot %s: %w; %s", filepath.Join(s.dir, id), err, adviceRejoin))
-	}
-	return meta, r, err
-}
-
-// metaChecksum returns what meta.sum has to say of a snapshot.
-func (s *snapshotStore) metaChecksum(id string) ([]byte, error) {
-	b, err := os.ReadFile(filepath.Join(s.dir, id, "meta.json"))
-	if err != nil {
-		return nil, err
-	}
-	return fmt.Appendf(nil, "%08x\n", crc32.Checksum(b, castagnoli)), nil
-}
-
-// verifyMeta compares a snapshot's meta.json with its checksum.
-func (s *snapshotStore) verifyMeta(id string) error {
-	want, err := os.ReadFile(filepath.Join(s.dir, id, "meta.sum"))
-	if err != nil {
-		return err
-	}
-	got, err := s.metaChecksum(id)
-	if err != nil {
-		return err
-	}
-	if !bytes.Equal(got, want) {
-		return errCorrupt
-	}
-	return nil
-}
-
-// checkStorage refuses files that do not fit together: part of what the node acknowledged was lost then. One case is a
-// damaged page of raft.db, by which bbolt goes back one commit without a word.
+// checkStorage verifies that the log, snapshots and store are consistent with each other. If they
+// are not, the node has lost data that it acknowledged. For example, a corrupt page in raft.db can
+// make bbolt silently fall back to the previous commit.
 func (n *raftNode) checkStorage() error {
 	snapshots, err := n.snapshots.List()
 	if err != nil {
@@ -377,51 +376,47 @@ func (n *raftNode) checkStorage() error {
 	if err != nil {
 		return err
 	}
-	snapshotEnd := uint64(0)
+	var snapshotIndex uint64
 	if len(snapshots) > 0 {
-		snapshotEnd = snapshots[0].Index
+		snapshotIndex = snapshots[0].Index
 	}
-	end := max(last, snapshotEnd)
+	end := max(last, snapshotIndex)
 	incomplete := func(format string, args ...any) error {
-		return fmt.Errorf("%s: %w: part of the directory was lost; %s", n.disk.dir, fmt.Errorf(format, args...), adviceRejoin)
+		return fmt.Errorf("data directory %s is incomplete: %w; %s", n.disk.dir, fmt.Errorf(format, args...), adviceRejoin)
 	}
 
 	if applied := n.store.applied().index; applied > end {
-		return incomplete("raft's log and snapshots end at entry %d, but state.db has applied entry %d", end, applied)
+		return incomplete("the Raft log and snapshots end at entry %d, but state.db has applied entry %d", end, applied)
 	}
-	if first > snapshotEnd+1 {
-		return incomplete("raft's log begins at entry %d, but the newest snapshot ends at entry %d", first, snapshotEnd)
+	if first > snapshotIndex+1 {
+		return incomplete("the Raft log begins at entry %d, but the latest snapshot ends at entry %d", first, snapshotIndex)
 	}
-	if last > 0 {
-		// Raft would panic.
-		var e raft.Log
-		if n.logs.GetLog(first, &e) != nil || n.logs.GetLog(last, &e) != nil {
-			return incomplete("raft's log goes from entry %d to %d, and one of these is missing", first, last)
-		}
+	var e raft.Log
+	if last > 0 && (n.logs.GetLog(first, &e) != nil || n.logs.GetLog(last, &e) != nil) { // Raft would panic
+		return incomplete("the first or last entry of the Raft log (%d or %d) is missing", first, last)
 	}
 
 	_, termErr := n.logs.GetUint64([]byte("CurrentTerm"))
 	_, voteErr := n.logs.GetUint64([]byte("LastVoteTerm"))
 	hasTerm, hasVote := termErr == nil, voteErr == nil
 	if end > 0 && !hasTerm {
-		return incomplete("raft's term is missing (%w)", termErr)
+		return incomplete("the Raft term is missing (%w)", termErr)
 	}
 	if end == 0 && hasTerm && !hasVote {
-		// The node was killed when it had just begun a cluster, for which raft writes the term first. It is still
-		// empty.
+		// The node crashed during bootstrap, which writes the term first. It is still empty.
 		return n.logs.SetUint64([]byte("CurrentTerm"), 0)
 	}
 	return nil
 }
 
-// snapshotOnLogGrowth takes a snapshot when the log has grown by so many bytes, so that raft can delete the older part of its log.
-// Raft itself counts entries only.
+// snapshotOnLogGrowth takes a snapshot whenever the log has grown by 64 MiB, so that Raft can
+// compact it. Raft's own threshold counts entries, not bytes.
 func (n *raftNode) snapshotOnLogGrowth() error {
-	const enough = 64 << 20
+	const threshold = 64 << 20
 	for sleepContext(n.ctx, time.Second) {
-		if size := n.logs.appendedBytes.Load(); size >= enough {
+		if size := n.logs.appendedBytes.Load(); size >= threshold {
 			n.logs.appendedBytes.Add(-size)
-			n.raft.Load().Snapshot().Error() // raft logs it
+			n.raft.Load().Snapshot().Error() // Raft logs any error
 		}
 	}
 	return nil

@@ -311,7 +311,7 @@ func TestCorruptRaftLog(t *testing.T) {
 	}{
 		{"an entry", bytes.ReplaceAll(good, []byte("a value in the log"), []byte("a value in tha log")), "checksum"},
 		{"the term", bytes.ReplaceAll(good, []byte("CurrentTerm\x00\x00\x00\x00\x00\x00\x00\x02"), []byte("CurrentTerm\x00\x00\x00\x00\x00\x00\x00\x03")), "checksum"},
-		{"the newest commit", newest, "part of the directory was lost"},
+		{"the newest commit", newest, "is incomplete"},
 		{"the first byte of a leaf", every(leaf, 0, 1), "raft.db"},
 		{"the place of a branch's second key", every(branch, 33, 8), "is missing"},
 		{"all but twelve pages", good[:12*page], "raft.db"},
@@ -376,7 +376,7 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 // TestDescribeLockHolder: the process that has a data directory is named by its number only where that means something.
 func TestDescribeLockHolder(t *testing.T) {
 	t.Parallel()
-	const elsewhere = "a process in another container, or outside of this one"
+	const elsewhere = "a process in another container or on the host"
 	own := strconv.Itoa(os.Getpid())
 	for text, want := range map[string]string{
 		"1 " + pidNamespace() + "\n":    "process 1",

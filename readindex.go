@@ -1,7 +1,7 @@
-// This file implements the read index, on which linearizable reads and the staleness bound rest.
-// Both need the leader's revision at a time when it provably still was the leader. Contact with a
+// This file implements the read index, which provides linearizable reads and the staleness bound.
+// Both need the leader's revision at a time when a quorum confirmed its leadership. Contact with a
 // leader is not enough: heartbeats do not carry the commit index, and a leader that was paused may
-// have been replaced without knowing it.
+// have been deposed without knowing it.
 
 package main
 
@@ -21,18 +21,199 @@ import (
 type readIndex struct {
 	node *raftNode
 
-	freshAsOf        atomic.Pointer[time.Time]    // the state holds all that was acknowledged before; nil while that is unknown
-	lastClockReading atomic.Pointer[clockReading] // of the leader
+	// The local state contains every write acknowledged before freshAsOf. It is nil until the first
+	// successful check.
+	freshAsOf        atomic.Pointer[time.Time]
+	lastClockReading atomic.Pointer[clockReading]
 
-	// Everyone who waits for the same thing shares one call.
-	quorumCall  coalescedCall
-	barrierCall coalescedCall
-	leaderCalls [2]coalescedCall // of the leader: without and with settle, see leaderRevision
-	termCalls   sync.Map         // *shared by the id of a voter that is asked for its term
+	// Concurrent reads share these calls.
+	quorumCall  coalescedCall    // verifiedCommitIndex
+	barrierCall coalescedCall    // barrierRevision
+	leaderCalls [2]coalescedCall // requestRevision, without and with a barrier
+	termCalls   sync.Map         // voter ID to *coalescedCall, for voterTerm
 }
 
-// markFresh notes that the state holds all that was acknowledged before t. When that is known for the first time, the
-// state holds all API keys of the cluster.
+// Values for the barrier argument of leaderRevision.
+const (
+	noBarrier   = false // include every acknowledged write
+	withBarrier = true  // also include writes of unknown outcome that are in the leader's log
+)
+
+// leaderRevision returns the read index as a revision: a read is linearizable once the local state
+// has reached it. The leader may be this node. Any error is errNoLeader.
+func (ri *readIndex) leaderRevision(ctx context.Context, barrier bool) (uint64, error) {
+	for {
+		leader := ri.node.leaderID()
+		if leader == "" {
+			return 0, errNoLeader.errorf("no leader is known; try again")
+		}
+		rev, err := ri.revisionFrom(ctx, leader, barrier)
+		if err == nil {
+			return rev, nil
+		}
+
+		// Leadership may have changed, so retry while there is time.
+		if !ri.node.hasLeader() || !sleepContext(ctx, 20*time.Millisecond) {
+			return 0, &problem{kind: errNoLeader, detail: "cannot confirm the leader with a quorum; try again", cause: err}
+		}
+	}
+}
+
+// revisionFrom returns the linearizableRevision of the given node. Concurrent callers share one
+// RPC.
+func (ri *readIndex) revisionFrom(ctx context.Context, leader string, barrier bool) (uint64, error) {
+	if leader == ri.node.id {
+		return ri.linearizableRevision(ctx, barrier)
+	}
+	path, call := "/revision", &ri.leaderCalls[0]
+	if barrier {
+		path, call = "/revision?settle", &ri.leaderCalls[1]
+	}
+	return call.do(ctx, func() (uint64, error) { return ri.requestRevision(leader, path) })
+}
+
+// requestRevision sends the /revision RPC. The leader may need time to apply pending entries, so
+// the call can outlast rpcTimeout, but only while that node remains the leader.
+func (ri *readIndex) requestRevision(leader, path string) (uint64, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), ri.node.cfg.requestTimeout())
+	defer cancel()
+	timer := time.AfterFunc(rpcTimeout, func() {
+		if pollUntil(ctx, func() bool { return ri.node.leaderID() != leader }) {
+			cancel()
+		}
+	})
+	defer timer.Stop()
+
+	var resp revisionResponse
+	start := time.Now()
+	// Read the local revision first. By the time the response arrives, a healthy follower may have
+	// applied more than the leader reported.
+	applied := ri.node.store.applied().Revision
+	if err := ri.node.network.send(ctx, peerRequest{id: leader, path: path}, &resp); err != nil {
+		return 0, err
+	}
+	if resp.Revision < applied {
+		return 0, ri.node.disk.haltDiverged("it is at revision %d, but leader %s is at revision %d", applied, leader, resp.Revision)
+	}
+	ri.lastClockReading.Store(&clockReading{leader, resp.Time, time.Now()})
+	if ri.node.store.applied().Revision >= resp.Revision {
+		ri.markFresh(start)
+	}
+	return resp.Revision, nil
+}
+
+// A revisionResponse is the response to the /revision RPC.
+type revisionResponse struct {
+	Revision uint64 `json:"revision"`
+	Time     int64  `json:"time"` // the leader's clock, in Unix nanoseconds
+}
+
+// handleRevision serves the /revision RPC.
+func (ri *readIndex) handleRevision(ctx context.Context, q url.Values) (any, error) {
+	rev, err := ri.linearizableRevision(ctx, q.Has("settle"))
+	return revisionResponse{rev, time.Now().UnixNano()}, err
+}
+
+var errNotCurrentLeader = errors.New("this node is not the leader")
+
+// linearizableRevision is the leader's side of the read index (Raft thesis, section 6.4). It
+// returns a revision that includes every write acknowledged before the call and everything that any
+// node has served. With a barrier, which costs a log entry, it also includes everything in the
+// leader's log. It fails if this node is not the leader or cannot reach a quorum.
+func (ri *readIndex) linearizableRevision(ctx context.Context, barrier bool) (uint64, error) {
+	if barrier {
+		return ri.barrierCall.do(ctx, ri.barrierRevision)
+	}
+	committed, err := ri.quorumCall.do(ctx, ri.verifiedCommitIndex)
+	if err != nil {
+		return 0, err
+	}
+
+	// A follower may already have applied and served committed entries that the leader has not.
+	ctx, cancel := context.WithTimeout(ctx, ri.node.cfg.requestTimeout())
+	defer cancel()
+	if !ri.node.store.waitUntil(ctx, func(s *appliedState) bool { return s.index >= committed }) {
+		return 0, fmt.Errorf("timed out applying Raft entry %d", committed)
+	}
+	return ri.node.store.applied().Revision, nil
+}
+
+// barrierRevision commits a no-op and returns the revision after it is applied.
+func (ri *readIndex) barrierRevision() (uint64, error) {
+	if !ri.node.isLeader() {
+		return 0, errNotCurrentLeader
+	}
+	_, err := ri.node.proposeInternal(&command{Op: "begin"})
+	return ri.node.store.applied().Revision, err
+}
+
+// verifiedCommitIndex returns the commit index at the time of the call, after verifying that this
+// node was still the leader.
+//
+// Everything that earlier leaders committed was applied before leaderTerm was set, and this leader
+// acknowledges a write only after applying it. It remains to show that no later leader had been
+// elected when the call began.
+func (ri *readIndex) verifiedCommitIndex() (uint64, error) {
+	start := time.Now()
+	term := ri.node.leaderTerm.Load()
+	if !ri.node.isLeader() {
+		return 0, errNotCurrentLeader
+	}
+	committed := ri.node.raft.Load().CommitIndex()
+	if err := ri.verifyQuorum(term); err != nil {
+		return 0, err
+	}
+	if !ri.node.isLeader() || ri.node.leaderTerm.Load() != term {
+		return 0, errNotCurrentLeader
+	}
+	ri.markFresh(start)
+	return committed, nil
+}
+
+// verifyQuorum returns nil as soon as a quorum of voters, including this node, reports the given
+// term. A later leader needs a vote from at least one of them, so none had been elected when the
+// call began. Raft's VerifyLeader is not safe here: it counts responses that sat in a socket buffer
+// while this process was paused.
+func (ri *readIndex) verifyQuorum(term uint64) error {
+	ctx, cancel := context.WithTimeout(context.Background(), rpcTimeout)
+	defer cancel()
+	voters := ri.node.members.voters()
+	acks := 0
+	var errs []error
+	for r := range fanOut(memberIDs(voters), func(id string) (uint64, error) { return ri.voterTerm(ctx, id, term) }) {
+		switch {
+		case r.err != nil:
+			errs = append(errs, r.err)
+		case r.value > term:
+			return fmt.Errorf("%w: term %d has started", errNotCurrentLeader, r.value)
+		case r.value == term:
+			acks++
+		}
+		if acks > len(voters)/2 {
+			return nil
+		}
+	}
+	return fmt.Errorf("no quorum in term %d: %w", term, errors.Join(errs...))
+}
+
+// voterTerm returns a voter's current term, or localTerm for this node. At most one such RPC is in
+// flight to each voter, so requests do not pile up on a slow one.
+func (ri *readIndex) voterTerm(ctx context.Context, id string, localTerm uint64) (uint64, error) {
+	if id == ri.node.id {
+		return localTerm, nil
+	}
+	if err := ri.node.histories.conflict(id); err != nil {
+		return 0, err // its term belongs to another cluster
+	}
+	call, _ := ri.termCalls.LoadOrStore(id, new(coalescedCall))
+	return call.(*coalescedCall).do(ctx, func() (uint64, error) {
+		status, err := ri.node.peers.status(context.Background(), id, 0)
+		return status.Term, err
+	})
+}
+
+// markFresh records that the local state contains every write acknowledged before t. The first call
+// also signals that the store now holds all of the cluster's API keys.
 func (ri *readIndex) markFresh(t time.Time) {
 	for {
 		old := ri.freshAsOf.Load()
@@ -48,18 +229,18 @@ func (ri *readIndex) markFresh(t time.Time) {
 	}
 }
 
-// staleness is stalenessMs of this node's state.
+// staleness returns an upper bound on the age of the local state in milliseconds, or -1 if unknown.
 func (ri *readIndex) staleness() int64 { return stalenessMs(ri.freshAsOf.Load()) }
 
-// isTooStale reports whether this node's state is older than a plain read may be.
+// isTooStale reports whether the local state may be older than MaxStaleness.
 func (ri *readIndex) isTooStale() bool {
 	ms := ri.staleness()
 	return ms < 0 || ms > int64(ri.node.cfg.Cluster.MaxStaleness)
 }
 
-// stalenessMs is an upper bound, in milliseconds, on the age of a state that holds all that was acknowledged before
-// since; -1 if that is nil. The wall clock counts if it says more than the monotonic one, which stands still while the
-// machine is suspended.
+// stalenessMs returns the milliseconds elapsed since a time, rounded up, or -1 if since is nil. It
+// uses the larger of the wall and monotonic differences, because the monotonic clock stops while
+// the machine is suspended.
 func stalenessMs(since *time.Time) int64 {
 	if since == nil {
 		return -1
@@ -69,122 +250,55 @@ func stalenessMs(since *time.Time) int64 {
 	return int64((age + time.Millisecond - 1) / time.Millisecond)
 }
 
-// pollLeader asks the leader five times within MaxStaleness, and at least each second, so that plain reads can be
-// answered. It costs no log entry and nothing that a client does. When the state becomes too old, it wakes the clients
-// that wait here, so that they ask another node.
+// pollLeader refreshes the staleness bound five times per MaxStaleness, and at least once a second,
+// so that default reads can be served locally. It writes no log entries and needs no client
+// traffic. When the state becomes too stale, it wakes waiting clients so that they can fail over.
 func (ri *readIndex) pollLeader() error {
 	interval := min(time.Duration(ri.node.cfg.Cluster.MaxStaleness)*time.Millisecond/5, time.Second)
-	const retry = 20 * time.Millisecond
-	wasTooOld := true
-	for pause := time.Duration(0); sleepContext(ri.node.ctx, pause); {
-		pause = retry
+	const retryDelay = 20 * time.Millisecond
+	wasStale := true
+	for delay := time.Duration(0); sleepContext(ri.node.ctx, delay); {
+		delay = retryDelay
 		if ri.syncWithLeader(max(rpcTimeout, 5*interval)) {
-			pause = interval
+			delay = interval
 		}
 
-		isTooOld := ri.isTooStale()
-		if isTooOld && !wasTooOld {
+		stale := ri.isTooStale()
+		if stale && !wasStale {
 			ri.node.store.notifier.notifyAll()
 		}
-		wasTooOld = isTooOld
+		wasStale = stale
 	}
 	return nil
 }
 
-// syncWithLeader asks the leader for its revision and waits until this node has it. It reports whether that took
-// less than most.
-func (ri *readIndex) syncWithLeader(most time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ri.node.ctx, most)
+// syncWithLeader waits until this node has reached the leader's current revision. It reports
+// whether that happened within timeout.
+func (ri *readIndex) syncWithLeader(timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ri.node.ctx, timeout)
 	defer cancel()
-	asked := time.Now()
+	start := time.Now()
 	rev, err := ri.leaderRevision(ctx, noBarrier)
 	if err != nil || !ri.node.store.waitForRevision(ctx, rev) {
 		return false
 	}
-	ri.markFresh(asked)
+	ri.markFresh(start)
 	return true
 }
 
-// What a revision that the leader names includes, see linearizableRevision.
-const (
-	noBarrier   = false // every write that was confirmed to a client
-	withBarrier = true  // also every other write that is in the leader's log, for example one of unknown outcome
-)
-
-// leaderRevision asks the leader, which may be this node, for its revision. See linearizableRevision for what that
-// includes. The error is errNoLeader.
-func (ri *readIndex) leaderRevision(ctx context.Context, settle bool) (uint64, error) {
-	for {
-		leader := ri.node.leaderID()
-		if leader == "" {
-			return 0, errNoLeader.errorf("no leader is known; try again")
-		}
-		rev, err := ri.revisionFrom(ctx, leader, settle)
-		if err == nil {
-			return rev, nil
-		}
-
-		// The leader may have changed since. Ask the next one, while there is time.
-		if !ri.node.hasLeader() || !sleepContext(ctx, 20*time.Millisecond) {
-			return 0, &problem{kind: errNoLeader, detail: "the leader cannot be confirmed; try again", cause: err}
-		}
-	}
+// A clockReading relates the leader's clock to the local one.
+type clockReading struct {
+	leader      string
+	leaderNanos int64     // the leader's clock at some point before receivedAt
+	receivedAt  time.Time // the local clock
 }
 
-// revisionFrom asks one node for its revision while it leads. All who ask another node at the same time share a question.
-func (ri *readIndex) revisionFrom(ctx context.Context, leader string, settle bool) (uint64, error) {
-	if leader == ri.node.id {
-		return ri.linearizableRevision(ctx, settle)
-	}
-	path := "/revision"
-	question := &ri.leaderCalls[0]
-	if settle {
-		path = "/revision?settle"
-		question = &ri.leaderCalls[1]
-	}
-	return question.do(ctx, func() (uint64, error) { return ri.requestRevision(leader, path) })
-}
-
-// requestRevision puts the question /revision to another node. The leader may take its time to apply what it is asked for.
-// A leader that was replaced is not waited for.
-func (ri *readIndex) requestRevision(leader, path string) (uint64, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), ri.node.cfg.requestTimeout())
-	defer cancel()
-	isReplaced := func() bool { return ri.node.leaderID() != leader }
-	whenLate := time.AfterFunc(rpcTimeout, func() {
-		if pollUntil(ctx, isReplaced) {
-			cancel()
-		}
-	})
-	defer whenLate.Stop()
-
-	var said revisionResponse
-	asked := time.Now()
-	// Read the local revision first. By the time the response arrives, a healthy follower may have
-	// applied more than the leader reported.
-	applied := ri.node.store.applied().Revision
-	if err := ri.node.network.send(ctx, peerRequest{id: leader, path: path}, &said); err != nil {
-		return 0, err
-	}
-	if said.Revision < applied {
-		err := fmt.Errorf("this node has committed changes that the cluster lacks: it is at revision %d, but leader %s is at revision %d",
-			applied, leader, said.Revision)
-		ri.node.disk.halt(fmt.Errorf("%w; %s", err, adviceRecoverOrRejoin))
-		return 0, err
-	}
-	ri.lastClockReading.Store(&clockReading{leader, said.Time, time.Now()})
-	if ri.node.store.applied().Revision >= said.Revision {
-		ri.markFresh(asked)
-	}
-	return said.Revision, nil
-}
-
-// leaderTime returns what the leader's clock shows, at the earliest, when this node's clock shows t. It may need to ask
-// the leader.
+// leaderTime converts the local time t to a lower bound on the leader's clock, in Unix nanoseconds.
+// It contacts the leader unless it has a recent reading.
 func (ri *readIndex) leaderTime(ctx context.Context, leader string, t time.Time) (int64, error) {
+	const maxAge = 10 * time.Second // clocks drift apart
 	reading := ri.lastClockReading.Load()
-	isOld := reading == nil || reading.leader != leader || time.Since(reading.receivedAt) > 10*time.Second // clocks drift apart
-	if isOld {
+	if reading == nil || reading.leader != leader || time.Since(reading.receivedAt) > maxAge {
 		if _, err := ri.leaderRevision(ctx, noBarrier); err != nil {
 			return 0, err
 		}
@@ -196,134 +310,20 @@ func (ri *readIndex) leaderTime(ctx context.Context, leader string, t time.Time)
 	return reading.leaderNanos + int64(t.Sub(reading.receivedAt)), nil
 }
 
-// A clockReading relates the leader's clock to this node's.
-type clockReading struct {
-	leader      string
-	leaderNanos int64     // what the leader's clock showed at some moment before here
-	receivedAt  time.Time // this node's clock when the reading was here
-}
-
-// A revisionResponse is the answer to the question /revision.
-type revisionResponse struct {
-	Revision uint64 `json:"revision"`
-	Time     int64  `json:"time"` // the leader's clock before it answered, nanoseconds since 1970
-}
-
-func (ri *readIndex) handleRevision(ctx context.Context, q url.Values) (any, error) {
-	rev, err := ri.linearizableRevision(ctx, q.Has("settle"))
-	return revisionResponse{rev, time.Now().UnixNano()}, err
-}
-
-// linearizableRevision returns the revision of this node's state while it leads. The state then holds every write that was
-// acknowledged before the call, and everything that any node has shown (the Raft thesis, section 6.4). With settle it
-// also holds everything that was in the leader's log, which costs a log entry. The error is errNotCurrentLeader or says that
-// no majority answers.
-func (ri *readIndex) linearizableRevision(ctx context.Context, settle bool) (uint64, error) {
-	if settle {
-		return ri.barrierCall.do(ctx, ri.barrierRevision)
-	}
-	committed, err := ri.quorumCall.do(ctx, ri.verifiedCommitIndex)
-	if err != nil {
-		return 0, err
-	}
-
-	// A follower may have applied more of what is committed than this leader, and may have shown it.
-	ctx, cancel := context.WithTimeout(ctx, ri.node.cfg.requestTimeout())
-	defer cancel()
-	if !ri.node.store.waitUntil(ctx, func(p *appliedState) bool { return p.index >= committed }) {
-		return 0, fmt.Errorf("the state has not applied raft entry %d in time", committed)
-	}
-	return ri.node.store.applied().Revision, nil
-}
-
-// errNotCurrentLeader is why a node cannot answer for the leader.
-var errNotCurrentLeader = errors.New("this node does not lead")
-
-// barrierRevision applies everything that is in the log and returns the revision after it.
-func (ri *readIndex) barrierRevision() (uint64, error) {
-	if !ri.node.isLeader() {
-		return 0, errNotCurrentLeader
-	}
-	_, err := ri.node.proposeInternal(&command{Op: "begin"})
-	return ri.node.store.applied().Revision, err
-}
-
-// verifiedCommitIndex returns the last raft entry that was committed when it was called, if this node leads.
-//
-// What earlier leaders committed was applied before leaderTerm was set, and this leader acknowledges a write after it
-// is applied. So what is left to show is that no later leader had begun when the call came.
-func (ri *readIndex) verifiedCommitIndex() (uint64, error) {
-	asked := time.Now()
-	term := ri.node.leaderTerm.Load()
-	if !ri.node.isLeader() {
-		return 0, errNotCurrentLeader
-	}
-	committed := ri.node.raft.Load().CommitIndex()
-	if err := ri.verifyQuorum(term); err != nil {
-		return 0, err
-	}
-	if !ri.node.isLeader() || ri.node.leaderTerm.Load() != term {
-		return 0, errNotCurrentLeader
-	}
-	ri.markFresh(asked)
-	return committed, nil
-}
-
-// verifyQuorum asks the other voters for their term. It returns nil as soon as a majority, this node included, is in the
-// given one. A later leader needs the votes of a majority, so one of the nodes that answered here had not yet voted for
-// it. Raft's own VerifyLeader cannot be used: it would count an answer that was in a socket while this process was
-// paused.
-func (ri *readIndex) verifyQuorum(term uint64) error {
-	ctx, cancel := context.WithTimeout(context.Background(), rpcTimeout)
-	defer cancel()
-	voters := ri.node.members.voters()
-	inTerm := 0
-	var errs []error
-	for r := range fanOut(memberIDs(voters), func(id string) (uint64, error) { return ri.voterTerm(ctx, id, term) }) {
-		if r.err != nil {
-			errs = append(errs, r.err)
-			continue
-		}
-		if r.value > term {
-			return fmt.Errorf("%w any more: term %d has begun", errNotCurrentLeader, r.value)
-		}
-		if r.value == term {
-			inTerm++
-		}
-		if inTerm > len(voters)/2 {
-			return nil
-		}
-	}
-	return fmt.Errorf("no majority confirms term %d: %w", term, errors.Join(errs...))
-}
-
-// voterTerm asks a voter for its term. For this node it is own. A slow node has one question to answer at a time.
-func (ri *readIndex) voterTerm(ctx context.Context, id string, own uint64) (uint64, error) {
-	if id == ri.node.id {
-		return own, nil
-	}
-	if err := ri.node.histories.conflict(id); err != nil {
-		return 0, err // its term is that of another cluster
-	}
-	question, _ := ri.termCalls.LoadOrStore(id, new(coalescedCall))
-	return question.(*coalescedCall).do(ctx, func() (uint64, error) {
-		said, err := ri.node.peers.status(context.Background(), id, 0)
-		return said.Term, err
-	})
-}
-
-// A coalescedCall call runs once for all callers that wait when it begins. Later callers share the next run.
+// A coalescedCall runs a function once for all callers that are waiting when it starts. Unlike with
+// plain singleflight, callers that arrive during a run share the next one, so a result is never
+// older than the request for it.
 type coalescedCall struct {
 	flight singleflight.Group
-	mu     sync.Mutex // held while a call runs
+	mu     sync.Mutex // held during a run
 }
 
-// do runs f for all who wait together. It stops waiting when ctx ends; f does not.
-func (s *coalescedCall) do(ctx context.Context, f func() (uint64, error)) (uint64, error) {
-	ch := s.flight.DoChan("", func() (any, error) {
-		s.mu.Lock() // until here, whoever comes joins this call, because it has not begun
-		defer s.mu.Unlock()
-		s.flight.Forget("")
+// do returns the result of the next run of f. Canceling ctx ends the wait, but not the run.
+func (c *coalescedCall) do(ctx context.Context, f func() (uint64, error)) (uint64, error) {
+	ch := c.flight.DoChan("", func() (any, error) {
+		c.mu.Lock() // new callers join this run until the previous one has finished
+		defer c.mu.Unlock()
+		c.flight.Forget("")
 		return f()
 	})
 	select {

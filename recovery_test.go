@@ -294,7 +294,7 @@ func TestOldClusterGoesOn(t *testing.T) {
 func TestUnusedServer(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	c.expectedErrors = []string{"previous cluster is still running", "refused a leader of another cluster", "different history"}
+	c.expectedErrors = []string{"previous cluster is still running", "leader of another cluster", "different history"}
 	lost := c.nodes[0]
 	c.nodes[1].put(t, "app", "k", "v")
 	lost.kill()
@@ -813,7 +813,7 @@ func TestRemove(t *testing.T) {
 func TestMembersMistaken(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, withConfig("Cluster", "LowerElectionTimeout", 3*electionTimeout))
-	c.expectedErrors = append(c.expectedErrors, "the disk is nearly full")
+	c.expectedErrors = append(c.expectedErrors, "disk nearly full")
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		if n.id == "node1" {
 			withConfig("Storage", "MinFreeMiB", 1<<30)(doc)
@@ -870,7 +870,7 @@ func TestMembersMistaken(t *testing.T) {
 	})
 	second.start()
 	defer second.kill()
-	second.waitForStatus(t, http.StatusServiceUnavailable, "another node answers at "+beside.raft)
+	second.waitForStatus(t, http.StatusServiceUnavailable, "another node at "+beside.raft)
 	leader.waitForMembers(t, "node1", "node2", "node3")
 	if rev := leader.clusterStatus(t).Revision; rev != 1 {
 		t.Errorf("what was refused has left revision %d, want 1", rev)

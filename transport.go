@@ -1,34 +1,56 @@
-// The guards around raft 1.8, between it and the network, the disk and this program. Skip them at first. The issues are hashicorp/raft's.
+// This file holds the network layer between nodes: the Raft transport, and below it the Raft port
+// with its handshake and mutual TLS.
 //
-//	guard                                   what happens without it                                                  it can go when
+// It also lists every workaround for hashicorp/raft 1.8, with what would happen without it and when
+// it can be removed. Issue numbers refer to hashicorp/raft.
 //
-// Without these, confirmed changes are lost or nodes differ:
+// Safety workarounds, without which committed changes are lost or replicas diverge:
 //
-//	guardedTransport.SetHeartbeatHandler    a heartbeat changes the term under a leader that is about to write       issue 695 is mended
-//	guardedTransport.check (commit)         a follower applies entries of its own that were never committed          raft looks at what the leader has sent
-//	guardedTransport.check (vote)           a node that has lost its disk votes for one that lacks changes           never
-//	oldClusterGuard.foreign                 a node of the cluster before a restore mixes its log into this one       raft names its cluster in each call
-//	historyGuard.check                      the logs of two clusters with the same node IDs are merged               raft names its cluster in each call
-//	raftLog.Set                             a node that is killed while it votes can vote twice in one term          issue 661 is mended
-//	raftLog.DeleteRange                     a node forgets what it has applied, because others have lost it          never
-//	raftLog.closeGap                        after a snapshot the log has a gap, and the next start panics            raft deletes older entries then
-//	snapshotStore.List, Open                raft passes over a damaged snapshot, for an older one or none            raft ends instead
-//	nodeAddr                                two nodes with one listening address win the same term                   raft counts votes by id
-//	readIndex.verifyQuorum                   a leader that was paused answers with what has been replaced since       VerifyLeader counts later answers only
+//   - guardedTransport.SetHeartbeatHandler: a heartbeat changes the term while a leader is about to
+//     append. Needed until issue 695 is fixed.
+//   - guardedTransport.check (commit index): a follower applies local entries that were never
+//     committed. Needed until Raft caps the commit index at the entries that the leader sent.
+//   - guardedTransport.check (votes): a node that lost its disk votes for a candidate that lacks
+//     committed changes. Always needed.
+//   - oldClusterGuard.checkRPC: a node from before a restore mixes its log into the new cluster's.
+//     Needed until RPCs carry a cluster ID.
+//   - historyGuard.check: two clusters with the same node IDs merge their logs. Needed until RPCs
+//     carry a cluster ID.
+//   - raftLog.Set: a node that crashes while voting can vote twice in one term. Needed until issue
+//     661 is fixed.
+//   - raftLog.DeleteRange: a node discards applied entries that other nodes lost. Always needed.
+//   - raftLog.closeGap: installing a snapshot leaves a gap in the log, and the next start panics.
+//     Needed until Raft deletes the older entries itself.
+//   - snapshotStore.List and Open: Raft skips a corrupt snapshot and uses an older one or none.
+//     Needed until Raft fails instead.
+//   - nodeAddr: two nodes with the same listen address win the same term. Needed until Raft records
+//     votes by ID.
+//   - readIndex.verifyQuorum: a leader that was paused serves overwritten values. Needed until
+//     VerifyLeader counts only responses to requests sent after the call.
 //
-// Without these, the cluster stands still for a while, or for ever:
+// Liveness workarounds, without which the cluster stalls temporarily or forever:
 //
-//	openTransport (MaxRPCsInFlight)         after one refused entry a follower gets none until another node leads    issue 612 is mended
-//	guardedTransport.check (room)           a full disk ends the node, or raft takes for stored what is not          raft outlives an append that fails
-//	disk.during                             a leader whose disk hangs leads for ever, and takes no change            issues 503 and 666 are mended
-//	raftNode.transferLeadership             a leader that could not hand over takes no change any more               issue 696 is mended
-//	raftNode.isCaughtUp                        nobody can write while the next leader catches up                        raft hands over to the nearest only
-//	within                                  who waits for raft can wait for ever                                     issue 498 is mended
-//	guardedTransport.AppendEntries (again)  a node that is back waits up to ten seconds for entries                  raft waits less (issue 73)
-//	guardedTransport.AppendEntries (bytes)  64 large values at once never pass a slow line in time                   raft counts bytes
-//	guardedTransport.InstallSnapshot        a full disk gets the whole state again and again                         raft asks first
-//	guardedTransport.RequestVote            an election fails by connections that a restart has broken               raft calls anew
-//	inboundRaftConn                              a leader that stands still in a snapshot keeps its receiver from voting  raft receives beside its main loop
+//   - openTransport (MaxRPCsInFlight): after rejecting one append, a follower receives no entries
+//     until the leader changes. Needed until issue 612 is fixed.
+//   - guardedTransport.check (disk space): a full disk stops the node, or Raft treats unwritten
+//     entries as stored. Needed until Raft survives a failed append.
+//   - disk.trackOp: a leader with a hung disk stays leader and commits nothing. Needed until issues
+//     503 and 666 are fixed.
+//   - raftNode.transferLeadership: after a failed transfer, the leader rejects all writes. Needed
+//     until issue 696 is fixed.
+//   - raftNode.isCaughtUp: writes are blocked while the successor catches up. Needed until Raft
+//     transfers leadership only to the most up-to-date node.
+//   - awaitFuture: a future may never complete. Needed until issue 498 is fixed.
+//   - guardedTransport.AppendEntries (retry): a restarted node waits up to ten seconds for entries.
+//     Needed until Raft backs off less (issue 73).
+//   - guardedTransport.AppendEntries (size): a batch of 64 large values always times out on a slow
+//     link. Needed until Raft limits batches by size.
+//   - guardedTransport.InstallSnapshot: the leader sends a snapshot to a full disk over and over.
+//     Needed until Raft checks for space first.
+//   - guardedTransport.RequestVote: an election fails on pooled connections that a restart broke.
+//     Needed until Raft redials.
+//   - inboundRaftConn: a leader that stalls while sending a snapshot keeps the receiver from
+//     voting. Needed until Raft receives snapshots outside its main loop.
 
 package main
 
@@ -59,32 +81,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A guardedTransport stands between raft and the network. It keeps from raft what raft cannot deal with.
+// A guardedTransport wraps Raft's network transport and filters out RPCs that Raft would mishandle.
 type guardedTransport struct {
 	*raft.NetworkTransport
 	node  *raftNode
-	votes *raft.NetworkTransport // for calls whose connection must be new
-	rpcs  chan raft.RPC          // what raft gets to see
+	votes *raft.NetworkTransport // dials a new connection for every RPC
+	rpcs  chan raft.RPC          // incoming RPCs that passed check
 
 	lastWarning atomic.Int64 // when a leader of another cluster was last logged, in Unix nanoseconds
 }
 
-// openTransport returns raft's transport over this node's network.
+// openTransport returns a Raft transport that uses the node's network.
 func openTransport(n *raftNode, log hclog.Logger) *guardedTransport {
 	conf := raft.NetworkTransportConfig{
 		Stream: raftStream{n.network.listen(n.network.raftConns), n.histories.check},
 		Logger: log,
-		// One request at a time: with pipelining a rejected append can stop replication while heartbeats look healthy.
-		// Measured here it gains nothing.
+		// With pipelining, a rejected append can stop replication while heartbeats look healthy.
+		// Benchmarks showed no gain from it.
 		MaxRPCsInFlight: 1,
 		MaxPool:         4,
-		Timeout:         10 * time.Second, // for a batch of large values on a slow network; elections do not wait for it
+		// Long enough for a batch of large values on a slow network. Elections do not wait for it.
+		Timeout: 10 * time.Second,
 	}
 	entries := raft.NewNetworkTransportWithConfig(&conf)
 
-	// Raft keeps connections, and all those to a node that was started again since are broken. A vote that fails by
-	// that would cost an election timeout.
-	conf.Stream = raftStream{n.network.listen(nil), n.histories.check} // only dials
+	// Pooled connections break when a peer restarts, and a vote request that failed on one would
+	// cost an election timeout. Elections therefore use a dial-only transport without a pool.
+	conf.Stream = raftStream{n.network.listen(nil), n.histories.check}
 	conf.MaxPool = 0
 	return newGuardedTransport(entries, raft.NewNetworkTransportWithConfig(&conf), n)
 }
@@ -111,28 +134,28 @@ func (t *guardedTransport) Close() error {
 // Consumer implements raft.Transport.
 func (t *guardedTransport) Consumer() <-chan raft.RPC { return t.rpcs }
 
-// deliver hands raft a call.
+// deliver passes an RPC to Raft and tracks whether a snapshot is being received.
 func (t *guardedTransport) deliver(rpc raft.RPC) {
 	_, isSnapshot := rpc.Command.(*raft.InstallSnapshotRequest)
 	if isSnapshot {
 		t.node.network.receivingSnapshot.Store(true)
 	}
 	t.rpcs <- rpc
-	// Raft takes one call after another. So when it has taken this one, it has received the snapshot before it.
+	// Raft handles RPCs one at a time, so accepting this one means that any snapshot is finished.
 	if !isSnapshot {
 		t.node.network.receivingSnapshot.Store(false)
 	}
 }
 
-// check returns why raft must not see a call. Entries for which the disk has no room are refused before raft touches
-// its log, because raft does not survive an append that fails half-way.
+// check returns an error if an incoming RPC must not reach Raft. That includes entries for which
+// there is no disk space, because Raft does not survive a partially failed append.
 func (t *guardedTransport) check(rpc raft.RPC) error {
 	if err := t.node.oldCluster.checkRPC(rpc); err != nil {
-		isNews := err != errSoleVoter && !t.node.oldCluster.atRisk()
-		if isNews && time.Since(time.Unix(0, t.lastWarning.Load())) > 10*time.Second {
+		unexpected := err != errSoleVoter && !t.node.oldCluster.atRisk()
+		if unexpected && time.Since(time.Unix(0, t.lastWarning.Load())) > 10*time.Second {
 			t.lastWarning.Store(time.Now().UnixNano())
-			t.node.log.Error("refused a leader of another cluster: find out which of the two has your data, and start the nodes of the other one with empty directories",
-				"from", rpcSender(rpc), "error", err)
+			t.node.log.Error("rejected a leader of another cluster; find out which cluster has your data, "+
+				"and restart the other one's nodes with empty data directories", "from", rpcSender(rpc), "error", err)
 		}
 		return err
 	}
@@ -142,10 +165,11 @@ func (t *guardedTransport) check(rpc raft.RPC) error {
 	switch cmd := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
 		if t.node.catchingUp() {
-			return errors.New("this node lost its disk and has not caught up, so it does not vote")
+			return errors.New("this node lost its data and does not vote until it has caught up")
 		}
 	case *raft.AppendEntriesRequest:
-		// Behind what the leader sends, this log may hold entries that were never committed, and raft would apply them.
+		// Beyond the entries in this request, the local log may hold some that were never
+		// committed. Cap the commit index so that Raft does not apply them.
 		cmd.LeaderCommitIndex = min(cmd.LeaderCommitIndex, cmd.PrevLogEntry+uint64(len(cmd.Entries)))
 		if len(cmd.Entries) > 0 {
 			return t.node.disk.checkReplicationSpace(0)
@@ -161,19 +185,19 @@ func rpcSender(rpc raft.RPC) string {
 	return string(rpc.Command.(raft.WithRPCHeader).GetRPCHeader().ID)
 }
 
-// rejectRPC answers a call that raft does not see.
+// rejectRPC responds to an RPC with an error, bypassing Raft.
 func rejectRPC(rpc raft.RPC, err error) {
 	if rpc.Reader == nil {
 		rpc.Respond(nil, err)
 		return
 	}
 	go func() {
-		io.Copy(io.Discard, rpc.Reader) // the caller reads the answer when it has sent the whole snapshot
+		io.Copy(io.Discard, rpc.Reader) // the sender reads the response only after the whole snapshot
 		rpc.Respond(nil, err)
 	}()
 }
 
-// campaign makes this node stand for election at once, instead of when it has heard from no leader for a while.
+// campaign starts an election immediately instead of after the election timeout.
 func (t *guardedTransport) campaign() {
 	t.rpcs <- raft.RPC{
 		Command:  &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}},
@@ -181,11 +205,14 @@ func (t *guardedTransport) campaign() {
 	}
 }
 
-// SetHeartbeatHandler implements raft.Transport. Raft's own handler runs beside raft's main loop. There a heartbeat of
-// a later term changes the term under a leader that is about to append. That leader then writes an entry under its
-// successor's term, and the replicas differ. So this handler changes nothing. It answers a heartbeat that
-// says nothing new at once, so that a follower whose main loop waits for its disk does not look dead. Every other
-// heartbeat goes through the main loop.
+// SetHeartbeatHandler implements raft.Transport. It ignores Raft's handler, which runs concurrently
+// with the main loop: a heartbeat from a later term could change the term while a leader is about
+// to append. That leader would write an entry in its successor's term, and the replicas would
+// diverge.
+//
+// The replacement never changes Raft's state. It acknowledges heartbeats from the current leader
+// directly, so that a follower whose main loop is waiting for the disk does not appear dead. All
+// other heartbeats go through the main loop.
 func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		if err := t.check(rpc); err != nil {
@@ -195,8 +222,9 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 		heartbeat := rpc.Command.(*raft.AppendEntriesRequest)
 		r := t.node.raft.Load()
 		_, leader := r.LeaderWithID()
-		saysNothingNew := r.State() == raft.Follower && r.CurrentTerm() == heartbeat.Term && string(leader) == string(heartbeat.ID)
-		if !saysNothingNew {
+		fromCurrentLeader := r.State() == raft.Follower && r.CurrentTerm() == heartbeat.Term &&
+			string(leader) == string(heartbeat.ID)
+		if !fromCurrentLeader {
 			t.rpcs <- rpc
 			return
 		}
@@ -207,7 +235,8 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 			Success:   true,
 		}, nil)
 
-		// Raft is to know that the leader is there. If it is busy, then with the leader's entries most likely.
+		// Tell Raft that the leader is alive. If it is busy, it is most likely handling that
+		// leader's entries.
 		select {
 		case t.rpcs <- raft.RPC{Command: heartbeat, RespChan: make(chan raft.RPCResponse, 1)}:
 		default:
@@ -215,17 +244,19 @@ func (t *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {
 	})
 }
 
-// maxAppendBytes is about how many bytes of entries a leader sends at once, and a follower writes at once. They pass a
-// line of 20 Mbit/s in two seconds. With fewer bytes raft would read large entries more often: each time it reads 64,
-// and what is not sent is read again.
+// maxAppendBytes is the approximate size limit of one AppendEntries request, and so of one write on
+// a follower. It takes two seconds at 20 Mbit/s. A lower limit would cause more repeated reads,
+// because Raft always loads 64 entries and reloads those that were not sent.
 const maxAppendBytes = 4 << 20
 
-// AppendEntries implements raft.Transport. Raft counts the entries that it sends at once, and not their bytes. So this
-// sends the first ones, and raft goes on behind the last one that is left in args.
+// AppendEntries implements raft.Transport. Raft limits a request by entry count only, so this
+// method trims args.Entries to maxAppendBytes. Raft then continues after the last entry left in
+// args.
 //
-// Raft waits ever longer, up to ten seconds, before it sends entries again to a node that it did not reach.
-// So a call that sends some does not return before the node is there, or this one has ceased to lead.
-func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+// Raft backs off for up to ten seconds after failing to reach a node. To avoid that, requests other
+// than heartbeats are retried here until the node is reachable or this node loses leadership.
+func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress,
+	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0
 	args.Entries = limitEntries(args.Entries)
 	for {
@@ -237,16 +268,16 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 		} else if hasJoined {
 			err = t.NetworkTransport.AppendEntries(id, to, args, resp)
 		} else {
-			err = peerDialError(m.Id, errors.New("it has not joined since the cluster was made from a backup"))
+			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
-		worthRetrying := isDialError(err) && isMember && !isHeartbeat && t.node.isLeaderInTerm(args.Term)
-		if !worthRetrying || !sleepContext(t.node.ctx, 100*time.Millisecond) {
+		retry := isDialError(err) && isMember && !isHeartbeat && t.node.isLeaderInTerm(args.Term)
+		if !retry || !sleepContext(t.node.ctx, 100*time.Millisecond) {
 			return err
 		}
 	}
 }
 
-// limitEntries returns the first one of some entries, and those after it with which they have no more than maxAppendBytes.
+// limitEntries returns the longest prefix of entries within maxAppendBytes, but at least one entry.
 func limitEntries(entries []*raft.Log) []*raft.Log {
 	size := 0
 	for i, e := range entries {
@@ -258,14 +289,15 @@ func limitEntries(entries []*raft.Log) []*raft.Log {
 	return entries
 }
 
-// InstallSnapshot implements raft.Transport. It asks first whether the other node has room. Raft would send the whole
-// state to it again and again.
-func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	var refusal string
+// InstallSnapshot implements raft.Transport. It first checks that the receiver has enough disk
+// space, because Raft would otherwise resend the whole snapshot over and over.
+func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress,
+	args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	var reason string
 	path := "/room?snapshot=" + strconv.FormatInt(args.Size, 10)
-	err := t.node.network.send(t.node.ctx, peerRequest{id: string(id), path: path, timeout: rpcTimeout}, &refusal)
-	if err == nil && refusal != "" { // a node that cannot answer may be of an older version
-		return fmt.Errorf("node %s has no room for a snapshot: %s", id, refusal)
+	err := t.node.network.send(t.node.ctx, peerRequest{id: string(id), path: path, timeout: rpcTimeout}, &reason)
+	if err == nil && reason != "" { // ignore errors: older versions lack this RPC
+		return fmt.Errorf("node %s has no space for a snapshot: %s", id, reason)
 	}
 	return t.NetworkTransport.InstallSnapshot(id, to, args, resp, data)
 }
@@ -285,7 +317,7 @@ func (t *guardedTransport) TimeoutNow(id raft.ServerID, to raft.ServerAddress, a
 	return t.votes.TimeoutNow(id, to, args, resp)
 }
 
-// A raftStream is the raft.StreamLayer of a network. Closing it closes the whole network.
+// A raftStream adapts a network to raft.StreamLayer. Closing it closes the whole network.
 type raftStream struct {
 	protocolListener
 	admit func(ctx context.Context, id string) error // decides whether Raft may use a new connection
@@ -318,14 +350,14 @@ func (s raftStream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn
 func (s raftStream) Accept() (net.Conn, error) {
 	c, err := s.protocolListener.Accept()
 	if err != nil {
-		<-s.listenCtx.Done() // until then raft would log it, and ask again
+		<-s.listenCtx.Done() // until Raft closes the stream, it would log the error and retry
 	}
 	s.lastRaftAccept.Store(new(time.Now()))
 	return inboundRaftConn{c, s.network}, err
 }
 
-// A inboundRaftConn ends if it falls silent while raft receives a snapshot. Raft does that in its main loop, so a leader
-// that stands still would keep this node from voting for another.
+// An inboundRaftConn times out if it goes idle while a snapshot is being received. Raft receives
+// snapshots in its main loop, so a stalled leader would keep this node from voting for a new one.
 type inboundRaftConn struct {
 	net.Conn
 	network *network
@@ -333,67 +365,70 @@ type inboundRaftConn struct {
 
 // Read implements net.Conn.
 func (c inboundRaftConn) Read(b []byte) (int, error) {
-	var end time.Time
+	var deadline time.Time
 	if c.network.receivingSnapshot.Load() {
-		end = time.Now().Add(handshakeTimeout)
+		deadline = time.Now().Add(handshakeTimeout)
 	}
-	c.SetReadDeadline(end)
+	c.SetReadDeadline(deadline)
 	n, err := c.Conn.Read(b)
 	if err != nil {
-		c.Close() // raft reads on
-	}
-	if err != nil && c.network.ctx.Err() != nil {
-		err = io.EOF // this node ends, and raft would log anything else
+		c.Close() // Raft would keep reading
+		if c.network.ctx.Err() != nil {
+			err = io.EOF // Raft would log any other error during shutdown
+		}
 	}
 	return n, err
 }
 
-// A network is how a node talks to the others. It takes their calls on the Raft port, and calls them. Two protocols
-// share that port: raft's own, and HTTP, by which the nodes ask each other questions and pass writes on.
+// A network accepts and dials connections between nodes. Two protocols share the Raft port: Raft's
+// own, and HTTP for peer RPCs and forwarded writes.
 //
-// If the cluster has a secret, a connection begins with TLS, in which each end proves which node it is. Then the caller
-// says what it wants, and of whom, in a line such as "raft node2" or "http node2". The other end answers a zero byte,
-// or closes the connection if it is another node. So a caller knows that it reached the right node before it sends
-// anything.
+// If the cluster has a secret, a connection starts with mutual TLS, in which each side proves its
+// node ID. The dialer then sends a line with the protocol and the ID of the node it wants, such as
+// "raft node2" or "http node2". The listener replies with a zero byte, or closes the connection if
+// it is a different node. The dialer thus knows that it reached the right node before sending data.
 type network struct {
 	id        string
 	ln        net.Listener
-	addresses func(id string) []string // where a node may be: host:port
+	addresses func(id string) []string // returns a node's candidate host:port addresses
 	log       *slog.Logger
-	raftConns chan net.Conn   // calls for raft
-	httpConns chan net.Conn   // calls with questions and writes
-	ctx       context.Context // ends when the network is closed
+	raftConns chan net.Conn   // accepted Raft connections
+	httpConns chan net.Conn   // accepted HTTP connections
+	ctx       context.Context // canceled by Close
 	cancel    context.CancelFunc
 
-	raftStarted       atomic.Bool  // raft takes connections
-	lastEarlyDial     atomic.Int64 // when another node's raft called before that, nanoseconds since 1970
-	receivingSnapshot atomic.Bool  // raft receives a snapshot
+	raftStarted       atomic.Bool               // whether Raft is accepting connections
+	lastEarlyDial     atomic.Int64              // last Raft connection before that, in Unix nanoseconds
+	lastRaftAccept    atomic.Pointer[time.Time] // when the latest Raft connection was accepted
+	receivingSnapshot atomic.Bool
 
-	lastRaftAccept atomic.Pointer[time.Time] // when the latest Raft connection was accepted
+	keyring          atomic.Pointer[keyring] // nil for plaintext
+	rpcTransport     atomic.Pointer[http.Transport]
+	forwardTransport atomic.Pointer[http.Transport]
 
-	keyring          atomic.Pointer[keyring]        // nil: plain text
-	rpcTransport     atomic.Pointer[http.Transport] // for questions
-	forwardTransport atomic.Pointer[http.Transport] // for writes that are passed on
-
-	mu          sync.Mutex // guards the rest
-	handshaking []net.Conn // callers that have not proved yet who they are, the oldest first
-	conns       map[*peerConn]bool
-	lastWarning time.Time // when a refused connection was logged last
+	mu          sync.Mutex         // guards the fields below
+	handshaking []net.Conn         // unauthenticated inbound connections, oldest first
+	conns       map[*peerConn]bool // established connections
+	lastWarning time.Time          // when a rejected connection was last logged
 }
 
 const (
-	// handshakeTimeout is how long a caller may take until it is known, and how long a call may take to get there.
+	// handshakeTimeout limits connection setup, both inbound and outbound.
 	handshakeTimeout = 5 * time.Second
-	// maxHandshakes is how many callers may be unknown at once. When there are more, the oldest connection is closed: a
-	// node needs two ways through the network before as many others come after it.
+
+	// maxHandshakes limits concurrent inbound handshakes. Beyond it, the oldest is dropped, so a
+	// real peer gets in if it completes two round trips before this many other connections arrive.
 	maxHandshakes = 256
-	// maxForwardedWrites is how many writes are on their way to the leader at once. Others wait, so that a burst does not push
-	// other connections out of the leader's port.
+
+	// maxForwardedWrites limits concurrent forwarded writes. Others wait, so that a burst cannot
+	// evict other handshakes on the leader.
 	maxForwardedWrites = maxHandshakes / 2
-	// deadPeerTimeout is how long the other end of a connection may confirm nothing before the connection ends. A machine
-	// that has lost its power does not say so.
+
+	// deadPeerTimeout closes a connection whose peer has stopped acknowledging packets. A machine
+	// that loses power does not close its connections.
 	deadPeerTimeout = 10 * time.Second
-	// peerIdleTimeout is how long a connection for questions may be idle.
+
+	// peerIdleTimeout is how long the server keeps an idle HTTP connection open.
 	peerIdleTimeout = 2 * time.Minute
 )
 
@@ -407,8 +442,9 @@ func newNetwork(id string, ln net.Listener, addresses func(string) []string, log
 	return nw
 }
 
-// setSecrets makes these the cluster's secrets for this node. New connections show the first one and accept all;
-// without any they are plain text. Connections by a secret that is not accepted any more are closed.
+// setSecrets replaces the cluster secrets. New connections authenticate with the first secret and
+// accept any of them, or use plaintext if there are none. Existing connections that depend on a
+// removed secret are closed.
 func (nw *network) setSecrets(secrets []nodeSecret) error {
 	ring, err := newKeyring(secrets, nw.id)
 	if err != nil {
@@ -418,7 +454,7 @@ func (nw *network) setSecrets(secrets []nodeSecret) error {
 	nw.keyring.Store(ring)
 	for c := range nw.conns {
 		if !ring.trusts(c.peerID, c.peerKey) {
-			c.raw.Close() // whoever uses it finds out; a goodbye by TLS could wait
+			c.raw.Close() // a TLS close could block
 			delete(nw.conns, c)
 		}
 	}
@@ -429,13 +465,13 @@ func (nw *network) setSecrets(secrets []nodeSecret) error {
 		nw.forwardTransport.Swap(nw.newTransport(maxForwardedWrites)),
 	} {
 		if old != nil {
-			old.CloseIdleConnections() // what is in use ends when it is idle
+			old.CloseIdleConnections() // active ones close when they become idle
 		}
 	}
 	return nil
 }
 
-// newTransport returns a client whose URLs have a node's id as their host.
+// newTransport returns an HTTP transport for URLs whose host is a node ID.
 func (nw *network) newTransport(maxConns int) *http.Transport {
 	return &http.Transport{
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
@@ -452,7 +488,7 @@ func (nw *network) newTransport(maxConns int) *http.Transport {
 	}
 }
 
-// securityMode is how the nodes talk to each other, as /health/ready calls it.
+// securityMode returns the "transport" field of /health/ready.
 func (nw *network) securityMode() string {
 	if nw.keyring.Load() == nil {
 		return "plaintext"
@@ -460,7 +496,7 @@ func (nw *network) securityMode() string {
 	return "tls"
 }
 
-// acceptLoop takes calls until the network is closed.
+// acceptLoop accepts connections until the network is closed.
 func (nw *network) acceptLoop() {
 	for {
 		c, err := nw.ln.Accept()
@@ -468,7 +504,7 @@ func (nw *network) acceptLoop() {
 			return
 		}
 		if err != nil {
-			sleepContext(nw.ctx, 10*time.Millisecond) // too many open files, most likely
+			sleepContext(nw.ctx, 10*time.Millisecond) // most likely too many open files
 			continue
 		}
 		nw.mu.Lock()
@@ -482,11 +518,11 @@ func (nw *network) acceptLoop() {
 	}
 }
 
-// handleConn finds out who calls and hands the connection to its protocol.
+// handleConn authenticates an inbound connection and queues it for its protocol's listener.
 func (nw *network) handleConn(raw net.Conn) {
 	raw.SetDeadline(time.Now().Add(handshakeTimeout))
 	c := nw.newConn(raw)
-	protocol, err := nw.acceptHandshake(c)
+	queue, err := nw.acceptHandshake(c)
 	if err != nil {
 		c.Close()
 		nw.logRejected(raw, err)
@@ -495,15 +531,18 @@ func (nw *network) handleConn(raw net.Conn) {
 	raw.SetDeadline(time.Time{})
 
 	select {
-	case protocol <- c:
+	case queue <- c:
 	case <-nw.ctx.Done():
 		c.Close()
 	}
 }
 
-// acceptHandshake finds out who calls and what the caller wants, and tells it that it has reached this node.
-func (nw *network) acceptHandshake(c *peerConn) (protocol chan net.Conn, err error) {
-	protocol, err = c.serverHandshake()
+var errRaftNotStarted = errors.New("raft has not started yet")
+
+// acceptHandshake completes and acknowledges an inbound handshake. It returns the queue for the
+// requested protocol.
+func (nw *network) acceptHandshake(c *peerConn) (queue chan net.Conn, err error) {
+	queue, err = c.serverHandshake()
 	nw.mu.Lock()
 	nw.handshaking = slices.DeleteFunc(nw.handshaking, func(o net.Conn) bool { return o == c.raw })
 	nw.mu.Unlock()
@@ -513,27 +552,26 @@ func (nw *network) acceptHandshake(c *peerConn) (protocol chan net.Conn, err err
 	if err := nw.register(c); err != nil {
 		return nil, err
 	}
-	if protocol == nw.raftConns && !nw.raftStarted.Load() {
+	if queue == nw.raftConns && !nw.raftStarted.Load() {
 		nw.lastEarlyDial.Store(time.Now().UnixNano())
 		return nil, errRaftNotStarted
 	}
 	_, err = c.Write([]byte{0})
-	return protocol, err
+	return queue, err
 }
 
-// errRaftNotStarted is why a call for raft is refused before raft runs.
-var errRaftNotStarted = errors.New("raft does not run yet")
-
-// logRejected logs why a call was refused, unless that is usual. Strangers must not fill the log.
-func (nw *network) logRejected(raw net.Conn, why error) {
-	isUsual := nw.ctx.Err() != nil || errors.Is(why, errRaftNotStarted) || errors.Is(why, io.EOF) || errors.Is(why, syscall.ECONNRESET)
+// logRejected logs a failed handshake unless the cause is routine. It is rate limited so that
+// unauthenticated clients cannot flood the log.
+func (nw *network) logRejected(raw net.Conn, err error) {
+	routine := nw.ctx.Err() != nil || errors.Is(err, errRaftNotStarted) ||
+		errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	if isUsual || time.Since(nw.lastWarning) < 10*time.Second {
+	if routine || time.Since(nw.lastWarning) < 10*time.Second {
 		return
 	}
 	nw.lastWarning = time.Now()
-	nw.log.Warn("a connection to the Raft port was refused", "source", raw.RemoteAddr().String(), "error", why)
+	nw.log.Warn("rejected a connection to the Raft port", "source", raw.RemoteAddr().String(), "error", err)
 }
 
 // A protocolListener is a net.Listener for one of the protocols on the Raft port. Closing it leaves
@@ -541,14 +579,14 @@ func (nw *network) logRejected(raw net.Conn, why error) {
 type protocolListener struct {
 	*network
 	incoming      chan net.Conn
-	listenCtx     context.Context // done once the listener is closed
+	listenCtx     context.Context // canceled by Close
 	stopListening context.CancelFunc
 }
 
-// listen returns a listener for nw.raft or nw.http. With a nil channel it accepts nothing.
-func (nw *network) listen(conns chan net.Conn) protocolListener {
-	ended, end := context.WithCancel(context.Background())
-	return protocolListener{nw, conns, ended, end}
+// listen returns a listener for nw.raftConns or nw.httpConns. With a nil queue it accepts nothing.
+func (nw *network) listen(queue chan net.Conn) protocolListener {
+	ctx, cancel := context.WithCancel(context.Background())
+	return protocolListener{nw, queue, ctx, cancel}
 }
 
 // Accept implements net.Listener. It fails once the network or the listener is closed.
@@ -571,23 +609,23 @@ func (l protocolListener) Close() error {
 // Addr implements net.Listener.
 func (l protocolListener) Addr() net.Addr { return nodeAddr(l.id) }
 
-// A nodeAddr is a node's id as an address. Raft remembers votes by the bytes of a node's own address, so they must be
-// unique and stay the same.
+// A nodeAddr is a node ID used as a net.Addr. Raft records a vote by the candidate's local address,
+// which must therefore be unique and stable.
 type nodeAddr string
 
 func (nodeAddr) Network() string { return "node" }
 
 func (a nodeAddr) String() string { return string(a) }
 
-// dial calls a node.
+// dial connects to a node at any of its known addresses.
 func (nw *network) dial(ctx context.Context, protocol, id string) (net.Conn, error) {
 	return nw.dialAny(ctx, protocol, id, nw.addresses(id))
 }
 
-// dialAny calls a node at all addresses where it may be, and takes the first one where it answers.
+// dialAny dials all addresses concurrently and returns the first connection that reaches the node.
 func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses []string) (net.Conn, error) {
 	if len(addresses) == 0 {
-		return nil, fmt.Errorf("dial node %s: no address is known", id)
+		return nil, fmt.Errorf("dial node %s: no known address", id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
@@ -595,12 +633,20 @@ func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses [
 
 	var connected atomic.Bool
 	connect := func(address string) (net.Conn, error) {
-		c, err := nw.dialAddress(ctx, protocol, id, address)
-		if err == nil && connected.Swap(true) { // another address was faster
+		raw, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err != nil {
+			return nil, err
+		}
+		c := nw.newConn(raw)
+		if err := c.clientHandshake(ctx, protocol, id); err != nil {
+			raw.Close()
+			return nil, fmt.Errorf("%s: %w", address, err)
+		}
+		if connected.Swap(true) { // another address won the race
 			c.Close()
 			return nil, net.ErrClosed
 		}
-		return c, err
+		return c, nil
 	}
 	var errs []error
 	for r := range fanOut(addresses, connect) {
@@ -612,38 +658,24 @@ func (nw *network) dialAny(ctx context.Context, protocol, id string, addresses [
 	return nil, peerDialError(id, errors.Join(errs...))
 }
 
-// peerDialError returns the error of a call that did not reach its node.
+// peerDialError wraps cause in an error for which isDialError is true.
 func peerDialError(id string, cause error) error {
 	return &net.OpError{Op: "dial", Net: "node " + id, Err: cause}
 }
 
-// isDialError reports whether a call failed because it did not reach its node.
+// isDialError reports whether err means that no connection was established.
 func isDialError(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "dial"
 }
 
-// dialAddress calls a node at an address.
-func (nw *network) dialAddress(ctx context.Context, protocol, id, address string) (net.Conn, error) {
-	var d net.Dialer
-	raw, err := d.DialContext(ctx, "tcp", address)
-	if err != nil {
-		return nil, err
-	}
-	c := nw.newConn(raw)
-	if err := c.clientHandshake(ctx, protocol, id); err != nil {
-		raw.Close()
-		return nil, fmt.Errorf("%s: %w", address, err)
-	}
-	return c, nil
-}
-
-// register notes a connection as one in use, unless the secrets have changed since it began.
+// register tracks an established connection. It fails if the peer's secret was removed, or the
+// network closed, during the handshake.
 func (nw *network) register(c *peerConn) error {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	if !nw.keyring.Load().trusts(c.peerID, c.peerKey) {
-		return errors.New("the cluster's secrets have just changed")
+		return errors.New("cluster secrets changed during the handshake")
 	}
 	if nw.ctx.Err() != nil {
 		return net.ErrClosed
@@ -652,8 +684,8 @@ func (nw *network) register(c *peerConn) error {
 	return nil
 }
 
-// Close ends the listeners of both protocols and all connections, so that nobody waits for a node that does not answer.
-// It may be called more than once.
+// Close closes the listener and all connections, which unblocks calls to unresponsive nodes. It may
+// be called more than once.
 func (nw *network) Close() error {
 	nw.cancel()
 	nw.mu.Lock()
@@ -664,14 +696,14 @@ func (nw *network) Close() error {
 	return nw.ln.Close()
 }
 
-// A peerConn is a connection between nodes, whoever has called.
+// A peerConn is an inbound or outbound connection to another node.
 type peerConn struct {
-	net.Conn // TLS, or raw
+	net.Conn // a TLS connection, or raw for plaintext
 	raw      net.Conn
 	network  *network
-	keyring  *keyring // by which it was made
-	peerID   string   // which node the other end has proved to be; "" in plain text
-	peerKey  string   // and by which public key
+	keyring  *keyring // the keyring in effect when the connection was opened
+	peerID   string   // the peer's authenticated node ID; "" for plaintext
+	peerKey  string   // the peer's public key; "" for plaintext
 }
 
 func (nw *network) newConn(raw net.Conn) *peerConn {
@@ -682,39 +714,39 @@ func (nw *network) newConn(raw net.Conn) *peerConn {
 	return &peerConn{Conn: raw, raw: raw, network: nw, keyring: nw.keyring.Load()}
 }
 
-// serverHandshake begins a connection that another node has made. It returns the protocol that the caller wants.
-func (c *peerConn) serverHandshake() (protocol chan net.Conn, err error) {
+// serverHandshake authenticates the dialer and returns the queue for the protocol that it requests.
+func (c *peerConn) serverHandshake() (queue chan net.Conn, err error) {
 	if c.keyring != nil {
-		isOther := func(node string) bool { return node != c.network.id }
-		if err := c.startTLS(tls.Server(c.raw, c.keyring.tlsConfig(isOther))); err != nil {
+		notSelf := func(node string) bool { return node != c.network.id }
+		if err := c.startTLS(tls.Server(c.raw, c.keyring.tlsConfig(notSelf))); err != nil {
 			return nil, err
 		}
 	}
-	// The caller waits for the answer, so nothing follows the line.
+	// The dialer waits for the acknowledgment, so the buffer cannot read past the line.
 	line, err := bufio.NewReaderSize(io.LimitReader(c.Conn, 100), 100).ReadString('\n')
 	if err != nil {
 		return nil, err
 	}
-	name, id, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " ")
+	protocol, id, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " ")
 	if id != c.network.id {
-		return nil, fmt.Errorf("it is for node %.70q, and this is node %s", id, c.network.id)
+		return nil, fmt.Errorf("connection is for node %.70q, but this is node %s", id, c.network.id)
 	}
-	switch name {
+	switch protocol {
 	case "raft":
 		return c.network.raftConns, nil
 	case "http":
 		return c.network.httpConns, nil
 	}
-	return nil, errors.New("it speaks no protocol of this port")
+	return nil, errors.New("unknown protocol")
 }
 
-// clientHandshake begins a connection to a node that this one has called. After an error the caller closes it.
+// clientHandshake performs the dialer's side of the handshake. On error the caller must close c.
 func (c *peerConn) clientHandshake(ctx context.Context, protocol, id string) error {
 	stop := context.AfterFunc(ctx, func() { c.raw.Close() })
 	defer stop()
 	if c.keyring != nil {
-		isMeant := func(node string) bool { return node == id }
-		if err := c.startTLS(tls.Client(c.raw, c.keyring.tlsConfig(isMeant))); err != nil {
+		isTarget := func(node string) bool { return node == id }
+		if err := c.startTLS(tls.Client(c.raw, c.keyring.tlsConfig(isTarget))); err != nil {
 			return err
 		}
 	}
@@ -725,18 +757,18 @@ func (c *peerConn) clientHandshake(ctx context.Context, protocol, id string) err
 		return err
 	}
 	if !stop() {
-		return ctx.Err() // and the connection is closed
+		return ctx.Err() // the AfterFunc is closing the connection
 	}
 	return c.network.register(c)
 }
 
-// startTLS makes the connection one by TLS, and notes who is at the other end.
-func (c *peerConn) startTLS(t *tls.Conn) error {
-	if err := t.Handshake(); err != nil {
+// startTLS performs the TLS handshake and records the peer's identity.
+func (c *peerConn) startTLS(conn *tls.Conn) error {
+	if err := conn.Handshake(); err != nil {
 		return err
 	}
-	c.Conn = t
-	c.peerID, c.peerKey = peerIdentity(t.ConnectionState())
+	c.Conn = conn
+	c.peerID, c.peerKey = peerIdentity(conn.ConnectionState())
 	return nil
 }
 
@@ -748,11 +780,11 @@ func (c *peerConn) Close() error {
 	return c.Conn.Close()
 }
 
-// A keyring is what a node shows of itself, and by what it knows others. It does not change. A nil keyring is that of a
-// cluster without a secret, whose nodes talk in plain text.
+// A keyring holds a node's certificate and the secrets with which it verifies peers. It is
+// immutable. A nil keyring means that the cluster has no secret and uses plaintext.
 type keyring struct {
-	cert    tls.Certificate // made with the first secret
-	secrets []nodeSecret    // all are accepted
+	cert    tls.Certificate // derived from the first secret
+	secrets []nodeSecret    // peers may use any of these
 }
 
 func newKeyring(secrets []nodeSecret, self string) (*keyring, error) {
@@ -760,47 +792,51 @@ func newKeyring(secrets []nodeSecret, self string) (*keyring, error) {
 		return nil, nil
 	}
 	key := secrets[0].deriveKey(self)
-	t := &x509.Certificate{ // only its key counts; the rest is what X.509 asks for
+	template := &x509.Certificate{ // peers check only the name and the public key
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: self},
 		NotBefore: time.Unix(0, 0).UTC(), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
 	}
-	der, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	return &keyring{cert: tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, secrets: secrets}, err
 }
 
-// trusts reports whether a public key is that of a node. In plain text there is none: "".
-func (k *keyring) trusts(node, key string) bool {
+// trusts reports whether publicKey is derived from one of the secrets for the given node ID. A nil
+// keyring trusts only plaintext connections, whose key is "".
+func (k *keyring) trusts(node, publicKey string) bool {
 	if k == nil {
-		return key == ""
+		return publicKey == ""
 	}
 	return validNodeID.MatchString(node) && slices.ContainsFunc(k.secrets, func(s nodeSecret) bool {
-		return string(s.deriveKey(node).Public().(ed25519.PublicKey)) == key
+		return string(s.deriveKey(node).Public().(ed25519.PublicKey)) == publicKey
 	})
 }
 
-// tlsConfig is for either end of a connection. The other end must prove to be a node for which meant holds.
-func (k *keyring) tlsConfig(meant func(node string) bool) *tls.Config {
+// tlsConfig returns a configuration for either side of a connection. The peer must authenticate as
+// a node for which allowed returns true.
+func (k *keyring) tlsConfig(allowed func(node string) bool) *tls.Config {
 	return &tls.Config{
 		Certificates:       []tls.Certificate{k.cert},
 		MinVersion:         tls.VersionTLS13,
 		ClientAuth:         tls.RequireAnyClientCert,
-		InsecureSkipVerify: true, // there is no CA; VerifyConnection looks at the key instead
+		InsecureSkipVerify: true, // there is no CA; VerifyConnection checks the public key instead
 		VerifyConnection: func(s tls.ConnectionState) error {
 			node, key := peerIdentity(s)
 			if !k.trusts(node, key) {
-				return errors.New("the other end does not have this cluster's secret; compare Cluster.Secret or Cluster.Secrets in both configuration files")
+				return errors.New("the peer does not have this cluster's secret; " +
+					"compare Cluster.Secret or Cluster.Secrets in both configuration files")
 			}
-			if !meant(node) {
-				return fmt.Errorf("node %s is at the other end, and another was expected; check Id, Address and RaftPort in Cluster.Nodes", node)
+			if !allowed(node) {
+				return fmt.Errorf("unexpected peer %s; check Id, Address and RaftPort in Cluster.Nodes", node)
 			}
 			return nil
 		},
-		SessionTicketsDisabled: true, // connections last, so resuming them would gain nothing
+		SessionTicketsDisabled: true, // connections are long-lived, so resumption gains nothing
 	}
 }
 
-// peerIdentity is who the other end of a connection says it is, and the public key that it has proved to have.
-func peerIdentity(s tls.ConnectionState) (node, key string) {
+// peerIdentity returns the node ID that a TLS peer claims and the public key that it authenticated
+// with.
+func peerIdentity(s tls.ConnectionState) (node, publicKey string) {
 	if len(s.PeerCertificates) == 0 {
 		return "", ""
 	}

@@ -199,7 +199,7 @@ func TestLimitEntries(t *testing.T) {
 func TestWorkaroundTable(t *testing.T) {
 	t.Parallel()
 	program := sources(t, false)
-	guards := found(text(t, "transport.go"), `(?m)^//\t([\w.]+)[ ,].*  `)
+	guards := found(text(t, "transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
 	if len(guards) < 15 {
 		t.Errorf("the table has only %q", guards)
 	}
@@ -385,7 +385,7 @@ func TestRaftPortAuthentication(t *testing.T) {
 	}
 
 	astray := newPeerNetwork(t, me, []*node{{id: "node3", raft: target.raft}}, clusterSecret)
-	if err := pingPeer(astray, "node3"); err == nil || !strings.Contains(err.Error(), "node "+target.id+" is at the other end") {
+	if err := pingPeer(astray, "node3"); err == nil || !strings.Contains(err.Error(), "unexpected peer "+target.id) {
 		t.Errorf("a call for node3 that reaches %s: %v", target.id, err)
 	}
 }
