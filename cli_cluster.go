@@ -1,4 +1,4 @@
-// confman backup writes a backup into a file.
+// "confman backup" downloads a backup of the cluster to a file.
 
 package main
 
@@ -29,12 +29,12 @@ func (c *backupCmd) check(args []string) error {
 	return nil
 }
 
-// run writes a backup, checks it, and only then replaces the file.
+// run downloads a backup, and replaces the file only after verifying it.
 func (c *backupCmd) run(ctx context.Context, args []string) error {
 	name := args[0]
 	if info, err := os.Stat(name); err == nil {
-		if !info.Mode().IsRegular() { // a device would be replaced
-			return usageErrorf("%s is not a file; name one, such as confman.backup", name)
+		if !info.Mode().IsRegular() { // never replace a device
+			return usageErrorf("%s is not a regular file; specify a file such as confman.backup", name)
 		}
 		if name, err = filepath.EvalSymlinks(name); err != nil {
 			return err
@@ -44,24 +44,24 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 	}
 	backup, err := c.openBackup(ctx, c.stale)
 	if errors.Is(err, errUnavailable) && !c.stale {
-		return fmt.Errorf("%w; if most nodes are lost, confman backup -stale takes what this one has", err)
+		return fmt.Errorf(`%w; if quorum is lost, "confman backup -stale" backs up this node's data`, err)
 	}
 	if err != nil {
 		return err
 	}
 	defer backup.Close()
-	part, err := createPrivate(name + ".part")
+	tmp, err := createPrivate(name + ".part")
 	if err != nil {
 		return err
 	}
-	var h backupHeader
-	err = writeAndRename(part, name, func(f *os.File) (err error) {
-		h, err = verifyBackup(io.TeeReader(backup, f), io.Discard)
+	var header backupHeader
+	err = writeAndRename(tmp, name, func(f *os.File) (err error) {
+		header, err = verifyBackup(io.TeeReader(backup, f), io.Discard)
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%w; %s is as it was", err, name)
+		return fmt.Errorf("%w; %s is unchanged", err, name)
 	}
-	fmt.Printf("revision %d is in %s\n", h.revision, name)
+	fmt.Printf("revision %d is in %s\n", header.revision, name)
 	return nil
 }

@@ -1,5 +1,6 @@
-// confman init writes what the servers of a team need: their configuration with a first API key, and a certificate. Called again it keeps what is there, so
-// a cluster grows and a certificate is renewed while clients go on. cli_init_certificate.go makes the certificate.
+// "confman init" generates the files that a team's servers need: a configuration with a first API
+// key, a CA and a TLS certificate. Running it again preserves what exists, so it can add nodes or
+// renew the certificate without disrupting clients.
 
 package main
 
@@ -31,10 +32,10 @@ import (
 	"github.com/tailscale/hujson"
 )
 
-// serviceConfigDir is the directory of the configuration of a node that systemd starts.
-const serviceConfigDir = "/etc/confman"
-
-const configFileName = "confman.json"
+const (
+	serviceConfigDir = "/etc/confman" // the configuration directory of the systemd service
+	configFileName   = "confman.json"
+)
 
 // initCmd is "confman init".
 type initCmd struct {
@@ -58,24 +59,24 @@ func (c *initCmd) check(args []string) error {
 	return nil
 }
 
-// run makes the files for nodes at some addresses, or lists the addresses of this machine.
-func (c *initCmd) run(_ context.Context, addresses []string) error {
-	isBetween := func(r rune) bool { return r == ',' || r == ' ' }
-	addresses = strings.FieldsFunc(strings.Join(addresses, " "), isBetween)
+// run generates the files for nodes at the given addresses. Without arguments it lists the
+// addresses of this machine.
+func (c *initCmd) run(_ context.Context, args []string) error {
+	isSeparator := func(r rune) bool { return r == ',' || r == ' ' }
+	addresses := strings.FieldsFunc(strings.Join(args, " "), isSeparator)
 	if len(addresses) == 0 {
 		return printLocalAddresses()
 	}
-	otherNames := strings.FieldsFunc(c.extraNames, isBetween)
-	for _, a := range slices.Concat(addresses, otherNames) {
-		_, _, err := net.SplitHostPort(a)
-		if err == nil || strings.Contains(a, "://") {
-			return usageErrorf("%s: write the address alone, as in confman init 10.0.1.10; the configuration file has the ports", a)
+	extraNames := strings.FieldsFunc(c.extraNames, isSeparator)
+	for _, address := range slices.Concat(addresses, extraNames) {
+		if _, _, err := net.SplitHostPort(address); err == nil || strings.Contains(address, "://") {
+			return usageErrorf("%s: omit the scheme and port; ports are set in the configuration file", address)
 		}
-		if err := validateHost(a); err != nil {
-			return usageErrorf("%v; confman init without an address lists those of this machine", err)
+		if err := validateHost(address); err != nil {
+			return usageErrorf(`%v; run "confman init" to list this machine's addresses`, err)
 		}
 	}
-	tried, err := filepath.Abs("data")
+	trialDir, err := filepath.Abs("data") // where a server started in this directory has its data
 	if err != nil {
 		return err
 	}
@@ -84,237 +85,249 @@ func (c *initCmd) run(_ context.Context, addresses []string) error {
 		return err
 	}
 
-	old, err := os.ReadFile(configFileName)
+	oldText, err := os.ReadFile(configFileName)
 	if errors.Is(err, fs.ErrNotExist) {
-		old, err = initialConfig(), nil
+		oldText = initialConfig()
+	} else if err != nil {
+		return err
 	}
+	old, err := parseConfig(configFileName, oldText, "")
 	if err != nil {
 		return err
 	}
-	before, err := parseConfig(configFileName, old, "")
-	if err != nil {
-		return err
+	if c.noTLS && old.Tls.Cert != "" {
+		return usageErrorf("%s already configures a certificate; remove its Tls section to use -http",
+			filepath.Join(dir, configFileName))
 	}
 	key := ""
-	if before.generatesAdminKey {
+	if old.generatesAdminKey {
 		key = generateAPIKey()
 	}
-	if c.noTLS && before.Tls.Cert != "" {
-		return usageErrorf("%s has a certificate already; without Tls in that file there is none", filepath.Join(dir, configFileName))
-	}
-	hasTried := dir == serviceConfigDir && fileExists(filepath.Join(tried, before.Cluster.NodeId))
-	text, err := c.addNodes(old, before, addresses, key, hasNodeData(before, dir), hasTried)
+	hasTrialData := dir == serviceConfigDir && fileExists(filepath.Join(trialDir, old.Cluster.NodeId))
+	text, err := c.addNodes(oldText, old, addresses, key, hasNodeData(old, dir), hasTrialData)
 	if err != nil {
 		return err
 	}
-	after, err := parseConfig(configFileName, text, "")
+	cfg, err := parseConfig(configFileName, text, "")
 	if err != nil {
 		return err
 	}
 
-	if isLost := before.Tls.Cert != "" && !fileExists(before.Tls.Cert); isLost {
-		warnf("%s is not here, so there is a new authority, and everybody has to sign in again", before.Tls.Cert)
+	if old.Tls.Cert != "" && !fileExists(old.Tls.Cert) {
+		warnf("%s is missing, so a new CA will be created; all users must sign in again", old.Tls.Cert)
 	}
-	if after.Tls.Cert != "" {
-		if err := issueCertificate(after.Tls.Cert, after.Tls.Key, slices.Concat(after.addresses(), otherNames)); err != nil {
+	var chain []*x509.Certificate
+	if cfg.Tls.Cert != "" {
+		if err := issueCertificate(cfg.Tls.Cert, cfg.Tls.Key, slices.Concat(cfg.addresses(), extraNames)); err != nil {
+			return err
+		}
+		if chain, err = readCertificates(cfg.Tls.Cert); err != nil {
 			return err
 		}
 	}
-	hasChanged := string(text) != string(old)
-	if hasChanged {
+	configChanged := !bytes.Equal(text, oldText)
+	if configChanged {
 		if err := writeGroupReadable(configFileName, text); err != nil {
 			return err
 		}
 	}
 
-	if err := printInitSummary(after, dir); err != nil {
-		return err
+	files := "the configuration"
+	if chain != nil {
+		files += fmt.Sprintf(" and a certificate (valid until %s)", chain[0].NotAfter.Format(time.DateOnly))
 	}
-	printNextSteps(after, dir, hasChanged)
+	warnf("%s contains %s for %s", dir, files, strings.Join(cfg.addresses(), ", "))
+	printNextSteps(cfg, dir, configChanged)
 	if key == "" {
 		return nil
 	}
-	if hasTried {
-		printMigrationSteps(before, tried)
+	if hasTrialData {
+		printMigrationSteps(trialDir, old.Cluster.NodeId)
 	}
-	return printFirstKey(after, key)
+	return printFirstKey(cfg, key, chain)
 }
 
-// enterConfigDir goes to the directory of the configuration, because the names of other files in it count from there. It is the present one, if that has a
-// configuration, or else that of the package for root.
+// enterConfigDir changes to the configuration's directory, because paths in the file are relative
+// to it. That is the current directory, unless it has no configuration, the package is installed
+// and the user is root.
 func enterConfigDir() (string, error) {
 	info, err := os.Stat(serviceConfigDir)
-	isInstalled := err == nil && info.IsDir()
-	if os.Geteuid() == 0 && isInstalled && !fileExists(configFileName) {
+	installed := err == nil && info.IsDir()
+	if os.Geteuid() == 0 && installed && !fileExists(configFileName) {
 		return serviceConfigDir, os.Chdir(serviceConfigDir)
 	}
 	return os.Getwd()
 }
 
-// hasNodeData reports whether the node of this machine has run before.
+// hasNodeData reports whether this machine's node has run before.
 func hasNodeData(cfg *config, dir string) bool {
-	data := cfg.Storage.DataPath
+	dataDir := cfg.Storage.DataPath
 	if dir == serviceConfigDir {
-		data = serviceDataDir
+		dataDir = serviceDataDir
 	}
 	id := cfg.Cluster.NodeId
-	return id != "" && fileExists(filepath.Join(data, id))
+	return id != "" && fileExists(filepath.Join(dataDir, id))
 }
 
-// printLocalAddresses prints at which addresses other machines may reach this one.
+// printLocalAddresses prints the addresses at which other machines may reach this one.
 func printLocalAddresses() error {
-	networks, err := net.Interfaces()
+	interfaces, err := net.Interfaces()
 	if err != nil {
 		return err
 	}
 	example := "10.0.1.10"
-	for _, network := range slices.Backward(networks) {
-		addresses, err := network.Addrs()
+	for _, iface := range slices.Backward(interfaces) {
+		addrs, err := iface.Addrs()
 		if err != nil {
 			return err
 		}
-		for _, a := range addresses {
-			of, ok := a.(*net.IPNet)
-			if !ok || !of.IP.IsGlobalUnicast() {
+		for _, addr := range addrs {
+			network, ok := addr.(*net.IPNet)
+			if !ok || !network.IP.IsGlobalUnicast() {
 				continue
 			}
-			fmt.Printf("%s (%s)\n", of.IP, network.Name)
-			if of.IP.To4() != nil {
-				example = of.IP.String()
+			fmt.Printf("%s (%s)\n", network.IP, iface.Name)
+			if network.IP.To4() != nil {
+				example = network.IP.String()
 			}
 		}
 	}
-	warnf("confman init ADDRESS takes the one at which your colleagues reach this server, as in: confman init %s", example)
+	warnf("pass the address at which clients will reach this server, for example: confman init %s", example)
 	return nil
 }
 
-// initialConfig is what a package brings, with the ports of the server that has run in this directory without a file.
+// initialConfig returns the package's default configuration, with the ports of any server that has
+// run in this directory without a configuration file.
 func initialConfig() []byte {
-	cfg, _ := standaloneConfig("") // only a wrong id is an error
+	cfg, _ := standaloneConfig("") // fails only for an invalid ID
 	cfg.restorePorts()
-	me := cfg.self()
 	return fmt.Appendf(nil, `{
   "Cluster": {
     "Bootstrap": "all",
     "Nodes": [
-      {"Id": %q, "Address": %q, "ApiPort": %d, "RaftPort": %d}
+      %s
     ]
   }
 }
-`, me.Id, me.Address, me.ApiPort, me.RaftPort)
+`, formatNodeConfig(cfg.self()))
 }
 
-// A member of a JSON document, by its JSON pointer.
-type configEdit struct{ path, value string }
+func formatNodeConfig(n nodeConfig) string {
+	return fmt.Sprintf(`{"Id": %q, "Address": %q, "ApiPort": %d, "RaftPort": %d}`, n.Id, n.Address, n.ApiPort, n.RaftPort)
+}
 
-// addNodes adds nodes at some addresses to a configuration, and leaves all else in it as it is, comments too. A node that only its own machine has reached gets one
-// of the addresses, and what it needs to serve others, the key too, if there is one. started says that it has data, so no other node may begin without that.
-// hasTried says that it may get the data of a first try, for which it keeps its name.
-func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key string, isBegun, hasTried bool) ([]byte, error) {
+// addNodes adds nodes to a configuration file and preserves everything else, including comments.
+// A single node on a loopback address is moved to one of the new addresses, and gets what it needs
+// to serve other machines. A non-empty key becomes the first API key.
+//
+// hasData means that the local node has data, so new nodes must join it rather than bootstrap.
+// hasTrialData means that it may take over the data of a trial run, so it must keep its ID.
+func (c *initCmd) addNodes(text []byte, cfg *config, addresses []string, key string, hasData, hasTrialData bool) ([]byte, error) {
 	doc, err := hujson.Parse(text)
 	if err != nil {
 		return nil, err
 	}
-	var members []configEdit
-	add := func(value string, names ...string) {
-		members = append(members, configEdit{configPointer(doc, names...), value})
+	var edits []configEdit
+	set := func(value string, path ...string) {
+		edits = append(edits, configEdit{configPointer(doc, path...), value})
 	}
 
 	nodes := slices.Clone(cfg.Cluster.Nodes)
-	isLocal := len(nodes) == 1 && isLoopback(nodes[0].Address)
-	if isLocal {
-		keepsData := isBegun || hasTried
+	loopbackOnly := len(nodes) == 1 && isLoopback(nodes[0].Address)
+	local := slices.IndexFunc(addresses, isLocalAddress)
+	if loopbackOnly {
+		if hasData && local < 0 && len(addresses) > 1 {
+			return nil, usageErrorf("the server on this machine has data; include its address, or run init in another directory")
+		}
+		keepsData := hasData || hasTrialData
 		nodes[0].Address = addresses[0]
-		own := slices.IndexFunc(addresses, isLocalAddress)
-		if keepsData && own >= 0 {
-			nodes[0].Address = addresses[own]
+		if keepsData && local >= 0 {
+			nodes[0].Address = addresses[local]
 		}
-		if isBegun && own < 0 && len(addresses) > 1 {
-			return nil, usageErrorf("the server here has data, so name an address of this machine, too; for other machines alone, call this where no server has run")
-		}
-		isNamed := nodes[0].Id != "node1" // which a file says that nobody has written
-		if !keepsData && !isNamed {
+		if !keepsData && nodes[0].Id == "node1" { // the default ID, which the user did not choose
 			nodes[0].Id = newNodeID(nil, addresses[0])
-			add(strconv.Quote(nodes[0].Id), "Cluster", "Nodes", "0", "Id")
+			set(strconv.Quote(nodes[0].Id), "Cluster", "Nodes", "0", "Id")
 		}
-		add(strconv.Quote(nodes[0].Address), "Cluster", "Nodes", "0", "Address")
+		set(strconv.Quote(nodes[0].Address), "Cluster", "Nodes", "0", "Address")
 	}
-	for _, a := range addresses {
-		isListed := slices.ContainsFunc(nodes, func(n nodeConfig) bool { return strings.EqualFold(n.Address, a) })
-		if isListed {
+	for _, address := range addresses {
+		if slices.ContainsFunc(nodes, func(n nodeConfig) bool { return strings.EqualFold(n.Address, address) }) {
 			continue
 		}
-		n := nodeConfig{newNodeID(nodes, a), a, nodes[0].ApiPort, nodes[0].RaftPort}
+		n := nodeConfig{newNodeID(nodes, address), address, nodes[0].ApiPort, nodes[0].RaftPort}
 		nodes = append(nodes, n)
-		add(fmt.Sprintf(`{"Id": %q, "Address": %q, "ApiPort": %d, "RaftPort": %d}`, n.Id, n.Address, n.ApiPort, n.RaftPort), "Cluster", "Nodes", "-")
+		set(formatNodeConfig(n), "Cluster", "Nodes", "-")
 	}
 
-	// On its own machine a name may stand for 127.0.1.1, and an address may be that of a gateway.
-	isName := func(a string) bool { return net.ParseIP(a) == nil }
-	isBehindGateway := isLocal && !slices.ContainsFunc(addresses, isLocalAddress)
-	if cfg.Cluster.Listen == "" && (slices.ContainsFunc(addresses, isName) || isBehindGateway) {
-		add(`"0.0.0.0"`, "Cluster", "Listen")
+	// A node cannot always listen on its advertised address: a hostname may resolve to 127.0.1.1 on
+	// its own machine, and an IP address may belong to a NAT gateway.
+	hasHostname := slices.ContainsFunc(addresses, func(a string) bool { return net.ParseIP(a) == nil })
+	behindNAT := loopbackOnly && local < 0
+	if cfg.Cluster.Listen == "" && (hasHostname || behindNAT) {
+		set(`"0.0.0.0"`, "Cluster", "Listen")
 	}
-	if isBegun && len(nodes) > 1 && !cfg.Cluster.Join {
-		add("true", "Cluster", "Join")
+	if hasData && len(nodes) > 1 && !cfg.Cluster.Join {
+		set("true", "Cluster", "Join")
 	}
 	hasSecret := cfg.Cluster.Secret != nil || cfg.Cluster.Secrets != nil
 	if len(cfg.Cluster.Nodes) == 1 && !hasSecret {
-		add(strconv.Quote(base64.StdEncoding.EncodeToString(random256())), "Cluster", "Secret")
+		set(strconv.Quote(base64.StdEncoding.EncodeToString(random256())), "Cluster", "Secret")
 	}
-	if isLocal && cfg.Tls.Cert == "" && !c.noTLS {
-		add(`{"Cert": "api.crt", "Key": "api.key"}`, "Tls")
+	if loopbackOnly && cfg.Tls.Cert == "" && !c.noTLS {
+		set(`{"Cert": "api.crt", "Key": "api.key"}`, "Tls")
 	}
 	if key != "" {
 		row := fmt.Sprintf(`{"Key": "%s%x", "Name": "operators", "Role": "admin"}`, digestPrefix, sha256.Sum256([]byte(key)))
 		keys := "[\n    " + row + "\n  ]"
 		auth := doc.Find(configPointer(doc, "Auth"))
 		if auth == nil || len(auth.Value.(*hujson.Object).Members) == 0 {
-			add(`{"ApiKeys": `+keys+"}", "Auth")
+			set(`{"ApiKeys": `+keys+"}", "Auth")
 		} else {
-			add(keys, "Auth", "ApiKeys")
+			set(keys, "Auth", "ApiKeys")
 		}
 	}
 
-	for _, m := range members {
-		if err := m.apply(&doc); err != nil {
+	for _, edit := range edits {
+		if err := edit.apply(&doc); err != nil {
 			return nil, err
 		}
 	}
 	return doc.Pack(), nil
 }
 
-// apply puts a member into a document. A new one gets a line of its own, if the one before it has that.
-func (m configEdit) apply(doc *hujson.Value) error {
-	isThere := doc.Find(m.path) != nil
-	if err := doc.Patch(fmt.Appendf(nil, `[{"op": "add", "path": %q, "value": %s}]`, m.path, m.value)); err != nil {
+// A configEdit sets the field at a JSON pointer to a JSON value.
+type configEdit struct{ path, value string }
+
+// apply edits doc. A new field or element is indented like the one before it.
+func (e configEdit) apply(doc *hujson.Value) error {
+	existed := doc.Find(e.path) != nil
+	err := doc.Patch(fmt.Appendf(nil, `[{"op": "add", "path": %q, "value": %s}]`, e.path, e.value))
+	if err != nil || existed {
 		return err
 	}
-	if isThere {
-		return nil
-	}
-	var before, here *hujson.Extra
-	switch list := doc.Find(m.path[:strings.LastIndexByte(m.path, '/')]).Value.(type) {
+	var previous, added *hujson.Extra // leading whitespace and comments
+	switch parent := doc.Find(e.path[:strings.LastIndexByte(e.path, '/')]).Value.(type) {
 	case *hujson.Array:
-		last := len(list.Elements) - 1
-		before, here = &list.Elements[last-1].BeforeExtra, &list.Elements[last].BeforeExtra
+		last := len(parent.Elements) - 1
+		previous, added = &parent.Elements[last-1].BeforeExtra, &parent.Elements[last].BeforeExtra
 	case *hujson.Object:
-		last := len(list.Members) - 1
-		before, here = &list.Members[last-1].Name.BeforeExtra, &list.Members[last].Name.BeforeExtra
-		list.Members[last].Value.BeforeExtra = hujson.Extra(" ")
+		last := len(parent.Members) - 1
+		previous, added = &parent.Members[last-1].Name.BeforeExtra, &parent.Members[last].Name.BeforeExtra
+		parent.Members[last].Value.BeforeExtra = hujson.Extra(" ")
 	}
-	line := max(0, strings.LastIndexByte(string(*before), '\n'))
-	*here = append(bytes.TrimRight(*here, " \t\n"), (*before)[line:]...)
+	indent := (*previous)[max(0, bytes.LastIndexByte(*previous, '\n')):]
+	*added = append(bytes.TrimRight(*added, " \t\n"), indent...)
 	return nil
 }
 
-// configPointer returns the JSON pointer of a member, which the document may spell in small letters.
+// configPointer returns the JSON pointer of a field. Field names are case-insensitive, so it uses
+// the document's spelling of those that exist.
 func configPointer(doc hujson.Value, names ...string) (path string) {
 	for _, name := range names {
 		if object, ok := doc.Find(path).Value.(*hujson.Object); ok {
 			for _, m := range object.Members {
-				if spelled := m.Name.Value.(hujson.Literal).String(); strings.EqualFold(spelled, name) {
-					name = spelled
+				if actual := m.Name.Value.(hujson.Literal).String(); strings.EqualFold(actual, name) {
+					name = actual
 				}
 			}
 		}
@@ -323,7 +336,8 @@ func configPointer(doc hujson.Value, names ...string) (path string) {
 	return path
 }
 
-// newNodeID returns what a new node is called: as its machine, so that it knows by this name which node it is, or node and a number.
+// newNodeID returns an unused node ID. It prefers the short hostname, by which a node can find
+// itself in the configuration, and falls back to "nodeN".
 func newNodeID(nodes []nodeConfig, address string) string {
 	isTaken := func(id string) bool {
 		return slices.ContainsFunc(nodes, func(n nodeConfig) bool { return strings.EqualFold(n.Id, id) })
@@ -339,84 +353,63 @@ func newNodeID(nodes []nodeConfig, address string) string {
 	}
 }
 
-// writeGroupReadable writes a file that the node reads, too: the group of the configuration or its directory may.
-func writeGroupReadable(name string, text []byte) error {
+// writeGroupReadable writes a file that the node must read. A new file is shared with the group of
+// the configuration file or of its directory.
+func writeGroupReadable(name string, data []byte) error {
 	isNew := !fileExists(name)
 	return replaceFile(name, func(f *os.File) error {
-		if _, err := f.Write(text); err != nil || !isNew {
+		if _, err := f.Write(data); err != nil || !isNew {
 			return err
 		}
 		return shareWithGroup(f)
 	})
 }
 
-// writeOwnerOnly writes a file that nobody else may read.
-func writeOwnerOnly(name string, text []byte) error {
+// writeOwnerOnly writes a file that only its owner can read.
+func writeOwnerOnly(name string, data []byte) error {
 	return replaceFile(name, func(f *os.File) error {
-		_, err := f.Write(text)
+		_, err := f.Write(data)
 		return err
 	})
 }
 
-// printInitSummary says what there is now.
-func printInitSummary(cfg *config, dir string) error {
-	chain, err := apiCertificates(cfg)
-	if err != nil {
-		return err
+// printNextSteps prints what to do on each machine. Without configChanged, only the certificate is
+// new.
+func printNextSteps(cfg *config, dir string, configChanged bool) {
+	self, isService := cfg.self(), dir == serviceConfigDir
+	runsHere := self.Id != "" && (isService || isLocalAddress(self.Address))
+	if runsHere && configChanged {
+		step, command := "start the server on this machine:", "systemctl enable --now confman"
+		if hasNodeData(cfg, dir) {
+			step, command = "restart the server on this machine; it keeps its data:", "systemctl restart confman"
+		}
+		warnf("%s", step)
+		if isService {
+			printShellCommand(sudoPrefix() + command)
+		} else {
+			printShellCommand("confman -config " + configFileName)
+		}
 	}
-	what := "the configuration"
-	if len(chain) > 0 {
-		what += fmt.Sprintf(", and a certificate until %s,", chain[0].NotAfter.Format(time.DateOnly))
+	if runsHere && !isService && fileExists(serviceConfigDir) {
+		warnf(`the systemd service reads %s instead; to configure it, run "sudo confman init"`, serviceConfigDir)
 	}
-	warnf("%s has %s for %s", dir, what, strings.Join(cfg.addresses(), ", "))
-	return nil
-}
-
-// printNextSteps says what to do on each machine. isNew says that the configuration has changed, and not only the certificate.
-func printNextSteps(cfg *config, dir string, isNew bool) {
-	me, isService := cfg.self(), dir == serviceConfigDir
-	isHere := me.Id != "" && (isService || isLocalAddress(me.Address))
-	if isHere && isNew {
-		printStartSteps(cfg, dir)
-	}
-	if isHere && !isService && fileExists(serviceConfigDir) {
-		warnf("the server that systemd runs here has its configuration in %s, which root changes: sudo confman init", serviceConfigDir)
-	}
-	others := slices.DeleteFunc(slices.Clone(cfg.Cluster.Nodes), func(n nodeConfig) bool { return isHere && n == me })
+	others := slices.DeleteFunc(slices.Clone(cfg.Cluster.Nodes), func(n nodeConfig) bool { return runsHere && n == self })
 	if len(others) > 0 {
-		printCopySteps(cfg, others, dir, isNew)
+		printCopySteps(cfg, others, dir, configChanged)
 	}
 }
 
-// printStartSteps says how the server of this machine gets its new configuration.
-func printStartSteps(cfg *config, dir string) {
-	isBegun, isService := hasNodeData(cfg, dir), dir == serviceConfigDir
-	if isBegun {
-		warnf("start the server here again, and its settings come along:")
-	} else {
-		warnf("start the server here:")
-	}
-	switch {
-	case !isService:
-		printShellCommand("confman -config %s", configFileName)
-	case isBegun:
-		printShellCommand("%ssystemctl restart confman", sudoPrefix())
-	default:
-		printShellCommand("%ssystemctl enable --now confman", sudoPrefix())
-	}
-}
-
-// printCopySteps says how other machines get the files, all but authority.key.
-func printCopySteps(cfg *config, others []nodeConfig, dir string, isNew bool) {
+// printCopySteps prints the commands that copy the files, except the CA's key, to other machines.
+func printCopySteps(cfg *config, others []nodeConfig, dir string, configChanged bool) {
 	var files []string
-	if isNew {
+	if configChanged {
 		files = append(files, configFileName)
 	}
 	for _, name := range []string{cfg.Tls.Cert, cfg.Tls.Key} {
-		if inDir, err := filepath.Rel(dir, name); filepath.IsAbs(name) && err == nil {
-			name = inDir
+		if rel, err := filepath.Rel(dir, name); filepath.IsAbs(name) && err == nil {
+			name = rel
 		}
-		if filepath.IsLocal(name) { // what is elsewhere did not come from here
+		if filepath.IsLocal(name) { // files outside dir are managed by the user
 			files = append(files, shellQuote(name))
 		}
 	}
@@ -424,66 +417,65 @@ func printCopySteps(cfg *config, others []nodeConfig, dir string, isNew bool) {
 		return
 	}
 
-	there := fmt.Sprintf("%star -C %s -x --no-same-owner --overwrite", sudoPrefix(), serviceConfigDir)
-	if isNew {
-		there += fmt.Sprintf(" && %[1]ssystemctl enable confman && %[1]ssystemctl restart confman", sudoPrefix())
+	sudo, user := sudoPrefix(), "root@"
+	if sudo != "" {
+		user = ""
 	}
-	root := "root@"
-	if sudoPrefix() != "" {
-		root = ""
+	remote := fmt.Sprintf("%star -C %s -x --no-same-owner --overwrite", sudo, serviceConfigDir)
+	if configChanged {
+		remote += fmt.Sprintf(" && %[1]ssystemctl enable confman && %[1]ssystemctl restart confman", sudo)
 	}
-	if !isNew {
-		warnf("give the other machines the new certificate; one that has no server yet also gets %s, and then systemctl restart confman:", configFileName)
-	} else if len(others) == len(cfg.Cluster.Nodes) {
-		warnf("install Confman on these machines, and give them the files:")
-	} else {
-		warnf("then install Confman on the other machines, and give them the same files:")
+	switch {
+	case !configChanged:
+		warnf("copy the new certificate to the other machines (a new machine also needs %s and a restart):", configFileName)
+	case len(others) == len(cfg.Cluster.Nodes):
+		warnf("install Confman on these machines and copy the files to them:")
+	default:
+		warnf("then install Confman on the other machines and copy the files to them:")
 	}
 	for _, n := range others {
-		printShellCommand("%star -C %s -c %s | ssh %s%s '%s'", sudoPrefix(), shellQuote(dir), strings.Join(files, " "), root, n.Address, there)
+		printShellCommand(fmt.Sprintf("%star -C %s -c %s | ssh %s%s '%s'",
+			sudo, shellQuote(dir), strings.Join(files, " "), user, n.Address, remote))
 	}
 }
 
-// printMigrationSteps says how the settings come along that somebody has tried in the directory where he calls confman init. tried is where they are.
-func printMigrationSteps(before *config, tried string) {
-	id := before.Cluster.NodeId
-	from, to := filepath.Join(tried, id), filepath.Join(serviceDataDir, id)
-	steps := "systemctl stop confman"
+// printMigrationSteps prints the command that gives the systemd service the data of a trial run.
+func printMigrationSteps(trialDir, nodeID string) {
+	from, to := filepath.Join(trialDir, nodeID), filepath.Join(serviceDataDir, nodeID)
+	script := "systemctl stop confman"
 	if fileExists(to) {
-		steps += fmt.Sprintf(" && mv %s %s.before", to, to)
+		script += fmt.Sprintf(" && mv %s %s.before", to, to)
 	}
-	steps += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman", shellQuote(from), to, serviceDataDir)
-	warnf("to have the settings of %s there instead, with their history, stop the server that you have tried here, and then:", from)
-	printShellCommand("%ssh -c %s", sudoPrefix(), shellQuote(steps))
+	script += fmt.Sprintf(" && cp -r %s %s && chown -R confman: %s && systemctl start confman",
+		shellQuote(from), to, serviceDataDir)
+	warnf("to use the settings and history in %s instead, stop the server that you started here and run:", from)
+	printShellCommand(sudoPrefix() + "sh -c " + shellQuote(script))
 }
 
-// printFirstKey prints the first key on standard output, where scripts take it, and on a terminal the link to sign in with it.
-func printFirstKey(cfg *config, key string) error {
+// printFirstKey prints the first API key to standard output and, on a terminal, a sign-in link.
+func printFirstKey(cfg *config, key string, chain []*x509.Certificate) error {
 	if cfg.Tls.Cert != "" && fileExists(caKeyFile) {
-		warnf("%s stays here; keep a copy in a safe place, because it signs the next certificates", caKeyFile)
+		warnf("keep %s on this machine and back it up; it signs future certificates", caKeyFile)
 	}
-	warnf("this is the first API key, which is shown only now:")
+	warnf("this is the first API key; it will not be shown again:")
 	if _, err := fmt.Println(key); err != nil {
 		return err
 	}
 	if !isTerminal(os.Stdout) || !isTerminal(os.Stderr) {
 		return nil
 	}
-	chain, err := apiCertificates(cfg)
-	if err != nil {
-		return err
+	caveat := ""
+	if chain != nil {
+		caveat = " (browsers warn until you trust or replace the certificate)"
 	}
+	warnf(`sign-in link for a browser or "confman login LINK"%s:`, caveat)
 	first := cfg.Cluster.Nodes[0]
-	warning := ""
-	if len(chain) > 0 {
-		warning = "; the browser warns until it knows the certificate, or another one takes its place"
-	}
-	warnf("this link signs in with it, in a browser or by confman login LINK%s:", warning)
-	printShellCommand("%s", signInLink(cfg.scheme()+hostPort(first.Address, first.ApiPort), key, chain))
+	printShellCommand(signInLink(cfg.scheme()+hostPort(first.Address, first.ApiPort), key, chain))
 	return nil
 }
 
-// sudoPrefix begins the commands for somebody who is root only by it. He will be so on the other machines, too.
+// sudoPrefix returns "sudo " if the user ran this command with sudo, on the assumption that they
+// also use it on the other machines.
 func sudoPrefix() string {
 	if os.Getenv("SUDO_USER") == "" {
 		return ""
@@ -491,73 +483,59 @@ func sudoPrefix() string {
 	return "sudo "
 }
 
-// printShellCommand prints a command that somebody may copy.
-func printShellCommand(format string, args ...any) {
-	fmt.Fprintf(safeStderr, "  "+format+"\n", args...)
-}
+// printShellCommand prints an indented line for the user to copy.
+func printShellCommand(line string) { fmt.Fprintf(safeStderr, "  %s\n", line) }
 
-// The certificate of a team's servers, and the authority that signs it. Whoever has a copy of one certificate, or the fingerprint of the authority, knows all
-// later ones, too, because the authority's own certificate stands at the end of each.
-
-// caKeyFile is where the authority has its private key, on the machine where the first certificate was made.
+// caKeyFile holds the CA's private key. It stays on the machine where init first ran.
 const caKeyFile = "authority.key"
 
 const (
-	certLifetime  = 2 * 365 * 24 * time.Hour // Apple's systems take no longer one
+	certLifetime  = 2 * 365 * 24 * time.Hour // Apple platforms reject longer lifetimes
 	caLifetime    = 20 * 365 * 24 * time.Hour
-	renewalWindow = 60 * 24 * time.Hour // what is left of an authority that signs nothing more
+	renewalWindow = 60 * 24 * time.Hour // a CA that expires this soon is replaced
+	certBackdate  = 24 * time.Hour      // allows for slow clocks
 )
 
-// An certAuthority signs certificates.
+// A certAuthority is the CA that signs the servers' certificate. Every certificate file ends with
+// the CA's certificate, so a client that has one such file, or the CA's fingerprint, also trusts
+// all renewals.
 type certAuthority struct {
 	cert *x509.Certificate
-	key  crypto.Signer
+	key  crypto.Signer // nil if the private key is not available
 }
 
-// issueCertificate writes a certificate for some addresses, and for all that the one before it was for. What is there is used again: the private key of the servers, and
-// the authority. A certificate that somebody else has signed stays.
+// issueCertificate writes a certificate for addresses and for every name in the previous one. It
+// reuses the servers' private key and the CA, and never replaces a certificate from another CA.
 func issueCertificate(certFile, keyFile string, addresses []string) error {
 	old, err := loadKeyPair(certFile, keyFile)
-	if errors.Is(err, fs.ErrNotExist) && fileExists(certFile) {
-		return fmt.Errorf("%s is there, but not its private key %s; bring that back, or move the certificate away", certFile, keyFile)
-	}
 	if errors.Is(err, fs.ErrNotExist) {
+		if fileExists(certFile) {
+			return fmt.Errorf("the private key %s is missing; restore it, or remove %s", keyFile, certFile)
+		}
 		key, err := loadOrCreateKey(keyFile, writeGroupReadable)
 		if err != nil {
 			return err
 		}
-		a, err := newCertAuthority(addresses[0])
+		ca, err := newCertAuthority(addresses[0])
 		if err != nil {
 			return err
 		}
-		return a.sign(certFile, key, addresses)
+		return ca.sign(certFile, key, addresses)
 	}
 	if err != nil {
 		return err
 	}
 
-	a, err := loadCertAuthority(old)
+	ca, err := loadCertAuthority(old)
 	if err != nil {
 		return err
 	}
-	if a.key == nil {
-		cause := caKeyFile + ", which could change that, is not here: call this on the machine that has it, or replace the certificate first"
-		if fileExists(caKeyFile) {
-			cause = "somebody else has signed it: get a new one there"
-		}
-		for _, address := range addresses {
-			if old.Leaf.VerifyHostname(address) != nil {
-				return fmt.Errorf("%s is not for %s, and %s", certFile, address, cause)
-			}
-		}
-		if time.Until(old.Leaf.NotAfter) < renewalWindow {
-			warnf("%s ends on %s, and %s", certFile, old.Leaf.NotAfter.Format(time.DateOnly), cause)
-		}
-		return nil
+	if ca.key == nil {
+		return checkExternalCertificate(certFile, old.Leaf, addresses)
 	}
-	if time.Until(a.cert.NotAfter) < renewalWindow {
-		warnf("the authority comes to its end, so there is a new one, and everybody has to sign in again")
-		if a, err = newCertAuthority(addresses[0]); err != nil {
+	if time.Until(ca.cert.NotAfter) < renewalWindow {
+		warnf("the CA expires soon, so a new one will be created; all users must sign in again")
+		if ca, err = newCertAuthority(addresses[0]); err != nil {
 			return err
 		}
 	}
@@ -565,67 +543,83 @@ func issueCertificate(certFile, keyFile string, addresses []string) error {
 	for _, ip := range old.Leaf.IPAddresses {
 		names = append(names, ip.String())
 	}
-	return a.sign(certFile, old.PrivateKey.(crypto.Signer), uniqueStrings(names, addresses))
+	return ca.sign(certFile, old.PrivateKey.(crypto.Signer), uniqueStrings(names, addresses))
 }
 
-// newCertAuthority makes the authority of a cluster, which is called by its first address.
-func newCertAuthority(address string) (a certAuthority, err error) {
-	a.key, err = loadOrCreateKey(caKeyFile, writeOwnerOnly)
-	if err != nil {
-		return a, err
+// checkExternalCertificate checks that a certificate that init cannot renew covers addresses, and
+// warns if it expires soon.
+func checkExternalCertificate(file string, cert *x509.Certificate, addresses []string) error {
+	hint := "run init on the machine that has " + caKeyFile + ", or replace the certificate"
+	if fileExists(caKeyFile) {
+		hint = "get a new certificate from the CA that issued it"
+	}
+	for _, address := range addresses {
+		if cert.VerifyHostname(address) != nil {
+			return fmt.Errorf("%s is not valid for %s; %s", file, address, hint)
+		}
+	}
+	if time.Until(cert.NotAfter) < renewalWindow {
+		warnf("%s expires on %s; %s", file, cert.NotAfter.Format(time.DateOnly), hint)
+	}
+	return nil
+}
+
+// newCertAuthority creates a CA that is named after the cluster's first address.
+func newCertAuthority(address string) (ca certAuthority, err error) {
+	if ca.key, err = loadOrCreateKey(caKeyFile, writeOwnerOnly); err != nil {
+		return ca, err
 	}
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: "Confman authority of " + address},
-		NotBefore:             time.Now().Add(-24 * time.Hour), // other clocks may be behind
+		NotBefore:             time.Now().Add(-certBackdate),
 		NotAfter:              time.Now().Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
 		MaxPathLenZero:        true,
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, a.key.Public(), a.key)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, ca.key.Public(), ca.key)
 	if err != nil {
-		return a, err
+		return ca, err
 	}
-	a.cert, err = x509.ParseCertificate(der)
-	return a, err
+	ca.cert, err = x509.ParseCertificate(der)
+	return ca, err
 }
 
-// loadCertAuthority returns the authority that has signed a certificate, without a key if that is somebody else's. A certificate that has signed itself is its own authority.
-func loadCertAuthority(pair *tls.Certificate) (a certAuthority, err error) {
-	a.cert, err = x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1])
-	if err != nil {
-		return a, err
+// loadCertAuthority returns the CA at the end of a chain, with its private key if that is
+// available. A self-signed certificate is its own CA.
+func loadCertAuthority(pair *tls.Certificate) (ca certAuthority, err error) {
+	if ca.cert, err = x509.ParseCertificate(pair.Certificate[len(pair.Certificate)-1]); err != nil {
+		return ca, err
 	}
-	keys := []crypto.Signer{pair.PrivateKey.(crypto.Signer)}
+	candidates := []crypto.Signer{pair.PrivateKey.(crypto.Signer)}
 	if fileExists(caKeyFile) {
-		own, err := loadOrCreateKey(caKeyFile, writeOwnerOnly)
+		key, err := loadOrCreateKey(caKeyFile, writeOwnerOnly)
 		if err != nil {
-			return a, err
+			return ca, err
 		}
-		keys = append(keys, own)
+		candidates = append(candidates, key)
 	}
-	for _, key := range keys {
+	for _, key := range candidates {
 		public, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
-		if a.cert.IsCA && ok && public.Equal(a.cert.PublicKey) {
-			a.key = key
+		if ca.cert.IsCA && ok && public.Equal(ca.cert.PublicKey) {
+			ca.key = key
 		}
 	}
-	return a, nil
+	return ca, nil
 }
 
-// sign writes a certificate for some addresses, with that of the authority behind it.
-func (a certAuthority) sign(file string, key crypto.Signer, addresses []string) error {
-	end := time.Now().Add(certLifetime)
-	if end.After(a.cert.NotAfter) {
-		end = a.cert.NotAfter
-	}
+// sign writes a server certificate for addresses, followed by the CA's certificate.
+func (ca certAuthority) sign(file string, key crypto.Signer, addresses []string) error {
 	template := &x509.Certificate{
 		Subject:     pkix.Name{CommonName: addresses[0]},
-		NotBefore:   time.Now().Add(-24 * time.Hour),
-		NotAfter:    end,
+		NotBefore:   time.Now().Add(-certBackdate),
+		NotAfter:    time.Now().Add(certLifetime),
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+	}
+	if template.NotAfter.After(ca.cert.NotAfter) {
+		template.NotAfter = ca.cert.NotAfter
 	}
 	for _, address := range addresses {
 		if ip := net.ParseIP(address); ip != nil {
@@ -634,18 +628,17 @@ func (a certAuthority) sign(file string, key crypto.Signer, addresses []string) 
 			template.DNSNames = append(template.DNSNames, address)
 		}
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.cert, key.Public(), ca.key)
 	if err != nil {
 		return err
 	}
-	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-	text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})...)
-	return writeGroupReadable(file, text)
+	return writeGroupReadable(file, []byte(encodeCertificates(&x509.Certificate{Raw: der}, ca.cert)))
 }
 
-// loadOrCreateKey reads a private key, or makes one if the file is not there.
-func loadOrCreateKey(file string, write func(name string, text []byte) error) (crypto.Signer, error) {
-	text, err := os.ReadFile(file)
+// loadOrCreateKey reads a PKCS #8 private key. If the file does not exist, it generates a key and
+// saves it with write.
+func loadOrCreateKey(file string, write func(name string, data []byte) error) (crypto.Signer, error) {
+	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 		if err != nil {
@@ -661,21 +654,13 @@ func loadOrCreateKey(file string, write func(name string, text []byte) error) (c
 		return nil, err
 	}
 
-	block, _ := pem.Decode(text)
+	block, _ := pem.Decode(data)
 	if block == nil {
-		return nil, fmt.Errorf("%s holds no private key", file)
+		return nil, fmt.Errorf("%s contains no private key", file)
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 	return key.(crypto.Signer), nil
-}
-
-// apiCertificates returns the certificate chain of the API, or nil without TLS.
-func apiCertificates(cfg *config) ([]*x509.Certificate, error) {
-	if cfg.Tls.Cert == "" {
-		return nil, nil
-	}
-	return readCertificates(cfg.Tls.Cert)
 }

@@ -1,4 +1,4 @@
-// confman key lists, makes, changes and removes API keys.
+// "confman key" lists, creates, updates, rotates and revokes API keys.
 
 package main
 
@@ -19,10 +19,10 @@ type keyCmd struct {
 	*cli
 	role, namespaces string
 	reads            string
-	issuer           string         // the issuer whose tokens prove the key
+	issuer           string         // authenticate with this issuer's JWTs instead of a secret
+	claims           requiredClaims // that those JWTs must have
 	expires          time.Time      // zero for never
-	claims           requiredClaims // what they must say
-	forNamespace     string         // list who may read or change it
+	forNamespace     string         // list the API keys with access to this namespace
 }
 
 func (c *keyCmd) register(f *flag.FlagSet) {
@@ -35,9 +35,9 @@ func (c *keyCmd) register(f *flag.FlagSet) {
 		if text == "never" {
 			return nil
 		}
-		s, err := parseFuture(text, now, "90d, a day such as "+day+", or never")
-		c.expires = s.end
-		if err == nil && !s.end.After(now) {
+		when, err := parseFuture(text, now, "90d, a date such as "+day+", or never")
+		c.expires = when.end
+		if err == nil && !when.end.After(now) {
 			err = inPastError(text)
 		}
 		return err
@@ -50,9 +50,9 @@ func (c *keyCmd) register(f *flag.FlagSet) {
 var keyActions = []string{"add", "rm", "rotate", "set"}
 
 func (c *keyCmd) check(args []string) error {
-	grantFlags := []string{"role", "namespaces", "reads", "expires", "from"}
+	policyFlags := []string{"role", "namespaces", "reads", "expires", "from"}
 	if len(args) == 0 {
-		return c.rejectFlags(`when listing API keys; use it with "key add" or "key set"`, grantFlags...)
+		return c.rejectFlags(`when listing API keys; use it with "key add" or "key set"`, policyFlags...)
 	}
 	removesOrRotates := args[0] == "rm" || args[0] == "rotate"
 	switch {
@@ -68,7 +68,26 @@ func (c *keyCmd) check(args []string) error {
 		return errTooManyArgs
 	case removesOrRotates:
 		when := fmt.Sprintf(`on "key %s"; use "confman key set" to change an API key`, args[0])
-		return c.rejectFlags(when, append(grantFlags, "for")...)
+		return c.rejectFlags(when, append(policyFlags, "for")...)
+	}
+	return nil
+}
+
+// parseClaimArgs parses the CLAIM=VALUE arguments that go with -from.
+func (c *keyCmd) parseClaimArgs(args []string) error {
+	if len(args) == 0 {
+		return usageErrorf("-from without a claim would accept every token from %s; add one, such as repository_id=712345", c.issuer)
+	}
+	c.claims = requiredClaims{}
+	for _, arg := range args {
+		name, value, ok := strings.Cut(arg, "=")
+		if !ok {
+			return usageErrorf("invalid claim %s; use CLAIM=VALUE, such as repository_id=712345", shellQuote(arg))
+		}
+		c.claims[name] = value
+	}
+	if err := c.claims.validate(); err != nil {
+		return usageErrorf("%v", err)
 	}
 	return nil
 }
@@ -92,38 +111,36 @@ func (c *keyCmd) run(ctx context.Context, args []string) error {
 	}
 }
 
-// listKeys prints a key, or without a name all.
+// listKeys prints the named API key, or all of them if name is empty.
 func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 	keys, err := c.listAPIKeys(ctx)
 	if err != nil {
 		return err
 	}
-	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED HERE")
-	var proved []keyInfo
+	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED ON THIS NODE")
+	var issuerRows string
 	for _, k := range keys {
 		if name != "" && k.Name != name {
 			continue
 		}
-		used := "not since its start"
+		lastUsed := "not since its start"
 		if k.LastUsed != nil {
-			used = *k.LastUsed
+			lastUsed = *k.LastUsed
 		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n",
+			cmp.Or(k.Name, k.Principal), k.Role, formatKeyNamespaces(k), formatKeyExpiry(k), lastUsed)
 		if k.Issuer != "" {
-			proved = append(proved, k)
+			issuerRows += fmt.Sprintf("%s\t%s\t%v\n", k.Name, k.Issuer, k.Claims)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", cmp.Or(k.Name, k.Principal), k.Role, formatKeyNamespaces(k), formatKeyExpiry(k), used)
 	}
-	if len(proved) > 0 {
-		fmt.Fprintln(w, "\nNAME\tIS A TOKEN OF\tTHAT SAYS")
-	}
-	for _, k := range proved {
-		fmt.Fprintf(w, "%s\t%s\t%v\n", k.Name, k.Issuer, k.Claims)
+	if issuerRows != "" {
+		fmt.Fprint(w, "\nNAME\tISSUER\tCLAIMS\n", issuerRows)
 	}
 	return w.Flush()
 }
 
 func formatKeyNamespaces(k keyInfo) string {
-	if k.MatchedKeys != nil {
+	if k.MatchedKeys != nil { // an SSO session
 		return "what " + cmp.Or(strings.Join(k.MatchedKeys, ", "), "no key") + " may"
 	}
 	text := cmp.Or(strings.Join(k.Namespaces, ","), "all")
@@ -140,43 +157,47 @@ func formatKeyExpiry(k keyInfo) string {
 	return *k.NotAfter
 }
 
-// listAccess prints whose keys may read or change a namespace, and by which right.
+// listAccess prints the unexpired API keys with access to a namespace, and the grant that applies.
 func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 	if !validNamespace(ns) {
-		return usageErrorf("%q is not a namespace; "+namespaceSyntax, truncate(ns, 140))
+		return usageErrorf("invalid namespace %q; "+namespaceSyntax, truncate(ns, 140))
 	}
 	keys, err := c.listAPIKeys(ctx)
 	if err != nil {
 		return err
 	}
-	w := newTable("NAME\tMAY\tBY THE RIGHT\tEXPIRES")
+	w := newTable("NAME\tCAN\tGRANT\tEXPIRES")
 	for _, k := range keys {
-		ends, err := k.expiry()
+		holder := caller{permissions: k.permissions()}
+		i := slices.IndexFunc(holder.permissions, func(p permission) bool { return p.namespaces.match(ns) })
+		expired, err := hasExpired(k.keyPolicy)
 		if err != nil {
 			return err
 		}
-		isOver := !ends.IsZero() && ends.Before(time.Now())
-		who := caller{permissions: k.permissions()}
-		by := slices.IndexFunc(who.permissions, func(r permission) bool { return r.namespaces.match(ns) })
-		if isOver || by < 0 {
+		if expired || i < 0 {
 			continue
 		}
-		may := "read it"
-		if who.can(admin, ns) {
-			may = "read and change it"
+		access := "read it"
+		if holder.can(admin, ns) {
+			access = "read and change it"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), may, who.grants()[by], formatKeyExpiry(k))
+		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), access, holder.grants()[i], formatKeyExpiry(k))
 	}
 	return w.Flush()
 }
 
-// addKey makes a key and prints it.
+func hasExpired(k keyPolicy) (bool, error) {
+	expiry, err := k.expiry()
+	return !expiry.IsZero() && expiry.Before(time.Now()), err
+}
+
+// addKey creates an API key and prints it.
 func (c *keyCmd) addKey(ctx context.Context, name string) error {
-	rights := map[string]any{"role": c.role}
-	if err := c.applyFlags(rights); err != nil {
+	fields := map[string]any{"role": c.role}
+	if err := c.applyFlags(fields); err != nil {
 		return err
 	}
-	issued, err := c.putAPIKey(ctx, name, rights, true)
+	issued, err := c.putAPIKey(ctx, name, fields, true)
 	if err != nil {
 		return err
 	}
@@ -187,91 +208,73 @@ func (c *keyCmd) addKey(ctx context.Context, name string) error {
 	return c.printKey(ctx, name, issued)
 }
 
-// parseClaimArgs reads what the tokens of an issuer must say, as words CLAIM=VALUE.
-func (c *keyCmd) parseClaimArgs(words []string) error {
-	c.claims = requiredClaims{}
-	for _, word := range words {
-		name, value, ok := strings.Cut(word, "=")
-		if !ok {
-			return usageErrorf("%s is not what a token says; write it as repository_id=712345", shellQuote(word))
+// printTokenGrants reports the access that an issuer's tokens have been granted.
+func (c *keyCmd) printTokenGrants(issued issuedKey) {
+	if issued.Warning != "" {
+		warnf("%s", issued.Warning)
+	}
+	var access []string
+	for _, g := range (caller{permissions: issued.permissions()}).grants() {
+		verb := "read "
+		if g.Role == "admin" {
+			verb = "read and change "
 		}
-		c.claims[name] = value
+		access = append(access, verb+cmp.Or(strings.Join(g.Namespaces, ", "), "everything"))
 	}
-	if len(words) == 0 {
-		return usageErrorf("also say which tokens of %s are meant, such as repository_id=712345, or every one would fit", c.issuer)
-	}
-	if err := c.claims.validate(); err != nil {
-		return usageErrorf("%v", err)
-	}
-	return nil
+	warnf("tokens from %s with %v can now %s%s; there is no secret to distribute",
+		c.issuer, c.claims, strings.Join(access, ", and "), c.serverSuffix())
 }
 
-// printTokenGrants says whose tokens are a key now.
-func (c *keyCmd) printTokenGrants(made issuedKey) {
-	if made.Warning != "" {
-		warnf("%s", made.Warning)
-	}
-	var may []string
-	for _, right := range (caller{permissions: made.permissions()}).grants() {
-		does := "read "
-		if right.Role == "admin" {
-			does = "read and change "
-		}
-		may = append(may, does+cmp.Or(strings.Join(right.Namespaces, ", "), "everything"))
-	}
-	warnf("whoever has a token of %s with %v may now %s%s; there is no key to hand out", c.issuer, c.claims, strings.Join(may, ", and "), c.serverSuffix())
-}
-
-// applyFlags puts what the flags say into the rights of a key, as the API has them.
-func (c *keyCmd) applyFlags(rights map[string]any) (err error) {
+// applyFlags sets the JSON fields of an API key from the flags on the command line.
+func (c *keyCmd) applyFlags(fields map[string]any) (err error) {
 	c.flags.Visit(func(f *flag.Flag) {
 		switch f.Name {
 		case "role":
-			rights["role"] = c.role
+			fields["role"] = c.role
 		case "namespaces":
-			rights["namespaces"] = strings.Split(c.namespaces, ",")
 			if c.namespaces == "" {
-				err = usageErrorf("-namespaces is empty, and the key would be for all; is a variable not set?")
+				err = usageErrorf("-namespaces is empty, which would grant access to every namespace; is a variable unset?")
 			}
+			fields["namespaces"] = strings.Split(c.namespaces, ",")
 		case "from":
 			if c.issuer == "" {
-				err = usageErrorf("-from is empty; is a variable not set?")
+				err = usageErrorf("-from is empty; is a variable unset?")
 			}
-			rights["issuer"], rights["claims"] = c.issuer, c.claims
+			fields["issuer"], fields["claims"] = c.issuer, c.claims
 		case "reads":
-			rights["reads"] = nil
+			fields["reads"] = nil
 			if c.reads != "" {
-				rights["reads"] = strings.Split(c.reads, ",")
+				fields["reads"] = strings.Split(c.reads, ",")
 			}
 		case "expires":
-			rights["notAfter"] = nil
+			fields["notAfter"] = nil
 			if !c.expires.IsZero() {
-				rights["notAfter"] = c.expires.UTC().Format(time.RFC3339)
+				fields["notAfter"] = c.expires.UTC().Format(time.RFC3339)
 			}
 		}
 	})
 	return err
 }
 
-// setKey changes what a key may do, and keeps what no flag names.
+// setKey updates the fields of an API key that the flags specify, and preserves the others.
 func (c *keyCmd) setKey(ctx context.Context, name string) error {
-	rights, err := c.getAPIKeyFields(ctx, name)
+	fields, err := c.getAPIKeyFields(ctx, name)
 	if err != nil {
 		return err
 	}
-	if rights == nil {
-		return fmt.Errorf("there is no key %s that can be changed here; confman key lists those that there are, and the file of the nodes has some of its own", name)
+	if fields == nil {
+		return fmt.Errorf(`API key %s does not exist or is defined in the configuration file; run "confman key" to list API keys`, name)
 	}
-	if err := c.applyFlags(rights); err != nil {
+	if err := c.applyFlags(fields); err != nil {
 		return err
 	}
-	if _, err := c.putAPIKey(ctx, name, rights, false); err != nil {
+	if _, err := c.putAPIKey(ctx, name, fields, false); err != nil {
 		return err
 	}
 	return c.listKeys(ctx, name)
 }
 
-// rotateKey replaces a key by a new one, which it prints.
+// rotateKey replaces an API key and prints the new one.
 func (c *keyCmd) rotateKey(ctx context.Context, name string) error {
 	issued, err := c.rotateAPIKey(ctx, name, "1h")
 	if err != nil {
@@ -280,14 +283,15 @@ func (c *keyCmd) rotateKey(ctx context.Context, name string) error {
 	if err := c.printKey(ctx, name, issued); err != nil {
 		return err
 	}
-	if end, _ := issued.expiry(); !end.IsZero() && end.Before(time.Now()) {
-		return fmt.Errorf("the key %s has expired, and so has the new one; confman key set %s -expires 90d gives it more time", name, shellQuote(name))
+	if expired, _ := hasExpired(issued.keyPolicy); expired {
+		return fmt.Errorf(`API key %s has expired, and rotation does not extend it; run "confman key set %s -expires 90d"`,
+			name, shellQuote(name))
 	}
-	warnf("the old key works for another hour")
+	warnf("the old API key remains valid for one hour")
 	return nil
 }
 
-// printKey prints a new API key.
+// printKey prints a new API key and, on a terminal, a sign-in link.
 func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (err error) {
 	for issued.Key == "" { // the response was lost, and the key with it
 		if issued, err = c.rotateAPIKey(ctx, name, "0s"); err != nil {
@@ -298,48 +302,40 @@ func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (e
 		warnf("%s", issued.Warning)
 	}
 	if _, err := fmt.Println(issued.Key); err != nil {
-		return fmt.Errorf("the key is made, but could not be printed (%w); confman key rm removes it", err)
+		return fmt.Errorf(`the API key was created but cannot be printed: %w; remove it with "confman key rm"`, err)
 	}
 	if c.fromLogin {
-		warnf("this key is made%s", c.serverSuffix())
+		warnf("API key created%s", c.serverSuffix())
 	}
-	if isTerminal(os.Stdout) && isTerminal(os.Stderr) {
-		return c.printLink(ctx, issued.Key)
+	if !isTerminal(os.Stdout) || !isTerminal(os.Stderr) {
+		return nil
 	}
-	return nil
-}
 
-// printLink prints the link by which somebody signs in with a new key.
-func (c *keyCmd) printLink(ctx context.Context, key string) error {
 	chain, err := c.fetchCertChain(ctx, true)
 	if err != nil {
-		return fmt.Errorf("the key is made, but not a link with it: %w", err)
+		return fmt.Errorf("the API key was created, but its sign-in link was not: %w", err)
 	}
-	where := "in a browser or by confman login LINK"
+	scope := ""
 	if isLoopbackURL(c.urls[0]) {
-		where += ", on this machine alone"
+		scope = " (this machine only)"
 	}
-	warnf("this link signs in with it, %s: %s", where, signInLink(c.urls[0], key, chain))
+	warnf(`sign-in link for a browser or "confman login LINK"%s: %s`, scope, signInLink(c.urls[0], issued.Key, chain))
 	return nil
 }
 
-// removeKey removes a key. If it is somebody's who has signed in, it says what that means.
+// removeKey revokes an API key. For an SSO session, it warns that the user can sign in again.
 func (c *keyCmd) removeKey(ctx context.Context, name string) error {
-	var issuer string
 	keys, _ := c.listAPIKeys(ctx) // if this fails, the next request reports why
-	for _, k := range keys {
-		if k.Name == name && k.MatchedKeys != nil {
-			issuer = k.Issuer
-		}
-	}
 	if err := c.deleteAPIKey(ctx, name); err != nil {
 		return err
 	}
+	session := slices.IndexFunc(keys, func(k keyInfo) bool { return k.Name == name && k.MatchedKeys != nil })
 	switch {
-	case issuer != "":
-		warnf("%s is signed out everywhere%s, and can sign in again unless %s says no", name, c.serverSuffix(), issuer)
+	case session >= 0:
+		warnf("%s is signed out of all sessions%s; to block this user, disable the account in %s",
+			name, c.serverSuffix(), keys[session].Issuer)
 	case c.fromLogin:
-		warnf("%s is removed%s", name, c.serverSuffix())
+		warnf("removed %s%s", name, c.serverSuffix())
 	}
 	return nil
 }

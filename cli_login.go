@@ -1,4 +1,5 @@
-// confman login and logout keep and forget API keys. Which server and which key a command uses is decided in client_login.go.
+// "confman login" and "confman logout" save and remove credentials. client_login.go decides which
+// of them a command uses.
 
 package main
 
@@ -7,17 +8,14 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
-	"encoding/hex"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
-	"unicode"
 )
 
 // loginCmd is "confman login".
@@ -40,13 +38,12 @@ func (c *loginCmd) check(args []string) error {
 	return nil
 }
 
-// run signs in to a server, or lists those that one is signed in to.
+// run signs in to a server. Without arguments it lists the saved logins.
 func (c *loginCmd) run(ctx context.Context, args []string) error {
 	if len(args) == 0 {
 		return c.listLogins(ctx)
 	}
-	text := strings.Join(args, " ") // a link may have been wrapped
-	server, err := parseServerSpec(text)
+	spec, err := parseServerSpec(strings.Join(args, " ")) // a pasted link may have been wrapped
 	if err != nil {
 		return err
 	}
@@ -54,135 +51,185 @@ func (c *loginCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	known, _ := findLogin(logins, server.urls)
-	l := savedLogin{URLs: server.urls, Certificates: known.Certificates}
+	previous, _ := findLogin(logins, spec.urls)
+	login := savedLogin{URLs: spec.urls, Certificates: previous.Certificates}
 	if c.caFile != "" {
 		certs, err := readCertificates(c.caFile)
 		if err != nil {
 			return err
 		}
-		l.Certificates = encodeCertificates(certs...)
+		login.Certificates = encodeCertificates(certs...)
 	}
-
-	if l, err = c.obtainCredentials(ctx, l, server); err != nil {
+	if err := c.obtainCredentials(ctx, &login, spec); err != nil {
 		return err
 	}
 
-	if err := c.configure(l); err != nil {
+	if err := c.configure(login); err != nil {
 		return err
 	}
-	who, err := c.whoami(ctx)
-	if errors.Is(err, errUnauthorized) && isTruncatedKey(l.Key) {
-		return fmt.Errorf("%w; it is shorter than others, so copy it again, to its end", err)
+	user, err := c.whoami(ctx)
+	if errors.Is(err, errUnauthorized) && isTruncatedKey(login.Key) {
+		return fmt.Errorf("%w; it looks truncated, so copy it again", err)
 	}
 	if err != nil {
 		return err
 	}
 
-	if nodes, err := c.discoverNodes(ctx, l.URLs); err == nil { // one can work without them
-		l.Nodes = nodes
-		l.NodesFetched = time.Now()
+	if nodes, err := c.discoverNodes(ctx, login.URLs); err == nil { // discovery is optional
+		login.Nodes, login.NodesFetched = nodes, time.Now()
 	}
 	err = updateLogins(func(logins []savedLogin) []savedLogin {
-		return slices.Insert(slices.DeleteFunc(logins, l.sameServer), 0, l)
+		return slices.Insert(slices.DeleteFunc(logins, login.sameServer), 0, login)
 	})
 	if err != nil {
-		return fmt.Errorf("the key is right, but it cannot be kept: %w", err)
+		return fmt.Errorf("the API key is valid but cannot be saved: %w", err)
 	}
-	fmt.Printf("you are %v at %s\n", who, stripScheme(l.URLs[0]))
+	fmt.Printf("you are %v at %s\n", user, stripScheme(login.URLs[0]))
 	return nil
 }
 
-// obtainCredentials looks whether the server is there, and only then asks for its key. It returns the login with the key and the certificates by which the server is known.
-func (c *loginCmd) obtainCredentials(ctx context.Context, l savedLogin, server serverSpec) (savedLogin, error) {
-	if err := c.configure(l); err != nil {
-		return l, err
+// obtainCredentials sets the API key and the trusted certificates of a login. It prompts only after
+// the server has responded.
+func (c *loginCmd) obtainCredentials(ctx context.Context, login *savedLogin, spec serverSpec) (err error) {
+	if err := c.configure(*login); err != nil {
+		return err
 	}
-	chain, unknown := c.fetchCertChain(ctx, true)
-	if unknown != nil {
-		var err error
+	chain, verifyErr := c.fetchCertChain(ctx, true)
+	if verifyErr != nil {
 		if chain, err = c.fetchCertChain(ctx, false); err != nil {
-			return l, unknown // it is not the certificate
+			return verifyErr // the certificate is not the problem
 		}
 	}
 
-	isLinked := server.key != ""
-	if !isLinked {
-		if unknown != nil && isTerminal(os.Stdin) {
-			warnf("%v", unknown)
+	isLink := spec.key != ""
+	if !isLink {
+		if verifyErr != nil && isTerminal(os.Stdin) {
+			warnf("%v", verifyErr)
 		}
-		var err error
-		if server, err = c.promptForKey(ctx, server); err != nil {
-			return l, err
+		if spec, err = c.promptForKey(ctx, spec); err != nil {
+			return err
 		}
 	}
-	key, err := cleanAPIKey(server.key)
-	if err != nil {
-		return l, err
+	if login.Key, err = cleanAPIKey(spec.key); err != nil {
+		return err
 	}
-	if key == "" {
-		return l, errors.New("no API key was given; somebody with an admin's key makes one with confman key add NAME")
+	if login.Key == "" {
+		return errors.New(`no API key given; an admin can create one with "confman key add NAME"`)
 	}
-	l.Key = key
 
-	if server.caFingerprint != "" {
-		linked, err := findPinnedCA(chain, server)
-		if err != nil && unknown == nil && chain != nil { // it has another certificate now, by which everybody knows it
-			return l, nil
+	if spec.caFingerprint != "" {
+		ca, err := findPinnedCA(chain, spec.urls[0], spec.caFingerprint)
+		if err != nil && verifyErr == nil && chain != nil {
+			return nil // the server has switched to a certificate that is already trusted
 		}
-		l.Certificates = linked
-		return l, err
+		login.Certificates = ca
+		return err
 	}
-	if unknown != nil && isLinked {
-		return l, fmt.Errorf("%w; perhaps the link is cut off: copy it again, to its end", unknown)
+	if verifyErr != nil && isLink {
+		return fmt.Errorf("%w; the link may be truncated", verifyErr)
 	}
-	return l, unknown
+	return verifyErr
 }
 
-// promptForKey asks for the API key of a server. It takes a link to it as well, or the code of somebody who has signed in.
-func (c *loginCmd) promptForKey(ctx context.Context, server serverSpec) (serverSpec, error) {
-	prompt, verifier := c.offerSSO(ctx)
-	text, err := readSecret(prompt)
+// promptForKey prompts for an API key, a sign-in link or an SSO code, and returns spec with the key.
+func (c *loginCmd) promptForKey(ctx context.Context, spec serverSpec) (serverSpec, error) {
+	prompt := "Link or API key: "
+	verifier := c.offerSSO(ctx)
+	if verifier != "" {
+		prompt = "\nCode, link or API key: "
+	}
+	input, err := readSecret(prompt)
 	if err != nil {
-		return server, err
+		return spec, err
 	}
-	if code := strings.TrimSpace(text); strings.HasPrefix(code, loginCodePrefix) {
-		server.key, err = c.redeemCode(ctx, server, code, verifier)
-		return server, err
+	if code := strings.TrimSpace(input); strings.HasPrefix(code, loginCodePrefix) {
+		spec.key, err = c.redeemCode(ctx, spec.urls, code, verifier)
+		return spec, err
 	}
-	if !strings.Contains(text, "#key=") {
-		server.key = text
-		return server, nil
+	if !strings.Contains(input, "#key=") {
+		spec.key = input
+		return spec, nil
 	}
-	linked, err := parseServerSpec(text)
-	if err != nil {
-		return server, err
+	link, err := parseServerSpec(input)
+	if err == nil && !slices.Contains(spec.urls, link.urls[0]) {
+		err = fmt.Errorf("this link is for %s, not %s", link.urls[0], spec.urls[0])
 	}
-	if !slices.Contains(server.urls, linked.urls[0]) {
-		return server, fmt.Errorf("this link is for %s, and not for %s", linked.urls[0], server.urls[0])
-	}
-	return linked, nil
+	return link, err
 }
 
+// offerSSO prints the URLs at which the user can sign in with a browser, which then shows a code.
+// It returns the PKCE verifier needed to redeem that code, or "" if SSO is not available.
+func (c *loginCmd) offerSSO(ctx context.Context) (verifier string) {
+	if !isTerminal(os.Stdin) {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	providers, err := c.getLoginProviders(ctx)
+	if err != nil || len(providers.Issuers) == 0 { // older nodes return an error
+		return ""
+	}
+	if !containsAddress(c.urls, providers.URL) { // redeemCode would reject the code
+		fmt.Fprintf(safeStderr, "To sign in with SSO, run: confman login %s\n\n", providers.URL)
+		return ""
+	}
+
+	verifier = rand.Text() + rand.Text()
+	challenge := sha256.Sum256([]byte(verifier))
+	fmt.Fprintln(os.Stderr, "Open this URL in a browser, sign in, and paste the code below:")
+	for _, address := range providers.browserURLs(base64.RawURLEncoding.EncodeToString(challenge[:])) {
+		fmt.Fprintf(safeStderr, "\n  %s\n", address)
+	}
+	return verifier
+}
+
+// redeemCode exchanges an SSO code for an API key. The code is sent only to the cluster that issued
+// it. Otherwise a malicious server could send users to that cluster to sign in, and steal the key.
+func (c *loginCmd) redeemCode(ctx context.Context, urls []string, code, verifier string) (string, error) {
+	_, issuedBy, ok := strings.Cut(code, "@")
+	if !ok {
+		return "", errors.New("the code is truncated; copy all of it")
+	}
+	if !containsAddress(urls, issuedBy) {
+		return "", fmt.Errorf(`this code is for %s, not %s; run "confman login %[1]s"`, issuedBy, urls[0])
+	}
+	issued, err := c.redeemLoginCode(ctx, code, verifier)
+	if err != nil {
+		return "", err
+	}
+	if issued.Key == "" {
+		return "", errors.New("the server returned no API key; sign in again")
+	}
+	if issued.Warning != "" {
+		warnf("%s", issued.Warning)
+	}
+	return issued.Key, nil
+}
+
+func containsAddress(urls []string, address string) bool {
+	return slices.ContainsFunc(urls, func(u string) bool { return sameURL(u, address) })
+}
+
+// listLogins prints the user's identity on each saved server, and which server commands will use.
 func (c *loginCmd) listLogins(ctx context.Context) error {
 	logins, err := readLogins()
 	if err != nil {
 		return err
 	}
 	w := tabwriter.NewWriter(safeStdout, 0, 0, 2, ' ', 0)
-	for _, l := range logins {
-		var server apiClient
-		if err := server.configure(l); err != nil {
+	for _, login := range logins {
+		var client apiClient
+		if err := client.configure(login); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-		who, err := server.whoami(ctx)
+		user, err := client.whoami(ctx)
 		cancel()
-		said := who.String()
+		status := user.String()
 		if err != nil {
-			said = err.Error()
+			status = err.Error()
 		}
-		fmt.Fprintf(w, "%s\t%s\n", strings.Join(l.URLs, ","), said)
+		fmt.Fprintf(w, "%s\t%s\n", strings.Join(login.URLs, ","), status)
 	}
 	if err := w.Flush(); err != nil {
 		return err
@@ -191,144 +238,51 @@ func (c *loginCmd) listLogins(ctx context.Context) error {
 	if err := c.selectServer(ctx); err != nil {
 		return err
 	}
-	fmt.Printf("here confman uses %s, the server %s\n", strings.Join(c.urls, ","), c.origin)
+	fmt.Printf("using %s, the server %s\n", strings.Join(c.urls, ","), c.origin)
 	return nil
+}
+
+// String formats an identity as in "ana@ops (role admin, until 2027-01-31T00:00:00Z)".
+func (id identity) String() string {
+	text := id.Actor + " (role " + id.Role
+	if id.Namespaces != nil {
+		text += " of " + strings.Join(id.Namespaces, ", ")
+	}
+	for _, grant := range id.Grants[min(1, len(id.Grants)):] { // the first one is Role and Namespaces
+		text += fmt.Sprint(", ", grant)
+	}
+	if id.NotAfter != nil {
+		text += ", until " + *id.NotAfter
+	}
+	return text + ")"
 }
 
 // logoutCmd is "confman logout".
 type logoutCmd struct{ *cli }
 
-// run forgets a server, or the one of the last login.
+// run removes a saved login, by default the most recent one.
 func (c *logoutCmd) run(ctx context.Context, args []string) error {
 	logins, err := readLogins()
 	if err != nil {
 		return err
 	}
 	if len(logins) == 0 {
-		return errors.New("you are signed in nowhere")
+		return errors.New("not signed in to any server")
 	}
-	urls := logins[0].URLs
+	spec := serverSpec{urls: logins[0].URLs}
 	if len(args) == 1 {
-		server, err := parseServerSpec(args[0])
-		if err != nil {
+		if spec, err = parseServerSpec(args[0]); err != nil {
 			return err
 		}
-		urls = server.urls
 	}
-	l, ok := findLogin(logins, urls)
+	login, ok := findLogin(logins, spec.urls)
 	if !ok {
-		return fmt.Errorf("you are not signed in to %s; confman login lists the servers", strings.Join(urls, ","))
+		return fmt.Errorf(`not signed in to %s; run "confman login" to list your logins`, strings.Join(spec.urls, ","))
 	}
-	if err := updateLogins(func(logins []savedLogin) []savedLogin { return slices.DeleteFunc(logins, l.sameServer) }); err != nil {
+	err = updateLogins(func(logins []savedLogin) []savedLogin { return slices.DeleteFunc(logins, login.sameServer) })
+	if err != nil {
 		return err
 	}
-	fmt.Printf("the key for %s is forgotten here; confman key rm NAME makes it invalid\n", stripScheme(l.URLs[0]))
+	fmt.Printf("signed out of %s; to revoke the API key, run \"confman key rm NAME\"\n", stripScheme(login.URLs[0]))
 	return nil
-}
-
-// String says who somebody is: ana@ops (role admin, until 2027-01-31).
-func (who identity) String() string {
-	text := who.Actor + " (role " + who.Role
-	if who.Namespaces != nil {
-		text += " of " + strings.Join(who.Namespaces, ", ")
-	}
-	for _, also := range who.Grants[min(1, len(who.Grants)):] {
-		text += fmt.Sprint(", ", also)
-	}
-	if who.NotAfter != nil {
-		text += ", until " + *who.NotAfter
-	}
-	return text + ")"
-}
-
-// confman login with the company's login: somebody signs in with a browser, which shows a code, and the code becomes a key for this terminal.
-
-// offerSSO prints where somebody on a terminal can sign in with a browser, if that is possible. It returns what to ask for then, and what only this command knows
-// of the login.
-func (c *loginCmd) offerSSO(ctx context.Context) (prompt, verifier string) {
-	const usual = "Link or API key: "
-	if !isTerminal(os.Stdin) {
-		return usual, ""
-	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	at, err := c.getLoginProviders(ctx)
-	if err != nil || len(at.Issuers) == 0 {
-		return usual, "" // an older node, perhaps
-	}
-	if !containsAddress(c.urls, at.URL) { // which takes no code from there
-		fmt.Fprintf(safeStderr, "People sign in here with: confman login %s\n\n", at.URL)
-		return usual, ""
-	}
-
-	verifier = rand.Text() + rand.Text()
-	hash := sha256.Sum256([]byte(verifier))
-	fmt.Fprintln(os.Stderr, "Open this in a browser and sign in. Then paste the code that the page shows:")
-	for _, address := range at.browserURLs(base64.RawURLEncoding.EncodeToString(hash[:])) {
-		fmt.Fprintf(safeStderr, "\n  %s\n", address)
-	}
-	return "\nCode, link or API key: ", verifier
-}
-
-// containsAddress reports whether an address is one of those that somebody has typed.
-func containsAddress(typed []string, address string) bool {
-	return slices.ContainsFunc(typed, func(one string) bool { return sameURL(one, address) })
-}
-
-// redeemCode gets the key for a code. Only the cluster that has made the code may see it: another server could send people there to sign in, and take the key.
-func (c *loginCmd) redeemCode(ctx context.Context, server serverSpec, code, verifier string) (key string, err error) {
-	_, maker, isWhole := strings.Cut(code, "@")
-	if !isWhole {
-		return "", errors.New("the code is cut off; copy it again, to its end")
-	}
-	if !containsAddress(server.urls, maker) {
-		return "", fmt.Errorf("this code is for %s, and not for %s; sign in there with confman login %s", maker, server.urls[0], maker)
-	}
-	made, err := c.redeemLoginCode(ctx, code, verifier)
-	if err != nil {
-		return "", err
-	}
-	if made.Key == "" {
-		return "", errors.New("the server has made no key; sign in again")
-	}
-	if made.Warning != "" {
-		warnf("%s", made.Warning)
-	}
-	return made.Key, nil
-}
-
-// completeLinkPattern matches a link in which nothing is missing, and signs of the text around it.
-var completeLinkPattern = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
-
-// cleanPastedLink returns a link as it was before somebody has pasted it: on one line, and without what stood around it. Other text stays as it is.
-func cleanPastedLink(text string) string {
-	joined := strings.Map(func(c rune) rune {
-		if unicode.IsSpace(c) || !unicode.IsPrint(c) || c == '<' || c == '>' {
-			return -1
-		}
-		return c
-	}, text)
-	m := completeLinkPattern.FindStringSubmatch(joined)
-	if m == nil || strings.Count(m[1], "://") > 1 { // several addresses
-		return text
-	}
-	return m[1]
-}
-
-// parseLinkFragment returns what a link has behind #key=: the key, and the fingerprint of the server's authority if there is one.
-func parseLinkFragment(text string) (key, authority string, err error) {
-	key, authority, hasAuthority := strings.Cut(text, "/ca=")
-	isPartOfFingerprint := hasAuthority && len(authority) != hex.EncodedLen(sha256.Size)
-	isPartOfName := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/") // of ca
-	if isPartOfFingerprint || isPartOfName {
-		return "", "", errTruncatedLink
-	}
-	return key, authority, nil
-}
-
-var errTruncatedLink = usageErrorf("the link is cut off; copy it again, to its end")
-
-// isTruncatedKey reports whether a key is only the beginning of one that a server has made.
-func isTruncatedKey(key string) bool {
-	return strings.HasPrefix(key, "cm_") && len(key) < len(generateAPIKey())
 }

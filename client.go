@@ -8,7 +8,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"iter"
 	"net/http"
@@ -60,10 +59,10 @@ func auditPath(ns string) string {
 }
 
 // A namespaceVersion identifies the state of a namespace that a response describes. The zero value
-// stands for a namespace that does not exist.
+// represents a namespace that does not exist.
 type namespaceVersion struct {
 	etag     string
-	revision string // that the reference in the request resolved to
+	revision string // the revision that the request's reference resolved to
 }
 
 func parseNamespaceVersion(h http.Header) namespaceVersion {
@@ -81,7 +80,7 @@ func (v namespaceVersion) pin(ref reference) reference { return reference{ref.ns
 // A readFormat selects how the server renders a namespace.
 type readFormat struct {
 	asMap bool // one JSON object instead of NAME=VALUE lines
-	own   bool // include keys in their own spelling
+	own   bool // include keys as they are stored, not only as variable names
 	plain bool // omit quotes
 }
 
@@ -124,7 +123,7 @@ func (c *apiClient) getSettings(ctx context.Context, ref reference, format readF
 
 // A longPoll makes a read wait until the namespace changes.
 type longPoll struct {
-	etag   string // of the settings that the caller has; empty if the namespace was deleted
+	etag   string // the caller's current ETag; empty if the namespace was deleted
 	wait   time.Duration
 	report programReport
 }
@@ -157,8 +156,8 @@ func (c *apiClient) pollSettings(ctx context.Context, ref reference, level consi
 	}
 	version := parseNamespaceVersion(resp.header)
 	if resp.status != http.StatusOK || !version.exists() {
-		const format = "%s returned status %d, but the header ETag is missing; a proxy may be changing responses"
-		return namespaceData{}, unreachableError(fmt.Sprintf(format, c.urls[0], resp.status))
+		return namespaceData{}, unreachablef("%s returned status %d without an ETag; a proxy may be altering responses",
+			c.urls[0], resp.status)
 	}
 	return namespaceData{version, req.query.Has("map"), resp.body}, nil
 }
@@ -189,7 +188,8 @@ func listEntries[T any](ctx context.Context, c *apiClient, ref reference, level 
 }
 
 func (c *apiClient) listKeyNames(ctx context.Context, ref reference, level consistency) ([]string, error) {
-	return collect(listItems[string](ctx, c, newGetRequest(namespacePath(ref.String())+"/keys", "limit", "10000"), level))
+	req := newGetRequest(namespacePath(ref.String())+"/keys", "limit", "10000")
+	return collect(listItems[string](ctx, c, req, level))
 }
 
 func (c *apiClient) listDifferences(ctx context.Context, from, to reference) ([]difference, error) {
@@ -316,7 +316,7 @@ func (c *apiClient) cancelRevert(ctx context.Context, revision string) error {
 }
 
 // listPrograms returns the programs that run with a namespace, once the node has applied
-// minRevision. unread lists the nodes whose programs are missing from the result.
+// minRevision. unread lists the nodes that could not be queried.
 func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uint64) (all []runningProgram, unread []string, err error) {
 	req := newGetRequest(namespacePath(ns)+"/programs", "limit", "10000")
 	req.header.Set("Confman-Min-Revision", strconv.FormatUint(minRevision, 10))
@@ -338,12 +338,12 @@ type auditQuery struct {
 	pageSize     string // empty for the server's default
 }
 
-func (f auditQuery) request() apiRequest {
-	req := newGetRequest(auditPath(f.ns))
-	req.setParam("key", f.key)
-	req.setParam("since", f.since)
-	req.setParam("until", f.until)
-	req.setParam("limit", f.pageSize)
+func (q auditQuery) request() apiRequest {
+	req := newGetRequest(auditPath(q.ns))
+	req.setParam("key", q.key)
+	req.setParam("since", q.since)
+	req.setParam("until", q.until)
+	req.setParam("limit", q.pageSize)
 	return req
 }
 
@@ -477,7 +477,7 @@ func listPages[T any](ctx context.Context, c *apiClient, req apiRequest, level c
 				return
 			}
 			if next == req.query.Get("cursor") {
-				yield(listPage[T]{}, errors.New("the list does not go on; is there a cache between confman and the nodes?"))
+				yield(listPage[T]{}, errors.New("the server returned the same page twice; check for a caching proxy"))
 				return
 			}
 			req.query.Set("cursor", next)
@@ -485,7 +485,7 @@ func listPages[T any](ctx context.Context, c *apiClient, req apiRequest, level c
 	}
 }
 
-// listItems iterates over the items of a list, fetching pages as needed. An error ends the sequence.
+// listItems iterates over a list, fetching pages as needed. An error ends the sequence.
 func listItems[T any](ctx context.Context, c *apiClient, req apiRequest, level consistency) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		for p, err := range listPages[T](ctx, c, req, level) {
@@ -503,6 +503,7 @@ func listItems[T any](ctx context.Context, c *apiClient, req apiRequest, level c
 	}
 }
 
+// collect returns the items of a sequence, or its first error.
 func collect[T any](seq iter.Seq2[T, error]) (all []T, err error) {
 	for item, err := range seq {
 		if err != nil {

@@ -1,14 +1,16 @@
-// Which server the client talks to, and with which credentials: CONFMAN_URL and CONFMAN_KEY, a node
-// that was started here, a saved login, a key file, or a token from GitHub Actions.
+// Server selection and credentials. A command finds its server and API key in the environment, in
+// the data directory of a local node, or in a saved login; in GitHub Actions it requests a token.
 
 package main
 
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -17,240 +19,296 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// credentials are the source of the API key. At most one of key, keyFile and job is set.
+const (
+	defaultServerURL = "http://127.0.0.1:5000"
+	serviceDataDir   = "/var/lib/confman" // the data directory of the systemd service
+	loginKeySource   = `your saved login (remove it with "confman logout")`
+)
+
+// credentials are the source of the API key. At most one of key, keyFile and github is set.
 type credentials struct {
 	key       string
-	keyFile   string             // read for each request
-	github    *githubTokenSource // requests tokens
-	keySource string             // where they were found, for error messages
+	keyFile   string
+	github    *githubTokenSource
+	keySource string // where the credentials were found, for error messages
 }
 
-// A serverChoice records how find chose the server.
+// A serverChoice records how selectServer chose the server.
 type serverChoice struct {
-	origin       string // completes "the server ...", such as "that was started here"
-	fromLogin    bool   // only the last login identifies it
+	origin       string // completes "the server ...", as in "started in this directory"
+	fromLogin    bool   // only the last login identifies the server
 	ambiguous    bool   // the user may have meant another server
-	localDataDir string // the data directory, if the node must be running on this machine
+	localDataDir string // if set, connect only while a node has this directory locked
 }
 
-// selectServer finds out which server is meant, and what the key for it is.
+// selectServer chooses the server and the credentials, and configures the client for them.
 func (c *apiClient) selectServer(ctx context.Context) error {
-	given := os.Getenv("CONFMAN_URL")
-	here, hereErr := findLocalServer("data")
-	usual := defaultServerURL
-	if here.dir != "" && isDirLocked(here.dir) {
-		usual = here.url
+	envURL, envKey := os.Getenv("CONFMAN_URL"), os.Getenv("CONFMAN_KEY")
+	local, localErr := findLocalServer("data")
+	defaultURL := defaultServerURL
+	if local.dir != "" && isDirLocked(local.dir) {
+		defaultURL = local.url
 	}
-	named, err := parseServerSpec(cmp.Or(given, usual))
+	spec, err := parseServerSpec(cmp.Or(envURL, defaultURL))
 	if err != nil {
 		return err
 	}
-	urls := named.urls
-	key, err := cleanAPIKey(cmp.Or(os.Getenv("CONFMAN_KEY"), named.key))
+	key, err := cleanAPIKey(cmp.Or(envKey, spec.key))
 	if err != nil {
 		return err
 	}
-	c.keySource = "CONFMAN_KEY"
-	if os.Getenv("CONFMAN_KEY") == "" {
+	keyVar := "CONFMAN_KEY"
+	c.keySource = keyVar
+	if envKey == "" {
 		c.keySource = "the link in CONFMAN_URL"
 	}
-	if key == "" && os.Getenv("CONFMAN_KEY_FILE") != "" {
-		c.keyFile = os.Getenv("CONFMAN_KEY_FILE")
-		c.keySource = "the file " + c.keyFile + ", which CONFMAN_KEY_FILE names"
+	if file := os.Getenv("CONFMAN_KEY_FILE"); key == "" && file != "" {
+		keyVar = "CONFMAN_KEY_FILE"
+		c.keyFile, c.keySource = file, file+" (CONFMAN_KEY_FILE)"
 	}
 	hasKey := key != "" || c.keyFile != ""
 	logins, err := readLogins()
 	if err != nil && !hasKey {
 		return err
 	}
-	known, isKnown := findLogin(logins, urls)
-	c.origin = "of CONFMAN_URL"
-	if hasKey && given == "" {
-		c.origin = "on this machine, because CONFMAN_KEY is set"
-		if c.keyFile != "" {
-			c.origin = "on this machine, because CONFMAN_KEY_FILE is set"
-		}
-		c.ambiguous = hasOtherLogin(logins, urls)
-	}
+	saved, isSaved := findLogin(logins, spec.urls)
+	c.origin = "in CONFMAN_URL"
+
+	// A key in the environment takes precedence.
 	if hasKey {
-		c.caFingerprint = named.caFingerprint
-		return c.configure(savedLogin{URLs: urls, Key: key, Certificates: known.Certificates})
+		if envURL == "" {
+			c.origin = "on this machine, because " + keyVar + " is set"
+			c.ambiguous = hasOtherLogin(logins, spec.urls)
+		}
+		c.caFingerprint = spec.caFingerprint
+		return c.configure(savedLogin{URLs: spec.urls, Key: key, Certificates: saved.Certificates})
 	}
 
-	// A server that only CONFMAN_URL names gets the key with which somebody signed in to it.
-	if given != "" && !isKnown {
-		known, isKnown = findClusterLogin(logins, urls)
-	}
-	if given != "" && !isKnown {
-		c.github = newGitHubTokenSource(urls[0])
-		if c.github != nil {
-			c.keySource = "GitHub, which has made it for " + urls[0]
-			return c.configure(savedLogin{URLs: urls})
+	// CONFMAN_URL alone uses the saved login for that server, or else a GitHub Actions token.
+	if envURL != "" {
+		if !isSaved {
+			saved, isSaved = findClusterLogin(logins, spec.urls)
 		}
-		if os.Getenv("GITHUB_ACTIONS") != "" {
-			return fmt.Errorf("there is no API key for %s: give this job permissions: id-token: write, so that it can prove what it is, or set CONFMAN_KEY", given)
+		if !isSaved {
+			return c.configureGitHub(spec.urls)
 		}
-		return fmt.Errorf("there is no API key for %s: set CONFMAN_KEY, or sign in with confman login %s", given, urls[0])
-	}
-	if given != "" {
 		c.keySource = loginKeySource
-		return c.configure(savedLogin{URLs: urls, Key: known.Key, Certificates: known.Certificates})
+		return c.configure(savedLogin{URLs: spec.urls, Key: saved.Key, Certificates: saved.Certificates})
 	}
 
-	// Without both it is the node that was started in this directory, else the last login, else the node that systemd runs here.
-	c.keySource = "the directory data"
-	isPassedOver := errors.Is(hereErr, errForeignDataDir) && len(logins) > 0 // perhaps no node has made it
-	if hereErr != nil && !isPassedOver {
-		return hereErr
+	// Otherwise try the node started in this directory, the last login, and the systemd service.
+	// Another user's data directory may have nothing to do with Confman, so a login overrides it.
+	c.keySource = "the data directory"
+	skipLocal := errors.Is(localErr, errForeignDataDir) && len(logins) > 0
+	if localErr != nil && !skipLocal {
+		return localErr
 	}
-	if here.key != "" {
-		c.origin, c.ambiguous = "that was started here", hasOtherLogin(logins, []string{here.url})
-		c.localDataDir = here.dir
-		return c.configure(savedLogin{URLs: []string{here.url}, Key: here.key, Certificates: known.Certificates})
+	if local.key != "" {
+		c.origin, c.localDataDir = "started in this directory", local.dir
+		c.ambiguous = hasOtherLogin(logins, []string{local.url})
+		return c.configure(savedLogin{URLs: []string{local.url}, Key: local.key, Certificates: saved.Certificates})
 	}
 	if len(logins) > 0 {
-		c.keySource, c.fromLogin = loginKeySource, true
-		c.origin, c.ambiguous = "of the last login", hasOtherLogin(logins, logins[0].URLs) || isPassedOver
+		c.keySource, c.origin, c.fromLogin = loginKeySource, "from your last login", true
+		c.ambiguous = hasOtherLogin(logins, logins[0].URLs) || skipLocal
 		if err := c.configure(logins[0]); err != nil {
 			return err
 		}
 		c.refreshNodes(ctx, logins[0])
 		return nil
 	}
-	c.keySource, c.origin = serviceDataDir, "that systemd runs here"
+	c.keySource, c.origin = serviceDataDir, "managed by systemd on this machine"
 	service, err := findLocalServer(serviceDataDir)
 	if err != nil {
 		return err
 	}
 	if service.key == "" {
-		return errors.New("there is no API key: sign in with confman login URL, set CONFMAN_KEY, or call confman where a single node was started")
+		return errors.New(`no API key; run "confman login URL", set CONFMAN_KEY, or change to the directory where the server was started`)
 	}
 	c.localDataDir = service.dir
 	return c.configure(savedLogin{URLs: []string{service.url}, Key: service.key})
 }
 
-// hasOtherLogin reports whether somebody is signed in to another server than the one that has some of these addresses.
-func hasOtherLogin(logins []savedLogin, urls []string) bool {
-	isOne := func(url string) bool { return slices.Contains(urls, url) }
-	return slices.ContainsFunc(logins, func(l savedLogin) bool { return !slices.ContainsFunc(l.addresses(), isOne) })
+// configure points the client at a server. It trusts the system's CAs, the login's, and those in
+// CONFMAN_CA.
+func (c *apiClient) configure(login savedLogin) error {
+	t := http.DefaultTransport.(*http.Transport).Clone()
+	t.DialContext = c.dial
+	t.ResponseHeaderTimeout = failoverTimeout
+	// After a timeout, HTTP/2 would reuse the dead connection.
+	t.Protocols = new(http.Protocols)
+	t.Protocols.SetHTTP1(true)
+
+	trusted := parseCertificates([]byte(login.Certificates))
+	if file := os.Getenv("CONFMAN_CA"); file != "" {
+		certs, err := readCertificates(file)
+		if err != nil {
+			return fmt.Errorf("CONFMAN_CA: %w", err)
+		}
+		trusted = append(trusted, certs...)
+	}
+	if len(trusted) > 0 {
+		roots, err := x509.SystemCertPool()
+		if err != nil {
+			roots = x509.NewCertPool()
+		}
+		for _, cert := range trusted {
+			roots.AddCert(cert)
+		}
+		t.TLSClientConfig = &tls.Config{RootCAs: roots}
+	}
+	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
+	c.urls, c.key = login.addresses(), login.Key
+	c.clusterKey = slices.Min(login.URLs)
+	return nil
 }
 
-// defaultServerURL is where a single node is if nothing else is said.
-const defaultServerURL = "http://127.0.0.1:5000"
+// dial connects to a node. It fails if the local node has stopped, because another process may
+// have taken over its port and must not receive the API key.
+func (c *apiClient) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if c.localDataDir != "" && !isDirLocked(c.localDataDir) {
+		start := programName()
+		if filepath.Dir(c.localDataDir) == serviceDataDir {
+			start = "systemctl start confman"
+		}
+		return nil, fmt.Errorf(`the server for %s is not running; start it with "%s"`, c.localDataDir, start)
+	}
+	return (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, network, address)
+}
 
-// loginKeySource says where the key of a login is from.
-const loginKeySource = "your last confman login there; confman logout forgets it"
+// warnIfAmbiguous names the server, once, if the user may have meant another one.
+func (c *apiClient) warnIfAmbiguous() {
+	if c.ambiguous {
+		warnf("using %s, the server %s", stripScheme(c.urls[0]), c.origin)
+		c.ambiguous = false
+	}
+}
 
-// serviceDataDir is where a node that systemd starts has its data.
-const serviceDataDir = "/var/lib/confman"
+// serverSuffix returns " at HOST" if only the last login identifies the server, and otherwise "".
+func (c *apiClient) serverSuffix() string {
+	if !c.fromLogin {
+		return ""
+	}
+	return " at " + stripScheme(c.urls[0])
+}
 
-// A localServer is a single node of this machine that has made its own key.
+func stripScheme(address string) string {
+	_, host, _ := strings.Cut(address, "://")
+	return host
+}
+
+// A localServer is a single node on this machine that generated its own admin key.
 type localServer struct {
 	key string
 	url string
-	dir string // of its data; empty if an older program has made it, which does not say where it listens
+	dir string // the node's data; empty for older versions, which do not record their address
 }
 
-// findLocalServer finds the single node that has its data below a directory. Without one the key is empty.
-func findLocalServer(dir string) (local localServer, err error) {
-	files := globIn(dir, "*/"+adminKeyFile)
-	if len(files) == 0 {
-		if _, err := os.ReadDir(dir); errors.Is(err, os.ErrPermission) {
-			return local, fmt.Errorf("%s %w", dir, errForeignDataDir)
+var errForeignDataDir = errors.New("belongs to another user; run confman as that user or with sudo, or set CONFMAN_KEY")
+
+// findLocalServer looks for a single node in a data directory. It returns the zero value if there
+// is none.
+func findLocalServer(dataDir string) (localServer, error) {
+	keyFiles := globIn(dataDir, "*/"+adminKeyFile)
+	if len(keyFiles) == 0 {
+		if _, err := os.ReadDir(dataDir); errors.Is(err, os.ErrPermission) {
+			return localServer{}, fmt.Errorf("%s %w", dataDir, errForeignDataDir)
 		}
-		return local, nil
+		return localServer{}, nil
 	}
+	keyFile := keyFiles[0]
 	// Anyone can create a data directory in a shared place such as /tmp, but not serviceDataDir.
-	if dir != serviceDataDir && ownedByOtherUser(files[0]) {
-		return local, fmt.Errorf("%s %w", dir, errForeignDataDir)
+	if dataDir != serviceDataDir && ownedByOtherUser(keyFile) {
+		return localServer{}, fmt.Errorf("%s %w", dataDir, errForeignDataDir)
 	}
-	key, err := os.ReadFile(files[0])
+	key, err := os.ReadFile(keyFile)
 	if errors.Is(err, os.ErrPermission) {
-		return local, fmt.Errorf("%s belongs to another user: call confman as that user, with sudo, or set CONFMAN_KEY", files[0])
+		// Not wrapped: this is certainly a node's directory, so a login must not override it.
+		return localServer{}, fmt.Errorf("%s %v", keyFile, errForeignDataDir)
 	}
 	if err != nil {
-		return local, err
+		return localServer{}, err
 	}
-	local.key = strings.TrimSpace(string(key))
-	local.url = defaultServerURL
 
-	node := filepath.Dir(files[0])
-	address := filepath.Join(node, addressFile)
-	url, err := os.ReadFile(address)
+	nodeDir := filepath.Dir(keyFile)
+	urlFile := filepath.Join(nodeDir, addressFile)
+	address, err := os.ReadFile(urlFile)
 	if errors.Is(err, os.ErrNotExist) {
-		return local, nil
+		return localServer{key: strings.TrimSpace(string(key)), url: defaultServerURL}, nil
 	}
-	if err != nil || !haveSameOwner(address, files[0]) {
-		return localServer{}, fmt.Errorf("%s does not belong to the user whose API key is beside it; remove it, and start the server again (%v)", address, err)
+	if err != nil || !haveSameOwner(urlFile, keyFile) {
+		cause := cmp.Or(err, errors.New("it has a different owner than "+adminKeyFile))
+		return localServer{}, fmt.Errorf("cannot use %s: %v; remove it and restart the server", urlFile, cause)
 	}
-	locks := globIn(dir, "*/lock")
-	runsAsAnother := !isDirLocked(node) && slices.ContainsFunc(locks, func(lock string) bool { return isDirLocked(filepath.Dir(lock)) })
-	hasOtherKeys := len(url) == 0 // its node says so, see retireAdminKey
-	if runsAsAnother || hasOtherKeys {
-		return localServer{}, nil // this was a first try, before the machine got its part in a cluster
+
+	// Ignore the leftovers of a trial run on a machine that has since joined a cluster: either
+	// another node is running here, or retireAdminKey has emptied the address file.
+	isHeld := func(lock string) bool { return isDirLocked(filepath.Dir(lock)) }
+	superseded := !isDirLocked(nodeDir) && slices.ContainsFunc(globIn(dataDir, "*/lock"), isHeld)
+	if superseded || len(address) == 0 {
+		return localServer{}, nil
 	}
-	local.url = strings.TrimSpace(string(url))
-	local.dir = node
-	return local, nil
+	return localServer{strings.TrimSpace(string(key)), strings.TrimSpace(string(address)), nodeDir}, nil
 }
 
-var errForeignDataDir = errors.New("belongs to another user, who alone may read the API key in it: call confman as that user, with sudo, or set CONFMAN_KEY")
-
-// cleanAPIKey returns an API key without what editors and Windows put around it.
-func cleanAPIKey(key string) (string, error) {
-	key = strings.Trim(strings.TrimPrefix(key, byteOrderMark), " \t\r\n'\"")
-	if strings.ContainsFunc(key, func(c rune) bool { return c <= ' ' || c > '~' }) {
-		return "", errors.New("the API key holds a blank or another character that no key has; copy it again")
-	}
-	return key, nil
-}
-
-// A serverSpec is what somebody writes to name a server.
+// A serverSpec is the parsed value of CONFMAN_URL, or the argument of "confman login".
 type serverSpec struct {
-	urls          []string // of its nodes
-	key           string   // of a link
-	caFingerprint string   // the fingerprint in a link, see signInLink
+	urls          []string
+	key           string // from a sign-in link
+	caFingerprint string // from a sign-in link; see signInLink
 }
 
-// parseServerSpec reads the addresses of a server's nodes, separated by commas or blanks. One may be a link with a key.
-func parseServerSpec(text string) (s serverSpec, err error) {
-	addresses := strings.FieldsFunc(cleanPastedLink(text), func(c rune) bool { return c == ',' || c == ' ' || c == '\n' || c == '\r' })
+var errTruncatedLink = usageErrorf("the link is truncated; copy all of it")
+
+// parseServerSpec parses node addresses separated by commas or spaces. One of them may be a
+// sign-in link.
+func parseServerSpec(text string) (spec serverSpec, err error) {
+	const example = "use the form http://10.0.1.11:5000"
+	addresses := strings.FieldsFunc(cleanPastedLink(text), func(r rune) bool { return strings.ContainsRune(", \n\r", r) })
+	if len(addresses) == 0 {
+		return spec, usageErrorf("missing server address; " + example)
+	}
 	for _, address := range addresses {
 		if strings.HasPrefix(address, "cm_") {
-			return s, usageErrorf("an API key stands where the address of a server belongs; write it like http://10.0.1.11:5000")
+			return spec, usageErrorf("expected a server address, not an API key; " + example)
 		}
 		base, fragment, _ := strings.Cut(address, "#")
-		if linked, ok := strings.CutPrefix(fragment, "key="); ok {
-			s.key, s.caFingerprint, err = parseLinkFragment(linked)
-			isInPieces := isTruncatedKey(s.key) && len(addresses) > 1
-			if err != nil || isInPieces {
-				return s, errTruncatedLink
+		if rest, ok := strings.CutPrefix(fragment, "key="); ok {
+			key, ca, hasCA := strings.Cut(rest, "/ca=")
+			partialCA := hasCA && len(ca) != hex.EncodedLen(sha256.Size)
+			partialSeparator := strings.HasPrefix(key, "cm_") && strings.Contains(key, "/")
+			splitKey := isTruncatedKey(key) && len(addresses) > 1
+			if partialCA || partialSeparator || splitKey {
+				return spec, errTruncatedLink
 			}
+			spec.key, spec.caFingerprint = key, ca
 		}
 		u, err := url.Parse(completeURL(strings.TrimRight(base, "/")))
-		isCut := strings.HasPrefix(base, "http:/") && !strings.HasPrefix(base, "http://") || strings.HasPrefix(base, "https:/") && !strings.HasPrefix(base, "https://")
-		if isCut || err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			return s, usageErrorf("%q is not the address of a server; write it like http://10.0.1.11:5000, and an IPv6 address in brackets", truncate(base, 200))
+		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || singleSlashScheme.MatchString(base) {
+			return spec, usageErrorf("invalid server address %q; "+example+", with brackets around an IPv6 address",
+				truncate(base, 200))
 		}
-		s.urls = append(s.urls, u.Scheme+"://"+u.Host+u.Path)
+		spec.urls = append(spec.urls, u.Scheme+"://"+u.Host+u.Path)
 	}
-	if s.urls == nil {
-		return s, usageErrorf("there is no address; write it like http://10.0.1.11:5000")
-	}
-	return s, nil
+	return spec, nil
 }
 
-// completeURL completes an address that has no scheme. Without a port it is the one that nodes have if nothing else is said.
+// singleSlashScheme matches the typo "http:/host", which would otherwise parse as the host "http".
+var singleSlashScheme = regexp.MustCompile(`^https?:/($|[^/])`)
+
+// completeURL adds http:// and the default port to an address that has no scheme.
 func completeURL(address string) string {
 	if strings.Contains(address, "://") {
 		return address
@@ -268,40 +326,74 @@ func completeURL(address string) string {
 	return "http://" + address
 }
 
-// A savedLogin is a server that somebody has signed in to.
-type savedLogin struct {
-	URLs         []string  `json:"urls"`           // of its nodes, as somebody has typed them
-	Nodes        []string  `json:"nodes,omitzero"` // the others, as the server itself has named them
-	NodesFetched time.Time `json:"asked,omitzero"` // when it has named them
-	Key          string    `json:"key"`
-	Certificates string    `json:"certificates,omitzero"` // by which it is known, PEM
+// completeLinkPattern matches a complete sign-in link and any punctuation around it.
+var completeLinkPattern = regexp.MustCompile(`^['"(]*(https?://[^#,]+#key=cm_[\w-]{43}(?:/ca=[0-9a-f]{64})?)[.,;:!?'")]*$`)
+
+// cleanPastedLink removes the line breaks, quoting and punctuation that email and chat add to a
+// sign-in link. It returns any other text unchanged.
+func cleanPastedLink(text string) string {
+	joined := strings.Map(func(r rune) rune {
+		if unicode.IsSpace(r) || !unicode.IsPrint(r) || r == '<' || r == '>' {
+			return -1
+		}
+		return r
+	}, text)
+	m := completeLinkPattern.FindStringSubmatch(joined)
+	if m == nil || strings.Count(m[1], "://") > 1 { // several addresses
+		return text
+	}
+	return m[1]
 }
 
-// addresses are those of all nodes, in the order in which they are asked.
+// cleanAPIKey strips the byte order mark, whitespace and quotes that editors and shells add.
+func cleanAPIKey(key string) (string, error) {
+	key = strings.Trim(strings.TrimPrefix(key, byteOrderMark), " \t\r\n'\"")
+	if strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return "", errors.New("the API key contains a space or another invalid character; copy it again")
+	}
+	return key, nil
+}
+
+// isTruncatedKey reports whether key looks like the beginning of a generated API key.
+func isTruncatedKey(key string) bool {
+	return strings.HasPrefix(key, "cm_") && len(key) < len(generateAPIKey())
+}
+
+// A savedLogin is an entry of servers.json.
+type savedLogin struct {
+	URLs         []string  `json:"urls"`           // the nodes that the user specified
+	Nodes        []string  `json:"nodes,omitzero"` // the other nodes, as reported by the cluster
+	NodesFetched time.Time `json:"asked,omitzero"`
+	Key          string    `json:"key"`
+	Certificates string    `json:"certificates,omitzero"` // additional trusted CAs, in PEM
+}
+
+// addresses returns the URLs of all nodes, in failover order.
 func (l savedLogin) addresses() []string { return slices.Concat(l.URLs, l.Nodes) }
 
 func (l savedLogin) sameServer(other savedLogin) bool { return slices.Equal(l.URLs, other.URLs) }
 
-// loginsPath is where the logins of this user are, the last one first. Only he can read it.
+// loginsPath returns the path of the user's saved logins. Only the user can read the file.
 func loginsPath() (string, error) {
 	dir, err := os.UserConfigDir()
 	return filepath.Join(dir, "confman", "servers.json"), err
 }
 
+// readLogins returns the saved logins, most recent first.
 func readLogins() (logins []savedLogin, err error) {
-	name, err := loginsPath()
+	path, err := loginsPath()
 	if err != nil {
-		return nil, nil // without a home there are none
+		return nil, nil // no home directory
 	}
-	b, err := os.ReadFile(name)
+	data, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, withChownHint(filepath.Dir(name), err)
+		return nil, withChownHint(filepath.Dir(path), err)
 	}
-	if err := json.Unmarshal(b, &logins); err != nil {
-		return nil, fmt.Errorf("%s is damaged; remove it and sign in again: %w", name, err)
+	if err := json.Unmarshal(data, &logins); err != nil {
+		return nil, fmt.Errorf("%s is corrupt: %w; remove it and sign in again", path, err)
 	}
 	return logins, nil
 }
@@ -313,199 +405,93 @@ func updateLogins(update func([]savedLogin) []savedLogin) error {
 	if err != nil {
 		return err
 	}
-	name, err := loginsPath()
+	path, err := loginsPath()
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-		return withChownHint(filepath.Dir(name), err)
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return withChownHint(filepath.Dir(path), err)
 	}
-	b, err := json.Marshal(update(logins), jsontext.WithIndent("  "))
+	data, err := json.Marshal(update(logins), jsontext.WithIndent("  "))
 	if err != nil {
 		return err
 	}
-	return withChownHint(filepath.Dir(name), writeFileSync(resolveSymlinks(name), append(b, '\n')))
+	return withChownHint(filepath.Dir(path), writeFileSync(resolveSymlinks(path), append(data, '\n')))
 }
 
-// findLogin returns the login of the server that has all of these addresses. No other server may get its key.
+// findLogin returns the login for which the user specified all of urls. Requiring all of them keeps
+// the API key from reaching any other server.
 func findLogin(logins []savedLogin, urls []string) (savedLogin, bool) {
-	for _, l := range logins {
-		if containsAll(l.URLs, urls) {
-			return l, true
+	for _, login := range logins {
+		if containsAll(login.URLs, urls) {
+			return login, true
 		}
 	}
 	return savedLogin{}, false
 }
 
-// findClusterLogin is findLogin also for nodes that only their cluster has named. It is for that cluster's own key: what a cluster says makes its certificates known for
-// no other one.
+// findClusterLogin is like findLogin, but also matches discovered nodes. Use the result only with
+// its own API key: a cluster must not be able to get its CA trusted for another server by listing
+// that server as a node.
 func findClusterLogin(logins []savedLogin, urls []string) (savedLogin, bool) {
-	for _, l := range logins {
-		if containsAll(l.addresses(), urls) {
-			return l, true
+	for _, login := range logins {
+		if containsAll(login.addresses(), urls) {
+			return login, true
 		}
 	}
 	return savedLogin{}, false
 }
 
-// containsAll reports whether a list has all of some words.
-func containsAll(list, words []string) bool {
-	isMissing := func(word string) bool { return !slices.Contains(list, word) }
-	return !slices.ContainsFunc(words, isMissing)
+// hasOtherLogin reports whether some login shares no address with urls.
+func hasOtherLogin(logins []savedLogin, urls []string) bool {
+	return slices.ContainsFunc(logins, func(l savedLogin) bool { return !containsAny(l.addresses(), urls) })
 }
 
-// configure makes r the client of a server.
-func (c *apiClient) configure(l savedLogin) error {
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		if c.localDataDir != "" && !isDirLocked(c.localDataDir) { // another program may have the port now, and must not get the key
-			start := programName()
-			if filepath.Dir(c.localDataDir) == serviceDataDir {
-				start = "systemctl start confman"
-			}
-			return nil, fmt.Errorf("the server that has its data in %s does not run; %s starts it again", c.localDataDir, start)
-		}
-		return (&net.Dialer{Timeout: 3 * time.Second}).DialContext(ctx, network, address)
-	}
-	t.ResponseHeaderTimeout = failoverTimeout
-	// After a time-out HTTP/2 would use the same dead connection again.
-	t.Protocols = new(http.Protocols)
-	t.Protocols.SetHTTP1(true)
-
-	trusted := parseCertificates([]byte(l.Certificates))
-	if file := os.Getenv("CONFMAN_CA"); file != "" {
-		more, err := readCertificates(file)
-		if err != nil {
-			return fmt.Errorf("CONFMAN_CA: %w", err)
-		}
-		trusted = append(trusted, more...)
-	}
-	if len(trusted) > 0 {
-		roots, err := x509.SystemCertPool()
-		if err != nil {
-			roots = x509.NewCertPool()
-		}
-		for _, cert := range trusted {
-			roots.AddCert(cert)
-		}
-		t.TLSClientConfig = &tls.Config{RootCAs: roots}
-	}
-	c.http = &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}
-	c.urls, c.key = l.addresses(), l.Key
-	c.clusterKey = slices.Min(l.URLs)
-	return nil
+// containsAny reports whether list contains an element of wanted.
+func containsAny(list, wanted []string) bool {
+	return slices.ContainsFunc(wanted, func(s string) bool { return slices.Contains(list, s) })
 }
 
-// warnIfAmbiguous says once which server is changed, if another one could be meant.
-func (c *apiClient) warnIfAmbiguous() {
-	if c.ambiguous {
-		warnf("this is for %s, the server %s", stripScheme(c.urls[0]), c.origin)
-		c.ambiguous = false
-	}
+// containsAll reports whether list contains every element of wanted.
+func containsAll(list, wanted []string) bool {
+	return !slices.ContainsFunc(wanted, func(s string) bool { return !slices.Contains(list, s) })
 }
 
-// serverSuffix names the server that was changed, if only a login says which one it is.
-func (c *apiClient) serverSuffix() string {
-	if !c.fromLogin {
-		return ""
-	}
-	return " at " + stripScheme(c.urls[0])
-}
-
-func stripScheme(address string) string {
-	_, host, _ := strings.Cut(address, "://")
-	return host
-}
-
-// fetchCertChain returns the certificates that the server sends, its authority's last. Without TLS there are none. Nobody gets the API key, so verify may be false: then
-// the server need not prove yet who it is.
-func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Certificate, error) {
-	var chain atomic.Pointer[[]*x509.Certificate]
-	t := c.http.Transport.(*http.Transport).Clone()
-	if t.TLSClientConfig == nil {
-		t.TLSClientConfig = &tls.Config{}
-	}
-	t.TLSClientConfig.InsecureSkipVerify = !verify
-	t.TLSClientConfig.VerifyConnection = func(state tls.ConnectionState) error {
-		chain.Store(&state.PeerCertificates)
-		return nil
-	}
-
-	stranger := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}}
-	_, err := stranger.do(ctx, newGetRequest("/api"))
-	_, answered := errors.AsType[*apiError](err) // that it has no such route
-	if err != nil && !answered {
-		return nil, err
-	}
-	if chain.Load() == nil {
-		return nil, nil
-	}
-	return *chain.Load(), nil
-}
-
-// findPinnedCA returns the certificate, PEM, whose fingerprint the link to a server has.
-func findPinnedCA(chain []*x509.Certificate, server serverSpec) (string, error) {
-	i := slices.IndexFunc(chain, func(cert *x509.Certificate) bool { return fingerprint(cert) == server.caFingerprint })
-	if i < 0 {
-		return "", fmt.Errorf("%s does not have the certificate that the link names, so it did not get the key; perhaps another machine answers there, or the link is old: ask for a new one",
-			server.urls[0])
-	}
-	return encodeCertificates(chain[i]), nil
-}
-
-// trustPinnedCA makes the certificate known whose fingerprint is in the link of CONFMAN_URL. A node that does not have it gets no key.
-func (c *apiClient) trustPinnedCA(ctx context.Context, base string) error {
-	stranger := apiClient{urls: []string{base}, http: c.http}
-	chain, err := stranger.fetchCertChain(ctx, false)
-	if err != nil {
-		return err
-	}
-	certificate, err := findPinnedCA(chain, serverSpec{urls: stranger.urls, caFingerprint: c.caFingerprint})
-	if err != nil {
-		if known, _ := stranger.fetchCertChain(ctx, true); known == nil {
-			return unreachableError(err.Error())
-		}
-	}
-	c.caFingerprint = ""
-	return c.configure(savedLogin{URLs: c.urls, Key: c.key, Certificates: certificate})
-}
-
-// refreshNodes asks the server of a login once a day which nodes it has, so that whoever has signed in at one also knows those that were added later.
-func (c *apiClient) refreshNodes(ctx context.Context, l savedLogin) {
-	if time.Since(l.NodesFetched) < 24*time.Hour || !allHTTPS(l.URLs) {
+// refreshNodes updates the discovered nodes of a login once a day, so that the client can fail over
+// to nodes that were added later. Errors are ignored, because the next command tries again.
+func (c *apiClient) refreshNodes(ctx context.Context, login savedLogin) {
+	if time.Since(login.NodesFetched) < 24*time.Hour || !allHTTPS(login.URLs) {
 		return
 	}
-	nodes, err := c.discoverNodes(ctx, l.URLs)
+	nodes, err := c.discoverNodes(ctx, login.URLs)
 	if err != nil {
-		return // the command itself says what is wrong
+		return
 	}
-	updateLogins(func(logins []savedLogin) []savedLogin { // if this fails, the next command asks again
-		if i := slices.IndexFunc(logins, l.sameServer); i >= 0 {
+	updateLogins(func(logins []savedLogin) []savedLogin {
+		if i := slices.IndexFunc(logins, login.sameServer); i >= 0 {
 			logins[i].Nodes, logins[i].NodesFetched = nodes, time.Now()
 		}
 		return logins
 	})
 }
 
-// discoverNodes returns the nodes of the server that nobody has typed, as it names them itself. Without TLS anybody on the way could name them, so there are none.
-func (c *apiClient) discoverNodes(ctx context.Context, typed []string) (urls []string, err error) {
-	if !allHTTPS(typed) {
+// discoverNodes returns the URLs of the cluster's nodes that are not in known. Without TLS it
+// returns none, because anyone on the network path could forge the list.
+func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []string, err error) {
+	if !allHTTPS(known) {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	nodes, err := c.listNodes(ctx)
-	if err != nil {
-		return nil, err
-	}
 	for _, n := range nodes {
-		node := "https://" + hostPort(n.Address, n.ApiPort)
-		isElsewhere := isLoopback(n.Address) && !isLoopbackURL(typed[0]) // behind a proxy
-		if !isElsewhere && !slices.Contains(typed, node) {
-			urls = append(urls, node)
+		nodeURL := "https://" + hostPort(n.Address, n.ApiPort)
+		behindProxy := isLoopback(n.Address) && !isLoopbackURL(known[0])
+		if !behindProxy && !slices.Contains(known, nodeURL) {
+			urls = append(urls, nodeURL)
 		}
 	}
-	return urls, nil
+	return urls, err
 }
 
 func isLoopbackURL(address string) bool {
@@ -517,7 +503,59 @@ func allHTTPS(urls []string) bool {
 	return !slices.ContainsFunc(urls, func(u string) bool { return !strings.HasPrefix(u, "https:") })
 }
 
-// currentKey is the key for the next request.
+// fetchCertChain returns the server's certificate chain, leaf first, or nil without TLS. It sends
+// no API key, so it is safe to skip verification.
+func (c *apiClient) fetchCertChain(ctx context.Context, verify bool) ([]*x509.Certificate, error) {
+	var state atomic.Pointer[tls.ConnectionState]
+	t := c.http.Transport.(*http.Transport).Clone()
+	t.TLSClientConfig = cmp.Or(t.TLSClientConfig, &tls.Config{})
+	t.TLSClientConfig.InsecureSkipVerify = !verify
+	t.TLSClientConfig.VerifyConnection = func(s tls.ConnectionState) error {
+		state.Store(&s)
+		return nil
+	}
+
+	anonymous := apiClient{urls: c.urls, http: &http.Client{Transport: t, CheckRedirect: followLeaderRedirect}}
+	_, err := anonymous.do(ctx, newGetRequest("/api"))
+	if _, responded := errors.AsType[*apiError](err); err != nil && !responded { // a 404 is expected
+		return nil, err
+	}
+	if state.Load() == nil {
+		return nil, nil
+	}
+	return state.Load().PeerCertificates, nil
+}
+
+// findPinnedCA returns, in PEM, the certificate in chain that has the fingerprint from a link.
+func findPinnedCA(chain []*x509.Certificate, server, pinned string) (string, error) {
+	for _, cert := range chain {
+		if fingerprint(cert) == pinned {
+			return encodeCertificates(cert), nil
+		}
+	}
+	return "", fmt.Errorf("the certificate of %s does not match the link, so the API key was not sent; "+
+		"check the address or ask for a new link", server)
+}
+
+// trustPinnedCA trusts the CA that the link in CONFMAN_URL pins. It fails unless the node presents
+// that CA or a certificate that is already trusted.
+func (c *apiClient) trustPinnedCA(ctx context.Context, base string) error {
+	anonymous := apiClient{urls: []string{base}, http: c.http}
+	chain, err := anonymous.fetchCertChain(ctx, false)
+	if err != nil {
+		return err
+	}
+	ca, err := findPinnedCA(chain, base, c.caFingerprint)
+	if err != nil {
+		if verified, _ := anonymous.fetchCertChain(ctx, true); verified == nil {
+			return unreachableError(err.Error())
+		}
+	}
+	c.caFingerprint = ""
+	return c.configure(savedLogin{URLs: c.urls, Key: c.key, Certificates: ca})
+}
+
+// currentKey returns the API key or token for the next request.
 func (c credentials) currentKey() (string, error) {
 	if c.keyFile != "" {
 		return readAPIKeyFile(c.keyFile)
@@ -528,7 +566,8 @@ func (c credentials) currentKey() (string, error) {
 	return c.key, nil
 }
 
-// readAPIKeyFile reads the file that CONFMAN_KEY_FILE names. It is read for each request, because Kubernetes, for example, puts a new token there each hour.
+// readAPIKeyFile reads CONFMAN_KEY_FILE. It runs for every request, because tokens are rotated in
+// place; Kubernetes does so hourly.
 func readAPIKeyFile(name string) (string, error) {
 	text, err := readInputFile(name)
 	if err != nil {
@@ -544,88 +583,86 @@ func readAPIKeyFile(name string) (string, error) {
 	return key, nil
 }
 
-// A githubTokenSource is a job of GitHub Actions that may ask for tokens which say what it is.
+// A githubTokenSource requests and caches OIDC tokens in a GitHub Actions job.
 type githubTokenSource struct {
-	requestURL   string // where to ask
-	requestToken string // of the job
-	audience     string // for whom the tokens are
+	requestURL   string
+	requestToken string
+	audience     string
 
-	mu      sync.Mutex // guards the rest
+	mu      sync.Mutex // guards the fields below
 	cached  string
 	renewAt time.Time
 }
 
-// newGitHubTokenSource returns the job that this process is in, or nil if there is none, or it has no permission id-token: write. Its tokens are for a server.
-func newGitHubTokenSource(server string) *githubTokenSource {
-	address, password := os.Getenv("ACTIONS_ID_TOKEN_REQUEST_URL"), os.Getenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN")
-	if address == "" || password == "" {
-		return nil
+// configureGitHub configures the client to authenticate with GitHub Actions tokens. It is the last
+// resort, so outside a job it reports that there is no API key.
+func (c *apiClient) configureGitHub(urls []string) error {
+	requestURL, requestToken := os.Getenv("ACTIONS_ID_TOKEN_REQUEST_URL"), os.Getenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN")
+	if requestURL != "" && requestToken != "" {
+		c.github = &githubTokenSource{requestURL: requestURL, requestToken: requestToken, audience: urls[0]}
+		c.keySource = "GitHub Actions, with the audience " + urls[0]
+		return c.configure(savedLogin{URLs: urls})
 	}
-	return &githubTokenSource{requestURL: address, requestToken: password, audience: server}
+	server := strings.Join(urls, ",")
+	if os.Getenv("GITHUB_ACTIONS") != "" {
+		return fmt.Errorf(`no API key for %s; add "permissions: id-token: write" to this job, or set CONFMAN_KEY`, server)
+	}
+	return fmt.Errorf(`no API key for %s; set CONFMAN_KEY or run "confman login %s"`, server, urls[0])
 }
 
-// token returns a token that is valid for a while. GitHub's last some minutes.
-func (j *githubTokenSource) token() (string, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if time.Now().Before(j.renewAt) {
-		return j.cached, nil
+// token returns a valid token. Tokens last only minutes, and are renewed at half their lifetime.
+func (g *githubTokenSource) token() (string, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := time.Now()
+	if now.Before(g.renewAt) {
+		return g.cached, nil
 	}
-	asked := time.Now()
-	token, err := j.fetch()
+	token, err := g.fetch()
 	if err != nil {
-		return "", unreachableError(fmt.Sprintf("GitHub gives this job no token: %v", err))
+		return "", unreachablef("cannot get an OIDC token from GitHub: %v", err)
 	}
-	j.cached = token
-	j.renewAt = asked.Add(jwtLifetime(token) / 2)
+	g.cached, g.renewAt = token, now.Add(jwtLifetime(token)/2)
 	return token, nil
 }
 
-func (j *githubTokenSource) fetch() (string, error) {
-	u, err := url.Parse(j.requestURL)
+func (g *githubTokenSource) fetch() (string, error) {
+	req, err := http.NewRequest(http.MethodGet, g.requestURL, nil)
 	if err != nil {
 		return "", fmt.Errorf("ACTIONS_ID_TOKEN_REQUEST_URL: %w", err)
 	}
-	q := u.Query()
-	q.Set("audience", j.audience)
-	u.RawQuery = q.Encode()
-	req, err := http.NewRequest(http.MethodGet, u.String(), nil)
-	if err != nil {
-		return "", err
-	}
-	req.Header.Set("Authorization", "Bearer "+j.requestToken)
+	query := req.URL.Query()
+	query.Set("audience", g.audience)
+	req.URL.RawQuery = query.Encode()
+	req.Header.Set("Authorization", "Bearer "+g.requestToken)
 	resp, err := (&http.Client{Timeout: failoverTimeout}).Do(req)
 	if err != nil {
 		return "", networkCause(err)
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
-	if err != nil {
-		return "", err
+	if resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s returned %s", req.URL.Host, resp.Status)
 	}
-	var answer struct {
+	var result struct {
 		Value string `json:"value"`
 	}
-	if resp.StatusCode != http.StatusOK || json.Unmarshal(body, &answer) != nil || answer.Value == "" {
-		return "", fmt.Errorf("%s answers %s", u.Host, resp.Status)
+	if json.UnmarshalRead(io.LimitReader(resp.Body, 1<<20), &result) != nil || result.Value == "" {
+		return "", fmt.Errorf("%s returned no token", req.URL.Host)
 	}
-	return answer.Value, nil
+	return result.Value, nil
 }
 
-// jwtLifetime is how long a token lasts from its beginning, as it says itself; 0 if it does not.
+// jwtLifetime returns exp minus iat without verifying the token, or 0 if it has no iat claim.
 func jwtLifetime(token string) time.Duration {
 	_, rest, _ := strings.Cut(token, ".")
-	body, _, _ := strings.Cut(rest, ".")
-	text, err := base64.RawURLEncoding.DecodeString(body)
-	if err != nil {
+	encoded, _, _ := strings.Cut(rest, ".")
+	payload, err := base64.RawURLEncoding.DecodeString(encoded)
+	var claims struct {
+		IssuedAt float64 `json:"iat"`
+		Expiry   float64 `json:"exp"`
+	}
+	if err != nil || json.Unmarshal(payload, &claims) != nil || claims.IssuedAt == 0 {
 		return 0
 	}
-	var said struct {
-		Iat float64 `json:"iat"`
-		Exp float64 `json:"exp"`
-	}
-	if json.Unmarshal(text, &said) != nil || said.Iat == 0 {
-		return 0
-	}
-	return time.Duration(said.Exp-said.Iat) * time.Second
+	return time.Duration(claims.Expiry-claims.IssuedAt) * time.Second
 }

@@ -26,14 +26,14 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// An apiClient talks to the nodes of one cluster. It is not safe for concurrent use, so each goroutine
-// takes a copy.
+// An apiClient talks to the nodes of one cluster. It is not safe for concurrent use, so each
+// goroutine takes a copy.
 type apiClient struct {
 	credentials
 	serverChoice
-	urls          []string // of the nodes, in the order in which they are tried
+	urls          []string // node URLs, in the order in which they are tried
 	clusterKey    string   // the smallest configured URL, which identifies the cluster in the cache
-	caFingerprint string   // the CA fingerprint from a sign-in link, until a node has presented the CA
+	caFingerprint string   // from a sign-in link; cleared once a node has presented the CA
 	http          *http.Client
 	comment       string // recorded in the audit log with each write
 	staleReads    bool   // a linearizable read has timed out, so later reads do not attempt one
@@ -44,14 +44,14 @@ const (
 	longPollWait = 10 * time.Second
 	// failoverTimeout is how long a node may take to respond before the client fails over.
 	failoverTimeout = 15 * time.Second
-	// bodyIdleTimeout is the same within a response body. It exceeds streamKeepAlive, the heartbeat of a stream.
+	// bodyIdleTimeout is how long a response body may stall. It must exceed streamKeepAlive.
 	bodyIdleTimeout = 25 * time.Second
-	// defaultSettleTime is how long a write may take to reach the audit log, unless a node specifies it: the
-	// default RequestTimeout plus a margin.
+	// defaultSettleTime is how long a write may take to reach the audit log if the node sends no
+	// Retry-After. It is the default RequestTimeout plus a margin.
 	defaultSettleTime = 6 * time.Second
 	// linearizableTimeout is how long a command waits for a quorum before it accepts stale data.
 	linearizableTimeout = time.Second
-	// probeTimeout limits the requests that a command can do without.
+	// probeTimeout limits optional requests, such as node discovery.
 	probeTimeout = 3 * time.Second
 )
 
@@ -98,7 +98,7 @@ type apiResponse struct {
 	body   []byte
 }
 
-// A consistency is the guarantee that a read asks for.
+// A consistency is the guarantee that a read requires.
 type consistency string
 
 const (
@@ -142,11 +142,11 @@ func (c *apiClient) readLatest(ctx context.Context, read func(context.Context, c
 	})
 	if !c.staleReads && !isUnreachable(err) { // a "not found" may be stale too
 		c.staleReads = true
-		old := "old"
+		bound := ""
 		if age > 0 {
-			old = fmt.Sprintf("%d s old", age/time.Second)
+			bound = fmt.Sprintf(" by up to %v", age)
 		}
-		warnf("the newest state was not to be had within %v, so this may be %s", linearizableTimeout, old)
+		warnf("cannot confirm the latest revision within %v; the result may be stale%s", linearizableTimeout, bound)
 	}
 	return err
 }
@@ -160,8 +160,8 @@ func (r apiResponse) age() time.Duration {
 	return time.Duration(ms/1000+1) * time.Second
 }
 
-// mutate sends a write, and applies it at most once. If the outcome is unknown, the audit log
-// decides: a write that has not appeared there after a while never will, and is sent again.
+// mutate sends a write so that it is applied at most once. If the outcome is unknown, the audit log
+// decides: a write that has not appeared there within the settle time never will, and is resent.
 func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, error) {
 	req.setParam("comment", c.comment)
 	req.header.Set("X-Correlation-Id", rand.Text())
@@ -175,11 +175,11 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 			return resp, err
 		}
 
-		warnf("it is not known yet whether the change was made; looking into the audit trail in %v", failed.settleTime)
+		warnf("write outcome unknown; checking the audit log in %v", failed.settleTime)
 		time.Sleep(failed.settleTime)
 		events, err := c.eventsForWrite(ctx, req)
 		if err != nil {
-			return resp, fmt.Errorf("it is not known whether the change was made: %w", err)
+			return resp, fmt.Errorf("the change may or may not have been applied: %w", err)
 		}
 		if len(events) > 0 {
 			c.warnIfAmbiguous()
@@ -189,10 +189,11 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 			return resp, nil
 		}
 		if failed.timedOut {
-			return resp, errors.New("no answer came, and the audit trail does not have the change; look again in a minute before you repeat it, because it may still arrive")
+			return resp, errors.New("the write timed out but may still be applied; " +
+				`check "confman log" in a minute before you retry`)
 		}
 	}
-	return apiResponse{}, errors.New("nothing was changed in three tries; try again later")
+	return apiResponse{}, errors.New("the write was not applied after three attempts; try again later")
 }
 
 // eventsForWrite returns the audit events that a write has caused.
@@ -234,8 +235,8 @@ func (p retryPolicy) do(ctx context.Context, attempt func() error) error {
 		if p.limit > 0 && time.Since(start)+pause > p.limit {
 			return err
 		}
-		isNew := reported == "" || p.warnOnEach && reported != err.Error()
-		if isNew && time.Since(start) >= p.warnAfter {
+		unreported := reported == "" || p.warnOnEach && reported != err.Error()
+		if unreported && time.Since(start) >= p.warnAfter {
 			reported = err.Error()
 			p.warn(err)
 		}
@@ -253,7 +254,7 @@ func electionRetryPolicy(retryable func(error) bool) retryPolicy {
 		retryable: retryable,
 		pause:     500 * time.Millisecond,
 		limit:     failoverTimeout,
-		warn:      func(err error) { warnf("%v; trying for %v", err, failoverTimeout) },
+		warn:      func(err error) { warnf("%v; retrying for up to %v", err, failoverTimeout) },
 		warnAfter: failoverTimeout / 5,
 	}
 }
@@ -276,16 +277,18 @@ func (c *apiClient) do(ctx context.Context, req apiRequest) (apiResponse, error)
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		unknown := isMutatingRequest(req.method, req.query)
-		return apiResponse{}, &apiError{status: http.StatusBadGateway, message: err.Error(), outcomeUnknown: unknown, settleTime: defaultSettleTime}
+		return apiResponse{}, &apiError{
+			status: http.StatusBadGateway, message: err.Error(),
+			outcomeUnknown: isMutatingRequest(req.method, req.query), settleTime: defaultSettleTime,
+		}
 	}
 	return apiResponse{resp.StatusCode, resp.Header, body}, nil
 }
 
 // send tries the nodes in order until one accepts the request. That node is tried first next time.
 func (c *apiClient) send(ctx context.Context, req apiRequest) (*http.Response, error) {
-	var refused error
-	var unreached []string
+	var lastAPIErr error
+	var failures []string
 	for i, base := range c.urls {
 		resp, err := c.sendTo(ctx, base, req, i == len(c.urls)-1)
 		if err == nil {
@@ -296,15 +299,15 @@ func (c *apiClient) send(ctx context.Context, req apiRequest) (*http.Response, e
 			return nil, err
 		}
 		if _, responded := errors.AsType[*apiError](err); responded {
-			refused = err
+			lastAPIErr = err
 		} else {
-			unreached = append(unreached, err.Error())
+			failures = append(failures, err.Error())
 		}
 	}
-	if refused != nil {
-		return nil, refused
+	if lastAPIErr != nil {
+		return nil, lastAPIErr
 	}
-	return nil, unreachableError(strings.Join(unreached, "; "))
+	return nil, unreachableError(strings.Join(failures, "; "))
 }
 
 // nodeContext gives each node but the last half of the remaining time.
@@ -333,7 +336,7 @@ func (c *apiClient) sendTo(ctx context.Context, base string, r apiRequest, isLas
 		return nil, err
 	}
 
-	var connected atomic.Bool // to the last node, if there is a redirect to the leader
+	var connected atomic.Bool // after a redirect, this refers to the leader
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn: func(string) { connected.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
@@ -355,44 +358,30 @@ func (c *apiClient) sendTo(ctx context.Context, base string, r apiRequest, isLas
 		resp.Body.Close()
 		return nil, err
 	}
-	if tag := resp.Header.Get("ETag"); tag != "" {
-		resp.Header.Set("ETag", proxiedETag.ReplaceAllString(tag, `"$1"`))
+	if etag := resp.Header.Get("ETag"); etag != "" {
+		resp.Header.Set("ETag", proxiedETag.ReplaceAllString(etag, `"$1"`))
 	}
 	return resp, nil
 }
 
-// transportError says what it means that no answer came to a request. If there was no connection, nobody has it.
-func (c *apiClient) transportError(req *http.Request, base string, err *url.Error, wasConnected bool) error {
-	isBroken := wasConnected && !err.Timeout()
-	if isBroken && strings.HasPrefix(base, "http:") && c.requiresHTTPS(base) { // so the server has not read the request
-		return httpsRequiredError(base)
-	}
-	if wasConnected && isMutatingRequest(req.Method, req.URL.Query()) {
-		return &apiError{message: err.Error(), outcomeUnknown: true, timedOut: err.Timeout(), settleTime: defaultSettleTime}
-	}
-	return unreachableError(fmt.Sprintf("no answer from %s: %v%s%s", base, networkCause(err), connectionHint(err), proxyHint(req)))
-}
+// proxiedETag matches a node's ETag, including the forms that a compressing proxy turns it into:
+// W/"35" and "35-gzip".
+var proxiedETag = regexp.MustCompile(`^(?:W/)?"([0-9]+)(?:[^0-9"][^"]*)?"$`)
 
-func httpsRequiredError(base string) error {
-	return unreachableError(fmt.Sprintf("%s speaks HTTPS; write %s", base, strings.Replace(base, "http:", "https:", 1)))
-}
-
-// followLeaderRedirect follows a redirect only if a node sends it, to the leader. Go would follow any other one too, with the API key, and would make a read of a write.
-func followLeaderRedirect(next *http.Request, before []*http.Request) error {
-	namesLeader := isNodeResponse(next.Response) && next.Response.StatusCode == http.StatusTemporaryRedirect
-	if namesLeader && len(before) < 3 {
+// followLeaderRedirect follows only a node's redirect to the leader. By default, net/http would
+// send the API key to any redirect target, and could turn a write into a GET.
+func followLeaderRedirect(next *http.Request, via []*http.Request) error {
+	toLeader := isNodeResponse(next.Response) && next.Response.StatusCode == http.StatusTemporaryRedirect
+	if toLeader && len(via) < 3 {
 		return nil
 	}
 	return http.ErrUseLastResponse
 }
 
-// proxiedETag matches a node's ETag, also as a proxy changes it that compresses the answer: W/"35" or "35-gzip".
-var proxiedETag = regexp.MustCompile(`^(?:W/)?"([0-9]+)(?:[^0-9"][^"]*)?"$`)
-
-// An idleTimeoutBody is the body of an answer. Reading it fails if nothing comes for bodyIdleTimeout.
+// An idleTimeoutBody is a response body whose reads fail after bodyIdleTimeout without data.
 type idleTimeoutBody struct {
 	io.ReadCloser
-	timer  *time.Timer // ends the request
+	timer  *time.Timer // cancels the request
 	cancel func()
 }
 
@@ -407,52 +396,77 @@ func (b *idleTimeoutBody) Close() error {
 	return b.ReadCloser.Close()
 }
 
-// checkResponse returns the error in an answer, or nil if a node has done what it was asked for.
-func checkResponse(resp *http.Response, base string) error {
-	redirects := resp.StatusCode >= 300 && resp.StatusCode < 400 && resp.StatusCode != http.StatusNotModified
-	if isNodeResponse(resp) && redirects {
-		return &apiError{status: http.StatusServiceUnavailable, message: "the nodes do not agree yet which of them leads; try again"}
+// transportError classifies a request that got no response. Without a connection, the request
+// cannot have been applied.
+func (c *apiClient) transportError(req *http.Request, base string, err *url.Error, connected bool) error {
+	dropped := connected && !err.Timeout()
+	if dropped && strings.HasPrefix(base, "http:") && c.requiresHTTPS(base) {
+		return httpsRequiredError(base) // the server has not read the request
 	}
-	if resp.StatusCode >= 500 || isNodeResponse(resp) && resp.StatusCode >= 400 {
-		return parseAPIError(resp, base)
+	if connected && isMutatingRequest(req.Method, req.URL.Query()) {
+		return &apiError{message: err.Error(), outcomeUnknown: true, timedOut: err.Timeout(), settleTime: defaultSettleTime}
 	}
-	if isNodeResponse(resp) {
-		return nil
-	}
-
-	to, err := resp.Location()
-	if redirects && err == nil {
-		to.Path, _, _ = strings.Cut(to.Path, "/api/")
-		to.RawPath, to.RawQuery, to.Fragment = "", "", ""
-		return unreachableError(fmt.Sprintf("%s sends confman on to %s, where it does not go with the API key; if Confman is there, set CONFMAN_URL=%s%s",
-			base, to.Redacted(), to.Redacted(), proxyHint(resp.Request)))
-	}
-	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	if resp.StatusCode == http.StatusBadRequest && httpsRequiredPattern.Match(page) {
-		return httpsRequiredError(base)
-	}
-	text := fmt.Sprintf("%s answers %s, but not as Confman does: the header Confman-Node is missing, so a sign-in page, a proxy or another program answers there%s",
-		base, resp.Status, proxyHint(resp.Request))
-	if isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode < 300 {
-		// It may have been a node all the same, whose headers got lost.
-		return errors.New(text + "; it is not known whether the change was made")
-	}
-	return unreachableError(text)
+	return unreachablef("cannot reach %s: %v%s%s", base, networkCause(err), connectionHint(err), proxyHint(req))
 }
 
-// isNodeResponse reports whether an answer is a node's. Others may stand in between: a proxy, a load balancer, the sign-in page of a network.
-func isNodeResponse(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
-
-// parseAPIError is the error in an answer.
-func parseAPIError(resp *http.Response, base string) *apiError {
-	b, _ := io.ReadAll(resp.Body)
-	var p problemDocument
-	if json.Unmarshal(b, &p) != nil || p.Detail == "" {
-		p.Detail = base + " answers " + resp.Status + proxyHint(resp.Request)
+// checkResponse returns an error unless resp is a successful response from a node.
+func checkResponse(resp *http.Response, base string) error {
+	status, fromNode := resp.StatusCode, isNodeResponse(resp)
+	isRedirect := status >= 300 && status < 400 && status != http.StatusNotModified
+	switch {
+	case fromNode && isRedirect:
+		return &apiError{status: http.StatusServiceUnavailable, message: "the nodes disagree about the leader; try again"}
+	case status >= 500, fromNode && status >= 400:
+		return parseAPIError(resp, base)
+	case fromNode:
+		return nil
+	case isHTTPSRequired(resp):
+		return httpsRequiredError(base)
 	}
 
+	hint := proxyHint(resp.Request)
+	if to, err := resp.Location(); isRedirect && err == nil {
+		to.Path, _, _ = strings.Cut(to.Path, "/api/")
+		to.RawPath, to.RawQuery, to.Fragment = "", "", ""
+		return unreachablef("not following the redirect from %s; if Confman has moved, set CONFMAN_URL=%s%s",
+			base, to.Redacted(), hint)
+	}
+	message := fmt.Sprintf("%s returned %s without a Confman-Node header; check the address, or look for a proxy or sign-in page%s",
+		base, resp.Status, hint)
+	if isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && status < 300 {
+		// A proxy may have stripped the header from a node's response.
+		return errors.New(message + "; the change may or may not have been applied")
+	}
+	return unreachableError(message)
+}
+
+// isNodeResponse reports whether a response comes from a node, as opposed to a proxy, a load
+// balancer or a captive portal.
+func isNodeResponse(resp *http.Response) bool { return resp.Header.Get("Confman-Node") != "" }
+
+// isMutatingRequest reports whether a request can change the server's state.
+func isMutatingRequest(method string, query url.Values) bool {
+	return method != http.MethodGet && !query.Has("dry-run")
+}
+
+// An apiError is an error response, or a write whose response was lost.
+type apiError struct {
+	status         int
+	message        string
+	outcomeUnknown bool          // the write may have been applied anyway
+	timedOut       bool          // the request may still be in flight
+	settleTime     time.Duration // how long until the audit log shows the outcome
+	trimmedThrough uint64        // for a 410: the newest revision removed from the audit log
+}
+
+func parseAPIError(resp *http.Response, base string) *apiError {
+	body, _ := io.ReadAll(resp.Body)
+	var p problemDocument
+	if json.Unmarshal(body, &p) != nil || p.Detail == "" {
+		p.Detail = base + " returned " + resp.Status + proxyHint(resp.Request)
+	}
 	if p.TrimmedThrough == 0 {
-		// An older server has the revision only in the detail. Any other text leaves the field zero.
+		// Older servers report the revision only in the detail. Other text leaves the field zero.
 		fmt.Sscanf(p.Detail, frozenTrimmed, &p.TrimmedThrough)
 	}
 
@@ -460,46 +474,42 @@ func parseAPIError(resp *http.Response, base string) *apiError {
 	if e.status == http.StatusNotFound {
 		e.message += notFoundHint(resp.Request.URL)
 	}
-	e.outcomeUnknown = isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && resp.StatusCode >= 500 && p.Outcome != "not-applied"
-	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
-	if err == nil {
+	isWrite := isMutatingRequest(resp.Request.Method, resp.Request.URL.Query())
+	e.outcomeUnknown = isWrite && resp.StatusCode >= 500 && p.Outcome != "not-applied"
+	if seconds, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil {
 		e.settleTime = min(max(time.Duration(seconds)*time.Second, time.Second), time.Minute)
 	}
 	return e
 }
 
-// isMutatingRequest reports whether a request changes something, if a node gets it.
-func isMutatingRequest(method string, q url.Values) bool {
-	return method != http.MethodGet && !q.Has("dry-run")
-}
-
-// A apiError is the answer of a node that did not do what it was asked for. Its text is the node's.
-type apiError struct {
-	status         int
-	message        string
-	outcomeUnknown bool          // the change may have been made all the same
-	timedOut       bool          // no answer came, so the request may still be on its way
-	settleTime     time.Duration // how long until the trail knows
-
-	trimmedThrough uint64 // for a 410: the newest revision removed from the audit log
-}
-
 func (e *apiError) Error() string { return e.message }
 
-// Is matches the kinds of problem that have the same status, such as errNotFound. A node that cannot
-// serve the request now also matches errUnreachable.
+// Is matches every problem kind with the same status, such as errNotFound. A node that is
+// temporarily unable to serve the request also matches errUnreachable.
 func (e *apiError) Is(target error) bool {
-	if k, ok := target.(*problemKind); ok {
-		return e.status == k.status
+	if kind, ok := target.(*problemKind); ok {
+		return e.status == kind.status
 	}
 	cannotServe := e.status >= 500 && e.status != http.StatusInsufficientStorage
 	return target == errUnreachable && cannotServe && !e.outcomeUnknown
 }
 
-// isNotFound reports whether a node responded with 404.
+// errUnreachable means that no node accepted a request, so nothing was changed.
+var errUnreachable = errors.New("no node is reachable")
+
+// An unreachableError is errUnreachable with a specific message.
+type unreachableError string
+
+func unreachablef(format string, args ...any) error {
+	return unreachableError(fmt.Sprintf(format, args...))
+}
+
+func (e unreachableError) Error() string { return string(e) }
+
+func (e unreachableError) Is(err error) bool { return err == errUnreachable }
+
 func isNotFound(err error) bool { return errors.Is(err, errNotFound) }
 
-// isUnreachable reports whether no node accepted a request.
 func isUnreachable(err error) bool { return errors.Is(err, errUnreachable) }
 
 // isUnavailable reports whether a node responded that it cannot serve a request now.
@@ -511,17 +521,7 @@ func isUnavailable(err error) bool {
 // isTransient reports whether another node, or a later attempt, may accept a request.
 func isTransient(err error) bool { return isUnreachable(err) || errors.Is(err, errTooManyRequests) }
 
-// errUnreachable says that no node took a request, so nothing was changed.
-var errUnreachable = errors.New("no answer from a node")
-
-// An unreachableError is errUnreachable with its cause.
-type unreachableError string
-
-func (e unreachableError) Error() string { return string(e) }
-
-func (e unreachableError) Is(err error) bool { return err == errUnreachable }
-
-// networkCause returns what went wrong with a request, without the request.
+// networkCause strips the method, URL and dial address from a network error.
 func networkCause(err error) error {
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		err = e.Err
@@ -532,39 +532,52 @@ func networkCause(err error) error {
 	return err
 }
 
-// connectionHint says what to do about a server that is not running, speaks HTTP instead of HTTPS, or has a certificate that this machine does not know.
+// connectionHint returns the next step for a common connection error, or "".
 func connectionHint(err error) string {
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return "; is the server running?"
 	}
 	if errors.Is(err, http.ErrSchemeMismatch) {
-		return "; write http:// instead of https://"
+		return "; use http:// instead of https://"
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "; the link that confman key add prints makes its certificate known, and so does confman login URL -ca FILE, or CONFMAN_CA"
+		return `; to trust the CA, use a sign-in link from "confman key add", "confman login URL -ca FILE" or CONFMAN_CA`
 	}
 	return ""
 }
 
-// proxyHint names the proxy through which a request goes, and how to leave it out. It is empty if there is none.
+// proxyHint names the proxy that a request uses and how to bypass it, or returns "".
 func proxyHint(req *http.Request) string {
 	proxy, err := http.ProxyFromEnvironment(req)
 	if err != nil || proxy == nil {
 		return ""
 	}
-	return fmt.Sprintf("; the request went to the proxy %s; NO_PROXY=%s leaves the proxy out", proxy.Redacted(), req.URL.Hostname())
+	return fmt.Sprintf("; to bypass the proxy %s, set NO_PROXY=%s", proxy.Redacted(), req.URL.Hostname())
 }
 
-// requiresHTTPS reports whether a server refuses requests without TLS. It may do so before it has read a whole request, and then only the connection breaks.
+// requiresHTTPS probes whether a server rejects plain HTTP. Such a server may close the connection
+// before it has read a large request, in which case the client never sees its response.
 func (c *apiClient) requiresHTTPS(base string) bool {
 	resp, err := c.http.Get(base + "/health")
 	if err != nil {
 		return false
 	}
 	defer resp.Body.Close()
-	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
-	return resp.StatusCode == http.StatusBadRequest && httpsRequiredPattern.Match(page)
+	return isHTTPSRequired(resp)
 }
 
-// httpsRequiredPattern matches what Go and nginx answer to a request without TLS.
+// isHTTPSRequired reports whether resp is the error that Go and nginx return for plain HTTP on a
+// TLS port. It may consume the body.
+func isHTTPSRequired(resp *http.Response) bool {
+	if resp.StatusCode != http.StatusBadRequest {
+		return false
+	}
+	page, _ := io.ReadAll(io.LimitReader(resp.Body, 4096))
+	return httpsRequiredPattern.Match(page)
+}
+
 var httpsRequiredPattern = regexp.MustCompile(`HTTP request .*HTTPS`)
+
+func httpsRequiredError(base string) error {
+	return unreachablef("%s requires HTTPS; use %s", base, strings.Replace(base, "http:", "https:", 1))
+}
