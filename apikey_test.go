@@ -303,7 +303,7 @@ func TestAPIKeysInBackup(t *testing.T) {
 	s.mustRun("key", "add", "gone", "-role", "admin")
 	s.mustRun("key", "rm", "gone")
 	rows := strings.Split(s.mustRun("key"), "\n")
-	if len(rows) != 5 || strings.Join(strings.Fields(rows[0]), " ") != "NAME ROLE NAMESPACES EXPIRES LAST USED HERE" || strings.Join(strings.Fields(rows[3]), " ") != "ci reader web never not since its start" {
+	if len(rows) != 5 || strings.Join(strings.Fields(rows[0]), " ") != "NAME ROLE NAMESPACES EXPIRES LAST USED ON THIS NODE" || strings.Join(strings.Fields(rows[3]), " ") != "ci reader web never not since its start" {
 		t.Errorf("confman key prints\n%s", strings.Join(rows, "\n"))
 	}
 	backup := filepath.Join(t.TempDir(), "backup")

@@ -236,7 +236,7 @@ func (c *cli) offerEncryption(ctx context.Context, file encryptedFile, ns string
 	slices.Sort(names)
 	list := strings.Join(names, ", ")
 	if c.yes || !isInteractive() {
-		warnf("these look like passwords: %s; use -secret=%s to encrypt them", list, strings.Join(names, ","))
+		warnf("not encrypting values that look like passwords: %s; use -secret=%s to encrypt them", list, strings.Join(names, ","))
 		return nil, nil
 	}
 

@@ -175,7 +175,7 @@ func TestSetTerminalDiff(t *testing.T) {
 	}
 	shows("confman: set-shows is a new namespace\n+ URL='http://x/?a=1'\n", "URL=http://x/?a=1")
 	shows("- URL='http://x/?a=1'\n+ URL='http://x/?a=1&b=2'\n", "URL=http://x/?a=1&b=2")
-	const note = "confman: not encrypted, though they look like passwords: SMTP_PASS; -secret=SMTP_PASS encrypts them\n"
+	const note = "confman: not encrypting values that look like passwords: SMTP_PASS; use -secret=SMTP_PASS to encrypt them\n"
 	shows(note+"+ SMTP_PASS='(hidden)'\n", "SMTP_PASS=hunter2", "URL=http://x/?a=1&b=2")
 	shows("- URL='http://x/?a=1&b=2'\n+ URL='(hidden)'\n", "URL=http://x:hunter2@y/")
 	if code, out := s.runInTerminal(nil, "set", ns, "SMTP_PASS=hunter2"); code != 0 || out != "nothing to change\r\n" {
@@ -707,7 +707,7 @@ func TestGetClosed(t *testing.T) {
 	ana.okWithStderr("sealed", "A=1\nB=2\n", "set", ns, "-secret")
 	bobs := bob.newAgeKey("bob.key")
 	for _, args := range [][]string{{"get", ns, "-show"}, {"get", ns + "," + ns, "-show"}, {"get", ns, "-show", "-where"}, {"get", ns, "-show", "-map"}, {"run", ns, "--", "true"}} {
-		bob.mustFail(1, "A, B are secrets that cannot be opened: it is encrypted for other recipients; a colleague who can open it types: confman share "+ns+" YOUR-NAME "+bobs, args...)
+		bob.mustFail(1, "cannot decrypt A, B: it is encrypted for other recipients; ask a recipient to run: confman share "+ns+" YOUR-NAME "+bobs, args...)
 	}
 	bob.mustFail(1, "nothing was changed in "+ns+": A, B are secrets", "reseal", ns)
 

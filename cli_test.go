@@ -172,7 +172,7 @@ func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr stri
 }
 
 // slowServerPattern matches what commands say when a busy machine takes long.
-const slowServerPattern = `it is not known yet.*|.*; trying for .*|.* so this may be .*old`
+const slowServerPattern = `write outcome unknown.*|.*; retrying for .*|.*the result may be stale.*`
 
 // benignNotes matches what commands say when all goes well, also that set has made a namespace.
 var benignNotes = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|` + slowServerPattern + `)\n`)
@@ -308,7 +308,7 @@ func TestHelpExamples(t *testing.T) {
 	s.env[2] = "CONFMAN_KEY=" + wrongKey
 	s.mustFail(1, "API key", "get", "web")
 	s.env[1] = "CONFMAN_URL=127.0.0.1:1"
-	s.mustFail(1, "no answer from http://127.0.0.1:1: ", "get", "web")
+	s.mustFail(1, "cannot reach http://127.0.0.1:1: ", "get", "web")
 	s.env[2] = "CONFMAN_KEY="
 	s.mustFail(1, "set CONFMAN_KEY", "get", "web")
 	s.mustFail(2, "set CONFMAN_KEY", "diff", "web", "web")
@@ -869,7 +869,7 @@ func TestKeyCommands(t *testing.T) {
 	has(`key-typed reader key-web \d{4}-\d\d-\d\dT\S+Z`)
 
 	code, next, log := s.run("", "key", "rotate", "key-ci")
-	if code != 0 || !strings.HasPrefix(next, "cm_") || !strings.Contains(log, "the old key works for another hour") {
+	if code != 0 || !strings.HasPrefix(next, "cm_") || !strings.Contains(log, "valid for one hour") {
 		t.Fatalf("key rotate: exit status %d, %q, %s", code, next, log)
 	}
 	for _, key := range []string{key, strings.TrimSpace(next)} {

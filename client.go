@@ -33,24 +33,6 @@ func entryPath(ref reference, key string) string {
 
 func namespacePath(name string) string { return "/api/v1/namespaces/" + url.PathEscape(name) }
 
-// notFoundHint returns the next step after a 404 for a namespace or a key, or "".
-func notFoundHint(u *url.URL) string {
-	_, path, _ := strings.Cut(u.Path, "/api/v1/")
-	resource, path, _ := strings.Cut(path, "/")
-	ref, _, hasKey := strings.Cut(path, "/")
-	query := u.Query()
-	switch {
-	case ref == "" || query.Has("undo"):
-		return ""
-	case resource == "config" && (hasKey || query.Has("key")):
-		ref = cmp.Or(query.Get("from"), ref)
-		return fmt.Sprintf(`; run "confman get %s" to list keys, or "confman ls" to list namespaces`, ref)
-	case resource == "config" || resource == "namespaces":
-		return `; run "confman ls" to list namespaces`
-	}
-	return ""
-}
-
 func apiKeyPath(name string) string { return "/api/v1/keys/" + url.PathEscape(name) }
 
 // auditPath is the path of a namespace's audit log, or of the whole log if ns is empty.

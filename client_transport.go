@@ -5,6 +5,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/x509"
@@ -580,4 +581,22 @@ var httpsRequiredPattern = regexp.MustCompile(`HTTP request .*HTTPS`)
 
 func httpsRequiredError(base string) error {
 	return unreachablef("%s requires HTTPS; use %s", base, strings.Replace(base, "http:", "https:", 1))
+}
+
+// notFoundHint returns the next step after a 404 for a namespace or a key, or "".
+func notFoundHint(u *url.URL) string {
+	_, path, _ := strings.Cut(u.Path, "/api/v1/")
+	resource, path, _ := strings.Cut(path, "/")
+	ref, _, hasKey := strings.Cut(path, "/")
+	query := u.Query()
+	switch {
+	case ref == "" || query.Has("undo"):
+		return ""
+	case resource == "config" && (hasKey || query.Has("key")):
+		ref = cmp.Or(query.Get("from"), ref)
+		return fmt.Sprintf(`; run "confman get %s" to list keys, or "confman ls" to list namespaces`, ref)
+	case resource == "config" || resource == "namespaces":
+		return `; run "confman ls" to list namespaces`
+	}
+	return ""
 }

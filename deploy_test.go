@@ -201,7 +201,7 @@ for a in 10 11 12; do
 	HOME=$PWD/bob confman login "${ana/10.0.1.10/10.0.1.$a}"
 	[ "$(HOME=$PWD/bob CONFMAN_URL=https://10.0.1.$a:5000 confman get web)" = GREETING=hello ]
 done
-on 10.0.1.11 "HOME=/run confman get web 2>&1 || true" | grep 'there is no API key: sign in' # that of its first start counts no more
+on 10.0.1.11 "HOME=/run confman get web 2>&1 || true" | grep 'no API key; run' # that of its first start counts no more
 until confman set web GREETING=again; do sleep 0.2; done
 until grep -s again seen; do sleep 0.1; done
 
@@ -586,7 +586,7 @@ func TestInit(t *testing.T) {
 	if err := os.Remove(file("authority.key")); err != nil {
 		t.Fatal(err)
 	}
-	s.mustFail(1, "api.crt is not for 10.0.1.13, and authority.key, which could change that, is not here", "init", "10.0.1.13")
+	s.mustFail(1, "not valid for 10.0.1.13; run init on the machine that has authority.key", "init", "10.0.1.13")
 	if text(t, file("confman.json")) != after {
 		t.Error("the configuration has changed all the same")
 	}
@@ -594,11 +594,11 @@ func TestInit(t *testing.T) {
 		t.Fatal(err)
 	}
 	certificate := text(t, file("api.crt"))
-	s.mustFail(1, "api.crt is there, but not its private key ", "init", "10.0.1.10")
+	s.mustFail(1, "api.key is missing", "init", "10.0.1.10")
 	if fileExists(file("api.key")) || text(t, file("api.crt")) != certificate {
 		t.Error("there is a new certificate all the same")
 	}
-	s.mustFail(2, "10.0.1.10:6000: write the address alone", "init", "10.0.1.10:6000")
+	s.mustFail(2, "omit the scheme and port", "init", "10.0.1.10:6000")
 	s.mustFail(2, `"10.0.1.300" is neither an IP address nor a host name`, "init", "10.0.1.300")
 	for _, args := range [][]string{{"init"}, {"init", ","}} {
 		if code, out, said := s.run("", args...); code != 0 || !strings.Contains(said, "confman init ") {

@@ -495,7 +495,7 @@ func TestJWTAuth(t *testing.T) {
 	}
 	code, out, log := s.run("", "key", "add", "shop-deploy", "-role", "admin", "-namespaces", "shop-production", "-from", "github",
 		"repository_id=74", "environment=production")
-	says := "a token of github with environment=production, repository_id=74 may now read and change shop-production; there is no key to hand out"
+	says := "github with environment=production, repository_id=74 can now read and change shop-production"
 	if code != 0 || out != "" || !strings.Contains(log, says) {
 		t.Fatalf("key add -from: exit status %d, %q, %s", code, out, log)
 	}
@@ -507,8 +507,8 @@ func TestJWTAuth(t *testing.T) {
 			t.Fatalf("%s: %s", line, log)
 		}
 	}
-	s.mustFail(2, "also say which", "key", "add", "all", "-from", "github")
-	s.mustFail(2, "is a variable not set", "key", "add", "all", "-from", "")
+	s.mustFail(2, "without a claim", "key", "add", "all", "-from", "github")
+	s.mustFail(2, "-from is empty", "key", "add", "all", "-from", "")
 	s.mustFail(2, "is a variable not set", "key", "add", "all", "-from", "github", "repository_id=")
 	s.mustFail(1, "there is no issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
 	s.mustFail(1, "has no text that could be replaced", "key", "rotate", "repo")
@@ -572,7 +572,7 @@ func TestJWTAuth(t *testing.T) {
 	writeFile(t, file, "none\n")
 	pod := newShell(t, "", n)
 	pod.env = append(pod.env, "CONFMAN_KEY_FILE="+file)
-	pod.mustFail(1, "which CONFMAN_KEY_FILE names", "get", "shop-staging", "k")
+	pod.mustFail(1, "(CONFMAN_KEY_FILE)", "get", "shop-staging", "k")
 	writeFile(t, file, eu.sign(kubernetesClaims)+"\n")
 	if out := pod.mustRun("get", "shop-staging", "k"); out != "v" {
 		t.Errorf("with a token in a file: %q", out)

@@ -272,7 +272,7 @@ func TestDefaultPortInUse(t *testing.T) {
 	other.Listener = ln
 	other.Start()
 	defer other.Close()
-	if code, _, log := runNode(t, n.cwd, "get", "web"); code != 1 || !strings.Contains(log, "does not run; ") || asked.Load() > 0 {
+	if code, _, log := runNode(t, n.cwd, "get", "web"); code != 1 || !strings.Contains(log, "is not running") || asked.Load() > 0 {
 		t.Errorf("without the server confman get ends with %d, and another program gets %d requests: %s", code, asked.Load(), log)
 	}
 	n.start()

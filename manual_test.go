@@ -212,7 +212,7 @@ func (b manualBlock) matches(printed string) bool {
 }
 
 // printedAnew is what the same commands print differently each time.
-var printedAnew = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|a certificate until [0-9-]+|age1[0-9a-z]{58}|"nextCursor":"[^"]*"|\d+ s ago|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d\d:\d\d|Date: .*|Content-Length: \d+|` +
+var printedAnew = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|valid until [0-9-]+|age1[0-9a-z]{58}|"nextCursor":"[^"]*"|\d+ s ago|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d\d:\d\d|Date: .*|Content-Length: \d+|` +
 	`(?:Staleness-Ms: |"stalenessMs":|"lastContactMs":|"diskFreeBytes":|"term":|size=|process )-?\d+|"(?:version|role|leader|leaderId)":"[^"]*"|took=\S+|node node\d has`)
 
 func mask(s string) string { return printedAnew.ReplaceAllString(s, "~") }

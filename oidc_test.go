@@ -397,7 +397,7 @@ func TestOIDCLogin(t *testing.T) {
 		t.Errorf("the list of keys is\n%s", out)
 	}
 	s.mustFail(1, "has the rights of the keys that fit", "key", "set", "eva@acme.com", "-role", "admin")
-	if _, _, log := s.run("", "key", "rm", "eva@acme.com"); !strings.Contains(log, "eva@acme.com is signed out everywhere") {
+	if _, _, log := s.run("", "key", "rm", "eva@acme.com"); !strings.Contains(log, "eva@acme.com is signed out") {
 		t.Errorf("key rm says %q", log)
 	}
 	select {

@@ -34,7 +34,7 @@ func TestBackupStale(t *testing.T) {
 	s := newShell(t, adminKey, last)
 	eventually(t, waitTimeout, func() error {
 		code, out, log := s.run("", "backup", file)
-		if code != 1 || !strings.Contains(log, "confman backup -stale takes what this one has") {
+		if code != 1 || !strings.Contains(log, "confman backup -stale") {
 			return fmt.Errorf("backup: exit status %d, %s%s", code, out, log)
 		}
 		return nil

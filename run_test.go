@@ -394,7 +394,7 @@ func TestRunBehindCaptivePortal(t *testing.T) {
 	v := s.startService(ns, "--", "sh", "-c", noteScript)
 	other := newShell(t, adminKey, &node{url: url}).startService(ns, "--", "sh", "-c", noteScript)
 	v.waitForNote("1")
-	v.waitForStderr("Confman-Node is missing")
+	v.waitForStderr("without a Confman-Node header")
 	v.stop(7)
 	if kept, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*")); len(kept) != 1 || !strings.Contains(text(t, kept[0]), `"LEVEL":"1"`) {
 		t.Errorf("after the sign-in page there is %q", kept)
@@ -402,7 +402,7 @@ func TestRunBehindCaptivePortal(t *testing.T) {
 
 	// Without earlier settings it does not start.
 	other.waitForExit(1)
-	if len(other.readNotes()) > 0 || !strings.Contains(other.errorOutput(), "Confman-Node is missing") {
+	if len(other.readNotes()) > 0 || !strings.Contains(other.errorOutput(), "without a Confman-Node header") {
 		t.Errorf("without earlier settings: %q, %q", other.readNotes(), other.errorOutput())
 	}
 }

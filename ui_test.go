@@ -985,7 +985,7 @@ func TestConsoleSecrets(t *testing.T) {
 	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
 	p.value(`document.activeElement.select()`)
 	p.write("hunter10", false)
-	s.okWithStderr("its old value stays in the history", "hunter11", "set", "console-secrets", "-secret", "LATE")
+	s.okWithStderr("remains unencrypted in the history", "hunter11", "set", "console-secrets", "-secret", "LATE")
 	p.save("")
 	p.click("Review mine over theirs")
 	p.sees("secret, 8 characters")
@@ -1242,7 +1242,7 @@ func TestConsoleLogin(t *testing.T) {
 		t.Errorf("confman login: exit status %d, %s", code, out)
 	}
 
-	// Who is signed out everywhere signs in again, and is where he was.
+	// Who is signed out signs in again, and is where he was.
 	p.visit("#/-/keys")
 	p.sees("Has signed in, and may do what staff may")
 	if code, _, log := s.run("", "key", "rm", "ana@acme.com"); code != 0 {
