@@ -1,5 +1,5 @@
-// What a change does to the programs that run with a namespace. On a terminal each change says which ones it starts again. With -wait the command ends when
-// they have taken the change, or when one could not.
+// This file reports how a change rolls out to the programs that run with a namespace. It implements
+// the -wait flag, the preview of restarts on a terminal, and "confman programs".
 
 package main
 
@@ -15,267 +15,6 @@ import (
 	"time"
 )
 
-// programsBeforeChange returns the programs that run with a namespace, before it is changed. They are nil if neither a person nor -wait asks for them.
-func (c *cli) programsBeforeChange(ctx context.Context, ns string) ([]runningProgram, error) {
-	if c.wait == 0 && !isTerminal(os.Stdout) {
-		return nil, nil
-	}
-	all, _, err := c.listPrograms(ctx, ns, 0) // an unread node must not block the change
-	if c.wait == 0 || isNotFound(err) {       // a new namespace has none, and for a person this is not worth an error
-		return all, nil
-	}
-	return all, err
-}
-
-// printRestarts says on a terminal which programs a change starts again.
-func printRestarts(all []runningProgram) {
-	if !isTerminal(os.Stdout) {
-		return
-	}
-	var again, later []runningProgram
-	for _, p := range all {
-		if p.State == stateNextStart {
-			later = append(later, p)
-		} else {
-			again = append(again, p)
-		}
-	}
-	var parts []string
-	if again != nil {
-		parts = append(parts, "starts again: "+formatProgramNames(again))
-	}
-	if later != nil {
-		parts = append(parts, formatNextStart(later))
-	}
-	if parts != nil {
-		fmt.Println(sanitize(strings.Join(parts, "; ")))
-	}
-}
-
-func formatNextStart(all []runningProgram) string {
-	if len(all) == 1 {
-		return "at its next start: " + formatProgramNames(all)
-	}
-	return "at their next start: " + formatProgramNames(all)
-}
-
-// formatProgramNames lists programs by name. Replicas on one machine have the same one.
-func formatProgramNames(all []runningProgram) string {
-	const most = 10
-	times := map[string]int{}
-	for _, p := range all {
-		times[p.Name]++
-	}
-	var names []string
-	for _, name := range slices.Sorted(maps.Keys(times)) {
-		if times[name] > 1 {
-			name = fmt.Sprintf("%s (%d)", name, times[name])
-		}
-		names = append(names, name)
-	}
-	if len(names) > most {
-		names = append(names[:most], fmt.Sprintf("and %d more", len(names)-most))
-	}
-	return strings.Join(names, ", ")
-}
-
-// finishChange says what a change has done, and with -wait what the programs make of it. before is what programsBeforeChange has returned.
-func (c *cli) finishChange(ctx context.Context, ns string, done writeResult, before []runningProgram) error {
-	c.printResult(done)
-	if c.wait == 0 {
-		return nil
-	}
-	revision := done.Revision
-	if done.Changed == 0 {
-		current, _, err := c.getNamespace(ctx, ns)
-		if err != nil && !isNotFound(err) {
-			return err
-		}
-		revision = current.Revision
-	}
-
-	found, err := c.waitForRollout(ctx, ns, revision, before)
-	if err != nil {
-		return fmt.Errorf("how the programs stand is not known: %w", err)
-	}
-	failure := sanitize(found.failure())
-	if failure == "" {
-		fmt.Println(sanitize(found.success(ns)))
-		return nil
-	}
-	wasRight := func(p runningProgram) bool {
-		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.sameRun(p) && b.State != stateFailed })
-	}
-	if c.revert != "" && done.Changed > 0 && slices.ContainsFunc(found.failed, wasRight) {
-		return c.rollBackRollout(ctx, ns, revision, failure)
-	}
-	if found.failed != nil {
-		failure += "; a program that fails goes on with the settings from before"
-	}
-	return errors.New(failure)
-}
-
-// rollBackRollout takes a change back that a program has failed with, and returns what has happened.
-func (c *cli) rollBackRollout(ctx context.Context, ns string, revision uint64, failure string) error {
-	own := *c
-	own.revert, own.comment = "", normalizeComment("Taken back: "+failure)
-	back, err := own.submit(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
-	printNotes(back.Notes)
-	switch {
-	case err != nil:
-		return fmt.Errorf("%s; the change stays until it takes itself back, because that was not possible now: %w", failure, err)
-	case back.Changed == 0 && len(back.Left) == 0:
-		return fmt.Errorf("%s; the change stays until it takes itself back", failure)
-	case back.Changed == 0:
-		return fmt.Errorf("%s; there was nothing to take back, because somebody has changed the settings since", failure)
-	case len(back.Left) > 0:
-		return fmt.Errorf("%s; the change was taken back as revision %d, but not %s, which somebody has changed since", failure, back.Revision, strings.Join(back.Left, ", "))
-	}
-	return fmt.Errorf("%s; the change was taken back as revision %d", failure, back.Revision)
-}
-
-// A rollout is how the programs that run with a namespace stand with one of its revisions.
-type rollout struct {
-	running     []runningProgram // with it
-	failed      []runningProgram
-	gone        []runningProgram // since the change, and no other one has taken their place
-	pending     []runningProgram // they start, or have not heard of it yet
-	waiting     []runningProgram // for their turn
-	deferred    []runningProgram // jobs, which take it at their next start
-	unreadNodes []string         // nodes whose programs could not be read
-}
-
-// newRollout returns how programs stand with a revision. before are those that ran before it was made.
-func newRollout(all, before []runningProgram, revision uint64) (t rollout) {
-	for _, p := range all {
-		failedLater := p.State == stateFailed && p.Revision >= revision
-		switch {
-		case p.State == stateNextStart:
-			t.deferred = append(t.deferred, p)
-		case p.Seen < revision:
-			t.pending = append(t.pending, p)
-		case p.State == stateRunning || failedLater:
-			t.running = append(t.running, p)
-		case p.State == stateFailed:
-			t.failed = append(t.failed, p)
-		case p.State == stateWaiting:
-			t.waiting = append(t.waiting, p)
-		default:
-			t.pending = append(t.pending, p)
-		}
-	}
-
-	// Whoever watches over a program may have started it anew, on another machine too.
-	replacements := slices.DeleteFunc(slices.Clone(all), func(p runningProgram) bool { return slices.ContainsFunc(before, p.sameRun) })
-	for _, b := range before {
-		if b.State == stateNextStart || slices.ContainsFunc(all, b.sameRun) {
-			continue
-		}
-		i := slices.IndexFunc(replacements, func(p runningProgram) bool { return p.command() == b.command() })
-		if i < 0 {
-			t.gone = append(t.gone, b)
-			continue
-		}
-		replacements = slices.Delete(replacements, i, i+1)
-	}
-	return t
-}
-
-func (p runningProgram) sameRun(other runningProgram) bool {
-	return p.ID == other.ID && p.Actor == other.Actor
-}
-
-// command is the program's name without its machine.
-func (p runningProgram) command() string {
-	command, _, _ := strings.Cut(p.Name, "@")
-	return command
-}
-
-// waitForRollout waits until all programs that run with a namespace have taken a revision, one has failed, or the time of -wait is over.
-func (c *cli) waitForRollout(ctx context.Context, ns string, revision uint64, before []runningProgram) (t rollout, err error) {
-	// A program that goes to another node, or is started anew by whoever watches over it, is missing for a moment.
-	const moment = 5 * time.Second
-	end, complete := time.Now().Add(c.wait), time.Now()
-	for ; ; time.Sleep(500 * time.Millisecond) {
-		all, unread, err := c.listPrograms(ctx, ns, revision)
-		if isUnreachable(err) && time.Now().Before(end) {
-			complete = time.Now() // a node that starts again hears of its programs a moment later
-			continue
-		}
-		isNew := isNotFound(err) && revision == 0 // else it is an older node, which does not know programs
-		if err != nil && !isNew {
-			return t, err
-		}
-
-		t = newRollout(all, before, revision)
-		t.unreadNodes = unread
-		if t.gone == nil || len(unread) > 0 {
-			complete = time.Now()
-		}
-		waitsLonger := func(p runningProgram) bool { return p.Until != nil && p.Until.After(end) }
-		soon := slices.DeleteFunc(slices.Clone(t.waiting), waitsLonger)
-		mayComeBack := t.gone != nil && time.Since(complete) < moment
-		isSettled := len(t.pending)+len(soon)+len(unread) == 0 && !mayComeBack
-		if len(t.failed) > 0 || isSettled || time.Now().After(end) {
-			return t, nil
-		}
-	}
-}
-
-// progress says how many programs have taken the revision.
-func (t rollout) progress() string {
-	all := len(t.running) + len(t.failed) + len(t.gone) + len(t.pending) + len(t.waiting)
-	return fmt.Sprintf("%d of %d programs run with it", len(t.running), all)
-}
-
-// failure says which programs have not taken the revision, although it was their turn. It is empty if there are none.
-func (t rollout) failure() string {
-	if t.failed != nil { // others may not have had their time
-		return strings.Join(formatProgramStates(t.failed, " "), ", ")
-	}
-	var reasons []string
-	if t.gone != nil {
-		reasons = append(reasons, "gone: "+formatProgramNames(t.gone))
-	}
-	if t.pending != nil {
-		reasons = append(reasons, "not yet: "+formatProgramNames(t.pending))
-	}
-	if len(t.unreadNodes) > 0 {
-		reasons = append(reasons, unreadNodesMessage(t.unreadNodes))
-	}
-	if reasons == nil {
-		return ""
-	}
-	reasons = append(reasons, formatProgramStates(t.waiting, " is ")...)
-	return t.progress() + "; " + strings.Join(reasons, "; ")
-}
-
-// success says how the programs stand if none has failed.
-func (t rollout) success(ns string) string {
-	var parts []string
-	if len(t.running)+len(t.waiting) > 0 {
-		parts = append([]string{t.progress()}, formatProgramStates(t.waiting, " is ")...)
-	}
-	if t.deferred != nil {
-		parts = append(parts, formatNextStart(t.deferred))
-	}
-	return cmp.Or(strings.Join(parts, "; "), "no program is known that runs with "+ns)
-}
-
-// formatProgramStates lists how programs stand: api@srv3 failed: exit status 3
-func formatProgramStates(all []runningProgram, verb string) (texts []string) {
-	groups := map[string][]runningProgram{}
-	for _, p := range all {
-		groups[p.describeState()] = append(groups[p.describeState()], p)
-	}
-	for _, how := range slices.Sorted(maps.Keys(groups)) {
-		texts = append(texts, formatProgramNames(groups[how])+verb+how)
-	}
-	return texts
-}
-
-// confman programs lists the programs that run with the settings of a namespace, and how they stand.
-
 // programsCmd is "confman programs".
 type programsCmd struct{ *cli }
 
@@ -286,38 +25,294 @@ func (c *programsCmd) check(args []string) error {
 	return nil
 }
 
-// run lists the programs that run with a namespace, those with the oldest settings first.
+// run lists the programs that run with a namespace, oldest revision first.
 func (c *programsCmd) run(ctx context.Context, args []string) error {
-	all, unread, err := c.listPrograms(ctx, args[0], 0)
+	ns := args[0]
+	programs, unread, err := c.listPrograms(ctx, ns, 0)
 	if err != nil {
 		return err
 	}
 	if len(unread) > 0 {
 		warnf("the list may be incomplete: %s", sanitize(unreadNodesMessage(unread)))
 	}
-	if len(all) == 0 {
-		warnf("no program is known that runs with %s; confman run %s -- COMMAND starts one", args[0], args[0])
+	if len(programs) == 0 {
+		warnf(`no programs are running with %[1]s; start one with "confman run %[1]s -- COMMAND"`, ns)
 		return nil
 	}
-	w := newTable("PROGRAM\tRUNS WITH\tSTATE\tSINCE\tAPI KEY OF")
-	for _, p := range all {
-		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n", sanitize(p.Name), args[0], p.Revision, sanitize(p.describeState()), formatAge(time.Since(p.Since)), p.Actor)
+	w := newTable("PROGRAM\tREVISION\tSTATE\tSINCE\tACTOR")
+	for _, p := range programs {
+		fmt.Fprintf(w, "%s\t%s@%d\t%s\t%s\t%s\n",
+			sanitize(p.Name), ns, p.Revision, sanitize(p.describeState()), formatAge(time.Since(p.Since)), p.Actor)
 	}
 	return w.Flush()
 }
 
-// unreadNodesMessage names the nodes whose programs could not be read.
-func unreadNodesMessage(nodes []string) string {
-	return "cannot read the programs connected to " + strings.Join(nodes, ", ")
+// programsBeforeChange lists the programs that a change to ns will affect. It returns nil unless
+// -wait or a terminal needs the list, and fails only if -wait does.
+func (c *cli) programsBeforeChange(ctx context.Context, ns string) ([]runningProgram, error) {
+	if c.wait == 0 && !isTerminal(os.Stdout) {
+		return nil, nil
+	}
+	programs, _, err := c.listPrograms(ctx, ns, 0) // an unreachable node must not block the change
+	if c.wait == 0 || isNotFound(err) {
+		return programs, nil
+	}
+	return programs, err
 }
 
-// describeState says how a program stands.
-func (s programReport) describeState() string {
-	switch {
-	case s.State == stateWaiting && s.Until != nil:
-		return "waiting until " + formatLocal(*s.Until, "15:04:05")
-	case s.State == stateFailed && s.Reason != "":
-		return "failed: " + s.Reason
+// printRestarts shows, on a terminal, which programs a change will restart.
+func printRestarts(programs []runningProgram) {
+	if len(programs) == 0 || !isTerminal(os.Stdout) {
+		return
 	}
-	return s.State
+	var services, jobs []runningProgram
+	for _, p := range programs {
+		if p.State == stateNextStart {
+			jobs = append(jobs, p)
+		} else {
+			services = append(services, p)
+		}
+	}
+	parts := append(labelPrograms("restarts", services), labelPrograms(nextStartLabel, jobs)...)
+	fmt.Println(sanitize(strings.Join(parts, "; ")))
+}
+
+// finishChange prints the result of a change and, with -wait, follows its rollout. before is the
+// result of programsBeforeChange.
+func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, before []runningProgram) error {
+	c.printResult(result)
+	if c.wait == 0 {
+		return nil
+	}
+	revision := result.Revision
+	if result.Changed == 0 {
+		current, _, err := c.getNamespace(ctx, ns)
+		if err != nil && !isNotFound(err) {
+			return err
+		}
+		revision = current.Revision
+	}
+
+	r, err := c.waitForRollout(ctx, ns, revision, before)
+	if err != nil {
+		return fmt.Errorf("cannot get the rollout status: %w", err)
+	}
+	failure := sanitize(r.failure())
+	if failure == "" {
+		fmt.Println(sanitize(r.success(ns)))
+		return nil
+	}
+	wasHealthy := func(p runningProgram) bool {
+		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.sameRun(p) && b.State != stateFailed })
+	}
+	if c.revert != "" && result.Changed > 0 && slices.ContainsFunc(r.failed, wasHealthy) {
+		return fmt.Errorf("%s; %w", failure, c.rollBackRollout(ctx, ns, revision, failure))
+	}
+	if r.failed != nil {
+		failure += "; failed programs keep their previous settings"
+	}
+	return errors.New(failure)
+}
+
+// rollBackRollout undoes a revision that made a program fail. The command fails either way, so the
+// outcome is always returned as an error.
+func (c *cli) rollBackRollout(ctx context.Context, ns string, revision uint64, failure string) error {
+	undo := *c
+	undo.revert, undo.comment = "", normalizeComment("Rolled back: "+failure)
+	result, err := undo.submit(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
+	printNotes(result.Notes)
+	switch {
+	case err != nil:
+		return fmt.Errorf("rollback failed, so the change stays until its scheduled revert: %w", err)
+	case result.Changed == 0 && len(result.Left) == 0:
+		return errors.New("the change stays until its scheduled revert")
+	case result.Changed == 0:
+		return errors.New("nothing was rolled back, because the keys have been modified since")
+	case len(result.Left) > 0:
+		return fmt.Errorf("rolled back in revision %d, except for keys modified since: %s",
+			result.Revision, strings.Join(result.Left, ", "))
+	}
+	return fmt.Errorf("rolled back in revision %d", result.Revision)
+}
+
+// waitForRollout polls until every program runs with the revision, one fails, or -wait expires.
+func (c *cli) waitForRollout(ctx context.Context, ns string, revision uint64, before []runningProgram) (r rollout, err error) {
+	// A program disappears briefly when it fails over to another node or its process manager
+	// restarts it.
+	const gracePeriod = 5 * time.Second
+	deadline, graceStart := time.Now().Add(c.wait), time.Now()
+	for ; ; time.Sleep(500 * time.Millisecond) {
+		programs, unread, err := c.listPrograms(ctx, ns, revision)
+		if isUnreachable(err) && time.Now().Before(deadline) {
+			graceStart = time.Now() // programs need time to reconnect to a restarted node
+			continue
+		}
+		// With a revision, "not found" comes from an older node that lacks the route.
+		noNamespace := isNotFound(err) && revision == 0
+		if err != nil && !noNamespace {
+			return r, err
+		}
+
+		r = newRollout(programs, before, revision)
+		r.unreadNodes = unread
+		if r.gone == nil || len(unread) > 0 {
+			graceStart = time.Now()
+		}
+		dueInTime := slices.ContainsFunc(r.waiting, func(p runningProgram) bool {
+			return p.Until == nil || !p.Until.After(deadline)
+		})
+		mayReturn := r.gone != nil && time.Since(graceStart) < gracePeriod
+		inProgress := len(r.pending) > 0 || len(unread) > 0 || dueInTime || mayReturn
+		if len(r.failed) > 0 || !inProgress || time.Now().After(deadline) {
+			return r, nil
+		}
+	}
+}
+
+// A rollout groups the programs of a namespace by their progress towards one revision.
+type rollout struct {
+	running     []runningProgram // have passed probation with the revision
+	failed      []runningProgram
+	gone        []runningProgram // have disappeared since the change, with no replacement
+	pending     []runningProgram // are starting, or have not seen the revision yet
+	waiting     []runningProgram // are waiting for their splay or the restart lock
+	deferred    []runningProgram // are jobs, which get the revision at their next start
+	unreadNodes []string         // nodes whose programs could not be listed
+}
+
+// newRollout classifies programs. before lists those that were running before the revision.
+func newRollout(programs, before []runningProgram, revision uint64) (r rollout) {
+	for _, p := range programs {
+		failedLater := p.State == stateFailed && p.Revision >= revision
+		switch {
+		case p.State == stateNextStart:
+			r.deferred = append(r.deferred, p)
+		case p.Seen < revision:
+			r.pending = append(r.pending, p)
+		case p.State == stateRunning || failedLater:
+			r.running = append(r.running, p)
+		case p.State == stateFailed:
+			r.failed = append(r.failed, p)
+		case p.State == stateWaiting:
+			r.waiting = append(r.waiting, p)
+		default:
+			r.pending = append(r.pending, p)
+		}
+	}
+
+	// A process manager may have replaced a program, possibly on another host.
+	replacements := map[string]int{}
+	for _, p := range programs {
+		if !slices.ContainsFunc(before, p.sameRun) {
+			replacements[p.command()]++
+		}
+	}
+	for _, p := range before {
+		switch {
+		case p.State == stateNextStart || slices.ContainsFunc(programs, p.sameRun):
+		case replacements[p.command()] > 0:
+			replacements[p.command()]--
+		default:
+			r.gone = append(r.gone, p)
+		}
+	}
+	return r
+}
+
+func (r rollout) progress() string {
+	total := len(r.running) + len(r.failed) + len(r.gone) + len(r.pending) + len(r.waiting)
+	return fmt.Sprintf("%d of %d programs up to date", len(r.running), total)
+}
+
+// failure describes the programs that should have the revision by now but do not. It returns "" if
+// there are none.
+func (r rollout) failure() string {
+	if r.failed != nil { // the wait ended early, so the other programs prove nothing
+		return strings.Join(formatProgramStates(r.failed, " "), ", ")
+	}
+	reasons := append(labelPrograms("gone", r.gone), labelPrograms("pending", r.pending)...)
+	if len(r.unreadNodes) > 0 {
+		reasons = append(reasons, unreadNodesMessage(r.unreadNodes))
+	}
+	if len(reasons) == 0 {
+		return ""
+	}
+	reasons = append(reasons, formatProgramStates(r.waiting, " is ")...)
+	return r.progress() + "; " + strings.Join(reasons, "; ")
+}
+
+// success describes a rollout that has not failed.
+func (r rollout) success(ns string) string {
+	var parts []string
+	if len(r.running)+len(r.waiting) > 0 {
+		parts = append([]string{r.progress()}, formatProgramStates(r.waiting, " is ")...)
+	}
+	parts = append(parts, labelPrograms(nextStartLabel, r.deferred)...)
+	return cmp.Or(strings.Join(parts, "; "), "no programs are running with "+ns)
+}
+
+const nextStartLabel = "at next start"
+
+// labelPrograms returns one "label: names" element, or none if there are no programs.
+func labelPrograms(label string, programs []runningProgram) []string {
+	if len(programs) == 0 {
+		return nil
+	}
+	return []string{label + ": " + formatProgramNames(programs)}
+}
+
+// formatProgramStates returns one phrase per state, such as "api@srv3 failed: exit status 3".
+func formatProgramStates(programs []runningProgram, separator string) (phrases []string) {
+	byState := map[string][]runningProgram{}
+	for _, p := range programs {
+		byState[p.describeState()] = append(byState[p.describeState()], p)
+	}
+	for _, state := range slices.Sorted(maps.Keys(byState)) {
+		phrases = append(phrases, formatProgramNames(byState[state])+separator+state)
+	}
+	return phrases
+}
+
+// formatProgramNames lists programs by name. Replicas on one host share a name and are counted.
+func formatProgramNames(programs []runningProgram) string {
+	const maxNames = 10
+	counts := map[string]int{}
+	for _, p := range programs {
+		counts[p.Name]++
+	}
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		if counts[name] > 1 {
+			name = fmt.Sprintf("%s (%d)", name, counts[name])
+		}
+		names = append(names, name)
+	}
+	if len(names) > maxNames {
+		names = append(names[:maxNames], fmt.Sprintf("and %d more", len(names)-maxNames))
+	}
+	return strings.Join(names, ", ")
+}
+
+func unreadNodesMessage(nodes []string) string {
+	return "cannot list the programs connected to " + strings.Join(nodes, ", ")
+}
+
+func (p runningProgram) sameRun(other runningProgram) bool {
+	return p.ID == other.ID && p.Actor == other.Actor
+}
+
+// command returns the program's name without the host.
+func (p runningProgram) command() string {
+	command, _, _ := strings.Cut(p.Name, "@")
+	return command
+}
+
+func (r programReport) describeState() string {
+	switch {
+	case r.State == stateWaiting && r.Until != nil:
+		return "waiting until " + formatLocal(*r.Until, "15:04:05")
+	case r.State == stateFailed && r.Reason != "":
+		return "failed: " + r.Reason
+	}
+	return r.State
 }

@@ -46,7 +46,7 @@ func TestValueRoundTrip(t *testing.T) {
 	if out := s.mustRun("get", ns, "BIG"); out != big {
 		t.Errorf("1 MiB comes back as %d bytes", len(out))
 	}
-	s.mustFail(1, "BIG has 1048576 bytes", "run", ns, "--", "true")
+	s.mustFail(1, "BIG is too large", "run", ns, "--", "true")
 	if code, _, log := s.run("", "set", ns, "BIG="+strings.Repeat("x", 100_000)); code != 0 {
 		t.Error(log)
 	}

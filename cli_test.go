@@ -302,7 +302,7 @@ func TestHelpExamples(t *testing.T) {
 		t.Errorf("confman ls we* prints %q", out)
 	}
 	s.mustFail(1, "there is no namespace", "get", "nothing")
-	s.mustFail(1, "there is no namespace", "run", "nothing", "--", "true")
+	s.mustFail(1, "nothing not found", "run", "nothing", "--", "true")
 	s.env[2] = "CONFMAN_KEY=" + readerKey
 	s.mustFail(1, "admin", "set", "web", "a=b")
 	s.env[2] = "CONFMAN_KEY=" + wrongKey
@@ -534,7 +534,7 @@ func TestForwarder(t *testing.T) {
 	in := func(name string) string { return filepath.Join(s.dir, name) }
 	writeFile(t, in("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
 	s.mustFail(2, "-state requires", "log", "-f", "-state", "place")
-	s.mustFail(127, "there is no command none", "log", "-f", "-state", "place", "--", "none")
+	s.mustFail(127, "command not found: none", "log", "-f", "-state", "place", "--", "none")
 
 	said := in("said")
 	begin := func() *exec.Cmd {

@@ -670,11 +670,11 @@ func TestWaitOlderNode(t *testing.T) {
 	s.startService(ns, "--", "sh", "-c", noteScript)
 	follows := there.startService(ns, "--", "sh", "-c", noteScript)
 	s.waitForPrograms(ns, `sh@\S+ .* running`)
-	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs run with it\n") {
+	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs up to date\n") {
 		t.Errorf("beside an older node: %q", out)
 	}
 	follows.waitForNote("2")
-	there.mustFailAfterPreview(t, 1, "how the programs stand is not known", "set", ns, "LEVEL=3", "-wait", "1m")
+	there.mustFailAfterPreview(t, 1, "cannot get the rollout status", "set", ns, "LEVEL=3", "-wait", "1m")
 	follows.waitForNote("3")
 }
 

@@ -86,7 +86,7 @@ func TestPrograms(t *testing.T) {
 		`{"id":"a b"}`:                           "id must be",
 		`{"id":1}`:                               "wrong type",
 		`{"id":"a","state":"gone"}`:              "state must be one of running",
-		`{"id":"a","state":"running","name":""}`: "name must have",
+		`{"id":"a","state":"running","name":""}`: "name must be",
 		`{"id":"a","state":"running","name":"a","until":"9999-12-31T23:59:59-01:00"}`: "years 0 to 9999",
 		`{"id":"a","state":"running","name":"a","since":"0000-01-01T00:00:00+01:00"}`: "years 0 to 9999",
 		`{"id":"a","state":"running","name":"a\u001b[2J"}`:                            "control characters",
@@ -219,11 +219,11 @@ func TestRolloutClassification(t *testing.T) {
 	}
 	before := []runningProgram{program("a", "api@srv3", stateRunning, 1), program("b", "api@srv4", stateRunning, 1), program("c", "bash@ana-mac", stateNextStart, 1)}
 	now := []runningProgram{program("d", "api@srv5", stateRunning, 2), program("e", "web@srv4", stateRunning, 2)}
-	if said := newRollout(now, before, 2).failure(); said != "2 of 3 programs run with it; gone: api@srv4" {
+	if said := newRollout(now, before, 2).failure(); said != "2 of 3 programs up to date; gone: api@srv4" {
 		t.Errorf("one is gone, and another one has moved: %q", said)
 	}
 	now = append(now, program("b", "api@srv4", stateFailed, 1))
-	if found := newRollout(now, before, 2); found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs run with it; not yet: api@srv4" {
+	if found := newRollout(now, before, 2); found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs up to date; pending: api@srv4" {
 		t.Errorf("a program that has failed with an earlier change has not heard of this one yet: %+v", found)
 	}
 	now[2].Revision, now[2].Seen = 2, 3
@@ -239,7 +239,7 @@ func TestWaitDuringSplay(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
-	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no program is known that runs with "+ns) {
+	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no programs are running with "+ns) {
 		t.Errorf("without a program: %q", out)
 	}
 
@@ -248,7 +248,7 @@ func TestWaitDuringSplay(t *testing.T) {
 	there := newRawConn(t, n)
 	there.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
 	s.waitForPrograms(ns, "api@srv3 .* waiting until")
-	if out := s.mustRun("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs run with it; api@srv3 is waiting until ") {
+	if out := s.mustRun("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs up to date; api@srv3 is waiting until ") {
 		t.Errorf("a program waits for its turn: %q", out)
 	}
 
@@ -256,10 +256,10 @@ func TestWaitDuringSplay(t *testing.T) {
 		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
 	}
 	say(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
-	s.mustFailAfterPreview(t, 1, "0 of 1 programs run with it; not yet: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
+	s.mustFailAfterPreview(t, 1, "0 of 1 programs up to date; pending: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
 	say(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
-	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; a program that fails goes on with the settings from before", "set", ns, "LEVEL=5", "-wait", "1m")
-	if _, said := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(said, "starts again: api@srv3") {
+	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; failed programs keep", "set", ns, "LEVEL=5", "-wait", "1m")
+	if _, said := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(said, "restarts: api@srv3") {
 		t.Errorf("on a terminal: %q", said)
 	}
 

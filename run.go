@@ -1,8 +1,10 @@
-// How confman run gives a program the settings of namespaces, and what becomes of it when they change. To the program and to whoever has started it, it is
-// as if confman were not there. A service is started again with the newest settings, and with those from before if it does not like them. A job runs once.
+// This file implements "confman run", which starts a command with the settings of one or more
+// namespaces in its environment and supervises it. A service is restarted when its settings change,
+// and rolled back if it then fails. A job runs once.
 //
-// cli_run_guess.go tells a job from a service where nobody has said which it is. cli_run_child.go starts the command, cli_settings.go has the settings,
-// and what each system does in its own way is in cli_run_linux.go and its like.
+// The supervisor is meant to be transparent: signals, exit statuses, job control and systemd
+// notifications work as they do without it. The platform-specific parts are in run_linux.go and its
+// siblings.
 
 package main
 
@@ -29,19 +31,11 @@ import (
 	"syscall"
 	"time"
 	"unicode"
-	"unicode/utf16"
-
-	"github.com/go-json-experiment/json"
 )
 
-// runOptions are the flags of confman run.
-type runOptions struct {
-	once         bool           // it is a job, which changes do not concern
-	isService    bool           // it is a service, which gets every change
-	reloadSignal syscall.Signal // what the program is sent instead of being started again; 0 for none
-	splay        time.Duration  // a random part of it passes before a restart
-	killTimeout  time.Duration  // how long the program may take to end
-}
+// probationPeriod is how long a service is watched after it receives new settings. If it fails in
+// that time, it is restarted with its previous settings.
+const probationPeriod = 10 * time.Second
 
 // runCmd is "confman run".
 type runCmd struct {
@@ -49,6 +43,15 @@ type runCmd struct {
 	options runOptions
 	refs    references
 	signal  string
+}
+
+// runOptions are the parsed flags of "confman run".
+type runOptions struct {
+	once         bool           // the command is a job and ignores changes
+	isService    bool           // the command is a service and receives every change
+	reloadSignal syscall.Signal // if set, sent on a change instead of restarting
+	splay        time.Duration  // upper bound of the random delay before a restart
+	killTimeout  time.Duration  // grace period between SIGTERM and SIGKILL
 }
 
 func (c *runCmd) register(f *flag.FlagSet) {
@@ -80,9 +83,10 @@ func (c *runCmd) check(args []string) (err error) {
 		return errors.New("-splay and -kill must not be negative")
 	}
 	if c.signal != "" {
-		s, ok := signals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
+		s, ok := reloadSignals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
 		if !ok {
-			return fmt.Errorf("-signal %s: must be %s", c.signal, cmp.Or(strings.Join(slices.Sorted(maps.Keys(signals)), ", "), "left out, because this system has no signals"))
+			names := strings.Join(slices.Sorted(maps.Keys(reloadSignals)), ", ")
+			return fmt.Errorf("-signal %s: must be %s", c.signal, cmp.Or(names, "omitted on this platform"))
 		}
 		c.options.reloadSignal = s
 	}
@@ -94,518 +98,635 @@ func (c *runCmd) check(args []string) (err error) {
 	return err
 }
 
+// run runs the command and exits the way it does. With -once, the command replaces this process.
 func (c *runCmd) run(ctx context.Context, args []string) error {
-	return c.runWith(ctx, c.refs, args[1:], c.options)
-}
-
-// runWith runs a command with the settings of namespaces, and ends as it does. If the command is a job, this process becomes it.
-func (c *apiClient) runWith(ctx context.Context, namespaces references, command []string, options runOptions) error {
-	newest, err := c.initialLayers(ctx, namespaces)
+	latest, err := c.initialLayers(ctx, c.refs)
 	if err != nil {
 		return err
 	}
-	p := &supervisor{runOptions: options, settingsState: settingsState{latest: newest}, client: c, namespaces: namespaces, command: command, id: strconv.FormatUint(rand.Uint64(), 36)}
-	if err := p.chooseInitialSettings(); err != nil {
+	s := &supervisor{
+		runOptions:    c.options,
+		settingsState: settingsState{latest: latest},
+		client:        &c.apiClient,
+		namespaces:    c.refs,
+		command:       args[1:],
+		id:            strconv.FormatUint(rand.Uint64(), 36),
+		changes:       make(chan layerChange),
+		signals:       make(chan os.Signal, 8),
+	}
+	if err := s.chooseInitialSettings(); err != nil {
 		return err
 	}
 
-	isFirst := os.Getpid() == 1 // the first process of a container, which also has to collect orphans
-	if p.once && !isFirst {
-		err := execCommand(newCommand(command, p.current.env()))
+	isInit := os.Getpid() == 1 // a container's init process has to stay and reap orphans
+	if s.once && !isInit {
+		err := execCommand(newCommand(s.command, s.current.env()))
 		if !errors.Is(err, errors.ErrUnsupported) {
-			return reportStartError(command[0], err)
+			return reportStartError(s.command[0], err)
 		}
 	}
 
-	changes := make(chan layerChange)
-	p.changes = changes
-	p.publishReports()
-	for i, ns := range namespaces {
-		if p.once || ns.isPast() { // the past does not change
-			continue
-		}
-		own := *c // each has its own order of nodes
-		stands := func() programReport { return (*p.reports.Load())[i] }
-		go own.watchLayer(ctx, ns, newest[i], stands, p.notices.add, func(now layer) {
-			noted := make(chan struct{})
-			changes <- layerChange{i, now, noted}
-			<-noted // so the next request says what this change means to the program
-		})
-	}
-
-	p.ignored = ignoredSignals()
-	p.signals = make(chan os.Signal, 8)
-	signal.Notify(p.signals, forwardedSignals...)
-	// A message to a pipe that nobody reads must not end confman.
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-
-	p.sigchld = becomeSubreaper()
-	p.preexisting = map[int]bool{}
-	for _, pid := range descendants(0, nil) {
-		p.preexisting[pid] = true
-	}
-	if !p.once && !p.isService {
-		p.detector = newJobDetector()
-	}
-	if p.detector != nil || hasTerminal() {
-		p.ticker = time.Tick(time.Second)
-	}
-	p.systemd = newSystemdProxy()
-
-	runtime.LockOSThread() // the program is killed when the thread ends that has started it, see tie
-	err = p.run()
-	p.systemd.end()
-	if s, ok := errors.AsType[signalError](err); ok {
-		return s.reraise(isFirst)
+	s.setUp(ctx)
+	runtime.LockOSThread() // the child is killed when the thread that started it exits; see setProcAttr
+	err = s.run()
+	s.systemd.close()
+	if sig, ok := errors.AsType[signalError](err); ok {
+		return sig.reraise(isInit)
 	}
 	return err
 }
 
-// A supervisor is a command that runs with the settings of namespaces as environment variables.
+// A supervisor runs a child process and keeps its environment up to date. Other goroutines use only
+// changes, reports, notices and the fields that never change.
 type supervisor struct {
 	runOptions
 	settingsState
 	client     *apiClient
 	namespaces references
 	command    []string
-	id         string                          // of this run, for the nodes
-	reports    atomic.Pointer[[]programReport] // how the program stands with each namespace, see report
+	id         string                          // identifies this run in status reports
+	reports    atomic.Pointer[[]programReport] // current status, one per namespace
 	notices    noticeQueue
 
 	phase          phase
-	child          *child         // the command while it runs
-	restarted      bool           // a change has started it again, and it has never ended with status 0 since: so it is a service
-	detector       *jobDetector   // whether it is a job; nil if somebody has said what it is
-	deferredChange bool           // what has changed counts from the next start, and nobody has been told
-	signalled      bool           // somebody has sent it a signal since it got its settings
-	stopSignal     syscall.Signal // somebody has sent this one when it was told to end already, for a restart; or 0
-	preexisting    map[int]bool   // processes below this one that the program has not started
+	child          *child
+	restarted      bool           // restarted for a change, with no clean exit since, so it is a service
+	detector       *jobDetector   // nil if a flag specifies job or service
+	deferredChange bool           // a job missed a change, and the user has not been warned yet
+	signalled      bool           // a signal was forwarded since the child received its settings
+	stopSignal     syscall.Signal // SIGINT or SIGQUIT, if one arrived during a restart
+	preexisting    []int          // descendants that the child did not start
 
-	changes <-chan layerChange
+	changes chan layerChange
 	signals chan os.Signal
-	ignored []os.Signal      // signals that the program begins to ignore, as under nohup
-	sigchld <-chan os.Signal // rings when a child has ended or stopped
-	systemd *systemd         // nil if the program is no service of it
+	ignored []os.Signal      // signals that the child inherits as ignored, as under nohup
+	sigchld <-chan os.Signal // receives when any child exits or stops
+	systemd *systemdProxy
 
-	restartLock    *os.File         // locked while the program is restarted and on trial, so that other replicas on this machine are not; or nil
-	splayEnd       time.Time        // not before this moment the program gets what has changed
-	updateAt       time.Time        // about when it will get it, for people
-	updateTimer    <-chan time.Time // when it gets what has changed; nil if nothing has
-	probationTimer <-chan time.Time // when it has shown that it can live with its settings
-	probationEnd   time.Time        // when that will be, for people
-	killTimer      <-chan time.Time // when it is killed, because it was told to end and has not
-	interruptTimer <-chan time.Time // when it was not ended by a Ctrl-C
-	ticker         <-chan time.Time // when guess looks again, and whether the terminal takes notices
+	restartLock    *os.File         // held from a restart to the end of probation; see tryRestartLock
+	splayEnd       time.Time        // earliest time to apply the pending change
+	updateTimer    <-chan time.Time // applies the pending change; nil if there is none
+	updateAt       time.Time        // estimate of when that happens, for status reports
+	probationTimer <-chan time.Time // ends probation
+	probationEnd   time.Time        // when that happens, for status reports
+	killTimer      <-chan time.Time // kills a child that ignores SIGTERM
+	interruptTimer <-chan time.Time // concludes that the child has survived Ctrl-C
+	ticker         <-chan time.Time // polls the detector and flushes notices
 }
 
-// A phase is what is to become of a program.
+// A phase determines what the supervisor does when the child exits.
 type phase int
 
 const (
 	phaseRunning    phase = iota
-	phaseRestarting       // it was told to end, and is started again then
-	phaseStopping         // whoever started confman wants it to end
+	phaseRestarting       // the child was sent SIGTERM and will be restarted
+	phaseStopping         // the supervisor was asked to exit
 )
 
-// A layerChange says that the settings of a layer are other ones now.
+// A layerChange delivers the new settings of one namespace.
 type layerChange struct {
-	index int
+	index int // into supervisor.namespaces
 	layer layer
-	done  chan struct{} // closed when the program's programReport has it
+	done  chan struct{} // closed once the status reports reflect the change
 }
 
-// probationPeriod is how long a service is watched after it got new settings. If it ends with an error before that, it gets back what it had.
-const probationPeriod = 10 * time.Second
-
-// chooseInitialSettings decides with which settings the program starts: the newest. A service that has run with others may get those if it cannot live with them.
-func (p *supervisor) chooseInitialSettings() error {
-	p.advance()
-	p.fallbacks = nil
-	err := p.latest.validate()
-	variables := p.latest.env()
-	if len(variables) == 0 || p.once {
+// chooseInitialSettings selects the latest settings. If the service has run with different ones
+// before, those become its fallback, and are used immediately if the latest are invalid.
+func (s *supervisor) chooseInitialSettings() error {
+	s.markCurrent()
+	err := s.latest.validate()
+	env := s.latest.env()
+	if len(env) == 0 || s.once {
 		return err
 	}
 
-	had, keptErr := p.client.readCache(p.namespaces, p.cacheKey()...)
-	if keptErr == nil {
-		p.restarted = true
-		if had.validate() == nil && !maps.Equal(had.env(), variables) {
-			p.fallbacks = []layers{had}
+	if previous, cacheErr := s.client.readCache(s.namespaces, s.cacheKey()...); cacheErr == nil {
+		s.restarted = true
+		if previous.validate() == nil && !previous.sameEnv(s.latest) {
+			s.fallbacks = []layers{previous}
 		}
 	}
-	if err == nil || p.fallbacks == nil {
+	if err == nil || s.fallbacks == nil {
 		return err
 	}
-	warnf("%v; the program starts with the settings that it had before", err)
-	p.rollBack()
-	p.failure = err.Error()
+	warnf("%v; starting with the previous settings", err)
+	s.rollBack(err)
 	return nil
 }
 
-// cacheKey tell the program from others on this machine: its command with all its namespaces.
-func (p *supervisor) cacheKey() []string {
-	return append([]string{p.namespaces.String()}, p.command...)
+// cacheKey distinguishes this service from others on the machine.
+func (s *supervisor) cacheKey() []string {
+	return append([]string{s.namespaces.String()}, s.command...)
 }
 
-// run starts the program, and again after each change, until it ends for another reason.
-func (p *supervisor) run() error {
-	for {
-		if s, ok := p.pendingStopSignal(); ok {
-			return s
+// setUp starts the namespace watchers and installs the signal handlers.
+func (s *supervisor) setUp(ctx context.Context) {
+	s.publishReports()
+	for i, ref := range s.namespaces {
+		if !s.once && !ref.isPast() {
+			client := *s.client // each watcher fails over independently
+			go s.watch(ctx, &client, i, s.latest[i])
 		}
-		err := p.start()
+	}
+
+	s.ignored = ignoredSignals()
+	signal.Notify(s.signals, forwardedSignals...)
+	// Writing a notice to a closed pipe must not kill the supervisor.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
+	s.sigchld = becomeSubreaper()
+	s.preexisting = descendants(0, nil)
+	if !s.once && !s.isService {
+		s.detector = newJobDetector()
+	}
+	if s.detector != nil || hasTerminal() {
+		s.ticker = time.Tick(time.Second)
+	}
+	s.systemd = newSystemdProxy()
+}
+
+// watch long-polls the namespace with the given index forever, and sends its changes to s.changes.
+// Each poll carries the current status report.
+func (s *supervisor) watch(ctx context.Context, client *apiClient, index int, last layer) {
+	ref := s.namespaces[index]
+	reconnect := retryPolicy{
+		pause:      time.Second,
+		warn:       func(err error) { s.notices.add("%s: %v; keeping the current settings", ref, err) },
+		warnOnEach: true,
+	}
+	for {
+		pause := time.After(time.Second) // poll at most once a second
+		report := (*s.reports.Load())[index]
+		next, err := client.pollLayer(ctx, ref, last, report, report.pollTimeout())
+		if err != nil { // not reported, because Ctrl-Z may have suspended this process
+			time.Sleep(time.Second)
+			reconnect.do(ctx, func() error {
+				// The server may have been replaced, so the old ETag means nothing.
+				next, err = client.fetchLayer(ctx, ref, linearizable)
+				return err
+			})
+		}
+		if next.ETag != last.ETag || !maps.Equal(next.Values, last.Values) {
+			last = next
+			for _, note := range last.notes {
+				s.notices.add("%s", note)
+			}
+			if err := client.writeCache(references{ref}, layers{last}); err != nil {
+				s.notices.add(cacheWarning, err)
+			}
+			done := make(chan struct{})
+			s.changes <- layerChange{index, last.decrypt(), done}
+			<-done // the next poll must report the effect of this change
+		}
+		<-pause
+	}
+}
+
+// run starts the child and restarts it after each change, until it exits for another reason.
+func (s *supervisor) run() error {
+	for {
+		if err := s.pendingStopSignal(); err != nil {
+			return err
+		}
+		err := s.start()
 		if err == nil {
-			p.supervise()
-			p.detector.check() // a job may fail before the first periodic check
-			p.systemd.beginRestart()
-			err = p.child.exitError()
-			p.killDescendants()
-			p.notices.flush()
-			p.warnDeferredChange()
+			s.supervise()
+			s.detector.check() // a job may fail before the first periodic check
+			s.systemd.beginRestart()
+			err = s.child.exitError()
+			s.killDescendants()
+			s.flushNotices()
 		}
 
-		// Who tells the whole process group to end, as kill %1 does, has told the program first.
-		late, isTold := p.pendingStopSignal()
-		if isTold && p.phase == phaseRestarting {
-			return late
-		}
-		isHangup := err == signalError(syscall.SIGHUP) && p.reloadSignal != syscall.SIGHUP // else it should have read its settings again
-		byHand := isHangup || err == signalError(syscall.SIGINT) || err == signalError(syscall.SIGTERM)
+		// A signal to the whole process group, as from "kill %1", can end the child before the
+		// supervisor sees it.
+		pending := s.pendingStopSignal()
+		hungUp := err == signalError(syscall.SIGHUP) && s.reloadSignal != syscall.SIGHUP // not a failed reload
+		killed := hungUp || err == signalError(syscall.SIGINT) || err == signalError(syscall.SIGTERM)
+		stoppedByUser := killed || s.signalled || pending != nil
 
 		switch {
-		case p.phase == phaseStopping:
-			if p.stopSignal != 0 && err == signalError(syscall.SIGTERM) {
-				return signalError(p.stopSignal)
+		case s.phase == phaseStopping:
+			if s.stopSignal != 0 && err == signalError(syscall.SIGTERM) {
+				return signalError(s.stopSignal)
 			}
 			return err
-		case p.phase == phaseRestarting:
-			if err := p.latest.validate(); err != nil {
-				p.failure = err.Error()
+		case s.phase == phaseRestarting && pending != nil:
+			return pending
+		case s.phase == phaseRestarting:
+			if err := s.latest.validate(); err != nil {
+				s.failure = err.Error()
 			} else {
-				p.advance() // whatever came since
+				s.advance() // includes changes that arrived while the child was exiting
 			}
 		case err == nil:
-			p.client.evictCache(p.namespaces, p.cacheKey()...)
+			// A command that completes is a job, and must never be rerun with older settings.
+			s.client.evictCache(s.namespaces, s.cacheKey()...)
 			return nil
-		case len(p.fallbacks) > 0 && !p.signalled && !isTold && !byHand && !p.detector.isJob():
-			disliked := p.current
-			p.rollBack()
-			p.failure = err.Error()
-			warnf("the program ended with %v less than %v after it got %s; it goes on with the settings that it had before, and the next change is tried again",
-				err, probationPeriod, disliked.describeChange(p.current, p.namespaces))
+		case len(s.fallbacks) > 0 && !stoppedByUser && !s.detector.isJob():
+			rejected := s.current
+			s.rollBack(err)
+			warnf("the program failed with %v within %v of receiving %s; using the previous settings until the next change",
+				err, probationPeriod, rejected.describeChange(s.current, s.namespaces))
 		default:
 			return err
 		}
 	}
 }
 
-// pendingStopSignal returns the signal that wants the program to end while it does not run.
-func (p *supervisor) pendingStopSignal() (signalError, bool) {
-	for {
-		select {
-		case s := <-p.signals:
-			isWishToEnd := s == syscall.SIGTERM || s == syscall.SIGINT || s == syscall.SIGQUIT
-			if isWishToEnd && !slices.Contains(p.ignored, s) {
-				return signalError(s.(syscall.Signal)), true
-			}
-		default:
-			return 0, false
+// pendingStopSignal drains the signals that arrived while no child was running. If one of them asks
+// the supervisor to exit, it is returned as a signalError.
+func (s *supervisor) pendingStopSignal() error {
+	for len(s.signals) > 0 {
+		sig := <-s.signals
+		isStop := sig == syscall.SIGTERM || sig == syscall.SIGINT || sig == syscall.SIGQUIT
+		if isStop && !slices.Contains(s.ignored, sig) {
+			return signalError(sig.(syscall.Signal))
 		}
 	}
-}
-
-// start starts the command. The error is the status that a shell has for it, and the reason is printed.
-func (p *supervisor) start() error {
-	p.phase, p.stopSignal, p.killTimer, p.interruptTimer = phaseRunning, 0, nil, nil
-	p.startProbation()
-	cmd := newCommand(p.command, p.current.env())
-	p.systemd.prepare(cmd)
-
-	if len(p.ignored) > 0 {
-		signal.Ignore(p.ignored...)
-	}
-	child, err := startChild(cmd)
-	signal.Notify(p.signals, forwardedSignals...)
-	if err != nil {
-		return reportStartError(p.command[0], err)
-	}
-	p.child = child
 	return nil
 }
 
-func (p *supervisor) startProbation() {
-	p.signalled = false
-	p.probationTimer, p.probationEnd = time.After(probationPeriod), time.Now().Add(probationPeriod)
+// start starts the child. If that fails, it prints the reason and returns an exitStatus.
+func (s *supervisor) start() error {
+	s.phase, s.stopSignal, s.killTimer, s.interruptTimer = phaseRunning, 0, nil, nil
+	s.startProbation()
+	cmd := newCommand(s.command, s.current.env())
+	s.systemd.prepare(cmd)
+
+	if len(s.ignored) > 0 {
+		signal.Ignore(s.ignored...) // the child inherits the disposition
+	}
+	child, err := startChild(cmd)
+	signal.Notify(s.signals, forwardedSignals...)
+	if err != nil {
+		return reportStartError(s.command[0], err)
+	}
+	s.child = child
+	return nil
 }
 
-// passProbation says that the program can live with its settings. If it does not like later ones, it gets these back.
-func (p *supervisor) passProbation() {
-	p.probationTimer = nil
-	if p.phase == phaseRestarting {
-		return
-	}
-	p.fallbacks = nil
-	if p.restartLock != nil {
-		p.restartLock.Close()
-		p.restartLock = nil
-	}
-	if p.isService || p.restarted {
-		p.client.writeCache(p.namespaces, p.current, p.cacheKey()...) // an error was told when the nodes' answer was kept
-	}
-}
-
-// supervise deals with whatever happens until the command has ended.
-func (p *supervisor) supervise() {
+// supervise is the event loop. It returns when the child exits.
+func (s *supervisor) supervise() {
 	for {
-		p.publishReports()
+		s.publishReports()
 		select {
-		case c := <-p.changes:
-			p.latest[c.index] = c.layer
-			p.scheduleUpdate()
-			p.publishReports()
-			close(c.done)
-		case <-p.updateTimer:
-			p.update()
-		case <-p.probationTimer:
-			p.passProbation()
-		case s := <-p.signals:
-			p.forwardSignal(s.(syscall.Signal))
-		case <-p.interruptTimer:
-			p.phase, p.interruptTimer = phaseRunning, nil
-			p.update()
-		case <-p.killTimer:
-			p.notices.add("the program has not ended %v after SIGTERM, so it is killed; -kill gives it more time", p.killTimeout)
-			p.child.tell(syscall.SIGKILL)
-		case <-p.ticker:
-			p.detector.check()
+		case change := <-s.changes:
+			s.latest[change.index] = change.layer
+			s.scheduleUpdate()
+			s.publishReports()
+			close(change.done)
+		case <-s.updateTimer:
+			s.update()
+		case <-s.probationTimer:
+			s.passProbation()
+		case sig := <-s.signals:
+			s.forwardSignal(sig.(syscall.Signal))
+		case <-s.interruptTimer:
+			s.phase, s.interruptTimer = phaseRunning, nil
+			s.update()
+		case <-s.killTimer:
+			s.notices.add("killing the program, which is still running %v after SIGTERM; raise -kill to wait longer", s.killTimeout)
+			s.child.signal(syscall.SIGKILL)
+		case <-s.ticker:
+			s.detector.check()
 			if canPrintNotice() {
-				p.notices.flush()
-				p.warnDeferredChange()
+				s.flushNotices()
 			}
-		case <-p.sigchld:
-			reapOrphans(p.child.pid())
-			if p.child.sharesGroup {
-				suspendWithChild(p.child.pid())
+		case <-s.sigchld:
+			reapOrphans(s.child.pid())
+			if s.child.sharesGroup {
+				suspendWithChild(s.child.pid())
 			}
-		case <-p.child.exited:
+		case <-s.child.exited:
 			return
 		}
 	}
 }
 
-// scheduleUpdate sets when the program gets what has changed: when nothing has changed for a second, and a random part of splay is over.
-func (p *supervisor) scheduleUpdate() {
-	// The program may have them already: another layer hides the change, or one that it did not like was taken back.
-	if maps.Equal(p.latest.env(), p.current.env()) {
-		p.markCurrent()
-		p.updateTimer = nil
+// scheduleUpdate arms the update timer. It fires once the splay has elapsed and nothing has changed
+// for a second.
+func (s *supervisor) scheduleUpdate() {
+	// The change has no effect if a later namespace overrides it, or if it undoes a rejected one.
+	if s.latest.sameEnv(s.current) {
+		s.markCurrent()
+		s.updateTimer = nil
 		return
 	}
-	if p.updateTimer == nil {
-		p.splayEnd = time.Now().Add(rand.N(p.splay + 1))
+	if s.updateTimer == nil {
+		s.splayEnd = time.Now().Add(rand.N(s.splay + 1))
 	}
-	wait := max(time.Until(p.splayEnd), time.Second)
-	p.updateTimer, p.updateAt = time.After(wait), time.Now().Add(wait)
+	wait := max(time.Until(s.splayEnd), time.Second)
+	s.updateTimer, s.updateAt = time.After(wait), time.Now().Add(wait)
 }
 
-// update gives the program the newest settings, or says why it does not get them.
-func (p *supervisor) update() {
-	p.updateTimer = nil
-	if p.phase != phaseRunning {
+// update restarts or signals the child for the latest settings, or reports why it does not.
+func (s *supervisor) update() {
+	s.updateTimer = nil
+	if s.phase != phaseRunning || s.latest.sameEnv(s.attempted) {
 		return
 	}
-	variables := p.latest.env()
-	if maps.Equal(variables, p.attempted.env()) {
+	if err := s.latest.validate(); err != nil {
+		s.notices.add("%v; keeping the current settings", err)
+		s.failure = err.Error()
 		return
 	}
-	if err := p.latest.validate(); err != nil {
-		p.notices.add("%v; the program goes on with the settings that it has", err)
-		p.failure = err.Error()
-		return
-	}
-	if maps.Equal(variables, p.current.env()) { // it has gone back to these meanwhile
-		p.markCurrent()
+	if s.latest.sameEnv(s.current) { // a rollback has led to the same settings
+		s.markCurrent()
 		return
 	}
 
-	p.detector.check()
-	if p.detector.isJob() {
-		p.attempted, p.deferredChange = slices.Clone(p.latest), true
+	s.detector.check()
+	if s.detector.isJob() {
+		s.attempted, s.deferredChange = slices.Clone(s.latest), true
 		if canPrintNotice() {
-			p.warnDeferredChange()
+			s.warnDeferredChange()
 		}
 		return
 	}
-	if p.splay > 0 && !p.tryRestartLock() {
-		p.updateTimer, p.updateAt = time.After(time.Second), time.Now().Add(probationPeriod) // the one before it is on trial
+	if s.splay > 0 && !s.tryRestartLock() { // another replica is on probation
+		s.updateTimer, s.updateAt = time.After(time.Second), time.Now().Add(probationPeriod)
 		return
 	}
-	if p.reloadSignal != 0 {
-		p.advance()
-		p.startProbation()
-		p.child.tell(p.reloadSignal)
+	if s.reloadSignal != 0 {
+		s.advance()
+		s.startProbation()
+		s.child.signal(s.reloadSignal)
 		return
 	}
 
-	if p.detector != nil && !p.restarted {
-		p.notices.add("%s has changed, so the program is started again; a job, which must run only once, wants -once", p.latest.describeChange(p.current, p.namespaces))
+	if s.detector != nil && !s.restarted {
+		s.notices.add("%s changed, restarting the program; use -once for a job that must run only once",
+			s.latest.describeChange(s.current, s.namespaces))
 	}
-	p.restarted = true
-	p.phase = phaseRestarting
-	p.systemd.beginRestart()
-	p.killTimer = time.After(p.killTimeout)
-	p.child.tell(syscall.SIGTERM)
+	s.restarted = true
+	s.phase = phaseRestarting
+	s.systemd.beginRestart()
+	s.killTimer = time.After(s.killTimeout)
+	s.child.signal(syscall.SIGTERM)
 }
 
-// noticeQueue are lines for whoever has started a program. On a terminal they wait while the program draws there, or somebody types a password.
-type noticeQueue struct {
-	mu    sync.Mutex
-	lines []string
-}
-
-func (n *noticeQueue) add(format string, args ...any) {
-	n.mu.Lock()
-	n.lines = append(n.lines, fmt.Sprintf(format, args...))
-	n.mu.Unlock()
-	if canPrintNotice() {
-		n.flush()
-	}
-}
-
-func (n *noticeQueue) flush() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, line := range n.lines {
-		warnf("%s", line)
-	}
-	n.lines = nil
-}
-
-// warnDeferredChange says what has changed for a job, once for each change.
-func (p *supervisor) warnDeferredChange() {
-	isTakenBack := maps.Equal(p.latest.env(), p.current.env())
-	if p.deferredChange && !isTakenBack {
-		warnf("%s has changed, and counts from the next start, because the program %s; with -splay 0s it is started again at each change",
-			p.latest.describeChange(p.current, p.namespaces), p.detector.reason)
-	}
-	p.deferredChange = false
-}
-
-// tryRestartLock reports whether the program may be restarted now. The random wait keeps replicas on several machines apart. On one machine they take turns.
-func (p *supervisor) tryRestartLock() bool {
-	if p.restartLock != nil {
+// tryRestartLock reports whether the child may be restarted now. The splay staggers replicas on
+// different machines; this file lock makes those on one machine restart one at a time.
+func (s *supervisor) tryRestartLock() bool {
+	if s.restartLock != nil {
 		return true
 	}
-	name, err := p.client.cachePath(p.namespaces.String())
+	path, err := s.client.cachePath(s.namespaces.String())
 	if err != nil {
 		return true
 	}
-	f, err := os.OpenFile(name+".turn", os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := os.OpenFile(path+".turn", os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return true // nothing can be kept here, which was said when it was tried
+		return true // the cache is not writable, which has been reported already
 	}
 	if tryLockFile(f) == syscall.EWOULDBLOCK {
 		f.Close()
 		return false
 	}
-	p.restartLock = f
+	s.restartLock = f
 	return true
 }
 
-// forwardSignal sends the program a signal that confman was sent.
-func (p *supervisor) forwardSignal(s syscall.Signal) {
-	p.signalled = p.signalled || !slices.Contains(terminalSignals, s)
-	isKey := s == syscall.SIGINT || s == syscall.SIGQUIT
-	if isKey && p.phase == phaseRestarting {
-		p.stopSignal = s
-	}
-	if s == syscall.SIGTERM { // whoever sends it decides how long the program may take
-		p.phase, p.interruptTimer, p.killTimer = phaseStopping, nil, nil
-		p.systemd.leave()
-	}
-	if isKey && (p.phase != phaseStopping || p.interruptTimer != nil) {
-		p.phase, p.interruptTimer = phaseStopping, time.After(p.killTimeout)
-	}
-	// A terminal has sent its signals to the program already.
-	if isKey && p.child.sharesGroup && inForeground() {
-		return
-	}
-	p.child.tell(s)
+func (s *supervisor) startProbation() {
+	s.signalled = false
+	s.probationTimer, s.probationEnd = time.After(probationPeriod), time.Now().Add(probationPeriod)
 }
 
-// killDescendants ends what the program has started and left behind.
-func (p *supervisor) killDescendants() {
-	program := p.child.pid()
-	for _, pid := range descendants(program, p.preexisting) {
+// passProbation accepts the current settings as known good, and caches them as the fallback for the
+// next start.
+func (s *supervisor) passProbation() {
+	s.probationTimer = nil
+	if s.phase == phaseRestarting {
+		return
+	}
+	s.fallbacks = nil
+	if s.restartLock != nil {
+		s.restartLock.Close()
+		s.restartLock = nil
+	}
+	if s.isService || s.restarted {
+		// An unwritable cache was reported when the settings were fetched.
+		s.client.writeCache(s.namespaces, s.current, s.cacheKey()...)
+	}
+}
+
+// forwardSignal passes a signal that the supervisor received on to the child.
+func (s *supervisor) forwardSignal(sig syscall.Signal) {
+	s.signalled = s.signalled || !slices.Contains(terminalSignals, sig)
+	switch sig {
+	case syscall.SIGTERM: // the sender decides how long the child may take
+		s.phase, s.interruptTimer, s.killTimer = phaseStopping, nil, nil
+		s.systemd.beginStop()
+	case syscall.SIGINT, syscall.SIGQUIT:
+		if s.phase == phaseRestarting {
+			s.stopSignal = sig
+		}
+		if s.phase != phaseStopping || s.interruptTimer != nil {
+			s.phase, s.interruptTimer = phaseStopping, time.After(s.killTimeout)
+		}
+		if s.child.sharesGroup && inForeground() {
+			return // the terminal has signalled the child too
+		}
+	}
+	s.child.signal(sig)
+}
+
+// killDescendants terminates the processes that the child left behind.
+func (s *supervisor) killDescendants() {
+	child := s.child.pid()
+	for _, pid := range descendants(child, s.preexisting) {
 		terminate(pid)
 	}
 
 	kills := 0
-	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-		reapOrphans(program)
-		rest := descendants(program, p.preexisting)
-		if len(rest) == 0 || kills > 50 { // after a second of SIGKILLs, what is left cannot be killed
+	for start := time.Now(); ; time.Sleep(20 * time.Millisecond) {
+		reapOrphans(child)
+		remaining := descendants(child, s.preexisting)
+		if len(remaining) == 0 || kills > 50 { // give up after a second of SIGKILLs
 			return
 		}
-		if time.Since(began) > p.killTimeout {
+		if time.Since(start) > s.killTimeout {
 			kills++
-			for _, pid := range rest {
+			for _, pid := range remaining {
 				signalProcess(pid, syscall.SIGKILL)
 			}
 		}
 	}
 }
 
-// settingsState are the settings that a program has, those that it had, and those that it could have.
+func (s *supervisor) flushNotices() {
+	s.notices.flush()
+	s.warnDeferredChange()
+}
+
+// warnDeferredChange warns, once per change, that a job is running with outdated settings.
+func (s *supervisor) warnDeferredChange() {
+	if s.deferredChange && !s.latest.sameEnv(s.current) {
+		warnf("%s changed, but the program %s and will not be restarted; use -splay 0s to restart it on every change",
+			s.latest.describeChange(s.current, s.namespaces), s.detector.reason)
+	}
+	s.deferredChange = false
+}
+
+// publishReports updates the status reports that the watchers send with their next long polls.
+func (s *supervisor) publishReports() {
+	report := programReport{ID: s.id, Name: reportName(s.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
+	switch {
+	case s.detector.isJob():
+		report.State = stateNextStart
+	case s.phase == phaseRestarting:
+		report.State = stateStarting
+	case s.updateTimer != nil:
+		report.State, report.Until = stateWaiting, new(s.updateAt.UTC().Truncate(time.Millisecond))
+	case s.failure != "":
+		report.State, report.Reason = stateFailed, singleLine(s.failure, 200)
+	case s.probationTimer != nil:
+		report.State, report.Until = stateStarting, new(s.probationEnd.UTC().Truncate(time.Millisecond))
+	case s.child == nil:
+		report.State = stateStarting
+	default:
+		report.State = stateRunning
+	}
+	previous := s.reports.Load()
+	stateChanged := previous == nil || (*previous)[0].State != report.State
+	if !stateChanged {
+		report.Since = (*previous)[0].Since
+	}
+
+	var reports []programReport
+	for i := range s.namespaces {
+		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
+		reports = append(reports, report)
+	}
+	s.reports.Store(&reports)
+
+	// These two states end a -wait, so they cannot be left to the next long poll.
+	if stateChanged && (report.State == stateFailed || report.State == stateNextStart) {
+		client := *s.client
+		go client.sendReports(context.Background(), s.namespaces, slices.Clone(s.latest), reports)
+	}
+}
+
+// sendReports delivers status reports immediately. If that fails, the next long poll carries them.
+func (c *apiClient) sendReports(ctx context.Context, namespaces references, latest layers, reports []programReport) {
+	for i, ref := range namespaces {
+		if !ref.isPast() {
+			c.pollLayer(ctx, ref, latest[i], reports[i], time.Millisecond)
+		}
+	}
+}
+
+// pollTimeout returns how long a long poll that carries this report may last: until the state is
+// expected to change. It never exceeds probationPeriod, so a child that starts during the poll is
+// still reported as running on time.
+func (r programReport) pollTimeout() time.Duration {
+	if r.Until == nil {
+		return longPollWait
+	}
+	d := time.Until(*r.Until)
+	if r.State == stateWaiting {
+		d += time.Second // allow for the restart
+	}
+	return min(max(d, time.Second), longPollWait)
+}
+
+// reportName returns the display name of a command on this host, such as api@srv3.
+func reportName(command string) string {
+	host, _ := os.Hostname()
+	host, _, _ = strings.Cut(host, ".")
+	return singleLine(filepath.Base(command), 60) + "@" + singleLine(cmp.Or(host, "unknown"), 60)
+}
+
+// singleLine replaces control characters, which the server rejects, and truncates text to n bytes.
+func singleLine(text string, n int) string {
+	return truncate(strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text), n)
+}
+
+// settingsState tracks which settings the child has, had and should have.
 type settingsState struct {
-	latest    layers   // what the nodes have
-	attempted layers   // the newest that the program was given, also if it did not like it
-	current   layers   // what it has
-	fallbacks []layers // what it had before, the oldest first, while it is on trial with the current ones
-	failure   string   // why it does not have the newest ones; empty if it has them, or was not given them yet
+	latest    layers   // as on the server
+	attempted layers   // the newest that were tried, even if they were rolled back
+	current   layers   // what the child runs with
+	fallbacks []layers // earlier settings, oldest first; set only during probation
+	failure   string   // why the latest settings were rejected, if they were
 }
 
-// advance makes the newest settings those that the program has.
-func (v *settingsState) advance() {
-	const most = 10 // a program that gets new settings all the time is always on trial
-	v.fallbacks = append(v.fallbacks[max(0, len(v.fallbacks)-most):], v.current)
-	v.markCurrent()
+// advance switches to the latest settings and keeps the current ones as a fallback.
+func (s *settingsState) advance() {
+	const maxFallbacks = 10 // a child whose settings change constantly never leaves probation
+	s.fallbacks = append(s.fallbacks[max(0, len(s.fallbacks)-maxFallbacks):], s.current)
+	s.markCurrent()
 }
 
-// markCurrent notes that the program has the newest settings.
-func (v *settingsState) markCurrent() {
-	v.current, v.attempted, v.failure = slices.Clone(v.latest), slices.Clone(v.latest), ""
+// markCurrent records that the child has the latest settings.
+func (s *settingsState) markCurrent() {
+	s.current, s.attempted, s.failure = slices.Clone(s.latest), slices.Clone(s.latest), ""
 }
 
-// rollBack makes the settings before the current ones those that the program has.
-func (v *settingsState) rollBack() {
-	last := len(v.fallbacks) - 1
-	v.current, v.fallbacks = v.fallbacks[last], v.fallbacks[:last]
+// rollBack switches to the most recent fallback.
+func (s *settingsState) rollBack(reason error) {
+	last := len(s.fallbacks) - 1
+	s.current, s.fallbacks, s.failure = s.fallbacks[last], s.fallbacks[:last], reason.Error()
 }
 
-// The command under confman run as a process: how it is started, told something, and how it has ended.
+// A noticeQueue prints warnings. It holds them back while the child is drawing on the terminal or
+// prompting for a password.
+type noticeQueue struct {
+	mu    sync.Mutex // protects lines
+	lines []string
+}
 
-// newCommand returns a command with more environment variables than confman has.
-func newCommand(command []string, variables map[string]string) *exec.Cmd {
+func (q *noticeQueue) add(format string, args ...any) {
+	q.mu.Lock()
+	q.lines = append(q.lines, fmt.Sprintf(format, args...))
+	q.mu.Unlock()
+	if canPrintNotice() {
+		q.flush()
+	}
+}
+
+func (q *noticeQueue) flush() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, line := range q.lines {
+		warnf("%s", line)
+	}
+	q.lines = nil
+}
+
+// A child is a process that the supervisor has started.
+type child struct {
+	cmd         *exec.Cmd
+	exited      chan struct{} // closed when the process has exited
+	sharesGroup bool          // it is in the supervisor's process group
+}
+
+// newCommand returns a command that inherits the standard streams and the environment, plus env.
+func newCommand(command []string, env map[string]string) *exec.Cmd {
 	file := command[0]
-	if path, given := variables["PATH"]; given {
+	if path, ok := env["PATH"]; ok {
 		file = lookPathIn(path, file)
 	}
 	cmd := exec.Command(file, command[1:]...)
 	cmd.Args[0] = command[0]
-	if errors.Is(cmd.Err, exec.ErrDot) { // who has the present directory in PATH means it
+	if errors.Is(cmd.Err, exec.ErrDot) { // honour "." in PATH, as a shell does
 		cmd.Err = nil
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.Env = os.Environ()
-	for name, value := range variables {
+	for name, value := range env {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}
 	return cmd
 }
 
-// lookPathIn returns the file of a command in a PATH, or the command itself if it is not there.
+// lookPathIn searches the directories in path for command. It returns command if there is no match.
 func lookPathIn(path, command string) string {
 	if strings.ContainsRune(command, os.PathSeparator) {
 		return command
@@ -619,15 +740,9 @@ func lookPathIn(path, command string) string {
 	return command
 }
 
-// A child is a command while it runs.
-type child struct {
-	cmd         *exec.Cmd
-	exited      chan struct{} // closed at its end
-	sharesGroup bool          // it is in confman's process group, so a terminal and a shell send their signals to both
-}
-
-// startChild starts a command. On a terminal it stays in this process group, so that all keys, fg, make and scripts mean both. Elsewhere it has a group
-// of its own, so that whoever tells this group something tells it only once.
+// startChild starts cmd. On a terminal the child stays in this process group, so that job control,
+// make and scripts treat both processes as one. Otherwise it gets its own group, so that a signal
+// to this group does not reach it twice.
 func startChild(cmd *exec.Cmd) (*child, error) {
 	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal()}
 	setProcAttr(cmd, !c.sharesGroup)
@@ -643,10 +758,7 @@ func startChild(cmd *exec.Cmd) (*child, error) {
 
 func (c *child) pid() int { return c.cmd.Process.Pid }
 
-// tell sends the command a signal. What it has started hears of it from the command, as without confman.
-func (c *child) tell(s syscall.Signal) { signalCommand(c.cmd, s) }
-
-// exitError returns how the command has ended. nil is success.
+// exitError returns a signalError or an exitStatus, or nil if the child exited successfully.
 func (c *child) exitError() error {
 	status := c.cmd.ProcessState.Sys().(syscall.WaitStatus)
 	if status.Signaled() {
@@ -658,217 +770,116 @@ func (c *child) exitError() error {
 	return nil
 }
 
-// reportStartError says why a command cannot be started. It returns the status with which a shell would end.
+// reportStartError prints why a command could not be started, and returns the status that a shell
+// would exit with.
 func reportStartError(name string, err error) exitStatus {
-	reason, status := err.Error(), exitStatus(126)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && fileExists(name):
-		reason, status = fmt.Sprintf("%s cannot be started, because the program that its first line names, or a library, is not there", name), 127
+		warnf("cannot start %s: its interpreter or a shared library is missing", name)
 	case errors.Is(err, exec.ErrNotFound) && strings.Contains(name, " "):
-		reason, status = fmt.Sprintf("there is no command %s; a shell reads such a line: sh -c %s", shellQuote(name), shellQuote(name)), 127
+		warnf("command not found: %[1]s; to run a shell command line, use sh -c %[1]s", shellQuote(name))
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
-		reason, status = fmt.Sprintf("there is no command %s; look at its spelling and at PATH", name), 127
+		warnf("command not found: %s; check the spelling and PATH", name)
 	case errors.Is(err, fs.ErrPermission):
-		reason = fmt.Sprintf("%s cannot be started; chmod +x makes a file a command", name)
+		warnf("cannot start %s: permission denied; make it executable with chmod +x", name)
 	case errors.Is(err, syscall.ENOEXEC):
-		reason = fmt.Sprintf("%s is no program; a script begins with a line such as #!/bin/sh", name)
+		warnf("cannot start %s: not an executable; a script needs a first line such as #!/bin/sh", name)
 	case errors.Is(err, syscall.E2BIG):
-		reason = fmt.Sprintf("%s cannot be started, because its arguments and settings are too long together; have it read some from a file", name)
+		warnf("cannot start %s: arguments and environment are too large; move some settings to a file", name)
+	default:
+		warnf("%v", err)
 	}
-	warnf("%s", reason)
-	return status
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		return 127
+	}
+	return 126
 }
 
-// exitStatus is an error that ends the process with a status and no word.
+// exitStatus is an error that makes the process exit with that status and print nothing.
 type exitStatus int
 
 func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
 
-// signalError is the error of a command that a signal has ended.
+// signalError reports that a signal terminated the child.
 type signalError syscall.Signal
 
 func (e signalError) Error() string { return fmt.Sprintf("signal %d (%v)", int(e), syscall.Signal(e)) }
 
-// reraise ends this process as the command has ended, so that scripts, make and systemd see what they would see without confman. Process 1 cannot end by
-// a signal, and a core dump of confman would be of no use. They get the status that a shell has for it.
-func (e signalError) reraise(isFirst bool) error {
-	s := syscall.Signal(e)
-	if !isFirst && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, s) {
-		raise(s)
-		time.Sleep(time.Second) // it may take a moment, or this process ignores the signal
+// reraise terminates this process with the same signal, so that scripts, make and systemd see what
+// they would see without the supervisor. PID 1 cannot die from a signal, and a core dump of the
+// supervisor would be useless, so in those cases it returns the shell's status, 128+n.
+func (e signalError) reraise(isInit bool) error {
+	sig := syscall.Signal(e)
+	if !isInit && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, sig) {
+		raise(sig)
+		time.Sleep(time.Second) // delivery is asynchronous, and the signal may be ignored
 	}
-	return exitStatus(128 + int(s))
+	return exitStatus(128 + int(sig))
 }
 
-// Whether a program is a job, if nobody has said so with -once or -splay. A job may not be started again at a change: it would write its first lines
-// twice, miss what it has read already, or be torn from somebody's hands.
-
-// A jobDetector is what has been seen of a program that tells whether a second one could do the same work. What was seen once counts until its end.
+// A jobDetector infers from the standard streams whether the child is a job, when no flag says so.
+// A job must not be restarted: it would repeat its output, lose the input it has consumed, or
+// interrupt an interactive user. Once the child looks like a job, it stays one.
+//
+// A nil *jobDetector never detects a job.
 type jobDetector struct {
-	reason string // as the end of a sentence, what makes the program a job; empty as long as it may be a service
+	reason string // completes "the program ..."; empty while the child may be a service
 
-	stdinOffset  int64       // where its input began, if that is a file
-	inputArrived func() bool // reports whether something has come on its input, if that is a pipe or a socket
+	stdinOffset  int64       // initial offset if stdin is a file, otherwise -1
+	inputArrived func() bool // set if stdin is a pipe or a socket
 }
 
-// newJobDetector begins to look, before the program starts.
+// newJobDetector must be called before the child starts.
 func newJobDetector() *jobDetector {
-	g := &jobDetector{stdinOffset: -1}
+	d := &jobDetector{stdinOffset: -1}
 	if stdoutIsOutputFile() {
-		g.reason = "writes into a file"
+		d.reason = "writes to a file"
 	}
 
-	in, err := os.Stdin.Stat()
+	stdin, err := os.Stdin.Stat()
 	if err != nil {
-		return g
+		return d
 	}
-	if in.Mode().IsRegular() {
-		g.stdinOffset, _ = os.Stdin.Seek(0, io.SeekCurrent)
+	if stdin.Mode().IsRegular() {
+		d.stdinOffset, _ = os.Stdin.Seek(0, io.SeekCurrent)
 	}
-	// Supervisors and cron give services a pipe on which nothing ever comes.
-	if in.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
-		g.inputArrived, err = watchInput()
-		if err != nil && g.reason == "" { // running a job twice is worse than not restarting a service
-			g.reason = "has a pipe or socket as its input that cannot be watched"
+	// A pipe alone proves nothing: process managers and cron give services one that stays empty.
+	if stdin.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
+		d.inputArrived, err = watchInput()
+		if err != nil && d.reason == "" { // running a job twice is worse than not restarting a service
+			d.reason = "has an input pipe or socket that cannot be watched"
 		}
 	}
-	return g
+	return d
 }
 
-// stdoutIsOutputFile reports whether standard output is a file that would hold the first lines of the program twice, as in confman run web -- pg_dump >dump.
-// A log is opened for appending, or is that of standard error, too.
+// stdoutIsOutputFile reports whether stdout is a file other than a log, as in
+// "confman run web -- pg_dump >dump". A log is opened for appending, or also receives stderr.
 func stdoutIsOutputFile() bool {
-	out, err := os.Stdout.Stat()
-	if err != nil || !out.Mode().IsRegular() || isAppendMode(os.Stdout) {
+	stdout, err := os.Stdout.Stat()
+	if err != nil || !stdout.Mode().IsRegular() || isAppendMode(os.Stdout) {
 		return false
 	}
-	log, err := os.Stderr.Stat()
-	return err != nil || !os.SameFile(out, log)
+	stderr, err := os.Stderr.Stat()
+	return err != nil || !os.SameFile(stdout, stderr)
 }
 
-// check looks at the program again.
-func (g *jobDetector) check() {
-	if g == nil || g.reason != "" {
+// check looks for new evidence that the child is a job.
+func (d *jobDetector) check() {
+	if d == nil || d.reason != "" {
 		return
 	}
-	if g.stdinOffset >= 0 {
-		now, err := os.Stdin.Seek(0, io.SeekCurrent)
-		if err == nil && now != g.stdinOffset {
-			g.reason = "reads a file"
+	if d.stdinOffset >= 0 {
+		if offset, err := os.Stdin.Seek(0, io.SeekCurrent); err == nil && offset != d.stdinOffset {
+			d.reason = "reads a file"
 		}
 	}
-	if g.inputArrived != nil && g.inputArrived() {
-		g.reason = "reads its input"
+	if d.inputArrived != nil && d.inputArrived() {
+		d.reason = "reads its input"
 	}
 	if childUsesTerminal() {
-		g.reason = "uses the terminal"
+		d.reason = "uses the terminal"
 	}
 }
 
-// isJob reports whether the program must not be started again.
-func (g *jobDetector) isJob() bool { return g != nil && g.reason != "" }
-
-// What confman run tells the nodes: how its program stands with the settings of each namespace. Requests that wait for a change say it.
-
-// nameHere is the name of a command on this machine, as people know it: api@srv3.
-func nameHere(command string) string {
-	host, _ := os.Hostname()
-	host, _, _ = strings.Cut(host, ".")
-	return singleLine(filepath.Base(command), 60) + "@" + singleLine(cmp.Or(host, "unknown"), 60)
-}
-
-// singleLine makes of a text what a node takes: at most n bytes, and no control characters.
-func singleLine(text string, n int) string {
-	return truncate(strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
-		}
-		return r
-	}, text), n)
-}
-
-// publishReports has the next requests say how the program stands now.
-func (p *supervisor) publishReports() {
-	s := programReport{ID: p.id, Name: nameHere(p.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
-	until := func(t time.Time) *time.Time {
-		t = t.UTC().Truncate(time.Millisecond)
-		return &t
-	}
-	switch {
-	case p.detector.isJob():
-		s.State = stateNextStart
-	case p.phase == phaseRestarting:
-		s.State = stateStarting
-	case p.updateTimer != nil:
-		s.State, s.Until = stateWaiting, until(p.updateAt)
-	case p.failure != "":
-		s.State, s.Reason = stateFailed, singleLine(p.failure, 200)
-	case p.probationTimer != nil:
-		s.State, s.Until = stateStarting, until(p.probationEnd)
-	case p.child == nil:
-		s.State = stateStarting
-	default:
-		s.State = stateRunning
-	}
-	before := p.reports.Load()
-	isNewState := before == nil || (*before)[0].State != s.State
-	if !isNewState {
-		s.Since = (*before)[0].Since
-	}
-
-	var all []programReport
-	for i := range p.namespaces {
-		s.Revision, s.Seen = p.current[i].revision(), p.latest[i].revision()
-		all = append(all, s)
-	}
-	p.reports.Store(&all)
-	isNews := s.State == stateFailed || s.State == stateNextStart // nobody has to wait for either
-	if isNews && isNewState {
-		own := *p.client
-		go own.sendReports(context.Background(), p.namespaces, slices.Clone(p.latest), all)
-	}
-}
-
-// sendReports tells the nodes at once how a program stands. The requests that wait already may do so for a while yet.
-func (c *apiClient) sendReports(ctx context.Context, namespaces references, now layers, all []programReport) {
-	for i, ref := range namespaces {
-		if !ref.isPast() {
-			c.pollLayer(ctx, ref, now[i], all[i], time.Millisecond) // if this fails, the next long poll reports it
-		}
-	}
-}
-
-// revision is the one that made the layer. It is 0 if the namespace was removed.
-func (l layer) revision() uint64 {
-	revision, _ := strconv.ParseUint(strings.Trim(l.ETag, `"`), 10, 64)
-	return revision
-}
-
-// header is the report in ASCII, as headers want it.
-func (s programReport) header() string {
-	text, _ := json.Marshal(s, replaceInvalidUTF8) // strings and numbers
-	var b strings.Builder
-	for _, r := range string(text) {
-		if r < 0x80 {
-			b.WriteRune(r)
-			continue
-		}
-		for _, unit := range utf16.AppendRune(nil, r) {
-			fmt.Fprintf(&b, `\u%04x`, unit)
-		}
-	}
-	return b.String()
-}
-
-// pollTimeout is how long a request may wait that says this: until the program stands in another way. It is no longer than probationPeriod, so that a program counts as
-// running in time, whenever it has started meanwhile. What is news is told at once, see report.
-func (s programReport) pollTimeout() time.Duration {
-	if s.Until == nil {
-		return longPollWait
-	}
-	d := time.Until(*s.Until)
-	if s.State == stateWaiting {
-		d += time.Second // until it has started
-	}
-	return min(max(d, time.Second), longPollWait)
-}
+func (d *jobDetector) isJob() bool { return d != nil && d.reason != "" }

@@ -1,5 +1,5 @@
-// This file promises those above it: the settings of namespaces as environment variables, when a program starts and each time they change. Where no
-// node answers, it has those that this user had last on this machine.
+// This file fetches the settings of namespaces as environment variables, and caches them on disk so
+// that "confman run" can start a program when no node is reachable.
 
 package main
 
@@ -14,51 +14,61 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/go-json-experiment/json"
 )
 
-// A layer is the settings of one namespace, as a program gets them: NAME=VALUE.
+// A layer holds the settings of one namespace, keyed by environment variable name. Its JSON
+// encoding is the format of a cache file.
 type layer struct {
-	Values    map[string]string `json:"values"` // as they are stored: secrets are sealed
-	ETag      string            `json:"etag"`   // empty if the namespace was removed
-	At        time.Time         `json:"at"`     // when a node said so
-	ns        string            // whose settings these are, if a node has answered them now
-	notes     []string          // about keys that are no variables
-	decrypted map[string]string // what a program gets of them, see open
+	Values    map[string]string `json:"values"` // as stored, so secrets are encrypted
+	ETag      string            `json:"etag"`   // empty if the namespace was deleted
+	At        time.Time         `json:"at"`     // when it was fetched
+	ns        string            // empty if the layer came from the cache
+	notes     []string          // warnings about keys that were not exported
+	decrypted map[string]string // what the child receives; set by decrypt
 }
 
-// layers are the settings of several namespaces. Later ones win.
+// layers holds the settings of several namespaces. Later ones take precedence.
 type layers []layer
 
-// initialLayers returns the settings of all namespaces. If no node responds for a while, it returns
-// this user's cached settings.
-func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (s layers, err error) {
+const cacheWarning = "cannot cache the settings for offline starts: %v"
+
+// initialLayers fetches, caches and decrypts the settings of all namespaces. If no node responds in
+// time, it falls back to the cache.
+func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (ls layers, err error) {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
 	err = electionRetryPolicy(isUnreachable).do(ctx, func() error {
-		s, err = c.layersOf(ctx, namespaces, linearizable)
+		ls, err = c.layersOf(ctx, namespaces, linearizable)
 		return err
 	})
 	if isUnreachable(err) {
-		return c.fallbackLayers(namespaces, err)
+		cached, cacheErr := c.readCache(namespaces)
+		if cacheErr != nil {
+			return nil, fmt.Errorf("%w; cannot start without cached settings for %s", err, namespaces)
+		}
+		oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
+		warnf("%v; starting with cached settings from %s", err, formatAge(time.Since(oldest.At)))
+		return cached, nil
 	}
 	if err != nil { // in particular, a rejected API key must not fall back to the cache
 		return nil, err
 	}
-	if err := c.writeCache(namespaces, s); err != nil {
-		warnf("the settings are not kept for a start without a node: %v", err)
+	if err := c.writeCache(namespaces, ls); err != nil {
+		warnf(cacheWarning, err)
 	}
-	for i := range s {
-		s[i] = s[i].decrypt()
+	for i := range ls {
+		ls[i] = ls[i].decrypt()
 	}
-	return s, nil
+	return ls, nil
 }
 
-// layersOf asks for the settings of all namespaces.
-func (c *apiClient) layersOf(ctx context.Context, namespaces references, level consistency) (s layers, err error) {
+// layersOf fetches the settings of all namespaces and prints their notes.
+func (c *apiClient) layersOf(ctx context.Context, namespaces references, level consistency) (ls layers, err error) {
 	for _, ref := range namespaces {
 		l, err := c.fetchLayer(ctx, ref, level)
 		if errors.Is(err, errForbidden) {
@@ -68,24 +78,38 @@ func (c *apiClient) layersOf(ctx context.Context, namespaces references, level c
 			return nil, err
 		}
 		printNotes(l.notes)
-		s = append(s, l)
+		ls = append(ls, l)
 	}
-	return s, nil
+	return ls, nil
 }
 
-// fetchLayer returns the settings that a namespace has now.
+// fetchLayer fetches the settings of one namespace. A deleted namespace counts as empty.
 func (c *apiClient) fetchLayer(ctx context.Context, ref reference, level consistency) (layer, error) {
-	s, err := c.readLayer(ctx, ref, level, nil)
+	l, err := c.readLayer(ctx, ref, level, nil)
 	if !isNotFound(err) || ref.isPast() {
-		return s, err
+		return l, err
 	}
 
-	// A deleted namespace has a history and counts as empty. Any other name is probably a typo.
+	// A deleted namespace still has a history. Any other name is probably a typo.
 	_, err = c.readLayer(ctx, reference{ref.ns, "-0s"}, anyReplica, nil)
 	if isNotFound(err) {
-		return s, fmt.Errorf("there is no namespace %s; look at its spelling, or make it with confman set %s NAME=VALUE", ref, ref)
+		return l, fmt.Errorf(`namespace %[1]s not found; check the spelling, or create it with "confman set %[1]s NAME=VALUE"`, ref)
 	}
 	return layer{At: time.Now()}, err
+}
+
+// pollLayer sends a status report and waits for the namespace to differ from old. It returns old if
+// the long poll times out.
+func (c *apiClient) pollLayer(ctx context.Context, ref reference, old layer, report programReport, wait time.Duration) (layer, error) {
+	l, err := c.readLayer(ctx, ref, anyReplica, &longPoll{etag: old.ETag, wait: wait, report: report})
+	stillDeleted := isNotFound(err) && old.ETag == ""
+	if err == errUnchanged || stillDeleted {
+		return old, nil
+	}
+	if isNotFound(err) {
+		return c.fetchLayer(ctx, ref, linearizable)
+	}
+	return l, err
 }
 
 // readLayer makes one attempt to read a namespace as environment variables.
@@ -96,173 +120,84 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 	}
 	l := layer{ETag: data.version.etag, At: time.Now(), ns: ref.ns}
 	if l.Values, err = data.values(); err != nil {
-		return layer{}, fmt.Errorf("the settings of %s: %w", ref, err)
+		return layer{}, fmt.Errorf("parse the settings of %s: %w", ref, err)
 	}
-	if data.isMap { // lines already have the names of variables
+	if data.isMap { // the .env format already uses variable names
 		l.Values, l.notes, err = settingsToEnv(ref, l.Values)
 	}
 	return l, err
 }
 
-// settingsToEnv converts settings to environment variables. Each key appears under its name, and also
-// in its own spelling if that is a valid variable, such as http_proxy beside HTTP_PROXY.
-func settingsToEnv(ref reference, values map[string]string) (variables map[string]string, notes []string, err error) {
+// settingsToEnv converts settings to environment variables. Each key is exported under its
+// normalized name, and also verbatim if that is a valid name, so http_proxy sets HTTP_PROXY too.
+func settingsToEnv(ref reference, values map[string]string) (env map[string]string, notes []string, err error) {
 	names := newKeySet(maps.Keys(values)).names
 	if err := names.check(); err != nil {
 		return nil, nil, errors.New(asProblem(err).detail)
 	}
 
-	variables = map[string]string{}
+	env = map[string]string{}
 	for name, key := range names.keys {
 		if isProtectedVariable(name) && key != name {
-			notes = append(notes, fmt.Sprintf("%s: the key %s does not replace %s, which programs need; a key that is called %s does", ref, key, name, name))
+			notes = append(notes, fmt.Sprintf("%s: key %s does not override %s; to override it, rename the key to %[3]s", ref, key, name))
 			continue
 		}
-		variables[name] = values[key]
+		env[name] = values[key]
 	}
 	for key, value := range values {
 		if isShellVariable(key) && (envCaseSensitive || envName(key) == key) {
-			variables[key] = value
+			env[key] = value
 		}
 	}
-	return variables, notes, nil
+	return env, notes, nil
 }
 
-// isProtectedVariable reports whether a variable says where a program and its user are. Without the right one hardly any program runs.
+// isProtectedVariable reports whether overriding a variable by accident would break most programs.
 func isProtectedVariable(name string) bool {
 	names := slices.Concat(systemVariables, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
 	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name)
 }
 
-// decrypt opens the secrets, as far as this user can, for a program. It does not get AGE_RECIPIENTS, so that a new recipient restarts none.
+// decrypt returns l with the secrets decrypted as far as possible; validate reports the rest. It
+// omits AGE_RECIPIENTS, so that adding a recipient restarts nothing.
 func (l layer) decrypt() layer {
 	l.decrypted = map[string]string{}
 	for name, value := range l.Values {
 		if isEncrypted(value) {
-			if text, err := decryptSecret(value); err == nil { // check says why not
-				value = text
+			if plaintext, err := decryptSecret(value); err == nil {
+				value = plaintext
 			}
 		}
-		if name != recipientsKey {
-			l.decrypted[name] = value
-		}
+		l.decrypted[name] = value
 	}
+	delete(l.decrypted, recipientsKey)
 	return l
 }
 
-// watchLayer calls f with the settings of a namespace each time they change from s. Meanwhile it tells the nodes how the program stands that has them, and with
-// say whoever has started it what is wrong.
-func (c *apiClient) watchLayer(ctx context.Context, ref reference, s layer, stands func() programReport, say func(format string, args ...any), f func(layer)) {
-	reconnect := retryPolicy{
-		pause:      time.Second,
-		warn:       func(err error) { say("%s: %v; the program goes on with the settings that it has", ref, err) },
-		warnOnEach: true,
-	}
-	for {
-		pause := time.After(time.Second) // poll at most once a second
-		now := stands()
-		next, err := c.pollLayer(ctx, ref, s, now, now.pollTimeout())
-		if err != nil { // not reported, because Ctrl-Z may have suspended this process
-			time.Sleep(time.Second)
-			reconnect.do(ctx, func() error {
-				// The server may have been replaced, so the old ETag means nothing.
-				next, err = c.fetchLayer(ctx, ref, linearizable)
-				return err
-			})
-		}
-		if next.ETag != s.ETag || !maps.Equal(next.Values, s.Values) {
-			s = next
-			for _, note := range s.notes {
-				say("%s", note)
-			}
-			if err := c.writeCache(references{ref}, layers{s}); err != nil {
-				say("the settings are not kept for a start without a node: %v", err)
-			}
-			f(s.decrypt())
-		}
-		<-pause
-	}
+// revision returns the revision of the namespace, or 0 if it was deleted.
+func (l layer) revision() uint64 {
+	revision, _ := strconv.ParseUint(strings.Trim(l.ETag, `"`), 10, 64)
+	return revision
 }
 
-// pollLayer waits until a namespace has other settings than old. If nothing changes for a while it returns old. It says how the program stands now.
-func (c *apiClient) pollLayer(ctx context.Context, ref reference, old layer, now programReport, wait time.Duration) (layer, error) {
-	s, err := c.readLayer(ctx, ref, anyReplica, &longPoll{etag: old.ETag, wait: wait, report: now})
-	isStillDeleted := isNotFound(err) && old.ETag == ""
-	if err == errUnchanged || isStillDeleted {
-		return old, nil
-	}
-	if isNotFound(err) {
-		return c.fetchLayer(ctx, ref, linearizable)
-	}
-	return s, err
-}
-
-// env returns the settings as environment variables.
-func (s layers) env() map[string]string {
-	all := map[string]string{}
-	for _, l := range s {
+// env merges the layers into one set of environment variables.
+func (ls layers) env() map[string]string {
+	env := map[string]string{}
+	for _, l := range ls {
 		if l.decrypted != nil {
-			maps.Copy(all, l.decrypted)
+			maps.Copy(env, l.decrypted)
 		} else {
-			maps.Copy(all, l.Values)
+			maps.Copy(env, l.Values)
 		}
 	}
-	return all
+	return env
 }
 
-// validate returns why no program can be given these settings.
-func (s layers) validate() error {
-	variables := s.env()
-	if len(variables) == 0 {
-		return errors.New("there are no settings at all, and a program is not started without any; confman set makes the first one")
-	}
-	total := len(strings.Join(os.Environ(), " "))
-	largest := ""
-	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		value := variables[name]
-		if isEncrypted(value) {
-			return s.decryptionError(variables)
-		}
-		size := len(name) + len(value)
-		total += size + 10
-		if size > maxVariableSize {
-			return fmt.Errorf("%s has %d bytes, and the system gives a program at most %d in a variable; have the program read it from a file that confman get writes",
-				name, len(value), maxVariableSize)
-		}
-		if strings.Contains(value, "\x00") {
-			return fmt.Errorf("%s holds a zero byte, which no variable can; write it in another way", name)
-		}
-		if len(value) >= len(variables[largest]) {
-			largest = name
-		}
-	}
-	if total > maxEnvSize {
-		return fmt.Errorf("the settings have more than the %d bytes that the system gives a program in variables; have it read some from a file, above all %s, which has %d",
-			maxEnvSize, largest, len(variables[largest]))
-	}
-	return nil
-}
+func (ls layers) sameEnv(other layers) bool { return maps.Equal(ls.env(), other.env()) }
 
-// decryptionError says which secrets could not be opened, and why.
-func (s layers) decryptionError(variables map[string]string) error {
-	closed := decryptErrors{}
-	for name, value := range variables {
-		if !isEncrypted(value) {
-			continue
-		}
-		l := s[s.last(name)]
-		_, err := decryptSecret(l.Values[name])
-		if err == nil {
-			err = errors.New("it is sealed twice; set it again")
-		}
-		closed.add(name, withShareHint(cmp.Or(l.ns, "NS"), err))
-	}
-	return closed.err()
-}
-
-// last returns the number of the layer that wins with a name.
-func (s layers) last(name string) int {
-	for i, l := range slices.Backward(s) {
+// last returns the index of the layer that provides a variable.
+func (ls layers) last(name string) int {
+	for i, l := range slices.Backward(ls) {
 		if _, ok := l.Values[name]; ok {
 			return i
 		}
@@ -270,32 +205,81 @@ func (s layers) last(name string) int {
 	return 0
 }
 
-// describeChange says what has changed from an earlier layers: web@35 (LOG_LEVEL, PORT).
-func (s layers) describeChange(earlier layers, namespaces references) string {
-	var changes []string
-	for i, ns := range namespaces {
-		switch s[i].ETag {
-		case earlier[i].ETag:
-		case "":
-			changes = append(changes, ns.String())
-		default:
-			changes = append(changes, fmt.Sprintf("%s@%d", ns, s[i].revision()))
+// validate returns an error if a process cannot be started with these settings.
+func (ls layers) validate() error {
+	env := ls.env()
+	if len(env) == 0 {
+		return errors.New(`refusing to start a program with no settings; add one with "confman set"`)
+	}
+	total := len(strings.Join(os.Environ(), " "))
+	largest := ""
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		value := env[name]
+		if isEncrypted(value) {
+			return ls.decryptionError(env)
+		}
+		size := len(name) + len(value)
+		total += size + 10 // "=", NUL and a pointer
+		if size > maxVariableSize {
+			return fmt.Errorf(`%s is too large for an environment variable (%d bytes, limit %d); write it to a file with "confman get"`,
+				name, len(value), maxVariableSize)
+		}
+		if strings.Contains(value, "\x00") {
+			return fmt.Errorf("%s contains a NUL byte, which is invalid in an environment variable; encode the value", name)
+		}
+		if len(value) >= len(env[largest]) {
+			largest = name
 		}
 	}
-	names := changedNames(earlier.env(), s.env())
-	return fmt.Sprintf("%s (%s)", strings.Join(changes, ", "), truncate(strings.Join(names, ", "), 200))
+	if total > maxEnvSize {
+		return fmt.Errorf("the environment exceeds the system limit of %d bytes; move large values such as %s (%d bytes) to files",
+			maxEnvSize, largest, len(env[largest]))
+	}
+	return nil
 }
 
-// changedNames returns the names of the variables that were added, changed or removed.
-func changedNames(before, now map[string]string) (names []string) {
-	for name, value := range now {
-		old, there := before[name]
-		if !there || old != value {
+// decryptionError explains why the secrets in env are still encrypted.
+func (ls layers) decryptionError(env map[string]string) error {
+	errs := decryptErrors{}
+	for name, value := range env {
+		if !isEncrypted(value) {
+			continue
+		}
+		l := ls[ls.last(name)]
+		_, err := decryptSecret(l.Values[name])
+		if err == nil {
+			err = errors.New("the value is encrypted twice; set it again")
+		}
+		errs.add(name, withShareHint(cmp.Or(l.ns, "NS"), err))
+	}
+	return errs.err()
+}
+
+// describeChange summarizes the difference from earlier, as in "web@35 (LOG_LEVEL, PORT)".
+func (ls layers) describeChange(earlier layers, namespaces references) string {
+	var changed []string
+	for i, ref := range namespaces {
+		switch ls[i].ETag {
+		case earlier[i].ETag:
+		case "":
+			changed = append(changed, ref.String())
+		default:
+			changed = append(changed, fmt.Sprintf("%s@%d", ref, ls[i].revision()))
+		}
+	}
+	names := changedNames(earlier.env(), ls.env())
+	return fmt.Sprintf("%s (%s)", strings.Join(changed, ", "), truncate(strings.Join(names, ", "), 200))
+}
+
+// changedNames returns the sorted names of the variables that were added, changed or removed.
+func changedNames(before, after map[string]string) (names []string) {
+	for name, value := range after {
+		if old, ok := before[name]; !ok || old != value {
 			names = append(names, name)
 		}
 	}
 	for name := range before {
-		if _, there := now[name]; !there {
+		if _, ok := after[name]; !ok {
 			names = append(names, name)
 		}
 	}
@@ -303,26 +287,7 @@ func changedNames(before, now map[string]string) (names []string) {
 	return names
 }
 
-// The last settings of this user's programs on this machine, so that a program starts without a server, and a service gets back what it had. Only the user
-// can read them, and secrets in them are sealed.
-
-// fallbackLayers returns the settings that are kept for a start without a node. unreached says why they are needed.
-func (c *apiClient) fallbackLayers(namespaces references, unreached error) (layers, error) {
-	s, err := c.readCache(namespaces)
-	if err != nil {
-		return nil, fmt.Errorf("%w; no earlier settings of %s are kept here, so the program is not started", unreached, namespaces)
-	}
-	oldest := s[0].At
-	for _, l := range s {
-		if l.At.Before(oldest) {
-			oldest = l.At
-		}
-	}
-	warnf("%v; the program starts with the settings from %s", unreached, formatAge(time.Since(oldest)))
-	return s, nil
-}
-
-// formatAge says how long ago something was.
+// formatAge formats a duration as in "5 min ago".
 func formatAge(d time.Duration) string {
 	switch {
 	case d < time.Minute:
@@ -335,78 +300,69 @@ func formatAge(d time.Duration) string {
 	return fmt.Sprintf("%d days ago", int(d.Hours()/24))
 }
 
-// readCache returns the last settings that any program had, or one with whose words.
-func (c *apiClient) readCache(namespaces references, whose ...string) (s layers, err error) {
-	for _, ns := range namespaces {
-		name, err := c.cachePath(ns.String(), whose...)
+// cachePath returns the cache file of a namespace. Without a service key, the file holds the
+// settings that were fetched last, for offline starts. With one (see supervisor.cacheKey), it holds
+// the last known good settings of that service, for rollbacks. Only the user can read the files,
+// and secrets in them stay encrypted.
+//
+// The path does not depend on the API key, which may be rotated every hour.
+func (c *apiClient) cachePath(ns string, service ...string) (string, error) {
+	return hashedCachePath(ns, append([]string{c.clusterKey}, service...)...)
+}
+
+func hashedCachePath(ns string, key ...string) (string, error) {
+	dir, err := os.UserCacheDir()
+	sum := sha256.Sum256([]byte(strings.Join(key, "\x00")))
+	return filepath.Join(dir, "confman", fmt.Sprintf("%s-%x.json", ns, sum[:8])), err
+}
+
+// readCache returns the cached settings, decrypted.
+func (c *apiClient) readCache(namespaces references, service ...string) (ls layers, err error) {
+	for _, ref := range namespaces {
+		path, err := c.cachePath(ref.String(), service...)
 		if err != nil {
 			return nil, err
 		}
-		b, err := os.ReadFile(name)
-		if errors.Is(err, fs.ErrNotExist) && len(whose) == 0 {
-			b, err = os.ReadFile(c.legacyCachePath(ns.String()))
+		data, err := os.ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) && len(service) == 0 {
+			// Older versions derived the name from the URL and the API key.
+			path, _ = hashedCachePath(ref.String(), os.Getenv("CONFMAN_URL")+" "+c.key)
+			data, err = os.ReadFile(path)
 		}
 		if err != nil {
 			return nil, err
 		}
 		var l layer
-		if err := json.Unmarshal(b, &l); err != nil {
+		if err := json.Unmarshal(data, &l); err != nil {
 			return nil, err
 		}
-		s = append(s, l.decrypt())
+		ls = append(ls, l.decrypt())
 	}
-	return s, nil
+	return ls, nil
 }
 
-// writeCache stores what readCache returns.
-func (c *apiClient) writeCache(namespaces references, s layers, whose ...string) error {
-	for i, ns := range namespaces {
-		b, err := json.Marshal(s[i])
+// writeCache caches settings. Each file is replaced atomically, because other supervisors may be
+// writing it too.
+func (c *apiClient) writeCache(namespaces references, ls layers, service ...string) error {
+	for i, ref := range namespaces {
+		path, err := c.cachePath(ref.String(), service...)
 		if err != nil {
 			return err
 		}
-		name, err := c.cachePath(ns.String(), whose...)
-		if err != nil {
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return err
 		}
-		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
-			return err
-		}
-		err = replaceFile(name, func(f *os.File) error { // others may keep the same settings now
-			_, err := f.Write(b)
-			return err
-		})
-		if err != nil {
+		if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, ls[i]) }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// evictCache removes what was kept for a program that has done its work. It is no service, and must not be repeated with earlier settings.
-func (c *apiClient) evictCache(namespaces references, whose ...string) {
-	for _, ns := range namespaces {
-		name, err := c.cachePath(ns.String(), whose...)
-		if err == nil {
-			os.Remove(name)
+func (c *apiClient) evictCache(namespaces references, service ...string) {
+	for _, ref := range namespaces {
+		if path, err := c.cachePath(ref.String(), service...); err == nil {
+			os.Remove(path)
 		}
 	}
-}
-
-// cachePath is the file of the last settings of a namespace: of those that any program had, or one with whose words. The API key does not matter, because it
-// may change every hour.
-func (c *apiClient) cachePath(ns string, whose ...string) (string, error) {
-	dir, err := os.UserCacheDir()
-	return filepath.Join(dir, "confman", cacheFileName(ns, append([]string{c.clusterKey}, whose...))), err
-}
-
-// legacyCachePath is the file in which a confman that was installed earlier has kept the last settings.
-func (c *apiClient) legacyCachePath(ns string) string {
-	dir, _ := os.UserCacheDir()
-	return filepath.Join(dir, "confman", cacheFileName(ns, []string{os.Getenv("CONFMAN_URL") + " " + c.key}))
-}
-
-func cacheFileName(ns string, whose []string) string {
-	sum := sha256.Sum256([]byte(strings.Join(whose, "\x00")))
-	return fmt.Sprintf("%s-%x.json", ns, sum[:8])
 }

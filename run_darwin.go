@@ -1,7 +1,8 @@
+// This file holds the macOS process management of "confman run".
+
 package main
 
 import (
-	"os"
 	"os/exec"
 	"syscall"
 
@@ -9,33 +10,26 @@ import (
 )
 
 const (
-	lastSignal = 31 // that Go's runtime knows; it stops at a question about a later one
+	lastSignal = 31 // the Go runtime crashes when asked about a higher one
 	getTermios = unix.TIOCGETA
 )
 
-func setProcAttr(cmd *exec.Cmd, ownGroup bool) {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: ownGroup}
+func setProcAttr(cmd *exec.Cmd, newGroup bool) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: newGroup}
 }
 
-// descendants returns the process group of a program, if somebody is left in it.
-func descendants(program int, _ map[int]bool) []int {
-	if program != 0 && signalProcess(-program, 0) == nil {
-		return []int{-program}
+// descendants returns the child's process group as a negative PID, unless the group is empty.
+func descendants(child int, _ []int) []int {
+	if child != 0 && signalProcess(-child, 0) == nil {
+		return []int{-child}
 	}
 	return nil
 }
 
-// isDescendant reports whether a process runs because of this one.
-func isDescendant(pid int) bool {
-	for pid > 1 {
-		p, err := unix.SysctlKinfoProc("kern.proc.pid", pid)
-		if err != nil {
-			return false
-		}
-		pid = int(p.Eproc.Ppid)
-		if pid == os.Getpid() {
-			return true
-		}
+func parentPID(pid int) (int, error) {
+	info, err := unix.SysctlKinfoProc("kern.proc.pid", pid)
+	if err != nil {
+		return 0, err
 	}
-	return false
+	return int(info.Eproc.Ppid), nil
 }

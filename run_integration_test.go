@@ -197,15 +197,15 @@ func TestRunKillsDescendants(t *testing.T) {
 	n.put(t, ns, "LEVEL", "1")
 
 	writeFile(t, filepath.Join(s.dir, "script"), "echo")
-	s.mustFail(127, "there is no command no-such-command", "run", ns, "--", "no-such-command")
-	s.mustFail(127, "there is no command no-such-command", "run", "-once", ns, "--", "no-such-command")
+	s.mustFail(127, "command not found: no-such-command", "run", ns, "--", "no-such-command")
+	s.mustFail(127, "command not found: no-such-command", "run", "-once", ns, "--", "no-such-command")
 	s.mustFail(126, "chmod +x", "run", ns, "--", "./script")
 	if err := os.Chmod(filepath.Join(s.dir, "script"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	s.mustFail(126, "#!/bin/sh", "run", ns, "--", "./script")
 	writeFile(t, filepath.Join(s.dir, "script"), "#!/no/such/shell")
-	s.mustFail(127, "its first line names", "run", ns, "--", "./script")
+	s.mustFail(127, "interpreter", "run", ns, "--", "./script")
 	for signal, want := range map[string]string{"HUP": "signal: hangup", "INT": "signal: interrupt", "TERM": "signal: terminated", "KILL": "signal: killed",
 		"USR1": "exit status 138", "ABRT": "exit status 134"} {
 		cmd := s.command("run", ns, "--", "sh", "-c", "kill -"+signal+" $$")
@@ -239,7 +239,7 @@ func TestRunKillsDescendants(t *testing.T) {
 	v.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
 	v.waitForNote("2")
-	v.waitForStderr("-kill gives it more time")
+	v.waitForStderr("raise -kill")
 	v.cmd.Process.Signal(syscall.SIGUSR1) // that ends it
 	v.waitForExit(128 + int(syscall.SIGUSR1))
 
@@ -560,7 +560,7 @@ func TestRunGuess(t *testing.T) {
 			cmd.Stdin = in
 			out.Close()
 		}, ""},
-		{"a file", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdout = open(t, "dump", 0) }, "writes into a file"},
+		{"a file", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdout = open(t, "dump", 0) }, "writes to a file"},
 		{"input from a file", nil, func(t *testing.T, cmd *exec.Cmd) {
 			f := open(t, "input", 0)
 			f.WriteString("1\n2\n")
@@ -592,14 +592,14 @@ func TestRunGuess(t *testing.T) {
 			c.nodes[0].put(t, ns, "LEVEL", "2")
 			if test.why == "" {
 				v.waitForNote("2")
-				if wantsOnce := strings.Contains(v.errorOutput(), "wants -once"); wantsOnce != (test.flags == nil) {
+				if wantsOnce := strings.Contains(v.errorOutput(), "use -once"); wantsOnce != (test.flags == nil) {
 					t.Errorf("after the first change it says %q", v.errorOutput())
 				}
 				v.stop(7)
 				return
 			}
-			v.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) has changed, and counts from the next start, because the program %s; with -splay 0s", ns,
-				c.nodes[0].lastEvent(t, ns).Revision, test.why))
+			v.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the program %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.why))
+			v.waitForStderr("-splay 0s")
 			writeFile(t, filepath.Join(v.cmd.Dir, "gone"), "")
 			v.waitForExit(3)
 			if all := strings.Join(v.readNotes(), " "); all != "1 end" {
@@ -643,11 +643,11 @@ sleep 600 & wait`
 		return ""
 	}
 	eventually(t, waitTimeout, func() error { // a node that does not answer at once is left out
-		if _, said := s.runInTerminal(no, "rm", ns); !regexp.MustCompile(`starts again: one@\S+, three@\S+, two@\S+; at its next start: bash@`).MatchString(said) {
+		if _, said := s.runInTerminal(no, "rm", ns); !regexp.MustCompile(`restarts: one@\S+, three@\S+, two@\S+; at next start: bash@`).MatchString(said) {
 			return fmt.Errorf("on a terminal the change says %q", said)
 		}
 		code, out, log := s.run("", "set", ns, "DB_POOL=10", "-wait", "1m")
-		if code != 0 || !regexp.MustCompile(`^nothing to change\n3 of 3 programs run with it; at its next start: bash@\S+\n$`).MatchString(out) {
+		if code != 0 || !regexp.MustCompile(`^nothing to change\n3 of 3 programs up to date; at next start: bash@\S+\n$`).MatchString(out) {
 			return fmt.Errorf("what has changed nothing says how the programs stand: %d, %q, %q", code, out, log)
 		}
 		return nil
@@ -655,7 +655,7 @@ sleep 600 & wait`
 
 	s = newShell(t, adminKey, c.nodes[1]) // which knows of the one that fails by itself
 	code, out, log := s.run("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
-	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; the change was taken back as revision \d+\n$`).MatchString(log) {
+	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; rolled back in revision \d+\n$`).MatchString(log) {
 		t.Errorf("a change that one does not like: %d, %q, %q", code, out, log)
 	}
 	if now := s.mustRun("get", ns, "DB_POOL"); now != "10" {
@@ -732,7 +732,7 @@ func TestRunKillBackgroundJob(t *testing.T) {
 	w.waitForNote("level 2")
 	w.typeKeys("kill %1; wait %1; note ended $?\n")
 	w.waitForNote("ended 143")
-	if all := strings.Join(w.readNotes(), " "); strings.Count(all, "level") != 2 || strings.Contains(w.output(), "settings that it had before") {
+	if all := strings.Join(w.readNotes(), " "); strings.Count(all, "level") != 2 || strings.Contains(w.output(), "previous settings") {
 		t.Errorf("the notes are %s", all)
 	}
 }
@@ -812,7 +812,7 @@ func TestRunReplicas(t *testing.T) {
 		}
 		for _, v := range replicas {
 			eventually(t, 10*time.Minute, func() error {
-				if !strings.Contains(v.errorOutput(), "it goes on with the settings that it had before") {
+				if !strings.Contains(v.errorOutput(), "using the previous settings") {
 					return errors.New("a replica has not tried the bad change")
 				}
 				return nil
@@ -867,7 +867,7 @@ func TestRun(t *testing.T) {
 	urls := s.env[1]
 	s.env[1] = "CONFMAN_URL=" + frozen.url + "," + c.leader().url
 	eventually(t, waitTimeout, func() error {
-		if code, _, log := s.run("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starts with the settings from") {
+		if code, _, log := s.run("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starting with cached settings") {
 			return fmt.Errorf("beside a frozen node: exit status %d, %s", code, log)
 		}
 		return nil
@@ -888,7 +888,7 @@ func TestRun(t *testing.T) {
 	v = s.startService("web", "--", "sh", "-c", noteScript)
 	v.waitForNote("signalled")
 	v.stop(7)
-	if said := v.errorOutput(); !strings.Contains(said, "the program starts with the settings from") {
+	if said := v.errorOutput(); !strings.Contains(said, "starting with cached settings") {
 		t.Errorf("the start without a node that is ready says %q", said)
 	}
 	kept, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*"))

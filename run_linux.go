@@ -1,3 +1,6 @@
+// This file holds the Linux process management of "confman run": reaping orphans, job control, and
+// detecting input on stdin.
+
 package main
 
 import (
@@ -7,6 +10,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"syscall"
@@ -15,76 +19,78 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxVariableSize is how long the name and the value of an environment variable may be, together. All variables may have
-// about maxEnvSize.
-const maxVariableSize, maxEnvSize = 128<<10 - 2, 2<<20 - 64<<10
-
 const (
+	maxVariableSize = 128<<10 - 2    // name plus value
+	maxEnvSize      = 2<<20 - 64<<10 // all variables, approximately
+
 	lastSignal = 64
 	getTermios = unix.TCGETS
 )
 
-// tie has a command killed when confman is killed, as whoever kills a program expects. On request it gets a process group of its own.
-func setProcAttr(cmd *exec.Cmd, ownGroup bool) {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: ownGroup, Pdeathsig: syscall.SIGKILL}
+// setProcAttr arranges for cmd to die with this process, so that killing confman kills the command
+// too. If newGroup is set, the command gets its own process group.
+func setProcAttr(cmd *exec.Cmd, newGroup bool) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: newGroup, Pdeathsig: syscall.SIGKILL}
 }
 
-// becomeSubreaper makes this process the parent of whatever its children leave behind, as process 1 is without being
-// asked. changed rings when a child has ended or stopped.
-func becomeSubreaper() (changed <-chan os.Signal) {
+// becomeSubreaper makes this process adopt its orphaned descendants, as PID 1 does. The channel
+// receives a signal when a child exits or stops.
+func becomeSubreaper() <-chan os.Signal {
 	unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-	c := make(chan os.Signal, 1)
-	signal.Notify(c, syscall.SIGCHLD)
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP) // Ctrl-Z stops confman when it has stopped the program, see suspendWithChild
-	return c
+	sigchld := make(chan os.Signal, 1)
+	signal.Notify(sigchld, syscall.SIGCHLD)
+	// Ctrl-Z must stop the supervisor only if it stops the child; see suspendWithChild.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP)
+	return sigchld
 }
 
-// suspendWithChild stops this process if a child is stopped, so that the shell which has started both takes the terminal back. fg continues both.
+// suspendWithChild stops this process if the child is stopped, so that the shell regains the
+// terminal. "fg" resumes both.
 func suspendWithChild(child int) {
 	var info unix.Siginfo
 	err := unix.Waitid(unix.P_PID, child, &info, unix.WSTOPPED|unix.WNOHANG, nil)
-	isStopped := err == nil && info.Signo != 0
-	if !isStopped {
+	if err != nil || info.Signo == 0 {
 		return
 	}
-	// A signal that Go's runtime has caught once never does again what it does by default, which a zero asks the kernel for.
-	var byDefault, caught [4]uint64
-	const size = 8 // of a set of signals
-	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP), uintptr(unsafe.Pointer(&byDefault)), uintptr(unsafe.Pointer(&caught)), size, 0, 0)
+	// The Go runtime never restores the default action of a signal that it has caught, so call
+	// sigaction directly. A zeroed struct means SIG_DFL.
+	var defaultAction, saved [4]uint64
+	const sigsetSize = 8
+	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP),
+		uintptr(unsafe.Pointer(&defaultAction)), uintptr(unsafe.Pointer(&saved)), sigsetSize, 0, 0)
 	unix.Tgkill(os.Getpid(), unix.Gettid(), unix.SIGTSTP) // returns after fg
-	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP), uintptr(unsafe.Pointer(&caught)), 0, size, 0, 0)
+	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP), uintptr(unsafe.Pointer(&saved)), 0, sigsetSize, 0, 0)
 }
 
-// reapOrphans asks for the status of the children that have ended, but for that of a program, so that the kernel can
-// forget them.
-func reapOrphans(program int) {
+// reapOrphans reaps all zombie children except the given one, which exec.Cmd waits for.
+func reapOrphans(child int) {
 	if !hasChildren() {
 		return
 	}
 	for _, p := range processes() {
-		if p.parent == os.Getpid() && p.ended && p.pid != program {
+		if p.parent == os.Getpid() && p.zombie && p.pid != child {
 			syscall.Wait4(p.pid, nil, syscall.WNOHANG, nil)
 		}
 	}
 }
 
-// descendants returns the processes that run because of this one, without strangers and what they have started. What has
-// made a session of its own is left out: so a process says that it means to stay.
-func descendants(_ int, strangers map[int]bool) (pids []int) {
+// descendants returns the live descendants of this process, except the subtrees rooted at exclude.
+// It also omits processes in another session, since those have detached on purpose.
+func descendants(_ int, exclude []int) (pids []int) {
 	if !hasChildren() {
 		return nil
 	}
 	all := processes()
-	below := map[int]bool{os.Getpid(): true}
+	inTree := map[int]bool{os.Getpid(): true}
 	session, _ := unix.Getsid(0)
-	for found := true; found; {
-		found = false
+	for grew := true; grew; {
+		grew = false
 		for _, p := range all {
-			if below[p.pid] || !below[p.parent] || strangers[p.pid] {
+			if inTree[p.pid] || !inTree[p.parent] || slices.Contains(exclude, p.pid) {
 				continue
 			}
-			below[p.pid], found = true, true
-			if !p.ended && p.session == session {
+			inTree[p.pid], grew = true, true
+			if !p.zombie && p.session == session {
 				pids = append(pids, p.pid)
 			}
 		}
@@ -92,83 +98,71 @@ func descendants(_ int, strangers map[int]bool) (pids []int) {
 	return pids
 }
 
-// isDescendant reports whether a process runs because of this one.
-func isDescendant(pid int) bool {
-	for pid > 1 {
-		p, err := readProcess(pid)
-		if err != nil {
-			return false
-		}
-		if p.parent == os.Getpid() {
-			return true
-		}
-		pid = p.parent
-	}
-	return false
-}
-
-// hasChildren reports whether there is any child. To look through all processes of a machine takes longer.
+// hasChildren reports whether this process has any children. It is cheaper than scanning /proc.
 func hasChildren() bool {
 	return unix.Waitid(unix.P_ALL, 0, nil, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != unix.ECHILD
 }
 
-// A process is one of this machine.
+// A process holds the relevant fields of /proc/PID/stat.
 type process struct {
 	pid, parent, session int
-	ended                bool // its parent has not asked for its status yet
+	zombie               bool
 }
 
-// processes returns all processes that this one can see. It returns none if /proc shows those of another namespace.
+// processes lists all visible processes. It returns nil if /proc belongs to another PID namespace.
 func processes() (all []process) {
-	self, err := os.Readlink("/proc/self")
-	if err != nil || self != strconv.Itoa(os.Getpid()) {
+	if self, err := os.Readlink("/proc/self"); err != nil || self != strconv.Itoa(os.Getpid()) {
 		return nil
 	}
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {
 		pid, _ := strconv.Atoi(filepath.Base(dir))
-		p, err := readProcess(pid)
-		if err == nil { // else it has ended meanwhile
+		if p, err := readProcess(pid); err == nil { // it may have exited
 			all = append(all, p)
 		}
 	}
 	return all
 }
 
+func parentPID(pid int) (int, error) {
+	p, err := readProcess(pid)
+	return p.parent, err
+}
+
 func readProcess(pid int) (process, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return process{}, err
 	}
-	// 4712 (name of the program) S 4711 4712 4600 ...
+	// 4712 (command name) S 4711 4712 4600 ...
 	p := process{pid: pid}
 	var state string
 	var group int
-	_, err = fmt.Sscan(string(text[bytes.LastIndexByte(text, ')')+1:]), &state, &p.parent, &group, &p.session)
-	p.ended = state == "Z"
+	_, err = fmt.Sscan(string(stat[bytes.LastIndexByte(stat, ')')+1:]), &state, &p.parent, &group, &p.session)
+	p.zombie = state == "Z"
 	return p, err
 }
 
-// watchInput returns a function that reports whether data has arrived on standard input, a pipe or
-// a socket, even if it has been read since. It must be called before the child starts.
+// watchInput returns a function that reports whether data has arrived on stdin, a pipe or a socket,
+// even if it has been read since. It must be called before the child starts.
 func watchInput() (arrived func() bool, err error) {
 	if hasQueuedBytes(0) {
 		return func() bool { return true }, nil
 	}
 	// The child may consume data before poll sees it, but inotify reports the read. The event is
 	// never dequeued, so the descriptor stays readable.
-	watch, err := unix.InotifyInit1(unix.IN_CLOEXEC)
+	inotify, err := unix.InotifyInit1(unix.IN_CLOEXEC)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := unix.InotifyAddWatch(watch, "/proc/self/fd/0", unix.IN_ACCESS); err != nil {
-		unix.Close(watch)
+	if _, err := unix.InotifyAddWatch(inotify, "/proc/self/fd/0", unix.IN_ACCESS); err != nil {
+		unix.Close(inotify)
 		return nil, err
 	}
 	// inotify does not report recv(2), so also try to see the data while it is still queued.
 	var seen atomic.Bool
-	go func() { seen.Store(awaitInput(watch)) }()
-	return func() bool { return seen.Load() || hasQueuedBytes(0) || hasQueuedBytes(watch) }, nil
+	go func() { seen.Store(waitForInput(inotify)) }()
+	return func() bool { return seen.Load() || hasQueuedBytes(0) || hasQueuedBytes(inotify) }, nil
 }
 
 // hasQueuedBytes reports whether a pipe, socket or inotify descriptor has data to read.
@@ -177,24 +171,20 @@ func hasQueuedBytes(fd int) bool {
 	return n > 0
 }
 
-// awaitInput waits until something has come on standard input, a pipe or a socket. It does not return if nothing comes.
-func awaitInput(watch int) bool {
-	input := unix.PollFd{Fd: 0, Events: unix.POLLIN | unix.POLLRDHUP}
-	reads := unix.PollFd{Fd: int32(watch), Events: unix.POLLIN}
+// waitForInput blocks until data arrives on stdin, possibly forever. It returns false if poll fails.
+func waitForInput(inotify int) bool {
+	stdin := unix.PollFd{Fd: 0, Events: unix.POLLIN | unix.POLLRDHUP}
 	for {
-		fds := []unix.PollFd{input, reads}
+		fds := []unix.PollFd{stdin, {Fd: int32(inotify), Events: unix.POLLIN}}
 		_, err := unix.Poll(fds, -1)
-		if err == unix.EINTR {
-			continue
-		}
-		if err != nil {
+		switch {
+		case err == unix.EINTR:
+		case err != nil:
 			return false
-		}
-		if hasQueuedBytes(0) || fds[1].Revents != 0 {
+		case hasQueuedBytes(0) || fds[1].Revents != 0:
 			return true
-		}
-		if fds[0].Revents&^unix.POLLIN != 0 { // nobody writes to it any more
-			input.Fd = -1
+		case fds[0].Revents&^unix.POLLIN != 0: // the writer has closed its end
+			stdin.Fd = -1
 		}
 	}
 }

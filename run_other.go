@@ -1,5 +1,7 @@
 //go:build !linux
 
+// This file holds stubs for the Linux-only features of "confman run".
+
 package main
 
 import (
@@ -8,11 +10,11 @@ import (
 	"os/exec"
 )
 
-// maxVariableSize and maxEnvSize fit macOS, which has one limit for all variables, and Windows, which has one for each.
+// These limits suit both Windows, which limits each variable, and macOS, which limits the total.
 const maxVariableSize, maxEnvSize = 32<<10 - 2, 1<<20 - 64<<10
 
-// becomeSubreaper does nothing: elsewhere orphans belong to process 1.
-func becomeSubreaper() (changed <-chan os.Signal) { return nil }
+// becomeSubreaper does nothing, so orphans are adopted by PID 1.
+func becomeSubreaper() <-chan os.Signal { return nil }
 
 func reapOrphans(int) {}
 
@@ -21,15 +23,14 @@ func suspendWithChild(int) {}
 // watchInput fails, because only Linux reports that another process has read from a pipe.
 func watchInput() (arrived func() bool, err error) { return nil, errors.ErrUnsupported }
 
-// A systemd is only on Linux.
-type systemd struct{}
+type systemdProxy struct{}
 
-func newSystemdProxy() *systemd { return nil }
+func newSystemdProxy() *systemdProxy { return nil }
 
-func (*systemd) prepare(*exec.Cmd) {}
+func (*systemdProxy) prepare(*exec.Cmd) {}
 
-func (*systemd) beginRestart() {}
+func (*systemdProxy) beginRestart() {}
 
-func (*systemd) leave() {}
+func (*systemdProxy) beginStop() {}
 
-func (*systemd) end() {}
+func (*systemdProxy) close() {}

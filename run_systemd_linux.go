@@ -1,6 +1,8 @@
-// What systemd and a service tell each other while confman run stands between them. systemd takes confman for the service: it listens to confman alone,
-// names confman's process number in variables, and ends everything some time after it has heard that the service stops. But at a change only the program
-// stops, and another one follows.
+// This file proxies the sd_notify protocol between systemd and the child of "confman run".
+//
+// systemd treats the supervisor as the service's main process: it accepts notifications only from
+// it, puts its PID in LISTEN_PID and similar variables, and kills the service some time after
+// STOPPING=1. The proxy hides restarts of the child from systemd, and the supervisor from the child.
 
 package main
 
@@ -21,234 +23,240 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A systemd is the service manager as confman run sees it.
-type systemd struct {
-	address string        // where it listens to messages; empty if it does not
-	socket  *net.UnixConn // where the program sends them
-	dir     string        // of the socket's file, or empty
-	passed  chan struct{} // closed when all messages of the program were passed on
+// watchdogGrace is how long a restarted child may take to resume pinging the watchdog. It equals
+// systemd's default start timeout.
+const watchdogGrace = 90 * time.Second
 
-	mu      sync.Mutex // protects what follows
-	isOver  bool       // the service ends, and no program follows
-	stops   bool       // the program has said that it stops, and systemd does not know
-	pings   bool       // confman pings the watchdog, because there may be no program that does
-	started time.Time  // when the program has started, if confman has to ping; zero while there is none
+// A systemdProxy relays the child's notifications to systemd.
+type systemdProxy struct {
+	address string        // systemd's socket; empty if notifications are not relayed
+	socket  *net.UnixConn // the child's NOTIFY_SOCKET
+	dir     string        // temporary directory of the socket, if any
+	drained chan struct{} // closed when relay returns
+
+	mu           sync.Mutex // protects the fields below
+	stopping     bool       // the service is stopping, so the child will not be restarted
+	heldStopping bool       // the child sent STOPPING=1, which has not been relayed
+	pinging      bool       // the proxy is pinging the watchdog on the child's behalf
+	childStarted time.Time  // zero during a restart
 }
 
-// startTime is how long a program may take, after a change, until it pings the watchdog itself. systemd gives a service as long to start.
-const startTime = 90 * time.Second
-
-// newSystemdProxy begins to take the messages of the program.
-func newSystemdProxy() *systemd {
-	s := &systemd{passed: make(chan struct{})}
+// newSystemdProxy starts relaying notifications if systemd expects any.
+func newSystemdProxy() *systemdProxy {
+	p := &systemdProxy{drained: make(chan struct{})}
 	address := os.Getenv("NOTIFY_SOCKET")
-	if !strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "@") { // in a virtual machine it may be another kind, which the program can use itself
-		return s
+	// Other address types, such as vsock in a virtual machine, are left for the child to use.
+	if !strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "@") {
+		return p
 	}
-	if err := s.listen(); err != nil {
-		warnf("the program tells systemd nothing: %v", err)
-		return s
+	if err := p.listen(); err != nil {
+		warnf("cannot relay notifications to systemd: %v", err)
+		return p
 	}
-	s.address = address
-	go s.passMessages()
+	p.address = address
+	go p.relay()
 
-	interval, _ := strconv.Atoi(os.Getenv("WATCHDOG_USEC"))
-	if interval > 0 {
-		go s.ping(time.Duration(interval) * time.Microsecond / 3)
+	if usec, _ := strconv.Atoi(os.Getenv("WATCHDOG_USEC")); usec > 0 {
+		go p.pingWatchdog(time.Duration(usec) * time.Microsecond / 3)
 	}
-	return s
+	return p
 }
 
-// listen makes the socket. Many programs know only sockets with a file, but where there is no place for one, another has to do.
-func (s *systemd) listen() error {
+// listen creates the child's socket. Many programs do not support abstract sockets, so one is used
+// only if there is no temporary directory.
+func (p *systemdProxy) listen() error {
 	address := fmt.Sprintf("@confman-run-%d", os.Getpid())
 	dir, err := os.MkdirTemp("", "confman-run-")
 	if err == nil {
-		s.dir, address = dir, filepath.Join(dir, "notify")
+		p.dir, address = dir, filepath.Join(dir, "notify")
 	}
-	s.socket, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: address, Net: "unixgram"})
+	p.socket, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: address, Net: "unixgram"})
 	if err != nil {
 		return err
 	}
-	if s.dir != "" { // the program may run as another user; isOfService looks at who sends
+	if p.dir != "" { // the child may switch users; isTrustedSender checks each message
 		os.Chmod(address, 0o777)
 		os.Chmod(dir, 0o711)
 	}
-	controlSocket(s.socket, func(fd int) { err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
+	controlSocket(p.socket, func(fd int) { err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) })
 	return err
 }
 
-// passMessages passes on what the program says, until confman itself sends an empty message.
-func (s *systemd) passMessages() {
-	defer close(s.passed)
-	message, control := make([]byte, 64<<10), make([]byte, 8<<10)
+// relay forwards notifications until close sends an empty one.
+func (p *systemdProxy) relay() {
+	defer close(p.drained)
+	message, oob := make([]byte, 64<<10), make([]byte, 8<<10)
 	for {
-		n, oobn, _, _, err := s.socket.ReadMsgUnix(message, control)
+		n, oobn, _, _, err := p.socket.ReadMsgUnix(message, oob)
 		if err != nil {
-			warnf("the program tells systemd nothing more: %v", err)
+			warnf("stopped relaying notifications to systemd: %v", err)
 			return
 		}
-		sender, files := parseControl(control[:oobn])
+		sender, fds := parseControlMessages(oob[:oobn])
 		if n == 0 && sender != nil && int(sender.Pid) == os.Getpid() {
 			return
 		}
-		if isOfService(sender) {
-			s.pass(message[:n], files)
+		if isTrustedSender(sender) {
+			p.forward(message[:n], fds)
 		}
-		for _, fd := range files {
+		for _, fd := range fds {
 			syscall.Close(fd)
 		}
 	}
 }
 
-// parseControl returns who has sent a message, and the files that came with it.
-func parseControl(b []byte) (sender *unix.Ucred, files []int) {
-	parts, _ := unix.ParseSocketControlMessage(b)
-	for _, part := range parts {
-		if cred, err := unix.ParseUnixCredentials(&part); err == nil {
+// parseControlMessages returns the credentials and file descriptors attached to a datagram.
+func parseControlMessages(oob []byte) (sender *unix.Ucred, fds []int) {
+	messages, _ := unix.ParseSocketControlMessage(oob)
+	for _, m := range messages {
+		if cred, err := unix.ParseUnixCredentials(&m); err == nil {
 			sender = cred
 		}
-		if fds, err := unix.ParseUnixRights(&part); err == nil {
-			files = append(files, fds...)
+		if received, err := unix.ParseUnixRights(&m); err == nil {
+			fds = append(fds, received...)
 		}
 	}
-	return sender, files
+	return sender, fds
 }
 
-// isOfService reports whether a process may speak for the service: others on this machine can reach the socket too.
-func isOfService(sender *unix.Ucred) bool {
+// isTrustedSender reports whether the sender is root, this user, or in this service's cgroup. Any
+// local process can reach the socket.
+func isTrustedSender(sender *unix.Ucred) bool {
 	if sender == nil {
 		return false
 	}
 	if sender.Uid == 0 || int(sender.Uid) == os.Getuid() {
 		return true
 	}
-	its, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", sender.Pid))
-	own, _ := os.ReadFile("/proc/self/cgroup")
-	return err == nil && bytes.Equal(its, own)
+	theirs, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", sender.Pid))
+	ours, _ := os.ReadFile("/proc/self/cgroup")
+	return err == nil && bytes.Equal(theirs, ours)
 }
 
-// pass sends systemd what it may know of a message.
-func (s *systemd) pass(message []byte, files []int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// forward sends a notification to systemd, minus the lines that would expose a restart.
+func (p *systemdProxy) forward(message []byte, fds []int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	var lines []string
 	for line := range strings.Lines(string(message)) {
 		line = strings.TrimSuffix(line, "\n")
 		switch {
-		case strings.HasPrefix(line, "MAINPID"): // confman is the main process, and stays it
-		case line == "STOPPING=1" && !s.isOver:
-			s.stops = true
+		case strings.HasPrefix(line, "MAINPID"): // the supervisor remains the main process
+		case line == "STOPPING=1" && !p.stopping:
+			p.heldStopping = true
 		default:
 			lines = append(lines, line)
 		}
 	}
 	if len(lines) > 0 {
-		s.send(strings.Join(lines, "\n"), files)
+		p.send(strings.Join(lines, "\n"), fds...)
 	}
 
-	isNew := s.pings && !s.started.IsZero()
-	if isNew && (slices.Contains(lines, "WATCHDOG=1") || slices.Contains(lines, "READY=1")) {
-		s.pings = false
-		s.send("WATCHDOG=1", nil)
+	// Hand the watchdog back once the new child shows a sign of life.
+	alive := slices.Contains(lines, "WATCHDOG=1") || slices.Contains(lines, "READY=1")
+	if alive && p.pinging && !p.childStarted.IsZero() {
+		p.pinging = false
+		p.send("WATCHDOG=1")
 	}
 }
 
-// send sends systemd a message. If it does not listen any more, there is nobody who would want to know.
-func (s *systemd) send(message string, files []int) {
-	var rights []byte
-	if len(files) > 0 {
-		rights = unix.UnixRights(files...)
+// send notifies systemd if it is listening. Errors are ignored, since they mean that it no longer is.
+func (p *systemdProxy) send(message string, fds ...int) {
+	if p.address == "" {
+		return
 	}
-	s.socket.WriteMsgUnix([]byte(message), rights, &net.UnixAddr{Name: s.address, Net: "unixgram"})
+	var oob []byte
+	if len(fds) > 0 {
+		oob = unix.UnixRights(fds...)
+	}
+	p.socket.WriteMsgUnix([]byte(message), oob, &net.UnixAddr{Name: p.address, Net: "unixgram"})
 }
 
-// ping tells the watchdog regularly that all is well while no program can.
-func (s *systemd) ping(interval time.Duration) {
+// pingWatchdog keeps systemd's watchdog from firing while the child restarts.
+func (p *systemdProxy) pingWatchdog(interval time.Duration) {
 	for range time.Tick(interval) {
-		s.mu.Lock()
-		isStarting := s.started.IsZero() || time.Since(s.started) < startTime
-		if s.pings && isStarting {
-			s.send("WATCHDOG=1", nil)
+		p.mu.Lock()
+		starting := p.childStarted.IsZero() || time.Since(p.childStarted) < watchdogGrace
+		if p.pinging && starting {
+			p.send("WATCHDOG=1")
 		}
-		s.mu.Unlock()
+		p.mu.Unlock()
 	}
 }
 
-// beginRestart says that the program ends, and another one may follow.
-func (s *systemd) beginRestart() {
-	if s.address == "" {
+// beginRestart takes over the watchdog from a child that is exiting and may be restarted.
+func (p *systemdProxy) beginRestart() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.stopping {
+		p.pinging, p.childStarted = true, time.Time{}
+		p.send("WATCHDOG=1")
+	}
+}
+
+// beginStop records that the child will not be restarted, so STOPPING=1 can be relayed.
+func (p *systemdProxy) beginStop() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stopping = true
+	if p.heldStopping {
+		p.heldStopping = false
+		p.send("STOPPING=1")
+	}
+}
+
+// close relays the remaining notifications and removes the socket.
+func (p *systemdProxy) close() {
+	if p.address == "" {
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.isOver {
-		s.pings, s.started = true, time.Time{}
-		s.send("WATCHDOG=1", nil)
+	p.socket.WriteTo(nil, p.socket.LocalAddr())
+	<-p.drained
+	p.beginStop()
+	p.socket.Close()
+	if p.dir != "" {
+		os.RemoveAll(p.dir)
 	}
 }
 
-// leave says that no other program follows, so systemd may know that this one stops.
-func (s *systemd) leave() {
-	if s.address == "" {
-		return
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.isOver = true
-	if s.stops {
-		s.stops = false
-		s.send("STOPPING=1", nil)
-	}
-}
+// pidVariables are the variables that a service compares with its own PID, to decide whether it
+// owns the activation sockets and whether systemd started it directly.
+var pidVariables = []string{"LISTEN_PID", "SYSTEMD_EXEC_PID"}
 
-// end passes on what the program has said last.
-func (s *systemd) end() {
-	if s.address == "" {
-		return
+// pidShimName is the argv[0] that makes this binary set pidVariables to its own PID and then exec
+// the command.
+const pidShimName = "confman: a service of systemd starts"
+
+// prepare gives cmd the environment that systemd would have given it.
+func (p *systemdProxy) prepare(cmd *exec.Cmd) {
+	p.mu.Lock()
+	p.childStarted, p.heldStopping = time.Now(), false
+	p.mu.Unlock()
+
+	holdsOurPID := func(name string) bool { return os.Getenv(name) == strconv.Itoa(os.Getpid()) }
+	drop := map[string]bool{
+		"WATCHDOG_PID":   holdsOurPID("WATCHDOG_PID"),
+		"LISTEN_PIDFDID": holdsOurPID("LISTEN_PID"),
 	}
-	s.socket.WriteTo(nil, s.socket.LocalAddr())
-	<-s.passed
-	s.leave()
-	s.socket.Close()
-	if s.dir != "" {
-		os.RemoveAll(s.dir)
-	}
-}
-
-// numbering is how confman is called to become the program after it has put its own process number into variables.
-const numbering = "confman: a service of systemd starts"
-
-// prepare gives a program the variables that systemd would give it.
-func (s *systemd) prepare(cmd *exec.Cmd) {
-	s.mu.Lock()
-	s.started, s.stops = time.Now(), false
-	s.mu.Unlock()
-
-	own := strconv.Itoa(os.Getpid())
-	isOurs := func(variable string) bool { return os.Getenv(variable) == own }
-	cmd.Env = slices.DeleteFunc(cmd.Env, func(line string) bool {
-		name, _, _ := strings.Cut(line, "=")
-		return name == "WATCHDOG_PID" && isOurs(name) || name == "LISTEN_PIDFDID" && isOurs("LISTEN_PID") || name == "NOTIFY_SOCKET" && s.address != ""
+	cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool {
+		name, _, _ := strings.Cut(entry, "=")
+		return drop[name]
 	})
-	if s.address != "" {
-		cmd.Env = append(cmd.Env, "NOTIFY_SOCKET="+s.socket.LocalAddr().String())
+	if p.address != "" { // os/exec keeps the last of duplicate entries
+		cmd.Env = append(cmd.Env, "NOTIFY_SOCKET="+p.socket.LocalAddr().String())
 	}
-	// Only the new process knows its number, so it is confman for a moment.
-	if slices.ContainsFunc(numbers, isOurs) && cmd.Err == nil {
-		cmd.Args = append([]string{numbering, cmd.Path}, cmd.Args...)
+	// The child's PID is not known until after the fork, so start it through the shim.
+	if slices.ContainsFunc(pidVariables, holdsOurPID) && cmd.Err == nil {
+		cmd.Args = append([]string{pidShimName, cmd.Path}, cmd.Args...)
 		cmd.Path = "/proc/self/exe"
 	}
 }
 
-// numbers are variables by which a program knows that it is the one that systemd has started: it gets sockets, or logs in another way.
-var numbers = []string{"LISTEN_PID", "SYSTEMD_EXEC_PID"}
-
 func init() {
-	if os.Args[0] != numbering {
+	if os.Args[0] != pidShimName {
 		return
 	}
-	for _, name := range numbers {
+	for _, name := range pidVariables {
 		if os.Getenv(name) == strconv.Itoa(os.Getppid()) {
 			os.Setenv(name, strconv.Itoa(os.Getpid()))
 		}

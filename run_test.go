@@ -157,10 +157,10 @@ func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	n.delete(t, "run-layers-shop", "LEVEL")
 	v.waitForNote("common")
 	n.delete(t, "run-layers-common", "LEVEL")
-	v.waitForStderr("goes on with the settings that it has")
+	v.waitForStderr("keeping the current settings")
 	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
 	v.stop(7)
-	s.mustFail(1, "there is no namespace run-layers-comon; look at its spelling", "run", "run-layers-comon,run-layers-shop", "--", "true")
+	s.mustFail(1, "run-layers-comon not found", "run", "run-layers-comon,run-layers-shop", "--", "true")
 }
 
 // TestRunRollsBackFailedChange: a program that does not like a change gets back the settings that it had, and the next change is tried again.
@@ -184,7 +184,7 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 
 	// What no program can be given does not end the one that runs. The line names the setting.
 	n.put(t, ns, "LARGE", strings.Repeat("x", maxVariableSize))
-	v.waitForStderr("LARGE has ")
+	v.waitForStderr("LARGE is too large")
 	n.delete(t, ns, "LARGE")
 	n.put(t, ns, "LEVEL", "3")
 	v.waitForNote("3")
@@ -434,7 +434,7 @@ func TestRunVariableNames(t *testing.T) {
 	s.env = append(s.env, "USER=me")
 	s.mustRun("set", "run-names", "http_proxy=a", "db/host=b", "home=c", "user=d", "PATH="+bin+":/bin")
 	code, out, log := s.run("", "run", "run-names", "--", "hello")
-	if code != 0 || out != "a a b c me\n" || !strings.Contains(log, "the key home does not replace HOME") {
+	if code != 0 || out != "a a b c me\n" || !strings.Contains(log, "does not override HOME") {
 		t.Errorf("exit status %d, %q, %q", code, out, log)
 	}
 }

@@ -1,5 +1,7 @@
 //go:build unix
 
+// This file holds the Unix signal and terminal handling of "confman run".
+
 package main
 
 import (
@@ -14,50 +16,53 @@ import (
 	"golang.org/x/term"
 )
 
-// envCaseSensitive says that path and PATH are two variables.
 const envCaseSensitive = true
 
-// systemVariables are variables that programs need on this system alone.
+// systemVariables are the platform's additions to isProtectedVariable.
 var systemVariables []string
 
-// signals are those that confman run -signal can send, by name.
-var signals = map[string]syscall.Signal{"HUP": syscall.SIGHUP, "USR1": syscall.SIGUSR1, "USR2": syscall.SIGUSR2, "TERM": syscall.SIGTERM, "INT": syscall.SIGINT}
+// reloadSignals are the valid values of -signal.
+var reloadSignals = map[string]syscall.Signal{
+	"HUP": syscall.SIGHUP, "INT": syscall.SIGINT, "TERM": syscall.SIGTERM,
+	"USR1": syscall.SIGUSR1, "USR2": syscall.SIGUSR2,
+}
 
-// forwardedSignals are the signals that confman run hands to its command: all that a program can use.
+// forwardedSignals are the signals that the supervisor passes on to the child.
 var forwardedSignals = func() (all []os.Signal) {
-	others := []syscall.Signal{
-		syscall.SIGKILL, syscall.SIGSTOP, // nobody can catch them
-		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, // they stop confman itself
-		syscall.SIGCHLD, syscall.SIGPIPE, // about confman's own children and messages
-		syscall.SIGURG, // Go's runtime sends it to itself
+	excluded := []syscall.Signal{
+		syscall.SIGKILL, syscall.SIGSTOP, // cannot be caught
+		syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU, // stop the supervisor itself
+		syscall.SIGCHLD, syscall.SIGPIPE, // concern the supervisor's own children and output
+		syscall.SIGURG, // used by the Go runtime for preemption
 	}
-	for s := syscall.Signal(1); s <= lastSignal; s++ {
-		if !slices.Contains(others, s) {
-			all = append(all, s)
+	for sig := syscall.Signal(1); sig <= lastSignal; sig++ {
+		if !slices.Contains(excluded, sig) {
+			all = append(all, sig)
 		}
 	}
 	return all
 }()
 
-// terminalSignals are signals by which nobody wants anything of a program: its window has another size, and it goes on after Ctrl-Z.
+// terminalSignals are side effects of resizing a window or resuming a job. A child that fails after
+// receiving one is still rolled back.
 var terminalSignals = []syscall.Signal{syscall.SIGWINCH, syscall.SIGCONT}
 
-// ignoredSignals returns the signals that this process was started to ignore, so that its command does, too. Go's runtime keeps only two of them, and the
-// others follow from who ignores them.
+// ignoredSignals returns the signals that were ignored when this process started, so that the child
+// can inherit that. The Go runtime preserves only SIGHUP and SIGINT; the others are inferred.
 func ignoredSignals() (ignored []os.Signal) {
 	if signal.Ignored(syscall.SIGHUP) { // nohup
 		ignored = append(ignored, syscall.SIGHUP)
 	}
-	if signal.Ignored(syscall.SIGINT) { // a script that ends the line with &
+	if signal.Ignored(syscall.SIGINT) { // a background job of a script
 		ignored = append(ignored, syscall.SIGINT, syscall.SIGQUIT)
 	}
-	if os.Getenv("SYSTEMD_EXEC_PID") == strconv.Itoa(os.Getpid()) { // systemd, without IgnoreSIGPIPE=no
+	if os.Getenv("SYSTEMD_EXEC_PID") == strconv.Itoa(os.Getpid()) { // IgnoreSIGPIPE defaults to yes
 		ignored = append(ignored, syscall.SIGPIPE)
 	}
 	return ignored
 }
 
-// become makes this process the command. It returns only if that fails.
+// execCommand replaces this process with cmd. It returns only on failure.
 func execCommand(cmd *exec.Cmd) error {
 	if cmd.Err != nil {
 		return cmd.Err
@@ -68,37 +73,52 @@ func execCommand(cmd *exec.Cmd) error {
 	return syscall.Exec(cmd.Path, cmd.Args, cmd.Environ())
 }
 
-// signalCommand sends a signal to a command.
-func signalCommand(cmd *exec.Cmd, s syscall.Signal) { cmd.Process.Signal(s) }
+// signal signals the child alone. As without a supervisor, notifying its own children is its job.
+func (c *child) signal(sig syscall.Signal) { c.cmd.Process.Signal(sig) }
 
-// signalProcess sends a signal to a process, or to a group if the number is negative.
-func signalProcess(pid int, s syscall.Signal) error { return syscall.Kill(pid, s) }
+// signalProcess signals a process, or a process group if pid is negative.
+func signalProcess(pid int, sig syscall.Signal) error { return syscall.Kill(pid, sig) }
 
-// terminate tells a process to end, or a group if the number is negative. One that was stopped by Ctrl-Z hears of it when it goes on.
+// terminate sends SIGTERM like signalProcess, and resumes the target in case it is stopped.
 func terminate(pid int) {
 	syscall.Kill(pid, syscall.SIGTERM)
 	syscall.Kill(pid, syscall.SIGCONT)
 }
 
-// raise ends this process by a signal.
-func raise(s syscall.Signal) {
-	signal.Reset(s)
-	syscall.Kill(os.Getpid(), s)
+// raise sends a signal to this process, with the default action restored.
+func raise(sig syscall.Signal) {
+	signal.Reset(sig)
+	syscall.Kill(os.Getpid(), sig)
 }
 
-// hasTerminal reports whether this process belongs to a terminal, whose keys send signals.
+// isDescendant reports whether pid is a descendant of this process.
+func isDescendant(pid int) bool {
+	for pid > 1 {
+		parent, err := parentPID(pid)
+		if err != nil {
+			return false
+		}
+		if parent == os.Getpid() {
+			return true
+		}
+		pid = parent
+	}
+	return false
+}
+
+// hasTerminal reports whether this process has a controlling terminal.
 func hasTerminal() bool {
 	_, ok := foregroundGroup()
 	return ok
 }
 
-// inForeground reports whether the keys of a terminal, such as Ctrl-C, send signals to this process and its group now.
+// inForeground reports whether this process is in the foreground group, which receives Ctrl-C.
 func inForeground() bool {
 	group, ok := foregroundGroup()
 	return ok && group == unix.Getpgrp()
 }
 
-// foregroundGroup returns the process group that has the terminal now.
+// foregroundGroup returns the foreground process group of the controlling terminal.
 func foregroundGroup() (group int, ok bool) {
 	tty, err := os.Open("/dev/tty")
 	if err != nil {
@@ -109,8 +129,9 @@ func foregroundGroup() (group int, ok bool) {
 	return group, err == nil
 }
 
-// childUsesTerminal reports whether a program below this process uses the terminal itself, as shells, editors and prompts do: then a group of its own has
-// the terminal, or keys do not wait for the end of a line. While somebody else has the terminal, its state says nothing about the program.
+// childUsesTerminal reports whether a descendant is interactive, like a shell, editor or prompt: it
+// has put its own process group in the foreground, or has changed the terminal mode. The mode is
+// meaningless while an unrelated group is in the foreground.
 func childUsesTerminal() bool {
 	group, ok := foregroundGroup()
 	if !ok {
@@ -122,33 +143,34 @@ func childUsesTerminal() bool {
 	return isDescendant(group)
 }
 
-// isInLineMode reports whether a terminal collects lines and shows what is typed, so that a message does no harm on it. It is true without a terminal.
+// canPrintNotice reports whether writing to stderr would leave the child's display intact.
+func canPrintNotice() bool { return !term.IsTerminal(int(os.Stderr.Fd())) || isInLineMode() }
+
+// isInLineMode reports whether the terminal, if any, is in canonical mode with echo unchanged.
 func isInLineMode() bool {
-	lines, echo := terminalMode()
-	return lines && (echo || !echoesAtStart)
+	canonical, echo := terminalMode()
+	return canonical && (echo || !initialEcho)
 }
 
-// echoesAtStart says whether the terminal showed what is typed before any program ran. Prompts for passwords stop that, and some windows never do it.
-var _, echoesAtStart = terminalMode()
+// initialEcho records whether echo was on at startup. Password prompts turn it off, but some
+// terminals never have it on.
+var _, initialEcho = terminalMode()
 
-// terminalMode reports whether the terminal collects lines, and whether it shows what is typed. Without one both are true.
-func terminalMode() (lines, echo bool) {
+// terminalMode returns the ICANON and ECHO flags. Both are true if there is no terminal.
+func terminalMode() (canonical, echo bool) {
 	tty, err := os.Open("/dev/tty")
 	if err != nil {
 		return true, true
 	}
 	defer tty.Close()
-	state, err := unix.IoctlGetTermios(int(tty.Fd()), getTermios)
+	termios, err := unix.IoctlGetTermios(int(tty.Fd()), getTermios)
 	if err != nil {
 		return true, true
 	}
-	return state.Lflag&unix.ICANON != 0, state.Lflag&unix.ECHO != 0
+	return termios.Lflag&unix.ICANON != 0, termios.Lflag&unix.ECHO != 0
 }
 
-// canPrintNotice reports whether a message would not disturb what a program draws.
-func canPrintNotice() bool { return !term.IsTerminal(int(os.Stderr.Fd())) || isInLineMode() }
-
-// isAppendMode reports whether whatever is written goes to the end of a file.
+// isAppendMode reports whether f was opened with O_APPEND.
 func isAppendMode(f *os.File) bool {
 	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
 	return err == nil && flags&unix.O_APPEND != 0

@@ -1,3 +1,6 @@
+// This file holds the Windows process and console handling of "confman run". See run_unix.go for
+// the contracts of the functions.
+
 package main
 
 import (
@@ -14,28 +17,28 @@ import (
 
 const envCaseSensitive = false
 
-var systemVariables = []string{"APPDATA", "COMSPEC", "LOCALAPPDATA", "PATHEXT", "PROGRAMDATA", "SYSTEMROOT", "TEMP", "TMP", "USERPROFILE", "WINDIR"}
-
-// signals is empty: Windows has none that a program could be sent.
-var signals = map[string]syscall.Signal{}
-
-var forwardedSignals = []os.Signal{os.Interrupt, syscall.SIGTERM}
-
-var terminalSignals []syscall.Signal
+var (
+	systemVariables = []string{
+		"APPDATA", "COMSPEC", "LOCALAPPDATA", "PATHEXT", "PROGRAMDATA", "SYSTEMROOT", "TEMP", "TMP", "USERPROFILE", "WINDIR",
+	}
+	forwardedSignals = []os.Signal{os.Interrupt, syscall.SIGTERM}
+	reloadSignals    map[string]syscall.Signal // Windows has none
+	terminalSignals  []syscall.Signal
+)
 
 func ignoredSignals() []os.Signal { return nil }
 
-// become is left to systems where a process can do that. Here confman waits for the program.
+// execCommand fails because Windows has no exec. The supervisor waits for the child instead.
 func execCommand(*exec.Cmd) error { return errors.ErrUnsupported }
 
 func raise(syscall.Signal) {}
 
-// hasTerminal is true, because a console tells all its programs of Ctrl-C.
+// hasTerminal returns true, because a console sends Ctrl-C to all attached processes.
 func hasTerminal() bool { return true }
 
 func inForeground() bool { return true }
 
-// childUsesTerminal reports whether keys do not wait for the end of a line, as in editors and at prompts.
+// childUsesTerminal reports whether line input is disabled, as it is in editors and at prompts.
 func childUsesTerminal() bool {
 	var mode uint32
 	err := windows.GetConsoleMode(windows.Handle(os.Stdin.Fd()), &mode)
@@ -44,32 +47,36 @@ func childUsesTerminal() bool {
 
 func canPrintNotice() bool { return !childUsesTerminal() }
 
-// isAppendMode reports whether a file had something in it when it was opened for writing: the system does not say more.
+// isAppendMode reports whether f has a nonzero offset, since Windows does not expose the mode.
 func isAppendMode(f *os.File) bool {
-	end, err := f.Seek(0, io.SeekCurrent)
-	return err == nil && end > 0
+	offset, err := f.Seek(0, io.SeekCurrent)
+	return err == nil && offset > 0
 }
 
-// groupLeader is how confman is called to start a program in a process group of its own. Only a whole group can be sent Ctrl-Break, and in a new group
-// nobody hears of Ctrl-C until its first process wants to.
-const groupLeader = "confman: a program in a group"
+// groupShimName is the argv[0] that makes this binary act as the root of the child's process group.
+// Ctrl-Break can only be sent to a whole group, and a new group ignores Ctrl-C until its root
+// enables it. The name must not change, because the executable may be upgraded under a running
+// supervisor.
+const groupShimName = "confman: a program in a group"
 
+// setProcAttr makes cmd start in a new process group, through the shim.
 func setProcAttr(cmd *exec.Cmd, _ bool) {
 	exe, err := os.Executable()
 	if err != nil || cmd.Err != nil {
 		return
 	}
-	cmd.Args = append([]string{groupLeader, cmd.Path}, cmd.Args...)
+	cmd.Args = append([]string{groupShimName, cmd.Path}, cmd.Args...)
 	cmd.Path = exe
 	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_NEW_PROCESS_GROUP}
 }
 
 func init() {
-	if os.Args[0] != groupLeader {
+	if os.Args[0] != groupShimName {
 		return
 	}
-	windows.NewLazySystemDLL("kernel32.dll").NewProc("SetConsoleCtrlHandler").Call(0, 0) // Ctrl-C counts again
-	signal.Notify(make(chan os.Signal, 1), forwardedSignals...)                          // the program decides
+	// Enable Ctrl-C for the group, and leave it to the child to react.
+	windows.NewLazySystemDLL("kernel32.dll").NewProc("SetConsoleCtrlHandler").Call(0, 0)
+	signal.Notify(make(chan os.Signal, 1), forwardedSignals...)
 	cmd := &exec.Cmd{Path: os.Args[1], Args: os.Args[2:], Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	if err := cmd.Start(); err != nil {
 		os.Exit(int(reportStartError(os.Args[1], err)))
@@ -78,13 +85,14 @@ func init() {
 	os.Exit(cmd.ProcessState.ExitCode())
 }
 
-// signalCommand asks a command to end, as Ctrl-Break does. SIGKILL, or a command that has no console, ends it and what it has started.
-func signalCommand(cmd *exec.Cmd, s syscall.Signal) {
-	if s != syscall.SIGKILL && windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(cmd.Process.Pid)) == nil {
+// signal sends Ctrl-Break to the child. For SIGKILL, or without a console, it kills the child's
+// whole process tree.
+func (c *child) signal(sig syscall.Signal) {
+	if sig != syscall.SIGKILL && windows.GenerateConsoleCtrlEvent(windows.CTRL_BREAK_EVENT, uint32(c.pid())) == nil {
 		return
 	}
-	if exec.Command("taskkill", "/T", "/F", "/PID", strconv.Itoa(cmd.Process.Pid)).Run() != nil {
-		cmd.Process.Kill()
+	if exec.Command("taskkill", "/T", "/F", "/PID", strconv.Itoa(c.pid())).Run() != nil {
+		c.cmd.Process.Kill()
 	}
 }
 
@@ -92,4 +100,4 @@ func signalProcess(int, syscall.Signal) error { return errors.ErrUnsupported }
 
 func terminate(int) {}
 
-func descendants(int, map[int]bool) []int { return nil }
+func descendants(int, []int) []int { return nil }

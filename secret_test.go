@@ -434,7 +434,7 @@ func TestRunSecrets(t *testing.T) {
 	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "lost.key"))
 	v = s.startService("sealed", "--", "sh", "-c", noteScript)
 	v.waitForStderr("LEVEL is a secret that cannot be opened")
-	if strings.Contains(v.errorOutput(), "starts with") {
+	if strings.Contains(v.errorOutput(), "starting with") {
 		t.Errorf("without the private key: %s", v.errorOutput())
 	}
 }

@@ -53,7 +53,7 @@ async function tellFailure(ns, revision, failed, isTakenBack) {
   const why = [...Map.groupBy(failed, ({reason}) => reason)].map(([reason, programs]) => `${namesOf(programs)} failed: ${reason}`).join(', ')
   const failure = {ns, revision, why}
   if (isTakenBack) try {
-    const {body} = await send({method: 'PUT', path: path(ns), query: {undo: revision, comment: `Taken back: ${why}`.slice(0, 500)}}, background)
+    const {body} = await send({method: 'PUT', path: path(ns), query: {undo: revision, comment: `Rolled back: ${why}`.slice(0, 500)}}, background)
     if (body.changed) failure.back = body.revision
     else failure.detail = body.notes?.join('; ') || 'somebody has changed the settings since'
   } catch ({detail}) { failure.detail = detail }
