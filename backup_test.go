@@ -1,3 +1,5 @@
+// Tests of backup and restore, and of opening data written by other versions and nodes.
+
 package main
 
 import (
@@ -23,38 +25,38 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A testBackup backup is a file and what its first line says.
+// A testBackup is a backup file and the values in its header.
 type testBackup struct {
 	file, hash string
 	revision   uint64
 }
 
-// backup takes a backup from a node and checks its first line and its headers.
+// backup downloads a backup and verifies its header line and HTTP headers.
 func (n *node) backup(tb testing.TB, query string) (b testBackup) {
 	tb.Helper()
-	a := n.request(tb, "GET", "/api/v1/backup"+query, "")
-	line, state, _ := bytes.Cut(a.body, []byte("\n"))
+	resp := n.request(tb, "GET", "/api/v1/backup"+query, "")
+	line, state, _ := bytes.Cut(resp.body, []byte("\n"))
 	size, sum := 0, ""
-	if _, err := fmt.Sscanf(string(line), "confman-backup 1 revision=%d hash=%s size=%d sha256=%s", &b.revision, &b.hash, &size, &sum); err != nil || a.status != http.StatusOK {
-		tb.Fatalf("%s gives the backup %d %.300q (%v)", n.id, a.status, line, err)
+	if _, err := fmt.Sscanf(string(line), "confman-backup 1 revision=%d hash=%s size=%d sha256=%s", &b.revision, &b.hash, &size, &sum); err != nil || resp.status != http.StatusOK {
+		tb.Fatalf("backup from %s: got %d %.300q (%v), want 200 and a header line", n.id, resp.status, line, err)
 	}
 	if got := sha256.Sum256(state); size != len(state) || sum != hex.EncodeToString(got[:]) {
-		tb.Errorf("%q, and behind it are %d bytes with the SHA-256 %x", line, len(state), got)
+		tb.Errorf("header %q does not match the %d bytes with SHA-256 %x that follow", line, len(state), got)
 	}
 	for name, want := range map[string]string{"Content-Type": "application/octet-stream", "Confman-Revision": fmt.Sprint(b.revision), "Cache-Control": "no-store",
 		"Content-Disposition": fmt.Sprintf(`attachment; filename="confman-%d.backup"`, b.revision)} {
-		if got := a.header.Get(name); got != want {
-			tb.Errorf("%s: %q, want %q", name, got, want)
+		if got := resp.header.Get(name); got != want {
+			tb.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}
 	b.file = filepath.Join(tb.TempDir(), "confman.backup")
-	if err := os.WriteFile(b.file, a.body, 0o600); err != nil {
+	if err := os.WriteFile(b.file, resp.body, 0o600); err != nil {
 		tb.Fatal(err)
 	}
 	return b
 }
 
-// entriesByKey returns the entries of a namespace by key, as a node has them.
+// entriesByKey returns the node's local copy of a namespace.
 func (n *node) entriesByKey(tb testing.TB, ns string) map[string]entryDoc {
 	tb.Helper()
 	all := map[string]entryDoc{}
@@ -68,8 +70,9 @@ func (n *node) entriesByKey(tb testing.TB, ns string) map[string]entryDoc {
 	return all
 }
 
-// TestBackup takes a backup from each node under load. Each is the state of one revision. A new cluster that is made from one has the keys, the trail and
-// the hashes of that revision. When all nodes but one are gone, the last one still gives a backup of all it has.
+// TestBackup takes a backup from each node under load, and checks that each is consistent with one
+// revision. A cluster restored from one must have that revision's keys, audit log and hashes. The
+// last surviving node must still provide a complete backup.
 func TestBackup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -80,8 +83,8 @@ func TestBackup(t *testing.T) {
 	n.delete(t, "app", "gone")
 	for path, body := range map[string]string{"/api/v1/config/app": `{"number":1.50,"json":{"a":[1]},"bool":true}`, "/api/v1/namespaces/app": `{"description":"d","owner":"o"}`} {
 		method := map[bool]string{true: "PATCH", false: "PUT"}[strings.Contains(path, "config")]
-		if a := n.request(t, method, path, body); a.status != http.StatusOK {
-			t.Fatalf("%s %s: %v", method, path, a)
+		if resp := n.request(t, method, path, body); resp.status != http.StatusOK {
+			t.Fatalf("%s %s: %v", method, path, resp)
 		}
 	}
 	load := startWorkload(c, 4)
@@ -92,23 +95,23 @@ func TestBackup(t *testing.T) {
 		load.awaitWrites(20)
 	}
 	load.check()
-	trail := n.auditLog(t, "")
-	// until returns the part of the trail that a backup has.
-	upTo := func(b testBackup) []eventDoc {
+	events := n.auditLog(t, "")
+	// eventsIn returns the prefix of the audit log that a backup contains.
+	eventsIn := func(b testBackup) []eventDoc {
 		t.Helper()
-		i := slices.IndexFunc(trail, func(e eventDoc) bool { return e.Revision > b.revision })
-		if i < 1 || trail[i-1].Revision != b.revision || trail[i-1].Hash != b.hash {
-			t.Fatalf("a backup under load is of revision %d, hash %s; the trail has %d events, %d of them up to there", b.revision, b.hash, len(trail), i)
+		i := slices.IndexFunc(events, func(e eventDoc) bool { return e.Revision > b.revision })
+		if i < 1 || events[i-1].Revision != b.revision || events[i-1].Hash != b.hash {
+			t.Fatalf("backup at revision %d with hash %s matches no event (%d events, cut at index %d)", b.revision, b.hash, len(events), i)
 		}
-		return trail[:i]
+		return events[:i]
 	}
 	for _, b := range all {
-		upTo(b)
+		eventsIn(b)
 	}
 	b := all[1]
-	was := upTo(b)
-	want := map[string]map[string]entryDoc{"app": n.entriesByKey(t, "app"), "load": {}} // nobody has changed app since
-	for _, e := range was {
+	backedUp := eventsIn(b)
+	want := map[string]map[string]entryDoc{"app": n.entriesByKey(t, "app"), "load": {}} // app has not changed since the backup
+	for _, e := range backedUp {
 		if e.Namespace != "load" {
 			continue
 		}
@@ -118,39 +121,39 @@ func TestBackup(t *testing.T) {
 		}
 	}
 
-	made := newCluster(t, 3)
-	first := made.nodes[0]
+	restored := newCluster(t, 3)
+	first := restored.nodes[0]
 	code, out, stderr := runNode(t, t.TempDir(), append(slices.Clone(first.args), "-restore", b.file)...)
-	said := fmt.Sprintf("revision %d, %d keys, %d events", b.revision, len(want["app"])+len(want["load"]), len(was))
-	if code != 0 || stderr != "" || !strings.Contains(out, said) {
-		t.Fatalf("-restore: exit status %d, %s%s, want %q", code, out, stderr, said)
+	summary := fmt.Sprintf("revision %d, %d keys, %d events", b.revision, len(want["app"])+len(want["load"]), len(backedUp))
+	if code != 0 || stderr != "" || !strings.Contains(out, summary) {
+		t.Fatalf("-restore: got status %d, %s%s, want %q", code, out, stderr, summary)
 	}
 	first.start()
-	made.waitReady()
-	for _, n := range made.nodes[1:] {
+	restored.waitReady()
+	for _, n := range restored.nodes[1:] {
 		n.start()
 	}
-	made.waitReady()
-	for _, n := range made.nodes {
+	restored.waitReady()
+	for _, n := range restored.nodes {
 		for ns, want := range want {
 			if got := n.entriesByKey(t, ns); !maps.Equal(got, want) {
-				t.Errorf("%s of the new cluster has in %s %+v, want %+v", n.id, ns, got, want)
+				t.Errorf("restored %s, namespace %s: got %+v, want %+v", n.id, ns, got, want)
 			}
 		}
 	}
-	old, now := n.request(t, "GET", "/api/v1/namespaces/app", ""), made.nodes[2].request(t, "GET", "/api/v1/namespaces/app", "")
+	old, now := n.request(t, "GET", "/api/v1/namespaces/app", ""), restored.nodes[2].request(t, "GET", "/api/v1/namespaces/app", "")
 	if !bytes.Equal(old.body, now.body) {
-		t.Errorf("the namespace was %v and is %v", old, now)
+		t.Errorf("restored namespace: got %v, want %v", now, old)
 	}
-	got := made.nodes[2].auditLog(t, "")
-	same := func(a, b eventDoc) bool { return a.raw == b.raw }
-	if len(got) <= len(was) || !slices.EqualFunc(got[:len(was)], was, same) {
-		t.Errorf("the new trail has %d events and does not begin with the %d of the backup", len(got), len(was))
-	} else if e := got[len(was)]; e.Action != "store.restore" || e.Revision != b.revision+1_000_000_000 {
-		t.Errorf("behind the backup comes %s", e.raw)
+	got := restored.nodes[2].auditLog(t, "")
+	same := func(resp, b eventDoc) bool { return resp.raw == b.raw }
+	if len(got) <= len(backedUp) || !slices.EqualFunc(got[:len(backedUp)], backedUp, same) {
+		t.Errorf("the %d restored events do not start with the backup's %d", len(got), len(backedUp))
+	} else if e := got[len(backedUp)]; e.Action != "store.restore" || e.Revision != b.revision+1_000_000_000 {
+		t.Errorf("first event after the backup: got %s, want store.restore", e.raw)
 	}
-	if a, err := do("GET", fmt.Sprintf("%s/api/v1/config/app@%d", first.url, b.revision+1), adminKey, ""); err != nil || a.status != http.StatusGone {
-		t.Errorf("a revision that only the old cluster had: %v, %v", a, err)
+	if resp, err := do("GET", fmt.Sprintf("%s/api/v1/config/app@%d", first.url, b.revision+1), adminKey, ""); err != nil || resp.status != http.StatusGone {
+		t.Errorf("revision that only the old cluster had: got %v, %v, want 410", resp, err)
 	}
 	first.put(t, "app", "k", "new")
 
@@ -161,13 +164,14 @@ func TestBackup(t *testing.T) {
 		}
 	}
 	last.waitForStatus(t, http.StatusServiceUnavailable, "")
-	if b := last.backup(t, "?stale"); b.revision != trail[len(trail)-1].Revision || b.hash != trail[len(trail)-1].Hash {
-		t.Errorf("the last node gives a backup of revision %d, hash %s; the trail ends with %s", b.revision, b.hash, trail[len(trail)-1].raw)
+	if b := last.backup(t, "?stale"); b.revision != events[len(events)-1].Revision || b.hash != events[len(events)-1].Hash {
+		t.Errorf("backup from the last node: got revision %d, hash %s, want those of %s", b.revision, b.hash, events[len(events)-1].raw)
 	}
 }
 
-// TestRestoreErrors: a backup that is damaged, cut or none is refused in one line that names it, and so is a directory that holds data or is in use. What
-// is refused leaves a directory that does not start as an empty node, and into which a good backup can be restored.
+// TestRestoreErrors checks that -restore rejects an invalid or truncated backup, and a directory
+// that has data or is in use, with a one-line error. After a failed restore, the node must refuse
+// to start, and restoring a valid backup must succeed.
 func TestRestoreErrors(t *testing.T) {
 	t.Parallel()
 	w := newTestStore(t, t.TempDir())
@@ -177,23 +181,23 @@ func TestRestoreErrors(t *testing.T) {
 	s := newReadOnlyServer(w)
 	good := serveGet(t, s, "/api/v1/backup?stale").body
 	s.node.disk.free.Store(1 << 20)
-	if a := serveGet(t, s, "/api/v1/backup?stale"); a.slug() != "no-space" {
-		t.Errorf("a backup without room for a copy: %v", a)
+	if resp := serveGet(t, s, "/api/v1/backup?stale"); resp.slug() != "no-space" {
+		t.Errorf("backup with a full disk: got %v, want no-space", resp)
 	}
 	snap, err := (&fsm{store: w.st, disk: s.node.disk, log: s.log}).Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := snap.Persist(&memorySink{}); err == nil {
-		t.Error("a snapshot is written without room for it")
+		t.Error("snapshot with a full disk succeeded, want an error")
 	}
 	snap.Release()
 	s.node.disk.free.Store(1 << 40)
 	for range maxConcurrentBackups {
 		s.backups <- struct{}{}
 	}
-	if a := serveGet(t, s, "/api/v1/backup?stale"); a.status != http.StatusTooManyRequests || a.header.Get("Retry-After") == "" {
-		t.Errorf("one backup too many: %v", a)
+	if resp := serveGet(t, s, "/api/v1/backup?stale"); resp.status != http.StatusTooManyRequests || resp.header.Get("Retry-After") == "" {
+		t.Errorf("too many backups: got %v, want 429 with Retry-After", resp)
 	}
 
 	c := newCluster(t, 1)
@@ -205,104 +209,106 @@ func TestRestoreErrors(t *testing.T) {
 		}
 		return runNode(t, t.TempDir(), append(slices.Clone(n.args), "-restore", file)...)
 	}
-	refused := func(what string, b []byte, words ...string) {
+	wantError := func(name string, b []byte, phrases ...string) {
 		t.Helper()
 		if code, out, stderr := restore(b); code != 1 || out != "" {
-			t.Errorf("%s: exit status %d, %s%s", what, code, out, stderr)
+			t.Errorf("%s: got status %d, want 1 and no output: %s%s", name, code, out, stderr)
 		} else {
-			mustContain(t, stderr, words...)
+			mustContain(t, stderr, phrases...)
 		}
 	}
 	line, state, _ := bytes.Cut(good, []byte("\n"))
-	// resealed makes the first line fit other bytes.
-	resealed := func(state []byte) []byte {
+	// withChecksum returns a backup of state with a matching checksum.
+	withChecksum := func(state []byte) []byte {
 		head, _, _ := bytes.Cut(line, []byte("sha256="))
 		return fmt.Appendf(nil, "%ssha256=%x\n%s", head, sha256.Sum256(state), state)
 	}
-	bit := bytes.Clone(good)
-	bit[len(line)+1+seededRand(t).IntN(len(state))] ^= 1
-	for _, m := range []struct {
-		what  string
-		b     []byte
-		words string
+	flipped := bytes.Clone(good)
+	flipped[len(line)+1+seededRand(t).IntN(len(state))] ^= 1
+	for _, tc := range []struct {
+		name string
+		b    []byte
+		want string
 	}{
-		{"nothing", nil, "no backup"},
-		{"the state alone", state, "no backup"},
-		{"a newer form", bytes.Replace(good, []byte("backup 1"), []byte("backup 2"), 1), "no backup"},
-		{"a cut first line", line[:len(line)-1], "no backup"},
-		{"the first line", append(line[:len(line):len(line)], '\n'), "damaged"},
-		{"half", good[:len(good)/2], "damaged"},
-		{"all but a byte", good[:len(good)-1], "damaged"},
-		{"a byte more", append(good[:len(good):len(good)], 0), "damaged"},
-		{"another bit", bit, "damaged"},
-		{"another revision", bytes.Replace(good, []byte("revision=100"), []byte("revision=101"), 1), "its first line says 101"},
-		{"another value", resealed(bytes.ReplaceAll(state, []byte("the value of a key"), []byte("the value of a kex"))), "damaged"},
+		{"empty", nil, "not a backup"},
+		{"no header", state, "not a backup"},
+		{"newer format", bytes.Replace(good, []byte("backup 1"), []byte("backup 2"), 1), "not a backup"},
+		{"truncated header", line[:len(line)-1], "not a backup"},
+		{"header only", append(line[:len(line):len(line)], '\n'), "corrupt"},
+		{"half", good[:len(good)/2], "corrupt"},
+		{"one byte short", good[:len(good)-1], "corrupt"},
+		{"one extra byte", append(good[:len(good):len(good)], 0), "corrupt"},
+		{"flipped bit", flipped, "corrupt"},
+		{"wrong revision", bytes.Replace(good, []byte("revision=100"), []byte("revision=101"), 1), "header specifies 101"},
+		{"modified value", withChecksum(bytes.ReplaceAll(state, []byte("the value of a key"), []byte("the value of a kex"))), "corrupt"},
 	} {
-		refused(m.what, m.b, file, m.words)
+		wantError(tc.name, tc.b, file, tc.want)
 	}
 	if code, _, stderr := runNode(t, t.TempDir(), n.args...); code != 1 {
-		t.Errorf("a node that is half restored starts: %s", stderr)
+		t.Errorf("start after a failed restore: want status 1, got output: %s", stderr)
 	} else {
 		mustContain(t, stderr, n.data, "run confman -restore again")
 	}
 	if code, out, stderr := restore(good); code != 0 || !strings.Contains(out, "revision 100, 100 keys, 100 events") {
-		t.Fatalf("a good one: exit status %d, %s%s", code, out, stderr)
+		t.Fatalf("valid backup: got status %d, want 0: %s%s", code, out, stderr)
 	}
-	refused("a second time", good, n.data, "is not empty")
+	wantError("second restore", good, n.data, "is not empty")
 	c.start()
-	refused("beside the node", good, n.data, "in use by process", fmt.Sprint(n.cmd.Process.Pid))
+	wantError("node is running", good, n.data, "in use by process", fmt.Sprint(n.cmd.Process.Pid))
 	if e := n.get(t, "app", "k99"); e.Value != "the value of a key" || e.Revision != 100 {
-		t.Errorf("the restored key is %+v", e)
+		t.Errorf("restored key: got %+v, want the original at revision 100", e)
 	}
 }
 
-// TestRestoreDropsReverts: in a cluster that is made from a backup nothing takes itself back.
+// TestRestoreDropsReverts checks that scheduled reverts do not carry over to a restored cluster.
 func TestRestoreDropsReverts(t *testing.T) {
 	t.Parallel()
-	old, made := startCluster(t, 1), newCluster(t, 1)
+	old, restored := startCluster(t, 1), newCluster(t, 1)
 	n, file := old.leader(), filepath.Join(t.TempDir(), "all.backup")
 	n.put(t, "web", "k", "1")
 	n.request(t, "PUT", "/api/v1/config/web/k?revert="+shortWait.String(), `{"value":"2"}`)
 	if err := os.WriteFile(file, n.request(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, waitTimeout, func() error { // here it does, so its time has come there, too
+	eventually(t, waitTimeout, func() error { // once the original reverts, the copy would be due as well
 		if e := n.get(t, "web", "k"); e.Value != "1" {
-			return fmt.Errorf("it has not taken itself back: %+v", e)
+			return fmt.Errorf("got %+v, want the reverted value", e)
 		}
 		return nil
 	})
-	if code, _, log := runNode(t, made.dir, "-restore", file, "-config", made.config, "-node", "node1"); code != 0 {
+	if code, _, log := runNode(t, restored.dir, "-restore", file, "-config", restored.config, "-node", "node1"); code != 0 {
 		t.Fatalf("-restore: status %d, %s", code, log)
 	}
-	made.start()
-	if a := made.leader().request(t, "GET", "/api/v1/reverts?consistent", ""); !strings.HasPrefix(string(a.body), `{"items":[],`) {
-		t.Errorf("the new cluster has reverts: %v", a)
+	restored.start()
+	if resp := restored.leader().request(t, "GET", "/api/v1/reverts?consistent", ""); !strings.HasPrefix(string(resp.body), `{"items":[],`) {
+		t.Errorf("restored reverts: got %v, want none", resp)
 	}
-	if e := made.leader().get(t, "web", "k"); e.Value != "2" {
-		t.Errorf("the new cluster has %+v", e)
+	if e := restored.leader().get(t, "web", "k"); e.Value != "2" {
+		t.Errorf("restored key: got %+v, want 2", e)
 	}
 }
 
-// TestReleasedFormat1: what format 1 holds is there, also where the state file was lost, and in a cluster that is made from a backup.
-// testdata/released/1.tar.gz has the data of a node of commit a39086f, a backup of it, and what is expected: the settings now and at revision 3, and the hashes of the events.
+// TestReleasedFormat1 checks that format 1 data can be opened, rebuilt from the log and restored
+// from a backup. testdata/released/1.tar.gz contains the data directory of a node at commit
+// a39086f, a backup of it, and the expected output: the settings now and at revision 3, and the
+// event hashes.
 func TestReleasedFormat1(t *testing.T) {
 	t.Parallel()
-	for _, way := range []string{"kept", "rebuilt", "restored"} {
-		t.Run(way, func(t *testing.T) {
+	for _, mode := range []string{"kept", "rebuilt", "restored"} {
+		t.Run(mode, func(t *testing.T) {
 			c := newCluster(t, 1)
 			n := c.nodes[0]
 			extractArchive(t, "testdata/released/1.tar.gz", c.dir)
 			expected := text(t, filepath.Join(c.dir, "expected"))
 
 			var err error
-			switch way {
+			switch mode {
 			case "rebuilt":
 				err = os.Remove(filepath.Join(n.data, "state.db"))
 			case "restored":
 				err = os.RemoveAll(n.data)
 				if code, _, log := runNode(t, c.dir, append(n.args, "-restore", "backup")...); code != 0 {
-					t.Fatalf("the backup is not restored: %s", log)
+					t.Fatalf("-restore failed: %s", log)
 				}
 			}
 			if err != nil {
@@ -314,16 +320,17 @@ func TestReleasedFormat1(t *testing.T) {
 			for _, path := range []string{"/api/v1/config/web?raw", "/api/v1/config/web@3?raw"} {
 				got += string(n.request(t, "GET", path, "").body)
 			}
-			trail := n.request(t, "GET", "/api/v1/audit/web?limit=1000", "").body
-			got += strings.Join(found(string(trail), `"hash":"([0-9a-f]+)"`), "\n") + "\n"
+			events := n.request(t, "GET", "/api/v1/audit/web?limit=1000", "").body
+			got += strings.Join(found(string(events), `"hash":"([0-9a-f]+)"`), "\n") + "\n"
 			if got != expected {
-				t.Errorf("what was stored\n%s\nis now\n%s", expected, got)
+				t.Errorf("got\n%s\nwant\n%s", got, expected)
 			}
 		})
 	}
 }
 
-// TestIncompatibleDataDirectory: a node says in one line whose data it was given, and changes nothing there.
+// TestIncompatibleDataDirectory checks that a node rejects data of a newer format or another node
+// with a one-line error, and leaves that data intact.
 func TestIncompatibleDataDirectory(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -331,7 +338,7 @@ func TestIncompatibleDataDirectory(t *testing.T) {
 	n.put(t, "app", "a", "1")
 	c.stop()
 
-	format := func(number uint32) {
+	setFormat := func(number uint32) {
 		t.Helper()
 		db, err := bbolt.Open(filepath.Join(n.data, "state.db"), 0o600, nil)
 		if err != nil {
@@ -344,21 +351,21 @@ func TestIncompatibleDataDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	refuses := func(want ...string) {
+	wantStartupError := func(want ...string) {
 		t.Helper()
 		code, _, log := runNode(t, c.dir, n.args...)
 		_, last, _ := strings.Cut("\n"+log, "\nconfman: ")
 		if code != 1 || strings.Count(last, "\n") != 1 {
-			t.Errorf("status %d and %q, want 1 and one line", code, log)
+			t.Errorf("got status %d and %q, want 1 and one line", code, log)
 		}
 		mustContain(t, last, want...)
 	}
 
-	format(storeFormat + 1)
-	refuses("start the newer one that wrote it")
-	format(storeFormat)
+	setFormat(storeFormat + 1)
+	wantStartupError("start the newer one that wrote it")
+	setFormat(storeFormat)
 
-	// The directory of another machine's node.
+	// Simulate a directory copied from another node.
 	other := filepath.Join(filepath.Dir(n.data), "node7")
 	if err := os.Rename(n.data, other); err != nil {
 		t.Fatal(err)
@@ -370,15 +377,15 @@ func TestIncompatibleDataDirectory(t *testing.T) {
 		n.args[len(n.args)-1] = new
 	}
 	rename("node1", "node7")
-	refuses(other+" holds the data of node node1", "start it as node1")
+	wantStartupError(other+" holds the data of node node1", "start it as node1")
 	rename("node7", "node1")
 	if err := os.Rename(other, n.data); err != nil {
 		t.Fatal(err)
 	}
 
 	c.start()
-	if a := n.request(t, "GET", keyPath("app", "a"), ""); !strings.Contains(string(a.body), `"value":"1"`) {
-		t.Errorf("the value is %v", a)
+	if resp := n.request(t, "GET", keyPath("app", "a"), ""); !strings.Contains(string(resp.body), `"value":"1"`) {
+		t.Errorf("got %v, want the original value", resp)
 	}
 }
 

@@ -1,3 +1,5 @@
+// Tests of bootstrapping and split-brain protection.
+
 package main
 
 import (
@@ -9,59 +11,60 @@ import (
 	"testing"
 )
 
-// TestBootstrapDecision: an empty node begins a cluster only if nobody can have data from before.
+// TestBootstrapDecision checks that an empty node bootstraps only if no node can have older data.
 func TestBootstrapDecision(t *testing.T) {
 	t.Parallel()
 	empty := nodeStatus{Holds: holdsNothing}
-	formed := nodeStatus{Holds: holdsFormation}           // has begun the cluster, but not raft
-	started := nodeStatus{Holds: holdsFormation, Term: 1} // calls the members of its cluster
+	formed := nodeStatus{Holds: holdsFormation}           // bootstrapped, but Raft has not started
+	started := nodeStatus{Holds: holdsFormation, Term: 1} // dials the members of its cluster
 	data := nodeStatus{Holds: holdsData, Term: 1}
 	for _, c := range []struct {
-		name    string
-		s       survey
-		reports []nodeStatus // of node1, node2 and node3; one that holds "" does not answer
-		want    bootstrapAction
-		why     string
+		name     string
+		s        survey
+		statuses []nodeStatus // of node1 to node3; the zero value means no response
+		want     bootstrapAction
+		reason   string
 	}{
 		{"alone at first", survey{}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
-		{"alone for long", survey{graceExpired: true}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
+		{"alone after the grace period", survey{graceExpired: true}, []nodeStatus{empty, {}, {}}, waitForPeers, "waiting for the other nodes"},
 		{"two at first", survey{}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for the other nodes"},
-		{"two for long", survey{graceExpired: true}, []nodeStatus{empty, empty, {}}, bootstrapCluster, ""},
-		{"two for long, and the third one had data", survey{graceExpired: true, sawData: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "had data"},
+		{"two after the grace period", survey{graceExpired: true}, []nodeStatus{empty, empty, {}}, bootstrapCluster, ""},
+		{"two after the grace period, and the third one had data", survey{graceExpired: true, sawData: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "had data"},
 		{"one has started, and the third one had data", survey{sawData: true}, []nodeStatus{empty, started, {}}, waitForPeers, "had data"},
 		{"all, and one had data", survey{sawData: true}, []nodeStatus{empty, empty, empty}, bootstrapCluster, ""},
 		{"all", survey{}, []nodeStatus{empty, empty, empty}, bootstrapCluster, ""},
 		{"all, and one is ahead", survey{}, []nodeStatus{empty, formed, empty}, bootstrapCluster, ""},
 		{"two, and one has started", survey{}, []nodeStatus{empty, started, {}}, bootstrapCluster, ""},
-		{"Bootstrap all, two for long", survey{requireAll: true, graceExpired: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for node3"},
+		{"Bootstrap all, two after the grace period", survey{requireAll: true, graceExpired: true}, []nodeStatus{empty, empty, {}}, waitForPeers, "waiting for node3"},
 		{"Bootstrap all, one has started", survey{requireAll: true}, []nodeStatus{empty, started, {}}, waitForPeers, "waiting for node3"},
-		{"Bootstrap all, peers are forming", survey{requireAll: true}, []nodeStatus{empty, started, formed}, bootstrapCluster, ""},
+		{"Bootstrap all, peers are bootstrapping", survey{requireAll: true}, []nodeStatus{empty, started, formed}, bootstrapCluster, ""},
 		{"Bootstrap all, one has data", survey{requireAll: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
 		{"Bootstrap all, -join", survey{requireAll: true, joinOnly: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "-join"},
 		{"one has data", survey{graceExpired: true}, []nodeStatus{empty, empty, data}, joinCluster, "node3 has data"},
-		{"one has data, one forms", survey{contacted: true}, []nodeStatus{empty, started, data}, joinCluster, "node3 has data"},
-		{"called by a stranger", survey{contacted: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "not in Cluster.Nodes"},
-		{"called by a listed node", survey{contacted: true}, []nodeStatus{empty, started, empty}, bootstrapCluster, ""},
+		{"one has data, one is bootstrapping", survey{contacted: true}, []nodeStatus{empty, started, data}, joinCluster, "node3 has data"},
+		{"dialed by an unlisted node", survey{contacted: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "not in Cluster.Nodes"},
+		{"dialed by a listed node", survey{contacted: true}, []nodeStatus{empty, started, empty}, bootstrapCluster, ""},
 		{"-join, all are empty", survey{joinOnly: true, graceExpired: true}, []nodeStatus{empty, empty, empty}, waitForPeers, "-join"},
-		{"-join, one forms", survey{joinOnly: true}, []nodeStatus{empty, formed, empty}, joinCluster, "node2 has data"},
+		{"-join, one is bootstrapping", survey{joinOnly: true}, []nodeStatus{empty, formed, empty}, joinCluster, "node2 has data"},
 		{"-join, one has data", survey{joinOnly: true}, []nodeStatus{empty, {}, data}, joinCluster, "node3 has data"},
 	} {
 		c.s.statuses = map[string]nodeStatus{}
-		for i, r := range c.reports {
+		for i, r := range c.statuses {
 			id := fmt.Sprint("node", i+1)
 			c.s.configured = append(c.s.configured, id)
 			if r.Holds != "" {
 				c.s.statuses[id] = r
 			}
 		}
-		next, why := c.s.decide()
-		if next != c.want || !strings.Contains(why, c.why) || (why == "") != (next == bootstrapCluster) {
-			t.Errorf("%s: %v, %q; want %v, %q", c.name, next, why, c.want, c.why)
+		next, reason := c.s.decide()
+		if next != c.want || !strings.Contains(reason, c.reason) || (reason == "") != (next == bootstrapCluster) {
+			t.Errorf("%s: got %v, %q; want %v, %q", c.name, next, reason, c.want, c.reason)
 		}
 	}
 }
 
-// TestEmptyDirectoryWarning: a node that begins a cluster says that its directory was empty, because a volume may be missing.
+// TestEmptyDirectoryWarning checks that only the first start warns about an empty data directory,
+// which may mean that a volume is not mounted.
 func TestEmptyDirectoryWarning(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -70,7 +73,7 @@ func TestEmptyDirectoryWarning(t *testing.T) {
 	n.start()
 	c.waitReady()
 	if text := n.logOutput(); strings.Count(text, `level=WARN msg="the data directory was empty`) != 1 {
-		t.Errorf("the log does not say once that the directory was empty:\n%s", text)
+		t.Errorf("want one warning about the empty directory, got log:\n%s", text)
 	}
 }
 

@@ -1,3 +1,5 @@
+// Tests of loading, validating and reloading the configuration file.
+
 package main
 
 import (
@@ -15,7 +17,7 @@ import (
 	"testing"
 )
 
-// sampleConfig is the configuration file of the contract, as it stands there.
+// sampleConfig is the three-node configuration from the original specification, verbatim.
 const sampleConfig = `{
   "Cluster": {
     "NodeId": "node1",
@@ -39,37 +41,38 @@ func writeFile(tb testing.TB, path, text string) {
 	}
 }
 
-// loadSampleConfig loads the sample with one thing replaced.
+// loadSampleConfig loads sampleConfig with the first occurrence of old replaced by new.
 func loadSampleConfig(tb testing.TB, old, new string) (*config, error) {
 	tb.Helper()
 	if !strings.Contains(sampleConfig, old) {
-		tb.Fatalf("the sample does not hold %q", old)
+		tb.Fatalf("sampleConfig does not contain %q", old)
 	}
 	path := filepath.Join(tb.TempDir(), "sample.json")
 	writeFile(tb, path, strings.Replace(sampleConfig, old, new, 1))
 	return loadConfig(path, "")
 }
 
-// wantConfigError expects an error on one line that names the file and the member, and shows no key.
+// wantConfigError checks for a one-line usage error that names the file, contains want and leaks no
+// credentials.
 func wantConfigError(tb testing.TB, err error, want string) {
 	tb.Helper()
 	if !errors.Is(err, errUsage) {
-		tb.Errorf("the error is %v, want a mistake in %q", err, want)
+		tb.Errorf("got %v, want a usage error with %q", err, want)
 		return
 	}
 	mustContain(tb, err.Error(), "sample.json: ", want)
 	for _, key := range []string{"abc123", adminKey, clusterSecret[:8]} {
 		if strings.Contains(err.Error(), key) {
-			tb.Errorf("the error shows a key: %v", err)
+			tb.Errorf("error leaks a credential: %v", err)
 		}
 	}
 }
 
-// TestSampleConfig: the contract's file loads as it stands, for each of its nodes. So does one with the older names of the
-// election timeouts, one in small letters, and the files that come with the program.
+// TestSampleConfig checks that the sample loads for each node, and with optional fields, comments
+// and lowercase names.
 func TestSampleConfig(t *testing.T) {
 	t.Parallel()
-	for _, m := range []struct{ old, new string }{
+	for _, tc := range []struct{ old, new string }{
 		{"", ""},
 		{`"NodeId"`, `"LowerElectionTimeout": 150, "UpperElectionTimeout": 300, "NodeId"`},
 		{`"NodeId"`, `"LowerElectionTimeout": 700, "NodeId"`},
@@ -78,11 +81,11 @@ func TestSampleConfig(t *testing.T) {
 		{sampleConfig, "// Three nodes.\n" + strings.NewReplacer(`"./data"`, `"./data", /* on the fast disk */`, "5001}\n", "5001}, // and no other\n").Replace(sampleConfig)},
 		{sampleConfig, regexp.MustCompile(`"[A-Za-z]+":`).ReplaceAllStringFunc(sampleConfig, strings.ToLower)},
 	} {
-		c, err := loadSampleConfig(t, m.old, m.new)
+		c, err := loadSampleConfig(t, tc.old, tc.new)
 		if err != nil {
-			t.Errorf("with %q: %v", m.new, err)
-		} else if me := c.self(); me.Address != "10.0.1.10" || me.RaftPort != 5001 || c.nodeDir() != "data/node1" || c.apiKeys()[0].Principal != "svc@prod" {
-			t.Errorf("with %q it is read as %+v", m.new, c)
+			t.Errorf("with %q: %v", tc.new, err)
+		} else if self := c.self(); self.Address != "10.0.1.10" || self.RaftPort != 5001 || c.nodeDir() != "data/node1" || c.apiKeys()[0].Principal != "svc@prod" {
+			t.Errorf("with %q: got %+v, want the sample's values", tc.new, c)
 		}
 	}
 	path := filepath.Join(t.TempDir(), "sample.json")
@@ -96,21 +99,22 @@ func TestSampleConfig(t *testing.T) {
 	}
 }
 
-// TestMinimalConfig: a file that is missing is asked for with one that works. It may leave out what can be known without it.
+// TestMinimalConfig checks that the error for a missing file suggests a working configuration, and
+// that Cluster.NodeId is inferred where possible.
 func TestMinimalConfig(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "sample.json")
 	_, err := parseServerArgs([]string{"-config", file})
-	wantConfigError(t, err, file+": no such file or directory; bring it back")
+	wantConfigError(t, err, file+": no such file or directory; restore it")
 
-	_, rest, _ := strings.Cut(err.Error(), " write ")
-	writeFile(t, file, strings.TrimSuffix(rest, " into it"))
+	_, suggested, _ := strings.Cut(err.Error(), " with: ")
+	writeFile(t, file, suggested)
 	c, err := parseServerArgs([]string{"-config", file})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c.self().Id != "node1" || !c.generatesAdminKey || len(c.secrets) != 1 {
-		t.Errorf("%+v makes its key: %t, and has %d secrets", c.self(), c.generatesAdminKey, len(c.secrets))
+		t.Errorf("got node %+v, generatesAdminKey %t, %d secrets; want node1, true, 1", c.self(), c.generatesAdminKey, len(c.secrets))
 	}
 
 	host, err := os.Hostname()
@@ -119,38 +123,39 @@ func TestMinimalConfig(t *testing.T) {
 	}
 	host, _, _ = strings.Cut(host, ".")
 	_, err = loadSampleConfig(t, `"NodeId": "node1",`, "")
-	if err == nil || errors.Is(err, errUsage) { // or systemd would not start it again when the machine gets its name
-		t.Errorf("without a node of this machine's name the error is %v, want one that is no mistake", err)
+	if err == nil || errors.Is(err, errUsage) { // systemd does not restart after a usage error
+		t.Errorf("no matching node: got %v, want an error other than a usage error", err)
 	} else {
 		mustContain(t, err.Error(), "sample.json: Cluster.NodeId: missing", host)
 	}
 	writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "node2", host).Replace(sampleConfig))
 	if c, err = loadConfig(file, ""); err != nil || c.self().Id != host {
-		t.Errorf("this machine, %s, is node %+v: %v", host, c, err)
+		t.Errorf("on host %s: got %+v, %v, want the node with that ID", host, c, err)
 	}
-	for _, m := range []struct{ first, second, want string }{
+	for _, tc := range []struct{ first, second, want string }{
 		{"127.0.0.1", "10.0.1.11", "node1"},
 		{"10.0.1.10", "127.0.0.1", "node2"},
 		{"10.0.1.10", host + ".example.com", "node2"},
-		{"127.0.0.1", host, ""}, // both are here
+		{"127.0.0.1", host, ""}, // ambiguous
 		{"10.0.1.10", "node2.example.com", ""},
 	} {
-		writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "10.0.1.10", m.first, "10.0.1.11", m.second).Replace(sampleConfig))
+		writeFile(t, file, strings.NewReplacer(`"NodeId": "node1",`, "", "10.0.1.10", tc.first, "10.0.1.11", tc.second).Replace(sampleConfig))
 		c, err = loadConfig(file, "")
-		if (err == nil) != (m.want != "") || err == nil && c.self().Id != m.want {
-			t.Errorf("with nodes at %s and %s this machine is %+v (%v), want %q", m.first, m.second, c, err, m.want)
+		if (err == nil) != (tc.want != "") || err == nil && c.self().Id != tc.want {
+			t.Errorf("nodes at %s and %s: got %+v (%v), want %q", tc.first, tc.second, c, err, tc.want)
 		}
 	}
 }
 
-// TestDirectoryOrPortInUse: a second process with the same data or with a port that is taken ends at once. It names the process that has them, on one line.
+// TestDirectoryOrPortInUse checks that a node exits with a one-line error if another process has
+// its data directory or one of its ports.
 func TestDirectoryOrPortInUse(t *testing.T) {
 	t.Parallel()
 	first := sharedNode(t)
-	was := first.put(t, "in-use", "k", "v")
+	before := first.put(t, "in-use", "k", "v")
 	code, stdout, stderr := runNode(t, t.TempDir(), first.args...)
 	if code != 1 || stdout != "" {
-		t.Errorf("a second start: exit status %d, %q, want 1 and nothing", code, stdout)
+		t.Errorf("second start: got status %d and %q, want 1 and no output", code, stdout)
 	}
 	mustContain(t, stderr, "data directory "+first.data, fmt.Sprintf("in use by process %d;", first.cmd.Process.Pid))
 	for _, port := range []string{"ApiPort", "RaftPort"} {
@@ -164,17 +169,17 @@ func TestDirectoryOrPortInUse(t *testing.T) {
 		})
 		code, stdout, stderr := runNode(t, other.dir, other.nodes[0].args...)
 		if code != 1 || stdout != "" {
-			t.Errorf("with %s in use: exit status %d, %q, want 1 and nothing", port, code, stdout)
+			t.Errorf("with %s in use: got status %d and %q, want 1 and no output", port, code, stdout)
 		}
 		mustContain(t, stderr, ln.Addr().String(), "address already in use")
 	}
-	if got := first.put(t, "in-use", "k", "w"); got.Version != was.Version+1 {
-		t.Errorf("afterwards the first process answers %+v, want the version after %d", got, was.Version)
+	if got := first.put(t, "in-use", "k", "w"); got.Version != before.Version+1 {
+		t.Errorf("write to the first process: got %+v, want the version after %d", got, before.Version)
 	}
 }
 
-// TestConfigReload: SIGHUP puts the keys of the file into effect, all or none. It names what waits for the next start, and reads the file as the start did,
-// with the flags that replace its members. A node that is starting is not ended by it.
+// TestConfigReload checks that SIGHUP applies the file's API keys atomically, reports changes that
+// need a restart, honors the original flags, and does not kill a node that is still starting.
 func TestConfigReload(t *testing.T) {
 	t.Parallel()
 	const nextKey = "cm_test_next_Vr2bHs6x"
@@ -191,25 +196,25 @@ func TestConfigReload(t *testing.T) {
 	c.waitReady()
 	status := func(key string, want int) {
 		t.Helper()
-		if a, err := do("GET", n.url+"/api/v1/namespaces", key, ""); err != nil || a.status != want {
-			t.Errorf("key %q is answered %v, %v, want %d", key, a, err, want)
+		if resp, err := do("GET", n.url+"/api/v1/namespaces", key, ""); err != nil || resp.status != want {
+			t.Errorf("API key %q: got %v, %v, want %d", key, resp, err, want)
 		}
 	}
 
 	c.expectedErrors = append(c.expectedErrors, logReloadFailed)
 	next := withAPIKey(nextKey, "next", "reader")
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		want string
-		make edit
+		edit edit
 	}{
 		{"Auth.ApiKeys[3].Role", withAPIKey("cm_test_mistake", "mistake", "root")},
 		{"Auth.ApiKeys[3].Key", withAPIKey(nextKey, "twice", "reader")},
 		{"Storage.MinFreeMiB", withConfig("Storage", "MinFreeMiB", -1)},
 	} {
-		c.configure(next, m.make)
+		c.configure(next, tc.edit)
 		lines := n.reload()
-		if strings.Count(lines, "level=ERROR") != 1 || strings.Contains(lines, "level=WARN") || !strings.Contains(lines, c.config+": "+m.want+": ") {
-			t.Errorf("a mistake in %s is told so: %s", m.want, lines)
+		if strings.Count(lines, "level=ERROR") != 1 || strings.Contains(lines, "level=WARN") || !strings.Contains(lines, c.config+": "+tc.want+": ") {
+			t.Errorf("invalid %s: want one error that names the field, got: %s", tc.want, lines)
 		}
 		status(nextKey, http.StatusUnauthorized)
 		status(readerKey, http.StatusOK)
@@ -218,12 +223,12 @@ func TestConfigReload(t *testing.T) {
 
 	c.configure(withoutAPIKey("Service"), next, withConfig("Storage", "DataPath", "unused"), withConfig("Cluster", "MaxStaleness", 4000), func(doc map[string]any) {
 		cl := doc["Cluster"].(map[string]any)
-		cl["Nodes"] = append(cl["Nodes"].([]any), map[string]any{"Id": "node2", "Address": "127.0.0.1", "ApiPort": 1, "RaftPort": 2})
+		cl["Nodes"] = append(cl["Nodes"].([]any), map[string]any{"Id": "node2", "Address": "127.0.0.1", "ApiPort": freePort(t), "RaftPort": freePort(t)})
 	})
-	const waiting = `level=WARN msg="changed in the configuration file, but in effect after the next start only" node=node1 members="Cluster.Nodes Cluster.MaxStaleness Storage.MinFreeMiB"`
-	for range 2 { // it is said until the next start
-		if lines := n.reload(); !strings.Contains(lines, waiting) || !strings.Contains(lines, "level=INFO "+logReloaded+" node=node1 keys=2 secrets=0\n") {
-			t.Errorf("after a change of keys and other members: %s", lines)
+	const needsRestart = `require a restart" node=node1 members="Cluster.Nodes Cluster.MaxStaleness Storage.MinFreeMiB"`
+	for range 2 { // the warning repeats until the restart
+		if lines := n.reload(); !strings.Contains(lines, needsRestart) || !strings.Contains(lines, "level=INFO "+logReloaded+" node=node1 keys=2 secrets=0\n") {
+			t.Errorf("want a reload and a list of the fields that need a restart, got: %s", lines)
 		}
 	}
 	status(nextKey, http.StatusOK)
@@ -233,15 +238,15 @@ func TestConfigReload(t *testing.T) {
 		t.Fatal(err)
 	}
 	if lines := n.reload(); !strings.Contains(lines, "chmod o-rwx "+c.config) {
-		t.Errorf("a file that others can read is read again without a warning: %s", lines)
+		t.Errorf("want a warning about the world-readable file, got: %s", lines)
 	}
 }
 
-// TestClientIP: X-Forwarded-For counts from trusted proxies only, as far as they have seen it.
+// TestClientIP checks that X-Forwarded-For is honored only as far as trusted proxies vouch for it.
 func TestClientIP(t *testing.T) {
 	t.Parallel()
-	for _, m := range []struct {
-		trusted, remote, said, want string
+	for _, tc := range []struct {
+		trusted, remote, forwardedFor, want string
 	}{
 		{"", "192.0.2.9:1", "198.51.100.1", "192.0.2.9"},
 		{"10.0.0.0/8", "192.0.2.9:1", "198.51.100.1", "192.0.2.9"},
@@ -250,13 +255,13 @@ func TestClientIP(t *testing.T) {
 		{"10.1.2.3", "10.1.2.3:1", "198.51.100.1", "198.51.100.1"},
 		{"10.1.2.3", "10.1.2.4:1", "198.51.100.1", "10.1.2.4"},
 		{"10.1.2.3/8", "10.9.9.9:1", "198.51.100.1", "198.51.100.1"},
-		// The client writes what it likes; the proxy appends whom it saw.
+		// The client can send anything; the proxy appends the address that it saw.
 		{"10.0.0.0/8", "10.1.2.3:1", "127.0.0.1, 203.0.113.7", "203.0.113.7"},
 		{"10.0.0.0/8", "10.1.2.3:1", "10.9.9.9,203.0.113.7", "203.0.113.7"},
 		{"10.0.0.0/8", "10.1.2.3:1", "127.0.0.1 , 203.0.113.7 ,10.0.0.1,\t10.0.0.2", "203.0.113.7"},
 		{"10.0.0.0/8", "10.1.2.3:1", "127.0.0.1|203.0.113.7", "203.0.113.7"}, // two headers
 		{"10.0.0.0/8", "10.1.2.3:1", "10.0.0.1, 10.0.0.2", "10.0.0.1"},
-		// What is no address is not believed, nor what stands before it.
+		// An invalid address is ignored, along with everything before it.
 		{"10.0.0.0/8", "10.1.2.3:1", "203.0.113.7, unknown", "10.1.2.3"},
 		{"10.0.0.0/8", "10.1.2.3:1", "203.0.113.7, unknown, 10.0.0.2", "10.0.0.2"},
 		{"10.0.0.0/8", "10.1.2.3:1", "203.0.113.7,", "10.1.2.3"},
@@ -270,35 +275,35 @@ func TestClientIP(t *testing.T) {
 		{"10.0.0.0/8", "10.1.2.3:1", "[2001:db8::7]", "2001:db8::7"},
 		{"10.0.0.0/8", "10.1.2.3:1", "203.0.113.7:port", "10.1.2.3"},
 		{"10.0.0.0/8", "10.1.2.3:1", "[fe80::1%eth0]:80", "10.1.2.3"},
-		// IPv6, and IPv4 in it.
+		// IPv6 and IPv4-mapped addresses.
 		{"fd00::/8", "[fd00::1]:1", "2001:db8::7, fd00::2", "2001:db8::7"},
 		{"10.0.0.0/8", "[::ffff:10.1.2.3]:1", "203.0.113.7", "203.0.113.7"},
 		{"10.0.0.0/8", "10.1.2.3:1", "203.0.113.7, ::ffff:10.0.0.2", "203.0.113.7"},
 		{"10.0.0.0/8", "no address", "203.0.113.7", "no address"},
 	} {
 		c := &config{}
-		if m.trusted != "" {
-			c.TrustedProxies = []string{m.trusted}
+		if tc.trusted != "" {
+			c.TrustedProxies = []string{tc.trusted}
 		}
 		if err := c.parseProxies(); err != nil {
 			t.Fatal(err)
 		}
-		r := &http.Request{RemoteAddr: m.remote, Header: http.Header{}}
-		if m.said != "" {
-			r.Header["X-Forwarded-For"] = strings.Split(m.said, "|")
+		r := &http.Request{RemoteAddr: tc.remote, Header: http.Header{}}
+		if tc.forwardedFor != "" {
+			r.Header["X-Forwarded-For"] = strings.Split(tc.forwardedFor, "|")
 		}
-		if got := c.clientIP(r); got != m.want {
-			t.Errorf("%q trusted, from %s, X-Forwarded-For %.60q: %s, want %s", m.trusted, m.remote, m.said, got, m.want)
+		if got := c.clientIP(r); got != tc.want {
+			t.Errorf("%q trusted, from %s, X-Forwarded-For %.60q: got %s, want %s", tc.trusted, tc.remote, tc.forwardedFor, got, tc.want)
 		}
 	}
 }
 
-// TestInvalidConfig: a mistake in the configuration file is one line that names the file and the member.
+// TestInvalidConfig checks that each error is one line that names the file and the field.
 func TestInvalidConfig(t *testing.T) {
 	t.Parallel()
 	const key = `{"Key": "confman_prod_abc123", "Name": "Production Service", "Principal": "svc@prod", "Role": "admin"}`
-	const cluster, limits = `"NodeId": "node1",`, `"Storage"` // before these stands what is added
-	for _, m := range []struct{ old, new, want string }{
+	const cluster, limits = `"NodeId": "node1",`, `"Storage"` // anchors for inserting fields
+	for _, tc := range []struct{ old, new, want string }{
 		{cluster, `"Foward": true, ` + cluster, "line 3: Cluster.Foward: unknown field"},
 		{`"Storage"`, `"Storag"`, "Storag: unknown field"},
 		{`5001}`, `5001, "Weight": 1}`, "line 5: Cluster.Nodes[0].Weight: unknown field"},
@@ -313,10 +318,10 @@ func TestInvalidConfig(t *testing.T) {
 		{sampleConfig, `{"Cluster": {"NodeId": "node1", "Nodes": []}, "Auth": {"ApiKeys": [` + key + `]}}`, "Cluster.Nodes: missing"},
 		{`"ApiKeys": [` + "\n    " + key + "\n  ]", "", "Auth.ApiKeys: missing"},
 		{key, "", "Auth.ApiKeys: missing"},
-		{`"Id": "node2"`, `"Id": "Node1"`, "Cluster.Nodes[1].Id: there is a node node1"},
+		{`"Id": "node2"`, `"Id": "Node1"`, "Cluster.Nodes[1].Id: duplicate of node node1"},
 		{`"Id": "node2", `, ``, "Cluster.Nodes[1].Id: "},
 		{`"Id": "node2"`, `"Id": "../node2"`, "Cluster.Nodes[1].Id: "},
-		{`"10.0.1.11"`, `"10.0.1.10"`, "Cluster.Nodes[1].ApiPort: 10.0.1.10:5000 is an address of node node1"},
+		{`"10.0.1.11"`, `"10.0.1.10"`, "Cluster.Nodes[1].ApiPort: 10.0.1.10:5000 is already used by node node1"},
 		{`"10.0.1.11"`, `"0.0.0.0"`, "Cluster.Nodes[1].Address: "},
 		{`"10.0.1.11"`, `"http://10.0.1.11"`, "Cluster.Nodes[1].Address: "},
 		{`"10.0.1.11"`, `"10.0.1.300"`, `Cluster.Nodes[1].Address: "10.0.1.300" is neither`},
@@ -335,8 +340,8 @@ func TestInvalidConfig(t *testing.T) {
 		{`"./data"`, `""`, "Storage.DataPath: empty"},
 		{`"./data"`, `"./data", "MinFreeMiB": 0`, "Storage.MinFreeMiB: 0 must be"},
 		{limits, `"Audit": {"KeepDays": -1}, ` + limits, "Audit.KeepDays: -1 must be"},
-		{limits, `"Tls": {"Cert": "api.crt"}, ` + limits, "Tls.Cert and Tls.Key go together"},
-		{limits, `"Tls": {"Key": "api.key"}, ` + limits, "Tls.Cert and Tls.Key go together"},
+		{limits, `"Tls": {"Cert": "api.crt"}, ` + limits, "Tls.Cert and Tls.Key must be set together"},
+		{limits, `"Tls": {"Key": "api.key"}, ` + limits, "Tls.Cert and Tls.Key must be set together"},
 		{limits, `"Limits": {"MaxValueBytes": 0}, ` + limits, "Limits.MaxValueBytes: 0 must be"},
 		{limits, `"Limits": {"MaxValueBytes": 4194305, "MaxBodyBytes": 8388608}, ` + limits, "Limits.MaxValueBytes: 4194305 must be"},
 		{limits, `"Limits": {"MaxValueBytes": 1048576, "MaxBodyBytes": 1048575}, ` + limits, "Limits.MaxBodyBytes: 1048575 is less than"},
@@ -363,10 +368,10 @@ func TestInvalidConfig(t *testing.T) {
 		{sampleConfig, strings.TrimRight(sampleConfig, "}\n "), "unexpected end"},
 		{sampleConfig, "", "unexpected end"},
 	} {
-		_, err := loadSampleConfig(t, m.old, m.new)
-		wantConfigError(t, err, m.want)
+		_, err := loadSampleConfig(t, tc.old, tc.new)
+		wantConfigError(t, err, tc.want)
 	}
-	// The least and the most that each limit may be.
+	// The bounds themselves are valid.
 	for _, l := range []string{
 		`"MaxValueBytes": 1, "MaxBodyBytes": 1, "MaxHeaderBytes": 4096, "MaxConnections": 16, "MaxStreams": 1, "MaxStreamsPerKey": 1, "AuthFailuresPerMinute": 1`,
 		`"MaxValueBytes": 4194304, "MaxBodyBytes": 8388608, "MaxHeaderBytes": 1048576, "MaxConnections": 1000000`,
@@ -377,16 +382,16 @@ func TestInvalidConfig(t *testing.T) {
 	}
 }
 
-// TestConfigWarnings: what is allowed but unwise is a warning that says what to do.
+// TestConfigWarnings checks the warnings about valid but unsafe settings.
 func TestConfigWarnings(t *testing.T) {
 	t.Parallel()
-	const nodes, api, readable = "the nodes talk in plain text", "the API is served as plain text", "every user of this machine can read the configuration file"
+	const nodes, api, readable = "peer traffic is unencrypted", "API traffic is unencrypted", "world-readable"
 	local := regexp.MustCompile(`10\.0\.1\.1(\d)`).ReplaceAllString(sampleConfig, "127.0.0.$1")
 	secret := `"Secret": "` + clusterSecret + `", "NodeId"`
 	const digest = `"sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"`
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		name, text string
-		replaced   []string // old and new in turn
+		replaced   []string // pairs of old and new
 		mode       os.FileMode
 		want       []string
 	}{
@@ -402,62 +407,63 @@ func TestConfigWarnings(t *testing.T) {
 		{"with a secret that others can read", local, []string{`"confman_prod_abc123"`, digest, `"NodeId"`, secret}, 0o644, []string{readable}},
 	} {
 		path := filepath.Join(t.TempDir(), "sample.json")
-		writeFile(t, path, strings.NewReplacer(m.replaced...).Replace(m.text))
-		if err := os.Chmod(path, m.mode); err != nil {
+		writeFile(t, path, strings.NewReplacer(tc.replaced...).Replace(tc.text))
+		if err := os.Chmod(path, tc.mode); err != nil {
 			t.Fatal(err)
 		}
 		c, err := parseServerArgs([]string{"-config", path})
 		if err != nil {
-			t.Errorf("%s: %v", m.name, err)
+			t.Errorf("%s: %v", tc.name, err)
 			continue
 		}
 		var b strings.Builder
 		c.logWarnings(slog.New(slog.NewTextHandler(&b, nil)))
 		got := b.String()
-		if strings.Count(got, "level=WARN") != len(m.want) || strings.Count(got, "\n") != len(m.want) {
-			t.Errorf("%s it warns %q, want %d warnings", m.name, got, len(m.want))
+		if strings.Count(got, "level=WARN") != len(tc.want) || strings.Count(got, "\n") != len(tc.want) {
+			t.Errorf("%s: got %q, want %d warnings", tc.name, got, len(tc.want))
 		}
-		for _, w := range m.want {
+		for _, w := range tc.want {
 			if !strings.Contains(got, w) || w == readable && !strings.Contains(got, "chmod o-rwx "+path) {
-				t.Errorf("%s it warns %q, want %q", m.name, got, w)
+				t.Errorf("%s: got %q, want %q", tc.name, got, w)
 			}
 		}
 	}
 }
 
-// TestHostnameResolvesToLoopback: a node that listens where the others do not reach it says what to set.
+// TestHostnameResolvesToLoopback checks the warning for a node that remote peers cannot reach.
 func TestHostnameResolvesToLoopback(t *testing.T) {
 	t.Parallel()
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		own, other, listen, at string
 		warns                  bool
 	}{
 		{"node1", "192.0.2.2", "", "127.0.1.1", true},
 		{"node1", "192.0.2.2", "", "192.0.2.1", false},
-		{"node1", "127.0.0.2", "", "127.0.1.1", false},          // all are on this machine
-		{"node1", "192.0.2.2", "127.0.0.1", "127.0.0.1", false}, // as somebody wants it
+		{"node1", "127.0.0.2", "", "127.0.1.1", false},          // all nodes are local
+		{"node1", "192.0.2.2", "127.0.0.1", "127.0.0.1", false}, // explicitly configured
 		{"127.0.0.1", "192.0.2.2", "", "127.0.0.1", false},
 	} {
 		c := defaultConfig()
 		c.Cluster.NodeId = "node1"
-		c.Cluster.Nodes = []nodeConfig{{Id: "node2", Address: m.other}, {Id: "node1", Address: m.own}}
-		c.Cluster.Listen = m.listen
+		c.Cluster.Nodes = []nodeConfig{{Id: "node2", Address: tc.other}, {Id: "node1", Address: tc.own}}
+		c.Cluster.Listen = tc.listen
 		var b strings.Builder
-		c.warnIfBoundToLoopback(slog.New(slog.NewTextHandler(&b, nil)), &net.TCPAddr{IP: net.ParseIP(m.at)})
-		if strings.Contains(b.String(), "set Cluster.Listen") != m.warns {
-			t.Errorf("%+v: it warns %q", m, b.String())
+		c.warnIfBoundToLoopback(slog.New(slog.NewTextHandler(&b, nil)), &net.TCPAddr{IP: net.ParseIP(tc.at)})
+		if strings.Contains(b.String(), "set Cluster.Listen") != tc.warns {
+			t.Errorf("%+v: got log %q", tc, b.String())
 		}
 	}
 }
 
-// TestClusterSecretEncodings: a secret is the same in each of its forms. What is none, or too short, is refused with the member's name and nothing of what stood there.
+// TestClusterSecretEncodings checks that every encoding yields the same secret, and that the error
+// for an invalid one names the field without leaking its value.
 func TestClusterSecretEncodings(t *testing.T) {
 	t.Parallel()
-	raw := make([]byte, 33) // base64 of it needs no padding, of the first 32 it does
+	raw := make([]byte, 33) // in base64, 33 bytes need no padding and 32 do
 	for i := range raw {
-		raw[i] = byte(255 - i) // in base64 with both letters in which the alphabets differ
+		raw[i] = byte(255 - i) // yields both characters in which the base64 alphabets differ
 	}
-	load := func(member string) (*config, error) { return loadSampleConfig(t, `"NodeId"`, member+`, "NodeId"`) }
+	load := func(field string) (*config, error) { return loadSampleConfig(t, `"NodeId"`, field+`, "NodeId"`) }
 	for _, size := range []int{32, 33} {
 		for _, text := range []string{
 			base64.StdEncoding.EncodeToString(raw[:size]), base64.RawStdEncoding.EncodeToString(raw[:size]),
@@ -476,15 +482,15 @@ func TestClusterSecretEncodings(t *testing.T) {
 	}
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x"} {
 		if text := fmt.Sprintf(verb, c.secrets); strings.Contains(text, "8d1f") || strings.Contains(text, "141") {
-			t.Errorf("%s shows a secret: %s", verb, text)
+			t.Errorf("%s leaks a secret: %s", verb, text)
 		}
 	}
 	const canary = "canaryCANARYcanary"
-	for _, m := range []struct{ member, want string }{
+	for _, tc := range []struct{ field, want string }{
 		{`"Secret": ""`, "Cluster.Secret: 0 bytes"},
 		{`"Secret": "` + canary + `"`, "Cluster.Secret: "},
 		{`"Secret": "` + hex.EncodeToString(raw[:31]) + `"`, "Cluster.Secret: 31 bytes"},
-		{`"Secret": "` + hex.EncodeToString(raw[:30]) + `"`, "Cluster.Secret: 30 bytes"}, // as base64 these 60 letters would be 45 bytes
+		{`"Secret": "` + hex.EncodeToString(raw[:30]) + `"`, "Cluster.Secret: 30 bytes"}, // as base64, these 60 characters would be 45 bytes
 		{`"Secret": "` + base64.StdEncoding.EncodeToString(raw[:31]) + `"`, "Cluster.Secret: 31 bytes"},
 		{`"Secret": "` + strings.Repeat(canary, 3) + `!"`, "Cluster.Secret: neither"},
 		{`"Secret": "` + clusterSecret + `\n"`, "Cluster.Secret: neither"},
@@ -492,14 +498,14 @@ func TestClusterSecretEncodings(t *testing.T) {
 		{`"Secrets": "` + clusterSecret + `"`, "Cluster.Secrets: wrong type"},
 		{`"Secrets": []`, "Cluster.Secrets: empty"},
 		{`"Secrets": ["` + clusterSecret + `", "` + canary + `"]`, "Cluster.Secrets[1]: "},
-		{`"Secrets": ["` + clusterSecret + `", "` + clusterSecret + `="]`, "Cluster.Secrets[1]: the same as Cluster.Secrets[0]"},
-		{`"Secret": "` + clusterSecret + `", "Secrets": ["` + otherSecret + `"]`, "Cluster.Secrets: excludes Cluster.Secret"},
+		{`"Secrets": ["` + clusterSecret + `", "` + clusterSecret + `="]`, "Cluster.Secrets[1]: duplicate of Cluster.Secrets[0]"},
+		{`"Secret": "` + clusterSecret + `", "Secrets": ["` + otherSecret + `"]`, "Cluster.Secrets: cannot be combined"},
 	} {
-		_, err := load(m.member)
-		wantConfigError(t, err, m.want)
+		_, err := load(tc.field)
+		wantConfigError(t, err, tc.want)
 		for _, part := range []string{"canary", "Canary", otherSecret[:8], "1234567890", hex.EncodeToString(raw[:8])} {
 			if err != nil && strings.Contains(err.Error(), part) {
-				t.Errorf("%s: the error shows it: %v", m.member, err)
+				t.Errorf("%s: error leaks the secret: %v", tc.field, err)
 			}
 		}
 	}

@@ -1,7 +1,10 @@
+// Tests of the server's flags, startup and shutdown.
+
 package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -17,50 +20,49 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"encoding/json"
 )
 
-// TestShutdownDrainsWrites: a node that is told to stop finishes the writes that are open, and takes no new ones.
+// TestShutdownDrainsWrites checks that SIGTERM lets writes in flight finish and rejects new ones.
 func TestShutdownDrainsWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n, body := c.nodes[0], `{"value":"open"}`
-	open := newRawConn(t, n)
-	open.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
-	if a, err := open.response(); err != nil || a.status != http.StatusContinue {
-		t.Fatalf("a write whose body is waited for: %v, %v", a, err)
+	inFlight := newRawConn(t, n)
+	inFlight.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
+	if resp, err := inFlight.response(); err != nil || resp.status != http.StatusContinue {
+		t.Fatalf("PUT with Expect: got %v, %v, want 100 Continue", resp, err)
 	}
 	n.signal(syscall.SIGTERM)
 	eventually(t, waitTimeout, func() error {
 		code, st, err := n.status()
 		if err == nil && (code != http.StatusServiceUnavailable || st.Reason != "shutting down") {
-			err = fmt.Errorf("/health/ready of a node that shuts down: %d %+v", code, st)
+			err = fmt.Errorf("readiness during shutdown: got %d %+v, want 503", code, st)
 		}
 		return err
 	})
 	for _, method := range []string{"PUT", "DELETE"} {
-		a, err := do(method, n.url+keyPath("app", "new"), adminKey, `{"value":"late"}`)
+		resp, err := do(method, n.url+keyPath("app", "new"), adminKey, `{"value":"late"}`)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if a.slug() != "unavailable" || !strings.Contains(string(a.body), `"outcome":"not-applied"`) || a.header.Get("Retry-After") == "" {
-			t.Errorf("%s: %v %v, want 503 unavailable, not-applied, Retry-After", method, a, a.header)
+		if resp.slug() != "unavailable" || !strings.Contains(string(resp.body), `"outcome":"not-applied"`) || resp.header.Get("Retry-After") == "" {
+			t.Errorf("%s: got %v %v, want 503 unavailable, not-applied, Retry-After", method, resp, resp.header)
 		}
 	}
-	open.write(body)
-	if a, err := open.response(); err != nil || a.status != http.StatusCreated {
-		t.Errorf("a write that was open: %v, %v, want 201", a, err)
+	inFlight.write(body)
+	if resp, err := inFlight.response(); err != nil || resp.status != http.StatusCreated {
+		t.Errorf("write in flight: got %v, %v, want 201", resp, err)
 	}
 	n.waitForExit()
 	n.start()
 	c.waitReady()
 	if got := n.get(t, "app", "k").Value; got != "open" {
-		t.Errorf("after the restart k is %q", got)
+		t.Errorf("after restart: got %q, want the value written during shutdown", got)
 	}
 }
 
-// TestShutdownServesAcceptedConnections: a node that ends answers each request on a connection that it has accepted, also if the request comes when nobody can connect any more.
+// TestShutdownServesAcceptedConnections checks that a node responds on connections that it has
+// accepted, even if the request arrives after the listener has closed.
 func TestShutdownServesAcceptedConnections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -79,7 +81,7 @@ func TestShutdownServesAcceptedConnections(t *testing.T) {
 		if err == nil {
 			conn.Close()
 		}
-		return fmt.Errorf("it still listens: %v", err)
+		return fmt.Errorf("dial: got %v, want connection refused", err)
 	})
 	for i, client := range clients {
 		method, want := "GET", http.StatusOK
@@ -87,15 +89,16 @@ func TestShutdownServesAcceptedConnections(t *testing.T) {
 			method, want = "PUT", http.StatusServiceUnavailable
 		}
 		client.send(method, keyPath("app", "k"), `{"value":"late"}`)
-		a, err := client.response()
-		if err != nil || a.status != want {
-			t.Errorf("%s: %v, %v, want %d", method, a, err, want)
+		resp, err := client.response()
+		if err != nil || resp.status != want {
+			t.Errorf("%s: got %v, %v, want %d", method, resp, err, want)
 		}
 	}
 	n.waitForExit()
 }
 
-// TestLowOpenFileLimit: a node that may open few files keeps some for itself, and says so. It ends in time though a client never sends the rest of its request.
+// TestLowOpenFileLimit checks that a node lowers its connection limit to reserve file descriptors,
+// and that a client that never finishes its request cannot block shutdown.
 func TestLowOpenFileLimit(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
@@ -110,70 +113,71 @@ func TestLowOpenFileLimit(t *testing.T) {
 	}
 	c.start()
 	if !strings.Contains(n.logOutput(), "fewer connections than Limits.MaxConnections") || !strings.Contains(n.logOutput(), "connections=550") {
-		t.Errorf("with 1100 files: %s", n.logOutput())
+		t.Errorf("want a warning about a limit of 550 connections, got log: %s", n.logOutput())
 	}
-	half := newRawConn(t, n)
-	half.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", "100")
-	if a, err := half.response(); err != nil || a.status != http.StatusContinue {
-		t.Fatalf("a write whose body is waited for: %v, %v", a, err)
+	stalled := newRawConn(t, n)
+	stalled.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", "100")
+	if resp, err := stalled.response(); err != nil || resp.status != http.StatusContinue {
+		t.Fatalf("PUT with Expect: got %v, %v, want 100 Continue", resp, err)
 	}
 	for range 600 {
 		newRawConn(t, n)
 	}
 	n.put(t, "app", "k", "beside 600 idle clients")
 	n.stop()
-	if !strings.Contains(n.logOutput(), "requests still open are cut") {
-		t.Errorf("it ends without a word about the open request: %s", n.logOutput())
+	if !strings.Contains(n.logOutput(), "aborting open requests") {
+		t.Errorf("want a warning about the aborted request, got log: %s", n.logOutput())
 	}
 }
 
-// TestConfirmStart: who uses a server and types confman on a terminal is asked before another one begins, once. The data that it makes there is nothing for git,
-// and a directory data that was there before stays as it is.
+// TestConfirmStart checks that a bare "confman" on a terminal prompts once before it creates a
+// second server. It also checks that Git ignores the new data, but not an existing ./data.
 func TestConfirmStart(t *testing.T) {
 	t.Parallel()
-	n := newStandaloneNode(t) // it has the usual ports
+	n := newStandaloneNode(t) // holds the lock on the default ports
 	s := newHomeShell(t)
 	s.dir = n.cwd
-	s.env = append(s.env, "CI=", "CONFMAN_URL="+unreachableURL+"/#key="+adminKey)
-	question := "you use the server at " + unreachableURL
-	answer := func(typed string) func(string) string {
-		return func(printed string) string {
-			if strings.HasSuffix(printed, "[y/n] ") {
+	existing := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	s.env = append(s.env, "CI=", "CONFMAN_URL="+existing+"/#key="+adminKey)
+	prompt := "the server at " + existing
+	reply := func(typed string) func(string) string {
+		return func(output string) string {
+			if strings.HasSuffix(output, "[y/n] ") {
 				return typed
 			}
 			return ""
 		}
 	}
 	for _, typed := range []string{"n\n", "\x03"} {
-		code, out := s.runInTerminal(answer(typed))
-		if code != 1 || !strings.Contains(out, question+".") || !strings.Contains(out, " -h lists the commands") || fileExists(filepath.Join(s.dir, "data")) {
-			t.Errorf("after %q: exit status %d, %s", typed, code, out)
+		code, out := s.runInTerminal(reply(typed))
+		if code != 1 || !strings.Contains(out, prompt+".") || !strings.Contains(out, "not started") || fileExists(filepath.Join(s.dir, "data")) {
+			t.Errorf("after typing %q: got status %d, want 1, the prompt and no data directory: %s", typed, code, out)
 		}
 	}
 
-	// Ctrl-C ends a server that has told how to use it.
-	greeted := func(printed string) string {
-		if regexp.MustCompile(`(?m)^(curl|.* -h lists the commands)`).MatchString(printed) {
+	// Stop the server with Ctrl-C once it has printed its welcome message.
+	interrupt := func(output string) string {
+		if regexp.MustCompile(`(?m)^(curl|.* -h lists the commands)`).MatchString(output) {
 			return "\x03"
 		}
 		return ""
 	}
-	isAnswered := false
-	code, out := s.runInTerminal(func(printed string) string {
-		if !isAnswered && strings.HasSuffix(printed, "[y/n] ") {
-			isAnswered = true
+	confirmed := false
+	code, out := s.runInTerminal(func(output string) string {
+		if !confirmed && strings.HasSuffix(output, "[y/n] ") {
+			confirmed = true
 			s.ptmx.WriteString("y\n")
 		}
-		return greeted(printed)
+		return interrupt(output)
 	})
 	if code != 0 || !strings.Contains(out, "/#key=cm_") {
-		t.Errorf("after yes: exit status %d, %s", code, out)
+		t.Errorf("after confirming: got status %d, want 0 and a sign-in link: %s", code, out)
 	}
-	if code, out := s.runInTerminal(greeted); code != 0 || strings.Contains(out, question) {
-		t.Errorf("the second start: exit status %d, %s", code, out)
+	if code, out := s.runInTerminal(interrupt); code != 0 || strings.Contains(out, prompt) {
+		t.Errorf("second start: got status %d, want 0 and no prompt: %s", code, out)
 	}
 	if b, err := os.ReadFile(filepath.Join(s.dir, "data", ".gitignore")); string(b) != "*\n" {
-		t.Errorf("data/.gitignore is %q, %v", b, err)
+		t.Errorf("data/.gitignore: got %q, %v, want a wildcard", b, err)
 	}
 
 	s.dir = t.TempDir()
@@ -181,25 +185,27 @@ func TestConfirmStart(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(s.dir, "data"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if code, out := s.runInTerminal(greeted, "-config", "confman.json"); code != 0 {
-		t.Errorf("in a project with a directory data: exit status %d, %s", code, out)
+	if code, out := s.runInTerminal(interrupt, "-config", "confman.json"); code != 0 {
+		t.Errorf("with an existing ./data: got status %d, want 0: %s", code, out)
 	}
 	if fileExists(filepath.Join(s.dir, "data", ".gitignore")) || !fileExists(filepath.Join(s.dir, "data", "node1", ".gitignore")) {
-		t.Error("in a project with a directory data, .gitignore is not in data/node1 alone")
+		t.Error("with an existing ./data: want .gitignore only in data/node1")
 	}
 }
 
-// writeSingleNodeConfig writes a configuration file for a single node that makes its own key.
-func (s *shell) writeSingleNodeConfig(t *testing.T, more string) {
+// writeSingleNodeConfig writes confman.json for a single node that generates its own admin key.
+// extra holds additional top-level fields.
+func (s *shell) writeSingleNodeConfig(t *testing.T, extra string) {
 	t.Helper()
 	api, raft := newCluster(t, 1).nodes[0].ports()
 	writeFile(t, filepath.Join(s.dir, "confman.json"), fmt.Sprintf(`{
 		"Cluster": {"Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": %d, "RaftPort": %d}]},
 		%s
-	}`, api, raft, more))
+	}`, api, raft, extra))
 }
 
-// newStandaloneNode returns a node without a configuration file in a directory of its own. Only one test at a time may have the usual ports.
+// newStandaloneNode returns a node that runs without a configuration file in its own directory. It
+// holds a lock, because only one test at a time can use the default ports.
 func newStandaloneNode(t *testing.T) *node {
 	t.Helper()
 	lock, err := lockFile("alone", 0)
@@ -217,7 +223,7 @@ func newStandaloneNode(t *testing.T) *node {
 	return n
 }
 
-// startStandalone starts a node without a configuration file and finds out where it listens.
+// startStandalone starts a node from newStandaloneNode and discovers its URL.
 func (n *node) startStandalone() {
 	n.tb.Helper()
 	n.start()
@@ -234,53 +240,55 @@ func (n *node) startStandalone() {
 	})
 }
 
-// TestDefaultPortInUse: the first start of a server without a configuration file takes the next ports if one of the usual ones is taken, and keeps them. Commands in its
-// directory find it there, and no other program that has the port later gets the API key.
+// TestDefaultPortInUse checks that a standalone node moves to free ports on its first start and
+// keeps them. Commands in its directory must find it, and must not send the admin key to another
+// process that takes over the port.
 func TestDefaultPortInUse(t *testing.T) {
 	t.Parallel()
 	n := newStandaloneNode(t)
-	if ln, err := net.Listen("tcp", "127.0.0.1:5001"); err == nil { // otherwise it is taken already
+	if ln, err := net.Listen("tcp", "127.0.0.1:5001"); err == nil { // on error, it is already in use
 		defer ln.Close()
 	}
 	n.startStandalone()
 	first := n.url
-	if first == "http://127.0.0.1:5000" || !strings.Contains(n.logOutput(), "a port is taken") {
-		t.Errorf("the server is at %s, and says %s", first, n.logOutput())
+	if first == "http://127.0.0.1:5000" || !strings.Contains(n.logOutput(), "port in use") {
+		t.Errorf("got URL %s, want another port and a log message: %s", first, n.logOutput())
 	}
 	if code, out, log := runNode(t, n.cwd, "set", "web", "A=1"); code != 0 || !strings.Contains(out, "1 changed") {
-		t.Errorf("confman set ends with %d: %s%s", code, out, log)
+		t.Errorf("confman set: got status %d, want 0: %s%s", code, out, log)
 	}
-	if code, _, log := runNode(t, n.cwd); code != 1 || !strings.Contains(log, "in use by process") || !strings.Contains(log, "-h lists the commands") {
-		t.Errorf("confman beside the server ends with %d: %s", code, log)
+	if code, _, log := runNode(t, n.cwd); code != 1 || !strings.Contains(log, "in use by process") || !strings.Contains(log, "to list the commands") {
+		t.Errorf("second server: got status %d, want 1 and a hint: %s", code, log)
 	}
 	n.stop()
 	n.startStandalone()
 	if n.url != first {
-		t.Errorf("the next start is at %s, and not at %s", n.url, first)
+		t.Errorf("after restart: got URL %s, want %s", n.url, first)
 	}
 	n.stop()
 
-	// Another program has the port now.
-	var asked atomic.Int64
-	_, at, _ := strings.Cut(first, "://")
-	ln, err := net.Listen("tcp", at)
+	// Another process takes over the port.
+	var requests atomic.Int64
+	_, addr, _ := strings.Cut(first, "://")
+	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	other := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked.Add(1) }))
+	other := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests.Add(1) }))
 	other.Listener.Close()
 	other.Listener = ln
 	other.Start()
 	defer other.Close()
-	if code, _, log := runNode(t, n.cwd, "get", "web"); code != 1 || !strings.Contains(log, "is not running") || asked.Load() > 0 {
-		t.Errorf("without the server confman get ends with %d, and another program gets %d requests: %s", code, asked.Load(), log)
+	if code, _, log := runNode(t, n.cwd, "get", "web"); code != 1 || !strings.Contains(log, "is not running") || requests.Load() > 0 {
+		t.Errorf("confman get: got status %d and %d requests to the other process, want 1 and 0: %s", code, requests.Load(), log)
 	}
 	n.start()
-	mustContain(t, n.waitForFailure(t), at, "address already in use")
+	mustContain(t, n.waitForFailure(t), addr, "address already in use")
 }
 
-// TestServerFlags: -data replaces DataPath, from the working directory. -log json makes every line of the log a JSON object. With Cluster.Listen a node
-// listens there and nowhere else, and is named by its Address. It leaves no core dump, whatever the limit of who starts it.
+// TestServerFlags checks that -data overrides DataPath relative to the working directory, that -log
+// json applies to every line, and that a node binds only Cluster.Listen but advertises its Address.
+// Core dumps must be disabled whatever limit the node inherits.
 func TestServerFlags(t *testing.T) {
 	t.Parallel()
 	var core syscall.Rlimit
@@ -295,8 +303,8 @@ func TestServerFlags(t *testing.T) {
 	c := newCluster(t, 1, withConfig("Cluster", "Listen", host))
 	n := c.nodes[0]
 	address := n.url
-	for _, at := range []*string{&n.url, &n.api, &n.raft} {
-		*at = strings.Replace(*at, "127.0.0.1", host, 1)
+	for _, addr := range []*string{&n.url, &n.api, &n.raft} {
+		*addr = strings.Replace(*addr, "127.0.0.1", host, 1)
 	}
 	n.args = append(n.args, "-data", "elsewhere", "-log", "json")
 	n.data = filepath.Join(c.dir, "elsewhere", n.id)
@@ -306,15 +314,15 @@ func TestServerFlags(t *testing.T) {
 	c.start()
 	n.put(t, "app", "k", "v")
 	if !strings.Contains(n.logOutput(), "chmod o-rwx "+c.config) {
-		t.Error("a start with a file that others can read gives no warning")
+		t.Error("no warning about the world-readable configuration file")
 	}
 	if _, st, err := n.status(); err != nil || st.Leader != address {
-		t.Errorf("the leader is at %q (%v), want %q", st.Leader, err, address)
+		t.Errorf("got leader %q (%v), want %q", st.Leader, err, address)
 	}
-	for _, at := range []string{n.api, n.raft} {
-		elsewhere := strings.Replace(at, host, "127.0.0.1", 1)
-		if conn, err := net.Dial("tcp", elsewhere); !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Errorf("with Listen %s it takes a connection to %s (%v)", host, elsewhere, err)
+	for _, addr := range []string{n.api, n.raft} {
+		unbound := strings.Replace(addr, host, "127.0.0.1", 1)
+		if conn, err := net.Dial("tcp", unbound); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("with Listen %s, dial %s: got %v, want connection refused", host, unbound, err)
 			if err == nil {
 				conn.Close()
 			}
@@ -323,7 +331,7 @@ func TestServerFlags(t *testing.T) {
 	for line := range strings.Lines(n.logOutput()) {
 		var doc map[string]any
 		if err := json.Unmarshal([]byte(line), &doc); err != nil || doc["node"] != n.id || doc["msg"] == "" {
-			t.Errorf("%v in %q", err, line)
+			t.Errorf("%v: got log line %q, want JSON with node and msg", err, line)
 		}
 	}
 	if _, err := os.Stat(filepath.Join(n.data, "state.db")); err != nil {
@@ -331,18 +339,18 @@ func TestServerFlags(t *testing.T) {
 	}
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", n.cmd.Process.Pid))
 	if err != nil || !regexp.MustCompile(`(?m)^Max core file size +0 +0 `).Match(text) {
-		t.Errorf("core dumps are possible: %s (%v)", text, err)
+		t.Errorf("got limits %s (%v), want a core file size of 0", text, err)
 	}
 }
 
-// TestInvalidServerFlags: a mistake in the arguments is one line that names it.
+// TestInvalidServerFlags checks that each usage error is one line that names the bad argument.
 func TestInvalidServerFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	file, alone := filepath.Join(dir, "sample.json"), filepath.Join(dir, "alone.json")
+	file, single := filepath.Join(dir, "sample.json"), filepath.Join(dir, "alone.json")
 	writeFile(t, file, sampleConfig)
-	writeFile(t, alone, regexp.MustCompile(`(?s),\s*\{"Id": "node2.*?\]`).ReplaceAllString(sampleConfig, "]"))
-	for _, m := range []struct{ args, want string }{
+	writeFile(t, single, regexp.MustCompile(`(?s),\s*\{"Id": "node2.*?\]`).ReplaceAllString(sampleConfig, "]"))
+	for _, tc := range []struct{ args, want string }{
 		{"-config missing.json", "missing.json"},
 		{"-config FILE -node node7", `Cluster.NodeId: "node7"`},
 		{"-config=", "-config is empty"},
@@ -360,33 +368,33 @@ func TestInvalidServerFlags(t *testing.T) {
 		{"-keygen key secret", "key secret"},
 		{"-keygen -config FILE", "-keygen"},
 		{"-node ../node1", `-node "../node1"`},
-		{"-check", "-check goes with -config"},
-		{"-join", "-join goes with -config"},
-		{"-join -config " + alone, "Cluster.Nodes: lists this node alone"},
+		{"-check", "-check requires -config"},
+		{"-join", "-join requires -config"},
+		{"-join -config " + single, "Cluster.Nodes: lists only this node"},
 		{"-join -config FILE -restore backup", "-restore"},
 	} {
-		_, err := parseServerArgs(strings.Fields(strings.ReplaceAll(m.args, "FILE", file)))
+		_, err := parseServerArgs(strings.Fields(strings.ReplaceAll(tc.args, "FILE", file)))
 		if !errors.Is(err, errUsage) {
-			t.Errorf("%s: the error is %v, want a mistake", m.args, err)
+			t.Errorf("%s: got %v, want a usage error", tc.args, err)
 			continue
 		}
-		mustContain(t, err.Error(), m.want)
+		mustContain(t, err.Error(), tc.want)
 	}
 	if _, err := parseServerArgs([]string{"-join", "-config", file}); err != nil {
 		t.Errorf("-join with other nodes in the file: %v", err)
 	}
 }
 
-// TestOneShotFlags: what the program prints when it is no node, and its exit status. A mistake is one line on standard error.
+// TestOneShotFlags checks the output and exit status of invocations that do not start a node.
 func TestOneShotFlags(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, "sample.json"), sampleConfig)
-	writeFile(t, filepath.Join(dir, "mistaken.json"), strings.Replace(sampleConfig, "Storage", "Storag", 1))
-	const strangers = `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "gitlab", "Url": "https://gitlab.com"}], `
-	writeFile(t, filepath.Join(dir, "strangers.json"), strings.Replace(sampleConfig, `"Auth": {`, strangers, 1))
-	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sampleConfig, `"Auth": {`, strings.Replace(strangers, "gitlab.com", "gitlab.example.com", 1), 1))
-	for _, m := range []struct {
+	writeFile(t, filepath.Join(dir, "invalid.json"), strings.Replace(sampleConfig, "Storage", "Storag", 1))
+	const publicIssuer = `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "gitlab", "Url": "https://gitlab.com"}], `
+	writeFile(t, filepath.Join(dir, "public-issuer.json"), strings.Replace(sampleConfig, `"Auth": {`, publicIssuer, 1))
+	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sampleConfig, `"Auth": {`, strings.Replace(publicIssuer, "gitlab.com", "gitlab.example.com", 1), 1))
+	for _, tc := range []struct {
 		args   string
 		code   int
 		stdout string // a regular expression
@@ -394,41 +402,42 @@ func TestOneShotFlags(t *testing.T) {
 		{"-version", 0, fmt.Sprintf(`confman \S+ %s linux/%s\n`, regexp.QuoteMeta(runtime.Version()), runtime.GOARCH)},
 		{"-check -config sample.json", 0, `sample\.json is right for node node1\n`},
 		{"-check -config sample.json -node node3", 0, `sample\.json is right for node node3\n`},
-		{"-check -config mistaken.json", 2, ``},
-		{"-config mistaken.json", 2, ``},
-		{"-check -config strangers.json", 2, ``},
-		{"-config strangers.json", 2, ``},
+		{"-check -config invalid.json", 2, ``},
+		{"-config invalid.json", 2, ``},
+		{"-check -config public-issuer.json", 2, ``},
+		{"-config public-issuer.json", 2, ``},
 		{"-check -config tokens.json", 0, `tokens\.json is right for node node1\ntokens must be made for https://confman\.example\.com\n`},
 		{"-port 80", 2, ``},
 		{"-keygen", 0, `cm_[A-Za-z0-9_-]{43}\n\{"Key": "sha256:[0-9a-f]{64}", .*\}\n`},
 		{"-keygen secret", 0, `[A-Za-z0-9+/]{43}=\n`},
 	} {
-		code, stdout, stderr := runNode(t, dir, strings.Fields(m.args)...)
-		if code != m.code || !regexp.MustCompile("^"+m.stdout+"$").MatchString(stdout) {
-			t.Errorf("%s: exit status %d and %q, want %d and %q", m.args, code, stdout, m.code, m.stdout)
+		code, stdout, stderr := runNode(t, dir, strings.Fields(tc.args)...)
+		if code != tc.code || !regexp.MustCompile("^"+tc.stdout+"$").MatchString(stdout) {
+			t.Errorf("%s: got status %d and %q, want %d and %q", tc.args, code, stdout, tc.code, tc.stdout)
 		}
-		if code == 0 && strings.HasPrefix(m.args, "-check") {
+		if code == 0 && strings.HasPrefix(tc.args, "-check") {
 			mustContain(t, stderr, `add "Bootstrap": "all"`, "before a rollback")
 		} else if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
-			t.Errorf("%s: standard error is %q", m.args, stderr)
+			t.Errorf("%s: unexpected stderr %q", tc.args, stderr)
 		}
 		mustContain(t, stderr)
 	}
 	code, stdout, stderr := runNode(t, dir, "-help")
 	if code != 0 || stderr != "" {
-		t.Errorf("-help: exit status %d, %q", code, stderr)
+		t.Errorf("-help: got status %d and stderr %q, want 0 and none", code, stderr)
 	}
 	for _, flag := range strings.Fields("-config -node -data -log -join -restore -keygen -version -check") {
 		if !strings.Contains(stdout, "\n  "+flag+" ") && !strings.Contains(stdout, "\n  "+flag+"\n") {
 			t.Errorf("-help does not list %s: %s", flag, stdout)
 		}
 	}
-	if files, err := os.ReadDir(dir); err != nil || len(files) != 6 { // the configurations, and what runNode makes
-		t.Errorf("there are %v, want nothing new (%v)", files, err)
+	if files, err := os.ReadDir(dir); err != nil || len(files) != 6 { // four configurations, and the output of runNode
+		t.Errorf("got files %v (%v), want no new ones", files, err)
 	}
 }
 
-// TestKeygen: a printed key is let in with its line in the configuration file, no key is printed twice, and a printed secret is one.
+// TestKeygen checks that generated API keys and secrets are unique and work in a configuration
+// file.
 func TestKeygen(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}
@@ -442,9 +451,9 @@ func TestKeygen(t *testing.T) {
 		if err != nil || seen[key] {
 			t.Fatalf("%s: %v", line, err)
 		}
-		who, err := newKeyRing(c.apiKeys(), nil).authenticate(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
-		if err != nil || who.principal != "who@where" || who.canSomewhere(admin) {
-			t.Errorf("the new key is %+v, %v", who, err)
+		caller, err := newKeyRing(c.apiKeys(), nil).authenticate(&http.Request{Header: http.Header{"X-Api-Key": {key}}})
+		if err != nil || caller.principal != "who@where" || caller.canSomewhere(admin) {
+			t.Errorf("authenticate: got %+v, %v, want the reader who@where", caller, err)
 		}
 		b.Reset()
 		if err := keygen(&b, "secret"); err != nil {
@@ -452,13 +461,13 @@ func TestKeygen(t *testing.T) {
 		}
 		secret := strings.TrimSpace(b.String())
 		if c, err = loadSampleConfig(t, `"NodeId"`, `"Secret": "`+secret+`", "NodeId"`); err != nil || len(c.secrets) != 1 || seen[secret] {
-			t.Errorf("a printed secret: %v", err)
+			t.Errorf("load generated secret: got %v, want one new secret", err)
 		}
 		seen[key], seen[secret] = true, true
 	}
 }
 
-// TestHealthDuringStartup: a node answers from the beginning that it lives, and that it is not ready, also if its state takes long to open.
+// TestHealthDuringStartup checks that a node is live but not ready while it opens its store.
 func TestHealthDuringStartup(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
@@ -466,9 +475,9 @@ func TestHealthDuringStartup(t *testing.T) {
 	if err := os.MkdirAll(n.data, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	writeFile(t, filepath.Join(n.data, "state.db"), "") // without it nobody asks how it was left
+	writeFile(t, filepath.Join(n.data, "state.db"), "") // state.mark is read only if this exists
 	mark := filepath.Join(n.data, "state.mark")
-	if err := syscall.Mkfifo(mark, 0o600); err != nil { // the node reads it until somebody has written it
+	if err := syscall.Mkfifo(mark, 0o600); err != nil { // blocks the node until the test writes to it
 		t.Fatal(err)
 	}
 	n.start()
@@ -477,10 +486,10 @@ func TestHealthDuringStartup(t *testing.T) {
 		_, err := do("GET", n.url+"/health", "", "")
 		return err
 	})
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		method, path string
 		status       int
-		says         string
+		want         string
 	}{
 		{"GET", "/health", 200, `"healthy"`},
 		{"HEAD", "/health", 200, ""},
@@ -490,9 +499,9 @@ func TestHealthDuringStartup(t *testing.T) {
 		{"PUT", "/api/v1/config/app/k", 503, `"outcome":"not-applied"`},
 		{"GET", "/v1/kv/app/k", 503, "starting"},
 	} {
-		a, err := do(m.method, n.url+m.path, adminKey, "")
-		if err != nil || a.status != m.status || !strings.Contains(string(a.body), m.says) {
-			t.Errorf("%s %s: %+v, %v, want %d and %s", m.method, m.path, a, err, m.status, m.says)
+		resp, err := do(tc.method, n.url+tc.path, adminKey, "")
+		if err != nil || resp.status != tc.status || !strings.Contains(string(resp.body), tc.want) {
+			t.Errorf("%s %s: got %+v, %v, want %d and %s", tc.method, tc.path, resp, err, tc.status, tc.want)
 		}
 	}
 
@@ -503,13 +512,14 @@ func TestHealthDuringStartup(t *testing.T) {
 	n.put(t, "app", "k", "v")
 }
 
-// TestProcessIOMetricsFilter: where a node may not know what it has read and written, the metrics do not say 0.
+// TestProcessIOMetricsFilter checks that only the I/O metrics are removed when they are
+// unavailable.
 func TestProcessIOMetricsFilter(t *testing.T) {
 	t.Parallel()
 	const before = "# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total 1\n"
 	const after = "process_open_fds 9\n"
 	const unknown = "# HELP process_io_read_bytes_total\n# TYPE process_io_read_bytes_total gauge\nprocess_io_read_bytes_total 0\n"
 	if got := processIOLines.ReplaceAllString(before+unknown+after, ""); got != before+after {
-		t.Errorf("what is left is %q", got)
+		t.Errorf("got %q, want %q", got, before+after)
 	}
 }

@@ -841,19 +841,19 @@ func TestMembersMistaken(t *testing.T) {
 		status             int
 		part               string
 	}{
-		{leader, "PUT", "nodes/node9", dead.memberBody(""), 409, "does not answer"},
+		{leader, "PUT", "nodes/node9", dead.memberBody(""), 409, "cannot reach"},
 		{leader, "PUT", "nodes/node9", beside.memberBody(""), 409, beside.id},
 		{leader, "PUT", "nodes/Node1", dead.memberBody(""), 409, "node1"},
 		{leader, "PUT", "nodes/node9", `{"apiPort":1,"raftPort":2}`, 400, "address"},
 		{leader, "PUT", "nodes/node9", `{"address":"a b","apiPort":1,"raftPort":2}`, 422, "Address"},
 		{leader, "PUT", "nodes/node9", `{"address":"a","apiPort":70000,"raftPort":2}`, 422, "ApiPort"},
-		{leader, "PUT", "nodes/-", "{}", 400, "id"},
+		{leader, "PUT", "nodes/-", "{}", 400, "node ID"},
 		{leader, "DELETE", "nodes/node9", "", 404, "node9"},
 		{leader, "POST", "leader", `{"node":"node9"}`, 404, "node9"},
 		{leader, "POST", "leader", `{"node":"node1"}`, 409, "disk"},
 		{leader, "POST", "leader", `{}`, 400, `{\"node\":\"node2\"}`},
 		{leader, "PUT", "nodes/" + leader.id, dead.memberBody(""), 409, "is configured as"},
-		{leader, "PUT", "nodes/" + beside.id, dead.memberBody(""), 409, "does not answer"},
+		{leader, "PUT", "nodes/" + beside.id, dead.memberBody(""), 409, "cannot reach"},
 		{lone, "PUT", "nodes/node2", c.nodes[1].memberBody(""), 409, "single-node cluster"},
 		{lone, "DELETE", "nodes/node1", "", 409, "last voter"},
 	} {

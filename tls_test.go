@@ -1,3 +1,5 @@
+// Tests of the API's TLS configuration and certificate reloading.
+
 package main
 
 import (
@@ -21,10 +23,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-// writeCertificate makes a certificate for 127.0.0.1 that is its own authority, and writes it and its key to dir, as Tls.Cert and Tls.Key.
+// writeCertificate writes a self-signed certificate for 127.0.0.1 and its private key to dir.
 func writeCertificate(tb testing.TB, dir string, serial int64) (certFile, keyFile string) {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -50,11 +53,12 @@ func writeCertificate(tb testing.TB, dir string, serial int64) (certFile, keyFil
 	return certFile, keyFile
 }
 
-// TestTLS: with Tls the API speaks TLS 1.2 or more and HTTP/1.1, and waits and streams are as they are without. A new certificate is used without a restart
-// and without a failed handshake. Files that do not fit together are not used, and keep nothing else from being read again. Strangers are cut off.
+// TestTLS checks that the API requires TLS 1.2 or later and HTTP/1.1, and that long polls work over
+// it. A new certificate must take effect without a restart or a failed handshake, and a mismatched
+// pair must be ignored without blocking a reload. Connections without a handshake are closed.
 func TestTLS(t *testing.T) {
 	t.Parallel()
-	const gone = "cm_test_gone_Qm4xZs8vUc1eRt"
+	const removedKey = "cm_test_gone_Qm4xZs8vUc1eRt"
 	dir, next := t.TempDir(), t.TempDir()
 	certFile, keyFile := writeCertificate(t, dir, 1)
 	chain, err := os.ReadFile(certFile)
@@ -63,25 +67,25 @@ func TestTLS(t *testing.T) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(chain)
-	c := newCluster(t, 1, withAPIKey(gone, "gone", "reader"), func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
+	c := newCluster(t, 1, withAPIKey(removedKey, "gone", "reader"), func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
 	n := c.nodes[0]
 	n.url = "https://" + n.api
 	c.start()
 
 	if _, st, err := n.status(); err != nil || st.Leader != n.url {
-		t.Errorf("the leader is at %q (%v), want %s", st.Leader, err, n.url)
+		t.Errorf("got leader %q (%v), want %s", st.Leader, err, n.url)
 	}
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		low, high uint16
 		ok        bool
 	}{{tls.VersionTLS10, tls.VersionTLS11, false}, {tls.VersionTLS12, tls.VersionTLS12, true}, {tls.VersionTLS13, tls.VersionTLS13, true}} {
-		conn, err := tls.Dial("tcp", n.api, &tls.Config{RootCAs: roots, MinVersion: m.low, MaxVersion: m.high, NextProtos: []string{"h2", "http/1.1"}})
-		if (err == nil) != m.ok {
-			t.Errorf("%s: %v", tls.VersionName(m.high), err)
+		conn, err := tls.Dial("tcp", n.api, &tls.Config{RootCAs: roots, MinVersion: tc.low, MaxVersion: tc.high, NextProtos: []string{"h2", "http/1.1"}})
+		if (err == nil) != tc.ok {
+			t.Errorf("%s: got error %v, want success %t", tls.VersionName(tc.high), err, tc.ok)
 		}
 		if err == nil {
 			if p := conn.ConnectionState().NegotiatedProtocol; p != "http/1.1" {
-				t.Errorf("the protocol is %q", p)
+				t.Errorf("got protocol %q, want http/1.1", p)
 			}
 			conn.Close()
 		}
@@ -96,62 +100,63 @@ func TestTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	if a, err := do("GET", "http://"+n.api+"/health", "", ""); err != nil || a.status != http.StatusBadRequest {
-		t.Errorf("plain text is answered with %v, %v", a, err)
+	if resp, err := do("GET", "http://"+n.api+"/health", "", ""); err != nil || resp.status != http.StatusBadRequest {
+		t.Errorf("plain HTTP: got %v, %v, want 400", resp, err)
 	}
 
-	shows := func(want int64) {
+	waitForSerial := func(want int64) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			conn, err := tls.Dial("tcp", n.api, &tls.Config{InsecureSkipVerify: true})
 			if err != nil {
-				t.Fatalf("a handshake: %v", err)
+				t.Fatalf("handshake: %v", err)
 			}
 			defer conn.Close()
 			if got := conn.ConnectionState().PeerCertificates[0].SerialNumber.Int64(); got != want {
-				return fmt.Errorf("it shows certificate %d, want %d", got, want)
+				return fmt.Errorf("got certificate %d, want %d", got, want)
 			}
 			return nil
 		})
 	}
-	const notUsed = "the new certificate of the API is not used"
-	c.expectedErrors = append(c.expectedErrors, notUsed)
-	shows(1)
+	const reloadFailed = "cannot use the new API certificate"
+	c.expectedErrors = append(c.expectedErrors, reloadFailed)
+	waitForSerial(1)
 	writeCertificate(t, dir, 2) // in place
-	shows(2)
+	waitForSerial(2)
 	cert3, key3 := writeCertificate(t, next, 3)
-	if err := os.Rename(cert3, certFile); err != nil { // the key is still that of 2
+	if err := os.Rename(cert3, certFile); err != nil { // does not match the private key of certificate 2
 		t.Fatal(err)
 	}
 	eventually(t, waitTimeout, func() error {
-		shows(2)
-		if !strings.Contains(n.logOutput(), notUsed) {
-			return errors.New("the log does not say that the files do not fit together")
+		waitForSerial(2)
+		if !strings.Contains(n.logOutput(), reloadFailed) {
+			return errors.New("the mismatched pair was not logged")
 		}
 		return nil
 	})
 	c.configure(withoutAPIKey("gone"))
 	n.reload()
-	if a, err := do("GET", n.url+"/api/v1/namespaces", gone, ""); err != nil || a.status != http.StatusUnauthorized {
-		t.Errorf("a key that was removed meanwhile is answered %v, %v", a, err)
+	if resp, err := do("GET", n.url+"/api/v1/namespaces", removedKey, ""); err != nil || resp.status != http.StatusUnauthorized {
+		t.Errorf("removed API key: got %v, %v, want 401", resp, err)
 	}
 	if err := os.Rename(key3, keyFile); err != nil {
 		t.Fatal(err)
 	}
-	shows(3)
-	if got := strings.Count(n.logOutput(), notUsed); got != 1 {
-		t.Errorf("the log says %d times that files are not used", got)
+	waitForSerial(3)
+	if got := strings.Count(n.logOutput(), reloadFailed); got != 1 {
+		t.Errorf("got %d errors about the mismatched pair, want 1", got)
 	}
 	if strings.Contains(n.logOutput(), "TLS handshake error") {
-		t.Error("strangers fill the log")
+		t.Error("handshake errors of unauthenticated clients were logged")
 	}
 	silent.SetDeadline(time.Now().Add(waitTimeout))
 	if b, err := io.ReadAll(silent); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 {
-		t.Errorf("a connection without a handshake stays open (%q)", b)
+		t.Errorf("connection without a handshake: got %q, want it closed without data", b)
 	}
 }
 
-// TestCertificateErrors: a certificate that cannot be served is refused by the name of the member that is wrong. A key that others can read is a warning.
+// TestCertificateErrors checks that the error for an unusable certificate names the field, and that
+// a world-readable private key and an approaching expiry are logged.
 func TestCertificateErrors(t *testing.T) {
 	t.Parallel()
 	dir, other := t.TempDir(), t.TempDir()
@@ -161,7 +166,7 @@ func TestCertificateErrors(t *testing.T) {
 	writeFile(t, broken, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
 	var log bytes.Buffer
 	logger := slog.New(slog.NewTextHandler(&log, nil))
-	for _, m := range []struct{ cert, key, want string }{
+	for _, tc := range []struct{ cert, key, want string }{
 		{none, key, "Tls.Cert: open " + none},
 		{cert, none, "Tls.Key: open " + none},
 		{dir, key, "Tls.Cert: "},
@@ -170,14 +175,14 @@ func TestCertificateErrors(t *testing.T) {
 		{cert, cert, "Tls.Key " + cert},
 		{cert, key2, "Tls.Key " + key2},
 	} {
-		if _, err := newCertReloader(m.cert, m.key, logger); err == nil || !strings.Contains(err.Error(), m.want) {
-			t.Errorf("%s and %s: %v, want %q", m.cert, m.key, err, m.want)
+		if _, err := newCertReloader(tc.cert, tc.key, logger); err == nil || !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s and %s: got %v, want %q", tc.cert, tc.key, err, tc.want)
 		}
 	}
 	c := newCluster(t, 1, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": none, "Key": key} })
 	code, stdout, stderr := runNode(t, dir, c.nodes[0].args...)
 	if code != 2 || stdout != "" {
-		t.Errorf("a start without the certificate: exit status %d, standard output %q", code, stdout)
+		t.Errorf("missing certificate: got status %d and %q, want 2 and no output", code, stdout)
 	}
 	lines := strings.Split(strings.TrimSpace(stderr), "\n")
 	mustContain(t, lines[len(lines)-1], "cluster.json: Tls.Cert: open "+none)
@@ -186,8 +191,8 @@ func TestCertificateErrors(t *testing.T) {
 		if err := os.Chmod(key, mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := newCertReloader(cert, key, logger); err != nil || strings.Contains(log.String(), "everyone can read the key") != warns {
-			t.Errorf("a key of mode %o: %v, %s", mode, err, log.String())
+		if _, err := newCertReloader(cert, key, logger); err != nil || strings.Contains(log.String(), "world-readable") != warns {
+			t.Errorf("mode %o: got %v and log %q, want warning %t", mode, err, log.String(), warns)
 		}
 	}
 	api, err := newCertReloader(cert, key, logger)
@@ -196,41 +201,42 @@ func TestCertificateErrors(t *testing.T) {
 	}
 	version := api.currentStamp()
 	if err := os.Chmod(cert, 0o640); err != nil || api.currentStamp() == version {
-		t.Errorf("a certificate that the node may read again is not read again (%v)", err)
+		t.Errorf("chmod did not change the stamp (%v)", err)
 	}
-	// It comes to its end while the node runs. Each stage is said once.
+	// The certificate expires while the node runs. Each stage is logged once.
 	api.checkedAt = time.Time{}
 	api.getCertificate(nil)
-	for _, m := range []struct {
-		left time.Duration
-		says string
+	for _, tc := range []struct {
+		left    time.Duration
+		message string
 	}{{15 * 24 * time.Hour, "expires soon"}, {13 * 24 * time.Hour, "expires soon"}, {-time.Hour, "has expired"}} {
 		log.Reset()
-		end := time.Now().Add(m.left)
+		end := time.Now().Add(tc.left)
 		for range 2 {
 			api.pair.Leaf.NotAfter, api.checkedAt = end, time.Time{}
 			if got := api.expiry(); got != float64(end.Unix()) {
-				t.Errorf("with %v left the metric is %v, want %v", m.left, got, end.Unix())
+				t.Errorf("with %v left: got metric %v, want %v", tc.left, got, end.Unix())
 			}
 		}
 		want := 1
-		if m.left > certExpiryWarning {
+		if tc.left > certExpiryWarning {
 			want = 0
 		}
-		if said := strings.Count(log.String(), m.says); said != want || strings.Count(log.String(), "\n") != want {
-			t.Errorf("with %v left the log says %q, want %q %d times", m.left, log.String(), m.says, want)
+		if count := strings.Count(log.String(), tc.message); count != want || strings.Count(log.String(), "\n") != want {
+			t.Errorf("with %v left: got log %q, want %q %d times", tc.left, log.String(), tc.message, want)
 		}
 	}
 }
 
-// An testCert makes certificates.
+// A testCert is a certificate that can issue others.
 type testCert struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	der  []byte
 }
 
-// issue makes a certificate, which of itself if i is nil. change may change the usual one.
+// issue creates a certificate signed by i, or a self-signed one if i is nil. If change is not nil,
+// it adjusts the template.
 func (i *testCert) issue(tb testing.TB, name string, change func(*x509.Certificate)) *testCert {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -244,11 +250,11 @@ func (i *testCert) issue(tb testing.TB, name string, change func(*x509.Certifica
 	if change != nil {
 		change(template)
 	}
-	parent, by := template, key
+	parent, signer := template, key
 	if i != nil {
-		parent, by = i.cert, i.key
+		parent, signer = i.cert, i.key
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), by)
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, key.Public(), signer)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -259,49 +265,50 @@ func (i *testCert) issue(tb testing.TB, name string, change func(*x509.Certifica
 	return &testCert{cert, key, der}
 }
 
-// write writes the files of Tls, with the certificates of other issuers behind this one.
-func (i *testCert) write(tb testing.TB, certFile, keyFile string, others ...*testCert) {
+// write writes the certificate, followed by its intermediates, and its private key.
+func (i *testCert) write(tb testing.TB, certFile, keyFile string, intermediates ...*testCert) {
 	tb.Helper()
 	key, err := x509.MarshalPKCS8PrivateKey(i.key)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	chain := ""
-	for _, c := range append([]*testCert{i}, others...) {
+	for _, c := range append([]*testCert{i}, intermediates...) {
 		chain += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.der}))
 	}
 	writeFile(tb, keyFile, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
 	writeFile(tb, certFile, chain)
 }
 
-// TestRejectedCertificateReload: a node does not give up its certificate for one that clients refuse. It says why, and takes the next good one. At a start and with -check
-// the same is a warning.
+// TestRejectedCertificateReload checks that a node keeps its certificate if clients would reject
+// the new one, logs why, and accepts the next valid one. At startup and with -check, the same
+// problems are warnings.
 func TestRejectedCertificateReload(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
 	var none *testCert
 	root := none.issue(t, "root", nil)
-	between := root.issue(t, "between", nil)
-	usual := func(c *x509.Certificate) {
+	intermediate := root.issue(t, "between", nil)
+	base := func(c *x509.Certificate) {
 		c.DNSNames = []string{"confman.example.com", "*.shop.example.com"}
 		c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")}
 		c.IssuingCertificateURL = []string{"http://example.com/between.crt"}
 	}
 	with := func(change func(*x509.Certificate)) func(*x509.Certificate) {
 		return func(c *x509.Certificate) {
-			usual(c)
+			base(c)
 			change(c)
 		}
 	}
-	old := between.issue(t, "old", usual)
-	old.write(t, certFile, keyFile, between)
+	old := intermediate.issue(t, "old", base)
+	old.write(t, certFile, keyFile, intermediate)
 	var log bytes.Buffer
 	api, err := newCertReloader(certFile, keyFile, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	shown := func() string {
+	served := func() string {
 		api.checkedAt = time.Time{}
 		pair, err := api.getCertificate(nil)
 		if err != nil {
@@ -311,64 +318,87 @@ func TestRejectedCertificateReload(t *testing.T) {
 	}
 
 	c := newCluster(t, 1, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
-	for _, m := range []struct {
-		next   *testCert
-		others []*testCert
-		why    string
-		starts string // what a start and -check say
+	for _, tc := range []struct {
+		next    *testCert
+		chain   []*testCert
+		reason  string
+		warning string // the warning at startup and from -check
 	}{
-		{between.issue(t, "another machine's", with(func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.2")} })), []*testCert{between},
-			"it is not for 127.0.0.1, as the old one is", "it is not for 127.0.0.1, this node's address"},
-		{between.issue(t, "without a star", with(func(c *x509.Certificate) { c.DNSNames = c.DNSNames[:1] })), []*testCert{between}, "it is not for *.shop.example.com", ""},
-		{between.issue(t, "tomorrow's", with(func(c *x509.Certificate) { c.NotBefore = time.Now().AddDate(0, 0, 1) })), []*testCert{between}, "it is valid from", "it is valid from"},
-		{between.issue(t, "expired", with(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })), []*testCert{between}, "it has expired at", "it has expired at"},
-		{between.issue(t, "without its chain", usual), nil, "the certificate of its issuer is missing", "the certificate of its issuer is missing"},
+		{intermediate.issue(t, "wrong address", with(func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.2")} })), []*testCert{intermediate},
+			"not valid for 127.0.0.1", "this node's address 127.0.0.1"},
+		{intermediate.issue(t, "no wildcard", with(func(c *x509.Certificate) { c.DNSNames = c.DNSNames[:1] })), []*testCert{intermediate}, "not valid for *.shop.example.com", ""},
+		{intermediate.issue(t, "not yet valid", with(func(c *x509.Certificate) { c.NotBefore = time.Now().AddDate(0, 0, 1) })), []*testCert{intermediate}, "not valid before", "not valid before"},
+		{intermediate.issue(t, "expired", with(func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) })), []*testCert{intermediate}, "expired at", "expired at"},
+		{intermediate.issue(t, "no intermediate", base), nil, "the intermediate certificate is missing", "the intermediate certificate is missing"},
 	} {
 		log.Reset()
-		m.next.write(t, certFile, keyFile, m.others...)
+		tc.next.write(t, certFile, keyFile, tc.chain...)
 		for range 2 {
-			if got := shown(); got != "old" {
-				t.Errorf("the certificate that is %s replaces the old one", got)
+			if got := served(); got != "old" {
+				t.Errorf("got certificate %q, want the old one", got)
 			}
 		}
-		if strings.Count(log.String(), "\n") != 1 || !strings.Contains(log.String(), m.why) {
-			t.Errorf("%s: the log says %q, want %q once", m.next.cert.Subject.CommonName, log.String(), m.why)
+		if strings.Count(log.String(), "\n") != 1 || !strings.Contains(log.String(), tc.reason) {
+			t.Errorf("%s: got log %q, want %q once", tc.next.cert.Subject.CommonName, log.String(), tc.reason)
 		}
 		code, stdout, stderr := runNode(t, dir, append(slices.Clone(c.nodes[0].args), "-check")...)
-		if code != 0 || !strings.Contains(stdout, "is right for node node1") || !strings.Contains(stderr, m.starts) || (stderr == "") != (m.starts == "") {
-			t.Errorf("%s: -check ends with %d and says %q, %q", m.next.cert.Subject.CommonName, code, stdout, stderr)
+		if code != 0 || !strings.Contains(stdout, "is right for node node1") || !strings.Contains(stderr, tc.warning) || (stderr == "") != (tc.warning == "") {
+			t.Errorf("%s: -check: got status %d, stdout %q, stderr %q", tc.next.cert.Subject.CommonName, code, stdout, stderr)
 		}
 	}
 
 	c.nodes[0].url = "https://" + c.nodes[0].api
-	c.expectedErrors = append(c.expectedErrors, "the new certificate of the API is not used") // it may look at those that come next
-	c.start()                                                                                 // with the last one
-	if log := c.nodes[0].logOutput(); !strings.Contains(log, `msg="clients will refuse the certificate of the API" node=node1 why="the certificate of its issuer is missing`) {
-		t.Errorf("the start does not warn: %s", log)
+	// The node starts with the last certificate above, and may also see those that follow.
+	c.expectedErrors = append(c.expectedErrors, "cannot use the new API certificate")
+	c.start()
+	if log := c.nodes[0].logOutput(); !strings.Contains(log, `msg="clients will reject the API certificate" node=node1 why="the intermediate certificate is missing`) {
+		t.Errorf("want a warning at startup, got log: %s", log)
 	}
-	next := between.issue(t, "next", usual)
-	next.write(t, certFile, keyFile, between)
-	if got := shown(); got != "next" {
-		t.Errorf("%s stays though a good one is there: %s", got, log.String())
+	next := intermediate.issue(t, "next", base)
+	next.write(t, certFile, keyFile, intermediate)
+	if got := served(); got != "next" {
+		t.Errorf("got certificate %q, want next; log: %s", got, log.String())
 	}
 
-	// One that is not valid yet is used when it is.
-	soon := between.issue(t, "soon", with(func(c *x509.Certificate) { c.NotBefore = time.Now().Add(3 * time.Second) }))
-	soon.write(t, certFile, keyFile, between)
-	eventually(t, waitTimeout, func() error {
-		got := shown()
-		if got != "soon" {
-			api.rejectedAt = api.rejectedAt.Add(-time.Hour)
-			return fmt.Errorf("%s stays", got)
+}
+
+// TestCertificateReloadRetry checks that a rejected certificate is accepted, without another change
+// to the files, once it becomes valid or the old one expires.
+func TestCertificateReloadRetry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
+		write := func(name, host string, validIn time.Duration) {
+			(*testCert)(nil).issue(t, name, func(c *x509.Certificate) {
+				c.DNSNames = []string{host}
+				c.NotBefore = time.Now().Add(validIn)
+			}).write(t, certFile, keyFile)
 		}
-		return nil
-	})
+		write("old", "confman.example.com", 0)
+		api, err := newCertReloader(certFile, keyFile, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantAfter := func(d time.Duration, want string) {
+			t.Helper()
+			time.Sleep(d)
+			if pair, _ := api.getCertificate(nil); pair.Leaf.Subject.CommonName != want {
+				t.Errorf("got certificate %q, want %q", pair.Leaf.Subject.CommonName, want)
+			}
+		}
 
-	// An old one that is over keeps nothing out.
-	api.pair.Leaf.NotAfter = time.Now().Add(-time.Second)
-	other := between.issue(t, "other", func(c *x509.Certificate) { c.DNSNames = []string{"other.example.com"} })
-	other.write(t, certFile, keyFile, between)
-	if got := shown(); got != "other" {
-		t.Errorf("%s stays though it has expired", got)
-	}
+		write("future", "confman.example.com", time.Hour)
+		api.stamp = "" // file times follow the real clock, which may not have ticked
+		wantAfter(time.Second, "old")
+		wantAfter(time.Hour, "future")
+
+		// Each certificate is valid for a year from its creation.
+		const day = 24 * time.Hour
+		time.Sleep(200 * day)
+		write("other host", "other.example.com", 0)
+		api.stamp = ""
+		wantAfter(time.Second, "future")
+		wantAfter(200*day, "other host")
+	})
 }
