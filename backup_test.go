@@ -37,14 +37,19 @@ func (n *node) backup(tb testing.TB, query string) (b testBackup) {
 	resp := n.request(tb, "GET", "/api/v1/backup"+query, "")
 	line, state, _ := bytes.Cut(resp.body, []byte("\n"))
 	size, sum := 0, ""
-	if _, err := fmt.Sscanf(string(line), "confman-backup 1 revision=%d hash=%s size=%d sha256=%s", &b.revision, &b.hash, &size, &sum); err != nil || resp.status != http.StatusOK {
+	_, err := fmt.Sscanf(string(line), "confman-backup 1 revision=%d hash=%s size=%d sha256=%s", &b.revision, &b.hash, &size, &sum)
+	if err != nil || resp.status != http.StatusOK {
 		tb.Fatalf("backup from %s: got %d %.300q (%v), want 200 and a header line", n.id, resp.status, line, err)
 	}
 	if got := sha256.Sum256(state); size != len(state) || sum != hex.EncodeToString(got[:]) {
 		tb.Errorf("header %q does not match the %d bytes with SHA-256 %x that follow", line, len(state), got)
 	}
-	for name, want := range map[string]string{"Content-Type": "application/octet-stream", "Confman-Revision": fmt.Sprint(b.revision), "Cache-Control": "no-store",
-		"Content-Disposition": fmt.Sprintf(`attachment; filename="confman-%d.backup"`, b.revision)} {
+	for name, want := range map[string]string{
+		"Content-Type":        "application/octet-stream",
+		"Content-Disposition": fmt.Sprintf(`attachment; filename="confman-%d.backup"`, b.revision),
+		"Confman-Revision":    fmt.Sprint(b.revision),
+		"Cache-Control":       "no-store",
+	} {
 		if got := resp.header.Get(name); got != want {
 			tb.Errorf("%s: got %q, want %q", name, got, want)
 		}
@@ -81,10 +86,12 @@ func TestBackup(t *testing.T) {
 	n.put(t, "app", "k", "two ☃\n")
 	n.put(t, "app", "gone", "x")
 	n.delete(t, "app", "gone")
-	for path, body := range map[string]string{"/api/v1/config/app": `{"number":1.50,"json":{"a":[1]},"bool":true}`, "/api/v1/namespaces/app": `{"description":"d","owner":"o"}`} {
-		method := map[bool]string{true: "PATCH", false: "PUT"}[strings.Contains(path, "config")]
-		if resp := n.request(t, method, path, body); resp.status != http.StatusOK {
-			t.Fatalf("%s %s: %v", method, path, resp)
+	for _, req := range []struct{ method, path, body string }{
+		{"PATCH", "/api/v1/config/app", `{"number":1.50,"json":{"a":[1]},"bool":true}`},
+		{"PUT", "/api/v1/namespaces/app", `{"description":"d","owner":"o"}`},
+	} {
+		if resp := n.request(t, req.method, req.path, req.body); resp.status != http.StatusOK {
+			t.Fatalf("%s %s: got %v, want 200", req.method, req.path, resp)
 		}
 	}
 	load := startWorkload(c, 4)

@@ -78,7 +78,8 @@ func TestSampleConfig(t *testing.T) {
 		{`"NodeId"`, `"LowerElectionTimeout": 700, "NodeId"`},
 		{`"NodeId"`, `"LowerElectionTimeout": 300, "UpperElectionTimeout": 500, "NodeId"`},
 		{`"NodeId"`, `"Forward": false, "RequestTimeout": 5000, "MaxStaleness": 5000, "Listen": "0.0.0.0", "NodeId"`},
-		{sampleConfig, "// Three nodes.\n" + strings.NewReplacer(`"./data"`, `"./data", /* on the fast disk */`, "5001}\n", "5001}, // and no other\n").Replace(sampleConfig)},
+		{sampleConfig, "// Three nodes.\n" + strings.NewReplacer(
+			`"./data"`, `"./data", /* on the fast disk */`, "5001}\n", "5001}, // the last one\n").Replace(sampleConfig)},
 		{sampleConfig, regexp.MustCompile(`"[A-Za-z]+":`).ReplaceAllStringFunc(sampleConfig, strings.ToLower)},
 	} {
 		c, err := loadSampleConfig(t, tc.old, tc.new)
@@ -221,13 +222,17 @@ func TestConfigReload(t *testing.T) {
 		c.configure(withoutAPIKey("next"), withoutAPIKey("mistake"), withoutAPIKey("twice"), withConfig("Storage", "MinFreeMiB", 100))
 	}
 
-	c.configure(withoutAPIKey("Service"), next, withConfig("Storage", "DataPath", "unused"), withConfig("Cluster", "MaxStaleness", 4000), func(doc map[string]any) {
+	addNode := func(doc map[string]any) {
 		cl := doc["Cluster"].(map[string]any)
-		cl["Nodes"] = append(cl["Nodes"].([]any), map[string]any{"Id": "node2", "Address": "127.0.0.1", "ApiPort": freePort(t), "RaftPort": freePort(t)})
-	})
+		node2 := map[string]any{"Id": "node2", "Address": "127.0.0.1", "ApiPort": freePort(t), "RaftPort": freePort(t)}
+		cl["Nodes"] = append(cl["Nodes"].([]any), node2)
+	}
+	c.configure(withoutAPIKey("Service"), next, addNode,
+		withConfig("Storage", "DataPath", "unused"), withConfig("Cluster", "MaxStaleness", 4000))
 	const needsRestart = `require a restart" node=node1 members="Cluster.Nodes Cluster.MaxStaleness Storage.MinFreeMiB"`
 	for range 2 { // the warning repeats until the restart
-		if lines := n.reload(); !strings.Contains(lines, needsRestart) || !strings.Contains(lines, "level=INFO "+logReloaded+" node=node1 keys=2 secrets=0\n") {
+		lines := n.reload()
+		if !strings.Contains(lines, needsRestart) || !strings.Contains(lines, "level=INFO "+logReloaded+" node=node1 keys=2 secrets=0\n") {
 			t.Errorf("want a reload and a list of the fields that need a restart, got: %s", lines)
 		}
 	}

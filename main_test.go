@@ -286,9 +286,9 @@ func TestDefaultPortInUse(t *testing.T) {
 	mustContain(t, n.waitForFailure(t), addr, "address already in use")
 }
 
-// TestServerFlags checks that -data overrides DataPath relative to the working directory, that -log
-// json applies to every line, and that a node binds only Cluster.Listen but advertises its Address.
-// Core dumps must be disabled whatever limit the node inherits.
+// TestServerFlags checks that -data overrides DataPath relative to the working directory, that
+// every log line honors -log json, and that a node binds only Cluster.Listen but advertises its
+// Address. Core dumps must be disabled whatever limit the node inherits.
 func TestServerFlags(t *testing.T) {
 	t.Parallel()
 	var core syscall.Rlimit
@@ -393,7 +393,8 @@ func TestOneShotFlags(t *testing.T) {
 	writeFile(t, filepath.Join(dir, "invalid.json"), strings.Replace(sampleConfig, "Storage", "Storag", 1))
 	const publicIssuer = `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "gitlab", "Url": "https://gitlab.com"}], `
 	writeFile(t, filepath.Join(dir, "public-issuer.json"), strings.Replace(sampleConfig, `"Auth": {`, publicIssuer, 1))
-	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sampleConfig, `"Auth": {`, strings.Replace(publicIssuer, "gitlab.com", "gitlab.example.com", 1), 1))
+	privateIssuer := strings.Replace(publicIssuer, "gitlab.com", "gitlab.example.com", 1)
+	writeFile(t, filepath.Join(dir, "tokens.json"), strings.Replace(sampleConfig, `"Auth": {`, privateIssuer, 1))
 	for _, tc := range []struct {
 		args   string
 		code   int

@@ -226,8 +226,10 @@ func TestJoinCluster(t *testing.T) {
 	}
 
 	start := time.Now()
-	if a := peer.request(t, "PUT", "/api/v1/cluster/nodes/node4", fourth.memberBody("")); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":true`)) && time.Since(start) < 3*time.Second {
-		t.Errorf("got %v, want a response that waits for the promotion", a)
+	resp := peer.request(t, "PUT", "/api/v1/cluster/nodes/node4", fourth.memberBody(""))
+	returnedEarly := !bytes.Contains(resp.body, []byte(`"voter":true`)) && time.Since(start) < 3*time.Second
+	if resp.status != http.StatusOK || returnedEarly {
+		t.Errorf("got %v, want a response that waits for the promotion", resp)
 	}
 	leader.waitForMembers(t, "node1", "node2", "node3", "node4")
 	before := leader.clusterStatus(t).Revision
@@ -256,8 +258,11 @@ func TestJoinCluster(t *testing.T) {
 			}
 			for i, row := range doc.Nodes {
 				expected := c.nodes[i]
-				if row.ID != expected.id || hostPort(row.Address, row.APIPort) != expected.api || hostPort(row.Address, row.RaftPort) != expected.raft || !row.Voter ||
-					row.Role != "leader" && row.Role != "follower" || row.Version == "" || row.DiskFreeBytes <= 0 || len(row.Hash) != 64 || row.LastContactMs < 0 {
+				matches := row.ID == expected.id && row.Voter &&
+					hostPort(row.Address, row.APIPort) == expected.api && hostPort(row.Address, row.RaftPort) == expected.raft
+				complete := (row.Role == "leader" || row.Role == "follower") && row.Version != "" &&
+					row.DiskFreeBytes > 0 && len(row.Hash) == 64 && row.LastContactMs >= 0
+				if !matches || !complete {
 					return fmt.Errorf("%s: got %+v, want the full status of %s", n.id, row, expected.id)
 				}
 			}
