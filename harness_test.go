@@ -1,7 +1,6 @@
-// The tests of this file's neighbours run the real thing: every node is a
-// process of its own, started from a configuration file, spoken to over
-// loopback, killed by signals. Nothing here looks into the program; names of
-// members and headers are those of the contract, restated by hand.
+// This file is the test harness. Each node is a real process, started from a configuration file,
+// reached over loopback and stopped with signals. JSON fields and headers are spelled out by hand,
+// so that the tests check the wire format independently of the source.
 
 package main
 
@@ -40,28 +39,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The keys every test cluster knows. No log line of any node may hold them.
+// API keys of every test cluster. They must never appear in a node's log.
 const (
 	adminKey  = "cm_test_admin_Zk3vT9qWx1LmNp7R" // principal ops@test
 	readerKey = "cm_test_reader_Bd8sHy2FjKc5GtQ" // principal svc@test
-	wrongKey  = "cm_test_wrong_Qw8rTz4UiOp2AsDf" // nobody's
+	wrongKey  = "cm_test_wrong_Qw8rTz4UiOp2AsDf" // not configured
 )
 
-// goroutineCountPrefix begins the line by which a node of the tests answers SIGUSR1.
+// goroutineCountPrefix starts the line that a test node prints on SIGUSR1.
 const goroutineCountPrefix = "goroutines: "
 
-// The secret of every test cluster of more than one node, so that whatever is tested is tested with
-// TLS between the nodes. No log line may hold it either.
+// clusterSecret enables peer TLS in every multi-node test cluster. It must never appear in a log.
 const clusterSecret = "nQ1uZ7cXf0vK3tYb8mHdLw5RgPjE2sAoI9xVyUeT6kM"
 
-// plaintext is the edit for clusters whose nodes talk in plain text.
+// plaintext disables peer TLS.
 func plaintext(doc map[string]any) { delete(doc["Cluster"].(map[string]any), "Secret") }
 
-// manualNode is the CONFMAN_NODE of nodes that the manual's commands start: their end is that of the
-// namespace in which they run.
+// manualNode is the CONFMAN_NODE of nodes started by the manual's examples. They exit with their
+// PID namespace instead of watching stdin.
 const manualNode = "manual"
 
-// TestMain lets the test binary be a node: node.start runs it again with CONFMAN_NODE set.
+// TestMain runs the tests, or acts as the confman binary if CONFMAN_NODE is set.
 func TestMain(m *testing.M) {
 	if id := os.Getenv("CONFMAN_NODE"); id != "" {
 		nodeMain(id)
@@ -81,7 +79,7 @@ func TestMain(m *testing.M) {
 	if suite.tearDown() {
 		code = max(code, 1)
 	}
-	// A request whose failure its test expects, or takes for a node's, may have failed by this.
+	// Report these here too, because a test that expects a request to fail would hide them.
 	undocumented.Lock()
 	for _, err := range undocumented.all {
 		fmt.Println(err)
@@ -90,7 +88,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// unignoreSignals keeps programs of the tests from ignoring what the tests ignore, as under nohup.
+// unignoreSignals prevents child processes from inheriting ignored signals, as they would under
+// nohup.
 func unignoreSignals() {
 	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT} {
 		if signal.Ignored(s) {
@@ -99,8 +98,8 @@ func unignoreSignals() {
 	}
 }
 
-// nodeMain runs the program, which sees an ordinary command line. A node of the tests reads standard input only to notice that they are gone, however they
-// went, and says at SIGUSR1 how many goroutines it has.
+// nodeMain runs main. The process exits when stdin closes, so that it cannot outlive the tests, and
+// prints its goroutine count on SIGUSR1.
 func nodeMain(id string) {
 	if id != manualNode {
 		go func() {
@@ -109,7 +108,7 @@ func nodeMain(id string) {
 		}()
 	}
 	if os.Getenv("TEST_IS_HOST") != "" {
-		containerMarkers = nil // this machine may be a container itself
+		containerMarkers = nil // the tests may be running in a container
 	}
 	count := make(chan os.Signal, 1)
 	signal.Notify(count, syscall.SIGUSR1)
@@ -178,25 +177,24 @@ const (
 	testMaxStaleness     = 12_000
 )
 
-// runConcurrently runs a subtest for each name, as many at the same time as there are cores. With t.Parallel they would wait until every other test has begun, and
-// keep what they share waiting, too.
+// runConcurrently runs a subtest for each name, one per core at a time. With t.Parallel, the
+// subtests and the resources they share would wait until every other test has started.
 func runConcurrently(t *testing.T, names []string, test func(t *testing.T, name string)) {
 	t.Helper()
-	var all errgroup.Group
-	all.SetLimit(runtime.GOMAXPROCS(0))
+	var group errgroup.Group
+	group.SetLimit(runtime.GOMAXPROCS(0))
 	for _, name := range names {
-		all.Go(func() error {
+		group.Go(func() error {
 			t.Run(name, func(t *testing.T) { test(t, name) })
 			return nil
 		})
 	}
-	all.Wait()
+	group.Wait()
 }
 
-// update tells the tests that compare with a file or with the manual to write it anew instead.
-var update = flag.Bool("update", false, "write anew what the selected test compares with")
+var update = flag.Bool("update", false, "rewrite golden files and the manual's example output instead of comparing")
 
-// rounds returns how often a test repeats what it does: long with CONFMAN_LONG, else short.
+// rounds returns long if CONFMAN_LONG is set, and short otherwise.
 func rounds(short, long int) int {
 	if os.Getenv("CONFMAN_LONG") != "" {
 		return long
@@ -204,25 +202,26 @@ func rounds(short, long int) int {
 	return short
 }
 
-// raceEnabled says that this binary, and so every node, has the race detector in it.
+// raceEnabled reports whether this binary, and therefore every node, has the race detector.
 var raceEnabled = func() bool {
 	info, ok := debug.ReadBuildInfo()
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }()
 
-// waitTimeout is how long a test waits for what must come. It is generous: the machine may do much else, and a test that passes does not wait.
+// waitTimeout bounds the wait for something that must happen. It is generous because the machine
+// may be loaded, and a passing test never reaches it.
 const waitTimeout = 2 * time.Minute
 
 // shortWait is long enough for a few requests, even on a loaded machine.
 const shortWait = 5 * time.Second
 
-// eventually calls f every 20ms until it returns nil. It fails the test, with f's
-// last complaint, when that takes longer than d.
+// eventually calls f every 20ms until it returns nil. After d, it fails the test with f's last
+// error.
 func eventually(tb testing.TB, d time.Duration, f func() error) {
 	tb.Helper()
 	deadline := time.Now().Add(d)
-	pace := time.NewTicker(20 * time.Millisecond) // the pace of the question, not the answer
-	defer pace.Stop()
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
 	for {
 		err := f()
 		if err == nil {
@@ -231,18 +230,17 @@ func eventually(tb testing.TB, d time.Duration, f func() error) {
 		if time.Now().After(deadline) {
 			tb.Fatalf("after %v: %v", d, err)
 		}
-		<-pace.C
+		<-ticker.C
 	}
 }
 
-// ports are the addresses this process may give to nodes: blocks of numbers
-// below the ephemeral range, where no outgoing connection can take one while a
-// node restarts. A block belongs to the process that holds the flock of its
-// file, so that several runs of the tests at once keep out of each other's way.
+// ports allocates ports in blocks below the ephemeral range, where no outgoing connection can take
+// one while a node restarts. Each block is guarded by a file lock, so that concurrent test runs do
+// not collide.
 var ports struct {
-	sync.Mutex            // protects the rest
-	next, end  int        // what is left of the newest block
-	held       []*os.File // the blocks' locks; they end with the process
+	sync.Mutex            // protects the fields below
+	next, end  int        // unused part of the current block
+	held       []*os.File // block locks, held until the process exits
 }
 
 const (
@@ -251,8 +249,7 @@ const (
 	lastPort  = 32_767 // below the default ephemeral range of Linux
 )
 
-// freePort returns a port on 127.0.0.1 that is free now and that no other test
-// is given.
+// freePort reserves an unused port on 127.0.0.1.
 func freePort(tb testing.TB) int {
 	tb.Helper()
 	ports.Lock()
@@ -263,7 +260,7 @@ func freePort(tb testing.TB) int {
 			ports.next++
 			ln, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 			if err != nil {
-				continue // somebody else's
+				continue // in use
 			}
 			ln.Close()
 			return port
@@ -274,7 +271,7 @@ func freePort(tb testing.TB) int {
 	}
 }
 
-// reservePortBlock takes another block. ports is locked.
+// reservePortBlock reserves another block. The caller must hold the ports lock.
 func reservePortBlock() error {
 	for _, block := range rand.Perm((lastPort - firstPort) / portBlock) {
 		f, err := lockFile(fmt.Sprintf("ports-%d", block), syscall.LOCK_NB)
@@ -292,8 +289,8 @@ func reservePortBlock() error {
 	return errors.New("every block of ports is taken by another test process")
 }
 
-// lockFile takes the lock called name among all test processes of this machine.
-// Closing the file gives it back.
+// lockFile acquires a named lock that all test processes on this machine share. Closing the file
+// releases it.
 func lockFile(name string, how int) (*os.File, error) {
 	dir := filepath.Join(diskTempDir, "confman-test-locks")
 	if err := os.MkdirAll(dir, 0o777); err != nil {
@@ -310,12 +307,12 @@ func lockFile(name string, how int) (*os.File, error) {
 	return f, nil
 }
 
-// An edit changes a configuration document before it is written.
+// An edit modifies a configuration document before it is written.
 type edit = func(doc map[string]any)
 
-// withConfig returns the edit that sets a member of one of the document's sections.
-func withConfig(section, member string, v any) edit {
-	return func(doc map[string]any) { doc[section].(map[string]any)[member] = v }
+// withConfig sets a field in a section of the configuration.
+func withConfig(section, field string, v any) edit {
+	return func(doc map[string]any) { doc[section].(map[string]any)[field] = v }
 }
 
 // fastElections makes elections short, for tests that wait for many of them.
@@ -323,8 +320,7 @@ func fastElections(doc map[string]any) {
 	withConfig("Cluster", "LowerElectionTimeout", quickElectionTimeout)(doc)
 }
 
-// stableLeader makes elections and unknown outcomes rarer on a busy machine, for tests that are about one leader and about answers that do not
-// depend on time.
+// stableLeader raises the timeouts, for tests that a spurious election or timeout would disturb.
 func stableLeader(doc map[string]any) {
 	withConfig("Cluster", "RequestTimeout", 20_000)(doc)
 	withConfig("Cluster", "LowerElectionTimeout", 3000)(doc)
@@ -332,30 +328,28 @@ func stableLeader(doc map[string]any) {
 	withConfig("Cluster", "MaxStaleness", 60_000)(doc)
 }
 
-// withLimits returns the edit that sets members of Limits: names and numbers in turn.
-func withLimits(of ...any) edit {
-	members := map[string]any{}
-	for pair := range slices.Chunk(of, 2) {
-		members[pair[0].(string)] = pair[1]
+// withLimits sets the Limits section from alternating names and values.
+func withLimits(pairs ...any) edit {
+	fields := map[string]any{}
+	for pair := range slices.Chunk(pairs, 2) {
+		fields[pair[0].(string)] = pair[1]
 	}
-	return func(doc map[string]any) { doc["Limits"] = members }
+	return func(doc map[string]any) { doc["Limits"] = fields }
 }
 
-// A cluster is the nodes of one configuration file and the directory that
-// holds all they write.
+// A cluster is a set of nodes that share a configuration file and a temporary directory.
 type cluster struct {
 	tb     testing.TB
 	dir    string
-	config string // path of the file
+	config string // path of the configuration file
 	doc    map[string]any
 	nodes  []*node
 
-	finished       bool     // finish has run
-	expectedErrors []string // what lines at level Error may hold
+	finished       bool     // checkAndStop has run
+	expectedErrors []string // substrings that excuse an error in the log
 }
 
-// newCluster makes directories, addresses and the configuration file, and
-// arranges for finish. It starts nothing.
+// newCluster configures a cluster without starting it, and registers the final consistency checks.
 func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
 	tb.Helper()
 	c := &cluster{tb: tb, dir: tb.TempDir()}
@@ -390,18 +384,18 @@ func newCluster(tb testing.TB, size int, edits ...edit) *cluster {
 	if size > 1 {
 		withConfig("Cluster", "Secret", clusterSecret)(c.doc)
 	}
-	if _, ok := tb.(*testing.B); !ok { // many nodes share this machine; benchmarks measure the default
+	if _, ok := tb.(*testing.B); !ok { // benchmarks measure the default timeouts
 		withConfig("Cluster", "LowerElectionTimeout", electionTimeout)(c.doc)
 		withConfig("Cluster", "RequestTimeout", testRequestTimeout)(c.doc)
 		withConfig("Cluster", "MaxStaleness", testMaxStaleness)(c.doc)
 	}
 	c.configure(edits...)
 	tb.Cleanup(c.cleanUp)
-	tb.Cleanup(c.checkAndStop) // runs first; whatever it finds, dispose still runs
+	tb.Cleanup(c.checkAndStop) // runs before cleanUp
 	return c
 }
 
-// configure changes the configuration and writes the file anew. Nodes that run do not notice.
+// configure applies edits and rewrites the configuration file. It does not reload running nodes.
 func (c *cluster) configure(edits ...edit) {
 	c.tb.Helper()
 	for _, e := range edits {
@@ -416,7 +410,7 @@ func (c *cluster) configure(edits ...edit) {
 	}
 }
 
-// requestTimeout is how long a write may take.
+// requestTimeout returns the configured timeout of a write.
 func (c *cluster) requestTimeout() time.Duration {
 	ms, ok := c.doc["Cluster"].(map[string]any)["RequestTimeout"].(int)
 	if !ok {
@@ -425,10 +419,10 @@ func (c *cluster) requestTimeout() time.Duration {
 	return time.Duration(ms) * time.Millisecond
 }
 
-// withAPIKey returns the edit that adds a key to the configuration; more are members and values in turn.
-func withAPIKey(key, name, role string, more ...any) edit {
+// withAPIKey adds an API key to the configuration. fields are alternating names and values.
+func withAPIKey(key, name, role string, fields ...any) edit {
 	k := map[string]any{"Key": key, "Name": name, "Role": role}
-	for pair := range slices.Chunk(more, 2) {
+	for pair := range slices.Chunk(fields, 2) {
 		k[pair[0].(string)] = pair[1]
 	}
 	return func(doc map[string]any) {
@@ -437,7 +431,7 @@ func withAPIKey(key, name, role string, more ...any) edit {
 	}
 }
 
-// withoutAPIKey returns the edit that takes a key out.
+// withoutAPIKey removes an API key from the configuration.
 func withoutAPIKey(name string) edit {
 	return func(doc map[string]any) {
 		auth := doc["Auth"].(map[string]any)
@@ -445,8 +439,8 @@ func withoutAPIKey(name string) edit {
 	}
 }
 
-// sharedCluster returns a cluster of three nodes that tests share. Such a test works in namespaces of its own, whose names begin with
-// the test's, and neither stops a node nor counts revisions of the whole store.
+// sharedCluster returns a three-node cluster that tests share. A test must use only namespaces
+// named after itself, and must not stop nodes or rely on the global revision.
 func sharedCluster(t *testing.T) *cluster {
 	t.Helper()
 	suite.Lock()
@@ -457,8 +451,8 @@ func sharedCluster(t *testing.T) *cluster {
 	return suite.cluster.forTest(t)
 }
 
-// sharedSingle returns a single-node cluster that tests share, under the same rules as common.
-// Prefer it unless the test needs followers: it starts at once, and a write costs a third as much.
+// sharedSingle returns a shared single-node cluster, under the same rules as sharedCluster. Prefer
+// it unless the test needs followers: it starts immediately, and a write costs a third as much.
 func sharedSingle(t *testing.T) *cluster {
 	t.Helper()
 	suite.Lock()
@@ -475,78 +469,76 @@ func sharedNode(t *testing.T) *node {
 	return sharedSingle(t).nodes[0]
 }
 
-// forTest returns the same cluster for another test, which fails by itself and stops no node.
+// forTest returns a copy of a shared cluster that reports failures to t.
 func (c *cluster) forTest(t *testing.T) *cluster {
-	same := *c
-	same.tb, same.nodes = t, nil
+	clone := *c
+	clone.tb, clone.nodes = t, nil
 	for _, n := range c.nodes {
-		mine := *n
-		mine.tb = t
-		same.nodes = append(same.nodes, &mine)
+		nodeCopy := *n
+		nodeCopy.tb = t
+		clone.nodes = append(clone.nodes, &nodeCopy)
 	}
-	return &same
+	return &clone
 }
 
-// suite is the testing.TB of what outlives a test.
+// suite is the testing.TB of resources that outlive a single test.
 var suite suiteTB
 
 type suiteTB struct {
-	testing.TB // nil: whatever is not below is not used
-	sync.Mutex // held while common is made
+	testing.TB // nil; only the methods below are used
+	sync.Mutex // held while a shared cluster starts
 	cluster    *cluster
 	single     *cluster
 	cleanups   []func()
 	failed     bool
 }
 
-func (o *suiteTB) Helper()          {}
-func (o *suiteTB) Name() string     { return "common" }
-func (o *suiteTB) Failed() bool     { return o.failed }
-func (o *suiteTB) Cleanup(f func()) { o.cleanups = append(o.cleanups, f) }
-func (o *suiteTB) Log(args ...any)  { fmt.Println(args...) }
-func (o *suiteTB) Logf(format string, args ...any) {
+func (s *suiteTB) Helper()          {}
+func (s *suiteTB) Name() string     { return "shared" }
+func (s *suiteTB) Failed() bool     { return s.failed }
+func (s *suiteTB) Cleanup(f func()) { s.cleanups = append(s.cleanups, f) }
+func (s *suiteTB) Log(args ...any)  { fmt.Println(args...) }
+func (s *suiteTB) Logf(format string, args ...any) {
 	fmt.Printf(format+"\n", args...)
 }
-func (o *suiteTB) Error(args ...any) {
-	o.failed = true
-	o.Log(args...)
+func (s *suiteTB) Error(args ...any) {
+	s.failed = true
+	s.Log(args...)
 }
-func (o *suiteTB) Errorf(format string, args ...any) { o.Error(fmt.Sprintf(format, args...)) }
-func (o *suiteTB) Fatal(args ...any) {
-	o.Error(args...)
-	panic("the common cluster failed")
+func (s *suiteTB) Errorf(format string, args ...any) { s.Error(fmt.Sprintf(format, args...)) }
+func (s *suiteTB) Fatal(args ...any) {
+	s.Error(args...)
+	panic("a shared cluster failed")
 }
-func (o *suiteTB) Fatalf(format string, args ...any) { o.Fatal(fmt.Sprintf(format, args...)) }
-func (o *suiteTB) TempDir() string {
+func (s *suiteTB) Fatalf(format string, args ...any) { s.Fatal(fmt.Sprintf(format, args...)) }
+func (s *suiteTB) TempDir() string {
 	dir, err := os.MkdirTemp("", "confman-test-")
 	if err != nil {
-		o.Fatal(err)
+		s.Fatal(err)
 	}
-	o.Cleanup(func() { os.RemoveAll(dir) })
+	s.Cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }
 
-// tearDown ends what was made for the suite, and reports whether something of it failed.
-func (o *suiteTB) tearDown() bool {
-	for _, c := range []*cluster{o.cluster, o.single} {
+// tearDown releases the suite's resources and reports whether any of them failed.
+func (s *suiteTB) tearDown() bool {
+	for _, c := range []*cluster{s.cluster, s.single} {
 		if c == nil {
 			continue
 		}
 		for _, n := range c.nodes {
 			if !n.running() {
-				o.Errorf("%s of the common cluster has ended by itself", n.id)
+				s.Errorf("%s of a shared cluster exited unexpectedly", n.id)
 			}
 		}
 	}
-	for _, f := range slices.Backward(o.cleanups) {
+	for _, f := range slices.Backward(s.cleanups) {
 		f()
 	}
-	return o.failed
+	return s.failed
 }
 
-// startCluster starts size nodes and waits until each one answers /health/ready
-// with 200, which it does once it knows a leader and has applied what the
-// leader had committed.
+// startCluster starts size nodes and waits until each one knows the leader and has caught up.
 func startCluster(tb testing.TB, size int, edits ...edit) *cluster {
 	tb.Helper()
 	c := newCluster(tb, size, edits...)
@@ -563,7 +555,7 @@ func (c *cluster) start() {
 	c.waitReady()
 }
 
-// stop ends every live node cleanly, all at once, as machines that shut down do.
+// stop shuts down all live nodes gracefully and simultaneously.
 func (c *cluster) stop() {
 	c.tb.Helper()
 	live := c.live()
@@ -583,19 +575,19 @@ func (c *cluster) waitReady() {
 	}
 }
 
-// live returns the nodes whose process runs and is not paused.
+// live returns the nodes that are running and not paused.
 func (c *cluster) live() []*node {
 	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n.paused || !n.running() })
 }
 
-// leader waits until one live node says that it leads and all others agree.
+// leader waits until all live nodes agree on a leader, and returns it.
 func (c *cluster) leader() *node {
 	c.tb.Helper()
 	var leader *node
 	eventually(c.tb, waitTimeout, func() error {
 		leader = nil
 		live := c.live()
-		var says []string
+		var leaderIDs []string
 		for _, n := range live {
 			code, st, err := n.status()
 			if err != nil {
@@ -604,14 +596,14 @@ func (c *cluster) leader() *node {
 			if st.Role == "leader" && code == http.StatusOK {
 				leader = n
 			}
-			says = append(says, st.LeaderID)
+			leaderIDs = append(leaderIDs, st.LeaderID)
 		}
 		if leader == nil {
-			return fmt.Errorf("nobody leads; leaderId is %q", says)
+			return fmt.Errorf("no leader; nodes report leaderId %q", leaderIDs)
 		}
-		for i, id := range says {
+		for i, id := range leaderIDs {
 			if id != leader.id {
-				return fmt.Errorf("%s leads, %s says %q does", leader.id, live[i].id, id)
+				return fmt.Errorf("%s is the leader, but %s reports %q", leader.id, live[i].id, id)
 			}
 		}
 		return nil
@@ -619,22 +611,22 @@ func (c *cluster) leader() *node {
 	return leader
 }
 
-// roles returns the leader and the other live nodes, as of one moment.
+// roles returns the leader and the live followers.
 func (c *cluster) roles() (leader *node, followers []*node) {
 	c.tb.Helper()
 	leader = c.leader()
 	return leader, slices.DeleteFunc(c.live(), func(n *node) bool { return n == leader })
 }
 
-// followers returns the live nodes that do not lead.
+// followers returns the live nodes other than the leader.
 func (c *cluster) followers() []*node {
 	c.tb.Helper()
 	_, followers := c.roles()
 	return followers
 }
 
-// converge waits until all live nodes show the same revision and hash, and
-// returns it. Raft repeats a failed replication after up to 10s, hence 15s.
+// converge waits until all live nodes report the same revision and hash, and returns that status.
+// It can be slow, because Raft backs off for up to 10s after a failed replication.
 func (c *cluster) converge() readyDoc {
 	c.tb.Helper()
 	var first readyDoc
@@ -657,13 +649,12 @@ func (c *cluster) converge() readyDoc {
 	return first
 }
 
-// checkAndStop is how every cluster test ends: the live nodes come to the same
-// revision and hash, the trail's hashes are right, the nodes stop cleanly, and
-// their state files are equal, bucket by bucket. Nodes that the test left dead
-// are not compared.
+// checkAndStop ends every cluster test. It checks that the live nodes converge, that the hash chain
+// of the audit log is valid, that the nodes shut down cleanly, and that their stores are identical.
+// Nodes that the test left stopped are not compared.
 func (c *cluster) checkAndStop() {
 	if c.finished || c.tb.Failed() {
-		return // a failed test explains itself; dispose shows the logs
+		return // cleanUp prints the logs of a failed test
 	}
 	c.finished = true
 	for _, n := range c.nodes {
@@ -673,7 +664,7 @@ func (c *cluster) checkAndStop() {
 	}
 	live := c.live()
 	if len(live) > 0 {
-		eventually(c.tb, waitTimeout, func() error { // a leader may still be about to write its own address
+		eventually(c.tb, waitTimeout, func() error { // the leader may still commit its own address
 			st := c.converge()
 			return checkHashChain(live[0].auditLog(c.tb, ""), st)
 		})
@@ -686,8 +677,8 @@ func (c *cluster) checkAndStop() {
 	}
 }
 
-// withoutKnownRace takes a race in hashicorp/raft 1.8.0 out of a log: it writes the new address of a follower while it reads the
-// follower's id, which stays as it is.
+// withoutKnownRace removes the reports of a benign race in hashicorp/raft 1.8.0 from a log: it
+// writes a follower's new address while it reads the follower's ID, which does not change.
 func withoutKnownRace(log string) string {
 	parts := strings.Split(log, "==================\n")
 	return strings.Join(slices.DeleteFunc(parts, func(s string) bool {
@@ -695,22 +686,22 @@ func withoutKnownRace(log string) string {
 	}), "")
 }
 
-// cleanUp kills what still runs, looks through what the nodes left on disk and,
-// where the test failed, shows it.
+// cleanUp kills the remaining nodes and checks their logs and file modes. If the test failed, it
+// prints the logs.
 func (c *cluster) cleanUp() {
 	for _, n := range c.nodes {
 		n.kill()
 	}
 	for _, n := range c.nodes {
 		text := withoutKnownRace(n.logOutput())
-		for _, bad := range []string{"panic:", "fatal error:", "DATA RACE", adminKey, readerKey, clusterSecret} {
-			if strings.Contains(text, bad) {
-				c.tb.Errorf("the log of %s holds %q", n.id, bad)
+		for _, forbidden := range []string{"panic:", "fatal error:", "DATA RACE", adminKey, readerKey, clusterSecret} {
+			if strings.Contains(text, forbidden) {
+				c.tb.Errorf("log of %s contains %q", n.id, forbidden)
 			}
 		}
 		for line := range strings.Lines(text) {
 			if strings.Contains(line, "level=ERROR") && !slices.ContainsFunc(c.expectedErrors, func(s string) bool { return strings.Contains(line, s) }) {
-				c.tb.Errorf("%s logs an error: %s", n.id, line)
+				c.tb.Errorf("%s logged an error: %s", n.id, line)
 			}
 		}
 		if err := checkModes(n.data); err != nil {
@@ -728,15 +719,14 @@ func (c *cluster) cleanUp() {
 		c.tb.Logf("---- %s (%v)\n%s", n.id, n.exitErr, text)
 	}
 	if dir := os.Getenv("CONFMAN_LOGS"); dir != "" {
-		kept := filepath.Join(dir, strings.ReplaceAll(c.tb.Name(), "/", "-"))
-		if err := errors.Join(os.RemoveAll(kept), os.MkdirAll(dir, 0o700), os.CopyFS(kept, os.DirFS(c.dir))); err != nil {
+		saved := filepath.Join(dir, strings.ReplaceAll(c.tb.Name(), "/", "-"))
+		if err := errors.Join(os.RemoveAll(saved), os.MkdirAll(dir, 0o700), os.CopyFS(saved, os.DirFS(c.dir))); err != nil {
 			c.tb.Log(err)
 		}
 	}
 }
 
-// checkModes walks a node's data directory: files are 0600, directories 0700,
-// from the directory itself down.
+// checkModes checks that all files under dir have mode 0600 and all directories 0700.
 func checkModes(dir string) error {
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) && path == dir {
@@ -745,7 +735,7 @@ func checkModes(dir string) error {
 		if err != nil {
 			return err
 		}
-		st, err := os.Stat(path) // of what a link leads to
+		st, err := os.Stat(path) // follows symlinks
 		if err != nil {
 			return err
 		}
@@ -760,7 +750,7 @@ func checkModes(dir string) error {
 	})
 }
 
-// bucketReader is what a transaction and a bucket of bbolt have in common.
+// bucketReader is implemented by *bbolt.Tx and *bbolt.Bucket.
 type bucketReader interface {
 	Cursor() *bbolt.Cursor
 	Bucket(name []byte) *bbolt.Bucket
@@ -785,7 +775,8 @@ func diffState(a, b string) error {
 	return diffBuckets("", txs[0], txs[1])
 }
 
-// diffBuckets returns the first difference between a and b, which are both called path. How far raft has come may differ: meta's "applied".
+// diffBuckets returns the first difference between two buckets at path. It ignores the applied
+// index, which may differ.
 func diffBuckets(path string, a, b bucketReader) error {
 	ca, cb := a.Cursor(), b.Cursor()
 	ka, va := ca.First()
@@ -813,28 +804,29 @@ func diffBuckets(path string, a, b bucketReader) error {
 type node struct {
 	tb   testing.TB
 	id   string
-	url  string // of the API, as it stands in Location
+	url  string // base URL of the API
 	api  string // host:port
 	raft string
-	data string   // its own data directory
-	cwd  string   // where it runs
-	args []string // the same for every start: addresses and directory survive
-	exe  string   // the test binary that is the node; this one if empty
-	env  []string // besides what the tests have themselves
-	out  string   // file of its standard output, over all starts
-	log  string   // file of its standard error, over all starts
+	data string   // data directory
+	cwd  string   // working directory
+	args []string // unchanged across restarts
+	exe  string   // binary to run; defaults to the test binary
+	env  []string // additional environment
+	out  string   // path of stdout, appended to across restarts
+	log  string   // path of stderr, appended to across restarts
 
 	cmd     *exec.Cmd
-	exited  chan struct{} // closed when the process has been waited for; nil before the first start
-	exitErr error         // valid once gone is closed
+	exited  chan struct{} // closed when the process exits; nil before the first start
+	exitErr error         // valid once exited is closed
 	paused  bool
 	pauses  []pause
 }
 
-// A pause is a time in which a process stood still. It has no end if the process was killed in it.
+// A pause is an interval during which a process was stopped. end is zero if it was killed
+// meanwhile.
 type pause struct{ start, end time.Time }
 
-// start runs the node and returns at once; ready tells when it serves.
+// start starts the process without waiting for it to become ready.
 func (n *node) start() {
 	n.tb.Helper()
 	exe, err := os.Executable()
@@ -845,7 +837,7 @@ func (n *node) start() {
 	cmd.Dir = n.cwd
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+n.id, "GORACE=exitcode=0 atexit_sleep_ms=0")
 	cmd.Env = slices.Concat(cmd.Env, childRuntimeEnv(n.tb), n.env)
-	// Files, not pipes: nobody here has to be awake for the node to write.
+	// Use files rather than pipes, so that the node never blocks on its output.
 	open := func(path string) *os.File {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 		if err != nil {
@@ -857,7 +849,7 @@ func (n *node) start() {
 	defer stdout.Close()
 	defer stderr.Close()
 	cmd.Stdout, cmd.Stderr = stdout, stderr
-	if _, err := cmd.StdinPipe(); err != nil { // held open until Wait or our death
+	if _, err := cmd.StdinPipe(); err != nil { // closed by Wait or when the tests exit
 		n.tb.Fatal(err)
 	}
 	if err := cmd.Start(); err != nil {
@@ -871,7 +863,7 @@ func (n *node) start() {
 	}()
 }
 
-// running says whether the process is there, paused or not.
+// running reports whether the process exists, even if it is paused.
 func (n *node) running() bool {
 	if n.exited == nil {
 		return false
@@ -892,57 +884,57 @@ func (n *node) signal(sig os.Signal) {
 	}
 }
 
-// The lines by which a node says what came of SIGHUP.
+// Log messages that report the outcome of SIGHUP.
 const (
 	logReloaded     = `msg="configuration reloaded"`
 	logReloadFailed = `msg="configuration reload failed; keeping the previous configuration"`
 )
 
-// reload has the node read its configuration again and returns what it logs of that.
+// reload sends SIGHUP and returns the resulting log lines.
 func (n *node) reload() (lines string) {
 	n.tb.Helper()
 	before := len(n.logOutput())
 	n.signal(syscall.SIGHUP)
 	eventually(n.tb, waitTimeout, func() error {
 		if lines = n.logOutput()[before:]; !strings.Contains(lines, logReloaded) && !strings.Contains(lines, logReloadFailed) {
-			return fmt.Errorf("%s does not say that it has read its configuration again", n.id)
+			return fmt.Errorf("%s has not logged a reload", n.id)
 		}
 		return nil
 	})
 	return lines
 }
 
-// waitForExit expects the process to end with exit status 0.
+// waitForExit expects the process to exit with status 0.
 func (n *node) waitForExit() {
 	n.tb.Helper()
 	select {
 	case <-n.exited:
 		if n.exitErr != nil {
-			n.tb.Errorf("%s ended with %v, want exit status 0", n.id, n.exitErr)
+			n.tb.Errorf("%s exited with %v, want status 0", n.id, n.exitErr)
 		}
 	case <-time.After(waitTimeout):
-		n.tb.Errorf("%s still runs %v after it was told to stop", n.id, waitTimeout)
+		n.tb.Errorf("%s is still running after %v, want it to exit", n.id, waitTimeout)
 	}
 }
 
-// stop is a clean end: SIGTERM, exit status 0.
+// stop sends SIGTERM and expects exit status 0.
 func (n *node) stop() {
 	n.tb.Helper()
 	n.signal(syscall.SIGTERM)
 	n.waitForExit()
 }
 
-// kill is the power cord. It waits until the process is gone.
+// kill sends SIGKILL and waits for the process to exit.
 func (n *node) kill() {
 	if n.exited == nil {
 		return // never started
 	}
-	n.cmd.Process.Kill() // an error says that it is gone already
+	n.cmd.Process.Kill() // fails only if it has already exited
 	<-n.exited
 	n.paused = false
 }
 
-// resume ends a pause.
+// resume continues a paused node.
 func (n *node) resume() {
 	n.tb.Helper()
 	n.pauses[len(n.pauses)-1].end = time.Now()
@@ -959,100 +951,100 @@ func (n *node) logOutput() string {
 	return string(text)
 }
 
-// readyDoc is the answer of /health/ready, whatever its status.
+// readyDoc is the response body of /health/ready, for any status code.
 type readyDoc struct {
 	Status, Node, Role, Leader, LeaderID, Hash, Transport, Reason string
 	Term, Revision                                                uint64
 	StalenessMs                                                   int64
 }
 
-// status asks /health/ready once.
+// status requests /health/ready once.
 func (n *node) status() (code int, st readyDoc, err error) {
-	a, err := do("GET", n.url+"/health/ready", "", "")
+	resp, err := do("GET", n.url+"/health/ready", "", "")
 	if err != nil {
 		return 0, st, err
 	}
-	if err := json.Unmarshal(a.body, &st); err != nil {
-		return 0, st, fmt.Errorf("%s: /health/ready: %v in %q", n.id, err, a.body)
+	if err := json.Unmarshal(resp.body, &st); err != nil {
+		return 0, st, fmt.Errorf("%s: /health/ready: %v in %q", n.id, err, resp.body)
 	}
-	return a.status, st, nil
+	return resp.status, st, nil
 }
 
-// checkReady returns nil when the node says that it is ready.
+// checkReady returns nil if the node is ready and has a vote.
 func (n *node) checkReady() error {
 	code, st, err := n.status()
 	if err != nil {
 		if !n.running() {
-			return fmt.Errorf("%s has ended: %v", n.id, n.exitErr)
+			return fmt.Errorf("%s has exited: %v", n.id, n.exitErr)
 		}
 		return err
 	}
 	if code != http.StatusOK {
 		return fmt.Errorf("%s: /health/ready: %d %+v", n.id, code, st)
 	}
-	// One that came later than the others could wait for has its vote a moment after it is ready.
+	// A node that missed the bootstrap is promoted shortly after it becomes ready.
 	if st.Role == "nonvoter" {
-		return fmt.Errorf("%s has no vote yet: %+v", n.id, st)
+		return fmt.Errorf("%s is not a voter yet: %+v", n.id, st)
 	}
 	return nil
 }
 
-// checkHashChain recomputes the hashes of a whole trail the way a stranger would:
-// SHA-256 of the previous event's hash (64 zeros before the first, or what the newest
-// audit.trim names), a newline, and the event's text without its last member, which is the hash. No revision
-// is missing, none is there twice, no time goes back, and the last hash is the
-// one the node shows.
-func checkHashChain(events []eventDoc, st readyDoc) error {
+// checkHashChain verifies a complete audit log independently of the server's code. An event's hash
+// is the SHA-256 of the previous hash, a newline, and the event's JSON without its final field,
+// "hash". The chain starts with 64 zeros, or with the hash in the latest audit.trim event.
+// Revisions must be consecutive, timestamps monotonic, and the last hash equal to the one in
+// status.
+func checkHashChain(events []eventDoc, status readyDoc) error {
 	last := eventDoc{Hash: strings.Repeat("0", 64)}
 	for _, e := range slices.Backward(events) {
 		if e.Action != "audit.trim" {
 			continue
 		}
-		var cut struct {
+		var trim struct {
 			Through uint64
 			Hash    string
 		}
-		if err := json.Unmarshal([]byte(*e.NewValue), &cut); err != nil {
+		if err := json.Unmarshal([]byte(*e.NewValue), &trim); err != nil {
 			return fmt.Errorf("event %s: %v", e.raw, err)
 		}
-		last = eventDoc{Revision: cut.Through, Hash: cut.Hash}
+		last = eventDoc{Revision: trim.Through, Hash: trim.Hash}
 		break
 	}
 	index := 0
 	for _, e := range events {
 		if index++; e.Revision != last.Revision {
 			index = 0
-			// A cluster that is made from a backup leaves numbers out.
+			// Restoring a backup skips revisions.
 			if e.Revision != last.Revision+1 && (e.Action != "store.restore" || e.Revision < last.Revision) {
 				return fmt.Errorf("revision %d follows %d", e.Revision, last.Revision)
 			}
 		}
 		if want := fmt.Sprintf("%d-%d", e.Revision, index); e.ID != want {
-			return fmt.Errorf("event %q stands where %q belongs", e.ID, want)
+			return fmt.Errorf("got event %q, want %q", e.ID, want)
 		}
 		if e.Timestamp < last.Timestamp {
-			return fmt.Errorf("event %s is of %s, the one before of %s", e.ID, e.Timestamp, last.Timestamp)
+			return fmt.Errorf("event %s has timestamp %s, want at least %s", e.ID, e.Timestamp, last.Timestamp)
 		}
 		text, ok := strings.CutSuffix(e.raw, `,"hash":"`+e.Hash+`"}`)
 		if !ok {
-			return fmt.Errorf("event %s does not end in its hash: %s", e.ID, e.raw)
+			return fmt.Errorf("event %s does not end with its hash: %s", e.ID, e.raw)
 		}
 		sum := sha256.Sum256([]byte(last.Hash + "\n" + text + "}"))
 		if got := hex.EncodeToString(sum[:]); got != e.Hash {
-			return fmt.Errorf("event %s has hash %s, its text gives %s: %s", e.ID, e.Hash, got, e.raw)
+			return fmt.Errorf("event %s has hash %s, want %s: %s", e.ID, e.Hash, got, e.raw)
 		}
 		last = e
 	}
-	if last.Revision != st.Revision {
-		return fmt.Errorf("the trail ends at revision %d, %s is at %d", last.Revision, st.Node, st.Revision)
+	if last.Revision != status.Revision {
+		return fmt.Errorf("the audit log ends at revision %d, %s is at %d", last.Revision, status.Node, status.Revision)
 	}
-	if len(events) > 0 && last.Hash != st.Hash {
-		return fmt.Errorf("the trail ends with hash %s, %s shows %s", last.Hash, st.Node, st.Hash)
+	if len(events) > 0 && last.Hash != status.Hash {
+		return fmt.Errorf("the audit log ends with hash %s, %s shows %s", last.Hash, status.Node, status.Hash)
 	}
 	return nil
 }
 
-// seededRand returns the source of what a test leaves to chance. CONFMAN_SEED repeats a run.
+// seededRand returns a random source and logs its seed. Set CONFMAN_SEED to reproduce a run.
 func seededRand(tb testing.TB) *rand.Rand {
 	tb.Helper()
 	seed := rand.Uint64()
@@ -1066,7 +1058,7 @@ func seededRand(tb testing.TB) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 0))
 }
 
-// verifyAuditLogs waits until all live nodes are equal, and has each of them check its whole trail.
+// verifyAuditLogs waits for the live nodes to converge, and has each one verify its audit log.
 func (c *cluster) verifyAuditLogs() {
 	c.tb.Helper()
 	c.waitReady()
@@ -1076,14 +1068,14 @@ func (c *cluster) verifyAuditLogs() {
 			OK   bool
 			Hash string
 		}
-		a := n.request(c.tb, "GET", "/api/v1/verify?stale", "")
-		if err := json.Unmarshal(a.body, &v); err != nil || !v.OK || st.Revision > 0 && v.Hash != st.Hash {
-			c.tb.Errorf("%s says of its trail %v, and the last hash is %s (%v)", n.id, a, st.Hash, err)
+		resp := n.request(c.tb, "GET", "/api/v1/verify?stale", "")
+		if err := json.Unmarshal(resp.body, &v); err != nil || !v.OK || st.Revision > 0 && v.Hash != st.Hash {
+			c.tb.Errorf("verify on %s: got %v, want OK with hash %s (%v)", n.id, resp, st.Hash, err)
 		}
 	}
 }
 
-// runNode runs the program with args in dir until it ends by itself.
+// runNode runs the binary with args in dir until it exits.
 func runNode(tb testing.TB, dir string, args ...string) (code int, stdout, stderr string) {
 	tb.Helper()
 	n := &node{tb: tb, id: "node1", args: args, cwd: dir, out: filepath.Join(dir, "run.out"), log: filepath.Join(dir, "run.log")}
@@ -1095,7 +1087,7 @@ func runNode(tb testing.TB, dir string, args ...string) (code int, stdout, stder
 	select {
 	case <-n.exited:
 	case <-time.After(waitTimeout):
-		tb.Fatalf("%q still runs: %s", args, n.logOutput())
+		tb.Fatalf("%q is still running: %s", args, n.logOutput())
 	}
 	text, err := os.ReadFile(n.out)
 	if err != nil {
@@ -1104,35 +1096,36 @@ func runNode(tb testing.TB, dir string, args ...string) (code int, stdout, stder
 	return n.cmd.ProcessState.ExitCode(), string(text), n.logOutput()
 }
 
-// mustContain complains unless text, one line for an operator, holds all of want.
+// mustContain checks that text is a single line that contains all of want.
 func mustContain(tb testing.TB, text string, want ...string) {
 	tb.Helper()
 	if strings.Contains(strings.TrimSuffix(text, "\n"), "\n") {
-		tb.Errorf("not one line: %q", text)
+		tb.Errorf("got %q, want a single line", text)
 	}
-	for _, w := range want {
-		if !strings.Contains(text, w) {
-			tb.Errorf("%q does not name %q", text, w)
+	for _, substring := range want {
+		if !strings.Contains(text, substring) {
+			tb.Errorf("got %q, want it to contain %q", text, substring)
 		}
 	}
 }
 
-// A testStore is a store without a cluster, and the log that makes it. Every command goes through the bytes that raft carries.
+// A testStore applies commands to a store without Raft. Every command passes through the log
+// encoding.
 type testStore struct {
 	tb    testing.TB
 	st    *store
 	index uint64
-	now   int64 // time of the newest command; each is one second after the one before
+	now   int64 // time of the latest command; advances one second per command
 }
 
-// newTestStore opens the store in dir, an empty directory or one with a state file.
+// newTestStore opens or creates the store in dir.
 func newTestStore(tb testing.TB, dir string) *testStore {
 	tb.Helper()
 	st, _, err := openStore(dir)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	tb.Cleanup(func() { st.db.Close() }) // a second time does nothing
+	tb.Cleanup(func() { st.db.Close() }) // Close is idempotent
 	w := &testStore{tb: tb, st: st, index: st.applied().index, now: st.applied().Time}
 	if w.now == 0 {
 		w.now = time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC).UnixNano()
@@ -1153,7 +1146,7 @@ func encodeCommands(cmds []*command) ([]byte, error) {
 	return joinCommands(encoded), nil
 }
 
-// entry makes the log entry that holds these commands, stamped as a leader does.
+// entry returns a log entry that holds cmds, timestamped as by a leader.
 func (w *testStore) entry(cmds ...*command) *raft.Log {
 	w.tb.Helper()
 	w.index++
@@ -1170,7 +1163,7 @@ func (w *testStore) entry(cmds ...*command) *raft.Log {
 	return &raft.Log{Index: w.index, Type: raft.LogCommand, Data: data}
 }
 
-// apply applies commands in one transaction, each in a log entry of its own.
+// apply applies cmds in one transaction, with one log entry each.
 func (w *testStore) apply(cmds ...*command) (results []*result) {
 	w.tb.Helper()
 	out, err := w.st.apply(w.logEntries(cmds...))
@@ -1183,17 +1176,17 @@ func (w *testStore) apply(cmds ...*command) (results []*result) {
 	return results
 }
 
-// setCommand makes the command that sets a key to a string.
+// setCommand returns a command that sets a key to a string.
 func setCommand(ns, key, value string) *command {
 	return &command{Op: "set", NS: ns, Changes: []change{{Key: key, Value: &value, Type: "string"}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
 }
 
-// deleteCommand makes the command that deletes a key.
+// deleteCommand returns a command that deletes a key.
 func deleteCommand(ns, key string) *command {
 	return &command{Op: "delete", NS: ns, Changes: []change{{Key: key}}, Actor: "ops@test", Source: "127.0.0.1", CorrelationID: "id-" + key}
 }
 
-// newReadOnlyServer makes a server of a writer's store, for reads with ?stale.
+// newReadOnlyServer returns an in-process server that serves ?stale reads from a testStore.
 func newReadOnlyServer(w *testStore) *server {
 	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
@@ -1208,28 +1201,28 @@ func newReadOnlyServer(w *testStore) *server {
 	return s
 }
 
-// waitForFailure waits until the process ends by itself with exit status 1, and returns the last line of its log, which is to name what failed and what to do.
+// waitForFailure expects the process to exit with status 1, and returns its final error message.
 func (n *node) waitForFailure(tb testing.TB) string {
 	tb.Helper()
 	select {
 	case <-n.exited:
 	case <-time.After(waitTimeout):
-		tb.Fatalf("%s still runs", n.id)
+		tb.Fatalf("%s is still running", n.id)
 	}
 	lines := strings.Split(strings.TrimSpace(n.logOutput()), "\n")
 	line := lines[len(lines)-1]
 	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.HasPrefix(line, "confman: ") {
-		tb.Errorf("%s ended with %v, want exit status 1 and a last line with the reason: %s", n.id, n.exitErr, line)
+		tb.Errorf("%s exited with %v, want status 1 and a final error message: %s", n.id, n.exitErr, line)
 	}
 	return line
 }
 
-// lastOpenLog returns what the node's last start said of its state file.
-func (n *node) lastOpenLog() (how string) {
+// lastOpenLog returns the attributes that the node logged when it last opened its store.
+func (n *node) lastOpenLog() (attrs string) {
 	for line := range strings.Lines(n.logOutput()) {
 		if _, rest, ok := strings.Cut(line, `msg="state opened"`); ok {
-			how = rest
+			attrs = rest
 		}
 	}
-	return how
+	return attrs
 }

@@ -25,10 +25,10 @@ import (
 
 func init() { withIntegration = true }
 
-// toolDir has the programs of others that the long run has built.
+// toolDir holds the third-party tools that CONFMAN_LONG runs install.
 var toolDir = filepath.Join(os.TempDir(), "confman-test-tools")
 
-// findTool finds a program of somebody else's, if it is here.
+// findTool looks for a third-party tool in PATH and in toolDir.
 func findTool(name string) (path string, ok bool) {
 	if path, err := exec.LookPath(name); err == nil {
 		return path, true
@@ -38,18 +38,19 @@ func findTool(name string) (path string, ok bool) {
 	return path, err == nil
 }
 
-// installTool builds a program of somebody else's, or takes it from Debian.
+// installTool runs a command that installs a third-party tool.
 func installTool(t *testing.T, dir string, command ...string) {
 	t.Helper()
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "GOBIN="+toolDir, "GOFLAGS=-mod=mod")
 	if text, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%q does not work here: %v\n%s", command, err, text)
+		t.Fatalf("%q failed: %v\n%s", command, err, text)
 	}
 }
 
-// A manualBlock is shell commands in the manual. If a block without a language follows, that is what they print.
+// A manualBlock is a fenced sh block in the manual. If a block without a language follows it, that
+// is the expected output.
 type manualBlock struct {
 	line   int
 	text   string
@@ -79,14 +80,15 @@ func manualBlocks(t *testing.T, page string) (all []manualBlock) {
 	return all
 }
 
-// singleNodeScript starts the node of README.md.
+// singleNodeScript starts a node as in README.md.
 const singleNodeScript = "confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done\n"
 
-// pageSetup is what the commands of a page find, as shell text. A function takes the place of a command that cannot be run in a test.
+// pageSetup maps each manual page to the shell code that runs before its examples. Shell functions
+// stub out the commands that a test cannot run.
 var pageSetup = map[string]string{
 	"README.md": `
 mkdir go-build
-ln -s "$(readlink confman)" go-build/confman # where go run puts a program
+ln -s "$(readlink confman)" go-build/confman # mimics the path that go run builds to
 go() {
 	case "$*" in
 	"run .") ./go-build/confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done; cat out ;;
@@ -95,7 +97,7 @@ go() {
 }
 `,
 	"docs/contributing.md": "go() { :; }\n",
-	"docs/commands.md":     singleNodeScript + `confman() { [ "$1" = login ] || command confman "$@"; }` + "\n", // no server has the address that it signs in to
+	"docs/commands.md":     singleNodeScript + `confman() { [ "$1" = login ] || command confman "$@"; }` + "\n", // the example's server does not exist
 	"docs/company.md": singleNodeScript + `confman set common LOG_LEVEL=info
 confman set shop GREETING=hello
 confman set shop-production DB_POOL=20 AGE_RECIPIENTS="$(confman -keygen age)"
@@ -104,8 +106,9 @@ kubectl() { :; }
 `,
 	"docs/files.md":     singleNodeScript + "echo A=1 >.env\n",
 	"docs/internals.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
-	// One machine is all of them. It has the addresses, copies of the system's directories, and of systemd as much as runs the unit as
-	// its user. "enable --now" and "disable --now" are said on every machine, everything else on the first.
+	// One machine plays all three nodes. It has their addresses, copies of the system directories,
+	// and a systemctl stub that runs the unit as its user. "enable --now" and "disable --now" apply
+	// to every node, and everything else to the first.
 	"docs/operations.md": `
 hostname node1
 for a in 10 11 12 13; do ip addr add 10.0.1.$a/32 dev lo; done
@@ -125,7 +128,7 @@ systemctl() {
 	start) start node1 ;;
 	stop) stop node1 ;;
 	restart) stop node1; start node1 ;;
-	reload) said=$(wc -l <node1.log); kill -HUP ${pid[node1]}; until tail -n +$((said + 1)) node1.log | grep -q 'configuration file'; do sleep 0.1; done ;;
+	reload) seen=$(wc -l <node1.log); kill -HUP ${pid[node1]}; until tail -n +$((seen + 1)) node1.log | grep -q 'configuration file'; do sleep 0.1; done ;;
 	kill) stop node1 -KILL; start node1 ;;
 	esac
 }
@@ -133,11 +136,11 @@ journalctl() { grep -v 'msg="raft: ' node1.log | tail -n 1; }
 `,
 	"docs/install.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + `
 set +e
-# People read the link that is printed on a terminal, and copy it to where the manual has LINK.
+# A user copies the link from the terminal and pastes it in place of LINK.
 confman() {
-	if [[ $1 = key && ! /dev/stdout -ef /dev/stderr ]]; then /usr/bin/confman "$@"; return; fi # into a file or a variable
+	if [[ $1 = key && ! /dev/stdout -ef /dev/stderr ]]; then /usr/bin/confman "$@"; return; fi # output is redirected
 	case "$*" in
-	"init -http "*) cp /usr/share/confman/confman.json .; /usr/bin/confman "$@" ;; # beside it, so not in /etc/confman
+	"init -http "*) cp /usr/share/confman/confman.json .; /usr/bin/confman "$@" ;; # keep it out of /etc/confman
 	"init 10."* | "key add "*) script -qefc "/usr/bin/confman $*" /dev/null | tee printed ;;&
 	"init 10.0.1.11 "*) eval "$(grep '^  ' printed | tr -d '\r')" ;;
 	"init "* | "key add "*) ;;
@@ -145,7 +148,7 @@ confman() {
 	*) /usr/bin/confman "$@" ;;
 	esac
 }
-curl() { case $* in *releases*) sha256sum confman_amd64.deb >SHA256SUMS ;; *) command curl "$@" ;; esac; } # no network leads there
+curl() { case $* in *releases*) sha256sum confman_amd64.deb >SHA256SUMS ;; *) command curl "$@" ;; esac; } # no downloads in tests
 mkdir confman-linux-amd64
 cp -L confman confman-linux-amd64/
 tar -cf confman-linux-amd64.tar.gz confman-linux-amd64
@@ -160,13 +163,15 @@ go() { :; }
 docker() { :; }
 kubectl() { :; }
 `,
-	// TestRunSystemd has the real systemd run the same service.
+	// TestRunSystemd runs the same service under the real systemd.
 	"docs/run.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
 	"":            singleNodeScript,
 }
 
-// threeMachinesScript is for a script on a machine of its own: this machine gets the address 10.0.1.10, and others appear when ssh or scp names them. installPackage
-// does what the package does, and TestPackage installs a real one. People type more slowly than a server starts, so systemctl waits for it.
+// threeMachinesScript simulates a network inside an isolated machine. This machine gets the address
+// 10.0.1.10, and others are created when ssh first connects to them. installPackage imitates the
+// Debian package; TestPackage installs the real one. systemctl waits for the server to start, since
+// a user types more slowly than a script.
 const threeMachinesScript = `
 ip link add cable type bridge
 ip link set cable up
@@ -203,12 +208,12 @@ on() {
 ssh() { on "$1" "${*:2}"; }
 `
 
-// shopProgramScript makes the program of the service in docs/run.md.
+// shopProgramScript creates the example service of docs/run.md.
 const shopProgramScript = `printf '#!/bin/sh\necho "$GREETING, the password has ${#DB_PASSWORD} characters"; exec sleep 600\n' >/usr/local/bin/shop
 chmod +x /usr/local/bin/shop
 `
 
-// manualWatchLoops returns the loops by language, as the manual marks them.
+// manualWatchLoops returns the example watch loops in docs/api.md, by language.
 func manualWatchLoops(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -216,16 +221,17 @@ func manualWatchLoops(t *testing.T) map[string]string {
 		all[m[1]] = m[2]
 	}
 	if len(all) != 2 {
-		t.Fatalf("docs/api.md has %d loops", len(all))
+		t.Fatalf("docs/api.md has %d watch loops, want 2", len(all))
 	}
 	return all
 }
 
-// fakeSystemdMachineScript begins a shell script that has a machine of its own, and instead of systemd what testdata has.
+// fakeSystemdMachineScript is isolatedMachineScript with the systemctl stub from testdata.
 const fakeSystemdMachineScript = isolatedMachineScript + `cp "$REPOSITORY/testdata/systemctl" /usr/bin/systemctl
 `
 
-// isolatedMachineScript is fakeSystemdMachineScript with the systemctl that is installed. What the script changes in /etc, /usr, /var and /run is gone after it.
+// isolatedMachineScript is the preamble of a script that runs in its own namespaces. It discards
+// all changes to /etc, /usr, /var and /run.
 const isolatedMachineScript = `set -eu
 unset CONFMAN_URL CONFMAN_KEY
 export HOME=$PWD
@@ -236,10 +242,10 @@ for d in etc usr var; do
 	mount -t overlay none -o lowerdir=/$d,upperdir=/run/$d,workdir=/run/$d.work /$d
 done
 ip link set lo up
-rm -f /usr/bin/deb-systemd-invoke /var/lib/man-db/auto-update # the index of manual pages takes long
+rm -f /usr/bin/deb-systemd-invoke /var/lib/man-db/auto-update # indexing man pages is slow
 `
 
-// runOrFail runs a command and returns what it prints.
+// runOrFail runs a command and returns its combined output.
 func runOrFail(tb testing.TB, name string, args ...string) string {
 	tb.Helper()
 	out, err := exec.Command(name, args...).CombinedOutput()
@@ -268,25 +274,26 @@ func requireTool(tb testing.TB, name string) string {
 	return path
 }
 
-// A terminalSession has a terminal with an interactive shell on it, in a directory of its own.
+// A terminalSession is an interactive bash on a pseudo-terminal, in its own directory.
 type terminalSession struct {
 	tb     testing.TB
 	dir    string
-	ptmx   *os.File // what is written to it is typed
+	ptmx   *os.File // writes appear as keystrokes
 	mu     sync.Mutex
-	screen strings.Builder // what was printed
+	screen strings.Builder // terminal output, protected by mu
 }
 
-// newTerminalSession opens a terminal. In its shell $RUN stands in front of commands: it is empty, or confman run with the settings of a namespace.
+// newTerminalSession starts a session with $RUN set to run. Tests use $RUN as a command prefix,
+// either empty or a "confman run" invocation.
 func (s *shell) newTerminalSession(run string) *terminalSession {
 	s.tb.Helper()
-	w := &terminalSession{tb: s.tb, dir: s.tb.TempDir()}
+	term := &terminalSession{tb: s.tb, dir: s.tb.TempDir()}
 	ptmx, tty := openTerminal(s.tb)
-	w.ptmx = ptmx
+	term.ptmx = ptmx
 	rc := filepath.Join(s.dir, "rc")
 	writeFile(s.tb, rc, "PS1='$ ' PROMPT_COMMAND='note prompt $?'")
 	cmd := exec.Command("bash", "--rcfile", rc, "-i")
-	cmd.Dir = w.dir
+	cmd.Dir = term.dir
 	cmd.Env = append(os.Environ(), s.env...)
 	cmd.Env = append(cmd.Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "RUN="+run, "TERM=xterm", "HISTFILE=", "LC_ALL=C")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
@@ -296,61 +303,61 @@ func (s *shell) newTerminalSession(run string) *terminalSession {
 	}
 	tty.Close()
 
-	var reading sync.WaitGroup
-	reading.Go(func() {
+	var reader sync.WaitGroup
+	reader.Go(func() {
 		for b := make([]byte, 4096); ; {
 			n, err := ptmx.Read(b)
-			w.mu.Lock()
-			w.screen.Write(b[:n])
-			w.mu.Unlock()
+			term.mu.Lock()
+			term.screen.Write(b[:n])
+			term.mu.Unlock()
 			if err != nil {
 				return
 			}
 		}
 	})
 	s.tb.Cleanup(func() {
-		cmd.Process.Kill() // so the terminal hangs up on everybody who has it
+		cmd.Process.Kill() // hangs up the terminal
 		cmd.Wait()
 		ptmx.Close()
-		reading.Wait()
+		reader.Wait()
 		if s.tb.Failed() {
-			s.tb.Logf("on the terminal with RUN=%q:\n%s\nnotes: %q", run, w.output(), w.readNotes())
+			s.tb.Logf("terminal with RUN=%q:\n%s\nnotes: %q", run, term.output(), term.readNotes())
 		}
 	})
-	return w
+	return term
 }
 
-func (w *terminalSession) output() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.screen.String()
+func (term *terminalSession) output() string {
+	term.mu.Lock()
+	defer term.mu.Unlock()
+	return term.screen.String()
 }
 
-func (w *terminalSession) typeKeys(text string) {
-	w.tb.Helper()
-	if _, err := io.WriteString(w.ptmx, text); err != nil {
-		w.tb.Fatal(err)
+func (term *terminalSession) typeKeys(text string) {
+	term.tb.Helper()
+	if _, err := io.WriteString(term.ptmx, text); err != nil {
+		term.tb.Fatal(err)
 	}
 }
 
-// readNotes returns the lines of the file notes.
-func (w *terminalSession) readNotes() []string {
-	b, _ := os.ReadFile(filepath.Join(w.dir, "notes"))
+// readNotes returns the lines of the session's notes file.
+func (term *terminalSession) readNotes() []string {
+	b, _ := os.ReadFile(filepath.Join(term.dir, "notes"))
 	return strings.FieldsFunc(string(b), func(c rune) bool { return c == '\n' })
 }
 
-// waitForNote waits for a line in the file notes.
-func (w *terminalSession) waitForNote(want string) {
-	w.tb.Helper()
-	eventually(w.tb, waitTimeout, func() error {
-		if !slices.Contains(w.readNotes(), want) {
-			return fmt.Errorf("the notes are %q, want %s", w.readNotes(), want)
+// waitForNote waits until the notes file contains a line.
+func (term *terminalSession) waitForNote(want string) {
+	term.tb.Helper()
+	eventually(term.tb, waitTimeout, func() error {
+		if !slices.Contains(term.readNotes(), want) {
+			return fmt.Errorf("got notes %q, want %q", term.readNotes(), want)
 		}
 		return nil
 	})
 }
 
-// restore makes the data of a node that does not run from a backup.
+// restore replaces the data of a stopped node with a backup.
 func (n *node) restore(tb testing.TB, backup string) {
 	tb.Helper()
 	n.wipe()
@@ -359,8 +366,8 @@ func (n *node) restore(tb testing.TB, backup string) {
 	}
 }
 
-// pause stops the process where it stands, as a stalled machine does; its connections stay open. It returns when every thread of the process has stopped,
-// which is after the signal has arrived.
+// pause stops the process with SIGSTOP, like a stalled machine whose connections stay open. It
+// returns once every thread has stopped.
 func (n *node) pause() {
 	n.tb.Helper()
 	n.signal(syscall.SIGSTOP)
@@ -373,11 +380,11 @@ func (n *node) pause() {
 		for _, path := range threads {
 			text, err := os.ReadFile(path)
 			if errors.Is(err, fs.ErrNotExist) {
-				continue // this thread has ended
+				continue // the thread has exited
 			}
-			// The state stands behind the name, which is in brackets.
+			// The state follows the parenthesized command name.
 			if i := bytes.LastIndexByte(text, ')'); err != nil || !bytes.HasPrefix(text[i+1:], []byte(" T")) {
-				return fmt.Errorf("%s runs: %s (%v)", n.id, text, err)
+				return fmt.Errorf("%s has not stopped: %s (%v)", n.id, text, err)
 			}
 		}
 		return nil
@@ -385,27 +392,28 @@ func (n *node) pause() {
 	n.pauses = append(n.pauses, pause{start: time.Now()})
 }
 
-// retryUntilStatus makes a request at the node until it is answered with the status. Before that the node may say that another is about to lead, or what is allowed.
+// retryUntilStatus repeats a request until it returns status. Until then, only 503 and the allowed
+// statuses are accepted.
 func (n *node) retryUntilStatus(tb testing.TB, method, path, body string, status int, allowed ...int) {
 	tb.Helper()
 	allowed = append(allowed, status, http.StatusServiceUnavailable)
 	eventually(tb, waitTimeout, func() error {
-		a, err := do(method, n.url+path, adminKey, body)
+		resp, err := do(method, n.url+path, adminKey, body)
 		if err != nil {
 			return err
 		}
-		isFull := a.status == http.StatusInsufficientStorage
-		if !slices.Contains(allowed, a.status) || isFull && a.slug() != "no-space" {
-			tb.Fatalf("%s %s at %s: %v", method, path, n.id, a)
+		isFull := resp.status == http.StatusInsufficientStorage
+		if !slices.Contains(allowed, resp.status) || isFull && resp.slug() != "no-space" {
+			tb.Fatalf("%s %s at %s: %v", method, path, n.id, resp)
 		}
-		if a.status != status {
-			return fmt.Errorf("%s %s at %s: %v, want %d", method, path, n.id, a, status)
+		if resp.status != status {
+			return fmt.Errorf("%s %s at %s: %v, want %d", method, path, n.id, resp, status)
 		}
 		return nil
 	})
 }
 
-// writeAddresses writes the addresses of the nodes into the configuration.
+// writeAddresses writes the nodes' current addresses to the configuration.
 func (c *cluster) writeAddresses() {
 	c.tb.Helper()
 	var rows []any

@@ -66,7 +66,7 @@ func TestStoreIsIndependent(t *testing.T) {
 		if !ok || method.Recv == nil || mentions(method.Recv, "fsm", "batch", "store", "view") == nil {
 			return
 		}
-		if found := mentions(method, "http", "server", "call", "raftNode"); found != nil {
+		if found := mentions(method, "http", "server", "request", "raftNode"); found != nil {
 			t.Errorf("%s: method %s uses %v", file, method.Name, found)
 		}
 	}, "*.go")

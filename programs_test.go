@@ -1,3 +1,5 @@
+// Tests of status reports, "confman programs" and -wait.
+
 package main
 
 import (
@@ -14,72 +16,73 @@ import (
 	"time"
 )
 
-// listPrograms returns what a node lists as the programs that run with a namespace.
-func (n *node) listPrograms(tb testing.TB, ns string) (found []runningProgram) {
+// listPrograms returns the programs that n lists for a namespace.
+func (n *node) listPrograms(tb testing.TB, ns string) (programs []runningProgram) {
 	tb.Helper()
-	a := n.request(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
+	resp := n.request(tb, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
 	var page struct{ Items []runningProgram }
-	if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
-		tb.Fatalf("programs of %s: %v (%v)", ns, a, err)
+	if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != http.StatusOK {
+		tb.Fatalf("programs of %s: %v (%v)", ns, resp, err)
 	}
 	return page.Items
 }
 
-// TestPrograms: what a program says at one node, all nodes list. Nobody speaks for the program of somebody else, and what is no report is refused.
+// TestPrograms checks that every node lists a report sent to any node, that reports of different
+// actors stay separate, and that invalid reports are rejected.
 func TestPrograms(t *testing.T) {
 	t.Parallel()
 	c, ns := sharedCluster(t), "programs"
 	n := c.nodes[0]
-	n.put(t, ns, "k", "u") // so that revision 1 is an older one
+	n.put(t, ns, "k", "u") // makes revision 1 outdated
 	n.put(t, ns, "k", "v")
 	revision := n.lastEvent(t, ns).Revision
-	say := func(n *node, key, report string, headers ...string) *httpResponse {
+	send := func(n *node, key, report string, headers ...string) *httpResponse {
 		return mustDo(t, "GET", n.url+"/api/v1/config/"+ns+"?map&wait=1ms", key, "", append(headers, "Confman-Running", report)...)
 	}
 
-	// Nodes forget a program that says nothing for a while, and leave out what another one does not tell them at once.
-	awaits := func(n *node, report func(), ok func(found []runningProgram) bool) (found []runningProgram) {
+	// Reports expire, and a slow peer is omitted from the list, so keep reporting while polling.
+	waitForList := func(n *node, report func(), ok func(got []runningProgram) bool) (got []runningProgram) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			report()
-			if found = n.listPrograms(t, ns); !ok(found) {
-				return fmt.Errorf("%s lists %+v", n.id, found)
+			if got = n.listPrograms(t, ns); !ok(got) {
+				return fmt.Errorf("%s lists %+v", n.id, got)
 			}
 			return nil
 		})
-		return found
+		return got
 	}
 
 	tag := fmt.Sprintf(`"%d"`, revision)
-	fails := func() {
-		say(n, readerKey, `{"id":"one","revision":1,"state":"failed","name":"sh@b\u00fcro","reason":"exit status 3","later":"unknown"}`, "If-None-Match", tag)
+	reportFailure := func() {
+		send(n, readerKey, `{"id":"one","revision":1,"state":"failed","name":"sh@b\u00fcro","reason":"exit status 3","later":"unknown"}`, "If-None-Match", tag)
 	}
-	both := func() {
-		say(n, adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"running","name":"api@srv3"}`, revision))
-		fails()
+	reportBoth := func() {
+		send(n, adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"running","name":"api@srv3"}`, revision))
+		reportFailure()
 	}
-	n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "") // an older client
+	n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "") // an older client sends no report
 	for _, n := range c.nodes {
-		found := awaits(n, both, func(found []runningProgram) bool { return len(found) == 2 })
-		failed, runs := found[0], found[1] // the oldest revision comes first
-		if runs.Name != "api@srv3" || runs.State != "running" || runs.Revision != revision || runs.Seen != revision || runs.Actor != "ops@test" {
-			t.Errorf("%s lists %+v", n.id, runs)
+		got := waitForList(n, reportBoth, func(got []runningProgram) bool { return len(got) == 2 })
+		failed, running := got[0], got[1] // the oldest revision comes first
+		if running.Name != "api@srv3" || running.State != "running" || running.Revision != revision || running.Seen != revision || running.Actor != "ops@test" {
+			t.Errorf("%s lists %+v, want the admin's running program", n.id, running)
 		}
-		if failed.Name != "sh@büro" || failed.Reason != "exit status 3" || failed.Seen != revision || failed.Actor == runs.Actor {
-			t.Errorf("%s lists %+v", n.id, failed)
+		if failed.Name != "sh@büro" || failed.Reason != "exit status 3" || failed.Seen != revision || failed.Actor == running.Actor {
+			t.Errorf("%s lists %+v, want the reader's failed program", n.id, failed)
 		}
 	}
 
-	// A program that goes to another node is there once, as it says last.
-	moves := func() {
-		say(c.nodes[1], adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"next-start","name":"api@srv3"}`, revision))
-		fails()
+	// A program that fails over to another node is listed once, with its latest report.
+	reportFailover := func() {
+		send(c.nodes[1], adminKey, fmt.Sprintf(`{"id":"one","revision":%d,"state":"next-start","name":"api@srv3"}`, revision))
+		reportFailure()
 	}
 	for _, n := range c.nodes {
-		awaits(n, moves, func(found []runningProgram) bool { return len(found) == 2 && found[1].State == "next-start" })
+		waitForList(n, reportFailover, func(got []runningProgram) bool { return len(got) == 2 && got[1].State == "next-start" })
 	}
 
-	for report, why := range map[string]string{
+	for report, want := range map[string]string{
 		"":                                       "unexpected end",
 		"running":                                "invalid JSON",
 		`{"id":"one"}`:                           "state must be one of",
@@ -93,19 +96,20 @@ func TestPrograms(t *testing.T) {
 		`{"id":"a","state":"running","name":"b` + "\u00fc" + `ro"}`:                   "in ASCII",
 		`{"id":"a","state":"running","name":"` + strings.Repeat("a", 4096) + `"}`:     "at most 4096 bytes",
 	} {
-		if a := say(n, adminKey, report); a.status != http.StatusBadRequest || !strings.Contains(string(a.body), why) {
-			t.Errorf("the report %.60q: %v; want a 400 with %q", report, a, why)
+		if resp := send(n, adminKey, report); resp.status != http.StatusBadRequest || !strings.Contains(string(resp.body), want) {
+			t.Errorf("report %.60q: got %v, want 400 with %q", report, resp, want)
 		}
 	}
 }
 
-// TestProgramsExpire: a program stays in the list while it waits, however long, and for 15 s after its last question. One API key's owner cannot fill a node.
+// TestProgramsExpire checks that a program stays listed while its long poll is open and for 15s
+// after its last report, and that the entries of one actor are limited.
 func TestProgramsExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("app", "k", "v"))
-		s := newReadOnlyServer(w)
+		store := newTestStore(t, t.TempDir())
+		store.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(store)
 		s.cfg.Limits.MaxStreamsPerKey = 2
 		now := time.Now()
 		s.node.readIndex.freshAsOf.Store(&now)
@@ -125,20 +129,20 @@ func TestProgramsExpire(t *testing.T) {
 			want  int
 		}{{13 * time.Second, 2}, {time.Second, 1}, {4 * time.Minute, 1}} {
 			time.Sleep(step.after)
-			if found := s.node.programs.list("app"); len(found) != step.want {
-				t.Errorf("after %v more: %d programs, want %d: %+v", step.after, len(found), step.want, found)
+			if got := s.node.programs.list("app"); len(got) != step.want {
+				t.Errorf("after %v more: %d programs, want %d: %+v", step.after, len(got), step.want, got)
 			}
 		}
 		long.stop()
 		<-long.done
-		if found := s.node.programs.list("app"); len(found) != 0 {
-			t.Errorf("the last one has gone, and there is %+v", found)
+		if got := s.node.programs.list("app"); len(got) != 0 {
+			t.Errorf("after the last disconnect: got %+v, want no programs", got)
 		}
 
-		// Their places are free again.
+		// Evicted entries no longer count against the limit.
 		<-wait("fourth", "1s").done
-		if found := s.node.programs.list("app"); len(found) != 1 || found[0].ID != "fourth" {
-			t.Errorf("a later program is not noted: %+v", found)
+		if got := s.node.programs.list("app"); len(got) != 1 || got[0].ID != "fourth" {
+			t.Errorf("got %+v, want only the fourth program", got)
 		}
 	})
 }
@@ -147,50 +151,51 @@ func TestProgramsExpire(t *testing.T) {
 // below the 16 MiB that a peer reads, and affect no other API key.
 func TestProgramsBounded(t *testing.T) {
 	t.Parallel()
-	var p programRegistry
-	most := defaultConfig().Limits.MaxStreamsPerKey
+	var registry programRegistry
+	limit := defaultConfig().Limits.MaxStreamsPerKey
 	long := programReport{State: stateFailed, Name: strings.Repeat(`"`, 200), Reason: strings.Repeat(`"`, 1000)}
-	var leaves []func(bool)
-	for i := range most {
+	var releases []func(bool)
+	for i := range limit {
 		id := fmt.Sprintf("%064d", i)
 		// A report may also grow after it was admitted.
-		leaves = append(leaves, p.register("app", "greedy", programReport{ID: id, Name: "a"}, most))
+		releases = append(releases, registry.register("app", "greedy", programReport{ID: id, Name: "a"}, limit))
 		long.ID = id
-		leaves = append(leaves, p.register("app", "greedy", long, most))
+		releases = append(releases, registry.register("app", "greedy", long, limit))
 	}
-	all := p.list("app")
-	if b, err := json.Marshal(all); err != nil || len(b) > 4<<20 || len(all) != most {
-		t.Errorf("%d programs take %d bytes (%v), want %d in at most 4 MiB", len(all), len(b), err, most)
+	all := registry.list("app")
+	if b, err := json.Marshal(all); err != nil || len(b) > 4<<20 || len(all) != limit {
+		t.Errorf("%d programs take %d bytes (%v), want %d in at most 4 MiB", len(all), len(b), err, limit)
 	}
 
-	isKeptWhole := func(ns, actor string) bool {
-		p.register(ns, actor, long, most)
-		return p.list(ns)[0].Reason == long.Reason
+	storedInFull := func(ns, actor string) bool {
+		registry.register(ns, actor, long, limit)
+		return registry.list(ns)[0].Reason == long.Reason
 	}
-	if !isKeptWhole("other", "modest") {
+	if !storedInFull("other", "modest") {
 		t.Error("the report of another API key was shortened")
 	}
-	for _, leave := range leaves[2:] {
-		leave(true)
+	for _, release := range releases[2:] {
+		release(true)
 	}
-	if !isKeptWhole("later", "greedy") {
-		t.Error("programs that are gone still count against the budget")
+	if !storedInFull("later", "greedy") {
+		t.Error("evicted programs still count against the budget")
 	}
 }
 
-// waitForPrograms waits until confman programs prints what fits. Some states take 10 s, so it leaves the processor to other tests meanwhile.
+// waitForPrograms waits until the output of "confman programs" matches a regular expression. It
+// polls slowly to save CPU time, because some states take 10s to reach.
 func (s *shell) waitForPrograms(ns, want string) {
 	s.tb.Helper()
 	eventually(s.tb, waitTimeout, func() error {
-		if _, out, log := s.run("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
+		if _, out, stderr := s.run("", "programs", ns); !regexp.MustCompile(want).MatchString(out) {
 			time.Sleep(250 * time.Millisecond)
-			return fmt.Errorf("confman programs prints %q and %q, want %s", out, log, want)
+			return fmt.Errorf("confman programs: got stdout %q, stderr %q; want a match for %s", out, stderr, want)
 		}
 		return nil
 	})
 }
 
-// TestRunReportsState: confman run tells how its program stands, and confman programs lists it.
+// TestRunReportsState checks that "confman programs" shows the states that a supervisor reports.
 func TestRunReportsState(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
@@ -199,40 +204,47 @@ func TestRunReportsState(t *testing.T) {
 	s.mustFail(1, "there is no namespace programs-run", "programs", ns)
 	n.put(t, ns, "LEVEL", "1")
 	first := n.lastEvent(t, ns).Revision
-	v := s.startService(ns, "--", "sh", "-c", noteScript)
+	svc := s.startService(ns, "--", "sh", "-c", noteScript)
 	const state = "(?:starting|running)" // a slow machine may miss the ten seconds of "starting"
 	s.waitForPrograms(ns, fmt.Sprintf(`(?m)^sh@\S+ +%s@%d +%s +\d+ s ago +ops@test$`, ns, first, state))
 
 	n.put(t, ns, "LEVEL", "bad")
 	s.waitForPrograms(ns, fmt.Sprintf(`%s@%d +failed: exit status 3 `, ns, first))
 	n.put(t, ns, "LEVEL", "2")
-	n.put(t, ns, "AGE_RECIPIENTS", "") // which no program gets
+	n.put(t, ns, "AGE_RECIPIENTS", "") // not exported, so it causes no restart
 	s.waitForPrograms(ns, fmt.Sprintf(`%s@%d +running `, ns, n.lastEvent(t, ns).Revision))
-	v.stop(7)
+	svc.stop(7)
 }
 
-// TestRolloutClassification: a program that is gone since a change has not taken it, unless another one of its kind has come.
+// TestRolloutClassification checks that a program that disappears fails the rollout unless another
+// instance of the command replaces it, and that failures with other revisions do not count.
 func TestRolloutClassification(t *testing.T) {
 	t.Parallel()
 	program := func(id, name, state string, seen uint64) runningProgram {
 		return runningProgram{programReport: programReport{ID: id, Name: name, State: state, Seen: seen}}
 	}
-	before := []runningProgram{program("a", "api@srv3", stateRunning, 1), program("b", "api@srv4", stateRunning, 1), program("c", "bash@ana-mac", stateNextStart, 1)}
+	before := []runningProgram{
+		program("a", "api@srv3", stateRunning, 1),
+		program("b", "api@srv4", stateRunning, 1),
+		program("c", "bash@ana-mac", stateNextStart, 1),
+	}
 	now := []runningProgram{program("d", "api@srv5", stateRunning, 2), program("e", "web@srv4", stateRunning, 2)}
 	if said := newRollout(now, before, 2).failure(); said != "2 of 3 programs up to date; gone: api@srv4" {
-		t.Errorf("one is gone, and another one has moved: %q", said)
+		t.Errorf("one gone, one replaced: got %q, want only api@srv4 gone", said)
 	}
 	now = append(now, program("b", "api@srv4", stateFailed, 1))
-	if found := newRollout(now, before, 2); found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs up to date; pending: api@srv4" {
-		t.Errorf("a program that has failed with an earlier change has not heard of this one yet: %+v", found)
+	found := newRollout(now, before, 2)
+	if found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs up to date; pending: api@srv4" {
+		t.Errorf("failed with an earlier revision: got %+v, want it pending", found)
 	}
 	now[2].Revision, now[2].Seen = 2, 3
 	if found := newRollout(now, before, 2); len(found.running) != 3 || found.failure() != "" {
-		t.Errorf("a program that has failed with a later change runs with this one: %+v", found)
+		t.Errorf("failed with a later revision: got %+v, want it running", found)
 	}
 }
 
-// TestWaitDuringSplay: what the rest waits for is no failure, and neither is a namespace with which no program runs.
+// TestWaitDuringSplay checks that -wait succeeds if there are no programs or a splay outlasts it,
+// and fails if a program is pending or has failed.
 func TestWaitDuringSplay(t *testing.T) {
 	t.Parallel()
 	c, ns := sharedSingle(t), "wait-turn"
@@ -240,27 +252,27 @@ func TestWaitDuringSplay(t *testing.T) {
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
 	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no programs are running with "+ns) {
-		t.Errorf("without a program: %q", out)
+		t.Errorf("got %q, want a note that there are no programs", out)
 	}
 
 	until := time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
 	report := fmt.Sprintf(`{"id":"a","revision":1,"seen":1000000,"state":"waiting","name":"api@srv3","until":%q}`, until)
-	there := newRawConn(t, n)
-	there.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
+	poll := newRawConn(t, n)
+	poll.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "Confman-Running", report)
 	s.waitForPrograms(ns, "api@srv3 .* waiting until")
 	if out := s.mustRun("set", ns, "LEVEL=3", "-wait", "1m"); !strings.Contains(out, "0 of 1 programs up to date; api@srv3 is waiting until ") {
-		t.Errorf("a program waits for its turn: %q", out)
+		t.Errorf("got %q, want api@srv3 waiting", out)
 	}
 
-	say := func(report string) {
+	send := func(report string) {
 		n.request(t, "GET", "/api/v1/config/"+ns+"?wait=1ms", "", "Confman-Running", report)
 	}
-	say(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
+	send(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
 	s.mustFailAfterPreview(t, 1, "0 of 1 programs up to date; pending: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
-	say(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
+	send(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
 	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; failed programs keep", "set", ns, "LEVEL=5", "-wait", "1m")
-	if _, said := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(said, "restarts: api@srv3") {
-		t.Errorf("on a terminal: %q", said)
+	if _, out := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(out, "restarts: api@srv3") {
+		t.Errorf("on a terminal: got %q, want a preview of the restart", out)
 	}
 
 	s.mustFail(2, "such as 1m", "set", ns, "LEVEL=4", "-wait", "soon")
@@ -285,8 +297,8 @@ func TestWaitUnreadNode(t *testing.T) {
 	if got := s.mustRun("get", ns, "LEVEL"); got != "2" {
 		t.Errorf("LEVEL = %q, want 2", got)
 	}
-	if code, _, log := s.run("", "programs", ns); code != 0 || !strings.Contains(log, down.id) {
-		t.Errorf("programs: exit status %d, %q; want 0 and a warning about %s", code, log, down.id)
+	if code, _, stderr := s.run("", "programs", ns); code != 0 || !strings.Contains(stderr, down.id) {
+		t.Errorf("programs: exit status %d, %q; want 0 and a warning about %s", code, stderr, down.id)
 	}
 
 	down.start()
@@ -318,51 +330,51 @@ func TestDurationFlags(t *testing.T) {
 	}
 }
 
-// A roundTripFunc answers requests within this process.
+// A roundTripFunc serves requests in process.
 type roundTripFunc func(*http.Request) (*http.Response, error)
 
 func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// TestWaitSurvivesNodeRestart: -wait waits for a node that does not have the change yet, and asks on while none answers. A node that starts again does not know its programs
-// at once, and they are not gone.
+// TestWaitSurvivesNodeRestart checks that -wait tolerates a lagging node, retries while no node
+// responds, and gives programs time to reconnect to a restarted node.
 func TestWaitSurvivesNodeRestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		s, c, back := newReadOnlyServer(w), new(cli), time.Now()
+		store := newTestStore(t, t.TempDir())
+		s, c, downUntil := newReadOnlyServer(store), new(cli), time.Now()
 		c.wait, c.urls, c.key = time.Minute, []string{"http://node1"}, adminKey
 		c.http = &http.Client{Transport: roundTripFunc(func(r *http.Request) (*http.Response, error) {
-			if time.Now().Before(back) {
+			if time.Now().Before(downUntil) {
 				return nil, syscall.ECONNREFUSED
 			}
-			rec, asked := httptest.NewRecorder(), newAdminRequest(r.Context(), r.URL.RequestURI())
-			asked.Header = r.Header
-			s.ServeHTTP(rec, asked)
+			rec, req := httptest.NewRecorder(), newAdminRequest(r.Context(), r.URL.RequestURI())
+			req.Header = r.Header
+			s.ServeHTTP(rec, req)
 			resp := rec.Result()
 			resp.Request = r
 			return resp, nil
 		})}
 
-		time.AfterFunc(3*time.Second, func() { w.apply(setCommand("new", "A", "1")) })
-		if found, err := c.waitForRollout(t.Context(), "new", 1, nil); err != nil || found.failure() != "" {
-			t.Errorf("the node gets a new namespace later: %+v, %v", found, err)
+		time.AfterFunc(3*time.Second, func() { store.apply(setCommand("new", "A", "1")) })
+		if got, err := c.waitForRollout(t.Context(), "new", 1, nil); err != nil || got.failure() != "" {
+			t.Errorf("lagging node: got %+v, %v; want success", got, err)
 		}
 
 		p := runningProgram{programReport{ID: "a", Name: "api@srv3", State: stateRunning, Revision: 1, Seen: 1}, "ops@test"}
 		before := []runningProgram{p}
-		w.apply(setCommand("new", "A", "2"))
-		back = time.Now().Add(10 * time.Second)
+		store.apply(setCommand("new", "A", "2"))
+		downUntil = time.Now().Add(10 * time.Second)
 		time.AfterFunc(12*time.Second, func() {
 			p.Revision, p.Seen = 2, 2
 			s.node.programs.register("new", p.Actor, p.programReport, 1)
 		})
-		if found, err := c.waitForRollout(t.Context(), "new", 2, before); err != nil || found.failure() != "" || len(found.running) != 1 {
-			t.Errorf("the node starts again: %+v, %v", found, err)
+		if got, err := c.waitForRollout(t.Context(), "new", 2, before); err != nil || got.failure() != "" || len(got.running) != 1 {
+			t.Errorf("restarted node: got %+v, %v; want one running program", got, err)
 		}
 
-		back = time.Now().Add(time.Hour)
-		if found, err := c.waitForRollout(t.Context(), "new", 2, before); !errors.Is(err, errUnreachable) {
-			t.Errorf("the node stays away: %+v, %v", found, err)
+		downUntil = time.Now().Add(time.Hour)
+		if got, err := c.waitForRollout(t.Context(), "new", 2, before); !errors.Is(err, errUnreachable) {
+			t.Errorf("unreachable node: got %+v, %v; want errUnreachable", got, err)
 		}
 	})
 }

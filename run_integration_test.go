@@ -23,11 +23,12 @@ import (
 	"time"
 )
 
-// underSystemd runs a shell script on a machine of its own, whose first process is the real systemd. It returns what was printed.
+// underSystemd runs a shell script in isolated namespaces with the real systemd as PID 1, and
+// returns its output.
 func underSystemd(t *testing.T, script string) string {
 	t.Helper()
 	if _, err := os.Stat("/lib/systemd/systemd"); err != nil || os.Getuid() != 0 {
-		t.Fatalf("this needs systemd and root: %v", err)
+		t.Fatalf("this test requires systemd and root: %v", err)
 	}
 	exe, err := os.Executable()
 	if err != nil {
@@ -40,14 +41,14 @@ func underSystemd(t *testing.T, script string) string {
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, "script"), "exec >printed 2>&1\n"+script)
 
-	// systemd needs a group of processes for itself. The kernel shows all groups in a file system, which is mounted for this script alone.
+	// systemd needs its own cgroup. The cgroup file system is mounted privately for this script.
 	group := fmt.Sprintf("mount -t cgroup2 none /mnt && group=/mnt/confman-test-%d", os.Getpid())
 	enter := group + " && mkdir $group && echo $$ >$group/cgroup.procs"
 	if out, err := exec.Command("unshare", "-m", "bash", "-c", enter+" && echo $$ >/mnt/cgroup.procs && rmdir $group").CombinedOutput(); err != nil {
-		t.Fatalf("this needs groups of processes: %v: %s", err, out)
+		t.Fatalf("this test requires cgroup v2: %v: %s", err, out)
 	}
 	t.Cleanup(func() {
-		eventually(t, waitTimeout, func() error { // the processes that are left take a moment to end
+		eventually(t, waitTimeout, func() error { // the remaining processes take time to exit
 			out, err := exec.Command("unshare", "-m", "bash", "-c", group+" && find $group -depth -type d -exec rmdir {} +").CombinedOutput()
 			if err != nil {
 				return fmt.Errorf("%w: %s", err, out)
@@ -57,7 +58,7 @@ func underSystemd(t *testing.T, script string) string {
 	})
 
 	boot := isolatedMachineScript + `
-mount --make-rshared / # or services do not see what is mounted for them
+mount --make-rshared / # lets services see the mounts made for them
 mount -t cgroup2 none /sys/fs/cgroup
 cp -L "$PROGRAM" /usr/bin/confman
 rm -rf /etc/systemd/system/*
@@ -86,14 +87,15 @@ exec env -i container=test SYSTEMD_UNIT_PATH=/etc/systemd/system:/run/systemd/sy
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.WaitDelay = 5 * time.Second
 	out, err := cmd.CombinedOutput()
-	printed, _ := os.ReadFile(filepath.Join(dir, "printed"))
+	output, _ := os.ReadFile(filepath.Join(dir, "printed"))
 	if err != nil {
-		t.Fatalf("%v: %s\nthe script has printed: %s", err, out, printed)
+		t.Fatalf("%v: %s\nscript output: %s", err, out, output)
 	}
-	return string(printed)
+	return string(output)
 }
 
-// TestRunSystemd: under systemd, too, no service notices confman run, and systemd does not notice when a change starts the service again.
+// TestRunSystemd checks that the supervisor is transparent to a systemd service, and that restarts
+// of the child are invisible to systemd.
 func TestRunSystemd(t *testing.T) {
 	t.Parallel()
 	script := `trap 'set +x; tail -n 50 /run/*.log log; systemctl status --no-pager "*.service"' ERR
@@ -102,7 +104,7 @@ func TestRunSystemd(t *testing.T) {
 		script += b.text
 	}
 	script += `
-echo == the service of the manual has its settings, and gets new ones
+echo == the example service receives its settings and later changes
 until grep -q '^hello, the password has 32 characters' /run/shop.log; do sleep 0.1; done
 confman set shop GREETING=again
 until grep -q '^again, the password' /run/shop.log; do sleep 0.1; done
@@ -116,7 +118,7 @@ unit() {
 	printf 'Environment=CONFMAN_URL=http://127.0.0.1:5000 CONFMAN_KEY=%s HOME=/run/%s\n' $key $1 >>/etc/systemd/system/$1.service
 }
 
-# It says that it stops. If systemd heard that, it would end the service.
+# Sends STOPPING=1, which would make systemd stop the service if it were relayed.
 program says <<'END'
 #!/bin/bash
 trap 'systemd-notify STOPPING=1; exit' TERM
@@ -129,7 +131,7 @@ Type=notify
 TimeoutStopSec=3
 END
 
-# It takes longer to end than the watchdog has patience.
+# Takes longer to exit than the watchdog timeout.
 program slow <<'END'
 #!/bin/bash
 trap 'sleep 7; exit' TERM
@@ -142,7 +144,7 @@ Type=notify
 WatchdogSec=5
 END
 
-# It takes connections from a socket that systemd has opened.
+# Uses socket activation.
 program listens <<'END'
 #!/usr/bin/python3
 import os, socket
@@ -171,7 +173,7 @@ done
 [ "$(systemctl show -P NRestarts says slow listens | tr -d '\n')" = 000 ]
 systemctl show -P StatusText says | grep -x 'level 10'
 
-echo == a program that does not catch SIGTERM ends as without confman
+echo == a program that does not catch SIGTERM exits as it does without confman
 unit alone </dev/null
 sed 's,/usr/bin/confman run .* -- ,,' /etc/systemd/system/alone.service >/etc/systemd/system/bare.service
 printf '#!/bin/sh\nexec sleep 600\n' | program alone
@@ -184,11 +186,13 @@ diff bare alone
 `
 	out := underSystemd(t, script)
 	if !strings.Contains(out, "== a program that does not catch SIGTERM") {
-		t.Errorf("the script did not come to its end: %s", out)
+		t.Errorf("the script did not finish: %s", out)
 	}
 }
 
-// TestRunKillsDescendants: with a program ends what it has started, also if it ignores SIGTERM. What has a session of its own stays. confman ends as a shell does.
+// TestRunKillsDescendants checks that the child's descendants are terminated with it, even if they
+// ignore SIGTERM, unless they have their own session. It also checks that exit statuses match a
+// shell's.
 func TestRunKillsDescendants(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -206,88 +210,91 @@ func TestRunKillsDescendants(t *testing.T) {
 	s.mustFail(126, "#!/bin/sh", "run", ns, "--", "./script")
 	writeFile(t, filepath.Join(s.dir, "script"), "#!/no/such/shell")
 	s.mustFail(127, "interpreter", "run", ns, "--", "./script")
-	for signal, want := range map[string]string{"HUP": "signal: hangup", "INT": "signal: interrupt", "TERM": "signal: terminated", "KILL": "signal: killed",
-		"USR1": "exit status 138", "ABRT": "exit status 134"} {
+	for signal, want := range map[string]string{
+		"HUP": "signal: hangup", "INT": "signal: interrupt", "TERM": "signal: terminated", "KILL": "signal: killed",
+		"USR1": "exit status 138", "ABRT": "exit status 134",
+	} {
 		cmd := s.command("run", ns, "--", "sh", "-c", "kill -"+signal+" $$")
 		if err := cmd.Run(); err == nil || err.Error() != want {
-			t.Errorf("a program that SIG%s ends: %v, want %s", signal, err, want)
+			t.Errorf("child killed by SIG%s: got %v, want %s", signal, err, want)
 		}
 	}
 
-	// Each notes its process. The second one goes on after SIGTERM, and stops confman for 3 s, as if the machine were very busy. Confman kills it all the
-	// same.
-	const family = `sh -c 'echo $$ >>notes; exec sleep 601' &
+	// Each descendant records its PID. The second one survives SIGTERM and stops the supervisor for
+	// 3s, as a very busy machine might. It must still be killed.
+	const descendants = `sh -c 'echo $$ >>notes; exec sleep 601' &
 		sh -c 'trap "kill -STOP $0; sleep 3; kill -CONT $0" TERM; echo $$ >>notes; while :; do sleep 1; done' $PPID &
 		setsid sh -c 'echo $$ >>notes; exec sleep 602' & until [ $(wc -l <notes) = 3 ]; do sleep 0.1; done; exit 5`
-	v := s.startService("-kill", "1s", ns, "--", "sh", "-c", "touch notes; "+family)
-	v.waitForExit(5)
-	for i, text := range v.readNotes() {
+	svc := s.startService("-kill", "1s", ns, "--", "sh", "-c", "touch notes; "+descendants)
+	svc.waitForExit(5)
+	for i, text := range svc.readNotes() {
 		var pid int
 		fmt.Sscan(text, &pid)
-		eventually(t, waitTimeout, func() error { // who is killed takes a moment to end
+		eventually(t, waitTimeout, func() error { // SIGKILL is asynchronous
 			command, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 			if strings.Contains(string(command), "602") {
 				syscall.Kill(pid, syscall.SIGKILL)
 			} else if len(command) > 0 {
-				return fmt.Errorf("process %d, the %d. that the program has started, still runs: %q", pid, i+1, command)
+				return fmt.Errorf("descendant %d (PID %d) is still running: %q", i+1, pid, command)
 			}
 			return nil
 		})
 	}
 
-	v = s.startService("-kill", "1s", ns, "--", "sh", "-c", `trap "" TERM; echo "$LEVEL" >>notes; while :; do sleep 1; done`)
-	v.waitForNote("1")
+	svc = s.startService("-kill", "1s", ns, "--", "sh", "-c", `trap "" TERM; echo "$LEVEL" >>notes; while :; do sleep 1; done`)
+	svc.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
-	v.waitForNote("2")
-	v.waitForStderr("raise -kill")
-	v.cmd.Process.Signal(syscall.SIGUSR1) // that ends it
-	v.waitForExit(128 + int(syscall.SIGUSR1))
+	svc.waitForNote("2")
+	svc.waitForStderr("raise -kill")
+	svc.cmd.Process.Signal(syscall.SIGUSR1) // terminates the child
+	svc.waitForExit(128 + int(syscall.SIGUSR1))
 
-	// Who tells confman to end decides how long the program may take, also if it ends for a change already.
-	ended, err := startChild(newCommand([]string{"true"}, nil))
+	// SIGTERM cancels the kill timer of a restart in progress, because the sender now controls the
+	// timeout.
+	child, err := startChild(newCommand([]string{"true"}, nil))
 	if err != nil {
 		t.Fatal(err)
 	}
-	<-ended.exited
-	p := &supervisor{phase: phaseRestarting, killTimer: make(chan time.Time), child: ended, systemd: newSystemdProxy()}
+	<-child.exited
+	p := &supervisor{phase: phaseRestarting, killTimer: make(chan time.Time), child: child, systemd: newSystemdProxy()}
 	if p.forwardSignal(syscall.SIGTERM); p.phase != phaseStopping || p.killTimer != nil {
-		t.Errorf("after SIGTERM the program is still to be killed: %+v", p)
+		t.Errorf("after SIGTERM: got %+v, want phaseStopping and no kill timer", p)
 	}
 }
 
-// TestRunAsPID1: as process 1 of a container, confman collects the orphans.
+// TestRunAsPID1 checks that the supervisor reaps orphans as a container's init process.
 func TestRunAsPID1(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-first"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes...)
-	own := []string{"-p", "-f", "--kill-child", "--mount-proc"}
+	unshareFlags := []string{"-p", "-f", "--kill-child", "--mount-proc"}
 	if os.Getuid() != 0 {
-		own = append(own, "-r")
+		unshareFlags = append(unshareFlags, "-r")
 	}
-	if out, err := exec.Command("unshare", append(own, "true")...).CombinedOutput(); err != nil {
-		t.Fatalf("this needs namespaces, and so root or a kernel that gives them to users: %v: %s", err, out)
+	if out, err := exec.Command("unshare", append(unshareFlags, "true")...).CombinedOutput(); err != nil {
+		t.Fatalf("this test requires root or user namespaces: %v: %s", err, out)
 	}
 	for _, flags := range [][]string{nil, {"-once"}} {
 		confman := s.command(append(append([]string{"run"}, flags...), ns, "--", "sh", "-c", `for i in 1 2 3; do sh -c 'sleep 0.1 & exec true'; done
 			for i in $(seq 600); do sleep 0.1; [ "$(grep -l '^State:.Z' /proc/[0-9]*/status | wc -l)" = 0 ] && exit 8; done; ps -ef`)...)
-		cmd := exec.Command("unshare", append(own, confman.Args...)...)
+		cmd := exec.Command("unshare", append(unshareFlags, confman.Args...)...)
 		cmd.Env, cmd.Dir = confman.Env, confman.Dir
 		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != 8 {
-			t.Errorf("with flags %q orphans are left: %v\n%s", flags, err, out)
+			t.Errorf("flags %q: orphans were not reaped: %v\n%s", flags, err, out)
 		}
 	}
 	killed := s.command("run", ns, "--", "sh", "-c", "kill -KILL $$")
-	cmd := exec.Command("unshare", append(own, killed.Args...)...)
+	cmd := exec.Command("unshare", append(unshareFlags, killed.Args...)...)
 	cmd.Env = killed.Env
 	if cmd.Run(); cmd.ProcessState.ExitCode() != 128+9 {
-		t.Errorf("after a program that was killed, process 1 ends with %v", cmd.ProcessState)
+		t.Errorf("after SIGKILL to the child: got %v, want exit status 137", cmd.ProcessState)
 	}
 }
 
-// stallAfter lets the connections that are open pass on only so many more bytes of answers.
+// stallAfter makes each open connection stall after forwarding that many more response bytes.
 func (r *relay) stallAfter(bytes int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -296,7 +303,8 @@ func (r *relay) stallAfter(bytes int) {
 	}
 }
 
-// TestRunDeadConnection: a connection that dies without a word, before an answer or within one, keeps no change from a program.
+// TestRunDeadConnection checks that a change still arrives if the connection silently stalls before
+// or during a response.
 func TestRunDeadConnection(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -305,18 +313,19 @@ func TestRunDeadConnection(t *testing.T) {
 	var services []*service
 	for _, left := range []int{0, 50} {
 		r := newRelay(t, c.nodes[0])
-		v := newShell(t, adminKey, &node{url: r.url}).startService(ns, "--", "sh", "-c", noteScript)
-		v.waitForNote("1")
-		services = append(services, v)
+		svc := newShell(t, adminKey, &node{url: r.url}).startService(ns, "--", "sh", "-c", noteScript)
+		svc.waitForNote("1")
+		services = append(services, svc)
 		r.stallAfter(left)
 	}
 	c.nodes[0].put(t, ns, "LEVEL", "2")
-	for _, v := range services {
-		v.waitForNote("2")
+	for _, svc := range services {
+		svc.waitForNote("2")
 	}
 }
 
-// TestRunTerminal: Ctrl-C in a terminal reaches the program once. If it survives, it goes on as before, and still gets new settings and signals.
+// TestRunTerminal checks that Ctrl-C reaches the child exactly once, and that a child that survives
+// it still receives changes and signals.
 func TestRunTerminal(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -326,35 +335,36 @@ func TestRunTerminal(t *testing.T) {
 	ptmx, tty := openTerminal(t)
 	defer ptmx.Close()
 	go io.Copy(io.Discard, ptmx)
-	v := s.prepareService("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
-	v.cmd.Stdin = tty
-	v.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	v.start()
+	svc := s.prepareService("-kill", "2s", ns, "--", "sh", "-c", `trap 'echo key >>notes' INT; `+noteScript)
+	svc.cmd.Stdin = tty
+	svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
+	svc.start()
 	tty.Close()
-	v.waitForNote("1")
+	svc.waitForNote("1")
 	ptmx.WriteString("\x03")
-	v.waitForNote("key")
-	v.cmd.Process.Signal(syscall.SIGUSR1)
-	v.waitForNote("told")
+	svc.waitForNote("key")
+	svc.cmd.Process.Signal(syscall.SIGUSR1)
+	svc.waitForNote("reloaded")
 	n.put(t, ns, "LEVEL", "2")
-	v.waitForNote("2")
-	v.stop(7)
-	if all := strings.Join(v.readNotes(), " "); all != "1 key told 2" {
-		t.Errorf("the notes are %s", all)
+	svc.waitForNote("2")
+	svc.stop(7)
+	if notes := strings.Join(svc.readNotes(), " "); notes != "1 key reloaded 2" {
+		t.Errorf("got notes %q, want 1 key reloaded 2", notes)
 	}
 }
 
-// TestRunTransparentOnTerminal: with confman run in front of them, programs on a terminal do the same as without it, also if a setting changes while they work.
+// TestRunTransparentOnTerminal checks that commands on a terminal behave the same with and without
+// the supervisor, even if a setting changes while they run.
 func TestRunTransparentOnTerminal(t *testing.T) {
 	t.Parallel()
-	type stage struct{ note, keys string } // after this note these keys are typed
+	type stage struct{ note, keys string } // wait for the note, then type the keys
 	cases := []struct {
-		name    string
-		needs   string            // a program
-		files   map[string]string // in the directory
-		line    string            // is typed in the shell
-		stages  []stage
-		isNoJob bool // it would be started again, so no setting changes
+		name      string
+		needs     string            // required executable
+		files     map[string]string // created in the working directory
+		line      string            // typed into the shell
+		stages    []stage
+		isService bool // a change would restart it, so none is made
 	}{
 		{name: "a dump into a file", line: `$RUN sh -c 'echo 1; ready; go; echo 2' >dump; note $(cat dump)`},
 		{name: "a dump that fails", line: `$RUN sh -c 'echo 1; ready; go; exit 3' >dump || note $? $(cat dump)`},
@@ -362,11 +372,11 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 		{name: "input from a slow pipe", line: `(sleep 0.3; echo 1; go; echo 2) | $RUN sh -c 'read a; ready; read b; note $a $b'`},
 		{name: "the rest of a file", files: map[string]string{"lines": "1\n2\n3\n"},
 			line: `(read a; $RUN bash -c 'read b; ready; go; note $b'; read c; note $a $c) <lines`},
-		{name: "a loop in a script", isNoJob: true, files: map[string]string{"script": `for i in 1 2 3; do $RUN sh -c 'ready; exec sleep 60'; note next; done`},
+		{name: "a loop in a script", isService: true, files: map[string]string{"script": `for i in 1 2 3; do $RUN sh -c 'ready; exec sleep 60'; note next; done`},
 			line: `bash script`, stages: []stage{{"ready", "\x03"}}},
-		{name: "make", needs: "make", isNoJob: true, files: map[string]string{"Makefile": "all:\n\t$(RUN) sh -c 'ready; exec sleep 60'\n\tnote next\n"},
+		{name: "make", needs: "make", isService: true, files: map[string]string{"Makefile": "all:\n\t$(RUN) sh -c 'ready; exec sleep 60'\n\tnote next\n"},
 			line: `make`, stages: []stage{{"ready", "\x03"}}},
-		{name: "two programs at once", isNoJob: true,
+		{name: "two programs at once", isService: true,
 			files: map[string]string{"script": `$RUN sh -c 'note first; go' & $RUN sh -c 'trap "note second; exit 4" INT; noted first; ready; go; exit 5'
 				note next $?; wait`},
 			line: `bash script`, stages: []stage{{"ready", "\x03"}}},
@@ -375,8 +385,8 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 		{name: "python3", needs: "python3", line: `$RUN python3 -q`,
 			stages: []stage{{"", "import os; x = os.system('ready')\n"}, {"ready", "x = os.system(f'note {6*7}')\nexit(6)\n"}}},
 		{name: "vi", needs: "vi", line: `$RUN vi text; note $(cat text)`, stages: []stage{{"", ":silent !ready\n"}, {"ready", "ihello\x1b:wq\n"}}},
-		// The shell starts nothing until it goes on: dash hangs if Ctrl-Z comes while it does.
-		{name: "Ctrl-Z and fg", isNoJob: true, line: `$RUN sh -c 'echo ready >>notes; until [ -e gone ]; do :; done; note done'`,
+		// The loop must not fork, because dash hangs if Ctrl-Z arrives during a fork.
+		{name: "Ctrl-Z and fg", isService: true, line: `$RUN sh -c 'echo ready >>notes; until [ -e gone ]; do :; done; note done'`,
 			stages: []stage{{"ready", "\x1a"}, {"prompt 148", "fg\n"}}},
 	}
 	c := sharedCluster(t)
@@ -391,19 +401,19 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 			s := newShell(t, adminKey, c.nodes...)
 			var results [][]string
 			for _, run := range []string{"", "confman run " + ns + " --"} {
-				w := s.newTerminalSession(run)
+				term := s.newTerminalSession(run)
 				for name, text := range test.files {
-					writeFile(t, filepath.Join(w.dir, name), text)
+					writeFile(t, filepath.Join(term.dir, name), text)
 				}
-				w.waitForNote("prompt 0")
-				w.typeKeys(test.line + "\n")
+				term.waitForNote("prompt 0")
+				term.typeKeys(test.line + "\n")
 				change := func() {
-					if run == "" || test.isNoJob {
+					if run == "" || test.isService {
 						return
 					}
 					c.nodes[0].put(t, ns, "LEVEL", "2")
 					s.waitForCache(ns, `"LEVEL":"2"`)
-					time.Sleep(2 * time.Second) // confman run waits for a second whether more changes come
+					time.Sleep(2 * time.Second) // outlasts the supervisor's one-second debounce
 				}
 				stages, prompts := test.stages, 2
 				if stages == nil {
@@ -414,32 +424,32 @@ func TestRunTransparentOnTerminal(t *testing.T) {
 						prompts++
 					}
 					if stage.note != "" {
-						w.waitForNote(stage.note)
+						term.waitForNote(stage.note)
 					}
 					if stage.note == "ready" {
 						change()
 					}
-					w.typeKeys(stage.keys)
+					term.typeKeys(stage.keys)
 				}
-				writeFile(t, filepath.Join(w.dir, "gone"), "")
+				writeFile(t, filepath.Join(term.dir, "gone"), "")
 				eventually(t, waitTimeout, func() error {
-					if n := strings.Count(strings.Join(w.readNotes(), "\n"), "prompt "); n < prompts {
-						return fmt.Errorf("there are %d prompts, want %d", n, prompts)
+					if n := strings.Count(strings.Join(term.readNotes(), "\n"), "prompt "); n < prompts {
+						return fmt.Errorf("got %d prompts, want %d", n, prompts)
 					}
 					return nil
 				})
-				notes := w.readNotes()
-				if last := len(notes) - 1; notes[last] == "prompt 2" { // make was told later than its child
+				notes := term.readNotes()
+				if last := len(notes) - 1; notes[last] == "prompt 2" { // make received SIGINT after its child
 					notes[last] = "prompt 130"
 				}
 				results = append(results, notes)
 			}
-			same(t, "what "+test.name+" does under confman run", results[0], results[1])
+			same(t, "notes under confman run", results[0], results[1])
 		})
 	}
 }
 
-// waitForCache waits until the settings that confman run keeps of a namespace have a text.
+// waitForCache waits until a cache file of the namespace contains text.
 func (s *shell) waitForCache(ns, text string) {
 	s.tb.Helper()
 	eventually(s.tb, waitTimeout, func() error {
@@ -449,14 +459,15 @@ func (s *shell) waitForCache(ns, text string) {
 				return nil
 			}
 		}
-		return fmt.Errorf("none of %q has %s", files, text)
+		return fmt.Errorf("none of %q contains %s", files, text)
 	})
 }
 
-// TestRunTransparentInScripts: in scripts without a terminal, too, programs do the same with confman run in front of them, and those who have started them see the same.
+// TestRunTransparentInScripts checks that, without a terminal, commands and the scripts that call
+// them behave the same with and without the supervisor.
 func TestRunTransparentInScripts(t *testing.T) {
 	t.Parallel()
-	const catches = `python3 -c 'import signal, os, sys, time
+	const sigintHandler = `python3 -c 'import signal, os, sys, time
 signal.signal(signal.SIGINT, lambda *a: (os.system("note told"), os._exit(0)))
 os.system("ready")
 while 1: time.sleep(1)'`
@@ -465,34 +476,34 @@ while 1: time.sleep(1)'`
 	s := newShell(t, adminKey, c.nodes...)
 	path := s.binDir() + ":" + os.Getenv("PATH")
 	for _, test := range []struct{ name, script string }{
-		// A server that a test ends, as in CI. The shell has it ignore SIGINT, and it listens all the same.
-		{"a server that a test ends", `$RUN ` + catches + ` & noted ready; kill -INT $!; wait $!; note $?`},
+		// A background server, as in CI. It inherits SIGINT as ignored but installs a handler.
+		{"SIGINT to a background server", `$RUN ` + sigintHandler + ` & noted ready; kill -INT $!; wait $!; note $?`},
 		{"three signals", `$RUN sh -c 'ready; exec sleep 60' & noted ready; kill -INT $!; kill -QUIT $!; kill $!; wait $!; note $?`},
 		{"a trap", `$RUN sh -c 'trap "touch gone; note told; exit 3" TERM; ready; go & wait' & noted ready; kill $!; wait $!; note $?`},
-		// Whoever kills it has killed it.
+		// Killing the supervisor kills the child.
 		{"SIGKILL", `$RUN sh -c 'echo $$ >pid; ready; exec sleep 60' & noted ready; kill -KILL $!; wait $!; note $?
 			while kill -0 $(cat pid); do sleep 0.1; done; note gone`},
 		{"timeout", `timeout -s KILL 1 $RUN sh -c 'echo $$ >pid; exec sleep 60'; note $?; while kill -0 $(cat pid); do sleep 0.1; done; note gone`},
-		// Workers hear what the program tells them, and nothing else.
+		// Workers receive signals only from their parent.
 		{"workers", `$RUN sh -c 'trap "touch gone; wait; note told" TERM; sh -c "trap \"note worker\" TERM; ready; go" & wait' &
 			noted ready; kill $!; wait $!; note $?`},
 		{"nohup", `nohup $RUN sh -c 'ready; go; note done' & noted ready; kill -HUP $!; touch gone; wait $!; note $?`},
-		{"other files", `$RUN sh -c 'cat <&3; echo 2 >&4' 3<input 4>output; note $? $(cat output)`},
+		{"extra file descriptors", `$RUN sh -c 'cat <&3; echo 2 >&4' 3<input 4>output; note $? $(cat output)`},
 		{"pipes", `echo 1 | $RUN cat | $RUN sh -c 'read a; note $a'; note ${PIPESTATUS[*]}`},
 		{"yes into head", `$RUN yes | head -n 1; note ${PIPESTATUS[*]}`},
-		{"a status like that of a signal", `$RUN sh -c 'exit 143'; note $?`},
-		{"limits and words", `umask 027; ulimit -n 500; $RUN sh -c 'note $(umask) $(ulimit -n) $0 "$@"' name "a  b" ""; note $?`},
+		{"exit status 143", `$RUN sh -c 'exit 143'; note $?`},
+		{"limits and arguments", `umask 027; ulimit -n 500; $RUN sh -c 'note $(umask) $(ulimit -n) $0 "$@"' name "a  b" ""; note $?`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			var results [][]string
 			for _, run := range []string{"", "confman run run-scripts --"} {
-				w := &terminalSession{tb: t, dir: t.TempDir()}
-				writeFile(t, filepath.Join(w.dir, "input"), "1\n")
+				term := &terminalSession{tb: t, dir: t.TempDir()}
+				writeFile(t, filepath.Join(term.dir, "input"), "1\n")
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
 				cmd := exec.CommandContext(ctx, "bash", "-c", test.script)
-				cmd.Dir = w.dir
+				cmd.Dir = term.dir
 				cmd.Env = append(os.Environ(), append(s.env, "PATH="+path, "RUN="+run)...)
 				cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 				cmd.WaitDelay = time.Second
@@ -500,19 +511,20 @@ while 1: time.sleep(1)'`
 				if err != nil || strings.Contains(benignNotes.ReplaceAllString(string(out), ""), "confman:") {
 					t.Errorf("with RUN=%q: %v, %s", run, err, out)
 				}
-				results = append(results, w.readNotes())
+				results = append(results, term.readNotes())
 			}
-			same(t, "what it does under confman run", results[0], results[1])
+			same(t, "notes under confman run", results[0], results[1])
 		})
 	}
 }
 
-// TestRunGuess: without -once and -splay confman run starts a service again at a change, and no job. It says so, and which flag was meant.
+// TestRunGuess checks that, without -once or -splay, a change restarts a service but not a job, and
+// that the warning names the flag that overrides the guess.
 func TestRunGuess(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	s := newShell(t, adminKey, c.nodes...)
-	// each notes its LEVEL. A job ends when the file gone is there.
+	// The child records $LEVEL, and exits when the file "gone" appears.
 	const program = `trap 'exit 7' TERM; echo "$LEVEL" >>notes; exec 3<&0; head -n 1 <&3 >/dev/null &
 		until [ -e gone ]; do sleep 0.1; done; echo end >>notes; exit 3`
 	open := func(t *testing.T, name string, flags int) *os.File {
@@ -523,7 +535,7 @@ func TestRunGuess(t *testing.T) {
 		t.Cleanup(func() { f.Close() })
 		return f
 	}
-	// channel returns both ends of a pipe or of what node gives its children instead, a socket.
+	// channel returns both ends of a pipe, or of a socket pair such as Node.js gives its children.
 	channel := func(t *testing.T, isSocket bool) (in, out *os.File) {
 		fds := make([]int, 2)
 		err := syscall.Pipe2(fds, syscall.O_CLOEXEC)
@@ -541,14 +553,14 @@ func TestRunGuess(t *testing.T) {
 	}
 
 	for i, test := range []struct {
-		name  string
-		flags []string
-		give  func(t *testing.T, cmd *exec.Cmd)
-		why   string // it is a job
+		name   string
+		flags  []string
+		setUp  func(t *testing.T, cmd *exec.Cmd)
+		reason string // why it is a job; empty for a service
 	}{
 		{"nothing", nil, func(*testing.T, *exec.Cmd) {}, ""},
 		{"a log", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdout = open(t, "log", os.O_APPEND) }, ""},
-		{"a pipe without input, as supervisord gives it", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdin, _ = channel(t, false) }, ""},
+		{"an idle pipe, as under supervisord", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdin, _ = channel(t, false) }, ""},
 		{"a socket without input", nil, func(t *testing.T, cmd *exec.Cmd) { cmd.Stdin, _ = channel(t, true) }, ""},
 		{"a pipe that is closed", nil, func(t *testing.T, cmd *exec.Cmd) {
 			in, out := channel(t, false)
@@ -585,32 +597,33 @@ func TestRunGuess(t *testing.T) {
 			c.nodes[0].put(t, ns, "LEVEL", "1")
 			s := *s
 			s.tb = t
-			v := s.prepareService(append(test.flags, ns, "--", "sh", "-c", program)...)
-			test.give(t, v.cmd)
-			v.start()
-			v.waitForNote("1")
+			svc := s.prepareService(append(test.flags, ns, "--", "sh", "-c", program)...)
+			test.setUp(t, svc.cmd)
+			svc.start()
+			svc.waitForNote("1")
 			c.nodes[0].put(t, ns, "LEVEL", "2")
-			if test.why == "" {
-				v.waitForNote("2")
-				if wantsOnce := strings.Contains(v.errorOutput(), "use -once"); wantsOnce != (test.flags == nil) {
-					t.Errorf("after the first change it says %q", v.errorOutput())
+			if test.reason == "" {
+				svc.waitForNote("2")
+				if hinted := strings.Contains(svc.errorOutput(), "use -once"); hinted != (test.flags == nil) {
+					t.Errorf("got stderr %q, want a hint about -once exactly if no flag is given", svc.errorOutput())
 				}
-				v.stop(7)
+				svc.stop(7)
 				return
 			}
-			v.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the program %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.why))
-			v.waitForStderr("-splay 0s")
-			writeFile(t, filepath.Join(v.cmd.Dir, "gone"), "")
-			v.waitForExit(3)
-			if all := strings.Join(v.readNotes(), " "); all != "1 end" {
-				t.Errorf("the job notes %s", all)
+			svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL) changed, but the program %s", ns, c.nodes[0].lastEvent(t, ns).Revision, test.reason))
+			svc.waitForStderr("-splay 0s")
+			writeFile(t, filepath.Join(svc.cmd.Dir, "gone"), "")
+			svc.waitForExit(3)
+			if notes := strings.Join(svc.readNotes(), " "); notes != "1 end" {
+				t.Errorf("got notes %q, want 1 end", notes)
 			}
 		})
 	}
 }
 
-// TestWaitRevert: three replicas run, each at a node of its own, and one of them does not like a change. The command names it, and the change is taken back.
-// A shell that somebody has open disturbs nobody.
+// TestWaitRevert runs three replicas, each connected to a different node. When a change crashes one
+// of them, -wait names it and -revert rolls the change back. An open interactive shell does not
+// block the rollout.
 func TestWaitRevert(t *testing.T) {
 	t.Parallel()
 	c, ns := sharedCluster(t), "wait-revert"
@@ -628,72 +641,74 @@ sleep 600 & wait`
 		if err := os.WriteFile(script, []byte(text), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		own := newShell(t, adminKey, c.nodes[i])
-		replicas = append(replicas, own.startService(ns, "--", script))
+		client := newShell(t, adminKey, c.nodes[i])
+		replicas = append(replicas, client.startService(ns, "--", script))
 	}
-	w := s.newTerminalSession("confman run " + ns)
-	w.typeKeys("$RUN bash --norc\n")
+	term := s.newTerminalSession("confman run " + ns)
+	term.typeKeys("$RUN bash --norc\n")
 	s.waitForPrograms(ns, `(?s)(running.*){3}`)
 	s.waitForPrograms(ns, `bash@\S+ .* next-start`)
 
-	no := func(printed string) string {
-		if strings.Contains(printed, "[y/N]") {
+	decline := func(output string) string {
+		if strings.Contains(output, "[y/N]") {
 			return "n\n"
 		}
 		return ""
 	}
-	eventually(t, waitTimeout, func() error { // a node that does not answer at once is left out
-		if _, said := s.runInTerminal(no, "rm", ns); !regexp.MustCompile(`restarts: one@\S+, three@\S+, two@\S+; at next start: bash@`).MatchString(said) {
-			return fmt.Errorf("on a terminal the change says %q", said)
+	eventually(t, waitTimeout, func() error { // a slow node is omitted from the list
+		_, preview := s.runInTerminal(decline, "rm", ns)
+		if !regexp.MustCompile(`restarts: one@\S+, three@\S+, two@\S+; at next start: bash@`).MatchString(preview) {
+			return fmt.Errorf("on a terminal: got %q, want a preview of the restarts", preview)
 		}
-		code, out, log := s.run("", "set", ns, "DB_POOL=10", "-wait", "1m")
+		code, out, stderr := s.run("", "set", ns, "DB_POOL=10", "-wait", "1m")
 		if code != 0 || !regexp.MustCompile(`^nothing to change\n3 of 3 programs up to date; at next start: bash@\S+\n$`).MatchString(out) {
-			return fmt.Errorf("what has changed nothing says how the programs stand: %d, %q, %q", code, out, log)
+			return fmt.Errorf("no-op change: got status %d, stdout %q, stderr %q; want the rollout status", code, out, stderr)
 		}
 		return nil
 	})
 
-	s = newShell(t, adminKey, c.nodes[1]) // which knows of the one that fails by itself
-	code, out, log := s.run("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
-	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; rolled back in revision \d+\n$`).MatchString(log) {
-		t.Errorf("a change that one does not like: %d, %q, %q", code, out, log)
+	s = newShell(t, adminKey, c.nodes[1]) // the node that the failing replica reports to
+	code, out, stderr := s.run("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
+	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; rolled back in revision \d+\n$`).MatchString(stderr) {
+		t.Errorf("bad change: got status %d, stdout %q, stderr %q; want 1 and a rollback", code, out, stderr)
 	}
-	if now := s.mustRun("get", ns, "DB_POOL"); now != "10" {
-		t.Errorf("DB_POOL is %q afterwards", now)
+	if got := s.mustRun("get", ns, "DB_POOL"); got != "10" {
+		t.Errorf("DB_POOL = %q, want 10", got)
 	}
-	if all := replicas[1].readNotes(); strings.Join(all, " ") != "10 10" {
-		t.Errorf("the one that failed was started with %q", all)
+	if starts := replicas[1].readNotes(); strings.Join(starts, " ") != "10 10" {
+		t.Errorf("failed replica: got starts %q, want 10 10", starts)
 	}
 }
 
-// TestRunForwardsSignals: confman hands every signal on that a program can use.
+// TestRunForwardsSignals checks that the supervisor forwards every signal that a child can use.
 func TestRunForwardsSignals(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-signals"
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, ns, "LEVEL", "1")
-	v := s.startService(ns, "--", "bash", "-c", `for s in HUP INT QUIT TRAP ABRT USR1 USR2 ALRM TERM CONT WINCH IO PWR SYS RTMAX; do trap "echo $s >>notes" $s; done
+	svc := s.startService(ns, "--", "bash", "-c", `for s in HUP INT QUIT TRAP ABRT USR1 USR2 ALRM TERM CONT WINCH IO PWR SYS RTMAX; do trap "echo $s >>notes" $s; done
 		mkfifo wait; exec 3<>wait; echo ready >>notes; while :; do read -t 0.1 -u 3; done`)
-	v.waitForNote("ready")
+	svc.waitForNote("ready")
 	for name, number := range map[string]syscall.Signal{
-		"HUP": 1, "INT": 2, "QUIT": 3, "TRAP": 5, "ABRT": 6, "USR1": 10, "USR2": 12, "ALRM": 14, "TERM": 15, "CONT": 18, "WINCH": 28, "IO": 29, "PWR": 30, "SYS": 31, "RTMAX": 64,
+		"HUP": 1, "INT": 2, "QUIT": 3, "TRAP": 5, "ABRT": 6, "USR1": 10, "USR2": 12,
+		"ALRM": 14, "TERM": 15, "CONT": 18, "WINCH": 28, "IO": 29, "PWR": 30, "SYS": 31, "RTMAX": 64,
 	} {
-		if signal.Ignored(number) { // as under nohup, and then a shell cannot hear of it
+		if signal.Ignored(number) { // a shell cannot trap a signal that it inherits as ignored
 			continue
 		}
-		v.cmd.Process.Signal(number)
-		v.waitForNote(name)
+		svc.cmd.Process.Signal(number)
+		svc.waitForNote(name)
 	}
-	v.cmd.Process.Signal(syscall.SIGTTIN) // it would stop confman, which has no terminal, and nobody would hear of it
-	v.cmd.Process.Signal(syscall.SIGCONT)
-	v.waitForNote("CONT")
-	if slices.Contains(v.readNotes(), "TTIN") {
-		t.Error("a signal that stops processes was handed on")
+	svc.cmd.Process.Signal(syscall.SIGTTIN) // a job-control signal, which must not be forwarded
+	svc.cmd.Process.Signal(syscall.SIGCONT)
+	svc.waitForNote("CONT")
+	if slices.Contains(svc.readNotes(), "TTIN") {
+		t.Error("SIGTTIN was forwarded")
 	}
-	v.cmd.Process.Signal(syscall.SIGTERM)
-	v.killChild()
-	v.waitForExit(-1) // by the same signal
+	svc.cmd.Process.Signal(syscall.SIGTERM)
+	svc.killChild()
+	svc.waitForExit(-1) // killed by the child's signal
 }
 
 // TestRunGuessFailedJob checks that a job which reads its input and fails immediately is not run
@@ -704,7 +719,7 @@ func TestRunGuessFailedJob(t *testing.T) {
 	c.nodes[0].put(t, ns, "LEVEL", "1")
 	const program = `echo "$LEVEL" >>notes; [ "$LEVEL" = 2 ] && read line && exit 3
 		[ -e started ] && exit 4; touch started; echo idle >>notes; exec sleep 600`
-	v := newShell(t, adminKey, c.nodes...).prepareService(ns, "--", "sh", "-c", program)
+	svc := newShell(t, adminKey, c.nodes...).prepareService(ns, "--", "sh", "-c", program)
 	name := filepath.Join(t.TempDir(), "input")
 	writeFile(t, name, "line\n")
 	input, err := os.Open(name)
@@ -712,32 +727,33 @@ func TestRunGuessFailedJob(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer input.Close()
-	v.cmd.Stdin = input
-	v.start()
-	v.waitForNote("idle")
+	svc.cmd.Stdin = input
+	svc.start()
+	svc.waitForNote("idle")
 	c.nodes[0].put(t, ns, "LEVEL", "2")
-	v.waitForExit(3)
+	svc.waitForExit(3)
 }
 
-// TestRunKillBackgroundJob: a service in the background of a terminal ends when its shell tells it to, also right after a change.
+// TestRunKillBackgroundJob checks that "kill %1" stops a background service, even right after a
+// change, instead of triggering a rollback.
 func TestRunKillBackgroundJob(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	ns := "run-kill-job"
 	c.nodes[0].put(t, ns, "LEVEL", "1")
-	w := newShell(t, adminKey, c.nodes...).newTerminalSession("confman run " + ns + " --")
-	w.typeKeys("$RUN sh -c 'note level $LEVEL; exec sleep 60' &\n")
-	w.waitForNote("level 1")
+	term := newShell(t, adminKey, c.nodes...).newTerminalSession("confman run " + ns + " --")
+	term.typeKeys("$RUN sh -c 'note level $LEVEL; exec sleep 60' &\n")
+	term.waitForNote("level 1")
 	c.nodes[0].put(t, ns, "LEVEL", "2")
-	w.waitForNote("level 2")
-	w.typeKeys("kill %1; wait %1; note ended $?\n")
-	w.waitForNote("ended 143")
-	if all := strings.Join(w.readNotes(), " "); strings.Count(all, "level") != 2 || strings.Contains(w.output(), "previous settings") {
-		t.Errorf("the notes are %s", all)
+	term.waitForNote("level 2")
+	term.typeKeys("kill %1; wait %1; note ended $?\n")
+	term.waitForNote("ended 143")
+	if notes := strings.Join(term.readNotes(), " "); strings.Count(notes, "level") != 2 || strings.Contains(term.output(), "previous settings") {
+		t.Errorf("got notes %q, want two starts and no rollback", notes)
 	}
 }
 
-// fetchLevel returns the LEVEL of the web program at an address, or nothing if nobody listens there.
+// fetchLevel returns the LEVEL of the webProgram at addr, or "" if it is not listening.
 func fetchLevel(addr string) string {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
 	resp, err := client.Get("http://" + addr)
@@ -749,7 +765,8 @@ func fetchLevel(addr string) string {
 	return string(level)
 }
 
-// TestRunReplicas: changes never take all of three replicas away, also if one of them makes the program crash.
+// TestRunReplicas checks that a change never takes down all three replicas at once, even if it
+// crashes them.
 func TestRunReplicas(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -760,12 +777,12 @@ func TestRunReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.put(t, ns, "LEVEL", "first")
-	become := func(level string, addrs ...string) {
+	waitForLevel := func(level string, addrs ...string) {
 		t.Helper()
 		eventually(t, 10*time.Minute, func() error {
 			for _, addr := range addrs {
-				if now := fetchLevel(addr); now != level {
-					return fmt.Errorf("the replica at %s shows %q, want %s", addr, now, level)
+				if got := fetchLevel(addr); got != level {
+					return fmt.Errorf("replica %s: got LEVEL %q, want %s", addr, got, level)
 				}
 			}
 			return nil
@@ -779,27 +796,28 @@ func TestRunReplicas(t *testing.T) {
 		addrs = append(addrs, addr)
 		replicas = append(replicas, s.startService("-splay", "5s", ns, "--", exe, webProgram, addr))
 	}
-	become("first", addrs...)
+	waitForLevel("first", addrs...)
 
-	// Five questions in turn without an answer: at the third one the two others were away before and after it, and so all three.
+	// Probe the replicas round-robin. After five consecutive failures, all three were down at the
+	// third, because the other two were down both before and after it.
 	done := make(chan struct{})
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		pace := time.NewTicker(10 * time.Millisecond)
-		defer pace.Stop()
-		silent := 0
+	var prober sync.WaitGroup
+	prober.Go(func() {
+		ticker := time.NewTicker(10 * time.Millisecond)
+		defer ticker.Stop()
+		failures := 0
 		for i := 0; ; i++ {
 			select {
 			case <-done:
 				return
-			case <-pace.C:
+			case <-ticker.C:
 			}
-			silent++
+			failures++
 			if fetchLevel(addrs[i%3]) != "" {
-				silent = 0
+				failures = 0
 			}
-			if silent == 5 {
-				t.Error("all replicas are away")
+			if failures == 5 {
+				t.Error("all replicas were down at once")
 			}
 		}
 	})
@@ -807,24 +825,25 @@ func TestRunReplicas(t *testing.T) {
 	for i, level := range changes[:rounds(1, len(changes))] {
 		n.put(t, ns, "LEVEL", level)
 		if level != "bad" {
-			become(level, addrs...)
+			waitForLevel(level, addrs...)
 			continue
 		}
-		for _, v := range replicas {
+		for _, svc := range replicas {
 			eventually(t, 10*time.Minute, func() error {
-				if !strings.Contains(v.errorOutput(), "using the previous settings") {
+				if !strings.Contains(svc.errorOutput(), "using the previous settings") {
 					return errors.New("a replica has not tried the bad change")
 				}
 				return nil
 			})
 		}
-		become(changes[i-1], addrs...)
+		waitForLevel(changes[i-1], addrs...)
 	}
 	close(done)
-	watching.Wait()
+	prober.Wait()
 }
 
-// TestRun: a program always runs with the newest settings, whatever the nodes do, and is never started for nothing.
+// TestRun checks that the child follows the latest settings through node failures, and is never
+// restarted needlessly.
 func TestRun(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -832,50 +851,51 @@ func TestRun(t *testing.T) {
 	c.nodes[0].put(t, "base", "LEVEL", "base")
 	c.nodes[0].put(t, "web", "LEVEL", "0")
 
-	v := s.startService("base,web", "--", "sh", "-c", noteScript)
-	v.waitForNote("0") // the later namespace wins
+	svc := s.startService("base,web", "--", "sh", "-c", noteScript)
+	svc.waitForNote("0") // the later namespace wins
 	for i := range 10 {
 		c.nodes[i%3].put(t, "web", "LEVEL", fmt.Sprint(i+1))
 	}
-	v.waitForNote("10")
+	svc.waitForNote("10")
 	leader := c.leader()
 	leader.kill()
 	c.followers()[0].put(t, "web", "LEVEL", "killed")
-	v.waitForNote("killed")
+	svc.waitForNote("killed")
 	for _, n := range c.live() {
 		n.kill()
 	}
 	c.start()
 	c.nodes[0].put(t, "base", "LEVEL", "hidden")
 	c.nodes[1].put(t, "web", "LEVEL", "up")
-	v.waitForNote("up")
-	all := v.readNotes()
-	if again := slices.Compact(slices.Clone(all)); len(again) != len(all) {
-		t.Errorf("started for nothing: %q", all)
+	svc.waitForNote("up")
+	starts := svc.readNotes()
+	if distinct := slices.Compact(slices.Clone(starts)); len(distinct) != len(starts) {
+		t.Errorf("got starts %q, want no repeats", starts)
 	}
-	v.stop(7)
+	svc.stop(7)
 
-	v = s.startService("web", "-signal", "USR1", "--", "sh", "-c", noteScript)
-	v.waitForNote("up")
+	svc = s.startService("web", "-signal", "USR1", "--", "sh", "-c", noteScript)
+	svc.waitForNote("up")
 	c.nodes[0].put(t, "web", "LEVEL", "signalled")
-	v.waitForNote("told")
-	v.stop(7)
+	svc.waitForNote("reloaded")
+	svc.stop(7)
 
-	// A node that is frozen does not use up the time of the others.
+	// A frozen node must not use up the failover timeout.
 	frozen := c.followers()[0]
 	frozen.pause()
 	urls := s.env[1]
 	s.env[1] = "CONFMAN_URL=" + frozen.url + "," + c.leader().url
 	eventually(t, waitTimeout, func() error {
-		if code, _, log := s.run("", "run", "web", "--", "true"); code != 0 || strings.Contains(log, "starting with cached settings") {
-			return fmt.Errorf("beside a frozen node: exit status %d, %s", code, log)
+		if code, _, stderr := s.run("", "run", "web", "--", "true"); code != 0 || strings.Contains(stderr, "starting with cached settings") {
+			return fmt.Errorf("with a frozen node: got status %d, stderr %q; want a start without the cache", code, stderr)
 		}
 		return nil
 	})
 	s.env[1] = urls
 	frozen.resume()
 
-	// Where no node is ready the last settings are used. One that has lost its state, as after a power cut, cannot tell whether this key is right.
+	// The cache is used if no node is ready. A node that has lost its store, as after a power cut,
+	// cannot tell whether the API key is valid.
 	s.env[2] = "CONFMAN_KEY=" + c.putAPIKey("program", `{"role":"reader"}`)
 	s.mustRun("run", "web", "--", "true")
 	for _, n := range c.nodes {
@@ -885,25 +905,25 @@ func TestRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0].start()
-	v = s.startService("web", "--", "sh", "-c", noteScript)
-	v.waitForNote("signalled")
-	v.stop(7)
-	if said := v.errorOutput(); !strings.Contains(said, "starting with cached settings") {
-		t.Errorf("the start without a node that is ready says %q", said)
+	svc = s.startService("web", "--", "sh", "-c", noteScript)
+	svc.waitForNote("signalled")
+	svc.stop(7)
+	if stderr := svc.errorOutput(); !strings.Contains(stderr, "starting with cached settings") {
+		t.Errorf("with no ready node: got stderr %q, want a start from the cache", stderr)
 	}
-	kept, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*"))
-	if err != nil || len(kept) < 2 {
-		t.Errorf("kept settings: %q, %v", kept, err)
+	cached, err := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*"))
+	if err != nil || len(cached) < 2 {
+		t.Errorf("got cache files %q (%v), want at least two", cached, err)
 	}
-	for _, name := range kept {
+	for _, name := range cached {
 		if st, err := os.Stat(name); err != nil || st.Mode().Perm() != 0o600 {
-			t.Errorf("%s has mode %v (%v)", name, st.Mode(), err)
+			t.Errorf("%s has mode %v (%v), want 0600", name, st.Mode(), err)
 		}
 	}
 	c.nodes[1].start()
 	c.nodes[2].start()
 	c.waitReady()
-	// A key that is refused is an error, although there are settings that were kept for it.
+	// A rejected API key is an error even though the settings are cached.
 	c.deleteAPIKey("program")
 	c.waitKeyKnown(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)
 	s.mustFail(1, "API key", "run", "web", "--", "true")

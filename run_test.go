@@ -1,3 +1,5 @@
+// Tests of "confman run", and helpers for running services under it.
+
 package main
 
 import (
@@ -21,27 +23,28 @@ import (
 	"time"
 )
 
-// A service is a program under confman run. It notes what happens to it, a line each.
+// A service is a "confman run" process whose child appends what happens to it to a notes file.
 type service struct {
 	tb        testing.TB
-	cmd       *exec.Cmd // confman
-	notesFile string    // the file of its notes
+	cmd       *exec.Cmd // the supervisor
+	notesFile string
 	stderr    string
 }
 
-// noteScript is a program that notes the LEVEL with which it was started, and the signals USR1. Told to end it ends with status 7. Where LEVEL is
-// bad it fails.
-const noteScript = `trap 'echo told >>notes' USR1; trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; [ "$LEVEL" = bad ] && exit 3; while :; do sleep 600 & wait; done`
+// noteScript is a child that records $LEVEL when it starts, and "reloaded" on SIGUSR1. It exits
+// with status 7 on SIGTERM, and with status 3 immediately if LEVEL is "bad".
+const noteScript = `trap 'echo reloaded >>notes' USR1; trap 'kill $!; exit 7' TERM; ` +
+	`echo "$LEVEL" >>notes; [ "$LEVEL" = bad ] && exit 3; while :; do sleep 600 & wait; done`
 
-// startService starts confman run with args, which end with the program. It ends with the test.
+// startService runs "confman run" with args until the test ends.
 func (s *shell) startService(args ...string) *service {
 	s.tb.Helper()
-	v := s.prepareService(args...)
-	v.start()
-	return v
+	svc := s.prepareService(args...)
+	svc.start()
+	return svc
 }
 
-// prepareService returns a service that is not started yet.
+// prepareService returns a service that has not been started yet.
 func (s *shell) prepareService(args ...string) *service {
 	s.tb.Helper()
 	dir := s.tb.TempDir()
@@ -50,91 +53,90 @@ func (s *shell) prepareService(args ...string) *service {
 	return &service{s.tb, cmd, filepath.Join(dir, "notes"), filepath.Join(dir, "stderr")}
 }
 
-// start starts a service.
-func (v *service) start() {
-	v.tb.Helper()
-	log, err := os.Create(v.stderr)
+func (svc *service) start() {
+	svc.tb.Helper()
+	stderr, err := os.Create(svc.stderr)
 	if err != nil {
-		v.tb.Fatal(err)
+		svc.tb.Fatal(err)
 	}
-	defer log.Close()
-	v.cmd.Stderr = log
-	if err := v.cmd.Start(); err != nil {
-		v.tb.Fatal(err)
+	defer stderr.Close()
+	svc.cmd.Stderr = stderr
+	if err := svc.cmd.Start(); err != nil {
+		svc.tb.Fatal(err)
 	}
-	v.tb.Cleanup(func() {
-		if v.cmd.ProcessState == nil {
-			v.cmd.Process.Signal(syscall.SIGTERM)
-			defer time.AfterFunc(waitTimeout, v.killChild).Stop()
-			v.cmd.Wait()
+	svc.tb.Cleanup(func() {
+		if svc.cmd.ProcessState == nil {
+			svc.cmd.Process.Signal(syscall.SIGTERM)
+			defer time.AfterFunc(waitTimeout, svc.killChild).Stop()
+			svc.cmd.Wait()
 		}
-		if v.tb.Failed() {
-			v.tb.Logf("%q: %v\nnotes: %q\n%s", v.cmd.Args[1:], v.cmd.ProcessState, v.readNotes(), v.errorOutput())
+		if svc.tb.Failed() {
+			svc.tb.Logf("%q: %v\nnotes: %q\n%s", svc.cmd.Args[1:], svc.cmd.ProcessState, svc.readNotes(), svc.errorOutput())
 		}
 	})
 }
 
-// killChild ends the program, which may not hear SIGTERM.
-func (v *service) killChild() {
-	for _, q := range processes() {
-		if q.parent == v.cmd.Process.Pid {
-			syscall.Kill(q.pid, syscall.SIGKILL)
+// killChild kills the child, which may be ignoring SIGTERM.
+func (svc *service) killChild() {
+	for _, p := range processes() {
+		if p.parent == svc.cmd.Process.Pid {
+			syscall.Kill(p.pid, syscall.SIGKILL)
 		}
 	}
 }
 
-// readNotes returns the notes.
-func (v *service) readNotes() []string {
-	b, _ := os.ReadFile(v.notesFile)
+func (svc *service) readNotes() []string {
+	b, _ := os.ReadFile(svc.notesFile)
 	return strings.Fields(string(b))
 }
 
-// errorOutput returns what confman and the program have printed on standard error.
-func (v *service) errorOutput() string {
-	b, _ := os.ReadFile(v.stderr)
+// errorOutput returns the stderr of the supervisor and the child.
+func (svc *service) errorOutput() string {
+	b, _ := os.ReadFile(svc.stderr)
 	return string(b)
 }
 
-// waitForNote waits until the last note is the one that is wanted.
-func (v *service) waitForNote(want string) {
-	v.tb.Helper()
-	eventually(v.tb, waitTimeout, func() error {
-		all := v.readNotes()
-		if len(all) == 0 || all[len(all)-1] != want {
-			return fmt.Errorf("the notes are %q, want %s in the end; it says %q", all, want, v.errorOutput())
+// waitForNote waits until the last note is want.
+func (svc *service) waitForNote(want string) {
+	svc.tb.Helper()
+	eventually(svc.tb, waitTimeout, func() error {
+		notes := svc.readNotes()
+		if len(notes) == 0 || notes[len(notes)-1] != want {
+			return fmt.Errorf("got notes %q, want %q last; stderr: %q", notes, want, svc.errorOutput())
 		}
 		return nil
 	})
 }
 
-// waitForStderr waits until confman has said something on standard error.
-func (v *service) waitForStderr(want string) {
-	v.tb.Helper()
-	eventually(v.tb, waitTimeout, func() error {
-		if said := v.errorOutput(); !strings.Contains(said, want) {
-			return fmt.Errorf("confman says %q, want %q", said, want)
+// waitForStderr waits until stderr contains want.
+func (svc *service) waitForStderr(want string) {
+	svc.tb.Helper()
+	eventually(svc.tb, waitTimeout, func() error {
+		if got := svc.errorOutput(); !strings.Contains(got, want) {
+			return fmt.Errorf("got stderr %q, want it to contain %q", got, want)
 		}
 		return nil
 	})
 }
 
-// stop tells confman to end, and waits until it has.
-func (v *service) stop(status int) {
-	v.tb.Helper()
-	v.cmd.Process.Signal(syscall.SIGTERM)
-	v.waitForExit(status)
+// stop sends SIGTERM to the supervisor and expects it to exit with status.
+func (svc *service) stop(status int) {
+	svc.tb.Helper()
+	svc.cmd.Process.Signal(syscall.SIGTERM)
+	svc.waitForExit(status)
 }
 
-// waitForExit waits until confman has ended.
-func (v *service) waitForExit(status int) {
-	v.tb.Helper()
-	v.cmd.Wait()
-	if code := v.cmd.ProcessState.ExitCode(); code != status {
-		v.tb.Errorf("confman run has ended with status %d, want %d; it says %q", code, status, v.errorOutput())
+// waitForExit expects the supervisor to exit with status.
+func (svc *service) waitForExit(status int) {
+	svc.tb.Helper()
+	svc.cmd.Wait()
+	if code := svc.cmd.ProcessState.ExitCode(); code != status {
+		svc.tb.Errorf("got exit status %d, want %d; stderr: %q", code, status, svc.errorOutput())
 	}
 }
 
-// TestRunEmptyAndDeletedNamespaces: a namespace may be empty or removed, but not all of them. One that never was is a mistake.
+// TestRunEmptyAndDeletedNamespaces checks that some namespaces, but not all, may be empty or
+// deleted, and that one that never existed is an error.
 func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	t.Parallel()
 	n := sharedCluster(t).nodes[0]
@@ -142,104 +144,106 @@ func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
 	n.put(t, "run-layers-common", "LEVEL", "common")
 	n.put(t, "run-layers-shop", "LEVEL", "shop")
 
-	v := s.startService("run-layers-common,run-layers-shop", "--", "sh", "-c", noteScript)
-	v.waitForNote("shop")
+	svc := s.startService("run-layers-common,run-layers-shop", "--", "sh", "-c", noteScript)
+	svc.waitForNote("shop")
 	n.delete(t, "run-layers-shop", "LEVEL")
-	v.waitForNote("common")
-	if a := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); a.status != http.StatusNoContent {
-		t.Fatalf("the namespace is not removed: %v", a)
+	svc.waitForNote("common")
+	if resp := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); resp.status != http.StatusNoContent {
+		t.Fatalf("deleting the namespace: got %v, want 204", resp)
 	}
 	if out := s.mustRun("run", "run-layers-common,run-layers-shop", "--", "sh", "-c", `echo "$LEVEL"`); out != "common\n" {
-		t.Errorf("beside a removed namespace the program has %q", out)
+		t.Errorf("with a deleted namespace: got LEVEL %q, want common", out)
 	}
 	n.put(t, "run-layers-shop", "LEVEL", "again")
-	v.waitForNote("again")
+	svc.waitForNote("again")
 	n.delete(t, "run-layers-shop", "LEVEL")
-	v.waitForNote("common")
+	svc.waitForNote("common")
 	n.delete(t, "run-layers-common", "LEVEL")
-	v.waitForStderr("keeping the current settings")
+	svc.waitForStderr("keeping the current settings")
 	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
-	v.stop(7)
+	svc.stop(7)
 	s.mustFail(1, "run-layers-comon not found", "run", "run-layers-comon,run-layers-shop", "--", "true")
 }
 
-// TestRunRollsBackFailedChange: a program that does not like a change gets back the settings that it had, and the next change is tried again.
+// TestRunRollsBackFailedChange checks that a child that fails after a change is restarted with its
+// previous settings, and still receives the next change.
 func TestRunRollsBackFailedChange(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n, ns := c.nodes[0], "run-back"
 	s := newShell(t, adminKey, c.nodes...)
 	n.put(t, ns, "LEVEL", "1")
-	v := s.startService(ns, "--", "sh", "-c", noteScript)
-	v.waitForNote("1")
+	svc := s.startService(ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
 	n.put(t, ns, "LEVEL", "2")
-	v.waitForNote("2")
+	svc.waitForNote("2")
 	n.put(t, ns, "LEVEL", "bad")
 	revision := n.lastEvent(t, ns).Revision
-	v.waitForStderr(fmt.Sprintf("%s@%d (LEVEL)", ns, revision))
-	v.waitForNote("2")
-	if all := strings.Join(v.readNotes(), " "); all != "1 2 bad 2" {
-		t.Errorf("started with %s", all)
+	svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL)", ns, revision))
+	svc.waitForNote("2")
+	if starts := strings.Join(svc.readNotes(), " "); starts != "1 2 bad 2" {
+		t.Errorf("got starts %q, want 1 2 bad 2", starts)
 	}
 
-	// What no program can be given does not end the one that runs. The line names the setting.
+	// Invalid settings leave the child running, and the warning names the key.
 	n.put(t, ns, "LARGE", strings.Repeat("x", maxVariableSize))
-	v.waitForStderr("LARGE is too large")
+	svc.waitForStderr("LARGE is too large")
 	n.delete(t, ns, "LARGE")
 	n.put(t, ns, "LEVEL", "3")
-	v.waitForNote("3")
+	svc.waitForNote("3")
 
-	// Ten seconds later the program is known to live with its settings. So they are there for its next start.
+	// After probation, the settings are cached as the fallback for the next start.
 	eventually(t, waitTimeout, func() error {
 		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
-		kept := 0 // for any program, and for this one
+		cached := 0 // one file for the namespace, one for this service
 		for _, name := range files {
 			if b, _ := os.ReadFile(name); strings.Contains(string(b), `"LEVEL":"3"`) {
-				kept++
+				cached++
 			}
 		}
-		if kept != 2 {
-			return fmt.Errorf("%d of %q have the newest settings", kept, files)
+		if cached != 2 {
+			return fmt.Errorf("%d of %q have the latest settings, want 2", cached, files)
 		}
 		return nil
 	})
 	n.put(t, ns, "LEVEL", "bad")
 	eventually(t, waitTimeout, func() error {
-		if all := strings.Join(v.readNotes(), " "); !strings.HasSuffix(all, "3 bad 3") {
-			return fmt.Errorf("started with %s", all)
+		if starts := strings.Join(svc.readNotes(), " "); !strings.HasSuffix(starts, "3 bad 3") {
+			return fmt.Errorf("got starts %q, want 3 bad 3 last", starts)
 		}
 		return nil
 	})
-	v.stop(7)
-	v = s.startService(ns, "--", "sh", "-c", noteScript)
-	v.waitForNote("3")
-	if all := strings.Join(v.readNotes(), " "); all != "bad 3" {
-		t.Errorf("the next start begins with %s", all)
+	svc.stop(7)
+	svc = s.startService(ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("3")
+	if starts := strings.Join(svc.readNotes(), " "); starts != "bad 3" {
+		t.Errorf("after a new supervisor: got starts %q, want bad 3", starts)
 	}
-	v.stop(7)
+	svc.stop(7)
 
-	// Who does not know the signal that tells him to read his settings again is ended by it, and goes on with those from before.
+	// A child that dies from the reload signal is rolled back too.
 	n.put(t, ns, "LEVEL", "4")
-	v = s.startService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
-	v.waitForNote("4")
+	svc = s.startService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
+	svc.waitForNote("4")
 	n.put(t, ns, "LEVEL", "5")
 	eventually(t, waitTimeout, func() error {
-		if all := strings.Join(v.readNotes(), " "); all != "4 4" {
-			return fmt.Errorf("started with %s", all)
+		if starts := strings.Join(svc.readNotes(), " "); starts != "4 4" {
+			return fmt.Errorf("got starts %q, want 4 4", starts)
 		}
 		return nil
 	})
-	v.stop(7)
+	svc.stop(7)
 
 	n.put(t, ns, "LEVEL", "bad")
 
-	// Another command never had these settings. It just fails.
-	if code, out, log := s.run("", "run", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`); code != 3 || out != "bad\n" || benignNotes.ReplaceAllString(log, "") != "" {
-		t.Errorf("a command that fails at once: exit status %d, %q, %q", code, out, log)
+	// A different command has no fallback, so it just fails.
+	code, out, stderr := s.run("", "run", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`)
+	if code != 3 || out != "bad\n" || benignNotes.ReplaceAllString(stderr, "") != "" {
+		t.Errorf("got status %d, stdout %q, stderr %q; want 3, bad and no warning", code, out, stderr)
 	}
 }
 
-// TestRunOnceExecs: with -once confman becomes the program.
+// TestRunOnceExecs checks that with -once the command keeps the PID of confman.
 func TestRunOnceExecs(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
@@ -252,12 +256,13 @@ func TestRunOnceExecs(t *testing.T) {
 	out, err := cmd.Output()
 	lines := strings.Split(string(out), "\n")
 	if err != nil || len(lines) != 3 || lines[0] != lines[1] {
-		t.Errorf("the process and its program print %q (%v)", out, err)
+		t.Errorf("got %q (%v), want the same PID and LEVEL twice", out, err)
 	}
 	s.mustFail(2, "-once is for a job", "run", "-once", "-splay", "0s", ns, "--", "true")
 }
 
-// TestRunManual: the manual has each flag with its default, and its service starts a program as confman run takes it.
+// TestRunManual checks that the manual lists every flag with its default, and that its systemd unit
+// has a valid command line.
 func TestRunManual(t *testing.T) {
 	t.Parallel()
 	_, act := findCommand("run").instantiate()
@@ -270,24 +275,24 @@ func TestRunManual(t *testing.T) {
 	slices.Sort(got)
 	same(t, "flags of confman run", want, got)
 
-	service := found(text(t, "docs/run.md"), `(?m)^ExecStart=/usr/bin/confman run (.*)$`)[0]
-	words, err := c.parse(strings.Fields(service))
-	if err != nil || !slices.Equal(words, []string{"common,shop", "/usr/local/bin/shop"}) || c.options.splay == 0 {
-		t.Errorf("the service runs %q with %+v (%v)", words, c.options, err)
+	execStart := found(text(t, "docs/run.md"), `(?m)^ExecStart=/usr/bin/confman run (.*)$`)[0]
+	args, err := c.parse(strings.Fields(execStart))
+	if err != nil || !slices.Equal(args, []string{"common,shop", "/usr/local/bin/shop"}) || c.options.splay == 0 {
+		t.Errorf("the unit parses as %q with %+v (%v), want the shop service with a splay", args, c.options, err)
 	}
 }
 
-// A relay stands between clients and a node, like a network.
+// A relay is a TCP proxy in front of a node that can simulate network failures.
 type relay struct {
 	url    string
-	isOpen atomic.Bool  // otherwise it closes each connection at once, as if no node ran yet
-	closed atomic.Int32 // how many it has closed
+	isOpen atomic.Bool  // if false, connections are closed immediately
+	closed atomic.Int32 // number of connections closed that way
 
 	mu   sync.Mutex // protects left
-	left []int      // how many more bytes of answers each connection passes on; then it is dead, and nobody hears of it
+	left []int      // per connection, response bytes to forward before silently stalling
 }
 
-// newRelay makes a relay to a node. It is open.
+// newRelay returns an open relay to n.
 func newRelay(tb testing.TB, n *node) *relay {
 	tb.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -309,7 +314,7 @@ func newRelay(tb testing.TB, n *node) *relay {
 	return r
 }
 
-// proxy passes on what a client says, and what the node answers.
+// proxy connects a client to n.
 func (r *relay) proxy(client net.Conn, n *node) {
 	if !r.isOpen.Load() {
 		r.closed.Add(1)
@@ -323,14 +328,14 @@ func (r *relay) proxy(client net.Conn, n *node) {
 	}
 	r.mu.Lock()
 	r.left = append(r.left, 1<<40)
-	number := len(r.left) - 1
+	index := len(r.left) - 1
 	r.mu.Unlock()
 	go io.Copy(node, client)
-	go r.copyResponses(number, node, client)
+	go r.copyResponses(index, node, client)
 }
 
-// copyResponses passes the answers of a node on.
-func (r *relay) copyResponses(number int, node, client net.Conn) {
+// copyResponses forwards responses until the connection's byte budget is used up.
+func (r *relay) copyResponses(index int, node, client net.Conn) {
 	b := make([]byte, 4096)
 	for {
 		n, err := node.Read(b)
@@ -339,14 +344,15 @@ func (r *relay) copyResponses(number int, node, client net.Conn) {
 			return
 		}
 		r.mu.Lock()
-		n = min(n, r.left[number])
-		r.left[number] -= n
+		n = min(n, r.left[index])
+		r.left[index] -= n
 		r.mu.Unlock()
 		client.Write(b[:n])
 	}
 }
 
-// TestRunWaitsForServer: on a machine that starts together with the nodes, a program waits for them, and does not start with the settings of yesterday.
+// TestRunWaitsForServer checks that a supervisor that boots together with the cluster waits for it
+// instead of using the cache.
 func TestRunWaitsForServer(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -354,26 +360,27 @@ func TestRunWaitsForServer(t *testing.T) {
 	c.nodes[0].put(t, ns, "LEVEL", "yesterday")
 	r := newRelay(t, c.nodes[0])
 	s := newShell(t, adminKey, &node{url: r.url})
-	s.mustRun("run", ns, "--", "true") // the settings are kept now
+	s.mustRun("run", ns, "--", "true") // fills the cache
 	r.isOpen.Store(false)
 	c.nodes[0].put(t, ns, "LEVEL", "today")
 
-	v := s.startService(ns, "--", "sh", "-c", noteScript)
+	svc := s.startService(ns, "--", "sh", "-c", noteScript)
 	eventually(t, waitTimeout, func() error {
 		if r.closed.Load() == 0 {
-			return errors.New("confman has not looked for the node")
+			return errors.New("no connection attempt yet")
 		}
 		return nil
 	})
 	r.isOpen.Store(true)
-	v.waitForNote("today")
-	v.stop(7)
-	if all := v.readNotes(); len(all) != 1 {
-		t.Errorf("started with %q", all)
+	svc.waitForNote("today")
+	svc.stop(7)
+	if starts := svc.readNotes(); len(starts) != 1 {
+		t.Errorf("got starts %q, want only today", starts)
 	}
 }
 
-// TestRunBehindCaptivePortal: behind the sign-in page of a network a program starts with the settings that it had, and those stay kept.
+// TestRunBehindCaptivePortal checks that behind a captive portal the child starts with cached
+// settings, and the cache stays intact.
 func TestRunBehindCaptivePortal(t *testing.T) {
 	t.Parallel()
 	n, ns := sharedNode(t), "run-sign-in"
@@ -391,24 +398,26 @@ func TestRunBehindCaptivePortal(t *testing.T) {
 	s := newShell(t, adminKey, &node{url: url})
 	s.mustRun("run", ns, "--", "true")
 	signedIn.Store(false)
-	v := s.startService(ns, "--", "sh", "-c", noteScript)
-	other := newShell(t, adminKey, &node{url: url}).startService(ns, "--", "sh", "-c", noteScript)
-	v.waitForNote("1")
-	v.waitForStderr("without a Confman-Node header")
-	v.stop(7)
-	if kept, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*")); len(kept) != 1 || !strings.Contains(text(t, kept[0]), `"LEVEL":"1"`) {
-		t.Errorf("after the sign-in page there is %q", kept)
+	svc := s.startService(ns, "--", "sh", "-c", noteScript)
+	uncached := newShell(t, adminKey, &node{url: url}).startService(ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	svc.waitForStderr("without a Confman-Node header")
+	svc.stop(7)
+	cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*"))
+	if len(cached) != 1 || !strings.Contains(text(t, cached[0]), `"LEVEL":"1"`) {
+		t.Errorf("got cache files %q, want one with LEVEL=1", cached)
 	}
 
-	// Without earlier settings it does not start.
-	other.waitForExit(1)
-	if len(other.readNotes()) > 0 || !strings.Contains(other.errorOutput(), "without a Confman-Node header") {
-		t.Errorf("without earlier settings: %q, %q", other.readNotes(), other.errorOutput())
+	// Without a cache, the child does not start.
+	uncached.waitForExit(1)
+	if len(uncached.readNotes()) > 0 || !strings.Contains(uncached.errorOutput(), "without a Confman-Node header") {
+		t.Errorf("without a cache: got starts %q and stderr %q, want no start", uncached.readNotes(), uncached.errorOutput())
 	}
 }
 
-// A test binary that is called like this is a small web program. It shows its LEVEL, and ends with an error where that is bad.
-const webProgram = "a small web program"
+// webProgram is the argument that turns the test binary into a web server that returns $LEVEL. It
+// exits with an error if LEVEL is "bad".
+const webProgram = "test-web-server"
 
 func init() {
 	if len(os.Args) != 3 || os.Args[1] != webProgram {
@@ -418,11 +427,13 @@ func init() {
 	if level == "bad" {
 		os.Exit(1)
 	}
-	fmt.Println(http.ListenAndServe(os.Args[2], http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, level) })))
+	handler := func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, level) }
+	fmt.Println(http.ListenAndServe(os.Args[2], http.HandlerFunc(handler)))
 	os.Exit(1)
 }
 
-// TestRunVariableNames: a program gets names as they are spelled, and keeps what it needs of its surroundings unless a key is spelled exactly so.
+// TestRunVariableNames checks that keys are also exported verbatim, and that only an exact key
+// overrides a protected variable.
 func TestRunVariableNames(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedNode(t))
@@ -433,14 +444,14 @@ func TestRunVariableNames(t *testing.T) {
 	}
 	s.env = append(s.env, "USER=me")
 	s.mustRun("set", "run-names", "http_proxy=a", "db/host=b", "home=c", "user=d", "PATH="+bin+":/bin")
-	code, out, log := s.run("", "run", "run-names", "--", "hello")
-	if code != 0 || out != "a a b c me\n" || !strings.Contains(log, "does not override HOME") {
-		t.Errorf("exit status %d, %q, %q", code, out, log)
+	code, out, stderr := s.run("", "run", "run-names", "--", "hello")
+	if code != 0 || out != "a a b c me\n" || !strings.Contains(stderr, "does not override HOME") {
+		t.Errorf("got status %d, stdout %q, stderr %q; want 0, a a b c me and a warning about HOME", code, out, stderr)
 	}
 }
 
-// TestJobDetectorFastReader checks that a child which consumes its input before any other goroutine has
-// run is still recognized as a job. It replaces standard input, so it must not run in parallel.
+// TestJobDetectorFastReader checks that a child that consumes its input before any other goroutine
+// has run is still detected as a job. It replaces stdin, so it must not run in parallel.
 func TestJobDetectorFastReader(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	must := func(t *testing.T, err error) {
@@ -482,15 +493,15 @@ func TestJobDetectorFastReader(t *testing.T) {
 				if when == "before" {
 					send()
 				}
-				g := newJobDetector()
-				g.reason = "" // standard output may be a file
+				d := newJobDetector()
+				d.reason = "" // standard output may be a file
 				if when == "after" {
 					send()
 				}
 				_, err := syscall.Read(0, make([]byte, 1))
 				must(t, err)
-				if g.check(); g.reason != "reads its input" {
-					t.Errorf("reason = %q, want the consumed input", g.reason)
+				if d.check(); d.reason != "reads its input" {
+					t.Errorf("reason = %q, want the consumed input", d.reason)
 				}
 			})
 		}
@@ -505,8 +516,8 @@ func TestJobDetectorFastReader(t *testing.T) {
 			must(t, syscall.Setfsuid(65534))
 			defer syscall.Setfsuid(0)
 		}
-		if g := newJobDetector(); !strings.Contains(g.reason, "cannot be watched") {
-			t.Errorf("reason = %q, want the unwatched input", g.reason)
+		if d := newJobDetector(); !strings.Contains(d.reason, "cannot be watched") {
+			t.Errorf("reason = %q, want the unwatched input", d.reason)
 		}
 	})
 }
