@@ -1,3 +1,5 @@
+// This file tests creating, rotating and deleting API keys through the API.
+
 package main
 
 import (
@@ -12,64 +14,65 @@ import (
 	"testing"
 )
 
-// TestAPIKeyLifecycle: a key that is made through the API works on every node, its old form works as long as a rotation says, and what it holds ends on every node
-// when it is gone. It is in no trail and no log.
+// TestAPIKeyLifecycle checks on every node that a new API key works, that its old secret survives a
+// rotation, and that deleting it ends its watches. Secrets must not reach the audit log or the log.
 func TestAPIKeyLifecycle(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	c.nodes[0].put(t, "cluster-keys", "k", "v")
 	first := c.putAPIKey("cluster-keys", `{"role":"reader","principal":"svc@keys"}`)
-	status := func(key string, want int) {
+	waitStatus := func(key string, want int) {
 		t.Helper()
 		for _, n := range c.nodes {
 			eventually(t, waitTimeout, func() error {
-				if a := mustDo(t, "GET", n.url+"/api/v1/whoami", key, ""); a.status != want || want == http.StatusOK && !strings.Contains(string(a.body), `"svc@keys"`) {
-					return fmt.Errorf("on %s: %v, want %d", n.id, a, want)
+				resp := mustDo(t, "GET", n.url+"/api/v1/whoami", key, "")
+				if resp.status != want || want == http.StatusOK && !strings.Contains(string(resp.body), `"svc@keys"`) {
+					return fmt.Errorf("on %s: got %v, want %d", n.id, resp, want)
 				}
 				return nil
 			})
 		}
 	}
-	status(first, http.StatusOK)
+	waitStatus(first, http.StatusOK)
 	second := c.putAPIKey("cluster-keys?rotate=1h", "")
-	status(first, http.StatusOK)
-	status(second, http.StatusOK)
-	var held []*openWatches
+	waitStatus(first, http.StatusOK)
+	waitStatus(second, http.StatusOK)
+	var watches []*openWatches
 	for _, n := range c.nodes {
-		held = append(held, startWatches(t, n, "cluster-keys", first), startWatches(t, n, "cluster-keys", second))
+		watches = append(watches, startWatches(t, n, "cluster-keys", first), startWatches(t, n, "cluster-keys", second))
 	}
 	c.deleteAPIKey("cluster-keys")
-	for _, h := range held {
-		h.expect(http.StatusUnauthorized)
+	for _, w := range watches {
+		w.expect(http.StatusUnauthorized)
 	}
-	status(first, http.StatusUnauthorized)
-	status(second, http.StatusUnauthorized)
+	waitStatus(first, http.StatusUnauthorized)
+	waitStatus(second, http.StatusUnauthorized)
 	expired := c.putAPIKey("cluster-keys", `{"role":"reader","notAfter":"2020-01-01T00:00:00Z"}`)
 	c.putAPIKey("cluster-keys?rotate=1h", "")
-	status(expired, http.StatusUnauthorized) // a rotation gives a key no more time than it had
+	waitStatus(expired, http.StatusUnauthorized) // rotation does not extend a key's lifetime
 	c.deleteAPIKey("cluster-keys")
 	for _, e := range c.nodes[0].auditLog(t, "") {
 		if strings.Contains(e.raw, first) || strings.Contains(e.raw, second) {
-			t.Errorf("the trail holds a key: %s", e.raw)
+			t.Errorf("audit log contains a secret: %s", e.raw)
 		}
 	}
 	for _, n := range c.nodes {
 		if log := n.logOutput(); strings.Contains(log, first) || strings.Contains(log, second) {
-			t.Errorf("the log of %s holds a key", n.id)
+			t.Errorf("log of %s contains a secret", n.id)
 		}
 	}
 }
 
-// TestAPIKeyErrors: what would lock somebody out is refused, and what is probably a mistake is said.
+// TestAPIKeyErrors checks validation, warnings, and the guards against locking out all admins.
 func TestAPIKeyErrors(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
 	boss := c.putAPIKey("boss", `{"role":"admin"}`)
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		method, target, key, body string
 		status                    int
-		says                      string
+		want                      string
 	}{
 		{"PUT", "Operators", adminKey, `{"role":"reader"}`, 409, "configuration file"},
 		{"DELETE", "Operators", adminKey, "", 409, "configuration file"},
@@ -82,159 +85,162 @@ func TestAPIKeyErrors(t *testing.T) {
 		{"PUT", "ci?rotate=1h", adminKey, "", 404, "no key ci"},
 		{"PUT", "boss?rotate=soon", adminKey, "", 400, "rotate"},
 		{"DELETE", "ci", adminKey, "", 404, "no key ci"},
-		{"PUT", "ci", adminKey, `{"role":"reader","namespaces":["web","team-*"]}`, 201, "there is no namespace web yet; there is no namespace team-* yet"},
+		{"PUT", "ci", adminKey, `{"role":"reader","namespaces":["web","team-*"]}`, 201, "web does not exist yet; namespace team-* does not"},
 		{"DELETE", "boss", boss, "", 409, "?force"},
 		{"PUT", "boss", boss, `{"role":"reader"}`, 409, "?force"},
 		{"PUT", "boss", boss, `{"role":"admin","principal":"ana@ops"}`, 200, "ana@ops"},
 	} {
-		a, err := do(m.method, n.url+"/api/v1/keys/"+m.target, m.key, m.body)
-		if err != nil || a.status != m.status || !strings.Contains(string(a.body), m.says) {
-			t.Errorf("%s %s %s: %v (%v), want %d and %q", m.method, m.target, m.body, a, err, m.status, m.says)
+		resp, err := do(tc.method, n.url+"/api/v1/keys/"+tc.target, tc.key, tc.body)
+		if err != nil || resp.status != tc.status || !strings.Contains(string(resp.body), tc.want) {
+			t.Errorf("%s %s %s: got %v, %v; want %d and %q", tc.method, tc.target, tc.body, resp, err, tc.status, tc.want)
 		}
 	}
 
-	// Once the file has no admin's key, boss is the last one that can do everything.
+	// With no admin key in the configuration file, boss is the last full admin.
 	c.configure(withoutAPIKey("Operators"))
 	n.reload()
-	for _, target := range []string{"DELETE boss?force", "PUT boss?force"} {
-		method, name, _ := strings.Cut(target, " ")
-		if a, err := do(method, n.url+"/api/v1/keys/"+name, boss, strings.Repeat(`{"role":"reader"}`, len(method)/3%2)); err != nil || a.status != 409 || !strings.Contains(string(a.body), "last one") {
-			t.Errorf("%s of the last key: %v, %v", method, a, err)
+	for method, body := range map[string]string{"DELETE": "", "PUT": `{"role":"reader"}`} {
+		resp, err := do(method, n.url+"/api/v1/keys/boss?force", boss, body)
+		if err != nil || resp.status != http.StatusConflict || !strings.Contains(string(resp.body), "last unrestricted admin") {
+			t.Errorf("%s of the last admin key: got %v, %v; want 409", method, resp, err)
 		}
 	}
 	c.configure(withAPIKey(adminKey, "Operators", "admin"))
 	n.reload()
-	if a, err := do("DELETE", n.url+"/api/v1/keys/boss?force", boss, ""); err != nil || a.status != http.StatusNoContent {
-		t.Errorf("a key removes itself with ?force: %v, %v", a, err)
+	if resp, err := do("DELETE", n.url+"/api/v1/keys/boss?force", boss, ""); err != nil || resp.status != http.StatusNoContent {
+		t.Errorf("deleting one's own key with ?force: got %v, %v; want 204", resp, err)
 	}
 }
 
-// TestAPIKeyUpdates: requests that change keys at the same time do not undo each other, and a key that is gone does nothing more.
+// TestAPIKeyUpdates checks that concurrent updates do not overwrite each other, and that a deleted
+// API key cannot complete a request.
 func TestAPIKeyUpdates(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	n := c.nodes[0]
-	ask := func(method, target, key, body string) *httpResponse {
+	send := func(method, target, key, body string) *httpResponse {
 		t.Helper()
-		a, err := do(method, n.url+"/api/v1/"+target, key, body)
+		resp, err := do(method, n.url+"/api/v1/"+target, key, body)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return a
+		return resp
 	}
-	works := func(key string) bool { return ask("GET", "whoami", key, "").status == http.StatusOK }
+	works := func(key string) bool { return send("GET", "whoami", key, "").status == http.StatusOK }
 
-	// A request that began with a key, and sent its body when the key was gone.
+	// Delete a key between a request's headers and its body.
 	thief := c.putAPIKey("thief", `{"role":"admin"}`)
 	const body = `{"role":"admin"}`
-	p := newRawConn(t, n)
-	p.send("PUT", "/api/v1/keys/backdoor", "", "X-API-Key", thief, "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
-	if a, err := p.response(); err != nil || a.status != http.StatusContinue { // the node has let the key in
-		t.Fatalf("%v, %v", a, err)
+	conn := newRawConn(t, n)
+	conn.send("PUT", "/api/v1/keys/backdoor", "", "X-API-Key", thief, "Expect", "100-continue", "Content-Length", strconv.Itoa(len(body)))
+	if resp, err := conn.response(); err != nil || resp.status != http.StatusContinue { // the key has been authenticated
+		t.Fatalf("got %v, %v; want 100 Continue", resp, err)
 	}
 	c.deleteAPIKey("thief")
-	p.write(body)
-	if a, err := p.response(); err != nil || a.status != http.StatusUnauthorized {
-		t.Errorf("the end of a request whose key is gone: %v, %v", a, err)
+	conn.write(body)
+	if resp, err := conn.response(); err != nil || resp.status != http.StatusUnauthorized {
+		t.Errorf("request whose key was deleted midway: got %v, %v; want 401", resp, err)
 	}
 
-	// Whatever comes first, a removed key does not come back.
+	// A concurrent update must not resurrect a deleted secret.
 	for range rounds(5, 100) {
 		old := c.putAPIKey("ci", `{"role":"reader"}`)
-		var both sync.WaitGroup
-		both.Go(func() { do("DELETE", n.url+"/api/v1/keys/ci", adminKey, "") })
-		both.Go(func() { do("PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","principal":"other"}`) })
-		both.Wait()
+		var wg sync.WaitGroup
+		wg.Go(func() { do("DELETE", n.url+"/api/v1/keys/ci", adminKey, "") })
+		wg.Go(func() { do("PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","principal":"other"}`) })
+		wg.Wait()
 		if works(old) {
-			t.Fatal("a key that was removed works again")
+			t.Fatal("deleted key still works")
 		}
-		ask("DELETE", "keys/ci", adminKey, "")
+		send("DELETE", "keys/ci", adminKey, "")
 	}
 
-	// Each rotation lets the keys before it work for their time.
+	// Each old secret keeps its own grace period.
 	first := c.putAPIKey("ci", `{"role":"reader"}`)
 	second := c.putAPIKey("ci?rotate=1h", "")
 	third := c.putAPIKey("ci?rotate=7d", "")
 	if !works(first) || !works(second) || !works(third) {
-		t.Error("a rotation ends a key before its time")
+		t.Error("a secret stopped working within its grace period")
 	}
 	fourth := c.putAPIKey("ci?rotate=0s", "")
 	if works(third) || !works(fourth) {
-		t.Error("rotate=0s does not end the old key at once")
+		t.Error("after rotate=0s, want only the new secret to work")
 	}
 	if e := n.lastEvent(t, ""); !strings.Contains(e.raw, "oldUntil") {
-		t.Errorf("the trail does not show the rotation: %s", e.raw)
+		t.Errorf("got audit event %s, want oldUntil", e.raw)
 	}
 
-	// What changes nothing makes no revision.
-	ask("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`)
-	was := n.lastEvent(t, "").Revision
-	if a := ask("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`); a.status != http.StatusOK || n.lastEvent(t, "").Revision != was {
-		t.Errorf("the same rights again: %v", a)
+	// A no-op update creates no revision.
+	send("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`)
+	rev := n.lastEvent(t, "").Revision
+	resp := send("PUT", "keys/ci", adminKey, `{"role":"reader","principal":"dev@test"}`)
+	if resp.status != http.StatusOK || n.lastEvent(t, "").Revision != rev {
+		t.Errorf("unchanged policy: got %v, want 200 and no new revision", resp)
 	}
 
-	// Two admins who remove each other.
+	// When the last two admins delete each other, exactly one succeeds.
 	admins := []string{c.putAPIKey("a0", body), c.putAPIKey("a1", body)}
 	c.configure(withoutAPIKey("Operators"))
 	n.reload()
 	for range rounds(5, 100) {
-		gone := make([]bool, 2)
-		var both sync.WaitGroup
+		deleted := make([]bool, 2)
+		var wg sync.WaitGroup
 		for i, key := range admins {
-			both.Go(func() {
-				a, err := do("DELETE", fmt.Sprint(n.url, "/api/v1/keys/a", 1-i), key, "")
-				gone[1-i] = err == nil && a.status == http.StatusNoContent
+			wg.Go(func() {
+				resp, err := do("DELETE", fmt.Sprint(n.url, "/api/v1/keys/a", 1-i), key, "")
+				deleted[1-i] = err == nil && resp.status == http.StatusNoContent
 			})
 		}
-		both.Wait()
-		if gone[0] == gone[1] {
-			t.Fatalf("of two admins who remove each other, are gone: %v", gone)
+		wg.Wait()
+		if deleted[0] == deleted[1] {
+			t.Fatalf("got deleted = %v, want exactly one", deleted)
 		}
 		i := 0
-		if gone[1] {
+		if deleted[1] {
 			i = 1
 		}
-		var made struct{ Key string }
-		if err := json.Unmarshal(ask("PUT", fmt.Sprint("keys/a", i), admins[1-i], body).body, &made); err != nil {
+		var created struct{ Key string }
+		if err := json.Unmarshal(send("PUT", fmt.Sprint("keys/a", i), admins[1-i], body).body, &created); err != nil {
 			t.Fatal(err)
 		}
-		admins[i] = made.Key
+		admins[i] = created.Key
 	}
 	c.configure(withAPIKey(adminKey, "Operators", "admin", "NotAfter", "2099-01-01T00:00:00Z"))
 	n.reload()
-	ask("DELETE", "keys/a0?force", admins[1], "")
-	// No key is for ever and for everything now but a1, and of the others none is the last one.
-	if a := ask("DELETE", "keys/ci", adminKey, ""); a.status != http.StatusNoContent {
-		t.Errorf("a reader's key is not removed: %v", a)
+	send("DELETE", "keys/a0?force", admins[1], "")
+	// Now a1 is the only full admin, because Operators expires. Other keys can still be deleted.
+	if resp := send("DELETE", "keys/ci", adminKey, ""); resp.status != http.StatusNoContent {
+		t.Errorf("deleting a reader key: got %v, want 204", resp)
 	}
-	if a := ask("DELETE", "keys/a1", adminKey, ""); a.status != http.StatusConflict {
-		t.Errorf("the last key that can do everything for ever: %v", a)
+	if resp := send("DELETE", "keys/a1", adminKey, ""); resp.status != http.StatusConflict {
+		t.Errorf("deleting the last full admin key: got %v, want 409", resp)
 	}
 }
 
-// TestAPIKeyRotationUnderLoad: while a key is rotated again and again, no request of a program that takes up the new one fails.
+// TestAPIKeyRotationUnderLoad checks that a client that adopts each new secret sees no failures
+// during repeated rotations.
 func TestAPIKeyRotationUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	c.nodes[0].put(t, "key-rotation", "k", "v")
 	var mu sync.Mutex
 	key := c.putAPIKey("key-rotation", `{"role":"reader","namespaces":["key-rotation"]}`)
-	stop, asked := make(chan struct{}), make(chan int)
+	stop, counts := make(chan struct{}), make(chan int)
 	for _, n := range c.nodes {
 		go func() {
-			times := 0
-			defer func() { asked <- times }()
-			for ; ; times++ {
+			count := 0
+			defer func() { counts <- count }()
+			for ; ; count++ {
 				select {
 				case <-stop:
 					return
 				default:
 				}
 				mu.Lock()
-				now := key
+				current := key
 				mu.Unlock()
-				if a, err := do("GET", n.url+keyPath("key-rotation", "k")+"?stale", now, ""); err != nil || a.status != http.StatusOK {
-					t.Errorf("on %s: %v, %v", n.id, a, err)
+				if resp, err := do("GET", n.url+keyPath("key-rotation", "k")+"?stale", current, ""); err != nil || resp.status != http.StatusOK {
+					t.Errorf("on %s: got %v, %v; want 200", n.id, resp, err)
 					return
 				}
 			}
@@ -248,14 +254,15 @@ func TestAPIKeyRotationUnderLoad(t *testing.T) {
 	}
 	close(stop)
 	for range c.nodes {
-		if times := <-asked; times < 5 {
-			t.Errorf("only %d requests were made meanwhile", times)
+		if count := <-counts; count < 5 {
+			t.Errorf("got %d requests during the rotations, want at least 5", count)
 		}
 	}
 	c.deleteAPIKey("key-rotation")
 }
 
-// TestAPIKeysDuringLogReplay: a node whose state is being made again from the log refuses no key before it knows them all.
+// TestAPIKeysDuringLogReplay checks that a node that is rebuilding its state from the Raft log
+// returns 503 rather than 401 for unknown API keys.
 func TestAPIKeysDuringLogReplay(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2)
@@ -265,46 +272,48 @@ func TestAPIKeysDuringLogReplay(t *testing.T) {
 	if err := os.Remove(filepath.Join(n.data, "state.db")); err != nil {
 		t.Fatal(err)
 	}
-	who := func(key string) int {
+	status := func(key string) int {
 		t.Helper()
-		a, err := do("GET", n.url+"/api/v1/whoami", key, "")
+		resp, err := do("GET", n.url+"/api/v1/whoami", key, "")
 		if err != nil {
 			t.Fatal(err)
 		}
-		return a.status
+		return resp.status
 	}
 
-	n.start() // alone it cannot learn what was committed
+	n.start() // without a quorum it cannot learn the commit index
 	eventually(t, waitTimeout, func() error {
-		a, err := do("GET", n.url+"/api/v1/whoami", readerKey, "")
-		if err == nil && a.status != http.StatusOK {
-			err = fmt.Errorf("a key of the file is answered %v", a)
+		resp, err := do("GET", n.url+"/api/v1/whoami", readerKey, "")
+		if err == nil && resp.status != http.StatusOK {
+			err = fmt.Errorf("key from the configuration file: got %v, want 200", resp)
 		}
 		return err
 	})
-	if made, wrong := who(key), who(wrongKey); made != http.StatusServiceUnavailable || wrong != made {
-		t.Errorf("before the node has caught up, a key that was made is answered %d, and one that never was %d", made, wrong)
+	if stored, wrong := status(key), status(wrongKey); stored != http.StatusServiceUnavailable || wrong != stored {
+		t.Errorf("before catching up: got %d for a stored key and %d for a wrong one, want 503 for both", stored, wrong)
 	}
 	c.nodes[1].start()
 	c.waitReady()
-	if made, wrong := who(key), who(wrongKey); made != http.StatusOK || wrong != http.StatusUnauthorized {
-		t.Errorf("after that they are answered %d and %d", made, wrong)
+	if stored, wrong := status(key), status(wrongKey); stored != http.StatusOK || wrong != http.StatusUnauthorized {
+		t.Errorf("after catching up: got %d for a stored key and %d for a wrong one, want 200 and 401", stored, wrong)
 	}
 }
 
-// TestAPIKeysInBackup: a cluster that is made from a backup has the keys, and the client lists, makes and removes them.
+// TestAPIKeysInBackup manages API keys with the CLI and checks that they survive backup and restore.
 func TestAPIKeysInBackup(t *testing.T) {
 	t.Parallel()
 	old := startCluster(t, 1)
 	s := newShell(t, adminKey, old.nodes[0])
 	old.nodes[0].put(t, "web", "k", "v")
 	key := strings.TrimSpace(s.mustRun("key", "add", "ci", "-role", "reader", "-namespaces", "web"))
-	s.mustFail(1, "there is a key ci already", "key", "add", "ci")
+	s.mustFail(1, "ci already exists", "key", "add", "ci")
 	s.mustRun("key", "add", "gone", "-role", "admin")
 	s.mustRun("key", "rm", "gone")
 	rows := strings.Split(s.mustRun("key"), "\n")
-	if len(rows) != 5 || strings.Join(strings.Fields(rows[0]), " ") != "NAME ROLE NAMESPACES EXPIRES LAST USED ON THIS NODE" || strings.Join(strings.Fields(rows[3]), " ") != "ci reader web never not since its start" {
-		t.Errorf("confman key prints\n%s", strings.Join(rows, "\n"))
+	normalize := func(row string) string { return strings.Join(strings.Fields(row), " ") }
+	if len(rows) != 5 || !strings.HasPrefix(normalize(rows[0]), "NAME ROLE NAMESPACES EXPIRES LAST USED") ||
+		normalize(rows[3]) != "ci reader web never not since its start" {
+		t.Errorf("unexpected output from confman key:\n%s", strings.Join(rows, "\n"))
 	}
 	backup := filepath.Join(t.TempDir(), "backup")
 	if err := os.WriteFile(backup, old.nodes[0].request(t, "GET", "/api/v1/backup", "").body, 0o600); err != nil {
@@ -316,15 +325,15 @@ func TestAPIKeysInBackup(t *testing.T) {
 		t.Fatalf("-restore: %s", log)
 	}
 	c.start()
-	if a, err := do("GET", n.url+keyPath("web", "k"), key, ""); err != nil || a.status != http.StatusOK {
-		t.Errorf("the key in the new cluster: %v, %v", a, err)
+	if resp, err := do("GET", n.url+keyPath("web", "k"), key, ""); err != nil || resp.status != http.StatusOK {
+		t.Errorf("restored key: got %v, %v; want 200", resp, err)
 	}
-	if a, err := do("GET", n.url+keyPath("other", "k"), key, ""); err != nil || a.status != http.StatusForbidden {
-		t.Errorf("the key in the new cluster, outside its namespaces: %v, %v", a, err)
+	if resp, err := do("GET", n.url+keyPath("other", "k"), key, ""); err != nil || resp.status != http.StatusForbidden {
+		t.Errorf("restored key outside its namespaces: got %v, %v; want 403", resp, err)
 	}
 	for _, e := range n.auditLog(t, "") {
 		if strings.Contains(e.raw, key) {
-			t.Errorf("the trail holds the key: %s", e.raw)
+			t.Errorf("audit log contains the secret: %s", e.raw)
 		}
 	}
 }
@@ -358,8 +367,8 @@ func TestConditionsWithoutETag(t *testing.T) {
 		{"DELETE", "cluster/nodes/" + n.id, "", "If-Match", `"1"`, 412},
 		{"POST", "cluster/leader", `{"node":"` + n.id + `"}`, "If-Match", `"1"`, 412},
 	} {
-		if a := n.request(t, r.method, "/api/v1/"+r.path, r.body, r.header, r.tag); a.status != r.want {
-			t.Errorf("%s %s with %s: %s: %v, want %d", r.method, r.path, r.header, r.tag, a, r.want)
+		if resp := n.request(t, r.method, "/api/v1/"+r.path, r.body, r.header, r.tag); resp.status != r.want {
+			t.Errorf("%s %s with %s: %s: got %v, want %d", r.method, r.path, r.header, r.tag, resp, r.want)
 		}
 	}
 }

@@ -1,3 +1,6 @@
+// This file tests the requireAuth middleware: access control for every route, revocation, rate
+// limiting, and that secrets stay out of responses and logs.
+
 package main
 
 import (
@@ -18,11 +21,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// configDigest is a key as a configuration file may hold it.
+// configDigest returns the hashed form of an API key for the configuration file.
 func configDigest(key string) string { return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(key))) }
 
-// accessMatrix restates who may use each route of the program. A cell is what one of the callers, in their order, is answered: 1 is 401, 3 is 403 and + is
-// status. In a target NS is a namespace, and WHO names the caller and the node that is asked, so that writes do not meet. The requests run in this order.
+// accessMatrix specifies who may use each route. cells has one character for each caller in
+// TestAccessMatrix: 1 means 401, 3 means 403, and + means status. In target, NS is replaced by the
+// caller's namespace and WHO by the caller and node, so that writes do not collide. The requests
+// run in this order.
 var accessMatrix = []struct {
 	method, pattern string
 	cells           string
@@ -78,61 +83,64 @@ var accessMatrix = []struct {
 	{"DELETE", "/api/v1/namespaces/{ns}", "1111 3+ 33 +3 +3", "/api/v1/namespaces/NS-WHO", "", 204},
 }
 
-// putAPIKey makes a key, or gives it other rights, through the API, and waits until all nodes know it. body is a JSON object.
+// putAPIKey creates or updates an API key and waits until every node has it. It returns the new
+// secret, if any.
 func (c *cluster) putAPIKey(name, body string) (key string) {
 	c.tb.Helper()
-	a := mustDo(c.tb, "PUT", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, body)
-	var made struct{ Key string }
-	if err := json.Unmarshal(a.body, &made); err != nil || a.status/100 != 2 {
-		c.tb.Fatalf("key %s: %v (%v)", name, a, err)
+	resp := mustDo(c.tb, "PUT", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, body)
+	var created struct{ Key string }
+	if err := json.Unmarshal(resp.body, &created); err != nil || resp.status/100 != 2 {
+		c.tb.Fatalf("key %s: %v (%v)", name, resp, err)
 	}
-	c.waitWriteApplied(a)
-	if made.Key != "" {
-		c.waitKeyKnown(made.Key, true)
+	c.waitWriteApplied(resp)
+	if created.Key != "" {
+		c.waitKeyKnown(created.Key, true)
 	}
-	return made.Key
+	return created.Key
 }
 
-// waitKeyKnown waits until all nodes know a key, or no longer do: they look at the keys a moment after they have applied a write.
-func (c *cluster) waitKeyKnown(key string, is bool) {
+// waitKeyKnown waits until every node knows an API key or, if want is false, no longer does. Nodes
+// reload their keys shortly after applying a write.
+func (c *cluster) waitKeyKnown(key string, want bool) {
 	c.tb.Helper()
 	for _, n := range c.nodes {
 		eventually(c.tb, waitTimeout, func() error {
-			if a := mustDo(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(a.body), "unknown API key") == is {
-				return fmt.Errorf("%s: %v", n.id, a)
+			if resp := mustDo(c.tb, "GET", n.url+"/api/v1/whoami", key, ""); strings.Contains(string(resp.body), "unknown API key") == want {
+				return fmt.Errorf("%s: %v", n.id, resp)
 			}
 			return nil
 		})
 	}
 }
 
-// deleteAPIKey removes a key through the API.
+// deleteAPIKey deletes an API key and waits until every node has applied the change.
 func (c *cluster) deleteAPIKey(name string) {
 	c.tb.Helper()
-	a := mustDo(c.tb, "DELETE", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, "")
-	if a.status != http.StatusNoContent {
-		c.tb.Fatalf("key %s: %v", name, a)
+	resp := mustDo(c.tb, "DELETE", c.nodes[0].url+"/api/v1/keys/"+name, adminKey, "")
+	if resp.status != http.StatusNoContent {
+		c.tb.Fatalf("key %s: %v", name, resp)
 	}
-	c.waitWriteApplied(a)
+	c.waitWriteApplied(resp)
 }
 
-// waitWriteApplied waits until all nodes have applied a write.
-func (c *cluster) waitWriteApplied(a *httpResponse) {
+// waitWriteApplied waits until every node has applied the write that returned resp.
+func (c *cluster) waitWriteApplied(resp *httpResponse) {
 	for _, n := range c.nodes {
-		mustDo(c.tb, "GET", n.url+"/api/v1/namespaces?limit=1", adminKey, "", "Confman-Min-Revision", a.header.Get("Confman-Revision"))
+		mustDo(c.tb, "GET", n.url+"/api/v1/namespaces?limit=1", adminKey, "", "Confman-Min-Revision", resp.header.Get("Confman-Revision"))
 	}
 }
 
-// TestAccessMatrix walks every route with every kind of caller, on the leader and on a follower. A route that is not in the table fails the test, so nobody adds one
-// without saying here who may use it. A refusal does not tell whether the thing that it is about exists.
+// TestAccessMatrix requests every route as every kind of caller, on the leader and on a follower.
+// It fails if a route is missing from accessMatrix, or if a denial reveals whether the resource
+// exists.
 func TestAccessMatrix(t *testing.T) {
 	t.Parallel()
-	var said, are []string
-	for _, m := range accessMatrix {
-		said = append(said, m.method+" "+m.pattern)
+	var listed, registered []string
+	for _, tc := range accessMatrix {
+		listed = append(listed, tc.method+" "+tc.pattern)
 	}
 	for _, rt := range nativeRoutes() {
-		are = append(are, operationName(&rt))
+		registered = append(registered, operationName(&rt))
 		if strings.Contains(rt.pattern, "{ns}") != (rt.scope == oneNamespace) {
 			t.Errorf("%s %s has scope %d", rt.method, rt.pattern, rt.scope)
 		}
@@ -140,81 +148,86 @@ func TestAccessMatrix(t *testing.T) {
 	for _, operations := range nativeEndpoints() {
 		for _, rt := range operations {
 			if rt.role != operations[0].role {
-				t.Errorf("%s needs another role than %s, and nobody looks at parameters before the caller is known", operationName(rt), operationName(operations[0]))
+				t.Errorf("%s and %s require different roles, but parameters are parsed after authorization", operationName(rt), operationName(operations[0]))
 			}
 		}
 	}
-	slices.Sort(said)
-	slices.Sort(are)
-	if d := cmp.Diff(said, are); d != "" {
-		t.Fatalf("routes (-table +program):\n%s", d)
+	slices.Sort(listed)
+	slices.Sort(registered)
+	if d := cmp.Diff(listed, registered); d != "" {
+		t.Fatalf("routes (-accessMatrix +registered):\n%s", d)
 	}
 
 	c := sharedCluster(t)
 	const in, out = "access-in", "access-out"
-	mine := `,"namespaces":["access-in","access-in-*"]}`
+	limited := `,"namespaces":["access-in","access-in-*"]}`
 	expired := c.putAPIKey("access-expired", `{"role":"admin","notAfter":"2020-01-01T00:00:00Z"}`)
 	revoked := c.putAPIKey("access-revoked", `{"role":"admin"}`)
-	limitedReader, limitedAdmin := c.putAPIKey("access-reader", `{"role":"reader"`+mine), c.putAPIKey("access-admin", `{"role":"admin"`+mine)
-	twoRights := c.putAPIKey("access-two", `{"role":"admin","reads":["*"]`+mine)
+	limitedReader, limitedAdmin := c.putAPIKey("access-reader", `{"role":"reader"`+limited), c.putAPIKey("access-admin", `{"role":"admin"`+limited)
+	twoGrants := c.putAPIKey("access-two", `{"role":"admin","reads":["*"]`+limited)
 	callers := []struct{ name, key, ns string }{
 		{"nobody", "", in}, {"wrong", wrongKey, in}, {"expired", expired, in}, {"revoked", revoked, in},
 		{"reader", readerKey, in}, {"admin", adminKey, in},
 		{"limited-reader", limitedReader, in}, {"limited-reader-outside", limitedReader, out},
 		{"limited-admin", limitedAdmin, in}, {"limited-admin-outside", limitedAdmin, out},
-		{"two-rights", twoRights, in}, {"two-rights-outside", twoRights, out}, // it may write one namespace and read all
+		{"two-grants", twoGrants, in}, {"two-grants-outside", twoGrants, out}, // writes one namespace, reads all
 	}
 	leader, followers := c.roles()
 	follower := followers[0]
 	for _, n := range []*node{leader, follower} {
-		if a := mustDo(t, "PUT", n.url+keyPath(out, "k"), revoked, `{"value":"v"}`); a.status/100 != 2 {
-			t.Errorf("before it is revoked a key is answered %v at %s", a, n.id)
+		if resp := mustDo(t, "PUT", n.url+keyPath(out, "k"), revoked, `{"value":"v"}`); resp.status/100 != 2 {
+			t.Errorf("before revocation: got %v on %s, want success", resp, n.id)
 		}
 	}
 	c.deleteAPIKey("access-revoked")
 	c.waitKeyKnown(revoked, false)
 
-	// What is copied or compared wants a right of its own.
-	for _, m := range []struct {
+	// The source of a copy or diff is authorized separately.
+	for _, tc := range []struct {
 		method, path string
 		status       int
 	}{
-		{"PUT", "/api/v1/config/access-in/of-other?from=access-out", 400}, {"PUT", "/api/v1/config/access-in?from=access-out", 200}, {"PUT", "/api/v1/config/access-out?from=access-in", 403},
+		{"PUT", "/api/v1/config/access-in/of-other?from=access-out", 400},
+		{"PUT", "/api/v1/config/access-in?from=access-out", 200},
+		{"PUT", "/api/v1/config/access-out?from=access-in", 403},
 		{"GET", "/api/v1/config/access-in?diff=access-out", 200},
 	} {
-		if a := mustDo(t, m.method, leader.url+m.path, twoRights, ""); a.status != m.status {
-			t.Errorf("%s %s by a key that may write access-in and read all: %v, want %d", m.method, m.path, a, m.status)
+		if resp := mustDo(t, tc.method, leader.url+tc.path, twoGrants, ""); resp.status != tc.status {
+			t.Errorf("%s %s with two grants: got %v, want %d", tc.method, tc.path, resp, tc.status)
 		}
 	}
 
-	refusal := func(method, url, key, body string) string {
+	denial := func(method, url, key, body string) string {
 		var doc map[string]any
-		if a := mustDo(t, method, url, key, body); json.Unmarshal(a.body, &doc) != nil || a.slug() == "" {
-			t.Errorf("%s %s is refused without a problem: %v", method, url, a)
+		if resp := mustDo(t, method, url, key, body); json.Unmarshal(resp.body, &doc) != nil || resp.slug() == "" {
+			t.Errorf("%s %s: got %v, want a problem document", method, url, resp)
 		}
 		delete(doc, "instance")
 		delete(doc, "correlationId")
 		return fmt.Sprint(doc)
 	}
-	for _, m := range accessMatrix {
-		cells := strings.ReplaceAll(m.cells, " ", "")
+	for _, tc := range accessMatrix {
+		cells := strings.ReplaceAll(tc.cells, " ", "")
 		for _, n := range []*node{follower, leader} {
 			for i, who := range callers {
-				want, ok := map[byte]int{'1': http.StatusUnauthorized, '3': http.StatusForbidden, '+': m.status}[cells[i]]
+				want, ok := map[byte]int{'1': http.StatusUnauthorized, '3': http.StatusForbidden, '+': tc.status}[cells[i]]
 				if !ok {
-					t.Fatalf("%s %s has a cell %q", m.method, m.pattern, cells[i])
+					t.Fatalf("%s %s has an invalid cell %q", tc.method, tc.pattern, cells[i])
 				}
-				target := strings.NewReplacer("NS", who.ns, "WHO", who.name+"-"+n.id).Replace(m.target)
-				for _, method := range strings.Fields(strings.Replace(m.method, "GET", "GET HEAD", 1)) {
-					a := mustDo(t, method, n.url+target, who.key, m.body)
-					if a.status != want || (a.header.Get("WWW-Authenticate") != "") != (want == http.StatusUnauthorized) {
-						t.Errorf("%s %s on %s by %s: %v, want %d", method, target, n.id, who.name, a, want)
+				target := strings.NewReplacer("NS", who.ns, "WHO", who.name+"-"+n.id).Replace(tc.target)
+				for _, method := range strings.Fields(strings.Replace(tc.method, "GET", "GET HEAD", 1)) {
+					resp := mustDo(t, method, n.url+target, who.key, tc.body)
+					if resp.status != want || (resp.header.Get("WWW-Authenticate") != "") != (want == http.StatusUnauthorized) {
+						t.Errorf("%s %s on %s as %s: got %v, want %d", method, target, n.id, who.name, resp, want)
 					}
 				}
-				if cells[i] != '+' && strings.Contains(m.target, "NS") {
-					there := refusal(m.method, n.url+strings.NewReplacer("NS", who.ns, "WHO", "admin-"+n.id).Replace(m.target), who.key, m.body)
-					if missing := refusal(m.method, n.url+strings.NewReplacer("NS", who.ns+"-none", "WHO", "none").Replace(m.target), who.key, m.body); there != missing {
-						t.Errorf("%s %s on %s by %s tells what exists: %s, and %s where nothing is", m.method, target, n.id, who.name, there, missing)
+				if cells[i] != '+' && strings.Contains(tc.target, "NS") {
+					existingURL := n.url + strings.NewReplacer("NS", who.ns, "WHO", "admin-"+n.id).Replace(tc.target)
+					missingURL := n.url + strings.NewReplacer("NS", who.ns+"-none", "WHO", "none").Replace(tc.target)
+					existing := denial(tc.method, existingURL, who.key, tc.body)
+					if missing := denial(tc.method, missingURL, who.key, tc.body); existing != missing {
+						t.Errorf("%s %s on %s as %s: got %s if it exists and %s if not, want the same",
+							tc.method, target, n.id, who.name, existing, missing)
 					}
 				}
 			}
@@ -225,7 +238,7 @@ func TestAccessMatrix(t *testing.T) {
 	}
 }
 
-// operationName is what access calls a route.
+// operationName returns a route's name in accessMatrix.
 func operationName(rt *route) string {
 	if rt.selector == "" {
 		return rt.method + " " + rt.pattern
@@ -233,8 +246,8 @@ func operationName(rt *route) string {
 	return rt.method + " " + rt.pattern + "?" + rt.selector
 }
 
-// TestNamespaceScopedKeys: a key that is limited to some namespaces sees no trace of others: not in the list of namespaces, page by page, not by how a request is
-// refused, and not by a way around, such as copying from there.
+// TestNamespaceScopedKeys checks that an API key learns nothing about namespaces outside its scope,
+// whether from listings, cursors, error responses or indirect reads such as a copy.
 func TestNamespaceScopedKeys(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
@@ -246,10 +259,10 @@ func TestNamespaceScopedKeys(t *testing.T) {
 	want := []string{"lk-m-", "lk-m-2", "lk-m-3", "lk-m-31", "lk-zz"}
 	for _, size := range []int{1, 2, 3, 5, 1000} {
 		for _, prefix := range []string{"", "lk-m-", "lk-m", "lk-z"} {
-			var mine, got []string
+			var visible, got []string
 			for _, ns := range want {
 				if strings.HasPrefix(ns, prefix) {
-					mine = append(mine, ns)
+					visible = append(visible, ns)
 				}
 			}
 			for path := fmt.Sprintf("/api/v1/namespaces?limit=%d&prefix=%s", size, prefix); path != ""; {
@@ -257,9 +270,9 @@ func TestNamespaceScopedKeys(t *testing.T) {
 					Items      []struct{ Path string }
 					Pagination struct{ NextCursor *string }
 				}
-				a := mustDo(t, "GET", n.url+path, key, "")
-				if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
-					t.Fatalf("GET %s: %v", path, a)
+				resp := mustDo(t, "GET", n.url+path, key, "")
+				if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != http.StatusOK {
+					t.Fatalf("GET %s: %v", path, resp)
 				}
 				for _, it := range page.Items {
 					got = append(got, it.Path)
@@ -268,15 +281,15 @@ func TestNamespaceScopedKeys(t *testing.T) {
 				if page.Pagination.NextCursor == nil {
 					break
 				}
-				if len(page.Items) != size || len(got) == len(mine) {
-					t.Errorf("GET %s has %d items and says that there are more", path, len(page.Items))
+				if len(page.Items) != size || len(got) == len(visible) {
+					t.Errorf("GET %s: got %d items and an unexpected next cursor", path, len(page.Items))
 				}
-				if at, err := parseCursor(*page.Pagination.NextCursor); err != nil || !slices.Contains(want, at.name) {
-					t.Errorf("GET %s: the cursor is %+v (%v)", path, at, err)
+				if cursor, err := parseCursor(*page.Pagination.NextCursor); err != nil || !slices.Contains(want, cursor.name) {
+					t.Errorf("GET %s: got cursor %+v, %v; want one within the key's scope", path, cursor, err)
 				}
 				path += "&cursor=" + *page.Pagination.NextCursor
 			}
-			if d := cmp.Diff(mine, got); d != "" {
+			if d := cmp.Diff(visible, got); d != "" {
 				t.Errorf("namespaces with limit %d and prefix %q (-want +got):\n%s", size, prefix, d)
 			}
 		}
@@ -285,40 +298,41 @@ func TestNamespaceScopedKeys(t *testing.T) {
 		Items    []entry
 		Searched int
 	}
-	a := mustDo(t, "GET", n.url+"/api/v1/search?find=lk-+v", key, "")
-	if err := json.Unmarshal(a.body, &found); err != nil || len(found.Items) != len(want) || found.Searched != len(want) {
-		t.Errorf("a search in %v: %v", want, a)
+	resp := mustDo(t, "GET", n.url+"/api/v1/search?find=lk-+v", key, "")
+	if err := json.Unmarshal(resp.body, &found); err != nil || len(found.Items) != len(want) || found.Searched != len(want) {
+		t.Errorf("search: got %v, want results from %v", resp, want)
 	}
-	// Nothing is looked at before the namespace is, whatever else is wrong or held.
-	for _, path := range strings.Fields(`GET:config/% GET:config/%/k GET:config/%/k?wait=1m GET:config/%/k?bogus GET:config/%@1 GET:namespaces/% GET:namespaces/%/keys?cursor=x
-		GET:audit/% GET:audit/%?since=999 PUT:config/%/k GET:config/lk-zz?diff=% PUT:config/lk-zz?from=% PUT:config/lk-zz?from=%@1`) {
+	// The namespace is authorized before the request is validated or starts to wait.
+	for _, path := range strings.Fields(`GET:config/% GET:config/%/k GET:config/%/k?wait=1m GET:config/%/k?bogus
+		GET:config/%@1 GET:namespaces/% GET:namespaces/%/keys?cursor=x GET:audit/% GET:audit/%?since=999
+		PUT:config/%/k GET:config/lk-zz?diff=% PUT:config/lk-zz?from=% PUT:config/lk-zz?from=%@1`) {
 		method, path, _ := strings.Cut(path, ":")
 		for _, header := range []string{"Accept: text/event-stream", "If-None-Match: \"1\"", "If-None-Match: 1", "Confman-Min-Revision: 999999999"} {
 			if strings.Contains(path, "lk-zz") && header != "Accept: text/event-stream" {
-				continue // these headers are about a namespace that the key covers
+				continue // these headers would apply to lk-zz, which is in scope
 			}
 			name, value, _ := strings.Cut(header, ": ")
 			for _, ns := range []string{"lk-a", "lk-m", "lk-none"} {
-				at := "/api/v1/" + strings.Replace(path, "%", ns, 1)
-				if a := mustDo(t, method, n.url+at, key, "", name, value); a.status != http.StatusForbidden || a.slug() != "forbidden" || a.header.Get("ETag") != "" {
-					t.Errorf("%s %s with %s: %v, want 403", method, at, header, a)
+				target := "/api/v1/" + strings.Replace(path, "%", ns, 1)
+				resp := mustDo(t, method, n.url+target, key, "", name, value)
+				if resp.status != http.StatusForbidden || resp.slug() != "forbidden" || resp.header.Get("ETag") != "" {
+					t.Errorf("%s %s with %s: got %v, want 403", method, target, header, resp)
 				}
 			}
 		}
 	}
-	if a := mustDo(t, "GET", n.url+"/api/v1/config/lk-never", key, ""); a.status != http.StatusNotFound {
-		t.Errorf("a namespace of its own that is not there: %v", a)
+	if resp := mustDo(t, "GET", n.url+"/api/v1/config/lk-never", key, ""); resp.status != http.StatusNotFound {
+		t.Errorf("missing namespace within scope: got %v, want 404", resp)
 	}
 	c.deleteAPIKey("lk")
 }
 
-// TestNamespacePatterns: a key covers the names that it lists and those that begin as it says.
 func TestNamespacePatterns(t *testing.T) {
 	t.Parallel()
-	if old, new := (apiKey{Name: "ana"}), (apiKey{Name: "ana@acme.com"}); !old.fitsFormat1() || new.fitsFormat1() {
-		t.Error("older programs get a key that they cannot remove, or none at all")
+	if !(apiKey{Name: "ana"}).fitsFormat1() || (apiKey{Name: "ana@acme.com"}).fitsFormat1() {
+		t.Error("want a plain key name to fit format 1, and an email address not to")
 	}
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		namespaces []string
 		yes, no    string
 	}{
@@ -329,23 +343,24 @@ func TestNamespacePatterns(t *testing.T) {
 		{[]string{"*"}, "a prod", ""},
 		{[]string{"*-prod"}, "a-prod -prod a-b-prod", "prod a-prod2 aprod"},
 		{[]string{"team-*-prod"}, "team-a-prod team--prod", "team-prod team-a-prod-b xteam-a-prod"},
-		{[]string{}, "", "a prod"}, // no file can say so
+		{[]string{}, "", "a prod"}, // not allowed in a configuration file
 	} {
-		for want, names := range map[bool]string{true: m.yes, false: m.no} {
+		for want, names := range map[bool]string{true: tc.yes, false: tc.no} {
 			for _, ns := range strings.Fields(names) {
-				if patterns(m.namespaces).match(ns) != want {
-					t.Errorf("%q covers %s: %t", m.namespaces, ns, !want)
+				if patterns(tc.namespaces).match(ns) != want {
+					t.Errorf("%q.match(%q) = %t, want %t", tc.namespaces, ns, !want, want)
 				}
 			}
 		}
 	}
 }
 
-// TestKeyConfigValidation: what is no key, no digest, no role, no namespace and no time is a mistake that names the member. A key and its digest are one key.
+// TestKeyConfigValidation checks that an error in a configured API key names the field and never
+// shows a digest.
 func TestKeyConfigValidation(t *testing.T) {
 	t.Parallel()
 	digest := configDigest("cm_test_mistaken")
-	for _, m := range []struct{ members, want string }{
+	for _, tc := range []struct{ fields, want string }{
 		{`"Key": "cm_test_mistaken"`, ""},
 		{`"Key": "` + digest + `"`, ""},
 		{`"Key": "` + strings.ToUpper(digest) + `"`, ""},
@@ -354,13 +369,13 @@ func TestKeyConfigValidation(t *testing.T) {
 		{`"Principal": "a"`, "Key: missing"},
 		{`"Key": " k"`, "Key: missing, or not printable"},
 		{`"Key": "k\n"`, "Key: missing, or not printable"},
-		{`"Key": "k", "Principal": "a\nb"`, "Principal: holds a control character"},
+		{`"Key": "k", "Principal": "a\nb"`, "Principal: contains a control character"},
 		{`"Key": "k", "Role": "root"`, `Role: "root" must be`},
 		{`"Key": "k", "Role": ""`, `Role: "" must be`},
 		{`"Key": "` + digest[:len(digest)-1] + `"`, "Key: "},
 		{`"Key": "` + digest + `00"`, "Key: "},
 		{`"Key": "sha256:"`, "Key: "},
-		{`"Key": "` + configDigest("") + `"`, "Key: sha256: is followed by the digest of nothing"},
+		{`"Key": "` + configDigest("") + `"`, "Key: this is the digest of an empty string"},
 		{`"Key": "SHA256:cm_test"`, "Key: "},
 		{`"Key": "` + strings.Replace(digest, ":", ": ", 1) + `"`, "Key: "},
 		{`"Key": "sha256:` + strings.Repeat("g", 64) + `"`, "Key: "},
@@ -368,7 +383,7 @@ func TestKeyConfigValidation(t *testing.T) {
 		{`"Key": "` + strings.ToUpper(configDigest("confman_prod_abc123")) + `"`, "Key: duplicate of Auth.ApiKeys[0]"},
 		{`"Key": "k", "Namespaces": []`, "Namespaces: empty"},
 		{`"Key": "k", "Namespaces": null`, "Namespaces: null"},
-		{`"Key": "k", "Namespaces": "prod"`, "Namespaces: wrong kind"},
+		{`"Key": "k", "Namespaces": "prod"`, "Namespaces: wrong type"},
 		{`"Key": "k", "Namespaces": [null]`, "Namespaces[0]: null"},
 		{`"Key": "k", "Namespaces": ["a", ""]`, "Namespaces[1]: "},
 		{`"Key": "k", "Namespaces": ["a", "b*c*d"]`, "Namespaces[1]: "},
@@ -383,86 +398,90 @@ func TestKeyConfigValidation(t *testing.T) {
 		{`"Key": "k", "NotAfter": null`, "NotAfter: null"},
 		{`"Key": "k", "NotAfter": "2027-01-31"`, "NotAfter: "},
 		{`"Key": "k", "NotAfter": "2027-01-31T12:00:00"`, "NotAfter: "},
-		{`"Key": "k", "NotAfter": 1800000000`, "NotAfter: wrong kind"},
+		{`"Key": "k", "NotAfter": 1800000000`, "NotAfter: wrong type"},
 	} {
-		members := m.members + `, "Name": "b"`
-		if !strings.Contains(members, `"Role"`) {
-			members += `, "Role": "reader"`
+		fields := tc.fields + `, "Name": "b"`
+		if !strings.Contains(fields, `"Role"`) {
+			fields += `, "Role": "reader"`
 		}
-		_, err := loadSampleConfig(t, `"Role": "admin"}`, `"Role": "admin"}, {`+members+`}`)
-		if m.want != "" {
-			wantConfigError(t, err, "Auth.ApiKeys[1]."+m.want)
+		_, err := loadSampleConfig(t, `"Role": "admin"}`, `"Role": "admin"}, {`+fields+`}`)
+		if tc.want != "" {
+			wantConfigError(t, err, "Auth.ApiKeys[1]."+tc.want)
 		} else if err != nil {
-			t.Errorf("%s: %v", m.members, err)
+			t.Errorf("%s: %v", tc.fields, err)
 		}
 		if err != nil && strings.Contains(err.Error(), digest[20:]) {
-			t.Errorf("%s: the error shows a digest: %v", m.members, err)
+			t.Errorf("%s: error reveals the digest: %v", tc.fields, err)
 		}
 	}
 }
 
-// A openWatches is a stream and a wait that one key holds on one node.
+// openWatches is an event stream and a long poll that one API key has open on one node.
 type openWatches struct {
 	tb     testing.TB
 	n      *node
-	events chan error         // nil for an event; at last why there are no more
-	poll   chan *httpResponse // of the wait
+	events chan error         // nil for each event, then the error that ended the stream
+	poll   chan *httpResponse // the long poll's response
 }
 
-// startWatches opens a stream of a namespace, and a wait for its key awaited, which is not there.
+// startWatches opens an event stream on ns and a long poll for the missing key "awaited".
 func startWatches(tb testing.TB, n *node, ns, key string) *openWatches {
 	tb.Helper()
-	s, a, err := openStream(n, ns, "", "X-API-Key", key)
-	if err != nil || a != nil {
-		tb.Fatalf("a stream of %s on %s: %v, %v", ns, n.id, a, err)
+	s, resp, err := openStream(n, ns, "", "X-API-Key", key)
+	if err != nil || resp != nil {
+		tb.Fatalf("opening a stream of %s on %s: %v, %v", ns, n.id, resp, err)
 	}
 	tb.Cleanup(s.close)
-	h := &openWatches{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
+	w := &openWatches{tb, n, make(chan error, 100), make(chan *httpResponse, 1)}
 	go func() {
 		for err := error(nil); err == nil; {
 			_, err = s.next()
-			h.events <- err
+			w.events <- err
 		}
 	}()
-	wait := newRawConn(tb, n)
-	wait.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "X-API-Key", key)
-	wait.conn.SetDeadline(time.Time{}) // expect has one
+	poll := newRawConn(tb, n)
+	poll.send("GET", keyPath(ns, "awaited")+"?wait=5m", "", "X-API-Key", key)
+	poll.conn.SetDeadline(time.Time{}) // expect has its own timeout
 	go func() {
-		a, err := wait.response()
+		resp, err := poll.response()
 		if err != nil {
-			a = &httpResponse{body: []byte(err.Error())}
+			resp = &httpResponse{body: []byte(err.Error())}
 		}
-		h.poll <- a
+		w.poll <- resp
 	}()
-	return h
+	return w
 }
 
-// expect waits for the answer to the wait, and for the end of the stream if that is to come, or else for an event.
-func (h *openWatches) expect(status int) {
-	h.tb.Helper()
-	over := time.After(waitTimeout)
-	for end := false; !end; {
+// expect waits for the long poll to return status. For a 200 the stream must deliver an event;
+// otherwise it must end cleanly.
+func (w *openWatches) expect(status int) {
+	w.tb.Helper()
+	timeout := time.After(waitTimeout)
+	wantEvent := status == http.StatusOK
+	for done := false; !done; {
 		select {
-		case err := <-h.events:
-			if end = err != nil || status == http.StatusOK; err != nil && (err != io.EOF || status == http.StatusOK) {
-				h.tb.Errorf("the stream on %s ends with %v", h.n.id, err)
+		case err := <-w.events:
+			done = err != nil || wantEvent
+			if err != nil && (err != io.EOF || wantEvent) {
+				w.tb.Errorf("stream on %s ended unexpectedly: %v", w.n.id, err)
 			}
-		case <-over:
-			h.tb.Fatalf("nothing happens to the stream on %s", h.n.id)
+		case <-timeout:
+			w.tb.Fatalf("timed out waiting for the stream on %s", w.n.id)
 		}
 	}
 	select {
-	case a := <-h.poll:
-		if a.status != status || (a.header.Get("WWW-Authenticate") != "") != (status == http.StatusUnauthorized) {
-			h.tb.Errorf("the wait on %s is answered %v, want %d", h.n.id, a, status)
+	case resp := <-w.poll:
+		if resp.status != status || (resp.header.Get("WWW-Authenticate") != "") != (status == http.StatusUnauthorized) {
+			w.tb.Errorf("long poll on %s: got %v, want %d", w.n.id, resp, status)
 		}
-	case <-over:
-		h.tb.Fatalf("nothing happens to the wait on %s", h.n.id)
+	case <-timeout:
+		w.tb.Fatalf("timed out waiting for the long poll on %s", w.n.id)
 	}
 }
 
-// TestNoSecretsLeak sends keys and values in every place where they might be taken for something to report, through restarts, the loss of a majority and
-// everything that a debugging log says. Then it looks for them in answers, logs, the list of processes, and for files that others can read.
+// TestNoSecretsLeak sends API keys and values wherever they might be echoed, with debug logging on
+// and across restarts and loss of quorum. It then searches responses, logs and /proc for them, and
+// checks the permissions of the data files.
 func TestNoSecretsLeak(t *testing.T) {
 	t.Parallel()
 	const value = "s3cr3t-value-of-a-key"
@@ -474,8 +493,8 @@ func TestNoSecretsLeak(t *testing.T) {
 	c.nodes[1].args = append(c.nodes[1].args, "-log", "json")
 	c.start()
 	const path = "/api/v1/config/secrets/k"
-	near := adminKey + "-nearly" // a log that quotes what was sent holds the key, too
-	send := []struct{ method, target, key, body, header string }{
+	typo := adminKey + "-nearly" // logging this invalid key would leak the valid one
+	requests := []struct{ method, target, key, body, header string }{
 		{"PUT", path, adminKey, `{"value":"` + value + `"}`, ""},
 		{"PUT", path, adminKey, `{"value":"` + value + `","type":"number"}`, ""},
 		{"PUT", path, adminKey, `{"value":"` + value + `","type":"json"}`, ""},
@@ -494,7 +513,7 @@ func TestNoSecretsLeak(t *testing.T) {
 		{"PATCH", "/api/v1/config/secrets", adminKey, `{"a":"` + value + `","b//c":"` + value + `"}`, ""},
 		{"PATCH", "/api/v1/config/secrets", adminKey, `{"a":["` + value + `"],"b":}`, ""},
 		{"PUT", path, readerKey, `{"value":"` + value + `"}`, ""},
-		{"PUT", path, near, `{"value":"` + value + `"}`, ""},
+		{"PUT", path, typo, `{"value":"` + value + `"}`, ""},
 		{"GET", path, "", "", "Authorization: Bearer " + adminKey + "x"},
 		{"GET", path, "", "", "Authorization: Basic " + adminKey},
 		{"GET", path, "", "", "Authorization: " + adminKey},
@@ -502,9 +521,9 @@ func TestNoSecretsLeak(t *testing.T) {
 		{"GET", path + "?raw=" + readerKey, readerKey, "", ""},
 		{"GET", path + "?raw=%zz" + readerKey, readerKey, "", ""},
 		{"GET", "/v1/kv/secrets/k?token=" + adminKey, "", "", ""},
-		{"GET", "/v1/kv/secrets/k?index=" + adminKey, adminKey, "", "X-Consul-Token: " + near},
+		{"GET", "/v1/kv/secrets/k?index=" + adminKey, adminKey, "", "X-Consul-Token: " + typo},
 		{"POST", path, adminKey, value, ""},
-		{"GET", "/" + adminKey, near, "", ""}, // a key that was pasted into a path
+		{"GET", "/" + adminKey, typo, "", ""}, // an API key pasted into a path
 		{"GET", "/api/v1/" + adminKey, adminKey, "", ""},
 		{"GET", "/api/v1/config/_" + adminKey, adminKey, "", ""},
 		{"GET", "/api/v1/config/app/" + adminKey + "//k", adminKey, "", ""},
@@ -512,70 +531,70 @@ func TestNoSecretsLeak(t *testing.T) {
 		{"GET", "/api/v1/config/app/x%2F" + adminKey + "%2F..", adminKey, "", ""},
 		{"DELETE", path, adminKey, "", "X-Other: " + adminKey},
 	}
-	// What stands where a name or a tag belongs is shown to who sent it, and to nobody else.
-	named := len(send)
-	send = append(send, []struct{ method, target, key, body, header string }{
+	// Text sent as a field name, type or ETag may be echoed to the sender, but not logged.
+	firstEchoed := len(requests)
+	requests = append(requests, []struct{ method, target, key, body, header string }{
 		{"PUT", path, adminKey, `{"value":{"` + value + `":1,"` + value + `":2}}`, ""},
 		{"PUT", path, adminKey, `{"` + value + `":"v"}`, ""},
 		{"PUT", path, adminKey, `{"value":"v","type":"` + value + ` "}`, ""},
 		{"GET", path, adminKey, "", "If-None-Match: " + value},
 	}...)
 	for _, n := range c.nodes {
-		for i, s := range send {
+		for i, s := range requests {
 			headers := []string{"X-Correlation-Id", fmt.Sprintf("secrets-%s-%d", n.id, i)}
 			if name, v, ok := strings.Cut(s.header, ": "); ok {
 				headers = append(headers, name, v)
 			}
-			a := mustDo(t, s.method, n.url+s.target, s.key, s.body, headers...)
+			resp := mustDo(t, s.method, n.url+s.target, s.key, s.body, headers...)
 			for _, secret := range secrets {
-				if a.status >= 300 && strings.Contains(string(a.body), secret) && !strings.Contains(s.target, secret) && i < named {
-					t.Errorf("%s %s: the answer holds %q: %v", s.method, s.target, secret, a)
+				if resp.status >= 300 && strings.Contains(string(resp.body), secret) && !strings.Contains(s.target, secret) && i < firstEchoed {
+					t.Errorf("%s %s: response contains %q: %v", s.method, s.target, secret, resp)
 				}
 			}
 		}
 	}
 	for _, n := range c.nodes {
-		eventually(t, waitTimeout, func() error { // an answer does not wait for its line
-			if last := fmt.Sprintf("secrets-%s-%d", n.id, len(send)-1); !strings.Contains(n.logOutput(), last) {
-				return fmt.Errorf("the log of %s has no line of request %s", n.id, last)
+		eventually(t, waitTimeout, func() error { // requests are logged after the response
+			if last := fmt.Sprintf("secrets-%s-%d", n.id, len(requests)-1); !strings.Contains(n.logOutput(), last) {
+				return fmt.Errorf("the log of %s does not mention request %s", n.id, last)
 			}
 			return nil
 		})
 	}
 
-	// What fails while a majority is missing, and what starts again behind that.
-	stays, others := c.roles()
-	goes := others[0]
-	goes.kill()
-	if a, err := do("PUT", stays.url+path+"?raw", adminKey, value+"-lost"); err != nil || a.status < 500 {
-		t.Errorf("without a majority: %v, %v", a, err)
+	// Fail a write for lack of quorum, then restart both nodes.
+	leader, followers := c.roles()
+	follower := followers[0]
+	follower.kill()
+	if resp, err := do("PUT", leader.url+path+"?raw", adminKey, value+"-lost"); err != nil || resp.status < 500 {
+		t.Errorf("write without a quorum: got %v, %v; want a 5xx", resp, err)
 	}
-	goes.start()
+	follower.start()
 	c.waitReady()
-	stays.stop()
-	stays.start()
+	leader.stop()
+	leader.start()
 	c.waitReady()
-	goes.put(t, "secrets", "k", value+"-again")
+	follower.put(t, "secrets", "k", value+"-again")
 	c.converge()
 
 	for _, n := range c.nodes {
-		seen := map[string]string{"log": n.logOutput()}
+		sources := map[string]string{"log": n.logOutput()}
 		out, err := os.ReadFile(n.out)
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen["output"] = string(out)
+		sources["output"] = string(out)
 		for _, name := range []string{"cmdline", "environ", "comm", "status"} {
 			text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.cmd.Process.Pid, name))
-			if err != nil && !errors.Is(err, fs.ErrPermission) { // what nobody can read tells nobody
+			if err != nil && !errors.Is(err, fs.ErrPermission) { // an unreadable file leaks nothing
 				t.Fatal(err)
 			}
-			seen[name] = string(text)
+			sources[name] = string(text)
 		}
-		for where, text := range seen {
+		for source, text := range sources {
 			for line := range strings.Lines(text) {
 				if slices.ContainsFunc(secrets, func(s string) bool { return strings.Contains(line, s) }) {
-					t.Errorf("the %s of %s holds a secret: %.500s", where, n.id, line)
+					t.Errorf("%s of %s contains a secret: %.500s", source, n.id, line)
 				}
 			}
 		}
@@ -585,28 +604,29 @@ func TestNoSecretsLeak(t *testing.T) {
 	}
 }
 
-// configKeys returns keys as if a configuration file had them.
+// configKeys converts keys as if they were loaded from a configuration file.
 func configKeys(keys ...keyConfig) []apiKey {
 	c := new(config)
 	c.Auth.ApiKeys = keys
 	return c.apiKeys()
 }
 
-// TestKeyRingAuthenticate: a caller is known by the whole key, wherever it is sent, and what a node keeps to compare keys with is not the keys.
+// TestKeyRingAuthenticate checks that only a complete API key authenticates, in either header, and
+// that the key ring does not retain secrets.
 func TestKeyRingAuthenticate(t *testing.T) {
 	t.Parallel()
-	const past = "cm_test_past_Tq1sVb7mXz0hLa"
-	ended := time.Now().Add(-time.Hour).Format(time.RFC3339)
+	const expiredKey = "cm_test_past_Tq1sVb7mXz0hLa"
+	past := time.Now().Add(-time.Hour).Format(time.RFC3339)
 	keys := configKeys(
 		keyConfig{Key: adminKey, Name: "Operators", Principal: "ops@test", Role: "admin"},
 		keyConfig{Key: configDigest(readerKey), Name: "Service", Role: "reader"},
-		keyConfig{Key: past, Name: "Past", Role: "admin", NotAfter: &ended},
+		keyConfig{Key: expiredKey, Name: "Past", Role: "admin", NotAfter: &past},
 	)
-	a := newKeyRing(keys, nil)
+	ring := newKeyRing(keys, nil)
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q"} {
-		for _, v := range []any{a, a.keys, a.keys[0].caller} {
+		for _, v := range []any{ring, ring.keys, ring.keys[0].caller} {
 			if text := fmt.Sprintf(verb, v); strings.Contains(text, adminKey) {
-				t.Errorf("%s of %T holds a key", verb, v)
+				t.Errorf("%s of %T contains the secret", verb, v)
 			}
 		}
 	}
@@ -617,15 +637,15 @@ func TestKeyRingAuthenticate(t *testing.T) {
 		}
 		return h
 	}
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		header http.Header
 		who    string
 		err    error
 	}{
 		{header(), "", errUnauthorized},
 		{header("X-API-Key", adminKey), "ops@test", nil},
-		{header("X-API-Key", readerKey), "Service", nil}, // no principal: the name
-		{header("X-API-Key", past), "Past", errUnauthorized},
+		{header("X-API-Key", readerKey), "Service", nil}, // the principal defaults to the name
+		{header("X-API-Key", expiredKey), "Past", errUnauthorized},
 		{header("X-API-Key", configDigest(readerKey)), "", errUnauthorized},
 		{header("X-API-Key", configDigest(readerKey)[7:]), "", errUnauthorized},
 		{header("Authorization", "Bearer "+adminKey), "ops@test", nil},
@@ -635,46 +655,47 @@ func TestKeyRingAuthenticate(t *testing.T) {
 		{header("X-API-Key", wrongKey, "Authorization", "Bearer "+adminKey), "", errUnauthorized},
 		{header("X-API-Key", adminKey, "Authorization", "Bearer "+wrongKey), "ops@test", nil},
 	} {
-		who, err := a.authenticate(&http.Request{Header: m.header})
-		if !errors.Is(err, m.err) || err == nil && who.principal != m.who {
-			t.Errorf("%v: %q, %v; want %q, %v", m.header, who.principal, err, m.who, m.err)
+		who, err := ring.authenticate(&http.Request{Header: tc.header})
+		if !errors.Is(err, tc.err) || err == nil && who.principal != tc.who {
+			t.Errorf("%v: got %q, %v; want %q, %v", tc.header, who.principal, err, tc.who, tc.err)
 		}
 	}
-	// The answer to a wrong key does not tell how wrong it is.
-	said := map[string]bool{}
+	// The error must not reveal how close a wrong key is.
+	messages := map[string]bool{}
 	for _, key := range []string{
-		wrongKey, "", "x", adminKey[:len(adminKey)-1], adminKey + "x", adminKey[1:], strings.ToLower(adminKey), adminKey + " " + adminKey, adminKey + "\t" + readerKey,
-		strings.Repeat("k", 10_000), "*", "null", `"` + adminKey + `"`,
+		wrongKey, "", "x", adminKey[:len(adminKey)-1], adminKey + "x", adminKey[1:], strings.ToLower(adminKey),
+		adminKey + " " + adminKey, adminKey + "\t" + readerKey, strings.Repeat("k", 10_000), "*", "null", `"` + adminKey + `"`,
 	} {
 		for _, h := range []http.Header{header("X-API-Key", key), header("Authorization", "Bearer "+key)} {
-			_, err := a.authenticate(&http.Request{Header: h})
+			_, err := ring.authenticate(&http.Request{Header: h})
 			if !errors.Is(err, errUnauthorized) {
-				t.Errorf("key %.60q: %v", key, err)
+				t.Errorf("key %.60q: got %v, want errUnauthorized", key, err)
 			}
-			said[fmt.Sprint(err)] = true
+			messages[fmt.Sprint(err)] = true
 		}
 	}
-	if len(said) != 1 {
-		t.Errorf("wrong keys are told apart: %v", said)
+	if len(messages) != 1 {
+		t.Errorf("got errors %v, want the same one for all wrong keys", messages)
 	}
-	// A key that has expired stays so when the clock is set back, because its streams have ended, until the file is read again.
-	k := a.keys[2]
+	// An expired key's streams have ended, so it stays expired if the clock is set back, until the
+	// keys are reloaded.
+	k := ring.keys[2]
 	k.cancel()
 	k.caller.notAfter = time.Now().Add(time.Hour)
 	later := k.caller.notAfter.Format(time.RFC3339)
 	keys[2].NotAfter = &later
-	for _, m := range []struct {
-		a    *keyRing
+	for _, tc := range []struct {
+		ring *keyRing
 		want error
-	}{{a, errUnauthorized}, {newKeyRing(keys, a), nil}} {
-		if _, err := m.a.authenticate(&http.Request{Header: header("X-API-Key", past)}); !errors.Is(err, m.want) {
-			t.Errorf("a key that had expired before the clock was set back: %v, want %v", err, m.want)
+	}{{ring, errUnauthorized}, {newKeyRing(keys, ring), nil}} {
+		if _, err := tc.ring.authenticate(&http.Request{Header: header("X-API-Key", expiredKey)}); !errors.Is(err, tc.want) {
+			t.Errorf("expired key after the clock was set back: got %v, want %v", err, tc.want)
 		}
 	}
 }
 
-// TestRevocationOnReload: what a key holds ends when SIGHUP finds that the key is gone, or may not have it any more, and when the key expires. What other keys hold goes
-// on, and so does what a key holds that was changed and may still have it. TestRevocationTiming shows how soon.
+// TestRevocationOnReload checks that streams and long polls end when their API key expires, or when
+// SIGHUP removes it or takes away its access. Those of keys that still have access continue.
 func TestRevocationOnReload(t *testing.T) {
 	t.Parallel()
 	key := func(name string) string { return "cm_test_" + name + "_Xc7mPa2s" }
@@ -686,9 +707,9 @@ func TestRevocationOnReload(t *testing.T) {
 	c.start()
 	n := c.nodes[0]
 	n.put(t, "held", "k", "v")
-	held := map[string]*openWatches{}
+	watches := map[string]*openWatches{}
 	for _, name := range names {
-		held[name] = startWatches(t, n, "held", key(name))
+		watches[name] = startWatches(t, n, "held", key(name))
 	}
 	notAfter := time.Now().Round(0).Add(time.Second)
 	c.configure(withoutAPIKey("gone"), withoutAPIKey("narrowed"), withoutAPIKey("renamed"), withoutAPIKey("expiring"),
@@ -696,131 +717,134 @@ func TestRevocationOnReload(t *testing.T) {
 		withAPIKey(configDigest(key("renamed")), "other name", "reader", "Namespaces", []string{"hel*"}),
 		withAPIKey(key("expiring"), "expiring", "reader", "NotAfter", notAfter.Format(time.RFC3339Nano)))
 	n.reload()
-	held["gone"].expect(http.StatusUnauthorized)
-	held["narrowed"].expect(http.StatusForbidden)
-	held["expiring"].expect(http.StatusUnauthorized)
-	if time.Now().Round(0).Before(notAfter) { // the clock on the wall: the machine may set it
-		t.Error("what a key held has ended before the key expires")
+	watches["gone"].expect(http.StatusUnauthorized)
+	watches["narrowed"].expect(http.StatusForbidden)
+	watches["expiring"].expect(http.StatusUnauthorized)
+	if time.Now().Round(0).Before(notAfter) { // use the wall clock, which may be adjusted
+		t.Error("watches ended before the key expired")
 	}
-	if a, err := do("GET", n.url+keyPath("held", "k"), key("expiring"), ""); err != nil || a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "expired") {
-		t.Errorf("a key that expired is answered %v, %v", a, err)
+	resp, err := do("GET", n.url+keyPath("held", "k"), key("expiring"), "")
+	if err != nil || resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "expired") {
+		t.Errorf("expired key: got %v, %v; want 401", resp, err)
 	}
 	n.put(t, "held", "awaited", "v")
-	held["renamed"].expect(http.StatusOK)
-	held["staying"].expect(http.StatusOK)
-	if times := strings.Count(n.logOutput(), `msg="an API key has expired" `); times != 1 {
-		t.Errorf("the log says %d times that a key has expired, not once", times)
+	watches["renamed"].expect(http.StatusOK)
+	watches["staying"].expect(http.StatusOK)
+	if count := strings.Count(n.logOutput(), `msg="API key expired" `); count != 1 {
+		t.Errorf("expiry was logged %d times, want once", count)
 	}
 }
 
-// TestRevocationTiming: a wait and a stream end at the moment when their key is gone, and that of a client that takes nothing soon after. Time is made up here.
+// TestRevocationTiming checks that long polls and streams end as soon as their API key is revoked,
+// or shortly afterwards if the client has stopped reading.
 func TestRevocationTiming(t *testing.T) {
 	t.Parallel()
-	mine := keyConfig{Key: adminKey, Name: "Operators", Role: "admin"}
+	own := keyConfig{Key: adminKey, Name: "Operators", Role: "admin"}
 	renamed := keyConfig{Key: adminKey, Name: "Others", Role: "reader"}
 	other := keyConfig{Key: readerKey, Name: "Service", Role: "reader"}
-	const wait, stream = "/api/v1/config/app/awaited?stale&wait=4m", "/api/v1/audit/app?stale"
-	for _, m := range []struct {
+	const poll, stream = "/api/v1/config/app/awaited?stale&wait=4m", "/api/v1/audit/app?stale"
+	for _, tc := range []struct {
 		name, target string
-		stuck        time.Duration  // when the client stops to read, and an event is there for it
+		stallAt      time.Duration  // when the client stops reading, with an event pending
 		keys         [2][]keyConfig // after 3 and after 5 seconds
 		want         time.Duration
 	}{
-		{"a wait whose key is gone", wait, 0, [2][]keyConfig{{mine}, {other}}, 5 * time.Second},
-		{"a wait of another key", wait, 0, [2][]keyConfig{{mine, other}, {mine}}, 4 * time.Minute},
-		{"a stream whose key is gone", stream, 0, [2][]keyConfig{{mine}, {other}}, 5 * time.Second},
-		{"a client that is stuck, its key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine}, {other}}, 5*time.Second + revokedStreamGrace},
-		{"a client that is stuck, its key was renamed before it is gone", stream, 4 * time.Second, [2][]keyConfig{{renamed}, {other}}, 5*time.Second + revokedStreamGrace},
-		{"a client that is stuck, another key is gone", stream, 2 * time.Second, [2][]keyConfig{{mine, other}, {mine}}, 2*time.Second + responseTimeout},
+		{"long poll, revoked", poll, 0, [2][]keyConfig{{own}, {other}}, 5 * time.Second},
+		{"long poll, other key revoked", poll, 0, [2][]keyConfig{{own, other}, {own}}, 4 * time.Minute},
+		{"stream, revoked", stream, 0, [2][]keyConfig{{own}, {other}}, 5 * time.Second},
+		{"stalled stream, revoked", stream, 2 * time.Second, [2][]keyConfig{{own}, {other}}, 5*time.Second + revokedStreamGrace},
+		{"stalled stream, renamed and revoked", stream, 4 * time.Second, [2][]keyConfig{{renamed}, {other}}, 5*time.Second + revokedStreamGrace},
+		{"stalled stream, other key revoked", stream, 2 * time.Second, [2][]keyConfig{{own, other}, {own}}, 2*time.Second + responseTimeout},
 	} {
 		dir := t.TempDir()
 		synctest.Test(t, func(t *testing.T) {
-			w := newTestStore(t, dir)
-			w.apply(setCommand("app", "k", "v"))
-			s := newReadOnlyServer(w)
-			s.auth.setKeys(configKeys(mine, other))
-			l, start := startRequest(s, m.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
-			if m.stuck > 0 {
-				time.AfterFunc(m.stuck, func() {
-					l.setReading(false)
-					w.apply(setCommand("app", "k", "w"))
+			st := newTestStore(t, dir)
+			st.apply(setCommand("app", "k", "v"))
+			srv := newReadOnlyServer(st)
+			srv.auth.setKeys(configKeys(own, other))
+			client, start := startRequest(srv, tc.target, "Accept", "text/event-stream, application/json;q=0.9"), time.Now()
+			if tc.stallAt > 0 {
+				time.AfterFunc(tc.stallAt, func() {
+					client.setReading(false)
+					st.apply(setCommand("app", "k", "w"))
 				})
 			}
 			time.Sleep(3 * time.Second)
-			s.auth.setKeys(configKeys(m.keys[0]...))
+			srv.auth.setKeys(configKeys(tc.keys[0]...))
 			time.Sleep(2 * time.Second)
-			s.auth.setKeys(configKeys(m.keys[1]...))
-			<-l.done
-			if took := time.Since(start); took < m.want || took > m.want+100*time.Millisecond { // the listener looks that often
-				t.Errorf("%s ends after %v, want %v", m.name, took, m.want)
+			srv.auth.setKeys(configKeys(tc.keys[1]...))
+			<-client.done
+			if took := time.Since(start); took < tc.want || took > tc.want+100*time.Millisecond { // fakeClient's polling interval
+				t.Errorf("%s: ended after %v, want %v", tc.name, took, tc.want)
 			}
 		})
 	}
 }
 
-// TestAuthRateLimit: an address that has sent too many wrong keys is told to wait, and whoever has a right one is not, from the same address. Whatever
-// strangers do, they leave a few lines in the log and none in the trail.
+// TestAuthRateLimit checks that an address is rate limited after too many bad credentials, while
+// valid ones from the same address are still served. Unauthenticated clients cause a bounded number
+// of log lines and no audit events.
 func TestAuthRateLimit(t *testing.T) {
 	t.Parallel()
-	const most, past = 20, "cm_test_past_Qm4xZs8vUc1eRt"
-	c := startCluster(t, 1, withAPIKey(past, "Past", "reader", "NotAfter", "2020-01-01T00:00:00Z"), func(doc map[string]any) {
-		doc["Limits"] = map[string]any{"AuthFailuresPerMinute": most}
+	const limit, expiredKey = 20, "cm_test_past_Qm4xZs8vUc1eRt"
+	c := startCluster(t, 1, withAPIKey(expiredKey, "Past", "reader", "NotAfter", "2020-01-01T00:00:00Z"), func(doc map[string]any) {
+		doc["Limits"] = map[string]any{"AuthFailuresPerMinute": limit}
 	})
 	n := c.nodes[0]
 	n.put(t, "app", "k", "v")
-	ask := func(from, key, method, target string) int {
+	send := func(from, key, method, target string) int {
 		t.Helper()
 		r := &rawRequest{node: n, from: from, method: method, target: target}
 		if key != "" {
 			r.header = []string{"X-API-Key: " + key}
 		}
-		a, err := r.send()
+		resp, err := r.send()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if wait := a.header.Get("Retry-After"); a.status == http.StatusTooManyRequests && wait != "60" {
-			t.Errorf("Retry-After is %q", wait)
+		if retryAfter := resp.header.Get("Retry-After"); resp.status == http.StatusTooManyRequests && retryAfter != "60" {
+			t.Errorf("got Retry-After %q, want 60", retryAfter)
 		}
-		return a.status
+		return resp.status
 	}
-	start, got, entry := time.Now(), map[int]int{}, keyPath("app", "k")
-	for i := 0; i < 3*most || got[http.StatusTooManyRequests] == 0; i++ {
-		got[ask("127.0.0.3", []string{wrongKey, "", past}[i%3], "GET", entry)]++
-		if s := ask("127.0.0.3", adminKey, "GET", entry); s != http.StatusOK {
-			t.Fatalf("a right key is answered %d after %v", s, got)
+	start, got, path := time.Now(), map[int]int{}, keyPath("app", "k")
+	for i := 0; i < 3*limit || got[http.StatusTooManyRequests] == 0; i++ {
+		got[send("127.0.0.3", []string{wrongKey, "", expiredKey}[i%3], "GET", path)]++
+		if s := send("127.0.0.3", adminKey, "GET", path); s != http.StatusOK {
+			t.Fatalf("valid key: got %d after failures %v, want 200", s, got)
 		}
 	}
-	if got[http.StatusUnauthorized] < most || len(got) != 2 {
-		t.Errorf("wrong keys are answered %v, want %d times 401 before the first 429", got, most)
+	if got[http.StatusUnauthorized] < limit || len(got) != 2 {
+		t.Errorf("bad credentials: got statuses %v, want %d 401s before the first 429", got, limit)
 	}
-	if s := ask("127.0.0.3", readerKey, "DELETE", entry); s != http.StatusForbidden {
-		t.Errorf("a reader that writes is answered %d", s)
+	if s := send("127.0.0.3", readerKey, "DELETE", path); s != http.StatusForbidden {
+		t.Errorf("write by a reader: got %d, want 403", s)
 	}
-	if s := ask("127.0.0.4", wrongKey, "GET", entry); s != http.StatusUnauthorized {
-		t.Errorf("another address is answered %d", s)
+	if s := send("127.0.0.4", wrongKey, "GET", path); s != http.StatusUnauthorized {
+		t.Errorf("bad credentials from another address: got %d, want 401", s)
 	}
 	for range 3 * maxLogLines {
-		ask("127.0.0.5", "", "GET", "/nowhere")
-		ask("127.0.0.5", "", "BREW", "/health")
-		ask("127.0.0.5", "", "GET", "/api/v1/config/app//k")
+		send("127.0.0.5", "", "GET", "/nowhere")
+		send("127.0.0.5", "", "BREW", "/health")
+		send("127.0.0.5", "", "GET", "/api/v1/config/app//k")
 	}
-	minutes := 1 + int(time.Since(start)/rateWindow+1) // that have begun; one on any usual machine, or two
+	windows := 1 + int(time.Since(start)/rateWindow+1) // upper bound on the windows touched
 	for _, from := range []string{"127.0.0.3", "127.0.0.5"} {
-		if lines := strings.Count(n.logOutput(), "source="+from+" "); lines < maxLogLines || lines > minutes*maxLogLines {
-			t.Errorf("%d lines about %s, want at most %d in a minute", lines, from, maxLogLines)
+		if lines := strings.Count(n.logOutput(), "source="+from+" "); lines < maxLogLines || lines > windows*maxLogLines {
+			t.Errorf("got %d log lines for %s, want %d per window", lines, from, maxLogLines)
 		}
 	}
-	if trail := n.auditLog(t, ""); len(trail) != 1 {
-		t.Errorf("the trail has %d events, want that of one write", len(trail))
+	if events := n.auditLog(t, ""); len(events) != 1 {
+		t.Errorf("got %d audit events, want 1", len(events))
 	}
 }
 
-// TestRateLimiter: what is kept of those who are refused is bounded, whatever number of addresses they have, and the next minute begins anew.
+// TestRateLimiter checks address grouping, refunds, the memory bound, and the reset at each window.
 func TestRateLimiter(t *testing.T) {
 	t.Parallel()
 	var r rateLimiter
 	failed := func(addr string) bool { return r.add(addr, authFailures, 1) > 2 }
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		addr string
 		over bool
 	}{
@@ -828,13 +852,13 @@ func TestRateLimiter(t *testing.T) {
 		{"2001:db8::1", false}, {"2001:db8::ffff:0:0:1", false}, {"2001:db8::2", true}, {"2001:db8:0:1::2", false},
 		{"fe80::1%a", false}, {"fe80::1%b", false}, {"fe80::2", true},
 	} {
-		if over := failed(m.addr); over != m.over {
-			t.Errorf("%s has sent too many keys: %t", m.addr, over)
+		if over := failed(tc.addr); over != tc.over {
+			t.Errorf("%s: got over limit %t, want %t", tc.addr, over, tc.over)
 		}
 	}
 	for range 2 * maxFailedLogins {
 		if r.add("192.0.2.1", failedLogins, 1) > maxFailedLogins {
-			t.Fatal("logins that have not failed are too many")
+			t.Fatal("refunded logins count toward the limit")
 		}
 		r.add("192.0.2.1", failedLogins, -1)
 	}
@@ -847,13 +871,13 @@ func TestRateLimiter(t *testing.T) {
 		}
 	}
 	if len(r.counts) > maxAddresses+1 || logged > maxAddresses+maxLogLines {
-		t.Errorf("%d addresses are kept, %d lines logged", len(r.counts), logged)
+		t.Errorf("got %d addresses and %d log lines, want both bounded", len(r.counts), logged)
 	}
 	if !failed("203.0.113.1") {
-		t.Error("an address for which there is no room has tries left that its like have used up")
+		t.Error("an address beyond maxAddresses does not share the overflow count")
 	}
 	r.start = r.start.Add(-rateWindow - time.Second)
 	if failed("192.0.2.1") || len(r.counts) != 1 {
-		t.Error("the next minute remembers the last one")
+		t.Error("counts were not reset in the next window")
 	}
 }

@@ -1,3 +1,5 @@
+// This file tests the .env parser against testdata/envfile.txt, and that shell quoting round-trips.
+
 package main
 
 import (
@@ -10,23 +12,23 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 )
 
-// An envCase is a paragraph of testdata/envfile.txt, which says what its lines mean.
+// An envCase is one paragraph of testdata/envfile.txt, which documents the format.
 type envCase struct {
 	line   int // in testdata/envfile.txt
 	file   []byte
 	values map[string]string
 	notes  []string // regular expressions
-	errs   []string // the same
-	same   []string // programs that read the same
+	errs   []string // regular expressions
+	same   []string // other parsers that agree
 }
 
 func loadEnvCases(t *testing.T) (cases []*envCase) {
 	t.Helper()
 	c := &envCase{values: map[string]string{}}
-	unquote := func(at int, s string) string {
+	unquote := func(line int, s string) string {
 		v, err := strconv.Unquote(s)
 		if err != nil {
-			t.Fatalf("testdata/envfile.txt:%d: %s: %v", at, s, err)
+			t.Fatalf("testdata/envfile.txt:%d: %s: %v", line, s, err)
 		}
 		return v
 	}
@@ -45,7 +47,7 @@ func loadEnvCases(t *testing.T) (cases []*envCase) {
 			c.file = append(c.file, unquote(i+1, rest)...)
 		case word == "note":
 			c.notes = append(c.notes, rest)
-		case word == "fault":
+		case word == "error":
 			c.errs = append(c.errs, rest)
 		case word == "same":
 			c.same = strings.Fields(rest)
@@ -65,22 +67,23 @@ func TestParseEnvFile(t *testing.T) {
 			values[s.name] = s.value
 		}
 		if diff := gocmp.Diff(c.values, values); diff != "" {
-			t.Errorf("testdata/envfile.txt:%d: the values (-want +got):\n%s", c.line, diff)
+			t.Errorf("testdata/envfile.txt:%d: values (-want +got):\n%s", c.line, diff)
 		}
-		var faults []string
+		var errs []string
 		if err != nil {
-			faults = strings.Split(asProblem(err).detail, "\n")
+			errs = strings.Split(asProblem(err).detail, "\n")
 		}
-		if diff := diffPatterns(c.notes, notes) + diffPatterns(c.errs, faults); diff != "" {
+		if diff := diffPatterns(c.notes, notes) + diffPatterns(c.errs, errs); diff != "" {
 			t.Errorf("testdata/envfile.txt:%d: %s", c.line, diff)
 		}
 	}
 }
 
-// diffPatterns says how sentences differ from regular expressions, one for each.
+// diffPatterns matches each message against its regular expression, and describes the first
+// mismatch.
 func diffPatterns(want, got []string) string {
 	if len(want) != len(got) {
-		return fmt.Sprintf("%d sentences, want %d: %q", len(got), len(want), got)
+		return fmt.Sprintf("got %d messages, want %d: %q", len(got), len(want), got)
 	}
 	for i, re := range want {
 		if !regexp.MustCompile(re).MatchString(got[i]) {
@@ -90,7 +93,7 @@ func diffPatterns(want, got []string) string {
 	return ""
 }
 
-// TestShellQuoteRoundTrip: what is printed is read back as it was, for any value.
+// TestShellQuoteRoundTrip checks that any value survives shellQuote followed by parsing.
 func TestShellQuoteRoundTrip(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
@@ -105,18 +108,15 @@ func TestShellQuoteRoundTrip(t *testing.T) {
 			want[name] = value
 			printed += name + "=" + shellQuote(value) + "\n"
 		}
-		settings, _, err := parseEnvFile([]byte(printed)) // there are notes about lines in values
-		got := map[string]string{}
-		for _, s := range settings {
-			got[s.name] = s.value
-		}
+		got, err := parseEnvValues([]byte(printed))
 		if diff := gocmp.Diff(want, got); diff != "" || err != nil {
 			t.Fatalf("%q: %v (-want +got):\n%s", printed, err, diff)
 		}
 	}
 }
 
-// FuzzEnvFile: no text makes the reader fail, quote a value, or take more than a few looks at each byte.
+// FuzzEnvFile checks that the parser never panics, returns only valid names, and parses its own
+// quoted output back to the same settings.
 func FuzzEnvFile(f *testing.F) {
 	for _, seed := range []string{
 		"A=1\nB='x' # c\n", "A=\"\\n\\\"\"\n", "A=\\\nB\n", "\ufeffA=1\r\n", "export A\n", "A='", `A="\`, "A='a'\"b\"c d\n",
@@ -126,28 +126,28 @@ func FuzzEnvFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, file []byte) {
 		settings, notes, err := parseEnvFile(file)
 		if err != nil && (settings != nil || notes != nil) {
-			t.Errorf("%v and %q with the error %v", settings, notes, err)
+			t.Errorf("got settings %v and notes %q along with error %v", settings, notes, err)
 		}
 		printed := ""
 		for _, s := range settings {
 			if s.name == "" || strings.ContainsAny(s.name, " \t\n='\"") {
-				t.Errorf("the name %q", s.name)
+				t.Errorf("invalid name %q", s.name)
 			}
 			printed += s.name + "=" + shellQuote(s.value) + "\n"
 		}
 		again, _, err := parseEnvFile([]byte(printed))
 		if err != nil || len(again) != len(settings) {
-			t.Fatalf("%q is read as %v, and printed as %q: %v", file, settings, printed, err)
+			t.Fatalf("%q parses as %v, but its quoted form %q does not: %v", file, settings, printed, err)
 		}
 		for i, s := range settings {
 			if again[i].name != s.name || again[i].value != s.value {
-				t.Errorf("%s=%q comes back as %s=%q", s.name, s.value, again[i].name, again[i].value)
+				t.Errorf("%s=%q round-trips as %s=%q", s.name, s.value, again[i].name, again[i].value)
 			}
 		}
 	})
 }
 
-// incompatibleParsers returns the names of those who read a value in another way than get prints it.
+// incompatibleParsers lists the dotenv parsers that misread value as "confman get" prints it.
 func incompatibleParsers(value string) string {
 	var names []string
 	for _, r := range dotenvParsers {
@@ -176,7 +176,7 @@ func TestDotenvReaders(t *testing.T) {
 		"blank \nbefore":    "viper",
 	} {
 		if got := incompatibleParsers(value); got != want {
-			t.Errorf("%q is misread by %q, want %q", value, got, want)
+			t.Errorf("incompatibleParsers(%q) = %q, want %q", value, got, want)
 		}
 	}
 }

@@ -1,3 +1,5 @@
+// This file tests JWT validation, JWKS caching and claim matching against fake issuers.
+
 package main
 
 import (
@@ -23,18 +25,18 @@ import (
 	"github.com/go-jose/go-jose/v4"
 )
 
-// clusterURL is the address of a cluster for whose tokens these tests ask.
+// clusterURL is the audience of the tokens in these tests.
 const clusterURL = "https://confman.example.com"
 
-// A fakeIssuer signs tokens, as a CI does.
+// A fakeIssuer signs JWTs and serves OIDC discovery and a JWKS, as a CI system does.
 type fakeIssuer struct {
 	tb       testing.TB
 	url      string
-	requests atomic.Int32 // how often
+	requests atomic.Int32
 	down     atomic.Bool
-	mu       sync.Mutex // guards the rest
+	mu       sync.Mutex // guards the fields below
 	key      *ecdsa.PrivateKey
-	keyID    string // of the key
+	keyID    string
 }
 
 func newFakeIssuer(tb testing.TB) *fakeIssuer {
@@ -59,15 +61,15 @@ func newFakeIssuer(tb testing.TB) *fakeIssuer {
 	return s
 }
 
-// rotate makes a new key, and withdraws the old one.
-func (s *fakeIssuer) rotate(name string) {
+// rotate replaces the signing key and removes the old one from the JWKS.
+func (s *fakeIssuer) rotate(keyID string) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		s.tb.Fatal(err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.key, s.keyID = key, name
+	s.key, s.keyID = key, keyID
 }
 
 func (s *fakeIssuer) jwks() []byte {
@@ -80,37 +82,38 @@ func (s *fakeIssuer) jwks() []byte {
 	return text
 }
 
-// sign makes a token that lasts five minutes. more are claims and values in turn; nil takes one out.
-func (s *fakeIssuer) sign(said string, more ...any) string {
+// sign returns a JWT that is valid for five minutes. overrides alternates claim names and values; a
+// nil value removes the claim.
+func (s *fakeIssuer) sign(claimsJSON string, overrides ...any) string {
 	s.tb.Helper()
-	all := map[string]any{}
-	if err := json.Unmarshal([]byte(said), &all); err != nil {
+	claims := map[string]any{}
+	if err := json.Unmarshal([]byte(claimsJSON), &claims); err != nil {
 		s.tb.Fatal(err)
 	}
 	now := time.Now().Unix()
-	maps.Copy(all, map[string]any{"iss": s.url, "aud": clusterURL, "iat": now, "nbf": now, "exp": now + 300})
-	for i := 0; i < len(more); i += 2 {
-		all[more[i].(string)] = more[i+1]
-		if more[i+1] == nil {
-			delete(all, more[i].(string))
+	maps.Copy(claims, map[string]any{"iss": s.url, "aud": clusterURL, "iat": now, "nbf": now, "exp": now + 300})
+	for i := 0; i < len(overrides); i += 2 {
+		claims[overrides[i].(string)] = overrides[i+1]
+		if overrides[i+1] == nil {
+			delete(claims, overrides[i].(string))
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return signToken(s.tb, jose.ES256, s.key, s.keyID, all)
+	return signToken(s.tb, jose.ES256, s.key, s.keyID, claims)
 }
 
-func signToken(tb testing.TB, how jose.SignatureAlgorithm, key any, name string, said map[string]any) string {
+func signToken(tb testing.TB, alg jose.SignatureAlgorithm, key any, keyID string, claims map[string]any) string {
 	tb.Helper()
-	text, err := json.Marshal(said)
+	payload, err := json.Marshal(claims)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	by, err := jose.NewSigner(jose.SigningKey{Algorithm: how, Key: key}, (&jose.SignerOptions{}).WithHeader("kid", name))
+	signer, err := jose.NewSigner(jose.SigningKey{Algorithm: alg, Key: key}, (&jose.SignerOptions{}).WithHeader("kid", keyID))
 	if err != nil {
 		tb.Fatal(err)
 	}
-	signed, err := by.Sign(text)
+	signed, err := signer.Sign(payload)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -121,7 +124,7 @@ func signToken(tb testing.TB, how jose.SignatureAlgorithm, key any, name string,
 	return token
 }
 
-// What tokens say, as the documentation of their issuers shows it.
+// Sample claims from each issuer's documentation.
 const (
 	githubClaims = `{"jti": "example-id", "sub": "repo:octo-org/octo-repo:environment:production", "environment": "production", "ref": "refs/heads/main",
 		"sha": "example-sha", "repository": "octo-org/octo-repo", "repository_owner": "octo-org", "actor_id": "12", "repository_visibility": "private",
@@ -141,13 +144,14 @@ const (
 		"realm_access": {"roles": ["ops"]}, "level": 12345678901234567890}`
 )
 
-// TestClaimMatching: all that a key wants must be in a token, each value whole, but for one star.
+// TestClaimMatching checks that every required claim must match in full, apart from one wildcard,
+// and how the audit log's actor is derived from claims.
 func TestClaimMatching(t *testing.T) {
 	t.Parallel()
-	for _, m := range []struct {
-		said string
-		want requiredClaims
-		fits bool
+	for _, tc := range []struct {
+		token    string
+		required requiredClaims
+		want     bool
 	}{
 		{githubClaims, requiredClaims{"repository_id": "74", "environment": "production"}, true},
 		{githubClaims, requiredClaims{"repository_id": "74", "environment": "staging"}, false},
@@ -165,17 +169,17 @@ func TestClaimMatching(t *testing.T) {
 		{userClaims, requiredClaims{"groups": "dev,oncall"}, false},
 		{userClaims, requiredClaims{"/realm_access/roles": "ops", "level": "12345678901234567890", "email_verified": "true"}, true},
 	} {
-		said, err := parseTokenClaims([]byte(m.said))
+		claims, err := parseTokenClaims([]byte(tc.token))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if said.match(m.want) != m.fits {
-			t.Errorf("%v fits %.60s: %t", m.want, m.said, !m.fits)
+		if claims.match(tc.required) != tc.want {
+			t.Errorf("match(%v) on %.60s = %t, want %t", tc.required, tc.token, !tc.want, tc.want)
 		}
 	}
-	for _, m := range []struct {
-		said, add, actor string
-		issuer           issuerConfig
+	for _, tc := range []struct {
+		token, add, actor string
+		issuer            issuerConfig
 	}{
 		{userClaims, "", "ana@acme.com", issuerConfig{Name: "okta"}},
 		{userClaims, `"email_verified": false`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta"}},
@@ -184,45 +188,43 @@ func TestClaimMatching(t *testing.T) {
 		{kubernetesClaims, "", "eu/system:serviceaccount:shop:shop", issuerConfig{Name: "eu"}},
 		{`{"sub": "a\nb"}`, "", "eu/a b", issuerConfig{Name: "eu"}},
 	} {
-		said, err := parseTokenClaims([]byte(m.said))
+		claims, err := parseTokenClaims([]byte(tc.token))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m.add != "" {
-			more, err := parseTokenClaims([]byte("{" + m.add + "}"))
+		if tc.add != "" {
+			extra, err := parseTokenClaims([]byte("{" + tc.add + "}"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			maps.Copy(said, more)
+			maps.Copy(claims, extra)
 		}
-		said.dropUnverifiedEmail()
-		if got := said.actor(m.issuer); got != m.actor {
-			t.Errorf("%.40s with %q is %q, want %q", m.said, m.add, got, m.actor)
+		claims.dropUnverifiedEmail()
+		if got := claims.actor(tc.issuer); got != tc.actor {
+			t.Errorf("%.40s with %q: got actor %q, want %q", tc.token, tc.add, got, tc.actor)
 		}
 	}
 }
 
-// TestSameURL: an address stays the same with a slash at the end, the usual port, or capitals.
 func TestSameURL(t *testing.T) {
 	t.Parallel()
 	for _, same := range []string{"https://confman.example.com/", "https://Confman.Example.COM", "HTTPS://confman.example.com:443",
 		"https://confman.example.com:443/"} {
 		if !sameURL(same, clusterURL) {
-			t.Errorf("%s is another address", same)
+			t.Errorf("sameURL(%q, %q) = false, want true", same, clusterURL)
 		}
 	}
 	for _, other := range []string{"", "http://confman.example.com", "https://confman.example.com:8443", "https://confman.example.com/a",
 		"https://confman.example.com.evil.org", "confman.example.com"} {
 		if sameURL(other, clusterURL) {
-			t.Errorf("%s is the same address", other)
+			t.Errorf("sameURL(%q, %q) = true, want false", other, clusterURL)
 		}
 	}
 }
 
-// TestIssuerValidation: the configuration names whose tokens count, so that no stranger gets in.
 func TestIssuerValidation(t *testing.T) {
 	t.Parallel()
-	for _, m := range []struct{ url, issuers, want string }{
+	for _, tc := range []struct{ url, issuers, want string }{
 		{clusterURL, `{"Name": "okta", "Url": "https://acme.okta.com"}`, ""},
 		{clusterURL, `{"Name": "eu", "Url": "kubernetes", "PublicKeys": "eu.jwks"}, {"Name": "us", "Url": "kubernetes", "PublicKeys": "us.jwks"}`, ""},
 		{"", `{"Name": "okta", "Url": "https://acme.okta.com"}`, "Auth.Url: missing"},
@@ -231,24 +233,24 @@ func TestIssuerValidation(t *testing.T) {
 		{clusterURL, `{"Url": "https://acme.okta.com"}`, "Auth.Issuers[0].Name: "},
 		{clusterURL, `{"Name": "okta"}`, "Auth.Issuers[0].Url: missing"},
 		{clusterURL, `{"Name": "okta", "Url": "acme"}`, "Auth.Issuers[0].Url: "},
-		{clusterURL, `{"Name": "a", "Url": "https://a"}, {"Name": "A", "Url": "https://b"}`, "Auth.Issuers[1].Name: there is an issuer a"},
+		{clusterURL, `{"Name": "a", "Url": "https://a"}, {"Name": "A", "Url": "https://b"}`, "Auth.Issuers[1].Name: duplicate issuer a"},
 		{clusterURL, `{"Name": "github", "Url": "https://token.actions.githubusercontent.com"}`, "Auth.Issuers[0].Claims: missing"},
 		{clusterURL, `{"Name": "github", "Url": "https://token.actions.githubusercontent.com/", "Claims": {"repository_owner_id": "*"}}`, "Auth.Issuers[0].Claims: "},
 		{clusterURL, `{"Name": "github", "Url": "https://token.actions.githubusercontent.com", "Claims": {"repository_owner_id": "65"}}`, ""},
 		{clusterURL, `{"Name": "gitlab", "Url": "https://gitlab.com"}`, "Auth.Issuers[0].Claims: missing"},
 	} {
 		var c config
-		if err := json.Unmarshal([]byte(`{"Url": "`+m.url+`", "Issuers": [`+m.issuers+`]}`), &c.Auth); err != nil {
+		if err := json.Unmarshal([]byte(`{"Url": "`+tc.url+`", "Issuers": [`+tc.issuers+`]}`), &c.Auth); err != nil {
 			t.Fatal(err)
 		}
 		err := c.validateIssuers()
-		if (err == nil) != (m.want == "") || err != nil && !strings.HasPrefix(err.Error(), m.want) {
-			t.Errorf("%s: %v, want %q", m.issuers, err, m.want)
+		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
+			t.Errorf("%s: got %v, want %q", tc.issuers, err, tc.want)
 		}
 	}
 }
 
-// issuerSetFor returns the issuers of a configuration with this one, as a node has them that keeps its files in dir.
+// issuerSetFor returns an issuerSet that trusts s and caches its JWKS in dir.
 func issuerSetFor(s *fakeIssuer, dir string) *issuerSet {
 	cfg := defaultConfig()
 	cfg.Cluster.NodeId = "node1"
@@ -258,179 +260,182 @@ func issuerSetFor(s *fakeIssuer, dir string) *issuerSet {
 	return newIssuerSet(cfg, slog.New(slog.DiscardHandler))
 }
 
-// TestVerifyJWT: what an issuer lists counts, and nothing else, also while it does not answer. Whoever sends many forged tokens keeps nobody out, and costs
-// the issuer one request.
+// TestVerifyJWT checks that exactly the keys in the JWKS are trusted, even while the issuer is
+// down. A flood of forged tokens must cost the issuer one request and not affect valid tokens.
 func TestVerifyJWT(t *testing.T) {
 	t.Parallel()
 	s, dir := newFakeIssuer(t), t.TempDir()
-	trusted := issuerSetFor(s, dir)
-	later := func() { // more than jwksMinInterval
-		ci := trusted.all[0]
+	issuers := issuerSetFor(s, dir)
+	allowFetch := func() { // as if jwksMinInterval had passed
+		ci := issuers.all[0]
 		ci.mu.Lock()
 		defer ci.mu.Unlock()
 		ci.lastFetch = time.Time{}
 	}
-	check := func(what, token string, want error) {
+	check := func(name, token string, want error) {
 		t.Helper()
-		if _, err := trusted.verifyJWT(t.Context(), token); !errors.Is(err, want) {
-			t.Errorf("%s: %v, want %v", what, err, want)
+		if _, err := issuers.verifyJWT(t.Context(), token); !errors.Is(err, want) {
+			t.Errorf("%s: got %v, want %v", name, err, want)
 		}
 	}
 
 	s.down.Store(true)
 	good := s.sign(githubClaims)
-	check("the issuer has never answered", good, errUnavailable)
+	check("issuer never reached", good, errUnavailable)
 	s.down.Store(false)
-	check("the issuer was asked a moment ago", good, errUnavailable)
-	later()
-	check("the issuer answers", good, nil)
+	check("within jwksMinInterval of the failure", good, errUnavailable)
+	allowFetch()
+	check("issuer up", good, nil)
 	s.down.Store(true)
-	later()
-	check("the issuer does not answer any more", good, nil)
-	trusted = issuerSetFor(s, dir)
-	check("after a restart it does not answer either", good, nil)
+	allowFetch()
+	check("issuer down again", good, nil)
+	issuers = issuerSetFor(s, dir)
+	check("issuer down after a restart", good, nil)
 	s.down.Store(false)
 
-	// Somebody else's signature, one with the public key as a secret, and none.
-	stranger := newFakeIssuer(t)
-	stranger.url = s.url
-	trusted.all[0].refreshJWKS(t.Context(), 0)
-	later()
+	// Forgeries: an unknown signing key, HMAC keyed with the JWKS, another algorithm, and alg=none.
+	forger := newFakeIssuer(t)
+	forger.url = s.url
+	issuers.all[0].refreshJWKS(t.Context(), 0)
+	allowFetch()
 	before := s.requests.Load()
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range 1000 {
-		all.Go(func() {
-			check("a forged token", stranger.sign(githubClaims, "jti", i), errUnauthorized)
+		wg.Go(func() {
+			check("forged token", forger.sign(githubClaims, "jti", i), errUnauthorized)
 			if i%10 == 0 {
-				check("a good one beside them", good, nil)
+				check("valid token among forged ones", good, nil)
 			}
 		})
 	}
-	all.Wait()
-	if asked := s.requests.Load() - before; asked != 1 {
-		t.Errorf("1000 forged tokens cost the issuer %d requests", asked)
+	wg.Wait()
+	if n := s.requests.Load() - before; n != 1 {
+		t.Errorf("1000 forged tokens caused %d requests to the issuer, want 1", n)
 	}
-	said := map[string]any{"iss": s.url, "aud": clusterURL, "exp": time.Now().Unix() + 60, "repository_owner_id": "65"}
-	check("a signature with a secret", signToken(t, jose.HS256, s.jwks(), s.keyID, said), errUnauthorized)
+	claims := map[string]any{"iss": s.url, "aud": clusterURL, "exp": time.Now().Unix() + 60, "repository_owner_id": "65"}
+	check("HMAC signature", signToken(t, jose.HS256, s.jwks(), s.keyID, claims), errUnauthorized)
 	otherKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	check("a signature of another kind", signToken(t, jose.RS256, otherKey, s.keyID, said), errUnauthorized)
+	check("wrong algorithm", signToken(t, jose.RS256, otherKey, s.keyID, claims), errUnauthorized)
 	_, unsigned, _ := strings.Cut(good, ".")
 	check("no signature", "eyJhbGciOiJub25lIn0."+unsigned, errUnauthorized)
 
-	// Another key takes its place.
+	// Rotate the signing key.
 	s.rotate("second")
 	next := s.sign(githubClaims)
-	later()
-	check("a new key", next, nil)
-	check("the old key, which the issuer no longer lists", good, errUnauthorized)
+	allowFetch()
+	check("new signing key", next, nil)
+	check("retired signing key", good, errUnauthorized)
 
-	for what, token := range map[string]string{
-		"for another service":        s.sign(githubClaims, "aud", "https://files.example.com"),
-		"for nobody":                 s.sign(githubClaims, "aud", nil),
-		"of another owner":           s.sign(githubClaims, "repository_owner_id", "66"),
-		"of another issuer":          s.sign(githubClaims, "iss", "https://example.com"),
-		"without an end":             s.sign(githubClaims, "exp", nil),
-		"that has ended":             s.sign(githubClaims, "exp", time.Now().Unix()-11),
-		"whose time has not come":    s.sign(githubClaims, "nbf", time.Now().Unix()+15),
-		"with a key for encryption":  "eyJh.b.c",
-		"with a name for two values": s.sign(githubClaims) + "x",
+	for name, token := range map[string]string{
+		"wrong audience":    s.sign(githubClaims, "aud", "https://files.example.com"),
+		"no audience":       s.sign(githubClaims, "aud", nil),
+		"wrong owner":       s.sign(githubClaims, "repository_owner_id", "66"),
+		"wrong issuer":      s.sign(githubClaims, "iss", "https://example.com"),
+		"no expiry":         s.sign(githubClaims, "exp", nil),
+		"expired":           s.sign(githubClaims, "exp", time.Now().Unix()-11),
+		"not yet valid":     s.sign(githubClaims, "nbf", time.Now().Unix()+15),
+		"malformed":         "eyJh.b.c",
+		"corrupt signature": s.sign(githubClaims) + "x",
 	} {
-		check("a token "+what, token, errUnauthorized)
+		check(name, token, errUnauthorized)
 	}
-	for what, token := range map[string]string{
-		"for several services":     s.sign(githubClaims, "aud", []string{"https://files.example.com", "https://CONFMAN.example.com:443/"}),
-		"by a clock that is slow":  s.sign(githubClaims, "exp", time.Now().Unix()-5),
-		"by a clock that is ahead": s.sign(githubClaims, "nbf", time.Now().Unix()+5),
+	for name, token := range map[string]string{
+		"several audiences":     s.sign(githubClaims, "aud", []string{"https://files.example.com", "https://CONFMAN.example.com:443/"}),
+		"exp within clock skew": s.sign(githubClaims, "exp", time.Now().Unix()-5),
+		"nbf within clock skew": s.sign(githubClaims, "nbf", time.Now().Unix()+5),
 	} {
-		check("a token "+what, token, nil)
+		check(name, token, nil)
 	}
 
-	// The y of this key begins with a zero. Some issuers leave that out, and others write one too many.
-	for _, m := range []struct {
-		x, y   string
-		counts bool
+	// This key's y has a leading zero byte. Some issuers drop it, and others add an extra one.
+	for _, tc := range []struct {
+		x, y  string
+		valid bool
 	}{
 		{"p0wy7YTPADOQDQNp3LaOsYXJLRjFfKPoWNX5AsvYlVs", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", true},
 		{"p0wy7YTPADOQDQNp3LaOsYXJLRjFfKPoWNX5AsvYlVs", "oGxmPjs4m0mYvWXUEeTqh8_didyJEtIplNrv1m6k2Q", true},
 		{"AKdMMu2EzwAzkA0Dady2jrGFyS0YxXyj6FjV-QLL2JVb", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", true},
 		{"AadMMu2EzwAzkA0Dady2jrGFyS0YxXyj6FjV-QLL2JVb", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", false},
 	} {
-		keys, err := parseJWKS([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"` + m.x + `","y":"` + m.y + `"}]}`))
-		if err != nil || (len(keys) == 1) != m.counts {
-			t.Errorf("of a key with x %s and y %s there are %v, %v", m.x, m.y, keys, err)
+		keys, err := parseJWKS([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"` + tc.x + `","y":"` + tc.y + `"}]}`))
+		if err != nil || (len(keys) == 1) != tc.valid {
+			t.Errorf("x=%s y=%s: got %v, %v; want valid = %t", tc.x, tc.y, keys, err, tc.valid)
 		}
 	}
 }
 
-// TestJWTExpiryEndsWatches: when a token ends, its wait is answered as if nothing was new, and its stream ends. When its key is removed, both end at once.
+// TestJWTExpiryEndsWatches checks that a JWT's expiry ends its stream, and its long poll with a
+// 304. If the matching API key is deleted or expires, both end immediately.
 func TestJWTExpiryEndsWatches(t *testing.T) {
 	t.Parallel()
 	s := newFakeIssuer(t)
-	public, err := parseJWKS(s.jwks())
+	jwks, err := parseJWKS(s.jwks())
 	if err != nil {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
+		st := newTestStore(t, t.TempDir())
 		key := &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Namespaces: patterns{"app"}, Issuer: "ci",
 			Claims: requiredClaims{"repository_id": "74"}}}
-		w.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "ci", NewKey: key})
-		srv := newReadOnlyServer(w)
-		trusted := issuerSetFor(s, t.TempDir())
-		trusted.all[0].jwks.Store(&public)
-		srv.auth.issuers.Store(trusted)
+		st.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "ci", NewKey: key})
+		srv := newReadOnlyServer(st)
+		issuers := issuerSetFor(s, t.TempDir())
+		issuers.all[0].jwks.Store(&jwks)
+		srv.auth.issuers.Store(issuers)
 		now := time.Now()
 		srv.node.readIndex.freshAsOf.Store(&now)
 
-		// ends waits with a token until end is called, after which its requests must be over.
-		ends := func(after time.Duration, status int, end func()) {
+		// checkEnd opens a long poll and a stream with a new token. Both must stay open until just
+		// before the lifetime has passed, and end once trigger has run.
+		checkEnd := func(lifetime time.Duration, status int, trigger func()) {
 			t.Helper()
 			token := s.sign(githubClaims)
-			wait := startRequest(srv, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`, "X-API-Key", token)
+			poll := startRequest(srv, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`, "X-API-Key", token)
 			stream := startRequest(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", token)
-			time.Sleep(after - time.Second)
+			time.Sleep(lifetime - time.Second)
 			synctest.Wait()
-			if wait.isDone() || stream.isDone() {
-				t.Errorf("before its time the wait is over: %t, and the stream: %t", wait.isDone(), stream.isDone())
+			if poll.isDone() || stream.isDone() {
+				t.Errorf("ended early: long poll %t, stream %t", poll.isDone(), stream.isDone())
 			}
-			end()
+			trigger()
 			time.Sleep(2 * time.Second)
 			synctest.Wait()
-			if !wait.isDone() || !stream.isDone() {
-				t.Fatalf("the wait is over: %t, and the stream: %t", wait.isDone(), stream.isDone())
+			if !poll.isDone() || !stream.isDone() {
+				t.Fatalf("ended: long poll %t, stream %t; want both", poll.isDone(), stream.isDone())
 			}
-			if a := wait.response(); a.status != status {
-				t.Errorf("the wait is answered %v, want %d", a, status)
+			if resp := poll.response(); resp.status != status {
+				t.Errorf("long poll: got %v, want %d", resp, status)
 			}
 		}
 		srv.cfg.Limits.MaxWait = "5m"
-		ends(5*time.Minute, http.StatusNotModified, func() {})
-		ends(time.Minute, http.StatusForbidden, func() {
-			w.apply(&command{Op: "key", KeyName: "ci"})
+		checkEnd(5*time.Minute, http.StatusNotModified, func() {})
+		checkEnd(time.Minute, http.StatusForbidden, func() {
+			st.apply(&command{Op: "key", KeyName: "ci"})
 			srv.auth.loadKeys()
 		})
 
 		soon := time.Now().Add(time.Minute).Format(time.RFC3339)
 		key.NotAfter = &soon
-		w.apply(&command{Op: "grant", KeyName: "ci", NewKey: key})
+		st.apply(&command{Op: "grant", KeyName: "ci", NewKey: key})
 		srv.auth.loadKeys()
-		ends(time.Minute, http.StatusForbidden, func() {
+		checkEnd(time.Minute, http.StatusForbidden, func() {
 			time.Sleep(time.Second + time.Millisecond)
 			srv.auth.cancelExpired()
 		})
 		srv.auth.keysSynced.Store(false)
-		late := startRequest(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubClaims))
+		client := startRequest(srv, "/api/v1/whoami", "X-API-Key", s.sign(githubClaims))
 		synctest.Wait()
-		if a := late.response(); a.status != http.StatusServiceUnavailable {
-			t.Errorf("a node that may lack a key answers a token that fits none with %v", a)
+		if resp := client.response(); resp.status != http.StatusServiceUnavailable {
+			t.Errorf("unmatched token before keys are synced: got %v, want 503", resp)
 		}
 	})
 }
 
-// TestIssuerDown: a node starts without an issuer, and knows after a restart what this has said before.
+// TestIssuerDown checks that a node starts while an issuer is down, and uses its cached JWKS after
+// a restart.
 func TestIssuerDown(t *testing.T) {
 	t.Parallel()
 	s := newFakeIssuer(t)
@@ -440,52 +445,53 @@ func TestIssuerDown(t *testing.T) {
 		doc["Auth"].(map[string]any)["Issuers"] = []any{map[string]any{"Name": "ci", "Url": s.url}}
 	})
 	n := c.nodes[0]
-	a := mustDo(t, "PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","issuer":"ci","claims":{"repository_id":"74"}}`)
-	if a.status != http.StatusCreated {
-		t.Fatalf("a key for tokens: %v", a)
+	resp := mustDo(t, "PUT", n.url+"/api/v1/keys/ci", adminKey, `{"role":"reader","issuer":"ci","claims":{"repository_id":"74"}}`)
+	if resp.status != http.StatusCreated {
+		t.Fatalf("creating the API key: got %v, want 201", resp)
 	}
 	token := s.sign(githubClaims)
-	a, err := doWith(redirectingClient, "GET", n.url+"/api/v1/whoami", token, "")
-	if err != nil || a.status != http.StatusServiceUnavailable || !strings.Contains(string(a.body), "the public keys of the issuer ci are not known now") {
-		t.Errorf("while the issuer has never answered: %v, %v", a, err)
+	resp, err := doWith(redirectingClient, "GET", n.url+"/api/v1/whoami", token, "")
+	if err != nil || resp.status != http.StatusServiceUnavailable || !strings.Contains(string(resp.body), "JWKS of issuer ci") {
+		t.Errorf("issuer never reached: got %v, %v; want 503", resp, err)
 	}
 
-	isLetIn := func(when string) {
+	wantAccepted := func(when string) {
 		t.Helper()
-		if a := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != http.StatusOK {
-			t.Errorf("%s: %v", when, a)
+		if resp := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); resp.status != http.StatusOK {
+			t.Errorf("%s: got %v, want 200", when, resp)
 		}
 	}
 	s.down.Store(false)
-	isLetIn("when the issuer answers")
+	wantAccepted("issuer up")
 	s.down.Store(true)
 	n.stop()
 	c.start()
-	isLetIn("after a restart without the issuer")
+	wantAccepted("issuer down after a restart")
 	s.rotate("new")
-	a, err = doWith(redirectingClient, "GET", n.url+"/api/v1/whoami", s.sign(githubClaims), "")
-	if err != nil || a.status != http.StatusServiceUnavailable {
-		t.Errorf("a token by a new key while the issuer is down: %v, %v", a, err)
+	resp, err = doWith(redirectingClient, "GET", n.url+"/api/v1/whoami", s.sign(githubClaims), "")
+	if err != nil || resp.status != http.StatusServiceUnavailable {
+		t.Errorf("new signing key while the issuer is down: got %v, %v; want 503", resp, err)
 	}
 }
 
-// TestJWTAuth: a token is a key. It has the rights of all keys that fit it, and the trail says whose it was.
+// TestJWTAuth checks end to end that a JWT gets the permissions of all matching API keys, and that
+// the audit log identifies its holder.
 func TestJWTAuth(t *testing.T) {
 	t.Parallel()
-	github, people := newFakeIssuer(t), newFakeIssuer(t)
+	github, okta := newFakeIssuer(t), newFakeIssuer(t)
 	eu, us := newFakeIssuer(t), newFakeIssuer(t)
 	dir := t.TempDir()
 	c := newCluster(t, 1, func(doc map[string]any) {
-		var rows []any
-		for name, s := range map[string]*fakeIssuer{"eu": eu, "us": us} { // two clusters, of one address
+		var issuers []any
+		for name, s := range map[string]*fakeIssuer{"eu": eu, "us": us} { // two clusters with the same issuer URL
 			writeFile(t, filepath.Join(dir, name+".jwks"), string(s.jwks()))
 			s.url = "https://kubernetes.default.svc.cluster.local"
-			rows = append(rows, map[string]any{"Name": name, "Url": s.url, "PublicKeys": filepath.Join(dir, name+".jwks")})
+			issuers = append(issuers, map[string]any{"Name": name, "Url": s.url, "PublicKeys": filepath.Join(dir, name+".jwks")})
 		}
 		doc["Auth"].(map[string]any)["Url"] = clusterURL
-		doc["Auth"].(map[string]any)["Issuers"] = append(rows, map[string]any{"Name": "github", "Url": github.url,
+		doc["Auth"].(map[string]any)["Issuers"] = append(issuers, map[string]any{"Name": "github", "Url": github.url,
 			"Claims": map[string]string{"repository_owner_id": "65"}},
-			map[string]any{"Name": "okta", "Url": people.url})
+			map[string]any{"Name": "okta", "Url": okta.url})
 	})
 	c.start()
 	n := c.nodes[0]
@@ -495,8 +501,8 @@ func TestJWTAuth(t *testing.T) {
 	}
 	code, out, log := s.run("", "key", "add", "shop-deploy", "-role", "admin", "-namespaces", "shop-production", "-from", "github",
 		"repository_id=74", "environment=production")
-	says := "github with environment=production, repository_id=74 can now read and change shop-production"
-	if code != 0 || out != "" || !strings.Contains(log, says) {
+	want := "github with environment=production, repository_id=74 can now read and change shop-production"
+	if code != 0 || out != "" || !strings.Contains(log, want) {
 		t.Fatalf("key add -from: exit status %d, %q, %s", code, out, log)
 	}
 	for _, line := range []string{
@@ -510,64 +516,65 @@ func TestJWTAuth(t *testing.T) {
 	s.mustFail(2, "without a claim", "key", "add", "all", "-from", "github")
 	s.mustFail(2, "-from is empty", "key", "add", "all", "-from", "")
 	s.mustFail(2, "is a variable not set", "key", "add", "all", "-from", "github", "repository_id=")
-	s.mustFail(1, "there is no issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
-	s.mustFail(1, "has no text that could be replaced", "key", "rotate", "repo")
+	s.mustFail(1, "unknown issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
+	s.mustFail(1, "no secret to rotate", "key", "rotate", "repo")
 	if out := s.mustRun("key", "set", "repo", "-expires", "90d"); !strings.Contains(out, "github") || !strings.Contains(out, "repository_id=74") {
-		t.Errorf("after a change of its rights the key is\n%s", out)
+		t.Errorf("key set dropped the issuer or claims:\n%s", out)
 	}
 
-	ask := func(method, path, token, body string) *httpResponse {
+	send := func(method, path, token, body string) *httpResponse {
 		t.Helper()
 		return mustDo(t, method, n.url+path, token, body)
 	}
 	production, staging := github.sign(githubClaims), github.sign(githubClaims, "environment", "staging")
-	for _, m := range []struct {
-		what, method, path, token string
+	for _, tc := range []struct {
+		name, method, path, token string
 		status                    int
-		says                      string
+		want                      string
 	}{
-		{"both keys fit", "GET", "/api/v1/whoami", production, 200,
+		{"both keys match", "GET", "/api/v1/whoami", production, 200,
 			`"grants":[{"role":"admin","namespaces":["shop-production"]},{"role":"reader","namespaces":["shop-staging"]}]`},
-		{"both keys fit", "GET", "/api/v1/whoami", production, 200, `"actor":"github/repo:octo-org/octo-repo:environment:production","role":"admin"`},
-		{"the rights do not mix", "DELETE", keyPath("shop-staging", "k"), production, 403, "may only read this namespace"},
-		{"one key fits", "GET", keyPath("shop-staging", "k"), staging, 200, `"value":"v"`},
-		{"one key fits", "GET", keyPath("shop-production", "k"), staging, 403, "limited to other namespaces"},
-		{"no key fits", "GET", "/api/v1/whoami", github.sign(githubClaims, "repository_id", "75", "environment", "staging"), 403,
-			"github says environment=staging, repository_id=75; no key fits that"},
-		{"for another address", "GET", "/api/v1/whoami", github.sign(githubClaims, "aud", "https://files.example.com"), 401, "set CONFMAN_URL=" + clusterURL},
-		{"a pod", "GET", "/api/v1/whoami", eu.sign(kubernetesClaims), 200, `"actor":"eu/system:serviceaccount:shop:shop"`},
-		{"a pod of another cluster", "GET", "/api/v1/whoami", us.sign(kubernetesClaims), 403, "us says"},
-		{"a person", "GET", "/api/v1/whoami", people.sign(userClaims), 200, `"actor":"ana@acme.com","role":"admin","namespaces":null`},
-		{"an address that is not verified", "GET", "/api/v1/whoami", people.sign(userClaims, "email_verified", false), 200,
+		{"both keys match", "GET", "/api/v1/whoami", production, 200, `"actor":"github/repo:octo-org/octo-repo:environment:production","role":"admin"`},
+		{"permissions do not combine", "DELETE", keyPath("shop-staging", "k"), production, 403, "read-only access"},
+		{"one key matches", "GET", keyPath("shop-staging", "k"), staging, 200, `"value":"v"`},
+		{"one key matches", "GET", keyPath("shop-production", "k"), staging, 403, "limited to other namespaces"},
+		{"no key matches", "GET", "/api/v1/whoami", github.sign(githubClaims, "repository_id", "75", "environment", "staging"), 403,
+			"from github (environment=staging, repository_id=75)"},
+		{"wrong audience", "GET", "/api/v1/whoami", github.sign(githubClaims, "aud", "https://files.example.com"), 401, "set CONFMAN_URL=" + clusterURL},
+		{"pod", "GET", "/api/v1/whoami", eu.sign(kubernetesClaims), 200, `"actor":"eu/system:serviceaccount:shop:shop"`},
+		{"pod in another cluster", "GET", "/api/v1/whoami", us.sign(kubernetesClaims), 403, "token from us"},
+		{"user", "GET", "/api/v1/whoami", okta.sign(userClaims), 200, `"actor":"ana@acme.com","role":"admin","namespaces":null`},
+		{"unverified email", "GET", "/api/v1/whoami", okta.sign(userClaims, "email_verified", false), 200,
 			`"actor":"okta/00uid4BxXw6I6TV4m0g3","role":"admin","namespaces":["*-staging"]`},
-		{"groups are compared whole", "GET", "/api/v1/whoami", people.sign(userClaims, "email_verified", false, "groups", []string{"dev-eu", "de"}), 403,
-			"no verified email, groups=dev-eu,de; no key fits"},
-		{"too many groups", "GET", "/api/v1/whoami", people.sign(userClaims, "email", nil, "groups", nil, "_claim_names", map[string]string{"groups": "src1"}), 403,
-			"that the list groups is too long for a token"},
+		{"partial group name", "GET", "/api/v1/whoami", okta.sign(userClaims, "email_verified", false, "groups", []string{"dev-eu", "de"}), 403,
+			"no verified email, groups=dev-eu,de)"},
+		{"too many groups", "GET", "/api/v1/whoami", okta.sign(userClaims, "email", nil, "groups", nil, "_claim_names", map[string]string{"groups": "src1"}), 403,
+			"groups omitted"},
 	} {
-		if a := ask(m.method, m.path, m.token, ""); a.status != m.status || !strings.Contains(strings.ReplaceAll(string(a.body), `\"`, `"`), m.says) {
-			t.Errorf("%s: %s %s: %v, want %d and %q", m.what, m.method, m.path, a, m.status, m.says)
+		resp := send(tc.method, tc.path, tc.token, "")
+		if resp.status != tc.status || !strings.Contains(strings.ReplaceAll(string(resp.body), `\"`, `"`), tc.want) {
+			t.Errorf("%s: %s %s: got %v, want %d and %q", tc.name, tc.method, tc.path, resp, tc.status, tc.want)
 		}
 	}
 	if log := n.logOutput(); strings.Contains(log, "dev-eu") || strings.Contains(log, "repository_id=75") {
-		t.Error("the log says what tokens say")
+		t.Error("log contains token claims")
 	}
 
-	// A token is not the last key that can do everything, and a key that is made anew is another one.
+	// A key for JWTs never counts as the last admin key, and recreating a key drops its old claims.
 	c.deleteAPIKey("ana")
-	if a := ask("GET", "/api/v1/whoami", people.sign(userClaims), ""); !strings.Contains(string(a.body), `"namespaces":["*-staging"]`) {
-		t.Errorf("without one of her keys a person is %v", a)
+	if resp := send("GET", "/api/v1/whoami", okta.sign(userClaims), ""); !strings.Contains(string(resp.body), `"namespaces":["*-staging"]`) {
+		t.Errorf("after deleting one of the user's keys: got %v, want only *-staging", resp)
 	}
 	c.deleteAPIKey("repo")
-	a := ask("PUT", "/api/v1/keys/repo", adminKey, `{"role":"reader","issuer":"github","claims":{"repository_id":"75"}}`)
-	if a.status != 201 || strings.Contains(string(a.body), `"key"`) {
-		t.Errorf("a key for tokens is answered %v", a)
+	resp := send("PUT", "/api/v1/keys/repo", adminKey, `{"role":"reader","issuer":"github","claims":{"repository_id":"75"}}`)
+	if resp.status != 201 || strings.Contains(string(resp.body), `"key"`) {
+		t.Errorf("creating a key for JWTs: got %v, want 201 without a secret", resp)
 	}
-	if a := ask("GET", "/api/v1/whoami", staging, ""); a.status != 403 {
-		t.Errorf("a token of before has the rights of a key that was made anew: %v", a)
+	if resp := send("GET", "/api/v1/whoami", staging, ""); resp.status != 403 {
+		t.Errorf("token that matched the deleted key: got %v, want 403", resp)
 	}
 
-	// Commands send what is in a file now.
+	// The CLI sends the current content of CONFMAN_KEY_FILE.
 	file := filepath.Join(dir, "token")
 	writeFile(t, file, "none\n")
 	pod := newShell(t, "", n)
@@ -575,13 +582,14 @@ func TestJWTAuth(t *testing.T) {
 	pod.mustFail(1, "(CONFMAN_KEY_FILE)", "get", "shop-staging", "k")
 	writeFile(t, file, eu.sign(kubernetesClaims)+"\n")
 	if out := pod.mustRun("get", "shop-staging", "k"); out != "v" {
-		t.Errorf("with a token in a file: %q", out)
+		t.Errorf("token from a file: got %q, want v", out)
 	}
 
-	// A job of GitHub's has no key at all. Its tokens are for the address that it asks, and end before the job does.
-	var asked atomic.Int32
+	// A GitHub Actions job has no API key. It requests tokens with the server's URL as the audience,
+	// and they expire before the job ends.
+	var requests atomic.Int32
 	ci := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked.Add(1)
+		requests.Add(1)
 		if r.Header.Get("Authorization") != "Bearer job" || r.URL.Query().Get("api-version") != "2.0" {
 			w.WriteHeader(http.StatusForbidden)
 			return
@@ -599,20 +607,20 @@ func TestJWTAuth(t *testing.T) {
 	n.reload()
 	code, out, log = job.run("", "set", "shop-production", "DEPLOYED=yes")
 	if code != 0 || out != "1 changed, revision "+fmt.Sprint(n.lastEvent(t, "shop-production").Revision)+"\n" {
-		t.Errorf("a job sets a value: exit status %d, %q, %s", code, out, log)
+		t.Errorf("set from a job: exit status %d, %q, %s", code, out, log)
 	}
 	if e := n.lastEvent(t, "shop-production"); e.Actor != "github/repo:octo-org/octo-repo:environment:production" {
-		t.Errorf("the trail says of a job %s", e.raw)
+		t.Errorf("got audit event %s, want the job as the actor", e.raw)
 	}
-	before := asked.Load()
+	before := requests.Load()
 	run := job.command("run", "-once", "shop-production", "--", "sh", "-c", "sleep 4")
 	follow := job.command("log", "-f", "shop-production")
 	if err := errors.Join(run.Run(), follow.Start()); err != nil {
 		t.Error(err)
 	}
 	eventually(t, waitTimeout, func() error {
-		if more := asked.Load() - before; more < 3 {
-			return fmt.Errorf("a command that goes on has asked for %d tokens", more)
+		if count := requests.Load() - before; count < 3 {
+			return fmt.Errorf("long-running commands requested %d tokens, want at least 3", count)
 		}
 		return nil
 	})

@@ -1,3 +1,6 @@
+// This file tests single sign-on against a real OIDC provider (Zitadel's example server) and a fake
+// one that returns arbitrary claims.
+
 package main
 
 import (
@@ -25,7 +28,7 @@ import (
 	"github.com/zitadel/oidc/v3/example/server/storage"
 )
 
-// A userStore is who can sign in at a provider, by name.
+// A userStore holds the users of the Zitadel provider, by name.
 type userStore map[string]*storage.User
 
 func (s userStore) GetUserByID(id string) *storage.User {
@@ -39,7 +42,7 @@ func (s userStore) GetUserByID(id string) *storage.User {
 func (s userStore) GetUserByUsername(name string) *storage.User { return s[name] }
 func (s userStore) ExampleClientID() string                     { return "service" }
 
-// startZitadel starts an OpenID provider, at which the users of a cluster can sign in. Their password is "secret".
+// startZitadel starts an OIDC provider for the cluster at the given URL.
 func startZitadel(tb testing.TB, cluster string, users userStore) (address string) {
 	srv := httptest.NewUnstartedServer(nil)
 	address = "http://" + srv.Listener.Addr().String()
@@ -51,49 +54,51 @@ func startZitadel(tb testing.TB, cluster string, users userStore) (address strin
 	return address
 }
 
-// A fakeProvider is an issuer that says of whoever comes what the test wants, and asks for no password.
+// A fakeProvider is an OIDC provider that signs in anyone without a password, with the claims that
+// the test sets.
 type fakeProvider struct {
 	*fakeIssuer
 	mu       sync.Mutex
-	idToken  string // in the token of the next login
-	userinfo string // at userinfo
+	idToken  string // claims in the next ID token
+	userinfo string // claims from the userinfo endpoint
 }
 
-// dropConnection in place of what a company says means that it breaks the connection there.
+// dropConnection, in place of claims, makes a fakeProvider abort that request.
 const dropConnection = "none"
 
 func startFakeProvider(tb testing.TB) *fakeProvider {
-	c := &fakeProvider{fakeIssuer: newFakeIssuer(tb)}
-	srv := httptest.NewServer(c)
+	p := &fakeProvider{fakeIssuer: newFakeIssuer(tb)}
+	srv := httptest.NewServer(p)
 	tb.Cleanup(srv.Close)
-	c.url = srv.URL
-	return c
+	p.url = srv.URL
+	return p
 }
 
-// setClaims sets what the company says of the next one who signs in.
-func (c *fakeProvider) setClaims(token, userinfo string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.idToken, c.userinfo = token, userinfo
+// setClaims sets the claims for subsequent logins.
+func (p *fakeProvider) setClaims(token, userinfo string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.idToken, p.userinfo = token, userinfo
 }
 
-func (c *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	w.Header().Set("Content-Type", "application/json")
 	switch r.URL.Path {
 	case "/.well-known/openid-configuration":
 		json.NewEncoder(w).Encode(map[string]string{
-			"issuer": c.url, "jwks_uri": c.url + "/keys", "authorization_endpoint": c.url + "/authorize", "token_endpoint": c.url + "/token", "userinfo_endpoint": c.url + "/userinfo",
+			"issuer": p.url, "jwks_uri": p.url + "/keys", "authorization_endpoint": p.url + "/authorize",
+			"token_endpoint": p.url + "/token", "userinfo_endpoint": p.url + "/userinfo",
 		})
 	case "/keys":
-		w.Write(c.jwks())
+		w.Write(p.jwks())
 	case "/authorize":
-		back := url.Values{"state": {r.FormValue("state")}, "code": {r.FormValue("nonce") + "." + r.FormValue("code_challenge")}, "iss": {c.url},
+		query := url.Values{"state": {r.FormValue("state")}, "code": {r.FormValue("nonce") + "." + r.FormValue("code_challenge")}, "iss": {p.url},
 			"session_state": {"1"}}
-		http.Redirect(w, r, r.FormValue("redirect_uri")+"?"+back.Encode(), http.StatusFound)
+		http.Redirect(w, r, r.FormValue("redirect_uri")+"?"+query.Encode(), http.StatusFound)
 	case "/token":
-		if c.idToken == dropConnection {
+		if p.idToken == dropConnection {
 			panic(http.ErrAbortHandler)
 		}
 		nonce, challenge, _ := strings.Cut(r.FormValue("code"), ".")
@@ -101,13 +106,14 @@ func (c *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
-		json.NewEncoder(w).Encode(map[string]string{"access_token": "access", "token_type": "Bearer", "id_token": c.sign(c.idToken, "aud", "client", "nonce", nonce)})
+		idToken := p.sign(p.idToken, "aud", "client", "nonce", nonce)
+		json.NewEncoder(w).Encode(map[string]string{"access_token": "access", "token_type": "Bearer", "id_token": idToken})
 	case "/userinfo":
-		if c.userinfo == dropConnection {
+		if p.userinfo == dropConnection {
 			panic(http.ErrAbortHandler)
 		}
-		if r.Header.Get("Authorization") == "Bearer access" && c.userinfo != "" {
-			io.WriteString(w, c.userinfo)
+		if r.Header.Get("Authorization") == "Bearer access" && p.userinfo != "" {
+			io.WriteString(w, p.userinfo)
 			return
 		}
 		w.WriteHeader(http.StatusForbidden)
@@ -119,7 +125,8 @@ func pkceChallenge(verifier string) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// startLoadBalancer starts a load balancer before the nodes of a cluster, which are below /confman there. It sends each request to another one. nodes is set later.
+// startLoadBalancer starts a round-robin proxy that serves the cluster under /confman. The caller
+// sets nodes later, because the cluster's configuration needs the proxy's address.
 func startLoadBalancer(tb testing.TB, nodes *atomic.Pointer[cluster]) (address string) {
 	var turn atomic.Int32
 	srv := httptest.NewServer(http.StripPrefix("/confman", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
@@ -133,16 +140,16 @@ func startLoadBalancer(tb testing.TB, nodes *atomic.Pointer[cluster]) (address s
 	return srv.URL + "/confman"
 }
 
-// startSSOCluster starts a cluster behind a load balancer, at which people sign in with a real provider or with a company of the test.
+// startSSOCluster starts three nodes behind a load balancer, with the providers "zitadel" and "acme".
 func startSSOCluster(tb testing.TB, users userStore, edits ...edit) (c *cluster, address string, acme *fakeProvider) {
 	var nodes atomic.Pointer[cluster]
 	address = startLoadBalancer(tb, &nodes)
 	acme = startFakeProvider(tb)
-	real := startZitadel(tb, address, users)
+	zitadel := startZitadel(tb, address, users)
 	c = newCluster(tb, 3, append(edits, func(doc map[string]any) {
 		doc["Auth"].(map[string]any)["Url"] = address
 		doc["Auth"].(map[string]any)["Issuers"] = []any{
-			map[string]any{"Name": "zitadel", "Url": real, "ClientId": "confman", "ClientSecret": "client secret", "Scopes": []string{storage.CustomScope}},
+			map[string]any{"Name": "zitadel", "Url": zitadel, "ClientId": "confman", "ClientSecret": "client secret", "Scopes": []string{storage.CustomScope}},
 			map[string]any{"Name": "acme", "Url": acme.url, "ClientId": "client", "ClientSecret": "secret", "Lasts": "2h"},
 		}
 	})...)
@@ -151,15 +158,16 @@ func startSSOCluster(tb testing.TB, users userStore, edits ...edit) (c *cluster,
 	return c, address, acme
 }
 
-// A ssoClient is somebody with a browser without a memory.
+// An ssoClient acts as a browser without cookies.
 type ssoClient struct {
 	tb      testing.TB
 	baseURL string
 }
 
-// signIn signs in at an issuer, and returns what the last address says for the page, or the words on a page that refuses.
-func (v ssoClient) signIn(link, user string) (said url.Values, refused string) {
-	v.tb.Helper()
+// signIn follows a login link. It returns the parameters that the final redirect passes to the web
+// UI, or else the text of the error page.
+func (c ssoClient) signIn(link, user string) (params url.Values, errorPage string) {
+	c.tb.Helper()
 	browser := &http.Client{CheckRedirect: func(r *http.Request, _ []*http.Request) error {
 		if r.URL.Fragment != "" {
 			return http.ErrUseLastResponse
@@ -167,77 +175,77 @@ func (v ssoClient) signIn(link, user string) (said url.Values, refused string) {
 		r.Header.Set("Accept", "text/html,*/*;q=0.8")
 		return nil
 	}}
-	request, err := http.NewRequest("GET", link, nil)
+	req, err := http.NewRequest("GET", link, nil)
 	if err != nil {
-		v.tb.Fatal(err)
+		c.tb.Fatal(err)
 	}
-	request.Header.Set("Accept", "text/html,*/*;q=0.8")
-	resp, page := v.send(browser, request)
+	req.Header.Set("Accept", "text/html,*/*;q=0.8")
+	resp, page := c.send(browser, req)
 	if form := regexp.MustCompile(`name="id" value="([^"]*)"`).FindStringSubmatch(page); form != nil {
 		body := strings.NewReader(url.Values{"id": {form[1]}, "username": {user}, "password": {"secret"}}.Encode())
-		if request, err = http.NewRequest("POST", resp.Request.URL.String(), body); err != nil {
-			v.tb.Fatal(err)
+		if req, err = http.NewRequest("POST", resp.Request.URL.String(), body); err != nil {
+			c.tb.Fatal(err)
 		}
-		request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		resp, page = v.send(browser, request)
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		resp, page = c.send(browser, req)
 	}
-	to, err := resp.Location()
+	location, err := resp.Location()
 	if err != nil {
 		return nil, html.UnescapeString(page)
 	}
-	text, ok := strings.CutPrefix(to.String(), v.baseURL+"/#signed-in?")
-	said, err = url.ParseQuery(text)
+	text, ok := strings.CutPrefix(location.String(), c.baseURL+"/#signed-in?")
+	params, err = url.ParseQuery(text)
 	if !ok || err != nil || len(resp.Cookies()) > 0 {
-		v.tb.Fatalf("the browser is sent to %s with the cookies %v", to, resp.Cookies())
+		c.tb.Fatalf("got a redirect to %s with cookies %v, want the web UI and no cookies", location, resp.Cookies())
 	}
-	return said, ""
+	return params, ""
 }
 
-func (v ssoClient) send(browser *http.Client, r *http.Request) (*http.Response, string) {
-	v.tb.Helper()
+func (c ssoClient) send(browser *http.Client, r *http.Request) (*http.Response, string) {
+	c.tb.Helper()
 	resp, err := browser.Do(r)
 	if err != nil {
-		v.tb.Fatal(err)
+		c.tb.Fatal(err)
 	}
 	defer resp.Body.Close()
 	page, err := io.ReadAll(resp.Body)
 	if err != nil {
-		v.tb.Fatal(err)
+		c.tb.Fatal(err)
 	}
 	return resp, string(page)
 }
 
-// login signs in at an issuer, as the page does, and returns the key, or why there is none.
-func (v ssoClient) login(issuer, user string) (key, refused string) {
-	v.tb.Helper()
-	said, refused := v.signIn(v.baseURL+"/login?issuer="+issuer+"&challenge="+pkceChallenge("mine"), user)
-	if refused != "" {
-		return "", refused
+// login signs in as the web UI does. It returns the API key and any warning, or else the error.
+func (c ssoClient) login(issuer, user string) (key, msg string) {
+	c.tb.Helper()
+	params, msg := c.signIn(c.baseURL+"/login?issuer="+issuer+"&challenge="+pkceChallenge("mine"), user)
+	if msg != "" {
+		return "", msg
 	}
-	a := v.redeem(said.Get("code"), "mine")
-	var made struct{ Key, Actor, NotAfter, Warning string }
-	json.Unmarshal(a.body, &made)
-	if a.status == http.StatusOK && (made.Actor != said.Get("actor") || made.NotAfter != said.Get("until")) {
-		v.tb.Errorf("the page is told %v, and the answer is %v", said, a)
+	resp := c.redeem(params.Get("code"), "mine")
+	var body struct{ Key, Actor, NotAfter, Warning string }
+	json.Unmarshal(resp.body, &body)
+	if resp.status == http.StatusOK && (body.Actor != params.Get("actor") || body.NotAfter != params.Get("until")) {
+		c.tb.Errorf("redirect parameters %v disagree with the response %v", params, resp)
 	}
-	if made.Key == "" {
-		return "", string(a.body)
+	if body.Key == "" {
+		return "", string(resp.body)
 	}
-	return made.Key, made.Warning
+	return body.Key, body.Warning
 }
 
-func (v ssoClient) redeem(code, verifier string) *httpResponse {
-	v.tb.Helper()
-	return proxyRequest(v.tb.(*testing.T), "POST", v.baseURL+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
+func (c ssoClient) redeem(code, verifier string) *httpResponse {
+	c.tb.Helper()
+	return proxyRequest(c.tb.(*testing.T), "POST", c.baseURL+"/api/v1/login", "", `{"code":"`+code+`","verifier":"`+verifier+`"}`)
 }
 
-func (v ssoClient) whoami(key string) string {
-	v.tb.Helper()
-	return string(proxyRequest(v.tb.(*testing.T), "GET", v.baseURL+"/api/v1/whoami", key, "").body)
+func (c ssoClient) whoami(key string) string {
+	c.tb.Helper()
+	return string(proxyRequest(c.tb.(*testing.T), "GET", c.baseURL+"/api/v1/whoami", key, "").body)
 }
 
-// TestOIDCLogin: people sign in with the company's login, through a load balancer that asks another node each time. They have the rights of the
-// keys that fit them, as these are now.
+// TestOIDCLogin signs in through a load balancer that sends each request to a different node. Users
+// must have the current permissions of the API keys that their claims matched.
 func TestOIDCLogin(t *testing.T) {
 	t.Parallel()
 	c, address, acme := startSSOCluster(t, userStore{
@@ -247,37 +255,37 @@ func TestOIDCLogin(t *testing.T) {
 	v := ssoClient{t, address}
 	s := newShell(t, adminKey, c.nodes...)
 	c.nodes[0].put(t, "shop", "k", "v")
-	keyAdd := func(args string) {
+	runKey := func(args string) {
 		t.Helper()
 		if code, _, log := s.run("", append([]string{"key"}, strings.Fields(args)...)...); code != 0 {
 			t.Fatalf("key %s: %s", args, log)
 		}
 	}
-	says := func(what, got, want string) {
+	wantContains := func(name, got, want string) {
 		t.Helper()
 		if !strings.Contains(strings.ReplaceAll(got, `\"`, `"`), want) {
-			t.Errorf("%s: %s, want %s", what, got, want)
+			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 	}
 
-	allowed := "acme must allow confman to send people back to " + address + "/login/callback"
-	if code, out, _ := s.run("", "-check", "-config", c.config, "-node", "node1"); code != 0 || !strings.Contains(out, allowed) {
-		t.Errorf("-check prints %s", out)
+	redirect := "acme must allow confman to send people back to " + address + "/login/callback"
+	if code, out, _ := s.run("", "-check", "-config", c.config, "-node", "node1"); code != 0 || !strings.Contains(out, redirect) {
+		t.Errorf("-check does not print the redirect URL:\n%s", out)
 	}
 
-	// With a real provider. What keys want of her stands at its userinfo only.
-	_, why := v.login("zitadel", "ana")
-	says("no key fits", why, "no key fits that")
-	keyAdd("add clients -role admin -namespaces shop -from zitadel /custom_claim/client=confman")
-	ana, why := v.login("zitadel", "ana")
+	// Zitadel reports the required claim only at its userinfo endpoint.
+	_, msg := v.login("zitadel", "ana")
+	wantContains("no matching key", msg, "no API key matches")
+	runKey("add clients -role admin -namespaces shop -from zitadel /custom_claim/client=confman")
+	ana, msg := v.login("zitadel", "ana")
 	if ana == "" {
-		t.Fatal(why)
+		t.Fatal(msg)
 	}
-	says("ana", v.whoami(ana), `"actor":"ana@acme.com","role":"admin","namespaces":["shop"]`)
-	_, why = v.login("zitadel", "bob")
-	says("an address that is not verified", why, "no address of you that it has verified")
+	wantContains("ana", v.whoami(ana), `"actor":"ana@acme.com","role":"admin","namespaces":["shop"]`)
+	_, msg = v.login("zitadel", "bob")
+	wantContains("unverified email", msg, "no verified email")
 
-	// With confman login on a terminal.
+	// Sign in with "confman login" on a terminal.
 	home := newHomeShell(t)
 	link := regexp.MustCompile(`http://\S+/login\?\S+issuer=zitadel`)
 	code, out := home.runInTerminal(func(printed string) string {
@@ -285,222 +293,224 @@ func TestOIDCLogin(t *testing.T) {
 		if !strings.Contains(printed, "API key: ") || to == "" {
 			return ""
 		}
-		said, _ := v.signIn(to, "ana")
-		return said.Get("code") + "\n"
+		params, _ := v.signIn(to, "ana")
+		return params.Get("code") + "\n"
 	}, "login", address)
 	if code != 0 || !strings.Contains(out, "you are ana@acme.com (role admin of shop, until ") {
 		t.Errorf("confman login: exit status %d, %s", code, out)
 	}
 	if out := home.mustRun("get", "shop", "k"); out != "v" {
-		t.Errorf("after confman login there is %q", out)
+		t.Errorf("get after confman login: got %q, want v", out)
 	}
 	if code, out := newHomeShell(t).runInTerminal(replyTo("API key: ", adminKey+"\n"), "login", address); code != 0 || !strings.Contains(out, "you are ops@test") {
-		t.Errorf("the same prompt with an API key: exit status %d, %s", code, out)
+		t.Errorf("confman login with an API key: exit status %d, %s", code, out)
 	}
 	e := c.nodes[0].request(t, "GET", "/api/v1/audit?consistent&limit=1", "")
 	if !strings.Contains(string(e.body), `"actor":"ana@acme.com"`) || !strings.Contains(string(e.body), "signed in with zitadel") {
-		t.Errorf("the trail says of a login %v", e)
+		t.Errorf("got audit event %v, want ana's login", e)
 	}
 
-	// A code is for the one who began, and a visit for this cluster.
-	said, _ := v.signIn(address+"/login?challenge="+pkceChallenge("hers"), "ana")
-	if len(said.Get("code")) > 1000 { // the line of a terminal has no more on a Mac
-		t.Errorf("a code has %d characters", len(said.Get("code")))
+	// A code requires its own verifier, and the state must come from this cluster.
+	params, _ := v.signIn(address+"/login?challenge="+pkceChallenge("hers"), "ana")
+	if len(params.Get("code")) > 1000 { // macOS limits the length of a terminal line
+		t.Errorf("got a code of %d characters, want at most 1000", len(params.Get("code")))
 	}
-	if a := v.redeem(said.Get("code"), "mine"); a.status != http.StatusForbidden {
-		t.Errorf("somebody else's code: %v", a)
+	if resp := v.redeem(params.Get("code"), "mine"); resp.status != http.StatusForbidden {
+		t.Errorf("wrong verifier: got %v, want 403", resp)
 	}
-	_, why = v.signIn(address+callbackPath+"?code=x&state="+said.Get("code"), "")
-	says("a login that nobody began", why, "did not begin here")
-	_, why = v.signIn(address+"/login?challenge=x", "")
-	says("no challenge", why, "challenge must be")
+	_, msg = v.signIn(address+callbackPath+"?code=x&state="+params.Get("code"), "")
+	wantContains("invalid state", msg, "not started here")
+	_, msg = v.signIn(address+"/login?challenge=x", "")
+	wantContains("invalid challenge", msg, "challenge must be")
 
-	// Rights are those of the keys, as they are now, while they want the same. Nodes hear of a change one after the other.
-	soon := func(what, want string) {
+	// A login follows changes to the matched keys, as long as they require the same claims. Nodes
+	// apply each change at slightly different times.
+	waitIdentity := func(name, want string) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			if got := v.whoami(ana); !strings.Contains(got, want) {
-				return fmt.Errorf("%s: %s, want %s", what, got, want)
+				return fmt.Errorf("%s: got %s, want %s", name, got, want)
 			}
 			return nil
 		})
 	}
-	keyAdd("set clients -role reader -namespaces shop,web")
-	soon("after a change of the key", `"role":"reader","namespaces":["shop","web"]`)
+	runKey("set clients -role reader -namespaces shop,web")
+	waitIdentity("key updated", `"role":"reader","namespaces":["shop","web"]`)
 	c.deleteAPIKey("clients")
-	soon("without the key", "no key fits you any more")
-	keyAdd("add clients -from zitadel /custom_claim/client=other")
-	says("with another key of the same name", v.whoami(ana), "no key fits you any more")
+	waitIdentity("key deleted", "no API key matches your login")
+	runKey("add clients -from zitadel /custom_claim/client=other")
+	wantContains("key recreated with other claims", v.whoami(ana), "no API key matches your login")
 	c.deleteAPIKey("clients")
-	keyAdd("add clients -from zitadel /custom_claim/client=confman")
-	soon("with the same key again", `"role":"reader","namespaces":null`)
+	runKey("add clients -from zitadel /custom_claim/client=confman")
+	waitIdentity("key recreated with the same claims", `"role":"reader","namespaces":null`)
 
-	// The company says things that a real provider does not.
-	keyAdd("add devs -role admin -from acme groups=dev")
-	keyAdd("add all -namespaces shop -from acme email=*@acme.com")
+	// Use the fake provider for responses that Zitadel cannot produce.
+	runKey("add devs -role admin -from acme groups=dev")
+	runKey("add all -namespaces shop -from acme email=*@acme.com")
 	eva := `{"sub": "e1", "email": "eva@acme.com", "email_verified": true}`
-	with := func(said string, more ...string) string {
+	withClaims := func(claims string, overrides ...string) string {
 		all := map[string]json.RawMessage{}
-		json.Unmarshal([]byte(said), &all)
-		for i := 0; i < len(more); i += 2 {
-			maps.Copy(all, map[string]json.RawMessage{more[i]: json.RawMessage(more[i+1])})
+		json.Unmarshal([]byte(claims), &all)
+		for i := 0; i < len(overrides); i += 2 {
+			maps.Copy(all, map[string]json.RawMessage{overrides[i]: json.RawMessage(overrides[i+1])})
 		}
 		text, _ := json.Marshal(all)
 		return string(text)
 	}
 	var first string
-	for _, m := range []struct{ what, token, userinfo, refused, may string }{
-		{"groups at userinfo", eva, with(eva, "groups", `["dev"]`), "", `"role":"admin","namespaces":null`},
-		{"userinfo of somebody else", eva, `{"sub": "e2", "groups": ["dev"]}`, "", `"role":"reader","namespaces":["shop"]`},
+	for _, tc := range []struct{ name, token, userinfo, wantMsg, wantIdentity string }{
+		{"groups at userinfo", eva, withClaims(eva, "groups", `["dev"]`), "", `"role":"admin","namespaces":null`},
+		{"userinfo for another subject", eva, `{"sub": "e2", "groups": ["dev"]}`, "", `"role":"reader","namespaces":["shop"]`},
 		{"no userinfo", eva, "", "", `"role":"reader","namespaces":["shop"]`},
-		{"too many groups", with(eva, "_claim_names", `{"groups": "src1"}`), "", "acme leaves out your groups", `"role":"reader","namespaces":["shop"]`},
-		{"too many groups, which userinfo has", with(eva, "_claim_names", `{"groups": "src1"}`), with(eva, "groups", `["dev"]`), "", `"role":"admin","namespaces":null`},
-		{"another account with her address", with(eva, "sub", `"e2"`), "", "confman key rm eva@acme.com lets the new one in", ""},
-		{"an address that is not verified", with(eva, "email_verified", "false", "groups", `["dev"]`), "", "no address of you that it has verified", ""},
-		{"verified is another address", `{"sub": "e1", "email": "ana@acme.com", "groups": ["dev"]}`, eva, "no address of you that it has verified", ""},
-		{"too many groups, and nothing else", `{"sub": "e3", "email": "eva@other.com", "email_verified": true, "hasgroups": true}`, "", "that the list groups is too long for a token; no key fits that", ""},
-		{"no answer at userinfo", eva, dropConnection, "acme does not answer this node; sign in again in a moment", ""},
-		{"no answer at userinfo, which nobody needs", with(eva, "groups", `["dev"]`), dropConnection, "", `"role":"admin","namespaces":null`},
-		{"no answer for the code", dropConnection, "", "acme does not answer this node; sign in again in a moment", ""},
-		{"the name of a key in the file", `{"sub": "t1", "email": "tom@acme.com", "email_verified": true}`, "", "key tom@acme.com is in the configuration file", ""},
-		{"an address as few have it", `{"sub": "o", "email": "Pat.O'Neil+x@acme.com", "email_verified": true}`, "", "", `"actor":"pat.o'neil+x@acme.com"`},
+		{"too many groups", withClaims(eva, "_claim_names", `{"groups": "src1"}`), "", "omitted your groups", `"role":"reader","namespaces":["shop"]`},
+		{"too many groups, but in userinfo", withClaims(eva, "_claim_names", `{"groups": "src1"}`), withClaims(eva, "groups", `["dev"]`), "", `"role":"admin","namespaces":null`},
+		{"same email, different account", withClaims(eva, "sub", `"e2"`), "", "confman key rm eva@acme.com", ""},
+		{"unverified email", withClaims(eva, "email_verified", "false", "groups", `["dev"]`), "", "no verified email", ""},
+		{"userinfo verifies a different email", `{"sub": "e1", "email": "ana@acme.com", "groups": ["dev"]}`, eva, "no verified email", ""},
+		{"too many groups, no other match", `{"sub": "e3", "email": "eva@other.com", "email_verified": true, "hasgroups": true}`, "", "groups omitted", ""},
+		{"userinfo unreachable", eva, dropConnection, "cannot reach identity provider acme", ""},
+		{"userinfo unreachable but not needed", withClaims(eva, "groups", `["dev"]`), dropConnection, "", `"role":"admin","namespaces":null`},
+		{"token endpoint unreachable", dropConnection, "", "cannot reach identity provider acme", ""},
+		{"name taken by a configured key", `{"sub": "t1", "email": "tom@acme.com", "email_verified": true}`, "", "defined in the configuration file", ""},
+		{"unusual email", `{"sub": "o", "email": "Pat.O'Neil+x@acme.com", "email_verified": true}`, "", "", `"actor":"pat.o'neil+x@acme.com"`},
 	} {
-		acme.setClaims(m.token, m.userinfo)
-		key, why := v.login("acme", "")
-		says(m.what, why, m.refused)
-		if (key == "") != (m.may == "") {
-			t.Errorf("%s: the key is %q, %s", m.what, key, why)
+		acme.setClaims(tc.token, tc.userinfo)
+		key, msg := v.login("acme", "")
+		wantContains(tc.name, msg, tc.wantMsg)
+		if (key == "") != (tc.wantIdentity == "") {
+			t.Errorf("%s: unexpected result: key %q, message %s", tc.name, key, msg)
 		}
 		if key != "" {
-			says(m.what, v.whoami(key), m.may)
+			wantContains(tc.name, v.whoami(key), tc.wantIdentity)
 		}
 		if first == "" {
 			first = key
 		}
 	}
 
-	// Who leaves is out at once, also with what waits.
+	// Removing a user ends their logins and long polls immediately.
 	acme.setClaims(eva, "")
-	kept, _ := v.signIn(address+"/login?issuer=acme&challenge="+pkceChallenge("kept"), "")
-	ended := make(chan *httpResponse)
+	earlier, _ := v.signIn(address+"/login?issuer=acme&challenge="+pkceChallenge("kept"), "")
+	pollResult := make(chan *httpResponse)
 	go func() {
-		ended <- proxyRequest(t, "GET", c.nodes[1].url+keyPath("shop", "k")+"?wait=60s", first, "", "If-None-Match",
+		pollResult <- proxyRequest(t, "GET", c.nodes[1].url+keyPath("shop", "k")+"?wait=60s", first, "", "If-None-Match",
 			fmt.Sprintf("%q", fmt.Sprint(c.nodes[0].lastEvent(t, "shop").Revision)))
 	}()
 	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, c.nodes[1]); v["confman_waits"] != "1" {
-			return fmt.Errorf("%s waits", v["confman_waits"])
+			return fmt.Errorf("got %s long polls, want 1", v["confman_waits"])
 		}
 		return nil
 	})
 	if out := s.mustRun("key"); !strings.Contains(out, "eva@acme.com") || !strings.Contains(out, "what all may") {
-		t.Errorf("the list of keys is\n%s", out)
+		t.Errorf("key list does not show eva and her matched key:\n%s", out)
 	}
-	s.mustFail(1, "has the rights of the keys that fit", "key", "set", "eva@acme.com", "-role", "admin")
+	s.mustFail(1, "inherits permissions", "key", "set", "eva@acme.com", "-role", "admin")
 	if _, _, log := s.run("", "key", "rm", "eva@acme.com"); !strings.Contains(log, "eva@acme.com is signed out") {
-		t.Errorf("key rm says %q", log)
+		t.Errorf("key rm: got %q, want a sign-out notice", log)
 	}
 	select {
-	case a := <-ended:
-		if a.status != http.StatusUnauthorized {
-			t.Errorf("a wait of somebody who has left: %v", a)
+	case resp := <-pollResult:
+		if resp.status != http.StatusUnauthorized {
+			t.Errorf("long poll of a removed user: got %v, want 401", resp)
 		}
 	case <-time.After(waitTimeout):
-		t.Error("a wait goes on after its person has left")
+		t.Error("long poll outlived its user")
 	}
-	for _, n := range c.nodes { // the others hear of it a moment later
+	for _, n := range c.nodes { // followers apply the removal slightly later
 		eventually(t, waitTimeout, func() error {
-			a, err := do("GET", n.url+"/api/v1/whoami", first, "")
-			if err == nil && a.status != http.StatusUnauthorized {
-				err = fmt.Errorf("who has left is still %v at %s", a, n.id)
+			resp, err := do("GET", n.url+"/api/v1/whoami", first, "")
+			if err == nil && resp.status != http.StatusUnauthorized {
+				err = fmt.Errorf("removed user: got %v on %s, want 401", resp, n.id)
 			}
 			return err
 		})
 	}
-	comesBack := func(when string) {
+	wantCodeRejected := func(when string) {
 		t.Helper()
-		if a := v.redeem(kept.Get("code"), "kept"); a.status != http.StatusForbidden || !strings.Contains(string(a.body), "has signed out eva@acme.com") {
-			t.Errorf("%s, a code from before it counts: %v", when, a)
+		resp := v.redeem(earlier.Get("code"), "kept")
+		if resp.status != http.StatusForbidden || !strings.Contains(string(resp.body), "revoked") {
+			t.Errorf("earlier code %s: got %v, want 403", when, resp)
 		}
 	}
-	comesBack("after key rm")
-	if key, why := v.login("acme", ""); key == "" {
-		t.Errorf("eva cannot sign in again: %s", why)
+	wantCodeRejected("after key rm")
+	if key, msg := v.login("acme", ""); key == "" {
+		t.Errorf("eva cannot sign in again: %s", msg)
 	}
-	comesBack("after key rm and another login")
-	keyAdd("rm eva@acme.com")
-	acme.setClaims(with(eva, "sub", `"e2"`), "")
-	if key, why := v.login("acme", ""); key == "" {
-		t.Errorf("the next one with this address: %s", why)
+	wantCodeRejected("after key rm and another login")
+	runKey("rm eva@acme.com")
+	acme.setClaims(withClaims(eva, "sub", `"e2"`), "")
+	if key, msg := v.login("acme", ""); key == "" {
+		t.Errorf("new account with the same email cannot sign in: %s", msg)
 	}
 
-	// Whoever comes back from the issuer again and again with a wrong code is told to wait, and the issuer is not asked any more.
-	ask := func(target string) (*httpResponse, error) {
+	// Repeated callbacks with an invalid code are rate limited before they reach the provider.
+	send := func(target string) (*httpResponse, error) {
 		return (&rawRequest{node: c.nodes[0], from: "127.0.0.3", method: "GET", target: target}).send()
 	}
-	a, err := ask("/login?issuer=acme&challenge=" + pkceChallenge("mine"))
+	resp, err := send("/login?issuer=acme&challenge=" + pkceChallenge("mine"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	to, err := url.Parse(a.header.Get("Location"))
+	to, err := url.Parse(resp.header.Get("Location"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, waitTimeout, func() error {
-		a, err := ask(callbackPath + "?code=x&state=" + to.Query().Get("state"))
-		if err == nil && a.status != http.StatusTooManyRequests {
-			err = fmt.Errorf("a wrong code is answered %v", a)
+		resp, err := send(callbackPath + "?code=x&state=" + to.Query().Get("state"))
+		if err == nil && resp.status != http.StatusTooManyRequests {
+			err = fmt.Errorf("invalid code: got %v, want 429", resp)
 		}
 		return err
 	})
 }
 
-// TestLoginExpiry: when a login ends, whatever waits with it is told to sign in again, and another login of the same person goes on. One person has a limited
-// number of them.
+// TestLoginExpiry checks that an expired login ends its own streams but not those of the user's
+// other logins, and that exceeding maxLogins ends the oldest one.
 func TestLoginExpiry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
+		st := newTestStore(t, t.TempDir())
 		devs := &apiKey{Name: "devs", keyPolicy: keyPolicy{Role: "reader", Principal: "devs", Issuer: "okta", Claims: requiredClaims{"groups": "dev"}}}
-		w.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
-		srv := newReadOnlyServer(w)
+		st.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "devs", NewKey: devs})
+		srv := newReadOnlyServer(st)
 		now := time.Now()
 		srv.node.readIndex.freshAsOf.Store(&now)
 		okta := &tokenIssuer{issuerConfig: issuerConfig{Name: "okta", ClientId: "client"}}
 		srv.auth.issuers.Store(&issuerSet{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}})
 
 		var ana *apiKey
-		signIn := func(lasts time.Duration) (key string) {
+		signIn := func(ttl time.Duration) (key string) {
 			t.Helper()
-			l := loginResult{Issuer: "okta", Subject: "1", Name: "ana@acme.com", LoginExpiry: time.Now().Add(lasts).Unix()}
-			key = loginKeyPrefix + srv.auth.issuers.Load().encrypt(loginKeyPayload{time.Now().Unix(), l.LoginExpiry}, "key")
-			next, err := l.userKey(ana, configDigest(key)[len(digestPrefix):], []requiredClaims{devs.Claims}, time.Now())
+			login := loginResult{Issuer: "okta", Subject: "1", Name: "ana@acme.com", LoginExpiry: time.Now().Add(ttl).Unix()}
+			key = loginKeyPrefix + srv.auth.issuers.Load().encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry}, "key")
+			next, err := login.userKey(ana, configDigest(key)[len(digestPrefix):], []requiredClaims{devs.Claims}, time.Now())
 			if err != nil {
 				t.Fatal(err)
 			}
 			ana = next
-			w.apply(&command{Op: "login", KeyName: ana.Name, NewKey: ana})
+			st.apply(&command{Op: "login", KeyName: ana.Name, NewKey: ana})
 			srv.auth.loadKeys()
 			return key
 		}
 		short, long := signIn(time.Hour), signIn(2*time.Hour)
-		wait := func(key string) *fakeClient {
+		openStream := func(key string) *fakeClient {
 			return startRequest(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", key)
 		}
-		first, second := wait(short), wait(long)
+		first, second := openStream(short), openStream(long)
 		time.Sleep(time.Hour + time.Second)
 		srv.auth.cancelExpired()
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if !first.isDone() || second.isDone() {
-			t.Errorf("after the end of one login its stream is over: %t, and that of the other: %t", first.isDone(), second.isDone())
+			t.Errorf("streams ended: expired login %t, other login %t; want true, false", first.isDone(), second.isDone())
 		}
-		if a := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "sign in again") {
-			t.Errorf("a login that has ended: %v", a)
+		if resp := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "sign in again") {
+			t.Errorf("expired login: got %v, want 401", resp)
 		}
 		srv.auth.loadKeys()
-		if a := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); a.status != http.StatusUnauthorized || !strings.Contains(string(a.body), "this login ended at ") {
-			t.Errorf("a login that ended long ago: %v", a)
+		if resp := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "login expired at ") {
+			t.Errorf("expired login after a reload: got %v, want 401 with the expiry time", resp)
 		}
 		for range maxLogins {
 			signIn(3 * time.Hour)
@@ -508,38 +518,38 @@ func TestLoginExpiry(t *testing.T) {
 		synctest.Wait()
 		time.Sleep(time.Second)
 		if len(ana.Old) != maxLogins || !second.isDone() {
-			t.Errorf("a person has %d logins, and the oldest is over: %t", len(ana.Old), second.isDone())
+			t.Errorf("got %d logins, oldest ended %t; want %d, true", len(ana.Old), second.isDone(), maxLogins)
 		}
 	})
 }
 
-// TestLoginConfigValidation: people sign in only where that can work.
 func TestLoginConfigValidation(t *testing.T) {
 	t.Parallel()
 	secret := clusterSecret
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		issuer issuerConfig
 		secret *string
 		want   string
 	}{
 		{issuerConfig{ClientId: "x"}, &secret, ""},
 		{issuerConfig{ClientId: "x", Lasts: "7d"}, &secret, ""},
-		{issuerConfig{ClientId: "x"}, nil, "Auth.Issuers[0].ClientId: people can sign in only if the nodes have a secret"},
+		{issuerConfig{ClientId: "x"}, nil, "Auth.Issuers[0].ClientId: SSO requires Cluster.Secret"},
 		{issuerConfig{ClientSecret: "x"}, &secret, "Auth.Issuers[0].ClientId: missing"},
 		{issuerConfig{ClientId: "x", Lasts: "5s"}, &secret, "Auth.Issuers[0].Lasts: "},
 		{issuerConfig{ClientId: "x", Lasts: "a day"}, &secret, "Auth.Issuers[0].Lasts: "},
 	} {
-		m.issuer.Name, m.issuer.Url = "okta", "https://acme.okta.com"
+		tc.issuer.Name, tc.issuer.Url = "okta", "https://acme.okta.com"
 		var c config
-		c.Auth.Url, c.Auth.Issuers, c.Cluster.Secret = clusterURL, []issuerConfig{m.issuer}, m.secret
+		c.Auth.Url, c.Auth.Issuers, c.Cluster.Secret = clusterURL, []issuerConfig{tc.issuer}, tc.secret
 		err := c.validateIssuers()
-		if (err == nil) != (m.want == "") || err != nil && !strings.HasPrefix(err.Error(), m.want) {
-			t.Errorf("%+v: %v, want %q", m.issuer, err, m.want)
+		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
+			t.Errorf("%+v: got %v, want %q", tc.issuer, err, tc.want)
 		}
 	}
 }
 
-// TestLoginBodyLimits: whoever sends a login slowly holds up no node that shuts down, and a large one is refused.
+// TestLoginBodyLimits checks that a slow login request cannot delay shutdown, and that an oversized
+// one is rejected.
 func TestLoginBodyLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -554,14 +564,14 @@ func TestLoginBodyLimits(t *testing.T) {
 		go func() { status <- send(slow) }()
 		synctest.Wait()
 		if len(status) > 0 || srv.writes.Load() > 0 {
-			t.Errorf("before the body is there, the request is answered: %t, and %d writes are under way", len(status) > 0, srv.writes.Load())
+			t.Errorf("before the body arrived: responded %t, %d writes in flight; want false, 0", len(status) > 0, srv.writes.Load())
 		}
 		stop.CloseWithError(io.ErrUnexpectedEOF)
 		if s := <-status; s != http.StatusBadRequest {
-			t.Errorf("half a body is answered %d", s)
+			t.Errorf("truncated body: got %d, want 400", s)
 		}
 		if s := send(strings.NewReader(strings.Repeat(" ", maxPublicBodyBytes+1))); s != http.StatusRequestEntityTooLarge {
-			t.Errorf("a large body is answered %d", s)
+			t.Errorf("oversized body: got %d, want 413", s)
 		}
 	})
 }
