@@ -1,3 +1,5 @@
+// Tests of the response text that released clients parse.
+
 package main
 
 import (
@@ -9,8 +11,8 @@ import (
 	"testing"
 )
 
-// Released clients match this text. The literals are repeated here on purpose: if this test fails,
-// restore the server's wording instead of updating the test.
+// TestFrozenSentences checks the text that released clients match. The literals are repeated here
+// on purpose: if this test fails, restore the server's wording instead of updating the test.
 func TestFrozenSentences(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)

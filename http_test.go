@@ -1,3 +1,6 @@
+// Tests of request parsing and responses, and the runners for the HTTP scripts in testdata/api and
+// the malformed requests in testdata/hostile.txt.
+
 package main
 
 import (
@@ -27,25 +30,30 @@ import (
 
 // nativeRoutes returns all routes except Consul's, which docs/consul.md and consul_test.go cover.
 func nativeRoutes() []route {
-	return slices.DeleteFunc(new(server).routes(), func(rt route) bool { return strings.HasPrefix(rt.pattern, consulPrefix) })
+	return slices.DeleteFunc(new(server).routes(), func(rt route) bool {
+		return strings.HasPrefix(rt.pattern, consulPrefix)
+	})
 }
 
-// nativeEndpoints returns the routes by method and path, as the manual and openapi.json list them.
+// nativeEndpoints groups nativeRoutes by method and path, as the manual and openapi.json list them.
 func nativeEndpoints() []endpoint { return groupEndpoints(nativeRoutes()) }
 
-// keyPattern is a key as the contract describes it, except for its length and the segments . and ..
+// keyPattern matches a key as documented, ignoring the length limit and the "." and ".." segments.
 var keyPattern = regexp.MustCompile(`^[^/\x00-\x1f\x7f-\x{9f}]+(/[^/\x00-\x1f\x7f-\x{9f}]+)*$`)
 
-// FuzzPath sends targets of any form. Each is taken for what it says or refused, with no redirect and no fault of ours. Seeds are in testdata/fuzz.
+// FuzzPath checks that any request target is either taken literally or rejected, and never causes a
+// redirect or an internal error. The seeds are in testdata/fuzz.
 func FuzzPath(f *testing.F) {
 	w := newTestStore(f, f.TempDir())
 	w.apply(setCommand("app", "k", "v"))
 	s := newReadOnlyServer(w)
 	namespace := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$`)
 	f.Fuzz(func(t *testing.T, target string) {
-		r, err := http.ReadRequest(bufio.NewReader(strings.NewReader("GET " + target + " HTTP/1.1\r\nHost: test\r\nX-API-Key: " + adminKey + "\r\n\r\n")))
-		if err != nil || r.Method != "GET" || len(r.Header) != 1 || r.Header.Get("X-API-Key") != adminKey || r.ContentLength != 0 || strings.Contains(target, "wait=") {
-			return // net/http refuses it, or it is another request than was meant
+		raw := "GET " + target + " HTTP/1.1\r\nHost: test\r\nX-API-Key: " + adminKey + "\r\n\r\n"
+		r, err := http.ReadRequest(bufio.NewReader(strings.NewReader(raw)))
+		if err != nil || r.Method != "GET" || len(r.Header) != 1 || r.Header.Get("X-API-Key") != adminKey ||
+			r.ContentLength != 0 || strings.Contains(target, "wait=") {
+			return // net/http rejects it, or it is no longer a simple GET
 		}
 		rec := httptest.NewRecorder()
 		s.ServeHTTP(rec, r)
@@ -53,7 +61,7 @@ func FuzzPath(f *testing.F) {
 			t.Fatal(err)
 		}
 		if rec.Code != 200 && rec.Code/100 != 4 && rec.Code != 503 {
-			t.Fatalf("%q: %d %s", target, rec.Code, rec.Body)
+			t.Fatalf("%q: got %d %s, want 200, 4xx or 503", target, rec.Code, rec.Body)
 		}
 		path, _, _ := strings.Cut(r.RequestURI, "?")
 		ns, key, ok := strings.Cut(strings.TrimPrefix(path, "/api/v1/config/"), "/")
@@ -62,23 +70,24 @@ func FuzzPath(f *testing.F) {
 		}
 		ns, nsErr := url.PathUnescape(ns)
 		key, keyErr := url.PathUnescape(key)
-		ns, _, _ = strings.Cut(ns, "@") // behind it stands a moment
+		ns, _, _ = strings.Cut(ns, "@") // drop the revision or time
 		segs := strings.Split(key, "/")
-		valid := nsErr == nil && keyErr == nil && namespace.MatchString(ns) && len(key) <= maxKeyBytes && utf8.ValidString(key) && keyPattern.MatchString(key) &&
-			!slices.Contains(segs, ".") && !slices.Contains(segs, "..")
+		valid := nsErr == nil && keyErr == nil && namespace.MatchString(ns) && len(key) <= maxKeyBytes &&
+			utf8.ValidString(key) && keyPattern.MatchString(key) && !slices.Contains(segs, ".") && !slices.Contains(segs, "..")
 		if !valid && rec.Code != http.StatusBadRequest {
-			t.Fatalf("%q is no path of an entry, and is answered %d %s", target, rec.Code, rec.Body)
+			t.Fatalf("invalid path %q: got %d %s, want 400", target, rec.Code, rec.Body)
 		}
-		if valid && !strings.ContainsAny(r.RequestURI, "@#?") { // a plain read, which nothing here can make fresh
+		if valid && !strings.ContainsAny(r.RequestURI, "@#?") { // without ?stale, a 503 is acceptable too
 			if want := map[bool]int{true: 200, false: 404}[ns == "app" && key == "k"]; rec.Code != want && rec.Code != 503 {
-				t.Fatalf("%q names key %q of %s, and is answered %d %s", target, key, ns, rec.Code, rec.Body)
+				t.Fatalf("%q (key %q in %s): got %d %s, want %d", target, key, ns, rec.Code, rec.Body, want)
 			}
 		}
 	})
 }
 
-// TestRequestLog looks at the line that each request leaves: who asked for what and what came of it. Writes, refusals and slow reads
-// are at Info, other reads at Debug. A fault of ours is at Error with its cause, of which the client is told nothing.
+// TestRequestLog checks the log line of each request. Writes, rejections and slow reads are logged
+// at Info, other reads at Debug. An internal error is logged at Error with its cause, which the
+// client must not see.
 func TestRequestLog(t *testing.T) {
 	t.Parallel()
 	w := newTestStore(t, t.TempDir())
@@ -88,7 +97,7 @@ func TestRequestLog(t *testing.T) {
 	s.log = slog.New(slog.NewJSONHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	const entry = "/api/v1/config/{ns}/{key...}"
 	cause := fmt.Errorf("open state.db: %w", io.ErrUnexpectedEOF)
-	takes := func(d time.Duration, err error) func(http.ResponseWriter, *http.Request) {
+	handlerTaking := func(d time.Duration, err error) func(http.ResponseWriter, *http.Request) {
 		return func(w http.ResponseWriter, r *http.Request) {
 			s.handle(w, r, func(c *request) error {
 				if c.start = c.start.Add(-d); err != nil {
@@ -98,12 +107,12 @@ func TestRequestLog(t *testing.T) {
 			})
 		}
 	}
-	for _, m := range []struct {
+	for _, tt := range []struct {
 		method, target, key string
 		serve               func(http.ResponseWriter, *http.Request)
 		level, route        string
 		status              int
-		words               string // of the error
+		wantErr             string // substring of the logged error
 	}{
 		{"GET", keyPath("app", "k") + "?stale", adminKey, s.ServeHTTP, "DEBUG", entry, 200, ""},
 		{"GET", "/health", "", s.ServeHTTP, "DEBUG", "/health", 200, ""},
@@ -112,74 +121,75 @@ func TestRequestLog(t *testing.T) {
 		{"GET", keyPath("app", "k"), wrongKey, s.ServeHTTP, "INFO", entry, 401, "not known"},
 		{"PUT", keyPath("app", "k"), adminKey, s.ServeHTTP, "INFO", entry, 503, "no leader is known"},
 		{"GET", "/nowhere", adminKey, s.ServeHTTP, "INFO", "none", 404, "detail omitted"},
-		{"GET", "/slow", adminKey, takes(time.Hour, nil), "INFO", "none", 200, ""},
-		{"PUT", "/written", adminKey, takes(0, nil), "INFO", "none", 200, ""},
-		{"PUT", "/broken", adminKey, takes(0, cause), "ERROR", "none", 500, cause.Error()},
+		{"GET", "/slow", adminKey, handlerTaking(time.Hour, nil), "INFO", "none", 200, ""},
+		{"PUT", "/written", adminKey, handlerTaking(0, nil), "INFO", "none", 200, ""},
+		{"PUT", "/broken", adminKey, handlerTaking(0, cause), "ERROR", "none", 500, cause.Error()},
 	} {
 		logged.Reset()
-		rec, r := httptest.NewRecorder(), httptest.NewRequest(m.method, m.target, nil)
+		rec, r := httptest.NewRecorder(), httptest.NewRequest(tt.method, tt.target, nil)
 		r.Header.Set("X-Correlation-Id", "id")
-		r.Header.Set("X-API-Key", m.key)
-		m.serve(rec, r)
+		r.Header.Set("X-API-Key", tt.key)
+		tt.serve(rec, r)
 		var line struct {
 			Level, Msg, Method, Route, CorrelationID, Error string
 			Status                                          int
 		}
 		if err := json.Unmarshal([]byte(logged.String()), &line); err != nil {
-			t.Errorf("%s %s: not one line: %v in %q", m.method, m.target, err, logged.String())
+			t.Errorf("%s %s: want one JSON log line: %v in %q", tt.method, tt.target, err, logged.String())
 		}
-		if line.Level != m.level || line.Msg != "request" || line.Method != m.method || line.Route != m.route || line.Status != m.status || line.CorrelationID != "id" ||
-			!strings.Contains(line.Error, m.words) {
-			t.Errorf("%s %s is logged as %s", m.method, m.target, logged.String())
+		if line.Level != tt.level || line.Msg != "request" || line.Method != tt.method || line.Route != tt.route ||
+			line.Status != tt.status || line.CorrelationID != "id" || !strings.Contains(line.Error, tt.wantErr) {
+			t.Errorf("%s %s: unexpected log line %s", tt.method, tt.target, logged.String())
 		}
-		if rec.Code != m.status || strings.Contains(rec.Body.String(), "state.db") {
-			t.Errorf("%s %s is answered %d %s", m.method, m.target, rec.Code, rec.Body)
+		if rec.Code != tt.status || strings.Contains(rec.Body.String(), "state.db") {
+			t.Errorf("%s %s: got %d %s, want %d without the cause", tt.method, tt.target, rec.Code, rec.Body, tt.status)
 		}
 	}
 }
 
-// TestStalenessRecheckedAfterRead: an answer that grew older than promised while it was made, because the process was paused, is not given: neither
-// what is there nor that nothing is.
+// TestStalenessRecheckedAfterRead checks that a read fails if it exceeds MaxStaleness while it
+// runs, as when the process is paused. This also applies to a 304, 404 or 412.
 func TestStalenessRecheckedAfterRead(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
-	for _, m := range []struct {
-		name  string
-		found error // what reading the state gives
-		want  int   // in time
+	for _, tt := range []struct {
+		name string
+		err  error // result of the read
+		want int   // status if the state is still fresh
 	}{
-		{"what is there", nil, 200},
-		{"that it is the same", errNotModified, 304},
-		{"that nothing is there", errNotFound.errorf("there is no key"), 404},
-		{"that it is another one", preconditionFailed(nil, "it is another one"), 412},
-		{"that it failed", errors.New("the disk"), 500},
+		{"found", nil, 200},
+		{"not modified", errNotModified, 304},
+		{"not found", errNotFound.errorf("there is no key"), 404},
+		{"precondition failed", preconditionFailed(nil, "modified"), 412},
+		{"internal error", errors.New("disk failure"), 500},
 	} {
 		for _, late := range []bool{false, true} {
 			rec, now := httptest.NewRecorder(), time.Now()
 			c := s.newRequest(rec, httptest.NewRequest("GET", keyPath("app", "k"), nil))
 			s.node.readIndex.freshAsOf.Store(&now)
-			age, err := s.awaitFreshness(c)
+			fresh, err := s.awaitFreshness(c)
 			if err != nil {
 				t.Fatal(err)
 			}
-			want := m.want
+			want := tt.want
 			if late && want != http.StatusInternalServerError {
 				want = http.StatusServiceUnavailable
 			}
-			err = s.viewFresh(c, age, func(*view) error {
-				if late { // what the node has learned meanwhile does not make younger what was read before
-					*age.asOf = now.Add(-time.Duration(s.cfg.Cluster.MaxStaleness+1) * time.Millisecond)
+			err = s.viewFresh(c, fresh, func(*view) error {
+				if late { // a later heartbeat must not vouch for what was read before it
+					*fresh.asOf = now.Add(-time.Duration(s.cfg.Cluster.MaxStaleness+1) * time.Millisecond)
 					newer := time.Now()
 					s.node.readIndex.freshAsOf.Store(&newer)
 				}
-				return m.found
+				return tt.err
 			})
 			if err == nil {
 				err = c.sendText("v")
 			}
 			c.finish(err)
-			if a := (&httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}); a.status != want || want == http.StatusServiceUnavailable && a.slug() != "stale-read" {
-				t.Errorf("%s, late %v: %v, want %d", m.name, late, a, want)
+			a := &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
+			if a.status != want || want == http.StatusServiceUnavailable && a.slug() != "stale-read" {
+				t.Errorf("%s, late %v: got %v, want %d", tt.name, late, a, want)
 			}
 		}
 	}
@@ -225,19 +235,24 @@ func TestInvalidUTF8InRepeatedParameter(t *testing.T) {
 	}
 }
 
-// TestParseETags reads lists of entity tags as RFC 9110 writes them.
+// TestParseETags checks the entity tag syntax of RFC 9110.
 func TestParseETags(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]*etagList{
-		`*`: {Any: true}, " *\t": {Any: true}, `"42"`: {Revisions: []uint64{42}}, `"1","2" , "3"`: {Revisions: []uint64{1, 2, 3}}, `, ,"1",,"2",`: {Revisions: []uint64{1, 2}},
-		`"18446744073709551615"`: {Revisions: []uint64{1<<64 - 1}}, `"x", "5"`: {Revisions: []uint64{5}}, `W/"7"`: {Revisions: []uint64{7}},
-		// As nginx, Apache and Jetty send them on when they compress an answer.
-		`W/"35"`: {Revisions: []uint64{35}}, `"35-gzip"`: {Revisions: []uint64{35}}, `"35--gzip"`: {Revisions: []uint64{35}}, `W/"35;br"`: {Revisions: []uint64{35}},
-		// Tags of other programs are well formed and match nothing.
+		`*`: {Any: true}, " *\t": {Any: true}, `"42"`: {Revisions: []uint64{42}},
+		`"1","2" , "3"`: {Revisions: []uint64{1, 2, 3}}, `, ,"1",,"2",`: {Revisions: []uint64{1, 2}},
+		`"18446744073709551615"`: {Revisions: []uint64{1<<64 - 1}},
+		`"x", "5"`:               {Revisions: []uint64{5}}, `W/"7"`: {Revisions: []uint64{7}},
+		// As rewritten by nginx, Apache and Jetty when they compress a response.
+		`W/"35"`: {Revisions: []uint64{35}}, `"35-gzip"`: {Revisions: []uint64{35}},
+		`"35--gzip"`: {Revisions: []uint64{35}}, `W/"35;br"`: {Revisions: []uint64{35}},
+		// Foreign tags are well formed but match nothing.
 		`"35a-62"`:               {},
-		`"18446744073709551616"`: {}, `"042"`: {}, `"+1"`: {}, `"abc"`: {}, `""`: {}, `"*"`: {}, `"a,b"`: {}, `"a\"`: {}, "\"\u00fc\"": {},
-		``: nil, ` , ,`: nil, `42`: nil, `"42`: nil, `42"`: nil, `"1" "2"`: nil, `"1";"2"`: nil, `w/"1"`: nil, `W/1`: nil, `W/ "1"`: nil, `*,"1"`: nil, `"1",*`: nil,
-		`**`: nil, `"a b"`: nil, "\"a\x7f\"": nil, `'1'`: nil,
+		`"18446744073709551616"`: {}, `"042"`: {}, `"+1"`: {}, `"abc"`: {}, `""`: {},
+		`"*"`: {}, `"a,b"`: {}, `"a\"`: {}, "\"\u00fc\"": {},
+		// Malformed lists.
+		``: nil, ` , ,`: nil, `42`: nil, `"42`: nil, `42"`: nil, `"1" "2"`: nil, `"1";"2"`: nil, `w/"1"`: nil,
+		`W/1`: nil, `W/ "1"`: nil, `*,"1"`: nil, `"1",*`: nil, `**`: nil, `"a b"`: nil, "\"a\x7f\"": nil, `'1'`: nil,
 	} {
 		got, err := parseETags(in)
 		if diff := cmp.Diff(want, got); diff != "" || (err != nil) != (want == nil) {
@@ -245,8 +260,6 @@ func TestParseETags(t *testing.T) {
 		}
 	}
 }
-
-// Requests and their answers as text: what the API says in testdata/api, and what strangers may send in testdata/hostile.txt.
 
 // TestScripts runs the scripts in testdata/api; see scriptCase.
 func TestScripts(t *testing.T) {
@@ -259,15 +272,16 @@ func TestScripts(t *testing.T) {
 // concurrently, each in namespaces that start with its name. If forwarded is set, those go through
 // a follower.
 func runAPIScripts(t *testing.T, forwarded bool) {
-	// The last node redirects writes, and is so patient that it never leads.
+	// The last node redirects writes. Its long election timeout keeps it from becoming the leader.
 	const limited = "cm_test_limited_Vb7kQm2xTn5wRz"
-	c := newCluster(t, 3, stableLeader, withAPIKey(limited, "Others", "reader", "Namespaces", []string{"other"}), withLimits("AuthFailuresPerMinute", 500),
-		withConfig("Cluster", "Forward", false), withConfig("Cluster", "LowerElectionTimeout", 300_000), withConfig("Cluster", "UpperElectionTimeout", 600_000))
-	own := filepath.Join(c.dir, "redirects.json")
-	if err := os.Rename(c.config, own); err != nil {
+	c := newCluster(t, 3, stableLeader, withAPIKey(limited, "Others", "reader", "Namespaces", []string{"other"}),
+		withLimits("AuthFailuresPerMinute", 500), withConfig("Cluster", "Forward", false),
+		withConfig("Cluster", "LowerElectionTimeout", 300_000), withConfig("Cluster", "UpperElectionTimeout", 600_000))
+	redirectConfig := filepath.Join(c.dir, "redirects.json")
+	if err := os.Rename(c.config, redirectConfig); err != nil {
 		t.Fatal(err)
 	}
-	c.nodes[2].args[1] = own
+	c.nodes[2].args[1] = redirectConfig
 	c.configure(stableLeader, withConfig("Cluster", "Forward", true))
 	c.start()
 
@@ -296,46 +310,50 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 	}
 }
 
-// A scriptCase is one paragraph of a script: a request, and what its answer must be.
+// A scriptCase is one paragraph of a script: a request and its expected response.
 //
-// A script is text. Empty lines separate the paragraphs, which run in order, each on a connection of its own. A line that begins
-// with # is a comment.
+// Empty lines separate the paragraphs, which run in order, each on a new connection. A line that
+// starts with # is a comment.
 //
 //	paragraph = request { header } { body } status { expect } [ json | { text } ]
-//	request   = METHOD " " target { " @" note }
-//	note      = "admin" | "reader" | "none" | "wrong"    whose key; admin if not said
-//	          | "leader" | "follower" | "redirect"        which node; leader if not said. A redirect is a follower with "Forward": false
+//	request   = METHOD " " target { " @" option }
+//	option    = "admin" | "reader" | "none" | "wrong"   the API key; admin by default
+//	          | "leader" | "follower" | "redirect"      the node; leader by default
 //	header    = name ":" [ " " value ]
-//	body      = "> " bytes                                lines are joined by line feeds
+//	body      = "> " bytes                              lines are joined with newlines
 //	status    = 3DIGIT [ " raw" | " " slug [ ": " regexp ] ]
 //	expect    = name ": " pattern | name " ~ " regexp
-//	json      = what the body is as JSON, to the end of the paragraph
-//	text      = "< " pattern                              lines are joined by line feeds
+//	json      = the expected JSON body, up to the end of the paragraph
+//	text      = "< " pattern                            lines are joined with newlines
 //
-// These are replaced everywhere but in a note or a status:
+// The "redirect" node is a follower with "Forward": false.
 //
-//	${name}      a variable: ns (a namespace of this file), leader (the leader's URL), admin and reader (keys), source (our address),
-//	             or one that was captured
-//	${name+1}    the number in a variable, plus one
-//	${9*text}    text nine times
-//	${\x00}      what the escape means in a Go string: any byte, anywhere
+// The following are expanded everywhere except in an option or a status:
 //
-// A pattern, and any string in the expected JSON, may hold placeholders:
+//	${name}     a captured variable, or one of ns (this file's namespace), leader (its URL),
+//	            admin and reader (API keys), and source (the client's address)
+//	${name+1}   the number in a variable, plus one
+//	${9*text}   text repeated nine times
+//	${\x00}     a Go string escape, to put any byte anywhere
 //
-//	<rev> <int>     a number above 0, a number
+// A pattern, or any string in the expected JSON, may contain placeholders:
+//
+//	<rev> <int>     a positive integer; a non-negative integer
 //	<time> <hash>   RFC 3339 in UTC; 64 hexadecimal digits
-//	<cursor> <id>   a cursor, a correlation id
-//	<text> <any>    something, anything (in JSON: a string that is not empty, any value)
-//	<absent>        no such header at all
+//	<cursor> <id>   a cursor; a correlation ID
+//	<text> <any>    non-empty text; anything (in JSON, a value of any type)
+//	<absent>        the header must be missing
 //
-// <rev r1> captures what is there in the variable r1, or compares it if r1 has a value. In JSON <rev> and <int> are numbers.
+// <rev r1> captures the match in the variable r1, or compares it with r1 if that is already set. In
+// JSON, <rev> and <int> match numbers.
 //
-// The status of an error names its slug, and a regular expression that the detail must match. The JSON then holds some members of the problem
-// document and not all. "raw" means that net/http refuses the request before the program sees it.
+// The status of an error gives its slug, and optionally a regular expression for the detail. The
+// expected JSON then lists only the fields of the problem document to check. "raw" means that
+// net/http rejects the request before Confman sees it.
 //
-// For example, this makes a key and sees a writer with an old ETag refused:
+// For example, this creates a key and checks that a write with an old ETag fails:
 //
-//	# A stale writer is told what is there.
+//	# A stale writer is told the current revision.
 //	PUT /api/v1/config/${ns}/a%20b
 //	> {"value":"${3*x}"}
 //	201
@@ -349,14 +367,14 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 //	412 precondition-failed
 //	{"current":{"revision":${r1},"updatedBy":"${me}","updatedAt":"<time>"}}
 type scriptCase struct {
-	line           int // where the request stands in the file
+	line           int // line number of the request
 	method, target string
 	caller, node   string
-	header         []string // lines, as they are sent
+	header         []string // lines, sent verbatim
 	body           []string // lines; nil if the request has none
 
 	status      int
-	slug        string // of an error
+	slug        string // problem type, for an error
 	detail      string // regular expression
 	wantHeaders []string
 	json        string
@@ -371,7 +389,7 @@ var (
 	expansion   = regexp.MustCompile(`\$\{(?:([a-z]\w*)(?:\+(\d+))?|(\d+)\*(.+?)|(\\.+?))\}`)
 )
 
-// parseScript reads the paragraphs of a script. It is strict, because an expectation that is not understood is not checked.
+// parseScript parses a script. It is strict, so that a mistyped expectation cannot go unchecked.
 func parseScript(text string) ([]*scriptCase, error) {
 	var cases []*scriptCase
 	var c *scriptCase
@@ -391,11 +409,11 @@ func parseScript(text string) ([]*scriptCase, error) {
 			}
 			f := strings.Fields(line)
 			c = &scriptCase{line: i + 1, method: f[0], target: f[1], caller: "admin", node: "leader"}
-			for _, note := range f[2:] {
-				if note = note[1:]; note == "leader" || note == "follower" || note == "redirect" {
-					c.node = note
+			for _, option := range f[2:] {
+				if option = option[1:]; option == "leader" || option == "follower" || option == "redirect" {
+					c.node = option
 				} else {
-					c.caller = note
+					c.caller = option
 				}
 			}
 			cases = append(cases, c)
@@ -404,7 +422,7 @@ func parseScript(text string) ([]*scriptCase, error) {
 			c.status, _ = strconv.Atoi(m[1]) // three digits
 			c.slug, c.detail = m[2], m[3]
 			if (c.status >= 300 && c.status != http.StatusNotModified) != (c.slug != "") {
-				return nil, fmt.Errorf("line %d: an error, and nothing else, has a slug: %s", i+1, line)
+				return nil, fmt.Errorf("line %d: a slug is required for an error and not allowed otherwise: %s", i+1, line)
 			}
 		case c.status == 0 && (line == ">" || strings.HasPrefix(line, "> ")):
 			c.body = append(c.body, strings.TrimPrefix(line[1:], " "))
@@ -416,29 +434,29 @@ func parseScript(text string) ([]*scriptCase, error) {
 			for ; i < len(lines) && lines[i] != ""; i++ {
 				c.json += lines[i]
 			}
-			i-- // the empty line ends the paragraph
+			i-- // reprocess the empty line
 		case c.status != 0 && c.text == nil && expectLine.MatchString(line):
 			c.wantHeaders = append(c.wantHeaders, line)
 		default:
-			return nil, fmt.Errorf("line %d: neither part of a request nor of an expectation: %s", i+1, line)
+			return nil, fmt.Errorf("line %d: syntax error: %s", i+1, line)
 		}
 	}
 	return cases, nil
 }
 
-// A script is one file while it runs.
+// A script holds the state of one running script file.
 type script struct {
 	t          *testing.T
 	c          *cluster
 	vars       map[string]string
 	leader     *node             // nil if unknown
-	seen       uint64            // highest Confman-Revision of an answer
+	seen       uint64            // highest Confman-Revision of any response
 	seenByNode map[string]uint64 // the same for each node
 
-	forwarded bool // what is for the leader goes to a follower that forwards
+	forwarded bool // send the leader's requests through a forwarding follower
 }
 
-// runFile runs the cases of file. It goes on after one that fails.
+// runFile runs every case in file, continuing after a failure.
 func (s *script) runFile(file string) {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -450,7 +468,7 @@ func (s *script) runFile(file string) {
 	}
 	for _, sc := range cases {
 		if s.forwarded && sc.target == "/health/ready" {
-			continue // only the leader says that it leads
+			continue // the expected response is the leader's
 		}
 		if diffs := s.run(sc); len(diffs) > 0 {
 			s.t.Errorf("%s:%d: %s %s\n%s", file, sc.line, sc.method, truncate(sc.target, 1000), strings.Join(diffs, "\n"))
@@ -458,8 +476,8 @@ func (s *script) runFile(file string) {
 	}
 }
 
-// run sends one case and returns how the answer differs from what it must be. Leadership may move on a busy machine. So a case is repeated
-// while the answer is that nothing was applied.
+// run sends one case and returns how the response differs from the expectation. Leadership can move
+// on a busy machine, so it retries an unexpected 307 or 503.
 func (s *script) run(sc *scriptCase) (diffs []string) {
 	eventually(s.t, waitTimeout, func() error {
 		req, err := s.request(sc)
@@ -475,20 +493,20 @@ func (s *script) run(sc *scriptCase) (diffs []string) {
 			s.leader = nil
 			return fmt.Errorf("line %d: %v", sc.line, got)
 		}
-		caught := map[string]string{}
-		if diffs = s.compare(sc, got, caught); sc.slug != "raw" {
+		captured := map[string]string{}
+		if diffs = s.compare(sc, got, captured); sc.slug != "raw" {
 			diffs = append(diffs, s.checkInvariants(req, got)...)
 		}
-		maps.Copy(s.vars, caught)
+		maps.Copy(s.vars, captured)
 		if len(diffs) > 0 {
-			diffs = append(diffs, fmt.Sprintf("the answer: %v %v", got.header, got))
+			diffs = append(diffs, fmt.Sprintf("response: %v %v", got.header, got))
 		}
 		return nil
 	})
 	return diffs
 }
 
-// expand replaces the ${...} of a line.
+// expand replaces each ${...} in line.
 func (s *script) expand(line string) (string, error) {
 	var failed error
 	out := expansion.ReplaceAllStringFunc(line, func(x string) string {
@@ -522,9 +540,10 @@ func (s *script) expand(line string) (string, error) {
 	return out, failed
 }
 
-// request makes the request of a case, and waits until its node has applied what the script has seen.
+// request builds the request for a case, and waits until the target node has applied every revision
+// that the script has seen.
 func (s *script) request(sc *scriptCase) (*rawRequest, error) {
-	if s.leader == nil || sc.node == "redirect" { // an election may come at any time
+	if s.leader == nil || sc.node == "redirect" { // the leader may have changed
 		s.leader = s.c.leader()
 		s.vars["leader"] = s.leader.url
 	}
@@ -565,48 +584,49 @@ func (s *script) request(sc *scriptCase) (*rawRequest, error) {
 	return req, errors.Join(errs[:]...)
 }
 
-// compare compares an answer with what the case says of it. What placeholders catch goes into caught.
-func (s *script) compare(sc *scriptCase, got *httpResponse, caught map[string]string) (diffs []string) {
-	say := func(format string, args ...any) { diffs = append(diffs, fmt.Sprintf(format, args...)) }
+// compare returns the differences between a response and the expectation. Variables that
+// placeholders capture are added to captured.
+func (s *script) compare(sc *scriptCase, got *httpResponse, captured map[string]string) (diffs []string) {
+	addf := func(format string, args ...any) { diffs = append(diffs, fmt.Sprintf(format, args...)) }
 	if got.status != sc.status {
-		say("status is %d, want %d", got.status, sc.status)
+		addf("status is %d, want %d", got.status, sc.status)
 	}
-	m := &matcher{known: s.vars, captured: caught}
+	m := &matcher{known: s.vars, captured: captured}
 	for _, line := range sc.wantHeaders {
 		line, err := s.expand(line)
 		if err != nil {
-			say("%v", err)
+			addf("%v", err)
 			continue
 		}
 		f := expectLine.FindStringSubmatch(line)
 		name, op, want := f[1], f[2], f[3]
 		values, present := got.header[http.CanonicalHeaderKey(name)]
-		switch is := strings.Join(values, ", "); {
+		switch actual := strings.Join(values, ", "); {
 		case want == "<absent>":
 			if present {
-				say("header %s is %q, want none", name, is)
+				addf("header %s is %q, want none", name, actual)
 			}
 		case op == " ~ ":
-			if !regexp.MustCompile(want).MatchString(is) {
-				say("header %s is %q, want what matches %q", name, is, want)
+			if !regexp.MustCompile(want).MatchString(actual) {
+				addf("header %s is %q, want a match for %q", name, actual, want)
 			}
-		case !present || !m.match(want, is):
-			say("header %s is %q, want %q", name, values, want)
+		case !present || !m.match(want, actual):
+			addf("header %s is %q, want %q", name, values, want)
 		}
 	}
 	if sc.text != nil {
 		want, err := s.expand(strings.Join(sc.text, "\n"))
 		if err != nil || !m.match(want, string(got.body)) {
-			say("body is %q, want %q (%v)", truncate(string(got.body), 1000), truncate(want, 1000), err)
+			addf("body is %q, want %q (%v)", truncate(string(got.body), 1000), truncate(want, 1000), err)
 		}
 	}
 	problem := sc.slug != "" && sc.slug != "raw" && len(got.body) > 0 // HEAD has none
 	if sc.json == "" && !problem {
 		return diffs
 	}
-	is, err := decodeJSON(got.body)
+	actual, err := decodeJSON(got.body)
 	if err != nil {
-		say("the body is not JSON: %v", err)
+		addf("the body is not JSON: %v", err)
 		return diffs
 	}
 	var want any = map[string]any{}
@@ -616,62 +636,66 @@ func (s *script) compare(sc *scriptCase, got *httpResponse, caught map[string]st
 			want, err = decodeJSON([]byte(text))
 		}
 		if err != nil {
-			say("the expected JSON: %v", err)
+			addf("invalid expected JSON: %v", err)
 			return diffs
 		}
 	}
-	if all, ok := is.(map[string]any); ok && problem {
-		if detail, _ := all["detail"].(string); got.slug() != sc.slug || !regexp.MustCompile(sc.detail).MatchString(detail) {
-			say("the problem is %q: %q, want %q: %q", got.slug(), detail, sc.slug, sc.detail)
+	if fields, ok := actual.(map[string]any); ok && problem {
+		detail, _ := fields["detail"].(string)
+		if got.slug() != sc.slug || !regexp.MustCompile(sc.detail).MatchString(detail) {
+			addf("the problem is %q: %q, want %q: %q", got.slug(), detail, sc.slug, sc.detail)
 		}
-		// documented has looked at the others.
-		maps.DeleteFunc(all, func(name string, _ any) bool {
+		// The other fields have been validated against openapi.json.
+		maps.DeleteFunc(fields, func(name string, _ any) bool {
 			_, wanted := want.(map[string]any)[name]
 			return !wanted
 		})
 	}
-	if d := cmp.Diff(m.resolve(want, is), is); d != "" {
-		say("body (-want +got):\n%s", d)
+	if d := cmp.Diff(m.resolve(want, actual), actual); d != "" {
+		addf("body (-want +got):\n%s", d)
 	}
 	return diffs
 }
 
-// checkInvariants says which of the rules for every answer this one breaks. Those that need nothing but the answer are in openapi.json.
-func (s *script) checkInvariants(req *rawRequest, got *httpResponse) (broken []string) {
-	say := func(format string, args ...any) { broken = append(broken, fmt.Sprintf(format, args...)) }
+// checkInvariants checks what must hold for every response, given the request and earlier
+// responses. openapi.json covers what can be checked from the response alone.
+func (s *script) checkInvariants(req *rawRequest, got *httpResponse) (diffs []string) {
+	addf := func(format string, args ...any) { diffs = append(diffs, fmt.Sprintf(format, args...)) }
 	id := got.header.Get("X-Correlation-Id")
 	if sent, ok := req.headerValue("X-Correlation-Id"); ok && isID(sent, 128) != (sent == id) {
-		say("X-Correlation-Id is %q after %q was sent", id, sent)
+		addf("X-Correlation-Id is %q after %q was sent", id, sent)
 	}
 	path := pathOf(req.target)
 	var doc struct {
 		Revision uint64
 		Instance string
 	}
-	json.Unmarshal(got.body, &doc) // what is no object has neither
-	// A URI may be written in more than one way, and some paths no URI can say.
-	if want, err := url.PathUnescape(path); err == nil && utf8.ValidString(want) && strings.HasPrefix(got.header.Get("Content-Type"), "application/problem") && len(got.body) > 0 {
-		if is, err := url.PathUnescape(doc.Instance); err != nil || is != want {
-			say("instance is %q, the path was %q", doc.Instance, path)
+	json.Unmarshal(got.body, &doc) // on error both stay zero
+	isProblem := strings.HasPrefix(got.header.Get("Content-Type"), "application/problem") && len(got.body) > 0
+	// Compare unescaped paths, because escaping is not unique. Skip those that are not valid URIs.
+	if want, err := url.PathUnescape(path); err == nil && utf8.ValidString(want) && isProblem {
+		if instance, err := url.PathUnescape(doc.Instance); err != nil || instance != want {
+			addf("instance is %q, want %q", doc.Instance, path)
 		}
 	}
 	if !strings.HasPrefix(path, "/api/") {
-		return broken
+		return diffs
 	}
 	rev, err := strconv.ParseUint(got.header.Get("Confman-Revision"), 10, 64)
 	if err != nil || rev < s.seenByNode[req.node.api] {
-		say("Confman-Revision is %d (%v), and was %d before", rev, err, s.seenByNode[req.node.api])
+		addf("Confman-Revision is %d (%v), want at least %d", rev, err, s.seenByNode[req.node.api])
 	}
 	s.seenByNode[req.node.api] = max(s.seenByNode[req.node.api], rev)
 	s.seen = max(s.seen, rev)
-	tag, _ := strconv.ParseUint(strings.Trim(got.header.Get("ETag"), `"`), 10, 64) // it may have none
-	if made := max(tag, doc.Revision); made > rev {
-		say("the answer is of revision %d, Confman-Revision only %d", made, rev)
+	tag, _ := strconv.ParseUint(strings.Trim(got.header.Get("ETag"), `"`), 10, 64) // 0 if absent
+	if newest := max(tag, doc.Revision); newest > rev {
+		addf("the response has revision %d, but Confman-Revision is only %d", newest, rev)
 	}
-	return broken
+	return diffs
 }
 
-// placeholder is what stands for a kind of text in an expectation, and forms is the regular expression of each kind.
+// placeholder matches a placeholder in an expectation. placeholderPatterns has the regular
+// expression for each kind.
 var (
 	placeholder         = regexp.MustCompile(`<(rev|int|time|hash|cursor|id|text|any|absent)(?: ([a-z]\w*))?>`)
 	placeholderPatterns = map[string]string{
@@ -681,7 +705,7 @@ var (
 	}
 )
 
-// decodeJSON decodes one JSON text, numbers as they are written.
+// decodeJSON decodes a single JSON value, preserving the text of numbers.
 func decodeJSON(b []byte) (v any, err error) {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.UseNumber()
@@ -694,13 +718,14 @@ func decodeJSON(b []byte) (v any, err error) {
 	return v, nil
 }
 
-// A matcher compares with patterns and keeps what their placeholders catch.
+// A matcher matches patterns and records what their placeholders capture.
 type matcher struct {
 	known, captured map[string]string
 }
 
-// match reports whether is has the form of pattern. What it catches is kept only then, and a name that has a value matches nothing else.
-func (m *matcher) match(pattern, is string) bool {
+// match reports whether got matches pattern, and records the captures only if it does. A variable
+// that is already set matches only its value.
+func (m *matcher) match(pattern, got string) bool {
 	var re strings.Builder
 	var names []string
 	at := 0
@@ -715,10 +740,10 @@ func (m *matcher) match(pattern, is string) bool {
 		at = p[1]
 	}
 	if at == 0 {
-		return pattern == is
+		return pattern == got
 	}
 	re.WriteString(regexp.QuoteMeta(pattern[at:]))
-	groups := regexp.MustCompile(`\A(?:` + re.String() + `)\z`).FindStringSubmatch(is)
+	groups := regexp.MustCompile(`\A(?:` + re.String() + `)\z`).FindStringSubmatch(got)
 	if groups == nil {
 		return false
 	}
@@ -738,46 +763,48 @@ func (m *matcher) match(pattern, is string) bool {
 	return true
 }
 
-// resolve returns want with what is there in place of each placeholder that matches it, so that comparing the two shows only what differs.
-func (m *matcher) resolve(want, is any) any {
+// resolve returns want with each matching placeholder replaced by the actual value, so that a diff
+// shows only real differences.
+func (m *matcher) resolve(want, got any) any {
 	switch w := want.(type) {
 	case map[string]any:
-		i, _ := is.(map[string]any)
+		actual, _ := got.(map[string]any)
 		out := maps.Clone(w)
 		for k, v := range w {
-			if got, ok := i[k]; ok {
-				out[k] = m.resolve(v, got)
+			if value, ok := actual[k]; ok {
+				out[k] = m.resolve(v, value)
 			}
 		}
 		return out
 	case []any:
-		i, _ := is.([]any)
+		actual, _ := got.([]any)
 		out := slices.Clone(w)
-		for k := range min(len(w), len(i)) {
-			out[k] = m.resolve(w[k], i[k])
+		for k := range min(len(w), len(actual)) {
+			out[k] = m.resolve(w[k], actual[k])
 		}
 		return out
 	case string:
 		number := placeholder.FindString(w) == w && (strings.HasPrefix(w, "<rev") || strings.HasPrefix(w, "<int"))
-		text, isText := is.(string)
-		if n, ok := is.(json.Number); ok && number {
+		text, isText := got.(string)
+		if n, ok := got.(json.Number); ok && number {
 			text, isText = n.String(), true
 		} else if number {
 			isText = false
 		}
 		if w == "<any>" || isText && m.match(w, text) {
-			return is
+			return got
 		}
 	}
 	return want
 }
 
-// TestMatcher shows that a pattern refuses what it does not describe. A runner that takes everything would hide every defect.
+// TestMatcher checks that patterns reject what they should. A matcher that accepted everything
+// would make every script pass.
 func TestMatcher(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		want, is string
-		ok       bool
+		want, got string
+		ok        bool
 	}{
 		{`{"a":"<rev r>","b":"<rev r>"}`, `{"a":7,"b":7}`, true},
 		{`{"a":"<rev r>","b":"<rev r>"}`, `{"a":7,"b":8}`, false},
@@ -798,33 +825,39 @@ func TestMatcher(t *testing.T) {
 		{`{"a":1.0}`, `{"a":1}`, false},
 	} {
 		want, werr := decodeJSON([]byte(tt.want))
-		is, err := decodeJSON([]byte(tt.is))
+		got, err := decodeJSON([]byte(tt.got))
 		if werr != nil || err != nil {
 			t.Fatal(werr, err)
 		}
 		m := &matcher{known: map[string]string{"old": "3"}, captured: map[string]string{}}
-		if ok := cmp.Equal(m.resolve(want, is), is); ok != tt.ok {
-			t.Errorf("%s against %s: %v, want %v", tt.is, tt.want, ok, tt.ok)
+		if ok := cmp.Equal(m.resolve(want, got), got); ok != tt.ok {
+			t.Errorf("%s against %s: got %v, want %v", tt.got, tt.want, ok, tt.ok)
 		}
 	}
 }
 
-// A hostileCase request is a paragraph of testdata/hostile.txt: what is sent, byte for byte, and what all answers to it must be.
+// A hostileCase is one paragraph of testdata/hostile.txt: the exact bytes to send, and all expected
+// responses.
 //
-//	paragraph = { "#" comment LF } answer { ", " answer } LF { line }
-//	answer    = 3DIGIT [ " raw" | " " slug ]    "raw": net/http refuses it, in its own words
+//	paragraph = { "#" comment LF } response { ", " response } LF { line }
+//	response  = 3DIGIT [ " raw" | " " slug ]    "raw" means that net/http rejects it
 //	line      = ">" [ " " bytes ] LF
 //
-// Lines are joined by CR LF. If none of them is empty there is no body, and two more end the head. In a line ${...} means what it
-// means in a scriptCase, and <crlf> is CR LF. The variables are host, admin and reader; head (Host, the administrator's key and
-// Connection: close); smuggled, a whole request that deletes the key, and hidden, its length; length, how many bytes the body has.
+// Lines are joined with CR LF. If none is empty, the request has no body and the header is
+// terminated automatically. ${...} is expanded as in a scriptCase, and <crlf> is CR LF. The
+// variables are:
+//
+//	host, admin, reader   the node's address and two API keys
+//	head                  Host, the admin API key and Connection: close
+//	smuggled, hidden      a complete request that deletes the key, and its length
+//	length                the length of the body
 type hostileCase struct {
 	line      int
 	responses string
 	request   []string
 }
 
-// text is what is sent.
+// text returns the bytes to send.
 func (h *hostileCase) text(vars map[string]string) (string, error) {
 	s := &script{vars: maps.Clone(vars)}
 	head, body, _ := strings.Cut(strings.Join(h.request, "\r\n"), "\r\n\r\n")
@@ -857,8 +890,9 @@ func parseHostile(text string) (all []*hostileCase, err error) {
 	return all, nil
 }
 
-// TestHostileRequests sends what no client of ours would. Each request of testdata/hostile.txt gets exactly the answers that it must, none
-// of them is a fault of ours, and what is refused has changed nothing. Then slow clients come, who hold up nobody else.
+// TestHostileRequests checks that each request in testdata/hostile.txt gets exactly the expected
+// responses, that none causes an internal error, and that rejected ones change nothing. It then
+// checks that slow clients are disconnected and do not block others.
 func TestHostileRequests(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("testdata/hostile.txt")
@@ -876,7 +910,7 @@ func TestHostileRequests(t *testing.T) {
 	vars["head"] = "Host: " + n.api + "\r\nX-API-Key: " + adminKey + "\r\nConnection: close"
 	vars["smuggled"] = "DELETE " + keyPath("hostile", "k") + " HTTP/1.1\r\n" + vars["head"] + "\r\n\r\n"
 	vars["hidden"] = strconv.Itoa(len(vars["smuggled"]))
-	made := 1 // events, that of the put above included
+	wantEvents := 1 // including the put above
 	for _, h := range all {
 		at := fmt.Sprintf("testdata/hostile.txt:%d", h.line)
 		request, err := h.text(vars)
@@ -887,48 +921,49 @@ func TestHostileRequests(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", at, err)
 		}
-		var are []string
+		var statuses []string
 		for _, a := range got {
-			is := strconv.Itoa(a.status)
+			status := strconv.Itoa(a.status)
 			if a.status == http.StatusCreated {
-				made++
+				wantEvents++
 			}
 			if media := a.header.Get("Content-Type"); media == "application/problem+json" {
-				is += " " + a.slug()
+				status += " " + a.slug()
 			} else if a.status >= 400 && strings.HasPrefix(media, "text/plain") {
-				is += " raw" // of these 501 and 505 are what RFC 9110 and 9112 ask for
+				status += " raw" // from net/http; RFC 9110 and 9112 require its 501 and 505
 			}
-			if a.status >= 500 && is != "501 raw" && is != "505 raw" {
-				t.Errorf("%s: a fault of ours: %v", at, a)
+			if a.status >= 500 && status != "501 raw" && status != "505 raw" {
+				t.Errorf("%s: got a server error: %v", at, a)
 			}
 			for name := range a.header {
 				if strings.Contains(name, "Inject") {
-					t.Errorf("%s: an answer has the header %s", at, name)
+					t.Errorf("%s: the response has the injected header %s", at, name)
 				}
 			}
-			are = append(are, is)
+			statuses = append(statuses, status)
 		}
-		if strings.Join(are, ", ") != h.responses {
-			t.Errorf("%s: %s\nis answered %q, want %q\n%v", at, truncate(request, 300), are, h.responses, got)
+		if strings.Join(statuses, ", ") != h.responses {
+			t.Errorf("%s: %s\ngot %q, want %q\n%v", at, truncate(request, 300), statuses, h.responses, got)
 		}
 	}
 	if a := n.request(t, "GET", keyPath("hostile", "k"), ""); !strings.Contains(string(a.body), `"value":"v"`) {
-		t.Errorf("the key is now %v", a)
+		t.Errorf("got %v, want the key unchanged", a)
 	}
-	if events := n.auditLog(t, ""); len(events) != made {
-		t.Errorf("the trail has %d events, want %d", len(events), made)
+	if events := n.auditLog(t, ""); len(events) != wantEvents {
+		t.Errorf("got %d audit events, want %d", len(events), wantEvents)
 	}
-	for line := range strings.Lines(n.logOutput()) { // one that a request wrote would not have the form of ours
+	for line := range strings.Lines(n.logOutput()) { // an injected line would lack the timestamp
 		if !strings.HasPrefix(line, "time=20") || strings.Contains(line, "level=ERROR") {
-			t.Errorf("the log holds the line %q", line)
+			t.Errorf("unexpected log line %q", line)
 		}
 	}
 
 	const slow = 200
 	n.put(t, "hostile", "large", strings.Repeat("x", 1<<20))
-	put := fmt.Sprintf("PUT %s HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\nContent-Length: 1000\r\n\r\n{", keyPath("hostile", "slow"), adminKey)
+	put := fmt.Sprintf("PUT %s HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\nContent-Length: 1000\r\n\r\n{",
+		keyPath("hostile", "slow"), adminKey)
 	get := fmt.Sprintf("GET %s HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\n\r\n", keyPath("hostile", "large"), readerKey)
-	var clients [4][]*rawConn // those who send nothing, half a head, half a body, and those who take no answers
+	var clients [4][]*rawConn // silent, partial header, partial body, and never reading
 	for i := range slow {
 		p := newRawConn(t, n)
 		p.write([]string{"", "GET /health HTTP/1.1\r\nHost: te", put, strings.Repeat(get, 20)}[i%4])
@@ -936,33 +971,35 @@ func TestHostileRequests(t *testing.T) {
 	}
 	for range 200 {
 		if a, err := do("GET", n.url+keyPath("hostile", "k"), readerKey, ""); err != nil || a.status != http.StatusOK {
-			t.Fatalf("beside %d slow clients: %v, %v", slow, a, err)
+			t.Fatalf("with %d slow clients: got %v, %v, want 200", slow, a, err)
 		}
 	}
-	cut := func(what string, clients []*rawConn, most time.Duration, answers bool) {
+	expectClosed := func(what string, clients []*rawConn, timeout time.Duration, wantResponse bool) {
 		t.Helper()
 		for _, p := range clients {
-			p.conn.SetDeadline(time.Now().Add(most + waitTimeout))
-			if b, err := io.ReadAll(p.r); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 != answers {
-				t.Errorf("who sends %s: %.200q, %v, want the connection cut", what, b, err)
+			p.conn.SetDeadline(time.Now().Add(timeout + waitTimeout))
+			if b, err := io.ReadAll(p.r); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 != wantResponse {
+				t.Errorf("client that sends %s: got %.200q, %v, want the connection closed", what, b, err)
 			}
 		}
 	}
-	cut("nothing", clients[0], headerTimeout, false)
-	cut("half a head", clients[1], headerTimeout, false)
+	expectClosed("nothing", clients[0], headerTimeout, false)
+	expectClosed("a partial header", clients[1], headerTimeout, false)
 	if os.Getenv("CONFMAN_LONG") != "" {
-		cut("half a body", clients[2], bodyTimeout, true)
-		time.Sleep(bodyTimeout + 20*time.Second + responseTimeout) // the fault's length: as long as a write may take here, and its answer
+		expectClosed("a partial body", clients[2], bodyTimeout, true)
+		// Stall for as long as a write and its response may take on this cluster.
+		time.Sleep(bodyTimeout + 20*time.Second + responseTimeout)
 		for _, p := range clients[3] {
 			p.conn.SetDeadline(time.Now().Add(waitTimeout))
 			if got, err := io.Copy(io.Discard, p.r); errors.Is(err, os.ErrDeadlineExceeded) || got >= 20<<20 {
-				t.Errorf("who takes no answers gets all %d bytes in the end (%v)", got, err)
+				t.Errorf("stalled client: got %d bytes, %v, want the connection closed early", got, err)
 			}
 		}
 	}
 }
 
-// TestETagsThroughProxy: a compressed answer has another tag, and it works like the node's own.
+// TestETagsThroughProxy checks that an ETag rewritten by a compressing proxy works like the
+// original.
 func TestETagsThroughProxy(t *testing.T) {
 	t.Parallel()
 	n := sharedCluster(t).followers()[0]

@@ -1,3 +1,5 @@
+// Tests of reading and writing keys: limits, dry runs, consistency and pagination.
+
 package main
 
 import (
@@ -17,7 +19,7 @@ import (
 	"time"
 )
 
-// TestMaxChangesPerWrite changes as many keys as one write may, and one more.
+// TestMaxChangesPerWrite checks that a write may change maxChanges keys, but no more.
 func TestMaxChangesPerWrite(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
@@ -28,15 +30,17 @@ func TestMaxChangesPerWrite(t *testing.T) {
 		}
 		return "{" + b.String()[1:] + "}"
 	}
-	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1)); a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "fewer keys at a time") {
-		t.Errorf("%d keys: %v, want 413", maxChanges+1, a)
+	a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1))
+	if a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "fewer keys at a time") {
+		t.Errorf("%d keys: got %v, want 413", maxChanges+1, a)
 	}
 	if a := n.request(t, "GET", "/api/v1/config/many-keys?consistent", ""); a.status != http.StatusNotFound {
-		t.Errorf("after the refusal: %v, want 404", a)
+		t.Errorf("after the rejected write: got %v, want 404", a)
 	}
 	var done struct{ Revision, Changed uint64 }
-	if a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges)); json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
-		t.Fatalf("%d keys: %v, want all changed", maxChanges, a)
+	a = n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges))
+	if json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
+		t.Fatalf("%d keys: got %v, want all changed", maxChanges, a)
 	}
 	for i, item := range n.listAll(t, "/api/v1/namespaces/many-keys/keys", url.Values{"limit": {"10000"}}) {
 		if want := fmt.Sprintf(`"k%05d"`, i); string(item) != want {
@@ -44,12 +48,13 @@ func TestMaxChangesPerWrite(t *testing.T) {
 		}
 	}
 	events := n.auditLog(t, "many-keys")
-	if last := events[len(events)-1]; len(events) != maxChanges || last.ID != fmt.Sprintf("%d-%d", done.Revision, maxChanges-1) {
-		t.Errorf("%d events, the last one %s, want %d of revision %d", len(events), last.ID, maxChanges, done.Revision)
+	last := events[len(events)-1]
+	if len(events) != maxChanges || last.ID != fmt.Sprintf("%d-%d", done.Revision, maxChanges-1) {
+		t.Errorf("got %d events ending with %s, want %d of revision %d", len(events), last.ID, maxChanges, done.Revision)
 	}
 }
 
-// TestDryRun: a dry run is a question, and no write. Whatever is asked for, on whichever node, no node writes anything to its log.
+// TestDryRun checks that no kind of dry run, on any node, appends to a Raft log.
 func TestDryRun(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader)
@@ -64,10 +69,10 @@ func TestDryRun(t *testing.T) {
 		}
 		return all
 	}
-	eventually(t, waitTimeout, func() error { // a new cluster has entries of its own for a moment
+	eventually(t, waitTimeout, func() error { // a new cluster briefly appends entries of its own
 		before := appends()
 		for _, n := range c.nodes {
-			for _, m := range []struct{ method, path, body string }{
+			for _, tt := range []struct{ method, path, body string }{
 				{"PUT", "app/k?dry-run", `{"value":"3"}`},
 				{"DELETE", "app/k?dry-run", ""},
 				{"PATCH", "app?dry-run", `{"k":"3"}`},
@@ -76,14 +81,14 @@ func TestDryRun(t *testing.T) {
 				{"PUT", "app?undo=2&dry-run", ""},
 				{"PATCH", "app?rename=k&to=l&dry-run", ""},
 			} {
-				items := decodeDiff(t, n.request(t, m.method, "/api/v1/config/"+m.path, m.body))
+				items := decodeDiff(t, n.request(t, tt.method, "/api/v1/config/"+tt.path, tt.body))
 				if len(items) == 0 || items[0].From == nil || items[0].From.Value != "2" {
-					t.Errorf("%s %s on %s: %+v", m.method, m.path, n.id, items)
+					t.Errorf("%s %s on %s: got %+v, want a diff from the value 2", tt.method, tt.path, n.id, items)
 				}
 			}
 		}
 		if after := appends(); !slices.Equal(before, after) {
-			return fmt.Errorf("questions took the nodes from %v to %v appends", before, after)
+			return fmt.Errorf("dry runs raised the append counts from %v to %v", before, after)
 		}
 		return nil
 	})
@@ -91,33 +96,39 @@ func TestDryRun(t *testing.T) {
 	before := appends()
 	leader.put(t, "app", "k", "3")
 	if slices.Equal(before, appends()) {
-		t.Error("a write is not counted")
+		t.Error("a real write did not raise the append counts")
 	}
 }
 
-// TestMapRoundTrip: PATCH makes of the object the same values as there were. Those that JSON cannot make with their type become strings.
+// TestMapRoundTrip checks that sending the output of ?map to PATCH preserves every value. A value
+// whose type JSON cannot express becomes a string.
 func TestMapRoundTrip(t *testing.T) {
 	t.Parallel()
 	r, n := seededRand(t), sharedNode(t)
-	values := []string{`1`, `1.50`, `-0`, `1e999`, `true`, `null`, `"a"`, `{"a": [1, null]}`, ` {} `, `{"a":1,"a":2}`, "a: 1\n", strings.Repeat("[", 99) + strings.Repeat("]", 99), strings.Repeat("[", 100) + strings.Repeat("]", 100), "", "é\u2028\x00"}
+	values := []string{
+		`1`, `1.50`, `-0`, `1e999`, `true`, `null`, `"a"`, `{"a": [1, null]}`, ` {} `, `{"a":1,"a":2}`, "a: 1\n",
+		strings.Repeat("[", 99) + strings.Repeat("]", 99), strings.Repeat("[", 100) + strings.Repeat("]", 100),
+		"", "é\u2028\x00",
+	}
 	for i := range 100 {
 		typ := []string{"string", "number", "bool", "json", "yaml"}[r.IntN(5)]
 		body, err := json.Marshal(map[string]string{"value": values[r.IntN(len(values))], "type": typ})
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.request(t, "PUT", fmt.Sprintf("/api/v1/config/map-a/k%d", i), string(body)) // it may be refused
+		n.request(t, "PUT", fmt.Sprintf("/api/v1/config/map-a/k%d", i), string(body)) // some combinations are rejected
 	}
 	object := n.request(t, "GET", "/api/v1/config/map-a?map&consistent", "")
 	n.patch(t, "map-b", string(object.body))
 	for _, d := range decodeDiff(t, n.request(t, "GET", "/api/v1/config/map-a?diff=map-b&consistent", "")) {
 		if d.From == nil || d.To == nil || d.From.Value != d.To.Value || d.From.Type != "string" {
-			t.Errorf("%s was sent back as %+v, and was %+v", d.Key, d.From, d.To)
+			t.Errorf("%s: got %+v after the round trip, want the value of %+v", d.Key, d.From, d.To)
 		}
 	}
 }
 
-// TestEnvFileMatchesETag: a namespace as text has the ETag of what it holds, whoever writes meanwhile. A program that waits for a change by that ETag misses none.
+// TestEnvFileMatchesETag checks that the ETag of a ?raw read matches its body despite concurrent
+// writes, so that a client that long polls with it misses no change.
 func TestEnvFileMatchesETag(t *testing.T) {
 	t.Parallel()
 	w := newTestStore(t, t.TempDir())
@@ -129,7 +140,7 @@ func TestEnvFileMatchesETag(t *testing.T) {
 			a := serveGet(t, s, "/api/v1/config/app?raw&stale")
 			seen = strings.Trim(a.header.Get("Etag"), `"`)
 			if want := "K=" + seen + "\n"; string(a.body) != want {
-				t.Errorf("with ETag %s comes %q, want %q", seen, a.body, want)
+				t.Errorf("ETag %s: got %q, want %q", seen, a.body, want)
 				return
 			}
 		}
@@ -139,48 +150,51 @@ func TestEnvFileMatchesETag(t *testing.T) {
 	}
 	<-done
 
-	// Before the first revision there was nothing, whatever the trail still knows.
+	// Revision 0 is always empty, even after the audit log has been trimmed.
 	w.apply(w.trimCommand(900))
-	if a := serveGet(t, s, "/api/v1/config/app@0?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"items":[]`)) {
-		t.Errorf("the namespace before everything: %v", a)
+	a := serveGet(t, s, "/api/v1/config/app@0?stale")
+	if a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"items":[]`)) {
+		t.Errorf("revision 0: got %v, want an empty list", a)
 	}
 	if a := serveGet(t, s, "/api/v1/config/app@1?stale"); a.status != http.StatusGone {
-		t.Errorf("the namespace in a revision that was trimmed: %v", a)
+		t.Errorf("trimmed revision: got %v, want 410", a)
 	}
 }
 
-// TestReadYourWrites: a client reads its own write at the node that took it, and with Confman-Min-Revision at any node, in every form.
+// TestReadYourWrites checks that a client sees its own write on the node that accepted it, and with
+// Confman-Min-Revision on any node at any consistency level.
 func TestReadYourWrites(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	path := keyPath("own-writes", "k")
 	for i := range 10 {
 		want := c.nodes[i%3].put(t, "own-writes", "k", strconv.Itoa(i))
-		if got := c.nodes[i%3].get(t, "own-writes", "k"); got != want { // it may follow, and then has waited for the write
-			t.Errorf("%s answers a write with %+v, and shows %+v", c.nodes[i%3].id, want, got)
+		if got := c.nodes[i%3].get(t, "own-writes", "k"); got != want { // a follower waits for a write that it forwards
+			t.Errorf("read after write on %s: got %+v, want %+v", c.nodes[i%3].id, got, want)
 		}
 		for _, n := range c.nodes {
-			for _, form := range readModes {
-				a := n.request(t, "GET", path+form, "", "Confman-Min-Revision", strconv.FormatUint(want.Revision, 10))
+			for _, mode := range readModes {
+				a := n.request(t, "GET", path+mode, "", "Confman-Min-Revision", strconv.FormatUint(want.Revision, 10))
 				var got entryDoc
 				if err := json.Unmarshal(a.body, &got); err != nil || got != want {
-					t.Errorf("%s shows %v to a reader %q of revision %d", n.id, a, form, want.Revision)
+					t.Errorf("read %q on %s: got %v, want revision %d", mode, n.id, a, want.Revision)
 				}
-				if rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64); err != nil || rev < want.Revision {
-					t.Errorf("%s shows revision %q to a reader of %d", n.id, a.header.Get("Confman-Revision"), want.Revision)
+				rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64)
+				if err != nil || rev < want.Revision {
+					t.Errorf("%s: got revision %q, want at least %d", n.id, a.header.Get("Confman-Revision"), want.Revision)
 				}
 			}
 		}
 	}
 	for _, v := range []string{"", "x", "-1", "1.5", "1,2", "18446744073709551616", `"1"`} {
 		if a := c.nodes[0].request(t, "GET", path, "", "Confman-Min-Revision", v); a.status != http.StatusBadRequest {
-			t.Errorf("Confman-Min-Revision %q: %v, want 400", v, a)
+			t.Errorf("Confman-Min-Revision %q: got %v, want 400", v, a)
 		}
 	}
-	// Every kind of read waits, and the write wakes it.
+	// Every kind of read blocks until the revision is written.
 	for i, target := range []string{
-		path, "/api/v1/config/own-writes", "/api/v1/namespaces", "/api/v1/namespaces/own-writes/keys", "/api/v1/audit/own-writes",
-		keyPath("own-writes", "missing"),
+		path, "/api/v1/config/own-writes", "/api/v1/namespaces", "/api/v1/namespaces/own-writes/keys",
+		"/api/v1/audit/own-writes", keyPath("own-writes", "missing"),
 	} {
 		n, next := c.nodes[i%3], c.nodes[0].put(t, "own-writes", "k", target).Revision+1
 		p := newRawConn(t, n)
@@ -190,21 +204,24 @@ func TestReadYourWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		isThere := !strings.HasSuffix(target, "missing")
-		if rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64); err != nil || rev < next || a.status != http.StatusOK && isThere {
-			t.Errorf("GET %s of revision %d at %s: %v, Confman-Revision %d", target, next, n.id, a, rev)
+		exists := !strings.HasSuffix(target, "missing")
+		rev, err := strconv.ParseUint(a.header.Get("Confman-Revision"), 10, 64)
+		if err != nil || rev < next || a.status != http.StatusOK && exists {
+			t.Errorf("GET %s on %s: got %v at revision %d, want at least %d", target, n.id, a, rev, next)
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestStore(t, t.TempDir())
 		w.apply(setCommand("own-writes", "k", "v"))
-		if a := serveGet(t, newReadOnlyServer(w), path+"?stale", "Confman-Min-Revision", "2"); a.slug() != "behind" || a.header.Get("Retry-After") == "" {
-			t.Errorf("a revision that does not come: %v, %v; want 503 behind", a, a.header)
+		a := serveGet(t, newReadOnlyServer(w), path+"?stale", "Confman-Min-Revision", "2")
+		if a.slug() != "behind" || a.header.Get("Retry-After") == "" {
+			t.Errorf("future revision: got %v, %v, want 503 behind with Retry-After", a, a.header)
 		}
 	})
 }
 
-// TestRelativeTimeReads: all pages of a list count a time back from the same moment. While changes are dated in the future a time means nothing.
+// TestRelativeTimeReads checks that all pages of a list resolve a relative time the same way, and
+// that a recent time is rejected while changes are dated in the future.
 func TestRelativeTimeReads(t *testing.T) {
 	w := newTestStore(t, t.TempDir())
 	s, now := newReadOnlyServer(w), time.Now()
@@ -221,30 +238,34 @@ func TestRelativeTimeReads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	binary.BigEndian.PutUint64(b[2:], uint64(now.Add(-time.Hour).UnixNano())) // as if the first page had been an hour ago
+	binary.BigEndian.PutUint64(b[2:], uint64(now.Add(-time.Hour).UnixNano())) // backdate the first page by an hour
 	a = serveGet(t, s, "/api/v1/audit/app?stale&since=-10m&cursor="+base64.RawURLEncoding.EncodeToString(b))
 	if got := bytes.Count(a.body, []byte(`"config.set"`)); got != 2 {
-		t.Errorf("after an hour the second page has %d changes: %v", got, a)
+		t.Errorf("second page: got %d changes, want 2: %v", got, a)
 	}
 	w.now = now.Add(3 * time.Hour).UnixNano()
-	w.apply(setCommand("app", "k", "when a clock was wrong"))
+	w.apply(setCommand("app", "k", "written with a fast clock"))
 	if a := serveGet(t, s, "/api/v1/config/app@-30s?stale"); a.status != http.StatusGone {
-		t.Errorf("what was 30 seconds ago, while changes are dated in the future: %v", a)
+		t.Errorf("@-30s with changes dated in the future: got %v, want 410", a)
 	}
-	if a := serveGet(t, s, "/api/v1/config/app@-1h?stale"); a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"value":"0"`)) {
-		t.Errorf("what was an hour ago: %v", a)
+	a = serveGet(t, s, "/api/v1/config/app@-1h?stale")
+	if a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"value":"0"`)) {
+		t.Errorf("@-1h: got %v, want the value 0", a)
 	}
 }
 
-// TestPaginationDuringWrites reads lists page by page while keys and namespaces come and go between the pages. What stays is seen exactly once, and in byte order.
+// TestPaginationDuringWrites creates and deletes keys and namespaces between pages. Items that
+// exist throughout must appear exactly once, in byte order.
 func TestPaginationDuringWrites(t *testing.T) {
 	t.Parallel()
-	chance := seededRand(t)
-	for _, path := range []string{"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?"} {
+	rng := seededRand(t)
+	for _, path := range []string{
+		"/api/v1/config/a?", "/api/v1/config/a?prefix=k/&", "/api/v1/namespaces/a/keys?", "/api/v1/namespaces?",
+	} {
 		for limit := 1; limit <= 5; limit++ {
 			w := newTestStore(t, t.TempDir())
 			s := newReadOnlyServer(w)
-			var stay, seen []string
+			var want, seen []string
 			for i := range 10 {
 				name := fmt.Sprintf("k/%d", i)
 				w.apply(setCommand("a", name, "v"))
@@ -252,7 +273,7 @@ func TestPaginationDuringWrites(t *testing.T) {
 					name = fmt.Sprintf("n%d", i)
 					w.apply(setCommand(name, "k", "v"))
 				}
-				stay = append(stay, name)
+				want = append(want, name)
 			}
 			for cursor, more := "", true; more; {
 				var page struct {
@@ -273,14 +294,20 @@ func TestPaginationDuringWrites(t *testing.T) {
 					cursor = "&cursor=" + *page.Pagination.NextCursor
 				}
 				for range 5 {
-					i := chance.IntN(10)
-					w.apply(setCommand("a", fmt.Sprintf("k/%d", i), "w"), setCommand("a", fmt.Sprintf("k/%d-comes", i), "v"), deleteCommand("a", fmt.Sprintf("k/%d-comes", chance.IntN(10))),
-						&command{Op: "describe", NS: fmt.Sprintf("n%d-comes", i)}, &command{Op: "drop", NS: fmt.Sprintf("n%d-comes", chance.IntN(10))})
+					i := rng.IntN(10)
+					w.apply(setCommand("a", fmt.Sprintf("k/%d", i), "w"),
+						setCommand("a", fmt.Sprintf("k/%d-temp", i), "v"),
+						deleteCommand("a", fmt.Sprintf("k/%d-temp", rng.IntN(10))),
+						&command{Op: "describe", NS: fmt.Sprintf("n%d-temp", i)},
+						&command{Op: "drop", NS: fmt.Sprintf("n%d-temp", rng.IntN(10))})
 				}
 			}
-			stayed := slices.DeleteFunc(slices.Clone(seen), func(name string) bool { return strings.HasSuffix(name, "-comes") || name == "a" })
-			if !slices.Equal(stayed, stay) || !slices.IsSorted(seen) || len(slices.Compact(slices.Clone(seen))) != len(seen) {
-				t.Errorf("%s by %d: %q, want %q among them", path, limit, seen, stay)
+			got := slices.DeleteFunc(slices.Clone(seen), func(name string) bool {
+				return strings.HasSuffix(name, "-temp") || name == "a"
+			})
+			if !slices.Equal(got, want) || !slices.IsSorted(seen) || len(slices.Compact(slices.Clone(seen))) != len(seen) {
+				t.Errorf("%s with limit %d: got %q, want a sorted list without duplicates that includes %q",
+					path, limit, seen, want)
 			}
 		}
 	}

@@ -1,4 +1,8 @@
-// How the tests send requests, and read what the API answers.
+// This file holds the HTTP clients that tests use. There are three:
+//
+//   - do, and the methods of node built on it, send a request and wait for the response.
+//   - A rawConn writes requests byte for byte on its own connection and reads the responses later.
+//   - A fakeClient calls a server in this process, so it works under synctest.
 
 package main
 
@@ -29,28 +33,28 @@ import (
 	"time"
 )
 
-// An httpResponse is a response, read to its end.
+// An httpResponse is a response whose body has been read.
 type httpResponse struct {
 	status int
 	header http.Header
 	body   []byte
 }
 
-// slug returns the last part of a problem's type, "" for what is no problem.
+// slug returns the last segment of a problem's type, or "" if the response is not a problem.
 func (a *httpResponse) slug() string {
 	var p struct{ Type string }
-	json.Unmarshal(a.body, &p) // what is not JSON has no type
+	json.Unmarshal(a.body, &p) // on error the type stays empty
 	slug, _ := strings.CutPrefix(p.Type, "https://confman/errors/")
 	return slug
 }
 
-// String shows an answer in a test's complaint.
+// String formats the response for a failure message.
 func (a *httpResponse) String() string { return fmt.Sprintf("%d %.500s", a.status, a.body) }
 
-// client takes a redirect for an answer. following goes where it points, as curl -L does.
+// client returns redirects as responses. redirectingClient follows them, like curl -L.
 var (
 	transport = &http.Transport{MaxIdleConnsPerHost: 128, IdleConnTimeout: 5 * time.Second,
-		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} // tests about certificates look at them themselves
+		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} // the TLS tests verify certificates themselves
 	client = &http.Client{
 		Transport:     transport,
 		Timeout:       waitTimeout,
@@ -59,16 +63,13 @@ var (
 	redirectingClient = &http.Client{Transport: transport, Timeout: waitTimeout}
 )
 
-// There are three ways to ask a node. do, and ask with it, sends a request and waits for the answer. A pending request is written to a connection of its
-// own, byte for byte if need be, and its answer is read later. A listener asks a server of this process, where synctest makes up the time.
-
-// do sends one request and reads the answer. key is the API key, none if empty; headers are names and values in turn. An answer that openapi.json does not
-// allow comes with an error.
+// do sends one request and reads the response. key is the API key, if any, and headers alternates
+// names and values. A response that violates openapi.json is returned with an error.
 func do(method, url, key, body string, headers ...string) (*httpResponse, error) {
 	return doWith(client, method, url, key, body, headers...)
 }
 
-// doWith is do with a client of the caller's choice.
+// doWith is like do with a custom client.
 func doWith(c *http.Client, method, url, key, body string, headers ...string) (*httpResponse, error) {
 	req, err := http.NewRequest(method, url, strings.NewReader(body))
 	if err != nil {
@@ -89,22 +90,24 @@ func doWith(c *http.Client, method, url, key, body string, headers ...string) (*
 	return readResponse(resp.Request.Method, resp.Request.URL.RequestURI(), resp)
 }
 
-// readResponse reads the answer to a request to its end.
+// readResponse reads a response and validates it against openapi.json.
 func readResponse(method, target string, resp *http.Response) (*httpResponse, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	untilClosed := resp.ContentLength < 0 && resp.TransferEncoding == nil
-	if err != nil && !(untilClosed && errors.Is(err, syscall.ECONNRESET)) { // net/http does not read all of a head that is too large
+	// net/http resets the connection when it rejects an oversized header without reading it all.
+	if err != nil && !(untilClosed && errors.Is(err, syscall.ECONNRESET)) {
 		return nil, err
 	}
 	if resp.Close {
-		resp.Header.Set("Connection", "close") // net/http takes it out
+		resp.Header.Set("Connection", "close") // net/http strips it
 	}
 	a := &httpResponse{resp.StatusCode, resp.Header, body}
 	return a, documented(method, target, a)
 }
 
-// mustDo is do for a test that needs an answer. It follows redirects, and asks again while the node cannot serve: an election may come at any time.
+// mustDo is like do, but fails the test on error. It follows redirects and retries a 503 or 429,
+// because an election can happen at any time.
 func mustDo(tb testing.TB, method, url, key, body string, headers ...string) (a *httpResponse) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() (err error) {
@@ -120,19 +123,19 @@ func mustDo(tb testing.TB, method, url, key, body string, headers ...string) (a 
 	return a
 }
 
-// request is answered for the administrator.
+// request sends a request with the admin API key.
 func (n *node) request(tb testing.TB, method, path, body string, headers ...string) *httpResponse {
 	tb.Helper()
 	return mustDo(tb, method, n.url+path, adminKey, body, headers...)
 }
 
-// entryDoc is an entry as the API shows it.
+// An entryDoc is an entry as the API returns it.
 type entryDoc struct {
 	Namespace, Key, Value, Type, UpdatedAt, UpdatedBy string
 	Version, Revision                                 uint64
 }
 
-// keyPath is the path of an entry.
+// keyPath returns the URL path of an entry.
 func keyPath(ns, key string) string {
 	parts := strings.Split(key, "/")
 	for i := range parts {
@@ -141,7 +144,7 @@ func keyPath(ns, key string) string {
 	return "/api/v1/config/" + ns + "/" + strings.Join(parts, "/")
 }
 
-// put sets a key through this node, which may send us on to the leader.
+// put sets a key through n, following a redirect to the leader.
 func (n *node) put(tb testing.TB, ns, key, value string) (e entryDoc) {
 	tb.Helper()
 	body, err := json.Marshal(map[string]string{"value": value})
@@ -149,7 +152,7 @@ func (n *node) put(tb testing.TB, ns, key, value string) (e entryDoc) {
 		tb.Fatal(err)
 	}
 	var a *httpResponse
-	eventually(tb, waitTimeout, func() error { // a write whose answer is lost is sent again, which changes nothing if it was made
+	eventually(tb, waitTimeout, func() error { // the write is idempotent, so retry an unknown outcome
 		a = n.request(tb, "PUT", keyPath(ns, key), string(body))
 		if a.status == http.StatusGatewayTimeout {
 			return fmt.Errorf("PUT %s/%s at %s: %v", ns, key, n.id, a)
@@ -165,7 +168,7 @@ func (n *node) put(tb testing.TB, ns, key, value string) (e entryDoc) {
 	return e
 }
 
-// get reads a key from this node's own state, as old as that may be.
+// get reads a key from n's local state, with ?stale.
 func (n *node) get(tb testing.TB, ns, key string) (e entryDoc) {
 	tb.Helper()
 	a := n.request(tb, "GET", keyPath(ns, key)+"?stale", "")
@@ -181,22 +184,22 @@ func (n *node) get(tb testing.TB, ns, key string) (e entryDoc) {
 // delete removes a key through this node.
 func (n *node) delete(tb testing.TB, ns, key string) {
 	tb.Helper()
-	isAgain := false
+	retried := false
 	eventually(tb, waitTimeout, func() error {
 		a := n.request(tb, "DELETE", keyPath(ns, key), "")
 		if a.status == http.StatusGatewayTimeout {
-			isAgain = true
+			retried = true
 			return fmt.Errorf("DELETE %s/%s at %s: %v", ns, key, n.id, a)
 		}
-		isGone := a.status == http.StatusNoContent || isAgain && a.status == http.StatusNotFound
-		if !isGone {
+		deleted := a.status == http.StatusNoContent || retried && a.status == http.StatusNotFound
+		if !deleted {
 			tb.Fatalf("DELETE %s/%s at %s: %v", ns, key, n.id, a)
 		}
 		return nil
 	})
 }
 
-// eventDoc is an audit event; raw is the text it was read from.
+// An eventDoc is an audit event. raw is the JSON that it was decoded from.
 type eventDoc struct {
 	ID, Timestamp, Action, Actor, Namespace, Key, Type, Comment, CorrelationID, Source, Hash string
 	Revision, Version                                                                        uint64
@@ -205,7 +208,7 @@ type eventDoc struct {
 	raw string
 }
 
-// listAll reads a list of the API to its end, page by page.
+// listAll reads every page of a list.
 func (n *node) listAll(tb testing.TB, path string, query url.Values) (all []json.RawMessage) {
 	tb.Helper()
 	query = maps.Clone(query)
@@ -232,8 +235,8 @@ func (n *node) listAll(tb testing.TB, path string, query url.Values) (all []json
 	}
 }
 
-// auditLog reads the audit trail of a namespace, of all if ns is empty, from this
-// node's own state: oldest event first.
+// auditLog reads the audit log of ns, or of all namespaces if ns is empty, from n's local state.
+// The oldest event comes first.
 func (n *node) auditLog(tb testing.TB, ns string) []eventDoc {
 	tb.Helper()
 	path := "/api/v1/audit"
@@ -252,7 +255,7 @@ func (n *node) auditLog(tb testing.TB, ns string) []eventDoc {
 	return events
 }
 
-// lastEvent is the last event of a namespace.
+// lastEvent returns the latest audit event of a namespace.
 func (n *node) lastEvent(tb testing.TB, ns string) eventDoc {
 	tb.Helper()
 	events := n.auditLog(tb, ns)
@@ -262,19 +265,19 @@ func (n *node) lastEvent(tb testing.TB, ns string) eventDoc {
 	return events[len(events)-1]
 }
 
-// A rawConn request is on its way to a node, on a connection of its own.
+// A rawConn is a connection to a node on which requests are written and responses read separately.
 type rawConn struct {
 	conn       net.Conn
 	r          *bufio.Reader
-	written    bytes.Buffer  // the requests
-	unanswered *bufio.Reader // the same, up to those that have an answer
-	request    *http.Request // whose answer has begun with "100 Continue"
+	written    bytes.Buffer  // all requests written so far
+	unanswered *bufio.Reader // the part of written that has no response yet
+	request    *http.Request // the request whose response is being read
 }
 
-// clientAddr is where requests come from whose source a test looks at. No node is there.
+// clientAddr is the local address for requests whose source a test checks. No node uses it.
 const clientAddr = "127.0.0.2"
 
-// dialNode makes a connection to a node from an address of this machine.
+// dialNode connects to a node from the given local address.
 func dialNode(n *node, from string) (*rawConn, error) {
 	d := net.Dialer{Timeout: waitTimeout, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	conn, err := d.Dial("tcp", n.api)
@@ -289,7 +292,7 @@ func dialNode(n *node, from string) (*rawConn, error) {
 	return p, nil
 }
 
-// newRawConn makes a connection that lives no longer than the test.
+// newRawConn connects to a node, and closes the connection when the test ends.
 func newRawConn(tb testing.TB, n *node) *rawConn {
 	tb.Helper()
 	p, err := dialNode(n, "127.0.0.1")
@@ -300,15 +303,15 @@ func newRawConn(tb testing.TB, n *node) *rawConn {
 	return p
 }
 
-// write writes a request or a part of one. When it returns, that is in the node's socket, whatever the node does. If it cannot be written, there is no
-// answer either.
+// write sends all or part of a request. When it returns, the data is in the node's socket buffer,
+// even if the node is paused. A write error shows up later as a missing response.
 func (p *rawConn) write(text string) {
 	p.conn.SetDeadline(time.Now().Add(waitTimeout))
 	p.written.WriteString(text)
 	io.WriteString(p.conn, text)
 }
 
-// send writes a request of the administrator, or of the key among the headers.
+// send writes a request, with the admin API key unless headers override it.
 func (p *rawConn) send(method, path, body string, headers ...string) {
 	header := http.Header{"Host": {"test"}, "X-Api-Key": {adminKey}, "Content-Length": {strconv.Itoa(len(body))}}
 	for pair := range slices.Chunk(headers, 2) {
@@ -320,18 +323,19 @@ func (p *rawConn) send(method, path, body string, headers ...string) {
 	p.write(b.String() + "\r\n" + body)
 }
 
-// readHeader reads the head of the answer to the oldest request that has none.
+// readHeader reads the response header for the oldest unanswered request.
 func (p *rawConn) readHeader() (resp *http.Response, err error) {
 	if p.request == nil {
 		p.request, err = http.ReadRequest(p.unanswered)
-		if err != nil { // then the node answers in words of net/http
+		if err != nil { // malformed, so net/http itself will respond
 			p.request = &http.Request{Body: http.NoBody}
 		}
 	}
 	return http.ReadResponse(p.r, p.request)
 }
 
-// response reads the answer to the oldest request that has none. "100 Continue" is one, and then comes the other.
+// response reads the response to the oldest unanswered request. It returns "100 Continue" as a
+// response of its own; call it again for the final one.
 func (p *rawConn) response() (*httpResponse, error) {
 	resp, err := p.readHeader()
 	if err != nil {
@@ -342,7 +346,7 @@ func (p *rawConn) response() (*httpResponse, error) {
 	}
 	request := p.request
 	p.request = nil
-	io.Copy(io.Discard, request.Body) // to the next request
+	io.Copy(io.Discard, request.Body) // skip to the next request
 	return readResponse(request.Method, request.RequestURI, resp)
 }
 
@@ -352,11 +356,10 @@ type stream struct {
 	events *bufio.Reader
 }
 
-// close ends the connection.
 func (s *stream) close() { s.conn.Close() }
 
-// next reads one event, and passes over comments and the id with which the stream begins. The end of the stream is an error: io.EOF if the answer
-// is whole.
+// next reads one event, skipping comments and the ID that opens the stream. It returns io.EOF if
+// the stream ends cleanly.
 func (s *stream) next() (f sseEvent, err error) {
 	for {
 		line, err := s.events.ReadString('\n')
@@ -369,7 +372,7 @@ func (s *stream) next() (f sseEvent, err error) {
 		case line == "" && f.event != "":
 			var e eventDoc
 			if err := json.Unmarshal([]byte(f.data), &e); err != nil || e.ID != f.id || e.Action != f.event {
-				return f, fmt.Errorf("%w: %+v is not one event (%v)", errMalformedStream, f, err)
+				return f, fmt.Errorf("%w: inconsistent event %+v (%v)", errMalformedStream, f, err)
 			}
 			return f, documentedEvent(f.data)
 		case line == "":
@@ -382,16 +385,17 @@ func (s *stream) next() (f sseEvent, err error) {
 		case ok && name == "data" && f.data == "" && f.event != "":
 			f.data = value
 		default:
-			return f, fmt.Errorf("%w: line %q behind %+v", errMalformedStream, line, f)
+			return f, fmt.Errorf("%w: unexpected line %q after %+v", errMalformedStream, line, f)
 		}
 	}
 }
 
-// A sseEvent is one event of a stream.
+// An sseEvent is one server-sent event.
 type sseEvent struct{ id, event, data string }
 
-// openStream asks a node, as the administrator, for the events of ns, or of all if ns is empty. query is empty or begins with "?". What is no
-// stream comes back as an answer.
+// openStream opens the event stream of ns, or of all namespaces if ns is empty, with the admin API
+// key. query is empty or starts with "?". If the node does not start a stream, its response is
+// returned instead.
 func openStream(n *node, ns, query string, headers ...string) (*stream, *httpResponse, error) {
 	path := "/api/v1/audit"
 	if ns != "" {
@@ -412,7 +416,7 @@ func openStream(n *node, ns, query string, headers ...string) (*stream, *httpRes
 		a, err := readResponse("GET", path, resp)
 		return nil, a, err
 	}
-	p.conn.SetDeadline(time.Time{}) // it ends when somebody ends it
+	p.conn.SetDeadline(time.Time{}) // a stream stays open indefinitely
 	if err := documented("GET", path, &httpResponse{resp.StatusCode, resp.Header, nil}); err != nil {
 		p.conn.Close()
 		return nil, nil, err
@@ -420,20 +424,19 @@ func openStream(n *node, ns, query string, headers ...string) (*stream, *httpRes
 	return &stream{p, bufio.NewReader(resp.Body)}, nil, nil
 }
 
-// errMalformedStream says that a stream sends what is no event.
-var errMalformedStream = errors.New("event stream")
+var errMalformedStream = errors.New("malformed event stream")
 
-// A rawRequest is written to the wire as it stands. Go's client would clean the path, refuse the headers and mend the body that these
-// tests are about.
+// A rawRequest is written to the wire verbatim. Go's client would normalize or reject the paths,
+// headers and bodies that these tests are about.
 type rawRequest struct {
 	node           *node
 	method, target string
-	from           string // our address; clientAddr if empty
+	from           string // local address; clientAddr if empty
 	header         []string
 	body           []byte // nil for none
 }
 
-// headerValue returns the value of the last header line of that name.
+// headerValue returns the value of the last header line with the given name.
 func (r *rawRequest) headerValue(name string) (v string, ok bool) {
 	for _, h := range r.header {
 		if n, x, _ := strings.Cut(h, ":"); strings.EqualFold(n, name) {
@@ -443,7 +446,7 @@ func (r *rawRequest) headerValue(name string) (v string, ok bool) {
 	return v, ok
 }
 
-// send returns the answer to the request.
+// send sends the request and returns its response.
 func (r *rawRequest) send() (*httpResponse, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s HTTP/1.1\r\n", r.method, r.target)
@@ -464,7 +467,7 @@ func (r *rawRequest) send() (*httpResponse, error) {
 	}
 	got, err := exchange(r.node, cmp.Or(r.from, clientAddr), b.String())
 	if err == nil && len(got) != 1 {
-		err = fmt.Errorf("%s %s has %d answers", r.method, truncate(r.target, 200), len(got))
+		err = fmt.Errorf("%s %s: got %d responses, want 1", r.method, truncate(r.target, 200), len(got))
 	}
 	if err != nil {
 		return nil, err
@@ -472,7 +475,7 @@ func (r *rawRequest) send() (*httpResponse, error) {
 	return got[0], nil
 }
 
-// exchange sends text on a connection of its own, and returns the answers to it when the node has closed that.
+// exchange sends text on a new connection, and returns all responses once the node has closed it.
 func exchange(n *node, from, text string) (got []*httpResponse, err error) {
 	p, err := dialNode(n, from)
 	if err != nil {
@@ -481,12 +484,12 @@ func exchange(n *node, from, text string) (got []*httpResponse, err error) {
 	p.conn.SetDeadline(time.Now().Add(waitTimeout))
 	p.written.WriteString(text)
 	var writing sync.WaitGroup
-	writing.Go(func() { io.WriteString(p.conn, text) }) // a node that has had enough does not take all of it
+	writing.Go(func() { io.WriteString(p.conn, text) }) // the node may respond without reading it all
 	defer writing.Wait()
 	defer p.conn.Close()
 	for {
 		if _, err := p.r.Peek(1); errors.Is(err, os.ErrDeadlineExceeded) {
-			return got, fmt.Errorf("the connection is still open after %d answers", len(got))
+			return got, fmt.Errorf("the connection is still open after %d responses", len(got))
 		} else if err != nil {
 			return got, nil
 		}
@@ -500,18 +503,18 @@ func exchange(n *node, from, text string) (got []*httpResponse, err error) {
 	}
 }
 
-// A fakeClient is a client of a server in this process. It sees an answer while it is written, and it can stop taking it. In the time of synctest it shows
-// that nothing happens.
+// A fakeClient is the ResponseWriter for a request to an in-process server. A test can inspect the
+// response while it is being written, stall it, and under synctest verify that nothing is sent.
 type fakeClient struct {
-	stop context.CancelFunc // the client goes away
+	stop context.CancelFunc // disconnects the client
 	done chan struct{}      // closed when the server is done with the request
 
-	mu       sync.Mutex // guards the rest
+	mu       sync.Mutex // guards the fields below
 	header   http.Header
 	status   int
 	body     bytes.Buffer
-	aborted  bool // the answer ended before it was whole
-	stalled  bool // the client takes nothing
+	aborted  bool // the server aborted the response
+	stalled  bool // the client is not reading
 	deadline time.Time
 	writes   []recordedWrite
 }
@@ -542,27 +545,27 @@ func (l *fakeClient) Write(b []byte) (int, error) {
 			return 0, os.ErrDeadlineExceeded
 		}
 		l.mu.Unlock()
-		time.Sleep(100 * time.Millisecond) // synctest's
+		time.Sleep(100 * time.Millisecond) // fake time
 		l.mu.Lock()
 	}
 	return l.body.Write(b)
 }
 
-// setReading says whether the client takes what it is sent.
-func (l *fakeClient) setReading(yes bool) {
+// setReading stalls or resumes the client.
+func (l *fakeClient) setReading(reading bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.stalled = !yes
+	l.stalled = !reading
 }
 
-// response is what has come so far. The status is 0 while there is no answer.
+// response returns what has been received so far. The status is 0 until the server responds.
 func (l *fakeClient) response() *httpResponse {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return &httpResponse{l.status, l.header, bytes.Clone(l.body.Bytes())}
 }
 
-// isDone reports whether the server is done with the request.
+// isDone reports whether the handler has returned.
 func (l *fakeClient) isDone() bool {
 	select {
 	case <-l.done:
@@ -572,13 +575,14 @@ func (l *fakeClient) isDone() bool {
 	}
 }
 
-// A recordedWrite is a part of an answer that was sent at once.
+// A recordedWrite describes one call to fakeClient.Write.
 type recordedWrite struct {
 	size    int
-	timeout time.Duration // that it might take
+	timeout time.Duration // time left until the write deadline
 }
 
-// newAdminRequest is a request of the administrator, or of the key among the headers, to a server of this process.
+// newAdminRequest returns a GET request for an in-process server, with the admin API key unless
+// headers override it.
 func newAdminRequest(ctx context.Context, path string, headers ...string) *http.Request {
 	r := httptest.NewRequestWithContext(ctx, "GET", path, nil)
 	r.Header.Set("X-API-Key", adminKey)
@@ -588,7 +592,7 @@ func newAdminRequest(ctx context.Context, path string, headers ...string) *http.
 	return r
 }
 
-// startRequest sends a request.
+// startRequest serves a GET request in the background.
 func startRequest(s *server, path string, headers ...string) *fakeClient {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &fakeClient{stop: stop, done: make(chan struct{}), header: http.Header{}}
@@ -605,18 +609,19 @@ func startRequest(s *server, path string, headers ...string) *fakeClient {
 	return l
 }
 
-// serveGet has a server of this process answer the administrator. A stream ends when it has sent what there is.
+// serveGet serves a GET request on an in-process server. An event stream ends once it has sent its
+// backlog.
 func serveGet(tb testing.TB, s *server, path string, headers ...string) *httpResponse {
 	tb.Helper()
 	ctx, cancel := context.WithCancel(tb.Context())
 	defer cancel()
 	if slices.Contains(headers, "text/event-stream") {
-		cancel() // a stream looks whether its client is there when there is nothing more to send
+		cancel() // a stream only notices this once it has nothing more to send
 	}
 	return serveGetContext(tb, s, ctx, path, headers...)
 }
 
-// serveGetContext is tell for a client that is there until ctx ends.
+// serveGetContext is like serveGet for a client that stays connected until ctx is done.
 func serveGetContext(tb testing.TB, s *server, ctx context.Context, path string, headers ...string) *httpResponse {
 	tb.Helper()
 	rec := httptest.NewRecorder()
@@ -636,21 +641,21 @@ func (n *node) patch(tb testing.TB, ns, body string) {
 	}
 }
 
-// startProxy puts a node below the path /confman/. It compresses each answer and gives its tag the form that a proxy gives it, in which %s is what stood in
-// the quotes.
-func startProxy(t *testing.T, n *node, tag string) *node {
+// startProxy starts a reverse proxy that serves n under /confman/ and compresses responses. It
+// rewrites each ETag with the format etagFormat, in which %s is the original tag without quotes.
+func startProxy(t *testing.T, n *node, etagFormat string) *node {
 	t.Helper()
-	to, err := url.Parse(n.url)
+	target, err := url.Parse(n.url)
 	if err != nil {
 		t.Fatal(err)
 	}
-	proxy := httputil.NewSingleHostReverseProxy(to)
+	proxy := httputil.NewSingleHostReverseProxy(target)
 	proxy.ModifyResponse = func(resp *http.Response) error {
 		if old := resp.Header.Get("ETag"); old != "" {
-			resp.Header.Set("ETag", fmt.Sprintf(tag, strings.Trim(old, `"`)))
+			resp.Header.Set("ETag", fmt.Sprintf(etagFormat, strings.Trim(old, `"`)))
 		}
-		takesGzip := strings.Contains(resp.Request.Header.Get("Accept-Encoding"), "gzip")
-		if !takesGzip || resp.ContentLength <= 0 || resp.Header.Get("Content-Encoding") != "" {
+		acceptsGzip := strings.Contains(resp.Request.Header.Get("Accept-Encoding"), "gzip")
+		if !acceptsGzip || resp.ContentLength <= 0 || resp.Header.Get("Content-Encoding") != "" {
 			return nil
 		}
 		resp.Header.Set("Content-Encoding", "gzip")
@@ -672,13 +677,14 @@ func startProxy(t *testing.T, n *node, tag string) *node {
 	}
 	server := httptest.NewServer(http.StripPrefix("/confman", proxy))
 	t.Cleanup(func() {
-		server.CloseClientConnections() // a page follows the trail
+		server.CloseClientConnections() // the web UI keeps an event stream open
 		server.Close()
 	})
 	return &node{id: "proxy", url: server.URL + "/confman", api: server.Listener.Addr().String()}
 }
 
-// proxyRequest sends a request through a proxy. Its answers are not those that openapi.json describes. Go asks for compressed answers by itself.
+// proxyRequest sends a request through a proxy, without validating the response against
+// openapi.json. Go's client asks for compression automatically.
 func proxyRequest(t *testing.T, method, address, key, body string, headers ...string) *httpResponse {
 	t.Helper()
 	r, err := http.NewRequest(method, address, strings.NewReader(body))
@@ -703,39 +709,42 @@ func proxyRequest(t *testing.T, method, address, key, body string, headers ...st
 	return &httpResponse{resp.StatusCode, resp.Header, text}
 }
 
-// checkThroughProxy does what clients do with tags and lists. Tags are sent back as they came.
+// checkThroughProxy checks that conditional requests and pagination work through a proxy, for a
+// client that echoes ETags unchanged.
 func checkThroughProxy(t *testing.T, proxy *node, ns string) {
 	t.Helper()
 	get := func(address string, want int, headers ...string) *httpResponse {
 		t.Helper()
 		a := proxyRequest(t, "GET", address, adminKey, "", headers...)
 		if a.status != want {
-			t.Fatalf("GET %s %q: %v, want %d", address, headers, a, want)
+			t.Fatalf("GET %s %q: got %v, want %d", address, headers, a, want)
 		}
 		return a
 	}
 	path := proxy.url + keyPath(ns, "k")
 	filler := strings.Repeat("so long that a proxy compresses it ", 100)
 	for _, key := range []string{"a", "b", "k"} {
-		if a := proxyRequest(t, "PUT", proxy.url+keyPath(ns, key), adminKey, `{"value":"`+filler+`"}`); a.status != http.StatusCreated {
+		a := proxyRequest(t, "PUT", proxy.url+keyPath(ns, key), adminKey, `{"value":"`+filler+`"}`)
+		if a.status != http.StatusCreated {
 			t.Fatalf("PUT: %v", a)
 		}
 	}
 
 	tag := get(path, http.StatusOK).header.Get("ETag")
-	t.Logf("a tag is %s", tag)
+	t.Logf("ETag: %s", tag)
 	get(path, http.StatusNotModified, "If-None-Match", tag)
 	get(path+"?wait=50ms", http.StatusNotModified, "If-None-Match", tag)
 	for _, want := range []int{http.StatusOK, http.StatusPreconditionFailed} {
 		if a := proxyRequest(t, "PUT", path, adminKey, `{"value":"changed"}`, "If-Match", tag); a.status != want {
-			t.Fatalf("PUT with If-Match: %s: %v, want %d", tag, a, want)
+			t.Fatalf("PUT with If-Match: %s: got %v, want %d", tag, a, want)
 		}
 	}
 	get(path, http.StatusOK, "If-None-Match", tag)
 
-	// The next page is where Link says, seen from the page before.
+	// The Link header must resolve correctly against the proxy's URL.
 	list := proxy.url + "/api/v1/namespaces/" + ns + "/keys"
-	link, _, _ := strings.Cut(strings.TrimPrefix(get(list+"?limit=2", http.StatusOK, "Accept", "text/plain").header.Get("Link"), "<"), ">")
+	first := get(list+"?limit=2", http.StatusOK, "Accept", "text/plain")
+	link, _, _ := strings.Cut(strings.TrimPrefix(first.header.Get("Link"), "<"), ">")
 	next, err := url.Parse(list)
 	if err == nil {
 		next, err = next.Parse(link)
@@ -744,6 +753,6 @@ func checkThroughProxy(t *testing.T, proxy *node, ns string) {
 		t.Fatalf("Link: %q: %v", link, err)
 	}
 	if a := get(next.String(), http.StatusOK, "Accept", "text/plain"); string(a.body) != "k\n" {
-		t.Errorf("the second page, %s, is %q", next, a.body)
+		t.Errorf("second page %s: got %q, want %q", next, a.body, "k\n")
 	}
 }

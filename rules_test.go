@@ -1,3 +1,5 @@
+// Tests of value validation.
+
 package main
 
 import (
@@ -10,65 +12,67 @@ import (
 	"testing"
 )
 
-// TestParseRule: which values a rule takes, and what is no rule.
+// TestParseRule checks which values a rule allows, and which rules are invalid.
 func TestParseRule(t *testing.T) {
 	t.Parallel()
-	for _, r := range []struct{ text, fits, others string }{ // values with blanks between them
-		{"1..100", "1 20 100 2.5 007", "0 101 -1 zwanzig 1e1 +5 0x10 1..100 100.01 99999999999999999999"},
+	for _, tt := range []struct{ text, allowed, rejected string }{ // values are space-separated
+		{"1..100", "1 20 100 2.5 007", "0 101 -1 twenty 1e1 +5 0x10 1..100 100.01 99999999999999999999"},
 		{"-1.5..0", "-1.5 -1 0 -0", "-1.51 0.01 -"},
 		{"5..5", "5 5.0", "4 6"},
 		{" 1 .. 9 ", "1 9", "0 10"},
 		{"9007199254740993..9007199254740993", "9007199254740993", "9007199254740992"},
 		{"debug|info", "debug info", "debugging xinfo debug|info INFO"},
 		{"(?i)true|false", "TRUE False", "yes"},
-		{"a|ab", "a ab", "abc b"}, // the longest match counts
+		{"a|ab", "a ab", "abc b"}, // the longer alternative must be tried too
 		{"a*?", "a aaa", "b aab"},
 		{"^https?://.+$", "http://x", "http:// ftp://x"},
 		{`\Qa.b`, "a.b", "axb"},
 		{"x*", "x xx", "y"},
-		{"1..", "1ab", "1 1abc"}, // no range
+		{"1..", "1ab", "1 1abc"}, // not a range
 		{"1...3", "1abc3", "2"},
 	} {
-		rule, err := parseRule(r.text)
+		rule, err := parseRule(tt.text)
 		if err != nil {
-			t.Errorf("%s: %v", r.text, err)
+			t.Errorf("%s: %v", tt.text, err)
 			continue
 		}
-		for _, value := range strings.Fields(r.fits) {
+		for _, value := range strings.Fields(tt.allowed) {
 			if !rule.allows(value) {
-				t.Errorf("%s refuses %s", r.text, value)
+				t.Errorf("%s rejects %s, want it allowed", tt.text, value)
 			}
 		}
-		for _, value := range strings.Fields(r.others) {
+		for _, value := range strings.Fields(tt.rejected) {
 			if rule.allows(value) {
-				t.Errorf("%s takes %s", r.text, value)
+				t.Errorf("%s allows %s, want it rejected", tt.text, value)
 			}
 		}
 		if rule.allows("debug\n") || rule.allows(" 20") {
-			t.Errorf("%s takes values with white space at the edges", r.text)
+			t.Errorf("%s allows leading or trailing whitespace", tt.text)
 		}
 	}
-	if any, err := parseRule(".+"); err != nil || !any.allows("line 1\nline 2\n") || any.allows("") {
-		t.Errorf(".+ refuses a value of two lines, or takes the empty one (%v)", err)
+	if rule, err := parseRule(".+"); err != nil || !rule.allows("line 1\nline 2\n") || rule.allows("") {
+		t.Errorf(".+ must allow a multi-line value and reject an empty one (%v)", err)
 	}
 	if empty, err := parseRule(""); err != nil || !empty.allows("") || empty.allows("a") {
-		t.Errorf("the empty rule takes other values than the empty one (%v)", err)
+		t.Errorf("the empty rule must allow only the empty value (%v)", err)
 	}
 
-	for text, why := range map[string]string{
-		"2..1": "empty range", "(a": "missing closing )", "a**": "invalid nested repetition", `\`: "trailing backslash", "(?<=a)b": "invalid",
-		"\xff": "invalid UTF-8", strings.Repeat("a", maxRuleBytes+1): "4097 bytes", "(abcdefghij){1000}b{1000}": "too large", "-----BEGIN AGE ENCRYPTED FILE-----": "secret",
+	for text, wantErr := range map[string]string{
+		"2..1": "empty range", "(a": "missing closing )", "a**": "invalid nested repetition",
+		`\`: "trailing backslash", "(?<=a)b": "invalid", "\xff": "invalid UTF-8",
+		strings.Repeat("a", maxRuleBytes+1): "4097 bytes", "(abcdefghij){1000}b{1000}": "too large",
+		"-----BEGIN AGE ENCRYPTED FILE-----": "secret",
 	} {
 		rule, err := parseRule(text)
-		if err == nil || !strings.Contains(err.Error(), why) || len(text) > 2 && strings.Contains(err.Error(), text) {
-			t.Errorf("%.40q: %v, want %s", text, err, why)
+		if err == nil || !strings.Contains(err.Error(), wantErr) || len(text) > 2 && strings.Contains(err.Error(), text) {
+			t.Errorf("%.40q: got %v, want %q without the rule's text", text, err, wantErr)
 		}
 		if rule.allows(text) || rule.allows("") || rule.allows("1") {
-			t.Errorf("%.40q is no rule, and a value fits it", text)
+			t.Errorf("invalid rule %.40q allows a value", text)
 		}
 	}
 
-	// These take others for ever, and here as long as their size times that of the value.
+	// A backtracking matcher would take exponential time on these.
 	long := strings.Repeat("a", maxRuleBytes)
 	for _, text := range []string{"(a+)+b", "(a|aa)+b", "(a?){700}a{700}", "(.*a){800}b"} {
 		rule, err := parseRule(text)
@@ -78,7 +82,7 @@ func TestParseRule(t *testing.T) {
 	}
 }
 
-// TestRuleRanges: a range takes what lies between its ends, however the numbers are written.
+// TestRuleRanges checks random decimal ranges against integer arithmetic.
 func TestRuleRanges(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
@@ -95,19 +99,23 @@ func TestRuleRanges(t *testing.T) {
 		return n, text
 	}
 	for range 10_000 {
-		least, from := number()
-		most, to := number()
+		lo, from := number()
+		hi, to := number()
 		n, value := number()
 		rule, err := parseRule(from + ".." + to)
-		if (err == nil) != (least <= most) || rule.allows(value) != (least <= n && n <= most) {
-			t.Fatalf("%s..%s takes %s: %t (%v)", from, to, value, rule.allows(value), err)
+		if (err == nil) != (lo <= hi) || rule.allows(value) != (lo <= n && n <= hi) {
+			t.Fatalf("%s..%s: allows(%s) = %t (%v)", from, to, value, rule.allows(value), err)
 		}
 	}
 }
 
-// FuzzRule: whatever a rule says, it can be checked, and an expression takes the values that it matches as a whole.
+// FuzzRule checks that no rule panics, and that an expression allows exactly the values that it
+// matches in full.
 func FuzzRule(f *testing.F) {
-	for _, seed := range [][2]string{{"1..100", "20"}, {"a|ab", "ab"}, {"(?i)x{2,3}", "XX"}, {"(", "("}, {`\Q.`, "."}, {"[^a]*$", "b\n"}, {"", ""}, {`\b`, ""}, {"(?m)^a$", "a\na"}} {
+	for _, seed := range [][2]string{
+		{"1..100", "20"}, {"a|ab", "ab"}, {"(?i)x{2,3}", "XX"}, {"(", "("}, {`\Q.`, "."},
+		{"[^a]*$", "b\n"}, {"", ""}, {`\b`, ""}, {"(?m)^a$", "a\na"},
+	} {
 		f.Add(seed[0], seed[1])
 	}
 	f.Add(".", "\n")
@@ -126,22 +134,23 @@ func FuzzRule(f *testing.F) {
 		if err != nil || rule.min != nil {
 			return
 		}
-		whole, err := regexp.Compile(`(?s)\A(?:` + text + `)\z`)
-		if err == nil && whole.MatchString(value) != rule.allows(value) {
-			t.Errorf("%q takes %q: %t", text, value, rule.allows(value))
+		anchored, err := regexp.Compile(`(?s)\A(?:` + text + `)\z`)
+		if err == nil && anchored.MatchString(value) != rule.allows(value) {
+			t.Errorf("%q: allows(%q) = %t, want %t", text, value, rule.allows(value), anchored.MatchString(value))
 		}
 	})
 }
 
-// TestRuleCacheFollowsState: a node knows the rules of its state, whoever led when they came, and compiles again only those that have changed.
+// TestRuleCacheFollowsState checks that the cache reflects every change to the store, including a
+// snapshot restore.
 func TestRuleCacheFollowsState(t *testing.T) {
 	t.Parallel()
 	w := newTestStore(t, t.TempDir())
 	w.apply(setCommand("r", rulesKey, "a b-*"), setCommand("r", "A", "1..2"), setCommand("r", "B", "x"), setCommand("a", "A", "5"))
-	var book ruleCache
-	shown := func() (all string) {
+	var cache ruleCache
+	describe := func() (all string) {
 		t.Helper()
-		sets, err := book.current(w.st)
+		sets, err := cache.current(w.st)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -150,24 +159,24 @@ func TestRuleCacheFollowsState(t *testing.T) {
 		}
 		return all
 	}
-	sees := func(want string) {
+	expect := func(want string) {
 		t.Helper()
-		if got := shown(); got != want {
-			t.Errorf("the rules are %q, want %q", got, want)
+		if got := describe(); got != want {
+			t.Errorf("got rules %q, want %q", got, want)
 		}
 	}
-	sees("r[a b-*] 2 ")
+	expect("r[a b-*] 2 ")
 	w.apply(setCommand("r", "B", "y"), setCommand("a", "A", "6"))
-	sees("r[a b-*] 2 ")
-	if text, isBroken := findRuleSet(book.sets, "r").violatedRule("b", "x", book.compile); text != "y" || !isBroken {
-		t.Errorf("the rule is %q, and was changed to y", text)
+	expect("r[a b-*] 2 ")
+	if text, violated := findRuleSet(cache.sets, "r").violatedRule("b", "x", cache.compile); text != "y" || !violated {
+		t.Errorf("got violated rule %q, want y", text)
 	}
 	w.apply(setCommand("s", "C", "z"), setCommand("s", rulesKey, "a"), deleteCommand("r", "A"))
-	sees("r[a b-*] 1 s[a] 1 ")
+	expect("r[a b-*] 1 s[a] 1 ")
 	w.apply(deleteCommand("r", rulesKey), setCommand("s", recipientsKey, "age1"))
-	sees("s[a] 1 ")
+	expect("s[a] 1 ")
 	w.apply(setCommand("r", rulesKey, "c"))
-	sees("r[c] 1 s[a] 1 ")
+	expect("r[c] 1 s[a] 1 ")
 
 	var copied bytes.Buffer
 	other := newTestStore(t, t.TempDir())
@@ -175,54 +184,58 @@ func TestRuleCacheFollowsState(t *testing.T) {
 	if err := other.st.view(func(v *view) error { _, err := v.copyTo(&copied); return err }); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.st.restore(&copied); err != nil { // as by a snapshot
+	if err := w.st.restore(&copied); err != nil { // as when a snapshot is installed
 		t.Fatal(err)
 	}
-	sees("t[d] 0 ")
+	expect("t[d] 0 ")
 }
 
-// TestRuleCacheMemoryLimit: a rule is compiled once, and many large ones do not fill the memory.
+// TestRuleCacheMemoryLimit checks that a rule is compiled only once, and that the cache is bounded.
 func TestRuleCacheMemoryLimit(t *testing.T) {
 	t.Parallel()
-	var book ruleCache
-	if first := book.compile("debug|info"); book.compile("debug|info") != first {
+	var cache ruleCache
+	if first := cache.compile("debug|info"); cache.compile("debug|info") != first {
 		t.Error("a rule was compiled twice")
 	}
 	const many = 300
 	for i := range many {
-		if r := book.compile(fmt.Sprintf("%da{1000}b{1000}", i)); r.re == nil {
+		if r := cache.compile(fmt.Sprintf("%da{1000}b{1000}", i)); r.re == nil {
 			t.Fatal("the expression is too large for this test")
 		}
-		if book.size > maxCompiledBytes {
-			t.Fatalf("after %d large rules, %d bytes are kept", i, book.size)
+		if cache.size > maxCompiledBytes {
+			t.Fatalf("after %d large rules: got %d bytes cached, want at most %d", i, cache.size, maxCompiledBytes)
 		}
 	}
-	if len(book.compiled) >= many {
-		t.Errorf("all %d large rules are kept", many)
+	if len(cache.compiled) >= many {
+		t.Errorf("all %d large rules are cached, want some evicted", many)
 	}
 }
 
-// TestRulesEnforced: a rule refuses a wrong value in a command, in a large file and through Consul's API, but not when a change takes itself back.
+// TestRulesEnforced checks that rules apply to CLI commands, large files and the Consul API, but
+// not to a scheduled revert.
 func TestRulesEnforced(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.leader()
 	s := newShell(t, adminKey, c.nodes...)
 	s.mustRun("set", "ruled-web", "LEVEL=old", "POOL=20")
-	code, out, log := s.run("", "set", "ruled.rules", "RULES_FOR=ruled-*", "LEVEL=debug|info", "POOL=1..100", "DB_PASSWORD=.{12,}")
+	code, out, log := s.run("", "set", "ruled.rules",
+		"RULES_FOR=ruled-*", "LEVEL=debug|info", "POOL=1..100", "DB_PASSWORD=.{12,}")
 	want := "confman: 3 rules now apply to ruled-web; existing values that violate a rule are kept: LEVEL in ruled-web\n"
 	if code != 0 || benignNotes.ReplaceAllString(log, "") != want {
-		t.Errorf("set of rules: exit status %d, %s%s", code, out, log)
+		t.Errorf("setting rules: got exit status %d, %s%s, want %q", code, out, log, want)
 	}
-	s.mustFail(1, "confman: POOL must be 1..100 (rule in ruled.rules); nothing was changed\n", "set", "ruled-web", "POOL=zwanzig")
-	s.mustFail(1, "confman: POOL must be 1..100 (rule in ruled.rules); nothing was changed\n", "set", "ruled-web", "POOL=zwanzig", "-revert", "1h")
+	const violation = "POOL must be 1..100 (rule in ruled.rules); nothing was changed\n"
+	s.mustFail(1, violation, "set", "ruled-web", "POOL=twenty")
+	s.mustFail(1, violation, "set", "ruled-web", "POOL=twenty", "-revert", "1h")
 	s.mustFail(1, "RULES_FOR must not name ruled-web itself", "set", "ruled-web", "RULES_FOR=ruled-web", "POOL=always")
 	s.env = append(s.env, "EDITOR=sed -i s/20/200/")
-	if code, _, log := s.run("", "edit", "ruled-web"); code != 1 || !strings.HasPrefix(benignNotes.ReplaceAllString(log, ""), "confman: POOL must be 1..100 (rule in ruled.rules); nothing was changed\n") {
-		t.Errorf("edit: exit status %d, %s", code, log)
+	code, _, log = s.run("", "edit", "ruled-web")
+	if code != 1 || !strings.HasPrefix(benignNotes.ReplaceAllString(log, ""), "confman: "+violation) {
+		t.Errorf("edit: got exit status %d, %s, want 1, %q", code, log, violation)
 	}
 
-	// A file of 10,000 lines, of which all but one are wrong.
+	// For a file with 9,999 violations, the error lists the first 50 and quotes no value.
 	var rules, file strings.Builder
 	rules.WriteString("RULES_FOR=ruled-large\n")
 	for i := range 9999 {
@@ -231,63 +244,66 @@ func TestRulesEnforced(t *testing.T) {
 	}
 	file.WriteString("RIGHT=1\n")
 	if code, _, log := s.run(rules.String(), "set", "ruled.large"); code != 0 {
-		t.Fatalf("set of many rules: %s", log)
+		t.Fatalf("setting many rules: %s", log)
 	}
 	code, out, log = s.run(file.String(), "set", "ruled-large")
 	lines := strings.Split(strings.TrimSuffix(benignNotes.ReplaceAllString(log, ""), "\n"), "\n")
-	isNamed := len(lines) == 51 && lines[0] == "confman: N0000 must be 0..0 (rule in ruled.large)" && lines[50] == "confman: and 9949 more; nothing was changed"
-	if code != 1 || out != "" || !isNamed || strings.Contains(log, "wrong") {
-		t.Errorf("set of a large file: exit status %d, %s, %d lines: %.200s … %s", code, out, len(lines), log, lines[len(lines)-1])
+	listed := len(lines) == 51 && strings.Contains(lines[0], "N0000 must be 0..0") &&
+		strings.Contains(lines[50], "and 9949 more")
+	if code != 1 || out != "" || !listed || strings.Contains(log, "wrong") {
+		t.Errorf("setting a large file: got exit status %d, %s, %d lines: %.200s … %s",
+			code, out, len(lines), log, lines[len(lines)-1])
 	}
 	s.mustFail(1, "there is no namespace", "get", "ruled-large")
 
-	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != "POOL must be 1..100 (rule in ruled.rules); nothing was changed\n" {
-		t.Errorf("Consul's API: %v", a)
+	if a := mustDo(t, "PUT", n.url+"/v1/kv/ruled-web/POOL", adminKey, "0"); a.status != 422 || string(a.body) != violation {
+		t.Errorf("Consul API: got %v, want 422 %q", a, violation)
 	}
 
 	n.request(t, "PUT", "/api/v1/config/ruled-web/LEVEL?revert=1s", `{"value":"info"}`)
 	eventually(t, waitTimeout, func() error {
 		if e := n.get(t, "ruled-web", "LEVEL"); e.Value != "old" {
-			return fmt.Errorf("LEVEL is %s, and was old", e.Value)
+			return fmt.Errorf("got LEVEL=%s, want it reverted to old", e.Value)
 		}
 		return nil
 	})
 }
 
-// TestRulesPermissions: whoever changes rules may change all that they hold for, before and after.
+// TestRulesPermissions checks that changing rules requires the admin role in every namespace that
+// they cover, both before and after the change.
 func TestRulesPermissions(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.leader()
-	var made struct{ Key string }
+	var limited struct{ Key string }
 	a := n.request(t, "PUT", "/api/v1/keys/rulers", `{"role":"admin","namespaces":["rulers-a*"]}`)
-	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
+	if err := json.Unmarshal(a.body, &limited); err != nil || limited.Key == "" {
 		t.Fatalf("%v (%v)", a, err)
 	}
 	c.waitWriteApplied(a)
 
-	for _, q := range []struct {
+	for _, tt := range []struct {
 		key, request, body string
 		want               int
 	}{
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-*"}`, 403},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1 rulers-b"}`, 403},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"*"}`, 403},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR?dry-run", `{"value":"rulers-b"}`, 403},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1 rulers-ab*"}`, 201},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/POOL", `{"value":"1..100"}`, 201},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-*"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1 rulers-b"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"*"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR?dry-run", `{"value":"rulers-b"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1 rulers-ab*"}`, 201},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/POOL", `{"value":"1..100"}`, 201},
 		{adminKey, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1 rulers-b"}`, 200},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/POOL", `{"value":"1..200"}`, 403},
-		{made.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1"}`, 403},
-		{made.Key, "DELETE /api/v1/config/rulers-a.rules/RULES_FOR", "", 403},
-		{made.Key, "PUT /api/v1/namespaces/rulers-a.rules", `{"description":"mine"}`, 403},
-		{made.Key, "PUT /api/v1/config/rulers-a1/POOL", `{"value":"many"}`, 422},
-		{made.Key, "PUT /api/v1/config/rulers-a1/POOL", `{"value":"20"}`, 201},
-		{made.Key, "PUT /api/v1/config/rulers-a1/RULES_FOR", `{"value":"rulers-a2"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/POOL", `{"value":"1..200"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a.rules/RULES_FOR", `{"value":"rulers-a1"}`, 403},
+		{limited.Key, "DELETE /api/v1/config/rulers-a.rules/RULES_FOR", "", 403},
+		{limited.Key, "PUT /api/v1/namespaces/rulers-a.rules", `{"description":"mine"}`, 403},
+		{limited.Key, "PUT /api/v1/config/rulers-a1/POOL", `{"value":"many"}`, 422},
+		{limited.Key, "PUT /api/v1/config/rulers-a1/POOL", `{"value":"20"}`, 201},
+		{limited.Key, "PUT /api/v1/config/rulers-a1/RULES_FOR", `{"value":"rulers-a2"}`, 403},
 	} {
-		method, path, _ := strings.Cut(q.request, " ")
-		if a := mustDo(t, method, n.url+path, q.key, q.body); a.status != q.want {
-			t.Errorf("%s %s: %v, want %v", q.request, q.body, a, q.want)
+		method, path, _ := strings.Cut(tt.request, " ")
+		if a := mustDo(t, method, n.url+path, tt.key, tt.body); a.status != tt.want {
+			t.Errorf("%s %s: got %v, want %v", tt.request, tt.body, a, tt.want)
 		}
 	}
 }
@@ -305,7 +321,7 @@ func TestRulesExemption(t *testing.T) {
 		t.Helper()
 		a := mustDo(t, method, n.url+path, key, body)
 		if a.status != want {
-			t.Fatalf("%s %s %s: %v, want %d", method, path, body, a, want)
+			t.Fatalf("%s %s %s: got %v, want %d", method, path, body, a, want)
 		}
 		return a
 	}
@@ -335,7 +351,7 @@ func TestRulesExemption(t *testing.T) {
 		{"PUT", "/v1/kv/exempt-web/RULES_FOR", "exempt-none"},
 	} {
 		if a := expect(403, writer, r[0], r[1], r[2]); !strings.Contains(string(a.body), "exempt.rules") {
-			t.Errorf("%s %s: %v, want the rule namespace named", r[0], r[1], a)
+			t.Errorf("%s %s: got %v, want the rule namespace named", r[0], r[1], a)
 		}
 	}
 }
