@@ -118,7 +118,7 @@ func TestRequestLog(t *testing.T) {
 		{"GET", "/health", "", s.ServeHTTP, "DEBUG", "/health", 200, ""},
 		{"GET", keyPath("app", "missing") + "?stale", adminKey, s.ServeHTTP, "INFO", entry, 404, "there is no key missing"},
 		{"GET", keyPath("app", "k") + "?stle", adminKey, s.ServeHTTP, "INFO", entry, 400, "detail omitted"},
-		{"GET", keyPath("app", "k"), wrongKey, s.ServeHTTP, "INFO", entry, 401, "not known"},
+		{"GET", keyPath("app", "k"), wrongKey, s.ServeHTTP, "INFO", entry, 401, "unknown API key"},
 		{"PUT", keyPath("app", "k"), adminKey, s.ServeHTTP, "INFO", entry, 503, "no leader is known"},
 		{"GET", "/nowhere", adminKey, s.ServeHTTP, "INFO", "none", 404, "detail omitted"},
 		{"GET", "/slow", adminKey, handlerTaking(time.Hour, nil), "INFO", "none", 200, ""},
@@ -292,6 +292,7 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 	run := func(t *testing.T, file, ns string, forwarded bool) {
 		s := &script{t: t, c: c.forTest(t), forwarded: forwarded, seenByNode: map[string]uint64{}, vars: map[string]string{
 			"ns": ns, "admin": adminKey, "reader": readerKey, "source": clientAddr,
+			"unused1": strconv.Itoa(freePort(t)), "unused2": strconv.Itoa(freePort(t)),
 		}}
 		s.runFile(file)
 	}
@@ -331,7 +332,8 @@ func runAPIScripts(t *testing.T, forwarded bool) {
 // The following are expanded everywhere except in an option or a status:
 //
 //	${name}     a captured variable, or one of ns (this file's namespace), leader (its URL),
-//	            admin and reader (API keys), and source (the client's address)
+//	            admin and reader (API keys), source (the client's address), and unused1 and
+//	            unused2 (reserved ports on which nothing listens)
 //	${name+1}   the number in a variable, plus one
 //	${9*text}   text repeated nine times
 //	${\x00}     a Go string escape, to put any byte anywhere
@@ -850,6 +852,7 @@ func TestMatcher(t *testing.T) {
 //	host, admin, reader   the node's address and two API keys
 //	head                  Host, the admin API key and Connection: close
 //	smuggled, hidden      a complete request that deletes the key, and its length
+//	unused1               a reserved port on which nothing listens
 //	length                the length of the body
 type hostileCase struct {
 	line      int
@@ -907,6 +910,7 @@ func TestHostileRequests(t *testing.T) {
 	n := c.nodes[0]
 	n.put(t, "hostile", "k", "v")
 	vars := map[string]string{"host": n.api, "admin": adminKey, "reader": readerKey}
+	vars["unused1"] = strconv.Itoa(freePort(t))
 	vars["head"] = "Host: " + n.api + "\r\nX-API-Key: " + adminKey + "\r\nConnection: close"
 	vars["smuggled"] = "DELETE " + keyPath("hostile", "k") + " HTTP/1.1\r\n" + vars["head"] + "\r\n\r\n"
 	vars["hidden"] = strconv.Itoa(len(vars["smuggled"]))
