@@ -63,13 +63,13 @@ type expiringKey struct {
 	Until  time.Time `json:"until"`
 }
 
-// permissions returns the key's permissions, most privileged first.
-func (k keyPolicy) permissions() []permission {
-	perms := []permission{{rolesByName[k.Role], k.Namespaces}}
+// grants returns the key's grants, most privileged first.
+func (k keyPolicy) grants() []grant {
+	grants := []grant{{k.Role, k.Namespaces}}
 	if k.Reads != nil {
-		perms = append(perms, permission{reader, k.Reads})
+		grants = append(grants, grant{"reader", k.Reads})
 	}
-	return sortPermissions(perms)
+	return sortGrants(grants)
 }
 
 // expiry parses NotAfter. It returns the zero time if the key never expires.
@@ -321,7 +321,7 @@ func newKeyRing(keys []apiKey, prev *keyRing) *keyRing {
 		if old != nil {
 			next.lastUsed.Store(old.lastUsed.Load())
 		}
-		next.caller = caller{principal: k.Principal, permissions: k.permissions()}
+		next.caller = caller{principal: k.Principal, grants: k.grants()}
 		next.caller.digest, _ = k.parseDigest()
 		next.caller.notAfter, _ = k.expiry()
 		next.caller.ctx, next.cancel = context.WithCancel(context.Background())
@@ -357,7 +357,7 @@ func (ring *keyRing) authenticate(r *http.Request) (caller, error) {
 		return k.caller, nil
 	}
 	who := ring.inherit(k.caller, k.Issuer, k.User.match)
-	if who.permissions == nil {
+	if who.grants == nil {
 		return who, errNoMatchingKey
 	}
 	return who, nil
@@ -380,17 +380,17 @@ func (ring *keyRing) lookup(secret string) *ringKey {
 	return ring.keys[found]
 }
 
-// inherit returns who with the combined permissions of all matching keys, which may be none. JWTs
-// and logins both get their permissions this way.
+// inherit returns who with the combined grants of all matching keys, which may be none. JWTs
+// and logins both get their access this way.
 func (ring *keyRing) inherit(who caller, issuer string, match func(requiredClaims) bool) caller {
 	who.ctx = ring.ctx
-	who.permissions = nil
+	who.grants = nil
 	for _, k := range ring.matching(issuer, match) {
 		k.lastUsed.Store(time.Now().Unix())
-		who.permissions = append(who.permissions, k.permissions()...)
+		who.grants = append(who.grants, k.grants()...)
 		who.matchedKeys = append(who.matchedKeys, k.Name)
 	}
-	sortPermissions(who.permissions)
+	sortGrants(who.grants)
 	return who
 }
 
@@ -433,7 +433,7 @@ func (k *ringKey) clockRewound() bool {
 // whoami describes the caller. The top-level role and namespaces are those of the most privileged
 // grant.
 func whoami(c *request) error {
-	grants := c.caller.grants()
+	grants := c.caller.grants
 	return c.sendJSON(http.StatusOK, identity{c.caller.principal, grants[0], c.caller.expiryString(), grants})
 }
 
@@ -537,7 +537,7 @@ func (c *request) updatedKey(old *apiKey, digest string) (*apiKey, error) {
 		return nil, errConflict.errorf("API key %s already exists; choose another name or remove it first", next.Name)
 	}
 	if old != nil && old.User != nil {
-		return nil, errConflict.errorf("%s is an SSO user from %s and inherits permissions; change or add a matching API key instead",
+		return nil, errConflict.errorf("%s is an SSO user from %s and inherits permissions; edit the matching API keys",
 			old.Name, old.Issuer)
 	}
 	if c.query.Has("rotate") {

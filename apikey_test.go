@@ -299,7 +299,7 @@ func TestAPIKeysDuringLogReplay(t *testing.T) {
 	}
 }
 
-// TestAPIKeysInBackup manages API keys with the CLI and checks that they survive backup and restore.
+// TestAPIKeysInBackup manages API keys with the CLI and checks that they survive a restore.
 func TestAPIKeysInBackup(t *testing.T) {
 	t.Parallel()
 	old := startCluster(t, 1)

@@ -172,10 +172,10 @@ func (a *authenticator) authenticate(r *http.Request) (caller, error) {
 	who = caller{principal: token.claims.actor(token.issuer.issuerConfig), notAfter: token.expiry, isJWT: true}
 	who.digest = sha256.Sum256([]byte("token\x00" + issuer + "\x00" + token.claims.value("sub")))
 	who = ring.inherit(who, issuer, token.claims.match)
-	if who.permissions == nil && !synced {
+	if who.grants == nil && !synced {
 		return caller{}, errKeysNotSynced
 	}
-	if who.permissions == nil {
+	if who.grants == nil {
 		return who, errForbidden.quotef("no API key matches this token from %s (%s)",
 			issuer, token.claims.describe(ring.claimNames(issuer)))
 	}
@@ -305,10 +305,10 @@ func (a *authenticator) recheckTokens() {
 
 // A caller is the authenticated identity behind a request.
 type caller struct {
-	principal   string            // the actor in the audit log; empty on public routes
-	permissions []permission      // most privileged first
-	digest      [sha256.Size]byte // identifies the credential
-	notAfter    time.Time         // zero if the credential never expires
+	principal string            // the actor in the audit log; empty on public routes
+	grants    []grant           // most privileged first
+	digest    [sha256.Size]byte // identifies the credential
+	notAfter  time.Time         // zero if the credential never expires
 
 	// ctx is canceled when the API key is changed, removed or expires, which makes streams and long
 	// polls reauthorize. It is nil for unauthenticated requests.
@@ -318,21 +318,21 @@ type caller struct {
 	matchedKeys []string // for a JWT or login, the API keys whose permissions it inherits
 }
 
-// can reports whether the caller has the role in ns, which need not exist. A single permission must
-// grant both: being admin of one namespace and reader of all does not make one admin of all.
+// can reports whether the caller has the role in ns, which need not exist. A single grant must
+// cover both: being admin of one namespace and reader of all does not make one admin of all.
 func (k caller) can(need role, ns string) bool {
-	return slices.ContainsFunc(k.permissions, func(p permission) bool { return p.role >= need && p.namespaces.match(ns) })
+	return slices.ContainsFunc(k.grants, func(g grant) bool { return g.role() >= need && g.Namespaces.match(ns) })
 }
 
 // canEverywhere reports whether the caller has the role in all namespaces, as cluster-wide
 // operations require.
 func (k caller) canEverywhere(need role) bool {
-	return slices.ContainsFunc(k.permissions, func(p permission) bool { return p.role >= need && p.coversAll(need) })
+	return slices.ContainsFunc(k.grants, func(g grant) bool { return g.role() >= need && g.coversAll(need) })
 }
 
 // canSomewhere reports whether the caller has the role in any namespace.
 func (k caller) canSomewhere(need role) bool {
-	return slices.ContainsFunc(k.permissions, func(p permission) bool { return p.role >= need })
+	return slices.ContainsFunc(k.grants, func(g grant) bool { return g.role() >= need })
 }
 
 // expiryString returns the credential's expiry for API responses, or nil if it never expires.
@@ -359,19 +359,7 @@ func (k caller) maxWait() time.Duration {
 	return min(left, jwksRefreshInterval) // the signing key may be revoked
 }
 
-// grants returns the caller's permissions for API responses, most privileged first.
-func (k caller) grants() (grants []grant) {
-	for _, p := range k.permissions {
-		name := "reader"
-		if p.role == admin {
-			name = "admin"
-		}
-		grants = append(grants, grant{name, p.namespaces})
-	}
-	return grants
-}
-
-// A grant is the wire form of a permission.
+// A grant is a role in a set of namespaces.
 type grant struct {
 	Role       string   `json:"role"`
 	Namespaces patterns `json:"namespaces"` // null means all
@@ -382,27 +370,23 @@ func (g grant) String() string {
 	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")
 }
 
-// A permission is a role in a set of namespaces.
-type permission struct {
-	role       role
-	namespaces patterns
+func (g grant) role() role { return rolesByName[g.Role] }
+
+// coversAll reports whether g applies to the whole store. The pattern "*" does so only for reads.
+func (g grant) coversAll(need role) bool {
+	return g.Namespaces == nil || need == reader && slices.Contains(g.Namespaces, "*")
 }
 
-// coversAll reports whether p applies to the whole store. The pattern "*" does so only for reads.
-func (p permission) coversAll(need role) bool {
-	return p.namespaces == nil || need == reader && slices.Contains(p.namespaces, "*")
-}
-
-// sortPermissions sorts in place, most privileged first: by role, then unrestricted before limited.
-func sortPermissions(perms []permission) []permission {
-	rank := func(p permission) int {
-		if p.coversAll(p.role) {
-			return 2*int(p.role) + 1
+// sortGrants sorts in place, most privileged first: by role, then unrestricted before limited.
+func sortGrants(grants []grant) []grant {
+	rank := func(g grant) int {
+		if g.coversAll(g.role()) {
+			return 2*int(g.role()) + 1
 		}
-		return 2 * int(p.role)
+		return 2 * int(g.role())
 	}
-	slices.SortStableFunc(perms, func(a, b permission) int { return rank(b) - rank(a) })
-	return perms
+	slices.SortStableFunc(grants, func(a, b grant) int { return rank(b) - rank(a) })
+	return grants
 }
 
 // patterns is a set of namespace names, each of which may contain one wildcard. A nil value matches

@@ -148,7 +148,8 @@ func TestAccessMatrix(t *testing.T) {
 	for _, operations := range nativeEndpoints() {
 		for _, rt := range operations {
 			if rt.role != operations[0].role {
-				t.Errorf("%s and %s require different roles, but parameters are parsed after authorization", operationName(rt), operationName(operations[0]))
+				t.Errorf("%s and %s require different roles, but parameters are parsed after authorization",
+					operationName(rt), operationName(operations[0]))
 			}
 		}
 	}

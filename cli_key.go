@@ -168,8 +168,8 @@ func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 	}
 	w := newTable("NAME\tCAN\tGRANT\tEXPIRES")
 	for _, k := range keys {
-		holder := caller{permissions: k.permissions()}
-		i := slices.IndexFunc(holder.permissions, func(p permission) bool { return p.namespaces.match(ns) })
+		holder := caller{grants: k.grants()}
+		i := slices.IndexFunc(holder.grants, func(g grant) bool { return g.Namespaces.match(ns) })
 		expired, err := hasExpired(k.keyPolicy)
 		if err != nil {
 			return err
@@ -181,7 +181,7 @@ func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 		if holder.can(admin, ns) {
 			access = "read and change it"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), access, holder.grants()[i], formatKeyExpiry(k))
+		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), access, holder.grants[i], formatKeyExpiry(k))
 	}
 	return w.Flush()
 }
@@ -214,7 +214,7 @@ func (c *keyCmd) printTokenGrants(issued issuedKey) {
 		warnf("%s", issued.Warning)
 	}
 	var access []string
-	for _, g := range (caller{permissions: issued.permissions()}).grants() {
+	for _, g := range issued.grants() {
 		verb := "read "
 		if g.Role == "admin" {
 			verb = "read and change "

@@ -81,11 +81,7 @@ func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
 // parseEnvValues is like parseEnvFile, but returns only the values, by name.
 func parseEnvValues(b []byte) (map[string]string, error) {
 	settings, _, err := parseEnvFile(b)
-	values := map[string]string{}
-	for _, s := range settings {
-		values[s.name] = s.value
-	}
-	return values, err
+	return importFile{settings: settings}.values(), err
 }
 
 // normalizeText converts b to UTF-8 with Unix newlines and no byte order mark. CRLF is converted
@@ -429,7 +425,7 @@ func (p *envParser) noteUnquoted(startLine int, name, value string) {
 	}
 }
 
-// hasShellExpansion reports whether a shell would substitute something in text outside single quotes.
+// hasShellExpansion reports whether a shell would expand anything in unquoted text.
 func hasShellExpansion(text string) bool {
 	return strings.ContainsAny(text, "`$") && shellExpansion.MatchString(text) // ContainsAny is a fast path
 }

@@ -167,7 +167,8 @@ func parseConsulExport(ns, text string) (f importFile, err error) {
 		}
 		value, err := base64.StdEncoding.DecodeString(item.Value)
 		if err != nil || !utf8.Valid(value) {
-			return f, errInvalidValue.quotef("the value of %s is not base64-encoded UTF-8; remove the key from the file", truncate(item.Key, 100))
+			return f, errInvalidValue.quotef("the value of %s is not base64-encoded UTF-8; remove the key from the file",
+				truncate(item.Key, 100))
 		}
 		f.settings = append(f.settings, setting{name: key, value: string(value)})
 	}

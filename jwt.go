@@ -115,8 +115,8 @@ func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, 
 	}
 	audiences := claims.values("aud")
 	if !slices.ContainsFunc(audiences, func(aud string) bool { return sameURL(aud, s.clusterURL) }) {
-		return nil, errUnauthorized.quotef("token audience is %q, not %s; request that audience or, if confman requests the token, "+
-			"set CONFMAN_URL=%s", truncate(strings.Join(audiences, ","), 200), s.clusterURL, s.clusterURL)
+		return nil, errUnauthorized.quotef("token audience is %q, not %s; request that audience or, "+
+			"if confman requests the token, set CONFMAN_URL=%[2]s", truncate(strings.Join(audiences, ","), 200), s.clusterURL)
 	}
 	verified := maps.Clone(claims)
 	verified.dropUnverifiedEmail()

@@ -585,7 +585,7 @@ func TestJWTAuth(t *testing.T) {
 		t.Errorf("token from a file: got %q, want v", out)
 	}
 
-	// A GitHub Actions job has no API key. It requests tokens with the server's URL as the audience,
+	// A GitHub Actions job has no API key. Its tokens have the server's URL as their audience,
 	// and they expire before the job ends.
 	var requests atomic.Int32
 	ci := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

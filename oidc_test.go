@@ -140,7 +140,7 @@ func startLoadBalancer(tb testing.TB, nodes *atomic.Pointer[cluster]) (address s
 	return srv.URL + "/confman"
 }
 
-// startSSOCluster starts three nodes behind a load balancer, with the providers "zitadel" and "acme".
+// startSSOCluster starts three nodes behind a load balancer, with providers zitadel and acme.
 func startSSOCluster(tb testing.TB, users userStore, edits ...edit) (c *cluster, address string, acme *fakeProvider) {
 	var nodes atomic.Pointer[cluster]
 	address = startLoadBalancer(tb, &nodes)
@@ -505,11 +505,13 @@ func TestLoginExpiry(t *testing.T) {
 		if !first.isDone() || second.isDone() {
 			t.Errorf("streams ended: expired login %t, other login %t; want true, false", first.isDone(), second.isDone())
 		}
-		if resp := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "sign in again") {
+		resp := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short)
+		if resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "sign in again") {
 			t.Errorf("expired login: got %v, want 401", resp)
 		}
 		srv.auth.loadKeys()
-		if resp := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "login expired at ") {
+		resp = serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short)
+		if resp.status != http.StatusUnauthorized || !strings.Contains(string(resp.body), "login expired at ") {
 			t.Errorf("expired login after a reload: got %v, want 401 with the expiry time", resp)
 		}
 		for range maxLogins {

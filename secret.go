@@ -397,8 +397,8 @@ func (c *request) encryptFile() error {
 	return err
 }
 
-// storedRecipients returns the AGE_RECIPIENTS of the request's namespace. If it has none, the result
-// is the list under alwaysRecipient, and isDefault is true.
+// storedRecipients returns the AGE_RECIPIENTS of the request's namespace. If it has none, the
+// result is the list under alwaysRecipient, and isDefault is true.
 func (c *request) storedRecipients() (list string, isDefault bool, err error) {
 	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
 		return "", false, err
