@@ -1,4 +1,5 @@
-// Clusters form, choose leaders and pass writes on. Nodes are killed, paused, cut off and restarted, and nothing that was acknowledged is lost.
+// Tests of cluster formation and failover, and the tools for fault tests: a concurrent workload, a
+// linearizability checker, and proxies that partition the network.
 
 package main
 
@@ -94,8 +95,9 @@ func formatTarget(name string, got, target time.Duration) string {
 	return fmt.Sprintf("%-20s %9v  target %v: %s", name, got.Round(10*time.Microsecond), target, verdict)
 }
 
-// TestClusterFormation: nodes that start one after another form one cluster as soon as a majority is there, and all of them take writes. Without a majority
-// nothing is acknowledged, and everybody is told so.
+// TestClusterFormation checks that nodes started one at a time form a cluster as soon as there is a
+// quorum, and that every node accepts writes. Without a quorum, nothing is acknowledged and clients
+// are told why.
 func TestClusterFormation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, fastElections, withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "MaxStaleness", 1000))
@@ -104,12 +106,12 @@ func TestClusterFormation(t *testing.T) {
 	eventually(t, waitTimeout, func() error {
 		code, st, err := first.status()
 		if err == nil && (code != http.StatusServiceUnavailable || st.Status != "not-ready" || st.Reason == "") {
-			t.Fatalf("one of three says %d %+v", code, st)
+			t.Fatalf("one node of three: got %d %+v, want not-ready with a reason", code, st)
 		}
 		return err
 	})
-	if a, err := do("GET", first.url+"/health", "", ""); err != nil || a.status != http.StatusOK {
-		t.Errorf("/health of one of three: %v, %v", a, err)
+	if resp, err := do("GET", first.url+"/health", "", ""); err != nil || resp.status != http.StatusOK {
+		t.Errorf("/health on one node of three: got %v, %v; want 200", resp, err)
 	}
 	second.start()
 	c.waitReady()
@@ -128,7 +130,7 @@ func TestClusterFormation(t *testing.T) {
 			got = append(got, n.get(t, "app", e.Key))
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("%s shows %+v, want %+v", n.id, got, want)
+			t.Errorf("%s has %+v, want %+v", n.id, got, want)
 		}
 	}
 
@@ -136,94 +138,93 @@ func TestClusterFormation(t *testing.T) {
 	for _, n := range others {
 		n.kill()
 	}
-	eventually(t, waitTimeout, func() error { // at first it believes that it leads
-		a, err := do("PUT", alone.url+keyPath("app", "other"), adminKey, `{"value":"x"}`)
-		if err == nil && a.status != http.StatusServiceUnavailable && a.status != http.StatusGatewayTimeout {
-			t.Fatalf("a write without a majority: %v", a)
+	eventually(t, waitTimeout, func() error { // at first it still considers itself the leader
+		resp, err := do("PUT", alone.url+keyPath("app", "other"), adminKey, `{"value":"x"}`)
+		if err == nil && resp.status != http.StatusServiceUnavailable && resp.status != http.StatusGatewayTimeout {
+			t.Fatalf("write without a quorum: got %v, want 503 or 504", resp)
 		}
-		if err == nil && (a.slug() != "no-leader" || a.header.Get("Retry-After") == "") {
-			err = fmt.Errorf("a write without a leader: %v %v", a, a.header)
+		if err == nil && (resp.slug() != "no-leader" || resp.header.Get("Retry-After") == "") {
+			err = fmt.Errorf("write without a leader: got %v %v, want no-leader with Retry-After", resp, resp.header)
 		}
 		return err
 	})
 	eventually(t, waitTimeout, func() error {
-		a, err := do("GET", alone.url+keyPath("app", "k"), readerKey, "")
-		if err == nil && a.slug() != "stale-read" {
-			err = fmt.Errorf("a read without a majority: %v", a)
+		resp, err := do("GET", alone.url+keyPath("app", "k"), readerKey, "")
+		if err == nil && resp.slug() != "stale-read" {
+			err = fmt.Errorf("read without a quorum: got %v, want stale-read", resp)
 		}
 		return err
 	})
 	if got := alone.get(t, "app", "k"); got != want[0] {
-		t.Errorf("?stale without a majority: %+v, want %+v", got, want[0])
+		t.Errorf("?stale without a quorum: got %+v, want %+v", got, want[0])
 	}
 	if code, st, err := alone.status(); err != nil || code != http.StatusServiceUnavailable || st.Reason == "" {
-		t.Errorf("/health/ready without a majority: %d %+v %v", code, st, err)
+		t.Errorf("/health/ready without a quorum: got %d %+v, %v; want 503 with a reason", code, st, err)
 	}
 	for _, n := range others {
 		n.start()
 	}
 	c.waitReady()
-	alone.put(t, "app", "k", "with a majority again")
+	alone.put(t, "app", "k", "quorum restored")
 }
 
-// What clients see while nodes fail, and whether it could be true.
-
-// readModes are the forms of a read.
+// readModes are the query strings for the three consistency levels.
 var readModes = []string{"", "?stale", "?consistent"}
 
-// An clientOp is a request of a client for one key, and what it was told.
+// A clientOp is one request for one key, and its response.
 type clientOp struct {
 	node    *node
 	method  string
-	query   string // of a read
+	query   string // reads only
 	key     string
-	id      string // the correlation id, and the value of a write: no two are alike
+	id      string // unique correlation ID; also the value of a write
 	create  bool   // If-None-Match: *
-	ifMatch uint64 // If-Match with this revision, if it is not 0
+	ifMatch uint64 // If-Match, unless 0
 
 	start, end time.Time
 	status     int
 	value      string
-	revision   uint64        // of the entry that the answer shows, 0 if it shows none
-	staleness  time.Duration // how much older than the request the answer may be
+	revision   uint64        // revision of the entry in the response, or 0
+	staleness  time.Duration // how far the response may lag behind the start of the request
 }
 
-func (try *clientOp) String() string {
+func (op *clientOp) String() string {
 	return fmt.Sprintf("%s %s%s by %s at %s (create %t, match %d): %d, %q of revision %d, at most %v old",
-		try.method, try.key, try.query, try.id, try.node.id, try.create, try.ifMatch, try.status, try.value, try.revision, try.staleness)
+		op.method, op.key, op.query, op.id, op.node.id, op.create, op.ifMatch, op.status, op.value, op.revision, op.staleness)
 }
 
-// consistentWith reports whether the attempt could end as it did when the key was as the event now left it. For a write that was made, now is the event of that
-// write, and before is the one before it.
-func (try *clientOp) consistentWith(before, now *eventDoc) bool {
+// consistentWith reports whether the response is valid for the state of the key after the event
+// now. For a successful write, now must be that write's own event, and before its predecessor.
+func (op *clientOp) consistentWith(before, now *eventDoc) bool {
 	found := now.keyRevision()
-	switch try.status {
+	switch op.status {
 	case http.StatusNotFound:
 		return found == 0
 	case http.StatusPreconditionFailed:
-		return try.revision == found && !try.preconditionHolds(found)
+		return op.revision == found && !op.preconditionHolds(found)
 	}
-	if try.method == "GET" {
-		return found != 0 && try.revision == found && try.value == *now.NewValue
+	if op.method == "GET" {
+		return found != 0 && op.revision == found && op.value == *now.NewValue
 	}
-	if try.id != now.CorrelationID || !try.preconditionHolds(before.keyRevision()) {
+	if op.id != now.CorrelationID || !op.preconditionHolds(before.keyRevision()) {
 		return false
 	}
-	if try.method == "DELETE" {
+	if op.method == "DELETE" {
 		return before.NewValue != nil
 	}
-	return try.revision == now.Revision && (try.status == http.StatusCreated) == (before.NewValue == nil)
+	return op.revision == now.Revision && (op.status == http.StatusCreated) == (before.NewValue == nil)
 }
 
-// preconditionHolds reports whether the condition of a write holds when its key has this revision, 0 if it is not there.
-func (try *clientOp) preconditionHolds(revision uint64) bool {
-	if try.create {
+// preconditionHolds reports whether a write's precondition holds for a key at the given revision.
+// Revision 0 means that the key does not exist.
+func (op *clientOp) preconditionHolds(revision uint64) bool {
+	if op.create {
 		return revision == 0
 	}
-	return try.ifMatch == 0 || try.ifMatch == revision
+	return op.ifMatch == 0 || op.ifMatch == revision
 }
 
-// keyRevision is the revision that the key has after the event, 0 if it is not there.
+// keyRevision returns the revision of the key after the event, or 0 if the key does not exist.
 func (e *eventDoc) keyRevision() uint64 {
 	if e.NewValue == nil {
 		return 0
@@ -231,152 +232,154 @@ func (e *eventDoc) keyRevision() uint64 {
 	return e.Revision
 }
 
-// isAfter reports whether the event was made after a time. All clocks are that of this machine, which may be set by a moment.
+// isAfter reports whether the event happened after t. All nodes share this machine's clock, but it
+// may be adjusted slightly, so the comparison allows one second.
 func (e *eventDoc) isAfter(t time.Time) bool {
 	made, err := time.Parse(time.RFC3339Nano, e.Timestamp)
 	return err == nil && made.After(t.Add(time.Second))
 }
 
-// nonLinearizable returns the attempts that no single copy of the data could have answered, if it was changed as the trail says and asked by one client at a
-// time. What somebody has been told is true from then on: whoever asks later must not be told what was true before. A stale answer is that to a question
-// that was asked so much earlier.
-func nonLinearizable(all []*clientOp, trail []eventDoc) (wrong []*clientOp) {
+// nonLinearizable returns the operations that cannot be linearized, given the order of writes in
+// the audit log. Once any client has seen a revision, no operation that starts later may see an
+// older one. A stale read is treated as if it had started earlier by its reported staleness.
+func nonLinearizable(ops []*clientOp, events []eventDoc) (violations []*clientOp) {
 	histories := map[string][]*eventDoc{} // by key
-	for i := range trail {
-		key := trail[i].Key
+	for i := range events {
+		key := events[i].Key
 		if histories[key] == nil {
-			histories[key] = []*eventDoc{{}} // at first there is no key
+			histories[key] = []*eventDoc{{}} // initially the key does not exist
 		}
-		histories[key] = append(histories[key], &trail[i])
+		histories[key] = append(histories[key], &events[i])
 	}
 
-	type moment struct {
-		time time.Time
-		try  *clientOp
-		over bool
+	type boundary struct {
+		time  time.Time
+		op    *clientOp
+		isEnd bool
 	}
-	var moments []moment
-	for _, try := range all {
-		moments = append(moments, moment{try.start.Add(-try.staleness), try, false}, moment{try.end, try, true})
+	var boundaries []boundary
+	for _, op := range ops {
+		boundaries = append(boundaries, boundary{op.start.Add(-op.staleness), op, false}, boundary{op.end, op, true})
 	}
-	slices.SortStableFunc(moments, func(a, b moment) int { return a.time.Compare(b.time) })
+	slices.SortStableFunc(boundaries, func(a, b boundary) int { return a.time.Compare(b.time) })
 
-	newest := uint64(0) // the newest revision that anybody has been told of
-	known := map[*clientOp]uint64{}
-	for _, m := range moments {
-		if !m.over {
-			known[m.try] = newest
+	newest := uint64(0) // the latest revision that any client has seen
+	seenAtStart := map[*clientOp]uint64{}
+	for _, m := range boundaries {
+		if !m.isEnd {
+			seenAtStart[m.op] = newest
 			continue
 		}
-		history := histories[m.try.key]
+		history := histories[m.op.key]
 		if history == nil {
 			history = []*eventDoc{{}}
 		}
-		// The first event that was not replaced before the attempt began.
-		i := sort.Search(len(history)-1, func(i int) bool { return history[i+1].Revision > known[m.try] })
-		for i < len(history) && !m.try.consistentWith(history[max(i-1, 0)], history[i]) {
+		// Start at the first event that had not been superseded when the operation began.
+		i := sort.Search(len(history)-1, func(i int) bool { return history[i+1].Revision > seenAtStart[m.op] })
+		for i < len(history) && !m.op.consistentWith(history[max(i-1, 0)], history[i]) {
 			i++
 		}
-		if i == len(history) || history[i].isAfter(m.try.end) {
-			wrong = append(wrong, m.try)
+		if i == len(history) || history[i].isAfter(m.op.end) {
+			violations = append(violations, m.op)
 			continue
 		}
 		newest = max(newest, history[i].Revision)
 	}
-	return wrong
+	return violations
 }
 
-// TestLinearizabilityChecker: whatever no single copy could answer is found.
+// TestLinearizabilityChecker tests nonLinearizable on valid and invalid histories.
 func TestLinearizabilityChecker(t *testing.T) {
 	t.Parallel()
 	a, b := "a", "b"
 	start := time.Now()
-	trail := []eventDoc{
+	events := []eventDoc{
 		{Key: "k", Revision: 1, CorrelationID: "a", NewValue: &a},
 		{Key: "k", Revision: 2, CorrelationID: "b", NewValue: &b},
 		{Key: "k", Revision: 3, CorrelationID: "c", Timestamp: start.Add(11 * time.Second).Format(time.RFC3339Nano)},
 		{Key: "k", Revision: 4, CorrelationID: "a2", NewValue: &a},
 		{Key: "other", Revision: 5, CorrelationID: "d", NewValue: &b},
 	}
-	try := func(sent, over int, method string, status int, value string, revision uint64) *clientOp {
+	newOp := func(from, to int, method string, status int, value string, revision uint64) *clientOp {
 		return &clientOp{node: new(node), key: "k", id: value, method: method, value: value, status: status, revision: revision,
-			start: start.Add(time.Duration(sent) * time.Second), end: start.Add(time.Duration(over) * time.Second)}
+			start: start.Add(time.Duration(from) * time.Second), end: start.Add(time.Duration(to) * time.Second)}
 	}
-	with := func(try *clientOp, f func(*clientOp)) *clientOp {
-		f(try)
-		return try
+	with := func(op *clientOp, f func(*clientOp)) *clientOp {
+		f(op)
+		return op
 	}
-	put := try(1, 2, "PUT", 201, "a", 1)
-	next := try(3, 6, "PUT", 200, "b", 2)
-	last := try(20, 21, "PUT", 201, "a2", 4)
+	put := newOp(1, 2, "PUT", 201, "a", 1)
+	next := newOp(3, 6, "PUT", 200, "b", 2)
+	last := newOp(20, 21, "PUT", 201, "a2", 4)
 	for _, m := range []struct {
 		name string
-		all  []*clientOp
+		ops  []*clientOp
 		ok   bool
 	}{
-		{"a read of what was written", []*clientOp{put, try(3, 4, "GET", 200, "a", 1)}, true},
-		{"a read of what is not there any more", []*clientOp{put, next, try(7, 8, "GET", 200, "a", 1)}, false},
-		{"reads beside a write", []*clientOp{put, next, try(4, 5, "GET", 200, "a", 1), try(4, 5, "GET", 200, "b", 2)}, true},
-		{"reads that go back in time", []*clientOp{put, try(4, 5, "GET", 200, "b", 2), try(6, 7, "GET", 200, "a", 1)}, false},
-		{"a stale read", []*clientOp{put, next, with(try(7, 8, "GET", 200, "a", 1), func(try *clientOp) { try.staleness = 2 * time.Second })}, true},
-		{"a read that is staler than it says", []*clientOp{put, next, with(try(9, 10, "GET", 200, "a", 1), func(try *clientOp) { try.staleness = 2 * time.Second })}, false},
-		{"a read of another value", []*clientOp{try(3, 4, "GET", 200, "b", 1)}, false},
-		{"nothing where something is", []*clientOp{last, try(22, 23, "GET", 404, "", 0)}, false},
-		{"nothing before the first write", []*clientOp{try(0, 1, "GET", 404, "", 0), put}, true},
-		{"nothing between two writes", []*clientOp{next, try(12, 13, "GET", 404, "", 0), last}, true},
-		{"nothing, where it was deleted later", []*clientOp{next, try(7, 8, "GET", 404, "", 0)}, false},
-		{"a change of another key that is known, and not the one before it", []*clientOp{
-			with(try(1, 2, "PUT", 201, "d", 5), func(try *clientOp) { try.key = "other" }), try(3, 4, "GET", 404, "", 0)}, false},
-		{"a write that is in no trail", []*clientOp{try(1, 2, "PUT", 201, "lost", 1)}, false},
-		{"a write of another revision", []*clientOp{try(1, 2, "PUT", 200, "b", 3)}, false},
-		{"a write that took effect before it was sent", []*clientOp{next, try(7, 8, "PUT", 201, "a", 1)}, false},
-		{"a key that was there and is called new", []*clientOp{try(3, 4, "PUT", 201, "b", 2)}, false},
-		{"a delete", []*clientOp{next, try(10, 12, "DELETE", 204, "c", 0)}, true},
-		{"a condition that holds", []*clientOp{with(try(3, 6, "PUT", 200, "b", 2), func(try *clientOp) { try.ifMatch = 1 })}, true},
-		{"a condition that does not hold", []*clientOp{with(try(3, 6, "PUT", 200, "b", 2), func(try *clientOp) { try.ifMatch = 7 })}, false},
-		{"a refusal", []*clientOp{with(try(3, 6, "PUT", 412, "x", 2), func(try *clientOp) { try.ifMatch = 1 })}, true},
-		{"a refusal without a reason", []*clientOp{with(try(3, 6, "PUT", 412, "x", 2), func(try *clientOp) { try.ifMatch = 2 })}, false},
-		{"a new key where one is", []*clientOp{with(try(3, 6, "PUT", 200, "b", 2), func(try *clientOp) { try.create = true })}, false},
+		{"read after write", []*clientOp{put, newOp(3, 4, "GET", 200, "a", 1)}, true},
+		{"read of an overwritten value", []*clientOp{put, next, newOp(7, 8, "GET", 200, "a", 1)}, false},
+		{"reads concurrent with a write", []*clientOp{put, next, newOp(4, 5, "GET", 200, "a", 1), newOp(4, 5, "GET", 200, "b", 2)}, true},
+		{"non-monotonic reads", []*clientOp{put, newOp(4, 5, "GET", 200, "b", 2), newOp(6, 7, "GET", 200, "a", 1)}, false},
+		{"stale read", []*clientOp{put, next, with(newOp(7, 8, "GET", 200, "a", 1), func(op *clientOp) { op.staleness = 2 * time.Second })}, true},
+		{"read staler than reported", []*clientOp{put, next, with(newOp(9, 10, "GET", 200, "a", 1), func(op *clientOp) { op.staleness = 2 * time.Second })}, false},
+		{"read of the wrong value", []*clientOp{newOp(3, 4, "GET", 200, "b", 1)}, false},
+		{"404 for an existing key", []*clientOp{last, newOp(22, 23, "GET", 404, "", 0)}, false},
+		{"404 before the first write", []*clientOp{newOp(0, 1, "GET", 404, "", 0), put}, true},
+		{"404 between two writes", []*clientOp{next, newOp(12, 13, "GET", 404, "", 0), last}, true},
+		{"404 before the delete", []*clientOp{next, newOp(7, 8, "GET", 404, "", 0)}, false},
+		{"read misses a write that precedes one seen on another key", []*clientOp{
+			with(newOp(1, 2, "PUT", 201, "d", 5), func(op *clientOp) { op.key = "other" }), newOp(3, 4, "GET", 404, "", 0)}, false},
+		{"write missing from the audit log", []*clientOp{newOp(1, 2, "PUT", 201, "lost", 1)}, false},
+		{"write with the wrong revision", []*clientOp{newOp(1, 2, "PUT", 200, "b", 3)}, false},
+		{"write applied before it was sent", []*clientOp{next, newOp(7, 8, "PUT", 201, "a", 1)}, false},
+		{"201 for an existing key", []*clientOp{newOp(3, 4, "PUT", 201, "b", 2)}, false},
+		{"delete", []*clientOp{next, newOp(10, 12, "DELETE", 204, "c", 0)}, true},
+		{"matching If-Match", []*clientOp{with(newOp(3, 6, "PUT", 200, "b", 2), func(op *clientOp) { op.ifMatch = 1 })}, true},
+		{"success despite a failed If-Match", []*clientOp{with(newOp(3, 6, "PUT", 200, "b", 2), func(op *clientOp) { op.ifMatch = 7 })}, false},
+		{"valid 412", []*clientOp{with(newOp(3, 6, "PUT", 412, "x", 2), func(op *clientOp) { op.ifMatch = 1 })}, true},
+		{"412 despite a matching If-Match", []*clientOp{with(newOp(3, 6, "PUT", 412, "x", 2), func(op *clientOp) { op.ifMatch = 2 })}, false},
+		{"create-only write to an existing key", []*clientOp{with(newOp(3, 6, "PUT", 200, "b", 2), func(op *clientOp) { op.create = true })}, false},
 	} {
-		if wrong := nonLinearizable(m.all, trail); (len(wrong) == 0) != m.ok {
-			t.Errorf("%s: impossible are %v", m.name, wrong)
+		if violations := nonLinearizable(m.ops, events); (len(violations) == 0) != m.ok {
+			t.Errorf("%s: got violations %v, want linearizable = %t", m.name, violations, m.ok)
 		}
 	}
 }
 
-// A workload is a set of clients that read and write a few keys of namespace load without pause, and remember what they are told.
+// A workload is a set of clients that continuously read and write a few keys in the namespace
+// "load" and record the responses.
 type workload struct {
 	c    *cluster
 	quit chan struct{}
 	wg   sync.WaitGroup
 
-	mu         sync.Mutex       // protects the rest
-	targets    []workloadTarget // client i uses one of them, so that a node that stands still holds up only its own clients
-	writes     int              // acknowledged
+	mu         sync.Mutex       // guards the fields below
+	targets    []workloadTarget // each client uses one, so a paused node blocks only its own clients
+	writes     int              // number of acknowledged writes
 	completed  []*clientOp
-	unknown    map[string]string // what the client saw of a write whose outcome it does not know, by correlation id
-	rejected   map[string]bool   // by correlation id: writes that were not made, says the answer
-	unexpected []string          // answers that the contract does not know
+	unknown    map[string]string // writes of unknown outcome: correlation ID to what the client saw
+	rejected   map[string]bool   // correlation IDs of writes reported as not applied
+	unexpected []string          // responses that violate the API contract
 }
 
-// A workloadTarget is a node, and where it was when the clients were sent to it.
+// A workloadTarget is a node and its URL at the time of setTargets.
 type workloadTarget struct {
 	node *node
 	url  string
 }
 
-// startWorkload sets clients to work on all nodes of c until end or check.
+// startWorkload runs clients against all nodes of c until stop or check is called.
 func startWorkload(c *cluster, clients int) *workload {
 	l := &workload{c: c, quit: make(chan struct{}), unknown: map[string]string{}, rejected: map[string]bool{}}
 	l.setTargets(c.nodes)
-	c.tb.Cleanup(l.stop) // before the nodes go, if the test has not done it
+	c.tb.Cleanup(l.stop) // runs before the nodes are stopped
 	for client := range clients {
 		l.wg.Go(func() { l.runClient(client) })
 	}
 	return l
 }
 
-// setTargets has the clients ask these nodes from now on.
+// setTargets directs the clients to the given nodes.
 func (l *workload) setTargets(nodes []*node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -386,78 +389,78 @@ func (l *workload) setTargets(nodes []*node) {
 	}
 }
 
-// runClient is one client.
+// runClient sends random operations until the workload stops.
 func (l *workload) runClient(client int) {
-	seen := map[string]uint64{} // the revision that this client has last seen, by key
+	seen := map[string]uint64{} // the last revision that this client saw, by key
 	for i := 0; ; i++ {
 		select {
 		case <-l.quit:
 			return
-		case <-time.After(3 * time.Millisecond): // leaves the processors to the nodes
+		case <-time.After(3 * time.Millisecond): // leave some CPU for the nodes
 		}
 		l.mu.Lock()
 		to := l.targets[client%len(l.targets)]
 		l.mu.Unlock()
 
-		try := &clientOp{node: to.node, method: "PUT", key: fmt.Sprintf("k%d", rand.IntN(8)), id: fmt.Sprintf("c%d-%06d", client, i)}
+		op := &clientOp{node: to.node, method: "PUT", key: fmt.Sprintf("k%d", rand.IntN(8)), id: fmt.Sprintf("c%d-%06d", client, i)}
 		switch rand.IntN(10) {
 		case 0:
-			try.method = "DELETE"
+			op.method = "DELETE"
 		case 1:
-			try.create = true
+			op.create = true
 		case 2, 3:
-			try.ifMatch = seen[try.key]
+			op.ifMatch = seen[op.key]
 		case 4, 5:
-			try.method, try.query = "GET", readModes[rand.IntN(len(readModes))]
+			op.method, op.query = "GET", readModes[rand.IntN(len(readModes))]
 		case 6:
-			try.method, try.query = "GET", "?dry-run" // of a write: it shows what is there, and so is a read
+			op.method, op.query = "GET", "?dry-run" // a dry run returns the current value, so it counts as a read
 		}
-		if l.send(try, to.url) {
-			seen[try.key] = try.revision
+		if l.send(op, to.url) {
+			seen[op.key] = op.revision
 		}
 	}
 }
 
-// send sends an attempt and notes what becomes of it. It reports whether the answer says that.
-func (l *workload) send(try *clientOp, url string) (known bool) {
-	method, body, headers := try.method, "", []string{"X-Correlation-Id", try.id}
-	if try.query == "?dry-run" {
+// send performs an operation and records it. It reports whether the outcome is known.
+func (l *workload) send(op *clientOp, url string) (known bool) {
+	method, body, headers := op.method, "", []string{"X-Correlation-Id", op.id}
+	if op.query == "?dry-run" {
 		method = "PUT"
 	}
 	if method == "PUT" {
-		body = `{"value":"` + try.id + `"}`
+		body = `{"value":"` + op.id + `"}`
 	}
-	if try.create {
+	if op.create {
 		headers = append(headers, "If-None-Match", "*")
 	}
-	if try.ifMatch != 0 {
-		headers = append(headers, "If-Match", fmt.Sprintf(`"%d"`, try.ifMatch))
+	if op.ifMatch != 0 {
+		headers = append(headers, "If-Match", fmt.Sprintf(`"%d"`, op.ifMatch))
 	}
-	try.start = time.Now()
-	a, err := do(method, url+keyPath("load", try.key)+try.query, adminKey, body, headers...)
-	try.end = time.Now()
+	op.start = time.Now()
+	resp, err := do(method, url+keyPath("load", op.key)+op.query, adminKey, body, headers...)
+	op.end = time.Now()
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	isRead := try.method == "GET"
-	if isRead && (err != nil || a.status == http.StatusServiceUnavailable) {
-		return false // a read without an answer says nothing
+	isRead := op.method == "GET"
+	if isRead && (err != nil || resp.status == http.StatusServiceUnavailable) {
+		return false // a failed read proves nothing
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		l.rejected[try.id] = true
+		l.rejected[op.id] = true
 		return false
 	}
 	if err != nil {
-		l.unknown[try.id] = err.Error()
+		l.unknown[op.id] = err.Error()
 		return false
 	}
 
-	switch a.status { // documented looks whether a problem says the same of the write's outcome
+	switch resp.status { // the harness checks that a problem's outcome field agrees with its status
 	case http.StatusServiceUnavailable, http.StatusInsufficientStorage:
-		l.rejected[try.id] = true
+		l.rejected[op.id] = true
 		return false
 	case http.StatusGatewayTimeout:
-		l.unknown[try.id] = a.String()
+		l.unknown[op.id] = resp.String()
 		return false
 	case http.StatusOK, http.StatusCreated, http.StatusNoContent:
 		if !isRead {
@@ -465,55 +468,55 @@ func (l *workload) send(try *clientOp, url string) (known bool) {
 		}
 	case http.StatusNotFound, http.StatusPreconditionFailed:
 	default:
-		l.unexpected = append(l.unexpected, fmt.Sprintf("%v: %v", try, a))
+		l.unexpected = append(l.unexpected, fmt.Sprintf("%v: %v", op, resp))
 		return false
 	}
-	if err := try.parseResponse(a); err != nil {
-		l.unexpected = append(l.unexpected, fmt.Sprintf("%v: %v", try, err))
+	if err := op.parseResponse(resp); err != nil {
+		l.unexpected = append(l.unexpected, fmt.Sprintf("%v: %v", op, err))
 	}
-	l.completed = append(l.completed, try)
+	l.completed = append(l.completed, op)
 	return true
 }
 
-// parseResponse takes from an answer what it says of the key.
-func (try *clientOp) parseResponse(a *httpResponse) error {
+// parseResponse records the key's state as reported in the response.
+func (op *clientOp) parseResponse(resp *httpResponse) error {
 	var doc struct {
 		Value    string
 		Revision uint64
-		Current  struct{ Revision uint64 } // of a refusal
+		Current  struct{ Revision uint64 } // in a 412 response
 	}
-	json.Unmarshal(a.body, &doc) // an answer without a body has none of them
-	try.status, try.value, try.revision = a.status, doc.Value, max(doc.Revision, doc.Current.Revision)
-	if try.method != "GET" {
+	json.Unmarshal(resp.body, &doc) // some responses have no body
+	op.status, op.value, op.revision = resp.status, doc.Value, max(doc.Revision, doc.Current.Revision)
+	if op.method != "GET" {
 		return nil
 	}
-	if try.query == "?dry-run" {
-		return try.parseDryRun(a)
+	if op.query == "?dry-run" {
+		return op.parseDryRun(resp)
 	}
 
-	ms, err := strconv.ParseInt(a.header.Get("Confman-Staleness-Ms"), 10, 64)
-	try.staleness = time.Duration(ms) * time.Millisecond
-	if ms == -1 && try.query == "?stale" { // the node does not know
-		try.staleness = time.Since(time.Time{})
+	ms, err := strconv.ParseInt(resp.header.Get("Confman-Staleness-Ms"), 10, 64)
+	op.staleness = time.Duration(ms) * time.Millisecond
+	if ms == -1 && op.query == "?stale" { // staleness is unknown
+		op.staleness = time.Since(time.Time{})
 	}
-	if err != nil || try.staleness < 0 || ms != 0 && try.query == "?consistent" {
-		return fmt.Errorf("Confman-Staleness-Ms is %q", a.header.Get("Confman-Staleness-Ms"))
+	if err != nil || op.staleness < 0 || ms != 0 && op.query == "?consistent" {
+		return fmt.Errorf("invalid Confman-Staleness-Ms %q", resp.header.Get("Confman-Staleness-Ms"))
 	}
 	return nil
 }
 
-// parseDryRun takes from the answer to a dry run what is there.
-func (try *clientOp) parseDryRun(a *httpResponse) error {
+// parseDryRun records the key's current state as reported by a dry run.
+func (op *clientOp) parseDryRun(resp *httpResponse) error {
 	var page struct{ Items []difference }
-	if err := json.Unmarshal(a.body, &page); err != nil || len(page.Items) != 1 {
-		return fmt.Errorf("it would change %d keys (%v)", len(page.Items), err)
+	if err := json.Unmarshal(resp.body, &page); err != nil || len(page.Items) != 1 {
+		return fmt.Errorf("dry run reported %d changes (error %v), want 1", len(page.Items), err)
 	}
 	now := page.Items[0].From
 	if now == nil {
-		try.status = http.StatusNotFound
+		op.status = http.StatusNotFound
 		return nil
 	}
-	try.value, try.revision = now.Value, now.Revision
+	op.value, op.revision = now.Value, now.Revision
 	return nil
 }
 
@@ -528,13 +531,13 @@ func (l *workload) awaitWrites(n int) {
 	want := writes() + n
 	eventually(l.c.tb, waitTimeout, func() error {
 		if got := writes(); got < want {
-			return fmt.Errorf("%d writes are acknowledged, want %d", got, want)
+			return fmt.Errorf("got %d acknowledged writes, want %d", got, want)
 		}
 		return nil
 	})
 }
 
-// stop waits until all clients have stopped.
+// stop stops all clients and waits for them.
 func (l *workload) stop() {
 	select {
 	case <-l.quit:
@@ -544,103 +547,105 @@ func (l *workload) stop() {
 	l.wg.Wait()
 }
 
-// check ends the workload and holds what the clients were told against the trail. A write that was acknowledged is in it once, and a refused one never.
-// One of unknown outcome is in it or not when RequestTimeout is over, and then stays so. Every key is as its newest event says.
+// check stops the workload and verifies the responses against the audit log. An acknowledged write
+// appears exactly once, and a rejected one never. A write of unknown outcome is resolved for good
+// once RequestTimeout has passed. Every key matches its latest event.
 func (l *workload) check() {
 	tb := l.c.tb
 	tb.Helper()
 	l.stop()
 	l.c.waitReady()
-	settled := map[string]int{}
+	resolved := map[string]int{}
 	if len(l.unknown) > 0 {
 		time.Sleep(l.c.requestTimeout())
 		for id := range l.unknown {
 			n := l.c.nodes[rand.IntN(len(l.c.nodes))]
-			settled[id] = len(resolveWrite(tb, n, "load", id))
+			resolved[id] = len(resolveWrite(tb, n, "load", id))
 		}
 	}
 
 	l.c.verifyAuditLogs()
 	n := l.c.leader()
-	trail := n.auditLog(tb, "load")
-	made, entries := map[string]int{}, map[string]entryDoc{}
-	for _, e := range trail {
-		made[e.CorrelationID]++
-		if made[e.CorrelationID] > 1 || l.rejected[e.CorrelationID] {
-			tb.Errorf("%s was refused, or is in the trail twice: %s", e.CorrelationID, e.raw)
+	events := n.auditLog(tb, "load")
+	applied, entries := map[string]int{}, map[string]entryDoc{}
+	for _, e := range events {
+		applied[e.CorrelationID]++
+		if applied[e.CorrelationID] > 1 || l.rejected[e.CorrelationID] {
+			tb.Errorf("%s was rejected or appears twice in the audit log: %s", e.CorrelationID, e.raw)
 		}
 		delete(entries, e.Key)
 		if e.NewValue != nil {
 			entries[e.Key] = entryDoc{"load", e.Key, *e.NewValue, e.Type, e.Timestamp, e.Actor, e.Version, e.Revision}
 		}
 	}
-	for id, events := range settled {
-		if made[id] != events {
-			tb.Errorf("%s was settled with %d events, and has %d now", id, events, made[id])
+	for id, events := range resolved {
+		if applied[id] != events {
+			tb.Errorf("%s resolved to %d events, but now has %d", id, events, applied[id])
 		}
 	}
 	if got := n.entriesByKey(tb, "load"); !maps.Equal(entries, got) {
-		tb.Errorf("the newest events say %v, the entries %v", entries, got)
+		tb.Errorf("the audit log implies %v, but the entries are %v", entries, got)
 	}
 
-	// Nothing was asked of a process that stood still before it went on.
+	// A request sent to a paused process effectively starts when the process resumes.
 	counts := map[string]int{}
-	for _, try := range l.completed {
-		counts[fmt.Sprintf("%s%s %d", try.method, try.query, try.status)]++
-		for _, p := range try.node.pauses {
-			if try.start.After(p.start) && try.start.Before(p.end) {
-				try.start = p.end
+	for _, op := range l.completed {
+		counts[fmt.Sprintf("%s%s %d", op.method, op.query, op.status)]++
+		for _, p := range op.node.pauses {
+			if op.start.After(p.start) && op.start.Before(p.end) {
+				op.start = p.end
 			}
 		}
 	}
-	tb.Logf("answers: %v; %d writes were refused, and %d are of unknown outcome", counts, len(l.rejected), len(l.unknown))
+	tb.Logf("responses: %v; %d writes rejected, %d of unknown outcome", counts, len(l.rejected), len(l.unknown))
 	for _, w := range l.unexpected {
-		tb.Errorf("unexpected answer to %s", w)
+		tb.Errorf("unexpected response to %s", w)
 	}
-	wrong := nonLinearizable(l.completed, trail)
-	for _, try := range wrong[:min(len(wrong), 10)] {
-		tb.Errorf("one of %d impossible answers: %v", len(wrong), try)
+	violations := nonLinearizable(l.completed, events)
+	for _, op := range violations[:min(len(violations), 10)] {
+		tb.Errorf("linearizability violation (%d in total): %v", len(violations), op)
 	}
 }
 
-// resolveWrite asks a node what became of the write with a correlation id, until the node can say.
+// resolveWrite returns the audit events of the write with the given correlation ID, retrying until
+// n can serve a linearizable read.
 func resolveWrite(tb testing.TB, n *node, ns, id string) (events []eventDoc) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() error {
-		a, err := do("GET", n.url+"/api/v1/audit/"+ns+"?consistent&correlationId="+id, adminKey, "")
+		resp, err := do("GET", n.url+"/api/v1/audit/"+ns+"?consistent&correlationId="+id, adminKey, "")
 		if err != nil {
 			return err
 		}
-		if slug := a.slug(); a.status != http.StatusOK && slug != "no-leader" && slug != "behind" {
-			tb.Fatalf("%s settles %s with %v", n.id, id, a)
+		if slug := resp.slug(); resp.status != http.StatusOK && slug != "no-leader" && slug != "behind" {
+			tb.Fatalf("%s: resolving %s: got %v", n.id, id, resp)
 		}
 		var page struct{ Items []eventDoc }
-		if a.status != http.StatusOK {
-			return fmt.Errorf("%s: %v", n.id, a)
+		if resp.status != http.StatusOK {
+			return fmt.Errorf("%s: %v", n.id, resp)
 		}
-		err = json.Unmarshal(a.body, &page)
+		err = json.Unmarshal(resp.body, &page)
 		events = page.Items
 		return err
 	})
 	return events
 }
 
-// A link is the way by which one node calls another's Raft port. What it holds back arrives late and in order, as on a network that is cut
-// and mended.
+// A link is a TCP proxy from one node to another's Raft port. Data that it blocks arrives late and
+// in order, as after a network partition heals.
 type link struct {
 	ln net.Listener
-	to string // the address of the node that is called
+	to string // address of the target node
 
-	mu      sync.Mutex             // protects the rest
-	changed *sync.Cond             // rung when one of the next two changes
-	blocked [2]bool                // calls and replies
-	blockIf func(call []byte) bool // picks calls that are held, too; nil for none. Only plain text can be told apart
-	waiting [2]int                 // how many pieces are held now
-	rpcs    int                    // questions that have come by, in plain text
+	mu      sync.Mutex             // guards the fields below
+	changed *sync.Cond             // signaled when blocked or blockIf changes
+	blocked [2]bool                // by direction
+	blockIf func(call []byte) bool // if set, also blocks matching requests; needs plaintext
+	waiting [2]int                 // number of chunks currently blocked, by direction
+	rpcs    int                    // number of peer RPCs seen; needs plaintext
 	conns   map[net.Conn]bool      // both ends of each connection
 }
 
-// update changes the rules.
+// update calls f with the lock held and wakes blocked connections.
 func (l *link) update(f func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -666,8 +671,9 @@ func (l *link) proxy(from net.Conn) {
 	l.update(func() { delete(l.conns, from); delete(l.conns, to) })
 }
 
-// pump passes on what one end sends, one read at a time. A message of raft's is written at once, so a large one shows in its first piece.
-func (l *link) pump(from, to net.Conn, way int) {
+// pump copies one direction, a chunk at a time. Raft writes each message in one call, so even a
+// large one can be recognized by its first chunk.
+func (l *link) pump(from, to net.Conn, direction int) {
 	defer from.Close()
 	defer to.Close()
 	buf := make([]byte, 64<<10)
@@ -678,11 +684,11 @@ func (l *link) pump(from, to net.Conn, way int) {
 		}
 		l.mu.Lock()
 		l.rpcs += bytes.Count(buf[:n], []byte("GET /"))
-		l.waiting[way]++
-		for l.blocked[way] || way == outbound && l.blockIf != nil && l.blockIf(buf[:n]) {
+		l.waiting[direction]++
+		for l.blocked[direction] || direction == outbound && l.blockIf != nil && l.blockIf(buf[:n]) {
 			l.changed.Wait()
 		}
-		l.waiting[way]--
+		l.waiting[direction]--
 		l.mu.Unlock()
 		if _, err := to.Write(buf[:n]); err != nil {
 			return
@@ -690,7 +696,7 @@ func (l *link) pump(from, to net.Conn, way int) {
 	}
 }
 
-// closeConns breaks all connections, with what is held on them.
+// closeConns closes all connections and discards blocked data.
 func (l *link) closeConns() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -699,6 +705,7 @@ func (l *link) closeConns() {
 	}
 }
 
+// The directions of a link.
 const (
 	outbound = iota
 	inbound
@@ -729,27 +736,28 @@ func newLink(tb testing.TB) *link {
 	return l
 }
 
-// links are the ways between the nodes of a cluster, by the ids of the calling and the called node.
+// links holds a cluster's links, keyed by the IDs of the dialing node and the target.
 type links map[[2]string]*link
 
-// partition holds back all that a node and the others say to each other, or lets it go.
-func (ls links) partition(n *node, held bool) {
+// partition blocks or unblocks all traffic between n and the other nodes.
+func (ls links) partition(n *node, blocked bool) {
 	for ids, l := range ls {
 		if ids[0] == n.id || ids[1] == n.id {
-			l.update(func() { l.blocked = [2]bool{held, held} })
+			l.update(func() { l.blocked = [2]bool{blocked, blocked} })
 		}
 	}
 }
 
-// newLinkedCluster makes a cluster whose nodes reach each other by links alone: the address that a node gives for itself leads nowhere. own, if not nil,
-// changes the configuration of one node.
-func newLinkedCluster(tb testing.TB, own func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
+// newLinkedCluster returns a cluster whose nodes can reach each other only through links, because
+// nothing listens on the address that each node advertises. perNode, if not nil, edits each node's
+// configuration.
+func newLinkedCluster(tb testing.TB, perNode func(n *node, doc map[string]any), edits ...edit) (*cluster, links) {
 	tb.Helper()
-	var free []*link // made first, so that they outlive the nodes
+	var free []*link // created first so that they outlive the nodes
 	for range 6 {
 		free = append(free, newLink(tb))
 	}
-	c, ways := newCluster(tb, 3, edits...), links{}
+	c, proxies := newCluster(tb, 3, edits...), links{}
 	c.writeNodeConfigs(func(n *node, doc map[string]any) {
 		withConfig("Cluster", "Listen", "127.0.0.1")(doc)
 		for i, row := range doc["Cluster"].(map[string]any)["Nodes"].([]any) {
@@ -761,17 +769,17 @@ func newLinkedCluster(tb testing.TB, own func(n *node, doc map[string]any), edit
 			l := free[0]
 			free = free[1:]
 			l.update(func() { l.to = to.raft })
-			ways[[2]string{n.id, to.id}] = l
+			proxies[[2]string{n.id, to.id}] = l
 			row["RaftPort"] = l.ln.Addr().(*net.TCPAddr).Port
 		}
-		if own != nil {
-			own(n, doc)
+		if perNode != nil {
+			perNode(n, doc)
 		}
 	})
-	return c, ways
+	return c, proxies
 }
 
-// waitForLeader waits until one of some nodes leads.
+// waitForLeader waits until one of nodes is the leader, and returns it.
 func waitForLeader(tb testing.TB, nodes []*node) (leader *node) {
 	tb.Helper()
 	eventually(tb, waitTimeout, func() error {
@@ -781,7 +789,7 @@ func waitForLeader(tb testing.TB, nodes []*node) (leader *node) {
 				return nil
 			}
 		}
-		return errors.New("nobody leads")
+		return errors.New("no leader yet")
 	})
 	return leader
 }

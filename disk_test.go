@@ -1,6 +1,6 @@
 //go:build integration
 
-// What happens to disks and the files on them: they fill up, fail, hang, lose their power, and bits in them turn over.
+// Tests on real file systems that fill up, fail, hang or lose power. Most need root.
 
 package main
 
@@ -29,21 +29,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A volume is a disk that a test can fill, freeze and cut off: ext4 in a file, mounted by a loop device.
+// A volume is an ext4 file system on a loop device, which a test can fill, freeze or power off.
 type volume struct {
 	tb    testing.TB
 	image string
-	dir   string // where it is mounted
+	dir   string // mount point
 }
 
-// newVolume makes and mounts a volume. Make it before the cluster that uses it: what is made first is cleaned up last.
+// newVolume creates and mounts a volume. Call it before creating the cluster that uses it, so that
+// it is cleaned up last.
 func newVolume(tb testing.TB, mib int64) *volume {
 	tb.Helper()
 	if os.Geteuid() != 0 {
-		tb.Fatal("needs root: it mounts file systems")
+		tb.Fatal("needs root to mount file systems")
 	}
-	at := tb.TempDir()
-	v := &volume{tb: tb, image: filepath.Join(at, "image"), dir: filepath.Join(at, "mnt")}
+	tmp := tb.TempDir()
+	v := &volume{tb: tb, image: filepath.Join(tmp, "image"), dir: filepath.Join(tmp, "mnt")}
 	f, err := os.Create(v.image)
 	if err == nil {
 		err = errors.Join(f.Truncate(mib<<20), f.Close(), os.Mkdir(v.dir, 0o700))
@@ -51,12 +52,12 @@ func newVolume(tb testing.TB, mib int64) *volume {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	// Nothing is reserved for root, as whom these tests run: full is full.
+	// These tests run as root, so reserve no blocks for root.
 	if out, err := exec.Command("mkfs.ext4", "-q", "-m", "0", v.image).CombinedOutput(); err != nil {
 		tb.Fatalf("needs mkfs.ext4: %v: %s", err, out)
 	}
 	if out, err := exec.Command("mount", "-o", "loop", v.image, v.dir).CombinedOutput(); err != nil {
-		tb.Fatalf("needs loop devices that can be mounted: %v: %s", err, out)
+		tb.Fatalf("needs loop devices: %v: %s", err, out)
 	}
 	tb.Cleanup(func() { syscall.Unmount(v.dir, unix.MNT_DETACH) })
 	return v
@@ -75,17 +76,17 @@ func newVolumeCluster(tb testing.TB, size int, mib int64, edits ...edit) (*clust
 	for range size {
 		all = append(all, newVolume(tb, mib))
 	}
-	c, of := newCluster(tb, size, edits...), map[*node]*volume{}
+	c, byNode := newCluster(tb, size, edits...), map[*node]*volume{}
 	for i, n := range c.nodes {
 		all[i].attach(n)
-		of[n] = all[i]
+		byNode[n] = all[i]
 	}
-	return c, of
+	return c, byNode
 }
 
 func (v *volume) fillerPath() string { return filepath.Join(v.dir, "filler") }
 
-// fill leaves as many bytes free; empty gives the rest back.
+// fill fills the volume until the given number of bytes is left. unfill reverses it.
 func (v *volume) fill(leave int64) {
 	v.tb.Helper()
 	var st syscall.Statfs_t
@@ -109,17 +110,17 @@ func (v *volume) unfill() {
 	}
 }
 
-// These are requests to the file system.
+// File system ioctls.
 const (
-	ioctlFreeze   = 0xc0045877 // FIFREEZE: every write hangs
+	ioctlFreeze   = 0xc0045877 // FIFREEZE: writes block
 	ioctlThaw     = 0xc0045878 // FITHAW
-	ioctlShutdown = 0x8004587d // EXT4_IOC_SHUTDOWN: nothing reaches the disk any more, and every call fails
+	ioctlShutdown = 0x8004587d // EXT4_IOC_SHUTDOWN: nothing more reaches the disk, and calls fail
 )
 
-// The arguments of ioctlShutdown.
+// Flags for ioctlShutdown.
 const (
-	shutdownLogFlush   = 0 // what the journal holds reaches the disk
-	shutdownNoLogFlush = 2 // not even that
+	shutdownLogFlush   = 0 // flush the journal first
+	shutdownNoLogFlush = 2 // discard the journal too
 )
 
 func (v *volume) ioctl(request uintptr, arg uint32) {
@@ -136,7 +137,8 @@ func (v *volume) ioctl(request uintptr, arg uint32) {
 	}
 }
 
-// freeze makes the disk hang, until thaw or the end of the test: a process does not end before its disk answers.
+// freeze blocks all writes until thaw is called or the test ends. A process that is blocked on the
+// disk cannot exit.
 func (v *volume) freeze() (thaw func()) {
 	v.tb.Helper()
 	v.ioctl(ioctlFreeze, 0)
@@ -145,8 +147,8 @@ func (v *volume) freeze() (thaw func()) {
 	return thaw
 }
 
-// remount gives the power back. Nobody may use the volume. The kernel may hold on to a file system for a moment, and would mount the dead one again, so it
-// is asked until the loop device is free.
+// remount restores power to a volume, which must not be in use. The kernel may briefly keep the
+// shut-down file system and mount it again, so remount waits until the loop device is released.
 func (v *volume) remount() {
 	v.tb.Helper()
 	eventually(v.tb, waitTimeout, func() error {
@@ -155,7 +157,7 @@ func (v *volume) remount() {
 		}
 		devices, err := filepath.Glob("/sys/block/loop*/loop/backing_file")
 		for _, d := range devices {
-			if of, err := os.ReadFile(d); err == nil && strings.TrimSpace(string(of)) == v.image {
+			if backing, err := os.ReadFile(d); err == nil && strings.TrimSpace(string(backing)) == v.image {
 				return fmt.Errorf("%s: still in use", d)
 			}
 		}
@@ -169,7 +171,8 @@ func (v *volume) remount() {
 	})
 }
 
-// TestDataDirOwnedByRoot: a node that root has started before says to its own user how to get its files back, and then starts.
+// TestDataDirOwnedByRoot checks that a node that previously ran as root tells its regular user how
+// to fix the ownership, and starts once that is done.
 func TestDataDirOwnedByRoot(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
@@ -186,45 +189,45 @@ func TestDataDirOwnedByRoot(t *testing.T) {
 			t.Fatalf("%s: %v: %s", command, err, out)
 		}
 	}
-	for _, top := range []string{"data", "data/node1"} { // what root has made
+	for _, top := range []string{"data", "data/node1"} { // the first directory that root creates
 		c := newCluster(t, 1)
 		n := c.nodes[0]
-		program := filepath.Join(c.dir, "confman")
-		shell(fmt.Sprintf("cp %s %s && mkdir -p %s && chown -R %s %s", exe, program, filepath.Join(c.dir, filepath.Dir(top)), user, filepath.Dir(c.dir)))
+		binary := filepath.Join(c.dir, "confman")
+		shell(fmt.Sprintf("cp %s %s && mkdir -p %s && chown -R %s %s", exe, binary, filepath.Join(c.dir, filepath.Dir(top)), user, filepath.Dir(c.dir)))
 		n.start()
 		c.waitReady()
 		n.put(t, "app", "k", "v")
 		n.stop()
 
 		n.exe = "setpriv"
-		n.args = append([]string{"--reuid=65534", "--regid=65534", "--clear-groups", program}, n.args...)
+		n.args = append([]string{"--reuid=65534", "--regid=65534", "--clear-groups", binary}, n.args...)
 		n.start()
 		line := n.waitForFailure(t)
 		_, command, ok := strings.Cut(line, "run as root: ")
 		if want := "chown -R " + user + " " + filepath.Join(c.dir, top); !ok || command != want {
-			t.Fatalf("%q, want %q", line, want)
+			t.Fatalf("got %q, want %q", line, want)
 		}
 		shell(command)
 		n.start()
 		c.waitReady()
 		if e := n.get(t, "app", "k"); e.Value != "v" {
-			t.Errorf("the value is %q", e.Value)
+			t.Errorf("got value %q, want v", e.Value)
 		}
 	}
 }
 
-// writeUntilStatus writes another value until that is answered with the status.
+// writeUntilStatus retries a write until it returns the given status.
 func (n *node) writeUntilStatus(tb testing.TB, status int, allowed ...int) {
 	tb.Helper()
 	n.retryUntilStatus(tb, "PUT", keyPath("app", "probe"), fmt.Sprintf(`{"value":"%d"}`, time.Now().UnixNano()), status, allowed...)
 }
 
-// TestDiskError lets a write meet the end of the disk in each file. The node ends, says which file it was and what to do, and has
-// lost nothing once there is room.
+// TestDiskError runs out of disk space while writing each data file. The node must exit, name the
+// file and the next step, and have lost nothing once space is available.
 func TestDiskError(t *testing.T) {
 	t.Parallel()
 	large := `"` + strings.Repeat("x", 900<<10) + `"`
-	for _, m := range []struct{ file, body string }{ // the log needs less than the state, which has the value twice
+	for _, m := range []struct{ file, body string }{ // the store needs more space than the log: it holds the value twice
 		{"state.db", `{"a":` + large + `}`},
 		{"raft.db", `{"a":` + large + `,"b":` + large + `}`},
 	} {
@@ -232,23 +235,23 @@ func TestDiskError(t *testing.T) {
 		c.expectedErrors = []string{"disk nearly full"}
 		n := c.nodes[0]
 		c.start()
-		was := n.put(t, "app", "k", "acknowledged")
-		eventually(t, waitTimeout, func() error { // the new leader's last entry of its own
+		want := n.put(t, "app", "k", "acknowledged")
+		eventually(t, waitTimeout, func() error { // wait for the new leader's last internal entry
 			if !strings.Contains(n.logOutput(), "updating configuration") {
-				return errors.New("it has not written its address yet")
+				return errors.New("the node has not recorded its address yet")
 			}
 			return nil
 		})
 		eventually(t, waitTimeout, func() error {
 			vols[n].fill(1<<20 + 512<<10)
-			a, err := do("PATCH", n.url+"/api/v1/config/app", adminKey, m.body)
-			if err == nil && a.status == http.StatusInsufficientStorage {
+			resp, err := do("PATCH", n.url+"/api/v1/config/app", adminKey, m.body)
+			if err == nil && resp.status == http.StatusInsufficientStorage {
 				vols[n].unfill()
 				n.writeUntilStatus(t, http.StatusOK, http.StatusCreated, http.StatusInsufficientStorage)
-				return errors.New("the node has seen the full disk before the write")
+				return errors.New("the node noticed the full disk before the write")
 			}
-			if err == nil && a.status != http.StatusGatewayTimeout {
-				t.Errorf("a write that met the end of the disk: %v", a)
+			if err == nil && resp.status != http.StatusGatewayTimeout {
+				t.Errorf("write to a full disk: got %v, want 504", resp)
 			}
 			return nil
 		})
@@ -256,16 +259,16 @@ func TestDiskError(t *testing.T) {
 		vols[n].unfill()
 		n.start()
 		c.waitReady()
-		if got := n.get(t, "app", "k"); got != was {
-			t.Errorf("%s: after it all %+v, want %+v", m.file, got, was)
+		if got := n.get(t, "app", "k"); got != want {
+			t.Errorf("%s: after the restart, got %+v, want %+v", m.file, got, want)
 		}
-		n.put(t, "app", "k", "with room again")
+		n.put(t, "app", "k", "space available")
 		c.verifyAuditLogs()
 	}
 }
 
-// TestHungDisk freezes the leader's disk. Another node leads, and the old leader, which cannot be of use, ends and says why. It comes back when it is
-// started again, and no acknowledged write is lost.
+// TestHungDisk freezes the leader's disk. Another node must take over, and the old leader must exit
+// with the reason. It rejoins when restarted, and no acknowledged write is lost.
 func TestHungDisk(t *testing.T) {
 	t.Parallel()
 	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
@@ -276,9 +279,9 @@ func TestHungDisk(t *testing.T) {
 	load.setTargets(others)
 	thaw := vols[old].freeze()
 	eventually(t, waitTimeout, func() error {
-		vols[old].ioctl(ioctlFreeze, 0) // whoever saves a virtual machine thaws all its disks
+		vols[old].ioctl(ioctlFreeze, 0) // a VM snapshot thaws all file systems, so freeze again
 		if !strings.Contains(old.logOutput(), "confman: ") {
-			return fmt.Errorf("%s says nothing", old.id)
+			return fmt.Errorf("%s has not logged a fatal error yet", old.id)
 		}
 		return nil
 	})
@@ -293,12 +296,13 @@ func TestHungDisk(t *testing.T) {
 	load.check()
 }
 
-// TestPowerCut takes the power from one node's disk, or from all, under load. No acknowledged write is lost.
+// TestPowerCut cuts power to the disk of one node, or of all nodes, under load. No acknowledged
+// write may be lost.
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
 	c, vols := newVolumeCluster(t, 3, 1024, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
-	c.expectedErrors = []string{"input/output error"} // between the cut and the kill
+	c.expectedErrors = []string{"input/output error"} // between the power cut and the kill
 	c.start()
 	load := startWorkload(c, 8)
 	for round := range rounds(2, 40) {
@@ -307,10 +311,10 @@ func TestPowerCut(t *testing.T) {
 		if round%2 == 0 {
 			victims = []*node{c.nodes[r.IntN(3)]}
 		}
-		how := []uint32{shutdownLogFlush, shutdownNoLogFlush}[r.IntN(2)]
+		flag := []uint32{shutdownLogFlush, shutdownNoLogFlush}[r.IntN(2)]
 		for _, n := range victims {
-			vols[n].ioctl(ioctlShutdown, how)
-			n.cmd.Process.Kill() // a machine without power computes nothing
+			vols[n].ioctl(ioctlShutdown, flag)
+			n.cmd.Process.Kill() // the process loses power too
 		}
 		for _, n := range victims {
 			n.kill()
@@ -326,38 +330,40 @@ func TestPowerCut(t *testing.T) {
 			n.start()
 		}
 		c.waitReady()
-		t.Logf("%d without power are ready again after %v", len(victims), time.Since(start))
+		t.Logf("%d nodes recovered from the power cut in %v", len(victims), time.Since(start))
 		for _, n := range victims {
-			if how := n.lastOpenLog(); !strings.Contains(how, "rebuilding after an unclean stop") {
-				t.Errorf("round %d: %s says of its state %s", round, n.id, how)
+			if line := n.lastOpenLog(); !strings.Contains(line, "rebuilding after an unclean stop") {
+				t.Errorf("round %d: %s logged %s, want a rebuild", round, n.id, line)
 			}
 		}
 	}
 	load.check()
 }
 
-// TestUnlimitedFileSystem: a file system without a size, as containers have them in memory, is never full.
+// TestUnlimitedFileSystem checks that a file system without a size limit, such as a container's
+// tmpfs, is never considered full.
 func TestUnlimitedFileSystem(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Fatal("needs root: it mounts a file system")
+		t.Fatal("needs root to mount a file system")
 	}
 	dir := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=0", "none", dir).CombinedOutput(); err != nil {
-		t.Fatalf("needs a tmpfs that can be mounted: %v: %s", err, out)
+		t.Fatalf("needs tmpfs: %v: %s", err, out)
 	}
 	t.Cleanup(func() { syscall.Unmount(dir, unix.MNT_DETACH) })
 	d := newDisk(dir, 256<<20, slog.Default(), func(err error) { t.Error(err) })
 	if !d.hasSpace(true) {
-		t.Errorf("%d bytes are free, and so the node takes deletes only", d.free.Load())
+		t.Errorf("the disk is considered full, with %d bytes free", d.free.Load())
 	}
 	if _, err := d.reserveCopy(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestFullDisks has two of three nodes take their disks for nearly full. Every node refuses writes that add something, and takes reads and deletes. When one
-// of the two has room again, writes go on, and the other follows.
+// TestFullDisks makes two of three nodes consider their disks nearly full. Every node must reject
+// writes that add data, but serve reads and deletes. Once one of the two has space again, writes
+// resume and the other keeps replicating.
 func TestFullDisks(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, stableLeader)
@@ -368,8 +374,8 @@ func TestFullDisks(t *testing.T) {
 	}
 	c.nodes[0].put(t, "app", "probe", "x")
 	followers := c.followers()
-	restart := func(n *node, floor int) {
-		c.writeNodeConfigs(func(_ *node, doc map[string]any) { withConfig("Storage", "MinFreeMiB", floor)(doc) })
+	restart := func(n *node, minFreeMiB int) {
+		c.writeNodeConfigs(func(_ *node, doc map[string]any) { withConfig("Storage", "MinFreeMiB", minFreeMiB)(doc) })
 		n.stop()
 		n.start()
 		c.waitReady()
@@ -377,7 +383,7 @@ func TestFullDisks(t *testing.T) {
 	for _, n := range followers {
 		restart(n, 1<<30)
 	}
-	c.nodes[0].writeUntilStatus(t, http.StatusInsufficientStorage, http.StatusOK) // the leader asks each second
+	c.nodes[0].writeUntilStatus(t, http.StatusInsufficientStorage, http.StatusOK) // the leader polls once a second
 	for i, n := range c.nodes {
 		n.retryUntilStatus(t, "PUT", keyPath("app", "new"), `{"value":"x"}`, http.StatusInsufficientStorage)
 		n.retryUntilStatus(t, "PATCH", "/api/v1/config/app", `{"probe":"y","old0":null}`, http.StatusInsufficientStorage)
@@ -390,21 +396,22 @@ func TestFullDisks(t *testing.T) {
 	c.verifyAuditLogs()
 }
 
-// TestDisksFillUp fills the disk of the leader under load, and another node leads, with which writes go on. Then it fills the disks of both followers until
-// there is no room for one entry: no request hangs. When there is room again, writes go on without a restart. No acknowledged write is lost.
+// TestDisksFillUp fills the leader's disk under load, which must cause a leadership transfer. It
+// then fills both followers' disks completely, and no request may hang. Once there is space, writes
+// resume without a restart. No acknowledged write may be lost.
 func TestDisksFillUp(t *testing.T) {
 	t.Parallel()
-	const little, none = 40 << 20, 8 << 20 // bytes free
+	const nearlyFull, full = 40 << 20, 8 << 20 // bytes free
 	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 64), withConfig("Cluster", "RequestTimeout", 2000), withConfig("Cluster", "LowerElectionTimeout", 3000))
 	c.expectedErrors = []string{"disk nearly full", "disk full"}
 	c.start()
 	load := startWorkload(c, 2)
 	load.awaitWrites(20)
 	old := c.leader()
-	vols[old].fill(little)
+	vols[old].fill(nearlyFull)
 	eventually(t, waitTimeout, func() error {
 		if c.leader() == old {
-			return fmt.Errorf("%s leads, whose disk is nearly full", old.id)
+			return fmt.Errorf("%s is still the leader, although its disk is nearly full", old.id)
 		}
 		return nil
 	})
@@ -413,7 +420,7 @@ func TestDisksFillUp(t *testing.T) {
 
 	followers := c.followers()
 	for _, n := range followers {
-		vols[n].fill(none)
+		vols[n].fill(full)
 	}
 	c.nodes[0].retryUntilStatus(t, "DELETE", keyPath("app", "missing"), "", http.StatusInsufficientStorage, http.StatusNotFound, http.StatusGatewayTimeout)
 	for _, n := range followers {
@@ -423,12 +430,13 @@ func TestDisksFillUp(t *testing.T) {
 	load.check()
 	for _, n := range c.nodes {
 		if got := strings.Count(n.logOutput(), "state opened"); got != 1 {
-			t.Errorf("%s was started %d times", n.id, got)
+			t.Errorf("%s started %d times, want 1", n.id, got)
 		}
 	}
 }
 
-// TestSnapshotSpaceCheck: a leader asks whether a node has room for a snapshot before it sends one. A node of an older version does not know the question.
+// TestSnapshotSpaceCheck checks that a leader sends a snapshot only if the receiver has space for
+// it, or is too old to support the check.
 func TestSnapshotSpaceCheck(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 20
@@ -438,9 +446,9 @@ func TestSnapshotSpaceCheck(t *testing.T) {
 		isOld bool
 		sent  bool
 	}{
-		{"room", 10 * size, false, true},
-		{"no room", 2 * size, false, false},
-		{"no room, and an older version", 2 * size, true, true},
+		{"enough space", 10 * size, false, true},
+		{"no space", 2 * size, false, false},
+		{"no space on an older version", 2 * size, true, true},
 	} {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -458,9 +466,9 @@ func TestSnapshotSpaceCheck(t *testing.T) {
 		} else {
 			go to.servePeers(nil)
 		}
-		taken := openTransport(to, hclog.NewNullLogger())
+		receiver := openTransport(to, hclog.NewNullLogger())
 		go func() {
-			for rpc := range taken.Consumer() {
+			for rpc := range receiver.Consumer() {
 				io.Copy(io.Discard, rpc.Reader)
 				rpc.Respond(&raft.InstallSnapshotResponse{Success: true}, nil)
 			}
@@ -476,24 +484,25 @@ func TestSnapshotSpaceCheck(t *testing.T) {
 		request := &raft.InstallSnapshotRequest{SnapshotVersion: 1, LastLogIndex: 1 << 40, Size: size}
 		err = openTransport(n, hclog.NewNullLogger()).InstallSnapshot("b", "b", request, new(raft.InstallSnapshotResponse), state)
 		if sent := state.Len() == 0; sent != m.sent || (err == nil) != (m.free > 2*size) {
-			t.Errorf("%s: sent %t, want %t; the error is %v", m.name, sent, m.sent, err)
+			t.Errorf("%s: got sent = %t, want %t (error %v)", m.name, sent, m.sent, err)
 		}
 		to.network.Close()
 	}
 }
 
-// TestBindMountedConfig: a configuration file that is mounted by itself is a warning, because the node goes on reading the old one when an editor replaces it.
+// TestBindMountedConfig checks the warning for a bind-mounted configuration file. The node would
+// keep reading the old file after an editor replaces it.
 func TestBindMountedConfig(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Fatal("needs root: it mounts a file")
+		t.Fatal("needs root to mount a file")
 	}
 	dir := t.TempDir()
 	file, mounted := filepath.Join(dir, "sample.json"), filepath.Join(dir, "mounted.json")
 	writeFile(t, file, sampleConfig)
 	writeFile(t, mounted, "")
 	if out, err := exec.Command("mount", "--bind", file, mounted).CombinedOutput(); err != nil {
-		t.Fatalf("needs a file that can be mounted: %v: %s", err, out)
+		t.Fatalf("needs bind mounts: %v: %s", err, out)
 	}
 	t.Cleanup(func() { syscall.Unmount(mounted, unix.MNT_DETACH) })
 	for path, warns := range map[string]bool{file: false, mounted: true} {
@@ -504,13 +513,13 @@ func TestBindMountedConfig(t *testing.T) {
 		var b strings.Builder
 		c.logWarnings(slog.New(slog.NewTextHandler(&b, nil)))
 		if strings.Contains(b.String(), "bind-mounted file") != warns {
-			t.Errorf("%s: it warns %q", path, b.String())
+			t.Errorf("%s: got log %q, want warning = %t", path, b.String(), warns)
 		}
 	}
 }
 
-// TestKilledService: a service and a container get new mounts at each start. After a killed process the state file is kept all
-// the same, and after the file system was gone it is not.
+// TestKilledService checks that the store is kept after a killed process even if it restarts in a
+// new mount namespace, as services and containers do. After a remount it is rebuilt.
 func TestKilledService(t *testing.T) {
 	t.Parallel()
 	v := newVolume(t, 1024)
@@ -530,8 +539,8 @@ func TestKilledService(t *testing.T) {
 	n.exe, n.args = "unshare", append([]string{"-m", exe}, args...)
 	n.start()
 	c.waitReady()
-	if how := n.lastOpenLog(); !strings.Contains(how, "kept after a killed process") {
-		t.Errorf("in new mounts: %s", how)
+	if line := n.lastOpenLog(); !strings.Contains(line, "kept after a killed process") {
+		t.Errorf("in a new mount namespace: got %s, want the store kept", line)
 	}
 
 	n.kill()
@@ -539,20 +548,20 @@ func TestKilledService(t *testing.T) {
 	n.exe, n.args = "", args
 	n.start()
 	c.waitReady()
-	if how := n.lastOpenLog(); !strings.Contains(how, "rebuilding after an unclean stop") {
-		t.Errorf("after the file system was mounted anew: %s", how)
+	if line := n.lastOpenLog(); !strings.Contains(line, "rebuilding after an unclean stop") {
+		t.Errorf("after a remount: got %s, want a rebuild", line)
 	}
 	if e := n.get(t, "app", "k"); e.Value != "v" {
-		t.Errorf("then the value is %q", e.Value)
+		t.Errorf("got value %q, want v", e.Value)
 	}
 }
 
-// TestThinVolume: a volume whose disk was full for a while has lost what the kernel wrote to it in that time. A state file there is
-// made again, although neither the machine nor the volume has gone.
+// TestThinVolume covers a thin-provisioned volume that loses writes while its backing storage is
+// full. The store must be rebuilt, although there was no reboot or remount.
 func TestThinVolume(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Fatal("needs root: it mounts file systems")
+		t.Fatal("needs root to mount file systems")
 	}
 	host, dir := t.TempDir(), t.TempDir()
 	run := func(name string, args ...string) error {
@@ -593,16 +602,16 @@ func TestThinVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	size := fmt.Sprint("remount,size=", int64(used.Blocks-used.Bfree)*used.Bsize)
-	if err := run("mount", "-o", size, host); err != nil { // the disk is full now
+	if err := run("mount", "-o", size, host); err != nil { // the backing storage is now full
 		t.Fatal(err)
 	}
 	for i := range 20 {
 		w.apply(patchRange("app", 100*i, 100*i+100, strings.Repeat("x", 1000)))
 	}
 	if run("sync", "-f", dir) == nil {
-		t.Fatal("the disk has taken it all")
+		t.Fatal("sync succeeded, want it to run out of space")
 	}
-	w.st.db.Close() // as when the process is killed
+	w.st.db.Close() // simulates a killed process
 
 	if err := run("mount", "-o", "remount,size=400m", host); err != nil {
 		t.Fatal(err)
@@ -613,11 +622,12 @@ func TestThinVolume(t *testing.T) {
 	}
 	defer st.db.Close()
 	if how != "rebuilding after an unclean stop" {
-		t.Errorf("opened %q", how)
+		t.Errorf("got %q, want a rebuild", how)
 	}
 }
 
-// TestHungSuccessor: a node whose disk hangs is to lead, several times. The leader goes on to take changes.
+// TestHungSuccessor checks that the leader keeps accepting writes after repeated attempts to
+// transfer leadership to a node whose disk hangs.
 func TestHungSuccessor(t *testing.T) {
 	t.Parallel()
 	c, vols := newVolumeCluster(t, 3, 512, withConfig("Storage", "MinFreeMiB", 16), withConfig("Cluster", "RequestTimeout", 2000))
@@ -626,9 +636,9 @@ func TestHungSuccessor(t *testing.T) {
 	next := followers[0]
 	thaw := vols[next].freeze()
 	for range 3 {
-		a, err := do("POST", leader.url+"/api/v1/cluster/leader", adminKey, fmt.Sprintf(`{"node":%q}`, next.id))
-		if err != nil || a.status < 500 {
-			t.Errorf("%s, whose disk hangs, is to lead: %v, %v", next.id, a, err)
+		resp, err := do("POST", leader.url+"/api/v1/cluster/leader", adminKey, fmt.Sprintf(`{"node":%q}`, next.id))
+		if err != nil || resp.status < 500 {
+			t.Errorf("transfer to %s, whose disk hangs: got %v, %v; want 5xx", next.id, resp, err)
 		}
 	}
 	leader.put(t, "app", "a", "1")
@@ -638,25 +648,25 @@ func TestHungSuccessor(t *testing.T) {
 	c.waitReady()
 }
 
-// TestReserveCopy: copies of the state that are made at the same time need room for all of them.
+// TestReserveCopy checks that concurrent copies of the store each need their own space.
 func TestReserveCopy(t *testing.T) {
 	d := newDisk(t.TempDir(), 1, slog.New(slog.DiscardHandler), nil)
 	d.stateSize.Store(100)
 	d.free.Store(199 + minAppendSpace)
-	done, err := d.reserveCopy()
+	release, err := d.reserveCopy()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.reserveCopy(); err == nil {
-		t.Error("two copies are made where there is room for one")
+		t.Error("reserved two copies with space for only one")
 	}
-	done()
+	release()
 	if _, err := d.reserveCopy(); err != nil {
-		t.Errorf("after a copy there is no room for the next: %v", err)
+		t.Errorf("reserveCopy after a release: %v", err)
 	}
 }
 
-// TestMkdirSync: the directories that a node makes are on the disk before anything in them is.
+// TestMkdirSync checks that new directories survive a power cut.
 func TestMkdirSync(t *testing.T) {
 	t.Parallel()
 	v := newVolume(t, 64)
@@ -667,6 +677,6 @@ func TestMkdirSync(t *testing.T) {
 	v.ioctl(ioctlShutdown, shutdownNoLogFlush)
 	v.remount()
 	if info, err := os.Stat(dir); err != nil || info.Mode() != fs.ModeDir|0o700 {
-		t.Errorf("after a power cut: %v, %v", info, err)
+		t.Errorf("after a power cut: got %v, %v; want the directory", info, err)
 	}
 }

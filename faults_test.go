@@ -34,53 +34,54 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// resourceUsage is what a node takes of its machine.
+// resourceUsage returns a node's memory, thread, descriptor, goroutine and disk usage.
 func (n *node) resourceUsage(tb testing.TB) map[string]int64 {
 	tb.Helper()
-	f, proc := map[string]int64{}, fmt.Sprintf("/proc/%d", n.cmd.Process.Pid)
+	usage, proc := map[string]int64{}, fmt.Sprintf("/proc/%d", n.cmd.Process.Pid)
 	status, err := os.ReadFile(proc + "/status")
 	if err != nil {
 		tb.Fatal(err)
 	}
 	for line := range strings.Lines(string(status)) {
 		if name, value, _ := strings.Cut(line, ":"); name == "RssAnon" || name == "Threads" {
-			f[name], err = strconv.ParseInt(strings.Fields(value)[0], 10, 64) // RssAnon in KiB, as the files below
+			usage[name], err = strconv.ParseInt(strings.Fields(value)[0], 10, 64) // RssAnon is in KiB, like the file sizes
 		}
 	}
 	fds, err := os.ReadDir(proc + "/fd")
 	if err != nil {
 		tb.Fatal(err)
 	}
-	f["descriptors"] = int64(len(fds))
-	said := strings.Count(n.logOutput(), goroutineCountPrefix)
+	usage["descriptors"] = int64(len(fds))
+	reports := strings.Count(n.logOutput(), goroutineCountPrefix)
 	n.signal(syscall.SIGUSR1)
 	eventually(tb, waitTimeout, func() error {
 		log := n.logOutput()
-		line, _, whole := strings.Cut(log[max(strings.LastIndex(log, goroutineCountPrefix), 0):], "\n")
-		if !whole || strings.Count(log, goroutineCountPrefix) == said {
-			return fmt.Errorf("%s does not say how many goroutines it has", n.id)
+		line, _, complete := strings.Cut(log[max(strings.LastIndex(log, goroutineCountPrefix), 0):], "\n")
+		if !complete || strings.Count(log, goroutineCountPrefix) == reports {
+			return fmt.Errorf("%s has not reported its goroutine count", n.id)
 		}
-		f["goroutines"], err = strconv.ParseInt(strings.TrimPrefix(line, goroutineCountPrefix), 10, 64)
+		usage["goroutines"], err = strconv.ParseInt(strings.TrimPrefix(line, goroutineCountPrefix), 10, 64)
 		return err
 	})
 	for name, pattern := range map[string]string{"state.db": "state.db", "raft.db": "raft.db", "snapshots": "snapshots/*/*"} {
 		files, _ := filepath.Glob(filepath.Join(n.data, pattern))
 		for _, path := range files {
-			if info, err := os.Stat(path); err == nil { // snapshots come and go
-				f[name] += info.Size() >> 10
+			if info, err := os.Stat(path); err == nil { // a snapshot may just have been deleted
+				usage[name] += info.Size() >> 10
 			}
 		}
 	}
-	return f
+	return usage
 }
 
-// TestSoak: under load for ten minutes, with streams that come and go, nothing grows but the trail. CONFMAN_SOAK=1m tries it out.
+// TestSoak checks that nothing but the audit log grows during ten minutes of writes and short-lived
+// streams. Set CONFMAN_SOAK=1m for a shorter run.
 func TestSoak(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
-	length := 10 * time.Minute
+	duration := 10 * time.Minute
 	if s := os.Getenv("CONFMAN_SOAK"); s != "" {
 		var err error
-		if length, err = time.ParseDuration(s); err != nil {
+		if duration, err = time.ParseDuration(s); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -97,18 +98,18 @@ func TestSoak(t *testing.T) {
 					return
 				default:
 				}
-				s, a, err := openStream(n, "load", "")
-				if err == nil && s == nil && a.status == http.StatusServiceUnavailable {
-					time.Sleep(20 * time.Millisecond) // the pace of the question: an election may come at any time
+				s, resp, err := openStream(n, "load", "")
+				if err == nil && s == nil && resp.status == http.StatusServiceUnavailable {
+					time.Sleep(20 * time.Millisecond) // an election can happen at any time; retry
 					continue
 				}
 				if s == nil {
-					t.Errorf("a stream at %s: %v, %v", n.id, a, err)
+					t.Errorf("opening a stream on %s: %v, %v", n.id, resp, err)
 					return
 				}
 				for range 100 * (i + 1) {
 					if _, err := s.next(); err != nil {
-						t.Errorf("a stream at %s: %v", n.id, err)
+						t.Errorf("reading a stream on %s: %v", n.id, err)
 						return
 					}
 				}
@@ -117,42 +118,43 @@ func TestSoak(t *testing.T) {
 		})
 	}
 
-	// The peaks of the second fifth and of the last one are compared, because collections and snapshots make waves.
+	// Garbage collection and snapshots make usage fluctuate, so compare the peaks of the second and
+	// the last fifth of the run.
 	peaks := map[string][2]int64{}
-	for start := time.Now(); time.Since(start) < length; time.Sleep(length / 100) {
-		part := int(5 * time.Since(start) / length)
+	for start := time.Now(); time.Since(start) < duration; time.Sleep(duration / 100) {
+		part := int(5 * time.Since(start) / duration)
 		for _, n := range c.nodes {
-			for what, size := range n.resourceUsage(t) {
-				p := peaks[n.id+" "+what]
+			for resource, size := range n.resourceUsage(t) {
+				p := peaks[n.id+" "+resource]
 				if part == 1 {
 					p[0] = max(p[0], size)
 				} else if part == 4 {
 					p[1] = max(p[1], size)
 				}
-				peaks[n.id+" "+what] = p
+				peaks[n.id+" "+resource] = p
 			}
 		}
 	}
 	close(quit)
 	streams.Wait()
 	load.stop()
-	for what, p := range peaks {
-		t.Logf("%s: %d, then %d", what, p[0], p[1])
-		id, what, _ := strings.Cut(what, " ")
-		most := map[string]int64{
+	for resource, p := range peaks {
+		t.Logf("%s: %d, then %d", resource, p[0], p[1])
+		id, resource, _ := strings.Cut(resource, " ")
+		limit := map[string]int64{
 			"RssAnon": p[0]*5/4 + 32<<10, "Threads": p[0] + 8, "descriptors": p[0] + 16, "goroutines": p[0]*5/4 + 32,
 			"raft.db": 256 << 10, "snapshots": 3*peaks[id+" state.db"][1] + 32<<10, "state.db": math.MaxInt64,
-		}[what]
-		if p[1] > most {
-			t.Errorf("%s: %s grew from %d to %d", id, what, p[0], p[1])
+		}[resource]
+		if p[1] > limit {
+			t.Errorf("%s: %s grew from %d to %d", id, resource, p[0], p[1])
 		}
 	}
 	c.verifyAuditLogs()
 }
 
-// TestPausedLeader pauses the leader with requests in its sockets, again and again, while another leads. What it reads when it goes
-// on, and hears of its successor at the same moment, gives no stale answers and does not make the nodes differ. TestFaults does the
-// same a few times.
+// TestPausedLeader repeatedly pauses the leader, with requests in its socket buffers, until another
+// node takes over. On resuming, it handles those requests just as it learns of its successor. That
+// must not cause stale reads or divergence. TestFaults does the same a few times.
 func TestPausedLeader(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
@@ -168,10 +170,11 @@ func TestPausedLeader(t *testing.T) {
 	load.check()
 
 	c.followers()[0].pause()
-	c.leader().stop() // a node that hangs does not keep it
+	c.leader().stop() // a hung follower must not block shutdown
 }
 
-// inNetworkNamespace runs a test again in a process with a network of its own. It returns false where the test has run there already.
+// inNetworkNamespace reruns the test in a child process with its own network namespace. It returns
+// true in the child, and false in the parent once the child has passed.
 func inNetworkNamespace(t *testing.T) (inside bool) {
 	t.Helper()
 	if os.Getenv("TEST_NETWORK") != "" {
@@ -179,7 +182,7 @@ func inNetworkNamespace(t *testing.T) (inside bool) {
 		return true
 	}
 	if os.Geteuid() != 0 {
-		t.Fatal("needs root: it makes networks")
+		t.Fatal("needs root to create network namespaces")
 	}
 	exe, err := os.Executable()
 	if err != nil {
@@ -194,17 +197,17 @@ func inNetworkNamespace(t *testing.T) (inside bool) {
 	return false
 }
 
-// The addresses of a machine, and of the other end of its cable, where the tests are.
+// Addresses on the veth pair: the test's end, and the remoteHost's end before and after a move.
 const (
 	testAddress   = "10.9.0.1"
 	remoteAddress = "10.9.0.2"
 	newAddress    = "10.9.0.3"
 )
 
-// A remoteHost has a network of its own and a cable to that of the tests.
+// A remoteHost is a network namespace connected to the test's namespace by a veth pair.
 type remoteHost struct {
 	tb  testing.TB
-	pid string // of a process there
+	pid string // a process in the namespace
 }
 
 func newRemoteHost(t *testing.T) *remoteHost {
@@ -214,51 +217,51 @@ func newRemoteHost(t *testing.T) *remoteHost {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { holder.Process.Kill(); holder.Wait() })
-	m := &remoteHost{t, strconv.Itoa(holder.Process.Pid)}
+	host := &remoteHost{t, strconv.Itoa(holder.Process.Pid)}
 	eventually(t, waitTimeout, func() error {
-		own, err := os.Readlink("/proc/self/ns/net")
-		there, err2 := os.Readlink("/proc/" + m.pid + "/ns/net")
-		if own == there {
-			return errors.New("the machine has no network yet")
+		local, err := os.Readlink("/proc/self/ns/net")
+		remote, err2 := os.Readlink("/proc/" + host.pid + "/ns/net")
+		if local == remote {
+			return errors.New("the network namespace does not exist yet")
 		}
 		return errors.Join(err, err2)
 	})
 	if out, err := exec.Command("ip", "link", "add", "name", "near", "type", "veth", "peer", "name", "far").CombinedOutput(); err != nil {
 		t.Fatalf("needs a kernel with veth: %v: %s", err, out)
 	}
-	runOrFail(t, "ip", "link", "set", "far", "netns", m.pid)
+	runOrFail(t, "ip", "link", "set", "far", "netns", host.pid)
 	runOrFail(t, "ip", "address", "add", testAddress+"/24", "dev", "near")
 	runOrFail(t, "ip", "link", "set", "near", "up")
-	m.run("ip", "link", "set", "lo", "up")
-	m.run("ip", "address", "add", remoteAddress+"/24", "dev", "far")
-	m.run("ip", "link", "set", "far", "up")
-	return m
+	host.run("ip", "link", "set", "lo", "up")
+	host.run("ip", "address", "add", remoteAddress+"/24", "dev", "far")
+	host.run("ip", "link", "set", "far", "up")
+	return host
 }
 
-// run runs a command on the machine.
-func (m *remoteHost) run(args ...string) string {
-	m.tb.Helper()
-	return runOrFail(m.tb, "nsenter", append([]string{"--net=/proc/" + m.pid + "/ns/net"}, args...)...)
+// run runs a command in the host's namespace.
+func (host *remoteHost) run(args ...string) string {
+	host.tb.Helper()
+	return runOrFail(host.tb, "nsenter", append([]string{"--net=/proc/" + host.pid + "/ns/net"}, args...)...)
 }
 
-// throttle limits what the tests' end of the cable sends.
-func (m *remoteHost) throttle(rate string) {
-	m.tb.Helper()
+// throttle limits the bandwidth from the test to the host.
+func (host *remoteHost) throttle(rate string) {
+	host.tb.Helper()
 	out, err := exec.Command("tc", "qdisc", "replace", "dev", "near", "root", "tbf", "rate", rate, "burst", "64kb", "latency", "100ms").CombinedOutput()
 	if err != nil {
-		m.tb.Fatalf("needs a kernel with tbf: %v: %s", err, out)
+		host.tb.Fatalf("needs a kernel with tbf: %v: %s", err, out)
 	}
 }
 
-// startWithRemoteNode starts three nodes, the last one on another machine.
-func startWithRemoteNode(t *testing.T) (c *cluster, m *remoteHost, far *node) {
+// startWithRemoteNode starts three nodes, the last of them on a remoteHost.
+func startWithRemoteNode(t *testing.T) (c *cluster, host *remoteHost, remote *node) {
 	t.Helper()
-	m = newRemoteHost(t)
+	host = newRemoteHost(t)
 	c = newCluster(t, 3)
-	far = c.nodes[2]
+	remote = c.nodes[2]
 	for _, n := range c.nodes {
 		address := testAddress
-		if n == far {
+		if n == remote {
 			address = remoteAddress
 		}
 		n.setAddress(address)
@@ -269,105 +272,109 @@ func startWithRemoteNode(t *testing.T) (c *cluster, m *remoteHost, far *node) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	far.exe = filepath.Join(c.dir, "far")
-	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/proc/%s/ns/net %s \"$@\"\n", m.pid, exe)
-	if err := os.WriteFile(far.exe, []byte(script), 0o700); err != nil {
+	remote.exe = filepath.Join(c.dir, "far")
+	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/proc/%s/ns/net %s \"$@\"\n", host.pid, exe)
+	if err := os.WriteFile(remote.exe, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	c.start()
-	return c, m, far
+	return c, host, remote
 }
 
-// setAddress gives a node another address.
+// setAddress changes a node's IP address and keeps its ports.
 func (n *node) setAddress(address string) {
 	api, raft := n.ports()
 	n.api, n.raft = hostPort(address, api), hostPort(address, raft)
 	n.url = "http://" + n.api
 }
 
-// localLeader returns a node that leads and is not the far one.
-func localLeader(t *testing.T, c *cluster, far *node) *node {
+// localLeader returns the leader, after moving leadership away from the remote node if necessary.
+func localLeader(t *testing.T, c *cluster, remote *node) *node {
 	t.Helper()
-	if leader := c.leader(); leader != far {
+	if leader := c.leader(); leader != remote {
 		return leader
 	}
 	c.nodes[0].moveLeader(t, c.nodes[0])
 	return c.nodes[0]
 }
 
-// TestSlowNetwork: a node behind a line of 20 Mbit/s catches up with 66 values of 900 kB that were written while it was off.
+// TestSlowNetwork checks that a node on a 20 Mbit/s link catches up with 66 values of 900 kB that
+// were written while it was down.
 func TestSlowNetwork(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	if !inNetworkNamespace(t) {
 		return
 	}
-	c, m, far := startWithRemoteNode(t)
-	leader := localLeader(t, c, far)
-	far.stop()
+	c, host, remote := startWithRemoteNode(t)
+	leader := localLeader(t, c, remote)
+	remote.stop()
 	for i := range 66 {
 		leader.put(t, "large", fmt.Sprint("k", i), strings.Repeat("x", 900_000))
 	}
-	m.throttle("20mbit")
-	far.start()
+	host.throttle("20mbit")
+	remote.start()
 	eventually(t, 4*waitTimeout, func() error {
-		_, st, err := far.status()
+		_, st, err := remote.status()
 		if err != nil || st.Revision < 66 {
-			return fmt.Errorf("%s is at revision %d (%v)", far.id, st.Revision, err)
+			return fmt.Errorf("%s is at revision %d (%v)", remote.id, st.Revision, err)
 		}
 		return nil
 	})
-	eventually(t, waitTimeout, far.checkReady)
+	eventually(t, waitTimeout, remote.checkReady)
 }
 
-// TestPowerCutInSnapshot: a machine loses its power while it receives a snapshot, and is back soon at another address. It does not wait until the leader's
-// connection to the old one ends by itself, which takes a quarter of an hour.
+// TestPowerCutInSnapshot cuts power to a host while it receives a snapshot, and brings it back at a
+// new address. It must catch up without waiting for the leader's old connection to hit the default
+// TCP timeout of 15 minutes.
 func TestPowerCutInSnapshot(t *testing.T) {
 	if !inNetworkNamespace(t) {
 		return
 	}
-	c, m, far := startWithRemoteNode(t)
-	leader := localLeader(t, c, far)
-	far.stop()
-	// More entries than raft keeps behind a snapshot, and as many bytes as make it take one.
+	c, host, remote := startWithRemoteNode(t)
+	leader := localLeader(t, c, remote)
+	remote.stop()
+	// Write more entries than TrailingLogs, and enough bytes to trigger a snapshot.
 	for i := range 1200 {
 		leader.put(t, "many", fmt.Sprint("k", i), strings.Repeat("x", 60_000))
 	}
 	eventually(t, waitTimeout, func() error {
 		if !strings.Contains(leader.logOutput(), "compacting logs") {
-			return errors.New("the leader has its whole log")
+			return errors.New("the leader has not compacted its log yet")
 		}
 		return nil
 	})
-	m.throttle("10mbit")
-	far.start()
+	host.throttle("10mbit")
+	remote.start()
 	eventually(t, waitTimeout, func() error {
-		if files, _ := filepath.Glob(filepath.Join(far.data, "snapshots", "*.tmp")); files == nil {
-			return errors.New("no snapshot is on its way")
+		if files, _ := filepath.Glob(filepath.Join(remote.data, "snapshots", "*.tmp")); files == nil {
+			return errors.New("the snapshot transfer has not started yet")
 		}
 		return nil
 	})
 
-	// Nothing leaves the machine any more, so the leader's end of the connection does not learn that it has ended. The kernel still sends to the old address.
-	_, hardware, _ := strings.Cut(m.run("ip", "-o", "link", "show", "far"), "link/ether ")
-	hardware, _, _ = strings.Cut(hardware, " ")
-	m.run("ip", "link", "set", "far", "down")
-	far.kill()
-	m.run("ip", "address", "flush", "dev", "far")
-	m.run("ip", "address", "add", newAddress+"/24", "dev", "far")
-	m.run("ip", "link", "set", "far", "up")
-	runOrFail(t, "ip", "neighbour", "replace", remoteAddress, "lladdr", hardware, "nud", "permanent", "dev", "near")
-	m.throttle("10gbit")
+	// Take the link down first, so that the leader never learns that the connection is gone. A
+	// static neighbor entry keeps its kernel sending to the old address.
+	_, mac, _ := strings.Cut(host.run("ip", "-o", "link", "show", "far"), "link/ether ")
+	mac, _, _ = strings.Cut(mac, " ")
+	host.run("ip", "link", "set", "far", "down")
+	remote.kill()
+	host.run("ip", "address", "flush", "dev", "far")
+	host.run("ip", "address", "add", newAddress+"/24", "dev", "far")
+	host.run("ip", "link", "set", "far", "up")
+	runOrFail(t, "ip", "neighbour", "replace", remoteAddress, "lladdr", mac, "nud", "permanent", "dev", "near")
+	host.throttle("10gbit")
 
-	far.setAddress(newAddress)
+	remote.setAddress(newAddress)
 	c.writeAddresses()
-	far.start()
-	eventually(t, 30*time.Second, far.checkReady) // ten of them pass until the leader gives the old connection up, and few more
-	if _, st, err := far.status(); err != nil || st.Revision < 1200 {
-		t.Errorf("%s is ready with revision %d, %v", far.id, st.Revision, err)
+	remote.start()
+	eventually(t, 30*time.Second, remote.checkReady) // deadPeerTimeout plus a margin
+	if _, st, err := remote.status(); err != nil || st.Revision < 1200 {
+		t.Errorf("%s is ready at revision %d (error %v), want at least 1200", remote.id, st.Revision, err)
 	}
 }
 
-// TestElectionsUnderLoad checks that no healthy follower takes itself to be ahead of its leader.
+// TestElectionsUnderLoad checks that a healthy follower never concludes that it is ahead of the
+// leader.
 func TestElectionsUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, fastElections, withConfig("Cluster", "MaxStaleness", 100)) // a read index every 20 ms
@@ -383,57 +390,58 @@ func TestElectionsUnderLoad(t *testing.T) {
 	}
 }
 
-// TestCLIReadsLatest: a read sees what somebody has changed a moment ago, at any node. Without a leader it takes what a node has, and says how old that can be.
+// TestCLIReadsLatest checks that the CLI reads the latest write on any node. Without a leader it
+// falls back to local data and warns that it may be stale.
 func TestCLIReadsLatest(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, withConfig("Cluster", "MaxStaleness", 60_000))
 	reads := rounds(60, 10_000)
-	took := make([]time.Duration, reads)
-	var old atomic.Int32 // how many answers said that they may be old
+	latencies := make([]time.Duration, reads)
+	var staleReads atomic.Int32 // number of reads that warned about staleness
 	var shells []*shell
 	for _, n := range c.nodes {
 		shells = append(shells, newShell(t, adminKey, n))
 	}
-	var all errgroup.Group
-	all.SetLimit(2 * runtime.GOMAXPROCS(0))
+	var group errgroup.Group
+	group.SetLimit(2 * runtime.GOMAXPROCS(0))
 	for i := range reads {
-		all.Go(func() error {
+		group.Go(func() error {
 			writer, reader := c.nodes[i%3], i/3%3
-			ns, value := fmt.Sprint("read-newest-", i/9), fmt.Sprint(i) // most are there already
+			ns, value := fmt.Sprint("read-newest-", i/9), fmt.Sprint(i) // most namespaces already exist
 			key := fmt.Sprint("K", i%9)
 			writer.put(t, ns, key, "before")
 			writer.put(t, ns, key, value)
 
-			began := time.Now()
-			code, out, log := shells[reader].run("", "get", ns, key)
-			took[i] = time.Since(began)
-			saysOld := benignNotes.MatchString(log)
-			if saysOld {
-				old.Add(1)
+			start := time.Now()
+			code, out, stderr := shells[reader].run("", "get", ns, key)
+			latencies[i] = time.Since(start)
+			warned := benignNotes.MatchString(stderr)
+			if warned {
+				staleReads.Add(1)
 			}
-			if !saysOld && (code != 0 || out != value) {
-				t.Errorf("right after a change at %s, get at %s ends with %d, %q, %s", writer.id, c.nodes[reader].id, code, out, log)
+			if !warned && (code != 0 || out != value) {
+				t.Errorf("write on %s, get on %s: got exit status %d, %q, %s", writer.id, c.nodes[reader].id, code, out, stderr)
 			}
 			return nil
 		})
-		if i%1000 == 999 { // the leader may change at any time
+		if i%1000 == 999 { // reads must survive leader changes
 			c.leader().request(t, "POST", "/api/v1/cluster/leader", `{"node":"`+c.followers()[0].id+`"}`)
 		}
 	}
-	all.Wait()
-	slices.Sort(took)
-	t.Logf("%d reads took %v in the middle, 99%% at most %v, all at most %v; %d said that they may be old", reads, took[reads/2], took[reads*99/100], took[reads-1], old.Load())
+	group.Wait()
+	slices.Sort(latencies)
+	t.Logf("%d reads: median %v, p99 %v, max %v; %d warned about staleness", reads, latencies[reads/2], latencies[reads*99/100], latencies[reads-1], staleReads.Load())
 
 	leader, followers := c.roles()
 	other := followers[0]
 	s := newShell(t, adminKey, other)
 	leader.put(t, "read-new", "A", "1")
-	if code, out, log := s.run("", "get", "read-new"); !benignNotes.MatchString(log) && (code != 0 || out != "A=1\n") {
-		t.Errorf("of a new namespace get prints %q, %s", out, log)
+	if code, out, stderr := s.run("", "get", "read-new"); !benignNotes.MatchString(stderr) && (code != 0 || out != "A=1\n") {
+		t.Errorf("get of a new namespace: got %q, %s", out, stderr)
 	}
 	c.converge()
 	if code, out := s.runInTerminal(nil, "get", "read-new", "A"); code != 0 || benignNotes.ReplaceAllString(strings.ReplaceAll(out, "\r", ""), "") != "1\n" {
-		t.Errorf("get on a terminal: exit status %d, %q", code, out)
+		t.Errorf("get on a terminal: got exit status %d, %q", code, out)
 	}
 
 	for _, n := range c.nodes {
@@ -444,19 +452,20 @@ func TestCLIReadsLatest(t *testing.T) {
 	for args, want := range map[string]string{
 		"log read-new -json": `"newValue":"1"`, "get read-new": "A=1\n", "get read-new A": "1", "get read-new,read-new": "A=1\n", "get read-newer": "", "get read-new NONE": "",
 	} {
-		all.Go(func() error {
-			code, out, log := s.run("", strings.Fields(args)...)
-			said := strings.Count(log, "\n")
-			if (code == 0) != (want != "") || !strings.Contains(out, want) || said != 1+code || !benignNotes.MatchString(log) {
-				t.Errorf("without a leader %s ends with %d, %q, %q", args, code, out, log)
+		group.Go(func() error {
+			code, out, stderr := s.run("", strings.Fields(args)...)
+			lines := strings.Count(stderr, "\n")
+			if (code == 0) != (want != "") || !strings.Contains(out, want) || lines != 1+code || !benignNotes.MatchString(stderr) {
+				t.Errorf("%s without a leader: got exit status %d, %q, %q", args, code, out, stderr)
 			}
 			return nil
 		})
 	}
-	all.Wait()
+	group.Wait()
 }
 
-// TestRollingRestart: nodes are stopped and started one after another, and no client is left in doubt about a write that was made.
+// TestRollingRestart checks that restarting nodes one at a time leaves no client in doubt about a
+// committed write.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
 	// On a busy machine an unplanned election can leave writes in doubt. Such a run proves nothing
@@ -475,7 +484,7 @@ func TestRollingRestart(t *testing.T) {
 // rollingRestart restarts each node of a new cluster under load. A committed write whose client did
 // not learn the outcome fails the test, unless an unplanned election makes the run inconclusive.
 func rollingRestart(t *testing.T) (inconclusive bool) {
-	c := startCluster(t, 3, withConfig("Cluster", "RequestTimeout", 30_000)) // a slow machine leaves nobody in doubt
+	c := startCluster(t, 3, withConfig("Cluster", "RequestTimeout", 30_000)) // rules out timeouts on a slow machine
 	_, first, err := c.leader().status()
 	if err != nil {
 		t.Fatal(err)
@@ -505,21 +514,22 @@ func rollingRestart(t *testing.T) (inconclusive bool) {
 			t.Logf("term %d, want %d: %s was committed, but its client saw %s", last.Term, terms, e.CorrelationID, saw)
 			inconclusive = true
 		case inDoubt:
-			t.Errorf("%s was made, and its client saw %s", e.CorrelationID, saw)
+			t.Errorf("%s was committed, but its client saw %s", e.CorrelationID, saw)
 		}
 	}
 	return inconclusive
 }
 
-// TestFaults: whatever happens to the nodes, acknowledged writes stay and are made once, unknown ones can be settled, and consistent
-// reads, writes and conditional writes at all nodes could have been answered by a single copy.
+// TestFaults kills, pauses and partitions nodes under load. Acknowledged writes must be applied
+// exactly once, writes of unknown outcome must be resolvable, and consistent reads, writes and
+// conditional writes must be linearizable across all nodes.
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	rng := seededRand(t)
-	c, ways := newLinkedCluster(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
+	c, proxies := newLinkedCluster(t, nil, fastElections, withConfig("Cluster", "RequestTimeout", 2000))
 	c.start()
 	load := startWorkload(c, 12)
-	work := func() { // while the fault lasts
+	work := func() { // lets some writes through
 		t.Helper()
 		load.awaitWrites(1 + rng.IntN(rounds(50, 200)))
 	}
@@ -532,12 +542,12 @@ func TestFaults(t *testing.T) {
 			work()
 			leader.start()
 		}},
-		{"all are killed", func(*node, []*node) {
+		{"all nodes are killed", func(*node, []*node) {
 			for _, n := range c.nodes {
 				n.signal(syscall.SIGKILL)
 			}
 			for _, n := range c.nodes {
-				n.kill() // waits for its end
+				n.kill() // waits for the process to exit
 				n.start()
 			}
 		}},
@@ -554,7 +564,7 @@ func TestFaults(t *testing.T) {
 			eventually(t, waitTimeout, func() error {
 				code, st, err := leader.status()
 				if err == nil && (code == http.StatusOK || st.Role == "leader") {
-					err = fmt.Errorf("without followers %s is %d %+v", leader.id, code, st)
+					err = fmt.Errorf("without followers, %s still reports %d %+v", leader.id, code, st)
 				}
 				return err
 			})
@@ -562,33 +572,33 @@ func TestFaults(t *testing.T) {
 				n.resume()
 			}
 		}},
-		{"the leader is cut off", func(leader *node, others []*node) {
-			ways.partition(leader, true)
+		{"the leader is partitioned", func(leader *node, others []*node) {
+			proxies.partition(leader, true)
 			waitForLeader(t, others)
 			work()
-			ways.partition(leader, false)
+			proxies.partition(leader, false)
 		}},
-		{"the leader is not heard", func(leader *node, others []*node) {
-			hold := func(held bool) {
+		{"the leader can receive but not send", func(leader *node, others []*node) {
+			setBlocked := func(blocked bool) {
 				for _, n := range others {
-					ways.between(leader, n).block(outbound, held)
-					ways.between(n, leader).block(inbound, held)
+					proxies.between(leader, n).block(outbound, blocked)
+					proxies.between(n, leader).block(inbound, blocked)
 				}
 			}
-			hold(true)
+			setBlocked(true)
 			waitForLeader(t, others)
 			work()
-			hold(false)
+			setBlocked(false)
 		}},
-		{"the leader and a follower do not hear each other", func(leader *node, others []*node) {
-			hold := func(held bool) {
-				for _, l := range []*link{ways.between(leader, others[0]), ways.between(others[0], leader)} {
-					l.update(func() { l.blocked = [2]bool{held, held} })
+		{"the leader is partitioned from one follower", func(leader *node, others []*node) {
+			setBlocked := func(blocked bool) {
+				for _, l := range []*link{proxies.between(leader, others[0]), proxies.between(others[0], leader)} {
+					l.update(func() { l.blocked = [2]bool{blocked, blocked} })
 				}
 			}
-			hold(true)
+			setBlocked(true)
 			work()
-			hold(false)
+			setBlocked(false)
 		}},
 	}
 	for range rounds(1, 10) {
@@ -597,110 +607,115 @@ func TestFaults(t *testing.T) {
 			start := time.Now()
 			faults[i].do(c.roles())
 			c.waitReady()
-			t.Logf("%s: all are ready again after %v", faults[i].name, time.Since(start).Round(time.Millisecond))
+			t.Logf("%s: recovered after %v", faults[i].name, time.Since(start).Round(time.Millisecond))
 		}
 	}
 	work()
 	load.check()
 }
 
-// block holds back one direction, or lets it go.
-func (l *link) block(way int, held bool) { l.update(func() { l.blocked[way] = held }) }
+// block blocks or unblocks one direction.
+func (l *link) block(direction int, blocked bool) {
+	l.update(func() { l.blocked[direction] = blocked })
+}
 
-// blockRequests keeps from a node the calls that stops picks, or none if it is nil.
-func (ls links) blockRequests(n *node, stops func(call []byte) bool) {
+// blockRequests blocks the requests to n for which match returns true. A nil match unblocks them.
+func (ls links) blockRequests(n *node, match func(request []byte) bool) {
 	for ids, l := range ls {
 		if ids[1] == n.id {
-			l.update(func() { l.blockIf = stops })
+			l.update(func() { l.blockIf = match })
 		}
 	}
 }
 
-// TestUnknownOutcome: a write that its sender has given up is not made later, one whose answer is lost is made once, and the trail says which it was.
+// TestUnknownOutcome checks that an abandoned write is never applied later, that a write whose
+// response is lost is applied once, and that the audit log tells the two apart.
 func TestUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	// An election takes longer than the pause.
-	c, ways := newLinkedCluster(t, nil, withConfig("Cluster", "RequestTimeout", electionTimeout), withConfig("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
+	// The election timeout is longer than any pause in this test.
+	c, proxies := newLinkedCluster(t, nil, withConfig("Cluster", "RequestTimeout", electionTimeout), withConfig("Cluster", "LowerElectionTimeout", electionTimeout*5/2))
 	c.start()
 	path, put := keyPath("app", "k"), `{"value":"v"}`
-	c.leader().put(t, "app", "k", "there")
-	// told expects the answer to a write to be one of some problems, and to say what that means for the write.
-	told := func(t *testing.T, id string, p *rawConn, slugs ...string) {
+	c.leader().put(t, "app", "k", "initial")
+	// wantProblem checks that a write failed with one of the given problems and the matching
+	// outcome.
+	wantProblem := func(t *testing.T, id string, conn *rawConn, slugs ...string) {
 		t.Helper()
-		a, err := p.response()
+		resp, err := conn.response()
 		if err != nil {
 			t.Fatal(err)
 		}
 		outcome := "not-applied"
-		if a.slug() == "outcome-unknown" {
+		if resp.slug() == "outcome-unknown" {
 			outcome = "unknown"
 		}
-		if !slices.Contains(slugs, a.slug()) || !strings.Contains(string(a.body), `"outcome":"`+outcome+`"`) {
-			t.Errorf("%s: %v, want one of %v", id, a, slugs)
+		if !slices.Contains(slugs, resp.slug()) || !strings.Contains(string(resp.body), `"outcome":"`+outcome+`"`) {
+			t.Errorf("%s: got %v, want one of %v", id, resp, slugs)
 		}
 	}
 
-	t.Run("the answer is lost", func(t *testing.T) {
+	t.Run("response is lost", func(t *testing.T) {
 		leader, followers := c.roles()
-		f := followers[0]
-		way := ways.between(f, leader)
+		follower := followers[0]
+		toLeader := proxies.between(follower, leader)
 		for i, m := range []struct {
 			method  string
 			headers []string
 		}{
 			{"PUT", nil},
 			{"DELETE", nil},
-			{"PUT", []string{"Idempotency-Key", "1"}}, // with these Go's transport would send it again
+			{"PUT", []string{"Idempotency-Key", "1"}}, // would make net/http resend the request
 			{"DELETE", []string{"X-Idempotency-Key", "2"}},
 		} {
 			id := fmt.Sprintf("lost-%d", i)
-			f.put(t, "app", "warm", id) // so that there is a connection that can be used again
-			way.block(inbound, true)
-			p := newRawConn(t, f)
-			p.send(m.method, path, put, append([]string{"X-Correlation-Id", id}, m.headers...)...)
+			follower.put(t, "app", "warm", id) // opens a connection that can be reused
+			toLeader.block(inbound, true)
+			conn := newRawConn(t, follower)
+			conn.send(m.method, path, put, append([]string{"X-Correlation-Id", id}, m.headers...)...)
 			eventually(t, waitTimeout, func() error {
 				if len(leader.listAll(t, "/api/v1/audit/app", url.Values{"correlationId": {id}, "stale": {""}})) == 0 {
-					return fmt.Errorf("%s is not made", id)
+					return fmt.Errorf("%s is not applied yet", id)
 				}
 				return nil
 			})
-			way.closeConns()
-			way.block(inbound, false)
-			told(t, id, p, "outcome-unknown")
-			if events := resolveWrite(t, f, "app", id); len(events) != 1 {
-				t.Errorf("%s is in the trail %d times", id, len(events))
+			toLeader.closeConns()
+			toLeader.block(inbound, false)
+			wantProblem(t, id, conn, "outcome-unknown")
+			if events := resolveWrite(t, follower, "app", id); len(events) != 1 {
+				t.Errorf("%s appears in the audit log %d times, want 1", id, len(events))
 			}
 		}
 	})
 
-	t.Run("the leader stands still", func(t *testing.T) {
+	t.Run("leader is paused", func(t *testing.T) {
 		leader, followers := c.roles()
-		f := followers[0]
-		leader.put(t, "app", "k", "there")
+		follower := followers[0]
+		leader.put(t, "app", "k", "initial")
 		writes := []struct{ method, path, body string }{
 			{"PUT", path, `{"value":"given up"}`},
 			{"DELETE", path, ""},
 			{"PATCH", "/api/v1/config/app", `{"k":"given up"}`},
 			{"PUT", "/api/v1/namespaces/app", `{"owner":"given up"}`},
 		}
-		// The follower needs as many connections to the leader, or the writes would not come into the leader's sockets.
-		way := ways.between(f, leader)
-		way.block(inbound, true)
+		// Open one forwarding connection per write, so that all of them reach the paused leader's
+		// socket buffers.
+		toLeader := proxies.between(follower, leader)
+		toLeader.block(inbound, true)
 		var sent []*rawConn
 		for range writes {
-			p := newRawConn(t, f)
-			p.send("PUT", path, put)
-			sent = append(sent, p)
+			conn := newRawConn(t, follower)
+			conn.send("PUT", path, put)
+			sent = append(sent, conn)
 		}
 		eventually(t, waitTimeout, func() error {
-			if got := way.blockedCount(inbound); got < len(sent) {
-				return fmt.Errorf("%d writes are on their way", got)
+			if got := toLeader.blockedCount(inbound); got < len(sent) {
+				return fmt.Errorf("only %d writes are in flight", got)
 			}
 			return nil
 		})
-		way.block(inbound, false)
-		for _, p := range sent {
-			if _, err := p.response(); err != nil {
+		toLeader.block(inbound, false)
+		for _, conn := range sent {
+			if _, err := conn.response(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -709,64 +724,64 @@ func TestUnknownOutcome(t *testing.T) {
 		for i, w := range writes {
 			sent[i].send(w.method, w.path, w.body, "X-Correlation-Id", fmt.Sprintf("given-up-%d", i))
 		}
-		for i, p := range sent {
-			told(t, fmt.Sprintf("given-up-%d", i), p, "outcome-unknown", "unavailable", "no-leader")
+		for i, conn := range sent {
+			wantProblem(t, fmt.Sprintf("given-up-%d", i), conn, "outcome-unknown", "unavailable", "no-leader")
 		}
 		leader.resume()
 		c.waitReady()
 		for i := range writes {
 			for _, n := range c.nodes {
 				if events := resolveWrite(t, n, "app", fmt.Sprintf("given-up-%d", i)); len(events) > 0 {
-					t.Errorf("given up, and in the trail: %+v", events)
+					t.Errorf("an abandoned write was applied: %+v", events)
 				}
 			}
 		}
 	})
 
-	t.Run("the body comes too late", func(t *testing.T) {
+	t.Run("body arrives too late", func(t *testing.T) {
 		var sent []*rawConn
 		for i, n := range c.nodes {
-			p := newRawConn(t, n)
-			p.send("PUT", path, "", "X-Correlation-Id", fmt.Sprintf("too-late-%d", i), "Content-Length", strconv.Itoa(len(put)), "Expect", "100-continue")
-			if a, err := p.response(); err != nil || a.status != http.StatusContinue { // its time has begun
-				t.Fatal(a, err)
+			conn := newRawConn(t, n)
+			conn.send("PUT", path, "", "X-Correlation-Id", fmt.Sprintf("too-late-%d", i), "Content-Length", strconv.Itoa(len(put)), "Expect", "100-continue")
+			if resp, err := conn.response(); err != nil || resp.status != http.StatusContinue { // the timeout has started
+				t.Fatal(resp, err)
 			}
-			sent = append(sent, p)
+			sent = append(sent, conn)
 		}
 		time.Sleep(c.requestTimeout() + 100*time.Millisecond)
-		for i, p := range sent {
-			p.write(put)
-			told(t, fmt.Sprintf("too-late-%d", i), p, "unavailable")
+		for i, conn := range sent {
+			conn.write(put)
+			wantProblem(t, fmt.Sprintf("too-late-%d", i), conn, "unavailable")
 		}
 	})
 
-	t.Run("no majority confirms it yet", func(t *testing.T) {
+	t.Run("no quorum yet", func(t *testing.T) {
 		leader, others := c.roles()
-		hold := func(held bool) {
+		setBlocked := func(blocked bool) {
 			for _, n := range others {
-				ways.between(leader, n).block(outbound, held)
+				proxies.between(leader, n).block(outbound, blocked)
 			}
 		}
-		hold(true)
+		setBlocked(true)
 		write := newRawConn(t, leader)
 		write.send("PUT", path, put, "X-Correlation-Id", "in-the-log")
-		told(t, "in-the-log", write, "outcome-unknown")
-		var settling []*rawConn
+		wantProblem(t, "in-the-log", write, "outcome-unknown")
+		var lookups []*rawConn
 		for _, n := range c.nodes {
-			p := newRawConn(t, n)
-			p.send("GET", "/api/v1/audit/app?consistent&correlationId=in-the-log", "")
-			settling = append(settling, p)
+			conn := newRawConn(t, n)
+			conn.send("GET", "/api/v1/audit/app?consistent&correlationId=in-the-log", "")
+			lookups = append(lookups, conn)
 		}
-		hold(false)
+		setBlocked(false)
 
-		found := map[int]bool{} // numbers of events
-		for _, p := range settling {
-			a, err := p.response()
+		found := map[int]bool{} // the event counts that were reported
+		for _, conn := range lookups {
+			resp, err := conn.response()
 			if err != nil {
 				t.Fatal(err)
 			}
-			if a.status == http.StatusOK {
-				found[strings.Count(string(a.body), `"correlationId":"in-the-log"`)] = true
+			if resp.status == http.StatusOK {
+				found[strings.Count(string(resp.body), `"correlationId":"in-the-log"`)] = true
 			}
 		}
 		c.waitReady()
@@ -774,20 +789,20 @@ func TestUnknownOutcome(t *testing.T) {
 			found[len(resolveWrite(t, n, "app", "in-the-log"))] = true
 		}
 		if len(found) != 1 || found[2] {
-			t.Errorf("a write is settled in different ways, with these numbers of events: %v", found)
+			t.Errorf("got event counts %v, want all nodes to agree on 0 or 1", found)
 		}
 	})
 
-	t.Run("there is no way to the leader", func(t *testing.T) {
+	t.Run("leader is unreachable", func(t *testing.T) {
 		leader, followers := c.roles()
-		f := followers[0]
-		way := ways.between(f, leader)
-		way.ln.Close()
-		way.closeConns()
-		eventually(t, waitTimeout, func() error { // a connection that it still has is found broken first
-			a, err := do("PUT", f.url+path, adminKey, put)
-			if err == nil && a.slug() != "unavailable" {
-				err = fmt.Errorf("a write that cannot reach the leader: %v", a)
+		follower := followers[0]
+		toLeader := proxies.between(follower, leader)
+		toLeader.ln.Close()
+		toLeader.closeConns()
+		eventually(t, waitTimeout, func() error { // the first attempt may use a broken pooled connection
+			resp, err := do("PUT", follower.url+path, adminKey, put)
+			if err == nil && resp.slug() != "unavailable" {
+				err = fmt.Errorf("write with an unreachable leader: got %v, want unavailable", resp)
 			}
 			return err
 		})
@@ -795,29 +810,30 @@ func TestUnknownOutcome(t *testing.T) {
 
 	for _, e := range c.leader().auditLog(t, "") {
 		if strings.HasPrefix(e.CorrelationID, "given-up") || strings.HasPrefix(e.CorrelationID, "too-late") {
-			t.Errorf("given up, and in the trail at the end: %s", e.raw)
+			t.Errorf("an abandoned write was eventually applied: %s", e.raw)
 		}
 	}
 }
 
-// A pastState state is what two namespaces held at some moment, as the API showed them.
+// A pastState records the contents of two namespaces at one revision, as returned by the API.
 type pastState struct {
 	rev       string
 	time      string
-	responses map[string]string // the answers, by namespace
+	responses map[string]string // response bodies by namespace
 }
 
-// TestHistoryOnAllNodes: after thousands of random changes through the API, every moment that was kept aside comes back byte for byte: by
-// revision and by time, on a leader, on a node that was killed, and on one that lost its data and was caught up by a snapshot.
-// Meanwhile a change takes itself back, once, although its leader is killed.
+// TestHistoryOnAllNodes makes thousands of random changes and checks that past states read back
+// byte for byte, by revision and by time. It reads from the leader, from a node that was killed,
+// and from one restored from a snapshot. It also checks that a scheduled revert runs exactly once
+// although the leader is killed.
 func TestHistoryOnAllNodes(t *testing.T) {
 	t.Parallel()
 	r, c := seededRand(t), startCluster(t, 3, stableLeader)
 	leader := c.leader()
 	leader.put(t, "a", "first", "1")
 	leader.put(t, "b", "first", "1")
-	var moments []pastState
-	for range rounds(1100, 2000) { // raft keeps the newest 1,024 entries of its log, and these are more
+	var states []pastState
+	for range rounds(1100, 2000) { // more than TrailingLogs
 		patch := map[string]any{}
 		for range 10 {
 			patch[trickyKeys[r.IntN(len(trickyKeys))]] = []any{nil, nil, "1", "it's", 1, 2.50, true, []int{1}}[r.IntN(8)]
@@ -827,9 +843,9 @@ func TestHistoryOnAllNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		ns := []string{"a", "b"}[r.IntN(2)]
-		eventually(t, waitTimeout, func() error { // on a busy machine an election may come in between
-			if a := leader.request(t, "PATCH", "/api/v1/config/"+ns, string(body)); a.status != 200 {
-				return fmt.Errorf("%s: %v", body, a)
+		eventually(t, waitTimeout, func() error { // a busy machine may cause an election
+			if resp := leader.request(t, "PATCH", "/api/v1/config/"+ns, string(body)); resp.status != 200 {
+				return fmt.Errorf("%s: %v", body, resp)
 			}
 			return nil
 		})
@@ -838,45 +854,46 @@ func TestHistoryOnAllNodes(t *testing.T) {
 		}
 		m := pastState{responses: map[string]string{}}
 		for _, ns := range []string{"a", "b"} {
-			a := leader.request(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
-			m.responses[ns], m.rev, m.time = string(a.body), a.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
+			resp := leader.request(t, "GET", "/api/v1/config/"+ns+"?consistent", "")
+			m.responses[ns], m.rev, m.time = string(resp.body), resp.header.Get("Confman-Revision"), time.Now().Format(time.RFC3339Nano)
 		}
-		moments = append(moments, m)
+		states = append(states, m)
 	}
 
-	// A change takes itself back although its leader is gone. A key that was changed meanwhile stays.
+	// The revert must survive the leader's death and leave a key alone that has changed since.
 	leader.put(t, "temp", "kept", "0")
 	leader.put(t, "temp", "back", "0")
-	a := leader.request(t, "PATCH", "/api/v1/config/temp?revert="+shortWait.String(), `{"back":"1","kept":"1","made":"1"}`)
-	if a.status != 200 || a.header.Get("Confman-Reverts-At") == "" {
-		t.Fatalf("PATCH with revert: %v %v", a, a.header)
+	resp := leader.request(t, "PATCH", "/api/v1/config/temp?revert="+shortWait.String(), `{"back":"1","kept":"1","made":"1"}`)
+	if resp.status != 200 || resp.header.Get("Confman-Reverts-At") == "" {
+		t.Fatalf("PATCH with revert: %v %v", resp, resp.header)
 	}
 	leader.put(t, "temp", "kept", "2")
 	leader.kill()
 	eventually(t, waitTimeout, func() error {
-		a := c.leader().request(t, "GET", "/api/v1/config/temp?raw&consistent", "")
-		if string(a.body) != "BACK=0\nKEPT=2\n" {
-			return fmt.Errorf("the change has not taken itself back: %v", a)
+		resp := c.leader().request(t, "GET", "/api/v1/config/temp?raw&consistent", "")
+		if string(resp.body) != "BACK=0\nKEPT=2\n" {
+			return fmt.Errorf("the change has not been reverted: %v", resp)
 		}
 		return nil
 	})
 	leader.start()
 
-	// Fill the log until the nodes cut it. Writes that are refused leave nothing else behind; in the log each of their bytes is six.
+	// Grow the log until it is compacted. Rejected writes leave no other trace, and JSON escaping
+	// makes each of these bytes take six in the log.
 	wiped := c.followers()[0]
 	wiped.kill()
 	for range 12 {
 		eventually(t, waitTimeout, func() error {
-			if a := c.leader().request(t, "PUT", "/api/v1/config/a/big?raw", strings.Repeat("\x01", 1<<20), "If-Match", `"1"`); a.status != http.StatusPreconditionFailed {
-				return fmt.Errorf("%v", a)
+			if resp := c.leader().request(t, "PUT", "/api/v1/config/a/big?raw", strings.Repeat("\x01", 1<<20), "If-Match", `"1"`); resp.status != http.StatusPreconditionFailed {
+				return fmt.Errorf("%v", resp)
 			}
 			return nil
 		})
 	}
-	now := c.leader()
+	newLeader := c.leader()
 	eventually(t, waitTimeout, func() error {
-		if !strings.Contains(now.logOutput(), "snapshot written") {
-			return fmt.Errorf("%s has written no snapshot", now.id)
+		if !strings.Contains(newLeader.logOutput(), "snapshot written") {
+			return fmt.Errorf("%s has written no snapshot", newLeader.id)
 		}
 		return nil
 	})
@@ -886,24 +903,24 @@ func TestHistoryOnAllNodes(t *testing.T) {
 	wiped.start()
 	c.waitReady()
 	if !strings.Contains(wiped.logOutput(), "state restored from snapshot") {
-		t.Errorf("%s was not caught up by a snapshot", wiped.id)
+		t.Errorf("%s was not restored from a snapshot", wiped.id)
 	}
-	if events := now.auditLog(t, "temp"); len(events) != 8 || events[6].Actor != "confman" || events[7].Actor != "confman" {
-		t.Errorf("the change did not take itself back once: %+v", events)
+	if events := newLeader.auditLog(t, "temp"); len(events) != 8 || events[6].Actor != "confman" || events[7].Actor != "confman" {
+		t.Errorf("got events %+v, want exactly one revert", events)
 	}
 
-	if len(moments) < 50 {
-		t.Errorf("only %d moments were kept aside", len(moments))
+	if len(states) < 50 {
+		t.Errorf("recorded only %d states, want at least 50", len(states))
 	}
 	var wg sync.WaitGroup
 	for _, n := range c.nodes {
 		wg.Go(func() {
-			for _, m := range moments {
-				for ns, was := range m.responses {
+			for _, m := range states {
+				for ns, want := range m.responses {
 					for _, when := range []string{m.rev, m.time} {
-						a, err := do("GET", n.url+"/api/v1/config/"+ns+"@"+when+"?stale", adminKey, "")
-						if err != nil || string(a.body) != was || a.header.Get("Confman-At") != m.rev {
-							t.Errorf("%s@%s at %s is %v (%v); it was, at revision %s, %s", ns, when, n.id, a, err, m.rev, was)
+						resp, err := do("GET", n.url+"/api/v1/config/"+ns+"@"+when+"?stale", adminKey, "")
+						if err != nil || string(resp.body) != want || resp.header.Get("Confman-At") != m.rev {
+							t.Errorf("%s@%s on %s: got %v (error %v), want revision %s: %s", ns, when, n.id, resp, err, m.rev, want)
 							return
 						}
 					}
@@ -914,132 +931,136 @@ func TestHistoryOnAllNodes(t *testing.T) {
 	wg.Wait()
 }
 
-// carriesEntries picks the calls by which raft sends entries, and no heartbeats: its messages name their members.
-func carriesEntries(call []byte) bool { return bytes.Contains(call, []byte("AppendedAt")) }
+// carriesEntries matches Raft requests that contain entries, as opposed to heartbeats. It relies on
+// the field names in their encoding.
+func carriesEntries(request []byte) bool { return bytes.Contains(request, []byte("AppendedAt")) }
 
-// TestStaleness: whatever keeps a node from hearing of writes, its plain reads are never older than MaxStaleness, and the header of every read is a bound.
+// TestStaleness checks that default reads are never older than MaxStaleness, whatever keeps a node
+// from receiving writes, and that the staleness header of every read is an upper bound.
 func TestStaleness(t *testing.T) {
 	t.Parallel()
-	const most = time.Second
-	c, ways := newLinkedCluster(t, nil, plaintext, fastElections, withConfig("Cluster", "MaxStaleness", most.Milliseconds()), withConfig("Cluster", "RequestTimeout", 2*electionTimeout))
+	const maxStaleness = time.Second
+	c, proxies := newLinkedCluster(t, nil, plaintext, fastElections, withConfig("Cluster", "MaxStaleness", maxStaleness.Milliseconds()), withConfig("Cluster", "RequestTimeout", 2*electionTimeout))
 	c.start()
 	c.leader().put(t, "app", "k", "v")
 	c.converge()
 	load := startWorkload(c, 9)
-	// reads waits until a plain read at n is answered with a status, while others write.
-	reads := func(n *node, status int) {
+	// awaitRead waits until a default read on n returns the given status, while writes continue.
+	awaitRead := func(n *node, status int) {
 		t.Helper()
 		load.awaitWrites(2)
 		eventually(t, waitTimeout, func() error {
-			a, err := do("GET", n.url+keyPath("app", "k"), readerKey, "")
-			if err == nil && a.status != status {
-				err = fmt.Errorf("%s answers a plain read with %v, want %d", n.id, a, status)
+			resp, err := do("GET", n.url+keyPath("app", "k"), readerKey, "")
+			if err == nil && resp.status != status {
+				err = fmt.Errorf("default read on %s: got %v, want %d", n.id, resp, status)
 			}
 			return err
 		})
 	}
-	// behind waits until a node that hears of no writes says so.
-	behind := func(n *node) {
+	// awaitStale waits until n reports that it is too stale.
+	awaitStale := func(n *node) {
 		t.Helper()
-		reads(n, http.StatusServiceUnavailable)
-		if code, st, err := n.status(); err != nil || code != http.StatusServiceUnavailable || st.Reason == "" || st.StalenessMs <= most.Milliseconds() {
-			t.Errorf("%s, cut off, is %d %+v (%v)", n.id, code, st, err)
+		awaitRead(n, http.StatusServiceUnavailable)
+		if code, st, err := n.status(); err != nil || code != http.StatusServiceUnavailable || st.Reason == "" || st.StalenessMs <= maxStaleness.Milliseconds() {
+			t.Errorf("partitioned %s: got %d %+v (error %v), want 503 with its staleness", n.id, code, st, err)
 		}
 	}
 
 	for _, n := range []*node{c.followers()[0], c.leader()} {
-		ways.partition(n, true)
-		behind(n)
-		ways.partition(n, false)
-		reads(n, http.StatusOK)
+		proxies.partition(n, true)
+		awaitStale(n)
+		proxies.partition(n, false)
+		awaitRead(n, http.StatusOK)
 
-		n.pause() // a leader may be replaced meanwhile, without knowing
+		n.pause() // a leader may be deposed without knowing it
 		for _, other := range c.live() {
-			reads(other, http.StatusOK)
+			awaitRead(other, http.StatusOK)
 		}
-		time.Sleep(most) // until all that it knew is too old
+		time.Sleep(maxStaleness) // let its state become too stale
 		n.resume()
-		reads(n, http.StatusOK)
+		awaitRead(n, http.StatusOK)
 	}
 
-	// Heartbeats pass and entries do not: contact with the leader is perfect.
+	// Let heartbeats through but block entries, so that contact with the leader looks healthy.
 	leader, followers := c.roles()
-	f := followers[0]
-	_, before, err := f.status()
+	follower := followers[0]
+	_, before, err := follower.status()
 	if err != nil {
 		t.Fatal(err)
 	}
-	ways.blockRequests(f, carriesEntries)
-	behind(f)
-	if _, st, err := f.status(); err != nil || st.LeaderID != leader.id || st.Term != before.Term {
-		t.Logf("with heartbeats %s is %+v (%v), which shows less than to be a follower of %s in term %d still", f.id, st, err, leader.id, before.Term)
+	proxies.blockRequests(follower, carriesEntries)
+	awaitStale(follower)
+	if _, st, err := follower.status(); err != nil || st.LeaderID != leader.id || st.Term != before.Term {
+		t.Logf("inconclusive: %s is %+v (error %v), and no longer follows %s in term %d", follower.id, st, err, leader.id, before.Term)
 	}
-	ways.blockRequests(f, nil)
-	reads(f, http.StatusOK)
+	proxies.blockRequests(follower, nil)
+	awaitRead(follower, http.StatusOK)
 
 	load.check()
-	for _, try := range load.completed {
-		if try.method == "GET" && try.query == "" && try.staleness > most {
-			t.Errorf("a plain read is older than %v: %v", most, try)
+	for _, op := range load.completed {
+		if op.method == "GET" && op.query == "" && op.staleness > maxStaleness {
+			t.Errorf("a default read was staler than %v: %v", maxStaleness, op)
 		}
 	}
-	testStartBehind(t, c, ways)
-	testNewLeader(t, c, ways)
+	testStartBehind(t, c, proxies)
+	testNewLeader(t, c, proxies)
 }
 
-// testStartBehind: a node that starts and has not caught up says so. It answers no plain read with what it has, nor with 404 what it has not.
-func testStartBehind(t *testing.T, c *cluster, ways links) {
-	late := c.followers()[0]
-	late.kill()
-	ways.blockRequests(late, carriesEntries)
+// testStartBehind checks that a restarted node rejects default reads until it has caught up. It
+// must neither serve old values nor return 404 for keys that it has not received.
+func testStartBehind(t *testing.T, c *cluster, proxies links) {
+	lagging := c.followers()[0]
+	lagging.kill()
+	proxies.blockRequests(lagging, carriesEntries)
 	want := c.leader().put(t, "app", "k", "new")
-	late.start()
-	reads := []string{keyPath("app", "k"), keyPath("app", "missing"), "/api/v1/config/app", "/api/v1/config/none", "/api/v1/namespaces", "/api/v1/audit/none"}
-	leader := waitForLeader(t, slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == late }))
-	asked := ways.between(late, leader).rpcCount()
+	lagging.start()
+	paths := []string{keyPath("app", "k"), keyPath("app", "missing"), "/api/v1/config/app", "/api/v1/config/none", "/api/v1/namespaces", "/api/v1/audit/none"}
+	leader := waitForLeader(t, slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == lagging }))
+	rpcsBefore := proxies.between(lagging, leader).rpcCount()
 	eventually(t, waitTimeout, func() error {
-		for _, path := range reads {
-			if a, err := do("GET", late.url+path, adminKey, ""); err == nil && a.slug() != "stale-read" && a.slug() != "unavailable" { // it may still open its state
-				t.Fatalf("%s has not caught up and answers GET %s with %v", late.id, path, a)
+		for _, path := range paths {
+			if resp, err := do("GET", lagging.url+path, adminKey, ""); err == nil && resp.slug() != "stale-read" && resp.slug() != "unavailable" { // unavailable while opening its store
+				t.Fatalf("lagging %s: GET %s: got %v, want stale-read", lagging.id, path, resp)
 			}
 		}
-		if now := ways.between(late, leader).rpcCount(); now < asked+3 {
-			return fmt.Errorf("%s has asked %s %d times", late.id, leader.id, now-asked)
+		if now := proxies.between(lagging, leader).rpcCount(); now < rpcsBefore+3 {
+			return fmt.Errorf("%s has sent %s only %d RPCs", lagging.id, leader.id, now-rpcsBefore)
 		}
 		return nil
 	})
-	if a := late.request(t, "GET", keyPath("app", "k")+"?stale", ""); a.status != http.StatusOK || a.header.Get("Confman-Staleness-Ms") != "-1" {
-		t.Errorf("%s has not caught up and answers ?stale with %d, %v", late.id, a.status, a.header)
+	if resp := lagging.request(t, "GET", keyPath("app", "k")+"?stale", ""); resp.status != http.StatusOK || resp.header.Get("Confman-Staleness-Ms") != "-1" {
+		t.Errorf("lagging %s: ?stale: got %d, %v; want 200 with unknown staleness", lagging.id, resp.status, resp.header)
 	}
-	if a, err := do("GET", late.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || a.status != http.StatusServiceUnavailable {
-		t.Errorf("%s has not caught up and answers ?consistent with %v, %v", late.id, a, err)
+	if resp, err := do("GET", lagging.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || resp.status != http.StatusServiceUnavailable {
+		t.Errorf("lagging %s: ?consistent: got %v, %v; want 503", lagging.id, resp, err)
 	}
-	ways.blockRequests(late, nil)
+	proxies.blockRequests(lagging, nil)
 	c.waitReady()
-	if a := late.request(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(a.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
-		t.Errorf("the first plain read shows %v", a)
+	if resp := lagging.request(t, "GET", keyPath("app", "k"), ""); !strings.Contains(string(resp.body), fmt.Sprintf(`"revision":%d`, want.Revision)) {
+		t.Errorf("first default read: got %v, want the latest revision", resp)
 	}
 }
 
-// testNewLeader: a leader that has just been elected holds what its predecessor acknowledged, but does not know that it is committed before an entry of its own
-// term is. Until then it answers no consistent read.
-func testNewLeader(t *testing.T, c *cluster, ways links) {
+// testNewLeader checks that a new leader serves no linearizable read until it has committed an
+// entry in its own term. It has its predecessor's acknowledged writes, but does not yet know that
+// they are committed.
+func testNewLeader(t *testing.T, c *cluster, proxies links) {
 	a, others := c.roles()
 	b, third := others[0], others[1]
 	before := a.put(t, "app", "k", "before")
 	c.converge()
-	// Only b gets the entry. So nobody else can be elected, and b does not hear that it is committed.
-	last := false
-	ways.between(a, third).update(func() { ways.between(a, third).blockIf = carriesEntries })
-	ways.between(a, b).update(func() {
-		ways.between(a, b).blockIf = func(call []byte) bool {
-			was := last
-			last = last || bytes.Contains(call, []byte("acknowledged"))
-			return was
+	// Only b receives the entry, so only b can be elected. It does not learn of the commit.
+	delivered := false
+	proxies.between(a, third).update(func() { proxies.between(a, third).blockIf = carriesEntries })
+	proxies.between(a, b).update(func() {
+		proxies.between(a, b).blockIf = func(request []byte) bool {
+			block := delivered
+			delivered = delivered || bytes.Contains(request, []byte("acknowledged"))
+			return block
 		}
 	})
 	want := a.put(t, "app", "k", "acknowledged")
-	ways.between(b, third).update(func() { ways.between(b, third).blockIf = carriesEntries }) // b leads and commits nothing
+	proxies.between(b, third).update(func() { proxies.between(b, third).blockIf = carriesEntries }) // b cannot commit as leader
 	a.kill()
 	eventually(t, waitTimeout, func() error {
 		_, st, err := b.status()
@@ -1049,13 +1070,13 @@ func testNewLeader(t *testing.T, c *cluster, ways links) {
 		return err
 	})
 	if got := b.get(t, "app", "k"); got != before {
-		t.Errorf("%s shows %+v, which it should not know to be committed", b.id, got)
+		t.Errorf("%s returned %+v, which it cannot know to be committed", b.id, got)
 	}
-	if a, err := do("GET", b.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || a.status != http.StatusServiceUnavailable {
-		t.Errorf("%s has committed nothing and answers a consistent read with %v, %v; %+v is acknowledged", b.id, a, err, want)
+	if resp, err := do("GET", b.url+keyPath("app", "k")+"?consistent", adminKey, ""); err != nil || resp.status != http.StatusServiceUnavailable {
+		t.Errorf("?consistent on new leader %s: got %v, %v; want 503 (%+v was acknowledged)", b.id, resp, err, want)
 	}
-	b.stop() // although it can commit nothing
-	for _, l := range ways {
+	b.stop() // must not hang, although b cannot commit
+	for _, l := range proxies {
 		l.update(func() { l.blockIf = nil })
 	}
 	b.start()
@@ -1065,14 +1086,15 @@ func testNewLeader(t *testing.T, c *cluster, ways links) {
 	c.waitReady()
 }
 
-// TestLateAcknowledgements: what followers said before a read began does not confirm it, however late it arrives. A leader that
-// trusts raft's VerifyLeader is confirmed by it, and shows what was overwritten.
+// TestLateAcknowledgements checks that responses sent before a read began do not count toward its
+// quorum, however late they arrive. A leader that relied on Raft's VerifyLeader would count them
+// and return an overwritten value.
 func TestLateAcknowledgements(t *testing.T) {
 	t.Parallel()
-	c, ways := newLinkedCluster(t, func(n *node, doc map[string]any) {
-		lower := 1700 // more than the time between heartbeats of node1, of which an answer is to be held
+	c, proxies := newLinkedCluster(t, func(n *node, doc map[string]any) {
+		lower := 1700 // longer than node1's heartbeat interval, so that a response gets blocked
 		if n.id == "node1" {
-			lower = 8000 // its lease, too: it believes in itself for as long
+			lower = 8000 // also its lease, so it stays leader for this long
 		}
 		withConfig("Cluster", "LowerElectionTimeout", lower)(doc)
 	}, plaintext, withConfig("Cluster", "RequestTimeout", 2000))
@@ -1082,50 +1104,51 @@ func TestLateAcknowledgements(t *testing.T) {
 		if c.leader() == old {
 			return nil
 		}
-		return fmt.Errorf("%s does not lead: %v", old.id, c.leader().request(t, "POST", "/api/v1/cluster/leader", `{"node":"node1"}`))
+		return fmt.Errorf("%s is not the leader: %v", old.id, c.leader().request(t, "POST", "/api/v1/cluster/leader", `{"node":"node1"}`))
 	})
 	old.put(t, "app", "k", "before")
 	c.converge()
 	for _, n := range others {
-		ways.between(old, n).block(inbound, true)
-		ways.between(n, old).block(outbound, true) // by these it would hear of its successor
+		proxies.between(old, n).block(inbound, true)
+		proxies.between(n, old).block(outbound, true) // keeps it from learning of its successor
 	}
 	want := waitForLeader(t, others).put(t, "app", "k", "after")
 	var reads []*rawConn
 	for range 8 {
-		p := newRawConn(t, old)
-		p.send("GET", keyPath("app", "k")+"?consistent", "")
-		reads = append(reads, p)
+		conn := newRawConn(t, old)
+		conn.send("GET", keyPath("app", "k")+"?consistent", "")
+		reads = append(reads, conn)
 	}
-	begun := func() { // the old leader has dealt with what came before these
+	drain := func() { // lets the old leader process earlier requests
 		for range 100 {
 			if _, st, err := old.status(); err != nil || st.Role != "leader" {
-				t.Logf("%s found out early that it was replaced, which shows less: %+v, %v", old.id, st, err)
+				t.Logf("inconclusive: %s learned early that it was deposed: %+v, %v", old.id, st, err)
 				return
 			}
 		}
 	}
-	begun()
-	for _, n := range others { // one may confirm a question that was asked before the reads, and the next one theirs
-		ways.between(old, n).update(func() { ways.between(old, n).blocked = [2]bool{outbound: true} })
-		begun()
+	drain()
+	for _, n := range others { // the first may answer a check from before the reads, the second their own
+		proxies.between(old, n).update(func() { proxies.between(old, n).blocked = [2]bool{outbound: true} })
+		drain()
 	}
-	for _, p := range reads {
-		a, err := p.response()
+	for _, conn := range reads {
+		resp, err := conn.response()
 		if err != nil {
 			t.Fatal(err)
 		}
 		var got entryDoc
-		if json.Unmarshal(a.body, &got); a.status != http.StatusServiceUnavailable && got != want {
-			t.Errorf("a consistent read is answered with %v, want %+v or a refusal", a, want)
+		if json.Unmarshal(resp.body, &got); resp.status != http.StatusServiceUnavailable && got != want {
+			t.Errorf("?consistent: got %v, want %+v or 503", resp, want)
 		}
 	}
-	ways.partition(old, false)
+	proxies.partition(old, false)
 	c.waitReady()
 	old.checkConsistentRead(t, want)
 }
 
-// TestLeaderStallsInSnapshot: a leader that stands still while it sends a snapshot does not keep the node that receives it from voting.
+// TestLeaderStallsInSnapshot checks that a leader that stalls while sending a snapshot does not
+// keep the receiver from voting.
 func TestLeaderStallsInSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -1141,23 +1164,24 @@ func TestLeaderStallsInSnapshot(t *testing.T) {
 	if err := p.setSecrets(parseTestSecrets(t, clusterSecret)); err != nil {
 		t.Fatal(err)
 	}
-	head := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader.id), Addr: []byte(leader.id)}
+	header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader.id), Addr: []byte(leader.id)}
 	request := &raft.InstallSnapshotRequest{
-		RPCHeader: head, SnapshotVersion: 1, Term: st.Term, LastLogIndex: 1 << 40, LastLogTerm: st.Term, Size: 1000,
+		RPCHeader: header, SnapshotVersion: 1, Term: st.Term, LastLogIndex: 1 << 40, LastLogTerm: st.Term, Size: 1000,
 		Configuration: raft.EncodeConfiguration(raft.Configuration{}),
 	}
-	half, stop := io.Pipe()
-	defer stop.Close()
+	body, bodyWriter := io.Pipe()
+	defer bodyWriter.Close()
 	go func() {
-		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: raftStream{p.listen(p.raftConns), func(context.Context, string) error { return nil }}, Logger: hclog.NewNullLogger(), Timeout: waitTimeout})
-		half.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), half))
+		stream := raftStream{p.listen(p.raftConns), func(context.Context, string) error { return nil }}
+		from := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: stream, Logger: hclog.NewNullLogger(), Timeout: waitTimeout})
+		body.CloseWithError(from.InstallSnapshot(raft.ServerID(follower.id), raft.ServerAddress(follower.id), request, new(raft.InstallSnapshotResponse), body))
 	}()
-	if _, err := stop.Write(make([]byte, 500)); err != nil {
+	if _, err := bodyWriter.Write(make([]byte, 500)); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, waitTimeout, func() error {
 		if !strings.Contains(follower.logOutput(), "snapshot") {
-			return errors.New("the follower receives nothing")
+			return errors.New("the follower is not receiving the snapshot yet")
 		}
 		return nil
 	})
@@ -1166,7 +1190,8 @@ func TestLeaderStallsInSnapshot(t *testing.T) {
 	leader.start()
 }
 
-// A streamClient hears the events of a namespace, or all, through whatever ends its streams. Each stream is of another node than the one before.
+// A streamClient follows the events of one namespace, or of all. Whenever its stream ends, it
+// resumes on a different node.
 type streamClient struct {
 	ns      string
 	nodes   []*node
@@ -1178,77 +1203,78 @@ type streamClient struct {
 	ids []string
 }
 
-// received returns what has come so far.
-func (f *streamClient) received() []string {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return slices.Clone(f.ids)
+// received returns the IDs of the events received so far.
+func (sc *streamClient) received() []string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return slices.Clone(sc.ids)
 }
 
-// follow listens until ctx ends.
-func (f *streamClient) follow(ctx context.Context) {
-	for at := f.rng.IntN(len(f.nodes)); ctx.Err() == nil; at += 1 + f.rng.IntN(len(f.nodes)-1) {
+// follow receives events until ctx is canceled.
+func (sc *streamClient) follow(ctx context.Context) {
+	for at := sc.rng.IntN(len(sc.nodes)); ctx.Err() == nil; at += 1 + sc.rng.IntN(len(sc.nodes)-1) {
 		query, headers := "?since=0", []string(nil)
-		if ids := f.received(); len(ids) > 0 {
+		if ids := sc.received(); len(ids) > 0 {
 			query, headers = "", []string{"Last-Event-ID", ids[len(ids)-1]}
 		}
-		s, a, err := openStream(f.nodes[at%len(f.nodes)], f.ns, query, headers...)
-		if a != nil && a.status != http.StatusServiceUnavailable {
-			f.err = fmt.Errorf("a stream behind %q is refused: %v", headers, a)
+		s, resp, err := openStream(sc.nodes[at%len(sc.nodes)], sc.ns, query, headers...)
+		if resp != nil && resp.status != http.StatusServiceUnavailable {
+			sc.err = fmt.Errorf("resuming with %q: got %v", headers, resp)
 			return
 		}
 		if s == nil {
 			select {
 			case <-ctx.Done():
-			case <-time.After(20 * time.Millisecond): // the pace of the question
+			case <-time.After(20 * time.Millisecond): // retry delay
 			}
 			continue
 		}
-		f.streams++
-		unhook := context.AfterFunc(ctx, s.close)
-		for most := 50 + f.rng.IntN(300); most > 0 && err == nil; most-- {
+		sc.streams++
+		stop := context.AfterFunc(ctx, s.close)
+		for remaining := 50 + sc.rng.IntN(300); remaining > 0 && err == nil; remaining-- {
 			var e sseEvent
 			if e, err = s.next(); errors.Is(err, errMalformedStream) {
-				f.err = err
+				sc.err = err
 				return
 			} else if err == nil {
-				f.mu.Lock()
-				f.ids = append(f.ids, e.id)
-				f.mu.Unlock()
+				sc.mu.Lock()
+				sc.ids = append(sc.ids, e.id)
+				sc.mu.Unlock()
 			}
 		}
-		unhook()
+		stop()
 		s.close()
 	}
 }
 
-// TestStreamFailover: clients at all nodes hear of every change once and in order, while leaders are killed and every client goes from node to node.
+// TestStreamFailover checks that clients receive every event exactly once and in order while they
+// move between nodes and leaders are killed.
 func TestStreamFailover(t *testing.T) {
 	t.Parallel()
-	followers, changes := 15, 100
+	numClients, changes := 15, 100
 	if os.Getenv("CONFMAN_LONG") != "" {
-		followers, changes = 99, 3000
+		numClients, changes = 99, 3000
 	}
 	c := startCluster(t, 3, withConfig("Cluster", "MaxStaleness", 60_000))
-	spaces := []string{"", "load", "patched"}
-	for _, ns := range spaces[1:] {
+	namespaces := []string{"", "load", "patched"}
+	for _, ns := range namespaces[1:] {
 		c.nodes[0].put(t, ns, "first", "v")
 	}
-	c.converge() // a node that has not heard of a namespace yet would answer 404
+	c.converge() // a node that lacks a namespace would return 404
 	ctx, cancel := context.WithCancel(t.Context())
-	var heard sync.WaitGroup
-	t.Cleanup(func() { // before the nodes go, however the test ends
+	var wg sync.WaitGroup
+	t.Cleanup(func() { // runs before the nodes are stopped
 		cancel()
-		heard.Wait()
+		wg.Wait()
 	})
-	all := make([]*streamClient, followers)
-	for i := range all {
-		all[i] = &streamClient{ns: spaces[i%len(spaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
-		heard.Go(func() { all[i].follow(ctx) })
+	clients := make([]*streamClient, numClients)
+	for i := range clients {
+		clients[i] = &streamClient{ns: namespaces[i%len(namespaces)], nodes: c.nodes, rng: rand.New(rand.NewPCG(1, uint64(i)))}
+		wg.Go(func() { clients[i].follow(ctx) })
 	}
 	load := startWorkload(c, 6)
 	for round := range 3 {
-		for i := range changes / 10 { // these are events that share a revision
+		for i := range changes / 10 { // produces events that share a revision
 			c.nodes[i%3].request(t, "PATCH", "/api/v1/config/patched", fmt.Sprintf(`{"a":"%d.%d","b":"%d.%d","c":null}`, round, i, round, i))
 		}
 		load.awaitWrites(changes)
@@ -1270,64 +1296,64 @@ func TestStreamFailover(t *testing.T) {
 		}
 	}
 	streams := 0
-	for _, f := range all {
+	for _, sc := range clients {
 		eventually(t, waitTimeout, func() error {
-			if got := f.received(); f.err == nil && len(got) < len(want[f.ns]) {
-				return fmt.Errorf("a client of %q has %d events, want %d", f.ns, len(got), len(want[f.ns]))
+			if got := sc.received(); sc.err == nil && len(got) < len(want[sc.ns]) {
+				return fmt.Errorf("client of %q: got %d events, want %d", sc.ns, len(got), len(want[sc.ns]))
 			}
 			return nil
 		})
 	}
 	cancel()
-	heard.Wait()
-	for _, f := range all {
-		streams += f.streams
-		if diff := fastDiff(want[f.ns], f.received()); f.err != nil || diff != "" {
-			t.Errorf("a client of %q: %v (-trail +streams)\n%s", f.ns, f.err, diff)
+	wg.Wait()
+	for _, sc := range clients {
+		streams += sc.streams
+		if diff := fastDiff(want[sc.ns], sc.received()); sc.err != nil || diff != "" {
+			t.Errorf("client of %q: error %v (-audit log +streams):\n%s", sc.ns, sc.err, diff)
 		}
 	}
-	t.Logf("%d events, %d clients, %d streams", len(want[""]), len(all), streams)
+	t.Logf("%d events, %d clients, %d streams", len(want[""]), len(clients), streams)
 
-	// A node that stops ends its streams and waits as if their time were over.
+	// A node that shuts down ends its streams, and ends long polls as if they had timed out.
 	n := c.followers()[0]
-	s, a, err := openStream(n, "load", "")
+	s, resp, err := openStream(n, "load", "")
 	if err != nil || s == nil {
-		t.Fatal(a, err)
+		t.Fatal(resp, err)
 	}
 	defer s.close()
-	p := newRawConn(t, n)
-	p.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.request(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
+	conn := newRawConn(t, n)
+	conn.send("GET", keyPath("load", "first")+"?wait=5m", "", "If-None-Match", n.request(t, "GET", keyPath("load", "first"), "").header.Get("ETag"))
 	eventually(t, waitTimeout, func() error {
-		if a := n.request(t, "GET", "/metrics", ""); !strings.Contains(string(a.body), "\nconfman_streams 1\n") ||
-			!strings.Contains(string(a.body), "\nconfman_waits 1\n") {
-			return errors.New("the node does not count one stream and one wait")
+		if resp := n.request(t, "GET", "/metrics", ""); !strings.Contains(string(resp.body), "\nconfman_streams 1\n") ||
+			!strings.Contains(string(resp.body), "\nconfman_waits 1\n") {
+			return errors.New("metrics do not show one stream and one long poll yet")
 		}
 		return nil
 	})
 	n.stop()
 	if e, err := s.next(); err != io.EOF {
-		t.Errorf("the stream of a node that stops: %+v, %v, want its end", e, err)
+		t.Errorf("stream during shutdown: got %+v, %v; want EOF", e, err)
 	}
-	if a, err := p.response(); err != nil || a.status != http.StatusNotModified {
-		t.Errorf("the wait at a node that stops: %v, %v", a, err)
+	if resp, err := conn.response(); err != nil || resp.status != http.StatusNotModified {
+		t.Errorf("long poll during shutdown: got %v, %v; want 304", resp, err)
 	}
 }
 
-// TestScriptsForwarded runs the scripts in testdata/api through a follower. A client must not notice
-// that its writes are forwarded.
+// TestScriptsForwarded runs the scripts in testdata/api through a follower. A client must not
+// notice that its writes are forwarded.
 func TestScriptsForwarded(t *testing.T) {
 	t.Parallel()
 	runAPIScripts(t, true)
 }
 
-// blockedCount returns how many pieces are held back in one direction.
-func (l *link) blockedCount(way int) int {
+// blockedCount returns the number of chunks blocked in one direction.
+func (l *link) blockedCount(direction int) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.waiting[way]
+	return l.waiting[direction]
 }
 
-// rpcCount returns how many questions have come by.
+// rpcCount returns the number of peer RPCs that have passed through the link.
 func (l *link) rpcCount() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -1337,12 +1363,12 @@ func (l *link) rpcCount() int {
 // between returns the link from one node to another.
 func (ls links) between(from, to *node) *link { return ls[[2]string{from.id, to.id}] }
 
-// checkConsistentRead expects that a consistent read of app/k at n shows want.
+// checkConsistentRead checks that a linearizable read of app/k on n returns want.
 func (n *node) checkConsistentRead(tb testing.TB, want entryDoc) {
 	tb.Helper()
-	a := n.request(tb, "GET", keyPath("app", "k")+"?consistent", "")
+	resp := n.request(tb, "GET", keyPath("app", "k")+"?consistent", "")
 	var got entryDoc
-	if err := json.Unmarshal(a.body, &got); err != nil || got != want {
-		tb.Errorf("%s answers a consistent read with %v, want %+v", n.id, a, want)
+	if err := json.Unmarshal(resp.body, &got); err != nil || got != want {
+		tb.Errorf("?consistent on %s: got %v, want %+v", n.id, resp, want)
 	}
 }

@@ -1,3 +1,5 @@
+// Tests of the Raft node: proposals, leadership and the leader's clock.
+
 package main
 
 import (
@@ -14,9 +16,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
@@ -25,9 +26,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A fakeFuture is an entry whose end is known.
+// A fakeFuture is a completed raft.ApplyFuture.
 type fakeFuture struct {
-	raft.ApplyFuture // what is not asked
+	raft.ApplyFuture // nil; supplies the methods that are never called
 	err              error
 	response         any
 }
@@ -36,49 +37,54 @@ func (f fakeFuture) Error() error { return f.err }
 
 func (f fakeFuture) Response() any { return f.response }
 
-// TestProposalOutcomes: a write is called not applied only where raft says that its entry never was in the log.
+// TestProposalOutcomes checks that a write is reported as not applied only if its entry can never
+// have reached the log.
 func TestProposalOutcomes(t *testing.T) {
 	t.Parallel()
 	one, two := &result{rev: 1}, &result{rev: 2}
 	for _, m := range []struct {
 		name string
 		f    fakeFuture
-		want *problemKind // nil: the results
+		want *problemKind // nil for success
 	}{
 		{"applied", fakeFuture{response: []*result{one, two}}, nil},
 		{"not the leader", fakeFuture{err: raft.ErrNotLeader}, errNoLeader},
-		{"being handed over", fakeFuture{err: raft.ErrLeadershipTransferInProgress}, errUnavailable},
-		{"not taken in time", fakeFuture{err: raft.ErrEnqueueTimeout}, errUnavailable},
+		{"transfer in progress", fakeFuture{err: raft.ErrLeadershipTransferInProgress}, errUnavailable},
+		{"enqueue timeout", fakeFuture{err: raft.ErrEnqueueTimeout}, errUnavailable},
 		{"leadership lost", fakeFuture{err: raft.ErrLeadershipLost}, errOutcomeUnknown},
 		{"shut down", fakeFuture{err: raft.ErrRaftShutdown}, errOutcomeUnknown},
-		{"a store's error", fakeFuture{err: io.ErrShortWrite, response: []*result{one, two}}, errOutcomeUnknown},
-		{"not seen by the state machine", fakeFuture{}, errOutcomeUnknown},
-		{"too few answers", fakeFuture{response: []*result{one}}, errOutcomeUnknown},
+		{"storage error", fakeFuture{err: io.ErrShortWrite, response: []*result{one, two}}, errOutcomeUnknown},
+		{"no response from the FSM", fakeFuture{}, errOutcomeUnknown},
+		{"too few results", fakeFuture{response: []*result{one}}, errOutcomeUnknown},
 	} {
 		got, err := awaitResults(m.f, 2)
 		if m.want == nil && (err != nil || !slices.Equal(got, []*result{one, two})) || m.want != nil && (got != nil || !errors.Is(err, m.want)) {
-			t.Errorf("%s: %v, %v", m.name, got, err)
+			t.Errorf("%s: got %v, %v; want error %v", m.name, got, err, m.want)
 		}
 	}
 
-	// A proposal that is given up before anybody takes it is not applied, and nobody will propose it. After that its outcome is unknown.
+	// A proposal that times out in the queue is abandoned and never submitted. Once it has been
+	// claimed, its outcome is unknown.
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
-	n.ctx, n.stop = context.WithCancel(t.Context())
-	n.proposals = make(chan *proposal, 1)
-	if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.proposals).claimed.Load() {
-		t.Errorf("a proposal that nobody took: %v", err)
-	}
-	go func() {
-		(<-n.proposals).claimed.Store(true)
-		n.stop()
-	}()
-	if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errOutcomeUnknown) {
-		t.Errorf("a proposal that was taken: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n.ctx, n.stop = context.WithCancel(t.Context())
+		n.proposals = make(chan *proposal, 1)
+		if _, err := n.propose(&command{}, time.Now().Add(time.Second)); !errors.Is(err, errUnavailable) || !(<-n.proposals).claimed.Load() {
+			t.Errorf("unclaimed proposal: got %v, want errUnavailable", err)
+		}
+		go func() {
+			(<-n.proposals).claimed.Store(true)
+			n.stop()
+		}()
+		if _, err := n.propose(&command{}, time.Now().Add(waitTimeout)); !errors.Is(err, errOutcomeUnknown) {
+			t.Errorf("claimed proposal: got %v, want errOutcomeUnknown", err)
+		}
+	})
 }
 
-// TestCommandDeadline: an entry that was appended after the time of its command changes nothing. All nodes see the same time: it comes out of
-// the log and of raft's messages as it went in, to the nanosecond.
+// TestCommandDeadline checks that an entry appended after its command's deadline has no effect. All
+// nodes must agree on that, so the append time must survive the log and the transport with
+// nanosecond precision.
 func TestCommandDeadline(t *testing.T) {
 	t.Parallel()
 	w, now := newTestStore(t, t.TempDir()), time.Now()
@@ -92,7 +98,7 @@ func TestCommandDeadline(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := res[0].([]*result)[0]; (got.err != nil) != (late > 0) || got.err != nil && !errors.Is(got.err, errUnavailable) || w.st.applied().Revision != 1 {
-			t.Errorf("appended %v late: %+v, and the revision is %d", late, got, w.st.applied().Revision)
+			t.Errorf("appended %v late: got %+v at revision %d", late, got, w.st.applied().Revision)
 		}
 	}
 
@@ -104,10 +110,10 @@ func TestCommandDeadline(t *testing.T) {
 		}
 		logs = append(logs, &raft.Log{Index: uint64(i + 1), Term: 1, Type: raft.LogCommand, Data: []byte("x"), AppendedAt: at})
 	}
-	same := func(where string, got *raft.Log) {
+	checkTime := func(where string, got *raft.Log) {
 		t.Helper()
 		if want := logs[got.Index-1].AppendedAt; got.AppendedAt.UnixNano() != want.UnixNano() {
-			t.Errorf("%s: entry %d, appended at %v, comes back with %v", where, got.Index, want, got.AppendedAt)
+			t.Errorf("%s: entry %d appended at %v was read back as %v", where, got.Index, want, got.AppendedAt)
 		}
 	}
 	l, err := openRaftLog(newReadOnlyServer(w).node.disk, nil)
@@ -123,13 +129,13 @@ func TestCommandDeadline(t *testing.T) {
 		if err := l.GetLog(want.Index, &got); err != nil {
 			t.Fatal(err)
 		}
-		same("log", &got)
+		checkTime("log", &got)
 	}
 	from, to := newTCPTransport(t), newTCPTransport(t)
 	go func() {
 		rpc := <-to.Consumer()
 		for _, got := range rpc.Command.(*raft.AppendEntriesRequest).Entries {
-			same("message", got)
+			checkTime("message", got)
 		}
 		rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
 	}()
@@ -138,7 +144,7 @@ func TestCommandDeadline(t *testing.T) {
 	}
 }
 
-// newTCPTransport makes one of raft's transports on the loopback.
+// newTCPTransport returns a plain Raft transport on the loopback interface.
 func newTCPTransport(t *testing.T) *raft.NetworkTransport {
 	t.Helper()
 	tr, err := raft.NewTCPTransportWithLogger("127.0.0.1:0", nil, 4, waitTimeout, hclog.NewNullLogger())
@@ -149,14 +155,17 @@ func newTCPTransport(t *testing.T) *raft.NetworkTransport {
 	return tr
 }
 
-// startInmemRaft starts a raft of a node called b that keeps everything in memory. Two nodes are a cluster in which nobody stands for election; alone it leads.
+// startInmemRaft gives n an in-memory Raft instance with the ID "b" and the given voters. A sole
+// voter elects itself. With several voters, no election ever starts.
 func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID) *raft.InmemTransport {
 	t.Helper()
 	conf := raft.DefaultConfig()
-	conf.LocalID, conf.Logger, conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = "b", hclog.NewNullLogger(), time.Hour, time.Hour, time.Hour
+	conf.LocalID, conf.Logger = "b", hclog.NewNullLogger()
+	timeout := time.Hour
 	if len(ids) == 1 {
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 10*time.Millisecond, 10*time.Millisecond, 10*time.Millisecond
+		timeout = 10 * time.Millisecond
 	}
+	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = timeout, timeout, timeout
 	var all raft.Configuration
 	for _, id := range ids {
 		all.Servers = append(all.Servers, raft.Server{ID: id, Address: raft.ServerAddress(id)})
@@ -176,7 +185,8 @@ func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID)
 	return trans
 }
 
-// TestCheckOpSupported: the nodes are asked whether they know a later op until the first one is applied. After that a login does not wait for a machine that is off.
+// TestCheckOpSupported checks that peers are asked about a new op only until it is first applied.
+// From then on, a login does not wait for a node that is down.
 func TestCheckOpSupported(t *testing.T) {
 	t.Parallel()
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) }))
@@ -189,11 +199,11 @@ func TestCheckOpSupported(t *testing.T) {
 		return new(net.Dialer).DialContext(ctx, "tcp", older.Listener.Addr().String())
 	}})
 	if err := n.checkOpSupported("login"); !errors.Is(err, errConflict) {
-		t.Errorf("beside a node that does not know it: %v", err)
+		t.Errorf("with an older peer: got %v, want errConflict", err)
 	}
 	w.apply(&command{Op: "grant", KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Issuer: "ci", Claims: requiredClaims{"sub": "1"}}}})
 	if err := n.checkOpSupported("login"); err != nil {
-		t.Errorf("after the first one: %v", err)
+		t.Errorf("after the format upgrade: got %v, want nil", err)
 	}
 }
 
@@ -228,24 +238,24 @@ func TestUnencodableCommand(t *testing.T) {
 	}
 }
 
-// TestLeaderChanges: a leader that is heard again after a pause is no new one.
+// TestLeaderChanges checks that regaining contact with the same leader does not count as a change.
 func TestLeaderChanges(t *testing.T) {
 	t.Parallel()
 	changes := metrics.NewSet().NewCounter("changes")
 	observe := countLeaderChanges(changes)
 	for _, leader := range []raft.ServerID{"node1", "", "node1", "", "node2", "node1"} {
 		if observe(&raft.Observation{Data: raft.LeaderObservation{LeaderID: leader}}) {
-			t.Error("an observation is let through")
+			t.Error("the filter let an observation through")
 		}
 	}
 	observe(&raft.Observation{Data: raft.Follower})
 	if got := changes.Get(); got != 3 {
-		t.Errorf("%d changes are counted, want 3: node1, node2 and node1", got)
+		t.Errorf("got %d leader changes, want 3 (node1, node2, node1)", got)
 	}
 }
 
-// TestCleanShutdownLogsNoErrors: nodes that are stopped and started again leave no line with ERROR, neither in their own log nor in those of the others, so that an alert can
-// watch all of them.
+// TestCleanShutdownLogsNoErrors checks that restarting nodes logs no ERROR on any node, so that
+// operators can alert on that level.
 func TestCleanShutdownLogsNoErrors(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -253,7 +263,7 @@ func TestCleanShutdownLogsNoErrors(t *testing.T) {
 		n.stop()
 		_, last, _ := strings.Cut(n.logOutput(), `msg="shutting down"`)
 		if strings.Contains(last, "closed network connection") {
-			t.Errorf("%s complains that it has closed its own connections: %s", n.id, last)
+			t.Errorf("%s logged an error about connections that it closed itself: %s", n.id, last)
 		}
 		n.start()
 		c.waitReady()
@@ -262,7 +272,7 @@ func TestCleanShutdownLogsNoErrors(t *testing.T) {
 	for _, n := range c.nodes {
 		for line := range strings.Lines(n.logOutput()) {
 			if strings.Contains(line, "level=ERROR") {
-				t.Errorf("%s logs an error: %s", n.id, line)
+				t.Errorf("%s logged an error: %s", n.id, line)
 			}
 		}
 	}
@@ -299,11 +309,12 @@ func TestFailedTaskStopsNode(t *testing.T) {
 	case err := <-halted:
 		mustContain(t, err.Error(), "background task")
 	case <-time.After(waitTimeout):
-		t.Error("the node continues without the task")
+		t.Error("the node kept running without the task")
 	}
 }
 
-// TestStepDownOnShutdown: a leader that is stopped lets another node lead first. Nobody waits for an election, which would take longer than the test here.
+// TestStepDownOnShutdown checks that a leader transfers leadership before it stops. The election
+// timeout here is longer than the test, so an election cannot mask a failure.
 func TestStepDownOnShutdown(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -320,7 +331,7 @@ func TestStepDownOnShutdown(t *testing.T) {
 	c.waitReady()
 }
 
-// TestRetention: a cluster that is told to keep few events trims its trail by itself, and goes on.
+// TestRetention checks that a cluster trims its audit log automatically and keeps working.
 func TestRetention(t *testing.T) {
 	t.Parallel()
 	const keep = 200
@@ -335,27 +346,27 @@ func TestRetention(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if a := n.request(t, "PATCH", "/api/v1/config/app", string(body)); a.status != http.StatusOK {
-			t.Fatal(a)
+		if resp := n.request(t, "PATCH", "/api/v1/config/app", string(body)); resp.status != http.StatusOK {
+			t.Fatal(resp)
 		}
 	}
 	eventually(t, waitTimeout, func() error {
 		if events := len(n.auditLog(t, "")); events >= keep+minTrimEvents || events < keep/2 {
-			return fmt.Errorf("%d events are kept, want %d and a few that are not worth a trim yet", events, keep)
+			return fmt.Errorf("got %d events, want about %d", events, keep)
 		}
 		return nil
 	})
-	if s, a, err := openStream(n, "app", "?since=0"); s != nil || err != nil || a.slug() != "gone" {
-		t.Errorf("a stream from the beginning: %v, %v", a, err)
+	if s, resp, err := openStream(n, "app", "?since=0"); s != nil || err != nil || resp.slug() != "gone" {
+		t.Errorf("stream from revision 0: got %v, %v; want gone", resp, err)
 	}
 	if e := n.put(t, "app", "k1", "new"); e.Version != 11 {
-		t.Errorf("after the trim a key is at version %d, want 11", e.Version)
+		t.Errorf("version after trimming: got %d, want 11", e.Version)
 	}
-	if a := n.request(t, "PUT", "/api/v1/config/app?undo=1", ""); a.slug() != "gone" {
-		t.Errorf("undo of a change that was trimmed: %v", a)
+	if resp := n.request(t, "PUT", "/api/v1/config/app?undo=1", ""); resp.slug() != "gone" {
+		t.Errorf("undo of a trimmed change: got %v, want gone", resp)
 	}
-	if a := n.request(t, "GET", keyPath("app", "k1")+"?version=1", ""); a.slug() != "gone" {
-		t.Errorf("its first version: %v", a)
+	if resp := n.request(t, "GET", keyPath("app", "k1")+"?version=1", ""); resp.slug() != "gone" {
+		t.Errorf("read of a trimmed version: got %v, want gone", resp)
 	}
 }
 
@@ -376,35 +387,38 @@ func stepWallClock(t *testing.T, now time.Time, d time.Duration) time.Time {
 	return stepped
 }
 
-// TestClockJump: a jump of the machine's clock is not followed before it has lasted, and a correction is.
+// TestClockJump checks that leaderClock follows small corrections immediately, and large forward
+// jumps only after the grace period.
 func TestClockJump(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
 	began := time.Now() // has a monotonic reading, as in production
 	c := &leaderClock{log: slog.New(slog.DiscardHandler)}
 	for _, m := range []struct {
-		after, ahead, want time.Duration // since the beginning, and how far the clock and the time of changes are ahead
+		after time.Duration // real time since the start
+		ahead time.Duration // offset of the system clock
+		want  time.Duration // offset of the leaderClock
 	}{
 		{0, 0, 0},
 		{time.Hour, time.Minute, time.Minute},
 		{2 * time.Hour, -time.Minute, -time.Minute},
 		{3 * time.Hour, 2 * year, -time.Minute},
 		{3*time.Hour + time.Minute, 2 * year, -time.Minute},
-		{3*time.Hour + 2*time.Minute, 0, 0}, // somebody has set it right
+		{3*time.Hour + 2*time.Minute, 0, 0}, // the clock was corrected
 		{5 * time.Hour, time.Hour, 0},
 		{5*time.Hour + clockJumpGrace - 1, time.Hour, 0},
-		{5*time.Hour + clockJumpGrace, time.Hour, time.Hour}, // the machine may have stood still
+		{5*time.Hour + clockJumpGrace, time.Hour, time.Hour}, // the machine may have been suspended
 		{6 * time.Hour, time.Hour, time.Hour},
 		{7 * time.Hour, 0, 0},
 	} {
 		got := c.adjust(stepWallClock(t, began.Add(m.after), m.ahead), time.Minute+m.after)
 		if got := got.Round(0).Sub(began) - m.after; got != m.want {
-			t.Errorf("after %v, with a clock that is %v ahead, the time is %v ahead, want %v", m.after, m.ahead, got, m.want)
+			t.Errorf("after %v with the system clock %v ahead: got offset %v, want %v", m.after, m.ahead, got, m.want)
 		}
 	}
 }
 
-// TestProposalTimestamp: a leader gives changes the time of its clock.
+// TestProposalTimestamp checks that commands are timestamped by the leaderClock.
 func TestProposalTimestamp(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
@@ -412,235 +426,12 @@ func TestProposalTimestamp(t *testing.T) {
 	n.proposals = make(chan *proposal, 1)
 	n.ctx = t.Context()
 	ahead := 2 * 365 * 24 * time.Hour
-	n.clock.adjust(stepWallClock(t, time.Now(), -ahead), uptime()) // so the machine's clock has jumped since
+	n.clock.adjust(stepWallClock(t, time.Now(), -ahead), uptime()) // the system clock now appears to have jumped
 
 	go n.propose(setCommand("app", "k", "v"), time.Now().Add(time.Minute))
 	p := <-n.proposals
 	p.done <- proposalResult{res: &result{}}
 	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > clockJumpThreshold {
-		t.Errorf("the change is dated %v, %v off", time.Unix(0, p.cmd.Time), off)
+		t.Errorf("got timestamp %v, which is off by %v", time.Unix(0, p.cmd.Time), off)
 	}
-}
-
-// TestForwardDeadline: a write that is passed on says by the leader's clock when its sender gives it up, however far apart the two clocks
-// are. The leader believes that, but gives no write more time than RequestTimeout.
-func TestForwardDeadline(t *testing.T) {
-	t.Parallel()
-	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
-	timeout := s.cfg.requestTimeout()
-	for _, m := range []struct {
-		name     string
-		deadline string // the header
-		believed bool
-	}{
-		{"none", "", false},
-		{"an earlier one", strconv.FormatInt(time.Now().Add(timeout/2).UnixNano(), 10), true},
-		{"one that is over", strconv.FormatInt(time.Now().Add(-time.Hour).UnixNano(), 10), true},
-		{"a later one", strconv.FormatInt(time.Now().Add(time.Hour).UnixNano(), 10), false},
-		{"no number", "soon", false},
-	} {
-		r := httptest.NewRequest("PUT", keyPath("app", "k"), nil)
-		r.Header.Set("Confman-Deadline", m.deadline)
-		c := s.newRequest(httptest.NewRecorder(), r)
-		want := c.start.Add(timeout).UnixNano()
-		if m.believed {
-			want, _ = strconv.ParseInt(m.deadline, 10, 64) // made above
-		}
-		if got := c.deadline().UnixNano(); got != want {
-			t.Errorf("%s: the deadline is %v off", m.name, time.Duration(got-want))
-		}
-	}
-
-	passed := make(chan string, 1)
-	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		passed <- r.Header.Get("Confman-Deadline")
-		w.WriteHeader(http.StatusConflict) // behind a success this node would wait for the revision
-	}))
-	defer leader.Close()
-	s.node.network = &network{}
-	s.node.network.forwardTransport.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", leader.Listener.Addr().String())
-	}})
-	for _, ahead := range []time.Duration{time.Hour, -time.Hour} {
-		here := time.Now()
-		there := here.Add(ahead)
-		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", there.UnixNano(), here})
-		c := s.newRequest(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
-		c.route = &route{role: admin}
-		if err := s.forward(c, "node2"); err != nil {
-			t.Fatal(err)
-		}
-		want := there.Add(c.start.Sub(here) + timeout).UnixNano()
-		if got, err := strconv.ParseInt(<-passed, 10, 64); err != nil || got != want {
-			t.Errorf("of a leader whose clock is %v ahead: the deadline is %v off (%v)", ahead, time.Duration(got-want), err)
-		}
-	}
-	// Another node's clock says nothing of this leader's, and neither does a reading of long ago.
-	for leader, age := range map[string]time.Duration{"node3": 0, "node2": time.Minute} {
-		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
-		if nanos, err := s.node.readIndex.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
-			t.Errorf("of %s, by a reading of node2's clock %v ago: %d, %v", leader, age, nanos, err)
-		}
-	}
-}
-
-// TestForwardLimits: what the leader takes, it takes from a follower that passes it on: a head that is as large as allowed, and many
-// writes at once. They push nobody's connections out of the leader's Raft port.
-func TestForwardLimits(t *testing.T) {
-	t.Parallel()
-	c := sharedCluster(t)
-	leader, followers := c.roles()
-	follower := followers[0]
-	head := []string{"X-API-Key: " + adminKey}
-	for range 16000 { // net/http writes each of them with a space more
-		head = append(head, "a:")
-	}
-	for _, n := range []*node{leader, follower} {
-		eventually(t, waitTimeout, func() error {
-			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: head, body: []byte(`{"value":"v"}`)}
-			a, err := r.send()
-			if err == nil && a.status/100 != 2 {
-				err = fmt.Errorf("at %s: %v", n.id, a)
-			}
-			return err
-		})
-	}
-	_, before, err := follower.status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	const clients = 2 * maxHandshakes
-	refused := make(chan string, clients)
-	var all sync.WaitGroup
-	for i := range clients {
-		all.Go(func() {
-			began := time.Now()
-			a, err := do("PUT", follower.url+keyPath("passed-on", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i))
-			if (err != nil || a.status/100 != 2) && time.Since(began) < c.requestTimeout() {
-				refused <- fmt.Sprint(a, err)
-			}
-		})
-	}
-	all.Wait()
-	_, after, err := follower.status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(refused) > 0 && after.Term == before.Term { // an election may come at any time
-		t.Errorf("%d of %d writes at once are refused, the first with %s", len(refused), clients, <-refused)
-	}
-}
-
-// A pausableFSM applies nothing while its lock is held.
-type pausableFSM struct {
-	fsm
-	sync.Mutex
-}
-
-func (f *pausableFSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
-
-func (f *pausableFSM) ApplyBatch(logs []*raft.Log) []any {
-	f.Lock()
-	defer f.Unlock()
-	return f.fsm.ApplyBatch(logs)
-}
-
-// TestReadIndexWaitsForApply: followers may have applied and shown what their leader has committed and not applied. So the leader answers
-// no consistent read before it has. That costs no entry in the log. A node whose predecessors' writes may not be applied yet does
-// not answer at all.
-func TestReadIndexWaitsForApply(t *testing.T) {
-	t.Parallel()
-	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
-	f := &pausableFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
-	startInmemRaft(t, n, f, "b")
-	r := n.raft.Load()
-	eventually(t, waitTimeout, func() error {
-		if r.State() != raft.Leader {
-			return errors.New("nobody leads")
-		}
-		return nil
-	})
-	apply := func(cmd *command) raft.ApplyFuture {
-		cmd.Deadline = time.Now().Add(waitTimeout).UnixNano()
-		data, err := encodeCommands([]*command{cmd})
-		if err != nil {
-			t.Fatal(err)
-		}
-		return r.Apply(data, 0)
-	}
-	if err := apply(&command{Op: "begin"}).Error(); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := n.readIndex.linearizableRevision(t.Context(), false); !errors.Is(err, errNotCurrentLeader) {
-		t.Errorf("before it has applied a command of its own term it answers %v", err)
-	}
-	n.leaderTerm.Store(r.CurrentTerm())
-	f.Lock()
-	last := r.LastIndex()
-	set := apply(setCommand("app", "k", "v"))
-	eventually(t, waitTimeout, func() error {
-		if r.CommitIndex() <= last {
-			return errors.New("nothing is committed")
-		}
-		return nil
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	if rev, err := n.readIndex.linearizableRevision(ctx, false); err == nil {
-		t.Errorf("with a committed write that is not applied it answers revision %d", rev)
-	}
-	f.Unlock()
-	if rev, err := n.readIndex.linearizableRevision(t.Context(), false); err != nil || rev != 1 || set.Error() != nil {
-		t.Errorf("revision %d, %v, want 1", rev, err)
-	}
-	if now := r.LastIndex(); now != last+1 {
-		t.Errorf("one write and some reads took the log from entry %d to %d", last, now)
-	}
-}
-
-// TestCoalescedCall: whoever waits for a call gets one that began after he came. One runs at a time, and many share it. Giving up ends the wait and not the call.
-func TestCoalescedCall(t *testing.T) {
-	t.Parallel()
-	const clients, each = 32, 50
-	var (
-		s          coalescedCall
-		begun, now atomic.Int64
-		wg         sync.WaitGroup
-	)
-	f := func() (uint64, error) {
-		if now.Add(1) != 1 {
-			t.Error("two calls run at once")
-		}
-		defer now.Add(-1)
-		n := begun.Add(1)
-		time.Sleep(time.Millisecond) // what a question takes
-		return uint64(n), nil
-	}
-	for range clients {
-		wg.Go(func() {
-			for range each {
-				came := begun.Load()
-				if got, err := s.do(t.Context(), f); err != nil || got <= uint64(came) {
-					t.Errorf("call %d, %v, for one who came during call %d", got, err, came)
-				}
-			}
-		})
-	}
-	wg.Wait()
-	if calls := begun.Load(); calls > clients*each/2 {
-		t.Errorf("%d calls for %d who waited", calls, clients*each)
-	}
-	over, cancel := context.WithCancel(t.Context())
-	cancel()
-	ended, gone := make(chan struct{}), make(chan struct{})
-	_, err := s.do(over, func() (uint64, error) {
-		<-gone
-		close(ended)
-		return 0, nil
-	})
-	if !errors.Is(err, context.Canceled) {
-		t.Errorf("a wait that is given up: %v", err)
-	}
-	close(gone)
-	<-ended
 }

@@ -1,3 +1,5 @@
+// Tests of the Raft log and snapshot stores, including crashes and corruption.
+
 package main
 
 import (
@@ -20,8 +22,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestRaftStorage: what raft finds of its log and its snapshots. A log has no gap, a damaged or unfinished snapshot is never used, and a node of which a part
-// was lost does not start.
+// TestRaftStorage checks that the log has no gaps, that a corrupt or incomplete snapshot is never
+// used, and that a node that has lost part of its data does not start.
 func TestRaftStorage(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
@@ -41,14 +43,14 @@ func TestRaftStorage(t *testing.T) {
 	}
 	defer n.logs.db.Close()
 
-	// A node that was killed when it had just begun a cluster is as empty as it was.
+	// A node that crashed during bootstrap is still empty.
 	n.logs.SetUint64([]byte("CurrentTerm"), 1)
 	err = n.checkStorage()
 	if has, herr := raft.HasExistingState(n.logs, n.logs, n.snapshots); has || err != nil || herr != nil {
-		t.Errorf("with a term and nothing else a node has data: %t, %v, %v", has, err, herr)
+		t.Errorf("with only a term: got existing state %t (errors %v, %v), want false", has, err, herr)
 	}
 
-	// A snapshot from the leader ends at entry 30, and raft keeps what was there before.
+	// A snapshot from the leader ends at entry 30, and Raft keeps the older entries.
 	for _, index := range []uint64{1, 2, 3, 31, 32} {
 		if err := n.logs.StoreLog(&raft.Log{Index: index, Term: 1}); err != nil {
 			t.Fatal(err)
@@ -56,11 +58,11 @@ func TestRaftStorage(t *testing.T) {
 	}
 	for index, want := range map[uint64]error{2: raft.ErrLogNotFound, 20: raft.ErrLogNotFound, 31: nil, 32: nil, 33: raft.ErrLogNotFound} {
 		if err := n.logs.GetLog(index, new(raft.Log)); err != want {
-			t.Errorf("entry %d: %v, want %v", index, err, want)
+			t.Errorf("entry %d: got %v, want %v", index, err, want)
 		}
 	}
 	if halted != nil {
-		t.Errorf("the node ends: %v", halted)
+		t.Errorf("the node halted: %v", halted)
 	}
 
 	sink := func(index uint64) raft.SnapshotSink {
@@ -78,26 +80,26 @@ func TestRaftStorage(t *testing.T) {
 	if err := good.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for _, missing := range []string{"meta.sum", "meta.json"} { // of a snapshot that was not finished, and of one that was not removed
-		cut := sink(300)
-		sink(400) // the node is killed now
-		if err := errors.Join(cut.Close(), sink(500).Cancel(), os.Remove(filepath.Join(n.snapshots.dir, cut.ID(), missing))); err != nil {
+	for _, missing := range []string{"meta.sum", "meta.json"} { // an unfinished snapshot, and a partly removed one
+		partial := sink(300)
+		sink(400) // abandoned, as in a crash
+		if err := errors.Join(partial.Close(), sink(500).Cancel(), os.Remove(filepath.Join(n.snapshots.dir, partial.ID(), missing))); err != nil {
 			t.Fatal(err)
 		}
 		open()
 		if all, err := n.snapshots.List(); err != nil || len(all) != 1 || all[0].Index != 200 {
-			t.Errorf("without %s of one there are the snapshots %+v (%v), want the one that is whole", missing, all, err)
+			t.Errorf("with %s missing: got snapshots %+v (error %v), want only the complete one", missing, all, err)
 		}
 		if left, err := os.ReadDir(n.snapshots.dir); err != nil || len(left) != 1 {
-			t.Errorf("without %s a snapshot leaves %v (%v)", missing, left, err)
+			t.Errorf("with %s missing: got directories %v (error %v), want one", missing, left, err)
 		}
 	}
 
-	// Of the log is left what follows entry 300, or nothing at all, or its term is missing.
+	// The snapshot ends at entry 200. Vary the first log entry and the presence of the term.
 	for _, m := range []struct {
 		from uint64
 		term bool
-		says string
+		want string
 	}{{300, true, "log begins at entry 300"}, {0, false, "term is missing"}, {0, true, ""}, {201, true, ""}} {
 		if err := errors.Join(n.logs.db.DeleteRange(0, 1000), n.logs.db.Set([]byte("CurrentTerm"), nil)); err != nil {
 			t.Fatal(err)
@@ -108,8 +110,8 @@ func TestRaftStorage(t *testing.T) {
 		if m.from > 0 {
 			n.logs.StoreLog(&raft.Log{Index: m.from, Term: 1})
 		}
-		if err := n.checkStorage(); (err == nil) != (m.says == "") || err != nil && !strings.Contains(err.Error(), m.says) {
-			t.Errorf("with a log from %d, and a term: %t: %v, want %q", m.from, m.term, err, m.says)
+		if err := n.checkStorage(); (err == nil) != (m.want == "") || err != nil && !strings.Contains(err.Error(), m.want) {
+			t.Errorf("first entry %d, term present %t: got %v, want %q", m.from, m.term, err, m.want)
 		}
 	}
 
@@ -128,12 +130,12 @@ func TestRaftStorage(t *testing.T) {
 		b[len(b)/2] ^= 1
 		writeFile(t, path, string(b))
 		if err := m.fail(); err == nil || !strings.Contains(err.Error(), good.ID()) {
-			t.Errorf("a damaged %s: %v", m.file, err)
+			t.Errorf("corrupt %s: got %v, want an error that names the snapshot", m.file, err)
 		}
 	}
 }
 
-// A recordingLog copies its file after each write.
+// A recordingLog saves a copy of its file after each write to the stable store.
 type recordingLog struct {
 	*raftLog
 	copies   []string
@@ -150,7 +152,8 @@ func (l *recordingLog) SetUint64(k []byte, v uint64) error {
 	return l.raftLog.SetUint64(k, v)
 }
 
-// TestCrashDuringVote: raft writes a vote in two steps. A node that was killed between them does not take an older vote for one in the new term (hashicorp/raft issue 661).
+// TestCrashDuringVote checks that a crash between the two writes of a vote does not carry the
+// previous vote into the new term (hashicorp/raft issue 661).
 func TestCrashDuringVote(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
@@ -195,36 +198,37 @@ func TestCrashDuringVote(t *testing.T) {
 		}
 		var resp raft.RequestVoteResponse
 		if err := from.RequestVote("c", "c", req, &resp); err != nil || !resp.Granted {
-			t.Fatalf("a vote for %s in term %d: %+v, %v", candidate, term, resp, err)
+			t.Fatalf("vote for %s in term %d: got %+v, %v; want it granted", candidate, term, resp, err)
 		}
 	}
 	vote("a", 7)
 	recorder.copies = nil
 	vote("b", 8)
 	if len(recorder.copies) < 3 {
-		t.Fatalf("a vote takes %d writes, want the term of the node and two of the vote", len(recorder.copies))
+		t.Fatalf("got %d writes, want one for the current term and two for the vote", len(recorder.copies))
 	}
 	for i, dir := range recorder.copies {
-		killed := newReadOnlyServer(newTestStore(t, t.TempDir())).node
-		killed.disk.dir = dir
-		found, err := openRaftLog(killed.disk, nil)
+		crashed := newReadOnlyServer(newTestStore(t, t.TempDir())).node
+		crashed.disk.dir = dir
+		reopened, err := openRaftLog(crashed.disk, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		term, _ := found.GetUint64([]byte("LastVoteTerm"))
-		candidate, _ := found.Get([]byte("LastVoteCand"))
+		term, _ := reopened.GetUint64([]byte("LastVoteTerm"))
+		candidate, _ := reopened.Get([]byte("LastVoteCand"))
 		if term == 8 && string(candidate) != "b" {
-			t.Errorf("after write %d the node has voted for %s in term %d", i+1, candidate, term)
+			t.Errorf("after write %d: got a vote for %s in term %d", i+1, candidate, term)
 		}
 		if last := i == len(recorder.copies)-1; last && (term != 8 || string(candidate) != "b") {
-			t.Errorf("in the end the node has voted for %s in term %d, want b in term 8", candidate, term)
+			t.Errorf("after the last write: got a vote for %s in term %d, want b in term 8", candidate, term)
 		}
-		found.db.Close()
+		reopened.db.Close()
 	}
 }
 
-// TestCorruptRaftLog turns bits of raft.db over while the node is stopped. The next start ends with one line that names the file and what to do, or the node has
-// everything that it had and takes writes. In long runs bits are chosen by chance, and every second time the state is made again from the log.
+// TestCorruptRaftLog flips bits in raft.db while the node is stopped. On restart, the node must
+// either exit with one line that names the file and the next step, or have all its data and accept
+// writes. Long runs also flip random bits, and rebuild the store from the log every other time.
 func TestCorruptRaftLog(t *testing.T) {
 	t.Parallel()
 	r := seededRand(t)
@@ -234,7 +238,7 @@ func TestCorruptRaftLog(t *testing.T) {
 	for i := range 100 {
 		n.put(t, "app", fmt.Sprint("k", i%30), fmt.Sprint("value ", i))
 	}
-	entries, trail, log, data := n.entriesByKey(t, "app"), n.auditLog(t, "app"), n.log, n.data+".whole"
+	entries, events, log, data := n.entriesByKey(t, "app"), n.auditLog(t, "app"), n.log, n.data+".whole"
 	n.stop()
 	if err := os.Rename(n.data, data); err != nil {
 		t.Fatal(err)
@@ -244,8 +248,9 @@ func TestCorruptRaftLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	const page = 4096
-	// try starts the node with other bytes in raft.db and returns the line with which it ends, or "" if it has all it had.
-	try := func(what string, bad []byte, rebuild bool) (line string) {
+	// startWith starts the node with the given raft.db. It returns the node's fatal error, or "" if
+	// the node runs with its data intact.
+	startWith := func(name string, bad []byte, rebuild bool) (line string) {
 		t.Helper()
 		n.wipe()
 		err := errors.Join(os.CopyFS(n.data, os.DirFS(data)), os.WriteFile(filepath.Join(n.data, "raft.db"), bad, 0o600))
@@ -268,27 +273,27 @@ func TestCorruptRaftLog(t *testing.T) {
 			return n.checkReady()
 		})
 		if n.running() {
-			a, err := do("PUT", n.url+keyPath("other", "k"), adminKey, `{"value":"x"}`)
-			if err == nil && a.status != http.StatusCreated && a.status != http.StatusGatewayTimeout {
-				t.Errorf("%s: a write: %v", what, a)
+			resp, err := do("PUT", n.url+keyPath("other", "k"), adminKey, `{"value":"x"}`)
+			if err == nil && resp.status != http.StatusCreated && resp.status != http.StatusGatewayTimeout {
+				t.Errorf("%s: PUT: got %v, want 201 or 504", name, resp)
 			}
-			if err == nil && a.status == http.StatusCreated {
-				same := slices.EqualFunc(n.auditLog(t, "app"), trail, func(a, b eventDoc) bool { return a.raw == b.raw })
+			if err == nil && resp.status == http.StatusCreated {
+				same := slices.EqualFunc(n.auditLog(t, "app"), events, func(a, b eventDoc) bool { return a.raw == b.raw })
 				if got := n.entriesByKey(t, "app"); !same || !maps.Equal(got, entries) {
-					t.Errorf("%s: the node has %+v, and had %+v; the trail is the same: %v", what, got, entries, same)
+					t.Errorf("%s: got entries %+v, want %+v; audit log unchanged: %v", name, got, entries, same)
 				}
 				return ""
 			}
 		}
 		line = n.waitForFailure(t)
 		if mustContain(t, line, n.data, "; "); strings.Contains(n.logOutput(), "goroutine ") {
-			t.Errorf("%s: a stack trace: %.2000s", what, n.logOutput())
+			t.Errorf("%s: the node printed a stack trace: %.2000s", name, n.logOutput())
 		}
 		return line
 	}
 	order := binary.LittleEndian
-	// every changes each page of a kind, since some are free and hold what was there before.
-	every := func(kind uint16, at int, bit byte) (bad []byte) {
+	// flipInAll flips a bit in every page of a type, because some of them are unused leftovers.
+	flipInAll := func(kind uint16, at int, bit byte) (bad []byte) {
 		bad = bytes.Clone(good)
 		for p := 2 * page; p < len(bad); p += page {
 			if order.Uint16(bad[p+8:]) == kind {
@@ -298,39 +303,40 @@ func TestCorruptRaftLog(t *testing.T) {
 		return bad
 	}
 	newest := bytes.Clone(good)
-	if order.Uint64(good[64:]) > order.Uint64(good[page+64:]) { // the number of the commit
+	if order.Uint64(good[64:]) > order.Uint64(good[page+64:]) { // compare the transaction IDs of the meta pages
 		newest[20] ^= 1
 	} else {
 		newest[page+20] ^= 1
 	}
 	const branch, leaf = 1, 2
 	for _, m := range []struct {
-		what string
+		name string
 		bad  []byte
-		says string
+		want string
 	}{
 		{"an entry", bytes.ReplaceAll(good, []byte("a value in the log"), []byte("a value in tha log")), "checksum"},
 		{"the term", bytes.ReplaceAll(good, []byte("CurrentTerm\x00\x00\x00\x00\x00\x00\x00\x02"), []byte("CurrentTerm\x00\x00\x00\x00\x00\x00\x00\x03")), "checksum"},
-		{"the newest commit", newest, "is incomplete"},
-		{"the first byte of a leaf", every(leaf, 0, 1), "raft.db"},
-		{"the place of a branch's second key", every(branch, 33, 8), "is missing"},
+		{"the latest meta page", newest, "is incomplete"},
+		{"the first byte of a leaf", flipInAll(leaf, 0, 1), "raft.db"},
+		{"the offset of a branch's second key", flipInAll(branch, 33, 8), "is missing"},
 		{"all but twelve pages", good[:12*page], "raft.db"},
 	} {
-		if line := try(m.what, m.bad, false); bytes.Equal(m.bad, good) || !strings.Contains(line, m.says) {
-			t.Errorf("%s is damaged, and the node says %q, want %q", m.what, line, m.says)
+		if line := startWith(m.name, m.bad, false); bytes.Equal(m.bad, good) || !strings.Contains(line, m.want) {
+			t.Errorf("corrupted %s: got %q, want %q", m.name, line, m.want)
 		}
 	}
 	for round := range rounds(0, 500) {
-		rebuild, within := round%2 == 1, []int{page, 64}[round/2%2] // a page begins with what bbolt must know of it
+		rebuild, within := round%2 == 1, []int{page, 64}[round/2%2] // 64 bytes target the page header
 		at := 0
-		for live := false; !live; { // by a page of meta data bbolt goes back one commit, which only the state shows
+		// A corrupt meta page makes bbolt lose one commit, which only an intact store reveals.
+		for live := false; !live; {
 			at = r.IntN(len(good)/page)*page + r.IntN(within)
 			live = len(bytes.Trim(good[at/page*page:][:page], "\x00")) > 0 && (!rebuild || at >= 2*page)
 		}
 		bad := bytes.Clone(good)
 		bad[at] ^= 1 << r.IntN(8)
-		what := fmt.Sprintf("byte %d of page %d, rebuild %v", at%page, at/page, rebuild)
-		t.Logf("%s: %s", what, try(what, bad, rebuild))
+		name := fmt.Sprintf("byte %d of page %d, rebuild %v", at%page, at/page, rebuild)
+		t.Logf("%s: %s", name, startWith(name, bad, rebuild))
 	}
 	n.wipe()
 	if err := os.Rename(data, n.data); err != nil {
@@ -373,20 +379,20 @@ func TestDataPathWithGlobCharacters(t *testing.T) {
 	}
 }
 
-// TestDescribeLockHolder: the process that has a data directory is named by its number only where that means something.
+// TestDescribeLockHolder checks that a PID is shown only if it is valid in this PID namespace.
 func TestDescribeLockHolder(t *testing.T) {
 	t.Parallel()
 	const elsewhere = "a process in another container or on the host"
 	own := strconv.Itoa(os.Getpid())
 	for text, want := range map[string]string{
 		"1 " + pidNamespace() + "\n":    "process 1",
-		"1\n":                           "process 1", // as older versions write it
+		"1\n":                           "process 1", // written by older versions
 		"1 pid:[1]\n":                   elsewhere,
 		own + "\n":                      elsewhere,
 		own + " " + pidNamespace() + "": elsewhere,
 	} {
 		if got := describeLockHolder(text); got != want {
-			t.Errorf("%q names %q, want %q", text, got, want)
+			t.Errorf("describeLockHolder(%q) = %q, want %q", text, got, want)
 		}
 	}
 }

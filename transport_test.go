@@ -1,4 +1,4 @@
-// What a node takes from others, and what it refuses.
+// Tests of the Raft transport's workarounds and of authentication on the Raft port.
 
 package main
 
@@ -28,15 +28,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestHeartbeats: a heartbeat that could change raft's term or leader goes through raft's main loop and nowhere else (hashicorp/raft issue 695). One that
-// says nothing new is answered at once, whatever the loop does.
+// TestHeartbeats checks that a heartbeat that could change the term or the leader goes only through
+// Raft's main loop (hashicorp/raft issue 695). One from the current leader is acknowledged even if
+// the loop is blocked.
 func TestHeartbeats(t *testing.T) {
 	t.Parallel()
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	raftTrans := startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
 	to, from := newTCPTransport(t), newTCPTransport(t)
 	guarded := newGuardedTransport(to, nil, n)
-	guarded.SetHeartbeatHandler(func(raft.RPC) { t.Error("raft's own handler is used") })
+	guarded.SetHeartbeatHandler(func(raft.RPC) { t.Error("Raft's own heartbeat handler was called") })
 	request := func(leader string, term uint64) *raft.AppendEntriesRequest {
 		return &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(leader), Addr: []byte(leader)}, Term: term}
 	}
@@ -45,40 +46,41 @@ func TestHeartbeats(t *testing.T) {
 	if err := a.AppendEntries("b", "b", request("a", 7), new(raft.AppendEntriesResponse)); err != nil {
 		t.Fatal(err)
 	}
-	beat := func(leader string, term uint64) *raft.AppendEntriesResponse {
+	sendHeartbeat := func(leader string, term uint64) *raft.AppendEntriesResponse {
 		resp := new(raft.AppendEntriesResponse)
 		if err := from.AppendEntries("b", to.LocalAddr(), request(leader, term), resp); err != nil {
 			t.Error(err)
 		}
 		return resp
 	}
-	for range 3 { // nobody reads the loop's channel
-		if resp := beat("a", 7); !resp.Success || resp.Term != 7 || resp.LastLog != 1 {
-			t.Errorf("a heartbeat of the known leader: %+v", resp)
+	for range 3 { // nothing reads from Consumer yet
+		if resp := sendHeartbeat("a", 7); !resp.Success || resp.Term != 7 || resp.LastLog != 1 {
+			t.Errorf("heartbeat from the current leader: got %+v, want success", resp)
 		}
 	}
 	for _, m := range []struct {
 		leader string
 		term   uint64
 	}{{"a", 8}, {"c", 8}, {"c", 7}, {"a", 6}} {
-		answered := make(chan *raft.AppendEntriesResponse, 1)
-		go func() { answered <- beat(m.leader, m.term) }()
+		responses := make(chan *raft.AppendEntriesResponse, 1)
+		go func() { responses <- sendHeartbeat(m.leader, m.term) }()
 		rpc := <-guarded.Consumer()
 		if req, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || req.Term != m.term || string(req.ID) != m.leader {
-			t.Errorf("the loop is handed %+v, want the heartbeat of %s in term %d", rpc.Command, m.leader, m.term)
+			t.Errorf("the main loop received %+v, want the heartbeat from %s in term %d", rpc.Command, m.leader, m.term)
 		}
 		rpc.Respond(&raft.AppendEntriesResponse{Term: 9}, nil)
-		if resp := <-answered; resp.Term != 9 || resp.Success || n.term() != 7 {
-			t.Errorf("a heartbeat of %s in term %d: %+v, and the term is %d", m.leader, m.term, resp, n.term())
+		if resp := <-responses; resp.Term != 9 || resp.Success || n.term() != 7 {
+			t.Errorf("heartbeat from %s in term %d: got %+v and term %d, want the main loop's response and term 7", m.leader, m.term, resp, n.term())
 		}
 	}
 }
 
-// TestRejectedRPCs: a node that alone has a vote follows nobody and votes for nobody, because a node of the cluster before a restore may still run. A node that lost its disk
-// votes for nobody before it has copied what it may have acknowledged.
+// TestRejectedRPCs checks that a sole voter neither follows nor votes for another node, which could
+// be left over from before a restore. A node that lost its disk does not vote until it has caught
+// up with everything that it may have acknowledged.
 func TestRejectedRPCs(t *testing.T) {
 	t.Parallel()
-	head := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
+	header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
 	for _, m := range []struct {
 		voters  []raft.ServerID
 		joined  uint64
@@ -87,7 +89,7 @@ func TestRejectedRPCs(t *testing.T) {
 	}{
 		{[]raft.ServerID{"b"}, 0, false, false},
 		{[]raft.ServerID{"a", "b"}, 0, true, true},
-		{[]raft.ServerID{"a", "b"}, 1, true, true}, // its log ends there
+		{[]raft.ServerID{"a", "b"}, 1, true, true}, // caught up: its log ends at entry 1
 		{[]raft.ServerID{"a", "b"}, 2, true, false},
 	} {
 		w := newTestStore(t, t.TempDir())
@@ -96,7 +98,7 @@ func TestRejectedRPCs(t *testing.T) {
 		n.disk.free.Store(1 << 40)
 		n.identity.file.Joined = m.joined
 		if at := n.store.applied().index; n.oldCluster.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{LastLogIndex: at - 1}}) == nil {
-			t.Error("a snapshot takes back what was applied")
+			t.Error("accepted a snapshot that would roll back applied entries")
 		}
 		startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, m.voters...)
 		to, from := newTCPTransport(t), newTCPTransport(t)
@@ -105,7 +107,7 @@ func TestRejectedRPCs(t *testing.T) {
 				switch cmd := rpc.Command.(type) {
 				case *raft.AppendEntriesRequest:
 					if cmd.LeaderCommitIndex != 1 {
-						t.Errorf("raft may apply its log up to entry %d, and the leader has sent one", cmd.LeaderCommitIndex)
+						t.Errorf("got commit index %d, want it capped at 1", cmd.LeaderCommitIndex)
 					}
 					rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 				case *raft.RequestVoteRequest:
@@ -115,21 +117,21 @@ func TestRejectedRPCs(t *testing.T) {
 				}
 			}
 		}()
-		entries := &raft.AppendEntriesRequest{RPCHeader: head, Term: 9, LeaderCommitIndex: 5, Entries: []*raft.Log{{Index: 1, Term: 9}}}
+		entries := &raft.AppendEntriesRequest{RPCHeader: header, Term: 9, LeaderCommitIndex: 5, Entries: []*raft.Log{{Index: 1, Term: 9}}}
 		if err := from.AppendEntries("b", to.LocalAddr(), entries, new(raft.AppendEntriesResponse)); (err == nil) != m.follows {
-			t.Errorf("%+v: entries of another leader: %v", m, err)
+			t.Errorf("%+v: AppendEntries: got error %v", m, err)
 		}
-		if err := from.RequestVote("b", to.LocalAddr(), &raft.RequestVoteRequest{RPCHeader: head, Term: 9}, new(raft.RequestVoteResponse)); (err == nil) != m.votes {
-			t.Errorf("%+v: a vote: %v", m, err)
+		if err := from.RequestVote("b", to.LocalAddr(), &raft.RequestVoteRequest{RPCHeader: header, Term: 9}, new(raft.RequestVoteResponse)); (err == nil) != m.votes {
+			t.Errorf("%+v: RequestVote: got error %v", m, err)
 		}
-		if err := from.RequestPreVote("b", to.LocalAddr(), &raft.RequestPreVoteRequest{RPCHeader: head, Term: 9}, new(raft.RequestPreVoteResponse)); (err == nil) != m.votes {
-			t.Errorf("%+v: a vote before a vote: %v", m, err)
+		if err := from.RequestPreVote("b", to.LocalAddr(), &raft.RequestPreVoteRequest{RPCHeader: header, Term: 9}, new(raft.RequestPreVoteResponse)); (err == nil) != m.votes {
+			t.Errorf("%+v: RequestPreVote: got error %v", m, err)
 		}
 	}
 }
 
-// TestVotesAfterRestart: raft keeps connections to the other nodes, and those to a node that was started again are broken. What an election needs goes over
-// new ones.
+// TestVotesAfterRestart checks that election RPCs use new connections, because pooled ones break
+// when a peer restarts.
 func TestVotesAfterRestart(t *testing.T) {
 	t.Parallel()
 	l := newLink(t)
@@ -172,7 +174,7 @@ func TestVotesAfterRestart(t *testing.T) {
 	}
 }
 
-// TestLimitEntries: a leader sends about maxAppendBytes at once, and an entry that is larger alone.
+// TestLimitEntries checks that a request holds at most maxAppendBytes, or a single larger entry.
 func TestLimitEntries(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct {
@@ -190,37 +192,35 @@ func TestLimitEntries(t *testing.T) {
 			entries = append(entries, &raft.Log{Data: make([]byte, size)})
 		}
 		if got := len(limitEntries(entries)); got != m.want {
-			t.Errorf("of entries of %d bytes %d are sent, want %d", m.sizes, got, m.want)
+			t.Errorf("sizes %d: got %d entries, want %d", m.sizes, got, m.want)
 		}
 	}
 }
 
-// TestWorkaroundTable: the table at the top of transport.go names what is there.
-func TestWorkaroundTable(t *testing.T) {
+// TestWorkaroundList checks that the list at the top of transport.go names existing declarations.
+func TestWorkaroundList(t *testing.T) {
 	t.Parallel()
-	program := sources(t, false)
-	guards := found(text(t, "transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
-	if len(guards) < 15 {
-		t.Errorf("the table has only %q", guards)
+	source := sources(t, false)
+	names := found(text(t, "transport.go"), `(?m)^//   - ([\w.]+)[ :]`)
+	if len(names) < 15 {
+		t.Errorf("found only %q, want at least 15 workarounds", names)
 	}
-	for _, guard := range guards {
-		owner, method, isMethod := strings.Cut(guard, ".")
-		declared := `(?m)^(func|type) ` + guard + `\b`
+	for _, name := range names {
+		owner, method, isMethod := strings.Cut(name, ".")
+		declared := `(?m)^(func|type) ` + name + `\b`
 		if isMethod {
 			declared = `(?m)^func \(\w+ \*?` + owner + `\) ` + method + `\(`
 		}
-		if guard != "guard" && !regexp.MustCompile(declared).MatchString(program) {
-			t.Errorf("there is no %s", guard)
+		if !regexp.MustCompile(declared).MatchString(source) {
+			t.Errorf("%s is listed but not declared", name)
 		}
 	}
 }
 
-// The port between nodes: who comes in, and by which secret.
-
-// otherSecret is not that of any cluster until one changes to it.
+// otherSecret is a valid secret that test clusters do not have initially.
 const otherSecret = "8d1f0c6a4be27395d08a1c5e7f3b6294c7e0a9d85b1432f6e4a7c8905d6b1f23"
 
-// parseTestSecrets reads secrets as a file has them.
+// parseTestSecrets parses secrets in the format of the configuration file.
 func parseTestSecrets(tb testing.TB, texts ...string) (all []nodeSecret) {
 	tb.Helper()
 	for _, text := range texts {
@@ -233,7 +233,8 @@ func parseTestSecrets(tb testing.TB, texts ...string) (all []nodeSecret) {
 	return all
 }
 
-// TestNodeKeys: what a secret makes never changes, or nodes of two versions would be strangers. The key was computed with OpenSSL.
+// TestNodeKeys pins the key derivation, which must not change or different versions could not
+// authenticate each other. The expected key was computed with OpenSSL.
 func TestNodeKeys(t *testing.T) {
 	t.Parallel()
 	k, err := newKeyring(parseTestSecrets(t, "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f"), "node1")
@@ -242,23 +243,23 @@ func TestNodeKeys(t *testing.T) {
 	}
 	key, err := hex.DecodeString("5229eee86ad9fb8e9f81a23375efced32c5f5be9d7e0f7c9dff305bc8ff66a2b")
 	if err != nil || !k.trusts("node1", string(key)) || k.trusts("node2", string(key)) || k.trusts("", "") {
-		t.Error("node1 does not have the key that it had in earlier versions")
+		t.Error("the key derived for node1 has changed")
 	}
 	if !bytes.Contains(k.cert.Certificate[0], []byte("99991231235959Z")) {
-		t.Error("the certificate of a node has an end")
+		t.Error("the node certificate has an expiry date")
 	}
 }
 
-// newPeerNetwork returns a port that calls nodes as their fellow self does, with these secrets.
+// newPeerNetwork returns a network that dials nodes as the peer self, using the given secrets.
 func newPeerNetwork(tb testing.TB, self string, nodes []*node, secrets ...string) *network {
 	tb.Helper()
-	p := newNetwork(self, nil, func(id string) (places []string) {
+	p := newNetwork(self, nil, func(id string) (addrs []string) {
 		for _, n := range nodes {
 			if n.id == id {
-				places = append(places, n.raft)
+				addrs = append(addrs, n.raft)
 			}
 		}
-		return places
+		return addrs
 	}, slog.New(slog.DiscardHandler))
 	if err := p.setSecrets(parseTestSecrets(tb, secrets...)); err != nil {
 		tb.Fatal(err)
@@ -267,19 +268,19 @@ func newPeerNetwork(tb testing.TB, self string, nodes []*node, secrets ...string
 	return p
 }
 
-// pingPeer puts a question to a node as its fellow nodes do, and returns why there is no answer.
+// pingPeer sends the /node RPC to a node and checks the ID in the response.
 func pingPeer(p *network, id string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	var r nodeStatus
 	err := p.send(ctx, peerRequest{id: id, path: "/node"}, &r)
 	if err == nil && r.ID != id {
-		err = fmt.Errorf("it says that it is %q", r.ID)
+		err = fmt.Errorf("response is from node %q", r.ID)
 	}
 	return err
 }
 
-// otherNodeID is the id of a fellow of n.
+// otherNodeID returns the ID of one of n's peers.
 func otherNodeID(n *node) string {
 	if n.id == "node1" {
 		return "node2"
@@ -287,80 +288,82 @@ func otherNodeID(n *node) string {
 	return "node1"
 }
 
-// TestDialCanceled: a call that is given up in the moment in which the other node answers ends, too. Raft waits for its calls when a node stops.
+// TestDialCanceled checks that a dial returns if it is canceled just as the handshake completes.
+// Raft waits for outstanding dials during shutdown.
 func TestDialCanceled(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	target := c.nodes[0]
 	p := newPeerNetwork(t, otherNodeID(target), c.nodes, clusterSecret)
-	for range 50 { // chance decides which of the two is seen
+	for range 50 { // the race can go either way
 		ctx, cancel := context.WithCancel(t.Context())
-		ended := make(chan struct{})
-		p.mu.Lock() // holds the call between the answer and its return
+		done := make(chan struct{})
+		p.mu.Lock() // blocks the dial between the handshake and its return
 		go func() {
-			defer close(ended)
+			defer close(done)
 			if conn, err := p.dial(ctx, "raft", target.id); err == nil {
 				conn.Close()
 			}
 		}()
-		time.Sleep(20 * time.Millisecond) // if it has not come so far, this round shows nothing
+		time.Sleep(20 * time.Millisecond) // if the dial is slower, this round proves nothing
 		cancel()
 		p.mu.Unlock()
 		select {
-		case <-ended:
+		case <-done:
 		case <-time.After(waitTimeout):
-			t.Fatal("the call does not end")
+			t.Fatal("the dial did not return")
 		}
 	}
 }
 
-// TestRaftPortAuthentication: who does not have the secret is cut off at the Raft port, whatever it says. Who has it is held to the node that it says it is, and
-// reaches the node that it means, or none.
+// TestRaftPortAuthentication checks that the Raft port disconnects a client without the secret,
+// whatever it sends. A peer with the secret must use the key of the node it claims to be, and
+// reaches only the node it asked for.
 func TestRaftPortAuthentication(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	target := c.nodes[0]
-	me := otherNodeID(target)
-	friend := newPeerNetwork(t, me, c.nodes, clusterSecret)
-	if err := pingPeer(friend, target.id); err != nil {
-		t.Fatalf("a node is refused: %v", err)
+	self := otherNodeID(target)
+	peer := newPeerNetwork(t, self, c.nodes, clusterSecret)
+	if err := pingPeer(peer, target.id); err != nil {
+		t.Fatalf("RPC from a valid peer: %v", err)
 	}
-	if conn, err := friend.dial(t.Context(), "raft", target.id); err != nil {
-		t.Errorf("a node is refused by raft: %v", err)
+	if conn, err := peer.dial(t.Context(), "raft", target.id); err != nil {
+		t.Errorf("Raft connection from a valid peer: %v", err)
 	} else {
 		conn.Close()
 	}
 
-	shows := func(id, secret string) *keyring {
+	keyringFor := func(id, secret string) *keyring {
 		k, err := newKeyring(parseTestSecrets(t, secret), id)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return k
 	}
-	mixed := shows(me, clusterSecret) // the certificate names another node than its key is of
-	nine := shows("node9", clusterSecret)
-	signed, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: me}},
-		&x509.Certificate{Subject: pkix.Name{CommonName: me}}, parseTestSecrets(t, clusterSecret)[0].deriveKey("node9").Public(), nine.cert.PrivateKey)
+	mismatched := keyringFor(self, clusterSecret) // gets a certificate whose name and key belong to different nodes
+	node9 := keyringFor("node9", clusterSecret)
+	signed, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: self}},
+		&x509.Certificate{Subject: pkix.Name{CommonName: self}}, parseTestSecrets(t, clusterSecret)[0].deriveKey("node9").Public(), node9.cert.PrivateKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	mixed.cert = tls.Certificate{Certificate: [][]byte{signed}, PrivateKey: nine.cert.PrivateKey}
-	for _, who := range []struct {
+	mismatched.cert = tls.Certificate{Certificate: [][]byte{signed}, PrivateKey: node9.cert.PrivateKey}
+	for _, client := range []struct {
 		name  string
-		ring  *keyring // what it shows; nil: no certificate
+		ring  *keyring // nil for no certificate
 		plain bool
 	}{
-		{"plain text", nil, true},
+		{"plaintext", nil, true},
 		{"TLS without a certificate", nil, false},
-		{"a certificate of another secret", shows(me, otherSecret), false},
-		{"the key of another node than the certificate names", mixed, false},
-		{"the called node's own key", shows(target.id, clusterSecret), false},
+		{"certificate from another secret", keyringFor(self, otherSecret), false},
+		{"key does not match the certificate's name", mismatched, false},
+		{"the target's own key", keyringFor(target.id, clusterSecret), false},
 	} {
-		for what, said := range map[string]string{
-			"a question":         "http " + target.id + "\nGET /node HTTP/1.1\r\nHost: x\r\n\r\n",
-			"a message for raft": "raft " + target.id + "\n\x00" + strings.Repeat("\xff", 100),
-			"much of nothing":    strings.Repeat("x", 10<<20),
+		for kind, payload := range map[string]string{
+			"RPC":               "http " + target.id + "\nGET /node HTTP/1.1\r\nHost: x\r\n\r\n",
+			"Raft message":      "raft " + target.id + "\n\x00" + strings.Repeat("\xff", 100),
+			"10 MiB of garbage": strings.Repeat("x", 10<<20),
 		} {
 			raw, err := net.Dial("tcp", target.raft)
 			if err != nil {
@@ -368,29 +371,30 @@ func TestRaftPortAuthentication(t *testing.T) {
 			}
 			raw.SetDeadline(time.Now().Add(waitTimeout))
 			conn := raw
-			if !who.plain {
+			if !client.plain {
 				conf := &tls.Config{InsecureSkipVerify: true}
-				if who.ring != nil {
-					conf.Certificates = []tls.Certificate{who.ring.cert}
+				if client.ring != nil {
+					conf.Certificates = []tls.Certificate{client.ring.cert}
 				}
 				conn = tls.Client(raw, conf)
 			}
-			io.WriteString(conn, said) // an error says that the connection is cut already
-			heard, err := io.ReadAll(conn)
-			if len(heard) > 7 || errors.Is(err, os.ErrDeadlineExceeded) { // TLS says goodbye in 7 bytes
-				t.Errorf("%s, %s: heard %q, %v, want the connection cut", who.name, what, heard, err)
+			io.WriteString(conn, payload) // fails if the node has already disconnected
+			reply, err := io.ReadAll(conn)
+			if len(reply) > 7 || errors.Is(err, os.ErrDeadlineExceeded) { // a TLS alert is 7 bytes
+				t.Errorf("%s, %s: got %q, %v; want a disconnect", client.name, kind, reply, err)
 			}
 			raw.Close()
 		}
 	}
 
-	astray := newPeerNetwork(t, me, []*node{{id: "node3", raft: target.raft}}, clusterSecret)
-	if err := pingPeer(astray, "node3"); err == nil || !strings.Contains(err.Error(), "unexpected peer "+target.id) {
-		t.Errorf("a call for node3 that reaches %s: %v", target.id, err)
+	misdirected := newPeerNetwork(t, self, []*node{{id: "node3", raft: target.raft}}, clusterSecret)
+	if err := pingPeer(misdirected, "node3"); err == nil || !strings.Contains(err.Error(), "unexpected peer "+target.id) {
+		t.Errorf("dialing node3 at the address of %s: got %v, want an unexpected peer", target.id, err)
 	}
 }
 
-// TestHandshakeLimit: when too many callers are unknown, the oldest ones are cut off, and whoever has the secret still comes in. None of the others may stay.
+// TestHandshakeLimit checks that the oldest pending handshakes are dropped beyond maxHandshakes,
+// that a real peer still gets in, and that the rest time out.
 func TestHandshakeLimit(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -403,50 +407,51 @@ func TestHandshakeLimit(t *testing.T) {
 	}
 	defer p.Close()
 	go p.acceptLoop()
-	most := 0
-	waiting := func() int {
+	peak := 0
+	pending := func() int {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		most = max(most, len(p.handshaking))
+		peak = max(peak, len(p.handshaking))
 		return len(p.handshaking)
 	}
-	var crowd []net.Conn
+	var idle []net.Conn
 	for range maxHandshakes + 50 {
 		conn, err := net.Dial("tcp", ln.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		crowd = append(crowd, conn)
-		waiting()
+		idle = append(idle, conn)
+		pending()
 	}
-	caller := newPeerNetwork(t, "node2", []*node{{id: "node1", raft: ln.Addr().String()}}, clusterSecret)
+	peer := newPeerNetwork(t, "node2", []*node{{id: "node1", raft: ln.Addr().String()}}, clusterSecret)
 	go func() { (<-p.httpConns).Close() }()
-	conn, err := caller.dial(t.Context(), "http", "node1")
+	conn, err := peer.dial(t.Context(), "http", "node1")
 	if err != nil {
-		t.Fatalf("a node does not come in: %v", err)
+		t.Fatalf("a valid peer cannot connect: %v", err)
 	}
 	conn.Close()
-	for i, conn := range crowd {
+	for i, conn := range idle {
 		conn.SetReadDeadline(time.Now().Add(waitTimeout))
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("connection %d is not cut off: %v", i, err)
+			t.Fatalf("connection %d was not closed: %v", i, err)
 		}
 	}
 	eventually(t, waitTimeout, func() error {
-		if got := waiting(); got > 0 {
-			return fmt.Errorf("%d are unknown still", got)
+		if got := pending(); got > 0 {
+			return fmt.Errorf("%d handshakes are still pending", got)
 		}
 		return nil
 	})
-	if most > maxHandshakes {
-		t.Errorf("%d callers were unknown at once, want at most %d", most, maxHandshakes)
+	if peak > maxHandshakes {
+		t.Errorf("got %d concurrent handshakes, want at most %d", peak, maxHandshakes)
 	}
 }
 
-// checkAuditSources checks where the trail says that writes come from: the address that the last trusted proxy saw, at the leader and
-// through a follower, and never one that a client makes up. The trusted proxies are 127.0.0.1, where the nodes are, and 127.0.0.2. A
-// node is believed about its client only if it has proved to be a node.
+// checkAuditSources checks the client addresses in the audit log, for writes to the leader and
+// through a follower. Each must be the address that the last trusted proxy saw, never a forged one.
+// The trusted proxies are 127.0.0.1, where the nodes run, and 127.0.0.2. The leader accepts a
+// forwarded address only from an authenticated peer.
 func checkAuditSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	t.Helper()
 	leader, followers := c.roles()
@@ -457,8 +462,8 @@ func checkAuditSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 			key := n.id + "-" + from
 			r := &rawRequest{node: n, from: from, method: "PUT", target: keyPath(ns, key), body: []byte(`{"value":"v"}`), header: []string{
 				"X-API-Key: " + adminKey, "X-Forwarded-For: 198.51.100.1", "X-Forwarded-For: 203.0.113.7", "Confman-Source: 198.51.100.2"}}
-			if a, err := r.send(); err != nil || a.status != http.StatusCreated {
-				t.Fatalf("from %s at %s: %v, %v", from, n.id, a, err)
+			if resp, err := r.send(); err != nil || resp.status != http.StatusCreated {
+				t.Fatalf("PUT from %s to %s: got %v, %v; want 201", from, n.id, resp, err)
 			}
 			if want[key] = seen; n == follower && secrets == nil {
 				want[key] = "127.0.0.1"
@@ -468,10 +473,10 @@ func checkAuditSources(t *testing.T, c *cluster, ns string, secrets ...string) {
 	if want["node"] = "192.0.2.66"; secrets == nil {
 		want["node"] = "127.0.0.1"
 	}
-	by := &http.Client{Transport: newPeerNetwork(t, follower.id, c.nodes, secrets...).rpcTransport.Load(), Timeout: waitTimeout}
-	a, err := doWith(by, "PUT", "http://"+leader.id+keyPath(ns, "node"), adminKey, `{"value":"v"}`, headerSource, "192.0.2.66", headerForwarded, follower.id)
-	if err != nil || a.status != http.StatusCreated {
-		t.Fatalf("a write over the Raft port: %v, %v", a, err)
+	client := &http.Client{Transport: newPeerNetwork(t, follower.id, c.nodes, secrets...).rpcTransport.Load(), Timeout: waitTimeout}
+	resp, err := doWith(client, "PUT", "http://"+leader.id+keyPath(ns, "node"), adminKey, `{"value":"v"}`, headerSource, "192.0.2.66", headerForwarded, follower.id)
+	if err != nil || resp.status != http.StatusCreated {
+		t.Fatalf("PUT on the Raft port: got %v, %v; want 201", resp, err)
 	}
 	for _, e := range leader.auditLog(t, ns) {
 		got[e.Key] = e.Source
@@ -485,35 +490,37 @@ func withTrustedProxies(doc map[string]any) {
 	doc["TrustedProxies"] = []string{"127.0.0.1", "127.0.0.2/32"}
 }
 
-// checkSecretRemovalRejected has a node read a file without a secret, and expects it to refuse that whole file.
+// checkSecretRemovalRejected reloads n with a configuration that has no secret, and checks that the
+// whole file is rejected.
 func (c *cluster) checkSecretRemovalRejected(n *node) {
 	c.tb.Helper()
 	cl := c.doc["Cluster"].(map[string]any)
-	was := cl["Secret"]
+	secret := cl["Secret"]
 	c.configure(plaintext, withAPIKey("cm_test_late_Wn5uYc2", "late", "reader"))
 	if lines := n.reload(); !strings.Contains(lines, logReloadFailed) || !strings.Contains(lines, c.config+": Cluster.Secret: missing") {
-		c.tb.Errorf("%s reads a file without a secret: %s", n.id, lines)
+		c.tb.Errorf("%s did not reject a configuration without a secret: %s", n.id, lines)
 	}
-	if a, err := do("GET", n.url+"/api/v1/namespaces", "cm_test_late_Wn5uYc2", ""); err != nil || a.status != http.StatusUnauthorized {
-		c.tb.Errorf("%s takes a key of a file that it refused: %v, %v", n.id, a, err)
+	if resp, err := do("GET", n.url+"/api/v1/namespaces", "cm_test_late_Wn5uYc2", ""); err != nil || resp.status != http.StatusUnauthorized {
+		c.tb.Errorf("%s, API key from the rejected configuration: got %v, %v; want 401", n.id, resp, err)
 	}
 	if _, st, err := n.status(); err != nil || st.Transport != "tls" {
-		c.tb.Errorf("the transport of %s is %q (%v)", n.id, st.Transport, err)
+		c.tb.Errorf("%s: got transport %q (error %v), want tls", n.id, st.Transport, err)
 	}
 	if err := pingPeer(newPeerNetwork(c.tb, otherNodeID(n), c.nodes), n.id); err == nil {
-		c.tb.Errorf("%s answers plain text", n.id)
+		c.tb.Errorf("%s accepted a plaintext connection", n.id)
 	}
-	c.configure(withoutAPIKey("late"), withConfig("Cluster", "Secret", was))
+	c.configure(withoutAPIKey("late"), withConfig("Cluster", "Secret", secret))
 }
 
-// TestEnableClusterSecret gives a running cluster its first secret, which it then keeps.
+// TestEnableClusterSecret adds a secret to a running plaintext cluster, and checks that a reload
+// cannot remove it again.
 func TestEnableClusterSecret(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, stableLeader, plaintext, withTrustedProxies)
 	checkAuditSources(t, c, "sources")
 	for _, n := range c.nodes {
 		if _, st, err := n.status(); err != nil || st.Transport != "plaintext" {
-			t.Errorf("the transport of %s is %q (%v)", n.id, st.Transport, err)
+			t.Errorf("%s: got transport %q (error %v), want plaintext", n.id, st.Transport, err)
 		}
 	}
 	c.configure(withConfig("Cluster", "Secret", clusterSecret))
