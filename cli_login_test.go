@@ -258,7 +258,7 @@ func TestLoginLink(t *testing.T) {
 func TestLoginUnreachableServer(t *testing.T) {
 	t.Parallel()
 	s := newHomeShell(t)
-	code, out := s.runInTerminal(nil, "login", unreachableURL)
+	code, out := s.runInTerminal(nil, "login", fmt.Sprint("http://127.0.0.1:", freePort(t)))
 	if code != 1 || !strings.Contains(out, "is the server running?") || strings.Contains(out, "API key") {
 		t.Errorf("exit status %d, %s", code, out)
 	}
@@ -352,7 +352,7 @@ func TestAmbiguousServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), wrongKey)
-	writeFile(t, filepath.Join(s.dir, "data", "node1", addressFile), unreachableURL)
+	writeFile(t, filepath.Join(s.dir, "data", "node1", addressFile), fmt.Sprint("http://127.0.0.1:", freePort(t)))
 	code, _, log = s.run("", "set", "server-meant", "A=3")
 	if code != 1 || !strings.Contains(log, "set CONFMAN_URL to choose another") {
 		t.Errorf("where a server was started once, set ends with %d, %q", code, log)

@@ -1,3 +1,6 @@
+// Tests of argument parsing, help, times and the log command, and the helpers that run the CLI.
+// Most CLI behavior is tested by the scripts in testdata/script.
+
 package main
 
 import (
@@ -35,9 +38,12 @@ func TestCLI(t *testing.T) {
 		RequireUniqueNames: true,
 		Setup:              func(env *testscript.Env) error { return setupScript(env, bin) },
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"capture": scriptCapture,
 			"confman": scriptConfman,
 			"exits":   scriptExits,
+			"fails":   scriptFails,
 			"http":    scriptHTTP,
+			"quiet":   scriptQuiet,
 		},
 	})
 }
@@ -56,6 +62,9 @@ func setupScript(env *testscript.Env, bin string) error {
 	env.Setenv("CONFMAN_KEY", adminKey)
 	env.Setenv("ADMIN_KEY", adminKey)
 	env.Setenv("READER_KEY", readerKey)
+	env.Setenv("WRONG_KEY", wrongKey)
+	env.Setenv("CLOSED_ADDR", fmt.Sprint("127.0.0.1:", freePort(tb)))
+	env.Setenv("MAX_CHANGES", strconv.Itoa(maxChanges))
 	return nil
 }
 
@@ -92,6 +101,42 @@ func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
+// scriptQuiet implements "quiet ARG...".
+func scriptQuiet(ts *testscript.TestScript, neg bool, args []string) {
+	if neg {
+		ts.Fatalf("usage: quiet ARG...")
+	}
+	ts.Check(ts.Exec("confman", args...))
+	if got := errorText(ts.ReadFile("stderr")); got != "" {
+		ts.Fatalf("got stderr %q, want none", got)
+	}
+}
+
+// scriptFails implements "fails CODE PHRASE ARG...".
+func scriptFails(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 3 {
+		ts.Fatalf("usage: fails CODE PHRASE ARG...")
+	}
+	scriptExits(ts, false, append([]string{args[0], "confman"}, args[2:]...))
+	if !isOneLineError(ts.ReadFile("stdout"), ts.ReadFile("stderr"), args[1]) {
+		ts.Fatalf("want no stdout, and one line of stderr with %q", args[1])
+	}
+}
+
+// scriptCapture implements "capture NAME REGEXP".
+func scriptCapture(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: capture NAME REGEXP")
+	}
+	pattern, err := regexp.Compile("(?m)" + args[1])
+	ts.Check(err)
+	match := pattern.FindStringSubmatch(ts.ReadFile("stdout") + ts.ReadFile("stderr"))
+	if len(match) < 2 {
+		ts.Fatalf("no submatch for %#q", args[1])
+	}
+	ts.Setenv(args[0], match[1])
+}
+
 // scriptHTTP implements "http STATUS METHOD PATH [BODY [HEADER VALUE]...]".
 func scriptHTTP(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 3 {
@@ -119,15 +164,15 @@ func scriptHTTP(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// A caller's shell, in which the client is called as people do.
+// A shell runs the CLI as a subprocess, with its own directory and environment.
 type shell struct {
 	tb   testing.TB
-	dir  string // working directory, and home of the cache
+	dir  string // working directory, which also holds the cache
 	env  []string
-	ptmx *os.File // the last terminal, from the side of the person
+	ptmx *os.File // the user's side of the latest terminal
 }
 
-// newShell returns a shell that knows the nodes of a cluster and a key.
+// newShell returns a shell that uses the given API key and nodes.
 func newShell(tb testing.TB, key string, nodes ...*node) *shell {
 	tb.Helper()
 	var urls []string
@@ -136,11 +181,12 @@ func newShell(tb testing.TB, key string, nodes ...*node) *shell {
 	}
 	dir := tb.TempDir()
 	return &shell{tb: tb, dir: dir, env: []string{
-		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=" + strings.Join(urls, ","), "CONFMAN_KEY=" + key, "CI=", "XDG_CACHE_HOME=" + filepath.Join(dir, "cache"),
+		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=" + strings.Join(urls, ","), "CONFMAN_KEY=" + key,
+		"CI=", "XDG_CACHE_HOME=" + filepath.Join(dir, "cache"),
 	}}
 }
 
-// command returns the client with args, not started yet.
+// command returns a CLI command that has not been started.
 func (s *shell) command(args ...string) *exec.Cmd {
 	s.tb.Helper()
 	exe, err := os.Executable()
@@ -152,18 +198,18 @@ func (s *shell) command(args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs the client with some standard input. It returns the exit status and what was printed. A node of a busy machine may keep a read waiting for longer
-// than the client does, so then the command is tried again.
+// run runs the CLI and returns its exit code and output. It retries after a response timeout, which
+// a busy machine can cause.
 func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr string) {
 	s.tb.Helper()
 	for range 3 {
-		var out, log bytes.Buffer
+		var outBuf, errBuf bytes.Buffer
 		cmd := s.command(args...)
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &out, &log
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &outBuf, &errBuf
 		if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
 			s.tb.Fatal(err)
 		}
-		code, stdout, stderr = cmd.ProcessState.ExitCode(), out.String(), log.String()
+		code, stdout, stderr = cmd.ProcessState.ExitCode(), outBuf.String(), errBuf.String()
 		if !strings.Contains(stderr, "timeout awaiting response headers") {
 			break
 		}
@@ -171,34 +217,55 @@ func (s *shell) run(stdin string, args ...string) (code int, stdout, stderr stri
 	return code, stdout, stderr
 }
 
-// slowServerPattern matches what commands say when a busy machine takes long.
+// slowServerPattern matches the notes that commands print when the server is slow.
 const slowServerPattern = `write outcome unknown.*|.*; retrying for .*|.*the result may be stale.*`
 
-// benignNotes matches what commands say when all goes well, also that set has made a namespace.
+// benignNotes matches the notes that a successful command may print.
 var benignNotes = regexp.MustCompile(`(?m)^confman: (?:\S+ is a new namespace|` + slowServerPattern + `)\n`)
 
-// mustRun is call for what has to go well. It returns what was printed.
+// errorText returns stderr without benign notes and without the usage text.
+func errorText(stderr string) string {
+	text, _, _ := strings.Cut(benignNotes.ReplaceAllString(stderr, ""), "Usage: confman ")
+	return text
+}
+
+// isOneLineError reports whether a command printed nothing but a one-line error containing phrase.
+func isOneLineError(stdout, stderr, phrase string) bool {
+	text := errorText(stderr)
+	return stdout == "" && strings.Count(text, "\n") == 1 && strings.Contains(text, phrase)
+}
+
+// mustRun runs a command that must succeed without warnings, and returns its standard output.
 func (s *shell) mustRun(args ...string) string {
 	s.tb.Helper()
-	code, out, log := s.run("", args...)
-	said := benignNotes.ReplaceAllString(log, "")
-	if code != 0 || said != "" {
-		s.tb.Errorf("confman %q: exit status %d, %s", args, code, log)
+	code, stdout, stderr := s.run("", args...)
+	if code != 0 || benignNotes.ReplaceAllString(stderr, "") != "" {
+		s.tb.Errorf("confman %q: got exit code %d, stderr %q; want silent success", args, code, stderr)
 	}
-	return out
+	return stdout
 }
 
-// mustFail is call for what has to fail, with one line that says why.
-func (s *shell) mustFail(want int, why string, args ...string) {
+// mustFail runs a command that must exit with wantCode and a one-line error containing phrase.
+func (s *shell) mustFail(wantCode int, phrase string, args ...string) {
 	s.tb.Helper()
-	code, out, log := s.run("", args...)
-	said, _, _ := strings.Cut(benignNotes.ReplaceAllString(log, ""), "Usage: confman ")
-	if code != want || out != "" || strings.Count(said, "\n") != 1 || !strings.Contains(said, why) {
-		s.tb.Errorf("confman %q: exit status %d, %q, %q; want %d and one line with %q", args, code, out, log, want, why)
+	code, stdout, stderr := s.run("", args...)
+	if code != wantCode || !isOneLineError(stdout, stderr, phrase) {
+		s.tb.Errorf("confman %q: got exit code %d, stdout %q, stderr %q; want %d and one line with %q",
+			args, code, stdout, stderr, wantCode, phrase)
 	}
 }
 
-// openTerminal makes a terminal. What is written to ptmx is typed, and tty is for programs.
+// mustFailAfterPreview is like mustFail, for a command that prints to standard output first.
+func (s *shell) mustFailAfterPreview(t *testing.T, wantCode int, phrase string, args ...string) {
+	t.Helper()
+	code, stdout, stderr := s.run("", args...)
+	if code != wantCode || stdout == "" || !strings.Contains(stderr, phrase) {
+		t.Errorf("confman %q: got exit code %d, stdout %q, stderr %q; want %d, some output and %q",
+			args, code, stdout, stderr, wantCode, phrase)
+	}
+}
+
+// openTerminal opens a pseudoterminal. The test types on ptmx, and the program uses tty.
 func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
 	tb.Helper()
 	ptmx, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -216,14 +283,15 @@ func openTerminal(tb testing.TB) (ptmx, tty *os.File) {
 	return ptmx, tty
 }
 
-// runInTerminal runs the client on a terminal. answer says what is typed, given what was printed, and is asked until it says something.
-func (s *shell) runInTerminal(answer func(printed string) string, args ...string) (code int, out string) {
+// runInTerminal runs the CLI on a terminal. It calls reply with the output so far until reply
+// returns some text, and then types that text.
+func (s *shell) runInTerminal(reply func(printed string) string, args ...string) (code int, out string) {
 	s.tb.Helper()
-	return s.runInTerminalWithStdin(nil, answer, args...)
+	return s.runInTerminalWithStdin(nil, reply, args...)
 }
 
-// runInTerminalWithStdin is terminal with another standard input, if one is given.
-func (s *shell) runInTerminalWithStdin(stdin io.Reader, answer func(printed string) string, args ...string) (code int, out string) {
+// runInTerminalWithStdin is like runInTerminal, but redirects standard input unless stdin is nil.
+func (s *shell) runInTerminalWithStdin(stdin io.Reader, reply func(printed string) string, args ...string) (code int, out string) {
 	s.tb.Helper()
 	ptmx, tty := openTerminal(s.tb)
 	defer ptmx.Close()
@@ -239,14 +307,14 @@ func (s *shell) runInTerminalWithStdin(stdin io.Reader, answer func(printed stri
 	if err != nil {
 		s.tb.Fatal(err)
 	}
-	defer time.AfterFunc(waitTimeout, func() { cmd.Process.Kill() }).Stop() // it may ask what nobody answers
-	for b := make([]byte, 4096); ; {                                        // until nobody has the terminal any more
+	defer time.AfterFunc(waitTimeout, func() { cmd.Process.Kill() }).Stop() // in case of an unexpected prompt
+	for b := make([]byte, 4096); ; {                                        // until every process has closed the terminal
 		n, err := ptmx.Read(b)
 		out += string(b[:n])
-		if answer != nil {
-			if text := answer(out); text != "" {
+		if reply != nil {
+			if text := reply(out); text != "" {
 				ptmx.WriteString(text)
-				answer = nil
+				reply = nil
 			}
 		}
 		if err != nil {
@@ -257,67 +325,34 @@ func (s *shell) runInTerminalWithStdin(stdin io.Reader, answer func(printed stri
 	return cmd.ProcessState.ExitCode(), out
 }
 
-// TestHelpExamples: each command's first example works when pasted, and errors name the next step.
+// TestHelpExamples checks that the help lists each command, and that first examples work as shown.
 func TestHelpExamples(t *testing.T) {
 	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	s := newShell(t, adminKey, n)
+	s := newShell(t, adminKey, startCluster(t, 1).nodes[0])
+	s.env = append(s.env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "VISUAL=true")
 	overview := s.mustRun("-h")
 	for _, cmd := range commands {
 		if !strings.Contains(overview, "\n  "+cmd.name+" ") {
 			t.Errorf("confman -h does not list %s", cmd.name)
 		}
 	}
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(exe, filepath.Join(s.dir, "confman")); err != nil {
-		t.Fatal(err)
-	}
-	for _, verb := range []string{"set", "get", "ls", "log", "diff", "copy", "edit", "rm", "undo", "key", "run", "backup", "completion"} {
-		example := "confman " + findCommand(verb).examples[0].line
-		if help := s.mustRun("help", verb); !strings.Contains(help, example) {
-			t.Errorf("confman help %s lacks its example:\n%s", verb, help)
+	for name := range strings.FieldsSeq("set get ls log diff copy edit rm undo key run backup completion") {
+		example := "confman " + findCommand(name).examples[0].line
+		if help := s.mustRun("help", name); !strings.Contains(help, example) {
+			t.Errorf("confman help %s lacks its example:\n%s", name, help)
 		}
-		if verb == "undo" || verb == "copy" {
+		if name == "undo" || name == "copy" {
 			example += " -y"
 		}
-		cmd := exec.Command("sh", "-c", "VISUAL=true "+example)
-		cmd.Dir, cmd.Env = s.dir, append(os.Environ(), append(s.env, "PATH="+s.dir+":"+os.Getenv("PATH"))...)
-		if text, err := cmd.CombinedOutput(); len(text) == 0 || err != nil && !(verb == "diff" && cmd.ProcessState.ExitCode() == 1) {
-			t.Errorf("%s: %v\n%s", example, err, text)
+		cmd := exec.Command("sh", "-c", example)
+		cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
+		out, err := cmd.CombinedOutput()
+		differs := name == "diff" && cmd.ProcessState.ExitCode() == 1
+		if len(out) == 0 || err != nil && !differs {
+			t.Errorf("%s: %v\n%s", example, err, out)
 		}
-		s.mustRun("set", "web", "GREETING=hello") // undo has taken it away
+		s.mustRun("set", "web", "GREETING=hello") // the example may have deleted it
 	}
-	s.mustFail(2, `did you mean "confman set"?`, "sett", "web")
-	if code, _, log := s.run("", "set"); code != 2 || !strings.Contains(log, "\nUsage: confman set ") || !strings.Contains(log, "\nExample: confman set web") {
-		t.Errorf("confman set: exit status %d, %q", code, log)
-	}
-	s.mustFail(2, "confman get -h", "get", "-bogus")
-	s.mustFail(2, "", "diff", "web", ".env")
-	s.mustFail(1, "confman keep", "keep", "999999999")
-	s.mustFail(127, "sh -c 'echo hi'", "run", "web", "echo hi")
-	if out := s.mustRun("ls", "we*"); !strings.Contains(out, "web ") {
-		t.Errorf("confman ls we* prints %q", out)
-	}
-	s.mustFail(1, "there is no namespace", "get", "nothing")
-	s.mustFail(1, "nothing not found", "run", "nothing", "--", "true")
-	s.env[2] = "CONFMAN_KEY=" + readerKey
-	s.mustFail(1, "admin", "set", "web", "a=b")
-	s.env[2] = "CONFMAN_KEY=" + wrongKey
-	s.mustFail(1, "API key", "get", "web")
-	s.env[1] = "CONFMAN_URL=127.0.0.1:1"
-	s.mustFail(1, "cannot reach http://127.0.0.1:1: ", "get", "web")
-	s.env[2] = "CONFMAN_KEY="
-	s.mustFail(1, "set CONFMAN_KEY", "get", "web")
-	s.mustFail(2, "set CONFMAN_KEY", "diff", "web", "web")
-	// The key of this directory's node is sent to no other.
-	if err := os.MkdirAll(filepath.Join(s.dir, "data", "node1"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), adminKey)
-	s.mustFail(1, "set CONFMAN_KEY", "get", "web")
 }
 
 // parseLine parses and checks a command line without running it.
@@ -339,7 +374,7 @@ func TestUsageErrors(t *testing.T) {
 			continue
 		}
 		if _, err := parseLine(words...); err == nil {
-			t.Errorf("confman %q is accepted", words)
+			t.Errorf("confman %q: got no error, want a usage error", words)
 		}
 	}
 }
@@ -426,33 +461,34 @@ func TestDoubleDash(t *testing.T) {
 	}
 }
 
-// A timeCase is a line of testdata/moments.txt: what somebody types at a time and a place, and what it means.
+// A timeCase is a line of testdata/moments.txt: an input, when and where it is typed, and what it
+// means.
 type timeCase struct {
 	Words  string
 	Now    time.Time
 	Zone   string
-	past   string // begin to end, "change 41", or a minus
+	past   string // a time, "BEGIN to END", "change 41", or "-"
 	future string
 }
 
 const timeCaseLayout = "2006-01-02 15:04 -07:00"
 
-func loadTimeCases(t *testing.T) (all []timeCase) {
+func loadTimeCases(t *testing.T) (cases []timeCase) {
 	t.Helper()
-	var at timeCase
+	var base timeCase
 	for line := range strings.Lines(text(t, "testdata/moments.txt")) {
 		line = strings.TrimSpace(line)
-		if begin, isPlace := strings.CutPrefix(line, "@ "); isPlace {
-			place, _, _ := strings.Cut(begin[len(timeCaseLayout)+1:], ":")
-			zone, err := time.LoadLocation(place)
+		if header, ok := strings.CutPrefix(line, "@ "); ok {
+			zoneName, _, _ := strings.Cut(header[len(timeCaseLayout)+1:], ":")
+			zone, err := time.LoadLocation(zoneName)
 			if err != nil {
 				t.Fatal(err)
 			}
-			now, err := time.ParseInLocation(timeCaseLayout, begin[:len(timeCaseLayout)], zone)
+			now, err := time.ParseInLocation(timeCaseLayout, header[:len(timeCaseLayout)], zone)
 			if err != nil {
 				t.Fatal(err)
 			}
-			at = timeCase{Now: now, Zone: place}
+			base = timeCase{Now: now, Zone: zoneName}
 			continue
 		}
 		if line == "" || strings.HasPrefix(line, "#") {
@@ -460,60 +496,60 @@ func loadTimeCases(t *testing.T) (all []timeCase) {
 		}
 		columns := strings.Split(line, "|")
 		if len(columns) != 3 {
-			t.Fatalf("%q has not three columns", line)
+			t.Fatalf("%q: want three columns", line)
 		}
-		m := at
-		m.Words, m.past, m.future = strings.TrimSpace(columns[0]), strings.TrimSpace(columns[1]), strings.TrimSpace(columns[2])
-		all = append(all, m)
+		tc := base
+		tc.Words, tc.past, tc.future = strings.TrimSpace(columns[0]), strings.TrimSpace(columns[1]), strings.TrimSpace(columns[2])
+		cases = append(cases, tc)
 	}
-	return all
+	return cases
 }
 
-// format writes a time as the table has it.
-func (m timeCase) format(t time.Time) string {
+// format formats a time as the table does.
+func (tc timeCase) format(t time.Time) string {
 	if t.Second() != 0 {
-		return t.In(m.Now.Location()).Format("2006-01-02 15:04:05 -07:00")
+		return t.In(tc.Now.Location()).Format("2006-01-02 15:04:05 -07:00")
 	}
-	return t.In(m.Now.Location()).Format(timeCaseLayout)
+	return t.In(tc.Now.Location()).Format(timeCaseLayout)
 }
 
-// formatPast writes a moment of the past that nodes read as the table has it.
-func (m timeCase) formatPast(tb testing.TB, ref string) string {
+// formatPast formats a revision or time in the API's syntax as the table does.
+func (tc timeCase) formatPast(tb testing.TB, ref string) string {
 	tb.Helper()
-	rev, t, err := parseWhen(ref, m.Now)
+	rev, t, err := parseWhen(ref, tc.Now)
 	if err != nil {
-		tb.Errorf("%q at %v: %v", m.Words, m.Now, err)
+		tb.Errorf("%q at %v: %v", tc.Words, tc.Now, err)
 		return "-"
 	}
 	if t == nil {
 		return fmt.Sprint("change ", rev)
 	}
-	return m.format(*t)
+	return tc.format(*t)
 }
 
-// TestParseTimes: the commands take the words of the table.
 func TestParseTimes(t *testing.T) {
 	t.Parallel()
-	for _, m := range loadTimeCases(t) {
+	for _, tc := range loadTimeCases(t) {
 		past := "-"
-		if begin, end, err := parsePast(m.Words, m.Now); err == nil {
-			past = m.formatPast(t, begin)
+		if begin, end, err := parsePast(tc.Words, tc.Now); err == nil {
+			past = tc.formatPast(t, begin)
 			if end != begin {
 				after, _ := time.Parse(time.RFC3339, end)
-				past += " to " + m.format(after.Add(time.Nanosecond))
+				past += " to " + tc.format(after.Add(time.Nanosecond))
 			}
 		}
-		ahead := "-"
-		if s, err := parseFuture(m.Words, m.Now, "18:00"); err == nil && s.begin.After(m.Now) {
-			ahead = m.format(s.begin)
+		future := "-"
+		if r, err := parseFuture(tc.Words, tc.Now, "18:00"); err == nil && r.begin.After(tc.Now) {
+			future = tc.format(r.begin)
 		}
-		if past != m.past || ahead != m.future {
-			t.Errorf("%q at %v is %s | %s, want %s | %s", m.Words, m.Now, past, ahead, m.past, m.future)
+		if past != tc.past || future != tc.future {
+			t.Errorf("%q at %v: got %s | %s, want %s | %s", tc.Words, tc.Now, past, future, tc.past, tc.future)
 		}
 	}
 	now := time.Date(2026, 10, 26, 9, 30, 0, 0, time.UTC)
-	if refs, err := parseArgReferences("common,web@friday,shop@32,x@-1d", now); err != nil || refs.String() != "common,web@2026-10-23T00:00:00Z,shop@32,x@-1d" {
-		t.Errorf("references are %s, %v", refs, err)
+	refs, err := parseArgReferences("common,web@friday,shop@32,x@-1d", now)
+	if want := "common,web@2026-10-23T00:00:00Z,shop@32,x@-1d"; err != nil || refs.String() != want {
+		t.Errorf("got references %s, %v; want %s", refs, err, want)
 	}
 }
 
@@ -526,21 +562,22 @@ func TestEmbeddedTimeZones(t *testing.T) {
 	}
 }
 
-// TestForwarder: a command gets each change in order, although it fails, confman is killed and the node is started again.
+// TestForwarder checks that a command receives every change in order, even if the command fails,
+// confman is killed or the node restarts.
 func TestForwarder(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	s := newShell(t, adminKey, n)
-	in := func(name string) string { return filepath.Join(s.dir, name) }
-	writeFile(t, in("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
-	s.mustFail(2, "-state requires", "log", "-f", "-state", "place")
-	s.mustFail(127, "command not found: none", "log", "-f", "-state", "place", "--", "none")
+	path := func(name string) string { return filepath.Join(s.dir, name) }
+	writeFile(t, path("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
+	s.mustFail(2, "-state requires", "log", "-f", "-state", "state")
+	s.mustFail(127, "not found: none", "log", "-f", "-state", "state", "--", "none")
 
-	said := in("said")
-	begin := func() *exec.Cmd {
+	logPath := path("stderr")
+	start := func() *exec.Cmd {
 		t.Helper()
-		cmd := s.command("log", "forwarded", "-f", "-state", "place", "--", "sh", "receiver")
-		log, err := os.OpenFile(said, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		cmd := s.command("log", "forwarded", "-f", "-state", "state", "--", "sh", "receiver")
+		log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -555,44 +592,44 @@ func TestForwarder(t *testing.T) {
 		})
 		return cmd
 	}
-	holds := func(name, text string) {
+	waitFor := func(name, text string) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
-			b, err := os.ReadFile(in(name))
+			b, err := os.ReadFile(path(name))
 			if err == nil && !strings.Contains(string(b), text) {
-				err = fmt.Errorf("%s holds %q, without %q", name, b, text)
+				err = fmt.Errorf("%s: got %q, want it to contain %q", name, b, text)
 			}
 			return err
 		})
 	}
-	change := 0
+	value := 0
 	put := func() string {
-		change++
-		return fmt.Sprintf(`"newValue":"%s"`, n.put(t, "forwarded", "A", fmt.Sprint(change)).Value)
+		value++
+		return fmt.Sprintf(`"newValue":"%s"`, n.put(t, "forwarded", "A", fmt.Sprint(value)).Value)
 	}
 
-	put() // it begins after this one
-	first := begin()
-	holds("place", "\n")
+	put() // predates the forwarder, so it is not delivered
+	first := start()
+	waitFor("state", "\n")
 	put()
-	holds("received", put())
-	writeFile(t, in("broken"), "")
+	waitFor("received", put())
+	writeFile(t, path("broken"), "")
 	put()
-	holds("said", "sh: exit status 3; trying again")
+	waitFor("stderr", "sh: exit status 3; retrying")
 	first.Process.Kill()
 	first.Wait()
 	put()
-	if err := os.Remove(in("broken")); err != nil {
+	if err := os.Remove(path("broken")); err != nil {
 		t.Fatal(err)
 	}
-	begin()
-	holds("received", put())
+	start()
+	waitFor("received", put())
 	n.kill()
 	n.start()
 	eventually(t, waitTimeout, n.checkReady)
-	holds("received", put())
+	waitFor("received", put())
 
-	text, err := os.ReadFile(in("received"))
+	text, err := os.ReadFile(path("received"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -609,171 +646,80 @@ func TestForwarder(t *testing.T) {
 	}
 }
 
-// TestForwarderStateFile: the file of a forwarder is read as it was written, and another file is refused. What was trimmed from the trail is passed over.
+// TestForwarderStateFile checks parsing of the state file, and that trimmed events are skipped.
 func TestForwarderStateFile(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"": "", "42-0\n": "42-0", "42-0\n-17\n": "42-0", "7-65535\n": "7-65535",
-		"42-0": "error", "42\n": "error", "\n42-0\n": "error", "A=1\n": "error", "4 2-0\n": "error", strings.Repeat("1", 21) + "-0\n": "error",
+		"42-0": "error", "42\n": "error", "\n42-0\n": "error", "A=1\n": "error", "4 2-0\n": "error",
+		strings.Repeat("1", 21) + "-0\n": "error",
 	} {
 		got, err := parseStateFile(text)
 		if err != nil {
 			got = "error"
 		}
 		if got != want {
-			t.Errorf("%q is read as %q, want %q", text, got, want)
+			t.Errorf("parseStateFile(%q) = %q, want %q", text, got, want)
 		}
 	}
 
 	f := &forwarder{command: []string{"true"}, lastID: "3-1"}
 	gone := &apiError{status: http.StatusGone, trimmedThrough: 7}
 	if err := f.skipTrimmed(gone); err != nil || f.lastID != revisionEnd(7).String() {
-		t.Errorf("after a trim up to revision 7 it goes on after %s, %v", f.lastID, err)
+		t.Errorf("after a trim through revision 7: got last ID %s, %v; want the end of that revision", f.lastID, err)
 	}
 }
 
-// FuzzParseStateFile: whatever was in a file, what is read of it is an id that nodes take.
+// FuzzParseStateFile checks that any accepted ID is well-formed.
 func FuzzParseStateFile(f *testing.F) {
 	f.Add("42-0\n-17\n")
 	f.Fuzz(func(t *testing.T, text string) {
 		id, err := parseStateFile(text)
 		if err == nil && id != "" && (!strings.HasPrefix(text, id+"\n") || strings.Trim(id, "0123456789-") != "") {
-			t.Errorf("%q is read as %q", text, id)
+			t.Errorf("parseStateFile(%q) = %q, want the ID on the first line", text, id)
 		}
 	})
 }
 
-// TestReadStream: each event is taken once, with its id. A line that was cut off says nothing.
+// TestReadStream checks that each event is handled once, wherever the stream is cut off.
 func TestReadStream(t *testing.T) {
 	t.Parallel()
-	const whole = "id: 41-3\n\nid: 42-0\nevent: config.set\ndata: {\"a\":1}\n\n: \n\nid: 142-10\nevent: config.set\ndata: {}\n\n"
+	const stream = "id: 41-3\n\nid: 42-0\nevent: config.set\ndata: {\"a\":1}\n\n: \n\nid: 142-10\nevent: config.set\ndata: {}\n\n"
 	want := []string{"41-3 ", `42-0 {"a":1}`, "142-10 {}"}
-	for end := range len(whole) + 1 {
+	for end := range len(stream) + 1 {
 		var got []string
-		last, err := readStream(strings.NewReader(whole[:end]), "40-0", func(id string, text []byte) error {
+		last, err := readStream(strings.NewReader(stream[:end]), "40-0", func(id string, text []byte) error {
 			got = append(got, id+" "+string(text))
 			return nil
 		})
-		newest := "40-0"
+		wantLast := "40-0"
 		if len(got) > 0 {
-			newest, _, _ = strings.Cut(got[len(got)-1], " ")
+			wantLast, _, _ = strings.Cut(got[len(got)-1], " ")
 		}
-		if err != nil || last != newest || len(got) > len(want) || !slices.Equal(got, want[:len(got)]) {
-			t.Errorf("%q gives %q and %s, %v", whole[:end], got, last, err)
+		if err != nil || last != wantLast || len(got) > len(want) || !slices.Equal(got, want[:len(got)]) {
+			t.Errorf("%q: got %q, last ID %s, %v; want a prefix of %q", stream[:end], got, last, err, want)
 		}
 	}
-	broken := errors.New("no room")
-	last, err := readStream(strings.NewReader(whole), "", func(id string, text []byte) error {
+	errFull := errors.New("disk full")
+	last, err := readStream(strings.NewReader(stream), "", func(id string, text []byte) error {
 		if text != nil {
-			return broken
+			return errFull
 		}
 		return nil
 	})
-	if last != "41-3" || err != broken {
-		t.Errorf("after an error the last id is %s, %v", last, err)
+	if last != "41-3" || err != errFull {
+		t.Errorf("after an error: got last ID %s, %v; want 41-3 and that error", last, err)
 	}
 }
 
-// TestClientPast goes through the commands that look back: log, diff and undo.
-func TestClientPast(t *testing.T) {
+// TestLogFollow checks that log -f prints changes as they happen.
+func TestLogFollow(t *testing.T) {
 	t.Parallel()
-	c := sharedSingle(t)
-	n, ns := c.nodes[0], "client-past"
-	s := newShell(t, adminKey, c.nodes...)
-	s.mustRun("set", ns, "pool=20", "level=info")
-	before := n.lastEvent(t, ns).Revision
-	s.mustRun("set", ns, "pool=50", "-m", "INC-881 spread the load")
-	then := fmt.Sprintf("%s@%d", ns, before)
-
-	line := regexp.MustCompile(`^@\d+  [-0-9]{10} [:0-9]{8} [-+:0-9]{6}  ops@test  pool  20 → 50  INC-881 spread the load\n$`)
-	if out := s.mustRun("log", ns, "pool", "-since", fmt.Sprint(before)); !line.MatchString(out) {
-		t.Errorf("log prints %q", out)
-	}
-	if out := s.mustRun("log", ns, "-json"); strings.Count(out, "\n") != 3 || !strings.HasPrefix(out, `{"id":`) {
-		t.Errorf("log -json prints %s", out)
-	}
-	if out := s.mustRun("get", then); out != "LEVEL=info\nPOOL=20\n" {
-		t.Errorf("get of the past prints %q", out)
-	}
-	if out := s.mustRun("get", then, "pool"); out != "20" {
-		t.Errorf("get of a key in the past prints %q", out)
-	}
-	if out := s.mustRun("get", ns, "-json"); strings.Count(out, "\n") != 2 || !strings.HasPrefix(out, `{"namespace":`) {
-		t.Errorf("get -json prints %s", out)
-	}
-	if out := s.mustRun("get", then, "POOL"); out != "20" {
-		t.Errorf("get of a name that get prints: %q", out)
-	}
-	if out := s.mustRun("log", ns, "POOL", "-since", fmt.Sprint(before)); !line.MatchString(out) {
-		t.Errorf("log of a name that get prints: %q", out)
-	}
-	if code, out, log := s.run("", "log", ns, "NONE"); code != 0 || out != "" || !strings.Contains(log, "no such changes") {
-		t.Errorf("log of a key that never was: exit status %d, %q, %q", code, out, log)
-	}
-	s.mustFail(1, "ever had a key NONE", "undo", then, "NONE", "-y")
-	for _, m := range []struct {
-		args      string
-		code      int
-		out, said string
-	}{
-		{then + " " + then, 0, "", ""},
-		{then + " " + ns, 1, "- pool=20\n+ pool=50\n", ""},
-		{ns + " client-none", 2, "", "namespace client-none"},
-		{ns, 2, "", "not enough arguments"},
-	} {
-		code, out, log := s.run("", append([]string{"diff"}, strings.Fields(m.args)...)...)
-		if code != m.code || out != m.out || !strings.Contains(log, m.said) {
-			t.Errorf("diff %s: exit status %d, %q, %q", m.args, code, out, log)
-		}
-	}
-	changed := n.put(t, ns, "pool", "60")
-	n.put(t, ns, "level", "warn")
-	if out := s.mustRun("undo", ns, fmt.Sprint(changed.Revision), "-y"); !strings.HasPrefix(out, "- pool=60\n+ pool=50\n1 changed, revision ") {
-		t.Errorf("undo of one change prints %q", out)
-	}
-	s.mustFail(2, "NAMESPACE REVISION", "undo", ns)
-
-	// Nobody can answer here, so undo wants -y.
-	if code, out, log := s.run("", "undo", then); code != 1 || !strings.Contains(out, "+ pool=20") || !strings.Contains(log, "-y") {
-		t.Errorf("undo without -y: exit status %d, %q, %q", code, out, log)
-	}
-	if e := n.get(t, ns, "pool"); e.Value != "50" {
-		t.Errorf("undo without -y has made it %s", e.Value)
-	}
-	s.mustRun("set", ns, "level=debug")
-	s.mustRun("undo", then, "pool", "-y", "-m", "calm again")
-	if pool, level := n.get(t, ns, "pool"), n.get(t, ns, "level"); pool.Value != "20" || level.Value != "debug" {
-		t.Errorf("after the undo of pool there are %s and %s", pool.Value, level.Value)
-	}
-	if e := n.lastEvent(t, ns); e.Comment != "calm again" {
-		t.Errorf("the trail has %+v", e)
-	}
-
-	// On a terminal undo asks. What somebody else changes before the answer was not shown, so it stays.
-	n.put(t, ns, "pool", "60\r\x1b[1A"+strings.Repeat("x", 50))
-	for _, answer := range []string{"n", "late", "y"} {
-		code, out := s.runInTerminal(func(out string) string {
-			if !strings.HasSuffix(out, "[y/N] ") {
-				return ""
-			}
-			if answer == "late" {
-				n.put(t, ns, "pool", "70")
-			}
-			return map[string]string{"n": "n\n", "late": "y\n", "y": "y\n"}[answer]
-		}, "undo", then, "pool")
-		want := map[string]string{"n": "60\r\x1b[1A" + strings.Repeat("x", 50), "late": "70", "y": "20"}[answer]
-		if value := s.mustRun("get", ns, "pool"); value != want || (code == 0) != (answer == "y") {
-			t.Errorf("undo with the answer %s: exit status %d, %q, and the value is %q", answer, code, out, value)
-		}
-	}
-	if code, out := s.runInTerminal(nil, "log", ns, "pool"); code != 0 || !strings.Contains(out, "\x1b[2m@") || !strings.Contains(out, "60··[1Axxxx") ||
-		strings.Contains(out, strings.Repeat("x", 40)) {
-		t.Errorf("log on a terminal: exit status %d, %q", code, out)
-	}
-
-	// log -f goes on.
-	cmd := s.command("log", ns, "-f")
-	out, err := cmd.StdoutPipe()
+	n := sharedNode(t)
+	const ns = "log-follow"
+	n.put(t, ns, "old", "1")
+	cmd := newShell(t, adminKey, n).command("log", ns, "-f")
+	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -784,117 +730,73 @@ func TestClientPast(t *testing.T) {
 		cmd.Process.Kill()
 		cmd.Wait()
 	}()
-	seen := make(chan string)
+	firstLine := make(chan string, 1)
 	go func() {
-		text, _ := bufio.NewReader(out).ReadString('\n')
-		seen <- text
+		line, _ := bufio.NewReader(stdout).ReadString('\n')
+		firstLine <- line
 	}()
-	for i := 0; ; i++ { // it may not listen yet
+	for i := range 300 { // the command may not be connected yet
 		n.put(t, ns, "followed", fmt.Sprint(i))
 		select {
-		case text := <-seen:
-			if !strings.Contains(text, "followed") {
-				t.Errorf("log -f prints %q", text)
+		case line := <-firstLine:
+			if !strings.Contains(line, "followed") {
+				t.Errorf("got %q, want a change of the key followed", line)
 			}
 			return
 		case <-time.After(200 * time.Millisecond):
-			if i == 300 {
-				t.Fatal("log -f prints nothing")
-			}
 		}
 	}
+	t.Fatal("log -f printed nothing")
 }
 
-// TestLogDays: log takes days in the time zone of the one who asks, and a part of a name.
-func TestLogDays(t *testing.T) {
+// TestLogOnTerminal checks colors, the shortening and sanitizing of values, and filters.
+func TestLogOnTerminal(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
 	s := newShell(t, adminKey, n)
-	const ns = "log-days"
-	n.put(t, ns, "A", "1")
-	for args, lines := range map[string]int{
-		"-since yesterday": 1, "-since 8:00 -until 2026-01-01": 0, "-until today": 1, "-until yesterday": 0, "-since 2026-01-02 -until 2026-01-03": 0,
-		"-by OPS": 1, "-by nobody": 0, "-since yesterday -by ops@test -json": 1, "-since 1d": 1, "-since 1h30m": 1,
+	const ns = "log-terminal"
+	n.put(t, ns, "A", "60\r\x1b[1A"+strings.Repeat("x", 50))
+	code, out := s.runInTerminal(nil, "log", ns, "A")
+	shortened := strings.Contains(out, "60··[1Axxxx") && !strings.Contains(out, strings.Repeat("x", 40))
+	if code != 0 || !strings.Contains(out, "\x1b[2m@") || !shortened {
+		t.Errorf("got exit code %d, %q; want a faint revision and a short, sanitized value", code, out)
+	}
+	for flags, wantMatch := range map[string]bool{
+		"-since yesterday": true, "-since 1d": true, "-since 1h30m": true, "-until today": true,
+		"-by OPS": true, "-since yesterday -by ops@test -json": true,
+		"-until yesterday": false, "-by nobody": false,
+		"-since 8:00 -until 2026-01-01": false, "-since 2026-01-02 -until 2026-01-03": false,
 	} {
-		code, out, log := s.run("", append([]string{"log", ns}, strings.Fields(args)...)...)
-		if code != 0 || strings.Count(out, "\n") != lines || (lines == 0) != strings.Contains(log, "no such changes") {
-			t.Errorf("log %s: exit status %d, %q, %s", args, code, out, log)
-		}
-		if code, out := s.runInTerminal(nil, append([]string{"log", ns}, strings.Fields(args)...)...); code != 0 || (lines == 0) != strings.Contains(out, "no such changes") {
-			t.Errorf("log %s on a terminal: exit status %d, %q", args, code, out)
+		code, out := s.runInTerminal(nil, strings.Fields("log "+ns+" "+flags)...)
+		if code != 0 || wantMatch == strings.Contains(out, "no matching changes") {
+			t.Errorf("log %s: got exit code %d, %q; want match = %v", flags, code, out, wantMatch)
 		}
 	}
-	yesterday := time.Now().AddDate(0, 0, -1).Format(time.DateOnly)
-	for _, args := range [][]string{{"get", ns + "@yesterday"}, {"get", ns + "@yesterday", "-map"}, {"get", ns + "," + ns + "@yesterday"}, {"copy", ns + "@yesterday", "log-copy", "-y"}} {
-		s.mustFail(1, ns+" had nothing yet at "+yesterday+" 00:00; confman log "+ns+" shows what came later", args...)
-	}
-	s.mustFail(1, "is in the future", "get", ns+"@tomorrow")
-	s.mustFail(2, `"someday" is no moment; write yesterday, friday,`, "log", ns, "-since", "someday")
 }
 
-// endOfDay is the last second of a day, as keys show it.
-func endOfDay(t time.Time) time.Time {
-	return time.Date(t.Year(), t.Month(), t.Day()+1, 0, 0, -1, 0, t.Location()).UTC()
-}
-
-// TestKeyCommands makes, changes, replaces and removes a key.
-func TestKeyCommands(t *testing.T) {
+// TestKeyOnTerminal checks that the key subcommands also work on a terminal.
+func TestKeyOnTerminal(t *testing.T) {
 	t.Parallel()
-	n := sharedNode(t)
-	s := newShell(t, adminKey, n)
-	has := func(row string) {
-		t.Helper()
-		if out := s.mustRun("key"); !regexp.MustCompile(`(?m)^` + strings.ReplaceAll(row, " ", " +") + ` `).MatchString(out) {
-			t.Errorf("there is no row %s in\n%s", row, out)
+	s := newShell(t, adminKey, sharedNode(t))
+	for _, step := range []struct{ line, want string }{
+		{"key add key-tty -namespaces key-web,key-x* -expires 90d", `cm_`},
+		{"key set key-tty -namespaces key-web", `key-tty`},
+		{"key", `(?m)^key-tty +reader +key-web +\d{4}-\d\d-\d\dT\S+Z `},
+		{"key -for key-other", `reader of all`},
+	} {
+		code, out := s.runInTerminal(nil, strings.Fields(step.line)...)
+		if code != 0 || !regexp.MustCompile(step.want).MatchString(out) {
+			t.Errorf("%s: got exit code %d, %q; want a match for %s", step.line, code, out, step.want)
 		}
 	}
-	code, key, log := s.run("", "key", "add", "key-ci", "-namespaces", "key-web,key-x*", "-expires", "90d")
-	if code != 0 || !strings.HasPrefix(key, "cm_") || !strings.Contains(log, "key-web does not exist yet") {
-		t.Fatalf("key add: exit status %d, %q, %s", code, key, log)
-	}
-	key = strings.TrimSpace(key)
-	has(`key-ci reader key-web,key-x\* \d{4}-\d\d-\d\dT\S+Z`)
-	if out := s.mustRun("key", "set", "key-ci", "-role", "admin"); !regexp.MustCompile(`(?m)^key-ci +admin +key-web,key-x\* +20`).MatchString(out) || strings.Count(out, "\n") != 2 {
-		t.Errorf("key set prints %s", out)
-	}
-	s.mustRun("key", "set", "key-ci", "-expires", "never")
-	has(`key-ci admin key-web,key-x\* never`)
-	if code, out := s.runInTerminal(nil, "key", "set", "key-ci", "-namespaces", "key-web"); code != 0 || !strings.Contains(out, "key-ci") {
-		t.Errorf("key set on a terminal: exit status %d, %s", code, out)
-	}
-	has(`key-ci admin key-web never`)
-	if code, out := s.runInTerminal(nil, "key", "add", "key-typed", "-namespaces", "key-web", "-expires", "90d"); code != 0 || !strings.Contains(out, "cm_") {
-		t.Errorf("key add on a terminal: exit status %d, %s", code, out)
-	}
-	has(`key-typed reader key-web \d{4}-\d\d-\d\dT\S+Z`)
-
-	code, next, log := s.run("", "key", "rotate", "key-ci")
-	if code != 0 || !strings.HasPrefix(next, "cm_") || !strings.Contains(log, "valid for one hour") {
-		t.Fatalf("key rotate: exit status %d, %q, %s", code, next, log)
-	}
-	for _, key := range []string{key, strings.TrimSpace(next)} {
-		newShell(t, key, n).mustRun("set", "key-web", "A="+key[:10])
-	}
-
-	if out := s.mustRun("key", "-for", "key-web"); !regexp.MustCompile(`(?m)^key-ci +read and change it +admin of key-web +never$`).MatchString(out) || !strings.Contains(out, "admin of all") {
-		t.Errorf("those who may change key-web are\n%s", out)
-	}
-	if code, out := s.runInTerminal(nil, "key", "-for", "key-other"); code != 0 || strings.Contains(out, "key-ci") || !strings.Contains(out, "reader of all") {
-		t.Errorf("those who may read key-other are\n%s", out)
-	}
-	s.mustFail(2, "confman key set", "key", "rotate", "key-ci", "-expires", "1d")
-	today := time.Now().Format("2.1.")
-	s.mustRun("key", "add", "key-today", "-expires", today)
-	has(`key-today reader all ` + endOfDay(time.Now()).Format(time.RFC3339))
-	s.mustRun("key", "rm", "key-today")
-	s.mustRun("key", "rm", "key-ci")
-	s.mustFail(1, "there is no key key-ci", "key", "set", "key-ci", "-role", "admin")
-	s.mustFail(1, "there is no key key-ci", "key", "rotate", "key-ci")
-	s.mustFail(2, "is no time to come", "key", "add", "key-ci", "-expires", "soon")
 }
 
-// binDir returns a directory in which this program is called confman. Beside it, note notes a line, noted waits for one, ready says that a setting may change
-// now, and go waits until that has happened.
+// binDir returns a directory for $PATH that holds confman and four helpers for shell scripts:
+//
+//	note TEXT    append a line to the file "notes"
+//	noted TEXT   wait until that file contains TEXT
+//	ready        signal that the test may change a setting
+//	go           wait until the test has done so
 func (s *shell) binDir() string {
 	s.tb.Helper()
 	exe, err := os.Executable()
@@ -908,8 +810,12 @@ func (s *shell) binDir() string {
 	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil {
 		s.tb.Fatal(err)
 	}
-	for name, script := range map[string]string{"note": `echo "$*" >>notes`, "ready": `note ready`, "go": `until [ -e gone ]; do sleep 0.1; done`,
-		"noted": `until grep -qs "$1" notes; do sleep 0.1; done`} {
+	for name, script := range map[string]string{
+		"note":  `echo "$*" >>notes`,
+		"ready": `note ready`,
+		"go":    `until [ -e gone ]; do sleep 0.1; done`,
+		"noted": `until grep -qs "$1" notes; do sleep 0.1; done`,
+	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
 			s.tb.Fatal(err)
 		}
