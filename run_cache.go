@@ -287,19 +287,6 @@ func changedNames(before, after map[string]string) (names []string) {
 	return names
 }
 
-// formatAge formats a duration as in "5 min ago".
-func formatAge(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return fmt.Sprintf("%d s ago", max(int(d.Seconds()), 0))
-	case d < time.Hour:
-		return fmt.Sprintf("%d min ago", int(d.Minutes()))
-	case d < 48*time.Hour:
-		return fmt.Sprintf("%d h ago", int(d.Hours()))
-	}
-	return fmt.Sprintf("%d days ago", int(d.Hours()/24))
-}
-
 // cachePath returns the cache file of a namespace. Without a service key, the file holds the
 // settings that were fetched last, for offline starts. With one (see supervisor.cacheKey), it holds
 // the last known good settings of that service, for rollbacks. Only the user can read the files,
