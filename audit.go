@@ -1,5 +1,5 @@
 // The audit log: its events, the hash chain that links them, and the handlers that list and verify
-// them. Event streams are in watch.go.
+// them. Event streams are in watch.go, and trimming is in retention.go.
 
 package main
 
@@ -19,146 +19,200 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// An event is one change as the audit trail keeps it, the same on every node. Members that do not concern
-// an action are empty, 0 or null, never missing.
+// An event is one change in the audit log. It is identical on every node. Fields that do not apply
+// to an action are empty, 0 or null, never omitted.
 type event struct {
-	ID            string  `json:"id"` // <revision>-<index within it>
+	ID            string  `json:"id"` // see eventID.String
 	Revision      uint64  `json:"revision"`
 	Timestamp     string  `json:"timestamp"`
 	Action        string  `json:"action"`
-	Actor         string  `json:"actor"` // the principal, never its key
+	Actor         string  `json:"actor"` // the principal, never the API key
 	Namespace     string  `json:"namespace"`
 	Key           string  `json:"key"`
 	Type          string  `json:"type"`
-	Version       uint64  `json:"version"` // of a delete: the last version there was
+	Version       uint64  `json:"version"` // for a delete, the version that was deleted
 	OldValue      *string `json:"oldValue"`
 	NewValue      *string `json:"newValue"`
-	Comment       string  `json:"comment"` // why, in the client's words
+	Comment       string  `json:"comment"` // the client's reason for the change
 	CorrelationID string  `json:"correlationId"`
-	Source        string  `json:"source"` // IP address of the client
+	Source        string  `json:"source"` // the client's IP address
 
-	// Hash is SHA-256 over the hash of the event before it in lower-case hex (64 zeros before the first
-	// event), a line feed, and this event as JSON without the member hash.
+	// Hash is the SHA-256 of the previous event's hash in lowercase hex (64 zeros for the first
+	// event), a newline, and this event's JSON without the hash field.
 	Hash string `json:"hash,omitzero"`
 }
 
-// hashEvent returns the hash of an event. text is the event without the member hash, and before is the hash of the
-// one before it.
-func hashEvent(before [32]byte, text []byte) [32]byte {
-	hashed := make([]byte, 0, 65+len(text))
-	hashed = hex.AppendEncode(hashed, before[:])
-	hashed = append(hashed, '\n')
-	hashed = append(hashed, text...)
-	return sha256.Sum256(hashed)
-}
-
-// hashPrefix and hashSuffix are how a stored event ends, around the 64 digits of its hash.
+// The JSON of a stored event ends with hashPrefix, 64 hex digits and hashSuffix.
 const (
 	hashPrefix = `,"hash":"`
 	hashSuffix = `"}`
 )
 
-// An eventRecord is a stored event.
+// hashEvent returns the hash of an event, given the previous hash and the event's JSON without the
+// hash field.
+func hashEvent(prev [32]byte, data []byte) [32]byte {
+	input := hex.AppendEncode(make([]byte, 0, 65+len(data)), prev[:])
+	input = append(input, '\n')
+	return sha256.Sum256(append(input, data...))
+}
+
+// nextEventID returns the ID that the next event will get.
+func (b *batch) nextEventID() eventID { return eventID{b.state.Revision, b.eventIndex} }
+
+// addEvent appends an event to the audit log in the current revision. n is nil if the event does
+// not belong to a namespace.
+func (b *batch) addEvent(c *command, n *namespace, ev event) {
+	b.addEntryEvent(c, n, ev, keyHistory{}, nil)
+}
+
+// addEntryEvent is like addEvent for a change to a key. replaced is the previous entry, if any.
+func (b *batch) addEntryEvent(c *command, n *namespace, ev event, history keyHistory, replaced *entry) {
+	id := b.nextEventID()
+	b.eventIndex++
+	b.state.Events++
+	var prev eventID
+	if n != nil {
+		prev, n.LastEvent = n.LastEvent, id
+		ev.Namespace = n.Path
+	}
+
+	ev.ID = id.String()
+	ev.Revision = id.Rev
+	ev.Timestamp = formatTime(b.state.Time)
+	ev.Actor = c.Actor
+	ev.Comment = c.Comment
+	ev.CorrelationID = c.CorrelationID
+	ev.Source = c.Source
+	data := marshalInTx(&ev)
+	b.state.Hash = hashEvent(b.state.Hash, data)
+	data = append(data[:len(data)-1], hashPrefix...)
+	data = hex.AppendEncode(data, b.state.Hash[:])
+	data = append(data, hashSuffix...)
+
+	var old []byte
+	if replaced != nil {
+		e := *replaced
+		e.Namespace, e.Key, e.Value = "", "", "" // already in the event
+		old = marshalInTx(&e)
+	}
+
+	header := history.appendTo(prev.appendTo(nil))
+	header = binary.BigEndian.AppendUint32(header, uint32(len(old)))
+	b.put(bucketAudit, id.appendTo(nil), header, old, data)
+}
+
+// An eventRecord is a stored event. See storeFormat for the layout.
 type eventRecord struct {
 	id       eventID
-	prev     eventID    // the event before it in the same namespace
-	history  keyHistory // of its key
-	replaced []byte     // see store
-	json     []byte     // as it is sent
+	prev     eventID    // the previous event in the same namespace
+	history  keyHistory // links to earlier events of the same key
+	replaced []byte     // decoded by oldEntry
+	json     []byte     // the event as the API returns it
 }
 
 func parseEvent(key, value []byte) *eventRecord {
 	if len(key) != eventIDSize || len(value) < eventIDSize {
-		panic(corruptf("event %x", key))
+		panic(corruptf("malformed event %x", key))
 	}
-	past, rest := parseKeyHistory(value[eventIDSize:])
+	history, rest := parseKeyHistory(value[eventIDSize:])
 	if len(rest) < 4 || uint64(len(rest)-4) < uint64(binary.BigEndian.Uint32(rest)) {
-		panic(corruptf("event %x", key))
+		panic(corruptf("malformed event %x", key))
 	}
 	size, rest := binary.BigEndian.Uint32(rest), rest[4:]
-	return &eventRecord{id: decodeEventID(key), prev: decodeEventID(value), history: past, replaced: rest[:size], json: rest[size:]}
+	return &eventRecord{decodeEventID(key), decodeEventID(value), history, rest[:size], rest[size:]}
 }
 
-// event decodes the event.
+// event decodes the whole event.
 func (e *eventRecord) event() *event {
 	return decodeStored[event](e.id.appendTo(nil), e.json)
 }
 
-// field returns the text of a member that is a string without escapes, such as the action or the time.
+// field extracts one string field without decoding the event. It works only for fields that never
+// need escaping, such as the action or the timestamp.
 func (e *eventRecord) field(name string) string {
 	_, rest, _ := bytes.Cut(e.json, []byte(`,"`+name+`":"`))
-	text, _, _ := bytes.Cut(rest, []byte(`"`))
-	return string(text)
+	value, _, _ := bytes.Cut(rest, []byte(`"`))
+	return string(value)
 }
 
-// comment returns the member comment, without decoding the values.
+// comment decodes only the comment, skipping the old and new values.
 func (e *eventRecord) comment() (text string) {
 	_, rest, _ := bytes.Cut(e.json, []byte(`,"comment":`))
 	quoted, _, _ := bytes.Cut(rest, []byte(`,"correlationId":`))
 	if json.Unmarshal(quoted, &text) != nil {
-		panic(corruptf("event %v", e.id))
+		panic(corruptf("malformed event %v", e.id))
 	}
 	return text
 }
 
-// hash is the event's own, from the end of its text.
+// hash returns the hash stored in the event.
 func (e *eventRecord) hash() (h [32]byte) {
-	start := len(e.json) - len(hashSuffix) - 64
-	if start >= 0 {
+	if start := len(e.json) - len(hashSuffix) - 64; start >= 0 {
 		hex.Decode(h[:], e.json[start:start+64])
 	}
 	return h
 }
 
-// hashValid reports whether the event has the hash that its text gives after an event with hash before.
-func (e *eventRecord) hashValid(before [32]byte) bool {
+// hashValid reports whether the stored hash matches the event's content and the previous hash.
+func (e *eventRecord) hashValid(prev [32]byte) bool {
 	end := len(e.json) - len(hashSuffix) - 64 - len(hashPrefix)
-	if end < 0 {
-		return false
-	}
-	text := append(bytes.Clone(e.json[:end]), '}')
-	return hashEvent(before, text) == e.hash()
+	return end >= 0 && hashEvent(prev, append(bytes.Clone(e.json[:end]), '}')) == e.hash()
 }
 
-// oldEntry returns the entry that the event replaced, or nil if the key was not there.
+// oldEntry returns the entry that the event replaced, or nil if the key did not exist.
 func (e *eventRecord) oldEntry() *entry {
 	if len(e.replaced) == 0 {
 		return nil
 	}
 	ev := e.event()
-	replaced := new(entry)
-	if json.Unmarshal(e.replaced, replaced) != nil || ev.OldValue == nil {
-		panic(corruptf("event %v", e.id))
+	if ev.OldValue == nil {
+		panic(corruptf("malformed event %v", e.id))
 	}
-	replaced.Namespace = ev.Namespace
-	replaced.Key = ev.Key
-	replaced.Value = *ev.OldValue
-	return replaced
+	old := decodeStored[entry](e.id.appendTo(nil), e.replaced)
+	old.Namespace, old.Key, old.Value = ev.Namespace, ev.Key, *ev.OldValue
+	return old
 }
 
-// event finds the event at p. It returns nil if the trail does not have it, or no longer.
-func (v *view) event(p eventID) *eventRecord {
-	return lookup(v, bucketAudit, p.appendTo(nil), parseEvent)
+// follows reports whether e comes directly after prev, with no event missing in between. prev may
+// also be the result of revisionEnd.
+func (e *eventRecord) follows(prev eventID) bool {
+	if e.id.Index > 0 {
+		return prev == eventID{e.id.Rev, e.id.Index - 1}
+	}
+	// A cluster restored from a backup skips restoreGap revisions.
+	return e.id.Rev == prev.Rev+1 || e.id.Rev == prev.Rev+restoreGap && e.field("action") == actionRestore
 }
 
-// lastEvent returns the newest event at or before p, or nil if the audit log has none.
-func (v *view) lastEvent(p eventID) *eventRecord {
-	for e := range v.eventsBackward("", p) {
+func gapAfter(id eventID) txError {
+	return corruptf("gap in the audit log after event %v", id)
+}
+
+// revisionEnd returns a position after all events of rev and before the next revision.
+func revisionEnd(rev uint64) eventID { return eventID{rev, math.MaxUint16} }
+
+// event returns the event with the given ID, or nil if it never existed or was trimmed.
+func (v *view) event(id eventID) *eventRecord {
+	return lookup(v, bucketAudit, id.appendTo(nil), parseEvent)
+}
+
+// mustEvent returns an event that another record links to. A missing event is corruption.
+func (v *view) mustEvent(id eventID) *eventRecord {
+	e := v.event(id)
+	if e == nil {
+		panic(corruptf("event %v is missing", id))
+	}
+	return e
+}
+
+// lastEvent returns the newest event at or before id, or nil if the audit log has none.
+func (v *view) lastEvent(id eventID) *eventRecord {
+	for e := range v.walkLogBackward(id) {
 		return e
 	}
 	return nil
 }
 
-// mustEvent finds the event at p. Another record names it, so it must be there.
-func (v *view) mustEvent(p eventID) *eventRecord {
-	e := v.event(p)
-	if e == nil {
-		panic(corruptf("event %v is not there", p))
-	}
-	return e
-}
-
-// currentAt says who made a revision, and when. If its events were trimmed, only the revision is known.
+// currentAt returns the actor and time of a revision. Both are empty if its events were trimmed.
 func (v *view) currentAt(rev uint64) *currentState {
 	e := v.event(eventID{rev, 0})
 	if e == nil {
@@ -168,177 +222,156 @@ func (v *view) currentAt(rev uint64) *currentState {
 	return &currentState{Revision: rev, UpdatedBy: ev.Actor, UpdatedAt: ev.Timestamp}
 }
 
-// revisionEnd is the place after the last event of a revision.
-func revisionEnd(rev uint64) eventID { return eventID{rev, math.MaxUint16} }
-
-// eventsAfter yields the events after p, oldest first. If p was trimmed, it begins with the oldest event that is left.
-func (v *view) eventsAfter(p eventID) iter.Seq[*eventRecord] {
+// eventsAfter yields the events after id, oldest first. If id was trimmed, it starts with the oldest
+// remaining event.
+func (v *view) eventsAfter(id eventID) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
-		pos := v.appliedState()
-		last := pos.Trimmed // what the next event must come after; p itself may be the place of none
-		if start := v.lastEvent(p); start != nil {
-			last = start.id
+		state := v.appliedState()
+		// The gap check needs a real event to start from, and id need not be one.
+		prev := state.Trimmed
+		if e := v.lastEvent(id); e != nil {
+			prev = e.id
 		}
-		for e := range parseEach(v.scan(bucketAudit, nil, last.appendTo(nil)), parseEvent) {
-			if e.id == last {
+		for e := range parseEach(v.scan(bucketAudit, nil, prev.appendTo(nil)), parseEvent) {
+			if e.id == prev {
 				continue
 			}
-			if !e.follows(last) {
-				panic(gapAfter(last))
+			if !e.follows(prev) {
+				panic(gapAfter(prev))
 			}
 			if !yield(e) {
 				return
 			}
-			last = e.id
+			prev = e.id
 		}
-		if last.Rev < pos.Revision {
-			panic(corruptf("the trail ends at revision %d, and the store is at %d", last.Rev, pos.Revision))
-		}
-	}
-}
-
-// eventsBackward yields the events at or before p, newest first: those of a namespace, or all if ns is empty.
-func (v *view) eventsBackward(ns string, p eventID) iter.Seq[*eventRecord] {
-	return func(yield func(*eventRecord) bool) {
-		if ns == "" {
-			v.walkLogBackward(p, yield)
-		} else {
-			v.walkNamespaceBackward(ns, p, yield)
+		if prev.Rev < state.Revision {
+			panic(corruptf("audit log ends at revision %d, expected %d", prev.Rev, state.Revision))
 		}
 	}
 }
 
-// sampleEventsBackward is until with only the last event of each change and its first ones, as many as most says.
-func (v *view) sampleEventsBackward(ns string, p eventID, most uint16) iter.Seq[*eventRecord] {
+// eventsBackward yields the events at or before id, newest first. If ns is not empty, it yields only
+// the events of that namespace.
+func (v *view) eventsBackward(ns string, id eventID) iter.Seq[*eventRecord] {
+	if ns == "" {
+		return v.walkLogBackward(id)
+	}
+	return v.walkNamespaceBackward(ns, id)
+}
+
+// walkLogBackward scans the whole audit log backward from id, checking for gaps.
+func (v *view) walkLogBackward(id eventID) iter.Seq[*eventRecord] {
 	return func(yield func(*eventRecord) bool) {
-		for isCut := true; isCut; {
-			isCut = false
-			for e := range v.eventsBackward(ns, p) {
-				if !yield(e) {
-					return
-				}
-				if e.id.Index > most {
-					p = eventID{e.id.Rev, most - 1}
-					isCut = true
-					break
-				}
+		state := v.appliedState()
+		cur := v.tx.Bucket(bucketAudit).Cursor()
+		key, rec := seek(cur, bucketAudit, id.appendTo(nil))
+		if key == nil {
+			key, rec = cur.Last()
+		} else if id.before(decodeEventID(key)) {
+			key, rec = cur.Prev()
+		}
+
+		var newer *eventRecord
+		for ; key != nil; key, rec = cur.Prev() {
+			e := parseEvent(key, verifyChecksum(bucketAudit, key, rec))
+			tailMissing := newer == nil && id.Rev >= state.Revision && e.id.Rev != state.Revision
+			if tailMissing || newer != nil && !newer.follows(e.id) {
+				panic(gapAfter(e.id))
+			}
+			if !yield(e) {
+				return
+			}
+			newer = e
+		}
+		if newer != nil && !newer.follows(state.Trimmed) {
+			panic(gapAfter(state.Trimmed))
+		}
+	}
+}
+
+// walkNamespaceBackward follows the prev links of a namespace's events backward from id.
+func (v *view) walkNamespaceBackward(ns string, id eventID) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
+		state := v.appliedState()
+		n := v.namespace(ns)
+		if n == nil {
+			return
+		}
+
+		next := n.LastEvent
+		if id.before(next) {
+			// A pagination cursor is an event of this namespace, so newer events need not be reread.
+			if e := v.event(id); e != nil && e.field("namespace") == ns {
+				next = id
+			}
+		}
+		for state.Trimmed.before(next) {
+			e := v.mustEvent(next)
+			if !id.before(e.id) && !yield(e) {
+				return
+			}
+			next = e.prev
+		}
+	}
+}
+
+// sampleEventsBackward is like eventsBackward, but from each revision it yields only the last event
+// and the first n.
+func (v *view) sampleEventsBackward(ns string, id eventID, n uint16) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
+	restart:
+		for e := range v.eventsBackward(ns, id) {
+			if !yield(e) {
+				return
+			}
+			if e.id.Index > n {
+				id = eventID{e.id.Rev, n - 1}
+				goto restart
 			}
 		}
 	}
 }
 
-func (v *view) walkLogBackward(p eventID, yield func(*eventRecord) bool) {
-	pos := v.appliedState()
-	cur := v.tx.Bucket(bucketAudit).Cursor()
-	key, rec := seek(cur, bucketAudit, p.appendTo(nil))
-	if key == nil {
-		key, rec = cur.Last()
-	} else if p.before(decodeEventID(key)) {
-		key, rec = cur.Prev()
-	}
-
-	var newer *eventRecord
-	for ; key != nil; key, rec = cur.Prev() {
-		e := parseEvent(key, verifyChecksum(bucketAudit, key, rec))
-		if newer == nil && p.Rev >= pos.Revision && e.id.Rev != pos.Revision {
-			panic(gapAfter(e.id))
-		}
-		if newer != nil && !newer.follows(e.id) {
-			panic(gapAfter(e.id))
-		}
-		if !yield(e) {
-			return
-		}
-		newer = e
-	}
-	if newer != nil && !newer.follows(pos.Trimmed) {
-		panic(corruptf("the trail has no event before %v", newer.id))
-	}
-}
-
-// walkNamespaceBackward follows the events of a namespace, each of which names the one before it.
-func (v *view) walkNamespaceBackward(ns string, p eventID, yield func(*eventRecord) bool) {
-	pos := v.appliedState()
-	n := v.namespace(ns)
-	if n == nil {
-		return
-	}
-
-	next := n.LastEvent
-	if p.before(next) {
-		// Whoever reads the next page names an event of this namespace. So the newer ones need not be read again.
-		e := v.event(p)
-		if e != nil && e.field("namespace") == ns {
-			next = p
-		}
-	}
-	for pos.Trimmed.before(next) {
-		e := v.mustEvent(next)
-		next = e.prev
-		if p.before(e.id) {
-			continue
-		}
-		if !yield(e) {
-			return
-		}
-	}
-}
-
-// follows reports whether no event is missing between p and the event. p may also be revisionEnd a revision.
-func (e *eventRecord) follows(p eventID) bool {
-	if e.id.Index > 0 {
-		return p == eventID{e.id.Rev, e.id.Index - 1}
-	}
-	isNext := p.Rev+1 == e.id.Rev
-	beginsRestored := p.Rev+restoreGap == e.id.Rev && e.field("action") == actionRestore
-	return isNext || beginsRestored
-}
-
-func gapAfter(p eventID) txError {
-	return corruptf("the trail has a gap after event %v", p)
-}
-
-// chainHash returns the hash of the last event at or before p, or that of the last one that was trimmed.
-func (v *view) chainHash(p eventID) [32]byte {
-	if e := v.lastEvent(p); e != nil {
+// chainHash returns the hash of the newest event at or before id. If the audit log has none, it
+// returns the hash of the last trimmed event.
+func (v *view) chainHash(id eventID) [32]byte {
+	if e := v.lastEvent(id); e != nil {
 		return e.hash()
 	}
 	return v.appliedState().TrimmedHash
 }
 
-// hashChain yields the events after p, oldest first, each with whether its hash follows from its
-// content and the hash of its predecessor.
-func (v *view) hashChain(p eventID) iter.Seq2[*eventRecord, bool] {
+// hashChain yields the events after id, oldest first, each with whether its hash is valid.
+func (v *view) hashChain(id eventID) iter.Seq2[*eventRecord, bool] {
 	return func(yield func(*eventRecord, bool) bool) {
-		hash := v.chainHash(p)
-		for e := range v.eventsAfter(p) {
-			if !yield(e, e.hashValid(hash)) {
+		prev := v.chainHash(id)
+		for e := range v.eventsAfter(id) {
+			if !yield(e, e.hashValid(prev)) {
 				return
 			}
-			hash = e.hash()
+			prev = e.hash()
 		}
 	}
 }
 
-// verifyChain verifies the hash chain after p, and that it ends in the hash of the position.
-func (v *view) verifyChain(p eventID) {
-	for e, isValid := range v.hashChain(p) {
-		if !isValid {
-			panic(corruptf("event %v does not follow the one before it", e.id))
+// verifyChain verifies the hash chain after id, and that it ends with the applied state's hash.
+func (v *view) verifyChain(id eventID) {
+	for e, valid := range v.hashChain(id) {
+		if !valid {
+			panic(corruptf("hash chain is broken at event %v", e.id))
 		}
 	}
-	if pos := v.appliedState(); v.chainHash(revisionEnd(pos.Revision)) != pos.Hash {
-		panic(corruptf("the audit log does not end with the hash of revision %d", pos.Revision))
+	if state := v.appliedState(); v.chainHash(revisionEnd(state.Revision)) != state.Hash {
+		panic(corruptf("the audit log does not end with the hash of revision %d", state.Revision))
 	}
 }
 
 // verifyChainTail verifies the last 1000 events. Verifying all would make opening a file slow.
 func (v *view) verifyChainTail() {
 	var start eventID
-	events := 0
-	for e := range v.eventsBackward("", revisionEnd(v.appliedState().Revision)) {
-		events++
-		if events > 1000 {
+	count := 0
+	for e := range v.walkLogBackward(revisionEnd(v.appliedState().Revision)) {
+		if count++; count > 1000 {
 			start = e.id
 			break
 		}
@@ -346,16 +379,17 @@ func (v *view) verifyChainTail() {
 	v.verifyChain(start)
 }
 
-// listEvents answers a page of the trail of a namespace, or of all that the caller may see, newest first.
+// listEvents responds with one page of the audit log, newest first: the events of one namespace, or
+// all events that the caller may see.
 func (s *server) listEvents(c *request) error {
-	c.extendDeadline(maxLongPoll) // a long trail may not have what is looked for
+	c.extendDeadline(maxLongPoll) // a filter that matches nothing scans the whole log
 	since, err := s.revisionParam(c, "since", 0)
 	if errors.Is(err, errGone) {
-		since = 0 // a list has what is left
+		since = 0 // list whatever has not been trimmed
 	} else if err != nil {
 		return err
 	}
-	until, err := s.revisionParam(c, "until", math.MaxUint64)
+	until, err := s.revisionParam(c, "until", latestRevision)
 	if err != nil {
 		return err
 	}
@@ -380,27 +414,39 @@ func (s *server) listEvents(c *request) error {
 		return err
 	}
 	if each < 1 || each > math.MaxUint16 {
-		return errBadRequest.errorf("each must be 1 to %d", math.MaxUint16)
+		return errBadRequest.errorf("each must be between 1 and %d", math.MaxUint16)
 	}
 	if c.query.Has("key") {
-		each = math.MaxUint16 // a change has one event of a key, which may be any
+		each = math.MaxUint16 // the key's event can be anywhere in a revision
 	}
 
-	age, err := s.awaitAuditLog(c)
+	fresh, err := s.awaitAuditLog(c)
 	if err != nil {
 		return err
 	}
-
-	isFirst := true
-	err = s.readInSteps(c, age, func(v *view) (more bool, err error) {
-		if isFirst {
+	started := false
+	err = s.readInSteps(c, fresh, func(v *view) (more bool, err error) {
+		if !started {
 			if err := v.checkListStart(c.ns, from); err != nil {
 				return false, err
 			}
-			isFirst = false
+			started = true
 		}
-		from, more = p.addEvents(v.sampleEventsBackward(c.ns, from, uint16(each)), from, since, filter)
-		return more, nil
+		scanned := 0
+		for e := range v.sampleEventsBackward(c.ns, from, uint16(each)) {
+			if e.id.Rev <= since {
+				break
+			}
+			if scanned == maxEventsPerView {
+				from = e.id
+				return true, nil
+			}
+			scanned++
+			if filter(e) && !p.add(string(e.id.appendTo(nil)), e.json) {
+				break
+			}
+		}
+		return false, nil
 	})
 	if err != nil {
 		return err
@@ -408,11 +454,10 @@ func (s *server) listEvents(c *request) error {
 	return p.send(c)
 }
 
-// checkListStart returns why a list of the trail, newest first, cannot begin at p.
-func (v *view) checkListStart(ns string, p eventID) error {
-	pos := v.appliedState()
-	if !pos.Trimmed.before(p) {
-		return pos.trimmedError("name a later moment, or begin without a cursor")
+// checkListStart returns an error if the audit log of ns cannot be listed backward from id.
+func (v *view) checkListStart(ns string, id eventID) error {
+	if state := v.appliedState(); !state.Trimmed.before(id) {
+		return state.trimmedError("use a later revision or time, or omit the cursor")
 	}
 	if ns == "" {
 		return nil
@@ -420,65 +465,43 @@ func (v *view) checkListStart(ns string, p eventID) error {
 	return v.checkNamespaceExisted(ns)
 }
 
-// addEvents puts events into a list, which begins at from, back to the revision since. If there are more than one view
-// may look at, it returns the place of the next one.
-func (p *page) addEvents(events iter.Seq[*eventRecord], from eventID, since uint64, filter *eventFilter) (next eventID, more bool) {
-	looked := 0
-	for e := range events {
-		if e.id.Rev <= since {
-			break
-		}
-		if looked == maxEventsPerView {
-			return e.id, true
-		}
-		looked++
-		if filter.match(e) && !p.add(string(e.id.appendTo(nil)), e.json) {
-			break
-		}
-	}
-	return from, false
-}
+// An eventFilter reports whether an event matches a request and is visible to its caller.
+type eventFilter func(*eventRecord) bool
 
-// An eventFilter selects the events that a call may see by their text: each of the parts must occur. A quote inside a
-// JSON string is escaped, so `,"key":"x",` occurs where it is a member and nowhere else.
-type eventFilter struct {
-	c     *request
-	parts [][]byte
-}
-
-// eventFilter reads the parameters that select events, and the namespace of the route.
-func (c *request) eventFilter() (*eventFilter, error) {
-	f := &eventFilter{c: c}
+// eventFilter builds the filter for the route's namespace and the query parameters.
+//
+// The filter searches the raw JSON. Quotes inside JSON strings are escaped, so a pattern such as
+// `,"key":"x",` can only match the field itself.
+func (c *request) eventFilter() (eventFilter, error) {
+	var patterns [][]byte
 	if c.ns != "" {
-		f.parts = append(f.parts, []byte(`,"namespace":"`+c.ns+`",`))
+		patterns = append(patterns, []byte(`,"namespace":"`+c.ns+`",`))
 	}
 	for _, name := range []string{"key", "actor", "correlationId"} {
 		if !c.query.Has(name) {
 			continue
 		}
 		if c.query.Get(name) == "" {
-			return nil, errBadRequest.errorf("the parameter %s is empty; give a value or leave it out", name)
+			return nil, errBadRequest.errorf("parameter %s is empty; give it a value or omit it", name)
 		}
-		text, err := json.Marshal(c.query.Get(name))
+		quoted, err := json.Marshal(c.query.Get(name))
 		if err != nil {
 			return nil, err
 		}
-		f.parts = append(f.parts, []byte(`,"`+name+`":`+string(text)+`,`))
+		patterns = append(patterns, []byte(`,"`+name+`":`+string(quoted)+`,`))
 	}
-	return f, nil
-}
-
-func (f *eventFilter) match(e *eventRecord) bool {
-	for _, part := range f.parts {
-		if !bytes.Contains(e.json, part) {
-			return false
+	return func(e *eventRecord) bool {
+		for _, pattern := range patterns {
+			if !bytes.Contains(e.json, pattern) {
+				return false
+			}
 		}
-	}
-	return f.c.canSeeEvent(e)
+		return c.canSeeEvent(e)
+	}, nil
 }
 
-// canSeeEvent reports whether the caller may see an event. Those that belong to no namespace, because they are about API keys
-// or nodes, are for those who may read everything.
+// canSeeEvent reports whether the caller may see e. Events outside any namespace, such as those
+// about API keys or nodes, require read access to all namespaces.
 func (c *request) canSeeEvent(e *eventRecord) bool {
 	if c.caller.canEverywhere(reader) {
 		return true
@@ -487,10 +510,11 @@ func (c *request) canSeeEvent(e *eventRecord) bool {
 	return ns != "" && c.caller.can(reader, ns)
 }
 
-// revisionParam reads a parameter that names a revision or a time, and returns its revision. Without the parameter it returns usual.
-func (s *server) revisionParam(c *request, name string, usual uint64) (uint64, error) {
+// revisionParam resolves a query parameter that holds a revision or a time to a revision. It returns
+// fallback if the parameter is absent.
+func (s *server) revisionParam(c *request, name string, fallback uint64) (uint64, error) {
 	if !c.query.Has(name) {
-		return usual, nil
+		return fallback, nil
 	}
 	if rev, err := strconv.ParseUint(c.query.Get(name), 10, 64); err == nil {
 		return rev, nil
@@ -502,8 +526,9 @@ func (s *server) revisionParam(c *request, name string, usual uint64) (uint64, e
 	return rev, err
 }
 
-// awaitAuditLog is awaitFreshness for the trail, which settles unknown outcomes: with ?consistent, a write that was given
-// up before and is not in the trail never will be.
+// awaitAuditLog is awaitFreshness for reads of the audit log, which clients use to resolve writes
+// with an unknown outcome. With ?consistent it waits for a barrier, so a write that has expired and
+// is not in the audit log will never be applied.
 func (s *server) awaitAuditLog(c *request) (freshness, error) {
 	if c.query.Has("consistent") {
 		if err := s.awaitReadIndex(c, withBarrier); err != nil {
@@ -513,27 +538,27 @@ func (s *server) awaitAuditLog(c *request) (freshness, error) {
 	return s.awaitFreshness(c)
 }
 
-// verifyAuditLog computes the hashes of the trail on this node again, or those of the revisions from ?from to ?to.
+// verifyAuditLog recomputes this node's hash chain, optionally only from revision ?from to ?to.
 func (s *server) verifyAuditLog(c *request) error {
 	c.extendDeadline(time.Hour)
 	from, err := c.uintParam("from", 0)
 	if err != nil {
 		return err
 	}
-	to, err := c.uintParam("to", math.MaxUint64)
+	to, err := c.uintParam("to", latestRevision)
 	if err != nil {
 		return err
 	}
 	if from > to {
-		return errBadRequest.errorf("from is greater than to")
+		return errBadRequest.errorf("from must not be greater than to")
 	}
-	age, err := s.awaitFreshness(c)
+	fresh, err := s.awaitFreshness(c)
 	if err != nil {
 		return err
 	}
 
 	var res verifyResponse
-	err = s.readInSteps(c, age, func(v *view) (more bool, err error) {
+	err = s.readInSteps(c, fresh, func(v *view) (more bool, err error) {
 		if err := res.seek(v, from, to); err != nil {
 			return false, err
 		}
@@ -545,52 +570,53 @@ func (s *server) verifyAuditLog(c *request) error {
 	return c.sendJSON(http.StatusOK, res)
 }
 
-// A verifyResponse is the answer of /api/v1/verify.
+// A verifyResponse is the response of /api/v1/verify.
 type verifyResponse struct {
 	OK     bool   `json:"ok"`
-	Events uint64 `json:"events"` // that fit
-	First  string `json:"first"`  // ids; empty if there are none
-	Last   string `json:"last"`
-	Hash   string `json:"hash"`           // of the last
-	Event  string `json:"event,omitzero"` // the first that does not fit
+	Events uint64 `json:"events"`         // number of valid events
+	First  string `json:"first"`          // ID of the first valid event, if any
+	Last   string `json:"last"`           // ID of the last valid event, if any
+	Hash   string `json:"hash"`           // of the last valid event
+	Event  string `json:"event,omitzero"` // ID of the first invalid event
 	Detail string `json:"detail,omitzero"`
 
-	checked eventID // everything up to it fits
+	checked eventID // verification resumes after this position
 }
 
-// seek finds the place that the first event must follow. Where events were checked already, it does nothing, unless
-// they were trimmed meanwhile.
+// seek positions r at the start of the range. If verification is already under way, seek restarts
+// it only if a trim has overtaken it.
 func (r *verifyResponse) seek(v *view, from, to uint64) error {
-	pos := v.appliedState()
-	if r.Events > 0 && !r.checked.before(pos.Trimmed) {
+	state := v.appliedState()
+	if r.Events > 0 && !r.checked.before(state.Trimmed) {
 		return nil
 	}
-	before := revisionEnd(max(from, 1) - 1)
-	if before.before(pos.Trimmed) {
-		if from > 0 || to <= pos.Trimmed.Rev {
-			return pos.trimmedError("leave from out, or name a later revision")
+	start := revisionEnd(max(from, 1) - 1)
+	if start.before(state.Trimmed) {
+		if from > 0 || to <= state.Trimmed.Rev {
+			return state.trimmedError("omit from, or use a later revision")
 		}
-		before = revisionEnd(pos.Trimmed.Rev)
+		start = revisionEnd(state.Trimmed.Rev)
 	}
-	*r = verifyResponse{OK: true, checked: before}
+	*r = verifyResponse{OK: true, checked: start}
 	return nil
 }
 
-// advance checks the next events, up to revision to. It returns whether there are more than one view may look at.
+// advance verifies up to maxEventsPerView events, stopping after revision to or at the first invalid
+// hash. It reports whether more events remain to be verified.
 func (r *verifyResponse) advance(v *view, to uint64) (more bool) {
-	looked := 0
-	for e, isValid := range v.hashChain(r.checked) {
+	scanned := 0
+	for e, valid := range v.hashChain(r.checked) {
 		if e.id.Rev > to {
 			return false
 		}
-		if looked == maxEventsPerView {
+		if scanned == maxEventsPerView {
 			return true
 		}
-		looked++
-		if !isValid {
+		scanned++
+		if !valid {
 			r.OK = false
 			r.Event = e.id.String()
-			r.Detail = "its hash does not follow from its content and the hash of the event before it"
+			r.Detail = "the event's hash does not match its content and the previous hash"
 			return false
 		}
 
@@ -605,16 +631,17 @@ func (r *verifyResponse) advance(v *view, to uint64) (more bool) {
 	return false
 }
 
-// maxEventsPerView is how many events are looked at in one view. A longer one would keep freed pages from being used.
+// maxEventsPerView limits how many events one read transaction scans. A long transaction prevents
+// bbolt from reusing freed pages.
 const maxEventsPerView = 10_000
 
-// readInSteps calls step in one view after another until it reports that nothing more is left. That
-// can take longer than a plain read may be stale, so after the first view the age of the state is
-// still reported but no longer fails the request.
-func (s *server) readInSteps(c *request, age freshness, step func(*view) (more bool, err error)) error {
+// readInSteps calls step in one view after another until it reports that nothing is left. That can
+// take longer than the staleness bound, so after the first view staleness is still reported but no
+// longer fails the request.
+func (s *server) readInSteps(c *request, fresh freshness, step func(*view) (more bool, err error)) error {
 	for {
 		more := false
-		err := s.viewFresh(c, age, func(v *view) (err error) {
+		err := s.viewFresh(c, fresh, func(v *view) (err error) {
 			more, err = step(v)
 			return err
 		})
@@ -624,8 +651,8 @@ func (s *server) readInSteps(c *request, age freshness, step func(*view) (more b
 		if err := c.r.Context().Err(); err != nil {
 			return errClientClosed.errorf("%v", err)
 		}
-		if age.level == boundedRead {
-			age.level = staleRead
+		if fresh.level == boundedRead {
+			fresh.level = staleRead
 		}
 	}
 }

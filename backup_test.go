@@ -369,7 +369,7 @@ func TestIncompatibleDataDirectory(t *testing.T) {
 	}
 
 	setFormat(storeFormat + 1)
-	wantStartupError("start the newer one that wrote it")
+	wantStartupError("unsupported format")
 	setFormat(storeFormat)
 
 	// Simulate a directory copied from another node.

@@ -15,7 +15,6 @@ package main
 import (
 	"bytes"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -30,73 +29,78 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A command is one change to the replicated state. Nothing else is written to raft's log.
+// A command is one change to the replicated state, and the only thing written to the Raft log.
 //
-// What is applied is frozen. While a cluster is upgraded, old and new nodes apply the same log, and a node may go
-// back to the older program with its files. So all that an op does with its members stays as it is: what it
-// writes, what it refuses, and the text of its events. Something new is a new op, or a new member that the
-// existing commands leave out. An older node stops when it meets that, so no node
-// proposes it by itself, but only when a client uses the new thing, and no node that answers
-// is older: see format2Ops.
-// See also grows in server.propose, and command.size in raft.go.
+// The effect of an existing command is frozen: what it writes, what it rejects, and the text of its
+// events. Old and new nodes apply the same log during a rolling upgrade, and a node may be
+// downgraded with its data directory. New behavior needs a new op, or a new field that existing
+// commands omit. An older node exits when it meets either, so it must be proposed only when a
+// client uses the feature and no reachable node is older; see format2Ops. When adding one, also
+// review server.propose, which decides whether a command needs disk space, and command.size.
 //
-// The leader that proposes a command decides whatever does not follow from the log, such as the
-// time and the author, and puts it into the command. Apply looks at nothing else, so all nodes come
-// to the same state.
+// The leader decides everything that does not follow from the log, such as the time and the actor,
+// and puts it in the command. Apply reads nothing else, so all nodes reach the same state.
 //
-// A raft entry holds the commands that were proposed together: crc[4] JSON[], where crc is the CRC-32C of the JSON,
-// big-endian, and the JSON is an array. They are applied one after the other, each with a revision of its own.
+// A Raft entry holds the commands that were proposed together, as crc[4] JSON[]. The JSON is an
+// array, and crc is its big-endian CRC-32C. The commands are applied in order, and each gets its
+// own revision.
 type command struct {
-	Op      string       `json:"op"` // see batch.run
+	Op      string       `json:"op"` // see batch.applyCommand
 	NS      string       `json:"ns,omitzero"`
-	Changes []change     `json:"changes,omitzero"` // of set, delete and patch: in byte order of the keys, each key once
-	Meta    nsMeta       `json:"meta,omitzero"`    // of describe
-	Note    *auditNote   `json:"note,omitzero"`    // of note
-	Trim    *trimRequest `json:"trim,omitzero"`    // of trim
+	Changes []change     `json:"changes,omitzero"` // set, delete, patch: sorted by key, no duplicates
+	Meta    nsMeta       `json:"meta,omitzero"`    // describe
+	Note    *auditNote   `json:"note,omitzero"`    // note
+	Trim    *trimRequest `json:"trim,omitzero"`    // trim
 
-	If            condition `json:"if,omitzero"`      // checked when the command is applied; readModifyWrite decides the client's own before
-	Actor         string    `json:"actor,omitzero"`   // the principal, never the key
-	Source        string    `json:"source,omitzero"`  // the client's IP address
-	CorrelationID string    `json:"id,omitzero"`      // the correlation id
-	Comment       string    `json:"comment,omitzero"` // why, in the client's words
+	// If is checked when the command is applied. For a read-modify-write, the leader has already
+	// checked the client's own condition.
+	If            condition `json:"if,omitzero"`
+	Actor         string    `json:"actor,omitzero"`  // the principal, never the API key
+	Source        string    `json:"source,omitzero"` // the client's IP address
+	CorrelationID string    `json:"id,omitzero"`
+	Comment       string    `json:"comment,omitzero"` // the client's reason for the change
 
-	RevertsAt int64  `json:"revertsAt,omitzero"` // when the change takes itself back, nanoseconds since 1970; 0 if it does not
-	Revert    uint64 `json:"revert,omitzero"`    // of revert and keep: the revision of such a change
+	RevertsAt int64  `json:"revertsAt,omitzero"` // when to revert, in Unix nanoseconds; 0 for never
+	Revert    uint64 `json:"revert,omitzero"`    // revert, keep: the revision of the pending revert
 
-	MaxBytes int  `json:"most,omitzero"` // how many bytes of old and new values the change may have together; 0 means no limit
-	DryRun   bool `json:"dry,omitzero"`  // the command only asks what the change would be; only older leaders put that into the log
+	MaxBytes int  `json:"most,omitzero"` // limit on old and new values combined; 0 for none
+	DryRun   bool `json:"dry,omitzero"`  // only older leaders write dry runs to the log
 
-	KeyName string  `json:"keyName,omitzero"` // of key: an API key
-	NewKey  *apiKey `json:"newKey,omitzero"`  // what it is from now on; missing: it is removed
+	KeyName string  `json:"keyName,omitzero"` // key, grant, login: the name of the API key
+	NewKey  *apiKey `json:"newKey,omitzero"`  // its new definition; nil deletes it
 
-	Time int64 `json:"at"` // the time of the change by the leader's clock, nanoseconds since 1970
-	// Deadline is when the leader gives the request up, by its machine's clock. Raft notes when it appends an
-	// entry to the leader's log. A command that was appended later changes nothing. So whoever was
-	// told "unknown" knows after that time whether the write is in the log or never will be.
+	Time int64 `json:"at"` // of the change by the leader's clock, in Unix nanoseconds
+	// Deadline is when the leader gives up on the request, by its system clock. Raft timestamps each
+	// entry as the leader appends it, and a command appended after its deadline has no effect. Once
+	// the deadline has passed, a write with an unknown outcome is either in the log or never will be.
 	Deadline int64 `json:"until"`
 }
 
-// format2Ops are the ops that programs do not know which write format 1 of the state file. The leader proposes one only if all nodes that answer know it, see
-// raftNode.checkOpSupported. From its first one on the state file has format 2: an older program stops there with its message, and passes over nothing.
-// With that format nobody is asked any more, so whoever adds ops in a later release must raise storeFormat, too.
+// format2Ops are the ops that binaries limited to format 1 do not know. The leader proposes one only
+// if every reachable node supports it. The first one applied raises state.db to format 2, so that an
+// older binary refuses to start instead of skipping data. From then on the leader no longer checks,
+// so a release that adds more ops must also raise storeFormat.
 var format2Ops = []string{"grant", "login"}
 
-// A auditNote is an event about something outside the replicated state, such as the members of the cluster.
+// An auditNote records something outside the replicated state, such as a membership change, in the
+// audit log.
 type auditNote struct {
 	Action  string  `json:"action"`
-	Subject string  `json:"subject"` // stands in the event's member key
+	Subject string  `json:"subject"` // becomes the event's key
 	Old     *string `json:"old,omitzero"`
 	New     *string `json:"new,omitzero"`
 }
 
+// errBadLogEntry is wrapped by every error about a Raft entry that this binary cannot interpret.
+var errBadLogEntry = errors.New("unknown or invalid command")
+
 // encodeCommand returns the JSON of one command. It fails if a string is not valid UTF-8.
 func encodeCommand(c *command) ([]byte, error) {
-	text, err := json.Marshal(c)
+	data, err := json.Marshal(c)
 	if err != nil {
-		const detail = "the request contains text that is not valid UTF-8"
-		return nil, &problem{kind: errBadRequest, detail: detail, cause: err}
+		return nil, &problem{kind: errBadRequest, detail: "the request contains text that is not valid UTF-8", cause: err}
 	}
-	return text, nil
+	return data, nil
 }
 
 // joinCommands returns the Raft entry that holds the encoded commands.
@@ -106,140 +110,135 @@ func joinCommands(encoded [][]byte) []byte {
 	return data
 }
 
-func decodeCommands(data []byte) (cs []*command, err error) {
+// decodeCommands returns the commands in a Raft entry.
+func decodeCommands(data []byte) (cmds []*command, err error) {
 	if len(data) < 4 || binary.BigEndian.Uint32(data) != crc32.Checksum(data[4:], castagnoli) {
 		return nil, fmt.Errorf("%w: %w", errBadLogEntry, errCorrupt)
 	}
-	if err := json.Unmarshal(data[4:], &cs, json.RejectUnknownMembers(true)); err != nil {
+	if err := json.Unmarshal(data[4:], &cmds, json.RejectUnknownMembers(true)); err != nil {
 		return nil, fmt.Errorf("%w: %w", errBadLogEntry, err)
 	}
-	return cs, nil
+	return cmds, nil
 }
 
-// errBadLogEntry is in every error about a raft entry that this program cannot read.
-var errBadLogEntry = errors.New("not a command that this confman knows")
-
-// A result says what became of a command. Every node computes it, and the node that proposed the command
-// reads it.
+// A result is the outcome of a command. Every node computes it, but only the proposer reads it.
 type result struct {
-	err     error  // why the command was refused; then nothing was changed
-	rev     uint64 // the revision of the change, or the store's if nothing changed
-	created bool   // the key or namespace was not there before
+	err     error  // why the command was rejected, in which case nothing changed
+	rev     uint64 // the revision of the change, or the current revision if nothing changed
+	created bool   // the key or namespace did not exist before
 	changed int    // number of keys that changed
-	etag    uint64 // revision of the thing afterwards
-	body    []byte // the entry or namespace afterwards, JSON
+	etag    uint64 // the revision of the key or namespace afterwards
+	body    []byte // the entry or namespace afterwards, as JSON
 
-	revertsAt    int64    // when the change takes itself back; 0 if it does not
-	declassified []string // keys whose value was a secret and is none any more
-	notes        []string // what the leader says of it besides
-	dryRun       bool     // nothing was changed: would says what the command would do
+	revertsAt    int64    // when the change reverts automatically; 0 for never
+	declassified []string // keys whose secret was replaced with a plaintext value
+	notes        []string // remarks that the leader adds to the response
+	dryRun       bool     // nothing changed, and diff shows what would
 	diff         []difference
 }
 
-// An fsm applies raft's log to the store.
+// An fsm applies the Raft log to the store.
 type fsm struct {
 	store *store
 	disk  *disk
 	log   *slog.Logger
 }
 
+// maxApplyBytes bounds how much of the log one transaction applies, unless a single entry is larger.
+// Raft delivers many entries at once on startup, and one transaction for all of them would be slow.
+const maxApplyBytes = 256 << 10
+
 // Apply implements raft.FSM. Raft calls ApplyBatch instead.
 func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements raft.BatchingFSM. The answer to an entry is the []*result of its commands. When ApplyBatch
-// returns, the changes are committed and every reader of this node sees them. An error ends the process, since a
-// replica that skips an entry differs from the others.
+// ApplyBatch implements raft.BatchingFSM. The response to each entry is the []*result of its
+// commands. When ApplyBatch returns, the changes are committed and visible to every reader on this
+// node. Any error is fatal, because a replica that skipped an entry would diverge.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	results := make([]any, 0, len(logs))
 	for len(logs) > 0 {
-		n := 1
-		size := len(logs[0].Data)
+		n, size := 1, len(logs[0].Data)
 		for n < len(logs) && size+len(logs[n].Data) <= maxApplyBytes {
 			size += len(logs[n].Data)
 			n++
 		}
 
 		start := time.Now()
-		some, err := f.store.apply(logs[:n])
+		applied, err := f.store.apply(logs[:n])
 		if err != nil {
-			next := recoveryAdvice(err, adviceCheckDisk)
+			advice := recoveryAdvice(err, adviceCheckDisk)
 			if errors.Is(err, errBadLogEntry) {
-				next = "if this confman is older than the others, start the newer one; otherwise " + adviceRejoin
+				advice = "if this node runs an older version than its peers, upgrade it; otherwise " + adviceRejoin
 			}
-			f.disk.halt(fmt.Errorf("apply raft entries to %s: %w; %s", f.store.path(), err, next))
+			f.disk.halt(fmt.Errorf("apply raft entries to %s: %w; %s", f.store.path(), err, advice))
 		}
 		applySeconds.UpdateDuration(start)
-		results = append(results, some...)
+		results = append(results, applied...)
 		logs = logs[n:]
 	}
 	return results
 }
 
-// maxApplyBytes bounds how much of the log one transaction applies, unless a single entry is larger. Raft hands
-// over many entries at once when a node starts, and one transaction for all of them would take long.
-const maxApplyBytes = 256 << 10
-
-// apply applies entries of raft's log in one transaction, which also notes how far the log is applied. So a
-// crash neither loses a command nor applies it twice.
-func (s *store) apply(logs []*raft.Log) ([]any, error) {
-	pos := *s.applied()
-	results := make([]any, len(logs))
+// apply applies Raft entries in one transaction. The same transaction records the applied index, so
+// a crash neither loses a command nor applies it twice.
+func (s *store) apply(logs []*raft.Log) (results []any, err error) {
+	state := *s.applied()
 	b := &batch{dirty: map[string]*namespace{}}
-	change := func(tx *bbolt.Tx) error {
-		b.view = view{tx: tx, state: &pos}
+	update := func(tx *bbolt.Tx) error {
+		b.view = view{tx: tx, state: &state}
 		err := recoverTx(s.path(), func() error {
-			b.applyLogs(logs, results)
+			results = b.applyLogs(logs)
 			return nil
 		})
 		if err != nil {
-			err = fmt.Errorf("raft entry %d: %w", pos.index, err)
-			s.haltIfCorrupt(err) // before bbolt rolls back, which reads the damaged pages again
+			err = fmt.Errorf("raft entry %d: %w", state.index, err)
+			s.haltIfCorrupt(err) // before bbolt rolls back, which would read the corrupt pages again
 		}
 		return err
 	}
-	err := recoverTx(s.path(), func() error { return s.db.Update(change) })
-	if err != nil {
+	if err := recoverTx(s.path(), func() error { return s.db.Update(update) }); err != nil {
 		return nil, err
 	}
-	s.state.Store(&pos)
+	s.state.Store(&state)
 	s.notifier.notify(append(b.topics, topicCommit))
 	return results, nil
 }
 
-// A batch is the transaction in which commands are applied. Its view sees what they have changed.
+// A batch is the write transaction in which commands are applied. Its view sees their changes.
 type batch struct {
 	view
-	dirty      map[string]*namespace // that have changed; finish writes them
-	eventIndex uint16                // that the revision has so far
-	topics     []string              // what changed, as watches names it
+	dirty      map[string]*namespace // modified namespace records, written by flush
+	eventIndex uint16                // of the next event in the current revision
+	topics     []string              // to notify after the commit
 }
 
-// applyLogs applies entries and puts the results into results. An entry that is no command, or that was applied
-// before, has none.
-func (b *batch) applyLogs(logs []*raft.Log, results []any) {
-	trail := b.tx.Bucket(bucketAudit)
-	if trail == nil {
+// applyLogs applies entries and returns their results. The result is nil for an entry that holds no
+// commands or was already applied.
+func (b *batch) applyLogs(logs []*raft.Log) []any {
+	audit := b.tx.Bucket(bucketAudit)
+	if audit == nil {
 		panic(corruptf("bucket %s is missing", bucketAudit))
 	}
-	trail.FillPercent = 0.95 // its keys only grow, so no page is split in the middle
+	audit.FillPercent = 0.95 // the bucket is append-only, so its pages need no room for inserts
+	results := make([]any, len(logs))
 	for i, l := range logs {
-		if l.Index <= b.state.index { // raft replays entries after a restart, and nobody waits for them
+		if l.Index <= b.state.index { // Raft replays entries after a restart
 			continue
 		}
 		b.state.index = l.Index
-		if l.Type != raft.LogCommand { // raft hands over changes of its configuration, too
-			continue
+		if l.Type == raft.LogCommand { // Raft also delivers configuration changes
+			results[i] = b.applyLogEntry(l)
 		}
-		results[i] = b.applyLogEntry(l)
 	}
 	b.flush()
+	return results
 }
 
 func (b *batch) applyLogEntry(l *raft.Log) []*result {
-	cs, err := decodeCommands(l.Data)
+	cmds, err := decodeCommands(l.Data)
 	abortOn(err)
-	results := make([]*result, len(cs))
-	for i, c := range cs {
+	results := make([]*result, len(cmds))
+	for i, c := range cmds {
 		if l.AppendedAt.UnixNano() > c.Deadline {
 			results[i] = &result{err: errRequestExpired}
 			continue
@@ -249,8 +248,8 @@ func (b *batch) applyLogEntry(l *raft.Log) []*result {
 	return results
 }
 
-// applyCommand applies one command. A refusal is in the result and is decided before anything is written. It aborts the
-// transaction if a write fails or if this version does not know the command.
+// applyCommand applies one command. A rejection is decided before anything is written and is
+// reported in the result. A failed write or an unknown op aborts the transaction.
 func (b *batch) applyCommand(c *command) *result {
 	if slices.Contains(format2Ops, c.Op) {
 		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(storeFormat))) // has no checksum
@@ -266,26 +265,27 @@ func (b *batch) applyCommand(c *command) *result {
 		return b.applyRevert(c)
 	case c.Op == "keep":
 		return b.applyKeep(c)
-	case c.Op == "key" || c.Op == "grant" || c.Op == "login": // the last two have keys that older programs would not understand
+	case c.Op == "key" || c.Op == "grant" || c.Op == "login":
+		// grant and login are separate ops because older binaries cannot interpret their API keys.
 		return b.applyAPIKey(c)
 	case c.Op == "trim" && c.Trim != nil:
 		return b.applyTrim(c)
 	case c.Op == "note" && c.Note != nil:
 		return b.applyNote(c)
-	case c.Op == "begin": // a new leader's first command, by which it knows that all earlier ones are applied
+	case c.Op == "begin": // a no-op that tells a new leader when it has applied all earlier entries
 		return &result{rev: b.state.Revision}
 	}
 	panic(txError{fmt.Errorf("%w: op %q", errBadLogEntry, c.Op)})
 }
 
-// applyChanges applies set, delete and patch: all changes of the command in one revision, or none.
+// applyChanges applies set, delete and patch. All changes take effect in one revision, or none do.
 func (b *batch) applyChanges(c *command) *result {
 	n := b.namespace(c.NS)
 	p := b.plan(c, n)
 	switch {
 	case p.err != nil:
 		return &result{err: p.err}
-	case c.DryRun: // older leaders ask so; today's answer from their own state, see dryRun
+	case c.DryRun: // from an older leader; current ones call view.dryRun instead
 		return b.dryRunResult(c, n, p)
 	case len(p.writes) == 0:
 		return b.noopResult(c, n, p)
@@ -296,9 +296,7 @@ func (b *batch) applyChanges(c *command) *result {
 		b.addRevert(c, p.writes)
 	}
 	n = b.ensureNamespace(c, n)
-	n.Revision = b.state.Revision
-	b.dirty[n.Path] = n
-	b.topics = append(b.topics, c.NS)
+	b.updateNamespace(n)
 	if b.get(bucketEntries, entryKey(c.NS, rulesKey)) != nil {
 		b.topics = append(b.topics, topicRules)
 	}
@@ -321,15 +319,15 @@ func (b *batch) applyChanges(c *command) *result {
 		if isEncrypted(w.oldEntry.Value) && !isEncrypted(*w.Value) {
 			res.declassified = append(res.declassified, w.Key)
 		}
-		text := b.setEntry(c, n, w)
+		body := b.setEntry(c, n, w)
 		if c.Op == "set" {
-			res.body = text
+			res.body = body
 		}
 	}
 	return res
 }
 
-// noopResult answers a command after which everything is as it was.
+// noopResult returns the result of a command whose keys already have the requested values.
 func (b *batch) noopResult(c *command, n *namespace, p writePlan) *result {
 	res := &result{rev: b.state.Revision}
 	if c.Op == "set" {
@@ -341,75 +339,66 @@ func (b *batch) noopResult(c *command, n *namespace, p writePlan) *result {
 	return res
 }
 
-// setEntry gives a key its new value and writes the event. It returns the entry as it is sent.
+// setEntry writes a key's new value and its event. It returns the new entry as JSON.
 func (b *batch) setEntry(c *command, n *namespace, w keyWrite) []byte {
-	e := entry{
-		Namespace: n.Path, Key: w.Key, Value: *w.Value, Type: w.Type, Version: 1, Revision: b.state.Revision,
-		UpdatedAt: formatTime(b.state.Time), UpdatedBy: c.Actor,
-	}
-	ev := event{Action: "config.set", Key: w.Key, Type: w.Type, NewValue: w.Value}
-	var past keyHistory
+	e := w.newEntry(c, b.state.Revision, b.state.Time)
+	ev := event{Action: "config.set", Key: w.Key, Type: w.Type, Version: e.Version, NewValue: w.Value}
+	var history keyHistory
 	var replaced *entry
 	if w.old != nil {
-		e.Version = w.old.version + 1
 		ev.OldValue = &w.oldEntry.Value
-		past = w.old.history
+		history = w.old.history
 		replaced = &w.oldEntry
 	} else {
 		n.Keys++
-		past = b.removeTombstone(w.entryKey)
+		if tombstone := b.record(bucketDeleted, w.entryKey); tombstone != nil {
+			history = tombstone.history // a recreated key continues its history
+			b.delete(bucketDeleted, w.entryKey)
+		}
 	}
-	ev.Version = e.Version
 
-	eventPast, keyPast := past.next(b.nextEventID())
-	b.addEntryEvent(c, n, ev, eventPast, replaced)
-	text := marshalInTx(&e)
-	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, history: keyPast, json: text})
-	return text
+	inEvent, inRecord := history.next(b.nextEventID())
+	b.addEntryEvent(c, n, ev, inEvent, replaced)
+	data := marshalInTx(e)
+	b.putRecord(bucketEntries, record{key: w.entryKey, rev: e.Revision, version: e.Version, history: inRecord, json: data})
+	return data
 }
 
-// removeTombstone removes what is left of a deleted key and returns its history, which goes on when the key is made
-// anew.
-func (b *batch) removeTombstone(key []byte) keyHistory {
-	left := b.record(bucketDeleted, key)
-	if left == nil {
-		return keyHistory{}
-	}
-	b.delete(bucketDeleted, key)
-	return left.history
-}
-
-// deleteEntry deletes a key and writes the event.
+// deleteEntry replaces a key with a tombstone and writes the event.
 func (b *batch) deleteEntry(c *command, n *namespace, w keyWrite) {
-	ev := event{Action: "config.delete", Key: w.Key, Type: w.oldEntry.Type, Version: w.old.version, OldValue: &w.oldEntry.Value}
-	eventPast, keyPast := w.old.history.next(b.nextEventID())
-	b.addEntryEvent(c, n, ev, eventPast, &w.oldEntry)
+	old := &w.oldEntry
+	ev := event{Action: "config.delete", Key: w.Key, Type: old.Type, Version: w.old.version, OldValue: &old.Value}
+	inEvent, inRecord := w.old.history.next(b.nextEventID())
+	b.addEntryEvent(c, n, ev, inEvent, old)
 	n.Keys--
 	b.delete(bucketEntries, w.entryKey)
-	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.state.Revision, version: w.old.version, history: keyPast})
+	b.putRecord(bucketDeleted, record{key: w.entryKey, rev: b.state.Revision, version: w.old.version, history: inRecord})
 }
 
-// A writePlan is what a command would change.
+// A writePlan is what a set, delete or patch would change.
 type writePlan struct {
-	err    error    // why it changes nothing
-	first  keyWrite // of the command: set and delete have no other
-	writes []keyWrite
+	err    error      // why the command is rejected
+	first  keyWrite   // the command's first change, even if it is a no-op; set and delete have only one
+	writes []keyWrite // without no-ops
 }
 
-// keyWrite is the change of one key.
+// A keyWrite is a change to one key, together with the key's current state.
 type keyWrite struct {
 	change
 	entryKey []byte
-	old      *record // nil if the key is not there
-	oldEntry entry
+	old      *record // nil if the key does not exist
+	oldEntry entry   // decoded from old; zero if the key does not exist
 }
 
-// plan finds out what set, delete or patch would change. n is the namespace, nil if there never was one.
+// plan computes what a set, delete or patch would change. n is nil if the namespace never existed.
 func (v *view) plan(c *command, n *namespace) writePlan {
 	var p writePlan
 	size := 0
 	for i, ch := range c.Changes {
-		w := v.newKeyWrite(c.NS, ch)
+		w := keyWrite{change: ch, entryKey: entryKey(c.NS, ch.Key)}
+		if w.old = v.record(bucketEntries, w.entryKey); w.old != nil {
+			w.oldEntry = *w.old.entry()
+		}
 		if i == 0 {
 			p.first = w
 		}
@@ -427,12 +416,14 @@ func (v *view) plan(c *command, n *namespace) writePlan {
 	}
 
 	if c.If.isSet() {
-		// The condition of a patch is about the namespace, and that of the others about the key.
-		cur := p.first.current()
+		// The condition applies to the namespace for a patch, and to the key otherwise.
+		var current *currentState
 		if c.Op == "patch" {
-			cur = v.currentNamespace(n)
+			current = v.currentNamespace(n)
+		} else if old := p.first.oldEntry; p.first.old != nil {
+			current = &currentState{old.Revision, old.UpdatedBy, old.UpdatedAt}
 		}
-		p.err = c.If.check(cur)
+		p.err = c.If.check(current)
 	}
 	if p.err == nil && c.Op == "delete" && p.first.old == nil {
 		p.err = n.notFoundError(c.NS, p.first.Key)
@@ -440,16 +431,7 @@ func (v *view) plan(c *command, n *namespace) writePlan {
 	return p
 }
 
-func (v *view) newKeyWrite(ns string, ch change) keyWrite {
-	w := keyWrite{change: ch, entryKey: entryKey(ns, ch.Key)}
-	w.old = v.record(bucketEntries, w.entryKey)
-	if w.old != nil {
-		w.oldEntry = *w.old.entry()
-	}
-	return w
-}
-
-// isNoop reports whether the key already is what the change makes of it.
+// isNoop reports whether the key is already in the requested state.
 func (w *keyWrite) isNoop() bool {
 	if w.Value == nil || w.old == nil {
 		return w.Value == nil && w.old == nil
@@ -457,15 +439,15 @@ func (w *keyWrite) isNoop() bool {
 	return w.oldEntry.Value == *w.Value && w.oldEntry.Type == w.Type
 }
 
-// current is the key as a condition sees it, nil if it is not there.
-func (w *keyWrite) current() *currentState {
-	if w.old == nil {
-		return nil
+// newEntry returns the entry that w writes at the given revision and time. w must not be a delete.
+func (w *keyWrite) newEntry(c *command, rev uint64, nanos int64) *entry {
+	return &entry{
+		Namespace: c.NS, Key: w.Key, Value: *w.Value, Type: w.Type, Version: w.oldEntry.Version + 1,
+		Revision: rev, UpdatedAt: formatTime(nanos), UpdatedBy: c.Actor,
 	}
-	return &currentState{w.oldEntry.Revision, w.oldEntry.UpdatedBy, w.oldEntry.UpdatedAt}
 }
 
-// dryRun answers what set, delete or patch would change now, or why it would be refused.
+// dryRun returns what a set, delete or patch would change, or why it would be rejected.
 func (v *view) dryRun(c *command) (*result, error) {
 	n := v.namespace(c.NS)
 	p := v.plan(c, n)
@@ -476,8 +458,8 @@ func (v *view) dryRun(c *command) (*result, error) {
 }
 
 func (v *view) dryRunResult(c *command, n *namespace, p writePlan) *result {
-	pos := v.appliedState()
-	res := &result{rev: pos.Revision, dryRun: true}
+	state := v.appliedState()
+	res := &result{rev: state.Revision, dryRun: true}
 	if c.Op == "patch" && n.exists() {
 		res.etag = n.Revision
 	}
@@ -487,17 +469,14 @@ func (v *view) dryRunResult(c *command, n *namespace, p writePlan) *result {
 			d.From = &w.oldEntry
 		}
 		if w.Value != nil {
-			d.To = &entry{
-				Namespace: c.NS, Key: w.Key, Value: *w.Value, Type: w.Type, Version: w.oldEntry.Version + 1,
-				UpdatedAt: formatTime(max(pos.Time, c.Time)), UpdatedBy: c.Actor,
-			}
+			d.To = w.newEntry(c, 0, max(state.Time, c.Time))
 		}
 		res.diff = append(res.diff, d)
 	}
 	return res
 }
 
-// applyDescribe applies a change of a namespace's metadata, or makes the namespace.
+// applyDescribe sets the metadata of a namespace, creating the namespace if necessary.
 func (b *batch) applyDescribe(c *command) *result {
 	n := b.namespace(c.NS)
 	if err := c.If.check(b.currentNamespace(n)); err != nil {
@@ -515,11 +494,12 @@ func (b *batch) applyDescribe(c *command) *result {
 	b.beginRevision(c)
 	n = b.ensureNamespace(c, n)
 	n.nsMeta = c.Meta
-	b.updateNamespace(c, n, ev)
+	b.updateNamespace(n)
+	b.addEvent(c, n, ev)
 	return &result{rev: b.state.Revision, etag: n.Revision, created: created, body: n.apiJSON()}
 }
 
-// applyDrop applies the removal of a namespace that holds no keys.
+// applyDrop deletes an empty namespace.
 func (b *batch) applyDrop(c *command) *result {
 	n := b.namespace(c.NS)
 	if err := c.If.check(b.currentNamespace(n)); err != nil {
@@ -533,20 +513,20 @@ func (b *batch) applyDrop(c *command) *result {
 	}
 
 	b.dropReverts(c.NS)
-	ev := event{Action: "namespace.delete", Type: "json", OldValue: n.eventValue()}
 	b.beginRevision(c)
 	n.Deleted = true
-	b.updateNamespace(c, n, ev)
+	b.updateNamespace(n)
+	b.addEvent(c, n, event{Action: "namespace.delete", Type: "json", OldValue: n.eventValue()})
 	return &result{rev: b.state.Revision, etag: n.Revision}
 }
 
-// applyAPIKey applies the change of an API key; without a new one it removes the key.
+// applyAPIKey creates, replaces or deletes an API key.
 func (b *batch) applyAPIKey(c *command) *result {
 	old := b.apiKey(c.KeyName)
 	if old == nil && c.NewKey == nil {
 		return &result{err: errNotFound.errorf(frozenNoKey, c.KeyName)}
 	}
-	if old != nil && reflect.DeepEqual(old, c.NewKey) {
+	if reflect.DeepEqual(old, c.NewKey) {
 		return &result{rev: b.state.Revision}
 	}
 
@@ -554,13 +534,12 @@ func (b *batch) applyAPIKey(c *command) *result {
 	if old != nil {
 		ev.OldValue = old.auditValue()
 	}
-	name := []byte(c.KeyName)
 	if c.NewKey == nil {
-		b.delete(bucketAPIKeys, name)
+		b.delete(bucketAPIKeys, []byte(c.KeyName))
 	} else {
 		ev.Action = "key.set"
 		ev.NewValue = c.NewKey.auditValue()
-		b.put(bucketAPIKeys, name, marshalInTx(c.NewKey))
+		b.put(bucketAPIKeys, []byte(c.KeyName), marshalInTx(c.NewKey))
 	}
 	b.beginRevision(c)
 	b.topics = append(b.topics, topicAPIKeys)
@@ -568,7 +547,7 @@ func (b *batch) applyAPIKey(c *command) *result {
 	return &result{rev: b.state.Revision, created: old == nil}
 }
 
-// applyNote writes the event of a note.
+// applyNote writes the event for an auditNote.
 func (b *batch) applyNote(c *command) *result {
 	b.beginRevision(c)
 	ev := event{Action: c.Note.Action, Key: c.Note.Subject, Type: "json", OldValue: c.Note.Old, NewValue: c.Note.New}
@@ -576,7 +555,7 @@ func (b *batch) applyNote(c *command) *result {
 	return &result{rev: b.state.Revision}
 }
 
-// namespace finds a namespace as the commands before have left it. It returns nil if there never was one.
+// namespace is like view.namespace but sees the changes that flush has not written yet.
 func (b *batch) namespace(ns string) *namespace {
 	if n, ok := b.dirty[ns]; ok {
 		return n
@@ -584,30 +563,29 @@ func (b *batch) namespace(ns string) *namespace {
 	return b.view.namespace(ns)
 }
 
-// ensureNamespace returns n if the namespace is there, and makes one otherwise. A namespace that was deleted keeps
-// its trail.
+// ensureNamespace returns n if it exists, and a new record otherwise. A recreated namespace keeps
+// its audit log.
 func (b *batch) ensureNamespace(c *command, n *namespace) *namespace {
 	if n.exists() {
 		return n
 	}
-	made := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: formatTime(b.state.Time)}
+	created := &namespace{Path: c.NS, nsMeta: nsMeta{Owner: c.Actor}, CreatedAt: formatTime(b.state.Time)}
 	if n != nil {
-		made.LastEvent = n.LastEvent
-		made.Trimmed = n.Trimmed
-		made.PurgedRev = n.PurgedRev
+		created.LastEvent = n.LastEvent
+		created.Trimmed = n.Trimmed
+		created.PurgedRev = n.PurgedRev
 	}
-	return made
+	return created
 }
 
-// updateNamespace writes a namespace's record and the event of its change.
-func (b *batch) updateNamespace(c *command, n *namespace, ev event) {
+// updateNamespace marks n as modified in the current revision.
+func (b *batch) updateNamespace(n *namespace) {
 	n.Revision = b.state.Revision
 	b.dirty[n.Path] = n
-	b.topics = append(b.topics, c.NS)
-	b.addEvent(c, n, ev)
+	b.topics = append(b.topics, n.Path)
 }
 
-// currentNamespace is the namespace as a condition sees it, nil if it is not there.
+// currentNamespace returns the state of n for checking a condition, or nil if n does not exist.
 func (v *view) currentNamespace(n *namespace) *currentState {
 	if !n.exists() {
 		return nil
@@ -615,8 +593,8 @@ func (v *view) currentNamespace(n *namespace) *currentState {
 	return v.currentAt(n.Revision)
 }
 
-// beginRevision begins the revision that c makes. Times never go back along the log, whatever the clocks of
-// successive leaders say.
+// beginRevision starts a new revision for c. Timestamps never decrease along the log, even if the
+// clocks of successive leaders disagree.
 func (b *batch) beginRevision(c *command) {
 	b.state.Revision++
 	b.state.Time = max(b.state.Time, c.Time)
@@ -624,54 +602,7 @@ func (b *batch) beginRevision(c *command) {
 	b.topics = append(b.topics, topicAll)
 }
 
-// addEvent writes an event after the end of the trail, in the revision that has begun. n is nil for an event of no
-// namespace.
-func (b *batch) addEvent(c *command, n *namespace, ev event) {
-	b.addEntryEvent(c, n, ev, keyHistory{}, nil)
-}
-
-// addEntryEvent writes an event about an entry. past is the event's history, and replaced is the entry before, nil
-// if there was none.
-func (b *batch) addEntryEvent(c *command, n *namespace, ev event, past keyHistory, replaced *entry) {
-	here := b.nextEventID()
-	b.eventIndex++
-	b.state.Events++
-	var before eventID // the event before it in the same namespace
-	if n != nil {
-		before = n.LastEvent
-		n.LastEvent = here
-		ev.Namespace = n.Path
-	}
-
-	ev.ID = here.String()
-	ev.Revision = here.Rev
-	ev.Timestamp = formatTime(b.state.Time)
-	ev.Actor = c.Actor
-	ev.Comment = c.Comment
-	ev.CorrelationID = c.CorrelationID
-	ev.Source = c.Source
-	text := marshalInTx(&ev)
-	b.state.Hash = hashEvent(b.state.Hash, text)
-	text = append(text[:len(text)-1], hashPrefix...)
-	text = hex.AppendEncode(text, b.state.Hash[:])
-	text = append(text, hashSuffix...)
-
-	var old []byte
-	if replaced != nil {
-		e := *replaced
-		e.Namespace, e.Key, e.Value = "", "", "" // the event has them
-		old = marshalInTx(&e)
-	}
-
-	head := past.appendTo(before.appendTo(nil))
-	head = binary.BigEndian.AppendUint32(head, uint32(len(old)))
-	b.put(bucketAudit, here.appendTo(nil), head, old, text)
-}
-
-// nextEventID is where the next event will be.
-func (b *batch) nextEventID() eventID { return eventID{b.state.Revision, b.eventIndex} }
-
-// flush writes what the commands of the transaction share.
+// flush writes the records that the commands in the batch share.
 func (b *batch) flush() {
 	for ns, n := range b.dirty {
 		b.put(bucketNamespaces, []byte(ns), marshalInTx(n))
@@ -689,18 +620,19 @@ func (b *batch) delete(bucket, key []byte) {
 	abortOn(b.tx.Bucket(bucket).Delete(key))
 }
 
-// putRecord stores an entry, or what is left of a deleted one.
+// putRecord stores an entry or a tombstone.
 func (b *batch) putRecord(bucket []byte, r record) {
 	b.put(bucket, r.key, uint64Bytes(r.rev), uint64Bytes(r.version), r.history.appendTo(nil), r.json)
 }
 
-// Snapshot implements raft.FSM. It only begins a read transaction, so that Apply goes on beside Persist.
+// Snapshot implements raft.FSM. It only begins a read transaction, so Apply can run concurrently
+// with Persist.
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	tx, err := f.store.db.Begin(false)
 	return &fsmSnapshot{tx: tx, fsm: f}, err
 }
 
-// A fsmSnapshot is the state file as it was when the transaction began, page for page.
+// An fsmSnapshot is a page-level image of state.db as of the start of a read transaction.
 type fsmSnapshot struct {
 	tx  *bbolt.Tx
 	fsm *fsm
@@ -720,13 +652,13 @@ func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 	return nil
 }
 
-// writeTo copies the state file to sink and closes it. After an error the caller cancels it.
+// writeTo copies the state to sink and closes it. On error, the caller must cancel sink.
 func (s *fsmSnapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
-	done, err := s.fsm.disk.reserveCopy()
+	release, err := s.fsm.disk.reserveCopy()
 	if err != nil {
 		return 0, err
 	}
-	defer done()
+	defer release()
 	st := s.fsm.store
 	err = recoverTx(st.path(), func() (err error) {
 		size, err = (&view{tx: s.tx}).copyTo(sink)
@@ -737,10 +669,10 @@ func (s *fsmSnapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
 	}
 
 	st.mu.RLock()
-	isReplaced := st.db != s.tx.DB()
+	superseded := st.db != s.tx.DB()
 	st.mu.RUnlock()
-	if isReplaced { // raft would take this one for its newest
-		return 0, errors.New("the leader has sent a newer one meanwhile")
+	if superseded { // Raft would mistake this snapshot for its latest
+		return 0, errors.New("superseded by a newer snapshot from the leader")
 	}
 	return size, sink.Close()
 }
@@ -748,12 +680,13 @@ func (s *fsmSnapshot) writeTo(sink raft.SnapshotSink) (size int64, err error) {
 // Release implements raft.FSMSnapshot.
 func (s *fsmSnapshot) Release() { s.tx.Rollback() }
 
-// Restore implements raft.FSM. On an error raft would take an older snapshot, or ask for this one again and
-// again, so an error ends the process.
+// Restore implements raft.FSM. Any error is fatal, because Raft would otherwise fall back to an
+// older snapshot or request this one forever.
 func (f *fsm) Restore(r io.ReadCloser) error {
 	start := time.Now()
 	if err := f.store.restore(r); err != nil {
-		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, recoveryAdvice(err, adviceCheckDisk)))
+		advice := recoveryAdvice(err, adviceCheckDisk)
+		f.disk.halt(fmt.Errorf("restore %s from a snapshot: %w; %s", f.store.path(), err, advice))
 	}
 	f.log.Info("state restored from snapshot", "revision", f.store.applied().Revision, "took", time.Since(start))
 	return nil

@@ -313,9 +313,9 @@ func TestApplyFailureHalts(t *testing.T) {
 		want []string
 	}{
 		{"closed", func(w *testStore, _ int64) { w.st.db.Close() }, setCommand("app", "k", "w"), []string{"not open", adviceCheckDisk}},
-		{"damaged record", func(w *testStore, page int64) { flip(w, page+4000) }, setCommand("app", "k", "w"), []string{"checksum", "start again"}},
-		{"damaged page", func(w *testStore, page int64) { flip(w, page+8) }, setCommand("app", "k", "w"), []string{"page", "start again"}},
-		{"an operation of a newer program", func(*testStore, int64) {}, &command{Op: "rename", NS: "app"}, []string{`"rename"`, "start the newer one"}},
+		{"damaged record", func(w *testStore, page int64) { flip(w, page+4000) }, setCommand("app", "k", "w"), []string{"checksum", "restart the node"}},
+		{"damaged page", func(w *testStore, page int64) { flip(w, page+8) }, setCommand("app", "k", "w"), []string{"page", "restart the node"}},
+		{"an operation of a newer program", func(*testStore, int64) {}, &command{Op: "rename", NS: "app"}, []string{`"rename"`, "upgrade it"}},
 	} {
 		w := newTestStore(t, t.TempDir())
 		w.apply(setCommand("app", "k", strings.Repeat("x", 3000)), setCommand("app", "l", strings.Repeat("x", 3000)))

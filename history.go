@@ -16,54 +16,55 @@ import (
 	"time"
 )
 
-// latestRevision stands for the newest revision of whatever view looks at it.
+// latestRevision selects the newest revision in whichever view reads it.
 const latestRevision = math.MaxUint64
 
-// revisionAt returns the newest revision at a time. Times never go back along the trail.
+// revisionAt returns the revision that was current at time t. Timestamps never decrease along the
+// audit log, so it uses binary search.
 func (v *view) revisionAt(t time.Time) (uint64, error) {
-	pos := v.appliedState()
-	latest := formatTime(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond())) // t.UnixNano cannot say the year 1600
+	state := v.appliedState()
+	// t.UnixNano would overflow for a date such as the year 1600.
+	target := formatTime(max(t.Unix(), 0)*int64(time.Second) + int64(t.Nanosecond()))
 
-	// All revisions below low are at or before t, and all above high are later.
-	found := pos.Trimmed.Rev
-	low, high := pos.Trimmed.Rev+1, pos.Revision
+	// Invariant: revisions below low are at or before t, and revisions above high are after t.
+	found := state.Trimmed.Rev
+	low, high := state.Trimmed.Rev+1, state.Revision
 	for low <= high {
-		middle := low + (high-low)/2
-		e := v.lastEvent(revisionEnd(middle)) // where a restored cluster begins, revisions are missing
-		if e != nil && e.field("timestamp") > latest {
+		mid := low + (high-low)/2
+		e := v.lastEvent(revisionEnd(mid)) // mid may have been skipped by a restore from backup
+		if e != nil && e.field("timestamp") > target {
 			high = e.id.Rev - 1
 			continue
 		}
 		if e != nil {
 			found = e.id.Rev
 		}
-		low = middle + 1
+		low = mid + 1
 	}
-	if found == pos.Trimmed.Rev && pos.TrimmedTime > latest {
-		return 0, pos.trimmedError("name a later moment")
+	if found == state.Trimmed.Rev && state.TrimmedTime > target {
+		return 0, state.trimmedError("use a later revision or time")
 	}
 	return found, nil
 }
 
-// checkClockSkew refuses a moment after which a clock was wrong: all changes since then have the time of that clock,
-// so nobody knows which of them came before the moment. rev is the newest revision at the moment.
+// checkClockSkew rejects rev, a result of revisionAt, if the next change is dated in the future.
+// After a leader's clock has run ahead, all later changes inherit its timestamp, so there is no way
+// to tell which of them preceded the requested time.
 func (v *view) checkClockSkew(rev uint64, now time.Time) error {
-	pos := v.appliedState()
-	ahead := now.Add(time.Minute).UnixNano()
-	if pos.Time <= ahead {
+	limit := now.Add(time.Minute).UnixNano()
+	if v.appliedState().Time <= limit {
 		return nil
 	}
 	for next := range v.eventsAfter(revisionEnd(rev)) {
-		dated := next.field("timestamp")
-		if dated <= formatTime(ahead) {
-			return nil
+		if ts := next.field("timestamp"); ts > formatTime(limit) {
+			return errGone.errorf("the next change is dated %s because of clock skew; use a revision instead of a time", ts)
 		}
-		return errGone.errorf("the next change is dated %s, because a clock was wrong; name a revision instead of a time", dated)
+		break
 	}
 	return nil
 }
 
-// recordAt finds a key as it was after a revision. It returns nil if the key was not there.
+// recordAt returns the record of a key as of rev, or nil if the key did not exist then.
 func (v *view) recordAt(ns, key string, rev uint64) (*record, error) {
 	if rev == latestRevision {
 		return v.record(bucketEntries, entryKey(ns, key)), nil
@@ -71,129 +72,119 @@ func (v *view) recordAt(ns, key string, rev uint64) (*record, error) {
 	if err := v.checkNotTrimmed(rev); err != nil {
 		return nil, err
 	}
-	r := v.recordOrTombstone(entryKey(ns, key))
-	if r == nil {
-		return nil, nil
-	}
-	return v.rewind(r, rev), nil
+	return v.rewind(v.recordOrTombstone(entryKey(ns, key)), rev), nil
 }
 
-// entriesAt is entries as they were after a revision. It fails if the revision was trimmed.
+// entriesAt is like entries, but as of rev. It fails if rev was trimmed.
 func (v *view) entriesAt(ns, prefix, from string, rev uint64) (iter.Seq[*record], error) {
+	entries := v.entries(ns, prefix, from)
 	if v.appliedState().Revision <= rev {
-		return v.entries(ns, prefix, from), nil
+		return entries, nil
 	}
 	if err := v.checkNotTrimmed(rev); err != nil {
 		return nil, err
 	}
 	return func(yield func(*record) bool) {
-		for live, deleted := range joinByName(v.entries(ns, prefix, from), v.records(bucketDeleted, ns, prefix, from)) {
-			if r := v.rewind(cmp.Or(live, deleted), rev); r != nil && !yield(r) {
+		for live, tombstone := range joinByName(entries, v.records(bucketDeleted, ns, prefix, from)) {
+			if r := v.rewind(cmp.Or(live, tombstone), rev); r != nil && !yield(r) {
 				return
 			}
 		}
 	}, nil
 }
 
-// rewind returns r, the record of an entry or a deleted key, as it was after revision rev, or nil if the key was
-// not there then.
+// rewind takes the current record or tombstone of a key, which may be nil, and returns the record
+// as of rev. It returns nil if the key did not exist then.
 func (v *view) rewind(r *record, rev uint64) *record {
-	isDeleted := len(r.json) == 0
-	if rev == 0 || r.rev <= rev && isDeleted {
+	if r == nil || rev == 0 {
 		return nil
 	}
 	if r.rev <= rev {
+		if len(r.json) == 0 { // a tombstone
+			return nil
+		}
 		return r
 	}
 
-	// The oldest change after rev replaced what was there then.
-	e := v.searchHistory(r.history, func(_ uint64, at eventID) bool { return at.Rev > rev })
-	replaced := e.oldEntry()
-	if replaced == nil {
+	// The first change after rev holds the entry that it replaced.
+	old := v.searchHistory(r.history, func(_ uint64, id eventID) bool { return id.Rev > rev }).oldEntry()
+	if old == nil {
 		return nil
 	}
-	return &record{key: r.key, rev: replaced.Revision, version: replaced.Version, json: marshalInTx(replaced)}
+	return &record{key: r.key, rev: old.Revision, version: old.Version, json: marshalInTx(old)}
 }
 
-// entryVersion returns an earlier version of an entry.
-func (v *view) entryVersion(r *record, want uint64) (*entry, error) {
-	if want > r.version {
+// entryVersion returns an earlier version of the entry in r.
+func (v *view) entryVersion(r *record, version uint64) (*entry, error) {
+	if version > r.version {
 		return nil, errNotFound.errorf("key %s is at version %d", r.name(), r.version)
 	}
-	// All changes of the key in its present life made a version. The one after the wanted one replaced it.
-	next := r.history.seq - (r.version - want) + 1
-	e := v.searchHistory(r.history, func(number uint64, _ eventID) bool { return number >= next })
+	// Every event since the key was last created added one version. Find the one that replaced ours.
+	next := r.history.seq - (r.version - version) + 1
+	e := v.searchHistory(r.history, func(seq uint64, _ eventID) bool { return seq >= next })
 	if e == nil || e.history.seq != next {
-		return nil, errGone.errorf("version %d of key %s is older than the audit trail keeps", want, r.name())
+		return nil, errGone.errorf("version %d of key %s has been trimmed from the audit log", version, r.name())
 	}
 	return e.oldEntry(), nil
 }
 
-// searchHistory finds the oldest event of a key for which isLater holds, and returns nil if it holds for none. If isLater
-// holds for an event, it must hold for all newer ones. It gets the event's number and place. past is that of the
-// key's record.
-func (v *view) searchHistory(past keyHistory, isLater func(number uint64, at eventID) bool) *eventRecord {
-	pos := v.appliedState()
+// searchHistory returns the oldest event of a key that satisfies match, or nil if none does. As with
+// sort.Search, if match is true for an event, it must be true for all newer ones. h is the history
+// in the key's record.
+func (v *view) searchHistory(h keyHistory, match func(seq uint64, id eventID) bool) *eventRecord {
+	trimmed := v.appliedState().Trimmed
 	var found *eventRecord
-	for {
-		// The last of the places leads furthest back.
-		i := past.len() - 1
-		for ; i >= 0; i-- {
-			number := past.seq >> i << i // of a key's record, see history
-			if found != nil {
-				number = past.seq - 1<<i
-			}
-			if pos.Trimmed.before(past.link(i)) && isLater(number, past.link(i)) {
-				break
-			}
+	// At each node, follow the highest link that still matches: it reaches furthest back.
+	for i := h.len() - 1; i >= 0; i-- {
+		seq := h.seq >> i << i // h belongs to the record; see keyHistory
+		if found != nil {
+			seq = h.seq - 1<<i // h belongs to an event
 		}
-		if i < 0 {
-			return found
+		if id := h.link(i); trimmed.before(id) && match(seq, id) {
+			found = v.mustEvent(id)
+			h = found.history
+			i = h.len()
 		}
-		found = v.mustEvent(past.link(i))
-		past = found.history
 	}
+	return found
 }
 
-// checkNotSkipped returns a 410 if no change has this revision. A cluster that was made from a backup has skipped those
-// of the cluster before it. Every revision has an event with number 0.
+// checkNotSkipped returns a 410 if rev belongs to no change. A cluster restored from a backup skips
+// the revisions that the original cluster may have used. Every real revision has an event 0.
 func (v *view) checkNotSkipped(rev uint64) error {
 	if rev > v.appliedState().Trimmed.Rev && v.event(eventID{rev, 0}) == nil {
-		return errGone.errorf("revision %d is not in this cluster's history, which goes on from an older backup; read what is there now", rev)
+		return errGone.errorf("revision %d is not in the history of this cluster, which was restored from an older backup; "+
+			"read the current state", rev)
 	}
 	return nil
 }
 
-// checkNotTrimmed returns a 410 if the trail no longer reaches back to a revision.
+// checkNotTrimmed returns a 410 if the audit log no longer reaches back to rev.
 func (v *view) checkNotTrimmed(rev uint64) error {
-	pos := v.appliedState()
-	if 0 < rev && rev < pos.Trimmed.Rev { // before the first revision there was nothing
-		return pos.trimmedError("name a later moment")
+	// Revision 0 is the empty state, which needs no history.
+	if state := v.appliedState(); 0 < rev && rev < state.Trimmed.Rev {
+		return state.trimmedError("use a later revision or time")
 	}
 	return nil
 }
 
-// trimmedError says that what was asked for was trimmed from the trail, and what to do.
-func (p *appliedState) trimmedError(instead string) error {
-	detail := fmt.Sprintf(frozenTrimmed+" %s", p.Trimmed.Rev, instead)
-	return &problem{kind: errGone, detail: detail, trimmedThrough: p.Trimmed.Rev}
+// trimmedError returns the 410 for a request that needs trimmed events.
+func (s *appliedState) trimmedError(advice string) error {
+	detail := fmt.Sprintf(frozenTrimmed+" %s", s.Trimmed.Rev, advice)
+	return &problem{kind: errGone, detail: detail, trimmedThrough: s.Trimmed.Rev}
 }
 
-// checkNamespaceExisted returns a 404 if there never was such a namespace.
+// checkNamespaceExisted returns a 404 if the namespace never existed.
 func (v *view) checkNamespaceExisted(ns string) error {
 	if v.namespace(ns) == nil {
-		return neverExistedError(ns)
+		return errNotFound.errorf(frozenNoNamespaceEver, ns)
 	}
 	return nil
 }
 
-func neverExistedError(ns string) error {
-	return errNotFound.errorf(frozenNoNamespaceEver, ns)
-}
-
-// diff answers what differs from the reference ?diff to that of the path.
+// diff responds with the differences from the reference in ?diff to the reference in the path.
 func (s *server) diff(c *request) error {
-	other, err := c.refParam("diff")
+	base, err := c.refParam("diff")
 	if err != nil {
 		return err
 	}
@@ -202,11 +193,11 @@ func (s *server) diff(c *request) error {
 		return err
 	}
 
-	age, err := s.awaitFreshness(c)
+	fresh, err := s.awaitFreshness(c)
 	if err != nil {
 		return err
 	}
-	from, err := s.resolve(c, other)
+	from, err := s.resolve(c, base)
 	if err != nil {
 		return err
 	}
@@ -216,20 +207,16 @@ func (s *server) diff(c *request) error {
 	}
 
 	p.plain = c.wantsText()
-	return s.sendPage(c, age, p, func(v *view) error {
-		if err := v.checkNamespaceExisted(other.ns); err != nil {
+	return s.sendPage(c, fresh, p, func(v *view) error {
+		if err := cmp.Or(v.checkNamespaceExisted(base.ns), v.checkNamespaceExisted(c.ns)); err != nil {
 			return err
 		}
-		if err := v.checkNamespaceExisted(c.ns); err != nil {
-			return err
-		}
-		differences, err := v.diff(nsRevision{other.ns, from}, nsRevision{c.ns, to}, c.query.Get("prefix"), p.from)
+		diffs, err := v.diff(nsRevision{base.ns, from}, nsRevision{c.ns, to}, c.query.Get("prefix"), p.from)
 		if err != nil {
 			return err
 		}
-		for d := range differences {
-			more, err := d.addTo(p)
-			if err != nil || !more {
+		for d := range diffs {
+			if more, err := d.addTo(p); err != nil || !more {
 				return err
 			}
 		}
@@ -237,13 +224,14 @@ func (s *server) diff(c *request) error {
 	})
 }
 
-// A nsRevision is a namespace as it was after a revision.
+// An nsRevision identifies the state of a namespace as of a revision.
 type nsRevision struct {
 	ns  string
 	rev uint64
 }
 
-// diff yields what differs from one state to another under a prefix, in byte order, from the key start on.
+// diff yields the differences between two states under a key prefix in byte order, beginning at the
+// key start.
 func (v *view) diff(from, to nsRevision, prefix, start string) (iter.Seq[difference], error) {
 	before, err := v.entriesAt(from.ns, prefix, start, from.rev)
 	if err != nil {
@@ -256,7 +244,7 @@ func (v *view) diff(from, to nsRevision, prefix, start string) (iter.Seq[differe
 	return func(yield func(difference) bool) {
 		for left, right := range joinByName(before, after) {
 			inBoth := left != nil && right != nil
-			if inBoth && left.rev == right.rev { // a revision makes a key once
+			if inBoth && left.rev == right.rev { // the same write, so there is no need to decode it
 				continue
 			}
 			d := difference{Key: cmp.Or(left, right).name(), From: left.entry(), To: right.entry()}
@@ -270,208 +258,196 @@ func (v *view) diff(from, to nsRevision, prefix, start string) (iter.Seq[differe
 	}, nil
 }
 
-// joinByName joins two lists of records that are sorted by name. It yields both records of each name;
-// one is nil if its list does not have the name.
+// joinByName joins two lists of records that are sorted by name. It yields both records of each
+// name; one is nil if its list does not have the name.
 func joinByName(left, right iter.Seq[*record]) iter.Seq2[*record, *record] {
 	return func(yield func(l, r *record) bool) {
-		nextLeft, stopLeft := pullRecords(left)
-		defer stopLeft()
-		nextRight, stopRight := pullRecords(right)
-		defer stopRight()
+		next, stop := iter.Pull(func(yield func(*record) bool) {
+			// This runs in another goroutine. Pull would re-raise its panic without the original
+			// stack, which recoverTx needs to recognize corruption.
+			abortOn(recoverTx("state.db", func() error { right(yield); return nil }))
+		})
+		defer stop()
 
-		l, r := nextLeft(), nextRight()
-		for more := true; more && (l != nil || r != nil); {
-			switch {
-			case r == nil || l != nil && l.name() < r.name():
-				more = yield(l, nil)
-				l = nextLeft()
-			case l == nil || r.name() < l.name():
-				more = yield(nil, r)
-				r = nextRight()
-			default:
-				more = yield(l, r)
-				l, r = nextLeft(), nextRight()
+		r, _ := next()
+		for l := range left {
+			for ; r != nil && r.name() < l.name(); r, _ = next() {
+				if !yield(nil, r) {
+					return
+				}
 			}
+			var match *record
+			if r != nil && r.name() == l.name() {
+				match = r
+				r, _ = next()
+			}
+			if !yield(l, match) {
+				return
+			}
+		}
+		for r != nil && yield(nil, r) {
+			r, _ = next()
 		}
 	}
 }
 
-// pullRecords is iter.Pull for use in a transaction. next returns nil at the end of the list.
-func pullRecords(list iter.Seq[*record]) (next func() *record, stop func()) {
-	pull, stop := iter.Pull(func(yield func(*record) bool) {
-		// This is another goroutine. Pull would re-raise its panic without the original stack,
-		// which guarded needs to recognize corruption.
-		abortOn(recoverTx("state.db", func() error { list(yield); return nil }))
-	})
-	return func() *record {
-		r, _ := pull()
-		return r
-	}, stop
-}
-
-// undo takes back the change with the revision ?undo. Each of its keys that nobody has changed since becomes what
-// it was before.
+// undo rolls back the change with the revision in ?undo. Each key of that change gets its previous
+// value back, unless it has been modified since. The rollback is a new revision.
 func (s *server) undo(c *request) error {
 	rev, err := strconv.ParseUint(c.query.Get("undo"), 10, 64)
 	if err != nil {
-		return errBadRequest.quotef("undo must be the revision of a change, such as 32, not %q; from=%s@WHEN brings back a moment", truncate(c.query.Get("undo"), 40), c.ns)
+		return errBadRequest.quotef("undo must be a revision such as 32, not %q; to restore a point in time, use from=%s@WHEN",
+			truncate(c.query.Get("undo"), 40), c.ns)
 	}
-	return s.updateKeys(c, func(v *view) (changes []change, also responseExtras, err error) {
+	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
 		if err := v.checkNamespaceExisted(c.ns); err != nil {
-			return nil, also, err
+			return nil, extras, err
 		}
-		changes, also.Left, err = v.undoChanges(c.ns, rev)
+		changes, extras.Left, err = v.undoChanges(c.ns, rev)
 		if err != nil {
-			return nil, also, err
+			return nil, extras, err
 		}
-		isOfOneKey := len(changes)+len(also.Left) == 1
-		changes, also.Notes = v.skipDeclassified(c.ns, changes)
-		if isOfOneKey { // if that is the list of recipients, whoever takes it back means it
-			return changes, also, nil
+		singleKey := len(changes)+len(extras.Left) == 1
+		changes, extras.Notes = v.skipDeclassified(c.ns, changes)
+		if singleKey { // undoing a change to only the recipient list is clearly intended
+			return changes, extras, nil
 		}
 
-		changes, notes := v.skipRecipients(c.ns, c.ns, changes, fmt.Sprintf("confman undo %s@%d %s brings it back", c.ns, rev-1, recipientsKey))
-		also.Notes = slices.Concat(also.Notes, notes, resealNotes(c.ns, fmt.Sprintf("%s@%d", c.ns, rev-1), changes))
-		return changes, also, nil
+		before := fmt.Sprintf("%s@%d", c.ns, rev-1)
+		advice := fmt.Sprintf(`run "confman undo %s %s" to restore it`, before, recipientsKey)
+		changes, notes := v.skipRecipients(c.ns, c.ns, changes, advice)
+		extras.Notes = slices.Concat(extras.Notes, notes, resealNotes(c.ns, before, changes))
+		return changes, extras, nil
 	})
 }
 
-// undoChanges returns the changes that take back revision rev of a namespace, and the keys that were changed since, which stay as they are.
-func (v *view) undoChanges(ns string, rev uint64) (changes []change, left []string, err error) {
-	pos := v.appliedState()
-	if 0 < rev && rev <= pos.Trimmed.Rev {
-		return nil, nil, pos.trimmedError("it can no longer be taken back")
+// undoChanges returns the changes that undo revision rev in a namespace, and the keys that it skips
+// because they have been modified since.
+func (v *view) undoChanges(ns string, rev uint64) (changes []change, skipped []string, err error) {
+	if state := v.appliedState(); 0 < rev && rev <= state.Trimmed.Rev {
+		return nil, nil, state.trimmedError("this change can no longer be undone")
 	}
-	found := false
-	left = []string{}
-	pending := map[uint64]*revert{}
+	skipped = []string{}
+	cache := map[uint64]*revert{}
 	for e := range v.eventsBackward(ns, revisionEnd(rev)) {
 		if e.id.Rev != rev {
 			break
 		}
-		action := e.field("action")
-		if action != "config.set" && action != "config.delete" {
+		if action := e.field("action"); action != "config.set" && action != "config.delete" {
 			continue
 		}
-		found = true
 		key := e.event().Key
 		if v.modRevision(ns, key) != rev {
-			left = append(left, key)
+			skipped = append(skipped, key)
 			continue
 		}
-		before := v.permanentValue(key, v.valueBefore(e), pending)
-		changes = append(changes, change{key, before.Value, before.Type})
+		prior := v.permanentValue(key, e.priorValue(), cache)
+		changes = append(changes, change{key, prior.Value, prior.Type})
 	}
-	if !found {
-		return nil, nil, errNotFound.errorf("revision %d changed no key of namespace %s; confman log %s shows those that did", rev, ns, ns)
+	if len(changes)+len(skipped) == 0 {
+		return nil, nil, errNotFound.errorf(`revision %d changed no key in namespace %s; run "confman log %s" to list its changes`,
+			rev, ns, ns)
 	}
 	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
-	slices.Sort(left)
-	return changes, left, nil
+	slices.Sort(skipped)
+	return changes, skipped, nil
 }
 
-// valueBefore returns what the key of an event was before it.
-func (v *view) valueBefore(e *eventRecord) (before priorValue) {
-	if len(e.history.links) > 0 {
-		before.Revision = decodeEventID(e.history.links).Rev
+// priorValue returns the state of the event's key just before the event.
+func (e *eventRecord) priorValue() (prior priorValue) {
+	if e.history.len() > 0 {
+		prior.Revision = e.history.link(0).Rev
 	}
-	replaced := e.oldEntry()
-	if replaced == nil {
-		return before
+	if old := e.oldEntry(); old != nil {
+		prior.Value, prior.Type = &old.Value, old.Type
 	}
-	before.Value, before.Type = &replaced.Value, replaced.Type
-	return before
+	return prior
 }
 
-// copyFrom makes keys of a namespace what they are in the reference ?from: those that ?key names, or all. PUT also deletes those that are not there.
+// copyFrom copies keys into a namespace from the reference in ?from: the keys named by ?key, or all
+// of them. PUT also deletes keys that the source lacks. With any other method, the body may override
+// individual values.
 func (s *server) copyFrom(c *request) error {
-	deletes := c.r.Method == http.MethodPut
-	ref, err := c.refParam("from")
+	prune := c.r.Method == http.MethodPut
+	source, err := c.refParam("from")
 	if err != nil {
 		return err
 	}
-	rev, err := s.resolve(c, ref)
+	rev, err := s.resolve(c, source)
 	if err != nil {
 		return err
 	}
-	before, after := nsRevision{c.ns, latestRevision}, nsRevision{ref.ns, rev}
+	current, desired := nsRevision{c.ns, latestRevision}, nsRevision{source.ns, rev}
 	keys := c.query["key"]
-	var instead map[string]*string // values that the body has for some of the keys
-	if !deletes && c.hasBody() {
-		if err := c.decodeBody(&instead); err != nil {
+	var overrides map[string]*string
+	if !prune && c.hasBody() {
+		if err := c.decodeBody(&overrides); err != nil {
 			return err
 		}
 	}
 
-	return s.updateKeys(c, func(v *view) (changes []change, also responseExtras, err error) {
-		if err := v.checkCopySource(ref, keys, c.ns); err != nil {
-			return nil, also, err
+	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
+		if err := v.checkCopySource(source, keys, c.ns); err != nil {
+			return nil, extras, err
 		}
-		changes, also.Next, err = v.copyChanges(before, after, keys, c.query.Get("start"), deletes)
+		changes, extras.Next, err = v.copyChanges(current, desired, keys, c.query.Get("start"), prune)
 		if err != nil {
-			return nil, also, err
+			return nil, extras, err
 		}
-		if also.Next != "" && !c.query.Has("start") {
-			return nil, also, errWriteTooLarge
+		if extras.Next != "" && !c.query.Has("start") {
+			return nil, extras, errWriteTooLarge
 		}
-		if ref.ns == c.ns {
-			changes, also.Notes = v.skipDeclassified(c.ns, changes)
+		if source.ns == c.ns {
+			changes, extras.Notes = v.skipDeclassified(c.ns, changes)
 		}
 
-		taken, given, err := c.applyOverrides(changes, instead)
+		copied, overridden, err := c.applyOverrides(changes, overrides)
 		if err != nil {
-			return nil, also, err
+			return nil, extras, err
 		}
+		var notes []string
 		if keys == nil {
-			var notes []string
-			taken, notes = v.skipRecipients(c.ns, ref.ns, taken, "name it to change it too")
-			also.Notes = append(notes, also.Notes...)
+			copied, notes = v.skipRecipients(c.ns, source.ns, copied, "name it explicitly to change it")
 		}
-		also.Notes = append(also.Notes, resealNotes(c.ns, c.query.Get("from"), taken)...)
-		return slices.Concat(taken, given), also, nil
+		extras.Notes = slices.Concat(notes, extras.Notes, resealNotes(c.ns, c.query.Get("from"), copied))
+		return slices.Concat(copied, overridden), extras, nil
 	})
 }
 
-// checkCopySource returns why a reference cannot be taken from: its namespace must be there, or have been there at its moment, and it or the target must have
-// had each of the keys.
-func (v *view) checkCopySource(ref reference, keys []string, target string) error {
-	n := v.namespace(ref.ns)
-	if n == nil {
-		return neverExistedError(ref.ns)
+// checkCopySource returns a 404 unless source can be copied to the namespace target. The source
+// namespace must exist, or have existed if the reference is to the past, and each key must have
+// existed in the source or the target.
+func (v *view) checkCopySource(source reference, keys []string, target string) error {
+	ns := source.ns
+	if err := v.checkNamespaceExisted(ns); err != nil {
+		return err
 	}
-	if n.Deleted && ref.when == "" {
-		return errNotFound.errorf(frozenNoNamespace+" any more; from=%s@-1d takes what it had a day ago", ref.ns, ref.ns)
+	if v.namespace(ns).Deleted && source.when == "" {
+		return errNotFound.errorf(frozenNoNamespace+" any more; use from=%s@-1d to copy its keys from a day ago", ns, ns)
 	}
 	for _, key := range keys {
-		if err := v.checkKeyExisted(key, ref.ns, target); err != nil {
-			return err
+		if v.modRevision(ns, key) != 0 || v.modRevision(target, key) != 0 {
+			continue
 		}
+		if ns == target {
+			return errNotFound.quotef(frozenNoKeyEver+"; check the spelling", ns, truncate(key, 100))
+		}
+		return errNotFound.quotef("neither %s nor %s ever had a key %s; check the spelling", ns, target, truncate(key, 100))
 	}
 	return nil
 }
 
-// checkKeyExisted returns a 404 if neither of two namespaces ever had a key.
-func (v *view) checkKeyExisted(key, ns, other string) error {
-	if v.modRevision(ns, key) != 0 || v.modRevision(other, key) != 0 {
-		return nil
-	}
-	if ns == other {
-		return errNotFound.quotef(frozenNoKeyEver+"; it may be written in another way", ns, truncate(key, 100))
-	}
-	return errNotFound.quotef("neither %s nor %s ever had a key %s; it may be written in another way", ns, other, truncate(key, 100))
-}
-
-// copyChanges returns the changes that turn one state into another. If keys are given, only those change.
-// It begins at the key start and stops at the limits of one write; next is the first key that did
-// not fit, or empty. Deletions are included only if deletes is set.
-func (v *view) copyChanges(before, after nsRevision, keys []string, start string, deletes bool) (changes []change, next string, err error) {
-	differences, err := v.diff(before, after, "", start)
+// copyChanges returns the changes that turn one state into another, limited to keys if that is not
+// nil. Deletions are included only if prune is set. It begins at the key start and stops at the
+// limits of one write; next is the first key that did not fit, or empty.
+func (v *view) copyChanges(from, to nsRevision, keys []string, start string, prune bool) (changes []change, next string, err error) {
+	diffs, err := v.diff(from, to, "", start)
 	if err != nil {
 		return nil, "", err
 	}
 	size := 0
-	for d := range differences {
-		if keys != nil && !slices.Contains(keys, d.Key) || d.To == nil && !deletes {
+	for d := range diffs {
+		if keys != nil && !slices.Contains(keys, d.Key) || d.To == nil && !prune {
 			continue
 		}
 		ch := change{Key: d.Key}
@@ -490,12 +466,14 @@ func (v *view) copyChanges(before, after nsRevision, keys []string, start string
 	return changes, "", nil
 }
 
-// applyOverrides parts changes into those that stay and those that get a value of their own instead. A key whose value is null does not change.
-func (c *request) applyOverrides(changes []change, values map[string]*string) (others, given []change, err error) {
+// applyOverrides splits changes into those copied as they are and those whose value comes from
+// overrides. A null override drops the change. An override that is not valid for the source's type
+// becomes a string.
+func (c *request) applyOverrides(changes []change, overrides map[string]*string) (copied, overridden []change, err error) {
 	for _, ch := range changes {
-		value, isGiven := values[ch.Key]
-		if !isGiven {
-			others = append(others, ch)
+		value, ok := overrides[ch.Key]
+		if !ok {
+			copied = append(copied, ch)
 		}
 		if value == nil {
 			continue
@@ -507,50 +485,54 @@ func (c *request) applyOverrides(changes []change, values map[string]*string) (o
 			return nil, nil, asProblem(err).inField(ch.Key)
 		}
 		ch.Value = value
-		given = append(given, ch)
+		overridden = append(overridden, ch)
 	}
-	return others, given, nil
+	return copied, overridden, nil
 }
 
-// skipRecipients takes the list of those who can open secrets out of changes that do not name it, so that no old or foreign list comes back unseen. If a
-// namespace has none any more, its own may come back. advice says how to name it.
-func (v *view) skipRecipients(ns, from string, changes []change, advice string) (others []change, notes []string) {
-	if v.entry(ns, recipientsKey) == nil && from == ns {
+// skipRecipients removes the recipient list from a bulk change, so that an old list or that of
+// another namespace never takes effect unnoticed. A namespace that currently has no list may get its
+// own back. advice tells the user how to change the list explicitly. changes is modified in place.
+func (v *view) skipRecipients(ns, source string, changes []change, advice string) (rest []change, notes []string) {
+	if v.entry(ns, recipientsKey) == nil && source == ns {
 		return changes, nil
 	}
-	others = slices.DeleteFunc(slices.Clone(changes), func(ch change) bool { return ch.Key == recipientsKey })
-	if len(others) < len(changes) {
-		notes = []string{recipientsKey + " stays as it is, because it says who can read secrets; " + advice}
+	rest = slices.DeleteFunc(changes, func(ch change) bool { return ch.Key == recipientsKey })
+	if len(rest) < len(changes) {
+		notes = []string{recipientsKey + " was skipped because it controls who can decrypt secrets; " + advice}
 	}
-	return others, notes
+	return rest, notes
 }
 
-// skipDeclassified takes those settings out of changes that are secrets now and were none before: going back makes no password readable again.
-func (v *view) skipDeclassified(ns string, changes []change) (others []change, notes []string) {
-	var names []string
+// skipDeclassified removes the changes that would replace a secret with a plaintext value, so that a
+// rollback never exposes a password again.
+func (v *view) skipDeclassified(ns string, changes []change) (rest []change, notes []string) {
+	var skipped []string
 	for _, ch := range changes {
 		if ch.Value != nil && !isEncrypted(*ch.Value) && isEncrypted(v.valueOrEmpty(ns, ch.Key)) {
-			names = append(names, ch.Key)
+			skipped = append(skipped, ch.Key)
 			continue
 		}
-		others = append(others, ch)
+		rest = append(rest, ch)
 	}
-	if names != nil {
-		notes = []string{truncate(strings.Join(names, ", "), 500) + ": a secret now, and none at that time, so it stays as it is"}
+	if skipped != nil {
+		notes = []string{truncate(strings.Join(skipped, ", "), 500) + ": skipped, because a secret would revert to plaintext"}
 	}
-	return others, notes
+	return rest, notes
 }
 
-// resealNotes names the secrets among changes that take values from another state, because they are sealed for the recipients of that one.
-func resealNotes(ns, from string, changes []change) []string {
-	var names []string
+// resealNotes returns a note that lists the secrets among changes, if any. They are still encrypted
+// for the recipients of source, who may differ from the current recipients of ns.
+func resealNotes(ns, source string, changes []change) []string {
+	var secrets []string
 	for _, ch := range changes {
 		if ch.Value != nil && isEncrypted(*ch.Value) {
-			names = append(names, ch.Key)
+			secrets = append(secrets, ch.Key)
 		}
 	}
-	if names == nil {
+	if secrets == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf("sealed for the readers of %s: %s; if others read the secrets of %s now, call confman reseal %s", from, truncate(strings.Join(names, ", "), 500), ns, ns)}
+	return []string{fmt.Sprintf(`encrypted for the recipients of %s: %s; if %s has different recipients now, run "confman reseal %s"`,
+		source, truncate(strings.Join(secrets, ", "), 500), ns, ns)}
 }

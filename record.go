@@ -1,5 +1,5 @@
-// The records in state.db: how each kind is encoded, checksummed and read. The accessors and
-// decoders panic with a txError on corruption, so they may only run inside a transaction.
+// The format of state.db: how each kind of record is encoded, checksummed and read. The accessors
+// and decoders panic with a txError on corruption, so they may only run inside a transaction.
 
 package main
 
@@ -17,14 +17,38 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// storeFormat is the newest version of the state file that this program reads, see store.
+// storeFormat is the newest format of state.db that this binary can read.
+//
+// In the table below, name[n] is a field of n bytes and name[] extends to the end. Integers are
+// unsigned and big-endian, so keys sort numerically. An id is an eventID, rev[8] index[2]; ten zero
+// bytes mean no event. crc is the CRC-32C of the key and the rest of the value.
+//
+//	bucket      key         value
+//	meta        "format"    version[4]: 1, or 2 once one of format2Ops has been applied
+//	meta        "applied"   crc[4] index[8] of the last Raft entry applied to this file
+//	meta        "position"  crc[4] appliedState[], JSON
+//	entries     ns 00 key   crc[4] rev[8] version[8] history entry[], JSON
+//	deleted     ns 00 key   crc[4] rev[8] version[8] history
+//	namespaces  ns          crc[4] namespace[], JSON
+//	trail       id[10]      crc[4] prev[10] history size[4] replaced[size] event[], JSON
+//	reverts     rev[8]      crc[4] due[8] revert[], JSON
+//	keys        name[]      crc[4] apiKey[], JSON
+//
+// "deleted" holds tombstones, "trail" is the audit log, and "keys" holds API keys. A history is
+// seq[8] k[1] id[10]*k; see keyHistory. prev is the id of the previous event in the same namespace.
+// replaced is the entry that the event overwrote or deleted, without its namespace, key and value;
+// it is empty if the key did not exist.
+//
+// For example, after revision 258 creates the key db.url in the namespace billing:
+//
+//	entries  62 69 6c 6c 69 6e 67 00 64 62 2e 75 72 6c
+//	         crc, 00 00 00 00 00 00 01 02, 00 00 00 00 00 00 00 01,
+//	         00 00 00 00 00 00 00 01, 01, 00 00 00 00 00 00 01 02 00 00, {"namespace":"billing",...}
+//	trail    00 00 00 00 00 00 01 02 00 00
+//	         crc, 00 00 00 00 00 00 00 00 00 00, 00 00 00 00 00 00 00 01, 00,
+//	         00 00 00 00, {"id":"258-0",...}
 const storeFormat = 2
 
-func encodeFormat(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
-
-func uint64Bytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
-
-// The buckets of the state file and the keys of the bucket meta, see store.
 var (
 	bucketMeta       = []byte("meta")
 	bucketEntries    = []byte("entries")
@@ -39,30 +63,40 @@ var (
 	keyPosition = []byte("position")
 )
 
+func encodeFormat(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
+
+func uint64Bytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
+
+// formatTime formats Unix nanoseconds as RFC 3339 in UTC. It always writes nine fractional digits,
+// so the results sort chronologically.
+func formatTime(nanos int64) string {
+	return time.Unix(0, nanos).UTC().Format("2006-01-02T15:04:05.000000000Z")
+}
+
 // A view is a consistent read of the state. It is valid until the function that received it
 // returns, and so are the slices, records and iterators that its methods return.
 type view struct {
 	tx    *bbolt.Tx
-	state *appliedState // nil until position has read it
+	state *appliedState // cached by appliedState
 }
 
-// A appliedState says how far a store has come.
+// An appliedState describes how much of the log a store has applied.
 type appliedState struct {
-	index uint64 // the last raft entry that is in the file
+	index uint64 // of the last applied Raft entry
 
 	Revision uint64   `json:"revision"`
-	Time     int64    `json:"time"`   // of the newest event, nanoseconds since 1970
+	Time     int64    `json:"time"`   // of the newest event, in Unix nanoseconds
 	Hash     [32]byte `json:"hash"`   // of the newest event
-	Events   uint64   `json:"events"` // in the trail
+	Events   uint64   `json:"events"` // number of events in the audit log
 
-	// The newest event that was trimmed from the trail, its hash and its time. The first event that is left
-	// follows it.
+	// The newest event that was trimmed from the audit log. The hash chain continues from it.
 	Trimmed     eventID  `json:"cut"`
 	TrimmedHash [32]byte `json:"cutHash"`
 	TrimmedTime string   `json:"cutTime,omitzero"`
 }
 
-// appliedState returns the position that the view sees.
+// appliedState returns the applied state as of the view. It aborts the transaction if the file has
+// an unsupported format.
 func (v *view) appliedState() *appliedState {
 	if v.state != nil {
 		return v.state
@@ -70,31 +104,21 @@ func (v *view) appliedState() *appliedState {
 	meta := v.tx.Bucket(bucketMeta)
 	format := meta.Get(keyFormat)
 	if len(format) != 4 || binary.BigEndian.Uint32(format) > storeFormat {
-		abortOn(fmt.Errorf("state.db: format %x, and this confman reads format %d and older ones; start the newer one that wrote it", format, storeFormat))
+		abortOn(fmt.Errorf("state.db: unsupported format %x (this binary supports up to %d); "+
+			"run the newer version that wrote it", format, storeFormat))
 	}
 
-	pos := new(appliedState)
-	applied := meta.Get(keyApplied)
-	if applied == nil { // the file is new
-		v.state = pos
-		return pos
+	state := new(appliedState)
+	if applied := meta.Get(keyApplied); applied != nil { // a new file has neither record
+		state.index = binary.BigEndian.Uint64(verifyChecksum(bucketMeta, keyApplied, applied))
+		abortOn(json.Unmarshal(verifyChecksum(bucketMeta, keyPosition, meta.Get(keyPosition)), state))
 	}
-	index := verifyChecksum(bucketMeta, keyApplied, applied)
-	text := verifyChecksum(bucketMeta, keyPosition, meta.Get(keyPosition))
-	abortOn(json.Unmarshal(text, pos))
-	pos.index = binary.BigEndian.Uint64(index)
-	v.state = pos
-	return pos
+	v.state = state
+	return state
 }
 
-// formatTime writes a time of the log, nanoseconds since 1970, as RFC 3339 in UTC. All have nine digits of a second, so
-// they sort as text.
-func formatTime(nanos int64) string {
-	return time.Unix(0, nanos).UTC().Format("2006-01-02T15:04:05.000000000Z")
-}
-
-// A namespace is its record in the store. One that was deleted keeps its record, because its trail can still be
-// read.
+// A namespace is the stored record of a namespace. A deleted namespace keeps its record, because
+// its audit log remains readable.
 type namespace struct {
 	Path string `json:"path"`
 	nsMeta
@@ -103,26 +127,26 @@ type namespace struct {
 	Revision  uint64 `json:"revision"`
 
 	Deleted   bool    `json:"deleted,omitzero"`
-	LastEvent eventID `json:"last,omitzero"` // its newest event
-	Trimmed   eventID `json:"cut,omitzero"`  // its newest event that was trimmed from the trail
-	// PurgedRev is the newest revision that deleted a key of which nothing is left, see batch.forget.
-	PurgedRev uint64 `json:"forgotten,omitzero"`
+	LastEvent eventID `json:"last,omitzero"`
+	Trimmed   eventID `json:"cut,omitzero"`       // its newest trimmed event
+	PurgedRev uint64  `json:"forgotten,omitzero"` // of its newest purged tombstone; see recordTrimmed
 }
 
-// nsMeta is what an operator says about a namespace.
+// nsMeta is the user-supplied metadata of a namespace.
 type nsMeta struct {
 	Description string `json:"description"`
 	Owner       string `json:"owner"`
 }
 
-// maxMetaBytes is how many bytes a description and an owner may have together. Each change of the
-// namespace's keys writes them too.
+// maxMetaBytes limits the combined size of the description and the owner, which are rewritten with
+// every change to the namespace's keys.
 const maxMetaBytes = 16 << 10
 
-// exists reports whether the namespace exists now. n may be nil.
+// exists reports whether the namespace currently exists. n may be nil.
 func (n *namespace) exists() bool { return n != nil && !n.Deleted }
 
-// notFoundError says that a key is not there, or that not even the namespace is, whose name is ns. n may be nil.
+// notFoundError returns the 404 for a missing key, or for the namespace ns if that is missing too.
+// n may be nil.
 func (n *namespace) notFoundError(ns, key string) error {
 	if !n.exists() {
 		return errNotFound.errorf(frozenNoNamespace, ns)
@@ -130,27 +154,26 @@ func (n *namespace) notFoundError(ns, key string) error {
 	return errNotFound.errorf(frozenNoKey+" in namespace %s", key, ns)
 }
 
-// apiJSON is the namespace as the API shows it.
+// apiJSON returns the namespace as the API presents it, without the internal fields.
 func (n *namespace) apiJSON() []byte {
-	shown := namespace{Path: n.Path, nsMeta: n.nsMeta, CreatedAt: n.CreatedAt, Keys: n.Keys, Revision: n.Revision}
-	b, _ := json.Marshal(&shown) // strings that were checked, and numbers
-	return b
+	public := namespace{Path: n.Path, nsMeta: n.nsMeta, CreatedAt: n.CreatedAt, Keys: n.Keys, Revision: n.Revision}
+	data, _ := json.Marshal(&public) // cannot fail: the strings were validated
+	return data
 }
 
-// eventValue is the metadata as events show it.
+// eventValue returns the metadata as the old or new value of an event.
 func (m nsMeta) eventValue() *string {
-	b, _ := json.Marshal(m)
-	s := string(b)
-	return &s
+	data, _ := json.Marshal(m)
+	value := string(data)
+	return &value
 }
 
-// namespace finds a namespace, deleted ones too. It returns nil if there never was one.
+// namespace returns the record of ns, even if it is deleted, or nil if it never existed.
 func (v *view) namespace(ns string) *namespace {
 	return lookup(v, bucketNamespaces, []byte(ns), decodeStored[namespace])
 }
 
-// namespaces yields the namespaces whose names begin with prefix, in byte order, from the name from on. Those that
-// were deleted are left out.
+// namespaces yields the existing namespaces with the given prefix in byte order, starting at from.
 func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
 	return func(yield func(*namespace) bool) {
 		for n := range v.allNamespaces(prefix, from) {
@@ -161,15 +184,14 @@ func (v *view) namespaces(prefix, from string) iter.Seq[*namespace] {
 	}
 }
 
-// allNamespaces is namespaces with those that were deleted.
+// allNamespaces is like namespaces but includes deleted ones.
 func (v *view) allNamespaces(prefix, from string) iter.Seq[*namespace] {
 	return parseEach(v.scan(bucketNamespaces, []byte(prefix), []byte(from)), decodeStored[namespace])
 }
 
-// storeTotals holds the number of keys and of namespaces in a store.
 type storeTotals struct{ keys, namespaces uint64 }
 
-// totals returns the totals, without deleted keys and namespaces.
+// totals counts the keys and namespaces that currently exist.
 func (v *view) totals() (t storeTotals) {
 	for n := range v.namespaces("", "") {
 		t.keys += n.Keys
@@ -178,16 +200,16 @@ func (v *view) totals() (t storeTotals) {
 	return t
 }
 
-// A record is an entry as it is stored, or what is left of one that was deleted.
+// A record is a stored entry, or the tombstone of a deleted one.
 type record struct {
-	key          []byte // in the bucket
+	key          []byte // see entryKey
 	rev, version uint64
 	history      keyHistory
-	json         []byte // the entry as it is sent; empty if it was deleted
+	json         []byte // the entry as the API returns it; empty in a tombstone
 }
 
-// entryKey is the key of an entry in the buckets entries and deleted. Neither a namespace nor a key may
-// contain a zero byte.
+// entryKey returns the bucket key of an entry or a tombstone. Namespaces and keys cannot contain a
+// zero byte, so it is unambiguous.
 func entryKey(ns, key string) []byte {
 	b := make([]byte, 0, len(ns)+1+len(key))
 	return append(append(append(b, ns...), 0), key...)
@@ -195,19 +217,14 @@ func entryKey(ns, key string) []byte {
 
 func parseRecord(key, value []byte) *record {
 	if len(value) < 16 {
-		panic(corruptf("entry %q", key))
+		panic(corruptf("truncated entry %q", key))
 	}
-	past, rest := parseKeyHistory(value[16:])
-	return &record{
-		key:     key,
-		rev:     binary.BigEndian.Uint64(value),
-		version: binary.BigEndian.Uint64(value[8:]),
-		history: past,
-		json:    rest,
-	}
+	r := &record{key: key, rev: binary.BigEndian.Uint64(value), version: binary.BigEndian.Uint64(value[8:])}
+	r.history, r.json = parseKeyHistory(value[16:])
+	return r
 }
 
-// name is the key as clients know it.
+// name returns the key without its namespace.
 func (r *record) name() string {
 	_, key, _ := bytes.Cut(r.key, []byte{0})
 	return string(key)
@@ -221,7 +238,7 @@ func (r *record) entry() *entry {
 	return decodeStored[entry](r.key, r.json)
 }
 
-// record finds a key in the bucket entries or deleted. It returns nil if the key is not there.
+// record returns the record of key in bucketEntries or bucketDeleted, or nil if there is none.
 func (v *view) record(bucket, key []byte) *record {
 	return lookup(v, bucket, key, parseRecord)
 }
@@ -231,8 +248,7 @@ func (v *view) entry(ns, key string) *entry {
 	return v.record(bucketEntries, entryKey(ns, key)).entry()
 }
 
-// recordOrTombstone finds a key in both buckets. The record of a deleted key has no JSON. It returns nil if nothing is left
-// of the key.
+// recordOrTombstone returns the record or the tombstone of a key, or nil if it has neither.
 func (v *view) recordOrTombstone(key []byte) *record {
 	if r := v.record(bucketEntries, key); r != nil {
 		return r
@@ -240,7 +256,8 @@ func (v *view) recordOrTombstone(key []byte) *record {
 	return v.record(bucketDeleted, key)
 }
 
-// modRevision returns the revision that last set or deleted a key, or 0 if nothing is left of it.
+// modRevision returns the revision that last set or deleted a key, or 0 if it has neither a record
+// nor a tombstone.
 func (v *view) modRevision(ns, key string) uint64 {
 	if r := v.recordOrTombstone(entryKey(ns, key)); r != nil {
 		return r.rev
@@ -248,7 +265,7 @@ func (v *view) modRevision(ns, key string) uint64 {
 	return 0
 }
 
-// entries yields the entries of a namespace whose keys begin with prefix, in byte order, from the key from on.
+// entries yields the entries of ns with the given key prefix in byte order, starting at from.
 func (v *view) entries(ns, prefix, from string) iter.Seq[*record] {
 	return v.records(bucketEntries, ns, prefix, from)
 }
@@ -257,14 +274,14 @@ func (v *view) records(bucket []byte, ns, prefix, from string) iter.Seq[*record]
 	return parseEach(v.scan(bucket, entryKey(ns, prefix), entryKey(ns, from)), parseRecord)
 }
 
-// prefixRevision returns the revision of the newest change under a prefix of a namespace's keys, deletes
-// included; 0 if there was none. A forgotten delete may have been under any prefix, so it counts for all.
-func (v *view) prefixRevision(ns, prefix string) (rev uint64) {
+// prefixRevision returns the revision of the last set or delete under a key prefix, or 0 if there
+// was none. A purged tombstone could have matched any prefix, so it applies to all of them.
+func (v *view) prefixRevision(ns, prefix string) uint64 {
 	n := v.namespace(ns)
 	if n == nil {
 		return 0
 	}
-	rev = n.PurgedRev
+	rev := n.PurgedRev
 	for _, bucket := range [][]byte{bucketEntries, bucketDeleted} {
 		for r := range v.records(bucket, ns, prefix, "") {
 			rev = max(rev, r.rev)
@@ -273,7 +290,7 @@ func (v *view) prefixRevision(ns, prefix string) (rev uint64) {
 	return rev
 }
 
-// apiKey finds an API key. It returns nil if there is none of this name.
+// apiKey returns the stored API key with the given name, or nil if there is none.
 func (v *view) apiKey(name string) *apiKey {
 	for k := range v.apiKeys() {
 		if k.Name == name {
@@ -283,12 +300,12 @@ func (v *view) apiKey(name string) *apiKey {
 	return nil
 }
 
-// apiKeys yields the API keys that were made while the cluster runs, by name.
+// apiKeys yields the API keys that were created through the API, sorted by name.
 func (v *view) apiKeys() iter.Seq[*apiKey] {
 	return parseEach(v.scan(bucketAPIKeys, nil, nil), decodeStored[apiKey])
 }
 
-// A eventID is the position of an event in the trail. The zero place means none.
+// An eventID is the position of an event in the audit log. The zero value means no event.
 type eventID struct {
 	Rev   uint64 `json:"rev"`
 	Index uint16 `json:"n"` // within the revision
@@ -296,46 +313,46 @@ type eventID struct {
 
 const eventIDSize = 10
 
-func (p eventID) appendTo(b []byte) []byte {
-	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(b, p.Rev), p.Index)
+func (id eventID) appendTo(b []byte) []byte {
+	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(b, id.Rev), id.Index)
 }
 
 func decodeEventID(b []byte) eventID {
 	return eventID{binary.BigEndian.Uint64(b), binary.BigEndian.Uint16(b[8:])}
 }
 
-// String is the id of the event at p.
-func (p eventID) String() string { return fmt.Sprintf("%d-%d", p.Rev, p.Index) }
+// String returns the ID as the API shows it, such as "42-0".
+func (id eventID) String() string { return fmt.Sprintf("%d-%d", id.Rev, id.Index) }
 
-// before reports whether p comes before q in the trail.
-func (p eventID) before(q eventID) bool { return p.Rev < q.Rev || p.Rev == q.Rev && p.Index < q.Index }
+func (id eventID) before(other eventID) bool {
+	return id.Rev < other.Rev || id.Rev == other.Rev && id.Index < other.Index
+}
 
-// A keyHistory leads to the events of one key, through all its lives. They are numbered from 1, and form a
-// skip list. Place i of a key's record is that of its newest event whose number is divisible by 2^i.
-// Place i of event n, which has one for each i where 2^i divides n, is that of event n-2^i. So the
-// event that made an earlier state is found in O(log n) steps.
+// A keyHistory is a node in a skip list over the events of one key, which continues when the key is
+// deleted and recreated. The events have sequence numbers starting at 1. In a key's record, link i
+// points to the newest event whose number is divisible by 2^i. Event n has a link i for each 2^i
+// that divides n, and it points to event n-2^i. Finding any past state takes O(log n) steps.
 type keyHistory struct {
-	seq   uint64 // the number of the event, or of the key's newest one
-	links []byte
+	seq   uint64 // the number of this event; in a key's record, that of its newest event
+	links []byte // encoded eventIDs
 }
 
 func (h keyHistory) len() int { return len(h.links) / eventIDSize }
 
 func (h keyHistory) link(i int) eventID { return decodeEventID(h.links[i*eventIDSize:]) }
 
-// next returns the history of the key's next event, which is at here, and the history of the key after that event.
-func (h keyHistory) next(here eventID) (event, key keyHistory) {
+// next appends the event id to the history in a key's record. It returns the histories to store in
+// that event and in the key's new record.
+func (h keyHistory) next(id eventID) (event, key keyHistory) {
 	n := h.seq + 1
-	powers := bits.TrailingZeros64(n) + 1 // how many powers of 2 divide n
+	levels := bits.TrailingZeros64(n) + 1 // the number of powers of 2 that divide n
 
-	event = keyHistory{n, h.links[:min(powers*eventIDSize, len(h.links))]}
+	event = keyHistory{n, h.links[:min(levels*eventIDSize, len(h.links))]}
 	key = keyHistory{n, make([]byte, 0, bits.Len64(n)*eventIDSize)}
-	for range powers {
-		key.links = here.appendTo(key.links)
+	for range levels {
+		key.links = id.appendTo(key.links)
 	}
-	if len(h.links) > len(key.links) {
-		key.links = append(key.links, h.links[len(key.links):]...)
-	}
+	key.links = append(key.links, h.links[len(event.links):]...) // the higher levels are unchanged
 	return event, key
 }
 
@@ -346,42 +363,10 @@ func (h keyHistory) appendTo(b []byte) []byte {
 
 func parseKeyHistory(b []byte) (h keyHistory, rest []byte) {
 	if len(b) < 9 || len(b) < 9+int(b[8])*eventIDSize {
-		panic(corruptf("the history of a key"))
+		panic(corruptf("truncated key history"))
 	}
 	end := 9 + int(b[8])*eventIDSize
 	return keyHistory{binary.BigEndian.Uint64(b), b[9:end]}, b[end:]
-}
-
-// get returns the record of a key without its checksum, or nil if the key is not there.
-func (v *view) get(bucket, key []byte) []byte {
-	found, rec := seek(v.tx.Bucket(bucket).Cursor(), bucket, key)
-	if found == nil || !bytes.Equal(found, key) {
-		return nil
-	}
-	return verifyChecksum(bucket, key, rec)
-}
-
-// scan yields the keys that begin with prefix and their values without the checksum, in byte order,
-// starting at the key from.
-func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
-	if bytes.Compare(from, prefix) < 0 {
-		from = prefix
-	}
-	return func(yield func(key, value []byte) bool) {
-		cur := v.tx.Bucket(bucket).Cursor()
-		var before []byte
-		for key, rec := seek(cur, bucket, from); key != nil; key, rec = cur.Next() {
-			// The record after the last one is checked too: damage may have taken it out of the prefix.
-			value := verifyChecksum(bucket, key, rec)
-			if bytes.Compare(before, key) >= 0 {
-				panic(outOfOrder(bucket, key))
-			}
-			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
-				return
-			}
-			before = key
-		}
-	}
 }
 
 // lookup returns the parsed record of a key, or nil if the bucket does not have the key.
@@ -404,51 +389,80 @@ func parseEach[T any](records iter.Seq2[[]byte, []byte], parse func(key, value [
 	}
 }
 
-// seek returns the first record of a bucket at or after the key from, or a nil key if there is none.
+// decodeStored decodes the JSON of the record with the given key.
+func decodeStored[T any](key, data []byte) *T {
+	v := new(T)
+	if json.Unmarshal(data, v) != nil { // the error may quote a value, so it is dropped
+		panic(corruptf("invalid JSON in record %q", key))
+	}
+	return v
+}
+
+// get returns the value of a key without its checksum, or nil if the key does not exist.
+func (v *view) get(bucket, key []byte) []byte {
+	found, rec := seek(v.tx.Bucket(bucket).Cursor(), bucket, key)
+	if found == nil || !bytes.Equal(found, key) {
+		return nil
+	}
+	return verifyChecksum(bucket, key, rec)
+}
+
+// scan yields the keys with the given prefix and their values without the checksum, in byte order,
+// starting at from.
+func (v *view) scan(bucket, prefix, from []byte) iter.Seq2[[]byte, []byte] {
+	if bytes.Compare(from, prefix) < 0 {
+		from = prefix
+	}
+	return func(yield func(key, value []byte) bool) {
+		cur := v.tx.Bucket(bucket).Cursor()
+		var prev []byte
+		for key, rec := seek(cur, bucket, from); key != nil; key, rec = cur.Next() {
+			// Verify before testing the prefix: corruption may be why a key no longer has it.
+			value := verifyChecksum(bucket, key, rec)
+			if bytes.Compare(prev, key) >= 0 {
+				panic(outOfOrder(bucket, key))
+			}
+			if !bytes.HasPrefix(key, prefix) || !yield(key, value) {
+				return
+			}
+			prev = key
+		}
+	}
+}
+
+// seek returns the first record of a bucket at or after from, or a nil key if there is none.
 //
-// bbolt finds it by comparing keys, so a key that was damaged can lead it to a wrong place. Therefore seek checks
-// the records on both sides of the place, unless it finds from itself: both must be whole, and from must be
-// between them.
+// bbolt searches by comparing keys, so a corrupt key can send it to the wrong position. Unless the
+// match is exact, seek therefore verifies the records on both sides of the position, and that from
+// sorts between them.
 func seek(cur *bbolt.Cursor, bucket, from []byte) (key, rec []byte) {
 	key, rec = cur.Seek(from)
 	if bytes.Equal(key, from) {
 		return key, rec
 	}
 
-	var before, recBefore []byte
+	var prevKey, prevRec []byte
 	if key != nil {
 		verifyChecksum(bucket, key, rec)
-		before, recBefore = cur.Prev()
-	} else if k, _ := cur.First(); k != nil { // in a bucket that the transaction has emptied, Last may never return
-		before, recBefore = cur.Last()
+		prevKey, prevRec = cur.Prev()
+	} else if first, _ := cur.First(); first != nil { // Last can hang if this transaction emptied the bucket
+		prevKey, prevRec = cur.Last()
 	}
-	if before != nil {
-		verifyChecksum(bucket, before, recBefore)
+	if prevKey != nil {
+		verifyChecksum(bucket, prevKey, prevRec)
 	}
-
-	isAfterFrom := key == nil || bytes.Compare(key, from) > 0
-	isBeforeFrom := before == nil || bytes.Compare(before, from) < 0
-	if !isAfterFrom || !isBeforeFrom {
+	if key != nil && bytes.Compare(key, from) < 0 || prevKey != nil && bytes.Compare(prevKey, from) >= 0 {
 		panic(outOfOrder(bucket, from))
 	}
-	return cur.Seek(from) // again, because the cursor has moved
+	return cur.Seek(from) // the checks moved the cursor
 }
 
 func outOfOrder(bucket, key []byte) txError {
-	return corruptf("bucket %s is not in order at key %q", bucket, key)
+	return corruptf("bucket %s is out of order at key %q", bucket, key)
 }
 
-// decodeStored decodes the JSON text of the record with the given key.
-func decodeStored[T any](key, text []byte) *T {
-	v := new(T)
-	if json.Unmarshal(text, v) != nil { // the error may quote a value, so it is dropped
-		panic(corruptf("invalid JSON in record %q", key))
-	}
-	return v
-}
-
-// withChecksum returns the stored form of a value: the checksum of key and value, then the value, which may
-// be given in parts.
+// withChecksum returns the stored form of a value: the checksum of the key and the value, followed
+// by the value. The value may be given in parts.
 func withChecksum(key []byte, value ...[]byte) []byte {
 	rec := slices.Concat(append([][]byte{make([]byte, 4)}, value...)...)
 	binary.BigEndian.PutUint32(rec, checksum(key, rec[4:]))

@@ -10,122 +10,114 @@ import (
 	"time"
 )
 
-// A trimRequest is a command that removes the oldest events of the trail. The leader says what goes, so that
-// nodes with different configurations do the same.
+// A trimRequest is the argument of the trim command, which removes the oldest events from the audit
+// log. The leader picks the range, so nodes with different retention settings stay identical.
 type trimRequest struct {
-	After   uint64 `json:"after"`   // the newest revision that was trimmed when the leader looked
-	Through uint64 `json:"through"` // the newest revision that goes now
+	After   uint64 `json:"after"`   // the last trimmed revision, as the leader saw it
+	Through uint64 `json:"through"` // the last revision to trim
 }
 
 const (
-	// maxTrimEvents is about how many events one trim removes, and so how long other writes wait for it.
+	// maxTrimEvents is roughly the most events that one trim removes. It bounds how long a trim
+	// delays other writes.
 	maxTrimEvents = 5000
-	// minTrimEvents is how many events must be too old or too many before it is worth a trim, which adds an event
-	// itself. Events that are too old do not wait longer than maxTrimDelay for others.
+	// A trim adds an event of its own, so the leader waits until it can remove minTrimEvents, or
+	// until an event has been expired for maxTrimDelay.
 	minTrimEvents = 500
 	maxTrimDelay  = time.Hour
 )
 
-// retentionLoop trims the trail as the configuration says, while this node leads.
+// retentionLoop enforces the configured retention whenever this node is the leader.
 func (n *raftNode) retentionLoop() error {
 	for pause := time.Second; sleepContext(n.ctx, pause); {
 		start := time.Now()
 		trimmed, err := n.trimOnce()
 		if err != nil && !errors.Is(err, context.Canceled) {
-			n.log.Debug("trail not trimmed", "error", err) // the next look finds the same
+			n.log.Debug("audit log trim failed", "error", err) // the next iteration retries
 		}
 		pause = time.Second
 		if trimmed {
-			pause = 4 * time.Since(start) // other writes go first
+			pause = 4 * time.Since(start) // leave most of the time to other writes
 		}
 	}
 	return nil
 }
 
-// trimOnce makes one trim if this node leads and there is enough to remove.
+// trimOnce proposes one trim if this node is the leader and there is enough to remove.
 func (n *raftNode) trimOnce() (trimmed bool, err error) {
 	limits := n.cfg.Audit
 	if limits.KeepDays == 0 && limits.KeepEvents == 0 || !n.isLeader() {
 		return false, nil
 	}
-	horizon := int64(0)
+	var cutoff int64
 	if limits.KeepDays > 0 {
-		horizon = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
+		cutoff = n.clock.now().AddDate(0, 0, -limits.KeepDays).UnixNano()
 	}
-	t, err := inView(n.store, func(v *view) *trimRequest { return v.nextTrim(uint64(limits.KeepEvents), horizon) })
+	t, err := inView(n.store, func(v *view) *trimRequest { return v.nextTrim(uint64(limits.KeepEvents), cutoff) })
 	if err != nil || t == nil {
 		return false, err
 	}
 	if _, err := n.proposeInternal(&command{Op: "trim", Trim: t}); err != nil {
 		return false, err
 	}
-	n.log.Info("audit trail trimmed", "through", t.Through)
+	n.log.Info("audit log trimmed", "through", t.Through)
 	return true, nil
 }
 
-// nextTrim returns the next trim of the trail, or nil if none is worth an event: of what is older than horizon,
-// nanoseconds since 1970, and of what is more than the newest keep events. 0 means no limit.
-func (v *view) nextTrim(keep uint64, horizon int64) *trimRequest {
-	pos := v.appliedState()
-	excess := uint64(0)
-	if keep > 0 && pos.Events >= keep+max(keep/100, minTrimEvents) {
-		excess = pos.Events - keep
+// nextTrim returns the next trim, or nil if none is worthwhile yet. It selects whole revisions that
+// are older than cutoff (in Unix nanoseconds) or outside the newest keep events. Zero disables
+// either limit.
+func (v *view) nextTrim(keep uint64, cutoff int64) *trimRequest {
+	state := v.appliedState()
+	var excess uint64
+	if keep > 0 && state.Events >= keep+max(keep/100, minTrimEvents) {
+		excess = state.Events - keep
 	}
-	if excess == 0 && horizon == 0 {
+	if excess == 0 && cutoff == 0 {
 		return nil
 	}
 
-	tooOld := formatTime(horizon)
-	t := &trimRequest{After: pos.Trimmed.Rev}
-	going := uint64(0)   // events
-	onlyTrims := true    // trims of trims would go on for ever
-	oldest := ""         // time of the first event
-	var current struct { // the revision that the loop reads
-		number, events uint64
-		time           string
-		isTrim         bool
-	}
+	t := &trimRequest{After: state.Trimmed.Rev}
+	cutoffTime := formatTime(cutoff)
+	var oldest, prev *eventRecord
+	var selected uint64
+	onlyTrims := true // trimming nothing but trim events would never end
 	for e := range v.eventsAfter(eventID{}) {
-		if e.id.Index > 0 {
-			current.events++
-			continue
-		}
-
-		// Another revision begins. So the current one is whole, and it is not the newest, which always stays.
-		if current.events > 0 {
-			isTooOld := current.time < tooOld
-			isTooMuch := going+current.events <= excess
-			if !isTooOld && !isTooMuch || going >= maxTrimEvents {
+		if prev == nil {
+			oldest = e
+		} else if e.id.Index == 0 {
+			// prev ended a revision. The newest revision never gets here, so it is always kept.
+			total := selected + uint64(prev.id.Index) + 1
+			expired := prev.field("timestamp") < cutoffTime
+			if !expired && total > excess || selected >= maxTrimEvents {
 				break
 			}
-			t.Through = current.number
-			going += current.events
-			onlyTrims = onlyTrims && current.isTrim
+			t.Through, selected = prev.id.Rev, total
+			onlyTrims = onlyTrims && prev.field("action") == "audit.trim"
 		}
-		current.number = e.id.Rev
-		current.events = 1
-		current.time = e.field("timestamp")
-		current.isTrim = e.field("action") == "audit.trim"
-		if oldest == "" {
-			oldest = current.time
-		}
+		prev = e
 	}
-
-	canWait := excess == 0 && going < minTrimEvents && oldest >= formatTime(horizon-int64(maxTrimDelay))
-	if going == 0 || onlyTrims || canWait {
+	if selected == 0 || onlyTrims {
+		return nil
+	}
+	overdue := oldest.field("timestamp") < formatTime(cutoff-int64(maxTrimDelay))
+	if excess == 0 && selected < minTrimEvents && !overdue {
 		return nil
 	}
 	return t
 }
 
-// applyTrim applies a trim. One that was proposed for another state of the trail changes nothing.
+// applyTrim applies a trim. It does nothing if the trim was computed for a different state of the
+// audit log.
 func (b *batch) applyTrim(c *command) *result {
-	if c.Trim.After != b.state.Trimmed.Rev || c.Trim.Through <= b.state.Trimmed.Rev || c.Trim.Through > b.state.Revision {
+	after, through := c.Trim.After, c.Trim.Through
+	if after != b.state.Trimmed.Rev || through <= after || through > b.state.Revision {
 		return &result{rev: b.state.Revision}
 	}
-	var trimmed []*eventRecord // first: a cursor is not to be relied on while records are deleted
+	// Collect first: deleting records invalidates the cursor.
+	var trimmed []*eventRecord
 	for e := range b.eventsAfter(eventID{}) {
-		if e.id.Rev > c.Trim.Through {
+		if e.id.Rev > through {
 			break
 		}
 		trimmed = append(trimmed, e)
@@ -145,13 +137,13 @@ func (b *batch) applyTrim(c *command) *result {
 	}
 
 	b.beginRevision(c)
-	said := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%x"}`, b.state.Trimmed.Rev, len(trimmed), b.state.TrimmedHash)
-	b.addEvent(c, nil, event{Action: "audit.trim", Type: "json", NewValue: &said})
+	value := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%x"}`, last.id.Rev, len(trimmed), b.state.TrimmedHash)
+	b.addEvent(c, nil, event{Action: "audit.trim", Type: "json", NewValue: &value})
 	return &result{rev: b.state.Revision, changed: 1}
 }
 
-// recordTrimmed notes in the namespace of e that e is about to go. If e is the newest event of a deleted key, what is
-// left of the key goes too.
+// recordTrimmed records in e's namespace that e is being trimmed. If e is the last event of a
+// deleted key, it also purges the key's tombstone.
 func (b *batch) recordTrimmed(e *eventRecord) {
 	ns := e.field("namespace")
 	if ns == "" {
@@ -165,14 +157,10 @@ func (b *batch) recordTrimmed(e *eventRecord) {
 	}
 
 	key := entryKey(ns, e.event().Key)
-	left := b.record(bucketDeleted, key)
-	if left == nil || left.rev != e.id.Rev {
-		return
+	tombstone := b.record(bucketDeleted, key)
+	// A pending revert needs the tombstone to tell that the key has not changed since the delete.
+	if tombstone != nil && tombstone.rev == e.id.Rev && b.revert(e.id.Rev) == nil {
+		n.PurgedRev = e.id.Rev
+		b.delete(bucketDeleted, key)
 	}
-	// To take the delete back one must know that nobody has changed the key since.
-	if b.revert(left.rev) != nil {
-		return
-	}
-	n.PurgedRev = left.rev
-	b.delete(bucketDeleted, key)
 }

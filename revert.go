@@ -16,25 +16,23 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// A revert is a change that takes itself back. It holds the old values itself, because the trail may be trimmed
-// meanwhile.
+// A revert is the scheduled rollback of a temporary change. It stores the old values itself, because
+// the audit log may be trimmed before it is due.
 type revert struct {
-	revision  uint64                // of the change
-	due       int64                 // when it takes itself back, nanoseconds since 1970
+	revision  uint64                // of the temporary change
+	due       int64                 // in Unix nanoseconds
 	Namespace string                `json:"namespace"`
 	Keys      map[string]priorValue `json:"keys"`
 	Actor     string                `json:"actor"`
 	Comment   string                `json:"comment"`
 }
 
-// A priorValue is what a key was before a change.
+// A priorValue is the state of a key before a change.
 type priorValue struct {
-	Revision uint64  `json:"revision"`       // that made it so
-	Value    *string `json:"value,omitzero"` // nil if the key was not there
+	Revision uint64  `json:"revision"`       // that produced this state
+	Value    *string `json:"value,omitzero"` // nil if the key did not exist
 	Type     string  `json:"type,omitzero"`
 }
-
-func revertKey(rev uint64) []byte { return binary.BigEndian.AppendUint64(nil, rev) }
 
 func parseRevert(key, value []byte) *revert {
 	r := decodeStored[revert](key, value[8:])
@@ -43,54 +41,53 @@ func parseRevert(key, value []byte) *revert {
 	return r
 }
 
-// revert finds the revert of a change. It returns nil if none is pending.
+// revert returns the pending revert of revision rev, or nil if there is none.
 func (v *view) revert(rev uint64) *revert {
-	return lookup(v, bucketReverts, revertKey(rev), parseRevert)
+	return lookup(v, bucketReverts, uint64Bytes(rev), parseRevert)
 }
 
-// reverts yields the reverts of changes from a revision on.
+// reverts yields the pending reverts in revision order, starting at from.
 func (v *view) reverts(from uint64) iter.Seq[*revert] {
-	return parseEach(v.scan(bucketReverts, nil, revertKey(from)), parseRevert)
+	return parseEach(v.scan(bucketReverts, nil, uint64Bytes(from)), parseRevert)
 }
 
-// activeReverts returns those of reverts that matter still. Of the others somebody has taken back or replaced all that was changed.
-func (v *view) activeReverts(from uint64) (standing []*revert) {
-	type made struct {
-		revision uint64
-		key      string
+// activeReverts is like reverts, but omits those that can no longer have any effect because all
+// their keys have been overwritten or rolled back.
+func (v *view) activeReverts(from uint64) (active []*revert) {
+	type keyRevision struct {
+		key string
+		rev uint64
 	}
-	comesBack := map[made]bool{} // what later changes go back to, see lasting
+	restored := map[keyRevision]bool{} // the states that newer active reverts lead back to
 	for _, r := range slices.Backward(slices.Collect(v.reverts(from))) {
-		isStanding := false
-		for key, before := range r.Keys {
-			isCurrent := v.modRevision(r.Namespace, key) == r.revision
-			if isCurrent || comesBack[made{r.revision, key}] {
-				isStanding = true
-				comesBack[made{before.Revision, key}] = true
+		isActive := false
+		for key, prior := range r.Keys {
+			if v.modRevision(r.Namespace, key) == r.revision || restored[keyRevision{key, r.revision}] {
+				isActive = true
+				restored[keyRevision{key, prior.Revision}] = true
 			}
 		}
-		if isStanding {
-			standing = append(standing, r)
+		if isActive {
+			active = append(active, r)
 		}
 	}
-	slices.Reverse(standing)
-	return standing
+	slices.Reverse(active)
+	return active
 }
 
-// dueRevert returns the revision of a change that is to be taken back by now, or 0.
+// dueRevert returns the lowest revision whose revert is due, or 0 if there is none.
 func (v *view) dueRevert(now time.Time) uint64 {
 	for key, value := range v.scan(bucketReverts, nil, nil) {
-		revision, when := binary.BigEndian.Uint64(key), int64(binary.BigEndian.Uint64(value))
-		if when <= now.UnixNano() {
-			return revision
+		if due := int64(binary.BigEndian.Uint64(value)); due <= now.UnixNano() {
+			return binary.BigEndian.Uint64(key)
 		}
 	}
 	return 0
 }
 
-// addRevert notes how to take back what a command is about to change.
-func (b *batch) addRevert(c *command, todo []keyWrite) {
-	p := &revert{
+// addRevert schedules the rollback of writes. It must be called before they are applied.
+func (b *batch) addRevert(c *command, writes []keyWrite) {
+	r := &revert{
 		revision:  b.state.Revision,
 		due:       c.RevertsAt,
 		Namespace: c.NS,
@@ -98,195 +95,190 @@ func (b *batch) addRevert(c *command, todo []keyWrite) {
 		Actor:     c.Actor,
 		Comment:   c.Comment,
 	}
-	for _, w := range todo {
-		before := priorValue{Revision: b.modRevision(c.NS, w.Key)}
+	for _, w := range writes {
+		prior := priorValue{Revision: b.modRevision(c.NS, w.Key)}
 		if w.old != nil {
-			before.Value = &w.oldEntry.Value
-			before.Type = w.oldEntry.Type
+			prior.Value, prior.Type = &w.oldEntry.Value, w.oldEntry.Type
 		}
-		p.Keys[w.Key] = before
+		r.Keys[w.Key] = prior
 	}
-	b.putRevert(p)
+	b.putRevert(r)
 }
 
-func (b *batch) putRevert(p *revert) {
-	b.put(bucketReverts, revertKey(p.revision), uint64Bytes(uint64(p.due)), marshalInTx(p, json.Deterministic(true)))
+func (b *batch) putRevert(r *revert) {
+	b.put(bucketReverts, uint64Bytes(r.revision), uint64Bytes(uint64(r.due)), marshalInTx(r, json.Deterministic(true)))
 }
 
-// applyRevert takes back a change whose time has come. Keys that somebody has changed since stay as they are.
+// applyRevert rolls back a temporary change. Keys that have been modified since are left alone.
 func (b *batch) applyRevert(c *command) *result {
-	due := b.revert(c.Revert)
-	if due == nil {
+	r := b.revert(c.Revert)
+	if r == nil {
 		return &result{rev: b.state.Revision}
 	}
-	b.delete(bucketReverts, revertKey(due.revision))
+	b.delete(bucketReverts, uint64Bytes(r.revision))
 
-	back := &command{
+	rollback := &command{
 		Op:            "patch",
-		NS:            due.Namespace,
+		NS:            r.Namespace,
 		Actor:         c.Actor,
 		CorrelationID: c.CorrelationID,
 		Time:          c.Time,
 		// Never reword this comment. Every replica writes it into a hashed event, so replicas of
 		// different versions would diverge.
-		Comment: fmt.Sprintf("takes back revision %d by %s", due.revision, due.Actor),
+		Comment: fmt.Sprintf("takes back revision %d by %s", r.revision, r.Actor),
 	}
-	skipped := map[string]priorValue{} // keys that somebody has changed since, with what the due change had replaced
-	found := map[uint64]*revert{}      // by lasting, which looks each one up once
-	for _, key := range slices.Sorted(maps.Keys(due.Keys)) {
-		if b.modRevision(due.Namespace, key) != due.revision {
-			skipped[key] = due.Keys[key]
+	skipped := map[string]priorValue{}
+	cache := map[uint64]*revert{}
+	for _, key := range slices.Sorted(maps.Keys(r.Keys)) {
+		if b.modRevision(r.Namespace, key) != r.revision {
+			skipped[key] = r.Keys[key]
 			continue
 		}
-		before := b.permanentValue(key, due.Keys[key], found)
-		back.Changes = append(back.Changes, change{key, before.Value, before.Type})
+		prior := b.permanentValue(key, r.Keys[key], cache)
+		rollback.Changes = append(rollback.Changes, change{key, prior.Value, prior.Type})
 	}
 
-	b.redirectReverts(due.revision, skipped)
-	if len(back.Changes) == 0 {
+	b.redirectReverts(r.revision, skipped)
+	if len(rollback.Changes) == 0 {
 		return &result{rev: b.state.Revision}
 	}
-	return b.applyChanges(back)
+	return b.applyChanges(rollback)
 }
 
-// permanentValue returns what a key goes back to, which is before, or something older: if the change that made before is
-// to take itself back too, its value must not return. pending holds the reverts that were looked up already.
-func (v *view) permanentValue(key string, before priorValue, pending map[uint64]*revert) priorValue {
+// permanentValue returns the state to roll a key back to. That is prior, unless prior was itself
+// temporary: such a value must not return, so permanentValue follows the pending reverts further
+// back. cache memoizes the lookups across keys.
+func (v *view) permanentValue(key string, prior priorValue, cache map[uint64]*revert) priorValue {
 	for {
-		p, ok := pending[before.Revision]
+		r, ok := cache[prior.Revision]
 		if !ok {
-			p = v.revert(before.Revision)
-			pending[before.Revision] = p
+			r = v.revert(prior.Revision)
+			cache[prior.Revision] = r
 		}
-		if p == nil {
-			return before
+		if r == nil {
+			return prior
 		}
-		before = p.Keys[key]
+		prior = r.Keys[key]
 	}
 }
 
-// redirectReverts makes later reverts skip the values of revision rev, which was taken back itself: they bring
-// back the values before it.
-func (b *batch) redirectReverts(rev uint64, before map[string]priorValue) {
+// redirectReverts updates the later reverts that would restore a value of revision rev, which has
+// just expired, so that they restore the value before it instead.
+func (b *batch) redirectReverts(rev uint64, priors map[string]priorValue) {
 	// Collect first: writing records invalidates the cursor.
-	for _, p := range slices.Collect(b.reverts(rev)) {
-		isAffected := false
-		for key, value := range before {
-			if p.Keys[key].Revision == rev {
-				p.Keys[key] = value
-				isAffected = true
+	for _, r := range slices.Collect(b.reverts(rev)) {
+		modified := false
+		for key, prior := range priors {
+			if r.Keys[key].Revision == rev {
+				r.Keys[key] = prior
+				modified = true
 			}
 		}
-		if isAffected {
-			b.putRevert(p)
+		if modified {
+			b.putRevert(r)
 		}
 	}
 }
 
-// dropReverts removes the reverts of a namespace. Nothing comes back into one that is gone, or that somebody makes
-// anew.
+// dropReverts cancels the reverts of a deleted namespace, so that they neither resurrect it nor
+// write into a new namespace of the same name.
 func (b *batch) dropReverts(ns string) {
 	// Collect first: deleting records invalidates the cursor.
-	for _, p := range slices.Collect(b.reverts(0)) {
-		if p.Namespace == ns {
-			b.delete(bucketReverts, revertKey(p.revision))
+	for _, r := range slices.Collect(b.reverts(0)) {
+		if r.Namespace == ns {
+			b.delete(bucketReverts, uint64Bytes(r.revision))
 		}
 	}
 }
 
-// applyKeep applies the decision to keep a change that would take itself back.
+// applyKeep cancels a revert, which makes its change permanent.
 func (b *batch) applyKeep(c *command) *result {
-	kept := b.revert(c.Revert)
-	if kept == nil {
+	r := b.revert(c.Revert)
+	if r == nil {
 		return &result{err: noRevertError(c.Revert)}
 	}
-	n := b.namespace(kept.Namespace)
-	b.delete(bucketReverts, revertKey(kept.revision))
+	n := b.namespace(r.Namespace)
+	b.delete(bucketReverts, uint64Bytes(r.revision))
 
 	b.beginRevision(c)
 	b.topics = append(b.topics, c.NS)
-	b.dirty[n.Path] = n // whose revision stays, because no key has changed
-	said := fmt.Sprintf(`{"revision":%d}`, kept.revision)
-	b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &said})
+	b.dirty[n.Path] = n // no key changes, so the namespace keeps its revision
+	value := fmt.Sprintf(`{"revision":%d}`, r.revision)
+	b.addEvent(c, n, event{Action: "revert.keep", Type: "json", NewValue: &value})
 	return &result{rev: b.state.Revision}
 }
 
 func noRevertError(rev uint64) error {
-	return errNotFound.errorf("revision %d is not about to take itself back; GET /api/v1/reverts lists the changes that are", rev)
+	return errNotFound.errorf("revision %d has no pending revert; GET /api/v1/reverts lists them", rev)
 }
 
-// revertLoop takes back changes whose time has come, while this node leads.
+// revertLoop proposes reverts as they become due, whenever this node is the leader.
 func (n *raftNode) revertLoop() error {
 	for sleepContext(n.ctx, 250*time.Millisecond) {
-		n.clock.now() // notices a jump when it happens, also before this node leads
-		for n.isLeader() && n.revertNext() {
+		n.clock.now() // detect clock jumps as they happen, even on a follower
+		for n.isLeader() {
+			rev, err := inView(n.store, func(v *view) uint64 { return v.dueRevert(n.clock.now()) })
+			if err != nil {
+				n.log.Debug("cannot read pending reverts", "error", err)
+			}
+			if rev == 0 {
+				break
+			}
+			if _, err := n.proposeInternal(&command{Op: "revert", Revert: rev}); err != nil {
+				n.log.Debug("revert failed, will retry", "revision", rev, "error", err)
+				break
+			}
+			n.log.Info("temporary change reverted", "revision", rev)
 		}
 	}
 	return nil
 }
 
-// revertNext takes back the change that is due first. It returns false if there is none, or if that failed.
-func (n *raftNode) revertNext() bool {
-	due, err := inView(n.store, func(v *view) uint64 { return v.dueRevert(n.clock.now()) })
-	if err != nil {
-		n.log.Debug("the changes that take themselves back cannot be read", "error", err)
-		return false
-	}
-	if due == 0 {
-		return false
-	}
-	if _, err := n.proposeInternal(&command{Op: "revert", Revert: due}); err != nil {
-		n.log.Debug("a change is not taken back yet", "revision", due, "error", err)
-		return false
-	}
-	n.log.Info("a change has taken itself back", "revision", due)
-	return true
-}
-
-// listReverts answers the reverts that are pending. A limited key sees those of its namespaces.
+// listReverts responds with the pending reverts in the namespaces that the caller may read.
 func (s *server) listReverts(c *request) error {
 	return s.sendList(c, 'r', 1000, 10000, func(v *view, p *page) {
-		from := uint64(0)
+		var from uint64
 		if len(p.from) == 8 {
 			from = binary.BigEndian.Uint64([]byte(p.from))
 		}
-
 		for _, r := range v.activeReverts(from) {
 			if !c.caller.can(reader, r.Namespace) {
 				continue
 			}
-			item := marshalInTx(pendingRevert{r.revision, r.Namespace, slices.Sorted(maps.Keys(r.Keys)), formatTime(r.due), r.Actor, r.Comment})
-			if !p.add(string(revertKey(r.revision)), item) {
+			keys := slices.Sorted(maps.Keys(r.Keys))
+			item := pendingRevert{r.revision, r.Namespace, keys, formatTime(r.due), r.Actor, r.Comment}
+			if !p.add(string(uint64Bytes(r.revision)), marshalInTx(item)) {
 				return
 			}
 		}
 	})
 }
 
-// cancelRevert makes a change stay that would take itself back.
+// cancelRevert makes a temporary change permanent. It implements "confman keep".
 func (s *server) cancelRevert(c *request) error {
-	rev, err := strconv.ParseUint(c.r.PathValue("revision"), 10, 64)
+	arg := c.r.PathValue("revision")
+	rev, err := strconv.ParseUint(arg, 10, 64)
 	if err != nil {
-		return errBadRequest.quotef("%q is not a revision; GET /api/v1/reverts lists them", truncate(c.r.PathValue("revision"), 40))
+		return errBadRequest.quotef("invalid revision %q; GET /api/v1/reverts lists the pending reverts", truncate(arg, 40))
 	}
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return err
 	}
-	standing, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })
+	active, err := inView(s.store, func(v *view) []*revert { return v.activeReverts(rev) })
 	if err != nil {
 		return err
 	}
-	if len(standing) == 0 || standing[0].revision != rev || !c.caller.can(reader, standing[0].Namespace) {
+	if len(active) == 0 || active[0].revision != rev || !c.caller.can(reader, active[0].Namespace) {
 		return noRevertError(rev)
 	}
-	r := standing[0]
-	if !c.caller.can(admin, r.Namespace) {
-		return errForbidden.errorf("this key may only read %s; the request needs an admin's", r.Namespace)
+	ns := active[0].Namespace
+	if !c.caller.can(admin, ns) {
+		return errForbidden.errorf("admin role required for namespace %s", ns)
 	}
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
 	}
-	if _, err := s.propose(c, &command{Op: "keep", NS: r.Namespace, Revert: rev}); err != nil {
+	if _, err := s.propose(c, &command{Op: "keep", NS: ns, Revert: rev}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)

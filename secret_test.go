@@ -79,8 +79,8 @@ func TestServerSideEncryption(t *testing.T) {
 		ask(n, "PATCH", ns+"?seal", `{"late":"i"}`, http.StatusOK, "")
 		sealedAt := c.nodes[i].get(t, ns, "late").Revision
 		ask(n, "PUT", ns+"/other", `{"value":"2"}`, http.StatusOK, "")
-		ask(n, "PUT", fmt.Sprintf("%s?undo=%d", ns, sealedAt), "", http.StatusOK, `"changed":0,"notes":["late: a secret now`)
-		ask(n, "PUT", fmt.Sprintf("%s?from=%s@%d", ns, ns, at), "", http.StatusOK, `"changed":1,"notes":["late: a secret now`)
+		ask(n, "PUT", fmt.Sprintf("%s?undo=%d", ns, sealedAt), "", http.StatusOK, `"changed":0,"notes":["late: skipped`)
+		ask(n, "PUT", fmt.Sprintf("%s?from=%s@%d", ns, ns, at), "", http.StatusOK, `"changed":1,"notes":["late: skipped`)
 		c.converge()
 		if got := opened(ns, "late"); got != "i" {
 			t.Errorf("after going back the secret is %q", got)
@@ -232,7 +232,7 @@ func TestSecrets(t *testing.T) {
 	}
 
 	// Going back leaves the readers alone unless they are named.
-	s.okWithStderr("AGE_RECIPIENTS stays as it is", "", "undo", "web@2", "-y")
+	s.okWithStderr("AGE_RECIPIENTS was skipped", "", "undo", "web@2", "-y")
 	if out := s.mustRun("get", "web", "AGE_RECIPIENTS"); out != ana+" "+bobs {
 		t.Errorf("after undo the readers are %q", out)
 	}
@@ -737,7 +737,7 @@ func TestShare(t *testing.T) {
 	bo.okWithStderr("", "hunter4", "set", "other", "-secret", "DB_PASSWORD")
 	changed := n.lastEvent(t, "other").Revision
 	bo.mustRun("share", "other", "ana", "-y")
-	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", changed-1), "DB_PASSWORD", "-y")
+	bo.okWithStderr("recipients of other@", "", "undo", fmt.Sprint("other@", changed-1), "DB_PASSWORD", "-y")
 	ana.failsWithOneLine("confman share other YOUR-NAME "+anas, "", "get", "shop-staging,other", "DB_PASSWORD")
 	bo.mustRun("share", "other", "ana", anas, "-y")
 	if out := ana.mustRun("get", "other", "DB_PASSWORD"); out != "hunter2" {
@@ -745,7 +745,7 @@ func TestShare(t *testing.T) {
 	}
 	shared := n.lastEvent(t, "other").Revision
 	bo.okWithStderr("change them where they are used", "", "unshare", "other", "ana", "-y")
-	bo.okWithStderr("sealed for the readers of other@", "", "undo", fmt.Sprint("other@", shared), "DB_PASSWORD", "-y")
+	bo.okWithStderr("recipients of other@", "", "undo", fmt.Sprint("other@", shared), "DB_PASSWORD", "-y")
 	if out := ana.mustRun("get", "other", "DB_PASSWORD"); out != "hunter2" {
 		t.Errorf("an undo brings back %q for ana", out)
 	}

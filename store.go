@@ -1,5 +1,5 @@
-// The bbolt file state.db: its format, its lifecycle, its transactions and how they fail, and the
-// notifications that follow a commit.
+// The store keeps a node's replicated state in the bbolt file state.db. This file covers its
+// lifecycle, transactions, corruption handling and commit notifications; record.go has the format.
 
 package main
 
@@ -29,72 +29,63 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 )
 
-// A store is the replicated state of one node: the bbolt file state.db.
+// A store holds the replicated state of one node.
 //
-// In the table below name[n] is a field of n bytes, and name[] runs to the end. Numbers are unsigned
-// and big-endian, so the byte order of keys is the order of numbers. A place is the position of an
-// event in the trail, rev[8] n[2]; ten zeros mean none. crc is the CRC-32C of the key and of what
-// follows the crc.
-//
-//	bucket      key           value
-//	meta        "format"      version[4], which is 1, or 2 from the first of format2Ops on
-//	meta        "applied"     crc[4] index[8] of the last raft entry in this file
-//	meta        "position"    crc[4] position[], JSON
-//	entries     ns 00 key     crc[4] rev[8] version[8] history entry[], JSON
-//	deleted     ns 00 key     crc[4] rev[8] version[8] history
-//	namespaces  ns            crc[4] namespace[], JSON
-//	trail       rev[8] n[2]   crc[4] place[10] history size[4] replaced[size] event[], JSON
-//	reverts     rev[8]        crc[4] time[8] revert[], JSON
-//	keys        name[]        crc[4] apiKey[], JSON
-//
-// A history is changes[8] k[1] place[10]*k, see history. The place that begins an event is that of
-// the event before it in the same namespace. Replaced is the entry that the event took the place
-// of, without its names and value; it is empty if there was none.
-//
-// For example, after key db.url of namespace billing is set for the first time, in revision 258:
-//
-//	entries  62 69 6c 6c 69 6e 67 00 64 62 2e 75 72 6c
-//	         crc, 00 00 00 00 00 00 01 02, 00 00 00 00 00 00 00 01,
-//	         00 00 00 00 00 00 00 01, 01, 00 00 00 00 00 00 01 02 00 00, {"namespace":"billing",...}
-//	trail    00 00 00 00 00 00 01 02 00 00
-//	         crc, 00 00 00 00 00 00 00 00 00 00, 00 00 00 00 00 00 00 01, 00, 00 00 00 00, {"id":"258-0",...}
-//
-// Raft's snapshot and log are the truth, and this file follows them. So it is not fsynced while it is
-// in use, and a file that may be damaged is deleted and made again; judge says when.
+// The Raft snapshot and log are the source of truth, and state.db is derived from them. It is
+// therefore not fsynced while in use. A file that might be corrupt is deleted and rebuilt; see
+// removeIfUnsafe.
 type store struct {
 	dir  string
-	halt func(error) // ends the process and does not return; nil in tests, which get the error instead
+	halt func(error) // exits the process; nil in tests, which receive the error instead
 
-	mu sync.RWMutex // held for reading while a transaction begins, and for writing while replace changes db
+	mu sync.RWMutex // read-locked to begin a transaction, write-locked by restore to swap db
 	db *bbolt.DB
 
-	state    atomic.Pointer[appliedState] // what is committed
-	notifier notifier                     // rung after each commit that changed what they wait for
+	state    atomic.Pointer[appliedState] // as of the last commit
+	notifier notifier
 }
 
-// openStore opens dir/state.db, or makes an empty one. It deletes a file that may be damaged, and raft fills a new
-// one from its snapshot and log. how says what became of the file.
-func openStore(dir string) (s *store, how string, err error) {
+// The file state.mark records whether state.db can be trusted after a crash or a power failure. It
+// holds the result of mountFingerprint while state.db is in use, and one of these words otherwise.
+const (
+	markerClean   = "clean\n"   // state.db was synced and closed
+	markerOpening = "opening\n" // found at startup, it means that opening state.db crashed the process
+	markerCorrupt = "damaged\n" // a transaction detected corruption
+)
+
+// Outcomes of openStore that start with an empty file although one existed.
+const (
+	rebuildAfterCorruption  = "rebuilding after damage"
+	rebuildAfterUncleanStop = "rebuilding after an unclean stop"
+)
+
+// restoreSuffix marks a state file that restore is still writing.
+const restoreSuffix = ".restore"
+
+// openStore opens or creates dir/state.db. If the file might be corrupt, openStore replaces it with
+// an empty one, which Raft then fills from its snapshot and log. The outcome describes what
+// happened to the file, for logging.
+func openStore(dir string) (s *store, outcome string, err error) {
 	s = &store{dir: dir}
 	inUse, err := mountFingerprint(dir)
 	if err != nil {
 		return nil, "", err
 	}
-	how, err = s.removeIfUnsafe(inUse)
+	outcome, err = s.removeIfUnsafe(inUse)
 	if err != nil {
 		return nil, "", err
 	}
-	if err := os.RemoveAll(s.path() + restoreSuffix); err != nil { // it may be large
+	if err := os.RemoveAll(s.path() + restoreSuffix); err != nil { // a leftover can be large
 		return nil, "", err
 	}
 
-	// bbolt may end the process while it opens a damaged file. Then the next start finds this mark.
+	// bbolt can crash the process on a corrupt file. If it does, the next start finds this marker.
 	if err := s.writeMarker(markerOpening); err != nil {
 		return nil, "", err
 	}
 	err = s.open()
 	if errors.Is(err, errCorrupt) {
-		how = rebuildAfterCorruption
+		outcome = rebuildAfterCorruption
 		if err := os.Remove(s.path()); err != nil {
 			return nil, "", err
 		}
@@ -106,17 +97,52 @@ func openStore(dir string) (s *store, how string, err error) {
 	if err := s.writeMarker(inUse); err != nil {
 		return nil, "", err
 	}
-	return s, how, nil
+	return s, outcome, nil
 }
 
-// open opens the file and checks what the checksums of records do not show.
+// removeIfUnsafe deletes state.db unless its marker shows that it can be trusted. inUse is the
+// marker that this process will write. Finding the same marker means that only the previous process
+// died, so the kernel still has everything that it wrote.
+func (s *store) removeIfUnsafe(inUse string) (outcome string, err error) {
+	_, err = os.Stat(s.path())
+	if errors.Is(err, fs.ErrNotExist) {
+		return "new", nil
+	}
+	if err != nil {
+		return "", err
+	}
+	marker, err := os.ReadFile(filepath.Join(s.dir, "state.mark"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", err
+	}
+
+	switch string(marker) {
+	case markerClean:
+		outcome = "kept after a clean stop"
+	case inUse:
+		outcome = "kept after a killed process"
+	case markerOpening, markerCorrupt:
+		return rebuildAfterCorruption, os.Remove(s.path())
+	}
+	// The kernel drops pages that it failed to write back, and reports that to the next fsync.
+	if outcome == "" || syncFile(s.path()) != nil {
+		return rebuildAfterUncleanStop, os.Remove(s.path())
+	}
+	return outcome, nil
+}
+
+func (s *store) writeMarker(marker string) error {
+	return writeFileSync(filepath.Join(s.dir, "state.mark"), []byte(marker))
+}
+
+// open opens state.db and checks it for lost pages, which record checksums cannot reveal.
 func (s *store) open() error {
-	db, pos, err := openStateDB(s.path())
+	db, state, err := openStateDB(s.path())
 	if err != nil {
 		return err
 	}
 	s.db = db
-	s.state.Store(pos)
+	s.state.Store(state)
 	if err := s.view(func(v *view) error { v.verifyKeyCounts(); return nil }); err != nil {
 		db.Close()
 		return err
@@ -124,33 +150,41 @@ func (s *store) open() error {
 	return nil
 }
 
-// openStateDB opens a state file, or makes it. The error is errCorrupt if the file is damaged.
-func openStateDB(path string) (db *bbolt.DB, pos *appliedState, err error) {
+// openStateDB opens or creates a state file, and verifies its format and its newest events. The
+// error wraps errCorrupt if the file is corrupt.
+func openStateDB(path string) (db *bbolt.DB, state *appliedState, err error) {
 	err = recoverTx(path, func() (err error) {
 		db, err = bbolt.Open(path, 0o600, &bbolt.Options{
 			Timeout:      time.Second,
 			FreelistType: bbolt.FreelistMapType,
-			// With the list of free pages in each commit, commits beside a long reader took 30 ms instead
-			// of 0.6 ms. Without it, opening the file looks at each page: 0.5 s for 1.7 GB.
+			// Writing the freelist made commits take 30 ms instead of 0.6 ms next to a long-running
+			// reader. The price is that opening the file scans every page: 0.5 s for 1.7 GB.
 			NoFreelistSync: true,
 			NoSync:         true,
 			NoGrowSync:     true,
 			NoStatistics:   true,
-			// This takes address space, not memory. While the file outgrows its map, bbolt stops
-			// all writers until the last reader is done, and then all readers.
+			// A large mapping costs address space, not memory, and avoids remapping. To remap, bbolt
+			// blocks writers until the last reader is done, and then blocks readers too.
 			InitialMmapSize: initialMmapSize(min(16<<30, math.MaxInt/4)),
 		})
 		if err != nil {
 			return err
 		}
-		pos, err = initStateDB(db)
-		return err
+		if err := db.Update(initStateDB); err != nil {
+			return err
+		}
+		return db.View(func(tx *bbolt.Tx) error {
+			v := &view{tx: tx}
+			state = v.appliedState()
+			v.verifyChainTail()
+			return nil
+		})
 	})
 	if err == nil {
-		return db, pos, nil
+		return db, state, nil
 	}
 	if db != nil {
-		go db.Close() // never returns if bbolt has panicked with its lock taken
+		go db.Close() // blocks forever if bbolt panicked while holding its lock
 	}
 	if isCorruptionError(err) {
 		err = fmt.Errorf("%w: %w", err, errCorrupt)
@@ -158,53 +192,49 @@ func openStateDB(path string) (db *bbolt.DB, pos *appliedState, err error) {
 	return nil, nil, fmt.Errorf("open %s: %w", path, err)
 }
 
-// initStateDB makes the buckets of a new state file, and looks at the format and the newest events of any.
-func initStateDB(db *bbolt.DB) (pos *appliedState, err error) {
-	err = db.Update(func(tx *bbolt.Tx) error {
-		if tx.Bucket(bucketMeta) != nil {
-			return nil
-		}
-		buckets := [][]byte{bucketMeta, bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit, bucketReverts, bucketAPIKeys}
-		for _, name := range buckets {
-			if _, err := tx.CreateBucket(name); err != nil {
-				return err
-			}
-		}
-		return tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(1))
-	})
-	if err != nil {
-		return nil, err
-	}
-	err = db.View(func(tx *bbolt.Tx) error {
-		v := &view{tx: tx}
-		pos = v.appliedState()
-		v.verifyChainTail()
+// initStateDB creates the buckets if the file is new.
+func initStateDB(tx *bbolt.Tx) error {
+	if tx.Bucket(bucketMeta) != nil {
 		return nil
-	})
-	return pos, err
+	}
+	for _, name := range [][]byte{
+		bucketMeta, bucketEntries, bucketDeleted, bucketNamespaces, bucketAudit, bucketReverts, bucketAPIKeys,
+	} {
+		if _, err := tx.CreateBucket(name); err != nil {
+			return err
+		}
+	}
+	return tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(1))
 }
 
-// isCorruptionError reports whether bbolt fails because a file is not as it wrote it.
-func isCorruptionError(err error) bool {
-	for _, damage := range []error{
-		bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch,
-		bolterrors.ErrBucketExists, bolterrors.ErrIncompatibleValue,
-	} {
-		if errors.Is(err, damage) {
-			return true
-		}
+// initialMmapSize returns size, or less if the process's address space is limited. A node maps two
+// files, three while it receives a snapshot, and needs room for itself as well.
+func initialMmapSize(size int) int { return int(min(uint64(size), maxAddressSpace()/8)) }
+
+// Close syncs and closes state.db, and marks it as clean. Nothing may be applied afterwards.
+func (s *store) Close() error {
+	s.db.NoFreelistSync = false // a stored freelist makes the next open fast
+	err := s.db.Update(func(*bbolt.Tx) error { return nil })
+	if err == nil {
+		err = s.db.Sync()
 	}
-	return strings.HasPrefix(err.Error(), "file size too small")
+	if err != nil {
+		return fmt.Errorf("write %s: %w", s.path(), err)
+	}
+	if err := s.db.Close(); err != nil {
+		return err
+	}
+	return s.writeMarker(markerClean)
 }
 
 func (s *store) path() string { return filepath.Join(s.dir, "state.db") }
 
-// applied returns the position of what is committed now.
+// applied returns the state as of the last commit.
 func (s *store) applied() *appliedState { return s.state.Load() }
 
-// view calls f with the current state. f must not wait for a client, because pages freed meanwhile
-// cannot be reused. A panic in f becomes an error, and stops the node only if the file is corrupt;
-// see guarded.
+// view calls f in a read transaction. f must not block on a client, because bbolt cannot reuse
+// freed pages while the transaction is open. A panic in f becomes an error, and stops the node only
+// if the file is corrupt; see recoverTx.
 func (s *store) view(f func(*view) error) error {
 	err := recoverTx(s.path(), func() error {
 		s.mu.RLock()
@@ -216,9 +246,7 @@ func (s *store) view(f func(*view) error) error {
 		defer tx.Rollback()
 		return f(&view{tx: tx})
 	})
-	if err != nil {
-		s.haltIfCorrupt(err)
-	}
+	s.haltIfCorrupt(err)
 	return err
 }
 
@@ -231,24 +259,12 @@ func inView[T any](s *store, f func(*view) T) (result T, err error) {
 	return result, err
 }
 
-// haltIfCorrupt ends the process if err says that the state file is damaged: no answer may come from it. The next
-// start makes it again. Where nothing can end the process, haltIfCorrupt returns.
-func (s *store) haltIfCorrupt(err error) {
-	if s.halt == nil || !errors.Is(err, errCorrupt) {
-		return
-	}
-	if s.writeMarker(markerCorrupt) != nil {
-		s.halt(fmt.Errorf("%w; remove %s and start again: it is rebuilt from raft's snapshot and log", err, s.path()))
-	}
-	s.halt(fmt.Errorf("%w; start again: %s is rebuilt from raft's snapshot and log", err, s.path()))
-}
-
-// hashAt returns the hash of the last event of a revision. ok is false if the store has not come that far, has trimmed it,
-// or has skipped it when it was made from a backup.
+// hashAt returns the hash of the last event of a revision. ok is false if the store has not reached
+// the revision, has trimmed it, or skipped it when it was restored from a backup.
 func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 	err = s.view(func(v *view) error {
-		cut := v.appliedState().Trimmed.Rev
-		ok = rev == cut || rev > cut && v.event(eventID{rev, 0}) != nil
+		trimmed := v.appliedState().Trimmed.Rev
+		ok = rev == trimmed || rev > trimmed && v.event(eventID{rev, 0}) != nil
 		if ok {
 			h = v.chainHash(revisionEnd(rev))
 		}
@@ -259,25 +275,24 @@ func (s *store) hashAt(rev uint64) (h [32]byte, ok bool, err error) {
 
 // keyCount returns the number of keys in all namespaces.
 func (s *store) keyCount() (uint64, error) {
-	t, err := inView(s, (*view).totals)
-	return t.keys, err
+	return inView(s, func(v *view) uint64 { return v.totals().keys })
 }
 
-// waitForRevision waits until the store has applied revision rev. It returns false if ctx ends before that.
+// waitForRevision blocks until the store has applied rev. It returns false if ctx is done first.
 func (s *store) waitForRevision(ctx context.Context, rev uint64) bool {
-	return s.waitUntil(ctx, func(p *appliedState) bool { return p.Revision >= rev })
+	return s.waitUntil(ctx, func(state *appliedState) bool { return state.Revision >= rev })
 }
 
-// waitUntil waits until the position is as f wants it. It returns false if ctx ends before that.
-func (s *store) waitUntil(ctx context.Context, f func(*appliedState) bool) bool {
-	if f(s.applied()) {
+// waitUntil blocks until the applied state satisfies cond. It returns false if ctx is done first.
+func (s *store) waitUntil(ctx context.Context, cond func(*appliedState) bool) bool {
+	if cond(s.applied()) {
 		return true
 	}
-	bell := s.notifier.subscribe(topicCommit)
-	defer s.notifier.unsubscribe(topicCommit, bell)
-	for !f(s.applied()) {
+	committed := s.notifier.subscribe(topicCommit)
+	defer s.notifier.unsubscribe(topicCommit, committed)
+	for !cond(s.applied()) {
 		select {
-		case <-bell:
+		case <-committed:
 		case <-ctx.Done():
 			return false
 		}
@@ -285,11 +300,8 @@ func (s *store) waitUntil(ctx context.Context, f func(*appliedState) bool) bool 
 	return true
 }
 
-// restoreSuffix ends the name of a state file that replace has not finished.
-const restoreSuffix = ".restore"
-
-// restore makes the state file the one that r holds, as a snapshot wrote it. Only raft's FSM
-// goroutine or NewRaft calls it.
+// restore replaces state.db with the snapshot in r. It may only be called from Raft's FSM goroutine
+// or from raft.NewRaft.
 func (s *store) restore(r io.Reader) error {
 	tmp := s.path() + restoreSuffix
 	f, err := os.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -300,7 +312,7 @@ func (s *store) restore(r io.Reader) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return fmt.Errorf("write %s: %w", tmp, err)
 	}
-	db, pos, err := openStateDB(tmp)
+	db, state, err := openStateDB(tmp)
 	if err != nil {
 		return err
 	}
@@ -311,36 +323,21 @@ func (s *store) restore(r io.Reader) error {
 	s.mu.Lock()
 	old := s.db
 	s.db = db
-	s.state.Store(pos)
+	s.state.Store(state)
 	s.mu.Unlock()
-	go old.Close() // waits for its readers; a snapshot may be one
+	go old.Close() // waits for open readers, which may include a snapshot
 	s.notifier.notifyAll()
 	return nil
 }
 
-// Close writes everything to the disk and says so in state.mark. Nothing may be applied any more.
-func (s *store) Close() error {
-	s.db.NoFreelistSync = false // with the list of free pages in it, the file opens at once
-	if err := s.db.Update(func(*bbolt.Tx) error { return nil }); err != nil {
-		return fmt.Errorf("write %s: %w", s.path(), err)
-	}
-	if err := s.db.Sync(); err != nil {
-		return fmt.Errorf("write %s: %w", s.path(), err)
-	}
-	if err := s.db.Close(); err != nil {
-		return err
-	}
-	return s.writeMarker(markerClean)
-}
-
-// copyTo writes the state file as the view sees it, page for page, after it has checked that: a copy must
-// not hand on damage.
+// copyTo writes a page-level copy of the view to w. It verifies the view first, so that corruption
+// does not spread to snapshots and backups.
 func (v *view) copyTo(w io.Writer) (int64, error) {
 	v.verifyAll()
 	return v.tx.WriteTo(w)
 }
 
-// verifyAll checks the checksum of every record, and that no entry and no event is missing.
+// verifyAll verifies the checksum of every record, and that no entry or event is missing.
 func (v *view) verifyAll() {
 	// The iterators verify whatever they read.
 	for _, name := range [][]byte{bucketDeleted, bucketReverts, bucketAPIKeys} {
@@ -352,8 +349,9 @@ func (v *view) verifyAll() {
 	v.verifyKeyCounts()
 }
 
-// verifyKeyCounts checks that each namespace has as many keys as its record says. A page that was lost takes
-// entries away without a wrong checksum. The trail needs no such check: its events name each other.
+// verifyKeyCounts verifies that each namespace has as many keys as its record says. A lost page
+// removes entries without breaking a checksum. The audit log needs no such check, because its
+// events are linked.
 func (v *view) verifyKeyCounts() {
 	found := map[string]uint64{}
 	for key := range v.scan(bucketEntries, nil, nil) {
@@ -362,22 +360,31 @@ func (v *view) verifyKeyCounts() {
 	}
 	for n := range v.namespaces("", "") {
 		if found[n.Path] != n.Keys {
-			panic(corruptf("namespace %q has %d keys, and there are %d", n.Path, n.Keys, found[n.Path]))
+			panic(corruptf("namespace %q has %d keys, expected %d", n.Path, found[n.Path], n.Keys))
 		}
 		delete(found, n.Path)
 	}
 	if len(found) > 0 {
-		panic(corruptf("there are keys of namespaces %q, which are not there", slices.Sorted(maps.Keys(found))))
+		panic(corruptf("found keys of missing namespaces %q", slices.Sorted(maps.Keys(found))))
 	}
 }
 
+var (
+	// errCorrupt is wrapped by every error about stored data that differs from what was written.
+	errCorrupt = errors.New("checksum mismatch")
+	// errBug is wrapped by the error for a panic in a transaction that corruption does not explain.
+	errBug = errors.New("internal error")
+	// errAddressSpace is wrapped by the error for a file that could not be mapped into memory.
+	errAddressSpace = errors.New("address space limit too low; raise ulimit -v, or LimitAS in the systemd unit")
+)
+
 // A txError is the panic value that aborts a transaction. The code that reads and writes records
 // cannot recover from a corrupt record or a failed write, so it panics instead of returning an
-// error at every level, as encoding/json does. guarded returns err to the caller of the
-// transaction. Nothing that can panic with a txError may run outside guarded.
+// error at every level, as encoding/json does. recoverTx returns err to the caller of the
+// transaction. Nothing that can panic with a txError may run outside recoverTx.
 type txError struct{ err error }
 
-// corruptf returns the panic value for a damaged state file.
+// corruptf returns the panic value for a corrupt state file.
 func corruptf(format string, args ...any) txError {
 	return txError{fmt.Errorf("state.db: %s: %w", fmt.Sprintf(format, args...), errCorrupt)}
 }
@@ -391,65 +398,40 @@ func abortOn(err error) {
 
 // marshalInTx returns v as JSON, or aborts the transaction.
 func marshalInTx(v any, opts ...json.Options) []byte {
-	text, err := json.Marshal(v, opts...)
+	data, err := json.Marshal(v, opts...)
 	abortOn(err)
-	return text
+	return data
 }
 
-// errCorrupt is in every error that says that a stored record is not what was written.
-var errCorrupt = errors.New("checksum mismatch")
-
-// errBug marks a panic in a transaction that was not caused by a damaged file.
-var errBug = errors.New("internal error")
-
-// errAddressSpace is in every error that says that a file could not be mapped into memory.
-var errAddressSpace = errors.New("this process may use too little address space; raise ulimit -v, or LimitAS in its unit")
-
-// recoveryAdvice returns what to do after an error of a file that ends the process.
-func recoveryAdvice(err error, usual string) string {
-	switch {
-	case errors.Is(err, errAddressSpace):
-		return "then start the node again"
-	case errors.Is(err, errBug):
-		return "keep the data directory, restart the node, and report this bug"
-	case errors.Is(err, errCorrupt):
-		return adviceRejoin // another start would meet the same
-	}
-	return usual
-}
-
-// initialMmapSize is how much address space the map of a file gets at first: most, or less if the process may not use much. There are
-// two files, while a snapshot is received three, and the program itself needs some.
-func initialMmapSize(most int) int { return int(min(uint64(most), maxAddressSpace()/8)) }
-
-// recoverTx runs f on the file at path and turns a panic into an error. A txError yields the error
-// that it carries. bbolt panics on an invalid page, and the kernel sends a signal for a page that
-// the disk cannot read: both become errCorrupt. Any other panic says nothing about the file: it is
-// logged with its stack and becomes errBug.
+// recoverTx runs f, which accesses the file at path, and turns a panic into an error. A txError
+// yields the error that it carries. bbolt panics on an invalid page, and the kernel sends a signal
+// for a page that the disk cannot read: both become errCorrupt. Any other panic is unrelated to the
+// file, so it is logged with its stack and becomes errBug.
 func recoverTx(path string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		p := recover()
-		abort, isAbort := p.(txError)
-		switch {
-		case p == nil:
-		case isAbort:
-			err = abort.err
-		case isCorruptionPanic(p):
-			err = fmt.Errorf("%s: %v: %w", path, p, errCorrupt)
+		switch p := recover().(type) {
+		case nil:
+		case txError:
+			err = p.err
 		default:
+			if isCorruptionPanic(p) {
+				err = fmt.Errorf("%s: %v: %w", path, p, errCorrupt)
+				return
+			}
 			slog.Error("panic in a transaction", "file", path, "error", p, "stack", string(debug.Stack()))
 			err = fmt.Errorf("%w: panic: %v", errBug, p)
 		}
 	}()
 	err = f()
-	if err != nil && strings.Contains(err.Error(), syscall.ENOMEM.Error()) { // of some errors bbolt hands on the text alone
+	// bbolt does not wrap every system error, so errors.Is would miss some.
+	if err != nil && strings.Contains(err.Error(), syscall.ENOMEM.Error()) {
 		return fmt.Errorf("%w: %w", err, errAddressSpace)
 	}
 	return err
 }
 
-// isCorruptionPanic reports whether the panic p indicates a damaged file: it is a memory fault, or
+// isCorruptionPanic reports whether the panic p indicates a corrupt file: it is a memory fault, or
 // the storage library raised it. It inspects the stack, so it must be called from the deferred
 // function that recovered p.
 func isCorruptionPanic(p any) bool {
@@ -478,133 +460,112 @@ func isCorruptionPanic(p any) bool {
 	return false
 }
 
-// The file state.mark records whether state.db can be trusted after a crash or a power failure. It
-// holds one of these words while state.db is not in use, and the result of mountFingerprint while it is.
-const (
-	markerClean   = "clean\n"   // the file was closed and is on the disk
-	markerOpening = "opening\n" // a process began to open it; if that process is gone, the file is damaged
-	markerCorrupt = "damaged\n" // a reader found a bad checksum
-)
-
-// How a state file was left that is made again.
-const (
-	rebuildAfterCorruption  = "rebuilding after damage"
-	rebuildAfterUncleanStop = "rebuilding after an unclean stop"
-)
-
-// writeMarker writes state.mark.
-func (s *store) writeMarker(text string) error {
-	return writeFileSync(filepath.Join(s.dir, "state.mark"), []byte(text))
+// isCorruptionError reports whether an error from bbolt indicates a corrupt file.
+func isCorruptionError(err error) bool {
+	for _, target := range []error{
+		bolterrors.ErrInvalid, bolterrors.ErrChecksum, bolterrors.ErrVersionMismatch,
+		bolterrors.ErrBucketExists, bolterrors.ErrIncompatibleValue,
+	} {
+		if errors.Is(err, target) {
+			return true
+		}
+	}
+	return strings.HasPrefix(err.Error(), "file size too small")
 }
 
-// removeIfUnsafe removes a state file that may be damaged. how says how it was left. inUse is what the mark would say
-// of a file that is in use now.
-func (s *store) removeIfUnsafe(inUse string) (how string, err error) {
-	_, err = os.Stat(s.path())
-	if errors.Is(err, fs.ErrNotExist) {
-		return "new", nil
+// haltIfCorrupt exits the process if err reports corruption, so that no response is served from
+// the file. The next start rebuilds it. If s.halt is nil, haltIfCorrupt does nothing.
+func (s *store) haltIfCorrupt(err error) {
+	if s.halt == nil || !errors.Is(err, errCorrupt) {
+		return
 	}
-	if err != nil {
-		return "", err
+	if s.writeMarker(markerCorrupt) != nil {
+		s.halt(fmt.Errorf("%w; remove %s and restart the node to rebuild it from the Raft snapshot and log", err, s.path()))
 	}
-	mark, err := os.ReadFile(filepath.Join(s.dir, "state.mark"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", err
-	}
-
-	isWhole, how := classifyMarker(string(mark), inUse)
-	// What a disk did not take, the kernel forgets. It says so to the next one who asks.
-	if isWhole && syncFile(s.path()) != nil {
-		isWhole = false
-		how = rebuildAfterUncleanStop
-	}
-	if isWhole {
-		return how, nil
-	}
-	return how, os.Remove(s.path())
+	s.halt(fmt.Errorf("%w; restart the node to rebuild %s from the Raft snapshot and log", err, s.path()))
 }
 
-// classifyMarker tells from the mark whether the state file is whole, and how it was left. If the file still counts as in use,
-// nothing but its process has ended.
-func classifyMarker(mark, inUse string) (isWhole bool, how string) {
-	switch mark {
-	case markerClean:
-		return true, "kept after a clean stop"
-	case inUse:
-		return true, "kept after a killed process"
-	case markerOpening, markerCorrupt:
-		return false, rebuildAfterCorruption
+// recoveryAdvice tells the operator what to do about a fatal storage error. It returns fallback if
+// it has nothing more specific.
+func recoveryAdvice(err error, fallback string) string {
+	switch {
+	case errors.Is(err, errAddressSpace):
+		return "then restart the node"
+	case errors.Is(err, errBug):
+		return "keep the data directory, restart the node, and report this bug"
+	case errors.Is(err, errCorrupt):
+		return adviceRejoin // a restart would hit the same corruption
 	}
-	return false, rebuildAfterUncleanStop
+	return fallback
 }
 
-// What watches wait for, beside an entry (see entryKey) and a namespace.
+// Topics of the notifier. The name of a namespace and the entryKey of a key are topics too.
 const (
-	topicAll     = ""           // every change
-	topicAPIKeys = "\x00keys"   // a change of the API keys
-	topicRules   = "\x00rules"  // a change in a namespace that has or gets RULES_FOR
-	topicCommit  = "\x00commit" // every commit, also of entries that change nothing
+	topicAll     = ""           // any new revision
+	topicAPIKeys = "\x00keys"   // a change to an API key
+	topicRules   = "\x00rules"  // a change in a namespace that has or gains RULES_FOR
+	topicCommit  = "\x00commit" // every commit, even one that changes nothing
 )
 
-// notifier are the doorbells of everyone who waits, by subject.
+// A notifier wakes subscribers after a commit that affects their topic.
 type notifier struct {
-	mu     sync.Mutex // guards bells
+	mu     sync.Mutex // guards topics
 	topics map[string]map[subscription]struct{}
 }
 
-// A subscription is a doorbell. It holds one ring, and whoever hears it reads what has changed. So a slow client costs
-// reads, not memory, and Apply waits for nobody.
+// A subscription buffers one wakeup and carries no data: the subscriber reads the store to find out
+// what changed. A slow client therefore costs reads rather than memory, and never blocks Apply.
 type subscription chan struct{}
 
-func (w subscription) notify() {
+func (sub subscription) notify() {
 	select {
-	case w <- struct{}{}:
-	default: // it is ringing already
+	case sub <- struct{}{}:
+	default: // a wakeup is already pending
 	}
 }
 
-// subscribe registers a watcher. Register first, then read, then wait, and nothing is missed.
-func (w *notifier) subscribe(subject string) subscription {
-	bell := make(subscription, 1)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.topics == nil {
-		w.topics = map[string]map[subscription]struct{}{}
+// subscribe returns a new subscription. To miss no change, subscribe first, then read, then wait.
+func (n *notifier) subscribe(topic string) subscription {
+	sub := make(subscription, 1)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.topics == nil {
+		n.topics = map[string]map[subscription]struct{}{}
 	}
-	if w.topics[subject] == nil {
-		w.topics[subject] = map[subscription]struct{}{}
+	if n.topics[topic] == nil {
+		n.topics[topic] = map[subscription]struct{}{}
 	}
-	w.topics[subject][bell] = struct{}{}
-	return bell
+	n.topics[topic][sub] = struct{}{}
+	return sub
 }
 
-func (w *notifier) unsubscribe(subject string, bell subscription) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	delete(w.topics[subject], bell)
-	if len(w.topics[subject]) == 0 {
-		delete(w.topics, subject)
+func (n *notifier) unsubscribe(topic string, sub subscription) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	delete(n.topics[topic], sub)
+	if len(n.topics[topic]) == 0 {
+		delete(n.topics, topic)
 	}
 }
 
-// notify wakes everyone who waits for one of the subjects. It is called after the commit that changed them.
-func (w *notifier) notify(subjects []string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, s := range subjects {
-		for bell := range w.topics[s] {
-			bell.notify()
+// notify wakes the subscribers of the given topics. Call it after the change is committed.
+func (n *notifier) notify(topics []string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, topic := range topics {
+		for sub := range n.topics[topic] {
+			sub.notify()
 		}
 	}
 }
 
-// notifyAll wakes everyone, because the whole state was replaced.
-func (w *notifier) notifyAll() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, bells := range w.topics {
-		for bell := range bells {
-			bell.notify()
+// notifyAll wakes every subscriber.
+func (n *notifier) notifyAll() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, subs := range n.topics {
+		for sub := range subs {
+			sub.notify()
 		}
 	}
 }

@@ -61,7 +61,7 @@ func checkStoresEqual(tb testing.TB, a, b *store) {
 	}
 }
 
-// TestStateFileLayout holds the description of the format in store.go against testdata/state.txt, and that against what the program writes. The
+// TestStateFileLayout holds the description of the format in record.go against testdata/state.txt, and that against what the program writes. The
 // file has a line for each record: the bucket, the key, and the value with its binary fields in hex. The last one is an entry of raft's
 // log. After a change of the format go test -run StateFile -update writes it anew.
 func TestStateFileLayout(t *testing.T) {
@@ -127,14 +127,14 @@ func TestStateFileLayout(t *testing.T) {
 	}
 
 	// The example in the description: a key in hex, "crc", fields in hex, and the beginning of a JSON object.
-	source, err := os.ReadFile("store.go")
+	source, err := os.ReadFile("record.go")
 	if err != nil {
 		t.Fatal(err)
 	}
 	example := regexp.MustCompile(`(entries|trail) +([0-9a-f ]+) crc,([0-9a-f ,]+)(\{.*?)\.\.\.\}`)
 	examples := example.FindAllStringSubmatch(strings.ReplaceAll(string(source), "\n//\t", " "), -1)
 	if len(examples) != 2 {
-		t.Errorf("store.go shows %d records, want 2", len(examples))
+		t.Errorf("record.go shows %d records, want 2", len(examples))
 	}
 	plain := strings.NewReplacer(" ", "", ",", "")
 	for _, e := range examples {
@@ -401,9 +401,8 @@ func TestPanicInView(t *testing.T) {
 	t.Parallel()
 	entries := func(v *view) error { v.entry("app", "k"); return nil }
 	pulled := func(list iter.Seq[*record]) error {
-		next, stop := pullRecords(list)
-		defer stop()
-		next()
+		for range joinByName(slices.Values([]*record{}), list) {
+		}
 		return nil
 	}
 	// damaged overwrites the type of the page that holds the entries, and then calls read.

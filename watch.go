@@ -1,4 +1,5 @@
-// Long polls (?wait) and event streams, and the limit on how many of them a node holds open.
+// Watching for changes: long polls (?wait), event streams, and the limit on how many of them a node
+// keeps open.
 
 package main
 
@@ -14,38 +15,39 @@ import (
 	"time"
 )
 
-// withLongPoll lets a read take ?wait. While its answer would be that nothing has changed, or that the thing is missing, the
-// answer is held until what subject names changes.
-func (s *server) withLongPoll(subject func(*request) string, read func(*request) error) func(*request) error {
+// withLongPoll turns a read into a long poll if the request has ?wait. While read would respond
+// with 304 Not Modified or 404 Not Found, the request blocks and retries whenever its topic changes.
+func (s *server) withLongPoll(topic func(*request) string, read func(*request) error) func(*request) error {
 	return func(c *request) error {
 		if !c.query.Has("wait") {
 			return read(c)
 		}
-		d, err := time.ParseDuration(c.query.Get("wait"))
-		if err != nil || d <= 0 || d > maxLongPoll {
-			return errBadRequest.quotef("wait must be a time such as 30s, at most 5m, not %q", truncate(c.query.Get("wait"), 40))
+		timeout, err := time.ParseDuration(c.query.Get("wait"))
+		if err != nil || timeout <= 0 || timeout > maxLongPoll {
+			return errBadRequest.quotef("wait must be a duration such as 30s, at most 5m, not %q",
+				truncate(c.query.Get("wait"), 40))
 		}
 		if c.query.Has("version") {
-			return errBadRequest.errorf("wait and version exclude each other: an earlier version never changes")
+			return errBadRequest.errorf("wait cannot be combined with version, because a past version never changes")
 		}
 		cond, err := parseCondition(c.r)
 		if err != nil {
 			return err
 		}
-		leave, err := s.registerProgram(c, cond.None)
+		unregister, err := s.registerProgram(c, cond.None)
 		if err != nil {
 			return err
 		}
-		defer func() { leave(c.r.Context().Err() != nil) }()
-		if err := s.awaitETags(c, cond.None, d); err != nil {
+		defer func() { unregister(c.r.Context().Err() != nil) }()
+		if err := s.awaitETags(c, cond.None, timeout); err != nil {
 			return err
 		}
 
-		return s.longPoll(c, subject(c), d, func(last bool) (done bool, err error) {
+		return s.longPoll(c, topic(c), timeout, func(last bool) (done bool, err error) {
 			err = read(c)
-			// A client that knows a tag of what is gone is told so at once.
-			nothingNew := err == errNotModified || errors.Is(err, errNotFound) && cond.None == nil
-			if nothingNew && !last {
+			// If the client sent an ETag, a 404 is news: the resource was deleted.
+			unchanged := err == errNotModified || errors.Is(err, errNotFound) && cond.None == nil
+			if unchanged && !last {
 				return false, nil
 			}
 			return true, err
@@ -57,64 +59,64 @@ func entryTopic(c *request) string { return string(entryKey(c.ns, c.key)) }
 
 func namespaceTopic(c *request) string { return c.ns }
 
-// awaitETags waits, for at most d, until this node has the revisions in If-None-Match, which the client may have from
-// another node. So a waiting client never sees an older state.
-func (s *server) awaitETags(c *request, none *etagList, d time.Duration) error {
-	if none == nil || len(none.Revisions) == 0 {
+// awaitETags waits until this node has applied the revisions in If-None-Match. The client may have
+// got them from another node, and a long poll must never show it an older state.
+func (s *server) awaitETags(c *request, etags *etagList, timeout time.Duration) error {
+	if etags == nil || len(etags.Revisions) == 0 {
 		return nil
 	}
-	err := s.awaitClientRevision(c, slices.Max(none.Revisions), d)
+	err := s.awaitClientRevision(c, slices.Max(etags.Revisions), timeout)
 	if err == errFutureRevision {
-		return nil // it was seen in another cluster
+		return nil // the ETag comes from a different cluster
 	}
 	return err
 }
 
-// longPoll holds an answer: it calls try at once and whenever subject changes, until try is done. When the request is d old
-// or the node stops, it calls try for the last time. Limits.MaxWait may end it sooner.
-func (s *server) longPoll(c *request, subject string, d time.Duration, try func(last bool) (done bool, err error)) error {
-	leave, err := s.acquireWatchSlot(c, &s.streams.polls)
+// longPoll runs a long poll: it calls try immediately and after every change to topic, until try is
+// done. When the request times out or the node shuts down, it calls try once more with last set.
+// Limits.MaxWait caps the timeout.
+func (s *server) longPoll(c *request, topic string, timeout time.Duration, try func(last bool) (done bool, err error)) error {
+	release, err := s.acquireWatchSlot(c, &s.streams.polls)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	d = min(d, s.cfg.longPollLimit())
-	c.extendDeadline(d)
-	bell := s.store.notifier.subscribe(subject)
-	defer s.store.notifier.unsubscribe(subject, bell)
-	timer := time.NewTimer(min(time.Until(c.start.Add(d)), c.caller.maxWait()))
-	defer timer.Stop()
+	defer release()
+	timeout = min(timeout, s.cfg.longPollLimit())
+	c.extendDeadline(timeout)
+	changed := s.store.notifier.subscribe(topic)
+	defer s.store.notifier.unsubscribe(topic, changed)
+	expired := time.After(min(time.Until(c.start.Add(timeout)), c.caller.maxWait()))
 
-	last := false
-	for {
+	for last := false; ; {
 		if err := c.reauthorize(); err != nil {
 			return err
 		}
-		done, err := try(last)
-		if done || last || err != nil {
+		if done, err := try(last); done || last || err != nil {
 			return err
 		}
 		select {
-		case <-bell:
-		case <-c.caller.ctx.Done():
-		case <-timer.C:
+		case <-changed:
+		case <-c.caller.ctx.Done(): // the caller's permissions changed
+		case <-expired:
 			last = true
 		case <-s.closing:
 			last = true
 			c.w.Header()["Connection"] = []string{"close"}
 		case <-c.r.Context().Done():
-			return errClientClosed.errorf("the client went away while it waited")
+			return errClientClosed.errorf("the client disconnected during a long poll")
 		}
 	}
 }
 
-// extendDeadline lets a request take as long as it was asked to. After d the client has responseTimeout to accept the answer.
+// extendDeadline marks the request as long-running and lets it take d, plus responseTimeout for the
+// client to read the response.
 func (c *request) extendDeadline(d time.Duration) {
 	c.untimed = true
 	http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(d + responseTimeout))
 }
 
-// withEventStream answers the trail as a stream if the client accepts one, else as a list.
+// withEventStream serves the audit log as an event stream if the client prefers one, and calls list
+// otherwise.
 func (s *server) withEventStream(list func(*request) error) func(*request) error {
 	return func(c *request) error {
 		c.w.Header().Add("Vary", "Accept")
@@ -125,7 +127,7 @@ func (s *server) withEventStream(list func(*request) error) func(*request) error
 	}
 }
 
-// An event stream is Server-Sent Events (the HTML standard, section 9.2):
+// An eventStream sends the audit log as Server-Sent Events (HTML standard, section 9.2):
 //
 //	stream  = start *( event / comment )
 //	start   = "id: " revision "-" index LF LF
@@ -142,62 +144,63 @@ func (s *server) withEventStream(list func(*request) error) func(*request) error
 type eventStream struct {
 	c           *request
 	consistency readLevel
-	filter      *eventFilter
-	last        eventID // the last event that was looked at
+	filter      eventFilter
+	last        eventID // the last event that was sent or filtered out
 }
 
 const (
 	streamKeepAlive = 15 * time.Second
-	// streamChunkBytes is about how much a stream sends at once.
+	// streamChunkBytes is roughly the most that a stream sends in one write.
 	streamChunkBytes = 256 << 10
-	// revokedStreamGrace is how long a client may still read what it was sent after its key was revoked.
+	// revokedStreamGrace is how long a pending write may take once the API key has been revoked.
 	revokedStreamGrace = 500 * time.Millisecond
 )
 
-// streamEvents sends the events of a namespace, or of everything, oldest first, until the client goes away or the node stops.
-// A client that comes back with the id of its last event misses none and sees none twice, on any node.
+// streamEvents streams the events of one namespace or of all, oldest first, until the client
+// disconnects or the node shuts down. A client that reconnects to any node with the ID of its last
+// event sees no gaps and no duplicates.
 func (s *server) streamEvents(c *request) error {
 	for _, name := range []string{"limit", "cursor", "each", "until"} {
 		if c.query.Has(name) {
-			return errBadRequest.errorf("%s is for lists; a stream goes on", name)
+			return errBadRequest.errorf("parameter %s does not apply to event streams", name)
 		}
 	}
 	filter, err := c.eventFilter()
 	if err != nil {
 		return err
 	}
-	last, given, err := s.streamStart(c)
+	last, resume, err := s.streamStart(c)
 	if err != nil {
 		return err
 	}
-	leave, err := s.acquireWatchSlot(c, &s.streams.streams)
+	release, err := s.acquireWatchSlot(c, &s.streams.streams)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	bell := s.store.notifier.subscribe(c.ns)
-	defer s.store.notifier.unsubscribe(c.ns, bell)
-	age, err := s.awaitAuditLog(c)
+	defer release()
+	changed := s.store.notifier.subscribe(c.ns)
+	defer s.store.notifier.unsubscribe(c.ns, changed)
+	fresh, err := s.awaitAuditLog(c)
 	if err != nil {
 		return err
 	}
 
-	if !given {
+	if !resume {
 		last = revisionEnd(s.store.applied().Revision)
 	}
 	err = s.awaitClientRevision(c, last.Rev, maxLongPoll)
 	if err == errFutureRevision {
-		return errGone.errorf("the store never was at revision %d; begin without an id", last.Rev)
+		return errGone.errorf("this cluster never reached revision %d; reconnect without an event ID", last.Rev)
 	}
 	if err != nil {
 		return err
 	}
-	err = s.viewFresh(c, age, func(v *view) error {
+	err = s.viewFresh(c, fresh, func(v *view) error {
 		if err := v.checkStreamStart(c.ns, last); err != nil {
 			return err
 		}
-		if newest := v.lastEvent(last); newest != nil {
-			last = newest.id
+		if e := v.lastEvent(last); e != nil {
+			last = e.id
 		}
 		return nil
 	})
@@ -207,98 +210,97 @@ func (s *server) streamEvents(c *request) error {
 
 	h := c.w.Header()
 	h["Content-Type"] = []string{"text/event-stream"}
-	h["X-Accel-Buffering"] = []string{"no"} // proxies that know it pass events on at once
-	h["Connection"] = []string{"close"}     // nothing follows a stream
+	h["X-Accel-Buffering"] = []string{"no"} // asks proxies not to buffer events
+	h["Connection"] = []string{"close"}     // the connection is not reused after a stream
 	c.extendDeadline(0)
 	if c.r.Method == http.MethodHead {
 		return c.sendNoContent(http.StatusOK)
 	}
-	e := &eventStream{c, age.level, filter, last}
-	return e.run(bell)
+	stream := &eventStream{c, fresh.level, filter, last}
+	return stream.run(changed)
 }
 
-// streamStart reads after which event a stream begins. given is false for a stream that begins now.
-func (s *server) streamStart(c *request) (last eventID, given bool, err error) {
-	said := c.r.Header.Get("Last-Event-Id")
-	if said == "" {
+// streamStart returns the position after which a stream starts, from Last-Event-ID or ?since. resume
+// is false if the request has neither, and the stream starts at the current revision.
+func (s *server) streamStart(c *request) (last eventID, resume bool, err error) {
+	header := c.r.Header.Get("Last-Event-Id")
+	if header == "" {
 		rev, err := s.revisionParam(c, "since", 0)
 		return revisionEnd(rev), c.query.Has("since"), err
 	}
-	rev, index, _ := strings.Cut(said, "-")
-	r, err1 := strconv.ParseUint(rev, 10, 64)
-	i, err2 := strconv.ParseUint(index, 10, 16)
-	if err1 != nil || err2 != nil {
-		return last, false, errBadRequest.quotef("Last-Event-ID %q is not the id of an event, such as 42-0", truncate(said, 40))
+	revText, indexText, _ := strings.Cut(header, "-")
+	rev, revErr := strconv.ParseUint(revText, 10, 64)
+	index, indexErr := strconv.ParseUint(indexText, 10, 16)
+	if revErr != nil || indexErr != nil {
+		return last, false, errBadRequest.quotef("invalid Last-Event-ID %q; expected an ID such as 42-0", truncate(header, 40))
 	}
-	return eventID{r, uint16(i)}, true, nil
+	return eventID{rev, uint16(index)}, true, nil
 }
 
-// checkStreamStart returns why a stream of a namespace, or of everything, cannot go on after p.
-func (v *view) checkStreamStart(ns string, p eventID) error {
-	pos := v.appliedState()
-	trimmed := pos.Trimmed
+// checkStreamStart returns an error if a stream cannot resume after id. ns is empty for a stream of
+// all namespaces.
+func (v *view) checkStreamStart(ns string, id eventID) error {
+	state := v.appliedState()
+	trimmed := state.Trimmed
 	if ns != "" {
-		n := v.namespace(ns)
-		if n == nil {
-			return neverExistedError(ns)
+		if err := v.checkNamespaceExisted(ns); err != nil {
+			return err
 		}
-		trimmed = n.Trimmed // the trimmed events of others are not missed
+		trimmed = v.namespace(ns).Trimmed // trimmed events of other namespaces do not matter
 	}
-	if p.before(trimmed) {
-		return pos.trimmedError("read what is there now, and follow the trail from that answer's Confman-Revision with since")
+	if id.before(trimmed) {
+		return state.trimmedError("read the current state, then resume with since set to its Confman-Revision")
 	}
-	return v.checkNotSkipped(p.Rev)
+	return v.checkNotSkipped(id.Rev)
 }
 
-// run sends events until the client goes away or the stream may not go on. Then it ends without an error, and the
-// answer to the client's next request says why.
-func (e *eventStream) run(bell subscription) error {
-	c, s := e.c, e.c.s
-	tick := time.NewTicker(streamKeepAlive)
-	defer tick.Stop()
-	tokenEnds := time.NewTimer(c.caller.maxWait())
-	defer tokenEnds.Stop()
-	// A client whose connection breaks before the first event comes back with this id, and misses nothing.
-	if err := e.send(fmt.Appendf(nil, "id: %v\n\n", e.last)); err != nil {
+// run sends events until the client disconnects or the stream has to end. In the latter case it
+// returns nil, and the client learns the reason from the response when it reconnects.
+func (es *eventStream) run(changed subscription) error {
+	c, s := es.c, es.c.s
+	keepAlive := time.Tick(streamKeepAlive)
+	tokenExpired := time.After(c.caller.maxWait())
+	// The initial ID lets a client resume without a gap even if it disconnects before the first event.
+	if err := es.send(fmt.Appendf(nil, "id: %v\n\n", es.last)); err != nil {
 		return err
 	}
 	for {
 		if c.reauthorize() != nil {
 			return nil
 		}
-		if e.consistency != staleRead && s.node.readIndex.isTooStale() { // this node hears nothing new
+		if es.consistency != staleRead && s.node.readIndex.isTooStale() { // cut off from the leader
 			return nil
 		}
 
-		var events []byte
+		var chunk []byte
 		more := false
 		err := s.store.view(func(v *view) (err error) {
-			events, more, err = e.next(v)
+			chunk, more, err = es.next(v)
 			return err
 		})
 		if errors.Is(err, errGone) {
-			return nil // the client was so slow that events were trimmed before it got them
+			return nil // the client fell so far behind that its next events were trimmed
 		}
 		if err != nil {
 			return err
 		}
-		if len(events) > 0 {
-			if err := e.send(events); err != nil {
+		if len(chunk) > 0 {
+			if err := es.send(chunk); err != nil {
 				return err
 			}
 		}
-		if more || len(events) > 0 {
+		if more || len(chunk) > 0 {
 			continue
 		}
 
 		select {
-		case <-bell:
-		case <-c.caller.ctx.Done():
-		case <-tick.C:
-			if err := e.send([]byte(": \n\n")); err != nil {
+		case <-changed:
+		case <-c.caller.ctx.Done(): // the caller's permissions changed
+		case <-keepAlive:
+			if err := es.send([]byte(": \n\n")); err != nil {
 				return err
 			}
-		case <-tokenEnds.C:
+		case <-tokenExpired:
 			return nil
 		case <-s.closing:
 			return nil
@@ -308,15 +310,15 @@ func (e *eventStream) run(bell subscription) error {
 	}
 }
 
-// send sends a part of the stream at once.
-func (e *eventStream) send(b []byte) error {
-	rc := http.NewResponseController(e.c.w)
+// send writes and flushes a chunk of the stream.
+func (es *eventStream) send(chunk []byte) error {
+	rc := http.NewResponseController(es.c.w)
 	rc.SetWriteDeadline(time.Now().Add(responseTimeout))
-	// A client that does not take what it is sent must not keep a stream that its key has lost. If the key has only
-	// changed, the client comes back.
-	stop := context.AfterFunc(e.c.caller.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedStreamGrace)) })
+	// A client must not be able to keep a stream open after revocation by not reading from it. If
+	// its API key was only modified, it reconnects.
+	stop := context.AfterFunc(es.c.caller.ctx, func() { rc.SetWriteDeadline(time.Now().Add(revokedStreamGrace)) })
 	defer stop()
-	if err := e.c.write(b); err != nil {
+	if err := es.c.write(chunk); err != nil {
 		return err
 	}
 	if err := rc.Flush(); err != nil {
@@ -325,59 +327,61 @@ func (e *eventStream) send(b []byte) error {
 	return nil
 }
 
-// next returns the events that follow, as the stream sends them. more means that there is more to look at.
-func (e *eventStream) next(v *view) (events []byte, more bool, err error) {
-	pos := v.appliedState()
-	cut := pos.Trimmed
-	if e.c.ns != "" {
-		n := v.namespace(e.c.ns)
+// next encodes the next chunk of events. more reports whether it stopped before the end of the log.
+func (es *eventStream) next(v *view) (chunk []byte, more bool, err error) {
+	state := v.appliedState()
+	trimmed := state.Trimmed
+	if es.c.ns != "" {
+		n := v.namespace(es.c.ns)
 		if n == nil {
 			return nil, false, nil
 		}
-		if !e.last.before(n.LastEvent) {
-			e.last = revisionEnd(pos.Revision) // what others have changed need not be looked at, now or later
+		if !es.last.before(n.LastEvent) {
+			es.last = revisionEnd(state.Revision) // skip the events of other namespaces
 			return nil, false, nil
 		}
-		cut = n.Trimmed
+		trimmed = n.Trimmed
 	}
-	if e.last.before(cut) {
+	if es.last.before(trimmed) {
 		return nil, false, errGone
 	}
 
-	looked := 0
-	for ev := range v.eventsAfter(e.last) {
-		if looked == maxEventsPerView || len(events) > streamChunkBytes {
-			return events, true, nil
+	scanned := 0
+	for e := range v.eventsAfter(es.last) {
+		if scanned == maxEventsPerView || len(chunk) > streamChunkBytes {
+			return chunk, true, nil
 		}
-		looked++
-		e.last = ev.id
-		if e.filter.match(ev) {
-			events = fmt.Appendf(events, "id: %v\nevent: %s\ndata: %s\n\n", ev.id, ev.field("action"), ev.json)
+		scanned++
+		es.last = e.id
+		if es.filter(e) {
+			chunk = fmt.Appendf(chunk, "id: %v\nevent: %s\ndata: %s\n\n", e.id, e.field("action"), e.json)
 		}
 	}
-	return events, false, nil
+	return chunk, false, nil
 }
 
-// watchLimiter counts the streams and waits that are open on this node.
+// A watchLimiter counts the event streams and long polls that are open on this node.
 type watchLimiter struct {
-	mu             sync.Mutex // guards the rest
+	mu             sync.Mutex // guards the fields below
 	streams, polls int
-	byKey          map[[32]byte]int // both, by the digest of their key
+	byKey          map[[32]byte]int // streams plus polls, by digest of the API key
 }
 
-// acquireWatchSlot takes a place for a stream or a wait and counts it in count, a member of server.streams. leave gives the place
-// back. The error is a 429.
-func (s *server) acquireWatchSlot(c *request, count *int) (leave func(), err error) {
+// acquireWatchSlot admits an event stream or a long poll, or returns a 429. count points to the
+// matching counter in s.streams. The caller must call release when the watch ends.
+func (s *server) acquireWatchSlot(c *request, count *int) (release func(), err error) {
 	w := &s.streams
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	most := min(s.cfg.Limits.MaxStreams, s.cfg.connectionLimit()*3/4) // others must get in, too
-	if w.streams+w.polls >= most {
-		return nil, errTooManyRequests.errorf("this node has %d streams and waits, Limits.MaxStreams; try another node", w.streams+w.polls)
+	limit := min(s.cfg.Limits.MaxStreams, s.cfg.connectionLimit()*3/4) // leave room for other requests
+	if open := w.streams + w.polls; open >= limit {
+		return nil, errTooManyRequests.errorf(
+			"this node already has %d streams and long polls (Limits.MaxStreams); try another node", open)
 	}
-	key := c.caller.digest // the caller may be another one before the place is given back
-	if w.byKey[key] >= s.cfg.Limits.MaxStreamsPerKey {
-		return nil, errTooManyRequests.errorf("this key has %d streams and waits on this node, Limits.MaxStreamsPerKey; try another node", w.byKey[key])
+	key := c.caller.digest // reauthorize may replace c.caller before release runs
+	if open := w.byKey[key]; open >= s.cfg.Limits.MaxStreamsPerKey {
+		return nil, errTooManyRequests.errorf(
+			"this API key already has %d streams and long polls on this node (Limits.MaxStreamsPerKey); try another node", open)
 	}
 
 	if w.byKey == nil {

@@ -664,7 +664,7 @@ func TestWatchLimits(t *testing.T) {
 		}
 		refused := func(what string, l *fakeClient, limit string) {
 			t.Helper()
-			if a := l.response(); a.slug() != "too-many-requests" || a.header.Get("Retry-After") == "" || !strings.Contains(string(a.body), limit+";") {
+			if a := l.response(); a.slug() != "too-many-requests" || a.header.Get("Retry-After") == "" || !strings.Contains(string(a.body), "("+limit+")") {
 				t.Errorf("%s: %v, want a 429 that names %s", what, a, limit)
 			}
 		}

@@ -111,7 +111,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} holds {{ $value }} streams and waits open."
+          summary: "{{ $labels.instance }} holds {{ $value }} streams and long polls open."
           description: "From Limits.MaxStreams or three quarters of MaxConnections on, 12288 unless configured, further ones are refused."
       - alert: ConfmanVersionsDiffer
         expr: count by (job) (count by (job, version) (confman_build_info)) > 1
