@@ -515,7 +515,7 @@ func TestJWTAuth(t *testing.T) {
 	}
 	s.mustFail(2, "without a claim", "key", "add", "all", "-from", "github")
 	s.mustFail(2, "-from is empty", "key", "add", "all", "-from", "")
-	s.mustFail(2, "is a variable not set", "key", "add", "all", "-from", "github", "repository_id=")
+	s.mustFail(2, "empty name or value", "key", "add", "all", "-from", "github", "repository_id=")
 	s.mustFail(1, "unknown issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
 	s.mustFail(1, "no secret to rotate", "key", "rotate", "repo")
 	if out := s.mustRun("key", "set", "repo", "-expires", "90d"); !strings.Contains(out, "github") || !strings.Contains(out, "repository_id=74") {
