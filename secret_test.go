@@ -57,7 +57,7 @@ func TestServerSideEncryption(t *testing.T) {
 		ask(n, "PUT", ns+"/PASSWORD?seal&comment=new", `{"value":20}`, http.StatusCreated, "BEGIN AGE")
 		ask(n, "PUT", ns+"/pin?raw&seal&type=number", "7", http.StatusCreated, `"type":"string"`)
 		ask(n, "PATCH", ns+"?raw&seal&key=API_TOKEN&key=DB_PIN", "API_TOKEN=f\nDB_PIN=g\nLOG_LEVEL=info\n", http.StatusOK, `"changed":3`)
-		ask(n, "PATCH", ns+"?raw&seal&key=PASWORD", "PASSWORD=h\n", http.StatusBadRequest, "key names PASWORD")
+		ask(n, "PATCH", ns+"?raw&seal&key=PASWORD", "PASSWORD=h\n", http.StatusBadRequest, "cannot encrypt PASWORD")
 		c.converge()
 		if e := n.get(t, ns, "LOG_LEVEL"); e.Value != "info" || opened(ns, "API_TOKEN")+opened(ns, "DB_PIN") != "fg" {
 			t.Errorf("of three values %s was to seal two; the third is %.100s", n.id, e.Value)
