@@ -1,4 +1,4 @@
-// The audit trail: events and their hashes, earlier versions of keys, lists, and what is left after a trim.
+// Tests of the audit log: events and their hashes, past versions of keys, listing, and retention.
 
 package main
 
@@ -24,17 +24,17 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A storeModel is what a store should hold after some commands, kept in the plainest way.
+// A storeModel is a naive reference implementation of the store.
 type storeModel struct {
 	rev        uint64
-	trimmed    int                   // how many of events are not in the trail any more
-	events     []eventDoc            // all that were ever made; the hash of each is what the store first said
-	states     map[string][]keyState // of each key, by namespace/key, oldest first
-	namespaces map[string]*nsMeta    // of the namespaces that are there
-	etags      map[string]string     // what was listed, by namespace, prefix and ETag
+	trimmed    int                   // number of leading events that were trimmed
+	events     []eventDoc            // including trimmed ones; hashes are copied from the store
+	states     map[string][]keyState // by namespace/key, oldest first
+	namespaces map[string]*nsMeta    // existing namespaces only
+	etags      map[string]string     // listings by namespace, prefix and ETag
 }
 
-// A keyState is what a key was after an event.
+// A keyState is the state of a key after an event.
 type keyState struct {
 	id    eventID
 	entry *entry // nil if the key was deleted
@@ -52,7 +52,7 @@ func (m *storeModel) current(name string) *entry {
 	return nil
 }
 
-// entryAt returns the entry that a key was after a revision, or nil.
+// entryAt returns the entry of a key as of rev, or nil.
 func (m *storeModel) entryAt(name string, rev uint64) (e *entry) {
 	for _, s := range m.states[name] {
 		if s.id.Rev <= rev {
@@ -72,7 +72,7 @@ func (m *storeModel) keyCount(ns string) (n int) {
 	return n
 }
 
-// lastTrimmed is the place of the newest event that was trimmed.
+// lastTrimmed returns the ID of the newest trimmed event.
 func (m *storeModel) lastTrimmed() eventID {
 	if m.trimmed == 0 {
 		return eventID{}
@@ -80,24 +80,24 @@ func (m *storeModel) lastTrimmed() eventID {
 	return mustParseEventID(m.events[m.trimmed-1].ID)
 }
 
-// mustParseEventID returns the place that an event's id names.
-func mustParseEventID(id string) (p eventID) {
-	fmt.Sscanf(id, "%d-%d", &p.Rev, &p.Index)
-	return p
+// mustParseEventID parses an ID such as "42-0".
+func mustParseEventID(s string) (id eventID) {
+	fmt.Sscanf(s, "%d-%d", &id.Rev, &id.Index)
+	return id
 }
 
-// apply makes the changes of a command. It returns false if the store should refuse the command.
+// apply applies c to the model. It returns false if the store should reject c.
 func (m *storeModel) apply(c *command) bool {
 	next := eventID{m.rev + 1, 0}
-	when := formatTime(c.Time)
-	log := func(e eventDoc) {
-		e.ID, e.Revision, e.Timestamp = next.String(), next.Rev, when
+	timestamp := formatTime(c.Time)
+	addEvent := func(e eventDoc) {
+		e.ID, e.Revision, e.Timestamp = next.String(), next.Rev, timestamp
 		e.Actor, e.Comment, e.CorrelationID, e.Source = c.Actor, c.Comment, c.CorrelationID, c.Source
 		m.events = append(m.events, e)
 		m.rev = next.Rev
 		next.Index++
 	}
-	there := m.namespaces[c.NS]
+	meta := m.namespaces[c.NS]
 	switch c.Op {
 	case "set", "delete", "patch":
 		if c.Op == "delete" && m.current(c.NS+"/"+c.Changes[0].Key) == nil {
@@ -105,39 +105,39 @@ func (m *storeModel) apply(c *command) bool {
 		}
 		for _, ch := range c.Changes {
 			name := c.NS + "/" + ch.Key
-			was := m.current(name)
-			if ch.Value == nil && was == nil || ch.Value != nil && was != nil && was.Value == *ch.Value && was.Type == ch.Type {
+			old := m.current(name)
+			if ch.Value == nil && old == nil || ch.Value != nil && old != nil && old.Value == *ch.Value && old.Type == ch.Type {
 				continue
 			}
 			e := eventDoc{Action: "config.set", Namespace: c.NS, Key: ch.Key, Type: ch.Type, Version: 1, NewValue: ch.Value}
-			if was != nil {
-				e.OldValue, e.Version = &was.Value, was.Version+1
+			if old != nil {
+				e.OldValue, e.Version = &old.Value, old.Version+1
 			}
-			is := keyState{id: next}
+			state := keyState{id: next}
 			if ch.Value == nil {
-				e.Action, e.Type, e.Version = "config.delete", was.Type, was.Version
+				e.Action, e.Type, e.Version = "config.delete", old.Type, old.Version
 			} else {
-				is.entry = &entry{c.NS, ch.Key, *ch.Value, ch.Type, e.Version, next.Rev, when, c.Actor}
+				state.entry = &entry{c.NS, ch.Key, *ch.Value, ch.Type, e.Version, next.Rev, timestamp, c.Actor}
 			}
-			log(e)
-			m.states[name] = append(m.states[name], is)
-			if there == nil {
-				there = &nsMeta{Owner: c.Actor}
-				m.namespaces[c.NS] = there
+			addEvent(e)
+			m.states[name] = append(m.states[name], state)
+			if meta == nil {
+				meta = &nsMeta{Owner: c.Actor}
+				m.namespaces[c.NS] = meta
 			}
 		}
 	case "describe":
 		e := eventDoc{Action: "namespace.set", Namespace: c.NS, Type: "json", NewValue: c.Meta.eventValue()}
-		if there != nil {
-			e.OldValue = there.eventValue()
+		if meta != nil {
+			e.OldValue = meta.eventValue()
 		}
 		m.namespaces[c.NS] = &c.Meta
-		log(e)
+		addEvent(e)
 	case "drop":
-		if there == nil || m.keyCount(c.NS) > 0 {
+		if meta == nil || m.keyCount(c.NS) > 0 {
 			return false
 		}
-		log(eventDoc{Action: "namespace.delete", Namespace: c.NS, Type: "json", OldValue: there.eventValue()})
+		addEvent(eventDoc{Action: "namespace.delete", Namespace: c.NS, Type: "json", OldValue: meta.eventValue()})
 		delete(m.namespaces, c.NS)
 	case "trim":
 		from := m.trimmed
@@ -146,13 +146,14 @@ func (m *storeModel) apply(c *command) bool {
 				break
 			}
 		}
-		said := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%s"}`, c.Trim.Through, m.trimmed-from, m.events[m.trimmed-1].Hash)
-		log(eventDoc{Action: "audit.trim", Type: "json", NewValue: &said})
+		value := fmt.Sprintf(`{"through":%d,"events":%d,"hash":"%s"}`,
+			c.Trim.Through, m.trimmed-from, m.events[m.trimmed-1].Hash)
+		addEvent(eventDoc{Action: "audit.trim", Type: "json", NewValue: &value})
 	}
 	return true
 }
 
-// fastDiff returns how two values differ, or nothing. Most are equal, and cmp is slow.
+// fastDiff is cmp.Diff with a fast path for equal values.
 func fastDiff(want, got any) string {
 	if reflect.DeepEqual(want, got) {
 		return ""
@@ -162,11 +163,12 @@ func fastDiff(want, got any) string {
 
 // check compares a store with the model: every event, and every version of every key.
 func (m *storeModel) check(v *view, r *rand.Rand) error {
-	pos := v.appliedState()
-	if kept := len(m.events) - m.trimmed; pos.Revision != m.rev || pos.Trimmed != m.lastTrimmed() || pos.Events != uint64(kept) {
-		return fmt.Errorf("the store is at %+v, want revision %d, %d events behind %v", pos, m.rev, kept, m.lastTrimmed())
+	state := v.appliedState()
+	retained := len(m.events) - m.trimmed
+	if state.Revision != m.rev || state.Trimmed != m.lastTrimmed() || state.Events != uint64(retained) {
+		return fmt.Errorf("got state %+v, want revision %d with %d events after %v", state, m.rev, retained, m.lastTrimmed())
 	}
-	if err := m.checkEvents(v, pos, r); err != nil {
+	if err := m.checkEvents(v, state, r); err != nil {
 		return err
 	}
 	for name := range m.states {
@@ -186,15 +188,15 @@ func (m *storeModel) check(v *view, r *rand.Rand) error {
 	return nil
 }
 
-func (m *storeModel) checkEvents(v *view, pos *appliedState, r *rand.Rand) error {
-	kept, n := m.events[m.trimmed:], 0
+func (m *storeModel) checkEvents(v *view, state *appliedState, r *rand.Rand) error {
+	retained, n := m.events[m.trimmed:], 0
 	for e := range v.eventsAfter(eventID{}) {
-		if n == len(kept) {
+		if n == len(retained) {
 			return fmt.Errorf("unexpected event %v", e.id)
 		}
-		want := &kept[n]
+		want := &retained[n]
 		n++
-		if want.raw == "" { // it is new
+		if want.raw == "" { // not seen before
 			var got eventDoc
 			if err := json.Unmarshal(e.json, &got); err != nil {
 				return err
@@ -205,20 +207,20 @@ func (m *storeModel) checkEvents(v *view, pos *appliedState, r *rand.Rand) error
 			}
 			want.raw = string(e.json)
 		} else if want.raw != string(e.json) {
-			return fmt.Errorf("event %v was %s and is %s", e.id, want.raw, e.json)
+			return fmt.Errorf("event %v changed: got %s, want %s", e.id, e.json, want.raw)
 		}
 	}
-	if n < len(kept) {
-		return fmt.Errorf("event %s is missing", kept[n].ID)
+	if n < len(retained) {
+		return fmt.Errorf("event %s is missing", retained[n].ID)
 	}
-	if err := checkHashChain(kept, readyDoc{Revision: pos.Revision, Hash: fmt.Sprintf("%x", pos.Hash)}); err != nil {
+	if err := checkHashChain(retained, readyDoc{Revision: state.Revision, Hash: fmt.Sprintf("%x", state.Hash)}); err != nil {
 		return err
 	}
 
-	// From any place, either way, of all and of one namespace.
+	// Iterate from a random position in both directions, with and without a namespace.
 	from := eventID{r.Uint64N(m.rev + 2), uint16(r.IntN(3))}
 	ids := func(ns string, keep func(eventID) bool) (all []string) {
-		for _, e := range kept {
+		for _, e := range retained {
 			if (ns == "" || e.Namespace == ns) && keep(mustParseEventID(e.ID)) {
 				all = append(all, e.ID)
 			}
@@ -230,15 +232,15 @@ func (m *storeModel) checkEvents(v *view, pos *appliedState, r *rand.Rand) error
 		after = append(after, e.id.String())
 	}
 	if diff := fastDiff(ids("", from.before), after); diff != "" {
-		return fmt.Errorf("events behind %v (-model +store):\n%s", from, diff)
+		return fmt.Errorf("events after %v (-model +store):\n%s", from, diff)
 	}
 	for _, ns := range append(modelNamespaces, "") {
-		var upTo []string
+		var backward []string
 		for e := range v.eventsBackward(ns, from) {
-			upTo = append(upTo, e.id.String())
+			backward = append(backward, e.id.String())
 		}
-		slices.Reverse(upTo)
-		if diff := fastDiff(ids(ns, func(p eventID) bool { return !from.before(p) }), upTo); diff != "" {
+		slices.Reverse(backward)
+		if diff := fastDiff(ids(ns, func(id eventID) bool { return !from.before(id) }), backward); diff != "" {
 			return fmt.Errorf("events of %q up to %v (-model +store):\n%s", ns, from, diff)
 		}
 	}
@@ -247,37 +249,37 @@ func (m *storeModel) checkEvents(v *view, pos *appliedState, r *rand.Rand) error
 
 func (m *storeModel) checkKey(v *view, name string, r *rand.Rand) error {
 	ns, key, _ := strings.Cut(name, "/")
-	all, cut := m.states[name], m.lastTrimmed()
-	is := all[len(all)-1] // as it is now
+	states, trimmed := m.states[name], m.lastTrimmed()
+	latest := states[len(states)-1]
 	rec := v.record(bucketEntries, entryKey(ns, key))
-	if (rec != nil) != (is.entry != nil) {
-		return fmt.Errorf("there: %t, want %t", rec != nil, is.entry != nil)
+	if (rec != nil) != (latest.entry != nil) {
+		return fmt.Errorf("got exists=%t, want %t", rec != nil, latest.entry != nil)
 	}
 	if rec != nil {
-		if diff := fastDiff(is.entry, rec.entry()); diff != "" {
+		if diff := fastDiff(latest.entry, rec.entry()); diff != "" {
 			return fmt.Errorf("(-model +store)\n%s", diff)
 		}
-		for want := uint64(1); want < rec.version; want++ {
-			i := len(all) - 1 - int(rec.version-want)
-			got, err := v.entryVersion(rec, want)
-			if cut.before(all[i+1].id) { // the event that replaced it holds it
-				if diff := fastDiff(all[i].entry, got); diff != "" || err != nil {
-					return fmt.Errorf("version %d (-model +store): %v\n%s", want, err, diff)
+		for version := uint64(1); version < rec.version; version++ {
+			i := len(states) - 1 - int(rec.version-version)
+			got, err := v.entryVersion(rec, version)
+			if trimmed.before(states[i+1].id) { // a version is stored in the event that replaced it
+				if diff := fastDiff(states[i].entry, got); diff != "" || err != nil {
+					return fmt.Errorf("version %d (-model +store): %v\n%s", version, err, diff)
 				}
 			} else if !errors.Is(err, errGone) {
-				return fmt.Errorf("version %d was trimmed: %+v, %v", want, got, err)
+				return fmt.Errorf("trimmed version %d: got %+v, %v, want errGone", version, got, err)
 			}
 		}
 		if got, err := v.entryVersion(rec, rec.version+1); !errors.Is(err, errNotFound) {
-			return fmt.Errorf("a version that is still to come: %+v, %v", got, err)
+			return fmt.Errorf("future version: got %+v, %v, want errNotFound", got, err)
 		}
-	} else if rec = v.record(bucketDeleted, entryKey(ns, key)); (rec != nil) != cut.before(is.id) {
-		return fmt.Errorf("deleted at %v, trimmed up to %v: what is left of it is %+v", is.id, cut, rec)
+	} else if rec = v.record(bucketDeleted, entryKey(ns, key)); (rec != nil) != trimmed.before(latest.id) {
+		return fmt.Errorf("deleted at %v, trimmed up to %v: got tombstone %+v", latest.id, trimmed, rec)
 	}
 
-	// What it was at any time, over all its lives.
+	// Read random past revisions, across deletions and recreations.
 	for range 3 {
-		rev := cut.Rev + r.Uint64N(m.rev-cut.Rev+1)
+		rev := trimmed.Rev + r.Uint64N(m.rev-trimmed.Rev+1)
 		rec, err := v.recordAt(ns, key, rev)
 		if diff := fastDiff(m.entryAt(name, rev), rec.entry()); diff != "" || err != nil {
 			return fmt.Errorf("at revision %d (-model +store): %v\n%s", rev, err, diff)
@@ -286,7 +288,7 @@ func (m *storeModel) checkKey(v *view, name string, r *rand.Rand) error {
 	return nil
 }
 
-// checkPast compares the entries under a prefix as they were after some revision.
+// checkPast compares the entries under a prefix as of a random revision.
 func (m *storeModel) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
 	rev := m.lastTrimmed().Rev + r.Uint64N(m.rev-m.lastTrimmed().Rev+1)
 	want, got := []entry{}, []entry{}
@@ -308,7 +310,7 @@ func (m *storeModel) checkPast(v *view, ns, prefix string, r *rand.Rand) error {
 	return nil
 }
 
-// checkETag checks that no ETag of a list stands for two different lists.
+// checkETag checks that two different listings never share an ETag.
 func (m *storeModel) checkETag(v *view, ns, prefix string) error {
 	rev := v.prefixRevision(ns, prefix)
 	var list strings.Builder
@@ -318,24 +320,27 @@ func (m *storeModel) checkETag(v *view, ns, prefix string) error {
 		}
 	}
 	id := fmt.Sprintf("%s/%s at %d", ns, prefix, rev)
-	if was, ok := m.etags[id]; ok && was != list.String() {
-		return fmt.Errorf("the ETag %d is that of %q and of %q", rev, was, &list)
+	if prev, ok := m.etags[id]; ok && prev != list.String() {
+		return fmt.Errorf("ETag %d is shared by %q and %q", rev, prev, &list)
 	}
 	m.etags[id] = list.String()
 	return nil
 }
 
-// The names of the model's keys lie beside each other in the store's order.
+// These names are adjacent in the store's sort order.
 var (
 	modelNamespaces = []string{"ap", "app"}
 	modelKeys       = strings.Fields("a a.b a/b ab b b/a \u00fc")
 )
 
-// randomCommand makes a command of a kind that the model knows.
+// randomCommand returns a random command that the model supports.
 func (m *storeModel) randomCommand(r *rand.Rand) *command {
-	c := &command{NS: modelNamespaces[r.IntN(len(modelNamespaces))], Actor: fmt.Sprintf("ops \"%d\"", r.IntN(3)), Source: "::1", Comment: "why <", CorrelationID: fmt.Sprint(r.IntN(100))}
-	changeOf := func(key string, deletes int) change {
-		if r.IntN(10) < deletes {
+	c := &command{
+		NS: modelNamespaces[r.IntN(len(modelNamespaces))], Actor: fmt.Sprintf("ops \"%d\"", r.IntN(3)),
+		Source: "::1", Comment: "why <", CorrelationID: fmt.Sprint(r.IntN(100)),
+	}
+	randomChange := func(key string, deleteTenths int) change {
+		if r.IntN(10) < deleteTenths {
 			return change{Key: key}
 		}
 		v := fmt.Sprint(r.IntN(4), "\x00\"\u2028")
@@ -343,14 +348,14 @@ func (m *storeModel) randomCommand(r *rand.Rand) *command {
 	}
 	switch kind := r.IntN(19); {
 	case kind < 10:
-		c.Op, c.Changes = "set", []change{changeOf(modelKeys[r.IntN(len(modelKeys))], 0)}
+		c.Op, c.Changes = "set", []change{randomChange(modelKeys[r.IntN(len(modelKeys))], 0)}
 	case kind < 14:
 		c.Op, c.Changes = "delete", []change{{Key: modelKeys[r.IntN(len(modelKeys))]}}
 	case kind < 16:
 		c.Op = "patch"
 		for _, key := range modelKeys {
 			if r.IntN(2) == 0 {
-				c.Changes = append(c.Changes, changeOf(key, 5))
+				c.Changes = append(c.Changes, randomChange(key, 5))
 			}
 		}
 	case kind == 16:
@@ -359,16 +364,16 @@ func (m *storeModel) randomCommand(r *rand.Rand) *command {
 		c.Op = "drop"
 	case m.rev > m.lastTrimmed().Rev:
 		c.Op, c.NS = "trim", ""
-		left := m.rev - m.lastTrimmed().Rev
-		c.Trim = &trimRequest{After: m.lastTrimmed().Rev, Through: m.lastTrimmed().Rev + 1 + r.Uint64N(left)/(1+r.Uint64N(8))}
+		after := m.lastTrimmed().Rev
+		c.Trim = &trimRequest{After: after, Through: after + 1 + r.Uint64N(m.rev-after)/(1+r.Uint64N(8))}
 	default:
 		return m.randomCommand(r)
 	}
 	return c
 }
 
-// TestStoreModel applies random commands and compares the store with a model after each. A second store gets the same log in other
-// transactions, and is replaced by copies of itself: both must be equal in the end.
+// TestStoreModel applies random commands and compares the store with the model after each one. A
+// second store applies the same log in different transactions and must end up identical.
 func TestStoreModel(t *testing.T) {
 	t.Parallel()
 	steps := 600
@@ -376,30 +381,30 @@ func TestStoreModel(t *testing.T) {
 		steps = 20_000
 	}
 	r := seededRand(t)
-	m, w, other := newStoreModel(), newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
-	var logs []*raft.Log // that the other store has not got yet
-	done := map[string]int{}
+	m, ts, other := newStoreModel(), newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
+	var logs []*raft.Log // not yet applied to the second store
+	applied := map[string]int{}
 	for step := range steps {
 		c := m.randomCommand(r)
-		switch step % 50 { // a namespace is seldom empty by chance
+		switch step % 50 { // a namespace is rarely empty by chance
 		case 48:
 			c = deleteKeys("app", modelKeys...)
 		case 49:
 			c = &command{Op: "drop", NS: "app", Actor: "ops@test", CorrelationID: "drop"}
 		}
-		l := w.entry(c)
+		l := ts.entry(c)
 		logs = append(logs, l)
-		out, err := w.st.apply([]*raft.Log{l})
+		out, err := ts.st.apply([]*raft.Log{l})
 		if err != nil {
 			t.Fatal(err)
 		}
 		res := out[0].([]*result)[0]
 		if ok := m.apply(c); ok != (res.err == nil) || ok && res.rev != m.rev {
-			t.Fatalf("step %d, %s: %+v, want revision %d, refused %t", step, c.Op, res, m.rev, !ok)
+			t.Fatalf("step %d, %s: got %+v, want revision %d, rejected %t", step, c.Op, res, m.rev, !ok)
 		} else if ok {
-			done[c.Op]++
+			applied[c.Op]++
 		}
-		if err := w.st.view(func(v *view) error { return m.check(v, r) }); err != nil {
+		if err := ts.st.view(func(v *view) error { return m.check(v, r) }); err != nil {
 			t.Fatalf("step %d, %s: %v", step, c.Op, err)
 		}
 		if r.IntN(20) == 0 || step == steps-1 {
@@ -410,20 +415,15 @@ func TestStoreModel(t *testing.T) {
 		}
 	}
 	for _, op := range strings.Fields("set delete patch describe drop trim") {
-		if done[op] < 3 {
-			t.Errorf("only %d of op %s had an effect", done[op], op)
+		if applied[op] < 3 {
+			t.Errorf("op %s was applied %d times, want at least 3", op, applied[op])
 		}
 	}
-	err := w.st.view(func(a *view) error {
-		return other.st.view(func(b *view) error { return diffBuckets("", a.tx, b.tx) })
-	})
-	if err != nil {
-		t.Errorf("one log, two stores: %v", err)
-	}
+	checkStoresEqual(t, ts.st, other.st)
 	t.Logf("revision %d, %d of %d events trimmed", m.rev, m.trimmed, len(m.events))
 }
 
-// patchRange makes the command that sets the keys with some numbers.
+// patchRange returns a patch that sets the keys numbered from up to, but not including, to.
 func patchRange(ns string, from, to int, value string) *command {
 	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "of-a-patch"}
 	for k := from; k < to; k++ {
@@ -432,83 +432,91 @@ func patchRange(ns string, from, to int, value string) *command {
 	return c
 }
 
-// TestAuditLogCorruption: an event that is missing is noticed by whoever reads past it, and one that was changed by who verifies.
+// TestAuditLogCorruption checks that reading past a missing event reports corruption, and that
+// verification finds a modified event.
 func TestAuditLogCorruption(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
+	ts := newTestStore(t, t.TempDir())
 	for v := range 30 {
-		w.apply(setCommand("app", "k", fmt.Sprint("v", v)))
+		ts.apply(setCommand("app", "k", fmt.Sprint("v", v)))
 	}
-	w.apply(w.trimCommand(10)) // 31
-	errUndo := errors.New("undo")
-	// damaged calls f with the store after change has been at the trail, and undoes the change.
-	damaged := func(change func(trail *bbolt.Bucket) error, f func(v *view)) {
+	ts.apply(ts.trimCommand(10)) // 31
+	errRollback := errors.New("rolled back")
+	// withDamage applies change to the audit bucket, calls f, and rolls back.
+	withDamage := func(change func(audit *bbolt.Bucket) error, f func(v *view)) {
 		t.Helper()
-		err := w.st.db.Update(func(tx *bbolt.Tx) error {
+		err := ts.st.db.Update(func(tx *bbolt.Tx) error {
 			if err := change(tx.Bucket(bucketAudit)); err != nil {
 				return err
 			}
 			f(&view{tx: tx})
-			return errUndo
+			return errRollback
 		})
-		if err != errUndo {
+		if err != errRollback {
 			t.Fatal(err)
 		}
 	}
-	last := func(events iter.Seq[*eventRecord]) error {
+	drain := func(events iter.Seq[*eventRecord]) error {
 		return abortError(func() { _ = slices.Collect(events) })
 	}
 	for _, rev := range []uint64{11, 20, 31} {
-		damaged(func(trail *bbolt.Bucket) error { return trail.Delete(eventID{rev, 0}.appendTo(nil)) }, func(v *view) {
+		withDamage(func(audit *bbolt.Bucket) error { return audit.Delete(eventID{rev, 0}.appendTo(nil)) }, func(v *view) {
 			rec := v.record(bucketEntries, entryKey("app", "k"))
 			versionErr := abortError(func() { v.entryVersion(rec, rev-1) })
-			if rev == 31 { // it is the trim
+			if rev == 31 { // the trim event holds no version
 				versionErr = errCorrupt
 			}
-			for what, err := range map[string]error{
-				"reading on": last(v.eventsAfter(eventID{})), "reading back": last(v.eventsBackward("", revisionEnd(math.MaxUint64))), "its version": versionErr, "opening": abortError(v.verifyChainTail),
+			for op, err := range map[string]error{
+				"forward scan":  drain(v.eventsAfter(eventID{})),
+				"backward scan": drain(v.eventsBackward("", revisionEnd(math.MaxUint64))),
+				"past version":  versionErr,
+				"check on open": abortError(v.verifyChainTail),
 			} {
 				if !errors.Is(err, errCorrupt) {
-					t.Errorf("event %d-0 is missing, and %s says %v", rev, what, err)
+					t.Errorf("without event %d-0, %s: got %v, want errCorrupt", rev, op, err)
 				}
 			}
-			if err := last(v.eventsBackward("app", revisionEnd(math.MaxUint64))); rev != 31 && !errors.Is(err, errCorrupt) {
-				t.Errorf("event %d-0 is missing, and reading the namespace back says %v", rev, err)
+			if err := drain(v.eventsBackward("app", revisionEnd(math.MaxUint64))); rev != 31 && !errors.Is(err, errCorrupt) {
+				t.Errorf("without event %d-0, namespace scan: got %v, want errCorrupt", rev, err)
 			}
 		})
 	}
 
 	k := eventID{15, 0}.appendTo(nil)
-	err := w.st.db.Update(func(tx *bbolt.Tx) error {
-		trail := tx.Bucket(bucketAudit)
-		return trail.Put(k, withChecksum(k, bytes.Replace(trail.Get(k)[4:], []byte(`"newValue":"v14"`), []byte(`"newValue":"v41"`), 1)))
+	err := ts.st.db.Update(func(tx *bbolt.Tx) error {
+		audit := tx.Bucket(bucketAudit)
+		forged := bytes.Replace(audit.Get(k)[4:], []byte(`"newValue":"v14"`), []byte(`"newValue":"v41"`), 1)
+		return audit.Put(k, withChecksum(k, forged))
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newReadOnlyServer(w)
-	if a := serveGet(t, s, "/api/v1/verify?stale"); !strings.HasPrefix(string(a.body), `{"ok":false,"events":4,"first":"11-0","last":"14-0",`) || !strings.Contains(string(a.body), `"event":"15-0"`) {
-		t.Errorf("event 15-0 was changed: %v", a)
+	s := newReadOnlyServer(ts)
+	resp := serveGet(t, s, "/api/v1/verify?stale")
+	if !strings.HasPrefix(string(resp.body), `{"ok":false,"events":4,"first":"11-0","last":"14-0",`) ||
+		!strings.Contains(string(resp.body), `"event":"15-0"`) {
+		t.Errorf("verify: got %v, want a failure at event 15-0", resp)
 	}
-	if a := serveGet(t, s, "/api/v1/verify?stale&from=16"); !strings.HasPrefix(string(a.body), `{"ok":true,"events":16,`) {
-		t.Errorf("behind the changed event: %v", a)
+	resp = serveGet(t, s, "/api/v1/verify?stale&from=16")
+	if !strings.HasPrefix(string(resp.body), `{"ok":true,"events":16,`) {
+		t.Errorf("verify from revision 16: got %v, want 16 valid events", resp)
 	}
 }
 
-// TestNextTrim: what a leader finds worth a trim.
+// TestNextTrim checks which revisions the leader selects for trimming.
 func TestNextTrim(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	began := w.now
-	second := func(n int) int64 { return began + int64(n)*int64(time.Second) }
-	// Revision r is r seconds after began. Revision 3 has a thousand events, each other one has one.
-	w.apply(setCommand("app", "k", "1"), setCommand("app", "k", "2"), patchRange("app", 0, 1000, "v"))
+	ts := newTestStore(t, t.TempDir())
+	start := ts.now
+	second := func(n int) int64 { return start + int64(n)*int64(time.Second) }
+	// Revision r is r seconds after start. Revision 3 has 1000 events, and the others have one.
+	ts.apply(setCommand("app", "k", "1"), setCommand("app", "k", "2"), patchRange("app", 0, 1000, "v"))
 	for v := range 997 {
-		w.apply(setCommand("app", "k", fmt.Sprint("v", v)))
+		ts.apply(setCommand("app", "k", fmt.Sprint("v", v)))
 	}
-	look := func(keep uint64, horizon int64) string {
+	nextTrim := func(keep uint64, cutoff int64) string {
 		t.Helper()
-		got, err := inView(w.st, func(v *view) *trimRequest { return v.nextTrim(keep, horizon) })
+		got, err := inView(ts.st, func(v *view) *trimRequest { return v.nextTrim(keep, cutoff) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -518,206 +526,215 @@ func TestNextTrim(t *testing.T) {
 		return fmt.Sprintf("%d to %d", got.After+1, got.Through)
 	}
 	hour := int(maxTrimDelay / time.Second)
-	for _, m := range []struct {
-		keep    uint64
-		horizon int64
-		want    string
+	for _, tc := range []struct {
+		keep   uint64
+		cutoff int64
+		want   string
 	}{
 		{0, 0, "nothing"},
 		{1999, 0, "nothing"},
-		{1500, 0, "nothing"}, // 499 are too many
-		{1499, 0, "1 to 2"},  // 500 are, but a revision goes whole
-		{998, 0, "1 to 2"},   // 1001 are
-		{997, 0, "1 to 3"},   // 1002 are
-		{900, 0, "1 to 100"}, // 1099 are
-		{1, 0, "1 to 999"},   // the newest event stays
+		{1500, 0, "nothing"}, // 499 excess events
+		{1499, 0, "1 to 2"},  // 500, but revisions are trimmed whole
+		{998, 0, "1 to 2"},   // 1001
+		{997, 0, "1 to 3"},   // 1002
+		{900, 0, "1 to 100"}, // 1099
+		{1, 0, "1 to 999"},   // the newest revision is always kept
 		{0, second(1), "nothing"},
-		{0, second(3), "nothing"}, // two are too old, which can wait
+		{0, second(3), "nothing"}, // two expired events can wait
 		{0, second(4), "1 to 3"},
 		{0, second(2 + hour), "1 to 999"},
 		{0, second(100), "1 to 99"},
-		{1499, second(100), "1 to 99"}, // whichever is more
+		{1499, second(100), "1 to 99"}, // the limit that trims more wins
 		{900, second(4), "1 to 100"},
 	} {
-		if got := look(m.keep, m.horizon); got != m.want {
-			t.Errorf("keep %d events, and those since second %v: %s, want %s", m.keep, time.Duration(m.horizon-began).Seconds(), got, m.want)
+		if got := nextTrim(tc.keep, tc.cutoff); got != tc.want {
+			t.Errorf("keep %d, cutoff at second %v: got %s, want %s",
+				tc.keep, time.Duration(tc.cutoff-start).Seconds(), got, tc.want)
 		}
 	}
-	// A few that are too old go when the first has been so for an hour. Trims alone do not go: each would leave another one.
-	w.apply(w.trimCommand(998))
-	for horizon, want := range map[int]string{1000: "nothing", 999 + hour: "nothing", 1000 + hour: "999 to 1000"} {
-		if got := look(0, second(horizon)); got != want {
-			t.Errorf("horizon at second %d: %s, want %s", horizon, got, want)
+	// A few expired events are trimmed once the oldest is an hour overdue. Trim events alone are
+	// not, because each trim would add another.
+	ts.apply(ts.trimCommand(998))
+	for cutoff, want := range map[int]string{1000: "nothing", 999 + hour: "nothing", 1000 + hour: "999 to 1000"} {
+		if got := nextTrim(0, second(cutoff)); got != want {
+			t.Errorf("cutoff at second %d: got %s, want %s", cutoff, got, want)
 		}
 	}
-	w.apply(w.trimCommand(1000))
-	w.apply(w.trimCommand(1001))
-	if got := look(0, second(10*hour)); got != "nothing" {
-		t.Errorf("of trims alone: %s", got)
+	ts.apply(ts.trimCommand(1000))
+	ts.apply(ts.trimCommand(1001))
+	if got := nextTrim(0, second(10*hour)); got != "nothing" {
+		t.Errorf("only trim events: got %s, want nothing", got)
 	}
-	w.apply(setCommand("app", "k", "after"), setCommand("app", "k", "and on"))
-	if got := look(0, second(10*hour)); got != "1002 to 1004" {
-		t.Errorf("of a trim and a change: %s", got)
+	ts.apply(setCommand("app", "k", "after"), setCommand("app", "k", "and on"))
+	if got := nextTrim(0, second(10*hour)); got != "1002 to 1004" {
+		t.Errorf("a trim event and a change: got %s, want 1002 to 1004", got)
 	}
 }
 
-// trimCommand makes the command that trims a writer's trail up to a revision.
-func (w *testStore) trimCommand(rev uint64) *command {
-	return &command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: rev}, Actor: "confman", CorrelationID: "of-a-trim"}
+// trimCommand returns the command that trims the audit log through rev.
+func (ts *testStore) trimCommand(rev uint64) *command {
+	trim := &trimRequest{After: ts.st.applied().Trimmed.Rev, Through: rev}
+	return &command{Op: "trim", Trim: trim, Actor: "confman", CorrelationID: "of-a-trim"}
 }
 
-// TestTrim: what was trimmed is gone for every reader, and what is kept is what it was; also when the store is opened again or comes from a
-// snapshot.
+// TestTrim checks that trimmed events are gone for every kind of read and that the rest are
+// unchanged, also after reopening the store and after restoring a snapshot.
 func TestTrim(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	w := newTestStore(t, dir)
-	w.apply(setCommand("gone", "k", "v"), deleteCommand("gone", "k"), setCommand("quiet", "k", "v")) // 1 to 3
-	w.apply(&command{Op: "drop", NS: "gone", Actor: "ops@test", CorrelationID: "of-a-drop"})         // 4
-	w.apply(patchRange("app", 0, 600, "v"))                                                          // 5
+	ts := newTestStore(t, dir)
+	ts.apply(setCommand("gone", "k", "v"), deleteCommand("gone", "k"), setCommand("quiet", "k", "v")) // 1 to 3
+	ts.apply(&command{Op: "drop", NS: "gone", Actor: "ops@test", CorrelationID: "of-a-drop"})         // 4
+	ts.apply(patchRange("app", 0, 600, "v"))                                                          // 5
 	for v := range 20 {
-		w.apply(setCommand("app", "k", fmt.Sprint(v))) // 6 to 25
+		ts.apply(setCommand("app", "k", fmt.Sprint(v))) // 6 to 25
 	}
-	w.apply(patchRange("other", 0, 3, "v"), setCommand("app", "after", "v")) // 26, 27
-	s := newReadOnlyServer(w)
-	_, deep := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=24"))
-	_, deepApp := eventIDs(serveGet(t, s, "/api/v1/audit/app?stale&limit=21"))
-	_, high := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=17"))
+	ts.apply(patchRange("other", 0, 3, "v"), setCommand("app", "after", "v")) // 26, 27
+	s := newReadOnlyServer(ts)
+	_, trimmedCursor := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=24"))
+	_, trimmedAppCursor := eventIDs(serveGet(t, s, "/api/v1/audit/app?stale&limit=21"))
+	_, validCursor := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=17"))
 	hashes := map[uint64][32]byte{}
 	for rev := uint64(1); rev <= 27; rev++ {
-		h, ok, err := w.st.hashAt(rev)
+		h, ok, err := ts.st.hashAt(rev)
 		if err != nil || !ok {
-			t.Fatalf("hash of %d: %t, %v", rev, ok, err)
+			t.Fatalf("hashAt(%d): got ok=%t, %v, want a hash", rev, ok, err)
 		}
 		hashes[rev] = h
 	}
 
-	if res := w.apply(w.trimCommand(10))[0]; res.err != nil || res.rev != 28 || w.st.applied().Events != 19+1 {
-		t.Fatalf("%+v, the store is at %+v", res, w.st.applied())
+	if res := ts.apply(ts.trimCommand(10))[0]; res.err != nil || res.rev != 28 || ts.st.applied().Events != 19+1 {
+		t.Fatalf("trim: got %+v and state %+v, want revision 28 with 20 events", res, ts.st.applied())
 	}
-	at := *w.st.applied()
-	for _, no := range []*trimRequest{{After: 0, Through: 12}, {After: 10, Through: 10}, {After: 10, Through: 5}, {After: 10, Through: 29}} {
-		w.apply(&command{Op: "trim", Trim: no})
-		if at.index++; *w.st.applied() != at {
-			t.Errorf("trim %+v moved the store from %+v to %+v", no, at, *w.st.applied())
+	state := *ts.st.applied()
+	for _, invalid := range []*trimRequest{
+		{After: 0, Through: 12}, {After: 10, Through: 10}, {After: 10, Through: 5}, {After: 10, Through: 29},
+	} {
+		ts.apply(&command{Op: "trim", Trim: invalid})
+		if state.index++; *ts.st.applied() != state {
+			t.Errorf("invalid trim %+v: got state %+v, want %+v", invalid, *ts.st.applied(), state)
 		}
 	}
 
-	const app, kept = "27-0 25-0 24-0 23-0 22-0 21-0 20-0 19-0 18-0 17-0 16-0 15-0 14-0 13-0 12-0 11-0",
+	const appIDs, allIDs = "27-0 25-0 24-0 23-0 22-0 21-0 20-0 19-0 18-0 17-0 16-0 15-0 14-0 13-0 12-0 11-0",
 		"28-0 27-0 26-2 26-1 26-0 25-0 24-0 23-0 22-0 21-0 20-0 19-0 18-0 17-0 16-0 15-0 14-0 13-0 12-0 11-0"
 	stream := []string{"Accept", "text/event-stream"}
-	behind := func(id string) []string { return append([]string{"Last-Event-ID", id}, stream...) }
-	backwards := func(ids string) string {
+	resumeAfter := func(id string) []string { return append([]string{"Last-Event-ID", id}, stream...) }
+	reversed := func(ids string) string {
 		all := strings.Fields(ids)
 		slices.Reverse(all)
 		return strings.Join(all, " ")
 	}
-	for _, stage := range []string{"at once", "opened again", "from a snapshot"} {
+	for _, stage := range []string{"after the trim", "reopened", "from a snapshot"} {
 		switch stage {
-		case "opened again":
-			if err := w.st.Close(); err != nil {
+		case "reopened":
+			if err := ts.st.Close(); err != nil {
 				t.Fatal(err)
 			}
-			w = newTestStore(t, dir)
+			ts = newTestStore(t, dir)
 		case "from a snapshot":
 			var snap bytes.Buffer
-			err := w.st.view(func(v *view) error {
+			err := ts.st.view(func(v *view) error {
 				_, err := v.copyTo(&snap)
 				return err
 			})
-			w = newTestStore(t, t.TempDir())
-			if err = errors.Join(err, w.st.restore(&snap)); err != nil {
+			ts = newTestStore(t, t.TempDir())
+			if err = errors.Join(err, ts.st.restore(&snap)); err != nil {
 				t.Fatal(err)
 			}
-			w.index, w.now = w.st.applied().index, w.st.applied().Time
+			ts.index, ts.now = ts.st.applied().index, ts.st.applied().Time
 		}
-		s = newReadOnlyServer(w)
-		for _, m := range []struct {
+		s = newReadOnlyServer(ts)
+		for _, tc := range []struct {
 			path    string
 			headers []string
 			want    string
 		}{
-			{"/api/v1/audit?limit=1000", nil, kept},
-			{"/api/v1/audit?since=3", nil, kept},
-			{"/api/v1/audit/app?limit=1000", nil, app},
+			{"/api/v1/audit?limit=1000", nil, allIDs},
+			{"/api/v1/audit?since=3", nil, allIDs},
+			{"/api/v1/audit/app?limit=1000", nil, appIDs},
 			{"/api/v1/audit/app?key=k&since=23", nil, "25-0 24-0"},
 			{"/api/v1/audit/gone?", nil, ""},
 			{"/api/v1/audit/quiet?", nil, ""},
 			{"/api/v1/audit/never?", nil, "404 not-found"},
-			{"/api/v1/audit?cursor=" + high, nil, "12-0 11-0"},
-			{"/api/v1/audit?cursor=" + deep, nil, "410 gone"},
-			{"/api/v1/audit/app?cursor=" + deepApp, nil, "410 gone"},
+			{"/api/v1/audit?cursor=" + validCursor, nil, "12-0 11-0"},
+			{"/api/v1/audit?cursor=" + trimmedCursor, nil, "410 gone"},
+			{"/api/v1/audit/app?cursor=" + trimmedAppCursor, nil, "410 gone"},
 
-			{"/api/v1/audit?since=10", stream, backwards(kept)},
+			{"/api/v1/audit?since=10", stream, reversed(allIDs)},
 			{"/api/v1/audit?since=9", stream, "410 gone"},
 			{"/api/v1/audit?since=0", stream, "410 gone"},
-			{"/api/v1/audit?", behind("9-0"), "410 gone"},
-			{"/api/v1/audit?", behind("10-0"), backwards(kept)},
-			{"/api/v1/audit?", behind("26-1"), "26-2 27-0 28-0"},
-			{"/api/v1/audit/app?since=10", stream, backwards(app)},
-			{"/api/v1/audit/app?", behind("9-0"), "410 gone"},
-			{"/api/v1/audit/app?", behind("10-0"), backwards(app)},
+			{"/api/v1/audit?", resumeAfter("9-0"), "410 gone"},
+			{"/api/v1/audit?", resumeAfter("10-0"), reversed(allIDs)},
+			{"/api/v1/audit?", resumeAfter("26-1"), "26-2 27-0 28-0"},
+			{"/api/v1/audit/app?since=10", stream, reversed(appIDs)},
+			{"/api/v1/audit/app?", resumeAfter("9-0"), "410 gone"},
+			{"/api/v1/audit/app?", resumeAfter("10-0"), reversed(appIDs)},
 			{"/api/v1/audit/quiet?since=2", stream, "410 gone"},
-			{"/api/v1/audit/gone?", behind("2-0"), "410 gone"},
+			{"/api/v1/audit/gone?", resumeAfter("2-0"), "410 gone"},
 			{"/api/v1/audit/never?", stream, "404 not-found"},
-			// Of these namespaces nothing was trimmed that the client has not seen.
+			// In these namespaces, the client has already seen every trimmed event.
 			{"/api/v1/audit/other?since=0", stream, "26-0 26-1 26-2"},
 			{"/api/v1/audit/quiet?since=3", stream, ""},
-			{"/api/v1/audit/gone?", behind("4-0"), ""},
+			{"/api/v1/audit/gone?", resumeAfter("4-0"), ""},
 		} {
-			if got, _ := eventIDs(serveGet(t, s, m.path+"&stale", m.headers...)); got != m.want {
-				t.Errorf("%s: %s %q: %s, want %s", stage, m.path, m.headers, got, m.want)
+			if got, _ := eventIDs(serveGet(t, s, tc.path+"&stale", tc.headers...)); got != tc.want {
+				t.Errorf("%s: %s %q: got %s, want %s", stage, tc.path, tc.headers, got, tc.want)
 			}
 		}
+		verified := func(events int, first, last string, hash [32]byte) string {
+			return fmt.Sprintf(`200 {"ok":true,"events":%d,"first":%q,"last":%q,"hash":"%x"}`, events, first, last, hash)
+		}
 		for path, want := range map[string]string{
-			keyPath("app", "k") + "?version=4":         "410 gone", // the event of version 5 held it
+			keyPath("app", "k") + "?version=4":         "410 gone", // was stored in the event of version 5
 			keyPath("app", "k") + "?version=5&raw":     "200 4",
 			keyPath("app", "k") + "?version=21":        "404 not-found",
 			keyPath("quiet", "k") + "?version=1&raw":   "200 v",
 			"/api/v1/verify?from=10":                   "410 gone",
 			"/api/v1/verify?from=1&to=3":               "410 gone",
 			"/api/v1/verify?to=10":                     "410 gone",
-			"/api/v1/verify?":                          fmt.Sprintf(`200 {"ok":true,"events":20,"first":"11-0","last":"28-0","hash":"%x"}`, at.Hash),
-			"/api/v1/verify?from=11&to=26":             fmt.Sprintf(`200 {"ok":true,"events":18,"first":"11-0","last":"26-2","hash":"%x"}`, hashes[26]),
-			"/api/v1/verify?from=27&to=27":             fmt.Sprintf(`200 {"ok":true,"events":1,"first":"27-0","last":"27-0","hash":"%x"}`, hashes[27]),
+			"/api/v1/verify?":                          verified(20, "11-0", "28-0", state.Hash),
+			"/api/v1/verify?from=11&to=26":             verified(18, "11-0", "26-2", hashes[26]),
+			"/api/v1/verify?from=27&to=27":             verified(1, "27-0", "27-0", hashes[27]),
 			"/api/v1/verify?from=29":                   `200 {"ok":true,"events":0,"first":"","last":"","hash":""}`,
 			"/api/v1/verify?from=12&to=11":             "400 bad-request",
 			"/api/v1/audit?since=27&key=k&key=another": "400 bad-request",
 		} {
-			a := serveGet(t, s, path+"&stale")
-			got := fmt.Sprint(a.status, " ", a.slug())
-			if a.status == http.StatusOK {
-				got = "200 " + strings.TrimSpace(string(a.body))
+			resp := serveGet(t, s, path+"&stale")
+			got := fmt.Sprint(resp.status, " ", resp.slug())
+			if resp.status == http.StatusOK {
+				got = "200 " + strings.TrimSpace(string(resp.body))
 			}
 			if got != want {
-				t.Errorf("%s: %s: %s, want %s", stage, path, got, want)
+				t.Errorf("%s: %s: got %s, want %s", stage, path, got, want)
 			}
 		}
 		for rev := uint64(1); rev <= 27; rev++ {
-			h, ok, err := w.st.hashAt(rev)
+			h, ok, err := ts.st.hashAt(rev)
 			if ok != (rev >= 10) || err != nil || ok && h != hashes[rev] {
-				t.Errorf("%s: hash of %d: %x, %t, %v", stage, rev, h, ok, err)
+				t.Errorf("%s: hashAt(%d): got %x, %t, %v, want %x from revision 10 on", stage, rev, h, ok, err, hashes[rev])
 			}
 		}
 	}
-	// Everything can go but the event that says so.
-	w.apply(w.trimCommand(28))
-	if got, _ := eventIDs(serveGet(t, newReadOnlyServer(w), "/api/v1/audit?stale")); got != "29-0" {
-		t.Errorf("the trail has %s", got)
+	// A trim can remove everything except its own event.
+	ts.apply(ts.trimCommand(28))
+	if got, _ := eventIDs(serveGet(t, newReadOnlyServer(ts), "/api/v1/audit?stale")); got != "29-0" {
+		t.Errorf("got events %s, want 29-0", got)
 	}
 }
 
-// TestTrimBoundsFileSize: a store whose trail is trimmed while it grows does not need more and more space.
+// TestTrimBoundsFileSize checks that the file stops growing when the audit log is trimmed
+// regularly.
 func TestTrimBoundsFileSize(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
+	ts := newTestStore(t, t.TempDir())
 	var sizes []int64
 	for round := range 8 {
 		for i := range 20 {
-			w.apply(patchRange("app", 100*i, 100*(i+1), fmt.Sprint(round, strings.Repeat("x", 100))))
+			ts.apply(patchRange("app", 100*i, 100*(i+1), fmt.Sprint(round, strings.Repeat("x", 100))))
 		}
-		w.apply(w.trimCommand(w.st.applied().Revision))
-		err := w.st.view(func(v *view) error {
+		ts.apply(ts.trimCommand(ts.st.applied().Revision))
+		err := ts.st.view(func(v *view) error {
 			sizes = append(sizes, v.tx.Size())
 			return nil
 		})
@@ -726,14 +743,15 @@ func TestTrimBoundsFileSize(t *testing.T) {
 		}
 	}
 	if second, last := sizes[1], sizes[len(sizes)-1]; last > second+second/10 {
-		t.Errorf("after each round the file had %d bytes", sizes)
+		t.Errorf("got file sizes %d, want at most 10%% growth after the second", sizes)
 	}
 }
 
-// TestAuditLogPagination: whoever reads the trail page by page sees each event that was there once, and in order, whoever writes meanwhile.
+// TestAuditLogPagination checks that paging through the audit log returns each event once and in
+// order, despite concurrent writes.
 func TestAuditLogPagination(t *testing.T) {
 	t.Parallel()
-	var w *testStore
+	var ts *testStore
 	var s *server
 	for path, want := range map[string]string{
 		"/api/v1/audit?":              "11-0 10-0 9-0 8-0 7-0 6-0 5-0 4-0 3-0 2-0 1-2 1-1 1-0",
@@ -742,11 +760,11 @@ func TestAuditLogPagination(t *testing.T) {
 		"/api/v1/audit/b?key=k":       "11-0 9-0 7-0 5-0 3-0",
 	} {
 		for limit := 1; limit <= 4; limit++ {
-			w = newTestStore(t, t.TempDir())
-			s = newReadOnlyServer(w)
-			w.apply(patchRange("a", 0, 3, "v")) // 1
+			ts = newTestStore(t, t.TempDir())
+			s = newReadOnlyServer(ts)
+			ts.apply(patchRange("a", 0, 3, "v")) // 1
 			for i := range 10 {
-				w.apply(setCommand([]string{"a", "b"}[i%2], "k", fmt.Sprint(i))) // 2 to 11
+				ts.apply(setCommand([]string{"a", "b"}[i%2], "k", fmt.Sprint(i))) // 2 to 11
 			}
 			var all []string
 			for cursor, more := "", true; more; {
@@ -754,45 +772,46 @@ func TestAuditLogPagination(t *testing.T) {
 				ids, cursor = eventIDs(serveGet(t, s, fmt.Sprintf("%s&stale&limit=%d%s", path, limit, cursor)))
 				all = append(all, ids)
 				more, cursor = cursor != "", "&cursor="+cursor
-				w.apply(setCommand("a", "k", fmt.Sprint(w.index)), setCommand("b", "k", fmt.Sprint(w.index)))
+				ts.apply(setCommand("a", "k", fmt.Sprint(ts.index)), setCommand("b", "k", fmt.Sprint(ts.index)))
 			}
 			if got := strings.Join(all, " "); got != want {
-				t.Errorf("%s by %d: %s, want %s", path, limit, got, want)
+				t.Errorf("%s with limit %d: got %s, want %s", path, limit, got, want)
 			}
 		}
 	}
 
-	// A cursor shows nothing that its list does not hold, wherever it is from.
-	_, ofAll := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=1"))
-	_, ofA := eventIDs(serveGet(t, s, "/api/v1/audit/a?stale&limit=1"))
-	for _, path := range []string{"/api/v1/audit/a?cursor=" + ofAll, "/api/v1/audit/b?cursor=" + ofA} {
-		a := serveGet(t, s, path+"&stale")
+	// A cursor from another list never reveals events outside this one.
+	_, globalCursor := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=1"))
+	_, cursorA := eventIDs(serveGet(t, s, "/api/v1/audit/a?stale&limit=1"))
+	for _, path := range []string{"/api/v1/audit/a?cursor=" + globalCursor, "/api/v1/audit/b?cursor=" + cursorA} {
+		resp := serveGet(t, s, path+"&stale")
 		ns := path[len("/api/v1/audit/"):][:1]
-		if got := strings.Count(string(a.body), `"namespace":"`+ns+`"`); got != strings.Count(string(a.body), `"namespace":`) || got < 5 {
-			t.Errorf("%s: %v", path, a)
+		got := strings.Count(string(resp.body), `"namespace":"`+ns+`"`)
+		if got != strings.Count(string(resp.body), `"namespace":`) || got < 5 {
+			t.Errorf("%s: got %v, want at least 5 events, all of namespace %s", path, resp, ns)
 		}
 	}
-	for _, path := range []string{"/api/v1/namespaces?cursor=" + ofA, "/api/v1/config/a?cursor=" + ofA} {
-		if a := serveGet(t, s, path+"&stale"); a.status != http.StatusBadRequest {
-			t.Errorf("%s: %v, want 400", path, a)
+	for _, path := range []string{"/api/v1/namespaces?cursor=" + cursorA, "/api/v1/config/a?cursor=" + cursorA} {
+		if resp := serveGet(t, s, path+"&stale"); resp.status != http.StatusBadRequest {
+			t.Errorf("%s: got %v, want 400", path, resp)
 		}
 	}
 
-	// A page of large events ends early, and nothing is lost by that.
+	// A page of large events ends early without losing any.
 	for i := range 12 {
-		w.apply(setCommand("large", "k", strings.Repeat(fmt.Sprint(i%10), 1<<20)))
+		ts.apply(setCommand("large", "k", strings.Repeat(fmt.Sprint(i%10), 1<<20)))
 	}
 	pages, events := 0, 0
 	for cursor, more := "", true; more; pages++ {
-		a := serveGet(t, s, "/api/v1/audit/large?stale&limit=1000"+cursor)
+		resp := serveGet(t, s, "/api/v1/audit/large?stale&limit=1000"+cursor)
 		var ids string
-		ids, cursor = eventIDs(a)
-		if events += len(strings.Fields(ids)); len(a.body) > maxPageBytes+3<<20 {
-			t.Errorf("a page has %d bytes", len(a.body))
+		ids, cursor = eventIDs(resp)
+		if events += len(strings.Fields(ids)); len(resp.body) > maxPageBytes+3<<20 {
+			t.Errorf("got a page of %d bytes, want about maxPageBytes", len(resp.body))
 		}
 		more, cursor = cursor != "", "&cursor="+cursor
 	}
 	if pages != 3 || events != 12 {
-		t.Errorf("%d pages with %d events", pages, events)
+		t.Errorf("got %d pages with %d events, want 3 with 12", pages, events)
 	}
 }

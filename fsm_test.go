@@ -1,4 +1,4 @@
-// How raft's log becomes the state. What the commands mean, TestStoreModel knows.
+// Tests of how the Raft log is applied to the store. TestStoreModel covers what the commands mean.
 
 package main
 
@@ -28,7 +28,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// newFSM makes the state machine of a store. What would end the process is an error of the test, unless halt is given.
+// newFSM returns an FSM for st. If halt is nil, a fatal error fails the test.
 func newFSM(tb testing.TB, st *store, halt func(error)) *fsm {
 	if halt == nil {
 		halt = func(err error) { tb.Error(err); runtime.Goexit() }
@@ -37,7 +37,7 @@ func newFSM(tb testing.TB, st *store, halt func(error)) *fsm {
 	return &fsm{store: st, disk: newDisk(st.dir, 1, log, halt), log: log}
 }
 
-// A memorySink is a raft.SnapshotSink.
+// A memorySink is a raft.SnapshotSink that writes to memory.
 type memorySink struct {
 	bytes.Buffer
 	closed bool
@@ -49,7 +49,7 @@ func (s *memorySink) Close() error { s.closed = true; return nil }
 
 func (s *memorySink) Cancel() error { s.closed = false; return nil }
 
-// takeSnapshot writes a snapshot as raft does.
+// takeSnapshot snapshots st the way Raft does.
 func takeSnapshot(tb testing.TB, st *store) []byte {
 	tb.Helper()
 	snap, err := newFSM(tb, st, nil).Snapshot()
@@ -64,27 +64,28 @@ func takeSnapshot(tb testing.TB, st *store) []byte {
 	return sink.Bytes()
 }
 
-// An commandGen makes random commands. It looks at the state that they make, so that conditions often hold and deletes often find something.
+// A commandGen generates random commands. It reads the resulting state, so that conditions often
+// hold and deletes often find their key.
 type commandGen struct {
 	*rand.Rand
 	*testStore
 }
 
-func (a *commandGen) pick(some ...string) string { return some[a.IntN(len(some))] }
+func (g *commandGen) pick(options ...string) string { return options[g.IntN(len(options))] }
 
-// change makes a change of a key: a new value, often one that it has already, or none.
-func (a *commandGen) change(key string, deletes bool) change {
-	if deletes && a.IntN(3) == 0 {
+// change returns a random change to key, often a no-op. If deletes is set, it may be a delete.
+func (g *commandGen) change(key string, deletes bool) change {
+	if deletes && g.IntN(3) == 0 {
 		return change{Key: key}
 	}
-	v := a.pick("", "true", "1", `{"a":[1]}`, "\x00\n\"\\\u2028", strconv.Itoa(a.IntN(4)), strings.Repeat("v", a.IntN(3000)))
-	return change{Key: key, Value: &v, Type: a.pick("string", "string", "toml", "x")}
+	v := g.pick("", "true", "1", `{"a":[1]}`, "\x00\n\"\\\u2028", strconv.Itoa(g.IntN(4)), strings.Repeat("v", g.IntN(3000)))
+	return change{Key: key, Value: &v, Type: g.pick("string", "string", "toml", "x")}
 }
 
-// condition makes a condition about what command c changes. Most are none.
-func (a *commandGen) condition(c *command) condition {
-	revs := []uint64{a.Uint64N(a.st.applied().Revision + 2)}
-	err := a.st.view(func(v *view) error {
+// condition returns a random condition for c. Most are empty.
+func (g *commandGen) condition(c *command) condition {
+	revs := []uint64{g.Uint64N(g.st.applied().Revision + 2)}
+	err := g.st.view(func(v *view) error {
 		if len(c.Changes) == 1 {
 			r := v.record(bucketEntries, entryKey(c.NS, c.Changes[0].Key))
 			if r != nil {
@@ -99,9 +100,9 @@ func (a *commandGen) condition(c *command) condition {
 		return nil
 	})
 	if err != nil {
-		a.tb.Fatal(err)
+		g.tb.Fatal(err)
 	}
-	switch a.IntN(15) {
+	switch g.IntN(15) {
 	case 0:
 		return condition{Match: &etagList{Any: true}}
 	case 1:
@@ -114,259 +115,282 @@ func (a *commandGen) condition(c *command) condition {
 	return condition{}
 }
 
-// pendingRevert names a change that takes itself back, if there is one.
-func (a *commandGen) pendingRevert() (rev uint64) {
-	err := a.st.view(func(v *view) error {
-		for p := range v.reverts(0) {
-			if rev = p.revision; a.IntN(3) == 0 {
+// pendingRevert returns the revision of a random pending revert, or 0 if there is none.
+func (g *commandGen) pendingRevert() (rev uint64) {
+	err := g.st.view(func(v *view) error {
+		for r := range v.reverts(0) {
+			if rev = r.revision; g.IntN(3) == 0 {
 				break
 			}
 		}
 		return nil
 	})
 	if err != nil {
-		a.tb.Fatal(err)
+		g.tb.Fatal(err)
 	}
 	return rev
 }
 
-// command makes a command. Most are about one of two namespaces, so that the others are often empty.
-func (a *commandGen) command() *command {
+// command returns a random command. Most use one of two namespaces, so the others are often empty.
+func (g *commandGen) command() *command {
 	c := &command{
-		NS: a.pick("app", "app", "app", "ap", "ap", "empty", "rare", "Z"), Actor: a.pick("ops@test", "svc \"x\"@test"),
-		Source: a.pick("127.0.0.1", "::1"), CorrelationID: strconv.Itoa(a.IntN(100)),
+		NS: g.pick("app", "app", "app", "ap", "ap", "empty", "rare", "Z"), Actor: g.pick("ops@test", "svc \"x\"@test"),
+		Source: g.pick("127.0.0.1", "::1"), CorrelationID: strconv.Itoa(g.IntN(100)),
 	}
-	switch a.IntN(40) {
+	switch g.IntN(40) {
 	default:
-		c.Op, c.Changes = "set", []change{a.change(a.pick(randomKeys...), false)}
+		c.Op, c.Changes = "set", []change{g.change(g.pick(randomKeys...), false)}
 	case 0, 1, 2, 3, 4, 5, 6, 7:
-		c.Op, c.Changes = "delete", []change{{Key: a.pick(randomKeys...)}}
+		c.Op, c.Changes = "delete", []change{{Key: g.pick(randomKeys...)}}
 	case 8, 9, 10, 11:
 		c.Op = "patch"
 		for i, k := range slices.Sorted(slices.Values(randomKeys)) {
-			if i%2 == a.IntN(3) {
-				c.Changes = append(c.Changes, a.change(k, true))
+			if i%2 == g.IntN(3) {
+				c.Changes = append(c.Changes, g.change(k, true))
 			}
 		}
 	case 12, 13, 14, 15:
-		c.Op, c.Meta = "describe", nsMeta{Description: a.pick("", "one\ntwo"), Owner: a.pick("", "team")}
+		c.Op, c.Meta = "describe", nsMeta{Description: g.pick("", "one\ntwo"), Owner: g.pick("", "team")}
 	case 16, 17:
 		c.Op = "drop"
 	case 18:
-		c.Op, c.Revert = a.pick("revert", "keep"), a.pendingRevert()
+		c.Op, c.Revert = g.pick("revert", "keep"), g.pendingRevert()
 	case 19:
-		c.Op, c.NS, c.KeyName = "key", "", a.pick("ci", "cd")
-		if a.IntN(2) == 0 {
+		c.Op, c.NS, c.KeyName = "key", "", g.pick("ci", "cd")
+		if g.IntN(2) == 0 {
 			c.NewKey = &apiKey{}
 		}
 	case 20:
 		c.Op, c.NS = "begin", ""
-		if pos := a.st.applied(); a.IntN(5) == 0 {
-			c.Op, c.Trim = "trim", &trimRequest{After: pos.Trimmed.Rev, Through: pos.Trimmed.Rev + a.Uint64N((pos.Revision-pos.Trimmed.Rev)/2+1)}
+		if state := g.st.applied(); g.IntN(5) == 0 {
+			after := state.Trimmed.Rev
+			c.Op, c.Trim = "trim", &trimRequest{After: after, Through: after + g.Uint64N((state.Revision-after)/2+1)}
 		}
 	}
-	switch keyed := len(c.Changes) > 0; {
-	case c.NS == "empty" && keyed: // it never holds a key, and is dropped as often as made
+	switch hasKeys := len(c.Changes) > 0; {
+	case c.NS == "empty" && hasKeys: // never has keys, so it is dropped as often as it is created
 		c.NS = "app"
-	case c.NS == "rare" && keyed && c.Op != "patch": // one key, so it is emptied as often as filled
+	case c.NS == "rare" && hasKeys && c.Op != "patch": // has one key, so it is often empty
 		c.Changes[0].Key = "k"
 	}
 	if c.NS != "" {
-		c.If = a.condition(c)
+		c.If = g.condition(c)
 	}
-	if len(c.Changes) > 0 && a.IntN(10) == 0 {
-		c.RevertsAt = a.now
+	if len(c.Changes) > 0 && g.IntN(10) == 0 {
+		c.RevertsAt = g.now
 	}
-	c.Time = a.now + a.Int64N(2_000_000_000) - 500_000_000 // clocks of successive leaders differ
-	if c.Deadline = math.MaxInt64; a.IntN(10) == 0 {
-		c.Deadline = a.now + 1_500_000_000
+	c.Time = g.now + g.Int64N(2_000_000_000) - 500_000_000 // simulate clock skew between leaders
+	if c.Deadline = math.MaxInt64; g.IntN(10) == 0 {
+		c.Deadline = g.now + 1_500_000_000
 	}
 	return c
 }
 
-// randomKeys are few, so that they have long histories, and their names lie beside each other in the store's order.
+// randomKeys are few, so that they build up long histories, and are adjacent in sort order.
 var randomKeys = strings.Fields("a a/b a/b/c a.b ab b \u00fc \U0001f600 k1 k10 k100 k2 k3 k4 k5 k6")
 
-// A replica is a state machine under test, and what it said to each log entry.
+// A replica is an FSM under test, with the results that it returned for each log index.
 type replica struct {
 	*fsm
 	results map[uint64]string
 }
 
-// apply delivers entries. To one that it has had it must say nothing, and to one that a restored state lacks what it said before.
-func (m *replica) apply(t *testing.T, logs []*raft.Log) {
+// apply delivers entries. An entry that was already applied must have no result. One that is
+// applied again after a restore must have the same result as before.
+func (r *replica) apply(t *testing.T, logs []*raft.Log) {
 	t.Helper()
-	at := m.store.applied().index
-	out := m.ApplyBatch(logs)
+	applied := r.store.applied().index
+	out := r.ApplyBatch(logs)
 	if len(out) != len(logs) {
-		t.Fatalf("%d answers to %d entries", len(out), len(logs))
+		t.Fatalf("got %d results, want %d", len(out), len(logs))
 	}
 	for i, l := range logs {
-		text := ""
+		got := ""
 		results, _ := out[i].([]*result)
 		for _, res := range results {
 			if res.err != nil {
 				p := asProblem(res.err)
-				text += fmt.Sprintf("%s: %s, %+v\n", p.kind.slug, p.detail, p.current)
+				got += fmt.Sprintf("%s: %s, %+v\n", p.kind.slug, p.detail, p.current)
 				continue
 			}
-			text += fmt.Sprintf("revision %d: created %t, changed %d, tag %d, %s\n", res.rev, res.created, res.changed, res.etag, res.body)
+			got += fmt.Sprintf("revision %d: created %t, changed %d, tag %d, %s\n",
+				res.rev, res.created, res.changed, res.etag, res.body)
 		}
-		if was, ok := m.results[l.Index]; (text != "") != (l.Index > at && l.Type == raft.LogCommand) || text != "" && ok && was != text {
-			t.Fatalf("entry %d of kind %v, at index %d: %q, before %q", l.Index, l.Type, at, text, was)
-		} else if text != "" {
-			m.results[l.Index] = text
+		prev, seen := r.results[l.Index]
+		wantResult := l.Index > applied && l.Type == raft.LogCommand
+		if (got != "") != wantResult || wantResult && seen && prev != got {
+			t.Fatalf("entry %d of type %v at applied index %d: got %q, previously %q", l.Index, l.Type, applied, got, prev)
+		}
+		if wantResult {
+			r.results[l.Index] = got
 		}
 	}
 }
 
-// TestReplicasConverge applies one log of random commands on two state machines. They cut it into different transactions, both are handed
-// entries again that they have, and one goes back to snapshots of itself. They must end equal, byte by byte, and as the trail says.
+// TestReplicasConverge applies one log of random commands to two FSMs. They split it into different
+// transactions, both receive entries twice, and one is rolled back to its own snapshots. They must
+// end up identical, byte for byte, with a valid audit log.
 func TestReplicasConverge(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	a := &commandGen{seededRand(t), w}
-	one, other := &replica{newFSM(t, w.st, nil), map[uint64]string{}}, &replica{newFSM(t, newTestStore(t, t.TempDir()).st, nil), map[uint64]string{}}
+	ts := newTestStore(t, t.TempDir())
+	g := &commandGen{seededRand(t), ts}
+	first := &replica{newFSM(t, ts.st, nil), map[uint64]string{}}
+	second := &replica{newFSM(t, newTestStore(t, t.TempDir()).st, nil), map[uint64]string{}}
 
-	// The first machine applies while the log is written, because the author looks at its state.
+	// The first replica applies the log as it grows, because the generator reads its state.
 	var log []*raft.Log
 	for count := rounds(1500, 50_000); len(log) < count; {
 		batch := make([]*raft.Log, 0, 40)
-		for range 1 + a.IntN(40) {
-			if a.IntN(50) == 0 { // what raft writes for itself
-				a.index++
-				batch = append(batch, &raft.Log{Index: a.index, Type: raft.LogConfiguration, Data: []byte("not a command")})
+		for range 1 + g.IntN(40) {
+			if g.IntN(50) == 0 { // an internal Raft entry
+				g.index++
+				batch = append(batch, &raft.Log{Index: g.index, Type: raft.LogConfiguration, Data: []byte("not a command")})
 				continue
 			}
-			cmds := []*command{a.command()}
-			if len(log) == 0 { // chance may leave this out
-				cmds = []*command{{Op: "drop", NS: "never", Time: a.now, Deadline: math.MaxInt64}}
+			cmds := []*command{g.command()}
+			if len(log) == 0 { // random commands might never cover this case
+				cmds = []*command{{Op: "drop", NS: "never", Time: g.now, Deadline: math.MaxInt64}}
 			}
-			for a.IntN(3) == 0 {
-				cmds = append(cmds, a.command())
+			for g.IntN(3) == 0 {
+				cmds = append(cmds, g.command())
 			}
-			l := a.entry(cmds...)
-			l.AppendedAt = time.Unix(0, a.now+int64(a.IntN(2))*int64(time.Second)) // or a second later: after some deadlines
+			l := g.entry(cmds...)
+			l.AppendedAt = time.Unix(0, g.now+int64(g.IntN(2))*int64(time.Second)) // a second later is past some deadlines
 			batch = append(batch, l)
 		}
 		log = append(log, batch...)
-		one.apply(t, log[max(0, len(log)-len(batch)-a.IntN(3)):])
-		if a.IntN(20) == 0 {
-			one.apply(t, log[a.IntN(len(log)):])
+		first.apply(t, log[max(0, len(log)-len(batch)-g.IntN(3)):])
+		if g.IntN(20) == 0 {
+			first.apply(t, log[g.IntN(len(log)):])
 		}
 	}
 
-	var kept []byte // a snapshot of the other machine
-	restored := 0
-	for at := uint64(0); at < uint64(len(log)); at = other.store.applied().index {
-		from := max(0, int(at)-a.IntN(5)*a.IntN(20)) // log[at] is the first that it lacks
-		other.apply(t, log[from:min(len(log), int(at)+1+a.IntN(100))])
-		switch r := a.IntN(20); { // the first time at once, so that it happens whatever chance says
-		case kept == nil && (r < 3 || restored == 0):
-			kept = takeSnapshot(t, other.store)
-		case kept != nil && (r < 6 || restored == 0):
-			if err := other.Restore(io.NopCloser(bytes.NewReader(kept))); err != nil {
+	var snap []byte // of the second replica
+	restores := 0
+	for index := uint64(0); index < uint64(len(log)); index = second.store.applied().index {
+		from := max(0, int(index)-g.IntN(5)*g.IntN(20)) // log[index] is the first unapplied entry
+		second.apply(t, log[from:min(len(log), int(index)+1+g.IntN(100))])
+		switch r := g.IntN(20); { // force the first restore, so that there is at least one
+		case snap == nil && (r < 3 || restores == 0):
+			snap = takeSnapshot(t, second.store)
+		case snap != nil && (r < 6 || restores == 0):
+			if err := second.Restore(io.NopCloser(bytes.NewReader(snap))); err != nil {
 				t.Fatal(err)
 			}
-			kept = nil
-			restored++
+			snap = nil
+			restores++
 		}
 	}
-	at := *other.store.applied()
-	if other.apply(t, log); at != *other.store.applied() || at != *one.store.applied() || restored == 0 {
-		t.Errorf("after %d restores at %+v, with the log delivered again at %+v, the other at %+v", restored, at, *other.store.applied(), *one.store.applied())
+	final := *second.store.applied()
+	if second.apply(t, log); final != *second.store.applied() || final != *first.store.applied() || restores == 0 {
+		t.Errorf("after %d restores: got %+v, after a replay %+v, want %+v",
+			restores, final, *second.store.applied(), *first.store.applied())
 	}
-	if diff := cmp.Diff(one.results, other.results); diff != "" {
-		t.Errorf("answers (-one +other):\n%s", diff)
+	if diff := cmp.Diff(first.results, second.results); diff != "" {
+		t.Errorf("results (-first +second):\n%s", diff)
 	}
-	checkStoresEqual(t, one.store, other.store)
-	w.verify()
-	for _, kind := range []string{"revision ", "not-found: there is no key", "not-found: there is no namespace", "conflict: ", "precondition-failed: ", "unavailable: "} {
-		if !slices.ContainsFunc(slices.Collect(maps.Values(one.results)), func(s string) bool { return strings.HasPrefix(s, kind) }) {
-			t.Errorf("no answer was %q", kind)
+	checkStoresEqual(t, first.store, second.store)
+	ts.verify()
+	for _, kind := range []string{
+		"revision ", "not-found: there is no key", "not-found: there is no namespace",
+		"conflict: ", "precondition-failed: ", "unavailable: ",
+	} {
+		hasKind := func(s string) bool { return strings.HasPrefix(s, kind) }
+		if !slices.ContainsFunc(slices.Collect(maps.Values(first.results)), hasKind) {
+			t.Errorf("no result starts with %q", kind)
 		}
 	}
-	t.Logf("%d entries, revision %d, trimmed up to %v, %d restores", len(log), at.Revision, at.Trimmed, restored)
+	t.Logf("%d entries, revision %d, trimmed up to %v, %d restores", len(log), final.Revision, final.Trimmed, restores)
 }
 
-// TestApplyFailureHalts: a store that cannot apply the log ends the process, with the file and what to do, also where bbolt panics on what it finds.
+// TestApplyFailureHalts checks that a node that cannot apply the log exits with the file name and
+// advice, even if bbolt panics.
 func TestApplyFailureHalts(t *testing.T) {
 	t.Parallel()
-	flip := func(w *testStore, at int64) {
-		f, err := os.OpenFile(w.st.path(), os.O_RDWR, 0)
+	flip := func(ts *testStore, offset int64) {
+		f, err := os.OpenFile(ts.st.path(), os.O_RDWR, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer f.Close()
 		b := make([]byte, 1)
-		if _, err := f.ReadAt(b, at); err != nil {
+		if _, err := f.ReadAt(b, offset); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := f.WriteAt([]byte{b[0] ^ 0xff}, at); err != nil {
+		if _, err := f.WriteAt([]byte{b[0] ^ 0xff}, offset); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		name string
-		fail func(w *testStore, page int64) // page is where the entries begin in the file
+		fail func(ts *testStore, page int64) // page is the file offset of the entries bucket
 		cmd  *command
 		want []string
 	}{
-		{"closed", func(w *testStore, _ int64) { w.st.db.Close() }, setCommand("app", "k", "w"), []string{"not open", adviceCheckDisk}},
-		{"damaged record", func(w *testStore, page int64) { flip(w, page+4000) }, setCommand("app", "k", "w"), []string{"checksum", "restart the node"}},
-		{"damaged page", func(w *testStore, page int64) { flip(w, page+8) }, setCommand("app", "k", "w"), []string{"page", "restart the node"}},
-		{"an operation of a newer program", func(*testStore, int64) {}, &command{Op: "rename", NS: "app"}, []string{`"rename"`, "upgrade it"}},
+		{"closed", func(ts *testStore, _ int64) { ts.st.db.Close() },
+			setCommand("app", "k", "w"), []string{"not open", adviceCheckDisk}},
+		{"damaged record", func(ts *testStore, page int64) { flip(ts, page+4000) },
+			setCommand("app", "k", "w"), []string{"checksum", "restart the node"}},
+		{"damaged page", func(ts *testStore, page int64) { flip(ts, page+8) },
+			setCommand("app", "k", "w"), []string{"page", "restart the node"}},
+		{"unknown op", func(*testStore, int64) {},
+			&command{Op: "rename", NS: "app"}, []string{`"rename"`, "upgrade it"}},
 	} {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("app", "k", strings.Repeat("x", 3000)), setCommand("app", "l", strings.Repeat("x", 3000)))
-		before, page := *w.st.applied(), int64(0)
-		if err := w.st.view(func(v *view) error { page = int64(v.tx.Bucket(bucketEntries).Root()); return nil }); err != nil || page == 0 {
-			t.Fatalf("the entries begin at page %d, %v", page, err)
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("app", "k", strings.Repeat("x", 3000)), setCommand("app", "l", strings.Repeat("x", 3000)))
+		before := *ts.st.applied()
+		page, err := inView(ts.st, func(v *view) int64 { return int64(v.tx.Bucket(bucketEntries).Root()) })
+		if err != nil || page == 0 {
+			t.Fatalf("got root page %d (%v), want a page of its own", page, err)
 		}
-		logs := w.logEntries(setCommand("app", "other", "v"), m.cmd)
-		m.fail(w, page*4096)
-		ended := make(chan error, 1)
+		logs := ts.logEntries(setCommand("app", "other", "v"), tc.cmd)
+		tc.fail(ts, page*4096)
+		halted := make(chan error, 1)
 		halt := func(err error) {
-			ended <- err
-			select {} // like the real one, it does not return
+			halted <- err
+			select {} // the real halt never returns
 		}
-		w.st.halt = halt
-		go func() { ended <- fmt.Errorf("ApplyBatch returns %v", newFSM(t, w.st, halt).ApplyBatch(logs)) }()
-		t.Run(m.name, func(t *testing.T) { mustContain(t, (<-ended).Error(), append(m.want, w.st.path())...) })
-		if *w.st.applied() != before {
-			t.Errorf("%s: the store moved from %+v to %+v", m.name, before, *w.st.applied())
+		ts.st.halt = halt
+		go func() { halted <- fmt.Errorf("ApplyBatch returned %v", newFSM(t, ts.st, halt).ApplyBatch(logs)) }()
+		t.Run(tc.name, func(t *testing.T) { mustContain(t, (<-halted).Error(), append(tc.want, ts.st.path())...) })
+		if *ts.st.applied() != before {
+			t.Errorf("%s: got state %+v, want %+v", tc.name, *ts.st.applied(), before)
 		}
-		w.st.db = new(bbolt.DB) // its transaction stays open, and Close would wait for that
+		ts.st.db = new(bbolt.DB) // Close would block on the open transaction
 	}
 }
 
-// TestApplyBatchSplitsTransactions: what raft hands over at once is applied in transactions of a bounded size, however much it is. So readers
-// see changes soon.
+// TestApplyBatchSplitsTransactions checks that a large batch is applied in transactions of bounded
+// size, so that readers see changes promptly.
 func TestApplyBatchSplitsTransactions(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	transactions := func() (id int) {
-		if err := w.st.view(func(v *view) error { id = v.tx.ID(); return nil }); err != nil {
+	ts := newTestStore(t, t.TempDir())
+	txID := func() (id int) {
+		if err := ts.st.view(func(v *view) error { id = v.tx.ID(); return nil }); err != nil {
 			t.Fatal(err)
 		}
 		return id
 	}
-	for _, m := range []struct{ entries, bytes, want int }{{32, 100, 1}, {8, maxApplyBytes, 8}, {8, maxApplyBytes/2 - 1000, 4}, {1, 3 * maxApplyBytes, 1}} {
+	for _, tc := range []struct{ entries, bytes, want int }{
+		{32, 100, 1}, {8, maxApplyBytes, 8}, {8, maxApplyBytes/2 - 1000, 4}, {1, 3 * maxApplyBytes, 1},
+	} {
 		var cmds []*command
-		for i := range m.entries {
-			cmds = append(cmds, setCommand("app", fmt.Sprint("k", i), strings.Repeat("x", m.bytes)))
+		for i := range tc.entries {
+			cmds = append(cmds, setCommand("app", fmt.Sprint("k", i), strings.Repeat("x", tc.bytes)))
 		}
-		logs, before := w.logEntries(cmds...), transactions()
-		out := newFSM(t, w.st, nil).ApplyBatch(logs)
-		if got := transactions() - before; got != m.want || len(out) != m.entries || w.st.applied().index != w.index {
-			t.Errorf("%d entries of %d bytes: %d answers in %d transactions, want %d", m.entries, m.bytes, len(out), got, m.want)
+		logs, before := ts.logEntries(cmds...), txID()
+		out := newFSM(t, ts.st, nil).ApplyBatch(logs)
+		if got := txID() - before; got != tc.want || len(out) != tc.entries || ts.st.applied().index != ts.index {
+			t.Errorf("%d entries of %d bytes: got %d results in %d transactions, want %d transactions",
+				tc.entries, tc.bytes, len(out), got, tc.want)
 		}
 	}
 }
 
-// TestApplied: what is applied never changes, because old and new nodes apply the same log. testdata/applied.txt.gz is a log with a line for
-// each entry: when the leader appended it, and its commands. want is the checksum of all records that the commands have made since the
-// first release. Never change either of them. New commands can have a log of their own.
+// TestApplied checks that the effect of existing commands never changes, because old and new nodes
+// apply the same log. testdata/applied.txt.gz has one Raft entry per line: its append time and its
+// commands. want is the checksum of the records that these commands have produced since the first
+// release. Never change either of them; give new commands a log of their own.
 func TestApplied(t *testing.T) {
 	t.Parallel()
 	const want = "ef0e1c0842a75a72ea76296ea3dd63818af712c8f3adf53026c31cb89181768d"
@@ -375,15 +399,15 @@ func TestApplied(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	text, err := gzip.NewReader(f)
+	gz, err := gzip.NewReader(f)
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	var logs []*raft.Log
-	for lines := bufio.NewScanner(text); lines.Scan(); {
-		when, cmds, _ := strings.Cut(lines.Text(), " ")
-		nanos, err := strconv.ParseInt(when, 10, 64)
+	for lines := bufio.NewScanner(gz); lines.Scan(); {
+		appendedAt, cmds, _ := strings.Cut(lines.Text(), " ")
+		nanos, err := strconv.ParseInt(appendedAt, 10, 64)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -408,49 +432,57 @@ func TestApplied(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := fmt.Sprintf("%x", sum.Sum(nil)); got != want {
-		t.Errorf("%d entries were applied up to revision %d, and the records have the checksum %s, want %s", len(logs), st.applied().Revision, got, want)
+		t.Errorf("after %d entries, at revision %d: got checksum %s, want %s", len(logs), st.applied().Revision, got, want)
 	}
 }
 
-// FuzzCommands: what is read from raft's log, whatever it is, is the same when it is written and read again. One bit that is another is noticed.
+// FuzzCommands checks that any Raft entry that decodes survives a round trip, and that flipping a
+// bit is detected.
 func FuzzCommands(f *testing.F) {
-	for _, text := range []string{"", "[]", "[null]", `[{"op":"set","ns":"app","changes":[{"k":"a/b","v":"\u2028","t":"json"},{"k":"c"}],"if":{"match":{"revisions":[7]},"none":{"any":true}},"at":5,"until":9}]`,
-		`[{"op":"trim","trim":{"after":1,"through":2},"at":1},{"op":"note","note":{"action":"a","subject":"s","old":"o"},"id":"i"},{"op":"describe","meta":{"description":"d","owner":"o"}}]`,
-		`[{"op":"set","op":"drop"}]`, `[{"later":1}]`, `[{"op":"\ud800"}]`, `[{"op":"set"}] `} {
+	for _, text := range []string{
+		"", "[]", "[null]",
+		`[{"op":"set","ns":"app","changes":[{"k":"a/b","v":"\u2028","t":"json"},{"k":"c"}],` +
+			`"if":{"match":{"revisions":[7]},"none":{"any":true}},"at":5,"until":9}]`,
+		`[{"op":"trim","trim":{"after":1,"through":2},"at":1},` +
+			`{"op":"note","note":{"action":"a","subject":"s","old":"o"},"id":"i"},` +
+			`{"op":"describe","meta":{"description":"d","owner":"o"}}]`,
+		`[{"op":"set","op":"drop"}]`, `[{"later":1}]`, `[{"op":"\ud800"}]`, `[{"op":"set"}] `,
+	} {
 		f.Add([]byte(text), uint(37))
 	}
 	f.Fuzz(func(t *testing.T, text []byte, bit uint) {
 		data := append(recordCRC(nil, text), text...)
-		cs, err := decodeCommands(data)
+		cmds, err := decodeCommands(data)
 		bad := bytes.Clone(data)
 		bad[bit/8%uint(len(bad))] ^= 1 << (bit % 8)
 		if _, err := decodeCommands(bad); !errors.Is(err, errCorrupt) || !errors.Is(err, errBadLogEntry) {
-			t.Fatalf("%q is read with bit %d changed: %v", text, bit, err)
+			t.Fatalf("decode %q with bit %d flipped: got %v, want errCorrupt", text, bit, err)
 		}
 		if err != nil {
 			return
 		}
-		once, err := encodeCommands(cs)
+		encoded, err := encodeCommands(cmds)
 		if err != nil {
-			t.Fatalf("%q is read as %v, which is not written: %v", text, cs, err)
+			t.Fatalf("%q decodes to %v, which does not encode: %v", text, cmds, err)
 		}
-		again, err := decodeCommands(once)
-		if diff := cmp.Diff(cs, again, cmpopts.EquateEmpty()); diff != "" || err != nil {
-			t.Fatalf("%q is written as %q, which is read as (-first +again): %v\n%s", text, once, err, diff)
+		decoded, err := decodeCommands(encoded)
+		if diff := cmp.Diff(cmds, decoded, cmpopts.EquateEmpty()); diff != "" || err != nil {
+			t.Fatalf("round trip of %q through %q (-want +got): %v\n%s", text, encoded, err, diff)
 		}
 	})
 }
 
-// TestStateFormat: the state file has format 1 until something is applied that the programs which write it do not know, and format 2 from then on.
+// TestStateFormat checks that the state file has format 1 until one of format2Ops is applied, and
+// format 2 from then on.
 func TestStateFormat(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	w := newTestStore(t, dir)
-	format := func(want string) {
+	ts := newTestStore(t, dir)
+	wantFormat := func(want string) {
 		t.Helper()
-		err := w.st.view(func(v *view) error {
+		err := ts.st.view(func(v *view) error {
 			if got := fmt.Sprintf("%x", v.tx.Bucket(bucketMeta).Get(keyFormat)); got != want {
-				t.Errorf("the format is %s, want %s", got, want)
+				t.Errorf("got format %s, want %s", got, want)
 			}
 			return nil
 		})
@@ -458,19 +490,20 @@ func TestStateFormat(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	key := &apiKey{Name: "ana", Digest: configDigest("ana")[len(digestPrefix):], keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}
-	w.apply(setCommand("app", "k", "v"), &command{Op: "key", KeyName: "ana", NewKey: key})
-	format("00000001")
-	later := *key
-	later.Reads = patterns{"*"}
-	w.apply(&command{Op: "grant", KeyName: "ana", NewKey: &later})
-	format("00000002")
-	w.apply(&command{Op: "key", KeyName: "ana"})
-	format("00000002")
+	key := &apiKey{Name: "ana", Digest: configDigest("ana")[len(digestPrefix):],
+		keyPolicy: keyPolicy{Role: "reader", Principal: "ana"}}
+	ts.apply(setCommand("app", "k", "v"), &command{Op: "key", KeyName: "ana", NewKey: key})
+	wantFormat("00000001")
+	withGrant := *key
+	withGrant.Reads = patterns{"*"}
+	ts.apply(&command{Op: "grant", KeyName: "ana", NewKey: &withGrant})
+	wantFormat("00000002")
+	ts.apply(&command{Op: "key", KeyName: "ana"})
+	wantFormat("00000002")
 
-	if err := w.st.Close(); err != nil {
+	if err := ts.st.Close(); err != nil {
 		t.Fatal(err)
 	}
-	w = newTestStore(t, dir)
-	format("00000002")
+	ts = newTestStore(t, dir)
+	wantFormat("00000002")
 }

@@ -1,7 +1,10 @@
+// Tests of past revisions, diffs, copies and scheduled reverts.
+
 package main
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,44 +13,43 @@ import (
 	"testing"
 	"time"
 
-	"encoding/json"
-
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestKeyHistorySearch: the event behind any state of a key is found in few steps, however many changes and lives it has had.
+// TestKeyHistorySearch checks that the skip list finds any event of a key in few steps, however
+// often the key has been changed, deleted and recreated.
 func TestKeyHistorySearch(t *testing.T) {
 	t.Parallel()
 	const changes = 1 << 12
-	w := newTestStore(t, t.TempDir())
+	ts := newTestStore(t, t.TempDir())
 	var cmds []*command
-	for n := 1; n <= changes; n++ { // revision and number of the change are the same
+	for n := 1; n <= changes; n++ { // revisions equal sequence numbers
 		c := setCommand("app", "k", fmt.Sprint(n))
 		if n%1000 == 0 {
 			c = deleteCommand("app", "k")
 		}
 		cmds = append(cmds, c)
 	}
-	w.apply(cmds...)
-	err := w.st.view(func(v *view) error {
+	ts.apply(cmds...)
+	err := ts.st.view(func(v *view) error {
 		rec := v.record(bucketEntries, entryKey("app", "k"))
 		for n := uint64(1); n <= changes; n++ {
-			looked := 0
-			e := v.searchHistory(rec.history, func(number uint64, at eventID) bool {
-				if looked++; number != at.Rev {
-					t.Errorf("the event at %v is said to be number %d", at, number)
+			steps := 0
+			e := v.searchHistory(rec.history, func(seq uint64, id eventID) bool {
+				if steps++; seq != id.Rev {
+					t.Errorf("event %v: got sequence number %d, want %d", id, seq, id.Rev)
 				}
-				return number >= n
+				return seq >= n
 			})
 			if e == nil || e.id.Rev != n || e.history.seq != n {
-				return fmt.Errorf("change %d: found %+v", n, e)
+				return fmt.Errorf("search for change %d: got %+v", n, e)
 			}
-			if most := 13 * 13; looked > most {
-				return fmt.Errorf("change %d of %d is found after %d looks, want at most %d", n, changes, looked, most)
+			if maxSteps := 13 * 13; steps > maxSteps {
+				return fmt.Errorf("search for change %d of %d: got %d steps, want at most %d", n, changes, steps, maxSteps)
 			}
 		}
 		if e := v.searchHistory(rec.history, func(n uint64, _ eventID) bool { return n > changes }); e != nil {
-			return fmt.Errorf("an event behind the newest: %+v", e)
+			return fmt.Errorf("search beyond the newest change: got %+v, want nil", e)
 		}
 		return nil
 	})
@@ -56,10 +58,13 @@ func TestKeyHistorySearch(t *testing.T) {
 	}
 }
 
-// trickyKeys are keys that are easily taken for something else.
-var trickyKeys = []string{"a", "a/b", "a/b/c", "a0", "a b", "a'b\"c$(d)`", `back\slash`, "ключ/値", "a=b", "a@41", "-10m", "%2F", "🙂", "A", "z.y-x", "a/b.c", "#no", "export X"}
+// trickyKeys are keys that could be mistaken for syntax.
+var trickyKeys = []string{
+	"a", "a/b", "a/b/c", "a0", "a b", "a'b\"c$(d)`", `back\slash`, "ключ/値", "a=b",
+	"a@41", "-10m", "%2F", "🙂", "A", "z.y-x", "a/b.c", "#no", "export X",
+}
 
-// randomChanges makes a set, delete, patch or change of types in ns.
+// randomChanges returns a random set, delete or patch in ns. Some change only a key's type.
 func randomChanges(r *rand.Rand, ns string) *command {
 	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "id", Comment: "why"}
 	for _, i := range slices.Sorted(slices.Values(r.Perm(len(trickyKeys))[:1+r.IntN(3)*r.IntN(3)])) {
@@ -77,7 +82,8 @@ func randomChanges(r *rand.Rand, ns string) *command {
 	return c
 }
 
-// readNamespaceAt reads a namespace as it was after a revision: the JSON of its entries by key, in the order in which they come.
+// readNamespaceAt reads a namespace as of rev. It returns the keys in iteration order and the JSON
+// of their entries.
 func readNamespaceAt(tb testing.TB, st *store, ns, prefix, from string, rev uint64) (keys []string, entries map[string]string) {
 	tb.Helper()
 	entries = map[string]string{}
@@ -98,68 +104,69 @@ func readNamespaceAt(tb testing.TB, st *store, ns, prefix, from string, rev uint
 	return keys, entries
 }
 
-// TestPastRevisions: after random changes of two namespaces, with trims in between, every revision that the trail reaches gives what was there, entry for entry.
+// TestPastRevisions makes random changes to two namespaces, with trims in between, and checks that
+// every revision still in the audit log reads back exactly as it was.
 func TestPastRevisions(t *testing.T) {
 	t.Parallel()
-	r, w := seededRand(t), newTestStore(t, t.TempDir())
-	type moment struct {
-		rev  uint64
-		time int64
-		was  map[string]map[string]string
+	r, ts := seededRand(t), newTestStore(t, t.TempDir())
+	type checkpoint struct {
+		rev     uint64
+		time    int64
+		entries map[string]map[string]string
 	}
-	var moments []moment
+	var checkpoints []checkpoint
 	for i := range 3000 {
 		ns := []string{"a", "b"}[r.IntN(2)]
-		w.apply(randomChanges(r, ns))
+		ts.apply(randomChanges(r, ns))
 		if i%700 == 699 {
-			w.apply(&command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: w.st.applied().Trimmed.Rev + 200}, Actor: "confman"})
+			ts.apply(ts.trimCommand(ts.st.applied().Trimmed.Rev + 200))
 		}
-		if r.IntN(10) == 0 && w.st.applied().Revision > 0 { // before the first revision there was nothing, whatever was trimmed
-			m := moment{w.st.applied().Revision, w.now, map[string]map[string]string{}}
+		if r.IntN(10) == 0 && ts.st.applied().Revision > 0 { // revision 0 is always readable
+			cp := checkpoint{ts.st.applied().Revision, ts.now, map[string]map[string]string{}}
 			for _, ns := range []string{"a", "b"} {
-				_, m.was[ns] = readNamespaceAt(t, w.st, ns, "", "", m.rev) // it is the present
+				_, cp.entries[ns] = readNamespaceAt(t, ts.st, ns, "", "", cp.rev) // the current revision
 			}
-			moments = append(moments, m)
+			checkpoints = append(checkpoints, cp)
 		}
 	}
-	cut, gone := w.st.applied().Trimmed.Rev, 0
-	for _, m := range moments {
-		if m.rev < cut {
-			gone++
-			err := w.st.view(func(v *view) error {
-				_, err := v.entriesAt("a", "", "", m.rev)
+	trimmedRev, trimmed := ts.st.applied().Trimmed.Rev, 0
+	for _, cp := range checkpoints {
+		if cp.rev < trimmedRev {
+			trimmed++
+			err := ts.st.view(func(v *view) error {
+				_, err := v.entriesAt("a", "", "", cp.rev)
 				return err
 			})
 			if err == nil || asProblem(err).kind != errGone {
-				t.Fatalf("revision %d was trimmed, and reading it gives %v", m.rev, err)
+				t.Fatalf("trimmed revision %d: got %v, want errGone", cp.rev, err)
 			}
 			continue
 		}
-		for ns, was := range m.was {
-			keys, got := readNamespaceAt(t, w.st, ns, "", "", m.rev)
-			if diff := cmp.Diff(was, got); diff != "" || !slices.IsSorted(keys) {
-				t.Fatalf("%s@%d (-was +now):\n%s", ns, m.rev, diff)
+		for ns, entries := range cp.entries {
+			keys, got := readNamespaceAt(t, ts.st, ns, "", "", cp.rev)
+			if diff := cmp.Diff(entries, got); diff != "" || !slices.IsSorted(keys) {
+				t.Fatalf("%s@%d (-want +got):\n%s", ns, cp.rev, diff)
 			}
 			from := trickyKeys[r.IntN(len(trickyKeys))]
-			part, _ := readNamespaceAt(t, w.st, ns, "a", from, m.rev)
+			subset, _ := readNamespaceAt(t, ts.st, ns, "a", from, cp.rev)
 			want := slices.DeleteFunc(keys, func(k string) bool { return k < from || !strings.HasPrefix(k, "a") })
-			if !slices.Equal(part, want) {
-				t.Fatalf("%s@%d under a from %q: %q, want %q", ns, m.rev, from, part, want)
+			if !slices.Equal(subset, want) {
+				t.Fatalf("%s@%d with prefix a from %q: got %q, want %q", ns, cp.rev, from, subset, want)
 			}
-			err := w.st.view(func(v *view) error {
-				if rev, err := v.revisionAt(time.Unix(0, m.time)); rev != m.rev || err != nil {
-					t.Errorf("at %v the revision was %d, not %d (%v)", time.Unix(0, m.time), m.rev, rev, err)
+			err := ts.st.view(func(v *view) error {
+				if rev, err := v.revisionAt(time.Unix(0, cp.time)); rev != cp.rev || err != nil {
+					t.Errorf("revisionAt(%v): got %d (%v), want %d", time.Unix(0, cp.time), rev, err, cp.rev)
 				}
 				for _, key := range trickyKeys {
-					e, err := v.recordAt(ns, key, m.rev)
+					e, err := v.recordAt(ns, key, cp.rev)
 					if err != nil {
 						return err
 					}
 					if e == nil {
 						e = &record{}
 					}
-					if string(e.json) != was[key] {
-						t.Errorf("%s/%s@%d is %s, was %s", ns, key, m.rev, e.json, was[key])
+					if string(e.json) != entries[key] {
+						t.Errorf("%s/%s@%d: got %s, want %s", ns, key, cp.rev, e.json, entries[key])
 					}
 				}
 				return nil
@@ -169,22 +176,23 @@ func TestPastRevisions(t *testing.T) {
 			}
 		}
 	}
-	if gone == 0 || gone == len(moments) {
-		t.Errorf("%d of %d moments were trimmed", gone, len(moments))
+	if trimmed == 0 || trimmed == len(checkpoints) {
+		t.Errorf("%d of %d checkpoints were trimmed, want some but not all", trimmed, len(checkpoints))
 	}
 }
 
-// decodeDiff reads a list of differences.
-func decodeDiff(t *testing.T, a *httpResponse) (items []difference) {
+// decodeDiff decodes the differences in a response.
+func decodeDiff(t *testing.T, resp *httpResponse) (items []difference) {
 	t.Helper()
 	var page struct{ Items []difference }
-	if err := json.Unmarshal(a.body, &page); err != nil || a.status != 200 {
-		t.Fatalf("%v (%v)", a, err)
+	if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != 200 {
+		t.Fatalf("got %v (%v), want a diff", resp, err)
 	}
 	return page.Items
 }
 
-// TestCopyFrom: a namespace that was made equal to another differs from it in nothing, and a dry run shows exactly what then happens.
+// TestCopyFrom checks that PUT with ?from makes a namespace equal to the source, and that a dry run
+// predicts the change exactly.
 func TestCopyFrom(t *testing.T) {
 	t.Parallel()
 	r, c := seededRand(t), sharedSingle(t)
@@ -222,13 +230,14 @@ func TestCopyFrom(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Fatalf("PUT %s (-dry run +change):\n%s", query, diff)
 		}
-		if left := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), "")); len(left) > 0 {
-			t.Fatalf("after PUT %s there is a difference: %+v", query, left)
+		diffs := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a?diff="+strings.TrimPrefix(query, "?from="), ""))
+		if len(diffs) > 0 {
+			t.Fatalf("after PUT %s: got differences %+v, want none", query, diffs)
 		}
 	}
 
-	// Others write. The namespace is made equal in one revision nevertheless. They pause, because whoever writes without a pause may win each time, and the
-	// longer, the slower the machine is.
+	// The copy is atomic despite concurrent writers. They pause in proportion to the machine's
+	// speed, because writers that never pause could starve the copy.
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	for i := range 4 {
@@ -245,37 +254,39 @@ func TestCopyFrom(t *testing.T) {
 		})
 	}
 	for range 10 {
-		a := n.request(t, "PUT", "/api/v1/config/from-a?from=from-b", "")
-		at := strings.Trim(a.header.Get("Etag"), `"`)
-		if left := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a@"+at+"?diff=from-b", "")); len(left) > 0 {
-			t.Errorf("at revision %s, which made the namespaces equal, they differ: %+v", at, left)
+		resp := n.request(t, "PUT", "/api/v1/config/from-a?from=from-b", "")
+		rev := strings.Trim(resp.header.Get("Etag"), `"`)
+		if diffs := decodeDiff(t, n.request(t, "GET", "/api/v1/config/from-a@"+rev+"?diff=from-b", "")); len(diffs) > 0 {
+			t.Errorf("at revision %s of the copy: got differences %+v, want none", rev, diffs)
 		}
-		if a := n.request(t, "PUT", "/api/v1/config/from-a?from=from-a", ""); !bytes.Contains(a.body, []byte(`"changed":0`)) {
-			t.Errorf("a namespace that is made what it is takes back what others write: %v", a)
+		resp = n.request(t, "PUT", "/api/v1/config/from-a?from=from-a", "")
+		if !bytes.Contains(resp.body, []byte(`"changed":0`)) {
+			t.Errorf("copy of a namespace onto itself: got %v, want no changes", resp)
 		}
 	}
 	close(stop)
 	wg.Wait()
 }
 
-// TestHistoryWithScopedKey: a key that is limited to some namespaces compares and copies only these, and sees and keeps only their reverts.
+// TestHistoryWithScopedKey checks that an API key scoped to some namespaces can diff and copy only
+// those, and can list and cancel only their reverts.
 func TestHistoryWithScopedKey(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
 	n := c.leader()
-	var made struct{ Key string }
-	a := n.request(t, "PUT", "/api/v1/keys/past-limited", `{"role":"admin","namespaces":["limited-*"]}`)
-	if err := json.Unmarshal(a.body, &made); err != nil || made.Key == "" {
-		t.Fatalf("%v (%v)", a, err)
+	var created struct{ Key string }
+	resp := n.request(t, "PUT", "/api/v1/keys/past-limited", `{"role":"admin","namespaces":["limited-*"]}`)
+	if err := json.Unmarshal(resp.body, &created); err != nil || created.Key == "" {
+		t.Fatalf("got %v (%v), want a new API key", resp, err)
 	}
 	reverts := map[string]string{}
 	for _, ns := range []string{"limited-a", "limited-b", "unlimited"} {
 		n.put(t, ns, "k", "1")
-		a := n.request(t, "PUT", "/api/v1/config/"+ns+"/k?revert=1h", `{"value":"2"}`)
-		reverts[ns] = strings.Trim(a.header.Get("Etag"), `"`)
-		c.waitWriteApplied(a)
+		resp := n.request(t, "PUT", "/api/v1/config/"+ns+"/k?revert=1h", `{"value":"2"}`)
+		reverts[ns] = strings.Trim(resp.header.Get("Etag"), `"`)
+		c.waitWriteApplied(resp)
 	}
-	for _, q := range []struct {
+	for _, tc := range []struct {
 		method, path string
 		status       int
 	}{
@@ -289,48 +300,51 @@ func TestHistoryWithScopedKey(t *testing.T) {
 		{"DELETE", "reverts/" + reverts["unlimited"], 404},
 		{"DELETE", "reverts/" + reverts["limited-a"], 204},
 	} {
-		for _, at := range c.nodes {
+		for _, node := range c.nodes {
 			eventually(t, waitTimeout, func() error {
-				a, err := do(q.method, at.url+"/api/v1/"+q.path, made.Key, "")
+				resp, err := do(tc.method, node.url+"/api/v1/"+tc.path, created.Key, "")
 				switch {
 				case err != nil:
 					return err
-				case a.status == 401 || a.status == 503: // this node does not know the key yet, or there is an election
-					return fmt.Errorf("%s: %v", at.id, a)
-				case a.status != q.status:
-					t.Errorf("%s %s at %s: %v, want %d", q.method, q.path, at.id, a, q.status)
+				case resp.status == 401 || resp.status == 503: // the API key has not replicated yet, or an election
+					return fmt.Errorf("%s: %v", node.id, resp)
+				case resp.status != tc.status:
+					t.Errorf("%s %s on %s: got %v, want %d", tc.method, tc.path, node.id, resp, tc.status)
 				}
 				return nil
 			})
-			if q.status == 204 {
-				break // once
+			if tc.status == 204 {
+				break // a revert can be canceled only once
 			}
 		}
 	}
-	a, err := do("GET", n.url+"/api/v1/reverts", made.Key, "")
-	if err != nil || !strings.Contains(string(a.body), `"limited-b"`) || strings.Contains(string(a.body), `"unlimited"`) || strings.Contains(string(a.body), `"limited-a"`) {
-		t.Errorf("the limited key sees %v (%v)", a, err)
+	resp, err := do("GET", n.url+"/api/v1/reverts", created.Key, "")
+	if err != nil || !strings.Contains(string(resp.body), `"limited-b"`) ||
+		strings.Contains(string(resp.body), `"unlimited"`) || strings.Contains(string(resp.body), `"limited-a"`) {
+		t.Errorf("reverts: got %v (%v), want only that of limited-b", resp, err)
 	}
-	a, err = do("GET", n.url+"/api/v1/whoami", made.Key, "")
-	if want := `{"actor":"past-limited","role":"admin","namespaces":["limited-*"],"notAfter":null,"grants":[{"role":"admin","namespaces":["limited-*"]}]}` + "\n"; err != nil || string(a.body) != want {
-		t.Errorf("whoami: %v (%v), want %s", a, err, want)
+	resp, err = do("GET", n.url+"/api/v1/whoami", created.Key, "")
+	want := `{"actor":"past-limited","role":"admin","namespaces":["limited-*"],"notAfter":null,` +
+		`"grants":[{"role":"admin","namespaces":["limited-*"]}]}` + "\n"
+	if err != nil || string(resp.body) != want {
+		t.Errorf("whoami: got %v (%v), want %s", resp, err, want)
 	}
 }
 
-// TestOverlappingReverts: changes that take themselves back end in any order, between changes that last, some that are kept, and trims. A key
-// that nobody has touched since then has the newest value that was meant to last.
+// TestOverlappingReverts lets temporary changes expire in random order, mixed with permanent
+// changes, keeps and trims. A reverted key must end up with its newest permanent value.
 func TestOverlappingReverts(t *testing.T) {
 	t.Parallel()
-	r, w := seededRand(t), newTestStore(t, t.TempDir())
+	r, ts := seededRand(t), newTestStore(t, t.TempDir())
 	type value struct {
-		rev  uint64
-		text string // empty: the key is not there
-		over bool   // it was to be taken back, and was replaced before that
+		rev     uint64
+		text    string // empty if the key does not exist
+		expired bool   // its revert ran after it had been overwritten
 	}
 	history := map[string][]*value{} // by key
-	var pending []uint64             // revisions that will take themselves back
-	now := func(key string) string {
-		_, entries := readNamespaceAt(t, w.st, "a", key, key, w.st.applied().Revision)
+	var pending []uint64             // revisions with a pending revert
+	current := func(key string) string {
+		_, entries := readNamespaceAt(t, ts.st, "a", key, key, ts.st.applied().Revision)
 		var e entryDoc
 		if entries[key] != "" {
 			if err := json.Unmarshal([]byte(entries[key]), &e); err != nil {
@@ -340,9 +354,9 @@ func TestOverlappingReverts(t *testing.T) {
 		return e.Value
 	}
 	keys := []string{"k1", "k2", "k3"}
-	returned := 0
+	reverted := 0
 	for i := range 5000 {
-		before := w.st.applied().Revision
+		before := ts.st.applied().Revision
 		switch op := r.IntN(10); {
 		case op < 5:
 			c := &command{Op: "patch", NS: "a", Actor: "ops@test"}
@@ -360,7 +374,7 @@ func TestOverlappingReverts(t *testing.T) {
 			if r.IntN(3) > 0 {
 				c.RevertsAt = 1
 			}
-			if res := w.apply(c)[0]; res.changed > 0 && c.RevertsAt != 0 {
+			if res := ts.apply(c)[0]; res.changed > 0 && c.RevertsAt != 0 {
 				pending = append(pending, res.rev)
 			}
 		case op < 9 && len(pending) > 0:
@@ -368,53 +382,54 @@ func TestOverlappingReverts(t *testing.T) {
 			rev := pending[n]
 			pending = slices.Delete(pending, n, n+1)
 			if op == 5 {
-				w.apply(&command{Op: "keep", NS: "a", Revert: rev, Actor: "ops@test"})
+				ts.apply(&command{Op: "keep", NS: "a", Revert: rev, Actor: "ops@test"})
 				break
 			}
 			want := map[string]string{}
 			for _, key := range keys {
-				want[key] = now(key)
+				want[key] = current(key)
 				h := history[key]
 				i := slices.IndexFunc(h, func(v *value) bool { return v.rev == rev })
 				if i < 0 {
 					continue
 				}
 				if i < len(h)-1 {
-					h[i].over = true
+					h[i].expired = true
 					continue
 				}
-				returned++
+				reverted++
 				want[key] = ""
 				for _, v := range slices.Backward(h[:i]) {
-					if !v.over && !slices.Contains(pending, v.rev) {
+					if !v.expired && !slices.Contains(pending, v.rev) {
 						want[key] = v.text
 						break
 					}
 				}
 			}
-			w.apply(&command{Op: "revert", Revert: rev, Actor: "confman"})
+			ts.apply(&command{Op: "revert", Revert: rev, Actor: "confman"})
 			for _, key := range keys {
-				if got := now(key); got != want[key] {
-					t.Fatalf("step %d: after revision %d took itself back, %s is %q, want %q", i, rev, key, got, want[key])
+				if got := current(key); got != want[key] {
+					t.Fatalf("step %d, revert of revision %d, key %s: got %q, want %q", i, rev, key, got, want[key])
 				}
 			}
-			w.apply(&command{Op: "revert", Revert: rev, Actor: "confman"}) // of another leader: nothing happens twice
+			ts.apply(&command{Op: "revert", Revert: rev, Actor: "confman"}) // a duplicate from another leader is a no-op
 		case op == 9:
-			w.apply(&command{Op: "trim", Trim: &trimRequest{After: w.st.applied().Trimmed.Rev, Through: before - uint64(r.IntN(3))}, Actor: "confman"})
+			ts.apply(ts.trimCommand(before - uint64(r.IntN(3))))
 		}
 		for _, key := range keys {
 			h := history[key]
-			if v := now(key); len(h) == 0 && v != "" || len(h) > 0 && h[len(h)-1].text != v || keyRevision(t, w.st, key) > before {
-				history[key] = append(h, &value{rev: keyRevision(t, w.st, key), text: v})
+			v, rev := current(key), keyRevision(t, ts.st, key)
+			if len(h) == 0 && v != "" || len(h) > 0 && h[len(h)-1].text != v || rev > before {
+				history[key] = append(h, &value{rev: rev, text: v})
 			}
 		}
 	}
-	if returned < 100 {
-		t.Errorf("only %d keys returned", returned)
+	if reverted < 100 {
+		t.Errorf("got %d reverted keys, want at least 100", reverted)
 	}
 }
 
-// keyRevision returns the revision of a key's newest change.
+// keyRevision returns the revision that last changed a key in namespace a.
 func keyRevision(t *testing.T, st *store, key string) (rev uint64) {
 	t.Helper()
 	rev, err := inView(st, func(v *view) uint64 { return v.modRevision("a", key) })
@@ -424,14 +439,14 @@ func keyRevision(t *testing.T, st *store, key string) (rev uint64) {
 	return rev
 }
 
-// TestDropNamespaceCancelsReverts: nothing comes back into a namespace that was deleted meanwhile.
+// TestDropNamespaceCancelsReverts checks that a revert does not resurrect a deleted namespace.
 func TestDropNamespaceCancelsReverts(t *testing.T) {
-	w := newTestStore(t, t.TempDir())
-	w.apply(setCommand("app", "k", "1"))
-	w.apply(&command{Op: "delete", NS: "app", Changes: []change{{Key: "k"}}, RevertsAt: 1})
-	w.apply(&command{Op: "drop", NS: "app"})
-	at := w.st.applied().Revision
-	if res := w.apply(&command{Op: "revert", Revert: 2})[0]; res.err != nil || w.st.applied().Revision != at {
-		t.Errorf("a deletion in a namespace that is gone takes itself back: %+v", res)
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("app", "k", "1"))
+	ts.apply(&command{Op: "delete", NS: "app", Changes: []change{{Key: "k"}}, RevertsAt: 1})
+	ts.apply(&command{Op: "drop", NS: "app"})
+	before := ts.st.applied().Revision
+	if res := ts.apply(&command{Op: "revert", Revert: 2})[0]; res.err != nil || ts.st.applied().Revision != before {
+		t.Errorf("revert in a deleted namespace: got %+v, want a no-op", res)
 	}
 }

@@ -1,3 +1,6 @@
+// Tests of long polls and event streams: no change is missed or delivered twice, and slow,
+// disconnected or excess clients do not affect the others.
+
 package main
 
 import (
@@ -17,13 +20,14 @@ import (
 	"time"
 )
 
-// TestLongPollMaxWait: no answer is held for longer than Limits.MaxWait, whatever a client asks for, also one that was written for Consul.
+// TestLongPollMaxWait checks that Limits.MaxWait caps every long poll, including Consul's blocking
+// queries.
 func TestLongPollMaxWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("app", "k", "v"))
-		s := newReadOnlyServer(w)
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(ts)
 		s.cfg.Limits.MaxWait = "55s"
 		now := time.Now()
 		s.node.readIndex.freshAsOf.Store(&now)
@@ -31,47 +35,48 @@ func TestLongPollMaxWait(t *testing.T) {
 			startRequest(s, keyPath("app", "k")+"?stale&wait=5m", "If-None-Match", `"1"`): http.StatusNotModified,
 			startRequest(s, "/v1/kv/app/k?stale&index=1"):                                 http.StatusOK,
 		}
-		time.Sleep(54 * time.Second) // synctest's
+		time.Sleep(54 * time.Second)
 		synctest.Wait()
-		for l := range clients {
-			if l.isDone() {
-				t.Errorf("it is answered before the time is over: %v", l.response())
+		for client := range clients {
+			if client.isDone() {
+				t.Errorf("before MaxWait: got %v, want no response yet", client.response())
 			}
 		}
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		for l, want := range clients {
-			if a := l.response(); a.status != want {
-				t.Errorf("after the time: %v, want %d", a, want)
+		for client, want := range clients {
+			if resp := client.response(); resp.status != want {
+				t.Errorf("after MaxWait: got %v, want %d", resp, want)
 			}
 		}
 	})
 }
 
-// TestLongPollClientDisconnect: a client that goes away while it waits is no failure of the node, however long it has waited, and whatever for.
+// TestLongPollClientDisconnect checks that a client that disconnects while waiting is recorded as a
+// 499, not as a server error, regardless of what it waited for and how long.
 func TestLongPollClientDisconnect(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("app", "k", "v"))
-		s := newReadOnlyServer(w)
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(ts)
 		now := time.Now()
 		s.node.readIndex.freshAsOf.Store(&now)
 		clients := map[string]*fakeClient{
 			"a change":        startRequest(s, keyPath("app", "k")+"?wait=5m", "If-None-Match", `"1"`),
-			"Consul's change": startRequest(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
+			"a Consul change": startRequest(s, "/v1/kv/app/k?stale&index=1&wait=5m"),
 			"a revision":      startRequest(s, keyPath("app", "k"), "Confman-Min-Revision", "2"),
 		}
-		for _, after := range []time.Duration{4 * time.Second, time.Minute} { // a request for a revision waits for 5 s
-			time.Sleep(after)
-			for what, l := range clients {
-				if after < 5*time.Second && what != "a revision" {
+		for _, delay := range []time.Duration{4 * time.Second, time.Minute} { // waiting for a revision times out after 5s
+			time.Sleep(delay)
+			for name, client := range clients {
+				if delay < 5*time.Second && name != "a revision" {
 					continue
 				}
-				l.stop()
-				<-l.done
-				if a := l.response(); a.status != 499 {
-					t.Errorf("a client that went away while it waited for %s counts as %v", what, a)
+				client.stop()
+				<-client.done
+				if resp := client.response(); resp.status != 499 {
+					t.Errorf("disconnect while waiting for %s: got %v, want 499", name, resp)
 				}
 			}
 			delete(clients, "a revision")
@@ -79,7 +84,7 @@ func TestLongPollClientDisconnect(t *testing.T) {
 	})
 }
 
-// TestLongPoll: a wait is answered when what it asks for changes, and at no other change.
+// TestLongPoll checks that a long poll returns when its resource changes, and on no other change.
 func TestLongPoll(t *testing.T) {
 	t.Parallel()
 	describe := func(ns, text string) *command {
@@ -88,137 +93,154 @@ func TestLongPoll(t *testing.T) {
 	const all, db = "/api/v1/config/app", "/api/v1/config/app?prefix=db/"
 	k := keyPath("app", "k")
 	synctest.Test(t, func(t *testing.T) {
-		var w *testStore
+		var ts *testStore
 		var s *server
-		for _, m := range []struct {
+		for _, tc := range []struct {
 			name, path string
-			known      bool       // the client sends the ETag of what it has seen
-			others     []*command // what must not end the wait
-			change     []*command // what must
+			sendETag   bool       // send the current ETag in If-None-Match
+			unrelated  []*command // must not end the long poll
+			change     []*command // must end it
 			status     int
-			holds      string // what the answer's body holds
+			wantBody   string // substring of the response body
 		}{
 			{"a key", k, true,
-				[]*command{setCommand("app", "k2", "v"), setCommand("app2", "k", "v"), setCommand("app", "a", "v"), deleteCommand("app", "a"), describe("app", "text"), setCommand("app", "k", "old")},
+				[]*command{setCommand("app", "k2", "v"), setCommand("app2", "k", "v"), setCommand("app", "a", "v"),
+					deleteCommand("app", "a"), describe("app", "text"), setCommand("app", "k", "old")},
 				[]*command{setCommand("app", "k", "new")}, 200, `"value":"new"`},
 			{"a key, in a patch", k, true, []*command{patchRange("app", 0, 3, "v")},
-				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, setCommand("app", "k", "new").Changes[0]}, CorrelationID: "p"}}, 200, `"value":"new"`},
+				[]*command{{Op: "patch", NS: "app", Changes: []change{{Key: "a"}, setCommand("app", "k", "new").Changes[0]},
+					CorrelationID: "p"}},
+				200, `"value":"new"`},
 			{"a key, deleted", k, true, nil, []*command{deleteCommand("app", "k")}, 404, "not-found"},
-			{"a key, deleted and made anew", k, true, nil, []*command{deleteCommand("app", "k"), setCommand("app", "k", "anew")}, 200, `"version":1,`},
-			{"a key that is not there", keyPath("app", "missing"), false, []*command{setCommand("app", "missing2", "v"), setCommand("app2", "missing", "v"), deleteCommand("app2", "missing")},
+			{"a key, deleted and recreated", k, true, nil,
+				[]*command{deleteCommand("app", "k"), setCommand("app", "k", "recreated")}, 200, `"version":1,`},
+			{"a missing key", keyPath("app", "missing"), false,
+				[]*command{setCommand("app", "missing2", "v"), setCommand("app2", "missing", "v"),
+					deleteCommand("app2", "missing")},
 				[]*command{setCommand("app", "missing", "new")}, 200, `"value":"new"`},
-			{"a namespace", all, true, []*command{setCommand("app2", "k", "v"), setCommand("app", "k", "old")}, []*command{setCommand("app", "new", "v")}, 200, `"key":"new"`},
-			{"a namespace, a key deleted", all, true, []*command{deleteCommand("app2", "k")}, []*command{deleteCommand("app", "db/a")}, 200, `"key":"k"`},
+			{"a namespace", all, true, []*command{setCommand("app2", "k", "v"), setCommand("app", "k", "old")},
+				[]*command{setCommand("app", "new", "v")}, 200, `"key":"new"`},
+			{"a namespace, a key deleted", all, true, []*command{deleteCommand("app2", "k")},
+				[]*command{deleteCommand("app", "db/a")}, 200, `"key":"k"`},
 			{"a namespace, emptied", all, true, nil, []*command{deleteKeys("app", "db/a", "db/b", "k")}, 200, `"items":[]`},
-			{"a namespace that is not there", "/api/v1/config/none", false, []*command{setCommand("non", "k", "v"), setCommand("nones", "k", "v")},
+			{"a missing namespace", "/api/v1/config/none", false,
+				[]*command{setCommand("non", "k", "v"), setCommand("nones", "k", "v")},
 				[]*command{setCommand("none", "k", "v")}, 200, `"key":"k"`},
-			{"a description", "/api/v1/namespaces/app", true, []*command{describe("app2", "text")}, []*command{describe("app", "new text")}, 200, "new text"},
-			{"names of keys", "/api/v1/namespaces/app/keys", true, []*command{setCommand("app2", "new", "v")}, []*command{setCommand("app", "new", "v")}, 200, `"new"`},
-			// Keys outside the prefix are others, although they are of the namespace.
+			{"a description", "/api/v1/namespaces/app", true, []*command{describe("app2", "text")},
+				[]*command{describe("app", "new text")}, 200, "new text"},
+			{"key names", "/api/v1/namespaces/app/keys", true, []*command{setCommand("app2", "new", "v")},
+				[]*command{setCommand("app", "new", "v")}, 200, `"new"`},
+			// Keys outside the prefix are unrelated, even in the same namespace.
 			{"a prefix", db, true,
-				[]*command{setCommand("app", "db", "v"), setCommand("app", "db.x", "v"), setCommand("app", "dba", "v"), setCommand("app", "d", "v"), deleteCommand("app", "d"),
+				[]*command{setCommand("app", "db", "v"), setCommand("app", "db.x", "v"), setCommand("app", "dba", "v"),
+					setCommand("app", "d", "v"), deleteCommand("app", "d"),
 					describe("app", "text"), deleteKeys("app", "k", "db", "dba")},
 				[]*command{setCommand("app", "db/new", "v")}, 200, `"key":"db/new"`},
-			{"a prefix, a key deleted", db, true, []*command{deleteCommand("app", "k")}, []*command{deleteCommand("app", "db/a")}, 200, `"items":[{"namespace":"app","key":"db/b"`},
+			{"a prefix, a key deleted", db, true, []*command{deleteCommand("app", "k")},
+				[]*command{deleteCommand("app", "db/a")}, 200, `"items":[{"namespace":"app","key":"db/b"`},
 			{"a prefix, emptied", db, true, nil, []*command{deleteKeys("app", "db/a", "db/b")}, 200, `"items":[]`},
 			{"a prefix without keys", "/api/v1/config/app?prefix=none/", true, []*command{setCommand("app", "none", "v")},
 				[]*command{setCommand("app", "none/k", "v")}, 200, `"key":"none/k"`},
 			{"names under a prefix", "/api/v1/namespaces/app/keys?prefix=db/", true, []*command{setCommand("app", "k", "v")},
 				[]*command{deleteCommand("app", "db/b")}, 200, `"items":["db/a"]`},
 		} {
-			w = newTestStore(t, t.TempDir())
-			s = newReadOnlyServer(w)
-			w.apply(setCommand("app", "db/a", "old"), setCommand("app", "db/b", "old"), setCommand("app", "k", "old"), setCommand("app2", "k", "old"))
-			path := m.path + "?stale"
-			if strings.Contains(m.path, "?") {
-				path = m.path + "&stale"
+			ts = newTestStore(t, t.TempDir())
+			s = newReadOnlyServer(ts)
+			ts.apply(setCommand("app", "db/a", "old"), setCommand("app", "db/b", "old"),
+				setCommand("app", "k", "old"), setCommand("app2", "k", "old"))
+			path := tc.path + "?stale"
+			if strings.Contains(tc.path, "?") {
+				path = tc.path + "&stale"
 			}
 			var headers []string
-			if m.known {
+			if tc.sendETag {
 				headers = []string{"If-None-Match", serveGet(t, s, path).header.Get("ETag")}
 			}
-			l := startRequest(s, path+"&wait=1m", headers...)
-			for i, c := range append([]*command{nil}, m.others...) {
+			client := startRequest(s, path+"&wait=1m", headers...)
+			for i, c := range append([]*command{nil}, tc.unrelated...) {
 				if c != nil {
-					w.apply(c)
+					ts.apply(c)
 				}
-				if synctest.Wait(); l.isDone() {
-					t.Errorf("%s: after %d changes of something else the answer is %v", m.name, i, l.response())
+				if synctest.Wait(); client.isDone() {
+					t.Errorf("%s: after %d unrelated changes: got %v, want no response yet", tc.name, i, client.response())
 				}
 			}
-			w.apply(m.change...)
+			ts.apply(tc.change...)
 			synctest.Wait()
-			a := l.response()
-			if !l.isDone() || a.status != m.status || !strings.Contains(string(a.body), m.holds) {
-				t.Errorf("%s: after the change the answer is %v, want %d with %s", m.name, a, m.status, m.holds)
+			resp := client.response()
+			if !client.isDone() || resp.status != tc.status || !strings.Contains(string(resp.body), tc.wantBody) {
+				t.Errorf("%s: after the change: got %v, want %d with %s", tc.name, resp, tc.status, tc.wantBody)
 			}
-			if want := fmt.Sprintf(`"%d"`, w.st.applied().Revision); a.status == 200 && a.header.Get("ETag") != want {
-				t.Errorf("%s: the ETag is %s, want that of the newest change, %s", m.name, a.header.Get("ETag"), want)
+			if want := fmt.Sprintf(`"%d"`, ts.st.applied().Revision); resp.status == 200 && resp.header.Get("ETag") != want {
+				t.Errorf("%s: got ETag %s, want %s", tc.name, resp.header.Get("ETag"), want)
 			}
-			l.stop()
-			<-l.done
+			client.stop()
+			<-client.done
 		}
 
-		// What is answered at once, and what waits in vain.
-		w.apply(setCommand("app", "k", "v"), setCommand("app", "other", "v"))
-		tag := func(path string) string { return serveGet(t, s, path+"?stale").header.Get("ETag") }
-		for _, m := range []struct {
+		// Long polls that return immediately, and those that time out.
+		ts.apply(setCommand("app", "k", "v"), setCommand("app", "other", "v"))
+		etag := func(path string) string { return serveGet(t, s, path+"?stale").header.Get("ETag") }
+		for _, tc := range []struct {
 			path    string
 			headers []string
 			status  int
-			waits   bool
+			blocks  bool
 		}{
 			{k + "?wait=1m", []string{"If-None-Match", `"1"`}, 200, false}, // the client is behind
 			{k + "?wait=1m", nil, 200, false},
-			{k + "2?wait=1m", []string{"If-None-Match", tag(k)}, 404, false}, // it has seen what is not there any more
+			{k + "2?wait=1m", []string{"If-None-Match", etag(k)}, 404, false}, // the client saw a key that is gone
 			{k + "?wait=1m", []string{"If-Match", `"1"`}, 412, false},
 			{all + "?wait=1m", []string{"If-None-Match", `"1"`}, 200, false},
-			{db + "&wait=1m", []string{"If-None-Match", tag(all)}, 200, false},
-			{k + "?wait=1m", []string{"If-None-Match", tag(k)}, 304, true},
+			{db + "&wait=1m", []string{"If-None-Match", etag(all)}, 200, false},
+			{k + "?wait=1m", []string{"If-None-Match", etag(k)}, 304, true},
 			{k + "?wait=1m", []string{"If-None-Match", "*"}, 304, true},
-			{all + "?wait=1m", []string{"If-None-Match", tag(all)}, 304, true},
+			{all + "?wait=1m", []string{"If-None-Match", etag(all)}, 304, true},
 			{k + "2?wait=1m", nil, 404, true},
 			{"/api/v1/config/never?wait=1m", nil, 404, true},
 		} {
 			start := time.Now()
-			a := serveGet(t, s, m.path+"&stale", m.headers...)
+			resp := serveGet(t, s, tc.path+"&stale", tc.headers...)
 			took := time.Since(start)
-			if want := map[bool]time.Duration{true: time.Minute}[m.waits]; a.status != m.status || took != want {
-				t.Errorf("%s %q: %v after %v, want %d after %v", m.path, m.headers, a, took, m.status, want)
+			if want := map[bool]time.Duration{true: time.Minute}[tc.blocks]; resp.status != tc.status || took != want {
+				t.Errorf("%s %q: got %v after %v, want %d after %v", tc.path, tc.headers, resp, took, tc.status, want)
 			}
-			if a.status == 304 && (a.header.Get("ETag") == "" || len(a.body) > 0) {
-				t.Errorf("%s %q: %v, %v", m.path, m.headers, a, a.header)
+			if resp.status == 304 && (resp.header.Get("ETag") == "" || len(resp.body) > 0) {
+				t.Errorf("%s %q: got %v, %v, want an ETag and no body", tc.path, tc.headers, resp, resp.header)
 			}
 		}
-		for _, path := range []string{k + "?wait=", k + "?wait=x", k + "?wait=5", k + "?wait=-1s", k + "?wait=0s", k + "?wait=5m1s", k + "?wait=1s&version=1",
-			k + "?wait=1s&wait=2s", "/api/v1/namespaces?wait=1s", "/api/v1/audit/app?wait=1s"} {
-			if a := serveGet(t, s, path+"&stale"); a.status != http.StatusBadRequest {
-				t.Errorf("%s: %v, want 400", path, a)
+		for _, path := range []string{
+			k + "?wait=", k + "?wait=x", k + "?wait=5", k + "?wait=-1s", k + "?wait=0s", k + "?wait=5m1s",
+			k + "?wait=1s&version=1", k + "?wait=1s&wait=2s", "/api/v1/namespaces?wait=1s", "/api/v1/audit/app?wait=1s",
+		} {
+			if resp := serveGet(t, s, path+"&stale"); resp.status != http.StatusBadRequest {
+				t.Errorf("%s: got %v, want 400", path, resp)
 			}
 		}
 
-		// A node that stops answers as if the time were over, and sends its clients elsewhere.
-		waits := map[*fakeClient]int{
-			startRequest(s, k+"?stale&wait=1m", "If-None-Match", tag(k)):                                     304,
+		// On shutdown, a node responds as if the long poll had timed out, and closes the connection.
+		clients := map[*fakeClient]int{
+			startRequest(s, k+"?stale&wait=1m", "If-None-Match", etag(k)):                                    304,
 			startRequest(s, k+"2?stale&wait=1m"):                                                             404,
-			startRequest(s, all+"?stale&wait=1m", "If-None-Match", tag(all)):                                 304,
+			startRequest(s, all+"?stale&wait=1m", "If-None-Match", etag(all)):                                304,
 			startRequest(s, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "Connection", "close"): 200,
 		}
 		synctest.Wait()
 		close(s.closing)
 		synctest.Wait()
-		for l, want := range waits {
-			if a := l.response(); !l.isDone() || l.aborted || a.status != want || a.header.Get("Connection") != "close" {
-				t.Errorf("at the end of the node: %v, %v, want %d", a, a.header, want)
+		for client, want := range clients {
+			resp := client.response()
+			if !client.isDone() || client.aborted || resp.status != want || resp.header.Get("Connection") != "close" {
+				t.Errorf("on shutdown: got %v, %v, want %d and Connection: close", resp, resp.header, want)
 			}
 		}
 		if len(s.store.notifier.topics) > 0 || s.streams.streams+s.streams.polls+len(s.streams.byKey) > 0 {
-			t.Errorf("when nobody waits, %v is watched and the places are %+v", s.store.notifier.topics, &s.streams)
+			t.Errorf("got subscriptions %v and watch slots %+v, want none", s.store.notifier.topics, &s.streams)
 		}
 	})
 }
 
-// deleteKeys makes the patch that deletes some keys.
+// deleteKeys returns a patch that deletes the given keys.
 func deleteKeys(ns string, keys ...string) *command {
 	c := &command{Op: "patch", NS: ns, Actor: "ops@test", CorrelationID: "unset"}
 	for _, k := range keys {
@@ -227,99 +249,106 @@ func deleteKeys(ns string, keys ...string) *command {
 	return c
 }
 
-// TestWatchOnPartitionedNode: clients that wait at a node which hears nothing new are told so, and can ask another one.
+// TestWatchOnPartitionedNode checks that a partitioned node ends its long polls and streams, so
+// that clients can fail over.
 func TestWatchOnPartitionedNode(t *testing.T) {
 	t.Parallel()
-	c, ways := newLinkedCluster(t, nil, withConfig("Cluster", "MaxStaleness", shortWait.Milliseconds()))
+	c, links := newLinkedCluster(t, nil, withConfig("Cluster", "MaxStaleness", shortWait.Milliseconds()))
 	c.start()
 	n := c.followers()[0]
 	n.put(t, "app", "k", "v")
-	s, a, err := openStream(n, "app", "")
-	if err != nil || a != nil {
-		t.Fatalf("%v, %v", a, err)
+	stream, resp, err := openStream(n, "app", "")
+	if err != nil || resp != nil {
+		t.Fatalf("got %v, %v, want an open stream", resp, err)
 	}
-	waited := make(chan *httpResponse, 1)
+	polled := make(chan *httpResponse, 1)
 	go func() {
-		a, _ := do("GET", n.url+keyPath("app", "none")+"?wait=5m", readerKey, "")
-		waited <- a
+		resp, _ := do("GET", n.url+keyPath("app", "none")+"?wait=5m", readerKey, "")
+		polled <- resp
 	}()
 	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, n); v["confman_waits"] != "1" || v["confman_streams"] != "1" {
-			return errors.New("they do not wait yet")
+			return errors.New("the long poll and the stream are not open yet")
 		}
 		return nil
 	})
-	ways.partition(n, true)
+	links.partition(n, true)
 	for err == nil {
-		_, err = s.next()
+		_, err = stream.next()
 	}
-	if a := <-waited; a == nil || a.slug() != "stale-read" {
-		t.Errorf("a wait at a node that is cut off: %v", a)
+	if resp := <-polled; resp == nil || resp.slug() != "stale-read" {
+		t.Errorf("long poll on a partitioned node: got %v, want stale-read", resp)
 	}
-	ways.partition(n, false)
+	links.partition(n, false)
 	c.waitReady()
 }
 
-// TestLongPollSeesTrimmedDelete: a client that was away while a key under its prefix was deleted is told so, also when the trail does not have the delete any more.
+// TestLongPollSeesTrimmedDelete checks that a delete changes the ETag of a prefix, even after the
+// delete has been trimmed from the audit log.
 func TestLongPollSeesTrimmedDelete(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	w.apply(setCommand("app", "db/old", "v"), setCommand("app", "db/new", "v"))
-	s := newReadOnlyServer(w)
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("app", "db/old", "v"), setCommand("app", "db/new", "v"))
+	s := newReadOnlyServer(ts)
 	const path = "/api/v1/config/app?stale&prefix=db/"
-	tag := serveGet(t, s, path).header.Get("ETag")
-	w.apply(deleteCommand("app", "db/old"))
-	w.apply(w.trimCommand(w.st.applied().Revision))
-	if a := serveGet(t, s, path, "If-None-Match", tag); a.status != http.StatusOK || a.header.Get("ETag") == tag {
-		t.Errorf("%v, %v", a, a.header)
+	etag := serveGet(t, s, path).header.Get("ETag")
+	ts.apply(deleteCommand("app", "db/old"))
+	ts.apply(ts.trimCommand(ts.st.applied().Revision))
+	if resp := serveGet(t, s, path, "If-None-Match", etag); resp.status != http.StatusOK || resp.header.Get("ETag") == etag {
+		t.Errorf("got %v, %v, want 200 with a new ETag", resp, resp.header)
 	}
 }
 
-// TestAbandonedWatchesAreReleased: clients that went away while they waited leave nothing behind.
+// TestAbandonedWatchesAreReleased checks that disconnected clients leak no watch slots or
+// subscriptions.
 func TestAbandonedWatchesAreReleased(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	w.apply(setCommand("app", "k", "v"))
-	s := newReadOnlyServer(w)
-	ts := httptest.NewServer(s)
-	defer ts.Close()
-	places := func(want int) {
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("app", "k", "v"))
+	s := newReadOnlyServer(ts)
+	srv := httptest.NewServer(s)
+	defer srv.Close()
+	waitForWatches := func(want int) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			s.streams.mu.Lock()
 			defer s.streams.mu.Unlock()
 			s.store.notifier.mu.Lock()
 			defer s.store.notifier.mu.Unlock()
-			bells := 0
-			for _, of := range s.store.notifier.topics {
-				bells += len(of)
+			subscriptions := 0
+			for _, subs := range s.store.notifier.topics {
+				subscriptions += len(subs)
 			}
-			if open := s.streams.streams + s.streams.polls; open != want || bells != want {
-				return fmt.Errorf("%d places are taken and %d wait for changes, want %d", open, bells, want)
+			if open := s.streams.streams + s.streams.polls; open != want || subscriptions != want {
+				return fmt.Errorf("got %d watch slots and %d subscriptions, want %d of each", open, subscriptions, want)
 			}
 			return nil
 		})
 	}
 	var conns []net.Conn
 	for i := range 200 {
-		conn, err := net.Dial("tcp", ts.Listener.Addr().String())
+		conn, err := net.Dial("tcp", srv.Listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
 		conns = append(conns, conn)
-		path := []string{keyPath("app", "k") + "?wait=5m", "/api/v1/config/app?wait=5m", "/api/v1/config/app?prefix=k&wait=5m", "/api/v1/audit/app?since=1"}[i%4]
-		fmt.Fprintf(conn, "GET %s&stale HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\nAccept: text/event-stream\r\nIf-None-Match: \"1\"\r\n\r\n", path, adminKey)
+		path := []string{
+			keyPath("app", "k") + "?wait=5m", "/api/v1/config/app?wait=5m",
+			"/api/v1/config/app?prefix=k&wait=5m", "/api/v1/audit/app?since=1",
+		}[i%4]
+		fmt.Fprintf(conn, "GET %s&stale HTTP/1.1\r\nHost: test\r\nX-API-Key: %s\r\n"+
+			"Accept: text/event-stream\r\nIf-None-Match: \"1\"\r\n\r\n", path, adminKey)
 	}
-	places(len(conns))
+	waitForWatches(len(conns))
 	for _, conn := range conns {
 		conn.Close()
 	}
-	places(0)
+	waitForWatches(0)
 }
 
-// TestLongPollAcrossNodes: clients that wait for a key, a prefix and a namespace, each time at another node, are never shown something
-// older than what they have seen, and see the last change.
+// TestLongPollAcrossNodes checks that clients that send each long poll to a different node never
+// see an older state, and eventually see the last change.
 func TestLongPollAcrossNodes(t *testing.T) {
 	t.Parallel()
 	c := sharedCluster(t)
@@ -328,25 +357,26 @@ func TestLongPollAcrossNodes(t *testing.T) {
 	first := c.nodes[0].put(t, ns, "db/k", "0").Revision
 	var clients sync.WaitGroup
 	for i, path := range []string{
-		keyPath(ns, "db/k") + "?", "/api/v1/config/" + ns + "?prefix=db/", "/api/v1/config/" + ns + "?stale", "/api/v1/namespaces/" + ns + "?consistent",
+		keyPath(ns, "db/k") + "?", "/api/v1/config/" + ns + "?prefix=db/",
+		"/api/v1/config/" + ns + "?stale", "/api/v1/namespaces/" + ns + "?consistent",
 	} {
 		clients.Go(func() {
-			seen := first // at the first node
-			for at := i; ; at++ {
-				n := c.nodes[at%len(c.nodes)]
-				a, err := do("GET", n.url+path+"&wait=30s", adminKey, "", "If-None-Match", fmt.Sprintf(`"%d"`, seen))
-				if err == nil && (a.status == http.StatusServiceUnavailable || a.status == http.StatusNotModified) {
-					continue // an election, or no change for so long
+			seen := first
+			for attempt := i; ; attempt++ {
+				n := c.nodes[attempt%len(c.nodes)]
+				resp, err := do("GET", n.url+path+"&wait=30s", adminKey, "", "If-None-Match", fmt.Sprintf(`"%d"`, seen))
+				if err == nil && (resp.status == http.StatusServiceUnavailable || resp.status == http.StatusNotModified) {
+					continue // an election or a timeout
 				}
 				var rev uint64
-				if err == nil && a.status == http.StatusOK {
-					_, err = fmt.Sscanf(a.header.Get("ETag"), `"%d"`, &rev)
+				if err == nil && resp.status == http.StatusOK {
+					_, err = fmt.Sscanf(resp.header.Get("ETag"), `"%d"`, &rev)
 				}
-				if err != nil || a.status != http.StatusOK || rev <= seen {
-					t.Errorf("%s at %s, from one who knew revision %d: %v, %v", path, n.id, seen, a, err)
+				if err != nil || resp.status != http.StatusOK || rev <= seen {
+					t.Errorf("%s on %s after revision %d: got %v, %v, want a newer revision", path, n.id, seen, resp, err)
 					return
 				}
-				if seen = rev; strings.Contains(string(a.body), `"last"`) {
+				if seen = rev; strings.Contains(string(resp.body), `"last"`) {
 					return
 				}
 			}
@@ -355,52 +385,51 @@ func TestLongPollAcrossNodes(t *testing.T) {
 	for i := range changes {
 		c.nodes[i%len(c.nodes)].put(t, ns, "db/k", fmt.Sprint(i+1))
 	}
-	if a := c.nodes[0].request(t, "PUT", "/api/v1/namespaces/"+ns, `{"description":"last"}`); a.status != http.StatusOK {
-		t.Error(a)
+	if resp := c.nodes[0].request(t, "PUT", "/api/v1/namespaces/"+ns, `{"description":"last"}`); resp.status != http.StatusOK {
+		t.Error(resp)
 	}
 	c.nodes[0].put(t, ns, "db/k", "last")
 	clients.Wait()
 
-	// A follower has not heard of a change yet that the leader has just told.
+	// A follower may not have applied a revision that the leader has just acknowledged.
 	leader, followers := c.roles()
 	for i := range 10 {
 		known := leader.put(t, ns, "db/k", fmt.Sprint("known ", i)).Revision
-		var waits []*rawConn
+		var conns []*rawConn
 		for _, n := range followers {
-			p := newRawConn(t, n)
-			waits = append(waits, p)
-			p.send("GET", keyPath(ns, "db/k")+"?stale&wait=30s", "", "If-None-Match", fmt.Sprintf(`"%d"`, known))
+			conn := newRawConn(t, n)
+			conns = append(conns, conn)
+			conn.send("GET", keyPath(ns, "db/k")+"?stale&wait=30s", "", "If-None-Match", fmt.Sprintf(`"%d"`, known))
 		}
 		next := leader.put(t, ns, "db/k", fmt.Sprint("next ", i)).Revision
-		for _, p := range waits {
-			if a, err := p.response(); err != nil || a.header.Get("ETag") != fmt.Sprintf(`"%d"`, next) {
-				t.Errorf("a follower tells one who knows revision %d, when the next is %d: %v, %v", known, next, a, err)
+		for _, conn := range conns {
+			if resp, err := conn.response(); err != nil || resp.header.Get("ETag") != fmt.Sprintf(`"%d"`, next) {
+				t.Errorf("long poll on a follower after revision %d: got %v, %v, want revision %d", known, resp, err, next)
 			}
 		}
 	}
-	for _, n := range c.nodes { // a revision that is still to come was seen in another cluster, if at all
-		if a := n.request(t, "GET", keyPath(ns, "db/k")+"?wait=5m", "", "If-None-Match", `"123456789012"`); a.status != http.StatusOK {
-			t.Errorf("a tag that is none of this cluster at %s: %v", n.id, a)
+	for _, n := range c.nodes { // a future revision can only come from another cluster
+		resp := n.request(t, "GET", keyPath(ns, "db/k")+"?wait=5m", "", "If-None-Match", `"123456789012"`)
+		if resp.status != http.StatusOK {
+			t.Errorf("foreign ETag on %s: got %v, want 200", n.id, resp)
 		}
 		for _, id := range []string{"123456789012-0", fmt.Sprintf("%d-0", first+1e6)} {
-			if s, a, err := openStream(n, ns, "", "Last-Event-ID", id); s != nil || err != nil || a.slug() != "gone" {
-				t.Errorf("a stream behind %s at %s: %v, %v", id, n.id, a, err)
+			if s, resp, err := openStream(n, ns, "", "Last-Event-ID", id); s != nil || err != nil || resp.slug() != "gone" {
+				t.Errorf("stream after %s on %s: got %v, %v, want gone", id, n.id, resp, err)
 			}
 		}
 	}
 }
 
-// Event streams: nobody misses a change or is told one twice, and clients that are slow, gone or too many hold up nobody else.
-
-// eventIDs returns the ids of the events in a list or a stream, and of a list the cursor behind them. What is neither is
-// returned as its status and slug.
-func eventIDs(a *httpResponse) (ids, cursor string) {
-	if a.status != http.StatusOK {
-		return fmt.Sprint(a.status, " ", a.slug()), ""
+// eventIDs returns the IDs of the events in a list or a stream, and a list's next cursor. For an
+// error response it returns the status and the problem type instead.
+func eventIDs(resp *httpResponse) (ids, cursor string) {
+	if resp.status != http.StatusOK {
+		return fmt.Sprint(resp.status, " ", resp.slug()), ""
 	}
 	var all []string
-	if a.header.Get("Content-Type") == "text/event-stream" {
-		for _, m := range regexp.MustCompile(`(?m)^id: (.*)\nevent: `).FindAllSubmatch(a.body, -1) {
+	if resp.header.Get("Content-Type") == "text/event-stream" {
+		for _, m := range regexp.MustCompile(`(?m)^id: (.*)\nevent: `).FindAllSubmatch(resp.body, -1) {
 			all = append(all, string(m[1]))
 		}
 		return strings.Join(all, " "), ""
@@ -409,7 +438,7 @@ func eventIDs(a *httpResponse) (ids, cursor string) {
 		Items      []eventDoc
 		Pagination struct{ NextCursor string }
 	}
-	if err := json.Unmarshal(a.body, &page); err != nil {
+	if err := json.Unmarshal(resp.body, &page); err != nil {
 		return err.Error(), ""
 	}
 	for _, e := range page.Items {
@@ -418,14 +447,15 @@ func eventIDs(a *httpResponse) (ids, cursor string) {
 	return strings.Join(all, " "), page.Pagination.NextCursor
 }
 
-// TestStreamParameters: what a stream begins with and what a filter leaves out.
+// TestStreamParameters checks where a stream starts and how it is filtered.
 func TestStreamParameters(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	w.apply(setCommand("a", "1", "v"), setCommand("b", "1", "v"), setCommand("a", "2", "v"), setCommand("a", "1", "w"), setCommand("b", "2", "v"), deleteCommand("a", "2"))
-	w.apply(patchRange("a", 7, 10, "v")) // 7-0, 7-1 and 7-2
-	s := newReadOnlyServer(w)
-	for _, m := range []struct{ path, id, want string }{
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("a", "1", "v"), setCommand("b", "1", "v"), setCommand("a", "2", "v"),
+		setCommand("a", "1", "w"), setCommand("b", "2", "v"), deleteCommand("a", "2"))
+	ts.apply(patchRange("a", 7, 10, "v")) // 7-0, 7-1 and 7-2
+	s := newReadOnlyServer(ts)
+	for _, tc := range []struct{ path, id, want string }{
 		{"/api/v1/audit?since=0", "", "1-0 2-0 3-0 4-0 5-0 6-0 7-0 7-1 7-2"},
 		{"/api/v1/audit/a?since=0", "", "1-0 3-0 4-0 6-0 7-0 7-1 7-2"},
 		{"/api/v1/audit/a?since=3", "", "4-0 6-0 7-0 7-1 7-2"},
@@ -434,12 +464,12 @@ func TestStreamParameters(t *testing.T) {
 		{"/api/v1/audit/a?", "5-0", "6-0 7-0 7-1 7-2"},
 		{"/api/v1/audit/a?", "7-1", "7-2"},
 		{"/api/v1/audit/b?", "7-1", ""},
-		{"/api/v1/audit?since=1", "4-0", "5-0 6-0 7-0 7-1 7-2"}, // a browser that connects again sends both
+		{"/api/v1/audit?since=1", "4-0", "5-0 6-0 7-0 7-1 7-2"}, // a reconnecting browser sends both
 		{"/api/v1/audit/a?since=0&key=1", "", "1-0 4-0"},
 		{"/api/v1/audit?since=0&key=1", "", "1-0 2-0 4-0"},
 		{"/api/v1/audit?since=0&actor=ops@test&correlationId=id-2", "", "3-0 5-0 6-0"},
 		{"/api/v1/audit?since=0&actor=ops", "", ""},
-		{"/api/v1/audit/a?", "", ""}, // from now on
+		{"/api/v1/audit/a?", "", ""}, // starts at the current revision
 		{"/api/v1/audit/a?", "x", "400 bad-request"},
 		{"/api/v1/audit/a?", "4", "400 bad-request"},
 		{"/api/v1/audit/a?", "+4-0", "400 bad-request"},
@@ -450,147 +480,167 @@ func TestStreamParameters(t *testing.T) {
 		{"/api/v1/audit/a?sinse=3", "", "400 bad-request"},
 		{"/api/v1/audit/never?since=0", "", "404 not-found"},
 	} {
-		a := serveGet(t, s, m.path+"&stale", "Accept", "text/event-stream", "Last-Event-ID", m.id)
-		if got, _ := eventIDs(a); got != m.want {
-			t.Errorf("%s behind %q: %s, want %s", m.path, m.id, got, m.want)
+		resp := serveGet(t, s, tc.path+"&stale", "Accept", "text/event-stream", "Last-Event-ID", tc.id)
+		if got, _ := eventIDs(resp); got != tc.want {
+			t.Errorf("%s after %q: got %s, want %s", tc.path, tc.id, got, tc.want)
 		}
-		if h := a.header; a.status == 200 && (h.Get("Cache-Control") != "no-store" || h.Get("Confman-Revision") != "7" || h.Get("Confman-Staleness-Ms") == "") {
-			t.Errorf("%s: %v", m.path, h)
+		h := resp.header
+		if resp.status == 200 && (h.Get("Cache-Control") != "no-store" || h.Get("Confman-Revision") != "7" ||
+			h.Get("Confman-Staleness-Ms") == "") {
+			t.Errorf("%s: got headers %v, want no-store, revision 7 and the staleness", tc.path, h)
 		}
 	}
-	a := serveGet(t, s, "/api/v1/audit/b?since=4&stale", "Accept", "text/event-stream")
+	resp := serveGet(t, s, "/api/v1/audit/b?since=4&stale", "Accept", "text/event-stream")
 	data := serveGet(t, s, "/api/v1/audit/b?limit=1&stale").body
 	data = bytes.TrimPrefix(data[:bytes.Index(data, []byte(`],"pagination"`))], []byte(`{"items":[`))
-	if want := fmt.Sprintf("id: 4-0\n\nid: 5-0\nevent: config.set\ndata: %s\n\n", data); string(a.body) != want {
-		t.Errorf("a stream is %q, want %q", a.body, want)
+	if want := fmt.Sprintf("id: 4-0\n\nid: 5-0\nevent: config.set\ndata: %s\n\n", data); string(resp.body) != want {
+		t.Errorf("got stream %q, want %q", resp.body, want)
 	}
 	for _, accept := range []string{"", "*/*", "application/json", "application/json, text/event-stream"} {
-		if a := serveGet(t, s, "/api/v1/audit/a?since=0&stale", "Accept", accept); a.header.Get("Content-Type") != "application/json" {
-			t.Errorf("Accept %q: %v", accept, a.header)
+		resp := serveGet(t, s, "/api/v1/audit/a?since=0&stale", "Accept", accept)
+		if resp.header.Get("Content-Type") != "application/json" {
+			t.Errorf("Accept %q: got headers %v, want JSON", accept, resp.header)
 		}
 	}
 }
 
-// TestAuditLogVisibility: each key sees the changes of its namespaces, in a list and in a stream. Those that belong to no namespace are for who may read
-// everything.
+// TestAuditLogVisibility checks that an API key sees only the events of its namespaces, in lists
+// and in streams. Events outside any namespace require read access to everything.
 func TestAuditLogVisibility(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	w.apply(setCommand("a", "k", "1"), setCommand("ab", "k", "2"), setCommand("b", "k", "3"), setCommand("a", "k", "4"))
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("a", "k", "1"), setCommand("ab", "k", "2"), setCommand("b", "k", "3"), setCommand("a", "k", "4"))
 	key := apiKey{Name: "ci", Digest: fmt.Sprintf("%064x", 1), keyPolicy: keyPolicy{Role: "reader", Principal: "ci"}}
-	w.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", CorrelationID: "of-a-key"}, setCommand("c", "k", "6"))
-	s := newReadOnlyServer(w)
-	const readsAll, limited, everyName, other = "cm_test_all_Qm4xZs8vUc1eRt", "cm_test_limited_Qm4xZs8vUc1e", "cm_test_star_Qm4xZs8vUc1eRt", "cm_test_other_Qm4xZs8vUc1eRt"
-	s.auth.setKeys(configKeys(keyConfig{Key: readsAll, Name: "All", Role: "reader"}, keyConfig{Key: limited, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
-		keyConfig{Key: everyName, Name: "Star", Role: "reader", Namespaces: []string{"*"}}, keyConfig{Key: other, Name: "Other", Role: "reader", Namespaces: []string{"d"}}))
+	ts.apply(&command{Op: "key", KeyName: "ci", NewKey: &key, Actor: "ops@test", CorrelationID: "of-a-key"},
+		setCommand("c", "k", "6"))
+	s := newReadOnlyServer(ts)
+	const (
+		unscoped = "cm_test_all_Qm4xZs8vUc1eRt"
+		scoped   = "cm_test_limited_Qm4xZs8vUc1e"
+		wildcard = "cm_test_star_Qm4xZs8vUc1eRt"
+		other    = "cm_test_other_Qm4xZs8vUc1eRt"
+	)
+	s.auth.setKeys(configKeys(
+		keyConfig{Key: unscoped, Name: "All", Role: "reader"},
+		keyConfig{Key: scoped, Name: "Limited", Role: "admin", Namespaces: []string{"a", "b*"}},
+		keyConfig{Key: wildcard, Name: "Star", Role: "reader", Namespaces: []string{"*"}},
+		keyConfig{Key: other, Name: "Other", Role: "reader", Namespaces: []string{"d"}},
+	))
 
-	for _, m := range []struct{ key, sees string }{
-		{readsAll, "1-0 2-0 3-0 4-0 5-0 6-0"}, {limited, "1-0 3-0 4-0"}, {everyName, "1-0 2-0 3-0 4-0 5-0 6-0"}, {other, ""},
+	for _, tc := range []struct{ key, want string }{
+		{unscoped, "1-0 2-0 3-0 4-0 5-0 6-0"}, {scoped, "1-0 3-0 4-0"},
+		{wildcard, "1-0 2-0 3-0 4-0 5-0 6-0"}, {other, ""},
 	} {
 		var listed []string
 		for cursor, more := "", true; more; more = cursor != "" {
-			ids, next := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=1&cursor="+cursor, "X-API-Key", m.key))
+			ids, next := eventIDs(serveGet(t, s, "/api/v1/audit?stale&limit=1&cursor="+cursor, "X-API-Key", tc.key))
 			listed = append(strings.Fields(ids), listed...)
 			cursor = next
 		}
-		if got := strings.Join(listed, " "); got != m.sees {
-			t.Errorf("%s lists %q, want %q", m.key, got, m.sees)
+		if got := strings.Join(listed, " "); got != tc.want {
+			t.Errorf("list for %s: got %q, want %q", tc.key, got, tc.want)
 		}
-		if got, _ := eventIDs(serveGet(t, s, "/api/v1/audit?stale&since=0", "X-API-Key", m.key, "Accept", "text/event-stream")); got != m.sees {
-			t.Errorf("%s is sent %q, want %q", m.key, got, m.sees)
+		stream := serveGet(t, s, "/api/v1/audit?stale&since=0", "X-API-Key", tc.key, "Accept", "text/event-stream")
+		if got, _ := eventIDs(stream); got != tc.want {
+			t.Errorf("stream for %s: got %q, want %q", tc.key, got, tc.want)
 		}
 	}
 }
 
-// TestStreamInitialID: a client whose stream breaks before the first event comes back with the id that the stream began with, and misses nothing. That
-// is so in an empty store, behind an id, and where only others have changed something.
+// TestStreamInitialID checks that a client that disconnects before the first event can resume from
+// the stream's initial ID without a gap: in an empty store, after an explicit ID, and when only
+// other namespaces have changed.
 func TestStreamInitialID(t *testing.T) {
 	t.Parallel()
-	w := newTestStore(t, t.TempDir())
-	s := newReadOnlyServer(w)
-	begin := func(path, last string) string {
+	ts := newTestStore(t, t.TempDir())
+	s := newReadOnlyServer(ts)
+	initialID := func(path, last string) string {
 		t.Helper()
-		a := serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", last)
-		id, _, ok := strings.Cut(strings.TrimPrefix(string(a.body), "id: "), "\n\n")
+		resp := serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", last)
+		id, _, ok := strings.Cut(strings.TrimPrefix(string(resp.body), "id: "), "\n\n")
 		if !ok {
-			t.Fatalf("%s begins with %q", path, a.body)
+			t.Fatalf("%s: got %q, want an initial ID", path, resp.body)
 		}
 		return id
 	}
 
-	id := begin("/api/v1/audit?stale", "")
-	w.apply(setCommand("quiet", "k", "v"))
-	if got, _ := eventIDs(serveGet(t, s, "/api/v1/audit?stale", "Accept", "text/event-stream", "Last-Event-ID", id)); got != "1-0" {
-		t.Errorf("behind %s, of an empty store, comes %q", id, got)
+	id := initialID("/api/v1/audit?stale", "")
+	ts.apply(setCommand("quiet", "k", "v"))
+	got, _ := eventIDs(serveGet(t, s, "/api/v1/audit?stale", "Accept", "text/event-stream", "Last-Event-ID", id))
+	if got != "1-0" {
+		t.Errorf("after ID %s of an empty store: got %q, want 1-0", id, got)
 	}
 
-	w.apply(setCommand("busy", "k", "v"))
+	ts.apply(setCommand("busy", "k", "v"))
 	const path = "/api/v1/audit/quiet?stale"
-	for _, m := range []struct{ path, last, want string }{
+	for _, tc := range []struct{ path, last, want string }{
 		{path, "", "2-0"}, {path, "1-0", "1-0"}, {path + "&since=1", "", "1-0"},
 	} {
-		if id := begin(m.path, m.last); id != m.want {
-			t.Errorf("%s behind %q begins with %s, want %s", m.path, m.last, id, m.want)
+		if id := initialID(tc.path, tc.last); id != tc.want {
+			t.Errorf("%s after %q: got initial ID %s, want %s", tc.path, tc.last, id, tc.want)
 		}
 	}
-	id = begin(path, "")
-	w.apply(setCommand("quiet", "k", "w"))
+	id = initialID(path, "")
+	ts.apply(setCommand("quiet", "k", "w"))
 	if got, _ := eventIDs(serveGet(t, s, path, "Accept", "text/event-stream", "Last-Event-ID", id)); got != "3-0" {
-		t.Errorf("behind %s comes %q, want 3-0", id, got)
+		t.Errorf("after ID %s: got %q, want 3-0", id, got)
 	}
 }
 
-// TestStreamKeepAlive: a stream that has nothing to say says so every 15 seconds, and its client has 30 seconds to take each part.
+// TestStreamKeepAlive checks that an idle stream sends a comment every 15 seconds, and that each
+// write has a 30-second deadline.
 func TestStreamKeepAlive(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("app", "k", "v"))
-		l := startRequest(newReadOnlyServer(w), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("app", "k", "v"))
+		client := startRequest(newReadOnlyServer(ts), "/api/v1/audit/app?stale", "Accept", "text/event-stream")
 		time.Sleep(14 * time.Second)
-		w.apply(setCommand("app", "k", "w"))
+		ts.apply(setCommand("app", "k", "w"))
 		time.Sleep(50 * time.Second)
-		w.apply(setCommand("app", "k", "x"))
+		ts.apply(setCommand("app", "k", "x"))
 		synctest.Wait()
-		var said []string
-		for part := range strings.SplitSeq(string(l.response().body), "\n\n") {
+		var got []string
+		for part := range strings.SplitSeq(string(client.response().body), "\n\n") {
 			line, _, _ := strings.Cut(part, "\n")
-			said = append(said, line)
+			got = append(got, line)
 		}
-		if want := []string{"id: 1-0", "id: 2-0", ": ", ": ", ": ", ": ", "id: 3-0", ""}; !slices.Equal(said, want) {
-			t.Errorf("it says %q, want %q", said, want)
+		if want := []string{"id: 1-0", "id: 2-0", ": ", ": ", ": ", ": ", "id: 3-0", ""}; !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
 		}
-		for i, part := range l.writes {
+		for i, part := range client.writes {
 			if part.timeout != 30*time.Second {
-				t.Errorf("part %d may take %v", i, part.timeout)
+				t.Errorf("write %d: got timeout %v, want 30s", i, part.timeout)
 			}
 		}
-		l.stop()
-		<-l.done
+		client.stop()
+		<-client.done
 	})
 }
 
-// TestStreamSlowClient: a client that does not take its events for a while gets all of them, from parts that are not large. One that takes
-// nothing for too long is cut, and one under whom the trail is trimmed is told so when it comes back. What is trimmed of others does
-// not matter.
+// TestStreamSlowClient checks that a client that pauses still receives every event, in bounded
+// chunks. A client that stops reading is disconnected, and one that is overtaken by a trim gets a
+// 410 when it reconnects. Trims in other namespaces do not matter.
 func TestStreamSlowClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("busy", "k", "v"), setCommand("quiet", "k", "v"))
-		s := newReadOnlyServer(w)
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("busy", "k", "v"), setCommand("quiet", "k", "v"))
+		s := newReadOnlyServer(ts)
 		sse := []string{"Accept", "text/event-stream"}
-		busy, stuck, all, quiet := startRequest(s, "/api/v1/audit/busy?stale", sse...), startRequest(s, "/api/v1/audit/busy?stale", sse...),
-			startRequest(s, "/api/v1/audit?stale", sse...), startRequest(s, "/api/v1/audit/quiet?stale", sse...)
+		busy := startRequest(s, "/api/v1/audit/busy?stale", sse...)
+		stuck := startRequest(s, "/api/v1/audit/busy?stale", sse...)
+		all := startRequest(s, "/api/v1/audit?stale", sse...)
+		quiet := startRequest(s, "/api/v1/audit/quiet?stale", sse...)
 		synctest.Wait()
 		slow := []*fakeClient{busy, stuck, all}
-		for _, l := range slow {
-			l.setReading(false)
+		for _, client := range slow {
+			client.setReading(false)
 		}
 		value := strings.Repeat("x", 20<<10)
 		var want []string
 		for i := range 100 {
-			w.apply(setCommand("busy", "k", fmt.Sprint(i, value)))
+			ts.apply(setCommand("busy", "k", fmt.Sprint(i, value)))
 			want = append(want, fmt.Sprintf("%d-0", i+3))
 		}
 		time.Sleep(20 * time.Second)
@@ -598,116 +648,127 @@ func TestStreamSlowClient(t *testing.T) {
 		synctest.Wait()
 		time.Sleep(time.Second)
 		if got, _ := eventIDs(busy.response()); got != strings.Join(want, " ") || busy.isDone() {
-			t.Errorf("a client that was slow has got %s", got)
+			t.Errorf("slow client: got %s, want %s on an open stream", got, want)
 		}
 		for _, part := range busy.writes {
 			if part.size > streamChunkBytes+50<<10 {
-				t.Errorf("%d bytes were kept for a client that took nothing", part.size)
+				t.Errorf("got a write of %d bytes, want about streamChunkBytes at most", part.size)
 			}
 		}
 
-		// Now all events are trimmed that two of them have not got.
+		// Trim events that the paused clients have not received yet.
 		busy.setReading(false)
-		w.apply(setCommand("busy", "k", "more"))
+		ts.apply(setCommand("busy", "k", "more"))
 		time.Sleep(time.Second)
-		w.apply(setCommand("busy", "k", "more and more"), w.trimCommand(w.st.applied().Revision))
-		w.apply(w.trimCommand(w.st.applied().Revision))
+		ts.apply(setCommand("busy", "k", "more and more"), ts.trimCommand(ts.st.applied().Revision))
+		ts.apply(ts.trimCommand(ts.st.applied().Revision))
 		busy.setReading(true)
 		time.Sleep(time.Second)
-		a := busy.response()
-		got, _ := eventIDs(a)
-		if last := got[strings.LastIndex(got, " ")+1:]; !busy.isDone() || busy.aborted || last != "103-0" {
-			t.Errorf("a stream that was overtaken goes on or was cut: %t, %t, behind %s", !busy.isDone(), busy.aborted, last)
-		} else if a := serveGet(t, s, "/api/v1/audit/busy?stale", append([]string{"Last-Event-ID", last}, sse...)...); a.slug() != "gone" {
-			t.Errorf("its client comes back and is answered %v", a)
+		resp := busy.response()
+		got, _ := eventIDs(resp)
+		last := got[strings.LastIndex(got, " ")+1:]
+		if !busy.isDone() || busy.aborted || last != "103-0" {
+			t.Errorf("overtaken stream: got open=%t, aborted=%t after %s, want a clean end after 103-0",
+				!busy.isDone(), busy.aborted, last)
+		}
+		resp = serveGet(t, s, "/api/v1/audit/busy?stale", "Last-Event-ID", last, "Accept", "text/event-stream")
+		if resp.slug() != "gone" {
+			t.Errorf("reconnect: got %v, want gone", resp)
 		}
 		time.Sleep(20 * time.Second)
-		for _, l := range []*fakeClient{stuck, all} {
-			if !l.isDone() || !l.aborted {
-				t.Error("a client that has taken nothing for 40 s has its stream still")
+		for _, client := range []*fakeClient{stuck, all} {
+			if !client.isDone() || !client.aborted {
+				t.Error("the stream of a client that has not read for 40s was not aborted")
 			}
 		}
-		w.apply(setCommand("busy", "k", "and more"), setCommand("busy", "k", "and on")) // the quiet stream has not looked since
-		w.apply(w.trimCommand(w.st.applied().Revision))
-		w.apply(setCommand("quiet", "k", "w"))
+		ts.apply(setCommand("busy", "k", "and more"), setCommand("busy", "k", "and on")) // does not wake the quiet stream
+		ts.apply(ts.trimCommand(ts.st.applied().Revision))
+		ts.apply(setCommand("quiet", "k", "w"))
 		synctest.Wait()
-		if got, _ := eventIDs(quiet.response()); got != fmt.Sprintf("%d-0", w.st.applied().Revision) || quiet.isDone() {
-			t.Errorf("the stream of another namespace has %s", got)
+		if got, _ := eventIDs(quiet.response()); got != fmt.Sprintf("%d-0", ts.st.applied().Revision) || quiet.isDone() {
+			t.Errorf("quiet stream: got %s, want the newest event on an open stream", got)
 		}
 		quiet.stop()
 		<-quiet.done
 		if n := len(s.store.notifier.topics); n > 0 {
-			t.Errorf("%d subjects are watched when nobody listens", n)
+			t.Errorf("got subscriptions to %d topics, want none", n)
 		}
 	})
 }
 
-// TestWatchLimits: streams and waits have places, in all and for each key, and give them back, also when the key is taken away and comes back.
+// TestWatchLimits checks the per-node and per-key limits on streams and long polls, and that slots
+// are released even when an API key is revoked and restored.
 func TestWatchLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newTestStore(t, t.TempDir())
-		w.apply(setCommand("app", "k", "v"))
-		s := newReadOnlyServer(w)
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("app", "k", "v"))
+		s := newReadOnlyServer(ts)
 		s.cfg.Limits.MaxStreams, s.cfg.Limits.MaxStreamsPerKey = 3, 2
 		const otherKey = "cm_test_other_Qm4xZs8vUc1eRt"
-		keys := configKeys(append(slices.Clone(s.cfg.Auth.ApiKeys), keyConfig{Key: otherKey, Name: "Other", Role: "reader"})...)
+		other := keyConfig{Key: otherKey, Name: "Other", Role: "reader"}
+		keys := configKeys(append(slices.Clone(s.cfg.Auth.ApiKeys), other)...)
 		s.auth.setKeys(keys)
-		open := func(key string, wait bool) *fakeClient {
+		open := func(key string, poll bool) *fakeClient {
 			path, headers := "/api/v1/audit/app?stale", []string{"X-API-Key", key, "Accept", "text/event-stream"}
-			if wait {
+			if poll {
 				path, headers = keyPath("app", "k")+"?stale&wait=5m", []string{"X-API-Key", key, "If-None-Match", `"1"`}
 			}
-			l := startRequest(s, path, headers...)
+			client := startRequest(s, path, headers...)
 			synctest.Wait()
-			return l
+			return client
 		}
-		refused := func(what string, l *fakeClient, limit string) {
+		wantRejected := func(name string, client *fakeClient, limit string) {
 			t.Helper()
-			if a := l.response(); a.slug() != "too-many-requests" || a.header.Get("Retry-After") == "" || !strings.Contains(string(a.body), "("+limit+")") {
-				t.Errorf("%s: %v, want a 429 that names %s", what, a, limit)
+			resp := client.response()
+			if resp.slug() != "too-many-requests" || resp.header.Get("Retry-After") == "" ||
+				!strings.Contains(string(resp.body), "("+limit+")") {
+				t.Errorf("%s: got %v, want a 429 that names %s", name, resp, limit)
 			}
 		}
 		for round := range 3 {
-			held := []*fakeClient{open(otherKey, false), open(otherKey, true)}
-			refused("a key's third stream", open(otherKey, false), "Limits.MaxStreamsPerKey")
-			refused("a key's third wait", open(otherKey, true), "Limits.MaxStreamsPerKey")
-			held = append(held, open(adminKey, true))
-			refused("a fourth stream", open(adminKey, false), "Limits.MaxStreams")
-			if a := serveGet(t, s, keyPath("app", "k")+"?stale"); a.status != http.StatusOK {
-				t.Errorf("a read beside them: %v", a)
+			watches := []*fakeClient{open(otherKey, false), open(otherKey, true)}
+			wantRejected("a key's third stream", open(otherKey, false), "Limits.MaxStreamsPerKey")
+			wantRejected("a key's third long poll", open(otherKey, true), "Limits.MaxStreamsPerKey")
+			watches = append(watches, open(adminKey, true))
+			wantRejected("a fourth stream", open(adminKey, false), "Limits.MaxStreams")
+			if resp := serveGet(t, s, keyPath("app", "k")+"?stale"); resp.status != http.StatusOK {
+				t.Errorf("plain read at the limit: got %v, want 200", resp)
 			}
 			if round == 1 {
 				s.auth.setKeys(keys[:1])
 				synctest.Wait()
-				if !held[0].isDone() || held[0].aborted || !held[1].isDone() || held[1].response().status != http.StatusUnauthorized {
-					t.Errorf("the key is gone; its stream is %v and its wait %v", held[0].response(), held[1].response())
+				if !watches[0].isDone() || watches[0].aborted ||
+					!watches[1].isDone() || watches[1].response().status != http.StatusUnauthorized {
+					t.Errorf("after revocation: got stream %v and long poll %v, want a clean end and 401",
+						watches[0].response(), watches[1].response())
 				}
 				s.auth.setKeys(keys)
 			}
-			for _, l := range held {
-				if l.isDone() != (round == 1 && l != held[2]) {
-					t.Errorf("round %d: it ended: %v", round, l.response())
+			for _, client := range watches {
+				if client.isDone() != (round == 1 && client != watches[2]) {
+					t.Errorf("round %d: got done=%t (%v), want only revoked watches to end", round, client.isDone(), client.response())
 				}
-				l.stop()
-				<-l.done
+				client.stop()
+				<-client.done
 			}
 		}
 		if s.streams.streams+s.streams.polls+len(s.streams.byKey) > 0 {
-			t.Errorf("places are taken when all have gone: %+v", &s.streams)
+			t.Errorf("got watch slots %+v, want none", &s.streams)
 		}
 	})
 }
 
-// TestStreamSurvivesRestore: a stream goes on without gap or repeat when the state under it is replaced by a snapshot.
+// TestStreamSurvivesRestore checks that a stream continues without gaps or duplicates when a
+// snapshot replaces the state.
 func TestStreamSurvivesRestore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		leader, follower := newTestStore(t, t.TempDir()), newTestStore(t, t.TempDir())
-		write := func(from, to int, writers ...*testStore) {
+		write := func(from, to int, stores ...*testStore) {
 			for i := from; i <= to; i++ {
-				for _, w := range writers {
-					w.apply(setCommand([]string{"app", "other"}[i%2], "k", fmt.Sprint(i)))
+				for _, ts := range stores {
+					ts.apply(setCommand([]string{"app", "other"}[i%2], "k", fmt.Sprint(i)))
 				}
 			}
 		}
@@ -716,7 +777,7 @@ func TestStreamSurvivesRestore(t *testing.T) {
 		all := startRequest(s, "/api/v1/audit?since=0&stale", "Accept", "text/event-stream")
 		app := startRequest(s, "/api/v1/audit/app?since=9&stale", "Accept", "text/event-stream")
 		synctest.Wait()
-		write(21, 60, leader) // these the follower does not hear of
+		write(21, 60, leader) // the follower misses these
 		var snap bytes.Buffer
 		err := leader.st.view(func(v *view) error {
 			_, err := v.copyTo(&snap)
@@ -728,18 +789,18 @@ func TestStreamSurvivesRestore(t *testing.T) {
 		follower.index = follower.st.applied().index
 		write(61, 70, follower)
 		synctest.Wait()
-		for l, first := range map[*fakeClient]int{all: 1, app: 10} {
+		for client, first := range map[*fakeClient]int{all: 1, app: 10} {
 			var want []string
 			for i := first; i <= 70; i++ {
-				if l == all || i%2 == 0 {
+				if client == all || i%2 == 0 {
 					want = append(want, fmt.Sprintf("%d-0", i))
 				}
 			}
-			if got, _ := eventIDs(l.response()); got != strings.Join(want, " ") {
+			if got, _ := eventIDs(client.response()); got != strings.Join(want, " ") {
 				t.Errorf("got %s, want %s", got, want)
 			}
-			l.stop()
-			<-l.done
+			client.stop()
+			<-client.done
 		}
 	})
 }
