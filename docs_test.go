@@ -180,10 +180,13 @@ func TestManualWords(t *testing.T) {
 	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(own, v) }), found(manual(t), variable))
 
 	var statuses []string
-	for _, r := range table(t, "docs/operations.md", "Exit status") {
+	for _, r := range table(t, "docs/cli.md", "Exit code") {
 		statuses = append(statuses, r[0])
 	}
-	same(t, "exit statuses", append([]string{"0"}, found(program, `os\.Exit\((\d)\)`)...), statuses)
+	codes := append(found(program, `os\.Exit\((\d+)\)`), "0", "126", "127") // see reportStartError
+	slices.Sort(codes)
+	slices.Sort(statuses)
+	same(t, "exit codes", codes, statuses)
 
 	var names []string
 	for _, cmd := range commands {

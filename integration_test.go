@@ -97,15 +97,8 @@ go() {
 }
 `,
 	"docs/contributing.md": "go() { :; }\n",
-	"docs/commands.md":     singleNodeScript + `confman() { [ "$1" = login ] || command confman "$@"; }` + "\n", // the example's server does not exist
-	"docs/company.md": singleNodeScript + `confman set common LOG_LEVEL=info
-confman set shop GREETING=hello
-confman set shop-production DB_POOL=20 AGE_RECIPIENTS="$(confman -keygen age)"
-echo hunter2 | confman set shop-production -secret DB_PASSWORD
-kubectl() { :; }
-`,
-	"docs/files.md":     singleNodeScript + "echo A=1 >.env\n",
-	"docs/internals.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
+	"docs/files.md":        singleNodeScript + "echo A=1 >.env\n",
+	"docs/internals.md":    singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	// One machine plays all three nodes. It has their addresses, copies of the system directories,
 	// and a systemctl stub that runs the unit as its user. "enable --now" and "disable --now" apply
 	// to every node, and everything else to the first.

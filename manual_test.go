@@ -237,14 +237,14 @@ for name in vault doppler infisical sops aws kubectl; do
 done
 `
 
-// linesOfSection returns the commands that a section of docs/company.md lists.
+// linesOfSection returns the commands that a section of docs/migration.md lists.
 func linesOfSection(t *testing.T, heading string) []string {
 	t.Helper()
-	_, section, _ := strings.Cut(text(t, "docs/company.md"), "\n## "+heading+"\n")
+	_, section, _ := strings.Cut(text(t, "docs/migration.md"), "\n## "+heading+"\n")
 	_, list, _ := strings.Cut(section, "```console\n")
 	list, _, isThere := strings.Cut(list, "\n```")
 	if !isThere {
-		t.Fatalf("docs/company.md lists no commands below %s", heading)
+		t.Fatalf("docs/migration.md lists no commands below %s", heading)
 	}
 	return strings.Split(list, "\n")
 }
@@ -272,7 +272,7 @@ func TestMove(t *testing.T) {
 	}
 
 	const password = "it's $HOME \"q\" \\n\nline 2"
-	for i, line := range linesOfSection(t, "Move in") {
+	for i, line := range linesOfSection(t, "Migrate to Confman") {
 		ns := fmt.Sprint("moved-", i)
 		s.mustRun("set", ns, "AGE_RECIPIENTS="+recipient)
 		output := ""
@@ -296,7 +296,7 @@ func TestMove(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, line := range linesOfSection(t, "Move out") {
+	for _, line := range linesOfSection(t, "Migrate away from Confman") {
 		run(strings.ReplaceAll(line, "confman get web", "confman get moved-0"))
 		name := filepath.Join(s.dir, "got")
 		got, err := os.ReadFile(name)
