@@ -8,7 +8,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -33,14 +32,14 @@ func (h *historyGuard) conflict(id string) error {
 	return h.conflicts[id]
 }
 
-// anyConflict returns the conflict with the peer that has the lowest ID, or nil.
+// anyConflict returns the conflict with the first current member that has one, or nil.
 func (h *historyGuard) anyConflict() error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if len(h.conflicts) == 0 {
-		return nil
+	for _, id := range memberIDs(h.node.members.all()) {
+		if err := h.conflict(id); err != nil {
+			return err
+		}
 	}
-	return h.conflicts[slices.Min(slices.Collect(maps.Keys(h.conflicts)))]
+	return nil
 }
 
 func (h *historyGuard) checkedSince(id string, t time.Time) bool {
