@@ -208,8 +208,7 @@ func (f *serverFlags) validate(set *flag.FlagSet) error {
 	return nil
 }
 
-// printCheck implements -check for a configuration that has loaded without errors. Scripts may read
-// its standard output, so that wording is stable.
+// printCheck implements -check for a configuration that has loaded without errors.
 func printCheck(stdout io.Writer, cfg *config) {
 	for _, reason := range certificateProblems(cfg) {
 		warnf("clients will reject the API certificate: %s", reason)
@@ -222,13 +221,13 @@ func printCheck(stdout io.Writer, cfg *config) {
 	if advice := cfg.bootstrapAdvice(); advice != "" {
 		warnf("%s", advice)
 	}
-	fmt.Fprintf(stdout, "%s is right for node %s\n", cfg.file, cfg.Cluster.NodeId)
+	fmt.Fprintf(stdout, "%s is valid for node %s\n", cfg.file, cfg.Cluster.NodeId)
 	if len(cfg.Auth.Issuers) > 0 {
-		fmt.Fprintf(stdout, "tokens must be made for %s\n", cfg.Auth.Url)
+		fmt.Fprintf(stdout, "tokens must have the audience %s\n", cfg.Auth.Url)
 	}
 	for _, i := range cfg.Auth.Issuers {
 		if i.ClientId != "" {
-			fmt.Fprintf(stdout, "%s must allow confman to send people back to %s\n", i.Name, cfg.redirectURL())
+			fmt.Fprintf(stdout, "%s must allow the redirect URI %s\n", i.Name, cfg.redirectURL())
 		}
 	}
 }
@@ -456,7 +455,7 @@ func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 	path := filepath.Join(cfg.nodeDir(), adminKeyFile)
 	baseURL := cfg.apiURL()
 	if !keyIsNew {
-		fmt.Fprintf(w, "open %s/ with the admin key in %s\n%s -h lists the commands\n", baseURL, path, programName())
+		fmt.Fprintf(w, "open %s/ and sign in with the admin key in %s\nrun \"%s -h\" to list the commands\n", baseURL, path, programName())
 		return
 	}
 	var chain []*x509.Certificate
@@ -466,8 +465,8 @@ func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 		caFlag = "--cacert " + shellQuote(cfg.Tls.Cert) + " "
 	}
 	key := cfg.Auth.ApiKeys[0].Key
-	fmt.Fprintf(w, "admin key %s, kept in %s\nopen %s\n", key, path, signInLink(baseURL, key, chain))
-	fmt.Fprintf(w, "%s -h lists the commands\nor try:\n", programName())
+	fmt.Fprintf(w, "admin key %s, saved in %s\nopen %s\n", key, path, signInLink(baseURL, key, chain))
+	fmt.Fprintf(w, "run \"%s -h\" to list the commands, or try the HTTP API:\n", programName())
 	fmt.Fprintf(w, `curl -X PUT %s-H 'X-API-Key: %s' -d '{"value":"hello"}' %s/api/v1/config/demo/greeting`+"\n", caFlag, key, baseURL)
 }
 

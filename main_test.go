@@ -157,7 +157,7 @@ func TestConfirmStart(t *testing.T) {
 
 	// Stop the server with Ctrl-C once it has printed its welcome message.
 	interrupt := func(output string) string {
-		if regexp.MustCompile(`(?m)^(curl|.* -h lists the commands)`).MatchString(output) {
+		if regexp.MustCompile(`(?m)^(curl|run ".* -h" to list the commands)`).MatchString(output) {
 			return "\x03"
 		}
 		return ""
@@ -401,13 +401,13 @@ func TestOneShotFlags(t *testing.T) {
 		stdout string // a regular expression
 	}{
 		{"-version", 0, fmt.Sprintf(`confman \S+ %s linux/%s\n`, regexp.QuoteMeta(runtime.Version()), runtime.GOARCH)},
-		{"-check -config sample.json", 0, `sample\.json is right for node node1\n`},
-		{"-check -config sample.json -node node3", 0, `sample\.json is right for node node3\n`},
+		{"-check -config sample.json", 0, `sample\.json is valid for node node1\n`},
+		{"-check -config sample.json -node node3", 0, `sample\.json is valid for node node3\n`},
 		{"-check -config invalid.json", 2, ``},
 		{"-config invalid.json", 2, ``},
 		{"-check -config public-issuer.json", 2, ``},
 		{"-config public-issuer.json", 2, ``},
-		{"-check -config tokens.json", 0, `tokens\.json is right for node node1\ntokens must be made for https://confman\.example\.com\n`},
+		{"-check -config tokens.json", 0, `tokens\.json is valid for node node1\ntokens must have the audience https://confman\.example\.com\n`},
 		{"-port 80", 2, ``},
 		{"-keygen", 0, `cm_[A-Za-z0-9_-]{43}\n\{"Key": "sha256:[0-9a-f]{64}", .*\}\n`},
 		{"-keygen secret", 0, `[A-Za-z0-9+/]{43}=\n`},

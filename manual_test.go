@@ -46,7 +46,7 @@ func TestAlone(t *testing.T) {
 	}
 
 	n.startStandalone()
-	key := printed(`admin key (cm_[A-Za-z0-9_-]{43}), kept in data/node1/admin.key`)[1]
+	key := printed(`admin key (cm_[A-Za-z0-9_-]{43}), saved in data/node1/admin.key`)[1]
 	if kept, err := os.ReadFile(filepath.Join(n.data, "admin.key")); err != nil || strings.TrimSpace(string(kept)) != key {
 		t.Errorf("admin.key holds %q, printed is %q (%v)", kept, key, err)
 	}
@@ -69,7 +69,7 @@ func TestAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.startStandalone()
-	printed(`open ` + n.url + `/ with the admin key in data/node1/admin.key`)
+	printed(`open ` + n.url + `/ and sign in with the admin key in data/node1/admin.key`)
 	eventually(t, waitTimeout, n.checkReady)
 	a, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
 	if err != nil || string(a.body) != "hello" {

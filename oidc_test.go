@@ -268,7 +268,7 @@ func TestOIDCLogin(t *testing.T) {
 		}
 	}
 
-	redirect := "acme must allow confman to send people back to " + address + "/login/callback"
+	redirect := "acme must allow the redirect URI " + address + "/login/callback"
 	if code, out, _ := s.run("", "-check", "-config", c.config, "-node", "node1"); code != 0 || !strings.Contains(out, redirect) {
 		t.Errorf("-check does not print the redirect URL:\n%s", out)
 	}

@@ -342,7 +342,7 @@ func TestRejectedCertificateReload(t *testing.T) {
 			t.Errorf("%s: got log %q, want %q once", tc.next.cert.Subject.CommonName, log.String(), tc.reason)
 		}
 		code, stdout, stderr := runNode(t, dir, append(slices.Clone(c.nodes[0].args), "-check")...)
-		if code != 0 || !strings.Contains(stdout, "is right for node node1") || !strings.Contains(stderr, tc.warning) || (stderr == "") != (tc.warning == "") {
+		if code != 0 || !strings.Contains(stdout, "is valid for node node1") || !strings.Contains(stderr, tc.warning) || (stderr == "") != (tc.warning == "") {
 			t.Errorf("%s: -check: got status %d, stdout %q, stderr %q", tc.next.cert.Subject.CommonName, code, stdout, stderr)
 		}
 	}
