@@ -31,8 +31,8 @@ import (
 )
 
 const (
-	benchValue = 256              // bytes of every value
-	wireLimit  = 20 * time.Second // for one exchange on a wire
+	benchValueSize   = 256              // bytes of every value
+	roundTripTimeout = 20 * time.Second // for one exchange on a wire
 )
 
 // benchKeys is the number of keys that the store holds while it is measured.
@@ -43,32 +43,32 @@ func benchKeys() int {
 	return 100_000
 }
 
-// A wire is one keep-alive connection to a node, with the least client that can
+// A benchConn is one keep-alive connection to a node, with the least client that can
 // tell an answer's end: the load generator shares two cores with what it
 // measures.
-type wire struct {
+type benchConn struct {
 	conn net.Conn
 	r    *bufio.Reader
 
-	limit  time.Duration // for one exchange, wireLimit where it is 0
-	status int           // of the last answer
-	etag   uint64        // of the last answer, 0 if it had none
-	body   []byte        // of the last answer, valid until the next exchange; nil if the buffer does not hold it
+	timeout time.Duration // for one exchange, roundTripTimeout where it is 0
+	status  int           // of the last answer
+	etag    uint64        // of the last answer, 0 if it had none
+	body    []byte        // of the last answer, valid until the next exchange; nil if the buffer does not hold it
 }
 
-// dial connects a wire to addr.
-func dial(addr string) (*wire, error) {
+// dialBench connects a wire to addr.
+func dialBench(addr string) (*benchConn, error) {
 	conn, err := net.DialTimeout("tcp", addr, 5*time.Second)
 	if err != nil {
 		return nil, err
 	}
-	return &wire{conn: conn, r: bufio.NewReaderSize(conn, 4<<10)}, nil
+	return &benchConn{conn: conn, r: bufio.NewReaderSize(conn, 4<<10)}, nil
 }
 
-// exchange sends a whole request and reads the answer: status line, ETag and
+// roundTrip sends a whole request and reads the answer: status line, ETag and
 // Content-Length, and as many bytes of body.
-func (w *wire) exchange(req []byte) error {
-	w.conn.SetDeadline(time.Now().Add(cmp.Or(w.limit, wireLimit)))
+func (w *benchConn) roundTrip(req []byte) error {
+	w.conn.SetDeadline(time.Now().Add(cmp.Or(w.timeout, roundTripTimeout)))
 	if _, err := w.conn.Write(req); err != nil {
 		return err
 	}
@@ -116,9 +116,9 @@ func (w *wire) exchange(req []byte) error {
 	return err
 }
 
-// A sendRequest is the text of one HTTP request with a number in it that changes
+// A requestTemplate is the text of one HTTP request with a number in it that changes
 // from use to use while the length stays.
-type sendRequest struct {
+type requestTemplate struct {
 	text       []byte
 	key, value int // where the number of the key and that of the value stand; 0 for none
 }
@@ -127,27 +127,27 @@ type sendRequest struct {
 const numberWidth = 10
 
 // newGet makes a request that reads a key of the benchmark's namespace.
-func newGet(query string) *sendRequest {
+func newGet(query string) *requestTemplate {
 	const start = "GET /api/v1/config/bench/k"
-	return &sendRequest{
+	return &requestTemplate{
 		text: []byte(start + strings.Repeat("0", numberWidth) + query + " HTTP/1.1\r\nHost: bench\r\nX-API-Key: " + adminKey + "\r\n\r\n"),
 		key:  len(start),
 	}
 }
 
 // newPut makes a request that sets a key of the benchmark's namespace.
-func newPut() *sendRequest {
+func newPut() *requestTemplate {
 	const start = "PUT /api/v1/config/bench/k"
-	body := `{"value":"` + strings.Repeat("x", benchValue-numberWidth) + strings.Repeat("0", numberWidth) + `"}`
-	r := &sendRequest{key: len(start)}
+	body := `{"value":"` + strings.Repeat("x", benchValueSize-numberWidth) + strings.Repeat("0", numberWidth) + `"}`
+	r := &requestTemplate{key: len(start)}
 	r.text = fmt.Appendf(nil, "%s%0*d HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nContent-Length: %d\r\n\r\n%s",
 		start, numberWidth, 0, adminKey, len(body), body)
 	r.value = len(r.text) - len(`"}`) - numberWidth
 	return r
 }
 
-// with puts the numbers into the text, which is valid until the next call.
-func (r *sendRequest) with(key, value int) []byte {
+// render puts the numbers into the text, which is valid until the next call.
+func (r *requestTemplate) render(key, value int) []byte {
 	for _, f := range []struct{ at, n int }{{r.key, key}, {r.value, value}} {
 		if f.at == 0 {
 			continue
@@ -170,7 +170,7 @@ func quantile(sorted []time.Duration, q float64) time.Duration {
 func preload(tb testing.TB, c *cluster) {
 	tb.Helper()
 	const batch = 5_000
-	leader, value := c.leader(), strings.Repeat("p", benchValue)
+	leader, value := c.leader(), strings.Repeat("p", benchValueSize)
 	for first := 0; first < benchKeys(); first += batch {
 		body := []byte("{")
 		for k := first; k < min(first+batch, benchKeys()); k++ {
@@ -184,38 +184,38 @@ func preload(tb testing.TB, c *cluster) {
 	c.converge()
 }
 
-// An asker sends one request over a connection of its own and returns the body of the answer, valid
+// An sendFunc sends one request over a connection of its own and returns the body of the answer, valid
 // until the next call. An answer that does not do what was asked for is an error: nobody is measured
 // on those.
-type asker func(request []byte) (body []byte, err error)
+type sendFunc func(request []byte) (body []byte, err error)
 
-// A job is one kind of request to a system.
-type job struct {
-	request func() *sendRequest
-	least   int // bytes of an answer that holds what was asked for
+// A benchOp is one kind of request to a system.
+type benchOp struct {
+	request func() *requestTemplate
+	minBody int // bytes of an answer that holds what was asked for
 }
 
-// A system is what is measured.
-type system struct {
+// A benchSystem is what is measured.
+type benchSystem struct {
 	name    string
 	missing string       // what this machine lacks for it; empty where it runs, and else nothing below counts
 	pids    func() []int // of all its processes
 	node    func(tb testing.TB, role string) (addr string)
-	dial    func(tb testing.TB, addr string, least int) asker
-	jobs    map[string]job // "read", "consistent" or "write"
-	cluster *cluster       // if it is of ours
+	dial    func(tb testing.TB, addr string, least int) sendFunc
+	ops     map[string]benchOp // "read", "consistent" or "write"
+	cluster *cluster           // if it is of ours
 }
 
 // dialHTTP is the dial of systems that speak HTTP.
-func dialHTTP(tb testing.TB, addr string, least int) asker {
+func dialHTTP(tb testing.TB, addr string, least int) sendFunc {
 	tb.Helper()
-	w, err := dial(addr)
+	w, err := dialBench(addr)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { w.conn.Close() })
 	return func(request []byte) ([]byte, error) {
-		if err := w.exchange(request); err != nil {
+		if err := w.roundTrip(request); err != nil {
 			return nil, err
 		}
 		if w.status/100 != 2 || len(w.body) < least {
@@ -226,23 +226,23 @@ func dialHTTP(tb testing.TB, addr string, least int) asker {
 }
 
 // startConfman starts this program, three nodes with all keys in place.
-func startConfman(tb testing.TB) *system {
+func startConfman(tb testing.TB) *benchSystem {
 	tb.Helper()
 	return startBinary(tb, "confman", "")
 }
 
-// startBefore starts the same of an earlier test binary, CONFMAN_BEFORE, if that is set: what a change brings is
+// startBaseline starts the same of an earlier test binary, CONFMAN_BEFORE, if that is set: what a change brings is
 // seen where both take turns.
-func startBefore(tb testing.TB) []*system {
+func startBaseline(tb testing.TB) []*benchSystem {
 	tb.Helper()
 	if exe := os.Getenv("CONFMAN_BEFORE"); exe != "" {
-		return []*system{startBinary(tb, "before", exe)}
+		return []*benchSystem{startBinary(tb, "before", exe)}
 	}
 	return nil
 }
 
 // startBinary is startConfman of the test binary exe, this one if empty.
-func startBinary(tb testing.TB, name, exe string) *system {
+func startBinary(tb testing.TB, name, exe string) *benchSystem {
 	tb.Helper()
 	c := newCluster(tb, 3)
 	for _, n := range c.nodes {
@@ -253,7 +253,7 @@ func startBinary(tb testing.TB, name, exe string) *system {
 	}
 	c.start()
 	preload(tb, c)
-	return &system{
+	return &benchSystem{
 		name:    name,
 		cluster: c,
 		pids: func() (pids []int) {
@@ -269,17 +269,17 @@ func startBinary(tb testing.TB, name, exe string) *system {
 			return c.leader().api
 		},
 		dial: dialHTTP,
-		jobs: map[string]job{
-			"read":       {func() *sendRequest { return newGet("") }, benchValue},
-			"consistent": {func() *sendRequest { return newGet("?consistent") }, benchValue},
-			"write":      {newPut, benchValue},
+		ops: map[string]benchOp{
+			"read":       {func() *requestTemplate { return newGet("") }, benchValueSize},
+			"consistent": {func() *requestTemplate { return newGet("?consistent") }, benchValueSize},
+			"write":      {newPut, benchValueSize},
 		},
 	}
 }
 
-// launch starts a program that lives no longer than the test and returns its process. What it says is in
+// startBenchProcess starts a program that lives no longer than the test and returns its process. What it says is in
 // the file dir/name.log.
-func launch(tb testing.TB, dir, name string, cmd *exec.Cmd) (pid int) {
+func startBenchProcess(tb testing.TB, dir, name string, cmd *exec.Cmd) (pid int) {
 	tb.Helper()
 	log, err := os.Create(filepath.Join(dir, name+".log"))
 	if err != nil {
@@ -302,29 +302,29 @@ func launch(tb testing.TB, dir, name string, cmd *exec.Cmd) (pid int) {
 	return cmd.Process.Pid
 }
 
-// etcdKey is the start of etcd's keys and etcdValue all but the number of its values. The gateway takes
+// etcdKeyPrefix is the start of etcd's keys and etcdValue all but the number of its values. The gateway takes
 // base64, in which digits stand for themselves, so a number in the middle of it is still a number
 // that a request can change: 9 bytes of key and 256 of value in all.
 const (
-	etcdKey  = "kk"
-	etcdTail = `xQ==`
+	etcdKeyPrefix = "kk"
+	etcdTail      = `xQ==`
 )
 
 var etcdHead = strings.Repeat("x", 344-numberWidth-len(etcdTail))
 
-// newEtcd makes a request to etcd's gateway whose body is head, the key, and what follows. In what
+// newEtcdRequest makes a request to etcd's gateway whose body is head, the key, and what follows. In what
 // follows, # is the value.
-func newEtcd(path, head, rest string) *sendRequest {
+func newEtcdRequest(path, head, rest string) *requestTemplate {
 	zeros := strings.Repeat("0", numberWidth)
-	r := &sendRequest{}
+	r := &requestTemplate{}
 	before, after, valued := strings.Cut(rest, "#")
-	body := head + etcdKey + zeros + before
+	body := head + etcdKeyPrefix + zeros + before
 	if valued {
 		body += etcdHead + zeros + etcdTail + after
 	}
 	start := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n", path, len(body))
 	r.text = []byte(start + body)
-	r.key = len(start) + len(head) + len(etcdKey)
+	r.key = len(start) + len(head) + len(etcdKeyPrefix)
 	if valued {
 		r.value = r.key + numberWidth + len(before) + len(etcdHead)
 	}
@@ -332,9 +332,9 @@ func newEtcd(path, head, rest string) *sendRequest {
 }
 
 // startEtcd starts Debian's etcd with its defaults, spoken to as HTTP and JSON.
-func startEtcd(tb testing.TB) *system {
+func startEtcd(tb testing.TB) *benchSystem {
 	tb.Helper()
-	s := &system{name: "etcd"}
+	s := &benchSystem{name: "etcd"}
 	exe, err := exec.LookPath("etcd")
 	if err != nil {
 		s.missing = "Debian's package etcd-server"
@@ -354,7 +354,7 @@ func startEtcd(tb testing.TB) *system {
 	var pids []int
 	for i := range size {
 		name, peer := fmt.Sprintf("node%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", raft[i])
-		pids = append(pids, launch(tb, dir, "etcd-"+name, exec.Command(exe, "--name", name, "--data-dir", name,
+		pids = append(pids, startBenchProcess(tb, dir, "etcd-"+name, exec.Command(exe, "--name", name, "--data-dir", name,
 			"--listen-client-urls", "http://"+addrs[i], "--advertise-client-urls", "http://"+addrs[i],
 			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 			"--initial-cluster", strings.Join(members, ","), "--max-txn-ops", fmt.Sprint(batch))))
@@ -394,19 +394,19 @@ func startEtcd(tb testing.TB) *system {
 		return addr
 	}
 	s.dial = dialHTTP
-	s.jobs = map[string]job{
-		"read": {func() *sendRequest {
-			return newEtcd("/v3/kv/range", `{"key":"`, `","serializable":true}`)
+	s.ops = map[string]benchOp{
+		"read": {func() *requestTemplate {
+			return newEtcdRequest("/v3/kv/range", `{"key":"`, `","serializable":true}`)
 		}, 344},
-		"consistent": {func() *sendRequest { return newEtcd("/v3/kv/range", `{"key":"`, `"}`) }, 344},
-		"write":      {func() *sendRequest { return newEtcd("/v3/kv/put", `{"key":"`, `","value":"#"}`) }, 1},
+		"consistent": {func() *requestTemplate { return newEtcdRequest("/v3/kv/range", `{"key":"`, `"}`) }, 344},
+		"write":      {func() *requestTemplate { return newEtcdRequest("/v3/kv/put", `{"key":"`, `","value":"#"}`) }, 1},
 	}
 	leader := s.node(tb, "leader")
 	for first := 0; first < benchKeys(); first += batch {
 		var puts []string
 		for k := first; k < min(first+batch, benchKeys()); k++ {
 			puts = append(puts, fmt.Sprintf(`{"requestPut":{"key":"%s%0*d","value":"%s%0*d%s"}}`,
-				etcdKey, numberWidth, k, etcdHead, numberWidth, 0, etcdTail))
+				etcdKeyPrefix, numberWidth, k, etcdHead, numberWidth, 0, etcdTail))
 		}
 		if doc, err := post(leader, "/v3/kv/txn", `{"success":[`+strings.Join(puts, ",")+`]}`); err != nil || !doc.Succeeded {
 			tb.Fatalf("etcd: keys from %d: %v, %v", first, doc, err)
@@ -415,16 +415,16 @@ func startEtcd(tb testing.TB) *system {
 	return s
 }
 
-// startHandler starts a program that answers every request with what Confman has answered to one: body and headers are the
+// startCannedServer starts a program that answers every request with what Confman has answered to one: body and headers are the
 // same.
-func startHandler(tb testing.TB, ours *system) *system {
+func startCannedServer(tb testing.TB, ours *benchSystem) *benchSystem {
 	tb.Helper()
-	w, err := dial(ours.node(tb, "leader"))
+	w, err := dialBench(ours.node(tb, "leader"))
 	if err != nil {
 		tb.Fatal(err)
 	}
 	defer w.conn.Close()
-	if _, err := w.conn.Write(newGet("").with(0, 0)); err != nil {
+	if _, err := w.conn.Write(newGet("").render(0, 0)); err != nil {
 		tb.Fatal(err)
 	}
 	resp, err := http.ReadResponse(w.r, nil)
@@ -444,7 +444,7 @@ func startHandler(tb testing.TB, ours *system) *system {
 	cmd := exec.Command(exe)
 	cmd.Env = append(os.Environ(), "CONFMAN_HANDLER="+addr)
 	cmd.Stdin = bytes.NewReader(answer)
-	pid := launch(tb, tb.TempDir(), "handler", cmd)
+	pid := startBenchProcess(tb, tb.TempDir(), "handler", cmd)
 	eventually(tb, 10*time.Second, func() error {
 		got, err := client.Get("http://" + addr)
 		if err != nil {
@@ -458,17 +458,17 @@ func startHandler(tb testing.TB, ours *system) *system {
 		}
 		return nil
 	})
-	return &system{
+	return &benchSystem{
 		name: "handler",
 		pids: func() []int { return []int{pid} },
 		node: func(testing.TB, string) string { return addr },
 		dial: dialHTTP,
-		jobs: map[string]job{"read": ours.jobs["read"]},
+		ops:  map[string]benchOp{"read": ours.ops["read"]},
 	}
 }
 
-// serveAnswer is the process that startHandler starts: it serves the answer that it reads from standard input.
-func serveAnswer(addr string) {
+// serveCannedResponse is the process that startCannedServer starts: it serves the answer that it reads from standard input.
+func serveCannedResponse(addr string) {
 	resp, err := http.ReadResponse(bufio.NewReader(os.Stdin), nil)
 	if err != nil {
 		panic(err)
@@ -487,8 +487,8 @@ func serveAnswer(addr string) {
 	})))
 }
 
-// drive has every asker work until d is over, and returns how long each request took.
-func drive(askers []asker, d time.Duration, next func() func() []byte) (took []time.Duration, err error) {
+// generateLoad has every asker work until d is over, and returns how long each request took.
+func generateLoad(askers []sendFunc, d time.Duration, next func() func() []byte) (took []time.Duration, err error) {
 	var (
 		wg      sync.WaitGroup
 		samples = make([][]time.Duration, len(askers))
@@ -509,8 +509,8 @@ func drive(askers []asker, d time.Duration, next func() func() []byte) (took []t
 	return slices.Concat(samples...), errors.Join(errs...)
 }
 
-// A figure is what one system did, in one round or as the median of them.
-type figure struct {
+// A benchResult is what one system did, in one round or as the median of them.
+type benchResult struct {
 	rate           float64 // operations a second
 	p50, p99       float64 // ms; p99 is 0 of fewer than 100 operations
 	server, client float64 // microseconds of processor time for an operation
@@ -518,14 +518,14 @@ type figure struct {
 }
 
 // median returns the median of each member.
-func median(of []figure) (m figure) {
-	for _, f := range []func(*figure) *float64{
-		func(f *figure) *float64 { return &f.rate },
-		func(f *figure) *float64 { return &f.p50 },
-		func(f *figure) *float64 { return &f.p99 },
-		func(f *figure) *float64 { return &f.server },
-		func(f *figure) *float64 { return &f.client },
-		func(f *figure) *float64 { return &f.idle },
+func median(of []benchResult) (m benchResult) {
+	for _, f := range []func(*benchResult) *float64{
+		func(f *benchResult) *float64 { return &f.rate },
+		func(f *benchResult) *float64 { return &f.p50 },
+		func(f *benchResult) *float64 { return &f.p99 },
+		func(f *benchResult) *float64 { return &f.server },
+		func(f *benchResult) *float64 { return &f.client },
+		func(f *benchResult) *float64 { return &f.idle },
 	} {
 		var all []float64
 		for i := range of {
@@ -537,8 +537,8 @@ func median(of []figure) (m figure) {
 	return m
 }
 
-// spent is the processor time of processes so far, in user mode and in the system.
-func spent(tb testing.TB, pids []int) (sum time.Duration) {
+// cpuTime is the processor time of processes so far, in user mode and in the system.
+func cpuTime(tb testing.TB, pids []int) (sum time.Duration) {
 	tb.Helper()
 	for _, pid := range pids {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
@@ -559,42 +559,42 @@ func spent(tb testing.TB, pids []int) (sum time.Duration) {
 	return sum
 }
 
-// A load is what a comparison asks every system for.
-type load struct {
-	do      string // a key of jobs
+// A benchLoad is what a comparison asks every system for.
+type benchLoad struct {
+	op      string // a key of jobs
 	role    string // of the node that is asked
 	clients int
 }
 
-// A turn is what one system has done in the turns of one round.
-type turn struct {
-	took           []time.Duration
+// A roundStats is what one system has done in the turns of one round.
+type roundStats struct {
+	latencies      []time.Duration
 	elapsed        time.Duration
 	server, client time.Duration // of processors
 	idle, others   time.Duration // the same of the server while others had their turn, and how long that was
 }
 
-// figure is what the turns come to.
-func (t *turn) figure() figure {
-	slices.Sort(t.took)
-	n := float64(len(t.took))
-	f := figure{
+// result is what the turns come to.
+func (t *roundStats) result() benchResult {
+	slices.Sort(t.latencies)
+	n := float64(len(t.latencies))
+	f := benchResult{
 		rate:   n / t.elapsed.Seconds(),
-		p50:    float64(quantile(t.took, 0.50)) / 1e6,
+		p50:    float64(quantile(t.latencies, 0.50)) / 1e6,
 		server: float64(t.server) / 1e3 / n,
 		client: float64(t.client) / 1e3 / n,
 		idle:   100 * float64(t.idle) / float64(t.others),
 	}
-	if len(t.took) >= 100 {
-		f.p99 = float64(quantile(t.took, 0.99)) / 1e6
+	if len(t.latencies) >= 100 {
+		f.p99 = float64(quantile(t.latencies, 0.99)) / 1e6
 	}
 	return f
 }
 
-// compare has the systems take turns at l, and returns the medians of three rounds by name. Systems that are
+// compareSystems has the systems take turns at l, and returns the medians of three rounds by name. Systems that are
 // missing, or that have no such job, are not there. The turns are short and a round has several of each, so that a machine
 // whose speed changes within seconds is the same for all.
-func compare(b *testing.B, l load, systems ...*system) map[string]figure {
+func compareSystems(b *testing.B, l benchLoad, systems ...*benchSystem) map[string]benchResult {
 	b.Helper()
 	each, times := 500*time.Millisecond, 4
 	if testing.Short() {
@@ -603,16 +603,16 @@ func compare(b *testing.B, l load, systems ...*system) map[string]figure {
 	self := []int{os.Getpid()}
 	var value atomic.Int64 // makes every write a change
 	type player struct {
-		*system
-		askers []asker
+		*benchSystem
+		askers []sendFunc
 		next   func() func() []byte
 		spent  time.Duration // by the system when its last turn was over
 		over   time.Time
-		rounds []figure
+		rounds []benchResult
 	}
-	play := func(p *player, t *turn) {
-		server, client, start := spent(b, p.pids()), spent(b, self), time.Now()
-		took, err := drive(p.askers, each, p.next)
+	play := func(p *player, t *roundStats) {
+		server, client, start := cpuTime(b, p.pids()), cpuTime(b, self), time.Now()
+		took, err := generateLoad(p.askers, each, p.next)
 		if err != nil {
 			b.Fatalf("%s: %v", p.name, err)
 		}
@@ -620,53 +620,53 @@ func compare(b *testing.B, l load, systems ...*system) map[string]figure {
 			t.idle += server - p.spent
 			t.others += start.Sub(p.over)
 		}
-		p.spent, p.over = spent(b, p.pids()), time.Now()
-		t.took = append(t.took, took...)
+		p.spent, p.over = cpuTime(b, p.pids()), time.Now()
+		t.latencies = append(t.latencies, took...)
 		t.elapsed += p.over.Sub(start)
 		t.server += p.spent - server
-		t.client += spent(b, self) - client
+		t.client += cpuTime(b, self) - client
 	}
 	var players []*player
 	for _, s := range systems {
-		j, ok := s.jobs[l.do]
+		j, ok := s.ops[l.op]
 		if s.missing != "" || !ok {
 			continue
 		}
-		p := &player{system: s, next: func() func() []byte {
+		p := &player{benchSystem: s, next: func() func() []byte {
 			r := j.request()
-			return func() []byte { return r.with(rand.IntN(benchKeys()), int(value.Add(1))) }
+			return func() []byte { return r.render(rand.IntN(benchKeys()), int(value.Add(1))) }
 		}}
 		addr := s.node(b, l.role)
 		for range l.clients {
-			p.askers = append(p.askers, s.dial(b, addr, j.least))
+			p.askers = append(p.askers, s.dial(b, addr, j.minBody))
 		}
 		// No round pays for connections, nor for a program that is slow until it has run for a while.
 		for range times {
-			play(p, &turn{})
+			play(p, &roundStats{})
 		}
 		players = append(players, p)
 	}
 	for range 3 {
-		turns := make([]turn, len(players))
+		turns := make([]roundStats, len(players))
 		for range times {
 			for _, i := range rand.Perm(len(players)) { // who comes after a heavy one is slower
 				play(players[i], &turns[i])
 			}
 		}
 		for i, p := range players {
-			p.rounds = append(p.rounds, turns[i].figure())
+			p.rounds = append(p.rounds, turns[i].result())
 		}
 	}
-	figures := map[string]figure{}
+	figures := map[string]benchResult{}
 	for _, p := range players {
 		figures[p.name] = median(p.rounds)
 	}
 	return figures
 }
 
-// works writes a value to each system and reads it back, so that what is measured is known to do its
+// checkSystems writes a value to each system and reads it back, so that what is measured is known to do its
 // work. It says which ones are missing.
-func works(b *testing.B, systems ...*system) {
+func checkSystems(b *testing.B, systems ...*benchSystem) {
 	b.Helper()
 	for _, s := range systems {
 		if s.missing != "" {
@@ -674,15 +674,15 @@ func works(b *testing.B, systems ...*system) {
 			fmt.Fprintf(os.Stderr, "%s: %s is left out, it needs %s\n", b.Name(), s.name, s.missing)
 			continue
 		}
-		read, ok := s.jobs["consistent"]
+		read, ok := s.ops["consistent"]
 		if !ok {
-			read = s.jobs["read"]
+			read = s.ops["read"]
 		}
-		write, addr, key, value := s.jobs["write"], s.node(b, "leader"), benchKeys()-1, rand.IntN(1e9)
-		if _, err := s.dial(b, addr, write.least)(write.request().with(key, value)); err != nil {
+		write, addr, key, value := s.ops["write"], s.node(b, "leader"), benchKeys()-1, rand.IntN(1e9)
+		if _, err := s.dial(b, addr, write.minBody)(write.request().render(key, value)); err != nil {
 			b.Fatalf("%s: %v", s.name, err)
 		}
-		body, err := s.dial(b, addr, read.least)(read.request().with(key, 0))
+		body, err := s.dial(b, addr, read.minBody)(read.request().render(key, 0))
 		if err != nil || !bytes.Contains(body, fmt.Appendf(nil, "%0*d", numberWidth, value)) {
 			b.Fatalf("%s: %v, read %q after a write of %d", s.name, err, body, value)
 		}
@@ -692,23 +692,23 @@ func works(b *testing.B, systems ...*system) {
 // A ratio is of Confman's figure to that of another.
 type ratio struct {
 	unit, other string
-	of          func(confman, other figure) float64
+	compute     func(confman, other benchResult) float64
 	want        float64
 }
 
-// times is how many times the other's operations a second Confman does.
-func times(other string, want float64) ratio {
-	return ratio{"x-" + other, other, func(c, o figure) float64 { return c.rate / o.rate }, want}
+// throughputRatio is how many times the other's operations a second Confman does.
+func throughputRatio(other string, want float64) ratio {
+	return ratio{"x-" + other, other, func(c, o benchResult) float64 { return c.rate / o.rate }, want}
 }
 
-// sooner is how many times as long as Confman the other takes, by p50.
-func sooner(other string, want float64) ratio {
-	return ratio{"x-" + other + "-p50", other, func(c, o figure) float64 { return o.p50 / c.p50 }, want}
+// latencyRatio is how many times as long as Confman the other takes, by p50.
+func latencyRatio(other string, want float64) ratio {
+	return ratio{"x-" + other + "-p50", other, func(c, o benchResult) float64 { return o.p50 / c.p50 }, want}
 }
 
-// tabulate reports the figures of each system as a sub-benchmark, which does no work of its own: all have taken
+// reportResults reports the figures of each system as a sub-benchmark, which does no work of its own: all have taken
 // turns before.
-func tabulate(b *testing.B, figures map[string]figure, ordered float64, systems []*system, ratios ...ratio) {
+func reportResults(b *testing.B, figures map[string]benchResult, ordered float64, systems []*benchSystem, ratios ...ratio) {
 	b.Helper()
 	for _, s := range systems {
 		b.Run("system="+s.name, func(b *testing.B) {
@@ -733,7 +733,7 @@ func tabulate(b *testing.B, figures map[string]figure, ordered float64, systems 
 			}
 			for _, r := range ratios {
 				if other, ok := figures[r.other]; ok {
-					b.ReportMetric(r.of(f, other), r.unit)
+					b.ReportMetric(r.compute(f, other), r.unit)
 					b.ReportMetric(r.want, r.unit+"-target")
 				}
 			}
@@ -741,51 +741,51 @@ func tabulate(b *testing.B, figures map[string]figure, ordered float64, systems 
 	}
 }
 
-// startPeer runs a system that is not ours. Full size takes minutes, so peers are there with CONFMAN_LONG
+// startReference runs a system that is not ours. Full size takes minutes, so peers are there with CONFMAN_LONG
 // or, at a smaller size, with -short.
-func startPeer(tb testing.TB, name string, run func(testing.TB) *system) *system {
+func startReference(tb testing.TB, name string, run func(testing.TB) *benchSystem) *benchSystem {
 	tb.Helper()
 	if !testing.Short() && os.Getenv("CONFMAN_LONG") == "" {
-		return &system{name: name, missing: "CONFMAN_LONG=1, as it takes minutes"}
+		return &benchSystem{name: name, missing: "CONFMAN_LONG=1, as it takes minutes"}
 	}
 	return run(tb)
 }
 
 // BenchmarkReads measures clients that read one key each time, beside etcd over HTTP and JSON, and beside a handler that does nothing but answer the same.
 func BenchmarkReads(b *testing.B) {
-	ours, etcd := startConfman(b), startPeer(b, "etcd", startEtcd)
-	handler, before := startHandler(b, ours), startBefore(b)
-	works(b, ours, etcd)
+	ours, etcd := startConfman(b), startReference(b, "etcd", startEtcd)
+	handler, before := startCannedServer(b, ours), startBaseline(b)
+	checkSystems(b, ours, etcd)
 	b.Run("clients=1", func(b *testing.B) { // as many more ask for all that the machine can do, and wait for each other
-		got := compare(b, load{do: "read", role: "follower", clients: 1}, ours)
-		tabulate(b, got, 10, []*system{ours})
+		got := compareSystems(b, benchLoad{op: "read", role: "follower", clients: 1}, ours)
+		reportResults(b, got, 10, []*benchSystem{ours})
 	})
 	for _, role := range []string{"leader", "follower"} {
 		b.Run("form=plain/node="+role, func(b *testing.B) {
-			systems := append([]*system{ours, etcd, handler}, before...)
-			got := compare(b, load{do: "read", role: role, clients: 64}, systems...)
-			tabulate(b, got, 0, systems, times("etcd", 4), ratio{"of-handler-%", "handler", func(c, h figure) float64 { return 100 * c.rate / h.rate }, 75})
+			systems := append([]*benchSystem{ours, etcd, handler}, before...)
+			got := compareSystems(b, benchLoad{op: "read", role: role, clients: 64}, systems...)
+			reportResults(b, got, 0, systems, throughputRatio("etcd", 4), ratio{"of-handler-%", "handler", func(c, h benchResult) float64 { return 100 * c.rate / h.rate }, 75})
 		})
 		b.Run("form=consistent/node="+role, func(b *testing.B) {
-			systems := append([]*system{ours, etcd}, before...)
-			got := compare(b, load{do: "consistent", role: role, clients: 64}, systems...)
-			tabulate(b, got, 0, systems, times("etcd", 2))
+			systems := append([]*benchSystem{ours, etcd}, before...)
+			got := compareSystems(b, benchLoad{op: "consistent", role: role, clients: 64}, systems...)
+			reportResults(b, got, 0, systems, throughputRatio("etcd", 2))
 		})
 	}
 }
 
 // BenchmarkWrites measures clients that write through the leader, beside etcd over HTTP and JSON.
 func BenchmarkWrites(b *testing.B) {
-	systems := append([]*system{startConfman(b), startPeer(b, "etcd", startEtcd)}, startBefore(b)...)
-	works(b, systems...)
+	systems := append([]*benchSystem{startConfman(b), startReference(b, "etcd", startEtcd)}, startBaseline(b)...)
+	checkSystems(b, systems...)
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
-			than := times("etcd", 1)
+			than := throughputRatio("etcd", 1)
 			if clients == 1 {
-				than = sooner("etcd", 1/1.6)
+				than = latencyRatio("etcd", 1/1.6)
 			}
-			got := compare(b, load{do: "write", role: "leader", clients: clients}, systems...)
-			tabulate(b, got, 100, systems, than)
+			got := compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...)
+			reportResults(b, got, 100, systems, than)
 		})
 	}
 }
@@ -802,25 +802,25 @@ func BenchmarkRules(b *testing.B) {
 	}
 	free := *ruled
 	free.name = "without-rules"
-	write := func(ns string) map[string]job {
-		return map[string]job{"write": {func() *sendRequest {
+	write := func(ns string) map[string]benchOp {
+		return map[string]benchOp{"write": {func() *requestTemplate {
 			r := newPut()
 			r.text = bytes.Replace(r.text, []byte("/bench/"), []byte("/"+ns+"/"), 1)
 			r.key = 0 // the same one each time
 			return r
-		}, benchValue}}
+		}, benchValueSize}}
 	}
-	ruled.jobs, free.jobs = write("ruled"), write("other")
+	ruled.ops, free.ops = write("ruled"), write("other")
 	for _, clients := range []int{1, 64} {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
-			systems := []*system{ruled, &free}
-			tabulate(b, compare(b, load{do: "write", role: "leader", clients: clients}, systems...), 0, systems, times("without-rules", 1))
+			systems := []*benchSystem{ruled, &free}
+			reportResults(b, compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...), 0, systems, throughputRatio("without-rules", 1))
 		})
 	}
 }
 
-// longest reports the median and the longest of some times, and what was ordered.
-func longest(b *testing.B, took []time.Duration, ordered time.Duration) {
+// reportLatency reports the median and the longest of some times, and what was ordered.
+func reportLatency(b *testing.B, took []time.Duration, ordered time.Duration) {
 	b.Helper()
 	slices.Sort(took)
 	b.ReportMetric(0, "ns/op") // leaves it out
@@ -829,16 +829,16 @@ func longest(b *testing.B, took []time.Duration, ordered time.Duration) {
 	b.ReportMetric(float64(ordered)/1e6, "max-ms-ordered")
 }
 
-// samples is how many of what takes a second an iteration takes.
-func samples() int {
+// sampleCount is how many of what takes a second an iteration takes.
+func sampleCount() int {
 	if testing.Short() {
 		return 2
 	}
 	return 20
 }
 
-// firstWrite writes to the nodes in turn until one acknowledges.
-func firstWrite(tb testing.TB, nodes []*node, value string) {
+// waitForWrite writes to the nodes in turn until one acknowledges.
+func waitForWrite(tb testing.TB, nodes []*node, value string) {
 	tb.Helper()
 	i := 0
 	eventually(tb, waitTimeout, func() error {
@@ -855,7 +855,7 @@ func firstWrite(tb testing.TB, nodes []*node, value string) {
 func BenchmarkForm(b *testing.B) {
 	var took []time.Duration
 	for b.Loop() {
-		for range samples() {
+		for range sampleCount() {
 			c := newCluster(b, 3)
 			start := time.Now()
 			c.start()
@@ -865,7 +865,7 @@ func BenchmarkForm(b *testing.B) {
 			}
 		}
 	}
-	longest(b, took, 5*time.Second)
+	reportLatency(b, took, 5*time.Second)
 }
 
 // BenchmarkElection measures how long after the leader's SIGKILL the first write is acknowledged by another node.
@@ -874,17 +874,17 @@ func BenchmarkElection(b *testing.B) {
 	preload(b, c)
 	var took []time.Duration
 	for b.Loop() {
-		for range samples() {
+		for range sampleCount() {
 			leader, others := c.roles()
 			start := time.Now()
 			leader.kill()
-			firstWrite(b, others, strconv.Itoa(len(took)))
+			waitForWrite(b, others, strconv.Itoa(len(took)))
 			took = append(took, time.Since(start))
 			leader.start()
 			c.waitReady()
 		}
 	}
-	longest(b, took, 5*time.Second)
+	reportLatency(b, took, 5*time.Second)
 }
 
 // BenchmarkVisible measures how long after its acknowledgement a write shows on a follower, and what three nodes of which nothing is asked take of a core.
@@ -894,16 +894,16 @@ func BenchmarkVisible(b *testing.B) {
 	put, get := newPut(), newGet("?stale")
 	var took []time.Duration
 	for b.Loop() {
-		for range 50 * samples() {
+		for range 50 * sampleCount() {
 			key := len(took) % benchKeys()
 			value := len(took) + benchKeys() // never the number in the key's name, which the answer holds too
-			if _, err := write(put.with(key, value)); err != nil {
+			if _, err := write(put.render(key, value)); err != nil {
 				b.Fatal(err)
 			}
 			start := time.Now()
 			for want := fmt.Appendf(nil, "%0*d", numberWidth, value); ; {
-				body, err := read(get.with(key, 0))
-				if err != nil || time.Since(start) > wireLimit {
+				body, err := read(get.render(key, 0))
+				if err != nil || time.Since(start) > roundTripTimeout {
 					b.Fatalf("%s, %v", body, err)
 				}
 				if bytes.Contains(body, want) {
@@ -916,9 +916,9 @@ func BenchmarkVisible(b *testing.B) {
 	slices.Sort(took)
 	b.ReportMetric(float64(quantile(took, 0.5))/1e6, "p50-ms")
 	b.ReportMetric(float64(quantile(took, 0.99))/1e6, "p99-ms")
-	before, start := spent(b, s.pids()), time.Now()
-	time.Sleep(time.Duration(samples()/2) * time.Second)
-	b.ReportMetric(100*float64(spent(b, s.pids())-before)/float64(time.Since(start)), "idle-cpu-%")
+	before, start := cpuTime(b, s.pids()), time.Now()
+	time.Sleep(time.Duration(sampleCount()/2) * time.Second)
+	b.ReportMetric(100*float64(cpuTime(b, s.pids())-before)/float64(time.Since(start)), "idle-cpu-%")
 }
 
 // BenchmarkService measures what services ask for on an ordinary day, 200 requests a second of which a fifth are writes, spread over all nodes. On the busy
@@ -930,7 +930,7 @@ func BenchmarkService(b *testing.B) {
 	for _, loops := range []int{0, 4} {
 		b.Run(fmt.Sprintf("busy-loops=%d", loops), func(b *testing.B) {
 			for i := range loops {
-				launch(b, b.TempDir(), fmt.Sprint("loop", i), exec.Command("sh", "-c", "while :; do :; done"))
+				startBenchProcess(b, b.TempDir(), fmt.Sprint("loop", i), exec.Command("sh", "-c", "while :; do :; done"))
 			}
 			_, before, err := s.cluster.leader().status()
 			if err != nil {
@@ -940,11 +940,11 @@ func BenchmarkService(b *testing.B) {
 				mu           sync.Mutex
 				wg           sync.WaitGroup
 				reads, write []time.Duration
-				count        = samples() * rate / clients // of one client in an iteration
+				count        = sampleCount() * rate / clients // of one client in an iteration
 			)
 			start := time.Now()
 			for i := range clients {
-				ask := s.dial(b, s.cluster.nodes[i%len(s.cluster.nodes)].api, benchValue)
+				ask := s.dial(b, s.cluster.nodes[i%len(s.cluster.nodes)].api, benchValueSize)
 				wg.Go(func() {
 					get, put := newGet(""), newPut()
 					for k := range b.N * count {
@@ -955,7 +955,7 @@ func BenchmarkService(b *testing.B) {
 						if (k+i)%5 == 0 {
 							request, into = put, &write
 						}
-						if _, err := ask(request.with(rand.IntN(benchKeys()), k*clients+i)); err != nil {
+						if _, err := ask(request.render(rand.IntN(benchKeys()), k*clients+i)); err != nil {
 							b.Error(err)
 							return
 						}
@@ -972,7 +972,7 @@ func BenchmarkService(b *testing.B) {
 			b.ReportMetric(float64(quantile(reads, 0.99))/1e6, "read-p99-ms")
 			b.ReportMetric(float64(quantile(write, 0.5))/1e6, "write-p50-ms")
 			b.ReportMetric(float64(quantile(write, 0.99))/1e6, "write-p99-ms")
-			b.ReportMetric(most(b, s.pids()), "MB-most")
+			b.ReportMetric(maxAnonRSS(b, s.pids()), "MB-most")
 			_, after, err := s.cluster.leader().status()
 			if err != nil {
 				b.Fatal(err)
@@ -1002,18 +1002,18 @@ func BenchmarkWaits(b *testing.B) {
 			for i := range b.N {
 				seen := c.leader().put(b, "waits", "k", fmt.Sprint("before ", i, door.name)).Revision
 				request := fmt.Appendf(nil, "GET "+door.target+"\r\nHost: bench\r\n\r\n", seen)
-				idle := most(b, pids)
+				idle := maxAnonRSS(b, pids)
 				var wg sync.WaitGroup
 				heard := make([]time.Time, clients)
 				for k := range clients {
-					w, err := dial(n.api)
+					w, err := dialBench(n.api)
 					if err != nil {
 						b.Fatal(err)
 					}
-					w.limit = 5 * time.Minute
+					w.timeout = 5 * time.Minute
 					wg.Go(func() {
 						defer w.conn.Close()
-						if err := w.exchange(request); err != nil || w.status != http.StatusOK {
+						if err := w.roundTrip(request); err != nil || w.status != http.StatusOK {
 							b.Errorf("status %d, %v", w.status, err)
 						}
 						heard[k] = time.Now()
@@ -1027,13 +1027,13 @@ func BenchmarkWaits(b *testing.B) {
 					return err
 				})
 				if i == 0 { // later ones find memory that is free already
-					memory = most(b, pids) - idle
+					memory = maxAnonRSS(b, pids) - idle
 				}
-				before := spent(b, pids)
+				before := cpuTime(b, pids)
 				c.leader().put(b, "waits", "k", fmt.Sprint("after ", i, door.name))
 				written := time.Now()
 				wg.Wait()
-				busy = float64(spent(b, pids) - before)
+				busy = float64(cpuTime(b, pids) - before)
 				for _, at := range heard {
 					took = append(took, max(0, at.Sub(written)))
 				}
@@ -1051,21 +1051,21 @@ func BenchmarkWaits(b *testing.B) {
 
 // A fleet is programs that wait at the nodes of a cluster as confman run does.
 type fleet struct {
-	name  string
-	c     *cluster
-	pids  []int
-	tells bool           // the nodes how each program stands
-	heard chan time.Time // of a change
-	over  chan struct{}  // closed at the end
+	name          string
+	c             *cluster
+	pids          []int
+	reportsStatus bool           // the nodes how each program stands
+	notified      chan time.Time // of a change
+	done          chan struct{}  // closed at the end
 
 	memory, idle, restart float64 // KB of each program, percent of a core, and microseconds of each program for a change
-	took                  []time.Duration
+	latencies             []time.Duration
 }
 
-// follow is one program: a second after each change it is started again, and then it is watched for probationPeriod.
-func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
+// simulateProgram is one program: a second after each change it is started again, and then it is watched for probationPeriod.
+func (f *fleet) simulateProgram(tb testing.TB, number int, revision uint64) {
 	n := f.c.nodes[number%len(f.c.nodes)]
-	w, err := dial(n.api)
+	w, err := dialBench(n.api)
 	if err != nil {
 		tb.Error(err)
 		return
@@ -1084,13 +1084,13 @@ func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
 			now.State, now.Until = stateWaiting, &due
 		}
 		wait, header := longPollWait, ""
-		if f.tells {
+		if f.reportsStatus {
 			wait, header = now.pollTimeout(), "\r\nConfman-Running: "+now.header()
 		}
-		err := w.exchange(fmt.Appendf(nil, "GET /api/v1/config/fleet?map&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
+		err := w.roundTrip(fmt.Appendf(nil, "GET /api/v1/config/fleet?map&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
 			wait, adminKey, revision, header))
 		select {
-		case <-f.over:
+		case <-f.done:
 			return
 		default:
 		}
@@ -1104,15 +1104,15 @@ func (f *fleet) follow(tb testing.TB, number int, revision uint64) {
 		}
 		if w.status == http.StatusOK {
 			revision, changed = w.etag, time.Now()
-			f.heard <- changed
+			f.notified <- changed
 		}
 		<-pause
 	}
 }
 
-func (f *fleet) size(tb testing.TB) (mb float64) {
+func (f *fleet) totalRSS(tb testing.TB) (mb float64) {
 	for _, pid := range f.pids {
-		mb += most(tb, []int{pid})
+		mb += maxAnonRSS(tb, []int{pid})
 	}
 	return mb
 }
@@ -1125,14 +1125,14 @@ func BenchmarkPrograms(b *testing.B) {
 	if testing.Short() {
 		programs, calm, change, rounds = 30, time.Second, time.Second, 1
 	}
-	fleets := []*fleet{{name: "confman", tells: true}}
+	fleets := []*fleet{{name: "confman", reportsStatus: true}}
 	if os.Getenv("CONFMAN_BEFORE") != "" {
 		fleets = append(fleets, &fleet{name: "before"})
 	}
 	for _, f := range fleets {
 		f.c = newCluster(b, 3)
 		for _, n := range f.c.nodes {
-			if !f.tells {
+			if !f.reportsStatus {
 				n.exe = os.Getenv("CONFMAN_BEFORE")
 				f.c.expectedErrors = []string{"raft: "}
 			}
@@ -1141,52 +1141,52 @@ func BenchmarkPrograms(b *testing.B) {
 		for _, n := range f.c.nodes {
 			f.pids = append(f.pids, n.cmd.Process.Pid)
 		}
-		f.heard, f.over = make(chan time.Time, programs), make(chan struct{})
-		defer close(f.over)
+		f.notified, f.done = make(chan time.Time, programs), make(chan struct{})
+		defer close(f.done)
 		revision := f.c.leader().put(b, "fleet", "LEVEL", "first").Revision
-		before := f.size(b)
+		before := f.totalRSS(b)
 		for k := range programs {
-			go f.follow(b, k, revision)
+			go f.simulateProgram(b, k, revision)
 		}
 		time.Sleep(calm) // until each has asked at least once more
-		f.memory = 1024 * (f.size(b) - before) / float64(programs)
+		f.memory = 1024 * (f.totalRSS(b) - before) / float64(programs)
 	}
 
 	for round := range rounds {
 		start, at := time.Now(), make([]time.Duration, len(fleets))
 		for i, f := range fleets {
-			at[i] = spent(b, f.pids)
+			at[i] = cpuTime(b, f.pids)
 		}
 		time.Sleep(calm)
 		for i, f := range fleets {
-			f.idle += 100 * float64(spent(b, f.pids)-at[i]) / float64(time.Since(start)) / float64(rounds)
+			f.idle += 100 * float64(cpuTime(b, f.pids)-at[i]) / float64(time.Since(start)) / float64(rounds)
 		}
 		for _, i := range rand.Perm(len(fleets)) {
 			f := fleets[i]
-			before := spent(b, f.pids)
+			before := cpuTime(b, f.pids)
 			f.c.leader().put(b, "fleet", "LEVEL", fmt.Sprint("round ", round))
 			written := time.Now()
 			for range programs {
 				select {
-				case at := <-f.heard:
-					f.took = append(f.took, max(0, at.Sub(written)))
+				case at := <-f.notified:
+					f.latencies = append(f.latencies, max(0, at.Sub(written)))
 				case <-time.After(waitTimeout):
 					b.Fatalf("%s: a program has not heard of a change", f.name)
 				}
 			}
 			time.Sleep(time.Until(written.Add(change)))
-			f.restart += float64(spent(b, f.pids)-before) / 1e3 / float64(programs*rounds)
+			f.restart += float64(cpuTime(b, f.pids)-before) / 1e3 / float64(programs*rounds)
 		}
 	}
 	for _, f := range fleets {
 		b.Run("system="+f.name, func(b *testing.B) {
-			slices.Sort(f.took)
+			slices.Sort(f.latencies)
 			b.ReportMetric(0, "ns/op") // leaves it out
 			b.ReportMetric(f.memory, "KB/program")
 			b.ReportMetric(f.idle, "idle-%")
 			b.ReportMetric(f.restart, "change-us/program")
-			b.ReportMetric(float64(quantile(f.took, 0.5))/1e6, "p50-ms")
-			b.ReportMetric(float64(f.took[len(f.took)-1])/1e6, "last-ms")
+			b.ReportMetric(float64(quantile(f.latencies, 0.5))/1e6, "p50-ms")
+			b.ReportMetric(float64(f.latencies[len(f.latencies)-1])/1e6, "last-ms")
 		})
 	}
 }
@@ -1210,7 +1210,7 @@ func BenchmarkKeys(b *testing.B) {
 	}
 	var took []time.Duration
 	for b.Loop() {
-		for i := range samples() {
+		for i := range sampleCount() {
 			path := fmt.Sprintf("/api/v1/keys/k%d", len(took))
 			a := c.nodes[i%3].request(b, "PUT", path, `{"role":"reader"}`)
 			start := time.Now()
@@ -1237,7 +1237,7 @@ func BenchmarkKeys(b *testing.B) {
 			took = append(took, time.Since(start))
 		}
 	}
-	longest(b, took, time.Second)
+	reportLatency(b, took, time.Second)
 }
 
 // BenchmarkPast measures reads of the past with a million events in the trail: one key in any revision, and a namespace of 1,000 keys as it was 10,000 of
@@ -1275,7 +1275,7 @@ func BenchmarkPast(b *testing.B) {
 			}
 			took = append(took, time.Since(start))
 		}
-		longest(b, took, 5*time.Millisecond)
+		reportLatency(b, took, 5*time.Millisecond)
 	})
 	b.Run("read=namespace", func(b *testing.B) {
 		var took []time.Duration
@@ -1286,7 +1286,7 @@ func BenchmarkPast(b *testing.B) {
 			}
 			took = append(took, time.Since(start))
 		}
-		longest(b, took, 200*time.Millisecond)
+		reportLatency(b, took, 200*time.Millisecond)
 	})
 }
 
@@ -1298,7 +1298,7 @@ func BenchmarkFind(b *testing.B) {
 	n.put(b, "shop", "db/host", "db3.internal")
 	var first, whole []time.Duration
 	for b.Loop() {
-		for range samples() {
+		for range sampleCount() {
 			start := time.Now()
 			found, searched := 0, 0
 			for path := "/api/v1/search?find=db3.internal"; path != ""; {
@@ -1327,13 +1327,13 @@ func BenchmarkFind(b *testing.B) {
 			}
 		}
 	}
-	longest(b, first, 300*time.Millisecond)
+	reportLatency(b, first, 300*time.Millisecond)
 	slices.Sort(whole)
 	b.ReportMetric(float64(quantile(whole, 0.5))/1e6, "whole-p50-ms")
 }
 
-// most is the memory of the largest of some processes in megabytes, without the files that are mapped.
-func most(tb testing.TB, pids []int) (mb float64) {
+// maxAnonRSS is the memory of the largest of some processes in megabytes, without the files that are mapped.
+func maxAnonRSS(tb testing.TB, pids []int) (mb float64) {
 	tb.Helper()
 	for _, pid := range pids {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

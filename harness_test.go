@@ -65,7 +65,7 @@ func TestMain(m *testing.M) {
 		nodeMain(id)
 	}
 	if addr := os.Getenv("CONFMAN_HANDLER"); addr != "" {
-		serveAnswer(addr)
+		serveCannedResponse(addr)
 	}
 	unignoreSignals()
 	setParallel()

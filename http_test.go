@@ -667,7 +667,7 @@ func (s *script) checkInvariants(req *rawRequest, got *httpResponse) (diffs []st
 	if sent, ok := req.headerValue("X-Correlation-Id"); ok && isID(sent, 128) != (sent == id) {
 		addf("X-Correlation-Id is %q after %q was sent", id, sent)
 	}
-	path := pathOf(req.target)
+	path := targetPath(req.target)
 	var doc struct {
 		Revision uint64
 		Instance string

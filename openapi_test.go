@@ -30,7 +30,7 @@ import (
 // TestOpenAPIRoutes compares the routes of the program with the document: their parameters, who may use them, and the example of a body.
 func TestOpenAPIRoutes(t *testing.T) {
 	t.Parallel()
-	d := apiDocument()
+	d := sharedSpec()
 	type row struct {
 		Params, Security string
 		Example          any
@@ -57,7 +57,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 		are[name] = r
 	}
 	for _, p := range d.paths {
-		item := "/paths/" + pointer(p.path)
+		item := "/paths/" + escapePointer(p.path)
 		for method, op := range p.operations {
 			if method == "HEAD" {
 				continue
@@ -65,12 +65,12 @@ func TestOpenAPIRoutes(t *testing.T) {
 			at := item + "/" + strings.ToLower(method)
 			var names []string
 			for _, list := range []string{item + "/parameters", at + "/parameters"} {
-				all, _ := d.at(list)
+				all, _ := d.resolve(list)
 				params, _ := all.([]any)
 				for _, param := range params {
 					m := param.(map[string]any)
 					if ref, ok := m["$ref"].(string); ok {
-						v, _ := d.at(strings.TrimPrefix(ref, "#"))
+						v, _ := d.resolve(strings.TrimPrefix(ref, "#"))
 						m = v.(map[string]any)
 					}
 					switch name := m["name"].(string); m["in"] {
@@ -82,12 +82,12 @@ func TestOpenAPIRoutes(t *testing.T) {
 				}
 			}
 			slices.Sort(names)
-			security, _ := d.at(at + "/security")
+			security, _ := d.resolve(at + "/security")
 			text, err := json.Marshal(security)
 			if err != nil {
 				t.Fatal(err)
 			}
-			example, _ := d.at(at + "/requestBody/content/application~1json/example")
+			example, _ := d.resolve(at + "/requestBody/content/application~1json/example")
 			said[op.name] = row{strings.Join(names, ", "), string(text), example}
 		}
 	}
@@ -99,7 +99,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 // TestOpenAPIExamples sends each example of a body as the page of Swagger UI does. A person who tries a request out must not write nonsense.
 func TestOpenAPIExamples(t *testing.T) {
 	t.Parallel()
-	n, d := sharedCluster(t).nodes[0], apiDocument()
+	n, d := sharedCluster(t).nodes[0], sharedSpec()
 	elsewhere := map[string]string{ // these change the cluster
 		"PUT /api/v1/cluster/nodes/{id}": "TestScripts",
 		"POST /api/v1/cluster/leader":    "TestScripts",
@@ -107,12 +107,12 @@ func TestOpenAPIExamples(t *testing.T) {
 	}
 	for _, p := range d.paths {
 		for method, op := range p.operations {
-			at := "/paths/" + pointer(p.path) + "/" + strings.ToLower(method) + "/requestBody/content"
-			all, _ := d.at(at)
+			at := "/paths/" + escapePointer(p.path) + "/" + strings.ToLower(method) + "/requestBody/content"
+			all, _ := d.resolve(at)
 			types, _ := all.(map[string]any)
 			for kind, m := range types {
 				example := m.(map[string]any)["example"]
-				sch, err := d.compile(at + "/" + pointer(kind) + "/schema")
+				sch, err := d.compile(at + "/" + escapePointer(kind) + "/schema")
 				if err == nil {
 					err = sch.Validate(example)
 				}
@@ -158,7 +158,7 @@ func TestOpenAPIProblems(t *testing.T) {
 		}
 	}
 	slices.Sort(are)
-	kind, _ := apiDocument().at("/components/schemas/Problem/properties/type/description")
+	kind, _ := sharedSpec().resolve("/components/schemas/Problem/properties/type/description")
 	same(t, "errors that the tests know", are, known)
 	same(t, "errors", are, found(kind.(string), `([a-z-]+ \(\d+\))`))
 }
@@ -191,8 +191,8 @@ func TestOpenAPIHeaders(t *testing.T) {
 		// These are in the text.
 		"Content-Encoding": true, "X-Forwarded-For": true, "Traceparent": true,
 	}
-	d := apiDocument()
-	params, _ := d.at("/components/parameters")
+	d := sharedSpec()
+	params, _ := d.resolve("/components/parameters")
 	for _, p := range params.(map[string]any) {
 		if p := p.(map[string]any); p["in"] == "header" {
 			said[http.CanonicalHeaderKey(p["name"].(string))] = true
@@ -207,7 +207,7 @@ func TestOpenAPIHeaders(t *testing.T) {
 		t.Fatal(err)
 	}
 	inWords := map[string]bool{}
-	for _, other := range otherForms {
+	for _, other := range alternateResponses {
 		for _, schema := range other.forms {
 			inWords[schema] = true
 		}
@@ -237,12 +237,12 @@ func TestOpenAPIValid(t *testing.T) {
 	if err := compiler.AddResource(rulesURL, rules); err != nil {
 		t.Fatal(err)
 	}
-	d := published(t)
+	d := publishedSpec(t)
 	if err := compiler.MustCompile(rulesURL).Validate(d.doc); err != nil {
 		t.Error(err)
 	}
 	for _, m := range regexp.MustCompile(`"\$ref": "#([^"]+)"`).FindAllSubmatch(openapiJSON, -1) {
-		if to, _ := d.at(string(m[1])); to == nil {
+		if to, _ := d.resolve(string(m[1])); to == nil {
 			t.Errorf("%s leads nowhere", m[0])
 		}
 	}
@@ -255,26 +255,26 @@ func TestOpenAPIValid(t *testing.T) {
 	}
 }
 
-// published is the document as others read it, without what the tests add.
-func published(t *testing.T) *document {
+// publishedSpec is the document as others read it, without what the tests add.
+func publishedSpec(t *testing.T) *apiSpec {
 	t.Helper()
 	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(openapiJSON))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &document{doc: doc.(map[string]any)}
+	return &apiSpec{doc: doc.(map[string]any)}
 }
 
 // TestOpenAPIGenerators holds what the programs need that generate clients: each operation answers one type, a later release may add to it, and
 // whatever fails is a Problem. TestClients tries these programs.
 func TestOpenAPIGenerators(t *testing.T) {
 	t.Parallel()
-	d := published(t)
+	d := publishedSpec(t)
 
 	// They make a type of each, and some ignore letter case.
 	names := map[string]string{}
 	for _, kind := range []string{"parameters", "responses", "schemas"} {
-		all, _ := d.at("/components/" + kind)
+		all, _ := d.resolve("/components/" + kind)
 		for name := range all.(map[string]any) {
 			lower := strings.ToLower(name)
 			if names[lower] != "" {
@@ -284,24 +284,24 @@ func TestOpenAPIGenerators(t *testing.T) {
 		}
 	}
 
-	paths, _ := d.at("/paths")
+	paths, _ := d.resolve("/paths")
 	for path, item := range paths.(map[string]any) {
 		for method := range item.(map[string]any) {
 			if method == "parameters" {
 				continue
 			}
-			at := "/paths/" + pointer(path) + "/" + method + "/responses"
-			all, _ := d.at(at)
+			at := "/paths/" + escapePointer(path) + "/" + method + "/responses"
+			all, _ := d.resolve(at)
 			types := map[string]bool{}
 			for status := range all.(map[string]any) {
-				content, at := d.at(at + "/" + status)
+				content, at := d.resolve(at + "/" + status)
 				kinds, _ := content.(map[string]any)["content"].(map[string]any)
 				for kind := range kinds {
 					schema := kinds[kind].(map[string]any)["schema"]
 					if status != "default" {
 						types[fmt.Sprint(schema)] = true
 					}
-					d.checkAnswer(t, at+"/content/"+pointer(kind)+"/schema", schema)
+					d.checkResponseSchema(t, at+"/content/"+escapePointer(kind)+"/schema", schema)
 				}
 			}
 			if failure := all.(map[string]any)["default"]; fmt.Sprint(failure) != "map[$ref:#/components/responses/Failure]" {
@@ -314,8 +314,8 @@ func TestOpenAPIGenerators(t *testing.T) {
 	}
 }
 
-// checkAnswer looks for what a schema of an answer must not have, because a client would refuse the next release or could not be generated.
-func (d *document) checkAnswer(t *testing.T, at string, v any) {
+// checkResponseSchema looks for what a schema of an answer must not have, because a client would refuse the next release or could not be generated.
+func (d *apiSpec) checkResponseSchema(t *testing.T, at string, v any) {
 	t.Helper()
 	schema, ok := v.(map[string]any)
 	if !ok {
@@ -336,19 +336,19 @@ func (d *document) checkAnswer(t *testing.T, at string, v any) {
 			}
 		case "properties":
 			for name, member := range value.(map[string]any) {
-				d.checkAnswer(t, at+"/properties/"+name, member)
+				d.checkResponseSchema(t, at+"/properties/"+name, member)
 			}
 		case "items":
-			d.checkAnswer(t, at+"/items", value)
+			d.checkResponseSchema(t, at+"/items", value)
 		case "oneOf":
 			forms := value.([]any)
 			if len(forms) != 2 || fmt.Sprint(forms[1]) != "map[type:null]" {
 				t.Errorf("%s is one of %v", at, value)
 			}
-			d.checkAnswer(t, at+"/oneOf/0", forms[0])
+			d.checkResponseSchema(t, at+"/oneOf/0", forms[0])
 		case "$ref":
-			to, at := d.at(strings.TrimPrefix(value.(string), "#"))
-			d.checkAnswer(t, at, to)
+			to, at := d.resolve(strings.TrimPrefix(value.(string), "#"))
+			d.checkResponseSchema(t, at, to)
 		default:
 			t.Errorf("%s says %s: put it into testdata/strict.json", at, word)
 		}
@@ -361,10 +361,10 @@ func (d *document) checkAnswer(t *testing.T, at string, v any) {
 	}
 }
 
-// TestOpenAPIRefuses shows that check takes an answer of the program as it is, and refuses it if one thing is changed.
-func TestOpenAPIRefuses(t *testing.T) {
+// TestOpenAPIValidator shows that check takes an answer of the program as it is, and refuses it if one thing is changed.
+func TestOpenAPIValidator(t *testing.T) {
 	t.Parallel()
-	d, err := newDocument(openapiJSON)
+	d, err := compileSpec(openapiJSON)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -456,28 +456,28 @@ func TestOpenAPIRefuses(t *testing.T) {
 	}
 }
 
-// TestOpenAPISamples shows that a wrong answer is found, although most of many equal answers are not looked into.
-func TestOpenAPISamples(t *testing.T) {
+// TestOpenAPISampling shows that a wrong answer is found, although most of many equal answers are not looked into.
+func TestOpenAPISampling(t *testing.T) {
 	t.Parallel()
-	d, err := newDocument(openapiJSON)
+	d, err := compileSpec(openapiJSON)
 	if err != nil {
 		t.Fatal(err)
 	}
 	good := &httpResponse{200, http.Header{"Content-Type": {"application/json"}, "X-Correlation-Id": {"x"}, "Cache-Control": {"no-store"}}, []byte(`{"status":"healthy"}`)}
 	bad := &httpResponse{200, good.header, []byte(`{"status":"ill"}`)}
 	refused := 0
-	for range firstAnswers {
+	for range sampleAfter {
 		if err := d.check("GET", "/health", good); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for range 10 * sampled {
+	for range 10 * sampleInterval {
 		if d.check("GET", "/health", bad) != nil {
 			refused++
 		}
 	}
 	if refused != 10 {
-		t.Errorf("%d of %d were refused", refused, 10*sampled)
+		t.Errorf("%d of %d were refused", refused, 10*sampleInterval)
 	}
 }
 
@@ -485,7 +485,7 @@ func TestOpenAPISamples(t *testing.T) {
 // that no answer of this process had. A limited key has no rights to the namespace "statuses".
 func checkStatuses(t *testing.T, c *cluster, limited string) {
 	t.Helper()
-	d, leader := apiDocument(), c.leader()
+	d, leader := sharedSpec(), c.leader()
 	if a := leader.request(t, "POST", "/api/v1/cluster/leader", `{"node":"`+leader.id+`"}`); a.status != http.StatusOK { // no script knows its name
 		t.Errorf("the leader is asked to lead: %v", a)
 	}
@@ -514,7 +514,7 @@ func checkStatuses(t *testing.T, c *cluster, limited string) {
 	fill := strings.NewReplacer("{ns}", "statuses", "{key}", "k", "{file}", "page.js", "{id}", "node9", "{name}", "k", "{revision}", "1")
 	for _, p := range d.paths {
 		for method, op := range p.operations {
-			for status, is := range op.answers {
+			for status, is := range op.responses {
 				r := &rawRequest{node: leader, method: method, target: fill.Replace(p.path), header: []string{"X-API-Key: " + adminKey}}
 				switch status {
 				case http.StatusTemporaryRedirect:
@@ -527,7 +527,7 @@ func checkStatuses(t *testing.T, c *cluster, limited string) {
 				case http.StatusUnauthorized:
 					r.header = nil
 				case http.StatusForbidden:
-					if letsAllKeysIn(op.name) {
+					if acceptsAnyKey(op.name) {
 						continue // TestJWTAuth and TestOIDCLogin are answered so
 					}
 					r.header[0] = "X-API-Key: " + limited
@@ -604,52 +604,52 @@ func TestSwagger(t *testing.T) {
 	}
 }
 
-// A document is openapi.json, compiled once for the process.
-type document struct {
-	doc     map[string]any
-	schemas *jsonschema.Compiler
-	paths   []*docPath
-	general map[int]*described // answers to what is no operation: 400, 404 and 405
-	event   *jsonschema.Schema
-	events  atomic.Int64
+// A apiSpec is openapi.json, compiled once for the process.
+type apiSpec struct {
+	doc      map[string]any
+	schemas  *jsonschema.Compiler
+	paths    []*specPath
+	unrouted map[int]*specResponse // answers to what is no operation: 400, 404 and 405
+	event    *jsonschema.Schema
+	events   atomic.Int64
 }
 
-// A docPath is a path of the document.
-type docPath struct {
+// A specPath is a path of the document.
+type specPath struct {
 	path       string
 	segments   []string
-	operations map[string]*operation // by method, HEAD too
+	operations map[string]*specOperation // by method, HEAD too
 }
 
-// An operation is a method of a path.
-type operation struct {
-	name    string // "GET /api/v1/namespaces"
-	answers map[int]*described
+// An specOperation is a method of a path.
+type specOperation struct {
+	name      string // "GET /api/v1/namespaces"
+	responses map[int]*specResponse
 }
 
-// A described is what is known of an operation's answers with one status.
-type described struct {
+// A specResponse is what is known of an operation's answers with one status.
+type specResponse struct {
 	headers  map[string]*jsonschema.Schema
 	required []string
-	media    map[string]*media            // noBody if there is none
-	asked    map[string]map[string]*media // instead of media, by the parameter that asks for it
+	media    map[string]*specMedia            // noBody if there is none
+	byParam  map[string]map[string]*specMedia // instead of media, by the parameter that asks for it
 	seen     *atomic.Int64
 }
 
-// A media is a body in one media type.
-type media struct {
-	schema *jsonschema.Schema        // nil if there is no body
-	http   map[string]*regexp.Regexp // what the headers say that the document does not list
-	always []string                  // which of them are never missing
-	seen   atomic.Int64
+// A specMedia is a body in one media type.
+type specMedia struct {
+	schema       *jsonschema.Schema        // nil if there is no body
+	extraHeaders map[string]*regexp.Regexp // what the headers say that the document does not list
+	required     []string                  // which of them are never missing
+	seen         atomic.Int64
 }
 
 // noBody stands for the media type of an answer without a body.
 const noBody = "-/-"
 
-// otherForms are the answers of a good status that a parameter asks for, by media type and with the name of their schema. An empty parameter stands
+// alternateResponses are the answers of a good status that a parameter asks for, by media type and with the name of their schema. An empty parameter stands
 // for the header Accept, which a client may send or not.
-var otherForms = []struct {
+var alternateResponses = []struct {
 	operations, param string // the first is a regular expression
 	forms             map[string]string
 }{
@@ -662,8 +662,8 @@ var otherForms = []struct {
 	{`^GET /api/v1/audit`, "", map[string]string{"text/event-stream": "Text"}},
 }
 
-// ownErrors are the errors that an operation answers beside those that errorsOf finds in its route.
-var ownErrors = map[string][]int{
+// extraErrorStatuses are the errors that an operation answers beside those that errorStatuses finds in its route.
+var extraErrorStatuses = map[string][]int{
 	"GET /api/v1/config/{ns}/{key}":     {404, 410, 412},
 	"PUT /api/v1/config/{ns}/{key}":     {409, 412, 422},
 	"DELETE /api/v1/config/{ns}/{key}":  {404, 412, 422},
@@ -693,9 +693,9 @@ var ownErrors = map[string][]int{
 	"GET /api/v1/namespaces/{ns}/programs": {404},
 }
 
-// errorsOf returns the statuses of the errors that an operation may answer.
-func errorsOf(rt *route, name string) []int {
-	all := append([]int{400, 413, 415, 500}, ownErrors[name]...)
+// errorStatuses returns the statuses of the errors that an operation may answer.
+func errorStatuses(rt *route, name string) []int {
+	all := append([]int{400, 413, 415, 500}, extraErrorStatuses[name]...)
 	if rt.role != public {
 		all = append(all, 401, 403, 429)
 	}
@@ -708,8 +708,8 @@ func errorsOf(rt *route, name string) []int {
 	return all
 }
 
-// letsAllKeysIn reports whether an operation refuses no key, so that only a token that no key fits, or a login, is answered 403.
-func letsAllKeysIn(name string) bool {
+// acceptsAnyKey reports whether an operation refuses no key, so that only a token that no key fits, or a login, is answered 403.
+func acceptsAnyKey(name string) bool {
 	return slices.ContainsFunc(nativeRoutes(), func(rt route) bool {
 		return strings.Replace(name, "HEAD ", "GET ", 1) == rt.method+" "+strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern) &&
 			(rt.role == public || rt.role == reader && (rt.scope == ownNamespaces || rt.scope == noNamespace))
@@ -722,9 +722,9 @@ var problemKinds = []*problemKind{
 	errUnsupportedMediaType, errInvalidValue, errTooManyRequests, errNotLeader, errNoLeader, errStaleRead, errBehind, errUnavailable, errOutcomeUnknown, errNoSpace, errInternal,
 }
 
-// moreHeaders are the headers of answers that the document does not list, or does not promise: what they say, and in which answers they stand. An
+// extraHeaderRules are the headers of answers that the document does not list, or does not promise: what they say, and in which answers they stand. An
 // answer is, for example, "200 GET /api/v1/config/{ns}?raw text/plain".
-var moreHeaders = []struct {
+var extraHeaderRules = []struct {
 	name, value, answers string // regular expressions, but for the name
 	always               bool   // in these answers
 }{
@@ -738,11 +738,11 @@ var moreHeaders = []struct {
 	{"X-Accel-Buffering", `no`, ` text/event-stream$`, true},
 	{"Content-Disposition", `attachment; filename="confman-[0-9]+[.]backup"`, ` application/octet-stream$`, true},
 	{"X-Content-Type-Options", `nosniff`, `^200 \S+ /api/\S+ text/plain$`, true},
-	{"X-Content-Type-Options", `nosniff`, documents, true},
-	{"Content-Security-Policy", `default-src 'none'; .*connect-src 'self'.*`, documents, true},
+	{"X-Content-Type-Options", `nosniff`, staticResponses, true},
+	{"Content-Security-Policy", `default-src 'none'; .*connect-src 'self'.*`, staticResponses, true},
 	{"Referrer-Policy", `no-referrer`, `^(200 GET /(console/\S*)?|303 .*) `, true},
 	{"Content-Encoding", `gzip`, `^200 GET /swagger/`, false},
-	{"Cache-Control", `no-cache`, documents, true},
+	{"Cache-Control", `no-cache`, staticResponses, true},
 	{"Cache-Control", `no-store`, ``, true},
 	{"Connection", `.*`, ``, false},
 	{"Content-Length", `\d+`, ``, false},
@@ -751,31 +751,31 @@ var moreHeaders = []struct {
 	{"Transfer-Encoding", `chunked`, ``, false},
 }
 
-const documents = `^200 GET /(console/\S*|swagger\S*|openapi.json)? `
+const staticResponses = `^200 GET /(console/\S*|swagger\S*|openapi.json)? `
 
 // Status, names of headers and media type of every answer are checked. Bodies and the values of headers cost more. They are checked in the first
 // answers of each operation, status and media type, and then in one of sampled, because load tests get the same answer ten thousand times.
 const (
-	firstAnswers = 50
-	sampled      = 100
-	largeBody    = 64 << 10 // of these only firstLarge are checked
-	firstLarge   = 5
+	sampleAfter    = 50
+	sampleInterval = 100
+	largeBody      = 64 << 10 // of these only maxLargeChecks are checked
+	maxLargeChecks = 5
 )
 
-// docURL names the document where a schema is named.
-const docURL = "https://confman/openapi.json"
+// specURL names the document where a schema is named.
+const specURL = "https://confman/openapi.json"
 
-// apiDocument is the document as this process checks by it.
-var apiDocument = sync.OnceValue(func() *document {
-	d, err := newDocument(openapiJSON)
+// sharedSpec is the document as this process checks by it.
+var sharedSpec = sync.OnceValue(func() *apiSpec {
+	d, err := compileSpec(openapiJSON)
 	if err != nil {
 		panic(err) // nothing can be tested
 	}
 	return d
 })
 
-// newDocument compiles an OpenAPI document, and what the tests add to it.
-func newDocument(text []byte) (*document, error) {
+// compileSpec compiles an OpenAPI document, and what the tests add to it.
+func compileSpec(text []byte) (*apiSpec, error) {
 	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
 		return nil, err
@@ -790,10 +790,10 @@ func newDocument(text []byte) (*document, error) {
 	}
 	doc = mergePatch(doc, more)
 	closeObjects(doc)
-	d := &document{doc: doc.(map[string]any), schemas: jsonschema.NewCompiler(), general: map[int]*described{}}
+	d := &apiSpec{doc: doc.(map[string]any), schemas: jsonschema.NewCompiler(), unrouted: map[int]*specResponse{}}
 	d.schemas.DefaultDraft(jsonschema.Draft2020)
 	d.schemas.AssertFormat()
-	if err := d.schemas.AddResource(docURL, doc); err != nil {
+	if err := d.schemas.AddResource(specURL, doc); err != nil {
 		return nil, err
 	}
 
@@ -802,31 +802,31 @@ func newDocument(text []byte) (*document, error) {
 		rt := operations[0]
 		routes[rt.method+" "+strings.NewReplacer("{key...}", "{key}", "{$}", "").Replace(rt.pattern)] = rt
 	}
-	paths, _ := d.at("/paths")
+	paths, _ := d.resolve("/paths")
 	for path, item := range paths.(map[string]any) {
-		p := &docPath{path: path, segments: strings.Split(path, "/")[1:], operations: map[string]*operation{}}
+		p := &specPath{path: path, segments: strings.Split(path, "/")[1:], operations: map[string]*specOperation{}}
 		d.paths = append(d.paths, p)
 		for method := range item.(map[string]any) {
 			if method == "parameters" {
 				continue
 			}
 			name := strings.ToUpper(method) + " " + path
-			op, err := d.operation(name, "/paths/"+pointer(path)+"/"+method+"/responses", routes[name])
+			op, err := d.compileOperation(name, "/paths/"+escapePointer(path)+"/"+method+"/responses", routes[name])
 			if err != nil {
 				return nil, fmt.Errorf("%s: %v", name, err)
 			}
 			p.operations[strings.ToUpper(method)] = op
 			if method == "get" { // HEAD is answered in the same way, without a body
-				head := &operation{"HEAD " + path, map[int]*described{}}
-				for status, a := range op.answers {
-					head.answers[status] = &described{a.headers, a.required, a.media, a.asked, new(atomic.Int64)}
+				head := &specOperation{"HEAD " + path, map[int]*specResponse{}}
+				for status, a := range op.responses {
+					head.responses[status] = &specResponse{a.headers, a.required, a.media, a.byParam, new(atomic.Int64)}
 				}
 				p.operations["HEAD"] = head
 			}
 		}
 	}
 	for _, status := range []int{400, 404, 405} {
-		if d.general[status], err = d.failure(status, "- -"); err != nil {
+		if d.unrouted[status], err = d.compileError(status, "- -"); err != nil {
 			return nil, err
 		}
 	}
@@ -865,10 +865,10 @@ func closeObjects(v any) {
 	}
 }
 
-// operation compiles the answers of an operation, which stand at ptr.
-func (d *document) operation(name, ptr string, rt *route) (*operation, error) {
-	op := &operation{name, map[int]*described{}}
-	all, _ := d.at(ptr)
+// compileOperation compiles the answers of an operation, which stand at ptr.
+func (d *apiSpec) compileOperation(name, ptr string, rt *route) (*specOperation, error) {
+	op := &specOperation{name, map[int]*specResponse{}}
+	all, _ := d.resolve(ptr)
 	for status := range all.(map[string]any) {
 		if status == "default" {
 			continue
@@ -877,38 +877,38 @@ func (d *document) operation(name, ptr string, rt *route) (*operation, error) {
 		if err != nil {
 			return nil, fmt.Errorf("status %q", status)
 		}
-		if op.answers[code], err = d.describe(ptr+"/"+status, code, name); err != nil {
+		if op.responses[code], err = d.compileResponse(ptr+"/"+status, code, name); err != nil {
 			return nil, err
 		}
 	}
 	if rt != nil {
-		for _, status := range errorsOf(rt, name) {
-			if op.answers[status] != nil {
+		for _, status := range errorStatuses(rt, name) {
+			if op.responses[status] != nil {
 				continue
 			}
-			a, err := d.failure(status, name)
+			a, err := d.compileError(status, name)
 			if err != nil {
 				return nil, err
 			}
-			op.answers[status] = a
+			op.responses[status] = a
 		}
 	}
 
-	for _, other := range otherForms {
+	for _, other := range alternateResponses {
 		if !regexp.MustCompile(other.operations).MatchString(name) {
 			continue
 		}
-		if op.answers[200] == nil { // the usual answer has no body
-			op.answers[200] = &described{headers: op.answers[204].headers, asked: map[string]map[string]*media{}, seen: new(atomic.Int64)}
+		if op.responses[200] == nil { // the usual answer has no body
+			op.responses[200] = &specResponse{headers: op.responses[204].headers, byParam: map[string]map[string]*specMedia{}, seen: new(atomic.Int64)}
 		}
-		a := op.answers[200]
+		a := op.responses[200]
 		asking := name
 		if other.param != "" {
 			asking += "?" + other.param
 		}
-		forms := map[string]*media{}
+		forms := map[string]*specMedia{}
 		for kind, schema := range other.forms {
-			m, err := d.body("/components/schemas/"+schema, 200, asking, kind)
+			m, err := d.compileBody("/components/schemas/"+schema, 200, asking, kind)
 			if err != nil {
 				return nil, err
 			}
@@ -917,19 +917,19 @@ func (d *document) operation(name, ptr string, rt *route) (*operation, error) {
 		if other.param == "" {
 			maps.Copy(a.media, forms)
 		} else {
-			a.asked[other.param] = forms
+			a.byParam[other.param] = forms
 		}
 	}
 	return op, nil
 }
 
-// pointer escapes a segment of a JSON pointer.
-func pointer(segment string) string {
+// escapePointer escapes a segment of a JSON pointer.
+func escapePointer(segment string) string {
 	return strings.NewReplacer("~", "~0", "/", "~1").Replace(segment)
 }
 
-// at finds what a JSON pointer, or what it refers to, leads to, and where that really stands.
-func (d *document) at(ptr string) (any, string) {
+// resolve finds what a JSON pointer, or what it refers to, leads to, and where that really stands.
+func (d *apiSpec) resolve(ptr string) (any, string) {
 	var v any = d.doc
 	for seg := range strings.SplitSeq(ptr[1:], "/") {
 		m, _ := v.(map[string]any)
@@ -937,23 +937,23 @@ func (d *document) at(ptr string) (any, string) {
 	}
 	if m, ok := v.(map[string]any); ok && len(m) == 1 {
 		if ref, ok := m["$ref"].(string); ok {
-			return d.at(strings.TrimPrefix(ref, "#"))
+			return d.resolve(strings.TrimPrefix(ref, "#"))
 		}
 	}
 	return v, ptr
 }
 
-// describe compiles the response at ptr, an operation's answer with a good status.
-func (d *document) describe(ptr string, status int, name string) (*described, error) {
-	v, ptr := d.at(ptr)
+// compileResponse compiles the response at ptr, an operation's answer with a good status.
+func (d *apiSpec) compileResponse(ptr string, status int, name string) (*specResponse, error) {
+	v, ptr := d.resolve(ptr)
 	response, ok := v.(map[string]any)
 	if !ok {
 		return nil, fmt.Errorf("openapi.json has no %s", ptr)
 	}
-	a := &described{map[string]*jsonschema.Schema{}, nil, map[string]*media{}, map[string]map[string]*media{}, new(atomic.Int64)}
+	a := &specResponse{map[string]*jsonschema.Schema{}, nil, map[string]*specMedia{}, map[string]map[string]*specMedia{}, new(atomic.Int64)}
 	headers, _ := response["headers"].(map[string]any)
 	for name := range headers {
-		h, at := d.at(ptr + "/headers/" + name)
+		h, at := d.resolve(ptr + "/headers/" + name)
 		sch, err := d.compile(at + "/schema")
 		if err != nil {
 			return nil, err
@@ -966,7 +966,7 @@ func (d *document) describe(ptr string, status int, name string) (*described, er
 	}
 	content, _ := response["content"].(map[string]any)
 	for kind := range content {
-		m, err := d.body(ptr+"/content/"+pointer(kind)+"/schema", status, name, kind)
+		m, err := d.compileBody(ptr+"/content/"+escapePointer(kind)+"/schema", status, name, kind)
 		if err != nil {
 			return nil, err
 		}
@@ -978,9 +978,9 @@ func (d *document) describe(ptr string, status int, name string) (*described, er
 	return a, nil
 }
 
-// failure is what is known of an error with a status.
-func (d *document) failure(status int, name string) (*described, error) {
-	a, err := d.describe("/components/responses/Failure", status, name)
+// compileError is what is known of an error with a status.
+func (d *apiSpec) compileError(status int, name string) (*specResponse, error) {
+	a, err := d.compileResponse("/components/responses/Failure", status, name)
 	if err != nil {
 		return nil, err
 	}
@@ -988,34 +988,34 @@ func (d *document) failure(status int, name string) (*described, error) {
 	return a, nil
 }
 
-// body compiles the schema at ptr for a body of an operation's answer.
-func (d *document) body(ptr string, status int, name, kind string) (m *media, err error) {
+// compileBody compiles the schema at ptr for a body of an operation's answer.
+func (d *apiSpec) compileBody(ptr string, status int, name, kind string) (m *specMedia, err error) {
 	m = newMedia(status, name, kind)
 	m.schema, err = d.compile(ptr)
 	return m, err
 }
 
-func newMedia(status int, name, kind string) *media {
-	m := &media{http: map[string]*regexp.Regexp{}}
-	for _, h := range moreHeaders {
-		if m.http[h.name] != nil || !regexp.MustCompile(h.answers).MatchString(fmt.Sprint(status, " ", name, " ", kind)) {
+func newMedia(status int, name, kind string) *specMedia {
+	m := &specMedia{extraHeaders: map[string]*regexp.Regexp{}}
+	for _, h := range extraHeaderRules {
+		if m.extraHeaders[h.name] != nil || !regexp.MustCompile(h.answers).MatchString(fmt.Sprint(status, " ", name, " ", kind)) {
 			continue
 		}
-		m.http[h.name] = regexp.MustCompile("^(" + h.value + ")$")
+		m.extraHeaders[h.name] = regexp.MustCompile("^(" + h.value + ")$")
 		if h.always {
-			m.always = append(m.always, h.name)
+			m.required = append(m.required, h.name)
 		}
 	}
 	return m
 }
 
-func (d *document) compile(ptr string) (*jsonschema.Schema, error) {
-	return d.schemas.Compile(docURL + "#" + ptr)
+func (d *apiSpec) compile(ptr string) (*jsonschema.Schema, error) {
+	return d.schemas.Compile(specURL + "#" + ptr)
 }
 
-// path finds the path of the document that a request target belongs to, or nil. It cleans nothing, like the program. A key's / may be escaped or not.
-func (d *document) path(target string) *docPath {
-	path := pathOf(target)
+// findPath finds the path of the document that a request target belongs to, or nil. It cleans nothing, like the program. A key's / may be escaped or not.
+func (d *apiSpec) findPath(target string) *specPath {
+	path := targetPath(target)
 	if !strings.HasPrefix(path, "/") {
 		return nil
 	}
@@ -1025,7 +1025,7 @@ func (d *document) path(target string) *docPath {
 			segs[i] = name
 		}
 	}
-	var found *docPath
+	var found *specPath
 	literals := -1 // in found; /namespaces/{ns}/keys rather than what would take keys for a name
 	for _, p := range d.paths {
 		if n := p.match(segs); n > literals {
@@ -1035,8 +1035,8 @@ func (d *document) path(target string) *docPath {
 	return found
 }
 
-// pathOf is the path of a request target, which may name a scheme and a host, too.
-func pathOf(target string) string {
+// targetPath is the path of a request target, which may name a scheme and a host, too.
+func targetPath(target string) string {
 	if u, err := url.ParseRequestURI(target); err == nil {
 		return u.EscapedPath()
 	}
@@ -1045,7 +1045,7 @@ func pathOf(target string) string {
 }
 
 // match returns how many literal segments of p are in segs, -1 if segs are not of p.
-func (p *docPath) match(segs []string) (literals int) {
+func (p *specPath) match(segs []string) (literals int) {
 	last := p.segments[len(p.segments)-1]
 	if len(segs) < len(p.segments) || len(segs) > len(p.segments) && last != "{key}" {
 		return -1
@@ -1064,40 +1064,40 @@ func (p *docPath) match(segs []string) (literals int) {
 	return literals
 }
 
-// beforeUs are the statuses with which net/http refuses what is no request.
-var beforeUs = []int{400, 417, 431, 501, 505}
+// netHTTPStatuses are the statuses with which net/http refuses what is no request.
+var netHTTPStatuses = []int{400, 417, 431, 501, 505}
 
 // check returns what the document does not allow in an answer.
-func (d *document) check(method, target string, a *httpResponse) error {
-	if a.status < 200 || strings.HasPrefix(pathOf(target), consulPrefix) {
+func (d *apiSpec) check(method, target string, a *httpResponse) error {
+	if a.status < 200 || strings.HasPrefix(targetPath(target), consulPrefix) {
 		return nil // the answer is still to come, or it is Consul's API, which docs/consul.md describes
 	}
 	kind, _, err := mime.ParseMediaType(cmp.Or(a.header.Get("Content-Type"), noBody))
 	if err != nil {
 		return fmt.Errorf("Content-Type %q: %v", a.header.Get("Content-Type"), err)
 	}
-	if a.header["X-Correlation-Id"] == nil && (kind == "text/plain" || kind == noBody) && slices.Contains(beforeUs, a.status) {
+	if a.header["X-Correlation-Id"] == nil && (kind == "text/plain" || kind == noBody) && slices.Contains(netHTTPStatuses, a.status) {
 		return nil
 	}
-	p := d.path(target)
-	var is *described
+	p := d.findPath(target)
+	var is *specResponse
 	switch {
 	case p != nil && p.operations[method] != nil:
-		is = p.operations[method].answers[a.status]
+		is = p.operations[method].responses[a.status]
 	case a.status == http.StatusBadRequest, a.status == http.StatusNotFound && p == nil, a.status == http.StatusMethodNotAllowed && p != nil:
-		is = d.general[a.status]
+		is = d.unrouted[a.status]
 	}
 	if is == nil {
 		return fmt.Errorf("status %d is not documented", a.status)
 	}
 	is.seen.Add(1)
-	m := is.form(target)[kind]
+	m := is.mediaTypes(target)[kind]
 	if m == nil {
 		return fmt.Errorf("a body of type %s is not documented", kind)
 	}
 
-	required := slices.Concat(is.required, m.always)
-	if strings.HasPrefix(pathOf(target), "/api/") { // the description of errors is shared with other paths
+	required := slices.Concat(is.required, m.required)
+	if strings.HasPrefix(targetPath(target), "/api/") { // the description of errors is shared with other paths
 		required = append(required, "Confman-Node", "Confman-Revision")
 	}
 	for _, name := range required {
@@ -1106,15 +1106,15 @@ func (d *document) check(method, target string, a *httpResponse) error {
 		}
 	}
 	for name := range a.header {
-		if is.headers[name] == nil && m.http[name] == nil {
+		if is.headers[name] == nil && m.extraHeaders[name] == nil {
 			return fmt.Errorf("the header %s is not documented", name)
 		}
 	}
 	n := m.seen.Add(1)
-	if n > firstAnswers && n%sampled != 0 || n > firstLarge && len(a.body) > largeBody {
+	if n > sampleAfter && n%sampleInterval != 0 || n > maxLargeChecks && len(a.body) > largeBody {
 		return nil
 	}
-	if err := is.checkValues(m, a.header); err != nil {
+	if err := is.checkHeaderValues(m, a.header); err != nil {
 		return err
 	}
 	if method == http.MethodHead || m.schema == nil {
@@ -1139,11 +1139,11 @@ func (d *document) check(method, target string, a *httpResponse) error {
 	return checkProblem(method, a.status, body.(map[string]any))
 }
 
-// form returns what an answer to a target may be, by media type.
-func (is *described) form(target string) map[string]*media {
+// mediaTypes returns what an answer to a target may be, by media type.
+func (is *specResponse) mediaTypes(target string) map[string]*specMedia {
 	_, query, _ := strings.Cut(target, "?")
 	params, _ := url.ParseQuery(query) // what it does not understand has asked for nothing
-	for param, forms := range is.asked {
+	for param, forms := range is.byParam {
 		isOff := slices.Contains(boolParams, param) && params.Get(param) != "" && !isTrue(params.Get(param))
 		if params.Has(param) && !isOff {
 			return forms
@@ -1157,13 +1157,13 @@ func isTrue(s string) bool {
 	return err == nil && on
 }
 
-// checkValues checks the values of headers.
-func (is *described) checkValues(m *media, header http.Header) error {
+// checkHeaderValues checks the values of headers.
+func (is *specResponse) checkHeaderValues(m *specMedia, header http.Header) error {
 	for name, values := range header {
 		said := strings.Join(values, ", ")
 		if is.headers[name] == nil {
-			if !m.http[name].MatchString(said) {
-				return fmt.Errorf("the header %s: %q is not %v", name, said, m.http[name])
+			if !m.extraHeaders[name].MatchString(said) {
+				return fmt.Errorf("the header %s: %q is not %v", name, said, m.extraHeaders[name])
 			}
 			continue
 		}
@@ -1210,23 +1210,23 @@ var undocumented struct {
 
 // documented checks an answer that a test got. The error is for the test; TestMain has it too.
 func documented(method, target string, a *httpResponse) error {
-	return noted(method, target, a.status, apiDocument().check(method, target, a))
+	return recordViolation(method, target, a.status, sharedSpec().check(method, target, a))
 }
 
 // documentedEvent checks the data of an event of a stream.
 func documentedEvent(data string) error {
-	d := apiDocument()
-	if n := d.events.Add(1); n > firstAnswers && n%sampled != 0 {
+	d := sharedSpec()
+	if n := d.events.Add(1); n > sampleAfter && n%sampleInterval != 0 {
 		return nil
 	}
 	v, err := jsonschema.UnmarshalJSON(strings.NewReader(data))
 	if err == nil {
 		err = d.event.Validate(v)
 	}
-	return noted("GET", "an event", 200, err)
+	return recordViolation("GET", "an event", 200, err)
 }
 
-func noted(method, target string, status int, err error) error {
+func recordViolation(method, target string, status int, err error) error {
 	if err == nil {
 		return nil
 	}
