@@ -1,6 +1,7 @@
-// The benchmarks measure three nodes on this machine, with the clients on the same machine. Other systems that do the same work take turns with Confman,
-// three rounds each, and what is reported are medians, so a machine that slows down for a while does not decide. What was ordered stands beside each figure.
-// None fails because the machine is slow. -short is for a run that only proves that the benchmarks work.
+// This file holds the benchmarks. They run three nodes and their clients on one machine. Systems
+// under comparison take turns for three rounds, and the medians are reported, so that a temporary
+// slowdown does not skew the result. Targets are reported next to the measurements, but a missed
+// target never fails a benchmark. Use -short to check only that the benchmarks work.
 
 package main
 
@@ -8,6 +9,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -26,16 +28,14 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"encoding/json"
 )
 
 const (
-	benchValueSize   = 256              // bytes of every value
-	roundTripTimeout = 20 * time.Second // for one exchange on a wire
+	benchValueSize   = 256 // bytes
+	roundTripTimeout = 20 * time.Second
 )
 
-// benchKeys is the number of keys that the store holds while it is measured.
+// benchKeys returns the number of keys in the store during a benchmark.
 func benchKeys() int {
 	if testing.Short() {
 		return 2_000
@@ -43,20 +43,18 @@ func benchKeys() int {
 	return 100_000
 }
 
-// A benchConn is one keep-alive connection to a node, with the least client that can
-// tell an answer's end: the load generator shares two cores with what it
-// measures.
+// A benchConn is a minimal HTTP client on one keep-alive connection. It parses as little as
+// possible, because the load generator competes for CPU with the servers that it measures.
 type benchConn struct {
 	conn net.Conn
 	r    *bufio.Reader
 
-	timeout time.Duration // for one exchange, roundTripTimeout where it is 0
-	status  int           // of the last answer
-	etag    uint64        // of the last answer, 0 if it had none
-	body    []byte        // of the last answer, valid until the next exchange; nil if the buffer does not hold it
+	timeout time.Duration // per round trip; 0 means roundTripTimeout
+	status  int           // of the last response
+	etag    uint64        // of the last response, or 0
+	body    []byte        // valid until the next round trip; nil if larger than the read buffer
 }
 
-// dialBench connects a wire to addr.
 func dialBench(addr string) (*benchConn, error) {
 	conn, err := net.DialTimeout("tcp", addr, 5*time.Second)
 	if err != nil {
@@ -65,77 +63,77 @@ func dialBench(addr string) (*benchConn, error) {
 	return &benchConn{conn: conn, r: bufio.NewReaderSize(conn, 4<<10)}, nil
 }
 
-// roundTrip sends a whole request and reads the answer: status line, ETag and
-// Content-Length, and as many bytes of body.
-func (w *benchConn) roundTrip(req []byte) error {
-	w.conn.SetDeadline(time.Now().Add(cmp.Or(w.timeout, roundTripTimeout)))
-	if _, err := w.conn.Write(req); err != nil {
+// roundTrip sends req and reads the response's status, ETag and body.
+func (c *benchConn) roundTrip(req []byte) error {
+	c.conn.SetDeadline(time.Now().Add(cmp.Or(c.timeout, roundTripTimeout)))
+	if _, err := c.conn.Write(req); err != nil {
 		return err
 	}
-	line, err := w.r.ReadSlice('\n')
+	line, err := c.r.ReadSlice('\n')
 	if err != nil {
 		return err
 	}
 	if len(line) < 12 || !bytes.HasPrefix(line, []byte("HTTP/1.1 ")) {
-		return fmt.Errorf("status line %q", line)
+		return fmt.Errorf("malformed status line %q", line)
 	}
-	w.status, w.etag = int(line[9]-'0')*100+int(line[10]-'0')*10+int(line[11]-'0'), 0
+	c.status, c.etag = int(line[9]-'0')*100+int(line[10]-'0')*10+int(line[11]-'0'), 0
 	length := -1
-	if w.status == http.StatusNoContent || w.status == http.StatusNotModified {
+	if c.status == http.StatusNoContent || c.status == http.StatusNotModified {
 		length = 0
 	}
 	for {
-		line, err := w.r.ReadSlice('\n')
+		line, err := c.r.ReadSlice('\n')
 		if err != nil {
 			return err
 		}
 		if len(line) <= 2 {
 			break
 		}
-		// Go's server spells header names in one way only.
+		// Go's server always sends canonical header names.
 		if v, ok := bytes.CutPrefix(line, []byte("Content-Length: ")); ok {
 			if length, err = strconv.Atoi(string(bytes.TrimSpace(v))); err != nil {
 				return err
 			}
 		} else if v, ok := bytes.CutPrefix(line, []byte("Etag: \"")); ok {
-			if w.etag, err = strconv.ParseUint(string(bytes.TrimRight(v, "\"\r\n")), 10, 64); err != nil {
+			if c.etag, err = strconv.ParseUint(string(bytes.TrimRight(v, "\"\r\n")), 10, 64); err != nil {
 				return err
 			}
 		}
 	}
 	if length < 0 {
-		return fmt.Errorf("answer %d without Content-Length", w.status)
+		return fmt.Errorf("%d response has no Content-Length", c.status)
 	}
-	w.body = nil
-	if length <= w.r.Size() {
-		if w.body, err = w.r.Peek(length); err != nil {
+	c.body = nil
+	if length <= c.r.Size() {
+		if c.body, err = c.r.Peek(length); err != nil {
 			return err
 		}
 	}
-	_, err = w.r.Discard(length)
+	_, err = c.r.Discard(length)
 	return err
 }
 
-// A requestTemplate is the text of one HTTP request with a number in it that changes
-// from use to use while the length stays.
+// A requestTemplate is a raw HTTP request whose key and value contain fixed-width numbers, so that
+// they can be changed in place.
 type requestTemplate struct {
 	text       []byte
-	key, value int // where the number of the key and that of the value stand; 0 for none
+	key, value int // offsets of the numbers in text, or 0 if absent
 }
 
-// numberWidth is the room for a number: as many digits, zeros first.
+// numberWidth is the number of digits in a template's zero-padded numbers.
 const numberWidth = 10
 
-// newGet makes a request that reads a key of the benchmark's namespace.
+// newGet returns a request that reads a key in the bench namespace.
 func newGet(query string) *requestTemplate {
 	const start = "GET /api/v1/config/bench/k"
 	return &requestTemplate{
-		text: []byte(start + strings.Repeat("0", numberWidth) + query + " HTTP/1.1\r\nHost: bench\r\nX-API-Key: " + adminKey + "\r\n\r\n"),
-		key:  len(start),
+		text: []byte(start + strings.Repeat("0", numberWidth) + query +
+			" HTTP/1.1\r\nHost: bench\r\nX-API-Key: " + adminKey + "\r\n\r\n"),
+		key: len(start),
 	}
 }
 
-// newPut makes a request that sets a key of the benchmark's namespace.
+// newPut returns a request that sets a key in the bench namespace.
 func newPut() *requestTemplate {
 	const start = "PUT /api/v1/config/bench/k"
 	body := `{"value":"` + strings.Repeat("x", benchValueSize-numberWidth) + strings.Repeat("0", numberWidth) + `"}`
@@ -146,27 +144,26 @@ func newPut() *requestTemplate {
 	return r
 }
 
-// render puts the numbers into the text, which is valid until the next call.
+// render fills in the numbers and returns the request, which is valid until the next call.
 func (r *requestTemplate) render(key, value int) []byte {
-	for _, f := range []struct{ at, n int }{{r.key, key}, {r.value, value}} {
-		if f.at == 0 {
+	for _, f := range []struct{ offset, n int }{{r.key, key}, {r.value, value}} {
+		if f.offset == 0 {
 			continue
 		}
 		for i := numberWidth - 1; i >= 0; i-- {
-			r.text[f.at+i] = byte('0' + f.n%10)
+			r.text[f.offset+i] = byte('0' + f.n%10)
 			f.n /= 10
 		}
 	}
 	return r.text
 }
 
-// quantile returns the q-th part of sorted samples: never an average of two.
+// quantile returns the q-quantile of sorted samples, without interpolation.
 func quantile(sorted []time.Duration, q float64) time.Duration {
 	return sorted[int(q*float64(len(sorted)-1))]
 }
 
-// preload fills the benchmark's namespace by PATCH: 5,000 keys of 256 bytes
-// stay under the 2 MiB that a body may have.
+// preload fills the bench namespace. Batches of 5,000 keys stay under the 2 MiB body limit.
 func preload(tb testing.TB, c *cluster) {
 	tb.Helper()
 	const batch = 5_000
@@ -177,62 +174,63 @@ func preload(tb testing.TB, c *cluster) {
 			body = fmt.Appendf(body, "\"k%0*d\":\"%s\",", numberWidth, k, value)
 		}
 		body[len(body)-1] = '}'
-		if a := leader.request(tb, "PATCH", "/api/v1/config/bench", string(body)); a.status != http.StatusOK {
-			tb.Fatalf("PATCH of keys from %d: %v", first, a)
+		if resp := leader.request(tb, "PATCH", "/api/v1/config/bench", string(body)); resp.status != http.StatusOK {
+			tb.Fatalf("loading keys from %d: got %v, want 200", first, resp)
 		}
 	}
 	c.converge()
 }
 
-// An sendFunc sends one request over a connection of its own and returns the body of the answer, valid
-// until the next call. An answer that does not do what was asked for is an error: nobody is measured
-// on those.
+// A sendFunc sends a request over a dedicated connection and returns the response body, which is
+// valid until the next call. An unsuccessful response is an error, so that failures are never
+// counted as throughput.
 type sendFunc func(request []byte) (body []byte, err error)
 
 // A benchOp is one kind of request to a system.
 type benchOp struct {
 	request func() *requestTemplate
-	minBody int // bytes of an answer that holds what was asked for
+	minBody int // minimum size of a successful response body
 }
 
-// A benchSystem is what is measured.
+// A benchSystem is a running system under test.
 type benchSystem struct {
 	name    string
-	missing string       // what this machine lacks for it; empty where it runs, and else nothing below counts
-	pids    func() []int // of all its processes
+	missing string // an unmet prerequisite; if set, the other fields are unset
+	pids    func() []int
 	node    func(tb testing.TB, role string) (addr string)
-	dial    func(tb testing.TB, addr string, least int) sendFunc
+	dial    func(tb testing.TB, addr string, minBody int) sendFunc
 	ops     map[string]benchOp // "read", "consistent" or "write"
-	cluster *cluster           // if it is of ours
+	cluster *cluster           // nil unless the system is Confman
 }
 
-// dialHTTP is the dial of systems that speak HTTP.
-func dialHTTP(tb testing.TB, addr string, least int) sendFunc {
+// dialHTTP implements benchSystem.dial for HTTP servers.
+func dialHTTP(tb testing.TB, addr string, minBody int) sendFunc {
 	tb.Helper()
-	w, err := dialBench(addr)
+	c, err := dialBench(addr)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	tb.Cleanup(func() { w.conn.Close() })
+	tb.Cleanup(func() { c.conn.Close() })
 	return func(request []byte) ([]byte, error) {
-		if err := w.roundTrip(request); err != nil {
+		if err := c.roundTrip(request); err != nil {
 			return nil, err
 		}
-		if w.status/100 != 2 || len(w.body) < least {
-			return nil, fmt.Errorf("status %d, %d bytes where %d are the least: %.200q", w.status, len(w.body), least, w.body)
+		if c.status/100 != 2 || len(c.body) < minBody {
+			return nil, fmt.Errorf("got status %d and %d bytes, want 2xx and at least %d bytes: %.200q",
+				c.status, len(c.body), minBody, c.body)
 		}
-		return w.body, nil
+		return c.body, nil
 	}
 }
 
-// startConfman starts this program, three nodes with all keys in place.
+// startConfman starts a preloaded three-node cluster.
 func startConfman(tb testing.TB) *benchSystem {
 	tb.Helper()
 	return startBinary(tb, "confman", "")
 }
 
-// startBaseline starts the same of an earlier test binary, CONFMAN_BEFORE, if that is set: what a change brings is
-// seen where both take turns.
+// startBaseline starts a cluster from the older test binary in CONFMAN_BEFORE, if set, so that the
+// effect of a change can be measured side by side.
 func startBaseline(tb testing.TB) []*benchSystem {
 	tb.Helper()
 	if exe := os.Getenv("CONFMAN_BEFORE"); exe != "" {
@@ -241,7 +239,8 @@ func startBaseline(tb testing.TB) []*benchSystem {
 	return nil
 }
 
-// startBinary is startConfman of the test binary exe, this one if empty.
+// startBinary starts a preloaded three-node cluster from the test binary exe, or from the current
+// one if exe is empty.
 func startBinary(tb testing.TB, name, exe string) *benchSystem {
 	tb.Helper()
 	c := newCluster(tb, 3)
@@ -249,7 +248,7 @@ func startBinary(tb testing.TB, name, exe string) *benchSystem {
 		n.exe = exe
 	}
 	if exe != "" {
-		c.expectedErrors = []string{"raft: "} // earlier programs log its lines as errors
+		c.expectedErrors = []string{"raft: "} // older versions log Raft's messages as errors
 	}
 	c.start()
 	preload(tb, c)
@@ -277,8 +276,7 @@ func startBinary(tb testing.TB, name, exe string) *benchSystem {
 	}
 }
 
-// startBenchProcess starts a program that lives no longer than the test and returns its process. What it says is in
-// the file dir/name.log.
+// startBenchProcess starts cmd, logs its output to dir/name.log, and kills it when the test ends.
 func startBenchProcess(tb testing.TB, dir, name string, cmd *exec.Cmd) (pid int) {
 	tb.Helper()
 	log, err := os.Create(filepath.Join(dir, name+".log"))
@@ -302,9 +300,9 @@ func startBenchProcess(tb testing.TB, dir, name string, cmd *exec.Cmd) (pid int)
 	return cmd.Process.Pid
 }
 
-// etcdKeyPrefix is the start of etcd's keys and etcdValue all but the number of its values. The gateway takes
-// base64, in which digits stand for themselves, so a number in the middle of it is still a number
-// that a request can change: 9 bytes of key and 256 of value in all.
+// etcd's gateway takes keys and values in base64. Digits are valid base64, so a template can still
+// embed its numbers: after etcdKeyPrefix in the key, and between etcdHead and etcdTail in the
+// value. Decoded, a key has 9 bytes and a value 256.
 const (
 	etcdKeyPrefix = "kk"
 	etcdTail      = `xQ==`
@@ -312,36 +310,37 @@ const (
 
 var etcdHead = strings.Repeat("x", 344-numberWidth-len(etcdTail))
 
-// newEtcdRequest makes a request to etcd's gateway whose body is head, the key, and what follows. In what
-// follows, # is the value.
+// newEtcdRequest returns a request to etcd's gateway whose body is head, the key, and rest. A # in
+// rest is replaced by the value.
 func newEtcdRequest(path, head, rest string) *requestTemplate {
 	zeros := strings.Repeat("0", numberWidth)
 	r := &requestTemplate{}
-	before, after, valued := strings.Cut(rest, "#")
+	before, after, hasValue := strings.Cut(rest, "#")
 	body := head + etcdKeyPrefix + zeros + before
-	if valued {
+	if hasValue {
 		body += etcdHead + zeros + etcdTail + after
 	}
 	start := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n", path, len(body))
 	r.text = []byte(start + body)
 	r.key = len(start) + len(head) + len(etcdKeyPrefix)
-	if valued {
+	if hasValue {
 		r.value = r.key + numberWidth + len(before) + len(etcdHead)
 	}
 	return r
 }
 
-// startEtcd starts Debian's etcd with its defaults, spoken to as HTTP and JSON.
+// startEtcd starts a preloaded three-node etcd cluster with default settings. Requests go through
+// its JSON gateway.
 func startEtcd(tb testing.TB) *benchSystem {
 	tb.Helper()
 	s := &benchSystem{name: "etcd"}
 	exe, err := exec.LookPath("etcd")
 	if err != nil {
-		s.missing = "Debian's package etcd-server"
+		s.missing = "the Debian package etcd-server"
 		return s
 	}
 	const size = 3
-	// More operations in a transaction than the default make the keys' loading fast, and touch nothing else.
+	// Raising --max-txn-ops speeds up preloading and affects nothing else.
 	const batch = 1_000
 	dir := tb.TempDir()
 	var addrs, members []string
@@ -389,7 +388,7 @@ func startEtcd(tb testing.TB) *benchSystem {
 					return nil
 				}
 			}
-			return fmt.Errorf("etcd: no node is %s", role)
+			return fmt.Errorf("etcd: no %s found", role)
 		})
 		return addr
 	}
@@ -409,25 +408,25 @@ func startEtcd(tb testing.TB) *benchSystem {
 				etcdKeyPrefix, numberWidth, k, etcdHead, numberWidth, 0, etcdTail))
 		}
 		if doc, err := post(leader, "/v3/kv/txn", `{"success":[`+strings.Join(puts, ",")+`]}`); err != nil || !doc.Succeeded {
-			tb.Fatalf("etcd: keys from %d: %v, %v", first, doc, err)
+			tb.Fatalf("etcd: loading keys from %d: %v, %v", first, doc, err)
 		}
 	}
 	return s
 }
 
-// startCannedServer starts a program that answers every request with what Confman has answered to one: body and headers are the
-// same.
-func startCannedServer(tb testing.TB, ours *benchSystem) *benchSystem {
+// startCannedServer starts a bare net/http server that replays one of Confman's read responses,
+// headers included. It shows the best throughput that net/http allows.
+func startCannedServer(tb testing.TB, confman *benchSystem) *benchSystem {
 	tb.Helper()
-	w, err := dialBench(ours.node(tb, "leader"))
+	c, err := dialBench(confman.node(tb, "leader"))
 	if err != nil {
 		tb.Fatal(err)
 	}
-	defer w.conn.Close()
-	if _, err := w.conn.Write(newGet("").render(0, 0)); err != nil {
+	defer c.conn.Close()
+	if _, err := c.conn.Write(newGet("").render(0, 0)); err != nil {
 		tb.Fatal(err)
 	}
-	resp, err := http.ReadResponse(w.r, nil)
+	resp, err := http.ReadResponse(c.r, nil)
 	if err != nil || resp.StatusCode != http.StatusOK {
 		tb.Fatal(resp, err)
 	}
@@ -435,7 +434,7 @@ func startCannedServer(tb testing.TB, ours *benchSystem) *benchSystem {
 	if err := resp.Write(&text); err != nil {
 		tb.Fatal(err)
 	}
-	answer := text.Bytes()
+	canned := text.Bytes()
 	exe, err := os.Executable()
 	if err != nil {
 		tb.Fatal(err)
@@ -443,7 +442,7 @@ func startCannedServer(tb testing.TB, ours *benchSystem) *benchSystem {
 	addr := fmt.Sprintf("127.0.0.1:%d", freePort(tb))
 	cmd := exec.Command(exe)
 	cmd.Env = append(os.Environ(), "CONFMAN_HANDLER="+addr)
-	cmd.Stdin = bytes.NewReader(answer)
+	cmd.Stdin = bytes.NewReader(canned)
 	pid := startBenchProcess(tb, tb.TempDir(), "handler", cmd)
 	eventually(tb, 10*time.Second, func() error {
 		got, err := client.Get("http://" + addr)
@@ -453,8 +452,8 @@ func startCannedServer(tb testing.TB, ours *benchSystem) *benchSystem {
 		defer got.Body.Close()
 		body, err := io.ReadAll(got.Body)
 		names, want := slices.Sorted(maps.Keys(got.Header)), slices.Sorted(maps.Keys(resp.Header))
-		if err != nil || !slices.Equal(names, want) || !bytes.HasSuffix(answer, body) || int64(len(body)) != resp.ContentLength {
-			return fmt.Errorf("the handler answers %q, %q, %v, Confman %q", names, body, err, answer)
+		if err != nil || !slices.Equal(names, want) || !bytes.HasSuffix(canned, body) || int64(len(body)) != resp.ContentLength {
+			return fmt.Errorf("canned server: got headers %q, body %q, error %v; want %q", names, body, err, canned)
 		}
 		return nil
 	})
@@ -463,11 +462,12 @@ func startCannedServer(tb testing.TB, ours *benchSystem) *benchSystem {
 		pids: func() []int { return []int{pid} },
 		node: func(testing.TB, string) string { return addr },
 		dial: dialHTTP,
-		ops:  map[string]benchOp{"read": ours.ops["read"]},
+		ops:  map[string]benchOp{"read": confman.ops["read"]},
 	}
 }
 
-// serveCannedResponse is the process that startCannedServer starts: it serves the answer that it reads from standard input.
+// serveCannedResponse is the main function of the process that startCannedServer starts. It serves
+// the response that it reads from standard input.
 func serveCannedResponse(addr string) {
 	resp, err := http.ReadResponse(bufio.NewReader(os.Stdin), nil)
 	if err != nil {
@@ -487,19 +487,20 @@ func serveCannedResponse(addr string) {
 	})))
 }
 
-// generateLoad has every asker work until d is over, and returns how long each request took.
-func generateLoad(askers []sendFunc, d time.Duration, next func() func() []byte) (took []time.Duration, err error) {
+// generateLoad sends requests on all connections concurrently for d, and returns their latencies.
+// Each connection calls newSource once to get its source of requests.
+func generateLoad(senders []sendFunc, d time.Duration, newSource func() func() []byte) (latencies []time.Duration, err error) {
 	var (
 		wg      sync.WaitGroup
-		samples = make([][]time.Duration, len(askers))
-		errs    = make([]error, len(askers))
+		samples = make([][]time.Duration, len(senders))
+		errs    = make([]error, len(senders))
 		begin   = time.Now()
 	)
-	for i, ask := range askers {
+	for i, send := range senders {
 		wg.Go(func() {
-			text := next()
+			nextRequest := newSource()
 			for start := begin; start.Sub(begin) < d && errs[i] == nil; start = time.Now() {
-				if _, errs[i] = ask(text()); errs[i] == nil {
+				if _, errs[i] = send(nextRequest()); errs[i] == nil {
 					samples[i] = append(samples[i], time.Since(start))
 				}
 			}
@@ -509,16 +510,16 @@ func generateLoad(askers []sendFunc, d time.Duration, next func() func() []byte)
 	return slices.Concat(samples...), errors.Join(errs...)
 }
 
-// A benchResult is what one system did, in one round or as the median of them.
+// A benchResult is one system's performance in one round, or the median of several rounds.
 type benchResult struct {
-	rate           float64 // operations a second
-	p50, p99       float64 // ms; p99 is 0 of fewer than 100 operations
-	server, client float64 // microseconds of processor time for an operation
-	idle           float64 // percent of a core that its processes take while others have their turn
+	rate           float64 // operations per second
+	p50, p99       float64 // milliseconds; p99 is 0 with fewer than 100 samples
+	server, client float64 // CPU microseconds per operation
+	idle           float64 // percent of a core used during the other systems' turns
 }
 
-// median returns the median of each member.
-func median(of []benchResult) (m benchResult) {
+// median returns the median of each field.
+func median(results []benchResult) (m benchResult) {
 	for _, f := range []func(*benchResult) *float64{
 		func(f *benchResult) *float64 { return &f.rate },
 		func(f *benchResult) *float64 { return &f.p50 },
@@ -528,8 +529,8 @@ func median(of []benchResult) (m benchResult) {
 		func(f *benchResult) *float64 { return &f.idle },
 	} {
 		var all []float64
-		for i := range of {
-			all = append(all, *f(&of[i]))
+		for i := range results {
+			all = append(all, *f(&results[i]))
 		}
 		slices.Sort(all)
 		*f(&m) = all[len(all)/2]
@@ -537,7 +538,7 @@ func median(of []benchResult) (m benchResult) {
 	return m
 }
 
-// cpuTime is the processor time of processes so far, in user mode and in the system.
+// cpuTime returns the total user and system CPU time of the processes.
 func cpuTime(tb testing.TB, pids []int) (sum time.Duration) {
 	tb.Helper()
 	for _, pid := range pids {
@@ -545,8 +546,8 @@ func cpuTime(tb testing.TB, pids []int) (sum time.Duration) {
 		if err != nil {
 			tb.Fatal(err)
 		}
-		// The name, in parentheses, may hold anything. proc(5): utime and stime are the 14th and 15th, in
-		// ticks of which a second has 100.
+		// Skip the command name, which is in parentheses and may contain anything. utime and stime
+		// are fields 14 and 15 in proc(5), in ticks of 10 ms.
 		f := bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:])
 		for _, ticks := range f[11:13] {
 			var n time.Duration
@@ -559,119 +560,119 @@ func cpuTime(tb testing.TB, pids []int) (sum time.Duration) {
 	return sum
 }
 
-// A benchLoad is what a comparison asks every system for.
+// A benchLoad is the workload for a comparison.
 type benchLoad struct {
-	op      string // a key of jobs
-	role    string // of the node that is asked
+	op      string // a key of benchSystem.ops
+	role    string // the target node: "leader" or "follower"
 	clients int
 }
 
-// A roundStats is what one system has done in the turns of one round.
+// roundStats accumulates one system's turns in one round.
 type roundStats struct {
 	latencies      []time.Duration
 	elapsed        time.Duration
-	server, client time.Duration // of processors
-	idle, others   time.Duration // the same of the server while others had their turn, and how long that was
+	server, client time.Duration // CPU time
+	idle, others   time.Duration // server CPU time during the other systems' turns, and their duration
 }
 
-// result is what the turns come to.
-func (t *roundStats) result() benchResult {
-	slices.Sort(t.latencies)
-	n := float64(len(t.latencies))
-	f := benchResult{
-		rate:   n / t.elapsed.Seconds(),
-		p50:    float64(quantile(t.latencies, 0.50)) / 1e6,
-		server: float64(t.server) / 1e3 / n,
-		client: float64(t.client) / 1e3 / n,
-		idle:   100 * float64(t.idle) / float64(t.others),
+// result summarizes the round.
+func (s *roundStats) result() benchResult {
+	slices.Sort(s.latencies)
+	n := float64(len(s.latencies))
+	r := benchResult{
+		rate:   n / s.elapsed.Seconds(),
+		p50:    float64(quantile(s.latencies, 0.50)) / 1e6,
+		server: float64(s.server) / 1e3 / n,
+		client: float64(s.client) / 1e3 / n,
+		idle:   100 * float64(s.idle) / float64(s.others),
 	}
-	if len(t.latencies) >= 100 {
-		f.p99 = float64(quantile(t.latencies, 0.99)) / 1e6
+	if len(s.latencies) >= 100 {
+		r.p99 = float64(quantile(s.latencies, 0.99)) / 1e6
 	}
-	return f
+	return r
 }
 
-// compareSystems has the systems take turns at l, and returns the medians of three rounds by name. Systems that are
-// missing, or that have no such job, are not there. The turns are short and a round has several of each, so that a machine
-// whose speed changes within seconds is the same for all.
-func compareSystems(b *testing.B, l benchLoad, systems ...*benchSystem) map[string]benchResult {
+// compareSystems runs load on each system and returns the median of three rounds, by system name.
+// It skips systems that are unavailable or lack the operation. Each round interleaves several short
+// turns per system, so that changes in the machine's speed affect all systems equally.
+func compareSystems(b *testing.B, load benchLoad, systems ...*benchSystem) map[string]benchResult {
 	b.Helper()
-	each, times := 500*time.Millisecond, 4
+	turnLength, turnsPerRound := 500*time.Millisecond, 4
 	if testing.Short() {
-		each, times = 100*time.Millisecond, 1
+		turnLength, turnsPerRound = 100*time.Millisecond, 1
 	}
 	self := []int{os.Getpid()}
-	var value atomic.Int64 // makes every write a change
-	type player struct {
+	var value atomic.Int64 // unique, so that no write is a no-op
+	type contender struct {
 		*benchSystem
-		askers []sendFunc
-		next   func() func() []byte
-		spent  time.Duration // by the system when its last turn was over
-		over   time.Time
-		rounds []benchResult
+		senders   []sendFunc
+		newSource func() func() []byte
+		cpu       time.Duration // CPU time at turnEnd
+		turnEnd   time.Time
+		rounds    []benchResult
 	}
-	play := func(p *player, t *roundStats) {
-		server, client, start := cpuTime(b, p.pids()), cpuTime(b, self), time.Now()
-		took, err := generateLoad(p.askers, each, p.next)
+	runTurn := func(c *contender, stats *roundStats) {
+		server, client, start := cpuTime(b, c.pids()), cpuTime(b, self), time.Now()
+		latencies, err := generateLoad(c.senders, turnLength, c.newSource)
 		if err != nil {
-			b.Fatalf("%s: %v", p.name, err)
+			b.Fatalf("%s: %v", c.name, err)
 		}
-		if !p.over.IsZero() {
-			t.idle += server - p.spent
-			t.others += start.Sub(p.over)
+		if !c.turnEnd.IsZero() {
+			stats.idle += server - c.cpu
+			stats.others += start.Sub(c.turnEnd)
 		}
-		p.spent, p.over = cpuTime(b, p.pids()), time.Now()
-		t.latencies = append(t.latencies, took...)
-		t.elapsed += p.over.Sub(start)
-		t.server += p.spent - server
-		t.client += cpuTime(b, self) - client
+		c.cpu, c.turnEnd = cpuTime(b, c.pids()), time.Now()
+		stats.latencies = append(stats.latencies, latencies...)
+		stats.elapsed += c.turnEnd.Sub(start)
+		stats.server += c.cpu - server
+		stats.client += cpuTime(b, self) - client
 	}
-	var players []*player
+	var contenders []*contender
 	for _, s := range systems {
-		j, ok := s.ops[l.op]
+		op, ok := s.ops[load.op]
 		if s.missing != "" || !ok {
 			continue
 		}
-		p := &player{benchSystem: s, next: func() func() []byte {
-			r := j.request()
+		c := &contender{benchSystem: s, newSource: func() func() []byte {
+			r := op.request()
 			return func() []byte { return r.render(rand.IntN(benchKeys()), int(value.Add(1))) }
 		}}
-		addr := s.node(b, l.role)
-		for range l.clients {
-			p.askers = append(p.askers, s.dial(b, addr, j.minBody))
+		addr := s.node(b, load.role)
+		for range load.clients {
+			c.senders = append(c.senders, s.dial(b, addr, op.minBody))
 		}
-		// No round pays for connections, nor for a program that is slow until it has run for a while.
-		for range times {
-			play(p, &roundStats{})
+		// Warm up the connections and the server.
+		for range turnsPerRound {
+			runTurn(c, &roundStats{})
 		}
-		players = append(players, p)
+		contenders = append(contenders, c)
 	}
 	for range 3 {
-		turns := make([]roundStats, len(players))
-		for range times {
-			for _, i := range rand.Perm(len(players)) { // who comes after a heavy one is slower
-				play(players[i], &turns[i])
+		stats := make([]roundStats, len(contenders))
+		for range turnsPerRound {
+			for _, i := range rand.Perm(len(contenders)) { // shuffled, because a heavy turn slows down the next
+				runTurn(contenders[i], &stats[i])
 			}
 		}
-		for i, p := range players {
-			p.rounds = append(p.rounds, turns[i].result())
+		for i, c := range contenders {
+			c.rounds = append(c.rounds, stats[i].result())
 		}
 	}
-	figures := map[string]benchResult{}
-	for _, p := range players {
-		figures[p.name] = median(p.rounds)
+	results := map[string]benchResult{}
+	for _, c := range contenders {
+		results[c.name] = median(c.rounds)
 	}
-	return figures
+	return results
 }
 
-// checkSystems writes a value to each system and reads it back, so that what is measured is known to do its
-// work. It says which ones are missing.
+// checkSystems writes a value to each system and reads it back, to confirm that the benchmark
+// requests work. It also reports unavailable systems.
 func checkSystems(b *testing.B, systems ...*benchSystem) {
 	b.Helper()
 	for _, s := range systems {
 		if s.missing != "" {
-			// A benchmark's own log is not shown where it is left out.
-			fmt.Fprintf(os.Stderr, "%s: %s is left out, it needs %s\n", b.Name(), s.name, s.missing)
+			// b.Log would be hidden without -v.
+			fmt.Fprintf(os.Stderr, "%s: skipping %s, which requires %s\n", b.Name(), s.name, s.missing)
 			continue
 		}
 		read, ok := s.ops["consistent"]
@@ -684,56 +685,56 @@ func checkSystems(b *testing.B, systems ...*benchSystem) {
 		}
 		body, err := s.dial(b, addr, read.minBody)(read.request().render(key, 0))
 		if err != nil || !bytes.Contains(body, fmt.Appendf(nil, "%0*d", numberWidth, value)) {
-			b.Fatalf("%s: %v, read %q after a write of %d", s.name, err, body, value)
+			b.Fatalf("%s: read %q (%v), want a value containing %d", s.name, body, err, value)
 		}
 	}
 }
 
-// A ratio is of Confman's figure to that of another.
+// A ratio compares Confman's result with another system's.
 type ratio struct {
 	unit, other string
 	compute     func(confman, other benchResult) float64
 	want        float64
 }
 
-// throughputRatio is how many times the other's operations a second Confman does.
+// throughputRatio is Confman's throughput divided by the other system's.
 func throughputRatio(other string, want float64) ratio {
 	return ratio{"x-" + other, other, func(c, o benchResult) float64 { return c.rate / o.rate }, want}
 }
 
-// latencyRatio is how many times as long as Confman the other takes, by p50.
+// latencyRatio is the other system's median latency divided by Confman's.
 func latencyRatio(other string, want float64) ratio {
 	return ratio{"x-" + other + "-p50", other, func(c, o benchResult) float64 { return o.p50 / c.p50 }, want}
 }
 
-// reportResults reports the figures of each system as a sub-benchmark, which does no work of its own: all have taken
-// turns before.
-func reportResults(b *testing.B, figures map[string]benchResult, ordered float64, systems []*benchSystem, ratios ...ratio) {
+// reportResults reports each system's result as a sub-benchmark that does no work itself. target is
+// Confman's p99 latency target in milliseconds, or 0 for none.
+func reportResults(b *testing.B, results map[string]benchResult, target float64, systems []*benchSystem, ratios ...ratio) {
 	b.Helper()
 	for _, s := range systems {
 		b.Run("system="+s.name, func(b *testing.B) {
-			f, ok := figures[s.name]
+			result, ok := results[s.name]
 			if !ok {
 				b.Skip(s.missing)
 			}
-			b.ReportMetric(0, "ns/op") // leaves it out
-			b.ReportMetric(f.rate, "req/s")
-			b.ReportMetric(f.p50, "p50-ms")
-			if f.p99 > 0 {
-				b.ReportMetric(f.p99, "p99-ms")
+			b.ReportMetric(0, "ns/op") // suppress the default metric
+			b.ReportMetric(result.rate, "req/s")
+			b.ReportMetric(result.p50, "p50-ms")
+			if result.p99 > 0 {
+				b.ReportMetric(result.p99, "p99-ms")
 			}
-			b.ReportMetric(f.server, "server-us/op")
-			b.ReportMetric(f.client, "client-us/op")
-			b.ReportMetric(f.idle, "idle-%")
+			b.ReportMetric(result.server, "server-us/op")
+			b.ReportMetric(result.client, "client-us/op")
+			b.ReportMetric(result.idle, "idle-%")
 			if s.name != "confman" {
 				return
 			}
-			if ordered > 0 {
-				b.ReportMetric(ordered, "p99-ms-ordered")
+			if target > 0 {
+				b.ReportMetric(target, "p99-ms-ordered")
 			}
 			for _, r := range ratios {
-				if other, ok := figures[r.other]; ok {
-					b.ReportMetric(r.compute(f, other), r.unit)
+				if other, ok := results[r.other]; ok {
+					b.ReportMetric(r.compute(result, other), r.unit)
 					b.ReportMetric(r.want, r.unit+"-target")
 				}
 			}
@@ -741,95 +742,98 @@ func reportResults(b *testing.B, figures map[string]benchResult, ordered float64
 	}
 }
 
-// startReference runs a system that is not ours. Full size takes minutes, so peers are there with CONFMAN_LONG
-// or, at a smaller size, with -short.
+// startReference starts a third-party system for comparison. A full-size run takes minutes, so it
+// requires either CONFMAN_LONG or -short.
 func startReference(tb testing.TB, name string, run func(testing.TB) *benchSystem) *benchSystem {
 	tb.Helper()
 	if !testing.Short() && os.Getenv("CONFMAN_LONG") == "" {
-		return &benchSystem{name: name, missing: "CONFMAN_LONG=1, as it takes minutes"}
+		return &benchSystem{name: name, missing: "CONFMAN_LONG=1 (takes minutes)"}
 	}
 	return run(tb)
 }
 
-// BenchmarkReads measures clients that read one key each time, beside etcd over HTTP and JSON, and beside a handler that does nothing but answer the same.
+// BenchmarkReads compares single-key reads with etcd and with a canned response.
 func BenchmarkReads(b *testing.B) {
-	ours, etcd := startConfman(b), startReference(b, "etcd", startEtcd)
-	handler, before := startCannedServer(b, ours), startBaseline(b)
-	checkSystems(b, ours, etcd)
-	b.Run("clients=1", func(b *testing.B) { // as many more ask for all that the machine can do, and wait for each other
-		got := compareSystems(b, benchLoad{op: "read", role: "follower", clients: 1}, ours)
-		reportResults(b, got, 10, []*benchSystem{ours})
+	confman, etcd := startConfman(b), startReference(b, "etcd", startEtcd)
+	handler, baseline := startCannedServer(b, confman), startBaseline(b)
+	checkSystems(b, confman, etcd)
+	b.Run("clients=1", func(b *testing.B) { // unloaded latency, without queueing
+		got := compareSystems(b, benchLoad{op: "read", role: "follower", clients: 1}, confman)
+		reportResults(b, got, 10, []*benchSystem{confman})
 	})
 	for _, role := range []string{"leader", "follower"} {
 		b.Run("form=plain/node="+role, func(b *testing.B) {
-			systems := append([]*benchSystem{ours, etcd, handler}, before...)
+			systems := append([]*benchSystem{confman, etcd, handler}, baseline...)
 			got := compareSystems(b, benchLoad{op: "read", role: role, clients: 64}, systems...)
-			reportResults(b, got, 0, systems, throughputRatio("etcd", 4), ratio{"of-handler-%", "handler", func(c, h benchResult) float64 { return 100 * c.rate / h.rate }, 75})
+			ofHandler := ratio{"of-handler-%", "handler", func(c, h benchResult) float64 { return 100 * c.rate / h.rate }, 75}
+			reportResults(b, got, 0, systems, throughputRatio("etcd", 4), ofHandler)
 		})
 		b.Run("form=consistent/node="+role, func(b *testing.B) {
-			systems := append([]*benchSystem{ours, etcd}, before...)
+			systems := append([]*benchSystem{confman, etcd}, baseline...)
 			got := compareSystems(b, benchLoad{op: "consistent", role: role, clients: 64}, systems...)
 			reportResults(b, got, 0, systems, throughputRatio("etcd", 2))
 		})
 	}
 }
 
-// BenchmarkWrites measures clients that write through the leader, beside etcd over HTTP and JSON.
+// BenchmarkWrites compares writes to the leader with etcd.
 func BenchmarkWrites(b *testing.B) {
 	systems := append([]*benchSystem{startConfman(b), startReference(b, "etcd", startEtcd)}, startBaseline(b)...)
 	checkSystems(b, systems...)
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
-			than := throughputRatio("etcd", 1)
+			vsEtcd := throughputRatio("etcd", 1)
 			if clients == 1 {
-				than = latencyRatio("etcd", 1/1.6)
+				vsEtcd = latencyRatio("etcd", 1/1.6)
 			}
 			got := compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...)
-			reportResults(b, got, 100, systems, than)
+			reportResults(b, got, 100, systems, vsEtcd)
 		})
 	}
 }
 
-// BenchmarkRules measures writes of a setting for which one of 1,000 rules holds, beside the same without any rule.
+// BenchmarkRules compares writes that match one of 1,000 validation rules with writes to a
+// namespace without rules.
 func BenchmarkRules(b *testing.B) {
-	ruled := startConfman(b)
+	withRules := startConfman(b)
 	rules := `{"RULES_FOR":"ruled"`
 	for k := range 1000 {
 		rules += fmt.Sprintf(`,"K%0*d":"x+[0-9]{%d}"`, numberWidth, k, numberWidth)
 	}
-	if a := ruled.cluster.leader().request(b, "PATCH", "/api/v1/config/rules", rules+"}"); a.status != http.StatusOK {
-		b.Fatal(a)
+	if resp := withRules.cluster.leader().request(b, "PATCH", "/api/v1/config/rules", rules+"}"); resp.status != http.StatusOK {
+		b.Fatal(resp)
 	}
-	free := *ruled
-	free.name = "without-rules"
+	withoutRules := *withRules
+	withoutRules.name = "without-rules"
 	write := func(ns string) map[string]benchOp {
 		return map[string]benchOp{"write": {func() *requestTemplate {
 			r := newPut()
 			r.text = bytes.Replace(r.text, []byte("/bench/"), []byte("/"+ns+"/"), 1)
-			r.key = 0 // the same one each time
+			r.key = 0 // always the same key
 			return r
 		}, benchValueSize}}
 	}
-	ruled.ops, free.ops = write("ruled"), write("other")
+	withRules.ops, withoutRules.ops = write("ruled"), write("other")
 	for _, clients := range []int{1, 64} {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
-			systems := []*benchSystem{ruled, &free}
-			reportResults(b, compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...), 0, systems, throughputRatio("without-rules", 1))
+			systems := []*benchSystem{withRules, &withoutRules}
+			got := compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...)
+			reportResults(b, got, 0, systems, throughputRatio("without-rules", 1))
 		})
 	}
 }
 
-// reportLatency reports the median and the longest of some times, and what was ordered.
-func reportLatency(b *testing.B, took []time.Duration, ordered time.Duration) {
+// reportLatency reports the median and maximum latency, and the target for the maximum.
+func reportLatency(b *testing.B, latencies []time.Duration, target time.Duration) {
 	b.Helper()
-	slices.Sort(took)
-	b.ReportMetric(0, "ns/op") // leaves it out
-	b.ReportMetric(float64(quantile(took, 0.5))/1e6, "p50-ms")
-	b.ReportMetric(float64(took[len(took)-1])/1e6, "max-ms")
-	b.ReportMetric(float64(ordered)/1e6, "max-ms-ordered")
+	slices.Sort(latencies)
+	b.ReportMetric(0, "ns/op") // suppress the default metric
+	b.ReportMetric(float64(quantile(latencies, 0.5))/1e6, "p50-ms")
+	b.ReportMetric(float64(latencies[len(latencies)-1])/1e6, "max-ms")
+	b.ReportMetric(float64(target)/1e6, "max-ms-ordered")
 }
 
-// sampleCount is how many of what takes a second an iteration takes.
+// sampleCount returns the number of samples per iteration for operations that take about a second.
 func sampleCount() int {
 	if testing.Short() {
 		return 2
@@ -837,66 +841,68 @@ func sampleCount() int {
 	return 20
 }
 
-// waitForWrite writes to the nodes in turn until one acknowledges.
+// waitForWrite tries the nodes in turn until one acknowledges a write.
 func waitForWrite(tb testing.TB, nodes []*node, value string) {
 	tb.Helper()
 	i := 0
 	eventually(tb, waitTimeout, func() error {
 		i++
-		a, err := do("PUT", nodes[i%len(nodes)].url+keyPath("bench", "first"), adminKey, `{"value":"`+value+`"}`)
-		if err == nil && a.status/100 != 2 {
-			err = errors.New(a.String())
+		resp, err := do("PUT", nodes[i%len(nodes)].url+keyPath("bench", "first"), adminKey, `{"value":"`+value+`"}`)
+		if err == nil && resp.status/100 != 2 {
+			err = errors.New(resp.String())
 		}
 		return err
 	})
 }
 
-// BenchmarkForm measures how long three nodes that have never run take from their start until all are ready.
+// BenchmarkForm measures the time from starting three new nodes until all are ready.
 func BenchmarkForm(b *testing.B) {
-	var took []time.Duration
+	var latencies []time.Duration
 	for b.Loop() {
 		for range sampleCount() {
 			c := newCluster(b, 3)
 			start := time.Now()
 			c.start()
-			took = append(took, time.Since(start))
+			latencies = append(latencies, time.Since(start))
 			for _, n := range c.nodes {
 				n.kill()
 			}
 		}
 	}
-	reportLatency(b, took, 5*time.Second)
+	reportLatency(b, latencies, 5*time.Second)
 }
 
-// BenchmarkElection measures how long after the leader's SIGKILL the first write is acknowledged by another node.
+// BenchmarkElection measures failover: the time from killing the leader until another node
+// acknowledges a write.
 func BenchmarkElection(b *testing.B) {
 	c := startCluster(b, 3)
 	preload(b, c)
-	var took []time.Duration
+	var latencies []time.Duration
 	for b.Loop() {
 		for range sampleCount() {
 			leader, others := c.roles()
 			start := time.Now()
 			leader.kill()
-			waitForWrite(b, others, strconv.Itoa(len(took)))
-			took = append(took, time.Since(start))
+			waitForWrite(b, others, strconv.Itoa(len(latencies)))
+			latencies = append(latencies, time.Since(start))
 			leader.start()
 			c.waitReady()
 		}
 	}
-	reportLatency(b, took, 5*time.Second)
+	reportLatency(b, latencies, 5*time.Second)
 }
 
-// BenchmarkVisible measures how long after its acknowledgement a write shows on a follower, and what three nodes of which nothing is asked take of a core.
+// BenchmarkVisible measures replication lag, from a write's acknowledgement until it is visible on
+// a follower. It also measures the CPU usage of an idle cluster.
 func BenchmarkVisible(b *testing.B) {
 	s := startConfman(b)
 	write, read := s.dial(b, s.node(b, "leader"), 1), s.dial(b, s.node(b, "follower"), 1)
 	put, get := newPut(), newGet("?stale")
-	var took []time.Duration
+	var latencies []time.Duration
 	for b.Loop() {
 		for range 50 * sampleCount() {
-			key := len(took) % benchKeys()
-			value := len(took) + benchKeys() // never the number in the key's name, which the answer holds too
+			key := len(latencies) % benchKeys()
+			value := len(latencies) + benchKeys() // distinct from the key's number, which is also in the response
 			if _, err := write(put.render(key, value)); err != nil {
 				b.Fatal(err)
 			}
@@ -904,26 +910,27 @@ func BenchmarkVisible(b *testing.B) {
 			for want := fmt.Appendf(nil, "%0*d", numberWidth, value); ; {
 				body, err := read(get.render(key, 0))
 				if err != nil || time.Since(start) > roundTripTimeout {
-					b.Fatalf("%s, %v", body, err)
+					b.Fatalf("write not visible on the follower: got %s, %v", body, err)
 				}
 				if bytes.Contains(body, want) {
 					break
 				}
 			}
-			took = append(took, time.Since(start))
+			latencies = append(latencies, time.Since(start))
 		}
 	}
-	slices.Sort(took)
-	b.ReportMetric(float64(quantile(took, 0.5))/1e6, "p50-ms")
-	b.ReportMetric(float64(quantile(took, 0.99))/1e6, "p99-ms")
+	slices.Sort(latencies)
+	b.ReportMetric(float64(quantile(latencies, 0.5))/1e6, "p50-ms")
+	b.ReportMetric(float64(quantile(latencies, 0.99))/1e6, "p99-ms")
 	before, start := cpuTime(b, s.pids()), time.Now()
 	time.Sleep(time.Duration(sampleCount()/2) * time.Second)
 	b.ReportMetric(100*float64(cpuTime(b, s.pids())-before)/float64(time.Since(start)), "idle-cpu-%")
 }
 
-// BenchmarkService measures what services ask for on an ordinary day, 200 requests a second of which a fifth are writes, spread over all nodes. On the busy
-// machine four loops compute beside the nodes. An election there means that a follower took its leader for dead. An iteration takes 20 seconds:
-// -benchtime 30x runs ten minutes, which is how the default of Cluster.LowerElectionTimeout was found.
+// BenchmarkService measures a typical workload: 200 requests per second across all nodes, 20% of
+// them writes. The second variant adds four busy loops; any election there is spurious. An
+// iteration takes 20 seconds, so -benchtime 30x runs for ten minutes. Use that to validate the
+// default of Cluster.LowerElectionTimeout.
 func BenchmarkService(b *testing.B) {
 	const rate, clients = 200, 20
 	s := startConfman(b)
@@ -937,41 +944,41 @@ func BenchmarkService(b *testing.B) {
 				b.Fatal(err)
 			}
 			var (
-				mu           sync.Mutex
-				wg           sync.WaitGroup
-				reads, write []time.Duration
-				count        = sampleCount() * rate / clients // of one client in an iteration
+				mu            sync.Mutex
+				wg            sync.WaitGroup
+				reads, writes []time.Duration
+				count         = sampleCount() * rate / clients // requests per client and iteration
 			)
 			start := time.Now()
 			for i := range clients {
-				ask := s.dial(b, s.cluster.nodes[i%len(s.cluster.nodes)].api, benchValueSize)
+				send := s.dial(b, s.cluster.nodes[i%len(s.cluster.nodes)].api, benchValueSize)
 				wg.Go(func() {
 					get, put := newGet(""), newPut()
 					for k := range b.N * count {
-						// A request counts from when it was due, however long the one before took.
+						// Measure from the scheduled time, to avoid coordinated omission.
 						due := start.Add(time.Duration(k*clients+i) * time.Second / rate)
 						time.Sleep(time.Until(due))
-						request, into := get, &reads
+						request, samples := get, &reads
 						if (k+i)%5 == 0 {
-							request, into = put, &write
+							request, samples = put, &writes
 						}
-						if _, err := ask(request.render(rand.IntN(benchKeys()), k*clients+i)); err != nil {
+						if _, err := send(request.render(rand.IntN(benchKeys()), k*clients+i)); err != nil {
 							b.Error(err)
 							return
 						}
 						mu.Lock()
-						*into = append(*into, time.Since(due))
+						*samples = append(*samples, time.Since(due))
 						mu.Unlock()
 					}
 				})
 			}
 			wg.Wait()
 			slices.Sort(reads)
-			slices.Sort(write)
-			b.ReportMetric(0, "ns/op") // leaves it out
+			slices.Sort(writes)
+			b.ReportMetric(0, "ns/op") // suppress the default metric
 			b.ReportMetric(float64(quantile(reads, 0.99))/1e6, "read-p99-ms")
-			b.ReportMetric(float64(quantile(write, 0.5))/1e6, "write-p50-ms")
-			b.ReportMetric(float64(quantile(write, 0.99))/1e6, "write-p99-ms")
+			b.ReportMetric(float64(quantile(writes, 0.5))/1e6, "write-p50-ms")
+			b.ReportMetric(float64(quantile(writes, 0.99))/1e6, "write-p99-ms")
 			b.ReportMetric(maxAnonRSS(b, s.pids()), "MB-most")
 			_, after, err := s.cluster.leader().status()
 			if err != nil {
@@ -982,29 +989,29 @@ func BenchmarkService(b *testing.B) {
 	}
 }
 
-// BenchmarkWaits measures what clients cost that wait for a change of one key at a follower, and how long after the write's acknowledgement they hear of
-// it, through Confman's own API and through Consul's.
+// BenchmarkWaits measures the cost of long polls for one key on a follower, and the time from a
+// write's acknowledgement until they return. It covers both the native API and the Consul API.
 func BenchmarkWaits(b *testing.B) {
 	clients := 5000
 	if testing.Short() {
 		clients = 200
 	}
-	for _, door := range []struct{ name, target string }{
+	for _, api := range []struct{ name, target string }{
 		{"confman", "/api/v1/config/waits/k?wait=5m HTTP/1.1\r\nX-API-Key: " + adminKey + "\r\nIf-None-Match: \"%d\""},
 		{"consul", "/v1/kv/waits/k?index=%d&wait=5m HTTP/1.1\r\nX-Consul-Token: " + adminKey},
 	} {
-		b.Run("api="+door.name, func(b *testing.B) {
+		b.Run("api="+api.name, func(b *testing.B) {
 			c := startCluster(b, 3)
 			n := c.followers()[0]
 			pids := []int{n.cmd.Process.Pid}
-			var took []time.Duration
-			var memory, busy float64
+			var latencies []time.Duration
+			var memory, cpu float64
 			for i := range b.N {
-				seen := c.leader().put(b, "waits", "k", fmt.Sprint("before ", i, door.name)).Revision
-				request := fmt.Appendf(nil, "GET "+door.target+"\r\nHost: bench\r\n\r\n", seen)
+				seen := c.leader().put(b, "waits", "k", fmt.Sprint("before ", i, api.name)).Revision
+				request := fmt.Appendf(nil, "GET "+api.target+"\r\nHost: bench\r\n\r\n", seen)
 				idle := maxAnonRSS(b, pids)
 				var wg sync.WaitGroup
-				heard := make([]time.Time, clients)
+				notified := make([]time.Time, clients)
 				for k := range clients {
 					w, err := dialBench(n.api)
 					if err != nil {
@@ -1014,102 +1021,110 @@ func BenchmarkWaits(b *testing.B) {
 					wg.Go(func() {
 						defer w.conn.Close()
 						if err := w.roundTrip(request); err != nil || w.status != http.StatusOK {
-							b.Errorf("status %d, %v", w.status, err)
+							b.Errorf("long poll: got status %d (%v), want 200", w.status, err)
 						}
-						heard[k] = time.Now()
+						notified[k] = time.Now()
 					})
 				}
 				eventually(b, waitTimeout, func() error {
-					a, err := do("GET", n.url+"/metrics", readerKey, "")
-					if err == nil && !bytes.Contains(a.body, fmt.Appendf(nil, "\nconfman_waits %d\n", clients)) {
-						err = errors.New("not all wait yet")
+					resp, err := do("GET", n.url+"/metrics", readerKey, "")
+					if err == nil && !bytes.Contains(resp.body, fmt.Appendf(nil, "\nconfman_waits %d\n", clients)) {
+						err = errors.New("some long polls have not started yet")
 					}
 					return err
 				})
-				if i == 0 { // later ones find memory that is free already
+				if i == 0 { // later iterations reuse freed memory
 					memory = maxAnonRSS(b, pids) - idle
 				}
 				before := cpuTime(b, pids)
-				c.leader().put(b, "waits", "k", fmt.Sprint("after ", i, door.name))
+				c.leader().put(b, "waits", "k", fmt.Sprint("after ", i, api.name))
 				written := time.Now()
 				wg.Wait()
-				busy = float64(cpuTime(b, pids) - before)
-				for _, at := range heard {
-					took = append(took, max(0, at.Sub(written)))
+				cpu = float64(cpuTime(b, pids) - before)
+				for _, at := range notified {
+					latencies = append(latencies, max(0, at.Sub(written)))
 				}
 			}
-			slices.Sort(took)
-			b.ReportMetric(0, "ns/op") // leaves it out
-			b.ReportMetric(float64(took[0])/1e6, "first-ms")
-			b.ReportMetric(float64(quantile(took, 0.5))/1e6, "p50-ms")
-			b.ReportMetric(float64(took[len(took)-1])/1e6, "last-ms")
+			slices.Sort(latencies)
+			b.ReportMetric(0, "ns/op") // suppress the default metric
+			b.ReportMetric(float64(latencies[0])/1e6, "first-ms")
+			b.ReportMetric(float64(quantile(latencies, 0.5))/1e6, "p50-ms")
+			b.ReportMetric(float64(latencies[len(latencies)-1])/1e6, "last-ms")
 			b.ReportMetric(1024*memory/float64(clients), "KB/client")
-			b.ReportMetric(busy/1e3/float64(clients), "server-us/client")
+			b.ReportMetric(cpu/1e3/float64(clients), "server-us/client")
 		})
 	}
 }
 
-// A fleet is programs that wait at the nodes of a cluster as confman run does.
+// A fleet simulates many applications that long-poll a cluster as confman run does.
 type fleet struct {
 	name          string
 	c             *cluster
 	pids          []int
-	reportsStatus bool           // the nodes how each program stands
-	notified      chan time.Time // of a change
-	done          chan struct{}  // closed at the end
+	reportsStatus bool           // whether they send Confman-Running
+	notified      chan time.Time // when each application saw a change
+	done          chan struct{}  // closed when the benchmark ends
 
-	memory, idle, restart float64 // KB of each program, percent of a core, and microseconds of each program for a change
-	latencies             []time.Duration
+	memory    float64 // KB per application
+	idle      float64 // percent of a core
+	restart   float64 // CPU microseconds per application and change
+	latencies []time.Duration
 }
 
-// simulateProgram is one program: a second after each change it is started again, and then it is watched for probationPeriod.
+// simulateProgram acts as one application. It restarts one second after each change and then
+// remains in the starting state for probationPeriod.
 func (f *fleet) simulateProgram(tb testing.TB, number int, revision uint64) {
 	n := f.c.nodes[number%len(f.c.nodes)]
-	w, err := dialBench(n.api)
+	conn, err := dialBench(n.api)
 	if err != nil {
 		tb.Error(err)
 		return
 	}
-	defer w.conn.Close()
+	defer conn.conn.Close()
 	var changed time.Time
 	for {
 		pause := time.After(time.Second)
-		now := programReport{ID: fmt.Sprint("k3f9-", number), Name: "api@srv3", State: stateRunning, Revision: revision, Seen: revision, Since: changed}
-		due := changed.Add(time.Second)
-		proven := due.Add(probationPeriod)
-		if time.Now().Before(proven) {
-			now.State, now.Until = stateStarting, &proven
+		report := programReport{
+			ID: fmt.Sprint("k3f9-", number), Name: "api@srv3",
+			State: stateRunning, Revision: revision, Seen: revision, Since: changed,
 		}
-		if time.Now().Before(due) {
-			now.State, now.Until = stateWaiting, &due
+		restartAt := changed.Add(time.Second)
+		healthyAt := restartAt.Add(probationPeriod)
+		if time.Now().Before(healthyAt) {
+			report.State, report.Until = stateStarting, &healthyAt
+		}
+		if time.Now().Before(restartAt) {
+			report.State, report.Until = stateWaiting, &restartAt
 		}
 		wait, header := longPollWait, ""
 		if f.reportsStatus {
-			wait, header = now.pollTimeout(), "\r\nConfman-Running: "+now.header()
+			wait, header = report.pollTimeout(), "\r\nConfman-Running: "+report.header()
 		}
-		err := w.roundTrip(fmt.Appendf(nil, "GET /api/v1/config/fleet?map&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
+		err := conn.roundTrip(fmt.Appendf(nil,
+			"GET /api/v1/config/fleet?map&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
 			wait, adminKey, revision, header))
 		select {
 		case <-f.done:
 			return
 		default:
 		}
-		if err == nil && w.status == http.StatusServiceUnavailable { // while the nodes elect a leader
+		if err == nil && conn.status == http.StatusServiceUnavailable { // leader election in progress
 			<-pause
 			continue
 		}
-		if err != nil || w.status != http.StatusOK && w.status != http.StatusNotModified {
-			tb.Errorf("%s: status %d, %v: %s", f.name, w.status, err, w.body)
+		if err != nil || conn.status != http.StatusOK && conn.status != http.StatusNotModified {
+			tb.Errorf("%s: got status %d (%v), want 200 or 304: %s", f.name, conn.status, err, conn.body)
 			return
 		}
-		if w.status == http.StatusOK {
-			revision, changed = w.etag, time.Now()
+		if conn.status == http.StatusOK {
+			revision, changed = conn.etag, time.Now()
 			f.notified <- changed
 		}
 		<-pause
 	}
 }
 
+// totalRSS returns the anonymous resident memory of all nodes, in megabytes.
 func (f *fleet) totalRSS(tb testing.TB) (mb float64) {
 	for _, pid := range f.pids {
 		mb += maxAnonRSS(tb, []int{pid})
@@ -1117,13 +1132,14 @@ func (f *fleet) totalRSS(tb testing.TB) (mb float64) {
 	return mb
 }
 
-// BenchmarkPrograms measures what services under confman run cost three nodes: their memory, what they take of a core while nothing changes, and what a change
-// takes that starts all of them again, until they have run for a while. The programs of an earlier version do not tell how they stand. Both versions have
-// their programs at the same time, so a machine whose speed changes is the same for both.
+// BenchmarkPrograms measures what applications under confman run cost a three-node cluster: memory,
+// idle CPU, and the CPU for a change that restarts them all. The baseline's applications do not
+// report their status. Both fleets run at the same time, so that changes in the machine's speed
+// affect them equally.
 func BenchmarkPrograms(b *testing.B) {
-	programs, calm, change, rounds := 1000, 20*time.Second, 15*time.Second, 3
+	programs, idlePeriod, changePeriod, rounds := 1000, 20*time.Second, 15*time.Second, 3
 	if testing.Short() {
-		programs, calm, change, rounds = 30, time.Second, time.Second, 1
+		programs, idlePeriod, changePeriod, rounds = 30, time.Second, time.Second, 1
 	}
 	fleets := []*fleet{{name: "confman", reportsStatus: true}}
 	if os.Getenv("CONFMAN_BEFORE") != "" {
@@ -1148,18 +1164,18 @@ func BenchmarkPrograms(b *testing.B) {
 		for k := range programs {
 			go f.simulateProgram(b, k, revision)
 		}
-		time.Sleep(calm) // until each has asked at least once more
+		time.Sleep(idlePeriod) // let every application poll at least once more
 		f.memory = 1024 * (f.totalRSS(b) - before) / float64(programs)
 	}
 
 	for round := range rounds {
-		start, at := time.Now(), make([]time.Duration, len(fleets))
+		start, startCPU := time.Now(), make([]time.Duration, len(fleets))
 		for i, f := range fleets {
-			at[i] = cpuTime(b, f.pids)
+			startCPU[i] = cpuTime(b, f.pids)
 		}
-		time.Sleep(calm)
+		time.Sleep(idlePeriod)
 		for i, f := range fleets {
-			f.idle += 100 * float64(cpuTime(b, f.pids)-at[i]) / float64(time.Since(start)) / float64(rounds)
+			f.idle += 100 * float64(cpuTime(b, f.pids)-startCPU[i]) / float64(time.Since(start)) / float64(rounds)
 		}
 		for _, i := range rand.Perm(len(fleets)) {
 			f := fleets[i]
@@ -1171,17 +1187,17 @@ func BenchmarkPrograms(b *testing.B) {
 				case at := <-f.notified:
 					f.latencies = append(f.latencies, max(0, at.Sub(written)))
 				case <-time.After(waitTimeout):
-					b.Fatalf("%s: a program has not heard of a change", f.name)
+					b.Fatalf("%s: timed out waiting for an application to see the change", f.name)
 				}
 			}
-			time.Sleep(time.Until(written.Add(change)))
+			time.Sleep(time.Until(written.Add(changePeriod)))
 			f.restart += float64(cpuTime(b, f.pids)-before) / 1e3 / float64(programs*rounds)
 		}
 	}
 	for _, f := range fleets {
 		b.Run("system="+f.name, func(b *testing.B) {
 			slices.Sort(f.latencies)
-			b.ReportMetric(0, "ns/op") // leaves it out
+			b.ReportMetric(0, "ns/op") // suppress the default metric
 			b.ReportMetric(f.memory, "KB/program")
 			b.ReportMetric(f.idle, "idle-%")
 			b.ReportMetric(f.restart, "change-us/program")
@@ -1191,61 +1207,61 @@ func BenchmarkPrograms(b *testing.B) {
 	}
 }
 
-// BenchmarkKeys measures how soon after the answer a new key works on every node, and how soon a removed one ends there, with what it holds. Each second
-// time another node begins to lead meanwhile.
+// BenchmarkKeys measures how quickly a new API key works on every node, and how quickly a revoked
+// one is rejected and its watches are closed. Every other sample includes a leadership transfer.
 func BenchmarkKeys(b *testing.B) {
 	c := startCluster(b, 3)
 	c.nodes[0].put(b, "held", "k", "v")
-	answers := func(key string, want int) {
+	waitForStatus := func(key string, want int) {
 		b.Helper()
 		for _, n := range c.nodes {
 			eventually(b, waitTimeout, func() error {
-				a, err := do("GET", n.url+"/api/v1/whoami", key, "")
-				if err == nil && a.status != want {
-					err = fmt.Errorf("%s answers %v", n.id, a)
+				resp, err := do("GET", n.url+"/api/v1/whoami", key, "")
+				if err == nil && resp.status != want {
+					err = fmt.Errorf("%s: got %v, want %d", n.id, resp, want)
 				}
 				return err
 			})
 		}
 	}
-	var took []time.Duration
+	var latencies []time.Duration
 	for b.Loop() {
 		for i := range sampleCount() {
-			path := fmt.Sprintf("/api/v1/keys/k%d", len(took))
-			a := c.nodes[i%3].request(b, "PUT", path, `{"role":"reader"}`)
+			path := fmt.Sprintf("/api/v1/keys/k%d", len(latencies))
+			resp := c.nodes[i%3].request(b, "PUT", path, `{"role":"reader"}`)
 			start := time.Now()
-			var made struct{ Key string }
-			if err := json.Unmarshal(a.body, &made); err != nil {
+			var created struct{ Key string }
+			if err := json.Unmarshal(resp.body, &created); err != nil {
 				b.Fatal(err)
 			}
-			answers(made.Key, http.StatusOK)
-			took = append(took, time.Since(start))
+			waitForStatus(created.Key, http.StatusOK)
+			latencies = append(latencies, time.Since(start))
 
-			var held []*openWatches
+			var watches []*openWatches
 			for _, n := range c.nodes {
-				held = append(held, startWatches(b, n, "held", made.Key))
+				watches = append(watches, startWatches(b, n, "held", created.Key))
 			}
 			if i%2 == 1 {
 				c.nodes[0].moveLeader(b, c.followers()[0])
 			}
 			c.nodes[(i+1)%3].request(b, "DELETE", path, "")
 			start = time.Now()
-			answers(made.Key, http.StatusUnauthorized)
-			for _, h := range held {
-				h.expect(http.StatusUnauthorized)
+			waitForStatus(created.Key, http.StatusUnauthorized)
+			for _, w := range watches {
+				w.expect(http.StatusUnauthorized)
 			}
-			took = append(took, time.Since(start))
+			latencies = append(latencies, time.Since(start))
 		}
 	}
-	reportLatency(b, took, time.Second)
+	reportLatency(b, latencies, time.Second)
 }
 
-// BenchmarkPast measures reads of the past with a million events in the trail: one key in any revision, and a namespace of 1,000 keys as it was 10,000 of
-// its own changes ago.
+// BenchmarkPast measures historical reads with a million events in the audit log: one key at a
+// random revision, and a 1,000-key namespace as it was 10,000 of its changes ago.
 func BenchmarkPast(b *testing.B) {
 	const keys = 1000
 	w := newTestStore(b, b.TempDir())
-	all := func(ns string) *command {
+	patchAll := func(ns string) *command {
 		c := &command{Op: "patch", NS: ns}
 		for i := range keys {
 			value := strconv.Itoa(rand.IntN(1_000_000))
@@ -1253,44 +1269,46 @@ func BenchmarkPast(b *testing.B) {
 		}
 		return c
 	}
-	w.apply(all("web"))
+	w.apply(patchAll("web"))
 	old := w.st.applied().Revision
 	for range benchKeys() / 200 {
-		for range 20 { // the changes of web are far apart
+		for range 20 { // spread web's changes across the log
 			w.apply(setCommand("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), strconv.Itoa(rand.IntN(1_000_000))))
 		}
-		w.apply(all("other"), all("another"))
+		w.apply(patchAll("other"), patchAll("another"))
 	}
 
 	b.Run("read=key", func(b *testing.B) {
-		var took []time.Duration
+		var latencies []time.Duration
 		for b.Loop() {
 			start := time.Now()
 			err := w.st.view(func(v *view) error {
-				_, err := v.recordAt("web", fmt.Sprintf("service/setting-%04d", rand.IntN(keys)), rand.Uint64N(w.st.applied().Revision))
+				key := fmt.Sprintf("service/setting-%04d", rand.IntN(keys))
+				_, err := v.recordAt("web", key, rand.Uint64N(w.st.applied().Revision))
 				return err
 			})
 			if err != nil {
 				b.Fatal(err)
 			}
-			took = append(took, time.Since(start))
+			latencies = append(latencies, time.Since(start))
 		}
-		reportLatency(b, took, 5*time.Millisecond)
+		reportLatency(b, latencies, 5*time.Millisecond)
 	})
 	b.Run("read=namespace", func(b *testing.B) {
-		var took []time.Duration
+		var latencies []time.Duration
 		for b.Loop() {
 			start := time.Now()
 			if names, _ := readNamespaceAt(b, w.st, "web", "", "", old); len(names) != keys {
-				b.Fatalf("web had %d keys", len(names))
+				b.Fatalf("got %d keys, want %d", len(names), keys)
 			}
-			took = append(took, time.Since(start))
+			latencies = append(latencies, time.Since(start))
 		}
-		reportLatency(b, took, 200*time.Millisecond)
+		reportLatency(b, latencies, 200*time.Millisecond)
 	})
 }
 
-// BenchmarkFind measures how soon a search answers that looks for one of 100,000 keys: its first page, and all of them.
+// BenchmarkFind measures a search for one key among 100,000: the time to the first page and to the
+// last.
 func BenchmarkFind(b *testing.B) {
 	c := startCluster(b, 3)
 	preload(b, c)
@@ -1307,9 +1325,9 @@ func BenchmarkFind(b *testing.B) {
 					Searched   int
 					Pagination struct{ NextCursor string }
 				}
-				a := n.request(b, "GET", path, "")
-				if err := json.Unmarshal(a.body, &page); err != nil || a.status != http.StatusOK {
-					b.Fatalf("a search: %v", a)
+				resp := n.request(b, "GET", path, "")
+				if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != http.StatusOK {
+					b.Fatalf("search: got %v, want a page of results", resp)
 				}
 				if searched == 0 {
 					first = append(first, time.Since(start))
@@ -1323,7 +1341,7 @@ func BenchmarkFind(b *testing.B) {
 			}
 			whole = append(whole, time.Since(start))
 			if found != 1 || searched != benchKeys()+1 {
-				b.Fatalf("the search has found %d entries among %d", found, searched)
+				b.Fatalf("found %d of %d entries, want 1 of %d", found, searched, benchKeys()+1)
 			}
 		}
 	}
@@ -1332,7 +1350,8 @@ func BenchmarkFind(b *testing.B) {
 	b.ReportMetric(float64(quantile(whole, 0.5))/1e6, "whole-p50-ms")
 }
 
-// maxAnonRSS is the memory of the largest of some processes in megabytes, without the files that are mapped.
+// maxAnonRSS returns the largest anonymous resident memory among the processes, in megabytes.
+// Mapped files are excluded.
 func maxAnonRSS(tb testing.TB, pids []int) (mb float64) {
 	tb.Helper()
 	for _, pid := range pids {

@@ -1,3 +1,6 @@
+// This file checks openapi.json against the server's routes, headers and errors. It also holds the
+// validator that checks the responses received by all other tests against the spec.
+
 package main
 
 import (
@@ -27,18 +30,19 @@ import (
 	"github.com/pb33f/libopenapi/datamodel"
 )
 
-// TestOpenAPIRoutes compares the routes of the program with the document: their parameters, who may use them, and the example of a body.
+// TestOpenAPIRoutes checks that the route table and the spec agree on each operation's parameters,
+// authentication and example body.
 func TestOpenAPIRoutes(t *testing.T) {
 	t.Parallel()
-	d := sharedSpec()
+	spec := sharedSpec()
 	type row struct {
 		Params, Security string
 		Example          any
 	}
-	are, said := map[string]row{}, map[string]row{}
+	inServer, inSpec := map[string]row{}, map[string]row{}
 	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
-		name := rt.method + " " + strings.NewReplacer("{key...}", "{key}", "{$}", "").Replace(rt.pattern)
+		name := specName(rt)
 		names := acceptedParams(operations...)
 		for _, m := range regexp.MustCompile(`\{(\w+)`).FindAllStringSubmatch(rt.pattern, -1) {
 			names = append(names, "path "+m[1])
@@ -54,23 +58,23 @@ func TestOpenAPIRoutes(t *testing.T) {
 				t.Fatalf("%s: %v", name, err)
 			}
 		}
-		are[name] = r
+		inServer[name] = r
 	}
-	for _, p := range d.paths {
+	for _, p := range spec.paths {
 		item := "/paths/" + escapePointer(p.path)
 		for method, op := range p.operations {
 			if method == "HEAD" {
 				continue
 			}
-			at := item + "/" + strings.ToLower(method)
+			ptr := item + "/" + strings.ToLower(method)
 			var names []string
-			for _, list := range []string{item + "/parameters", at + "/parameters"} {
-				all, _ := d.resolve(list)
+			for _, list := range []string{item + "/parameters", ptr + "/parameters"} {
+				all, _ := spec.resolve(list)
 				params, _ := all.([]any)
 				for _, param := range params {
 					m := param.(map[string]any)
 					if ref, ok := m["$ref"].(string); ok {
-						v, _ := d.resolve(strings.TrimPrefix(ref, "#"))
+						v, _ := spec.resolve(strings.TrimPrefix(ref, "#"))
 						m = v.(map[string]any)
 					}
 					switch name := m["name"].(string); m["in"] {
@@ -82,49 +86,51 @@ func TestOpenAPIRoutes(t *testing.T) {
 				}
 			}
 			slices.Sort(names)
-			security, _ := d.resolve(at + "/security")
+			security, _ := spec.resolve(ptr + "/security")
 			text, err := json.Marshal(security)
 			if err != nil {
 				t.Fatal(err)
 			}
-			example, _ := d.resolve(at + "/requestBody/content/application~1json/example")
-			said[op.name] = row{strings.Join(names, ", "), string(text), example}
+			example, _ := spec.resolve(ptr + "/requestBody/content/application~1json/example")
+			inSpec[op.name] = row{strings.Join(names, ", "), string(text), example}
 		}
 	}
-	if diff := gocmp.Diff(are, said); diff != "" {
-		t.Errorf("routes (-program +document):\n%s", diff)
+	if diff := gocmp.Diff(inServer, inSpec); diff != "" {
+		t.Errorf("routes differ (-server +spec):\n%s", diff)
 	}
 }
 
-// TestOpenAPIExamples sends each example of a body as the page of Swagger UI does. A person who tries a request out must not write nonsense.
+// TestOpenAPIExamples sends each example body as Swagger UI would. Trying out an example must never
+// store garbage.
 func TestOpenAPIExamples(t *testing.T) {
 	t.Parallel()
-	n, d := sharedCluster(t).nodes[0], sharedSpec()
-	elsewhere := map[string]string{ // these change the cluster
+	n, spec := sharedCluster(t).nodes[0], sharedSpec()
+	coveredBy := map[string]string{ // these change the cluster
 		"PUT /api/v1/cluster/nodes/{id}": "TestScripts",
 		"POST /api/v1/cluster/leader":    "TestScripts",
-		"POST /api/v1/login":             "TestPeopleSignIn",
+		"POST /api/v1/login":             "TestOIDCLogin",
 	}
-	for _, p := range d.paths {
+	for _, p := range spec.paths {
 		for method, op := range p.operations {
-			at := "/paths/" + escapePointer(p.path) + "/" + strings.ToLower(method) + "/requestBody/content"
-			all, _ := d.resolve(at)
+			ptr := "/paths/" + escapePointer(p.path) + "/" + strings.ToLower(method) + "/requestBody/content"
+			all, _ := spec.resolve(ptr)
 			types, _ := all.(map[string]any)
-			for kind, m := range types {
+			for mediaType, m := range types {
 				example := m.(map[string]any)["example"]
-				sch, err := d.compile(at + "/" + escapePointer(kind) + "/schema")
+				compiled, err := spec.compile(ptr + "/" + escapePointer(mediaType) + "/schema")
 				if err == nil {
-					err = sch.Validate(example)
+					err = compiled.Validate(example)
 				}
 				if err != nil {
-					t.Errorf("%s: the example as %s: %v", op.name, kind, err)
+					t.Errorf("%s: invalid %s example: %v", op.name, mediaType, err)
 				}
 				body, ok := example.(string)
 				target := strings.NewReplacer("{ns}", "examples", "{key}", "k", "{name}", "examples").Replace(p.path)
 				if ok {
-					// Whoever forgets raw changes nothing.
-					if a := n.request(t, method, target, body, "Content-Type", kind); a.status != http.StatusBadRequest || !strings.Contains(string(a.body), "raw") {
-						t.Errorf("%s with the example as %s and without raw: %v", op.name, kind, a)
+					// Without ?raw, a text body must be rejected rather than stored.
+					resp := n.request(t, method, target, body, "Content-Type", mediaType)
+					if resp.status != http.StatusBadRequest || !strings.Contains(string(resp.body), "raw") {
+						t.Errorf("%s, %s example without ?raw: got %v, want a 400 that mentions raw", op.name, mediaType, resp)
 					}
 					target += "?raw"
 				} else if text, err := json.Marshal(example); err != nil {
@@ -132,18 +138,19 @@ func TestOpenAPIExamples(t *testing.T) {
 				} else {
 					body = string(text)
 				}
-				if elsewhere[op.name] != "" {
+				if coveredBy[op.name] != "" {
 					continue
 				}
-				if a := n.request(t, method, target, body, "Content-Type", kind); a.status/100 != 2 {
-					t.Errorf("%s with the example as %s: %v", op.name, kind, a)
+				if resp := n.request(t, method, target, body, "Content-Type", mediaType); resp.status/100 != 2 {
+					t.Errorf("%s, %s example: got %v, want 2xx", op.name, mediaType, resp)
 				}
 			}
 		}
 	}
 }
 
-// TestOpenAPIProblems: the document and the tests name each error that a client may read.
+// TestOpenAPIProblems checks that the spec and problemKinds list every error type that a client can
+// receive.
 func TestOpenAPIProblems(t *testing.T) {
 	t.Parallel()
 	var known []string
@@ -151,22 +158,23 @@ func TestOpenAPIProblems(t *testing.T) {
 		known = append(known, fmt.Sprintf("%s (%d)", k.slug, k.status))
 	}
 	slices.Sort(known)
-	var are []string
+	var inServer []string
 	for _, m := range regexp.MustCompile(`kind\{slug: "([a-z-]+)", status: (\d+)`).FindAllStringSubmatch(sources(t, false), -1) {
-		if m[1] != errClientClosed.slug { // nobody reads that one
-			are = append(are, fmt.Sprintf("%s (%s)", m[1], m[2]))
+		if m[1] != errClientClosed.slug { // never reaches a client
+			inServer = append(inServer, fmt.Sprintf("%s (%s)", m[1], m[2]))
 		}
 	}
-	slices.Sort(are)
-	kind, _ := sharedSpec().resolve("/components/schemas/Problem/properties/type/description")
-	same(t, "errors that the tests know", are, known)
-	same(t, "errors", are, found(kind.(string), `([a-z-]+ \(\d+\))`))
+	slices.Sort(inServer)
+	description, _ := sharedSpec().resolve("/components/schemas/Problem/properties/type/description")
+	same(t, "problemKinds", inServer, known)
+	same(t, "error types", inServer, found(description.(string), `([a-z-]+ \(\d+\))`))
 }
 
-// TestOpenAPIHeaders looks for the headers that the program reads in the document, and for parts of the document that nothing uses.
+// TestOpenAPIHeaders checks that the spec lists exactly the request headers that the server reads,
+// and that it has no unused components.
 func TestOpenAPIHeaders(t *testing.T) {
 	t.Parallel()
-	are := map[string]bool{}
+	inServer := map[string]bool{}
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
@@ -180,82 +188,83 @@ func TestOpenAPIHeaders(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range regexp.MustCompile(`\br\.Header(?:\[|\.Get\(|\.Values\()"([^"]+)"`).FindAllSubmatch(text, -1) {
-			are[string(m[1])] = true
+			inServer[string(m[1])] = true
 		}
 	}
-	said := map[string]bool{
+	inSpec := map[string]bool{
 		// These are security schemes.
 		"X-Api-Key": true, "Authorization": true,
-		// This is the media type of an answer.
+		// Accept is expressed through the media types of responses.
 		"Accept": true,
-		// These are in the text.
+		// These are covered in prose.
 		"Content-Encoding": true, "X-Forwarded-For": true, "Traceparent": true,
 	}
-	d := sharedSpec()
-	params, _ := d.resolve("/components/parameters")
+	spec := sharedSpec()
+	params, _ := spec.resolve("/components/parameters")
 	for _, p := range params.(map[string]any) {
 		if p := p.(map[string]any); p["in"] == "header" {
-			said[http.CanonicalHeaderKey(p["name"].(string))] = true
+			inSpec[http.CanonicalHeaderKey(p["name"].(string))] = true
 		}
 	}
-	if diff := gocmp.Diff(are, said); diff != "" {
-		t.Errorf("headers of requests (-program +document):\n%s", diff)
+	if diff := gocmp.Diff(inServer, inSpec); diff != "" {
+		t.Errorf("request headers differ (-server +spec):\n%s", diff)
 	}
-	// Each parameter, header, response and schema is used somewhere, if only in the words of an operation.
-	var own struct{ Components map[string]map[string]any }
-	if err := json.Unmarshal(openapiJSON, &own); err != nil {
+	// Every component must be referenced, or be the schema of an alternate response.
+	var parsed struct{ Components map[string]map[string]any }
+	if err := json.Unmarshal(openapiJSON, &parsed); err != nil {
 		t.Fatal(err)
 	}
-	inWords := map[string]bool{}
-	for _, other := range alternateResponses {
-		for _, schema := range other.forms {
-			inWords[schema] = true
+	alternate := map[string]bool{}
+	for _, alt := range alternateResponses {
+		for _, schema := range alt.schemas {
+			alternate[schema] = true
 		}
 	}
 	for _, kind := range []string{"parameters", "headers", "responses", "schemas", "securitySchemes"} {
-		for name := range own.Components[kind] {
+		for name := range parsed.Components[kind] {
 			ref := fmt.Sprintf(`"#/components/%s/%s"`, kind, name)
 			if kind == "securitySchemes" {
 				ref = fmt.Sprintf(`{"%s": []}`, name)
 			}
-			if !bytes.Contains(openapiJSON, []byte(ref)) && !inWords[name] {
-				t.Errorf("nothing uses components/%s/%s", kind, name)
+			if !bytes.Contains(openapiJSON, []byte(ref)) && !alternate[name] {
+				t.Errorf("components/%s/%s is unused", kind, name)
 			}
 		}
 	}
 }
 
-// TestOpenAPIValid checks that the document is OpenAPI 3.1, that its references lead somewhere, and that no two operations have one name.
+// TestOpenAPIValid checks that the spec is valid OpenAPI 3.1, that its references resolve, and that
+// its operation IDs are unique.
 func TestOpenAPIValid(t *testing.T) {
 	t.Parallel()
-	rules, err := jsonschema.UnmarshalJSON(strings.NewReader(datamodel.OpenAPI31SchemaData))
+	metaSchema, err := jsonschema.UnmarshalJSON(strings.NewReader(datamodel.OpenAPI31SchemaData))
 	if err != nil {
 		t.Fatal(err)
 	}
-	const rulesURL = "https://spec.openapis.org/oas/3.1/schema"
+	const metaSchemaURL = "https://spec.openapis.org/oas/3.1/schema"
 	compiler := jsonschema.NewCompiler()
-	if err := compiler.AddResource(rulesURL, rules); err != nil {
+	if err := compiler.AddResource(metaSchemaURL, metaSchema); err != nil {
 		t.Fatal(err)
 	}
-	d := publishedSpec(t)
-	if err := compiler.MustCompile(rulesURL).Validate(d.doc); err != nil {
+	spec := publishedSpec(t)
+	if err := compiler.MustCompile(metaSchemaURL).Validate(spec.doc); err != nil {
 		t.Error(err)
 	}
 	for _, m := range regexp.MustCompile(`"\$ref": "#([^"]+)"`).FindAllSubmatch(openapiJSON, -1) {
-		if to, _ := d.resolve(string(m[1])); to == nil {
-			t.Errorf("%s leads nowhere", m[0])
+		if target, _ := spec.resolve(string(m[1])); target == nil {
+			t.Errorf("%s does not resolve", m[0])
 		}
 	}
 	ids := map[string]bool{}
 	for _, m := range regexp.MustCompile(`"operationId": "(\w+)"`).FindAllSubmatch(openapiJSON, -1) {
 		if ids[string(m[1])] {
-			t.Errorf("two operations are called %s", m[1])
+			t.Errorf("duplicate operationId %s", m[1])
 		}
 		ids[string(m[1])] = true
 	}
 }
 
-// publishedSpec is the document as others read it, without what the tests add.
+// publishedSpec returns the spec as clients see it, without the constraints that compileSpec adds.
 func publishedSpec(t *testing.T) *apiSpec {
 	t.Helper()
 	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(openapiJSON))
@@ -265,239 +274,250 @@ func publishedSpec(t *testing.T) *apiSpec {
 	return &apiSpec{doc: doc.(map[string]any)}
 }
 
-// TestOpenAPIGenerators holds what the programs need that generate clients: each operation answers one type, a later release may add to it, and
-// whatever fails is a Problem. TestClients tries these programs.
+// TestOpenAPIGenerators checks what client generators depend on: each operation has one response
+// type, later releases can extend that type, and every error is a Problem. TestClients runs the
+// generators themselves.
 func TestOpenAPIGenerators(t *testing.T) {
 	t.Parallel()
-	d := publishedSpec(t)
+	spec := publishedSpec(t)
 
-	// They make a type of each, and some ignore letter case.
+	// Generators create a type for each component, and some of them ignore case.
 	names := map[string]string{}
 	for _, kind := range []string{"parameters", "responses", "schemas"} {
-		all, _ := d.resolve("/components/" + kind)
+		all, _ := spec.resolve("/components/" + kind)
 		for name := range all.(map[string]any) {
 			lower := strings.ToLower(name)
 			if names[lower] != "" {
-				t.Errorf("components/%s/%s has a name that components/%s has, too", kind, name, names[lower])
+				t.Errorf("components/%s/%s collides with a name in components/%s", kind, name, names[lower])
 			}
 			names[lower] = kind
 		}
 	}
 
-	paths, _ := d.resolve("/paths")
+	paths, _ := spec.resolve("/paths")
 	for path, item := range paths.(map[string]any) {
 		for method := range item.(map[string]any) {
 			if method == "parameters" {
 				continue
 			}
-			at := "/paths/" + escapePointer(path) + "/" + method + "/responses"
-			all, _ := d.resolve(at)
+			ptr := "/paths/" + escapePointer(path) + "/" + method + "/responses"
+			all, _ := spec.resolve(ptr)
 			types := map[string]bool{}
 			for status := range all.(map[string]any) {
-				content, at := d.resolve(at + "/" + status)
-				kinds, _ := content.(map[string]any)["content"].(map[string]any)
-				for kind := range kinds {
-					schema := kinds[kind].(map[string]any)["schema"]
+				content, ptr := spec.resolve(ptr + "/" + status)
+				mediaTypes, _ := content.(map[string]any)["content"].(map[string]any)
+				for mediaType := range mediaTypes {
+					schema := mediaTypes[mediaType].(map[string]any)["schema"]
 					if status != "default" {
 						types[fmt.Sprint(schema)] = true
 					}
-					d.checkResponseSchema(t, at+"/content/"+escapePointer(kind)+"/schema", schema)
+					spec.checkResponseSchema(t, ptr+"/content/"+escapePointer(mediaType)+"/schema", schema)
 				}
 			}
 			if failure := all.(map[string]any)["default"]; fmt.Sprint(failure) != "map[$ref:#/components/responses/Failure]" {
-				t.Errorf("%s %s: default is %v", method, path, failure)
+				t.Errorf("%s %s: default response is %v, want Failure", method, path, failure)
 			}
 			if len(types) > 1 {
-				t.Errorf("%s %s answers several types: %v", method, path, slices.Collect(maps.Keys(types)))
+				t.Errorf("%s %s: got response types %v, want one", method, path, slices.Collect(maps.Keys(types)))
 			}
 		}
 	}
 }
 
-// checkResponseSchema looks for what a schema of an answer must not have, because a client would refuse the next release or could not be generated.
-func (d *apiSpec) checkResponseSchema(t *testing.T, at string, v any) {
+// checkResponseSchema reports schema features that would break client generation, or cause a
+// generated client to reject responses from a later release.
+func (spec *apiSpec) checkResponseSchema(t *testing.T, ptr string, v any) {
 	t.Helper()
 	schema, ok := v.(map[string]any)
 	if !ok {
-		t.Errorf("%s is %v", at, v)
+		t.Errorf("%s is %v, want an object", ptr, v)
 		return
 	}
-	for word, value := range schema {
-		switch word {
+	for keyword, value := range schema {
+		switch keyword {
 		case "description", "required":
 		case "type":
 			if _, ok := value.(string); !ok {
-				t.Errorf("%s has the types %v", at, value)
+				t.Errorf("%s has types %v, want one", ptr, value)
 			}
 		case "format":
 		case "additionalProperties":
 			if value != true {
-				t.Errorf("%s does not take other members", at)
+				t.Errorf("%s must allow additional properties", ptr)
 			}
 		case "properties":
-			for name, member := range value.(map[string]any) {
-				d.checkResponseSchema(t, at+"/properties/"+name, member)
+			for name, property := range value.(map[string]any) {
+				spec.checkResponseSchema(t, ptr+"/properties/"+name, property)
 			}
 		case "items":
-			d.checkResponseSchema(t, at+"/items", value)
+			spec.checkResponseSchema(t, ptr+"/items", value)
 		case "oneOf":
-			forms := value.([]any)
-			if len(forms) != 2 || fmt.Sprint(forms[1]) != "map[type:null]" {
-				t.Errorf("%s is one of %v", at, value)
+			variants := value.([]any)
+			if len(variants) != 2 || fmt.Sprint(variants[1]) != "map[type:null]" {
+				t.Errorf("%s has oneOf %v, want one schema and null", ptr, value)
 			}
-			d.checkResponseSchema(t, at+"/oneOf/0", forms[0])
+			spec.checkResponseSchema(t, ptr+"/oneOf/0", variants[0])
 		case "$ref":
-			to, at := d.resolve(strings.TrimPrefix(value.(string), "#"))
-			d.checkResponseSchema(t, at, to)
+			target, ptr := spec.resolve(strings.TrimPrefix(value.(string), "#"))
+			spec.checkResponseSchema(t, ptr, target)
 		default:
-			t.Errorf("%s says %s: put it into testdata/strict.json", at, word)
+			t.Errorf("%s uses %s; move it to testdata/strict.json", ptr, keyword)
 		}
 	}
 	if schema["type"] == "integer" && schema["format"] != "int64" {
-		t.Errorf("%s is an integer, and no int64", at)
+		t.Errorf("%s is an integer without format int64", ptr)
 	}
 	if schema["type"] == "array" && schema["items"] == nil {
-		t.Errorf("%s does not say of what it is an array", at)
+		t.Errorf("%s is an array without items", ptr)
 	}
 }
 
-// TestOpenAPIValidator shows that check takes an answer of the program as it is, and refuses it if one thing is changed.
+// TestOpenAPIValidator checks that the validator accepts real responses and rejects each of them
+// after a single mutation.
 func TestOpenAPIValidator(t *testing.T) {
 	t.Parallel()
-	d, err := compileSpec(openapiJSON)
+	spec, err := compileSpec(openapiJSON)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := newTestStore(t, t.TempDir())
 	w.apply(setCommand("app", "k", "v"))
 	s := newReadOnlyServer(w)
-	ask := func(method, target, key string) *httpResponse {
+	serve := func(method, target, key string) *httpResponse {
 		r, rec := httptest.NewRequest(method, target, nil), httptest.NewRecorder()
 		r.Header.Set("X-API-Key", key)
 		s.ServeHTTP(rec, r)
 		if method == http.MethodHead {
-			rec.Body.Reset() // net/http does it
+			rec.Body.Reset() // as net/http would
 		}
 		return &httpResponse{rec.Code, rec.Header(), rec.Body.Bytes()}
 	}
-	const entry, ready, none = "/api/v1/config/app/%6b?stale", "/health/ready", "/nowhere"
+	const entry, ready, unknown = "/api/v1/config/app/%6b?stale", "/health/ready", "/nowhere"
 	header := func(name, value string) func(*httpResponse) {
-		return func(a *httpResponse) {
-			if a.header.Del(name); value != "" {
-				a.header.Set(name, value)
+		return func(resp *httpResponse) {
+			if resp.header.Del(name); value != "" {
+				resp.header.Set(name, value)
 			}
 		}
 	}
 	body := func(old, new string) func(*httpResponse) {
-		return func(a *httpResponse) {
-			changed := strings.Replace(string(a.body), old, new, 1)
-			if changed == string(a.body) {
-				t.Errorf("%q is not in %s", old, a.body)
+		return func(resp *httpResponse) {
+			changed := strings.Replace(string(resp.body), old, new, 1)
+			if changed == string(resp.body) {
+				t.Errorf("%q not found in %s", old, resp.body)
 			}
-			a.body = []byte(changed)
+			resp.body = []byte(changed)
 		}
 	}
-	status := func(n int) func(*httpResponse) { return func(a *httpResponse) { a.status = n } }
-	for _, m := range []struct {
+	status := func(n int) func(*httpResponse) { return func(resp *httpResponse) { resp.status = n } }
+	for _, tt := range []struct {
 		method, target, key string
-		what, says          string
-		change              func(*httpResponse)
+		name, wantErr       string
+		mutate              func(*httpResponse)
 	}{
-		{"GET", entry, adminKey, "another member", "additional properties", body(`{`, `{"more":1,`)},
-		{"GET", entry, adminKey, "a missing member", "missing property", body(`"type":"string",`, ``)},
-		{"GET", entry, adminKey, "a value of another kind", "want string", body(`"value":"v"`, `"value":1`)},
-		{"GET", entry, adminKey, "a time of another form", "date-time", body(`"updatedAt":"`, `"updatedAt":"on `)},
-		{"GET", entry, adminKey, "no JSON", "not JSON", body(`}`, ``)},
-		{"GET", entry, adminKey, "another status", "status 202", status(202)},
-		{"GET", entry, adminKey, "a status of another body", "type application/json", func(a *httpResponse) {
-			a.status = 404
-			a.header.Del("ETag")
-			a.header.Del("Vary")
+		{"GET", entry, adminKey, "extra field", "additional properties", body(`{`, `{"more":1,`)},
+		{"GET", entry, adminKey, "missing field", "missing property", body(`"type":"string",`, ``)},
+		{"GET", entry, adminKey, "wrong field type", "want string", body(`"value":"v"`, `"value":1`)},
+		{"GET", entry, adminKey, "invalid time", "date-time", body(`"updatedAt":"`, `"updatedAt":"on `)},
+		{"GET", entry, adminKey, "invalid JSON", "not JSON", body(`}`, ``)},
+		{"GET", entry, adminKey, "unlisted status", "status 202", status(202)},
+		{"GET", entry, adminKey, "error status with a success body", "type application/json", func(resp *httpResponse) {
+			resp.status = 404
+			resp.header.Del("ETag")
+			resp.header.Del("Vary")
 		}},
-		{"GET", entry, adminKey, "a status without a body", "type application/json", status(304)},
-		{"GET", entry, adminKey, "no tag", "Etag is missing", header("ETag", "")},
-		{"GET", entry, adminKey, "a weak tag", "header Etag", header("ETag", `W/"1"`)},
+		{"GET", entry, adminKey, "304 with a body", "type application/json", status(304)},
+		{"GET", entry, adminKey, "no ETag", "Etag is missing", header("ETag", "")},
+		{"GET", entry, adminKey, "weak ETag", "header Etag", header("ETag", `W/"1"`)},
 		{"GET", entry, adminKey, "no node", "Confman-Node is missing", header("Confman-Node", "")},
 		{"GET", entry, adminKey, "no revision", "Confman-Revision is missing", header("Confman-Revision", "")},
-		{"GET", entry, adminKey, "no age", "Confman-Staleness-Ms is missing", header("Confman-Staleness-Ms", "")},
-		{"GET", entry, adminKey, "no id", "X-Correlation-Id is missing", header("X-Correlation-Id", "")},
-		{"GET", entry, adminKey, "another header", "Confman-Other is not documented", header("Confman-Other", "1")},
-		{"GET", entry, adminKey, "another type", "type text/html", header("Content-Type", "text/html")},
-		{"GET", entry, adminKey, "no type", "type -/-", header("Content-Type", "")},
-		{"HEAD", entry, adminKey, "another header", "Confman-Other is not documented", header("Confman-Other", "1")},
-		{"HEAD", entry, adminKey, "another status", "status 202", status(202)},
-		{"GET", entry, "", "a problem of another kind", "has status", body(`errors/unauthorized`, `errors/forbidden`)},
-		{"GET", entry, "", "a problem without a kind", "missing property", body(`"type":"https://confman/errors/unauthorized",`, ``)},
-		{"GET", entry, "", "an outcome of a read", "outcome", body(`{`, `{"outcome":"not-applied",`)},
+		{"GET", entry, adminKey, "no staleness", "Confman-Staleness-Ms is missing", header("Confman-Staleness-Ms", "")},
+		{"GET", entry, adminKey, "no correlation ID", "X-Correlation-Id is missing", header("X-Correlation-Id", "")},
+		{"GET", entry, adminKey, "extra header", "Confman-Other is not documented", header("Confman-Other", "1")},
+		{"GET", entry, adminKey, "wrong media type", "type text/html", header("Content-Type", "text/html")},
+		{"GET", entry, adminKey, "no media type", "type -/-", header("Content-Type", "")},
+		{"HEAD", entry, adminKey, "extra header", "Confman-Other is not documented", header("Confman-Other", "1")},
+		{"HEAD", entry, adminKey, "unlisted status", "status 202", status(202)},
+		{"GET", entry, "", "wrong problem type", "has status", body(`errors/unauthorized`, `errors/forbidden`)},
+		{"GET", entry, "", "no problem type", "missing property", body(`"type":"https://confman/errors/unauthorized",`, ``)},
+		{"GET", entry, "", "outcome on a read", "outcome", body(`{`, `{"outcome":"not-applied",`)},
 		{"GET", entry, "", "no challenge", "Www-Authenticate is missing", header("WWW-Authenticate", "")},
-		{"GET", entry, "", "another status than the problem's", "has status", func(a *httpResponse) {
-			a.status = 403
-			a.header.Del("WWW-Authenticate")
+		{"GET", entry, "", "status differs from body", "has status", func(resp *httpResponse) {
+			resp.status = 403
+			resp.header.Del("WWW-Authenticate")
 		}},
-		{"DELETE", entry, "", "no outcome of a write", "the outcome is <nil>", body(`,"outcome":"not-applied"`, ``)},
-		{"DELETE", entry, "", "another outcome of a write", "the outcome is unknown", body(`"outcome":"not-applied"`, `"outcome":"unknown"`)},
-		{"GET", "/api/v1/config/app?stale", adminKey, "another member within", "additional properties", body(`"items":[{`, `"items":[{"more":1,`)},
-		{"GET", "/api/v1/audit/app?stale", adminKey, "another action", "must be one of", body(`config.set`, `config.get`)},
-		{"GET", "/openapi.json", "", "no policy", "Content-Security-Policy is missing", header("Content-Security-Policy", "")},
-		{"GET", ready, "", "a reason to be ready", "", func(a *httpResponse) { a.status = 200 }},
-		{"GET", none, "", "a status of no route", "status 200", status(200)},
+		{"DELETE", entry, "", "no outcome on a write", "outcome is <nil>", body(`,"outcome":"not-applied"`, ``)},
+		{"DELETE", entry, "", "wrong outcome on a write", "outcome is unknown",
+			body(`"outcome":"not-applied"`, `"outcome":"unknown"`)},
+		{"GET", "/api/v1/config/app?stale", adminKey, "extra nested field", "additional properties",
+			body(`"items":[{`, `"items":[{"more":1,`)},
+		{"GET", "/api/v1/audit/app?stale", adminKey, "unknown action", "must be one of", body(`config.set`, `config.get`)},
+		{"GET", "/openapi.json", "", "no CSP", "Content-Security-Policy is missing", header("Content-Security-Policy", "")},
+		{"GET", ready, "", "200 with a not-ready body", "", func(resp *httpResponse) { resp.status = 200 }},
+		{"GET", unknown, "", "200 for an unknown path", "status 200", status(200)},
 		{"POST", entry, adminKey, "no Allow", "Allow is missing", header("Allow", "")},
-		{"POST", entry, adminKey, "another status for a method", "status 404", status(404)},
+		{"POST", entry, adminKey, "404 for an unsupported method", "status 404", status(404)},
 	} {
-		a := ask(m.method, m.target, m.key)
-		if err := d.check(m.method, m.target, a); err != nil {
-			t.Errorf("%s %s: %v (%v, %v)", m.method, m.target, err, a, a.header)
+		resp := serve(tt.method, tt.target, tt.key)
+		if err := spec.check(tt.method, tt.target, resp); err != nil {
+			t.Errorf("%s %s: %v (%v, %v)", tt.method, tt.target, err, resp, resp.header)
 			continue
 		}
-		m.change(a)
-		if err := d.check(m.method, m.target, a); err == nil || !strings.Contains(err.Error(), m.says) {
-			t.Errorf("%s %s with %s: %v, want an error that says %q", m.method, m.target, m.what, err, m.says)
+		tt.mutate(resp)
+		if err := spec.check(tt.method, tt.target, resp); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s %s, %s: got %v, want an error containing %q", tt.method, tt.target, tt.name, err, tt.wantErr)
 		}
 	}
 }
 
-// TestOpenAPISampling shows that a wrong answer is found, although most of many equal answers are not looked into.
+// TestOpenAPISampling checks that invalid responses are still caught once the validator has
+// switched to sampling.
 func TestOpenAPISampling(t *testing.T) {
 	t.Parallel()
-	d, err := compileSpec(openapiJSON)
+	spec, err := compileSpec(openapiJSON)
 	if err != nil {
 		t.Fatal(err)
 	}
-	good := &httpResponse{200, http.Header{"Content-Type": {"application/json"}, "X-Correlation-Id": {"x"}, "Cache-Control": {"no-store"}}, []byte(`{"status":"healthy"}`)}
+	good := &httpResponse{200, http.Header{
+		"Content-Type": {"application/json"}, "X-Correlation-Id": {"x"}, "Cache-Control": {"no-store"},
+	}, []byte(`{"status":"healthy"}`)}
 	bad := &httpResponse{200, good.header, []byte(`{"status":"ill"}`)}
-	refused := 0
+	rejected := 0
 	for range sampleAfter {
-		if err := d.check("GET", "/health", good); err != nil {
+		if err := spec.check("GET", "/health", good); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for range 10 * sampleInterval {
-		if d.check("GET", "/health", bad) != nil {
-			refused++
+		if spec.check("GET", "/health", bad) != nil {
+			rejected++
 		}
 	}
-	if refused != 10 {
-		t.Errorf("%d of %d were refused", refused, 10*sampleInterval)
+	if rejected != 10 {
+		t.Errorf("rejected %d of %d invalid responses, want 10", rejected, 10*sampleInterval)
 	}
 }
 
-// checkStatuses makes every refusal that operations have in common, in the cluster of TestScripts, and then looks for documented statuses below 500
-// that no answer of this process had. A limited key has no rights to the namespace "statuses".
-func checkStatuses(t *testing.T, c *cluster, limited string) {
+// checkStatuses runs on the cluster of TestScripts. It provokes the errors that all operations
+// share, and reports any other documented status below 500 that this process has not seen.
+// scopedKey is an API key without access to the namespace "statuses".
+func checkStatuses(t *testing.T, c *cluster, scopedKey string) {
 	t.Helper()
-	d, leader := sharedSpec(), c.leader()
-	if a := leader.request(t, "POST", "/api/v1/cluster/leader", `{"node":"`+leader.id+`"}`); a.status != http.StatusOK { // no script knows its name
-		t.Errorf("the leader is asked to lead: %v", a)
+	spec, leader := sharedSpec(), c.leader()
+	// Scripts cannot send this request, because they do not know the leader's ID.
+	resp := leader.request(t, "POST", "/api/v1/cluster/leader", `{"node":"`+leader.id+`"}`)
+	if resp.status != http.StatusOK {
+		t.Errorf("transferring leadership to the leader: got %v, want 200", resp)
 	}
-	leader.request(t, "GET", "/api/v1/cluster", "") // documented looks at it
-	const stranger = "127.0.0.9"
-	// What the scripts do not do, and who does. A trail that was trimmed, and so is gone, has its own tests.
-	elsewhere := map[string]string{
-		"200 PUT /api/v1/cluster/nodes/{id}":    "TestMembers",
-		"201 PUT /api/v1/cluster/nodes/{id}":    "TestMembers",
-		"204 DELETE /api/v1/cluster/nodes/{id}": "TestMembers",
-		"409 DELETE /api/v1/cluster/nodes/{id}": "TestMembers",
-		"409 POST /api/v1/cluster/leader":       "TestMembers",
+	leader.request(t, "GET", "/api/v1/cluster", "") // request validates the response
+	const otherClient = "127.0.0.9"
+	// These statuses are covered outside the scripts, as is the 410 for a trimmed audit log.
+	coveredBy := map[string]string{
+		"200 PUT /api/v1/cluster/nodes/{id}":    "the membership tests",
+		"201 PUT /api/v1/cluster/nodes/{id}":    "the membership tests",
+		"204 DELETE /api/v1/cluster/nodes/{id}": "the membership tests",
+		"409 DELETE /api/v1/cluster/nodes/{id}": "the membership tests",
+		"409 POST /api/v1/cluster/leader":       "the membership tests",
 		"412 PUT /api/v1/keys/{name}":           "TestConditionsWithoutETag",
 		"412 DELETE /api/v1/keys/{name}":        "TestConditionsWithoutETag",
 		"412 PUT /api/v1/cluster/nodes/{id}":    "TestConditionsWithoutETag",
@@ -505,37 +525,39 @@ func checkStatuses(t *testing.T, c *cluster, limited string) {
 		"412 POST /api/v1/cluster/leader":       "TestConditionsWithoutETag",
 		"412 DELETE /api/v1/reverts/{revision}": "TestConditionsWithoutETag",
 		"422 DELETE /api/v1/config/{ns}/{key}":  "TestRulesExemption",
-		"409 PUT /api/v1/config/{ns}/{key}":     "TestSeal",
-		"200 POST /api/v1/login":                "TestPeopleSignIn",
-		"409 POST /api/v1/login":                "TestPeopleSignIn",
-		"303 GET /login":                        "TestPeopleSignIn",
-		"303 GET /login/callback":               "TestPeopleSignIn",
+		"409 PUT /api/v1/config/{ns}/{key}":     "TestServerSideEncryption",
+		"200 POST /api/v1/login":                "TestOIDCLogin",
+		"409 POST /api/v1/login":                "TestOIDCLogin",
+		"303 GET /login":                        "TestOIDCLogin",
+		"303 GET /login/callback":               "TestOIDCLogin",
 	}
-	fill := strings.NewReplacer("{ns}", "statuses", "{key}", "k", "{file}", "page.js", "{id}", "node9", "{name}", "k", "{revision}", "1")
-	for _, p := range d.paths {
+	fill := strings.NewReplacer(
+		"{ns}", "statuses", "{key}", "k", "{file}", "page.js", "{id}", "node9", "{name}", "k", "{revision}", "1")
+	for _, p := range spec.paths {
 		for method, op := range p.operations {
-			for status, is := range op.responses {
-				r := &rawRequest{node: leader, method: method, target: fill.Replace(p.path), header: []string{"X-API-Key: " + adminKey}}
+			for status, declared := range op.responses {
+				r := &rawRequest{node: leader, method: method, target: fill.Replace(p.path)}
+				r.header = []string{"X-API-Key: " + adminKey}
 				switch status {
 				case http.StatusTemporaryRedirect:
 					r.node = c.nodes[2]
 				case http.StatusBadRequest:
 					r.target += "?unknown"
-					if p.path == callbackPath { // which passes over what it does not know
+					if p.path == callbackPath { // ignores unknown parameters
 						r.target += "=%zz"
 					}
 				case http.StatusUnauthorized:
 					r.header = nil
 				case http.StatusForbidden:
 					if acceptsAnyKey(op.name) {
-						continue // TestJWTAuth and TestOIDCLogin are answered so
+						continue // covered by TestJWTAuth and TestOIDCLogin
 					}
-					r.header[0] = "X-API-Key: " + limited
+					r.header[0] = "X-API-Key: " + scopedKey
 				case http.StatusTooManyRequests:
 					if p.path == callbackPath {
-						continue // TestOIDCLogin is answered so
+						continue // covered by TestOIDCLogin
 					}
-					r.from, r.header[0] = stranger, "X-API-Key: "+wrongKey
+					r.from, r.header[0] = otherClient, "X-API-Key: "+wrongKey
 				case http.StatusRequestEntityTooLarge:
 					r.header = append(r.header, "Content-Length: 999999999")
 				case http.StatusUnsupportedMediaType:
@@ -543,24 +565,26 @@ func checkStatuses(t *testing.T, c *cluster, limited string) {
 					r.body = []byte("{}")
 				default:
 					name := fmt.Sprintf("%d %s", status, op.name)
-					if method != "HEAD" && status < 500 && status != http.StatusGone && is.seen.Load() == 0 && elsewhere[name] == "" {
-						t.Errorf("no script is answered %s, as openapi.json says; add it to testdata/api/statuses.txt", name)
+					exempt := method == "HEAD" || status >= 500 || status == http.StatusGone || coveredBy[name] != ""
+					if !exempt && declared.seen.Load() == 0 {
+						t.Errorf("no script covers the documented response %s; add it to testdata/api/statuses.txt", name)
 					}
 					continue
 				}
-				a, err := r.send()
-				for status == http.StatusTooManyRequests && err == nil && a.status == http.StatusUnauthorized { // each minute a stranger may fail so often
-					a, err = r.send()
+				resp, err := r.send()
+				// The rate limit allows a number of failed authentications per minute.
+				for status == http.StatusTooManyRequests && err == nil && resp.status == http.StatusUnauthorized {
+					resp, err = r.send()
 				}
-				if err != nil || a.status != status {
-					t.Errorf("%s %s is answered %v, want %d (%v)", method, r.target, a, status, err)
+				if err != nil || resp.status != status {
+					t.Errorf("%s %s: got %v, want %d (%v)", method, r.target, resp, status, err)
 				}
 			}
 		}
 	}
 }
 
-// TestSwagger gets the page and what it loads from a node, compressed and not.
+// TestSwagger fetches Swagger UI and its assets, with and without compression.
 func TestSwagger(t *testing.T) {
 	t.Parallel()
 	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
@@ -576,9 +600,9 @@ func TestSwagger(t *testing.T) {
 		return rec
 	}
 	page := get("/swagger", "").Body.String()
-	loads := regexp.MustCompile(`(?:src|href)="([^"]*)"`).FindAllStringSubmatch(page, -1)
-	for _, m := range loads {
-		got := get("/"+m[1], "br, gzip") // relative, so that the page works below any path
+	assets := regexp.MustCompile(`(?:src|href)="([^"]*)"`).FindAllStringSubmatch(page, -1)
+	for _, m := range assets {
+		got := get("/"+m[1], "br, gzip") // URLs are relative, so the page works under any prefix
 		text := got.Body.Bytes()
 		if got.Header().Get("Content-Encoding") == "gzip" {
 			zr, err := gzip.NewReader(got.Body)
@@ -590,68 +614,68 @@ func TestSwagger(t *testing.T) {
 			}
 		}
 		if got.Code != http.StatusOK || got.Header().Get("X-Content-Type-Options") != "nosniff" || len(text) < 100 {
-			t.Errorf("%s: %d, %d bytes, %v", m[1], got.Code, len(text), got.Header())
+			t.Errorf("%s: got %d, %d bytes, headers %v; want 200 with content and nosniff", m[1], got.Code, len(text), got.Header())
 		}
 	}
-	if len(loads) != 4 {
-		t.Errorf("the page loads %q", loads)
+	if len(assets) != 4 {
+		t.Errorf("got assets %q, want 4", assets)
 	}
-	if a := get("/swagger/swagger-ui.js", ""); a.Code != http.StatusNotFound {
-		t.Errorf("a file that the page does not use: %d", a.Code)
+	if rec := get("/swagger/swagger-ui.js", ""); rec.Code != http.StatusNotFound {
+		t.Errorf("unused asset: got status %d, want 404", rec.Code)
 	}
-	if a := get("/openapi.json", ""); !bytes.Equal(a.Body.Bytes(), openapiJSON) {
-		t.Errorf("/openapi.json is %d bytes", a.Body.Len())
+	if rec := get("/openapi.json", ""); !bytes.Equal(rec.Body.Bytes(), openapiJSON) {
+		t.Errorf("/openapi.json: got %d bytes, want the embedded file", rec.Body.Len())
 	}
 }
 
-// A apiSpec is openapi.json, compiled once for the process.
+// An apiSpec is openapi.json, compiled for validating responses.
 type apiSpec struct {
 	doc      map[string]any
 	schemas  *jsonschema.Compiler
 	paths    []*specPath
-	unrouted map[int]*specResponse // answers to what is no operation: 400, 404 and 405
+	unrouted map[int]*specResponse // 400, 404 and 405 for requests that match no operation
 	event    *jsonschema.Schema
 	events   atomic.Int64
 }
 
-// A specPath is a path of the document.
+// A specPath is one entry of the spec's paths object.
 type specPath struct {
 	path       string
 	segments   []string
-	operations map[string]*specOperation // by method, HEAD too
+	operations map[string]*specOperation // by method, including HEAD
 }
 
-// An specOperation is a method of a path.
+// A specOperation is one method on one path.
 type specOperation struct {
 	name      string // "GET /api/v1/namespaces"
 	responses map[int]*specResponse
 }
 
-// A specResponse is what is known of an operation's answers with one status.
+// A specResponse describes an operation's responses with one status code.
 type specResponse struct {
 	headers  map[string]*jsonschema.Schema
 	required []string
-	media    map[string]*specMedia            // noBody if there is none
-	byParam  map[string]map[string]*specMedia // instead of media, by the parameter that asks for it
+	media    map[string]*specMedia            // by media type, or noBody
+	byParam  map[string]map[string]*specMedia // replaces media if that query parameter is set
 	seen     *atomic.Int64
 }
 
-// A specMedia is a body in one media type.
+// A specMedia describes a response in one media type.
 type specMedia struct {
 	schema       *jsonschema.Schema        // nil if there is no body
-	extraHeaders map[string]*regexp.Regexp // what the headers say that the document does not list
-	required     []string                  // which of them are never missing
+	extraHeaders map[string]*regexp.Regexp // allowed values of headers that the spec omits
+	required     []string                  // extraHeaders that must be present
 	seen         atomic.Int64
 }
 
-// noBody stands for the media type of an answer without a body.
+// noBody is the placeholder media type of a response without a body.
 const noBody = "-/-"
 
-// alternateResponses are the answers of a good status that a parameter asks for, by media type and with the name of their schema. An empty parameter stands
-// for the header Accept, which a client may send or not.
+// alternateResponses lists the success responses that a query parameter selects. An empty param
+// means that the Accept header selects the response instead.
 var alternateResponses = []struct {
-	operations, param string // the first is a regular expression
-	forms             map[string]string
+	operations, param string            // operations is a regular expression
+	schemas           map[string]string // schema names by media type
 }{
 	{`^GET /api/v1/config/{ns}/{key}$`, "raw", map[string]string{"text/plain": "Text", "application/json": "Anything"}},
 	{`^GET /api/v1/config/{ns}$`, "raw", map[string]string{"text/plain": "Text"}},
@@ -662,7 +686,8 @@ var alternateResponses = []struct {
 	{`^GET /api/v1/audit`, "", map[string]string{"text/event-stream": "Text"}},
 }
 
-// extraErrorStatuses are the errors that an operation answers beside those that errorStatuses finds in its route.
+// extraErrorStatuses lists each operation's error statuses beyond those that errorStatuses derives
+// from its route.
 var extraErrorStatuses = map[string][]int{
 	"GET /api/v1/config/{ns}/{key}":     {404, 410, 412},
 	"PUT /api/v1/config/{ns}/{key}":     {409, 412, 422},
@@ -693,7 +718,12 @@ var extraErrorStatuses = map[string][]int{
 	"GET /api/v1/namespaces/{ns}/programs": {404},
 }
 
-// errorStatuses returns the statuses of the errors that an operation may answer.
+// specName returns a route's method and path as the spec writes them.
+func specName(rt *route) string {
+	return rt.method + " " + strings.NewReplacer("{key...}", "{key}", "{$}", "").Replace(rt.pattern)
+}
+
+// errorStatuses returns the error statuses that an operation may return.
 func errorStatuses(rt *route, name string) []int {
 	all := append([]int{400, 413, 415, 500}, extraErrorStatuses[name]...)
 	if rt.role != public {
@@ -708,25 +738,29 @@ func errorStatuses(rt *route, name string) []int {
 	return all
 }
 
-// acceptsAnyKey reports whether an operation refuses no key, so that only a token that no key fits, or a login, is answered 403.
+// acceptsAnyKey reports whether every valid API key may call an operation. Such an operation
+// returns 403 only for a JWT or an SSO login that matches no key.
 func acceptsAnyKey(name string) bool {
 	return slices.ContainsFunc(nativeRoutes(), func(rt route) bool {
-		return strings.Replace(name, "HEAD ", "GET ", 1) == rt.method+" "+strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern) &&
+		return strings.Replace(name, "HEAD ", "GET ", 1) == specName(&rt) &&
 			(rt.role == public || rt.role == reader && (rt.scope == ownNamespaces || rt.scope == noNamespace))
 	})
 }
 
-// problemKinds are the errors that a client may read.
+// problemKinds lists the errors that a client can receive.
 var problemKinds = []*problemKind{
-	errBadRequest, errUnauthorized, errForbidden, errNotFound, errMethodNotAllowed, errConflict, errGone, errPrecondition, errTooLarge,
-	errUnsupportedMediaType, errInvalidValue, errTooManyRequests, errNotLeader, errNoLeader, errStaleRead, errBehind, errUnavailable, errOutcomeUnknown, errNoSpace, errInternal,
+	errBadRequest, errUnauthorized, errForbidden, errNotFound, errMethodNotAllowed, errConflict,
+	errGone, errPrecondition, errTooLarge, errUnsupportedMediaType, errInvalidValue,
+	errTooManyRequests, errNotLeader, errNoLeader, errStaleRead, errBehind, errUnavailable,
+	errOutcomeUnknown, errNoSpace, errInternal,
 }
 
-// extraHeaderRules are the headers of answers that the document does not list, or does not promise: what they say, and in which answers they stand. An
-// answer is, for example, "200 GET /api/v1/config/{ns}?raw text/plain".
+// extraHeaderRules covers the response headers that the spec omits or leaves optional. A rule gives
+// a header's allowed values and the responses that it applies to, which are matched against strings
+// such as "200 GET /api/v1/config/{ns}?raw text/plain".
 var extraHeaderRules = []struct {
-	name, value, answers string // regular expressions, but for the name
-	always               bool   // in these answers
+	name, value, responses string // value and responses are regular expressions
+	required               bool
 }{
 	{"Allow", `[A-Z]+(, [A-Z]+)*`, `^405 `, true},
 	{"Www-Authenticate", `Bearer realm="confman"`, `^401 `, true},
@@ -753,28 +787,30 @@ var extraHeaderRules = []struct {
 
 const staticResponses = `^200 GET /(console/\S*|swagger\S*|openapi.json)? `
 
-// Status, names of headers and media type of every answer are checked. Bodies and the values of headers cost more. They are checked in the first
-// answers of each operation, status and media type, and then in one of sampled, because load tests get the same answer ten thousand times.
+// The validator checks the status, header names and media type of every response. Bodies and header
+// values cost more, and load tests receive the same response thousands of times. So for each
+// operation, status and media type it checks the first sampleAfter responses in full, and then one
+// in every sampleInterval.
 const (
 	sampleAfter    = 50
 	sampleInterval = 100
-	largeBody      = 64 << 10 // of these only maxLargeChecks are checked
+	largeBody      = 64 << 10 // larger bodies are checked only in the first maxLargeChecks responses
 	maxLargeChecks = 5
 )
 
-// specURL names the document where a schema is named.
+// specURL is the base URL of the spec's schemas.
 const specURL = "https://confman/openapi.json"
 
-// sharedSpec is the document as this process checks by it.
+// sharedSpec returns the compiled spec that all tests in this process share.
 var sharedSpec = sync.OnceValue(func() *apiSpec {
-	d, err := compileSpec(openapiJSON)
+	spec, err := compileSpec(openapiJSON)
 	if err != nil {
-		panic(err) // nothing can be tested
+		panic(err) // no test can run without it
 	}
-	return d
+	return spec
 })
 
-// compileSpec compiles an OpenAPI document, and what the tests add to it.
+// compileSpec compiles an OpenAPI document, tightened by testdata/strict.json and closeObjects.
 func compileSpec(text []byte) (*apiSpec, error) {
 	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
@@ -784,67 +820,67 @@ func compileSpec(text []byte) (*apiSpec, error) {
 	if err != nil {
 		return nil, err
 	}
-	more, err := jsonschema.UnmarshalJSON(bytes.NewReader(strict))
+	patch, err := jsonschema.UnmarshalJSON(bytes.NewReader(strict))
 	if err != nil {
 		return nil, fmt.Errorf("testdata/strict.json: %v", err)
 	}
-	doc = mergePatch(doc, more)
+	doc = mergePatch(doc, patch)
 	closeObjects(doc)
-	d := &apiSpec{doc: doc.(map[string]any), schemas: jsonschema.NewCompiler(), unrouted: map[int]*specResponse{}}
-	d.schemas.DefaultDraft(jsonschema.Draft2020)
-	d.schemas.AssertFormat()
-	if err := d.schemas.AddResource(specURL, doc); err != nil {
+	spec := &apiSpec{doc: doc.(map[string]any), schemas: jsonschema.NewCompiler(), unrouted: map[int]*specResponse{}}
+	spec.schemas.DefaultDraft(jsonschema.Draft2020)
+	spec.schemas.AssertFormat()
+	if err := spec.schemas.AddResource(specURL, doc); err != nil {
 		return nil, err
 	}
 
 	routes := map[string]*route{}
 	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
-		routes[rt.method+" "+strings.NewReplacer("{key...}", "{key}", "{$}", "").Replace(rt.pattern)] = rt
+		routes[specName(rt)] = rt
 	}
-	paths, _ := d.resolve("/paths")
+	paths, _ := spec.resolve("/paths")
 	for path, item := range paths.(map[string]any) {
 		p := &specPath{path: path, segments: strings.Split(path, "/")[1:], operations: map[string]*specOperation{}}
-		d.paths = append(d.paths, p)
+		spec.paths = append(spec.paths, p)
 		for method := range item.(map[string]any) {
 			if method == "parameters" {
 				continue
 			}
 			name := strings.ToUpper(method) + " " + path
-			op, err := d.compileOperation(name, "/paths/"+escapePointer(path)+"/"+method+"/responses", routes[name])
+			op, err := spec.compileOperation(name, "/paths/"+escapePointer(path)+"/"+method+"/responses", routes[name])
 			if err != nil {
 				return nil, fmt.Errorf("%s: %v", name, err)
 			}
 			p.operations[strings.ToUpper(method)] = op
-			if method == "get" { // HEAD is answered in the same way, without a body
+			if method == "get" { // HEAD returns the same responses, without a body
 				head := &specOperation{"HEAD " + path, map[int]*specResponse{}}
-				for status, a := range op.responses {
-					head.responses[status] = &specResponse{a.headers, a.required, a.media, a.byParam, new(atomic.Int64)}
+				for status, resp := range op.responses {
+					head.responses[status] = &specResponse{resp.headers, resp.required, resp.media, resp.byParam, new(atomic.Int64)}
 				}
 				p.operations["HEAD"] = head
 			}
 		}
 	}
 	for _, status := range []int{400, 404, 405} {
-		if d.unrouted[status], err = d.compileError(status, "- -"); err != nil {
+		if spec.unrouted[status], err = spec.compileError(status, "- -"); err != nil {
 			return nil, err
 		}
 	}
-	d.event, err = d.compile("/components/schemas/Event")
-	return d, err
+	spec.event, err = spec.compile("/components/schemas/Event")
+	return spec, err
 }
 
-// mergePatch returns what a patch makes of a JSON value (RFC 7396).
-func mergePatch(to, patch any) any {
-	members, ok := patch.(map[string]any)
+// mergePatch applies a JSON merge patch (RFC 7396) to target.
+func mergePatch(target, patch any) any {
+	fields, ok := patch.(map[string]any)
 	if !ok {
 		return patch
 	}
-	object, ok := to.(map[string]any)
+	object, ok := target.(map[string]any)
 	if !ok {
 		object = map[string]any{}
 	}
-	for name, value := range members {
+	for name, value := range fields {
 		if value == nil {
 			delete(object, name)
 			continue
@@ -854,30 +890,31 @@ func mergePatch(to, patch any) any {
 	return object
 }
 
-// closeObjects forbids members that a schema does not name.
+// closeObjects makes every object schema in v reject unknown fields.
 func closeObjects(v any) {
 	schema, _ := v.(map[string]any)
-	for _, member := range schema {
-		closeObjects(member)
+	for _, child := range schema {
+		closeObjects(child)
 	}
 	if schema["type"] == "object" && schema["properties"] != nil && schema["additionalProperties"] == nil {
 		schema["additionalProperties"] = false
 	}
 }
 
-// compileOperation compiles the answers of an operation, which stand at ptr.
-func (d *apiSpec) compileOperation(name, ptr string, rt *route) (*specOperation, error) {
+// compileOperation compiles the responses object at ptr, and adds the operation's errors and
+// alternate responses.
+func (spec *apiSpec) compileOperation(name, ptr string, rt *route) (*specOperation, error) {
 	op := &specOperation{name, map[int]*specResponse{}}
-	all, _ := d.resolve(ptr)
+	all, _ := spec.resolve(ptr)
 	for status := range all.(map[string]any) {
 		if status == "default" {
 			continue
 		}
 		code, err := strconv.Atoi(status)
 		if err != nil {
-			return nil, fmt.Errorf("status %q", status)
+			return nil, fmt.Errorf("invalid status %q", status)
 		}
-		if op.responses[code], err = d.compileResponse(ptr+"/"+status, code, name); err != nil {
+		if op.responses[code], err = spec.compileResponse(ptr+"/"+status, code, name); err != nil {
 			return nil, err
 		}
 	}
@@ -886,135 +923,147 @@ func (d *apiSpec) compileOperation(name, ptr string, rt *route) (*specOperation,
 			if op.responses[status] != nil {
 				continue
 			}
-			a, err := d.compileError(status, name)
+			resp, err := spec.compileError(status, name)
 			if err != nil {
 				return nil, err
 			}
-			op.responses[status] = a
+			op.responses[status] = resp
 		}
 	}
 
-	for _, other := range alternateResponses {
-		if !regexp.MustCompile(other.operations).MatchString(name) {
+	for _, alt := range alternateResponses {
+		if !regexp.MustCompile(alt.operations).MatchString(name) {
 			continue
 		}
-		if op.responses[200] == nil { // the usual answer has no body
-			op.responses[200] = &specResponse{headers: op.responses[204].headers, byParam: map[string]map[string]*specMedia{}, seen: new(atomic.Int64)}
+		if op.responses[200] == nil { // the default response is a 204
+			op.responses[200] = &specResponse{
+				headers: op.responses[204].headers,
+				byParam: map[string]map[string]*specMedia{},
+				seen:    new(atomic.Int64),
+			}
 		}
-		a := op.responses[200]
-		asking := name
-		if other.param != "" {
-			asking += "?" + other.param
+		resp := op.responses[200]
+		label := name
+		if alt.param != "" {
+			label += "?" + alt.param
 		}
-		forms := map[string]*specMedia{}
-		for kind, schema := range other.forms {
-			m, err := d.compileBody("/components/schemas/"+schema, 200, asking, kind)
+		byType := map[string]*specMedia{}
+		for mediaType, schema := range alt.schemas {
+			m, err := spec.compileBody("/components/schemas/"+schema, 200, label, mediaType)
 			if err != nil {
 				return nil, err
 			}
-			forms[kind] = m
+			byType[mediaType] = m
 		}
-		if other.param == "" {
-			maps.Copy(a.media, forms)
+		if alt.param == "" {
+			maps.Copy(resp.media, byType)
 		} else {
-			a.byParam[other.param] = forms
+			resp.byParam[alt.param] = byType
 		}
 	}
 	return op, nil
 }
 
-// escapePointer escapes a segment of a JSON pointer.
+// escapePointer escapes one segment of a JSON pointer.
 func escapePointer(segment string) string {
 	return strings.NewReplacer("~", "~0", "/", "~1").Replace(segment)
 }
 
-// resolve finds what a JSON pointer, or what it refers to, leads to, and where that really stands.
-func (d *apiSpec) resolve(ptr string) (any, string) {
-	var v any = d.doc
+// resolve returns the value at a JSON pointer, following $ref, and the pointer to where that value
+// is defined.
+func (spec *apiSpec) resolve(ptr string) (any, string) {
+	var v any = spec.doc
 	for seg := range strings.SplitSeq(ptr[1:], "/") {
 		m, _ := v.(map[string]any)
 		v = m[strings.NewReplacer("~1", "/", "~0", "~").Replace(seg)]
 	}
 	if m, ok := v.(map[string]any); ok && len(m) == 1 {
 		if ref, ok := m["$ref"].(string); ok {
-			return d.resolve(strings.TrimPrefix(ref, "#"))
+			return spec.resolve(strings.TrimPrefix(ref, "#"))
 		}
 	}
 	return v, ptr
 }
 
-// compileResponse compiles the response at ptr, an operation's answer with a good status.
-func (d *apiSpec) compileResponse(ptr string, status int, name string) (*specResponse, error) {
-	v, ptr := d.resolve(ptr)
+// compileResponse compiles the response object at ptr.
+func (spec *apiSpec) compileResponse(ptr string, status int, name string) (*specResponse, error) {
+	v, ptr := spec.resolve(ptr)
 	response, ok := v.(map[string]any)
 	if !ok {
 		return nil, fmt.Errorf("openapi.json has no %s", ptr)
 	}
-	a := &specResponse{map[string]*jsonschema.Schema{}, nil, map[string]*specMedia{}, map[string]map[string]*specMedia{}, new(atomic.Int64)}
+	resp := &specResponse{
+		headers: map[string]*jsonschema.Schema{},
+		media:   map[string]*specMedia{},
+		byParam: map[string]map[string]*specMedia{},
+		seen:    new(atomic.Int64),
+	}
 	headers, _ := response["headers"].(map[string]any)
 	for name := range headers {
-		h, at := d.resolve(ptr + "/headers/" + name)
-		sch, err := d.compile(at + "/schema")
+		h, headerPtr := spec.resolve(ptr + "/headers/" + name)
+		compiled, err := spec.compile(headerPtr + "/schema")
 		if err != nil {
 			return nil, err
 		}
 		name = http.CanonicalHeaderKey(name)
-		a.headers[name] = sch
+		resp.headers[name] = compiled
 		if h.(map[string]any)["required"] == true {
-			a.required = append(a.required, name)
+			resp.required = append(resp.required, name)
 		}
 	}
 	content, _ := response["content"].(map[string]any)
-	for kind := range content {
-		m, err := d.compileBody(ptr+"/content/"+escapePointer(kind)+"/schema", status, name, kind)
+	for mediaType := range content {
+		m, err := spec.compileBody(ptr+"/content/"+escapePointer(mediaType)+"/schema", status, name, mediaType)
 		if err != nil {
 			return nil, err
 		}
-		a.media[kind] = m
+		resp.media[mediaType] = m
 	}
 	if content == nil {
-		a.media[noBody] = newMedia(status, name, noBody)
+		resp.media[noBody] = newMedia(status, name, noBody)
 	}
-	return a, nil
+	return resp, nil
 }
 
-// compileError is what is known of an error with a status.
-func (d *apiSpec) compileError(status int, name string) (*specResponse, error) {
-	a, err := d.compileResponse("/components/responses/Failure", status, name)
+// compileError compiles the shared Failure response for one status.
+func (spec *apiSpec) compileError(status int, name string) (*specResponse, error) {
+	resp, err := spec.compileResponse("/components/responses/Failure", status, name)
 	if err != nil {
 		return nil, err
 	}
-	a.required = []string{"X-Correlation-Id"} // the request may have been refused before there was more to say
-	return a, nil
+	resp.required = []string{"X-Correlation-Id"} // a request can be rejected before the other headers are set
+	return resp, nil
 }
 
-// compileBody compiles the schema at ptr for a body of an operation's answer.
-func (d *apiSpec) compileBody(ptr string, status int, name, kind string) (m *specMedia, err error) {
-	m = newMedia(status, name, kind)
-	m.schema, err = d.compile(ptr)
+// compileBody compiles the schema at ptr for a response body.
+func (spec *apiSpec) compileBody(ptr string, status int, name, mediaType string) (m *specMedia, err error) {
+	m = newMedia(status, name, mediaType)
+	m.schema, err = spec.compile(ptr)
 	return m, err
 }
 
-func newMedia(status int, name, kind string) *specMedia {
+func newMedia(status int, name, mediaType string) *specMedia {
 	m := &specMedia{extraHeaders: map[string]*regexp.Regexp{}}
+	response := fmt.Sprint(status, " ", name, " ", mediaType)
 	for _, h := range extraHeaderRules {
-		if m.extraHeaders[h.name] != nil || !regexp.MustCompile(h.answers).MatchString(fmt.Sprint(status, " ", name, " ", kind)) {
+		if m.extraHeaders[h.name] != nil || !regexp.MustCompile(h.responses).MatchString(response) {
 			continue
 		}
 		m.extraHeaders[h.name] = regexp.MustCompile("^(" + h.value + ")$")
-		if h.always {
+		if h.required {
 			m.required = append(m.required, h.name)
 		}
 	}
 	return m
 }
 
-func (d *apiSpec) compile(ptr string) (*jsonschema.Schema, error) {
-	return d.schemas.Compile(specURL + "#" + ptr)
+func (spec *apiSpec) compile(ptr string) (*jsonschema.Schema, error) {
+	return spec.schemas.Compile(specURL + "#" + ptr)
 }
 
-// findPath finds the path of the document that a request target belongs to, or nil. It cleans nothing, like the program. A key's / may be escaped or not.
-func (d *apiSpec) findPath(target string) *specPath {
+// findPath returns the spec path that matches a request target, or nil. Like the server, it does
+// not clean the path, and accepts both / and %2F in a key.
+func (spec *apiSpec) findPath(target string) *specPath {
 	path := targetPath(target)
 	if !strings.HasPrefix(path, "/") {
 		return nil
@@ -1026,8 +1075,8 @@ func (d *apiSpec) findPath(target string) *specPath {
 		}
 	}
 	var found *specPath
-	literals := -1 // in found; /namespaces/{ns}/keys rather than what would take keys for a name
-	for _, p := range d.paths {
+	literals := -1 // prefer the match with the most literal segments
+	for _, p := range spec.paths {
 		if n := p.match(segs); n > literals {
 			found, literals = p, n
 		}
@@ -1035,7 +1084,7 @@ func (d *apiSpec) findPath(target string) *specPath {
 	return found
 }
 
-// targetPath is the path of a request target, which may name a scheme and a host, too.
+// targetPath returns the path of a request target, which may be in absolute form.
 func targetPath(target string) string {
 	if u, err := url.ParseRequestURI(target); err == nil {
 		return u.EscapedPath()
@@ -1044,7 +1093,7 @@ func targetPath(target string) string {
 	return path
 }
 
-// match returns how many literal segments of p are in segs, -1 if segs are not of p.
+// match returns the number of literal segments in p, or -1 if segs does not match p.
 func (p *specPath) match(segs []string) (literals int) {
 	last := p.segments[len(p.segments)-1]
 	if len(segs) < len(p.segments) || len(segs) > len(p.segments) && last != "{key}" {
@@ -1064,92 +1113,96 @@ func (p *specPath) match(segs []string) (literals int) {
 	return literals
 }
 
-// netHTTPStatuses are the statuses with which net/http refuses what is no request.
+// netHTTPStatuses lists the statuses with which net/http rejects a malformed request before it
+// reaches the handler.
 var netHTTPStatuses = []int{400, 417, 431, 501, 505}
 
-// check returns what the document does not allow in an answer.
-func (d *apiSpec) check(method, target string, a *httpResponse) error {
-	if a.status < 200 || strings.HasPrefix(targetPath(target), consulPrefix) {
-		return nil // the answer is still to come, or it is Consul's API, which docs/consul.md describes
+// check returns an error if a response violates the spec.
+func (spec *apiSpec) check(method, target string, resp *httpResponse) error {
+	if resp.status < 200 || strings.HasPrefix(targetPath(target), consulPrefix) {
+		return nil // an interim response, or the Consul API, which the spec does not cover
 	}
-	kind, _, err := mime.ParseMediaType(cmp.Or(a.header.Get("Content-Type"), noBody))
+	mediaType, _, err := mime.ParseMediaType(cmp.Or(resp.header.Get("Content-Type"), noBody))
 	if err != nil {
-		return fmt.Errorf("Content-Type %q: %v", a.header.Get("Content-Type"), err)
+		return fmt.Errorf("Content-Type %q: %v", resp.header.Get("Content-Type"), err)
 	}
-	if a.header["X-Correlation-Id"] == nil && (kind == "text/plain" || kind == noBody) && slices.Contains(netHTTPStatuses, a.status) {
+	if resp.header["X-Correlation-Id"] == nil &&
+		(mediaType == "text/plain" || mediaType == noBody) && slices.Contains(netHTTPStatuses, resp.status) {
 		return nil
 	}
-	p := d.findPath(target)
-	var is *specResponse
+	p := spec.findPath(target)
+	var declared *specResponse
 	switch {
 	case p != nil && p.operations[method] != nil:
-		is = p.operations[method].responses[a.status]
-	case a.status == http.StatusBadRequest, a.status == http.StatusNotFound && p == nil, a.status == http.StatusMethodNotAllowed && p != nil:
-		is = d.unrouted[a.status]
+		declared = p.operations[method].responses[resp.status]
+	case resp.status == http.StatusBadRequest,
+		resp.status == http.StatusNotFound && p == nil,
+		resp.status == http.StatusMethodNotAllowed && p != nil:
+		declared = spec.unrouted[resp.status]
 	}
-	if is == nil {
-		return fmt.Errorf("status %d is not documented", a.status)
+	if declared == nil {
+		return fmt.Errorf("status %d is not documented", resp.status)
 	}
-	is.seen.Add(1)
-	m := is.mediaTypes(target)[kind]
+	declared.seen.Add(1)
+	m := declared.mediaTypes(target)[mediaType]
 	if m == nil {
-		return fmt.Errorf("a body of type %s is not documented", kind)
+		return fmt.Errorf("body of type %s is not documented", mediaType)
 	}
 
-	required := slices.Concat(is.required, m.required)
-	if strings.HasPrefix(targetPath(target), "/api/") { // the description of errors is shared with other paths
+	required := slices.Concat(declared.required, m.required)
+	if strings.HasPrefix(targetPath(target), "/api/") { // optional in Failure, which other paths share
 		required = append(required, "Confman-Node", "Confman-Revision")
 	}
 	for _, name := range required {
-		if a.header[name] == nil {
-			return fmt.Errorf("the header %s is missing", name)
+		if resp.header[name] == nil {
+			return fmt.Errorf("header %s is missing", name)
 		}
 	}
-	for name := range a.header {
-		if is.headers[name] == nil && m.extraHeaders[name] == nil {
-			return fmt.Errorf("the header %s is not documented", name)
+	for name := range resp.header {
+		if declared.headers[name] == nil && m.extraHeaders[name] == nil {
+			return fmt.Errorf("header %s is not documented", name)
 		}
 	}
 	n := m.seen.Add(1)
-	if n > sampleAfter && n%sampleInterval != 0 || n > maxLargeChecks && len(a.body) > largeBody {
+	if n > sampleAfter && n%sampleInterval != 0 || n > maxLargeChecks && len(resp.body) > largeBody {
 		return nil
 	}
-	if err := is.checkHeaderValues(m, a.header); err != nil {
+	if err := declared.checkHeaderValues(m, resp.header); err != nil {
 		return err
 	}
 	if method == http.MethodHead || m.schema == nil {
-		if len(a.body) > 0 {
-			return fmt.Errorf("a body where there is none: %.200q", a.body)
+		if len(resp.body) > 0 {
+			return fmt.Errorf("unexpected body: %.200q", resp.body)
 		}
 		return nil
 	}
 
-	var body any = string(a.body)
-	if strings.HasSuffix(kind, "json") {
-		if body, err = jsonschema.UnmarshalJSON(bytes.NewReader(a.body)); err != nil {
-			return fmt.Errorf("the body is not JSON: %v", err)
+	var body any = string(resp.body)
+	if strings.HasSuffix(mediaType, "json") {
+		if body, err = jsonschema.UnmarshalJSON(bytes.NewReader(resp.body)); err != nil {
+			return fmt.Errorf("body is not JSON: %v", err)
 		}
 	}
 	if err := m.schema.Validate(body); err != nil {
-		return fmt.Errorf("the body: %v", err)
+		return fmt.Errorf("invalid body: %v", err)
 	}
-	if kind != "application/problem+json" {
+	if mediaType != "application/problem+json" {
 		return nil
 	}
-	return checkProblem(method, a.status, body.(map[string]any))
+	return checkProblem(method, resp.status, body.(map[string]any))
 }
 
-// mediaTypes returns what an answer to a target may be, by media type.
-func (is *specResponse) mediaTypes(target string) map[string]*specMedia {
+// mediaTypes returns the responses allowed for a request target, by media type.
+func (r *specResponse) mediaTypes(target string) map[string]*specMedia {
 	_, query, _ := strings.Cut(target, "?")
-	params, _ := url.ParseQuery(query) // what it does not understand has asked for nothing
-	for param, forms := range is.byParam {
-		isOff := slices.Contains(boolParams, param) && params.Get(param) != "" && !isTrue(params.Get(param))
-		if params.Has(param) && !isOff {
-			return forms
+	params, _ := url.ParseQuery(query) // malformed parameters select nothing
+	for param, byType := range r.byParam {
+		disabled := slices.Contains(boolParams, param) && params.Get(param) != "" && !isTrue(params.Get(param))
+		if params.Has(param) && !disabled {
+			return byType
 		}
 	}
-	return is.media
+	return r.media
 }
 
 func isTrue(s string) bool {
@@ -1157,80 +1210,82 @@ func isTrue(s string) bool {
 	return err == nil && on
 }
 
-// checkHeaderValues checks the values of headers.
-func (is *specResponse) checkHeaderValues(m *specMedia, header http.Header) error {
+// checkHeaderValues validates each header against the spec or extraHeaderRules.
+func (r *specResponse) checkHeaderValues(m *specMedia, header http.Header) error {
 	for name, values := range header {
-		said := strings.Join(values, ", ")
-		if is.headers[name] == nil {
-			if !m.extraHeaders[name].MatchString(said) {
-				return fmt.Errorf("the header %s: %q is not %v", name, said, m.extraHeaders[name])
+		value := strings.Join(values, ", ")
+		if r.headers[name] == nil {
+			if !m.extraHeaders[name].MatchString(value) {
+				return fmt.Errorf("header %s: got %q, want a match for %v", name, value, m.extraHeaders[name])
 			}
 			continue
 		}
-		err := is.headers[name].Validate(said)
-		if number, notNumber := strconv.ParseInt(said, 10, 64); err != nil && notNumber == nil {
-			err = is.headers[name].Validate(number)
+		err := r.headers[name].Validate(value)
+		if number, parseErr := strconv.ParseInt(value, 10, 64); err != nil && parseErr == nil {
+			err = r.headers[name].Validate(number)
 		}
 		if err != nil {
-			return fmt.Errorf("the header %s: %v", name, err)
+			return fmt.Errorf("header %s: %v", name, err)
 		}
 	}
 	return nil
 }
 
-// checkProblem compares an error with the kinds that the program has.
+// checkProblem checks that an error body is consistent with its type, status and request method.
 func checkProblem(method string, status int, problem map[string]any) error {
 	slug := strings.TrimPrefix(problem["type"].(string), "https://confman/errors/")
 	i := slices.IndexFunc(problemKinds, func(k *problemKind) bool { return k.slug == slug })
 	if i < 0 {
-		return fmt.Errorf("there is no error %s", slug)
+		return fmt.Errorf("unknown problem type %s", slug)
 	}
 	k := problemKinds[i]
-	if said := fmt.Sprint(problem["status"]); k.status != status || said != strconv.Itoa(status) {
-		return fmt.Errorf("%s has status %d, not %d and %s", slug, k.status, status, said)
+	if inBody := fmt.Sprint(problem["status"]); k.status != status || inBody != strconv.Itoa(status) {
+		return fmt.Errorf("%s has status %d, but got %d in the header and %s in the body", slug, k.status, status, inBody)
 	}
 	if _, has := problem["current"]; has != (k == errPrecondition) {
-		return fmt.Errorf("%s has current: %t", slug, has)
+		return fmt.Errorf("%s: presence of current is %t, want %t", slug, has, !has)
 	}
-	var outcome any // only a write has one
+	var outcome any // set only for writes
 	if method != http.MethodGet {
 		outcome = cmp.Or(k.outcome, "not-applied")
 	}
 	if problem["outcome"] != outcome {
-		return fmt.Errorf("the outcome is %v, want %v", problem["outcome"], outcome)
+		return fmt.Errorf("outcome is %v, want %v", problem["outcome"], outcome)
 	}
 	return nil
 }
 
-// undocumented has the answers of this process that the document does not allow.
+// undocumented collects the first spec violations in this process, for TestMain to report.
 var undocumented struct {
 	sync.Mutex // guards all
 	all        []error
 }
 
-// documented checks an answer that a test got. The error is for the test; TestMain has it too.
-func documented(method, target string, a *httpResponse) error {
-	return recordViolation(method, target, a.status, sharedSpec().check(method, target, a))
+// documented validates a response that a test received. A violation is both returned and recorded,
+// so it fails the run even if the caller ignores it.
+func documented(method, target string, resp *httpResponse) error {
+	return recordViolation(method, target, resp.status, sharedSpec().check(method, target, resp))
 }
 
-// documentedEvent checks the data of an event of a stream.
+// documentedEvent validates the data of a Server-Sent Event.
 func documentedEvent(data string) error {
-	d := sharedSpec()
-	if n := d.events.Add(1); n > sampleAfter && n%sampleInterval != 0 {
+	spec := sharedSpec()
+	if n := spec.events.Add(1); n > sampleAfter && n%sampleInterval != 0 {
 		return nil
 	}
 	v, err := jsonschema.UnmarshalJSON(strings.NewReader(data))
 	if err == nil {
-		err = d.event.Validate(v)
+		err = spec.event.Validate(v)
 	}
 	return recordViolation("GET", "an event", 200, err)
 }
 
+// recordViolation adds a non-nil err to undocumented and returns it with the request as context.
 func recordViolation(method, target string, status int, err error) error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("not as openapi.json says: %s %s: %d: %w", method, truncate(target, 200), status, err)
+	err = fmt.Errorf("response violates openapi.json: %s %s: %d: %w", method, truncate(target, 200), status, err)
 	undocumented.Lock()
 	defer undocumented.Unlock()
 	if len(undocumented.all) < 20 {
