@@ -159,7 +159,7 @@ func TestOpenAPIProblems(t *testing.T) {
 	}
 	slices.Sort(known)
 	var inServer []string
-	for _, m := range regexp.MustCompile(`kind\{slug: "([a-z-]+)", status: (\d+)`).FindAllStringSubmatch(sources(t, false), -1) {
+	for _, m := range regexp.MustCompile(`problemKind\{slug: "([a-z-]+)", status: (\d+)`).FindAllStringSubmatch(sources(t, false), -1) {
 		if m[1] != errClientClosed.slug { // never reaches a client
 			inServer = append(inServer, fmt.Sprintf("%s (%s)", m[1], m[2]))
 		}
