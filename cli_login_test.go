@@ -1,9 +1,11 @@
+// Tests of login, server selection and init that need a terminal, a mock server or generated
+// certificates. The others are in testdata/script.
+
 package main
 
 import (
 	"crypto/rand"
 	"crypto/x509"
-	"encoding/pem"
 	"fmt"
 	"net"
 	"net/http"
@@ -12,290 +14,225 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
-
-	gocmp "github.com/google/go-cmp/cmp"
 )
 
-// newHomeShell returns the shell of somebody who has no settings in his environment, only a home.
+// newHomeShell returns a shell with an empty home directory and no server or API key.
 func newHomeShell(t *testing.T) *shell {
 	home := t.TempDir()
 	return &shell{tb: t, dir: home, env: []string{
-		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=", "CONFMAN_KEY=", "HOME=" + home, "XDG_CONFIG_HOME=" + filepath.Join(home, "config"), "XDG_CACHE_HOME=" + filepath.Join(home, "cache"),
+		"CONFMAN_NODE=" + manualNode, "CONFMAN_URL=", "CONFMAN_KEY=", "HOME=" + home,
+		"XDG_CONFIG_HOME=" + filepath.Join(home, "config"), "XDG_CACHE_HOME=" + filepath.Join(home, "cache"),
 	}}
 }
 
-// TestLogin: one command signs in, and the next one shows settings. The key goes to its own server only.
-func TestLogin(t *testing.T) {
+// wantPrefix runs a command that must succeed quietly with output that starts with prefix.
+func (s *shell) wantPrefix(prefix string, args ...string) {
+	s.tb.Helper()
+	if got := s.mustRun(args...); !strings.HasPrefix(got, prefix) {
+		s.tb.Errorf("confman %q: got %q, want prefix %q", args, got, prefix)
+	}
+}
+
+// TestLoginKeyStaysWithServer checks that a saved API key is never sent to another server, even
+// one that is listed together with the right one.
+func TestLoginKeyStaysWithServer(t *testing.T) {
 	t.Parallel()
-	n := sharedNode(t)
-	s := newHomeShell(t)
-	s.mustFail(1, "confman login URL", "get", "web")
-	if code, _, log := s.run(wrongKey, "login", n.url); code != 1 || !strings.Contains(log, "unknown API key") {
-		t.Errorf("login with a wrong key: %d, %s", code, log)
+	n, s := sharedNode(t), newHomeShell(t)
+	s.okWithStderr("", adminKey, "login", n.url)
+	other, requests := newCountingServer(t, func(http.ResponseWriter, *http.Request) {})
+	for _, urls := range []string{other, n.url + "," + other} {
+		s.env = append(s.env, "CONFMAN_URL="+urls)
+		s.mustFail(1, "no API key for "+urls, "get", "web")
 	}
-	if code, out, log := s.run(adminKey+"\r\n", "login", n.url); code != 0 || !strings.HasPrefix(out, "you are ops@test (role admin") {
-		t.Errorf("login: %d, %q, %s", code, out, log)
+	if got := requests.Load(); got != 0 {
+		t.Errorf("got %d requests to the other server, want 0", got)
 	}
-	file := filepath.Join(s.dir, "config", "confman", "servers.json")
-	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the file with the key: %v, %v", info, err)
-	}
-	host := strings.TrimPrefix(n.url, "http://")
-	if out := s.mustRun("set", "login", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") {
-		t.Errorf("set does not say where: %q", out)
-	}
-	if out := s.mustRun("get", "login"); out != "A=1\n" {
-		t.Errorf("get prints %q", out)
-	}
+}
 
-	// Another server gets no key, also if it listens where a node was.
-	var mu sync.Mutex
-	var seen []string
-	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		mu.Lock()
-		defer mu.Unlock()
-		seen = append(seen, r.Header.Get("X-API-Key"))
-	}))
-	defer other.Close()
-	s.env[1] = "CONFMAN_URL=" + other.URL
-	s.mustFail(1, "there is no API key for "+other.URL, "get", "login")
-	s.env[1] = "CONFMAN_URL=" + n.url + "," + other.URL
-	s.mustFail(1, "there is no API key for", "get", "login")
-	s.env[1] = "CONFMAN_URL=" + n.url + "/"
-	if out := s.mustRun("set", "login", "A=2"); strings.Contains(out, " at ") {
-		t.Errorf("set with CONFMAN_URL prints %q", out)
-	}
-	mu.Lock()
-	if len(seen) > 0 {
-		t.Errorf("the other server was sent %q", seen)
-	}
-	mu.Unlock()
-
-	s.env[1] = "CONFMAN_URL="
-	if err := os.MkdirAll(filepath.Join(s.dir, "data", "node1"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), adminKey)
-	if out := s.mustRun("login"); !strings.Contains(out, "http://127.0.0.1:5000, the server that was started here") {
-		t.Errorf("beside a node that was started here, the list of logins is %q", out)
-	}
-	os.RemoveAll(filepath.Join(s.dir, "data"))
-	eventually(t, waitTimeout, func() error { // a server has 3 s to say who somebody is
-		if out := s.mustRun("login"); !strings.Contains(out, "ops@test (role admin") || !strings.Contains(out, "the server of the last login") {
-			return fmt.Errorf("the list of logins is %q", out)
-		}
-		return nil
-	})
-	s.mustFail(2, "separate argument", "get", "prod/web")
-	s.env[1] = "CONFMAN_URL=" + strings.Replace(n.url, "http:", "https:", 1)
-	s.env[2] = "CONFMAN_KEY=" + adminKey
-	s.mustFail(1, "write http:// instead", "get", "login")
-	s.env[1], s.env[2] = "CONFMAN_URL=", "CONFMAN_KEY="
-	s.mustRun("logout")
-	s.mustFail(1, "confman login URL", "get", "login")
-	s.mustFail(1, "signed in nowhere", "logout")
-
-	// While one login waits for its key, another one is made.
+// TestConcurrentLogins checks that a login that is waiting for input does not overwrite one that
+// completes in the meantime.
+func TestConcurrentLogins(t *testing.T) {
+	t.Parallel()
+	n, s := sharedNode(t), newHomeShell(t)
 	second := strings.Replace(n.url, "127.0.0.1", "localhost", 1)
 	s.runInTerminal(func(printed string) string {
 		if !strings.HasSuffix(printed, "API key: ") {
 			return ""
 		}
-		if code, _, log := s.run(adminKey, "login", second); code != 0 {
-			t.Errorf("a login beside another: %s", log)
-		}
+		s.okWithStderr("", adminKey, "login", second)
 		return adminKey + "\n"
 	}, "login", n.url)
-	if out := s.mustRun("login"); !strings.Contains(out, n.url) || !strings.Contains(out, second) {
-		t.Errorf("after two logins at the same time the list is %q", out)
+	if got := s.mustRun("login"); !strings.Contains(got, n.url) || !strings.Contains(got, second) {
+		t.Errorf("got logins %q, want %s and %s", got, n.url, second)
 	}
 }
 
-// TestLoginCustomCA: a server with a certificate of a company's own is known by it.
+// TestLoginCustomCA checks that -ca trusts a private CA, and that the login remembers it.
 func TestLoginCustomCA(t *testing.T) {
 	t.Parallel()
-	node := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		w.Write([]byte(`{"actor":"ana","role":"reader","namespaces":["web"],"notAfter":"2027-01-31T00:00:00Z"}`))
 	}))
-	defer node.Close()
+	defer server.Close()
 	s := newHomeShell(t)
-	if code, _, log := s.run("k", "login", node.URL); code != 1 || !strings.Contains(log, "-ca") {
-		t.Errorf("login without the certificate: %d, %s", code, log)
+	if code, _, stderr := s.run("k", "login", server.URL); code != 1 || !strings.Contains(stderr, "-ca") {
+		t.Errorf("without -ca: got exit code %d, %q; want 1 and a hint", code, stderr)
 	}
-	ca := filepath.Join(s.dir, "ca.pem")
-	writeFile(t, ca, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: node.Certificate().Raw})))
-	if code, out, log := s.run("k", "login", node.URL, "-ca", ca); code != 0 || !strings.HasPrefix(out, "you are ana (role reader of web, until 2027-01-31T00:00:00Z) at ") {
-		t.Errorf("login with the certificate: %d, %q, %s", code, out, log)
+	caFile := filepath.Join(s.dir, "ca.pem")
+	writeFile(t, caFile, encodeCertificates(server.Certificate()))
+	const want = "you are ana (role reader of web, until 2027-01-31T00:00:00Z) at "
+	if code, out, stderr := s.run("k", "login", server.URL, "-ca", caFile); code != 0 || !strings.HasPrefix(out, want) {
+		t.Errorf("with -ca: got exit code %d, %q, %q; want 0 and %q", code, out, stderr, want)
 	}
-	if code, _, log := s.run("another", "login", node.URL); code != 0 { // it is known by now
-		t.Errorf("a second login: %d, %s", code, log)
-	}
-	s.mustFail(1, "no certificate", "login", node.URL, "-ca", "/dev/null")
+	s.okWithStderr("", "another", "login", server.URL)
+	s.mustFail(1, "no certificate", "login", server.URL, "-ca", "/dev/null")
 }
 
-// TestLoginLink: the link that key add prints on a terminal signs in with one command at a server whose certificate nobody knows, also as people paste it. A
-// link that does not fit sends no key. Who has signed in at one node goes on when that is gone.
+// TestLoginLink checks the sign-in link of a cluster with a private CA: it survives pasting, a
+// mismatched link sends no API key, and the login fails over to nodes that the link does not name.
 func TestLoginLink(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := filepath.Join(dir, "api.crt"), filepath.Join(dir, "api.key")
-	var none *testCert
-	authority := none.issue(t, "authority", nil)
-	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, certFile, keyFile, authority)
+	var selfSigned *testCert
+	ca := selfSigned.issue(t, "authority", nil)
+	leaf := ca.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} })
+	leaf.write(t, certFile, keyFile, ca)
 	c := newCluster(t, 3, func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} })
 	for _, n := range c.nodes {
 		n.url = "https://" + n.api
 	}
 	c.start()
-	n := c.nodes[0]
+	n, otherURL := c.nodes[0], c.nodes[1].url
 
+	// "key add" prints a link only on a terminal.
 	operator := newShell(t, adminKey, n)
 	operator.env = append(operator.env, "CONFMAN_CA="+certFile)
-	code, out := operator.runInTerminal(nil, "key", "add", "ana", "-role", "admin")
+	out := operator.wantInTerminal(0, "this machine only", nil, "key", "add", "ana", "-role", "admin")
 	link := regexp.MustCompile(`https://\S+`).FindString(out)
-	fitting := regexp.MustCompile(`^` + n.url + `/#key=cm_[\w-]{43}/ca=` + fingerprint(authority.cert) + `$`)
-	if code != 0 || !fitting.MatchString(link) || !strings.Contains(out, "on this machine alone") {
-		t.Fatalf("key add on a terminal: exit status %d, %s", code, out)
+	if want := regexp.MustCompile(`^` + n.url + `/#key=cm_[\w-]{43}/ca=` + fingerprint(ca.cert) + `$`); !want.MatchString(link) {
+		t.Fatalf("got link %q, want %v", link, want)
 	}
-	if _, out, log := operator.run("", "key", "add", "script"); !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || log != "" {
-		t.Errorf("key add in a script prints %q, %q", out, log)
+	_, out, stderr := operator.run("", "key", "add", "script")
+	if !regexp.MustCompile(`^cm_[\w-]{43}\n$`).MatchString(out) || stderr != "" {
+		t.Errorf("key add in a script: got %q, %q; want only the API key", out, stderr)
 	}
 
 	ana := newHomeShell(t)
-	other := c.nodes[1].url
 	key := link[strings.Index(link, "cm_"):strings.Index(link, "/ca=")]
-	wrong := strings.Repeat("0", 64)
-	for _, m := range []struct {
-		pasted, says string
-		code         int
+	wrongCA := strings.Repeat("0", 64)
+	for _, tt := range []struct {
+		link, want string
+		code       int
 	}{
-		{link[:len(link)-1], "the link is cut off", 2},
-		{link[:len(link)-64], "the link is cut off", 2},
-		{link[:len(link)-66], "the link is cut off", 2},
-		{link[:len(link)-68], "perhaps the link is cut off", 1},
-		{link[:len(link)-90], "perhaps the link is cut off", 1},
-		{link[:60] + "\n" + link[60:80], "the link is cut off", 2},
-		{link[:len(link)-64] + wrong, "does not have the certificate that the link names, so it did not get the key", 1},
+		{link[:len(link)-1], "the link is truncated", 2},
+		{link[:len(link)-64], "the link is truncated", 2},
+		{link[:len(link)-66], "the link is truncated", 2},
+		{link[:len(link)-68], "the link may be truncated", 1},
+		{link[:len(link)-90], "the link may be truncated", 1},
+		{link[:60] + "\n" + link[60:80], "the link is truncated", 2},
+		{link[:len(link)-64] + wrongCA, "the API key was not sent", 1},
 		{strings.Replace(link, key, wrongKey, 1), "unknown API key", 1},
-		{strings.Replace(link, "https:", "http:", 1), "speaks HTTPS", 1},
+		{strings.Replace(link, "https:", "http:", 1), "requires HTTPS", 1},
 	} {
-		ana.mustFail(m.code, m.says, "login", m.pasted)
+		ana.mustFail(tt.code, tt.want, "login", tt.link)
 	}
-	ana.mustFail(1, "signed in nowhere", "logout")
-	if code, _, log := ana.run(link, "login", other); code != 1 || !strings.Contains(log, "this link is for "+n.url+", and not for "+other) {
-		t.Errorf("a link for another server: exit status %d, %s", code, log)
+	ana.mustFail(1, "not signed in", "logout")
+	if code, _, stderr := ana.run(link, "login", otherURL); code != 1 || !strings.Contains(stderr, n.url+", not "+otherURL) {
+		t.Errorf("link for another server: got exit code %d, %q; want 1 and both addresses", code, stderr)
 	}
-	for _, pasted := range []string{"<" + link + ">", link + ".", "(" + link + "),", link[:70] + "\r\n> " + link[70:], "\u200b" + link + "\u00a0"} {
-		if out := ana.mustRun("login", pasted); !strings.HasPrefix(out, "you are ana (role admin) at "+n.api) {
-			t.Errorf("login with %q prints %q", pasted, out)
-		}
+	for _, pasted := range []string{
+		"<" + link + ">", link + ".", "(" + link + "),", link[:70] + "\r\n> " + link[70:], "\u200b" + link + "\u00a0",
+	} {
+		ana.wantPrefix("you are ana (role admin) at "+n.api, "login", pasted)
 	}
 	ana.mustRun("login", link[:len(link)-20], link[len(link)-20:])
 	ana.mustRun("logout")
-	code, out = ana.runInTerminal(func(printed string) string {
-		if strings.HasSuffix(printed, "API key: ") {
-			return link + "\n"
-		}
-		return ""
-	}, "login", n.url)
-	if code != 0 || !strings.Contains(out, "you are ana") {
-		t.Errorf("login with the link where it asks for the key: exit status %d, %s", code, out)
-	}
+	ana.wantInTerminal(0, "you are ana", replyTo("API key: ", link+"\n"), "login", n.url)
 
+	// The login is also valid for discovered nodes.
 	ana.mustRun("set", "login-link", "A=1")
 	c.converge()
-	ana.env[1] = "CONFMAN_URL=" + other
-	if out := ana.mustRun("get", "login-link", "A"); out != "1" {
-		t.Errorf("at a node that the login has learned of, get prints %q", out)
+	ana.env = append(ana.env, "CONFMAN_URL="+otherURL)
+	if got := ana.mustRun("get", "login-link", "A"); got != "1" {
+		t.Errorf("at a discovered node: got %q, want 1", got)
 	}
-	ana.env[1] = "CONFMAN_URL="
+	ana.env = append(ana.env, "CONFMAN_URL=")
 
-	// Who has signed in before there were other nodes learns of them by any command.
+	// Any command discovers nodes that were added after the login, and later fails over to them.
 	file := filepath.Join(ana.dir, "config", "confman", "servers.json")
 	writeFile(t, file, regexp.MustCompile(`(?s)"(nodes|asked)": (\[.*?\]|".*?"),`).ReplaceAllString(text(t, file), ""))
 	eventually(t, waitTimeout, func() error {
 		ana.mustRun("ls")
-		if !strings.Contains(text(t, file), other) {
-			return fmt.Errorf("no command has learned of %s: %s", other, text(t, file))
+		if got := text(t, file); !strings.Contains(got, otherURL) {
+			return fmt.Errorf("got logins %s, want them to include %s", got, otherURL)
 		}
 		return nil
 	})
 	n.stop()
-	if out := ana.mustRun("get", "login-link", "A"); out != "1" {
-		t.Errorf("without the node of the link get prints %q", out)
+	if got := ana.mustRun("get", "login-link", "A"); got != "1" {
+		t.Errorf("after failover: got %q, want 1", got)
 	}
 
-	// A server may have got a certificate since that everybody knows.
-	known := newHomeShell(t)
-	known.env = append(known.env, "SSL_CERT_FILE="+certFile)
-	old := strings.Replace(link, n.url, other, 1)[:len(link)-64] + wrong
-	if out := known.mustRun("login", old); !strings.HasPrefix(out, "you are ana") {
-		t.Errorf("with an old link login prints %q", out)
-	}
-	known.mustRun("logout")
-	known.env = append(known.env, "CONFMAN_URL="+old)
-	known.mustRun("get", "login-link")
+	// An old link still works if the server has switched to a certificate that the system trusts.
+	trusting := newHomeShell(t)
+	trusting.env = append(trusting.env, "SSL_CERT_FILE="+certFile)
+	oldLink := strings.Replace(link, n.url, otherURL, 1)[:len(link)-64] + wrongCA
+	trusting.wantPrefix("you are ana", "login", oldLink)
+	trusting.mustRun("logout")
+	trusting.env = append(trusting.env, "CONFMAN_URL="+oldLink)
+	trusting.mustRun("get", "login-link")
 
-	// A program on another machine needs nothing but the link and the other addresses.
-	service := newHomeShell(t)
-	service.env = append(service.env, "CONFMAN_URL="+link+","+other)
-	if out := service.mustRun("run", "-once", "login-link", "--", "sh", "-c", "echo $A"); out != "1\n" {
-		t.Errorf("with the link in CONFMAN_URL, run prints %q", out)
-	}
-	service.env = append(service.env, "CONFMAN_URL="+other+"/#key="+key+"/ca="+wrong)
-	service.mustFail(1, "so it did not get the key", "get", "login-link")
-	if out := ana.mustRun("set", "login-link", "A=2"); !strings.HasPrefix(out, "1 changed") {
-		t.Errorf("without the node of the link set prints %q", out)
-	}
+	// An application needs only CONFMAN_URL, with the link and the other addresses.
+	app := newHomeShell(t)
+	app.env = append(app.env, "CONFMAN_URL="+link+","+otherURL)
+	app.wantPrefix("1\n", "run", "-once", "login-link", "--", "sh", "-c", "echo $A")
+	app.env = append(app.env, "CONFMAN_URL="+otherURL+"/#key="+key+"/ca="+wrongCA)
+	app.mustFail(1, "the API key was not sent", "get", "login-link")
+	ana.wantPrefix("1 changed", "set", "login-link", "A=2")
 }
 
-// TestLoginUnreachableServer: where no server answers, nobody is asked for a key.
+// TestLoginUnreachableServer checks that login does not prompt if the server is down.
 func TestLoginUnreachableServer(t *testing.T) {
 	t.Parallel()
-	s := newHomeShell(t)
-	code, out := s.runInTerminal(nil, "login", fmt.Sprint("http://127.0.0.1:", freePort(t)))
-	if code != 1 || !strings.Contains(out, "is the server running?") || strings.Contains(out, "API key") {
-		t.Errorf("exit status %d, %s", code, out)
+	out := newHomeShell(t).wantInTerminal(1, "is the server running?", nil, "login", fmt.Sprint("127.0.0.1:", freePort(t)))
+	if strings.Contains(out, "API key") {
+		t.Errorf("got %q, want no prompt", out)
 	}
 }
 
-// TestLoginCodeWrongServer: people sign in at the cluster's own address, and a code goes to the cluster that has made it, whatever another server says.
+// TestLoginCodeWrongServer checks that a server cannot obtain an SSO code that another cluster
+// issued, whatever sign-in URL it advertises.
 func TestLoginCodeWrongServer(t *testing.T) {
 	t.Parallel()
-	var says atomic.Pointer[string] // where people sign in
-	var sent atomic.Int32
-	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	var advertised atomic.Pointer[string]
+	other, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		if r.Method == http.MethodPost {
-			sent.Add(1)
+			t.Error("the code was sent to the wrong server")
 		}
-		w.Write([]byte(`{"url":"` + *says.Load() + `","issuers":["okta"]}`))
-	}))
-	defer other.Close()
-	for _, m := range []struct{ url, question, code, want string }{
-		{clusterURL, "API key: ", "login_x@" + clusterURL, "People sign in here with: confman login " + clusterURL},
-		{other.URL, "Code, link or API key: ", "login_x@" + clusterURL, "this code is for " + clusterURL + ", and not for " + other.URL},
-		{other.URL, "Code, link or API key: ", "login_x", "the code is cut off"},
+		w.Write([]byte(`{"url":"` + *advertised.Load() + `","issuers":["okta"]}`))
+	})
+	for _, tt := range []struct{ url, prompt, code, want string }{
+		{clusterURL, "API key: ", "login_x@" + clusterURL, "with SSO, run: confman login " + clusterURL},
+		{other, "Code, link or API key: ", "login_x@" + clusterURL, "this code is for " + clusterURL + ", not " + other},
+		{other, "Code, link or API key: ", "login_x", "the code is truncated"},
 	} {
-		says.Store(&m.url)
-		code, out := newHomeShell(t).runInTerminal(replyTo(m.question, m.code+"\n"), "login", other.URL)
-		if code != 1 || !strings.Contains(out, m.want) || strings.Contains(out, clusterURL+"/login?") {
-			t.Errorf("%s at a server that says %s: exit status %d, %s", m.code, m.url, code, out)
+		advertised.Store(&tt.url)
+		out := newHomeShell(t).wantInTerminal(1, tt.want, replyTo(tt.prompt, tt.code+"\n"), "login", other)
+		if strings.Contains(out, clusterURL+"/login?") {
+			t.Errorf("server advertising %s: got %q, want no sign-in URL for another cluster", tt.url, out)
 		}
-	}
-	if sent.Load() != 0 {
-		t.Error("another server gets a code")
 	}
 }
 
 func TestParseServerSpec(t *testing.T) {
 	t.Parallel()
-	for _, m := range []struct{ text, want, key string }{
+	for _, tt := range []struct{ text, urls, key string }{
 		{"http://127.0.0.1:5000/#key=cm_x", "http://127.0.0.1:5000", "cm_x"},
 		{"http://a:5000 http://b:5000", "http://a:5000 http://b:5000", ""},
 		{"a:5000, b:5000/", "http://a:5000 http://b:5000", ""},
@@ -305,25 +242,27 @@ func TestParseServerSpec(t *testing.T) {
 		{"https://intranet/confman/", "https://intranet/confman", ""},
 		{"confman.example.com", "http://confman.example.com:5000", ""},
 		{"ftp://a", "", ""},
+		{"http:/a", "", ""},
 		{"", "", ""},
 		{"2001:db8::1:5000:http", "", ""},
 	} {
-		server, err := parseServerSpec(m.text)
-		if diff := gocmp.Diff(m.want, strings.Join(server.urls, " ")); diff != "" || server.key != m.key || (err != nil) != (m.want == "") {
-			t.Errorf("%q: key %q, %v (-want +got):\n%s", m.text, server.key, err, diff)
+		spec, err := parseServerSpec(tt.text)
+		if strings.Join(spec.urls, " ") != tt.urls || spec.key != tt.key || (err != nil) != (tt.urls == "") {
+			t.Errorf("%q: got %q, key %q, %v; want %q, key %q", tt.text, spec.urls, spec.key, err, tt.urls, tt.key)
 		}
 	}
 }
 
-// TestAmbiguousServer: if more than one server could be meant, a change names the one that it was made at, and an error says why that one was asked.
+// TestAmbiguousServer checks that when the user may mean another server, a write names the one it
+// used and an error explains the choice.
 func TestAmbiguousServer(t *testing.T) {
 	t.Parallel()
-	n := sharedNode(t)
-	s := newHomeShell(t)
-	s.run(adminKey, "login", n.url)
+	n, s := sharedNode(t), newHomeShell(t)
 	host := strings.TrimPrefix(n.url, "http://")
-	if out := s.mustRun("set", "server-meant", "A=1"); !strings.HasSuffix(out, " at "+host+"\n") { // and nothing on standard error
-		t.Errorf("with one login set prints %q", out)
+	suffix := " at " + host + "\n"
+	s.run(adminKey, "login", n.url)
+	if got := s.mustRun("set", "ambiguous", "A=1"); !strings.HasSuffix(got, suffix) {
+		t.Errorf("one login: got %q, want suffix %q", got, suffix)
 	}
 
 	other, _ := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -332,103 +271,71 @@ func TestAmbiguousServer(t *testing.T) {
 	})
 	s.run(adminKey, "login", other)
 	s.run(adminKey, "login", n.url)
-	const which = "confman: this is for %s, the server of the last login\n"
-	code, out, log := s.run("", "set", "server-meant", "A=2")
-	if code != 0 || !strings.HasSuffix(out, " at "+host+"\n") || log != fmt.Sprintf(which, host) {
-		t.Errorf("with two logins set ends with %d, %q, %q", code, out, log)
+	warning := "confman: using " + host + ", the server from your last login\n"
+	code, out, stderr := s.run("", "set", "ambiguous", "A=2")
+	if code != 0 || !strings.HasSuffix(out, suffix) || stderr != warning {
+		t.Errorf("two logins: got exit code %d, %q, %q; want 0, suffix %q and %q", code, out, stderr, suffix, warning)
 	}
-	code, out = s.runInTerminal(func(printed string) string {
-		if strings.HasSuffix(printed, "[y/N] ") && strings.Contains(printed, "this is for "+host) {
+	s.wantInTerminal(0, "nothing to change", func(printed string) string {
+		if strings.HasSuffix(printed, "[y/N] ") && strings.Contains(printed, "using "+host) {
 			return "y\n"
 		}
 		return ""
-	}, "undo", "server-meant@-0s", "A")
-	if code != 0 || !strings.Contains(out, "nothing to change") {
-		t.Errorf("undo on a terminal: exit status %d, %q", code, out)
-	}
+	}, "undo", "ambiguous@-0s", "A")
 
-	// A server was tried here once.
-	if err := os.MkdirAll(filepath.Join(s.dir, "data", "node1"), 0o700); err != nil {
+	// A stopped server has left its data in the current directory.
+	nodeDir := filepath.Join(s.dir, "data", "node1")
+	if err := os.MkdirAll(nodeDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	writeFile(t, filepath.Join(s.dir, "data", "node1", adminKeyFile), wrongKey)
-	writeFile(t, filepath.Join(s.dir, "data", "node1", addressFile), fmt.Sprint("http://127.0.0.1:", freePort(t)))
-	code, _, log = s.run("", "set", "server-meant", "A=3")
-	if code != 1 || !strings.Contains(log, "set CONFMAN_URL to choose another") {
-		t.Errorf("where a server was started once, set ends with %d, %q", code, log)
-	}
+	writeFile(t, filepath.Join(nodeDir, adminKeyFile), wrongKey)
+	writeFile(t, filepath.Join(nodeDir, addressFile), fmt.Sprint("http://127.0.0.1:", freePort(t)))
+	s.mustFail(1, "started in this directory (set CONFMAN_URL", "set", "ambiguous", "A=3")
 }
 
-// TestInitNodes: a node that only its own machine has reached gets an address for others, and all else that the file says stays.
-func TestInitNodes(t *testing.T) {
-	t.Parallel()
-	const alone = `{"Cluster": {"Nodes": [{"Id": "shop", "Address": "localhost", "ApiPort": 6000, "RaftPort": 6001}]}, `
-	for _, tt := range []struct{ before, addresses, nodes, listen string }{
-		{text(t, "deploy/package/confman.json"), "srv1.example.com srv2.example.com 10.0.1.12", "[{srv1 srv1.example.com 5000 5001} {srv2 srv2.example.com 5000 5001} {node3 10.0.1.12 5000 5001}]", "0.0.0.0"},
-		{alone + `"Auth": {"ApiKeys": [{"Key": "` + configDigest(adminKey) + `", "Name": "ops", "Role": "admin"}]}}`,
-			"127.0.0.2 10.0.1.11", "[{shop 127.0.0.2 6000 6001} {node2 10.0.1.11 6000 6001}]", "0.0.0.0"},
-		{strings.Replace(alone, "localhost", "10.0.1.10", 1) + `"Auth": {"ApiKeys": [{"Key": "` + configDigest(adminKey) + `", "Name": "ops", "Role": "admin"}]}}`,
-			"10.0.1.10 10.0.1.11", "[{shop 10.0.1.10 6000 6001} {node2 10.0.1.11 6000 6001}]", ""},
-		{alone + `"Auth": {"Url": "https://confman.example.com", "Issuers": [{"Name": "ci", "Url": "https://ci.example.com"}]}}`,
-			"10.0.1.10", "[{shop 10.0.1.10 6000 6001}]", "0.0.0.0"},
-		{alone + `"Auth": {}}`, "10.0.1.10", "[{shop 10.0.1.10 6000 6001}]", "0.0.0.0"},
-	} {
-		s := newHomeShell(t)
-		file := filepath.Join(s.dir, "confman.json")
-		writeFile(t, file, tt.before)
-		if code, _, said := s.run("", append([]string{"init"}, strings.Fields(tt.addresses)...)...); code != 0 {
-			t.Fatalf("init %s: exit status %d, %s", tt.addresses, code, said)
-		}
-		cfg, err := parseConfig(file, []byte(text(t, file)), "")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := fmt.Sprint(cfg.Cluster.Nodes); got != tt.nodes || cfg.Cluster.Listen != tt.listen || len(cfg.secrets) != 1 || len(cfg.Auth.ApiKeys) != 1 {
-			t.Errorf("init %s makes of %s\n%s", tt.addresses, tt.before, text(t, file))
-		}
-		hadIssuer := strings.Contains(tt.before, "Issuers")
-		if hadIssuer && (len(cfg.Auth.Issuers) != 1 || cfg.Auth.Url != "https://confman.example.com") {
-			t.Errorf("the issuer is lost:\n%s", text(t, file))
-		}
-	}
-}
-
-// TestInitSelfSignedCertificate: a certificate that has signed itself, as earlier manuals made it, is the authority of the next one, unless it ends soon.
+// TestInitSelfSignedCertificate checks that an existing self-signed certificate becomes the CA of
+// its replacement, unless it expires soon.
 func TestInitSelfSignedCertificate(t *testing.T) {
 	t.Parallel()
-	for _, left := range []time.Duration{30 * 24 * time.Hour, 300 * 24 * time.Hour} {
+	for _, remaining := range []time.Duration{30 * 24 * time.Hour, 300 * 24 * time.Hour} {
 		s := newHomeShell(t)
 		certFile, keyFile := writeCertificate(t, s.dir, 1)
 		old, err := loadKeyPair(certFile, keyFile)
 		if err != nil {
 			t.Fatal(err)
 		}
-		old.Leaf.NotAfter = time.Now().Add(left)
+		old.Leaf.NotAfter = time.Now().Add(remaining)
 		der, err := x509.CreateCertificate(rand.Reader, old.Leaf, old.Leaf, old.Leaf.PublicKey, old.PrivateKey)
 		if err != nil {
 			t.Fatal(err)
 		}
-		writeFile(t, certFile, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
-		known := x509.NewCertPool()
-		known.AppendCertsFromPEM([]byte(text(t, certFile)))
-		writeFile(t, filepath.Join(s.dir, "confman.json"), `{"Cluster": {"Nodes": [{"Id": "a", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]},
-			"Tls": {"Cert": "api.crt", "Key": "api.key"}, "Auth": {"ApiKeys": [{"Key": "`+configDigest(adminKey)+`", "Name": "ops", "Role": "admin"}]}}`)
+		oldPEM := encodeCertificates(&x509.Certificate{Raw: der})
+		writeFile(t, certFile, oldPEM)
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM([]byte(oldPEM))
+		writeFile(t, filepath.Join(s.dir, "confman.json"), `{
+			"Cluster": {"Nodes": [{"Id": "a", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}]},
+			"Tls": {"Cert": "api.crt", "Key": "api.key"},
+			"Auth": {"ApiKeys": [{"Key": "`+configDigest(adminKey)+`", "Name": "ops", "Role": "admin"}]}}`)
 
-		endsSoon := left < renewalWindow
-		for range 2 {
-			code, out, said := s.run("", "init", "10.0.1.11")
-			if code != 0 || out != "" || strings.Contains(said, "everybody has to sign in again") != endsSoon {
-				t.Errorf("init: exit status %d, %q, %s", code, out, said)
+		wantNewCA := remaining < renewalWindow
+		for range 2 { // a reused CA must survive a second run too
+			code, out, stderr := s.run("", "init", "10.0.1.11")
+			if code != 0 || out != "" || strings.Contains(stderr, "must sign in again") != wantNewCA {
+				t.Errorf("%v remaining: got exit code %d, %q, %q; want 0, new CA %v", remaining, code, out, stderr, wantNewCA)
 			}
-			next, err := loadKeyPair(certFile, keyFile)
+			renewed, err := loadKeyPair(certFile, keyFile)
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = next.Leaf.Verify(x509.VerifyOptions{Roots: known, DNSName: "10.0.1.11"})
-			if (err != nil) != endsSoon || time.Until(next.Leaf.NotAfter) < renewalWindow {
-				t.Errorf("with %v left, who knows the old certificate says of the next one: %v", left, err)
+			_, err = renewed.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: "10.0.1.11"})
+			if (err != nil) != wantNewCA {
+				t.Errorf("%v remaining: verifying with the old certificate: got %v, want error %v", remaining, err, wantNewCA)
 			}
-			if endsSoon {
+			if left := time.Until(renewed.Leaf.NotAfter); left < renewalWindow {
+				t.Errorf("%v remaining: got a certificate valid for %v, want at least %v", remaining, left, renewalWindow)
+			}
+			if wantNewCA {
 				break
 			}
 		}

@@ -38,6 +38,7 @@ func TestCLI(t *testing.T) {
 		RequireUniqueNames: true,
 		Setup:              func(env *testscript.Env) error { return setupScript(env, bin) },
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"absent":  scriptAbsent,
 			"capture": scriptCapture,
 			"confman": scriptConfman,
 			"exits":   scriptExits,
@@ -52,7 +53,8 @@ func TestCLI(t *testing.T) {
 // command is in the directory bin.
 func setupScript(env *testscript.Env, bin string) error {
 	tb := env.T().(testing.TB)
-	server := startCluster(tb, 1).nodes[0]
+	cluster := startCluster(tb, 1)
+	server := cluster.nodes[0]
 	env.Values[scriptServer{}] = server
 	env.Setenv("HOME", tb.TempDir())
 	env.Setenv("PATH", bin+string(os.PathListSeparator)+env.Getenv("PATH"))
@@ -65,7 +67,10 @@ func setupScript(env *testscript.Env, bin string) error {
 	env.Setenv("WRONG_KEY", wrongKey)
 	env.Setenv("CLOSED_ADDR", fmt.Sprint("127.0.0.1:", freePort(tb)))
 	env.Setenv("MAX_CHANGES", strconv.Itoa(maxChanges))
-	return nil
+	env.Setenv("SERVER_DIR", cluster.dir)
+	source, err := os.Getwd()
+	env.Setenv("SOURCE_DIR", source)
+	return err
 }
 
 // scriptServer is the key under which a script's *node is stored.
@@ -135,6 +140,14 @@ func scriptCapture(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("no submatch for %#q", args[1])
 	}
 	ts.Setenv(args[0], match[1])
+}
+
+// scriptAbsent implements "absent TEXT DIR".
+func scriptAbsent(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: absent TEXT DIR")
+	}
+	ts.Check(checkTextAbsent(args[0], ts.MkAbs(args[1])))
 }
 
 // scriptHTTP implements "http STATUS METHOD PATH [BODY [HEADER VALUE]...]".
