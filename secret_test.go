@@ -444,28 +444,36 @@ func passwordEdgeCases() (cases []passwordCase) {
 		}
 	}
 	// Decided by the name.
-	add(true, "DB_PASSWORD=tulpe", "db/password=tulpe", "smtp.pass=tulpe", "smtpPass=tulpe", "my-api-key=tulpe", "apiKey=tulpe",
-		"clientsecret=tulpe", "PWD=tulpe", "LDAP_BIND_PW=tulpe", "JWT_PRIVATE_KEY=tulpe", "GOOGLE_CREDENTIALS={\"a\":1}", "API_TOKEN_2=tulpe",
-		"PASSWORD_OLD=tulpe", "DB_PASSWORD_PROD=tulpe", "AWS_SECRET_ACCESS_KEY={aws-secret}", "PASS=$ecret", "PASS=5e8d1c7f", "PASS=/9j4+AAQ/Sk",
-		"PASS= tulpe ")
-	add(false, "PASSWORD_MIN_LENGTH=twelve", "TOKEN_TTL=long", "SECRET_NAME=shop-tls", "PASSWORD_RESET_URL=reset.html", "TOKEN_ISSUER=shop",
-		"AWS_ACCESS_KEY_ID={aws-id}", "COMPASS=north", "BYPASS=cache", "TOKENIZER=bpe", "MONKEY=tulpe", "PUBLIC_KEY=tulpe",
-		"NEXT_PUBLIC_MAPS_API_KEY=tulpe", "GREETING=tulpe", "=tulpe")
+	add(true, "DB_PASSWORD=tulpe", "db/password=tulpe", "smtp.pass=tulpe", "smtpPass=tulpe", "my-api-key=tulpe",
+		"apiKey=tulpe", "clientsecret=tulpe", "PWD=tulpe", "LDAP_BIND_PW=tulpe", "JWT_PRIVATE_KEY=tulpe",
+		"GOOGLE_CREDENTIALS={\"a\":1}", "API_TOKEN_2=tulpe", "PASSWORD_OLD=tulpe", "DB_PASSWORD_PROD=tulpe",
+		"AWS_SECRET_ACCESS_KEY={aws-secret}", "PASS=$ecret", "PASS=5e8d1c7f", "PASS=/9j4+AAQ/Sk", "PASS= tulpe ")
+	add(false, "PASSWORD_MIN_LENGTH=twelve", "TOKEN_TTL=long", "SECRET_NAME=shop-tls",
+		"PASSWORD_RESET_URL=reset.html", "TOKEN_ISSUER=shop", "AWS_ACCESS_KEY_ID={aws-id}", "COMPASS=north",
+		"BYPASS=cache", "TOKENIZER=bpe", "MONKEY=tulpe", "PUBLIC_KEY=tulpe", "NEXT_PUBLIC_MAPS_API_KEY=tulpe",
+		"GREETING=tulpe", "=tulpe")
+
 	// Never passwords, whatever the name.
-	add(false, "PASSWORD=", "PASSWORD= ", "PASSWORD=12", "PASSWORD=-1.5", "PASSWORD=True", "PASSWORD=off", "TOKEN=1h30m", "TOKEN=30 days",
-		"TOKEN=PT15M", "SECRET=/run/secrets/db", "SECRET=./db.txt", `SECRET=C:\keys\db`, "CREDENTIALS=service-account.json", "PASSWORD=${DB_PASSWORD}",
-		"PASSWORD=$DB_PASSWORD", "PASSWORD={{ db.password }}", "PASSWORD=<your password>", "SECRET=https://vault:8200/v1/db",
+	add(false, "PASSWORD=", "PASSWORD= ", "PASSWORD=12", "PASSWORD=-1.5", "PASSWORD=True", "PASSWORD=off",
+		"TOKEN=1h30m", "TOKEN=30 days", "TOKEN=PT15M", "SECRET=/run/secrets/db", "SECRET=./db.txt",
+		`SECRET=C:\keys\db`, "CREDENTIALS=service-account.json", "PASSWORD=${DB_PASSWORD}", "PASSWORD=$DB_PASSWORD",
+		"PASSWORD={{ db.password }}", "PASSWORD=<your password>", "SECRET=https://vault:8200/v1/db",
 		"SECRET=arn:aws:secretsmanager:eu:1:secret:db", "TOKEN=ssh-ed25519 AAAAC3", "TOKEN=age1qqq",
-		"JWT_SECRET=-----BEGIN PUBLIC KEY-----\nMIIB\n-----END PUBLIC KEY-----\n", "JWT_SECRET=-----BEGIN CERTIFICATE-----\nMIIB",
+		"JWT_SECRET=-----BEGIN PUBLIC KEY-----\nMIIB\n-----END PUBLIC KEY-----\n",
+		"JWT_SECRET=-----BEGIN CERTIFICATE-----\nMIIB",
 		"PASSWORD=-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n-----END AGE ENCRYPTED FILE-----\n")
+
 	// Decided by the value.
-	add(true, "A=postgres://shop:tulpe@db/shop", "A=redis://:tulpe@db:6379", "A=shop:tulpe@tcp(db:3306)/shop", "A=Server=db;Password=tulpe;",
-		"A=host=db password='tulpe'", "A=https://hook.example.com/?token=0123456789abcdef", "A={\"key\":\"{google-key}\"}", "A={github-token}",
-		"A={gitlab-token}", "A={google-key}", "A={jwt}", "A={key}", "A={npm-token}", "A={private-key}", "A={slack-token}", "A={slack-webhook}",
-		"A={stripe-key}", "A=smtp://ana@example.com:tulpe@mail")
-	add(false, "PASSWORD=(sealed)", "A=postgres://db/shop", "A=postgres://shop@db/shop", "A=postgres://shop:@db/shop", "A=postgres://shop:${DB_PASSWORD}@db/shop",
-		"A=http://db:80/a@b", "A=Server=db;Password=;Database=shop", "A=password=\nuser=shop", "A=host=db password=$PGPASSWORD", "A={aws-id}",
-		"A=ana@example.com", "A=cm_short", "A=npm_config_registry_of_the_company", "A=sk-ecdsa-sha2-nistp256@openssh.com AAAA")
+	add(true, "A=postgres://shop:tulpe@db/shop", "A=redis://:tulpe@db:6379", "A=shop:tulpe@tcp(db:3306)/shop",
+		"A=Server=db;Password=tulpe;", "A=host=db password='tulpe'",
+		"A=https://hook.example.com/?token=0123456789abcdef", "A={\"key\":\"{google-key}\"}", "A={github-token}",
+		"A={gitlab-token}", "A={google-key}", "A={jwt}", "A={key}", "A={npm-token}", "A={private-key}",
+		"A={slack-token}", "A={slack-webhook}", "A={stripe-key}", "A=smtp://ana@example.com:tulpe@mail")
+	add(false, "PASSWORD=(sealed)", "A=postgres://db/shop", "A=postgres://shop@db/shop",
+		"A=postgres://shop:@db/shop", "A=postgres://shop:${DB_PASSWORD}@db/shop", "A=http://db:80/a@b",
+		"A=Server=db;Password=;Database=shop", "A=password=\nuser=shop", "A=host=db password=$PGPASSWORD",
+		"A={aws-id}", "A=ana@example.com", "A=cm_short", "A=npm_config_registry_of_the_company",
+		"A=sk-ecdsa-sha2-nistp256@openssh.com AAAA")
 	return cases
 }
 
