@@ -146,7 +146,7 @@ func TestManualErrors(t *testing.T) {
 	kind := regexp.MustCompile(`&problemKind\{slug: "([a-z-]+)", status: (\d+), title: "[^"]+"(, outcome: "unknown")?\}`)
 	var want, got []string
 	for _, m := range kind.FindAllStringSubmatch(sources(t, false), -1) {
-		outcome := "not made"
+		outcome := "not applied"
 		if m[3] != "" {
 			outcome = "unknown"
 		}

@@ -157,8 +157,9 @@ docker() { :; }
 kubectl() { :; }
 `,
 	// TestRunSystemd runs the same service under the real systemd.
-	"docs/run.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
-	"":            singleNodeScript,
+	"docs/run.md":     "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + "cp -L confman /usr/bin/\n" + shopProgramScript + singleNodeScript,
+	"docs/secrets.md": singleNodeScript + "kubectl() { :; }\n",
+	"":                singleNodeScript,
 }
 
 // threeMachinesScript simulates a network inside an isolated machine. This machine gets the address
