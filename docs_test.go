@@ -1,11 +1,11 @@
-// README.md and docs/ are the manual. These tests keep it true: what the program has is in the manual and the reverse, its commands
-// print what stands below them, and its links lead somewhere. What deploy/ holds for other programs is read as they read it.
+// Tests that keep the manual (README.md and docs/) and the files in deploy/ consistent with the
+// source. manual_test.go runs the manual's examples.
 
 package main
 
 import (
 	"bytes"
-	cryptotls "crypto/tls"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,7 +26,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// text returns a file of the repository.
+// text returns the contents of a file.
 func text(t *testing.T, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
@@ -41,12 +41,12 @@ func pages(t *testing.T) []string {
 	t.Helper()
 	docs, err := filepath.Glob("docs/*.md")
 	if err != nil || len(docs) == 0 {
-		t.Fatalf("docs has no pages: %v", err)
+		t.Fatalf("no pages in docs/: %v", err)
 	}
 	return append(docs, "README.md")
 }
 
-// manual returns all pages as one text.
+// manual returns all pages, concatenated.
 func manual(t *testing.T) (all string) {
 	t.Helper()
 	for _, page := range pages(t) {
@@ -55,7 +55,7 @@ func manual(t *testing.T) (all string) {
 	return all
 }
 
-// sources returns the Go files of the program, or of its tests, as one text.
+// sources returns either the test files or the other Go files, concatenated.
 func sources(t *testing.T, tests bool) (all string) {
 	t.Helper()
 	files, err := filepath.Glob("*.go")
@@ -70,7 +70,7 @@ func sources(t *testing.T, tests bool) (all string) {
 	return all
 }
 
-// found returns what the first group of an expression matches, sorted and each once.
+// found returns every match of expr's first group, sorted and deduplicated.
 func found(text, expr string) (all []string) {
 	for _, m := range regexp.MustCompile(expr).FindAllStringSubmatch(text, -1) {
 		all = append(all, m[1])
@@ -79,18 +79,18 @@ func found(text, expr string) (all []string) {
 	return slices.Compact(all)
 }
 
-// same reports what one list has and the other has not.
-func same(t *testing.T, what string, program, manual []string) {
+// same reports differences between a list from the source and a list from the manual.
+func same(t *testing.T, what string, inSource, inManual []string) {
 	t.Helper()
-	if len(program) == 0 {
-		t.Errorf("%s: the program has none, so the test looks for something else", what)
+	if len(inSource) == 0 {
+		t.Errorf("%s: none found in the source; the test's pattern is out of date", what)
 	}
-	if diff := cmp.Diff(program, manual); diff != "" {
-		t.Errorf("%s (-program +manual):\n%s", what, diff)
+	if diff := cmp.Diff(inSource, inManual); diff != "" {
+		t.Errorf("%s (-source +manual):\n%s", what, diff)
 	}
 }
 
-// table returns the rows of the table on a page whose first column has this heading: the cells without white space around them.
+// table returns the trimmed cells of the Markdown table whose first column has the given heading.
 func table(t *testing.T, page, heading string) (rows [][]string) {
 	t.Helper()
 	_, rest, ok := strings.Cut(text(t, page), "\n| "+heading+" |")
@@ -98,7 +98,7 @@ func table(t *testing.T, page, heading string) (rows [][]string) {
 		t.Fatalf("%s has no table with the heading %s", page, heading)
 	}
 	for i, line := range strings.Split(rest, "\n") {
-		if i < 2 { // the other headings, and the line below them
+		if i < 2 { // skip the header and separator rows
 			continue
 		}
 		if !strings.HasPrefix(line, "|") {
@@ -109,28 +109,28 @@ func table(t *testing.T, page, heading string) (rows [][]string) {
 			cells[i] = strings.ReplaceAll(strings.TrimSpace(c), "\x00", "|")
 		}
 		if slices.Contains(cells, "") {
-			t.Errorf("%s: an empty cell in %q", page, line)
+			t.Errorf("%s: empty cell in %q", page, line)
 		}
 		rows = append(rows, cells)
 	}
 	return rows
 }
 
-// TestManualRoutes: the table of routes says of each who may use it and which parameters it takes.
+// TestManualRoutes checks that the route table lists every route with its role and parameters.
 func TestManualRoutes(t *testing.T) {
 	t.Parallel()
 	var want, got []string
 	for _, operations := range nativeEndpoints() {
 		rt := operations[0]
 		path := strings.NewReplacer("...", "", "{$}", "").Replace(rt.pattern)
-		who := map[role]string{public: "anyone", reader: "reader", admin: "admin"}[rt.role]
+		access := map[role]string{public: "anyone", reader: "reader", admin: "admin"}[rt.role]
 		if rt.scope == wholeStore {
-			who += " for all"
+			access += " for all"
 		}
-		everywhere := []string{"stale", "consistent", "comment"} // the text below the table has them
-		params := slices.DeleteFunc(acceptedParams(operations...), func(p string) bool { return slices.Contains(everywhere, p) })
+		common := []string{"stale", "consistent", "comment"} // documented below the table
+		params := slices.DeleteFunc(acceptedParams(operations...), func(p string) bool { return slices.Contains(common, p) })
 		slices.Sort(params)
-		want = append(want, fmt.Sprint(rt.method, " ", path, ", ", who, ", ", params))
+		want = append(want, fmt.Sprint(rt.method, " ", path, ", ", access, ", ", params))
 	}
 	for _, r := range table(t, "docs/api.md", "Route") {
 		got = append(got, fmt.Sprint(strings.Trim(r[0], "`"), ", ", r[1], ", ", found(r[2], "`([a-zA-Z_-]+)`")))
@@ -140,7 +140,8 @@ func TestManualRoutes(t *testing.T) {
 	same(t, "routes", want, got)
 }
 
-// TestManualErrors: the table of errors has each kind with its status and with what it says of a write.
+// TestManualErrors checks that the error table lists every problem type with its status and write
+// outcome.
 func TestManualErrors(t *testing.T) {
 	t.Parallel()
 	kind := regexp.MustCompile(`&problemKind\{slug: "([a-z-]+)", status: (\d+), title: "[^"]+"(, outcome: "unknown")?\}`)
@@ -150,7 +151,7 @@ func TestManualErrors(t *testing.T) {
 		if m[3] != "" {
 			outcome = "unknown"
 		}
-		if m[2] != "499" { // for the log: that client is gone
+		if m[2] != "499" { // 499 is only logged; the client has disconnected
 			want = append(want, fmt.Sprint(m[2], " ", m[1], " ", outcome))
 		}
 	}
@@ -162,28 +163,29 @@ func TestManualErrors(t *testing.T) {
 	same(t, "errors", want, got)
 }
 
-// TestManualWords: small sets of names are the same in program and manual.
+// TestManualWords checks that the source and the manual agree on event actions, headers,
+// environment variables, exit codes and CLI commands.
 func TestManualWords(t *testing.T) {
 	t.Parallel()
-	program, api := sources(t, false), text(t, "docs/api.md")
+	source, api := sources(t, false), text(t, "docs/api.md")
 
 	const action = `(?:config|namespace|store|audit|node|leader|key|revert)\.[a-z]+`
-	same(t, "actions of events", found(program, `"(`+action+`)"`), found(api, "`("+action+")`"))
+	same(t, "event actions", found(source, `"(`+action+`)"`), found(api, "`("+action+")`"))
 
 	const header = `(Confman-[A-Za-z-]+)`
-	between := []string{"Confman-Deadline", "Confman-Forwarded", "Confman-Source"} // nodes send these to each other
-	same(t, "headers", slices.DeleteFunc(found(program, `"`+header+`"`), func(h string) bool { return slices.Contains(between, h) }), found(api, header))
+	peerHeaders := []string{"Confman-Deadline", "Confman-Forwarded", "Confman-Source"} // used only between nodes
+	same(t, "headers", slices.DeleteFunc(found(source, `"`+header+`"`), func(h string) bool { return slices.Contains(peerHeaders, h) }), found(api, header))
 
 	const variable = `(CONFMAN_[A-Z_]+)`
-	own := []string{"CONFMAN_NODE", "CONFMAN_HANDLER"} // the tests set these themselves
-	variables := found(program+sources(t, true), `(?:Getenv\(|optIn\(t, )"`+variable+`"\)`)
-	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(own, v) }), found(manual(t), variable))
+	testOnly := []string{"CONFMAN_NODE", "CONFMAN_HANDLER"} // set by the tests themselves
+	variables := found(source+sources(t, true), `(?:Getenv\(|optIn\(t, )"`+variable+`"\)`)
+	same(t, "environment variables", slices.DeleteFunc(variables, func(v string) bool { return slices.Contains(testOnly, v) }), found(manual(t), variable))
 
 	var statuses []string
 	for _, r := range table(t, "docs/cli.md", "Exit code") {
 		statuses = append(statuses, r[0])
 	}
-	codes := append(found(program, `os\.Exit\((\d+)\)`), "0", "126", "127") // see reportStartError
+	codes := append(found(source, `os\.Exit\((\d+)\)`), "0", "126", "127") // see reportStartError
 	slices.Sort(codes)
 	slices.Sort(statuses)
 	same(t, "exit codes", codes, statuses)
@@ -193,24 +195,24 @@ func TestManualWords(t *testing.T) {
 		names = append(names, cmd.name)
 	}
 	slices.Sort(names)
-	same(t, "commands of the client", names, found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
+	same(t, "CLI commands", names, found(manual(t), "(?m)^(?:\\./|\\| `)?confman ([a-z]+)"))
 
 	contributing := text(t, "docs/contributing.md")
 	for _, name := range found(contributing, `-run (\w+)`) {
 		if !regexp.MustCompile(`\nfunc Test\w*` + name).MatchString(sources(t, true)) {
-			t.Errorf("docs/contributing.md runs the tests %s, and there are none", name)
+			t.Errorf("docs/contributing.md uses -run %s, which matches no test", name)
 		}
 	}
 }
 
-// TestManualFlags: every flag is in the manual with its default.
+// TestManualFlags checks that the manual lists every server flag with its default.
 func TestManualFlags(t *testing.T) {
 	t.Parallel()
 	var want, got []string
 	help := helpText(t)
 	for _, m := range regexp.MustCompile(`(?m)^  -(\w+) (.*)$`).FindAllStringSubmatch(help, -1) {
-		preset := append(found(m[2], `\(default (\w+)\)$`), "none")
-		want = append(want, m[1]+" "+preset[0])
+		defaults := append(found(m[2], `\(default (\w+)\)$`), "none")
+		want = append(want, m[1]+" "+defaults[0])
 	}
 	for _, r := range table(t, "docs/operations.md", "Flag") {
 		got = append(got, found(r[0], "`-(\\w+)")[0]+" "+strings.Trim(r[1], "`"))
@@ -219,7 +221,7 @@ func TestManualFlags(t *testing.T) {
 	same(t, "flags", want, got)
 }
 
-// helpText is what -help prints.
+// helpText returns the output of confman -help.
 func helpText(t *testing.T) string {
 	t.Helper()
 	exe, err := os.Executable()
@@ -235,28 +237,28 @@ func helpText(t *testing.T) string {
 	return string(out)
 }
 
-// TestManualFiles: the manual says of each file in a data directory what it is.
+// TestManualFiles checks that the manual describes every file in a data directory.
 func TestManualFiles(t *testing.T) {
 	t.Parallel()
 	manual := text(t, "docs/internals.md")
 	files, err := os.ReadDir(sharedCluster(t).nodes[0].data)
 	if err != nil || len(files) < 5 {
-		t.Errorf("%d files, %v", len(files), err)
+		t.Errorf("data directory: got %d files, %v; want at least 5", len(files), err)
 	}
 	for _, f := range files {
 		if !strings.Contains(manual, "\n| `"+f.Name()+"` |") {
-			t.Errorf("docs/internals.md does not say what %s is", f.Name())
+			t.Errorf("docs/internals.md does not describe %s", f.Name())
 		}
 	}
 }
 
-// TestManualConfiguration: every member of the configuration file is in the manual with its default.
+// TestManualConfiguration checks that the manual lists every configuration field with its default.
 func TestManualConfiguration(t *testing.T) {
 	t.Parallel()
 	var want, got []string
 	var walk func(path string, v reflect.Value)
 	walk = func(path string, v reflect.Value) {
-		preset := ""
+		defaultValue := ""
 		switch elem := v.Type(); {
 		case elem.Kind() == reflect.Struct:
 			for i := range v.NumField() {
@@ -269,9 +271,9 @@ func TestManualConfiguration(t *testing.T) {
 			walk(path+"[]", reflect.Zero(elem.Elem()))
 			return
 		case !v.IsZero():
-			preset = fmt.Sprint(v)
+			defaultValue = fmt.Sprint(v)
 		}
-		want = append(want, path+" "+preset)
+		want = append(want, path+" "+defaultValue)
 	}
 	walk("", reflect.ValueOf(*defaultConfig()))
 	for _, r := range table(t, "docs/operations.md", "Member") {
@@ -279,10 +281,11 @@ func TestManualConfiguration(t *testing.T) {
 	}
 	slices.Sort(want)
 	slices.Sort(got)
-	same(t, "members of the configuration file", want, got)
+	same(t, "configuration fields", want, got)
 }
 
-// TestManualLog: what the manual quotes of the log is in the source, of the program or of raft, and it quotes every warning and error of the program.
+// TestManualLog checks that every log message in the manual exists in our source or in Raft's, and
+// that the manual covers every warning and error that we log.
 func TestManualLog(t *testing.T) {
 	t.Parallel()
 	page := text(t, "docs/monitoring.md")
@@ -290,30 +293,31 @@ func TestManualLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	program, raft := sources(t, false), text(t, filepath.Join(strings.TrimSpace(string(dir)), "raft.go"))
+	source, raft := sources(t, false), text(t, filepath.Join(strings.TrimSpace(string(dir)), "raft.go"))
 	quoted := found(page, `msg="([^"\n]+)"`)
 	for _, quote := range quoted {
-		in := program
+		code := source
 		if rest, ok := strings.CutPrefix(quote, "raft: "); ok {
-			quote, in = rest, raft
+			quote, code = rest, raft
 		}
 		for part := range strings.SplitSeq(quote, "...") {
-			if !strings.Contains(in, strings.TrimSpace(part)) {
-				t.Errorf("the manual quotes %q, and no source has %q", quote, part)
+			if !strings.Contains(code, strings.TrimSpace(part)) {
+				t.Errorf("the manual quotes %q, but the source does not contain %q", quote, part)
 			}
 		}
 	}
-	for _, line := range found(program, `\.(?:Warn|Error)\("([^"]+)"`) {
+	for _, line := range found(source, `\.(?:Warn|Error)\("([^"]+)"`) {
 		if !slices.ContainsFunc(quoted, func(q string) bool {
 			head, _, _ := strings.Cut(q, "...")
 			return strings.HasPrefix(line, strings.TrimSpace(head))
 		}) {
-			t.Errorf("docs/monitoring.md does not say what to do about %q", line)
+			t.Errorf("docs/monitoring.md does not document the log message %q", line)
 		}
 	}
 }
 
-// TestManualLinks: links within the manual, and the files of the repository that it names, are there. Every page is linked from the first one.
+// TestManualLinks checks that the manual's relative links and file references resolve, and that
+// README.md links to every page.
 func TestManualLinks(t *testing.T) {
 	t.Parallel()
 	anchors := map[string][]string{}
@@ -344,32 +348,33 @@ func TestManualLinks(t *testing.T) {
 		}
 		for _, file := range found(text(t, page), "`((?:testdata|deploy|docs|\\.ci)/[^` *]*|[a-z_]+\\.go)`") {
 			if _, err := os.Stat(file); err != nil {
-				t.Errorf("%s names a file: %v", page, err)
+				t.Errorf("%s refers to a missing file: %v", page, err)
 			}
 		}
 	}
 }
 
-// metricsOf asks a node for its metrics: the values by name and labels, as they are printed, and the types by name.
+// metricsOf scrapes a node. It returns the values by series (name and labels) and the types by
+// metric name.
 func metricsOf(t *testing.T, n *node) (values, types map[string]string) {
 	t.Helper()
-	a, err := do("GET", n.url+"/metrics", readerKey, "")
-	if err != nil || a.status != http.StatusOK {
-		t.Fatalf("/metrics: %v, %v", a, err)
+	resp, err := do("GET", n.url+"/metrics", readerKey, "")
+	if err != nil || resp.status != http.StatusOK {
+		t.Fatalf("/metrics: %v, %v", resp, err)
 	}
 	values, types = map[string]string{}, map[string]string{}
-	for line := range strings.Lines(string(a.body)) {
+	for line := range strings.Lines(string(resp.body)) {
 		if f := strings.Fields(line); f[0] == "#" && f[1] == "TYPE" {
 			types[f[2]] = f[3]
 		} else if f[0] != "#" {
-			at := strings.LastIndexByte(line, ' ')
-			values[line[:at]] = strings.TrimSpace(line[at:])
+			i := strings.LastIndexByte(line, ' ')
+			values[line[:i]] = strings.TrimSpace(line[i:])
 		}
 	}
 	return values, types
 }
 
-// TestMetrics: a node shows what has happened, and nothing that is stored.
+// TestMetrics checks that metrics reflect a node's activity and that labels leak no stored data.
 func TestMetrics(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -389,14 +394,14 @@ func TestMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waited := make(chan error, 1)
+	pollErr := make(chan error, 1)
 	go func() {
 		_, err := do("GET", n.url+keyPath("secretspace", "b")+"?wait=1m", readerKey, "")
-		waited <- err
+		pollErr <- err
 	}()
 	eventually(t, waitTimeout, func() error {
 		if v, _ := metricsOf(t, n); v["confman_waits"] != "1" {
-			return fmt.Errorf("%s waits", v["confman_waits"])
+			return fmt.Errorf("confman_waits = %s, want 1", v["confman_waits"])
 		}
 		return nil
 	})
@@ -411,39 +416,39 @@ func TestMetrics(t *testing.T) {
 		`confman_requests_total{method="GET",` + entry + `,status="200"}`: "1",
 		`confman_requests_total{method="GET",` + entry + `,status="401"}`: "1",
 		`confman_requests_total{method="GET",` + entry + `,status="404"}`: "1",
-		`confman_request_seconds_count{method="GET",` + entry + `}`:       "2", // without the one that waited
+		`confman_request_seconds_count{method="GET",` + entry + `}`:       "2", // excludes the long poll
 		`confman_requests_total{method="none",route="none",status="404"}`: "1",
 		`confman_requests_total{method="none",route="none",status="405"}`: "1",
 	} {
 		if got[name] != want {
-			t.Errorf("%s is %q, want %s", name, got[name], want)
+			t.Errorf("%s = %q, want %q", name, got[name], want)
 		}
 	}
 	for name := range got {
 		if strings.Contains(name, "secret") || strings.Contains(name, "BREW") {
-			t.Errorf("a request has made the label %s", name)
+			t.Errorf("series %s contains text from a request", name)
 		}
 	}
 	n.put(t, "secretspace", "b", "")
-	if err := <-waited; err != nil {
+	if err := <-pollErr; err != nil {
 		t.Error(err)
 	}
-	eventually(t, waitTimeout, func() error { // it looks once a second
-		now, _ := metricsOf(t, n)
+	eventually(t, waitTimeout, func() error { // file sizes are sampled once a second
+		values, _ := metricsOf(t, n)
 		for _, name := range []string{"state.db", "raft.db"} {
 			info, err := os.Stat(filepath.Join(n.data, name))
 			if err != nil {
 				return err
 			}
-			if size, err := strconv.ParseFloat(now[`confman_file_bytes{file="`+name+`"}`], 64); err != nil || int64(size) != info.Size() {
-				return fmt.Errorf("%s has %d bytes, and the metric says %v (%v)", name, info.Size(), size, err)
+			if size, err := strconv.ParseFloat(values[`confman_file_bytes{file="`+name+`"}`], 64); err != nil || int64(size) != info.Size() {
+				return fmt.Errorf("size of %s: got %v, %v; want %d", name, size, err, info.Size())
 			}
 		}
 		return nil
 	})
 }
 
-// expressions are what deploy/ asks Prometheus for, by where they stand.
+// expressions returns the PromQL expressions in deploy/, keyed by alert or dashboard panel.
 func expressions(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -462,16 +467,16 @@ func expressions(t *testing.T) map[string]string {
 			t.Errorf("alert %s lacks a severity, a summary or a description", r.Alert)
 		}
 	}
-	var board struct {
+	var dashboard struct {
 		Panels []struct {
 			Title   string
 			Targets []struct{ Expr string }
 		}
 	}
-	if err := json.Unmarshal([]byte(text(t, "deploy/dashboard.json")), &board); err != nil {
+	if err := json.Unmarshal([]byte(text(t, "deploy/dashboard.json")), &dashboard); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range board.Panels {
+	for _, p := range dashboard.Panels {
 		for i, target := range p.Targets {
 			all[fmt.Sprint("panel ", p.Title, " ", i)] = target.Expr
 		}
@@ -486,14 +491,15 @@ func readYAML(t *testing.T, path string, v any) {
 	}
 }
 
-// TestMetricNames: the manual has each metric with its type, and deploy/ asks for no other.
+// TestMetricNames checks that the manual lists every metric with its type, and that the alerts and
+// the dashboard query only metrics that exist.
 func TestMetricNames(t *testing.T) {
 	t.Parallel()
 	var types map[string]string
 	leader := sharedCluster(t).leader()
 	eventually(t, waitTimeout, func() error {
 		if _, types = metricsOf(t, leader); types["confman_follower_lag_entries"] == "" {
-			return errors.New("the leader has not asked the others yet how they are")
+			return errors.New("the leader has not polled its followers yet")
 		}
 		return nil
 	})
@@ -514,28 +520,30 @@ func TestMetricNames(t *testing.T) {
 		for _, name := range names {
 			name = regexp.MustCompile(`_(bucket|sum|count)$`).ReplaceAllString(name, "")
 			if types[name] == "" {
-				t.Errorf("%s asks for %s, which no node shows: %s", where, name, expr)
+				t.Errorf("%s queries unknown metric %s: %s", where, name, expr)
 			}
 		}
 	}
 }
 
-// TestDeploy: the unit file, the image and the containers start the program with arguments that it takes, and know the same nodes.
+// TestDeploy checks that the systemd unit, the image and the Compose file start the server with
+// valid arguments, and that Compose and Prometheus list the same nodes.
 func TestDeploy(t *testing.T) {
 	t.Parallel()
-	starts := func(where string, args []string, data string) *config {
+	checkArgs := func(where string, args []string, dataDir string) *config {
 		t.Helper()
 		for i, a := range args {
 			args[i] = strings.Replace(a, "/etc/confman/confman.json", "deploy/cluster/confman.json", 1)
 		}
 		cfg, err := parseServerArgs(args)
-		if err != nil || cfg.Storage.DataPath != data {
-			t.Fatalf("%s starts the program with %q, and so with data in %q: %v", where, args, data, err)
+		if err != nil || cfg.Storage.DataPath != dataDir {
+			t.Fatalf("%s: arguments %q: got error %v, want a valid configuration with data in %q", where, args, err, dataDir)
 		}
 		return cfg
 	}
 	unit := text(t, "deploy/confman.service")
-	starts("the unit", append(strings.Fields(found(unit, `(?m)^ExecStart=/usr/local/bin/confman (.*)$`)[0]), "-node", "node1"), "/var/lib/"+found(unit, `(?m)^StateDirectory=(.*)$`)[0])
+	checkArgs("the unit", append(strings.Fields(found(unit, `(?m)^ExecStart=/usr/local/bin/confman (.*)$`)[0]), "-node", "node1"),
+		"/var/lib/"+found(unit, `(?m)^StateDirectory=(.*)$`)[0])
 
 	for _, line := range []string{"Restart=always", "RestartPreventExitStatus=2", "ExecReload=/bin/kill -HUP $MAINPID"} {
 		if !strings.Contains(unit, "\n"+line+"\n") {
@@ -544,18 +552,21 @@ func TestDeploy(t *testing.T) {
 	}
 
 	image := text(t, "deploy/Dockerfile")
-	if of := found(text(t, "go.mod"), `(?m)^go (\d+\.\d+)`)[0]; !strings.Contains(image, "FROM golang:"+of+" ") {
-		t.Errorf("the image is not built with Go %s, as go.mod asks", of)
+	if version := found(text(t, "go.mod"), `(?m)^go (\d+\.\d+)`)[0]; !strings.Contains(image, "FROM golang:"+version+" ") {
+		t.Errorf("the image is not built with Go %s, which go.mod requires", version)
 	}
-	var entry []string
-	if err := json.Unmarshal([]byte(found(image, `(?m)^ENTRYPOINT (.*)$`)[0]), &entry); err != nil {
+	var entrypoint []string
+	if err := json.Unmarshal([]byte(found(image, `(?m)^ENTRYPOINT (.*)$`)[0]), &entrypoint); err != nil {
 		t.Fatal(err)
 	}
-	alone := filepath.Join(t.TempDir(), "confman.json")
-	for where, file := range map[string]string{"the image": found(image, `(?m)^RUN echo '(.*)' >/out/confman.json$`)[0], "the package": text(t, "deploy/package/confman.json")} {
-		writeFile(t, alone, file)
-		if cfg, err := loadConfig(alone, ""); err != nil || !cfg.generatesAdminKey {
-			t.Errorf("%s has a configuration whose node makes no key: %v", where, err)
+	configPath := filepath.Join(t.TempDir(), "confman.json")
+	for where, file := range map[string]string{
+		"the image":   found(image, `(?m)^RUN echo '(.*)' >/out/confman.json$`)[0],
+		"the package": text(t, "deploy/package/confman.json"),
+	} {
+		writeFile(t, configPath, file)
+		if cfg, err := loadConfig(configPath, ""); err != nil || !cfg.generatesAdminKey {
+			t.Errorf("the configuration in %s does not generate an admin key: %v", where, err)
 		}
 	}
 
@@ -582,37 +593,38 @@ func TestDeploy(t *testing.T) {
 		if s.Build != nil {
 			builds++
 		} else if s.Pull != "never" {
-			t.Errorf("service %s looks for the image in a registry", id)
+			t.Errorf("service %s pulls the image from a registry", id)
 		}
 		for _, v := range s.Volumes {
 			from, _, _ := strings.Cut(v, ":")
 			if info, err := os.Stat(filepath.Join("deploy", from)); strings.HasPrefix(from, ".") && (err != nil || !info.IsDir()) {
-				t.Errorf("service %s mounts %s, which is no directory: %v", id, from, err)
+				t.Errorf("service %s mounts %s, which is not a directory: %v", id, from, err)
 			}
 		}
-		cfg := starts("service "+id, slices.Concat(entry[1:], s.Command), "/data")
-		if me := cfg.self(); me.Id != id || me.Address != id || len(cfg.Cluster.Nodes) != len(compose.Services) {
-			t.Errorf("service %s is node %s at %s", id, me.Id, me.Address)
+		cfg := checkArgs("service "+id, slices.Concat(entrypoint[1:], s.Command), "/data")
+		if self := cfg.self(); self.Id != id || self.Address != id || len(cfg.Cluster.Nodes) != len(compose.Services) {
+			t.Errorf("service %s is node %s at %s", id, self.Id, self.Address)
 		}
 		if grace, err := time.ParseDuration(s.Grace); err != nil || grace < cfg.requestTimeout()+10*time.Second {
-			t.Errorf("service %s has %s to stop, which can take longer: %v", id, s.Grace, err)
+			t.Errorf("service %s: stop_grace_period %s is too short for a graceful shutdown: %v", id, s.Grace, err)
 		}
 		if s.Restart != "unless-stopped" || !slices.Contains(s.Volumes, id+":/data") {
-			t.Errorf("service %s is not started again with its data: %+v", id, s)
+			t.Errorf("service %s lacks a restart policy or a data volume: %+v", id, s)
 		}
 		if s.Ulimits.Nofile < cfg.Limits.MaxConnections+reservedFiles {
-			t.Errorf("service %s may open %d files, too few for Limits.MaxConnections", id, s.Ulimits.Nofile)
+			t.Errorf("service %s: nofile limit %d is too low for Limits.MaxConnections", id, s.Ulimits.Nofile)
 		}
 		addresses = append(addresses, hostPort(cfg.self().Address, cfg.self().ApiPort))
 	}
 	if builds != 1 {
-		t.Errorf("one image is built %d times", builds)
+		t.Errorf("the image is built %d times, want once", builds)
 	}
 	slices.Sort(addresses)
-	same(t, "nodes that Prometheus asks", addresses, prometheus.Scrape[0].Static[0].Targets)
+	same(t, "Prometheus targets", addresses, prometheus.Scrape[0].Static[0].Targets)
 }
 
-// TestConsoleModules: a module of the console imports only modules below it, in the order in which console.js names them.
+// TestConsoleModules checks the web UI's layering: a module may import only the modules listed
+// after it in console.js.
 func TestConsoleModules(t *testing.T) {
 	t.Parallel()
 	var modules []string
@@ -621,43 +633,48 @@ func TestConsoleModules(t *testing.T) {
 	}
 	files, err := filepath.Glob("console/*.js")
 	if err != nil || len(files) != len(modules) {
-		t.Errorf("console.js names %q, and there are %q: %v", modules, files, err)
+		t.Errorf("console.js lists %q, but the files are %q: %v", modules, files, err)
 	}
 	for i, name := range modules {
 		for _, from := range regexp.MustCompile(`(?m)^import .* from './(.*)'$`).FindAllStringSubmatch(text(t, "console/"+name), -1) {
 			if !slices.Contains(modules[i+1:], from[1]) {
-				t.Errorf("%s imports %s, which is not below it", name, from[1])
+				t.Errorf("%s imports %s, which is not listed after it", name, from[1])
 			}
 		}
 	}
 }
 
-// TestProbes: the probes of deploy/kubernetes.yaml reach a node, with the change that the comment asks for also one with Tls, and the comment names each
-// host at which clients and nodes find the API.
+// TestProbes checks that the probes in deploy/kubernetes.yaml succeed, both as written and with the
+// TLS change that the file's comment describes. The comment must also list every host name that the
+// certificate needs.
 func TestProbes(t *testing.T) {
 	t.Parallel()
 	certFile, keyFile := writeCertificate(t, t.TempDir(), 1)
-	tls := func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} }
+	withTLS := func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} }
 	file := text(t, "deploy/kubernetes.yaml")
 	probe := regexp.MustCompile(`httpGet: \{path: (.*), port: api\}`)
-	change := regexp.MustCompile(`write \{path: …, port: api, scheme: (HTTPS)\} in both probes`).FindStringSubmatch(file)
-	if len(probe.FindAllString(file, -1)) != 2 || change == nil {
-		t.Fatalf("the file has no two probes, or no comment at them")
+	tlsComment := regexp.MustCompile(`write \{path: …, port: api, scheme: (HTTPS)\} in both probes`).FindStringSubmatch(file)
+	if len(probe.FindAllString(file, -1)) != 2 || tlsComment == nil {
+		t.Fatalf("want two probes and a comment about HTTPS in deploy/kubernetes.yaml")
 	}
 
-	insecure := &http.Client{Timeout: waitTimeout, Transport: &http.Transport{TLSClientConfig: &cryptotls.Config{InsecureSkipVerify: true}}} // as kubelet does it
-	for scheme, edits := range map[string][]edit{"http": nil, strings.ToLower(change[1]): {tls}} {
+	// The kubelet does not verify certificates.
+	kubelet := &http.Client{
+		Timeout:   waitTimeout,
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
+	}
+	for scheme, edits := range map[string][]edit{"http": nil, strings.ToLower(tlsComment[1]): {withTLS}} {
 		c := newCluster(t, 1, edits...)
 		c.nodes[0].start()
 		for _, m := range probe.FindAllStringSubmatch(file, -1) {
 			eventually(t, waitTimeout, func() error {
-				resp, err := insecure.Get(scheme + "://" + c.nodes[0].api + m[1])
+				resp, err := kubelet.Get(scheme + "://" + c.nodes[0].api + m[1])
 				if err != nil {
 					return err
 				}
 				resp.Body.Close()
 				if resp.StatusCode != http.StatusOK {
-					return fmt.Errorf("%s by %s: %s", m[1], scheme, resp.Status)
+					return fmt.Errorf("%s over %s: got %s, want 200", m[1], scheme, resp.Status)
 				}
 				return nil
 			})
@@ -669,12 +686,13 @@ func TestProbes(t *testing.T) {
 	names, _, _ = strings.Cut(names, ".\n")
 	for _, name := range []string{"confman", "localhost", "confman-0.confman-nodes", "confman-1.confman-nodes", "confman-2.confman-nodes"} {
 		if !regexp.MustCompile(`(^|[ ,#])` + regexp.QuoteMeta(name) + `([ ,]|$)`).MatchString(names) {
-			t.Errorf("the certificate is to have the name %s, and the comment names %s", name, names)
+			t.Errorf("certificate name %s is missing from the comment, which lists %s", name, names)
 		}
 	}
 }
 
-// TestExternalSecrets asks a node what the manual's example has External Secrets ask, and makes of the answer what its webhook provider makes of it.
+// TestExternalSecrets sends the request from the manual's External Secrets example and converts the
+// response as the operator's webhook provider does.
 func TestExternalSecrets(t *testing.T) {
 	t.Parallel()
 	n := sharedCluster(t).forTest(t).nodes[0]
@@ -703,7 +721,7 @@ func TestExternalSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	fill := func(s string) string {
+	render := func(s string) string {
 		var out bytes.Buffer
 		data := map[string]any{"remoteRef": map[string]string{"key": ns}, "auth": map[string]string{"key": readerKey}}
 		if err := template.Must(template.New("").Parse(s)).Execute(&out, data); err != nil {
@@ -713,16 +731,16 @@ func TestExternalSecrets(t *testing.T) {
 	}
 
 	hook := store.Spec.Provider.Webhook
-	a, err := do("GET", strings.Replace(fill(hook.URL), "http://confman:5000", n.url, 1), fill(hook.Headers["X-API-Key"]), "")
+	resp, err := do("GET", strings.Replace(render(hook.URL), "http://confman:5000", n.url, 1), render(hook.Headers["X-API-Key"]), "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var answer map[string]any // the path $ means all of it
-	if err := json.Unmarshal(a.body, &answer); err != nil || hook.Result.JSONPath != "$" {
-		t.Fatalf("%v, %v", a, err)
+	var values map[string]any // the JSONPath $ selects the whole document
+	if err := json.Unmarshal(resp.body, &values); err != nil || hook.Result.JSONPath != "$" {
+		t.Fatalf("%v, %v", resp, err)
 	}
 	got := map[string]string{}
-	for key, value := range answer {
+	for key, value := range values {
 		name := regexp.MustCompile(`[^-._a-zA-Z0-9]`).ReplaceAllString(key, "_")
 		switch v := value.(type) {
 		case string:

@@ -29,36 +29,37 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestAlone: without a file one node serves in a fresh directory, makes a key once and prints a command that works. It finds both again.
-func TestAlone(t *testing.T) {
+// TestStandaloneFirstStart checks that a server without a configuration file generates an admin key on first
+// start, prints a working curl command, and keeps both key and data across a restart.
+func TestStandaloneFirstStart(t *testing.T) {
 	t.Parallel()
 	n := newStandaloneNode(t)
-	printed := func(line string) (found []string) {
+	waitForLine := func(line string) (match []string) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
-			text, err := os.ReadFile(n.out)
-			if found = regexp.MustCompile("(?m)^" + line + "$").FindStringSubmatch(string(text)); found == nil {
-				return fmt.Errorf("no line %q in %q (%v)", line, text, err)
+			out, err := os.ReadFile(n.out)
+			if match = regexp.MustCompile("(?m)^" + line + "$").FindStringSubmatch(string(out)); match == nil {
+				return fmt.Errorf("no line matches %q in %q (%v)", line, out, err)
 			}
 			return nil
 		})
-		return found
+		return match
 	}
 
 	n.startStandalone()
-	key := printed(`admin key (cm_[A-Za-z0-9_-]{43}), saved in data/node1/admin.key`)[1]
-	if kept, err := os.ReadFile(filepath.Join(n.data, "admin.key")); err != nil || strings.TrimSpace(string(kept)) != key {
-		t.Errorf("admin.key holds %q, printed is %q (%v)", kept, key, err)
+	key := waitForLine(`admin key (cm_[A-Za-z0-9_-]{43}), saved in data/node1/admin.key`)[1]
+	if saved, err := os.ReadFile(filepath.Join(n.data, "admin.key")); err != nil || strings.TrimSpace(string(saved)) != key {
+		t.Errorf("admin.key = %q, %v; want the printed key %q", saved, err, key)
 	}
-	sh := exec.Command("sh", "-c", printed(`curl .*`)[0])
-	sh.Dir = t.TempDir() // it works from anywhere
-	if text, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(text), `"value":"hello"`) {
-		t.Errorf("%q: %v\n%s", sh.Args, err, text)
+	sh := exec.Command("sh", "-c", waitForLine(`curl .*`)[0])
+	sh.Dir = t.TempDir() // the command must work from any directory
+	if out, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(out), `"value":"hello"`) {
+		t.Errorf("%q: %v\n%s", sh.Args, err, out)
 	}
 	n.signal(syscall.SIGHUP)
 	eventually(t, waitTimeout, func() error {
 		if !strings.Contains(n.logOutput(), `level=WARN msg="ignoring SIGHUP: no configuration file to reload"`) {
-			return errors.New("SIGHUP leaves no line in the log")
+			return errors.New("no SIGHUP warning in the log")
 		}
 		return nil
 	})
@@ -69,81 +70,84 @@ func TestAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.startStandalone()
-	printed(`open ` + n.url + `/ and sign in with the admin key in data/node1/admin.key`)
+	waitForLine(`open ` + n.url + `/ and sign in with the admin key in data/node1/admin.key`)
 	eventually(t, waitTimeout, n.checkReady)
-	a, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
-	if err != nil || string(a.body) != "hello" {
-		t.Errorf("after the restart: %v, %v", a, err)
+	resp, err := do("GET", n.url+keyPath("demo", "greeting")+"?raw", "", "", "Authorization", "Bearer "+key)
+	if err != nil || string(resp.body) != "hello" {
+		t.Errorf("GET after restart: got %v, %v; want hello", resp, err)
 	}
 	n.stop()
-	text, err := os.ReadFile(n.out)
-	if err != nil || strings.Contains(string(text)+n.logOutput(), key) {
-		t.Errorf("a later start, or a log, shows the key: %s%s (%v)", text, n.logOutput(), err)
+	out, err := os.ReadFile(n.out)
+	if err != nil || strings.Contains(string(out)+n.logOutput(), key) {
+		t.Errorf("the admin key appears in the log or in the output of a restart: %s%s (%v)", out, n.logOutput(), err)
 	}
 }
 
-// leaveVolumes is how a shell in a namespace of its own lets go of the volumes that other tests have mounted. They would stay in use as long as it runs.
+// leaveVolumes is a shell command that unmounts other tests' volumes in a new mount namespace,
+// which would otherwise keep them busy until the shell exits.
 const leaveVolumes = "grep -o '^/dev/loop[0-9]* [^ ]*/mnt ' /proc/mounts | cut -d ' ' -f 2 | xargs -r umount -l 2>/dev/null\n"
 
-// TestManualCommands runs the commands of each page in order, as they are printed, on the ports and in the directories that they
-// name: each page has a machine of its own, made of namespaces. They must print what the page shows. With -update the page is
-// changed instead.
+// TestManualCommands runs each page's commands verbatim and in order, and compares their output
+// with the page. Each page gets its own Linux namespaces, so it can use fixed ports and paths. With
+// -update, the test rewrites the page's output instead.
 func TestManualCommands(t *testing.T) {
 	t.Parallel()
 	runConcurrently(t, pages(t), func(t *testing.T, page string) {
-		all := manualBlocks(t, page)
-		if len(all) == 0 {
+		blocks := manualBlocks(t, page)
+		if len(blocks) == 0 {
 			return
 		}
 		if (page == "docs/operations.md" || page == "docs/install.md" || page == "docs/run.md") && os.Getuid() != 0 {
-			t.Fatal("it makes users, and so needs root")
+			t.Fatal("need root to create users")
 		}
-		stage, ok := pageSetup[page]
+		setup, ok := pageSetup[page]
 		if !ok {
-			stage = pageSetup[""]
+			setup = pageSetup[""]
 		}
-		printed := runBlocks(t, all, stage)
+		outputs := runBlocks(t, blocks, setup)
 		if *update {
 			s := text(t, page)
-			for i, b := range all {
-				if got := printed[i]; !b.matches(got) {
+			for i, b := range blocks {
+				if got := outputs[i]; !b.matches(got) {
 					s = strings.Replace(s, "```sh\n"+b.text+"```\n```\n"+b.output+"```\n", "```sh\n"+b.text+"```\n```\n"+got+"```\n", 1)
 				}
 			}
 			if err := os.WriteFile(page, []byte(s), 0o644); err != nil {
 				t.Fatal(err)
 			}
-			all = manualBlocks(t, page)
+			blocks = manualBlocks(t, page)
 		}
-		comparePrinted(t, page, all, printed)
+		checkBlockOutputs(t, page, blocks, outputs)
 	})
 }
 
-// TestReadmeInProject: the commands of README.md also work as printed in a project that has a directory data. Another program has port 5000 there, as on a Mac.
+// TestReadmeInProject checks that the README's commands also work in a project that already has a
+// data directory, and with port 5000 taken, as it is on macOS.
 func TestReadmeInProject(t *testing.T) {
 	t.Parallel()
-	all := manualBlocks(t, "README.md")
-	printed := runBlocks(t, all, `
+	blocks := manualBlocks(t, "README.md")
+	outputs := runBlocks(t, blocks, `
 mkdir data
 echo own >data/own.csv
 python3 -m http.server 5000 --bind 127.0.0.1 >/dev/null 2>&1 &
 until (exec 3<>/dev/tcp/127.0.0.1/5000) 2>/dev/null; do sleep 0.1; done
 `+pageSetup["README.md"])
-	for i, out := range printed {
-		printed[i] = strings.NewReplacer("127.0.0.1:5002", "127.0.0.1:5000", "127.0.0.1:5003", "127.0.0.1:5001").Replace(out)
+	for i, out := range outputs {
+		outputs[i] = strings.NewReplacer("127.0.0.1:5002", "127.0.0.1:5000", "127.0.0.1:5003", "127.0.0.1:5001").Replace(out)
 	}
-	comparePrinted(t, "README.md", all, printed)
+	checkBlockOutputs(t, "README.md", blocks, outputs)
 }
 
-// runBlocks runs blocks of the manual on a machine of their own, behind the commands of stage, and returns what each prints.
-func runBlocks(t *testing.T, all []manualBlock, stage string) (printed []string) {
+// runBlocks runs the setup script and then the blocks in new Linux namespaces. It returns the
+// output of each block.
+func runBlocks(t *testing.T, blocks []manualBlock, setup string) (outputs []string) {
 	t.Helper()
-	own := []string{"-m", "-n", "-u", "-p", "-f", "--kill-child", "--mount-proc"}
+	unshareFlags := []string{"-m", "-n", "-u", "-p", "-f", "--kill-child", "--mount-proc"}
 	if os.Getuid() != 0 {
-		own = append(own, "-r")
+		unshareFlags = append(unshareFlags, "-r")
 	}
-	if out, err := exec.Command("unshare", append(own, "ip", "link", "set", "lo", "up")...).CombinedOutput(); err != nil {
-		t.Fatalf("this needs namespaces, and so root or a kernel that gives them to users: %v: %s", err, out)
+	if out, err := exec.Command("unshare", append(unshareFlags, "ip", "link", "set", "lo", "up")...).CombinedOutput(); err != nil {
+		t.Fatalf("need root or unprivileged user namespaces: %v: %s", err, out)
 	}
 	exe, err := os.Executable()
 	if err != nil {
@@ -151,8 +155,8 @@ func runBlocks(t *testing.T, all []manualBlock, stage string) (printed []string)
 	}
 
 	dir := t.TempDir()
-	script := leaveVolumes + "cd " + dir + "; PATH=" + dir + ":$PATH:" + toolDir + "; ip link set lo up; exec 2>&1\n" + stage
-	for _, b := range all {
+	script := leaveVolumes + "cd " + dir + "; PATH=" + dir + ":$PATH:" + toolDir + "; ip link set lo up; exec 2>&1\n" + setup
+	for _, b := range blocks {
 		script += "printf '\\036'\n" + b.text
 	}
 	script += "printf '\\036'\n"
@@ -162,44 +166,44 @@ func runBlocks(t *testing.T, all []manualBlock, stage string) (printed []string)
 		}
 	}
 	writeFile(t, filepath.Join(dir, ".curlrc"), "no-progress-meter\n")     // as on a terminal
-	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil { // this binary is the program, see TestMain
+	if err := os.Symlink(exe, filepath.Join(dir, "confman")); err != nil { // TestMain runs the test binary as confman
 		t.Fatal(err)
 	}
 
 	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", script)...)
+	cmd := exec.CommandContext(ctx, "unshare", append(unshareFlags, "bash", "-c", script)...)
 	cmd.Env = append(os.Environ(), "CONFMAN_NODE="+manualNode, "HOME="+dir)
 	cmd.WaitDelay = 5 * time.Second
 	out, err := cmd.Output()
 	out = regexp.MustCompile("confman: (?:"+slowServerPattern+")\n").ReplaceAll(out, nil)
-	out = bytes.ReplaceAll(out, []byte(dir), []byte("/root")) // the home
-	printed = strings.Split(strings.ReplaceAll(string(out), "\r", ""), "\x1e")
-	for i, s := range printed {
-		if s != "" && !strings.HasSuffix(s, "\n") { // a value alone
-			printed[i] += "\n"
+	out = bytes.ReplaceAll(out, []byte(dir), []byte("/root")) // the home directory in the manual
+	outputs = strings.Split(strings.ReplaceAll(string(out), "\r", ""), "\x1e")
+	for i, s := range outputs {
+		if s != "" && !strings.HasSuffix(s, "\n") { // a bare value has no trailing newline
+			outputs[i] += "\n"
 		}
 	}
-	if err != nil || len(printed) != len(all)+2 {
-		t.Fatalf("%d of %d blocks were run: %v\n%s", len(printed)-1, len(all), err, out)
+	if err != nil || len(outputs) != len(blocks)+2 {
+		t.Fatalf("ran %d of %d blocks: %v\n%s", len(outputs)-1, len(blocks), err, out)
 	}
-	return printed[1 : len(all)+1]
+	return outputs[1 : len(blocks)+1]
 }
 
-// comparePrinted compares what blocks of a page have printed with what it shows.
-func comparePrinted(t *testing.T, page string, all []manualBlock, printed []string) {
+// checkBlockOutputs reports the blocks whose output differs from the page.
+func checkBlockOutputs(t *testing.T, page string, blocks []manualBlock, outputs []string) {
 	t.Helper()
-	for i, b := range all {
-		if !b.matches(printed[i]) {
-			diff := cmp.Diff(strings.Split(mask(b.output), "\n"), strings.Split(mask(printed[i]), "\n"))
-			t.Errorf("%s:%d prints\n%s\n(-manual +printed, without what differs each time):\n%s", page, b.line, printed[i], diff)
+	for i, b := range blocks {
+		if !b.matches(outputs[i]) {
+			diff := cmp.Diff(strings.Split(mask(b.output), "\n"), strings.Split(mask(outputs[i]), "\n"))
+			t.Errorf("%s:%d printed\n%s\nmasked diff (-manual +got):\n%s", page, b.line, outputs[i], diff)
 		}
 	}
 }
 
-// matches reports whether the block's commands printed what the manual shows. There, "..." stands
-// for any text within a line, and on a line of its own for any number of lines.
-func (b manualBlock) matches(printed string) bool {
+// matches reports whether output matches the output shown in the manual. In the manual, "..."
+// matches any text within a line or, on a line of its own, any number of lines.
+func (b manualBlock) matches(output string) bool {
 	var pattern strings.Builder
 	for line := range strings.Lines(mask(b.output)) {
 		if line == "...\n" {
@@ -208,18 +212,21 @@ func (b manualBlock) matches(printed string) bool {
 			pattern.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), `\.\.\.`, `.*`))
 		}
 	}
-	return b.hidden || regexp.MustCompile(`\A`+pattern.String()+`\z`).MatchString(mask(printed))
+	return b.hidden || regexp.MustCompile(`\A`+pattern.String()+`\z`).MatchString(mask(output))
 }
 
-// printedAnew is what the same commands print differently each time.
-var printedAnew = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|valid until [0-9-]+|age1[0-9a-z]{58}|"nextCursor":"[^"]*"|\d+ s ago|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d\d:\d\d|Date: .*|Content-Length: \d+|` +
-	`(?:Staleness-Ms: |"stalenessMs":|"lastContactMs":|"diskFreeBytes":|"term":|size=|process )-?\d+|"(?:version|role|leader|leaderId)":"[^"]*"|took=\S+|node node\d has`)
+// volatileOutput matches output that changes from run to run, such as hashes, times and keys.
+var volatileOutput = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|\b[A-Z2-7]{26}\b|cm_[A-Za-z0-9_-]{43}|valid until [0-9-]+|` +
+	`age1[0-9a-z]{58}|"nextCursor":"[^"]*"|\d+ s ago|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [-+]\d\d:\d\d|` +
+	`Date: .*|Content-Length: \d+|` +
+	`(?:Staleness-Ms: |"stalenessMs":|"lastContactMs":|"diskFreeBytes":|"term":|size=|process )-?\d+|` +
+	`"(?:version|role|leader|leaderId)":"[^"]*"|took=\S+|node node\d has`)
 
-func mask(s string) string { return printedAnew.ReplaceAllString(s, "~") }
+func mask(s string) string { return volatileOutput.ReplaceAllString(s, "~") }
 
-// otherPrograms are bash functions in place of the programs that had the settings. They print what these print in testdata/peers, and write what they are
-// given into the file got.
-const otherPrograms = `
+// toolStubsScript defines bash stubs for the tools in the migration guide. Read commands print the
+// recorded output in testdata/peers. Write commands append their input to the file "got".
+const toolStubsScript = `
 given() {
 	for word; do
 		[ -e "${word#--file=}" ] && cat "${word#--file=}"
@@ -237,20 +244,21 @@ for name in vault doppler infisical sops aws kubectl; do
 done
 `
 
-// linesOfSection returns the commands that a section of docs/migration.md lists.
-func linesOfSection(t *testing.T, heading string) []string {
+// migrationCommands returns the commands listed in a section of docs/migration.md.
+func migrationCommands(t *testing.T, heading string) []string {
 	t.Helper()
 	_, section, _ := strings.Cut(text(t, "docs/migration.md"), "\n## "+heading+"\n")
 	_, list, _ := strings.Cut(section, "```console\n")
-	list, _, isThere := strings.Cut(list, "\n```")
-	if !isThere {
-		t.Fatalf("docs/migration.md lists no commands below %s", heading)
+	list, _, ok := strings.Cut(list, "\n```")
+	if !ok {
+		t.Fatalf("docs/migration.md has no commands under %q", heading)
 	}
 	return strings.Split(list, "\n")
 }
 
-// TestMove: each line of the manual brings settings from another program into a namespace, or back, with all that is odd in a value.
-func TestMove(t *testing.T) {
+// TestMigrationGuide runs each command in the migration guide and checks that values with special characters
+// survive the migration in both directions.
+func TestMigrationGuide(t *testing.T) {
 	t.Parallel()
 	requireTool(t, "jq")
 	n := sharedCluster(t).leader()
@@ -262,7 +270,7 @@ func TestMove(t *testing.T) {
 	}
 	run := func(line string) {
 		t.Helper()
-		cmd := exec.Command("bash", "-o", "pipefail", "-c", otherPrograms+line)
+		cmd := exec.Command("bash", "-o", "pipefail", "-c", toolStubsScript+line)
 		cmd.Dir = s.dir
 		cmd.Env = append(os.Environ(), s.env...)
 		cmd.Env = append(cmd.Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "PEERS="+peers)
@@ -272,7 +280,7 @@ func TestMove(t *testing.T) {
 	}
 
 	const password = "it's $HOME \"q\" \\n\nline 2"
-	for i, line := range linesOfSection(t, "Migrate to Confman") {
+	for i, line := range migrationCommands(t, "Migrate to Confman") {
 		ns := fmt.Sprint("moved-", i)
 		s.mustRun("set", ns, "AGE_RECIPIENTS="+recipient)
 		output := ""
@@ -285,9 +293,9 @@ func TestMove(t *testing.T) {
 			if got := s.mustRun("get", ns, key); got != want {
 				t.Errorf("%s: %s is %q, want %q", line, key, got, want)
 			}
-			isSecret := strings.HasPrefix(n.get(t, ns, key).Value, "-----BEGIN AGE")
-			if isSecret != strings.HasSuffix(line, "-secret") {
-				t.Errorf("%s: that %s is sealed is %v", line, key, isSecret)
+			encrypted := strings.HasPrefix(n.get(t, ns, key).Value, "-----BEGIN AGE")
+			if encrypted != strings.HasSuffix(line, "-secret") {
+				t.Errorf("%s: %s encrypted = %v, want %v", line, key, encrypted, !encrypted)
 			}
 		}
 	}
@@ -296,52 +304,54 @@ func TestMove(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, line := range linesOfSection(t, "Migrate away from Confman") {
+	for _, line := range migrationCommands(t, "Migrate away from Confman") {
 		run(strings.ReplaceAll(line, "confman get web", "confman get moved-0"))
 		name := filepath.Join(s.dir, "got")
 		got, err := os.ReadFile(name)
 		if err != nil || !strings.Contains(string(got), string(asJSON)) {
-			t.Errorf("%s: the other program gets %s, %v", line, got, err)
+			t.Errorf("%s: the tool received %s, %v; want %s", line, got, err, asJSON)
 		}
 		os.Remove(name)
 	}
 }
 
-// A loop is a program that runs a loop of the manual. Its settings have a number, which only grows.
-type loop struct {
+// A loopProcess is a process that runs one of the manual's watch loops. It watches the key NUMBER, which
+// the test only ever increments.
+type loopProcess struct {
 	name string
 	cmd  *exec.Cmd
 
-	mu      sync.Mutex // guards the rest
-	has     int
-	back    []string // where it went back to older settings
-	said    []string
-	restore bool // the next step back is that to a backup
+	mu            sync.Mutex // guards the fields below
+	current       int
+	regressions   []string // each time NUMBER failed to increase
+	output        []string
+	expectRestore bool // allow one decrease, caused by a restore
 }
 
-var numbered = regexp.MustCompile(`NUMBER\W+(\d+)`)
+var numberPattern = regexp.MustCompile(`NUMBER\W+(\d+)`)
 
-// listen reads what the program prints, until its end.
-func (f *loop) listen(out io.Reader) {
+// readOutput records the process's output until EOF.
+func (l *loopProcess) readOutput(out io.Reader) {
 	for lines := bufio.NewScanner(out); lines.Scan(); {
-		f.mu.Lock()
-		f.said = append(f.said, lines.Text())
-		if m := numbered.FindStringSubmatch(lines.Text()); m != nil {
-			has, _ := strconv.Atoi(m[1]) // digits
-			if has <= f.has && !f.restore {
-				f.back = append(f.back, fmt.Sprintf("from %d to %d", f.has, has))
+		l.mu.Lock()
+		l.output = append(l.output, lines.Text())
+		if m := numberPattern.FindStringSubmatch(lines.Text()); m != nil {
+			number, _ := strconv.Atoi(m[1]) // the pattern matches only digits
+			if number <= l.current && !l.expectRestore {
+				l.regressions = append(l.regressions, fmt.Sprintf("from %d to %d", l.current, number))
 			}
-			if has < f.has {
-				f.restore = false
+			if number < l.current {
+				l.expectRestore = false
 			}
-			f.has = has
+			l.current = number
 		}
-		f.mu.Unlock()
+		l.mu.Unlock()
 	}
 }
 
-// TestManualLoops runs the loops of the manual that keep a program up to date, while nodes are stopped, killed and paused, and the cluster is made anew
-// from a backup. After each of these they get the newest settings, and never older ones than they had.
+// TestManualLoops runs the manual's watch loops while nodes are stopped, killed and paused, and
+// while the cluster is restored from a backup. After each fault the loops must reach the latest
+// value, and only the restore may take them back to an older one.
 func TestManualLoops(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -354,64 +364,65 @@ func TestManualLoops(t *testing.T) {
 		t.Helper()
 		number++
 		eventually(t, waitTimeout, func() error {
-			a, err := do("PUT", c.live()[0].url+keyPath("web", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
-			if err == nil && a.status/100 != 2 {
-				err = errors.New(a.String())
+			resp, err := do("PUT", c.live()[0].url+keyPath("web", "NUMBER"), adminKey, fmt.Sprintf(`{"value":%d}`, number))
+			if err == nil && resp.status/100 != 2 {
+				err = errors.New(resp.String())
 			}
 			return err
 		})
 	}
 	set()
 
-	var all []*loop
+	var loops []*loopProcess
 	dir := t.TempDir()
-	written := manualWatchLoops(t)
+	programs := manualWatchLoops(t)
 	for language, command := range map[string][]string{"python": {"python3", "-u", "loop.py"}, "ts": {"node", "loop.mjs"}} {
-		writeFile(t, filepath.Join(dir, command[len(command)-1]), written[language])
-		f := &loop{name: language, cmd: exec.Command(command[0], command[1:]...)}
-		f.cmd.Dir = dir
-		f.cmd.Env = append(os.Environ(), "CONFMAN_URL="+strings.Join(urls, ","), "CONFMAN_KEY="+readerKey)
-		out, err := f.cmd.StdoutPipe()
+		writeFile(t, filepath.Join(dir, command[len(command)-1]), programs[language])
+		l := &loopProcess{name: language, cmd: exec.Command(command[0], command[1:]...)}
+		l.cmd.Dir = dir
+		l.cmd.Env = append(os.Environ(), "CONFMAN_URL="+strings.Join(urls, ","), "CONFMAN_KEY="+readerKey)
+		out, err := l.cmd.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
 		}
-		f.cmd.Stderr = f.cmd.Stdout
-		if err := f.cmd.Start(); err != nil {
+		l.cmd.Stderr = l.cmd.Stdout
+		if err := l.cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		go f.listen(out)
-		defer f.cmd.Wait()
-		defer f.cmd.Process.Kill()
-		all = append(all, f)
+		go l.readOutput(out)
+		defer l.cmd.Wait()
+		defer l.cmd.Process.Kill()
+		loops = append(loops, l)
 	}
-	upToDate := func(after string) {
+	checkCaughtUp := func(event string) {
 		t.Helper()
 		set()
-		for _, f := range all {
+		for _, l := range loops {
 			eventually(t, waitTimeout, func() error {
-				f.mu.Lock()
-				defer f.mu.Unlock()
-				if f.has != number {
-					return fmt.Errorf("%s: %s has %d, not %d; it says %q", after, f.name, f.has, number, f.said[max(0, len(f.said)-5):])
+				l.mu.Lock()
+				defer l.mu.Unlock()
+				if l.current != number {
+					return fmt.Errorf("after %s: %s got %d, want %d; last output: %q",
+						event, l.name, l.current, number, l.output[max(0, len(l.output)-5):])
 				}
 				return nil
 			})
 		}
 	}
-	upToDate("the start")
+	checkCaughtUp("startup")
 
-	lasts := time.Duration(rounds(0, 60)) * time.Second
-	began := time.Now()
-	for round := 0; round == 0 || time.Since(began) < lasts; round++ {
+	duration := time.Duration(rounds(0, 60)) * time.Second
+	start := time.Now()
+	for round := 0; round == 0 || time.Since(start) < duration; round++ {
 		n := c.nodes[round%3]
 		n.stop()
-		upToDate(n.id + " was stopped")
+		checkCaughtUp(n.id + " was stopped")
 		n.start()
 		c.waitReady()
 
 		leader := c.leader()
 		leader.kill()
-		upToDate(leader.id + ", which led, was killed")
+		checkCaughtUp("leader " + leader.id + " was killed")
 		leader.start()
 		c.waitReady()
 
@@ -419,16 +430,16 @@ func TestManualLoops(t *testing.T) {
 		n.pause()
 		set()
 		n.resume()
-		upToDate(n.id + " was paused")
+		checkCaughtUp(n.id + " was paused")
 	}
 
 	b := c.nodes[0].backup(t, "?consistent")
-	upToDate("a backup was taken")
+	checkCaughtUp("a backup was taken")
 	c.stop()
-	for _, f := range all {
-		f.mu.Lock()
-		f.restore = true
-		f.mu.Unlock()
+	for _, l := range loops {
+		l.mu.Lock()
+		l.expectRestore = true
+		l.mu.Unlock()
 	}
 	first := c.nodes[0]
 	for _, n := range c.nodes {
@@ -445,25 +456,27 @@ func TestManualLoops(t *testing.T) {
 		n.start()
 	}
 	c.waitReady()
-	upToDate("the cluster was made anew from a backup")
+	checkCaughtUp("the cluster was restored")
 
-	for _, f := range all {
-		f.mu.Lock()
-		if len(f.back) > 0 {
-			t.Errorf("%s went back %q", f.name, f.back)
+	for _, l := range loops {
+		l.mu.Lock()
+		if len(l.regressions) > 0 {
+			t.Errorf("%s saw stale values: %q", l.name, l.regressions)
 		}
-		f.mu.Unlock()
+		l.mu.Unlock()
 	}
 }
 
-// TestGreetsWithFile: a server that has a configuration file and makes its own key shows key and link to whoever starts it on a terminal, and keeps them out of a
-// log. The printed request works, with a certificate that nobody knows, too.
-func TestGreetsWithFile(t *testing.T) {
+// TestFirstStartWithConfigFile checks that a server with a configuration file prints its generated admin key
+// and login link when started on a terminal. The printed curl command must work even with a
+// certificate from a private CA.
+func TestFirstStartWithConfigFile(t *testing.T) {
 	t.Parallel()
 	s := newHomeShell(t)
-	var none *testCert
-	authority := none.issue(t, "authority", nil)
-	authority.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} }).write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), authority)
+	var noParent *testCert
+	ca := noParent.issue(t, "authority", nil)
+	cert := ca.issue(t, "api", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP("127.0.0.1")} })
+	cert.write(t, filepath.Join(s.dir, "api.crt"), filepath.Join(s.dir, "api.key"), ca)
 	s.writeSingleNodeConfig(t, `"Tls": {"Cert": "api.crt", "Key": "api.key"}`)
 
 	code, out := s.runInTerminal(func(printed string) string {
@@ -473,12 +486,12 @@ func TestGreetsWithFile(t *testing.T) {
 		}
 		link := regexp.MustCompile(`https://\S+/ca=[0-9a-f]{64}`).FindString(printed)
 		if out := s.mustRun("login", link); !strings.HasPrefix(out, "you are admin (role admin) at 127.0.0.1:") {
-			t.Errorf("login with %q prints %s", link, out)
+			t.Errorf("login %q printed %q, want the admin identity", link, out)
 		}
 		sh := exec.Command("sh", "-c", strings.TrimSpace(request))
 		sh.Dir = s.dir
-		if answer, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(answer), `"value":"hello"`) {
-			t.Errorf("%s: %v, %s", request, err, answer)
+		if out, err := sh.CombinedOutput(); err != nil || !strings.Contains(string(out), `"value":"hello"`) {
+			t.Errorf("%s: %v, %s", request, err, out)
 		}
 		return "\x03"
 	}, "-config", "confman.json")
