@@ -240,14 +240,14 @@ func helpText(t *testing.T) string {
 // TestManualFiles checks that the manual describes every file in a data directory.
 func TestManualFiles(t *testing.T) {
 	t.Parallel()
-	manual := text(t, "docs/internals.md")
+	manual := text(t, "docs/architecture.md")
 	files, err := os.ReadDir(sharedCluster(t).nodes[0].data)
 	if err != nil || len(files) < 5 {
 		t.Errorf("data directory: got %d files, %v; want at least 5", len(files), err)
 	}
 	for _, f := range files {
 		if !strings.Contains(manual, "\n| `"+f.Name()+"` |") {
-			t.Errorf("docs/internals.md does not describe %s", f.Name())
+			t.Errorf("docs/architecture.md does not describe %s", f.Name())
 		}
 	}
 }

@@ -92,13 +92,13 @@ ln -s "$(readlink confman)" go-build/confman # mimics the path that go run build
 go() {
 	case "$*" in
 	"run .") ./go-build/confman >out 2>log & until grep -qs ^curl out; do sleep 0.1; done; cat out ;;
+	"run . -config "*) shift 2; confman "$@" >"$4.log" 2>&1 & declare -g "$4=$!" ;; # sets $node1 etc.
 	run*) shift 2; confman "$@" ;;
 	esac
 }
 `,
-	"docs/contributing.md": "go() { :; }\n",
 	"docs/files.md":        singleNodeScript + "echo A=1 >.env\n",
-	"docs/internals.md":    singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
+	"docs/architecture.md": singleNodeScript + `confman set web GREETING=hello "ODD=$(printf '\001 \177 \342\200\250 \\ " ü </b>')" -m "odd characters"` + "\n",
 	// One machine plays all three nodes. It has their addresses, copies of the system directories,
 	// and a systemctl stub that runs the unit as its user. "enable --now" and "disable --now" apply
 	// to every node, and everything else to the first.
