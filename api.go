@@ -463,6 +463,12 @@ type identity struct {
 	Grants   []grant `json:"grants"`   // omitted by older nodes
 }
 
+// A searchMatch is an entry that a search found.
+type searchMatch struct {
+	entry
+	Comment string `json:"comment"` // of the entry's last change
+}
+
 // A pendingRevert is a change that will be reverted automatically.
 type pendingRevert struct {
 	Revision  uint64   `json:"revision"`

@@ -66,7 +66,7 @@ func (b *bootstrapper) run() error {
 			if err != nil {
 				reason += fmt.Sprintf(": %v", err)
 			} else {
-				reason += "; this node is not a member, so add it with " + b.addNodeRequest()
+				reason += "; this node is not a member, so add it with: " + b.addNodeCommand()
 			}
 		}
 
@@ -193,11 +193,10 @@ func (b *bootstrapper) bootstrap(statuses map[string]nodeStatus) error {
 	return nil
 }
 
-// addNodeRequest returns the API request with which an operator adds this node to the cluster.
-func (b *bootstrapper) addNodeRequest() string {
+// addNodeCommand returns the command line with which an operator adds this node to the cluster.
+func (b *bootstrapper) addNodeCommand() string {
 	self := b.node.cfg.self()
-	return fmt.Sprintf(`PUT /api/v1/cluster/nodes/%s {"address":"%s","apiPort":%d,"raftPort":%d}`,
-		self.Id, self.Address, self.ApiPort, self.RaftPort)
+	return "confman node add " + self.Id + " " + shellQuote(formatNodeAddress(self))
 }
 
 // catchingUp reports whether this node joined with an empty disk and still lacks entries that it

@@ -1,4 +1,4 @@
-// The commands that read settings: get, ls and diff.
+// The commands that read settings: get, ls, search and diff.
 
 package main
 
@@ -37,6 +37,7 @@ func (c *getCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.show, "show", false, "decrypt secrets")
 	f.BoolVar(&c.hide, "hide", false, `print (sealed) in place of secrets, as "confman apply" expects`)
 	f.BoolVar(&c.showSource, "where", false, "show which namespace each setting comes from")
+	f.BoolVar(&c.skipQuorum, "stale", false, "read from one node without a quorum; recent changes may be missing")
 	f.StringVar(&c.outFile, "o", "", "replace this `file` atomically; - is standard output")
 	f.BoolVar(&c.plain, "plain", false, `print values without quotes, for "docker run --env-file"`)
 }
@@ -69,6 +70,14 @@ func (c *getCmd) check(args []string) (err error) {
 }
 
 func (c *getCmd) run(ctx context.Context, args []string) error {
+	err := c.get(ctx, args)
+	if isUnavailable(err) && !c.skipQuorum {
+		return fmt.Errorf(`%w; "confman get -stale" reads without a quorum`, err)
+	}
+	return err
+}
+
+func (c *getCmd) get(ctx context.Context, args []string) error {
 	// A script would mistake a namespace that did not exist yet for an empty one.
 	for _, ref := range c.refs {
 		if ref.isPast() {
@@ -333,7 +342,14 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 }
 
 // lsCmd is "confman ls".
-type lsCmd struct{ *cli }
+type lsCmd struct {
+	*cli
+	json bool
+}
+
+func (c *lsCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print each namespace as a line of JSON")
+}
 
 func (c *lsCmd) run(ctx context.Context, args []string) error {
 	prefix := strings.TrimRight(strings.Join(args, ""), "*/") // accept shop* and shop/ for shop
@@ -345,9 +361,51 @@ func (c *lsCmd) run(ctx context.Context, args []string) error {
 		warnf(`no namespaces found; run "confman set NAMESPACE KEY=VALUE" to create one`)
 		return nil
 	}
+	if c.json {
+		return printJSONLines(all...)
+	}
 	w := newTable("NAMESPACE\tKEYS\tDESCRIPTION")
 	for _, n := range all {
 		fmt.Fprintf(w, "%s\t%d\t%s\n", n.Path, n.Keys, sanitize(strings.ReplaceAll(n.Description, "\n", " ")))
+	}
+	return w.Flush()
+}
+
+// searchCmd is "confman search".
+type searchCmd struct {
+	*cli
+	json bool
+}
+
+func (c *searchCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print each match as a line of JSON, with its full value as stored")
+}
+
+func (c *searchCmd) check(args []string) error {
+	if strings.TrimSpace(strings.Join(args, "")) == "" { // it would match everything
+		return errors.New("the search text is empty")
+	}
+	return nil
+}
+
+// run prints the matching settings. It never decrypts secrets.
+func (c *searchCmd) run(ctx context.Context, args []string) error {
+	matches, err := collect(c.searchEntries(ctx, strings.Join(args, " "), preferLinearizable))
+	if err != nil {
+		return err
+	}
+	if len(matches) == 0 {
+		warnf("no matching settings")
+		return nil
+	}
+	if c.json {
+		return printJSONLines(matches...)
+	}
+	oneLine := strings.NewReplacer("\n", "⏎", "\t", " ")
+	cell := func(text string) string { return replaceControls(oneLine.Replace(truncate(text, 80))) }
+	w := newTable("NAMESPACE\tKEY\tVALUE\tCOMMENT")
+	for _, m := range matches {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Namespace, m.Key, cell(redact(m.Value)), cell(m.Comment))
 	}
 	return w.Flush()
 }

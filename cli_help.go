@@ -72,6 +72,7 @@ func printFlags(heading string, flags *flag.FlagSet) {
 var commandSynonyms = map[string][]string{
 	"get":      {"show", "cat", "read", "view", "export", "env"},
 	"ls":       {"namespaces"},
+	"search":   {"find", "grep"},
 	"log":      {"history", "audit", "blame", "watch"},
 	"diff":     {"compare"},
 	"set":      {"put", "add", "write", "create", "update", "import"},
@@ -79,8 +80,8 @@ var commandSynonyms = map[string][]string{
 	"copy":     {"clone"},
 	"undo":     {"revert", "rollback"},
 	"run":      {"exec"},
-	"programs": {"ps", "status"},
-	"login":    {"whoami"},
+	"programs": {"ps"},
+	"status":   {"whoami", "health", "cluster", "members"},
 	"key":      {"token"},
 	"backup":   {"snapshot"},
 }

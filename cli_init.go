@@ -42,15 +42,24 @@ type initCmd struct {
 	*cli
 	extraNames string
 	noTLS      bool
+	kubernetes bool
 }
+
+// The host names in deploy/kubernetes.yaml: of the pods, and of the service from inside the cluster
+// and through "kubectl port-forward".
+var (
+	kubernetesNodes    = []string{"confman-0.confman-nodes", "confman-1.confman-nodes", "confman-2.confman-nodes"}
+	kubernetesServices = []string{"confman", "localhost"}
+)
 
 func (c *initCmd) register(f *flag.FlagSet) {
 	f.StringVar(&c.extraNames, "also", "", "add these comma-separated `names` to the certificate, such as a load balancer's")
 	f.BoolVar(&c.noTLS, "http", false, "create no certificate, because a proxy or the network encrypts traffic")
+	f.BoolVar(&c.kubernetes, "kubernetes", false, "print the kubectl steps; the addresses default to the StatefulSet's pods")
 }
 
 func (c *initCmd) check(args []string) error {
-	if len(args) == 0 {
+	if len(args) == 0 && !c.kubernetes {
 		return c.rejectFlags("without an address", "also", "http")
 	}
 	if c.noTLS {
@@ -64,10 +73,16 @@ func (c *initCmd) check(args []string) error {
 func (c *initCmd) run(_ context.Context, args []string) error {
 	isSeparator := func(r rune) bool { return r == ',' || r == ' ' }
 	addresses := strings.FieldsFunc(strings.Join(args, " "), isSeparator)
+	extraNames := strings.FieldsFunc(c.extraNames, isSeparator)
+	if c.kubernetes {
+		extraNames = append(extraNames, kubernetesServices...)
+		if len(addresses) == 0 {
+			addresses = kubernetesNodes
+		}
+	}
 	if len(addresses) == 0 {
 		return printLocalAddresses()
 	}
-	extraNames := strings.FieldsFunc(c.extraNames, isSeparator)
 	for _, address := range slices.Concat(addresses, extraNames) {
 		if _, _, err := net.SplitHostPort(address); err == nil || strings.Contains(address, "://") {
 			return usageErrorf("%s: omit the scheme and port; ports are set in the configuration file", address)
@@ -80,14 +95,14 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	dir, err := enterConfigDir()
+	dir, err := c.enterConfigDir()
 	if err != nil {
 		return err
 	}
 
 	oldText, err := os.ReadFile(configFileName)
 	if errors.Is(err, fs.ErrNotExist) {
-		oldText = initialConfig()
+		oldText = c.initialConfig()
 	} else if err != nil {
 		return err
 	}
@@ -103,8 +118,9 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 	if old.generatesAdminKey {
 		key = generateAPIKey()
 	}
-	hasTrialData := dir == serviceConfigDir && fileExists(filepath.Join(trialDir, old.Cluster.NodeId))
-	text, err := c.addNodes(oldText, old, addresses, key, hasNodeData(old, dir), hasTrialData)
+	hasData := !c.kubernetes && hasNodeData(old, dir)
+	hasTrialData := !c.kubernetes && dir == serviceConfigDir && fileExists(filepath.Join(trialDir, old.Cluster.NodeId))
+	text, err := c.addNodes(oldText, old, addresses, key, hasData, hasTrialData)
 	if err != nil {
 		return err
 	}
@@ -137,23 +153,29 @@ func (c *initCmd) run(_ context.Context, args []string) error {
 		files += fmt.Sprintf(" and a certificate (valid until %s)", chain[0].NotAfter.Format(time.DateOnly))
 	}
 	warnf("%s contains %s for %s", dir, files, strings.Join(cfg.addresses(), ", "))
-	printNextSteps(cfg, dir, configChanged)
+	first := cfg.Cluster.Nodes[0]
+	if c.kubernetes {
+		printKubernetesSteps(cfg, key != "")
+		first.Address = "localhost" // through the forwarded port
+	} else {
+		printNextSteps(cfg, dir, configChanged)
+	}
 	if key == "" {
 		return nil
 	}
 	if hasTrialData {
 		printMigrationSteps(trialDir, old.Cluster.NodeId)
 	}
-	return printFirstKey(cfg, key, chain)
+	return printFirstKey(cfg, first, key, chain)
 }
 
 // enterConfigDir changes to the configuration's directory, because paths in the file are relative
 // to it. That is the current directory, unless it has no configuration, the package is installed
-// and the user is root.
-func enterConfigDir() (string, error) {
+// and the user is root. A configuration for Kubernetes never replaces the package's.
+func (c *initCmd) enterConfigDir() (string, error) {
 	info, err := os.Stat(serviceConfigDir)
 	installed := err == nil && info.IsDir()
-	if os.Geteuid() == 0 && installed && !fileExists(configFileName) {
+	if os.Geteuid() == 0 && installed && !fileExists(configFileName) && !c.kubernetes {
 		return serviceConfigDir, os.Chdir(serviceConfigDir)
 	}
 	return os.Getwd()
@@ -198,9 +220,11 @@ func printLocalAddresses() error {
 
 // initialConfig returns the package's default configuration, with the ports of any server that has
 // run in this directory without a configuration file.
-func initialConfig() []byte {
+func (c *initCmd) initialConfig() []byte {
 	cfg, _ := standaloneConfig("") // fails only for an invalid ID
-	cfg.restorePorts()
+	if !c.kubernetes {             // the manifest uses the default ports
+		cfg.restorePorts()
+	}
 	return fmt.Appendf(nil, `{
   "Cluster": {
     "Bootstrap": "all",
@@ -439,6 +463,25 @@ func printCopySteps(cfg *config, others []nodeConfig, dir string, configChanged 
 	}
 }
 
+// printKubernetesSteps prints the commands that store the files, except the CA's key, in a
+// Kubernetes secret and start the pods. Unless isNew, that secret may already exist.
+func printKubernetesSteps(cfg *config, isNew bool) {
+	create := "kubectl create secret generic confman --from-file=" + configFileName
+	if cfg.Tls.Cert != "" {
+		create += " --from-file=" + shellQuote(cfg.Tls.Cert) + " --from-file=" + shellQuote(cfg.Tls.Key)
+		warnf(`the nodes use TLS, so both probes in deploy/kubernetes.yaml need "scheme: HTTPS"`)
+	}
+	if !isNew {
+		create += " --dry-run=client -o yaml | kubectl apply -f -"
+	}
+	warnf("set your image in deploy/kubernetes.yaml, then run:")
+	printShellCommand(create)
+	printShellCommand("kubectl apply -f deploy/kubernetes.yaml")
+	printShellCommand("kubectl rollout status statefulset/confman")
+	warnf("to reach the cluster from this machine, run:")
+	printShellCommand("kubectl port-forward service/confman 5000")
+}
+
 // printMigrationSteps prints the command that gives the systemd service the data of a trial run.
 func printMigrationSteps(trialDir, nodeID string) {
 	from, to := filepath.Join(trialDir, nodeID), filepath.Join(serviceDataDir, nodeID)
@@ -452,8 +495,9 @@ func printMigrationSteps(trialDir, nodeID string) {
 	printShellCommand(sudoPrefix() + "sh -c " + shellQuote(script))
 }
 
-// printFirstKey prints the first API key to standard output and, on a terminal, a sign-in link.
-func printFirstKey(cfg *config, key string, chain []*x509.Certificate) error {
+// printFirstKey prints the first API key to standard output and, on a terminal, a sign-in link
+// for the node first.
+func printFirstKey(cfg *config, first nodeConfig, key string, chain []*x509.Certificate) error {
 	if cfg.Tls.Cert != "" && fileExists(caKeyFile) {
 		warnf("keep %s on this machine and back it up; it signs future certificates", caKeyFile)
 	}
@@ -469,7 +513,6 @@ func printFirstKey(cfg *config, key string, chain []*x509.Certificate) error {
 		caveat = " (browsers warn until you trust or replace the certificate)"
 	}
 	warnf(`sign-in link for a browser or "confman login LINK"%s:`, caveat)
-	first := cfg.Cluster.Nodes[0]
 	printShellCommand(signInLink(cfg.scheme()+hostPort(first.Address, first.ApiPort), key, chain))
 	return nil
 }

@@ -23,10 +23,12 @@ type keyCmd struct {
 	claims           requiredClaims // that those JWTs must have
 	expires          time.Time      // zero for never
 	forNamespace     string         // list the API keys with access to this namespace
+	json             bool
 }
 
 func (c *keyCmd) register(f *flag.FlagSet) {
 	f.StringVar(&c.forNamespace, "for", "", "list the API keys with access to this `namespace`")
+	f.BoolVar(&c.json, "json", false, "list each API key as a line of JSON")
 	f.StringVar(&c.role, "role", "reader", "`role` of the API key: reader (the default for a new key) or admin")
 	now := time.Now()
 	day := now.AddDate(0, 6, 0).Format(time.DateOnly)
@@ -60,6 +62,8 @@ func (c *keyCmd) check(args []string) error {
 		return errors.New("-for takes one namespace and no other arguments")
 	case !slices.Contains(keyActions, args[0]):
 		return fmt.Errorf("unknown action %q; expected add, set, rotate or rm", truncate(args[0], 100))
+	case c.json:
+		return c.rejectFlags("except when listing API keys", "json")
 	case len(args) < 2:
 		return errTooFewArgs
 	case c.issuer != "" && !removesOrRotates:
@@ -117,6 +121,9 @@ func (c *keyCmd) listKeys(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	if c.json {
+		return printJSONLines(keys...)
+	}
 	w := newTable("NAME\tROLE\tNAMESPACES\tEXPIRES\tLAST USED ON THIS NODE")
 	var issuerRows string
 	for _, k := range keys {
@@ -166,7 +173,8 @@ func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 	if err != nil {
 		return err
 	}
-	w := newTable("NAME\tCAN\tGRANT\tEXPIRES")
+	var holders []keyInfo
+	var rows string
 	for _, k := range keys {
 		holder := caller{grants: k.grants()}
 		i := slices.IndexFunc(holder.grants, func(g grant) bool { return g.Namespaces.match(ns) })
@@ -181,8 +189,14 @@ func (c *keyCmd) listAccess(ctx context.Context, ns string) error {
 		if holder.can(admin, ns) {
 			access = "read and change it"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), access, holder.grants[i], formatKeyExpiry(k))
+		holders = append(holders, k)
+		rows += fmt.Sprintf("%s\t%s\t%v\t%s\n", cmp.Or(k.Name, k.Principal), access, holder.grants[i], formatKeyExpiry(k))
 	}
+	if c.json {
+		return printJSONLines(holders...)
+	}
+	w := newTable("NAME\tCAN\tGRANT\tEXPIRES")
+	fmt.Fprint(w, rows)
 	return w.Flush()
 }
 

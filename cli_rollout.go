@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -16,7 +17,14 @@ import (
 )
 
 // programsCmd is "confman programs".
-type programsCmd struct{ *cli }
+type programsCmd struct {
+	*cli
+	json bool
+}
+
+func (c *programsCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.json, "json", false, "print each application as a line of JSON")
+}
 
 func (c *programsCmd) check(args []string) error {
 	if strings.Contains(args[0], "@") {
@@ -38,6 +46,9 @@ func (c *programsCmd) run(ctx context.Context, args []string) error {
 	if len(programs) == 0 {
 		warnf(`no programs are running with %[1]s; start one with "confman run %[1]s -- COMMAND"`, ns)
 		return nil
+	}
+	if c.json {
+		return printJSONLines(programs...)
 	}
 	w := newTable("PROGRAM\tREVISION\tSTATE\tSINCE\tACTOR")
 	for _, p := range programs {

@@ -16,6 +16,7 @@ import (
 	"text/tabwriter"
 	"unicode"
 
+	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 	"golang.org/x/term"
 )
@@ -191,6 +192,20 @@ func readSecret(prompt string) (string, error) {
 func printLine(out *os.File, b jsontext.Value) error {
 	_, err := fmt.Fprintf(safeWriter{out}, "%s\n", bytes.TrimSpace(b))
 	return err
+}
+
+// printJSONLines prints each item as a line of JSON. A nil slice is null, as in the API.
+func printJSONLines[T any](items ...T) error {
+	for _, item := range items {
+		b, err := json.Marshal(item, json.Deterministic(true), json.FormatNilSliceAsNull(true))
+		if err != nil {
+			return err
+		}
+		if err := printLine(os.Stdout, b); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func printNotes(notes []string) {

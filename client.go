@@ -35,6 +35,8 @@ func namespacePath(name string) string { return "/api/v1/namespaces/" + url.Path
 
 func apiKeyPath(name string) string { return "/api/v1/keys/" + url.PathEscape(name) }
 
+func nodePath(id string) string { return "/api/v1/cluster/nodes/" + url.PathEscape(id) }
+
 // auditPath is the path of a namespace's audit log, or of the whole log if ns is empty.
 func auditPath(ns string) string {
 	return strings.TrimSuffix("/api/v1/audit/"+url.PathEscape(ns), "/")
@@ -180,8 +182,8 @@ func (c *apiClient) listDifferences(ctx context.Context, from, to reference) ([]
 }
 
 // searchEntries returns the entries of all readable namespaces that contain text.
-func (c *apiClient) searchEntries(ctx context.Context, text string, level consistency) iter.Seq2[entry, error] {
-	return listItems[entry](ctx, c, newGetRequest("/api/v1/search", "find", text, "limit", "1000"), level)
+func (c *apiClient) searchEntries(ctx context.Context, text string, level consistency) iter.Seq2[searchMatch, error] {
+	return listItems[searchMatch](ctx, c, newGetRequest("/api/v1/search", "find", text, "limit", "1000"), level)
 }
 
 // listNamespaces returns the readable namespaces whose names start with prefix.
@@ -406,12 +408,39 @@ func (c *apiClient) whoami(ctx context.Context) (identity, error) {
 	return decodeResponse[identity](c.do(ctx, newGetRequest("/api/v1/whoami")))
 }
 
-func (c *apiClient) listNodes(ctx context.Context) ([]nodeConfig, error) {
-	type cluster struct {
-		Nodes []nodeConfig `json:"nodes"`
+// getCluster returns the members and their status as one node sees them, even without a quorum.
+func (c *apiClient) getCluster(ctx context.Context) (clusterStatus, error) {
+	return decodeResponse[clusterStatus](c.do(ctx, newGetRequest("/api/v1/cluster")))
+}
+
+// putNode adds a node, or changes its address or whether it votes. force skips the quorum check.
+func (c *apiClient) putNode(ctx context.Context, n nodeConfig, voter, force bool) (row nodeRow, err error) {
+	req := newRequest(http.MethodPut, nodePath(n.Id))
+	req.setFlag("force", force)
+	fields := map[string]any{"address": n.Address, "apiPort": n.ApiPort, "raftPort": n.RaftPort, "voter": voter}
+	if req.body, err = json.Marshal(fields); err != nil {
+		return row, err
 	}
-	found, err := decodeResponse[cluster](c.do(ctx, newGetRequest("/api/v1/cluster")))
-	return found.Nodes, err
+	return decodeResponse[nodeRow](c.changeCluster(ctx, req))
+}
+
+// deleteNode removes a node from the cluster. force skips the quorum check.
+func (c *apiClient) deleteNode(ctx context.Context, id string, force bool) error {
+	req := newRequest(http.MethodDelete, nodePath(id))
+	req.setFlag("force", force)
+	_, err := c.changeCluster(ctx, req)
+	return err
+}
+
+// moveLeader transfers leadership to a node.
+func (c *apiClient) moveLeader(ctx context.Context, id string) (err error) {
+	req := newRequest(http.MethodPost, "/api/v1/cluster/leader")
+	req.header.Set("Content-Type", "application/json")
+	if req.body, err = json.Marshal(map[string]string{"node": id}); err != nil {
+		return err
+	}
+	_, err = c.changeCluster(ctx, req)
+	return err
 }
 
 func (c *apiClient) getLoginProviders(ctx context.Context) (loginProviders, error) {

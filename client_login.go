@@ -483,9 +483,9 @@ func (c *apiClient) discoverNodes(ctx context.Context, known []string) (urls []s
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	nodes, err := c.listNodes(ctx)
-	for _, n := range nodes {
-		nodeURL := "https://" + hostPort(n.Address, n.ApiPort)
+	cluster, err := c.getCluster(ctx)
+	for _, n := range cluster.Nodes {
+		nodeURL := "https://" + hostPort(n.Address, n.APIPort)
 		behindProxy := isLoopback(n.Address) && !isLoopbackURL(known[0])
 		if !behindProxy && !slices.Contains(known, nodeURL) {
 			urls = append(urls, nodeURL)

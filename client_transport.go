@@ -38,6 +38,7 @@ type apiClient struct {
 	http          *http.Client
 	comment       string // recorded in the audit log with each write
 	staleReads    bool   // a linearizable read has timed out, so later reads do not attempt one
+	skipQuorum    bool   // the user accepts data of any age in place of the latest
 }
 
 const (
@@ -118,7 +119,7 @@ func (c *apiClient) read(ctx context.Context, req apiRequest, level consistency)
 	}
 	err = c.readLatest(ctx, func(ctx context.Context, level consistency) (time.Duration, error) {
 		req.query.Del("consistent")
-		req.setFlag("consistent", level == linearizable)
+		req.setFlag(string(level), level != anyReplica)
 		resp, err = c.do(ctx, req)
 		return resp.age(), err
 	})
@@ -128,6 +129,10 @@ func (c *apiClient) read(ctx context.Context, req apiRequest, level consistency)
 // readLatest attempts a linearizable read. If no quorum confirms it in time, it reads from any
 // replica and warns once. The read function returns the maximum age of its data, or 0 if unknown.
 func (c *apiClient) readLatest(ctx context.Context, read func(context.Context, consistency) (time.Duration, error)) error {
+	if c.skipQuorum {
+		_, err := read(ctx, allowStale)
+		return err
+	}
 	if !c.staleReads {
 		ctx, cancel := context.WithTimeout(ctx, linearizableTimeout)
 		defer cancel()
@@ -195,6 +200,20 @@ func (c *apiClient) mutate(ctx context.Context, req apiRequest) (apiResponse, er
 		}
 	}
 	return apiResponse{}, errors.New("the write was not applied after three attempts; try again later")
+}
+
+// changeCluster is mutate for a change of members or leader. The audit log cannot settle an unknown
+// outcome here, because it records such a change before Raft attempts it.
+func (c *apiClient) changeCluster(ctx context.Context, req apiRequest) (apiResponse, error) {
+	req.setParam("comment", c.comment)
+	resp, err := c.doWithRetry(ctx, req)
+	if failed, ok := errors.AsType[*apiError](err); ok && failed.outcomeUnknown {
+		return resp, fmt.Errorf("outcome unknown: %w", err)
+	}
+	if err == nil {
+		c.warnIfAmbiguous()
+	}
+	return resp, err
 }
 
 // eventsForWrite returns the audit events that a write has caused.

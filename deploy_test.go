@@ -336,7 +336,7 @@ dpkg -i "$package"
 confman set web GREETING=hello
 [ "$(confman get web)" = GREETING=hello ]
 [ "$(ps -o user= -p "$(cat /run/confman.pid)")" = confman ]
-man -l /usr/share/man/man1/confman.1.gz | grep -q 'change settings'
+man -l /usr/share/man/man1/confman.1.gz | grep -c 'confman node add' # -q would break the pipe
 
 step an upgrade starts the node again, with the configuration and the data that it had
 echo >>/etc/confman/confman.json

@@ -185,7 +185,15 @@ func (ms *membership) lag() map[string]int64 {
 	return lag
 }
 
-// A nodeRow describes a node in the response of GET /api/v1/cluster.
+// A clusterStatus is the response of GET /api/v1/cluster.
+type clusterStatus struct {
+	LeaderID string    `json:"leaderId"` // empty if unknown
+	Term     uint64    `json:"term"`
+	Revision uint64    `json:"revision"`
+	Nodes    []nodeRow `json:"nodes"` // sorted by ID
+}
+
+// A nodeRow describes a node in a clusterStatus.
 type nodeRow struct {
 	ID            string `json:"id"`
 	Address       string `json:"address"`
@@ -199,6 +207,25 @@ type nodeRow struct {
 	LastContactMs int64  `json:"lastContactMs"` // since the last contact with a leader; 0 on the leader, -1 if unknown
 	Version       string `json:"version"`
 	DiskFreeBytes int64  `json:"diskFreeBytes"`
+
+	// Problems is empty for a healthy node. It is nil from older servers and between peers.
+	Problems []string `json:"problems,omitzero"`
+}
+
+func (r nodeRow) isReachable() bool { return r.Role != "unreachable" }
+
+// evidentProblems returns the problems that follow from the row's other fields. It is never nil.
+func (r nodeRow) evidentProblems(maxStalenessMs int64) []string {
+	switch {
+	case !r.isReachable():
+		return []string{"unreachable"}
+	case r.StalenessMs < 0:
+		return []string{"not synchronized yet"}
+	case r.StalenessMs > maxStalenessMs:
+		age := time.Duration(r.StalenessMs) * time.Millisecond
+		return []string{fmt.Sprintf("stale for %v", age.Round(time.Second))}
+	}
+	return []string{}
 }
 
 // rows queries the given members for their current status.
@@ -214,6 +241,16 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		row.APIPort = m.ApiPort
 		row.RaftPort = m.RaftPort
 		row.Voter = m.voter
+		row.Problems = row.evidentProblems(int64(ms.node.cfg.Cluster.MaxStaleness))
+		if row.Role == "nonvoter" && !m.voter && !m.replica {
+			row.Problems = append(row.Problems, "not a voter yet")
+		}
+		if statuses[m.Id].Full {
+			row.Problems = append(row.Problems, "low disk space")
+		}
+		if ms.node.histories.conflict(m.Id) != nil {
+			row.Problems = append(row.Problems, "different history from "+ms.node.id)
+		}
 		rows = append(rows, row)
 	}
 	return rows
@@ -567,12 +604,7 @@ func (s *server) getCluster(c *request) error {
 	c.untimed = true // an unreachable node makes the request slow
 	all := s.node.members.all()
 	slices.SortFunc(all, func(a, b member) int { return strings.Compare(a.Id, b.Id) })
-	return c.sendJSON(http.StatusOK, struct {
-		LeaderID string    `json:"leaderId"` // empty if unknown
-		Term     uint64    `json:"term"`
-		Revision uint64    `json:"revision"`
-		Nodes    []nodeRow `json:"nodes"` // sorted by ID
-	}{s.node.leaderID(), s.node.term(), s.store.applied().Revision, s.node.members.rows(c.r.Context(), all...)})
+	return c.sendJSON(http.StatusOK, clusterStatus{s.node.leaderID(), s.node.term(), s.store.applied().Revision, s.node.members.rows(c.r.Context(), all...)})
 }
 
 // putNode adds a node to the cluster, or changes its address or whether it votes.
@@ -634,7 +666,7 @@ func (s *server) putNode(c *request) error {
 		err = n.members.change(raft.DemoteVoter, desired)
 	}
 	if err != nil {
-		detail := "the membership change was not committed in time; check GET /api/v1/cluster for the outcome"
+		detail := `the membership change was not committed in time; run "confman status" to see the outcome`
 		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
 
@@ -712,7 +744,7 @@ func (s *server) deleteNode(c *request) error {
 		return err
 	}
 	if err := n.members.change(raft.RemoveServer, m); err != nil {
-		detail := "the removal was not committed in time; check GET /api/v1/cluster for the outcome"
+		detail := `the removal was not committed in time; run "confman status" to see the outcome`
 		return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 	}
 	n.log.Info("node removed", "member", id)
@@ -786,7 +818,7 @@ func (s *server) transferLeadershipTo(ctx context.Context, c *request, next memb
 
 	// The outcome is unknown: the audit event is committed, and the election may still succeed.
 	detail := fmt.Sprintf("node %s did not become the leader (%v), possibly because its disk is full; "+
-		"check GET /api/v1/cluster for the current leader", next.Id, err)
+		`run "confman status" to see the current leader`, next.Id, err)
 	return &problem{kind: errOutcomeUnknown, cause: err, detail: detail}
 }
 

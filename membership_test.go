@@ -69,6 +69,12 @@ func (n *node) memberBody(extra string) string {
 	return fmt.Sprintf(`{"address":"127.0.0.1","apiPort":%d,"raftPort":%d%s}`, api, raft, extra)
 }
 
+// memberAddress returns the node's address as "confman node add" expects it.
+func (n *node) memberAddress() string {
+	api, raft := n.ports()
+	return fmt.Sprintf("127.0.0.1:%d:%d", api, raft)
+}
+
 // startJoiningNode starts a node with -join and a configuration that lists only itself and peer,
 // and appends it to c.nodes.
 func (c *cluster) startJoiningNode(id string, peer *node) *node {
@@ -85,7 +91,7 @@ func (c *cluster) startJoiningNode(id string, peer *node) *node {
 	n.args = append(n.args, "-join")
 	c.nodes = append(slices.Clone(c.nodes), n)
 	n.start()
-	n.waitForStatus(c.tb, http.StatusServiceUnavailable, "PUT /api/v1/cluster/nodes/"+id+" "+n.memberBody(""))
+	n.waitForStatus(c.tb, http.StatusServiceUnavailable, "confman node add "+id+" "+n.memberAddress())
 	return n
 }
 

@@ -550,10 +550,7 @@ func (v *view) searchNamespace(ns, from string, query *search, p *page) {
 
 		text := prefix + strings.ToLower(e.Key+"\n"+redact(e.Value)+"\n"+comment)
 		if query.matches(text) {
-			item := marshalInTx(struct {
-				entry
-				Comment string `json:"comment"`
-			}{*e, comment})
+			item := marshalInTx(searchMatch{*e, comment})
 			if !p.add(string(r.key), item) {
 				return
 			}

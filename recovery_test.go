@@ -743,7 +743,7 @@ func TestRemove(t *testing.T) {
 	gone.kill()
 	gone.wipe()
 	gone.start()
-	gone.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT /api/v1/cluster/nodes/"+gone.id)
+	gone.waitForStatus(t, http.StatusServiceUnavailable, "confman node add "+gone.id)
 	others[1].waitForMembers(t, left...)
 	beside.addMember(t, gone, "")
 	c.waitReady()

@@ -91,7 +91,10 @@ func (c *apiClient) fetchLayer(ctx context.Context, ref reference, level consist
 	}
 
 	// A deleted namespace still has a history. Any other name is probably a typo.
-	_, err = c.readLayer(ctx, reference{ref.ns, "-0s"}, anyReplica, nil)
+	if level == linearizable {
+		level = anyReplica
+	}
+	_, err = c.readLayer(ctx, reference{ref.ns, "-0s"}, level, nil)
 	if isNotFound(err) {
 		return l, fmt.Errorf(`namespace %[1]s not found; check the spelling, or create it with "confman set %[1]s NAME=VALUE"`, ref)
 	}
