@@ -349,7 +349,7 @@ func TestHelpExamples(t *testing.T) {
 			t.Errorf("confman -h does not list %s", cmd.name)
 		}
 	}
-	for name := range strings.FieldsSeq("set get ls log diff copy edit rm undo key run backup completion") {
+	for name := range strings.FieldsSeq("set get ls log diff copy edit rm undo key run status backup completion") {
 		example := "confman " + findCommand(name).examples[0].line
 		if help := s.mustRun("help", name); !strings.Contains(help, example) {
 			t.Errorf("confman help %s lacks its example:\n%s", name, help)
@@ -365,6 +365,28 @@ func TestHelpExamples(t *testing.T) {
 			t.Errorf("%s: %v\n%s", example, err, out)
 		}
 		s.mustRun("set", "web", "GREETING=hello") // the example may have deleted it
+	}
+}
+
+// TestManPage checks that the man page has the help of every command.
+func TestManPage(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, "")
+	cmd := exec.Command("deploy/manpage", filepath.Join(s.binDir(), "confman"), "v1.2.3")
+	cmd.Env = append(os.Environ(), s.env...)
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	page := strings.NewReplacer(`\-`, "-", `\(aq`, "'").Replace(string(out))
+	want := []string{"confman v1.2.3", "Server flags:", "-replica", ".SH FILES"}
+	for _, cmd := range commands {
+		want = append(want, cmd.summary+".\n\n"+cmd.synopsis(), cmd.examples[0].line)
+	}
+	for _, part := range want {
+		if !strings.Contains(page, part) {
+			t.Errorf("the man page lacks %q", part)
+		}
 	}
 }
 
@@ -433,6 +455,9 @@ func TestIgnoredFlags(t *testing.T) {
 		"key -role admin":               "-role",
 		"key -for web -expires 1d":      "-expires",
 		"login -ca ca.pem":              "-ca",
+		"key add ci -json":              "-json",
+		"node rm node2 -replica":        "-replica",
+		"node leader node2 -force":      "-force",
 		"init -http":                    "-http",
 		"init 10.0.1.10 -http -also lb": "-also",
 		"share web -m why":              "-m",
