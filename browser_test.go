@@ -159,7 +159,7 @@ addEventListener('DOMContentLoaded', async () => {
 func (b *browser) open(n *node, address string, width, height int) *tab {
 	b.tb.Helper()
 	if os.Getenv("CONFMAN_NGINX") != "" && n.id != "proxy" {
-		n = realProxies[0].start(b.tb.(*testing.T), n)
+		n = reverseProxies[0].start(b.tb.(*testing.T), n)
 	}
 	var target struct{ TargetId string }
 	json.Unmarshal(b.call("", "Target.createTarget", map[string]any{"url": "about:blank", "newWindow": true}), &target)

@@ -22,11 +22,12 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// TestLoginOfRoot: what sudo confman login leaves behind is root's, and the error says how to get it back. servers.json may be a link.
-func TestLoginOfRoot(t *testing.T) {
+// TestLoginFileOwnedByRoot checks that login follows a symlink at servers.json, and that the error explains
+// how to reclaim a file left behind by "sudo confman login".
+func TestLoginFileOwnedByRoot(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
-		t.Fatal("needs root: it makes a file of root's")
+		t.Fatal("needs root to create a root-owned file")
 	}
 	n := sharedCluster(t).leader()
 	s := newHomeShell(t)
@@ -34,17 +35,17 @@ func TestLoginOfRoot(t *testing.T) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	file, elsewhere := filepath.Join(dir, "servers.json"), filepath.Join(s.dir, "kept elsewhere.json")
-	if err := os.Symlink(elsewhere, file); err != nil {
+	file, target := filepath.Join(dir, "servers.json"), filepath.Join(s.dir, "link target.json")
+	if err := os.Symlink(target, file); err != nil {
 		t.Fatal(err)
 	}
 	s.run(adminKey, "login", n.url)
-	if text, err := os.ReadFile(elsewhere); err != nil || !strings.Contains(string(text), adminKey) {
-		t.Errorf("behind the link there is %q, %v", text, err)
+	if data, err := os.ReadFile(target); err != nil || !strings.Contains(string(data), adminKey) {
+		t.Errorf("symlink target: got %q, %v; want the API key", data, err)
 	}
 
-	program := filepath.Join(s.dir, "confman") // which others may call, too
-	if err := os.Link(s.command().Path, program); err != nil {
+	exe := filepath.Join(s.dir, "confman") // a path that other users can execute
+	if err := os.Link(s.command().Path, exe); err != nil {
 		t.Fatal(err)
 	}
 	for path := s.dir; path != os.TempDir() && path != "/"; path = filepath.Dir(path) {
@@ -53,16 +54,16 @@ func TestLoginOfRoot(t *testing.T) {
 		}
 	}
 	cmd := s.command("get", "web")
-	cmd.Path = program
+	cmd.Path = exe
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	out, err := cmd.CombinedOutput()
 	if want := `sudo chown -R "$(id -u)" ` + dir; err == nil || !strings.Contains(string(out), want) {
-		t.Errorf("get prints %s, %v; want %s", out, err, want)
+		t.Errorf("get: got %q, %v; want an error with %q", out, err, want)
 	}
 }
 
-// TestOthersDataDirectory checks that only its owner and root use the server found in ./data.
-func TestOthersDataDirectory(t *testing.T) {
+// TestDataDirOwnedByOtherUser checks that only its owner and root use the server found in ./data.
+func TestDataDirOwnedByOtherUser(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Fatal("needs root to run as other users")
@@ -74,16 +75,16 @@ func TestOthersDataDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	url, asked := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
+	url, requests := newCountingServer(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Confman-Node", "node1")
 		fmt.Fprint(w, `{"items":[]}`)
 	})
 	s := newHomeShell(t)
 	dir := filepath.Join(s.dir, "data", "node1")
 	must(os.MkdirAll(dir, 0o755))
-	held, err := lockDir(dir)
+	lock, err := lockDir(dir)
 	must(err)
-	defer held.Close()
+	defer lock.Close()
 	writeFile(t, filepath.Join(dir, adminKeyFile), adminKey)
 	writeFile(t, filepath.Join(dir, addressFile), url)
 	for _, name := range []string{adminKeyFile, addressFile, "lock"} {
@@ -93,45 +94,45 @@ func TestOthersDataDirectory(t *testing.T) {
 	for _, path := range []string{dir, filepath.Dir(dir), s.dir, filepath.Dir(s.dir)} {
 		must(os.Chmod(path, 0o755))
 	}
-	program := filepath.Join(s.dir, "confman")
-	if err := os.Link(s.command().Path, program); err != nil {
+	exe := filepath.Join(s.dir, "confman")
+	if err := os.Link(s.command().Path, exe); err != nil {
 		t.Fatal(err)
 	}
 
-	for uid, isUsed := range map[uint32]bool{0: true, owner: true, other: false} {
-		asked.Store(0)
+	for uid, wantUsed := range map[uint32]bool{0: true, owner: true, other: false} {
+		requests.Store(0)
 		cmd := s.command("ls")
-		cmd.Path = program
+		cmd.Path = exe
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
 		out, _ := cmd.CombinedOutput()
-		if (asked.Load() > 0) != isUsed || strings.Contains(string(out), "another user") == isUsed {
-			t.Errorf("user %d: %d requests, %q", uid, asked.Load(), out)
+		if (requests.Load() > 0) != wantUsed || strings.Contains(string(out), "another user") == wantUsed {
+			t.Errorf("uid %d: got %d requests and %q, want server used = %t", uid, requests.Load(), out, wantUsed)
 		}
 	}
 }
 
-// TestInitMachine: init suggests an address of the machine. A server that has run there without a file keeps its data and its ports, and what somebody has tried
-// fits the server of the package.
-func TestInitMachine(t *testing.T) {
+// TestInitAfterStandalone checks that init suggests a local address, preserves the data and ports of a
+// standalone server, and explains how to move trial data to the packaged service.
+func TestInitAfterStandalone(t *testing.T) {
 	t.Parallel()
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	onMachine(t, "export CONFMAN_NODE="+manualNode+"; ln -s "+exe+` confman
+	runOnMachine(t, "export CONFMAN_NODE="+manualNode+"; ln -s "+exe+` confman
 rm -rf /etc/confman
 ip link add cable type bridge
 ip link set cable up
 ip addr add 10.0.1.77/24 dev cable
 ip addr add fd00::77/64 dev cable
 hostname srv1
-./confman init 2>&1 | tee said
-grep 'as in: confman init 10.0.1.77$' said
+./confman init 2>&1 | tee output
+grep 'as in: confman init 10.0.1.77$' output
 
 mkdir -p data/node1
 echo http://127.0.0.1:5002 >data/node1/address
-! ./confman init 10.0.1.11 10.0.1.12 2>said
-grep 'name an address of this machine, too' said
+! ./confman init 10.0.1.11 10.0.1.12 2>output
+grep 'name an address of this machine, too' output
 [ ! -e confman.json ]
 ./confman init 10.0.1.11 10.0.1.77
 cat confman.json
@@ -144,38 +145,39 @@ sed -i /Bootstrap/d confman.json
 
 rm confman.json
 install -D -m 0640 -t /etc/confman "$REPOSITORY/deploy/package/confman.json"
-./confman init srv2.example.com srv1.example.com 2>&1 | tee said
+./confman init srv2.example.com srv1.example.com 2>&1 | tee output
 cat /etc/confman/confman.json
 grep '"node1", "Address": "srv1.example.com"' /etc/confman/confman.json
-grep "cp -r $PWD/data/node1 /var/lib/confman/node1" said
+grep "cp -r $PWD/data/node1 /var/lib/confman/node1" output
 `)
 }
 
-// TestInitTeam sets up a server with the settings of a first try, and makes it three, by what confman init prints: at most two more commands for each machine.
-// Whoever has signed in on the first day goes on, and so does a program.
-func TestInitTeam(t *testing.T) {
+// TestInitGrowsToCluster turns a trial server into a production server and then into a three-node cluster,
+// using only the commands that init prints (at most two per machine). Existing logins and running
+// applications must keep working throughout.
+func TestInitGrowsToCluster(t *testing.T) {
 	t.Parallel()
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := onMachine(t, "export PATH=$PWD:$PATH CONFMAN_NODE="+manualNode+"; ln -s "+exe+" confman\n"+threeMachinesScript+`
-trap 'cat /run/confman.log said | grep -v "msg=\"raft: "' ERR
+	out := runOnMachine(t, "export PATH=$PWD:$PATH CONFMAN_NODE="+manualNode+"; ln -s "+exe+" confman\n"+threeMachinesScript+`
+trap 'cat /run/confman.log output | grep -v "msg=\"raft: "' ERR
 installPackage
 until confman set web GREETING=other; do sleep 0.1; done
 mkdir try
 cd try
-confman >out & tried=$!
+confman >out & trial=$!
 until grep -s '^curl' out; do sleep 0.1; done
 confman set web GREETING=hello
-kill $tried
-wait $tried
+kill $trial
+wait $trial
 
-onTerminal() { script -qefc "$*" /dev/null </dev/null | tr -d '\r' >said; }
-orders() { grep '^  [a-z-]* ' said | tee -a orders; }
-link() { grep -o 'https://.*#key=.*' said; }
+onTerminal() { script -qefc "$*" /dev/null </dev/null | tr -d '\r' >output; }
+steps() { grep '^  [a-z-]* ' output | tee -a steps; }
+link() { grep -o 'https://.*#key=.*' output; }
 onTerminal confman init 10.0.1.10
-eval "$(orders)"
+eval "$(steps)"
 until curl -sk https://10.0.1.10:5000/health; do sleep 0.1; done
 first=$(link)
 
@@ -193,35 +195,35 @@ until grep -s hello seen; do sleep 0.1; done
 certificate() { curl -sk -w '%{certs}' -o /dev/null https://10.0.1.10:5000/health; }
 before=$(certificate)
 
-confman init 10.0.1.11 10.0.1.12 2>said
-eval "$(orders | tac)" # in the wrong order, as it happens
+confman init 10.0.1.11 10.0.1.12 2>output
+eval "$(steps | tac)" # deliberately in reverse order
 for a in 10 11 12; do
-	[ "$(grep -c "@10.0.1.$a " orders)" -le 2 ]
+	[ "$(grep -c "@10.0.1.$a " steps)" -le 2 ]
 	until curl -skf "https://10.0.1.$a:5000/health/ready"; do sleep 0.2; done
 	HOME=$PWD/bob confman login "${ana/10.0.1.10/10.0.1.$a}"
 	[ "$(HOME=$PWD/bob CONFMAN_URL=https://10.0.1.$a:5000 confman get web)" = GREETING=hello ]
 done
-on 10.0.1.11 "HOME=/run confman get web 2>&1 || true" | grep 'no API key; run' # that of its first start counts no more
+on 10.0.1.11 "HOME=/run confman get web 2>&1 || true" | grep 'no API key; run' # its first-start key is no longer valid
 until confman set web GREETING=again; do sleep 0.2; done
 until grep -s again seen; do sleep 0.1; done
 
 until [ "$(certificate)" != "$before" ]; do sleep 0.2; done
 before=$(certificate)
-confman init 10.0.1.10 2>said
+confman init 10.0.1.10 2>output
 until [ "$(certificate)" != "$before" ]; do sleep 0.2; done
 confman set web GREETING=renewed
 until grep -s renewed seen; do sleep 0.1; done
 HOME=$PWD/bob confman login "$first"
-orders >/dev/null
-cat try/orders orders
+steps >/dev/null
+cat try/steps steps
 `)
 	if strings.Contains(out, "authority.key") {
-		t.Error("a command names authority.key")
+		t.Error("a printed command mentions authority.key, which must stay on the first machine")
 	}
 	t.Log(out)
 }
 
-// TestPromtool has Prometheus' own tool read what deploy/ has for it.
+// TestPromtool validates the Prometheus files in deploy/, and a node's metrics, with promtool.
 func TestPromtool(t *testing.T) {
 	requireTool(t, "promtool")
 	t.Parallel()
@@ -231,7 +233,7 @@ func TestPromtool(t *testing.T) {
 	}
 	writeFile(t, filepath.Join(dir, "confman.key"), readerKey)
 	type rule struct{ Record, Expr string }
-	var panels []rule // promtool reads no dashboards, but rules
+	var panels []rule // promtool cannot read dashboards, so wrap the queries in rules
 	for _, expr := range expressions(t) {
 		panels = append(panels, rule{fmt.Sprint("panel:", len(panels)), strings.ReplaceAll(expr, "$__rate_interval", "1m")})
 	}
@@ -253,10 +255,10 @@ func TestPromtool(t *testing.T) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("promtool test rules: %v\n%s", err, out)
 	}
-	a := sharedCluster(t).leader().request(t, "GET", "/metrics", "")
+	resp := sharedCluster(t).leader().request(t, "GET", "/metrics", "")
 	cmd = exec.Command("promtool", "check", "metrics")
-	cmd.Stdin = bytes.NewReader(a.body)
-	out, _ := cmd.CombinedOutput() // the library writes no help texts, and that is the only complaint
+	cmd.Stdin = bytes.NewReader(resp.body)
+	out, _ := cmd.CombinedOutput() // always fails: the metrics library emits no HELP lines
 	for line := range strings.Lines(string(out)) {
 		if strings.HasPrefix(line, "confman_") && !strings.Contains(line, "no help text") {
 			t.Errorf("promtool check metrics: %s", line)
@@ -264,7 +266,7 @@ func TestPromtool(t *testing.T) {
 	}
 }
 
-// TestSystemd has systemd read the unit.
+// TestSystemd validates the unit file with systemd-analyze.
 func TestSystemd(t *testing.T) {
 	requireTool(t, "systemd-analyze")
 	t.Parallel()
@@ -272,38 +274,39 @@ func TestSystemd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// It wants a program and a user that are there.
+	// systemd-analyze requires the binary and the user to exist.
 	unit := strings.NewReplacer("/usr/local/bin/confman", exe, "User=confman", "User=root").Replace(text(t, "deploy/confman.service"))
 	path := filepath.Join(t.TempDir(), "confman.service")
-	for text, complains := range map[string]bool{unit: false, unit + "\nNoSuchMember=yes\n": true} {
-		writeFile(t, path, text)
+	for contents, wantWarning := range map[string]bool{unit: false, unit + "\nNoSuchDirective=yes\n": true} {
+		writeFile(t, path, contents)
 		out, err := exec.Command("systemd-analyze", "verify", "--man=no", "--recursive-errors=no", path).CombinedOutput()
-		if strings.Contains(string(out), "confman") != complains {
-			t.Errorf("systemd-analyze verify complains: %t, %v: %s", !complains, err, out)
+		if strings.Contains(string(out), "confman") != wantWarning {
+			t.Errorf("systemd-analyze verify: got %q, %v; want warning = %t", out, err, wantWarning)
 		}
 	}
 }
 
-// onMachine runs a shell script on a machine of its own, in an empty directory.
-func onMachine(t *testing.T, script string) string {
+// runOnMachine runs a bash script in an empty directory on a simulated machine, which is a set of new
+// Linux namespaces with a fake systemd. It returns the script's output.
+func runOnMachine(t *testing.T, script string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Fatal("it makes users and mounts, and so needs root")
+		t.Fatal("needs root to create users and mounts")
 	}
-	own := []string{"-m", "-n", "-u", "-p", "-f", "--kill-child", "--mount-proc"}
-	if out, err := exec.Command("unshare", append(own, "bash", "-c", "mount -t tmpfs none /run")...).CombinedOutput(); err != nil {
-		t.Fatalf("this needs namespaces: %v: %s", err, out)
+	unshareFlags := []string{"-m", "-n", "-u", "-p", "-f", "--kill-child", "--mount-proc"}
+	if out, err := exec.Command("unshare", append(unshareFlags, "bash", "-c", "mount -t tmpfs none /run")...).CombinedOutput(); err != nil {
+		t.Fatalf("cannot create namespaces: %v: %s", err, out)
 	}
-	repository, err := os.Getwd()
+	repo, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "unshare", append(own, "bash", "-c", fakeSystemdMachineScript+script)...)
+	cmd := exec.CommandContext(ctx, "unshare", append(unshareFlags, "bash", "-c", fakeSystemdMachineScript+script)...)
 	cmd.WaitDelay = 5 * time.Second
 	cmd.Dir = t.TempDir()
-	cmd.Env = append(os.Environ(), "REPOSITORY="+repository)
+	cmd.Env = append(os.Environ(), "REPOSITORY="+repo)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -311,34 +314,34 @@ func onMachine(t *testing.T, script string) string {
 	return string(out)
 }
 
-// TestPackage installs the package of dist/, upgrades, removes and purges it.
+// TestPackage installs, upgrades, removes and purges the Debian package in dist/.
 func TestPackage(t *testing.T) {
 	optIn(t, "CONFMAN_RELEASE") // .ci/run sets it after deploy/release has filled dist/
-	machine, err := exec.Command("dpkg", "--print-architecture").Output()
+	arch, err := exec.Command("dpkg", "--print-architecture").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	file, err := filepath.Abs("dist/confman_" + strings.TrimSpace(string(machine)) + ".deb")
+	file, err := filepath.Abs("dist/confman_" + strings.TrimSpace(string(arch)) + ".deb")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(file); err != nil {
-		t.Fatalf("deploy/release makes the package: %v", err)
+		t.Fatalf("%v; run deploy/release to build the package", err)
 	}
 	t.Parallel()
-	out := onMachine(t, "package="+file+`
+	out := runOnMachine(t, "package="+file+`
 trap 'cat /run/confman.log' ERR
 step() { printf '\n== %s\n' "$*"; }
-ended() { ! pgrep -x confman; }
+stopped() { ! pgrep -x confman; }
 
-step a value is stored and read back with three commands
+step install, then write and read a value
 dpkg -i "$package"
 confman set web GREETING=hello
 [ "$(confman get web)" = GREETING=hello ]
 [ "$(ps -o user= -p "$(cat /run/confman.pid)")" = confman ]
 man -l /usr/share/man/man1/confman.1.gz | grep -c 'confman node add' # -q would break the pipe
 
-step an upgrade starts the node again, with the configuration and the data that it had
+step an upgrade restarts the node and keeps its configuration and data
 echo >>/etc/confman/confman.json
 cp /etc/confman/confman.json before
 node=$(cat /run/confman.pid)
@@ -349,13 +352,13 @@ until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
 
 step a removal keeps both
 dpkg -r confman
-ended
+stopped
 cmp before /etc/confman/confman.json
 [ -s /var/lib/confman/node1/raft.db ]
 dpkg -i "$package"
 until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
 
-step without its configuration the node says what to do, and the data stays
+step a missing configuration is reported and the data is kept
 rm /etc/confman/confman.json
 dpkg -i "$package"
 until tail -n 1 /run/confman.log | grep -q 'confman.json: no such file or directory; bring it back'; do sleep 0.1; done
@@ -363,7 +366,7 @@ install -m 0640 -g confman before /etc/confman/confman.json
 systemctl restart confman
 until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
 
-step a node that was set up by hand goes on
+step a manually installed node keeps running
 sed s,/usr/bin/,/usr/local/bin/, /usr/lib/systemd/system/confman.service >/etc/systemd/system/confman.service
 cp /usr/bin/confman /usr/local/bin/
 systemctl restart confman
@@ -374,17 +377,18 @@ rm /etc/systemd/system/confman.service
 
 step a purge leaves nothing
 dpkg -P confman
-ended
+stopped
 [ ! -e /etc/confman ]
 [ ! -e /var/lib/confman ]
 `)
 	t.Log(out)
 }
 
-// TestPurge: a purge deletes all data and does not fail, also where the data is on a volume, or behind a link.
+// TestPurge checks that purging the package deletes all data, even if the data directory is a mount
+// point or a symlink.
 func TestPurge(t *testing.T) {
 	t.Parallel()
-	onMachine(t, `
+	runOnMachine(t, `
 purge() {
 	mkdir -p /etc/confman /var/lib/confman/node1
 	touch /etc/confman/confman.json /var/lib/confman/node1/.hidden
@@ -405,8 +409,9 @@ purge /run/volume
 `)
 }
 
-// TestPods starts the nodes of deploy/kubernetes.yaml as its pods say, with the configuration of docs/install.md. A pod has another address after each start.
-func TestPods(t *testing.T) {
+// TestKubernetesStatefulSet simulates the StatefulSet in deploy/kubernetes.yaml, using the configuration from
+// docs/install.md. As in Kubernetes, a pod gets a new IP address on every start.
+func TestKubernetesStatefulSet(t *testing.T) {
 	t.Parallel()
 	var image struct{ Entry []string }
 	if err := json.Unmarshal([]byte(`{"Entry":`+found(text(t, "deploy/Dockerfile"), `(?m)^ENTRYPOINT (.*)$`)[0]+`}`), &image); err != nil {
@@ -416,7 +421,7 @@ func TestPods(t *testing.T) {
 		Args []string
 		Env  []struct{ Name string }
 	}
-	var set struct {
+	var statefulSet struct {
 		Kind     string
 		Metadata struct{ Name string }
 		Spec     struct {
@@ -427,26 +432,26 @@ func TestPods(t *testing.T) {
 			}
 		}
 	}
-	for d := yaml.NewDecoder(strings.NewReader(text(t, "deploy/kubernetes.yaml"))); set.Kind != "StatefulSet"; {
-		if err := d.Decode(&set); err != nil {
+	for d := yaml.NewDecoder(strings.NewReader(text(t, "deploy/kubernetes.yaml"))); statefulSet.Kind != "StatefulSet"; {
+		if err := d.Decode(&statefulSet); err != nil {
 			t.Fatal(err)
 		}
 	}
-	pod := set.Spec.Template.Spec.Containers[0]
-	arguments := strings.Join(append(image.Entry[1:], pod.Args...), " ")
-	arguments = strings.NewReplacer("$("+pod.Env[0].Name+")", set.Metadata.Name+"-$1", "/data", "$PWD/data$1").Replace(arguments)
+	pod := statefulSet.Spec.Template.Spec.Containers[0]
+	args := strings.Join(append(image.Entry[1:], pod.Args...), " ")
+	args = strings.NewReplacer("$("+pod.Env[0].Name+")", statefulSet.Metadata.Name+"-$1", "/data", "$PWD/data$1").Replace(args)
 
 	exe, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	configuration := ""
+	setup := ""
 	for _, b := range manualBlocks(t, "docs/install.md") {
 		if strings.Contains(b.text, "confman init -http") {
-			configuration = b.text
+			setup = b.text
 		}
 	}
-	onMachine(t, fmt.Sprintf(`
+	runOnMachine(t, fmt.Sprintf(`
 trap 'tail -n 20 log*' ERR
 mkdir bin
 ln -s %s bin/confman
@@ -485,7 +490,7 @@ for n in 0 1 2; do start $n; done
 for n in 0 1 2; do ready $n; done
 confman set web GREETING=hello
 
-for n in 2 1 0; do # as an update does
+for n in 2 1 0; do # rolling update
 	stop $n
 	start $n
 	ready $n
@@ -497,10 +502,11 @@ for n in 0 1 2; do start $n; done
 for n in 0 1 2; do ready $n; done
 confman get web | tee got
 [ "$(wc -l <got)" = 4 ]
-`, exe, manualNode, configuration, set.Metadata.Name, set.Spec.ServiceName, arguments))
+`, exe, manualNode, setup, statefulSet.Metadata.Name, statefulSet.Spec.ServiceName, args))
 }
 
-// TestInit makes the files of a server, adds two more, and renews the certificate. Whoever knows the first certificate knows the last one.
+// TestInit generates the files for one server, adds two more servers and renews the certificate.
+// Clients that trust the first certificate must trust every later one.
 func TestInit(t *testing.T) {
 	t.Parallel()
 	s := newHomeShell(t)
@@ -513,9 +519,9 @@ func TestInit(t *testing.T) {
 	if os.Geteuid() == 0 {
 		runOrFail(t, "chgrp", "daemon", file("confman.json"))
 	}
-	code, key, said := s.run("", "init", "10.0.1.10")
-	if code != 0 || !strings.HasPrefix(key, "cm_") || strings.Contains(said, strings.TrimSpace(key)) {
-		t.Fatalf("init: exit status %d, %q, %s", code, key, said)
+	code, key, stderr := s.run("", "init", "10.0.1.10")
+	if code != 0 || !strings.HasPrefix(key, "cm_") || strings.Contains(stderr, strings.TrimSpace(key)) {
+		t.Fatalf("init: exit status %d, %q, %s", code, key, stderr)
 	}
 	for name, mode := range map[string]os.FileMode{"confman.json": 0o640, "api.crt": 0o640, "api.key": 0o640, "authority.key": 0o600} {
 		if info, err := os.Stat(file(name)); err != nil || info.Mode() != mode {
@@ -523,72 +529,72 @@ func TestInit(t *testing.T) {
 		}
 	}
 	if group := runOrFail(t, "stat", "-c", "%G", file("confman.json"), file("api.key"), file("api.crt")); os.Geteuid() == 0 && group != "daemon\ndaemon\ndaemon" {
-		t.Errorf("a node that runs as a member of daemon cannot read all files, which are for\n%s", group)
+		t.Errorf("file groups = %q, want daemon for all three", group)
 	}
 	cfg, err := loadConfig(file("confman.json"), "")
 	if err != nil || cfg.Cluster.Listen != "0.0.0.0" || len(cfg.secrets) != 1 || cfg.Auth.ApiKeys[0].Key != configDigest(strings.TrimSpace(key)) {
-		t.Fatalf("the configuration is %+v, %v", cfg, err)
+		t.Fatalf("unexpected configuration: %+v, %v", cfg, err)
 	}
-	if flaws := certificateProblems(cfg); flaws != nil {
-		t.Errorf("clients would refuse the certificate: %q", flaws)
+	if problems := certificateProblems(cfg); problems != nil {
+		t.Errorf("clients would reject the certificate: %q", problems)
 	}
 	first, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key)
 	if err != nil || len(first.Certificate) != 2 {
-		t.Fatalf("the chain has %d certificates, %v", len(first.Certificate), err)
+		t.Fatalf("got a chain of %d certificates, %v; want 2", len(first.Certificate), err)
 	}
-	known := x509.NewCertPool()
-	known.AppendCertsFromPEM([]byte(text(t, cfg.Tls.Cert)))
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(text(t, cfg.Tls.Cert)))
 
-	// What somebody has written into the file stays.
+	// Manual edits to the file are preserved.
 	before := strings.Replace(text(t, file("confman.json")), "5001}", "5001}, // in the cellar", 1)
 	writeFile(t, file("confman.json"), before)
-	code, key, said = s.run("", "init", "10.0.1.10,10.0.1.11", "srv3.example.com")
-	if code != 0 || key != "" || strings.Contains(said, "authority.key") {
-		t.Errorf("init with more addresses: exit status %d, %q, %s", code, key, said)
+	code, key, stderr = s.run("", "init", "10.0.1.10,10.0.1.11", "srv3.example.com")
+	if code != 0 || key != "" || strings.Contains(stderr, "authority.key") {
+		t.Errorf("init with more addresses: exit status %d, %q, %s", code, key, stderr)
 	}
-	order := "\n  tar -C " + s.dir + " -c confman.json api.crt api.key | ssh root@srv3.example.com " +
+	copyCommand := "\n  tar -C " + s.dir + " -c confman.json api.crt api.key | ssh root@srv3.example.com " +
 		"'tar -C /etc/confman -x --no-same-owner --overwrite && systemctl enable confman && systemctl restart confman'\n"
-	if !strings.Contains(said, order) {
-		t.Errorf("init does not say %s but\n%s", order, said)
+	if !strings.Contains(stderr, copyCommand) {
+		t.Errorf("init printed\n%s\nwant it to contain %q", stderr, copyCommand)
 	}
 	after := text(t, file("confman.json"))
 	for line := range strings.Lines(before) {
 		if !strings.Contains(after, line) {
-			t.Errorf("the configuration has lost %q:\n%s", line, after)
+			t.Errorf("init dropped %q from the configuration:\n%s", line, after)
 		}
 	}
 	cfg, err = loadConfig(file("confman.json"), "srv3")
 	if err != nil || fmt.Sprint(cfg.addresses()) != "[10.0.1.10 10.0.1.11 srv3.example.com]" {
-		t.Fatalf("the configuration is %+v, %v", cfg, err)
+		t.Fatalf("unexpected configuration: %+v, %v", cfg, err)
 	}
 
-	// A certificate for a name that somebody has added keeps it, and the next one, too.
+	// The new certificate covers every address, and so does its renewal.
 	for range 2 {
 		next, err := loadKeyPair(cfg.Tls.Cert, cfg.Tls.Key)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := checkReplacement(first, next); err != nil {
-			t.Errorf("a node would refuse the new certificate: %v", err)
+			t.Errorf("a node would reject the new certificate: %v", err)
 		}
 		for _, name := range cfg.addresses() {
-			if _, err := next.Leaf.Verify(x509.VerifyOptions{Roots: known, DNSName: name}); err != nil {
-				t.Errorf("who knows the first certificate refuses the next one: %v", err)
+			if _, err := next.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: name}); err != nil {
+				t.Errorf("a client that trusts the first certificate rejects the new one: %v", err)
 			}
 		}
 		s.run("", "init", "10.0.1.11")
 		if again := text(t, file("confman.json")); again != after {
-			t.Errorf("a renewed certificate changes the configuration to\n%s", again)
+			t.Errorf("renewing the certificate changed the configuration to\n%s", again)
 		}
 	}
 
-	// Another machine has no authority.key.
+	// The other machines do not have authority.key.
 	if err := os.Remove(file("authority.key")); err != nil {
 		t.Fatal(err)
 	}
 	s.mustFail(1, "not valid for 10.0.1.13; run init on the machine that has authority.key", "init", "10.0.1.13")
 	if text(t, file("confman.json")) != after {
-		t.Error("the configuration has changed all the same")
+		t.Error("a failed init changed the configuration")
 	}
 	if err := os.Rename(file("api.key"), file("api.key.away")); err != nil {
 		t.Fatal(err)
@@ -596,13 +602,13 @@ func TestInit(t *testing.T) {
 	certificate := text(t, file("api.crt"))
 	s.mustFail(1, "api.key is missing", "init", "10.0.1.10")
 	if fileExists(file("api.key")) || text(t, file("api.crt")) != certificate {
-		t.Error("there is a new certificate all the same")
+		t.Error("a failed init issued a new certificate")
 	}
 	s.mustFail(2, "omit the scheme and port", "init", "10.0.1.10:6000")
 	s.mustFail(2, `"10.0.1.300" is neither an IP address nor a host name`, "init", "10.0.1.300")
 	for _, args := range [][]string{{"init"}, {"init", ","}} {
-		if code, out, said := s.run("", args...); code != 0 || !strings.Contains(said, "confman init ") {
-			t.Errorf("%q: exit status %d, %s, %s", args, code, out, said)
+		if code, out, stderr := s.run("", args...); code != 0 || !strings.Contains(stderr, "confman init ") {
+			t.Errorf("%q: exit status %d, %s, %s", args, code, out, stderr)
 		}
 	}
 }
@@ -655,60 +661,63 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	survivor.stop()
 }
 
-// TestWaitOlderNode: a node with an older program does not know how programs stand. They follow their settings there all the same, and the others list theirs.
-func TestWaitOlderNode(t *testing.T) {
+// TestRolloutWaitWithOldNode checks set -wait in a cluster with a node that predates rollout status.
+// Applications connected to that node still get updates, and the other nodes report their own.
+func TestRolloutWaitWithOldNode(t *testing.T) {
 	t.Parallel()
 	exe := older(t)
 	c, ns := newCluster(t, 3, fastElections), "wait-older"
-	c.expectedErrors = []string{"node=node3"} // what raft logged then is not looked at
+	c.expectedErrors = []string{"node=node3"} // ignore the previous release's Raft errors
 	old := c.nodes[2]
 	old.exe = exe
 	c.start()
 	old.put(t, ns, "LEVEL", "1")
 
-	s, there := newShell(t, adminKey, c.nodes[0]), newShell(t, adminKey, old)
+	s, oldShell := newShell(t, adminKey, c.nodes[0]), newShell(t, adminKey, old)
 	s.startService(ns, "--", "sh", "-c", noteScript)
-	follows := there.startService(ns, "--", "sh", "-c", noteScript)
+	service := oldShell.startService(ns, "--", "sh", "-c", noteScript)
 	s.waitForPrograms(ns, `sh@\S+ .* running`)
 	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs up to date\n") {
-		t.Errorf("beside an older node: %q", out)
+		t.Errorf("set -wait printed %q, want 1 of 1 up to date", out)
 	}
-	follows.waitForNote("2")
-	there.mustFailAfterPreview(t, 1, "cannot get the rollout status", "set", ns, "LEVEL=3", "-wait", "1m")
-	follows.waitForNote("3")
+	service.waitForNote("2")
+	oldShell.mustFailAfterPreview(t, 1, "cannot get the rollout status", "set", ns, "LEVEL=3", "-wait", "1m")
+	service.waitForNote("3")
 }
 
-// released is the newest commit that writes format 1 of the state file.
-const released = "0760177"
+// previousRelease is the last commit that writes format 1 of the state file.
+const previousRelease = "0760177"
 
-// older returns the program of the commit released: CONFMAN_BEFORE, or built here, which takes long.
+// older returns the path of a binary built from previousRelease. Set CONFMAN_BEFORE to an existing
+// binary to skip the slow build.
 func older(t *testing.T) (exe string) {
 	t.Helper()
 	if exe := os.Getenv("CONFMAN_BEFORE"); exe != "" {
 		return exe
 	}
 	exe = filepath.Join(t.TempDir(), "confman")
-	build := exec.Command("bash", "-c", "set -o pipefail; mkdir $0.src && git archive "+released+" | tar -x -C $0.src && cd $0.src && go build -o $0 .", exe)
+	build := exec.Command("bash", "-c", "set -o pipefail; mkdir $0.src && git archive "+previousRelease+" | tar -x -C $0.src && cd $0.src && go build -o $0 .", exe)
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("the older program cannot be built: %v: %s", err, out)
+		t.Fatalf("building the previous release: %v: %s", err, out)
 	}
 	return exe
 }
 
-// TestOlderProgram: while a node runs an older program, nothing stops it that this one has and that one has not. After that an older program stops at what it
-// does not know, says so, and loses nothing.
-func TestOlderProgram(t *testing.T) {
+// TestMixedVersionCluster checks that new features are rejected while any running node is on the previous
+// release. Once one has been used, the previous release must exit with a clear error and lose no
+// data.
+func TestMixedVersionCluster(t *testing.T) {
 	t.Parallel()
 	exe := older(t)
 	c := newCluster(t, 3, fastElections)
-	c.expectedErrors = []string{"node=node3"} // what raft logged then is not looked at
+	c.expectedErrors = []string{"node=node3"} // ignore the previous release's Raft errors
 	old := c.nodes[2]
 	old.exe = exe
 	c.start()
 	old.put(t, "app", "k", "v")
 	c.putAPIKey("plain", `{"role":"admin","namespaces":["app-*"]}`)
 
-	ask := func(body string) *httpResponse {
+	createKey := func(body string) *httpResponse {
 		t.Helper()
 		if leader := c.leader(); leader == old {
 			mustDo(t, "POST", old.url+"/api/v1/cluster/leader", adminKey, `{"node":"node1"}`)
@@ -716,18 +725,18 @@ func TestOlderProgram(t *testing.T) {
 		c.leader()
 		return mustDo(t, "PUT", c.nodes[0].url+"/api/v1/keys/new", adminKey, body)
 	}
-	newer := []string{`{"role":"admin","namespaces":["app"],"reads":["*"]}`, `{"role":"admin","namespaces":["*-production"]}`}
-	for _, body := range newer {
-		if a := ask(body); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node3 runs an older version") {
-			t.Errorf("%s beside an older node: %v", body, a)
+	newFeatures := []string{`{"role":"admin","namespaces":["app"],"reads":["*"]}`, `{"role":"admin","namespaces":["*-production"]}`}
+	for _, body := range newFeatures {
+		if resp := createKey(body); resp.status != http.StatusConflict || !strings.Contains(string(resp.body), "node3 runs an older version") {
+			t.Errorf("%s with an old node: got %v, want 409", body, resp)
 		}
 	}
-	// Only the newer nodes read the file now: the older program would not take it.
+	// Reload only the new nodes, because the previous release would reject this file.
 	c.configure(withConfig("Auth", "Url", clusterURL), withConfig("Auth", "Issuers", []any{map[string]any{"Name": "ci", "Url": "https://ci.example.com", "PublicKeys": "none"}}))
 	c.nodes[0].reload()
 	c.nodes[1].reload()
-	if a := ask(`{"role":"reader","issuer":"ci","claims":{"sub":"a"}}`); a.status != http.StatusConflict || !strings.Contains(string(a.body), "node3 runs an older version") {
-		t.Errorf("a key for tokens beside an older node: %v", a)
+	if resp := createKey(`{"role":"reader","issuer":"ci","claims":{"sub":"a"}}`); resp.status != http.StatusConflict || !strings.Contains(string(resp.body), "node3 runs an older version") {
+		t.Errorf("JWT key with an old node: got %v, want 409", resp)
 	}
 	c.configure(func(doc map[string]any) {
 		delete(doc["Auth"].(map[string]any), "Url")
@@ -736,8 +745,9 @@ func TestOlderProgram(t *testing.T) {
 	old.put(t, "app", "k", "still here")
 	c.converge()
 
-	// stops starts the node with the older program, which ends by itself with a message that has these words.
-	stops := func(n *node, words ...string) {
+	// wantOldVersionExits starts n with the previous release and checks that it exits with the
+	// given phrases in its log. The phrases are that release's wording.
+	wantOldVersionExits := func(n *node, phrases ...string) {
 		t.Helper()
 		n.exe = exe
 		before := len(n.logOutput())
@@ -745,41 +755,41 @@ func TestOlderProgram(t *testing.T) {
 		select {
 		case <-n.exited:
 		case <-time.After(waitTimeout):
-			t.Fatal("the older program goes on")
+			t.Fatal("the previous release did not exit")
 		}
-		for _, want := range words {
+		for _, want := range phrases {
 			if log := n.logOutput()[before:]; !strings.Contains(log, want) {
-				t.Errorf("the older program does not say %q: %s", want, log[max(0, len(log)-1000):])
+				t.Errorf("the previous release did not log %q: %s", want, log[max(0, len(log)-1000):])
 			}
 		}
 		n.exe = ""
 	}
 
-	// It was away when the first such thing was used.
+	// The old node is down when a new feature is first used.
 	old.stop()
-	if a := ask(newer[0]); a.status != http.StatusCreated {
-		t.Fatalf("%s without the older node: %v", newer[0], a)
+	if resp := createKey(newFeatures[0]); resp.status != http.StatusCreated {
+		t.Fatalf("%s with the old node down: got %v, want 201", newFeatures[0], resp)
 	}
-	stops(old, "not a command that this confman knows", "start the newer one")
+	wantOldVersionExits(old, "not a command that this confman knows", "start the newer one")
 	old.start()
 	c.waitReady()
 	c.converge()
 
-	// It is put back where the state file has it.
+	// Downgrade after the state file has moved to the new format.
 	backup := old.backup(t, "").file
 	old.stop()
-	stops(old, "format 00000002", "start the newer one")
+	wantOldVersionExits(old, "format 00000002", "start the newer one")
 	old.start()
 	c.waitReady()
 	if e := old.get(t, "app", "k"); e.Value != "still here" {
-		t.Errorf("after the older program, the node has %+v", e)
+		t.Errorf("after the failed downgrade: got %+v, want the last value written", e)
 	}
 
-	alone := newCluster(t, 1)
-	alone.expectedErrors = []string{"start the newer one"}
-	alone.nodes[0].exe = exe
-	if code, _, log := runNode(t, alone.dir, append(alone.nodes[0].args, "-restore", backup)...); code != 0 {
-		t.Errorf("this program does not take the backup: %s", log)
+	single := newCluster(t, 1)
+	single.expectedErrors = []string{"start the newer one"}
+	single.nodes[0].exe = exe
+	if code, _, log := runNode(t, single.dir, append(single.nodes[0].args, "-restore", backup)...); code != 0 {
+		t.Errorf("-restore failed: %s", log)
 	}
-	stops(alone.nodes[0], "format 00000002", "start the newer one")
+	wantOldVersionExits(single.nodes[0], "format 00000002", "start the newer one")
 }

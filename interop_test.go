@@ -23,14 +23,16 @@ import (
 	"testing"
 )
 
-// A program of somebody else's that stands before a node. Its configuration names the node as NODE, its own port as PORT, and its directory as DIR.
-type realProxy struct {
+// A reverseProxy is a third-party reverse proxy. In its configuration and command, NODE (or NODEHOST
+// and NODEPORT) is replaced by the node's address, PORT by the proxy's port and DIR by its
+// directory.
+type reverseProxy struct {
 	program, pkg string
 	config       string
-	command      []string // PATH is the program
+	command      []string // PATH is replaced by the executable
 }
 
-var realProxies = []realProxy{
+var reverseProxies = []reverseProxy{
 	{"nginx", "nginx-light", `
 daemon off; pid DIR/pid; error_log stderr;
 events {}
@@ -63,8 +65,8 @@ sub vcl_backend_fetch { set bereq.url = regsub(bereq.url, "^/confman", ""); }
 `, []string{"PATH", "-F", "-j", "none", "-n", "DIR", "-a", "127.0.0.1:PORT", "-f", "DIR/config"}},
 }
 
-// start starts the program before a node.
-func (p realProxy) start(t *testing.T, n *node) *node {
+// start runs the proxy in front of n and returns a node that points at the proxy.
+func (p reverseProxy) start(t *testing.T, n *node) *node {
 	t.Helper()
 	path, ok := findServer(p.program)
 	if !ok {
@@ -73,11 +75,11 @@ func (p realProxy) start(t *testing.T, n *node) *node {
 	}
 	dir, port := t.TempDir(), fmt.Sprint(freePort(t))
 	host, nodePort, _ := net.SplitHostPort(n.api)
-	fill := strings.NewReplacer("NODEHOST", host, "NODEPORT", nodePort, "NODE", n.api, "PORT", port, "DIR", dir, "PATH", path)
-	writeFile(t, filepath.Join(dir, "config"), fill.Replace(p.config))
+	placeholders := strings.NewReplacer("NODEHOST", host, "NODEPORT", nodePort, "NODE", n.api, "PORT", port, "DIR", dir, "PATH", path)
+	writeFile(t, filepath.Join(dir, "config"), placeholders.Replace(p.config))
 	var args []string
 	for _, arg := range p.command {
-		args = append(args, fill.Replace(arg))
+		args = append(args, placeholders.Replace(arg))
 	}
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stderr = os.Stderr
@@ -103,7 +105,7 @@ func (p realProxy) start(t *testing.T, n *node) *node {
 	return proxy
 }
 
-// findServer finds a program also where only root looks for programs.
+// findServer looks for an executable in PATH and in /usr/sbin.
 func findServer(name string) (path string, ok bool) {
 	if path, err := exec.LookPath(name); err == nil {
 		return path, true
@@ -113,69 +115,71 @@ func findServer(name string) (path string, ok bool) {
 	return path, err == nil
 }
 
-// TestProxies: clients work through nginx, Apache and Varnish, and a cache gives nobody what only a key may read, and nobody what is old.
+// TestProxies checks that clients work through nginx, Apache and Varnish, and that a caching proxy
+// never serves stale values or serves values without an API key.
 func TestProxies(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	n := sharedCluster(t).followers()[0]
-	for _, p := range realProxies {
+	for _, p := range reverseProxies {
 		t.Run(p.program, func(t *testing.T) {
 			proxy := p.start(t, n)
 			ns := "proxies-" + p.program
 			checkThroughProxy(t, proxy, ns)
 			for _, value := range []string{"one", "two"} {
 				n.put(t, ns, "cached", value)
-				a := proxyRequest(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", adminKey, "")
-				if string(a.body) != value {
-					t.Errorf("the value is %v, want %s", a, value)
+				resp := proxyRequest(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", adminKey, "")
+				if string(resp.body) != value {
+					t.Errorf("got %v, want %q", resp, value)
 				}
 			}
-			if a := proxyRequest(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", "", ""); a.status != http.StatusUnauthorized {
-				t.Errorf("without a key: %v", a)
+			if resp := proxyRequest(t, "GET", proxy.url+keyPath(ns, "cached")+"?raw&consistent", "", ""); resp.status != http.StatusUnauthorized {
+				t.Errorf("without an API key: got %v, want 401", resp)
 			}
 		})
 	}
 }
 
-// clientMakers are the programs in the manual's table of clients. Each goes with a folder of testdata/clients, where somebody uses its client.
-var clientMakers = map[string]struct {
-	install [][]string // what the command in the manual needs
+// clientGenerators lists the OpenAPI client generators from the manual. Each has a directory in
+// testdata/clients with a program that uses the generated client.
+var clientGenerators = map[string]struct {
+	install [][]string // prerequisites of the manual's command
 	build   [][]string
 	run     []string
 }{
 	"oapi-codegen": {
 		[][]string{{"go", "install", "github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0"}},
-		goClient("github.com/oapi-codegen/runtime@v1.10.0"),
+		goBuildSteps("github.com/oapi-codegen/runtime@v1.10.0"),
 		[]string{"./client"},
 	},
 	"ogen": {
 		[][]string{{"go", "install", "github.com/ogen-go/ogen/cmd/ogen@v1.25.0"}},
-		goClient("github.com/ogen-go/ogen@v1.25.0"),
+		goBuildSteps("github.com/ogen-go/ogen@v1.25.0"),
 		[]string{"./client"},
 	},
 	"openapi-typescript": {
-		[][]string{npm("openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@20")},
+		[][]string{npmInstall("openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@20")},
 		[][]string{{"npx", "tsc", "--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", "main.ts", "loop.ts"}},
 		[]string{"node", "main.js"},
 	},
 	"nswag": {
-		[][]string{{"dotnet", "--version"}, npm("nswag@14.7.1")},
+		[][]string{{"dotnet", "--version"}, npmInstall("nswag@14.7.1")},
 		[][]string{{"dotnet", "build", "--disable-build-servers", "--output", "out"}},
 		[]string{"dotnet", "out/client.dll"},
 	},
 }
 
-func goClient(library string) [][]string {
+func goBuildSteps(library string) [][]string {
 	return [][]string{
 		{"go", "mod", "init", "example.com/client"}, {"go", "get", library}, {"go", "mod", "tidy"}, {"go", "build", "-o", "client", "."},
 	}
 }
 
-func npm(packages ...string) []string {
+func npmInstall(packages ...string) []string {
 	return append([]string{"npm", "install", "--no-audit", "--no-fund", "--ignore-scripts"}, packages...)
 }
 
-// TestClients has each program make a client as the manual says. With it, a program sets a key, reads it, lists the namespace, is refused with a 412,
-// and waits until somebody changes the key.
+// TestClients generates each API client with the manual's command. A program then uses the client
+// to set, read and list a key, fail a conditional write and wait for a change.
 func TestClients(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
@@ -184,18 +188,18 @@ func TestClients(t *testing.T) {
 		command := strings.Trim(row[2], "`")
 		commands[strings.Fields(strings.TrimPrefix(command, "npx "))[0]] = command
 	}
-	names := slices.Sorted(maps.Keys(clientMakers))
-	same(t, "programs that make clients", names, slices.Sorted(maps.Keys(commands)))
+	names := slices.Sorted(maps.Keys(clientGenerators))
+	same(t, "client generators", names, slices.Sorted(maps.Keys(commands)))
 
 	runConcurrently(t, names, func(t *testing.T, name string) {
-		maker := clientMakers[name]
+		gen := clientGenerators[name]
 		dir := t.TempDir()
 		if err := os.CopyFS(dir, os.DirFS(filepath.Join("testdata/clients", name))); err != nil {
 			t.Fatal(err)
 		}
 		writeFile(t, filepath.Join(dir, "openapi.json"), string(openapiJSON))
-		writeFile(t, filepath.Join(dir, "loop.ts"), manualWatchLoops(t)["ts"]) // so that its types are checked, too
-		for _, command := range maker.install {
+		writeFile(t, filepath.Join(dir, "loop.ts"), manualWatchLoops(t)["ts"]) // type-check the manual's loop too
+		for _, command := range gen.install {
 			installTool(t, dir, command...)
 		}
 
@@ -203,16 +207,17 @@ func TestClients(t *testing.T) {
 		command := func(args ...string) *exec.Cmd {
 			cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 			cmd.Dir = dir
-			cmd.Env = append(os.Environ(), "PATH="+toolDir+":"+os.Getenv("PATH"), "CONFMAN_URL="+node.url, "CONFMAN_KEY="+adminKey, "DOTNET_CLI_TELEMETRY_OPTOUT=1")
+			cmd.Env = append(os.Environ(), "PATH="+toolDir+":"+os.Getenv("PATH"),
+				"CONFMAN_URL="+node.url, "CONFMAN_KEY="+adminKey, "DOTNET_CLI_TELEMETRY_OPTOUT=1")
 			return cmd
 		}
-		for _, step := range append([][]string{{"sh", "-c", commands[name]}}, maker.build...) {
+		for _, step := range append([][]string{{"sh", "-c", commands[name]}}, gen.build...) {
 			if out, err := command(step...).CombinedOutput(); err != nil {
 				t.Fatalf("%q: %v\n%s", step, err, out)
 			}
 		}
 
-		client := command(maker.run...)
+		client := command(gen.run...)
 		client.Stderr = os.Stderr
 		out, err := client.StdoutPipe()
 		if err != nil {
@@ -221,22 +226,22 @@ func TestClients(t *testing.T) {
 		if err := client.Start(); err != nil {
 			t.Fatal(err)
 		}
-		var said []string
+		var got []string
 		for lines := bufio.NewScanner(out); lines.Scan(); {
-			said = append(said, lines.Text())
+			got = append(got, lines.Text())
 			if lines.Text() == "waiting" {
 				node.put(t, "web", "db/host", "10.0.0.9")
 			}
 		}
 		err = client.Wait()
 		want := []string{"set 10.0.0.7", "read 10.0.0.7", "list db/host 10.0.0.7", "refused 412 ops@test", "waiting", "changed 10.0.0.9"}
-		if err != nil || !slices.Equal(said, want) {
-			t.Errorf("the client says %q, want %q (%v)", said, want, err)
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("client printed %q, want %q (%v)", got, want, err)
 		}
 	})
 }
 
-// TestCompletion: shells complete commands, flags, namespaces and names.
+// TestCompletion checks completion of commands, flags, namespaces and keys in each shell.
 func TestCompletion(t *testing.T) {
 	t.Parallel()
 	s := newShell(t, adminKey, sharedCluster(t).leader())
@@ -255,7 +260,7 @@ func TestCompletion(t *testing.T) {
 	}
 	for name, script := range scripts {
 		path := requireTool(t, name)
-		for _, m := range []struct{ line, want string }{
+		for _, tc := range []struct{ line, want string }{
 			{"confman und", "undo"},
 			{"confman get complete-m", "complete-me"},
 			{"confman get complete-me LOG", "LOG_LEVEL"},
@@ -267,21 +272,22 @@ func TestCompletion(t *testing.T) {
 			{"confman run complete-me -- confm", "confman"},
 		} {
 			cmd := exec.Command(path, "-c", script)
-			cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), s.env, []string{"LINE=" + m.line, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "HOME=" + s.dir})
+			cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), s.env, []string{"LINE=" + tc.line, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "HOME=" + s.dir})
 			out, err := cmd.CombinedOutput()
-			got, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\t") // fish describes it behind a tab
-			want := m.want
-			if name == "bash" && strings.HasPrefix(want, "./") { // bash adds files itself
+			got, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\t") // fish appends a tab and a description
+			want := tc.want
+			if name == "bash" && strings.HasPrefix(want, "./") { // bash completes file names itself
 				want = ""
 			}
 			if err != nil && want != "" || got != want {
-				t.Errorf("%s completes %q to %q (%v), want %q", name, m.line, got, err, want)
+				t.Errorf("%s completes %q to %q (%v), want %q", name, tc.line, got, err, want)
 			}
 		}
 	}
 }
 
-// TestConsulTemplate renders a key and a prefix with consul-template, while they change and while the leader is killed.
+// TestConsulTemplate checks that consul-template follows changes to a key and a prefix, including
+// across a leader failure.
 func TestConsulTemplate(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	exe, ok := findTool("consul-template")
@@ -303,30 +309,31 @@ func TestConsulTemplate(t *testing.T) {
 		cmd.Process.Kill()
 		cmd.Wait()
 	}()
-	rendered := func(want string) {
+	waitForOutput := func(want string) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
-			text, err := os.ReadFile(out)
-			if err == nil && !strings.HasPrefix(string(text), "h") {
-				t.Errorf("rendered from an empty answer: %q", text)
+			got, err := os.ReadFile(out)
+			if err == nil && !strings.HasPrefix(string(got), "h") {
+				t.Errorf("rendered from an empty response: %q", got)
 			}
-			if err == nil && string(text) != want {
-				err = fmt.Errorf("rendered %q, want %q", text, want)
+			if err == nil && string(got) != want {
+				err = fmt.Errorf("rendered %q, want %q", got, want)
 			}
 			return err
 		})
 	}
-	rendered("hello a=10.0.0.1")
+	waitForOutput("hello a=10.0.0.1")
 	c.nodes[0].put(t, "web", "greeting", "hi")
-	rendered("hi a=10.0.0.1")
+	waitForOutput("hi a=10.0.0.1")
 	c.leader().kill()
 	n.put(t, "web", "hosts/b", "10.0.0.2")
-	rendered("hi a=10.0.0.1 b=10.0.0.2")
+	waitForOutput("hi a=10.0.0.1 b=10.0.0.2")
 	n.delete(t, "web", "hosts/a")
-	rendered("hi b=10.0.0.2")
+	waitForOutput("hi b=10.0.0.2")
 }
 
-// TestConsulClients runs Consul's own program and clients in other languages, where they can be had.
+// TestConsulClients runs the Consul CLI and third-party Consul clients against the
+// Consul-compatible API.
 func TestConsulClients(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	n := sharedCluster(t).followers()[0]
@@ -335,11 +342,11 @@ func TestConsulClients(t *testing.T) {
 		cmd := exec.Command(command[0], command[1:]...)
 		cmd.Env = append(os.Environ(), "CONSUL_HTTP_ADDR="+n.api, "CONSUL_HTTP_TOKEN="+adminKey)
 		cmd.Stdin = strings.NewReader(stdin)
-		text, err := cmd.CombinedOutput()
+		out, err := cmd.CombinedOutput()
 		if err != nil {
-			t.Errorf("%q: %v\n%s", command, err, text)
+			t.Errorf("%q: %v\n%s", command, err, out)
 		}
-		return string(text)
+		return string(out)
 	}
 	t.Run("consul", func(t *testing.T) {
 		exe, ok := findTool("consul")
@@ -351,20 +358,20 @@ func TestConsulClients(t *testing.T) {
 		}
 		run(t, "", exe, "kv", "put", "consul-cli/a", "1")
 		if out := run(t, "", exe, "kv", "get", "consul-cli/a"); out != "1\n" {
-			t.Errorf("consul kv get: %q", out)
+			t.Errorf("consul kv get: got %q, want 1", out)
 		}
 		run(t, strings.ReplaceAll(run(t, "", exe, "kv", "export", "consul-cli/"), "consul-cli/", "consul-moved/"), exe, "kv", "import", "-")
 		if e := n.get(t, "consul-moved", "a"); e.Value != "1" {
-			t.Errorf("moved in one pipe: %+v", e)
+			t.Errorf("after export and import: got %+v, want the value 1", e)
 		}
-		// What Consul's page calls folders, as new and old versions of the program export and import them.
+		// Folder entries, in the forms that old and new versions of Consul export.
 		run(t, `[{"key":"consul-moved/"},{"key":"consul-moved"},{"key":"consul-moved/b/"},{"key":"consul-moved/b/c","value":"Mg=="}]`, exe, "kv", "import", "-")
 		if out := run(t, "", exe, "kv", "get", "-recurse", "-datacenter", "dc1", "consul-moved/"); out != "consul-moved/a:1\nconsul-moved/b/c:2\n" {
 			t.Errorf("after an import with folders: %q", out)
 		}
 
-		heard := filepath.Join(t.TempDir(), "heard")
-		watch := exec.Command(exe, "watch", "-type", "key", "-key", "consul-cli/a", "cat >>"+heard)
+		eventsFile := filepath.Join(t.TempDir(), "events")
+		watch := exec.Command(exe, "watch", "-type", "key", "-key", "consul-cli/a", "cat >>"+eventsFile)
 		watch.Env = append(os.Environ(), "CONSUL_HTTP_ADDR="+n.api, "CONSUL_HTTP_TOKEN="+adminKey)
 		if err := watch.Start(); err != nil {
 			t.Fatal(err)
@@ -376,9 +383,9 @@ func TestConsulClients(t *testing.T) {
 		for _, value := range []string{"1", "2"} {
 			n.put(t, "consul-cli", "a", value)
 			eventually(t, waitTimeout, func() error {
-				text, err := os.ReadFile(heard)
-				if err == nil && !strings.Contains(string(text), base64.StdEncoding.EncodeToString([]byte(value))) {
-					err = fmt.Errorf("the program that consul watch starts has not heard of %s: %s", value, text)
+				events, err := os.ReadFile(eventsFile)
+				if err == nil && !strings.Contains(string(events), base64.StdEncoding.EncodeToString([]byte(value))) {
+					err = fmt.Errorf("the consul watch handler has not received %q: %s", value, events)
 				}
 				return err
 			})
@@ -392,11 +399,11 @@ func TestConsulClients(t *testing.T) {
 		writeFile(t, filepath.Join(dir, "main.tf"), "terraform {\n  backend \"http\" {}\n}\nresource \"terraform_data\" \"one\" {}\n")
 		t.Setenv("TF_HTTP_ADDRESS", n.url+"/v1/kv/consul-terraform/state?raw&token="+adminKey)
 		t.Setenv("TF_HTTP_UPDATE_METHOD", "PUT")
-		t.Setenv("CHECKPOINT_DISABLE", "1") // it would ask its makers for news
+		t.Setenv("CHECKPOINT_DISABLE", "1") // disable Terraform's update check
 		run(t, "", exe, "-chdir="+dir, "init", "-input=false")
 		run(t, "", exe, "-chdir="+dir, "apply", "-input=false", "-auto-approve")
 		if out := run(t, "", exe, "-chdir="+dir, "state", "list"); !strings.HasSuffix(out, "terraform_data.one\n") {
-			t.Errorf("the state has %q", out)
+			t.Errorf("terraform state list: got %q, want terraform_data.one", out)
 		}
 	})
 	t.Run("go", func(t *testing.T) {
@@ -416,9 +423,9 @@ async function main([host, port], token) {
 	assert.notEqual(await consul.kv.set({key: 'consul-npm/a', value: 'x', cas: '99999999'}), true)
 	assert.deepEqual(await consul.kv.keys('consul-npm/'), ['consul-npm/a'])
 	const watch = consul.watch({method: consul.kv.get, options: {key: 'consul-npm/a'}})
-	await new Promise((heard, failed) => {
-		watch.on('error', failed)
-		watch.on('change', (entry) => entry.Value == '1' ? consul.kv.set('consul-npm/a', '2') : heard())
+	await new Promise((resolve, reject) => {
+		watch.on('error', reject)
+		watch.on('change', (entry) => entry.Value == '1' ? consul.kv.set('consul-npm/a', '2') : resolve())
 	})
 	watch.end()
 	assert.equal((await consul.kv.get('consul-npm/a')).Value, '2')
@@ -450,52 +457,54 @@ assert c.kv.delete('consul-python/', recurse=True) is True
 		_, port, _ := strings.Cut(n.api, ":")
 		run(t, "", "/usr/bin/python3", "-c", program, port, adminKey)
 	})
-	t.Run("ansible", func(t *testing.T) { // TestManualCommands runs it
+	t.Run("ansible", func(t *testing.T) { // only installs Ansible, for TestManualCommands
 		if _, ok := findTool("ansible-playbook"); !ok {
 			installTool(t, "", "apt-get", "install", "-y", "-q", "ansible", "python3-consul")
 		}
 	})
 }
 
-// TestEnvFilesElsewhere: other programs read the files as their cases say.
-func TestEnvFilesElsewhere(t *testing.T) {
+// TestEnvFileParsers checks that shells and dotenv libraries parse the cases in
+// testdata/envfile.txt as those cases claim.
+func TestEnvFileParsers(t *testing.T) {
 	t.Parallel()
-	const loaded = `set -a; . ./env; exec env -0`
-	readers := map[string][]string{
-		"sh":      {"sh", "-c", loaded},
-		"bash":    {"bash", "-c", loaded},
+	const sourceScript = `set -a; . ./env; exec env -0`
+	parsers := map[string][]string{
+		"sh":      {"sh", "-c", sourceScript},
+		"bash":    {"bash", "-c", sourceScript},
 		"node":    {"node", "--env-file=env", "-e", `for (const [k, v] of Object.entries(process.env)) process.stdout.write(k + "=" + v + "\0")`},
 		"python":  {"/usr/bin/python3", "-c", `import dotenv, os; os.environ.clear(); dotenv.load_dotenv("env"); print("".join(f"{k}={v}\0" for k, v in os.environ.items()), end="")`},
 		"compose": {"docker-compose", "config", "--format", "json"},
 	}
-	for _, c := range loadEnvCases(t) {
-		for _, name := range c.same {
-			command := readers[name]
+	for _, tc := range loadEnvCases(t) {
+		for _, name := range tc.same {
+			command := parsers[name]
 			path := requireTool(t, command[0])
 			dir := t.TempDir()
-			writeFile(t, filepath.Join(dir, "env"), string(c.file))
+			writeFile(t, filepath.Join(dir, "env"), string(tc.file))
 			writeFile(t, filepath.Join(dir, "compose.yaml"), "services: {a: {image: a, env_file: env}}\n")
 			cmd := exec.Command(path, command[1:]...)
 			cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir}
 			out, err := cmd.Output()
 			if err != nil {
-				t.Errorf("testdata/envfile.txt:%d: %s: %v", c.line, name, err)
+				t.Errorf("testdata/envfile.txt:%d: %s: %v", tc.line, name, err)
 				continue
 			}
 			if name == "compose" {
-				out = composed(t, out)
+				out = composeEnv(t, out)
 			}
-			for key, value := range c.values {
+			for key, value := range tc.values {
 				if !bytes.Contains(append([]byte{0}, out...), []byte("\x00"+key+"="+value+"\x00")) {
-					t.Errorf("testdata/envfile.txt:%d: %s does not read %s as %q", c.line, name, key, value)
+					t.Errorf("testdata/envfile.txt:%d: %s does not read %s as %q", tc.line, name, key, value)
 				}
 			}
 		}
 	}
 }
 
-// composed returns the environment in what docker compose config prints.
-func composed(t *testing.T, config []byte) (env []byte) {
+// composeEnv extracts the environment from the output of "docker compose config", in the format of
+// "env -0".
+func composeEnv(t *testing.T, config []byte) (env []byte) {
 	t.Helper()
 	var doc struct {
 		Services map[string]struct{ Environment map[string]string }
@@ -509,16 +518,18 @@ func composed(t *testing.T, config []byte) (env []byte) {
 	return env
 }
 
-// TestDotenvElsewhere: the real libraries read all that get does not name as it is meant, and name nothing needlessly.
-func TestDotenvElsewhere(t *testing.T) {
+// TestDotenvWarnings checks the export warnings of "confman get" against the real dotenv
+// libraries. Every value that a library misreads must trigger a warning, and false positives must
+// stay within 1%.
+func TestDotenvWarnings(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	t.Parallel()
-	r, dir := seededRand(t), t.TempDir()
+	rng, dir := seededRand(t), t.TempDir()
 	pieces := []string{"a", "b c", " ", "'", `"`, `\`, "$", "${A}", "$A", "{", "}", "`", "#", "\n", "\r", "=", `\n`, "é", "\t", `C:\d`, "://"}
 	values := make([]string, 4000)
 	for i := range values {
-		for range r.IntN(8) {
-			values[i] += pieces[r.IntN(len(pieces))]
+		for range rng.IntN(8) {
+			values[i] += pieces[rng.IntN(len(pieces))]
 		}
 		text, err := formatEnvFile(map[string]string{"A": values[i], "B": "it's the next one", "C": `"c"`}, false)
 		if err != nil {
@@ -527,36 +538,37 @@ func TestDotenvElsewhere(t *testing.T) {
 		writeFile(t, filepath.Join(dir, fmt.Sprint(i)), text)
 	}
 
-	for _, reader := range dotenvParsers {
-		read := dotenvElsewhere(t, reader.name, dir, len(values))
-		if read == nil {
-			t.Errorf("cannot run %s", reader.name)
+	for _, parser := range dotenvParsers {
+		parsed := parseWithLibrary(t, parser.name, dir, len(values))
+		if parsed == nil {
+			t.Errorf("cannot run %s", parser.name)
 			continue
 		}
-		needless := 0
+		falsePositives := 0
 		for i, value := range values {
-			isRight := read[i]["A"] == value && read[i]["B"] == "it's the next one" && read[i]["C"] == `"c"`
-			isNamed := value != "" && reader.misreads(value, shellQuote(value))
-			if !isRight && !isNamed {
-				t.Errorf("%s reads %q as %q, and get does not say so", reader.name, value, read[i])
+			correct := parsed[i]["A"] == value && parsed[i]["B"] == "it's the next one" && parsed[i]["C"] == `"c"`
+			warned := value != "" && parser.misreads(value, shellQuote(value))
+			if !correct && !warned {
+				t.Errorf("%s reads %q as %q, but get does not warn", parser.name, value, parsed[i])
 			}
-			if isRight && isNamed {
-				needless++
+			if correct && warned {
+				falsePositives++
 			}
 		}
-		if needless > len(values)/100 {
-			t.Errorf("%s reads %d values as they are meant that get names", reader.name, needless)
+		if falsePositives > len(values)/100 {
+			t.Errorf("%s: got %d false warnings, want at most %d", parser.name, falsePositives, len(values)/100)
 		}
 	}
 }
 
-// dotenvElsewhere has a library read files, which are called 0, 1 and so on. It returns nil if the library cannot be had here.
-func dotenvElsewhere(t *testing.T, library, dir string, files int) (read []map[string]string) {
+// parseWithLibrary parses the files named 0, 1 and so on in dir with a dotenv library. It returns
+// nil if the library is unavailable.
+func parseWithLibrary(t *testing.T, library, dir string, files int) (parsed []map[string]string) {
 	t.Helper()
-	here, n := t.TempDir(), fmt.Sprint(files)
+	workDir, n := t.TempDir(), fmt.Sprint(files)
 	run := func(name string, args ...string) []byte {
 		cmd := exec.Command(name, args...)
-		cmd.Dir, cmd.Env = here, append(os.Environ(), "A=", "GOFLAGS=-mod=mod", "GOWORK=off")
+		cmd.Dir, cmd.Env = workDir, append(os.Environ(), "A=", "GOFLAGS=-mod=mod", "GOWORK=off")
 		out, err := cmd.Output()
 		if err != nil {
 			t.Logf("%s %q: %v", name, args, err)
@@ -576,13 +588,13 @@ func dotenvElsewhere(t *testing.T, library, dir string, files int) (read []map[s
 		if err != nil {
 			t.Fatal(err)
 		}
-		writeFile(t, filepath.Join(here, "compose.json"), string(config))
+		writeFile(t, filepath.Join(workDir, "compose.json"), string(config))
 		command := []string{"docker", "compose"}
 		if _, err := exec.LookPath("docker-compose"); err == nil {
 			command = []string{"docker-compose"}
 		}
 		out = run(command[0], append(command[1:], "-f", "compose.json", "config", "--format", "json")...)
-		if len(out) == 0 { // or it is too old for this
+		if len(out) == 0 { // not installed, or too old
 			return nil
 		}
 		var doc struct {
@@ -592,13 +604,13 @@ func dotenvElsewhere(t *testing.T, library, dir string, files int) (read []map[s
 			t.Fatal(err)
 		}
 		for i := range files {
-			environment := doc.Services[fmt.Sprint("s", i)].Environment
-			for name, value := range environment {
-				environment[name] = strings.ReplaceAll(value, "$$", "$")
+			env := doc.Services[fmt.Sprint("s", i)].Environment
+			for name, value := range env {
+				env[name] = strings.ReplaceAll(value, "$$", "$")
 			}
-			read = append(read, environment)
+			parsed = append(parsed, env)
 		}
-		return read
+		return parsed
 	case "dotenv":
 		run("npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "dotenv@18.0.10")
 		out = run("node", "-e", `const all = []
@@ -615,11 +627,11 @@ for i in range(int(sys.argv[2])):
 print(json.dumps(all))`
 		out = run("python3", "-c", script, dir, n)
 		if out == nil {
-			out = run("/usr/bin/python3", "-c", script, dir, n) // for which Debian has the library
+			out = run("/usr/bin/python3", "-c", script, dir, n) // Debian installs the library for this interpreter
 		}
 	case "godotenv", "viper":
-		writeFile(t, filepath.Join(here, "go.mod"), "module reads\n")
-		writeFile(t, filepath.Join(here, "main.go"), `package main
+		writeFile(t, filepath.Join(workDir, "go.mod"), "module reads\n")
+		writeFile(t, filepath.Join(workDir, "main.go"), `package main
 
 import (
 	"encoding/json"
@@ -656,13 +668,14 @@ func main() {
 	if out == nil {
 		return nil
 	}
-	if err := json.Unmarshal(out, &read); err != nil || len(read) != files {
-		t.Fatalf("%s has read %d files: %v", library, len(read), err)
+	if err := json.Unmarshal(out, &parsed); err != nil || len(parsed) != files {
+		t.Fatalf("%s parsed %d files, want %d: %v", library, len(parsed), files, err)
 	}
-	return read
+	return parsed
 }
 
-// TestKubernetesTokens: a pod's token is a key. It asks the Kubernetes cluster that kubectl reaches, and makes a service account there.
+// TestKubernetesTokens checks authentication with service account tokens. It creates a namespace
+// and service accounts in kubectl's current cluster.
 func TestKubernetesTokens(t *testing.T) {
 	optIn(t, "CONFMAN_KUBERNETES")
 	t.Parallel()
@@ -693,32 +706,37 @@ func TestKubernetesTokens(t *testing.T) {
 	n := c.nodes[0]
 	account := "system:serviceaccount:" + name + ":shop"
 	mustDo(t, "PUT", n.url+"/api/v1/keys/shop", adminKey, `{"role":"reader","issuer":"eu","claims":{"sub":"`+account+`","/kubernetes.io/namespace":"`+name+`"}}`)
-	for _, m := range []struct {
+	for _, tc := range []struct {
 		account, audience string
 		status            int
-		says              string
+		phrase            string
 	}{
 		{"shop", clusterURL, 200, `"actor":"eu/` + account + `"`},
 		{"shop", "https://files.example.com", 401, "not " + clusterURL},
 		{"other", clusterURL, 403, "no API key matches"},
 	} {
-		token := kubectl("create", "token", m.account, "-n", name, "--audience", m.audience)
-		if a := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); a.status != m.status || !strings.Contains(string(a.body), m.says) {
-			t.Errorf("the token of %s for %s: %v, want %d and %s", m.account, m.audience, a, m.status, m.says)
+		token := kubectl("create", "token", tc.account, "-n", name, "--audience", tc.audience)
+		if resp := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); resp.status != tc.status || !strings.Contains(string(resp.body), tc.phrase) {
+			t.Errorf("token of %s for audience %s: got %v, want %d with %q", tc.account, tc.audience, resp, tc.status, tc.phrase)
 		}
 	}
 }
 
-// TestShell: a shell that evaluates a namespace gets each value as it is, and runs nothing.
-func TestShell(t *testing.T) {
+// TestShellEval checks that a shell that evaluates a namespace gets every value unchanged and executes
+// nothing.
+func TestShellEval(t *testing.T) {
 	t.Parallel()
-	r, c := seededRand(t), sharedCluster(t)
-	n, values := c.leader(), map[string]string{"V0": "a'b\"c$(touch x)", "V1": "`touch x`\n\n", "V2": "\\", "V3": "'\\", "V4": "'; touch x #", "V5": "-n", "V6": " ~ * ", "V7": "\r\n'"}
+	rng, c := seededRand(t), sharedCluster(t)
+	n := c.leader()
+	values := map[string]string{
+		"V0": "a'b\"c$(touch x)", "V1": "`touch x`\n\n", "V2": "\\", "V3": "'\\",
+		"V4": "'; touch x #", "V5": "-n", "V6": " ~ * ", "V7": "\r\n'",
+	}
 	pieces := []string{"'", `"`, `\`, "$(touch x)", "`touch x`", "\n", " ", "$HOME", "${IFS}", ";touch x;", "#", "!", "=", "*", "~", "é", "\t", "&", "a"}
 	for i := range 200 {
 		v := ""
-		for range r.IntN(8) {
-			v += pieces[r.IntN(len(pieces))]
+		for range rng.IntN(8) {
+			v += pieces[rng.IntN(len(pieces))]
 		}
 		values[fmt.Sprintf("R%d", i)] = v
 	}
@@ -727,7 +745,7 @@ func TestShell(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.request(t, "PATCH", "/api/v1/config/shell", string(body))
-	text := n.request(t, "GET", "/api/v1/config/shell?raw&consistent", "").body
+	script := n.request(t, "GET", "/api/v1/config/shell?raw&consistent", "").body
 	names := slices.Sorted(maps.Keys(values))
 	want := ""
 	for _, name := range names {
@@ -740,46 +758,47 @@ func TestShell(t *testing.T) {
 			args = append([]string{"sh"}, args...)
 		}
 		cmd := exec.Command(path, args...)
-		cmd.Dir, cmd.Stdin = t.TempDir(), bytes.NewReader(text)
+		cmd.Dir, cmd.Stdin = t.TempDir(), bytes.NewReader(script)
 		out, err := cmd.Output()
-		left, _ := os.ReadDir(cmd.Dir)
-		if err != nil || string(out) != want || len(left) > 0 {
-			t.Errorf("%s: %v, and left %v behind; got values %q, want %q", shell, err, left, out, want)
+		created, _ := os.ReadDir(cmd.Dir)
+		if err != nil || string(out) != want || len(created) > 0 {
+			t.Errorf("%s: error %v, created files %v; got values %q, want %q", shell, err, created, out, want)
 		}
 	}
 
-	// What was downloaded can be sent back.
-	if a := n.request(t, "PUT", "/api/v1/config/shell?raw", string(text)); string(a.body) != fmt.Sprintf("{\"revision\":%s,\"changed\":0}\n", a.header.Get("Confman-Revision")) && !strings.Contains(string(a.body), `"changed":0`) {
-		t.Errorf("sent back unchanged, the text changes something: %v", a)
+	// Uploading the export again changes nothing.
+	resp := n.request(t, "PUT", "/api/v1/config/shell?raw", string(script))
+	if !strings.Contains(string(resp.body), `"changed":0`) {
+		t.Errorf("uploading the export: got %v, want no changes", resp)
 	}
 }
 
-// TestSecretPrograms: the program age reads what Confman seals, and Confman what it seals.
-func TestSecretPrograms(t *testing.T) {
+// TestAgeInterop checks that the age CLI and Confman can decrypt each other's secrets.
+func TestAgeInterop(t *testing.T) {
 	t.Parallel()
 	requireTool(t, "age")
 	n := sharedCluster(t).leader()
 	s := newShell(t, adminKey, n)
-	public := s.newAgeKey("age.key")
-	s.mustRun("set", "aged", "AGE_RECIPIENTS="+public)
+	recipient := s.newAgeKey("age.key")
+	s.mustRun("set", "aged", "AGE_RECIPIENTS="+recipient)
 	s.okWithStderr("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
 
-	opens := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
-	opens.Stdin = strings.NewReader(n.get(t, "aged", "PASSWORD").Value)
-	if out, err := opens.CombinedOutput(); err != nil || string(out) != "hunter2\nline 2\n" {
-		t.Errorf("age -d prints %q, %v", out, err)
+	decrypt := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
+	decrypt.Stdin = strings.NewReader(n.get(t, "aged", "PASSWORD").Value)
+	if out, err := decrypt.CombinedOutput(); err != nil || string(out) != "hunter2\nline 2\n" {
+		t.Errorf("age -d: got %q, %v; want the plaintext", out, err)
 	}
 
-	seals := exec.Command("age", "-a", "-r", public)
-	seals.Stdin = strings.NewReader("hunter3")
-	secret, err := seals.Output()
+	encrypt := exec.Command("age", "-a", "-r", recipient)
+	encrypt.Stdin = strings.NewReader("hunter3")
+	secret, err := encrypt.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if code, _, log := s.run("", "set", "aged", "TOKEN="+string(secret)); code != 0 {
-		t.Fatal(log)
+	if code, _, stderr := s.run("", "set", "aged", "TOKEN="+string(secret)); code != 0 {
+		t.Fatal(stderr)
 	}
 	if out := s.mustRun("get", "aged", "TOKEN"); out != "hunter3" {
-		t.Errorf("what age has sealed is %q", out)
+		t.Errorf("get of a secret encrypted by age: got %q, want hunter3", out)
 	}
 }

@@ -39,103 +39,108 @@ func TestLargeNamespace(t *testing.T) {
 			for i := range tc.keys {
 				fmt.Fprintf(&lines, "K%0*d=%s\n", tc.keySize-1, i, strings.Repeat("v", tc.valueSize))
 				if lines.Len() >= 1<<20 || i%5000 == 0 || i == tc.keys-1 {
-					if a := n.request(t, "PATCH", path+"?raw", lines.String()); a.status != 200 {
-						t.Fatal(a)
+					if resp := n.request(t, "PATCH", path+"?raw", lines.String()); resp.status != 200 {
+						t.Fatal(resp)
 					}
 					lines.Reset()
 				}
 			}
 			full := fmt.Sprint(tc.ns, "@", n.lastEvent(t, tc.ns).Revision)
-			if a := n.request(t, "PATCH", path+"?from=source", ""); a.status != 200 {
-				t.Errorf("copy of one key: %v", a)
+			if resp := n.request(t, "PATCH", path+"?from=source", ""); resp.status != 200 {
+				t.Errorf("copying one key: got %v, want 200", resp)
 			}
-			if code, _, log := s.run("", "rm", tc.ns, "-y"); code != 0 {
-				t.Fatalf("rm: exit status %d, %s", code, log)
+			if code, _, stderr := s.run("", "rm", tc.ns, "-y"); code != 0 {
+				t.Fatalf("rm: exit status %d, %s", code, stderr)
 			}
 			if code, _, _ := s.run("", "undo", full); code != 1 || n.request(t, "GET", path, "").status != 404 {
 				t.Errorf("undo without confirmation: exit status %d, want 1 and no change", code)
 			}
-			if code, _, log := s.run("", "undo", full, "-y"); code != 0 {
-				t.Fatalf("undo: exit status %d, %s", code, log)
+			if code, _, stderr := s.run("", "undo", full, "-y"); code != 0 {
+				t.Fatalf("undo: exit status %d, %s", code, stderr)
 			}
-			if left := decodeDiff(t, n.request(t, "GET", path+"?diff="+full, "")); len(left) > 0 {
-				t.Errorf("%d keys differ after undo", len(left))
+			if diff := decodeDiff(t, n.request(t, "GET", path+"?diff="+full, "")); len(diff) > 0 {
+				t.Errorf("%d keys differ after undo", len(diff))
 			}
 		})
 	}
 }
 
-// TestEnvFileLong: the time to read a file grows with its length and no faster. Otherwise one of these takes many minutes.
-func TestEnvFileLong(t *testing.T) {
+// TestEnvFileLinearTime checks that parsing takes linear time and produces bounded output. A quadratic
+// parser would take minutes on one of these inputs.
+func TestEnvFileLinearTime(t *testing.T) {
 	t.Parallel()
 	for _, part := range []string{
-		"A='\n", "A=\"\n", "A=\"\\\n", "A=''\"\n", "\ufeff", "A=\\\n", "x\n", "export A\n", "A='x' y\n", "A=$B\n", "a=\"'\"'\n", "A=\\\\\n", `\u`, "'\"\n=", "\r", "A=\\\nb", "A=1;",
+		"A='\n", "A=\"\n", "A=\"\\\n", "A=''\"\n", "\ufeff", "A=\\\n", "x\n", "export A\n", "A='x' y\n", "A=$B\n",
+		"a=\"'\"'\n", "A=\\\\\n", `\u`, "'\"\n=", "\r", "A=\\\nb", "A=1;",
 	} {
 		settings, notes, err := parseEnvFile([]byte(strings.Repeat(part, 1<<20/len(part))))
 		if len(settings) > 2 || len(notes) > 51 || err != nil && len(asProblem(err).detail) > 10_000 {
-			t.Errorf("%q gives %d settings, %d notes and a long error: %.100v", part, len(settings), len(notes), err)
+			t.Errorf("%q: got %d settings, %d notes, error %.100v; want bounded output", part, len(settings), len(notes), err)
 		}
 	}
 }
 
-// TestLimits sets limits and goes up to them, on a follower.
+// TestLimits checks the configured size and connection limits on a follower.
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	const connections = 16
-	c := startCluster(t, 3, stableLeader, withLimits("MaxValueBytes", maxValueBytes, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
+	c := startCluster(t, 3, stableLeader,
+		withLimits("MaxValueBytes", maxValueBytes, "MaxBodyBytes", 8<<20, "MaxHeaderBytes", 8192, "MaxConnections", connections))
 	n := c.followers()[0]
 
 	t.Run("sizes", func(t *testing.T) {
-		// Nothing is larger in raft's log than a control character, which is written as six bytes. The second event holds both values.
+		// Control characters are the worst case for the Raft log, at six bytes each. The second
+		// audit event contains both the old and the new value.
 		size := 1 << 20
 		if os.Getenv("CONFMAN_LONG") != "" {
 			size = maxValueBytes
 		}
 		large := strings.Repeat("\x01", size)
-		for _, m := range []struct {
+		for _, tc := range []struct {
 			value          string
 			header, status int
 		}{{large, 10_000, 201}, {large[1:] + "x", 0, 200}, {strings.Repeat("x", maxValueBytes+1), 0, 413}} {
-			a, err := do("PUT", n.url+keyPath("sizes", "k")+"?raw", adminKey, m.value, "X-Padding", strings.Repeat("x", m.header))
-			if err != nil || a.status != m.status {
-				t.Errorf("a value of %d bytes, a header of %d: %.300v, %v, want %d", len(m.value), m.header, a, err, m.status)
+			resp, err := do("PUT", n.url+keyPath("sizes", "k")+"?raw", adminKey, tc.value, "X-Padding", strings.Repeat("x", tc.header))
+			if err != nil || resp.status != tc.status {
+				t.Errorf("%d-byte value, %d-byte header: got %.300v, %v; want %d", len(tc.value), tc.header, resp, err, tc.status)
 			}
 		}
-		if a := n.request(t, "GET", keyPath("sizes", "k")+"?raw", ""); string(a.body) != large[1:]+"x" {
-			t.Errorf("%d bytes came back: %.100v", len(a.body), a)
+		if resp := n.request(t, "GET", keyPath("sizes", "k")+"?raw", ""); string(resp.body) != large[1:]+"x" {
+			t.Errorf("got %d bytes (%.100v), want the last value written", len(resp.body), resp)
 		}
 		got, err := exchange(n, clientAddr, "GET /health HTTP/1.1\r\nX-Padding: "+strings.Repeat("x", 13_000)) // net/http reads 4 KiB beyond the limit
 		if err != nil || len(got) != 1 || got[0].status != http.StatusRequestHeaderFieldsTooLarge {
-			t.Errorf("a head that is too large: %v, %v", got, err)
+			t.Errorf("oversized headers: got %v, %v; want 431", got, err)
 		}
 	})
 
 	t.Run("connections", func(t *testing.T) {
 		transport.CloseIdleConnections()
-		ask := func() *rawConn {
+		sendRequest := func() *rawConn {
 			t.Helper()
 			p := newRawConn(t, n)
 			p.send("GET", "/health", "")
 			return p
 		}
-		// They stay open. How many there is room for depends on what else is open. A connection that there is no room for waits in the kernel.
-		open := []*rawConn{ask()}
-		if a, err := open[0].response(); err != nil || a.status != http.StatusOK {
-			t.Fatalf("%v, %v", a, err)
+		// Open connections until one gets no response because it is queued in the listen backlog.
+		// How many that takes depends on what else is connected.
+		open := []*rawConn{sendRequest()}
+		if resp, err := open[0].response(); err != nil || resp.status != http.StatusOK {
+			t.Fatalf("first connection: got %v, %v; want 200", resp, err)
 		}
 		for {
-			p := ask()
+			p := sendRequest()
 			p.conn.SetDeadline(time.Now().Add(500 * time.Millisecond))
 			if _, err := p.response(); err != nil {
 				p.conn.SetDeadline(time.Now().Add(waitTimeout))
 				open[0].conn.Close()
-				if a, err := p.response(); err != nil || a.status != http.StatusOK {
-					t.Errorf("a connection that waits when another one leaves: %v, %v", a, err)
+				if resp, err := p.response(); err != nil || resp.status != http.StatusOK {
+					t.Errorf("queued connection after another closed: got %v, %v; want 200", resp, err)
 				}
 				break
 			}
 			if open = append(open, p); len(open) > connections {
-				t.Fatalf("%d connections are answered at once, want at most %d", len(open), connections)
+				t.Fatalf("got %d concurrent connections, want at most %d", len(open), connections)
 			}
 		}
 		for _, p := range open {
@@ -144,21 +149,17 @@ func TestLimits(t *testing.T) {
 	})
 }
 
-func (c steppedContext) Err() error {
-	c.asked()
-	return c.Context.Err()
-}
-
-// TestLongTrail: lists with a filter and verifications look at a long trail to its end, in several views. What is trimmed between
-// two of them is missing, and nothing else is.
-func TestLongTrail(t *testing.T) {
+// TestLongAuditLog checks that filtered listing and verification scan a long audit log to the end,
+// across several read transactions. Trimming between two transactions must drop only the trimmed
+// events.
+func TestLongAuditLog(t *testing.T) {
 	t.Parallel()
 	w := newTestStore(t, t.TempDir())
 	first := setCommand("app", "first", "v")
 	first.CorrelationID = "first"
 	w.apply(first, setCommand("b", "k", "v"))
 	for i := range 6 {
-		w.apply(patchRange([]string{"app", "b"}[i%2], 0, maxEventsPerView/2, fmt.Sprint(i)), setCommand("app", "k", fmt.Sprint(i))) // 3 to 14
+		w.apply(patchRange([]string{"app", "b"}[i%2], 0, maxEventsPerView/2, fmt.Sprint(i)), setCommand("app", "k", fmt.Sprint(i))) // revisions 3 to 14
 	}
 	s := newReadOnlyServer(w)
 	for path, want := range map[string]string{
@@ -173,37 +174,38 @@ func TestLongTrail(t *testing.T) {
 		"/api/v1/audit?correlationId=first&actor=ops": "",
 	} {
 		if got, _ := eventIDs(serveGet(t, s, path+"&stale")); got != want {
-			t.Errorf("%s: %s, want %s", path, got, want)
+			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 	}
 
-	// trimmed reads while the trail is trimmed up to a revision, between the first view and the second.
-	trimmed := func(path string, rev uint64) *httpResponse {
-		asked := 0
-		return serveGetContext(t, s, steppedContext{t.Context(), func() {
-			if asked++; asked == 1 {
+	// getWhileTrimming requests path and trims the audit log up to rev between the request's first
+	// and second transaction.
+	getWhileTrimming := func(path string, rev uint64) *httpResponse {
+		calls := 0
+		return serveGetContext(t, s, errHookContext{t.Context(), func() {
+			if calls++; calls == 1 {
 				w.apply(w.trimCommand(rev))
 			}
 		}}, path+"&stale")
 	}
-	verified := func(events int, first, last string) string {
+	verifyBody := func(events int, first, last string) string {
 		return fmt.Sprintf(`{"ok":true,"events":%d,"first":"%s","last":"%s","hash":"%x"}`+"\n", events, first, last, w.st.applied().Hash)
 	}
-	const each = maxEventsPerView/2 + 1
-	if a := serveGet(t, s, "/api/v1/verify?stale"); string(a.body) != verified(2+6*each, "1-0", "14-0") {
-		t.Errorf("verify: %v", a)
+	const eventsPerRound = maxEventsPerView/2 + 1
+	if resp := serveGet(t, s, "/api/v1/verify?stale"); string(resp.body) != verifyBody(2+6*eventsPerRound, "1-0", "14-0") {
+		t.Errorf("verify: %v", resp)
 	}
-	// The first view came to the middle of revision 5.
-	if a := trimmed("/api/v1/verify?", 5); string(a.body) != verified(1+4*each+1, "6-0", "15-0") {
-		t.Errorf("verify, trimmed up to 5 meanwhile: %v", a)
+	// The first transaction ends in the middle of revision 5.
+	if resp := getWhileTrimming("/api/v1/verify?", 5); string(resp.body) != verifyBody(1+4*eventsPerRound+1, "6-0", "15-0") {
+		t.Errorf("verify during a trim to 5: got %v, want events 6-0 to 15-0", resp)
 	}
-	// Now it comes to the middle of revision 9.
-	if a := trimmed("/api/v1/verify?from=6", 9); a.slug() != "gone" {
-		t.Errorf("verify from 6, trimmed up to 9 meanwhile: %v", a)
+	// This time it ends in the middle of revision 9.
+	if resp := getWhileTrimming("/api/v1/verify?from=6", 9); resp.slug() != "gone" {
+		t.Errorf("verify from 6 during a trim to 9: got %v, want gone", resp)
 	}
-	// A list goes the other way, to the middle of revision 11.
-	if got, _ := eventIDs(trimmed("/api/v1/audit?key=k", 11)); got != "14-0 12-0" {
-		t.Errorf("a list, trimmed up to 11 meanwhile: %s", got)
+	// Listing runs newest first, so it ends in the middle of revision 11.
+	if got, _ := eventIDs(getWhileTrimming("/api/v1/audit?key=k", 11)); got != "14-0 12-0" {
+		t.Errorf("list during a trim to 11: got %q, want 14-0 12-0", got)
 	}
 }
 
@@ -239,47 +241,48 @@ func TestInputLimit(t *testing.T) {
 	}
 }
 
-// TestTooMuch: one write changes at most 16 MiB. More is refused, and the nodes go on. TestMaxChangesPerWrite has the number of keys.
-func TestTooMuch(t *testing.T) {
+// TestMaxBytesPerWrite checks that a write that changes more than 16 MiB is rejected and leaves the node
+// healthy. TestMaxChangesPerWrite covers the limit on the number of keys.
+func TestMaxBytesPerWrite(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
 	n := c.leader()
 	value, keys := strings.Repeat("x", 1<<20), map[string]any{}
 	for i := range 20 {
 		key := fmt.Sprint("k", i)
-		if a := n.request(t, "PUT", "/api/v1/config/much/"+key+"?raw", value); a.status != 201 {
-			t.Fatal(a)
+		if resp := n.request(t, "PUT", "/api/v1/config/much/"+key+"?raw", value); resp.status != 201 {
+			t.Fatal(resp)
 		}
 		keys[key] = nil
 	}
-	all, err := json.Marshal(keys)
+	deleteAll, err := json.Marshal(keys)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, q := range []struct{ method, path, body string }{
-		{"PATCH", "much", string(all)},
-		{"PATCH", "much?dry-run", string(all)},
+	for _, tc := range []struct{ method, path, body string }{
+		{"PATCH", "much", string(deleteAll)},
+		{"PATCH", "much?dry-run", string(deleteAll)},
 		{"PUT", "much?from=much@0", ""},
 		{"PUT", "much-2?from=much&dry-run", ""},
 		{"PUT", "much-2?from=much", ""},
 		{"PUT", "much?raw", "A=1"},
 	} {
-		if a := n.request(t, q.method, "/api/v1/config/"+q.path, q.body); a.status != 413 || !strings.Contains(string(a.body), "fewer keys at a time") {
-			t.Errorf("%s %s: %v", q.method, q.path, a)
+		if resp := n.request(t, tc.method, "/api/v1/config/"+tc.path, tc.body); resp.status != 413 || !strings.Contains(string(resp.body), "fewer keys at a time") {
+			t.Errorf("%s %s: got %v, want 413", tc.method, tc.path, resp)
 		}
 	}
-	if a := n.request(t, "GET", "/api/v1/config/much?raw", ""); a.status != 413 || !strings.Contains(string(a.body), "to read it in pages") {
-		t.Errorf("a namespace of 20 MiB as text: %v", a)
+	if resp := n.request(t, "GET", "/api/v1/config/much?raw", ""); resp.status != 413 || !strings.Contains(string(resp.body), "to read it in pages") {
+		t.Errorf("raw GET of a 20 MiB namespace: got %v, want 413", resp)
 	}
-	if a := n.request(t, "PUT", "/api/v1/config/much-2?from=much&key=k1&key=k2", ""); a.status != 200 {
-		t.Errorf("two keys of the same: %v", a)
+	if resp := n.request(t, "PUT", "/api/v1/config/much-2?from=much&key=k1&key=k2", ""); resp.status != 200 {
+		t.Errorf("write limited to two keys: got %v, want 200", resp)
 	}
-	if a := n.request(t, "PUT", "/api/v1/config/much?from=much@0&key=k1&key=k2&revert=1s", ""); a.status != 200 {
-		t.Errorf("two keys of the same: %v", a)
+	if resp := n.request(t, "PUT", "/api/v1/config/much?from=much@0&key=k1&key=k2&revert=1s", ""); resp.status != 200 {
+		t.Errorf("write limited to two keys: got %v, want 200", resp)
 	}
 	eventually(t, waitTimeout, func() error {
-		if a := n.request(t, "GET", "/api/v1/config/much/k2?consistent", ""); a.status != 200 {
-			return fmt.Errorf("it has not come back: %v", a)
+		if resp := n.request(t, "GET", "/api/v1/config/much/k2?consistent", ""); resp.status != 200 {
+			return fmt.Errorf("k2 has not been reverted yet: %v", resp)
 		}
 		return nil
 	})
@@ -303,27 +306,33 @@ func TestRuleCacheMemory(t *testing.T) {
 		{"repeated class", `[\pL\pN ._-]{1,255}`, "Zoë 7", 20, 10 << 20},
 		{"many classes", strings.Repeat(`\pL`, 200), strings.Repeat("é", 200), 40, 50 << 20},
 	} {
-		var book ruleCache
+		var cache ruleCache
 		before := heap()
 		for i := range tc.rules {
-			r := book.compile(fmt.Sprint(i, tc.text))
+			r := cache.compile(fmt.Sprint(i, tc.text))
 			if !r.allows(fmt.Sprint(i, tc.value)) || r.allows(fmt.Sprint(i, "!")) {
 				t.Fatalf("%s: rule %d matches the wrong values", tc.name, i)
 			}
 			if i%5 != 4 {
 				continue
 			}
-			if held := heap() - before; held > tc.limit {
-				t.Errorf("%s: %d rules retain %d bytes, want at most %d", tc.name, i+1, held, tc.limit)
+			if retained := heap() - before; retained > tc.limit {
+				t.Errorf("%s: %d rules retain %d bytes, want at most %d", tc.name, i+1, retained, tc.limit)
 				break
 			}
 		}
-		runtime.KeepAlive(&book)
+		runtime.KeepAlive(&cache)
 	}
 }
 
-// A steppedContext calls a function each time somebody asks whether it is over, as lists and verifications do between their views.
-type steppedContext struct {
+// An errHookContext calls onErr on every call to Err. Listing and verification call Err between read
+// transactions.
+type errHookContext struct {
 	context.Context
-	asked func()
+	onErr func()
+}
+
+func (c errHookContext) Err() error {
+	c.onErr()
+	return c.Context.Err()
 }

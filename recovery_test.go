@@ -22,30 +22,32 @@ import (
 	"time"
 )
 
-// TestBackupStale: when most nodes are lost, a backup of the last one is there for whoever says that it may lack the newest changes.
+// TestBackupStale checks that after quorum loss, backup fails and suggests -stale, and that -stale
+// backs up the surviving node.
 func TestBackupStale(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	last, file := c.nodes[0], filepath.Join(t.TempDir(), "last.backup")
-	last.put(t, "app", "k", "v")
+	survivor, file := c.nodes[0], filepath.Join(t.TempDir(), "last.backup")
+	survivor.put(t, "app", "k", "v")
 	c.converge()
 	c.nodes[1].kill()
 	c.nodes[2].kill()
-	s := newShell(t, adminKey, last)
+	s := newShell(t, adminKey, survivor)
 	eventually(t, waitTimeout, func() error {
-		code, out, log := s.run("", "backup", file)
-		if code != 1 || !strings.Contains(log, "confman backup -stale") {
-			return fmt.Errorf("backup: exit status %d, %s%s", code, out, log)
+		code, out, stderr := s.run("", "backup", file)
+		if code != 1 || !strings.Contains(stderr, "confman backup -stale") {
+			return fmt.Errorf("backup: exit status %d, %s%s", code, out, stderr)
 		}
 		return nil
 	})
 	if out := s.mustRun("backup", "-stale", file); !strings.HasPrefix(out, "revision 1 is in ") {
-		t.Errorf("backup -stale prints %q", out)
+		t.Errorf("backup -stale printed %q, want revision 1", out)
 	}
 }
 
-// TestFormationKills: nodes that are killed again and again while they begin a cluster have one in the end.
-func TestFormationKills(t *testing.T) {
+// TestBootstrapWithKills checks that a cluster forms even if nodes are killed repeatedly during
+// bootstrap.
+func TestBootstrapWithKills(t *testing.T) {
 	t.Parallel()
 	rng := seededRand(t)
 	for range rounds(1, 20) {
@@ -54,7 +56,7 @@ func TestFormationKills(t *testing.T) {
 			n.start()
 		}
 		for range 5 {
-			time.Sleep(time.Duration(rng.IntN(400)) * time.Millisecond) // when the kill comes is left to chance
+			time.Sleep(time.Duration(rng.IntN(400)) * time.Millisecond) // kill at a random point
 			n := c.nodes[rng.IntN(3)]
 			n.kill()
 			n.start()
@@ -109,8 +111,8 @@ func TestFollowerAheadOfLeader(t *testing.T) {
 	mustContain(t, ahead.waitForFailure(t), "committed changes that the cluster lacks", "from its backup")
 }
 
-// TestTampered checks that a replica with a modified state is isolated until it rejoins empty.
-func TestTampered(t *testing.T) {
+// TestTamperedReplica checks that a replica with a modified state is isolated until it rejoins empty.
+func TestTamperedReplica(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.nodes[0].put(t, "app", "k", "v")
@@ -147,9 +149,9 @@ func TestTampered(t *testing.T) {
 	c.waitReady()
 }
 
-// TestRestoredMembers: the other nodes come into a cluster that was made from a backup by themselves, with empty directories. A
-// forgotten one that holds newer data than the backup neither comes in nor disturbs.
-func TestRestoredMembers(t *testing.T) {
+// TestJoinAfterRestore checks that empty nodes join a restored cluster automatically. A node that
+// was not wiped and has newer data than the backup must neither join nor disrupt it.
+func TestJoinAfterRestore(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	first, forgotten, third := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -162,7 +164,7 @@ func TestRestoredMembers(t *testing.T) {
 		first.start()
 		eventually(t, waitTimeout, first.checkReady)
 	}
-	first.put(t, "app", "k", "behind the backup")
+	first.put(t, "app", "k", "after the backup")
 	c.converge()
 	c.stop()
 	third.wipe()
@@ -180,22 +182,24 @@ func TestRestoredMembers(t *testing.T) {
 	first.waitForMembers(t, "node1", "node2", "node3")
 	for _, n := range c.nodes {
 		if e := n.get(t, "app", "k"); e.Value != "in the backup" {
-			t.Errorf("%s shows %+v", n.id, e)
+			t.Errorf("%s: got %+v, want the value from the backup", n.id, e)
 		}
 	}
 	third.put(t, "app", "k", "new")
 
-	// The node that began the cluster alone loses its disk. What it copies first says that it alone votes, and it must not believe that.
+	// The restored node loses its disk. The first configuration that it replicates lists it as the
+	// only voter, and it must not act on that.
 	first.kill()
 	first.wipe()
 	first.start()
 	c.waitReady()
 	third.waitForMembers(t, "node1", "node2", "node3")
 	if e := first.get(t, "app", "k"); e.Value != "new" {
-		t.Errorf("after the loss of its disk %s shows %+v", first.id, e)
+		t.Errorf("%s after losing its disk: got %+v, want the value new", first.id, e)
 	}
 
-	// The cluster is restored once more, from a backup of everything. An old node that still runs has the same trail, so it may join.
+	// Restore again, from an up-to-date backup. A node that is still running has the same history,
+	// so it may join.
 	backup = first.backup(t, "?consistent").file
 	first.kill()
 	forgotten.kill()
@@ -206,79 +210,81 @@ func TestRestoredMembers(t *testing.T) {
 	third.put(t, "app", "k", "after the second restore")
 }
 
-// TestOldClusterGoesOn: one node is made from a backup while the others go on. It takes no changes and says why, whether they call it or only it can ask them,
-// and after a restart too. When they are gone, it begins the new cluster, which they join with empty directories.
-func TestOldClusterGoesOn(t *testing.T) {
+// TestRestoreWhileOldClusterRuns restores one node from a backup while the old cluster is still running. The
+// node must reject writes and report why, whichever side can reach the other, and also after a
+// restart. Once the old nodes stop, it bootstraps a new cluster that they join empty.
+func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.expectedErrors = []string{"previous cluster is still running"}
 	restored, second, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	second.put(t, "app", "k", "in the backup")
 	backup := second.backup(t, "?consistent").file
-	second.put(t, "app", "k", "behind the backup")
-	usual := *restored
+	second.put(t, "app", "k", "after the backup")
+	original := *restored
 
-	// lists gives the restored node a file of its own with these nodes.
-	lists := func(nodes ...*node) {
-		alone := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{restored}}
-		alone.writeNodeConfigs(func(_ *node, doc map[string]any) {
-			var rows []any
+	// configureNodes gives the restored node its own configuration, listing these nodes.
+	configureNodes := func(nodes ...*node) {
+		single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{restored}}
+		single.writeNodeConfigs(func(_ *node, doc map[string]any) {
+			var entries []any
 			for _, n := range nodes {
-				rows = append(rows, n.configEntry("127.0.0.1"))
+				entries = append(entries, n.configEntry("127.0.0.1"))
 			}
-			withConfig("Cluster", "Nodes", rows)(doc)
+			withConfig("Cluster", "Nodes", entries)(doc)
 		})
 	}
 
-	// givesWay starts the restored node and writes to it until it says who leads the old cluster.
-	givesWay := func(way string) {
+	// checkRejectsWrites starts the restored node and attempts writes until it reports the old
+	// cluster's leader.
+	checkRejectsWrites := func(name string) {
 		t.Helper()
 		restored.start()
 		eventually(t, waitTimeout, func() error {
-			a, err := do("PUT", restored.url+keyPath("app", "second"), adminKey, `{"value":"v"}`)
-			if err == nil && a.status < 300 {
-				t.Fatalf("%s: the restored node takes a change beside the others: %v", way, a)
+			resp, err := do("PUT", restored.url+keyPath("app", "second"), adminKey, `{"value":"v"}`)
+			if err == nil && resp.status < 300 {
+				t.Fatalf("%s: the restored node accepted a write while the old cluster is running: %v", name, resp)
 			}
 			code, st, err := restored.status()
 			if err != nil || code != http.StatusServiceUnavailable || !strings.Contains(st.Reason, "still leads the previous cluster") {
-				return fmt.Errorf("%s: %d %+v (%v)", way, code, st, err)
+				return fmt.Errorf("%s: %d %+v (%v)", name, code, st, err)
 			}
 			return nil
 		})
-		second.put(t, "app", "k", way)
+		second.put(t, "app", "k", name)
 	}
-	for _, m := range []struct {
-		way     string
+	for _, tc := range []struct {
+		name    string
 		prepare func()
 	}{
-		{"it only asks", func() {
+		{"outbound only", func() {
 			restored.assignNewPorts()
-			lists(restored, second, third)
+			configureNodes(restored, second, third)
 		}},
-		{"it is only called", func() {
-			*restored = usual
-			lists(restored)
+		{"inbound only", func() {
+			*restored = original
+			configureNodes(restored)
 		}},
-		{"as usual", func() { restored.args = usual.args }},
+		{"both directions", func() { restored.args = original.args }},
 	} {
 		restored.kill()
-		m.prepare()
+		tc.prepare()
 		restored.restore(t, backup)
-		givesWay(m.way)
+		checkRejectsWrites(tc.name)
 		restored.kill()
-		givesWay(m.way + ", again")
+		checkRejectsWrites(tc.name + ", after restart")
 	}
 
 	second.stop()
 	third.stop()
 	eventually(t, waitTimeout, restored.checkReady)
 	if e := restored.get(t, "app", "k"); e.Value != "in the backup" {
-		t.Errorf("the new cluster begins with %+v", e)
+		t.Errorf("new cluster: got %+v, want the value from the backup", e)
 	}
 	restored.put(t, "app", "k", "new")
-	eventually(t, waitTimeout, func() error { // so that the next start need not look again
-		if text, err := os.ReadFile(filepath.Join(restored.data, "identity")); !strings.Contains(string(text), `"isOnly":true`) {
-			return fmt.Errorf("the node does not note that it is the only one: %s (%v)", text, err)
+	eventually(t, waitTimeout, func() error { // recorded so that the next start can skip the check
+		if identity, err := os.ReadFile(filepath.Join(restored.data, "identity")); !strings.Contains(string(identity), `"isOnly":true`) {
+			return fmt.Errorf("identity = %s, %v; want isOnly set", identity, err)
 		}
 		return nil
 	})
@@ -289,9 +295,9 @@ func TestOldClusterGoesOn(t *testing.T) {
 	c.waitReady()
 }
 
-// TestUnusedServer: a machine takes the place of a lost one, and its package has begun a server of its own there before it got the cluster's configuration.
-// That takes no changes beside the cluster, and says what to do.
-func TestUnusedServer(t *testing.T) {
+// TestReplacementBootstrappedAlone covers a replacement machine whose packaged service bootstrapped a cluster of
+// its own before it got the real configuration. It must reject writes and report why.
+func TestReplacementBootstrappedAlone(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.expectedErrors = []string{"previous cluster is still running", "leader of another cluster", "different history"}
@@ -300,14 +306,14 @@ func TestUnusedServer(t *testing.T) {
 	lost.kill()
 	lost.wipe()
 
-	usual := lost.args
-	alone := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{lost}}
-	alone.writeNodeConfigs(func(n *node, doc map[string]any) {
+	clusterArgs := lost.args
+	single := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: []*node{lost}}
+	single.writeNodeConfigs(func(n *node, doc map[string]any) {
 		withConfig("Cluster", "Nodes", []any{n.configEntry("127.0.0.1")})(doc)
 	})
 	others := c.live()
 	for _, n := range others {
-		n.pause() // a node that they have called begins nothing
+		n.pause() // a node does not bootstrap once a peer has contacted it
 	}
 	lost.start()
 	eventually(t, waitTimeout, lost.checkReady)
@@ -318,24 +324,25 @@ func TestUnusedServer(t *testing.T) {
 	}
 	waitForLeader(t, others)
 
-	lost.args = usual
+	lost.args = clusterArgs
 	lost.start()
 	lost.waitForStatus(t, http.StatusServiceUnavailable, "bootstrapped its own cluster")
-	if a, err := do("PUT", lost.url+keyPath("app", "k"), adminKey, `{"value":"lost"}`); err == nil && a.status < 300 {
-		t.Errorf("it takes a change beside the cluster: %v", a)
+	if resp, err := do("PUT", lost.url+keyPath("app", "k"), adminKey, `{"value":"lost"}`); err == nil && resp.status < 300 {
+		t.Errorf("the replacement accepted a write outside the cluster: %v", resp)
 	}
 	lost.kill()
 	lost.wipe()
 	lost.start()
 	c.waitReady()
 	if e := lost.get(t, "app", "k"); e.Value != "v" {
-		t.Errorf("in the place of the lost node there is %+v", e)
+		t.Errorf("replacement node: got %+v, want the value v", e)
 	}
 }
 
-// TestOldFiles: two nodes of three, whose files do not list the two that came later, lose their disks while the third is away. They
-// are a majority of their files, and begin no new cluster beside the one that calls them.
-func TestOldFiles(t *testing.T) {
+// TestOutdatedConfigFiles covers outdated configuration files that list only three of five members. Two of the
+// three lose their disks while the third is down. They form a quorum according to their files, but
+// must not bootstrap a second cluster while the real one is contacting them.
+func TestOutdatedConfigFiles(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	first := c.nodes[0]
@@ -353,40 +360,41 @@ func TestOldFiles(t *testing.T) {
 		n.start()
 	}
 	first.waitForStatus(t, http.StatusServiceUnavailable, "considers this node a member")
-	time.Sleep(bootstrapGrace + time.Second) // what must not happen has no bell
-	if text := first.logOutput(); strings.Count(text, "bootstrapping a new cluster") != 1 {
-		t.Fatal("node1 begins a cluster of its own")
+	time.Sleep(bootstrapGrace + time.Second) // there is no event to wait for
+	if strings.Count(first.logOutput(), "bootstrapping a new cluster") != 1 {
+		t.Fatal("node1 did not bootstrap exactly once")
 	}
 	c.nodes[2].start()
 	c.waitReady()
 	first.waitForMembers(t, "node1", "node2", "node3", "node4", "node5")
 	if e := first.get(t, "app", "k"); e.Value != "v" {
-		t.Errorf("%+v", e)
+		t.Errorf("got %+v, want the value v", e)
 	}
 }
 
-// TestMembersUnderLoad: three nodes become five and three again, one is replaced by a new one under its id, and the power of all
-// fails, while clients write. Each round begins with the nodes that the one before has left.
-func TestMembersUnderLoad(t *testing.T) {
+// TestMembershipChangesUnderLoad changes membership while clients write. Each round grows the cluster from
+// three nodes to five, replaces a node under the same ID, shrinks back to three and then simulates
+// a power failure on every node.
+func TestMembershipChangesUnderLoad(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	c := startCluster(t, 3)
 	load := startWorkload(c, 4)
-	enter := func(id string) {
+	add := func(id string) {
 		t.Helper()
-		at := c.nodes[0]
-		at.addMember(t, c.startJoiningNode(id, at), "")
+		seed := c.nodes[0]
+		seed.addMember(t, c.startJoiningNode(id, seed), "")
 		load.setTargets(c.nodes)
 	}
-	leave := func(n *node) {
+	remove := func(n *node) {
 		t.Helper()
 		c.nodes = slices.DeleteFunc(slices.Clone(c.nodes), func(o *node) bool { return o == n })
 		load.setTargets(c.nodes)
-		if a := c.nodes[0].request(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); a.status != http.StatusNoContent && a.status != http.StatusNotFound {
-			t.Fatalf("DELETE of %s: %v", n.id, a)
+		if resp := c.nodes[0].request(t, "DELETE", "/api/v1/cluster/nodes/"+n.id, ""); resp.status != http.StatusNoContent && resp.status != http.StatusNotFound {
+			t.Fatalf("removing %s: got %v, want 204 or 404", n.id, resp)
 		}
 		n.kill()
 	}
-	settled := func() {
+	waitSettled := func() {
 		t.Helper()
 		var ids []string
 		for _, n := range c.nodes {
@@ -398,20 +406,20 @@ func TestMembersUnderLoad(t *testing.T) {
 	}
 	for round := range 5 {
 		for i := range 2 {
-			enter(fmt.Sprintf("node%d", 4+2*round+i))
-			settled()
+			add(fmt.Sprintf("node%d", 4+2*round+i))
+			waitSettled()
 		}
 		lost := c.nodes[2]
 		lost.kill()
 		load.awaitWrites(50)
-		leave(lost)
+		remove(lost)
 		lost.wipe()
-		enter(lost.id) // at other ports
-		settled()
-		leave(c.leader())
-		settled()
-		leave(c.followers()[0])
-		settled()
+		add(lost.id) // on new ports
+		waitSettled()
+		remove(c.leader())
+		waitSettled()
+		remove(c.followers()[0])
+		waitSettled()
 		for _, n := range c.nodes {
 			n.kill()
 			if err := os.Remove(filepath.Join(n.data, "state.mark")); err != nil {
@@ -419,61 +427,64 @@ func TestMembersUnderLoad(t *testing.T) {
 			}
 		}
 		c.start()
-		settled()
+		waitSettled()
 	}
 	load.check()
 }
 
-// TestAddresses: nodes whose files name the same hosts differently form one cluster, in whatever order they start. One that moves is
-// found though only its own file is changed, and all find each other when all have moved.
-func TestAddresses(t *testing.T) {
+// TestNodeAddressChanges checks that nodes form one cluster even if their configuration files use different
+// names for the same hosts. A node that moves is found when only its own file is updated, and the
+// cluster recovers when every node moves at once.
+func TestNodeAddressChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	names := map[string]string{"node1": "127.0.0.1", "node2": "localhost", "node3": "127.0.0.3"} // of this machine, in each node's file
-	write := func(files ...*node) {
-		of := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: files}
-		of.writeNodeConfigs(func(n *node, doc map[string]any) {
-			var rows []any
+	// Each node's file uses a different name for this machine.
+	hosts := map[string]string{"node1": "127.0.0.1", "node2": "localhost", "node3": "127.0.0.3"}
+	writeConfigs := func(nodes ...*node) {
+		subset := &cluster{tb: t, dir: c.dir, doc: c.doc, nodes: nodes}
+		subset.writeNodeConfigs(func(n *node, doc map[string]any) {
+			var entries []any
 			for _, m := range c.nodes {
-				rows = append(rows, m.configEntry(names[n.id]))
+				entries = append(entries, m.configEntry(hosts[n.id]))
 			}
 			if n.id == "node2" {
-				slices.Reverse(rows)
+				slices.Reverse(entries)
 			}
-			withConfig("Cluster", "Nodes", rows)(doc)
+			withConfig("Cluster", "Nodes", entries)(doc)
 			withConfig("Cluster", "Listen", "0.0.0.0")(doc)
 		})
 	}
-	// known waits until all nodes show where each one is, by its own file, and that this one leads.
-	known := func(leader *node) {
+	// waitForAddresses waits until every node reports the given leader, and lists each member at
+	// the address from that member's own file.
+	waitForAddresses := func(leader *node) {
 		t.Helper()
 		for _, n := range c.nodes {
 			eventually(t, waitTimeout, func() error {
-				if c.leader() != leader { // an election may come at any time
+				if c.leader() != leader { // an election can happen at any time
 					leader.moveLeader(t, leader)
 				}
 				for i, row := range n.clusterStatus(t).Nodes {
-					at := c.nodes[i]
-					api, raft := at.ports()
-					if row.ID != at.id || row.Address != names[at.id] || row.APIPort != api || row.RaftPort != raft || !row.Voter {
-						return fmt.Errorf("%s shows %+v for %s, which is at %s", n.id, row, at.id, at.api)
+					member := c.nodes[i]
+					api, raft := member.ports()
+					if row.ID != member.id || row.Address != hosts[member.id] || row.APIPort != api || row.RaftPort != raft || !row.Voter {
+						return fmt.Errorf("%s reports %+v, want %s at %s", n.id, row, member.id, member.api)
 					}
 				}
 				api, _ := leader.ports()
-				want := "http://" + hostPort(names[leader.id], api)
+				want := "http://" + hostPort(hosts[leader.id], api)
 				if _, st, err := n.status(); err != nil || st.Leader != want {
-					return fmt.Errorf("%s names the leader %q, want %q (%v)", n.id, st.Leader, want, err)
+					return fmt.Errorf("%s reports leader %q, want %q (%v)", n.id, st.Leader, want, err)
 				}
 				return nil
 			})
 		}
 	}
-	write(c.nodes...)
+	writeConfigs(c.nodes...)
 	first, second, third := c.nodes[2], c.nodes[0], c.nodes[1]
 	first.start()
 	first.waitForStatus(t, http.StatusServiceUnavailable, "waiting for the other nodes")
-	if a, err := do("GET", first.url+"/health", "", ""); err != nil || a.status != http.StatusOK {
-		t.Errorf("/health of one of three: %v, %v", a, err)
+	if resp, err := do("GET", first.url+"/health", "", ""); err != nil || resp.status != http.StatusOK {
+		t.Errorf("/health before bootstrap: got %v, %v; want 200", resp, err)
 	}
 	second.start()
 	c.waitReady()
@@ -482,30 +493,31 @@ func TestAddresses(t *testing.T) {
 	c.waitReady()
 	c.converge()
 	if e := third.get(t, "early", "k"); e.Value != "before the third" {
-		t.Errorf("the third shows %+v", e)
+		t.Errorf("late joiner: got %+v, want the earlier write", e)
 	}
-	known(c.leader())
+	waitForAddresses(c.leader())
 
 	load := startWorkload(c, 4)
 	load.awaitWrites(20)
 	moved := c.followers()[0]
 	moved.stop()
 	moved.assignNewPorts()
-	write(moved)
+	writeConfigs(moved)
 	load.setTargets(c.nodes)
 	moved.start()
 	c.waitReady()
 	load.awaitWrites(20)
 	moved.moveLeader(t, moved)
-	known(moved)
+	waitForAddresses(moved)
 	load.awaitWrites(20)
 
-	// A node moves whose vote is needed, so no leader can say where it is. The last one had written on for a moment, and only it can lead.
+	// Move a node that is needed for quorum, so that no leader can announce its new address. The
+	// remaining node has the longest log, so only it can be elected.
 	down := c.followers()
 	down[0].stop()
 	down[1].stop()
 	down[1].assignNewPorts()
-	write(down[1])
+	writeConfigs(down[1])
 	load.setTargets(c.nodes)
 	down[1].start()
 	eventually(t, waitTimeout, down[1].checkReady)
@@ -517,69 +529,72 @@ func TestAddresses(t *testing.T) {
 	for _, n := range c.nodes {
 		n.assignNewPorts()
 	}
-	write(c.nodes...)
+	writeConfigs(c.nodes...)
 	load.setTargets(c.nodes)
 	c.start()
-	known(c.leader())
+	waitForAddresses(c.leader())
 	load.awaitWrites(20)
 	load.check()
 }
 
-// TestOldCopy: two nodes of three go on without a confirmed change, because one was off and the other went back to an older copy of its disk. The third, which has
-// applied that change, ends instead of forgetting it, also if nobody writes.
-func TestOldCopy(t *testing.T) {
+// TestOldDiskImage loses a committed write: one node missed it and another is restored from an old disk
+// image, and the two form a quorum. The third node, which applied the write, must exit rather than
+// discard it, even if there are no further writes.
+func TestOldDiskImage(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, fastElections)
 	c.nodes[0].put(t, "app", "before", "x")
 	c.converge()
-	faithful, others := c.roles()
-	restored, off := others[0], others[1]
+	intact, others := c.roles()
+	restored, offline := others[0], others[1]
 
-	off.stop()
+	offline.stop()
 	restored.stop()
-	old := filepath.Join(t.TempDir(), "copy")
+	image := filepath.Join(t.TempDir(), "copy")
 	copyDir := func(from, to string) {
 		t.Helper()
 		if out, err := exec.Command("cp", "-a", from, to).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	copyDir(restored.data, old)
+	copyDir(restored.data, image)
 	restored.start()
 	eventually(t, waitTimeout, restored.checkReady)
-	waitForLeader(t, []*node{faithful, restored}).put(t, "app", "lost", "x")
+	waitForLeader(t, []*node{intact, restored}).put(t, "app", "lost", "x")
 	var before readyDoc
 	eventually(t, waitTimeout, func() (err error) {
-		_, before, err = faithful.status()
+		_, before, err = intact.status()
 		if err != nil || before.Revision != 2 {
 			return fmt.Errorf("%+v, %v", before, err)
 		}
 		return nil
 	})
 	restored.stop()
-	faithful.stop()
+	intact.stop()
 	restored.wipe()
-	copyDir(old, restored.data)
+	copyDir(image, restored.data)
 
-	// Whoever led last has the newest log, and would have the others end. So the next leader has a later term, as after many elections.
+	// The last leader has the newest log and would win an election. Raise the term, as many
+	// elections would, so that the other two stay in charge.
 	restored.setTerm(before.Term + 100)
 	restored.start()
-	off.start()
-	waitForLeader(t, []*node{restored, off})
+	offline.start()
+	waitForLeader(t, []*node{restored, offline})
 
-	faithful.start()
-	mustContain(t, faithful.waitForFailure(t), "committed changes that the cluster lacks", "from its backup", "move this node's data directory away")
+	intact.start()
+	mustContain(t, intact.waitForFailure(t), "committed changes that the cluster lacks", "from its backup", "move this node's data directory away")
 
-	// What it had is still there.
-	faithful.start()
-	mustContain(t, faithful.waitForFailure(t), "committed changes that the cluster lacks")
-	faithful.wipe()
-	faithful.start()
+	// The node has kept its data, so it fails the same way again.
+	intact.start()
+	mustContain(t, intact.waitForFailure(t), "committed changes that the cluster lacks")
+	intact.wipe()
+	intact.start()
 	c.waitReady()
 }
 
-// TestSecretRotation changes the secret of a cluster under load, in three steps. No write fails, and what the old secret opened is
-// shut. A mistake, such as a file without a secret, changes nothing.
+// TestSecretRotation rotates the cluster secret in three steps, under load. No write may fail, and
+// connections that use the old secret must be closed. A configuration without a secret is rejected
+// and changes nothing.
 func TestSecretRotation(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, stableLeader, withTrustedProxies)
@@ -591,7 +606,7 @@ func TestSecretRotation(t *testing.T) {
 	c.checkSecretRemovalRejected(c.nodes[0])
 	load.awaitWrites(50)
 
-	var old []net.Conn // by the old secret, made when it is about to go
+	var oldConns []net.Conn // opened with the old secret just before it is removed
 	for _, secrets := range [][]string{{clusterSecret, otherSecret}, {otherSecret, clusterSecret}, {otherSecret}} {
 		c.configure(plaintext, withConfig("Cluster", "Secrets", secrets))
 		if len(secrets) == 1 {
@@ -601,7 +616,7 @@ func TestSecretRotation(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer conn.Close()
-				old = append(old, conn)
+				oldConns = append(oldConns, conn)
 			}
 		}
 		for _, n := range c.nodes {
@@ -611,35 +626,36 @@ func TestSecretRotation(t *testing.T) {
 			load.awaitWrites(50)
 		}
 	}
-	for i, conn := range old {
+	for i, conn := range oldConns {
 		conn.SetReadDeadline(time.Now().Add(waitTimeout))
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a connection to %s by the old secret is open still (%v)", c.nodes[i].id, err)
+			t.Errorf("a connection to %s with the old secret is still open (%v)", c.nodes[i].id, err)
 		}
 	}
 	for _, n := range c.nodes {
 		if err := pingPeer(newPeerNetwork(t, otherNodeID(n), c.nodes, clusterSecret, otherSecret), n.id); err == nil || !strings.Contains(err.Error(), "bad certificate") {
-			t.Errorf("%s takes the old secret: %v", n.id, err)
+			t.Errorf("%s with the old secret: got %v, want bad certificate", n.id, err)
 		}
 		if err := pingPeer(newPeerNetwork(t, otherNodeID(n), c.nodes, otherSecret), n.id); err != nil {
-			t.Errorf("%s refuses the new secret: %v", n.id, err)
+			t.Errorf("%s rejects the new secret: %v", n.id, err)
 		}
 		if strings.Contains(n.logOutput(), otherSecret) {
-			t.Errorf("the log of %s holds the secret", n.id)
+			t.Errorf("the log of %s contains the secret", n.id)
 		}
 	}
 	load.check()
-	if _, after, _ := c.leader().status(); len(load.unknown) > 0 && after.Term == before.Term { // an election may come at any time
-		t.Errorf("%d writes of unknown outcome: %v", len(load.unknown), load.unknown)
+	if _, after, _ := c.leader().status(); len(load.unknown) > 0 && after.Term == before.Term { // an election can happen at any time
+		t.Errorf("%d writes have an unknown outcome without an election: %v", len(load.unknown), load.unknown)
 	}
-	n := c.followers()[0] // a node that starts now is one of them
+	n := c.followers()[0] // a restarted node rejoins with the new secret
 	n.stop()
 	n.start()
 	c.waitReady()
 }
 
-// TestLostDisks: a node that has lost its disk votes for nobody who lacks what it had acknowledged, and a majority of such nodes
-// does not begin anew beside one that has data.
+// TestLostDisks checks that a node that lost its disk does not help elect a candidate that lacks
+// writes it had acknowledged, and that a majority of empty nodes does not bootstrap a new cluster
+// while another node has data.
 func TestLostDisks(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, fastElections)
@@ -648,7 +664,8 @@ func TestLostDisks(t *testing.T) {
 	a, others := c.roles()
 	b, laggard := others[0], others[1]
 
-	// The writes are on a and b, b is wiped and a is down. The two that are left are a majority, and neither may lead.
+	// Only a and b have the writes. Then b is wiped and a goes down. The remaining two are a
+	// majority, but neither may become leader.
 	laggard.pause()
 	for i := range 20 {
 		a.put(t, "app", fmt.Sprint("k", i), fmt.Sprint(i))
@@ -659,16 +676,16 @@ func TestLostDisks(t *testing.T) {
 	laggard.resume()
 	b.start()
 	b.waitForStatus(t, http.StatusServiceUnavailable, "node "+laggard.id+" has data")
-	tries := func() int { return strings.Count(laggard.logOutput(), "entering candidate state") }
-	before := tries()
+	elections := func() int { return strings.Count(laggard.logOutput(), "entering candidate state") }
+	before := elections()
 	eventually(t, waitTimeout, func() error {
 		for _, n := range []*node{b, laggard} {
 			if _, st, err := n.status(); err == nil && st.Role == "leader" {
-				t.Fatalf("without %s, %s says %+v", a.id, n.id, st)
+				t.Fatalf("%s became leader while %s is down: %+v", n.id, a.id, st)
 			}
 		}
-		if n := tries() - before; n < 4 {
-			return fmt.Errorf("%s has stood for election %d times", laggard.id, n)
+		if n := elections() - before; n < 4 {
+			return fmt.Errorf("%s started %d elections, want at least 4", laggard.id, n)
 		}
 		return nil
 	})
@@ -678,17 +695,17 @@ func TestLostDisks(t *testing.T) {
 	for _, n := range c.nodes {
 		for i := range 20 {
 			if e := n.get(t, "app", fmt.Sprint("k", i)); e.Value != fmt.Sprint(i) {
-				t.Errorf("%s shows %+v", n.id, e)
+				t.Errorf("%s: got %+v, want the value %d", n.id, e, i)
 			}
 		}
 	}
 	a.waitForMembers(t, "node1", "node2", "node3")
-	a.kill() // b's vote is worth something: without it there is no majority
+	a.kill() // the next write needs b's vote for quorum
 	b.put(t, "app", "after", "x")
 	a.start()
 	c.waitReady()
 
-	// Two have lost their disks, and the third one alone takes no writes.
+	// Two nodes lose their disks. The third cannot accept writes alone.
 	c.stop()
 	b.wipe()
 	laggard.wipe()
@@ -698,15 +715,16 @@ func TestLostDisks(t *testing.T) {
 	for _, n := range []*node{b, laggard} {
 		n.waitForStatus(t, http.StatusServiceUnavailable, "node "+a.id+" has data")
 	}
-	if got, err := do("PUT", a.url+keyPath("app", "last"), adminKey, `{"value":"y"}`); err != nil || got.status != http.StatusServiceUnavailable {
-		t.Errorf("a write at the node that is left: %v, %v", got, err)
+	if resp, err := do("PUT", a.url+keyPath("app", "last"), adminKey, `{"value":"y"}`); err != nil || resp.status != http.StatusServiceUnavailable {
+		t.Errorf("write to the surviving node: got %v, %v; want 503", resp, err)
 	}
-	a.kill() // while it starts again, say, the two are most of all nodes
+	a.kill() // as during a restart; the empty nodes are still a majority
 	for _, n := range []*node{b, laggard} {
 		n.waitForStatus(t, http.StatusServiceUnavailable, "another node had data")
 	}
 
-	// A backup brings them back, as in TestRestoredMembers. A copy of the directory does not: it would vote with what that node knew.
+	// Recovery needs a backup, as in TestJoinAfterRestore. A copy of another node's directory is
+	// rejected, because it contains that node's voting state.
 	c.stop()
 	b.wipe()
 	if err := os.CopyFS(b.data, os.DirFS(a.data)); err != nil {
@@ -714,63 +732,64 @@ func TestLostDisks(t *testing.T) {
 	}
 	code, _, stderr := runNode(t, t.TempDir(), b.args...)
 	if code != 1 || !strings.Contains(stderr, "holds the data of node "+a.id) {
-		t.Errorf("a start with the data of %s: exit status %d, %s", a.id, code, stderr)
+		t.Errorf("starting with the data of %s: got exit status %d, %s; want 1", a.id, code, stderr)
 	}
 	b.wipe()
 }
 
-// TestRemove: a leader can be removed, stays out with an empty directory until it is added again, and no change leaves fewer live voters than a quorum.
-func TestRemove(t *testing.T) {
+// TestRemoveAndDemoteNodes checks that the leader can be removed and stays out, even when wiped, until it is
+// added again. A membership change that would lose quorum requires ?force.
+func TestRemoveAndDemoteNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
-	gone, others := c.roles()
-	beside := others[0]
-	beside.put(t, "app", "k", "v")
+	removed, others := c.roles()
+	peer := others[0]
+	peer.put(t, "app", "k", "v")
 	eventually(t, waitTimeout, func() error { // the cluster may still be adding a node
-		a, err := do("DELETE", beside.url+"/api/v1/cluster/nodes/"+gone.id, adminKey, "")
-		if err == nil && a.status != http.StatusNoContent && a.status != http.StatusNotFound {
-			err = errors.New(a.String())
+		resp, err := do("DELETE", peer.url+"/api/v1/cluster/nodes/"+removed.id, adminKey, "")
+		if err == nil && resp.status != http.StatusNoContent && resp.status != http.StatusNotFound {
+			err = errors.New(resp.String())
 		}
 		return err
 	})
-	left := []string{others[0].id, others[1].id}
-	beside.waitForMembers(t, left...)
-	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
-	beside.wantMembershipError(t, "PUT", "nodes/"+gone.id, gone.memberBody(""), 409, "already has data")
-	gone.kill()
-	gone.start()
-	gone.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
-	gone.kill()
-	gone.wipe()
-	gone.start()
-	gone.waitForStatus(t, http.StatusServiceUnavailable, "confman node add "+gone.id)
-	others[1].waitForMembers(t, left...)
-	beside.addMember(t, gone, "")
+	remaining := []string{others[0].id, others[1].id}
+	peer.waitForMembers(t, remaining...)
+	removed.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
+	peer.wantMembershipError(t, "PUT", "nodes/"+removed.id, removed.memberBody(""), 409, "already has data")
+	removed.kill()
+	removed.start()
+	removed.waitForStatus(t, http.StatusServiceUnavailable, "was removed")
+	removed.kill()
+	removed.wipe()
+	removed.start()
+	removed.waitForStatus(t, http.StatusServiceUnavailable, "confman node add "+removed.id)
+	others[1].waitForMembers(t, remaining...)
+	peer.addMember(t, removed, "")
 	c.waitReady()
-	beside.waitForMembers(t, "node1", "node2", "node3")
+	peer.waitForMembers(t, "node1", "node2", "node3")
 
-	// A leader gives its own vote away by its word to the next one.
+	// A leader can demote itself by transferring leadership first.
 	leader := c.leader()
-	eventually(t, waitTimeout, func() error { // the connection to it may break when it steps down
-		a, err := do("PUT", leader.url+"/api/v1/cluster/nodes/"+leader.id, adminKey, leader.memberBody(`,"voter":false`))
-		if err != nil || a.status != http.StatusOK {
-			return fmt.Errorf("a leader that is to lose its vote: %v, %v", a, err)
+	eventually(t, waitTimeout, func() error { // the connection may break when it steps down
+		resp, err := do("PUT", leader.url+"/api/v1/cluster/nodes/"+leader.id, adminKey, leader.memberBody(`,"voter":false`))
+		if err != nil || resp.status != http.StatusOK {
+			return fmt.Errorf("demoting the leader: got %v, %v; want 200", resp, err)
 		}
 		return nil
 	})
 	if got := c.leader(); got == leader {
-		t.Errorf("%s leads without a vote", got.id)
+		t.Errorf("non-voter %s is still the leader", got.id)
 	}
-	beside.addMember(t, leader, "")
+	peer.addMember(t, leader, "")
 	c.waitReady()
 
-	// A dead node loses its vote at once, so that it counts no more.
+	// A dead node can be demoted immediately, so that it no longer counts toward quorum.
 	leader, others = c.roles()
 	others[0].kill()
-	eventually(t, waitTimeout, func() error { // the one that lives must answer within a second
-		a := leader.request(t, "PUT", "/api/v1/cluster/nodes/"+others[0].id, others[0].memberBody(`,"voter":false`))
-		if a.status != http.StatusOK || !bytes.Contains(a.body, []byte(`"voter":false`)) {
-			return fmt.Errorf("a dead node that is to lose its vote: %v", a)
+	eventually(t, waitTimeout, func() error { // the live follower must respond within a second
+		resp := leader.request(t, "PUT", "/api/v1/cluster/nodes/"+others[0].id, others[0].memberBody(`,"voter":false`))
+		if resp.status != http.StatusOK || !bytes.Contains(resp.body, []byte(`"voter":false`)) {
+			return fmt.Errorf("demoting a dead node: got %v, want 200 and a non-voter", resp)
 		}
 		return nil
 	})
@@ -794,23 +813,24 @@ func TestRemove(t *testing.T) {
 		}
 		return nil
 	})
-	// Forced, it is done when the dead one is back.
-	if a := leader.request(t, "DELETE", "/api/v1/cluster/nodes/"+others[1].id+"?force", ""); a.status != http.StatusGatewayTimeout {
-		t.Errorf("DELETE with ?force: %v, want 504, since no majority of those that are left is there", a)
+	// A forced removal commits once the dead node returns.
+	if resp := leader.request(t, "DELETE", "/api/v1/cluster/nodes/"+others[1].id+"?force", ""); resp.status != http.StatusGatewayTimeout {
+		t.Errorf("DELETE with ?force: got %v, want 504 because the remaining nodes lack quorum", resp)
 	}
 	others[1].kill()
 	others[0].start()
 	c.waitReady()
-	left = []string{leader.id, others[0].id}
-	slices.Sort(left)
-	leader.waitForMembers(t, left...)
-	if e := leader.lastEvent(t, ""); e.Action != "node.remove" || e.Key != others[1].id || e.Actor != "ops@test" || e.OldValue == nil || !strings.Contains(*e.OldValue, `"voter":true`) {
-		t.Errorf("the trail has %s", e.raw)
+	remaining = []string{leader.id, others[0].id}
+	slices.Sort(remaining)
+	leader.waitForMembers(t, remaining...)
+	if e := leader.lastEvent(t, ""); e.Action != "node.remove" || e.Key != others[1].id || e.Actor != "ops@test" ||
+		e.OldValue == nil || !strings.Contains(*e.OldValue, `"voter":true`) {
+		t.Errorf("last audit event = %s, want the node's removal", e.raw)
 	}
 }
 
-// TestMembersMistaken: what an operator with bad luck asks for. Nothing of it is done.
-func TestMembersMistaken(t *testing.T) {
+// TestInvalidMembershipChanges checks that invalid membership changes are rejected and have no effect.
+func TestInvalidMembershipChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, withConfig("Cluster", "LowerElectionTimeout", 3*electionTimeout))
 	c.expectedErrors = append(c.expectedErrors, "disk nearly full")
@@ -819,30 +839,30 @@ func TestMembersMistaken(t *testing.T) {
 			withConfig("Storage", "MinFreeMiB", 1<<30)(doc)
 		}
 	})
-	other := startCluster(t, 1, withConfig("Cluster", "Secret", clusterSecret)) // of the same names, with the same secret
+	other := startCluster(t, 1, withConfig("Cluster", "Secret", clusterSecret)) // same node IDs, same secret
 	c.start()
-	eventually(t, waitTimeout, func() error { // for a node that takes deletes only does not go on leading
+	eventually(t, waitTimeout, func() error { // a leader that is low on disk space steps down
 		if c.leader() == c.nodes[0] {
-			return errors.New("node1 leads")
+			return errors.New("node1 is still the leader")
 		}
 		return nil
 	})
-	lone, leader, beside := other.nodes[0], c.leader(), c.nodes[1]
-	if leader == beside {
-		beside = c.nodes[2]
+	foreign, leader, follower := other.nodes[0], c.leader(), c.nodes[1]
+	if leader == follower {
+		follower = c.nodes[2]
 	}
-	lone.put(t, "app", "k", "another")
+	foreign.put(t, "app", "k", "another")
 	leader.put(t, "app", "k", "v")
 	dead := &node{tb: t, id: "node9"}
 	dead.assignNewPorts()
-	for _, m := range []struct {
-		at                 *node
+	for _, tc := range []struct {
+		target             *node
 		method, path, body string
 		status             int
-		part               string
+		phrase             string
 	}{
 		{leader, "PUT", "nodes/node9", dead.memberBody(""), 409, "cannot reach"},
-		{leader, "PUT", "nodes/node9", beside.memberBody(""), 409, beside.id},
+		{leader, "PUT", "nodes/node9", follower.memberBody(""), 409, follower.id},
 		{leader, "PUT", "nodes/Node1", dead.memberBody(""), 409, "node1"},
 		{leader, "PUT", "nodes/node9", `{"apiPort":1,"raftPort":2}`, 400, "address"},
 		{leader, "PUT", "nodes/node9", `{"address":"a b","apiPort":1,"raftPort":2}`, 422, "Address"},
@@ -853,63 +873,70 @@ func TestMembersMistaken(t *testing.T) {
 		{leader, "POST", "leader", `{"node":"node1"}`, 409, "disk"},
 		{leader, "POST", "leader", `{}`, 400, `{\"node\":\"node2\"}`},
 		{leader, "PUT", "nodes/" + leader.id, dead.memberBody(""), 409, "is configured as"},
-		{leader, "PUT", "nodes/" + beside.id, dead.memberBody(""), 409, "cannot reach"},
-		{lone, "PUT", "nodes/node2", c.nodes[1].memberBody(""), 409, "single-node cluster"},
-		{lone, "DELETE", "nodes/node1", "", 409, "last voter"},
+		{leader, "PUT", "nodes/" + follower.id, dead.memberBody(""), 409, "cannot reach"},
+		{foreign, "PUT", "nodes/node2", c.nodes[1].memberBody(""), 409, "single-node cluster"},
+		{foreign, "DELETE", "nodes/node1", "", 409, "last voter"},
 	} {
-		m.at.wantMembershipError(t, m.method, m.path, m.body, m.status, m.part)
+		tc.target.wantMembershipError(t, tc.method, tc.path, tc.body, tc.status, tc.phrase)
 	}
-	leader.wantMembershipError(t, "PUT", "nodes/node1", lone.memberBody(""), 409, "another cluster")
-	// A second node of the same id would confirm what the first one does not have.
-	second := &node{tb: t, id: beside.id, cwd: c.dir, data: filepath.Join(c.dir, "second", beside.id), out: filepath.Join(c.dir, "second.out"), log: filepath.Join(c.dir, "second.log")}
-	second.assignNewPorts()
-	both := &cluster{tb: t, dir: t.TempDir(), doc: c.doc, nodes: []*node{second}}
-	both.writeNodeConfigs(func(_ *node, doc map[string]any) {
-		withConfig("Cluster", "Nodes", []any{leader.configEntry("127.0.0.1"), second.configEntry("127.0.0.1")})(doc)
-		withConfig("Storage", "DataPath", filepath.Dir(second.data))(doc)
+	leader.wantMembershipError(t, "PUT", "nodes/node1", foreign.memberBody(""), 409, "another cluster")
+	// A second node with the same ID would acknowledge entries that the first one lacks.
+	duplicate := &node{tb: t, id: follower.id, cwd: c.dir, data: filepath.Join(c.dir, "second", follower.id),
+		out: filepath.Join(c.dir, "second.out"), log: filepath.Join(c.dir, "second.log")}
+	duplicate.assignNewPorts()
+	duplicateCluster := &cluster{tb: t, dir: t.TempDir(), doc: c.doc, nodes: []*node{duplicate}}
+	duplicateCluster.writeNodeConfigs(func(_ *node, doc map[string]any) {
+		withConfig("Cluster", "Nodes", []any{leader.configEntry("127.0.0.1"), duplicate.configEntry("127.0.0.1")})(doc)
+		withConfig("Storage", "DataPath", filepath.Dir(duplicate.data))(doc)
 	})
-	second.start()
-	defer second.kill()
-	second.waitForStatus(t, http.StatusServiceUnavailable, "another node at "+beside.raft)
+	duplicate.start()
+	defer duplicate.kill()
+	duplicate.waitForStatus(t, http.StatusServiceUnavailable, "another node at "+follower.raft)
 	leader.waitForMembers(t, "node1", "node2", "node3")
 	if rev := leader.clusterStatus(t).Revision; rev != 1 {
-		t.Errorf("what was refused has left revision %d, want 1", rev)
+		t.Errorf("revision after rejected changes = %d, want 1", rev)
 	}
 }
 
-// TestDamagedPages turns one bit over in a state file. If it is in a record, its key included, by which bbolt finds its way to
-// others, no reader gets a wrong answer: each is the right one or none. If it is in what a page says of its records, so that some of
-// them may be missing, that holds for a store that is opened then, or the file is made again.
-func TestDamagedPages(t *testing.T) {
+// TestCorruptPages flips single bits in the state file and checks that every read returns either
+// the correct response or an error. Flips in a record, including the key that bbolt navigates by,
+// are applied to an open store. Flips in a page header can hide records, so they are applied before
+// the store is opened, which may rebuild the file.
+func TestCorruptPages(t *testing.T) {
 	t.Parallel()
-	r := seededRand(t)
+	rng := seededRand(t)
 	w := newTestStore(t, t.TempDir())
 	for i := range 300 {
 		w.apply(setCommand([]string{"app", "bpp", "cpp"}[i%3], fmt.Sprintf("k%03d", i/2), strings.Repeat(fmt.Sprint(i), 40)))
 	}
-	paths := []string{"/api/v1/config/app?limit=10000&", "/api/v1/config/cpp?limit=60&", "/api/v1/config/bpp?prefix=k1&", "/api/v1/namespaces?", "/api/v1/namespaces/bpp/keys?",
-		"/api/v1/namespaces/bpp?", "/api/v1/audit/app?limit=1000&", "/api/v1/audit/cpp?limit=30&", "/api/v1/audit?limit=1000&", "/api/v1/audit?limit=20&since=270&",
-		"/api/v1/verify?", "/api/v1/verify?from=100&to=200&", keyPath("bpp", "k400") + "?", "/api/v1/namespaces/nobody?"}
+	paths := []string{
+		"/api/v1/config/app?limit=10000&", "/api/v1/config/cpp?limit=60&", "/api/v1/config/bpp?prefix=k1&",
+		"/api/v1/namespaces?", "/api/v1/namespaces/bpp/keys?", "/api/v1/namespaces/bpp?",
+		"/api/v1/audit/app?limit=1000&", "/api/v1/audit/cpp?limit=30&", "/api/v1/audit?limit=1000&",
+		"/api/v1/audit?limit=20&since=270&", "/api/v1/verify?", "/api/v1/verify?from=100&to=200&",
+		keyPath("bpp", "k400") + "?", "/api/v1/namespaces/nobody?",
+	}
 	for i := 0; i < 150; i += 9 {
 		paths = append(paths, keyPath([]string{"app", "bpp", "cpp"}[i*2%3], fmt.Sprintf("k%03d", i))+"?")
 	}
 	cursors := regexp.MustCompile(`"nextCursor":"[^"]+"`)
-	ask := func(st *store) (said []string) {
+	readAll := func(st *store) (responses []string) {
 		s := newReadOnlyServer(&testStore{tb: t, st: st})
 		for _, path := range paths {
 			req, rec := httptest.NewRequest("GET", path+"stale", nil), httptest.NewRecorder()
 			req.Header.Set("X-API-Key", adminKey)
 			s.ServeHTTP(rec, req)
-			body := cursors.ReplaceAllString(rec.Body.String(), "") // each holds the time of its list
+			body := cursors.ReplaceAllString(rec.Body.String(), "") // cursors contain a timestamp
 			if rec.Code == http.StatusNotFound {
-				body = "" // it has an id of its own
+				body = "" // the body contains a unique request ID
 			}
-			said = append(said, fmt.Sprint(rec.Code, " ", body))
+			responses = append(responses, fmt.Sprint(rec.Code, " ", body))
 		}
-		return said
+		return responses
 	}
-	truth := ask(w.st)
-	// Closed, the file holds the list of its free pages. Without that bbolt itself ends the process where it meets damage at the start.
+	want := readAll(w.st)
+	// Closing writes the freelist. Without it, bbolt scans the file on open and crashes the process
+	// on a corrupt page.
 	if err := w.st.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -922,8 +949,9 @@ func TestDamagedPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	open := newTestStore(t, w.st.dir).st // it sees at once what is written to f
-	// Where the pages begin, each with id[8] flags[2] count[2] overflow[4], and flags[4] pos[4] ksize[4] vsize[4] for each record.
+	live := newTestStore(t, w.st.dir).st // sees writes to f immediately
+	// Find the leaf pages. A page starts with id[8] flags[2] count[2] overflow[4], followed by
+	// flags[4] pos[4] ksize[4] vsize[4] for each record.
 	var leaves []int
 	for page := 2 * 4096; page < len(good); page += 4096 {
 		if head := good[page:]; binary.LittleEndian.Uint16(head[8:]) == 2 && binary.LittleEndian.Uint64(head) == uint64(page/4096) && head[10] > 0 {
@@ -931,49 +959,49 @@ func TestDamagedPages(t *testing.T) {
 		}
 	}
 	if len(leaves) < 20 {
-		t.Fatalf("the file has %d leaf pages of 4096 bytes", len(leaves))
+		t.Fatalf("got %d leaf pages of 4096 bytes, want at least 20", len(leaves))
 	}
 	outcomes := map[string]int{}
 	for round := range rounds(200, 20_000) {
-		page, st, how := leaves[r.IntN(len(leaves))], open, "in use"
+		page, st, state := leaves[rng.IntN(len(leaves))], live, "in use"
 		records := page + 16 + 16*int(binary.LittleEndian.Uint16(good[page+10:]))
-		at, bit := records+r.IntN(page+4096-records), r.IntN(8)
+		offset, bit := records+rng.IntN(page+4096-records), rng.IntN(8)
 		if round%4 == 0 {
-			at = page + r.IntN(records-page)
+			offset = page + rng.IntN(records-page)
 			bad := bytes.Clone(good)
-			bad[at] ^= 1 << bit
+			bad[offset] ^= 1 << bit
 			dir := t.TempDir()
 			err := os.WriteFile(filepath.Join(dir, "state.db"), bad, 0o600)
 			if err := errors.Join(err, os.WriteFile(filepath.Join(dir, "state.mark"), []byte(markerClean), 0o600)); err != nil {
 				t.Fatal(err)
 			}
-			if st, how, err = openStore(dir); err != nil {
-				t.Fatalf("bit %d of byte %d: %v", bit, at, err)
+			if st, state, err = openStore(dir); err != nil {
+				t.Fatalf("bit %d of byte %d: %v", bit, offset, err)
 			}
-		} else if _, err := f.WriteAt([]byte{good[at] ^ 1<<bit}, int64(at)); err != nil {
+		} else if _, err := f.WriteAt([]byte{good[offset] ^ 1<<bit}, int64(offset)); err != nil {
 			t.Fatal(err)
 		}
-		if strings.HasPrefix(how, "rebuilding") {
-			outcomes[how]++
+		if strings.HasPrefix(state, "rebuilding") {
+			outcomes[state]++
 		} else {
-			outcome := how + ", never met"
-			for i, said := range ask(st) {
-				if strings.HasPrefix(said, "500 ") || strings.HasPrefix(said, `200 {"ok":false`) {
-					outcome = how + ", refused to answer"
-				} else if said != truth[i] {
-					t.Errorf("bit %d of byte %d, %s: %s says %.200s, want %.200s", bit, at, how, paths[i], said, truth[i])
+			outcome := state + ", not detected"
+			for i, got := range readAll(st) {
+				if strings.HasPrefix(got, "500 ") || strings.HasPrefix(got, `200 {"ok":false`) {
+					outcome = state + ", returned an error"
+				} else if got != want[i] {
+					t.Errorf("bit %d of byte %d, %s: GET %s = %.200s, want %.200s", bit, offset, state, paths[i], got, want[i])
 				}
 			}
 			outcomes[outcome]++
 		}
-		if st != open {
+		if st != live {
 			st.db.Close()
-		} else if _, err := f.WriteAt(good[at:at+1], int64(at)); err != nil {
+		} else if _, err := f.WriteAt(good[offset:offset+1], int64(offset)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	t.Log(outcomes)
-	if outcomes["in use, refused to answer"] == 0 || outcomes["rebuilding after damage"] == 0 {
-		t.Error("some of the damage was never tried")
+	if outcomes["in use, returned an error"] == 0 || outcomes["rebuilding after damage"] == 0 {
+		t.Error("want at least one read error and one rebuild")
 	}
 }
