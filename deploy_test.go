@@ -22,8 +22,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// TestLoginFileOwnedByRoot checks that login follows a symlink at servers.json, and that the error explains
-// how to reclaim a file left behind by "sudo confman login".
+// TestLoginFileOwnedByRoot checks that login follows a symlink at servers.json, and that the error
+// explains how to reclaim a file left behind by "sudo confman login".
 func TestLoginFileOwnedByRoot(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
@@ -111,8 +111,8 @@ func TestDataDirOwnedByOtherUser(t *testing.T) {
 	}
 }
 
-// TestInitAfterStandalone checks that init suggests a local address, preserves the data and ports of a
-// standalone server, and explains how to move trial data to the packaged service.
+// TestInitAfterStandalone checks that init suggests a local address, preserves the data and ports
+// of a standalone server, and explains how to move trial data to the packaged service.
 func TestInitAfterStandalone(t *testing.T) {
 	t.Parallel()
 	exe, err := os.Executable()
@@ -127,12 +127,12 @@ ip addr add 10.0.1.77/24 dev cable
 ip addr add fd00::77/64 dev cable
 hostname srv1
 ./confman init 2>&1 | tee output
-grep 'as in: confman init 10.0.1.77$' output
+grep ': confman init 10.0.1.77$' output
 
 mkdir -p data/node1
 echo http://127.0.0.1:5002 >data/node1/address
 ! ./confman init 10.0.1.11 10.0.1.12 2>output
-grep 'name an address of this machine, too' output
+grep 'include its address' output
 [ ! -e confman.json ]
 ./confman init 10.0.1.11 10.0.1.77
 cat confman.json
@@ -152,9 +152,9 @@ grep "cp -r $PWD/data/node1 /var/lib/confman/node1" output
 `)
 }
 
-// TestInitGrowsToCluster turns a trial server into a production server and then into a three-node cluster,
-// using only the commands that init prints (at most two per machine). Existing logins and running
-// applications must keep working throughout.
+// TestInitGrowsToCluster turns a trial server into a production server and then into a three-node
+// cluster, using only the commands that init prints (at most two per machine). Existing logins and
+// running applications must keep working throughout.
 func TestInitGrowsToCluster(t *testing.T) {
 	t.Parallel()
 	exe, err := os.Executable()
@@ -234,7 +234,7 @@ func TestPromtool(t *testing.T) {
 	writeFile(t, filepath.Join(dir, "confman.key"), readerKey)
 	type rule struct{ Record, Expr string }
 	var panels []rule // promtool cannot read dashboards, so wrap the queries in rules
-	for _, expr := range expressions(t) {
+	for _, expr := range promQLExpressions(t) {
 		panels = append(panels, rule{fmt.Sprint("panel:", len(panels)), strings.ReplaceAll(expr, "$__rate_interval", "1m")})
 	}
 	b, err := yaml.Marshal(map[string]any{"groups": []any{map[string]any{"name": "panels", "rules": panels}}})
@@ -286,8 +286,8 @@ func TestSystemd(t *testing.T) {
 	}
 }
 
-// runOnMachine runs a bash script in an empty directory on a simulated machine, which is a set of new
-// Linux namespaces with a fake systemd. It returns the script's output.
+// runOnMachine runs a bash script in an empty directory on a simulated machine, which is a set of
+// new Linux namespaces with a fake systemd. It returns the script's output.
 func runOnMachine(t *testing.T, script string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -361,7 +361,7 @@ until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
 step a missing configuration is reported and the data is kept
 rm /etc/confman/confman.json
 dpkg -i "$package"
-until tail -n 1 /run/confman.log | grep -q 'confman.json: no such file or directory; bring it back'; do sleep 0.1; done
+until tail -n 1 /run/confman.log | grep -q 'confman.json: no such file or directory; restore it'; do sleep 0.1; done
 install -m 0640 -g confman before /etc/confman/confman.json
 systemctl restart confman
 until [ "$(confman get web)" = GREETING=hello ]; do sleep 0.1; done
@@ -409,8 +409,8 @@ purge /run/volume
 `)
 }
 
-// TestKubernetesStatefulSet simulates the StatefulSet in deploy/kubernetes.yaml, using the configuration from
-// docs/install.md. As in Kubernetes, a pod gets a new IP address on every start.
+// TestKubernetesStatefulSet simulates the StatefulSet in deploy/kubernetes.yaml, using the
+// configuration from docs/install.md. As in Kubernetes, a pod gets a new IP address on every start.
 func TestKubernetesStatefulSet(t *testing.T) {
 	t.Parallel()
 	var image struct{ Entry []string }
@@ -617,7 +617,7 @@ func TestInit(t *testing.T) {
 // directions, and that it refuses a cluster of that release with a different history.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
-	previous := older(t)
+	previous := previousReleaseBinary(t)
 	c := newCluster(t, 3, fastElections)
 	c.expectedErrors = []string{"level=ERROR"} // the previous release logs Raft's warnings as errors
 	for _, n := range c.nodes {
@@ -661,11 +661,12 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	survivor.stop()
 }
 
-// TestRolloutWaitWithOldNode checks set -wait in a cluster with a node that predates rollout status.
-// Applications connected to that node still get updates, and the other nodes report their own.
+// TestRolloutWaitWithOldNode checks set -wait in a cluster with a node that predates rollout
+// status. Applications connected to that node still get updates, and the other nodes report their
+// own.
 func TestRolloutWaitWithOldNode(t *testing.T) {
 	t.Parallel()
-	exe := older(t)
+	exe := previousReleaseBinary(t)
 	c, ns := newCluster(t, 3, fastElections), "wait-older"
 	c.expectedErrors = []string{"node=node3"} // ignore the previous release's Raft errors
 	old := c.nodes[2]
@@ -688,9 +689,9 @@ func TestRolloutWaitWithOldNode(t *testing.T) {
 // previousRelease is the last commit that writes format 1 of the state file.
 const previousRelease = "0760177"
 
-// older returns the path of a binary built from previousRelease. Set CONFMAN_BEFORE to an existing
-// binary to skip the slow build.
-func older(t *testing.T) (exe string) {
+// previousReleaseBinary returns the path of a binary built from previousRelease. Set CONFMAN_BEFORE
+// to an existing binary to skip the slow build.
+func previousReleaseBinary(t *testing.T) (exe string) {
 	t.Helper()
 	if exe := os.Getenv("CONFMAN_BEFORE"); exe != "" {
 		return exe
@@ -703,12 +704,12 @@ func older(t *testing.T) (exe string) {
 	return exe
 }
 
-// TestMixedVersionCluster checks that new features are rejected while any running node is on the previous
-// release. Once one has been used, the previous release must exit with a clear error and lose no
-// data.
+// TestMixedVersionCluster checks that new features are rejected while any running node is on the
+// previous release. Once one has been used, the previous release must exit with a clear error and
+// lose no data.
 func TestMixedVersionCluster(t *testing.T) {
 	t.Parallel()
-	exe := older(t)
+	exe := previousReleaseBinary(t)
 	c := newCluster(t, 3, fastElections)
 	c.expectedErrors = []string{"node=node3"} // ignore the previous release's Raft errors
 	old := c.nodes[2]

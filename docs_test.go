@@ -448,8 +448,8 @@ func TestMetrics(t *testing.T) {
 	})
 }
 
-// expressions returns the PromQL expressions in deploy/, keyed by alert or dashboard panel.
-func expressions(t *testing.T) map[string]string {
+// promQLExpressions returns the PromQL expressions in deploy/, keyed by alert or dashboard panel.
+func promQLExpressions(t *testing.T) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	var rules struct {
@@ -515,7 +515,7 @@ func TestMetricNames(t *testing.T) {
 	slices.Sort(want)
 	slices.Sort(got)
 	same(t, "metrics", want, got)
-	for where, expr := range expressions(t) {
+	for where, expr := range promQLExpressions(t) {
 		names := found(expr, `\b((?:confman|go|process)_[a-z0-9_]+)`)
 		for _, name := range names {
 			name = regexp.MustCompile(`_(bucket|sum|count)$`).ReplaceAllString(name, "")

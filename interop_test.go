@@ -23,8 +23,8 @@ import (
 	"testing"
 )
 
-// A reverseProxy is a third-party reverse proxy. In its configuration and command, NODE (or NODEHOST
-// and NODEPORT) is replaced by the node's address, PORT by the proxy's port and DIR by its
+// A reverseProxy is a third-party reverse proxy. In its configuration and command, NODE (or
+// NODEHOST and NODEPORT) is replaced by the node's address, PORT by the proxy's port and DIR by its
 // directory.
 type reverseProxy struct {
 	program, pkg string
@@ -722,8 +722,8 @@ func TestKubernetesTokens(t *testing.T) {
 	}
 }
 
-// TestShellEval checks that a shell that evaluates a namespace gets every value unchanged and executes
-// nothing.
+// TestShellEval checks that a shell that evaluates a namespace gets every value unchanged and
+// executes nothing.
 func TestShellEval(t *testing.T) {
 	t.Parallel()
 	rng, c := seededRand(t), sharedCluster(t)

@@ -65,8 +65,8 @@ func TestLargeNamespace(t *testing.T) {
 	}
 }
 
-// TestEnvFileLinearTime checks that parsing takes linear time and produces bounded output. A quadratic
-// parser would take minutes on one of these inputs.
+// TestEnvFileLinearTime checks that parsing takes linear time and produces bounded output. A
+// quadratic parser would take minutes on one of these inputs.
 func TestEnvFileLinearTime(t *testing.T) {
 	t.Parallel()
 	for _, part := range []string{
@@ -241,8 +241,8 @@ func TestInputLimit(t *testing.T) {
 	}
 }
 
-// TestMaxBytesPerWrite checks that a write that changes more than 16 MiB is rejected and leaves the node
-// healthy. TestMaxChangesPerWrite covers the limit on the number of keys.
+// TestMaxBytesPerWrite checks that a write that changes more than 16 MiB is rejected and leaves the
+// node healthy. TestMaxChangesPerWrite covers the limit on the number of keys.
 func TestMaxBytesPerWrite(t *testing.T) {
 	t.Parallel()
 	c := sharedSingle(t)
@@ -325,8 +325,8 @@ func TestRuleCacheMemory(t *testing.T) {
 	}
 }
 
-// An errHookContext calls onErr on every call to Err. Listing and verification call Err between read
-// transactions.
+// An errHookContext calls onErr on every call to Err. Listing and verification call Err between
+// read transactions.
 type errHookContext struct {
 	context.Context
 	onErr func()

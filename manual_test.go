@@ -29,8 +29,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// TestStandaloneFirstStart checks that a server without a configuration file generates an admin key on first
-// start, prints a working curl command, and keeps both key and data across a restart.
+// TestStandaloneFirstStart checks that a server without a configuration file generates an admin key
+// on first start, prints a working curl command, and keeps both key and data across a restart.
 func TestStandaloneFirstStart(t *testing.T) {
 	t.Parallel()
 	n := newStandaloneNode(t)
@@ -256,8 +256,8 @@ func migrationCommands(t *testing.T, heading string) []string {
 	return strings.Split(list, "\n")
 }
 
-// TestMigrationGuide runs each command in the migration guide and checks that values with special characters
-// survive the migration in both directions.
+// TestMigrationGuide runs each command in the migration guide and checks that values with special
+// characters survive the migration in both directions.
 func TestMigrationGuide(t *testing.T) {
 	t.Parallel()
 	requireTool(t, "jq")
@@ -315,8 +315,8 @@ func TestMigrationGuide(t *testing.T) {
 	}
 }
 
-// A loopProcess is a process that runs one of the manual's watch loops. It watches the key NUMBER, which
-// the test only ever increments.
+// A loopProcess is a process that runs one of the manual's watch loops. It watches the key NUMBER,
+// which the test only ever increments.
 type loopProcess struct {
 	name string
 	cmd  *exec.Cmd
@@ -467,9 +467,9 @@ func TestManualLoops(t *testing.T) {
 	}
 }
 
-// TestFirstStartWithConfigFile checks that a server with a configuration file prints its generated admin key
-// and login link when started on a terminal. The printed curl command must work even with a
-// certificate from a private CA.
+// TestFirstStartWithConfigFile checks that a server with a configuration file prints its generated
+// admin key and login link when started on a terminal. The printed curl command must work even with
+// a certificate from a private CA.
 func TestFirstStartWithConfigFile(t *testing.T) {
 	t.Parallel()
 	s := newHomeShell(t)

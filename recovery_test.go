@@ -111,7 +111,8 @@ func TestFollowerAheadOfLeader(t *testing.T) {
 	mustContain(t, ahead.waitForFailure(t), "committed changes that the cluster lacks", "from its backup")
 }
 
-// TestTamperedReplica checks that a replica with a modified state is isolated until it rejoins empty.
+// TestTamperedReplica checks that a replica with a modified state is isolated until it rejoins
+// empty.
 func TestTamperedReplica(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -210,9 +211,9 @@ func TestJoinAfterRestore(t *testing.T) {
 	third.put(t, "app", "k", "after the second restore")
 }
 
-// TestRestoreWhileOldClusterRuns restores one node from a backup while the old cluster is still running. The
-// node must reject writes and report why, whichever side can reach the other, and also after a
-// restart. Once the old nodes stop, it bootstraps a new cluster that they join empty.
+// TestRestoreWhileOldClusterRuns restores one node from a backup while the old cluster is still
+// running. The node must reject writes and report why, whichever side can reach the other, and also
+// after a restart. Once the old nodes stop, it bootstraps a new cluster that they join empty.
 func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -295,8 +296,8 @@ func TestRestoreWhileOldClusterRuns(t *testing.T) {
 	c.waitReady()
 }
 
-// TestReplacementBootstrappedAlone covers a replacement machine whose packaged service bootstrapped a cluster of
-// its own before it got the real configuration. It must reject writes and report why.
+// TestReplacementBootstrappedAlone covers a replacement machine whose packaged service bootstrapped
+// a cluster of its own before it got the real configuration. It must reject writes and report why.
 func TestReplacementBootstrappedAlone(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -339,9 +340,9 @@ func TestReplacementBootstrappedAlone(t *testing.T) {
 	}
 }
 
-// TestOutdatedConfigFiles covers outdated configuration files that list only three of five members. Two of the
-// three lose their disks while the third is down. They form a quorum according to their files, but
-// must not bootstrap a second cluster while the real one is contacting them.
+// TestOutdatedConfigFiles covers outdated configuration files that list only three of five members.
+// Two of the three lose their disks while the third is down. They form a quorum according to their
+// files, but must not bootstrap a second cluster while the real one is contacting them.
 func TestOutdatedConfigFiles(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -372,9 +373,9 @@ func TestOutdatedConfigFiles(t *testing.T) {
 	}
 }
 
-// TestMembershipChangesUnderLoad changes membership while clients write. Each round grows the cluster from
-// three nodes to five, replaces a node under the same ID, shrinks back to three and then simulates
-// a power failure on every node.
+// TestMembershipChangesUnderLoad changes membership while clients write. Each round grows the
+// cluster from three nodes to five, replaces a node under the same ID, shrinks back to three and
+// then simulates a power failure on every node.
 func TestMembershipChangesUnderLoad(t *testing.T) {
 	optIn(t, "CONFMAN_LONG")
 	c := startCluster(t, 3)
@@ -432,9 +433,9 @@ func TestMembershipChangesUnderLoad(t *testing.T) {
 	load.check()
 }
 
-// TestNodeAddressChanges checks that nodes form one cluster even if their configuration files use different
-// names for the same hosts. A node that moves is found when only its own file is updated, and the
-// cluster recovers when every node moves at once.
+// TestNodeAddressChanges checks that nodes form one cluster even if their configuration files use
+// different names for the same hosts. A node that moves is found when only its own file is updated,
+// and the cluster recovers when every node moves at once.
 func TestNodeAddressChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -537,9 +538,9 @@ func TestNodeAddressChanges(t *testing.T) {
 	load.check()
 }
 
-// TestOldDiskImage loses a committed write: one node missed it and another is restored from an old disk
-// image, and the two form a quorum. The third node, which applied the write, must exit rather than
-// discard it, even if there are no further writes.
+// TestOldDiskImage loses a committed write: one node missed it and another is restored from an old
+// disk image, and the two form a quorum. The third node, which applied the write, must exit rather
+// than discard it, even if there are no further writes.
 func TestOldDiskImage(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, fastElections)
@@ -737,8 +738,8 @@ func TestLostDisks(t *testing.T) {
 	b.wipe()
 }
 
-// TestRemoveAndDemoteNodes checks that the leader can be removed and stays out, even when wiped, until it is
-// added again. A membership change that would lose quorum requires ?force.
+// TestRemoveAndDemoteNodes checks that the leader can be removed and stays out, even when wiped,
+// until it is added again. A membership change that would lose quorum requires ?force.
 func TestRemoveAndDemoteNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -829,7 +830,8 @@ func TestRemoveAndDemoteNodes(t *testing.T) {
 	}
 }
 
-// TestInvalidMembershipChanges checks that invalid membership changes are rejected and have no effect.
+// TestInvalidMembershipChanges checks that invalid membership changes are rejected and have no
+// effect.
 func TestInvalidMembershipChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, withConfig("Cluster", "LowerElectionTimeout", 3*electionTimeout))
