@@ -371,7 +371,7 @@ sed s,/usr/bin/,/usr/local/bin/, /usr/lib/systemd/system/confman.service >/etc/s
 cp /usr/bin/confman /usr/local/bin/
 systemctl restart confman
 node=$(cat /run/confman.pid)
-dpkg -i "$package" 2>&1 | grep 'the node goes on with the program that /etc/systemd/system/confman.service names'
+dpkg -i "$package" 2>&1 | grep '^confman: .*/etc/systemd/system/confman.service'
 [ "$node" = "$(cat /run/confman.pid)" ]
 rm /etc/systemd/system/confman.service
 

@@ -781,7 +781,7 @@ func TestAgeInterop(t *testing.T) {
 	s := newShell(t, adminKey, n)
 	recipient := s.newAgeKey("age.key")
 	s.mustRun("set", "aged", "AGE_RECIPIENTS="+recipient)
-	s.okWithStderr("sealed", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
+	s.okWithStderr("encrypted to", "hunter2\nline 2\n", "set", "aged", "-secret", "PASSWORD")
 
 	decrypt := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
 	decrypt.Stdin = strings.NewReader(n.get(t, "aged", "PASSWORD").Value)
