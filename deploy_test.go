@@ -447,7 +447,7 @@ func TestKubernetesStatefulSet(t *testing.T) {
 	}
 	setup := ""
 	for _, b := range manualBlocks(t, "docs/install.md") {
-		if strings.Contains(b.text, "confman init -http") {
+		if strings.Contains(b.text, "confman init -kubernetes") {
 			setup = b.text
 		}
 	}

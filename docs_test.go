@@ -214,7 +214,7 @@ func TestManualFlags(t *testing.T) {
 		defaults := append(found(m[2], `\(default (\w+)\)$`), "none")
 		want = append(want, m[1]+" "+defaults[0])
 	}
-	for _, r := range table(t, "docs/operations.md", "Flag") {
+	for _, r := range table(t, "docs/configuration.md", "Flag") {
 		got = append(got, found(r[0], "`-(\\w+)")[0]+" "+strings.Trim(r[1], "`"))
 	}
 	slices.Sort(got)
@@ -276,7 +276,7 @@ func TestManualConfiguration(t *testing.T) {
 		want = append(want, path+" "+defaultValue)
 	}
 	walk("", reflect.ValueOf(*defaultConfig()))
-	for _, r := range table(t, "docs/operations.md", "Member") {
+	for _, r := range table(t, "docs/configuration.md", "Field") {
 		got = append(got, strings.Trim(r[0], "`")+" "+append(found(r[1], "^`([^`]+)`$"), "")[0])
 	}
 	slices.Sort(want)
@@ -653,7 +653,7 @@ func TestProbes(t *testing.T) {
 	withTLS := func(doc map[string]any) { doc["Tls"] = map[string]any{"Cert": certFile, "Key": keyFile} }
 	file := text(t, "deploy/kubernetes.yaml")
 	probe := regexp.MustCompile(`httpGet: \{path: (.*), port: api\}`)
-	tlsComment := regexp.MustCompile(`write \{path: …, port: api, scheme: (HTTPS)\} in both probes`).FindStringSubmatch(file)
+	tlsComment := regexp.MustCompile(`use \{path: …, port: api, scheme: (HTTPS)\} in both probes`).FindStringSubmatch(file)
 	if len(probe.FindAllString(file, -1)) != 2 || tlsComment == nil {
 		t.Fatalf("want two probes and a comment about HTTPS in deploy/kubernetes.yaml")
 	}

@@ -121,21 +121,35 @@ systemctl() {
 	start) start node1 ;;
 	stop) stop node1 ;;
 	restart) stop node1; start node1 ;;
-	reload) seen=$(wc -l <node1.log); kill -HUP ${pid[node1]}; until tail -n +$((seen + 1)) node1.log | grep -q 'configuration file'; do sleep 0.1; done ;;
 	kill) stop node1 -KILL; start node1 ;;
 	esac
 }
-journalctl() { grep -v 'msg="raft: ' node1.log | tail -n 1; }
+healthy() {
+	for a in 10 11 12; do curl -sf --retry 20 --retry-delay 1 --retry-all-errors https://10.0.1.$a:5000/health/ready; done
+	for _ in {1..30}; do confman status && break; sleep 0.2; done
+}
+useradd --system --no-create-home confman
+install -m 0755 confman /usr/local/bin/
+install -d -m 2750 -g confman /etc/confman
+install -m 0644 deploy/confman.service /etc/systemd/system/
+export CONFMAN_KEY=$(confman init 10.0.1.10 10.0.1.11 10.0.1.12)
+export CONFMAN_URL=https://10.0.1.10:5000,https://10.0.1.11:5000,https://10.0.1.12:5000
+export SSL_CERT_FILE=/etc/confman/api.crt CURL_CA_BUNDLE=/etc/confman/api.crt
+systemctl enable --now confman
+healthy
+confman set web GREETING=hello
 `,
+	// The page's example needs a certificate. The test binary runs in the repository.
+	"docs/configuration.md": "REPOSITORY=$OLDPWD\nconfman init -also confman.example.com 10.0.1.10 10.0.1.11 10.0.1.12\n",
 	"docs/install.md": "REPOSITORY=$PWD\n" + fakeSystemdMachineScript + threeMachinesScript + `
 set +e
 # A user copies the link from the terminal and pastes it in place of LINK.
 confman() {
 	if [[ $1 = key && ! /dev/stdout -ef /dev/stderr ]]; then /usr/bin/confman "$@"; return; fi # output is redirected
 	case "$*" in
-	"init -http "*) cp /usr/share/confman/confman.json .; /usr/bin/confman "$@" ;; # keep it out of /etc/confman
+	"init -kubernetes "*) /usr/bin/confman "$@" ;;
 	"init 10."* | "key add "*) script -qefc "/usr/bin/confman $*" /dev/null | tee printed ;;&
-	"init 10.0.1.11 "*) eval "$(grep '^  ' printed | tr -d '\r')" ;;
+	"init 10.0.1.10 "*) eval "$(grep '^  ' printed | tr -d '\r')" ;;
 	"init "* | "key add "*) ;;
 	*LINK*) /usr/bin/confman "${@/LINK/$(grep -o 'https://.*#key=.*' printed | tr -d '\r')}" ;;
 	*) /usr/bin/confman "$@" ;;

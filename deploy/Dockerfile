@@ -1,19 +1,19 @@
-# The program alone: no shell, no libraries, not root. Build it in the directory of go.mod:
+# A minimal non-root image with only the static binary. Build it from the repository root:
 #
-#	docker build -f deploy/Dockerfile -t confman .
+#   docker build -f deploy/Dockerfile -t confman .
 FROM golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -trimpath -o /out/confman . && mkdir /out/data
-# A single node, which makes its own admin key, unless another configuration is mounted.
+# Default configuration: a single node that generates its own admin key.
 RUN echo '{"Cluster": {"Bootstrap": "all", "Nodes": [{"Id": "node1", "Address": "127.0.0.1", "ApiPort": 5000, "RaftPort": 5001}], "Listen": "0.0.0.0"}}' >/out/confman.json
 
 FROM scratch
 COPY --from=build /out/confman /usr/local/bin/confman
 COPY --from=build /out/confman.json /etc/confman/confman.json
-# A volume that is mounted here begins with the owner of this directory.
+# A new volume inherits this directory's owner.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532
 VOLUME /data

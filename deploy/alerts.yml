@@ -1,5 +1,5 @@
-# Alerts for Prometheus; docs/monitoring.md says more about them. Each job is a cluster. If yours is not called
-# confman, change up{job="confman"}.
+# Prometheus alerting rules; see docs/monitoring.md. Each job is one cluster. If your job is not named
+# "confman", change up{job="confman"}.
 groups:
   - name: confman
     rules:
@@ -8,48 +8,48 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has no leader: no write is taken."
-          description: "A majority of the nodes must run and reach each other. Their logs and /health/ready say what each waits for."
+          summary: "{{ $labels.job }} has no leader and cannot accept writes."
+          description: "A quorum of nodes must be running and able to reach each other. Run confman status and check the logs."
       - alert: ConfmanNodeDown
         expr: up{job="confman"} == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
-          description: "The last line of its log says why it ended. The cluster goes on while a majority runs."
+          summary: "{{ $labels.instance }} is down."
+          description: "If it exited, its last log line gives the cause. The cluster stays available while it has a quorum."
       - alert: ConfmanNotReady
         expr: confman_ready == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is not ready: it answers no plain reads."
-          description: "/health/ready says the reason."
+          summary: "{{ $labels.instance }} is not ready and rejects default reads."
+          description: "See the reason at /health/ready."
       - alert: ConfmanStale
         expr: confman_staleness_seconds > 3
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Plain reads of {{ $labels.instance }} are up to {{ $value }} s old."
-          description: "Usual is about 1. From Cluster.MaxStaleness on, 5 s unless configured, they are refused. It does not reach the leader, or does not keep up."
+          summary: "Reads from {{ $labels.instance }} are up to {{ $value }} s stale."
+          description: "The node cannot reach the leader or is falling behind. About 1 s is normal; reads fail beyond Cluster.MaxStaleness (default 5 s)."
       - alert: ConfmanFollowerBehind
         expr: max by (job, peer) (confman_follower_lag_entries) > 5000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} is {{ $value }} entries behind its leader."
-          description: "It is down, its disk is slow or full, or it is being sent a snapshot again and again."
+          summary: "{{ $labels.peer }} is {{ $value }} entries behind the leader."
+          description: "It is down, its disk is slow or full, or it keeps receiving snapshots."
       - alert: ConfmanLeaderChanges
         expr: increase(confman_leader_changes_total[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has seen the leader change {{ $value }} times in 15 minutes."
-          description: "The network loses packets, or a machine or a disk stalls for longer than Cluster.LowerElectionTimeout."
+          summary: "{{ $labels.instance }} saw {{ $value }} leader changes in 15 minutes."
+          description: "The network is dropping packets, or a machine or disk stalls for longer than Cluster.LowerElectionTimeout."
       - alert: ConfmanUnknownOutcomes
         expr: increase(confman_unknown_outcomes_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has answered writes with an unknown outcome."
-          description: "Their clients have to settle them, by the correlation id in the trail."
+          summary: "{{ $labels.instance }} reported writes with an unknown outcome."
+          description: "Clients must look up their correlation IDs in the audit log to see whether the writes were applied."
       - alert: ConfmanErrors
         expr: >-
           sum by (job) (rate(confman_requests_total{status=~"5..", route!="/health/ready"}[5m]))
@@ -57,66 +57,66 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail."
-          description: "confman_requests_total has route and status, the nodes' logs have each one."
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.job }} are failing."
+          description: "See confman_requests_total for routes and statuses, and the node logs for individual requests."
       - alert: ConfmanRefusals
         expr: sum by (job) (rate(confman_requests_total{status=~"401|403|429"}[5m])) > 5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} refuses {{ $value }} requests a second."
-          description: "Somebody tries keys, or a program has a wrong one. The logs name the address."
+          summary: "{{ $labels.job }} is rejecting {{ $value }} requests per second."
+          description: "A client is misconfigured or is guessing API keys. The logs show its address."
       - alert: ConfmanSlowWrites
         expr: histogram_quantile(0.99, sum by (job, le) (rate(confman_commit_seconds_bucket[5m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest hundredth of the writes of {{ $labels.job }} takes {{ $value }} s to be committed."
-          description: "From Cluster.RequestTimeout on, 5 s unless configured, their outcome is unknown."
+          summary: "The p99 commit latency of {{ $labels.job }} is {{ $value }} s."
+          description: "Writes that exceed Cluster.RequestTimeout (default 5 s) have an unknown outcome."
       - alert: ConfmanSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(confman_log_append_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "An append with its fsync takes {{ $value }} s on {{ $labels.instance }}."
-          description: "Every write waits for the disks of a majority. One that hangs for 10 s ends the node."
+          summary: "The p99 latency of log appends, including fsync, is {{ $value }} s on {{ $labels.instance }}."
+          description: "Every write waits for the disks of a quorum. A node exits if its disk hangs for 10 s."
       - alert: ConfmanDiskNearlyFull
         expr: confman_disk_free_bytes < 2 * confman_disk_needed_bytes
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left."
-          description: "With half of that a leader there takes deletes only."
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left."
+          description: "Below confman_disk_needed_bytes, it accepts only deletes as leader."
       - alert: ConfmanDiskFull
         expr: confman_disk_free_bytes < confman_disk_needed_bytes
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full: where it leads, writes are refused."
-          description: "Free some space or raise the volume. Writes come back by themselves."
+          summary: "{{ $labels.instance }} is out of disk space and rejects writes as leader."
+          description: "Free some space or grow the volume. Writes resume automatically."
       - alert: ConfmanCertificateExpires
         expr: confman_certificate_expiry_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          description: "Clients refuse it from then on. The node takes a new one from the files of Tls.Cert and Tls.Key without a restart."
+          description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
       - alert: ConfmanSnapshotsFail
         expr: increase(confman_snapshot_failures_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} could not take a snapshot."
-          description: "Its log grows until it can. Is the disk full? The log has the error."
+          summary: "{{ $labels.instance }} failed to take a snapshot."
+          description: "Its Raft log grows until a snapshot succeeds. Check the disk space and the node's log."
       - alert: ConfmanManyStreams
         expr: confman_streams + confman_waits > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} holds {{ $value }} streams and long polls open."
-          description: "From Limits.MaxStreams or three quarters of MaxConnections on, 12288 unless configured, further ones are refused."
+          summary: "{{ $labels.instance }} has {{ $value }} open streams and long polls."
+          description: "New ones are rejected at Limits.MaxStreams or three quarters of MaxConnections (12288 by default)."
       - alert: ConfmanVersionsDiffer
         expr: count by (job) (count by (job, version) (confman_build_info)) > 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The nodes of {{ $labels.job }} run different versions for an hour."
-          description: "An upgrade is not finished."
+          summary: "The nodes of {{ $labels.job }} have run different versions for an hour."
+          description: "Finish the rolling upgrade."

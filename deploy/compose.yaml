@@ -1,16 +1,15 @@
-# Three nodes on one machine, in a network of their own. Their APIs are at 127.0.0.1, ports 5010, 5020
-# and 5030. Before it is more than a trial: other keys in cluster/confman.json, a secret, and see to who
-# can read it; the user in the containers, 65532, must.
+# A three-node demo cluster on one machine, with APIs on 127.0.0.1:5010, :5020 and :5030.
+# For real use, replace the API keys in cluster/confman.json, add Cluster.Secret, and restrict access
+# to the file. It must stay readable by the container user, 65532.
 #
-# There is no healthcheck. The image holds nothing that could ask, and nothing should follow from the
-# answer: a process that cannot go on ends and is started again, and a node that is not ready waits for
-# the others, which a restart does not hasten. Who has to know asks /health/ready or /metrics.
+# There is no healthcheck. The image has no HTTP probe, and a restart would not help: a node exits on
+# a fatal error, and one that is not ready is waiting for its peers. Monitor /health/ready or /metrics.
 name: confman
 
 x-node: &node
   image: confman
   restart: unless-stopped
-  stop_grace_period: 30s # longer than a stop takes
+  stop_grace_period: 30s # covers a graceful shutdown
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -20,7 +19,7 @@ x-node: &node
 services:
   node1:
     <<: *node
-    build: # for all three
+    build: # builds the image for all three nodes
       context: ..
       dockerfile: deploy/Dockerfile
     command: ["-node", "node1"]

@@ -1,5 +1,5 @@
-# Three nodes in a Kubernetes cluster. They read confman.json from the secret "confman", which docs/install.md makes.
-# Programs in the cluster ask the service http://confman:5000.
+# A three-node cluster. It reads confman.json from the Secret "confman"; see docs/install.md.
+# Clients in the Kubernetes cluster connect to the Service "confman" on port 5000.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,8 @@ spec:
   ports:
     - {name: api, port: 5000}
 ---
-# The names of the nodes: confman-0.confman-nodes and so on. A node must find the others before it can be ready.
+# Gives the nodes stable DNS names, such as confman-0.confman-nodes. The names must resolve before
+# the pods are ready, because a node needs its peers to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,7 +25,7 @@ spec:
     - {name: api, port: 5000}
     - {name: raft, port: 5001}
 ---
-# One node at a time may be taken away: the other two are the majority.
+# Evict one node at a time, so that the other two keep a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -42,14 +43,14 @@ metadata:
 spec:
   replicas: 3
   serviceName: confman-nodes
-  podManagementPolicy: Parallel # a first node alone is never ready
+  podManagementPolicy: Parallel # the first node cannot become ready alone
   selector:
     matchLabels: {app: confman}
   template:
     metadata:
       labels: {app: confman}
     spec:
-      # Nodes on one machine fail together. Where there are three machines, "required" in place of "preferred" makes sure of it.
+      # Spread the nodes across hosts. With three or more hosts, use a "required" rule instead.
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -66,10 +67,10 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 45 # the pause, and longer than a stop takes
+      terminationGracePeriodSeconds: 45 # covers the preStop delay and a graceful shutdown
       containers:
         - name: confman
-          image: confman # yours, from deploy/Dockerfile
+          image: confman # replace with your build of deploy/Dockerfile
           args: ["-node", "$(POD)"]
           env:
             - name: POD
@@ -77,9 +78,11 @@ spec:
           ports:
             - {name: api, containerPort: 5000}
             - {name: raft, containerPort: 5001}
-          # With Tls in confman.json, write {path: …, port: api, scheme: HTTPS} in both probes. The names for the certificate are confman, localhost,
-          # confman-0.confman-nodes, confman-1.confman-nodes and confman-2.confman-nodes.
-          # A node that has to copy everything from the others serves late.
+          # With Tls in confman.json, use {path: …, port: api, scheme: HTTPS} in both probes. The
+          # names for the certificate are confman, localhost, confman-0.confman-nodes,
+          # confman-1.confman-nodes and confman-2.confman-nodes.
+          #
+          # Allow a slow start: a node may have to copy all data from its peers.
           startupProbe:
             httpGet: {path: /health, port: api}
             periodSeconds: 5
@@ -87,9 +90,9 @@ spec:
           readinessProbe:
             httpGet: {path: /health/ready, port: api}
             periodSeconds: 5
-          # There is no liveness probe: a node that cannot go on ends by itself, and a restart brings no others back.
+          # No liveness probe: a node exits on a fatal error, and a restart cannot restore a quorum.
           lifecycle:
-            preStop: {sleep: {seconds: 5}} # until nobody sends requests here any more
+            preStop: {sleep: {seconds: 5}} # let the Service stop routing to this pod
           resources:
             requests: {cpu: 100m, memory: 128Mi}
           securityContext:
@@ -98,7 +101,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            # The whole directory: a file that is mounted alone is never replaced.
+            # Mount the whole directory: a subPath mount never receives updates.
             - {name: configuration, mountPath: /etc/confman, readOnly: true}
       volumes:
         - name: configuration

@@ -1,9 +1,9 @@
-# When the alerts of deploy/alerts.yml fire, as promtool test rules reads it.
+# Unit tests for deploy/alerts.yml, run by "promtool test rules".
 rule_files:
   - alerts.yml
 
 tests:
-  # A node that is not ready says so with 503, and clients ask another one.
+  # A 503 from /health/ready is not a failed request.
   - interval: 1m
     input_series:
       - series: 'confman_requests_total{job="confman", instance="node1", route="/health/ready", status="503"}'
@@ -25,10 +25,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: confman, severity: warning}
             exp_annotations:
-              summary: "3% of the requests to confman fail."
-              description: "confman_requests_total has route and status, the nodes' logs have each one."
+              summary: "3% of requests to confman are failing."
+              description: "See confman_requests_total for routes and statuses, and the node logs for individual requests."
 
-  # The time begins at 0 here. So this certificate has 15 days left, and 13 two days later.
+  # Time starts at 0, so this certificate has 15 days left, and 13 after two days.
   - interval: 1h
     input_series:
       - series: 'confman_certificate_expiry_seconds{job="confman", instance="node1"}'
@@ -41,4 +41,4 @@ tests:
           - exp_labels: {job: confman, instance: node1, severity: warning}
             exp_annotations:
               summary: "The certificate of node1 expires in 13d 0h 0m 0s."
-              description: "Clients refuse it from then on. The node takes a new one from the files of Tls.Cert and Tls.Key without a restart."
+              description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."

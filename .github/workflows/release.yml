@@ -1,4 +1,4 @@
-# A tag like v1.2.3 makes a release with the files of dist/. docs/install.md says how to fetch them.
+# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed.
 name: release
 on:
   push:
@@ -11,7 +11,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # Go finds the version in the history
+          fetch-depth: 0 # Go derives the version from the git history
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod

@@ -1,9 +1,9 @@
-# What a package holds. deploy/release says for which machine, and puts the files where this one is.
+# Defines the deb and rpm packages. deploy/release sets the variables and stages the files.
 name: confman
 arch: ${MACHINE}
 version: ${VERSION}
 maintainer: The Confman Authors <https://github.com/ancrist/confman>
-description: Keeps the configuration of services, on one server or on three that agree.
+description: Self-hosted configuration and secrets service, replicated with Raft.
 homepage: https://github.com/ancrist/confman
 license: MIT
 section: admin
