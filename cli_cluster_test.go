@@ -86,6 +86,13 @@ func TestNodeCommand(t *testing.T) {
 	}
 }
 
+func TestStatusLowDisk(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, withConfig("Storage", "MinFreeMiB", 1_000_000))
+	c.expectedErrors = []string{"disk nearly full"}
+	newShell(t, readerKey, c.nodes[0]).waitForStatusOutput(1, `^node1 .* low disk space$`)
+}
+
 // TestStatusOfOlderServer checks the assessment of rows that have no problems field.
 func TestStatusOfOlderServer(t *testing.T) {
 	t.Parallel()

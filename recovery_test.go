@@ -144,6 +144,8 @@ func TestTamperedReplica(t *testing.T) {
 	}
 	n.start()
 	n.waitForStatus(t, http.StatusServiceUnavailable, "has a different history at revision 2")
+	healthy := c.nodes[(slices.Index(c.nodes, n)+1)%3]
+	newShell(t, readerKey, healthy).waitForStatusOutput(1, `^`+n.id+` .*different history from `+healthy.id)
 	n.stop()
 	n.wipe()
 	n.start()
