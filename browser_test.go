@@ -1,7 +1,7 @@
 //go:build integration
 
-// A small Chromium driver over the DevTools protocol, and the web UI tests of accessibility, scale and
-// outages.
+// A small Chromium driver that speaks the DevTools protocol over pipes, and the web UI's tests for
+// accessibility, scale and outages.
 
 package main
 
@@ -20,20 +20,18 @@ import (
 	"time"
 )
 
-// The tests of the console drive a real browser by its DevTools protocol, over a pair of pipes.
-
-// A browser is a Chromium without a screen.
+// A browser is a headless Chromium process.
 type browser struct {
-	tb   testing.TB
-	to   *os.File
-	mu   sync.Mutex // protects the rest
-	last int
-	wait map[int]chan message
-	tabs map[string]*tab
+	tb       testing.TB
+	commands *os.File
+	mu       sync.Mutex // guards the fields below
+	lastID   int
+	pending  map[int]chan devtoolsMessage
+	tabs     map[string]*tab
 }
 
-// A message is a command, its answer or an event.
-type message struct {
+// A devtoolsMessage is a command, a response or an event.
+type devtoolsMessage struct {
 	ID        int             `json:"id,omitempty"`
 	SessionID string          `json:"sessionId,omitempty"`
 	Method    string          `json:"method,omitempty"`
@@ -42,11 +40,11 @@ type message struct {
 	Error     json.RawMessage `json:"error,omitempty"`
 }
 
-// openBrowser starts a browser.
+// openBrowser starts a browser that exits when the test ends.
 func openBrowser(t *testing.T) *browser {
 	t.Helper()
 	exe := requireTool(t, "chromium")
-	theirs, to, err := os.Pipe()
+	in, to, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,18 +53,18 @@ func openBrowser(t *testing.T) *browser {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(exe, "--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run", "--remote-debugging-pipe",
-		"--disable-background-networking", "--disable-component-update", "--disable-sync", // it asks nobody but the nodes
+		"--disable-background-networking", "--disable-component-update", "--disable-sync", // contact only the nodes
 		"--user-data-dir="+t.TempDir(), "about:blank")
-	cmd.ExtraFiles = []*os.File{theirs, out} // 3 and 4
+	cmd.ExtraFiles = []*os.File{in, out} // file descriptors 3 and 4
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	theirs.Close()
+	in.Close()
 	out.Close()
-	b := &browser{tb: t, to: to, wait: map[int]chan message{}, tabs: map[string]*tab{}}
+	b := &browser{tb: t, commands: to, pending: map[int]chan devtoolsMessage{}, tabs: map[string]*tab{}}
 	t.Cleanup(func() {
 		b.call("", "Browser.close", nil)
-		cmd.Wait() // it has to leave its directory before that is removed
+		cmd.Wait() // must exit before its profile directory is removed
 		to.Close()
 		from.Close()
 	})
@@ -74,61 +72,60 @@ func openBrowser(t *testing.T) *browser {
 	return b
 }
 
-// read takes in answers and events until the browser ends.
+// read dispatches responses and events until the browser exits.
 func (b *browser) read(r *bufio.Reader) {
 	for {
 		text, err := r.ReadBytes(0)
-		var m message
+		var m devtoolsMessage
 		if err == nil {
 			err = json.Unmarshal(text[:len(text)-1], &m)
 		}
 		b.mu.Lock()
 		if err != nil {
-			for _, c := range b.wait {
+			for _, c := range b.pending {
 				close(c)
 			}
-			b.wait = nil
+			b.pending = nil
 			b.mu.Unlock()
 			return
 		}
-		if c := b.wait[m.ID]; c != nil {
-			delete(b.wait, m.ID)
+		if c := b.pending[m.ID]; c != nil {
+			delete(b.pending, m.ID)
 			c <- m
 		} else if t := b.tabs[m.SessionID]; t != nil {
-			t.heard(m)
+			t.handleEvent(m)
 		}
 		b.mu.Unlock()
 	}
 }
 
-// call sends a command and returns its result. After the browser's end there is none.
+// call sends a command and returns its result, or nil if the browser or the page is gone.
 func (b *browser) call(session, method string, params any) json.RawMessage {
 	b.tb.Helper()
 	text, err := json.Marshal(params)
 	if err != nil {
 		b.tb.Fatal(err)
 	}
-	answer := make(chan message, 1)
+	response := make(chan devtoolsMessage, 1)
 	b.mu.Lock()
-	b.last++
-	m := message{ID: b.last, SessionID: session, Method: method, Params: text}
-	if b.wait != nil {
-		b.wait[m.ID] = answer
+	b.lastID++
+	m := devtoolsMessage{ID: b.lastID, SessionID: session, Method: method, Params: text}
+	if b.pending != nil {
+		b.pending[m.ID] = response
 	}
 	b.mu.Unlock()
 	if text, err = json.Marshal(m); err != nil {
 		b.tb.Fatal(err)
 	}
-	if _, err := b.to.Write(append(text, 0)); err != nil {
+	if _, err := b.commands.Write(append(text, 0)); err != nil {
 		return nil
 	}
 	select {
-	case m = <-answer:
+	case m = <-response:
 	case <-time.After(waitTimeout):
-		b.tb.Fatalf("%s: no answer from the browser", method)
+		b.tb.Fatalf("%s: no response from the browser", method)
 	}
-	wasLeft := strings.Contains(string(m.Error), "navigated or closed")
-	if wasLeft { // as when a browser has gone
+	if strings.Contains(string(m.Error), "navigated or closed") {
 		return nil
 	}
 	if m.Error != nil {
@@ -140,22 +137,22 @@ func (b *browser) call(session, method string, params any) json.RawMessage {
 // A tab is one page of a browser.
 type tab struct {
 	*browser
-	session string
-	host    string   // the only one that the page may ask
-	clicks  int      // so far
-	expects []string // words of messages in the browser's console that the test causes
-	wrong   []string // other messages there, and requests to other hosts; browser.mu protects it
+	session    string
+	host       string   // the only host that the page may contact
+	clicks     int      // number of clicks so far
+	allowed    []string // substrings of expected console messages
+	unexpected []string // unexpected messages and requests; guarded by browser.mu
 }
 
-// namesOfModules lets expressions use what two modules of the console export.
-const namesOfModules = `try { localStorage.stays ??= 'no' } catch {} // only TestConsoleSignIn is asked
+// exposeModulesJS makes the exports of state.js and dom.js available to test expressions.
+const exposeModulesJS = `try { localStorage.stays ??= 'no' } catch {} // suppress the "Stay signed in" prompt
 addEventListener('DOMContentLoaded', async () => {
 	if (!document.querySelector('script[type=module]')) return
 	for (const module of await Promise.all([import('./console/state.js'), import('./console/dom.js')]))
 		for (const name in module) Object.defineProperty(globalThis, name, {get: () => module[name]})
 })`
 
-// open opens an address of a node in a tab of its own.
+// open loads a URL, relative to a node, in a new tab.
 func (b *browser) open(n *node, address string, width, height int) *tab {
 	b.tb.Helper()
 	if os.Getenv("CONFMAN_NGINX") != "" && n.id != "proxy" {
@@ -165,13 +162,13 @@ func (b *browser) open(n *node, address string, width, height int) *tab {
 	json.Unmarshal(b.call("", "Target.createTarget", map[string]any{"url": "about:blank", "newWindow": true}), &target)
 	t := b.attach(n, target.TargetId)
 	b.call(t.session, "Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 500})
-	b.call(t.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": namesOfModules})
+	b.call(t.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": exposeModulesJS})
 	b.call(t.session, "Page.navigate", map[string]any{"url": n.url + "/" + address})
 	return t
 }
 
-// opened returns the tab that a link has opened at a node.
-func (b *browser) opened(n *node) *tab {
+// waitForTab waits for a link to open a tab on n, and returns that tab.
+func (b *browser) waitForTab(n *node) *tab {
 	b.tb.Helper()
 	var id string
 	eventually(b.tb, waitTimeout, func() error {
@@ -185,15 +182,15 @@ func (b *browser) opened(n *node) *tab {
 				return nil
 			}
 		}
-		return errors.New("no tab is at " + n.url)
+		return errors.New("no tab is open at " + n.url)
 	})
 	return b.attach(n, id)
 }
 
-// attach listens to a tab. Whatever its page does wrong fails the test.
+// attach connects to a tab. Any unexpected console message, exception or request fails the test.
 func (b *browser) attach(n *node, target string) *tab {
 	b.tb.Helper()
-	t := &tab{browser: b, host: n.api, expects: []string{"503"}} // a busy machine may have no leader for a moment
+	t := &tab{browser: b, host: n.api, allowed: []string{"503"}} // a loaded cluster may briefly have no leader
 	var session struct{ SessionId string }
 	json.Unmarshal(b.call("", "Target.attachToTarget", map[string]any{"targetId": target, "flatten": true}), &session)
 	t.session = session.SessionId
@@ -206,26 +203,26 @@ func (b *browser) attach(n *node, target string) *tab {
 	b.tb.Cleanup(func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		for _, w := range t.wrong {
-			b.tb.Errorf("the page: %s", w)
+		for _, w := range t.unexpected {
+			b.tb.Errorf("unexpected browser event: %s", w)
 		}
 	})
 	return t
 }
 
-// signedIn opens the console by a link with an API key, as a new node prints it.
-func (b *browser) signedIn(n *node, key, address string) *tab {
+// openSignedIn opens the web UI with a sign-in link and navigates to address.
+func (b *browser) openSignedIn(n *node, key, address string) *tab {
 	b.tb.Helper()
 	t := b.open(n, "#key="+key, 1280, 800)
-	t.until(`me.role && document.querySelector('#pane').children.length > 0 && location.hash === '#/'`)
+	t.waitFor(`me.role && document.querySelector('#pane').children.length > 0 && location.hash === '#/'`)
 	if address != "" {
 		t.visit(address)
 	}
 	return t
 }
 
-// heard notes what must not happen.
-func (t *tab) heard(m message) {
+// handleEvent records unexpected console messages, exceptions and requests to other hosts.
+func (t *tab) handleEvent(m devtoolsMessage) {
 	var e struct {
 		Entry            struct{ Level, Text, Url string }
 		Args             []struct{ Value any }
@@ -252,21 +249,22 @@ func (t *tab) heard(m message) {
 			what = "a request to " + e.Request.Url
 		}
 	}
-	for _, word := range t.expects {
+	for _, word := range t.allowed {
 		if strings.Contains(what, word) {
 			return
 		}
 	}
 	if what != "" {
-		t.wrong = append(t.wrong, what)
+		t.unexpected = append(t.unexpected, what)
 	}
 }
 
-// expect says which messages in the browser's console the test will cause. A browser reports every answer from 400 on.
-func (t *tab) expect(words ...string) {
+// allowErrors permits console messages that contain any of words. The browser logs one for every
+// response with status 400 or higher.
+func (t *tab) allowErrors(words ...string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.expects = append(t.expects, words...)
+	t.allowed = append(t.allowed, words...)
 }
 
 // eval returns the value of an expression in the page.
@@ -276,32 +274,33 @@ func (t *tab) eval(js string) (v any, err error) {
 		Result           struct{ Value any }
 		ExceptionDetails *struct{ Exception struct{ Description string } }
 	}
-	answer := t.call(t.session, "Runtime.evaluate", map[string]any{"expression": js, "awaitPromise": true, "returnByValue": true, "userGesture": true})
-	if answer == nil {
-		return nil, errors.New("the page was left meanwhile")
+	response := t.call(t.session, "Runtime.evaluate", map[string]any{"expression": js, "awaitPromise": true, "returnByValue": true, "userGesture": true})
+	if response == nil {
+		return nil, errors.New("the page navigated away")
 	}
-	json.Unmarshal(answer, &r)
+	json.Unmarshal(response, &r)
 	if r.ExceptionDetails != nil {
 		return nil, errors.New(r.ExceptionDetails.Exception.Description)
 	}
 	return r.Result.Value, nil
 }
 
-// until waits until an expression is true.
-func (t *tab) until(js string) {
+// waitFor waits until a JavaScript expression is true.
+func (t *tab) waitFor(js string) {
 	t.tb.Helper()
 	eventually(t.tb, waitTimeout, func() error {
 		v, err := t.eval(js)
 		if err == nil && v != true {
 			text, _ := t.eval(`document.body.innerText`)
-			err = fmt.Errorf("not so: %s\non the page:\n%.3000v", js, text)
+			err = fmt.Errorf("still false: %s\npage text:\n%.3000v", js, text)
 		}
 		return err
 	})
 }
 
-// value returns the value of an expression as text. What the expression reads may be drawn a moment later.
-func (t *tab) value(js string) string {
+// evalString returns the value of an expression as a string. It retries on exceptions, because the
+// elements involved may not have been rendered yet.
+func (t *tab) evalString(js string) string {
 	t.tb.Helper()
 	var v any
 	eventually(t.tb, waitTimeout, func() (err error) {
@@ -313,53 +312,53 @@ func (t *tab) value(js string) string {
 	return fmt.Sprint(v)
 }
 
-// quoted returns s as JavaScript.
-func quoted(s string) string {
+// jsString returns s as a JavaScript string literal.
+func jsString(s string) string {
 	b, _ := json.Marshal(s)
 	return string(b)
 }
 
-// sees waits until the pane, or what selector names, holds some words.
-func (t *tab) sees(words string, selector ...string) {
+// waitText waits until an element that matches selector (by default, the pane) contains words.
+func (t *tab) waitText(words string, selector ...string) {
 	t.tb.Helper()
 	at := "#pane"
 	if len(selector) > 0 {
 		at = selector[0]
 	}
-	t.until(fmt.Sprintf(`[...document.querySelectorAll(%s)].some(e => e.innerText.replace(/\s+/g, ' ').includes(%s))`, quoted(at), quoted(words)))
+	t.waitFor(fmt.Sprintf(`[...document.querySelectorAll(%s)].some(e => e.innerText.replace(/\s+/g, ' ').includes(%s))`, jsString(at), jsString(words)))
 }
 
-// fill types into the field that a selector names.
+// fill types into the field that matches selector.
 func (t *tab) fill(selector, words string) {
 	t.tb.Helper()
-	t.value("document.querySelector(" + quoted(selector) + ").focus()")
-	t.write(words, false)
+	t.evalString("document.querySelector(" + jsString(selector) + ").focus()")
+	t.typeText(words, false)
 }
 
-// visit goes to an address of the page.
+// visit navigates to a URL fragment and waits for its list to load.
 func (t *tab) visit(address string) {
 	t.tb.Helper()
-	t.value("location.hash = " + quoted(address))
-	t.until(`!page.signal.aborted && list.ref === refOf(at)`)
+	t.evalString("location.hash = " + jsString(address))
+	t.waitFor(`!page.signal.aborted && list.ref === refOf(at)`)
 }
 
-// click clicks with the mouse on the control that says words. One that says nothing else comes first.
+// click clicks the control whose text or ARIA label contains words, preferring an exact match.
 func (t *tab) click(words string) {
 	t.tb.Helper()
 	t.clicks++
 	find := fmt.Sprintf(`(() => {
-		const says = e => [e.innerText, e.ariaLabel].map(text => (text || '').replace(/\s+/g, ' ').trim()), words = %s
+		const labels = e => [e.innerText, e.ariaLabel].map(text => (text || '').replace(/\s+/g, ' ').trim()), words = %s
 		const all = [...document.querySelectorAll('a, button, label, input, i[title]')].filter(e => e.offsetParent && !e.closest('[inert]') && !e.disabled)
-		const e = all.find(e => says(e).includes(words)) || all.find(e => says(e).some(text => text.includes(words)))
+		const e = all.find(e => labels(e).includes(words)) || all.find(e => labels(e).some(text => text.includes(words)))
 		if (!e) return ''
 		e.scrollIntoView({block: 'nearest'})
 		const r = e.getBoundingClientRect()
 		return [r.x + Math.min(r.width / 2, 40), r.y + r.height / 2].join(' ')
-	})()`, quoted(words))
+	})()`, jsString(words))
 	var x, y float64
 	eventually(t.tb, waitTimeout, func() error {
-		if _, err := fmt.Sscan(t.value(find), &x, &y); err != nil {
-			return fmt.Errorf("nothing on the page says %q:\n%.3000s", words, t.value(`document.body.innerText`))
+		if _, err := fmt.Sscan(t.evalString(find), &x, &y); err != nil {
+			return fmt.Errorf("no control is labeled %q:\n%.3000s", words, t.evalString(`document.body.innerText`))
 		}
 		return nil
 	})
@@ -372,7 +371,7 @@ func (t *tab) click(words string) {
 	}
 }
 
-// press presses keys, one after the other: "e", "Ctrl+Enter", "Escape".
+// press presses keys in order, such as "e", "Ctrl+Enter" or "Escape".
 func (t *tab) press(keys ...string) {
 	t.tb.Helper()
 	codes := map[string]int{"Enter": 13, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, "Tab": 9}
@@ -394,46 +393,46 @@ func (t *tab) press(keys ...string) {
 	}
 }
 
-// write types text where the cursor is. With replace it first selects what is there.
-func (t *tab) write(text string, replace bool) {
+// typeText inserts text at the cursor, or replaces the field's content if replace is set.
+func (t *tab) typeText(text string, replace bool) {
 	t.tb.Helper()
 	if replace {
-		t.value(`document.activeElement.select()`)
+		t.evalString(`document.activeElement.select()`)
 	}
 	t.call(t.session, "Input.insertText", map[string]any{"text": text})
 }
 
-// save reviews what is being written, gives a reason and saves it.
-func (t *tab) save(why string) {
+// save opens the review of the current edit, enters a comment and saves.
+func (t *tab) save(comment string) {
 	t.tb.Helper()
 	t.press("Ctrl+Enter")
-	t.until(`document.activeElement.ariaLabel === 'Comment'`)
-	t.write(why, true)
+	t.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
+	t.typeText(comment, true)
 	t.press("Ctrl+Enter")
 }
 
-// saved waits until the page says that a change was saved.
-func (t *tab) saved() {
+// waitSaved waits until the web UI confirms a save.
+func (t *tab) waitSaved() {
 	t.tb.Helper()
-	t.sees("Saved", "#say")
-	t.until(`writing === null`)
+	t.waitText("Saved", "#say")
+	t.waitFor(`writing === null`)
 }
 
-// paste does what a browser does when somebody pastes text in the place of what a field has. A browser without a screen may have no clipboard.
+// paste simulates pasting over the focused field, since a headless browser may have no clipboard.
 func (t *tab) paste(text string) {
 	t.tb.Helper()
-	isLeft := t.value(fmt.Sprintf(`(() => {
+	notCanceled := t.evalString(fmt.Sprintf(`(() => {
 		const clipboardData = new DataTransfer()
 		clipboardData.setData('text', %s)
 		return document.activeElement.dispatchEvent(new ClipboardEvent('paste', {clipboardData, bubbles: true, cancelable: true}))
-	})()`, quoted(text)))
-	if isLeft == "true" {
-		t.write(text, true)
+	})()`, jsString(text)))
+	if notCanceled == "true" {
+		t.typeText(text, true)
 	}
 }
 
-// TestConsoleEverybody lets axe-core look at each view, in light and dark, and in the past.
-func TestConsoleEverybody(t *testing.T) {
+// TestConsoleAccessibility runs axe-core on every view, in the light and dark themes.
+func TestConsoleAccessibility(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
 	dir := t.TempDir()
@@ -445,127 +444,128 @@ func TestConsoleEverybody(t *testing.T) {
 	n.put(t, ns, "text", "one\nTWO\n")
 
 	p := b.open(n, "", 1280, 800)
-	p.until(`!!document.querySelector('#enter')`)
-	p.value(text(t, filepath.Join(dir, "node_modules/axe-core/axe.min.js")) + "; 0")
-	look := func(view string) {
+	p.waitFor(`!!document.querySelector('#enter')`)
+	p.evalString(text(t, filepath.Join(dir, "node_modules/axe-core/axe.min.js")) + "; 0")
+	audit := func(view string) {
 		t.Helper()
 		for _, scheme := range []string{"light", "dark"} {
 			p.call(p.session, "Emulation.setEmulatedMedia", map[string]any{"features": []any{map[string]string{"name": "prefers-color-scheme", "value": scheme},
 				map[string]string{"name": "prefers-reduced-motion", "value": "reduce"}}})
-			found := p.value(`axe.run(document, {resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
+			found := p.evalString(`axe.run(document, {resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
 				.then(result => result.violations.map(({help, nodes}) => help + ': ' + nodes.map(node => node.html).join(' ')).join('\n'))`)
 			if found != "" {
 				t.Errorf("%s, %s: %.2000s", view, scheme, found)
 			}
 		}
 	}
-	look("sign-in")
-	p.write(adminKey, false)
+	audit("sign-in")
+	p.typeText(adminKey, false)
 	p.press("Enter")
-	p.sees("Changes")
-	look("home")
+	p.waitText("History")
+	audit("home")
 	for _, view := range []string{
 		"#/" + ns, "#/" + ns + "/a/one", "#/" + ns + "/json", fmt.Sprintf("#/%s@%d", ns, first), fmt.Sprintf("#/%s@%d/text", ns, first),
 		fmt.Sprintf("#/-/compare/%s@%d/%s", ns, first, ns), "#/-/upload/" + ns, "#/-/choose/" + ns, "#/-/keys", "#/-/cluster",
 	} {
 		p.visit(view)
-		p.until(`!document.querySelector('#pane').inert`)
-		look(view)
+		p.waitFor(`!document.querySelector('#pane').inert`)
+		audit(view)
 	}
 
 	p.visit("#/" + ns + "/a/one")
-	p.until(`document.querySelector('#pane a[target]')?.href === 'https://example.com/1'`)
-	before := p.value(`history.length`)
+	p.waitFor(`document.querySelector('#pane a[target]')?.href === 'https://example.com/1'`)
+	before := p.evalString(`history.length`)
 	p.press("ArrowDown")
-	p.until(`location.hash.endsWith('/json')`)
+	p.waitFor(`location.hash.endsWith('/json')`)
 	p.press("ArrowDown")
-	p.until(`location.hash.endsWith('/text')`)
-	if now := p.value(`history.length`); now != before {
-		t.Errorf("two arrow keys have made the browser's history %s long, after %s", now, before)
+	p.waitFor(`location.hash.endsWith('/text')`)
+	if now := p.evalString(`history.length`); now != before {
+		t.Errorf("history length after two arrow keys: got %s, want %s", now, before)
 	}
-	p.until(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'text'`)
+	p.waitFor(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'text'`)
 	p.press("e")
-	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
-	look("edit")
-	p.write("one\nthree\n", true)
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
+	audit("edit")
+	p.typeText("one\nthree\n", true)
 	p.press("Ctrl+Enter")
-	p.until(`document.activeElement.ariaLabel === 'Comment'`)
-	look("review")
+	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
+	audit("review")
 	p.click("?")
-	look("help")
+	audit("help")
 }
 
-// TestConsoleKeyboard holds that everything can be done without a mouse.
+// TestConsoleKeyboard checks that the web UI can be used without a mouse.
 func TestConsoleKeyboard(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-keyboard"
 	n.patch(t, ns, `{"a/one":"alpha","b/two":"beta","c/three":"gamma"}`)
-	p := b.signedIn(n, adminKey, "#/"+ns)
+	p := b.openSignedIn(n, adminKey, "#/"+ns)
 	p.press("/")
-	p.write("gam", false) // a value
-	p.sees("1 found in", "#count")
+	p.typeText("gam", false) // a value
+	p.waitText("1 result in", "#count")
 	p.press("Enter")
-	p.until(`location.hash.endsWith('/c/three')`)
-	p.press("Escape") // the search
-	p.until(`document.querySelectorAll('.row').length === 3`)
+	p.waitFor(`location.hash.endsWith('/c/three')`)
+	p.press("Escape") // clears the search
+	p.waitFor(`document.querySelectorAll('.row').length === 3`)
 	p.press("ArrowUp")
-	p.until(`location.hash.endsWith('/b/two')`)
-	p.value(`document.activeElement.blur()`)
-	p.until(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'b/two'`)
+	p.waitFor(`location.hash.endsWith('/b/two')`)
+	p.evalString(`document.activeElement.blur()`)
+	p.waitFor(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'b/two'`)
 	p.press("k")
-	p.until(`location.hash.endsWith('/a/one')`)
-	p.until(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'a/one'`)
+	p.waitFor(`location.hash.endsWith('/a/one')`)
+	p.waitFor(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'a/one'`)
 	p.press("e")
-	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.write("ALPHA", true)
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
+	p.typeText("ALPHA", true)
 	p.save("by keys")
-	p.saved()
+	p.waitSaved()
 	if e := n.get(t, ns, "a/one"); e.Value != "ALPHA" {
-		t.Errorf("a/one is %s", e.Value)
+		t.Errorf("a/one: got %s, want ALPHA", e.Value)
 	}
 
-	// There is nothing to edit before the next setting is there.
-	p.until(`!document.querySelector('#pane').inert`)
-	p.value(`(ask => {
-		const later = new Promise(done => { window.goOn = done })
-		window.fetch = async (url, how) => { if (url.includes('b/two')) await later; return ask(url, how) }
+	// The edit shortcut does nothing while the next setting is loading.
+	p.waitFor(`!document.querySelector('#pane').inert`)
+	p.evalString(`(realFetch => {
+		const later = new Promise(done => { window.resume = done })
+		window.fetch = async (url, init) => { if (url.includes('b/two')) await later; return realFetch(url, init) }
 	})(fetch)`)
 	p.press("ArrowDown")
-	p.until(`document.querySelector('#pane').inert`)
+	p.waitFor(`document.querySelector('#pane').inert`)
 	p.press("e")
-	if p.value(`document.querySelector('textarea')`) != "<nil>" {
-		t.Error("e edits the setting before")
+	if p.evalString(`document.querySelector('textarea')`) != "<nil>" {
+		t.Error("e opened the editor for the previous setting")
 	}
-	p.value(`goOn()`)
-	p.sees("beta", "pre")
+	p.evalString(`resume()`)
+	p.waitText("beta", "pre")
 
 	p.press("c")
-	p.sees("settings differ")
+	p.waitText("settings differ")
 	p.press("Escape")
-	p.until(`location.hash === '#/` + ns + `' && at.view === ''`)
+	p.waitFor(`location.hash === '#/` + ns + `' && at.view === ''`)
 	p.press("Escape")
-	p.until(`location.hash === '#/'`)
+	p.waitFor(`location.hash === '#/'`)
 	p.press("?")
-	p.sees("Open a setting, and choose Edit", "#help")
+	p.waitText("Open a setting and click Edit", "#help")
 	p.press("Escape")
-	p.until(`!document.querySelector('#help').open`)
+	p.waitFor(`!document.querySelector('#help').open`)
 
-	// What is picked stays so when others change something.
+	// The selection survives a live update.
 	p.press("/")
-	p.write(ns+"/", false)
-	p.sees("3 found in", "#count")
+	p.typeText(ns+"/", false)
+	p.waitText("3 results in", "#count")
 	p.press("ArrowDown", "ArrowDown")
 	c.nodes[1].put(t, ns, "c/three", "news")
-	p.sees("news")
+	p.waitText("news")
 	p.press("Enter")
-	p.until(`location.hash.endsWith('/b/two')`)
+	p.waitFor(`location.hash.endsWith('/b/two')`)
 }
 
-// TestConsoleNames holds that ordinary names fit: nothing sticks out, no name is cut, and no text is squeezed into a column of single words.
-func TestConsoleNames(t *testing.T) {
+// TestConsoleLayout checks that typical names fit at several widths: nothing overflows, is
+// truncated or is squeezed into a narrow column.
+func TestConsoleLayout(t *testing.T) {
 	t.Parallel()
-	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // without the names of other tests
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated from other tests' namespaces
 	for _, ns := range []string{"shop-production", "shop-staging"} {
 		n.patch(t, ns, `{"DATABASE_HOST":"db-`+ns+`.internal","CHRISTMAS_BANNER_TEXT":"Order until 20 December","OPENING_HOURS":"Mo-Fr 9:00-18:00",
 			"CHRISTMAS_BANNER_ENABLED":true,"FEATURES":"a,b"}`)
@@ -573,33 +573,33 @@ func TestConsoleNames(t *testing.T) {
 	}
 	for _, width := range []int{1280, 900, 390} {
 		p := b.open(n, "#key="+adminKey, width, 800)
-		p.until(`me.role && document.querySelector('#pane').children.length > 0`)
+		p.waitFor(`me.role && document.querySelector('#pane').children.length > 0`)
 		for _, view := range []string{
 			"#/", "#/-/changes/", "#/shop-production", "#/-/changes/shop-production", "#/shop-production/OPENING_HOURS", "#/-/compare/shop-staging/shop-production",
 			"#/-/choose/shop-production", "#/-/upload/shop-production",
 		} {
 			p.visit(view)
-			p.until(`!document.querySelector('#pane').inert`)
+			p.waitFor(`!document.querySelector('#pane').inert`)
 			if view == "#/-/compare/shop-staging/shop-production" {
-				p.sees("Choose what to copy to shop-production")
-				p.click("Choose DATABASE_HOST")
-				p.sees("Copy 1 setting to shop-production")
+				p.waitText("Select settings to copy to shop-production")
+				p.click("Select DATABASE_HOST")
+				p.waitText("Copy 1 setting to shop-production")
 			}
-			if wrong := p.value(`(() => {
+			if overflow := p.evalString(`(() => {
 				const isCut = e => e.scrollWidth > e.clientWidth + 1, textOf = e => [...e.childNodes].filter(child => child.nodeType === 3).map(child => child.data).join('').trim()
 				const end = document.querySelector('#pane').getBoundingClientRect().right
 				return [...document.querySelectorAll('.row .key, #pane *')].filter(e => e.checkVisibility() && !e.closest('.diff')).filter(e => {
 					const {width, height, right} = e.getBoundingClientRect()
 					return e.matches('.row .key') ? isCut(e) : right > end || textOf(e).length > 5 && height > width
 				}).map(e => e.outerHTML).join('\n')
-			})()`); wrong != "" {
-				t.Errorf("at %d pixels %s has no room for %.2000s", width, view, wrong)
+			})()`); overflow != "" {
+				t.Errorf("width %d, %s: elements do not fit: %.2000s", width, view, overflow)
 			}
 		}
 	}
 }
 
-// TestConsolePhone holds that the page fits on 360 pixels and can be used there.
+// TestConsolePhone checks that the web UI is usable on a 360-pixel touch screen.
 func TestConsolePhone(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
@@ -609,43 +609,43 @@ func TestConsolePhone(t *testing.T) {
 	n.put(t, ns, "b", "1")
 	p := b.open(n, "#key="+adminKey, 360, 740)
 	p.call(p.session, "Emulation.setTouchEmulationEnabled", map[string]any{"enabled": true, "maxTouchPoints": 5})
-	p.until(`matchMedia('(pointer: coarse)').matches`)
-	fits := func() {
+	p.waitFor(`matchMedia('(pointer: coarse)').matches`)
+	checkLayout := func() {
 		t.Helper()
-		// A link within a sentence may be as small as its words.
-		if small := p.value(`[...document.querySelectorAll('a, button, input, select, textarea')].filter(e => {
+		// Inline links are exempt from the minimum target size.
+		if small := p.evalString(`[...document.querySelectorAll('a, button, input, select, textarea')].filter(e => {
 			const target = e.closest('label') || e, {height} = target.getBoundingClientRect()
 			return e.checkVisibility() && height > 0 && (height < 40 && !e.closest('p, [role=status]') || /INPUT|SELECT|TEXTAREA/.test(e.tagName) && parseFloat(getComputedStyle(e).fontSize) < 16)
 		}).map(e => e.outerHTML).join('\n')`); small != "" {
-			t.Errorf("at %s these are too small for a finger, or an iPhone zooms into them: %.2000s", p.value(`location.hash`), small)
+			t.Errorf("%s: touch target or font too small: %.2000s", p.evalString(`location.hash`), small)
 		}
-		if w := p.value(`document.documentElement.scrollWidth`); w != "360" {
-			t.Errorf("at %s the page is %s pixels wide", p.value(`location.hash`), w)
+		if w := p.evalString(`document.documentElement.scrollWidth`); w != "360" {
+			t.Errorf("%s: got page width %s, want 360", p.evalString(`location.hash`), w)
 		}
 	}
-	p.until(`me.role && list.names?.length > 0`)
-	fits()
+	p.waitFor(`me.role && list.names?.length > 0`)
+	checkLayout()
 	p.visit("#/" + ns)
-	p.until(`document.querySelectorAll('.row').length === 2`)
-	fits()
+	p.waitFor(`document.querySelectorAll('.row').length === 2`)
+	checkLayout()
 	p.click("a/very")
-	p.sees("version 1")
-	fits()
+	p.waitText("version 1")
+	checkLayout()
 	p.click("Edit")
-	fits()
-	p.write("short", true)
+	checkLayout()
+	p.typeText("short", true)
 	p.click("Review")
-	p.until(`document.activeElement.ariaLabel === 'Comment'`)
-	fits()
+	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
+	checkLayout()
 	p.click("Save")
-	p.saved()
+	p.waitSaved()
 	p.click(ns)
-	p.click("Changes")
+	p.click("History")
 	p.click("Undo")
-	fits()
+	checkLayout()
 }
 
-// putMany makes 100,000 keys.
+// putMany creates 100,000 keys.
 func (n *node) putMany(tb testing.TB, ns string) {
 	tb.Helper()
 	for i := range 20 {
@@ -657,72 +657,73 @@ func (n *node) putMany(tb testing.TB, ns string) {
 	}
 }
 
-// TestConsoleLarge holds that 100,000 keys scroll and filter, and that a large value can be read and edited. It measures how long the page stands still.
+// TestConsoleLarge scrolls and searches 100,000 keys, displays a 1 MiB value, and logs the longest
+// main-thread stall.
 func TestConsoleLarge(t *testing.T) {
 	optIn(t, "CONFMAN_LONG") // fails on a busy machine
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-large"
 	n.putMany(t, ns)
 	n.put(t, ns, "text", strings.Repeat("0123456789abcde\n", 1<<16)[:1<<20])
-	p := b.signedIn(n, adminKey, "")
-	p.value(`window.tasks = [], new PerformanceObserver(list => tasks.push(...list.getEntries().map(e => Math.round(e.duration)))).observe({type: 'longtask'}), 0`)
+	p := b.openSignedIn(n, adminKey, "")
+	p.evalString(`window.tasks = [], new PerformanceObserver(list => tasks.push(...list.getEntries().map(e => Math.round(e.duration)))).observe({type: 'longtask'}), 0`)
 	p.visit("#/" + ns)
-	p.until(`list.names.length === 100001`)
-	p.until(`document.querySelectorAll('.row').length < 60`)
+	p.waitFor(`list.names.length === 100001`)
+	p.waitFor(`document.querySelectorAll('.row').length < 60`)
 	longest := 1 << 30
-	for range 5 { // others use the machine too
-		p.value(`tasks.length = 0; $('rows').scrollTop = 0`)
-		p.value(`(async () => { for (let i = 0; i < 50; i++) { $('rows').scrollTop += 50000; await pause(20) } })()`)
-		p.until(`![...document.querySelectorAll('.row .value')].some(e => e.innerText === '…')`)
+	for range 5 { // best of five, as the machine may be loaded
+		p.evalString(`tasks.length = 0; $('rows').scrollTop = 0`)
+		p.evalString(`(async () => { for (let i = 0; i < 50; i++) { $('rows').scrollTop += 50000; await pause(20) } })()`)
+		p.waitFor(`![...document.querySelectorAll('.row .value')].some(e => e.innerText === '…')`)
 		p.press("/")
-		p.write("s", true)
+		p.typeText("s", true)
 		for _, letter := range "ku/b04" {
-			p.write(string(letter), false)
+			p.typeText(string(letter), false)
 		}
-		p.sees("1,000 found in", "#count")
+		p.waitText("1,000 results in", "#count")
 		var ms int
-		fmt.Sscan(p.value(`Math.max(0, ...tasks)`), &ms)
+		fmt.Sscan(p.evalString(`Math.max(0, ...tasks)`), &ms)
 		longest = min(longest, ms)
 		p.press("Escape")
 	}
-	t.Logf("scrolling and filtering have stopped the page for %d ms; ordered are at most 100", longest)
+	t.Logf("longest stall while scrolling and searching: %d ms (target: 100 ms)", longest)
 	p.visit("#/" + ns + "/text")
-	p.sees("The first 64 KiB are shown")
+	p.waitText("Showing the first 64 KiB")
 	p.click("Show all 1.0 MiB")
-	p.until(`document.querySelector('pre').textContent.length === 1 << 20`)
+	p.waitFor(`document.querySelector('pre').textContent.length === 1 << 20`)
 }
 
-// TestConsoleSpeed measures what people wait for, in a namespace of 100,000 keys.
+// TestConsoleSpeed logs load and update latency in a namespace of 100,000 keys.
 func TestConsoleSpeed(t *testing.T) {
 	optIn(t, "CONFMAN_LONG") // fails on a busy machine
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-speed"
 	n.putMany(t, ns)
 	n.put(t, ns, "a", "1")
-	p := b.signedIn(n, adminKey, "#/"+ns)
-	best := func(name string, most int, once func() string) {
+	p := b.openSignedIn(n, adminKey, "#/"+ns)
+	best := func(name string, targetMs int, once func() string) {
 		t.Helper()
-		times := 1 << 30
-		for range 5 { // others use the machine too
+		fastest := 1 << 30
+		for range 5 { // best of five, as the machine may be loaded
 			var ms float64
 			fmt.Sscan(once(), &ms)
-			times = min(times, int(ms))
+			fastest = min(fastest, int(ms))
 		}
-		t.Logf("%s: %d ms; ordered are at most %d", name, times, most)
+		t.Logf("%s: %d ms (target: %d ms)", name, fastest, targetMs)
 	}
 	p.call(p.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `new MutationObserver(() => {
 		if (document.querySelector('.row')) window.rowsAt ??= performance.now()
 	}).observe(document, {childList: true, subtree: true})`})
-	best("the first rows", 300, func() string {
-		for _, address := range []string{"about:blank", n.url + "/#/" + ns} { // each is there when the call returns
+	best("first rows", 300, func() string {
+		for _, address := range []string{"about:blank", n.url + "/#/" + ns} { // Page.navigate is synchronous
 			p.call(p.session, "Page.navigate", map[string]any{"url": address})
 		}
-		p.until(`!!window.rowsAt`)
-		return p.value(`window.rowsAt`)
+		p.waitFor(`!!window.rowsAt`)
+		return p.evalString(`window.rowsAt`)
 	})
-	p.until(`document.querySelector('#live').className === 'on'`)
-	best("a change made elsewhere", 200, func() string {
-		return p.value(`(async () => {
+	p.waitFor(`document.querySelector('#live').className === 'on'`)
+	best("live update", 200, func() string {
+		return p.evalString(`(async () => {
 			const value = String(Math.random()), began = performance.now()
 			await fetch('/api/v1/config/` + ns + `/a', {method: 'PUT', headers: {'X-API-Key': apiKey}, body: JSON.stringify({value})})
 			while (!$('rows').innerText.includes(value)) await pause(1)
@@ -731,96 +732,98 @@ func TestConsoleSpeed(t *testing.T) {
 	})
 }
 
-// TestConsoleLeaderKilled kills the leader between Review and Save, and holds that the change arrives or the page says that it did not.
+// TestConsoleLeaderKilled kills the leader between Review and Save, and checks that the change is
+// applied exactly once.
 func TestConsoleLeaderKilled(t *testing.T) {
 	b := openBrowser(t)
 	c := startCluster(t, 3)
 	leader, followers := c.roles()
 	n := followers[0]
 	n.put(t, "shop", "a", "1")
-	p := b.signedIn(n, adminKey, "#/shop/a")
-	p.expect("504")
+	p := b.openSignedIn(n, adminKey, "#/shop/a")
+	p.allowErrors("504")
 	p.click("Edit")
-	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.write("2", true)
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
+	p.typeText("2", true)
 	p.press("Ctrl+Enter")
-	p.until(`document.activeElement.ariaLabel === 'Comment'`)
+	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
 	leader.kill()
 	p.press("Ctrl+Enter")
-	eventually(t, waitTimeout, func() error { // as somebody would who reads what the page says
-		if p.value(`writing === null`) == "true" {
+	eventually(t, waitTimeout, func() error { // retry whenever Save is enabled, as a user would
+		if p.evalString(`writing === null`) == "true" {
 			return nil
 		}
-		if p.value(`!document.querySelector('#pane button.main').disabled && health.status === 'ready'`) == "true" {
+		if p.evalString(`!document.querySelector('#pane button.main').disabled && health.status === 'ready'`) == "true" {
 			p.press("Ctrl+Enter")
 		}
-		return errors.New("not saved yet: " + p.value(`document.querySelector('#pane [role=alert]')?.innerText`))
+		return errors.New("not saved yet: " + p.evalString(`document.querySelector('#pane [role=alert]')?.innerText`))
 	})
 	if e := n.get(t, "shop", "a"); e.Value != "2" || e.Version != 2 {
-		t.Errorf("after the save it is %+v", e)
+		t.Errorf("got %+v, want 2 at version 2", e)
 	}
 	leader.start()
 	c.waitReady()
 	p.visit("#/-/cluster")
-	p.sees("All trails agree")
+	p.waitText("Audit logs match on all nodes")
 }
 
-// TestConsoleUnknown holds that the trail settles a write whose answer is missing.
-func TestConsoleUnknown(t *testing.T) {
+// TestConsoleUnknownOutcome checks that the web UI uses the audit log to determine the outcome of a
+// write that timed out.
+func TestConsoleUnknownOutcome(t *testing.T) {
 	b := openBrowser(t)
 	c := startCluster(t, 3)
 	leader, followers := c.roles()
 	leader.put(t, "shop", "a", "1")
-	p := b.signedIn(leader, adminKey, "#/shop/a")
-	p.expect("504", "ERR_")
+	p := b.openSignedIn(leader, adminKey, "#/shop/a")
+	p.allowErrors("504", "ERR_")
 	p.click("Edit")
-	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.write("2", true)
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
+	p.typeText("2", true)
 	p.press("Ctrl+Enter")
-	p.until(`document.activeElement.ariaLabel === 'Comment'`)
+	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
 	for _, f := range followers {
 		f.pause()
 	}
 	p.press("Ctrl+Enter")
-	p.sees("The page is finding out")
-	p.sees("No majority", "#bars")
+	p.waitText("Checking whether the change was saved")
+	p.waitText("No quorum", "#bars")
 	for _, f := range followers {
 		f.resume()
 	}
 	eventually(t, waitTimeout, func() error {
-		if p.value(`writing === null || document.querySelector('#pane [role=alert]').innerText.includes('It was not saved')`) == "true" {
+		if p.evalString(`writing === null || document.querySelector('#pane [role=alert]').innerText.includes('was not saved')`) == "true" {
 			return nil
 		}
-		return errors.New("the page does not decide")
+		return errors.New("the outcome is still unknown")
 	})
-	saved := p.value(`writing === null`) == "true"
+	saved := p.evalString(`writing === null`) == "true"
 	if e := leader.get(t, "shop", "a"); (e.Value == "2") != saved {
-		t.Errorf("the page says that the change is saved: %t; it is %+v", saved, e)
+		t.Errorf("the web UI reports saved=%t, but the entry is %+v", saved, e)
 	}
 }
 
-// TestConsoleOutage holds that a page which stays open tells the truth about nodes that fail, and keeps what was typed.
+// TestConsoleOutage checks that an open tab reports node failures and keeps unsaved input.
 func TestConsoleOutage(t *testing.T) {
 	b := openBrowser(t)
 	c := startCluster(t, 3)
 	n := c.followers()[0]
 	n.put(t, "shop", "a", "1")
-	p := b.signedIn(n, adminKey, "#/shop")
-	p.expect("504", "ERR_", "Failed to load")
+	p := b.openSignedIn(n, adminKey, "#/shop")
+	p.allowErrors("504", "ERR_", "Failed to load")
 	p.visit("#/shop/a")
 	p.click("Edit")
-	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.write("typed", true)
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
+	p.typeText("typed", true)
 	for i := range 3 {
 		n.kill()
-		p.sees("does not answer", "#bars")
-		if i == 0 { // the other nodes are a click away, and know who it is
+		p.waitText("not responding", "#bars")
+		if i == 0 { // the link to another node carries the login over
 			other := c.nodes[0]
 			if other == n {
 				other = c.nodes[1]
 			}
 			p.click("Open " + other.id)
-			b.opened(other).sees("ops@test admin", "#who")
+			b.waitForTab(other).waitText("ops@test admin", "#who")
 			p.call(p.session, "Page.bringToFront", nil)
 		}
 		for _, other := range c.nodes {
@@ -831,56 +834,54 @@ func TestConsoleOutage(t *testing.T) {
 		}
 		n.start()
 		c.waitReady()
-		p.until(`document.querySelector('#bars').innerText === '' && list.entries.get('b')?.value === '` + fmt.Sprint(i) + `'`)
+		p.waitFor(`document.querySelector('#bars').innerText === '' && list.entries.get('b')?.value === '` + fmt.Sprint(i) + `'`)
 	}
-	p.until(`document.querySelector('textarea').value === 'typed'`)
+	p.waitFor(`document.querySelector('textarea').value === 'typed'`)
 
-	// Without a majority the page still shows what there is, with its age, and saves nothing.
-	others := 0
+	// Without a quorum, the web UI shows stale data and disables saving.
 	for _, other := range c.nodes {
 		if other != n {
 			other.kill()
-			others++
 		}
 	}
-	p.sees("No majority", "#bars")
+	p.waitText("No quorum", "#bars")
 	p.press("Ctrl+Enter")
-	p.until(`document.querySelector('#save').disabled`)
+	p.waitFor(`document.querySelector('#save').disabled`)
 	reader := b.open(n, "#key="+adminKey, 1280, 800)
-	reader.expect("504", "ERR_", "Failed to load")
-	reader.sees("shop", "#rows")
+	reader.allowErrors("504", "ERR_", "Failed to load")
+	reader.waitText("shop", "#rows")
 	reader.visit("#/shop/b")
-	reader.sees("version 3")
+	reader.waitText("version 3")
 	for _, other := range c.nodes {
 		if other != n {
 			other.start()
 		}
 	}
 	c.waitReady()
-	p.until(`document.querySelector('#bars').innerText === '' && !document.querySelector('#save').disabled`)
+	p.waitFor(`document.querySelector('#bars').innerText === '' && !document.querySelector('#save').disabled`)
 	p.visit("#/shop/b")
 
-	// A node that hangs: what is shown stays, and the page says for whom it waits.
+	// If the node hangs, the view remains and the header names the node.
 	n.pause()
-	p.value(`location.hash = '#/shop/a'`)
-	p.sees("Waiting for "+n.id, "#head")
+	p.evalString(`location.hash = '#/shop/a'`)
+	p.waitText("Waiting for "+n.id, "#head")
 	n.resume()
-	p.until(`document.querySelector('textarea')?.value === 'typed'`)
+	p.waitFor(`document.querySelector('textarea')?.value === 'typed'`)
 }
 
-// TestConsoleEmpty holds that the page of a new store helps with the first key.
+// TestConsoleEmpty checks that an empty store guides the user through creating the first setting.
 func TestConsoleEmpty(t *testing.T) {
 	b := openBrowser(t)
 	n := startCluster(t, 1).nodes[0]
-	p := b.signedIn(n, adminKey, "")
-	p.sees("Nothing is stored yet")
-	p.sees("A setting lives in a namespace, which holds the settings of one program")
-	p.sees("curl -X PUT")
+	p := b.openSignedIn(n, adminKey, "")
+	p.waitText("No settings yet")
+	p.waitText("Settings are grouped into namespaces")
+	p.waitText("curl -X PUT")
 	p.click("Next")
-	p.until(`document.activeElement.tagName === 'TEXTAREA'`)
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
 	p.save("")
-	p.saved()
+	p.waitSaved()
 	if e := n.get(t, "demo", "greeting"); e.Value != "hello" {
-		t.Errorf("the first key is %+v", e)
+		t.Errorf("got %+v, want hello", e)
 	}
 }

@@ -1,7 +1,7 @@
 import {above, apiKey, health, list, page, escaped} from './state.js'
 import {$, h, button, span, waiting, copy} from './dom.js'
 
-// search writes a query. Characters that have no meaning there stay readable.
+// search builds a query string, leaving @, / and : unescaped for readability.
 function search(query = {}) {
   const text = ([name, values]) => [values].flat().filter(value => value || value === 0)
     .map(value => value === true ? name : name + '=' + encodeURIComponent(value).replace(/%(40|2F|3A)/g, decodeURIComponent))
@@ -10,11 +10,12 @@ function search(query = {}) {
 }
 
 export const path = (ref, key) => '/config/' + ref + (key ? '/' + escaped(key) : '')
-export const background = {background: true} // reads that go on, and do not appear in the last line
+export const background = {background: true} // survives navigation and is not shown in the request bar
 const late = new Set()
 
-// send sends {method, path, query, headers, body} and returns {status, headers, body}. If the request fails it throws what the
-// server says (RFC 9457). The status is 0 if there is no answer. A read ends with the page that asked for it, or with signal.
+// send performs {method, path, query, headers, body} and returns {status, headers, body}. On
+// failure it throws the server's problem details (RFC 9457), with status 0 if there was no
+// response. A read is aborted by signal, which defaults to leaving the current view.
 export async function send(request, {background, signal = background ? null : page.signal} = {}) {
   const {method = 'GET', headers, body} = request
   const signals = [AbortSignal.timeout(30000)]
@@ -31,7 +32,7 @@ export async function send(request, {background, signal = background ? null : pa
     answer = /json/.test(response.headers.get('Content-Type')) ? await response.json() : await response.text()
   } catch (error) {
     if (error.name === 'AbortError') throw error
-    throw problem({status: 0, outcome: 'unknown', detail: `${health.node || 'The node'} does not answer`})
+    throw problem({status: 0, outcome: 'unknown', detail: `${health.node || 'The node'} is not responding`})
   } finally {
     clearTimeout(timer)
     late.delete(request)
@@ -39,12 +40,12 @@ export async function send(request, {background, signal = background ? null : pa
   }
   if (!background) showLine(request, response, performance.now() - began)
   if (response.type === 'opaqueredirect' && method !== 'GET')
-    throw problem({status: 307, outcome: 'not-applied', detail: `${health.node} does not pass changes on. Open the page of ${health.leaderId}`})
-  if (!response.headers.get('Confman-Node')) { // whoever refuses a request has not passed it on
+    throw problem({status: 307, outcome: 'not-applied', detail: `${health.node} does not forward writes. Open the web UI on ${health.leaderId}`})
+  if (!response.headers.get('Confman-Node')) { // a proxy responded; after a 4xx it has not forwarded the request
     const refused = response.status >= 400 && response.status < 500
     throw problem({status: response.status, outcome: refused ? 'not-applied' : 'unknown', after: response.headers.get('Retry-After'),
-      detail: response.status === 414 ? 'These are too many names for one request. Choose fewer, or all'
-        : `Not ${health.node || 'the node'} answers, but something before it: ${response.status || 'another address'} ${response.statusText}`})
+      detail: response.status === 414 ? 'Too many settings for one request. Select fewer, or select all'
+        : `A proxy in front of ${health.node || 'the node'} returned ${response.status || 'a redirect'} ${response.statusText}`})
   }
   if (response.status === 401) above.signIn(answer.detail)
   const {ok, status, statusText} = response
@@ -54,7 +55,8 @@ export async function send(request, {background, signal = background ? null : pa
 
 export const problem = fields => Object.assign(new Error(fields.detail), fields)
 
-// get reads. If this node cannot say how old its answer is, get reads all the same, and the page has a notice.
+// get performs a read. If the node cannot bound its staleness, get falls back to a stale read, and
+// a notice warns the user.
 export async function get(path, query, how) {
   try { return await send({path, query}, how) } catch (error) {
     if (error.status !== 503) throw error
@@ -62,7 +64,7 @@ export async function get(path, query, how) {
   }
 }
 
-// find returns an entry, or null if there is none.
+// find returns an entry, or null if it does not exist.
 export async function find(ref, key, how) {
   if (ref === list.ref && list.whole && !list.entries.has(key)) return null
   try { return (await get(path(ref, key), {}, how)).body } catch (error) {
@@ -71,7 +73,7 @@ export async function find(ref, key, how) {
   }
 }
 
-// pages reads a list to its end, page by page.
+// pages yields every page of a paginated list.
 export async function* pages(path, query) {
   for (let cursor = ''; cursor !== null;) {
     const {body} = await get(path, {...query, cursor}, background)
@@ -90,9 +92,9 @@ export function curl({method, path, query, headers = {}, body}) {
   return [...words, quoted(new URL(`api/v1${path}${search(query)}`, location).href)].filter(Boolean).join(' ')
 }
 
-export let shown // the request of the last line
+export let shown // the request in the request bar
 
-// showLine shows a request and its answer, or without an answer what Save will send.
+// showLine shows a request in the request bar. Without a response, it previews what Save will send.
 export function showLine(request, response, ms) {
   shown = request
   const conditions = Object.entries(request.headers || {}).map(([name, value]) => `  ${name}: ${value}`)
@@ -100,7 +102,7 @@ export function showLine(request, response, ms) {
   $('line').className = response ? '' : 'next'
   $('line').replaceChildren(
     h('code.grow', `${request.method || 'GET'} /api/v1${decodeURIComponent(request.path + search(request.query))}${conditions.join('')}`),
-    response ? h('span', {title: 'Status and time'}, `${response.status}  ${ms < 10 ? ms.toFixed(1) : Math.round(ms)} ms`) : '',
-    age ? h('span', {title: 'How old the answer can be, at most'}, `≤ ${span(age)} old`) : '',
+    response ? h('span', {title: 'Status and latency'}, `${response.status}  ${ms < 10 ? ms.toFixed(1) : Math.round(ms)} ms`) : '',
+    age ? h('span', {title: 'Maximum staleness of the response'}, `≤ ${span(age)} old`) : '',
     button('Copy as curl', () => copy(curl(shown)), {kind: 'plain', key: 'y'}))
 }

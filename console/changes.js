@@ -7,7 +7,7 @@ import {$, h, button, ago, left, count, named, isConfig, deed, linked} from './d
 
 const page = 60
 
-// changes is the list of the newest changes of what is open. show it with pane, and then call stand.
+// changes renders the history of the current view. Pass the result to pane, then call stand.
 export function changes() {
   const place = placeOf(refOf(at))
   const isMeant = group => (!at.when || group.revision <= list.revision) && (!place.hour || Date.now() - new Date(group.timestamp) < 36e5)
@@ -21,14 +21,14 @@ export function changes() {
     place.oldest = trail.filter(isMeant).reverse().slice(0, end + page).at(-1).revision
     return show()
   }
-  const none = place.hour ? 'Nothing has changed in the last hour.' : at.when ? 'There was nothing yet.' : 'The trail has no changes of it any more.'
+  const none = place.hour ? 'No changes in the last hour.' : at.when ? 'No changes before this time.' : 'No changes remain in the audit log.'
   return [
-    h('div.title', h('h2.grow', 'Changes'), button('Last hour', hour, {id: 'hour', 'aria-pressed': String(!!place.hour)})),
+    h('div.title', h('h2.grow', 'History'), button('Last hour', hour, {id: 'hour', 'aria-pressed': String(!!place.hour)})),
     h('section.changes', meant.length ? meant.slice(0, end).map(group => change(group, next.get(group), place)) : h('p.soft', none)),
-    hasOlder && button('Older changes', older, {kind: 'plain', id: 'older'})]
+    hasOlder && button('Load older changes', older, {kind: 'plain', id: 'older'})]
 }
 
-// nextChanges finds for each change what has changed its settings next: an event for each of its own, or undefined.
+// nextChanges maps each change to the next event, if any, for each of its settings.
 function nextChanges() {
   const newest = new Map(), next = new Map(), name = ({namespace, key}) => namespace + '/' + key
   for (const group of trail.toReversed()) {
@@ -38,13 +38,14 @@ function nextChanges() {
   return next
 }
 
-// whatTookBack returns the event that made settings again what they were before, unless somebody else has changed one of them later.
+// whatTookBack returns the event that undid a change, provided that none of its settings was next
+// modified by a later revision.
 function whatTookBack(events, next) {
   const back = next.filter((later, i) => later?.newValue === events[i].oldValue && later?.oldValue === events[i].newValue)
   return back.find(({revision}) => next.every(later => later?.revision <= revision))
 }
 
-// change shows what one revision has changed. Many settings are one line, which unfolds.
+// change renders one revision. A revision with many settings collapses to one line.
 function change(group, next, place) {
   const {revision, namespace, actor, comment, timestamp, events} = group, size = sizeOf(group)
   const unfolded = place.unfolded.get(revision), folds = size > 4, seen = (folds ? unfolded || [] : events).slice(0, 1000)
@@ -57,35 +58,36 @@ function change(group, next, place) {
   const isLogin = events[0].action === 'key.set' && events[0].key === actor && JSON.parse(events[0].newValue)?.issuer
   const what = event => h('div.what',
     isConfig(event) ? h('a.key', {href: href(event.namespace, event.key)}, named(event.key)) : h('span.said', deed(event)),
-    brief(event.oldValue, event.newValue, event.type, `${event.key} by change ${revision}`))
+    brief(event.oldValue, event.newValue, event.type, `${event.key} in revision ${revision}`))
   return h('article.change', {id: 'change-' + revision},
     h('header', namespace ? moment(namespace, revision) : h('span.at', '@' + revision),
       !at.ns && namespace && h('a.mono', {href: href(namespace)}, namespace),
-      folds && button(count(size, 'setting'), unfold, {kind: 'plain', id: 'fold-' + revision, 'aria-label': `${count(size, 'setting')} of change ${revision} of ${namespace}`, 'aria-expanded': String(!!unfolded)}),
+      folds && button(count(size, 'setting'), unfold, {kind: 'plain', id: 'fold-' + revision, 'aria-label': `${count(size, 'setting')} in revision ${revision} of ${namespace}`, 'aria-expanded': String(!!unfolded)}),
       h('span.grow', {title: comment}, h('b', actor), linked(comment)), ago(timestamp),
-      back ? h('span.soft', 'taken back ', moment(namespace, back.revision)) : !revert && canWrite() && events.some(isConfig)
-        && button('Undo', () => undo(group), {kind: 'plain', id: 'undo-' + revision, 'aria-label': `Undo change ${revision} of ${namespace}`})),
+      back ? h('span.soft', 'undone in ', moment(namespace, back.revision)) : !revert && canWrite() && events.some(isConfig)
+        && button('Undo', () => undo(group), {kind: 'plain', id: 'undo-' + revision, 'aria-label': `Undo revision ${revision} of ${namespace}`})),
     !isLogin && seen.map(what),
     revert && goesBack(revert, group),
-    unfolded?.length > seen.length && h('p.soft', `These are the first ${seen.length} of ${count(size, 'setting')}.`))
+    unfolded?.length > seen.length && h('p.soft', `Showing the first ${seen.length} of ${count(size, 'setting')}.`))
 }
 
-// eventsOf reads all events of a change.
+// eventsOf fetches all events of a change.
 async function eventsOf({revision, namespace, correlationId}) {
   const events = await whole('/audit/' + namespace, {correlationId, since: revision - 1, until: revision, limit: 1000})
   return grouped(events)[0].events
 }
 
-// goesBack says when a change takes itself back, and offers to keep it or not to wait.
+// goesBack shows when a temporary change reverts, and offers to keep it or undo it now.
 export function goesBack(revert, group) {
-  const {revision, namespace, revertsAt} = revert, of = `change ${revision} of ${namespace}`
+  const {revision, namespace, revertsAt} = revert, of = `revision ${revision} of ${namespace}`
   const keep = async () => { await send({method: 'DELETE', path: '/reverts/' + revision}); await check() }
-  return h('p.goes-back', h('span', 'Goes back by itself in ', left(revertsAt)),
-    canWrite() && [button('Keep it', keep, {'aria-label': 'Keep it: ' + of}),
+  return h('p.goes-back', h('span', 'Reverts automatically in ', left(revertsAt)),
+    canWrite() && [button('Keep change', keep, {'aria-label': 'Keep change: ' + of}),
       button('Undo now', () => undo({...revert, ...group}), {kind: 'plain', 'aria-label': 'Undo now: ' + of})])
 }
 
-// A list of changes stands where it was when it comes back: its first change on the screen is the same, in the same place.
+// Each history remembers its first visible change and that change's offset, so that stand can
+// restore the scroll position.
 const placeOf = ref => places.get(ref) || places.set(ref, {unfolded: new Map()}).get(ref)
 
 export function stand() {

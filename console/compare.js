@@ -7,14 +7,15 @@ import {momentOf} from './moment.js'
 import {at, go, writes} from './state.js'
 import {$, h, button, count, named, visible, exposed, typeName, recipients} from './dom.js'
 
-// refIn reads a namespace, or one at a time as people write it: shop@yesterday. It returns null for what it does not understand.
+// refIn parses a namespace with an optional time, such as shop@yesterday. It returns null for
+// invalid input.
 function refIn(text) {
   const [ns, ...when] = text.trim().split('@'), moment = momentOf(when.join('@'))
   return ns && !ns.includes('/') && moment !== null ? ns + (moment && '@' + moment) : null
 }
 
 const refField = (ref, name) => checked(h('input.mono', {value: ref, 'aria-label': name, list: 'refs', required: true}),
-  text => refIn(text) === null ? {wrong: 'Write a namespace, or one at a time: shop@yesterday, shop@9:00'} : {})
+  text => refIn(text) === null ? {wrong: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'} : {})
 
 export async function showCompare() {
   const [from = at.ns + '@-1d', to = at.ns] = at.args
@@ -25,36 +26,37 @@ export async function showCompare() {
   let body
   try { body = (await get(path(to), {diff: from, limit: 1000})).body } catch (error) {
     if (error.status === undefined) throw error
-    if (mine === turn) $('pane').append(h('p.bad-text', {role: 'alert'}, error.detail)) // what was typed stays
+    if (mine === turn) $('pane').append(h('p.bad-text', {role: 'alert'}, error.detail)) // keep the form's input
     return
   }
   if (mine === turn) $('pane').append(...differences(from, to, body.items, body.pagination.hasMore))
 }
 
-// differences lists the settings that differ. Those that are ticked can be copied to the second side, unless that is the past.
+// differences lists the settings that differ. Selected ones can be copied to the right-hand side,
+// unless that is a past revision.
 function differences(from, to, items, hasMore) {
-  if (!items.length) return [h('p', 'There is no difference.')]
+  if (!items.length) return [h('p', 'No differences.')]
   const canCopy = !to.includes('@') && writes(to) && from !== to, boxes = new Map()
   const ticked = () => [...boxes].filter(([, box]) => box.checked).map(([key]) => key)
   const offer = h('p.offer', {role: 'status'}), many = (hasMore ? 'More than ' : '') + count(items.length, 'setting') + (items.length === 1 ? ' differs. ' : ' differ. ')
   const tell = () => offer.replaceChildren(...ticked().length ? [button(`Copy ${count(ticked().length, 'setting')} to ${to}…`, () => bringBack(to, from, ticked()))]
-    : [many, canCopy ? `Choose what to copy to ${to}.` : ''])
+    : [many, canCopy ? `Select settings to copy to ${to}.` : ''])
   const all = h('input', {type: 'checkbox', onchange: () => {
     for (const [key, box] of boxes) if (key !== recipients) box.checked = all.checked
     tell()
   }})
   const rows = items.map(({key, from, to}) => {
-    boxes.set(key, h('input', {type: 'checkbox', 'aria-label': 'Choose ' + key, onchange: tell}))
+    boxes.set(key, h('input', {type: 'checkbox', 'aria-label': 'Select ' + key, onchange: tell}))
     return h('div.choice.pair', h('label.key', canCopy && boxes.get(key), named(key)), sideBySide(from, to))
   })
   tell()
-  return [h('div.pair.heading', offer, h('label.key', canCopy && [all, 'All of these']), h('b', h('span.bad-text', '− '), from), h('b', h('span.good-text', '+ '), to)),
-    ...rows, hasMore ? h('p.soft', 'The others are not shown.') : '']
+  return [h('div.pair.heading', offer, h('label.key', canCopy && [all, 'Select all']), h('b', h('span.bad-text', '− '), from), h('b', h('span.good-text', '+ '), to)),
+    ...rows, hasMore ? h('p.soft', 'Further differences are not shown.') : '']
 }
 
-// sideBySide shows two entries. Long texts stand one above the other.
+// sideBySide renders two entries in columns, or as a diff if either is long.
 function sideBySide(...entries) {
   const isShort = entries.every(entry => short(visible(entry?.value ?? null))), isOther = entries[0] && entries[1] && entries[0].type !== entries[1].type
   return !isShort ? difference(...entries) : entries.map(entry => h('span',
-    entry ? exposed(visible(entry.value) || '""') : h('i', 'not there'), isOther && h('i', ` (${typeName(entry.type)})`)))
+    entry ? exposed(visible(entry.value) || '""') : h('i', 'not set'), isOther && h('i', ` (${typeName(entry.type)})`)))
 }

@@ -1,34 +1,35 @@
-// The console is one page over Confman's API. The address after the # is the API's own: #/checkout@1187/db/pool/max.
-// All that it shows comes from requests. Whoever wants to see them finds the newest one in the last line, ready to be copied as curl.
+// The web UI is a single-page client of the HTTP API. The URL fragment mirrors the API path, as in
+// #/checkout@1187/db/pool/max. The optional request bar shows the latest request and copies it as a
+// curl command.
 //
-// A module imports only modules below it:
-//   console.js  start, API key, keyboard
-//   show.js     the pane: a store, a namespace, a setting and their changes
-//   changes.js  the list of changes
-//   notices.js  what everybody must know, and how the cluster is
-//   compare.js  two namespaces or moments side by side
-//   jobs.js     a new setting, a switch, other names, copies, deletes
-//   files.js    download and upload
+// This is the entry point. A module may import only the modules listed below it:
+//   console.js  startup, sign-in and keyboard shortcuts
+//   show.js     the home, namespace and setting views
+//   changes.js  the history list
+//   notices.js  notices and the cluster view
+//   compare.js  comparing namespaces and revisions
+//   jobs.js     creating, toggling, renaming, copying and deleting settings
+//   files.js    import and export
 //   keys.js     API keys
-//   login.js    the company's login
-//   edit.js     the text of a setting, and what to do if two people change it
-//   review.js   what will change, and saving it
-//   follow.js   the way from the address to the page, and news from the server
-//   search.js   the search in everything
-//   list.js     the rows on the left
-//   frame.js    head, ruler, and the box of the pane
-//   help.js     what one can do, and how
-//   form.js     fields that say what they do not understand
-//   programs.js which programs a change starts again, and what becomes of it
-//   api.js      requests, and the last line
-//   diff.js     differences
-//   text.js     the text area for a value of any size
-//   time.js     how long a change stays
-//   moment.js   times as people write them
-//   secret.js   what is typed and not to be shown
-//   password.js which settings look like passwords
-//   state.js    what the page knows, and addresses
-//   dom.js      elements and words
+//   login.js    SSO
+//   edit.js     the value editor and conflict resolution
+//   review.js   reviewing and saving changes
+//   follow.js   routing and live updates
+//   search.js   search across namespaces
+//   list.js     the list of namespaces or settings
+//   frame.js    header, timeline and detail pane
+//   help.js     the help dialog
+//   form.js     validated form fields
+//   programs.js rollout status of applications
+//   api.js      the API client and the request bar
+//   diff.js     diffs and three-way merge
+//   text.js     a text area for values of any size
+//   time.js     the duration picker for temporary changes
+//   moment.js   parsing times and durations
+//   secret.js   entering secrets
+//   password.js detecting values that look like passwords
+//   state.js    shared state, permissions and URLs
+//   dom.js      DOM and formatting helpers
 import {showStore, showSpace, showEntry} from './show.js'
 import {drawBars, showCluster, askOpener} from './notices.js'
 import {showCompare} from './compare.js'
@@ -65,7 +66,7 @@ addEventListener('keydown', event => {
   if (does) { event.preventDefault(); does() }
 })
 
-// escape goes one step back: from a search, a form, the past, a key, a namespace.
+// escape backs out one level: from a search, a form, a past revision, a setting or a namespace.
 function escape(target) {
   const isSearch = target.type === 'search'
   if (isSearch && target.value) { target.value = ''; return target.dispatchEvent(new Event('input')) }
@@ -76,7 +77,8 @@ function escape(target) {
   else if (at.view) go('#/')
 }
 
-// keyIn finds the API key in what was pasted, or in an address: alone, or in a link with what stands around it. No key has characters that cannot be seen.
+// keyIn extracts the API key from pasted text or a sign-in link, ignoring invisible characters and
+// surrounding punctuation.
 function keyIn(text) {
   const [, linked] = text.split('#key=')
   const key = (linked === undefined ? text : unescaped(linked).split('/ca=')[0]).replace(/[^ -~]/g, '').trim()
@@ -89,39 +91,39 @@ function signInWith(text) {
   return start()
 }
 
-// signIn asks for an API key over the page. What is on the page stays.
+// signIn shows the sign-in form on top of the current view, which keeps its state.
 function signIn(detail = '') {
   const isCutOff = /^cm_[\w-]{0,42}$/.test(apiKey)
-  if (detail && isCutOff) detail += '. It is shorter than others, so copy it again, to its end'
+  if (detail && isCutOff) detail += '. The key looks truncated, so copy it again in full'
   if ($('enter')) return $('wrong').textContent = detail
   const field = h('input.mono.grow', {type: 'password', autocomplete: 'current-password', 'aria-label': 'API key', placeholder: 'API key', required: true})
   const onsubmit = event => { event.preventDefault(); signInWith(field.value) }
   const logins = h('div.acts')
   offerLogins(logins)
   document.body.classList.add('out')
-  document.body.append(h('main', {id: 'enter'}, h('form', {onsubmit}, h('h1', mark(), 'Confman'), logins, h('div.acts', field, h('button.main', 'Open')),
+  document.body.append(h('main', {id: 'enter'}, h('form', {onsubmit}, h('h1', mark(), 'Confman'), logins, h('div.acts', field, h('button.main', 'Sign in')),
     h('p.bad-text', {id: 'wrong', role: 'alert'}, detail),
-    h('p.soft', 'Whoever runs this server gives you an API key.'),
-    h('p.soft', 'Have you just started the server yourself? Then the key is in ', mono('data/node1/admin.key'), '.'))))
+    h('p.soft', 'Ask your administrator for an API key.'),
+    h('p.soft', 'If you just started this server, the admin API key is in ', mono('data/node1/admin.key'), '.'))))
   field.focus()
   askOpener()
 }
 
 async function start() {
-  if (location.hash.startsWith('#key=')) { // the link that a new node prints
+  if (location.hash.startsWith('#key=')) { // a sign-in link
     set({apiKey: keyIn(location.hash)})
     history.replaceState(null, '', '#/')
   }
   if (location.hash.startsWith('#signed-in?')) {
     let came
     try { came = await comeBack() } catch (error) { return signIn(error.detail) }
-    if (!came) return // somebody is asked first
+    if (!came) return // waiting for the user to approve a CLI login
     if (came.warning) say(came.warning)
   }
-  if (!apiKey) return signIn($('enter') && 'This is no API key')
+  if (!apiKey) return signIn($('enter') && 'Invalid API key')
   const old = me
   try { set({me: (await send({path: '/whoami'}, background)).body}) } catch (error) {
-    if (error.status === 401 || $('enter')) throw error // which is said there
+    if (error.status === 401 || $('enter')) throw error // shown in the sign-in form
     drawHead()
     say(error.detail)
     return setTimeout(start, 2000)
@@ -131,14 +133,14 @@ async function start() {
   $('enter')?.remove()
   document.body.classList.remove('out')
   check()
-  if (writing && old.actor === me.actor) return drawHead() // go on where the key ran out
+  if (writing && old.actor === me.actor) return drawHead() // resume the edit that the expired key interrupted
   set({list: {}})
   drawHead()
   await route()
   if (!at.ns && !at.view && !matchMedia('(pointer: coarse)').matches) $('find').focus()
 }
 
-// What no caller deals with is told here.
+// Report API errors that no caller handled.
 addEventListener('unhandledrejection', event => {
   const {status, detail, name} = event.reason
   if (status === undefined && name !== 'AbortError') return
@@ -148,7 +150,7 @@ addEventListener('unhandledrejection', event => {
 
 addEventListener('hashchange', () => location.hash.startsWith('#key=') ? start() : route())
 
-addEventListener('visibilitychange', async () => { // a browser has six connections to a node, for all its tabs
+addEventListener('visibilitychange', async () => { // all tabs share six connections to a node
   if (document.hidden || !me.role) return following.abort()
   check()
   await open()
@@ -159,7 +161,7 @@ addEventListener('resize', () => { drawTrail(); if (list.names) drawRows() })
 addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault() })
 setInterval(() => document.hidden || !me.role || check(), 5000)
 $('rows').onscroll = drawRows
-$('rows').onclick = () => document.body.classList.remove('finding') // on a phone, also if what is chosen is open already
+$('rows').onclick = () => document.body.classList.remove('finding') // on a phone, even if the row is already open
 $('find').oninput = look
 $('find').onfocus = () => document.body.classList.toggle('finding', !!shownList.found)
 $('new').onclick = startNew
@@ -167,13 +169,13 @@ $('new').onclick = startNew
 $('at').oninput = $('at').onblur = ({type}) => {
   const isWrong = type === 'input' && momentOf($('at').value) === null
   $('at').setAttribute('aria-invalid', isWrong)
-  $('meant').textContent = isWrong ? 'Write 1h, yesterday, friday 9:00, 19.12.2026, or the number of a change' : ''
+  $('meant').textContent = isWrong ? 'Enter a revision or a time, such as 1h, yesterday, friday 9:00 or 19.12.2026' : ''
 }
 
 $('when').onsubmit = event => {
   event.preventDefault()
   const when = momentOf($('at').value)
-  if (when === null) return // the page says so already
+  if (when === null) return // the field already shows the error
   $('at').blur()
   go(href(at.ns + (when && '@' + when), at.key))
 }

@@ -1,7 +1,8 @@
 import {h, button, count, visible, exposed, typeName} from './dom.js'
 
-// edits is a shortest way from list a to list b, as [op, item] with op ' ', '-' or '+'. If more than 1,000 items between the common ends
-// differ, all of them are replaced.
+// edits returns a shortest edit script from list a to list b, as [op, item] pairs with op ' ', '-'
+// or '+'. If that takes more than 1,000 edits, it replaces everything between the common prefix and
+// suffix.
 function edits(a, b) {
   let start = 0, n = a.length, m = b.length
   while (start < n && start < m && a[start] === b[start]) start++
@@ -10,11 +11,12 @@ function edits(a, b) {
   return [...all(' ', a.slice(0, start)), ...shortest(before, after) || [...all('-', before), ...all('+', after)], ...all(' ', a.slice(n))]
 }
 
-// shortest finds the way by E. Myers' algorithm (1986). Diagonal k has the places where a is k items ahead of b. reached says how far in a
-// one comes on each with so many steps, a step being an item that goes or comes. It returns null if it takes more than 1,000 steps.
+// shortest implements Myers' diff algorithm (1986). Diagonal k holds the positions where a is k
+// items ahead of b, and reached holds the furthest index into a on each diagonal after a given
+// number of insertions and deletions. It returns null after 1,000 of those.
 function shortest(a, b) {
   const n = a.length, m = b.length, most = Math.min(n + m, 1000), reached = new Int32Array(2 * most + 3), zero = most + 1, rounds = []
-  const comes = (from, k, steps) => k === -steps || k !== steps && from[zero + k - 1] < from[zero + k + 1] // else an item goes
+  const comes = (from, k, steps) => k === -steps || k !== steps && from[zero + k - 1] < from[zero + k + 1] // insertion, not deletion
   for (let steps = 0; steps <= most; steps++) {
     rounds.push(reached.slice())
     for (let k = -steps + 2 * Math.max(0, steps - m); k <= steps - 2 * Math.max(0, steps - n); k += 2) {
@@ -39,7 +41,7 @@ function shortest(a, b) {
   }
 }
 
-// merge puts two changes of one text together. It returns null if they touch the same lines.
+// merge performs a three-way merge by line. It returns null if the changes overlap.
 export function merge(base, mine, theirs) {
   const lines = base.split('\n')
   const hunks = text => {
@@ -52,13 +54,13 @@ export function merge(base, mine, theirs) {
     }
     return out
   }
-  const all = [...hunks(mine), ...hunks(theirs)].sort((a, b) => b.from - a.from) // from the end, so that line numbers stay true
+  const all = [...hunks(mine), ...hunks(theirs)].sort((a, b) => b.from - a.from) // last first, to keep line numbers valid
   if (all.some((hunk, i) => i > 0 && hunk.to >= all[i - 1].from)) return null
   for (const {from, to, put} of all) lines.splice(from, to - from, ...put)
   return lines.join('\n')
 }
 
-// spread lays JSON of one line out over several. It changes nothing but white space, so numbers keep their digits.
+// spread pretty-prints JSON. It changes only whitespace, so numbers keep their precision.
 export function spread(text) {
   const out = []
   let depth = 0, last = ''
@@ -76,8 +78,8 @@ export function spread(text) {
 
 export const short = text => text === null || text.length <= 28 && !text.includes('\n')
 
-// diff shows how one text became another; null means that there was none. Long texts stand one above the other, with only the
-// lines that differ and three around them.
+// diff renders a change of value, where null means absent. Long values appear as a unified diff
+// with three lines of context.
 function diff(old, now, type, isTold) {
   old = visible(old), now = visible(now)
   if (short(old) && short(now) || isTold) return h('span.step',
@@ -93,13 +95,14 @@ function diff(old, now, type, isTold) {
     const part = all.slice(start, end)
     out.push(...same ? folded(part.map(([, line]) => line), start === 0, end === all.length) : changed(part, isLine))
   }
-  return h('div.diff.wide', out.slice(0, 2000), out.length > 2000 && h('span', `⋯ ${count(out.length - 2000, 'line')} more`))
+  return h('div.diff.wide', out.slice(0, 2000), out.length > 2000 && h('span', `⋯ ${count(out.length - 2000, 'more line')}`))
 }
 
-// brief is diff for a list of changes. What is large is compared when somebody asks for it. of says in words what changed.
+// brief is diff for history lists: it compares large values only on demand. of describes the change
+// for screen readers.
 export function brief(old, now, type, of) {
   if ((old || '').length + (now || '').length < 1e5) return diff(old, now, type)
-  const show = button('Show what changed', () => show.replaceWith(diff(old, now, type)), {kind: 'plain', 'aria-label': 'Show what changed: ' + of})
+  const show = button('Show diff', () => show.replaceWith(diff(old, now, type)), {kind: 'plain', 'aria-label': 'Show diff: ' + of})
   return show
 }
 
@@ -110,16 +113,17 @@ export function difference(from, to) {
   return step
 }
 
-// folded hides lines that are the same, but for three beside a change.
+// folded collapses unchanged lines, except for three on each side of a change.
 function folded(lines, first, last) {
   const from = first ? 0 : 3, to = lines.length - (last ? 0 : 3)
   const show = lines => lines.map(line => h('span', line || ' '))
   if (to - from < 2) return show(lines)
-  const more = h('button', {type: 'button', onclick: () => more.replaceWith(...show(lines.slice(from, to)))}, `⋯ ${count(to - from, 'line')} the same`)
+  const more = h('button', {type: 'button', onclick: () => more.replaceWith(...show(lines.slice(from, to)))}, `⋯ ${count(to - from, 'unchanged line')}`)
   return [...show(lines.slice(0, from)), more, ...show(lines.slice(to))]
 }
 
-// changed shows lines that were replaced, with the words marked that differ. Blanks before a line count unless it is the whole text.
+// changed renders replaced lines and highlights the words that differ. Leading whitespace is
+// flagged only in single-line values.
 function changed(part, isLine) {
   const gone = part.filter(([op]) => op === '-').map(([, line]) => line), made = part.filter(([op]) => op === '+').map(([, line]) => line)
   const words = line => line.match(/\w+|\s+|\p{RGI_Emoji}|./gv) || []
@@ -127,7 +131,7 @@ function changed(part, isLine) {
     if (line.length + made[i].length > 4000) return null
     const steps = edits(words(line), words(made[i]))
     const common = steps.filter(([op]) => op === ' ').map(([, word]) => word).join('')
-    return common.trim().length > 2 ? steps : null // lines with nothing in common are clearer without marks
+    return common.trim().length > 2 ? steps : null // unrelated lines are clearer without highlights
   })
   const marked = (steps, side) => steps.filter(([op]) => op === ' ' || op === side).map(([op, word], i, all) => {
     const text = exposed(word, isLine && i === 0, i === all.length - 1)

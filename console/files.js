@@ -6,45 +6,46 @@ import {settingsIn, secretSwitch, guess, toldEntry, nobodyReads} from './secret.
 import {set, at, writing, drafts, draft, href, refOf, go} from './state.js'
 import {h, button, fill, pause, count, mono, isSealed, recipients} from './dom.js'
 
-// download saves the namespace as one JSON object, which Upload takes.
+// download exports the namespace as a JSON object that Import accepts.
 export async function download() {
-  const lines = [], quote = JSON.stringify // Upload makes json only of lists and objects, and null deletes a setting
+  const lines = [], quote = JSON.stringify // Import types only arrays and objects as json, and null deletes
   const bare = ({value, type}) => type === 'number' || type === 'bool' || type === 'json' && /^[[{]/.test(value)
   for await (const items of pages(path(refOf(at)), {limit: 1000}))
     for (const entry of items) lines.push(`  ${quote(entry.key)}: ${bare(entry) ? entry.value : quote(entry.value)}`)
   const file = URL.createObjectURL(new Blob(['{\n' + lines.join(',\n') + '\n}\n'], {type: 'application/json'}))
   h('a', {href: file, download: refOf(at) + '.json'}).click()
-  setTimeout(() => URL.revokeObjectURL(file), 60e3) // Safari reads it some time after the click
+  setTimeout(() => URL.revokeObjectURL(file), 60e3) // Safari reads the URL some time after the click
 }
 
-// readFile returns a file as text. Windows writes some in UTF-16.
+// readFile decodes a file as UTF-8, or as UTF-16 if it has that byte order mark (common on
+// Windows).
 async function readFile(file) {
   const bytes = await file.arrayBuffer(), begin = new Uint8Array(bytes).slice(0, 2).join()
   const coding = {'255,254': 'utf-16le', '254,255': 'utf-16be'}[begin] || 'utf-8'
   try {
     return new TextDecoder(coding, {fatal: true}).decode(bytes)
-  } catch { throw problem({detail: file.name + ' is not UTF-8. Save it as UTF-8'}) }
+  } catch { throw problem({detail: file.name + ' is not valid UTF-8. Convert it and try again'}) }
 }
 
-// showUpload takes many settings at once, and says while somebody types what it would make of them.
+// showUpload shows the import form, which previews the result as the user types.
 export function showUpload() {
-  const name = at.ns + '/' // no setting has this name
+  const name = at.ns + '/' // a draft name that no setting can have
   const typed = drafts.get(name), [where, aboutWhere] = spaceField(typed?.ns ?? at.ns), note = h('div', {role: 'status'})
-  const text = h('textarea', {placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', 'aria-label': 'Names and values', spellcheck: 'false', autocapitalize: 'off',
+  const text = h('textarea', {placeholder: 'LOG_LEVEL=debug\nDB_HOST=10.0.0.7', 'aria-label': 'Settings to import', spellcheck: 'false', autocapitalize: 'off',
     value: typed?.value || ''})
   const secrets = whichSecrets(() => check(), typed?.secrets)
   const request = () => ({method: 'PATCH', query: {raw: true, seal: secrets.names.length > 0, key: secrets.names}, body: text.value})
   const tell = (lines, kind) => { note.className = kind; note.replaceChildren(...lines.map(line => h('p', line))) }
   const mistakes = error => error.status === 409 && secrets.names.length ? note.replaceChildren(nobodyReads(where.value.trim())) : tell(error.detail.split('\n'), 'bad-text')
 
-  // keepTyped keeps the text for whoever comes back, see draft.
+  // keepTyped saves the form as a draft.
   const keepTyped = () => draft(name, text.value && {...drafts.get(name), value: text.value, ns: where.value, secrets: secrets.chosen, isSecret: secrets.names.length > 0})
-  // planned asks what the text would change, and turns on the switches of what is a secret already.
+  // planned does a dry run, and marks settings that are already encrypted as secrets.
   const planned = async () => {
     const {query, ...rest} = request()
     const {body} = await send({...rest, path: path(where.value.trim()), query: {...query, 'dry-run': true}}, background)
     if (!secrets.keep(body.items)) return body
-    if (drafts.get(name)?.value === text.value) keepTyped() // the browser keeps no secrets
+    if (drafts.get(name)?.value === text.value) keepTyped() // removes secrets from browser storage
     return planned()
   }
   let turns = 0
@@ -53,13 +54,13 @@ export function showUpload() {
     secrets.read(text.value)
     keepTyped()
     if (!text.value.trim() || !where.checkValidity()) return tell([], '')
-    await pause(300) // whoever types goes on typing
+    await pause(300) // debounce
     if (turn !== turns || !text.isConnected) return
     try {
       const {items, notes = []} = await planned()
       if (turn !== turns) return
       const made = items.filter(({from}) => !from).length
-      tell([items.length ? `${count(made, 'new setting')}, ${items.length - made} changed` : 'Nothing would change', ...notes], 'soft')
+      tell([items.length ? `${count(made, 'new setting')}, ${items.length - made} changed` : 'No changes', ...notes], 'soft')
     } catch (error) { if (turn === turns && error.status >= 400 && error.status < 500) mistakes(error) }
   }
   const take = async file => {
@@ -75,8 +76,8 @@ export function showUpload() {
     try {
       const old = writing
       await planned()
-      await reviewMany(ns, {...drafts.get(name), title: ['Settings for ', mono(ns)], draft: name, saved: leave, request: request(), rowOf: secrets.rowOf})
-      if (writing === old) tell(['Nothing would change'], 'soft')
+      await reviewMany(ns, {...drafts.get(name), title: ['Import into ', mono(ns)], draft: name, saved: leave, request: request(), rowOf: secrets.rowOf})
+      if (writing === old) tell(['No changes'], 'soft')
     } catch (error) { mistakes(error) }
   }
   const leave = () => { draft(name); go(href(at.ns)) }
@@ -85,17 +86,18 @@ export function showUpload() {
   text.oninput = check
   text.ondrop = event => { if (event.dataTransfer.files[0]) { event.preventDefault(); take(event.dataTransfer.files[0]) } }
   set({writing: {submit, leave}})
-  pane(h('h2', 'Paste or upload settings'),
-    h('p.soft', 'A .env file, lines NAME=VALUE, or what Download gives. Settings that it does not name stay.'), form, text, secrets.box,
+  pane(h('h2', 'Import settings'),
+    h('p.soft', 'Paste or upload a .env file, NAME=VALUE lines or a JSON export. Other settings are left unchanged.'), form, text, secrets.box,
     h('div.acts', button('Review', submit, {kind: 'main', key: 'Ctrl ↵'}), button('Cancel', leave, {kind: 'plain', key: 'Esc'})), note)
   check();
   (at.ns ? text : where).focus()
 }
 
-// whichSecrets asks which settings of a text are secrets, with a switch for each. chosen are the switches that somebody has turned before, by name.
+// whichSecrets shows a Secret toggle for each imported setting. chosen holds the user's earlier
+// choices by name.
 function whichSecrets(onchange, chosen = {}) {
   const switches = new Map(), box = h('fieldset.secrets'), variable = name => name.toUpperCase().replace(/[^A-Z0-9]/g, '_')
-  let settings = new Map(), names = new Map(), shown // the text's values by name, its names by variable, and those with a switch on the page
+  let settings = new Map(), names = new Map(), shown // values by name, names by variable, names on screen
   const nameOf = key => settings.has(key) ? key : names.get(variable(key))
   const isSecret = name => !!switches.get(name)?.checked
   return {
@@ -110,11 +112,11 @@ function whichSecrets(onchange, chosen = {}) {
       }
       box.hidden = !settings.size
       const next = [...settings.keys()].filter(name => name !== recipients).slice(0, 1000)
-      if (next.join() === shown) return // so the switches keep the focus
+      if (next.join() === shown) return // preserve focus
       shown = next.join()
-      fill(box, h('legend', 'Which of them are secrets? Only programs and people with a private key can read those.'), next.map(name => h('label', switches.get(name), name)))
+      fill(box, h('legend', 'Select the secrets to encrypt. Reading them will require a private key.'), next.map(name => h('label', switches.get(name), name)))
     },
-    // keep turns on the switches of what is a secret already, and returns whether there were some.
+    // keep locks the toggles of existing secrets on, and reports whether it changed any.
     keep(items) {
       const stay = items.filter(({key, from}) => isSealed(from?.value) && !isSecret(nameOf(key))).map(({key}) => switches.get(nameOf(key))).filter(Boolean)
       for (const box of stay) Object.assign(box, {checked: true, isChosen: true, disabled: true})

@@ -22,7 +22,7 @@ export async function route() {
   const old = JSON.stringify(at)
   set({at: parse(location.hash)})
   leaveSearch()
-  if (old !== JSON.stringify(at)) $('pane').inert = true // the old page can be read until the new one is there, but not used
+  if (old !== JSON.stringify(at)) $('pane').inert = true // the old view is read-only until the new one loads
   document.title = at.view || [refOf(at), at.key].filter(Boolean).join('/') || 'Confman'
   document.documentElement.classList.toggle('past', !!at.when)
   document.body.classList.toggle('one', !!at.key || !!at.view)
@@ -41,23 +41,24 @@ export async function route() {
 }
 
 export let following = new AbortController()
-let opened // the reference that is read and followed
+let opened // the reference that is loaded and being followed
 
-// open reads what the address names, and follows its changes from there.
+// open loads the data for the current URL and subscribes to its changes.
 export async function open() {
   following.abort()
   touched.clear()
   opened = undefined
   const {signal} = following = new AbortController()
   let since = null
-  try { since = await load(signal) } finally { if (!signal.aborted) follow(signal, since) } // which tries again
+  try { since = await load(signal) } finally { if (!signal.aborted) follow(signal, since) } // follow retries
 }
 
-// follow takes changes from the trail's stream. When the stream ends, it reads everything anew and begins a new one.
+// follow applies changes from the audit log stream. When the stream ends, it reloads and
+// reconnects.
 async function follow(signal, since) {
   while (!signal.aborted) {
     try {
-      if (since === null) await pause(5000) // there is no such namespace
+      if (since === null) await pause(5000) // the namespace does not exist
       else await listen(signal, since)
     } catch {}
     if (signal.aborted) return
@@ -80,7 +81,8 @@ async function listen(signal, since) {
   if (!isOpen) await pause(5000)
 }
 
-// events reads the trail's stream. It begins with null when the stream is there, and goes on with each event after a revision.
+// events streams the audit log. It yields null once connected, then each event after revision
+// since.
 async function* events(signal, since) {
   const response = await fetch(`api/v1/audit${at.ns && '/' + at.ns}?since=${since}`, {signal, headers: {'X-API-Key': apiKey, Accept: 'text/event-stream'}})
   if (!response.ok) return
@@ -89,7 +91,7 @@ async function* events(signal, since) {
   let rest = ''
   try {
     for (;;) {
-      const silence = setTimeout(end, 60000) // the node sends a sign of life every 15 s
+      const silence = setTimeout(end, 60000) // the node sends a heartbeat every 15 s
       const {value, done} = await reader.read()
       clearTimeout(silence)
       if (done) return
@@ -105,7 +107,8 @@ async function* events(signal, since) {
 
 const emptyList = () => ({ns: at.ns, ref: refOf(at), names: [], entries: new Map(), whole: true, differs: new Set(), revision: 0, isFar: false, fresh: ''})
 
-// load reads the list and the trail. It returns the revision from which a stream can go on, or null where there is no stream.
+// load fetches the list and its history. It returns the revision to stream from, or null if there
+// is nothing to stream.
 async function load(signal) {
   const {ns, when} = at
   const next = emptyList()
@@ -134,9 +137,9 @@ async function load(signal) {
   list.cursor = newest?.cursor
   if (list.cursor && when && trail[0].revision > next.revision) await readAround(next.revision, signal)
   const oldest = Math.min(places.get(list.ref)?.oldest || Infinity, when ? next.revision : Infinity)
-  while (!signal.aborted && list.cursor && trail[0].revision >= oldest) await readOlder() // and one more, to which one can go back
+  while (!signal.aborted && list.cursor && trail[0].revision >= oldest) await readOlder() // plus one to step back to
   signal.throwIfAborted()
-  if (when && !/^\d+$/.test(when)) { // from now on the page means this revision, and not the time
+  if (when && !/^\d+$/.test(when)) { // pin the view to the revision that the time resolved to
     at.when = String(next.revision)
     opened = list.ref = refOf(at)
     history.replaceState(null, '', href(list.ref, at.key))
@@ -145,13 +148,13 @@ async function load(signal) {
   return newest ? newest.revision : null
 }
 
-// readTrail reads a page of changes, oldest first. Of a large change it has only some events.
+// readTrail fetches a page of history, oldest first. Large changes include only a few events.
 async function readTrail(ns, query) {
   const {body, headers} = await get('/audit' + (ns && '/' + ns), {limit: 400, each: 4, ...query}, ns || query ? background : {})
   return {groups: grouped(body.items).reverse(), cursor: body.pagination.nextCursor, revision: Number(headers.get('Confman-Revision'))}
 }
 
-// readAround makes the trail the changes around a revision, from which it is far to now.
+// readAround replaces the loaded history with the changes around a revision far in the past.
 async function readAround(revision, signal) {
   const later = [], soon = AbortSignal.any([signal, AbortSignal.timeout(3000)])
   const readLater = async () => {
@@ -166,7 +169,7 @@ async function readAround(revision, signal) {
   Object.assign(of, {cursor, isFar: true})
 }
 
-// readOlder puts the next older changes before the trail.
+// readOlder prepends the next page of older changes to the history.
 export async function readOlder() {
   const of = list, {groups, cursor} = await readTrail(of.ns, {cursor: of.cursor})
   if (of !== list) return
@@ -177,7 +180,8 @@ export async function readOlder() {
 
 const differing = async (ns, ref) => new Set((await whole(path(ns), {diff: ref, limit: 1000})).map(({key}) => key))
 
-// loadNames reads the names of a large namespace, again if something has changed meanwhile. Their entries come when their rows are on the screen.
+// loadNames fetches all keys of a large namespace, and repeats if it changed in the meantime.
+// Entries are loaded when their rows become visible.
 async function loadNames(of) {
   const {ref} = of
   while (of === list && of.named !== of.revision) {
@@ -191,7 +195,7 @@ async function loadNames(of) {
   }
 }
 
-// grouped puts the events of one revision together: {revision, timestamp, actor, comment, namespace, events}.
+// grouped groups events by revision: {revision, timestamp, actor, comment, namespace, events}.
 export function grouped(events) {
   const groups = []
   for (const event of events) {
@@ -202,7 +206,7 @@ export function grouped(events) {
   return groups
 }
 
-// heard takes in an event of the stream.
+// heard applies an event from the stream.
 function heard(event) {
   const newest = trail.at(-1)
   if (newest?.revision > event.revision || newest?.events.some(({id}) => id === event.id)) return
@@ -212,7 +216,7 @@ function heard(event) {
   if (shownList.entries.has(address)) shownList.entries.set(address, entry)
   if (!space || event.action.startsWith('namespace')) {
     spaces.delete(namespace)
-    list.ref = undefined // read it anew
+    list.ref = undefined // force a reload
   } else if (!at.ns) {
     if (event.action.startsWith('config') && revision > space.revision) space.keys += (event.oldValue === null) - (event.newValue === null)
   } else if (!at.when && event.action.startsWith('config')) {
@@ -233,11 +237,11 @@ function heard(event) {
 
 const touched = new Set()
 
-// refresh draws the page after a change of a key, once for all changes that arrive together.
+// refresh redraws after a key has changed, at most once per animation frame.
 export function refresh(key, {signal} = following) {
   touched.add(key)
   if (touched.size === 1) requestAnimationFrame(async () => {
-    if (signal.aborted) return // another page is on its way, and will be drawn when it is there
+    if (signal.aborted) return // the next view draws itself once it has loaded
     const here = touched.has(at.key)
     touched.clear()
     if (list.ref === undefined) await load(signal)
@@ -249,18 +253,18 @@ export function refresh(key, {signal} = following) {
   })
 }
 
-// showAgain draws the pane anew. What is being read stays where it is.
+// showAgain redraws the pane and preserves the scroll position.
 async function showAgain() {
   const box = $('pane'), top = box.scrollTop, height = box.scrollHeight
   await show()
   if (top > 0 && !box.scrollTop) box.scrollTop = top + box.scrollHeight - height
 }
 
-// check asks how the node and the cluster are.
+// check polls node health, cluster membership and pending reverts.
 export async function check() {
   const old = health
   try { set({health: await (await fetch('health/ready', {signal: AbortSignal.timeout(5000)})).json()}) } catch {
-    set({health: {...health, status: 'not-ready', reason: 'it does not answer', silent: true}})
+    set({health: {...health, status: 'not-ready', reason: 'not responding', silent: true}})
   }
   health.nodes = old.nodes || []
   if (me.role && !health.silent) try {
@@ -270,7 +274,7 @@ export async function check() {
     set({reverts: pending.body.items})
     if (isNews && opened === refOf(at) && !writing && !above.views[at.view]) showAgain()
   } catch {}
-  if (list.ref === refOf(at)) drawHead() // else another page is on its way
+  if (list.ref === refOf(at)) drawHead() // otherwise another view is loading
   above.drawBars()
   if (at.view === 'cluster' && !health.silent && !writing) showAgain()
 }

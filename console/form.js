@@ -1,7 +1,8 @@
 import {spaces, sees, writes} from './state.js'
 import {h, mono} from './dom.js'
 
-// checked returns a field and what it says of its text while somebody types. says returns {wrong} or {hint}.
+// checked validates field on input, and returns it with an element for the message. The validator,
+// says, returns {wrong} or {hint}.
 export function checked(field, says) {
   const note = h('p', {role: 'status'})
   const check = () => {
@@ -15,18 +16,18 @@ export function checked(field, says) {
   return [field, note]
 }
 
-// spaceField asks for a namespace, and says so if there is none of this name yet.
+// spaceField returns a namespace field that points out when the namespace is new.
 export const spaceField = ns => checked(
   h('input.mono', {value: ns, placeholder: 'namespace', required: true, autocapitalize: 'off', list: 'spaces', 'aria-label': 'Namespace'}), aboutSpace)
 
 function aboutSpace(ns) {
-  if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(ns)) return {wrong: 'A namespace has letters, digits and . _ - in its name, and begins with a letter or digit'}
-  if (!writes(ns)) return {wrong: sees(ns) ? 'Your API key may only read this namespace' : 'Your API key is not for this namespace'}
-  return {hint: spaces.has(ns) ? '' : ['There is no namespace ', mono(ns), ' yet. Saving makes it.']}
+  if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(ns)) return {wrong: 'A namespace name must start with a letter or digit and contain only letters, digits and . _ -'}
+  if (!writes(ns)) return {wrong: sees(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace'}
+  return {hint: spaces.has(ns) ? '' : ['Namespace ', mono(ns), ' will be created when you save.']}
 }
 
-// aboutName says what is wrong with the name of a setting.
+// aboutName validates the name of a setting.
 export function aboutName(name) {
-  if (name.split('/').some(part => ['', '.', '..'].includes(part))) return {wrong: 'Before, between and after slashes there must be a name'}
-  return new TextEncoder().encode(name).length > 512 ? {wrong: 'The name is too long'} : {}
+  if (name.split('/').some(part => ['', '.', '..'].includes(part))) return {wrong: 'Path segments cannot be empty, "." or ".."'}
+  return new TextEncoder().encode(name).length > 512 ? {wrong: 'The name is longer than 512 bytes'} : {}
 }

@@ -3,18 +3,18 @@ import {short} from './diff.js'
 import {sizeOf, me, health, at, list, trail, writing, rights, href, refOf, go} from './state.js'
 import {$, h, button, fill, count, isConfig, deed, said, waiting} from './dom.js'
 
-// turn counts who draws the pane. A page that had to wait for an answer is not drawn over a newer one.
+// turn is the pane's generation counter. It keeps a slow view from overwriting a newer one.
 export let turn = 0
 export const takeTurn = () => ++turn
 
 export function pane(...children) {
   turn++
   const {id} = document.activeElement
-  if (writing) $('pane').replaceChildren() // its fields are new ones, whatever they look like
+  if (writing) $('pane').replaceChildren() // always replace form fields, even if they look the same
   fill($('pane'), children)
   $('pane').scrollTop = 0
   $('pane').inert = false
-  if (id && document.activeElement === document.body) $(id)?.focus({preventScroll: true}) // a button that was drawn again
+  if (id && document.activeElement === document.body) $(id)?.focus({preventScroll: true}) // refocus a redrawn button
 }
 
 export const mark = () => h('img', {src: 'console/icon.svg', alt: ''})
@@ -22,7 +22,7 @@ export const mark = () => h('img', {src: 'console/icon.svg', alt: ''})
 export function drawHead() {
   const nodes = health.nodes || [], well = nodes.filter(node => node.role !== 'unreachable').length
   const looks = {unreachable: 'i.off', leader: 'i.leads'}, state = JSON.stringify([at, me, nodes.map(({id, role}) => [id, role])])
-  if (state === drawHead.state) return // what has the focus in it keeps it
+  if (state === drawHead.state) return // preserve focus
   drawHead.state = state
   const may = rights().map(({role, namespaces}) => role + (namespaces ? ' of ' + namespaces.join(', ') : '')).join(', ')
   $('head').replaceChildren(...[
@@ -30,20 +30,20 @@ export function drawHead() {
     h('h1', {id: 'where'},
       at.ns ? h('a', {href: href(refOf(at))}, refOf(at)) : 'Confman', at.key && h('a.soft', {href: location.hash}, '/ ' + at.key)),
     h('span.grow'), said, waiting,
-    nodes.length > 1 && h('a', {id: 'nodes', href: '#/-/cluster', title: 'The cluster'},
+    nodes.length > 1 && h('a', {id: 'nodes', href: '#/-/cluster', title: 'Cluster status'},
       nodes.map(node => h(looks[node.role] || 'i', {title: node.id})), h('span', `${well} of ${nodes.length}`, h('span', ' nodes'))),
     me.role && h('a', {id: 'who', href: '#/-/keys', title: 'API keys'}, me.actor, ' ', h('span.soft', may)),
     button('?', showHelp, {kind: 'plain', title: 'Help'})].filter(Boolean))
 }
 
-// drawTrail draws the ruler: a tick for each revision, as high as it has keys.
+// drawTrail draws the timeline: one tick per revision, taller when more keys changed.
 export function drawTrail(fresh) {
   $('trail').hidden = !trail.length
   $('when').hidden = !at.ns
   if (document.activeElement !== $('at')) $('at').value = at.when && '@' + at.when
   const box = $('ticks'), width = box.clientWidth
   const step = Math.max(5, Math.min(18, (width - 2) / trail.length)), most = Math.floor((width - 2) / step)
-  const open = at.when ? trail.findLastIndex(group => group.revision <= list.revision) : trail.length // what is open is in the middle, or at the end
+  const open = at.when ? trail.findLastIndex(group => group.revision <= list.revision) : trail.length // centered, or at the end
   const end = Math.min(trail.length, open + Math.ceil(most / 2)), seen = trail.slice(Math.max(0, end - most), end)
   const left = width - seen.length * step, x = i => Math.round(left + i * step)
   const ticks = seen.map((group, i) => {
@@ -80,12 +80,12 @@ export function drawTrail(fresh) {
   box.onclick = event => visit(seen[under(event)])
 }
 
-// visit shows the moment of a revision. The newest one is now.
+// visit navigates to a revision. The latest revision opens the live view.
 function visit(group) {
   if (group?.namespace) go(href(group.namespace + (at.ns && group === trail.at(-1) && !list.isFar ? '' : '@' + group.revision), at.ns && at.key))
 }
 
-// step goes one revision back (-1) or on (1).
+// step moves one revision back (-1) or forward (1).
 export function step(by) {
   const here = at.when ? trail.findLastIndex(group => group.revision <= list.revision) : trail.length - 1
   if (at.ns) visit(trail[here + by])

@@ -2,13 +2,13 @@ import {path, background, get} from './api.js'
 import {at, spaces, list, canWrite, drafts, href, refOf, go} from './state.js'
 import {$, h, fill, pause, ago, visible} from './dom.js'
 
-// What of the list is shown. Each row is an address: a namespace, or a reference, a slash and the name of a setting.
+// The state of the list. Each row is an address: either a namespace or REFERENCE/KEY.
 export const shownList = {
   rows: [], pick: -1, high: 28,
-  found: null, words: [], entries: new Map(), // what a search has found, see search.js
+  found: null, words: [], entries: new Map(), // search results; see search.js
 }
 
-// parts returns the reference and the name in an address.
+// parts splits an address into its reference and key.
 const parts = address => address.includes('/') ? [address.slice(0, address.indexOf('/')), address.slice(address.indexOf('/') + 1)] : [address, '']
 const entryOf = (ref, key) => ref === list.ref && list.entries.get(key) || shownList.entries.get(ref + '/' + key)
 
@@ -26,15 +26,15 @@ export function drawList(keep) {
   drawRows()
 
   $('new').hidden = !canWrite()
-  const more = list.whole || list.named ? '' : 'The names of more settings are on their way…'
-  if (!shownList.found) $('count').textContent = at.ns ? more : 'A namespace holds the settings of one program, for example.'
+  const more = list.whole || list.named ? '' : 'Loading more settings…'
+  if (!shownList.found) $('count').textContent = at.ns ? more : 'A namespace groups settings, typically for one application.'
   $('changes').href = '#/-/changes/' + refOf(at)
   const refs = [...['', '@-1h', '@-1d', '@-7d'].map(when => at.ns && at.ns + when), ...spaces.keys()]
   fill($('refs'), refs.filter(Boolean).map(ref => h('option', {value: ref})))
   fill($('spaces'), [...spaces.keys()].map(ns => h('option', {value: ns})))
 }
 
-// drawRows draws the rows on the screen, and no others.
+// drawRows renders only the visible rows.
 export function drawRows() {
   const {rows, pick, high} = shownList, box = $('rows')
   const from = Math.max(0, Math.floor(box.scrollTop / high) - 5), to = Math.ceil((box.scrollTop + box.clientHeight) / high) + 5
@@ -55,7 +55,7 @@ export function drawRows() {
 
 let loading = 0
 
-// loadRows reads the entries of rows that have none yet, six at once.
+// loadRows fetches missing entries, at most six at a time.
 function loadRows(rows) {
   for (const [ref, key] of rows) {
     const entries = ref === list.ref ? list.entries : shownList.entries, name = ref === list.ref ? key : ref + '/' + key
@@ -70,7 +70,7 @@ function loadRows(rows) {
   }
 }
 
-// reveal scrolls to the row that is picked.
+// reveal scrolls the selected row into view.
 function reveal() {
   const box = $('rows'), {pick, high} = shownList, top = pick * high
   if (pick < 0 || top >= box.scrollTop && top + high <= box.scrollTop + box.clientHeight) return
@@ -78,21 +78,21 @@ function reveal() {
   box.scrollTop = !near ? top - box.clientHeight / 2 : top < box.scrollTop ? top : top + high - box.clientHeight
 }
 
-// marked marks the words that were looked for.
+// marked highlights the search terms in text.
 function marked(text, words) {
   if (!words.length) return text
   const any = new RegExp('(' + words.map(word => word.replace(/[^\w]/gu, '\\$&')).join('|') + ')', 'i')
   return text.split(any).map((part, i) => i % 2 ? h('mark', part) : part)
 }
 
-// part returns the beginning of a text, or what is around a word that was found.
+// part returns an excerpt of text: its start, or the context of a search term.
 function part(text, words) {
   const found = Math.max(-1, ...words.map(word => text.slice(0, 1e5).toLowerCase().indexOf(word)))
   const from = found > 16 ? found - 8 : 0
   return (from ? '…' : '') + text.slice(from, from + 200).replace(/\s+/g, ' ')
 }
 
-// The columns of a row. A setting that a search finds elsewhere has its namespace before its name.
+// settingColumns renders a row. A search result from another namespace is prefixed with it.
 function settingColumns(ref, key) {
   const {words, entries} = shownList, entry = entryOf(ref, key), place = ref === list.ref ? '' : ref + '/', last = key.lastIndexOf('/') + 1
   const value = visible(entry ? entry.value ?? 'deleted' : '…'), comment = entries.get(ref + '/' + key)?.comment
@@ -106,7 +106,7 @@ function spaceColumns(ns) {
   return [h('span.key', marked(ns, words)), h('span.value.said', marked(description, words)), h('span.num', keys.toLocaleString('en'))]
 }
 
-// pick moves in the list. A key is shown as soon as the moving pauses.
+// pick moves the selection, and opens the selected setting after a short pause.
 export function pick(by) {
   shownList.pick = Math.max(0, Math.min(shownList.rows.length - 1, shownList.pick + by))
   reveal()
@@ -115,7 +115,7 @@ export function pick(by) {
   if (at.ns) shownList.timer = setTimeout(() => visitPicked(at.key), 100)
 }
 
-// visitPicked shows what is picked, in the history of the browser in place of what was there if so asked.
+// visitPicked opens the selected row. If replaces is set, it replaces the browser's history entry.
 export function visitPicked(replaces) {
   clearTimeout(shownList.timer)
   const address = shownList.rows[Math.max(0, shownList.pick)], to = address && href(...parts(address))

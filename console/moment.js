@@ -1,7 +1,8 @@
-// Times as people write them. The commands have the same rules in cli_time.go, and testdata/moments.txt tests both.
+// Parsing of times and durations. cli_time.go implements the same rules for the CLI, and
+// testdata/moments.txt tests both.
 
-// momentOf reads a moment of the past: 1h, yesterday, friday 9:00, 19.12.2026, or the number of a change. It returns what the API takes for it, '' for now,
-// and null for what it does not understand.
+// momentOf parses a revision or a past time: 1h, yesterday, friday 9:00, 19.12.2026. It returns the
+// API's form of it, '' for now, or null for invalid input.
 export function momentOf(text, now = new Date()) {
   text = plainWords(text).replace(/^@/, '')
   if (!text || text === 'now') return ''
@@ -12,8 +13,9 @@ export function momentOf(text, now = new Date()) {
   return date && date <= now ? date.toISOString() : null
 }
 
-// secondsUntil reads how long something lasts: 30 min, 1 h 30 min, until 18:00, until monday 8:00. A time depends on when it was written. It returns NaN for
-// what it does not understand.
+// secondsUntil parses a duration or deadline: 30 min, 1 h 30 min, until 18:00, until monday 8:00. A
+// deadline is resolved relative to written, the time it was entered. It returns NaN for invalid
+// input.
 export function secondsUntil(text, written, now = new Date()) {
   text = plainWords(text).replace(/^until /, '').replace(/^in /, '')
   const seconds = spanOf(text)
@@ -26,20 +28,21 @@ const plainWords = text => text.trim().replace(/\s+/g, ' ').toLowerCase()
 
 const units = {s: 1, sec: 1, second: 1, m: 60, min: 60, minute: 60, h: 3600, hr: 3600, hour: 3600, d: 86400, day: 86400, w: 604800, week: 604800}
 
-// spanOf reads how long something takes: 30m, 1h30m, 1.5 hours, 2 weeks.
+// spanOf parses a duration into seconds: 30m, 1h30m, 1.5 hours, 2 weeks.
 function spanOf(text) {
   const part = /(\d+(?:[.,]\d+)?) ?([a-z]+) ?/y
   let sum = text ? 0 : NaN
   while (part.lastIndex < text.length) {
     const [, number, unit] = part.exec(text) || []
     if (!number) return NaN
-    sum += number.replace(',', '.') * (units[unit] || unit.length > 2 && units[unit.replace(/s$/, '')] || NaN) // 500ms are no minutes
+    sum += number.replace(',', '.') * (units[unit] || unit.length > 2 && units[unit.replace(/s$/, '')] || NaN) // "ms" is not a plural of "m"
   }
   return sum <= 100 * 366 * 86400 ? Math.round(sum) : NaN
 }
 
-// timeOf reads a day, a time, or both: friday, tomorrow 9:00, 19.12.2026, 18:00. It looks for the nearest one in a direction: -1 is back, and 1 is ahead.
-// A day begins at 0:00. It returns null for what it does not understand.
+// timeOf parses a day, a time or both: friday, tomorrow 9:00, 19.12.2026, 18:00. It picks the
+// nearest match in the past (direction -1) or future (1). A day alone means midnight. It returns
+// null for invalid input.
 function timeOf(text, now, direction) {
   const [, utcDay, utcTime, zone] = /^(\d{4}-\d\d-\d\d)[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[-+]\d\d:\d\d)$/.exec(text) || []
   if (zone) return new Date(`${utcDay}T${utcTime}${zone.toUpperCase()}`)
@@ -54,14 +57,14 @@ function timeOf(text, now, direction) {
   if (named !== undefined) return on(named)
   const weekday = day.length < 3 ? -1 : ['sunday', 'monday', 'tuesday', 'wednesday', 'thursday', 'friday', 'saturday'].findIndex(name => name.startsWith(day))
   if (weekday >= 0) {
-    let days = hours && direction > 0 && !isPassed(on(0)) ? 0 : direction // today, if it is that day
+    let days = hours && direction > 0 && !isPassed(on(0)) ? 0 : direction // today may match
     while (on(days).getDay() !== weekday) days += direction
     return on(days)
   }
 
   const [, d, m, y] = /^(\d\d?)\.(\d\d?)\.(\d{4})?$/.exec(day) || [], [, year = y, month = m, date = d] = /^(\d{4})-(\d\d)-(\d\d)$/.exec(day) || []
   const inYear = (year, later = 0) => at(year, month - 1, Number(date) + later)
-  const isOver = isPassed(inYear(now.getFullYear(), !hours && direction > 0 ? 1 : 0)) // today is still to come
+  const isOver = isPassed(inYear(now.getFullYear(), !hours && direction > 0 ? 1 : 0)) // today has not passed yet
   const nearest = inYear(year || now.getFullYear() + (isOver ? direction : 0))
-  return nearest.getMonth() === month - 1 && nearest.getDate() === Number(date) ? nearest : null // there is no 31.2.
+  return nearest.getMonth() === month - 1 && nearest.getDate() === Number(date) ? nearest : null // reject dates such as February 31
 }

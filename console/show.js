@@ -13,40 +13,40 @@ import {$, h, button, ago, size, typeName, named, mono, copy, linked, exposed, i
 export function showStore() {
   if (!spaces.size) {
     document.body.classList.add('one')
-    if (!sees('demo')) return pane(h('p', 'There is no namespace yet that your API key may see.'), canWrite() && newSetting())
+    if (!sees('demo')) return pane(h('p', 'You do not have access to any existing namespace.'), canWrite() && newSetting())
     const first = {method: 'PUT', path: path('demo', 'greeting'), body: {value: 'hello'}}
-    return pane(h('h2', 'Nothing is stored yet'), h('p', 'A setting lives in a namespace, which holds the settings of one program, for example. The first setting makes it.'),
-      me.role === 'admin' ? newSetting('demo', 'greeting', 'hello') : h('p.soft', 'Your API key only reads. Ask an admin to make the first setting.'),
+    return pane(h('h2', 'No settings yet'), h('p', 'Settings are grouped into namespaces, typically one per application. A namespace is created with its first setting.'),
+      me.role === 'admin' ? newSetting('demo', 'greeting', 'hello') : h('p.soft', 'You have read-only access. Ask an admin to create the first setting.'),
       writes('demo') && [h('p.soft', 'Or from a shell:'), h('pre.value-box', curl(first))])
   }
-  pane(trail.length ? changes() : h('p.soft', 'Choose a namespace. Its changes are shown there.'))
+  pane(trail.length ? changes() : h('p.soft', 'Select a namespace to see its history.'))
   stand()
 }
 
 export function showSpace() {
   const {ns} = at, space = spaces.get(ns)
-  if (!sees(ns)) return pane(h('h2', 'Your API key is not for the namespace ', mono(ns)))
-  if (!space && !at.when) return pane(h('h2', 'There is no namespace ', mono(ns)), canWrite() && [h('p', 'Its first setting makes it.'), newSetting(ns)])
+  if (!sees(ns)) return pane(h('h2', 'You do not have access to namespace ', mono(ns)))
+  if (!space && !at.when) return pane(h('h2', 'Namespace ', mono(ns), ' does not exist'), canWrite() && [h('p', 'Add a setting to create it.'), newSetting(ns)])
   const typed = [...drafts.keys()].filter(name => name.startsWith(ns + '/') && name !== ns + '/').map(name => name.slice(ns.length + 1))
-  pane(h('p', space?.description, ' ', space?.owner && h('span.soft', 'Kept by ' + space.owner)), h('div.acts',
+  pane(h('p', space?.description, ' ', space?.owner && h('span.soft', 'Owner: ' + space.owner)), h('div.acts',
     h('a.button', {href: `#/-/compare/${ns}@-1d/${ns}`}, 'Compare', h('kbd', 'c')),
-    canWrite() && h('a.button', {href: '#/-/upload/' + ns}, 'Upload'), button('Download', download, {kind: 'plain'}),
+    canWrite() && h('a.button', {href: '#/-/upload/' + ns}, 'Import'), button('Export', download, {kind: 'plain'}),
     canWrite() && [list.names.length > 0 && h('a.button.plain', {href: '#/-/choose/' + ns}, 'Copy or delete…'),
       button('Delete namespace', removeSpace, {kind: 'plain'})]),
-  canWrite() && typed.length > 0 && h('p.bar', 'Not saved yet: ', typed.map(key => h('a.mono', {href: href(ns, key)}, key, ' '))),
+  canWrite() && typed.length > 0 && h('p.bar', 'Unsaved drafts: ', typed.map(key => h('a.mono', {href: href(ns, key)}, key, ' '))),
   changes())
   stand()
 }
 
 export async function showEntry() {
   const {ns, key} = at, ref = refOf(at), name = ns + '/' + key, isNew = $('pane').inert
-  if (!sees(ns)) return pane(h('h2', 'Your API key is not for the namespace ', mono(ns)))
+  if (!sees(ns)) return pane(h('h2', 'You do not have access to namespace ', mono(ns)))
   let mine = takeTurn()
   const past = spaces.has(ns) || at.when ? get('/audit/' + ns, {key, limit: 100, until: at.when}, background) : null
-  const [entry] = await Promise.all([find(ref, key), isNew || past]) // a page that is there changes as a whole
+  const [entry] = await Promise.all([find(ref, key), isNew || past]) // redraw an open view in one step
   if (mine !== turn) return
   const typed = drafts.get(name)
-  if (entry && typed && !typed.base && !typed.value) draft(name) // somebody has given a new setting a name that is taken
+  if (entry && typed && !typed.base && !typed.value) draft(name) // the new setting's name is already taken
   else if (typed && canWrite()) return edit(entry)
   const isSecret = isSealed(entry?.value), word = !entry ? 'Create' : isSecret ? 'Replace' : 'Edit'
   const does = (label, act, props) => button(label, act, {kind: 'plain', 'aria-label': `${label} ${key}`, ...props})
@@ -55,11 +55,11 @@ export async function showEntry() {
     h('div.title', h('h2.name.grow', {tabindex: -1}, named(key)), canWrite() && does(word, () => edit(entry), {kind: '', key: 'e', id: 'edit'}),
       entry && !isSecret && does('Copy', () => copy(entry.value)),
       entry && canWrite() && [does('Rename', () => rename(entry)), does('Delete', () => remove(entry))]),
-    entry ? [isSecret ? h('p', 'This is a secret. Only programs and people with a private key can read it.')
+    entry ? [isSecret ? h('p', 'This secret is encrypted. Reading it requires a private key.')
       : entry.type === 'bool' && canWrite() ? switchOf(entry) : valueBox(entry),
     h('p.facts', facts.map(fact => fact && h('span', fact)), h('span', 'by ', entry.updatedBy, ', ', ago(entry.updatedAt, true)))]
-      : h('p', at.when ? 'It was not there then.' : 'It is not there.')]
-  if (isNew) { pane(setting); mine = turn } // its changes can take a while
+      : h('p', at.when ? 'This setting did not exist at that time.' : 'This setting does not exist.')]
+  if (isNew) { pane(setting); mine = turn } // the history can be slow to load
 
   const {items = [], pagination} = (await past)?.body || {}, groups = grouped(items)
   const differs = list.differs.has(key), later = differs ? await find(ns, key, background) : null
@@ -68,8 +68,8 @@ export async function showEntry() {
   const revert = !at.when && reverts.find(({namespace, keys, revision}) => namespace === ns && keys.includes(key) && groups[0]?.revision === revision)
   const itsPast = [
     differs && h('section',
-      h('div.title', h('h2.grow', 'From then to now'),
-        writes(ns) && button(entry ? 'Put this back…' : 'Delete it…', () => bringBack(ns, ref, [key]))),
+      h('div.title', h('h2.grow', 'Changes since then'),
+        writes(ns) && button(entry ? 'Restore this value…' : 'Delete setting…', () => bringBack(ns, ref, [key]))),
       h('div.what', difference(entry, later))),
     revert && goesBack(revert, {timestamp: entry?.updatedAt}),
     h('section.past-of', groups.map(group => version(group, entry, group.revision === revert?.revision, names.get(group.revision)))),
@@ -77,15 +77,16 @@ export async function showEntry() {
   if (isNew) $('pane').append(...h('div', itsPast).childNodes); else pane(setting, itsPast)
 }
 
-// version shows what a change has made of the key, and offers what was there before, unless that is there now or comes back by itself.
+// version renders one change to a key. It offers to restore the previous value, unless that is the
+// current value or a pending revert will restore it.
 function version({revision, namespace, actor, comment, timestamp, events: [{oldValue, newValue, type}]}, entry, goesBack, otherName) {
-  const step = brief(oldValue, newValue, type, 'change ' + revision), isSmall = step.className === 'step', isThere = entry?.value === (oldValue ?? undefined)
-  const opensSecret = isSealed(entry?.value) && oldValue !== null && !isSealed(oldValue) // no change does that
-  const label = oldValue === null ? 'Delete it' : short(oldValue) ? `Put back ${oldValue || '""'}` : 'Put back'
+  const step = brief(oldValue, newValue, type, 'revision ' + revision), isSmall = step.className === 'step', isThere = entry?.value === (oldValue ?? undefined)
+  const opensSecret = isSealed(entry?.value) && oldValue !== null && !isSealed(oldValue) // the server would reject it
+  const label = oldValue === null ? 'Undo creation' : short(oldValue) ? `Restore ${oldValue || '""'}` : 'Restore'
   const back = () => putBack(namespace, at.key, revision)
   return h('article.change',
     h('header', moment(namespace, revision, at.key), isSmall && step, h('span.grow', {title: comment}, h('b', actor), otherName || linked(comment)), ago(timestamp),
-      canWrite() && !isThere && !opensSecret && !goesBack && button(label, back, {kind: 'plain', title: 'Puts back what was there before this change', 'aria-label': `${label}, as before change ${revision}`})),
+      canWrite() && !isThere && !opensSecret && !goesBack && button(label, back, {kind: 'plain', title: 'Restore the state before this change', 'aria-label': `${label} (state before revision ${revision})`})),
     !isSmall && step)
 }
 
@@ -94,5 +95,5 @@ function valueBox({value, type}) {
   const laidOut = value => isFlat ? spread(value) : value, text = laidOut(value.slice(0, most)), isLine = !text.trim().includes('\n')
   const box = h('pre.value-box' + (short(text) ? '.short' : ''), {tabindex: 0, 'aria-label': 'Value'}, text ? exposed(text, isLine, isLine) : '(empty)')
   if (isCut) box.append('\n', button('Show all ' + size(value), () => { box.textContent = laidOut(value) }))
-  return [box, isFlat && h('p.soft', 'Laid out for reading. It is stored on one line.'), isCut && h('p.soft', 'The first 64 KiB are shown.')]
+  return [box, isFlat && h('p.soft', 'Formatted for display. The stored value is a single line.'), isCut && h('p.soft', 'Showing the first 64 KiB.')]
 }

@@ -1,8 +1,9 @@
 import {h, button} from './dom.js'
 
-const most = 65536 // characters in the text area; with many more, each key takes long
+const most = 65536 // characters in the text area; many more make typing slow
 
-// textBox is a text area for a value of any size. Of a large one it has a part at a time, and finds text in all of it.
+// textBox returns an editor for a value of any size. It shows a large value one part at a time, but
+// searches all of it.
 export function textBox(value, oninput) {
   let before = '', after = ''
   const field = h('textarea', {spellcheck: 'false', autocapitalize: 'off', 'aria-label': 'Value', oninput}), place = h('span.soft', {role: 'status'})
@@ -15,7 +16,7 @@ export function textBox(value, oninput) {
     after = text.slice(end)
     parts.hidden = text.length <= most
     field.className = parts.hidden ? '' : 'large'
-    place.textContent = `${Math.round(100 * start / text.length)} to ${Math.round(100 * end / text.length)} % of the text`
+    place.textContent = `${Math.round(100 * start / text.length)} to ${Math.round(100 * end / text.length)}% of the value`
   }
   const find = event => {
     event.preventDefault()
@@ -27,17 +28,18 @@ export function textBox(value, oninput) {
     field.setSelectionRange(start, start + words.value.length)
     field.scrollTop = line * linesOf(field.value.slice(0, start)) - field.clientHeight / 2
   }
-  const words = h('input', {type: 'search', placeholder: 'Find in the text', 'aria-label': 'Find in the text', required: true})
+  const words = h('input', {type: 'search', placeholder: 'Find in value', 'aria-label': 'Find in value', required: true})
   const parts = h('form.acts', {onsubmit: find}, words, h('button', 'Find next'),
-    button('Earlier part', () => show(before.length - most)), button('Later part', () => after && show(before.length + field.value.length)), place)
+    button('Previous part', () => show(before.length - most)), button('Next part', () => after && show(before.length + field.value.length)), place)
 
-  show(0, value.replace(/\r\n?/g, '\n')) // as text areas have it
+  show(0, value.replace(/\r\n?/g, '\n')) // normalize as a text area does
   return {box: [field, parts], field, get value() { return whole() }, set value(text) { show(0, text) }}
 }
 
 const linesOf = text => text.split('\n').length
 
-// lineAt returns where the line begins that has a place. It cuts a very long line, but no character.
+// lineAt returns the start of the line that contains offset place. It splits a very long line, but
+// never a surrogate pair.
 function lineAt(text, place) {
   if (place <= 0) return 0
   if (place >= text.length) return text.length
