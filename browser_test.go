@@ -352,23 +352,38 @@ func (t *tab) click(words string) {
 		const e = all.find(e => labels(e).includes(words)) || all.find(e => labels(e).some(text => text.includes(words)))
 		if (!e) return ''
 		e.scrollIntoView({block: 'nearest'})
-		const r = e.getBoundingClientRect()
-		return [r.x + Math.min(r.width / 2, 40), r.y + r.height / 2].join(' ')
+		const r = e.getBoundingClientRect(), x = r.x + Math.min(r.width / 2, 40), y = r.y + r.height / 2
+		const aimedAt = document.elementFromPoint(x, y)
+		window.pendingClick?.abort()
+		window.pendingClick = new AbortController()
+		addEventListener('click', event => {
+			if (e.contains(event.target) || event.target === aimedAt) return window.pendingClick.abort()
+			event.preventDefault()
+			event.stopImmediatePropagation()
+		}, {capture: true, signal: window.pendingClick.signal})
+		return [x, y].join(' ')
 	})()`, jsString(words))
-	var x, y float64
+
+	// A live update can move or replace the control before the click arrives. The listener above
+	// discards such a click, and it is repeated.
 	eventually(t.tb, waitTimeout, func() error {
+		var x, y float64
 		if _, err := fmt.Sscan(t.evalString(find), &x, &y); err != nil {
 			return fmt.Errorf("no control is labeled %q:\n%.3000s", words, t.evalString(`document.body.innerText`))
 		}
+		for _, what := range []string{"mouseMoved", "mousePressed", "mouseReleased"} {
+			button := map[string]any{"type": what, "x": x, "y": y, "button": "left", "clickCount": 1}
+			if what == "mouseMoved" {
+				button["button"] = "none"
+			}
+			t.call(t.session, "Input.dispatchMouseEvent", button)
+		}
+		// If the click loads another page, this fails or finds no pending click.
+		if missed, _ := t.eval(`window.pendingClick?.signal.aborted === false`); missed == true {
+			return fmt.Errorf("the click missed %q", words)
+		}
 		return nil
 	})
-	for _, what := range []string{"mouseMoved", "mousePressed", "mouseReleased"} {
-		button := map[string]any{"type": what, "x": x, "y": y, "button": "left", "clickCount": 1}
-		if what == "mouseMoved" {
-			button["button"] = "none"
-		}
-		t.call(t.session, "Input.dispatchMouseEvent", button)
-	}
 }
 
 // press presses keys in order, such as "e", "Ctrl+Enter" or "Escape".

@@ -322,7 +322,7 @@ func fastElections(doc map[string]any) {
 
 // stableLeader raises the timeouts, for tests that a spurious election or timeout would disturb.
 func stableLeader(doc map[string]any) {
-	withConfig("Cluster", "RequestTimeout", 20_000)(doc)
+	withConfig("Cluster", "RequestTimeout", 60_000)(doc)
 	withConfig("Cluster", "LowerElectionTimeout", 3000)(doc)
 	withConfig("Cluster", "UpperElectionTimeout", 6000)(doc)
 	withConfig("Cluster", "MaxStaleness", 60_000)(doc)

@@ -323,7 +323,7 @@ func TestGrowSingleNode(t *testing.T) {
 	one.put(t, "app", "k", "v")
 	two.args = append(two.args, "-join")
 	two.start()
-	two.waitForStatus(t, http.StatusServiceUnavailable, "add it with PUT")
+	two.waitForStatus(t, http.StatusServiceUnavailable, "confman node add "+two.id)
 	one.wantMembershipError(t, "PUT", "nodes/"+two.id, two.memberBody(""), 409, "Cluster.Nodes")
 	one.stop()
 	two.stop()
