@@ -130,8 +130,8 @@ func (s *server) getBackup(c *request) error {
 }
 
 // copyState copies the state to an unlinked temporary file, and returns that file positioned at its
-// start. A client may take hours to read a backup, and bbolt cannot reuse freed pages while a read
-// transaction is open, so the backup is not streamed from one.
+// start. The backup is not streamed from a read transaction, because a client may take hours to
+// read it, and bbolt cannot reuse freed pages while the transaction is open.
 func (s *server) copyState() (*os.File, backupHeader, error) {
 	release, err := s.node.disk.reserveCopy()
 	if err != nil {

@@ -179,8 +179,8 @@ func (s *server) awaitForwardedWrite(ctx context.Context, c *request, resp *http
 	return nil
 }
 
-// deadline returns when a write expires: after RequestTimeout, or earlier if headerDeadline says
-// so. A client that forges the header can only shorten its own timeout.
+// deadline returns when a write expires: after RequestTimeout or at headerDeadline, whichever is
+// earlier. A client that forges the header can only shorten its own timeout.
 func (c *request) deadline() time.Time {
 	local := c.start.Add(c.s.cfg.requestTimeout())
 	nanos, err := strconv.ParseInt(c.r.Header.Get(headerDeadline), 10, 64)

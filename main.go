@@ -1,7 +1,7 @@
 // Confman is a self-hosted configuration and secrets service. One binary contains the server, its
 // HTTP API and web UI, and the command-line client.
 //
-// A cluster replicates one log with Raft, and every change receives the next value of one revision
+// A cluster replicates one log with Raft, and every change receives the next cluster-wide revision
 // number. The audit log, watches, history, undo and backups are all views of that log.
 //
 // The server is invoked as follows. Any first argument that is not a flag names a client command.
@@ -13,7 +13,7 @@
 //	confman -version
 //
 // Without -config, it runs a single node on 127.0.0.1, stores its data in ./data, and generates and
-// prints an admin key. README.md is the manual.
+// prints an admin API key. The manual is in docs/; README.md has its table of contents.
 //
 // Start reading at serveNode in this file, at the route table in http.go, and at the command table
 // in cli.go. A write travels from kv.go through raft.go to fsm.go, which applies it to the store.
@@ -449,8 +449,8 @@ func confirmStart(ctx context.Context, cfg *config) error {
 	return fmt.Errorf(`server not started; run "%s -h" to list the commands`, programName())
 }
 
-// printWelcome explains how to use a server that generates its own admin key. It shows the key only
-// on the start that created it.
+// printWelcome explains how to use a server that generates its own admin API key. It prints the
+// API key only when it is new.
 func printWelcome(cfg *config, w io.Writer, keyIsNew bool) {
 	path := filepath.Join(cfg.nodeDir(), adminKeyFile)
 	baseURL := cfg.apiURL()

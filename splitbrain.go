@@ -83,9 +83,9 @@ func (h *historyGuard) check(ctx context.Context, id string) error {
 	return conflict
 }
 
-// checkCaller is check for the sender of a Raft RPC. The sender checks when it dials, but older
-// versions do not. The comparison is repeated only after a new connection, which may come from a
-// restarted peer, and it is brief so that it cannot make an election time out.
+// checkCaller compares histories with the sender of a Raft RPC, because older versions do not check
+// when they dial. It repeats the comparison only after a new connection, which may come from a
+// restarted peer. The timeout is short so that the comparison cannot make an election time out.
 func (h *historyGuard) checkCaller(id string) error {
 	accepted := h.node.network.lastRaftAccept.Load()
 	if accepted == nil || h.checkedSince(id, *accepted) {
@@ -220,12 +220,13 @@ func (g *oldClusterGuard) atRisk() bool {
 	return (g.isRestored() || len(g.node.members.configured()) > 1) && g.node.members.isSoleVoter()
 }
 
-// isRestored reports whether the cluster was restored from a backup. No other reaches restoreGap.
+// isRestored reports whether the cluster was restored from a backup. Only a restore raises the
+// revision as high as restoreGap.
 func (g *oldClusterGuard) isRestored() bool { return g.node.store.applied().Revision >= restoreGap }
 
-// blockUntilChecked blocks a node at risk until monitor has looked for the old cluster, unless an
-// earlier run already did. A node without a configuration file is exempt, because no other node
-// knows its secret.
+// blockUntilChecked keeps an at-risk node from acting as leader until monitor has looked for the
+// old cluster, unless an earlier run found none. A node without a configuration file is exempt,
+// because no other node knows its cluster secret.
 func (g *oldClusterGuard) blockUntilChecked() {
 	if g.atRisk() && g.node.cfg.file != "" && !g.node.identity.file.NoOldCluster {
 		g.reason.Store(new("checking whether a previous cluster is still running"))
@@ -234,8 +235,8 @@ func (g *oldClusterGuard) blockUntilChecked() {
 
 // monitor looks for the old cluster for as long as this node is at risk. The old leader may contact
 // this node (see checkRPC), but the node's address may have changed, so it also polls its peers. It
-// lifts the block after a quiet period. That period is counted in polls rather than time, because a
-// suspended process hears nothing either.
+// lifts the block after a quiet period. That period is counted in polls rather than time, so that
+// time during which this process was suspended does not count.
 func (g *oldClusterGuard) monitor() error {
 	const pause = 500 * time.Millisecond
 	quietPollsNeeded := int(max(bootstrapGrace, 3*g.node.electionTimeout()) / pause)
@@ -275,8 +276,8 @@ func (g *oldClusterGuard) monitor() error {
 }
 
 // findLeader asks the nodes that have not joined this node's cluster for their leader, and returns
-// its ID or "". If two nodes were restored from the same backup and both lead already, the one in
-// the later term yields.
+// its ID or "". If two nodes were restored from the same backup and both are already leaders, the
+// one in the later term yields.
 func (g *oldClusterGuard) findLeader() string {
 	hasJoined := func(m member) bool {
 		listed, _ := g.node.members.get(m.Id)

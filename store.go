@@ -49,11 +49,11 @@ type store struct {
 // holds the result of mountFingerprint while state.db is in use, and one of these words otherwise.
 const (
 	markerClean   = "clean\n"   // state.db was synced and closed
-	markerOpening = "opening\n" // found at startup, it means that opening state.db crashed the process
+	markerOpening = "opening\n" // if found at startup, opening state.db crashed the process
 	markerCorrupt = "damaged\n" // a transaction detected corruption
 )
 
-// Outcomes of openStore that start with an empty file although one existed.
+// Outcomes that openStore reports when it replaces an existing state.db with an empty one.
 const (
 	rebuildAfterCorruption  = "rebuilding after damage"
 	rebuildAfterUncleanStop = "rebuilding after an unclean stop"
@@ -101,8 +101,8 @@ func openStore(dir string) (s *store, outcome string, err error) {
 }
 
 // removeIfUnsafe deletes state.db unless its marker shows that it can be trusted. inUse is the
-// marker that this process will write. Finding the same marker means that only the previous process
-// died, so the kernel still has everything that it wrote.
+// marker that this process will write. If the marker is already inUse, the previous process died
+// but the machine did not restart, so the kernel still has everything that the process wrote.
 func (s *store) removeIfUnsafe(inUse string) (outcome string, err error) {
 	_, err = os.Stat(s.path())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -349,7 +349,7 @@ func (v *view) verifyAll() {
 	v.verifyKeyCounts()
 }
 
-// verifyKeyCounts verifies that each namespace has as many keys as its record says. A lost page
+// verifyKeyCounts verifies that each namespace has the key count stored in its record. A lost page
 // removes entries without breaking a checksum. The audit log needs no such check, because its
 // events are linked.
 func (v *view) verifyKeyCounts() {
