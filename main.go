@@ -171,7 +171,7 @@ func (f *serverFlags) flagSet() *flag.FlagSet {
 	set.StringVar(&f.logFormat, "log", "text", "log `format`: text or json (default text)")
 	set.BoolVar(&f.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
 	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
-	set.BoolVar(&f.keygen, "keygen", false, `print a new API key; "-keygen secret" a cluster secret; "-keygen age" your public key`)
+	set.BoolVar(&f.keygen, "keygen", false, `print a new API key, or with "secret" a cluster secret, or with "age" your public key`)
 	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
 	set.BoolVar(&f.version, "version", false, "print the version, and exit")
 	return set

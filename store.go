@@ -371,7 +371,7 @@ func (v *view) verifyKeyCounts() {
 
 var (
 	// errCorrupt is wrapped by every error about stored data that differs from what was written.
-	errCorrupt = errors.New("checksum mismatch")
+	errCorrupt = errors.New("corrupt data (bad checksum or missing record)")
 	// errBug is wrapped by the error for a panic in a transaction that corruption does not explain.
 	errBug = errors.New("internal error")
 	// errAddressSpace is wrapped by the error for a file that could not be mapped into memory.
