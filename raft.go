@@ -89,7 +89,7 @@ func newRaftNode(ctx context.Context, cfg *config, st *store, d *disk, logger *s
 func startNode(cfg *config, st *store, d *disk, ln net.Listener, api http.Handler, logger *slog.Logger) (*raftNode, error) {
 	n := newRaftNode(context.Background(), cfg, st, d, logger)
 	var err error
-	n.logs, err = openRaftLog(d, func() uint64 { return st.applied().index })
+	n.logs, err = openRaftLog(d, st.applied)
 	if err != nil {
 		return nil, err
 	}

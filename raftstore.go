@@ -32,12 +32,12 @@ type raftLog struct {
 	disk          *disk
 	appendedBytes atomic.Int64 // since snapshotOnLogGrowth last took a snapshot
 
-	appliedIndex    func() uint64 // returns the last index applied to the store
-	pendingVoteTerm []byte        // see Set
+	applied         func() *appliedState // returns what the store has applied
+	pendingVoteTerm []byte               // see Set
 }
 
-func openRaftLog(d *disk, appliedIndex func() uint64) (*raftLog, error) {
-	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, appliedIndex: appliedIndex}
+func openRaftLog(d *disk, applied func() *appliedState) (*raftLog, error) {
+	l := &raftLog{path: filepath.Join(d.dir, "raft.db"), disk: d, applied: applied}
 	err := recoverTx(l.path, func() (err error) {
 		// Syncing the freelist makes appends about 10% slower. With NoFreelistSync, however, bbolt
 		// rebuilds it at startup in its own goroutine, where corruption causes a panic that we
@@ -162,8 +162,14 @@ func (l *raftLog) DeleteRange(from, to uint64) error {
 	if err != nil {
 		return err
 	}
-	if applied := l.appliedIndex(); to == last && from <= applied {
-		return l.disk.haltDiverged("it has applied entry %d, but the leader's log differs from entry %d", applied, from)
+	if applied := l.applied(); to == last && from <= applied.index {
+		if applied.Revision == 0 { // recovering from this node's backup would discard the real data
+			err := errors.New("this node has no data, and its Raft log belongs to a different cluster than the leader's")
+			l.disk.halt(fmt.Errorf("%w; check that its volume is mounted; %s", err, adviceRejoin))
+			return err
+		}
+		return l.disk.haltDiverged("it has applied entry %d (revision %d), but the leader's log differs from entry %d",
+			applied.index, applied.Revision, from)
 	}
 	return l.mustDo("truncate", adviceCheckDisk, func() error { return l.db.DeleteRange(from, to) })
 }

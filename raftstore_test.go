@@ -396,3 +396,26 @@ func TestDescribeLockHolder(t *testing.T) {
 		}
 	}
 }
+
+// TestTruncateAppliedEntries checks that a node stops rather than truncate applied entries, and that
+// it recommends recovery from its backup only if it has data.
+func TestTruncateAppliedEntries(t *testing.T) {
+	t.Parallel()
+	for revision, want := range map[uint64]string{0: adviceRejoin, 3: adviceRecoverOrRejoin} {
+		var halted error
+		var applied appliedState
+		applied.index, applied.Revision = 1, revision
+		d := newDisk(t.TempDir(), 0, slog.New(slog.DiscardHandler), func(err error) { halted = err })
+		logs, err := openRaftLog(d, func() *appliedState { return &applied })
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer logs.db.Close()
+		if err := logs.StoreLog(&raft.Log{Index: 1, Term: 1}); err != nil {
+			t.Fatal(err)
+		}
+		if err := logs.DeleteRange(1, 1); err == nil || !strings.Contains(fmt.Sprint(halted), want) {
+			t.Errorf("revision %d: got error %v and halt %v, want a halt with %q", revision, err, halted, want)
+		}
+	}
+}
