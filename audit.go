@@ -37,6 +37,8 @@ type event struct {
 	CorrelationID string  `json:"correlationId"`
 	Source        string  `json:"source"` // the client's IP address
 
+	Redacted redactionMark `json:"redacted,omitzero"` // omitted unless a value was redacted
+
 	// Hash is the SHA-256 of the previous event's hash in lowercase hex (64 zeros for the first
 	// event), a newline, and this event's JSON without the hash field.
 	Hash string `json:"hash,omitzero"`
@@ -96,9 +98,13 @@ func (b *batch) addEntryEvent(c *command, n *namespace, ev event, history keyHis
 		old = marshalInTx(&e)
 	}
 
-	header := history.appendTo(prev.appendTo(nil))
-	header = binary.BigEndian.AppendUint32(header, uint32(len(old)))
-	b.put(bucketAudit, id.appendTo(nil), header, old, data)
+	b.putEvent(&eventRecord{id, prev, history, old, data})
+}
+
+func (b *batch) putEvent(e *eventRecord) {
+	header := e.history.appendTo(e.prev.appendTo(nil))
+	header = binary.BigEndian.AppendUint32(header, uint32(len(e.replaced)))
+	b.put(bucketAudit, e.id.appendTo(nil), header, e.replaced, e.json)
 }
 
 // An eventRecord is a stored event. See storeFormat for the layout.
@@ -159,18 +165,22 @@ func (e *eventRecord) hashValid(prev [32]byte) bool {
 	return end >= 0 && hashEvent(prev, append(bytes.Clone(e.json[:end]), '}')) == e.hash()
 }
 
-// oldEntry returns the entry that the event replaced, or nil if the key did not exist.
-func (e *eventRecord) oldEntry() *entry {
+// oldEntry returns the entry that the event replaced, or nil if the key did not exist. If its value
+// was redacted, the entry has none.
+func (e *eventRecord) oldEntry() (old *entry, redacted bool) {
 	if len(e.replaced) == 0 {
-		return nil
+		return nil, false
 	}
 	ev := e.event()
 	if ev.OldValue == nil {
 		panic(corruptf("malformed event %v", e.id))
 	}
-	old := decodeStored[entry](e.id.appendTo(nil), e.replaced)
-	old.Namespace, old.Key, old.Value = ev.Namespace, ev.Key, *ev.OldValue
-	return old
+	old = decodeStored[entry](e.id.appendTo(nil), e.replaced)
+	old.Namespace, old.Key = ev.Namespace, ev.Key
+	if !ev.Redacted.OldValue {
+		old.Value = *ev.OldValue
+	}
+	return old, ev.Redacted.OldValue
 }
 
 // follows reports whether e comes directly after prev, with no event missing in between. prev may
@@ -344,9 +354,9 @@ func (v *view) chainHash(id eventID) [32]byte {
 // hashChain yields the events after id, oldest first, each with whether its hash is valid.
 func (v *view) hashChain(id eventID) iter.Seq2[*eventRecord, bool] {
 	return func(yield func(*eventRecord, bool) bool) {
-		prev := v.chainHash(id)
+		prev, checker := v.chainHash(id), newHashChecker(v)
 		for e := range v.eventsAfter(id) {
-			if !yield(e, e.hashValid(prev)) {
+			if !yield(e, checker.valid(e, prev)) {
 				return
 			}
 			prev = e.hash()
@@ -617,6 +627,9 @@ func (r *verifyResponse) advance(v *view, to uint64) (more bool) {
 			r.OK = false
 			r.Event = e.id.String()
 			r.Detail = "the event's hash does not match its content and the previous hash"
+			if e.redactedAt() != 0 || e.field("action") == actionRedact {
+				r.Detail = "a redaction does not match its own hash or the events that it lists"
+			}
 			return false
 		}
 

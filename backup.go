@@ -5,6 +5,8 @@ package main
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -24,8 +26,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A backupHeader is the first line of a backup. A page-for-page copy of the state file, taken in
-// one read transaction, follows it.
+// A backupHeader is the first line of a backup. A compacted copy of the state file, taken in one
+// read transaction, follows it.
 //
 //	confman-backup 1 revision=N hash=HEX size=BYTES sha256=HEX LF
 //
@@ -152,23 +154,62 @@ func (s *server) copyState() (*os.File, backupHeader, error) {
 
 // writeState unlinks f, fills it with the state and rewinds it.
 func (s *server) writeState(f *os.File) (h backupHeader, err error) {
-	if err := os.Remove(f.Name()); err != nil {
+	db, err := bbolt.Open(f.Name(), 0o600, &bbolt.Options{NoSync: true, NoGrowSync: true})
+	removeErr := os.Remove(f.Name())
+	if err != nil {
 		return h, err
 	}
-	sum := sha256.New()
 	err = s.store.view(func(v *view) error {
 		pos := v.appliedState()
 		h.revision = pos.Revision
 		h.hash = hex.EncodeToString(pos.Hash[:])
-		h.size, err = v.copyTo(io.MultiWriter(f, sum))
-		return err
+		return v.copyRecords(db)
 	})
-	if err != nil {
+	if err := cmp.Or(err, db.Close(), removeErr); err != nil {
+		return h, err
+	}
+
+	sum := sha256.New()
+	if h.size, err = io.Copy(sum, f); err != nil {
 		return h, err
 	}
 	h.sum = hex.EncodeToString(sum.Sum(nil))
 	_, err = f.Seek(0, io.SeekStart)
 	return h, err
+}
+
+// copyRecords verifies the view and copies its records to the empty database db. A page-level copy
+// would be faster, but free pages still hold values that were redacted or trimmed. Pending reverts
+// can hold trimmed values too, and a restore discards them anyway, so they are left out.
+func (v *view) copyRecords(db *bbolt.DB) error {
+	v.verifyAll()
+	return v.tx.ForEach(func(name []byte, src *bbolt.Bucket) error {
+		cur := src.Cursor()
+		key, value := cur.First()
+		if bytes.Equal(name, bucketReverts) {
+			key = nil
+		}
+		copyBatch := func(tx *bbolt.Tx) error {
+			dst, err := tx.CreateBucketIfNotExists(name)
+			if err != nil {
+				return err
+			}
+			dst.FillPercent = 1 // the keys arrive in order
+			// A transaction is held in memory, so limit its size.
+			for size := 0; key != nil && size < 4<<20; key, value = cur.Next() {
+				if err := dst.Put(key, value); err != nil {
+					return err
+				}
+				size += len(key) + len(value)
+			}
+			return nil
+		}
+		for {
+			if err := db.Update(copyBatch); err != nil || key == nil {
+				return err
+			}
+		}
+	})
 }
 
 // restoreGap is how far above the backup's revision a restored cluster starts. No write that the

@@ -295,17 +295,23 @@ func TestRestoreDropsReverts(t *testing.T) {
 	}
 }
 
-// TestReleasedFormat1 checks that format 1 data can be opened, rebuilt from the log and restored
-// from a backup. testdata/released/1.tar.gz contains the data directory of a node at commit
-// a39086f, a backup of it, and the expected output: the settings now and at revision 3, and the
-// event hashes.
-func TestReleasedFormat1(t *testing.T) {
+// TestReleasedFormat1 opens data that commit a39086f wrote.
+func TestReleasedFormat1(t *testing.T) { checkReleasedFormat(t, "testdata/released/1.tar.gz") }
+
+// TestReleasedFormat3 opens data in which a key was redacted twice, once with a pending revert.
+// Rebuilding it replays the redactions, so the hashes also show that the op's effect is unchanged.
+func TestReleasedFormat3(t *testing.T) { checkReleasedFormat(t, "testdata/released/3.tar.gz") }
+
+// checkReleasedFormat checks that data can be opened, rebuilt from the log and restored from a
+// backup. The archive contains the data directory of a node, a backup of it, and the expected
+// output: the settings now and at revision 3, and the event hashes.
+func checkReleasedFormat(t *testing.T, archive string) {
 	t.Parallel()
 	for _, mode := range []string{"kept", "rebuilt", "restored"} {
 		t.Run(mode, func(t *testing.T) {
 			c := newCluster(t, 1)
 			n := c.nodes[0]
-			extractArchive(t, "testdata/released/1.tar.gz", c.dir)
+			extractArchive(t, archive, c.dir)
 			expected := text(t, filepath.Join(c.dir, "expected"))
 
 			var err error

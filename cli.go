@@ -306,6 +306,17 @@ var commands = []subcommand{
 		new:      func(c *cli) action { return &resealCmd{cli: c} },
 	},
 	{
+		name:     "redact",
+		group:    groupSecrets,
+		summary:  "Permanently remove the past values of a key from the audit log",
+		usage:    []string{"NAMESPACE KEY [flags]"},
+		examples: []example{{"redact web GREETING", "remove every value but the current one, after confirmation"}},
+		args:     arity{2, 2},
+		shared:   yesFlag | commentFlag,
+		complete: completion{namespaces: 1, keys: true},
+		new:      func(c *cli) action { return &redactCmd{cli: c} },
+	},
+	{
 		name:    "init",
 		group:   groupAdmin,
 		summary: "Generate a server's configuration, certificate and first API key",

@@ -175,8 +175,11 @@ func (c *logCmd) printEvent(text jsontext.Value) (printed bool, err error) {
 		b, a := elideCommonPrefix(*before, *after)
 		before, after = &b, &a
 	}
-	_, err = fmt.Printf("%s@%d  %s%s  %s  %s  %s → %s  %s\n",
-		faint, e.Revision, when, reset, e.Actor, subject, formatEventValue(before), formatEventValue(after), e.Comment)
+	effect := formatEventValue(before) + " → " + formatEventValue(after)
+	if e.Action == actionRedact {
+		effect = "past values redacted"
+	}
+	_, err = fmt.Printf("%s@%d  %s%s  %s  %s  %s  %s\n", faint, e.Revision, when, reset, e.Actor, subject, effect, e.Comment)
 	return true, err
 }
 

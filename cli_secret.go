@@ -187,7 +187,7 @@ func classifySecrets(values, existing map[string]string, selected secretSelectio
 		case isEncrypted(old) || selected.has(name) && name != recipientsKey:
 			plaintexts[name] = value
 			if old != "" && !isEncrypted(old) {
-				warnf("the old value of %s remains unencrypted in the history; rotate it", name)
+				warnf("the old value of %s remains unencrypted in the history; rotate it and see \"confman redact -h\"", name)
 			}
 		}
 	}

@@ -127,7 +127,7 @@ func (c *undoCmd) countChangesSince(ctx context.Context, past reference, keys []
 		if err != nil {
 			return "", err
 		}
-		if e.Key != "" && (keys == nil || slices.Contains(keys, e.Key)) {
+		if e.Key != "" && e.Action != actionRedact && (keys == nil || slices.Contains(keys, e.Key)) {
 			revisions[e.Revision] = true
 		}
 		if len(revisions) > limit {

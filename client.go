@@ -148,7 +148,7 @@ func (c *apiClient) pollSettings(ctx context.Context, ref reference, level consi
 
 // getVersion resolves a reference without transferring its settings.
 func (c *apiClient) getVersion(ctx context.Context, ref reference, level consistency) (namespaceVersion, error) {
-	resp, err := c.read(ctx, newGetRequest(configPath(ref), "limit", "1"), level)
+	resp, err := c.read(ctx, newGetRequest(namespacePath(ref.String())+"/keys", "limit", "1"), level)
 	return parseNamespaceVersion(resp.header), err
 }
 
@@ -297,6 +297,13 @@ func (c *apiClient) listPendingReverts(ctx context.Context) ([]pendingRevert, er
 func (c *apiClient) cancelRevert(ctx context.Context, revision string) error {
 	_, err := c.mutate(ctx, newRequest(http.MethodDelete, "/api/v1/reverts/"+url.PathEscape(revision)))
 	return err
+}
+
+// redactHistory redacts one batch of a key's past values.
+func (c *apiClient) redactHistory(ctx context.Context, ns, key string, dryRun bool) (redactResponse, error) {
+	req := newRequest(http.MethodPost, "/api/v1/redact/"+url.PathEscape(ns), "key", key)
+	req.setFlag("dry-run", dryRun)
+	return decodeResponse[redactResponse](c.mutate(ctx, req))
 }
 
 // listPrograms returns the programs that run with a namespace, once the node has applied

@@ -35,7 +35,7 @@ import (
 // events. Old and new nodes apply the same log during a rolling upgrade, and a node may be
 // downgraded with its data directory. New behavior needs a new op, or a new field that existing
 // commands omit. An older node exits when it meets either, so it must be proposed only when a
-// client uses the feature and no reachable node is older; see format2Ops. When adding one, also
+// client uses the feature and no reachable node is older; see opFormats. When adding one, also
 // review server.propose, which decides whether a command needs disk space, and command.size.
 //
 // The leader decides everything that does not follow from the log, such as the time and the actor,
@@ -51,6 +51,8 @@ type command struct {
 	Meta    nsMeta       `json:"meta,omitzero"`    // describe
 	Note    *auditNote   `json:"note,omitzero"`    // note
 	Trim    *trimRequest `json:"trim,omitzero"`    // trim
+
+	Redact *redactRequest `json:"redact,omitzero"` // redact
 
 	// If is checked when the command is applied. For a read-modify-write, the leader has already
 	// checked the client's own condition.
@@ -76,11 +78,12 @@ type command struct {
 	Deadline int64 `json:"until"`
 }
 
-// format2Ops are the ops that binaries limited to format 1 do not know. The leader proposes one only
-// if every reachable node supports it. The first one applied raises state.db to format 2, so that an
-// older binary refuses to start instead of skipping data. From then on the leader no longer checks,
-// so a release that adds more ops must also raise storeFormat.
-var format2Ops = []string{"grant", "login"}
+// opFormats lists the ops that some releases do not know, each with the store format that
+// introduced it. The leader proposes one only if the other nodes support it; see checkOpSupported.
+// Applying it raises state.db to that format, so that an older binary refuses to start instead of
+// skipping data. From then on the leader no longer checks, so a release that adds an op must give
+// it a new format.
+var opFormats = map[string]uint32{"grant": 2, "login": 2, "redact": 3}
 
 // An auditNote records something outside the replicated state, such as a membership change, in the
 // audit log.
@@ -135,6 +138,8 @@ type result struct {
 	notes        []string // remarks that the leader adds to the response
 	dryRun       bool     // nothing changed, and diff shows what would
 	diff         []difference
+
+	redaction *redactResponse // what a redact command removed
 }
 
 // An fsm applies the Raft log to the store.
@@ -251,8 +256,8 @@ func (b *batch) applyLogEntry(l *raft.Log) []*result {
 // applyCommand applies one command. A rejection is decided before anything is written and is
 // reported in the result. A failed write or an unknown op aborts the transaction.
 func (b *batch) applyCommand(c *command) *result {
-	if slices.Contains(format2Ops, c.Op) {
-		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(storeFormat))) // has no checksum
+	if format, ok := opFormats[c.Op]; ok && format > b.format() {
+		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(format))) // has no checksum
 	}
 	switch {
 	case c.Op == "set" || c.Op == "delete" || c.Op == "patch":
@@ -270,6 +275,8 @@ func (b *batch) applyCommand(c *command) *result {
 		return b.applyAPIKey(c)
 	case c.Op == "trim" && c.Trim != nil:
 		return b.applyTrim(c)
+	case c.Op == "redact" && c.Redact != nil:
+		return b.applyRedact(c)
 	case c.Op == "note" && c.Note != nil:
 		return b.applyNote(c)
 	case c.Op == "begin": // a no-op that tells a new leader when it has applied all earlier entries

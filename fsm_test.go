@@ -160,6 +160,8 @@ func (g *commandGen) command() *command {
 		if g.IntN(2) == 0 {
 			c.NewKey = &apiKey{}
 		}
+	case 21:
+		c.Op, c.Redact = "redact", &redactRequest{g.pick(randomKeys...), 1 + g.IntN(10), 1 + g.IntN(20_000)}
 	case 20:
 		c.Op, c.NS = "begin", ""
 		if state := g.st.applied(); g.IntN(5) == 0 {
@@ -472,8 +474,8 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// TestStateFormat checks that the state file has format 1 until one of format2Ops is applied, and
-// format 2 from then on.
+// TestStateFormat checks that the state file has format 1 until one of opFormats is applied, and
+// that an op never lowers it.
 func TestStateFormat(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -506,4 +508,9 @@ func TestStateFormat(t *testing.T) {
 	}
 	ts = newTestStore(t, dir)
 	wantFormat("00000002")
+
+	ts.apply(setCommand("app", "k", "w"), redactCommand("app", "k", 10))
+	wantFormat("00000003")
+	ts.apply(&command{Op: "grant", KeyName: "ana", NewKey: &withGrant})
+	wantFormat("00000003")
 }

@@ -993,8 +993,16 @@ func (n *node) checkReady() error {
 // is the SHA-256 of the previous hash, a newline, and the event's JSON without its final field,
 // "hash". The chain starts with 64 zeros, or with the hash in the latest audit.trim event.
 // Revisions must be consecutive, timestamps monotonic, and the last hash equal to the one in
-// status.
+// status. A redacted event must instead match the digest in the latest redaction that lists it.
 func checkHashChain(events []eventDoc, status readyDoc) error {
+	digests := map[string]string{}
+	for _, e := range events {
+		if e.Action == "audit.redact" {
+			if err := json.Unmarshal([]byte(*e.NewValue), &struct{ Digests *map[string]string }{&digests}); err != nil {
+				return fmt.Errorf("event %s: %v", e.raw, err)
+			}
+		}
+	}
 	last := eventDoc{Hash: strings.Repeat("0", 64)}
 	for _, e := range slices.Backward(events) {
 		if e.Action != "audit.trim" {
@@ -1029,9 +1037,13 @@ func checkHashChain(events []eventDoc, status readyDoc) error {
 		if !ok {
 			return fmt.Errorf("event %s does not end with its hash: %s", e.ID, e.raw)
 		}
-		sum := sha256.Sum256([]byte(last.Hash + "\n" + text + "}"))
-		if got := hex.EncodeToString(sum[:]); got != e.Hash {
-			return fmt.Errorf("event %s has hash %s, want %s: %s", e.ID, e.Hash, got, e.raw)
+		text, claimed := text+"}", e.Hash
+		if digest, ok := digests[e.ID]; ok {
+			text, claimed = e.raw, digest
+		}
+		sum := sha256.Sum256([]byte(last.Hash + "\n" + text))
+		if got := hex.EncodeToString(sum[:]); got != claimed {
+			return fmt.Errorf("event %s has hash %s, want %s: %s", e.ID, claimed, got, e.raw)
 		}
 		last = e
 	}

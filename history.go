@@ -107,11 +107,15 @@ func (v *view) rewind(r *record, rev uint64) *record {
 	}
 
 	// The first change after rev holds the entry that it replaced.
-	old := v.searchHistory(r.history, func(_ uint64, id eventID) bool { return id.Rev > rev }).oldEntry()
+	old, redacted := v.searchHistory(r.history, func(_ uint64, id eventID) bool { return id.Rev > rev }).oldEntry()
 	if old == nil {
 		return nil
 	}
-	return &record{key: r.key, rev: old.Revision, version: old.Version, json: marshalInTx(old)}
+	past := &record{key: r.key, rev: old.Revision, version: old.Version, redacted: redacted}
+	if !redacted {
+		past.json = marshalInTx(old)
+	}
+	return past
 }
 
 // entryVersion returns an earlier version of the entry in r.
@@ -125,7 +129,11 @@ func (v *view) entryVersion(r *record, version uint64) (*entry, error) {
 	if e == nil || e.history.seq != next {
 		return nil, errGone.errorf("version %d of key %s has been trimmed from the audit log", version, r.name())
 	}
-	return e.oldEntry(), nil
+	old, redacted := e.oldEntry()
+	if redacted {
+		return nil, redactedError(old.Key, old.Revision)
+	}
+	return old, nil
 }
 
 // searchHistory returns the oldest event of a key that satisfies match, or nil if none does. As with
@@ -211,7 +219,7 @@ func (s *server) diff(c *request) error {
 		if err := cmp.Or(v.checkNamespaceExisted(base.ns), v.checkNamespaceExisted(c.ns)); err != nil {
 			return err
 		}
-		diffs, err := v.diff(nsRevision{base.ns, from}, nsRevision{c.ns, to}, c.query.Get("prefix"), p.from)
+		diffs, err := v.diff(nsRevision{base.ns, from}, nsRevision{c.ns, to}, c.query.Get("prefix"), p.from, nil)
 		if err != nil {
 			return err
 		}
@@ -231,8 +239,9 @@ type nsRevision struct {
 }
 
 // diff yields the differences between two states under a key prefix in byte order, beginning at the
-// key start.
-func (v *view) diff(from, to nsRevision, prefix, start string) (iter.Seq[difference], error) {
+// key start. It aborts with a 410 at a redacted value, unless that value is in to and skip is not
+// nil, in which case it passes the record to skip.
+func (v *view) diff(from, to nsRevision, prefix, start string, skip func(*record)) (iter.Seq[difference], error) {
 	before, err := v.entriesAt(from.ns, prefix, start, from.rev)
 	if err != nil {
 		return nil, err
@@ -245,6 +254,10 @@ func (v *view) diff(from, to nsRevision, prefix, start string) (iter.Seq[differe
 		for left, right := range joinByName(before, after) {
 			inBoth := left != nil && right != nil
 			if inBoth && left.rev == right.rev { // the same write, so there is no need to decode it
+				continue
+			}
+			if right != nil && right.redacted && skip != nil {
+				skip(right)
 				continue
 			}
 			d := difference{Key: cmp.Or(left, right).name(), From: left.entry(), To: right.entry()}
@@ -303,12 +316,14 @@ func (s *server) undo(c *request) error {
 		if err := v.checkNamespaceExisted(c.ns); err != nil {
 			return nil, extras, err
 		}
-		changes, extras.Left, err = v.undoChanges(c.ns, rev)
+		var redacted []string
+		changes, extras.Left, redacted, err = v.undoChanges(c.ns, rev)
 		if err != nil {
 			return nil, extras, err
 		}
-		singleKey := len(changes)+len(extras.Left) == 1
+		singleKey := len(changes)+len(extras.Left)+len(redacted) == 1
 		changes, extras.Notes = v.skipDeclassified(c.ns, changes)
+		extras.Notes = append(extras.Notes, redactedNotes(redacted)...)
 		if singleKey { // undoing a change to only the recipient list is clearly intended
 			return changes, extras, nil
 		}
@@ -322,10 +337,10 @@ func (s *server) undo(c *request) error {
 }
 
 // undoChanges returns the changes that undo revision rev in a namespace, and the keys that it skips
-// because they have been modified since.
-func (v *view) undoChanges(ns string, rev uint64) (changes []change, skipped []string, err error) {
+// because they have been modified since, or because their previous value was redacted.
+func (v *view) undoChanges(ns string, rev uint64) (changes []change, skipped, redacted []string, err error) {
 	if state := v.appliedState(); 0 < rev && rev <= state.Trimmed.Rev {
-		return nil, nil, state.trimmedError("this change can no longer be undone")
+		return nil, nil, nil, state.trimmedError("this change can no longer be undone")
 	}
 	skipped = []string{}
 	cache := map[uint64]*revert{}
@@ -342,15 +357,23 @@ func (v *view) undoChanges(ns string, rev uint64) (changes []change, skipped []s
 			continue
 		}
 		prior := v.permanentValue(key, e.priorValue(), cache)
+		if prior.redacted {
+			redacted = append(redacted, key)
+			continue
+		}
 		changes = append(changes, change{key, prior.Value, prior.Type})
 	}
+	if len(changes) == 0 && redacted != nil {
+		return nil, nil, nil, errGone.errorf("revision %d cannot be undone, because the previous value of %s was redacted; "+
+			"set a new value instead", rev, truncate(redacted[0], 100))
+	}
 	if len(changes)+len(skipped) == 0 {
-		return nil, nil, errNotFound.errorf(`revision %d changed no key in namespace %s; run "confman log %s" to list its changes`,
+		return nil, nil, nil, errNotFound.errorf(`revision %d changed no key in namespace %s; run "confman log %s" to list its changes`,
 			rev, ns, ns)
 	}
 	slices.SortFunc(changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
 	slices.Sort(skipped)
-	return changes, skipped, nil
+	return changes, skipped, redacted, nil
 }
 
 // priorValue returns the state of the event's key just before the event.
@@ -358,9 +381,11 @@ func (e *eventRecord) priorValue() (prior priorValue) {
 	if e.history.len() > 0 {
 		prior.Revision = e.history.link(0).Rev
 	}
-	if old := e.oldEntry(); old != nil {
+	old, redacted := e.oldEntry()
+	if old != nil && !redacted {
 		prior.Value, prior.Type = &old.Value, old.Type
 	}
+	prior.redacted = redacted
 	return prior
 }
 
@@ -390,7 +415,8 @@ func (s *server) copyFrom(c *request) error {
 		if err := v.checkCopySource(source, keys, c.ns); err != nil {
 			return nil, extras, err
 		}
-		changes, extras.Next, err = v.copyChanges(current, desired, keys, c.query.Get("start"), prune)
+		var redacted []string
+		changes, redacted, extras.Next, err = v.copyChanges(current, desired, keys, c.query.Get("start"), prune)
 		if err != nil {
 			return nil, extras, err
 		}
@@ -400,6 +426,8 @@ func (s *server) copyFrom(c *request) error {
 		if source.ns == c.ns {
 			changes, extras.Notes = v.skipDeclassified(c.ns, changes)
 		}
+
+		extras.Notes = append(extras.Notes, redactedNotes(redacted)...)
 
 		copied, overridden, err := c.applyOverrides(changes, overrides)
 		if err != nil {
@@ -440,10 +468,19 @@ func (v *view) checkCopySource(source reference, keys []string, target string) e
 // copyChanges returns the changes that turn one state into another, limited to keys if that is not
 // nil. Deletions are included only if prune is set. It begins at the key start and stops at the
 // limits of one write; next is the first key that did not fit, or empty.
-func (v *view) copyChanges(from, to nsRevision, keys []string, start string, prune bool) (changes []change, next string, err error) {
-	diffs, err := v.diff(from, to, "", start)
+//
+// A key whose value in to was redacted is skipped and listed in redacted. If keys names it, the
+// transaction is aborted with a 410.
+func (v *view) copyChanges(from, to nsRevision, keys []string, start string, prune bool) (changes []change, redacted []string, next string, err error) {
+	diffs, err := v.diff(from, to, "", start, func(r *record) {
+		if keys == nil {
+			redacted = append(redacted, r.name())
+		} else if slices.Contains(keys, r.name()) {
+			abortOn(redactedError(r.name(), r.rev))
+		}
+	})
 	if err != nil {
-		return nil, "", err
+		return nil, nil, "", err
 	}
 	size := 0
 	for d := range diffs {
@@ -459,11 +496,11 @@ func (v *view) copyChanges(from, to nsRevision, keys []string, start string, pru
 			size += len(d.To.Value)
 		}
 		if size > maxChangedBytes || len(changes) == maxChanges {
-			return changes, d.Key, nil
+			return changes, redacted, d.Key, nil
 		}
 		changes = append(changes, ch)
 	}
-	return changes, "", nil
+	return changes, redacted, "", nil
 }
 
 // applyOverrides splits changes into those copied as they are and those whose value comes from

@@ -101,6 +101,7 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, "limit cursor", "", s.listPrograms},
 		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, "limit cursor each key actor correlationId since until", "", s.withEventStream(s.listEvents)},
 		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"POST", "/api/v1/redact/{ns}", "", admin, wholeStore, "key dry-run", "", s.redactKey},
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, "limit cursor", "", s.listReverts},
 		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.cancelRevert},
 		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", whoami},

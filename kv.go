@@ -65,7 +65,7 @@ func (c *request) readEntry(v *view, cond condition, version, rev uint64) ([]byt
 		return nil, cond.checkMissing(c.entryNotFound(v, rev))
 	}
 
-	body := slices.Clone(r.json)
+	body := slices.Clone(r.entryJSON())
 	modified := r.rev
 	if version != 0 && version != r.version {
 		e, err := v.entryVersion(r, version)
@@ -152,7 +152,7 @@ func (s *server) deleteEntry(c *request) error {
 // listEntries lists the entries of a namespace, or those under ?prefix, in byte order of their
 // keys.
 func (s *server) listEntries(c *request) error {
-	return s.listRecords(c, 'c', false, func(r *record) []byte { return r.json })
+	return s.listRecords(c, 'c', false, (*record).entryJSON)
 }
 
 // listKeys lists the key names of a namespace, as JSON or one per line.
@@ -174,7 +174,10 @@ func (s *server) listRecords(c *request, kind byte, plain bool, format func(*rec
 		return err
 	}
 	p.plain = plain
-	err = s.scanEntries(c, p.from, func(r *record) bool { return p.add(r.name(), format(r)) })
+	err = s.scanEntries(c, p.from, func(r *record) bool {
+		// Do not format a record of the next page, whose value may have been redacted.
+		return p.hasRoomFor(r.name()) && p.add(r.name(), format(r))
+	})
 	if err != nil {
 		return err
 	}
@@ -550,7 +553,7 @@ func (v *view) temporaryValues(ns string, changes []change) (values []temporaryV
 			continue
 		}
 		pending := v.revert(r.rev)
-		if pending == nil {
+		if !pending.covers(ch.Key) {
 			continue
 		}
 		e := r.entry()

@@ -12,6 +12,7 @@ import (
 	"io"
 	"iter"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -118,7 +119,7 @@ type nodeStatus struct {
 	Leader   string `json:"leader"`  // the leader's address, if known
 	Behind   bool   `json:"behind"`  // see raftNode.catchingUp
 
-	Knows []string `json:"knows"` // the ops in format2Ops that it supports
+	Knows []string `json:"knows"` // the ops in opFormats that it supports
 }
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
@@ -340,7 +341,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Applied:  applied.index,
 		Full:     !n.disk.hasSpace(true),
 		Stuck:    !n.disk.hasSpace(false),
-		Knows:    format2Ops,
+		Knows:    slices.Sorted(maps.Keys(opFormats)),
 	}
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {

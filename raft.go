@@ -15,14 +15,12 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -355,26 +353,31 @@ func outcomeUnknown(reason string, cause error) error {
 	return &problem{kind: errOutcomeUnknown, detail: detail, cause: cause}
 }
 
-// checkOpSupported returns an error if a reachable node is too old to apply op and would exit on
-// it. An old node that is currently down exits with instructions when it reaches the entry. Once
-// the store has the latest format, old binaries cannot run anyway, and the check is skipped.
+// checkOpSupported returns an error if a member is too old to apply op and would exit on it. Once
+// the store has the op's format, old binaries cannot run anyway, and the check is skipped.
+//
+// Every member must respond, except for the ops of format 2: a login must work while a node is
+// down. If that node is old, it exits with instructions when it reaches the entry.
 func (n *raftNode) checkOpSupported(op string) error {
-	if !slices.Contains(format2Ops, op) {
+	need, ok := opFormats[op]
+	if !ok {
 		return nil
 	}
-	upgraded := false
-	err := n.store.view(func(v *view) error {
-		upgraded = bytes.Equal(v.tx.Bucket(bucketMeta).Get(keyFormat), encodeFormat(storeFormat))
-		return nil
-	})
-	if err != nil || upgraded {
+	format, err := inView(n.store, (*view).format)
+	if err != nil || format >= need {
 		return err
 	}
-	statuses := n.peers.statuses(n.ctx, n.members.all())
-	for _, id := range slices.Sorted(maps.Keys(statuses)) {
-		if !slices.Contains(statuses[id].Knows, op) {
+	members := n.members.all()
+	statuses := n.peers.statuses(n.ctx, members)
+	for _, id := range memberIDs(members) {
+		status, responded := statuses[id]
+		if !responded && need > 2 {
+			return errConflict.errorf("node %s is unreachable, and every node must confirm that it supports this operation; "+
+				"start or remove it first", id)
+		}
+		if responded && !slices.Contains(status.Knows, op) {
 			return errConflict.errorf("node %s runs an older version (%s) that does not support this operation; "+
-				"upgrade it first", id, statuses[id].Version)
+				"upgrade it first", id, status.Version)
 		}
 	}
 	return nil

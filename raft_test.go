@@ -205,6 +205,9 @@ func TestCheckOpSupported(t *testing.T) {
 	if err := n.checkOpSupported("login"); err != nil {
 		t.Errorf("after the format upgrade: got %v, want nil", err)
 	}
+	if err := n.checkOpSupported("redact"); !errors.Is(err, errConflict) {
+		t.Errorf("an op of the next format: got %v, want errConflict", err)
+	}
 }
 
 // TestUnencodableCommand checks that a command that cannot be encoded does not fail the commands

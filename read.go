@@ -366,11 +366,18 @@ func (c *request) parsePage(kind byte, defaultLimit, maxLimit uint64) (*page, er
 // maxPageBytes is the default size at which a page ends early.
 const maxPageBytes = 8 << 20
 
-// add appends an item. If the page is full it returns false, and the next page starts with that
-// item.
-func (p *page) add(name string, item []byte) bool {
+// hasRoomFor reports whether the named item fits. If not, the next page starts with it.
+func (p *page) hasRoomFor(name string) bool {
 	if p.count == p.limit || len(p.buf) >= p.maxBytes {
 		p.endBefore(name)
+		return false
+	}
+	return true
+}
+
+// add appends an item if the page has room for it, and reports whether it did.
+func (p *page) add(name string, item []byte) bool {
+	if !p.hasRoomFor(name) {
 		return false
 	}
 	if p.count > 0 && !p.plain {

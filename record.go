@@ -24,7 +24,7 @@ import (
 // bytes mean no event. crc is the CRC-32C of the key and the rest of the value.
 //
 //	bucket      key         value
-//	meta        "format"    version[4]: 1, or 2 once one of format2Ops has been applied
+//	meta        "format"    version[4]: 1, or the highest of opFormats that has been applied
 //	meta        "applied"   crc[4] index[8] of the last Raft entry applied to this file
 //	meta        "position"  crc[4] appliedState[], JSON
 //	entries     ns 00 key   crc[4] rev[8] version[8] history entry[], JSON
@@ -37,7 +37,7 @@ import (
 // "deleted" holds tombstones, "trail" is the audit log, and "keys" holds API keys. A history is
 // seq[8] k[1] id[10]*k; see keyHistory. prev is the id of the previous event in the same namespace.
 // replaced is the entry that the event overwrote or deleted, without its namespace, key and value;
-// it is empty if the key did not exist.
+// it is empty if the key did not exist. Format 3 adds redacted events; see redact.go.
 //
 // For example, after revision 258 creates the key db.url in the namespace billing:
 //
@@ -47,7 +47,7 @@ import (
 //	trail    00 00 00 00 00 00 01 02 00 00
 //	         crc, 00 00 00 00 00 00 00 00 00 00, 00 00 00 00 00 00 00 01, 00,
 //	         00 00 00 00, {"id":"258-0",...}
-const storeFormat = 2
+const storeFormat = 3
 
 var (
 	bucketMeta       = []byte("meta")
@@ -64,6 +64,12 @@ var (
 )
 
 func encodeFormat(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
+
+// format returns the format of the file, which appliedState has validated.
+func (v *view) format() uint32 {
+	v.appliedState()
+	return binary.BigEndian.Uint32(v.tx.Bucket(bucketMeta).Get(keyFormat))
+}
 
 func uint64Bytes(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
@@ -206,6 +212,7 @@ type record struct {
 	rev, version uint64
 	history      keyHistory
 	json         []byte // the entry as the API returns it; empty in a tombstone
+	redacted     bool   // a past record whose value was redacted; json is empty
 }
 
 // entryKey returns the bucket key of an entry or a tombstone. Namespaces and keys cannot contain a
@@ -230,12 +237,21 @@ func (r *record) name() string {
 	return string(key)
 }
 
-// entry decodes the entry. It returns nil if r is nil.
+// entryJSON returns the entry as the API presents it. If its value was redacted, entryJSON aborts
+// the transaction with a 410, so that no caller can mistake a placeholder for a value.
+func (r *record) entryJSON() []byte {
+	if r.redacted {
+		abortOn(redactedError(r.name(), r.rev))
+	}
+	return r.json
+}
+
+// entry decodes the result of entryJSON. It returns nil if r is nil.
 func (r *record) entry() *entry {
 	if r == nil {
 		return nil
 	}
-	return decodeStored[entry](r.key, r.json)
+	return decodeStored[entry](r.key, r.entryJSON())
 }
 
 // record returns the record of key in bucketEntries or bucketDeleted, or nil if there is none.

@@ -204,6 +204,7 @@ type eventDoc struct {
 	ID, Timestamp, Action, Actor, Namespace, Key, Type, Comment, CorrelationID, Source, Hash string
 	Revision, Version                                                                        uint64
 	OldValue, NewValue                                                                       *string
+	Redacted                                                                                 *struct{ OldValue, NewValue bool }
 
 	raw string
 }

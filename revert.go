@@ -32,6 +32,8 @@ type priorValue struct {
 	Revision uint64  `json:"revision"`       // that produced this state
 	Value    *string `json:"value,omitzero"` // nil if the key did not exist
 	Type     string  `json:"type,omitzero"`
+
+	redacted bool // the value is unavailable; only events yield this, because no revert stores it
 }
 
 func parseRevert(key, value []byte) *revert {
@@ -155,11 +157,21 @@ func (v *view) permanentValue(key string, prior priorValue, cache map[uint64]*re
 			r = v.revert(prior.Revision)
 			cache[prior.Revision] = r
 		}
-		if r == nil {
+		if !r.covers(key) {
 			return prior
 		}
 		prior = r.Keys[key]
 	}
+}
+
+// covers reports whether r, which may be nil, would roll back key. A redaction can remove a key
+// from the revert of a change that included it.
+func (r *revert) covers(key string) bool {
+	if r == nil {
+		return false
+	}
+	_, ok := r.Keys[key]
+	return ok
 }
 
 // redirectReverts updates the later reverts that would restore a value of revision rev, which has

@@ -331,7 +331,7 @@ func (s *store) restore(r io.Reader) error {
 }
 
 // copyTo writes a page-level copy of the view to w. It verifies the view first, so that corruption
-// does not spread to snapshots and backups.
+// does not spread to snapshots.
 func (v *view) copyTo(w io.Writer) (int64, error) {
 	v.verifyAll()
 	return v.tx.WriteTo(w)

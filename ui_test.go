@@ -400,6 +400,40 @@ func TestConsoleRevert(t *testing.T) {
 	p.waitText("Reverts automatically in 15 min")
 }
 
+// TestConsoleRedact checks that an unrestricted admin can redact a setting, and that the values
+// disappear from views that are already open.
+func TestConsoleRedact(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
+	for _, value := range []string{"hunter1", "hunter2", "same", "hunter3", "same"} {
+		n.put(t, "web", "token", value)
+	}
+	reader := b.openSignedIn(n, readerKey, "#/web/token")
+	reader.waitText("hunter1")
+	reader.waitFor(`!document.body.innerText.includes('Redact past')`)
+	reader.visit("#/web")
+	reader.waitText("History")
+
+	p := b.openSignedIn(n, adminKey, "#/web/token")
+	p.click("Redact past values…")
+	p.waitText("5 audit events")
+	p.waitText("equals a redacted one")
+	p.typeText("INC-7", false)
+	p.press("Enter")
+	p.waitText("redacted the past values of token", "#pane")
+	p.waitFor(`!/hunter|Restore|Redact past/.test(document.querySelector('#pane').innerText)`)
+	if e := n.lastEvent(t, "web"); e.Action != "audit.redact" || e.Comment != "INC-7" {
+		t.Errorf("got %s, want a redaction with the comment", e.raw)
+	}
+
+	reader.call(reader.session, "Page.bringToFront", nil)
+	reader.waitText("redacted the past values of token", "#pane")
+	reader.waitFor(`!/hunter|digests|undone in/.test(document.body.innerText)`)
+	reader.allowErrors("410")
+	reader.visit("#/web@2")
+	reader.waitText("was redacted")
+}
+
 // TestConsoleRollout checks that the review lists the applications that will restart, that progress
 // is reported after saving, and that a temporary change is rolled back if an application fails.
 func TestConsoleRollout(t *testing.T) {

@@ -1,9 +1,9 @@
 import {undo} from './review.js'
 import {show, check, grouped, readOlder} from './follow.js'
 import {send, whole} from './api.js'
-import {brief} from './diff.js'
+import {briefEvent} from './diff.js'
 import {sizeOf, at, list, trail, reverts, places, canWrite, href, refOf, moment} from './state.js'
-import {$, h, button, ago, left, count, named, isConfig, deed, linked} from './dom.js'
+import {$, h, button, ago, left, count, named, isConfig, isRedaction, deed, linked} from './dom.js'
 
 const page = 60
 
@@ -33,7 +33,7 @@ function nextChanges() {
   const newest = new Map(), next = new Map(), name = ({namespace, key}) => namespace + '/' + key
   for (const group of trail.toReversed()) {
     next.set(group, group.events.map(event => newest.get(name(event))))
-    for (const event of group.events) newest.set(name(event), event)
+    for (const event of group.events) if (!isRedaction(event)) newest.set(name(event), event)
   }
   return next
 }
@@ -41,7 +41,7 @@ function nextChanges() {
 // whatTookBack returns the event that undid a change, provided that none of its settings was next
 // modified by a later revision.
 function whatTookBack(events, next) {
-  const back = next.filter((later, i) => later?.newValue === events[i].oldValue && later?.oldValue === events[i].newValue)
+  const back = next.filter((later, i) => !later?.redacted && later?.newValue === events[i].oldValue && later?.oldValue === events[i].newValue)
   return back.find(({revision}) => next.every(later => later?.revision <= revision))
 }
 
@@ -58,13 +58,13 @@ function change(group, next, place) {
   const isLogin = events[0].action === 'key.set' && events[0].key === actor && JSON.parse(events[0].newValue)?.issuer
   const what = event => h('div.what',
     isConfig(event) ? h('a.key', {href: href(event.namespace, event.key)}, named(event.key)) : h('span.said', deed(event)),
-    brief(event.oldValue, event.newValue, event.type, `${event.key} in revision ${revision}`))
+    !isRedaction(event) && briefEvent(event, `${event.key} in revision ${revision}`))
   return h('article.change', {id: 'change-' + revision},
     h('header', namespace ? moment(namespace, revision) : h('span.at', '@' + revision),
       !at.ns && namespace && h('a.mono', {href: href(namespace)}, namespace),
       folds && button(count(size, 'setting'), unfold, {kind: 'plain', id: 'fold-' + revision, 'aria-label': `${count(size, 'setting')} in revision ${revision} of ${namespace}`, 'aria-expanded': String(!!unfolded)}),
       h('span.grow', {title: comment}, h('b', actor), linked(comment)), ago(timestamp),
-      back ? h('span.soft', 'undone in ', moment(namespace, back.revision)) : !revert && canWrite() && events.some(isConfig)
+      back ? h('span.soft', 'undone in ', moment(namespace, back.revision)) : !revert && canWrite() && events.some(event => isConfig(event) && !event.redacted?.oldValue)
         && button('Undo', () => undo(group), {kind: 'plain', id: 'undo-' + revision, 'aria-label': `Undo revision ${revision} of ${namespace}`})),
     !isLogin && seen.map(what),
     revert && goesBack(revert, group),

@@ -12,6 +12,7 @@
 //   files.js    import and export
 //   keys.js     API keys
 //   login.js    SSO
+//   redact.js   removing past values
 //   edit.js     the value editor and conflict resolution
 //   review.js   reviewing and saving changes
 //   follow.js   routing and live updates

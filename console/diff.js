@@ -100,10 +100,16 @@ function diff(old, now, type, isTold) {
 
 // brief is diff for history lists: it compares large values only on demand. of describes the change
 // for screen readers.
-export function brief(old, now, type, of) {
+function brief(old, now, type, of) {
   if ((old || '').length + (now || '').length < 1e5) return diff(old, now, type)
   const show = button('Show diff', () => show.replaceWith(diff(old, now, type)), {kind: 'plain', 'aria-label': 'Show diff: ' + of})
   return show
+}
+
+// briefEvent is brief for an audit event, whose values may have been redacted.
+export function briefEvent({oldValue, newValue, type, redacted}, of) {
+  if (redacted?.oldValue && redacted.newValue) return h('span.step', h('span.soft', 'Values redacted'))
+  return brief(oldValue, newValue, type, of)
 }
 
 // difference is diff for two entries.

@@ -99,12 +99,14 @@ export const named = key => [key.includes('/') && h('i', key.replace(/[^/]*$/, '
 
 export const isConfig = ({action}) => action.startsWith('config')
 
+export const isRedaction = ({action}) => action === 'audit.redact'
+
 // deed describes an audit event other than a change to a setting.
 export const deed = ({action, key, oldValue}) => ({
   'namespace.set': 'updated the namespace', 'namespace.delete': 'deleted the namespace', 'revert.keep': 'made a temporary change permanent',
   'key.set': `${oldValue === null ? 'created' : 'updated'} API key ${key}`, 'key.delete': `revoked API key ${key}`,
   'node.add': `${oldValue === null ? 'added' : 'updated'} node ${key}`, 'node.remove': `removed node ${key}`, 'leader.move': `transferred leadership to ${key}`,
-  'audit.trim': 'trimmed the audit log', 'store.restore': 'restored from a backup',
+  'audit.redact': `redacted the past values of ${key}`, 'audit.trim': 'trimmed the audit log', 'store.restore': 'restored from a backup',
 }[action] || action)
 
 // This setting lists who can decrypt a namespace's secrets, so "Select all" skips it.

@@ -3,7 +3,7 @@ import {shownList, drawList} from './list.js'
 import {takeTurn, pane, drawHead, drawTrail} from './frame.js'
 import {path, background, send, get, find, whole} from './api.js'
 import {above, set, apiKey, me, health, reverts, at, spaces, list, trail, writing, page, places, unescaped, href, refOf} from './state.js'
-import {$, h, pause} from './dom.js'
+import {$, h, pause, isRedaction} from './dom.js'
 
 function parse(hash) {
   const [ref = '', ...rest] = hash.slice(2).split('/').map(unescaped)
@@ -213,6 +213,7 @@ function heard(event) {
   if (newest?.revision === event.revision) newest.events.push(event); else if (!list.isFar) set({trail: [...trail.slice(at.when ? 0 : -999), {...event, events: [event]}]})
   const {namespace, key, newValue: value, type, version, revision, timestamp: updatedAt, actor: updatedBy, comment} = event
   const entry = {namespace, key, value, type, version, revision, updatedAt, updatedBy, comment}, address = namespace + '/' + key, space = spaces.get(namespace)
+  if (isRedaction(event) || event.redacted?.newValue) return forgetValues(key)
   if (shownList.entries.has(address)) shownList.entries.set(address, entry)
   if (!space || event.action.startsWith('namespace')) {
     spaces.delete(namespace)
@@ -233,6 +234,13 @@ function heard(event) {
   }
   if (!at.when) list.revision = revision
   refresh(key)
+}
+
+// forgetValues reloads the view, whose history may hold values of key that have been redacted.
+function forgetValues(key) {
+  for (const {unfolded} of places.values()) unfolded.clear()
+  list.ref = undefined
+  if (at.when) route(); else refresh(key) // route reports a past state that is no longer readable
 }
 
 const touched = new Set()

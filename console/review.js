@@ -5,7 +5,7 @@ import {path, background, send, get, showLine} from './api.js'
 import {difference} from './diff.js'
 import {howLong} from './time.js'
 import {above, set, health, at, spaces, writing, page, drafts, draft, href, moment} from './state.js'
-import {$, h, button, pause, ago, count, named, mono, say, linked, isSealed} from './dom.js'
+import {$, h, button, pause, ago, count, named, mono, say, linked, isConfig, isSealed} from './dom.js'
 
 // ifStill returns the headers for a conditional write: entry must be unchanged or, if null, absent.
 export const ifStill = entry => entry ? {'If-Match': `"${entry.revision}"`} : {'If-None-Match': '*'}
@@ -24,7 +24,7 @@ const aboutSecret = (ns, {key}) => [h('a.mono', {href: href(ns, key)}, h('u', ke
 //   isForGood           true if the change cannot be temporary
 //   draft               the name of the draft being saved
 //   back                restores the previous form, if that is not the current pane
-//   saved               called after saving, instead of reloading the view
+//   saved               called with the response and the request, instead of reloading the view
 //   again               called after a write conflict
 export function review(plan) {
   const why = h('input', {placeholder: 'Reason for this change (shown in the history)', 'aria-label': 'Comment', value: plan.why || '', maxlength: 500})
@@ -92,7 +92,7 @@ export function review(plan) {
     if (!save.isConnected) return // the user has navigated away
     set({writing: null})
     $('pane').inert = true
-    if (plan.saved) return plan.saved(answer)
+    if (plan.saved) return plan.saved(answer, request())
     const read = open(), mine = following
     check()
     await read.catch(() => {}) // the next view reports the error
@@ -173,14 +173,14 @@ export async function reviewMany(ns, plan, before, wasSentAgain) {
 // what was reviewed.
 async function held(ref) {
   if (/@\d+$/.test(ref)) return ref
-  const {headers} = await send({path: path(ref), query: {limit: 1, consistent: true}}, background)
+  const {headers} = await send({path: `/namespaces/${ref}/keys`, query: {limit: 1, consistent: true}}, background)
   return `${ref.split('@')[0]}@${headers.get('Confman-At') || headers.get('Confman-Revision')}`
 }
 
 // whoChanged reports who last modified each key that an undo skips.
 async function whoChanged(ns, keys) {
-  const newest = await Promise.all(keys.slice(0, 5).map(key => get('/audit/' + ns, {key, limit: 1}, background)))
-  return [...newest.map(({body: {items: [{actor, key, timestamp}]}}) =>
+  const newest = await Promise.all(keys.slice(0, 5).map(key => get('/audit/' + ns, {key, limit: 5}, background)))
+  return [...newest.map(({body}) => body.items.find(isConfig)).filter(Boolean).map(({actor, key, timestamp}) =>
     h('p.bar', h('span', h('b', actor), ' modified ', mono(key), ' ', ago(timestamp, true), ', so it is skipped.'))),
   keys.length > 5 && h('p.bar', `${count(keys.length - 5, 'more setting')} skipped.`)]
 }

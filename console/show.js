@@ -2,13 +2,14 @@ import {changes, goesBack, stand} from './changes.js'
 import {newSetting, switchOf, rename, otherNames, removeSpace} from './jobs.js'
 import {download} from './files.js'
 import {edit} from './edit.js'
+import {redact} from './redact.js'
 import {remove, bringBack, putBack} from './review.js'
 import {grouped} from './follow.js'
 import {turn, takeTurn, pane} from './frame.js'
 import {path, background, get, find, curl} from './api.js'
-import {spread, short, brief, difference} from './diff.js'
-import {me, at, spaces, list, trail, reverts, sees, writes, canWrite, drafts, draft, href, refOf, moment} from './state.js'
-import {$, h, button, ago, size, typeName, named, mono, copy, linked, exposed, isSealed} from './dom.js'
+import {spread, short, briefEvent, difference} from './diff.js'
+import {me, at, spaces, list, trail, reverts, sees, seesAll, writes, canWrite, drafts, draft, href, refOf, moment} from './state.js'
+import {$, h, button, ago, size, typeName, named, mono, copy, linked, exposed, deed, isConfig, isRedaction, isSealed} from './dom.js'
 
 export function showStore() {
   if (!spaces.size) {
@@ -65,7 +66,8 @@ export async function showEntry() {
   const differs = list.differs.has(key), later = differs ? await find(ns, key, background) : null
   const names = await otherNames(ns, key, groups)
   if (mine !== turn) return
-  const revert = !at.when && reverts.find(({namespace, keys, revision}) => namespace === ns && keys.includes(key) && groups[0]?.revision === revision)
+  const revert = !at.when && reverts.find(({namespace, keys, revision}) => namespace === ns && keys.includes(key) && groups.find(isConfig)?.revision === revision)
+  const hasPastValues = pagination?.hasMore || items.some(({oldValue, redacted}) => oldValue !== null && !redacted?.oldValue)
   const itsPast = [
     differs && h('section',
       h('div.title', h('h2.grow', 'Changes since then'),
@@ -73,20 +75,23 @@ export async function showEntry() {
       h('div.what', difference(entry, later))),
     revert && goesBack(revert, {timestamp: entry?.updatedAt}),
     h('section.past-of', groups.map(group => version(group, entry, group.revision === revert?.revision, names.get(group.revision)))),
-    pagination?.hasMore && h('p.soft', 'Older changes are not shown.')]
+    pagination?.hasMore && h('p.soft', 'Older changes are not shown.'),
+    hasPastValues && seesAll() && !at.when && h('p', button('Redact past values…', () => redact(ns, key), {kind: 'plain'}))]
   if (isNew) $('pane').append(...h('div', itsPast).childNodes); else pane(setting, itsPast)
 }
 
 // version renders one change to a key. It offers to restore the previous value, unless that is the
-// current value or a pending revert will restore it.
-function version({revision, namespace, actor, comment, timestamp, events: [{oldValue, newValue, type}]}, entry, goesBack, otherName) {
-  const step = brief(oldValue, newValue, type, 'revision ' + revision), isSmall = step.className === 'step', isThere = entry?.value === (oldValue ?? undefined)
+// current value, it was redacted, or a pending revert will restore it.
+function version({revision, namespace, actor, comment, timestamp, events: [event]}, entry, goesBack, otherName) {
+  const {oldValue} = event, isGone = isRedaction(event) || event.redacted?.oldValue
+  const step = isRedaction(event) ? h('span.step', deed(event)) : briefEvent(event, 'revision ' + revision)
+  const isSmall = step.className === 'step', isThere = entry?.value === (oldValue ?? undefined)
   const opensSecret = isSealed(entry?.value) && oldValue !== null && !isSealed(oldValue) // the server would reject it
   const label = oldValue === null ? 'Undo creation' : short(oldValue) ? `Restore ${oldValue || '""'}` : 'Restore'
   const back = () => putBack(namespace, at.key, revision)
   return h('article.change',
     h('header', moment(namespace, revision, at.key), isSmall && step, h('span.grow', {title: comment}, h('b', actor), otherName || linked(comment)), ago(timestamp),
-      canWrite() && !isThere && !opensSecret && !goesBack && button(label, back, {kind: 'plain', title: 'Restore the state before this change', 'aria-label': `${label} (state before revision ${revision})`})),
+      canWrite() && !isThere && !isGone && !opensSecret && !goesBack && button(label, back, {kind: 'plain', title: 'Restore the state before this change', 'aria-label': `${label} (state before revision ${revision})`})),
     !isSmall && step)
 }
 

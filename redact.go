@@ -1,0 +1,353 @@
+// Redaction removes the past values of one key from the audit log and from pending reverts.
+//
+// The events stay, and so do their hashes, which can no longer be recomputed. Instead, the
+// redaction is an event of its own that lists a digest of each event that it rewrote, so the hash
+// chain still covers every byte of the audit log.
+
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+)
+
+// These strings are written to hashed events. Never reword them.
+const (
+	actionRedact = "audit.redact"
+	// redactionPlaceholder replaces a value. It cannot be null, which means that a key does not exist.
+	// A real value may have the same text, so only the redactionMark identifies it.
+	redactionPlaceholder = "(redacted)"
+)
+
+// Limits on one redaction, which blocks all other writes while it is applied.
+const (
+	maxRedactEvents = 1000
+	maxRedactBytes  = 8 << 20
+)
+
+// A redactRequest is the argument of the redact command. It carries the leader's limits, so that
+// they can change without making replicas diverge.
+type redactRequest struct {
+	Key       string `json:"key"`
+	MaxEvents int    `json:"maxEvents"`
+	MaxBytes  int    `json:"maxBytes"` // the event that exceeds this is the last
+}
+
+// A redactionMark records which values of an event were redacted. It is zero if none were.
+type redactionMark struct {
+	Revision uint64 `json:"revision"` // of the latest redaction that rewrote the event
+	OldValue bool   `json:"oldValue"`
+	NewValue bool   `json:"newValue"`
+}
+
+// A redactionRecord is the new value of an audit.redact event.
+type redactionRecord struct {
+	Digests map[string]string `json:"digests"` // by event ID; see redactedDigest
+	Reverts []uint64          `json:"reverts"` // the pending reverts that lost a value
+}
+
+// redactedDigest is like an event's hash, but covers its JSON after redaction, including the
+// original hash. The previous hash is part of it because the original hash no longer links the
+// event to its predecessor.
+func redactedDigest(prev [32]byte, eventJSON []byte) string {
+	return fmt.Sprintf("%x", hashEvent(prev, eventJSON))
+}
+
+// A redactResponse describes what a redaction removed, or with ?dry-run would remove.
+type redactResponse struct {
+	Revision  uint64   `json:"revision"`
+	Events    int      `json:"events"`    // number of events redacted
+	Reverts   int      `json:"reverts"`   // number of pending reverts that lost a value
+	Remaining uint64   `json:"remaining"` // number of events that need another request
+	Notes     []string `json:"notes,omitzero"`
+}
+
+func (r *redactResponse) isEmpty() bool { return r.Events == 0 && r.Reverts == 0 }
+
+// A redactionPlan is what one redact command would write.
+type redactionPlan struct {
+	events    []redactedEvent
+	reverts   []*revert // without the key's past values
+	remaining uint64
+
+	key           string
+	current       *entry // nil if the key does not exist
+	removesSame   bool   // a removed value equals the current one
+	cancelsRevert bool   // the key's latest change was temporary, and is now permanent
+}
+
+// A redactedEvent is a stored event and the content that replaces it.
+type redactedEvent struct {
+	*eventRecord
+	content  *event
+	prevHash [32]byte
+}
+
+// planRedaction computes the next batch of a key's redaction. n is nil if the namespace never
+// existed.
+func (v *view) planRedaction(ns string, n *namespace, req *redactRequest) (*redactionPlan, error) {
+	if n == nil {
+		return nil, errNotFound.errorf(frozenNoNamespaceEver, ns)
+	}
+	p := &redactionPlan{key: req.Key, current: v.entry(ns, req.Key)}
+	p.addReverts(v, ns)
+	if r := v.recordOrTombstone(entryKey(ns, req.Key)); r != nil {
+		p.addEvents(v, r, req)
+	} else if len(p.reverts) == 0 {
+		return nil, errNotFound.quotef("namespace %s has no history of a key %s; check the spelling", ns, truncate(req.Key, 100))
+	}
+	return p, nil
+}
+
+// addEvents adds the oldest events of the key in r that still hold a past value.
+func (p *redactionPlan) addEvents(v *view, r *record, req *redactRequest) {
+	// Redaction proceeds from the oldest event, so the search can skip what earlier ones covered.
+	e := v.searchHistory(r.history, func(seq uint64, id eventID) bool {
+		return seq == r.history.seq || v.mustEvent(id).event().removePastValues(r.rev) != nil
+	})
+	checker := newHashChecker(v)
+	for size := 0; e != nil; e = v.searchHistory(r.history, func(seq uint64, _ eventID) bool { return seq > e.history.seq }) {
+		content := e.event()
+		removed := content.removePastValues(r.rev)
+		if removed == nil {
+			return // the newest event, which holds only the current value
+		}
+		if len(p.events) >= req.MaxEvents || size >= req.MaxBytes {
+			p.remaining = r.history.seq - e.history.seq + 1
+			if p.current != nil && p.current.Version == 1 { // its event has no old value
+				p.remaining--
+			}
+			return
+		}
+		prevHash := v.hashBefore(e.id)
+		if !checker.valid(e, prevHash) { // the digest would make the modification look legitimate
+			panic(corruptf("hash chain is broken at event %v", e.id))
+		}
+		p.events = append(p.events, redactedEvent{e, content, prevHash})
+		p.compareWithCurrent(removed...)
+		size += len(e.json)
+	}
+}
+
+// removePastValues replaces the event's values with placeholders, and returns those that were not
+// yet redacted. It keeps the new value if the event belongs to the revision current.
+func (ev *event) removePastValues(current uint64) (removed []string) {
+	if ev.OldValue != nil && !ev.Redacted.OldValue {
+		removed = append(removed, *ev.OldValue)
+		ev.OldValue, ev.Redacted.OldValue = new(redactionPlaceholder), true
+	}
+	if ev.NewValue != nil && !ev.Redacted.NewValue && ev.Revision != current {
+		removed = append(removed, *ev.NewValue)
+		ev.NewValue, ev.Redacted.NewValue = new(redactionPlaceholder), true
+	}
+	return removed
+}
+
+// addReverts adds the pending reverts that hold a value of the key. One that would restore a value
+// no longer covers the key, which makes that part of its change permanent. One that would delete
+// the key still does.
+func (p *redactionPlan) addReverts(v *view, ns string) {
+	cache := map[uint64]*revert{}
+	for r := range v.reverts(0) {
+		prior := r.Keys[p.key]
+		if r.Namespace != ns || prior.Value == nil {
+			continue
+		}
+		p.compareWithCurrent(*prior.Value)
+		if permanent := v.permanentValue(p.key, prior, cache); permanent.Value == nil {
+			r.Keys[p.key] = permanent
+		} else {
+			delete(r.Keys, p.key)
+			p.cancelsRevert = p.cancelsRevert || r.revision == v.modRevision(ns, p.key)
+		}
+		p.reverts = append(p.reverts, r)
+	}
+}
+
+func (p *redactionPlan) compareWithCurrent(removed ...string) {
+	p.removesSame = p.removesSame || p.current != nil && slices.Contains(removed, p.current.Value)
+}
+
+// response describes the plan. rev is the revision to report.
+func (p *redactionPlan) response(rev uint64) *redactResponse {
+	res := &redactResponse{Revision: rev, Events: len(p.events), Reverts: len(p.reverts), Remaining: p.remaining}
+	if p.removesSame {
+		res.Notes = append(res.Notes, sameValueNote(p.key))
+	}
+	if p.cancelsRevert {
+		res.Notes = append(res.Notes, fmt.Sprintf(
+			"the pending revert of %s cannot restore a redacted value, so its latest change becomes permanent", truncate(p.key, 100)))
+	}
+	return res
+}
+
+func sameValueNote(key string) string {
+	return fmt.Sprintf("the current value of %s equals a redacted one; rotate it, then redact again", truncate(key, 100))
+}
+
+// applyRedact applies one batch of a redaction.
+func (b *batch) applyRedact(c *command) *result {
+	n := b.namespace(c.NS)
+	p, err := b.planRedaction(c.NS, n, c.Redact)
+	if err != nil {
+		return &result{err: err}
+	}
+	if res := p.response(b.state.Revision); res.isEmpty() {
+		return &result{rev: b.state.Revision, redaction: res}
+	}
+
+	b.beginRevision(c)
+	rec := redactionRecord{Digests: map[string]string{}}
+	for _, e := range p.events {
+		e.content.Redacted.Revision = b.state.Revision
+		data := marshalInTx(e.content)
+		rec.Digests[e.content.ID] = redactedDigest(e.prevHash, data)
+		b.putEvent(&eventRecord{e.id, e.prev, e.history, e.replaced, data})
+	}
+	for _, r := range p.reverts {
+		rec.Reverts = append(rec.Reverts, r.revision)
+		if len(r.Keys) == 0 {
+			b.delete(bucketReverts, uint64Bytes(r.revision))
+		} else {
+			b.putRevert(r)
+		}
+	}
+
+	// The namespace gets a new revision, so that an undo that has already read one of the values
+	// fails its condition; see readModifyWrite.
+	b.updateNamespace(n)
+	value := string(marshalInTx(rec, json.Deterministic(true)))
+	b.addEvent(c, n, event{Action: actionRedact, Key: p.key, Type: "json", NewValue: &value})
+	return &result{rev: b.state.Revision, redaction: p.response(b.state.Revision)}
+}
+
+// hashBefore returns the hash that the event id follows in the chain.
+func (v *view) hashBefore(id eventID) [32]byte {
+	if id.Index > 0 {
+		return v.chainHash(eventID{id.Rev, id.Index - 1})
+	}
+	return v.chainHash(revisionEnd(id.Rev - 1))
+}
+
+// A hashChecker verifies events, whether or not they are redacted.
+type hashChecker struct {
+	v       *view
+	digests map[uint64]map[string]string // by revision of the redaction, then by event ID
+}
+
+func newHashChecker(v *view) *hashChecker {
+	return &hashChecker{v, map[uint64]map[string]string{}}
+}
+
+// valid reports whether e is unmodified and follows the event with the hash prev.
+func (hc *hashChecker) valid(e *eventRecord, prev [32]byte) bool {
+	if rev := e.redactedAt(); rev != 0 {
+		return hc.digestsAt(rev)[e.id.String()] == redactedDigest(prev, e.json)
+	}
+	return e.hashValid(prev) && (e.field("action") != actionRedact || hc.isInEffect(e))
+}
+
+// digestsAt returns the digests that the redaction at rev lists, or nil if it is missing or invalid.
+func (hc *hashChecker) digestsAt(rev uint64) map[string]string {
+	if digests, ok := hc.digests[rev]; ok {
+		return digests
+	}
+	var rec redactionRecord
+	e := hc.v.event(eventID{rev, 0})
+	if e != nil && e.field("action") == actionRedact && e.hashValid(hc.v.hashBefore(e.id)) {
+		if value := e.event().NewValue; value == nil || json.Unmarshal([]byte(*value), &rec) != nil {
+			rec.Digests = nil
+		}
+	}
+	hc.digests[rev] = rec.Digests
+	return rec.Digests
+}
+
+// isInEffect reports whether no event that a redaction lists has been replaced with an earlier
+// version of itself.
+func (hc *hashChecker) isInEffect(redaction *eventRecord) bool {
+	for text := range hc.digestsAt(redaction.id.Rev) {
+		var id eventID
+		if _, err := fmt.Sscanf(text, "%d-%d", &id.Rev, &id.Index); err != nil {
+			return false
+		}
+		if e := hc.v.event(id); e != nil && e.redactedAt() < redaction.id.Rev { // nil if trimmed
+			return false
+		}
+	}
+	return true
+}
+
+// redactedAt returns the revision of the latest redaction that rewrote e, or 0 if there was none.
+func (e *eventRecord) redactedAt() uint64 {
+	if !bytes.Contains(e.json, []byte(`,"redacted":`)) { // quotes inside strings are escaped
+		return 0
+	}
+	return e.event().Redacted.Revision
+}
+
+// redactedError returns the 410 for a request that needs the value that a key got at revision rev.
+func redactedError(key string, rev uint64) error {
+	return errGone.errorf("the value of %s from revision %d was redacted; use a later revision, or other keys",
+		truncate(key, 100), rev)
+}
+
+// redactedNotes returns a note that lists the keys that an undo or a copy skipped, if any.
+func redactedNotes(keys []string) []string {
+	if keys == nil {
+		return nil
+	}
+	return []string{truncate(strings.Join(keys, ", "), 500) + ": skipped, because the value was redacted"}
+}
+
+// redactKey serves POST /api/v1/redact/{ns}, which redacts one batch of the history of ?key.
+func (s *server) redactKey(c *request) error {
+	if !c.query.Has("key") {
+		return errBadRequest.errorf("the key parameter is required, as in key=DB_PASSWORD")
+	}
+	req := &redactRequest{Key: c.query.Get("key"), MaxEvents: maxRedactEvents, MaxBytes: maxRedactBytes}
+	if err := checkKey(req.Key); err != nil {
+		return err
+	}
+	if c.hasBody() { // the sender may expect it to limit what is removed
+		return errBadRequest.errorf("this request takes no body; it redacts every past value of the key")
+	}
+	if err := s.awaitReadIndex(c, noBarrier); err != nil {
+		return err
+	}
+	var preview *redactResponse
+	err := s.store.view(func(v *view) error {
+		p, err := v.planRedaction(c.ns, v.namespace(c.ns), req)
+		if err == nil {
+			preview = p.response(v.appliedState().Revision)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := checkUntagged(c.r, true); err != nil {
+		return err
+	}
+	c.setRevision(preview.Revision)
+
+	switch {
+	case preview.isEmpty(): // proposing it would raise the store format for nothing
+		return c.sendJSON(http.StatusOK, preview)
+	case c.query.Has("dry-run"):
+		if err := s.node.checkOpSupported("redact"); err != nil {
+			return err
+		}
+		return c.sendJSON(http.StatusOK, preview)
+	}
+	res, err := s.propose(c, &command{Op: "redact", NS: c.ns, Redact: req})
+	if err != nil {
+		return err
+	}
+	return c.sendJSON(http.StatusOK, res.redaction)
+}

@@ -1,0 +1,349 @@
+// Tests of redaction. testdata/script/redact.txtar covers the API and the CLI, and
+// TestReplicasConverge that replicas stay identical.
+
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"go.etcd.io/bbolt"
+)
+
+// redactCommand returns a command that redacts up to maxEvents events of a key.
+func redactCommand(ns, key string, maxEvents int) *command {
+	return &command{Op: "redact", NS: ns, Redact: &redactRequest{key, maxEvents, maxRedactBytes}, Actor: "ops@test"}
+}
+
+// storedRecords returns every record of the store, concatenated.
+func (ts *testStore) storedRecords() (all []byte) {
+	err := ts.st.db.View(func(tx *bbolt.Tx) error {
+		return tx.ForEach(func(_ []byte, b *bbolt.Bucket) error {
+			return b.ForEach(func(_, value []byte) error { all = append(all, value...); return nil })
+		})
+	})
+	if err != nil {
+		ts.tb.Fatal(err)
+	}
+	return all
+}
+
+// TestRedactModel applies random changes, reverts, trims and redactions. A redacted value must be
+// in no record, every other past value must stay readable, and the hash chain must stay valid.
+func TestRedactModel(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	g := &commandGen{seededRand(t), ts}
+	keys := []string{"a", "b", "c"}
+	type write struct {
+		key string
+		rev uint64
+	}
+	values := map[write]string{} // every value that a key has had; each set uses a new one
+	redacted := map[write]bool{}
+	current := func(key string) *entry {
+		e, _ := inView(ts.st, func(v *view) *entry { return v.entry("app", key) })
+		return e
+	}
+	states := map[write]write{} // the write that was current at each revision
+
+	ts.apply(&command{Op: "describe", NS: "app"})
+	for step := range rounds(200, 3000) {
+		key := g.pick(keys...)
+		switch n := g.IntN(20); {
+		case n < 11:
+			c := setCommand("app", key, fmt.Sprintf("<%d>", step))
+			if n < 2 {
+				c = deleteCommand("app", key)
+			}
+			if other := g.pick(keys...); key < other {
+				c.Op, c.Changes = "patch", append(c.Changes, change{other, new(fmt.Sprintf("<%d+>", step)), "string"})
+			}
+			if g.IntN(2) == 0 {
+				c.RevertsAt = ts.now
+			}
+			ts.apply(c)
+		case n < 16:
+			ts.apply(&command{Op: g.pick("revert", "revert", "keep"), NS: "app", Revert: g.pendingRevert()})
+		default:
+			var cmds []*command
+			if state := ts.st.applied(); n == 16 { // in the same transaction
+				cmds = append(cmds, ts.trimCommand(state.Trimmed.Rev+g.Uint64N(state.Revision-state.Trimmed.Rev)))
+			}
+			for want := -1; want != 0; cmds = nil {
+				limit := 1 + g.IntN(4)
+				res := ts.apply(append(cmds, redactCommand("app", key, limit))...)[len(cmds)]
+				if errors.Is(res.err, errNotFound) {
+					break
+				}
+				r := res.redaction
+				if r.Events > limit || want > 0 && r.Events+int(r.Remaining) != want {
+					t.Fatalf("step %d: got %+v, want at most %d of %d events", step, r, limit, want)
+				}
+				want = int(r.Remaining)
+			}
+			e, stored := current(key), ts.storedRecords()
+			for w, value := range values {
+				if w.key == key && (e == nil || e.Revision != w.rev) {
+					redacted[w] = true
+					if (e == nil || e.Value != value) && bytes.Contains(stored, []byte(value)) {
+						t.Fatalf("step %d: the value of %v is still stored", step, w)
+					}
+				}
+			}
+			ts.verify()
+		}
+
+		rev := ts.st.applied().Revision
+		for _, key := range keys {
+			if e := current(key); e != nil {
+				if !strings.HasPrefix(e.Value, "<") {
+					t.Fatalf("step %d: %s has the value %q, which nobody set", step, key, e.Value)
+				}
+				values[write{key, e.Revision}] = e.Value
+				states[write{key, rev}] = write{key, e.Revision}
+			}
+		}
+		trimmed := ts.st.applied().Trimmed.Rev
+		past := write{key, trimmed + g.Uint64N(rev-trimmed+1)}
+		w, known := states[past]
+		got, err := inView(ts.st, func(v *view) *entry {
+			r, _ := v.recordAt("app", key, past.rev)
+			return r.entry()
+		})
+		if known && (redacted[w] != errors.Is(err, errGone) || !redacted[w] && (got == nil || got.Value != values[w])) {
+			t.Fatalf("step %d: read of %v: got %+v, %v; want %q, redacted %t", step, past, got, err, values[w], redacted[w])
+		}
+	}
+}
+
+// TestRedactReverts checks what pending reverts do after a redaction.
+func TestRedactReverts(t *testing.T) {
+	t.Parallel()
+	// In a script, ~ sets a temporary value, - deletes temporarily, ! redacts, and a number reverts
+	// that revision. Any other word sets a permanent value. The key "other" changes along with k.
+	for script, want := range map[string]string{
+		"old ~B ! 2":          "B",
+		"old - ! 2":           "",
+		"old ~B ~C ! 3 2":     "C",
+		"old ~B ~C ! 2 3":     "C",
+		"old ~B ! ~C 4":       "B", // B has become permanent
+		"old ~B ! ~C 2 4":     "B",
+		"~old ! 1":            "", // no value is needed to delete the key
+		"~old ~B ! 2":         "",
+		"~old ~B ! 1 2":       "",
+		"old new ! ~B 4":      "new",
+		"old ~B new ! ~C 2 5": "new",
+	} {
+		ts := newTestStore(t, t.TempDir())
+		for _, word := range strings.Fields(script) {
+			value, temporary := strings.CutPrefix(word, "~")
+			c := &command{Op: "patch", NS: "app", Changes: []change{{"k", &value, "string"}, {"other", new(fmt.Sprint(ts.index)), "string"}}}
+			if rev, err := strconv.ParseUint(word, 10, 64); err == nil {
+				c = &command{Op: "revert", Revert: rev}
+			} else if word == "!" {
+				c = redactCommand("app", "k", 10)
+			} else if word == "-" {
+				c.Changes[0].Value, temporary = nil, true
+			}
+			if temporary {
+				c.RevertsAt = ts.now
+			}
+			ts.apply(c)
+		}
+		if got, err := inView(ts.st, func(v *view) string { return v.valueOrEmpty("app", "k") }); got != want || err != nil {
+			t.Errorf("%s: got %q (%v), want %q", script, got, err, want)
+		}
+	}
+}
+
+// TestRedactFailsPlannedUndo checks that a write whose changes were computed before a redaction is
+// not applied after it.
+func TestRedactFailsPlannedUndo(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	ts.apply(setCommand("app", "k", "old"), setCommand("app", "k", "new"))
+	undo := setCommand("app", "k", "old")
+	undo.Op = "patch"
+	undo.If, _ = inView(ts.st, func(v *view) condition { pin, _ := v.pinNamespace("app", condition{}); return pin })
+	if err := ts.apply(redactCommand("app", "k", 10), undo)[1].err; !errors.Is(err, errPrecondition) {
+		t.Errorf("got %v, want errPrecondition", err)
+	}
+}
+
+// A tamperedLog is a store whose audit log a test rewrites. Key k was set in revisions 2, 4 and 6,
+// and redacted in 5 and 7.
+type tamperedLog struct {
+	*testStore
+	original, redactedOnce string // earlier versions of event 4
+}
+
+func newTamperedLog(t *testing.T) *tamperedLog {
+	l := &tamperedLog{testStore: newTestStore(t, t.TempDir())}
+	l.apply(setCommand("app", "x", "1"), setCommand("app", "k", "one"), setCommand("app", "x", "2"), setCommand("app", "k", "two"))
+	l.original = l.text(4)
+	l.apply(redactCommand("app", "k", 10))
+	l.redactedOnce = l.text(4)
+	l.apply(setCommand("app", "k", "three"), redactCommand("app", "k", 10), setCommand("app", "x", "3"))
+	return l
+}
+
+// text returns the JSON of a revision's event.
+func (l *tamperedLog) text(rev uint64) string {
+	text, _ := inView(l.st, func(v *view) string { return string(v.mustEvent(eventID{rev, 0}).json) })
+	return text
+}
+
+// put replaces the JSON of a revision's event, with a valid checksum.
+func (l *tamperedLog) put(rev uint64, text string) {
+	l.tamper(func(tx *bbolt.Tx) error {
+		b := &batch{view: view{tx: tx}}
+		e := b.mustEvent(eventID{rev, 0})
+		e.json = []byte(text)
+		b.putEvent(e)
+		return nil
+	})
+}
+
+func (l *tamperedLog) replace(rev uint64, old, new string) {
+	l.put(rev, strings.Replace(l.text(rev), old, new, 1))
+}
+
+// hash returns the hash that a revision's event claims.
+func (l *tamperedLog) hash(rev uint64) [32]byte {
+	return (&eventRecord{json: []byte(l.text(rev))}).hash()
+}
+
+// rehash makes the hash of a revision's event match its content.
+func (l *tamperedLog) rehash(rev uint64) {
+	text, _, _ := strings.Cut(l.text(rev), hashPrefix)
+	l.put(rev, fmt.Sprintf("%s%s%x%s", text, hashPrefix, hashEvent(l.hash(rev-1), []byte(text+"}")), hashSuffix))
+}
+
+// tamperings modify a redacted audit log without changing its last hash.
+var tamperings = map[string]func(*tamperedLog){
+	"actor of a redacted event": func(l *tamperedLog) { l.replace(2, "ops@test", "eve@test") },
+	"value that was kept":       func(l *tamperedLog) { l.replace(6, "three", "other") },
+	"placeholder":               func(l *tamperedLog) { l.replace(2, "(redacted)", "other") },
+	"event before a redacted one": func(l *tamperedLog) {
+		l.replace(3, "ops@test", "eve@test")
+		l.rehash(3)
+	},
+	"mark without a redaction": func(l *tamperedLog) {
+		l.replace(3, hashPrefix, `,"redacted":{"revision":5,"oldValue":true,"newValue":true}`+hashPrefix)
+	},
+	"original event":     func(l *tamperedLog) { l.put(4, l.original) },
+	"outdated redaction": func(l *tamperedLog) { l.put(4, l.redactedOnce) },
+	"digest": func(l *tamperedLog) {
+		old := redactedDigest(l.hash(1), []byte(l.text(2)))
+		l.replace(2, "ops@test", "eve@test")
+		l.replace(5, old, redactedDigest(l.hash(1), []byte(l.text(2))))
+	},
+}
+
+// TestRedactTampering checks that a redaction hides no other modification of the audit log.
+func TestRedactTampering(t *testing.T) {
+	t.Parallel()
+	verify := func(l *tamperedLog) (res struct{ OK bool }) {
+		if err := json.Unmarshal(serveGet(t, newReadOnlyServer(l.testStore), "/api/v1/verify?stale").body, &res); err != nil {
+			t.Fatal(err)
+		}
+		return res
+	}
+	l := newTamperedLog(t)
+	if !verify(l).OK {
+		t.Error("an intact log failed verification")
+	}
+	stream := serveGet(t, newReadOnlyServer(l.testStore), "/api/v1/audit/app?stale&since=0", "Accept", "text/event-stream").body
+	if got := found(string(stream), `"(one|two|three)"`); !slices.Equal(got, []string{"three"}) {
+		t.Errorf("got the values %q from the event stream, want only the current one", got)
+	}
+	for name, tamper := range tamperings {
+		l := newTamperedLog(t)
+		if tamper(l); verify(l).OK {
+			t.Errorf("%s: the modification was not detected", name)
+		}
+	}
+
+	l.replace(3, "ops@test", "eve@test")
+	if _, err := l.st.apply(l.logEntries(redactCommand("app", "x", 10))); !errors.Is(err, errCorrupt) {
+		t.Errorf("redacting a modified event: got %v, want errCorrupt", err)
+	}
+}
+
+// TestBackupOmitsRemovedValues checks that a backup has no trace of redacted or trimmed values.
+func TestBackupOmitsRemovedValues(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	temporary := setCommand("app", "temporary", "2")
+	temporary.RevertsAt = math.MaxInt64
+	ts.apply(setCommand("app", "temporary", "trimmed"), temporary)
+	ts.apply(setCommand("app", "a", strings.Repeat("trimmed", 10_000)), setCommand("app", "a", "1"))
+	ts.apply(setCommand("app", "b", strings.Repeat("hunter", 10_000)), setCommand("app", "b", "1"))
+	ts.apply(patchRange("large", 0, 30, strings.Repeat("x", 150_000))) // needs several transactions
+	ts.apply(ts.trimCommand(4), redactCommand("app", "b", 10))
+
+	backup := serveGet(t, newReadOnlyServer(ts), "/api/v1/backup?stale").body
+	for _, value := range []string{"trimmed", "hunter"} {
+		if !strings.Contains(text(t, ts.st.path()), value) {
+			t.Errorf("state.db lacks %q, so the test proves nothing", value)
+		}
+		if bytes.Contains(backup, []byte(value)) {
+			t.Errorf("the backup contains %q", value)
+		}
+	}
+	restored := newTestStore(t, t.TempDir())
+	_, state, _ := bytes.Cut(backup, []byte("\n"))
+	if err := restored.st.restore(bytes.NewReader(state)); err != nil {
+		t.Fatal(err)
+	}
+	ts.tamper(func(tx *bbolt.Tx) error { return tx.Bucket(bucketReverts).Delete(uint64Bytes(2)) })
+	checkStoresEqual(t, ts.st, restored.st)
+}
+
+// TestRedactCluster checks that the first redaction needs every member, that later ones do not,
+// and that a node that replays the log reaches the same state.
+func TestRedactCluster(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, stableLeader)
+	leader, followers := c.roles()
+	leader.put(t, "app", "k", "leaked")
+	leader.put(t, "app", "k", "rotated")
+	const path = "/api/v1/redact/app?key=k"
+
+	followers[0].stop()
+	for _, query := range []string{"", "&dry-run"} {
+		resp := leader.request(t, "POST", path+query, "")
+		if resp.status != http.StatusConflict || !bytes.Contains(resp.body, []byte(followers[0].id)) {
+			t.Errorf("with a node down: got %v, want a 409 that names it", resp)
+		}
+	}
+	followers[0].start()
+	eventually(t, waitTimeout, func() error {
+		if resp := followers[1].request(t, "POST", path, ""); resp.status != http.StatusOK {
+			return fmt.Errorf("with every node up: got %v, want 200", resp)
+		}
+		return nil
+	})
+
+	followers[0].stop()
+	leader.put(t, "app", "k", "again")
+	if resp := leader.request(t, "POST", path, ""); !bytes.Contains(resp.body, []byte(`"events":2`)) {
+		t.Errorf("second redaction: got %v, want 2 events", resp)
+	}
+	if err := os.Remove(filepath.Join(followers[0].data, "state.db")); err != nil {
+		t.Fatal(err)
+	}
+	followers[0].start()
+	c.verifyAuditLogs()
+}
