@@ -40,6 +40,7 @@ func (c *getCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.skipQuorum, "stale", false, "read from one node without a quorum; recent changes may be missing")
 	f.StringVar(&c.outFile, "o", "", "replace this `file` atomically; - is standard output")
 	f.BoolVar(&c.plain, "plain", false, `print values without quotes, for "docker run --env-file"`)
+	c.limits.register(f)
 }
 
 func (c *getCmd) check(args []string) (err error) {
@@ -53,6 +54,8 @@ func (c *getCmd) check(args []string) (err error) {
 		return fmt.Errorf("-o takes a file, not a format; use -map for JSON, or -o ./%s", c.outFile)
 	case c.json && (c.hasFlag("own") || c.hasFlag("plain")):
 		return c.rejectFlags("with -json", "own", "plain")
+	case c.json && c.limits != nil:
+		return errors.New("-allow cannot be combined with -json; use -map")
 	case c.json && c.show:
 		return errors.New("-json prints secrets as stored; use -map with -show")
 	case c.asMap && (c.own || c.plain || hasKey):
@@ -65,8 +68,10 @@ func (c *getCmd) check(args []string) (err error) {
 	if err := rejectKeyPath(args[0]); err != nil {
 		return err
 	}
-	c.refs, err = parseArgReferences(args[0], time.Now())
-	return err
+	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
+		return err
+	}
+	return c.limits.check(c.refs)
 }
 
 func (c *getCmd) run(ctx context.Context, args []string) error {
@@ -107,7 +112,7 @@ func (c *cli) resolveReference(ctx context.Context, ref reference, level consist
 
 // printSettings prints the setting that keys names, or all settings if keys is empty.
 func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string) error {
-	if len(c.refs) > 1 || c.showSource {
+	if len(c.refs) > 1 || c.showSource || c.limits != nil {
 		return c.printMerged(ctx, out, keys)
 	}
 	ref := c.refs[0]
@@ -128,6 +133,7 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 		return err
 	}
 	if format.plain {
+		warnRunsCode(parsePlainEnv(data.body))
 		_, err = safeWriter{out}.Write(data.body)
 		return err
 	}
@@ -140,6 +146,17 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 		return c.printMap(out, data.body, values, source)
 	}
 	return c.printEnv(out, values, source)
+}
+
+// parsePlainEnv returns the variables in unquoted NAME=VALUE lines.
+func parsePlainEnv(text []byte) map[string]string {
+	variables := map[string]string{}
+	for line := range strings.SplitSeq(string(text), "\n") {
+		if name, value, ok := strings.Cut(line, "="); ok {
+			variables[name] = value
+		}
+	}
+	return variables
 }
 
 // A sourceFunc returns the namespace that a setting comes from.
@@ -279,6 +296,9 @@ func (c *getCmd) printSources(out *os.File, variables map[string]string, source 
 	if err := c.decryptOrMask(out, variables, source); err != nil {
 		return err
 	}
+	if !isTerminal(out) {
+		warnRunsCode(variables)
+	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, shellQuote(variables[name]), source(name)); err != nil {
 			return err
@@ -332,6 +352,9 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 	text, err := formatEnvFile(variables, c.plain)
 	if err != nil {
 		return errors.New(asProblem(err).detail)
+	}
+	if !isTerminal(out) {
+		warnRunsCode(variables)
 	}
 	if !c.plain && !c.hide && !isTerminal(out) {
 		warnMisread(variables)
@@ -440,7 +463,7 @@ func (c *diffCmd) run(ctx context.Context, args []string) error {
 		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
 			same = append(same, d.Key)
 		} else {
-			printDiff(d)
+			fmt.Fprint(safeStdout, formatDiff([]difference{d}, false))
 		}
 	}
 	if same != nil {

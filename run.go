@@ -60,6 +60,7 @@ func (c *runCmd) register(f *flag.FlagSet) {
 	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of replicas by a random delay up to this `duration`")
 	c.options.killTimeout = 10 * time.Second
 	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
+	c.limits.register(f)
 }
 
 // parse stops at the name of the child command, whose flags are its own.
@@ -94,8 +95,10 @@ func (c *runCmd) check(args []string) (err error) {
 	if c.options.once && c.options.isService {
 		return errors.New("-once is for a job and cannot be combined with -splay or -signal")
 	}
-	c.refs, err = parseArgReferences(args[0], time.Now())
-	return err
+	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
+		return err
+	}
+	return c.limits.check(c.refs)
 }
 
 // run runs the command and exits the way it does. With -once, the command replaces this process.
@@ -210,7 +213,8 @@ func (s *supervisor) chooseInitialSettings() error {
 		return err
 	}
 	warnf("%v; starting with the previous settings", err)
-	s.rollBack(err)
+	s.rollBack()
+	s.fail(s.latest.invalidReason)
 	return nil
 }
 
@@ -315,7 +319,7 @@ func (s *supervisor) run() error {
 			return pending
 		case s.phase == phaseRestarting:
 			if err := s.latest.validate(); err != nil {
-				s.failure = err.Error()
+				s.fail(s.latest.invalidReason)
 			} else {
 				s.advance() // includes changes that arrived while the child was exiting
 			}
@@ -325,7 +329,8 @@ func (s *supervisor) run() error {
 			return nil
 		case len(s.fallbacks) > 0 && !stoppedByUser && !s.detector.isJob():
 			rejected := s.current
-			s.rollBack(err)
+			s.rollBack()
+			s.fail(func(int) string { return err.Error() })
 			warnf("the program failed with %v within %v of receiving %s; using the previous settings until the next change",
 				err, probationPeriod, rejected.describeChange(s.current, s.namespaces))
 		default:
@@ -428,7 +433,7 @@ func (s *supervisor) update() {
 	}
 	if err := s.latest.validate(); err != nil {
 		s.notices.add("%v; keeping the current settings", err)
-		s.failure = err.Error()
+		s.fail(s.latest.invalidReason)
 		return
 	}
 	if s.latest.sameEnv(s.current) { // a rollback has led to the same settings
@@ -579,8 +584,8 @@ func (s *supervisor) publishReports() {
 		report.State = stateStarting
 	case s.updateTimer != nil:
 		report.State, report.Until = stateWaiting, new(s.updateAt.UTC().Truncate(time.Millisecond))
-	case s.failure != "":
-		report.State, report.Reason = stateFailed, singleLine(s.failure, 200)
+	case s.failures != nil:
+		report.State = stateFailed
 	case s.probationTimer != nil:
 		report.State, report.Until = stateStarting, new(s.probationEnd.UTC().Truncate(time.Millisecond))
 	case s.child == nil:
@@ -597,6 +602,9 @@ func (s *supervisor) publishReports() {
 	var reports []programReport
 	for i := range s.namespaces {
 		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
+		if report.State == stateFailed {
+			report.Reason = singleLine(s.failures[i], 200)
+		}
 		reports = append(reports, report)
 	}
 	s.reports.Store(&reports)
@@ -654,7 +662,7 @@ type settingsState struct {
 	attempted layers   // the newest that were tried, even if they were rolled back
 	current   layers   // what the child runs with
 	fallbacks []layers // earlier settings, oldest first; set only during probation
-	failure   string   // why the latest settings were rejected, if they were
+	failures  []string // by layer, why the latest settings were rejected; nil if they were not
 }
 
 // advance switches to the latest settings and keeps the current ones as a fallback.
@@ -666,13 +674,24 @@ func (s *settingsState) advance() {
 
 // markCurrent records that the child has the latest settings.
 func (s *settingsState) markCurrent() {
-	s.current, s.attempted, s.failure = slices.Clone(s.latest), slices.Clone(s.latest), ""
+	s.current, s.attempted, s.failures = slices.Clone(s.latest), slices.Clone(s.latest), nil
 }
 
 // rollBack switches to the most recent fallback.
-func (s *settingsState) rollBack(reason error) {
+func (s *settingsState) rollBack() {
 	last := len(s.fallbacks) - 1
-	s.current, s.fallbacks, s.failure = s.fallbacks[last], s.fallbacks[:last], reason.Error()
+	s.current, s.fallbacks = s.fallbacks[last], s.fallbacks[:last]
+}
+
+// fail records that the latest settings were rejected. Only the layers that changed get a reason,
+// because every reader of a namespace sees its reports.
+func (s *settingsState) fail(reason func(index int) string) {
+	s.failures = make([]string, len(s.latest))
+	for i := range s.latest {
+		if !s.latest[i : i+1].sameEnv(s.current[i : i+1]) {
+			s.failures[i] = reason(i)
+		}
+	}
 }
 
 // A noticeQueue prints warnings. It holds them back while the child is drawing on the terminal or

@@ -29,6 +29,7 @@ type layer struct {
 	At        time.Time         `json:"at"`     // when it was fetched
 	ns        string            // empty if the layer came from the cache
 	notes     []string          // warnings about keys that were not exported
+	allowed   allowlist         // see limit
 	decrypted map[string]string // what the child receives; set by decrypt
 }
 
@@ -53,6 +54,9 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 		}
 		oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
 		warnf("%v; starting with cached settings from %s", err, formatAge(time.Since(oldest.At)))
+		for _, l := range cached {
+			printNotes(l.notes)
+		}
 		return cached, nil
 	}
 	if err != nil { // in particular, a rejected API key must not fall back to the cache
@@ -126,8 +130,10 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 		return layer{}, fmt.Errorf("parse the settings of %s: %w", ref, err)
 	}
 	if data.isMap { // the .env format already uses variable names
+		c.limits[ref.ns].dropCollisions(l.Values)
 		l.Values, l.notes, err = settingsToEnv(ref, l.Values)
 	}
+	l.limit(ref, c.limits[ref.ns])
 	return l, err
 }
 
@@ -165,7 +171,7 @@ func isProtectedVariable(name string) bool {
 // omits AGE_RECIPIENTS, so that adding a recipient restarts nothing.
 func (l layer) decrypt() layer {
 	l.decrypted = map[string]string{}
-	for name, value := range l.Values {
+	for name, value := range l.supplied() {
 		if isEncrypted(value) {
 			if plaintext, err := decryptSecret(value); err == nil {
 				value = plaintext
@@ -190,7 +196,7 @@ func (ls layers) env() map[string]string {
 		if l.decrypted != nil {
 			maps.Copy(env, l.decrypted)
 		} else {
-			maps.Copy(env, l.Values)
+			maps.Copy(env, l.supplied())
 		}
 	}
 	return env
@@ -201,7 +207,7 @@ func (ls layers) sameEnv(other layers) bool { return maps.Equal(ls.env(), other.
 // last returns the index of the layer that provides a variable.
 func (ls layers) last(name string) int {
 	for i, l := range slices.Backward(ls) {
-		if _, ok := l.Values[name]; ok {
+		if l.supplies(name) {
 			return i
 		}
 	}
@@ -209,8 +215,23 @@ func (ls layers) last(name string) int {
 }
 
 // validate returns an error if a process cannot be started with these settings.
-func (ls layers) validate() error {
+func (ls layers) validate() error { return ls.validateEnv(ls.env()) }
+
+// invalidReason explains why validate fails, without revealing anything about the layers other than
+// the one at index.
+func (ls layers) invalidReason(index int) string {
 	env := ls.env()
+	if len(env) > 0 {
+		maps.DeleteFunc(env, func(name, _ string) bool { return ls.last(name) != index })
+		if len(env) == 0 || ls.validateEnv(env) == nil {
+			return "the settings are invalid in combination with another layer"
+		}
+	}
+	return ls.validateEnv(env).Error()
+}
+
+// validateEnv is like validate for env, which is all or part of ls.env().
+func (ls layers) validateEnv(env map[string]string) error {
 	if len(env) == 0 {
 		return errors.New(`refusing to start a program with no settings; add one with "confman set"`)
 	}
@@ -326,6 +347,7 @@ func (c *apiClient) readCache(namespaces references, service ...string) (ls laye
 		if err := json.Unmarshal(data, &l); err != nil {
 			return nil, err
 		}
+		l.limit(ref, c.limits[ref.ns])
 		ls = append(ls, l.decrypt())
 	}
 	return ls, nil

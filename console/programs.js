@@ -51,7 +51,7 @@ export async function tellOutcome(ns, revision, before, isForAWhile) {
 }
 
 async function tellFailure(ns, revision, failed, isTakenBack) {
-  const why = [...Map.groupBy(failed, ({reason}) => reason)].map(([reason, programs]) => `${namesOf(programs)} failed: ${reason}`).join(', ')
+  const why = [...Map.groupBy(failed, ({reason}) => reason)].map(([reason, programs]) => `${namesOf(programs)} failed${reason && ': ' + reason}`).join(', ')
   const failure = {ns, revision, why}
   if (isTakenBack) try {
     const {body} = await send({method: 'PUT', path: path(ns), query: {undo: revision, comment: `Rolled back: ${why}`.slice(0, 500)}}, background)
