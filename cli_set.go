@@ -33,13 +33,21 @@ func (c *setCmd) register(f *flag.FlagSet) {
 		return nil
 	})
 	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
-	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file", func(names string) error {
+	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file; repeatable", c.selectSecrets)
+}
+
+// selectSecrets adds one use of -secret to the selection. Without names, it selects everything.
+func (c *setCmd) selectSecrets(list string) error {
+	names := strings.Split(list, ",")
+	if slices.Contains(names, "") {
+		return errors.New("a key is empty; is a shell variable unset?")
+	}
+	if selectsAll := c.toEncrypt.enabled && c.toEncrypt.names == nil; selectsAll || list == "true" {
 		c.toEncrypt = secretSelection{enabled: true}
-		if names != "true" {
-			c.toEncrypt.names = strings.Split(names, ",")
-		}
-		return nil
-	})
+	} else {
+		c.toEncrypt = secretSelection{enabled: true, names: append(c.toEncrypt.names, names...)}
+	}
+	return nil
 }
 
 func (c *setCmd) check(args []string) error {
@@ -149,6 +157,9 @@ func (c *setCmd) buildEnvFile(settings []string) (text []byte, err error) {
 			err = c.checkArgValue(key, value, i == len(settings)-1)
 		} else {
 			value, err = readSecretValue(key)
+			if !c.toEncrypt.has(key) { // a prompted value is a secret, even if -secret=A omits it
+				c.toEncrypt.names = append(c.toEncrypt.names, key)
+			}
 		}
 		if err != nil {
 			return nil, err

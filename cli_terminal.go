@@ -80,13 +80,13 @@ func promptOnTTY(question, choices string) (bool, error) {
 }
 
 // formatDiff formats differences as "-" and "+" lines, without the values of secrets. If
-// hidePasswords is set, it also hides unencrypted values that look like passwords.
+// hidePasswords is set, it also hides unencrypted values that may be passwords.
 func formatDiff(diffs []difference, hidePasswords bool) string {
 	mask := func(key string, e *entry) *entry {
 		switch {
 		case e == nil:
 			return nil
-		case hidePasswords && looksLikePassword(key, e.Value):
+		case hidePasswords && mayBePassword(key, e.Value):
 			return &entry{Value: "(hidden)"}
 		}
 		return &entry{Value: redact(e.Value)}
@@ -99,8 +99,8 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 	return b.String()
 }
 
-// printDiff prints differences to standard output.
-func printDiff(diffs ...difference) { fmt.Fprint(safeStdout, formatDiff(diffs, false)) }
+// printDiff previews differences on standard output. It hides passwords, because CI logs the output.
+func printDiff(diffs ...difference) { fmt.Fprint(safeStdout, formatDiff(diffs, true)) }
 
 // diffKey returns the difference of one key between two sets of values.
 func diffKey(key string, before, after map[string]string) difference {

@@ -600,6 +600,9 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if err := c.reauthorize(); err != nil { // the API key may have been revoked in the meantime
 		return nil, err
 	}
+	if err := s.checkTemporarySecrets(c, cmd); err != nil {
+		return nil, err
+	}
 	if c.query.Has("dry-run") {
 		return s.dryRun(c, cmd)
 	}

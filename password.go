@@ -1,68 +1,134 @@
-// Password detection.
+// Password detection, with two thresholds: a strict one for offering to encrypt a value, and a
+// loose one for hiding it in a preview. The patterns are in console/patterns.js, and
+// console/password.js mirrors these functions for the web UI.
 
 package main
 
 import (
+	_ "embed"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
-// looksLikePassword reports whether a setting's name or value suggests a credential.
-// console/password.js implements the same rules for the web UI.
+// looksLikePassword reports whether a setting appears to hold an unencrypted credential, either as
+// its value or somewhere inside it.
 func looksLikePassword(name, value string) bool {
 	value = strings.TrimSpace(value)
-	if isEncrypted(value) || value == redactedValue {
+	if redact(value) == redactedValue {
 		return false
 	}
-	if passwordValuePattern.MatchString(value) {
+	if isPasswordField(nameWords(name), value) || matchesList("passwordValue", value) {
 		return true
 	}
+	for _, slot := range patternLists["passwordSlot"]() {
+		for _, m := range slot.FindAllStringSubmatch(value, -1) {
+			if !matchesList("placeholder", m[1]) {
+				return true
+			}
+		}
+	}
+	return hasField(value, isPasswordField)
+}
 
-	words := envName("_" + camelCaseBoundary.ReplaceAllString(name, "${1}_$2")) // every word starts with _
-	if !passwordNamePattern.MatchString(words) || strings.Contains(words, "_PUBLIC_") {
+// mayBePassword reports whether a preview should hide a setting's value. It accepts many false
+// positives, because previews end up in CI logs.
+func mayBePassword(name, value string) bool {
+	value = strings.TrimSpace(value)
+	if redact(value) == redactedValue || matchesList("publicKeys", value) {
 		return false
 	}
-	return value != "" && !slices.Contains(booleanWords, strings.ToLower(value)) && !nonPasswordPattern.MatchString(value)
+	words := nameWords(name)
+	if len(value) > maxPreviewScan || isSuspectField(words, value) {
+		return true
+	}
+	isPublic := matchesList("identifierName", words) || matchesList("quantity", value) || matchesList("placeholder", value)
+	if !isPublic && matchesList("suspectValue", value) {
+		return true
+	}
+	return hasField(value, isSuspectField) || looksLikePassword(name, value)
+}
+
+// maxPreviewScan is the size above which the CLI hides a value without scanning it, which would
+// take seconds per megabyte. Browsers are fast enough to need no limit.
+const maxPreviewScan = 16 << 10
+
+func isPasswordField(words, value string) bool {
+	if !matchesList("passwordName", words) || matchesList("descriptiveName", words) {
+		return false
+	}
+	harmless := []string{"switchValue", "placeholder", "quantity", "otherValue"}
+	return !slices.ContainsFunc(harmless, func(list string) bool { return matchesList(list, value) })
+}
+
+func isSuspectField(words, value string) bool {
+	if !matchesList("suspectName", words) || matchesList("switchValue", value) || matchesList("placeholder", value) {
+		return false
+	}
+	return !matchesList("descriptiveName", words) || !matchesList("quantity", value)
+}
+
+// hasField reports whether text, such as JSON or a configuration file, contains a field that passes
+// a test. It needs no valid syntax.
+func hasField(text string, test func(words, value string) bool) bool {
+	const maxValue = 200 // keeps the scan linear
+	for _, field := range patternLists["fieldName"]() {
+		for _, at := range field.FindAllStringSubmatchIndex(text, -1) {
+			name, rest := text[at[2]:at[3]], text[at[1]:min(at[1]+maxValue, len(text))]
+			if test(nameWords(name), fieldValue(rest)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// fieldValue returns the value at the start of text, without its quotes.
+func fieldValue(text string) string {
+	for _, pattern := range patternLists["fieldValue"]() {
+		if m := pattern.FindStringSubmatch(text); m != nil {
+			return m[1]
+		}
+	}
+	return ""
+}
+
+// nameWords returns a name in uppercase with an underscore before each word, as in _SMTP_PASS.
+func nameWords(name string) string {
+	return envName("_" + camelCaseBoundary.ReplaceAllString(name, "${1}_$2"))
 }
 
 // camelCaseBoundary matches the start of a word in a name such as smtpPass.
 var camelCaseBoundary = regexp.MustCompile(`([a-z0-9])([A-Z])`)
 
-// passwordNamePattern matches names that end in a word for a password. Names that continue, such
-// as TOKEN_TTL and SECRET_NAME, only describe one.
-var passwordNamePattern = regexp.MustCompile(`(` +
-	`(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|API_?KEY)S?` +
-	`|_(DB)?(PASS|PWD|PW)` +
-	`|_SALT` +
-	`|_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|[A-Z]*CRYPT[A-Z]*)_?KEYS?` +
-	`)(_?V?[0-9]+|_(ACCESS|KEY|BASE|VALUE|OLD|NEW|PREVIOUS|TEST|DEV|STAGING|PROD|PRODUCTION))*$`)
+// matchesList reports whether any pattern of the named list matches text.
+func matchesList(list, text string) bool {
+	return slices.ContainsFunc(patternLists[list](), func(p *regexp.Regexp) bool { return p.MatchString(text) })
+}
 
-// passwordValuePattern matches values that are recognizable credentials. It does not match
-// placeholders such as ${DB_PASSWORD}.
-var passwordValuePattern = regexp.MustCompile(
-	`://[^\s/?#:]*:[^\s/@$<{*][^\s/@]*@` + // in a URL
-		`|:[^\s/@:"$<{*][^\s/@:"]*@(tcp|unix)\(` + // in a Go MySQL DSN
-		`|\b([Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?[^\s"'&;$<{*%]` + // in a connection string
-		`|[?&](token|api_?key|access_token|secret|sig)=[\w%.-]{16}` + // in a webhook URL
-		`|hooks\.slack\.com/(services|workflows|triggers)/\w|discord(app)?\.com/api/webhooks/\d|\.webhook\.office\.com/webhook` +
-		`|-----BEGIN [A-Z ]*PRIVATE KEY|\bAGE-SECRET-KEY-|PuTTY-User-Key-File` +
-		`|\bcm_[\w-]{43}` + // a Confman API key
-		`|[\w-]\.eyJ[\w-]{8,}\.[\w-]{8}` + // a JWT
-		`|\b(gh[oprsu]|github_pat|npm|hf)_[A-Za-z0-9]{16}` +
-		`|\b(gl(pat|dt|rt|cbt|ptt|agent)-|xox[a-z]-|xapp-|pypi-AgE|dop_v1_|dckr_pat_|hvs\.|ya29\.|GOCSPX-|AIza|ABSK)[\w-]{16}` +
-		`|\b([rs]k_(live|test)_\w|whsec_\w|sk-[\w-]{5})[\w-]{15}|\bSG\.[\w-]{16,}\.[\w-]{16}` + // Stripe, OpenAI and others, SendGrid
-		`|^base64:[A-Za-z0-9+/]{43}=$`) // Laravel
+//go:embed console/patterns.js
+var patternsJS string
 
-// booleanWords are the lowercase words for on, off and unset.
-var booleanWords = []string{"true", "false", "yes", "no", "on", "off", "enabled", "disabled", "null", "nil", "none", "undefined"}
+// patternLists holds the lists in patternsJS by name. Each is compiled on first use.
+var patternLists = splitPatternLists(patternsJS)
 
-// nonPasswordPattern matches values that are not passwords, whatever the name suggests.
-var nonPasswordPattern = regexp.MustCompile(`(?s)^(` +
-	`[-+]?[0-9][0-9.,_]*` +
-	`|([0-9]+(\.[0-9]+)?(ns|us|ms|[smhdwy]))+|[0-9]+ ?(second|minute|hour|day|week|month|year)s?|PT?[0-9]+[YMWDHS]` +
-	`|\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|\{\{.*\}\}|<[^>]*>` + // a placeholder
-	`|(~|\.\.?)?/[A-Za-z_.-]+(/.*)?|[A-Za-z]:\\.*|[\w./\\-]+\.(json|pem|key|crt|p12|pfx|jks|txt|ya?ml)` + // a file name
-	`|[a-z][a-z0-9+.:-]*://.*|arn:.*` + // a URL or ARN
-	`|(age1|(sk-)?(ssh|ecdsa)-|-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY)).*` +
-	`)$`)
+func splitPatternLists(source string) map[string]func() []*regexp.Regexp {
+	lists := map[string]func() []*regexp.Regexp{}
+	for _, declaration := range strings.Split(source, "\nexport const ")[1:] {
+		name, body, _ := strings.Cut(declaration, " = [")
+		lists[name] = sync.OnceValue(func() (list []*regexp.Regexp) {
+			for line := range strings.Lines(body) {
+				literal, ok := strings.CutPrefix(strings.TrimSpace(line), "/")
+				if !ok || strings.HasPrefix(literal, "/") { // not a pattern, or a comment
+					continue
+				}
+				end := strings.LastIndex(literal, "/")
+				flags := strings.TrimSuffix(literal[end+1:], ",")
+				list = append(list, regexp.MustCompile("(?"+flags+":"+literal[:end]+")"))
+			}
+			return list
+		})
+	}
+	return lists
+}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -104,6 +105,28 @@ func passwordEdgeCases() (cases []passwordCase) {
 		"A=Server=db;Password=;Database=shop", "A=password=\nuser=shop", "A=host=db password=$PGPASSWORD",
 		"A={aws-id}", "A=ana@example.com", "A=cm_short", "A=npm_config_registry_of_the_company",
 		"A=sk-ecdsa-sha2-nistp256@openssh.com AAAA")
+
+	// The word for a password may be anywhere in the name, and a password may start like a placeholder.
+	add(true, "DB_PASSWORD_REPLICA=tulpe", "API_KEY_EU=tulpe", "db/pass/replica=tulpe", "TOKEN_GITHUB=tulpe",
+		"PASSWORD=$madeUp77", "A=postgres://u:$madeUp77@db/x", "A=postgres://u:*madeUp77@db/x",
+		"A=u:$madeUp77@tcp(db)/x", "A=Server=db;Password=$madeUp77;", "A=postgres://u:1234@db/x")
+	add(false, "PASSWORD_RESET_SUBJECT=Hello", "MAX_TOKENS=many", "A=postgres://u:$DB_PASSWORD@db/x",
+		"A=postgres://u:****@db/x", "A=postgres://u:{{.Password}}@db/x", "A=postgres://u:<password>@db/x")
+
+	// Inside JSON, files and command lines.
+	add(true, `A={"Host":"db","Password":"madeUp77"}`, `A={"db":[{"apiKey" : "tulpe"}]}`, `A={"tokens":["tulpe"]}`,
+		`A={"db":"{\"password\":\"tulpe\"}"}`, `A={"auths":{"r":{"auth":"dXNlcjp0dWxwZQ=="}}}`,
+		"A=db:\n  host: db\n  password: tulpe\n", "A=[db]\nclient_secret = tulpe\n", "A=HOST=db\nexport API_TOKEN='tulpe'\n",
+		"A=<db><password>tulpe</password></db>", `A=<add key="Smtp:Password" value="tulpe"/>`,
+		"A=env:\n- name: DB_PASSWORD\n  value: tulpe\n", `A=[{"name":"DB_PASSWORD","value":"tulpe"}]`,
+		"A=define('DB_PASSWORD', 'tulpe');", "A=['secret' => 'tulpe']", "A=-Xmx1g -Dtrust.storePass=tulpe",
+		"A=serve --api-key tulpe", "A=port 6379\nrequirepass tulpe\n", "A=machine db login ana password tulpe",
+		"A=db:5432:shop:ana:tulpe", "A=CREATE USER ana IDENTIFIED BY 'tulpe'", "A=jdbc:oracle:thin:ana/tulpe@db:1521/x",
+		"A=Authorization: Bearer 0123456789abcdef", "A=X-Api-Key: tulpe")
+	add(false, `A={"Host":"db","Password":""}`, `A={"password":null}`, `A={"password":{"minLength":12}}`,
+		`A={"password":"${DB_PASSWORD}"}`, "A=password: ${DB_PASSWORD}", `A={"passwordFile":"db"}`, `A={"token":3600}`,
+		`A={"password":"Enter your password"}`, "A=password:\n  file: db\n", "A=serve --password --verbose",
+		"A=<password></password>", "A=Forgot your password? Call us.", "A=proxy_pass http://db;")
 	return cases
 }
 
@@ -114,6 +137,69 @@ func TestLooksLikePassword(t *testing.T) {
 			t.Errorf("%s=%q: got %v, want %v", c.Name, c.Value, got, c.IsPassword)
 		}
 	}
+}
+
+// previewCases returns settings that are not detected as passwords, and whether previews hide them.
+func previewCases() (cases []passwordCase) {
+	add := func(isHidden bool, settings ...string) {
+		for _, s := range settings {
+			name, value, _ := strings.Cut(s, "=")
+			cases = append(cases, passwordCase{name, value, isHidden})
+		}
+	}
+	add(true, "DB_PASSWORD=12345678", "PIN=1234", "DB_PASSWORD=/tulpe", "DB_PASSWORD=ssh-tulpe", "PASSWORD_HINT=tulpe",
+		"MAPS_KEY=tulpe", "NEXT_PUBLIC_API_KEY=tulpe", "SESSION_COOKIE=tulpe", "DBCREDS=tulpe", "SECRET_URL=https://x/tulpe",
+		"A=5e8d1c7f0a2b4963", "A=mKvXqLrTzNwY", "A=3c9f1f8e-6a0d-4a55-9c8e-2b7f4d1e0a6b", "A=https://tulpe@sentry.io/1",
+		"A=postgres://u:tul/pe@db/x", "A=ana:tulpe@db", "A=mysql -u ana -ptulpe", "A=curl -u ana:tulpe x",
+		`A={"pin":1234}`, "A=token: |\n  tulpe\n", "A=the password is tulpe")
+	add(false, "DB_HOST=10.0.0.7", "LEVEL=debug", "URL=https://shop.example.com/a?b=1", "MAIL=ana@example.com",
+		"PASSWORD=", "PASSWORD=(sealed)", "PASSWORD=${DB_PASSWORD}", "USE_AUTH=true", "TOKEN_TTL=15m", "MAX_TOKENS=4096",
+		"IMAGE=shop:1.2@sha256:5e8d1c7f0a2b4963", "GIT_SHA=5e8d1c7f0a2b4963", "SINCE=1700000000000",
+		"AGE_RECIPIENTS=age1q5e8d1c7f0a2b4963 age1z5e8d1c7f0a2b4963", `A={"host":"db","port":5432}`,
+		"PASSWORD=-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n-----END AGE ENCRYPTED FILE-----\n")
+	return cases
+}
+
+func TestMayBePassword(t *testing.T) {
+	t.Parallel()
+	for _, c := range previewCases() {
+		if got := mayBePassword(c.Name, c.Value); got != c.IsPassword || looksLikePassword(c.Name, c.Value) {
+			t.Errorf("%s=%q: got hidden %v, want %v without an offer to encrypt", c.Name, c.Value, got, c.IsPassword)
+		}
+	}
+	for _, c := range slices.Concat(documentedPasswords(t), passwordEdgeCases()) {
+		if c.IsPassword && !mayBePassword(c.Name, c.Value) {
+			t.Errorf("%s=%q is not hidden", c.Name, c.Value)
+		}
+	}
+	if !mayBePassword("A", strings.Repeat("a", maxPreviewScan+1)) {
+		t.Error("a value that is too large to scan is not hidden")
+	}
+}
+
+// TestPatternLists checks that the CLI finds every pattern in console/patterns.js.
+func TestPatternLists(t *testing.T) {
+	t.Parallel()
+	got := 0
+	for _, list := range patternLists {
+		got += len(list())
+	}
+	other := regexp.MustCompile(`(?m)^( *//.*|export const \w+ = \[|\]|)\n`)
+	if want := strings.Count(other.ReplaceAllString(patternsJS, ""), "\n"); got != want {
+		t.Errorf("got %d patterns, want %d", got, want)
+	}
+}
+
+// FuzzPasswordDetection checks that previews hide whatever is detected as a password.
+func FuzzPasswordDetection(f *testing.F) {
+	for _, c := range passwordEdgeCases() {
+		f.Add(c.Name, c.Value)
+	}
+	f.Fuzz(func(t *testing.T, name, value string) {
+		if looksLikePassword(name, value) && !mayBePassword(name, value) && !strings.Contains(value, "age1") {
+			t.Errorf("%s=%q is detected but not hidden", name, value)
+		}
+	})
 }
 
 // randomPasswords splices random pieces of the other cases, and labels the results with

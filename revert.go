@@ -87,6 +87,35 @@ func (v *view) dueRevert(now time.Time) uint64 {
 	return 0
 }
 
+// checkTemporarySecrets rejects a temporary change whose revert would replace a secret with
+// plaintext. Clients would then store the key's next value unencrypted.
+func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
+	isSecret := func(ch change) bool { return ch.Value != nil && isEncrypted(*ch.Value) }
+	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, isSecret) {
+		return nil
+	}
+	if err := s.awaitReadIndex(c, noBarrier); err != nil {
+		return err
+	}
+	return s.store.view(func(v *view) error {
+		cache := map[uint64]*revert{}
+		for _, ch := range cmd.Changes {
+			if !isSecret(ch) {
+				continue
+			}
+			prior := priorValue{Revision: v.modRevision(cmd.NS, ch.Key)}
+			if e := v.entry(cmd.NS, ch.Key); e != nil {
+				prior.Value = &e.Value
+			}
+			if old := v.permanentValue(ch.Key, prior, cache).Value; old != nil && !isEncrypted(*old) {
+				return errConflict.quotef("the secret %s would revert to plaintext; encrypt it permanently first",
+					truncate(ch.Key, 100))
+			}
+		}
+		return nil
+	})
+}
+
 // addRevert schedules the rollback of writes. It must be called before they are applied.
 func (b *batch) addRevert(c *command, writes []keyWrite) {
 	r := &revert{

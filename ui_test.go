@@ -941,6 +941,22 @@ func TestConsoleImportExport(t *testing.T) {
 	p.waitFor(`document.querySelector('textarea').value === 'C=3'`)
 }
 
+// TestConsoleHidesPasswords checks that a review shows a possible password only on request.
+func TestConsoleHidesPasswords(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), sharedCluster(t).nodes[0]
+	p := b.openSignedIn(n, adminKey, "#/-/upload/console-hides")
+	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
+	p.typeText("MAPS_KEY=hunter2\nPORT=5432\n", false)
+	p.waitText("2 new settings")
+	p.press("Ctrl+Enter")
+	p.waitText("MAPS_KEY new, hidden")
+	p.waitText("PORT new 5432")
+	p.waitFor(`!document.body.innerText.includes('hunter2')`)
+	p.click("Show value: MAPS_KEY")
+	p.waitText("MAPS_KEY new hunter2")
+}
+
 // TestConsoleSecrets checks that typed and pasted passwords are encrypted, and that the web UI
 // never displays a secret or replaces one with plaintext.
 func TestConsoleSecrets(t *testing.T) {
@@ -1447,13 +1463,14 @@ func TestConsolePasswordDetection(t *testing.T) {
 	// The rest of this module needs a browser.
 	writeFile(t, filepath.Join(dir, "dom.js"), regexp.MustCompile(`(?m)^export const isSealed = .*$`).FindString(text(t, "console/dom.js")))
 	writeFile(t, filepath.Join(dir, "password.js"), text(t, "console/password.js"))
+	writeFile(t, filepath.Join(dir, "patterns.js"), patternsJS)
 	writeFile(t, filepath.Join(dir, "test.js"), `
 		import {readFileSync, writeFileSync} from 'node:fs'
-		import {looksLikePassword} from './password.js'
+		import {looksLikePassword, mayBePassword} from './password.js'
 		const cases = JSON.parse(readFileSync('cases.json'))
-		writeFileSync('results.json', JSON.stringify(cases.map(c => looksLikePassword(c.Name, c.Value))))`)
+		writeFileSync('results.json', JSON.stringify(cases.map(c => [looksLikePassword(c.Name, c.Value), mayBePassword(c.Name, c.Value)])))`)
 
-	cases := slices.Concat(documentedPasswords(t), passwordEdgeCases(), randomPasswords(t))
+	cases := slices.Concat(documentedPasswords(t), passwordEdgeCases(), previewCases(), randomPasswords(t))
 	b, err := json.Marshal(cases)
 	if err != nil {
 		t.Fatal(err)
@@ -1464,12 +1481,12 @@ func TestConsolePasswordDetection(t *testing.T) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	var results []bool
+	var results [][2]bool
 	if err := json.Unmarshal([]byte(text(t, filepath.Join(dir, "results.json"))), &results); err != nil || len(results) != len(cases) {
 		t.Fatalf("got %d results, want %d: %v", len(results), len(cases), err)
 	}
 	for i, c := range cases {
-		if want := looksLikePassword(c.Name, c.Value); results[i] != want {
+		if want := [2]bool{looksLikePassword(c.Name, c.Value), mayBePassword(c.Name, c.Value)}; results[i] != want {
 			t.Errorf("%s=%q: got %v from the web UI, want %v as in the CLI", c.Name, c.Value, results[i], want)
 		}
 	}

@@ -29,6 +29,7 @@
 //   moment.js   parsing times and durations
 //   secret.js   entering secrets
 //   password.js detecting values that look like passwords
+//   patterns.js the patterns of password detection, shared with the CLI
 //   state.js    shared state, permissions and URLs
 //   dom.js      DOM and formatting helpers
 import {showStore, showSpace, showEntry} from './show.js'

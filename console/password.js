@@ -1,53 +1,36 @@
+// These functions mirror those in the CLI's password.go, and a test compares their results.
+
+import * as patterns from './patterns.js'
 import {isSealed} from './dom.js'
 
+const matches = (list, text) => patterns[list].some(pattern => pattern.test(text))
+const findAll = (list, text) => patterns[list].flatMap(pattern => [...text.matchAll(new RegExp(pattern, pattern.flags + 'g'))])
+const wordsOf = name => ('_' + name.replace(/([a-z0-9])([A-Z])/g, '$1_$2')).replace(/[^A-Za-z0-9]/gu, '_').toUpperCase()
+
 // looksLikePassword reports whether a setting appears to hold an unencrypted credential.
-// cli_secret.go implements the same rules for the CLI.
 export function looksLikePassword(name, value) {
   value = value.trim()
   if (isSealed(value) || value === '(sealed)') return false
-  if (passwordInValue.test(value)) return true
-
-  const words = ('_' + name.replace(/([a-z0-9])([A-Z])/g, '$1_$2')).replace(/[^A-Za-z0-9]/gu, '_').toUpperCase() // each word begins with _
-  if (!passwordName.test(words) || words.includes('_PUBLIC_')) return false
-  return value !== '' && !switches.includes(value.toLowerCase()) && !otherValue.test(value)
+  return isPasswordField(wordsOf(name), value) || matches('passwordValue', value) ||
+    findAll('passwordSlot', value).some(([, password]) => !matches('placeholder', password)) || hasField(value, isPasswordField)
 }
 
-const anyOf = forms => forms.map(form => form.source).join('|')
+// mayBePassword reports whether a preview should hide a setting's value.
+export function mayBePassword(name, value) {
+  value = value.trim()
+  if (isSealed(value) || value === '(sealed)' || matches('publicKeys', value)) return false
+  const words = wordsOf(name), isPublic = matches('identifierName', words) || matches('quantity', value) || matches('placeholder', value)
+  return isSuspectField(words, value) || !isPublic && matches('suspectValue', value) || hasField(value, isSuspectField) || looksLikePassword(name, value)
+}
 
-// Matches names that end in a word for a credential. Names such as TOKEN_TTL and SECRET_NAME only
-// describe one.
-const passwordName = new RegExp(`(${anyOf([
-  /(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|API_?KEY)S?/,
-  /_(DB)?(PASS|PWD|PW)/,
-  /_SALT/,
-  /_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|[A-Z]*CRYPT[A-Z]*)_?KEYS?/,
-])})(_?V?[0-9]+|_(ACCESS|KEY|BASE|VALUE|OLD|NEW|PREVIOUS|TEST|DEV|STAGING|PROD|PRODUCTION))*$`)
+const isPasswordField = (words, value) => matches('passwordName', words) && !matches('descriptiveName', words) &&
+  !['switchValue', 'placeholder', 'quantity', 'otherValue'].some(list => matches(list, value))
 
-// Matches values that are recognizable as credentials, but not placeholders such as ${DB_PASSWORD}.
-const passwordInValue = new RegExp(anyOf([
-  /:\/\/[^\s/?#:]*:[^\s/@$<{*][^\s/@]*@/, // in a URL
-  /:[^\s/@:"$<{*][^\s/@:"]*@(tcp|unix)\(/, // in a Go MySQL DSN
-  /\b([Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?[^\s"'&;$<{*%]/, // in a connection string
-  /[?&](token|api_?key|access_token|secret|sig)=[\w%.-]{16}/, // in a webhook URL
-  /hooks\.slack\.com\/(services|workflows|triggers)\/\w|discord(app)?\.com\/api\/webhooks\/\d|\.webhook\.office\.com\/webhook/,
-  /-----BEGIN [A-Z ]*PRIVATE KEY|\bAGE-SECRET-KEY-|PuTTY-User-Key-File/,
-  /\bcm_[\w-]{43}/, // a Confman API key
-  /[\w-]\.eyJ[\w-]{8,}\.[\w-]{8}/, // the end of a JWT
-  /\b(gh[oprsu]|github_pat|npm|hf)_[A-Za-z0-9]{16}/,
-  /\b(gl(pat|dt|rt|cbt|ptt|agent)-|xox[a-z]-|xapp-|pypi-AgE|dop_v1_|dckr_pat_|hvs\.|ya29\.|GOCSPX-|AIza|ABSK)[\w-]{16}/,
-  /\b([rs]k_(live|test)_\w|whsec_\w|sk-[\w-]{5})[\w-]{15}|\bSG\.[\w-]{16,}\.[\w-]{16}/, // Stripe, OpenAI and others, SendGrid
-  /^base64:[A-Za-z0-9+/]{43}=$/, // Laravel
-]))
+const isSuspectField = (words, value) => matches('suspectName', words) && !matches('switchValue', value) && !matches('placeholder', value) &&
+  !(matches('descriptiveName', words) && matches('quantity', value))
 
-// Boolean and null-like values.
-const switches = ['true', 'false', 'yes', 'no', 'on', 'off', 'enabled', 'disabled', 'null', 'nil', 'none', 'undefined']
-
-// Matches values that are not credentials, whatever the name suggests.
-const otherValue = new RegExp(`^(${anyOf([
-  /[-+]?[0-9][0-9.,_]*/,
-  /([0-9]+(\.[0-9]+)?(ns|us|ms|[smhdwy]))+|[0-9]+ ?(second|minute|hour|day|week|month|year)s?|PT?[0-9]+[YMWDHS]/,
-  /\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|\{\{.*\}\}|<[^>]*>/, // a placeholder
-  /(~|\.\.?)?\/[A-Za-z_.-]+(\/.*)?|[A-Za-z]:\\.*|[\w./\\-]+\.(json|pem|key|crt|p12|pfx|jks|txt|ya?ml)/, // a file path
-  /[a-z][a-z0-9+.:-]*:\/\/.*|arn:.*/, // a URL or ARN
-  /(age1|(sk-)?(ssh|ecdsa)-|-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY)).*/,
-])})$`, 's')
+// hasField reports whether text contains a field that passes a test.
+const hasField = (text, test) => findAll('fieldName', text).some(({0: match, 1: name, index}) => {
+  const rest = text.slice(index + match.length, index + match.length + 200)
+  return test(wordsOf(name), patterns.fieldValue.map(pattern => pattern.exec(rest)).find(Boolean)?.[1] ?? '')
+})

@@ -4,6 +4,7 @@ import {programsOf, startsAgain, tellOutcome} from './programs.js'
 import {path, background, send, get, showLine} from './api.js'
 import {difference} from './diff.js'
 import {howLong} from './time.js'
+import {mayBePassword} from './password.js'
 import {above, set, health, at, spaces, writing, page, drafts, draft, href, moment} from './state.js'
 import {$, h, button, pause, ago, count, named, mono, say, linked, isConfig, isSealed} from './dom.js'
 
@@ -13,6 +14,14 @@ export const ifStill = entry => entry ? {'If-Match': `"${entry.revision}"`} : {'
 // opensSecret reports whether a row replaces a secret with plaintext.
 const opensSecret = ({from, to}) => isSealed(from?.value) && to && !isSealed(to.value) && !to.isTold
 const aboutSecret = (ns, {key}) => [h('a.mono', {href: href(ns, key)}, h('u', key)), ' is a secret and must be replaced individually']
+
+// preview renders a row's diff. If either side may be a password, it appears only on request.
+function preview(key, from, to) {
+  if (![from, to].some(entry => entry && !entry.isTold && mayBePassword(key, entry.value))) return difference(from, to)
+  const show = button('Show', () => hidden.replaceWith(difference(from, to)), {kind: 'plain', 'aria-label': 'Show value: ' + key})
+  const hidden = h('span.step', h('span.soft', `${!from ? 'new' : to ? 'changed' : 'deleted'}, hidden because it may be a password `), show)
+  return hidden
+}
 
 // review shows a diff, asks for a comment and sends the request. The fields of plan are:
 //   title, verb, extra  the heading, the label of the save button, and additional content
@@ -106,7 +115,7 @@ export function review(plan) {
   document.body.classList.add('one')
   pane(h('h2', plan.title), plan.extra, plan.ns && !spaces.has(plan.ns) && h('p.bar', h('span', 'Namespace ', mono(plan.ns), ' is new and will be created.')),
     wasOpen && h('p.bar', 'The previous value remains unencrypted in the history. Rotate that credential.'),
-    plan.rows.slice(0, 200).map(({key, from, to}) => h('div.what', h('span.key', named(key)), difference(from, to))),
+    plan.rows.slice(0, 200).map(({key, from, to}) => h('div.what', h('span.key', named(key)), preview(key, from, to))),
     plan.rows.length > 200 && h('p.soft', count(plan.rows.length - 200, 'more setting')),
     h('form.ask', {onsubmit: event => { event.preventDefault(); submit() }}, why, plan.rows.length > 0 && !plan.isForGood && stays.box,
       h('div.acts', save, button('Back', back, {kind: 'plain', key: 'Esc'})), note), starts)

@@ -1,0 +1,149 @@
+// The patterns of password detection, shared by password.js and the CLI's password.go.
+//
+// The CLI parses this file, so keep to its layout: exported lists with one pattern or comment per
+// line. A pattern must be valid in both JavaScript and RE2, and must not backtrack badly on a large
+// value. Names are matched in uppercase with _ before each word, so smtpPass is _SMTP_PASS.
+
+// Names of credentials.
+export const passwordName = [
+  /(PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|CREDENTIAL|(API|SECRET)_?KEY)S?(_|[0-9]|$)/,
+  /_((DB|PG|SMTP|MAIL|ADMIN|ROOT|USER|KEY|STORE|REQUIRE)?(PASS|PWD|PW)|PSK|PASSCODE|PEPPER)(_|[0-9]|$)/,
+  /_(PRIVATE|SIGNING|MASTER|AUTH|FERNET|LICENSE|HMAC|ENC|[A-Z]{0,4}CRYPT[A-Z]{0,5})_?KEYS?(_|[0-9]|$)/,
+  /_(SALT|(REDIS|BASIC|MASTER)_?AUTH|ERLANG_COOKIE)(_?V?[0-9]+)?$/,
+]
+
+// Names that describe a credential instead of holding one.
+export const descriptiveName = [
+  /_(PUBLIC|MAX|MIN)_|_PROXY_PASS$/,
+  /_(TTL|TIMEOUT|EXPIR[A-Z]*|LIFETIME|AGE|INTERVAL|SECOND|MINUTE|HOUR|DAY|MS)S?$/,
+  /_(LENGTH|SIZE|LIMIT|COUNT|ITERATION|ROUND|COST|ATTEMPT|RATE|PORT)S?$/,
+  /_(NAME|ID|ARN|REF|FILE|FILENAME|PATH|DIR|URL|URI|ENDPOINT|HOST|DOMAIN|REGION|SAME_?SITE)S?$/,
+  /_(TYPE|MODE|METHOD|FORMAT|ALGO|ALGORITHM|POLICY|PATTERN|REGEX|VALIDATOR|BACKEND|PROVIDER)S?$/,
+  /_(ISSUER|AUDIENCE|SCOPE|HEADER|PREFIX|FIELD|PARAM|VERSION|ENABLED|DISABLED|REQUIRED)S?$/,
+  /_(TEXT|LABEL|TITLE|SUBJECT|MESSAGE|HINT|PROMPT|PLACEHOLDER|TEMPLATE|ERROR)S?$/,
+]
+
+// Values that are credentials, whatever their name.
+export const passwordValue = [
+  // A connection string.
+  /\b([Pp]assword|PASSWORD|[Pp]wd|PWD|AccountKey|SharedAccessKey)[ \t]*=[ \t]*["']?[^\s"'&;$<{*%]/,
+  // Webhooks.
+  /[?&](token|api_?key|access_token|secret|sig)=[\w%.-]{16}/,
+  /hooks\.slack\.com\/(services|workflows|triggers)\/\w|discord(app)?\.com\/api\/webhooks\/\d/,
+  /\.webhook\.office\.com\/webhook/,
+  // Private keys.
+  /-----BEGIN [A-Z ]*PRIVATE KEY|\bAGE-SECRET-KEY-|PuTTY-User-Key-File|client-key-data: *\w/,
+  // A Confman API key, a JWT, and an HTTP Authorization header.
+  /\bcm_[\w-]{43}/,
+  /[\w-]\.eyJ[\w-]{8,}\.[\w-]{8}/,
+  /\bBearer [\w.~+\/-]{16}|(^|[:"'] ?)Basic [A-Za-z0-9+\/]{16}/,
+  // Docker's config.json and npm's .npmrc.
+  /("auth"\s*:\s*"|\b_auth ?= ?)[A-Za-z0-9+\/]{12}/,
+  // Vendors' tokens.
+  /\b(gh[oprsu]|github_pat|npm|hf)_[A-Za-z0-9]{16}/,
+  /\b(gl(pat|dt|rt|cbt|ptt|agent)-|xox[a-z]-|xapp-|pypi-AgE|dop_v1_|dckr_pat_|hvs\.|ya29\.|GOCSPX-|AIza|ABSK)[\w-]{16}/,
+  /\b([rs]k_(live|test)_\w|whsec_\w|sk-[\w-]{5})[\w-]{15}|\bSG\.[\w-]{16,}\.[\w-]{16}/,
+  /^base64:[A-Za-z0-9+\/]{43}=$/,
+]
+
+// Places in a value that hold a password. The group captures it.
+export const passwordSlot = [
+  // A URL, a Go MySQL DSN and an Oracle JDBC URL.
+  /:\/\/[^\s\/?#:"]*:([^\s\/@"]+)@/,
+  /:([^\s\/@:"]+)@(?:tcp|unix)\(/,
+  /\bjdbc:oracle:\w+:\w+\/([^\s@:]+)@/,
+  // redis.conf, .netrc, .pgpass and SQL.
+  /(?:^|\n|--)[ \t]*(?:requirepass|masterauth)[ \t]+(\S+)/,
+  /\blogin\s+\S+\s+password\s+(\S+)/,
+  /(?:^|\n)[\w.*-]+:(?:[56]432|\*):[\w*-]+:[\w*-]+:(\S+)/,
+  /\b(?:IDENTIFIED BY|PASSWORD) '([^']+)'/,
+]
+
+// The start of a field in JSON, a configuration file or a command line. The group captures the
+// field's name, and its value follows the match.
+export const fieldName = [
+  // name=value and 'name' => value
+  /\b(\w+(?:[.-]\w+)?)["']?[ \t]*=>?[ \t]*/,
+  // JSON, also inside a JSON string.
+  /\b(\w+(?:[.-]\w+)?)\\?["']\s*:\s*/,
+  // YAML and HTTP headers.
+  /(?:^|[\n{,"'])[ \t-]*(\w[\w.-]*):[ \t]+/,
+  // <name>value and --name value
+  /<(\w[\w.-]*)>/,
+  /(?:^|\s)--(\w[\w.-]*)[ \t]+/,
+  // A pair of a name and a value, as in Kubernetes, ECS and .NET.
+  /\b(?:name|key)["']?[ \t]*[:=][ \t]*["']?(\w[\w.:-]*)["']?,?\s*["']?\bvalue["']?[ \t]*[:=][ \t]*/i,
+  // PHP.
+  /\bdefine\(\s*["'](\w+)["']\s*,\s*/,
+]
+
+// The value of a field. The group of the first matching pattern captures it.
+export const fieldValue = [
+  /^(?:\[\s*)?\\?"([^"\\]*)/,
+  /^(?:\[\s*)?'([^']*)/,
+  /^(\$\{[^}]*\}|\$\([^)]*\)|\{\{[^}]*\}\})/,
+  /^([^\s"',;&<>{}\[\]|@-][^\s"',;&<}]*)/,
+  // The first character of a list, an object, a YAML block, @file or the next flag.
+  /^([\[{|>&@-])/,
+]
+
+// Values that stand for another value.
+export const placeholder = [
+  /^(\$\{[^}]*\}|\$\([^)]*\)|\$[A-Z][A-Z0-9_]*|%[A-Z][A-Z0-9_]*%|%s|\{\{.*\}\}|\{[A-Za-z_]*\}|<[^>]*>|\*+)$/s,
+]
+
+// Values that turn something on or off.
+export const switchValue = [
+  /^(|0|1|true|false|yes|no|on|off|enabled|disabled|null|nil|none|undefined)$/i,
+]
+
+// Numbers and durations.
+export const quantity = [
+  /^[-+]?[0-9][0-9.,_]*$/,
+  /^(([0-9]+(\.[0-9]+)?(ns|us|ms|[smhdwy]))+|[0-9]+ ?(second|minute|hour|day|week|month|year)s?|PT?[0-9]+[YMWDHS])$/,
+]
+
+// Other values that are unlikely to be passwords, whatever their name.
+export const otherValue = [
+  // A file name, a URL or an ARN.
+  /^((~|\.\.?)?\/[A-Za-z_.-]+(\/.*)?|[A-Za-z]:\\.*|[\w.\/\\-]+\.(json|pem|key|crt|p12|pfx|jks|txt|ya?ml))$/s,
+  /^([a-z][a-z0-9+.:-]*:\/\/|arn:)/,
+  // A public key.
+  /^(age1|(sk-)?(ssh|ecdsa)-|-----BEGIN (CERTIFICATE|[A-Z ]*PUBLIC KEY))/,
+  // A field's value that was not parsed.
+  /^[\[{|>&@-]$/,
+  // A text for users.
+  /^([A-Za-z]+ )+[Pp]assword\b|^Password( |$)/,
+]
+
+// The remaining patterns only hide values in previews, where a false positive costs little.
+
+// Names that may belong to a credential.
+export const suspectName = [
+  /PASS|PWD|SECRET|TOKEN|CRED|AUTH|PRIV|CRYPT|SALT|PEPPER|HASH|HMAC|SIGNATURE|SIGNING|COOKIE|LICEN[CS]E|WEBHOOK/,
+  /(KEY|PW|DSN)S?(_|[0-9]|$)/,
+  /_(PIN|PSK|PAT|SK|SAS|SIG|OTP|TOTP|JWT|SEED|MNEMONIC|BEARER|LOGIN|CODE)S?(_|[0-9]|$)/,
+]
+
+// Values that may contain a credential.
+export const suspectValue = [
+  /passw|passphrase|pwd|secret|credential|api.?key|private.key|bearer |identified by/i,
+  // User information in a URL or an address, and the password options of curl, mysql and others.
+  /:\/\/[^\s"]{0,200}@|\b\w+[:\/][^\s@\/:]+@\w/,
+  /\s(-u|--user)[ =]?["']?\w+:|\s-p[^\s0-9]|\s-[pa] [^\s\/]*[A-Za-z]/,
+  // Text that looks randomly generated.
+  /[A-Za-z0-9]{12}[0-9]|[0-9][A-Za-z0-9]{12}/,
+  /[0-9][A-Za-z]+[0-9]+[A-Za-z]+[0-9]+[A-Za-z]/,
+  /([a-z]{1,2}[A-Z0-9]{1,4}){4}/,
+  /\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-/i,
+]
+
+// Names whose values are public, even if they look suspect or random.
+export const identifierName = [
+  /_(ID|SHA|SHA256|COMMIT|DIGEST|CHECKSUM|IMAGE|TAG|VERSION|REVISION|RELEASE)S?$/,
+]
+
+// Lists of age public keys.
+export const publicKeys = [
+  /^age1\w+([\s,]+age1\w+)*$/,
+]
