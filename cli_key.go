@@ -351,5 +351,6 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 	case c.fromLogin:
 		warnf("removed %s%s", name, c.serverSuffix())
 	}
+	c.warnStillRecipient(ctx, name)
 	return nil
 }

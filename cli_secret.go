@@ -56,7 +56,7 @@ func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, selected 
 	if accepted != nil {
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
-	replacements, plaintexts, err := classifySecrets(out.values, out.existing, selected)
+	replacements, plaintexts, err := classifySecrets(ns, out.values, out.existing, selected)
 	if err != nil {
 		return out, err
 	}
@@ -83,12 +83,15 @@ func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, selected 
 		if err != nil {
 			return out, err
 		}
-		encrypted, err := recipients.encryptAll(plaintexts)
+		encrypted, err := recipients.encryptAll(plaintexts, f.types())
 		if err != nil {
 			return out, err
 		}
 		maps.Copy(replacements, encrypted)
 		warnf("%s", recipients)
+		if err := c.warnSetRecipients(ctx, recipients, out, plaintexts); err != nil {
+			return out, err
+		}
 	}
 	maps.Copy(out.values, replacements)
 	out.text, err = f.marshalWith(replacements)
@@ -109,7 +112,7 @@ func checkRecipients(values map[string]string) error {
 	if err != nil || len(recipients) == 0 {
 		return err
 	}
-	if _, err := encryptSecret(recipients, ""); err != nil {
+	if _, err := encryptSecret(recipients, "check", "", ""); err != nil {
 		return fmt.Errorf("the public keys in %s cannot be used together: %w", recipientsKey, err)
 	}
 	return nil
@@ -163,7 +166,7 @@ func (c *cli) existingValues(ctx context.Context, f importFile) (existing map[st
 
 // classifySecrets returns the existing ciphertexts of unchanged secrets, and the plaintexts that
 // must be encrypted.
-func classifySecrets(values, existing map[string]string, selected secretSelection) (unchanged, plaintexts map[string]string, err error) {
+func classifySecrets(ns string, values, existing map[string]string, selected secretSelection) (unchanged, plaintexts map[string]string, err error) {
 	for _, name := range selected.names {
 		if _, ok := values[name]; !ok {
 			return nil, nil, usageErrorf("the input has no setting %s to encrypt; use -secret alone to encrypt all settings",
@@ -178,7 +181,7 @@ func classifySecrets(values, existing map[string]string, selected secretSelectio
 			if _, err := decryptSecret(value); err == errCorruptSecret {
 				return nil, nil, fmt.Errorf("nothing was changed: %s is not a valid age ciphertext; copy it again", name)
 			}
-		case isEncrypted(old) && secretEquals(old, value):
+		case isEncrypted(old) && secretEquals(old, value) && (value == redactedValue || !readLabel(old).isForeign(ns)):
 			unchanged[name] = old
 		case value == redactedValue:
 			return nil, nil, fmt.Errorf(`%s is not an existing secret, so %s is not a valid value; use "confman copy" to copy secrets`,
@@ -203,12 +206,15 @@ func secretEquals(secret, value string) bool {
 	return err == nil && plaintext == value
 }
 
-// warnRecipientChange warns that a new AGE_RECIPIENTS drops recipients, and that it does not
+// warnRecipientChange warns that a new AGE_RECIPIENTS drops or adds recipients, and that it does not
 // re-encrypt existing secrets.
 func warnRecipientChange(ns, oldList, newList string) {
 	before, after := splitRecipients(oldList), splitRecipients(newList)
 	if removed := withoutStrings(before, after); len(removed) > 0 {
 		warnf("removing recipients %s; to add a recipient, list the existing ones too", strings.Join(removed, " "))
+	}
+	if added := withoutStrings(after, before); len(added) > 0 {
+		warnf("adding recipients %s", strings.Join(added, " "))
 	}
 	if !slices.Equal(before, after) {
 		warnf(`existing secrets stay encrypted to the previous recipients until you run "confman reseal %s"`, ns)
@@ -380,13 +386,13 @@ func (r recipientSet) check() error {
 
 // encryptAll encrypts values to the recipients. If the namespace does not list them yet, the result
 // includes AGE_RECIPIENTS.
-func (r recipientSet) encryptAll(values map[string]string) (encrypted map[string]string, err error) {
+func (r recipientSet) encryptAll(values, types map[string]string) (encrypted map[string]string, err error) {
 	encrypted = map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		if err := r.check(); err != nil {
 			return nil, err
 		}
-		if encrypted[name], err = encryptSecret(r.keys, values[name]); err != nil {
+		if encrypted[name], err = encryptSecret(r.keys, r.ns, types[name], values[name]); err != nil {
 			return nil, fmt.Errorf("cannot encrypt %s: %w", name, err)
 		}
 	}
@@ -394,42 +400,6 @@ func (r recipientSet) encryptAll(values map[string]string) (encrypted map[string
 		encrypted[recipientsKey] = r.initial
 	}
 	return encrypted, nil
-}
-
-// A decryptedNamespace holds the plaintexts of a namespace's secrets.
-type decryptedNamespace struct {
-	ns      string
-	version namespaceVersion  // at which the secrets were read
-	secrets map[string]string // by key
-}
-
-// decryptNamespace decrypts every secret of a namespace, or fails. A missing namespace is treated
-// as empty.
-func (c *cli) decryptNamespace(ctx context.Context, ns string) (d decryptedNamespace, err error) {
-	d = decryptedNamespace{ns: ns, secrets: map[string]string{}}
-	_, d.version, err = c.getNamespace(ctx, ns)
-	if isNotFound(err) {
-		return d, nil
-	}
-	if err != nil {
-		return d, err
-	}
-	failures := decryptErrors{}
-	for e, err := range listEntries[entry](ctx, &c.apiClient, reference{ns: ns}, linearizable) {
-		if err != nil {
-			return d, err
-		}
-		if !isEncrypted(e.Value) {
-			continue
-		}
-		if d.secrets[e.Key], err = decryptSecret(e.Value); err != nil {
-			failures.add(e.Key, withShareHint(ns, err))
-		}
-	}
-	if err := failures.err(); err != nil {
-		return d, fmt.Errorf("nothing was changed in %s: %w", ns, err)
-	}
-	return d, nil
 }
 
 // decryptErrors groups the names of secrets that cannot be decrypted by error message.
@@ -454,57 +424,70 @@ type resealCmd struct{ *cli }
 func (c *resealCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
-	decrypted, err := c.decryptNamespace(ctx, ns)
+	n, err := c.loadSecrets(ctx, ns)
 	if err != nil {
 		return err
 	}
-	recipients, err := c.loadRecipients(ctx, reference{ns: ns}, "")
-	if err == nil && len(recipients.keys) == 0 { // the secrets were copied without their recipients
-		own, _ := ownPublicKeys()
-		recipients, err = newRecipientSet(ns, own)
-	}
-	if err != nil {
-		return err
-	}
-	if err := c.warnCanceledReverts(ctx, decrypted); err != nil {
-		return err
-	}
-	if len(decrypted.secrets) == 0 {
+	if len(n.secrets) == 0 {
 		fmt.Printf("%s has no secrets\n", ns)
 		return nil
 	}
-	if !recipients.includesUser() && isInteractive() {
-		if err := c.confirm("you will lose access to the secrets of " + ns + "; re-encrypt them anyway?"); err != nil {
-			return err
-		}
-	}
-	pending, err := recipients.encryptAll(decrypted.secrets) // fail before the first write
+	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
 	}
-
-	const maxBatchSize = 1 << 20
-	for len(pending) > 0 {
-		batch, size := map[string]string{}, 0
-		for key, secret := range pending {
-			if size += len(secret); size > maxBatchSize && len(batch) > 0 {
-				break
-			}
-			batch[key] = secret
-			delete(pending, key)
-		}
-		result, err := c.submit(ctx, writeRequest{ns: ns, values: batch, ifMatch: &decrypted.version})
-		if errors.Is(err, errPrecondition) {
-			return fmt.Errorf(`%s changed before all its secrets were re-encrypted; run "confman reseal %[1]s" again`, ns)
-		}
-		if err != nil {
-			return err
-		}
-		decrypted.version = result.version
-		c.printResult(result)
+	list := n.list
+	if len(list) == 0 {
+		list = uniqueStrings(n.effectiveList(r), r.book.publicKeys(alwaysRecipient))
+	}
+	recipients, err := newRecipientSet(ns, list)
+	if err != nil {
+		return err
+	}
+	p, err := c.planReencryption(ctx, r, n, list, list)
+	if err != nil {
+		return err
+	}
+	if err := p.checkComplete(); err != nil {
+		return err
+	}
+	printNotes(p.notes)
+	if len(p.secretKeys()) == 0 {
+		return p.leftError()
+	}
+	if err := c.warnCanceledReverts(ctx, p); err != nil {
+		return err
+	}
+	if err := c.confirmReseal(ctx, r, p); err != nil {
+		return err
+	}
+	if err := c.applyReencryption(ctx, p); err != nil {
+		return err
 	}
 	warnf("%s; former recipients may have kept the values, so consider rotating them", recipients)
-	return nil
+	return p.leftError()
+}
+
+// confirmReseal names the public keys that gain access, and asks for confirmation if a user is
+// present or if someone else listed one of them.
+func (c *resealCmd) confirmReseal(ctx context.Context, r roster, p reencryption) error {
+	history, err := c.loadListHistory(ctx, p.name, recipientsKey)
+	if err != nil {
+		return err
+	}
+	mustAsk := isInteractive() && (p.losesAccess || len(p.gains) > 0)
+	for _, key := range slices.Sorted(maps.Keys(p.gains)) {
+		o := r.originOf(key, p.name, history)
+		warnf("%s, %s, gains access to %s", r.describe(key), o, truncate(strings.Join(p.gains[key], ", "), 500))
+		mustAsk = mustAsk || !r.isUser(o.addition.Actor)
+	}
+	switch {
+	case !mustAsk:
+		return nil
+	case p.losesAccess:
+		return c.confirm("you will lose access to the secrets of " + p.name + "; re-encrypt them anyway?")
+	}
+	return c.confirm("re-encrypt the secrets of " + p.name + " for these recipients?")
 }
 
 // uniqueStrings concatenates lists and keeps the first occurrence of each string.

@@ -580,6 +580,9 @@ func (c *cli) confirmAndWrite(ctx context.Context, w writeRequest, question stri
 		return c.finishChange(ctx, w.ns, writeResult{}, programs)
 	}
 	printDiff(preview.Items...)
+	if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
+		return err
+	}
 	printRestarts(programs)
 
 	if err := c.confirmChanges(w.ns, question); err != nil {

@@ -414,7 +414,7 @@ func newEncryptedValue(t *testing.T, value string) (secret, recipient string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	secret, err = encryptSecret([]age.Recipient{id.Recipient()}, value)
+	secret, err = encryptSecret([]age.Recipient{id.Recipient()}, "web", "string", value)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,6 @@
-// "confman share" and "confman unshare" list, add and remove the recipients of secrets. Access is
-// determined by each namespace's AGE_RECIPIENTS; the namespace confman.names only gives names to
-// public keys, as in ana=age1....
+// "confman share" lists and adds the recipients of secrets. New values are encrypted to each
+// namespace's AGE_RECIPIENTS; the namespace confman.names only gives names to public keys, as in
+// ana=age1....
 
 package main
 
@@ -9,7 +9,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 )
@@ -24,6 +23,9 @@ func (c *shareCmd) check(args []string) error {
 	name, keys := args[1], args[2:]
 	if strings.HasPrefix(name, "age1") {
 		return errors.New("missing NAME before the public key")
+	}
+	if err := checkKey(name); err != nil {
+		return fmt.Errorf("invalid name: %s", asProblem(err).detail)
 	}
 	if len(keys) > 0 && slices.Contains([]string{"add", "with", "to", "from"}, name) {
 		return fmt.Errorf("expected the recipient's name, not %q", name)
@@ -41,56 +43,163 @@ func (c *shareCmd) run(ctx context.Context, args []string) error {
 		return c.listRecipients(ctx, append(args, "*")[0])
 	}
 	pattern, name, newKeys := args[0], args[1], args[2:]
-	book, err := c.loadAddressBook(ctx)
+	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
 	}
-	keys := uniqueStrings(book.publicKeys(name), newKeys)
+	keys := uniqueStrings(splitRecipients(strings.Join(newKeys, " ")))
+	var abbreviated []string
+	for _, key := range keys {
+		abbreviated = append(abbreviated, abbreviateKey(key))
+	}
+	details := strings.Join(abbreviated, ", ")
 	if len(keys) == 0 {
-		if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) {
+		keys = r.book.publicKeys(name)
+		if details, err = c.vetStoredKeys(ctx, r, pattern, name); err != nil {
 			return err
 		}
-		return fmt.Errorf(`no public key for %s; ask them to run "confman -keygen age", then run "confman share %s %[1]s age1..."`,
-			name, shellQuote(pattern))
 	}
-
-	lists, outdated, err := c.findRecipientLists(ctx, pattern)
+	plans, err := c.plan(ctx, r, pattern, keys)
 	if err != nil {
 		return err
-	}
-	isWildcard := strings.Contains(pattern, "*")
-	if len(lists) == 0 {
-		if isWildcard {
-			return fmt.Errorf("no namespace matching %s has secrets", pattern)
-		}
-		if err := c.checkNamespaceExists(ctx, pattern); err != nil {
-			return err
-		}
-		own, _ := ownPublicKeys()
-		lists[pattern] = uniqueStrings(own, book.publicKeys(alwaysRecipient))
-	}
-	for ns, list := range lists {
-		lists[ns] = uniqueStrings(list, keys)
-		// Always re-encrypt a namespace that is named explicitly, because outdated is a heuristic.
-		if isWildcard && containsAll(list, keys) && !outdated[ns] {
-			delete(lists, ns)
-		}
 	}
 
 	c.comment = cmp.Or(c.comment, "shared with "+name)
-	keyDetails := abbreviateKey(keys[len(keys)-1])
-	if len(newKeys) == 0 {
-		keyDetails += ", stored by " + formatLastUpdate(book[name])
-	}
-	if len(lists) == 0 {
+	if len(plans) == 0 {
 		fmt.Printf("%s is already a recipient\n", name)
-	} else if err := c.reshare(ctx, lists, fmt.Sprintf("share these secrets with %s (public key %s)?", name, keyDetails)); err != nil {
+	} else if err := c.apply(ctx, plans, fmt.Sprintf("share these secrets with %s (public key %s)?", name, details)); err != nil {
 		return err
 	}
-	if len(newKeys) == 0 || slices.Equal(keys, book.publicKeys(name)) {
-		return nil
+	var errs []error
+	if stored := r.book.publicKeys(name); !containsAll(stored, keys) {
+		if others := withoutStrings(stored, keys); len(others) > 0 {
+			warnf(`%s has other public keys, which gain nothing: %s; if one is lost, run "confman unshare '*' %s"`,
+				name, r.describeAll(others), abbreviateKey(others[0]))
+		}
+		errs = append(errs, c.saveName(ctx, name, uniqueStrings(stored, keys)))
 	}
-	return c.saveName(ctx, name, keys)
+	for _, p := range plans {
+		errs = append(errs, p.leftError())
+	}
+	return errors.Join(errs...)
+}
+
+// vetStoredKeys describes the public keys that confman.names lists for a name, for the prompt. With
+// -y nobody reads that, so it accepts only keys that the user or an unrestricted admin stored.
+func (c *shareCmd) vetStoredKeys(ctx context.Context, r roster, pattern, name string) (details string, err error) {
+	keys := r.book.publicKeys(name)
+	if len(keys) == 0 {
+		if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) {
+			return "", err
+		}
+		return "", fmt.Errorf(`no public key for %s; ask them to run "confman -keygen age", then run "confman share %s %[1]s age1..."`,
+			name, shellQuote(pattern))
+	}
+	var described []string
+	for _, key := range keys {
+		o := r.originIn(name, key)
+		if c.yes && !r.isUser(o.addition.Actor) && !c.isUnrestrictedAdmin(ctx, o.addition.Actor) {
+			return "", fmt.Errorf(`public key %s was %s; ask %s for their public key and run "confman share %s %[3]s age1..."`,
+				abbreviateKey(key), o, name, shellQuote(pattern))
+		}
+		described = append(described, fmt.Sprintf("%s, %s", abbreviateKey(key), o))
+	}
+	details = strings.Join(described, "; ")
+	if c.yes && len(keys) > 1 {
+		warnf("%s has %d public keys: %s", name, len(keys), details)
+	}
+	return details, nil
+}
+
+// isUnrestrictedAdmin reports whether an actor has API keys, all of which may write everywhere. It
+// is false if the user may not list API keys.
+func (c *cli) isUnrestrictedAdmin(ctx context.Context, actor string) bool {
+	keys, _ := c.listAPIKeys(ctx)
+	keys = slices.DeleteFunc(keys, func(k keyInfo) bool { return k.Principal != actor })
+	return actor != "" && len(keys) > 0 && !slices.ContainsFunc(keys, func(k keyInfo) bool {
+		return k.MatchedKeys != nil || !(caller{grants: k.grants()}).canEverywhere(admin)
+	})
+}
+
+// plan returns the changes that add public keys to the namespaces that match a pattern. It fails if
+// any of their secrets cannot be decrypted.
+func (c *shareCmd) plan(ctx context.Context, r roster, pattern string, keys []string) (plans []reencryption, err error) {
+	namespaces, err := c.findSecrets(ctx, pattern)
+	if err != nil {
+		return nil, err
+	}
+	isWildcard := strings.Contains(pattern, "*")
+	if len(namespaces) == 0 {
+		if isWildcard {
+			return nil, fmt.Errorf("no namespace matching %s has secrets", pattern)
+		}
+		if err := c.checkNamespaceExists(ctx, pattern); err != nil {
+			return nil, err
+		}
+		n, err := c.loadSecrets(ctx, pattern)
+		if err != nil {
+			return nil, err
+		}
+		namespaces = append(namespaces, n)
+	}
+
+	var errs []error
+	for _, n := range namespaces {
+		if isWildcard && n.isSharedWith(keys) {
+			continue
+		}
+		list := uniqueStrings(n.effectiveList(r), keys)
+		if err := checkRecipients(map[string]string{recipientsKey: strings.Join(list, " ")}); err != nil {
+			return nil, fmt.Errorf("nothing was changed in %s: %w", n.name, err)
+		}
+		p, err := c.planReencryption(ctx, r, n, list, keys)
+		if err != nil {
+			return nil, err
+		}
+		if len(n.list) == 0 {
+			for _, key := range withoutStrings(list, slices.Concat(keys, r.own)) {
+				p.notes = append(p.notes, fmt.Sprintf("%s, %s, becomes a recipient of %s",
+					r.describe(key), r.originIn(alwaysRecipient, key), n.name))
+			}
+		}
+		plans, errs = append(plans, p), append(errs, p.checkComplete())
+	}
+	return plans, errors.Join(errs...)
+}
+
+// isSharedWith reports whether public keys appear to be recipients of the namespace and all its
+// secrets.
+func (n secretNamespace) isSharedWith(keys []string) bool {
+	return containsAll(n.list, keys) && !slices.ContainsFunc(n.secrets, func(s storedSecret) bool {
+		if !s.label.exists() {
+			return s.label.stanzas != len(n.list)
+		}
+		return slices.ContainsFunc(keys, func(key string) bool { return !s.label.has(key) })
+	})
+}
+
+// apply writes plans after confirmation.
+func (c *shareCmd) apply(ctx context.Context, plans []reencryption, question string) error {
+	if err := c.confirmReencryptions(ctx, plans, question); err != nil {
+		return err
+	}
+	// Preview every write first, so that one rejected namespace leaves all of them unchanged.
+	for _, p := range plans {
+		for _, batch := range p.batches() {
+			if _, err := c.preview(ctx, writeRequest{ns: p.name, values: batch, ifMatch: &p.version}); err != nil {
+				return fmt.Errorf("%s: %w", p.name, err)
+			}
+		}
+	}
+	for _, p := range plans {
+		if len(p.values) == 0 {
+			c.printResult(writeResult{})
+		}
+		if err := c.applyReencryption(ctx, p); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // saveName stores public keys in the address book. Lack of permission is only a warning, because
@@ -105,13 +214,14 @@ func (c *shareCmd) saveName(ctx context.Context, name string, keys []string) err
 	return err
 }
 
-// listRecipients prints the recipients of the namespaces that match a pattern.
+// listRecipients prints the recipients of the namespaces that match a pattern, and warns about
+// secrets that have different ones.
 func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
-	lists, _, err := c.findRecipientLists(ctx, pattern)
+	namespaces, err := c.findSecrets(ctx, pattern)
 	if err != nil {
 		return err
 	}
-	if len(lists) == 0 {
+	if len(namespaces) == 0 {
 		if !validNamespace(pattern) {
 			pattern = "NS"
 		} else if err := c.checkNamespaceExists(ctx, pattern); isNotFound(err) {
@@ -120,105 +230,68 @@ func (c *shareCmd) listRecipients(ctx context.Context, pattern string) error {
 		warnf(`no recipients yet; run "confman set %s -secret KEY" to store the first secret`, pattern)
 		return nil
 	}
-	book, err := c.loadAddressBook(ctx)
+	r, err := c.loadRoster(ctx)
 	if err != nil {
 		return err
 	}
-	own, _ := ownPublicKeys()
-	w := newTable("NAMESPACE\tRECIPIENTS")
-	for _, ns := range slices.Sorted(maps.Keys(lists)) {
+	var rows string
+	for _, n := range namespaces {
 		var names []string
-		for _, key := range lists[ns] {
-			name := book.displayName(key)
-			if slices.Contains(own, key) {
+		for _, key := range n.list {
+			name := cmp.Or(r.book.nameOf(key), abbreviateKey(key))
+			if slices.Contains(r.own, key) {
 				name = "you"
 			}
 			names = append(names, name)
 		}
-		fmt.Fprintf(w, "%s\t%s\n", ns, strings.Join(uniqueStrings(names), ", "))
-	}
-	return w.Flush()
-}
-
-// unshareCmd is "confman unshare".
-type unshareCmd struct{ *cli }
-
-// run removes a recipient from the namespaces that match a pattern, and lists the secrets that the
-// recipient could read.
-func (c *unshareCmd) run(ctx context.Context, args []string) error {
-	pattern, name := args[0], args[1]
-	book, err := c.loadAddressBook(ctx)
-	if err != nil {
-		return err
-	}
-	lists, outdated, err := c.findRecipientLists(ctx, pattern)
-	if err == nil && len(lists) == 0 {
-		err = c.checkNamespaceExists(ctx, pattern)
-	}
-	if err != nil {
-		return err
-	}
-	removed := book.publicKeys(name)
-	suffix, isAbbreviated := strings.CutPrefix(name, "...") // see abbreviateKey
-	for _, key := range slices.Concat(slices.Collect(maps.Values(lists))...) {
-		if key == name || isAbbreviated && strings.HasSuffix(key, suffix) {
-			removed = append(removed, key)
+		if names != nil {
+			rows += fmt.Sprintf("%s\t%s\n", n.name, strings.Join(uniqueStrings(names), ", "))
 		}
 	}
-	if len(removed) == 0 {
-		return fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name)
-	}
-
-	var orphaned []string // namespaces that would have no recipient left
-	for _, ns := range slices.Sorted(maps.Keys(lists)) {
-		remaining := withoutStrings(lists[ns], removed)
-		if len(remaining) == 0 {
-			orphaned = append(orphaned, ns)
-		}
-		if len(remaining) == len(lists[ns]) && !outdated[ns] {
-			delete(lists, ns)
-		} else {
-			lists[ns] = remaining
+	if rows != "" {
+		w := newTable("NAMESPACE\tRECIPIENTS")
+		fmt.Fprint(w, rows)
+		if err := w.Flush(); err != nil {
+			return err
 		}
 	}
-	if orphaned != nil {
-		return fmt.Errorf("cannot remove the last recipient of %s; add another one first, or remove the secrets",
-			strings.Join(orphaned, ", "))
+	for _, n := range namespaces {
+		if err := c.warnDifferences(ctx, r, n); err != nil {
+			return err
+		}
 	}
-	if len(lists) == 0 {
-		return fmt.Errorf("%s is not a recipient", name)
-	}
-	c.comment = cmp.Or(c.comment, "not shared with "+name+" any more")
-	if err := c.reshare(ctx, lists, fmt.Sprintf("stop sharing these secrets with %s?", name)); err != nil {
-		return err
-	}
-	warnf("%s may have kept these secrets and can still decrypt their old versions in the history; rotate them", name)
 	return nil
 }
 
-// findRecipientLists returns the public keys in the AGE_RECIPIENTS of each namespace that matches a
-// pattern. A namespace is outdated if a secret's number of recipients differs from its list, as can
-// happen after an undo.
-func (c *cli) findRecipientLists(ctx context.Context, pattern string) (lists map[string][]string, outdated map[string]bool, err error) {
-	lists, outdated = map[string][]string{}, map[string]bool{}
-	for e, err := range c.searchEntries(ctx, recipientsKey, linearizable) {
-		if err != nil {
-			return nil, nil, err
+// warnDifferences reports where the labels of a namespace's secrets differ from its list.
+func (c *shareCmd) warnDifferences(ctx context.Context, r roster, n secretNamespace) error {
+	history, err := c.loadListHistory(ctx, n.name, recipientsKey)
+	if err != nil {
+		return err
+	}
+	differences := grouping{}
+	for _, s := range n.secrets {
+		switch {
+		case !s.label.exists():
+			warnf("%s", unlabelledNote(s.entry))
+			continue
+		case s.label.isForeign(n.name):
+			warnf("%s", foreignSecretNote(n.name, s.Key, s.label))
 		}
-		if e.Key == recipientsKey && matchWildcard(pattern, e.Namespace) {
-			lists[e.Namespace] = splitRecipients(e.Value)
+		missing, outside := slices.DeleteFunc(slices.Clone(n.list), s.label.has), s.label.outside(n.list)
+		name := s.Key
+		if len(missing)+len(outside) > 0 && !canDecrypt(s.Value) {
+			name += " (unverified)"
+		}
+		for _, key := range missing {
+			differences.add(fmt.Sprintf("%s, %s, cannot", r.describe(key), r.originOf(key, n.name, history)), name)
+		}
+		if len(outside) > 0 {
+			differences.add(r.describeFingerprints(outside, history)+" is not on the list but can", name)
 		}
 	}
-	for e, err := range c.searchEntries(ctx, redactedValue, linearizable) {
-		if err != nil {
-			return nil, nil, err
-		}
-		list := lists[e.Namespace]
-		if list != nil && isEncrypted(e.Value) && countRecipients(e.Value) != len(uniqueStrings(list)) {
-			outdated[e.Namespace] = true
-		}
-	}
-	return lists, outdated, nil
+	printNotes(differences.lines(n.name + ": %s decrypt %s"))
+	return nil
 }
 
 // checkNamespaceExists returns an error if a pattern without a wildcard names no readable namespace.
@@ -227,74 +300,6 @@ func (c *cli) checkNamespaceExists(ctx context.Context, pattern string) error {
 		return nil
 	}
 	_, err := c.listKeyNames(ctx, reference{ns: pattern}, preferLinearizable)
-	return err
-}
-
-// reshare re-encrypts the secrets of namespaces to new lists of recipients, after confirmation. It
-// decrypts everything before the first write, and changes each namespace in a single revision.
-func (c *cli) reshare(ctx context.Context, lists map[string][]string, question string) error {
-	own, _ := ownPublicKeys()
-	var namespaces []decryptedNamespace
-	var errs []error
-	for _, ns := range slices.Sorted(maps.Keys(lists)) {
-		d, err := c.decryptNamespace(ctx, ns)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		fmt.Printf("%s: %s\n", ns, cmp.Or(strings.Join(slices.Sorted(maps.Keys(d.secrets)), ", "), "no secrets yet"))
-		if !containsAny(lists[ns], own) {
-			question = "you will lose access to the secrets of " + ns + "; " + question
-		}
-		namespaces = append(namespaces, d)
-	}
-	if errs != nil {
-		return errors.Join(errs...)
-	}
-	if err := c.warnCanceledReverts(ctx, namespaces...); err != nil {
-		return err
-	}
-	if err := c.confirm(question); err != nil {
-		return err
-	}
-
-	// Preview every write first, so that one rejected namespace leaves all of them unchanged.
-	var writes []writeRequest
-	for _, d := range namespaces {
-		recipients, err := newRecipientSet(d.ns, lists[d.ns])
-		if err != nil {
-			return err
-		}
-		w := writeRequest{ns: d.ns, ifMatch: &d.version}
-		if w.values, err = recipients.encryptAll(d.secrets); err != nil {
-			return err
-		}
-		if _, err := c.preview(ctx, w); err != nil {
-			return fmt.Errorf("%s: %w", w.ns, err)
-		}
-		writes = append(writes, w)
-	}
-	for _, w := range writes {
-		result, err := c.submit(ctx, w)
-		if err != nil {
-			return fmt.Errorf("%s: %w", w.ns, err)
-		}
-		c.printResult(result)
-	}
-	return nil
-}
-
-// warnCanceledReverts warns about scheduled reverts that will skip a secret once it is re-encrypted.
-func (c *cli) warnCanceledReverts(ctx context.Context, namespaces ...decryptedNamespace) error {
-	reverts, err := c.listPendingReverts(ctx)
-	for _, r := range reverts {
-		for _, d := range namespaces {
-			if d.ns == r.Namespace && containsAny(r.Keys, slices.Collect(maps.Keys(d.secrets))) {
-				warnf("revision %d of %s reverts at %s, but re-encrypted secrets will not be reverted",
-					r.Revision, r.Namespace, r.localTime())
-			}
-		}
-	}
 	return err
 }
 
@@ -316,33 +321,3 @@ func withShareHint(ns string, err error) error {
 	}
 	return fmt.Errorf("%w; ask a recipient to run: confman share %s YOUR-NAME %s", errNotRecipient, ns, own[0])
 }
-
-// An addressBook holds the entries of confman.names, by name.
-type addressBook map[string]entry
-
-// loadAddressBook returns the address book. It is empty if the API key cannot read it.
-func (c *cli) loadAddressBook(ctx context.Context) (addressBook, error) {
-	entries, err := collect(listEntries[entry](ctx, &c.apiClient, reference{ns: namesNamespace}, linearizable))
-	if err != nil && !isNotFound(err) && !errors.Is(err, errForbidden) {
-		return nil, err
-	}
-	book := addressBook{}
-	for _, e := range entries {
-		book[e.Key] = e
-	}
-	return book, nil
-}
-
-func (b addressBook) publicKeys(name string) []string { return splitRecipients(b[name].Value) }
-
-// displayName returns the name of a public key, or the abbreviated key if it has none.
-func (b addressBook) displayName(key string) string {
-	for _, name := range slices.Sorted(maps.Keys(b)) {
-		if name != alwaysRecipient && slices.Contains(b.publicKeys(name), key) {
-			return name
-		}
-	}
-	return abbreviateKey(key)
-}
-
-func abbreviateKey(key string) string { return "..." + key[max(0, len(key)-8):] }

@@ -4,9 +4,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -94,6 +96,9 @@ func (c *undoCmd) restoreInBatches(ctx context.Context, w writeRequest, question
 		}
 		printNotes(preview.Notes)
 		printDiff(preview.Items...)
+		if err := c.warnReadmitted(ctx, w, preview.Items); err != nil {
+			return err
+		}
 		starts = append(starts, start)
 		start = preview.Next
 	}
@@ -166,80 +171,156 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	if w.from, err = c.resolveReference(ctx, c.from, linearizable); err != nil {
 		return err
 	}
-	if w.patch, err = c.secretsForCopy(ctx, w); err != nil {
+	preview, err := c.preview(ctx, w)
+	if err != nil {
 		return err
 	}
-	if w.keys != nil && w.patch[recipientsKey] != nil {
+	target, err := c.entriesOf(ctx, reference{ns: w.ns})
+	if err != nil {
+		return err
+	}
+	verbatim, err := c.verbatimCopies(ctx, w, target)
+	if err != nil {
+		return err
+	}
+	patch, err := c.secretsForCopy(ctx, w, slices.Concat(preview.Items, verbatim), target)
+	if err != nil {
+		return err
+	}
+
+	// The server sees nothing to copy in identical ciphertexts, so they need a write of their own.
+	relabel := writeRequest{ns: w.ns, patch: map[string]*string{}}
+	for _, d := range verbatim {
+		if patch[d.Key] != nil {
+			relabel.patch[d.Key] = patch[d.Key]
+		}
+	}
+	if len(patch) > 0 {
+		w.patch = patch
+	}
+	if w.keys != nil && patch[recipientsKey] != nil {
 		w.keys = append(w.keys, recipientsKey)
 	}
-	err = c.confirmAndWrite(ctx, w, "")
+	if len(preview.Items) > 0 || len(relabel.patch) == 0 || patch[recipientsKey] != nil {
+		err = c.confirmAndWrite(ctx, w, "")
+	}
+	if err == nil && len(relabel.patch) > 0 {
+		err = c.confirmAndWrite(ctx, relabel, "")
+	}
 	if w.patch != nil && errors.Is(err, errTooLarge) {
 		return fmt.Errorf("%w; copy the secrets a few keys at a time", err)
 	}
 	return err
 }
 
-// secretsForCopy returns what a copy stores instead of the source's secrets: the same values,
-// encrypted for the recipients of the target, and nil for a secret that the target already has. The
-// result is nil if the copy involves no secrets.
-func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest) (map[string]*string, error) {
-	preview, err := c.preview(ctx, w)
-	if err != nil {
-		return nil, err
-	}
-	recipients, err := c.recipientsForCopy(ctx, w, preview.Items)
-	if err != nil {
-		return nil, err
-	}
-
-	patch, plaintexts := map[string]*string{}, map[string]string{}
-	for _, d := range preview.Items {
-		value, old := d.To.Value, ""
-		if d.From != nil {
-			old = d.From.Value
-		}
-		// The server warns about a secret that is copied to a namespace without recipients.
-		if !isEncrypted(value) && !isEncrypted(old) || isEncrypted(value) && len(recipients.keys) == 0 {
+// verbatimCopies returns the source's secrets that the target already has as the same ciphertext,
+// still labelled for the source.
+func (c *copyCmd) verbatimCopies(ctx context.Context, w writeRequest, target map[string]entry) (copies []difference, err error) {
+	for _, key := range slices.Sorted(maps.Keys(target)) {
+		old := target[key]
+		isSelected := w.keys == nil || slices.Contains(w.keys, key)
+		if !isSelected || w.ns == w.from.ns || !isEncrypted(old.Value) || readLabel(old.Value).ns != w.from.ns {
 			continue
 		}
+		e, err := c.getEntry(ctx, w.from, key)
+		if err != nil && !isNotFound(err) {
+			return nil, err
+		}
+		if e.Value == old.Value && e.Type == old.Type {
+			copies = append(copies, difference{Key: key, From: &old, To: &e})
+		}
+	}
+	return copies, nil
+}
+
+// secretsForCopy returns what a copy stores instead of the source's secrets: the same values,
+// encrypted for the recipients of the target, and nil for a secret that the target already has. It
+// also encrypts plain values that replace a secret.
+func (c *copyCmd) secretsForCopy(ctx context.Context, w writeRequest, changes []difference, target map[string]entry) (map[string]*string, error) {
+	recipients, err := c.recipientsForCopy(ctx, w, changes)
+	if err != nil {
+		return nil, err
+	}
+	visible := newKeySet(maps.Keys(target)).names.keys // by variable name
+
+	patch, plaintexts, types := map[string]*string{}, map[string]string{}, map[string]string{}
+	previous := map[string]entry{} // the secret whose recipients already have access
+	var replaced []string
+	for _, d := range changes {
+		old, exists := target[d.Key]
+		if !exists { // a new key may take the variable name of a secret
+			old = target[visible[envName(d.Key)]]
+		}
+		value, l := d.To.Value, readLabel(d.To.Value)
+		if !isEncrypted(value) && !isEncrypted(old.Value) {
+			continue
+		}
+		if l.isForeign(w.from.ns) && l.ns != w.ns {
+			return nil, fmt.Errorf("nothing was changed: %s in %s is labelled for %s; copy it from there, or name the other keys",
+				d.Key, w.from.ns, l.ns)
+		}
+		if isEncrypted(old.Value) && old.Value != value {
+			replaced = append(replaced, old.Key)
+		}
+		source := old
 		if isEncrypted(value) {
+			if len(recipients.keys) == 0 || l.isForeign(w.from.ns) { // copied unchanged, with a note from the server
+				continue
+			}
 			if value, err = decryptSecret(value); err != nil {
 				if recipients.initial == "" { // otherwise the target inherits the source's recipients
 					warnf("cannot re-encrypt %s for %s, so its applications may fail to start: %v", d.Key, w.ns, err)
 				}
 				continue
 			}
+			source = *d.To
 		}
-		if isEncrypted(old) && secretEquals(old, value) {
+		if isEncrypted(old.Value) && !readLabel(old.Value).isForeign(w.ns) && secretEquals(old.Value, value) {
 			patch[d.Key] = nil
-		} else {
-			plaintexts[d.Key] = value
+			replaced = withoutStrings(replaced, []string{old.Key})
+			continue
 		}
+		if isEncrypted(d.To.Value) && !l.exists() {
+			warnf("%s", unlabelledNote(*d.To))
+		}
+		plaintexts[d.Key], types[d.Key], previous[d.Key] = value, cmp.Or(l.typ, d.To.Type), source
 	}
-	encrypted, err := recipients.encryptAll(plaintexts)
+	encrypted, err := recipients.encryptAll(plaintexts, types)
 	if err != nil {
 		return nil, err
 	}
 	for key, value := range encrypted {
 		patch[key] = &value
 	}
+
+	for _, key := range replaced {
+		warnf("this replaces the secret %s in %s", key, w.ns)
+	}
 	if len(plaintexts) > 0 {
 		warnf("%s", recipients)
 	}
-	if len(patch) == 0 {
-		return nil, nil
+	if recipients.initial != "" {
+		r, err := c.loadRoster(ctx)
+		if err != nil {
+			return nil, err
+		}
+		warnf("%s inherits the recipients %s", w.ns, r.describeAll(recipients.publicKeys()))
 	}
-	return patch, nil
+	listNS := w.ns
+	if recipients.initial != "" || w.keys != nil && slices.ContainsFunc(changes, isRecipientList) {
+		listNS = w.from.ns
+	}
+	return patch, c.warnNewRecipients(ctx, recipients.publicKeys(), listNS, previous)
 }
+
+func isRecipientList(d difference) bool { return d.Key == recipientsKey }
 
 // recipientsForCopy returns the recipients of a copy's target. A target that has none and receives
 // secrets inherits those of the source.
 func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes []difference) (recipientSet, error) {
 	list := ""
-	for _, d := range changes {
-		if d.Key == recipientsKey {
-			list = d.To.Value
-		}
+	if i := slices.IndexFunc(changes, isRecipientList); i >= 0 {
+		list = changes[i].To.Value
 	}
 	target, err := c.loadRecipients(ctx, reference{ns: w.ns}, list)
 	hasSecrets := slices.ContainsFunc(changes, func(d difference) bool { return isEncrypted(d.To.Value) })
@@ -251,11 +332,19 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 	if err != nil {
 		return target, err
 	}
+	// Prefer the source's current list, because a past one may include someone who was removed.
+	inherited, err := c.storedList(ctx, reference{ns: w.from.ns}, recipientsKey)
+	if err != nil {
+		return target, err
+	}
+	if inherited == nil {
+		inherited = source.publicKeys()
+	}
 	book, err := c.loadAddressBook(ctx)
 	if err != nil {
 		return target, err
 	}
-	target, err = newRecipientSet(w.ns, source.publicKeys(), book.publicKeys(alwaysRecipient))
+	target, err = newRecipientSet(w.ns, inherited, book.publicKeys(alwaysRecipient))
 	if !source.isStored() {
 		target.initial = ""
 	}

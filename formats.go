@@ -67,6 +67,15 @@ func (f importFile) values() map[string]string {
 	return values
 }
 
+// types returns the types of the values by name, if the format has types.
+func (f importFile) types() map[string]string {
+	types := map[string]string{}
+	for key, raw := range f.object {
+		types[key] = inferType(raw.Kind())
+	}
+	return types
+}
+
 // marshalWith encodes the file in its original format, with the given values replaced or added.
 func (f importFile) marshalWith(values map[string]string) ([]byte, error) {
 	if f.object != nil {

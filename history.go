@@ -324,13 +324,12 @@ func (s *server) undo(c *request) error {
 		singleKey := len(changes)+len(extras.Left)+len(redacted) == 1
 		changes, extras.Notes = v.skipDeclassified(c.ns, changes)
 		extras.Notes = append(extras.Notes, redactedNotes(redacted)...)
-		if singleKey { // undoing a change to only the recipient list is clearly intended
-			return changes, extras, nil
+		before := reference{c.ns, fmt.Sprint(rev - 1)}
+		var notes []string
+		if !singleKey { // undoing a change to only the recipient list is clearly intended
+			advice := fmt.Sprintf(`run "confman undo %s %s" to restore it`, before, recipientsKey)
+			changes, notes = v.skipRecipients(c.ns, c.ns, changes, advice)
 		}
-
-		before := fmt.Sprintf("%s@%d", c.ns, rev-1)
-		advice := fmt.Sprintf(`run "confman undo %s %s" to restore it`, before, recipientsKey)
-		changes, notes := v.skipRecipients(c.ns, c.ns, changes, advice)
 		extras.Notes = slices.Concat(extras.Notes, notes, resealNotes(c.ns, before, changes))
 		return changes, extras, nil
 	})
@@ -437,7 +436,7 @@ func (s *server) copyFrom(c *request) error {
 		if keys == nil {
 			copied, notes = v.skipRecipients(c.ns, source.ns, copied, "name it explicitly to change it")
 		}
-		extras.Notes = slices.Concat(notes, extras.Notes, resealNotes(c.ns, c.query.Get("from"), copied))
+		extras.Notes = slices.Concat(notes, extras.Notes, resealNotes(c.ns, source, copied))
 		return slices.Concat(copied, overridden), extras, nil
 	})
 }
@@ -560,7 +559,7 @@ func (v *view) skipDeclassified(ns string, changes []change) (rest []change, not
 
 // resealNotes returns a note that lists the secrets among changes, if any. They are still encrypted
 // for the recipients of source, who may differ from the current recipients of ns.
-func resealNotes(ns, source string, changes []change) []string {
+func resealNotes(ns string, source reference, changes []change) []string {
 	var secrets []string
 	for _, ch := range changes {
 		if ch.Value != nil && isEncrypted(*ch.Value) {
@@ -570,6 +569,9 @@ func resealNotes(ns, source string, changes []change) []string {
 	if secrets == nil {
 		return nil
 	}
-	return []string{fmt.Sprintf(`encrypted for the recipients of %s: %s; if %s has different recipients now, run "confman reseal %s"`,
-		source, truncate(strings.Join(secrets, ", "), 500), ns, ns)}
+	advice := fmt.Sprintf(`if %s has different recipients now, run "confman reseal %[1]s"`, ns)
+	if source.ns != ns {
+		advice = fmt.Sprintf(`to re-encrypt for %s, one of them must run "confman copy %s %[1]s KEY..."`, ns, source.ns)
+	}
+	return []string{fmt.Sprintf("encrypted for the recipients of %s: %s; %s", source, truncate(strings.Join(secrets, ", "), 500), advice)}
 }

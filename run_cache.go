@@ -28,7 +28,7 @@ type layer struct {
 	ETag      string            `json:"etag"`   // empty if the namespace was deleted
 	At        time.Time         `json:"at"`     // when it was fetched
 	ns        string            // empty if the layer came from the cache
-	notes     []string          // warnings about keys that were not exported
+	notes     []string          // warnings about its keys
 	allowed   allowlist         // see limit
 	decrypted map[string]string // what the child receives; set by decrypt
 }
@@ -54,7 +54,8 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 		}
 		oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
 		warnf("%v; starting with cached settings from %s", err, formatAge(time.Since(oldest.At)))
-		for _, l := range cached {
+		for i, l := range cached {
+			printNotes(foreignSecretNotes(namespaces[i].ns, l.Values))
 			printNotes(l.notes)
 		}
 		return cached, nil
@@ -129,11 +130,13 @@ func (c *apiClient) readLayer(ctx context.Context, ref reference, level consiste
 	if l.Values, err = data.values(); err != nil {
 		return layer{}, fmt.Errorf("parse the settings of %s: %w", ref, err)
 	}
+	foreign := foreignSecretNotes(ref.ns, l.Values)
 	if data.isMap { // the .env format already uses variable names
 		c.limits[ref.ns].dropCollisions(l.Values)
 		l.Values, l.notes, err = settingsToEnv(ref, l.Values)
 	}
 	l.limit(ref, c.limits[ref.ns])
+	l.notes = append(l.notes, foreign...)
 	return l, err
 }
 

@@ -5,7 +5,6 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -83,14 +82,15 @@ func splitRecipients(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 
-// encryptSecret encrypts value to the recipients and returns the armored ciphertext.
-func encryptSecret(recipients []age.Recipient, value string) (string, error) {
+// encryptSecret encrypts a value of type typ to at least one recipient, labels it for the namespace
+// ns, and returns the armored ciphertext.
+func encryptSecret(recipients []age.Recipient, ns, typ, value string) (string, error) {
 	if len(value) > maxSecretSize {
 		return "", fmt.Errorf("the value has %d bytes; secrets are limited to %d", len(value), maxSecretSize)
 	}
 	var ciphertext strings.Builder
 	armored := armor.NewWriter(&ciphertext)
-	w, err := age.Encrypt(armored, recipients...)
+	w, err := age.Encrypt(armored, append(slices.Clip(recipients), labelWriter{ns, cmp.Or(typ, "string"), recipients})...)
 	if err != nil {
 		return "", err
 	}
@@ -101,13 +101,6 @@ func encryptSecret(recipients []age.Recipient, value string) (string, error) {
 		return "", err
 	}
 	return ciphertext.String(), nil
-}
-
-// countRecipients returns the number of recipient stanzas in a secret's age header.
-func countRecipients(secret string) int {
-	header, _ := io.ReadAll(armor.NewReader(strings.NewReader(secret)))
-	header, _, _ = bytes.Cut(header, []byte("\n---"))
-	return bytes.Count(header, []byte("\n-> "))
 }
 
 // errNotRecipient means that none of the user's private keys can decrypt a secret.
@@ -333,7 +326,7 @@ func (c *request) encryptValue() error {
 	if err != nil {
 		return err
 	}
-	secrets, err := c.encryptValues(list, map[string]string{c.key: *ch.Value})
+	secrets, err := c.encryptValues(list, map[string]string{c.key: *ch.Value}, map[string]string{c.key: ch.Type})
 	if err != nil {
 		return err
 	}
@@ -386,7 +379,7 @@ func (c *request) encryptFile() error {
 			return err
 		}
 	}
-	secrets, err := c.encryptValues(list, values)
+	secrets, err := c.encryptValues(list, values, f.types())
 	if err != nil {
 		return err
 	}
@@ -421,7 +414,7 @@ func (v *view) valueOrEmpty(ns, key string) string {
 
 // encryptValues encrypts values to a list of recipients. Values that are already encrypted are left
 // out of the result.
-func (c *request) encryptValues(list string, values map[string]string) (secrets map[string]string, err error) {
+func (c *request) encryptValues(list string, values, types map[string]string) (secrets map[string]string, err error) {
 	recipients, err := parseRecipients(list)
 	if err != nil {
 		return nil, errConflict.errorf("%v", err)
@@ -435,7 +428,7 @@ func (c *request) encryptValues(list string, values map[string]string) (secrets 
 		if isEncrypted(value) {
 			continue
 		}
-		secrets[name], err = encryptSecret(recipients, value)
+		secrets[name], err = encryptSecret(recipients, c.ns, types[name], value)
 		if err != nil {
 			return nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)
 		}

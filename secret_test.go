@@ -306,7 +306,7 @@ func TestSharePrompts(t *testing.T) {
 	bo.mustRun("share", "shop", "ana", anaKey, "-y")
 
 	decline := replyTo("[y/N]", "n\n")
-	bo.wantInTerminal(1, "..."+anaKey[len(anaKey)-8:]+", stored by ops@test", decline, "share", "other", "ana")
+	bo.wantInTerminal(1, "..."+anaKey[len(anaKey)-8:]+", added to confman.names/ana by ops@test", decline, "share", "other", "ana")
 	ana.wantInTerminal(1, "you will lose access to the secrets of shop", decline, "unshare", "sh*", "ana")
 	ana.okWithStderr("", "", "set", "shop", "AGE_RECIPIENTS="+boKey)
 	ana.wantInTerminal(1, "you will lose access to the secrets of shop", decline, "reseal", "shop")

@@ -1083,6 +1083,21 @@ func TestConsoleSecrets(t *testing.T) {
 		}
 	}
 	checkSecret("DB_PASSWORD", "hunter5")
+
+	// A copy leaves out the source's secrets, and values that would shadow a secret of the target.
+	n.request(t, "PATCH", "/api/v1/config/console-secrets-copy?seal", `{"AGE_RECIPIENTS":"`+recipients+`","port":"hunter"}`)
+	n.patch(t, "console-secrets", `{"COPIED":"yes"}`)
+	p.visit("#/-/choose/console-secrets")
+	p.click("Select all")
+	p.fill(`[aria-label=Namespace]`, "console-secrets-copy")
+	p.click("Copy…")
+	p.waitText("confman copy console-secrets console-secrets-copy API_TOKEN ")
+	p.click("Save")
+	p.waitSaved()
+	if got := s.mustRun("get", "console-secrets-copy", "-map", "-show"); !strings.Contains(got, `"COPIED"`) ||
+		strings.Contains(got, "DB_PASSWORD") || strings.Contains(got, `"PORT"`) {
+		t.Errorf("after the copy: got %s, want COPIED, but neither DB_PASSWORD nor PORT", got)
+	}
 }
 
 // TestConsoleRoles checks that a reader sees no write controls, and that a scoped API key sees only

@@ -83,7 +83,7 @@ export async function* pages(path, query) {
 }
 
 export const whole = async (path, query) => (await Array.fromAsync(pages(path, query))).flat()
-const quoted = text => `'${text.replaceAll("'", `'\\''`)}'`
+export const quoted = text => `'${text.replaceAll("'", `'\\''`)}'`
 
 export function curl({method, path, query, headers = {}, body}) {
   const words = ['curl', method && '-X ' + method, '-H "X-API-Key: $KEY"']

@@ -22,12 +22,12 @@
 //   help.js     the help dialog
 //   form.js     validated form fields
 //   programs.js rollout status of applications
+//   secret.js   entering and copying secrets
 //   api.js      the API client and the request bar
 //   diff.js     diffs and three-way merge
 //   text.js     a text area for values of any size
 //   time.js     the duration picker for temporary changes
 //   moment.js   parsing times and durations
-//   secret.js   entering secrets
 //   password.js detecting values that look like passwords
 //   patterns.js the patterns of password detection, shared with the CLI
 //   state.js    shared state, permissions and URLs

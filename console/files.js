@@ -2,7 +2,7 @@ import {reviewMany} from './review.js'
 import {pane} from './frame.js'
 import {path, background, send, problem, pages} from './api.js'
 import {spaceField} from './form.js'
-import {settingsIn, secretSwitch, guess, toldEntry, nobodyReads} from './secret.js'
+import {settingsIn, secretSwitch, guess, toldEntry, nobodyReads, variable} from './secret.js'
 import {set, at, writing, drafts, draft, href, refOf, go} from './state.js'
 import {h, button, fill, pause, count, mono, isSealed, recipients} from './dom.js'
 
@@ -96,7 +96,7 @@ export function showUpload() {
 // whichSecrets shows a Secret toggle for each imported setting. chosen holds the user's earlier
 // choices by name.
 function whichSecrets(onchange, chosen = {}) {
-  const switches = new Map(), box = h('fieldset.secrets'), variable = name => name.toUpperCase().replace(/[^A-Z0-9]/g, '_')
+  const switches = new Map(), box = h('fieldset.secrets')
   let settings = new Map(), names = new Map(), shown // values by name, names by variable, names on screen
   const nameOf = key => settings.has(key) ? key : names.get(variable(key))
   const isSecret = name => !!switches.get(name)?.checked

@@ -3,6 +3,7 @@ import {pane} from './frame.js'
 import {programsOf, startsAgain, tellOutcome} from './programs.js'
 import {path, background, send, get, showLine} from './api.js'
 import {difference} from './diff.js'
+import {needsCLI, copyCommand} from './secret.js'
 import {howLong} from './time.js'
 import {mayBePassword} from './password.js'
 import {above, set, health, at, spaces, writing, page, drafts, draft, href, moment} from './state.js'
@@ -157,14 +158,17 @@ export async function reviewMany(ns, plan, before, wasSentAgain) {
   const here = page, old = writing, query = {...plan.request.query}
   if (query.from) query.from = await held(query.from)
   const {body, headers} = await send({...plan.request, path: path(ns), query: {...query, 'dry-run': true}})
-  const secrets = query.from ? body.items.filter(opensSecret) : [], rows = body.items.filter(row => !secrets.includes(row)).map(plan.rowOf || (row => row))
+  const tag = headers.get('ETag') // of the state being reviewed
+  const forCLI = query.from && query.from.split('@')[0] !== ns ? await needsCLI(ns, !!tag, body.items) : []
+  const opened = query.from ? body.items.filter(opensSecret) : [], secrets = [...opened, ...forCLI]
+  const rows = body.items.filter(row => !secrets.includes(row)).map(plan.rowOf || (row => row))
   let own = plan.request.body
   if (secrets.length && plan.request.method === 'PATCH') own = Object.fromEntries(secrets.map(({key}) => [key, null]))
   else if (secrets.length) query.key = rows.map(({key}) => key)
-  const notes = [plan.extra, (body.notes || []).map(note => h('p.soft', 'Warning: ', note, '.')), await whoChanged(ns, body.left || []),
-    secrets.map(row => h('p.bar', h('span', 'Skipped: ', aboutSecret(ns, row))))]
+  const warnings = (body.notes || []).filter(note => !forCLI.length || !note.includes('confman copy'))
+  const notes = [plan.extra, warnings.map(note => h('p.soft', 'Warning: ', note, '.')), await whoChanged(ns, body.left || []),
+    opened.map(row => h('p.bar', h('span', 'Skipped: ', aboutSecret(ns, row)))), forCLI.length > 0 && copyCommand(plan.request.query.from, ns, forCLI)]
   if (here !== page || old !== writing) return // the user has navigated away
-  const tag = headers.get('ETag') // of the state being reviewed
   const request = {...plan.request, query, body: own, path: path(ns), headers: tag ? {'If-Match': tag} : {'If-None-Match': '*'}}
   if (!rows.length && body.left?.length) return refuse('Nothing to undo', notes, plan.back)
   if (!rows.length && (secrets.length || body.notes?.length)) return refuse('No changes', notes, plan.back)

@@ -1,5 +1,6 @@
 import {looksLikePassword} from './password.js'
-import {h, button, count, calledOf, copy, recipients} from './dom.js'
+import {path, whole, quoted} from './api.js'
+import {h, button, count, calledOf, copy, isSealed, recipients} from './dom.js'
 
 // told describes a secret without revealing it. Once the node has encrypted it, the web UI cannot
 // read it, so this is the user's chance to notice a bad paste.
@@ -42,5 +43,25 @@ export function nobodyReads(ns) {
   const line = `confman set ${ns} AGE_RECIPIENTS="$(confman -keygen age)"`
   return h('div.bar', h('p', 'This namespace has no recipients to encrypt secrets for. Ask the operator of ', h('b', ns), ' to run this command. Your input is kept in this tab. ',
     'If you turn Secret off instead, anyone with read access can see the value.'),
+    h('pre.value-box', line), button('Copy command', () => copy(line)))
+}
+
+// variable returns the name of a key as an environment variable.
+export const variable = name => name.toUpperCase().replace(/[^A-Z0-9]/g, '_')
+
+// needsCLI returns the rows of a copy from another namespace that must be encrypted for ns:
+// secrets, and new keys that have the variable name of one of its secrets. Even if the recipients
+// are the same, an unchanged ciphertext would stay labelled for its source.
+export async function needsCLI(ns, exists, rows) {
+  const entries = exists ? await whole(path(ns), {limit: 10000}) : []
+  const secrets = new Set(entries.filter(({value}) => isSealed(value)).map(({key}) => variable(key)))
+  return rows.filter(({key, from, to}) => isSealed(to?.value) || !from && secrets.has(variable(key)))
+}
+
+// copyCommand shows the command that copies the rows which needsCLI returned.
+export function copyCommand(from, ns, rows) {
+  const keys = rows.map(({key}) => /^[\w./-]+$/.test(key) ? key : quoted(key))
+  const line = ['confman copy', from, ns, ...keys.some(key => /^'?-/.test(key)) ? ['--'] : [], ...keys].join(' ')
+  return h('div.bar', h('p', `Skipped: ${count(rows.length, 'setting')} that must be encrypted for `, h('b', ns), '. Ask a recipient to run this command.'),
     h('pre.value-box', line), button('Copy command', () => copy(line)))
 }
