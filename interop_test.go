@@ -802,3 +802,22 @@ func TestAgeInterop(t *testing.T) {
 		t.Errorf("get of a secret encrypted by age: got %q, want hunter3", out)
 	}
 }
+
+// TestAgeDecryptsLabelledSecrets checks that the age tool ignores the label.
+func TestAgeDecryptsLabelledSecrets(t *testing.T) {
+	t.Parallel()
+	requireTool(t, "age")
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	s.mustRun("set", "age-tool", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
+	s.okWithStderr("encrypted to", "hunter2", "set", "age-tool", "-secret", "CLIENT")
+	n.request(t, "PUT", "/api/v1/config/age-tool/SERVER?seal&raw", "hunter2")
+	for _, key := range []string{"CLIENT", "SERVER"} {
+		secret := n.get(t, "age-tool", key).Value
+		cmd := exec.Command("age", "-d", "-i", filepath.Join(s.dir, "age.key"))
+		cmd.Stdin = strings.NewReader(secret)
+		if out, err := cmd.CombinedOutput(); string(out) != "hunter2" || readLabel(secret).ns != "age-tool" {
+			t.Errorf("%s: got %q, %v, label %+v; want hunter2 and a label", key, out, err, readLabel(secret))
+		}
+	}
+}

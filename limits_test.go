@@ -9,11 +9,15 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -335,4 +339,75 @@ type errHookContext struct {
 func (c errHookContext) Err() error {
 	c.onErr()
 	return c.Context.Err()
+}
+
+func TestManyRecipientSequences(t *testing.T) {
+	t.Parallel()
+	testRecipientSequences(t, rounds(10, 100), 60)
+}
+
+// TestUnshareLargeStore checks that unshare finds secrets on every page of a search, and
+// re-encrypts a namespace that exceeds the size of one request.
+func TestUnshareLargeStore(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	ana := newIdentity(t)
+	n.put(t, namesNamespace, "ana", ana.Recipient().String())
+	n.put(t, namesNamespace, alwaysRecipient, s.newAgeKey("age.key")+" "+ana.Recipient().String())
+	secrets := [][2]string{{"a", "TOKEN"}, {"z", "TOKEN"}}
+	for i := range 16 {
+		secrets = append(secrets, [2]string{"large", fmt.Sprint("KEY", i)})
+	}
+	for _, secret := range secrets {
+		path := "/api/v1/config/" + secret[0] + "/" + secret[1] + "?seal&raw"
+		if resp := n.request(t, "PUT", path, strings.Repeat("x", 600<<10)); resp.status != http.StatusCreated {
+			t.Fatalf("PUT %s: got %v, want 201", path, resp)
+		}
+	}
+	s.okWithStderr("rotate them", "", "unshare", "*", "ana", "-y")
+	for _, secret := range secrets {
+		if _, ok := openWith(ana, n.get(t, secret[0], secret[1]).Value); ok {
+			t.Errorf("ana can still decrypt %s", secret)
+		}
+	}
+}
+
+// TestRedactLongHistory checks that the CLI continues until every batch is done, even if it
+// loses the response to the first.
+func TestRedactLongHistory(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	for i := range maxRedactEvents {
+		n.put(t, "app", "k", fmt.Sprint("hunter", i))
+	}
+	n.put(t, "app", "k", "rotated")
+
+	var lost atomic.Bool
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.api})
+	proxy.ModifyResponse = func(resp *http.Response) error {
+		if isMutatingRequest(resp.Request.Method, resp.Request.URL.Query()) && !lost.Swap(true) {
+			resp.StatusCode = http.StatusGatewayTimeout
+			resp.Header.Set("Retry-After", "1")
+		}
+		return nil
+	}
+	front := httptest.NewServer(proxy)
+	defer front.Close()
+	code, _, stderr := newShell(t, adminKey, &node{url: front.URL}).run("", "redact", "app", "k", "-y")
+	if code != 0 || !strings.Contains(stderr, "outcome unknown") {
+		t.Fatalf("got status %d, want 0 after an unknown outcome: %s", code, stderr)
+	}
+	redactions := 0
+	for _, e := range n.auditLog(t, "app") {
+		if strings.Contains(e.raw, "hunter") {
+			t.Fatalf("event %s was not redacted", e.raw)
+		}
+		if e.Action == "audit.redact" {
+			redactions++
+		}
+	}
+	if redactions != 2 {
+		t.Errorf("got %d redactions, want 2", redactions)
+	}
 }

@@ -14,6 +14,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -497,5 +499,38 @@ func TestFirstStartWithConfigFile(t *testing.T) {
 	}, "-config", "confman.json")
 	if code != 0 {
 		t.Errorf("exit status %d, %s", code, out)
+	}
+}
+
+// TestManualVerifier checks that the manual's script accepts a redacted audit log, also after it was
+// trimmed, and detects every other modification.
+func TestManualVerifier(t *testing.T) {
+	t.Parallel()
+	_, script, _ := strings.Cut(text(t, "docs/architecture.md"), "cat >verify.py <<'END'\n")
+	script, _, _ = strings.Cut(script, "\nEND\n")
+	verify := func(l *tamperedLog) (string, error) {
+		s := newReadOnlyServer(l.testStore)
+		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			r.URL.RawQuery += "&stale"
+			s.ServeHTTP(w, r)
+		}))
+		defer node.Close()
+		out, err := exec.Command("python3", "-c", script, node.URL, adminKey).CombinedOutput()
+		return string(out), err
+	}
+
+	l := newTamperedLog(t)
+	for _, through := range []uint64{0, 3, 5} { // trimming through 0 does nothing
+		l.apply(l.trimCommand(through))
+		if out, err := verify(l); err != nil || !strings.Contains(out, fmt.Sprintf("%x", l.st.applied().Hash)) {
+			t.Errorf("trimmed through %d: got %v, want the last hash: %s", through, err, out)
+		}
+	}
+	for name, tamper := range tamperings {
+		l := newTamperedLog(t)
+		tamper(l)
+		if out, err := verify(l); err == nil || !strings.Contains(out, "AssertionError") {
+			t.Errorf("%s: the modification was not detected: %s", name, out)
+		}
 	}
 }
