@@ -33,10 +33,18 @@ func (c *cli) loadAddressBook(ctx context.Context) (addressBook, error) {
 
 func (b addressBook) publicKeys(name string) []string { return splitRecipients(b[name].Value) }
 
+// isReservedName reports whether a name would read as the user or as an abbreviated key.
+func isReservedName(name string) bool {
+	return strings.EqualFold(name, "you") || strings.HasPrefix(name, "...")
+}
+
+// isPersonalName reports whether an entry of confman.names may be shown as a public key's owner.
+func isPersonalName(name string) bool { return name != alwaysRecipient && !isReservedName(name) }
+
 // nameOf returns the name of a public key, or "" if it has none.
 func (b addressBook) nameOf(key string) string {
 	for _, name := range slices.Sorted(maps.Keys(b)) {
-		if name != alwaysRecipient && slices.Contains(b.publicKeys(name), key) {
+		if isPersonalName(name) && slices.Contains(b.publicKeys(name), key) {
 			return name
 		}
 	}
@@ -57,12 +65,17 @@ func (c *cli) loadListHistory(ctx context.Context, ns, key string) (listHistory,
 	if isNotFound(err) || errors.Is(err, errForbidden) {
 		return nil, nil
 	}
-	return events, err
+	return slices.DeleteFunc(events, func(e event) bool { return e.Action == actionRedact }), err
 }
 
-// publicKeysIn returns the public keys in a value of the audit log.
+// isRedacted reports whether some of the lists' past values have been removed.
+func (h listHistory) isRedacted() bool {
+	return slices.ContainsFunc(h, func(e event) bool { return e.Redacted.Revision != 0 })
+}
+
+// publicKeysIn returns the public keys in a value of the audit log. A redacted value has none.
 func publicKeysIn(value *string) []string {
-	if value == nil {
+	if value == nil || *value == redactionPlaceholder {
 		return nil
 	}
 	return splitRecipients(*value)
@@ -81,10 +94,13 @@ func (h listHistory) of(name string) listHistory {
 	return slices.DeleteFunc(slices.Clone(h), func(e event) bool { return e.Key != name })
 }
 
-// addition returns the change that last added a public key, or a zero event if it was trimmed. The
-// last author of a list is no substitute: every edit carries over what others have added.
+// addition returns the change that last added a public key, or a zero event if it was trimmed or
+// redacted. The last author of a list is no substitute: every edit carries over what others added.
 func (h listHistory) addition(key string) event {
 	for _, e := range h {
+		if e.Redacted.Revision != 0 {
+			break
+		}
 		if slices.Contains(publicKeysIn(e.NewValue), key) && !slices.Contains(publicKeysIn(e.OldValue), key) {
 			return e
 		}
@@ -123,7 +139,7 @@ func (r roster) describe(key string) string {
 	}
 	name := r.book.nameOf(key)
 	for _, e := range r.names {
-		if name == "" && e.Key != alwaysRecipient && slices.Contains(publicKeysIn(e.OldValue), key) {
+		if name == "" && isPersonalName(e.Key) && slices.Contains(publicKeysIn(e.OldValue), key) {
 			name = e.Key
 		}
 	}
@@ -284,18 +300,18 @@ func (c *cli) entriesOf(ctx context.Context, ref reference) (map[string]entry, e
 	return entries, nil
 }
 
-// storedList returns the public keys in a setting, or nil if it does not exist or its history is
-// no longer available.
+// storedList returns the public keys in a setting, or nil if it does not exist or is forbidden.
 func (c *cli) storedList(ctx context.Context, ref reference, key string) ([]string, error) {
 	e, err := c.getEntry(ctx, ref, key)
-	if isNotFound(err) || errors.Is(err, errGone) || errors.Is(err, errForbidden) {
+	if isNotFound(err) || errors.Is(err, errForbidden) {
 		return nil, nil
 	}
 	return uniqueStrings(splitRecipients(e.Value)), err
 }
 
 // presumedRecipients returns the likely recipients of a secret without a label: those of its
-// namespace when it was stored. It returns nil if they are unknown.
+// namespace when it was stored. It returns nil if there were none, and errGone if that part of the
+// history has been trimmed or redacted.
 func (c *cli) presumedRecipients(ctx context.Context, e entry) ([]string, error) {
 	then := fmt.Sprint(e.Revision)
 	list, err := c.storedList(ctx, reference{e.Namespace, then}, recipientsKey)
@@ -314,7 +330,7 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 		case d.To == nil || w.patch[d.Key] != nil: // deleted, or supplied by this client
 		case isEncrypted(d.To.Value):
 			secrets = append(secrets, d)
-		case d.Key == recipientsKey || w.ns == namesNamespace:
+		case isKeyList(w.ns, d.Key):
 			lists = append(lists, d)
 		}
 	}
@@ -364,9 +380,12 @@ func (c *cli) warnReadmitted(ctx context.Context, w writeRequest, changes []diff
 			continue
 		}
 		// Without a label, any former recipient is a candidate.
-		former := uniqueStrings(history.publicKeys(), r.names.of(alwaysRecipient).publicKeys())
-		if outside := withoutStrings(former, current); len(outside) > 0 {
+		former := slices.Concat(history, r.names.of(alwaysRecipient))
+		if outside := withoutStrings(former.publicKeys(), current); len(outside) > 0 {
 			readmitted.add(r.describeAll(outside)+" may be able to", d.Key)
+		}
+		if former.isRedacted() {
+			readmitted.add("someone on a redacted recipient list may be able to", d.Key)
 		}
 	}
 	printNotes(readmitted.lines("%s decrypt %s after this change, without being a recipient of " + w.ns))

@@ -103,6 +103,7 @@ type reencryption struct {
 var (
 	errForeignSecret = errors.New("it is labelled for another namespace")
 	errLastRecipient = errors.New("it would have no recipient left")
+	errRedactedList  = errors.New("it has no label, and its recipient list was redacted")
 )
 
 // planReencryption re-encrypts the secrets of a namespace in memory. list becomes its recipient
@@ -128,8 +129,15 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 			p.left[s.Key] = withShareHint(n.name, err)
 			continue
 		}
-		recorded, err := c.recordedRecipients(ctx, r, s, list)
-		if err != nil {
+		recorded, err := c.recordedRecipients(ctx, r, s, list, history)
+		switch {
+		case err == errRedactedList && len(add) > 0 && !containsAll(slices.Concat(add, r.own), list):
+			// Sharing must not lock out the other recipients. Only a removal is worth that.
+			p.left[s.Key] = fmt.Errorf(`%w; run "confman reseal %s" first`, err, n.name)
+			continue
+		case err == errRedactedList:
+			p.notes = append(p.notes, fmt.Sprintf("the recipients of %s in %s are unknown: %v", s.Key, n.name, err))
+		case err != nil:
 			return p, err
 		}
 		keys := slices.DeleteFunc(slices.Clone(list), func(key string) bool {
@@ -173,13 +181,19 @@ func (c *cli) planReencryption(ctx context.Context, r roster, n secretNamespace,
 }
 
 // recordedRecipients returns the public keys on a list that a decrypted secret is encrypted to. For
-// a secret without a label it relies on the history, or else on the list.
-func (c *cli) recordedRecipients(ctx context.Context, r roster, s storedSecret, list []string) ([]string, error) {
+// a secret without a label it relies on the history, or else on the list. If the history was
+// redacted, it returns only the user's public keys, and errRedactedList.
+func (c *cli) recordedRecipients(ctx context.Context, r roster, s storedSecret, list []string, history listHistory) ([]string, error) {
 	if s.label.exists() {
 		return slices.DeleteFunc(slices.Clone(list), func(key string) bool { return !s.label.has(key) }), nil
 	}
 	presumed, err := c.presumedRecipients(ctx, s.entry)
-	if presumed == nil {
+	switch isGone := errors.Is(err, errGone); {
+	case isGone && (history.isRedacted() || r.names.of(alwaysRecipient).isRedacted()):
+		return r.own, errRedactedList
+	case isGone: // trimmed, but the remaining events still show who was added later
+		presumed = slices.DeleteFunc(slices.Clone(list), func(key string) bool { return history.addition(key).Revision > s.Revision })
+	case presumed == nil:
 		return list, err
 	}
 	return uniqueStrings(presumed, r.own), nil
@@ -193,8 +207,11 @@ func (p reencryption) secretKeys() []string {
 // checkComplete returns an error unless p covers every secret that belongs to the namespace.
 func (p reencryption) checkComplete() error {
 	failures := decryptErrors{}
-	for key, err := range p.left {
-		if err != errForeignSecret {
+	for _, key := range slices.Sorted(maps.Keys(p.left)) {
+		switch err := p.left[key]; {
+		case errors.Is(err, errRedactedList):
+			return fmt.Errorf("nothing was changed in %s: cannot re-encrypt %s: %w", p.name, key, err)
+		case err != errForeignSecret:
 			failures.add(key, err)
 		}
 	}

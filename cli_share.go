@@ -16,6 +16,8 @@ import (
 // shareCmd is "confman share".
 type shareCmd struct{ *cli }
 
+var errPrivateKeyAsName = errors.New("NAME is a private key; use a name or a public key (age1...)")
+
 func (c *shareCmd) check(args []string) error {
 	if len(args) < 2 {
 		return c.rejectFlags("when listing recipients", "m", "message")
@@ -23,6 +25,12 @@ func (c *shareCmd) check(args []string) error {
 	name, keys := args[1], args[2:]
 	if strings.HasPrefix(name, "age1") {
 		return errors.New("missing NAME before the public key")
+	}
+	if strings.Contains(name, "AGE-SECRET-KEY-") {
+		return errPrivateKeyAsName
+	}
+	if isReservedName(name) {
+		return fmt.Errorf("invalid name: %q is reserved", name)
 	}
 	if err := checkKey(name); err != nil {
 		return fmt.Errorf("invalid name: %s", asProblem(err).detail)
@@ -287,7 +295,7 @@ func (c *shareCmd) warnDifferences(ctx context.Context, r roster, n secretNamesp
 			differences.add(fmt.Sprintf("%s, %s, cannot", r.describe(key), r.originOf(key, n.name, history)), name)
 		}
 		if len(outside) > 0 {
-			differences.add(r.describeFingerprints(outside, history)+" is not on the list but can", name)
+			differences.add(r.describeFingerprints(outside, history)+", not on the list, can", name)
 		}
 	}
 	printNotes(differences.lines(n.name + ": %s decrypt %s"))

@@ -223,7 +223,7 @@ func (c *copyCmd) verbatimCopies(ctx context.Context, w writeRequest, target map
 			continue
 		}
 		e, err := c.getEntry(ctx, w.from, key)
-		if err != nil && !isNotFound(err) {
+		if err != nil && !isNotFound(err) && !errors.Is(err, errGone) { // the copy skips a redacted value
 			return nil, err
 		}
 		if e.Value == old.Value && e.Type == old.Type {
@@ -329,6 +329,10 @@ func (c *copyCmd) recipientsForCopy(ctx context.Context, w writeRequest, changes
 		return target, err
 	}
 	source, err := c.loadRecipients(ctx, w.from, "")
+	if errors.Is(err, errGone) {
+		return target, fmt.Errorf("nothing was changed: the recipient list of %s was redacted; set %s in %s first",
+			w.from, recipientsKey, w.ns)
+	}
 	if err != nil {
 		return target, err
 	}

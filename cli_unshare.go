@@ -25,10 +25,20 @@ type removal struct {
 	names      map[string]*string // the patch for confman.names
 	cancel     []pendingRevert
 	undone     []error // what cannot be done
+
+	// If the name's history was redacted, any public key that is not in identified may be theirs.
+	isRedacted bool
+	identified []string
 }
 
 func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	pattern, name := args[0], args[1]
+	if strings.ContainsAny(pattern, "@,") { // it would match nothing, as if there were nothing to remove
+		return fmt.Errorf("expected one namespace or a pattern such as 'shop-*', not %q", truncate(pattern, 100))
+	}
+	if strings.Contains(name, "AGE-SECRET-KEY-") {
+		return errPrivateKeyAsName
+	}
 	// Read the reverts first, so that one that fires meanwhile is not missed by both reads.
 	reverts, err := c.loadRevertedValues(ctx, pattern)
 	if err != nil {
@@ -46,8 +56,17 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	m := removal{name: name, keys: r.keysToRemove(name, namespaces), everywhere: pattern == "*"}
-	if len(m.keys) == 0 {
+	m := removal{name: name, everywhere: pattern == "*", isRedacted: r.names.of(name).isRedacted()}
+	if m.keys, err = c.keysToRemove(ctx, r, name, namespaces); err != nil {
+		return err
+	}
+	m.identified = slices.Concat(m.keys, r.own)
+	for name := range r.book {
+		if isPersonalName(name) {
+			m.identified = append(m.identified, r.book.publicKeys(name)...)
+		}
+	}
+	if len(m.keys) == 0 && !m.isRedacted {
 		return fmt.Errorf(`no public key for %s; use a name or an abbreviated key as "confman share" lists it`, name)
 	}
 	for _, n := range namespaces {
@@ -70,7 +89,7 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 	for _, revert := range m.cancel {
 		warnf("canceling the revert of revision %d in %s, which would readmit %s", revert.Revision, revert.Namespace, name)
 	}
-	question := fmt.Sprintf("stop sharing these secrets with %s?", r.describeAll(m.keys))
+	question := fmt.Sprintf("stop sharing these secrets with %s?", cmp.Or(r.describeAll(m.keys), name))
 	if err := c.confirmReencryptions(ctx, m.plans, question); err != nil {
 		return err
 	}
@@ -79,16 +98,23 @@ func (c *unshareCmd) run(ctx context.Context, args []string) error {
 
 // keysToRemove returns the public keys that an argument of unshare identifies. A name includes its
 // former keys, unless they now belong to another name.
-func (r roster) keysToRemove(name string, namespaces []secretNamespace) []string {
+func (c *unshareCmd) keysToRemove(ctx context.Context, r roster, name string, namespaces []secretNamespace) ([]string, error) {
 	if recipients, err := parseRecipients(name); err == nil && len(recipients) == 1 {
-		return splitRecipients(name)
+		return splitRecipients(name), nil
 	}
 	if suffix, ok := strings.CutPrefix(name, "..."); ok && len(suffix) >= abbreviatedKeyLen {
 		known := r.names.publicKeys()
-		for _, n := range namespaces {
-			known = uniqueStrings(known, n.effectiveList(r))
+		for name := range r.book {
+			known = uniqueStrings(known, r.book.publicKeys(name))
 		}
-		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) })
+		for _, n := range namespaces {
+			history, err := c.loadListHistory(ctx, n.name, recipientsKey)
+			if err != nil {
+				return nil, err
+			}
+			known = uniqueStrings(known, n.effectiveList(r), history.publicKeys())
+		}
+		return slices.DeleteFunc(known, func(key string) bool { return !strings.HasSuffix(key, suffix) }), nil
 	}
 	keys := r.book.publicKeys(name)
 	for _, key := range withoutStrings(r.names.of(name).publicKeys(), keys) {
@@ -98,12 +124,32 @@ func (r roster) keysToRemove(name string, namespaces []secretNamespace) []string
 			keys = append(keys, key)
 		}
 	}
-	return keys
+	return keys, nil
+}
+
+// suspects returns the public keys on a list that may be former keys of the person.
+func (m *removal) suspects(keys []string) []string {
+	if !m.isRedacted {
+		return nil
+	}
+	return withoutStrings(keys, m.identified)
+}
+
+// isSuspect reports whether a label lists a public key that may be a former key of the person.
+func (m *removal) isSuspect(l label) bool { return m.isRedacted && len(l.outside(m.identified)) > 0 }
+
+// reportSuspects records the public keys on a list that may be former keys of the person.
+func (m *removal) reportSuspects(where string, list []string) {
+	for _, key := range m.suspects(list) {
+		m.undone = append(m.undone, fmt.Errorf("%s: %s has no name and may belong to %s, whose former public keys were redacted; "+
+			"unshare it, or give it a name in %s", where, abbreviateKey(key), m.name, namesNamespace))
+	}
 }
 
 // planNamespace adds the change to one namespace, if it needs any.
 func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n secretNamespace) error {
 	list := n.effectiveList(r)
+	m.reportSuspects(n.name, list)
 	isListed := containsAny(n.list, m.keys)
 	remaining := withoutStrings(list, m.keys)
 	if isListed && len(remaining) == 0 {
@@ -123,7 +169,7 @@ func (c *unshareCmd) planNamespace(ctx context.Context, r roster, m *removal, n 
 		switch {
 		case cause == nil: // a recipient who is not on the list may be the same person
 			isAffected = isAffected || s.label.mayInclude(m.keys) || len(s.label.outside(list)) > 0
-		case s.label.mayInclude(m.keys):
+		case s.label.mayInclude(m.keys) || m.isSuspect(s.label):
 			left.add(cause.Error(), s.Key)
 		case (isListed || m.everywhere) && !canDecrypt(s.Value):
 			left.add("its label does not list them, but only a recipient can verify that", s.Key)
@@ -153,6 +199,7 @@ func (m *removal) planNames(r roster) {
 	if !(caller{grants: grants}).canEverywhere(reader) {
 		m.undone = append(m.undone, errors.New("your API key cannot read every namespace; ask an unrestricted admin to repeat this"))
 	}
+	m.reportSuspects(namesNamespace+"/"+alwaysRecipient, r.book.publicKeys(alwaysRecipient))
 	m.names = map[string]*string{}
 	for name := range r.book {
 		keys := r.book.publicKeys(name)
@@ -224,6 +271,9 @@ func (m *removal) planReverts(reverts []revertedValues) {
 				certain++
 			case i > 0 || values == nil: // without values, the history has been trimmed
 				possible++
+			case values[0] == nil:
+			case m.isSuspect(readLabel(*values[0])), isKeyList(revert.Namespace, key) && len(m.suspects(publicKeysIn(values[0]))) > 0:
+				possible++
 			}
 		}
 		switch {
@@ -250,8 +300,11 @@ func (m *removal) isReadmittedBy(ns, key string, value *string) bool {
 	if value != nil && isEncrypted(*value) {
 		return readLabel(*value).mayInclude(m.keys)
 	}
-	return (key == recipientsKey || ns == namesNamespace) && containsAny(publicKeysIn(value), m.keys)
+	return isKeyList(ns, key) && containsAny(publicKeysIn(value), m.keys)
 }
+
+// isKeyList reports whether a setting holds public keys.
+func isKeyList(ns, key string) bool { return key == recipientsKey || ns == namesNamespace }
 
 // apply carries out a removal. A failure in one namespace does not stop the others.
 func (c *unshareCmd) apply(ctx context.Context, m removal) error {

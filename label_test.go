@@ -172,6 +172,36 @@ func TestUnlabelledSecrets(t *testing.T) {
 	s.wantInTerminal(1, "gains access to TOKEN", replyTo("[y/N]", "n\n"), "reseal", "unlabelled")
 }
 
+// TestUnlabelledSecretWithRedactedList checks that the current list does not stand in for a
+// redacted one.
+func TestUnlabelledSecretWithRedactedList(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	own, err := parseRecipients(s.newAgeKey("age.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ana, slipped := newIdentity(t), newIdentity(t)
+	list := fmt.Sprint(own[0], " ", ana.Recipient())
+	n.put(t, "app", recipientsKey, list)
+	n.put(t, "app", "TOKEN", encryptUnlabelled(t, "hunter2", own[0], ana.Recipient()))
+	n.put(t, "app", recipientsKey, fmt.Sprint(list, " ", slipped.Recipient()))
+	s.okWithStderr("older backups", "", "redact", "app", recipientsKey, "-y")
+
+	code, _, stderr := s.run("", "share", "app", "bo", newIdentity(t).Recipient().String(), "-y")
+	if code != 1 || !strings.Contains(stderr, `run "confman reseal app" first`) {
+		t.Errorf("share: got status %d, want 1 and a hint: %s", code, stderr)
+	}
+	s.okWithStderr("is on the list but does not get TOKEN", "", "unshare", "app", ana.Recipient().String(), "-y")
+	for _, id := range []*age.X25519Identity{ana, slipped} {
+		if _, ok := openWith(id, n.get(t, "app", "TOKEN").Value); ok {
+			t.Errorf("%s can decrypt the secret", id.Recipient())
+		}
+	}
+	s.mustRun("get", "app", "TOKEN")
+}
+
 func TestRecipientSequences(t *testing.T) {
 	t.Parallel()
 	testRecipientSequences(t, 3, 10)
