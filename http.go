@@ -43,6 +43,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 	"unicode"
@@ -145,6 +146,10 @@ type server struct {
 	mux   *http.ServeMux
 	auth  *authenticator
 	rules ruleCache
+
+	// redacting keeps a redaction from committing between a copy's read and its write, which would
+	// store a value after it was redacted. The copy's condition covers only the target namespace.
+	redacting sync.RWMutex
 
 	streams  watchLimiter  // counts open long polls and event streams
 	backups  chan struct{} // semaphore for backups in progress

@@ -600,13 +600,13 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if err := c.reauthorize(); err != nil { // the API key may have been revoked in the meantime
 		return nil, err
 	}
-	if err := s.checkTemporarySecrets(c, cmd); err != nil {
-		return nil, err
-	}
 	if c.query.Has("dry-run") {
 		return s.dryRun(c, cmd)
 	}
 	if _, err := s.checkRules(c, cmd); err != nil {
+		return nil, err
+	}
+	if err := s.checkTemporarySecrets(c, cmd); err != nil {
 		return nil, err
 	}
 	res, err := s.node.propose(cmd, c.deadline())
@@ -630,6 +630,9 @@ func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
 	}
 	notes, err := s.checkRules(c, cmd)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.checkTemporarySecrets(c, cmd); err != nil {
 		return nil, err
 	}
 	cmd.Time = s.node.clock.now().UnixNano()
@@ -675,9 +678,11 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
-	for {
+	attempt := func() (res *result, retry bool, err error) {
+		s.redacting.RLock()
+		defer s.redacting.RUnlock()
 		cmd := &command{Op: "patch", NS: c.ns}
-		err := s.store.view(func(v *view) (err error) {
+		err = s.store.view(func(v *view) (err error) {
 			cmd.If, err = v.pinNamespace(c.ns, cond)
 			if err != nil {
 				return err
@@ -686,13 +691,15 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 			return err
 		})
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
-		res, err := s.propose(c, cmd)
-		if errors.Is(err, errPrecondition) {
-			continue
+		res, err = s.propose(c, cmd)
+		return res, errors.Is(err, errPrecondition), err
+	}
+	for {
+		if res, retry, err := attempt(); !retry {
+			return res, err
 		}
-		return res, err
 	}
 }
 

@@ -345,7 +345,9 @@ func (s *server) redactKey(c *request) error {
 		}
 		return c.sendJSON(http.StatusOK, preview)
 	}
+	s.redacting.Lock()
 	res, err := s.propose(c, &command{Op: "redact", NS: c.ns, Redact: req})
+	s.redacting.Unlock()
 	if err != nil {
 		return err
 	}

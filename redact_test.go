@@ -181,6 +181,51 @@ func TestRedactFailsPlannedUndo(t *testing.T) {
 	}
 }
 
+// TestRedactDuringCopy checks that a copy to another namespace never stores a value after its
+// redaction.
+func TestRedactDuringCopy(t *testing.T) {
+	t.Parallel()
+	n, _ := startCluster(t, 1).roles()
+	revision := func(resp *httpResponse) uint64 {
+		var doc struct{ Revision uint64 }
+		if err := json.Unmarshal(resp.body, &doc); err != nil {
+			t.Fatal(err)
+		}
+		return doc.Revision
+	}
+	for i := range 30 {
+		ns := fmt.Sprint("app", i)
+		leak := revision(n.request(t, "PUT", "/api/v1/config/"+ns+"/k", `{"value":"leaked"}`))
+		n.put(t, ns, "k", "rotated")
+		redaction := make(chan *httpResponse, 1)
+		go func() {
+			resp, _ := do("POST", n.url+"/api/v1/redact/"+ns+"?key=k", adminKey, "")
+			redaction <- resp
+		}()
+		copied := n.request(t, "PATCH", fmt.Sprintf("/api/v1/config/%s-copy?from=%[1]s@%d&key=k", ns, leak), "")
+		redacted := <-redaction
+		if redacted == nil || redacted.status != http.StatusOK {
+			t.Fatalf("redact: got %v, want 200", redacted)
+		}
+		if copied.status != http.StatusGone && (copied.status != http.StatusOK || revision(copied) > revision(redacted)) {
+			t.Fatalf("copy: got %v, want 410 or a revision before %v", copied, redacted)
+		}
+	}
+}
+
+// TestRedactedListHasNoAuthor checks that the last editor of a redacted list is not taken to have
+// added all of its public keys.
+func TestRedactedListHasNoAuthor(t *testing.T) {
+	t.Parallel()
+	h := listHistory{{Actor: "ana", OldValue: new(redactionPlaceholder), NewValue: new("age1a"), Redacted: redactionMark{3, true, false}}}
+	if e := h.addition("age1a"); e.Actor != "" {
+		t.Errorf("got the author %s, want none", e.Actor)
+	}
+	if keys := h.publicKeys(); !slices.Equal(keys, []string{"age1a"}) {
+		t.Errorf("got the public keys %q, want only age1a", keys)
+	}
+}
+
 // A tamperedLog is a store whose audit log a test rewrites. Key k was set in revisions 2, 4 and 6,
 // and redacted in 5 and 7.
 type tamperedLog struct {

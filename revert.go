@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -88,32 +89,43 @@ func (v *view) dueRevert(now time.Time) uint64 {
 }
 
 // checkTemporarySecrets rejects a temporary change whose revert would replace a secret with
-// plaintext. Clients would then store the key's next value unencrypted.
+// plaintext. Clients would then store the key's next value unencrypted. A rollback is exempt: it
+// stores no new secret, and someone has already chosen to make the key plaintext.
 func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 	isSecret := func(ch change) bool { return ch.Value != nil && isEncrypted(*ch.Value) }
-	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, isSecret) {
+	if cmd.RevertsAt == 0 || !slices.ContainsFunc(cmd.Changes, isSecret) || c.isRollback() {
 		return nil
 	}
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return err
 	}
 	return s.store.view(func(v *view) error {
+		p := v.plan(cmd, v.namespace(cmd.NS))
+		if p.err != nil { // the command reports this error itself
+			return nil
+		}
 		cache := map[uint64]*revert{}
-		for _, ch := range cmd.Changes {
-			if !isSecret(ch) {
+		for _, w := range p.writes {
+			if !isSecret(w.change) {
 				continue
 			}
-			prior := priorValue{Revision: v.modRevision(cmd.NS, ch.Key)}
-			if e := v.entry(cmd.NS, ch.Key); e != nil {
-				prior.Value = &e.Value
+			prior := priorValue{Revision: v.modRevision(cmd.NS, w.Key)}
+			if w.old != nil {
+				prior.Value = &w.oldEntry.Value
 			}
-			if old := v.permanentValue(ch.Key, prior, cache).Value; old != nil && !isEncrypted(*old) {
+			if old := v.permanentValue(w.Key, prior, cache).Value; old != nil && !isEncrypted(*old) {
 				return errConflict.quotef("the secret %s would revert to plaintext; encrypt it permanently first",
-					truncate(ch.Key, 100))
+					truncate(w.Key, 100))
 			}
 		}
 		return nil
 	})
+}
+
+// isRollback reports whether the request only restores past values of its own namespace.
+func (c *request) isRollback() bool {
+	source, _, _ := strings.Cut(c.query.Get("from"), "@")
+	return c.query.Has("undo") || source == c.ns && !c.hasBody()
 }
 
 // addRevert schedules the rollback of writes. It must be called before they are applied.
