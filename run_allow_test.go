@@ -91,7 +91,7 @@ func TestRunAllow(t *testing.T) {
 		t.Helper()
 		eventually(t, waitTimeout, func() error {
 			resp := n.request(t, "GET", "/api/v1/namespaces/"+ns+"/programs", "")
-			if got := fmt.Sprintf("%s", resp.body); !strings.Contains(got, `"state":"failed"`) || !strings.Contains(got, `"reason":"`+want) {
+			if got := string(resp.body); !strings.Contains(got, `"state":"failed"`) || !strings.Contains(got, `"reason":"`+want) {
 				return fmt.Errorf("%s: got %s, want a failure with the reason %s", ns, got, want)
 			}
 			return nil

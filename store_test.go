@@ -592,7 +592,7 @@ func TestOpenStore(t *testing.T) {
 		{"entry", true, edit("entries", "app\x00l", false, "v", "w"), damaged},
 		{"entry lost", true, edit("entries", "app\x00l", false, "", ""), damaged},
 		{"namespace lost", true, edit("namespaces", "app", false, "", ""), damaged},
-		{"newer format", true, edit("meta", "format", false, "\x01", "\x03"), ""},
+		{"newer format", true, edit("meta", "format", false, "\x01", string(rune(storeFormat+1))), ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
