@@ -1,5 +1,5 @@
-// The commands that roll back and copy changes: undo, copy and keep. The server computes what an
-// undo changes; see history.go.
+// The commands that work with history: undo, copy, keep and redact. The server computes what they
+// change; see history.go and redact.go.
 
 package main
 
@@ -439,4 +439,123 @@ func parseRevertDelay(text string, now time.Time) (string, error) {
 		return "", errors.New("the maximum is 30 days")
 	}
 	return fmt.Sprintf("%ds", int64(math.Ceil(delay.Seconds()))), nil
+}
+
+// redactCmd is "confman redact".
+type redactCmd struct {
+	*cli
+	printed []string // notes, which the preview and every batch may repeat
+}
+
+func (c *redactCmd) check(args []string) error {
+	if strings.Contains(args[0], "@") {
+		return errors.New("redact removes every past value of a key; omit the revision or time")
+	}
+	return cmp.Or(rejectList(args[0]), rejectKeyPath(args[0]))
+}
+
+func (c *redactCmd) run(ctx context.Context, args []string) error {
+	ns := args[0]
+	key, preview, err := c.previewKey(ctx, ns, args[1])
+	if err != nil {
+		return err
+	}
+	if preview.isEmpty() {
+		fmt.Println("nothing to redact")
+		return nil
+	}
+	if err := c.warnIfSecretLeaked(ctx, ns, key); err != nil {
+		return err
+	}
+	c.printNewNotes(preview.Notes...)
+	question := fmt.Sprintf("Permanently remove every past value of %s in %s (%d audit event(s))?",
+		key, ns, uint64(preview.Events)+preview.Remaining)
+	if err := c.confirmChanges(ns, question); err != nil {
+		return err
+	}
+
+	revision, err := c.redactAll(ctx, ns, key)
+	if err != nil {
+		return fmt.Errorf("%w; some values may remain, so run this command again", err)
+	}
+	fmt.Printf("redacted %s, revision %d%s\n", sanitize(key), revision, c.serverSuffix())
+	warnf("the values may remain in older backups and on the nodes' disks; rotate any leaked password")
+	return nil
+}
+
+// redactAll redacts one batch after another, and returns the revision of the last.
+func (c *redactCmd) redactAll(ctx context.Context, ns, key string) (revision uint64, err error) {
+	for {
+		res, err := c.redactHistory(ctx, ns, key, false)
+		if err != nil {
+			return 0, err
+		}
+		c.printNewNotes(res.Notes...)
+		done := res.Remaining == 0
+		if res.isEmpty() { // mutate may have recovered it from the audit log, without the counts
+			rest, err := c.redactHistory(ctx, ns, key, true)
+			if err != nil {
+				return 0, err
+			}
+			done = rest.isEmpty()
+		}
+		if done {
+			return res.Revision, nil
+		}
+	}
+}
+
+// previewKey returns the key that name refers to, and what redacting it would remove. A deleted key
+// of exactly that name wins over a current key whose variable name it is.
+func (c *redactCmd) previewKey(ctx context.Context, ns, name string) (key string, preview redactResponse, err error) {
+	preview, err = c.redactHistory(ctx, ns, name, true)
+	if !isNotFound(err) {
+		return name, preview, err
+	}
+	if key, err = c.resolveKey(ctx, reference{ns: ns}, name); err != nil {
+		return "", preview, err
+	}
+	preview, err = c.redactHistory(ctx, ns, key, true)
+	if isNotFound(err) {
+		if _, getErr := c.getEntry(ctx, reference{ns: ns}, key); getErr == nil { // so the route is missing
+			err = errors.New("the server does not support redaction; upgrade every node first")
+		}
+	}
+	return key, preview, err
+}
+
+// warnIfSecretLeaked warns if the current value is a secret that was once stored unencrypted. Only
+// a recipient can tell, so the server cannot.
+func (c *redactCmd) warnIfSecretLeaked(ctx context.Context, ns, key string) error {
+	current, err := c.getEntry(ctx, reference{ns: ns}, key)
+	if isNotFound(err) || err == nil && !isEncrypted(current.Value) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	plaintext, err := decryptSecret(current.Value)
+	if err != nil {
+		warnf("cannot decrypt %s to check that it differs from the redacted values", key)
+		return nil
+	}
+	for e, err := range listEvents[event](ctx, &c.apiClient, auditQuery{ns: ns, key: key, pageSize: "1000"}) {
+		if err != nil {
+			return err
+		}
+		if e.OldValue != nil && *e.OldValue == plaintext {
+			c.printNewNotes(sameValueNote(key))
+			break
+		}
+	}
+	return nil
+}
+
+func (c *redactCmd) printNewNotes(notes ...string) {
+	for _, note := range notes {
+		if !slices.Contains(c.printed, note) {
+			c.printed = append(c.printed, note)
+			warnf("%s", note)
+		}
+	}
 }

@@ -1,4 +1,4 @@
-// Tests of the Raft node: proposals, leadership and the leader's clock.
+// Tests of the Raft node: proposals, leadership, the leader's clock, forwarding and the read index.
 
 package main
 
@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -437,4 +439,233 @@ func TestProposalTimestamp(t *testing.T) {
 	if off := time.Unix(0, p.cmd.Time).Sub(time.Now().Add(-ahead)).Abs(); off > clockJumpThreshold {
 		t.Errorf("got timestamp %v, which is off by %v", time.Unix(0, p.cmd.Time), off)
 	}
+}
+
+// Tests of forwarding writes to the leader.
+
+// TestForwardDeadline checks that a forwarded write carries its deadline on the leader's clock,
+// regardless of clock skew. The leader honors it, up to RequestTimeout.
+func TestForwardDeadline(t *testing.T) {
+	t.Parallel()
+	s := newReadOnlyServer(newTestStore(t, t.TempDir()))
+	timeout := s.cfg.requestTimeout()
+	for _, m := range []struct {
+		name     string
+		deadline string // value of Confman-Deadline
+		honored  bool
+	}{
+		{"none", "", false},
+		{"earlier", strconv.FormatInt(time.Now().Add(timeout/2).UnixNano(), 10), true},
+		{"expired", strconv.FormatInt(time.Now().Add(-time.Hour).UnixNano(), 10), true},
+		{"later", strconv.FormatInt(time.Now().Add(time.Hour).UnixNano(), 10), false},
+		{"not a number", "soon", false},
+	} {
+		r := httptest.NewRequest("PUT", keyPath("app", "k"), nil)
+		r.Header.Set("Confman-Deadline", m.deadline)
+		c := s.newRequest(httptest.NewRecorder(), r)
+		want := c.start.Add(timeout).UnixNano()
+		if m.honored {
+			want, _ = strconv.ParseInt(m.deadline, 10, 64)
+		}
+		if got := c.deadline().UnixNano(); got != want {
+			t.Errorf("%s: deadline is off by %v", m.name, time.Duration(got-want))
+		}
+	}
+
+	deadlines := make(chan string, 1)
+	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		deadlines <- r.Header.Get("Confman-Deadline")
+		w.WriteHeader(http.StatusConflict) // on success, the follower would wait for the revision
+	}))
+	defer leader.Close()
+	s.node.network = &network{}
+	s.node.network.forwardTransport.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", leader.Listener.Addr().String())
+	}})
+	for _, ahead := range []time.Duration{time.Hour, -time.Hour} {
+		localNow := time.Now()
+		leaderNow := localNow.Add(ahead)
+		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", leaderNow.UnixNano(), localNow})
+		c := s.newRequest(httptest.NewRecorder(), httptest.NewRequest("PUT", keyPath("app", "k"), strings.NewReader(`{"value":"v"}`)))
+		c.route = &route{role: admin}
+		if err := s.forward(c, "node2"); err != nil {
+			t.Fatal(err)
+		}
+		want := leaderNow.Add(c.start.Sub(localNow) + timeout).UnixNano()
+		if got, err := strconv.ParseInt(<-deadlines, 10, 64); err != nil || got != want {
+			t.Errorf("leader's clock %v ahead: deadline is off by %v (error %v)", ahead, time.Duration(got-want), err)
+		}
+	}
+	// A reading from another node, or an old one, must not be used.
+	for leader, age := range map[string]time.Duration{"node3": 0, "node2": time.Minute} {
+		s.node.readIndex.lastClockReading.Store(&clockReading{"node2", 0, time.Now().Add(-age)})
+		if nanos, err := s.node.readIndex.leaderTime(t.Context(), leader, time.Now()); !errors.Is(err, errNoLeader) {
+			t.Errorf("leader %s, reading of node2 from %v ago: got %d, %v; want errNoLeader", leader, age, nanos, err)
+		}
+	}
+}
+
+// TestForwardLimits checks that forwarding accepts whatever the leader accepts directly: headers of
+// the maximum size, and many concurrent writes. A burst must not evict other handshakes on the
+// leader's Raft port.
+func TestForwardLimits(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	leader, followers := c.roles()
+	follower := followers[0]
+	header := []string{"X-API-Key: " + adminKey}
+	for range 16000 { // net/http adds a space to each of these
+		header = append(header, "a:")
+	}
+	for _, n := range []*node{leader, follower} {
+		eventually(t, waitTimeout, func() error {
+			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: header, body: []byte(`{"value":"v"}`)}
+			resp, err := r.send()
+			if err == nil && resp.status/100 != 2 {
+				err = fmt.Errorf("PUT on %s: got %v, want success", n.id, resp)
+			}
+			return err
+		})
+	}
+	_, before, err := follower.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const clients = 2 * maxHandshakes
+	failures := make(chan string, clients)
+	var wg sync.WaitGroup
+	for i := range clients {
+		wg.Go(func() {
+			start := time.Now()
+			resp, err := do("PUT", follower.url+keyPath("passed-on", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i))
+			if (err != nil || resp.status/100 != 2) && time.Since(start) < c.requestTimeout() {
+				failures <- fmt.Sprint(resp, err)
+			}
+		})
+	}
+	wg.Wait()
+	_, after, err := follower.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(failures) > 0 && after.Term == before.Term { // an election can happen at any time
+		t.Errorf("%d of %d concurrent writes failed; the first got %s", len(failures), clients, <-failures)
+	}
+}
+
+// Tests of the read index, which makes reads linearizable.
+
+// A pausableFSM applies nothing while it is locked.
+type pausableFSM struct {
+	fsm
+	sync.Mutex
+}
+
+func (f *pausableFSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
+
+func (f *pausableFSM) ApplyBatch(logs []*raft.Log) []any {
+	f.Lock()
+	defer f.Unlock()
+	return f.fsm.ApplyBatch(logs)
+}
+
+// TestReadIndexWaitsForApply checks that a leader serves a linearizable read only after applying
+// everything that is committed, because followers may already have served it. The read costs no log
+// entry. A leader that may not have applied its predecessors' writes serves none at all.
+func TestReadIndexWaitsForApply(t *testing.T) {
+	t.Parallel()
+	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
+	f := &pausableFSM{fsm: fsm{store: n.store, disk: n.disk, log: n.log}}
+	startInmemRaft(t, n, f, "b")
+	r := n.raft.Load()
+	eventually(t, waitTimeout, func() error {
+		if r.State() != raft.Leader {
+			return errors.New("no leader yet")
+		}
+		return nil
+	})
+	apply := func(cmd *command) raft.ApplyFuture {
+		cmd.Deadline = time.Now().Add(waitTimeout).UnixNano()
+		data, err := encodeCommands([]*command{cmd})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return r.Apply(data, 0)
+	}
+	if err := apply(&command{Op: "begin"}).Error(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.readIndex.linearizableRevision(t.Context(), noBarrier); !errors.Is(err, errNotCurrentLeader) {
+		t.Errorf("before leaderTerm is set: got %v, want errNotCurrentLeader", err)
+	}
+	n.leaderTerm.Store(r.CurrentTerm())
+	f.Lock()
+	last := r.LastIndex()
+	write := apply(setCommand("app", "k", "v"))
+	eventually(t, waitTimeout, func() error {
+		if r.CommitIndex() <= last {
+			return errors.New("the write is not committed yet")
+		}
+		return nil
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	if rev, err := n.readIndex.linearizableRevision(ctx, noBarrier); err == nil {
+		t.Errorf("with a committed but unapplied write: got revision %d, want an error", rev)
+	}
+	f.Unlock()
+	if rev, err := n.readIndex.linearizableRevision(t.Context(), noBarrier); err != nil || rev != 1 || write.Error() != nil {
+		t.Errorf("got revision %d, %v; want 1", rev, err)
+	}
+	if now := r.LastIndex(); now != last+1 {
+		t.Errorf("log grew from entry %d to %d, want one entry for the write and none for the reads", last, now)
+	}
+}
+
+// TestCoalescedCall checks that each caller gets the result of a run that started after it arrived,
+// that runs are shared and never overlap, and that canceling ends the wait but not the run.
+func TestCoalescedCall(t *testing.T) {
+	t.Parallel()
+	const clients, callsPerClient = 32, 50
+	var (
+		call             coalescedCall
+		started, running atomic.Int64
+		wg               sync.WaitGroup
+	)
+	f := func() (uint64, error) {
+		if running.Add(1) != 1 {
+			t.Error("two runs overlap")
+		}
+		defer running.Add(-1)
+		n := started.Add(1)
+		time.Sleep(time.Millisecond) // simulates an RPC
+		return uint64(n), nil
+	}
+	for range clients {
+		wg.Go(func() {
+			for range callsPerClient {
+				before := started.Load()
+				if got, err := call.do(t.Context(), f); err != nil || got <= uint64(before) {
+					t.Errorf("got run %d, %v; want one after run %d", got, err, before)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	if runs := started.Load(); runs > clients*callsPerClient/2 {
+		t.Errorf("got %d runs for %d calls, want at most half as many", runs, clients*callsPerClient)
+	}
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	finished, release := make(chan struct{}), make(chan struct{})
+	_, err := call.do(canceled, func() (uint64, error) {
+		<-release
+		close(finished)
+		return 0, nil
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("canceled wait: got %v, want context.Canceled", err)
+	}
+	close(release)
+	<-finished
 }

@@ -10,11 +10,17 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 	"filippo.io/age/armor"
@@ -375,4 +381,593 @@ func TestOfferEncryption(t *testing.T) {
 	s.env = append(s.env, "KUBERNETES_SERVICE_HOST=10.0.0.1")
 	s.wantInTerminal(1, "nothing was changed: pod has no recipients", replyTo("[Y/n]", "y\n"), "set", "pod", "SMTP_PASS=hunter5")
 	s.mustFail(1, "there is no namespace", "get", "pod")
+}
+
+// Tests of labels, and of the guarantee that re-encryption adds only recipients who were named.
+
+func newIdentity(tb testing.TB) *age.X25519Identity {
+	tb.Helper()
+	id, err := age.GenerateX25519Identity()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return id
+}
+
+// openWith decrypts a secret without any of Confman's code.
+func openWith(id age.Identity, secret string) (plaintext string, ok bool) {
+	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), id)
+	if err != nil {
+		return "", false
+	}
+	b, err := io.ReadAll(r)
+	return string(b), err == nil
+}
+
+func armored(raw string) string {
+	var b strings.Builder
+	w := armor.NewWriter(&b)
+	io.WriteString(w, raw)
+	w.Close()
+	return b.String()
+}
+
+func dearmored(secret string) string {
+	raw, _ := io.ReadAll(armor.NewReader(strings.NewReader(secret)))
+	return string(raw)
+}
+
+// encryptUnlabelled encrypts as the age tool and released clients do.
+func encryptUnlabelled(tb testing.TB, value string, recipients ...age.Recipient) string {
+	tb.Helper()
+	r, err := age.EncryptReader(strings.NewReader(value), recipients...)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	raw, err := io.ReadAll(r)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return armored(string(raw))
+}
+
+// TestLabel checks that a label survives encryption, and that changing it prevents decryption.
+func TestLabel(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	for range 20 {
+		id := newIdentity(t)
+		recipients := []age.Recipient{id.Recipient()}
+		for range r.IntN(7) {
+			recipients = append(recipients, newIdentity(t).Recipient())
+		}
+		want := label{ns: fmt.Sprint("shop.", r.Uint32()), typ: "number", stanzas: len(recipients)}
+		for _, recipient := range recipients {
+			want.recipients = append(want.recipients, fingerprintOf(fmt.Sprint(recipient)))
+		}
+		secret, err := encryptSecret(recipients, want.ns, want.typ, "7")
+		if got := readLabel(secret); err != nil || !reflect.DeepEqual(got, want) {
+			t.Fatalf("got label %+v, %v; want %+v", got, err, want)
+		}
+		if got, _ := openWith(id, secret); got != "7" {
+			t.Errorf("got plaintext %q, want 7", got)
+		}
+		forged := armored(strings.Replace(dearmored(secret), " shop.", " test.", 1))
+		if _, ok := openWith(id, forged); ok || !readLabel(forged).isForeign(want.ns) {
+			t.Errorf("changed label %+v: got decryption %v, want a foreign label that fails", readLabel(forged), ok)
+		}
+	}
+}
+
+func FuzzReadLabel(f *testing.F) {
+	secret, _ := encryptSecret([]age.Recipient{newIdentity(f).Recipient()}, "shop", "string", "")
+	raw := dearmored(secret)
+	for _, args := range []string{" shop string", "", " shop", " ../shop string", " shop STRING", " shop string more"} {
+		f.Add(strings.Replace(raw, " shop string", args, 1))
+	}
+	f.Fuzz(func(t *testing.T, raw string) {
+		l := readLabel(armored(raw))
+		if l.exists() && (!validNamespace(l.ns) || !typeNamePattern.MatchString(l.typ)) || !l.exists() && !l.mayInclude(nil) {
+			t.Errorf("got label %+v", l)
+		}
+	})
+}
+
+// TestLabelTypes checks that the server and the CLI record a value's type, and that re-encryption
+// keeps it.
+func TestLabelTypes(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	n.put(t, "label-types", recipientsKey, s.newAgeKey("age.key"))
+	n.request(t, "PUT", "/api/v1/config/label-types/yaml?seal&raw&type=yaml", "a: 1")
+	n.request(t, "PATCH", "/api/v1/config/label-types?seal", `{"bool":true}`)
+	s.okWithStderr("encrypted to", `{"number":1,"string":"a"}`, "set", "label-types", "-secret")
+	s.okWithStderr("encrypted to", "", "reseal", "label-types")
+	for _, typ := range []string{"yaml", "bool", "number", "string"} {
+		if l := readLabel(n.get(t, "label-types", typ).Value); l.ns != "label-types" || l.typ != typ {
+			t.Errorf("got label %+v, want type %s", l, typ)
+		}
+	}
+}
+
+// TestPostQuantumRecipients checks that post-quantum keys work, but not together with classic ones.
+func TestPostQuantumRecipients(t *testing.T) {
+	t.Parallel()
+	id, err := age.GenerateHybridIdentity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	secret, err := encryptSecret([]age.Recipient{id.Recipient()}, "shop", "string", "hunter2")
+	if got, _ := openWith(id, secret); got != "hunter2" || !readLabel(secret).has(id.Recipient().String()) {
+		t.Errorf("got plaintext %q, label %+v, %v", got, readLabel(secret), err)
+	}
+
+	s := newShell(t, adminKey, sharedNode(t))
+	s.mustRun("set", "post-quantum", "AGE_RECIPIENTS="+s.newAgeKey("age.key"))
+	s.mustFail(1, "cannot be used together", "share", "post-quantum", "pq", id.Recipient().String(), "-y")
+}
+
+// TestUnlabelledSecrets checks that a secret of a released client gets a label, but not the
+// recipients that were listed after it was stored.
+func TestUnlabelledSecrets(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	own, err := parseRecipients(s.newAgeKey("age.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ana, bo, slipped := newIdentity(t), newIdentity(t), newIdentity(t)
+	list := fmt.Sprint(own[0], " ", ana.Recipient(), " ", bo.Recipient())
+	n.put(t, "unlabelled", recipientsKey, list)
+	n.put(t, "unlabelled", "TOKEN", encryptUnlabelled(t, "hunter2", own[0], ana.Recipient(), bo.Recipient()))
+	n.put(t, "unlabelled", recipientsKey, fmt.Sprint(list, " ", slipped.Recipient()))
+
+	s.okWithStderr("TOKEN in unlabelled has no label and was stored by ops@test", "",
+		"unshare", "unlabelled", ana.Recipient().String(), "-y")
+	secret := n.get(t, "unlabelled", "TOKEN").Value
+	for id, want := range map[*age.X25519Identity]bool{ana: false, bo: true, slipped: false} {
+		if _, got := openWith(id, secret); got != want || readLabel(secret).has(id.Recipient().String()) != want {
+			t.Errorf("%s: got access %v and label %+v, want %v", id.Recipient(), got, readLabel(secret), want)
+		}
+	}
+
+	// reseal asks on a terminal, even about a public key that the user added.
+	s.wantInTerminal(1, "gains access to TOKEN", replyTo("[y/N]", "n\n"), "reseal", "unlabelled")
+}
+
+// TestUnlabelledSecretWithRedactedList checks that the current list does not stand in for a
+// redacted one.
+func TestUnlabelledSecretWithRedactedList(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	own, err := parseRecipients(s.newAgeKey("age.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	ana, slipped := newIdentity(t), newIdentity(t)
+	list := fmt.Sprint(own[0], " ", ana.Recipient())
+	n.put(t, "app", recipientsKey, list)
+	n.put(t, "app", "TOKEN", encryptUnlabelled(t, "hunter2", own[0], ana.Recipient()))
+	n.put(t, "app", recipientsKey, fmt.Sprint(list, " ", slipped.Recipient()))
+	s.okWithStderr("older backups", "", "redact", "app", recipientsKey, "-y")
+
+	code, _, stderr := s.run("", "share", "app", "bo", newIdentity(t).Recipient().String(), "-y")
+	if code != 1 || !strings.Contains(stderr, `run "confman reseal app" first`) {
+		t.Errorf("share: got status %d, want 1 and a hint: %s", code, stderr)
+	}
+	s.okWithStderr("is on the list but does not get TOKEN", "", "unshare", "app", ana.Recipient().String(), "-y")
+	for _, id := range []*age.X25519Identity{ana, slipped} {
+		if _, ok := openWith(id, n.get(t, "app", "TOKEN").Value); ok {
+			t.Errorf("%s can decrypt the secret", id.Recipient())
+		}
+	}
+	s.mustRun("get", "app", "TOKEN")
+}
+
+func TestRecipientSequences(t *testing.T) {
+	t.Parallel()
+	testRecipientSequences(t, 3, 10)
+}
+
+// testRecipientSequences runs random commands as an admin, and as a writer of staging and
+// confman.names who starts without access to any secret.
+func testRecipientSequences(t *testing.T, sequences, steps int) {
+	r := seededRand(t)
+	for range sequences {
+		rng := rand.New(rand.NewPCG(r.Uint64(), 0))
+		t.Run("", func(t *testing.T) {
+			t.Parallel()
+			m := newSharingModel(t, rng)
+			for range steps {
+				m.step()
+			}
+		})
+	}
+}
+
+// A sharingModel tracks who has ever been able to decrypt each plaintext. It tries their private
+// keys, and never reads a label.
+type sharingModel struct {
+	t             *testing.T
+	r             *rand.Rand
+	node          *node
+	admin, writer *shell
+	people        map[string]*age.X25519Identity
+	access        map[string][]string // by plaintext
+	revisions     []string
+	log           []string
+}
+
+var (
+	sharingNamespaces = []string{"production", "staging"}
+	sharingPeople     = []string{"admin", "ana", "bo", "writer"}
+)
+
+func newSharingModel(t *testing.T, r *rand.Rand) *sharingModel {
+	writerKey := generateAPIKey()
+	n := startCluster(t, 1, withAPIKey(writerKey, "writer", "admin",
+		"Namespaces", []string{"staging", namesNamespace}, "Reads", []string{"*"})).nodes[0]
+	m := &sharingModel{t: t, r: r, node: n, admin: newShell(t, adminKey, n), writer: newShell(t, writerKey, n),
+		people: map[string]*age.X25519Identity{}, access: map[string][]string{}}
+	for _, name := range sharingPeople {
+		m.people[name] = newIdentity(t)
+		n.put(t, namesNamespace, name, m.publicKey(name))
+	}
+	for name, s := range map[string]*shell{"admin": m.admin, "writer": m.writer} {
+		file := filepath.Join(s.dir, "age.key")
+		writeFile(t, file, m.people[name].String())
+		s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+file)
+	}
+	for _, ns := range sharingNamespaces {
+		n.request(t, "PATCH", "/api/v1/config/"+ns+"?seal",
+			fmt.Sprintf(`{"AGE_RECIPIENTS":"%s %s","A":"a-%[3]s","B":"b-%[3]s"}`, m.publicKey("admin"), m.publicKey("ana"), ns))
+	}
+	m.check(func(string) bool { return true })
+	return m
+}
+
+func (m *sharingModel) publicKey(name string) string { return m.people[name].Recipient().String() }
+
+func (m *sharingModel) pick(options ...string) string { return options[m.r.IntN(len(options))] }
+
+// step runs one random command and checks its effect.
+func (m *sharingModel) step() {
+	s, actor, ns := m.admin, "admin", m.pick(sharingNamespaces...)
+	verb := m.pick("set", "copy", "undo", "share", "share", "unshare", "unshare", "reseal", "list")
+	if m.r.IntN(5) < 2 {
+		s, actor, ns = m.writer, "writer", "staging"
+		verb = m.pick("set", "copy", "copy", "undo", "share", "unshare", "reseal", "list", "list", "list", "name")
+	}
+	person, key, past := m.pick("ana", "bo"), m.pick("A", "B"), "@"+m.pick(m.revisions...)
+
+	var args []string
+	switch verb {
+	case "set":
+		args = []string{"set", ns, "-secret", key}
+	case "list":
+		args = []string{"set", ns, "AGE_RECIPIENTS=" + m.publicKey("admin") + " " + m.publicKey(person) + " " + m.publicKey(m.pick(actor, "ana"))}
+	case "name":
+		args = []string{"set", namesNamespace, m.pick(person, alwaysRecipient) + "=" + m.publicKey(person) + " " + m.publicKey("writer")}
+	case "copy":
+		args = []string{"copy", m.pick(sharingNamespaces...) + m.pick("", past), ns, key, "-y"}
+	case "undo":
+		args = []string{"undo", ns + past, m.pick(key, recipientsKey), "-y"}
+	case "share":
+		args = []string{"share", m.pick(ns, "*"), person, m.pick("-y", m.publicKey(person)), "-y"}
+	case "unshare":
+		args = []string{"unshare", m.pick(ns, "*"), person, "-y"}
+	case "reseal":
+		args = []string{"reseal", ns, m.pick("-y", "-y=false")}
+	}
+	if !strings.HasSuffix(verb, "share") && verb != "reseal" && m.r.IntN(4) == 0 {
+		args = append(args, "-revert", m.pick("1s", "1h"))
+	}
+
+	code, _, stderr := s.run(fmt.Sprint("value-", len(m.log)), args...)
+	m.log = append(m.log, fmt.Sprintf("%s: confman %s: exit %d\n%s", actor, strings.Join(args, " "), code, stderr))
+	if code > 1 {
+		m.fail("unexpected exit code")
+	}
+	m.check(func(name string) bool {
+		isNamed := strings.Contains(stderr, abbreviateKey(m.publicKey(name)))
+		switch verb {
+		case "share":
+			return name == person
+		case "reseal":
+			return isNamed && (name != "writer" || slices.Contains(args, "-y") || !strings.Contains(stderr, "by writer"))
+		}
+		return verb == "copy" && (isNamed || name == actor)
+	})
+
+	if verb == "unshare" && code == 0 {
+		m.awaitShortReverts()
+		for _, e := range m.entries() {
+			_, canOpen := openWith(m.people[person], e.Value)
+			if matchWildcard(args[1], e.Namespace) && (canOpen || strings.Contains(e.Value, m.publicKey(person))) {
+				m.fail("%s is still in %s/%s", person, e.Namespace, e.Key)
+			}
+		}
+	}
+}
+
+// awaitShortReverts waits for the reverts that were scheduled with a delay of one second.
+func (m *sharingModel) awaitShortReverts() {
+	eventually(m.t, waitTimeout, func() error {
+		for _, r := range sharingItems[pendingRevert](m, "/api/v1/reverts?consistent") {
+			if r.RevertsAt < formatTime(time.Now().Add(time.Minute).UnixNano()) {
+				return fmt.Errorf("revision %d has not been reverted", r.Revision)
+			}
+		}
+		return nil
+	})
+}
+
+func sharingItems[T any](m *sharingModel, path string) []T {
+	resp := m.node.request(m.t, "GET", path, "")
+	var page listPage[T]
+	if err := json.Unmarshal(resp.body, &page); err != nil || resp.status != http.StatusOK {
+		m.fail("GET %s: got %v, %v", path, resp, err)
+	}
+	return page.Items
+}
+
+func (m *sharingModel) entries() (all []entry) {
+	for _, ns := range append([]string{namesNamespace}, sharingNamespaces...) {
+		all = append(all, sharingItems[entry](m, "/api/v1/config/"+ns+"?consistent")...)
+	}
+	return all
+}
+
+// check fails if a plaintext that existed before has gained a recipient who may not gain it.
+func (m *sharingModel) check(mayGain func(name string) bool) {
+	before := maps.Clone(m.access)
+	for _, e := range m.entries() {
+		if e.Namespace != namesNamespace {
+			m.revisions = uniqueStrings(m.revisions, []string{fmt.Sprint(e.Revision)})
+		}
+		for _, name := range sharingPeople {
+			plaintext, ok := openWith(m.people[name], e.Value)
+			if !ok {
+				continue
+			}
+			if known := before[plaintext]; known != nil && !slices.Contains(known, name) && !mayGain(name) {
+				m.fail("%s has gained access to %s/%s", name, e.Namespace, e.Key)
+			}
+			m.access[plaintext] = uniqueStrings(m.access[plaintext], []string{name})
+		}
+	}
+}
+
+func (m *sharingModel) fail(format string, args ...any) {
+	m.t.Helper()
+	m.t.Fatalf("%s, after:\n%s", fmt.Sprintf(format, args...), strings.Join(m.log, ""))
+}
+
+// Tests of password detection.
+
+// fakeTokens expands placeholders to tokens in well-known formats. They are assembled at run time so
+// that secret scanners do not mistake them for real ones.
+var fakeTokens = strings.NewReplacer(
+	"{aws-id}", "AKIA"+strings.Repeat("Q7", 8),
+	"{aws-secret}", strings.Repeat("wJ4/rX+9kM", 4),
+	"{github-token}", "ghp_"+strings.Repeat("a1B2c3", 6),
+	"{gitlab-token}", "glpat-"+strings.Repeat("a1B2c", 4),
+	"{google-key}", "AIza"+strings.Repeat("Sy_x7", 7),
+	"{huggingface-token}", "hf_"+strings.Repeat("aBcDe", 7),
+	"{jwt}", "eyJ"+strings.Repeat("hbGci", 4)+".eyJ"+strings.Repeat("pc3Mi", 8)+"."+strings.Repeat("x9_-Q", 8),
+	"{key}", generateAPIKey(),
+	"{npm-token}", "npm_"+strings.Repeat("a1B2c3", 6),
+	"{private-key}", "-----BEGIN RSA PRIVATE"+" KEY-----\nMIIE\n-----END RSA PRIVATE"+" KEY-----\n",
+	"{slack-token}", "xoxb-"+strings.Repeat("1234567890-", 2)+strings.Repeat("aB", 12),
+	"{slack-webhook}", "https://hooks.slack.com"+"/services/T0000/B0000/"+strings.Repeat("xY", 12),
+	"{stripe-key}", "sk_live"+"_"+strings.Repeat("4eC39H", 4),
+	"{stripe-webhook}", "whsec"+"_"+strings.Repeat("4eC39H", 5),
+)
+
+// A passwordCase is a setting and whether it holds a password.
+type passwordCase struct {
+	Name, Value string
+	IsPassword  bool
+}
+
+// documentedPasswords returns the cases in testdata/passwords.txt.
+func documentedPasswords(t *testing.T) (cases []passwordCase) {
+	t.Helper()
+	linePattern := regexp.MustCompile(`(?m)^(yes|no) \S+ ([^=\n]+)=(.+)$`)
+	for _, m := range linePattern.FindAllStringSubmatch(text(t, "testdata/passwords.txt"), -1) {
+		cases = append(cases, passwordCase{m[2], fakeTokens.Replace(m[3]), m[1] == "yes"})
+	}
+	if len(cases) != 200 {
+		t.Errorf("testdata/passwords.txt: got %d settings, want 200", len(cases))
+	}
+	return cases
+}
+
+// TestPasswordDetectionAccuracy measures the error rate on the settings of well-known projects.
+func TestPasswordDetectionAccuracy(t *testing.T) {
+	t.Parallel()
+	var falsePositives, falseNegatives []string
+	for _, c := range documentedPasswords(t) {
+		switch got := looksLikePassword(c.Name, c.Value); {
+		case got && !c.IsPassword:
+			falsePositives = append(falsePositives, c.Name)
+		case !got && c.IsPassword:
+			falseNegatives = append(falseNegatives, c.Name)
+		}
+	}
+	t.Logf("false positives: %q", falsePositives)
+	t.Logf("false negatives: %q", falseNegatives)
+	if len(falsePositives) > 1 || len(falseNegatives) > 5 {
+		t.Errorf("got %d false positives and %d false negatives, want at most 1 and 5", len(falsePositives), len(falseNegatives))
+	}
+}
+
+// passwordEdgeCases returns settings on both sides of each detection rule.
+func passwordEdgeCases() (cases []passwordCase) {
+	add := func(isPassword bool, settings ...string) {
+		for _, s := range settings {
+			name, value, _ := strings.Cut(fakeTokens.Replace(s), "=")
+			cases = append(cases, passwordCase{name, value, isPassword})
+		}
+	}
+	// Decided by the name.
+	add(true, "DB_PASSWORD=tulpe", "db/password=tulpe", "smtp.pass=tulpe", "smtpPass=tulpe", "my-api-key=tulpe",
+		"apiKey=tulpe", "clientsecret=tulpe", "PWD=tulpe", "LDAP_BIND_PW=tulpe", "JWT_PRIVATE_KEY=tulpe",
+		"GOOGLE_CREDENTIALS={\"a\":1}", "API_TOKEN_2=tulpe", "PASSWORD_OLD=tulpe", "DB_PASSWORD_PROD=tulpe",
+		"AWS_SECRET_ACCESS_KEY={aws-secret}", "PASS=$ecret", "PASS=5e8d1c7f", "PASS=/9j4+AAQ/Sk", "PASS= tulpe ")
+	add(false, "PASSWORD_MIN_LENGTH=twelve", "TOKEN_TTL=long", "SECRET_NAME=shop-tls",
+		"PASSWORD_RESET_URL=reset.html", "TOKEN_ISSUER=shop", "AWS_ACCESS_KEY_ID={aws-id}", "COMPASS=north",
+		"BYPASS=cache", "TOKENIZER=bpe", "MONKEY=tulpe", "PUBLIC_KEY=tulpe", "NEXT_PUBLIC_MAPS_API_KEY=tulpe",
+		"GREETING=tulpe", "=tulpe")
+
+	// Never passwords, whatever the name.
+	add(false, "PASSWORD=", "PASSWORD= ", "PASSWORD=12", "PASSWORD=-1.5", "PASSWORD=True", "PASSWORD=off",
+		"TOKEN=1h30m", "TOKEN=30 days", "TOKEN=PT15M", "SECRET=/run/secrets/db", "SECRET=./db.txt",
+		`SECRET=C:\keys\db`, "CREDENTIALS=service-account.json", "PASSWORD=${DB_PASSWORD}", "PASSWORD=$DB_PASSWORD",
+		"PASSWORD={{ db.password }}", "PASSWORD=<your password>", "SECRET=https://vault:8200/v1/db",
+		"SECRET=arn:aws:secretsmanager:eu:1:secret:db", "TOKEN=ssh-ed25519 AAAAC3", "TOKEN=age1qqq",
+		"JWT_SECRET=-----BEGIN PUBLIC KEY-----\nMIIB\n-----END PUBLIC KEY-----\n",
+		"JWT_SECRET=-----BEGIN CERTIFICATE-----\nMIIB",
+		"PASSWORD=-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n-----END AGE ENCRYPTED FILE-----\n")
+
+	// Decided by the value.
+	add(true, "A=postgres://shop:tulpe@db/shop", "A=redis://:tulpe@db:6379", "A=shop:tulpe@tcp(db:3306)/shop",
+		"A=Server=db;Password=tulpe;", "A=host=db password='tulpe'",
+		"A=https://hook.example.com/?token=0123456789abcdef", "A={\"key\":\"{google-key}\"}", "A={github-token}",
+		"A={gitlab-token}", "A={google-key}", "A={jwt}", "A={key}", "A={npm-token}", "A={private-key}",
+		"A={slack-token}", "A={slack-webhook}", "A={stripe-key}", "A=smtp://ana@example.com:tulpe@mail")
+	add(false, "PASSWORD=(sealed)", "A=postgres://db/shop", "A=postgres://shop@db/shop",
+		"A=postgres://shop:@db/shop", "A=postgres://shop:${DB_PASSWORD}@db/shop", "A=http://db:80/a@b",
+		"A=Server=db;Password=;Database=shop", "A=password=\nuser=shop", "A=host=db password=$PGPASSWORD",
+		"A={aws-id}", "A=ana@example.com", "A=cm_short", "A=npm_config_registry_of_the_company",
+		"A=sk-ecdsa-sha2-nistp256@openssh.com AAAA")
+
+	// The word for a password may be anywhere in the name, and a password may start like a placeholder.
+	add(true, "DB_PASSWORD_REPLICA=tulpe", "API_KEY_EU=tulpe", "db/pass/replica=tulpe", "TOKEN_GITHUB=tulpe",
+		"PASSWORD=$madeUp77", "A=postgres://u:$madeUp77@db/x", "A=postgres://u:*madeUp77@db/x",
+		"A=u:$madeUp77@tcp(db)/x", "A=Server=db;Password=$madeUp77;", "A=postgres://u:1234@db/x")
+	add(false, "PASSWORD_RESET_SUBJECT=Hello", "MAX_TOKENS=many", "A=postgres://u:$DB_PASSWORD@db/x",
+		"A=postgres://u:****@db/x", "A=postgres://u:{{.Password}}@db/x", "A=postgres://u:<password>@db/x")
+
+	// Inside JSON, files and command lines.
+	add(true, `A={"Host":"db","Password":"madeUp77"}`, `A={"db":[{"apiKey" : "tulpe"}]}`, `A={"tokens":["tulpe"]}`,
+		`A={"db":"{\"password\":\"tulpe\"}"}`, `A={"auths":{"r":{"auth":"dXNlcjp0dWxwZQ=="}}}`,
+		"A=db:\n  host: db\n  password: tulpe\n", "A=[db]\nclient_secret = tulpe\n", "A=HOST=db\nexport API_TOKEN='tulpe'\n",
+		"A=<db><password>tulpe</password></db>", `A=<add key="Smtp:Password" value="tulpe"/>`,
+		"A=env:\n- name: DB_PASSWORD\n  value: tulpe\n", `A=[{"name":"DB_PASSWORD","value":"tulpe"}]`,
+		"A=define('DB_PASSWORD', 'tulpe');", "A=['secret' => 'tulpe']", "A=-Xmx1g -Dtrust.storePass=tulpe",
+		"A=serve --api-key tulpe", "A=port 6379\nrequirepass tulpe\n", "A=machine db login ana password tulpe",
+		"A=db:5432:shop:ana:tulpe", "A=CREATE USER ana IDENTIFIED BY 'tulpe'", "A=jdbc:oracle:thin:ana/tulpe@db:1521/x",
+		"A=Authorization: Bearer 0123456789abcdef", "A=X-Api-Key: tulpe")
+	add(false, `A={"Host":"db","Password":""}`, `A={"password":null}`, `A={"password":{"minLength":12}}`,
+		`A={"password":"${DB_PASSWORD}"}`, "A=password: ${DB_PASSWORD}", `A={"passwordFile":"db"}`, `A={"token":3600}`,
+		`A={"password":"Enter your password"}`, "A=password:\n  file: db\n", "A=serve --password --verbose",
+		"A=<password></password>", "A=Forgot your password? Call us.", "A=proxy_pass http://db;")
+	return cases
+}
+
+func TestLooksLikePassword(t *testing.T) {
+	t.Parallel()
+	for _, c := range passwordEdgeCases() {
+		if got := looksLikePassword(c.Name, c.Value); got != c.IsPassword {
+			t.Errorf("%s=%q: got %v, want %v", c.Name, c.Value, got, c.IsPassword)
+		}
+	}
+}
+
+// previewCases returns settings that are not detected as passwords, and whether previews hide them.
+func previewCases() (cases []passwordCase) {
+	add := func(isHidden bool, settings ...string) {
+		for _, s := range settings {
+			name, value, _ := strings.Cut(s, "=")
+			cases = append(cases, passwordCase{name, value, isHidden})
+		}
+	}
+	add(true, "DB_PASSWORD=12345678", "PIN=1234", "DB_PASSWORD=/tulpe", "DB_PASSWORD=ssh-tulpe", "PASSWORD_HINT=tulpe",
+		"MAPS_KEY=tulpe", "NEXT_PUBLIC_API_KEY=tulpe", "SESSION_COOKIE=tulpe", "DBCREDS=tulpe", "SECRET_URL=https://x/tulpe",
+		"A=5e8d1c7f0a2b4963", "A=mKvXqLrTzNwY", "A=3c9f1f8e-6a0d-4a55-9c8e-2b7f4d1e0a6b", "A=https://tulpe@sentry.io/1",
+		"A=postgres://u:tul/pe@db/x", "A=ana:tulpe@db", "A=mysql -u ana -ptulpe", "A=curl -u ana:tulpe x",
+		`A={"pin":1234}`, "A=token: |\n  tulpe\n", "A=the password is tulpe")
+	add(false, "DB_HOST=10.0.0.7", "LEVEL=debug", "URL=https://shop.example.com/a?b=1", "MAIL=ana@example.com",
+		"PASSWORD=", "PASSWORD=(sealed)", "PASSWORD=${DB_PASSWORD}", "USE_AUTH=true", "TOKEN_TTL=15m", "MAX_TOKENS=4096",
+		"IMAGE=shop:1.2@sha256:5e8d1c7f0a2b4963", "GIT_SHA=5e8d1c7f0a2b4963", "SINCE=1700000000000",
+		"AGE_RECIPIENTS=age1q5e8d1c7f0a2b4963 age1z5e8d1c7f0a2b4963", `A={"host":"db","port":5432}`,
+		"PASSWORD=-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n-----END AGE ENCRYPTED FILE-----\n")
+	return cases
+}
+
+func TestMayBePassword(t *testing.T) {
+	t.Parallel()
+	for _, c := range previewCases() {
+		if got := mayBePassword(c.Name, c.Value); got != c.IsPassword || looksLikePassword(c.Name, c.Value) {
+			t.Errorf("%s=%q: got hidden %v, want %v without an offer to encrypt", c.Name, c.Value, got, c.IsPassword)
+		}
+	}
+	for _, c := range slices.Concat(documentedPasswords(t), passwordEdgeCases()) {
+		if c.IsPassword && !mayBePassword(c.Name, c.Value) {
+			t.Errorf("%s=%q is not hidden", c.Name, c.Value)
+		}
+	}
+	if !mayBePassword("A", strings.Repeat("a", maxPreviewScan+1)) {
+		t.Error("a value that is too large to scan is not hidden")
+	}
+}
+
+// TestPatternLists checks that the CLI finds every pattern in console/patterns.js.
+func TestPatternLists(t *testing.T) {
+	t.Parallel()
+	got := 0
+	for _, list := range patternLists {
+		got += len(list())
+	}
+	other := regexp.MustCompile(`(?m)^( *//.*|export const \w+ = \[|\]|)\n`)
+	if want := strings.Count(other.ReplaceAllString(patternsJS, ""), "\n"); got != want {
+		t.Errorf("got %d patterns, want %d", got, want)
+	}
+}
+
+// FuzzPasswordDetection checks that previews hide whatever is detected as a password.
+func FuzzPasswordDetection(f *testing.F) {
+	for _, c := range passwordEdgeCases() {
+		f.Add(c.Name, c.Value)
+	}
+	f.Fuzz(func(t *testing.T, name, value string) {
+		if looksLikePassword(name, value) && !mayBePassword(name, value) && !strings.Contains(value, "age1") {
+			t.Errorf("%s=%q is detected but not hidden", name, value)
+		}
+	})
+}
+
+// randomPasswords splices random pieces of the other cases, and labels the results with
+// looksLikePassword.
+func randomPasswords(t *testing.T) (cases []passwordCase) {
+	r, known := seededRand(t), append(documentedPasswords(t), passwordEdgeCases()...)
+	piece := func(s string) string {
+		from := r.IntN(len(s) + 1)
+		return s[from : from+r.IntN(len(s)-from+1)]
+	}
+	for range 5000 {
+		a, b := known[r.IntN(len(known))], known[r.IntN(len(known))]
+		name := a.Name + piece(b.Name)
+		value := piece(a.Value) + []string{"", " ", "\n", "=", "ü", "😀"}[r.IntN(6)] + piece(b.Value)
+		cases = append(cases, passwordCase{name, value, looksLikePassword(name, value)})
+	}
+	return cases
+}
+
+// TestPasswordDetectionProperties checks that a number or an empty value is never a password, and
+// that a value that is detected on its own is detected under any name.
+func TestPasswordDetectionProperties(t *testing.T) {
+	t.Parallel()
+	for _, c := range randomPasswords(t) {
+		if looksLikePassword(c.Name, "8080") || looksLikePassword(c.Name, "") {
+			t.Errorf("name %q: a number or an empty value is detected as a password", c.Name)
+		}
+		if looksLikePassword("A", c.Value) && !c.IsPassword {
+			t.Errorf("value %q is detected under the name A, but not under %q", c.Value, c.Name)
+		}
+	}
 }
