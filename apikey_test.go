@@ -217,50 +217,6 @@ func TestAPIKeyUpdates(t *testing.T) {
 	}
 }
 
-// TestAPIKeyRotationUnderLoad checks that a client that adopts each new secret sees no failures
-// during repeated rotations.
-func TestAPIKeyRotationUnderLoad(t *testing.T) {
-	t.Parallel()
-	c := sharedCluster(t)
-	c.nodes[0].put(t, "key-rotation", "k", "v")
-	var mu sync.Mutex
-	key := c.putAPIKey("key-rotation", `{"role":"reader","namespaces":["key-rotation"]}`)
-	stop, counts := make(chan struct{}), make(chan int)
-	for _, n := range c.nodes {
-		go func() {
-			count := 0
-			defer func() { counts <- count }()
-			for ; ; count++ {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				mu.Lock()
-				current := key
-				mu.Unlock()
-				if resp, err := do("GET", n.url+keyPath("key-rotation", "k")+"?stale", current, ""); err != nil || resp.status != http.StatusOK {
-					t.Errorf("on %s: got %v, %v; want 200", n.id, resp, err)
-					return
-				}
-			}
-		}()
-	}
-	for range 5 {
-		next := c.putAPIKey("key-rotation?rotate=1h", "")
-		mu.Lock()
-		key = next
-		mu.Unlock()
-	}
-	close(stop)
-	for range c.nodes {
-		if count := <-counts; count < 5 {
-			t.Errorf("got %d requests during the rotations, want at least 5", count)
-		}
-	}
-	c.deleteAPIKey("key-rotation")
-}
-
 // TestAPIKeysDuringLogReplay checks that a node that is rebuilding its state from the Raft log
 // returns 503 rather than 401 for unknown API keys.
 func TestAPIKeysDuringLogReplay(t *testing.T) {

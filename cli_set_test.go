@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -20,68 +19,6 @@ import (
 	"filippo.io/age"
 	"golang.org/x/sys/unix"
 )
-
-// trickyValues are values that careless quoting would corrupt or execute.
-var trickyValues = []string{
-	"", " ", "two words", " both ends ", "it's", `say "hi"`, `back\slash\`, "$(touch broken)", "`touch broken`",
-	"$HOME ${HOME}", "line\nfeed\n", "tab\there", "# no comment",
-	"a=b=c", "ü€😀", "'", `"`, `\`, "\r\n", `'"$x\`,
-}
-
-// TestValueRoundTrip checks that any value survives set, get, run and sourcing by a shell.
-func TestValueRoundTrip(t *testing.T) {
-	t.Parallel()
-	n := sharedNode(t)
-	s, ns := newShell(t, adminKey, n), "client-values"
-	args := []string{"set", ns, "-m", "one revision"}
-	for i, v := range trickyValues {
-		args = append(args, fmt.Sprintf("V%d=%s", i, v))
-	}
-	if got, want := s.mustRun(args...), fmt.Sprint(len(trickyValues), " changed, revision "); !strings.HasPrefix(got, want) {
-		t.Errorf("set: got %q, want prefix %q", got, want)
-	}
-	if got := n.lastEvent(t, ns).Comment; got != "one revision" {
-		t.Errorf("got comment %q, want the value of -m", got)
-	}
-	big := strings.Repeat("0123456789 '$x\n\\", 1<<16)[:1<<20]
-	if code, _, stderr := s.run("BIG="+shellQuote(big)+"\n", "set", ns); code != 0 {
-		t.Errorf("set of 1 MiB from standard input: %s", stderr)
-	}
-	if got := s.mustRun("get", ns, "BIG"); got != big {
-		t.Errorf("got a different value of %d bytes, want the original %d", len(got), len(big))
-	}
-	s.mustFail(1, "BIG is too large", "run", ns, "--", "true")
-	if code, _, stderr := s.run("", "set", ns, "BIG="+strings.Repeat("x", 100_000)); code != 0 {
-		t.Error(stderr)
-	}
-
-	code, envFile, stderr := s.run("", "get", ns)
-	if code != 0 || !isOneLineError("", stderr, "misread by dotenv (") {
-		t.Errorf("get: got exit code %d, %q; want 0 and a warning about dotenv", code, stderr)
-	}
-	writeFile(t, filepath.Join(s.dir, "all.env"), envFile)
-	for i, want := range trickyValues {
-		name := fmt.Sprintf("V%d", i)
-		if got := s.mustRun("get", ns, name); got != want {
-			t.Errorf("get: got %q, want %q", got, want)
-		}
-		script := fmt.Sprintf(`printf '%%s|' "$%s"`, name)
-		if got := s.mustRun("run", ns, "--", "sh", "-c", script); got != want+"|" {
-			t.Errorf("run: got %q, want %q", got, want+"|")
-		}
-		cmd := exec.Command("sh", "-c", `. ./all.env; `+script)
-		cmd.Dir = s.dir
-		if got, err := cmd.CombinedOutput(); err != nil || string(got) != want+"|" {
-			t.Errorf("sh: got %q, %v; want %q", got, err, want+"|")
-		}
-	}
-	if fileExists(filepath.Join(s.dir, "broken")) {
-		t.Error("a command in a value was executed")
-	}
-	if code, got, _ := s.run(envFile, "set", ns); code != 0 || got != "nothing to change\n" {
-		t.Errorf("importing the output of get: got exit code %d, %q; want no change", code, got)
-	}
-}
 
 // TestSetRequestCount checks that set costs two requests, a dry run and the write, and only one
 // append to the Raft log.

@@ -59,6 +59,7 @@ func setupScript(env *testscript.Env, bin string) error {
 	env.Setenv("HOME", tb.TempDir())
 	env.Setenv("PATH", bin+string(os.PathListSeparator)+env.Getenv("PATH"))
 	env.Setenv("TZ", "UTC")
+	env.Vars = append(env.Vars, childRuntimeEnv(tb)...)
 	env.Setenv("CONFMAN_NODE", manualNode)
 	env.Setenv("CONFMAN_URL", server.url)
 	env.Setenv("CONFMAN_KEY", adminKey)

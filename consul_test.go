@@ -233,36 +233,6 @@ func TestConsul(t *testing.T) {
 	}
 }
 
-// TestConsulLargeList checks that a list of several chunks is complete, and that a recursive delete
-// is limited to maxChanges keys.
-func TestConsulLargeList(t *testing.T) {
-	t.Parallel()
-	c := sharedCluster(t)
-	n, ns := c.followers()[0], "consul-many"
-	for i := range 3 {
-		var b strings.Builder
-		for j := range 4000 {
-			fmt.Fprintf(&b, `,"k/%05d":"%d"`, i*4000+j, i)
-		}
-		if a := n.request(t, "PATCH", "/api/v1/config/"+ns, "{"+b.String()[1:]+"}"); a.status != 200 {
-			t.Fatal(a)
-		}
-	}
-	all := consulKeys(t, consulRequest(t, n, "GET", "kv/"+ns+"/?recurse", adminKey, ""))
-	if len(all) != 12000 || all[0] != ns+"/k/00000=0" || all[11999] != ns+"/k/11999=2" {
-		t.Errorf("got %d entries starting with %s, want 12000", len(all), all[0])
-	}
-	if a := consulRequest(t, n, "DELETE", "kv/"+ns+"/k?recurse", adminKey, ""); a.status != http.StatusRequestEntityTooLarge {
-		t.Errorf("deleting 12,000 keys: got %v, want 413", a)
-	}
-	if a := consulRequest(t, n, "DELETE", "kv/"+ns+"/k/0?recurse", adminKey, ""); a.status != 200 {
-		t.Errorf("deleting 10,000 keys: got %v, want 200", a)
-	}
-	if all := consulKeys(t, consulRequest(t, n, "GET", "kv/"+ns+"?recurse", adminKey, "")); len(all) != 2000 {
-		t.Errorf("got %d remaining entries, want 2000", len(all))
-	}
-}
-
 // TestConsulBlockingQuery checks that a query blocks until its result changes, and then returns a
 // higher index.
 func TestConsulBlockingQuery(t *testing.T) {

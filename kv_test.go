@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,41 +17,6 @@ import (
 	"testing/synctest"
 	"time"
 )
-
-// TestMaxChangesPerWrite checks that a write may change maxChanges keys, but no more.
-func TestMaxChangesPerWrite(t *testing.T) {
-	t.Parallel()
-	n := sharedNode(t)
-	patch := func(keys int) string {
-		var b strings.Builder
-		for i := range keys {
-			fmt.Fprintf(&b, `,"k%05d":%d`, i, i)
-		}
-		return "{" + b.String()[1:] + "}"
-	}
-	a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1))
-	if a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "fewer keys at a time") {
-		t.Errorf("%d keys: got %v, want 413", maxChanges+1, a)
-	}
-	if a := n.request(t, "GET", "/api/v1/config/many-keys?consistent", ""); a.status != http.StatusNotFound {
-		t.Errorf("after the rejected write: got %v, want 404", a)
-	}
-	var done struct{ Revision, Changed uint64 }
-	a = n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges))
-	if json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
-		t.Fatalf("%d keys: got %v, want all changed", maxChanges, a)
-	}
-	for i, item := range n.listAll(t, "/api/v1/namespaces/many-keys/keys", url.Values{"limit": {"10000"}}) {
-		if want := fmt.Sprintf(`"k%05d"`, i); string(item) != want {
-			t.Fatalf("key %d is %s, want %s", i, item, want)
-		}
-	}
-	events := n.auditLog(t, "many-keys")
-	last := events[len(events)-1]
-	if len(events) != maxChanges || last.ID != fmt.Sprintf("%d-%d", done.Revision, maxChanges-1) {
-		t.Errorf("got %d events ending with %s, want %d of revision %d", len(events), last.ID, maxChanges, done.Revision)
-	}
-}
 
 // TestDryRun checks that no kind of dry run, on any node, appends to a Raft log.
 func TestDryRun(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -410,4 +411,212 @@ func TestRedactLongHistory(t *testing.T) {
 	if redactions != 2 {
 		t.Errorf("got %d redactions, want 2", redactions)
 	}
+}
+
+// TestValueRoundTrip checks that any value survives set, get, run and sourcing by a shell.
+func TestValueRoundTrip(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s, ns := newShell(t, adminKey, n), "client-values"
+	args := []string{"set", ns, "-m", "one revision"}
+	for i, v := range trickyValues {
+		args = append(args, fmt.Sprintf("V%d=%s", i, v))
+	}
+	if got, want := s.mustRun(args...), fmt.Sprint(len(trickyValues), " changed, revision "); !strings.HasPrefix(got, want) {
+		t.Errorf("set: got %q, want prefix %q", got, want)
+	}
+	if got := n.lastEvent(t, ns).Comment; got != "one revision" {
+		t.Errorf("got comment %q, want the value of -m", got)
+	}
+	big := strings.Repeat("0123456789 '$x\n\\", 1<<16)[:1<<20]
+	if code, _, stderr := s.run("BIG="+shellQuote(big)+"\n", "set", ns); code != 0 {
+		t.Errorf("set of 1 MiB from standard input: %s", stderr)
+	}
+	if got := s.mustRun("get", ns, "BIG"); got != big {
+		t.Errorf("got a different value of %d bytes, want the original %d", len(got), len(big))
+	}
+	s.mustFail(1, "BIG is too large", "run", ns, "--", "true")
+	if code, _, stderr := s.run("", "set", ns, "BIG="+strings.Repeat("x", 100_000)); code != 0 {
+		t.Error(stderr)
+	}
+
+	code, envFile, stderr := s.run("", "get", ns)
+	if code != 0 || !isOneLineError("", stderr, "misread by dotenv (") {
+		t.Errorf("get: got exit code %d, %q; want 0 and a warning about dotenv", code, stderr)
+	}
+	writeFile(t, filepath.Join(s.dir, "all.env"), envFile)
+	for i, want := range trickyValues {
+		name := fmt.Sprintf("V%d", i)
+		if got := s.mustRun("get", ns, name); got != want {
+			t.Errorf("get: got %q, want %q", got, want)
+		}
+		script := fmt.Sprintf(`printf '%%s|' "$%s"`, name)
+		if got := s.mustRun("run", ns, "--", "sh", "-c", script); got != want+"|" {
+			t.Errorf("run: got %q, want %q", got, want+"|")
+		}
+		cmd := exec.Command("sh", "-c", `. ./all.env; `+script)
+		cmd.Dir = s.dir
+		if got, err := cmd.CombinedOutput(); err != nil || string(got) != want+"|" {
+			t.Errorf("sh: got %q, %v; want %q", got, err, want+"|")
+		}
+	}
+	if fileExists(filepath.Join(s.dir, "broken")) {
+		t.Error("a command in a value was executed")
+	}
+	if code, got, _ := s.run(envFile, "set", ns); code != 0 || got != "nothing to change\n" {
+		t.Errorf("importing the output of get: got exit code %d, %q; want no change", code, got)
+	}
+}
+
+// TestConsulLargeList checks that a list of several chunks is complete, and that a recursive delete
+// is limited to maxChanges keys.
+func TestConsulLargeList(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	n, ns := c.followers()[0], "consul-many"
+	for i := range 3 {
+		var b strings.Builder
+		for j := range 4000 {
+			fmt.Fprintf(&b, `,"k/%05d":"%d"`, i*4000+j, i)
+		}
+		if a := n.request(t, "PATCH", "/api/v1/config/"+ns, "{"+b.String()[1:]+"}"); a.status != 200 {
+			t.Fatal(a)
+		}
+	}
+	all := consulKeys(t, consulRequest(t, n, "GET", "kv/"+ns+"/?recurse", adminKey, ""))
+	if len(all) != 12000 || all[0] != ns+"/k/00000=0" || all[11999] != ns+"/k/11999=2" {
+		t.Errorf("got %d entries starting with %s, want 12000", len(all), all[0])
+	}
+	if a := consulRequest(t, n, "DELETE", "kv/"+ns+"/k?recurse", adminKey, ""); a.status != http.StatusRequestEntityTooLarge {
+		t.Errorf("deleting 12,000 keys: got %v, want 413", a)
+	}
+	if a := consulRequest(t, n, "DELETE", "kv/"+ns+"/k/0?recurse", adminKey, ""); a.status != 200 {
+		t.Errorf("deleting 10,000 keys: got %v, want 200", a)
+	}
+	if all := consulKeys(t, consulRequest(t, n, "GET", "kv/"+ns+"?recurse", adminKey, "")); len(all) != 2000 {
+		t.Errorf("got %d remaining entries, want 2000", len(all))
+	}
+}
+
+// TestForwardLimits checks that forwarding accepts whatever the leader accepts directly: headers of
+// the maximum size, and many concurrent writes. A burst must not evict other handshakes on the
+// leader's Raft port.
+func TestForwardLimits(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	leader, followers := c.roles()
+	follower := followers[0]
+	header := []string{"X-API-Key: " + adminKey}
+	for range 16000 { // net/http adds a space to each of these
+		header = append(header, "a:")
+	}
+	for _, n := range []*node{leader, follower} {
+		eventually(t, waitTimeout, func() error {
+			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: header, body: []byte(`{"value":"v"}`)}
+			resp, err := r.send()
+			if err == nil && resp.status/100 != 2 {
+				err = fmt.Errorf("PUT on %s: got %v, want success", n.id, resp)
+			}
+			return err
+		})
+	}
+	_, before, err := follower.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	const clients = 2 * maxHandshakes
+	failures := make(chan string, clients)
+	var wg sync.WaitGroup
+	for i := range clients {
+		wg.Go(func() {
+			start := time.Now()
+			resp, err := do("PUT", follower.url+keyPath("passed-on", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i))
+			if (err != nil || resp.status/100 != 2) && time.Since(start) < c.requestTimeout() {
+				failures <- fmt.Sprint(resp, err)
+			}
+		})
+	}
+	wg.Wait()
+	_, after, err := follower.status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(failures) > 0 && after.Term == before.Term { // an election can happen at any time
+		t.Errorf("%d of %d concurrent writes failed; the first got %s", len(failures), clients, <-failures)
+	}
+}
+
+// TestMaxChangesPerWrite checks that a write may change maxChanges keys, but no more.
+func TestMaxChangesPerWrite(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	patch := func(keys int) string {
+		var b strings.Builder
+		for i := range keys {
+			fmt.Fprintf(&b, `,"k%05d":%d`, i, i)
+		}
+		return "{" + b.String()[1:] + "}"
+	}
+	a := n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges+1))
+	if a.status != http.StatusRequestEntityTooLarge || !strings.Contains(string(a.body), "fewer keys at a time") {
+		t.Errorf("%d keys: got %v, want 413", maxChanges+1, a)
+	}
+	if a := n.request(t, "GET", "/api/v1/config/many-keys?consistent", ""); a.status != http.StatusNotFound {
+		t.Errorf("after the rejected write: got %v, want 404", a)
+	}
+	var done struct{ Revision, Changed uint64 }
+	a = n.request(t, "PATCH", "/api/v1/config/many-keys", patch(maxChanges))
+	if json.Unmarshal(a.body, &done) != nil || done.Changed != maxChanges {
+		t.Fatalf("%d keys: got %v, want all changed", maxChanges, a)
+	}
+	for i, item := range n.listAll(t, "/api/v1/namespaces/many-keys/keys", url.Values{"limit": {"10000"}}) {
+		if want := fmt.Sprintf(`"k%05d"`, i); string(item) != want {
+			t.Fatalf("key %d is %s, want %s", i, item, want)
+		}
+	}
+	events := n.auditLog(t, "many-keys")
+	last := events[len(events)-1]
+	if len(events) != maxChanges || last.ID != fmt.Sprintf("%d-%d", done.Revision, maxChanges-1) {
+		t.Errorf("got %d events ending with %s, want %d of revision %d", len(events), last.ID, maxChanges, done.Revision)
+	}
+}
+
+// TestLowOpenFileLimit checks that a node lowers its connection limit to reserve file descriptors,
+// and that a client that never finishes its request cannot block shutdown.
+func TestLowOpenFileLimit(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	n := c.nodes[0]
+	exe, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.exe = filepath.Join(t.TempDir(), "few-files")
+	if err := os.WriteFile(n.exe, []byte("#!/bin/sh\nulimit -n 1100\nexec '"+exe+"' \"$@\"\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	c.start()
+	if !strings.Contains(n.logOutput(), "fewer connections than Limits.MaxConnections") || !strings.Contains(n.logOutput(), "connections=550") {
+		t.Errorf("want a warning about a limit of 550 connections, got log: %s", n.logOutput())
+	}
+	stalled := newRawConn(t, n)
+	stalled.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", "100")
+	if resp, err := stalled.response(); err != nil || resp.status != http.StatusContinue {
+		t.Fatalf("PUT with Expect: got %v, %v, want 100 Continue", resp, err)
+	}
+	for range 600 {
+		newRawConn(t, n)
+	}
+	n.put(t, "app", "k", "beside 600 idle clients")
+	n.stop()
+	if !strings.Contains(n.logOutput(), "aborting open requests") {
+		t.Errorf("want a warning about the aborted request, got log: %s", n.logOutput())
+	}
+}
+
+// trickyValues are values that careless quoting would corrupt or execute.
+var trickyValues = []string{
+	"", " ", "two words", " both ends ", "it's", `say "hi"`, `back\slash\`, "$(touch broken)", "`touch broken`",
+	"$HOME ${HOME}", "line\nfeed\n", "tab\there", "# no comment",
+	"a=b=c", "ü€😀", "'", `"`, `\`, "\r\n", `'"$x\`,
 }

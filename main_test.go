@@ -97,39 +97,6 @@ func TestShutdownServesAcceptedConnections(t *testing.T) {
 	n.waitForExit()
 }
 
-// TestLowOpenFileLimit checks that a node lowers its connection limit to reserve file descriptors,
-// and that a client that never finishes its request cannot block shutdown.
-func TestLowOpenFileLimit(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1)
-	n := c.nodes[0]
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.exe = filepath.Join(t.TempDir(), "few-files")
-	if err := os.WriteFile(n.exe, []byte("#!/bin/sh\nulimit -n 1100\nexec '"+exe+"' \"$@\"\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	c.start()
-	if !strings.Contains(n.logOutput(), "fewer connections than Limits.MaxConnections") || !strings.Contains(n.logOutput(), "connections=550") {
-		t.Errorf("want a warning about a limit of 550 connections, got log: %s", n.logOutput())
-	}
-	stalled := newRawConn(t, n)
-	stalled.send("PUT", keyPath("app", "k"), "", "Expect", "100-continue", "Content-Length", "100")
-	if resp, err := stalled.response(); err != nil || resp.status != http.StatusContinue {
-		t.Fatalf("PUT with Expect: got %v, %v, want 100 Continue", resp, err)
-	}
-	for range 600 {
-		newRawConn(t, n)
-	}
-	n.put(t, "app", "k", "beside 600 idle clients")
-	n.stop()
-	if !strings.Contains(n.logOutput(), "aborting open requests") {
-		t.Errorf("want a warning about the aborted request, got log: %s", n.logOutput())
-	}
-}
-
 // TestConfirmStart checks that a bare "confman" on a terminal prompts once before it creates a
 // second server. It also checks that Git ignores the new data, but not an existing ./data.
 func TestConfirmStart(t *testing.T) {

@@ -505,54 +505,6 @@ func TestForwardDeadline(t *testing.T) {
 	}
 }
 
-// TestForwardLimits checks that forwarding accepts whatever the leader accepts directly: headers of
-// the maximum size, and many concurrent writes. A burst must not evict other handshakes on the
-// leader's Raft port.
-func TestForwardLimits(t *testing.T) {
-	t.Parallel()
-	c := sharedCluster(t)
-	leader, followers := c.roles()
-	follower := followers[0]
-	header := []string{"X-API-Key: " + adminKey}
-	for range 16000 { // net/http adds a space to each of these
-		header = append(header, "a:")
-	}
-	for _, n := range []*node{leader, follower} {
-		eventually(t, waitTimeout, func() error {
-			r := &rawRequest{node: n, method: "PUT", target: keyPath("passed-on", n.id), header: header, body: []byte(`{"value":"v"}`)}
-			resp, err := r.send()
-			if err == nil && resp.status/100 != 2 {
-				err = fmt.Errorf("PUT on %s: got %v, want success", n.id, resp)
-			}
-			return err
-		})
-	}
-	_, before, err := follower.status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	const clients = 2 * maxHandshakes
-	failures := make(chan string, clients)
-	var wg sync.WaitGroup
-	for i := range clients {
-		wg.Go(func() {
-			start := time.Now()
-			resp, err := do("PUT", follower.url+keyPath("passed-on", "k"), adminKey, fmt.Sprintf(`{"value":"%d"}`, i))
-			if (err != nil || resp.status/100 != 2) && time.Since(start) < c.requestTimeout() {
-				failures <- fmt.Sprint(resp, err)
-			}
-		})
-	}
-	wg.Wait()
-	_, after, err := follower.status()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(failures) > 0 && after.Term == before.Term { // an election can happen at any time
-		t.Errorf("%d of %d concurrent writes failed; the first got %s", len(failures), clients, <-failures)
-	}
-}
-
 // Tests of the read index, which makes reads linearizable.
 
 // A pausableFSM applies nothing while it is locked.

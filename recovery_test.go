@@ -18,6 +18,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -1008,4 +1009,84 @@ func TestCorruptPages(t *testing.T) {
 	if outcomes["in use, returned an error"] == 0 || outcomes["rebuilding after damage"] == 0 {
 		t.Error("want at least one read error and one rebuild")
 	}
+}
+
+// TestCommandsDuringOutage takes a cluster from healthy to one node without a quorum.
+func TestCommandsDuringOutage(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, withConfig("Cluster", "MaxStaleness", 1000))
+	survivor, others := c.roles()
+	s := newShell(t, adminKey, survivor)
+	s.mustRun("set", "common", "A=0", "B=2")
+	s.mustRun("set", "web", "A=1")
+	s.waitForStatusOutput(0, `^node1 .* ok\nnode2 .* ok\nnode3 .* ok$`, ` leader `)
+	forms := [][]string{
+		{"web"}, {"web", "A"}, {"web", "-json"}, {"web", "A", "-json"}, {"web", "-map"}, {"web", "-plain"},
+		{"web", "-where"}, {"common,web"}, {"common,web", "B"}, {"common@1"}, {"common@1,web"}, {"web@-0s"},
+	}
+	var want []string
+	for _, form := range forms {
+		want = append(want, s.mustRun(append([]string{"get"}, form...)...))
+	}
+
+	others[0].kill()
+	s.waitForStatusOutput(1, `^`+others[0].id+` .* unreachable$`, `^`+others[1].id+` .* ok$`)
+	if _, stdout, _ := s.run("", "status", "-json"); !strings.Contains(stdout, `"healthy":false,"quorum":true`) {
+		t.Errorf("with one node down: got %s, want an unhealthy cluster with a quorum", stdout)
+	}
+	s.mustFail(1, "add -force", "node", "rm", others[1].id)
+
+	others[1].kill()
+	s.waitForStatusOutput(1, `^`+survivor.id+` .* no leader, stale for `, `has no quorum`)
+	for i, form := range forms {
+		if got := s.mustRun(append([]string{"get", "-stale"}, form...)...); got != want[i] {
+			t.Errorf("get -stale %q: got %q, want %q", form, got, want[i])
+		}
+	}
+	s.mustFail(1, "confman ls", "get", "-stale", "typo")
+	s.mustFail(1, "not found", "get", "-stale", "web,typo")
+}
+
+// TestAPIKeyRotationUnderLoad checks that a client that adopts each new secret sees no failures
+// during repeated rotations.
+func TestAPIKeyRotationUnderLoad(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	c.nodes[0].put(t, "key-rotation", "k", "v")
+	var mu sync.Mutex
+	key := c.putAPIKey("key-rotation", `{"role":"reader","namespaces":["key-rotation"]}`)
+	stop, counts := make(chan struct{}), make(chan int)
+	for _, n := range c.nodes {
+		go func() {
+			count := 0
+			defer func() { counts <- count }()
+			for ; ; count++ {
+				select {
+				case <-stop:
+					return
+				default:
+				}
+				mu.Lock()
+				current := key
+				mu.Unlock()
+				if resp, err := do("GET", n.url+keyPath("key-rotation", "k")+"?stale", current, ""); err != nil || resp.status != http.StatusOK {
+					t.Errorf("on %s: got %v, %v; want 200", n.id, resp, err)
+					return
+				}
+			}
+		}()
+	}
+	for range 5 {
+		next := c.putAPIKey("key-rotation?rotate=1h", "")
+		mu.Lock()
+		key = next
+		mu.Unlock()
+	}
+	close(stop)
+	for range c.nodes {
+		if count := <-counts; count < 5 {
+			t.Errorf("got %d requests during the rotations, want at least 5", count)
+		}
+	}
+	c.deleteAPIKey("key-rotation")
 }

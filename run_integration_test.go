@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -927,4 +928,191 @@ func TestRun(t *testing.T) {
 	c.deleteAPIKey("program")
 	c.waitKeyKnown(strings.TrimPrefix(s.env[2], "CONFMAN_KEY="), false)
 	s.mustFail(1, "API key", "run", "web", "--", "true")
+}
+
+// TestRunBehindCaptivePortal checks that behind a captive portal the child starts with cached
+// settings, and the cache stays intact.
+func TestRunBehindCaptivePortal(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-sign-in"
+	n.put(t, ns, "LEVEL", "1")
+	proxy := newNodeProxy(t, n)
+	var signedIn atomic.Bool
+	signedIn.Store(true)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if signedIn.Load() {
+			proxy.ServeHTTP(w, r)
+		} else {
+			serveCaptivePortal(w, r)
+		}
+	})
+	s := newShell(t, adminKey, &node{url: url})
+	s.mustRun("run", ns, "--", "true")
+	signedIn.Store(false)
+	svc := s.startService(ns, "--", "sh", "-c", noteScript)
+	uncached := newShell(t, adminKey, &node{url: url}).startService(ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	svc.waitForStderr("without a Confman-Node header")
+	svc.stop(7)
+	cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", ns+"*"))
+	if len(cached) != 1 || !strings.Contains(text(t, cached[0]), `"LEVEL":"1"`) {
+		t.Errorf("got cache files %q, want one with LEVEL=1", cached)
+	}
+
+	// Without a cache, the child does not start.
+	uncached.waitForExit(1)
+	if len(uncached.readNotes()) > 0 || !strings.Contains(uncached.errorOutput(), "without a Confman-Node header") {
+		t.Errorf("without a cache: got starts %q and stderr %q, want no start", uncached.readNotes(), uncached.errorOutput())
+	}
+}
+
+// TestRunEmptyAndDeletedNamespaces checks that some namespaces, but not all, may be empty or
+// deleted, and that one that never existed is an error.
+func TestRunEmptyAndDeletedNamespaces(t *testing.T) {
+	t.Parallel()
+	n := sharedCluster(t).nodes[0]
+	s := newShell(t, adminKey, sharedCluster(t).nodes...)
+	n.put(t, "run-layers-common", "LEVEL", "common")
+	n.put(t, "run-layers-shop", "LEVEL", "shop")
+
+	svc := s.startService("run-layers-common,run-layers-shop", "--", "sh", "-c", noteScript)
+	svc.waitForNote("shop")
+	n.delete(t, "run-layers-shop", "LEVEL")
+	svc.waitForNote("common")
+	if resp := n.request(t, "DELETE", "/api/v1/namespaces/run-layers-shop", ""); resp.status != http.StatusNoContent {
+		t.Fatalf("deleting the namespace: got %v, want 204", resp)
+	}
+	if out := s.mustRun("run", "run-layers-common,run-layers-shop", "--", "sh", "-c", `echo "$LEVEL"`); out != "common\n" {
+		t.Errorf("with a deleted namespace: got LEVEL %q, want common", out)
+	}
+	n.put(t, "run-layers-shop", "LEVEL", "again")
+	svc.waitForNote("again")
+	n.delete(t, "run-layers-shop", "LEVEL")
+	svc.waitForNote("common")
+	n.delete(t, "run-layers-common", "LEVEL")
+	svc.waitForStderr("keeping the current settings")
+	s.mustFail(1, "confman set", "run", "run-layers-common,run-layers-shop", "--", "true")
+	svc.stop(7)
+	s.mustFail(1, "run-layers-comon not found", "run", "run-layers-comon,run-layers-shop", "--", "true")
+}
+
+// TestRunSecrets checks that an application keeps running when a secret is only re-encrypted, or
+// can no longer be decrypted.
+func TestRunSecrets(t *testing.T) {
+	t.Parallel()
+	s := newShell(t, adminKey, sharedCluster(t).leader())
+	public := s.newAgeKey("age.key")
+	s.mustRun("set", "sealed", "AGE_RECIPIENTS="+public)
+	s.okWithStderr("encrypted to", "one", "set", "sealed", "-secret", "LEVEL")
+	app := s.startService("sealed", "--", "sh", "-c", noteScript)
+	app.waitForNote("one")
+
+	bob := newShell(t, adminKey, sharedCluster(t).leader())
+	bobPublic := bob.newAgeKey("bob.key")
+	s.okWithStderr("reseal", "", "set", "sealed", "AGE_RECIPIENTS="+public+" "+bobPublic)
+	s.okWithStderr("2 recipients", "", "reseal", "sealed")
+	s.okWithStderr("removing recipients "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bobPublic)
+	bob.okWithStderr("1 recipient", "two", "set", "sealed", "-secret", "LEVEL")
+	app.waitForStderr("cannot decrypt LEVEL: it is encrypted for other recipients")
+	s.okWithStderr("removing recipients", "", "set", "sealed", "AGE_RECIPIENTS="+public)
+	s.okWithStderr("1 recipient", "three", "set", "sealed", "-secret", "LEVEL")
+	app.waitForNote("three")
+	if starts := app.readNotes(); len(starts) != 2 {
+		t.Errorf("got starts with %q, want two", starts)
+	}
+
+	// Without the private key the application is not started, not even from cached settings.
+	eventually(t, waitTimeout, func() error {
+		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
+		if len(files) < 2 {
+			return fmt.Errorf("got cache files %q, want two", files)
+		}
+		return nil
+	})
+	app.stop(7)
+	s.mustRun("set", "sealed", "OTHER=1")
+	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "lost.key"))
+	app = s.startService("sealed", "--", "sh", "-c", noteScript)
+	app.waitForStderr("cannot decrypt LEVEL")
+	if got := app.errorOutput(); strings.Contains(got, "starting with") {
+		t.Errorf("without the private key: got %q, want no start", got)
+	}
+}
+
+// TestRunRollsBackFailedChange checks that a child that fails after a change is restarted with its
+// previous settings, and still receives the next change.
+func TestRunRollsBackFailedChange(t *testing.T) {
+	t.Parallel()
+	c := sharedSingle(t)
+	n, ns := c.nodes[0], "run-back"
+	s := newShell(t, adminKey, c.nodes...)
+	n.put(t, ns, "LEVEL", "1")
+	svc := s.startService(ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "2")
+	svc.waitForNote("2")
+	n.put(t, ns, "LEVEL", "bad")
+	revision := n.lastEvent(t, ns).Revision
+	svc.waitForStderr(fmt.Sprintf("%s@%d (LEVEL)", ns, revision))
+	svc.waitForNote("2")
+	if starts := strings.Join(svc.readNotes(), " "); starts != "1 2 bad 2" {
+		t.Errorf("got starts %q, want 1 2 bad 2", starts)
+	}
+
+	// Invalid settings leave the child running, and the warning names the key.
+	n.put(t, ns, "LARGE", strings.Repeat("x", maxVariableSize))
+	svc.waitForStderr("LARGE is too large")
+	n.delete(t, ns, "LARGE")
+	n.put(t, ns, "LEVEL", "3")
+	svc.waitForNote("3")
+
+	// After probation, the settings are cached as the fallback for the next start.
+	eventually(t, waitTimeout, func() error {
+		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
+		cached := 0 // one file for the namespace, one for this service
+		for _, name := range files {
+			if b, _ := os.ReadFile(name); strings.Contains(string(b), `"LEVEL":"3"`) {
+				cached++
+			}
+		}
+		if cached != 2 {
+			return fmt.Errorf("%d of %q have the latest settings, want 2", cached, files)
+		}
+		return nil
+	})
+	n.put(t, ns, "LEVEL", "bad")
+	eventually(t, waitTimeout, func() error {
+		if starts := strings.Join(svc.readNotes(), " "); !strings.HasSuffix(starts, "3 bad 3") {
+			return fmt.Errorf("got starts %q, want 3 bad 3 last", starts)
+		}
+		return nil
+	})
+	svc.stop(7)
+	svc = s.startService(ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("3")
+	if starts := strings.Join(svc.readNotes(), " "); starts != "bad 3" {
+		t.Errorf("after a new supervisor: got starts %q, want bad 3", starts)
+	}
+	svc.stop(7)
+
+	// A child that dies from the reload signal is rolled back too.
+	n.put(t, ns, "LEVEL", "4")
+	svc = s.startService("-signal", "HUP", ns, "--", "sh", "-c", `trap 'kill $!; exit 7' TERM; echo "$LEVEL" >>notes; sleep 600 & wait`)
+	svc.waitForNote("4")
+	n.put(t, ns, "LEVEL", "5")
+	eventually(t, waitTimeout, func() error {
+		if starts := strings.Join(svc.readNotes(), " "); starts != "4 4" {
+			return fmt.Errorf("got starts %q, want 4 4", starts)
+		}
+		return nil
+	})
+	svc.stop(7)
+
+	n.put(t, ns, "LEVEL", "bad")
+
+	// A different command has no fallback, so it just fails.
+	code, out, stderr := s.run("", "run", ns, "--", "sh", "-c", `echo "$LEVEL"; exit 3`)
+	if code != 3 || out != "bad\n" || benignNotes.ReplaceAllString(stderr, "") != "" {
+		t.Errorf("got status %d, stdout %q, stderr %q; want 3, bad and no warning", code, out, stderr)
+	}
 }

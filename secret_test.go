@@ -256,49 +256,6 @@ func (s *shell) wantInTerminal(wantCode int, phrase string, reply func(string) s
 	return out
 }
 
-// TestRunSecrets checks that an application keeps running when a secret is only re-encrypted, or
-// can no longer be decrypted.
-func TestRunSecrets(t *testing.T) {
-	t.Parallel()
-	s := newShell(t, adminKey, sharedCluster(t).leader())
-	public := s.newAgeKey("age.key")
-	s.mustRun("set", "sealed", "AGE_RECIPIENTS="+public)
-	s.okWithStderr("encrypted to", "one", "set", "sealed", "-secret", "LEVEL")
-	app := s.startService("sealed", "--", "sh", "-c", noteScript)
-	app.waitForNote("one")
-
-	bob := newShell(t, adminKey, sharedCluster(t).leader())
-	bobPublic := bob.newAgeKey("bob.key")
-	s.okWithStderr("reseal", "", "set", "sealed", "AGE_RECIPIENTS="+public+" "+bobPublic)
-	s.okWithStderr("2 recipients", "", "reseal", "sealed")
-	s.okWithStderr("removing recipients "+public, "", "set", "sealed", "AGE_RECIPIENTS="+bobPublic)
-	bob.okWithStderr("1 recipient", "two", "set", "sealed", "-secret", "LEVEL")
-	app.waitForStderr("cannot decrypt LEVEL: it is encrypted for other recipients")
-	s.okWithStderr("removing recipients", "", "set", "sealed", "AGE_RECIPIENTS="+public)
-	s.okWithStderr("1 recipient", "three", "set", "sealed", "-secret", "LEVEL")
-	app.waitForNote("three")
-	if starts := app.readNotes(); len(starts) != 2 {
-		t.Errorf("got starts with %q, want two", starts)
-	}
-
-	// Without the private key the application is not started, not even from cached settings.
-	eventually(t, waitTimeout, func() error {
-		files, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json"))
-		if len(files) < 2 {
-			return fmt.Errorf("got cache files %q, want two", files)
-		}
-		return nil
-	})
-	app.stop(7)
-	s.mustRun("set", "sealed", "OTHER=1")
-	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "lost.key"))
-	app = s.startService("sealed", "--", "sh", "-c", noteScript)
-	app.waitForStderr("cannot decrypt LEVEL")
-	if got := app.errorOutput(); strings.Contains(got, "starting with") {
-		t.Errorf("without the private key: got %q, want no start", got)
-	}
-}
-
 // TestSharePrompts checks that the confirmation prompts identify the public key, and warn users who
 // would lose their own access.
 func TestSharePrompts(t *testing.T) {
