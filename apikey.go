@@ -595,12 +595,13 @@ func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
 }
 
 // unmatchedWarning returns a warning about the patterns that match no existing namespace, or "".
+// Unlike detail and notes, the warning field is not free to change, so keep its wording.
 func (a *authenticator) unmatchedWarning(namespaces []string) (warning string, err error) {
 	var missing []string
 	err = a.store.view(func(v *view) error {
 		for _, p := range namespaces {
 			if !v.hasNamespace(p) {
-				missing = append(missing, fmt.Sprintf("namespace %s does not exist yet", p))
+				missing = append(missing, fmt.Sprintf(frozenNoNamespace+" yet", p))
 			}
 		}
 		return nil

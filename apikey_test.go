@@ -85,7 +85,7 @@ func TestAPIKeyErrors(t *testing.T) {
 		{"PUT", "ci?rotate=1h", adminKey, "", 404, "no key ci"},
 		{"PUT", "boss?rotate=soon", adminKey, "", 400, "rotate"},
 		{"DELETE", "ci", adminKey, "", 404, "no key ci"},
-		{"PUT", "ci", adminKey, `{"role":"reader","namespaces":["web","team-*"]}`, 201, "web does not exist yet; namespace team-* does not"},
+		{"PUT", "ci", adminKey, `{"role":"reader","namespaces":["web","team-*"]}`, 201, "no namespace web yet; there is no namespace team-* yet"},
 		{"DELETE", "boss", boss, "", 409, "?force"},
 		{"PUT", "boss", boss, `{"role":"reader"}`, 409, "?force"},
 		{"PUT", "boss", boss, `{"role":"admin","principal":"ana@ops"}`, 200, "ana@ops"},
