@@ -130,7 +130,7 @@ func setParallel() {
 	if explicit {
 		return
 	}
-	perCore := 8
+	perCore := 12
 	if raceEnabled || withIntegration { // the race detector and browsers need far more CPU time
 		perCore = 3
 	}

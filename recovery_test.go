@@ -1090,3 +1090,48 @@ func TestAPIKeyRotationUnderLoad(t *testing.T) {
 	}
 	c.deleteAPIKey("key-rotation")
 }
+
+// TestSplitBrain checks that two clusters with the same node IDs leave each other's data alone,
+// whichever has the longer log or the later term.
+func TestSplitBrain(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		oldKeys, newKeys int
+		laterTerm        bool
+	}{
+		"longer log and later term": {oldKeys: 9, newKeys: 2, laterTerm: true},
+		"shorter log":               {oldKeys: 2, newKeys: 9},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, original := startSecondCluster(t, tc.oldKeys)
+			for i := range tc.newKeys {
+				c.nodes[0].put(t, "new", fmt.Sprint("k", i), "v")
+			}
+			c.converge()
+			survivor := c.nodes[2]
+			if tc.laterTerm {
+				survivor.setTerm(1000)
+			}
+			survivor.start()
+			survivor.waitForStatus(t, http.StatusServiceUnavailable, fmt.Sprintf(
+				"node3 is at revision %[1]d with %[1]d keys, node1 is at revision %[2]d with %[2]d keys", tc.oldKeys, tc.newKeys))
+
+			c.nodes[0].put(t, "new", "later", "v")
+			if _, st, err := c.nodes[0].status(); err != nil || st.Term >= 1000 {
+				t.Errorf("the second cluster adopted the survivor's term: %+v, %v", st, err)
+			}
+			if b := survivor.backup(t, "?stale"); b.hash != original.Hash {
+				t.Errorf("the survivor's backup has hash %s, want %s", b.hash, original.Hash)
+			}
+			if _, st, _ := survivor.status(); strings.Contains(st.Reason, "directory") {
+				t.Errorf("the reason advises discarding data: %s", st.Reason)
+			}
+
+			survivor.stop()
+			survivor.wipe()
+			survivor.start()
+			c.waitReady()
+		})
+	}
+}
