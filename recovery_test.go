@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -1133,5 +1134,36 @@ func TestSplitBrain(t *testing.T) {
 			survivor.start()
 			c.waitReady()
 		})
+	}
+}
+
+// startSecondCluster writes oldKeys keys to a cluster, stops it, and lets node1 and node2 form a
+// second cluster from empty directories. node3 stays down with the original data.
+func startSecondCluster(t *testing.T, oldKeys int, edits ...edit) (*cluster, readyDoc) {
+	t.Helper()
+	c := startCluster(t, 3, append(edits, fastElections)...)
+	c.expectedErrors = []string{"different history"}
+	for i := range oldKeys {
+		c.nodes[0].put(t, "old", fmt.Sprint("k", i), "v")
+	}
+	original := c.converge()
+	c.stop()
+	for _, n := range c.nodes[:2] {
+		n.wipe()
+		n.start()
+	}
+	c.waitReady()
+	return c, original
+}
+
+// setTerm changes the Raft term of a stopped node.
+func (n *node) setTerm(term uint64) {
+	n.tb.Helper()
+	logs, err := openRaftLog(newDisk(n.data, 0, slog.New(slog.DiscardHandler), nil), nil)
+	if err != nil {
+		n.tb.Fatal(err)
+	}
+	if err := errors.Join(logs.SetUint64([]byte("CurrentTerm"), term), logs.db.Close()); err != nil {
+		n.tb.Fatal(err)
 	}
 }
