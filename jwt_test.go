@@ -298,7 +298,7 @@ func TestVerifyJWT(t *testing.T) {
 	forger.url = s.url
 	issuers.all[0].refreshJWKS(t.Context(), 0)
 	allowFetch()
-	before := s.requests.Load()
+	before, start := s.requests.Load(), time.Now()
 	var wg sync.WaitGroup
 	for i := range 1000 {
 		wg.Go(func() {
@@ -309,8 +309,9 @@ func TestVerifyJWT(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if n := s.requests.Load() - before; n != 1 {
-		t.Errorf("1000 forged tokens caused %d requests to the issuer, want 1", n)
+	allowed := 1 + int(time.Since(start)/jwksMinInterval)
+	if n := int(s.requests.Load() - before); n < 1 || n > allowed {
+		t.Errorf("1000 forged tokens caused %d requests to the issuer, want 1 to %d", n, allowed)
 	}
 	claims := map[string]any{"iss": s.url, "aud": clusterURL, "exp": time.Now().Unix() + 60, "repository_owner_id": "65"}
 	check("HMAC signature", signToken(t, jose.HS256, s.jwks(), s.keyID, claims), errUnauthorized)

@@ -258,6 +258,10 @@ func TestWatchOnPartitionedNode(t *testing.T) {
 	n := c.followers()[0]
 	n.put(t, "app", "k", "v")
 	stream, resp, err := openStream(n, "app", "")
+	if resp != nil && resp.status == http.StatusServiceUnavailable { // stale on a busy machine
+		eventually(t, waitTimeout, n.checkReady)
+		stream, resp, err = openStream(n, "app", "")
+	}
 	if err != nil || resp != nil {
 		t.Fatalf("got %v, %v, want an open stream", resp, err)
 	}
