@@ -273,6 +273,11 @@ func (c *request) checkValue(value, typ string) error {
 		return errTooLarge.errorf("the value is %d bytes, over the limit of %d; "+
 			"raise Limits.MaxValueBytes, or store the data elsewhere and its URL here", len(value), limit)
 	}
+	return checkType(value, typ)
+}
+
+// checkType validates the name of a type, and a value against that type.
+func checkType(value, typ string) error {
 	if !typeNamePattern.MatchString(typ) {
 		return errInvalidValue.quotef("invalid type %q; it must match [a-z][a-z0-9.+-]{0,31}", truncate(typ, 40))
 	}

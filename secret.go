@@ -136,6 +136,20 @@ func decryptSecret(secret string) (string, error) {
 	return string(value), nil
 }
 
+// decryptWithType is like decryptSecret, but also returns the type that the value had before it was
+// encrypted. That is "string" if the label records none, or one for which the value is invalid.
+func decryptWithType(secret string) (value, typ string, err error) {
+	value, err = decryptSecret(secret)
+	if err != nil {
+		return "", "", err
+	}
+	typ = readLabel(secret).typ
+	if checkType(value, typ) != nil {
+		typ = "string"
+	}
+	return value, typ, nil
+}
+
 // loadIdentities returns the user's private keys. It can return both keys and an error, which then
 // describes the last file that yielded none.
 func loadIdentities() (identities []age.Identity, lastErr error) {
