@@ -1,0 +1,613 @@
+// This file maps JSON, YAML, TOML and properties files to keys and back. Each format is parsed into
+// a tree of docNodes, whose leaves become keys; rendering rebuilds the tree from the keys. The
+// formats other than JSON are in yaml.go, toml.go and properties.go. Messages name lines and keys
+// but never quote a value, which may be a secret.
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// A typedValue is the value of a key together with its type.
+type typedValue struct {
+	Value string `json:"value"`
+	Type  string `json:"type"`
+}
+
+// A fileFormat is the syntax of a configuration file.
+type fileFormat string
+
+const (
+	formatEnv        fileFormat = "env"
+	formatJSON       fileFormat = "json"
+	formatYAML       fileFormat = "yaml"
+	formatTOML       fileFormat = "toml"
+	formatProperties fileFormat = "properties"
+)
+
+// parseFormat returns the format with the given name or extension, in any letter case.
+func parseFormat(name string) (fileFormat, error) {
+	switch f := fileFormat(strings.ToLower(name)); f {
+	case formatEnv, formatJSON, formatYAML, formatTOML, formatProperties:
+		return f, nil
+	case "yml":
+		return formatYAML, nil
+	}
+	return "", errBadRequest.quotef("unknown format %q; use env, json, yaml, toml or properties", truncate(name, 40))
+}
+
+// formatOfPath returns the format that a file's extension implies.
+func formatOfPath(path string) (f fileFormat, ok bool) {
+	f, err := parseFormat(strings.TrimPrefix(filepath.Ext(path), "."))
+	return f, err == nil
+}
+
+// Limits on a rendered document, which is built in memory and can be far larger than its values.
+const (
+	maxDocumentBytes = 64 << 20
+	maxDocumentNodes = 1_000_000
+)
+
+var (
+	errNoKeys           = errBadRequest.errorf("the file has no keys; nothing was changed")
+	errTooManyKeys      = errTooLarge.errorf("the file has more than %d keys; split it", maxChanges)
+	errDocumentTooLarge = errTooLarge.errorf("the document exceeds the limit of %d values or %d bytes; split it",
+		maxDocumentNodes, maxDocumentBytes)
+)
+
+// lineErrorf reports invalid input on a line of a file.
+func lineErrorf(line int, format string, args ...any) error {
+	return errBadRequest.quotef("line %d: %s", line, fmt.Sprintf(format, args...))
+}
+
+func depthError(line int) error {
+	return lineErrorf(line, "more than %d levels of nesting", maxJSONDepth)
+}
+
+func duplicateKeyError(line int, name string, firstLine int) error {
+	return lineErrorf(line, "duplicate key %q, first set on line %d", truncate(name, 100), firstLine)
+}
+
+// A nodeKind is the kind of a docNode. For a scalar, it is also the type of the key.
+type nodeKind string
+
+const (
+	kindString   nodeKind = "string"
+	kindNumber   nodeKind = "number"
+	kindBool     nodeKind = "bool"
+	kindDatetime nodeKind = "datetime"
+	kindNull     nodeKind = "null"
+	kindArray    nodeKind = "array"
+	kindObject   nodeKind = "object"
+)
+
+// A docNode is a value in a document of any format.
+type docNode struct {
+	name     string // if the parent is an object
+	kind     nodeKind
+	text     string    // of a scalar; JSON syntax for a number, a boolean or null
+	children []docNode // of an array or an object, in order
+}
+
+func (n docNode) isContainer() bool { return n.kind == kindArray || n.kind == kindObject }
+
+// parseDocument returns the keys of a file in any format but env, and notes for the user. document
+// selects one of several documents, counting from 1; it is 0 if the user chose none.
+func parseDocument(f fileFormat, b []byte, document int) (values map[string]typedValue, notes []string, err error) {
+	var diags diagnostics
+	text, err := decodeText(b, f == formatProperties, &diags)
+	if err != nil {
+		return nil, nil, err
+	}
+	if strings.TrimSpace(text) == "" {
+		return nil, nil, errNoKeys
+	}
+
+	var root docNode
+	switch f {
+	case formatJSON:
+		root, err = parseJSON(text, document)
+	case formatYAML:
+		root, err = parseYAML(text, document, &diags)
+	case formatTOML:
+		root, notes, err = parseTOML(text, document)
+	case formatProperties:
+		values, err = parseProperties(text, document, &diags)
+	default:
+		err = fmt.Errorf("cannot parse format %q as a document", f)
+	}
+	if err == nil && values == nil {
+		values, err = flattenDocument(root)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return values, append(notes, diags.messages()...), nil
+}
+
+// decodeText converts a file to UTF-8 with Unix newlines and no byte order mark. If latin1 is set,
+// a file that is not valid UTF-8 is read as ISO-8859-1.
+func decodeText(b []byte, latin1 bool, notes *diagnostics) (string, error) {
+	text, isUTF8 := strings.CutPrefix(string(b), byteOrderMark)
+	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
+		if len(b) < 2 || order.Uint16(b) != 0xfeff {
+			continue
+		}
+		text = decodeUTF16(b[2:], order)
+		encoded, _ := binary.Append(nil, order, utf16.Encode([]rune(text)))
+		if !bytes.Equal(encoded, b[2:]) {
+			return "", errBadRequest.errorf("invalid UTF-16; the file may be truncated")
+		}
+	}
+	if strings.Contains(text, "\x00") {
+		return "", errBadRequest.errorf("the file contains NUL bytes, as UTF-32 and UTF-16 without a byte order mark do; " +
+			"save it as UTF-8")
+	}
+	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+	if utf8.ValidString(text) {
+		return text, nil
+	}
+
+	line := 1 + slices.IndexFunc(strings.Split(text, "\n"), func(s string) bool { return !utf8.ValidString(s) })
+	if !latin1 || isUTF8 {
+		return "", errInvalidValue.errorf("line %d: %s", line, msgInvalidUTF8)
+	}
+	notes.add(line, "not valid UTF-8, so the whole file was read as ISO-8859-1")
+	var decoded strings.Builder
+	for i := range len(text) {
+		decoded.WriteRune(rune(text[i]))
+	}
+	return decoded.String(), nil
+}
+
+// springProfileKeys are the properties that tie a document to a Spring profile, current and legacy.
+var springProfileKeys = []string{"spring.config.activate.on-profile", "spring.profiles"}
+
+// selectDocument returns the index of the chosen one of count documents. lookup returns the first
+// line of a document and its value for a dotted name; it may be nil if count is 1.
+func selectDocument(document, count int, lookup func(index int, name string) (line int, value string)) (int, error) {
+	switch {
+	case count == 0:
+		return 0, errNoKeys
+	case count == 1 && (document == 0 || document == 1):
+		return 0, nil
+	case count == 1:
+		return 0, errBadRequest.errorf("there is no document %d; the file has only one", document)
+	case 1 <= document && document <= count:
+		return document - 1, nil
+	}
+
+	const maxListed = 20
+	var list strings.Builder
+	for i := range min(count, maxListed) {
+		var line int
+		var profile string
+		for _, name := range springProfileKeys {
+			if profile == "" {
+				line, profile = lookup(i, name)
+			}
+		}
+		if profile != "" {
+			profile = fmt.Sprintf("profile %q", truncate(profile, 100))
+		}
+		fmt.Fprintf(&list, "\n  %d: line %d, %s", i+1, line, cmp.Or(profile, "no profile"))
+	}
+	if count > maxListed {
+		fmt.Fprintf(&list, "\n  and %d more", count-maxListed)
+	}
+	return 0, errBadRequest.quotef("the file has %d documents; choose one with -document N (over HTTP, document=N):%s",
+		count, list.String())
+}
+
+// flattenDocument returns a key for each leaf of a document.
+func flattenDocument(root docNode) (map[string]typedValue, error) {
+	if root.kind != kindObject {
+		return nil, errBadRequest.errorf("the top level of the file must be an object with named keys, not a single %s", root.kind)
+	}
+	if len(root.children) == 0 {
+		return nil, errNoKeys
+	}
+	values := map[string]typedValue{}
+	for _, child := range root.children {
+		if strings.Contains(child.name, "/") {
+			return nil, errBadRequest.quotef(`the top-level name %q contains a /, which separates levels; `+
+				`nest it, or load a flat JSON object with "confman set"`, truncate(child.name, 100))
+		}
+		if err := checkKey(child.name); err != nil {
+			return nil, errBadRequest.quotef("invalid top-level name: %s; rename or nest it", asProblem(err).detail)
+		}
+		if err := child.flatten(child.name, values); err != nil {
+			return nil, err
+		}
+	}
+	return values, nil
+}
+
+// flatten adds n, or its leaves, to values.
+func (n docNode) flatten(key string, values map[string]typedValue) error {
+	hasInvalidName := func(child docNode) bool {
+		return strings.Contains(child.name, "/") || checkKey(key+"/"+child.name) != nil
+	}
+	switch {
+	case n.kind == kindObject && len(n.children) > 0 && !slices.ContainsFunc(n.children, hasInvalidName):
+		for _, child := range n.children {
+			if err := child.flatten(key+"/"+child.name, values); err != nil {
+				return err
+			}
+		}
+	case len(values) == maxChanges:
+		return errTooManyKeys
+	case n.isContainer() || n.kind == kindNull:
+		values[key] = typedValue{string(n.appendJSON(nil)), "json"}
+	default:
+		values[key] = typedValue{n.text, string(n.kind)}
+	}
+	return nil
+}
+
+// keyAncestors yields a and a/b for the key a/b/c.
+func keyAncestors(key string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for i := range len(key) {
+			if key[i] == '/' && !yield(key[:i]) {
+				return
+			}
+		}
+	}
+}
+
+// mergeLayer merges over into base. A value replaces a value or a whole subtree, and a subtree
+// replaces a value.
+func mergeLayer(base, over map[string]typedValue) {
+	for key := range base {
+		for ancestor := range keyAncestors(key) {
+			if _, ok := over[ancestor]; ok {
+				delete(base, key)
+			}
+		}
+	}
+	for key := range over {
+		for ancestor := range keyAncestors(key) {
+			delete(base, ancestor)
+		}
+	}
+	maps.Copy(base, over)
+}
+
+// findParentValue returns a key that is both a value and a parent, and one of its descendants.
+func findParentValue(values map[string]typedValue) (parent, child string) {
+	for key := range values {
+		for ancestor := range keyAncestors(key) {
+			if _, ok := values[ancestor]; ok && (child == "" || key < child) {
+				parent, child = ancestor, key
+			}
+		}
+	}
+	return parent, child
+}
+
+// renderDocument returns values as a file in any format but env, sorted by key.
+func renderDocument(f fileFormat, values map[string]typedValue) ([]byte, error) {
+	root, err := buildDocument(values)
+	if err != nil {
+		return nil, err
+	}
+	w := &docWriter{}
+	switch f {
+	case formatJSON:
+		w.writeJSON(root, "")
+		w.write("\n")
+	case formatYAML:
+		w.writeYAML(root)
+	case formatTOML:
+		w.writeTOMLTable(root, nil)
+	case formatProperties:
+		w.writeProperties(root)
+	default:
+		w.fail(fmt.Errorf("cannot render format %q as a document", f))
+	}
+	if w.err != nil {
+		return nil, w.err
+	}
+	return w.b, nil
+}
+
+// buildDocument is the inverse of flattenDocument.
+func buildDocument(values map[string]typedValue) (docNode, error) {
+	if parent, child := findParentValue(values); parent != "" {
+		return docNode{}, errConflict.quotef("%s is both a value and the parent of %s; delete or rename one of them",
+			truncate(parent, 100), truncate(child, 200))
+	}
+	root := docNode{kind: kindObject}
+	reader := jsonReader{stored: true}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		names := strings.Split(key, "/")
+		leaf, err := reader.valueNode(values[key], len(names))
+		if errors.Is(err, errBadRequest) {
+			return root, errConflict.quotef("cannot export %s: %s", truncate(key, 100), asProblem(err).detail)
+		}
+		if err != nil {
+			return root, err
+		}
+
+		// Keys with a common prefix are adjacent, so only the last child can be the next level.
+		n := &root
+		for _, name := range names {
+			if len(n.children) == 0 || n.children[len(n.children)-1].name != name {
+				n.children = append(n.children, docNode{name: name, kind: kindObject})
+				reader.nodes++
+			}
+			n = &n.children[len(n.children)-1]
+		}
+		leaf.name = n.name
+		*n = leaf
+		if reader.nodes > maxDocumentNodes {
+			return root, errDocumentTooLarge
+		}
+	}
+	return root, nil
+}
+
+// A docWriter accumulates a rendered document. After the first error, it ignores writes.
+type docWriter struct {
+	b   []byte
+	err error
+}
+
+func (w *docWriter) write(parts ...string) {
+	for _, part := range parts {
+		if len(w.b)+len(part) > maxDocumentBytes {
+			w.fail(errDocumentTooLarge)
+		}
+		if w.err == nil {
+			w.b = append(w.b, part...)
+		}
+	}
+}
+
+func (w *docWriter) fail(err error) {
+	if w.err == nil {
+		w.err = err
+	}
+}
+
+// quoteString returns s in double quotes, with escapes that JSON, YAML and TOML share.
+func quoteString(s string) string {
+	b := append(make([]byte, 0, len(s)+2), '"')
+	for _, r := range s {
+		switch i := strings.IndexRune("\"\\\n\r\t", r); {
+		case i >= 0:
+			b = append(b, '\\', `"\nrt`[i])
+		case needsEscape(r):
+			b = fmt.Appendf(b, `\u%04x`, r)
+		default:
+			b = utf8.AppendRune(b, r)
+		}
+	}
+	return string(append(b, '"'))
+}
+
+// needsEscape reports whether r is a control character, or one that YAML forbids or reads as a line
+// break.
+func needsEscape(r rune) bool {
+	return r < ' ' || 0x7f <= r && r <= 0x9f || r > 0x2000 && strings.ContainsRune("\u2028\u2029\ufeff\ufffe\uffff", r)
+}
+
+// parseJSON parses JSON with comments and trailing commas.
+func parseJSON(text string, document int) (docNode, error) {
+	if _, err := selectDocument(document, 1, nil); err != nil {
+		return docNode{}, err
+	}
+	if err := checkJSONDepth(text); err != nil {
+		return docNode{}, err
+	}
+	b, err := standardizeJSON([]byte(text + "\n")) // a final comment needs a newline
+	if err != nil {
+		return docNode{}, errBadRequest.quotef("%s", quotedCharacter.ReplaceAllString(err.Error(), ""))
+	}
+	var reader jsonReader
+	return reader.parse(b, 0)
+}
+
+// checkJSONDepth limits nesting before hujson, which recurses without a limit, sees the text.
+func checkJSONDepth(text string) error {
+	line, depth := 1, 0
+	end := "" // closes the current string or comment
+	for i := 0; i < len(text); i++ {
+		c, rest := text[i], text[i:]
+		if c == '\n' {
+			line++
+		}
+		switch {
+		case end == `"` && c == '\\':
+			i++
+		case end != "" && strings.HasPrefix(rest, end):
+			i, end = i+len(end)-1, ""
+		case end != "":
+		case c == '"':
+			end = `"`
+		case strings.HasPrefix(rest, "//"):
+			end = "\n"
+		case strings.HasPrefix(rest, "/*"):
+			i, end = i+1, "*/"
+		case c == '[' || c == '{':
+			depth++
+		case c == ']' || c == '}':
+			depth--
+		}
+		if depth > maxJSONDepth {
+			return depthError(line)
+		}
+	}
+	return nil
+}
+
+// A jsonReader converts standard JSON to docNodes.
+type jsonReader struct {
+	stored bool // the input is the value of a key, not a file; see appendJSON
+	nodes  int  // read so far
+}
+
+// valueNode returns the node for a key's value, which has depth ancestors. A value of an unknown
+// type, or one that does not match its type, is a string.
+func (r *jsonReader) valueNode(v typedValue, depth int) (docNode, error) {
+	switch {
+	case depth > maxJSONDepth:
+		return docNode{}, errBadRequest.errorf("more than %d levels of nesting", maxJSONDepth)
+	case !utf8.ValidString(v.Value):
+		return docNode{}, errBadRequest.errorf("the value is not valid UTF-8; encode binary data as base64")
+	case v.Type == "json" && jsontext.Value(v.Value).IsValid(jsontext.AllowDuplicateNames(true)):
+		return r.parse([]byte(v.Value), depth)
+	case v.Type == "number" && jsonNumber.MatchString(v.Value),
+		v.Type == "bool" && (v.Value == "true" || v.Value == "false"),
+		v.Type == "datetime" && isTOMLDatetime(v.Value):
+		return docNode{kind: nodeKind(v.Type), text: v.Value}, nil
+	}
+	return docNode{kind: kindString, text: v.Value}, nil
+}
+
+var jsonNumber = regexp.MustCompile(`^-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?$`)
+
+// quotedCharacter matches the part of a syntax error that quotes a character of the input.
+var quotedCharacter = regexp.MustCompile(` '(\\[^ ]+|.)'`)
+
+// parse converts b, a value with depth ancestors.
+func (r *jsonReader) parse(b []byte, depth int) (docNode, error) {
+	d := jsontext.NewDecoder(bytes.NewBuffer(b))
+	n, err := r.read(d, maxJSONDepth-depth)
+	e, isSyntax := errors.AsType[*jsontext.SyntacticError](err)
+	switch {
+	case !isSyntax:
+		return n, err
+	case errors.Is(err, jsontext.ErrDuplicateName):
+		return n, lineErrorf(lineNumber(b, e.ByteOffset), "duplicate key %q", truncate(e.JSONPointer.LastToken(), 100))
+	}
+	return n, lineErrorf(lineNumber(b, e.ByteOffset), `invalid JSON: a \u escape is half of a surrogate pair`)
+}
+
+// read reads the next value, in which at most maxDepth containers may be open.
+func (r *jsonReader) read(d *jsontext.Decoder, maxDepth int) (n docNode, err error) {
+	if r.nodes++; r.nodes > maxDocumentNodes {
+		return n, errDocumentTooLarge
+	}
+	switch d.PeekKind() {
+	case '{':
+		n.kind = kindObject
+	case '[':
+		n.kind = kindArray
+	default:
+		raw, err := d.ReadValue()
+		if err != nil {
+			return n, err
+		}
+		return r.scalar(raw), nil
+	}
+
+	if _, err := d.ReadToken(); err != nil {
+		return n, err
+	}
+	if d.StackDepth() > maxDepth {
+		return n, errBadRequest.errorf("more than %d levels of nesting", maxJSONDepth)
+	}
+	for d.PeekKind() != '}' && d.PeekKind() != ']' {
+		name := ""
+		if n.kind == kindObject {
+			token, err := d.ReadToken()
+			if err != nil {
+				return n, err
+			}
+			name = token.String()
+		}
+		child, err := r.read(d, maxDepth)
+		if err != nil {
+			return n, err
+		}
+		child.name = name
+		n.children = append(n.children, child)
+	}
+	_, err = d.ReadToken()
+	return n, err
+}
+
+func (r *jsonReader) scalar(raw jsontext.Value) docNode {
+	n := docNode{kind: nodeKind(inferType(raw.Kind())), text: jsonValueText(raw)}
+	switch {
+	case raw.Kind() == 'n':
+		n.kind = kindNull
+	case r.stored && bytes.HasPrefix(raw, []byte(datetimePrefix)) && isTOMLDatetime(n.text):
+		n.kind = kindDatetime
+	}
+	return n
+}
+
+// datetimePrefix starts a JSON string whose first character, a digit, is escaped.
+const datetimePrefix = `"\u003`
+
+// appendJSON appends n as a value of type json. JSON has no dates, so a TOML date in an array is
+// stored as a string with its first digit escaped: "\u0032026-01-31". Any JSON parser sees the plain
+// text, and a TOML export can still tell it from a string.
+func (n docNode) appendJSON(b []byte) []byte {
+	switch n.kind {
+	case kindString:
+		return append(b, quoteString(n.text)...)
+	case kindDatetime:
+		return append(b, datetimePrefix+n.text+`"`...)
+	case kindNumber, kindBool, kindNull:
+		return append(b, n.text...)
+	}
+	opening, closing := n.brackets()
+	b = append(b, opening...)
+	for i, child := range n.children {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		if n.kind == kindObject {
+			b = append(b, quoteString(child.name)+":"...)
+		}
+		b = child.appendJSON(b)
+	}
+	return append(b, closing...)
+}
+
+func (n docNode) brackets() (opening, closing string) {
+	if n.kind == kindArray {
+		return "[", "]"
+	}
+	return "{", "}"
+}
+
+func (w *docWriter) writeJSON(n docNode, indent string) {
+	if n.kind == kindDatetime {
+		n.kind = kindString
+	}
+	if len(n.children) == 0 {
+		w.write(string(n.appendJSON(nil)))
+		return
+	}
+	separator, closing := n.brackets()
+	inner := indent + "  "
+	for _, child := range n.children {
+		w.write(separator, "\n", inner)
+		if n.kind == kindObject {
+			w.write(quoteString(child.name), ": ")
+		}
+		w.writeJSON(child, inner)
+		separator = ","
+	}
+	w.write("\n", indent, closing)
+}
