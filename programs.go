@@ -41,7 +41,7 @@ const (
 	stateRunning   = "running"    // passed probation, or is unaffected by the change
 	stateStarting  = "starting"   // restarting or on probation
 	stateWaiting   = "waiting"    // waiting for the splay or the restart lock
-	stateFailed    = "failed"     // crashed or cannot use the change; runs with its previous settings
+	stateFailed    = "failed"     // crashed or cannot use the change; runs with its previous settings, if at all
 	stateNextStart = "next-start" // a job or shell, which gets the change at its next start
 )
 
@@ -221,8 +221,8 @@ func (e *programEntry) expired() bool {
 }
 
 // register records the report of a long poll. The caller must call release when the poll ends; a
-// program whose last poll was disconnected is evicted immediately. Reports from new programs are
-// ignored once the actor has limit entries.
+// program whose last poll was disconnected is evicted immediately, unless it has reported a failure
+// since that poll began. Reports from new programs are ignored once the actor has limit entries.
 func (r *programRegistry) register(ns, actor string, report programReport, limit int) (release func(disconnected bool)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -259,7 +259,8 @@ func (r *programRegistry) register(ns, actor string, report programReport, limit
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		e.activePolls--
-		if disconnected && e.activePolls == 0 {
+		failedSince := e.State == stateFailed && e.receivedAt.After(now)
+		if disconnected && e.activePolls == 0 && !failedSince {
 			r.evict(key)
 		}
 	}

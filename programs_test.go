@@ -139,6 +139,15 @@ func TestProgramsExpire(t *testing.T) {
 			t.Errorf("after the last disconnect: got %+v, want no programs", got)
 		}
 
+		// The node may notice that a program has exited only after its final report.
+		disconnect := s.node.programs.register("web", "ops", programReport{ID: "exits", State: stateStarting}, 1)
+		time.Sleep(time.Second)
+		s.node.programs.register("web", "ops", programReport{ID: "exits", State: stateFailed}, 1)(false)
+		disconnect(true)
+		if got := s.node.programs.list("web"); len(got) != 1 {
+			t.Errorf("after a final report: got %+v, want the failure", got)
+		}
+
 		// Evicted entries no longer count against the limit.
 		<-wait("fourth", "1s").done
 		if got := s.node.programs.list("app"); len(got) != 1 || got[0].ID != "fourth" {

@@ -33,8 +33,8 @@ import (
 	"unicode"
 )
 
-// probationPeriod is how long a service is watched after it receives new settings. If it fails in
-// that time, it is restarted with its previous settings.
+// probationPeriod is the default of -healthy: how long a service is watched after it receives new
+// settings. If it fails in that time, it is restarted with its previous settings.
 const probationPeriod = 10 * time.Second
 
 // runCmd is "confman run".
@@ -51,6 +51,7 @@ type runOptions struct {
 	isService    bool           // the command is a service and receives every change
 	reloadSignal syscall.Signal // if set, sent on a change instead of restarting
 	splay        time.Duration  // upper bound of the random delay before a restart
+	probation    time.Duration  // how long a service must stay up to count as running
 	killTimeout  time.Duration  // grace period between SIGTERM and SIGKILL
 }
 
@@ -58,6 +59,8 @@ func (c *runCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.options.once, "once", false, "treat the command as a job: run it once and ignore changes")
 	f.StringVar(&c.signal, "signal", "", "on a change, send this `signal`, such as HUP, instead of restarting")
 	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of replicas by a random delay up to this `duration`")
+	c.options.probation = probationPeriod
+	f.Var((*durationFlag)(&c.options.probation), "healthy", "count a service as running once it has stayed up for this `duration` (default 10s)")
 	c.options.killTimeout = 10 * time.Second
 	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
 	c.limits.register(f)
@@ -80,8 +83,8 @@ func (c *runCmd) check(args []string) (err error) {
 			return errors.New("separate namespaces with commas, as in common,web")
 		}
 	}
-	if c.options.splay < 0 || c.options.killTimeout < 0 {
-		return errors.New("-splay and -kill must not be negative")
+	if c.options.splay < 0 || c.options.probation < 0 || c.options.killTimeout < 0 {
+		return errors.New("-splay, -healthy and -kill must not be negative")
 	}
 	if c.signal != "" {
 		s, ok := reloadSignals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
@@ -91,9 +94,9 @@ func (c *runCmd) check(args []string) (err error) {
 		}
 		c.options.reloadSignal = s
 	}
-	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal")
+	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal") || c.hasFlag("healthy")
 	if c.options.once && c.options.isService {
-		return errors.New("-once is for a job and cannot be combined with -splay or -signal")
+		return errors.New("-once is for a job and cannot be combined with -splay, -signal or -healthy")
 	}
 	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
 		return err
@@ -159,6 +162,8 @@ type supervisor struct {
 	signalled      bool           // a signal was forwarded since the child received its settings
 	stopSignal     syscall.Signal // SIGINT or SIGQUIT, if one arrived during a restart
 	preexisting    []int          // descendants that the child did not start
+
+	stopWatching context.CancelFunc
 
 	changes chan layerChange
 	signals chan os.Signal
@@ -226,6 +231,7 @@ func (s *supervisor) cacheKey() []string {
 // setUp starts the namespace watchers and installs the signal handlers.
 func (s *supervisor) setUp(ctx context.Context) {
 	s.publishReports()
+	ctx, s.stopWatching = context.WithCancel(ctx)
 	for i, ref := range s.namespaces {
 		if !s.once && !ref.isPast() {
 			client := *s.client // each watcher fails over independently
@@ -249,19 +255,24 @@ func (s *supervisor) setUp(ctx context.Context) {
 	s.systemd = newSystemdProxy()
 }
 
-// watch long-polls the namespace with the given index forever, and sends its changes to s.changes.
-// Each poll carries the current status report.
+// watch long-polls the namespace with the given index until ctx ends, and sends its changes to
+// s.changes. Each poll carries the current status report.
 func (s *supervisor) watch(ctx context.Context, client *apiClient, index int, last layer) {
 	ref := s.namespaces[index]
 	reconnect := retryPolicy{
 		pause:      time.Second,
+		retryable:  func(error) bool { return ctx.Err() == nil },
 		warn:       func(err error) { s.notices.add("%s: %v; keeping the current settings", ref, err) },
 		warnOnEach: true,
 	}
 	for {
 		pause := time.After(time.Second) // poll at most once a second
 		report := (*s.reports.Load())[index]
-		next, err := client.pollLayer(ctx, ref, last, report, report.pollTimeout())
+		timeout := report.pollTimeout()
+		if report.State == stateStarting { // a probation that begins during the poll may end before it
+			timeout = min(timeout, max(s.probation, time.Second))
+		}
+		next, err := client.pollLayer(ctx, ref, last, report, timeout)
 		if err != nil { // not reported, because Ctrl-Z may have suspended this process
 			time.Sleep(time.Second)
 			reconnect.do(ctx, func() error {
@@ -269,6 +280,9 @@ func (s *supervisor) watch(ctx context.Context, client *apiClient, index int, la
 				next, err = client.fetchLayer(ctx, ref, linearizable)
 				return err
 			})
+		}
+		if err != nil {
+			return // ctx has ended
 		}
 		if next.ETag != last.ETag || !maps.Equal(next.Values, last.Values) {
 			last = next
@@ -308,6 +322,7 @@ func (s *supervisor) run() error {
 		hungUp := err == signalError(syscall.SIGHUP) && s.reloadSignal != syscall.SIGHUP // not a failed reload
 		killed := hungUp || err == signalError(syscall.SIGINT) || err == signalError(syscall.SIGTERM)
 		stoppedByUser := killed || s.signalled || pending != nil
+		failedProbation := len(s.fallbacks) > 0 && !stoppedByUser && !s.detector.isJob()
 
 		switch {
 		case s.phase == phaseStopping:
@@ -326,17 +341,37 @@ func (s *supervisor) run() error {
 		case err == nil:
 			// A command that completes is a job, and must never be rerun with older settings.
 			s.client.evictCache(s.namespaces, s.cacheKey()...)
+			if failedProbation {
+				s.reportEarlyExit()
+			}
 			return nil
-		case len(s.fallbacks) > 0 && !stoppedByUser && !s.detector.isJob():
+		case failedProbation:
 			rejected := s.current
 			s.rollBack()
 			s.fail(func(int) string { return err.Error() })
 			warnf("the program failed with %v within %v of receiving %s; using the previous settings until the next change",
-				err, probationPeriod, rejected.describeChange(s.current, s.namespaces))
+				err, s.probation, rejected.describeChange(s.current, s.namespaces))
 		default:
 			return err
 		}
 	}
+}
+
+// reportEarlyExit reports the failure of a service that has exited with status 0 on probation. It is
+// not restarted, so a rollout would otherwise only see it disappear.
+func (s *supervisor) reportEarlyExit() {
+	rejected := s.current
+	s.rollBack()
+	s.fail(func(int) string { return "exited with status 0" })
+	warnf("the program exited with status 0 within %v of receiving %s; reporting the change as failed",
+		s.probation, rejected.describeChange(s.current, s.namespaces))
+
+	s.stopWatching() // a later poll would replace the report
+	s.updateTimer = nil
+	ctx, cancel := context.WithTimeout(context.Background(), failoverTimeout)
+	defer cancel()
+	client := *s.client
+	client.sendReports(ctx, s.namespaces, s.latest, s.newReports())
 }
 
 // pendingStopSignal drains the signals that arrived while no child was running. If one of them asks
@@ -450,7 +485,7 @@ func (s *supervisor) update() {
 		return
 	}
 	if s.splay > 0 && !s.tryRestartLock() { // another replica is on probation
-		s.updateTimer, s.updateAt = time.After(time.Second), time.Now().Add(probationPeriod)
+		s.updateTimer, s.updateAt = time.After(time.Second), time.Now().Add(s.probation)
 		return
 	}
 	if s.reloadSignal != 0 {
@@ -495,7 +530,7 @@ func (s *supervisor) tryRestartLock() bool {
 
 func (s *supervisor) startProbation() {
 	s.signalled = false
-	s.probationTimer, s.probationEnd = time.After(probationPeriod), time.Now().Add(probationPeriod)
+	s.probationTimer, s.probationEnd = time.After(s.probation), time.Now().Add(s.probation)
 }
 
 // passProbation accepts the current settings as known good, and caches them as the fallback for the
@@ -576,6 +611,20 @@ func (s *supervisor) warnDeferredChange() {
 
 // publishReports updates the status reports that the watchers send with their next long polls.
 func (s *supervisor) publishReports() {
+	reports := s.newReports()
+	previous := s.reports.Swap(&reports)
+
+	// These two states end a -wait, so they cannot be left to the next long poll.
+	state := reports[0].State
+	stateChanged := previous == nil || (*previous)[0].State != state
+	if stateChanged && (state == stateFailed || state == stateNextStart) {
+		client := *s.client
+		go client.sendReports(context.Background(), s.namespaces, slices.Clone(s.latest), reports)
+	}
+}
+
+// newReports returns the current status, one report per namespace.
+func (s *supervisor) newReports() (reports []programReport) {
 	report := programReport{ID: s.id, Name: reportName(s.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
 	switch {
 	case s.detector.isJob():
@@ -593,13 +642,10 @@ func (s *supervisor) publishReports() {
 	default:
 		report.State = stateRunning
 	}
-	previous := s.reports.Load()
-	stateChanged := previous == nil || (*previous)[0].State != report.State
-	if !stateChanged {
+	if previous := s.reports.Load(); previous != nil && (*previous)[0].State == report.State {
 		report.Since = (*previous)[0].Since
 	}
 
-	var reports []programReport
 	for i := range s.namespaces {
 		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
 		if report.State == stateFailed {
@@ -607,13 +653,7 @@ func (s *supervisor) publishReports() {
 		}
 		reports = append(reports, report)
 	}
-	s.reports.Store(&reports)
-
-	// These two states end a -wait, so they cannot be left to the next long poll.
-	if stateChanged && (report.State == stateFailed || report.State == stateNextStart) {
-		client := *s.client
-		go client.sendReports(context.Background(), s.namespaces, slices.Clone(s.latest), reports)
-	}
+	return reports
 }
 
 // sendReports delivers status reports immediately. If that fails, the next long poll carries them.
@@ -626,8 +666,7 @@ func (c *apiClient) sendReports(ctx context.Context, namespaces references, late
 }
 
 // pollTimeout returns how long a long poll that carries this report may last: until the state is
-// expected to change. It never exceeds probationPeriod, so a child that starts during the poll is
-// still reported as running on time.
+// expected to change.
 func (r programReport) pollTimeout() time.Duration {
 	if r.Until == nil {
 		return longPollWait

@@ -175,6 +175,63 @@ func TestRunManual(t *testing.T) {
 	}
 }
 
+// waitForState waits until ns has exactly one program, which is in state, and returns it.
+func (n *node) waitForState(tb testing.TB, ns, state string) (p runningProgram) {
+	tb.Helper()
+	eventually(tb, waitTimeout, func() error {
+		programs := n.listPrograms(tb, ns)
+		if len(programs) != 1 || programs[0].State != state {
+			return fmt.Errorf("got programs %+v, want one that is %s", programs, state)
+		}
+		p = programs[0]
+		return nil
+	})
+	return p
+}
+
+// TestRunProbation checks -healthy, and which exits with status 0 count as failures.
+func TestRunProbation(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const script = `trap 'kill $!; exit 0' TERM; echo "$LEVEL" >>notes; [ "$LEVEL" = quit ] && exit 0; sleep 600 & wait`
+	start := func(t *testing.T, ns, healthy string) (*shell, *service) {
+		t.Parallel()
+		n.put(t, ns, "LEVEL", "1")
+		s := newShell(t, adminKey, n)
+		svc := s.startService("-healthy", healthy, ns, "--", "sh", "-c", script)
+		svc.waitForNote("1")
+		return s, svc
+	}
+
+	t.Run("short", func(t *testing.T) {
+		s, _ := start(t, "healthy-short", "1ms")
+		n.waitForState(t, "healthy-short", stateRunning)
+		s.mustFail(2, "must not be negative", "run", "-healthy", "-1s", "web", "--", "true")
+		s.mustFail(2, "-once is for a job", "run", "-healthy", "1s", "-once", "web", "--", "true")
+	})
+	t.Run("exit 0", func(t *testing.T) {
+		s, svc := start(t, "healthy-exit", "1h")
+		n.waitForState(t, "healthy-exit", stateStarting)
+		code, _, stderr := s.run("", "set", "healthy-exit", "LEVEL=quit", "-wait", "1m", "-revert", "1h")
+		if code != 1 || !strings.Contains(stderr, "exited with status 0") || !strings.Contains(stderr, "rolled back in") {
+			t.Errorf("got status %d, stderr %q; want a rollback", code, stderr)
+		}
+		svc.waitForExit(0)
+		svc.waitForStderr("within 1h0m0s")
+	})
+	t.Run("SIGTERM", func(t *testing.T) {
+		_, svc := start(t, "healthy-term", "1h")
+		n.put(t, "healthy-term", "LEVEL", "2")
+		svc.waitForNote("2")
+		svc.stop(0)
+		for _, p := range n.listPrograms(t, "healthy-term") {
+			if p.State == stateFailed {
+				t.Errorf("got %+v, want no failure", p)
+			}
+		}
+	})
+}
+
 // A relay is a TCP proxy in front of a node that can simulate network failures.
 type relay struct {
 	url    string
