@@ -158,6 +158,7 @@ var commands = []subcommand{
 			{"set web -secret DB_PASSWORD", "prompt for a value and encrypt it"},
 			{"set web <web.env", "import a .env or JSON file"},
 			{"set web LEVEL=debug -revert 30m", "revert automatically after 30 minutes"},
+			{"set web POOL=50 -wait 1m -rollback", "undo the change if an application fails"},
 		},
 		args:     arity{1, unlimited},
 		shared:   commentFlag | rolloutFlags,
@@ -441,7 +442,7 @@ func runCommand(name string, args []string) error {
 		cmd.printHelp(c.flags)
 		return nil
 	}
-	if err != nil {
+	if err = cmp.Or(err, c.checkRolloutFlags()); err != nil {
 		warnf("%v", err)
 		fmt.Fprintf(safeStderr, "%sExample: confman %s\n", cmd.synopsis(), cmd.examples[0].line)
 		return exitStatus(2)
@@ -499,6 +500,7 @@ type cli struct {
 	yes           bool          // skip confirmation prompts
 	revert        string        // delay after which the server reverts a change
 	wait          time.Duration // how long to wait for applications to pick up a change
+	rollback      bool          // undo a change whose rollout fails
 	diffExitCodes bool          // status 1 means "different", so failures exit with 2
 }
 
@@ -514,7 +516,7 @@ type sharedFlags int
 const (
 	yesFlag      sharedFlags = 1 << iota // -y
 	commentFlag                          // -m and -message
-	rolloutFlags                         // -revert and -wait
+	rolloutFlags                         // -revert, -wait and -rollback
 )
 
 func (c *cli) registerShared(shared sharedFlags) {
@@ -541,6 +543,8 @@ func (c *cli) registerShared(shared sharedFlags) {
 			}
 			return nil
 		})
+		f.BoolVar(&c.rollback, "rollback", false, "with -wait, undo the change if the rollout fails or times out;\n"+
+			"nothing is undone if this command is killed")
 	}
 }
 

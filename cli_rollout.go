@@ -1,5 +1,5 @@
 // This file reports how a change rolls out to the programs that run with a namespace. It implements
-// the -wait flag, the preview of restarts on a terminal, and "confman programs".
+// -wait and -rollback, the preview of restarts on a terminal, and "confman programs".
 
 package main
 
@@ -88,6 +88,24 @@ func printRestarts(programs []runningProgram) {
 	fmt.Println(sanitize(strings.Join(parts, "; ")))
 }
 
+// checkRolloutFlags rejects contradictory combinations of -wait, -revert and -rollback.
+func (c *cli) checkRolloutFlags() error {
+	switch {
+	case c.rollback && c.revert != "":
+		return errors.New("-rollback cannot be combined with -revert, which also undoes a change that succeeds")
+	case c.rollback && c.wait == 0:
+		return errors.New("-rollback needs -wait, as in -wait 1m -rollback")
+	}
+	return nil
+}
+
+// A release is a revision of one namespace whose rollout -wait follows.
+type release struct {
+	ns       string
+	revision uint64
+	before   []runningProgram // the result of programsBeforeChange
+}
+
 // finishChange prints the result of a change and, with -wait, follows its rollout. before is the
 // result of programsBeforeChange.
 func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, before []runningProgram) error {
@@ -95,92 +113,197 @@ func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, b
 	if c.wait == 0 {
 		return nil
 	}
-	revision := result.Revision
-	if result.Changed == 0 {
-		current, _, err := c.getNamespace(ctx, ns)
-		if err != nil && !isNotFound(err) {
-			return err
-		}
-		revision = current.Revision
+	if result.Changed > 0 {
+		return c.followRollouts(ctx, []release{{ns, result.Revision, before}})
 	}
 
-	r, err := c.waitForRollout(ctx, ns, revision, before)
-	if err != nil {
-		return fmt.Errorf("cannot get the rollout status: %w", err)
+	current, _, err := c.getNamespace(ctx, ns)
+	if err != nil && !isNotFound(err) {
+		return err
 	}
-	failure := sanitize(r.failure())
-	if failure == "" {
-		fmt.Println(sanitize(r.success(ns)))
+	observer := *c // the current revision is someone else's change
+	observer.revert, observer.rollback = "", false
+	return observer.followRollouts(ctx, []release{{ns, current.Revision, before}})
+}
+
+// followRollouts waits for releases, which are in the order written, and reports the outcome. They
+// succeed or are rolled back together.
+func (c *cli) followRollouts(ctx context.Context, releases []release) error {
+	rollouts, err := c.waitForRollouts(ctx, releases)
+	if err != nil {
+		err = fmt.Errorf("cannot get the rollout status: %w", err)
+		if c.rollback {
+			return c.rollBack(ctx, releases, err)
+		}
+		return err
+	}
+
+	var failures []string
+	hasFailed := slices.ContainsFunc(rollouts, rollout.hasFailed)
+	for i, r := range rollouts {
+		// One failure ends the wait early, so the other namespaces prove nothing.
+		if r.failure() != "" && r.hasFailed() == hasFailed {
+			failures = append(failures, releasePrefix(releases, i)+r.failure())
+		}
+	}
+	if failures == nil {
+		for i, r := range rollouts {
+			fmt.Println(sanitize(releasePrefix(releases, i) + r.success(releases[i].ns)))
+		}
+		if c.rollback && slices.ContainsFunc(rollouts, func(r rollout) bool { return r.waiting != nil }) {
+			warnf("-rollback does not cover the programs that are still waiting; use a -wait longer than their -splay")
+		}
 		return nil
 	}
-	wasHealthy := func(p runningProgram) bool {
-		return slices.ContainsFunc(before, func(b runningProgram) bool { return b.sameRun(p) && b.State != stateFailed })
+
+	failure := errors.New(sanitize(attribution(rollouts) + strings.Join(failures, "; ")))
+	switch {
+	case c.rollback && slices.ContainsFunc(rollouts, rollout.isUnsuccessful),
+		c.revert != "" && slices.ContainsFunc(rollouts, rollout.isHarmful):
+		return c.rollBack(ctx, releases, failure)
+	case hasFailed:
+		return fmt.Errorf("%w; failed programs keep their previous settings", failure)
+	case c.rollback:
+		return fmt.Errorf("%w; not rolled back, because the programs that remain have not failed", failure)
 	}
-	if c.revert != "" && result.Changed > 0 && slices.ContainsFunc(r.failed, wasHealthy) {
-		return fmt.Errorf("%s; %w", failure, c.rollBackRollout(ctx, ns, revision, failure))
-	}
-	if r.failed != nil {
-		failure += "; failed programs keep their previous settings"
-	}
-	return errors.New(failure)
+	return failure
 }
 
-// rollBackRollout undoes a revision that made a program fail. The command fails either way, so the
-// outcome is always returned as an error.
-func (c *cli) rollBackRollout(ctx context.Context, ns string, revision uint64, failure string) error {
+// releasePrefix labels a message about releases[i] with its namespace, if there are several.
+func releasePrefix(releases []release, i int) string {
+	if len(releases) == 1 {
+		return ""
+	}
+	return releases[i].ns + ": "
+}
+
+// attribution names the API keys whose reports a failure rests on. Any reader can send a report, so
+// this precedes their text, where truncation of the audit comment cannot remove it.
+func attribution(rollouts []rollout) string {
+	var failed, others []string
+	for _, r := range rollouts {
+		for _, p := range r.failed {
+			failed = append(failed, p.Actor)
+		}
+		for _, p := range slices.Concat(r.gone, r.pending) {
+			others = append(others, p.Actor)
+		}
+	}
+	actors := failed
+	if actors == nil {
+		actors = others
+	}
+	if actors == nil {
+		return ""
+	}
+	slices.Sort(actors)
+	return "reported by API key " + strings.Join(slices.Compact(actors), ", ") + ": "
+}
+
+// rollBack undoes releases, last first, and returns cause together with the outcome for each.
+func (c *cli) rollBack(ctx context.Context, releases []release, cause error) error {
 	undo := *c
-	undo.revert, undo.comment = "", normalizeComment("Rolled back: "+failure)
-	result, err := undo.submit(ctx, writeRequest{ns: ns, replace: true, undo: fmt.Sprint(revision)})
-	printNotes(result.Notes)
+	undo.revert, undo.comment = "", normalizeComment("Rolled back: "+cause.Error())
+	var outcomes []string
+	var postponed []int
+	attempt := func(i int, mayPostpone bool) {
+		w := writeRequest{ns: releases[i].ns, replace: true, undo: fmt.Sprint(releases[i].revision)}
+		result, err := undo.submit(ctx, w)
+		if mayPostpone && errors.Is(err, errInvalidValue) {
+			postponed = append(postponed, i)
+			return
+		}
+		printNotes(result.Notes)
+		outcomes = append(outcomes, releasePrefix(releases, i)+c.describeRollback(releases[i], result, err))
+	}
+	// Old values may violate the rules in an earlier release until that is undone too.
+	for i := range slices.Backward(releases) {
+		attempt(i, i > 0)
+	}
+	for _, i := range postponed {
+		attempt(i, false)
+	}
+
+	separator := "; "
+	if len(releases) > 1 {
+		separator = "\n"
+	}
+	return fmt.Errorf("%w%s%s", cause, separator, strings.Join(outcomes, separator))
+}
+
+// describeRollback describes the result of undoing a release.
+func (c *cli) describeRollback(r release, result writeResult, err error) string {
 	switch {
+	case err != nil && c.revert != "":
+		return fmt.Sprintf("rollback failed, so the change stays until its scheduled revert: %v", err)
 	case err != nil:
-		return fmt.Errorf("rollback failed, so the change stays until its scheduled revert: %w", err)
-	case result.Changed == 0 && len(result.Left) == 0:
-		return errors.New("the change stays until its scheduled revert")
+		return fmt.Sprintf(`rollback failed: %v; run "confman undo %s %d"`, err, r.ns, r.revision)
+	case result.Changed == 0 && len(result.Left) == 0 && c.revert != "":
+		return "the change stays until its scheduled revert"
 	case result.Changed == 0:
-		return errors.New("nothing was rolled back, because the keys have been modified since")
+		return "nothing was rolled back, because the keys have been modified since"
 	case len(result.Left) > 0:
-		return fmt.Errorf("rolled back in revision %d, except for keys modified since: %s",
+		return fmt.Sprintf("rolled back in revision %d, except for keys modified since: %s",
 			result.Revision, strings.Join(result.Left, ", "))
 	}
-	return fmt.Errorf("rolled back in revision %d", result.Revision)
+	return fmt.Sprintf("rolled back in revision %d", result.Revision)
 }
 
-// waitForRollout polls until every program runs with the revision, one fails, or -wait expires.
-func (c *cli) waitForRollout(ctx context.Context, ns string, revision uint64, before []runningProgram) (r rollout, err error) {
+// waitForRollouts polls until every program runs with its release, one fails, or -wait expires. It
+// returns one rollout for each release.
+func (c *cli) waitForRollouts(ctx context.Context, releases []release) ([]rollout, error) {
 	// A program disappears briefly when it fails over to another node or its process manager
 	// restarts it.
 	const gracePeriod = 5 * time.Second
 	deadline, graceStart := time.Now().Add(c.wait), time.Now()
+	var wasGone int
 	for ; ; time.Sleep(500 * time.Millisecond) {
-		programs, unread, err := c.listPrograms(ctx, ns, revision)
+		rollouts, err := c.fetchRollouts(ctx, releases)
 		if isUnreachable(err) && time.Now().Before(deadline) {
 			graceStart = time.Now() // programs need time to reconnect to a restarted node
 			continue
 		}
-		// With a revision, "not found" comes from an older node that lacks the route.
-		noNamespace := isNotFound(err) && revision == 0
-		if err != nil && !noNamespace {
-			return r, err
+		if err != nil {
+			return nil, err
 		}
 
-		r = newRollout(programs, before, revision)
-		r.unreadNodes = unread
-		if r.gone == nil || len(unread) > 0 {
+		gone, inProgress := 0, false
+		for _, r := range rollouts {
+			gone += len(r.gone)
+			inProgress = inProgress || r.isInProgress(deadline)
+			if len(r.unreadNodes) > 0 {
+				graceStart = time.Now()
+			}
+		}
+		if gone > wasGone {
 			graceStart = time.Now()
 		}
-		dueInTime := slices.ContainsFunc(r.waiting, func(p runningProgram) bool {
-			return p.Until == nil || !p.Until.After(deadline)
-		})
-		mayReturn := r.gone != nil && time.Since(graceStart) < gracePeriod
-		inProgress := len(r.pending) > 0 || len(unread) > 0 || dueInTime || mayReturn
-		if len(r.failed) > 0 || !inProgress || time.Now().After(deadline) {
-			return r, nil
+		wasGone = gone
+		mayReturn := gone > 0 && time.Since(graceStart) < gracePeriod
+		if slices.ContainsFunc(rollouts, rollout.hasFailed) || !inProgress && !mayReturn || time.Now().After(deadline) {
+			return rollouts, nil
 		}
 	}
 }
 
+// fetchRollouts returns the current state of each release's rollout.
+func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts []rollout, err error) {
+	for _, rel := range releases {
+		programs, unread, err := c.listPrograms(ctx, rel.ns, rel.revision)
+		// With a revision, "not found" comes from an older node that lacks the route.
+		noNamespace := isNotFound(err) && rel.revision == 0
+		if err != nil && !noNamespace {
+			return nil, err
+		}
+		r := newRollout(programs, rel.before, rel.revision)
+		r.unreadNodes = unread
+		rollouts = append(rollouts, r)
+	}
+	return rollouts, nil
+}
+
 // A rollout groups the programs of a namespace by their progress towards one revision.
+// console/rollout.js applies the same rules, and testdata/rollouts.json tests both.
 type rollout struct {
 	running     []runningProgram // have passed probation with the revision
 	failed      []runningProgram
@@ -189,6 +312,9 @@ type rollout struct {
 	waiting     []runningProgram // are waiting for their splay or the restart lock
 	deferred    []runningProgram // are jobs, which get the revision at their next start
 	unreadNodes []string         // nodes whose programs could not be listed
+
+	broken []runningProgram // those of failed that were healthy before the change
+	lost   []runningProgram // those of gone that were healthy, and whose command has no instance left
 }
 
 // newRollout classifies programs. before lists those that were running before the revision.
@@ -204,6 +330,9 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 			r.running = append(r.running, p)
 		case p.State == stateFailed:
 			r.failed = append(r.failed, p)
+			if i := slices.IndexFunc(before, p.sameRun); i >= 0 && before[i].State != stateFailed {
+				r.broken = append(r.broken, p)
+			}
 		case p.State == stateWaiting:
 			r.waiting = append(r.waiting, p)
 		default:
@@ -212,8 +341,12 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 	}
 
 	// A process manager may have replaced a program, possibly on another host.
-	replacements := map[string]int{}
+	replacements, remains := map[string]int{}, map[string]bool{}
 	for _, p := range programs {
+		if p.State == stateNextStart {
+			continue
+		}
+		remains[p.command()] = true
 		if !slices.ContainsFunc(before, p.sameRun) {
 			replacements[p.command()]++
 		}
@@ -225,14 +358,41 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 			replacements[p.command()]--
 		default:
 			r.gone = append(r.gone, p)
+			if p.State != stateFailed && !remains[p.command()] {
+				r.lost = append(r.lost, p)
+			}
 		}
 	}
 	return r
 }
 
+func (r rollout) hasFailed() bool { return r.failed != nil }
+
+// isInProgress reports whether a program may still pick up the revision before the deadline.
+func (r rollout) isInProgress(deadline time.Time) bool {
+	dueInTime := func(p runningProgram) bool { return p.Until == nil || !p.Until.After(deadline) }
+	return r.pending != nil || len(r.unreadNodes) > 0 || slices.ContainsFunc(r.waiting, dueInTime)
+}
+
+// isHarmful reports whether the change took down something that was healthy. A program that seems
+// lost may be connected to an unread node.
+func (r rollout) isHarmful() bool {
+	return r.broken != nil || r.lost != nil && len(r.unreadNodes) == 0
+}
+
+// isUnsuccessful reports whether a wait that ends in this state has failed or timed out. Replicas
+// come and go for other reasons, so a disappearance counts only if no instance remains.
+func (r rollout) isUnsuccessful() bool {
+	return r.failed != nil || r.lost != nil || r.pending != nil || len(r.unreadNodes) > 0
+}
+
+// total counts the programs that should pick up the revision.
+func (r rollout) total() int {
+	return len(r.running) + len(r.failed) + len(r.gone) + len(r.pending) + len(r.waiting)
+}
+
 func (r rollout) progress() string {
-	total := len(r.running) + len(r.failed) + len(r.gone) + len(r.pending) + len(r.waiting)
-	return fmt.Sprintf("%d of %d programs up to date", len(r.running), total)
+	return fmt.Sprintf("%d of %d programs up to date", len(r.running), r.total())
 }
 
 // failure describes the programs that should have the revision by now but do not. It returns "" if

@@ -225,33 +225,6 @@ func TestRunReportsState(t *testing.T) {
 	svc.stop(7)
 }
 
-// TestRolloutClassification checks that a program that disappears fails the rollout unless another
-// instance of the command replaces it, and that failures with other revisions do not count.
-func TestRolloutClassification(t *testing.T) {
-	t.Parallel()
-	program := func(id, name, state string, seen uint64) runningProgram {
-		return runningProgram{programReport: programReport{ID: id, Name: name, State: state, Seen: seen}}
-	}
-	before := []runningProgram{
-		program("a", "api@srv3", stateRunning, 1),
-		program("b", "api@srv4", stateRunning, 1),
-		program("c", "bash@ana-mac", stateNextStart, 1),
-	}
-	now := []runningProgram{program("d", "api@srv5", stateRunning, 2), program("e", "web@srv4", stateRunning, 2)}
-	if said := newRollout(now, before, 2).failure(); said != "2 of 3 programs up to date; gone: api@srv4" {
-		t.Errorf("one gone, one replaced: got %q, want only api@srv4 gone", said)
-	}
-	now = append(now, program("b", "api@srv4", stateFailed, 1))
-	found := newRollout(now, before, 2)
-	if found.gone != nil || found.failed != nil || found.failure() != "2 of 3 programs up to date; pending: api@srv4" {
-		t.Errorf("failed with an earlier revision: got %+v, want it pending", found)
-	}
-	now[2].Revision, now[2].Seen = 2, 3
-	if found := newRollout(now, before, 2); len(found.running) != 3 || found.failure() != "" {
-		t.Errorf("failed with a later revision: got %+v, want it running", found)
-	}
-}
-
 // TestWaitDuringSplay checks that -wait succeeds if there are no programs or a splay outlasts it,
 // and fails if a program is pending or has failed.
 func TestWaitDuringSplay(t *testing.T) {
@@ -364,8 +337,16 @@ func TestWaitSurvivesNodeRestart(t *testing.T) {
 			return resp, nil
 		})}
 
+		wait := func(revision uint64, before []runningProgram) (rollout, error) {
+			rollouts, err := c.waitForRollouts(t.Context(), []release{{"new", revision, before}})
+			if err != nil {
+				return rollout{}, err
+			}
+			return rollouts[0], nil
+		}
+
 		time.AfterFunc(3*time.Second, func() { store.apply(setCommand("new", "A", "1")) })
-		if got, err := c.waitForRollout(t.Context(), "new", 1, nil); err != nil || got.failure() != "" {
+		if got, err := wait(1, nil); err != nil || got.failure() != "" {
 			t.Errorf("lagging node: got %+v, %v; want success", got, err)
 		}
 
@@ -377,12 +358,12 @@ func TestWaitSurvivesNodeRestart(t *testing.T) {
 			p.Revision, p.Seen = 2, 2
 			s.node.programs.register("new", p.Actor, p.programReport, 1)
 		})
-		if got, err := c.waitForRollout(t.Context(), "new", 2, before); err != nil || got.failure() != "" || len(got.running) != 1 {
+		if got, err := wait(2, before); err != nil || got.failure() != "" || len(got.running) != 1 {
 			t.Errorf("restarted node: got %+v, %v; want one running program", got, err)
 		}
 
 		downUntil = time.Now().Add(time.Hour)
-		if got, err := c.waitForRollout(t.Context(), "new", 2, before); !errors.Is(err, errUnreachable) {
+		if got, err := wait(2, before); !errors.Is(err, errUnreachable) {
 			t.Errorf("unreachable node: got %+v, %v; want errUnreachable", got, err)
 		}
 	})

@@ -670,7 +670,7 @@ sleep 600 & wait`
 
 	s = newShell(t, adminKey, c.nodes[1]) // the node that the failing replica reports to
 	code, out, stderr := s.run("", "set", ns, "DB_POOL=many", "-wait", "1m", "-revert", "30m")
-	if code != 1 || !regexp.MustCompile(`(?m)^confman: two@\S+ failed: exit status 3; rolled back in revision \d+\n$`).MatchString(stderr) {
+	if code != 1 || !regexp.MustCompile(`(?m)^confman: reported by API key ops@test: two@\S+ failed: exit status 3; rolled back in revision \d+\n$`).MatchString(stderr) {
 		t.Errorf("bad change: got status %d, stdout %q, stderr %q; want 1 and a rollback", code, out, stderr)
 	}
 	if got := s.mustRun("get", ns, "DB_POOL"); got != "10" {

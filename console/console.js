@@ -22,6 +22,7 @@
 //   help.js     the help dialog
 //   form.js     validated form fields
 //   programs.js rollout status of applications
+//   rollout.js  the rules for tallying a rollout, shared with the CLI
 //   secret.js   entering and copying secrets
 //   api.js      the API client and the request bar
 //   diff.js     diffs and three-way merge

@@ -1,6 +1,7 @@
 import {path, background, send} from './api.js'
 import {above, set, spaces, moment} from './state.js'
 import {pause, say} from './dom.js'
+import {tally} from './rollout.js'
 
 // programsOf returns the applications that use a namespace (items) and the nodes whose applications
 // could not be listed (unreadNodes). It throws if the request fails, as it does on an older node.
@@ -27,31 +28,44 @@ export function startsAgain({items: programs, unreadNodes}) {
 
 let newest // the revision that the status message refers to
 
-// tellOutcome reports rollout progress until every application runs the revision or one fails.
-// before is their state before the save. A temporary change is rolled back immediately if a
-// previously healthy application fails.
+// An application disappears briefly when it fails over to another node or its process manager
+// restarts it.
+const gracePeriod = 5000
+
+// tellOutcome reports rollout progress until every application runs the revision, one fails, or the
+// rest are gone. before is their state before the save. A temporary change is rolled back
+// immediately if it takes down a previously healthy application.
 export async function tellOutcome(ns, revision, before, isForAWhile) {
-  const ranBefore = before.filter(takesIt).length
-  if (!ranBefore) return
+  if (!before.some(takesIt)) return
   newest = revision
-  let said
+  let said, wasGone = 0, graceStart = Date.now()
   for (const began = Date.now(); Date.now() - began < 600e3; await pause(Date.now() - began < 60e3 ? 1000 : 5000)) {
     if (newest !== revision && !isForAWhile) return
-    let programs
-    try { programs = (await programsOf(ns)).items.filter(takesIt) } catch { continue } // the node may be restarting
-    const total = Math.max(programs.length, ranBefore) // after a restart, applications reconnect gradually
-    const heard = programs.filter(({seen}) => seen >= revision)
-    const failed = heard.filter(program => program.state === 'failed' && program.revision < revision) // otherwise a later change broke it
-    const running = heard.filter(program => program.state === 'running' || program.state === 'failed' && !failed.includes(program))
+    let list
+    try { list = await programsOf(ns) } catch { graceStart = Date.now(); continue } // the node may be restarting
+    const {running, failed, gone, total, isInProgress, isHarmful} = tally(list, before, revision)
     const text = `. ${running.length} of ${total} applications updated`
     if (newest === revision && text !== said) say(['Saved as ', moment(ns, revision), said = text])
-    if (failed.length) return tellFailure(ns, revision, failed, isForAWhile && failed.some(({id}) => before.some(old => old.id === id && old.state !== 'failed')))
-    if (running.length === total) return
+
+    if (gone.length > wasGone || list.unreadNodes?.length) graceStart = Date.now()
+    wasGone = gone.length
+    const mayReturn = gone.length && Date.now() - graceStart < gracePeriod
+    if (!failed.length && (isInProgress || mayReturn)) continue
+    if (failed.length || isHarmful) return tellFailure(ns, revision, describeFailure(failed, gone), isForAWhile && isHarmful)
+    if (gone.length && newest === revision) say(['Saved as ', moment(ns, revision), `${text}; gone: ${namesOf(gone)}`])
+    return
   }
 }
 
-async function tellFailure(ns, revision, failed, isTakenBack) {
-  const why = [...Map.groupBy(failed, ({reason}) => reason)].map(([reason, programs]) => `${namesOf(programs)} failed${reason && ': ' + reason}`).join(', ')
+// describeFailure starts with the API keys that sent the reports, because any reader can send one
+// and the text may become an audit comment.
+function describeFailure(failed, gone) {
+  const actors = [...new Set((failed.length ? failed : gone).map(({actor}) => actor))].sort()
+  const failures = [...Map.groupBy(failed, ({reason}) => reason)].map(([reason, programs]) => `${namesOf(programs)} failed${reason && ': ' + reason}`)
+  return `reported by API key ${actors.join(', ')}: ${failures.join(', ') || `${namesOf(gone)} disappeared`}`
+}
+
+async function tellFailure(ns, revision, why, isTakenBack) {
   const failure = {ns, revision, why}
   if (isTakenBack) try {
     const {body} = await send({method: 'PUT', path: path(ns), query: {undo: revision, comment: `Rolled back: ${why}`.slice(0, 500)}}, background)

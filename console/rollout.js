@@ -1,0 +1,40 @@
+// The rules for tallying a rollout. They are those of newRollout in cli_rollout.go, and
+// testdata/rollouts.json tests both.
+
+const isService = ({state}) => state !== 'next-start'
+const sameRun = a => b => a.id === b.id && a.actor === b.actor
+const commandOf = ({name}) => name.split('@')[0]
+
+function groupOf(program, revision) {
+  if (!isService(program)) return 'deferred'
+  if (program.seen < revision) return 'pending'
+  if (program.state === 'failed') return program.revision < revision ? 'failed' : 'running' // or a later change broke it
+  return ['running', 'waiting'].includes(program.state) ? program.state : 'pending'
+}
+
+// tally groups the applications in a response of the programs route by their progress towards a
+// revision. before lists those that were running before it. isHarmful is true if the change took
+// down something that was healthy: an application failed, or no instance of its command remains.
+export function tally({items, unreadNodes = []}, before, revision) {
+  const groups = {running: [], failed: [], gone: [], pending: [], waiting: [], deferred: []}
+  for (const program of items) groups[groupOf(program, revision)].push(program)
+
+  // A process manager may have replaced an application, possibly on another host.
+  const services = items.filter(isService)
+  const replacements = services.filter(program => !before.some(sameRun(program))).map(commandOf)
+  for (const old of before.filter(old => isService(old) && !items.some(sameRun(old)))) {
+    const i = replacements.indexOf(commandOf(old))
+    if (i >= 0) replacements.splice(i, 1)
+    else groups.gone.push(old)
+  }
+
+  const healthy = before.filter(({state}) => state !== 'failed'), remaining = new Set(services.map(commandOf))
+  const isBroken = groups.failed.some(program => healthy.some(sameRun(program)))
+  const isLost = groups.gone.some(old => healthy.includes(old) && !remaining.has(commandOf(old)))
+  return {
+    ...groups,
+    total: services.length + groups.gone.length,
+    isInProgress: groups.pending.length + groups.waiting.length + unreadNodes.length > 0,
+    isHarmful: isBroken || isLost && !unreadNodes.length,
+  }
+}
