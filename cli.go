@@ -138,14 +138,16 @@ var commands = []subcommand{
 	{
 		name:    "diff",
 		group:   groupRead,
-		summary: "Compare two namespaces or revisions. Exits with 1 if they differ",
-		usage:   []string{"OLD[@TIME] NEW[@TIME]"},
+		summary: "Compare namespaces or revisions. Exits with 1 if they differ",
+		usage:   []string{"OLD[@TIME] NEW[@TIME]", "NAMESPACE[@TIME]... [flags]"},
 		examples: []example{
 			{"diff web@-10m web", "show what changed in the last ten minutes"},
 			{"diff staging prod", "compare two namespaces"},
+			{"diff dev staging prod", "print a table of the keys that differ"},
+			{"diff staging prod -missing", "list only the keys that one of them lacks"},
 		},
-		args:     arity{2, 2},
-		complete: completion{namespaces: 2},
+		args:     arity{2, unlimited},
+		complete: completion{namespaces: unlimited},
 		new:      func(c *cli) action { return &diffCmd{cli: c} },
 	},
 	{
@@ -200,6 +202,7 @@ var commands = []subcommand{
 		examples: []example{
 			{"copy web web-copy", "preview and copy every setting"},
 			{"copy staging prod DB_POOL", "promote one key"},
+			{"copy staging prod -missing", "copy only the keys that prod lacks"},
 		},
 		args:     arity{2, unlimited},
 		shared:   yesFlag | commentFlag | rolloutFlags,

@@ -1,4 +1,4 @@
-// The commands that read settings: get, ls, search and diff.
+// The commands that read settings: get, ls and search.
 
 package main
 
@@ -424,85 +424,11 @@ func (c *searchCmd) run(ctx context.Context, args []string) error {
 	if c.json {
 		return printJSONLines(matches...)
 	}
-	oneLine := strings.NewReplacer("\n", "⏎", "\t", " ")
-	cell := func(text string) string { return replaceControls(oneLine.Replace(truncate(text, 80))) }
 	w := newTable("NAMESPACE\tKEY\tVALUE\tCOMMENT")
 	for _, m := range matches {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Namespace, m.Key, cell(redact(m.Value)), cell(m.Comment))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Namespace, m.Key, tableCell(redact(m.Value), 80), tableCell(m.Comment, 80))
 	}
 	return w.Flush()
-}
-
-// diffCmd is "confman diff".
-type diffCmd struct {
-	*cli
-	from, to references
-}
-
-func (c *diffCmd) check(args []string) (err error) {
-	c.diffExitCodes = true
-	if strings.HasPrefix(args[1], "@") {
-		return fmt.Errorf("missing namespace before %s", args[1])
-	}
-	now := time.Now()
-	if c.from, err = parseArgReferences(args[0], now); err != nil {
-		return err
-	}
-	c.to, err = parseArgReferences(args[1], now)
-	return err
-}
-
-// run exits like diff(1): 0 if there are no differences, 1 if there are some, and 2 on an error.
-func (c *diffCmd) run(ctx context.Context, args []string) error {
-	all, err := c.differences(ctx)
-	if err != nil {
-		return err
-	}
-	var same []string // secrets that differ only in their ciphertext
-	for _, d := range all {
-		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
-			same = append(same, d.Key)
-		} else {
-			fmt.Fprint(safeStdout, formatDiff([]difference{d}, false))
-		}
-	}
-	if same != nil {
-		warnf("re-encrypted but unchanged: %s", strings.Join(same, ", "))
-	}
-	if len(all) > len(same) {
-		return exitStatus(1)
-	}
-	return nil
-}
-
-// isSameSecret reports whether a and b are secrets that this user can decrypt to the same value.
-func isSameSecret(a, b string) bool {
-	if !isEncrypted(a) || !isEncrypted(b) {
-		return false
-	}
-	plaintext, err := decryptSecret(a)
-	return err == nil && secretEquals(b, plaintext)
-}
-
-// differences has the server compare two namespaces. For lists of namespaces, it compares the
-// variables that an application would receive.
-func (c *diffCmd) differences(ctx context.Context) (all []difference, err error) {
-	if len(c.from) == 1 && len(c.to) == 1 {
-		return c.listDifferences(ctx, c.from[0], c.to[0])
-	}
-	from, err := c.fetchLayers(ctx, c.from)
-	if err != nil {
-		return nil, err
-	}
-	to, err := c.fetchLayers(ctx, c.to)
-	if err != nil {
-		return nil, err
-	}
-	before, after := from.env(), to.env()
-	for _, name := range changedNames(before, after) {
-		all = append(all, diffKey(name, before, after))
-	}
-	return all, nil
 }
 
 // A dotenvParser is a library or tool that misreads some .env output. Shells and systemd read it

@@ -29,9 +29,10 @@ type logCmd struct {
 	*cli
 	since, until, author string // filters
 	json, follow         bool
-	allNamespaces        bool     // no namespace was given
-	stateFile            string   // records the last event that command accepted
-	command              []string // receives each event
+	allNamespaces        bool         // no namespace was given
+	stateFile            string       // records the last event that command accepted
+	command              []string     // receives each event
+	timeout              durationFlag // of one run of command; 0 for none
 }
 
 func (c *logCmd) register(f *flag.FlagSet) {
@@ -41,6 +42,7 @@ func (c *logCmd) register(f *flag.FlagSet) {
 	f.StringVar(&c.author, "by", "", "show only changes by authors whose name contains this `text`")
 	f.BoolVar(&c.follow, "f", false, "follow: print changes as they happen")
 	f.StringVar(&c.stateFile, "state", "", "with -f, run COMMAND for each change and record progress in this `file`")
+	f.Var(&c.timeout, "timeout", "with -state, kill and retry a command that runs for this `duration`")
 }
 
 // parse treats what follows "--" as a command if -state is given, and otherwise as arguments.
@@ -58,6 +60,12 @@ func (c *logCmd) parse(args []string) ([]string, error) {
 func (c *logCmd) check(args []string) error {
 	if c.stateFile != "" && (!c.follow || len(c.command) == 0) {
 		return errors.New("-state requires -f and a command")
+	}
+	if c.hasFlag("timeout") && c.stateFile == "" {
+		return c.rejectFlags("without -state", "timeout")
+	}
+	if c.hasFlag("timeout") && c.timeout <= 0 {
+		return errors.New("-timeout must be a positive duration such as 30s")
 	}
 	if c.stateFile == "" && c.follow && len(c.command) > 0 {
 		if _, err := exec.LookPath(c.command[0]); err == nil || !validNamespace(c.command[0]) {
@@ -224,10 +232,11 @@ func (c *logCmd) stream(ctx context.Context, filter auditQuery) (err error) {
 	}
 	var f *forwarder
 	if c.stateFile != "" {
-		if f, err = newForwarder(c.stateFile, c.command, c.author); err != nil {
+		if f, err = newForwarder(c.stateFile, c.command); err != nil {
 			return err
 		}
-		lastID, handle = f.lastID, f.deliver
+		f.author, f.timeout = c.author, time.Duration(c.timeout)
+		handle = f.deliver
 	}
 
 	start := time.Now().Round(0) // use the wall clock, which keeps running during suspend
@@ -237,12 +246,20 @@ func (c *logCmd) stream(ctx context.Context, filter auditQuery) (err error) {
 		if relative && seconds >= 0 { // keep -since anchored to the start across reconnects
 			filter.since = fmt.Sprintf("-%ds", seconds+int64(time.Since(start)/time.Second))
 		}
-		events, revision, err := c.openEventStream(ctx, filter, lastID)
+		if f != nil {
+			lastID = f.last.id
+		}
+		events, err := c.openEventStream(ctx, filter, lastID)
 		if err != nil {
 			return err
 		}
 		defer events.Close()
-		filter.since = cmp.Or(filter.since, revision) // so that an outage loses no events
+		if f != nil {
+			if err := f.resume(events.startHash); err != nil {
+				return err
+			}
+		}
+		filter.since = cmp.Or(filter.since, events.revision) // so that an outage loses no events
 		lastID, err = readStream(events, lastID, handle)
 		return err
 	}
@@ -255,7 +272,6 @@ func (c *logCmd) stream(ctx context.Context, filter auditQuery) (err error) {
 		err := reconnect.do(ctx, follow)
 		if f != nil && errors.Is(err, errGone) {
 			err = f.skipTrimmed(err)
-			lastID = f.lastID
 		}
 		if err != nil {
 			return err
@@ -298,13 +314,27 @@ func readStream(stream io.Reader, lastID string, handle func(id string, text []b
 // command or a node fails.
 type forwarder struct {
 	command []string
-	author  string   // the -by filter
-	file    *os.File // holds lastID and a newline
-	lastID  string   // of the last event that the command accepted; empty on the first run
+	author  string        // the -by filter
+	timeout time.Duration // of one run of the command; 0 for none
+	file    *os.File      // see logPosition
+	last    logPosition   // of the last event that was accepted or skipped; no ID on the first run
+}
+
+// A logPosition is an event of one cluster. Another cluster can have the same ID, but not the same
+// hash. A state file holds it as:
+//
+//	42-0
+//	42-0 46896e8d3cfce4c8e06341ea145dbba77808897123b79746006a5579c5389be7
+//
+// Older versions read and overwrite only the first line, so the second counts only while it repeats
+// that ID. The file is overwritten in place, and anything else is left over from a longer ID.
+type logPosition struct {
+	id   string
+	hash string // empty if unknown
 }
 
 // newForwarder opens and locks a state file, waiting while another process holds it.
-func newForwarder(name string, command []string, author string) (*forwarder, error) {
+func newForwarder(name string, command []string) (*forwarder, error) {
 	if _, err := exec.LookPath(command[0]); err != nil {
 		return nil, reportStartError(command[0], err)
 	}
@@ -322,65 +352,120 @@ func newForwarder(name string, command []string, author string) (*forwarder, err
 	if err != nil {
 		return nil, err
 	}
-	lastID, err := parseStateFile(string(text))
+	last, err := parseStateFile(string(text))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	return &forwarder{command, author, file, lastID}, nil
+	return &forwarder{command: command, file: file, last: last}, nil
 }
 
-// eventIDPattern matches an event ID: a revision and an index within it.
-var eventIDPattern = regexp.MustCompile(`^[0-9]{1,20}-[0-9]{1,5}$`)
+// stateFilePattern matches an event ID, which is a revision and an index, and the optional hash.
+var stateFilePattern = regexp.MustCompile(`^([0-9]{1,20}-[0-9]{1,5})\n(?:(\S+) ([0-9a-f]{64})\n)?`)
 
-// parseStateFile returns the event ID in a state file. The file is overwritten in place, so
-// anything after the first line is left over from a longer ID.
-func parseStateFile(text string) (id string, err error) {
-	id, _, hasNewline := strings.Cut(text, "\n")
-	if text == "" {
-		return "", nil
+// parseStateFile returns the position in a state file, which may be empty.
+func parseStateFile(text string) (logPosition, error) {
+	switch m := stateFilePattern.FindStringSubmatch(text); {
+	case text == "":
+		return logPosition{}, nil
+	case m == nil:
+		return logPosition{}, errors.New("not a state file (expected an event ID such as 42-0); choose another file")
+	case m[2] != m[1]:
+		return logPosition{id: m[1]}, nil
+	default:
+		return logPosition{m[1], m[3]}, nil
 	}
-	if !hasNewline || !eventIDPattern.MatchString(id) {
-		return "", errors.New("not a state file (expected an event ID such as 42-0); choose another file")
-	}
-	return id, nil
 }
 
-// deliver runs the command for an event until it succeeds, and then records id. If text is nil, id
-// marks the start of the stream.
-func (f *forwarder) deliver(id string, text []byte) error {
-	if text == nil && f.lastID != "" {
-		return nil
-	}
-	if text != nil {
-		var e event
-		if err := json.Unmarshal(text, &e); err != nil {
-			return err
-		}
-		if !e.matchesAuthor(f.author) {
-			return nil
-		}
-		forever := retryPolicy{
-			pause:      time.Second,
-			maxPause:   time.Minute,
-			warn:       func(err error) { warnf("event %s: %s: %v; retrying with backoff", id, f.command[0], err) },
-			warnOnEach: true,
-		}
-		forever.do(context.Background(), func() error { return f.runOnce(text) })
-	}
-	f.lastID = id
-	if _, err := f.file.WriteAt([]byte(id+"\n"), 0); err != nil {
+// save writes the position to the state file.
+func (f *forwarder) save() error {
+	if _, err := f.file.WriteAt(fmt.Appendf(nil, "%s\n%[1]s %s\n", f.last.id, f.last.hash), 0); err != nil {
 		return err
 	}
 	return f.file.Sync()
 }
 
+// resume checks that a new stream continues the history that the forwarder has seen. hash is that of
+// the event after which the stream starts, or empty if the server does not report it.
+func (f *forwarder) resume(hash string) error {
+	switch {
+	case hash == "" || hash == f.last.hash:
+		return nil
+	case f.last.id == "":
+		f.last.hash = hash // saved with the stream's first ID
+		return nil
+	case f.last.hash == "":
+		f.last.hash = hash
+		return f.save()
+	}
+	return fmt.Errorf("%s belongs to another cluster, in which event %s was a different change; %s",
+		f.file.Name(), f.last.id, f.resetAdvice())
+}
+
+func (f *forwarder) resetAdvice() string {
+	return fmt.Sprintf("if the server was recreated, delete %s and restart with -since 0 to deliver all its changes", f.file.Name())
+}
+
+// deliver runs the command for an event until it succeeds, and then records id. If text is nil, id
+// marks the start of the stream.
+func (f *forwarder) deliver(id string, text []byte) error {
+	if text == nil && f.last.id != "" {
+		return nil
+	}
+	if text == nil {
+		f.last.id = id
+		return f.save()
+	}
+	var e event
+	if err := json.Unmarshal(text, &e); err != nil {
+		return err
+	}
+	f.last = logPosition{id, e.Hash}
+	if !e.matchesAuthor(f.author) {
+		return nil
+	}
+	forever := retryPolicy{
+		pause:      time.Second,
+		maxPause:   time.Minute,
+		warn:       func(err error) { warnf("event %s: %s: %v; retrying with backoff", id, f.command[0], err) },
+		warnOnEach: true,
+	}
+	forever.do(context.Background(), func() error { return f.runOnce(id, text) })
+	return f.save()
+}
+
+// slowCommand is how long the command may run before the forwarder warns about it.
+const slowCommand = 10 * time.Second
+
 // runOnce runs the command with an event on its standard input.
-func (f *forwarder) runOnce(text []byte) error {
-	cmd := exec.Command(f.command[0], f.command[1:]...)
+func (f *forwarder) runOnce(id string, text []byte) error {
+	ctx, advice := context.Background(), "; use -timeout to kill and retry it"
+	if f.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, f.timeout)
+		defer cancel()
+		advice = ""
+	}
+	cmd := exec.CommandContext(ctx, f.command[0], f.command[1:]...)
 	cmd.Stdin = strings.NewReader(string(text) + "\n")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	setProcAttr(cmd, false) // otherwise it could overlap with the next forwarder
-	return cmd.Run()
+	// The command dies with this process, or it could overlap with the next forwarder. A timeout
+	// kills its whole group, because what hangs is usually a child of a script.
+	setProcAttr(cmd, f.timeout > 0)
+	cmd.Cancel = func() error {
+		signalProcess(-cmd.Process.Pid, syscall.SIGKILL)
+		(&child{cmd: cmd}).signal(syscall.SIGKILL) // Windows has no groups to signal
+		return nil
+	}
+
+	slow := time.AfterFunc(slowCommand, func() {
+		warnf("event %s: %s is still running after %v and holds up later changes%s", id, f.command[0], slowCommand, advice)
+	})
+	defer slow.Stop()
+	err := cmd.Run()
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("killed after the -timeout of %v", f.timeout)
+	}
+	return err
 }
 
 // skipTrimmed handles a 410 by skipping the events that retention has removed from the audit log.
@@ -388,11 +473,10 @@ func (f *forwarder) runOnce(text []byte) error {
 func (f *forwarder) skipTrimmed(err error) error {
 	gone, ok := errors.AsType[*apiError](err)
 	if !ok || gone.trimmedThrough == 0 {
-		return fmt.Errorf("%w; if the server was recreated, delete %s to start from now or from -since",
-			err, f.file.Name())
+		return fmt.Errorf("%w; %s", err, f.resetAdvice())
 	}
 	warnf("the audit log was trimmed from %s through revision %d; %s will miss those changes",
-		cmp.Or(f.lastID, "the start"), gone.trimmedThrough, f.command[0])
-	f.lastID = fmt.Sprintf("%d-65535", gone.trimmedThrough) // the highest index within a revision
+		cmp.Or(f.last.id, "the start"), gone.trimmedThrough, f.command[0])
+	f.last = logPosition{id: revisionEnd(gone.trimmedThrough).String()}
 	return nil
 }

@@ -227,3 +227,10 @@ func newTable(heading string) *tabwriter.Writer {
 	fmt.Fprintln(w, heading)
 	return w
 }
+
+var oneLine = strings.NewReplacer("\n", "⏎", "\t", " ")
+
+// tableCell shortens text to one line of about maxBytes.
+func tableCell(text string, maxBytes int) string {
+	return replaceControls(oneLine.Replace(truncate(text, maxBytes)))
+}

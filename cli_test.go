@@ -7,12 +7,10 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"go/build"
 	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -599,125 +597,6 @@ func TestEmbeddedTimeZones(t *testing.T) {
 	if err != nil || !slices.Contains(pkg.Imports, "time/tzdata") {
 		t.Errorf("the time zone database is not embedded: %v", err)
 	}
-}
-
-// TestForwarder checks that a command receives every change in order, even if the command fails,
-// confman is killed or the node restarts.
-func TestForwarder(t *testing.T) {
-	t.Parallel()
-	n := startCluster(t, 1).nodes[0]
-	s := newShell(t, adminKey, n)
-	path := func(name string) string { return filepath.Join(s.dir, name) }
-	writeFile(t, path("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
-	s.mustFail(2, "-state requires", "log", "-f", "-state", "state")
-	s.mustFail(127, "not found: none", "log", "-f", "-state", "state", "--", "none")
-
-	logPath := path("stderr")
-	start := func() *exec.Cmd {
-		t.Helper()
-		cmd := s.command("log", "forwarded", "-f", "-state", "state", "--", "sh", "receiver")
-		log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer log.Close()
-		cmd.Stderr = log
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() {
-			cmd.Process.Kill()
-			cmd.Wait()
-		})
-		return cmd
-	}
-	waitFor := func(name, text string) {
-		t.Helper()
-		eventually(t, waitTimeout, func() error {
-			b, err := os.ReadFile(path(name))
-			if err == nil && !strings.Contains(string(b), text) {
-				err = fmt.Errorf("%s: got %q, want it to contain %q", name, b, text)
-			}
-			return err
-		})
-	}
-	value := 0
-	put := func() string {
-		value++
-		return fmt.Sprintf(`"newValue":"%s"`, n.put(t, "forwarded", "A", fmt.Sprint(value)).Value)
-	}
-
-	put() // predates the forwarder, so it is not delivered
-	first := start()
-	waitFor("state", "\n")
-	put()
-	waitFor("received", put())
-	writeFile(t, path("broken"), "")
-	put()
-	waitFor("stderr", "sh: exit status 3; retrying")
-	first.Process.Kill()
-	first.Wait()
-	put()
-	if err := os.Remove(path("broken")); err != nil {
-		t.Fatal(err)
-	}
-	start()
-	waitFor("received", put())
-	n.kill()
-	n.start()
-	eventually(t, waitTimeout, n.checkReady)
-	waitFor("received", put())
-
-	text, err := os.ReadFile(path("received"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var got []string
-	for line := range strings.Lines(string(text)) {
-		var e eventDoc
-		if err := json.Unmarshal([]byte(line), &e); err != nil {
-			t.Fatalf("%q: %v", line, err)
-		}
-		got = append(got, *e.NewValue)
-	}
-	if want := []string{"2", "3", "4", "5", "6", "7"}; !slices.Equal(slices.Compact(got), want) {
-		t.Errorf("received %q, want %q", got, want)
-	}
-}
-
-// TestForwarderStateFile checks parsing of the state file, and that trimmed events are skipped.
-func TestForwarderStateFile(t *testing.T) {
-	t.Parallel()
-	for text, want := range map[string]string{
-		"": "", "42-0\n": "42-0", "42-0\n-17\n": "42-0", "7-65535\n": "7-65535",
-		"42-0": "error", "42\n": "error", "\n42-0\n": "error", "A=1\n": "error", "4 2-0\n": "error",
-		strings.Repeat("1", 21) + "-0\n": "error",
-	} {
-		got, err := parseStateFile(text)
-		if err != nil {
-			got = "error"
-		}
-		if got != want {
-			t.Errorf("parseStateFile(%q) = %q, want %q", text, got, want)
-		}
-	}
-
-	f := &forwarder{command: []string{"true"}, lastID: "3-1"}
-	gone := &apiError{status: http.StatusGone, trimmedThrough: 7}
-	if err := f.skipTrimmed(gone); err != nil || f.lastID != revisionEnd(7).String() {
-		t.Errorf("after a trim through revision 7: got last ID %s, %v; want the end of that revision", f.lastID, err)
-	}
-}
-
-// FuzzParseStateFile checks that any accepted ID is well-formed.
-func FuzzParseStateFile(f *testing.F) {
-	f.Add("42-0\n-17\n")
-	f.Fuzz(func(t *testing.T, text string) {
-		id, err := parseStateFile(text)
-		if err == nil && id != "" && (!strings.HasPrefix(text, id+"\n") || strings.Trim(id, "0123456789-") != "") {
-			t.Errorf("parseStateFile(%q) = %q, want the ID on the first line", text, id)
-		}
-	})
 }
 
 // TestReadStream checks that each event is handled once, wherever the stream is cut off.

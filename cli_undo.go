@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"math"
@@ -145,7 +146,12 @@ func (c *undoCmd) countChangesSince(ctx context.Context, past reference, keys []
 // copyCmd is "confman copy". It re-encrypts secrets for the recipients of the target.
 type copyCmd struct {
 	*cli
-	from reference
+	from    reference
+	missing bool
+}
+
+func (c *copyCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.missing, "missing", false, "copy only the keys that the target lacks")
 }
 
 func (c *copyCmd) check(args []string) (err error) {
@@ -171,6 +177,52 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	if w.from, err = c.resolveReference(ctx, c.from, linearizable); err != nil {
 		return err
 	}
+	if c.missing {
+		if err := c.excludeExisting(ctx, &w); err != nil {
+			return err
+		}
+	}
+	err = c.copy(ctx, w)
+	if c.missing && errors.Is(err, errPrecondition) {
+		return fmt.Errorf("%s was modified concurrently, so nothing was copied; run the command again", w.ns)
+	}
+	return err
+}
+
+// excludeExisting limits a copy to the settings that the target lacks, and makes it conditional, so
+// that it cannot overwrite one that is created in the meantime.
+func (c *copyCmd) excludeExisting(ctx context.Context, w *writeRequest) error {
+	_, version, err := c.getNamespace(ctx, w.ns)
+	if isNotFound(err) {
+		w.ifMatch = &namespaceVersion{}
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	var columns []map[string]string // each key is its own value
+	for _, ref := range []reference{w.from, {ns: w.ns}} {
+		keys, err := c.listKeyNames(ctx, ref, linearizable)
+		if err != nil {
+			return err
+		}
+		column := map[string]string{}
+		for _, key := range keys {
+			column[key] = key
+		}
+		columns = append(columns, column)
+	}
+	w.ifMatch, w.patch = &version, map[string]*string{}
+	for _, row := range alignSettings(columns...) {
+		if !slices.Contains(row.values, nil) {
+			w.patch[*row.values[0]] = nil
+		}
+	}
+	return nil
+}
+
+// copy previews and performs a copy whose source is pinned to a revision.
+func (c *copyCmd) copy(ctx context.Context, w writeRequest) error {
 	preview, err := c.preview(ctx, w)
 	if err != nil {
 		return err
@@ -195,7 +247,9 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 			relabel.patch[d.Key] = patch[d.Key]
 		}
 	}
-	if len(patch) > 0 {
+	hasSecrets := len(patch) > 0
+	if hasSecrets {
+		maps.Copy(patch, w.patch)
 		w.patch = patch
 	}
 	if w.keys != nil && patch[recipientsKey] != nil {
@@ -207,7 +261,7 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 	if err == nil && len(relabel.patch) > 0 {
 		err = c.confirmAndWrite(ctx, relabel, "")
 	}
-	if w.patch != nil && errors.Is(err, errTooLarge) {
+	if hasSecrets && errors.Is(err, errTooLarge) {
 		return fmt.Errorf("%w; copy the secrets a few keys at a time", err)
 	}
 	return err
@@ -218,7 +272,7 @@ func (c *copyCmd) run(ctx context.Context, args []string) (err error) {
 func (c *copyCmd) verbatimCopies(ctx context.Context, w writeRequest, target map[string]entry) (copies []difference, err error) {
 	for _, key := range slices.Sorted(maps.Keys(target)) {
 		old := target[key]
-		isSelected := w.keys == nil || slices.Contains(w.keys, key)
+		isSelected := !c.missing && (w.keys == nil || slices.Contains(w.keys, key))
 		if !isSelected || w.ns == w.from.ns || !isEncrypted(old.Value) || readLabel(old.Value).ns != w.from.ns {
 			continue
 		}

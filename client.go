@@ -344,17 +344,23 @@ func listEvents[T any](ctx context.Context, c *apiClient, filter auditQuery) ite
 	return listItems[T](ctx, c, filter.request(), preferLinearizable)
 }
 
-// openEventStream opens a stream of server-sent events that resumes after lastID. It also returns
-// the node's current revision.
-func (c *apiClient) openEventStream(ctx context.Context, filter auditQuery, lastID string) (stream io.ReadCloser, revision string, err error) {
+// An auditStream is an open stream of server-sent events.
+type auditStream struct {
+	io.ReadCloser
+	revision  string // the node's current revision
+	startHash string // of the event after which the stream starts; empty if unknown
+}
+
+// openEventStream opens a stream that resumes after lastID.
+func (c *apiClient) openEventStream(ctx context.Context, filter auditQuery, lastID string) (auditStream, error) {
 	req := filter.request()
 	req.header.Set("Accept", "text/event-stream")
 	req.header.Set("Last-Event-ID", lastID)
 	resp, err := c.send(ctx, req)
 	if err != nil {
-		return nil, "", err
+		return auditStream{}, err
 	}
-	return resp.Body, resp.Header.Get("Confman-Revision"), nil
+	return auditStream{resp.Body, resp.Header.Get("Confman-Revision"), resp.Header.Get("Confman-Start-Hash")}, nil
 }
 
 // openBackup starts downloading a backup. A stale backup does not need a quorum.

@@ -608,7 +608,8 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if c.query.Has("dry-run") {
 		return s.dryRun(c, cmd)
 	}
-	if _, err := s.checkRules(c, cmd); err != nil {
+	notes, err := s.checkRules(c, cmd)
+	if err != nil {
 		return nil, err
 	}
 	if err := s.checkTemporarySecrets(c, cmd); err != nil {
@@ -619,7 +620,7 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 		c.setRevision(max(res.rev, s.store.applied().Revision))
 	}
 	if err == nil && res.changed > 0 {
-		res.notes = s.ruleNotes(cmd.NS)
+		res.notes = append(notes, s.ruleNotes(cmd.NS)...)
 	}
 	return res, err
 }

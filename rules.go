@@ -31,7 +31,7 @@ import (
 const maxViolations = 50
 
 // checkRules rejects a write if a value violates a rule, a new rule is invalid, or the caller may
-// not change the rules.
+// not change the rules. The notes warn about likely mistakes in rules, and about unchecked values.
 //
 // Clients first send a dry run with empty values to learn what exists, and send the real values
 // later. Such a dry run succeeds, and its violations are returned as notes.
@@ -76,21 +76,27 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 
 	var violations []string
 	if hasRules {
-		violations, err = s.findInvalidRules(c, cmd, own == nil)
+		violations, notes, err = s.findInvalidRules(c, cmd, own == nil)
 	} else {
-		violations, err = s.findViolations(c, cmd, sets, own != nil && len(binding) > 0)
+		violations, notes, err = s.findViolations(c, cmd, sets, own != nil && len(binding) > 0)
 	}
 	if err != nil || violations == nil {
-		return nil, err
+		return limitMessages(notes), err
 	}
-	if more := len(violations) - maxViolations; more > 0 {
-		violations = append(violations[:maxViolations], fmt.Sprintf("and %d more", more))
-	}
+	violations = limitMessages(violations)
 	hasValues := slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
 	if c.query.Has("dry-run") && !hasValues {
 		return violations, nil
 	}
 	return nil, errInvalidValue.quotef("%s; nothing was changed", strings.Join(violations, "\n"))
+}
+
+// limitMessages replaces the messages after the first maxViolations with their number.
+func limitMessages(messages []string) []string {
+	if more := len(messages) - maxViolations; more > 0 {
+		return append(messages[:maxViolations], fmt.Sprintf("and %d more", more))
+	}
+	return messages
 }
 
 // bindingRules returns the rule sets that cover a namespace and that the caller may not change.
@@ -106,14 +112,14 @@ func bindingRules(c caller, ns string, sets []*ruleSet) (binding []*ruleSet) {
 
 // findViolations checks the values that cmd changes against the rules. With all, it also checks the
 // values that cmd leaves unchanged.
-func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (violations []string, err error) {
+func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all bool) (violations, notes []string, err error) {
 	sets = slices.DeleteFunc(slices.Clone(sets), func(set *ruleSet) bool { return !set.covers(cmd.NS) })
 	if len(sets) == 0 {
-		return nil, nil
+		return nil, nil, nil
 	}
 	values, err := s.newValues(cmd, all)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
@@ -121,20 +127,24 @@ func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all b
 			if text, violated := set.violatedRule(key, values[key], s.rules.compile); violated {
 				violations = append(violations, set.violationMessage(key, text))
 			}
+			if set.isTooLarge(key, values[key]) {
+				notes = append(notes, fmt.Sprintf("%s was not checked against its rule in %s: the value has %d bytes, over the limit of %d",
+					truncate(key, 100), set.ns, len(values[key]), maxRuleBytes))
+			}
 			if time.Now().After(deadline) {
-				return nil, errRequestExpired
+				return nil, nil, errRequestExpired
 			}
 		}
 	}
-	return violations, nil
+	return violations, notes, nil
 }
 
 // findInvalidRules validates the rules that cmd writes to a rule namespace. If the namespace is
 // only now becoming one (isNew), its existing values are validated too.
-func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violations []string, err error) {
+func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violations, notes []string, err error) {
 	values, err := s.newValues(cmd, isNew)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
@@ -152,14 +162,17 @@ func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violati
 		if !isRule(key) {
 			continue
 		}
+		hint := rangeHint(values[key])
 		if _, err := parseRule(values[key]); err != nil {
-			violations = append(violations, fmt.Sprintf("%s %v", truncate(key, 100), err))
+			violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
+		} else if hint != "" {
+			notes = append(notes, fmt.Sprintf("the rule for %s is a regular expression; %s", truncate(key, 100), hint))
 		}
 		if time.Now().After(deadline) {
-			return nil, errRequestExpired
+			return nil, nil, errRequestExpired
 		}
 	}
-	return violations, nil
+	return violations, notes, nil
 }
 
 // newValues returns the values that cmd changes, by key. With all, it includes the namespace's
@@ -213,9 +226,12 @@ func (s *server) ruleNotes(ns string) []string {
 	}
 	note += joinNames(covered)
 
-	keys, complete := s.violatingKeys(covered, set, time.Now().Add(time.Second))
+	keys, tooLarge, complete := s.violatingKeys(covered, set, time.Now().Add(time.Second))
 	if keys != nil {
 		note += "; existing values that violate a rule are kept: " + joinNames(keys)
+	}
+	if tooLarge != nil {
+		note += "; existing values that are too large to be checked: " + joinNames(tooLarge)
 	}
 	if !complete {
 		note += "; there are too many values to check them all"
@@ -223,9 +239,9 @@ func (s *server) ruleNotes(ns string) []string {
 	return []string{note}
 }
 
-// violatingKeys lists the keys in namespaces whose values violate set. complete is false if it
-// could not check them all before the deadline.
-func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.Time) (keys []string, complete bool) {
+// violatingKeys lists the keys in namespaces whose values violate set, and those whose values are too
+// large to be checked. complete is false if it could not check them all before the deadline.
+func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.Time) (keys, tooLarge []string, complete bool) {
 	for _, ns := range namespaces {
 		// Matching can be slow, so do it outside the transaction.
 		entries, err := inView(s.store, func(v *view) (entries []*entry) {
@@ -237,18 +253,21 @@ func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.
 			return entries
 		})
 		if err != nil {
-			return keys, false
+			return keys, tooLarge, false
 		}
 		for _, e := range entries {
 			if time.Now().After(deadline) {
-				return keys, false
+				return keys, tooLarge, false
 			}
 			if _, violated := set.violatedRule(e.Key, e.Value, s.rules.compile); violated {
 				keys = append(keys, truncate(e.Key, 100)+" in "+ns)
 			}
+			if set.isTooLarge(e.Key, e.Value) {
+				tooLarge = append(tooLarge, truncate(e.Key, 100)+" in "+ns)
+			}
 		}
 	}
-	return keys, true
+	return keys, tooLarge, true
 }
 
 // joinNames formats a list for a message, abbreviating a long one.
@@ -382,9 +401,49 @@ func (set *ruleSet) violatedRule(key, value string, compile func(text string) *r
 	return "", false
 }
 
+// isTooLarge reports whether a rule would apply to value if it were shorter.
+func (set *ruleSet) isTooLarge(key, value string) bool {
+	return len(value) > maxRuleBytes && !isEncrypted(value) && set.byName[envName(key)] != nil
+}
+
 // violationMessage describes a violated rule. It never includes the value.
 func (set *ruleSet) violationMessage(key, text string) string {
+	if hint := rangeHint(text); hint != "" {
+		return fmt.Sprintf("%s must match the regular expression %s (rule in %s; %s)", truncate(key, 100), text, set.ns, hint)
+	}
 	return fmt.Sprintf("%s must be %s (rule in %s)", truncate(key, 100), cmp.Or(truncate(text, 200), "empty"), set.ns)
+}
+
+// The notations that people try for a range. A bound may have digit separators or a unit.
+const (
+	looseBound     = `([-+]?[0-9][0-9_]*(?:,[0-9]{3})*(?:\.[0-9]+)?)([a-z%]{0,3}?)`
+	looseSeparator = `(?:[-–—~:;,…]|\.{2,}[=<]?|to|and)`
+)
+
+var (
+	looseRange = regexp.MustCompile(`(?i)^(?:between|from|range)? *[\[({]? *` +
+		looseBound + ` *` + looseSeparator + ` *` + looseBound + ` *[\])}]?$`)
+	openRange = regexp.MustCompile(`^(?:[<>≤≥]=? *-?[0-9][0-9.]*(?:[ ,&]*[<>≤≥]=? *-?[0-9][0-9.]*)?|-?[0-9]+(?:\.[0-9]+)?\.{2,}|\.{2,}-?[0-9][0-9.]*)$`)
+	// digitClass matches a character class that means what it appears to mean.
+	digitClass = regexp.MustCompile(`^\[[0-9]-[0-9]\]$`)
+)
+
+// rangeHint returns advice for a rule that looks like a mistyped range, and "" for any other.
+func rangeHint(text string) string {
+	text = strings.TrimSpace(text)
+	if len(text) > 100 || rangePattern.MatchString(text) || digitClass.MatchString(text) {
+		return ""
+	}
+	m := looseRange.FindStringSubmatch(text)
+	switch {
+	case openRange.MatchString(text):
+		return "for a range, give both bounds, as in 1..100"
+	case m == nil:
+		return ""
+	case m[2]+m[4] != "":
+		return "for a range, give numbers without units, as in 1..100"
+	}
+	return "for a range, write " + strings.NewReplacer("+", "", "_", "", ",", "").Replace(m[1]+".."+m[3])
 }
 
 const (

@@ -82,6 +82,27 @@ func TestParseRule(t *testing.T) {
 	}
 }
 
+// TestRangeHint checks which rules are taken for a mistyped range.
+func TestRangeHint(t *testing.T) {
+	t.Parallel()
+	for want, texts := range map[string][]string{
+		"write 1..65535": {
+			"1-65535", "1 - 65535", "1–65535", "1...65535", "1…65535", "1:65535", "1 to 65535", "1..=65535", "[1-65535]",
+			"[1, 65535]", "(1..65535)", "{1,65535}", "between 1 and 65535", "1..65,535", "+1..65_535",
+		},
+		"write -1.5..-0.5": {"-1.5--0.5", "-1.5 to -0.5"},
+		"both bounds":      {"1..", "..100", ">0", "<= 100", ">=1,<=100"},
+		"without units":    {"1s..30s", "1-64MB", "0..100%"},
+		"":                 {"1..100", " -1 .. 9 ", "[0-9]", "[1-5]", "[0-9]+", "80|443", "1.5", "2026-01-31", "a-z", "", "...", `\d{1,5}`},
+	} {
+		for _, text := range texts {
+			if got := rangeHint(text); !strings.Contains(got, want) || want == "" && got != "" {
+				t.Errorf("rangeHint(%q) = %q, want %q", text, got, want)
+			}
+		}
+	}
+}
+
 // TestRuleRanges checks random decimal ranges against integer arithmetic.
 func TestRuleRanges(t *testing.T) {
 	t.Parallel()
@@ -119,6 +140,7 @@ func FuzzRule(f *testing.F) {
 		f.Add(seed[0], seed[1])
 	}
 	f.Add(".", "\n")
+	f.Add("[+1_0, 2,000.5)", "")
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 500 {
 		text := func(letters string) (s string) {
@@ -130,6 +152,9 @@ func FuzzRule(f *testing.F) {
 		f.Add(text("aab.*+?|()[]^$1"), text("aab1"))
 	}
 	f.Fuzz(func(t *testing.T, text, value string) {
+		if fixed, ok := strings.CutPrefix(rangeHint(text), "for a range, write "); ok && !rangePattern.MatchString(fixed) {
+			t.Errorf("%q: the suggestion %q is not a range", text, fixed)
+		}
 		rule, err := parseRule(text)
 		if err != nil || rule.min != nil {
 			return

@@ -195,12 +195,13 @@ func (s *server) streamEvents(c *request) error {
 	if err != nil {
 		return err
 	}
+	startHash := ""
 	err = s.viewFresh(c, fresh, func(v *view) error {
 		if err := v.checkStreamStart(c.ns, last); err != nil {
 			return err
 		}
 		if e := v.lastEvent(last); e != nil {
-			last = e.id
+			last, startHash = e.id, fmt.Sprintf("%x", e.hash())
 		}
 		return nil
 	})
@@ -209,6 +210,9 @@ func (s *server) streamEvents(c *request) error {
 	}
 
 	h := c.w.Header()
+	if startHash != "" { // lets a client tell this cluster from one that reuses its event IDs
+		h["Confman-Start-Hash"] = []string{startHash}
+	}
 	h["Content-Type"] = []string{"text/event-stream"}
 	h["X-Accel-Buffering"] = []string{"no"} // asks proxies not to buffer events
 	h["Connection"] = []string{"close"}     // the connection is not reused after a stream

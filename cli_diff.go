@@ -1,0 +1,268 @@
+// The diff command: a line diff of two namespaces, or a table that compares several environments.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// diffCmd is "confman diff".
+type diffCmd struct {
+	*cli
+	missing bool
+	columns []references // one for each argument
+}
+
+func (c *diffCmd) register(f *flag.FlagSet) {
+	f.BoolVar(&c.missing, "missing", false, "list only the keys that some of the namespaces lack")
+}
+
+func (c *diffCmd) check(args []string) error {
+	c.diffExitCodes = true
+	if len(args) == 3 && !isRevision(args[0]) && isRevision(args[1]) && isRevision(args[2]) {
+		return fmt.Errorf("to compare two revisions, write %s@%s %[1]s@%[3]s", args[0], args[1], args[2])
+	}
+	now := time.Now()
+	for i, arg := range args {
+		if i > 0 && strings.HasPrefix(arg, "@") {
+			return fmt.Errorf("missing namespace before %s", arg)
+		}
+		refs, err := parseArgReferences(arg, now)
+		if err != nil {
+			return err
+		}
+		c.columns = append(c.columns, refs)
+	}
+	return nil
+}
+
+// run exits like diff(1): 0 if there are no differences, 1 if there are some, and 2 on an error.
+func (c *diffCmd) run(ctx context.Context, args []string) error {
+	if len(args) > 2 || c.missing {
+		return c.printTable(ctx, args)
+	}
+	all, err := c.differences(ctx)
+	if err != nil {
+		return err
+	}
+	var same []string // secrets that differ only in their ciphertext
+	for _, d := range all {
+		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
+			same = append(same, d.Key)
+		} else {
+			fmt.Fprint(safeStdout, formatDiff([]difference{d}, false))
+		}
+	}
+	if same != nil {
+		warnf("re-encrypted but unchanged: %s", strings.Join(same, ", "))
+	}
+	if len(all) > len(same) {
+		return exitStatus(1)
+	}
+	return nil
+}
+
+// isSameSecret reports whether a and b are secrets that this user can decrypt to the same value.
+func isSameSecret(a, b string) bool {
+	if !isEncrypted(a) || !isEncrypted(b) {
+		return false
+	}
+	plaintext, err := decryptSecret(a)
+	return err == nil && secretEquals(b, plaintext)
+}
+
+// differences has the server compare two namespaces. For lists of namespaces, it compares the
+// variables that an application would receive.
+func (c *diffCmd) differences(ctx context.Context) (all []difference, err error) {
+	if !c.hasLayers() {
+		return c.listDifferences(ctx, c.columns[0][0], c.columns[1][0])
+	}
+	from, err := c.fetchLayers(ctx, c.columns[0])
+	if err != nil {
+		return nil, err
+	}
+	to, err := c.fetchLayers(ctx, c.columns[1])
+	if err != nil {
+		return nil, err
+	}
+	before, after := from.env(), to.env()
+	for _, name := range changedNames(before, after) {
+		all = append(all, diffKey(name, before, after))
+	}
+	return all, nil
+}
+
+func (c *diffCmd) hasLayers() bool {
+	return slices.ContainsFunc(c.columns, func(refs references) bool { return len(refs) > 1 })
+}
+
+// printTable prints one row for each setting that differs, and one column for each heading.
+func (c *diffCmd) printTable(ctx context.Context, headings []string) error {
+	var columns []map[string]string
+	for _, refs := range c.columns {
+		values, err := c.fetchColumn(ctx, refs)
+		if err != nil {
+			return err
+		}
+		columns = append(columns, values)
+	}
+
+	var rows, unknown []string
+	for _, row := range alignSettings(columns...) {
+		hasGap := slices.Contains(row.values, nil)
+		// An environment without secrets needs no recipients.
+		if c.missing && (!hasGap || row.name == recipientsKey) {
+			continue
+		}
+		if !hasGap {
+			same, known := row.compare()
+			if same {
+				continue
+			}
+			if !known {
+				unknown = append(unknown, row.name)
+			}
+		}
+		rows = append(rows, row.name+"\t"+strings.Join(row.cells(), "\t"))
+	}
+	if rows == nil {
+		return nil
+	}
+	w := newTable("KEY\t" + strings.Join(headings, "\t"))
+	fmt.Fprintln(w, strings.Join(rows, "\n"))
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if unknown != nil {
+		warnf("you cannot decrypt these secrets, so they may be equal: %s", strings.Join(unknown, ", "))
+	}
+	return exitStatus(1)
+}
+
+// fetchColumn returns the settings of one argument by key, or by variable name if any argument has
+// layers.
+func (c *diffCmd) fetchColumn(ctx context.Context, refs references) (map[string]string, error) {
+	if !c.hasLayers() {
+		return c.valuesOf(ctx, refs[0], preferLinearizable)
+	}
+	layers, err := c.fetchLayers(ctx, refs)
+	variables := layers.env()
+	maps.DeleteFunc(variables, func(name, _ string) bool { return envName(name) != name })
+	return variables, err
+}
+
+// valuesOf returns the values of a namespace by key.
+func (c *cli) valuesOf(ctx context.Context, ref reference, level consistency) (map[string]string, error) {
+	values := map[string]string{}
+	for e, err := range listEntries[entry](ctx, &c.apiClient, ref, level) {
+		if err != nil {
+			return nil, err
+		}
+		values[e.Key] = e.Value
+	}
+	return values, nil
+}
+
+// A settingRow is one setting in several namespaces.
+type settingRow struct {
+	name   string    // the key, or the variable name if the namespaces spell the key differently
+	values []*string // nil where the setting is missing
+}
+
+// alignSettings returns the settings of several namespaces, sorted by name. Keys that set the same
+// variable, such as db/pool and DB_POOL, share a row unless one namespace has both.
+func alignSettings(columns ...map[string]string) (rows []settingRow) {
+	ambiguous := map[string]bool{} // by variable name
+	for _, column := range columns {
+		seen := map[string]bool{}
+		for key := range column {
+			name := envName(key)
+			ambiguous[name] = ambiguous[name] || seen[name]
+			seen[name] = true
+		}
+	}
+	index := map[string]int{}
+	for i, column := range columns {
+		for key, value := range column {
+			id := envName(key)
+			if ambiguous[id] {
+				id = key
+			}
+			if _, ok := index[id]; !ok {
+				index[id] = len(rows)
+				rows = append(rows, settingRow{key, make([]*string, len(columns))})
+			}
+			row := &rows[index[id]]
+			if row.name != key {
+				row.name = id
+			}
+			row.values[i] = &value
+		}
+	}
+	slices.SortFunc(rows, func(a, b settingRow) int { return strings.Compare(a.name, b.name) })
+	return rows
+}
+
+// compare reports whether the values of a row without gaps are all the same. known is false if
+// they are secrets that the user cannot decrypt.
+func (r settingRow) compare() (same, known bool) {
+	distinct := map[string]bool{}
+	for _, value := range r.values {
+		distinct[*value] = true
+	}
+	values := slices.Collect(maps.Keys(distinct))
+	if len(values) == 1 || slices.ContainsFunc(values, func(value string) bool { return !isEncrypted(value) }) {
+		return len(values) == 1, true
+	}
+	plaintexts := map[string]bool{}
+	known = true
+	for _, secret := range values {
+		if plaintext, err := decryptSecret(secret); err == nil {
+			plaintexts[plaintext] = true
+		} else {
+			known = false
+		}
+	}
+	return known && len(plaintexts) == 1, known || len(plaintexts) > 1
+}
+
+// cells formats each value on one short line, without secrets or possible passwords. Values are
+// quoted as in a shell, so none can be mistaken for a marker in parentheses.
+func (r settingRow) cells() []string {
+	cells, shown := make([]string, len(r.values)), map[int]string{}
+	for i, value := range r.values {
+		switch {
+		case value == nil:
+			cells[i] = "(missing)"
+		case isEncrypted(*value):
+			cells[i] = redactedValue
+		case mayBePassword(r.name, *value):
+			cells[i] = "(hidden)"
+		default:
+			shown[i] = *value
+		}
+	}
+
+	// The first and the last value in sort order have the prefix that all of them share.
+	common := 0
+	if sorted := slices.Sorted(maps.Values(shown)); len(sorted) > 0 && sorted[0] != sorted[len(sorted)-1] {
+		elided, _ := elideCommonPrefix(sorted[0], sorted[len(sorted)-1])
+		if elided != sorted[0] {
+			common = len(sorted[0]) - len(strings.TrimPrefix(elided, "…"))
+		}
+	}
+	for i, value := range shown {
+		if common > 0 {
+			value = "…" + value[common:]
+		}
+		cells[i] = cmp.Or(shellQuote(tableCell(value, 40)), "''")
+	}
+	return cells
+}

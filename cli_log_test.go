@@ -1,0 +1,194 @@
+// Tests of "confman log -f -state", which pipes each change to a command.
+
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// startForwarder runs "confman log -f -state state" in the background until stop is called or the
+// test ends. Its standard error goes to the file stderr.
+func (s *shell) startForwarder(args ...string) (stop func()) {
+	s.tb.Helper()
+	cmd := s.command(append([]string{"log", "-f", "-state", "state"}, args...)...)
+	log, err := os.Create(filepath.Join(s.dir, "stderr"))
+	if err != nil {
+		s.tb.Fatal(err)
+	}
+	defer log.Close()
+	cmd.Stderr = log
+	if err := cmd.Start(); err != nil {
+		s.tb.Fatal(err)
+	}
+	stop = func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	}
+	s.tb.Cleanup(stop)
+	return stop
+}
+
+// waitForText waits until a file in the shell's directory matches a pattern, and returns the match.
+func (s *shell) waitForText(name, pattern string) (match string) {
+	s.tb.Helper()
+	eventually(s.tb, waitTimeout, func() error {
+		b, _ := os.ReadFile(filepath.Join(s.dir, name))
+		if match = regexp.MustCompile(pattern).FindString(string(b)); match == "" {
+			return fmt.Errorf("%s: got %q, want a match for %q", name, b, pattern)
+		}
+		return nil
+	})
+	return match
+}
+
+// TestForwarderTimeout checks that -timeout kills a command with its children, and then retries.
+func TestForwarderTimeout(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	s := newShell(t, adminKey, n)
+	s.mustFail(2, "without -state", "log", "-f", "-timeout", "1s")
+	s.mustFail(2, "positive", "log", "-f", "-state", "state", "-timeout", "0s", "--", "cat")
+
+	n.put(t, "forwarder-timeout", "A", "1")
+	const script = "if [ -s pid ]; then cat >received; else sleep 600 & echo $! >pid; wait; fi"
+	s.startForwarder("forwarder-timeout", "-since", "0", "-timeout", "1s", "--", "sh", "-c", script)
+	s.waitForText("stderr", "killed after the -timeout of 1s; retrying")
+	s.waitForText("received", `"key":"A"`)
+	pid, _ := strconv.Atoi(s.waitForText("pid", `\d+`))
+	eventually(t, waitTimeout, func() error {
+		if p, err := readProcess(pid); err == nil && !p.zombie {
+			return errors.New("the command's child is still running")
+		}
+		return nil
+	})
+}
+
+// TestForwarderOtherCluster checks that a state file is refused by a cluster that has reached the
+// same event ID, whether or not the forwarder has delivered anything yet.
+func TestForwarderOtherCluster(t *testing.T) {
+	t.Parallel()
+	first, second := startCluster(t, 1).nodes[0], startCluster(t, 1).nodes[0]
+	for i := range 5 {
+		second.put(t, "web", "B", fmt.Sprint(i))
+	}
+	first.put(t, "web", "A", "1")
+	s := newShell(t, adminKey, first)
+	other := newShell(t, adminKey, second)
+	other.dir = s.dir
+	for _, step := range []func(){
+		func() {},
+		func() { first.put(t, "web", "A", "2") },
+		func() { writeFile(t, filepath.Join(s.dir, "state"), "2-0\n") }, // as older versions write it
+	} {
+		step()
+		stop := s.startForwarder("--", "true")
+		s.waitForText("state", fmt.Sprintf("\n%d-0 [0-9a-f]{64}\n", first.get(t, "web", "A").Revision))
+		stop()
+		other.mustFail(1, "belongs to another cluster", "log", "-f", "-state", "state", "--", "true")
+	}
+}
+
+// TestForwarder checks that a command receives every change in order, even if the command fails,
+// confman is killed or the node restarts.
+func TestForwarder(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	s := newShell(t, adminKey, n)
+	path := func(name string) string { return filepath.Join(s.dir, name) }
+	writeFile(t, path("receiver"), "[ ! -e broken ] || exit 3\ncat >>received\n")
+	s.mustFail(2, "-state requires", "log", "-f", "-state", "state")
+	s.mustFail(127, "not found: none", "log", "-f", "-state", "state", "--", "none")
+
+	start := func() (stop func()) { return s.startForwarder("forwarded", "--", "sh", "receiver") }
+	value := 0
+	put := func() string {
+		value++
+		return fmt.Sprintf(`"newValue":"%s"`, n.put(t, "forwarded", "A", fmt.Sprint(value)).Value)
+	}
+
+	put() // predates the forwarder, so it is not delivered
+	stop := start()
+	s.waitForText("state", "\n")
+	put()
+	s.waitForText("received", put())
+	writeFile(t, path("broken"), "")
+	put()
+	s.waitForText("stderr", "sh: exit status 3; retrying")
+	stop()
+	put()
+	if err := os.Remove(path("broken")); err != nil {
+		t.Fatal(err)
+	}
+	start()
+	s.waitForText("received", put())
+	n.kill()
+	n.start()
+	eventually(t, waitTimeout, n.checkReady)
+	s.waitForText("received", put())
+
+	text, err := os.ReadFile(path("received"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for line := range strings.Lines(string(text)) {
+		var e eventDoc
+		if err := json.Unmarshal([]byte(line), &e); err != nil {
+			t.Fatalf("%q: %v", line, err)
+		}
+		got = append(got, *e.NewValue)
+	}
+	if want := []string{"2", "3", "4", "5", "6", "7"}; !slices.Equal(slices.Compact(got), want) {
+		t.Errorf("received %q, want %q", got, want)
+	}
+}
+
+// TestForwarderStateFile checks parsing of the state file, and that trimmed events are skipped.
+func TestForwarderStateFile(t *testing.T) {
+	t.Parallel()
+	hash := strings.Repeat("ab", 32)
+	for text, want := range map[string]string{
+		"": "", "42-0\n": "42-0", "42-0\n-17\n": "42-0", "7-65535\n": "7-65535", "42-0\n42-0 \n": "42-0",
+		"42-0\n42-0 " + hash + "\n": "42-0" + hash, "42-0\n42-0 " + hash + "\nab\n": "42-0" + hash,
+		"43-0\n42-0 " + hash + "\n": "43-0", "100-0\n2-0 " + hash + "\n": "100-0", // advanced by an older version
+		"42-0": "error", "42\n": "error", "\n42-0\n": "error", "A=1\n": "error", "4 2-0\n": "error",
+		strings.Repeat("1", 21) + "-0\n": "error",
+	} {
+		pos, err := parseStateFile(text)
+		got := pos.id + pos.hash
+		if err != nil {
+			got = "error"
+		}
+		if got != want {
+			t.Errorf("parseStateFile(%q) = %q, want %q", text, got, want)
+		}
+	}
+
+	f := &forwarder{command: []string{"true"}, last: logPosition{"3-1", hash}}
+	gone := &apiError{status: http.StatusGone, trimmedThrough: 7}
+	if err := f.skipTrimmed(gone); err != nil || f.last != (logPosition{id: "7-65535"}) {
+		t.Errorf("after a trim through revision 7: got %v, %v; want the end of that revision", f.last, err)
+	}
+}
+
+// FuzzParseStateFile checks that any accepted ID is well-formed.
+func FuzzParseStateFile(f *testing.F) {
+	f.Add("42-0\n-17\n")
+	f.Add("42-0\n42-0 " + strings.Repeat("ab", 32) + "\n")
+	f.Fuzz(func(t *testing.T, text string) {
+		pos, err := parseStateFile(text)
+		if err == nil && pos.id != "" && (!strings.HasPrefix(text, pos.id+"\n") || strings.Trim(pos.id, "0123456789-") != "") {
+			t.Errorf("parseStateFile(%q) = %q, want the ID on the first line", text, pos.id)
+		}
+	})
+}
