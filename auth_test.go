@@ -34,11 +34,13 @@ var accessMatrix = []struct {
 	target, body    string
 	status          int
 }{
+	{"PUT", "/api/v1/config/{ns}?format", "1111 3+ 33 +3 +3", "/api/v1/config/NS?raw&format=yaml", "k: v", 200},
 	{"PUT", "/api/v1/config/{ns}?raw", "1111 3+ 33 +3 +3", "/api/v1/config/NS?raw", "k=v", 200},
 	{"PUT", "/api/v1/config/{ns}/{key...}", "1111 3+ 33 +3 +3", "/api/v1/config/NS/db/WHO", `{"value":"v"}`, 201},
 	{"PATCH", "/api/v1/config/{ns}", "1111 3+ 33 +3 +3", "/api/v1/config/NS", `{"k":"v"}`, 200},
 	{"PATCH", "/api/v1/config/{ns}?from", "1111 3+ 33 +3 +3", "/api/v1/config/NS?from=NS", "", 200},
 	{"PATCH", "/api/v1/config/{ns}?raw", "1111 3+ 33 +3 +3", "/api/v1/config/NS?raw", "k=v", 200},
+	{"PATCH", "/api/v1/config/{ns}?format", "1111 3+ 33 +3 +3", "/api/v1/config/NS?raw&format=yaml", "k: v", 200},
 	{"PATCH", "/api/v1/config/{ns}?rename", "1111 3+ 33 +3 +3", "/api/v1/config/NS?rename=none&to=other", "", 404},
 	{"PUT", "/api/v1/config/{ns}?from", "1111 3+ 33 +3 +3", "/api/v1/config/NS?from=NS", "", 200},
 	{"PUT", "/api/v1/config/{ns}?undo", "1111 3+ 33 +3 +3", "/api/v1/config/NS?undo=1", "", 404},
@@ -47,6 +49,7 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/config/{ns}", "1111 ++ +3 +3 ++", "/api/v1/config/NS", "", 200},
 	{"GET", "/api/v1/config/{ns}?raw", "1111 ++ +3 +3 ++", "/api/v1/config/NS?raw", "", 200},
 	{"GET", "/api/v1/config/{ns}?map", "1111 ++ +3 +3 ++", "/api/v1/config/NS?map", "", 200},
+	{"GET", "/api/v1/config/{ns}?format", "1111 ++ +3 +3 ++", "/api/v1/config/NS?format=yaml", "", 200},
 	{"GET", "/api/v1/config/{ns}?diff", "1111 ++ +3 +3 ++", "/api/v1/config/NS?diff=NS", "", 200},
 	{"GET", "/api/v1/search", "1111 ++ ++ ++ ++", "/api/v1/search?find=access", "", 200},
 	{"GET", "/api/v1/namespaces", "1111 ++ ++ ++ ++", "/api/v1/namespaces", "", 200},

@@ -96,6 +96,20 @@ var commands = []subcommand{
 		new:      func(c *cli) action { return &getCmd{cli: c} },
 	},
 	{
+		name:    "export",
+		group:   groupRead,
+		summary: "Write settings as a .env, JSON, YAML, TOML or properties file",
+		usage:   []string{"NAMESPACE[@TIME][,NAMESPACE...] [flags]"},
+		examples: []example{
+			{"export web -format yaml", "print web as YAML, with its secrets decrypted"},
+			{"export common,web -o app.json", "merge two namespaces into a JSON file"},
+			{"export web -hide -o web.toml", `write a file without secrets for "confman apply"`},
+		},
+		args:     arity{1, 1},
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &exportCmd{cli: c} },
+	},
+	{
 		name:    "ls",
 		aliases: []string{"list"},
 		group:   groupRead,
@@ -158,7 +172,8 @@ var commands = []subcommand{
 		examples: []example{
 			{"set web GREETING=hello", "set a key, creating the namespace if needed"},
 			{"set web -secret DB_PASSWORD", "prompt for a value and encrypt it"},
-			{"set web <web.env", "import a .env or JSON file"},
+			{"set web -type bool DEBUG=true", "store a boolean instead of a string"},
+			{"set web <web.env", "set the keys in a .env file or a flat JSON object"},
 			{"set web LEVEL=debug -revert 30m", "revert automatically after 30 minutes"},
 			{"set web POOL=50 -wait 1m -rollback", "undo the change if an application fails"},
 		},
@@ -166,6 +181,21 @@ var commands = []subcommand{
 		shared:   commentFlag | rolloutFlags,
 		complete: completion{namespaces: 1, keys: true, assigns: true},
 		new:      func(c *cli) action { return &setCmd{cli: c} },
+	},
+	{
+		name:    "import",
+		group:   groupChange,
+		summary: "Merge a .env, JSON, YAML, TOML or properties file in one revision",
+		usage:   []string{"NAMESPACE FILE|- [flags]"},
+		examples: []example{
+			{"import web web.env", "set the keys in a file; existing secrets stay"},
+			{"import web app.yml -secret=db/password", "import nested keys, and encrypt one"},
+			{"import web - -format toml", "read standard input"},
+		},
+		args:     arity{2, 2},
+		shared:   commentFlag | rolloutFlags,
+		complete: completion{namespaces: 1},
+		new:      func(c *cli) action { return &importCmd{cli: c} },
 	},
 	{
 		name:     "edit",
@@ -584,15 +614,21 @@ func (c *cli) hasTerminator(parsed []string) bool {
 		if parsed[i] == "--" {
 			return true
 		}
-		f := c.flags.Lookup(strings.TrimLeft(parsed[i], "-"))
-		if f == nil { // -name=value
-			continue
-		}
-		if b, ok := f.Value.(interface{ IsBoolFlag() bool }); !ok || !b.IsBoolFlag() {
+		if c.takesValue(parsed[i]) {
 			i++ // skip the value
 		}
 	}
 	return false
+}
+
+// takesValue reports whether arg is a flag whose value is the next argument.
+func (c *cli) takesValue(arg string) bool {
+	f := c.flags.Lookup(strings.TrimLeft(arg, "-"))
+	if f == nil { // -name=value
+		return false
+	}
+	b, ok := f.Value.(interface{ IsBoolFlag() bool })
+	return !ok || !b.IsBoolFlag()
 }
 
 // rejectFlags returns an error if any of the named flags was given. when describes the form of the
@@ -785,12 +821,14 @@ func printFlags(heading string, flags *flag.FlagSet) {
 
 // commandSynonyms maps a command to the names that other tools use for it.
 var commandSynonyms = map[string][]string{
-	"get":      {"show", "cat", "read", "view", "export", "env"},
+	"get":      {"show", "cat", "read", "view", "env"},
+	"export":   {"dump", "download"},
+	"import":   {"load", "upload"},
 	"ls":       {"namespaces"},
 	"search":   {"find", "grep"},
 	"log":      {"history", "audit", "blame", "watch"},
 	"diff":     {"compare"},
-	"set":      {"put", "add", "write", "create", "update", "import"},
+	"set":      {"put", "add", "write", "create", "update"},
 	"rm":       {"remove", "del"},
 	"copy":     {"clone"},
 	"undo":     {"revert", "rollback"},

@@ -91,6 +91,9 @@ type completion struct {
 	assigns    bool     // those keys are followed by "="
 }
 
+// flagChoices holds the values of the flags that have a fixed set. Other flags offer files.
+var flagChoices = map[string][]string{"format": formatNames, "type": typeNames}
+
 // completionCmd is "confman completion".
 type completionCmd struct{ *cli }
 
@@ -143,13 +146,24 @@ func (c *completionCmd) candidates(ctx context.Context, before []string, last st
 	if cmd == nil {
 		return nil
 	}
+	target, _ := cmd.instantiate()
 	if strings.HasPrefix(last, "-") {
-		target, _ := cmd.instantiate()
 		target.flags.VisitAll(func(f *flag.Flag) { found = append(found, "-"+f.Name) })
 		return found
 	}
 
-	args := slices.DeleteFunc(slices.Clone(before[1:]), func(word string) bool { return strings.HasPrefix(word, "-") })
+	var args []string
+	for i := 1; i < len(before); i++ {
+		switch word := before[i]; {
+		case !strings.HasPrefix(word, "-"):
+			args = append(args, word)
+		case !target.takesValue(word):
+		case i == len(before)-1:
+			return flagChoices[strings.TrimLeft(word, "-")]
+		default:
+			i++ // skip the value
+		}
+	}
 	switch {
 	case len(args) < cmd.complete.namespaces:
 		return c.namespaceCandidates(ctx, last)

@@ -27,75 +27,125 @@ func (s secretSelection) has(name string) bool {
 	return s.enabled && (len(s.names) == 0 || slices.Contains(s.names, name))
 }
 
+// add adds one use of -secret to the selection. Without names, it selects everything.
+func (s *secretSelection) add(list string) error {
+	names := strings.Split(list, ",")
+	if slices.Contains(names, "") {
+		return errors.New("a key is empty; is a shell variable unset?")
+	}
+	if selectsAll := s.enabled && s.names == nil; selectsAll || list == "true" {
+		*s = secretSelection{enabled: true}
+	} else {
+		*s = secretSelection{enabled: true, names: append(s.names, names...)}
+	}
+	return nil
+}
+
 // An encryptedFile is a file that is ready to be sent: its secrets are encrypted.
 type encryptedFile struct {
 	text     []byte
 	values   map[string]string // by name
 	existing map[string]string // the namespace's current values for the same names
 	isNew    bool              // the namespace does not exist yet
+
+	types          map[string]string // of the values that have one; the others inherit theirs
+	existingTypes  map[string]string
+	retypesSecrets bool // a secret counts as changed if only its type differs
 }
 
 // encryptFile parses a file for a namespace, and encrypts the selected settings and those that are
-// already secrets in the namespace.
-func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, selected secretSelection) (out encryptedFile, err error) {
+// already secrets in the namespace. typ, if set, is the type of all settings.
+func (c *cli) encryptFile(ctx context.Context, ns string, text []byte, typ string, selected secretSelection) (out encryptedFile, err error) {
 	f, err := parseImportFile(ns, text)
 	if err != nil {
 		return out, errors.New(asProblem(err).detail)
 	}
-	out = encryptedFile{text: text, values: f.values()}
+	if typ != "" {
+		if f, err = f.withType(typ); err != nil {
+			return out, usageErrorf("%s", asProblem(err).detail)
+		}
+	}
+	out = encryptedFile{text: text, values: f.values(), types: f.types(), retypesSecrets: typ != ""}
 	if err := checkRecipients(out.values); err != nil {
 		return out, err
 	}
-	if out.existing, out.isNew, err = c.existingValues(ctx, f); err != nil {
+	if err := c.loadExisting(ctx, f, &out); err != nil {
 		return out, err
 	}
-	accepted, err := c.offerEncryption(ctx, out, ns, selected)
-	if err != nil {
+	replacements, err := c.encryptSelected(ctx, ns, out, selected)
+	if err != nil || len(replacements) == 0 {
 		return out, err
+	}
+	printNotes(f.notes) // the node cannot report these, because it will not see the original text
+	maps.Copy(out.values, replacements)
+	out.text, err = f.marshalWith(replacements)
+	return out, err
+}
+
+// encryptSelected returns what to send in place of some values of a file: the ciphertexts of the
+// selected settings, of existing secrets and of passwords that the user accepts, and the recipients.
+func (c *cli) encryptSelected(ctx context.Context, ns string, file encryptedFile, selected secretSelection) (map[string]string, error) {
+	accepted, err := c.offerEncryption(ctx, file, ns, selected)
+	if err != nil {
+		return nil, err
 	}
 	if accepted != nil {
 		selected = secretSelection{enabled: true, names: slices.Concat(selected.names, accepted)}
 	}
-	replacements, plaintexts, err := classifySecrets(ns, out.values, out.existing, selected)
+	replacements, plaintexts, err := classifySecrets(ns, file.values, file.existing, selected)
 	if err != nil {
-		return out, err
+		return nil, err
 	}
-	oldList, list := out.existing[recipientsKey], strings.Join(splitRecipients(out.values[recipientsKey]), " ")
-	if list != out.values[recipientsKey] {
+	for name, secret := range replacements {
+		typ, value := file.types[name], file.values[name]
+		if file.retypesSecrets && typ != "" && value != redactedValue && typ != cmp.Or(readLabel(secret).typ, "string") {
+			plaintexts[name] = value
+		}
+	}
+	oldList, list := file.existing[recipientsKey], strings.Join(splitRecipients(file.values[recipientsKey]), " ")
+	if list != file.values[recipientsKey] {
 		replacements[recipientsKey] = list // always stored with spaces as separators
 	}
 	if list != "" && oldList != "" {
 		warnRecipientChange(ns, oldList, list)
 	}
-	if len(replacements)+len(plaintexts) == 0 {
-		return out, nil
+	if len(plaintexts) == 0 {
+		return replacements, nil
 	}
 
-	printNotes(f.notes) // the node cannot report these, because it will not see the original text
-	if len(plaintexts) > 0 {
-		if list == oldList {
-			list = "" // load the stored entry, which records who last changed it
-		}
-		recipients, err := c.loadRecipients(ctx, reference{ns: ns}, list)
-		if err == nil && !recipients.isStored() && isInteractive() {
-			recipients, err = c.initialRecipients(ctx, ns)
-		}
-		if err != nil {
-			return out, err
-		}
-		encrypted, err := recipients.encryptAll(plaintexts, f.types())
-		if err != nil {
-			return out, err
-		}
-		maps.Copy(replacements, encrypted)
-		warnf("%s", recipients)
-		if err := c.warnSetRecipients(ctx, recipients, out, plaintexts); err != nil {
-			return out, err
-		}
+	if list == oldList {
+		list = "" // load the stored entry, which records who last changed it
 	}
-	maps.Copy(out.values, replacements)
-	out.text, err = f.marshalWith(replacements)
-	return out, err
+	recipients, err := c.loadRecipients(ctx, reference{ns: ns}, list)
+	if err == nil && !recipients.isStored() && isInteractive() {
+		recipients, err = c.initialRecipients(ctx, ns)
+	}
+	if err != nil {
+		return nil, err
+	}
+	encrypted, err := recipients.encryptAll(plaintexts, file.plaintextTypes(plaintexts))
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(replacements, encrypted)
+	warnf("%s", recipients)
+	return replacements, c.warnSetRecipients(ctx, recipients, file, plaintexts)
+}
+
+// plaintextTypes returns the types to record in new secrets, and warns about those that are lost.
+func (f encryptedFile) plaintextTypes(plaintexts map[string]string) map[string]string {
+	types := maps.Clone(f.types)
+	for _, name := range slices.Sorted(maps.Keys(plaintexts)) {
+		if types[name] != "" {
+			continue
+		}
+		typ, note := inheritType(name, typedValue{f.existing[name], f.existingTypes[name]}, plaintexts[name])
+		if note != "" {
+			warnf("%s", note)
+		}
+		types[name] = typ
+	}
+	return types
 }
 
 // checkRecipients rejects an invalid AGE_RECIPIENTS before it is sent to a node.
@@ -118,9 +168,9 @@ func checkRecipients(values map[string]string) error {
 	return nil
 }
 
-// existingValues returns the namespace's current values for the names in a file. It previews a
+// loadExisting records in out the namespace's current values for the names in a file. It previews a
 // write of empty values, so no node sees the real ones.
-func (c *cli) existingValues(ctx context.Context, f importFile) (existing map[string]string, isNew bool, err error) {
+func (c *cli) loadExisting(ctx context.Context, f importFile, out *encryptedFile) error {
 	empty, aliases := map[string]string{}, map[string]string{}
 	for name := range f.values() {
 		empty[name] = ""
@@ -129,7 +179,7 @@ func (c *cli) existingValues(ctx context.Context, f importFile) (existing map[st
 	if !isEnvFile { // a new key may map to the same variable name as an existing secret
 		keys, err := c.fetchKeys(ctx, reference{ns: f.ns}, preferLinearizable)
 		if err != nil && !isNotFound(err) {
-			return nil, false, err
+			return err
 		}
 		for key := range f.values() {
 			if other, ok := keys.names.keys[envName(key)]; ok && !keys.exists[key] {
@@ -140,14 +190,14 @@ func (c *cli) existingValues(ctx context.Context, f importFile) (existing map[st
 	}
 	body, err := f.marshalWith(empty)
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 	result, err := c.preview(ctx, writeRequest{ns: f.ns, file: body})
 	if err != nil {
-		return nil, false, err
+		return err
 	}
 
-	existing = map[string]string{}
+	existing, types := map[string]string{}, map[string]string{}
 	for _, item := range result.Items {
 		if item.From == nil {
 			continue
@@ -156,12 +206,13 @@ func (c *cli) existingValues(ctx context.Context, f importFile) (existing map[st
 		if _, inFile := empty[name]; !inFile && isEnvFile {
 			name = envName(name)
 		}
-		existing[name] = item.From.Value
+		existing[name], types[name] = item.From.Value, item.From.Type
 	}
 	for key, other := range aliases {
 		existing[key] = existing[other]
 	}
-	return existing, !result.version.exists(), nil
+	out.existing, out.existingTypes, out.isNew = existing, types, !result.version.exists()
+	return nil
 }
 
 // classifySecrets returns the existing ciphertexts of unchanged secrets, and the plaintexts that

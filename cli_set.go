@@ -24,8 +24,12 @@ import (
 type setCmd struct {
 	*cli
 	files     []string // KEY=FILE
+	typ       string   // empty if keys keep their types
 	toEncrypt secretSelection
 }
+
+// typeNames are the values of -type.
+var typeNames = []string{"bool", "number", "json", "string"}
 
 func (c *setCmd) register(f *flag.FlagSet) {
 	f.Func("f", "set a key to the contents of a file, given as `KEY=FILE`; repeatable", func(s string) error {
@@ -33,21 +37,14 @@ func (c *setCmd) register(f *flag.FlagSet) {
 		return nil
 	})
 	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
-	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file; repeatable", c.selectSecrets)
-}
-
-// selectSecrets adds one use of -secret to the selection. Without names, it selects everything.
-func (c *setCmd) selectSecrets(list string) error {
-	names := strings.Split(list, ",")
-	if slices.Contains(names, "") {
-		return errors.New("a key is empty; is a shell variable unset?")
-	}
-	if selectsAll := c.toEncrypt.enabled && c.toEncrypt.names == nil; selectsAll || list == "true" {
-		c.toEncrypt = secretSelection{enabled: true}
-	} else {
-		c.toEncrypt = secretSelection{enabled: true, names: append(c.toEncrypt.names, names...)}
-	}
-	return nil
+	f.BoolFunc("secret", "encrypt the values; -secret=A,B encrypts only these keys of a file; repeatable", c.toEncrypt.add)
+	f.Func("type", "store the values with this `type`: bool, number, json or string", func(s string) error {
+		if !slices.Contains(typeNames, s) {
+			return errors.New("expected bool, number, json or string")
+		}
+		c.typ = s
+		return nil
+	})
 }
 
 func (c *setCmd) check(args []string) error {
@@ -73,7 +70,7 @@ func (c *setCmd) check(args []string) error {
 	}
 	for _, f := range c.files {
 		if !strings.Contains(f, "=") {
-			return errors.New("-f takes KEY=FILE; to import a whole file, redirect it to standard input")
+			return errors.New("-f takes KEY=FILE; to import a whole file, use \"confman import\"")
 		}
 	}
 	return rejectPast(ns)
@@ -97,7 +94,12 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	file, err := c.encryptFile(ctx, ns, text, c.toEncrypt)
+	if len(settings)+len(c.files) == 0 {
+		if note := suggestImport(ns, text); note != "" {
+			warnf("%s", note)
+		}
+	}
+	file, err := c.encryptFile(ctx, ns, text, c.typ, c.toEncrypt)
 	if err != nil {
 		return err
 	}
@@ -107,12 +109,17 @@ func (c *setCmd) run(ctx context.Context, args []string) error {
 			warnf(`secret %s is now in your shell history; next time, use "confman set %s -secret %[1]s"`, name, ns)
 		}
 	}
+	return c.writeFile(ctx, writeRequest{ns: ns, file: file.text, valueType: c.typ}, file)
+}
 
+// writeFile submits w, which holds file, reports the change and follows its rollout.
+func (c *cli) writeFile(ctx context.Context, w writeRequest, file encryptedFile) error {
+	ns := w.ns
 	programs, err := c.programsBeforeChange(ctx, ns)
 	if err != nil {
 		return err
 	}
-	result, err := c.submit(ctx, writeRequest{ns: ns, file: file.text})
+	result, err := c.submit(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -309,7 +316,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 		return errors.Join(err, removeDraft(draft))
 	}
 
-	file, err := c.encryptFile(ctx, ns, after, secretSelection{})
+	file, err := c.encryptFile(ctx, ns, after, "", secretSelection{})
 	if err != nil {
 		return keepDraft(err)
 	}

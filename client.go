@@ -216,6 +216,11 @@ type writeRequest struct {
 	values map[string]string  // by key; existing keys keep their types
 	patch  map[string]*string // by key; nil deletes the key, or excludes it from a copy
 	undo   string             // the revision to roll back
+	// typed is a parsed file. It is imported by the rules of planImport: AGE_RECIPIENTS stays, a
+	// secret yields only to a ciphertext, and ancestors and descendants of its keys are deleted.
+	typed map[string]typedValue
+
+	valueType string // with file: the type of all NAME=VALUE lines
 
 	from  reference // copy or restore from here
 	keys  []string  // with from: only these keys
@@ -239,6 +244,8 @@ func (w writeRequest) body() ([]byte, error) {
 	switch {
 	case w.values != nil:
 		return importFile{ns: w.ns, isConsulExport: true}.marshalWith(w.values)
+	case w.typed != nil:
+		return marshalTyped(w.typed)
 	case w.patch != nil:
 		return json.Marshal(w.patch)
 	}
@@ -256,7 +263,20 @@ type writeResult struct {
 	revertsAt time.Time // zero unless a revert is scheduled
 }
 
-func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result writeResult, err error) {
+func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (writeResult, error) {
+	result, err := c.sendWrite(ctx, w)
+	if errors.Is(err, errBadRequest) && (w.typed != nil || w.valueType != "") {
+		// A leader that rejects even a valid dry run does not know the parameter.
+		probe := writeRequest{ns: w.ns, typed: map[string]typedValue{"probe": {Type: "string"}}, dryRun: true}
+		if _, err := c.sendWrite(ctx, probe); errors.Is(err, errBadRequest) {
+			return result, errors.New("the server is too old for imports and typed values, so nothing was changed; " +
+				"upgrade every node")
+		}
+	}
+	return result, err
+}
+
+func (c *apiClient) sendWrite(ctx context.Context, w writeRequest) (result writeResult, err error) {
 	req := newRequest(http.MethodPatch, configPath(reference{ns: w.ns}))
 	if w.replace {
 		req.method = http.MethodPut
@@ -264,7 +284,11 @@ func (c *apiClient) writeSettings(ctx context.Context, w writeRequest) (result w
 	if req.body, err = w.body(); err != nil {
 		return result, err
 	}
-	req.setFlag("raw", w.file != nil || w.values != nil)
+	req.setFlag("raw", w.file != nil || w.values != nil || w.typed != nil)
+	if w.typed != nil {
+		req.query.Set("format", string(formatTyped))
+	}
+	req.setParam("type", w.valueType)
 	req.setFlag("dry-run", w.dryRun)
 	req.setParam("undo", w.undo)
 	req.setParam("from", w.from.String())

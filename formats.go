@@ -29,6 +29,7 @@ type importFile struct {
 	settings       []setting                 // from a .env file or a Consul export
 	isConsulExport bool                      // settings are named by key, not by variable name
 	object         map[string]jsontext.Value // from a JSON object; values are typed, null deletes
+	typ            string                    // of all settings; if empty, keys keep their types
 	notes          []string                  // warnings about lines that other tools read differently
 }
 
@@ -67,9 +68,38 @@ func (f importFile) values() map[string]string {
 	return values
 }
 
-// types returns the types of the values by name, if the format has types.
+// withType returns the file with an explicit type for its settings, which must be valid for it.
+func (f importFile) withType(typ string) (importFile, error) {
+	if f.object != nil {
+		return f, errBadRequest.errorf("a JSON object has its own types; a type applies only to NAME=VALUE lines")
+	}
+	if typ == "" {
+		return f, errInvalidValue.errorf("type is empty; omit it to keep the types of the keys")
+	}
+	f.typ = typ
+	for _, s := range f.settings {
+		if err := checkType(s.value, cmp.Or(f.typeOf(s), "string")); err != nil {
+			return f, asProblem(err).inField(s.name)
+		}
+	}
+	return f, nil
+}
+
+// typeOf returns the explicit type of a setting, or "". Ciphertexts, and the recipients that
+// encryption may add to a file, have none.
+func (f importFile) typeOf(s setting) string {
+	if s.name == recipientsKey || isEncrypted(s.value) {
+		return ""
+	}
+	return f.typ
+}
+
+// types returns the types of the values by name, if they have any.
 func (f importFile) types() map[string]string {
 	types := map[string]string{}
+	for _, s := range f.settings {
+		types[s.name] = f.typeOf(s)
+	}
 	for key, raw := range f.object {
 		types[key] = inferType(raw.Kind())
 	}

@@ -15,6 +15,9 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // A forwarded write carries these headers.
@@ -107,6 +110,7 @@ func (s *server) forward(c *request, leader string) error {
 		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") { // a new API key must work immediately
 			s.auth.loadKeys()
 		}
+		body = prependNotes(body, c.notes)
 	}
 	h := c.w.Header()
 	for name, v := range resp.Header {
@@ -120,6 +124,19 @@ func (s *server) forward(c *request, leader string) error {
 	}
 	c.w.WriteHeader(resp.StatusCode)
 	return c.write(body)
+}
+
+// prependNotes adds notes to the leader's response, if that is a JSON object.
+func prependNotes(body []byte, notes []string) []byte {
+	var fields map[string]jsontext.Value
+	if len(notes) == 0 || json.Unmarshal(body, &fields) != nil {
+		return body
+	}
+	var later []string
+	json.Unmarshal(fields["notes"], &later)                                            // fails if there are none
+	fields["notes"], _ = json.Marshal(slices.Concat(notes, later), replaceInvalidUTF8) // cannot fail
+	body, _ = json.Marshal(fields, json.Deterministic(true))
+	return append(body, '\n')
 }
 
 // newForwardRequest builds the request to the leader. deadline is the value of headerDeadline.

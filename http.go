@@ -83,13 +83,16 @@ func (s *server) routes() []route {
 		{"GET", entries, "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
 		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getEnvFile)},
 		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getMap)},
+		{"GET", entries, "format", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.exportFile)},
 		{"GET", entries, "diff", reader, oneNamespace, "prefix limit cursor", "", s.diff},
 		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.copyFrom},
+		{"PUT", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importFormat},
 		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.putFile},
 		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undo},
 		// ?key only has an effect with ?from. The other rows accept it for compatibility.
 		{"PATCH", entries, "from", admin, oneNamespace, "key", patch, s.copyFrom},
-		{"PATCH", entries, "raw", admin, oneNamespace, "key seal", "", s.putFile},
+		{"PATCH", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importFormat},
+		{"PATCH", entries, "raw", admin, oneNamespace, "type key seal", "", s.putFile},
 		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
 		{"PATCH", entries, "", admin, oneNamespace, "key seal", patch, s.patchEntries},
 
@@ -366,8 +369,9 @@ type request struct {
 	rawBody []byte
 
 	// Response state.
-	rev     uint64 // the value of Confman-Revision
-	untimed bool   // the request waits by design, so latency metrics skip it
+	notes   []string // about a file that encryptBody has rewritten
+	rev     uint64   // the value of Confman-Revision
+	untimed bool     // the request waits by design, so latency metrics skip it
 }
 
 // newRequest starts a request and sets the headers that every response carries.
@@ -580,6 +584,10 @@ const renameUsage = "to rename a key, specify only rename and to: rename=db/host
 // applies if the selected route has its method and selector, and rejects one of its params. An
 // empty cell matches anything, and the first matching row wins.
 var paramConflicts = []struct{ method, selector, params, detail string }{
+	{"GET", "", "format", "format cannot be combined with raw or map"},
+	{"GET", "format", "", "format returns the whole namespace, and can only be combined with wait"},
+	{"PUT", "raw", "document", "document requires format"},
+	{"PATCH", "", "document", "document requires format"},
 	{"GET", "raw", "diff", "diff and raw are mutually exclusive; for a text diff, send Accept: text/plain"},
 	{"GET", "", "map diff", "map cannot be combined with raw or diff"},
 	{"GET", "", "own plain", "own and plain only apply to NAME=VALUE lines; add raw"},

@@ -287,14 +287,19 @@ func checkType(value, typ string) error {
 	text := jsontext.Value(value)
 	isNumber := text.Kind() == '0' && text.IsValid() && strings.Trim(value, " \t\r\n") == value
 	switch {
-	case typ == "number" && !isNumber:
-		return errInvalidValue.errorf("a value of type number must be a JSON number")
-	case typ == "bool" && value != "true" && value != "false":
-		return errInvalidValue.errorf("a value of type bool must be true or false")
-	case typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
-		return errInvalidValue.errorf("a value of type json must be a single valid JSON value")
+	case typ == "number" && !isNumber,
+		typ == "bool" && value != "true" && value != "false",
+		typ == "json" && !text.IsValid(jsontext.AllowDuplicateNames(true)):
+		return errInvalidValue.errorf("%s", typeRequirements[typ])
 	}
 	return nil
+}
+
+// typeRequirements describes the types that checkType validates.
+var typeRequirements = map[string]string{
+	"number": "a value of type number must be a JSON number",
+	"bool":   "a value of type bool must be true or false",
+	"json":   "a value of type json must be a single valid JSON value",
 }
 
 // listNamespaces lists the namespaces that the caller can read, in byte order. Not even the cursor
@@ -443,7 +448,7 @@ func jsonValue(e *entry) jsontext.Value {
 // putFile sets the keys in an uploaded file. PUT also deletes all other keys; for NAME=VALUE lines,
 // only those that getEnvFile would return.
 func (s *server) putFile(c *request) error {
-	f, err := parseImportFile(c.ns, c.rawBody)
+	f, err := c.parseRawFile()
 	if err != nil {
 		return err
 	}
@@ -461,8 +466,9 @@ func (s *server) putFile(c *request) error {
 		}
 
 		changes = patch
+		var lostTypes []string
 		if f.settings != nil {
-			changes, err = c.settingChanges(v, f, existing, names)
+			changes, lostTypes, err = c.settingChanges(v, f, existing, names)
 			if err != nil {
 				return nil, extras, err
 			}
@@ -483,19 +489,33 @@ func (s *server) putFile(c *request) error {
 			}
 		}
 
-		extras.Temporary = v.temporaryValues(c.ns, changes)
-		extras.Notes = slices.Concat(f.notes) // a copy, and nil if empty
-		for _, t := range extras.Temporary {
-			extras.Notes = append(extras.Notes, t.note())
-		}
+		extras.Notes = slices.Concat(f.notes, lostTypes) // a copy, and nil if empty
+		extras.addTemporary(v.temporaryValues(c.ns, changes))
 		return changes, extras, nil
 	})
 }
 
+// parseRawFile parses a body whose format has to be detected, and applies ?type.
+func (c *request) parseRawFile() (importFile, error) {
+	f, err := parseImportFile(c.ns, c.rawBody)
+	if err != nil || !c.query.Has("type") {
+		return f, err
+	}
+	return f.withType(c.query.Get("type"))
+}
+
+// addTemporary reports values that a write leaves to their pending reverts.
+func (e *responseExtras) addTemporary(values []temporaryValue) {
+	e.Temporary = values
+	for _, t := range values {
+		e.Notes = append(e.Notes, t.note())
+	}
+}
+
 // settingChanges converts the settings in f to changes. The variable name of an existing key refers
-// to that key; any other name is used as the key verbatim.
-func (c *request) settingChanges(v *view, f importFile, existing map[string]bool, names *envNameIndex) ([]change, error) {
-	var changes []change
+// to that key; any other name is used as the key verbatim. The notes name the keys that lose their
+// type.
+func (c *request) settingChanges(v *view, f importFile, existing map[string]bool, names *envNameIndex) (changes []change, notes []string, _ error) {
 	seen := map[string]setting{} // by key
 	for _, s := range f.settings {
 		key := s.name
@@ -503,13 +523,12 @@ func (c *request) settingChanges(v *view, f importFile, existing map[string]bool
 		if ok && !f.isConsulExport && !existing[key] {
 			key = mapped
 			if _, ambiguous := names.collisions[s.name]; ambiguous {
-				return nil, names.collisionError(s.name)
+				return nil, nil, names.collisionError(s.name)
 			}
 		}
 		first, duplicate := seen[key]
 		if duplicate && first.value != s.value {
-			return nil, errBadRequest.quotef("%s and %s both refer to the key %s; remove one",
-				truncate(first.name, 100), truncate(s.name, 100), truncate(key, 100))
+			return nil, nil, duplicateNameError(first.name, s.name, key)
 		}
 		if duplicate {
 			continue
@@ -517,12 +536,24 @@ func (c *request) settingChanges(v *view, f importFile, existing map[string]bool
 		seen[key] = s
 
 		typ, err := c.resolveType(v, key, s.value)
+		if explicit := f.typeOf(s); explicit != "" {
+			typ = explicit // validated by withType
+		}
 		if err != nil {
-			return nil, asProblem(err).inField(s.name)
+			return nil, nil, asProblem(err).inField(s.name)
 		}
 		changes = append(changes, change{Key: key, Value: &s.value, Type: typ})
+
+		// Clients inspect keys with a dry run of empty values, and a secret's label has its type.
+		isProbe := s.value == "" && c.query.Has("dry-run")
+		if typ != "string" || f.typ != "" || isProbe || isEncrypted(s.value) {
+			continue
+		}
+		if old := v.entry(c.ns, key); old != nil && old.Type != typ {
+			notes = append(notes, lostTypeNote(key, old.Type))
+		}
 	}
-	return changes, nil
+	return changes, notes, nil
 }
 
 // resolveType returns the type for an untyped value: the key's current type if the value is valid
@@ -725,7 +756,7 @@ func (c *request) sendWriteResult(op string, res *result, extras responseExtras)
 	if res.etag != 0 && op != "delete" {
 		c.setETag(res.etag)
 	}
-	extras.Notes = append(extras.Notes, res.notes...)
+	extras.Notes = slices.Concat(c.notes, extras.Notes, res.notes)
 	if res.dryRun {
 		return c.sendDiff(res.diff, extras)
 	}

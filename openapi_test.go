@@ -683,6 +683,7 @@ var alternateResponses = []struct {
 }{
 	{`^GET /api/v1/config/{ns}/{key}$`, "raw", map[string]string{"text/plain": "Text", "application/json": "Anything"}},
 	{`^GET /api/v1/config/{ns}$`, "raw", map[string]string{"text/plain": "Text"}},
+	{`^GET /api/v1/config/{ns}$`, "format", map[string]string{"application/json": "Anything", "text/plain": "Text"}},
 	{`^GET /api/v1/config/{ns}$`, "map", map[string]string{"application/json": "Settings"}},
 	{`^GET /api/v1/config/{ns}$`, "diff", map[string]string{"application/json": "DifferencePage", "text/plain": "Text"}},
 	{`^[^G]\w+ /api/v1/config/`, "dry-run", map[string]string{"application/json": "DifferencePage", "text/plain": "Text"}},

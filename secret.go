@@ -316,8 +316,13 @@ func (c *request) encryptBody() error {
 		return nil
 	}
 	encrypt := c.encryptFile
-	if c.route.method == http.MethodPut {
+	switch {
+	case c.query.Has("format"):
+		encrypt = c.encryptImport
+	case c.key != "":
 		encrypt = c.encryptValue
+	case c.route.method == http.MethodPut:
+		return errBadRequest.errorf("seal requires format when it replaces a namespace; add format, or use PATCH")
 	}
 	if err := encrypt(); err != nil {
 		return err
@@ -362,7 +367,7 @@ func (c *request) encryptFile() error {
 	f := importFile{ns: c.ns}
 	var err error
 	if c.query.Has("raw") {
-		f, err = parseImportFile(c.ns, c.rawBody)
+		f, err = c.parseRawFile()
 	} else {
 		err = c.decodeBody(&f.object)
 	}
@@ -401,6 +406,7 @@ func (c *request) encryptFile() error {
 	if isDefault {
 		secrets[recipientsKey] = strings.Join(splitRecipients(list), " ")
 	}
+	c.notes = f.notes
 	c.rawBody, err = f.marshalWith(secrets)
 	return err
 }

@@ -1,0 +1,345 @@
+// The commands that move whole files in and out of namespaces: import and export. The rules that
+// they share with the server are in import.go.
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+// formatNames are the values of -format.
+var formatNames = []string{"env", "json", "yaml", "toml", "properties"}
+
+func registerFormat(f *flag.FlagSet, format *fileFormat) {
+	usage := "use this `format` instead of the file's extension: " + strings.Join(formatNames, ", ")
+	f.Func("format", usage, func(name string) (err error) {
+		if *format, err = parseFormat(name); err != nil {
+			return errors.New(asProblem(err).detail)
+		}
+		return nil
+	})
+}
+
+// requireFormat returns the format of a file whose name must reveal it.
+func requireFormat(path string) (fileFormat, error) {
+	if format, ok := formatOfPath(path); ok {
+		return format, nil
+	}
+	return "", fmt.Errorf("cannot tell the format of %s; add -format %s", inputName(path), strings.Join(formatNames, "|"))
+}
+
+func inputName(path string) string {
+	if path == "-" {
+		return "standard input"
+	}
+	return path
+}
+
+// importCmd is "confman import".
+type importCmd struct {
+	*cli
+	format    fileFormat
+	document  int
+	toEncrypt secretSelection
+}
+
+func (c *importCmd) register(f *flag.FlagSet) {
+	registerFormat(f, &c.format)
+	f.Func("document", "import this `number`, counted from 1, of a file with several documents", func(text string) (err error) {
+		if c.document, err = strconv.Atoi(text); err != nil || c.document < 1 {
+			return errors.New("expected a number, counted from 1")
+		}
+		return nil
+	})
+	f.BoolVar(&c.yes, "y", false, "do not offer to encrypt values that look like passwords")
+	f.BoolFunc("secret", "encrypt the values, replacing existing secrets; -secret=A,B selects only these keys; repeatable",
+		c.toEncrypt.add)
+}
+
+func (c *importCmd) check(args []string) (err error) {
+	ns := args[0]
+	if err := cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns)); err != nil {
+		return err
+	}
+	if c.format == "" {
+		c.format, err = requireFormat(args[1])
+	}
+	return err
+}
+
+func (c *importCmd) run(ctx context.Context, args []string) error {
+	ns, path := args[0], args[1]
+	f, err := c.readFile(path)
+	if err != nil {
+		return err
+	}
+	stored, err := c.typedValuesOf(ctx, reference{ns: ns})
+	isNew := isNotFound(err)
+	if err != nil && !isNew {
+		return err
+	}
+	if f, err = f.resolve(stored); err != nil {
+		return errors.New(asProblem(err).detail)
+	}
+	if c.toEncrypt.names, err = f.selectKeys(c.toEncrypt.names); err != nil {
+		return usageErrorf("%s", asProblem(err).detail)
+	}
+	f.protect(stored, c.toEncrypt.has)
+	// The server plans again, atomically. Doing it here too refuses a file before any prompt.
+	if _, _, err := f.planImport(stored, false); err != nil {
+		return errors.New(asProblem(err).detail)
+	}
+	printNotes(f.notes)
+
+	file := encryptedFile{values: map[string]string{}, existing: map[string]string{}, types: map[string]string{}, isNew: isNew}
+	for key, v := range f.values {
+		old, exists := stored[key]
+		file.values[key] = v.Value
+		if exists {
+			file.existing[key] = old.Value
+		}
+		if f.format != formatEnv || !isEncrypted(old.Value) { // otherwise the secret keeps its type
+			file.types[key] = v.Type
+		}
+	}
+	file.retypesSecrets = true
+	if err := checkRecipients(file.values); err != nil {
+		return err
+	}
+	replacements, err := c.encryptSelected(ctx, ns, file, c.toEncrypt)
+	if err != nil {
+		return err
+	}
+	for key, value := range replacements {
+		// The server names the secrets that it is told to keep, and knows their current values.
+		if f.values[key].Value != redactedValue {
+			f.values[key] = typedValue{value, "string"}
+		}
+	}
+	maps.Copy(file.values, replacements)
+	return c.writeFile(ctx, writeRequest{ns: ns, typed: f.values}, file)
+}
+
+// readFile reads and parses a file, or standard input.
+func (c *importCmd) readFile(path string) (f parsedFile, err error) {
+	var b []byte
+	if path == "-" {
+		if isTerminal(os.Stdin) {
+			warnf("enter the contents of the file, then press Ctrl-D")
+		}
+		b, err = readInput(os.Stdin, inputName(path))
+	} else {
+		b, err = readInputFile(path)
+	}
+	if err != nil {
+		return f, err
+	}
+	if f, err = parseFile(c.format, b, c.document); err != nil {
+		return f, fmt.Errorf("%s: %s", inputName(path), asProblem(err).detail)
+	}
+	return f, nil
+}
+
+// typedValuesOf returns the values of a namespace by key, with secrets still encrypted.
+func (c *cli) typedValuesOf(ctx context.Context, ref reference) (map[string]typedValue, error) {
+	values := map[string]typedValue{}
+	for e, err := range listEntries[entry](ctx, &c.apiClient, ref, preferLinearizable) {
+		if err != nil {
+			return nil, err
+		}
+		values[e.Key] = typedValue{e.Value, e.Type}
+	}
+	return values, nil
+}
+
+// exportCmd is "confman export".
+type exportCmd struct {
+	*cli
+	format  fileFormat
+	outFile string
+	hide    bool // replace secrets with a placeholder
+	refs    references
+}
+
+func (c *exportCmd) register(f *flag.FlagSet) {
+	registerFormat(f, &c.format)
+	f.StringVar(&c.outFile, "o", "-", "replace this `file` atomically; - is standard output")
+	f.BoolVar(&c.hide, "hide", false, `write (sealed) in place of secrets, as "confman apply" expects`)
+}
+
+func (c *exportCmd) check(args []string) (err error) {
+	_, formatErr := parseFormat(c.outFile)
+	switch {
+	case c.outFile == "":
+		return errors.New("-o is empty; is a shell variable unset?")
+	case formatErr == nil && filepath.Ext(c.outFile) == "":
+		return fmt.Errorf("-o takes a file, not a format; use -format %s, or -o ./%[1]s", c.outFile)
+	case c.format != "":
+	case filepath.Ext(c.outFile) == "":
+		c.format = formatEnv
+	default:
+		if c.format, err = requireFormat(c.outFile); err != nil {
+			return err
+		}
+	}
+	if err := rejectKeyPath(args[0]); err != nil {
+		return err
+	}
+	c.refs, err = parseArgReferences(args[0], time.Now())
+	return err
+}
+
+func (c *exportCmd) run(ctx context.Context, _ []string) error {
+	values, source, err := c.mergeLayers(ctx)
+	if err != nil {
+		return err
+	}
+	var secrets []string
+	errs := decryptErrors{}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		switch v := values[key]; {
+		case !isEncrypted(v.Value):
+		case c.hide:
+			values[key] = typedValue{redactedValue, "string"}
+		default:
+			if v.Value, v.Type, err = decryptWithType(v.Value); err != nil {
+				errs.add(key, withShareHint(source[key], err))
+			}
+			values[key], secrets = v, append(secrets, key)
+		}
+	}
+	if err := errs.err(); err != nil {
+		return fmt.Errorf("%w; -hide exports without secrets", err)
+	}
+	b, err := renderFile(c.format, values)
+	if err != nil {
+		return errors.New(asProblem(err).detail)
+	}
+
+	write := func(out *os.File) error {
+		if c.format == formatEnv && !isTerminal(out) {
+			variables, _ := exportedVariables(values) // renderFile has checked the names
+			warnRunsCode(variables)
+			warnMisread(variables)
+		}
+		_, err := safeWriter{out}.Write(b)
+		return err
+	}
+	if c.outFile == "-" {
+		err = write(os.Stdout)
+	} else {
+		err = replaceFile(c.outFile, write)
+	}
+	if err == nil && secrets != nil {
+		warnf("the output contains decrypted secrets: %s", joinKeys(secrets))
+	}
+	return err
+}
+
+// mergeLayers returns the merged values of the namespaces, and the namespace that each comes from.
+// For a .env file they are merged and indexed by variable name, as for "confman run".
+func (c *exportCmd) mergeLayers(ctx context.Context) (merged map[string]typedValue, source map[string]string, err error) {
+	merged, source = map[string]typedValue{}, map[string]string{}
+	for _, ref := range c.refs {
+		// A fixed revision keeps the pages of a large namespace consistent.
+		pinned, err := c.resolveReference(ctx, ref, preferLinearizable)
+		if err != nil {
+			return nil, nil, err
+		}
+		values, err := c.typedValuesOf(ctx, pinned)
+		if err != nil {
+			return nil, nil, err
+		}
+		delete(values, recipientsKey)
+		texts := map[string]string{}
+		for key, v := range values {
+			texts[key] = v.Value
+		}
+		printNotes(foreignSecretNotes(ref.ns, texts))
+		if c.format == formatEnv {
+			if values, err = variablesOver(merged, values); err != nil {
+				return nil, nil, fmt.Errorf("%s: %s", ref, asProblem(err).detail)
+			}
+		}
+		mergeLayer(merged, values)
+		for key := range values {
+			source[key] = ref.ns
+		}
+	}
+	return merged, source, nil
+}
+
+// variablesOver returns a layer by variable name. A key such as port also overrides PORT in base.
+func variablesOver(base, values map[string]typedValue) (map[string]typedValue, error) {
+	variables, err := exportedVariables(values)
+	layer := map[string]typedValue{}
+	for name, value := range variables {
+		layer[name] = typedValue{value, "string"}
+		_, inBase := base[envName(name)]
+		_, inLayer := variables[envName(name)]
+		if inBase && !inLayer && !isProtectedVariable(envName(name)) {
+			layer[envName(name)] = layer[name]
+		}
+	}
+	return layer, err
+}
+
+// formatClues match a line that is typical of a format and unusual in a .env file.
+var formatClues = []struct {
+	format fileFormat
+	line   *regexp.Regexp
+}{
+	{formatTOML, regexp.MustCompile(`(?m)^\[\[?[\w ."'-]+\]\]?[ \t]*(#.*)?$`)},
+	{formatYAML, regexp.MustCompile(`(?m)^(---[ \t]*$|[\w.-]+:([ \t]|$))`)},
+	{formatTOML, regexp.MustCompile(`(?m)^[a-z][\w.-]* = ["'\[{]`)},
+	{formatProperties, regexp.MustCompile(`(?m)^(!|[A-Za-z][\w-]*\.[\w.\[\]-]+[ \t]*[=:]|[\w-]+=[^"'\n]*\\(:|u[0-9A-Fa-f]{4}))`)},
+}
+
+// suggestImport returns a note if the input of "confman set" is a file that import would read
+// better, or else "".
+func suggestImport(ns string, input []byte) string {
+	text, first := sniffFormat(normalizeText(input))
+	advice := func(finding string, format fileFormat) string {
+		return fmt.Sprintf(`%s; use "confman import %s FILE", or "confman import %[2]s - -format %s"`, finding, ns, format)
+	}
+	f, err := parseImportFile(ns, input)
+	isObject := func(v jsontext.Value) bool { return v.Kind() == '{' }
+	switch {
+	case first == '{' && err != nil:
+		if _, err := parseFile(formatJSON, input, 0); err == nil {
+			return advice("set reads only strict JSON", formatJSON)
+		}
+		return ""
+	case slices.ContainsFunc(slices.Collect(maps.Values(f.object)), isObject):
+		return advice("set stores each nested object as one value, not as keys", formatJSON)
+	case f.object != nil || f.isConsulExport:
+		return ""
+	case err == nil: // a multiline value may hold any format, so look only at where settings start
+		lines := strings.Split(normalizeText(input), "\n")
+		var starts []string
+		for _, s := range f.settings {
+			starts = append(starts, lines[s.line-1])
+		}
+		text = strings.Join(starts, "\n")
+	}
+	for _, clue := range formatClues {
+		if clue.line.MatchString(text) {
+			return advice(fmt.Sprintf("the input looks like %s, but set reads it as .env", clue.format), clue.format)
+		}
+	}
+	return ""
+}
