@@ -322,6 +322,9 @@ func newKeyRing(keys []apiKey, prev *keyRing) *keyRing {
 			next.lastUsed.Store(old.lastUsed.Load())
 		}
 		next.caller = caller{principal: k.Principal, grants: k.grants()}
+		if k.User != nil {
+			next.caller.user = &next.apiKey
+		}
 		next.caller.digest, _ = k.parseDigest()
 		next.caller.notAfter, _ = k.expiry()
 		next.caller.ctx, next.cancel = context.WithCancel(context.Background())
@@ -336,7 +339,8 @@ func newKeyRing(keys []apiKey, prev *keyRing) *keyRing {
 	return ring
 }
 
-// authenticate identifies the caller by the request's API key or login key.
+// authenticate identifies the caller by the request's API key. An SSO session has no access to any
+// namespace until sessionCaller adds its grants.
 func (ring *keyRing) authenticate(r *http.Request) (caller, error) {
 	secret, ok := requestCredential(r)
 	if !ok {
@@ -353,14 +357,7 @@ func (ring *keyRing) authenticate(r *http.Request) (caller, error) {
 	if k.expired() {
 		return k.caller, errUnauthorized.errorf("API key expired at %s", formatUTCSeconds(k.caller.notAfter))
 	}
-	if k.User == nil {
-		return k.caller, nil
-	}
-	who := ring.inherit(k.caller, k.Issuer, k.User.match)
-	if who.grants == nil {
-		return who, errNoMatchingKey
-	}
-	return who, nil
+	return k.caller, nil
 }
 
 var errUnknownKey = errUnauthorized.errorf("unknown API key; check for typos and that it belongs to this cluster")
@@ -514,7 +511,7 @@ func (ring *keyRing) list() map[string]keyInfo {
 func (a *authenticator) putKey(c *request) error {
 	secret := generateAPIKey()
 	digest := hashKey(secret)
-	key, res, err := a.updateKey(c, func(old *apiKey) (*apiKey, error) { return c.updatedKey(old, digest) })
+	key, res, err := a.updateKey(c, c.r.PathValue("name"), func(old *apiKey) (*apiKey, error) { return c.updatedKey(old, digest) })
 	if err != nil {
 		return err
 	}
@@ -620,20 +617,27 @@ func (v *view) hasNamespace(pattern string) bool {
 	return false
 }
 
-// deleteKey revokes an API key.
+// deleteKey revokes an API key. SSO users are stored in lowercase, so it also removes a user whose
+// name differs only in case.
 func (a *authenticator) deleteKey(c *request) error {
 	remove := func(*apiKey) (*apiKey, error) { return nil, nil }
-	if _, _, err := a.updateKey(c, remove); err != nil {
+	name := c.r.PathValue("name")
+	_, _, err := a.updateKey(c, name, remove)
+	user := lowerASCII(name)
+	isUser := func(k *ringKey) bool { return k.Name == user && k.User != nil }
+	if user != name && (err == nil || errors.Is(err, errNotFound)) && slices.ContainsFunc(a.ring.Load().keys, isUser) {
+		_, _, err = a.updateKey(c, user, remove)
+	}
+	if err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)
 }
 
-// updateKey replaces the API key named in the path with update(old), or deletes it if that is nil.
+// updateKey replaces the named API key with update(old), or deletes it if that is nil.
 // Updates are serialized, so concurrent requests cannot overwrite each other or remove the last two
 // admin keys at the same time.
-func (a *authenticator) updateKey(c *request, update func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
-	name := c.r.PathValue("name")
+func (a *authenticator) updateKey(c *request, name string, update func(old *apiKey) (*apiKey, error)) (*apiKey, *result, error) {
 	if !keyNamePattern.MatchString(name) {
 		return nil, nil, errBadRequest.quotef("invalid API key name %q; "+keyNameRule, truncate(name, 140))
 	}

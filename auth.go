@@ -1,6 +1,6 @@
 // This file holds the requireAuth middleware and its parts: the authenticator, which maps a
 // credential to a caller; role-based access control (RBAC, see caller.can); and the rate limiter.
-// The credentials themselves are in apikey.go, jwt.go and oidc.go.
+// The credentials themselves are in apikey.go, jwt.go and session.go.
 
 package main
 
@@ -57,6 +57,9 @@ func requireAuth(need role, in scope, next handler) handler {
 // scope. The result does not reveal which namespaces or keys exist.
 func (c *request) authorize(need role, in scope) (err error) {
 	c.caller, err = c.s.auth.authenticate(c.r)
+	if in == ownSession && (err == errNoMatchingKey || err == errLoginOutdated) {
+		return nil // the session could regain its permissions, so it must be possible to end it
+	}
 	if err != nil {
 		return err
 	}
@@ -76,7 +79,7 @@ func (c *request) authorize(need role, in scope) (err error) {
 	default:
 		return nil
 	}
-	if isLogin := c.caller.matchedKeys != nil && !c.caller.isJWT; isLogin {
+	if c.caller.user != nil {
 		reason += "; if you were granted access recently, sign in again"
 	}
 	return errForbidden.errorf("%s", reason)
@@ -112,6 +115,7 @@ const (
 	oneNamespace                   // the namespace in the path; needs the role in that namespace
 	ownNamespaces                  // results are filtered for the caller; needs the role somewhere
 	noNamespace                    // not namespaced; needs the role somewhere
+	ownSession                     // like noNamespace, but also admits an SSO session that has no grants
 	namespaceOrPrefix              // Consul: ownNamespaces when listing across namespaces, else oneNamespace
 )
 
@@ -155,22 +159,34 @@ func (a *authenticator) authenticate(r *http.Request) (caller, error) {
 	ring := a.ring.Load()
 	who, err := ring.authenticate(r)
 	credential, _ := requestCredential(r)
-	switch {
-	case err == errNoMatchingKey && !synced:
+	if err == errUnknownKey && synced && strings.HasPrefix(credential, loginKeyPrefix) {
+		if err := a.awaitNewLogin(r.Context(), credential); err != nil {
+			return caller{}, err
+		}
+		ring = a.ring.Load()
+		if who, err = ring.authenticate(r); err == errUnknownKey {
+			return who, errLoginExpired
+		}
+	}
+	issuers := a.issuers.Load() // must be read after the ring, whose ctx a reload cancels
+	if err == nil && who.user != nil {
+		who, err = issuers.sessionCaller(ring, who, credential)
+	}
+	if err == errNoMatchingKey && !synced {
 		return who, errKeysNotSynced
-	case err == errUnknownKey && synced && strings.HasPrefix(credential, loginKeyPrefix):
-		return a.authenticateNewLogin(r, credential)
-	case err != errUnknownKey || !isJWT(credential):
+	}
+	if err != errUnknownKey || !isJWT(credential) {
 		return who, err
 	}
 
-	token, err := a.issuers.Load().verifyJWT(r.Context(), credential)
+	token, err := issuers.verifyJWT(r.Context(), credential)
 	if err != nil {
 		return caller{}, err
 	}
-	issuer := token.issuer.Name
-	who = caller{principal: token.claims.actor(token.issuer.issuerConfig), notAfter: token.expiry, isJWT: true}
-	who.digest = sha256.Sum256([]byte("token\x00" + issuer + "\x00" + token.claims.value("sub")))
+	issuer, subject := token.issuer.Name, token.claims.value("sub")
+	name := token.claims.displayName(token.issuer.issuerConfig)
+	who = caller{principal: issuers.actor(ring, name, issuer, subject), notAfter: token.expiry, isJWT: true}
+	who.digest = sha256.Sum256([]byte("token\x00" + issuer + "\x00" + subject))
 	who = ring.inherit(who, issuer, token.claims.match)
 	if who.grants == nil && !synced {
 		return caller{}, errKeysNotSynced
@@ -315,6 +331,7 @@ type caller struct {
 	ctx context.Context
 
 	isJWT       bool
+	user        *apiKey  // for an SSO session, the user's API key with that session's digest
 	matchedKeys []string // for a JWT or login, the API keys whose permissions it inherits
 }
 

@@ -64,6 +64,7 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/whoami", "1111 ++ ++ ++ ++", "/api/v1/whoami", "", 200},
 	{"GET", "/api/v1/login", "++++ ++ ++ ++ ++", "/api/v1/login", "", 200},
 	{"POST", "/api/v1/login", "3333 33 33 33 33", "/api/v1/login", `{"code":"login_x","verifier":"x"}`, 403},
+	{"DELETE", "/api/v1/login", "1111 ++ ++ ++ ++", "/api/v1/login", "", 409},
 	{"GET", "/login", "++++ ++ ++ ++ ++", "/login?challenge=" + pkceChallenge("x"), "", 404},
 	{"GET", "/login/callback", "3333 33 33 33 33", "/login/callback?state=x", "", 403},
 	{"GET", "/api/v1/keys", "1111 3+ 33 33 33", "/api/v1/keys", "", 200},

@@ -382,9 +382,9 @@ var commands = []subcommand{
 	{
 		name:       "logout",
 		group:      groupAdmin,
-		summary:    "Remove a saved login from this machine",
+		summary:    "Remove a saved login and end its SSO session",
 		usage:      []string{"[URL]"},
-		examples:   []example{{"logout", "forget the latest login; its API key stays valid"}},
+		examples:   []example{{"logout", "sign out of the latest login; an ordinary API key stays valid"}},
 		args:       arity{0, 1},
 		standalone: true,
 		new:        func(c *cli) action { return &logoutCmd{cli: c} },

@@ -343,14 +343,17 @@ func (c *keyCmd) removeKey(ctx context.Context, name string) error {
 	if err := c.deleteAPIKey(ctx, name); err != nil {
 		return err
 	}
-	session := slices.IndexFunc(keys, func(k keyInfo) bool { return k.Name == name && k.MatchedKeys != nil })
+	session := slices.IndexFunc(keys, func(k keyInfo) bool { return k.Name == lowerASCII(name) && k.MatchedKeys != nil })
 	switch {
 	case session >= 0:
 		warnf("%s is signed out of all sessions%s; to block this user, disable the account in %s",
-			name, c.serverSuffix(), keys[session].Issuer)
+			keys[session].Name, c.serverSuffix(), keys[session].Issuer)
 	case c.fromLogin:
 		warnf("removed %s%s", name, c.serverSuffix())
 	}
 	c.warnStillRecipient(ctx, name)
+	if session >= 0 && keys[session].Name != name {
+		c.warnStillRecipient(ctx, keys[session].Name)
+	}
 	return nil
 }

@@ -260,7 +260,8 @@ func (id identity) String() string {
 // logoutCmd is "confman logout".
 type logoutCmd struct{ *cli }
 
-// run removes a saved login, by default the most recent one.
+// run removes a saved login, by default the most recent one, and ends its SSO session. The login is
+// removed even if the server is unreachable.
 func (c *logoutCmd) run(ctx context.Context, args []string) error {
 	logins, err := readLogins()
 	if err != nil {
@@ -283,6 +284,23 @@ func (c *logoutCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+	if strings.HasPrefix(login.Key, loginKeyPrefix) {
+		err := c.endSession(ctx, login)
+		if err == nil {
+			fmt.Printf("signed out of %s\n", stripScheme(login.URLs[0]))
+			return nil
+		}
+		warnf("the SSO session may stay valid until it expires: %v", err)
+	}
 	fmt.Printf("signed out of %s; to revoke the API key, run \"confman key rm NAME\"\n", stripScheme(login.URLs[0]))
 	return nil
+}
+
+func (c *logoutCmd) endSession(ctx context.Context, login savedLogin) error {
+	if err := c.configure(login); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
+	defer cancel()
+	return c.signOut(ctx)
 }

@@ -506,6 +506,18 @@ func (c *apiClient) redeemLoginCode(ctx context.Context, code, verifier string) 
 	return decodeResponse[issuedKey](c.doWithRetry(ctx, req))
 }
 
+// signOut ends the client's SSO session. It succeeds if the session has already ended.
+func (c *apiClient) signOut(ctx context.Context) error {
+	_, err := c.doWithRetry(ctx, newRequest(http.MethodDelete, "/api/v1/login"))
+	if errors.Is(err, errUnauthorized) {
+		return nil
+	}
+	if errors.Is(err, errMethodNotAllowed) {
+		return errors.New("the server does not support signing out")
+	}
+	return err
+}
+
 // A listPage is one page of a list.
 type listPage[T any] struct {
 	Items      []T `json:"items"`

@@ -107,7 +107,8 @@ func (s *server) forward(c *request, leader string) error {
 		if err := s.awaitForwardedWrite(ctx, c, resp); err != nil {
 			return err
 		}
-		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") { // a new API key must work immediately
+		// A change to an API key or a session must take effect immediately.
+		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") || c.r.URL.Path == "/api/v1/login" {
 			s.auth.loadKeys()
 		}
 		body = prependNotes(body, c.notes)

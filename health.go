@@ -165,6 +165,10 @@ func (s *server) serveMetrics(c *request) error {
 		gauge(`follower_lag_entries{peer="`+id+`"}`, float64(entries))
 	}
 
+	for _, i := range s.auth.issuers.Load().all {
+		boolGauge(`issuer_up{issuer="`+i.Name+`"}`, i.isUp())
+	}
+
 	gauge("keys", float64(total.keys))
 	gauge("namespaces", float64(total.namespaces))
 	s.streams.mu.Lock()

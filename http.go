@@ -111,6 +111,7 @@ func (s *server) routes() []route {
 		{"GET", "/api/v1/whoami", "", reader, noNamespace, "", "", whoami},
 		{"GET", "/api/v1/login", "", public, noNamespace, "", "", s.auth.listLoginProviders},
 		{"POST", "/api/v1/login", "", public, noNamespace, "", `{"code":"login_...","verifier":"..."}`, s.auth.redeemCode},
+		{"DELETE", "/api/v1/login", "", reader, ownSession, "", "", s.auth.signOut},
 		{"GET", "/login", "", public, noNamespace, "challenge issuer", "", s.auth.beginLogin},
 		{"GET", callbackPath, "", public, noNamespace, "code state error error_description", "", s.auth.loginCallback},
 		{"GET", "/api/v1/keys", "", admin, wholeStore, "limit cursor", "", s.auth.listAPIKeys},

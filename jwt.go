@@ -31,8 +31,11 @@ import (
 )
 
 const (
-	// clockSkew is the tolerated difference between an issuer's clock and this node's.
+	// clockSkew is how long a token is accepted after its expiry, in case the clocks differ.
 	clockSkew = 10 * time.Second
+	// notBeforeSkew is how long a token is accepted before its nbf. It is larger than clockSkew,
+	// because new tokens are used immediately, and accepting one early does not extend its life.
+	notBeforeSkew = time.Minute
 	// jwksRefreshInterval is how often each issuer's JWKS is fetched.
 	jwksRefreshInterval = time.Hour
 	// jwksRetryInterval replaces jwksRefreshInterval after a failed fetch.
@@ -95,7 +98,7 @@ func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, 
 	}
 	// Several issuers can share a URL, as Kubernetes clusters do.
 	iss := claims.value("iss")
-	candidates := slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return !sameURL(i.Url, iss) })
+	candidates := slices.DeleteFunc(slices.Clone(s.all), func(i *tokenIssuer) bool { return !i.matchesIssuer(iss) })
 	if len(candidates) == 0 {
 		return nil, errUnauthorized.quotef("token issuer %s is not in Auth.Issuers", truncate(iss, 200))
 	}
@@ -103,7 +106,20 @@ func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, 
 	signers := findSigners(ctx, token, candidates...)
 	if len(signers) == 0 {
 		if stale := slices.IndexFunc(candidates, (*tokenIssuer).jwksStale); stale >= 0 {
-			return nil, errUnavailable.errorf("cannot fetch the JWKS of issuer %s; try again", candidates[stale].Name)
+			i := candidates[stale]
+			if i.hasJWKSFile() {
+				return nil, errUnavailable.errorf("cannot read the JWKS of issuer %s from %s; ask an admin to fix the file", i.Name, i.PublicKeys)
+			}
+			return nil, errUnavailable.errorf("cannot fetch the JWKS of issuer %s; try again", i.Name)
+		}
+		var reasons []string
+		for _, i := range candidates {
+			if reason := i.explainUnknownKey(token); reason != "" {
+				reasons = append(reasons, reason)
+			}
+		}
+		if reasons != nil {
+			return nil, errUnauthorized.quotef("%s", strings.Join(reasons, "; "))
 		}
 		return nil, errUnauthorized.errorf("token signature matches no public key of %s; if the signing key is new, retry in %v",
 			candidates[0].Name, jwksMinInterval)
@@ -118,9 +134,9 @@ func (s *issuerSet) verifyJWT(ctx context.Context, raw string) (*verifiedToken, 
 		return nil, errUnauthorized.quotef("token audience is %q, not %s; request that audience or, "+
 			"if confman requests the token, set CONFMAN_URL=%[2]s", truncate(strings.Join(audiences, ","), 200), s.clusterURL)
 	}
-	verified := maps.Clone(claims)
-	verified.dropUnverifiedEmail()
 	for _, i := range signers {
+		verified := maps.Clone(claims)
+		verified.dropUntrustedEmail(i.issuerConfig)
 		if verified.match(i.Claims) {
 			return &verifiedToken{i, verified, expiry}, nil
 		}
@@ -144,12 +160,12 @@ func findSigners(ctx context.Context, token *jose.JSONWebSignature, candidates .
 
 // hasSigned reports whether a key in the issuer's JWKS verifies token.
 func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
-	keys := i.jwks.Load()
-	if keys == nil {
+	set := i.jwks.Load()
+	if set == nil {
 		return false
 	}
 	header := token.Signatures[0].Header
-	for _, k := range *keys {
+	for _, k := range set.keys {
 		wrongID := header.KeyID != "" && k.KeyID != "" && header.KeyID != k.KeyID
 		wrongAlgorithm := k.Algorithm != "" && header.Algorithm != k.Algorithm
 		if wrongID || wrongAlgorithm {
@@ -160,6 +176,23 @@ func (i *tokenIssuer) hasSigned(token *jose.JSONWebSignature) bool {
 		}
 	}
 	return false
+}
+
+// explainUnknownKey returns why no key of the issuer verifies token, or "" if a retry may succeed.
+func (i *tokenIssuer) explainUnknownKey(token *jose.JSONWebSignature) string {
+	if set := i.jwks.Load(); set != nil {
+		id := token.Signatures[0].Header.KeyID
+		for _, k := range set.skipped {
+			if k.id == id || len(set.keys) == 0 {
+				return fmt.Sprintf("cannot use the key %q of issuer %s: %s; ask an admin to fix its JWKS", k.id, i.Name, k.reason)
+			}
+		}
+	}
+	if i.hasJWKSFile() {
+		return fmt.Sprintf("token signature matches no public key of %s in %s; "+
+			"if the issuer has rotated its keys, ask an admin to update that file on every node", i.Name, i.PublicKeys)
+	}
+	return ""
 }
 
 // checkExists returns a 422 unless the named issuer is in this node's configuration.
@@ -205,16 +238,23 @@ func (c tokenClaims) checkTimes(now time.Time) (expiry time.Time, err error) {
 		err = errUnauthorized.errorf("token has no exp claim; configure the issuer to set one")
 	case now.After(expiry.Add(clockSkew)):
 		err = errUnauthorized.errorf("token expired at %s; request a new one", formatUTCSeconds(expiry))
-	case c["nbf"] != nil && now.Before(notBefore.Add(-clockSkew)):
+	case c["nbf"] != nil && now.Before(notBefore.Add(-notBeforeSkew)):
 		err = errUnauthorized.errorf("token is not valid before %s; check for clock skew", formatUTCSeconds(notBefore))
 	}
 	return expiry, err
 }
 
 // match reports whether the token has every required claim. For an array, any element may match.
+// Only email addresses are compared without regard to case.
 func (c tokenClaims) match(required requiredClaims) bool {
 	for name, pattern := range required {
-		if !slices.ContainsFunc(c.values(name), func(value string) bool { return matchWildcard(pattern, value) }) {
+		matches := func(value string) bool {
+			if name == "email" {
+				return matchWildcard(lowerASCII(pattern), lowerASCII(value))
+			}
+			return matchWildcard(pattern, value)
+		}
+		if !slices.ContainsFunc(c.values(name), matches) {
 			return false
 		}
 	}
@@ -253,25 +293,56 @@ func (c tokenClaims) value(name string) string {
 	return ""
 }
 
-// dropUnverifiedEmail removes the email claim unless the issuer has verified it. Otherwise anyone
-// could claim to be ana@acme.com.
-func (c tokenClaims) dropUnverifiedEmail() {
-	if c.value("email_verified") != "true" {
+func (c tokenClaims) hasVerifiedEmail() bool { return c.value("email_verified") == "true" }
+
+// dropUntrustedEmail removes the email claim unless the issuer has verified it or has TrustEmail.
+// Otherwise anyone could claim to be ana@acme.com.
+func (c tokenClaims) dropUntrustedEmail(i issuerConfig) {
+	if !c.hasVerifiedEmail() && !i.TrustEmail {
 		delete(c, "email")
 	}
 }
 
-// actor returns the caller's name for the audit log: the email address for a user, and otherwise
-// ISSUER/SUBJECT.
-func (c tokenClaims) actor(i issuerConfig) string {
-	user := c.value(cmp.Or(i.Actor, "email"))
+// displayName returns the name of a token's holder, by default their email address, or "".
+func (c tokenClaims) displayName(i issuerConfig) string {
+	claim := cmp.Or(i.Actor, "email")
+	if claim == "email" && !strings.Contains(c.value(claim), "@") {
+		return ""
+	}
+	return c.value(claim)
+}
+
+// actor returns the name in the audit log of a caller whom an issuer calls name. It is
+// ISSUER/SUBJECT if name is empty, or could be mistaken for an API key, a subject or the cluster.
+func (s *issuerSet) actor(ring *keyRing, name, issuer, subject string) string {
 	printable := func(r rune) rune {
 		if unicode.IsControl(r) {
 			return ' '
 		}
 		return r
 	}
-	return truncate(strings.Map(printable, cmp.Or(user, i.Name+"/"+c.value("sub"))), 500)
+	name = strings.Map(printable, name)
+	isKey := slices.ContainsFunc(ring.keys, func(k *ringKey) bool {
+		return k.Issuer == "" && strings.EqualFold(k.Principal, strings.TrimSpace(name))
+	})
+	prefix, _, hasSlash := strings.Cut(name, "/")
+	isSubject := hasSlash && slices.ContainsFunc(s.all, func(i *tokenIssuer) bool { return i.Name == prefix })
+	isCluster := strings.HasPrefix(name+" ", "confman ")
+	if name == "" || isKey || isSubject || isCluster {
+		name = issuer + "/" + strings.Map(printable, subject)
+	}
+	return truncate(name, 500)
+}
+
+// lowerASCII lowercases only A to Z. Unicode's rules would turn the Kelvin sign into a "k", and so
+// one user's address into another's.
+func lowerASCII(s string) string {
+	return strings.Map(func(r rune) rune {
+		if 'A' <= r && r <= 'Z' {
+			return r - 'A' + 'a'
+		}
+		return r
+	}, s)
 }
 
 // describe formats the named claims for an error message to the token's holder.
@@ -352,8 +423,11 @@ type tokenIssuer struct {
 	jwksURI      string
 	discoveredAt time.Time
 
-	jwks      atomic.Pointer[[]jose.JSONWebKey] // nil until loaded
-	endpoints endpointCache                     // for SSO logins
+	jwks atomic.Pointer[jwkSet] // nil until loaded
+
+	// For SSO logins.
+	endpoints     endpointCache
+	basicRejected atomic.Bool // see authStyle
 
 	mu          sync.Mutex // guards the fields below
 	lastFetch   time.Time  // when the last attempt started
@@ -376,6 +450,9 @@ func (i *tokenIssuer) jwksStale() bool {
 	defer i.mu.Unlock()
 	return i.fetchFailed || i.jwks.Load() == nil
 }
+
+// isUp reports whether the latest attempt to read the JWKS found a usable key.
+func (i *tokenIssuer) isUp() bool { return !i.jwksStale() && len(i.jwks.Load().keys) > 0 }
 
 // refreshJWKS fetches the JWKS unless the last attempt was less than minAge ago, and waits until
 // the fetch ends or ctx is done. Concurrent callers share one fetch.
@@ -427,12 +504,12 @@ func (i *tokenIssuer) fetchJWKS() error {
 		i.discoveredAt = time.Time{} // the JWKS may have moved, so repeat discovery
 		return err
 	}
-	keys, err := parseJWKS(body)
+	set, err := parseJWKS(body)
 	if err != nil {
 		return fmt.Errorf("%s: %w", source, err)
 	}
 
-	i.jwks.Store(&keys)
+	i.setJWKS(set)
 	cached, err := json.Marshal(cachedJWKS{i.Url, i.PublicKeys, body})
 	if err != nil {
 		return err
@@ -452,9 +529,10 @@ type oidcDiscovery struct {
 	JWKSURI string `json:"jwks_uri"`
 
 	// Used only for SSO logins.
-	AuthURL     string `json:"authorization_endpoint"`
-	TokenURL    string `json:"token_endpoint"`
-	UserinfoURL string `json:"userinfo_endpoint"`
+	AuthURL     string   `json:"authorization_endpoint"`
+	TokenURL    string   `json:"token_endpoint"`
+	UserinfoURL string   `json:"userinfo_endpoint"`
+	AuthMethods []string `json:"token_endpoint_auth_methods_supported"`
 }
 
 // discover fetches and validates the issuer's OIDC discovery document.
@@ -494,35 +572,76 @@ func (i *tokenIssuer) loadCachedJWKS() {
 	if json.Unmarshal(b, &cached) != nil || cached.URL != i.Url || cached.PublicKeys != i.PublicKeys {
 		return
 	}
-	if keys, err := parseJWKS(cached.JWKS); err == nil {
-		i.jwks.Store(&keys)
+	if set, err := parseJWKS(cached.JWKS); err == nil {
+		i.setJWKS(set)
 	}
 }
 
-// parseJWKS parses a JSON Web Key Set. It skips private, symmetric, encryption and unknown keys.
-func parseJWKS(b []byte) (keys []jose.JSONWebKey, err error) {
-	var set struct {
+// A jwkSet is a parsed JSON Web Key Set (JWKS).
+type jwkSet struct {
+	keys    []jose.JSONWebKey
+	skipped []skippedJWK
+}
+
+// A skippedJWK is a key in a JWKS that cannot verify signatures.
+type skippedJWK struct{ id, reason string }
+
+// reasonEncryptionKey is routine: some issuers publish such a key next to each signing key.
+const reasonEncryptionKey = "it is an encryption key"
+
+// parseJWKS parses a JWKS. It skips private, symmetric, encryption and invalid keys.
+func parseJWKS(b []byte) (*jwkSet, error) {
+	var doc struct {
 		Keys []jsontext.Value `json:"keys"`
 	}
-	if err := json.Unmarshal(b, &set); err != nil {
+	if err := json.Unmarshal(b, &doc); err != nil {
 		return nil, err
 	}
-	if set.Keys == nil {
+	if doc.Keys == nil {
 		return nil, errors.New(`missing "keys" field`)
 	}
-	for _, raw := range set.Keys {
+	set := &jwkSet{}
+	for _, raw := range doc.Keys {
+		var fields tokenClaims
+		json.Unmarshal(raw, &fields) // anything but an object is an invalid key
 		var k jose.JSONWebKey
-		if k.UnmarshalJSON(padECCoordinates(raw)) == nil && k.IsPublic() && k.Use != "enc" {
-			keys = append(keys, k)
+		reason := ""
+		switch err := k.UnmarshalJSON(normalizeJWK(fields)); {
+		case fields.value("use") == "enc":
+			reason = reasonEncryptionKey
+		case err != nil:
+			reason = truncate(err.Error(), 200)
+		case !k.IsPublic():
+			reason = "it is not a public key"
+		default:
+			set.keys = append(set.keys, k)
+			continue
+		}
+		set.skipped = append(set.skipped, skippedJWK{truncate(fields.value("kid"), 200), reason})
+	}
+	return set, nil
+}
+
+// setJWKS starts using a JWKS, and logs the skipped keys that the previous one did not have.
+func (i *tokenIssuer) setJWKS(set *jwkSet) {
+	old := i.jwks.Swap(set)
+	for _, k := range set.skipped {
+		switch {
+		case old != nil && slices.Contains(old.skipped, k):
+		case k.reason == reasonEncryptionKey:
+			i.log.Info("skipping an encryption key in the JWKS", "issuer", i.Name, "kid", k.id)
+		default:
+			i.log.Warn("skipping an unusable key in the JWKS", "issuer", i.Name, "kid", k.id, "error", k.reason)
 		}
 	}
-	return keys, nil
 }
+
+func (i issuerConfig) hasJWKSFile() bool { return i.PublicKeys != "" && !isHTTPURL(i.PublicKeys) }
 
 // checkJWKSFile validates PublicKeys if it names a file. URLs are not checked, because an issuer
 // may be temporarily down.
 func (i issuerConfig) checkJWKSFile() error {
-	if i.PublicKeys == "" || isHTTPURL(i.PublicKeys) {
+	if !i.hasJWKSFile() {
 		return nil
 	}
 	b, err := readInputFile(i.PublicKeys)
@@ -538,23 +657,22 @@ func (i issuerConfig) checkJWKSFile() error {
 // ecCoordinateSize is the size in bytes of a public key's x and y, by curve.
 var ecCoordinateSize = map[string]int{"P-256": 32, "P-384": 48, "P-521": 66}
 
-// padECCoordinates normalizes the x and y of an elliptic-curve JWK to their exact size. Some
-// issuers drop a leading zero byte or add an extra one, and jose rejects both.
-func padECCoordinates(key jsontext.Value) jsontext.Value {
-	var fields tokenClaims
-	json.Unmarshal(key, &fields) // valid JSON: the enclosing set was parsed
-	size, isEC := ecCoordinateSize[fields.value("crv")]
-	if !isEC {
-		return key
-	}
-	for _, name := range []string{"x", "y"} {
-		coord, err := base64.RawURLEncoding.DecodeString(fields.value(name))
-		coord = bytes.TrimLeft(coord, "\x00")
-		if err != nil || len(coord) > size {
-			return key
+// normalizeJWK repairs the deviations of real issuers that jose rejects, and returns the key as
+// JSON. It removes the certificate fields, which verification does not need, converts padded and
+// standard base64 to base64url, and gives elliptic-curve coordinates their exact size.
+func normalizeJWK(fields tokenClaims) jsontext.Value {
+	maps.DeleteFunc(fields, func(name string, _ jsontext.Value) bool { return strings.HasPrefix(name, "x5") })
+	toBase64URL := strings.NewReplacer("=", "", "+", "-", "/", "_")
+	for _, name := range []string{"n", "e", "x", "y"} {
+		number, err := base64.RawURLEncoding.DecodeString(toBase64URL.Replace(fields.value(name)))
+		if err != nil || len(number) == 0 {
+			continue
 		}
-		padded := append(make([]byte, size-len(coord)), coord...)
-		fields[name] = jsontext.Value(`"` + base64.RawURLEncoding.EncodeToString(padded) + `"`)
+		if size, isEC := ecCoordinateSize[fields.value("crv")]; isEC {
+			number = bytes.TrimLeft(number, "\x00")
+			number = append(make([]byte, max(0, size-len(number))), number...)
+		}
+		fields[name] = jsontext.Value(`"` + base64.RawURLEncoding.EncodeToString(number) + `"`)
 	}
 	b, _ := json.Marshal(fields) // cannot fail: all fields are valid JSON
 	return b
@@ -583,9 +701,19 @@ func httpGet(ctx context.Context, target, token string) ([]byte, error) {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s returned %s", target, resp.Status)
+		return nil, &statusError{target, resp.StatusCode}
 	}
 	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+}
+
+// A statusError is an unsuccessful response from an issuer.
+type statusError struct {
+	url    string
+	status int
+}
+
+func (e *statusError) Error() string {
+	return fmt.Sprintf("%s returned %d %s", e.url, e.status, http.StatusText(e.status))
 }
 
 // An issuerConfig is a trusted JWT issuer in the configuration file, such as a CI system, a
@@ -596,12 +724,21 @@ type issuerConfig struct {
 	PublicKeys string         `json:"PublicKeys"` // JWKS file or URL; defaults to OIDC discovery
 	Claims     requiredClaims `json:"Claims"`     // required in all of its tokens
 	Actor      string         `json:"Actor"`      // claim that names users; defaults to email
+	TrustEmail bool           `json:"TrustEmail"` // accept email addresses regardless of email_verified
 
 	// Setting ClientId enables SSO logins. See oidc.go.
 	ClientId     string   `json:"ClientId"`
 	ClientSecret string   `json:"ClientSecret"` // empty for a public client
 	Scopes       []string `json:"Scopes"`       // in addition to openid, profile and email
 	Lasts        string   `json:"Lasts"`        // login lifetime; defaults to defaultLoginTTL
+}
+
+// matchesIssuer reports whether an iss claim names this issuer. Google may omit the scheme.
+func (i issuerConfig) matchesIssuer(iss string) bool {
+	if iss == "accounts.google.com" && sameURL(i.Url, "https://"+iss) {
+		return true
+	}
+	return sameURL(i.Url, iss)
 }
 
 // multiTenantIssuers lists issuers from which anyone can get a token, each with an example of a

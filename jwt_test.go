@@ -3,15 +3,19 @@
 package main
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/big"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -166,6 +170,10 @@ func TestClaimMatching(t *testing.T) {
 		{kubernetesClaims, requiredClaims{"/kubernetes.io/namespace/name": "shop"}, false},
 		{userClaims, requiredClaims{"groups": "oncall"}, true},
 		{userClaims, requiredClaims{"groups": "on"}, false},
+		{userClaims, requiredClaims{"groups": "Dev"}, false},
+		{userClaims, requiredClaims{"email": "*@ACME.com"}, true},
+		{`{"email": "Ken@Acme.com"}`, requiredClaims{"email": "ken@acme.com"}, true},
+		{`{"email": "\u212aen@acme.com"}`, requiredClaims{"email": "ken@acme.com"}, false}, // Kelvin sign
 		{userClaims, requiredClaims{"groups": "dev,oncall"}, false},
 		{userClaims, requiredClaims{"/realm_access/roles": "ops", "level": "12345678901234567890", "email_verified": "true"}, true},
 	} {
@@ -177,6 +185,13 @@ func TestClaimMatching(t *testing.T) {
 			t.Errorf("match(%v) on %.60s = %t, want %t", tc.required, tc.token, !tc.want, tc.want)
 		}
 	}
+	issuers := &issuerSet{all: []*tokenIssuer{{issuerConfig: issuerConfig{Name: "eu"}}}}
+	ring := newKeyRing([]apiKey{
+		{Name: "admin", keyPolicy: keyPolicy{Principal: "admin"}},
+		{Name: "laptop", keyPolicy: keyPolicy{Principal: "tom@acme.com"}},
+		{Name: "ana@acme.com", keyPolicy: keyPolicy{Principal: "ana@acme.com", Issuer: "okta"}, User: &oidcUser{}},
+	}, nil)
+	const subject = "okta/00uid4BxXw6I6TV4m0g3"
 	for _, tc := range []struct {
 		token, add, actor string
 		issuer            issuerConfig
@@ -185,6 +200,15 @@ func TestClaimMatching(t *testing.T) {
 		{userClaims, `"email_verified": false`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta"}},
 		{userClaims, `"email_verified": null`, "okta/00uid4BxXw6I6TV4m0g3", issuerConfig{Name: "okta", Actor: "email"}},
 		{userClaims, `"preferred_username": "ana@corp"`, "ana@corp", issuerConfig{Name: "entra", Actor: "preferred_username"}},
+		{userClaims, `"email_verified": false`, "ana@acme.com", issuerConfig{Name: "okta", TrustEmail: true}},
+		{userClaims, `"email": "Ana@acme.com"`, "Ana@acme.com", issuerConfig{Name: "okta"}},
+		{userClaims, `"email": "admin"`, subject, issuerConfig{Name: "okta"}},
+		{userClaims, `"email": "removed-key"`, subject, issuerConfig{Name: "okta"}},
+		{userClaims, `"email": "Tom@acme.com"`, subject, issuerConfig{Name: "okta"}},
+		{userClaims, `"login": "confman"`, subject, issuerConfig{Name: "okta", Actor: "login"}},
+		{userClaims, `"login": "ana"`, "ana", issuerConfig{Name: "okta", Actor: "login"}},
+		{userClaims, `"login": "admin\n"`, subject, issuerConfig{Name: "okta", Actor: "login"}},
+		{userClaims, `"login": "eu/system:serviceaccount:shop:shop"`, subject, issuerConfig{Name: "okta", Actor: "login"}},
 		{kubernetesClaims, "", "eu/system:serviceaccount:shop:shop", issuerConfig{Name: "eu"}},
 		{`{"sub": "a\nb"}`, "", "eu/a b", issuerConfig{Name: "eu"}},
 	} {
@@ -199,8 +223,8 @@ func TestClaimMatching(t *testing.T) {
 			}
 			maps.Copy(claims, extra)
 		}
-		claims.dropUnverifiedEmail()
-		if got := claims.actor(tc.issuer); got != tc.actor {
+		claims.dropUntrustedEmail(tc.issuer)
+		if got := issuers.actor(ring, claims.displayName(tc.issuer), tc.issuer.Name, claims.value("sub")); got != tc.actor {
 			t.Errorf("%.40s with %q: got actor %q, want %q", tc.token, tc.add, got, tc.actor)
 		}
 	}
@@ -337,7 +361,7 @@ func TestVerifyJWT(t *testing.T) {
 		"wrong issuer":      s.sign(githubClaims, "iss", "https://example.com"),
 		"no expiry":         s.sign(githubClaims, "exp", nil),
 		"expired":           s.sign(githubClaims, "exp", time.Now().Unix()-11),
-		"not yet valid":     s.sign(githubClaims, "nbf", time.Now().Unix()+15),
+		"not yet valid":     s.sign(githubClaims, "nbf", time.Now().Unix()+600),
 		"malformed":         "eyJh.b.c",
 		"corrupt signature": s.sign(githubClaims) + "x",
 	} {
@@ -346,7 +370,7 @@ func TestVerifyJWT(t *testing.T) {
 	for name, token := range map[string]string{
 		"several audiences":     s.sign(githubClaims, "aud", []string{"https://files.example.com", "https://CONFMAN.example.com:443/"}),
 		"exp within clock skew": s.sign(githubClaims, "exp", time.Now().Unix()-5),
-		"nbf within clock skew": s.sign(githubClaims, "nbf", time.Now().Unix()+5),
+		"nbf within clock skew": s.sign(githubClaims, "nbf", time.Now().Unix()+59),
 	} {
 		check(name, token, nil)
 	}
@@ -361,9 +385,144 @@ func TestVerifyJWT(t *testing.T) {
 		{"AKdMMu2EzwAzkA0Dady2jrGFyS0YxXyj6FjV-QLL2JVb", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", true},
 		{"AadMMu2EzwAzkA0Dady2jrGFyS0YxXyj6FjV-QLL2JVb", "AKBsZj47OJtJmL1l1BHk6ofP3YnciRLSKZTa79ZupNk", false},
 	} {
-		keys, err := parseJWKS([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"` + tc.x + `","y":"` + tc.y + `"}]}`))
-		if err != nil || (len(keys) == 1) != tc.valid {
-			t.Errorf("x=%s y=%s: got %v, %v; want valid = %t", tc.x, tc.y, keys, err, tc.valid)
+		set, err := parseJWKS([]byte(`{"keys":[{"kty":"EC","crv":"P-256","x":"` + tc.x + `","y":"` + tc.y + `"}]}`))
+		if err != nil || (len(set.keys) == 1) != tc.valid {
+			t.Errorf("x=%s y=%s: got %v, %v; want valid = %t", tc.x, tc.y, set, err, tc.valid)
+		}
+	}
+}
+
+// fileIssuer returns an issuerSet whose only issuer reads jwks from a file, and the set's log.
+func fileIssuer(t *testing.T, i issuerConfig, jwks string) (*issuerSet, *strings.Builder) {
+	cfg := defaultConfig()
+	cfg.Storage.DataPath, cfg.Auth.Url = t.TempDir(), clusterURL
+	i.Name, i.PublicKeys = "idp", filepath.Join(cfg.Storage.DataPath, "idp.jwks")
+	writeFile(t, i.PublicKeys, jwks)
+	cfg.Auth.Issuers = []issuerConfig{i}
+	log := &strings.Builder{}
+	return newIssuerSet(cfg, slog.New(slog.NewTextHandler(log, nil))), log
+}
+
+// TestJWKSQuirks checks that the malformed keys of real issuers work, and that a key that cannot
+// work is logged once and named in the errors of both tokens and logins.
+func TestJWKSQuirks(t *testing.T) {
+	t.Parallel()
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const iss = "https://idp.example.com"
+	token := signToken(t, jose.RS256, key, "k1", map[string]any{"iss": iss, "sub": "1", "aud": []string{clusterURL, "client"},
+		"exp": time.Now().Unix() + 3600})
+	n := key.N.Bytes()
+	jwk := func(n, more string) string { return `{"kty":"RSA","kid":"k1","e":"AQAB","n":"` + n + `"` + more + `}` }
+	modulus := base64.RawURLEncoding.EncodeToString(n)
+
+	template := &x509.Certificate{SerialNumber: big.NewInt(0x7abcdef0)}
+	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert = bytes.Replace(cert, []byte{0x7a, 0xbc, 0xde, 0xf0}, []byte{0x8a, 0xbc, 0xde, 0xf0}, 1)
+
+	for _, tc := range []struct{ name, keys, wantLog, wantErr string }{
+		// WSO2 Identity Server: https://github.com/wso2/product-is/issues/24621
+		{"negative serial number", jwk(modulus, `,"x5c":["`+base64.StdEncoding.EncodeToString(cert)+`"]`), "", ""},
+		// https://github.com/MicahParks/jwkset/issues/55
+		{"invalid x5c and x5t", jwk(modulus, `,"x5c":["LS0tLS1CRUdJTg"],"x5t":"2c8b75c6cf9ea295"`), "", ""},
+		// https://github.com/coreos/go-oidc/issues/193
+		{"padding and a leading zero", jwk(base64.URLEncoding.EncodeToString(append([]byte{0}, n...)), ""), "", ""},
+		// Cloud Foundry UAA: https://github.com/coreos/go-oidc/issues/91
+		{"standard base64", jwk(base64.StdEncoding.EncodeToString(n), ""), "", ""},
+		// Keycloak: https://github.com/jpadilla/pyjwt/issues/722
+		{"encryption key", `{"kty":"RSA","kid":"k2","use":"enc","alg":"RSA-OAEP","e":"AQAB","n":"` + modulus + `"},` + jwk(modulus, ""),
+			`level=INFO msg="skipping an encryption key in the JWKS" issuer=idp kid=k2`, ""},
+		{"not an object", "null," + jwk(modulus, ""), `level=WARN msg="skipping an unusable key in the JWKS"`, ""},
+		{"invalid modulus", jwk("?", ""), `level=WARN msg="skipping an unusable key in the JWKS" issuer=idp kid=k1`, `cannot use the key "k1"`},
+		{"symmetric key", `{"kty":"oct","kid":"k1","k":"c2VjcmV0"}`, "not a public key", `cannot use the key "k1"`},
+		{"outdated file", strings.Replace(jwk(modulus, ""), "k1", "k0", 1), "", "idp.jwks"},
+	} {
+		issuers, log := fileIssuer(t, issuerConfig{Url: iss, ClientId: "client"}, `{"keys":[`+tc.keys+`]}`)
+		i := issuers.all[0]
+		_, tokenErr := issuers.verifyJWT(t.Context(), token)
+		_, loginErr := i.verifyIDToken(t.Context(), token, "")
+		for _, err := range []error{tokenErr, loginErr} {
+			if (err == nil) != (tc.wantErr == "") || err != nil && (errors.Is(err, errUnavailable) || !strings.Contains(asProblem(err).detail, tc.wantErr)) {
+				t.Errorf("%s: got %v, want %q", tc.name, err, tc.wantErr)
+			}
+		}
+		i.refreshJWKS(t.Context(), 0)
+		if tc.wantLog == "" && log.Len() > 0 || tc.wantLog != "" && strings.Count(log.String(), tc.wantLog) != 1 {
+			t.Errorf("%s: got the log %q, want %q once", tc.name, log, tc.wantLog)
+		}
+		if want := !strings.HasPrefix(tc.wantErr, "cannot use"); i.isUp() != want {
+			t.Errorf("%s: isUp() = %t, want %t", tc.name, !want, want)
+		}
+	}
+
+	issuers, _ := fileIssuer(t, issuerConfig{Url: iss}, "truncated")
+	if _, err := issuers.verifyJWT(t.Context(), token); !errors.Is(err, errUnavailable) || !strings.Contains(asProblem(err).detail, "idp.jwks") {
+		t.Errorf("unreadable file: got %v, want a 503 that names it", err)
+	}
+}
+
+// FuzzParseJWKS checks that every key of a JWKS is either a usable public key or reported.
+func FuzzParseJWKS(f *testing.F) {
+	f.Add(`{"kty":"RSA","e":"AQAB","n":"q+/A=","x5c":[1]}`)
+	f.Add(`{"kty":"EC","crv":"P-256","x":"AA","y":["AA"]}`)
+	f.Add(`{"kty":"OKP","crv":"Ed25519","x":"p0wy7YTPADOQDQNp3LaOsYXJLRjFfKPoWNX5AsvYlVs="}`)
+	f.Add(`null`)
+	f.Fuzz(func(t *testing.T, key string) {
+		set, err := parseJWKS([]byte(`{"keys":[` + key + `]}`))
+		if err != nil || !json.Valid([]byte(key)) {
+			return
+		}
+		if len(set.keys)+len(set.skipped) != 1 || len(set.keys) == 1 && !set.keys[0].IsPublic() {
+			t.Errorf("%s: got %+v", key, set)
+		}
+	})
+}
+
+// TestIssuerClaimQuirks checks the iss and email claims of real issuers, in tokens and in logins.
+func TestIssuerClaimQuirks(t *testing.T) {
+	t.Parallel()
+	s := newFakeIssuer(t)
+	for _, tc := range []struct {
+		url, iss string
+		valid    bool
+	}{
+		// https://developers.google.com/identity/openid-connect/reference
+		{"https://accounts.google.com", "accounts.google.com", true},
+		{"https://accounts.google.com", "https://accounts.google.com", true},
+		{"https://accounts.google.com", "http://accounts.google.com", false},
+		{"https://idp.example.com", "idp.example.com", false},
+		{"https://idp.example.com", "accounts.google.com", false},
+	} {
+		issuers, _ := fileIssuer(t, issuerConfig{Url: tc.url, ClientId: "client"}, string(s.jwks()))
+		token := s.sign(userClaims, "iss", tc.iss, "aud", []string{clusterURL, "client"})
+		_, tokenErr := issuers.verifyJWT(t.Context(), token)
+		_, loginErr := issuers.all[0].verifyIDToken(t.Context(), token, "")
+		if (tokenErr == nil) != tc.valid || (loginErr == nil) != tc.valid {
+			t.Errorf("iss %s for %s: got %v and %v, want valid = %t", tc.iss, tc.url, tokenErr, loginErr, tc.valid)
+		}
+	}
+	for _, trust := range []bool{false, true} {
+		issuers, _ := fileIssuer(t, issuerConfig{Url: s.url, TrustEmail: trust}, string(s.jwks()))
+		token, err := issuers.verifyJWT(t.Context(), s.sign(userClaims, "email_verified", false))
+		if err != nil || (token.claims["email"] != nil) != trust {
+			t.Errorf("unverified email with TrustEmail = %t: got %v, %v", trust, token, err)
+		}
+	}
+}
+
+// TestNotBeforeSkew imitates an issuer that sets nbf to the time of its own clock, which is ahead:
+// https://github.com/tailscale/tsidp/issues/73.
+func TestNotBeforeSkew(t *testing.T) {
+	t.Parallel()
+	claims := tokenClaims{"nbf": []byte("1000"), "exp": []byte("2000")}
+	for now, valid := range map[int64]bool{939: false, 940: true, 2010: true, 2011: false} {
+		if _, err := claims.checkTimes(time.Unix(now, 0)); (err == nil) != valid {
+			t.Errorf("at %d: got %v, want valid = %t", now, err, valid)
 		}
 	}
 }
@@ -384,7 +543,7 @@ func TestJWTExpiryEndsWatches(t *testing.T) {
 		st.apply(setCommand("app", "k", "v"), &command{Op: "grant", KeyName: "ci", NewKey: key})
 		srv := newReadOnlyServer(st)
 		issuers := issuerSetFor(s, t.TempDir())
-		issuers.all[0].jwks.Store(&jwks)
+		issuers.all[0].jwks.Store(jwks)
 		srv.auth.issuers.Store(issuers)
 		now := time.Now()
 		srv.node.readIndex.freshAsOf.Store(&now)
@@ -456,6 +615,17 @@ func TestIssuerDown(t *testing.T) {
 		t.Errorf("issuer never reached: got %v, %v; want 503", resp, err)
 	}
 
+	wantUp := func(want string) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			if values, _ := metricsOf(t, n); values[`confman_issuer_up{issuer="ci"}`] != want {
+				return fmt.Errorf("got confman_issuer_up %q, want %s", values[`confman_issuer_up{issuer="ci"}`], want)
+			}
+			return nil
+		})
+	}
+	wantUp("0")
+
 	wantAccepted := func(when string) {
 		t.Helper()
 		if resp := mustDo(t, "GET", n.url+"/api/v1/whoami", token, ""); resp.status != http.StatusOK {
@@ -464,6 +634,7 @@ func TestIssuerDown(t *testing.T) {
 	}
 	s.down.Store(false)
 	wantAccepted("issuer up")
+	wantUp("1")
 	s.down.Store(true)
 	n.stop()
 	c.start()
@@ -473,6 +644,7 @@ func TestIssuerDown(t *testing.T) {
 	if err != nil || resp.status != http.StatusServiceUnavailable {
 		t.Errorf("new signing key while the issuer is down: got %v, %v; want 503", resp, err)
 	}
+	wantUp("0")
 }
 
 // TestJWTAuth checks end to end that a JWT gets the permissions of all matching API keys, and that
@@ -545,6 +717,8 @@ func TestJWTAuth(t *testing.T) {
 		{"pod", "GET", "/api/v1/whoami", eu.sign(kubernetesClaims), 200, `"actor":"eu/system:serviceaccount:shop:shop"`},
 		{"pod in another cluster", "GET", "/api/v1/whoami", us.sign(kubernetesClaims), 403, "token from us"},
 		{"user", "GET", "/api/v1/whoami", okta.sign(userClaims), 200, `"actor":"ana@acme.com","role":"admin","namespaces":null`},
+		{"email that names an API key", "GET", "/api/v1/whoami", okta.sign(userClaims, "email", "ops@test"), 200, `"actor":"okta/00uid4BxXw6I6TV4m0g3"`},
+		{"email in another case", "GET", "/api/v1/whoami", okta.sign(userClaims, "email", "Ana@Acme.com"), 200, `"actor":"Ana@Acme.com","role":"admin","namespaces":null`},
 		{"unverified email", "GET", "/api/v1/whoami", okta.sign(userClaims, "email_verified", false), 200,
 			`"actor":"okta/00uid4BxXw6I6TV4m0g3","role":"admin","namespaces":["*-staging"]`},
 		{"partial group name", "GET", "/api/v1/whoami", okta.sign(userClaims, "email_verified", false, "groups", []string{"dev-eu", "de"}), 403,

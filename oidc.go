@@ -1,7 +1,7 @@
 // This file implements single sign-on (SSO) with OpenID Connect (OIDC) and PKCE (RFC 7636). The web
 // UI or "confman login" keeps a verifier and sends its hash to /login. The identity provider
 // redirects the browser to /login/callback, which responds with a login code. POST /api/v1/login
-// exchanges the code and the verifier for an API key.
+// exchanges the code and the verifier for the API key of a session; see session.go.
 //
 // Nothing is stored before that exchange, and each request may reach a different node. The login
 // state therefore travels with the browser, encrypted with the cluster secret.
@@ -20,8 +20,8 @@ import (
 	"errors"
 	"fmt"
 	"html"
+	"io"
 	"maps"
-	"math"
 	"net"
 	"net/http"
 	"net/url"
@@ -38,8 +38,6 @@ import (
 const (
 	callbackPath = "/login/callback"
 
-	// loginKeyPrefix marks an API key that was issued by a login.
-	loginKeyPrefix = "cm_login_"
 	// loginCodePrefix distinguishes a login code from an API key. A code ends with "@" and the
 	// cluster's URL, so that "confman login" does not send it anywhere else.
 	loginCodePrefix = "login_"
@@ -132,7 +130,7 @@ func (a *authenticator) loginCallback(c *request) error {
 		return errForbidden.errorf("cannot identify you: %s sent no %s claim, which the issuer's Actor setting requires", i.Name, i.Actor)
 	}
 	if name == "" {
-		return errForbidden.errorf("cannot identify you: %s sent no verified email; an admin can set Actor to another claim", i.Name)
+		return errForbidden.errorf("cannot identify you: %s sent no verified email; an admin can set TrustEmail, or set Actor to another claim", i.Name)
 	}
 	if !keyNamePattern.MatchString(name) {
 		return errForbidden.quotef("invalid user name %q; "+keyNameRule, truncate(name, 140))
@@ -143,23 +141,25 @@ func (a *authenticator) loginCallback(c *request) error {
 		Subject:       claims.value("sub"),
 		Name:          name,
 		LoginExpiry:   now.Add(i.loginTTL()).Unix(),
+		ExpiryNanos:   int64(now.Nanosecond()),
 		CodeExpiry:    now.Add(loginCodeTTL).Unix(),
 		GroupsOmitted: slices.Contains(claimNames, "groups") && claims.hasOverage("groups"),
 		Revision:      rev,
 	}
 	for _, k := range ring.matching(i.Name, claims.match) {
-		if !login.match(k.Claims) {
-			login.Matched = append(login.Matched, k.Claims.id()...)
-		}
+		login.add(k.Claims)
 	}
 	if login.Matched == nil {
 		return errForbidden.quotef(`no API key matches %s (%s); ask an admin to run "confman key add NAME -from %s CLAIM=VALUE"`,
 			name, claims.describe(claimNames), i.Name)
 	}
+	login.addIssuerClaims(i.issuerConfig)
+	login.HasIssuerClaims = true
+	login.UnverifiedEmail = claims["email"] != nil && !claims.hasVerifiedEmail()
 	return c.redirect(issuers.clusterURL + "/#signed-in?" + url.Values{
 		"code":      {loginCodePrefix + issuers.encrypt(login, state.Challenge) + "@" + issuers.clusterURL},
 		"challenge": {state.Challenge},
-		"actor":     {name},
+		"actor":     {issuers.actor(ring, name, i.Name, login.Subject)},
 		"until":     {formatUTCSeconds(time.Unix(login.LoginExpiry, 0))},
 	}.Encode())
 }
@@ -183,8 +183,16 @@ func (a *authenticator) redeemCode(c *request) error {
 		return errForbidden.errorf("this code belongs to another login or is older than %v; sign in again", loginCodeTTL)
 	}
 
-	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry}, "key")
-	c.caller = caller{principal: login.Name}
+	i, err := issuers.loginProvider(login.Issuer)
+	if err == nil && !login.HasIssuerClaims { // the older node that issued the code has checked them
+		login.addIssuerClaims(i.issuerConfig)
+	}
+	if err != nil || !login.satisfies(i.issuerConfig) {
+		return errForbidden.errorf("the requirements of issuer %s have changed; sign in again", login.Issuer)
+	}
+
+	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, login.loginProof}, "key")
+	c.caller = caller{principal: issuers.actor(a.ring.Load(), login.Name, login.Issuer, login.Subject)}
 	if c.query.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.query = url.Values{"comment": {"signed in with " + login.Issuer}}
@@ -197,97 +205,12 @@ func (a *authenticator) redeemCode(c *request) error {
 		Actor    string `json:"actor"`
 		NotAfter string `json:"notAfter"`
 		Warning  string `json:"warning,omitzero"`
-	}{Key: key, Actor: login.Name, NotAfter: formatUTCSeconds(time.Unix(login.LoginExpiry, 0))}
+	}{Key: key, Actor: c.caller.principal, NotAfter: formatUTCSeconds(time.Unix(login.LoginExpiry, 0))}
 	if login.GroupsOmitted {
 		resp.Warning = login.Issuer + " omitted your groups because there are too many for a token; group permissions do not apply"
 	}
 	return c.sendJSON(http.StatusOK, resp)
 }
-
-// storeLogin adds a login to the user's API key, creating the key if necessary.
-func (a *authenticator) storeLogin(c *request, login loginResult, digest string) error {
-	done, err := a.beginUpdate(c)
-	if err != nil {
-		return err
-	}
-	defer done()
-
-	var matched []requiredClaims
-	for _, k := range a.ring.Load().keys {
-		isNew := !slices.ContainsFunc(matched, func(other requiredClaims) bool { return maps.Equal(other, k.Claims) })
-		if k.Issuer == login.Issuer && k.User == nil && login.match(k.Claims) && isNew {
-			matched = append(matched, k.Claims)
-		}
-	}
-	old, err := a.findKey(login.Name)
-	if err != nil {
-		return err
-	}
-	revoked, err := inView(a.store, func(v *view) bool { return v.keyDeletedSince(login.Name, login.Revision) })
-	if err != nil {
-		return err
-	}
-	if revoked {
-		return errForbidden.errorf("all logins of %s have since been revoked; sign in again", login.Name)
-	}
-	next, err := login.userKey(old, digest, matched, time.Now())
-	if err != nil {
-		return err
-	}
-	_, err = c.s.propose(c, &command{Op: "login", KeyName: login.Name, NewKey: next})
-	return err
-}
-
-// keyDeletedSince reports whether the named API key was deleted after rev. This keeps a removed
-// user from returning with a login code that they obtained earlier.
-func (v *view) keyDeletedSince(name string, rev uint64) bool {
-	for e := range v.eventsAfter(eventID{Rev: rev, Index: math.MaxUint16}) {
-		if e.field("action") == "key.delete" && e.field("key") == name {
-			return true
-		}
-	}
-	return false
-}
-
-// A loginKeyPayload is the encrypted content of a login's API key. Times are in Unix seconds.
-type loginKeyPayload struct {
-	IssuedAt int64 `json:"m"`
-	Expiry   int64 `json:"e"`
-}
-
-// loginSyncWindow is how long after a login a node that does not know its key catches up with the
-// leader before rejecting it.
-const loginSyncWindow = 10 * time.Second
-
-// authenticateNewLogin handles a login key that is not in the key ring. Behind a load balancer, the
-// first requests after a login often reach a node that has not applied it yet.
-func (a *authenticator) authenticateNewLogin(r *http.Request, key string) (caller, error) {
-	var payload loginKeyPayload
-	if a.issuers.Load().decrypt(strings.TrimPrefix(key, loginKeyPrefix), "key", &payload) != nil {
-		return caller{}, errLoginExpired
-	}
-	expiry := time.Unix(payload.Expiry, 0)
-	if time.Now().After(expiry) {
-		return caller{}, errUnauthorized.errorf("login expired at %s; sign in again", formatUTCSeconds(expiry))
-	}
-	if time.Since(time.Unix(payload.IssuedAt, 0)) > loginSyncWindow {
-		return caller{}, errLoginExpired
-	}
-	if err := catchUp(r.Context(), a.node, noBarrier); err != nil {
-		return caller{}, err
-	}
-	a.loadKeys()
-	who, err := a.ring.Load().authenticate(r)
-	if err == errUnknownKey {
-		return who, errLoginExpired
-	}
-	return who, err
-}
-
-var (
-	errNoMatchingKey = errForbidden.errorf("no API key matches your login any more; sign in again or ask an admin")
-	errLoginExpired  = errUnauthorized.errorf("login expired or was revoked; sign in again")
-)
 
 // redirect responds with a 303, and keeps the browser from sending a Referer to the target.
 func (c *request) redirect(target string) error {
@@ -321,66 +244,18 @@ type loginResult struct {
 	Subject       string `json:"s"` // the sub claim, which is never reassigned
 	Name          string `json:"n"`
 	LoginExpiry   int64  `json:"e"`
+	ExpiryNanos   int64  `json:"x,omitzero"` // see sessionExpiry
 	CodeExpiry    int64  `json:"u"`
-	Matched       []byte `json:"f"`          // concatenated IDs of the requiredClaims that matched
 	GroupsOmitted bool   `json:"l,omitzero"` // the user has too many groups for a token
 	Revision      uint64 `json:"r"`          // applied before the provider was contacted
+
+	loginProof
+	HasIssuerClaims bool `json:"c,omitzero"` // Matched includes them; older nodes leave them out
 }
 
-// match reports whether the user's claims matched required at login.
-func (l loginResult) match(required requiredClaims) bool {
-	id := required.id()
-	for matched := range slices.Chunk(l.Matched, len(id)) {
-		if string(matched) == id {
-			return true
-		}
-	}
-	return false
-}
-
-// userKey returns the user's API key with this login added. old is nil at the first login, digest
-// identifies the new login's secret, and matched lists the required claims that the user satisfies.
-func (l loginResult) userKey(old *apiKey, digest string, matched []requiredClaims, now time.Time) (*apiKey, error) {
-	subject := requiredClaims{"sub": l.Subject}
-	if old != nil && old.User == nil {
-		return nil, errConflict.errorf("an API key named %s already exists; an admin must remove it before you can sign in", l.Name)
-	}
-	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, subject)) {
-		return nil, errConflict.errorf(`%s belongs to a different account; ask an admin to run "confman key rm %s"`, l.Name, l.Name)
-	}
-	key := &apiKey{Name: l.Name, User: &oidcUser{matched}}
-	key.keyPolicy = keyPolicy{Role: "reader", Namespaces: patterns{}, Principal: l.Name, Issuer: l.Issuer, Claims: subject}
-	if old != nil {
-		key.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
-		key.Old = key.Old[max(0, len(key.Old)-maxLogins+1):]
-	}
-	key.Old = append(key.Old, expiringKey{digest, time.Unix(l.LoginExpiry, 0).UTC()})
-	last := slices.MaxFunc(key.Old, func(a, b expiringKey) int { return a.Until.Compare(b.Until) })
-	key.NotAfter = new(last.Until.Format(time.RFC3339))
-	return key, nil
-}
-
-// An oidcUser marks an API key as representing an SSO user, identified by the key's Issuer and sub
-// claim. Such a key has no permissions of its own; it inherits those of the keys whose required
-// claims the user matched. Each login is an entry in apiKey.Old.
-type oidcUser struct {
-	Matched []requiredClaims `json:"said"` // as of the most recent login
-}
-
-// match reports whether the user's claims matched required at their most recent login.
-func (u *oidcUser) match(required requiredClaims) bool {
-	return slices.ContainsFunc(u.Matched, func(c requiredClaims) bool { return maps.Equal(c, required) })
-}
-
-// id returns an 8-byte hash of c, which keeps login codes short.
-func (c requiredClaims) id() string {
-	b, _ := json.Marshal(c) // cannot fail: only strings
-	sum := sha256.Sum256(b)
-	return string(sum[:8])
-}
-
-// maxLogins limits a user's concurrent logins. A further login ends the oldest one.
-const maxLogins = 50
+// sessionExpiry returns when the login's session expires. The fraction of a second distinguishes it
+// from the user's other sessions, and so reveals that a code has been redeemed.
+func (l loginResult) sessionExpiry() time.Time { return time.Unix(l.LoginExpiry, l.ExpiryNanos).UTC() }
 
 // loginProviders returns the issuers that offer SSO.
 func (s *issuerSet) loginProviders() []*tokenIssuer {
@@ -478,6 +353,21 @@ func (s *issuerSet) oauthConfig(i *tokenIssuer, endpoints oidcDiscovery) *oauth2
 	}
 }
 
+// authStyle returns how to send the client's credentials to the token endpoint. Discovery lists the
+// provider's methods, but a client may be registered for only one of them. If both are possible,
+// a rejection therefore makes the next login use the other.
+func (i *tokenIssuer) authStyle(endpoints oidcDiscovery) oauth2.AuthStyle {
+	basic := slices.Contains(endpoints.AuthMethods, "client_secret_basic")
+	post := slices.Contains(endpoints.AuthMethods, "client_secret_post")
+	if basic == post {
+		post = i.basicRejected.Load()
+	}
+	if post || i.ClientSecret == "" { // a public client sends only client_id
+		return oauth2.AuthStyleInParams
+	}
+	return oauth2.AuthStyleInHeader
+}
+
 // exchangeCode redeems an OAuth authorization code and returns the user's verified claims. wanted
 // names the claims that API keys require; any that the ID token lacks are requested from the
 // userinfo endpoint.
@@ -488,12 +378,18 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 	}
 	errUnreachable := errUnavailable.errorf("cannot reach identity provider %s; sign in again in a moment", i.Name)
 	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
-	tokens, err := s.oauthConfig(i, endpoints).Exchange(ctx, code, oauth2.VerifierOption(state.Verifier))
+	client := s.oauthConfig(i, endpoints)
+	client.Endpoint.AuthStyle = i.authStyle(endpoints) // or the library resends the code after any error
+	tokens, err := client.Exchange(ctx, code, oauth2.VerifierOption(state.Verifier))
 	if err != nil {
+		sentBasic := client.Endpoint.AuthStyle == oauth2.AuthStyleInHeader
 		// The error includes the entire response body.
-		i.log.Warn("OIDC code exchange failed", "issuer", i.Name, "error", truncate(err.Error(), 300))
-		if isNetError(err) {
+		i.log.Warn("OIDC code exchange failed", "issuer", i.Name, "basicAuth", sentBasic, "error", truncate(err.Error(), 300))
+		if isIssuerOutage(err) {
 			return nil, errUnreachable
+		}
+		if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok && e.ErrorCode == "invalid_client" {
+			i.basicRejected.Store(sentBasic)
 		}
 		return nil, errForbidden.errorf("%s did not confirm your identity; sign in again, or check the node's log", i.Name)
 	}
@@ -516,10 +412,10 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 		if err != nil { // not fatal: some providers serve userinfo only to their own services
 			i.log.Warn("OIDC userinfo request failed; using the ID token only", "issuer", i.Name, "error", err)
 		}
-		userinfoDown = isNetError(err)
+		userinfoDown = isIssuerOutage(err)
 		claims.mergeUserinfo(userinfo)
 	}
-	claims.dropUnverifiedEmail()
+	claims.dropUntrustedEmail(i.issuerConfig)
 	if userinfoDown && slices.ContainsFunc(wanted, isMissing) {
 		return nil, errUnreachable
 	}
@@ -530,10 +426,18 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 	return claims, nil
 }
 
-// isNetError reports whether a request failed in transit, as opposed to being rejected.
-func isNetError(err error) bool {
-	_, ok := errors.AsType[net.Error](err)
-	return ok
+// isIssuerOutage reports whether a request failed in transit, or because the issuer is overloaded or
+// broken, as opposed to being rejected.
+func isIssuerOutage(err error) bool {
+	status := 0
+	if e, ok := errors.AsType[*statusError](err); ok {
+		status = e.status
+	}
+	if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
+		status = e.Response.StatusCode
+	}
+	_, inTransit := errors.AsType[net.Error](err)
+	return inTransit || errors.Is(err, io.ErrUnexpectedEOF) || status == http.StatusTooManyRequests || status >= 500
 }
 
 // verifyIDToken checks that the provider signed an ID token for this client and this login, and
@@ -544,6 +448,9 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 		return nil, errForbidden.errorf("%s must sign ID tokens with an asymmetric algorithm", i.Name)
 	}
 	if len(findSigners(ctx, token, i)) == 0 {
+		if reason := i.explainUnknownKey(token); reason != "" {
+			return nil, errForbidden.quotef("%s", reason)
+		}
 		return nil, errUnavailable.errorf("the signing key of %s is not in its cached JWKS; sign in again in a moment", i.Name)
 	}
 	claims, err := parseTokenClaims(token.UnsafePayloadWithoutVerification()) // verified above
@@ -553,7 +460,7 @@ func (i *tokenIssuer) verifyIDToken(ctx context.Context, raw, nonce string) (tok
 	if _, err := claims.checkTimes(time.Now()); err != nil {
 		return nil, err
 	}
-	isOurs := sameURL(claims.value("iss"), i.Url) && slices.Contains(claims.values("aud"), i.ClientId) &&
+	isOurs := i.matchesIssuer(claims.value("iss")) && slices.Contains(claims.values("aud"), i.ClientId) &&
 		claims.value("nonce") == nonce
 	if !isOurs || claims.value("sub") == "" {
 		return nil, errForbidden.errorf("the ID token from %s is for another client or login; sign in again", i.Name)
@@ -567,7 +474,7 @@ func (c tokenClaims) mergeUserinfo(userinfo tokenClaims) {
 	if userinfo.value("sub") != c.value("sub") {
 		return
 	}
-	sameEmail := c["email"] == nil || c.value("email") == userinfo.value("email")
+	sameEmail := c["email"] == nil || lowerASCII(c.value("email")) == lowerASCII(userinfo.value("email"))
 	for name, value := range userinfo {
 		if c[name] == nil && (name != "email_verified" || sameEmail) {
 			c[name] = value
@@ -578,7 +485,7 @@ func (c tokenClaims) mergeUserinfo(userinfo tokenClaims) {
 // userName returns the name of an SSO user, by default their email address. It is lowercased,
 // because some providers report it as the user typed it.
 func (c tokenClaims) userName(i issuerConfig) string {
-	return strings.ToLower(c.value(cmp.Or(i.Actor, "email")))
+	return lowerASCII(c.value(cmp.Or(i.Actor, "email")))
 }
 
 const defaultLoginTTL = "12h"

@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
@@ -17,6 +18,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -59,15 +61,21 @@ func startZitadel(tb testing.TB, cluster string, users userStore) (address strin
 type fakeProvider struct {
 	*fakeIssuer
 	mu       sync.Mutex
-	idToken  string // claims in the next ID token
-	userinfo string // claims from the userinfo endpoint
+	idToken  string // claims in the next ID token, or an HTTP status
+	userinfo string // claims from the userinfo endpoint, or an HTTP status
+
+	// Set these before the first request.
+	authMethods  []string // listed by discovery
+	clientMethod string   // the only method that the client may use; defaults to client_secret_basic
+
+	exchanges map[string]int // token requests by code
 }
 
 // dropConnection, in place of claims, makes a fakeProvider abort that request.
 const dropConnection = "none"
 
 func startFakeProvider(tb testing.TB) *fakeProvider {
-	p := &fakeProvider{fakeIssuer: newFakeIssuer(tb)}
+	p := &fakeProvider{fakeIssuer: newFakeIssuer(tb), exchanges: map[string]int{}}
 	srv := httptest.NewServer(p)
 	tb.Cleanup(srv.Close)
 	p.url = srv.URL
@@ -87,7 +95,9 @@ func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	switch r.URL.Path {
 	case "/.well-known/openid-configuration":
-		json.NewEncoder(w).Encode(map[string]string{
+		json.NewEncoder(w).Encode(map[string]any{
+			"token_endpoint_auth_methods_supported": p.authMethods,
+
 			"issuer": p.url, "jwks_uri": p.url + "/keys", "authorization_endpoint": p.url + "/authorize",
 			"token_endpoint": p.url + "/token", "userinfo_endpoint": p.url + "/userinfo",
 		})
@@ -101,9 +111,25 @@ func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if p.idToken == dropConnection {
 			panic(http.ErrAbortHandler)
 		}
-		nonce, challenge, _ := strings.Cut(r.FormValue("code"), ".")
-		if id, secret, _ := r.BasicAuth(); id != "client" || secret != "secret" || pkceChallenge(r.FormValue("code_verifier")) != challenge {
+		// Even a failed request consumes the code, as at VK (https://github.com/golang/oauth2/issues/373)
+		// and Microsoft Entra (https://github.com/pomerium/ingress-controller/issues/1513).
+		code := r.FormValue("code")
+		p.exchanges[code]++
+		if status, err := strconv.Atoi(p.idToken); err == nil {
+			w.WriteHeader(status)
+			return
+		}
+		nonce, challenge, _ := strings.Cut(code, ".")
+		if p.exchanges[code] > 1 || pkceChallenge(r.FormValue("code_verifier")) != challenge {
+			w.WriteHeader(http.StatusBadRequest)
+			io.WriteString(w, `{"error": "invalid_grant"}`)
+			return
+		}
+		// A client is bound to one method, whatever discovery lists, as in Spring Authorization Server:
+		// https://github.com/spring-attic/spring-authorization-server/issues/286.
+		if clientAuthMethod(r) != cmp.Or(p.clientMethod, "client_secret_basic") {
 			w.WriteHeader(http.StatusUnauthorized)
+			io.WriteString(w, `{"error": "invalid_client"}`)
 			return
 		}
 		idToken := p.sign(p.idToken, "aud", "client", "nonce", nonce)
@@ -112,12 +138,32 @@ func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if p.userinfo == dropConnection {
 			panic(http.ErrAbortHandler)
 		}
+		if status, err := strconv.Atoi(p.userinfo); err == nil {
+			w.WriteHeader(status)
+			return
+		}
 		if r.Header.Get("Authorization") == "Bearer access" && p.userinfo != "" {
 			io.WriteString(w, p.userinfo)
 			return
 		}
 		w.WriteHeader(http.StatusForbidden)
 	}
+}
+
+// clientAuthMethod returns how a token request authenticates the client, or "" if it does not.
+func clientAuthMethod(r *http.Request) string {
+	id, secret, isBasic := r.BasicAuth()
+	switch {
+	case isBasic && id == "client" && secret == "secret":
+		return "client_secret_basic"
+	case isBasic || r.FormValue("client_id") != "client":
+		return ""
+	case r.FormValue("client_secret") == "secret":
+		return "client_secret_post"
+	case !r.Form.Has("client_secret"):
+		return "none"
+	}
+	return ""
 }
 
 func pkceChallenge(verifier string) string {
@@ -369,6 +415,15 @@ func TestOIDCLogin(t *testing.T) {
 		{"userinfo verifies a different email", `{"sub": "e1", "email": "ana@acme.com", "groups": ["dev"]}`, eva, "no verified email", ""},
 		{"too many groups, no other match", `{"sub": "e3", "email": "eva@other.com", "email_verified": true, "hasgroups": true}`, "", "groups omitted", ""},
 		{"userinfo unreachable", eva, dropConnection, "cannot reach identity provider acme", ""},
+		// Auth0 allows a user five requests a minute:
+		// https://auth0.com/docs/troubleshoot/customer-support/operational-policies/rate-limit-policy/rate-limit-configurations/essentials-professional-b2b
+		{"userinfo rate limited", eva, "429", "cannot reach identity provider acme", ""},
+		{"userinfo unavailable", eva, "503", "cannot reach identity provider acme", ""},
+		{"token endpoint unavailable", "503", "", "cannot reach identity provider acme", ""},
+		// https://github.com/als-apg/osprey/issues/857
+		{"email in another case", withClaims(eva, "email", `"Eva@ACME.com"`), "", "", `"actor":"eva@acme.com","role":"reader"`},
+		{"Kelvin sign", `{"sub": "k", "email": "\u212aen@acme.com", "email_verified": true}`, "", "invalid user name", ""},
+		{"name of an API key's principal", `{"sub": "p1", "email": "ops@test", "email_verified": true, "groups": ["dev"]}`, "", "", `"actor":"acme/p1"`},
 		{"userinfo unreachable but not needed", withClaims(eva, "groups", `["dev"]`), dropConnection, "", `"role":"admin","namespaces":null`},
 		{"token endpoint unreachable", dropConnection, "", "cannot reach identity provider acme", ""},
 		{"name taken by a configured key", `{"sub": "t1", "email": "tom@acme.com", "email_verified": true}`, "", "defined in the configuration file", ""},
@@ -465,6 +520,43 @@ func TestOIDCLogin(t *testing.T) {
 	})
 }
 
+// TestClientAuthentication checks that a code is sent once, with a method that the provider accepts.
+func TestClientAuthentication(t *testing.T) {
+	t.Parallel()
+	const basic, post = "client_secret_basic", "client_secret_post"
+	for _, tc := range []struct {
+		listed         []string
+		method, secret string
+		failures       int // out of three logins
+	}{
+		{nil, basic, "secret", 0},
+		{[]string{post, basic}, basic, "secret", 0},
+		{[]string{"private_key_jwt", post}, post, "secret", 0},
+		{[]string{basic, post}, "none", "", 0},
+		{[]string{basic, post}, post, "secret", 1},
+		{nil, post, "secret", 1},
+		{[]string{basic, post}, basic, "wrong", 3},
+	} {
+		p := startFakeProvider(t)
+		p.authMethods, p.clientMethod = tc.listed, tc.method
+		p.setClaims(userClaims, "")
+		issuers, log := fileIssuer(t, issuerConfig{Url: p.url, ClientId: "client", ClientSecret: tc.secret}, string(p.jwks()))
+		for n := range 3 {
+			state := oauthState{Nonce: strconv.Itoa(n), Verifier: "verifier"}
+			code := state.Nonce + "." + pkceChallenge(state.Verifier)
+			_, err := issuers.exchangeCode(t.Context(), issuers.all[0], code, state, nil)
+			p.mu.Lock()
+			if (err != nil) != (n < tc.failures) || p.exchanges[code] != 1 {
+				t.Errorf("%+v, login %d: got %v after %d requests", tc, n, err, p.exchanges[code])
+			}
+			p.mu.Unlock()
+		}
+		if got := strings.Count(log.String(), "invalid_client"); got != tc.failures {
+			t.Errorf("%+v: got the log %q, want invalid_client for each failure", tc, log)
+		}
+	}
+}
+
 // TestLoginExpiry checks that an expired login ends its own streams but not those of the user's
 // other logins, and that exceeding maxLogins ends the oldest one.
 func TestLoginExpiry(t *testing.T) {
@@ -483,7 +575,7 @@ func TestLoginExpiry(t *testing.T) {
 		signIn := func(ttl time.Duration) (key string) {
 			t.Helper()
 			login := loginResult{Issuer: "okta", Subject: "1", Name: "ana@acme.com", LoginExpiry: time.Now().Add(ttl).Unix()}
-			key = loginKeyPrefix + srv.auth.issuers.Load().encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry}, "key")
+			key = loginKeyPrefix + srv.auth.issuers.Load().encrypt(loginKeyPayload{IssuedAt: time.Now().Unix(), Expiry: login.LoginExpiry}, "key")
 			next, err := login.userKey(ana, configDigest(key)[len(digestPrefix):], []requiredClaims{devs.Claims}, time.Now())
 			if err != nil {
 				t.Fatal(err)
@@ -494,6 +586,13 @@ func TestLoginExpiry(t *testing.T) {
 			return key
 		}
 		short, long := signIn(time.Hour), signIn(2*time.Hour)
+		// These keys have no loginProof, like those of older nodes, so they outlive the cluster secret.
+		rotated := &issuerSet{all: []*tokenIssuer{okta}, secrets: []nodeSecret{random256()}}
+		original := srv.auth.issuers.Swap(rotated)
+		if resp := serveGet(t, srv, "/api/v1/whoami", "X-API-Key", short); resp.status != http.StatusOK {
+			t.Errorf("session from an older node: got %v, want 200", resp)
+		}
+		srv.auth.issuers.Store(original)
 		openStream := func(key string) *fakeClient {
 			return startRequest(srv, "/api/v1/audit/app?stale", "Accept", "text/event-stream", "X-API-Key", key)
 		}

@@ -532,6 +532,7 @@ func checkStatuses(t *testing.T, c *cluster, scopedKey string) {
 		"409 POST /api/v1/redact/{ns}":          "TestRedactCluster",
 		"200 POST /api/v1/login":                "TestOIDCLogin",
 		"409 POST /api/v1/login":                "TestOIDCLogin",
+		"204 DELETE /api/v1/login":              "TestSignOut",
 		"303 GET /login":                        "TestOIDCLogin",
 		"303 GET /login/callback":               "TestOIDCLogin",
 	}
@@ -715,6 +716,7 @@ var extraErrorStatuses = map[string][]int{
 	"DELETE /api/v1/cluster/nodes/{id}": {404, 409, 412},
 	"POST /api/v1/cluster/leader":       {404, 409, 412},
 	"POST /api/v1/login":                {403, 409},
+	"DELETE /api/v1/login":              {409},
 	"GET /login":                        {404},
 	"GET /login/callback":               {403, 429},
 	"GET /api/v1/backup":                {507},
@@ -749,7 +751,7 @@ func errorStatuses(rt *route, name string) []int {
 func acceptsAnyKey(name string) bool {
 	return slices.ContainsFunc(nativeRoutes(), func(rt route) bool {
 		return strings.Replace(name, "HEAD ", "GET ", 1) == specName(&rt) &&
-			(rt.role == public || rt.role == reader && (rt.scope == ownNamespaces || rt.scope == noNamespace))
+			(rt.role == public || rt.role == reader && (rt.scope == ownNamespaces || rt.scope == noNamespace || rt.scope == ownSession))
 	})
 }
 

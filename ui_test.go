@@ -1332,6 +1332,18 @@ func TestConsoleSSO(t *testing.T) {
 	p.click("Sign in with zitadel")
 	signIn(p)
 	p.waitText("SSO user with the permissions of staff")
+
+	// Signing out ends the session on the server.
+	key := p.evalString(`sessionStorage.apiKey`)
+	p.evalString(`import('./console/help.js').then(help => help.showHelp()), 0`)
+	p.click("Sign out")
+	p.waitText("Sign in with zitadel", "#enter")
+	eventually(t, waitTimeout, func() error {
+		if got := (ssoClient{t, address}).whoami(key); !strings.Contains(got, "revoked") {
+			return fmt.Errorf("after signing out: got %s, want a revoked login", got)
+		}
+		return nil
+	})
 }
 
 // parseTimesJS is a JavaScript function that parses each of the cases in the current time zone.

@@ -11,7 +11,6 @@
 //   jobs.js     creating, toggling, renaming, copying and deleting settings
 //   files.js    import and export
 //   keys.js     API keys
-//   login.js    SSO
 //   redact.js   removing past values
 //   edit.js     the value editor and conflict resolution
 //   review.js   reviewing and saving changes
@@ -20,6 +19,7 @@
 //   list.js     the list of namespaces or settings
 //   frame.js    header, timeline and detail pane
 //   help.js     the help dialog
+//   login.js    SSO and signing out
 //   form.js     validated form fields
 //   programs.js rollout status of applications
 //   rollout.js  the rules for tallying a rollout, shared with the CLI

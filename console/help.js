@@ -1,5 +1,6 @@
-import {tabStorage, deviceStorage, canWrite} from './state.js'
+import {deviceStorage, canWrite} from './state.js'
 import {$, h, button, mono} from './dom.js'
+import {signOut} from './login.js'
 
 // Help topics as [name, description, ...shortcuts]. The second list requires write access.
 const reading = [
@@ -22,12 +23,6 @@ drawLine()
 
 export function showHelp() {
   const close = () => $('help').close()
-  const forget = () => {
-    tabStorage.apiKey = ''
-    delete deviceStorage.apiKey
-    delete deviceStorage.stays
-    location.reload() // stops all authenticated requests
-  }
   const choice = (name, isOn, text) => {
     const box = h('input', {type: 'checkbox', checked: isOn, onchange: () => { deviceStorage[name] = box.checked ? 'on' : 'off'; drawLine() }})
     return h('p', h('label', box, text))
@@ -37,6 +32,6 @@ export function showHelp() {
     choice('keys', singleKeys(), ['Enable single-key shortcuts, such as ', mono('e')]),
     choice('requests', !$('line').hidden, ['Show API requests (', mono('y'), ' copies the latest as curl)']),
     h('div.acts', button('Close', close, {kind: 'main'}), h('a.button.plain', {href: '#/-/keys', onclick: close}, 'API keys'),
-      h('a.button.plain', {href: '#/-/cluster', onclick: close}, 'Cluster'), button('Sign out', forget, {kind: 'plain'})))
+      h('a.button.plain', {href: '#/-/cluster', onclick: close}, 'Cluster'), button('Sign out', signOut, {kind: 'plain'})))
   $('help').showModal()
 }

@@ -1,5 +1,5 @@
 import {background, send, problem} from './api.js'
-import {tabStorage, set} from './state.js'
+import {apiKey, tabStorage, deviceStorage, set} from './state.js'
 import {h, button, copy, mono} from './dom.js'
 
 // offerLogins fills box with a button for each SSO provider. Older nodes do not support SSO.
@@ -35,6 +35,19 @@ export async function comeBack() {
   const {body} = await send({method: 'POST', path: '/login', body: {code, verifier: begun.verifier}}, background)
   set({apiKey: body.key})
   return body
+}
+
+// signOut forgets the API key and, if it is an SSO session, ends it on the server.
+export async function signOut() {
+  tabStorage.apiKey = ''
+  delete deviceStorage.apiKey
+  delete deviceStorage.stays
+  if (apiKey.startsWith('cm_login_')) {
+    try { await send({method: 'DELETE', path: '/login'}, background) } catch (error) {
+      if (error.status !== 401) alert(`You are signed out of this browser, but the session may stay valid until it expires: ${error.detail}`)
+    }
+  }
+  location.reload() // stops all authenticated requests
 }
 
 function askForTerminal(code, actor, until) {

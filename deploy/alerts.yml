@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           description: "Clients will reject it once it expires. Replace the Tls.Cert and Tls.Key files; no restart is needed."
+      - alert: ConfmanIssuerUnreadable
+        expr: confman_issuer_up == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the public keys of issuer {{ $labels.issuer }}."
+          description: "Logins and tokens fail unless their signing key is cached. The node's log gives the cause, such as an outage or an untrusted CA."
       - alert: ConfmanSnapshotsFail
         expr: increase(confman_snapshot_failures_total[15m]) > 0
         labels: {severity: warning}
