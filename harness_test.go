@@ -16,6 +16,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -122,7 +123,8 @@ func nodeMain(id string) {
 }
 
 // setParallel raises the default of -parallel, because most tests spend their time waiting for a
-// node rather than computing.
+// node rather than computing. It counts only idle cores: on a busy machine, dozens of starved nodes
+// would miss their heartbeats.
 func setParallel() {
 	flag.Parse()
 	explicit := false
@@ -130,11 +132,31 @@ func setParallel() {
 	if explicit {
 		return
 	}
-	perCore := 12
+	perCore := 12.0
 	if raceEnabled || withIntegration { // the race detector and browsers need far more CPU time
 		perCore = 3
 	}
-	flag.Set("test.parallel", strconv.Itoa(perCore*runtime.GOMAXPROCS(0)))
+	flag.Set("test.parallel", strconv.Itoa(max(3, int(math.Ceil(perCore*availableCores())))))
+}
+
+// availableCores measures how much CPU time this process gets when it asks for all of it.
+func availableCores() float64 {
+	const period = 300 * time.Millisecond
+	cpuTime := func() time.Duration {
+		var now unix.Timespec
+		unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &now)
+		return time.Duration(now.Nano())
+	}
+	start, before := time.Now(), cpuTime()
+	var wg sync.WaitGroup
+	for range runtime.GOMAXPROCS(0) {
+		wg.Go(func() {
+			for time.Since(start) < period {
+			}
+		})
+	}
+	wg.Wait()
+	return float64(cpuTime()-before) / float64(time.Since(start))
 }
 
 // diskTempDir is the temporary directory as it was before useRAMDisk.

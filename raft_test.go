@@ -200,9 +200,12 @@ func TestCheckOpSupported(t *testing.T) {
 	n.network.rpcTransport.Store(&http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", older.Listener.Addr().String())
 	}})
-	if err := n.checkOpSupported("login"); !errors.Is(err, errConflict) {
-		t.Errorf("with an older peer: got %v, want errConflict", err)
-	}
+	eventually(t, waitTimeout, func() error { // a peer that responds too late counts as unreachable
+		if err := n.checkOpSupported("login"); !errors.Is(err, errConflict) {
+			return fmt.Errorf("with an older peer: got %v, want errConflict", err)
+		}
+		return nil
+	})
 	w.apply(&command{Op: "grant", KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Issuer: "ci", Claims: requiredClaims{"sub": "1"}}}})
 	if err := n.checkOpSupported("login"); err != nil {
 		t.Errorf("after the format upgrade: got %v, want nil", err)
