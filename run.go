@@ -392,7 +392,8 @@ func (s *supervisor) start() error {
 	s.phase, s.stopSignal, s.killTimer, s.interruptTimer = phaseRunning, 0, nil, nil
 	s.startProbation()
 	cmd := newCommand(s.command, s.current.env())
-	s.systemd.prepare(cmd)
+	started := s.systemd.prepare(cmd)
+	defer started()
 
 	if len(s.ignored) > 0 {
 		signal.Ignore(s.ignored...) // the child inherits the disposition

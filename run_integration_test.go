@@ -43,7 +43,7 @@ func underSystemd(t *testing.T, script string) string {
 	writeFile(t, filepath.Join(dir, "script"), "exec >printed 2>&1\n"+script)
 
 	// systemd needs its own cgroup. The cgroup file system is mounted privately for this script.
-	group := fmt.Sprintf("mount -t cgroup2 none /mnt && group=/mnt/confman-test-%d", os.Getpid())
+	group := fmt.Sprintf("mount -t cgroup2 none /mnt && group=/mnt/confman-%s-%d", t.Name(), os.Getpid())
 	enter := group + " && mkdir $group && echo $$ >$group/cgroup.procs"
 	if out, err := exec.Command("unshare", "-m", "bash", "-c", enter+" && echo $$ >/mnt/cgroup.procs && rmdir $group").CombinedOutput(); err != nil {
 		t.Fatalf("this test requires cgroup v2: %v: %s", err, out)
@@ -187,6 +187,77 @@ diff bare alone
 `
 	out := underSystemd(t, script)
 	if !strings.Contains(out, "== a program that does not catch SIGTERM") {
+		t.Errorf("the script did not finish: %s", out)
+	}
+}
+
+// TestRunSystemdNotifyAccess checks that NotifyAccess= decides whether a descendant of the
+// application may notify systemd, also across a restart and with a TMPDIR too long for a socket.
+func TestRunSystemdNotifyAccess(t *testing.T) {
+	t.Parallel()
+	out := underSystemd(t, `trap 'set +x; tail -n 50 /run/*.log log; systemctl status --no-pager "*.service"' ERR
+`+singleNodeScript+`
+key=$(confman key add units)
+confman set web LEVEL=0
+long=/run/$(printf %0120d 0)
+mkdir -m 1777 $long
+
+cat >/usr/bin/forks <<'END'
+#!/usr/bin/python3
+import os, signal, socket
+def notify(text):
+    s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    s.connect(os.environ["NOTIFY_SOCKET"])
+    s.send(text.encode())
+    r, w = os.pipe() # systemd closes w once it has processed the message
+    socket.send_fds(s, [b"BARRIER=1"], [w])
+    os.close(w)
+    os.read(r, 1)
+signal.signal(signal.SIGUSR1, lambda *_: notify("READY=1"))
+notify("STATUS=main " + os.environ["LEVEL"])
+if os.fork() == 0:
+    notify("READY=1\nSTATUS=worker " + os.environ["LEVEL"])
+    os._exit(0)
+os.wait()
+print(os.environ["LEVEL"], os.getpid(), flush=True)
+while True:
+    signal.pause()
+END
+chmod +x /usr/bin/forks
+for access in main all; do
+	cat >/etc/systemd/system/$access.service <<END
+[Service]
+Type=notify
+NotifyAccess=$access
+User=nobody
+TimeoutSec=infinity
+RuntimeDirectory=$access
+ExecStart=/usr/bin/confman run -splay 0s web -- /usr/bin/forks
+Environment=CONFMAN_URL=http://127.0.0.1:5000 CONFMAN_KEY=$key HOME=/run/$access TMPDIR=$long
+END
+done
+systemctl daemon-reload
+systemctl start --no-block main all
+expect() { [ "$(systemctl show -P ActiveState $1) $(systemctl show -P StatusText $1)" = "$2" ]; }
+started() { for access in main all; do until grep -s "^$1 " /run/$access.log; do sleep 0.1; done; done; }
+
+started 0
+expect main 'activating main 0'
+expect all 'active worker 0'
+kill -USR1 $(sed -n 's/^0 //p' /run/main.log)
+until expect main 'active main 0'; do sleep 0.1; done
+
+confman set web LEVEL=1
+started 1
+expect main 'active main 1'
+expect all 'active worker 1'
+
+systemctl stop main all
+[ "$(systemctl show -P Result main all | grep -cx success)" = 2 ]
+[ -z "$(ls $long)" ]
+echo finished
+`)
+	if !strings.HasSuffix(out, "finished\n") {
 		t.Errorf("the script did not finish: %s", out)
 	}
 }
