@@ -227,23 +227,35 @@ var volatileOutput = regexp.MustCompile(`[0-9a-f]{64}|\d{4}-\d\d-\d\dT[0-9:.]+Z|
 func mask(s string) string { return volatileOutput.ReplaceAllString(s, "~") }
 
 // toolStubsScript defines bash stubs for the tools in the migration guide. Read commands print the
-// recorded output in testdata/peers. Write commands append their input to the file "got".
+// recorded output in testdata/peers. Write commands append their input to the file "got" and their
+// arguments to "args"; the first one fails if $FAIL is set.
+//
+// The stubs imitate these behaviours:
+//   - "infisical export" applies personal overrides by default (Infisical/cli, export.go).
+//   - "infisical secrets set" refuses values other than strings (Infisical/cli, util/secrets.go).
+//   - "doppler secrets upload" prints the secrets unless it is silent (Doppler's CLI, secrets.go).
+//   - "aws --cli-input-json" cannot read a pipe (aws/aws-cli, issue 5982).
 const toolStubsScript = `
-given() {
-	for word; do
-		[ -e "${word#--file=}" ] && cat "${word#--file=}"
-		echo "$word"
-	done
-	case "$*" in *" -" | *encrypt*) cat ;; esac
+stub() {
+	case "$*" in
+	*' put'* | *' upload '* | *' set '* | *encrypt* | *apply*) ;;
+	'infisical export'*--secret-overriding=false*) cat $PEERS/$1.json; return ;;
+	'infisical export'*) sed s/10.0.0.7/localhost/ $PEERS/$1.json; return ;;
+	*) cat $PEERS/${OUTPUT:-$1}.json; return ;;
+	esac
+	echo "$*" >>args
+	if [ -n "$FAIL" ] && [ ! -e got ]; then touch got; return 1; fi
+	local file=${@: -1}
+	file=${file#--file=} file=${file#file://}
+	case "$*" in
+	*' -' | sops*) cat ;;
+	aws*) [ -f "$file" ] && cat "$file" ;;
+	infisical*) jq -e 'all(type == "string")' "$file" >/dev/null && cat "$file" ;;
+	doppler*--silent*) cat "$file" ;;
+	doppler*) tee /dev/stderr <"$file" ;;
+	esac >>got
 }
-for name in vault doppler infisical sops aws kubectl; do
-	eval "$name() {
-		case \"\$*\" in
-		*' put'* | *' upload '* | *' set '* | encrypt* | apply*) given \"\$@\" >>got ;;
-		*) cat $PEERS/\${OUTPUT:-$name}.json ;;
-		esac
-	}"
-done
+for name in vault doppler infisical sops aws kubectl; do eval "$name() { stub $name \"\$@\"; }"; done
 `
 
 // migrationCommands returns the commands listed in a section of docs/migration.md.
@@ -270,14 +282,18 @@ func TestMigrationGuide(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	run := func(line string) {
-		t.Helper()
+	tmp := t.TempDir()
+	try := func(line string) ([]byte, error) {
 		cmd := exec.Command("bash", "-o", "pipefail", "-c", toolStubsScript+line)
 		cmd.Dir = s.dir
 		cmd.Env = append(os.Environ(), s.env...)
-		cmd.Env = append(cmd.Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "PEERS="+peers)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("%s: %v\n%s", line, err, out)
+		cmd.Env = append(cmd.Env, "PATH="+s.binDir()+":"+os.Getenv("PATH"), "PEERS="+peers, "TMPDIR="+tmp)
+		return cmd.CombinedOutput()
+	}
+	run := func(line string) {
+		t.Helper()
+		if out, err := try(line); err != nil || bytes.Contains(out, []byte("line 2")) {
+			t.Errorf("%s: got %v, want success without the password in the output\n%s", line, err, out)
 		}
 	}
 
@@ -291,7 +307,11 @@ func TestMigrationGuide(t *testing.T) {
 			output = "OUTPUT=" + kind + "\n"
 		}
 		run(output + strings.Replace(line, "confman set web", "confman set "+ns, 1))
-		for key, want := range map[string]string{"DB_HOST": "10.0.0.7", "DB_PASSWORD": password, "DB_POOL": "20"} {
+		values := map[string]string{"DB_HOST": "10.0.0.7", "DB_PASSWORD": password, "DB_POOL": "20"}
+		if output != "" {
+			values["keystore.jks_BASE64"] = "/u3+7QAAAAI="
+		}
+		for key, want := range values {
 			if got := s.mustRun("get", ns, key); got != want {
 				t.Errorf("%s: %s is %q, want %q", line, key, got, want)
 			}
@@ -306,14 +326,65 @@ func TestMigrationGuide(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	n.request(t, "PATCH", "/api/v1/config/moved-0", `{"WORKERS": 4}`)
 	for _, line := range migrationCommands(t, "Migrate away from Confman") {
-		run(strings.ReplaceAll(line, "confman get web", "confman get moved-0"))
+		line = strings.ReplaceAll(line, "confman get web", "confman get moved-0")
+		run(line)
 		name := filepath.Join(s.dir, "got")
 		got, err := os.ReadFile(name)
 		if err != nil || !strings.Contains(string(got), string(asJSON)) {
 			t.Errorf("%s: the tool received %s, %v; want %s", line, got, err, asJSON)
 		}
 		os.Remove(name)
+		if args := text(t, filepath.Join(s.dir, "args")); strings.Contains(args, "line 2") {
+			t.Errorf("%s: the password is in the tool's arguments: %s", line, args)
+		}
+		if _, err := try("FAIL=1\n" + line); err == nil {
+			t.Errorf("%s: succeeded although the tool failed", line)
+		}
+		os.Remove(name)
+		if left, _ := os.ReadDir(tmp); len(left) > 0 {
+			t.Errorf("%s: left temporary files: %v", line, left)
+		}
+	}
+}
+
+// TestManualSlack runs the manual's notification script against a webhook that accepts a message,
+// one that rejects it and one that never responds.
+func TestManualSlack(t *testing.T) {
+	t.Parallel()
+	script := found(text(t, "docs/cli.md"), "(?s)```bash\n(#!/bin/sh\njq [^`]*SLACK_URL[^`]*)```")[0]
+	if strings.Contains(script, "--json") {
+		t.Error("the script uses --json, which the curl of Ubuntu 22.04 lacks")
+	}
+	webhook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var message struct{ Text string }
+		err := json.NewDecoder(r.Body).Decode(&message)
+		io.Copy(io.Discard, r.Body)
+		if err != nil || message.Text != `ana config.set web A a "b"` || r.Header.Get("Content-Type") != "application/json" {
+			t.Errorf("the webhook got %q as %s, %v", message.Text, r.Header.Get("Content-Type"), err)
+		}
+		switch r.URL.Path {
+		case "/rejects":
+			w.WriteHeader(http.StatusTooManyRequests)
+		case "/hangs":
+			<-r.Context().Done()
+		}
+	}))
+	defer webhook.Close()
+	defer webhook.CloseClientConnections()
+	for path, want := range map[string]int{"/accepts": 0, "/rejects": 22, "/hangs": 28} { // curl's exit codes
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		defer cancel()
+		cmd := exec.CommandContext(ctx, "sh", "-c", script)
+		if path == "/hangs" {
+			cmd.Args[2] = strings.Replace(script, "--max-time 30", "--max-time 1", 1)
+		}
+		cmd.Env = append(os.Environ(), "SLACK_URL="+webhook.URL+path)
+		cmd.Stdin = strings.NewReader(`{"actor":"ana","action":"config.set","namespace":"web","key":"A","comment":"a \"b\""}`)
+		if cmd.Run(); cmd.ProcessState.ExitCode() != want {
+			t.Errorf("%s: got %v, want exit status %d", path, cmd.ProcessState, want)
+		}
 	}
 }
 
