@@ -14,7 +14,9 @@ jobs:
           fetch-depth: 0 # Go derives the version from the git history
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: '1.26' # go-version-file would select 1.26.0, without the security fixes
+          check-latest: true
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
       - run: deploy/release
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/*
         env:

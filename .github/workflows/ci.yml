@@ -1,0 +1,32 @@
+# Runs .ci/run on pushes and pull requests.
+name: ci
+on:
+  push:
+    branches: ['**']
+  pull_request:
+permissions:
+  contents: read
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: true
+jobs:
+  ci:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The script needs root on Debian. Its tests create namespaces, cgroups and loop devices.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init
+      volumes: ['/dev:/dev']
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade tests build an earlier release
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      # The checkout belongs to the runner's user.
+      - run: git config --system --add safe.directory '*'
+      - run: .ci/run
