@@ -500,6 +500,7 @@ func printMigrationSteps(trialDir, nodeID string) {
 func printFirstKey(cfg *config, first nodeConfig, key string, chain []*x509.Certificate) error {
 	if cfg.Tls.Cert != "" && fileExists(caKeyFile) {
 		warnf("keep %s on this machine and back it up; it signs future certificates", caKeyFile)
+		warnf("import %s into browsers and other clients that must trust the server", caCertFile)
 	}
 	warnf("this is the first API key; it will not be shown again:")
 	if _, err := fmt.Println(key); err != nil {
@@ -529,8 +530,23 @@ func sudoPrefix() string {
 // printShellCommand prints an indented line for the user to copy.
 func printShellCommand(line string) { fmt.Fprintf(safeStderr, "  %s\n", line) }
 
-// caKeyFile holds the CA's private key. It stays on the machine where init first ran.
-const caKeyFile = "authority.key"
+const (
+	// caKeyFile holds the CA's private key. It stays on the machine where init first ran.
+	caKeyFile = "authority.key"
+
+	// caCertFile holds only the CA's certificate, for clients. Tools such as keytool import just the
+	// first certificate in a file, which in the servers' file is the one that gets renewed.
+	caCertFile = "authority.crt"
+)
+
+// maxCommonName is the longest common name that RFC 5280 allows.
+const maxCommonName = 64
+
+// certSubject returns a subject with the given name, cut to the allowed length. Clients match
+// addresses against the subject alternative names instead.
+func certSubject(name string) pkix.Name {
+	return pkix.Name{CommonName: name[:min(len(name), maxCommonName)]}
+}
 
 const (
 	certLifetime  = 2 * 365 * 24 * time.Hour // Apple platforms reject longer lifetimes
@@ -613,7 +629,7 @@ func newCertAuthority(address string) (ca certAuthority, err error) {
 		return ca, err
 	}
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: "Confman authority of " + address},
+		Subject:               certSubject("Confman authority of " + address),
 		NotBefore:             time.Now().Add(-certBackdate),
 		NotAfter:              time.Now().Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign,
@@ -652,10 +668,11 @@ func loadCertAuthority(pair *tls.Certificate) (ca certAuthority, err error) {
 	return ca, nil
 }
 
-// sign writes a server certificate for addresses, followed by the CA's certificate.
+// sign writes a server certificate for addresses, followed by the CA's certificate. It also writes
+// caCertFile.
 func (ca certAuthority) sign(file string, key crypto.Signer, addresses []string) error {
 	template := &x509.Certificate{
-		Subject:     pkix.Name{CommonName: addresses[0]},
+		Subject:     certSubject(addresses[0]),
 		NotBefore:   time.Now().Add(-certBackdate),
 		NotAfter:    time.Now().Add(certLifetime),
 		KeyUsage:    x509.KeyUsageDigitalSignature,
@@ -673,6 +690,9 @@ func (ca certAuthority) sign(file string, key crypto.Signer, addresses []string)
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, ca.cert, key.Public(), ca.key)
 	if err != nil {
+		return err
+	}
+	if err := writeGroupReadable(caCertFile, []byte(encodeCertificates(ca.cert))); err != nil {
 		return err
 	}
 	return writeGroupReadable(file, []byte(encodeCertificates(&x509.Certificate{Raw: der}, ca.cert)))

@@ -7,10 +7,17 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 	"encoding/json"
 	"fmt"
+	"io"
+	"log"
+	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,6 +27,7 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
 // TestLoginFileOwnedByRoot checks that login follows a symlink at servers.json, and that the error
@@ -523,7 +531,7 @@ func TestInit(t *testing.T) {
 	if code != 0 || !strings.HasPrefix(key, "cm_") || strings.Contains(stderr, strings.TrimSpace(key)) {
 		t.Fatalf("init: exit status %d, %q, %s", code, key, stderr)
 	}
-	for name, mode := range map[string]os.FileMode{"confman.json": 0o640, "api.crt": 0o640, "api.key": 0o640, "authority.key": 0o600} {
+	for name, mode := range map[string]os.FileMode{"confman.json": 0o640, "api.crt": 0o640, "api.key": 0o640, "authority.key": 0o600, "authority.crt": 0o640} {
 		if info, err := os.Stat(file(name)); err != nil || info.Mode() != mode {
 			t.Errorf("%s: %v, %v", name, info, err)
 		}
@@ -543,7 +551,11 @@ func TestInit(t *testing.T) {
 		t.Fatalf("got a chain of %d certificates, %v; want 2", len(first.Certificate), err)
 	}
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM([]byte(text(t, cfg.Tls.Cert)))
+	roots.AddCert(parseCertificates([]byte(text(t, file("authority.crt"))))[0]) // keytool reads only the first
+	authority := text(t, file("authority.crt"))
+	if err := os.Remove(file("authority.crt")); err != nil { // earlier releases did not write it
+		t.Fatal(err)
+	}
 
 	// Manual edits to the file are preserved.
 	before := strings.Replace(text(t, file("confman.json")), "5001}", "5001}, // in the cellar", 1)
@@ -588,6 +600,10 @@ func TestInit(t *testing.T) {
 		}
 	}
 
+	if text(t, file("authority.crt")) != authority {
+		t.Error("renewing the certificate changed authority.crt")
+	}
+
 	// The other machines do not have authority.key.
 	if err := os.Remove(file("authority.key")); err != nil {
 		t.Fatal(err)
@@ -609,6 +625,134 @@ func TestInit(t *testing.T) {
 	for _, args := range [][]string{{"init"}, {"init", ","}} {
 		if code, out, stderr := s.run("", args...); code != 0 || !strings.Contains(stderr, "confman init ") {
 			t.Errorf("%q: exit status %d, %s, %s", args, code, out, stderr)
+		}
+	}
+}
+
+// TestInitLongAddress checks that common names stay within the limit of RFC 5280.
+func TestInitLongAddress(t *testing.T) {
+	t.Parallel()
+	s := newHomeShell(t)
+	writeFile(t, filepath.Join(s.dir, "confman.json"), text(t, "deploy/package/confman.json"))
+	const address = "internal-confman-production-1234567890.eu-central-1.elb.amazonaws.example.com"
+	if code, _, stderr := s.run("", "init", address); code != 0 {
+		t.Fatal(stderr)
+	}
+	chain := parseCertificates([]byte(text(t, filepath.Join(s.dir, "api.crt"))))
+	for _, cert := range chain {
+		if name := cert.Subject.CommonName; name == "" || len(name) > 64 {
+			t.Errorf("common name %q has %d characters, want 1 to 64", name, len(name))
+		}
+	}
+	if err := chain[0].VerifyHostname(address); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestEmptyRoot runs a static binary alone in an empty root directory, as in the container image.
+// The server must accept tokens from an HTTPS issuer, and the CLI must reach an HTTPS server.
+//
+// No public CA would sign the test's certificate, so a second copy of the binary has the bytes of
+// one built-in root replaced with the test's CA.
+func TestEmptyRoot(t *testing.T) {
+	t.Parallel()
+	if os.Getuid() != 0 {
+		t.Fatal("needs root to call chroot")
+	}
+	exe := filepath.Join(t.TempDir(), "confman")
+	runOrFail(t, "env", "CGO_ENABLED=0", "go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "-o", exe, ".")
+	binary := text(t, exe)
+
+	var publicRoot string
+	for root := range bundle.Roots() {
+		if root.Constraint == nil && len(root.Certificate) > len(publicRoot) {
+			publicRoot = string(root.Certificate)
+		}
+	}
+	if !strings.Contains(binary, publicRoot) {
+		t.Fatal("the binary has no built-in root CAs")
+	}
+	var ca *testCert
+	for padding := 0; ca == nil || len(ca.der) != len(publicRoot); padding += len(publicRoot) - len(ca.der) {
+		ca = (*testCert)(nil).issue(t, "test CA", func(c *x509.Certificate) {
+			c.ExtraExtensions = []pkix.Extension{{Id: asn1.ObjectIdentifier{2, 999}, Value: make([]byte, padding)}}
+		})
+	}
+	patched := strings.Replace(binary, publicRoot, string(ca.der), 1)
+
+	leaf := ca.issue(t, "issuer", func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)} })
+	serveTLS := func(h http.Handler) string {
+		srv := httptest.NewUnstartedServer(h)
+		srv.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{leaf.der}, PrivateKey: leaf.key}}}
+		srv.Config.ErrorLog = log.New(io.Discard, "", 0) // failed handshakes are expected
+		srv.StartTLS()
+		t.Cleanup(srv.Close)
+		return srv.URL
+	}
+	issuer := newFakeIssuer(t)
+	issuerURL := serveTLS(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/keys" {
+			w.Write(issuer.jwks())
+			return
+		}
+		fmt.Fprintf(w, `{"issuer": "https://%[1]s", "jwks_uri": "https://%[1]s/keys"}`, r.Host)
+	}))
+
+	for name, tc := range map[string]struct {
+		binary, env string
+		trusted     bool
+	}{
+		"public CA":          {patched, "", true},
+		"unknown CA":         {binary, "", false},
+		"private CA in file": {binary, "SSL_CERT_FILE=/roots.crt", true},
+	} {
+		s := newHomeShell(t)
+		if err := os.WriteFile(filepath.Join(s.dir, "confman"), []byte(tc.binary), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		writeFile(t, filepath.Join(s.dir, "roots.crt"), encodeCertificates(ca.cert))
+		s.writeSingleNodeConfig(t, fmt.Sprintf(`"Auth": {"Url": %q, "Issuers": [{"Name": "ci", "Url": %q}],
+			"ApiKeys": [{"Key": %q, "Name": "admin", "Role": "admin"}]}`, clusterURL, issuerURL, adminKey))
+		cfg, err := loadConfig(filepath.Join(s.dir, "confman.json"), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		command := func(args ...string) *exec.Cmd {
+			cmd := exec.Command("/confman", args...)
+			cmd.Dir, cmd.Env = "/", append([]string{"HOME=/"}, strings.Fields(tc.env)...)
+			cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: s.dir}
+			return cmd
+		}
+
+		var server *exec.Cmd
+		var output bytes.Buffer
+		eventually(t, waitTimeout, func() error { // a concurrent fork may hold the new file open
+			server = command("-config", "/confman.json", "-data", "/data")
+			server.Stderr = &output
+			return server.Start()
+		})
+		t.Cleanup(func() {
+			server.Process.Kill()
+			server.Wait()
+			if t.Failed() {
+				t.Logf("%s: %s", name, &output)
+			}
+		})
+		n := &node{url: "http://" + hostPort("127.0.0.1", cfg.self().ApiPort)}
+		n.retryUntilStatus(t, "PUT", "/api/v1/keys/ci", `{"role":"reader","issuer":"ci","claims":{"repository_id":"74"}}`, http.StatusCreated)
+
+		want := http.StatusServiceUnavailable
+		if tc.trusted {
+			want = http.StatusOK
+		}
+		resp, err := do("GET", n.url+"/api/v1/whoami", issuer.sign(githubClaims, "iss", issuerURL), "")
+		if err != nil || resp.status != want {
+			t.Errorf("%s: token: got %v, %v; want %d", name, resp, err, want)
+		}
+		cli := command("key")
+		cli.Env = append(cli.Env, "CONFMAN_URL="+serveTLS(newNodeProxy(t, n)), "CONFMAN_KEY="+adminKey)
+		if out, err := cli.CombinedOutput(); (err == nil) != tc.trusted {
+			t.Errorf("%s: CLI: got %v, %s; want success = %t", name, err, out, tc.trusted)
 		}
 	}
 }

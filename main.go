@@ -51,6 +51,7 @@ import (
 )
 
 func main() {
+	installFallbackRoots()
 	if len(os.Args) > 2 && os.Args[1] == "help" { // confman help set
 		os.Args = []string{os.Args[0], os.Args[2], "-h"}
 	}

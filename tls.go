@@ -18,6 +18,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
 // A certReloader serves the API's certificate and reloads it when its files change.
@@ -155,7 +157,7 @@ func (c *certReloader) currentStamp() (stamp string) {
 func (c *certReloader) logExpiry() {
 	notAfter := c.pair.Leaf.NotAfter
 	expired := time.Now().After(notAfter)
-	expiring := !expired && time.Until(notAfter) < certExpiryWarning
+	expiring := !expired && time.Until(notAfter) < expiryWarning
 	if expiring && !c.warnedExpiring {
 		c.log.Warn("the API certificate expires soon; renew it", "notAfter", notAfter)
 	}
@@ -166,8 +168,9 @@ func (c *certReloader) logExpiry() {
 	c.warnedExpired = expired
 }
 
-// certExpiryWarning is how long before expiry the node warns. It matches deploy/alerts.yml.
-const certExpiryWarning = 14 * 24 * time.Hour
+// expiryWarning is how long before a certificate or an API key expires the node warns. It matches
+// deploy/alerts.yml.
+const expiryWarning = 14 * 24 * time.Hour
 
 // expiry returns the Unix time at which the served certificate expires, or NaN if c is nil.
 func (c *certReloader) expiry() float64 {
@@ -240,6 +243,22 @@ func checkValidity(leaf *x509.Certificate) error {
 		return fmt.Errorf("expired at %s", leaf.NotAfter.Format(time.RFC3339))
 	}
 	return nil
+}
+
+// installFallbackRoots makes the process trust Mozilla's root CAs if the system has none, as in a
+// minimal container. Importing package fallback would do the same, but it parses every root at
+// each start, which adds about a quarter to the CPU time of a short command.
+func installFallbackRoots() {
+	if info, err := os.Stat("/etc/ssl/certs/ca-certificates.crt"); err == nil && info.Size() > 0 {
+		return // the usual case, in which crypto/x509 would not use them
+	}
+	pool := x509.NewCertPool()
+	for root := range bundle.Roots() {
+		if cert, err := x509.ParseCertificate(root.Certificate); err == nil {
+			pool.AddCertWithConstraint(cert, root.Constraint)
+		}
+	}
+	x509.SetFallbackRoots(pool)
 }
 
 // isTrusted reports whether this machine's root CAs verify a chain, which starts with the leaf.

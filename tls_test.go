@@ -219,7 +219,7 @@ func TestCertificateErrors(t *testing.T) {
 			}
 		}
 		want := 1
-		if tc.left > certExpiryWarning {
+		if tc.left > expiryWarning {
 			want = 0
 		}
 		if count := strings.Count(log.String(), tc.message); count != want || strings.Count(log.String(), "\n") != want {
