@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"reflect"
 	"regexp"
@@ -40,6 +41,7 @@ type apiKey struct {
 	User *oidcUser `json:"person,omitzero"` // set if the key represents an SSO user
 
 	fromConfig bool // defined in this node's configuration file
+	superseded bool // represents an entry of Old; see versions
 }
 
 // A keyPolicy defines what an API key may do. Requests, responses, audit events and the store all
@@ -186,7 +188,7 @@ func (k apiKey) versions(now time.Time) []apiKey {
 			continue
 		}
 		v := current
-		v.Digest = old.Digest
+		v.Digest, v.superseded = old.Digest, true
 		if expiry.IsZero() || old.Until.Before(expiry) {
 			v.NotAfter = new(old.Until.Format(time.RFC3339Nano))
 		}
@@ -298,6 +300,8 @@ type ringKey struct {
 	lastUsed atomic.Int64 // on this node, in Unix seconds
 	caller   caller
 	cancel   context.CancelFunc // cancels caller.ctx
+
+	warnedExpiring bool // used only by warnExpiring
 }
 
 // newKeyRing builds a ring from validated keys. Unchanged keys are carried over from prev, which
@@ -420,6 +424,36 @@ func (ring *keyRing) claimNames(issuer string) (names []string) {
 // reloaded, even if the clock is set back.
 func (k *ringKey) expired() bool {
 	return !k.caller.notAfter.IsZero() && (k.caller.ctx.Err() != nil || time.Now().After(k.caller.notAfter))
+}
+
+// willExpire reports whether the key is valid now but has an expiry. It excludes logins and rotated
+// secrets, which expire routinely.
+func (k *ringKey) willExpire() bool {
+	return !k.caller.notAfter.IsZero() && !k.expired() && !k.superseded && k.User == nil
+}
+
+// nextExpiry returns the Unix time at which the next API key expires, or NaN if none will.
+func (ring *keyRing) nextExpiry() float64 {
+	next := math.NaN()
+	for _, k := range ring.keys {
+		if at := float64(k.caller.notAfter.Unix()); k.willExpire() && (math.IsNaN(next) || at < next) {
+			next = at
+		}
+	}
+	return next
+}
+
+// warnExpiring logs once for each API key that is about to expire. Only watchKeys calls it.
+func (a *authenticator) warnExpiring() {
+	if !a.keysSynced.Load() {
+		return // the log that is being replayed may extend or remove the key
+	}
+	for _, k := range a.ring.Load().keys {
+		if !k.warnedExpiring && k.willExpire() && time.Until(k.caller.notAfter) < expiryWarning {
+			k.warnedExpiring = true
+			a.log.Warn("API key expires soon", "name", cmp.Or(k.Name, k.Principal), "notAfter", k.caller.notAfter)
+		}
+	}
 }
 
 // clockRewound reports whether the clock was set back after the key expired.
@@ -567,7 +601,7 @@ func (c *request) updatedKey(old *apiKey, digest string) (*apiKey, error) {
 }
 
 // rotatedKey returns old with a new digest. The previous secret stays valid for the grace period
-// given by ?rotate.
+// given by ?rotate. Earlier secrets do not outlast it, so a period of 0s revokes them all.
 func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
 	grace := parseAPIDuration(c.query.Get("rotate"))
 	if grace < 0 || grace > 30*86400 {
@@ -587,7 +621,13 @@ func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
 	next := *old
 	next.Digest = digest
 	next.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
-	next.Old = append(next.Old, expiringKey{old.Digest, now.Add(time.Duration(grace) * time.Second)})
+	until := now.Add(time.Duration(grace) * time.Second)
+	for i, o := range next.Old {
+		if o.Until.After(until) {
+			next.Old[i].Until = until
+		}
+	}
+	next.Old = append(next.Old, expiringKey{old.Digest, until})
 	return &next, nil
 }
 

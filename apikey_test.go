@@ -3,15 +3,21 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"math"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // TestAPIKeyLifecycle checks on every node that a new API key works, that its old secret survives a
@@ -61,6 +67,105 @@ func TestAPIKeyLifecycle(t *testing.T) {
 			t.Errorf("log of %s contains a secret", n.id)
 		}
 	}
+}
+
+// TestAPIKeyRotationGrace checks that no earlier secret outlasts a rotation's grace period, and that
+// the CLI does not cut that period short when it recovers from a lost response.
+func TestAPIKeyRotationGrace(t *testing.T) {
+	t.Parallel()
+	c := sharedSingle(t)
+	n := c.nodes[0]
+	whoami := func(key string) *httpResponse { return mustDo(t, "GET", n.url+"/api/v1/whoami", key, "") }
+	first := c.putAPIKey("grace", `{"role":"reader"}`)
+	second := c.putAPIKey("grace?rotate=30d", "")
+
+	var lost atomic.Bool
+	proxy := newNodeProxy(t, n)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && !lost.Swap(true) {
+			proxy.ServeHTTP(httptest.NewRecorder(), r)
+			panic(http.ErrAbortHandler)
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	defer srv.Close()
+	code, third, stderr := newShell(t, adminKey, &node{url: srv.URL}).run("", "key", "rotate", "grace")
+	if third = strings.TrimSpace(third); code != 0 || whoami(third).status != http.StatusOK {
+		t.Fatalf("key rotate: exit status %d, %s", code, stderr)
+	}
+	for _, key := range []string{first, second} {
+		var who struct{ NotAfter time.Time }
+		resp := whoami(key)
+		if json.Unmarshal(resp.body, &who); time.Until(who.NotAfter).Round(time.Hour) != time.Hour {
+			t.Errorf("old secret: got %v, want an expiry in an hour", resp)
+		}
+	}
+
+	last := c.putAPIKey("grace?rotate=0s", "")
+	for i, key := range []string{first, second, third, last} {
+		if resp := whoami(key); (resp.status == http.StatusOK) != (key == last) {
+			t.Errorf("secret %d after ?rotate=0s: got %v, want only the last to work", i, resp)
+		}
+	}
+	c.deleteAPIKey("grace")
+}
+
+// TestAPIKeyExpiryWarning checks the log message and the metric for API keys that will expire.
+// Rotated secrets and expired API keys do not count.
+func TestAPIKeyExpiryWarning(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	n := c.nodes[0]
+	create := func(name string, days int) float64 {
+		at := time.Now().AddDate(0, 0, days)
+		c.putAPIKey(name, fmt.Sprintf(`{"role":"reader","notAfter":%q}`, at.Format(time.RFC3339)))
+		return float64(at.Unix())
+	}
+	wantMetric := func(want float64) {
+		t.Helper()
+		values, _ := metricsOf(t, n)
+		got, err := strconv.ParseFloat(values["confman_api_key_expiry_seconds"], 64)
+		if err != nil || cmp.Compare(got, want) != 0 {
+			t.Errorf("confman_api_key_expiry_seconds = %v, %v; want %v", got, err, want)
+		}
+	}
+	waitForWarning := func(name string) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			if !regexp.MustCompile(`msg="API key expires soon".* name=` + name).MatchString(n.logOutput()) {
+				return fmt.Errorf("no warning about %s", name)
+			}
+			return nil
+		})
+	}
+
+	create("expired", -1)
+	wantMetric(math.NaN())
+	later := create("later", 15)
+	c.putAPIKey("later?rotate=1h", "")
+	wantMetric(later)
+	wantMetric(create("soon", 13))
+	waitForWarning("soon")
+	wantMetric(create("tomorrow", 1))
+	waitForWarning("tomorrow")
+	if count := strings.Count(n.logOutput(), "API key expires soon"); count != 2 {
+		t.Errorf("got %d warnings, want one each for soon and tomorrow", count)
+	}
+	create("soon", 90)
+	c.deleteAPIKey("tomorrow")
+	wantMetric(later)
+
+	create("restart", 2)
+	waitForWarning("restart")
+	n.stop()
+	before := len(n.logOutput())
+	n.start()
+	eventually(t, waitTimeout, func() error {
+		if log := n.logOutput()[before:]; strings.Count(log, "API key expires soon") != 1 {
+			return fmt.Errorf("want one warning after a restart, got %s", log)
+		}
+		return nil
+	})
 }
 
 // TestAPIKeyErrors checks validation, warnings, and the guards against locking out all admins.

@@ -229,6 +229,7 @@ func (a *authenticator) watchKeys(hup <-chan os.Signal, reload func(), stop <-ch
 			a.loadKeys()
 		case <-tick.C:
 			a.cancelExpired()
+			a.warnExpiring()
 			a.issuers.Load().refreshDue()
 		case <-stop:
 			return

@@ -397,7 +397,7 @@ var commands = []subcommand{
 		examples: []example{
 			{"key add ci -namespaces web", "create an API key that can only read web"},
 			{"key set ci -expires 90d", "change its expiry and nothing else"},
-			{"key rotate ci", "replace it; the old one works for another hour"},
+			{"key rotate ci", "replace it; the old one works for up to an hour"},
 			{"key -for web", "list who has access to web"},
 		},
 		args:     arity{0, unlimited},

@@ -9,6 +9,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -30,24 +31,39 @@ func (c *keyCmd) register(f *flag.FlagSet) {
 	f.StringVar(&c.forNamespace, "for", "", "list the API keys with access to this `namespace`")
 	f.BoolVar(&c.json, "json", false, "list each API key as a line of JSON")
 	f.StringVar(&c.role, "role", "reader", "`role` of the API key: reader (the default for a new key) or admin")
-	now := time.Now()
-	day := now.AddDate(0, 6, 0).Format(time.DateOnly)
-	f.Func("expires", "expire at this `time`: 90d, "+day+" or never", func(text string) error {
-		c.expires = time.Time{}
-		if text == "never" {
-			return nil
-		}
-		when, err := parseFuture(text, now, "90d, a date such as "+day+", or never")
-		c.expires = when.end
-		if err == nil && !when.end.After(now) {
-			err = inPastError(text)
-		}
+	f.Func("expires", "expire at this `time`: "+expiryExamples(time.Now()), func(text string) (err error) {
+		c.expires, err = parseExpiry(text, time.Now())
 		return err
 	})
 	f.StringVar(&c.namespaces, "namespaces", "", "limit access to these comma-separated `names`; each may contain one *")
 	f.StringVar(&c.issuer, "from", "", "instead of a secret key, accept JWTs from this `issuer` that match CLAIM=VALUE...")
 	f.StringVar(&c.reads, "reads", "", "also allow reading these comma-separated `names`; '*' means all")
 }
+
+func expiryExamples(now time.Time) string {
+	return "90d, '6 months', " + now.AddDate(0, 6, 0).Format(time.DateOnly) + " or never"
+}
+
+// parseExpiry parses the value of -expires. It returns the zero time for "never".
+func parseExpiry(text string, now time.Time) (time.Time, error) {
+	if text == "never" {
+		return time.Time{}, nil
+	}
+	if m := capitalMTerm.FindStringSubmatch(text); m != nil {
+		return time.Time{}, fmt.Errorf("%[1]sM is ambiguous; write '%[1]s months' or '%[1]s minutes'", m[1])
+	}
+	if t, ok := addCalendarDuration(now, strings.TrimPrefix(normalizeWords(text), "in ")); ok {
+		return t, nil
+	}
+	when, err := parseFuture(text, now, expiryExamples(now))
+	if err == nil && !when.end.After(now) {
+		err = inPastError(text)
+	}
+	return when.end, err
+}
+
+// capitalMTerm matches a term such as 6M, which means months in some tools and minutes in others.
+var capitalMTerm = regexp.MustCompile(`([0-9][0-9.,]*)\s*M(?:$|[^A-Za-z])`)
 
 var keyActions = []string{"add", "rm", "rotate", "set"}
 
@@ -217,9 +233,24 @@ func (c *keyCmd) addKey(ctx context.Context, name string) error {
 	}
 	if c.issuer != "" {
 		c.printTokenGrants(issued)
-		return nil
+	} else if err := c.printKey(ctx, name, issued, "0s"); err != nil {
+		return err
 	}
-	return c.printKey(ctx, name, issued)
+	printExpiry(issued)
+	return nil
+}
+
+// printExpiry reports when an API key expires, if it does. The time remaining exposes a wrong unit.
+func printExpiry(issued issuedKey) {
+	expiry, _ := issued.expiry() // validated by the server
+	if expiry.IsZero() {
+		return
+	}
+	if left := time.Until(expiry); left > 0 {
+		warnf("API key %s expires at %s, in %s", issued.Name, formatLocalMinute(expiry), formatRemaining(left))
+	} else {
+		warnf("API key %s expired at %s", issued.Name, formatLocalMinute(expiry))
+	}
 }
 
 // printTokenGrants reports the access that an issuer's tokens have been granted.
@@ -282,33 +313,43 @@ func (c *keyCmd) setKey(ctx context.Context, name string) error {
 	if err := c.applyFlags(fields); err != nil {
 		return err
 	}
-	if _, err := c.putAPIKey(ctx, name, fields, false); err != nil {
+	issued, err := c.putAPIKey(ctx, name, fields, false)
+	if err != nil {
 		return err
 	}
+	printExpiry(issued)
 	return c.listKeys(ctx, name)
 }
 
 // rotateKey replaces an API key and prints the new one.
 func (c *keyCmd) rotateKey(ctx context.Context, name string) error {
-	issued, err := c.rotateAPIKey(ctx, name, "1h")
+	const grace = "1h"
+	issued, err := c.rotateAPIKey(ctx, name, grace)
 	if err != nil {
 		return err
 	}
-	if err := c.printKey(ctx, name, issued); err != nil {
+	if err := c.printKey(ctx, name, issued, grace); err != nil {
 		return err
 	}
 	if expired, _ := hasExpired(issued.keyPolicy); expired {
 		return fmt.Errorf(`API key %s has expired, and rotation does not extend it; run "confman key set %s -expires 90d"`,
 			name, shellQuote(name))
 	}
-	warnf("the old API key remains valid for one hour")
+	printExpiry(issued)
+	if expiry, _ := issued.expiry(); !expiry.IsZero() && time.Until(expiry) < time.Hour {
+		warnf(`the old API key expires then too; rotation does not extend it, but "confman key set %s -expires 90d" does`,
+			shellQuote(name))
+	} else {
+		warnf("the old API key remains valid for one hour")
+	}
 	return nil
 }
 
-// printKey prints a new API key and, on a terminal, a sign-in link.
-func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey) (err error) {
-	for issued.Key == "" { // the response was lost, and the key with it
-		if issued, err = c.rotateAPIKey(ctx, name, "0s"); err != nil {
+// printKey prints a new API key and, on a terminal, a sign-in link. If the response with the key
+// was lost, it rotates again with the given grace period, which also limits all earlier secrets.
+func (c *keyCmd) printKey(ctx context.Context, name string, issued issuedKey, grace string) (err error) {
+	for issued.Key == "" {
+		if issued, err = c.rotateAPIKey(ctx, name, grace); err != nil {
 			return err
 		}
 	}

@@ -590,6 +590,50 @@ func TestParseTimes(t *testing.T) {
 	}
 }
 
+func TestParseExpiry(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2027, 8, 31, 9, 30, 0, 0, time.UTC)
+	for text, want := range map[string]string{
+		"6m": "2027-08-31 09:36", "6 MIN": "2027-08-31 09:36", "90D": "2027-11-29 09:30", "Monday": "2027-09-06 23:59",
+		"2 months": "2027-10-31 09:30", "1 Month": "2027-09-30 09:30", "in 6 MONTHS": "2028-02-29 09:30",
+		"6mo": "2028-02-29 09:30", "1y": "2028-08-31 09:30", "1.5 years": "2029-02-28 09:30",
+		"1 year 2 months 1d": "2028-11-01 09:30", "100 years": "2127-08-31 09:30", "never": "0001-01-01 00:00",
+
+		"6M": "ambiguous", "in 6 M": "ambiguous", "1Y6M": "ambiguous", "6M2d": "ambiguous",
+		"0 months": "invalid", "1.5 months": "invalid", "-1 year": "invalid", "101 years": "invalid",
+		"1 year ago": "invalid", "months": "invalid", "": "invalid", strings.Repeat("9", 400) + "y": "invalid",
+		"yesterday": "in the past",
+	} {
+		if at, err := parseExpiry(text, now); !strings.Contains(fmt.Sprint(at, err), want) {
+			t.Errorf("%q: got %v, %v; want %s", text, at, err, want)
+		}
+	}
+
+	// From every day of a leap year, n months later is in the nth following month.
+	for day := range 366 {
+		from, n := time.Date(2028, 1, 1+day, 12, 0, 0, 0, time.UTC), 1+day%25
+		at, err := parseExpiry(fmt.Sprint(n, " months"), from)
+		months := 12*(at.Year()-from.Year()) + int(at.Month()-from.Month())
+		isLastDay := at.AddDate(0, 0, 1).Day() == 1
+		if err != nil || months != n || at.Day() > from.Day() || at.Day() < from.Day() && !isLastDay {
+			t.Errorf("%d months from %v: got %v, %v", n, from, at, err)
+		}
+	}
+}
+
+// FuzzParseExpiry checks that an accepted expiry is in the future, since the zero time means never.
+func FuzzParseExpiry(f *testing.F) {
+	for _, seed := range []string{"6M", "90d", "1,5 years 2 weeks", "31.1.", "0y0s"} {
+		f.Add(seed)
+	}
+	now := time.Date(2027, 8, 31, 9, 30, 0, 0, time.UTC)
+	f.Fuzz(func(t *testing.T, text string) {
+		if at, err := parseExpiry(text, now); err == nil && text != "never" && !at.After(now) {
+			t.Errorf("%q: got %v, want a time after %v", text, at, now)
+		}
+	})
+}
+
 // TestEmbeddedTimeZones checks that TZ works on machines without a time zone database.
 func TestEmbeddedTimeZones(t *testing.T) {
 	t.Parallel()

@@ -7,6 +7,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"os"
 	"regexp"
 	"slices"
@@ -62,6 +63,34 @@ func parseFuture(text string, now time.Time, examples string) (timeRange, error)
 		return r, fmt.Errorf("invalid time %q; try %s", truncate(text, 60), examples)
 	}
 	return r, checkZone(strings.TrimPrefix(words, "next "))
+}
+
+var unitMonths = map[string]float64{"mo": 1, "month": 1, "months": 1, "y": 12, "yr": 12, "year": 12, "years": 12}
+
+// addCalendarDuration adds a duration that starts with a whole number of months, such as
+// "6 months", "1.5 years" or "1 year 2 weeks". If the resulting month is too short for now's day, it
+// uses the last one.
+func addCalendarDuration(now time.Time, words string) (t time.Time, ok bool) {
+	months := 0.0
+	for {
+		term := durationTerm.FindStringSubmatch(words)
+		if term == nil || unitMonths[term[2]] == 0 {
+			break
+		}
+		count, _ := strconv.ParseFloat(strings.Replace(term[1], ",", ".", 1), 64) // +Inf on overflow
+		months += count * unitMonths[term[2]]
+		words = words[len(term[0]):]
+	}
+	seconds, ok := parseSeconds(cmp.Or(words, "0s"))
+	tooLong := months*(366*86400/12)+float64(seconds) > maxDurationSeconds
+	if !ok || tooLong || months == 0 || months != math.Trunc(months) {
+		return t, false
+	}
+	t = now.AddDate(0, int(months), 0)
+	if t.Day() != now.Day() { // it overflowed into the following month
+		t = t.AddDate(0, 0, -t.Day())
+	}
+	return t.Add(time.Duration(seconds) * time.Second), true
 }
 
 // isZoneUnknown reports whether Go fell back to UTC because it could not load the zone in TZ.
@@ -221,6 +250,19 @@ func (refs references) String() string {
 		parts = append(parts, ref.String())
 	}
 	return strings.Join(parts, ",")
+}
+
+// formatRemaining rounds a duration to one unit, as in "6 minutes" or "90 days".
+func formatRemaining(d time.Duration) string {
+	switch {
+	case d < time.Minute+30*time.Second:
+		return d.Round(time.Second).String()
+	case d < 90*time.Minute:
+		return fmt.Sprintf("%.0f minutes", d.Minutes())
+	case d < 48*time.Hour:
+		return fmt.Sprintf("%.0f hours", d.Hours())
+	}
+	return fmt.Sprintf("%.0f days", d.Hours()/24)
 }
 
 // formatAge formats a duration as in "5 min ago".

@@ -624,6 +624,51 @@ func TestDeploy(t *testing.T) {
 	same(t, "Prometheus targets", addresses, prometheus.Scrape[0].Static[0].Targets)
 }
 
+// TestWorkflows checks that the GitHub workflows use the latest patch release of go.mod's Go
+// version, and that a release is scanned for vulnerabilities before it is built.
+func TestWorkflows(t *testing.T) {
+	t.Parallel()
+	version := regexp.QuoteMeta(found(text(t, "go.mod"), `(?m)^go (\d+\.\d+)`)[0])
+	for file, want := range map[string]string{
+		"release.yml": `(?s)go-version: '` + version + `'.*check-latest: true.*/govulncheck@.*run: deploy/release`,
+		"ci.yml":      `(?s)push:.*pull_request:.*image: golang:` + version + `-.*run: \.ci/run`,
+	} {
+		if !regexp.MustCompile(want).MatchString(text(t, ".github/workflows/"+file)) {
+			t.Errorf("%s does not match %s", file, want)
+		}
+	}
+}
+
+// TestManualGitHubGrants checks that the manual's grants of write access to GitHub Actions admit a
+// push to main, and no job that someone without access to that branch can start.
+func TestManualGitHubGrants(t *testing.T) {
+	t.Parallel()
+	grants := found(manual(t), `(?m)^confman key add .*-role admin .*-from github (.*)$`)
+	if len(grants) == 0 {
+		t.Fatal("no grants found; the test's pattern is out of date")
+	}
+	for _, grant := range grants {
+		var cmd keyCmd
+		if err := cmd.parseClaimArgs(strings.Fields(grant)); err != nil {
+			t.Fatal(err)
+		}
+		for job, want := range map[string]bool{
+			`"ref": "refs/heads/main", "event_name": "push"`:                true,
+			`"ref": "refs/heads/feature", "event_name": "push"`:             false,
+			`"ref": "refs/pull/7/merge", "event_name": "pull_request"`:      false,
+			`"ref": "refs/heads/main", "event_name": "pull_request_target"`: false,
+		} {
+			var claims tokenClaims
+			if err := json.Unmarshal([]byte(`{"repository_id": "712345", "environment": "production", `+job+`}`), &claims); err != nil {
+				t.Fatal(err)
+			}
+			if got := claims.match(cmd.claims); got != want {
+				t.Errorf("%s admits a job with %s: got %t, want %t", grant, job, got, want)
+			}
+		}
+	}
+}
+
 // TestConsoleModules checks the web UI's layering: a module may import only the modules listed
 // after it in console.js.
 func TestConsoleModules(t *testing.T) {

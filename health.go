@@ -169,6 +169,7 @@ func (s *server) serveMetrics(c *request) error {
 		boolGauge(`issuer_up{issuer="`+i.Name+`"}`, i.isUp())
 	}
 
+	gauge("api_key_expiry_seconds", s.auth.ring.Load().nextExpiry())
 	gauge("keys", float64(total.keys))
 	gauge("namespaces", float64(total.namespaces))
 	s.streams.mu.Lock()

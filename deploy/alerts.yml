@@ -107,6 +107,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read the public keys of issuer {{ $labels.issuer }}."
           description: "Logins and tokens fail unless their signing key is cached. The node's log gives the cause, such as an outage or an untrusted CA."
+      - alert: ConfmanApiKeyExpires
+        expr: min by (job) (confman_api_key_expiry_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "An API key of {{ $labels.job }} expires in {{ $value | humanizeDuration }}."
+          description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
       - alert: ConfmanSnapshotsFail
         expr: increase(confman_snapshot_failures_total[15m]) > 0
         labels: {severity: warning}

@@ -28,6 +28,27 @@ tests:
               summary: "3% of requests to confman are failing."
               description: "See confman_requests_total for routes and statuses, and the node logs for individual requests."
 
+  # Nodes share one alert. A node whose API keys never expire reports NaN.
+  - interval: 1h
+    input_series:
+      - series: 'confman_api_key_expiry_seconds{job="confman", instance="node1"}'
+        values: 1296000x72
+      - series: 'confman_api_key_expiry_seconds{job="confman", instance="node2"}'
+        values: 1296000x72
+      - series: 'confman_api_key_expiry_seconds{job="confman", instance="node3"}'
+        values: _x47 NaN NaN
+      - series: 'confman_api_key_expiry_seconds{job="other", instance="node1"}'
+        values: _x47 NaN NaN
+    alert_rule_test:
+      - {alertname: ConfmanApiKeyExpires, eval_time: 1h}
+      - alertname: ConfmanApiKeyExpires
+        eval_time: 48h
+        exp_alerts:
+          - exp_labels: {job: confman, severity: warning}
+            exp_annotations:
+              summary: "An API key of confman expires in 13d 0h 0m 0s."
+              description: "Find it with confman key. Extend it with confman key set NAME -expires 90d, or remove it."
+
   # Time starts at 0, so this certificate has 15 days left, and 13 after two days.
   - interval: 1h
     input_series:
