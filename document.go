@@ -125,7 +125,7 @@ func parseDocument(f fileFormat, b []byte, document int) (values map[string]type
 	case formatYAML:
 		root, err = parseYAML(text, document, &diags)
 	case formatTOML:
-		root, notes, err = parseTOML(text, document)
+		root, err = parseTOML(text, document, &diags)
 	case formatProperties:
 		values, err = parseProperties(text, document, &diags)
 	default:
@@ -137,7 +137,7 @@ func parseDocument(f fileFormat, b []byte, document int) (values map[string]type
 	if err != nil {
 		return nil, nil, err
 	}
-	return values, append(notes, diags.messages()...), nil
+	return values, diags.messages(), nil
 }
 
 // decodeText converts a file to UTF-8 with Unix newlines and no byte order mark. If latin1 is set,
@@ -418,7 +418,11 @@ func parseJSON(text string, document int) (docNode, error) {
 	}
 	b, err := standardizeJSON([]byte(text + "\n")) // a final comment needs a newline
 	if err != nil {
-		return docNode{}, errBadRequest.quotef("%s", quotedCharacter.ReplaceAllString(err.Error(), ""))
+		message := quotedCharacter.ReplaceAllString(err.Error(), "invalid character")
+		if strings.HasSuffix(message, "invalid") { // the literal was cut off
+			message += ` value; put strings in straight double quotes, and write \\ for a backslash`
+		}
+		return docNode{}, errBadRequest.quotef("%s", message)
 	}
 	var reader jsonReader
 	return reader.parse(b, 0)
@@ -484,7 +488,7 @@ func (r *jsonReader) valueNode(v typedValue, depth int) (docNode, error) {
 var jsonNumber = regexp.MustCompile(`^-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?$`)
 
 // quotedCharacter matches the part of a syntax error that quotes a character of the input.
-var quotedCharacter = regexp.MustCompile(` '(\\[^ ]+|.)'`)
+var quotedCharacter = regexp.MustCompile(`invalid character '(\\[^ ]+|.)'`)
 
 // parse converts b, a value with depth ancestors.
 func (r *jsonReader) parse(b []byte, depth int) (docNode, error) {
@@ -494,6 +498,8 @@ func (r *jsonReader) parse(b []byte, depth int) (docNode, error) {
 	switch {
 	case !isSyntax:
 		return n, err
+	case r.stored: // the name is part of a value
+		return n, errBadRequest.errorf("the value has a duplicate name in an object")
 	case errors.Is(err, jsontext.ErrDuplicateName):
 		return n, lineErrorf(lineNumber(b, e.ByteOffset), "duplicate key %q", truncate(e.JSONPointer.LastToken(), 100))
 	}

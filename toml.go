@@ -3,9 +3,9 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"regexp"
 	"slices"
@@ -13,102 +13,227 @@ import (
 	"strings"
 	"time"
 
-	"github.com/go-json-experiment/json/jsontext"
 	"github.com/pelletier/go-toml/v2"
+	"github.com/pelletier/go-toml/v2/unstable"
 )
 
-func parseTOML(text string, document int) (root docNode, notes []string, err error) {
+// parseTOML builds the tables itself from the library's syntax tree, because toml.Unmarshal takes
+// quadratic time in the number of keys and loses their order and their lines.
+func parseTOML(text string, document int, notes *diagnostics) (docNode, error) {
 	if _, err := selectDocument(document, 1, nil); err != nil {
-		return root, nil, err
+		return docNode{}, err
 	}
-	var table map[string]any
-	if err := toml.Unmarshal([]byte(text), &table); err != nil {
-		return root, nil, tomlSyntaxError(err)
-	}
-	var r tomlReader
-	root, err = r.read(table, nil)
-	return root, r.notes, err
-}
-
-func tomlSyntaxError(err error) error {
-	e, ok := errors.AsType[*toml.DecodeError](err)
-	if !ok {
-		return errBadRequest.errorf("invalid TOML")
-	}
-	line, _ := e.Position()
-	return lineErrorf(line, "invalid TOML")
-}
-
-// A tomlReader converts what toml.Unmarshal returns to docNodes.
-type tomlReader struct {
-	notes []string
-}
-
-// read converts v. path has the name of each level down to v, and "" for an array item.
-func (r *tomlReader) read(v any, path []string) (n docNode, err error) {
-	var names []string
-	var items []any
-	switch v := v.(type) {
-	case map[string]any:
-		n.kind, names = kindObject, slices.Sorted(maps.Keys(v))
-		for _, name := range names {
-			items = append(items, v[name])
+	r := tomlReader{line: 1, notes: notes}
+	b := []byte(text)
+	r.parser.Reset(b)
+	root := &tomlEntry{depth: 1}
+	table := root
+	for r.parser.NextExpression() {
+		var err error
+		if e := r.parser.Expression(); e.Kind == unstable.KeyValue {
+			err = r.assign(table, e)
+		} else {
+			table, err = r.header(root, e)
 		}
-	case []any:
-		n.kind, names, items = kindArray, make([]string, len(v)), v
-	default:
-		return r.scalar(v, path), nil
+		if err != nil {
+			return docNode{}, err
+		}
 	}
-	if len(path) >= maxJSONDepth {
-		return n, errBadRequest.quotef("%s: more than %d levels of nesting", describePath(path), maxJSONDepth)
+	if err := r.parser.Error(); err != nil {
+		if e, ok := errors.AsType[*unstable.ParserError](err); ok {
+			r.line = lineNumber(b, int64(max(cap(b)-cap(e.Highlight), 0))) // Highlight is a slice of b
+		}
+		return docNode{}, r.syntaxError(err)
 	}
-	for i, item := range items {
-		child, err := r.read(item, append(path, names[i]))
+	return root.node(), nil
+}
+
+// A tomlOrigin is how an entry was defined, which decides how it may be extended.
+type tomlOrigin int
+
+const (
+	tomlImplied    tomlOrigin = iota // a in [a.b]; may still get its own header
+	tomlHeader                       // [a]
+	tomlDotted                       // a in a.b = 1
+	tomlTableArray                   // [[a]]
+	tomlValue                        // a = 1, including arrays and inline tables; cannot be extended
+)
+
+// A tomlEntry is a table, an array of tables or a value in a document that is still being read.
+type tomlEntry struct {
+	name     string
+	origin   tomlOrigin
+	line     int
+	depth    int     // 1 for the root
+	value    docNode // for tomlValue
+	children []*tomlEntry
+	byName   map[string]*tomlEntry
+}
+
+func (e *tomlEntry) node() docNode {
+	n := docNode{kind: kindObject}
+	switch e.origin {
+	case tomlValue:
+		n = e.value
+	case tomlTableArray:
+		n.kind = kindArray
+	}
+	n.name = e.name
+	for _, child := range e.children {
+		n.children = append(n.children, child.node())
+	}
+	return n
+}
+
+type tomlReader struct {
+	parser       unstable.Parser
+	notes        *diagnostics
+	offset, line int // of the latest key
+	entries      int
+}
+
+// tomlQuotedInput matches the parts of the library's errors that quote the input.
+var tomlQuotedInput = regexp.MustCompile(`:? U\+[0-9A-F]+( '.')?|: strconv.*`)
+
+func (r *tomlReader) syntaxError(err error) error {
+	cause := tomlQuotedInput.ReplaceAllString(strings.TrimPrefix(err.Error(), "toml: "), "")
+	switch {
+	case strings.Contains(cause, "levels deep"):
+		return depthError(r.line)
+	case strings.HasPrefix(cause, "expected keyword"), strings.HasSuffix(cause, "at start of value"):
+		cause = "expected a value; strings need straight quotes"
+	}
+	return lineErrorf(r.line, "invalid TOML: %s", strings.TrimSuffix(cause, " but got"))
+}
+
+// add appends an entry to parent.
+func (r *tomlReader) add(parent *tomlEntry, name string, origin tomlOrigin) (*tomlEntry, error) {
+	e := &tomlEntry{name: name, origin: origin, line: r.line, depth: parent.depth + 1}
+	if origin != tomlValue && e.depth > maxJSONDepth {
+		return nil, depthError(r.line)
+	}
+	if r.entries++; r.entries > maxDocumentNodes {
+		return nil, errDocumentTooLarge
+	}
+	if parent.byName == nil {
+		parent.byName = map[string]*tomlEntry{}
+	}
+	parent.children, parent.byName[name] = append(parent.children, e), e
+	return e, nil
+}
+
+// define follows the dotted key of expression from table, and returns the entry that it defines.
+func (r *tomlReader) define(table *tomlEntry, expression *unstable.Node, origin tomlOrigin) (e *tomlEntry, err error) {
+	for parts := expression.Key(); parts.Next(); table = e {
+		name, offset := string(parts.Node().Data), int(parts.Node().Raw.Offset)
+		r.line += bytes.Count(r.parser.Data()[r.offset:offset], []byte("\n"))
+		r.offset = offset
+
+		want := origin
+		if !parts.IsLast() && origin == tomlValue {
+			want = tomlDotted
+		} else if !parts.IsLast() {
+			want = tomlImplied
+		}
+		e = table.byName[name]
+		switch {
+		case e == nil:
+			if e, err = r.add(table, name, want); err != nil {
+				return nil, err
+			}
+		case want == tomlImplied && e.origin == tomlTableArray:
+			e = e.children[len(e.children)-1]
+		case want == tomlImplied && e.origin != tomlValue:
+		case e.origin == tomlImplied && want == tomlHeader:
+			e.origin, e.line = want, r.line
+		case e.origin == want && (want == tomlDotted || want == tomlTableArray):
+		default:
+			return nil, duplicateKeyError(r.line, name, e.line)
+		}
+	}
+	return e, nil
+}
+
+// header returns the table that a [header] or a [[header]] starts.
+func (r *tomlReader) header(root *tomlEntry, expression *unstable.Node) (*tomlEntry, error) {
+	if expression.Kind == unstable.Table {
+		return r.define(root, expression, tomlHeader)
+	}
+	array, err := r.define(root, expression, tomlTableArray)
+	if err != nil {
+		return nil, err
+	}
+	return r.add(array, "", tomlHeader)
+}
+
+func (r *tomlReader) assign(table *tomlEntry, keyValue *unstable.Node) error {
+	e, err := r.define(table, keyValue, tomlValue)
+	if err == nil {
+		e.value, err = r.value(keyValue.Value(), e.depth)
+	}
+	return err
+}
+
+func (r *tomlReader) value(v *unstable.Node, depth int) (docNode, error) {
+	switch {
+	case v.Kind == unstable.String:
+		return docNode{kind: kindString, text: string(v.Data)}, nil
+	case v.Kind != unstable.Array && v.Kind != unstable.InlineTable:
+		return r.scalar(string(v.Data))
+	case depth > maxJSONDepth:
+		return docNode{}, depthError(r.line)
+	case v.Kind == unstable.InlineTable:
+		table := &tomlEntry{depth: depth}
+		for fields := v.Children(); fields.Next(); {
+			if err := r.assign(table, fields.Node()); err != nil {
+				return docNode{}, err
+			}
+		}
+		return table.node(), nil
+	}
+	n := docNode{kind: kindArray}
+	for items := v.Children(); items.Next(); {
+		item, err := r.value(items.Node(), depth+1)
 		if err != nil {
 			return n, err
 		}
-		child.name = names[i]
-		n.children = append(n.children, child)
+		n.children = append(n.children, item)
 	}
 	return n, nil
 }
 
-func (r *tomlReader) scalar(v any, path []string) docNode {
+// scalar converts a boolean, a number or a date.
+func (r *tomlReader) scalar(text string) (docNode, error) {
+	v, err := decodeTOMLValue(text)
+	if err != nil {
+		return docNode{}, r.syntaxError(err)
+	}
 	switch v := v.(type) {
-	case string:
-		return docNode{kind: kindString, text: v}
 	case bool:
-		return docNode{kind: kindBool, text: strconv.FormatBool(v)}
+		return docNode{kind: kindBool, text: text}, nil
 	case int64:
-		return docNode{kind: kindNumber, text: strconv.FormatInt(v, 10)}
+		return docNode{kind: kindNumber, text: strconv.FormatInt(v, 10)}, nil
 	case float64:
 		if math.IsInf(v, 0) || math.IsNaN(v) {
-			const maxNotes = 50
-			if len(r.notes) < maxNotes {
-				r.notes = append(r.notes, describePath(path)+": "+noteNonFinite)
-			}
-			return docNode{kind: kindString, text: strings.ToLower(strings.TrimPrefix(fmt.Sprint(v), "+"))}
+			r.notes.add(r.line, noteNonFinite)
+			return docNode{kind: kindString, text: text}, nil
 		}
-		text := jsontext.Float(v).String()
-		if !strings.Contains(text, ".") { // keeps it a float, in YAML 1.1 too
-			digits, exponent, _ := strings.Cut(text, "e")
-			text = strings.TrimSuffix(digits+".0e"+exponent, "e")
-		}
-		return docNode{kind: kindNumber, text: text}
+		return docNode{kind: kindNumber, text: strings.ReplaceAll(strings.TrimPrefix(text, "+"), "_", "")}, nil
 	case time.Time:
-		return docNode{kind: kindDatetime, text: v.Format(time.RFC3339Nano)}
+		return docNode{kind: kindDatetime, text: v.Format(time.RFC3339Nano)}, nil
 	}
-	return docNode{kind: kindDatetime, text: fmt.Sprint(v)} // a local date or time
+	return docNode{kind: kindDatetime, text: fmt.Sprint(v)}, nil // a local date or time
+}
+
+func decodeTOMLValue(text string) (any, error) {
+	var table map[string]any
+	err := toml.Unmarshal([]byte("v="+text), &table)
+	return table["v"], err
 }
 
 // describePath returns a path as a key, for messages.
 func describePath(path []string) string {
-	var names []string
-	for _, name := range path {
-		if name != "" {
-			names = append(names, truncate(name, 100))
-		}
-	}
+	names := slices.DeleteFunc(slices.Clone(path), func(name string) bool { return name == "" })
 	return strconv.Quote(truncate(strings.Join(names, "/"), 100))
 }
 
@@ -117,8 +242,11 @@ var tomlDatetime = regexp.MustCompile(`^(\d{4}-\d\d-\d\d|(\d{4}-\d\d-\d\d[Tt ])?
 // isTOMLDatetime reports whether s is a date, a time or both in TOML 1.0. The server does not
 // validate values of type datetime.
 func isTOMLDatetime(s string) bool {
-	var table map[string]any
-	return tomlDatetime.MatchString(s) && toml.Unmarshal([]byte("t="+s), &table) == nil
+	if !tomlDatetime.MatchString(s) {
+		return false
+	}
+	_, err := decodeTOMLValue(s)
+	return err == nil
 }
 
 // isTOMLSection reports whether n is written under [headers] instead of after an equals sign.
@@ -207,7 +335,7 @@ func fitsTOMLNumber(text string) bool {
 }
 
 func tomlKey(name string) string {
-	if name != "" && isID(name, len(name)) && !strings.Contains(name, ".") {
+	if isID(name, len(name)) && !strings.Contains(name, ".") {
 		return name
 	}
 	return quoteString(name)

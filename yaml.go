@@ -22,6 +22,7 @@ func parseYAML(text string, document int, notes *diagnostics) (docNode, error) {
 	if !strings.HasSuffix(text, "\n") {
 		text += "\n"
 	}
+	text = yamlVersion12.ReplaceAllString(text, "${1}1") // the library accepts only %YAML 1.1
 	var roots []*yaml.Node
 	for d := yaml.NewDecoder(strings.NewReader(text)); ; {
 		var doc yaml.Node
@@ -47,6 +48,8 @@ func parseYAML(text string, document int, notes *diagnostics) (docNode, error) {
 }
 
 var (
+	yamlVersion12     = regexp.MustCompile(`^((?:[ \t]*(?:#.*)?\n)*%YAML +1\.)2`)
+	yamlParserError   = regexp.MustCompile(`^did not find expected (key|node|'[-,]'|<document)`)
 	yamlErrorPattern  = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)`)
 	yamlUnknownAnchor = regexp.MustCompile(`^unknown anchor '(.*)' referenced`)
 	yamlTabIndent     = regexp.MustCompile(`(?m)^ *\t[ \t]*[^#\s]`)
@@ -54,11 +57,15 @@ var (
 
 // yamlSyntaxError rewords the library's error where it quotes the input or omits the cause.
 func yamlSyntaxError(err error, text string) error {
-	line, cause := 1, "syntax error" // the library omits line 1
+	line, cause := 0, "syntax error"
 	if m := yamlErrorPattern.FindStringSubmatch(err.Error()); m != nil {
-		line, _ = strconv.Atoi(cmp.Or(m[1], "1"))
+		line, _ = strconv.Atoi(m[1])
 		cause = m[2]
 	}
+	if yamlParserError.MatchString(cause) { // these give the start of the enclosing block, counted from 0
+		return lineErrorf(line+1, "invalid YAML on this line or below: %s; check indentation, quotes and brackets", cause)
+	}
+	line = max(line, 1)
 	lineAt := func(offset int) int { return lineNumber([]byte(text), int64(max(offset, 0))) }
 
 	if m := yamlUnknownAnchor.FindStringSubmatch(cause); m != nil {
@@ -202,6 +209,9 @@ func (r *yamlReader) mapping(y *yaml.Node, depth int) (docNode, error) {
 		if err != nil {
 			return n, err
 		}
+		if value.Kind == yaml.ScalarNode && value.Style == 0 && yamlOldBool.MatchString(value.Value) {
+			r.note(value, "yes, no, on and off are stored as strings; write true or false for a boolean")
+		}
 		child.name = name
 		n.children = append(n.children, child)
 	}
@@ -257,7 +267,9 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 	case "!!str", "!!timestamp", "!!merge":
 		return docNode{kind: kindString, text: y.Value}, nil
 	case "!!null":
-		return docNode{kind: kindNull, text: "null"}, nil
+		if y.Value == "" || y.Value == "~" || strings.EqualFold(y.Value, "null") {
+			return docNode{kind: kindNull, text: "null"}, nil
+		}
 	case "!!bool":
 		if text := strings.ToLower(y.Value); text == "true" || text == "false" {
 			return docNode{kind: kindBool, text: text}, nil
@@ -286,6 +298,7 @@ func (r *yamlReader) scalar(y *yaml.Node) (docNode, error) {
 const noteNonFinite = "infinity or NaN is stored as a string"
 
 var (
+	yamlOldBool     = regexp.MustCompile(`^(?i:yes|no|on|off)$`)
 	yamlLeadingZero = regexp.MustCompile(`^[-+]?0_*[0-9]`)
 	yamlNonFinite   = regexp.MustCompile(`^[-+]?\.(?i:inf|nan)$`)
 	yamlDecimal     = regexp.MustCompile(`^(?:\+|(-))?([0-9]*)(\.[0-9]*)?([eE][-+]?[0-9]+)?$`)
@@ -353,8 +366,9 @@ func (w *docWriter) writeYAMLBlock(n docNode, first, indent string) {
 // an indentation indicator or trailing blank lines.
 func fitsYAMLLiteral(s string) bool {
 	unprintable := func(r rune) bool { return needsEscape(r) && r != '\n' && r != '\t' }
-	return strings.Contains(s, "\n") && strings.TrimSpace(s) == strings.TrimSuffix(s, "\n") &&
-		!strings.ContainsFunc(s, unprintable)
+	body := strings.TrimSuffix(s, "\n")
+	isTrimmed := body != "" && body == strings.TrimSpace(body)
+	return strings.Contains(s, "\n") && isTrimmed && !strings.ContainsFunc(s, unprintable)
 }
 
 func (w *docWriter) writeYAMLLiteral(s, indent string) {

@@ -1,0 +1,249 @@
+//go:build integration
+
+// Round trips of JSON, YAML, TOML and properties files, checked by the parsers that applications
+// use. The programs that call those parsers are in testdata/parsers.
+
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/go-json-experiment/json"
+)
+
+// A realParser is a command that prints one line of canonical JSON for each file in its arguments.
+type realParser []string
+
+// parserFor returns the parser that applications use for format f.
+func parserFor(t *testing.T, f fileFormat) realParser {
+	switch f {
+	case formatJSON:
+		return buildASPNETParser(t)
+	case formatProperties:
+		return realParser{requireTool(t, "java"), "-XX:TieredStopAtLevel=1", "testdata/parsers/Parse.java"}
+	}
+	return realParser{requireTool(t, "/usr/bin/python3"), "testdata/parsers/parse.py"} // has Debian's PyYAML
+}
+
+// buildASPNETParser calls the C# compiler directly, which is several times faster than dotnet build.
+func buildASPNETParser(t *testing.T) realParser {
+	dotnet, err := filepath.EvalSymlinks(requireTool(t, "dotnet"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	glob := func(pattern string) []string {
+		paths, _ := filepath.Glob(filepath.Join(filepath.Dir(dotnet), pattern))
+		if len(paths) == 0 {
+			t.Fatalf("no %s next to %s; install the SDK and ASP.NET", pattern, dotnet)
+		}
+		return paths
+	}
+	dir := t.TempDir()
+	program := filepath.Join(dir, "parse.dll")
+	args := []string{glob("sdk/*/Roslyn/bincore/csc.dll")[0], "-nologo", "-out:" + program, "testdata/parsers/Parse.cs"}
+	for _, library := range glob("packs/*.App.Ref/*/ref/*/*.dll") {
+		args = append(args, "-r:"+library)
+	}
+	runOrFail(t, dotnet, args...)
+	writeFile(t, filepath.Join(dir, "parse.runtimeconfig.json"), fmt.Sprintf(
+		`{"runtimeOptions": {"framework": {"name": "Microsoft.AspNetCore.App", "version": %q}}}`,
+		filepath.Base(glob("shared/Microsoft.AspNetCore.App/*")[0])))
+	return realParser{dotnet, program}
+}
+
+func (p realParser) parse(t *testing.T, paths []string) []string {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd := exec.Command(p[0], append(p[1:], paths...)...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+	if stderr.Len() > 0 {
+		t.Log(&stderr)
+	}
+	if err != nil || len(lines) != len(paths) {
+		t.Fatalf("%s: got %d lines for %d files: %v", p, len(lines), len(paths), err)
+	}
+	return lines
+}
+
+// A sampleFile is the input of a round trip.
+type sampleFile struct {
+	name   string
+	format fileFormat
+	text   string
+}
+
+// checkExports imports each sample, exports it as format f, and expects p to read the same data from
+// both files.
+func (p realParser) checkExports(t *testing.T, f fileFormat, samples []sampleFile) {
+	dir := t.TempDir()
+	var paths []string
+	for i, sample := range samples {
+		values, _, err := parseDocument(sample.format, []byte(sample.text), 1)
+		if err != nil {
+			t.Errorf("%s: %s", sample.name, asProblem(err).detail)
+			continue
+		}
+		name := filepath.Join(dir, fmt.Sprint(i, "-", sample.name))
+		original, exported := name+"."+string(sample.format), name+".exported."+string(f)
+		writeFile(t, original, sample.text)
+		writeFile(t, exported, mustRenderDocument(t, f, values))
+		paths = append(paths, original, exported)
+	}
+	lines := p.parse(t, paths)
+	for i := 0; i < len(lines); i += 2 {
+		if lines[i] != lines[i+1] || lines[i] == "null" {
+			t.Errorf("%s\n  original: %.3000s\n  exported: %.3000s", filepath.Base(paths[i]), lines[i], lines[i+1])
+		}
+	}
+}
+
+var handwrittenSamples = map[fileFormat]string{
+	formatJSON: byteOrderMark + `{
+	// Comments and trailing commas are allowed.
+	"Logging": {"LogLevel": {"Default": "Warning", "Microsoft.Hosting": "Information",},},
+	"ConnectionStrings": {"Default": "Server=.\\SQL;Password=\"é😀\""}, /* a block */
+	"Kestrel:Limits": {"Max": 9223372036854775807, "Ratio": 1.10, "On": true, "Off": null},
+	"Hosts": ["a", {"Port": 80}, [], {}], "Empty": {}, "None": [], "Routes": {"/api": 1},
+}`,
+	formatYAML: `defaults: &defaults {pool: 5, ratio: 1.10, hex: 0x1F, big: 18446744073709551616, half: .5}
+db:
+  pool: 1_000
+  <<: *defaults
+  url: jdbc:postgresql://${HOST:db}/shop # comment
+strings: ["no", 'on', "1:30", "0755", "2026-01-31", "=", "~", ""]
+folded: >
+  one
+  two
+kept: |+
+   é
+
+routes:
+  /api/**: [{a: ~}, [], {}]
+`,
+	formatTOML: `title = "é\t\U0001F600"
+numbers = [0xff, 0o7, 1_000, -9223372036854775808, 1.0, 1e3, -0.0, 6.02e+23]
+dates = [1979-05-27T07:32:00Z, 1979-05-27 07:32:00.25-07:00, 1979-05-27T07:32:00, 1979-05-27, 07:32:00, "07:32:00"]
+born = 1979-05-27T00:32:00+05:30
+site."example.com".path = 'C:\data'
+[empty]
+[[servers]]
+since = 2026-01-31
+tls = {on = true, "a/b" = [[], [{}]]}
+[[servers.ports]]
+[[servers]]
+motd = """
+one \
+  line"""
+`,
+	formatProperties: "url=https\\://shop\r\ndir=C:\\\\data\r\ncsp='self'\r\nlist=a,\\\r\n  b\r\nface=\\ud83d\\ude00 caf\xe9\r\n" +
+		"cors[/api/**].origins = * \r\na\\ b c",
+}
+
+// numberNames makes names unique for ASP.NET, which ignores case and splits them at colons.
+func numberNames(n docNode) {
+	for i, child := range n.children {
+		n.children[i].name = fmt.Sprint(i, "_", child.name)
+		numberNames(child)
+	}
+}
+
+func TestRealParsers(t *testing.T) {
+	t.Parallel()
+	for _, f := range documentFormats {
+		t.Run(string(f), func(t *testing.T) {
+			t.Parallel()
+			r := seededRand(t)
+			samples := []sampleFile{{"handwritten", f, handwrittenSamples[f]}}
+			for range rounds(100, 2000) {
+				root := randomDocument(r, f)
+				if f == formatJSON {
+					numberNames(root)
+				}
+				sample := sampleFile{"random", formatJSON, string(root.appendJSON(nil))}
+				if f == formatProperties {
+					sample.format, sample.text = f, mustRenderDocument(t, f, randomProperties(r))
+				}
+				samples = append(samples, sample)
+			}
+			parserFor(t, f).checkExports(t, f, samples)
+		})
+	}
+}
+
+// TestPropertiesMatchJava parses random files, and random exports, both here and in Java.
+func TestPropertiesMatchJava(t *testing.T) {
+	t.Parallel()
+	r, dir := seededRand(t), t.TempDir()
+	fragments := strings.Split("a|b|c|d|n|t|u|é|\xe9|😀| | |\t|\f|=|=|:|#|!|\\|\\|\\\\|\n|\n|\r|\r\n|\\\n|\\\r\n|\\u0041|\\ud83d\\ude00|'", "|")
+	var paths, texts []string
+	for i := range rounds(1000, 10_000) {
+		text := randomText(r, fragments, 12) + "\nlast=" + randomText(r, fragments, 4)
+		if i%10 == 0 {
+			text = mustRenderDocument(t, formatProperties, randomProperties(r))
+		}
+		paths, texts = append(paths, filepath.Join(dir, fmt.Sprint(i))), append(texts, text)
+		writeFile(t, paths[i], text)
+	}
+
+	for i, line := range parserFor(t, formatProperties).parse(t, paths) {
+		// splitProperties comes before the checks that Java lacks: duplicate and invalid keys.
+		text, _ := decodeText([]byte(texts[i]), true, new(diagnostics))
+		documents, err := splitProperties(text)
+		if err != nil && strings.Contains(text, `\\ud83d\ude00`) {
+			continue // half of a surrogate pair, which Java accepts and UTF-8 cannot hold
+		}
+		var want map[string]string
+		if err := json.Unmarshal([]byte(line), &want); err != nil {
+			t.Fatal(err)
+		}
+		got := map[string]string{}
+		for _, s := range slices.Concat(documents...) {
+			got[s.name] = s.value
+		}
+		delete(got, "") // Java makes an empty key of a last line that has only a backslash
+		delete(want, "")
+		if (err != nil) != (want == nil) || !maps.Equal(got, want) {
+			t.Errorf("%q: got %q, %v; Java reads %s", texts[i], got, err, line)
+		}
+	}
+}
+
+// TestSampleFiles round-trips the configuration files in the directory $CONFMAN_SAMPLES.
+func TestSampleFiles(t *testing.T) {
+	t.Parallel()
+	dir := os.Getenv("CONFMAN_SAMPLES")
+	if dir == "" {
+		t.Skip("set CONFMAN_SAMPLES to a directory of configuration files to run this test")
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	samples := map[fileFormat][]sampleFile{}
+	for _, entry := range entries {
+		if f, ok := formatOfPath(entry.Name()); ok && f != formatEnv {
+			b, err := os.ReadFile(filepath.Join(dir, entry.Name()))
+			if err != nil {
+				t.Fatal(err)
+			}
+			samples[f] = append(samples[f], sampleFile{entry.Name(), f, string(b)})
+		}
+	}
+	if len(samples) == 0 {
+		t.Fatalf("no configuration files in %s", dir)
+	}
+	for f, files := range samples {
+		t.Logf("%d %s files", len(files), f)
+		parserFor(t, f).checkExports(t, f, files)
+	}
+}

@@ -1,0 +1,646 @@
+// Tests of the mapping between files and keys, in every format. document_integration_test.go checks
+// the same mapping against other parsers.
+
+package main
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/pelletier/go-toml/v2"
+)
+
+var documentFormats = []fileFormat{formatJSON, formatYAML, formatTOML, formatProperties}
+
+// typedValues converts lines such as "db/pool number 20". A line with only "=" as its type is a
+// string.
+func typedValues(lines ...string) map[string]typedValue {
+	values := map[string]typedValue{}
+	for _, line := range lines {
+		fields := strings.SplitN(line, " ", 3)
+		values[fields[0]] = typedValue{fields[2], strings.Replace(fields[1], "=", "string", 1)}
+	}
+	return values
+}
+
+func mustParseDocument(tb testing.TB, f fileFormat, text string) map[string]typedValue {
+	tb.Helper()
+	values, _, err := parseDocument(f, []byte(text), 0)
+	if err != nil {
+		tb.Fatalf("parsing %s: %s\n%.2000s", f, asProblem(err).detail, text)
+	}
+	return values
+}
+
+func mustRenderDocument(tb testing.TB, f fileFormat, values map[string]typedValue) string {
+	tb.Helper()
+	b, err := renderDocument(f, values)
+	if err != nil {
+		tb.Fatalf("rendering %s: %s", f, asProblem(err).detail)
+	}
+	return string(b)
+}
+
+// checkDocumentError checks that err is a client error that contains phrase and no trace of the value
+// hunter2.
+func checkDocumentError(t *testing.T, name string, err error, phrase string) {
+	t.Helper()
+	if err == nil {
+		t.Errorf("%.100q: got no error, want %q", name, phrase)
+		return
+	}
+	p := asProblem(err)
+	if p.kind.status >= 500 || !strings.Contains(p.detail, phrase) || strings.Contains(p.detail, "hunter2") {
+		t.Errorf("%.100q: got %d %q, want %q", name, p.kind.status, p.detail, phrase)
+	}
+}
+
+func TestFormatOfPath(t *testing.T) {
+	t.Parallel()
+	for path, want := range map[string]fileFormat{
+		".env": formatEnv, "a.b/App.JSON": formatJSON, "a.Yml": formatYAML, "a.yaml": formatYAML, "a.toml": formatTOML,
+		"a.properties": formatProperties, "json": "", "a.json/b": "", "nginx.conf": "", "-": "",
+	} {
+		if got, ok := formatOfPath(path); got != want || ok != (want != "") {
+			t.Errorf("formatOfPath(%q) = %q, %v, want %q", path, got, ok, want)
+		}
+	}
+}
+
+var documentCases = []struct {
+	format fileFormat
+	text   string
+	want   []string // see typedValues
+	notes  []string // a phrase of each
+}{
+	{formatJSON, `{"Logging": {"LogLevel": {"Default": "Warning"}}, "on": true, "s": "1", "ref": "${HOME}"}`,
+		[]string{"Logging/LogLevel/Default = Warning", "on bool true", "s = 1", "ref = ${HOME}"}, nil},
+	{formatJSON, `{"v": 1.10, "id": 9223372036854775807, "big": 123456789012345678901234567890, "e": -1E+3}`,
+		[]string{"v number 1.10", "id number 9223372036854775807", "big number 123456789012345678901234567890", "e number -1E+3"}, nil},
+	{formatJSON, `{"a": [1.0, {"z": 1, "b": null}], "n": null, "e": {}, "l": [], "m": {"/api": 1, "ok": 2}, "d": {"..": 1}, "x": {"": 1}}`,
+		[]string{`a json [1.0,{"z":1,"b":null}]`, "n json null", "e json {}", "l json []", `m json {"/api":1,"ok":2}`,
+			`d json {"..":1}`, `x json {"":1}`}, nil},
+	{formatJSON, `{"a": {"` + strings.Repeat("k", 511) + `": 1}}`, []string{`a json {"` + strings.Repeat("k", 511) + `":1}`}, nil},
+	{formatJSON, "// [[\n{/* \" */ \"url\": \"http://a/*b*/\", \"l\": [1, 2,], \"d\": [\"\\u0032026-01-31\"],} // end",
+		[]string{"url = http://a/*b*/", "l json [1,2]", `d json ["2026-01-31"]`}, nil},
+
+	{formatYAML, "a: no\nb: on\nc: True\nd: 2026-01-31\ne: '1'\nf: ~\ng:\nh: ${X:1}\ni: 1:30\nj: !!str 5\nk: <<\nl: 12345e678",
+		[]string{"a = no", "b = on", "c bool true", "d = 2026-01-31", "e = 1", "f json null", "g json null", "h = ${X:1}",
+			"i = 1:30", "j = 5", "k = <<", "l = 12345e678"}, []string{"lines 1-2: yes, no, on and off"}},
+	{formatYAML, "a: 1.10\nb: 18446744073709551616\nc: 0x1F\nd: 1_000\ne: +.5\nf: 0o17\ng: 1.\nh: !!float 2\ni: 0\nj: -0.50",
+		[]string{"a number 1.10", "b number 18446744073709551616", "c number 31", "d number 1000", "e number 0.5",
+			"f number 15", "g number 1.0", "h number 2.0", "i number 0", "j number -0.50"}, nil},
+	{formatYAML, "mode: 0755\nzip: 08901\nmax: -.inf\nl: [.NaN]\ncodes: {404: x}",
+		[]string{"mode = 0755", "zip = 08901", "max = -.inf", `l json [".NaN"]`, "codes/404 = x"},
+		[]string{"lines 1-2: a number with a leading zero", "lines 3-4: infinity or NaN", "line 5: a name of type number"}},
+	{formatYAML, "a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc:\n  x: 3\n  <<: [*a, *b]\nd: *b\ne: {'<<': 1}",
+		[]string{"a/x number 1", "a/y number 1", "b/y number 2", "b/z number 2", "c/x number 3", "c/y number 1", "c/z number 2",
+			"d/y number 2", "d/z number 2", "e/<< number 1"}, nil},
+	{formatYAML, "%YAML 1.2\n---\n# empty\n---\npem: |\n  a\n  b\n---\n", []string{"pem = a\nb\n"}, nil},
+
+	{formatTOML, "i = 0x10\nf = +1_0.10\nb = true\ns = 'C:\\a'\n[t.u]\na.b = 1e3\n[t]\nv = {w = 1}\n[e]",
+		[]string{"i number 16", "f number 10.10", "b bool true", `s = C:\a`, "t/u/a/b number 1e3", "t/v/w number 1", "e json {}"}, nil},
+	{formatTOML, "a = 1979-05-27 07:32:00.5-07:00\nb = 1979-05-27T07:32:00\nc = 1979-05-27\nd = 07:32\ne = [1979-05-27, '1979-05-27']",
+		[]string{"a datetime 1979-05-27T07:32:00.5-07:00", "b datetime 1979-05-27T07:32:00", "c datetime 1979-05-27",
+			"d datetime 07:32:00", `e json ["\u0031979-05-27","1979-05-27"]`}, nil},
+	{formatTOML, "[[s]]\nz = 1\n[s.t]\na = 2\n[[s]]\nz = -inf",
+		[]string{`s json [{"z":1,"t":{"a":2}},{"z":"-inf"}]`}, []string{"line 6: infinity or NaN"}},
+
+	{formatProperties, "url=https\\://shop\ndir=C:\\\\data\ncsp='self'\nspring.port = 80 \nref:${a}\nb c\nempty\n! c\n  # c\\\nh=a#b",
+		[]string{"url = https://shop", `dir = C:\data`, "csp = 'self'", "spring.port = 80 ", "ref = ${a}", "b = c", "empty = ", "h = a#b"}, nil},
+	{formatProperties, "a=1,\\\r\n   2,\\\r\n #3\r\nb=\\ud83d\\ude00\\u00e9\\t\\q\nk\\=\\:==v\nc=end\\",
+		[]string{"a = 1,2,#3", "b = 😀é\tq", "k=: = =v", "c = end"}, nil},
+	{formatProperties, "#\na=caf\xe9", []string{"a = café"}, []string{"line 2: not valid UTF-8"}},
+	{formatProperties, "#---\ncors[/api/**].origins=*\n# section\n#---\n #---\na=1\n#----\na.b=2",
+		[]string{"cors[/api/**].origins = *", "a = 1", "a.b = 2"}, nil},
+}
+
+func TestParseDocument(t *testing.T) {
+	t.Parallel()
+	for _, tc := range documentCases {
+		values, notes, err := parseDocument(tc.format, []byte(tc.text), 0)
+		if err != nil {
+			t.Errorf("%q: %s", tc.text, asProblem(err).detail)
+			continue
+		}
+		if diff := cmp.Diff(typedValues(tc.want...), values); diff != "" {
+			t.Errorf("%q (-want +got):\n%s", tc.text, diff)
+		}
+		if !slices.EqualFunc(notes, tc.notes, strings.Contains) {
+			t.Errorf("%q: got notes %q, want %q", tc.text, notes, tc.notes)
+		}
+		checkRoundTrip(t, tc.format, values)
+	}
+
+	_, notes, _ := parseDocument(formatProperties, []byte("text/html=1"), 0)
+	mustContain(t, strings.Join(notes, "\n"), "line 1: a / in a key")
+}
+
+func checkRoundTrip(t *testing.T, f fileFormat, values map[string]typedValue) {
+	t.Helper()
+	text := mustRenderDocument(t, f, values)
+	if again := mustParseDocument(t, f, text); !maps.Equal(values, again) {
+		t.Fatalf("%s round trip (-want +got):\n%s\n%s", f, cmp.Diff(values, again), text)
+	}
+}
+
+func TestParseDocumentErrors(t *testing.T) {
+	t.Parallel()
+	for f, cases := range map[fileFormat][][2]string{
+		formatJSON: {
+			{"{\"a\": {\"b\": 1,\n\"b\": \"hunter2\"}}", `line 2: duplicate key "b"`},
+			{"{\n\"a\": hunter2}", "line 2: invalid JSON: invalid value"},
+			{`{"a": "C:\hunter2"}`, `write \\ for a backslash`},
+			{`{"a": "x"hunter2"}`, "invalid character after object value (expecting ',' or '}')"},
+			{`{"a": "hunter2\ud83d"}`, "surrogate"},
+			{`{"a": "hunter2`, "unexpected end"},
+			{`["hunter2"]`, "top level"},
+			{`{"a/b": 1}`, `"a/b" contains a /`},
+			{`{"": 1}`, "invalid top-level name"},
+			{"{}", "no keys"},
+			{" \n", "no keys"},
+		},
+		formatYAML: {
+			{"a:\n  b: 1\n  'b': hunter2", `line 3: duplicate key "b", first set on line 2`},
+			{"l:\n- {a: 1, a: 2}", "line 2: duplicate key"},
+			{"a: &a {}\nb:\n  <<: *a\n  <<: *a", "line 4: duplicate key"},
+			{"a: 1\nb: !hunter2", "line 2: unsupported YAML tag"},
+			{"a: !Ref [1]", "tag"},
+			{"a: !!set {b}", "tag"},
+			{"!x a: 1", "tag"},
+			{"a: !!int hunter2", "does not match"},
+			{"a: !!bool hunter2", "does not match"},
+			{"a: !!null hunter2", "does not match"},
+			{"a: 1\nb: *hunter2", "line 2: invalid YAML: an alias"},
+			{"a: 1\nb: @hunter2", "line 2: invalid YAML"},
+			{"a: 1\nb: hunter2: x", "line 2: invalid YAML"},
+			{"a: 1\nb: 2\n- c", "line 3: invalid YAML"},
+			{"a:\n  b:\n    c: 1\n   d: 2", "line 2: invalid YAML on this line or below"},
+			{"a: 1\nb: hunter2\x1b", "line 2: invalid YAML: control"},
+			{"a:\n\tb: 1", "line 2: invalid YAML: a tab"},
+			{"a:\n  b: 1\n\tc: 1", "line 3: invalid YAML: a tab"},
+			{"a: {{ hunter2 }}", "a key must be a scalar"},
+			{"a: &a [*a]", "contains it"},
+			{"a: &a {<<: *a}", "contains it"},
+			{"a: {<<: hunter2}", "needs a mapping"},
+			{"A=hunter2", "top level"},
+			{"# nothing\n---\n", "no keys"},
+		},
+		formatTOML: {
+			{"a = 1\n\na = 'hunter2'", `line 3: duplicate key "a", first set on line 1`},
+			{"[a]\n[b]\n[a]", "line 3: duplicate key"},
+			{"a = {b = 1}\n[a.c]", "line 2: duplicate key"},
+			{"a.b = 1\n[a]", "line 2: duplicate key"},
+			{"[a.b]\n[a]\nb.c = 1", "line 3: duplicate key"},
+			{"a = []\n[[a]]", "line 2: duplicate key"},
+			{"a = [\n{b = 1, b = 2}]", "line 2: duplicate key"},
+			{"a = 1\nb = hunter2", "line 2: invalid TOML: expected a value"},
+			{"a = 1\nb = 'hunter2", "line 2: invalid TOML"},
+			{"a = 1\nb = 2026-02-30", "line 2: invalid TOML: impossible date"},
+			{"a = 007", "leading zero"},
+			{"a = 9223372036854775808", "64-bit"},
+			{"# nothing", "no keys"},
+		},
+		formatProperties: {
+			{"a=1\\\n2\na=hunter2", `line 3: duplicate key "a", first set on line 1`},
+			{"a=1\nb=C:\\users\\hunter2", `line 2: \u must be followed`},
+			{`a=hunter2\ud83d`, "surrogate"},
+			{`a=\ude00\ud83d`, "surrogate"},
+			{"a=1\nhunter2//x==", "line 2: invalid key"},
+			{"=hunter2", "line 1: invalid key"},
+			{"a=1\na/b=2", "line 2: a is both a value and the parent of a/b"},
+			{"\ufeffa=caf\xe9", "invalid UTF-8"},
+			{"# nothing", "no keys"},
+		},
+	} {
+		for _, tc := range cases {
+			_, _, err := parseDocument(f, []byte(tc[0]), 0)
+			checkDocumentError(t, tc[0], err, tc[1])
+		}
+	}
+
+	// Not even one character of a value appears.
+	for _, tc := range [][2]string{
+		{"json", `{"a": "x"§}`}, {"toml", `a = "x"§`}, {"toml", `a = "\§"`}, {"toml", `a = §`}, {"toml", `a = 1e7777`},
+		{"yaml", `a: "\§"`},
+	} {
+		_, _, err := parseDocument(fileFormat(tc[0]), []byte(tc[1]), 0)
+		if detail := asProblem(err).detail; err == nil || strings.ContainsAny(detail, "§Â+7") {
+			t.Errorf("%q: got %q, want an error that quotes nothing", tc[1], detail)
+		}
+	}
+}
+
+func TestSeveralDocuments(t *testing.T) {
+	t.Parallel()
+	for f, text := range map[fileFormat]string{
+		formatYAML: "a: hunter2\n---\na: two\nspring.config:\n  activate: {on-profile: [dev, test]}\n---\n" +
+			"spring: {profiles: prod}\n---\n",
+		formatProperties: "a=hunter2\n#---\na=two\n\nspring.config.activate.on-profile=dev,test\n!--- \n" +
+			"spring.profiles=prod\n#---\n",
+	} {
+		for _, document := range []int{0, 4, -1} {
+			_, _, err := parseDocument(f, []byte(text), document)
+			checkDocumentError(t, text, err, "-document")
+			checkDocumentError(t, text, err, "1: line 1, no profile\n  2: line 3, profile \"dev,test\"\n  3: line 7, profile \"prod\"")
+		}
+		if values, _, err := parseDocument(f, []byte(text), 2); err != nil || len(values) != 2 || values["a"].Value != "two" {
+			t.Errorf("%s: document 2 is %v, %v", f, values, err)
+		}
+	}
+	for _, f := range documentFormats {
+		text := mustRenderDocument(t, f, typedValues("a = b"))
+		if _, _, err := parseDocument(f, []byte(text), 1); err != nil {
+			t.Errorf("%s: document 1: %v", f, err)
+		}
+		_, _, err := parseDocument(f, []byte(text), 2)
+		checkDocumentError(t, text, err, "only one")
+	}
+}
+
+// TestDocumentEncodings saves a file as editors do, and expects the same keys or the cause.
+func TestDocumentEncodings(t *testing.T) {
+	t.Parallel()
+	toUTF16 := func(order binary.ByteOrder, s string) string {
+		b, _ := binary.Append(nil, order, utf16.Encode([]rune(s)))
+		return string(b)
+	}
+	want := typedValues("città = café 😀", "text = a\nb\n")
+	for f, clean := range map[fileFormat]string{
+		formatJSON:       "{\n\t\"città\":\t\"café 😀\",\n\t\"text\": \"a\\nb\\n\"\n}\n",
+		formatYAML:       "città:\tcafé 😀\t\ntext: |\n  a\n  b\n",
+		formatTOML:       "\tcittà\t= 'café 😀'\ntext = '''\na\nb\n'''\n",
+		formatProperties: "\tcittà\t=\tcafé 😀\ntext=a\\n\\\n\tb\\n\n",
+	} {
+		if f == formatTOML {
+			clean = strings.Replace(clean, "città", `"città"`, 1) // a bare key is ASCII
+		}
+		crlf := strings.ReplaceAll(clean, "\n", "\r\n")
+		for _, text := range []string{
+			clean, crlf, byteOrderMark + crlf, strings.TrimSuffix(clean, "\n"), strings.ReplaceAll(clean, "\n", "\r"),
+			strings.Replace(clean, "\n", "\r\n", 2),
+			toUTF16(binary.LittleEndian, byteOrderMark+crlf), toUTF16(binary.BigEndian, byteOrderMark+clean),
+		} {
+			if got := mustParseDocument(t, f, text); !maps.Equal(got, want) {
+				t.Errorf("%q: got %q, want %q", text, got, want)
+			}
+		}
+
+		bad := map[string]string{
+			toUTF16(binary.LittleEndian, clean):                       "UTF-16 without a byte order mark",
+			toUTF16(binary.LittleEndian, byteOrderMark+clean) + "x":   "invalid UTF-16",
+			toUTF16(binary.BigEndian, byteOrderMark+"a") + "\xd8\x3d": "invalid UTF-16",
+			"\xff\xfe\x00\x00a\x00\x00\x00":                           "UTF-32",
+		}
+		if f != formatProperties {
+			bad["\n"+strings.Replace(clean, "é", "\xe9", 1)] = "invalid UTF-8"
+		}
+		for text, phrase := range bad {
+			_, _, err := parseDocument(f, []byte(text), 0)
+			checkDocumentError(t, text, err, phrase)
+		}
+	}
+}
+
+// aliasBomb returns a YAML file of a few hundred bytes that expands to 9^12 values. item formats the
+// aliases of a level.
+func aliasBomb(item string) string {
+	text := "a0: &a0 {x: y}\n"
+	for i := range 12 {
+		text += fmt.Sprintf("a%d: &a%[1]d "+item+"\n", i+1, strings.Repeat(fmt.Sprintf("*a%d,", i), 9))
+	}
+	return text
+}
+
+func TestDocumentLimits(t *testing.T) {
+	t.Parallel()
+	nest := func(opening, closing string, n int) string {
+		return strings.Repeat(opening, n) + "1" + strings.Repeat(closing, n)
+	}
+	for _, tc := range []struct {
+		format fileFormat
+		text   func(levels int) string
+	}{
+		{formatJSON, func(n int) string { return nest(`{"a":`, "}", n) }},
+		{formatJSON, func(n int) string { return `{"a":` + nest("[", "]", n-1) + "}" }},
+		{formatYAML, func(n int) string { return nest("{a: ", "}", n) }},
+		{formatYAML, func(n int) string { return "a:\n" + nest("- ", "", n-1) }},
+		{formatYAML, func(n int) string {
+			return "a: &a " + nest("[", "]", 50) + "\nb: " + strings.Replace(nest("[", "]", n-51), "1", "*a", 1)
+		}},
+		{formatTOML, func(n int) string { return "a=" + nest("[", "]", n-1) }},
+		{formatTOML, func(n int) string { return "a=" + nest("{a=", "}", n-1) }},
+		{formatTOML, func(n int) string { return nest("a.", "", n-1) + "=1" }},
+		{formatTOML, func(n int) string { return "[" + nest("a.", "", n-2) + "]" }},
+	} {
+		checkRoundTrip(t, tc.format, mustParseDocument(t, tc.format, tc.text(100)))
+		for _, levels := range []int{101, 10_100} {
+			_, _, err := parseDocument(tc.format, []byte(tc.text(levels)), 0)
+			checkDocumentError(t, tc.text(levels), err, "more than 100 levels")
+		}
+	}
+	_, _, err := parseDocument(formatJSON, []byte(strings.Repeat("[", 4<<20)), 0) // would overflow the stack
+	checkDocumentError(t, "brackets", err, "more than 100 levels")
+
+	long := "a: &a " + strings.Repeat("x", 20_000) + "\nb: [" + strings.Repeat("*a,", 1000) + "]"
+	for _, text := range []string{aliasBomb("[%s]"), aliasBomb("{<<: [%s]}"), long} {
+		_, _, err := parseDocument(formatYAML, []byte(text), 0)
+		checkDocumentError(t, text, err, "aliases expand")
+	}
+
+	var many strings.Builder
+	for i := range maxChanges + 1 {
+		fmt.Fprintf(&many, "k%d=''\n", i)
+	}
+	for _, f := range []fileFormat{formatTOML, formatProperties} {
+		_, _, err := parseDocument(f, []byte(many.String()), 0)
+		checkDocumentError(t, "many keys", err, "more than 10000 keys")
+	}
+}
+
+func TestRenderDocument(t *testing.T) {
+	t.Parallel()
+	values := typedValues("db/pool number 1.10", "db/url = a: é", "db.x bool true", "day datetime 2026-01-31", "on = no",
+		`hosts json [ {"name": "a", "ports": [1, 2]}, {} ]`, "none json []", "pem = a\nb\n",
+		"hidden number (sealed)", "other color 7", "when datetime soon")
+	for f, want := range map[fileFormat]string{
+		formatJSON: `{
+  "day": "2026-01-31",
+  "db.x": true,
+  "db": {
+    "pool": 1.10,
+    "url": "a: é"
+  },
+  "hidden": "(sealed)",
+  "hosts": [
+    {
+      "name": "a",
+      "ports": [
+        1,
+        2
+      ]
+    },
+    {}
+  ],
+  "none": [],
+  "on": "no",
+  "other": "7",
+  "pem": "a\nb\n",
+  "when": "soon"
+}
+`,
+		formatYAML: `day: "2026-01-31"
+db.x: true
+db:
+  pool: 1.10
+  url: "a: é"
+hidden: "(sealed)"
+hosts:
+  - name: a
+    ports:
+      - 1
+      - 2
+  - {}
+none: []
+"on": "no"
+other: "7"
+pem: |
+  a
+  b
+when: soon
+`,
+		formatTOML: `day = 2026-01-31
+"db.x" = true
+hidden = "(sealed)"
+none = []
+on = "no"
+other = "7"
+pem = "a\nb\n"
+when = "soon"
+
+[db]
+pool = 1.10
+url = "a: é"
+
+[[hosts]]
+name = "a"
+ports = [1, 2]
+
+[[hosts]]
+`,
+		formatProperties: `day=2026-01-31
+db.x=true
+db.pool=1.10
+db.url=a: \u00E9
+hidden=(sealed)
+hosts[0].name=a
+hosts[0].ports[0]=1
+hosts[0].ports[1]=2
+none=
+on=no
+other=7
+pem=a\nb\n
+when=soon
+`,
+	} {
+		if diff := cmp.Diff(want, mustRenderDocument(t, f, values)); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", f, diff)
+		}
+	}
+	for f, want := range map[fileFormat]string{formatJSON: "{}\n", formatYAML: "{}\n", formatTOML: "", formatProperties: ""} {
+		if got := mustRenderDocument(t, f, nil); got != want {
+			t.Errorf("%s without keys: got %q, want %q", f, got, want)
+		}
+	}
+}
+
+func TestRenderDocumentErrors(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		format fileFormat
+		values []string
+		phrase string
+	}{
+		{formatJSON, []string{"a = hunter2", "a.b = 1", "a/b/c = 1"}, "a is both a value and the parent of a/b/c"},
+		{formatProperties, []string{"a json {}", "a/b = 1"}, "a is both a value and the parent of a/b"},
+		{formatProperties, []string{"a.b = hunter2", "a/b = 1"}, `"a.b" and "a/b" are both the property`},
+		{formatProperties, []string{"a json [1]", "a[0] = 1"}, "both the property"},
+		{formatTOML, []string{"a/b json null"}, `"a/b" holds a null`},
+		{formatTOML, []string{`a json ["hunter2", null]`}, `"a" holds a null`},
+		{formatTOML, []string{"a number 9223372036854775808"}, "64 bits"},
+		{formatTOML, []string{"a number 1e999"}, "64 bits"},
+		{formatYAML, []string{"a = hunter2\xff"}, "cannot export a: the value is not valid UTF-8"},
+		{formatYAML, []string{`a json {"hunter2": 1, "hunter2": 2}`}, "duplicate"},
+		{formatYAML, []string{strings.Repeat("a/", 100) + "a = 1"}, "more than 100 levels"},
+		{formatJSON, []string{"a json " + strings.Repeat("[", 100) + strings.Repeat("]", 100)}, "more than 100 levels"},
+	} {
+		_, err := renderDocument(tc.format, typedValues(tc.values...))
+		checkDocumentError(t, tc.values[0], err, tc.phrase)
+	}
+
+	w := docWriter{b: make([]byte, maxDocumentBytes-1)}
+	if w.write("ab"); !errors.Is(w.err, errTooLarge) {
+		t.Errorf("writing past the limit: got %v", w.err)
+	}
+}
+
+func TestMergeLayer(t *testing.T) {
+	t.Parallel()
+	base := typedValues("db/host = a", "db/pool number 1", "log/a = 1", "log/b/c = 2", "log.x = 3", "cache bool false",
+		"hosts json [1,2]", "Port = 1")
+	mergeLayer(base, typedValues("db/pool = many", "log = off", "cache/ttl/s number 5", "hosts json [3]", "port = 2"))
+	want := typedValues("db/host = a", "db/pool = many", "log = off", "log.x = 3", "cache/ttl/s number 5",
+		"hosts json [3]", "Port = 1", "port = 2")
+	if diff := cmp.Diff(want, base); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+// awkwardText holds fragments that mean something in one of the formats.
+var awkwardText = append(strings.Split("a|b|é|😀| |  |\t|\n|\n|\r|\f|\x00|\x7f|\u0085|\u00a0|\u2028|\ufeff|\uffff|\\|\"|'|'''|#| #|:|: |=|-|- |?|,|[|]|{|}|"+
+	"*|&|!|%|@|`|>|/|.|..|~|<<|---|...|${a}|\\u0041|no|On|y|null|TRUE|1|007|1.5|1e3|0x1f|1_0|1:30|.inf|2026-01-31", "|"), "|")
+
+func randomText(r *rand.Rand, fragments []string, most int) (s string) {
+	for range r.IntN(most + 1) {
+		s += fragments[r.IntN(len(fragments))]
+	}
+	return s
+}
+
+// randomDocument returns a tree that format f can hold.
+func randomDocument(r *rand.Rand, f fileFormat) docNode {
+	var random func(depth int) docNode
+	random = func(depth int) docNode {
+		switch kind := r.IntN(10); {
+		case kind < 3 && depth < 4:
+			n, seen := docNode{kind: kindObject}, map[string]bool{}
+			if kind == 0 {
+				n.kind = kindArray
+			}
+			for range r.IntN(4) {
+				child := random(depth + 1)
+				if child.name = randomText(r, awkwardText, 2); !seen[child.name] {
+					n.children, seen[child.name] = append(n.children, child), true
+				}
+			}
+			return n
+		case kind == 3:
+			return docNode{kind: kindNumber, text: []string{"0", "-1", "1.10", "2.5e+30", "9223372036854775807"}[r.IntN(5)]}
+		case kind == 4:
+			return docNode{kind: kindBool, text: fmt.Sprint(r.IntN(2) == 0)}
+		case kind == 5 && f != formatTOML:
+			return docNode{kind: kindNull, text: "null"}
+		}
+		return docNode{kind: kindString, text: randomText(r, awkwardText, 4)}
+	}
+	root := docNode{kind: kindObject}
+	for i := range 10 {
+		child := random(0)
+		child.name = fmt.Sprint("k", i)
+		root.children = append(root.children, child)
+	}
+	return root
+}
+
+// randomProperties returns keys that a properties file can hold.
+func randomProperties(r *rand.Rand) map[string]typedValue {
+	values := map[string]typedValue{}
+	for len(values) < 10 {
+		if key := randomText(r, awkwardText, 3); checkKey(key) == nil && !strings.Contains(key, "/") {
+			values[key] = typedValue{randomText(r, awkwardText, 4), "string"}
+		}
+	}
+	return values
+}
+
+// sameDocument reports whether two sets of keys differ at most in the order of the fields within a
+// value of type json, which TOML cannot always keep.
+func sameDocument(a, b map[string]typedValue) bool {
+	var sorted func(n docNode) docNode
+	sorted = func(n docNode) docNode {
+		for i, child := range n.children {
+			n.children[i] = sorted(child)
+		}
+		slices.SortStableFunc(n.children, func(a, b docNode) int { return strings.Compare(a.name, b.name) })
+		return n
+	}
+	x, errX := buildDocument(a)
+	y, errY := buildDocument(b)
+	return errX == nil && errY == nil && slices.Equal(sorted(x).appendJSON(nil), sorted(y).appendJSON(nil))
+}
+
+func TestDocumentRoundTrips(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	for range rounds(100, 20_000) {
+		checkRoundTrip(t, formatProperties, randomProperties(r))
+		values := mustParseDocument(t, formatJSON, string(randomDocument(r, formatJSON).appendJSON(nil)))
+		checkRoundTrip(t, formatJSON, values)
+		checkRoundTrip(t, formatYAML, values)
+
+		values = mustParseDocument(t, formatJSON, string(randomDocument(r, formatTOML).appendJSON(nil)))
+		if text := mustRenderDocument(t, formatTOML, values); !sameDocument(values, mustParseDocument(t, formatTOML, text)) {
+			t.Fatalf("TOML round trip changed %q:\n%s", values, text)
+		}
+	}
+	checkRoundTrip(t, formatYAML, typedValues(`a json [{"`+strings.Repeat("k", 2000)+`":{"b":1}}]`, "b = \n"))
+}
+
+// TestTOMLTables checks that tables may be defined and extended exactly where the library allows it.
+func TestTOMLTables(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	lines := strings.SplitAfter("[a]\n[b]\n[a.b]\n[a.b.c]\n[[a]]\n[[a.b]]\na=1\nb=[]\nc=1\na.b=1\nb.c=1\nb.d=1\na={b.c=1}\n", "\n")
+	for range rounds(1000, 100_000) {
+		text := "x=1\n" + randomText(r, lines, 5)
+		var want, got map[string]any
+		wantErr := toml.Unmarshal([]byte(text), &want)
+		values, _, err := parseDocument(formatTOML, []byte(text), 0)
+		if (err == nil) != (wantErr == nil) {
+			t.Fatalf("got error %v, want %v for:\n%s", err, wantErr, text)
+		}
+		if err != nil {
+			continue
+		}
+		if err := toml.Unmarshal([]byte(mustRenderDocument(t, formatTOML, values)), &got); err != nil || !cmp.Equal(want, got) {
+			t.Fatalf("got %v, %v, want %v for:\n%s", got, err, want, text)
+		}
+	}
+}
+
+// FuzzDocument checks that a file is either refused with a client error, or yields valid keys that
+// survive a round trip.
+func FuzzDocument(f *testing.F) {
+	for _, tc := range documentCases {
+		f.Add(uint8(slices.Index(documentFormats, tc.format)), []byte(tc.text))
+	}
+	f.Fuzz(func(t *testing.T, index uint8, file []byte) {
+		format := documentFormats[int(index)%len(documentFormats)]
+		values, _, err := parseDocument(format, file, 1)
+		if err != nil {
+			checkDocumentError(t, string(file), err, "")
+			return
+		}
+		for key, v := range values {
+			if checkKey(key) != nil || !utf8.ValidString(v.Value) {
+				t.Fatalf("invalid key or value: %q, %q", key, v)
+			}
+			if format == formatProperties && strings.Contains(key, "/") {
+				return // exported with a dot
+			}
+		}
+		text := mustRenderDocument(t, format, values)
+		if again := mustParseDocument(t, format, text); !sameDocument(values, again) {
+			t.Fatalf("round trip (-want +got):\n%s\n%s", cmp.Diff(values, again), text)
+		}
+	})
+}

@@ -1,0 +1,17 @@
+// Prints each JSON file as one line of JSON with the settings that ASP.NET reads from it.
+
+using System;
+using System.Collections.Generic;
+using System.Text.Json;
+using Microsoft.Extensions.Configuration;
+
+foreach (var path in args)
+{
+    var configuration = new ConfigurationBuilder().AddJsonFile(path).Build();
+    var settings = new SortedDictionary<string, string>(StringComparer.Ordinal);
+    foreach (var (name, value) in configuration.AsEnumerable())
+    {
+        settings[name] = value;
+    }
+    Console.WriteLine(JsonSerializer.Serialize(settings));
+}
