@@ -429,6 +429,15 @@ func truncate(s string, n int) string {
 	return s[:n] + "…"
 }
 
+// commonPrefix returns the bytes with which both a and b start.
+func commonPrefix(a, b string) string {
+	n := 0
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return a[:n]
+}
+
 // isID reports whether s consists of 1 to maxLen ASCII letters, digits, dots, underscores and
 // hyphens.
 func isID(s string, maxLen int) bool {

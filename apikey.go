@@ -9,7 +9,6 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"crypto/subtle"
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
@@ -289,9 +288,11 @@ func (c *config) apiKeys() (keys []apiKey) {
 
 // A keyRing is an immutable set of API keys, looked up by digest.
 type keyRing struct {
-	keys   []*ringKey
-	ctx    context.Context // canceled when the set of keys that match a JWT may have changed
-	cancel context.CancelFunc
+	keys     []*ringKey
+	byDigest map[[sha256.Size]byte]*ringKey
+	byIssuer map[string][]*ringKey // the keys that match JWTs
+	ctx      context.Context       // canceled when the set of keys that match a JWT may have changed
+	cancel   context.CancelFunc
 }
 
 // A ringKey is an API key with its runtime state.
@@ -335,6 +336,16 @@ func newKeyRing(keys []apiKey, prev *keyRing) *keyRing {
 		ring.keys = append(ring.keys, next)
 	}
 
+	ring.byDigest, ring.byIssuer = map[[sha256.Size]byte]*ringKey{}, map[string][]*ringKey{}
+	for _, k := range ring.keys {
+		if k.Digest != "" {
+			ring.byDigest[k.caller.digest] = k
+		}
+		if k.Issuer != "" && k.User == nil {
+			ring.byIssuer[k.Issuer] = append(ring.byIssuer[k.Issuer], k)
+		}
+	}
+
 	if prev != nil && slices.Equal(ring.keys, prev.keys) {
 		ring.ctx, ring.cancel = prev.ctx, prev.cancel
 		return ring
@@ -366,19 +377,10 @@ func (ring *keyRing) authenticate(r *http.Request) (caller, error) {
 
 var errUnknownKey = errUnauthorized.errorf("unknown API key; check for typos and that it belongs to this cluster")
 
-// lookup returns the key with the given secret, or nil. It compares against every key in constant
-// time, so timing reveals neither which key matched nor how close a guess was.
+// lookup returns the key with the given secret, or nil. Its timing depends only on the digest, which
+// reveals nothing about how close a guess was.
 func (ring *keyRing) lookup(secret string) *ringKey {
-	digest := sha256.Sum256([]byte(secret))
-	found := -1
-	for i, k := range ring.keys {
-		equal := subtle.ConstantTimeCompare(digest[:], k.caller.digest[:])
-		found = subtle.ConstantTimeSelect(equal, i, found)
-	}
-	if found < 0 {
-		return nil
-	}
-	return ring.keys[found]
+	return ring.byDigest[sha256.Sum256([]byte(secret))]
 }
 
 // inherit returns who with the combined grants of all matching keys, which may be none. JWTs
@@ -397,8 +399,8 @@ func (ring *keyRing) inherit(who caller, issuer string, match func(requiredClaim
 
 // matching returns the unexpired keys for an issuer whose required claims satisfy match.
 func (ring *keyRing) matching(issuer string, match func(requiredClaims) bool) (keys []*ringKey) {
-	for _, k := range ring.keys {
-		if k.Issuer == issuer && k.User == nil && !k.expired() && match(k.Claims) {
+	for _, k := range ring.byIssuer[issuer] {
+		if !k.expired() && match(k.Claims) {
 			keys = append(keys, k)
 		}
 	}
@@ -408,10 +410,8 @@ func (ring *keyRing) matching(issuer string, match func(requiredClaims) bool) (k
 // claimNames returns the sorted names of the claims that an issuer's keys require, or "sub" if the
 // issuer has no keys.
 func (ring *keyRing) claimNames(issuer string) (names []string) {
-	for _, k := range ring.keys {
-		if k.Issuer == issuer && k.User == nil {
-			names = slices.AppendSeq(names, maps.Keys(k.Claims))
-		}
+	for _, k := range ring.byIssuer[issuer] {
+		names = slices.AppendSeq(names, maps.Keys(k.Claims))
 	}
 	slices.Sort(names)
 	if names == nil {

@@ -14,7 +14,9 @@ import (
 	"iter"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -143,13 +145,21 @@ func (e *eventRecord) field(name string) string {
 }
 
 // comment decodes only the comment, skipping the old and new values.
-func (e *eventRecord) comment() (text string) {
-	_, rest, _ := bytes.Cut(e.json, []byte(`,"comment":`))
-	quoted, _, _ := bytes.Cut(rest, []byte(`,"correlationId":`))
+func (e *eventRecord) comment() string { return e.textField("comment", "correlationId") }
+
+// textField decodes one string field, given the name of the field that follows it.
+func (e *eventRecord) textField(name, next string) (text string) {
+	_, rest, _ := bytes.Cut(e.json, []byte(`,"`+name+`":`))
+	quoted, _, _ := bytes.Cut(rest, []byte(`,"`+next+`":`))
 	if json.Unmarshal(quoted, &text) != nil {
 		panic(corruptf("malformed event %v", e.id))
 	}
 	return text
+}
+
+// matchesAuthor reports whether the name of an actor contains part, ignoring case.
+func matchesAuthor(actor, part string) bool {
+	return strings.Contains(strings.ToLower(actor), strings.ToLower(part))
 }
 
 // hash returns the hash stored in the event.
@@ -311,9 +321,10 @@ func (v *view) walkNamespaceBackward(ns string, id eventID) iter.Seq[*eventRecor
 
 		next := n.LastEvent
 		if id.before(next) {
-			// A pagination cursor is an event of this namespace, so newer events need not be reread.
-			if e := v.event(id); e != nil && e.field("namespace") == ns {
-				next = id
+			// A pagination cursor or a revision to undo is usually in this namespace, so newer events
+			// need not be read.
+			if e := v.lastEvent(id); e != nil && e.field("namespace") == ns {
+				next = e.id
 			}
 		}
 		for state.Trimmed.before(next) {
@@ -324,6 +335,45 @@ func (v *view) walkNamespaceBackward(ns string, id eventID) iter.Seq[*eventRecor
 			next = e.prev
 		}
 	}
+}
+
+// walkKeyBackward yields the events of one key at or before id, newest first. It follows the key's
+// history, which does not link redactions, so the caller supplies their IDs, newest first.
+func (v *view) walkKeyBackward(ns, key string, id eventID, redactions []eventID) iter.Seq[*eventRecord] {
+	return func(yield func(*eventRecord) bool) {
+		var change eventID
+		if r := v.recordOrTombstone(entryKey(ns, key)); r != nil {
+			change = r.history.link(0)
+			if newer := v.searchHistory(r.history, func(_ uint64, other eventID) bool { return id.before(other) }); newer != nil {
+				change = newer.previousChange()
+			}
+		}
+		rest := slices.DeleteFunc(slices.Clone(redactions), id.before)
+		for {
+			next := change
+			if len(rest) > 0 && change.before(rest[0]) {
+				next, rest = rest[0], rest[1:]
+			}
+			if !v.appliedState().Trimmed.before(next) {
+				return
+			}
+			e := v.mustEvent(next)
+			if !yield(e) {
+				return
+			}
+			if next == change {
+				change = e.previousChange()
+			}
+		}
+	}
+}
+
+// previousChange returns the ID of the preceding set or delete of the event's key, or zero.
+func (e *eventRecord) previousChange() eventID {
+	if e.history.len() == 0 {
+		return eventID{}
+	}
+	return e.history.link(0)
 }
 
 // sampleEventsBackward is like eventsBackward, but from each revision it yields only the last event
@@ -435,7 +485,20 @@ func (s *server) listEvents(c *request) error {
 	if err != nil {
 		return err
 	}
-	started := false
+	events := func(v *view) iter.Seq[*eventRecord] { return v.sampleEventsBackward(c.ns, from, uint16(each)) }
+	if key := c.query.Get("key"); key != "" && c.ns != "" {
+		redactions, err := s.findRedactions(c, fresh)
+		if err != nil {
+			return err
+		}
+		events = func(v *view) iter.Seq[*eventRecord] {
+			if redactions.through.before(from) { // a newer one would be missed
+				from = redactions.through
+			}
+			return v.walkKeyBackward(c.ns, key, from, redactions.byKey[key])
+		}
+	}
+	started, scannedBytes := false, 0
 	err = s.readInSteps(c, fresh, func(v *view) (more bool, err error) {
 		if !started {
 			if err := v.checkListStart(c.ns, from); err != nil {
@@ -444,7 +507,7 @@ func (s *server) listEvents(c *request) error {
 			started = true
 		}
 		scanned := 0
-		for e := range v.sampleEventsBackward(c.ns, from, uint16(each)) {
+		for e := range events(v) {
 			if e.id.Rev <= since {
 				break
 			}
@@ -452,7 +515,12 @@ func (s *server) listEvents(c *request) error {
 				from = e.id
 				return true, nil
 			}
+			if scannedBytes >= maxAuthorScanBytes && c.query.Has("by") {
+				p.endBefore(string(e.id.appendTo(nil)))
+				break
+			}
 			scanned++
+			scannedBytes += len(e.json)
 			if filter(e) && !p.add(string(e.id.appendTo(nil)), e.json) {
 				break
 			}
@@ -464,6 +532,10 @@ func (s *server) listEvents(c *request) error {
 	}
 	return p.send(c)
 }
+
+// maxAuthorScanBytes limits how much one page with ?by scans, so that a client does not time out
+// while it looks for a rare author. Other filters predate this, and their pages are always full.
+const maxAuthorScanBytes = 32 << 20
 
 // checkListStart returns an error if the audit log of ns cannot be listed backward from id.
 func (v *view) checkListStart(ns string, id eventID) error {
@@ -501,13 +573,17 @@ func (c *request) eventFilter() (eventFilter, error) {
 		}
 		patterns = append(patterns, []byte(`,"`+name+`":`+string(quoted)+`,`))
 	}
+	author := c.query.Get("by")
+	if author == "" && c.query.Has("by") {
+		return nil, errBadRequest.errorf("parameter by is empty; give it a value or omit it")
+	}
 	return func(e *eventRecord) bool {
 		for _, pattern := range patterns {
 			if !bytes.Contains(e.json, pattern) {
 				return false
 			}
 		}
-		return c.canSeeEvent(e)
+		return c.canSeeEvent(e) && (author == "" || matchesAuthor(e.textField("actor", "namespace"), author))
 	}, nil
 }
 

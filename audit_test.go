@@ -12,6 +12,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"os"
 	"reflect"
 	"slices"
@@ -814,4 +816,62 @@ func TestAuditLogPagination(t *testing.T) {
 	if pages != 3 || events != 12 {
 		t.Errorf("got %d pages with %d events, want 3 with 12", pages, events)
 	}
+}
+
+// TestKeyEvents checks that following a key's history finds the same events as filtering those of
+// its namespace, on every page, across deletes, redactions and trims.
+func TestKeyEvents(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	r, s := seededRand(t), newReadOnlyServer(ts)
+	ts.apply(setCommand("app", "other", "1"))
+	for step := range 200 {
+		key, state := []string{"a", `"b"`}[r.IntN(2)], ts.st.applied()
+		switch kind := r.IntN(20); {
+		case kind < 3:
+			ts.apply(deleteCommand("app", key))
+		case kind < 6 && step > 50:
+			ts.apply(&command{Op: "redact", NS: "app", Redact: &redactRequest{key, 1 + r.IntN(3), 10_000}})
+		case kind == 6:
+			ts.apply(ts.trimCommand(state.Trimmed.Rev + r.Uint64N(state.Revision-state.Trimmed.Rev)))
+		default:
+			ts.apply(setCommand([]string{"app", "app", "web"}[r.IntN(3)], key, fmt.Sprint(step)))
+		}
+		if r.IntN(3) > 0 {
+			continue
+		}
+
+		state = ts.st.applied()
+		until := state.Revision - r.Uint64N(state.Revision-state.Trimmed.Rev)/2
+		want, _ := inView(ts.st, func(v *view) (ids []string) {
+			for e := range v.walkLogBackward(revisionEnd(until)) {
+				if ev := e.event(); ev.Namespace == "app" && ev.Key == key {
+					ids = append(ids, ev.ID)
+				}
+			}
+			return ids
+		})
+		got, _ := listEventIDs(t, s, fmt.Sprintf("/api/v1/audit/app?stale&limit=4&until=%d&key=%s", until, url.QueryEscape(key)))
+		if !slices.Equal(got, want) {
+			t.Fatalf("step %d, key %s until %d: got %v, want %v", step, key, until, got, want)
+		}
+	}
+}
+
+// listEventIDs reads all pages of the audit log from an in-process server.
+func listEventIDs(t *testing.T, s *server, path string) (ids []string, pages int) {
+	t.Helper()
+	for cursor := ""; pages == 0 || cursor != ""; pages++ {
+		rec := httptest.NewRecorder()
+		s.ServeHTTP(rec, newAdminRequest(t.Context(), path+"&cursor="+cursor))
+		p, err := decodeResponse[listPage[event]](apiResponse{body: rec.Body.Bytes()}, nil)
+		if err != nil || rec.Code != http.StatusOK {
+			t.Fatalf("GET %s: %d %s (%v)", path, rec.Code, rec.Body, err)
+		}
+		for _, e := range p.Items {
+			ids = append(ids, e.ID)
+		}
+		cursor = p.Pagination.NextCursor
+	}
+	return ids, pages
 }

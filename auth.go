@@ -282,8 +282,12 @@ func (a *authenticator) setKeys(keys []apiKey) {
 	old := a.ring.Load()
 	next := newKeyRing(keys, old)
 	a.ring.Store(next)
+	kept := map[*ringKey]bool{}
+	for _, k := range next.keys {
+		kept[k] = true
+	}
 	for _, k := range old.keys {
-		if !slices.Contains(next.keys, k) {
+		if !kept[k] {
 			k.cancel()
 		}
 	}
@@ -314,7 +318,7 @@ func (a *authenticator) recheckTokens() {
 	a.loadMu.Lock()
 	defer a.loadMu.Unlock()
 	old := a.ring.Load()
-	next := &keyRing{keys: old.keys}
+	next := new(*old)
 	next.ctx, next.cancel = context.WithCancel(context.Background())
 	a.ring.Store(next)
 	old.cancel()

@@ -736,15 +736,20 @@ func (k keySet) resolve(name string) (string, error) {
 	return cmp.Or(k.names.keys[name], name), nil
 }
 
-// resolveKey is like keySet.resolve, but fetches the keys only if name could be a variable name.
+// resolveKey is like keySet.resolve, but fetches the keys only if name could be the variable name
+// of another key.
 func (c *cli) resolveKey(ctx context.Context, ref reference, name string) (string, error) {
 	if name == "" || envName(name) != name {
 		return name, nil
 	}
-	keys, err := c.fetchKeys(ctx, ref, preferLinearizable)
-	if isNotFound(err) {
-		return name, nil // the next request reports the missing namespace
+	exists, err := c.hasKey(ctx, ref, name)
+	if exists || isNotFound(err) {
+		return name, nil // the next request reports a missing namespace
 	}
+	if err != nil {
+		return "", err
+	}
+	keys, err := c.fetchKeys(ctx, ref, preferLinearizable)
 	if err != nil {
 		return "", err
 	}

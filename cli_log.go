@@ -101,6 +101,10 @@ func (c *logCmd) run(ctx context.Context, args []string) (err error) {
 
 	// A terminal shows only the newest events. Files and pipes get all of them.
 	limited := c.since == "" && isTerminal(os.Stdout)
+	filter.author = c.author
+	if !limited || c.author != "" {
+		filter.pageSize = "1000"
+	}
 	shown := 0
 	for text, err := range listEvents[jsontext.Value](ctx, &c.apiClient, filter) {
 		if err != nil {
@@ -159,7 +163,7 @@ func (c *logCmd) printEvent(text jsontext.Value) (printed bool, err error) {
 	if err := json.Unmarshal(text, &e); err != nil {
 		return false, err
 	}
-	if !e.matchesAuthor(c.author) {
+	if !matchesAuthor(e.Actor, c.author) {
 		return false, nil
 	}
 	if c.json {
@@ -191,18 +195,10 @@ func (c *logCmd) printEvent(text jsontext.Value) (printed bool, err error) {
 	return true, err
 }
 
-// matchesAuthor reports whether the author's name contains part, ignoring case.
-func (e event) matchesAuthor(part string) bool {
-	return strings.Contains(strings.ToLower(e.Actor), strings.ToLower(part))
-}
-
 // elideCommonPrefix removes a common prefix that is long enough to hide the difference between two
 // truncated values.
 func elideCommonPrefix(before, after string) (string, string) {
-	n := 0
-	for n < min(len(before), len(after)) && before[n] == after[n] {
-		n++
-	}
+	n := len(commonPrefix(before, after))
 	if n < 30 || isEncrypted(before) || isEncrypted(after) {
 		return before, after
 	}
@@ -420,7 +416,7 @@ func (f *forwarder) deliver(id string, text []byte) error {
 		return err
 	}
 	f.last = logPosition{id, e.Hash}
-	if !e.matchesAuthor(f.author) {
+	if !matchesAuthor(e.Actor, f.author) {
 		return nil
 	}
 	forever := retryPolicy{

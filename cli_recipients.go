@@ -270,17 +270,9 @@ func (c *cli) warnSetRecipients(ctx context.Context, to recipientSet, file encry
 	if list, ok := file.values[recipientsKey]; ok { // warnRecipientChange reports what the file adds
 		keys = withoutStrings(keys, withoutStrings(splitRecipients(list), splitRecipients(file.existing[recipientsKey])))
 	}
-	stored, err := c.entriesOf(ctx, reference{ns: to.ns})
-	if err != nil {
-		return err
-	}
-	byValue := map[string]entry{} // a name in a file may differ from its key
-	for _, e := range stored {
-		byValue[e.Value] = e
-	}
 	previous := map[string]entry{}
 	for name := range plaintexts {
-		previous[name] = byValue[file.existing[name]]
+		previous[name] = file.stored[name]
 	}
 	return c.warnNewRecipients(ctx, keys, to.ns, previous)
 }
@@ -462,25 +454,47 @@ func (c *cli) loadSecrets(ctx context.Context, ns string) (n secretNamespace, er
 // findSecrets returns the readable namespaces that match a pattern and have secrets or a recipient
 // list, sorted by name.
 func (c *cli) findSecrets(ctx context.Context, pattern string) (found []secretNamespace, err error) {
-	names := map[string]bool{}
+	names, err := c.secretCandidates(ctx, pattern)
+	if err != nil {
+		return nil, err
+	}
+	for _, ns := range names {
+		n, err := c.loadSecrets(ctx, ns)
+		if err != nil {
+			return nil, err
+		}
+		if len(n.list)+len(n.secrets) > 0 {
+			found = append(found, n)
+		}
+	}
+	return found, nil
+}
+
+// secretCandidates returns the sorted namespaces that findSecrets must read. A search scans the
+// whole store, so only the pattern * is worth one.
+func (c *cli) secretCandidates(ctx context.Context, pattern string) (names []string, err error) {
+	if pattern != "*" {
+		prefix, _, _ := strings.Cut(pattern, "*")
+		all, err := c.listNamespaces(ctx, prefix, linearizable)
+		for _, n := range all {
+			if matchWildcard(pattern, n.Path) {
+				names = append(names, n.Path)
+			}
+		}
+		return names, err
+	}
 	for _, text := range []string{recipientsKey, redactedValue} {
 		for e, err := range c.searchEntries(ctx, text, linearizable) {
 			if err != nil {
 				return nil, err
 			}
-			if (e.Key == recipientsKey || isEncrypted(e.Value)) && matchWildcard(pattern, e.Namespace) {
-				names[e.Namespace] = true
+			if e.Key == recipientsKey || isEncrypted(e.Value) {
+				names = append(names, e.Namespace)
 			}
 		}
 	}
-	for _, ns := range slices.Sorted(maps.Keys(names)) {
-		n, err := c.loadSecrets(ctx, ns)
-		if err != nil {
-			return nil, err
-		}
-		found = append(found, n)
-	}
-	return found, nil
+	slices.Sort(names)
+	return slices.Compact(names), nil
 }
 
 // effectiveList returns the recipient list. For a namespace without one, such as after PUT ?seal,

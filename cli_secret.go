@@ -49,8 +49,8 @@ type encryptedFile struct {
 	isNew    bool              // the namespace does not exist yet
 
 	types          map[string]string // of the values that have one; the others inherit theirs
-	existingTypes  map[string]string
-	retypesSecrets bool // a secret counts as changed if only its type differs
+	stored         map[string]entry  // the entries that hold the existing values
+	retypesSecrets bool              // a secret counts as changed if only its type differs
 }
 
 // encryptFile parses a file for a namespace, and encrypts the selected settings and those that are
@@ -139,7 +139,7 @@ func (f encryptedFile) plaintextTypes(plaintexts map[string]string) map[string]s
 		if types[name] != "" {
 			continue
 		}
-		typ, note := inheritType(name, typedValue{f.existing[name], f.existingTypes[name]}, plaintexts[name])
+		typ, note := inheritType(name, typedValue{f.existing[name], f.stored[name].Type}, plaintexts[name])
 		if note != "" {
 			warnf("%s", note)
 		}
@@ -197,7 +197,7 @@ func (c *cli) loadExisting(ctx context.Context, f importFile, out *encryptedFile
 		return err
 	}
 
-	existing, types := map[string]string{}, map[string]string{}
+	existing, stored := map[string]string{}, map[string]entry{}
 	for _, item := range result.Items {
 		if item.From == nil {
 			continue
@@ -206,12 +206,12 @@ func (c *cli) loadExisting(ctx context.Context, f importFile, out *encryptedFile
 		if _, inFile := empty[name]; !inFile && isEnvFile {
 			name = envName(name)
 		}
-		existing[name], types[name] = item.From.Value, item.From.Type
+		existing[name], stored[name] = item.From.Value, *item.From
 	}
 	for key, other := range aliases {
-		existing[key] = existing[other]
+		existing[key], stored[key] = existing[other], stored[other]
 	}
-	out.existing, out.existingTypes, out.isNew = existing, types, !result.version.exists()
+	out.existing, out.stored, out.isNew = existing, stored, !result.version.exists()
 	return nil
 }
 

@@ -524,3 +524,20 @@ func TestApplyPlan(t *testing.T) {
 		}
 	}
 }
+
+// TestCopyMissingIsConditional checks that "copy -missing" keeps a key that is created meanwhile.
+func TestCopyMissingIsConditional(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	n.put(t, "missing-from", "A", "copied")
+	n.put(t, "missing-to", "B", "1")
+	proxy, _ := newLoggingProxy(t, n, func(r *http.Request) {
+		if isMutatingRequest(r.Method, r.URL.Query()) {
+			n.put(t, "missing-to", "A", "created")
+		}
+	})
+	code, _, stderr := newShell(t, adminKey, proxy).run("", "copy", "missing-from", "missing-to", "-missing", "-y")
+	if got := n.get(t, "missing-to", "A").Value; code != 1 || got != "created" || !strings.Contains(stderr, "concurrently") {
+		t.Errorf("got exit code %d, stderr %q and the value %q; want a failure that keeps the value", code, stderr, got)
+	}
+}

@@ -129,6 +129,9 @@ func (c *undoCmd) countChangesSince(ctx context.Context, past reference, keys []
 	const limit = 1000
 	revisions := map[uint64]bool{}
 	query := auditQuery{ns: past.ns, since: past.when, pageSize: "1000"}
+	if len(keys) == 1 {
+		query.key = keys[0]
+	}
 	for e, err := range listEvents[event](ctx, &c.apiClient, query) {
 		if err != nil {
 			return "", err

@@ -176,6 +176,13 @@ func (c *apiClient) listKeyNames(ctx context.Context, ref reference, level consi
 	return collect(listItems[string](ctx, c, req, level))
 }
 
+// hasKey reports whether a key exists, without transferring its value.
+func (c *apiClient) hasKey(ctx context.Context, ref reference, key string) (bool, error) {
+	req := newGetRequest(namespacePath(ref.String())+"/keys", "prefix", key, "limit", "1")
+	p, err := decodeResponse[listPage[string]](c.read(ctx, req, preferLinearizable))
+	return slices.Contains(p.Items, key), err
+}
+
 func (c *apiClient) listDifferences(ctx context.Context, from, to reference) ([]difference, error) {
 	req := newGetRequest(configPath(to), "diff", from.String(), "limit", "10000")
 	return collect(listItems[difference](ctx, c, req, preferLinearizable))
@@ -350,6 +357,7 @@ func (c *apiClient) listPrograms(ctx context.Context, ns string, minRevision uin
 type auditQuery struct {
 	ns, key      string
 	since, until string // see parseWhen
+	author       string // only for listEvents; an older server ignores it
 	pageSize     string // empty for the server's default
 }
 
@@ -365,7 +373,20 @@ func (q auditQuery) request() apiRequest {
 // listEvents iterates over the audit log, newest first. T is event, or jsontext.Value for the exact
 // text.
 func listEvents[T any](ctx context.Context, c *apiClient, filter auditQuery) iter.Seq2[T, error] {
-	return listItems[T](ctx, c, filter.request(), preferLinearizable)
+	return func(yield func(T, error) bool) {
+		req := filter.request()
+		req.setParam("by", filter.author)
+		for item, err := range listItems[T](ctx, c, req, preferLinearizable) {
+			if errors.Is(err, errBadRequest) && req.query.Has("by") {
+				req.query.Del("by") // req still has the cursor, if the client has just failed over
+				listItems[T](ctx, c, req, preferLinearizable)(yield)
+				return
+			}
+			if !yield(item, err) {
+				return
+			}
+		}
+	}
 }
 
 // An auditStream is an open stream of server-sent events.

@@ -188,7 +188,8 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 // a crash neither loses a command nor applies it twice.
 func (s *store) apply(logs []*raft.Log) (results []any, err error) {
 	state := *s.applied()
-	b := &batch{dirty: map[string]*namespace{}}
+	b := &batch{dirty: map[string]*namespace{}, revertIndex: s.revertIndex}
+	s.revertIndex = nil // in case the transaction fails
 	update := func(tx *bbolt.Tx) error {
 		b.view = view{tx: tx, state: &state}
 		err := recoverTx(s.path(), func() error {
@@ -204,6 +205,7 @@ func (s *store) apply(logs []*raft.Log) (results []any, err error) {
 	if err := recoverTx(s.path(), func() error { return s.db.Update(update) }); err != nil {
 		return nil, err
 	}
+	s.revertIndex = b.revertIndex
 	s.state.Store(&state)
 	s.notifier.notify(append(b.topics, topicCommit))
 	return results, nil
@@ -215,6 +217,8 @@ type batch struct {
 	dirty      map[string]*namespace // modified namespace records, written by flush
 	eventIndex uint16                // of the next event in the current revision
 	topics     []string              // to notify after the commit
+
+	revertIndex revertIndex
 }
 
 // applyLogs applies entries and returns their results. The result is nil for an entry that holds no

@@ -377,9 +377,7 @@ func (v *view) undoChanges(ns string, rev uint64) (changes []change, skipped, re
 
 // priorValue returns the state of the event's key just before the event.
 func (e *eventRecord) priorValue() (prior priorValue) {
-	if e.history.len() > 0 {
-		prior.Revision = e.history.link(0).Rev
-	}
+	prior.Revision = e.previousChange().Rev
 	old, redacted := e.oldEntry()
 	if old != nil && !redacted {
 		prior.Value, prior.Type = &old.Value, old.Type
@@ -471,7 +469,11 @@ func (v *view) checkCopySource(source reference, keys []string, target string) e
 // A key whose value in to was redacted is skipped and listed in redacted. If keys names it, the
 // transaction is aborted with a 410.
 func (v *view) copyChanges(from, to nsRevision, keys []string, start string, prune bool) (changes []change, redacted []string, next string, err error) {
-	diffs, err := v.diff(from, to, "", start, func(r *record) {
+	prefix := ""
+	if len(keys) > 0 {
+		prefix = commonPrefix(slices.Min(keys), slices.Max(keys))
+	}
+	diffs, err := v.diff(from, to, prefix, start, func(r *record) {
 		if keys == nil {
 			redacted = append(redacted, r.name())
 		} else if slices.Contains(keys, r.name()) {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -448,5 +449,45 @@ func TestDropNamespaceCancelsReverts(t *testing.T) {
 	before := ts.st.applied().Revision
 	if res := ts.apply(&command{Op: "revert", Revert: 2})[0]; res.err != nil || ts.st.applied().Revision != before {
 		t.Errorf("revert in a deleted namespace: got %+v, want a no-op", res)
+	}
+}
+
+// TestRevertIndex checks that the index always equals one that is rebuilt from the stored reverts.
+func TestRevertIndex(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	g := &commandGen{seededRand(t), ts}
+	var snapshot []byte
+	for step := range 300 {
+		c := setCommand("app", g.pick("a", "b"), fmt.Sprint(step))
+		switch kind := g.IntN(20); {
+		case kind < 10:
+			c.Op, c.RevertsAt = "patch", 1
+			c.Changes = append(c.Changes, g.change("c", true))
+		case kind < 17:
+			c = &command{Op: g.pick("revert", "revert", "keep"), Revert: g.pendingRevert()}
+		case kind == 17:
+			c = &command{Op: "redact", NS: "app", Redact: &redactRequest{"c", 100, 1 << 20}}
+		}
+		ts.apply(c)
+		switch step {
+		case 100:
+			snapshot = takeSnapshot(t, ts.st)
+		case 200:
+			if err := ts.st.restore(bytes.NewReader(snapshot)); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		want := revertIndex{}
+		ts.st.view(func(v *view) error {
+			for r := range v.reverts(0) {
+				want.add(r)
+			}
+			return nil
+		})
+		if got := ts.st.revertIndex; got != nil && !reflect.DeepEqual(got, want) {
+			t.Fatalf("step %d, %s: got %v, want %v", step, c.Op, got, want)
+		}
 	}
 }

@@ -103,8 +103,8 @@ func (s *server) routes() []route {
 		{"DELETE", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", "", s.deleteNamespace},
 		{"GET", "/api/v1/namespaces/{ns}/keys", "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listKeys)},
 		{"GET", "/api/v1/namespaces/{ns}/programs", "", reader, oneNamespace, "limit cursor", "", s.listPrograms},
-		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, "limit cursor each key actor correlationId since until", "", s.withEventStream(s.listEvents)},
-		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"GET", "/api/v1/audit/{ns}", "", reader, oneNamespace, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
+		{"GET", "/api/v1/audit", "", reader, ownNamespaces, "limit cursor each key actor by correlationId since until", "", s.withEventStream(s.listEvents)},
 		{"POST", "/api/v1/redact/{ns}", "", admin, wholeStore, "key dry-run", "", s.redactKey},
 		{"GET", "/api/v1/reverts", "", reader, ownNamespaces, "limit cursor", "", s.listReverts},
 		{"DELETE", "/api/v1/reverts/{revision}", "", admin, ownNamespaces, "", "", s.cancelRevert},
@@ -150,6 +150,8 @@ type server struct {
 	mux   *http.ServeMux
 	auth  *authenticator
 	rules ruleCache
+
+	redactions sync.Map // namespace to redactionList; see findRedactions
 
 	// redacting keeps a redaction from committing between a copy's read and its write, which would
 	// store a value after it was redacted. The copy's condition covers only the target namespace.

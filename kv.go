@@ -457,10 +457,18 @@ func (s *server) putFile(c *request) error {
 		return err
 	}
 	isEnvFile := f.settings != nil && !f.isConsulExport
+	var variables []string
+	for _, s := range f.settings {
+		variables = append(variables, envName(s.name))
+	}
 
 	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
+		records := v.entries(c.ns, "", "")
+		if c.r.Method != http.MethodPut { // other keys can neither change nor collide
+			records = v.entriesByVariable(c.ns, variables)
+		}
 		existing, names := map[string]bool{}, newEnvNameIndex()
-		for r := range v.entries(c.ns, "", "") {
+		for r := range records {
 			existing[r.name()] = true
 			names.add(r.name())
 		}
@@ -493,6 +501,34 @@ func (s *server) putFile(c *request) error {
 		extras.addTemporary(v.temporaryValues(c.ns, changes))
 		return changes, extras, nil
 	})
+}
+
+// entriesByVariable yields the entries of ns whose keys have one of the variable names. It seeks past
+// every key prefix that cannot lead to one, so its cost does not grow with the namespace.
+func (v *view) entriesByVariable(ns string, names []string) iter.Seq[*record] {
+	names = slices.Sorted(slices.Values(names))
+	return func(yield func(*record) bool) {
+		from := ""
+	seek:
+		for r := range v.entries(ns, "", from) {
+			key := r.name()
+			name := envName(key)
+			i, found := slices.BinarySearch(names, name)
+			if found && !yield(r) {
+				return
+			}
+			viable := 0 // how much of name is a prefix of one of names
+			for _, neighbor := range names[max(i-1, 0):min(i+1, len(names))] {
+				viable = max(viable, len(commonPrefix(name, neighbor)))
+			}
+			if viable < len(name) {
+				// name has a byte for each rune of the key, and an extra one before a leading digit.
+				runes := []rune(key)
+				from = string(runes[:max(viable+1-(len(name)-len(runes)), 1)]) + "\xff"
+				goto seek
+			}
+		}
+	}
 }
 
 // parseRawFile parses a body whose format has to be detected, and applies ?type.

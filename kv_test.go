@@ -276,3 +276,40 @@ func TestPaginationDuringWrites(t *testing.T) {
 		}
 	}
 }
+
+// TestEntriesByVariable compares the search that skips key prefixes with a scan.
+func TestEntriesByVariable(t *testing.T) {
+	t.Parallel()
+	ts, r := newTestStore(t, t.TempDir()), seededRand(t)
+	randomKey := func() (key string) {
+		for range 1 + r.IntN(4) {
+			key += string([]rune("aAb1_.-ü\U0010ffff")[r.IntN(9)])
+		}
+		return key
+	}
+	var cmds []*command
+	for range 300 {
+		cmds = append(cmds, setCommand([]string{"app", "app", "app1"}[r.IntN(3)], randomKey(), "v"))
+	}
+	ts.apply(cmds...)
+	ts.st.view(func(v *view) error {
+		for range 100 {
+			var names, got, want []string
+			for range r.IntN(4) {
+				names = append(names, envName(randomKey()))
+			}
+			for e := range v.entriesByVariable("app", names) {
+				got = append(got, e.name())
+			}
+			for e := range v.entries("app", "", "") {
+				if slices.Contains(names, envName(e.name())) {
+					want = append(want, e.name())
+				}
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("keys of %q: got %q, want %q", names, got, want)
+			}
+		}
+		return nil
+	})
+}

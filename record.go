@@ -308,10 +308,8 @@ func (v *view) prefixRevision(ns, prefix string) uint64 {
 
 // apiKey returns the stored API key with the given name, or nil if there is none.
 func (v *view) apiKey(name string) *apiKey {
-	for k := range v.apiKeys() {
-		if k.Name == name {
-			return k
-		}
+	if k := lookup(v, bucketAPIKeys, []byte(name), decodeStored[apiKey]); k != nil && k.Name == name {
+		return k
 	}
 	return nil
 }

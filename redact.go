@@ -209,6 +209,7 @@ func (b *batch) applyRedact(c *command) *result {
 		rec.Digests[e.content.ID] = redactedDigest(e.prevHash, data)
 		b.putEvent(&eventRecord{e.id, e.prev, e.history, e.replaced, data})
 	}
+	b.revertIndex = nil // the reverts lose some of their prior values
 	for _, r := range p.reverts {
 		rec.Reverts = append(rec.Reverts, r.revision)
 		if len(r.Keys) == 0 {
@@ -224,6 +225,59 @@ func (b *batch) applyRedact(c *command) *result {
 	value := string(marshalInTx(rec, json.Deterministic(true)))
 	b.addEvent(c, n, event{Action: actionRedact, Key: p.key, Type: "json", NewValue: &value})
 	return &result{rev: b.state.Revision, redaction: p.response(b.state.Revision)}
+}
+
+// A redactionList locates the audit.redact events of one namespace. It is immutable.
+type redactionList struct {
+	through eventID              // the list is complete up to here
+	byKey   map[string][]eventID // newest first
+}
+
+// findRedactions returns the redactions in the request's namespace. No stored record links to them,
+// so once the cluster has had one, it scans the namespace's events. It caches the result, and reads
+// each event only once. The cache outlives a snapshot restore, which only extends the audit log.
+func (s *server) findRedactions(c *request, fresh freshness) (list redactionList, err error) {
+	cached, _ := s.redactions.Load(c.ns)
+	known, _ := cached.(redactionList)
+	var from, trimmed eventID
+	err = s.readInSteps(c, fresh, func(v *view) (more bool, _ error) {
+		trimmed = v.appliedState().Trimmed
+		if list.byKey == nil {
+			from = revisionEnd(v.appliedState().Revision)
+			list.through = from
+			if v.format() < opFormats["redact"] || v.namespace(c.ns) == nil {
+				return false, nil
+			}
+			list.byKey = map[string][]eventID{}
+		}
+		scanned := 0
+		for e := range v.walkNamespaceBackward(c.ns, from) {
+			if !known.through.before(e.id) {
+				break
+			}
+			if scanned++; scanned > maxEventsPerView {
+				from = e.id
+				return true, nil
+			}
+			if e.field("action") == actionRedact {
+				key := e.textField("key", "type")
+				list.byKey[key] = append(list.byKey[key], e.id)
+			}
+		}
+		return false, nil
+	})
+	if err != nil || list.byKey == nil {
+		return list, err
+	}
+	for key, ids := range known.byKey {
+		for _, id := range ids {
+			if trimmed.before(id) && !list.through.before(id) { // another request may have seen more
+				list.byKey[key] = append(list.byKey[key], id)
+			}
+		}
+	}
+	s.redactions.Store(c.ns, list)
+	return list, nil
 }
 
 // hashBefore returns the hash that the event id follows in the chain.

@@ -78,14 +78,39 @@ func (v *view) activeReverts(from uint64) (active []*revert) {
 	return active
 }
 
-// dueRevert returns the lowest revision whose revert is due, or 0 if there is none.
-func (v *view) dueRevert(now time.Time) uint64 {
+// dueReverts returns the revisions whose reverts are due, in ascending order.
+func (v *view) dueReverts(now time.Time) (revs []uint64) {
 	for key, value := range v.scan(bucketReverts, nil, nil) {
 		if due := int64(binary.BigEndian.Uint64(value)); due <= now.UnixNano() {
-			return binary.BigEndian.Uint64(key)
+			revs = append(revs, binary.BigEndian.Uint64(key))
 		}
 	}
-	return 0
+	return revs
+}
+
+// A revertIndex maps a revision to the set of pending reverts that would restore one of its values.
+// It is derived from the stored reverts, and is nil until redirectReverts needs it.
+type revertIndex map[uint64]map[uint64]bool
+
+func (x revertIndex) add(r *revert) {
+	if x == nil {
+		return
+	}
+	for _, prior := range r.Keys {
+		if x[prior.Revision] == nil {
+			x[prior.Revision] = map[uint64]bool{}
+		}
+		x[prior.Revision][r.revision] = true
+	}
+}
+
+func (x revertIndex) remove(r *revert) {
+	for _, prior := range r.Keys {
+		delete(x[prior.Revision], r.revision)
+		if len(x[prior.Revision]) == 0 {
+			delete(x, prior.Revision)
+		}
+	}
 }
 
 // checkTemporarySecrets rejects a temporary change whose revert would replace a secret with
@@ -150,6 +175,12 @@ func (b *batch) addRevert(c *command, writes []keyWrite) {
 
 func (b *batch) putRevert(r *revert) {
 	b.put(bucketReverts, uint64Bytes(r.revision), uint64Bytes(uint64(r.due)), marshalInTx(r, json.Deterministic(true)))
+	b.revertIndex.add(r)
+}
+
+func (b *batch) deleteRevert(r *revert) {
+	b.delete(bucketReverts, uint64Bytes(r.revision))
+	b.revertIndex.remove(r)
 }
 
 // applyRevert rolls back a temporary change. Keys that have been modified since are left alone.
@@ -158,7 +189,7 @@ func (b *batch) applyRevert(c *command) *result {
 	if r == nil {
 		return &result{rev: b.state.Revision}
 	}
-	b.delete(bucketReverts, uint64Bytes(r.revision))
+	b.deleteRevert(r)
 
 	rollback := &command{
 		Op:            "patch",
@@ -218,18 +249,24 @@ func (r *revert) covers(key string) bool {
 // redirectReverts updates the later reverts that would restore a value of revision rev, which has
 // just expired, so that they restore the value before it instead.
 func (b *batch) redirectReverts(rev uint64, priors map[string]priorValue) {
-	// Collect first: writing records invalidates the cursor.
-	for _, r := range slices.Collect(b.reverts(rev)) {
-		modified := false
-		for key, prior := range priors {
-			if r.Keys[key].Revision == rev {
+	if len(priors) == 0 {
+		return
+	}
+	if b.revertIndex == nil {
+		b.revertIndex = revertIndex{}
+		for r := range b.reverts(0) {
+			b.revertIndex.add(r)
+		}
+	}
+	for _, later := range slices.Sorted(maps.Keys(b.revertIndex[rev])) {
+		r := b.revert(later)
+		b.revertIndex.remove(r)
+		for key, old := range r.Keys {
+			if prior, ok := priors[key]; ok && old.Revision == rev {
 				r.Keys[key] = prior
-				modified = true
 			}
 		}
-		if modified {
-			b.putRevert(r)
-		}
+		b.putRevert(r)
 	}
 }
 
@@ -239,7 +276,7 @@ func (b *batch) dropReverts(ns string) {
 	// Collect first: deleting records invalidates the cursor.
 	for _, r := range slices.Collect(b.reverts(0)) {
 		if r.Namespace == ns {
-			b.delete(bucketReverts, uint64Bytes(r.revision))
+			b.deleteRevert(r)
 		}
 	}
 }
@@ -251,7 +288,7 @@ func (b *batch) applyKeep(c *command) *result {
 		return &result{err: noRevertError(c.Revert)}
 	}
 	n := b.namespace(r.Namespace)
-	b.delete(bucketReverts, uint64Bytes(r.revision))
+	b.deleteRevert(r)
 
 	b.beginRevision(c)
 	b.topics = append(b.topics, c.NS)
@@ -269,14 +306,14 @@ func noRevertError(rev uint64) error {
 func (n *raftNode) revertLoop() error {
 	for sleepContext(n.ctx, 250*time.Millisecond) {
 		n.clock.now() // detect clock jumps as they happen, even on a follower
-		for n.isLeader() {
-			rev, err := inView(n.store, func(v *view) uint64 { return v.dueRevert(n.clock.now()) })
-			if err != nil {
-				n.log.Debug("cannot read pending reverts", "error", err)
-			}
-			if rev == 0 {
-				break
-			}
+		if !n.isLeader() {
+			continue
+		}
+		due, err := inView(n.store, func(v *view) []uint64 { return v.dueReverts(n.clock.now()) })
+		if err != nil {
+			n.log.Debug("cannot read pending reverts", "error", err)
+		}
+		for _, rev := range due {
 			if _, err := n.proposeInternal(&command{Op: "revert", Revert: rev}); err != nil {
 				n.log.Debug("revert failed, will retry", "revision", rev, "error", err)
 				break

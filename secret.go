@@ -116,7 +116,7 @@ func decryptSecret(secret string) (string, error) {
 	if len(identities) == 0 {
 		return "", loadErr
 	}
-	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), identities...)
+	r, err := age.Decrypt(armor.NewReader(strings.NewReader(secret)), labelGuided(identities))
 	if noMatch, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
 		switch {
 		case loadErr != nil:
@@ -263,14 +263,20 @@ func ownPublicKeys() (public []string, err error) {
 		return nil, err
 	}
 	for _, id := range identities {
-		switch id := id.(type) {
-		case *age.X25519Identity:
-			public = append(public, id.Recipient().String())
-		case *age.HybridIdentity:
-			public = append(public, id.Recipient().String())
-		}
+		public = append(public, publicKeyOf(id))
 	}
 	return public, nil
+}
+
+// publicKeyOf returns the public key of an identity from parseIdentityFile.
+func publicKeyOf(id age.Identity) string {
+	switch id := id.(type) {
+	case *age.X25519Identity:
+		return id.Recipient().String()
+	case *age.HybridIdentity:
+		return id.Recipient().String()
+	}
+	return ""
 }
 
 // createIdentityFile writes a new private key to a file that only its owner can read.
@@ -561,6 +567,31 @@ func (r *labelReader) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 		l.ns, l.typ = s.Args[0], s.Args[1]
 		for f := range slices.Chunk(s.Body, fingerprintSize) {
 			l.recipients = append(l.recipients, keyFingerprint(f))
+		}
+	}
+	return nil, age.ErrIncorrectIdentity
+}
+
+// labelGuided is a set of identities that first tries the stanzas that a label attributes to them,
+// because each attempt costs a key exchange. A label lists the recipients in the order of their
+// stanzas. It is not yet verified here, so it only decides what is tried first.
+type labelGuided []age.Identity
+
+func (ids labelGuided) Unwrap(stanzas []*age.Stanza) (fileKey []byte, err error) {
+	var r labelReader
+	r.Unwrap(stanzas)
+	for _, id := range ids {
+		i := slices.Index(r.label.recipients, fingerprintOf(publicKeyOf(id)))
+		if i < 0 || i >= len(stanzas) {
+			continue
+		}
+		if fileKey, err = id.Unwrap(stanzas[i : i+1]); err == nil {
+			return fileKey, nil
+		}
+	}
+	for _, id := range ids {
+		if fileKey, err = id.Unwrap(stanzas); !errors.Is(err, age.ErrIncorrectIdentity) {
+			return fileKey, err
 		}
 	}
 	return nil, age.ErrIncorrectIdentity

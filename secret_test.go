@@ -416,6 +416,42 @@ func TestLabel(t *testing.T) {
 	}
 }
 
+// TestLabelGuidesDecryption checks that only the user's own stanza is tried, and that a label
+// that points to another cannot keep a recipient from decrypting.
+func TestLabelGuidesDecryption(t *testing.T) {
+	t.Parallel()
+	own, other := newIdentity(t), newIdentity(t)
+	fileKey := make([]byte, 16)
+	stanzas := func(recipients ...age.Recipient) (all []*age.Stanza) {
+		for _, r := range recipients {
+			s, err := r.Wrap(fileKey)
+			if err != nil {
+				t.Fatal(err)
+			}
+			all = append(all, s...)
+		}
+		return all
+	}
+	label := func(recipients ...age.Recipient) age.Recipient { return labelWriter{"web", "string", recipients} }
+	a, b := other.Recipient(), own.Recipient()
+
+	fatalIfTried := stanzas(a, b, label(a, b))
+	fatalIfTried[0].Args = nil
+	for name, header := range map[string][]*age.Stanza{
+		"own stanza only": fatalIfTried,
+		"wrong order":     stanzas(a, b, label(b, a)),
+		"not listed":      stanzas(a, b, label(a)),
+		"beyond the end":  stanzas(b, label(a, a, a, b)),
+	} {
+		if got, err := (labelGuided{newIdentity(t), own}).Unwrap(header); err != nil || !slices.Equal(got, fileKey) {
+			t.Errorf("%s: got file key %x, %v", name, got, err)
+		}
+	}
+	if _, err := (labelGuided{own}).Unwrap(stanzas(a, label(b))); !errors.Is(err, age.ErrIncorrectIdentity) {
+		t.Errorf("not a recipient: got %v", err)
+	}
+}
+
 func FuzzReadLabel(f *testing.F) {
 	secret, _ := encryptSecret([]age.Recipient{newIdentity(f).Recipient()}, "shop", "string", "")
 	raw := dearmored(secret)

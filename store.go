@@ -43,6 +43,8 @@ type store struct {
 
 	state    atomic.Pointer[appliedState] // as of the last commit
 	notifier notifier
+
+	revertIndex revertIndex // used only by apply and restore
 }
 
 // The file state.mark records whether state.db can be trusted after a crash or a power failure. It
@@ -325,6 +327,7 @@ func (s *store) restore(r io.Reader) error {
 	s.db = db
 	s.state.Store(state)
 	s.mu.Unlock()
+	s.revertIndex = nil
 	go old.Close() // waits for open readers, which may include a snapshot
 	s.notifier.notifyAll()
 	return nil

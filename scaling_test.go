@@ -1,0 +1,370 @@
+// Checks that the cost of a job grows with what it concerns, and with nothing else. The tests count
+// work. BenchmarkScaling measures time.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+)
+
+// A scalingJob is a job whose cost depends on a size.
+type scalingJob struct {
+	name string // ends with what the size counts
+	size int    // the usual one
+	// prepare builds the state for a size, and returns a function that runs the job and times it.
+	prepare func(b *testing.B, size int) (run func() time.Duration)
+}
+
+// BenchmarkScaling runs each job at its usual size and at ten times that, and reports both median
+// times and their ratio. A flat job has a ratio of 1, and a linear one of at most 10. The times of
+// commands include starting the CLI.
+func BenchmarkScaling(b *testing.B) {
+	for _, job := range []scalingJob{
+		{"log-by/events", 20_000, prepareLogBy},
+		{"revert/reverts", 300, prepareReverts},
+		{"apply-with-rule/values", 200, prepareApply(`https://\S+`)},
+		{"apply-without-rule/values", 200, prepareApply("")},
+		{"apply-one-file/other-keys", 10_000, prepareApplyOne},
+		{"share/other-keys", 10_000, prepareShare},
+		{"set/keys", 10_000, prepareSet},
+		{"log-key/events", 20_000, prepareHistory("log", "web", "A")},
+		{"undo/events", 20_000, prepareHistory("undo", "web", "2", "-y")},
+		{"run/secrets", 50, prepareRun},
+		{"authenticate/api-keys", 1000, prepareAuthenticate},
+	} {
+		b.Run(job.name, func(b *testing.B) {
+			size, runs := job.size, 5
+			if testing.Short() {
+				size, runs = size/50, 1
+			}
+			measure := func(size int) time.Duration {
+				run := job.prepare(b, size)
+				var times []time.Duration
+				for range runs {
+					times = append(times, run())
+				}
+				slices.Sort(times)
+				return times[runs/2]
+			}
+			usual, tenfold := measure(size), measure(10*size)
+			b.ReportMetric(0, "ns/op")
+			b.ReportMetric(float64(size), "size")
+			b.ReportMetric(usual.Seconds()*1000, "ms-at-1x")
+			b.ReportMetric(tenfold.Seconds()*1000, "ms-at-10x")
+			b.ReportMetric(float64(tenfold)/float64(usual), "ratio")
+		})
+	}
+}
+
+// newScalingShell starts a node, and returns it with a shell that has a private key.
+func newScalingShell(tb testing.TB) (*node, *shell, *age.X25519Identity) {
+	n := startCluster(tb, 1).nodes[0]
+	s, id := newShell(tb, adminKey, n), newIdentity(tb)
+	s.writeText("age.key", id.String())
+	s.env = append(s.env, "CONFMAN_AGE_KEY_FILE="+filepath.Join(s.dir, "age.key"))
+	return n, s, id
+}
+
+func (s *shell) writeText(name, text string) { writeFile(s.tb, filepath.Join(s.dir, name), text) }
+
+// timeCommand runs a command that must succeed and print phrase, and returns how long it took.
+func (s *shell) timeCommand(phrase string, args ...string) time.Duration {
+	s.tb.Helper()
+	start := time.Now()
+	code, stdout, stderr := s.run("", args...)
+	took := time.Since(start)
+	if code != 0 || !strings.Contains(stdout, phrase) {
+		s.tb.Fatalf("confman %q: got exit code %d, stdout %.200q, stderr %q; want %q", args, code, stdout, stderr, phrase)
+	}
+	return took
+}
+
+// fillKeys sets count keys to value, which also adds count events.
+func (n *node) fillKeys(tb testing.TB, ns string, count int, value string) {
+	tb.Helper()
+	batch := min(5000, 1<<20/(len(value)+20))
+	for first := 0; first < count; first += batch {
+		var fields []string
+		for i := first; i < min(first+batch, count); i++ {
+			fields = append(fields, fmt.Sprintf(`"KEY_%06d":%q`, i, value))
+		}
+		n.patch(tb, ns, "{"+strings.Join(fields, ",")+"}")
+	}
+}
+
+// storeSecrets fills a namespace with secrets for owner and other recipients. owner comes last.
+func (n *node) storeSecrets(tb testing.TB, ns string, count, others int, owner *age.X25519Identity) {
+	tb.Helper()
+	var keys []string
+	for range others {
+		keys = append(keys, newIdentity(tb).Recipient().String())
+	}
+	to, err := newRecipientSet(ns, keys, []string{owner.Recipient().String()})
+	if err != nil {
+		tb.Fatal(err)
+	}
+	secret, err := encryptSecret(to.keys, ns, "", "plaintext")
+	if err != nil {
+		tb.Fatal(err)
+	}
+	n.put(tb, ns, recipientsKey, to.initial)
+	n.fillKeys(tb, ns, count, secret)
+}
+
+// writeAs sets a key with a new API key of the given name.
+func (s *shell) writeAs(name string, n *node, ns string) {
+	s.tb.Helper()
+	_, stdout, _ := s.run("", "key", "add", name, "-role", "admin", "-namespaces", ns)
+	key := regexp.MustCompile(`cm_[\w-]+`).FindString(stdout)
+	newShell(s.tb, key, n).timeCommand("1 changed", "set", ns, "AUTHOR="+name)
+}
+
+func prepareLogBy(b *testing.B, size int) func() time.Duration {
+	n, s, _ := newScalingShell(b)
+	s.writeAs("ana", n, "web")
+	n.fillKeys(b, "web", size, "v")
+	return func() time.Duration { return s.timeCommand("AUTHOR", "log", "-by", "ana") }
+}
+
+// prepareReverts changes each key twice, so that half of the reverts are redirected. They become
+// due while the node is down.
+func prepareReverts(b *testing.B, size int) func() time.Duration {
+	return func() time.Duration {
+		n := startCluster(b, 1).nodes[0]
+		defer n.stop()
+		start, delay := time.Now(), time.Duration(1+size/200)*time.Second
+		for i := range size {
+			path := fmt.Sprintf("%s?raw&revert=%ds", keyPath("web", fmt.Sprint(i/2)), delay/time.Second)
+			if resp := n.request(b, "PUT", path, fmt.Sprint(i)); resp.status >= 300 {
+				b.Fatal(resp)
+			}
+		}
+		n.stop()
+		if time.Since(start) > delay && !testing.Short() {
+			b.Fatal("the first reverts were due before the last was scheduled; use a faster disk")
+		}
+		time.Sleep(delay)
+		n.start()
+		eventually(b, waitTimeout, func() error {
+			if _, status, err := n.status(); err != nil || int(status.Revision) < size+size/2 {
+				return fmt.Errorf("at revision %d: %v", status.Revision, err)
+			}
+			return nil
+		})
+		var times []time.Time
+		for _, e := range n.auditLog(b, "web") {
+			if at, _ := time.Parse(time.RFC3339, e.Timestamp); e.Actor == "confman" {
+				times = append(times, at)
+			}
+		}
+		return slices.MaxFunc(times, time.Time.Compare).Sub(slices.MinFunc(times, time.Time.Compare))
+	}
+}
+
+// prepareApply changes every value of a file. Unless rule is empty, it applies to all of them.
+func prepareApply(rule string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, s, _ := newScalingShell(b)
+		if rule != "" {
+			n.fillKeys(b, "web.rules", size, rule)
+			n.put(b, "web.rules", rulesKey, "web")
+		}
+		round := 0
+		return func() time.Duration {
+			round++
+			var file strings.Builder
+			for i := range size {
+				fmt.Fprintf(&file, "KEY_%06d=https://example.com/%d\n", i, round)
+			}
+			s.writeText("web.env", file.String())
+			return s.timeCommand(fmt.Sprint(size, " changed"), "apply", "-y", "web.env")
+		}
+	}
+}
+
+func prepareApplyOne(b *testing.B, size int) func() time.Duration {
+	n, s, _ := newScalingShell(b)
+	n.fillKeys(b, "other", size, "v")
+	return func() time.Duration {
+		s.writeText("web.env", fmt.Sprintf("COUNT=%d\n", time.Now().UnixMilli()))
+		return s.timeCommand("1 changed", "apply", "-y", "web.env")
+	}
+}
+
+func prepareShare(b *testing.B, size int) func() time.Duration {
+	n, s, id := newScalingShell(b)
+	n.storeSecrets(b, "web", 5, 1, id)
+	n.fillKeys(b, "other", size, "v")
+	return func() time.Duration {
+		return s.timeCommand("6 changed", "share", "web", "ana", newIdentity(b).Recipient().String(), "-y")
+	}
+}
+
+func prepareSet(b *testing.B, size int) func() time.Duration {
+	n, s, _ := newScalingShell(b)
+	n.fillKeys(b, "web", size, "v")
+	return func() time.Duration {
+		return s.timeCommand("1 changed", "set", "web", fmt.Sprint("KEY_000001=", time.Now().UnixMilli()))
+	}
+}
+
+// prepareHistory runs a command on the key A, which changed in revision 2, before all other events.
+// Only the first undo has anything to change, but each must find the revision.
+func prepareHistory(args ...string) func(*testing.B, int) func() time.Duration {
+	return func(b *testing.B, size int) func() time.Duration {
+		n, s, _ := newScalingShell(b)
+		n.put(b, "web", "A", "1")
+		n.put(b, "web", "A", "2")
+		n.fillKeys(b, "web", size, "v")
+		return func() time.Duration { return s.timeCommand("", args...) }
+	}
+}
+
+func prepareRun(b *testing.B, size int) func() time.Duration {
+	n, s, id := newScalingShell(b)
+	n.storeSecrets(b, "web", size, 49, id)
+	return func() time.Duration {
+		return s.timeCommand("plaintext", "run", "-once", "web", "--", "printenv", "KEY_000000")
+	}
+}
+
+func prepareAuthenticate(b *testing.B, size int) func() time.Duration {
+	var keys []keyConfig
+	for i := range size {
+		keys = append(keys, keyConfig{Key: fmt.Sprint("key-", i), Name: fmt.Sprint("user", i), Role: "reader"})
+	}
+	ring := newKeyRing(configKeys(keys...), nil)
+	r := newAdminRequest(b.Context(), "/", "X-API-Key", keys[size-1].Key)
+	return func() time.Duration {
+		const requests = 1000
+		start := time.Now()
+		for range requests {
+			if _, err := ring.authenticate(r); err != nil {
+				b.Fatal(err)
+			}
+		}
+		return time.Since(start) / requests
+	}
+}
+
+// TestScalingAllocations checks that a job allocates about as much in a store of ten times the size.
+// Each record that it reads costs an allocation. It is not parallel, because the count is global.
+func TestScalingAllocations(t *testing.T) {
+	measure := func(size int) map[string]float64 {
+		ts := newTestStore(t, t.TempDir())
+		ts.apply(setCommand("web", "a", "1"), setCommand("web", "a", "2"), setCommand("web", "b", "1"), setCommand("web", "b", "2"),
+			&command{Op: "redact", NS: "web", Redact: &redactRequest{"b", 10, 10_000}}, patchRange("web", 0, size, "v"))
+		next := ts.st.applied().Revision + 1
+		var temporary []*command
+		for i := range size {
+			temporary = append(temporary, setCommand("temporary", "k", fmt.Sprint(i)))
+			temporary[i].RevertsAt = 1
+		}
+		ts.apply(temporary...)
+
+		s := newReadOnlyServer(ts)
+		inStore := func(f func(*view)) func() {
+			return func() { ts.st.view(func(v *view) error { f(v); return nil }) }
+		}
+		allocs := map[string]float64{}
+		for name, job := range map[string]func(){
+			"log of a key": func() {
+				s.ServeHTTP(httptest.NewRecorder(), newAdminRequest(t.Context(), "/api/v1/audit/web?stale&key=a"))
+			},
+			"undo": inStore(func(v *view) { v.undoChanges("web", 2) }),
+			"restore a key": inStore(func(v *view) {
+				v.copyChanges(nsRevision{"web", latestRevision}, nsRevision{"web", 1}, []string{"a"}, "", true)
+			}),
+			"set": inStore(func(v *view) { _ = slices.Collect(v.entriesByVariable("web", []string{"K000001"})) }),
+			"revert": func() {
+				ts.apply(&command{Op: "revert", Revert: next})
+				next++
+			},
+		} {
+			allocs[name] = testing.AllocsPerRun(3, job) // after a run that fills the caches
+		}
+		return allocs
+	}
+	usual, tenfold := measure(50), measure(500)
+	for name := range usual {
+		if tenfold[name] > usual[name]+200 {
+			t.Errorf("%s: %v allocations among 500 records, and %v among 50", name, tenfold[name], usual[name])
+		}
+	}
+}
+
+// A requestLog is a proxy's record of the URLs that it was asked for.
+type requestLog struct {
+	mu   sync.Mutex // guards urls
+	urls []string
+}
+
+// newLoggingProxy returns a node whose URL is a proxy to n. It calls before with each request.
+func newLoggingProxy(t *testing.T, n *node, before func(*http.Request)) (*node, *requestLog) {
+	log, proxy := &requestLog{}, newNodeProxy(t, n)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		log.mu.Lock()
+		log.urls = append(log.urls, r.URL.String())
+		log.mu.Unlock()
+		before(r)
+		proxy.ServeHTTP(w, r)
+	})
+	return &node{url: url}, log
+}
+
+// take returns the URLs since the last call, one per line.
+func (l *requestLog) take() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	urls := strings.Join(l.urls, "\n")
+	l.urls = nil
+	return urls
+}
+
+// TestScalingRequests checks that commands do not ask for more than concerns them.
+func TestScalingRequests(t *testing.T) {
+	t.Parallel()
+	n, s, id := newScalingShell(t)
+	s.writeAs("ana", n, "web")
+	n.storeSecrets(t, "shop", 1, 0, id)
+	n.fillKeys(t, "web", 1100, "v")
+	var isOld atomic.Bool
+	proxy, log := newLoggingProxy(t, n, func(r *http.Request) {
+		if isOld.Load() && r.URL.Query().Has("by") { // like any parameter that it does not know
+			r.URL.RawQuery += "&unknown"
+		}
+	})
+	s.env = append(s.env, "CONFMAN_URL="+proxy.url)
+	s.writeText("password", "hunter2")
+
+	for line, unwanted := range map[string]string{
+		"log -by AN":                          "cursor=",
+		"log web AUTHOR":                      "limit=10000",
+		"share shop":                          "/search|/web",
+		"share sh*":                           "/search|/web",
+		"set shop -secret -f SECRET=password": `/shop\S*limit=10000`,
+	} {
+		s.timeCommand("\n", strings.Fields(line)...)
+		if urls := log.take(); regexp.MustCompile(unwanted).MatchString(urls) {
+			t.Errorf("confman %s: got a request for %s:\n%s", line, unwanted, urls)
+		}
+	}
+
+	want := s.mustRun("log", "-by", "AN")
+	isOld.Store(true)
+	if got := s.mustRun("log", "-by", "AN"); got != want || strings.Count(got, "\n") != 1 {
+		t.Errorf("log -by: got %q from an older server and %q from this one, want the same line", got, want)
+	}
+}
