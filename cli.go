@@ -192,7 +192,7 @@ var commands = []subcommand{
 			{"import web app.yml -secret=db/password", "import nested keys, and encrypt one"},
 			{"import web - -format toml", "read standard input"},
 		},
-		args:     arity{2, 2},
+		args:     arity{2, unlimited}, // check explains the surplus
 		shared:   commentFlag | rolloutFlags,
 		complete: completion{namespaces: 1},
 		new:      func(c *cli) action { return &importCmd{cli: c} },

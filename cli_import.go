@@ -39,6 +39,9 @@ func requireFormat(path string) (fileFormat, error) {
 	if format, ok := formatOfPath(path); ok {
 		return format, nil
 	}
+	if strings.HasPrefix(filepath.Base(path), ".env.") { // such as .env.production
+		return formatEnv, nil
+	}
 	return "", fmt.Errorf("cannot tell the format of %s; add -format %s", inputName(path), strings.Join(formatNames, "|"))
 }
 
@@ -72,6 +75,12 @@ func (c *importCmd) register(f *flag.FlagSet) {
 
 func (c *importCmd) check(args []string) (err error) {
 	ns := args[0]
+	switch {
+	case len(args) > 2 && c.toEncrypt.enabled:
+		return errors.New("too many arguments; to select keys, write -secret=KEY,KEY")
+	case len(args) > 2:
+		return errors.New("too many arguments; import one file at a time")
+	}
 	if err := cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns)); err != nil {
 		return err
 	}
@@ -184,6 +193,8 @@ func (c *exportCmd) register(f *flag.FlagSet) {
 func (c *exportCmd) check(args []string) (err error) {
 	_, formatErr := parseFormat(c.outFile)
 	switch {
+	case slices.Contains(strings.Split(args[0], ","), ""):
+		return errors.New("a namespace is empty; is a shell variable unset?")
 	case c.outFile == "":
 		return errors.New("-o is empty; is a shell variable unset?")
 	case formatErr == nil && filepath.Ext(c.outFile) == "":

@@ -132,15 +132,14 @@ func inheritType(key string, old typedValue, value string) (typ, note string) {
 	switch {
 	case old.Type == "" || isEncrypted(value) && value != old.Value:
 		return "string", ""
+	case old.Type == "datetime" && isTOMLDatetime(old.Value) && !isTOMLDatetime(value):
+		// Any value is valid for this type, because users could choose its name before it had a meaning.
+		return old.Type, truncate(key, 100) + " is no longer a TOML date or time, so it is exported as a string"
 	case checkType(value, old.Type) == nil:
 		return old.Type, ""
 	}
-	return "string", lostTypeNote(key, old.Type)
-}
-
-func lostTypeNote(key, typ string) string {
-	return fmt.Sprintf("%s changes from %s to string, because %s",
-		truncate(key, 100), typ, cmp.Or(typeRequirements[typ], "the value is invalid"))
+	return "string", fmt.Sprintf("%s changes from %s to string, because %s",
+		truncate(key, 100), old.Type, typeRequirements[old.Type])
 }
 
 // selectKeys returns the keys of the resolved file that names refer to, directly or as variable

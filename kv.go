@@ -580,13 +580,11 @@ func (c *request) settingChanges(v *view, f importFile, existing map[string]bool
 		}
 		changes = append(changes, change{Key: key, Value: &s.value, Type: typ})
 
-		// Clients inspect keys with a dry run of empty values, and a secret's label has its type.
-		isProbe := s.value == "" && c.query.Has("dry-run")
-		if typ != "string" || f.typ != "" || isProbe || isEncrypted(s.value) {
-			continue
-		}
-		if old := v.entry(c.ns, key); old != nil && old.Type != typ {
-			notes = append(notes, lostTypeNote(key, old.Type))
+		isProbe := s.value == "" && c.query.Has("dry-run") // how clients inspect keys
+		if old := v.entry(c.ns, key); old != nil && !isEncrypted(old.Value) && f.typ == "" && !isProbe {
+			if _, note := inheritType(key, typedValue{old.Value, old.Type}, s.value); note != "" {
+				notes = append(notes, note)
+			}
 		}
 	}
 	return changes, notes, nil
