@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -288,7 +289,7 @@ func (c *cli) fetchLayers(ctx context.Context, refs references) (s layers, err e
 		s, err = c.layersOf(ctx, refs, level)
 		return 0, err
 	})
-	return s, err
+	return s, cmp.Or(err, s.collision())
 }
 
 // printSources prints NAME=VALUE lines, each with its namespace in a comment.

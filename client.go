@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"iter"
 	"net/http"
@@ -114,36 +115,56 @@ type longPoll struct {
 
 var errUnchanged = errors.New("not modified")
 
-// pollSettings is getSettings for callers that retry on their own schedule. It makes one attempt,
-// which is a long poll unless poll is nil, and returns errUnchanged if that times out.
-func (c *apiClient) pollSettings(ctx context.Context, ref reference, level consistency, poll *longPoll) (namespaceData, error) {
-	req := newGetRequest(configPath(ref), "map", "")
-	req.setFlag(string(level), level != anyReplica)
-	if poll != nil {
-		req.query.Set("wait", poll.wait.String())
-		req.header.Set("Confman-Running", poll.report.header())
-		if poll.etag != "" {
-			req.header.Set("If-None-Match", poll.etag)
+// pollEntries reads the entries of a namespace for callers that retry on their own schedule. It
+// makes one attempt, which is a long poll unless poll is nil, and returns errUnchanged if that times
+// out. All entries belong to the revision that etag names.
+func (c *apiClient) pollEntries(ctx context.Context, ref reference, level consistency, poll *longPoll) (
+	entries map[string]typedValue, etag string, err error,
+) {
+	const maxRestarts = 10
+	for cursor, restarts := "", 0; restarts <= maxRestarts; poll = nil {
+		req := newGetRequest(configPath(ref), "limit", "10000")
+		req.setParam("cursor", cursor)
+		req.setFlag(string(level), level != anyReplica)
+		if poll != nil {
+			req.query.Set("wait", poll.wait.String())
+			req.header.Set("Confman-Running", poll.report.header())
+			if poll.etag != "" {
+				req.header.Set("If-None-Match", poll.etag)
+			}
+		}
+		resp, err := c.do(ctx, req)
+		if err != nil {
+			return nil, "", err
+		}
+		if resp.status == http.StatusNotModified && poll != nil {
+			return nil, "", errUnchanged
+		}
+		version := parseNamespaceVersion(resp.header)
+		if resp.status != http.StatusOK || !version.exists() {
+			return nil, "", unreachablef("%s returned status %d without an ETag; a proxy may be altering responses",
+				c.urls[0], resp.status)
+		}
+		page, err := decodeResponse[listPage[entry]](resp, nil)
+		if err != nil {
+			return nil, "", fmt.Errorf("parse the settings of %s: %w", ref, err)
+		}
+
+		next := page.Pagination.NextCursor
+		if cursor == "" {
+			entries, etag = map[string]typedValue{}, version.etag
+		} else if version.etag != etag || next == cursor {
+			cursor, restarts = "", restarts+1
+			continue
+		}
+		for _, e := range page.Items {
+			entries[e.Key] = typedValue{e.Value, e.Type}
+		}
+		if cursor = next; cursor == "" {
+			return entries, etag, nil
 		}
 	}
-	resp, err := c.do(ctx, req)
-	if errors.Is(err, errBadRequest) { // an older node only serves lines
-		req.query.Del("map")
-		req.query.Set("raw", "")
-		resp, err = c.do(ctx, req)
-	}
-	if err != nil {
-		return namespaceData{}, err
-	}
-	if resp.status == http.StatusNotModified && poll != nil {
-		return namespaceData{}, errUnchanged
-	}
-	version := parseNamespaceVersion(resp.header)
-	if resp.status != http.StatusOK || !version.exists() {
-		return namespaceData{}, unreachablef("%s returned status %d without an ETag; a proxy may be altering responses",
-			c.urls[0], resp.status)
-	}
-	return namespaceData{version, req.query.Has("map"), resp.body}, nil
+	return nil, "", unreachablef("%s keeps changing while its pages are read", ref)
 }
 
 // getVersion resolves a reference without transferring its settings.

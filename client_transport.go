@@ -40,7 +40,8 @@ type apiClient struct {
 	staleReads    bool   // a linearizable read has timed out, so later reads do not attempt one
 	skipQuorum    bool   // the user accepts data of any age in place of the latest
 
-	limits layerLimits // applied to every layer that is fetched or read from the cache
+	limits   layerLimits // applied to every layer that is fetched or read from the cache
+	delivery delivery    // likewise
 }
 
 const (

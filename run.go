@@ -1,6 +1,6 @@
 // This file implements "confman run", which starts a command with the settings of one or more
-// namespaces in its environment and supervises it. A service is restarted when its settings change,
-// and rolled back if it then fails. A job runs once.
+// namespaces in its environment or in files, and supervises it. A service is restarted when its
+// settings change, and rolled back if it then fails. A job runs once.
 //
 // The supervisor is meant to be transparent: signals, exit statuses, job control and systemd
 // notifications work as they do without it. The platform-specific parts are in run_linux.go and its
@@ -49,21 +49,25 @@ type runCmd struct {
 type runOptions struct {
 	once         bool           // the command is a job and ignores changes
 	isService    bool           // the command is a service and receives every change
-	reloadSignal syscall.Signal // if set, sent on a change instead of restarting
+	inPlace      bool           // the command is not restarted on a change
+	reloadSignal syscall.Signal // with inPlace, sent on a change; 0 for none
 	splay        time.Duration  // upper bound of the random delay before a restart
 	probation    time.Duration  // how long a service must stay up to count as running
 	killTimeout  time.Duration  // grace period between SIGTERM and SIGKILL
+	files        fileWriter
 }
 
 func (c *runCmd) register(f *flag.FlagSet) {
 	f.BoolVar(&c.options.once, "once", false, "treat the command as a job: run it once and ignore changes")
-	f.StringVar(&c.signal, "signal", "", "on a change, send this `signal`, such as HUP, instead of restarting")
+	f.StringVar(&c.signal, "signal", "", "on a change, send this `signal`, such as HUP or none, instead of restarting")
 	f.Var((*durationFlag)(&c.options.splay), "splay", "stagger the restarts of replicas by a random delay up to this `duration`")
 	c.options.probation = probationPeriod
 	f.Var((*durationFlag)(&c.options.probation), "healthy", "count a service as running once it has stayed up for this `duration` (default 10s)")
 	c.options.killTimeout = 10 * time.Second
 	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
 	c.limits.register(f)
+	c.delivery.register(f)
+	c.options.files.register(f)
 }
 
 // parse stops at the name of the child command, whose flags are its own.
@@ -75,7 +79,10 @@ func (c *runCmd) parse(args []string) ([]string, error) {
 }
 
 func (c *runCmd) check(args []string) (err error) {
-	if args[1] != "" && strings.Trim(args[1], typographicDashes) == "" {
+	if err := c.checkFileFlags(len(args) > 1); err != nil {
+		return err
+	}
+	if len(args) > 1 && args[1] != "" && strings.Trim(args[1], typographicDashes) == "" {
 		return fmt.Errorf("%s is a typographic dash; type --", args[1])
 	}
 	if len(args) > 3 && args[2] == "--" && validNamespace(args[1]) {
@@ -86,11 +93,11 @@ func (c *runCmd) check(args []string) (err error) {
 	if c.options.splay < 0 || c.options.probation < 0 || c.options.killTimeout < 0 {
 		return errors.New("-splay, -healthy and -kill must not be negative")
 	}
-	if c.signal != "" {
+	if c.signal != "" && !strings.EqualFold(c.signal, "none") {
 		s, ok := reloadSignals[strings.TrimPrefix(strings.ToUpper(c.signal), "SIG")]
 		if !ok {
-			names := strings.Join(slices.Sorted(maps.Keys(reloadSignals)), ", ")
-			return fmt.Errorf("-signal %s: must be %s", c.signal, cmp.Or(names, "omitted on this platform"))
+			names := append(slices.Sorted(maps.Keys(reloadSignals)), "none")
+			return fmt.Errorf("-signal %s: must be %s", c.signal, strings.Join(names, ", "))
 		}
 		c.options.reloadSignal = s
 	}
@@ -98,10 +105,39 @@ func (c *runCmd) check(args []string) (err error) {
 	if c.options.once && c.options.isService {
 		return errors.New("-once is for a job and cannot be combined with -splay, -signal or -healthy")
 	}
+	c.options.inPlace = c.signal != ""
+	if len(args) == 1 {
+		c.options.isService, c.options.inPlace, c.delivery.filesOnly = !c.options.once, true, true
+		if !c.hasFlag("healthy") { // there is no process that could fail
+			c.options.probation = 0
+		}
+	}
 	if c.refs, err = parseArgReferences(args[0], time.Now()); err != nil {
 		return err
 	}
 	return c.limits.check(c.refs)
+}
+
+// checkFileFlags rejects the flags that need -file, or that -file makes pointless.
+func (c *runCmd) checkFileFlags(hasCommand bool) error {
+	noSignal := strings.EqualFold(c.signal, "none")
+	switch {
+	case c.delivery.files == nil && !hasCommand:
+		return errTooFewArgs
+	case c.delivery.files == nil && noSignal:
+		return errors.New("-signal none needs -file, because the variables of a running program cannot change")
+	case c.delivery.files == nil:
+		return c.rejectFlags("without -file", "mode", "validate")
+	case c.hasFlag("validate") && strings.TrimSpace(c.options.files.validator) == "":
+		return errors.New("-validate is empty; is a shell variable unset?")
+	case !hasCommand && noSignal:
+		return c.rejectFlags("without a command", "env", "kill")
+	case !hasCommand:
+		return c.rejectFlags("without a command", "env", "kill", "signal")
+	case c.delivery.filesOnly:
+		return c.rejectFlags("with -file PATH, which replaces the variables", "env")
+	}
+	return nil
 }
 
 // run runs the command and exits the way it does. With -once, the command replaces this process.
@@ -119,37 +155,42 @@ func (c *runCmd) run(ctx context.Context, args []string) error {
 		id:            strconv.FormatUint(rand.Uint64(), 36),
 		changes:       make(chan layerChange),
 		signals:       make(chan os.Signal, 8),
+		ignored:       ignoredSignals(),
 	}
 	if err := s.chooseInitialSettings(); err != nil {
 		return err
 	}
 
 	isInit := os.Getpid() == 1 // a container's init process has to stay and reap orphans
-	if s.once && !isInit {
-		err := execCommand(newCommand(s.command, s.current.env()))
-		if !errors.Is(err, errors.ErrUnsupported) {
-			return reportStartError(s.command[0], err)
+	runtime.LockOSThread()     // a child is killed when the thread that started it exits; see setProcAttr
+	switch {
+	case len(s.command) == 0 && s.once:
+		err = s.installCurrent()
+	case len(s.command) == 0:
+		err = s.runSidecar(ctx)
+	case s.once && !isInit && runtime.GOOS != "windows":
+		if err = s.installCurrent(); err == nil {
+			err = reportStartError(s.command[0], execCommand(newCommand(s.command, s.current.commandEnv()), s.ignored))
 		}
+	default:
+		s.setUp(ctx)
+		err = s.run()
+		s.systemd.close()
 	}
-
-	s.setUp(ctx)
-	runtime.LockOSThread() // the child is killed when the thread that started it exits; see setProcAttr
-	err = s.run()
-	s.systemd.close()
 	if sig, ok := errors.AsType[signalError](err); ok {
 		return sig.reraise(isInit)
 	}
 	return err
 }
 
-// A supervisor runs a child process and keeps its environment up to date. Other goroutines use only
+// A supervisor runs a child process and keeps its settings up to date. Other goroutines use only
 // changes, reports, notices and the fields that never change.
 type supervisor struct {
 	runOptions
 	settingsState
 	client     *apiClient
 	namespaces references
-	command    []string
+	command    []string                        // empty for a sidecar
 	id         string                          // identifies this run in status reports
 	reports    atomic.Pointer[[]programReport] // current status, one per namespace
 	notices    noticeQueue
@@ -203,14 +244,13 @@ type layerChange struct {
 func (s *supervisor) chooseInitialSettings() error {
 	s.markCurrent()
 	err := s.latest.validate()
-	env := s.latest.env()
-	if len(env) == 0 || s.once {
+	if err == errNoSettings || s.once {
 		return err
 	}
 
 	if previous, cacheErr := s.client.readCache(s.namespaces, s.cacheKey()...); cacheErr == nil {
 		s.restarted = true
-		if previous.validate() == nil && !previous.sameEnv(s.latest) {
+		if previous.validate() == nil && !previous.sameOutput(s.latest) {
 			s.fallbacks = []layers{previous}
 		}
 	}
@@ -225,11 +265,15 @@ func (s *supervisor) chooseInitialSettings() error {
 
 // cacheKey distinguishes this service from others on the machine.
 func (s *supervisor) cacheKey() []string {
-	return append([]string{s.namespaces.String()}, s.command...)
+	key := append([]string{s.namespaces.String()}, s.command...)
+	for _, f := range s.client.delivery.files {
+		key = append(key, f.key, f.target())
+	}
+	return key
 }
 
-// setUp starts the namespace watchers and installs the signal handlers.
-func (s *supervisor) setUp(ctx context.Context) {
+// startWatching starts the namespace watchers.
+func (s *supervisor) startWatching(ctx context.Context) {
 	s.publishReports()
 	ctx, s.stopWatching = context.WithCancel(ctx)
 	for i, ref := range s.namespaces {
@@ -238,11 +282,14 @@ func (s *supervisor) setUp(ctx context.Context) {
 			go s.watch(ctx, &client, i, s.latest[i])
 		}
 	}
-
-	s.ignored = ignoredSignals()
-	signal.Notify(s.signals, forwardedSignals...)
 	// Writing a notice to a closed pipe must not kill the supervisor.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+}
+
+// setUp starts the namespace watchers and prepares for running a child.
+func (s *supervisor) setUp(ctx context.Context) {
+	s.startWatching(ctx)
+	signal.Notify(s.signals, forwardedSignals...)
 
 	s.sigchld = becomeSubreaper()
 	s.preexisting = descendants(0, nil)
@@ -284,7 +331,7 @@ func (s *supervisor) watch(ctx context.Context, client *apiClient, index int, la
 		if err != nil {
 			return // ctx has ended
 		}
-		if next.ETag != last.ETag || !maps.Equal(next.Values, last.Values) {
+		if next.ETag != last.ETag || !maps.Equal(next.Entries, last.Entries) {
 			last = next
 			for _, note := range last.notes {
 				s.notices.add("%s", note)
@@ -304,6 +351,9 @@ func (s *supervisor) watch(ctx context.Context, client *apiClient, index int, la
 func (s *supervisor) run() error {
 	for {
 		if err := s.pendingStopSignal(); err != nil {
+			return err
+		}
+		if err := s.installCurrent(); err != nil {
 			return err
 		}
 		err := s.start()
@@ -378,9 +428,7 @@ func (s *supervisor) reportEarlyExit() {
 // the supervisor to exit, it is returned as a signalError.
 func (s *supervisor) pendingStopSignal() error {
 	for len(s.signals) > 0 {
-		sig := <-s.signals
-		isStop := sig == syscall.SIGTERM || sig == syscall.SIGINT || sig == syscall.SIGQUIT
-		if isStop && !slices.Contains(s.ignored, sig) {
+		if sig := <-s.signals; slices.Contains(s.stopSignals(), sig) {
 			return signalError(sig.(syscall.Signal))
 		}
 	}
@@ -391,7 +439,7 @@ func (s *supervisor) pendingStopSignal() error {
 func (s *supervisor) start() error {
 	s.phase, s.stopSignal, s.killTimer, s.interruptTimer = phaseRunning, 0, nil, nil
 	s.startProbation()
-	cmd := newCommand(s.command, s.current.env())
+	cmd := newCommand(s.command, s.current.commandEnv())
 	started := s.systemd.prepare(cmd)
 	defer started()
 
@@ -413,10 +461,7 @@ func (s *supervisor) supervise() {
 		s.publishReports()
 		select {
 		case change := <-s.changes:
-			s.latest[change.index] = change.layer
-			s.scheduleUpdate()
-			s.publishReports()
-			close(change.done)
+			s.receive(change)
 		case <-s.updateTimer:
 			s.update()
 		case <-s.probationTimer:
@@ -445,11 +490,19 @@ func (s *supervisor) supervise() {
 	}
 }
 
+// receive takes in a change from a watcher.
+func (s *supervisor) receive(change layerChange) {
+	s.latest[change.index] = change.layer
+	s.scheduleUpdate()
+	s.publishReports()
+	close(change.done)
+}
+
 // scheduleUpdate arms the update timer. It fires once the splay has elapsed and nothing has changed
 // for a second.
 func (s *supervisor) scheduleUpdate() {
 	// The change has no effect if a later namespace overrides it, or if it undoes a rejected one.
-	if s.latest.sameEnv(s.current) {
+	if s.latest.sameOutput(s.current) {
 		s.markCurrent()
 		s.updateTimer = nil
 		return
@@ -461,10 +514,11 @@ func (s *supervisor) scheduleUpdate() {
 	s.updateTimer, s.updateAt = time.After(wait), time.Now().Add(wait)
 }
 
-// update restarts or signals the child for the latest settings, or reports why it does not.
+// update writes the files and restarts or signals the child for the latest settings, or reports why
+// it does not.
 func (s *supervisor) update() {
 	s.updateTimer = nil
-	if s.phase != phaseRunning || s.latest.sameEnv(s.attempted) {
+	if s.phase != phaseRunning || s.latest.sameOutput(s.attempted) {
 		return
 	}
 	if err := s.latest.validate(); err != nil {
@@ -472,7 +526,7 @@ func (s *supervisor) update() {
 		s.fail(s.latest.invalidReason)
 		return
 	}
-	if s.latest.sameEnv(s.current) { // a rollback has led to the same settings
+	if s.latest.sameOutput(s.current) { // a rollback has led to the same settings
 		s.markCurrent()
 		return
 	}
@@ -489,10 +543,19 @@ func (s *supervisor) update() {
 		s.updateTimer, s.updateAt = time.After(time.Second), time.Now().Add(s.probation)
 		return
 	}
-	if s.reloadSignal != 0 {
-		s.advance()
-		s.startProbation()
-		s.child.signal(s.reloadSignal)
+	// A service keeps running if its new files are rejected.
+	if err := s.files.install(s.latest, s.stopSignals()); err != nil {
+		if _, stopping := errors.AsType[signalError](err); !stopping {
+			s.notices.add("%v; keeping the current settings", err)
+			s.fail(func(int) string { return err.Error() })
+		}
+		if s.probationTimer == nil {
+			s.releaseRestartLock()
+		}
+		return
+	}
+	if s.inPlace {
+		s.reload()
 		return
 	}
 
@@ -505,6 +568,19 @@ func (s *supervisor) update() {
 	s.systemd.beginRestart()
 	s.killTimer = time.After(s.killTimeout)
 	s.child.signal(syscall.SIGTERM)
+}
+
+// reload switches to the latest settings without a restart.
+func (s *supervisor) reload() {
+	stale := changedNames(s.current.commandEnv(), s.latest.commandEnv())
+	if stale != nil && s.client.delivery.files != nil {
+		s.notices.add("the program gets these variables only at its next start: %s", shellJoin(stale))
+	}
+	s.advance()
+	s.startProbation()
+	if s.reloadSignal != 0 {
+		s.child.signal(s.reloadSignal)
+	}
 }
 
 // tryRestartLock reports whether the child may be restarted now. The splay staggers replicas on
@@ -529,6 +605,13 @@ func (s *supervisor) tryRestartLock() bool {
 	return true
 }
 
+func (s *supervisor) releaseRestartLock() {
+	if s.restartLock != nil {
+		s.restartLock.Close()
+		s.restartLock = nil
+	}
+}
+
 func (s *supervisor) startProbation() {
 	s.signalled = false
 	s.probationTimer, s.probationEnd = time.After(s.probation), time.Now().Add(s.probation)
@@ -542,10 +625,7 @@ func (s *supervisor) passProbation() {
 		return
 	}
 	s.fallbacks = nil
-	if s.restartLock != nil {
-		s.restartLock.Close()
-		s.restartLock = nil
-	}
+	s.releaseRestartLock()
 	if s.isService || s.restarted {
 		// An unwritable cache was reported when the settings were fetched.
 		s.client.writeCache(s.namespaces, s.current, s.cacheKey()...)
@@ -603,7 +683,7 @@ func (s *supervisor) flushNotices() {
 
 // warnDeferredChange warns, once per change, that a job is running with outdated settings.
 func (s *supervisor) warnDeferredChange() {
-	if s.deferredChange && !s.latest.sameEnv(s.current) {
+	if s.deferredChange && !s.latest.sameOutput(s.current) {
 		warnf("%s changed, but the program %s and will not be restarted; use -splay 0s to restart it on every change",
 			s.latest.describeChange(s.current, s.namespaces), s.detector.reason)
 	}
@@ -626,7 +706,7 @@ func (s *supervisor) publishReports() {
 
 // newReports returns the current status, one report per namespace.
 func (s *supervisor) newReports() (reports []programReport) {
-	report := programReport{ID: s.id, Name: reportName(s.command[0]), Since: time.Now().UTC().Truncate(time.Second)}
+	report := programReport{ID: s.id, Name: s.reportName(), Since: time.Now().UTC().Truncate(time.Second)}
 	switch {
 	case s.detector.isJob():
 		report.State = stateNextStart
@@ -638,7 +718,7 @@ func (s *supervisor) newReports() (reports []programReport) {
 		report.State = stateFailed
 	case s.probationTimer != nil:
 		report.State, report.Until = stateStarting, new(s.probationEnd.UTC().Truncate(time.Millisecond))
-	case s.child == nil:
+	case s.probationEnd.IsZero(): // nothing has started yet
 		report.State = stateStarting
 	default:
 		report.State = stateRunning
@@ -679,8 +759,15 @@ func (r programReport) pollTimeout() time.Duration {
 	return min(max(d, time.Second), longPollWait)
 }
 
-// reportName returns the display name of a command on this host, such as api@srv3.
-func reportName(command string) string {
+// reportName returns the display name of the command on this host, such as api@srv3. A sidecar is
+// named after its first file.
+func (s *supervisor) reportName() string {
+	var command string
+	if len(s.command) > 0 {
+		command = s.command[0]
+	} else {
+		command = s.client.delivery.files[0].path
+	}
 	host, _ := os.Hostname()
 	host, _, _ = strings.Cut(host, ".")
 	return singleLine(filepath.Base(command), 60) + "@" + singleLine(cmp.Or(host, "unknown"), 60)
@@ -728,7 +815,7 @@ func (s *settingsState) rollBack() {
 func (s *settingsState) fail(reason func(index int) string) {
 	s.failures = make([]string, len(s.latest))
 	for i := range s.latest {
-		if !s.latest[i : i+1].sameEnv(s.current[i : i+1]) {
+		if !s.latest[i : i+1].sameOutput(s.current[i : i+1]) {
 			s.failures[i] = reason(i)
 		}
 	}
@@ -778,11 +865,17 @@ func newCommand(command []string, env map[string]string) *exec.Cmd {
 		cmd.Err = nil
 	}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.Env = os.Environ()
-	for name, value := range env {
-		cmd.Env = append(cmd.Env, name+"="+value)
-	}
+	cmd.Env = environWith(env)
 	return cmd
+}
+
+// environWith returns the environment of this process, plus env.
+func environWith(env map[string]string) []string {
+	environ := os.Environ()
+	for name, value := range env {
+		environ = append(environ, name+"="+value)
+	}
+	return environ
 }
 
 // lookPathIn searches the directories in path for command. It returns command if there is no match.

@@ -1,5 +1,5 @@
-// This file fetches the settings of namespaces as environment variables, and caches them on disk so
-// that "confman run" can start a program when no node is reachable. It also implements -allow.
+// This file fetches the settings of namespaces as layers, and caches them on disk so that
+// "confman run" can start a program when no node is reachable. It also implements -allow.
 
 package main
 
@@ -22,16 +22,24 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// A layer holds the settings of one namespace, keyed by environment variable name. Its JSON
-// encoding is the format of a cache file.
+// A layer holds the settings of one namespace. Its JSON encoding is the format of a cache file, in
+// which secrets stay encrypted. Older versions read and write no entries.
 type layer struct {
-	Values    map[string]string `json:"values"` // as stored, so secrets are encrypted
-	ETag      string            `json:"etag"`   // empty if the namespace was deleted
-	At        time.Time         `json:"at"`     // when it was fetched
-	ns        string            // empty if the layer came from the cache
-	notes     []string          // warnings about its keys
-	allowed   allowlist         // see limit
-	decrypted map[string]string // what the child receives; set by decrypt
+	Values  map[string]string     `json:"values"`           // by variable name; see prepareLayer
+	Entries map[string]typedValue `json:"entries,omitzero"` // by key; nil only in an older cache
+	ETag    string                `json:"etag"`             // empty if the namespace was deleted
+	At      time.Time             `json:"at"`               // when it was fetched
+
+	// Set by prepareLayer.
+	ns        string
+	delivery  delivery
+	allowed   allowlist
+	notes     []string // warnings about its keys
+	collision error    // set if Values lacks a variable because several keys map to it
+
+	// What the layer supplies to the application. Set by decrypt.
+	decrypted map[string]string     // by variable name
+	keys      map[string]typedValue // by key, for -file and -env
 }
 
 // layers holds the settings of several namespaces. Later ones take precedence.
@@ -55,8 +63,7 @@ func (c *apiClient) initialLayers(ctx context.Context, namespaces references) (l
 		}
 		oldest := slices.MinFunc(cached, func(a, b layer) int { return a.At.Compare(b.At) })
 		warnf("%v; starting with cached settings from %s", err, formatAge(time.Since(oldest.At)))
-		for i, l := range cached {
-			printNotes(foreignSecretNotes(namespaces[i].ns, l.Values))
+		for _, l := range cached {
 			printNotes(l.notes)
 		}
 		return cached, nil
@@ -104,7 +111,7 @@ func (c *apiClient) fetchLayer(ctx context.Context, ref reference, level consist
 	if isNotFound(err) {
 		return l, fmt.Errorf(`namespace %[1]s not found; check the spelling, or create it with "confman set %[1]s NAME=VALUE"`, ref)
 	}
-	return layer{At: time.Now()}, err
+	return c.prepareLayer(ref, layer{Entries: map[string]typedValue{}, At: time.Now()}), err
 }
 
 // pollLayer sends a status report and waits for the namespace to differ from old. It returns old if
@@ -121,36 +128,56 @@ func (c *apiClient) pollLayer(ctx context.Context, ref reference, old layer, rep
 	return l, err
 }
 
-// readLayer makes one attempt to read a namespace as environment variables.
+// readLayer makes one attempt to read a namespace.
 func (c *apiClient) readLayer(ctx context.Context, ref reference, level consistency, poll *longPoll) (layer, error) {
-	data, err := c.pollSettings(ctx, ref, level, poll)
+	entries, etag, err := c.pollEntries(ctx, ref, level, poll)
 	if err != nil {
 		return layer{}, err
 	}
-	l := layer{ETag: data.version.etag, At: time.Now(), ns: ref.ns}
-	if l.Values, err = data.values(); err != nil {
-		return layer{}, fmt.Errorf("parse the settings of %s: %w", ref, err)
+	return c.prepareLayer(ref, layer{Entries: entries, ETag: etag, At: time.Now()}), nil
+}
+
+// prepareLayer completes a layer that was fetched or read from the cache. It sets Values to the
+// variables that the delivery needs, whether or not the allowlist lets the layer supply them.
+func (c *apiClient) prepareLayer(ref reference, l layer) layer {
+	l.ns, l.delivery, l.allowed = ref.ns, c.delivery, c.limits[ref.ns]
+	stored := l.storedValues()
+	if l.Entries != nil {
+		values := maps.Clone(stored)
+		maps.DeleteFunc(values, func(key, _ string) bool { return !l.delivery.usesVariableNames() || l.delivery.hasOwnFile(key) })
+		l.allowed.dropCollisions(values)
+		l.Values, l.notes, l.collision = settingsToEnv(ref, values)
 	}
-	foreign := foreignSecretNotes(ref.ns, l.Values)
-	if data.isMap { // the .env format already uses variable names
-		c.limits[ref.ns].dropCollisions(l.Values)
-		l.Values, l.notes, err = settingsToEnv(ref, l.Values)
+	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, stored))
+	return l
+}
+
+// storedValues returns all values by key, or by variable name if they came from an older cache.
+func (l layer) storedValues() map[string]string {
+	if l.Entries == nil {
+		return l.Values
 	}
-	l.limit(ref, c.limits[ref.ns])
-	l.notes = append(l.notes, foreign...)
-	return l, err
+	values := map[string]string{}
+	for key, v := range l.Entries {
+		values[key] = v.Value
+	}
+	return values
 }
 
 // settingsToEnv converts settings to environment variables. Each key is exported under its
-// normalized name, and also verbatim if that is a valid name, so http_proxy sets HTTP_PROXY too.
+// normalized name, and also verbatim if that is a valid name, so http_proxy sets HTTP_PROXY too. If
+// keys collide on a name, it returns the other variables and an error.
 func settingsToEnv(ref reference, values map[string]string) (env map[string]string, notes []string, err error) {
-	names := newKeySet(maps.Keys(values)).names
-	if err := names.check(); err != nil {
-		return nil, nil, errors.New(asProblem(err).detail)
+	names := newKeySet(slices.Values(slices.Sorted(maps.Keys(values)))).names // sorted for a stable error
+	if err = names.check(); err != nil {
+		err = errors.New(asProblem(err).detail)
 	}
 
 	env = map[string]string{}
 	for name, key := range names.keys {
+		if _, collides := names.collisions[name]; collides {
+			continue
+		}
 		if isProtectedVariable(name) && key != name {
 			notes = append(notes, fmt.Sprintf("%s: key %s does not override %s; to override it, rename the key to %[3]s", ref, key, name))
 			continue
@@ -162,7 +189,7 @@ func settingsToEnv(ref reference, values map[string]string) (env map[string]stri
 			env[key] = value
 		}
 	}
-	return env, notes, nil
+	return env, notes, err
 }
 
 // isProtectedVariable reports whether overriding a variable by accident would break most programs.
@@ -184,6 +211,20 @@ func (l layer) decrypt() layer {
 		l.decrypted[name] = value
 	}
 	delete(l.decrypted, recipientsKey)
+
+	l.keys = map[string]typedValue{}
+	for key, v := range l.Entries {
+		isNeeded := key != recipientsKey && (l.delivery.dotnet || l.delivery.writes(key))
+		if !isNeeded || !l.suppliesKey(key) {
+			continue
+		}
+		if isEncrypted(v.Value) {
+			if plaintext, typ, err := decryptWithType(v.Value); err == nil {
+				v = typedValue{plaintext, typ}
+			}
+		}
+		l.keys[key] = v
+	}
 	return l
 }
 
@@ -206,7 +247,15 @@ func (ls layers) env() map[string]string {
 	return env
 }
 
-func (ls layers) sameEnv(other layers) bool { return maps.Equal(ls.env(), other.env()) }
+// collision returns an error if env lacks a variable because several keys of a layer map to it.
+func (ls layers) collision() error {
+	for _, l := range ls {
+		if l.collision != nil {
+			return l.collision
+		}
+	}
+	return nil
+}
 
 // last returns the index of the layer that provides a variable.
 func (ls layers) last(name string) int {
@@ -218,38 +267,16 @@ func (ls layers) last(name string) int {
 	return 0
 }
 
-// validate returns an error if a process cannot be started with these settings.
-func (ls layers) validate() error { return ls.validateEnv(ls.env()) }
-
-// invalidReason explains why validate fails, without revealing anything about the layers other than
-// the one at index.
-func (ls layers) invalidReason(index int) string {
-	env := ls.env()
-	if len(env) > 0 {
-		maps.DeleteFunc(env, func(name, _ string) bool { return ls.last(name) != index })
-		if len(env) == 0 || ls.validateEnv(env) == nil {
-			return "the settings are invalid in combination with another layer"
-		}
-	}
-	return ls.validateEnv(env).Error()
-}
-
-// validateEnv is like validate for env, which is all or part of ls.env().
-func (ls layers) validateEnv(env map[string]string) error {
-	if len(env) == 0 {
-		return errors.New(`refusing to start a program with no settings; add one with "confman set"`)
-	}
+// validateEnv returns an error if a process cannot be started with these variables.
+func validateEnv(env map[string]string) error {
 	total := len(strings.Join(os.Environ(), " "))
 	largest := ""
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		value := env[name]
-		if isEncrypted(value) {
-			return ls.decryptionError(env)
-		}
 		size := len(name) + len(value)
 		total += size + 10 // "=", NUL and a pointer
 		if size > maxVariableSize {
-			return fmt.Errorf(`%s is too large for an environment variable (%d bytes, limit %d); write it to a file with "confman get"`,
+			return fmt.Errorf(`%s is too large for an environment variable (%d bytes, limit %d); write it to a file with -file KEY=PATH`,
 				name, len(value), maxVariableSize)
 		}
 		if strings.Contains(value, "\x00") {
@@ -266,7 +293,7 @@ func (ls layers) validateEnv(env map[string]string) error {
 	return nil
 }
 
-// decryptionError explains why the secrets in env are still encrypted.
+// decryptionError returns an error if any secrets in env are still encrypted.
 func (ls layers) decryptionError(env map[string]string) error {
 	errs := decryptErrors{}
 	for name, value := range env {
@@ -274,13 +301,15 @@ func (ls layers) decryptionError(env map[string]string) error {
 			continue
 		}
 		l := ls[ls.last(name)]
-		_, err := decryptSecret(l.Values[name])
-		if err == nil {
-			err = errors.New("the value is encrypted twice; set it again")
-		}
-		errs.add(name, withShareHint(cmp.Or(l.ns, "NS"), err))
+		errs.add(name, l.whyEncrypted(l.Values[name]))
 	}
 	return errs.err()
+}
+
+// whyEncrypted explains why decrypt did not turn one of the layer's secrets into plaintext.
+func (l layer) whyEncrypted(secret string) error {
+	_, err := decryptSecret(secret)
+	return withShareHint(l.ns, cmp.Or(err, errors.New("the value is encrypted twice; set it again")))
 }
 
 // describeChange summarizes the difference from earlier, as in "web@35 (LOG_LEVEL, PORT)".
@@ -295,12 +324,13 @@ func (ls layers) describeChange(earlier layers, namespaces references) string {
 			changed = append(changed, fmt.Sprintf("%s@%d", ref, ls[i].revision()))
 		}
 	}
-	names := changedNames(earlier.env(), ls.env())
+	before, after := earlier.output(), ls.output()
+	names := append(changedNames(before.env, after.env), changedNames(before.keys, after.keys)...)
 	return fmt.Sprintf("%s (%s)", strings.Join(changed, ", "), truncate(strings.Join(names, ", "), 200))
 }
 
-// changedNames returns the sorted names of the variables that were added, changed or removed.
-func changedNames(before, after map[string]string) (names []string) {
+// changedNames returns the sorted names that were added, changed or removed.
+func changedNames[V comparable](before, after map[string]V) (names []string) {
 	for name, value := range after {
 		if old, ok := before[name]; !ok || old != value {
 			names = append(names, name)
@@ -351,8 +381,7 @@ func (c *apiClient) readCache(namespaces references, service ...string) (ls laye
 		if err := json.Unmarshal(data, &l); err != nil {
 			return nil, err
 		}
-		l.limit(ref, c.limits[ref.ns])
-		ls = append(ls, l.decrypt())
+		ls = append(ls, c.prepareLayer(ref, l).decrypt())
 	}
 	return ls, nil
 }
@@ -368,7 +397,11 @@ func (c *apiClient) writeCache(namespaces references, ls layers, service ...stri
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			return err
 		}
-		if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, ls[i]) }); err != nil {
+		l := ls[i]
+		if l.Entries != nil { // an older version needs every variable, whatever this process uses
+			l.Values, _, _ = settingsToEnv(ref, l.storedValues())
+		}
+		if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, l) }); err != nil {
 			return err
 		}
 	}
@@ -454,6 +487,16 @@ func (l layer) supplies(name string) bool {
 	return ok && (l.allowed == nil || l.allowed.allows(name) && !isEncrypted(value))
 }
 
+// allowsKey reports whether the list allows a key, which it does if it allows the key's variable.
+func (a allowlist) allowsKey(key string) bool {
+	return a.allows(envName(key)) || slices.Contains(a, key)
+}
+
+// suppliesKey is like supplies for one of the layer's keys.
+func (l layer) suppliesKey(key string) bool {
+	return l.allowed == nil || l.allowed.allowsKey(key) && !isEncrypted(l.Entries[key].Value)
+}
+
 // supplied returns the variables that the layer may supply, with secrets still encrypted.
 func (l layer) supplied() map[string]string {
 	values := maps.Clone(l.Values)
@@ -461,27 +504,31 @@ func (l layer) supplied() map[string]string {
 	return values
 }
 
-// limit applies an allowlist to a layer, and adds a note about the settings that it ignores. Values
-// stays complete, because processes with different limits share the cache.
-func (l *layer) limit(ref reference, allowed allowlist) {
-	l.allowed = allowed
+// ignoredNotes describes the settings that the layer's allowlist excludes.
+func (l layer) ignoredNotes(ref reference) (notes []string) {
+	values, supplies, allows := l.Values, l.supplies, l.allowed.allows
+	if l.delivery.needsKeys() {
+		values, supplies, allows = l.storedValues(), l.suppliesKey, l.allowed.allowsKey
+	}
 	var names, secrets []string
-	for _, name := range slices.Sorted(maps.Keys(l.Values)) {
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		twin, hasTwin := values[envName(name)]
 		switch {
-		case l.supplies(name), name == recipientsKey:
-		case allowed.allows(name):
+		case supplies(name), name == recipientsKey:
+		case allows(name):
 			secrets = append(secrets, name)
-		case l.Values[envName(name)] == l.Values[name] && envName(name) != name: // a key's second spelling
+		case hasTwin && twin == values[name] && envName(name) != name: // a key's second spelling
 		default:
 			names = append(names, name)
 		}
 	}
 	if names != nil {
-		l.notes = append(l.notes, fmt.Sprintf("%s: ignoring names that -allow does not list: %s", ref, shellJoin(names)))
+		notes = append(notes, fmt.Sprintf("%s: ignoring names that -allow does not list: %s", ref, shellJoin(names)))
 	}
 	if secrets != nil {
-		l.notes = append(l.notes, fmt.Sprintf("%s: ignoring secrets, which -allow excludes: %s", ref, shellJoin(secrets)))
+		notes = append(notes, fmt.Sprintf("%s: ignoring secrets, which -allow excludes: %s", ref, shellJoin(secrets)))
 	}
+	return notes
 }
 
 // dropCollisions removes the keys that collide on a variable that is not allowed anyway, so that

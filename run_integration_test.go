@@ -1187,3 +1187,68 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 		t.Errorf("got status %d, stdout %q, stderr %q; want 3, bad and no warning", code, out, stderr)
 	}
 }
+
+// TestRunNginx follows the manual's recipe with a real nginx.
+func TestRunNginx(t *testing.T) {
+	t.Parallel()
+	nginx := requireTool(t, "nginx")
+	n, ns, dir := sharedNode(t), "run-nginx", t.TempDir()
+	addr := fmt.Sprint("127.0.0.1:", freePort(t))
+	s := newShell(t, adminKey, n)
+	edit := func(directive string) string {
+		config := fmt.Sprintf(`pid %[1]s/pid; error_log stderr; events {}
+			http {
+				access_log off; client_body_temp_path %[1]s/b; proxy_temp_path %[1]s/p;
+				fastcgi_temp_path %[1]s/f; uwsgi_temp_path %[1]s/u; scgi_temp_path %[1]s/s;
+				server { listen %s; keepalive_timeout 0; %s; }
+			}`, dir, addr, directive)
+		writeFile(t, filepath.Join(s.dir, "nginx.conf"), config)
+		return config
+	}
+	waitForBody := func(want string) {
+		t.Helper()
+		eventually(t, waitTimeout, func() error {
+			if got := fetchLevel(addr); got != want {
+				return fmt.Errorf("nginx serves %q, want %q", got, want)
+			}
+			return nil
+		})
+	}
+
+	edit("return 200 one")
+	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf")
+	path := filepath.Join(dir, "nginx.conf")
+	svc := s.startService("-file", "nginx.conf="+path, "-validate", shellQuote(nginx)+" -t -c "+path, "-signal", "HUP", "-healthy", "1s",
+		ns, "--", nginx, "-c", path, "-g", "daemon off;")
+	waitForBody("one")
+	n.waitForState(t, ns, stateRunning)
+	master := text(t, filepath.Join(dir, "pid"))
+
+	good := edit("return 200 two")
+	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf", "-wait", "1m")
+	waitForBody("two")
+
+	edit("retrun 200 three")
+	s.mustFailRollout("-validate failed", "set", ns, "-f", "nginx.conf=nginx.conf")
+	svc.waitForStderr(`unknown directive "retrun"`)
+	if text(t, path) != good || fetchLevel(addr) != "two" || text(t, filepath.Join(dir, "pid")) != master {
+		t.Errorf("after a bad file: want the same nginx with the previous file, got %s", text(t, path))
+	}
+	svc.stop(0)
+}
+
+// TestRunFileOffline checks that files come from the cache when no server responds, even if the
+// process that filled it used only variables.
+func TestRunFileOffline(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-file-offline"
+	n.patch(t, ns, `{"db/pool":5}`)
+	r := newRelay(t, n)
+	s := newShell(t, adminKey, &node{url: r.url})
+	s.mustRun("run", ns, "--", "true")
+	r.isOpen.Store(false)
+	svc := s.startService("-once", "-file", "app.yml", ns)
+	svc.waitForExit(0)
+	svc.waitForStderr("starting with cached settings")
+	svc.checkFile("app.yml", "db:\n  pool: 5\n")
+}

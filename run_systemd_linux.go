@@ -387,6 +387,6 @@ func init() {
 			os.Setenv(name, strconv.Itoa(os.Getpid()))
 		}
 	}
-	err := execCommand(&exec.Cmd{Path: os.Args[1], Args: os.Args[2:]})
+	err := execCommand(&exec.Cmd{Path: os.Args[1], Args: os.Args[2:]}, ignoredSignals())
 	os.Exit(int(reportStartError(os.Args[1], err)))
 }

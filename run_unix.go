@@ -62,16 +62,27 @@ func ignoredSignals() (ignored []os.Signal) {
 	return ignored
 }
 
-// execCommand replaces this process with cmd. It returns only on failure.
-func execCommand(cmd *exec.Cmd) error {
+// execCommand replaces this process with cmd, which inherits the ignored signals. It returns only on
+// failure.
+func execCommand(cmd *exec.Cmd, ignored []os.Signal) error {
 	if cmd.Err != nil {
 		return cmd.Err
 	}
-	if ignored := ignoredSignals(); len(ignored) > 0 {
+	if len(ignored) > 0 {
 		signal.Ignore(ignored...)
 	}
 	return syscall.Exec(cmd.Path, cmd.Args, cmd.Environ())
 }
+
+// shellCommand returns a command that runs a command line, in a process group of its own.
+func shellCommand(line string) *exec.Cmd {
+	cmd := exec.Command("/bin/sh", "-c", line)
+	setProcAttr(cmd, true)
+	return cmd
+}
+
+// killShell kills a command from shellCommand, and whatever it has started.
+func killShell(cmd *exec.Cmd) { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 
 // signal signals the child alone. As without a supervisor, notifying its own children is its job.
 func (c *child) signal(sig syscall.Signal) { c.cmd.Process.Signal(sig) }

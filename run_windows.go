@@ -29,7 +29,15 @@ var (
 func ignoredSignals() []os.Signal { return nil }
 
 // execCommand fails because Windows has no exec. The supervisor waits for the child instead.
-func execCommand(*exec.Cmd) error { return errors.ErrUnsupported }
+func execCommand(*exec.Cmd, []os.Signal) error { return errors.ErrUnsupported }
+
+func shellCommand(line string) *exec.Cmd {
+	cmd := exec.Command("cmd")
+	cmd.SysProcAttr = &syscall.SysProcAttr{CmdLine: `cmd /S /C "` + line + `"`}
+	return cmd
+}
+
+func killShell(cmd *exec.Cmd) { (&child{cmd: cmd}).signal(syscall.SIGKILL) }
 
 func raise(syscall.Signal) {}
 

@@ -1,0 +1,249 @@
+// This file keeps the files of "confman run -file" up to date, checks them with -validate, and
+// implements the sidecar mode, which has no command.
+
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+// validateTimeout limits the command of -validate.
+const validateTimeout = time.Minute
+
+// A fileWriter writes and validates the files of a delivery.
+type fileWriter struct {
+	mode      fs.FileMode // of new files
+	validator string      // a shell command line, or empty
+	validated layers      // the settings that the validator accepted last
+}
+
+func (w *fileWriter) register(f *flag.FlagSet) {
+	w.mode = 0o600
+	f.Func("mode", "give new files these `permissions` (default 0600)", func(text string) error {
+		mode, err := strconv.ParseUint(text, 8, 9)
+		if err != nil || mode&0o400 == 0 {
+			return errors.New("expected octal permissions that let the owner read, such as 0640")
+		}
+		w.mode = fs.FileMode(mode)
+		return nil
+	})
+	f.StringVar(&w.validator, "validate", "", "run this shell `command` after writing files, and restore them if it fails")
+}
+
+// An installError reports that files could not be written, or that the validator rejected them. It
+// names no setting, so it may appear in any layer's report.
+type installError struct{ error }
+
+// install writes and validates the files for valid settings. If that fails, the files are as they
+// were. It returns a signalError if one of stopSignals interrupts it.
+func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
+	files := ls[0].delivery.files
+	if files == nil {
+		return nil
+	}
+	contents, err := ls.render()
+	if err != nil {
+		return err
+	}
+	stop := make(chan os.Signal, 1)
+	signal.Notify(stop, stopSignals...)
+	defer signal.Stop(stop)
+
+	replaced, err := w.replaceAll(files, contents)
+	isValidated := len(replaced) == 0 && w.validated != nil && w.validated.sameOutput(ls)
+	if err == nil && w.validator != "" && !isValidated {
+		err = w.runValidator(ls.commandEnv(), stop)
+	}
+	if err == nil {
+		w.validated = slices.Clone(ls)
+		select {
+		case sig := <-stop:
+			err = signalError(sig.(syscall.Signal))
+		default:
+			return nil
+		}
+	}
+
+	for _, r := range replaced {
+		if err := w.restore(r); err != nil {
+			warnf("cannot restore %s: %v", r.path, err)
+		}
+	}
+	if _, interrupted := errors.AsType[signalError](err); interrupted {
+		return err
+	}
+	return installError{err}
+}
+
+// A replacement is a file whose contents change.
+type replacement struct {
+	path    string // with symbolic links resolved
+	staged  string // the temporary file that holds the new contents
+	existed bool
+	old     []byte
+}
+
+// replaceAll stages every file that changes, and only then renames them. It returns those that it
+// has replaced, even with an error.
+func (w *fileWriter) replaceAll(files []managedFile, contents [][]byte) ([]replacement, error) {
+	var all []replacement
+	for i, f := range files {
+		r, err := w.stage(f.target(), contents[i])
+		if err != nil {
+			return nil, fmt.Errorf("cannot write %s: %w", f.path, withoutPath(err))
+		}
+		if r.staged != "" {
+			defer os.Remove(r.staged) // unless it has been renamed
+			all = append(all, r)
+		}
+	}
+	for i, r := range all {
+		if err := os.Rename(r.staged, r.path); err != nil {
+			return all[:i], fmt.Errorf("cannot replace %s: %w", r.path, withoutPath(err))
+		}
+	}
+	return all, nil
+}
+
+// stage writes data to a temporary file next to path, with the owner and permissions of the
+// existing file. It stages nothing if that file already holds data.
+func (w *fileWriter) stage(path string, data []byte) (r replacement, err error) {
+	r.path = path
+	info, err := os.Stat(path)
+	if r.existed = err == nil; !r.existed && !errors.Is(err, fs.ErrNotExist) {
+		return r, err
+	}
+	if r.existed && info.Mode().IsRegular() {
+		if r.old, err = os.ReadFile(path); err != nil || bytes.Equal(r.old, data) {
+			return r, err
+		}
+	}
+	if r.existed {
+		err := checkReplaceable(path, info)
+		readOnlyByRequest := errors.Is(err, fs.ErrPermission) && info.Mode() == w.mode // as with -mode 0400
+		if err != nil && !readOnlyByRequest {
+			return r, err
+		}
+	}
+
+	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+	if errors.Is(err, fs.ErrNotExist) {
+		return r, errors.New("its directory does not exist")
+	}
+	if err != nil {
+		return r, err
+	}
+	if r.existed {
+		err = copyPermissions(tmp, path, info)
+	} else {
+		err = tmp.Chmod(w.mode)
+	}
+	if err == nil {
+		_, err = tmp.Write(data)
+	}
+	if err = cmp.Or(err, tmp.Sync(), tmp.Close()); err != nil {
+		os.Remove(tmp.Name())
+		return r, err
+	}
+	r.staged = tmp.Name()
+	return r, nil
+}
+
+// restore undoes a replacement.
+func (w *fileWriter) restore(r replacement) error {
+	if !r.existed {
+		return os.Remove(r.path)
+	}
+	_, err := w.replaceAll([]managedFile{{path: r.path}}, [][]byte{r.old})
+	return err
+}
+
+// withoutPath returns the cause of a file error, which may name a temporary file.
+func withoutPath(err error) error { return cmp.Or(errors.Unwrap(err), err) }
+
+// runValidator runs the command of -validate. Its output goes only to stderr, because it may quote
+// a secret.
+func (w *fileWriter) runValidator(env map[string]string, stop <-chan os.Signal) error {
+	cmd := shellCommand(w.validator)
+	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stderr, os.Stderr, environWith(env)
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("cannot run -validate: %w", err)
+	}
+	exited := make(chan error)
+	go func() { exited <- cmd.Wait() }()
+
+	var err error
+	select {
+	case err := <-exited:
+		if err != nil {
+			return fmt.Errorf("-validate failed: %w", err)
+		}
+		return nil
+	case <-time.After(validateTimeout):
+		err = fmt.Errorf("-validate did not finish within %v", validateTimeout)
+	case sig := <-stop:
+		err = signalError(sig.(syscall.Signal))
+	}
+	killShell(cmd)
+	<-exited
+	return err
+}
+
+// stopSignals returns the signals that ask the supervisor to exit.
+func (s *supervisor) stopSignals() []os.Signal {
+	all := []os.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT}
+	return slices.DeleteFunc(all, func(sig os.Signal) bool { return slices.Contains(s.ignored, sig) })
+}
+
+// installCurrent installs the files before a start. If that fails, it falls back to earlier
+// settings while there are any.
+func (s *supervisor) installCurrent() error {
+	for {
+		err := s.files.install(s.current, s.stopSignals())
+		if _, ok := errors.AsType[installError](err); !ok || len(s.fallbacks) == 0 {
+			return err
+		}
+		warnf("%v; using the previous settings until the next change", err)
+		s.rollBack()
+		s.fail(func(int) string { return err.Error() })
+	}
+}
+
+// runSidecar maintains the files until it is asked to exit.
+func (s *supervisor) runSidecar(ctx context.Context) error {
+	signal.Notify(s.signals, s.stopSignals()...)
+	s.startWatching(ctx)
+	if err := s.installCurrent(); err != nil {
+		if _, stopped := errors.AsType[signalError](err); stopped {
+			return nil
+		}
+		return err
+	}
+	s.startProbation()
+	for {
+		s.publishReports()
+		select {
+		case change := <-s.changes:
+			s.receive(change)
+		case <-s.updateTimer:
+			s.update()
+		case <-s.probationTimer:
+			s.passProbation()
+		case <-s.signals:
+			return nil
+		}
+	}
+}

@@ -1,0 +1,195 @@
+// Tests of "confman run -file" that need a running service, or a cache. The others are in
+// testdata/script/run_file.txtar.
+
+package main
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// checkFile expects a file in the service's directory to hold want.
+func (svc *service) checkFile(name, want string) {
+	svc.tb.Helper()
+	if got, err := os.ReadFile(filepath.Join(svc.cmd.Dir, name)); string(got) != want {
+		svc.tb.Errorf("%s holds %q (%v), want %q", name, got, err, want)
+	}
+}
+
+// mustFailRollout runs a command with -wait, which must fail with the phrase.
+func (s *shell) mustFailRollout(phrase string, args ...string) {
+	s.tb.Helper()
+	if code, _, stderr := s.run("", append(args, "-wait", "1m")...); code != 1 || !strings.Contains(stderr, phrase) {
+		s.tb.Errorf("%q: got status %d, stderr %q; want 1 and %q", args, code, stderr, phrase)
+	}
+}
+
+func TestRunFileUpdates(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	// The child notes the file at its start and on SIGUSR1, and fails if it holds "bad".
+	const child = `look() { echo "$(cat conf)" >>notes; [ "$(cat conf)" != bad ] || exit 3; }; ` +
+		`trap look USR1; trap 'kill $!; exit 7' TERM; look; while :; do sleep 600 & wait; done`
+	start := func(t *testing.T, ns string, args ...string) (*shell, *service) {
+		t.Parallel()
+		n.patch(t, ns, `{"conf":"1","OTHER":"1"}`)
+		s := newShell(t, adminKey, n)
+		svc := s.startService(append([]string{"-file", "conf=conf", "-validate", "! grep invalid conf", ns}, args...)...)
+		return s, svc
+	}
+	checkNotes := func(svc *service, want ...string) {
+		svc.tb.Helper()
+		if got := svc.readNotes(); !slices.Equal(got, want) {
+			svc.tb.Errorf("the child saw %q, want %q", got, want)
+		}
+	}
+
+	for name, flags := range map[string][]string{"restart": nil, "signal": {"-signal", "USR1"}} {
+		t.Run(name, func(t *testing.T) {
+			ns := "file-" + name
+			_, svc := start(t, ns, append(flags, "-healthy", "1h", "--", "sh", "-c", child)...)
+			svc.waitForNote("1")
+			n.put(t, ns, "conf", "invalid")
+			if p := n.waitForState(t, ns, stateFailed); p.Reason != "-validate failed: exit status 1" {
+				t.Errorf("got reason %q, want the validator's status without its output", p.Reason)
+			}
+			svc.checkFile("conf", "1")
+
+			n.put(t, ns, "conf", "bad")
+			svc.waitForStderr("using the previous settings")
+			svc.waitForNote("1")
+			svc.stop(7)
+			svc.checkFile("conf", "1")
+			checkNotes(svc, "1", "bad", "1")
+		})
+	}
+	t.Run("signal none", func(t *testing.T) {
+		s, svc := start(t, "file-none", "-signal", "none", "-healthy", "0s", "--", "sh", "-c", child)
+		svc.waitForNote("1")
+		n.waitForState(t, "file-none", stateRunning)
+		s.mustRun("set", "file-none", "conf=2", "OTHER=2", "-wait", "1m")
+		svc.checkFile("conf", "2")
+		svc.waitForStderr("only at its next start: OTHER")
+		svc.stop(7)
+		checkNotes(svc, "1")
+	})
+	t.Run("sidecar", func(t *testing.T) {
+		s, svc := start(t, "file-sidecar")
+		n.waitForState(t, "file-sidecar", stateRunning)
+		s.mustFailRollout("conf@", "rm", "file-sidecar", "conf")
+		s.mustRun("set", "file-sidecar", "conf=2", "-wait", "1m")
+		svc.stop(0)
+		svc.checkFile("conf", "2")
+
+		// At the next start, it falls back to the settings that it last ran with.
+		n.put(t, "file-sidecar", "conf", "invalid")
+		os.Remove(filepath.Join(svc.cmd.Dir, "conf"))
+		again := s.prepareService(svc.cmd.Args[slices.Index(svc.cmd.Args, "run")+1:]...)
+		again.cmd.Dir = svc.cmd.Dir
+		again.start()
+		n.waitForState(t, "file-sidecar", stateFailed)
+		again.checkFile("conf", "2")
+	})
+	t.Run("unwritable", func(t *testing.T) {
+		s, svc := start(t, "file-unwritable", "-file", "OTHER=other")
+		n.waitForState(t, "file-unwritable", stateRunning)
+		other := filepath.Join(svc.cmd.Dir, "other")
+		os.Remove(other)
+		os.Mkdir(other, 0o700)
+		s.mustFailRollout("cannot write other", "set", "file-unwritable", "conf=2")
+		svc.checkFile("conf", "1")
+	})
+	t.Run("stopped while validating", func(t *testing.T) {
+		_, svc := start(t, "file-stopped", "-validate", "grep -q 1 conf || { echo hangs >>notes; sleep 600; }", "--", "sh", "-c", child)
+		svc.waitForNote("1")
+		n.put(t, "file-stopped", "conf", "2")
+		svc.waitForNote("hangs")
+		svc.stop(7)
+		svc.checkFile("conf", "1")
+	})
+}
+
+// TestFilesFromCache checks that processes with different flags and versions can share the cache.
+func TestFilesFromCache(t *testing.T) {
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	refs, variables, files := references{{ns: "web"}, {ns: "deleted"}}, new(apiClient), new(apiClient)
+	if err := files.delivery.addFile("web.yaml"); err != nil {
+		t.Fatal(err)
+	}
+	read := func(c *apiClient) layers {
+		t.Helper()
+		ls, err := c.readCache(refs)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return ls
+	}
+
+	web := files.prepareLayer(refs[0], layer{Entries: map[string]typedValue{"db/pool": {"5", "number"}}})
+	if err := files.writeCache(refs, layers{web, {Entries: map[string]typedValue{}}}); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := read(files).render(); err != nil || string(got[0]) != "db:\n  pool: 5\n" {
+		t.Errorf("got %q, %v; want the typed entry", got, err)
+	}
+	path, _ := files.cachePath("web")
+	if got := text(t, path); !strings.Contains(got, `"values":{"DB_POOL":"5"}`) {
+		t.Errorf("got %s, want the variables that older versions read", got)
+	}
+
+	writeFile(t, path, `{"values":{"DB_POOL":"4"},"etag":"\"1\"","at":"2026-01-31T12:00:00Z"}`)
+	if ls := read(variables); ls.validate() != nil || !maps.Equal(ls.commandEnv(), map[string]string{"DB_POOL": "4"}) {
+		t.Errorf("older cache: got %v, %v; want its variables", ls.commandEnv(), ls.validate())
+	}
+	if got, err := read(files).render(); err == nil || !strings.Contains(err.Error(), "older version") {
+		t.Errorf("older cache: got %q, %v; want an error", got, err)
+	}
+}
+
+// TestFileFailureReasons checks that a reason never names a key of another layer.
+func TestFileFailureReasons(t *testing.T) {
+	t.Parallel()
+	c := &apiClient{limits: layerLimits{"texts": {"TEXT"}}}
+	c.delivery.addFile("web.toml")
+	newLayer := func(ns, key, value string) layer {
+		return c.prepareLayer(reference{ns: ns}, layer{Entries: map[string]typedValue{key: {value, "json"}}}).decrypt()
+	}
+	ls := layers{newLayer("shop", "internal", "null"), newLayer("texts", "text", "1")}
+	if own, other := ls.invalidReason(0), ls.invalidReason(1); !strings.Contains(own, "internal") || strings.Contains(other, "internal") {
+		t.Errorf("got reasons %q and %q, want only the first to name the key", own, other)
+	}
+	ls[0] = newLayer("shop", "text/internal", "1")
+	if reason := ls.invalidReason(1); !strings.HasSuffix(reason, "another layer") {
+		t.Errorf("got reason %q, want it not to name the displaced key", reason)
+	}
+}
+
+// TestPollEntriesPages checks that a change between two pages does not produce a mixed state.
+func TestPollEntriesPages(t *testing.T) {
+	t.Parallel()
+	revisions := make(chan int, 4)
+	for _, revision := range []int{1, 2, 2, 2} {
+		revisions <- revision
+	}
+	close(revisions)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		revision, key, next := <-revisions, "a", "b"
+		if r.URL.Query().Has("cursor") {
+			key, next = "b", ""
+		}
+		w.Header().Set("Confman-Node", "node1")
+		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, revision))
+		fmt.Fprintf(w, `{"items":[{"key":%q,"value":"%d","type":"number"}],"pagination":{"nextCursor":%q}}`, key, revision, next)
+	})
+	c := &apiClient{urls: []string{url}, http: http.DefaultClient}
+	got, etag, err := c.pollEntries(t.Context(), reference{ns: "web"}, anyReplica, nil)
+	if want := (map[string]typedValue{"a": {"2", "number"}, "b": {"2", "number"}}); !maps.Equal(got, want) || etag != `"2"` {
+		t.Errorf("got %v at %s (%v), want %v", got, etag, err, want)
+	}
+}
