@@ -66,7 +66,7 @@ func splitProperties(text string) (documents [][]setting, err error) {
 	var start int      // its first line
 	var comment byte   // the first character of the previous line, if that was a comment
 	number := 0
-	for line := range strings.SplitSeq(text+"\n", "\n") { // the extra line ends a continuation
+	for line := range strings.SplitSeq(text+"\n", "\n") { // the extra line terminates a continuation
 		number++
 		trimmed := strings.TrimLeft(line, propertySpace)
 		previous := comment
