@@ -52,6 +52,7 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/config/{ns}?format", "1111 ++ +3 +3 ++", "/api/v1/config/NS?format=yaml", "", 200},
 	{"GET", "/api/v1/config/{ns}?diff", "1111 ++ +3 +3 ++", "/api/v1/config/NS?diff=NS", "", 200},
 	{"GET", "/api/v1/search", "1111 ++ ++ ++ ++", "/api/v1/search?find=access", "", 200},
+	{"GET", "/api/v1/namespaces?rules-for", "1111 ++ ++ ++ ++", "/api/v1/namespaces?rules-for=NS", "", 200},
 	{"GET", "/api/v1/namespaces", "1111 ++ ++ ++ ++", "/api/v1/namespaces", "", 200},
 	{"GET", "/api/v1/namespaces/{ns}", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS", "", 200},
 	{"GET", "/api/v1/namespaces/{ns}/keys", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS/keys", "", 200},

@@ -146,7 +146,24 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if c.asMap {
 		return c.printMap(out, data.body, values, source)
 	}
+	if c.hide {
+		if err := c.warnShadowed(ctx, ref, values); err != nil {
+			return err
+		}
+	}
 	return c.printEnv(out, values, source)
+}
+
+// warnShadowed names the keys that variables lacks because another key has their variable name.
+func (c *getCmd) warnShadowed(ctx context.Context, ref reference, variables map[string]string) error {
+	keys, err := c.fetchKeys(ctx, ref, preferLinearizable)
+	for _, key := range slices.Sorted(maps.Keys(keys.exists)) {
+		_, isListed := variables[key]
+		if visible := keys.names.keys[envName(key)]; visible != key && !isListed {
+			warnf("%s is left out, because %s has its variable name; add it to the file to manage it", key, visible)
+		}
+	}
+	return err
 }
 
 // parsePlainEnv returns the variables in unquoted NAME=VALUE lines.

@@ -413,14 +413,14 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 		}
 		return settings
 	}
-	read := func() map[string]string {
-		existing := map[string]string{}
+	read := func() map[string]typedValue {
+		existing := map[string]typedValue{}
 		for _, item := range n.listAll(t, "/api/v1/config/"+ns, nil) {
 			var e entryDoc
 			if err := json.Unmarshal(item, &e); err != nil {
 				t.Fatal(err)
 			}
-			existing[e.Key] = e.Value
+			existing[e.Key] = typedValue{Value: e.Value}
 		}
 		return existing
 	}
@@ -471,7 +471,7 @@ func TestApplyPlanMatchesServer(t *testing.T) {
 			t.Fatalf("%q over %q: got %q, which still differs: %+v, %v", text, existing, after, again.differences, err)
 		}
 		for key, value := range existing {
-			if isEncrypted(value) && after[key] != value {
+			if isEncrypted(value.Value) && after[key] != value {
 				t.Fatalf("%q over %q changed the secret %s", text, existing, key)
 			}
 		}
@@ -495,10 +495,10 @@ func TestApplyPlan(t *testing.T) {
 		{"AGE_RECIPIENTS=\n", "", "", `AGE_RECIPIENTS is empty`},
 		{"b.c=1\nb/c=1\n", "", "", `both map to the variable B_C`},
 	} {
-		existing := map[string]string{}
+		existing := map[string]typedValue{}
 		for word := range strings.FieldsSeq(tc.existing) {
 			key, value, _ := strings.Cut(word, "=")
-			existing[key] = value
+			existing[key] = typedValue{Value: value}
 		}
 		f, err := parseNamespaceFile("x.env", "x", []byte(tc.file))
 		var p plan

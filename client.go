@@ -221,6 +221,37 @@ func (c *apiClient) listNamespaces(ctx context.Context, prefix string, level con
 	return collect(listItems[namespace](ctx, c, req, level))
 }
 
+// listRuleNamespaces returns the readable namespaces whose rules cover any of targets. An older
+// server has to search the whole store, and yields every namespace that holds rules.
+func (c *apiClient) listRuleNamespaces(ctx context.Context, targets []string) (names []string, err error) {
+	for _, target := range targets {
+		req := newGetRequest("/api/v1/namespaces", "rules-for", target, "limit", "10000")
+		found, err := collect(listItems[namespace](ctx, c, req, preferLinearizable))
+		if errors.Is(err, errBadRequest) {
+			return c.searchRuleNamespaces(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+		for _, n := range found {
+			names = append(names, n.Path)
+		}
+	}
+	return names, nil
+}
+
+func (c *apiClient) searchRuleNamespaces(ctx context.Context) (names []string, err error) {
+	for e, err := range c.searchEntries(ctx, rulesKey, preferLinearizable) {
+		if err != nil {
+			return nil, err
+		}
+		if e.Key == rulesKey {
+			names = append(names, e.Namespace)
+		}
+	}
+	return names, nil
+}
+
 // getNamespace returns the metadata of a namespace with a linearizable read.
 func (c *apiClient) getNamespace(ctx context.Context, ns string) (namespace, namespaceVersion, error) {
 	resp, err := c.read(ctx, newGetRequest(namespacePath(ns)), linearizable)

@@ -97,6 +97,7 @@ func (s *server) routes() []route {
 		{"PATCH", entries, "", admin, oneNamespace, "key seal", patch, s.patchEntries},
 
 		{"GET", "/api/v1/search", "", reader, ownNamespaces, "find limit cursor", "", s.searchEntries},
+		{"GET", "/api/v1/namespaces", "rules-for", reader, ownNamespaces, "limit cursor", "", s.listRuleNamespaces},
 		{"GET", "/api/v1/namespaces", "", reader, ownNamespaces, "prefix limit cursor", "", s.listNamespaces},
 		{"GET", "/api/v1/namespaces/{ns}", "", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getNamespace)},
 		{"PUT", "/api/v1/namespaces/{ns}", "", admin, oneNamespace, "", `{"description":"the web shop","owner":"ana@ops"}`, s.putNamespace},

@@ -128,8 +128,7 @@ func (s *server) findViolations(c *request, cmd *command, sets []*ruleSet, all b
 				violations = append(violations, set.violationMessage(key, text))
 			}
 			if set.isTooLarge(key, values[key]) {
-				notes = append(notes, fmt.Sprintf("%s was not checked against its rule in %s: the value has %d bytes, over the limit of %d",
-					truncate(key, 100), set.ns, len(values[key]), maxRuleBytes))
+				notes = append(notes, set.uncheckedNote(key, values[key]))
 			}
 			if time.Now().After(deadline) {
 				return nil, nil, errRequestExpired
@@ -148,31 +147,38 @@ func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violati
 	}
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		if key == rulesKey {
-			targets := patterns(strings.Fields(values[key]))
-			if len(targets) == 0 || targets.validate() != nil {
-				violations = append(violations,
-					rulesKey+" must be a space-separated list of namespaces or patterns such as shop-*")
-			}
-			if slices.Contains(targets, cmd.NS) {
-				violations = append(violations,
-					rulesKey+" must not name "+cmd.NS+" itself, because its keys are the rules")
-			}
-		}
-		if !isRule(key) {
-			continue
-		}
-		hint := rangeHint(values[key])
-		if _, err := parseRule(values[key]); err != nil {
-			violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
-		} else if hint != "" {
-			notes = append(notes, fmt.Sprintf("the rule for %s is a regular expression; %s", truncate(key, 100), hint))
-		}
+		invalid, doubtful := checkRuleEntry(cmd.NS, key, values[key])
+		violations, notes = append(violations, invalid...), append(notes, doubtful...)
 		if time.Now().After(deadline) {
 			return nil, nil, errRequestExpired
 		}
 	}
 	return violations, notes, nil
+}
+
+// checkRuleEntry validates one key of the rule namespace ns. The notes warn about likely mistakes.
+func checkRuleEntry(ns, key, value string) (violations, notes []string) {
+	if key == rulesKey {
+		targets := patterns(strings.Fields(value))
+		if len(targets) == 0 || targets.validate() != nil {
+			violations = append(violations,
+				rulesKey+" must be a space-separated list of namespaces or patterns such as shop-*")
+		}
+		if slices.Contains(targets, ns) {
+			violations = append(violations,
+				rulesKey+" must not name "+ns+" itself, because its keys are the rules")
+		}
+	}
+	if !isRule(key) {
+		return violations, nil
+	}
+	hint := rangeHint(value)
+	if _, err := parseRule(value); err != nil {
+		violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
+	} else if hint != "" {
+		notes = append(notes, fmt.Sprintf("the rule for %s is a regular expression; %s", truncate(key, 100), hint))
+	}
+	return violations, notes
 }
 
 // newValues returns the values that cmd changes, by key. With all, it includes the namespace's
@@ -268,6 +274,38 @@ func (s *server) violatingKeys(namespaces []string, set *ruleSet, deadline time.
 		}
 	}
 	return keys, tooLarge, true
+}
+
+// listRuleNamespaces lists the readable namespaces whose rules cover the namespace ?rules-for, which
+// need not exist.
+func (s *server) listRuleNamespaces(c *request) error {
+	target := c.query.Get("rules-for")
+	if !validNamespace(target) {
+		return errBadRequest.errorf("rules-for must be the name of a namespace")
+	}
+	p, err := c.parsePage('n', 1000, 10000)
+	if err != nil {
+		return err
+	}
+	fresh, err := s.awaitFreshness(c)
+	if err != nil {
+		return err
+	}
+	sets, err := s.rules.current(s.store)
+	if err != nil {
+		return err
+	}
+	return s.sendPage(c, fresh, p, func(v *view) error {
+		for _, set := range sets {
+			if set.ns < p.from || !set.covers(target) || !c.caller.can(reader, set.ns) {
+				continue
+			}
+			if n := v.namespace(set.ns); n.exists() && !p.add(n.Path, n.apiJSON()) {
+				break
+			}
+		}
+		return nil
+	})
 }
 
 // joinNames formats a list for a message, abbreviating a long one.
@@ -404,6 +442,12 @@ func (set *ruleSet) violatedRule(key, value string, compile func(text string) *r
 // isTooLarge reports whether a rule would apply to value if it were shorter.
 func (set *ruleSet) isTooLarge(key, value string) bool {
 	return len(value) > maxRuleBytes && !isEncrypted(value) && set.byName[envName(key)] != nil
+}
+
+// uncheckedNote describes a value for which isTooLarge is true.
+func (set *ruleSet) uncheckedNote(key, value string) string {
+	return fmt.Sprintf("%s was not checked against its rule in %s: the value has %d bytes, over the limit of %d",
+		truncate(key, 100), set.ns, len(value), maxRuleBytes)
 }
 
 // violationMessage describes a violated rule. It never includes the value.

@@ -1,0 +1,332 @@
+// This file compares a file of "confman apply" with its namespace, and derives the write that makes
+// them match.
+
+package main
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// A plan is the set of changes that makes a namespace match its file.
+type plan struct {
+	namespaceFile
+	existing       map[string]typedValue // current settings, by key
+	desired        map[string]typedValue // settings after the change, by key
+	version        namespaceVersion      // of existing
+	differences    []difference
+	missingSecrets []string         // placeholders in the file that match no stored secret
+	deleted        []string         // keys
+	programs       []runningProgram // the result of programsBeforeChange
+}
+
+// textsOf returns values without their types.
+func textsOf(values map[string]typedValue) map[string]string {
+	texts := make(map[string]string, len(values))
+	for key, v := range values {
+		texts[key] = v.Value
+	}
+	return texts
+}
+
+// compare returns the plan that turns existing into the file's settings.
+func (f namespaceFile) compare(existing map[string]typedValue) (p plan, err error) {
+	p = plan{namespaceFile: f, existing: existing}
+	keys := newKeySet(maps.Keys(existing))
+	if f.format == formatEnv {
+		p.desired, err = f.resolveVariables(keys)
+	} else {
+		p.desired, err = f.resolveDocument(existing)
+	}
+	if err != nil {
+		return p, err
+	}
+	if err := p.resolveSecrets(); err != nil {
+		return p, err
+	}
+	p.resolveRecipients()
+	p.resolveOmitted(keys)
+
+	var changes []change
+	for _, key := range slices.Sorted(slices.Values(slices.AppendSeq(slices.Clone(p.deleted), maps.Keys(p.desired)))) {
+		d, ch := difference{Key: key}, change{Key: key}
+		if v, ok := existing[key]; ok {
+			d.From = &entry{Value: v.Value, Type: v.Type}
+		}
+		if v, ok := p.desired[key]; ok {
+			d.To, ch.Value = &entry{Value: v.Value, Type: v.Type}, &v.Value
+		}
+		if d.From == nil || d.To == nil || *d.From != *d.To {
+			p.differences, changes = append(p.differences, d), append(changes, ch)
+		}
+	}
+	if f.format == formatEnv {
+		if err := keys.names.checkAfter(keys.exists, changes); err != nil {
+			return p, fmt.Errorf("%s: %s", f.name, asProblem(err).detail)
+		}
+	}
+	return p, nil
+}
+
+// resolveVariables returns the settings of a .env file by key. It must resolve names exactly as the
+// server does; see settingChanges.
+func (f namespaceFile) resolveVariables(keys keySet) (map[string]typedValue, error) {
+	if err := keys.names.check(); err != nil {
+		return nil, fmt.Errorf("%s: %s", f.ns, asProblem(err).detail)
+	}
+	values, nameOf := map[string]typedValue{}, map[string]string{}
+	for _, s := range f.settings {
+		key, err := keys.resolve(s.name)
+		if err != nil {
+			return nil, err
+		}
+		if other, dup := nameOf[key]; dup && values[key].Value != s.value {
+			return nil, fmt.Errorf("%s: %s and %s both refer to the key %s; remove one", f.name, other, s.name, key)
+		}
+		values[key], nameOf[key] = typedValue{Value: s.value}, s.name
+	}
+	return values, nil
+}
+
+// resolveDocument returns the settings of any other file by key. No format can express every key
+// and type, so a stored key counts as unchanged if the file has exactly what exporting it yields.
+func (f namespaceFile) resolveDocument(existing map[string]typedValue) (map[string]typedValue, error) {
+	separators := "/"
+	if f.format == formatProperties {
+		separators = ".["
+	}
+	descendants := map[string]int{} // how many of the file's names are below a name
+	for name := range f.values {
+		for i, c := range name {
+			if strings.ContainsRune(separators, c) {
+				descendants[name[:i]]++
+			}
+		}
+	}
+
+	values := map[string]typedValue{}
+	maps.Copy(values, f.values)
+	for _, key := range slices.Sorted(maps.Keys(existing)) {
+		old, name := existing[key], key
+		if _, isListed := f.values[key]; !isListed && f.format == formatProperties {
+			name = propertyName(strings.Split(key, "/"))
+		}
+		if _, isTaken := existing[name]; isTaken && name != key {
+			continue
+		}
+
+		if v, isListed := values[name]; isListed {
+			switch {
+			case v == old:
+			case isEncrypted(old.Value):
+				v.Type = old.Type
+			case maps.Equal(f.exported(key, old), map[string]typedValue{name: v}):
+				v = old
+			case f.format == formatProperties && checkType(v.Value, old.Type) == nil:
+				v.Type = old.Type
+			}
+			delete(values, name)
+			values[key] = v
+			continue
+		}
+		if isEncrypted(old.Value) || old.Type != "json" || descendants[name] == 0 {
+			continue
+		}
+		leaves := f.exported(key, old) // one stored object or array is several names in the file
+		isIntact := len(leaves) == descendants[name]
+		for leaf, v := range leaves {
+			isIntact = isIntact && values[leaf] == v
+		}
+		if isIntact {
+			for leaf := range leaves {
+				delete(values, leaf)
+			}
+			values[key] = old
+		}
+	}
+	return values, f.checkDisplacedSecrets(existing, descendants)
+}
+
+// exported returns what one key reads as after an export in the file's format, or nil if the format
+// cannot hold it.
+func (f namespaceFile) exported(key string, v typedValue) map[string]typedValue {
+	b, err := renderDocument(f.format, map[string]typedValue{key: v})
+	if err != nil {
+		return nil
+	}
+	values, _, _ := parseDocument(f.format, b, 0)
+	return values
+}
+
+// checkDisplacedSecrets returns an error if the file needs the place of a secret, as an ancestor or
+// a descendant of one of its keys.
+func (f namespaceFile) checkDisplacedSecrets(existing map[string]typedValue, descendants map[string]int) error {
+	for _, key := range slices.Sorted(maps.Keys(existing)) {
+		if !isEncrypted(existing[key].Value) {
+			continue
+		}
+		isDisplaced := f.format != formatProperties && descendants[key] > 0
+		for ancestor := range keyAncestors(key) {
+			_, isValue := f.values[ancestor]
+			isDisplaced = isDisplaced || isValue
+		}
+		if isDisplaced {
+			return fmt.Errorf(`%s has a value above or below the secret %s; write %s there, or run "confman rm %s %[2]s"`,
+				f.name, key, redactedValue, f.ns)
+		}
+	}
+	return nil
+}
+
+// resolveSecrets replaces the file's placeholders with the stored secrets.
+func (p *plan) resolveSecrets() error {
+	var overwritten []string
+	for _, key := range slices.Sorted(maps.Keys(p.desired)) {
+		value, old := p.desired[key].Value, p.existing[key]
+		switch isSecret := isEncrypted(old.Value); {
+		case value == redactedValue && isSecret:
+			p.desired[key] = old
+		case value == redactedValue:
+			p.missingSecrets = append(p.missingSecrets, key)
+		case value != old.Value && (isSecret || isEncrypted(value)):
+			overwritten = append(overwritten, key)
+		}
+	}
+	if overwritten != nil {
+		return fmt.Errorf(`%s: a file cannot set secrets: %s; write %s for %s and run "confman set %s -secret %[4]s"`,
+			p.name, strings.Join(overwritten, ", "), redactedValue, overwritten[0], p.ns)
+	}
+	return nil
+}
+
+// resolveRecipients keeps a stored AGE_RECIPIENTS. A file can supply only the first one.
+func (p *plan) resolveRecipients() {
+	old, isStored := p.existing[recipientsKey]
+	v, isListed := p.desired[recipientsKey]
+	listed := splitRecipients(v.Value)
+	switch {
+	case isStored:
+		p.desired[recipientsKey] = old
+		stored := splitRecipients(old.Value)
+		if isListed && len(withoutStrings(listed, stored))+len(withoutStrings(stored, listed)) > 0 {
+			p.notef(`%s differs from the stored list, which is kept; use "confman share" and "confman unshare"`, recipientsKey)
+		}
+	case isListed:
+		p.desired[recipientsKey] = typedValue{strings.Join(listed, " "), v.Type}
+	}
+}
+
+// resolveOmitted deletes the keys that the file omits, and names those that it keeps instead.
+func (p *plan) resolveOmitted(keys keySet) {
+	var secrets, shadowed []string
+	for _, key := range slices.Sorted(maps.Keys(p.existing)) {
+		if _, isListed := p.desired[key]; isListed {
+			continue
+		}
+		// HTTP_PROXY hides http_proxy from "confman get", so a .env file deletes the two together.
+		visible := keys.names.keys[envName(key)]
+		_, isVisibleListed := p.desired[visible]
+		switch {
+		case isEncrypted(p.existing[key].Value):
+			secrets = append(secrets, key)
+		case p.format == formatEnv && visible != key && (isVisibleListed || isEncrypted(p.existing[visible].Value)):
+			shadowed = append(shadowed, key)
+			p.notef(`%s is not listed, but is kept along with %s; list it, or run "confman rm %s %[1]s"`, key, visible, p.ns)
+		default:
+			p.deleted = append(p.deleted, key)
+		}
+	}
+	if secrets != nil {
+		p.notef(`secrets that are not listed are kept: %s; list each as %s, or run "confman rm %s %s"`,
+			strings.Join(secrets, ", "), redactedValue, p.ns, secrets[0])
+	}
+	for _, key := range slices.Concat(secrets, shadowed) {
+		p.desired[key] = p.existing[key]
+	}
+}
+
+func (p *plan) notef(format string, args ...any) {
+	p.notes = append(p.notes, p.name+": "+fmt.Sprintf(format, args...))
+}
+
+// holdsRules reports whether the namespace holds validation rules, before or after the change.
+func (p plan) holdsRules() bool {
+	_, hasRules := p.existing[rulesKey]
+	_, willHaveRules := p.desired[rulesKey]
+	return hasRules || willHaveRules
+}
+
+// warnPlaintextPasswords warns about new values that look like passwords, because anyone with
+// access to the file can read them.
+func (p plan) warnPlaintextPasswords() {
+	if p.holdsRules() { // a rule for a password is not a password
+		return
+	}
+	var names []string
+	for _, d := range p.differences {
+		if d.To != nil && d.To.Value != redactedValue && looksLikePassword(d.Key, d.To.Value) {
+			names = append(names, d.Key)
+		}
+	}
+	if names != nil {
+		warnf(`%s seems to contain passwords: %s; run "confman set %s -secret %s" and write %s in its place`,
+			p.name, strings.Join(names, ", "), p.ns, names[0], redactedValue)
+	}
+}
+
+// checkSecrets returns an error if the file has placeholders for secrets that do not exist.
+func (p plan) checkSecrets() error {
+	if p.missingSecrets == nil {
+		return nil
+	}
+	return fmt.Errorf(`missing secrets in %s: %s; run "confman set %[1]s -secret %[3]s"`,
+		p.ns, strings.Join(p.missingSecrets, ", "), p.missingSecrets[0])
+}
+
+// checkTruncation returns an error if the file looks truncated, in which case the keys that it
+// omits must not be deleted without review.
+func (p plan) checkTruncation() error {
+	deleted := len(p.deleted)
+	if deleted == 0 {
+		return nil
+	}
+	if p.lacksNewline {
+		return fmt.Errorf("%s may be truncated: it has no final newline and omits %s; add the newline or use -delete",
+			p.name, truncate(strings.Join(p.deleted, ", "), 200))
+	}
+
+	if len(p.desired) >= len(p.existing) { // it adds as many keys as it drops, as in a rename
+		return nil
+	}
+	deletable := 0
+	for key, v := range p.existing {
+		if !isEncrypted(v.Value) && key != recipientsKey {
+			deletable++
+		}
+	}
+	isOneOfTwo := deleted == 1 && deletable == 2
+	if 2*deleted < deletable || isOneOfTwo {
+		return nil
+	}
+	return fmt.Errorf("%s may be truncated: it omits %d of the %d settings in %s; use -delete to delete them",
+		p.name, deleted, deletable, p.ns)
+}
+
+func (p plan) onlyDeletes() bool { return len(p.deleted) == len(p.differences) }
+
+// request returns the write that applies the plan. The server rejects a replacement with no keys,
+// so a plan that only deletes is sent as a patch.
+func (p plan) request() writeRequest {
+	w := writeRequest{ns: p.ns, ifMatch: &p.version}
+	switch {
+	case p.onlyDeletes():
+		w.patch = deletions(p.deleted)
+	case p.format == formatEnv:
+		w.replace, w.values = true, textsOf(p.desired)
+	default:
+		w.replace, w.typed = true, p.desired
+	}
+	return w
+}

@@ -1,0 +1,80 @@
+// Tests of the requests that "confman apply" sends. Its other tests are in testdata/script.
+
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+)
+
+// TestApplyRequests puts a proxy in front of a node. It checks that apply searches the store only if
+// the server is too old to list rules, and that -rollback covers a write that fails after the dry
+// runs have passed.
+func TestApplyRequests(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const first, second = "apply-requests-1", "apply-requests-2"
+	n.put(t, "apply-requests-rules", rulesKey, first)
+	n.put(t, "apply-requests-rules", "A", "1..2")
+	n.put(t, first, "A", "1")
+	n.put(t, second, "A", "1")
+
+	var isOld, searched atomic.Bool
+	target, _ := url.Parse(n.url)
+	forward := httputil.NewSingleHostReverseProxy(target)
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch query := r.URL.Query(); {
+		case r.URL.Path == "/api/v1/search":
+			searched.Store(true)
+		case isOld.Load() && query.Has("rules-for"):
+			r.URL.RawQuery = "unknown-parameter"
+		case r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, second) && !query.Has("dry-run"):
+			r.Header.Set("If-Match", `"1"`) // as after a concurrent write
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+	s := newShell(t, adminKey, &node{url: proxy.URL})
+	dir := t.TempDir()
+
+	writeFile(t, filepath.Join(dir, first+".env"), "A=3\n")
+	for _, old := range []bool{false, true} {
+		isOld.Store(old)
+		s.mustFailAfterPreview(t, 2, "A must be 1..2", "apply", "-n", dir)
+		if searched.Load() != old {
+			t.Errorf("old server: %v, but searched: %v", old, searched.Load())
+		}
+	}
+
+	isOld.Store(false)
+	writeFile(t, filepath.Join(dir, first+".env"), "A=2\n")
+	writeFile(t, filepath.Join(dir, second+".env"), "A=2\n")
+	s.mustFailAfterPreview(t, 1, "undoing "+first+"; rolled back", "apply", "-y", dir, "-wait", "1m", "-rollback")
+	if got := s.mustRun("get", first, "A"); got != "1" {
+		t.Errorf("A = %q after the rollback, want 1", got)
+	}
+	s.mustFailAfterPreview(t, 1, "applied: "+first+"; remaining: "+second, "apply", "-y", dir)
+}
+
+// TestApplyCompilesRulesOnce counts allocations, of which compiling a rule takes dozens.
+func TestApplyCompilesRulesOnce(t *testing.T) {
+	rules := map[string]typedValue{rulesKey: {Value: "web"}}
+	p := plan{namespaceFile: namespaceFile{ns: "web"}}
+	const count = 200
+	for i := range count {
+		key := fmt.Sprint("URL_", i)
+		rules[key] = typedValue{Value: `https://\S+`}
+		p.differences = append(p.differences, difference{Key: key, To: &entry{Value: "https://example.com"}})
+	}
+	sets := []*ruleSet{newRuleSet("rules", rules)}
+	if allocs := testing.AllocsPerRun(1, func() { p.ruleProblems(sets, new(ruleCache)) }); allocs > 20*count {
+		t.Errorf("checking %d values took %v allocations", count, allocs)
+	}
+}
