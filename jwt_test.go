@@ -647,6 +647,26 @@ func TestIssuerDown(t *testing.T) {
 	wantUp("0")
 }
 
+// TestJWKSFileRefresh checks that a node picks up a refreshed PublicKeys file without a reload.
+func TestJWKSFileRefresh(t *testing.T) {
+	t.Parallel()
+	s, cfg := newFakeIssuer(t), defaultConfig()
+	cfg.Storage.DataPath, cfg.Auth.Url = t.TempDir(), clusterURL
+	file := filepath.Join(cfg.Storage.DataPath, "eu.jwks")
+	cfg.Auth.Issuers = []issuerConfig{{Name: "eu", Url: s.url, PublicKeys: file}}
+	synctest.Test(t, func(t *testing.T) {
+		issuers := newIssuerSet(cfg, slog.New(slog.DiscardHandler))
+		for _, keyID := range []string{"old", "new"} {
+			s.rotate(keyID)
+			writeFile(t, file, string(s.jwks()))
+			time.Sleep(jwksMinInterval)
+			if _, err := issuers.verifyJWT(t.Context(), s.sign(kubernetesClaims)); err != nil {
+				t.Errorf("token signed with the %s key: %v", keyID, err)
+			}
+		}
+	})
+}
+
 // TestJWTAuth checks end to end that a JWT gets the permissions of all matching API keys, and that
 // the audit log identifies its holder.
 func TestJWTAuth(t *testing.T) {
@@ -691,7 +711,11 @@ func TestJWTAuth(t *testing.T) {
 	s.mustFail(2, "empty name or value", "key", "add", "all", "-from", "github", "repository_id=")
 	s.mustFail(1, "unknown issuer", "key", "add", "all", "-from", "gitlab", "project_id=1")
 	s.mustFail(1, "no secret to rotate", "key", "rotate", "repo")
-	if out := s.mustRun("key", "set", "repo", "-expires", "90d"); !strings.Contains(out, "github") || !strings.Contains(out, "repository_id=74") {
+	_, out, log = s.run("", "key", "set", "repo", "-expires", "90d")
+	if !strings.Contains(log, "in 90 days") {
+		t.Errorf("key set did not report the expiry: %s", log)
+	}
+	if !strings.Contains(out, "github") || !strings.Contains(out, "repository_id=74") {
 		t.Errorf("key set dropped the issuer or claims:\n%s", out)
 	}
 
