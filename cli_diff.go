@@ -31,6 +31,9 @@ func (c *diffCmd) check(args []string) error {
 	}
 	now := time.Now()
 	for i, arg := range args {
+		if arg == "" {
+			return fmt.Errorf("argument %d is empty; is a shell variable unset?", i+1)
+		}
 		if i > 0 && strings.HasPrefix(arg, "@") {
 			return fmt.Errorf("missing namespace before %s", arg)
 		}
