@@ -127,7 +127,7 @@ func (p plan) ruleProblems(sets []*ruleSet, cache *ruleCache) (problems, notes [
 		switch {
 		case d.To == nil:
 		case hasRules:
-			invalid, doubtful := checkRuleEntry(p.ns, d.Key, d.To.Value)
+			invalid, doubtful := checkRuleEntry(p.ns, d.Key, d.To.Value, cache)
 			problems, notes = append(problems, invalid...), append(notes, doubtful...)
 		default:
 			problems = append(problems, p.violations(d, sets, cache)...)

@@ -74,7 +74,13 @@ func TestApplyCompilesRulesOnce(t *testing.T) {
 		p.differences = append(p.differences, difference{Key: key, To: &entry{Value: "https://example.com"}})
 	}
 	sets := []*ruleSet{newRuleSet("rules", rules)}
-	if allocs := testing.AllocsPerRun(1, func() { p.ruleProblems(sets, new(ruleCache)) }); allocs > 20*count {
+	check := func() { p.ruleProblems(sets, new(ruleCache)) }
+	if allocs := testing.AllocsPerRun(1, check); allocs > 20*count {
 		t.Errorf("checking %d values took %v allocations", count, allocs)
+	}
+
+	p.desired = rules // the same values are now checked as rules
+	if allocs := testing.AllocsPerRun(1, check); allocs > 20*count {
+		t.Errorf("checking %d rules took %v allocations", count, allocs)
 	}
 }

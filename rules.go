@@ -147,7 +147,7 @@ func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violati
 	}
 	deadline := c.deadline()
 	for _, key := range slices.Sorted(maps.Keys(values)) {
-		invalid, doubtful := checkRuleEntry(cmd.NS, key, values[key])
+		invalid, doubtful := checkRuleEntry(cmd.NS, key, values[key], &s.rules)
 		violations, notes = append(violations, invalid...), append(notes, doubtful...)
 		if time.Now().After(deadline) {
 			return nil, nil, errRequestExpired
@@ -157,7 +157,7 @@ func (s *server) findInvalidRules(c *request, cmd *command, isNew bool) (violati
 }
 
 // checkRuleEntry validates one key of the rule namespace ns. The notes warn about likely mistakes.
-func checkRuleEntry(ns, key, value string) (violations, notes []string) {
+func checkRuleEntry(ns, key, value string, cache *ruleCache) (violations, notes []string) {
 	if key == rulesKey {
 		targets := patterns(strings.Fields(value))
 		if len(targets) == 0 || targets.validate() != nil {
@@ -173,7 +173,7 @@ func checkRuleEntry(ns, key, value string) (violations, notes []string) {
 		return violations, nil
 	}
 	hint := rangeHint(value)
-	if _, err := parseRule(value); err != nil {
+	if err := cache.compile(value).err; err != nil {
 		violations = append(violations, strings.TrimSuffix(fmt.Sprintf("%s %v; %s", truncate(key, 100), err, hint), "; "))
 	} else if hint != "" {
 		notes = append(notes, fmt.Sprintf("the rule for %s is a regular expression; %s", truncate(key, 100), hint))
@@ -387,7 +387,8 @@ func (rc *ruleCache) compile(text string) *rule {
 		return r
 	}
 
-	r, _ = parseRule(text) // validated when it was written
+	r, err := parseRule(text)
+	r.err = err
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
 	if rc.compiled == nil || rc.size+r.size > maxCompiledBytes {
@@ -508,6 +509,7 @@ type rule struct {
 	min, max *big.Rat       // bounds of a range; otherwise nil
 	re       *regexp.Regexp // nil for a range or an invalid rule
 	size     int            // upper estimate of the memory that the rule retains, in bytes
+	err      error          // why the rule is invalid; set by ruleCache.compile
 }
 
 var (
