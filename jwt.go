@@ -426,8 +426,8 @@ type tokenIssuer struct {
 	jwks atomic.Pointer[jwkSet] // nil until loaded
 
 	// For SSO logins.
-	endpoints     endpointCache
-	basicRejected atomic.Bool // see authStyle
+	endpoints    endpointCache
+	acceptedPost atomic.Bool // the latest successful code exchange used client_secret_post
 
 	mu          sync.Mutex // guards the fields below
 	lastFetch   time.Time  // when the last attempt started

@@ -66,6 +66,9 @@ type oauthState struct {
 	Verifier  string `json:"Verifier"`  // the cluster's own PKCE verifier, for the provider
 	Nonce     string `json:"Nonce"`     // must appear in the ID token
 	Expiry    int64  `json:"Until"`     // Unix seconds
+
+	// AuthStyle is set if the login has been restarted to try this client authentication method.
+	AuthStyle oauth2.AuthStyle `json:"AuthStyle,omitzero"`
 }
 
 // beginLogin redirects the browser to the identity provider.
@@ -79,12 +82,17 @@ func (a *authenticator) beginLogin(c *request) error {
 	if err != nil {
 		return err
 	}
+	return issuers.redirectToProvider(c, i, challenge, 0)
+}
+
+// redirectToProvider requests an authorization code. style is 0 unless the login is restarted.
+func (s *issuerSet) redirectToProvider(c *request, i *tokenIssuer, challenge string, style oauth2.AuthStyle) error {
 	endpoints, err := i.loginEndpoints()
 	if err != nil {
 		return err
 	}
-	state := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(oauthStateTTL).Unix()}
-	return c.redirect(issuers.oauthConfig(i, endpoints).AuthCodeURL(issuers.encrypt(state, "visit"),
+	state := oauthState{i.Name, challenge, oauth2.GenerateVerifier(), rand.Text(), time.Now().Add(oauthStateTTL).Unix(), style}
+	return c.redirect(s.oauthConfig(i, endpoints).AuthCodeURL(s.encrypt(state, "visit"),
 		oauth2.SetAuthURLParam("nonce", state.Nonce), oauth2.S256ChallengeOption(state.Verifier)))
 }
 
@@ -120,21 +128,16 @@ func (a *authenticator) loginCallback(c *request) error {
 	// meantime has to sign in again.
 	rev := a.store.applied().Revision
 	claims, err := issuers.exchangeCode(c.r.Context(), i, c.query.Get("code"), state, claimNames)
+	if e, ok := errors.AsType[authStyleError](err); ok {
+		// The provider may have consumed the code. It usually issues another without prompting.
+		return issuers.redirectToProvider(c, i, state.Challenge, e.next)
+	}
 	if err != nil {
 		return err
 	}
 	a.limiter.add(c.clientAddr(), failedLogins, -1)
 
 	name := claims.userName(i.issuerConfig)
-	if name == "" && i.Actor != "" {
-		return errForbidden.errorf("cannot identify you: %s sent no %s claim, which the issuer's Actor setting requires", i.Name, i.Actor)
-	}
-	if name == "" {
-		return errForbidden.errorf("cannot identify you: %s sent no verified email; an admin can set TrustEmail, or set Actor to another claim", i.Name)
-	}
-	if !keyNamePattern.MatchString(name) {
-		return errForbidden.quotef("invalid user name %q; "+keyNameRule, truncate(name, 140))
-	}
 	now := time.Now()
 	login := loginResult{
 		Issuer:        i.Name,
@@ -146,22 +149,43 @@ func (a *authenticator) loginCallback(c *request) error {
 		GroupsOmitted: slices.Contains(claimNames, "groups") && claims.hasOverage("groups"),
 		Revision:      rev,
 	}
-	for _, k := range ring.matching(i.Name, claims.match) {
-		login.add(k.Claims)
-	}
-	if login.Matched == nil {
-		return errForbidden.quotef(`no API key matches %s (%s); ask an admin to run "confman key add NAME -from %s CLAIM=VALUE"`,
-			name, claims.describe(claimNames), i.Name)
-	}
-	login.addIssuerClaims(i.issuerConfig)
 	login.HasIssuerClaims = true
-	login.UnverifiedEmail = claims["email"] != nil && !claims.hasVerifiedEmail()
+	// A refused user must also lose the grants of earlier sessions. Only the leader can store that,
+	// so they get a code that matches nothing, and are refused when they redeem it.
+	if login.loginProof, err = proveLogin(ring, i.issuerConfig, claims); err != nil && !ring.hasGrantedSession(login) {
+		return err
+	}
 	return c.redirect(issuers.clusterURL + "/#signed-in?" + url.Values{
 		"code":      {loginCodePrefix + issuers.encrypt(login, state.Challenge) + "@" + issuers.clusterURL},
 		"challenge": {state.Challenge},
 		"actor":     {issuers.actor(ring, name, i.Name, login.Subject)},
 		"until":     {formatUTCSeconds(time.Unix(login.LoginExpiry, 0))},
 	}.Encode())
+}
+
+// proveLogin returns what a user's claims match, or the reason why the user cannot sign in.
+func proveLogin(ring *keyRing, i issuerConfig, claims tokenClaims) (proof loginProof, err error) {
+	name, keys := claims.userName(i), ring.matching(i.Name, claims.match)
+	switch {
+	case !claims.match(i.Claims):
+		return proof, errForbidden.quotef("your account lacks the claims required for issuer %s (%s)",
+			i.Name, claims.describe(slices.Sorted(maps.Keys(i.Claims))))
+	case name == "" && i.Actor != "":
+		return proof, errForbidden.errorf("cannot identify you: %s sent no %s claim, which the issuer's Actor setting requires", i.Name, i.Actor)
+	case name == "":
+		return proof, errForbidden.errorf("cannot identify you: %s sent no verified email; an admin can set TrustEmail, or set Actor to another claim", i.Name)
+	case !keyNamePattern.MatchString(name):
+		return proof, errForbidden.quotef("invalid user name %q; "+keyNameRule, truncate(name, 140))
+	case keys == nil:
+		return proof, errForbidden.quotef(`no API key matches %s (%s); ask an admin to run "confman key add NAME -from %s CLAIM=VALUE"`,
+			name, claims.describe(ring.claimNames(i.Name)), i.Name)
+	}
+	for _, k := range keys {
+		proof.add(k.Claims)
+	}
+	proof.addIssuerClaims(i)
+	proof.UnverifiedEmail = claims["email"] != nil && !claims.hasVerifiedEmail()
+	return proof, nil
 }
 
 // redeemCode exchanges a login code and its PKCE verifier for an API key.
@@ -183,16 +207,22 @@ func (a *authenticator) redeemCode(c *request) error {
 		return errForbidden.errorf("this code belongs to another login or is older than %v; sign in again", loginCodeTTL)
 	}
 
-	i, err := issuers.loginProvider(login.Issuer)
-	if err == nil && !login.HasIssuerClaims { // the older node that issued the code has checked them
-		login.addIssuerClaims(i.issuerConfig)
+	c.caller = caller{principal: issuers.actor(a.ring.Load(), login.Name, login.Issuer, login.Subject)}
+	if login.Matched == nil {
+		return a.refuseLogin(c, login)
 	}
-	if err != nil || !login.satisfies(i.issuerConfig) {
+	i, err := issuers.loginProvider(login.Issuer)
+	proof := login.loginProof
+	if err == nil && !login.HasIssuerClaims {
+		// The older node that issued the code has checked the issuer's claims. Its configuration may
+		// differ, so keep them out of login, where they would match API keys.
+		proof.addIssuerClaims(i.issuerConfig)
+	}
+	if err != nil || !proof.satisfies(i.issuerConfig) {
 		return errForbidden.errorf("the requirements of issuer %s have changed; sign in again", login.Issuer)
 	}
 
-	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, login.loginProof}, "key")
-	c.caller = caller{principal: issuers.actor(a.ring.Load(), login.Name, login.Issuer, login.Subject)}
+	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, proof}, "key")
 	if c.query.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.query = url.Values{"comment": {"signed in with " + login.Issuer}}
@@ -353,20 +383,27 @@ func (s *issuerSet) oauthConfig(i *tokenIssuer, endpoints oidcDiscovery) *oauth2
 	}
 }
 
-// authStyle returns how to send the client's credentials to the token endpoint. Discovery lists the
-// provider's methods, but a client may be registered for only one of them. If both are possible,
-// a rejection therefore makes the next login use the other.
-func (i *tokenIssuer) authStyle(endpoints oidcDiscovery) oauth2.AuthStyle {
+// authStyles returns the possible ways to send the client's credentials to the token endpoint, the
+// likeliest first. Discovery lists the provider's methods, but a client may be registered for only
+// one of them.
+func (i *tokenIssuer) authStyles(endpoints oidcDiscovery) []oauth2.AuthStyle {
 	basic := slices.Contains(endpoints.AuthMethods, "client_secret_basic")
 	post := slices.Contains(endpoints.AuthMethods, "client_secret_post")
-	if basic == post {
-		post = i.basicRejected.Load()
+	switch {
+	case post && !basic || i.ClientSecret == "": // a public client sends only client_id
+		return []oauth2.AuthStyle{oauth2.AuthStyleInParams}
+	case basic && !post:
+		return []oauth2.AuthStyle{oauth2.AuthStyleInHeader}
+	case i.acceptedPost.Load():
+		return []oauth2.AuthStyle{oauth2.AuthStyleInParams, oauth2.AuthStyleInHeader}
 	}
-	if post || i.ClientSecret == "" { // a public client sends only client_id
-		return oauth2.AuthStyleInParams
-	}
-	return oauth2.AuthStyleInHeader
+	return []oauth2.AuthStyle{oauth2.AuthStyleInHeader, oauth2.AuthStyleInParams}
 }
+
+// An authStyleError means that the provider rejected the client, but may accept the method next.
+type authStyleError struct{ next oauth2.AuthStyle }
+
+func (authStyleError) Error() string { return "client authentication failed" }
 
 // exchangeCode redeems an OAuth authorization code and returns the user's verified claims. wanted
 // names the claims that API keys require; any that the ID token lacks are requested from the
@@ -379,20 +416,26 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 	errUnreachable := errUnavailable.errorf("cannot reach identity provider %s; sign in again in a moment", i.Name)
 	ctx = context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Timeout: 5 * time.Second})
 	client := s.oauthConfig(i, endpoints)
-	client.Endpoint.AuthStyle = i.authStyle(endpoints) // or the library resends the code after any error
+	styles := i.authStyles(endpoints)
+	if state.AuthStyle != 0 {
+		styles = []oauth2.AuthStyle{state.AuthStyle}
+	}
+	client.Endpoint.AuthStyle = styles[0] // or the library resends the code after any error
+	sentBasic := styles[0] == oauth2.AuthStyleInHeader
 	tokens, err := client.Exchange(ctx, code, oauth2.VerifierOption(state.Verifier))
 	if err != nil {
-		sentBasic := client.Endpoint.AuthStyle == oauth2.AuthStyleInHeader
 		// The error includes the entire response body.
 		i.log.Warn("OIDC code exchange failed", "issuer", i.Name, "basicAuth", sentBasic, "error", truncate(err.Error(), 300))
 		if isIssuerOutage(err) {
 			return nil, errUnreachable
 		}
-		if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok && e.ErrorCode == "invalid_client" {
-			i.basicRejected.Store(sentBasic)
+		// Not every provider reports credentials in the wrong place as invalid_client.
+		if e, ok := errors.AsType[*oauth2.RetrieveError](err); ok && e.ErrorCode != "invalid_grant" && len(styles) > 1 {
+			return nil, authStyleError{styles[1]}
 		}
 		return nil, errForbidden.errorf("%s did not confirm your identity; sign in again, or check the node's log", i.Name)
 	}
+	i.acceptedPost.Store(!sentBasic)
 	idToken, _ := tokens.Extra("id_token").(string)
 	claims, err := i.verifyIDToken(ctx, idToken, state.Nonce)
 	if err != nil {
@@ -418,10 +461,6 @@ func (s *issuerSet) exchangeCode(ctx context.Context, i *tokenIssuer, code strin
 	claims.dropUntrustedEmail(i.issuerConfig)
 	if userinfoDown && slices.ContainsFunc(wanted, isMissing) {
 		return nil, errUnreachable
-	}
-	if !claims.match(i.Claims) {
-		return nil, errForbidden.quotef("your account lacks the claims required for issuer %s (%s)",
-			i.Name, claims.describe(slices.Sorted(maps.Keys(i.Claims))))
 	}
 	return claims, nil
 }

@@ -18,6 +18,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -64,9 +65,10 @@ type fakeProvider struct {
 	idToken  string // claims in the next ID token, or an HTTP status
 	userinfo string // claims from the userinfo endpoint, or an HTTP status
 
-	// Set these before the first request.
+	// Hold mu to change these after the first request.
 	authMethods  []string // listed by discovery
 	clientMethod string   // the only method that the client may use; defaults to client_secret_basic
+	clientError  string   // the error for any other method; defaults to invalid_client
 
 	exchanges map[string]int // token requests by code
 }
@@ -129,7 +131,7 @@ func (p *fakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		// https://github.com/spring-attic/spring-authorization-server/issues/286.
 		if clientAuthMethod(r) != cmp.Or(p.clientMethod, "client_secret_basic") {
 			w.WriteHeader(http.StatusUnauthorized)
-			io.WriteString(w, `{"error": "invalid_client"}`)
+			fmt.Fprintf(w, `{"error": %q}`, cmp.Or(p.clientError, "invalid_client"))
 			return
 		}
 		idToken := p.sign(p.idToken, "aud", "client", "nonce", nonce)
@@ -520,40 +522,46 @@ func TestOIDCLogin(t *testing.T) {
 	})
 }
 
-// TestClientAuthentication checks that a code is sent once, with a method that the provider accepts.
+// TestClientAuthentication checks that every login finds the method that the provider accepts, and
+// that no code is sent twice.
 func TestClientAuthentication(t *testing.T) {
 	t.Parallel()
 	const basic, post = "client_secret_basic", "client_secret_post"
+	f := startSessionFixture(t)
+	p := f.provider
+	p.setClaims(`{"sub": "1", "email": "ana@acme.com", "email_verified": true, "groups": ["dev"]}`, "")
 	for _, tc := range []struct {
-		listed         []string
-		method, secret string
-		failures       int // out of three logins
+		listed                    []string
+		method, secret, rejection string
+		codes                     int // for two logins
 	}{
-		{nil, basic, "secret", 0},
-		{[]string{post, basic}, basic, "secret", 0},
-		{[]string{"private_key_jwt", post}, post, "secret", 0},
-		{[]string{basic, post}, "none", "", 0},
-		{[]string{basic, post}, post, "secret", 1},
-		{nil, post, "secret", 1},
-		{[]string{basic, post}, basic, "wrong", 3},
+		{nil, basic, "secret", "", 2},
+		{[]string{post, basic}, basic, "secret", "", 2},
+		{[]string{"private_key_jwt", post}, post, "secret", "", 2},
+		{[]string{basic, post}, "none", "", "", 2},
+		{[]string{basic, post}, post, "secret", "", 3},
+		{nil, post, "secret", "invalid_request", 3},
+		{[]string{basic}, basic, "wrong", "", 2},
+		{[]string{basic, post}, basic, "wrong", "", 4},
 	} {
-		p := startFakeProvider(t)
-		p.authMethods, p.clientMethod = tc.listed, tc.method
-		p.setClaims(userClaims, "")
-		issuers, log := fileIssuer(t, issuerConfig{Url: p.url, ClientId: "client", ClientSecret: tc.secret}, string(p.jwks()))
-		for n := range 3 {
-			state := oauthState{Nonce: strconv.Itoa(n), Verifier: "verifier"}
-			code := state.Nonce + "." + pkceChallenge(state.Verifier)
-			_, err := issuers.exchangeCode(t.Context(), issuers.all[0], code, state, nil)
-			p.mu.Lock()
-			if (err != nil) != (n < tc.failures) || p.exchanges[code] != 1 {
-				t.Errorf("%+v, login %d: got %v after %d requests", tc, n, err, p.exchanges[code])
+		p.mu.Lock()
+		p.authMethods, p.clientMethod, p.clientError = tc.listed, tc.method, tc.rejection
+		clear(p.exchanges)
+		p.mu.Unlock()
+		f.setIssuer("ClientSecret", tc.secret)
+		for n := range 2 {
+			if _, msg := f.login("acme", ""); tc.secret != "wrong" && msg != "" || tc.secret == "wrong" && !strings.Contains(msg, "node's log") {
+				t.Errorf("%+v, login %d: got the message %q", tc, n, msg)
 			}
-			p.mu.Unlock()
 		}
-		if got := strings.Count(log.String(), "invalid_client"); got != tc.failures {
-			t.Errorf("%+v: got the log %q, want invalid_client for each failure", tc, log)
+		p.mu.Lock()
+		if counts := slices.Collect(maps.Values(p.exchanges)); !slices.Equal(counts, slices.Repeat([]int{1}, tc.codes)) {
+			t.Errorf("%+v: got %v requests per code, want one each", tc, counts)
 		}
+		p.mu.Unlock()
+	}
+	if log := f.c.nodes[0].logOutput(); !strings.Contains(log, "invalid_client") || strings.Contains(log, "invalid_grant") {
+		t.Errorf("got the log %q, want invalid_client as the cause", log)
 	}
 }
 

@@ -194,6 +194,42 @@ func (a *authenticator) storeLogin(c *request, login loginResult, digest string)
 	return err
 }
 
+// isFor reports whether k, which may be nil, represents the account that signed in.
+func (l loginResult) isFor(k *apiKey) bool {
+	return k != nil && k.User != nil && k.Name == l.Name && k.Issuer == l.Issuer && k.Claims["sub"] == l.Subject
+}
+
+// hasGrantedSession reports whether the account that signed in may have a session with grants.
+func (ring *keyRing) hasGrantedSession(login loginResult) bool {
+	return slices.ContainsFunc(ring.keys, func(k *ringKey) bool {
+		return login.isFor(&k.apiKey) && !k.expired() && ring.matching(k.Issuer, k.User.match) != nil
+	})
+}
+
+// refuseLogin stores that the user's latest login matched nothing, which leaves their sessions
+// without grants. It always returns an error.
+func (a *authenticator) refuseLogin(c *request, login loginResult) error {
+	done, err := a.beginUpdate(c)
+	if err != nil {
+		return err
+	}
+	defer done()
+
+	user, err := a.findKey(login.Name)
+	if err != nil {
+		return err
+	}
+	if login.isFor(user) {
+		user.User.Matched = nil
+		c.query = url.Values{"comment": {"refused at sign-in with " + login.Issuer}}
+		if _, err := c.s.propose(c, &command{Op: "login", KeyName: user.Name, NewKey: user}); err != nil {
+			return err
+		}
+	}
+	return errForbidden.errorf("your claims from %s no longer give you access, in this or any other session; "+
+		"sign in again for details, or ask an admin", login.Issuer)
+}
+
 // userChanges summarizes what has happened to a user since a login code was issued.
 type userChanges struct {
 	signedIn bool
@@ -225,7 +261,7 @@ func (l loginResult) userKey(old *apiKey, digest string, matched []requiredClaim
 	if old != nil && old.User == nil {
 		return nil, errConflict.errorf("an API key named %s already exists; an admin must remove it before you can sign in", l.Name)
 	}
-	if old != nil && (old.Issuer != l.Issuer || !maps.Equal(old.Claims, subject)) {
+	if old != nil && !l.isFor(old) {
 		return nil, errConflict.errorf(`%s belongs to a different account; ask an admin to run "confman key rm %s"`, l.Name, l.Name)
 	}
 	key := &apiKey{Name: l.Name, User: &oidcUser{matched}}

@@ -129,13 +129,16 @@ func TestSessionPermissions(t *testing.T) {
 	f.setIssuer("Claims", map[string]string{"hd": "acme.com"})
 	f.want("removed requirement", dev, "dev")
 
-	// An older node's code does not list the issuer's claims.
+	// An older node's code does not list the issuer's claims, and must not gain their grants.
+	f.c.putAPIKey("staff", `{"role":"reader","namespaces":["staff"],"issuer":"acme","claims":{"hd":"acme.com"}}`)
+	f.want("code from this node", f.session(f.code("dev")), "dev staff")
 	now := time.Now().Unix()
 	old := map[string]any{"i": "acme", "s": "1", "n": "ana@acme.com", "e": now + 7200, "u": now + 300, "r": 1,
 		"f": []byte(requiredClaims{"groups": "dev"}.id())}
 	oldCode := loginCodePrefix + nodes.encrypt(old, pkceChallenge("mine"))
 	f.want("code from an older node", f.session(oldCode), "dev")
 	f.wantRejected("used code from an older node", oldCode, "already been used")
+	f.c.deleteAPIKey("staff")
 
 	// Authentik reports every address as unverified
 	// (https://docs.goauthentik.io/add-secure-apps/providers/oauth2/verify-email-address/), and Okta
@@ -151,6 +154,10 @@ func TestSessionPermissions(t *testing.T) {
 	f.want("unverified email after TrustEmail was removed", unverified, "401")
 	f.want("verified email after TrustEmail was removed", dev, "dev")
 
+	f.c.nodes[0].stop()
+	f.c.start()
+	f.want("after a restart", dev, "dev")
+
 	rotate := func(secrets ...string) {
 		delete(f.c.doc["Cluster"].(map[string]any), "Secret")
 		f.c.configure(withConfig("Cluster", "Secrets", secrets))
@@ -162,6 +169,33 @@ func TestSessionPermissions(t *testing.T) {
 	rotate(otherSecret)
 	f.want("after the rotation", dev, "401")
 	f.want("login during the rotation", later, "dev")
+}
+
+// TestRefusedLogin checks that a user who has lost all access also loses it in earlier sessions.
+func TestRefusedLogin(t *testing.T) {
+	t.Parallel()
+	f := startSessionFixture(t)
+	f.setIssuer("Claims", map[string]string{"hd": "acme.com"})
+	wantRefused := func(sub, claims, want string) {
+		t.Helper()
+		f.provider.setClaims(`{"sub": "`+sub+`", "email": "ANA@acme.com", "email_verified": true, `+claims+`}`, "")
+		if key, msg := f.login("acme", ""); key != "" || !strings.Contains(msg, want) {
+			t.Errorf("login of %s with %s: got key %q and %s, want %q", sub, claims, key, msg, want)
+		}
+	}
+	for claims, reason := range map[string]string{
+		`"hd": "acme.com", "groups": []`:       "no API key matches ana@acme.com",
+		`"hd": "other.com", "groups": ["dev"]`: "hd=other.com",
+	} {
+		dev := f.session(f.code("dev"))
+		pending := f.code("dev")
+		wantRefused("2", claims, reason)
+		f.want("after another account was refused", dev, "dev")
+		wantRefused("1", claims, "no longer give you access")
+		f.want("after a refused login", dev, "403")
+		f.want("code from before a refused login", f.session(pending), "403")
+		wantRefused("1", claims, reason)
+	}
 }
 
 // TestSignOut checks that signing out ends only the caller's session, and "key rm" all of them.
