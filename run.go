@@ -440,8 +440,7 @@ func (s *supervisor) start() error {
 	s.phase, s.stopSignal, s.killTimer, s.interruptTimer = phaseRunning, 0, nil, nil
 	s.startProbation()
 	cmd := newCommand(s.command, s.current.commandEnv())
-	started := s.systemd.prepare(cmd)
-	defer started()
+	s.systemd.prepare(cmd)
 
 	if len(s.ignored) > 0 {
 		signal.Ignore(s.ignored...) // the child inherits the disposition

@@ -191,69 +191,26 @@ diff bare alone
 	}
 }
 
-// TestRunSystemdNotifyAccess checks that NotifyAccess= decides whether a descendant of the
-// application may notify systemd, also across a restart and with a TMPDIR too long for a socket.
-func TestRunSystemdNotifyAccess(t *testing.T) {
+// TestRunSystemdWrapperScript checks that an application below a wrapper script can notify systemd
+// with the default NotifyAccess=, even if TMPDIR is too long for a socket.
+func TestRunSystemdWrapperScript(t *testing.T) {
 	t.Parallel()
 	out := underSystemd(t, `trap 'set +x; tail -n 50 /run/*.log log; systemctl status --no-pager "*.service"' ERR
 `+singleNodeScript+`
-key=$(confman key add units)
 confman set web LEVEL=0
 long=/run/$(printf %0120d 0)
 mkdir -m 1777 $long
-
-cat >/usr/bin/forks <<'END'
-#!/usr/bin/python3
-import os, signal, socket
-def notify(text):
-    s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-    s.connect(os.environ["NOTIFY_SOCKET"])
-    s.send(text.encode())
-    r, w = os.pipe() # systemd closes w once it has processed the message
-    socket.send_fds(s, [b"BARRIER=1"], [w])
-    os.close(w)
-    os.read(r, 1)
-signal.signal(signal.SIGUSR1, lambda *_: notify("READY=1"))
-notify("STATUS=main " + os.environ["LEVEL"])
-if os.fork() == 0:
-    notify("READY=1\nSTATUS=worker " + os.environ["LEVEL"])
-    os._exit(0)
-os.wait()
-print(os.environ["LEVEL"], os.getpid(), flush=True)
-while True:
-    signal.pause()
-END
-chmod +x /usr/bin/forks
-for access in main all; do
-	cat >/etc/systemd/system/$access.service <<END
+cat >/etc/systemd/system/wrapped.service <<END
 [Service]
 Type=notify
-NotifyAccess=$access
 User=nobody
-TimeoutSec=infinity
-RuntimeDirectory=$access
-ExecStart=/usr/bin/confman run -splay 0s web -- /usr/bin/forks
-Environment=CONFMAN_URL=http://127.0.0.1:5000 CONFMAN_KEY=$key HOME=/run/$access TMPDIR=$long
+RuntimeDirectory=wrapped
+ExecStart=/usr/bin/confman run web -- sh -c 'systemd-notify --ready; exec sleep infinity'
+Environment=CONFMAN_URL=http://127.0.0.1:5000 CONFMAN_KEY=$(confman key add units) HOME=/run/wrapped TMPDIR=$long
 END
-done
 systemctl daemon-reload
-systemctl start --no-block main all
-expect() { [ "$(systemctl show -P ActiveState $1) $(systemctl show -P StatusText $1)" = "$2" ]; }
-started() { for access in main all; do until grep -s "^$1 " /run/$access.log; do sleep 0.1; done; done; }
-
-started 0
-expect main 'activating main 0'
-expect all 'active worker 0'
-kill -USR1 $(sed -n 's/^0 //p' /run/main.log)
-until expect main 'active main 0'; do sleep 0.1; done
-
-confman set web LEVEL=1
-started 1
-expect main 'active main 1'
-expect all 'active worker 1'
-
-systemctl stop main all
-[ "$(systemctl show -P Result main all | grep -cx success)" = 2 ]
+systemctl start wrapped
+systemctl stop wrapped
 [ -z "$(ls $long)" ]
 echo finished
 `)

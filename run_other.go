@@ -27,7 +27,7 @@ type systemdProxy struct{}
 
 func newSystemdProxy() *systemdProxy { return nil }
 
-func (*systemdProxy) prepare(*exec.Cmd) (started func()) { return func() {} }
+func (*systemdProxy) prepare(*exec.Cmd) {}
 
 func (*systemdProxy) beginRestart() {}
 

@@ -3,7 +3,6 @@
 // systemd treats the supervisor as the service's main process: it accepts notifications only from
 // it, puts its PID in LISTEN_PID and similar variables, and kills the service some time after
 // STOPPING=1. The proxy hides restarts of the child from systemd, and the supervisor from the child.
-// Notifications from the child's descendants take a detour through a notifyHelper.
 
 package main
 
@@ -13,7 +12,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -32,20 +30,19 @@ const watchdogGrace = 90 * time.Second
 // maxSocketPath is the longest path that fits in a sockaddr_un with its terminator.
 const maxSocketPath = 107
 
-// A systemdProxy relays the child's notifications to systemd.
+// A systemdProxy relays the child's notifications to systemd. It cannot read the unit's
+// NotifyAccess=, so it also relays those of the child's descendants, as NotifyAccess=all would.
 type systemdProxy struct {
 	address string        // systemd's socket; empty if notifications are not relayed
 	socket  *net.UnixConn // the child's NOTIFY_SOCKET
 	dir     string        // temporary directory of the socket, if any
 	drained chan struct{} // closed when relay returns
-	helper  *notifyHelper // nil until needed; owned by relay until it returns
 
 	mu           sync.Mutex // protects the fields below
 	stopping     bool       // the service is stopping, so the child will not be restarted
 	heldStopping bool       // the child sent STOPPING=1, which has not been relayed
 	pinging      bool       // the proxy is pinging the watchdog on the child's behalf
 	childStarted time.Time  // zero during a restart
-	mainPIDs     []int      // the latest children and the processes that they named in MAINPID=
 }
 
 // newSystemdProxy starts relaying notifications if systemd expects any.
@@ -111,7 +108,7 @@ func (p *systemdProxy) relay() {
 			return
 		}
 		if isTrustedSender(sender) {
-			p.forward(int(sender.Pid), message[:n], fds)
+			p.forward(message[:n], fds)
 		}
 		for _, fd := range fds {
 			syscall.Close(fd)
@@ -148,60 +145,29 @@ func isTrustedSender(sender *unix.Ucred) bool {
 }
 
 // forward sends a notification to systemd, minus the lines that would expose a restart.
-func (p *systemdProxy) forward(sender int, message []byte, fds []int) {
+func (p *systemdProxy) forward(message []byte, fds []int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	fromMain := slices.Contains(p.mainPIDs, sender)
 	var lines []string
 	for line := range strings.Lines(string(message)) {
 		line = strings.TrimSuffix(line, "\n")
 		switch {
 		case strings.HasPrefix(line, "MAINPID"): // the supervisor remains the main process
-			if pid, err := strconv.Atoi(strings.TrimPrefix(line, "MAINPID=")); err == nil && fromMain {
-				p.addMainPID(pid)
-			}
 		case line == "STOPPING=1" && !p.stopping:
 			p.heldStopping = true
 		default:
 			lines = append(lines, line)
 		}
 	}
-	switch text := strings.Join(lines, "\n"); {
-	case text == "":
-	case fromMain, text == "BARRIER=1" && p.helper == nil: // systemd accepts a barrier from anyone
-		p.send(text, fds...)
-	default:
-		p.sendAsDescendant(text, fds)
+	if len(lines) > 0 {
+		p.send(strings.Join(lines, "\n"), fds...)
 	}
 
 	// Hand the watchdog back once the new child shows a sign of life.
-	alive := slices.Contains(lines, "WATCHDOG=1") || fromMain && slices.Contains(lines, "READY=1")
+	alive := slices.Contains(lines, "WATCHDOG=1") || slices.Contains(lines, "READY=1")
 	if alive && p.pinging && !p.childStarted.IsZero() {
 		p.pinging = false
 		p.send("WATCHDOG=1")
-	}
-}
-
-// addMainPID records a process that systemd would regard as the main one. A few predecessors are
-// remembered, because their last notifications may still be queued.
-func (p *systemdProxy) addMainPID(pid int) {
-	if !slices.Contains(p.mainPIDs, pid) {
-		p.mainPIDs = append(p.mainPIDs[max(0, len(p.mainPIDs)-3):], pid)
-	}
-}
-
-// sendAsDescendant notifies systemd from a process other than the main one.
-func (p *systemdProxy) sendAsDescendant(message string, fds []int) {
-	if p.helper != nil && p.helper.send(message, fds) == nil {
-		return
-	}
-	p.helper.close() // it was killed, or has not been started
-	var err error
-	if p.helper, err = startNotifyHelper(); err == nil {
-		err = p.helper.send(message, fds)
-	}
-	if err != nil {
-		warnf("cannot relay a notification to systemd: %v", err)
 	}
 }
 
@@ -210,81 +176,11 @@ func (p *systemdProxy) send(message string, fds ...int) {
 	if p.address == "" {
 		return
 	}
-	p.socket.WriteMsgUnix([]byte(message), attachFDs(fds), &net.UnixAddr{Name: p.address, Net: "unixgram"})
-}
-
-// attachFDs returns the control message that passes fds, or nil if there are none.
-func attachFDs(fds []int) []byte {
-	if len(fds) == 0 {
-		return nil
+	var oob []byte
+	if len(fds) > 0 {
+		oob = unix.UnixRights(fds...)
 	}
-	return unix.UnixRights(fds...)
-}
-
-// A notifyHelper is a process that repeats notifications to systemd. Because it belongs to the
-// service but is not the main process, systemd applies NotifyAccess= to it as it would have to the
-// original sender. The supervisor can neither read that setting nor, unless it is privileged, send
-// in another process's name.
-type notifyHelper struct {
-	cmd    *exec.Cmd
-	socket *os.File // the other end is its standard input
-}
-
-// notifyHelperName is the argv[0] that makes this binary a notifyHelper.
-const notifyHelperName = "confman: relaying notifications to systemd"
-
-func startNotifyHelper() (*notifyHelper, error) {
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	ours, theirs := os.NewFile(uintptr(pair[0]), "notify"), os.NewFile(uintptr(pair[1]), "notify")
-	defer theirs.Close()
-	cmd := &exec.Cmd{Path: "/proc/self/exe", Args: []string{notifyHelperName}, Stdin: theirs}
-	cmd.Env = []string{"NOTIFY_SOCKET=" + os.Getenv("NOTIFY_SOCKET")}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that it survives restarts; see descendants
-	if err := cmd.Start(); err != nil {
-		ours.Close()
-		return nil, err
-	}
-	return &notifyHelper{cmd, ours}, nil
-}
-
-func (h *notifyHelper) send(message string, fds []int) error {
-	return unix.Sendmsg(int(h.socket.Fd()), []byte(message), attachFDs(fds), nil, unix.MSG_NOSIGNAL)
-}
-
-// close waits until the helper, which may be nil, has sent everything and exited.
-func (h *notifyHelper) close() {
-	if h != nil {
-		h.socket.Close()
-		h.cmd.Wait()
-	}
-}
-
-// runNotifyHelper copies messages from standard input to systemd until the supervisor closes it.
-func runNotifyHelper() (status int) {
-	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP) // a stopping service still notifies
-	out, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM, 0)
-	if err != nil {
-		return 1
-	}
-	systemd := &unix.SockaddrUnix{Name: os.Getenv("NOTIFY_SOCKET")}
-	message, oob := make([]byte, 64<<10), make([]byte, 8<<10)
-	for {
-		n, oobn, _, _, err := unix.Recvmsg(0, message, oob, 0)
-		if err != nil {
-			return 1
-		}
-		if n == 0 {
-			return 0
-		}
-		_, fds := parseControlMessages(oob[:oobn])
-		unix.Sendmsg(out, message[:n], attachFDs(fds), systemd, 0)
-		for _, fd := range fds {
-			syscall.Close(fd)
-		}
-	}
+	p.socket.WriteMsgUnix([]byte(message), oob, &net.UnixAddr{Name: p.address, Net: "unixgram"})
 }
 
 // pingWatchdog keeps systemd's watchdog from firing while the child restarts.
@@ -327,7 +223,6 @@ func (p *systemdProxy) close() {
 	}
 	p.socket.WriteTo(nil, p.socket.LocalAddr())
 	<-p.drained
-	p.helper.close()
 	p.beginStop()
 	p.socket.Close()
 	if p.dir != "" {
@@ -343,12 +238,11 @@ var pidVariables = []string{"LISTEN_PID", "SYSTEMD_EXEC_PID"}
 // the command.
 const pidShimName = "confman: a service of systemd starts"
 
-// prepare gives cmd the environment that systemd would have given it. Relaying pauses until the
-// caller has tried to start cmd and calls started, so that the child's first notification is
-// recognized as its own.
-func (p *systemdProxy) prepare(cmd *exec.Cmd) (started func()) {
+// prepare gives cmd the environment that systemd would have given it.
+func (p *systemdProxy) prepare(cmd *exec.Cmd) {
 	p.mu.Lock()
 	p.childStarted, p.heldStopping = time.Now(), false
+	p.mu.Unlock()
 
 	holdsOurPID := func(name string) bool { return os.Getenv(name) == strconv.Itoa(os.Getpid()) }
 	drop := map[string]bool{
@@ -367,18 +261,9 @@ func (p *systemdProxy) prepare(cmd *exec.Cmd) (started func()) {
 		cmd.Args = append([]string{pidShimName, cmd.Path}, cmd.Args...)
 		cmd.Path = "/proc/self/exe"
 	}
-	return func() {
-		defer p.mu.Unlock()
-		if cmd.Process != nil {
-			p.addMainPID(cmd.Process.Pid)
-		}
-	}
 }
 
 func init() {
-	if os.Args[0] == notifyHelperName {
-		os.Exit(runNotifyHelper())
-	}
 	if os.Args[0] != pidShimName {
 		return
 	}
