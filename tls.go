@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"math"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -249,6 +250,9 @@ func checkValidity(leaf *x509.Certificate) error {
 // minimal container. Importing package fallback would do the same, but it parses every root at
 // each start, which adds about a quarter to the CPU time of a short command.
 func installFallbackRoots() {
+	if runtime.GOOS == "darwin" || runtime.GOOS == "windows" {
+		return // the system verifies certificates
+	}
 	if info, err := os.Stat("/etc/ssl/certs/ca-certificates.crt"); err == nil && info.Size() > 0 {
 		return // the usual case, in which crypto/x509 would not use them
 	}
