@@ -622,14 +622,25 @@ func (c *request) rotatedKey(old *apiKey, digest string) (*apiKey, error) {
 	next.Digest = digest
 	next.Old = slices.DeleteFunc(slices.Clone(old.Old), func(o expiringKey) bool { return o.Until.Before(now) })
 	until := now.Add(time.Duration(grace) * time.Second)
+	// The CLI sends 0s only to replace a secret whose response was lost. Released versions do so
+	// after "key rotate", while applications still use the secret from before that rotation.
+	replacesLostSecret := grace == 0 && isFromCLI(c.r)
 	for i, o := range next.Old {
-		if o.Until.After(until) {
+		if o.Until.After(until) && !replacesLostSecret {
 			next.Old[i].Until = until
 		}
 	}
 	next.Old = append(next.Old, expiringKey{old.Digest, until})
 	return &next, nil
 }
+
+// isFromCLI reports whether a write has the CLI's headers. The CLI does not name itself, but it
+// combines Go's default User-Agent with a correlation ID from rand.Text.
+func isFromCLI(r *http.Request) bool {
+	return strings.HasPrefix(r.UserAgent(), "Go-http-client/") && randomTextID.MatchString(r.Header.Get("X-Correlation-Id"))
+}
+
+var randomTextID = regexp.MustCompile(`^[A-Z2-7]{26}$`)
 
 // unmatchedWarning returns a warning about the patterns that match no existing namespace, or "".
 // Unlike detail and notes, the warning field is not free to change, so keep its wording.

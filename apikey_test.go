@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -70,14 +71,20 @@ func TestAPIKeyLifecycle(t *testing.T) {
 }
 
 // TestAPIKeyRotationGrace checks that no earlier secret outlasts a rotation's grace period, and that
-// the CLI does not cut that period short when it recovers from a lost response.
+// neither this CLI nor a released one cuts that period short when it recovers from a lost response.
 func TestAPIKeyRotationGrace(t *testing.T) {
 	t.Parallel()
-	c := sharedSingle(t)
-	n := c.nodes[0]
+	c := sharedCluster(t)
+	n := c.followers()[0] // forwarding must not change who appears to be the CLI
 	whoami := func(key string) *httpResponse { return mustDo(t, "GET", n.url+"/api/v1/whoami", key, "") }
+	rotate := func(grace string, headers ...string) string {
+		var issued issuedKey
+		json.Unmarshal(n.request(t, "PUT", "/api/v1/keys/grace?rotate="+grace, "", headers...).body, &issued)
+		c.waitKeyKnown(issued.Key, true)
+		return issued.Key
+	}
 	first := c.putAPIKey("grace", `{"role":"reader"}`)
-	second := c.putAPIKey("grace?rotate=30d", "")
+	second := rotate("30d")
 
 	var lost atomic.Bool
 	proxy := newNodeProxy(t, n)
@@ -90,8 +97,14 @@ func TestAPIKeyRotationGrace(t *testing.T) {
 	}))
 	defer srv.Close()
 	code, third, stderr := newShell(t, adminKey, &node{url: srv.URL}).run("", "key", "rotate", "grace")
-	if third = strings.TrimSpace(third); code != 0 || whoami(third).status != http.StatusOK {
+	if code != 0 {
 		t.Fatalf("key rotate: exit status %d, %s", code, stderr)
+	}
+	third = strings.TrimSpace(third)
+	c.waitKeyKnown(third, true)
+	fourth := rotate("0s", "X-Correlation-Id", rand.Text()) // how a released CLI recovers
+	if resp := whoami(third); resp.status != http.StatusUnauthorized {
+		t.Errorf("the lost secret: got %v, want 401", resp)
 	}
 	for _, key := range []string{first, second} {
 		var who struct{ NotAfter time.Time }
@@ -101,8 +114,8 @@ func TestAPIKeyRotationGrace(t *testing.T) {
 		}
 	}
 
-	last := c.putAPIKey("grace?rotate=0s", "")
-	for i, key := range []string{first, second, third, last} {
+	last := rotate("0s")
+	for i, key := range []string{first, second, third, fourth, last} {
 		if resp := whoami(key); (resp.status == http.StatusOK) != (key == last) {
 			t.Errorf("secret %d after ?rotate=0s: got %v, want only the last to work", i, resp)
 		}

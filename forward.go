@@ -150,7 +150,7 @@ func (c *request) newForwardRequest(ctx context.Context, leader string, deadline
 	for _, name := range strippedRequestHeaders {
 		req.Header.Del(name)
 	}
-	if req.Header["User-Agent"] == nil {
+	if !isFromCLI(c.r) { // with the correlation ID below, any Go client would pass for the CLI
 		req.Header["User-Agent"] = []string{""} // suppress net/http's default
 	}
 	req.Header["X-Correlation-Id"] = []string{c.id}
