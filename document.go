@@ -70,6 +70,9 @@ var (
 		maxDocumentNodes, maxDocumentBytes)
 )
 
+// noBreakSpace looks like a space in text copied from a web page, but no format treats it as one.
+const noBreakSpace = "\u00a0"
+
 // lineErrorf reports invalid input on a line of a file.
 func lineErrorf(line int, format string, args ...any) error {
 	return errBadRequest.quotef("line %d: %s", line, fmt.Sprintf(format, args...))
@@ -118,6 +121,10 @@ func parseDocument(f fileFormat, b []byte, document int) (values map[string]type
 		return nil, nil, errNoKeys
 	}
 
+	if first, _, _ := strings.Cut(text, "\n"); strings.HasPrefix(first, codeFence) && !strings.Contains(first, "=") {
+		return nil, nil, lineErrorf(1, "remove the Markdown code fence around the file")
+	}
+
 	var root docNode
 	switch f {
 	case formatJSON:
@@ -130,6 +137,10 @@ func parseDocument(f fileFormat, b []byte, document int) (values map[string]type
 		values, err = parseProperties(text, document, &diags)
 	default:
 		err = fmt.Errorf("cannot parse format %q as a document", f)
+	}
+	if i := strings.Index(text, noBreakSpace); i >= 0 && err != nil && strings.Contains(asProblem(err).detail, ": invalid ") {
+		err = errBadRequest.quotef("%s; line %d has a non-breaking space, which may be the cause",
+			asProblem(err).detail, lineNumber([]byte(text), int64(i)))
 	}
 	if err == nil && values == nil {
 		values, err = flattenDocument(root)

@@ -106,6 +106,7 @@ var documentCases = []struct {
 	{formatYAML, "a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc:\n  x: 3\n  <<: [*a, *b]\nd: *b\ne: {'<<': 1}",
 		[]string{"a/x number 1", "a/y number 1", "b/y number 2", "b/z number 2", "c/x number 3", "c/y number 1", "c/z number 2",
 			"d/y number 2", "d/z number 2", "e/<< number 1"}, nil},
+	{formatYAML, "a:\n\u00a0b: 1", []string{"a json null", "\u00a0b number 1"}, []string{"line 2: a non-breaking space"}},
 	{formatYAML, "%YAML 1.2\n---\n# empty\n---\npem: |\n  a\n  b\n---\n", []string{"pem = a\nb\n"}, nil},
 
 	{formatTOML, "i = 0x10\nf = +1_0.10\nb = true\ns = 'C:\\a'\n[t.u]\na.b = 1e3\n[t]\nv = {w = 1}\n[e]",
@@ -120,6 +121,7 @@ var documentCases = []struct {
 		[]string{"url = https://shop", `dir = C:\data`, "csp = 'self'", "spring.port = 80 ", "ref = ${a}", "b = c", "empty = ", "h = a#b"}, nil},
 	{formatProperties, "a=1,\\\r\n   2,\\\r\n #3\r\nb=\\ud83d\\ude00\\u00e9\\t\\q\nk\\=\\:==v\nc=end\\",
 		[]string{"a = 1,2,#3", "b = 😀é\tq", "k=: = =v", "c = end"}, nil},
+	{formatProperties, "```=1", []string{"``` = 1"}, nil},
 	{formatProperties, "#\na=caf\xe9", []string{"a = café"}, []string{"line 2: not valid UTF-8"}},
 	{formatProperties, "#---\ncors[/api/**].origins=*\n# section\n#---\n #---\na=1\n#----\na.b=2",
 		[]string{"cors[/api/**].origins = *", "a = 1", "a.b = 2"}, nil},
@@ -194,6 +196,8 @@ func TestParseDocumentErrors(t *testing.T) {
 			{"a: &a {<<: *a}", "contains it"},
 			{"a: {<<: hunter2}", "needs a mapping"},
 			{"A=hunter2", "top level"},
+			{"```yaml\na: 1\n```", "code fence"},
+			{"a:\n  b:\u00a0hunter2\n  c: 1", "line 2 has a non-breaking space"},
 			{"# nothing\n---\n", "no keys"},
 		},
 		formatTOML: {

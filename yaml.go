@@ -256,6 +256,8 @@ func (r *yamlReader) name(key *yaml.Node, depth int) (string, error) {
 		return "", err
 	case n.isContainer():
 		return "", lineErrorf(key.Line, "a key must be a scalar; quote a value such as {{ name }}")
+	case key.Style == 0 && strings.HasPrefix(n.text, noBreakSpace):
+		r.note(key, "a non-breaking space is part of the name, not indentation; replace it with a space")
 	case n.kind != kindString:
 		r.note(key, "a name of type "+string(n.kind)+" becomes a string")
 	}
