@@ -13,6 +13,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"regexp"
 	"slices"
 	"strings"
@@ -420,45 +421,60 @@ func (f *forwarder) deliver(id string, text []byte) error {
 		return nil
 	}
 	forever := retryPolicy{
+		retryable:  func(err error) bool { return !errors.As(err, new(signalError)) },
 		pause:      time.Second,
 		maxPause:   time.Minute,
 		warn:       func(err error) { warnf("event %s: %s: %v; retrying with backoff", id, f.command[0], err) },
 		warnOnEach: true,
 	}
-	forever.do(context.Background(), func() error { return f.runOnce(id, text) })
+	err := forever.do(context.Background(), func() error { return f.runOnce(id, text) })
+	if sig, ok := errors.AsType[signalError](err); ok {
+		return sig.reraise(os.Getpid() == 1)
+	}
 	return f.save()
 }
 
 // slowCommand is how long the command may run before the forwarder warns about it.
 const slowCommand = 10 * time.Second
 
-// runOnce runs the command with an event on its standard input.
+// runOnce runs the command with an event on its standard input. It returns a signalError if this
+// process must exit.
 func (f *forwarder) runOnce(id string, text []byte) error {
-	ctx, advice := context.Background(), "; use -timeout to kill and retry it"
-	if f.timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, f.timeout)
-		defer cancel()
-		advice = ""
-	}
-	cmd := exec.CommandContext(ctx, f.command[0], f.command[1:]...)
+	cmd := exec.Command(f.command[0], f.command[1:]...)
 	cmd.Stdin = strings.NewReader(string(text) + "\n")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	// The command dies with this process, or it could overlap with the next forwarder. A timeout
 	// kills its whole group, because what hangs is usually a child of a script.
 	setProcAttr(cmd, f.timeout > 0)
-	cmd.Cancel = func() error {
-		signalProcess(-cmd.Process.Pid, syscall.SIGKILL)
-		(&child{cmd: cmd}).signal(syscall.SIGKILL) // Windows has no groups to signal
-		return nil
-	}
 
 	slow := time.AfterFunc(slowCommand, func() {
+		advice := ""
+		if f.timeout == 0 {
+			advice = "; use -timeout to kill and retry it"
+		}
 		warnf("event %s: %s is still running after %v and holds up later changes%s", id, f.command[0], slowCommand, advice)
 	})
 	defer slow.Stop()
-	err := cmd.Run()
-	if err != nil && ctx.Err() != nil {
+	if f.timeout == 0 {
+		return cmd.Run()
+	}
+
+	// Ctrl-C and other signals to this process's group do not reach that of the command.
+	stop := make(chan os.Signal, 1)
+	for _, sig := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
+		if !signal.Ignored(sig) {
+			signal.Notify(stop, sig)
+		}
+	}
+	err := cmd.Start()
+	if err == nil {
+		err = waitOrKill(cmd, f.timeout, stop)
+	}
+	signal.Stop(stop)
+	switch {
+	case len(stop) > 0:
+		return signalError((<-stop).(syscall.Signal))
+	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("killed after the -timeout of %v", f.timeout)
 	}
 	return err

@@ -52,6 +52,7 @@ func (s *shell) waitForText(name, pattern string) (match string) {
 }
 
 // TestForwarderTimeout checks that -timeout kills a command with its children, and then retries.
+// Stopping the forwarder kills them too.
 func TestForwarderTimeout(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
@@ -64,13 +65,25 @@ func TestForwarderTimeout(t *testing.T) {
 	s.startForwarder("forwarder-timeout", "-since", "0", "-timeout", "1s", "--", "sh", "-c", script)
 	s.waitForText("stderr", "killed after the -timeout of 1s; retrying")
 	s.waitForText("received", `"key":"A"`)
-	pid, _ := strconv.Atoi(s.waitForText("pid", `\d+`))
-	eventually(t, waitTimeout, func() error {
-		if p, err := readProcess(pid); err == nil && !p.zombie {
-			return errors.New("the command's child is still running")
-		}
-		return nil
-	})
+	waitForChildExit := func() {
+		pid, _ := strconv.Atoi(s.waitForText("pid", `\d+`))
+		eventually(t, waitTimeout, func() error {
+			if p, err := readProcess(pid); err == nil && !p.zombie {
+				return errors.New("the command's child is still running")
+			}
+			return nil
+		})
+	}
+	waitForChildExit()
+
+	s = newShell(t, adminKey, n)
+	const stopping = "sleep 600 >/dev/null 2>&1 & echo $! >pid; kill $PPID; wait"
+	cmd := s.command("log", "forwarder-timeout", "-f", "-state", "state", "-since", "0", "-timeout", "1h", "--", "sh", "-c", stopping)
+	if err := cmd.Run(); fmt.Sprint(err) != "signal: terminated" {
+		t.Errorf("after SIGTERM: got %v", err)
+	}
+	waitForChildExit()
+	s.waitForText("state", `^0-`) // the event was not accepted
 }
 
 // TestForwarderOtherCluster checks that a state file is refused by a cluster that has reached the

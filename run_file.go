@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"slices"
@@ -182,22 +183,30 @@ func (w *fileWriter) runValidator(env map[string]string, stop <-chan os.Signal) 
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("cannot run -validate: %w", err)
 	}
+	switch err := waitOrKill(cmd, validateTimeout, stop); {
+	case err == nil || errors.As(err, new(signalError)):
+		return err
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("-validate did not finish within %v", validateTimeout)
+	default:
+		return fmt.Errorf("-validate failed: %w", err)
+	}
+}
+
+// waitOrKill waits for a command that has a process group of its own. After the timeout or a signal
+// on stop, it kills the group and returns context.DeadlineExceeded or a signalError.
+func waitOrKill(cmd *exec.Cmd, timeout time.Duration, stop <-chan os.Signal) (err error) {
 	exited := make(chan error)
 	go func() { exited <- cmd.Wait() }()
-
-	var err error
 	select {
 	case err := <-exited:
-		if err != nil {
-			return fmt.Errorf("-validate failed: %w", err)
-		}
-		return nil
-	case <-time.After(validateTimeout):
-		err = fmt.Errorf("-validate did not finish within %v", validateTimeout)
+		return err
+	case <-time.After(timeout):
+		err = context.DeadlineExceeded
 	case sig := <-stop:
 		err = signalError(sig.(syscall.Signal))
 	}
-	killShell(cmd)
+	killGroup(cmd)
 	<-exited
 	return err
 }

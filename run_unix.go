@@ -81,8 +81,8 @@ func shellCommand(line string) *exec.Cmd {
 	return cmd
 }
 
-// killShell kills a command from shellCommand, and whatever it has started.
-func killShell(cmd *exec.Cmd) { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+// killGroup kills a command that has a process group of its own, and whatever it has started.
+func killGroup(cmd *exec.Cmd) { syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 
 // signal signals the child alone. As without a supervisor, notifying its own children is its job.
 func (c *child) signal(sig syscall.Signal) { c.cmd.Process.Signal(sig) }

@@ -37,7 +37,7 @@ func shellCommand(line string) *exec.Cmd {
 	return cmd
 }
 
-func killShell(cmd *exec.Cmd) { (&child{cmd: cmd}).signal(syscall.SIGKILL) }
+func killGroup(cmd *exec.Cmd) { (&child{cmd: cmd}).signal(syscall.SIGKILL) }
 
 func raise(syscall.Signal) {}
 
