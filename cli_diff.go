@@ -253,17 +253,12 @@ func (r settingRow) cells() []string {
 		}
 	}
 
-	// The first and the last value in sort order have the prefix that all of them share.
-	common := 0
-	if sorted := slices.Sorted(maps.Values(shown)); len(sorted) > 0 && sorted[0] != sorted[len(sorted)-1] {
-		elided, _ := elideCommonPrefix(sorted[0], sorted[len(sorted)-1])
-		if elided != sorted[0] {
-			common = len(sorted[0]) - len(strings.TrimPrefix(elided, "…"))
-		}
-	}
-	for i, value := range shown {
-		if common > 0 {
-			value = "…" + value[common:]
+	for i, whole := range shown {
+		value := whole
+		for _, other := range shown { // show where it differs from the most similar one
+			if elided, _ := elideCommonPrefix(whole, other); other != whole && len(elided) < len(value) {
+				value = elided
+			}
 		}
 		cells[i] = cmp.Or(shellQuote(tableCell(value, 40)), "''")
 	}

@@ -469,6 +469,8 @@ var (
 	looseRange = regexp.MustCompile(`(?i)^(?:between|from|range)? *[\[({]? *` +
 		looseBound + ` *` + looseSeparator + ` *` + looseBound + ` *[\])}]?$`)
 	openRange = regexp.MustCompile(`^(?:[<>≤≥]=? *-?[0-9][0-9.]*(?:[ ,&]*[<>≤≥]=? *-?[0-9][0-9.]*)?|-?[0-9]+(?:\.[0-9]+)?\.{2,}|\.{2,}-?[0-9][0-9.]*)$`)
+	// rangeFragment matches the start of a range anywhere, as in 1..max or 1..5|none.
+	rangeFragment = regexp.MustCompile(`[0-9] *\.\.`)
 	// digitClass matches a character class that means what it appears to mean.
 	digitClass = regexp.MustCompile(`^\[[0-9]-[0-9]\]$`)
 )
@@ -476,19 +478,28 @@ var (
 // rangeHint returns advice for a rule that looks like a mistyped range, and "" for any other.
 func rangeHint(text string) string {
 	text = strings.TrimSpace(text)
-	if len(text) > 100 || rangePattern.MatchString(text) || digitClass.MatchString(text) {
+	if len(text) > 100 || rangePattern.MatchString(text) {
 		return ""
 	}
-	m := looseRange.FindStringSubmatch(text)
+	unanchored := strings.TrimSuffix(strings.TrimPrefix(text, "^"), "$")
+	m := looseRange.FindStringSubmatch(unanchored)
 	switch {
-	case openRange.MatchString(text):
+	case digitClass.MatchString(unanchored):
+		return ""
+	case openRange.MatchString(unanchored):
 		return "for a range, give both bounds, as in 1..100"
+	case m == nil && rangeFragment.MatchString(text):
+		return "for a range, give two decimal numbers and nothing else, as in 1..100"
 	case m == nil:
 		return ""
 	case m[2]+m[4] != "":
 		return "for a range, give numbers without units, as in 1..100"
 	}
-	return "for a range, write " + strings.NewReplacer("+", "", "_", "", ",", "").Replace(m[1]+".."+m[3])
+	fixed := strings.NewReplacer("+", "", "_", "", ",", "").Replace(m[1] + ".." + m[3])
+	if _, err := parseRule(fixed); err != nil {
+		return "for a range, put the lower bound first, as in 1..100"
+	}
+	return "for a range, write " + fixed
 }
 
 const (
