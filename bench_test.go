@@ -1101,7 +1101,7 @@ func (f *fleet) simulateProgram(tb testing.TB, number int, revision uint64) {
 			wait, header = report.pollTimeout(), "\r\nConfman-Running: "+report.header()
 		}
 		err := conn.roundTrip(fmt.Appendf(nil,
-			"GET /api/v1/config/fleet?map&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
+			"GET /api/v1/config/fleet?limit=10000&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",
 			wait, adminKey, revision, header))
 		select {
 		case <-f.done:
