@@ -161,6 +161,8 @@ func (c *cli) followRollouts(ctx context.Context, releases []release) error {
 	case c.rollback && slices.ContainsFunc(rollouts, rollout.isUnsuccessful),
 		c.revert != "" && slices.ContainsFunc(rollouts, rollout.isHarmful):
 		return c.rollBack(ctx, releases, failure)
+	case slices.ContainsFunc(rollouts, rollout.hasExited):
+		return fmt.Errorf(`%w; "confman run" does not restart a program that exits with 0`, failure)
 	case hasFailed:
 		return fmt.Errorf("%w; failed programs keep their previous settings", failure)
 	case c.rollback:
@@ -367,6 +369,11 @@ func newRollout(programs, before []runningProgram, revision uint64) (r rollout) 
 }
 
 func (r rollout) hasFailed() bool { return r.failed != nil }
+
+// hasExited reports whether a failed program has stopped, instead of using its previous settings.
+func (r rollout) hasExited() bool {
+	return slices.ContainsFunc(r.failed, func(p runningProgram) bool { return p.Reason == reasonExited })
+}
 
 // isInProgress reports whether a program may still pick up the revision before the deadline.
 func (r rollout) isInProgress(deadline time.Time) bool {

@@ -75,7 +75,12 @@ func (c *runCmd) parse(args []string) ([]string, error) {
 	if len(args) > 0 && args[0] == "--" {
 		return nil, errors.New("missing namespace before --")
 	}
-	return c.parseFlags(args, 2)
+	positional, err := c.parseFlags(args, 2)
+	// With an unset $COMMAND, this would otherwise succeed as a sidecar and run nothing.
+	if len(positional) == 1 && args[len(args)-1] == "--" && c.delivery.files != nil {
+		return nil, errors.New("missing command after --; omit -- to write only the files")
+	}
+	return positional, err
 }
 
 func (c *runCmd) check(args []string) (err error) {
@@ -407,12 +412,15 @@ func (s *supervisor) run() error {
 	}
 }
 
+// reasonExited is the only reason for a failure that leaves a service stopped.
+const reasonExited = "exited with status 0"
+
 // reportEarlyExit reports the failure of a service that has exited with status 0 on probation. It is
 // not restarted, so a rollout would otherwise only see it disappear.
 func (s *supervisor) reportEarlyExit() {
 	rejected := s.current
 	s.rollBack()
-	s.fail(func(int) string { return "exited with status 0" })
+	s.fail(func(int) string { return reasonExited })
 	warnf("the program exited with status 0 within %v of receiving %s; reporting the change as failed",
 		s.probation, rejected.describeChange(s.current, s.namespaces))
 

@@ -15,6 +15,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"syscall"
@@ -29,6 +30,7 @@ type fileWriter struct {
 	mode      fs.FileMode // of new files
 	validator string      // a shell command line, or empty
 	validated layers      // the settings that the validator accepted last
+	exposed   []string    // the files that warnIfExposed has reported
 }
 
 func (w *fileWriter) register(f *flag.FlagSet) {
@@ -74,6 +76,7 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 		case sig := <-stop:
 			err = signalError(sig.(syscall.Signal))
 		default:
+			w.warnIfExposed(ls)
 			return nil
 		}
 	}
@@ -87,6 +90,23 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 		return err
 	}
 	return installError{err}
+}
+
+// warnIfExposed warns once about each file with secrets that every user can read, unless -mode asks
+// for that. An existing file keeps its mode, which for a checked-out file is typically 0644.
+func (w *fileWriter) warnIfExposed(ls layers) {
+	const othersRead = 0o004
+	if w.mode&othersRead != 0 || runtime.GOOS == "windows" {
+		return
+	}
+	for _, f := range ls[0].delivery.files {
+		info, err := os.Stat(f.path)
+		if err == nil && info.Mode()&othersRead != 0 && !slices.Contains(w.exposed, f.path) && ls.hasSecretFor(f) {
+			w.exposed = append(w.exposed, f.path)
+			warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
+				f.path, info.Mode().Perm(), shellJoin([]string{f.path}))
+		}
+	}
 }
 
 // A replacement is a file whose contents change.

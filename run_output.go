@@ -56,6 +56,9 @@ func (d *delivery) addFile(text string) error {
 	if file.path == "" || os.IsPathSeparator(file.path[len(file.path)-1]) {
 		return errors.New("expected the path of a file after the =")
 	}
+	if file.path == "-" || strings.HasPrefix(file.path, "/dev/std") || strings.HasPrefix(file.path, "/dev/fd/") {
+		return errors.New(`expected a regular file; to print a value, use "confman get"`)
+	}
 	if slices.ContainsFunc(d.files, func(other managedFile) bool { return other.target() == file.target() }) {
 		return errors.New("another -file has the same path")
 	}
@@ -163,6 +166,18 @@ func (ls layers) lastWithKey(key string) int {
 		}
 	}
 	return 0
+}
+
+// hasSecretFor reports whether any layer supplies a secret for a file.
+func (ls layers) hasSecretFor(f managedFile) bool {
+	for _, l := range ls {
+		for key, v := range l.Entries {
+			if (f.key == "" || f.key == key) && isEncrypted(v.Value) && l.suppliesKey(key) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // dotnetEnv converts settings to the variables of .NET's configuration, which has __ between

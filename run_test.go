@@ -219,6 +219,11 @@ func TestRunProbation(t *testing.T) {
 		svc.waitForExit(0)
 		svc.waitForStderr("within 1h0m0s")
 	})
+	t.Run("exit 0 without a rollback", func(t *testing.T) {
+		s, _ := start(t, "healthy-stays", "1h")
+		n.waitForState(t, "healthy-stays", stateStarting)
+		s.mustFailRollout("does not restart a program", "set", "healthy-stays", "LEVEL=quit")
+	})
 	t.Run("SIGTERM", func(t *testing.T) {
 		_, svc := start(t, "healthy-term", "1h")
 		n.put(t, "healthy-term", "LEVEL", "2")
