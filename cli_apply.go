@@ -353,7 +353,8 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 	} else {
 		f.values, notes, err = parseDocument(f.format, b, 0)
 		if err != nil {
-			if _, _, secondErr := parseDocument(f.format, b, 2); secondErr == nil {
+			// Choosing the first document changes the outcome only if there are several.
+			if _, _, firstErr := parseDocument(f.format, b, 1); fmt.Sprint(firstErr) != err.Error() {
 				return f, fmt.Errorf("%s has several documents; give each its own namespace and file", name)
 			}
 		}

@@ -92,10 +92,7 @@ func (c *getCmd) get(ctx context.Context, args []string) error {
 			}
 		}
 	}
-	if c.outFile != "" && c.outFile != "-" {
-		return replaceFile(c.outFile, func(f *os.File) error { return c.printSettings(ctx, f, args[1:]) })
-	}
-	return c.printSettings(ctx, os.Stdout, args[1:])
+	return writeOutput(cmp.Or(c.outFile, "-"), func(f *os.File) error { return c.printSettings(ctx, f, args[1:]) })
 }
 
 // resolveReference pins a reference to a revision. It fails if the namespace did not exist at that time.

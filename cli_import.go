@@ -80,6 +80,8 @@ func (c *importCmd) check(args []string) (err error) {
 		return errors.New("too many arguments; to select keys, write -secret=KEY,KEY")
 	case len(args) > 2:
 		return errors.New("too many arguments; import one file at a time")
+	case args[1] == "":
+		return errors.New("the file name is empty; is a shell variable unset?")
 	}
 	if err := cmp.Or(rejectList(ns), rejectKeyPath(ns), rejectPast(ns)); err != nil {
 		return err
@@ -113,6 +115,7 @@ func (c *importCmd) run(ctx context.Context, args []string) error {
 		return errors.New(asProblem(err).detail)
 	}
 	printNotes(f.notes)
+	c.selectAliases(f, stored)
 
 	file := encryptedFile{values: map[string]string{}, existing: map[string]string{}, types: map[string]string{}, isNew: isNew}
 	for key, v := range f.values {
@@ -141,6 +144,24 @@ func (c *importCmd) run(ctx context.Context, args []string) error {
 	}
 	maps.Copy(file.values, replacements)
 	return c.writeFile(ctx, writeRequest{ns: ns, typed: f.values}, file)
+}
+
+// selectAliases selects for encryption the new keys that have the variable name of a stored secret,
+// as "confman set" does. They probably hold the same credential.
+func (c *importCmd) selectAliases(f parsedFile, stored map[string]typedValue) {
+	secrets := map[string]string{} // by variable name
+	for _, key := range slices.Sorted(maps.Keys(stored)) {
+		if isEncrypted(stored[key].Value) {
+			secrets[envName(key)] = key
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(f.values)) {
+		_, exists := stored[key]
+		if secret := secrets[envName(key)]; secret != "" && !exists && !c.toEncrypt.has(key) && !isEncrypted(f.values[key].Value) {
+			warnf("encrypting the new key %s, because the secret %s has the same variable name", key, secret)
+			c.toEncrypt = secretSelection{enabled: true, names: append(c.toEncrypt.names, key)}
+		}
+	}
 }
 
 // readFile reads and parses a file, or standard input.
@@ -215,7 +236,11 @@ func (c *exportCmd) check(args []string) (err error) {
 }
 
 func (c *exportCmd) run(ctx context.Context, _ []string) error {
-	values, source, err := c.mergeLayers(ctx)
+	ls, err := c.loadLayers(ctx)
+	if err != nil {
+		return err
+	}
+	values, err := ls.mergeKeys()
 	if err != nil {
 		return err
 	}
@@ -228,7 +253,7 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 			values[key] = typedValue{redactedValue, "string"}
 		default:
 			if v.Value, v.Type, err = decryptWithType(v.Value); err != nil {
-				errs.add(key, withShareHint(source[key], err))
+				errs.add(key, withShareHint(ls[ls.lastWithKey(key)].ns, err))
 			}
 			values[key], secrets = v, append(secrets, key)
 		}
@@ -241,7 +266,7 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 		return errors.New(asProblem(err).detail)
 	}
 
-	write := func(out *os.File) error {
+	err = writeOutput(c.outFile, func(out *os.File) error {
 		if c.format == formatEnv && !isTerminal(out) {
 			variables, _ := exportedVariables(values) // renderFile has checked the names
 			warnRunsCode(variables)
@@ -249,64 +274,52 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 		}
 		_, err := safeWriter{out}.Write(b)
 		return err
-	}
-	if c.outFile == "-" {
-		err = write(os.Stdout)
-	} else {
-		err = replaceFile(c.outFile, write)
-	}
+	})
 	if err == nil && secrets != nil {
 		warnf("the output contains decrypted secrets: %s", joinKeys(secrets))
 	}
 	return err
 }
 
-// mergeLayers returns the merged values of the namespaces, and the namespace that each comes from.
-// For a .env file they are merged and indexed by variable name, as for "confman run".
-func (c *exportCmd) mergeLayers(ctx context.Context) (merged map[string]typedValue, source map[string]string, err error) {
-	merged, source = map[string]typedValue{}, map[string]string{}
-	for _, ref := range c.refs {
-		// A fixed revision keeps the pages of a large namespace consistent.
-		pinned, err := c.resolveReference(ctx, ref, preferLinearizable)
-		if err != nil {
-			return nil, nil, err
-		}
-		values, err := c.typedValuesOf(ctx, pinned)
-		if err != nil {
-			return nil, nil, err
-		}
-		delete(values, recipientsKey)
-		texts := map[string]string{}
-		for key, v := range values {
-			texts[key] = v.Value
-		}
-		printNotes(foreignSecretNotes(ref.ns, texts))
-		if c.format == formatEnv {
-			if values, err = variablesOver(merged, values); err != nil {
-				return nil, nil, fmt.Errorf("%s: %s", ref, asProblem(err).detail)
+// loadLayers fetches the namespaces, and sets the keys of each with its secrets still encrypted.
+// For a .env file, they are indexed by variable name.
+func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
+	c.delivery.filesOnly = true // keys may share a variable name
+	ls, err := c.fetchLayers(ctx, c.refs)
+	if err != nil {
+		return nil, err
+	}
+	for i, ref := range c.refs {
+		l := &ls[i]
+		if len(l.Entries) == 0 { // it may have been deleted, or not have existed yet
+			if _, err := c.resolveReference(ctx, ref, preferLinearizable); err != nil {
+				return nil, err
 			}
 		}
-		mergeLayer(merged, values)
-		for key := range values {
-			source[key] = ref.ns
+		l.keys = maps.Clone(l.Entries)
+		delete(l.keys, recipientsKey)
+		if c.format == formatEnv {
+			if l.keys, err = variablesOver(ls[:i], l.keys); err != nil {
+				return nil, fmt.Errorf("%s: %s", ref, asProblem(err).detail)
+			}
 		}
 	}
-	return merged, source, nil
+	return ls, nil
 }
 
 // variablesOver returns a layer by variable name. A key such as port also overrides PORT in base.
-func variablesOver(base, values map[string]typedValue) (map[string]typedValue, error) {
+func variablesOver(base layers, values map[string]typedValue) (map[string]typedValue, error) {
 	variables, err := exportedVariables(values)
-	layer := map[string]typedValue{}
+	over := map[string]typedValue{}
 	for name, value := range variables {
-		layer[name] = typedValue{value, "string"}
-		_, inBase := base[envName(name)]
+		over[name] = typedValue{value, "string"}
+		inBase := slices.ContainsFunc(base, func(l layer) bool { return l.keys[envName(name)] != typedValue{} })
 		_, inLayer := variables[envName(name)]
 		if inBase && !inLayer && !isProtectedVariable(envName(name)) {
-			layer[envName(name)] = layer[name]
+			over[envName(name)] = over[name]
 		}
 	}
-	return layer, err
+	return over, err
 }
 
 // formatClues match a line that is typical of a format and unusual in a .env file.

@@ -227,7 +227,9 @@ func standardizeJSON(b []byte) ([]byte, error) {
 	}
 	line, cause, _ := strings.Cut(strings.TrimPrefix(err.Error(), "hujson: "), ", column ")
 	_, cause, _ = strings.Cut(cause, ": ")
-	cause, _, _ = strings.Cut(cause, "literal: ") // the literal may be an unquoted secret
+	if strings.Contains(cause, "literal: ") { // the literal may be an unquoted secret
+		cause = `invalid value; put strings in straight double quotes, and write \\ for a backslash`
+	}
 	return nil, fmt.Errorf("%s: invalid JSON: %s", line, strings.TrimSpace(cause))
 }
 

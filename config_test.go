@@ -367,7 +367,7 @@ func TestInvalidConfig(t *testing.T) {
 		{`"./data"}`, `"./data",,}`, "line 10: invalid JSON"},
 		{cluster, "/* the first\nof three */ " + `"Foward": true, ` + cluster, "line 4: Cluster.Foward: unknown field"},
 		{cluster, "/* the first of three", "unexpected end"},
-		{`"confman_prod_abc123"`, "confman_prod_abc123 // without quotes", "line 12: invalid JSON"},
+		{`"confman_prod_abc123"`, "confman_prod_abc123 // without quotes", "line 12: invalid JSON: invalid value; put strings in"},
 		{`"./data"}`, `"./data"};`, "line 10: invalid JSON"},
 		{sampleConfig, sampleConfig + "{}", "line 15: invalid JSON"},
 		{sampleConfig, strings.TrimRight(sampleConfig, "}\n "), "unexpected end"},

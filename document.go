@@ -429,11 +429,10 @@ func parseJSON(text string, document int) (docNode, error) {
 	}
 	b, err := standardizeJSON([]byte(text + "\n")) // a final comment needs a newline
 	if err != nil {
-		message := quotedCharacter.ReplaceAllString(err.Error(), "invalid character")
-		if strings.HasSuffix(message, "invalid") { // the literal was cut off
-			message += ` value; put strings in straight double quotes, and write \\ for a backslash`
+		if _, first := sniffFormat(text); !strings.ContainsRune("{[/", rune(first)) {
+			return docNode{}, errBadRequest.errorf("invalid JSON: the file does not start with {; check its format")
 		}
-		return docNode{}, errBadRequest.quotef("%s", message)
+		return docNode{}, errBadRequest.quotef("%s", quotedCharacter.ReplaceAllString(err.Error(), "invalid character"))
 	}
 	var reader jsonReader
 	return reader.parse(b, 0)

@@ -166,6 +166,7 @@ func TestParseDocumentErrors(t *testing.T) {
 			{`{"a": "x"hunter2"}`, "invalid character after object value (expecting ',' or '}')"},
 			{`{"a": "hunter2\ud83d"}`, "surrogate"},
 			{`{"a": "hunter2`, "unexpected end"},
+			{"# YAML\ndb:\n  password: hunter2", "does not start with {"},
 			{`["hunter2"]`, "top level"},
 			{`{"a/b": 1}`, `"a/b" contains a /`},
 			{`{"": 1}`, "invalid top-level name"},

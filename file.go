@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 )
 
 // writeAndRename fills tmp by calling write, syncs and closes it, and renames it to path. If any
@@ -44,6 +45,36 @@ func writeFileSync(path string, data []byte) error {
 		return err
 	}
 	return syncDir(filepath.Dir(path))
+}
+
+// writeOutput implements -o. It replaces a regular file, and writes to a stream in place: "-" for
+// standard output, a pipe, a character device, or an open descriptor such as /dev/stdout.
+func writeOutput(name string, write func(*os.File) error) error {
+	if name == "-" {
+		return write(os.Stdout)
+	}
+	info, err := os.Stat(name)
+	if err != nil || info.Mode()&(fs.ModeNamedPipe|fs.ModeCharDevice) == 0 && !isDescriptorPath(resolveSymlinks(name)) {
+		return replaceFile(name, write)
+	}
+	// Reopening would lose the offset in a file, and fail for a socket.
+	for _, f := range []*os.File{os.Stdout, os.Stderr} {
+		if open, err := f.Stat(); err == nil && os.SameFile(info, open) {
+			return write(f)
+		}
+	}
+	// O_CREATE makes Linux apply fs.protected_fifos to another user's pipe in a shared directory.
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(write(f), f.Close())
+}
+
+// isDescriptorPath reports whether a result of resolveSymlinks names an open file descriptor.
+func isDescriptorPath(path string) bool {
+	dir := filepath.Dir(path)
+	return filepath.Base(dir) == "fd" && (dir == "/dev/fd" || strings.HasPrefix(dir, "/proc/"))
 }
 
 // replaceFile durably replaces a file that the user named. It follows symbolic links and preserves
@@ -82,6 +113,7 @@ func replaceFile(name string, write func(*os.File) error) error {
 }
 
 // resolveSymlinks follows symbolic links like filepath.EvalSymlinks, but the target need not exist.
+// It stops at a file descriptor, which stands for a stream and not for the file behind it.
 func resolveSymlinks(name string) string {
 	for range 40 { // Linux's limit on nested links
 		// Never clean a path that may contain links: "link/.." is the parent of the link's target.
@@ -92,7 +124,7 @@ func resolveSymlinks(name string) string {
 		}
 		name = filepath.Join(dir, base)
 		target, err := os.Readlink(name)
-		if err != nil {
+		if err != nil || isDescriptorPath(name) {
 			break
 		}
 		if !filepath.IsAbs(target) {
@@ -105,7 +137,7 @@ func resolveSymlinks(name string) string {
 
 // checkReplaceable returns an error unless path is a writable regular file without hard links.
 func checkReplaceable(path string, old fs.FileInfo) error {
-	if !old.Mode().IsRegular() {
+	if !old.Mode().IsRegular() || isDescriptorPath(path) {
 		return errors.New("not a regular file")
 	}
 	if hasHardLinks(old) {

@@ -152,6 +152,12 @@ func (f parsedFile) selectKeys(names []string) (selected []string, err error) {
 			return nil, errBadRequest.quotef("%v", err)
 		}
 		if !keys.exists[key] {
+			for parent := range keyAncestors(strings.ReplaceAll(name, "[", "/")) {
+				if f.values[parent].Type == "json" {
+					return nil, errBadRequest.quotef("cannot encrypt %s: %s is stored as one value; select %[2]s instead",
+						truncate(name, 100), truncate(parent, 100))
+				}
+			}
 			return nil, errBadRequest.quotef("cannot encrypt %s: the file has no such key; "+
 				"write nested keys with slashes, as in db/password", truncate(name, 100))
 		}
@@ -244,10 +250,7 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 	if displaced != nil {
 		notes = append(notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(displaced))
 	}
-	if pairs := f.sharedVariables(after); pairs != nil {
-		notes = append(notes, "keys that share a variable name can be read as files, but not as variables: "+joinKeys(pairs))
-	}
-	return changes, notes, nil
+	return changes, append(notes, f.sharedVariableNotes(after, stored)...), nil
 }
 
 // joinKeys formats a list for a message.
@@ -259,18 +262,39 @@ func joinKeys(keys []string) string {
 	return strings.Join(keys, ", ")
 }
 
-// sharedVariables describes the pairs of keys that share a variable name and involve the file.
-func (f parsedFile) sharedVariables(keys []string) (pairs []string) {
+// sharedVariableNotes warns about the keys that share a variable name and involve the file.
+func (f parsedFile) sharedVariableNotes(keys []string, stored map[string]typedValue) (notes []string) {
+	describe := func(key string) string {
+		if isEncrypted(stored[key].Value) {
+			return "the secret " + key
+		}
+		return key
+	}
+	inFile := func(key string) bool {
+		_, ok := f.values[key]
+		return ok
+	}
+	var ambiguous, hidden []string
 	_, names := exportedNames(keys)
 	for _, name := range slices.Sorted(maps.Keys(names.collisions)) {
-		pair := names.collisions[name]
-		_, first := f.values[pair[0]]
-		_, second := f.values[pair[1]]
-		if first || second {
-			pairs = append(pairs, fmt.Sprintf("%s and %s (%s)", pair[0], pair[1], name))
+		switch pair := names.collisions[name]; {
+		case !slices.ContainsFunc([]string{name, pair[0], pair[1]}, inFile):
+		case names.keys[name] != name:
+			ambiguous = append(ambiguous, fmt.Sprintf("%s and %s (%s)", describe(pair[0]), describe(pair[1]), name))
+		default:
+			for _, key := range withoutStrings(pair[:], []string{name}) {
+				hidden = append(hidden, describe(name)+" hides "+describe(key))
+			}
 		}
 	}
-	return pairs
+	if ambiguous != nil {
+		notes = append(notes, "keys that share a variable name can be read as files, but not as variables: "+joinKeys(ambiguous))
+	}
+	if hidden != nil {
+		notes = append(notes, "keys share a variable name, so wherever variables are used, "+joinKeys(hidden)+
+			"; delete the key that you do not need")
+	}
+	return notes
 }
 
 // exportedNames returns keys by their names in an exported .env file. A key that is a valid

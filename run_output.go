@@ -4,6 +4,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -108,7 +109,8 @@ func (ls layers) output() (o output) {
 	if o.err != nil || !d.needsKeys() {
 		return o
 	}
-	if o.keys, o.err = ls.mergeKeys(); o.err == nil && d.dotnet {
+	o.keys, o.err = ls.mergeKeys()
+	if o.err = cmp.Or(o.err, ls.keyDecryptionError(o.keys)); o.err == nil && d.dotnet {
 		variables := maps.Clone(o.keys)
 		maps.DeleteFunc(variables, func(key string, _ typedValue) bool { return d.hasOwnFile(key) })
 		maps.DeleteFunc(o.keys, func(key string, _ typedValue) bool { return !d.hasOwnFile(key) })
@@ -147,7 +149,11 @@ func (ls layers) mergeKeys() (map[string]typedValue, error) {
 				l.ns, slices.Min(lost))
 		}
 	}
+	return merged, nil
+}
 
+// keyDecryptionError returns an error if any secrets among the merged keys are still encrypted.
+func (ls layers) keyDecryptionError(merged map[string]typedValue) error {
 	errs := decryptErrors{}
 	for key, v := range merged {
 		if isEncrypted(v.Value) {
@@ -155,7 +161,7 @@ func (ls layers) mergeKeys() (map[string]typedValue, error) {
 			errs.add(key, l.whyEncrypted(l.Entries[key].Value))
 		}
 	}
-	return merged, errs.err()
+	return errs.err()
 }
 
 // lastWithKey returns the index of the layer that provides a key.
