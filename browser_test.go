@@ -14,6 +14,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -41,7 +43,7 @@ type devtoolsMessage struct {
 }
 
 // openBrowser starts a browser that exits when the test ends.
-func openBrowser(t *testing.T) *browser {
+func openBrowser(t testing.TB) *browser {
 	t.Helper()
 	exe := requireTool(t, "chromium")
 	in, to, err := os.Pipe()
@@ -213,8 +215,13 @@ func (b *browser) attach(n *node, target string) *tab {
 // openSignedIn opens the web UI with a sign-in link and navigates to address.
 func (b *browser) openSignedIn(n *node, key, address string) *tab {
 	b.tb.Helper()
-	t := b.open(n, "#key="+key, 1280, 800)
-	t.waitFor(`me.role && document.querySelector('#pane').children.length > 0 && location.hash === '#/'`)
+	return b.openAtWidth(n, key, address, 1280)
+}
+
+func (b *browser) openAtWidth(n *node, key, address string, width int) *tab {
+	b.tb.Helper()
+	t := b.open(n, "#key="+key, width, 800)
+	t.waitHash("#/")
 	if address != "" {
 		t.visit(address)
 	}
@@ -318,28 +325,69 @@ func jsString(s string) string {
 	return string(b)
 }
 
-// waitText waits until an element that matches selector (by default, the pane) contains words.
+// waitText waits until an element that matches selector (by default, the page) contains words.
 func (t *tab) waitText(words string, selector ...string) {
 	t.tb.Helper()
-	at := "#pane"
+	at := "body"
 	if len(selector) > 0 {
 		at = selector[0]
 	}
 	t.waitFor(fmt.Sprintf(`[...document.querySelectorAll(%s)].some(e => e.innerText.replace(/\s+/g, ' ').includes(%s))`, jsString(at), jsString(words)))
 }
 
-// fill types into the field that matches selector.
-func (t *tab) fill(selector, words string) {
+// waitGone waits until words no longer appear on the page.
+func (t *tab) waitGone(words string) {
 	t.tb.Helper()
-	t.evalString("document.querySelector(" + jsString(selector) + ").focus()")
-	t.typeText(words, false)
+	t.waitFor(`!document.body.innerText.includes(` + jsString(words) + `)`)
 }
 
-// visit navigates to a URL fragment and waits for its list to load.
+// control returns an expression for the usable form control with an ARIA label.
+func control(label string) string {
+	return `[...($('dialog').open ? $('dialog') : document).querySelectorAll('[aria-label]')]` +
+		`.find(e => e.ariaLabel === ` + jsString(label) + ` && e.checkVisibility() && !e.closest('[inert]'))`
+}
+
+// fill replaces the text of the field with an ARIA label.
+func (t *tab) fill(label, text string) {
+	t.tb.Helper()
+	t.evalString(control(label) + ".focus()")
+	t.typeText(text, true)
+}
+
+// choose picks an option of the list with an ARIA label.
+func (t *tab) choose(label, value string) {
+	t.tb.Helper()
+	t.waitFor(fmt.Sprintf(`(e => {
+		e.value = %[2]s
+		for (const type of ['input', 'change']) e.dispatchEvent(new Event(type))
+		return e.value === %[2]s
+	})(%[1]s)`, control(label), jsString(value)))
+}
+
+// waitValue waits until the side panel shows a value, in the editor or read-only.
+func (t *tab) waitValue(value string) {
+	t.tb.Helper()
+	t.waitFor(`(e => e.ariaChecked ?? e.value ?? e.textContent)(` + control("Value") + `) === ` + jsString(value))
+}
+
+// waitKeys waits until the table has exactly these rows. Folders end with a slash.
+func (t *tab) waitKeys(keys string) {
+	t.tb.Helper()
+	t.waitFor(`[...document.querySelectorAll('tbody .key')]
+		.map(e => e.firstChild.ariaLabel?.replace('Folder ', '') ?? e.textContent).join(' ') === ` + jsString(keys))
+}
+
+// visit navigates to a URL fragment and waits for its view.
 func (t *tab) visit(address string) {
 	t.tb.Helper()
 	t.evalString("location.hash = " + jsString(address))
-	t.waitFor(`!page.signal.aborted && list.ref === refOf(at)`)
+	t.waitHash(address)
+}
+
+// waitHash waits until the view of a URL fragment has loaded.
+func (t *tab) waitHash(address string) {
+	t.tb.Helper()
+	t.waitFor(`location.hash === ` + jsString(address) + ` && state.route.hash === location.hash && !document.querySelector('[aria-busy]')`)
 }
 
 // click clicks the control whose text or ARIA label contains words, preferring an exact match.
@@ -348,16 +396,17 @@ func (t *tab) click(words string) {
 	t.clicks++
 	find := fmt.Sprintf(`(() => {
 		const labels = e => [e.innerText, e.ariaLabel].map(text => (text || '').replace(/\s+/g, ' ').trim()), words = %s
-		const all = [...document.querySelectorAll('a, button, label, input, i[title]')].filter(e => e.offsetParent && !e.closest('[inert]') && !e.disabled)
+		const all = [...(document.querySelector('dialog[open]') ?? document).querySelectorAll('a, button, label, input, summary')]
+			.filter(e => e.checkVisibility({visibilityProperty: true}) && !e.closest('[inert]') && !e.disabled)
 		const e = all.find(e => labels(e).includes(words)) || all.find(e => labels(e).some(text => text.includes(words)))
 		if (!e) return ''
 		e.scrollIntoView({block: 'nearest'})
-		const r = e.getBoundingClientRect(), x = r.x + Math.min(r.width / 2, 40), y = r.y + r.height / 2
-		const aimedAt = document.elementFromPoint(x, y)
+		const [r] = e.getClientRects(), x = r.x + Math.min(r.width / 2, 40), y = r.y + r.height / 2
+		if (!e.contains(document.elementFromPoint(x, y))) return e.scrollIntoView({block: 'center'}), ''
 		window.pendingClick?.abort()
 		window.pendingClick = new AbortController()
 		addEventListener('click', event => {
-			if (e.contains(event.target) || event.target === aimedAt) return window.pendingClick.abort()
+			if (e.contains(event.target)) return window.pendingClick.abort()
 			event.preventDefault()
 			event.stopImmediatePropagation()
 		}, {capture: true, signal: window.pendingClick.signal})
@@ -389,7 +438,7 @@ func (t *tab) click(words string) {
 // press presses keys in order, such as "e", "Ctrl+Enter" or "Escape".
 func (t *tab) press(keys ...string) {
 	t.tb.Helper()
-	codes := map[string]int{"Enter": 13, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, "Tab": 9}
+	codes := map[string]int{"Enter": 13, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, "ArrowRight": 39, " ": 32, "Tab": 9}
 	for _, key := range keys {
 		key, ctrl := strings.CutPrefix(key, "Ctrl+")
 		event := map[string]any{"key": key, "code": key, "windowsVirtualKeyCode": codes[key]}
@@ -417,20 +466,54 @@ func (t *tab) typeText(text string, replace bool) {
 	t.call(t.session, "Input.insertText", map[string]any{"text": text})
 }
 
-// save opens the review of the current edit, enters a comment and saves.
-func (t *tab) save(comment string) {
+// review opens the review of the current edit.
+func (t *tab) review() {
 	t.tb.Helper()
 	t.press("Ctrl+Enter")
-	t.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
-	t.typeText(comment, true)
-	t.press("Ctrl+Enter")
+	t.waitReview()
 }
 
-// waitSaved waits until the web UI confirms a save.
+func (t *tab) waitReview() {
+	t.tb.Helper()
+	t.waitFor(`$('dialog').open && document.activeElement.ariaLabel === 'Comment'`)
+}
+
+// confirm saves the open review, and waits until the web UI reports success.
+func (t *tab) confirm() {
+	t.tb.Helper()
+	t.waitReview()
+	t.waitFor(`!$('save').disabled`) // a loaded cluster may briefly have no leader
+	t.press("Ctrl+Enter")
+	t.waitSaved()
+}
+
+// save reviews and saves the current edit.
+func (t *tab) save() {
+	t.tb.Helper()
+	t.review()
+	t.confirm()
+}
+
 func (t *tab) waitSaved() {
 	t.tb.Helper()
-	t.waitText("Saved", "#say")
-	t.waitFor(`writing === null`)
+	t.waitFor(`!$('dialog').open && $('toast').innerText.includes('Saved')`)
+}
+
+// closeDialog presses Escape and waits for the dialog to close.
+func (t *tab) closeDialog() {
+	t.tb.Helper()
+	t.press("Escape")
+	t.waitFor(`!$('dialog').open`)
+}
+
+// checkValues fails the test unless the keys of a namespace have the given values.
+func checkValues(t *testing.T, n *node, ns string, want map[string]string) {
+	t.Helper()
+	for key, value := range want {
+		if e := n.get(t, ns, key); e.Value != value {
+			t.Errorf("%s/%s: got %q, want %q", ns, key, e.Value, value)
+		}
+	}
 }
 
 // paste simulates pasting over the focused field, since a headless browser may have no clipboard.
@@ -449,24 +532,29 @@ func (t *tab) paste(text string) {
 // TestConsoleAccessibility runs axe-core on every view, in the light and dark themes.
 func TestConsoleAccessibility(t *testing.T) {
 	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
+	b, n, ns := openBrowser(t), startCluster(t, 1).nodes[0], "shop-production" // isolated, to keep the pages small
 	dir := t.TempDir()
 	installTool(t, dir, "npm", "install", "axe-core@4.14.1")
-	n, ns := c.nodes[0], "console-everybody"
-	n.patch(t, ns, `{"a/one":1,"text":"one\ntwo\n","json":"{\"a\":[1,2],\"long\":\"0123456789012345678901234567890123456789\"}"}`)
+	n.patch(t, "shop.rules", `{"RULES_FOR":"shop-*","a/one":"1..9"}`)
+	n.patch(t, "shop-dev", `{"a/one":3,"new":true}`)
+	n.patch(t, ns, `{"a/one":1,"text":"one\ntwo\n","on":true,"password":"hunter1"}`)
 	first := n.lastEvent(t, ns).Revision
 	n.request(t, "PUT", keyPath(ns, "a/one")+"?revert=1h&comment=see+https://example.com/1.", `{"value":2}`)
-	n.put(t, ns, "text", "one\nTWO\n")
+	n.patch(t, ns, `{"text":"one\nTWO\n","password":null}`)
 
 	p := b.open(n, "", 1280, 800)
-	p.waitFor(`!!document.querySelector('#enter')`)
+	p.waitFor(`!!$('signin')`)
 	p.evalString(text(t, filepath.Join(dir, "node_modules/axe-core/axe.min.js")) + "; 0")
 	audit := func(view string) {
 		t.Helper()
 		for _, scheme := range []string{"light", "dark"} {
 			p.call(p.session, "Emulation.setEmulatedMedia", map[string]any{"features": []any{map[string]string{"name": "prefers-color-scheme", "value": scheme},
 				map[string]string{"name": "prefers-reduced-motion", "value": "reduce"}}})
-			found := p.evalString(`axe.run(document, {resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
+			options := `rules: {'target-size': {enabled: true}}`
+			if scheme == "dark" { // only the colors differ
+				options = `runOnly: ['color-contrast', 'link-in-text-block']`
+			}
+			found := p.evalString(`axe.run(document, {resultTypes: ['violations'], ` + options + `})
 				.then(result => result.violations.map(({help, nodes}) => help + ': ' + nodes.map(node => node.html).join(' ')).join('\n'))`)
 			if found != "" {
 				t.Errorf("%s, %s: %.2000s", view, scheme, found)
@@ -476,36 +564,25 @@ func TestConsoleAccessibility(t *testing.T) {
 	audit("sign-in")
 	p.typeText(adminKey, false)
 	p.press("Enter")
-	p.waitText("History")
+	p.waitText("Rules and recipients")
 	audit("home")
 	for _, view := range []string{
-		"#/" + ns, "#/" + ns + "/a/one", "#/" + ns + "/json", fmt.Sprintf("#/%s@%d", ns, first), fmt.Sprintf("#/%s@%d/text", ns, first),
-		fmt.Sprintf("#/-/compare/%s@%d/%s", ns, first, ns), "#/-/upload/" + ns, "#/-/choose/" + ns, "#/-/keys", "#/-/cluster",
+		"#/-/service/shop", "#/-/history/" + ns, fmt.Sprintf("#/%s@%d/text", ns, first), "#/-/compare/shop-dev/" + ns,
+		"#/-/search/one", "#/-/import/" + ns, "#/-/access", "#/-/cluster", "#/" + ns + "/a/one",
 	} {
 		p.visit(view)
-		p.waitFor(`!document.querySelector('#pane').inert`)
 		audit(view)
 	}
+	p.waitFor(`document.querySelector('#panel a[target]')?.href === 'https://example.com/1'`)
 
-	p.visit("#/" + ns + "/a/one")
-	p.waitFor(`document.querySelector('#pane a[target]')?.href === 'https://example.com/1'`)
-	before := p.evalString(`history.length`)
-	p.press("ArrowDown")
-	p.waitFor(`location.hash.endsWith('/json')`)
-	p.press("ArrowDown")
-	p.waitFor(`location.hash.endsWith('/text')`)
-	if now := p.evalString(`history.length`); now != before {
-		t.Errorf("history length after two arrow keys: got %s, want %s", now, before)
-	}
-	p.waitFor(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'text'`)
-	p.press("e")
-	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
-	audit("edit")
-	p.typeText("one\nthree\n", true)
-	p.press("Ctrl+Enter")
-	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
+	p.visit("#/" + ns + "/text")
+	p.fill("Value", "one\nthree\n")
+	p.click("Select on")
+	audit("unsaved changes")
+	p.review()
 	audit("review")
-	p.click("?")
+	p.closeDialog()
+	p.click("account and help")
 	audit("help")
 }
 
@@ -513,273 +590,204 @@ func TestConsoleAccessibility(t *testing.T) {
 func TestConsoleKeyboard(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
-	n, ns := c.nodes[0], "console-keyboard"
-	n.patch(t, ns, `{"a/one":"alpha","b/two":"beta","c/three":"gamma"}`)
-	p := b.openSignedIn(n, adminKey, "#/"+ns)
+	n, dev, prod := c.nodes[0], "console-keyboard-dev", "console-keyboard-prod"
+	n.patch(t, dev, `{"a/one":"alpha","b":"beta","c":"gamma-ray"}`)
+	n.patch(t, prod, `{"a/one":"alpha"}`)
+	p := b.openSignedIn(n, adminKey, "")
+	focused := func(label string) {
+		t.Helper()
+		p.waitFor(`(e => e.dataset.cell ?? e.ariaLabel)(document.activeElement) === ` + jsString(label))
+	}
 	p.press("/")
-	p.typeText("gam", false) // a value
-	p.waitText("1 result in", "#count")
+	p.typeText("gamma-r", false)
+	p.waitText("1 result in", "#total")
 	p.press("Enter")
-	p.waitFor(`location.hash.endsWith('/c/three')`)
-	p.press("Escape") // clears the search
-	p.waitFor(`document.querySelectorAll('.row').length === 3`)
-	p.press("ArrowUp")
-	p.waitFor(`location.hash.endsWith('/b/two')`)
-	p.evalString(`document.activeElement.blur()`)
-	p.waitFor(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'b/two'`)
-	p.press("k")
-	p.waitFor(`location.hash.endsWith('/a/one')`)
-	p.waitFor(`!!document.querySelector('#edit') && document.querySelector('#pane h2').innerText === 'a/one'`)
-	p.press("e")
-	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.typeText("ALPHA", true)
-	p.save("by keys")
-	p.waitSaved()
-	if e := n.get(t, ns, "a/one"); e.Value != "ALPHA" {
-		t.Errorf("a/one: got %s, want ALPHA", e.Value)
-	}
+	p.waitHash("#/" + dev + "/c")
+	focused("Value")
+	p.press("Escape")
+	focused("c")
 
-	// The edit shortcut does nothing while the next setting is loading.
-	p.waitFor(`!document.querySelector('#pane').inert`)
-	p.evalString(`(realFetch => {
-		const later = new Promise(done => { window.resume = done })
-		window.fetch = async (url, init) => { if (url.includes('b/two')) await later; return realFetch(url, init) }
-	})(fetch)`)
-	p.press("ArrowDown")
-	p.waitFor(`document.querySelector('#pane').inert`)
-	p.press("e")
-	if p.evalString(`document.querySelector('textarea')`) != "<nil>" {
-		t.Error("e opened the editor for the previous setting")
-	}
-	p.evalString(`resume()`)
-	p.waitText("beta", "pre")
+	// The focus survives a live update.
+	p.press("ArrowUp")
+	c.nodes[1].put(t, dev, "b", "news")
+	p.waitText("news")
+	focused("b")
+	p.press("k", "k", "Enter")
+	p.waitKeys("a/ b c")
+	p.press("Enter", "j", "e")
+	focused("Value")
+	p.typeText("ALPHA", true)
+	p.press("Enter")
+	p.confirm()
+	checkValues(t, n, dev, map[string]string{"a/one": "ALPHA"})
+
+	// Escape in "As of" leaves only that field.
+	p.evalString(`document.activeElement.blur()`)
+	p.press("@")
+	p.waitFor(`document.activeElement.id === 'as-of'`)
+	p.typeText("yester", false)
+	p.press("Escape")
+	p.waitFor(`document.activeElement.id !== 'as-of' && $('as-of').value === ''`)
+	p.waitHash("#/" + dev + "/a/one")
 
 	p.press("c")
 	p.waitText("settings differ")
 	p.press("Escape")
-	p.waitFor(`location.hash === '#/` + ns + `' && at.view === ''`)
+	p.waitHash("#/" + dev)
 	p.press("Escape")
-	p.waitFor(`location.hash === '#/'`)
+	p.waitHash("#/")
 	p.press("?")
-	p.waitText("Open a setting and click Edit", "#help")
-	p.press("Escape")
-	p.waitFor(`!document.querySelector('#help').open`)
+	p.waitText("Keyboard shortcuts", "#dialog")
+	p.closeDialog()
 
-	// The selection survives a live update.
-	p.press("/")
-	p.typeText(ns+"/", false)
-	p.waitText("3 results in", "#count")
-	p.press("ArrowDown", "ArrowDown")
-	c.nodes[1].put(t, ns, "c/three", "news")
-	p.waitText("news")
+	// Open a service, move through its matrix, and promote a row.
+	p.press("f")
+	p.typeText("console-keyboard", false)
 	p.press("Enter")
-	p.waitFor(`location.hash.endsWith('/b/two')`)
+	p.waitHash("#/-/service/console-keyboard")
+	p.press("j", "ArrowRight")
+	focused(prod + "/a/one")
+	p.press("Tab")
+	focused("Select b")
+	p.press(" ")
+	p.save()
+	checkValues(t, n, prod, map[string]string{"b": "news"})
 }
 
-// TestConsoleLayout checks that typical names fit at several widths: nothing overflows, is
-// truncated or is squeezed into a narrow column.
+// TestConsoleLayout checks that nothing overflows or is squeezed into a narrow column, and that the
+// controls are large enough on a touch screen.
 func TestConsoleLayout(t *testing.T) {
 	t.Parallel()
 	b, n := openBrowser(t), startCluster(t, 1).nodes[0] // isolated from other tests' namespaces
+	long := "a/" + strings.Repeat("very-long-name-", 12) + "/end"
 	for _, ns := range []string{"shop-production", "shop-staging"} {
-		n.patch(t, ns, `{"DATABASE_HOST":"db-`+ns+`.internal","CHRISTMAS_BANNER_TEXT":"Order until 20 December","OPENING_HOURS":"Mo-Fr 9:00-18:00",
-			"CHRISTMAS_BANNER_ENABLED":true,"FEATURES":"a,b"}`)
-		n.request(t, "PATCH", "/api/v1/config/"+ns+"?comment=open+every+day+until+Christmas,+as+decided+on+Monday", `{"OPENING_HOURS":"Mo-Sa 9:00-18:00","FEATURES":"`+ns+`"}`)
+		n.patch(t, ns, `{"DATABASE_HOST":"db-`+ns+`.internal","CHRISTMAS_BANNER_ENABLED":true,"OPENING_HOURS":"Mo-Fr 9:00-18:00"}`)
+		n.request(t, "PATCH", "/api/v1/config/"+ns+"?comment=open+every+day+until+Christmas,+as+decided+on+Monday", `{"OPENING_HOURS":"Mo-Sa 9:00-18:00"}`)
+		n.put(t, ns, long, ns+strings.Repeat(" wide", 200)+strings.Repeat("w", 500))
 	}
-	for _, width := range []int{1280, 900, 390} {
-		p := b.open(n, "#key="+adminKey, width, 800)
-		p.waitFor(`me.role && document.querySelector('#pane').children.length > 0`)
+	for _, width := range []int{1280, 900, 360} {
+		p := b.openAtWidth(n, adminKey, "", width)
+		if width < 500 {
+			p.call(p.session, "Emulation.setTouchEmulationEnabled", map[string]any{"enabled": true, "maxTouchPoints": 5})
+			p.waitFor(`matchMedia('(pointer: coarse)').matches`)
+		}
+		check := func(view string) {
+			t.Helper()
+			if found := p.evalString(fmt.Sprintf(`[...document.querySelectorAll('html, body *')].filter(e => {
+				if (!e.checkVisibility({visibilityProperty: true}) || e.closest('.diff, .hidden-label, .value, .updated')) return false
+				const {width, height, right} = e.getBoundingClientRect(), target = (e.closest('label') ?? e).getBoundingClientRect()
+				const text = [...e.childNodes].filter(child => child.nodeType === 3).map(child => child.data).join('').trim()
+				if (right > %[1]d || text.length > 5 && height > width && width < 100) return true
+				return %[1]d < 500 && (e.matches('button, .button, input, select, textarea') && target.height < 40 ||
+					e.matches('input:not([type=checkbox]), select, textarea') && parseFloat(getComputedStyle(e).fontSize) < 16)
+			}).map(e => e.outerHTML.slice(0, 200)).join('\n')`, width)); found != "" {
+				t.Errorf("width %d, %s: elements do not fit or are too small: %.2000s", width, view, found)
+			}
+		}
 		for _, view := range []string{
-			"#/", "#/-/changes/", "#/shop-production", "#/-/changes/shop-production", "#/shop-production/OPENING_HOURS", "#/-/compare/shop-staging/shop-production",
-			"#/-/choose/shop-production", "#/-/upload/shop-production",
+			"#/", "#/-/service/shop", "#/shop-production", "#/shop-production@5", "#/-/history/shop-production", "#/-/compare/shop-staging/shop-production",
+			"#/-/search/wide", "#/-/import/shop-production", "#/-/cluster", "#/-/access", "#/shop-production/" + long,
 		} {
 			p.visit(view)
-			p.waitFor(`!document.querySelector('#pane').inert`)
-			if view == "#/-/compare/shop-staging/shop-production" {
-				p.waitText("Select settings to copy to shop-production")
-				p.click("Select DATABASE_HOST")
-				p.waitText("Copy 1 setting to shop-production")
-			}
-			if overflow := p.evalString(`(() => {
-				const isCut = e => e.scrollWidth > e.clientWidth + 1, textOf = e => [...e.childNodes].filter(child => child.nodeType === 3).map(child => child.data).join('').trim()
-				const end = document.querySelector('#pane').getBoundingClientRect().right
-				return [...document.querySelectorAll('.row .key, #pane *')].filter(e => e.checkVisibility() && !e.closest('.diff')).filter(e => {
-					const {width, height, right} = e.getBoundingClientRect()
-					return e.matches('.row .key') ? isCut(e) : right > end || textOf(e).length > 5 && height > width
-				}).map(e => e.outerHTML).join('\n')
-			})()`); overflow != "" {
-				t.Errorf("width %d, %s: elements do not fit: %.2000s", width, view, overflow)
-			}
+			check(view)
 		}
+		p.fill("Value", "short")
+		p.review()
+		check("review")
 	}
 }
 
-// TestConsolePhone checks that the web UI is usable on a 360-pixel touch screen.
-func TestConsolePhone(t *testing.T) {
-	t.Parallel()
-	b, c := openBrowser(t), sharedCluster(t)
-	n, ns := c.nodes[0], "console-phone"
-	key := "a/" + strings.Repeat("very-long-name-", 12) + "/end"
-	n.put(t, ns, key, strings.Repeat("wide ", 200)+strings.Repeat("w", 500))
-	n.put(t, ns, "b", "1")
-	p := b.open(n, "#key="+adminKey, 360, 740)
-	p.call(p.session, "Emulation.setTouchEmulationEnabled", map[string]any{"enabled": true, "maxTouchPoints": 5})
-	p.waitFor(`matchMedia('(pointer: coarse)').matches`)
-	checkLayout := func() {
-		t.Helper()
-		// Inline links are exempt from the minimum target size.
-		if small := p.evalString(`[...document.querySelectorAll('a, button, input, select, textarea')].filter(e => {
-			const target = e.closest('label') || e, {height} = target.getBoundingClientRect()
-			return e.checkVisibility() && height > 0 && (height < 40 && !e.closest('p, [role=status]') || /INPUT|SELECT|TEXTAREA/.test(e.tagName) && parseFloat(getComputedStyle(e).fontSize) < 16)
-		}).map(e => e.outerHTML).join('\n')`); small != "" {
-			t.Errorf("%s: touch target or font too small: %.2000s", p.evalString(`location.hash`), small)
-		}
-		if w := p.evalString(`document.documentElement.scrollWidth`); w != "360" {
-			t.Errorf("%s: got page width %s, want 360", p.evalString(`location.hash`), w)
-		}
+// BenchmarkConsole opens a namespace of 100,000 keys in a new tab. It reports the time until the
+// first rows are rendered, which should be under 300 ms, and how long a change takes to appear.
+func BenchmarkConsole(b *testing.B) {
+	n, batches := startCluster(b, 1).nodes[0], 20
+	if testing.Short() {
+		batches = 1
 	}
-	p.waitFor(`me.role && list.names?.length > 0`)
-	checkLayout()
-	p.visit("#/" + ns)
-	p.waitFor(`document.querySelectorAll('.row').length === 2`)
-	checkLayout()
-	p.click("a/very")
-	p.waitText("version 1")
-	checkLayout()
-	p.click("Edit")
-	checkLayout()
-	p.typeText("short", true)
-	p.click("Review")
-	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
-	checkLayout()
-	p.click("Save")
-	p.waitSaved()
-	p.click(ns)
-	p.click("History")
-	p.click("Undo")
-	checkLayout()
-}
-
-// putMany creates 100,000 keys.
-func (n *node) putMany(tb testing.TB, ns string) {
-	tb.Helper()
-	for i := range 20 {
+	for i := range batches {
 		var body strings.Builder
 		for j := range 5000 {
-			fmt.Fprintf(&body, `,"sku/%c%05d/eur":%d`, 'A'+j%10, i*500+j/10, j)
+			fmt.Fprintf(&body, `,"sku/%c/%05d":%d`, 'A'+j%10, i*500+j/10, j)
 		}
-		n.patch(tb, ns, "{"+body.String()[1:]+"}")
+		n.patch(b, "prices", "{"+body.String()[1:]+"}")
 	}
-}
-
-// TestConsoleLarge scrolls and searches 100,000 keys, displays a 1 MiB value, and logs the longest
-// main-thread stall.
-func TestConsoleLarge(t *testing.T) {
-	optIn(t, "CONFMAN_LONG") // fails on a busy machine
-	b, c := openBrowser(t), sharedCluster(t)
-	n, ns := c.nodes[0], "console-large"
-	n.putMany(t, ns)
-	n.put(t, ns, "text", strings.Repeat("0123456789abcde\n", 1<<16)[:1<<20])
-	p := b.openSignedIn(n, adminKey, "")
-	p.evalString(`window.tasks = [], new PerformanceObserver(list => tasks.push(...list.getEntries().map(e => Math.round(e.duration)))).observe({type: 'longtask'}), 0`)
-	p.visit("#/" + ns)
-	p.waitFor(`list.names.length === 100001`)
-	p.waitFor(`document.querySelectorAll('.row').length < 60`)
-	longest := 1 << 30
-	for range 5 { // best of five, as the machine may be loaded
-		p.evalString(`tasks.length = 0; $('rows').scrollTop = 0`)
-		p.evalString(`(async () => { for (let i = 0; i < 50; i++) { $('rows').scrollTop += 50000; await pause(20) } })()`)
-		p.waitFor(`![...document.querySelectorAll('.row .value')].some(e => e.innerText === '…')`)
-		p.press("/")
-		p.typeText("s", true)
-		for _, letter := range "ku/b04" {
-			p.typeText(string(letter), false)
-		}
-		p.waitText("1,000 results in", "#count")
-		var ms int
-		fmt.Sscan(p.evalString(`Math.max(0, ...tasks)`), &ms)
-		longest = min(longest, ms)
-		p.press("Escape")
-	}
-	t.Logf("longest stall while scrolling and searching: %d ms (target: 100 ms)", longest)
-	p.visit("#/" + ns + "/text")
-	p.waitText("Showing the first 64 KiB")
-	p.click("Show all 1.0 MiB")
-	p.waitFor(`document.querySelector('pre').textContent.length === 1 << 20`)
-}
-
-// TestConsoleSpeed logs load and update latency in a namespace of 100,000 keys.
-func TestConsoleSpeed(t *testing.T) {
-	optIn(t, "CONFMAN_LONG") // fails on a busy machine
-	b, c := openBrowser(t), sharedCluster(t)
-	n, ns := c.nodes[0], "console-speed"
-	n.putMany(t, ns)
-	n.put(t, ns, "a", "1")
-	p := b.openSignedIn(n, adminKey, "#/"+ns)
-	best := func(name string, targetMs int, once func() string) {
-		t.Helper()
-		fastest := 1 << 30
-		for range 5 { // best of five, as the machine may be loaded
-			var ms float64
-			fmt.Sscan(once(), &ms)
-			fastest = min(fastest, int(ms))
-		}
-		t.Logf("%s: %d ms (target: %d ms)", name, fastest, targetMs)
-	}
-	p.call(p.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `new MutationObserver(() => {
-		if (document.querySelector('.row')) window.rowsAt ??= performance.now()
+	p := openBrowser(b).openSignedIn(n, adminKey, "")
+	p.call(p.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `new MutationObserver((_, observer) => {
+		if (!document.querySelector('tr.setting')) return
+		observer.disconnect()
+		requestAnimationFrame(() => setTimeout(() => window.rowsAt = performance.now())) // after layout and paint
 	}).observe(document, {childList: true, subtree: true})`})
-	best("first rows", 300, func() string {
-		for _, address := range []string{"about:blank", n.url + "/#/" + ns} { // Page.navigate is synchronous
-			p.call(p.session, "Page.navigate", map[string]any{"url": address})
+
+	var firstRows, allRows, updates []float64
+	measure := func(samples *[]float64, js string) {
+		ms, err := strconv.ParseFloat(p.evalString(js), 64)
+		if err != nil {
+			b.Fatal(err)
 		}
-		p.waitFor(`!!window.rowsAt`)
-		return p.evalString(`window.rowsAt`)
-	})
-	p.waitFor(`document.querySelector('#live').className === 'on'`)
-	best("live update", 200, func() string {
-		return p.evalString(`(async () => {
-			const value = String(Math.random()), began = performance.now()
-			await fetch('/api/v1/config/` + ns + `/a', {method: 'PUT', headers: {'X-API-Key': apiKey}, body: JSON.stringify({value})})
-			while (!$('rows').innerText.includes(value)) await pause(1)
-			return performance.now() - began
-		})()`)
-	})
+		*samples = append(*samples, ms)
+	}
+	for b.Loop() {
+		for range min(5, batches) {
+			for _, address := range []string{"about:blank", n.url + "/#/prices"} { // Page.navigate is synchronous
+				p.call(p.session, "Page.navigate", map[string]any{"url": address})
+			}
+			p.waitFor(`!!window.rowsAt`)
+			measure(&firstRows, `rowsAt`)
+			p.waitFor(`!$('total').innerText.includes('loading')`)
+			measure(&allRows, `performance.now()`)
+			measure(&updates, `(async () => {
+				const value = String(Math.random()), start = performance.now()
+				await fetch('api/v1/config/prices/a?raw', {method: 'PUT', headers: {'X-API-Key': state.apiKey}, body: value})
+				while (!document.querySelector('tbody').textContent.includes(value)) await sleep(1)
+				return performance.now() - start
+			})()`)
+		}
+	}
+	for unit, samples := range map[string][]float64{"first-rows-ms": firstRows, "all-rows-ms": allRows, "update-ms": updates} {
+		slices.Sort(samples)
+		b.ReportMetric(samples[len(samples)/2], unit)
+	}
 }
 
 // TestConsoleLeaderKilled kills the leader between Review and Save, and checks that the change is
-// applied exactly once.
+// applied exactly once. It then watches the remaining nodes on the Cluster page as another one dies.
 func TestConsoleLeaderKilled(t *testing.T) {
 	b := openBrowser(t)
 	c := startCluster(t, 3)
 	leader, followers := c.roles()
-	n := followers[0]
+	n, other := followers[0], followers[1]
 	n.put(t, "shop", "a", "1")
 	p := b.openSignedIn(n, adminKey, "#/shop/a")
 	p.allowErrors("504")
-	p.click("Edit")
-	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.typeText("2", true)
-	p.press("Ctrl+Enter")
-	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
+	p.fill("Value", "2")
+	p.review()
 	leader.kill()
-	p.press("Ctrl+Enter")
 	eventually(t, waitTimeout, func() error { // retry whenever Save is enabled, as a user would
-		if p.evalString(`writing === null`) == "true" {
+		if p.evalString(`$('dialog').open`) == "false" {
 			return nil
 		}
-		if p.evalString(`!document.querySelector('#pane button.main').disabled && health.status === 'ready'`) == "true" {
-			p.press("Ctrl+Enter")
-		}
-		return errors.New("not saved yet: " + p.evalString(`document.querySelector('#pane [role=alert]')?.innerText`))
+		p.evalString(`$('save')?.click()`)
+		return errors.New("not saved yet: " + p.evalString(`$('dialog').innerText`))
 	})
 	if e := n.get(t, "shop", "a"); e.Value != "2" || e.Version != 2 {
 		t.Errorf("got %+v, want 2 at version 2", e)
 	}
+
 	leader.start()
 	c.waitReady()
-	p.visit("#/-/cluster")
-	p.waitText("Audit logs match on all nodes")
+	p.click("Cluster")
+	p.waitText("The cluster can tolerate 1 failure. Audit logs match on all nodes", "#verdict")
+	p.waitText("leader 2 none", "tbody tr") // role, revision and lag
+	p.waitText(version(), "#node-"+other.id)
+	other.kill()
+	p.waitText("unreachable", "#node-"+other.id)
+	p.waitText("One more failure would lose quorum", "#verdict")
+	leader.kill()
+	p.waitText("Quorum is lost Only 1 of 3 voting nodes", "#verdict")
+	leader.start()
+	other.start()
+	c.waitReady()
+	p.waitText("Healthy", "#verdict")
 }
 
 // TestConsoleUnknownOutcome checks that the web UI uses the audit log to determine the outcome of a
@@ -791,27 +799,19 @@ func TestConsoleUnknownOutcome(t *testing.T) {
 	leader.put(t, "shop", "a", "1")
 	p := b.openSignedIn(leader, adminKey, "#/shop/a")
 	p.allowErrors("504", "ERR_")
-	p.click("Edit")
-	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.typeText("2", true)
-	p.press("Ctrl+Enter")
-	p.waitFor(`document.activeElement.ariaLabel === 'Comment'`)
+	p.fill("Value", "2")
+	p.review()
 	for _, f := range followers {
 		f.pause()
 	}
 	p.press("Ctrl+Enter")
 	p.waitText("Checking whether the change was saved")
-	p.waitText("No quorum", "#bars")
+	p.waitText("No quorum", "#notices")
 	for _, f := range followers {
 		f.resume()
 	}
-	eventually(t, waitTimeout, func() error {
-		if p.evalString(`writing === null || document.querySelector('#pane [role=alert]').innerText.includes('was not saved')`) == "true" {
-			return nil
-		}
-		return errors.New("the outcome is still unknown")
-	})
-	saved := p.evalString(`writing === null`) == "true"
+	p.waitFor(`!$('dialog').open || $('dialog').innerText.includes('was not saved')`)
+	saved := p.evalString(`!$('dialog').open`) == "true"
 	if e := leader.get(t, "shop", "a"); (e.Value == "2") != saved {
 		t.Errorf("the web UI reports saved=%t, but the entry is %+v", saved, e)
 	}
@@ -821,82 +821,85 @@ func TestConsoleUnknownOutcome(t *testing.T) {
 func TestConsoleOutage(t *testing.T) {
 	b := openBrowser(t)
 	c := startCluster(t, 3)
-	n := c.followers()[0]
+	leader, followers := c.roles()
+	n, others := followers[0], []*node{leader, followers[1]}
 	n.put(t, "shop", "a", "1")
-	p := b.openSignedIn(n, adminKey, "#/shop")
+	p := b.openSignedIn(n, adminKey, "#/shop/a")
 	p.allowErrors("504", "ERR_", "Failed to load")
-	p.visit("#/shop/a")
-	p.click("Edit")
-	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.typeText("typed", true)
-	for i := range 3 {
+	p.waitFor(`state.cluster.nodes.length === 3`)
+	p.fill("Value", "typed")
+	for i := range 2 {
 		n.kill()
-		p.waitText("not responding", "#bars")
+		p.waitText("not responding", "#notices")
 		if i == 0 { // the link to another node carries the login over
-			other := c.nodes[0]
-			if other == n {
-				other = c.nodes[1]
-			}
-			p.click("Open " + other.id)
-			b.waitForTab(other).waitText("ops@test admin", "#who")
+			p.click("Open " + leader.id)
+			b.waitForTab(leader).waitFor(`document.querySelector('#who').ariaLabel.startsWith('ops@test admin')`)
 			p.call(p.session, "Page.bringToFront", nil)
 		}
-		for _, other := range c.nodes {
-			if other != n {
-				other.put(t, "shop", "b", fmt.Sprint(i))
-				break
-			}
-		}
+		leader.put(t, "shop", "b", fmt.Sprint("missed-", i))
 		n.start()
 		c.waitReady()
-		p.waitFor(`document.querySelector('#bars').innerText === '' && list.entries.get('b')?.value === '` + fmt.Sprint(i) + `'`)
+		p.waitText(fmt.Sprint("missed-", i), "tbody")
+		p.waitFor(`$('notices').innerText === ''`)
 	}
-	p.waitFor(`document.querySelector('textarea').value === 'typed'`)
+	p.waitValue("typed")
 
 	// Without a quorum, the web UI shows stale data and disables saving.
-	for _, other := range c.nodes {
-		if other != n {
-			other.kill()
-		}
+	for _, other := range others {
+		other.kill()
 	}
-	p.waitText("No quorum", "#bars")
-	p.press("Ctrl+Enter")
-	p.waitFor(`document.querySelector('#save').disabled`)
+	p.waitText("No quorum", "#notices")
+	p.review()
+	p.waitFor(`$('save').disabled`)
 	reader := b.open(n, "#key="+adminKey, 1280, 800)
 	reader.allowErrors("504", "ERR_", "Failed to load")
-	reader.waitText("shop", "#rows")
+	reader.waitText("shop", "tbody")
 	reader.visit("#/shop/b")
-	reader.waitText("version 3")
-	for _, other := range c.nodes {
-		if other != n {
-			other.start()
-		}
+	reader.waitText("version 2")
+	for _, other := range others {
+		other.start()
 	}
 	c.waitReady()
-	p.waitFor(`document.querySelector('#bars').innerText === '' && !document.querySelector('#save').disabled`)
+	p.waitFor(`$('notices').innerText === '' && !$('save').disabled`)
 	p.visit("#/shop/b")
 
-	// If the node hangs, the view remains and the header names the node.
+	// If the node hangs, the view remains and a message names the node.
 	n.pause()
 	p.evalString(`location.hash = '#/shop/a'`)
-	p.waitText("Waiting for "+n.id, "#head")
+	p.waitText("Waiting for " + n.id)
 	n.resume()
-	p.waitFor(`document.querySelector('textarea')?.value === 'typed'`)
+	p.waitValue("typed")
 }
 
-// TestConsoleEmpty checks that an empty store guides the user through creating the first setting.
-func TestConsoleEmpty(t *testing.T) {
-	b := openBrowser(t)
-	n := startCluster(t, 1).nodes[0]
+// TestConsoleHome starts with an empty store, and checks how the home page groups namespaces.
+func TestConsoleHome(t *testing.T) {
+	t.Parallel()
+	b, n := openBrowser(t), startCluster(t, 1).nodes[0]
 	p := b.openSignedIn(n, adminKey, "")
 	p.waitText("No settings yet")
-	p.waitText("Settings are grouped into namespaces")
 	p.waitText("curl -X PUT")
+	p.click("Add the first setting")
+	p.fill("Key", "greeting")
 	p.click("Next")
-	p.waitFor(`document.activeElement.tagName === 'TEXTAREA'`)
-	p.save("")
-	p.waitSaved()
-	if e := n.get(t, "demo", "greeting"); e.Value != "hello" {
-		t.Errorf("got %+v, want hello", e)
+	p.fill("Value", "hello")
+	p.save()
+	checkValues(t, n, "shop-dev", map[string]string{"greeting": "hello"})
+
+	p.click("Confman")
+	for _, ns := range []string{"shop-production", "shop-staging", "billing-api", "billing-worker", "web.prod", "web.qa", "products", "confman.names"} {
+		n.put(t, ns, "a", "1")
+	}
+	n.patch(t, "checks", `{"RULES_FOR":"shop-*"}`)
+	p.waitText("billing-api 1 setting billing-worker 1 setting products 1 setting shop dev 1 staging 1 production 1 web qa 1 prod 1", "[aria-label=Services]")
+	p.waitText("5 services in 10 namespaces")
+	p.waitText("checks Validation rules for shop-* 1 setting confman.names", `[aria-label="Rules and recipients"]`)
+	p.waitFor(`[...document.querySelectorAll('.chip.production')].map(e => e.hash).join() === '#/shop-production,#/web.prod'`)
+
+	// Links from earlier versions still work.
+	for address, want := range map[string]string{
+		"#/-/changes/": "History", "#/-/changes/shop-dev": "Timeline", "#/-/keys": "New API key", "#/-/upload/shop-dev": "Import settings", "#/-/choose/shop-dev": "greeting",
+	} {
+		p.visit(address)
+		p.waitText(want, "#main")
 	}
 }

@@ -1,6 +1,6 @@
 // Parsing of dates and times such as "friday", "yesterday 9:00", "2026-12-18" or "2 days ago". They
 // are in the user's time zone, so the CLI converts them before it sends a request.
-// console/moment.js implements the same rules for the web UI, and testdata/moments.txt tests both.
+// console/time.js implements the same rules for the web UI, and testdata/moments.txt tests both.
 
 package main
 

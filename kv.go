@@ -307,11 +307,21 @@ var typeRequirements = map[string]string{
 func (s *server) listNamespaces(c *request) error {
 	return s.sendList(c, 'n', 1000, 10000, func(v *view, p *page) {
 		for n := range v.namespaces(c.query.Get("prefix"), p.from) {
-			if c.caller.can(reader, n.Path) && !p.add(n.Path, n.apiJSON()) {
+			if c.caller.can(reader, n.Path) && !p.add(n.Path, v.listedNamespaceJSON(n)) {
 				return
 			}
 		}
 	})
+}
+
+// listedNamespaceJSON returns a namespace as a list item. If it holds rules, the item also names the
+// namespaces that they cover, so that a client can find all rules without reading every namespace.
+func (v *view) listedNamespaceJSON(n *namespace) []byte {
+	targets := strings.Fields(v.valueOrEmpty(n.Path, rulesKey))
+	if len(targets) == 0 {
+		return n.apiJSON()
+	}
+	return slices.Concat(bytes.TrimSuffix(n.apiJSON(), []byte("}")), []byte(`,"rulesFor":`), marshalInTx(targets), []byte("}"))
 }
 
 // getNamespace returns a namespace's metadata, with its revision as the ETag.

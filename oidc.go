@@ -258,8 +258,8 @@ func (c *request) sendErrorPage(p *problem) {
 <meta name="viewport" content="width=device-width">
 <title>Confman</title>
 <link rel="stylesheet" href="%s/console/console.css">
-<body class="out">
-<main id="enter"><form><h1>Confman</h1><p class="bad-text" role="alert">%s</p><p><a class="button" href="%s/">Back</a></p></form></main>
+<body class="signed-out">
+<main id="signin"><form><h1>Confman</h1><p class="error" role="alert">%s</p><p><a class="button" href="%s/">Back</a></p></form></main>
 </html>
 `, home, html.EscapeString(p.detail), home)
 	h := c.w.Header()

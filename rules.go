@@ -300,7 +300,7 @@ func (s *server) listRuleNamespaces(c *request) error {
 			if set.ns < p.from || !set.covers(target) || !c.caller.can(reader, set.ns) {
 				continue
 			}
-			if n := v.namespace(set.ns); n.exists() && !p.add(n.Path, n.apiJSON()) {
+			if n := v.namespace(set.ns); n.exists() && !p.add(n.Path, v.listedNamespaceJSON(n)) {
 				break
 			}
 		}

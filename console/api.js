@@ -1,108 +1,162 @@
-import {above, apiKey, health, list, page, escaped} from './state.js'
-import {$, h, button, span, waiting, copy} from './dom.js'
+import {button, copyText, toast} from './components.js'
+import {state, emit, encodeKey} from './state.js'
+import {duration, shellQuote} from './format.js'
+import {$, h, fill} from './dom.js'
 
-// search builds a query string, leaving @, / and : unescaped for readability.
-function search(query = {}) {
-  const text = ([name, values]) => [values].flat().filter(value => value || value === 0)
-    .map(value => value === true ? name : name + '=' + encodeURIComponent(value).replace(/%(40|2F|3A)/g, decodeURIComponent))
-  const parts = Object.entries(query).flatMap(text)
+/**
+ * @typedef {{method?: string, path: string, query?: object, headers?: object, body?: string | object}} Request
+ * @typedef {{signal?: AbortSignal, quiet?: boolean}} Options  A quiet request stays out of the request bar.
+ */
+
+export const quiet = {quiet: true}
+export const configPath = (ref, key) => '/config/' + ref + (key ? '/' + encodeKey(key) : '')
+
+/** Creates an error with the fields of the server's problem details (RFC 9457). */
+export const problem = fields => Object.assign(new Error(fields.detail), {status: 0}, fields)
+
+/** Builds a query string, leaving @, / and : unescaped for readability. */
+function queryString(query = {}) {
+  const encode = value => encodeURIComponent(value).replace(/%(40|2F|3A)/g, decodeURIComponent)
+  const parts = Object.entries(query).flatMap(([name, values]) => [values].flat()
+    .filter(value => value || value === 0)
+    .map(value => value === true ? name : `${name}=${encode(value)}`))
   return parts.length ? '?' + parts.join('&') : ''
 }
 
-export const path = (ref, key) => '/config/' + ref + (key ? '/' + escaped(key) : '')
-export const background = {background: true} // survives navigation and is not shown in the request bar
-const late = new Set()
+const slowRequests = new Set()
+const showWaiting = () => fill($('waiting'), slowRequests.size > 0 && `Waiting for ${state.health.node || 'the node'}…`)
 
-// send performs {method, path, query, headers, body} and returns {status, headers, body}. On
-// failure it throws the server's problem details (RFC 9457), with status 0 if there was no
-// response. A read is aborted by signal, which defaults to leaving the current view.
-export async function send(request, {background, signal = background ? null : page.signal} = {}) {
-  const {method = 'GET', headers, body} = request
-  const signals = [AbortSignal.timeout(30000)]
-  if (method === 'GET' && signal) signals.push(signal)
-  const began = performance.now()
-  const showLate = () => waiting.textContent = late.size ? `Waiting for ${health.node || 'the node'}…` : ''
-  const timer = setTimeout(() => { late.add(request); showLate() }, 600)
-  let response, answer
+/**
+ * Sends a request. On failure it throws a problem, with status 0 if there was no response.
+ * @param {Request} request
+ * @param {Options & {asText?: boolean}} options
+ * @returns {Promise<{status: number, headers: Headers, body: any}>}
+ */
+export async function send(request, {signal, quiet, asText} = {}) {
+  const {method = 'GET', headers} = request
+  const node = state.health.node || 'the node'
+  const start = performance.now()
+  const timer = quiet || setTimeout(() => { slowRequests.add(request); showWaiting() }, 1000)
+  let response, body
   try {
-    response = await fetch('api/v1' + request.path + search(request.query), {
-      method, headers: {'X-API-Key': apiKey, ...headers}, body: typeof body === 'object' ? JSON.stringify(body) : body,
-      cache: 'no-store', redirect: 'manual', signal: AbortSignal.any(signals),
+    response = await fetch('api/v1' + request.path + queryString(request.query), {
+      method,
+      headers: {'X-API-Key': state.apiKey, ...headers},
+      body: typeof request.body === 'object' ? JSON.stringify(request.body) : request.body,
+      cache: 'no-store',
+      redirect: 'manual',
+      signal: AbortSignal.any([AbortSignal.timeout(30000), signal].filter(Boolean)),
     })
-    answer = /json/.test(response.headers.get('Content-Type')) ? await response.json() : await response.text()
+    const isJSON = /json/.test(response.headers.get('Content-Type')) && !(asText && response.ok)
+    body = isJSON ? await response.json() : await response.text()
   } catch (error) {
     if (error.name === 'AbortError') throw error
-    throw problem({status: 0, outcome: 'unknown', detail: `${health.node || 'The node'} is not responding`})
+    throw problem({outcome: 'unknown', detail: `No response from ${node}`})
   } finally {
-    clearTimeout(timer)
-    late.delete(request)
-    showLate()
+    if (!quiet) clearTimeout(timer)
+    if (slowRequests.delete(request)) showWaiting()
   }
-  if (!background) showLine(request, response, performance.now() - began)
-  if (response.type === 'opaqueredirect' && method !== 'GET')
-    throw problem({status: 307, outcome: 'not-applied', detail: `${health.node} does not forward writes. Open the web UI on ${health.leaderId}`})
+  if (!quiet) showRequest(request, response, performance.now() - start)
+
+  const {ok, status, statusText} = response, retryAfter = response.headers.get('Retry-After')
+  if (response.type === 'opaqueredirect' && method !== 'GET') {
+    const detail = `${node} does not forward writes. Open the web UI on ${state.health.leaderId}`
+    throw problem({status: 307, outcome: 'not-applied', detail})
+  }
   if (!response.headers.get('Confman-Node')) { // a proxy responded; after a 4xx it has not forwarded the request
-    const refused = response.status >= 400 && response.status < 500
-    throw problem({status: response.status, outcome: refused ? 'not-applied' : 'unknown', after: response.headers.get('Retry-After'),
-      detail: response.status === 414 ? 'Too many settings for one request. Select fewer, or select all'
-        : `A proxy in front of ${health.node || 'the node'} returned ${response.status || 'a redirect'} ${response.statusText}`})
+    const detail = status === 414 ? 'Too many settings for one request. Select fewer'
+      : `A proxy in front of ${node} returned ${status || 'a redirect'} ${statusText}`
+    throw problem({status, outcome: status >= 400 && status < 500 ? 'not-applied' : 'unknown', retryAfter, detail})
   }
-  if (response.status === 401) above.signIn(answer.detail)
-  const {ok, status, statusText} = response
-  if (!ok) throw problem({detail: status + ' ' + statusText, ...answer.detail && answer, status, after: response.headers.get('Retry-After')})
-  return {status, headers: response.headers, body: answer}
+  if (status === 401) emit('unauthorized', body.detail)
+  if (!ok) throw problem({detail: `${status} ${statusText}`, ...body.detail && body, status, retryAfter})
+  return {status, headers: response.headers, body}
 }
 
-export const problem = fields => Object.assign(new Error(fields.detail), fields)
-
-// get performs a read. If the node cannot bound its staleness, get falls back to a stale read, and
-// a notice warns the user.
-export async function get(path, query, how) {
-  try { return await send({path, query}, how) } catch (error) {
+/** Performs a read. Without a quorum it falls back to a stale read, and a notice warns the user. */
+export async function get(path, query, options) {
+  try {
+    return await send({path, query}, options)
+  } catch (error) {
     if (error.status !== 503) throw error
-    return send({path, query: {...query, stale: true}}, how)
+    return send({path, query: {...query, consistent: false, stale: true}}, options)
   }
 }
 
-// find returns an entry, or null if it does not exist.
-export async function find(ref, key, how) {
-  if (ref === list.ref && list.whole && !list.entries.has(key)) return null
-  try { return (await get(path(ref, key), {}, how)).body } catch (error) {
-    if (error.status !== 404) throw error
-    return null
-  }
-}
-
-// pages yields every page of a paginated list.
-export async function* pages(path, query) {
+/** Returns the items of all pages of a list. */
+export async function getAll(path, query, options = quiet) {
+  const pages = []
   for (let cursor = ''; cursor !== null;) {
-    const {body} = await get(path, {...query, cursor}, background)
-    yield body.items
+    const {body} = await get(path, {limit: 1000, ...query, cursor}, options)
+    pages.push(body.items)
     cursor = body.pagination.nextCursor
   }
+  return pages.flat()
 }
 
-export const whole = async (path, query) => (await Array.fromAsync(pages(path, query))).flat()
-export const quoted = text => `'${text.replaceAll("'", `'\\''`)}'`
+/** Returns a catch handler that turns a 404 into value. */
+export const ifMissing = value => error => {
+  if (error.status !== 404) throw error
+  return value
+}
+
+/** Returns an entry, or null if it does not exist. It lists by prefix, since browsers log every 404. */
+export async function getEntry(ref, key, {consistent, ...options} = quiet) {
+  if (!ref.includes('@') && !state.namespaces.has(ref) && !consistent) return null
+  const response = await get(configPath(ref), {prefix: key, limit: 1, consistent}, options).catch(ifMissing(null))
+  return response?.body.items.find(entry => entry.key === key) ?? null
+}
+
+/** Returns the headers for a conditional write: entry must be unchanged or, if null, absent. */
+export const ifUnchanged = entry => entry ? {'If-Match': `"${entry.revision}"`} : {'If-None-Match': '*'}
+
+/**
+ * Streams the audit log of one namespace, or of all. It calls onEvents with each batch, and returns
+ * when the stream ends. position is {since: revision} or {id: last event ID}.
+ */
+export async function streamEvents(ns, {since, id}, signal, onEvents) {
+  const response = await fetch(`api/v1/audit${ns && '/' + ns}${id ? '' : '?since=' + since}`, {
+    signal,
+    cache: 'no-store',
+    headers: {'X-API-Key': state.apiKey, Accept: 'text/event-stream', ...id && {'Last-Event-ID': id}},
+  })
+  if (!response.ok) throw problem({status: response.status, detail: response.statusText})
+
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
+  const close = () => reader.cancel().catch(() => {})
+  for (let rest = ''; ;) {
+    const watchdog = setTimeout(close, 60000) // the node sends a heartbeat every 15 s
+    const {value, done} = await reader.read().finally(() => clearTimeout(watchdog))
+    if (done) return
+    const messages = (rest + value).split('\n\n')
+    rest = messages.pop()
+    const events = messages.map(message => /^data: ([^\n]*)/m.exec(message)).filter(Boolean)
+    if (events.length) onEvents(events.map(([, data]) => JSON.parse(data)))
+  }
+}
 
 export function curl({method, path, query, headers = {}, body}) {
   const words = ['curl', method && '-X ' + method, '-H "X-API-Key: $KEY"']
-  for (const [name, value] of Object.entries(headers)) words.push('-H ' + quoted(`${name}: ${value}`))
-  if (body) words.push('-d ' + quoted(typeof body === 'string' ? body : JSON.stringify(body)))
-  return [...words, quoted(new URL(`api/v1${path}${search(query)}`, location).href)].filter(Boolean).join(' ')
+  for (const [name, value] of Object.entries(headers)) words.push('-H ' + shellQuote(`${name}: ${value}`))
+  if (body) words.push('-d ' + shellQuote(typeof body === 'string' ? body : JSON.stringify(body)))
+  words.push(shellQuote(new URL(`api/v1${path}${queryString(query)}`, location).href))
+  return words.filter(Boolean).join(' ')
 }
 
-export let shown // the request in the request bar
+let lastRequest
 
-// showLine shows a request in the request bar. Without a response, it previews what Save will send.
-export function showLine(request, response, ms) {
-  shown = request
-  const conditions = Object.entries(request.headers || {}).map(([name, value]) => `  ${name}: ${value}`)
-  const age = response?.headers.get('Confman-Staleness-Ms')
-  $('line').className = response ? '' : 'next'
-  $('line').replaceChildren(
-    h('code.grow', `${request.method || 'GET'} /api/v1${decodeURIComponent(request.path + search(request.query))}${conditions.join('')}`),
-    response ? h('span', {title: 'Status and latency'}, `${response.status}  ${ms < 10 ? ms.toFixed(1) : Math.round(ms)} ms`) : '',
-    age ? h('span', {title: 'Maximum staleness of the response'}, `≤ ${span(age)} old`) : '',
-    button('Copy as curl', () => copy(curl(shown)), {kind: 'plain', key: 'y'}))
+export async function copyLastRequest() {
+  if (!lastRequest) return
+  await copyText(curl(lastRequest))
+  toast('Copied')
+}
+
+/** Shows a request in the request bar. Without a response, it previews what Save will send. */
+export function showRequest(request, response, ms) {
+  lastRequest = request
+  const conditions = Object.entries(request.headers || {}).map(([name, value]) => `  ${name}: ${value}`).join('')
+  const url = decodeURIComponent(request.path + queryString(request.query))
+  fill($('request'), h('code', `${request.method || 'GET'} /api/v1${url}${conditions}`),
+    h('span', response ? `${response.status}, ${duration(ms)}` : 'not sent yet'),
+    button('Copy as curl', copyLastRequest, {kind: 'small'}))
 }

@@ -1,62 +1,91 @@
-import {bringBack} from './review.js'
-import {turn, pane} from './frame.js'
-import {path, get} from './api.js'
-import {checked} from './form.js'
-import {short, difference} from './diff.js'
-import {momentOf} from './moment.js'
-import {at, go, writes} from './state.js'
-import {$, h, button, count, named, visible, exposed, typeName, recipients} from './dom.js'
+// Compares two namespaces or revisions.
 
-// refIn parses a namespace with an optional time, such as shop@yesterday. It returns null for
-// invalid input.
-function refIn(text) {
-  const [ns, ...when] = text.trim().split('@'), moment = momentOf(when.join('@'))
-  return ns && !ns.includes('/') && moment !== null ? ns + (moment && '@' + moment) : null
+import {valuePreview} from './tables.js'
+import {copySettings, restore} from './actions.js'
+import {loadLive} from './store.js'
+import {configPath, get} from './api.js'
+import {maskedDiff, mayLeak} from './diff.js'
+import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader, productionBadge} from './components.js'
+import {isSealed} from './password.js'
+import {parseTime} from './time.js'
+import {canWrite, href, viewHref, go} from './state.js'
+import {isProduction, recipientsKey} from './services.js'
+import {count, keyName, number, typeName} from './format.js'
+import {h, fill} from './dom.js'
+
+/** Parses a namespace with an optional time, such as shop@yesterday. It returns null for invalid input. */
+function parseRef(text) {
+  const [ns, ...rest] = text.trim().split('@'), when = parseTime(rest.join('@'))
+  return ns && !ns.includes('/') && when !== null ? ns + (when && '@' + when) : null
 }
 
-const refField = (ref, name) => checked(h('input.mono', {value: ref, 'aria-label': name, list: 'refs', required: true}),
-  text => refIn(text) === null ? {wrong: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'} : {})
+const validateRef = text => parseRef(text) ? {} : {error: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'}
+const namespaceOf = ref => ref.split('@')[0]
 
-export async function showCompare() {
-  const [from = at.ns + '@-1d', to = at.ns] = at.args
-  const [left, aboutLeft] = refField(from, 'From'), [right, aboutRight] = refField(to, 'To')
-  const onsubmit = event => { event.preventDefault(); go(`#/-/compare/${refIn(left.value)}/${refIn(right.value)}`) }
-  pane(h('form.acts', {onsubmit}, 'Compare', left, 'with', right, h('button', 'Compare'), h('a', {href: `#/-/compare/${to}/${from}`}, h('u', 'Swap')), aboutLeft, aboutRight))
-  const mine = turn
-  let body
-  try { body = (await get(path(to), {diff: from, limit: 1000})).body } catch (error) {
-    if (error.status === undefined) throw error
-    if (mine === turn) $('pane').append(h('p.bad-text', {role: 'alert'}, error.detail)) // keep the form's input
-    return
+/** @type {import('./router.js').View} */
+export async function compareView({ns, args}, signal) {
+  const [from = '', to = ns] = args
+  const [left, right] = [from, to].map(value => h('input.mono', {value, required: true, list: 'namespaces', autocomplete: 'off'}))
+  const onsubmit = event => {
+    event.preventDefault()
+    go(viewHref('compare', parseRef(left.value), parseRef(right.value)))
   }
-  if (mine === turn) $('pane').append(...differences(from, to, body.items, body.pagination.hasMore))
-}
+  const form = h('form.compare-form', {onsubmit}, field('From', left, validateRef), field('To', right, validateRef),
+    h('div.row', button('Compare', null, {type: 'submit'}), linkButton('Swap', viewHref('compare', to, from), {kind: 'quiet'})))
 
-// differences lists the settings that differ. Selected ones can be copied to the right-hand side,
-// unless that is a past revision.
-function differences(from, to, items, hasMore) {
-  if (!items.length) return [h('p', 'No differences.')]
-  const canCopy = !to.includes('@') && writes(to) && from !== to, boxes = new Map()
-  const ticked = () => [...boxes].filter(([, box]) => box.checked).map(([key]) => key)
-  const offer = h('p.offer', {role: 'status'}), many = (hasMore ? 'More than ' : '') + count(items.length, 'setting') + (items.length === 1 ? ' differs. ' : ' differ. ')
-  const tell = () => offer.replaceChildren(...ticked().length ? [button(`Copy ${count(ticked().length, 'setting')} to ${to}…`, () => bringBack(to, from, ticked()))]
-    : [many, canCopy ? `Select settings to copy to ${to}.` : ''])
-  const all = h('input', {type: 'checkbox', onchange: () => {
-    for (const [key, box] of boxes) if (key !== recipients) box.checked = all.checked
-    tell()
-  }})
-  const rows = items.map(({key, from, to}) => {
-    boxes.set(key, h('input', {type: 'checkbox', 'aria-label': 'Select ' + key, onchange: tell}))
-    return h('div.choice.pair', h('label.key', canCopy && boxes.get(key), named(key)), sideBySide(from, to))
+  const canCopy = !to.includes('@') && canWrite(to) && from !== to, isRestore = namespaceOf(from) === to
+  const selected = new Set(), summary = h('div', {role: 'status'}), selection = h('div')
+  let rows = []
+  // Restoring a revision may delete a key, but copying from another namespace never does.
+  const isSelectable = row => canCopy && (isRestore || row.from)
+  const selectAll = checkbox('Select all', false, ({target}) => select(rows.filter(row => isSelectable(row) && row.key !== recipientsKey), target.checked))
+  const table = pagedTable({
+    kind: 'matrix comparison', label: 'Differences',
+    signatureOf: row => JSON.stringify([row.key, row.from?.revision, row.to?.revision, selected.has(row.key)]),
+    renderRow: row => h('tr',
+      canCopy && h('td.select', isSelectable(row) && checkbox('Select ' + row.key, selected.has(row.key), ({target}) => select([row], target.checked))),
+      h('th.key', {scope: 'row'}, keyName(row.key)), sides(row, from, to)),
   })
-  tell()
-  return [h('div.pair.heading', offer, h('label.key', canCopy && [all, 'Select all']), h('b', h('span.bad-text', '− '), from), h('b', h('span.good-text', '+ '), to)),
-    ...rows, hasMore ? h('p.soft', 'Further differences are not shown.') : '']
+  fill(table.head, canCopy && h('th.select', selectAll), h('th.key', 'Key'),
+    [from, to].map(ref => h('th', {class: isProduction(namespaceOf(ref)) && 'production'}, h('a', {href: href(ref)}, ref))))
+
+  function select(rows, isSelected) {
+    for (const {key} of rows) if (isSelected) selected.add(key); else selected.delete(key)
+    draw()
+  }
+
+  function draw() {
+    for (const key of selected) if (!rows.some(row => row.key === key)) selected.delete(key)
+    table.show(rows, emptyState('check', 'No differences'))
+    const copy = () => isRestore ? restore(from, [...selected]) : copySettings({from, to, keys: [...selected]})
+    fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
+      button(isRestore ? 'Restore…' : `Copy to ${to}…`, copy, {kind: 'primary'})))
+  }
+
+  await loadLive(signal, event => [from, to].includes(event.namespace), async () => {
+    try {
+      const {body} = from && to ? await get(configPath(to), {diff: from, limit: 1000}, {signal}) : {body: {items: [], pagination: {}}}
+      rows = body.items.toSorted((a, b) => (a.key === recipientsKey) - (b.key === recipientsKey))
+      table.element.hidden = !from || !to
+      fill(summary, rows.length > 0 && h('p.muted', body.pagination.hasMore && 'More than ', count(rows.length, 'setting differs', 'settings differ'), '.',
+        canCopy && ` Select settings to ${isRestore ? 'restore' : 'copy to ' + to}.`))
+      draw()
+    } catch (error) { // keep the form, so that the user can correct it
+      if (error.status === undefined) throw error
+      table.element.hidden = true
+      fill(summary, callout('danger', error.detail))
+    }
+  })
+  const header = pageHeader({crumbs: [['Settings', href()], ...ns ? [[ns, href(ns)]] : []], title: 'Compare', badges: productionBadge(ns)})
+  return {title: 'Compare', content: [header, form, summary, table.element], selection}
 }
 
-// sideBySide renders two entries in columns, or as a diff if either is long.
-function sideBySide(...entries) {
-  const isShort = entries.every(entry => short(visible(entry?.value ?? null))), isOther = entries[0] && entries[1] && entries[0].type !== entries[1].type
-  return !isShort ? difference(...entries) : entries.map(entry => h('span',
-    entry ? exposed(visible(entry.value) || '""') : h('i', 'not set'), isOther && h('i', ` (${typeName(entry.type)})`)))
+/** Renders the two entries of a row in columns, or as a diff if both exist and either is long. */
+function sides({key, from, to}, ...refs) {
+  const isLong = [from, to].some(entry => entry && !isSealed(entry.value) && (entry.value.length > 80 || entry.value.includes('\n')))
+  const isPast = refs.some(ref => ref.includes('@')), isMasked = entry => isPast && mayLeak(key, entry)
+  if (from && to && (isLong || isMasked(from) || isMasked(to))) return h('td.both', {colspan: 2}, maskedDiff(key, from, to))
+  return [from, to].map((entry, i) => h('td.cell', {class: !entry && 'missing', 'data-environment': refs[i]}, h('div',
+    !entry ? badge('Missing', 'warning') : isMasked(entry) ? maskedDiff(key, null, entry) : valuePreview(entry),
+    from && to && from.type !== to.type && badge(typeName(entry.type)))))
 }

@@ -1,4 +1,7 @@
-import {h, button, count, visible, exposed, typeName} from './dom.js'
+import {button} from './components.js'
+import {isSealed, mayBePassword} from './password.js'
+import {count, markInvisible, typeName} from './format.js'
+import {h} from './dom.js'
 
 // edits returns a shortest edit script from list a to list b, as [op, item] pairs with op ' ', '-'
 // or '+'. If that takes more than 1,000 edits, it replaces everything between the common prefix and
@@ -15,33 +18,33 @@ function edits(a, b) {
 // items ahead of b, and reached holds the furthest index into a on each diagonal after a given
 // number of insertions and deletions. It returns null after 1,000 of those.
 function shortest(a, b) {
-  const n = a.length, m = b.length, most = Math.min(n + m, 1000), reached = new Int32Array(2 * most + 3), zero = most + 1, rounds = []
-  const comes = (from, k, steps) => k === -steps || k !== steps && from[zero + k - 1] < from[zero + k + 1] // insertion, not deletion
-  for (let steps = 0; steps <= most; steps++) {
+  const n = a.length, m = b.length, limit = Math.min(n + m, 1000), reached = new Int32Array(2 * limit + 3), zero = limit + 1, rounds = []
+  const isInsertion = (from, k, steps) => k === -steps || k !== steps && from[zero + k - 1] < from[zero + k + 1]
+  for (let steps = 0; steps <= limit; steps++) {
     rounds.push(reached.slice())
     for (let k = -steps + 2 * Math.max(0, steps - m); k <= steps - 2 * Math.max(0, steps - n); k += 2) {
-      let i = comes(reached, k, steps) ? reached[zero + k + 1] : reached[zero + k - 1] + 1
+      let i = isInsertion(reached, k, steps) ? reached[zero + k + 1] : reached[zero + k - 1] + 1
       while (i < n && i - k < m && a[i] === b[i - k]) i++
       reached[zero + k] = i
-      if (i >= n && i - k >= m) return wayBack(steps)
+      if (i >= n && i - k >= m) return backtrack(steps)
     }
   }
   return null
 
-  function wayBack(steps) {
-    const way = []
+  function backtrack(steps) {
+    const script = []
     let i = n, j = m
     for (; steps > 0; steps--) {
-      const from = rounds[steps], k = i - j, isNew = comes(from, k, steps), next = isNew ? k + 1 : k - 1, end = from[zero + next]
-      for (; i > end && j > end - next; i--, j--) way.push([' ', a[i - 1]])
-      way.push(isNew ? ['+', b[--j]] : ['-', a[--i]])
+      const from = rounds[steps], k = i - j, isNew = isInsertion(from, k, steps), next = isNew ? k + 1 : k - 1, end = from[zero + next]
+      for (; i > end && j > end - next; i--, j--) script.push([' ', a[i - 1]])
+      script.push(isNew ? ['+', b[--j]] : ['-', a[--i]])
     }
-    while (i > 0) way.push([' ', a[--i]])
-    return way.reverse()
+    while (i > 0) script.push([' ', a[--i]])
+    return script.reverse()
   }
 }
 
-// merge performs a three-way merge by line. It returns null if the changes overlap.
+// merge performs a three-script merge by line. It returns null if the changes overlap.
 export function merge(base, mine, theirs) {
   const lines = base.split('\n')
   const hunks = text => {
@@ -60,8 +63,8 @@ export function merge(base, mine, theirs) {
   return lines.join('\n')
 }
 
-// spread pretty-prints JSON. It changes only whitespace, so numbers keep their precision.
-export function spread(text) {
+// formatJSON pretty-prints JSON. It changes only whitespace, so numbers keep their precision.
+export function formatJSON(text) {
   const out = []
   let depth = 0, last = ''
   for (const [token] of text.matchAll(/"(?:\\.|[^"\\])*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
@@ -76,73 +79,85 @@ export function spread(text) {
   return out.join('')
 }
 
-export const short = text => text === null || text.length <= 28 && !text.includes('\n')
+const isShort = text => text === null || text.length <= 32 && !text.includes('\n')
+const displayed = entry => !entry ? null : isSealed(entry.value) ? '(secret)' : entry.value
 
-// diff renders a change of value, where null means absent. Long values appear as a unified diff
-// with three lines of context.
-function diff(old, now, type, isTold) {
-  old = visible(old), now = visible(now)
-  if (short(old) && short(now) || isTold) return h('span.step',
-    old === null ? h('span.soft', 'new ') : [h('del', exposed(old || '""')), ' → '],
-    now === null ? h('span.bad-text', 'deleted') : h('ins', exposed(now || '""')))
-  if (type === 'json' && !old?.includes('\n') && !now?.includes('\n')) old = old && spread(old), now = now && spread(now)
-  const isLine = !old?.trim().includes('\n') && !now?.trim().includes('\n')
-  const all = edits(old === null ? [] : old.split('\n'), now === null ? [] : now.split('\n')), out = []
-  for (let start = 0, end; start < all.length; start = end) {
-    const same = all[start][0] === ' '
-    end = all.findIndex(([op], i) => i > start && (op === ' ') !== same)
-    if (end < 0) end = all.length
-    const part = all.slice(start, end)
-    out.push(...same ? folded(part.map(([, line]) => line), start === 0, end === all.length) : changed(part, isLine))
+/**
+ * Renders the change from one entry to another, where null means absent. Long values appear as a
+ * unified diff with three lines of context.
+ */
+export function diff(from, to) {
+  let old = displayed(from), now = displayed(to)
+  const retyped = from && to && from.type !== to.type && h('span.muted', ` ${typeName(from.type)} → ${typeName(to.type)}`)
+  if (isShort(old) && isShort(now) || to?.isSummary) {
+    return h('span.inline-diff',
+      old === null ? h('span.muted', 'new ') : [h('del', markInvisible(old || '""')), h('span.muted', ' → ')],
+      now === null ? h('span.error', 'deleted') : h('ins', markInvisible(now || '""')), retyped)
   }
-  return h('div.diff.wide', out.slice(0, 2000), out.length > 2000 && h('span', `⋯ ${count(out.length - 2000, 'more line')}`))
+
+  if ((to || from).type === 'json' && !old?.includes('\n') && !now?.includes('\n')) {
+    old &&= formatJSON(old)
+    now &&= formatJSON(now)
+  }
+  const isSingleLine = !old?.trim().includes('\n') && !now?.trim().includes('\n')
+  const script = edits(old?.split('\n') ?? [], now?.split('\n') ?? []), hunks = []
+  for (let start = 0, end = 0; start < script.length; start = end) {
+    const isSame = script[start][0] === ' '
+    while (end < script.length && (script[end][0] === ' ') === isSame) end++
+    const hunk = script.slice(start, end)
+    hunks.push(isSame ? unchangedLines(hunk.map(([, line]) => line), start === 0, end === script.length) : changedLines(hunk, isSingleLine))
+  }
+  const lines = hunks.flat(), limit = 2000
+  return h('div.diff', lines.slice(0, limit), lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
 }
 
-// brief is diff for history lists: it compares large values only on demand. of describes the change
-// for screen readers.
-function brief(old, now, type, of) {
-  if ((old || '').length + (now || '').length < 1e5) return diff(old, now, type)
-  const show = button('Show diff', () => show.replaceWith(diff(old, now, type)), {kind: 'plain', 'aria-label': 'Show diff: ' + of})
-  return show
+/** Reports whether either side of a change may be a password. */
+export const mayLeak = (key, ...entries) => entries.some(entry => entry && !entry.isSummary && !entry.isRedacted && mayBePassword(key, entry.value))
+
+/**
+ * Like diff, but a possible password or a very large value appears only on request. label names the
+ * change for screen readers.
+ */
+export function maskedDiff(key, from, to, label = key) {
+  const isLarge = (from?.value.length ?? 0) + (to?.value.length ?? 0) > 1e5
+  if (!isLarge && !mayLeak(key, from, to)) return diff(from, to)
+  const reveal = () => {
+    const shown = diff(from, to)
+    shown.tabIndex = -1
+    mask.replaceWith(shown)
+    shown.focus({preventScroll: true})
+  }
+  const mask = h('span.inline-diff.masked', h('span.muted', !from ? 'new ' : to ? 'changed ' : 'deleted '),
+    isLarge ? button('Show diff', reveal, {kind: 'small', 'aria-label': 'Show diff: ' + label})
+      : button('•••••• Show', reveal, {kind: 'small', 'aria-label': 'Show value: ' + label, title: 'Hidden because it may be a password'}))
+  return mask
 }
 
-// briefEvent is brief for an audit event, whose values may have been redacted.
-export function briefEvent({oldValue, newValue, type, redacted}, of) {
-  if (redacted?.oldValue && redacted.newValue) return h('span.step', h('span.soft', 'Values redacted'))
-  return brief(oldValue, newValue, type, of)
+/** Collapses unchanged lines, except for three on each side of a change. */
+function unchangedLines(lines, isFirst, isLast) {
+  const from = isFirst ? 0 : 3, to = lines.length - (isLast ? 0 : 3)
+  const render = lines => lines.map(line => h('span', line || ' '))
+  if (to - from < 2) return render(lines)
+  const expand = () => more.replaceWith(h('span', lines.slice(from, to).join('\n')))
+  const more = h('button', {type: 'button', onclick: expand}, `⋯ ${count(to - from, 'unchanged line')}`)
+  return [...render(lines.slice(0, from)), more, ...render(lines.slice(to))]
 }
 
-// difference is diff for two entries.
-export function difference(from, to) {
-  const step = diff(from?.value ?? null, to?.value ?? null, (to || from)?.type, to?.isTold)
-  if (from && to && from.type !== to.type) step.append(h('span.soft', ` ${typeName(from.type)} → ${typeName(to.type)}`))
-  return step
-}
-
-// folded collapses unchanged lines, except for three on each side of a change.
-function folded(lines, first, last) {
-  const from = first ? 0 : 3, to = lines.length - (last ? 0 : 3)
-  const show = lines => lines.map(line => h('span', line || ' '))
-  if (to - from < 2) return show(lines)
-  const more = h('button', {type: 'button', onclick: () => more.replaceWith(...show(lines.slice(from, to)))}, `⋯ ${count(to - from, 'unchanged line')}`)
-  return [...show(lines.slice(0, from)), more, ...show(lines.slice(to))]
-}
-
-// changed renders replaced lines and highlights the words that differ. Leading whitespace is
-// flagged only in single-line values.
-function changed(part, isLine) {
-  const gone = part.filter(([op]) => op === '-').map(([, line]) => line), made = part.filter(([op]) => op === '+').map(([, line]) => line)
+/** Renders replaced lines, and highlights the words that differ. Only a single-line value has its indent labelled. */
+function changedLines(hunk, isSingleLine) {
+  const [removed, added] = ['-', '+'].map(side => hunk.filter(([op]) => op === side).map(([, line]) => line))
   const words = line => line.match(/\w+|\s+|\p{RGI_Emoji}|./gv) || []
-  const pairs = gone.slice(0, made.length).map((line, i) => {
-    if (line.length + made[i].length > 4000) return null
-    const steps = edits(words(line), words(made[i]))
-    const common = steps.filter(([op]) => op === ' ').map(([, word]) => word).join('')
-    return common.trim().length > 2 ? steps : null // unrelated lines are clearer without highlights
+  const wordEdits = removed.slice(0, added.length).map((line, i) => {
+    if (line.length + added[i].length > 4000) return null
+    const script = edits(words(line), words(added[i]))
+    const common = script.filter(([op]) => op === ' ').map(([, word]) => word).join('')
+    return common.trim().length > 2 ? script : null // unrelated lines are clearer without highlights
   })
-  const marked = (steps, side) => steps.filter(([op]) => op === ' ' || op === side).map(([op, word], i, all) => {
-    const text = exposed(word, isLine && i === 0, i === all.length - 1)
+  const highlight = (script, side) => script.filter(([op]) => op === ' ' || op === side).map(([op, word], i, all) => {
+    const text = markInvisible(word, isSingleLine && i === 0, i === all.length - 1)
     return op === ' ' ? text : h('b', text)
   })
-  const show = (tag, side) => (line, i) => h(tag, pairs[i] ? marked(pairs[i], side) : line ? exposed(line, isLine) : h('u.unseen', {'data-says': 'empty line'}, ' '))
-  return [...gone.map(show('del', '-')), ...made.map(show('ins', '+'))]
+  const plain = line => line ? markInvisible(line, isSingleLine) : h('span.invisible', {'data-label': 'empty line'}, ' ')
+  const render = (tag, side) => (line, i) => h(tag, wordEdits[i] ? highlight(wordEdits[i], side) : plain(line))
+  return [...removed.map(render('del', '-')), ...added.map(render('ins', '+'))]
 }

@@ -1,37 +1,43 @@
-import {deviceStorage, canWrite} from './state.js'
-import {$, h, button, mono} from './dom.js'
-import {signOut} from './login.js'
+// The account dialog: permissions, preferences, keyboard shortcuts and sign-out.
 
-// Help topics as [name, description, ...shortcuts]. The second list requires write access.
-const reading = [
-  ['Search', 'Type part of a name, value or comment in the search box.', '/'],
-  ['Time travel', 'Enter a time such as yesterday or 9:00 in "As of", or click a revision on the timeline.', '@', '[', ']'],
-  ['Compare', 'Compare a namespace with another one or with an earlier revision.', 'c'],
+import {describeAccess} from './access.js'
+import {signOut} from './signin.js'
+import {button, openDialog, submitButton} from './components.js'
+import {state, deviceStorage} from './state.js'
+import {$, h} from './dom.js'
+
+const shortcuts = [
+  ['Search everything, or filter this page', '/', 'f'],
+  ['Next or previous row', 'j', 'k', '↓', '↑'],
+  ['Open the row', 'Enter', 'e'],
+  ['New setting, compare', 'n', 'c'],
+  ['Review, then save', 'Ctrl+Enter'],
+  ['Close or go back', 'Esc'],
+  ['Enter a time, earlier, later', '@', '[', ']'],
+  ['Copy the last request as curl', 'y'],
 ]
-const writing = [
-  ['Edit', 'Open a setting and click Edit. You review the diff before saving.', 'e', 'Ctrl ↵'],
-  ['Auto-revert', 'Choose a duration before you save, and the change reverts automatically.'],
-  ['Undo', 'Click Undo in the history. Settings that have been modified since are left alone.'],
-  ['Create', 'Click New. To import several settings, paste them as NAME=VALUE lines.', 'n'],
-]
 
-export const singleKeys = () => deviceStorage.keys !== 'off'
+export const hasSingleKeyShortcuts = () => deviceStorage.keys !== 'off'
 
-// The request bar is hidden unless the user enables it.
-const drawLine = () => { $('line').hidden = deviceStorage.requests !== 'on' }
-drawLine()
+const applyPreferences = () => { $('request').hidden = deviceStorage.requests !== 'on' }
+applyPreferences()
 
-export function showHelp() {
-  const close = () => $('help').close()
-  const choice = (name, isOn, text) => {
-    const box = h('input', {type: 'checkbox', checked: isOn, onchange: () => { deviceStorage[name] = box.checked ? 'on' : 'off'; drawLine() }})
-    return h('p', h('label', box, text))
+function preference(name, checked, label) {
+  const onchange = ({target}) => {
+    deviceStorage[name] = target.checked ? 'on' : 'off'
+    applyPreferences()
   }
-  const row = ([job, text, ...keys]) => [h('dt', job), h('dd', text, ' ', keys.map(key => [h('kbd', key), ' ']))]
-  $('help').replaceChildren(h('h2', 'Help'), h('dl', [...reading, ...canWrite() ? writing : []].map(row)),
-    choice('keys', singleKeys(), ['Enable single-key shortcuts, such as ', mono('e')]),
-    choice('requests', !$('line').hidden, ['Show API requests (', mono('y'), ' copies the latest as curl)']),
-    h('div.acts', button('Close', close, {kind: 'main'}), h('a.button.plain', {href: '#/-/keys', onclick: close}, 'API keys'),
-      h('a.button.plain', {href: '#/-/cluster', onclick: close}, 'Cluster'), button('Sign out', signOut, {kind: 'plain'})))
-  $('help').showModal()
+  return h('label.inline', h('input', {type: 'checkbox', checked, onchange}), label)
 }
+
+export const showHelp = () => openDialog({
+  title: 'Signed in as ' + state.me.actor,
+  body: [
+    h('div', describeAccess(state.me)),
+    h('h3', 'Keyboard shortcuts'),
+    h('dl.shortcuts', shortcuts.map(([action, ...keys]) => [h('dt', action), h('dd', keys.map(key => h('kbd', key)))])),
+    h('h3', 'Preferences'),
+    h('div.columns', preference('keys', hasSingleKeyShortcuts(), 'Enable single-key shortcuts'), preference('requests', !$('request').hidden, 'Show API requests')),
+  ],
+  actions: [button('Sign out', signOut), submitButton('Close')],
+})

@@ -1,72 +1,74 @@
-import {shownList, drawList} from './list.js'
+// Searches the names, values and comments of all namespaces.
+
+import {valuePreview, followLink} from './tables.js'
 import {get} from './api.js'
-import {at, spaces, list, writing, refOf} from './state.js'
-import {$, button, pause, count, visible} from './dom.js'
+import {button, emptyState, pagedTable, pageHeader} from './components.js'
+import {isSealed} from './password.js'
+import {state, href} from './state.js'
+import {isProduction} from './services.js'
+import {count, number} from './format.js'
+import {h, fill, sleep} from './dom.js'
 
-const most = 1000 // results to load before asking whether to continue
-let search = new AbortController()
+const batchSize = 1000 // results to load before asking whether to continue
 
-// look runs the search in the search box: first in the loaded data, then on the server.
-export async function look() {
-  const words = $('find').value.toLowerCase().split(/\s+/).filter(Boolean), signal = begin(words)
-  document.body.classList.toggle('finding', words.length > 0)
-  drawList()
-  if (!words.length) return
-  if (at.when) return tell(`${found()} in ${refOf(at)}${list.whole ? '' : ' (names only)'}`)
-  await pause(120) // debounce
-  if (!signal.aborted) await searchOn(words.join(' '), '', 0, signal)
+function highlight(text, words) {
+  const pattern = new RegExp(`(${words.map(word => word.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')).join('|')})`, 'i')
+  return text.split(pattern).map((part, i) => i % 2 ? h('mark', part) : part)
 }
 
-// begin cancels the previous search and returns the abort signal for a new one.
-function begin(words) {
-  search.abort()
-  search = new AbortController()
-  Object.assign(shownList, {words, found: words.length ? known(words) : null, entries: new Map()})
-  tell('')
-  return search.signal
+/** Returns the start of a text, or the context of a search term. */
+function excerpt(text, words) {
+  const found = Math.max(...words.map(word => text.toLowerCase().indexOf(word))), start = found > 80 ? found - 30 : 0
+  return (start ? '…' : '') + text.slice(start, start + 300).replace(/\s+/g, ' ')
 }
 
-// known returns the addresses of the loaded settings and namespaces that contain all words.
-function known(words) {
-  const has = text => words.every(word => text.toLowerCase().includes(word))
-  const settings = list.ns ? list.names.filter(name => has(name + '\n' + (visible(list.entries.get(name)?.value) ?? ''))) : []
-  const names = at.when ? [] : [...spaces.values()].filter(({path, description}) => has(path + '\n' + description))
-  return [...settings.map(name => list.ref + '/' + name), ...names.map(({path}) => path)]
+function resultRow({namespace, key = '', value, comment}, words) {
+  const isInComment = comment && words.some(word => !`${namespace}/${key}\n${value}`.toLowerCase().includes(word))
+  return h('tr', {onclick: followLink},
+    h('td.namespace', h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production', 'data-row': !key}, h('span', highlight(namespace, words)))),
+    h('td.key', key ? h('a', {href: href(namespace, key), 'data-row': true, 'aria-label': `${namespace}/${key}`}, highlight(key, words)) : h('span.muted', 'Namespace')),
+    h('td.cell', key && h('div', !value || isSealed(value) ? valuePreview({value}) : h('span.value', highlight(excerpt(value, words), words))),
+      (isInComment || !key) && h('p.hint', highlight(comment, words))))
 }
 
-const found = () => shownList.found.length ? count(shownList.found.length, 'result') : 'No results'
-const tell = (...words) => $('count').replaceChildren(...words)
+/** @type {import('./router.js').View} */
+export async function searchView({args}, signal) {
+  const text = args.join('/'), words = text.toLowerCase().split(/\s+/).filter(Boolean), namespaces = [...state.namespaces.values()]
+  const results = !words.length ? [] : namespaces
+    .filter(({path, description}) => words.every(word => `${path}\n${description}`.toLowerCase().includes(word)))
+    .map(({path, description}) => ({namespace: path, comment: description}))
+  const status = h('div.toolbar.muted', {id: 'total', role: 'status'})
+  const table = pagedTable({kind: 'results', label: 'Results', signatureOf: ({namespace, key}) => `${namespace}/${key ?? ''}`, renderRow: row => resultRow(row, words)})
+  fill(table.head, h('th.namespace', 'Namespace'), h('th.key', 'Key'), h('th', 'Value'))
 
-// searchOn pages through the server's results. searched is the number of settings scanned so far.
-async function searchOn(words, cursor, searched, signal) {
-  const have = new Set(shownList.found), end = have.size + most
-  const all = () => Math.max(searched, [...spaces.values()].reduce((sum, {keys}) => sum + keys, 0))
-  do {
-    let page
-    try { page = (await get('/search', {find: words, cursor, limit: 200}, {signal, background: !!writing})).body } catch (error) {
-      if (!signal.aborted) tell(`${found()}. Could not search ${count(all() - searched, 'setting')}: ${error.detail}`)
-      return
+  let cursor = '', searched = 0
+  const found = () => results.length ? count(results.length, 'result') : 'No results'
+  const total = () => Math.max(searched, namespaces.reduce((sum, {keys}) => sum + keys, 0))
+
+  async function loadPage() {
+    const {body} = await get('/search', {find: words.join(' '), cursor, limit: 200}, {signal})
+    results.push(...body.items)
+    searched += body.searched
+    cursor = body.pagination.nextCursor
+    table.show(results, emptyState('search', cursor ? 'Searching…' : 'Nothing matches', h('p', 'Search covers keys, values and the latest comment, but not the contents of secrets.')))
+    fill(status, cursor ? `${found()}. Searched ${number(searched)} of ${count(total(), 'setting')}…` : `${found()} in ${count(searched, 'setting')}`)
+  }
+
+  async function loadBatch() {
+    try {
+      for (const limit = results.length + batchSize; cursor && results.length < limit;) await loadPage()
+      if (cursor) fill(status, `${found()}. ${count(total() - searched, 'setting')} not searched yet.`, button('Continue search', loadBatch, {kind: 'small'}))
+    } catch (error) {
+      if (!signal.aborted) fill(status, `${found()}. Could not search ${count(total() - searched, 'setting')}: ${error.detail}`)
     }
-    for (const entry of page.items) {
-      const address = entry.namespace + '/' + entry.key
-      shownList.entries.set(address, entry)
-      have.add(address)
-    }
-    searched += page.searched
-    cursor = page.pagination.nextCursor
-    shownList.found = [...have]
-    drawList(true)
-    tell(cursor ? `${found()}. Searched ${searched.toLocaleString('en')} of ${count(all(), 'setting')}…` : `${found()} in ${count(searched, 'setting')}`)
-  } while (cursor && have.size < end)
-  if (cursor) tell(`${found()}. ${count(all() - searched, 'setting')} not searched yet. `,
-    button('Continue search', () => searchOn(words, cursor, searched, signal), {kind: 'plain'}))
-}
+  }
 
-// leaveSearch clears the search, unless the current setting is one of its results.
-export function leaveSearch() {
-  document.body.classList.remove('finding')
-  if (at.key && shownList.found?.includes(refOf(at) + '/' + at.key)) return
-  $('find').value = ''
-  $('find').blur()
-  begin([])
+  if (words.length) {
+    await sleep(120) // debounce: the next keystroke aborts this view
+    await loadPage()
+    loadBatch()
+  } else {
+    table.show([], emptyState('search', 'Type to search'))
+  }
+  return {title: 'Search', content: [pageHeader({title: 'Search'}), status, table.element]}
 }

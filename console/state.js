@@ -1,70 +1,109 @@
-import {h} from './dom.js'
+import {matchesPattern} from './services.js'
 
-// storage returns the named web storage, or a plain object if the browser denies access to it.
+/**
+ * @typedef {{key: string, value: string, type: string, version: number, revision: number,
+ *   updatedAt: string, updatedBy: string}} Entry
+ *
+ * @typedef {object} Route  A parsed URL fragment.
+ * @property {string} view
+ * @property {string} ns     the namespace, if any
+ * @property {string} when   a past revision or time, or '' for now
+ * @property {string} key    the setting that is open in the side panel, if any
+ * @property {string[]} args
+ * @property {string} hash
+ *
+ * @typedef {object} Draft  An unsaved edit.
+ * @property {string} value
+ * @property {string} type
+ * @property {?Entry} base   the entry that the edit started from
+ * @property {boolean} [isSecret]
+ */
+
+/** Returns the named web storage, or a plain object if the browser denies access to it. */
 function storage(name) {
   try {
     window[name].setItem('try', '')
     window[name].removeItem('try')
     return window[name]
-  } catch { return {} }
+  } catch {
+    return {}
+  }
 }
 export const tabStorage = storage('sessionStorage'), deviceStorage = storage('localStorage')
 
-export let apiKey = tabStorage.apiKey || deviceStorage.apiKey || ''
-export let me = {} // GET /whoami
-export let health = {} // GET /health/ready, plus the cluster members as nodes
-export let reverts = [] // temporary changes that have not reverted yet
-export let failure = null // the last failed rollout; see programs.js
-export let at = {ns: '', when: '', key: '', view: '', args: []} // the parsed URL fragment
-export let spaces = new Map() // the namespaces by name
-export let list = {} // the keys of the open namespace, or all namespaces; see load
-export let trail = [] // recent history of the current view, oldest first; see grouped
-export const places = new Map() // view state of each history, by reference; see changes.js
-export let page = new AbortController() // aborts pending reads on navigation
-
-// While a form is open, writing holds {submit, leave}, the handlers for Ctrl+Enter and Escape. Live
-// updates do not redraw the pane during that time.
-export let writing = null
-
-// sizeOf returns the number of events in a change, even if only some are loaded. The last event's
-// ID, such as 32-399, includes its index.
-export const sizeOf = ({events}) => Math.max(...events.map(({id}) => 1 + Number(id.split('-')[1])))
-
-// set updates the shared state, as in set({writing: null}). Importers cannot assign to it directly.
-export function set(next) {
-  const all = {apiKey, me, health, reverts, failure, at, spaces, list, trail, page, writing, ...next};
-  ({apiKey, me, health, reverts, failure, at, spaces, list, trail, page, writing} = all)
+export const state = {
+  apiKey: tabStorage.apiKey || deviceStorage.apiKey || '',
+  me: {}, // GET /whoami
+  health: {}, // GET /health/ready
+  cluster: {nodes: []}, // GET /cluster
+  reverts: [], // temporary changes that have not reverted yet
+  failedRollout: null,
+  namespaces: new Map(), // by name
+  /** @type {Route} */
+  route: {view: '', ns: '', when: '', key: '', args: []},
 }
 
-// above holds callbacks into higher-level modules, to avoid import cycles. console.js fills it in.
-export const above = {}
+// Modules notify each other through these events:
+//   changes       audit events have arrived; the listener receives them
+//   reset         events may have been missed, so everything must be reloaded
+//   namespaces    state.namespaces has changed
+//   reverts       state.reverts has changed
+//   status        the health of the cluster or of a rollout has been updated
+//   drafts        a draft has changed
+//   route         state.route has changed
+//   reload        the current view must be built again
+//   unauthorized  the node has rejected the API key; the listener receives the reason
+const bus = new EventTarget()
+export const emit = (name, detail) => bus.dispatchEvent(new CustomEvent(name, {detail}))
 
-// covers reports whether a grant applies to a namespace. Each pattern may contain one wildcard.
-const covers = ({namespaces}, ns) => !namespaces || namespaces.some(name => {
-  const [before, after] = name.split('*')
-  return after === undefined ? name === ns : ns.length >= before.length + after.length && ns.startsWith(before) && ns.endsWith(after)
-})
-// rights returns the API key's grants, highest first. An older node reports only the highest.
-export const rights = () => me.grants || (me.role ? [me] : [])
-export const sees = ns => rights().some(right => covers(right, ns))
-export const writes = ns => rights().some(right => right.role === 'admin' && covers(right, ns))
-export const canWrite = () => !at.when && (at.ns ? writes(at.ns) : me.role === 'admin')
-export const seesAll = () => me.role === 'admin' && !me.namespaces
+/** Calls listener on each of the space-separated events, until signal aborts. */
+export function on(names, listener, signal) {
+  for (const name of names.split(' ')) bus.addEventListener(name, ({detail}) => listener(detail), {signal})
+}
 
-// Unsaved edits by namespace/key, as {value, type, base, why, revert, isSecret}. base is the entry
-// that the edit started from. All but secrets are also kept in session storage.
+/** Returns the API key's grants, highest first. An older node reports only the highest. */
+const grants = () => state.me.grants || (state.me.role ? [state.me] : [])
+const covers = ({namespaces}, ns) => !namespaces || namespaces.some(pattern => matchesPattern(pattern, ns))
+export const canRead = ns => grants().some(grant => covers(grant, ns))
+export const canWrite = ns => grants().some(grant => grant.role === 'admin' && covers(grant, ns))
+export const isAdmin = () => state.me.role === 'admin'
+export const isUnrestrictedAdmin = () => isAdmin() && !state.me.namespaces
+
+// Drafts by namespace/key. The import form uses an empty key. All but secrets are also kept in
+// session storage.
 export const drafts = new Map(JSON.parse(tabStorage.drafts || '[]'))
 
-export function draft(name, text) {
-  if (text) drafts.set(name, text); else drafts.delete(name)
-  const kept = [...drafts].filter(([, {isSecret}]) => !isSecret)
-  try { tabStorage.drafts = JSON.stringify(kept) } catch { delete tabStorage.drafts } // over quota
+/** @returns {Draft | undefined} */
+export const getDraft = (ns, key) => drafts.get(ns + '/' + key)
+
+/** Stores a draft, or removes it if there is none. */
+export function setDraft(ns, key, draft) {
+  if (draft) drafts.set(ns + '/' + key, draft)
+  else if (!drafts.delete(ns + '/' + key)) return
+  try {
+    tabStorage.drafts = JSON.stringify([...drafts].filter(([, {isSecret}]) => !isSecret))
+  } catch {
+    delete tabStorage.drafts // over quota
+  }
+  emit('drafts')
 }
 
+/** Returns the edited settings, of one namespace or of all, as drafts with ns and key. */
+export const listDrafts = only => [...drafts]
+  .map(([name, draft]) => ({...draft, ns: name.split('/')[0], key: name.slice(name.indexOf('/') + 1)}))
+  .filter(({ns, key}) => key && (!only || ns === only))
+
 // A URL fragment is #/NAMESPACE@WHEN/KEY or #/-/VIEW/ARGUMENTS. "-" is not a valid namespace.
-export const escaped = key => key.split('/').map(encodeURIComponent).join('/')
-export const unescaped = text => { try { return decodeURIComponent(text) } catch { return text } }
-export const href = (ref = '', key = '') => '#/' + ref + (key && '/' + escaped(key))
+export const encodeKey = key => key.split('/').map(encodeURIComponent).join('/')
+export const href = (ref = '', key = '') => '#/' + ref + (key && '/' + encodeKey(key))
+export const viewHref = (view, ...args) => ['#/-', view, ...args].join('/')
 export const refOf = ({ns, when}) => ns + (when && '@' + when)
-export const go = address => address === location.hash ? above.route() : location.hash = address
-export const moment = (ns, revision, key) => h('a.at', {href: href(ns + '@' + revision, key), title: 'View as of this revision'}, '@' + revision)
+export const go = hash => { location.hash = hash }
+
+export function decode(text) {
+  try {
+    return decodeURIComponent(text)
+  } catch {
+    return text
+  }
+}

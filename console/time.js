@@ -1,35 +1,70 @@
-import {secondsUntil} from './moment.js'
-import {h, button} from './dom.js'
+// Parsing of times and durations. cli_time.go implements the same rules for the CLI, and
+// testdata/moments.txt tests both.
 
-// howLong returns the duration picker for a temporary change. In the result, box is the element,
-// text is the user's input, and revert is the API parameter: 90m, or '' for a permanent change.
-export function howLong(typed = '', onchange) {
-  const field = h('input', {value: typed, placeholder: '30 min, until 18:00', 'aria-label': 'Custom duration', autocomplete: 'off'})
-  const choices = ['', '15 min', '1 h'].map(text => button(text || 'Permanent', () => { field.value = text; tell(); onchange() }))
-  const note = h('span', {role: 'status'})
-  let written
-  const answer = {
-    box: h('div.acts', {role: 'group', 'aria-label': 'Duration'}, 'Duration', choices, field, note),
-    field,
-    get text() { return field.value.trim() },
-    get seconds() { return this.text && secondsUntil(this.text, written) },
-    get mistake() { return Number.isNaN(this.seconds) ? 'Enter a duration such as 30 min, 2 h, until 18:00 or until monday 8:00' : this.seconds > 30 * 86400 ? 'The maximum is 30 days' : '' },
-    get revert() { return !this.mistake && this.seconds && (this.seconds % 60 ? this.seconds + 's' : this.seconds / 60 + 'm') },
-  }
-  const tell = () => {
-    written = new Date()
-    const {text, seconds, mistake} = answer
-    note.textContent = mistake || (seconds && 'Reverts automatically ' + atTime(new Date(Date.now() + seconds * 1000)))
-    note.className = mistake ? 'bad-text' : 'soft'
-    for (const choice of choices) choice.ariaPressed = String(choice.textContent === (text || 'Permanent'))
-  }
-  field.oninput = () => { tell(); onchange() }
-  tell()
-  return answer
+// parseTime parses a revision or a past time: 1h, yesterday, friday 9:00, 19.12.2026. It returns the
+// API's form of it, '' for now, or null for invalid input.
+export function parseTime(text, now = new Date()) {
+  text = normalize(text).replace(/^@/, '')
+  if (!text || text === 'now') return ''
+  if (/^\d+$/.test(text)) return text
+  const seconds = parseDuration(text.replace(/^-/, '').replace(/ ago$/, ''))
+  if (seconds >= 0) return `-${seconds}s`
+  const date = parseDate(text.replace(/^last /, ''), now, -1)
+  return date && date <= now ? date.toISOString() : null
 }
 
-function atTime(date) {
-  const isToday = date.toDateString() === new Date().toDateString()
-  const day = isToday ? '' : 'on ' + date.toLocaleDateString('en', {day: 'numeric', month: 'short'}) + ' '
-  return day + 'at ' + date.toLocaleTimeString('en', {timeStyle: 'short', hourCycle: 'h23'})
+// secondsUntil parses a duration or deadline: 30 min, 1 h 30 min, until 18:00, until monday 8:00. A
+// deadline is resolved relative to written, the time it was entered. It returns NaN for invalid
+// input.
+export function secondsUntil(text, written, now = new Date()) {
+  text = normalize(text).replace(/^until /, '').replace(/^in /, '')
+  const seconds = parseDuration(text)
+  if (seconds >= 0) return seconds || NaN
+  const end = parseDate(text.replace(/^next /, ''), written, 1)
+  return end > written ? Math.max(1, Math.ceil((end - now) / 1000)) : NaN
+}
+
+const normalize = text => text.trim().replace(/\s+/g, ' ').toLowerCase()
+
+const units = {s: 1, sec: 1, second: 1, m: 60, min: 60, minute: 60, h: 3600, hr: 3600, hour: 3600, d: 86400, day: 86400, w: 604800, week: 604800}
+
+// parseDuration parses a duration into seconds: 30m, 1h30m, 1.5 hours, 2 weeks.
+function parseDuration(text) {
+  const part = /(\d+(?:[.,]\d+)?) ?([a-z]+) ?/y
+  let sum = text ? 0 : NaN
+  while (part.lastIndex < text.length) {
+    const [, number, unit] = part.exec(text) || []
+    if (!number) return NaN
+    sum += number.replace(',', '.') * (units[unit] || unit.length > 2 && units[unit.replace(/s$/, '')] || NaN) // "ms" is not a plural of "m"
+  }
+  return sum <= 100 * 366 * 86400 ? Math.round(sum) : NaN
+}
+
+// parseDate parses a day, a time or both: friday, tomorrow 9:00, 19.12.2026, 18:00. It picks the
+// nearest match in the past (direction -1) or future (1). A day alone means midnight. It returns
+// null for invalid input.
+function parseDate(text, now, direction) {
+  const [, utcDay, utcTime, zone] = /^(\d{4}-\d\d-\d\d)[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[-+]\d\d:\d\d)$/.exec(text) || []
+  if (zone) return new Date(`${utcDay}T${utcTime}${zone.toUpperCase()}`)
+
+  const [, day, hours, minutes, seconds] = /^(.*?)(?:(?:^| |t)([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?)?$/.exec(text)
+  const at = (year, month, date) => new Date(year, month, date, hours || 0, minutes || 0, seconds || 0)
+  const on = days => at(now.getFullYear(), now.getMonth(), now.getDate() + days)
+  const isPassed = date => (date - now) * direction <= 0
+  if (!day) return !hours ? null : on(isPassed(on(0)) ? direction : 0)
+
+  const named = {yesterday: -1, today: 0, tomorrow: 1}[day]
+  if (named !== undefined) return on(named)
+  const weekday = day.length < 3 ? -1 : ['sunday', 'monday', 'tuesday', 'wednesday', 'thursday', 'friday', 'saturday'].findIndex(name => name.startsWith(day))
+  if (weekday >= 0) {
+    let days = hours && direction > 0 && !isPassed(on(0)) ? 0 : direction // today may match
+    while (on(days).getDay() !== weekday) days += direction
+    return on(days)
+  }
+
+  const [, d, m, y] = /^(\d\d?)\.(\d\d?)\.(\d{4})?$/.exec(day) || [], [, year = y, month = m, date = d] = /^(\d{4})-(\d\d)-(\d\d)$/.exec(day) || []
+  const inYear = (year, later = 0) => at(year, month - 1, Number(date) + later)
+  const isOver = isPassed(inYear(now.getFullYear(), !hours && direction > 0 ? 1 : 0)) // today has not passed yet
+  const nearest = inYear(year || now.getFullYear() + (isOver ? direction : 0))
+  return nearest.getMonth() === month - 1 && nearest.getDate() === Number(date) ? nearest : null // reject dates such as February 31
 }

@@ -1,0 +1,206 @@
+// Actions that several views offer. Each write ends in a review.
+
+import {review, reviewBatch} from './review.js'
+import {pollStatus, catchUp} from './store.js'
+import {configPath, send, getAll, ifUnchanged} from './api.js'
+import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
+import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
+import {ago, remaining, count, linkify, mono} from './format.js'
+import {h} from './dom.js'
+
+export const namespaceInput = (value = '') =>
+  h('input.mono', {value, placeholder: 'shop-dev', required: true, autocapitalize: 'off', autocomplete: 'off', list: 'namespaces'})
+
+export function validateNamespace(ns) {
+  if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(ns)) {
+    return {error: 'A namespace name must start with a letter or digit and contain only letters, digits and . _ -'}
+  }
+  if (!canWrite(ns)) return {error: canRead(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace'}
+  return {hint: state.namespaces.has(ns) ? '' : ['Namespace ', mono(ns), ' will be created when you save.']}
+}
+
+function validateKey(key) {
+  if (key.split('/').some(part => ['', '.', '..'].includes(part))) return {error: 'Path segments cannot be empty, "." or ".."'}
+  return new TextEncoder().encode(key).length > 512 ? {error: 'The key is longer than 512 bytes'} : {}
+}
+
+/** Asks for the key of a new setting, and opens its editor at the URL that hrefOf returns. */
+export function newSetting(ns = '', hrefOf = href) {
+  const namespace = namespaceInput(ns)
+  const key = h('input.mono', {placeholder: 'DATABASE_HOST', required: true, autocapitalize: 'off', autocomplete: 'off'})
+  const hasValue = text => /[=\n]|^{/.test(text.trim())
+  const importText = text => {
+    const target = namespace.value.trim(), earlier = getDraft(ns, '')
+    setDraft(ns, '', {...earlier, value: earlier?.value ? `${earlier.value.trimEnd()}\n${text}` : text, target, isSecret: true})
+    go(viewHref('import', ns))
+  }
+  key.onpaste = event => {
+    const text = event.clipboardData.getData('text') // the input would strip the newlines
+    if (!hasValue(text)) return
+    event.preventDefault()
+    importText(text)
+  }
+  const first = ns ? key : namespace
+  first.dataset.autofocus = ''
+  openDialog({
+    title: 'New setting',
+    body: [
+      field('Namespace', namespace, validateNamespace),
+      field('Key', key, text => hasValue(text) ? {hint: 'This includes a value. Click Next to import both.'} : validateKey(text)),
+      h('p.hint', 'To create several settings, paste NAME=VALUE lines or ', h('a', {href: viewHref('import', ns)}, 'import a file'), '.'),
+    ],
+    actions: [cancelButton(), submitButton('Next')],
+    onSubmit() {
+      closeDialog()
+      if (hasValue(key.value)) importText(key.value)
+      else go(hrefOf(namespace.value.trim(), key.value.trim()))
+    },
+  })
+}
+
+export function renameSetting(ns, key, hrefOf) {
+  const name = h('input.mono', {value: key, required: true, 'data-autofocus': true, autocapitalize: 'off'})
+  const revert = state.reverts.find(({namespace, keys}) => namespace === ns && keys.includes(key))
+  openDialog({
+    title: ['Rename ', mono(key), ' in ', mono(ns)], ns,
+    body: [
+      field('New key', name, text => text === key ? {hint: 'Enter a new key'} : validateKey(text)),
+      h('p.hint', 'The value and type are kept, and the history remains under the old key. Applications that read the old key will no longer find it.'),
+      revert && callout('warning', 'This setting is due to revert in ', remaining(revert.revertsAt), '. Renaming it makes the current value permanent.'),
+    ],
+    actions: [cancelButton(), submitButton('Review')],
+    onSubmit() {
+      const to = name.value.trim()
+      return to !== key && reviewBatch(ns, {
+        title: ['Rename ', mono(key), ' in ', mono(ns)],
+        input: {comment: `Renamed ${key} to ${to}`},
+        idPrefix: 'console-rename-', // earlier versions recognize a rename by it
+        request: {method: 'PATCH', query: {rename: key, to}},
+        onSaved: () => state.route.key === key && go(hrefOf(ns, to)),
+      })
+    },
+  })
+  name.setSelectionRange(key.lastIndexOf('/') + 1, key.length)
+}
+
+const deletion = {verb: 'Delete', isDestructive: true}
+const undoHint = () => h('p.muted', 'Deleted values remain in the history, and Undo restores them.')
+const deleteRequest = keys => ({method: 'PATCH', body: Object.fromEntries(keys.map(key => [key, null]))})
+
+export const deleteSetting = (ns, entry) => review({
+  ...deletion, ns,
+  title: ['Delete ', mono(entry.key), ' from ', mono(ns)],
+  notes: undoHint(),
+  rows: [{key: entry.key, from: entry, to: null}],
+  request: {method: 'DELETE', path: configPath(ns, entry.key), headers: ifUnchanged(entry)},
+  onCommit: () => setDraft(ns, entry.key, null),
+  onConflict() {
+    closeDialog()
+    toast('Not deleted: the setting has just changed')
+  },
+})
+
+export const deleteSettings = (ns, keys, onSaved) =>
+  reviewBatch(ns, {...deletion, title: ['Delete settings from ', mono(ns)], notes: undoHint(), request: deleteRequest(keys), onSaved})
+
+export async function deleteNamespace(ns) {
+  const keys = await getAll(`/namespaces/${ns}/keys`, {limit: 10000})
+  const drop = {method: 'DELETE', path: '/namespaces/' + ns}
+  if (!keys.length) return review({...deletion, ns, title: ['Delete empty namespace ', mono(ns)], request: drop, onSaved: () => go(href())})
+  return reviewBatch(ns, {
+    ...deletion,
+    title: ['Delete namespace ', mono(ns), ' and its contents'],
+    input: {comment: 'Deleted the namespace'},
+    request: deleteRequest(keys),
+    isPermanent: true, // a revert cannot restore settings to a deleted namespace
+    async onSaved() {
+      await send(drop) // fails if a setting was created in the meantime
+      go(href())
+    },
+  })
+}
+
+/** Copies keys, or without them all settings, from another namespace. It never deletes. */
+export const copySettings = ({from, to, keys, verb = 'Copy', notes, onSaved}) => reviewBatch(to, {
+  title: [verb, ' from ', mono(from), ' to ', mono(to)],
+  input: {comment: `${verb} from ${from}`},
+  request: {method: 'PATCH', query: {from, key: keys}},
+  notes, onSaved,
+})
+
+/** Asks for a target namespace, and copies settings to it. */
+export function copyToNamespace(from, keys) {
+  const target = namespaceInput()
+  target.dataset.autofocus = ''
+  openDialog({
+    title: ['Copy settings from ', mono(from)],
+    body: field('Target namespace', target, ns => ns === from ? {error: 'Enter a different namespace'} : validateNamespace(ns)),
+    actions: [cancelButton(), submitButton('Review')],
+    onSubmit() {
+      const to = target.value.trim()
+      return copySettings({from, to, keys, onSaved: () => go(href(to))})
+    },
+  })
+}
+
+/** Reverses one revision. Settings that have been modified since are left alone. */
+export const undo = ({namespace, revision, actor, timestamp, comment}) => reviewBatch(namespace, {
+  title: ['Undo revision ', revisionLink(namespace, revision), ' of ', mono(namespace)],
+  input: {comment: 'Undo revision ' + revision},
+  notes: h('p', 'Changed by ', h('b', actor), timestamp && [' ', ago(timestamp)], comment && [': ', linkify(comment)]),
+  request: {method: 'PUT', query: {undo: revision}},
+})
+
+/** Returns keys, or without them the whole namespace, to their state at a past reference. */
+export function restore(ref, keys) {
+  const [ns, when] = ref.split('@'), subject = keys?.length === 1 ? `${ns}/${keys[0]}` : ns
+  return reviewBatch(ns, {
+    title: ['Restore ', mono(subject), ' to @', when],
+    input: {comment: `Restore to @${when}`},
+    request: {method: 'PUT', query: {from: ref, key: keys}},
+  })
+}
+
+/** Shows when a temporary change reverts, and offers to keep it or undo it now. */
+export function revertNotice(revert, change) {
+  const {revision, namespace, revertsAt} = revert, label = `revision ${revision} of ${namespace}`
+  const keep = async () => {
+    await send({method: 'DELETE', path: '/reverts/' + revision})
+    await pollStatus()
+  }
+  return h('div.callout.info.row', icon('clock'), h('span.grow', 'Reverts automatically in ', remaining(revertsAt)),
+    canWrite(namespace) && [
+      button('Keep change', keep, {kind: 'small', 'aria-label': 'Keep change: ' + label}),
+      button('Undo now', () => undo({...revert, ...change}), {kind: 'small', 'aria-label': 'Undo now: ' + label}),
+    ])
+}
+
+/** Permanently removes the past values of a setting. */
+export async function redact(ns, key) {
+  const request = {method: 'POST', path: '/redact/' + ns, query: {key}}
+  const {body: preview} = await send({...request, query: {key, 'dry-run': true}})
+  if (!preview.events && !preview.reverts) return toast('Nothing to redact. Change or delete the current value first.')
+
+  // Each request redacts one batch. If the first response was lost, last is undefined.
+  const finish = async (last, sent) => {
+    const notes = new Set(last?.notes)
+    try {
+      while (!last || last.remaining) {
+        last = (await send(sent)).body
+        last.notes?.forEach(note => notes.add(note))
+      }
+      toast(`Redacted the past values of ${key}`, [...notes].map(note => `. Warning: ${note}`))
+    } catch ({detail}) {
+      toast(`${detail}. The redaction is incomplete; run it again.`)
+    }
+    await catchUp(last?.revision ?? 0)
+  }
+  review({
+    title: ['Redact the past values of ', mono(key), ' in ', mono(ns)], ns, verb: 'Redact', isDestructive: true, request, onSaved: finish,
+    notes: [
+      h('p', `This removes every value but the current one from ${count(preview.events + preview.remaining, 'audit event')}. It cannot be undone.`),
+      preview.notes?.map(note => callout('warning', `Warning: ${note}.`)),
+      h('p.muted', 'The values may remain in older backups and on the nodes’ disks. Rotate any leaked password.'),
+    ],
+  })
+}

@@ -1,0 +1,196 @@
+import {href} from './state.js'
+import {isProduction} from './services.js'
+import {count} from './format.js'
+import {$, h, fill, renderList} from './dom.js'
+
+// Outlines on a 16 × 16 grid.
+const icons = {
+  alert: 'M8 2 1.5 13.5h13zM8 6.5v3M8 11.5v.1',
+  check: 'm3 8.5 3.5 3.5L13 4.5',
+  chevron: 'm6 3.5 4.5 4.5L6 12.5',
+  clock: 'M8 1.75a6.25 6.25 0 1 0 0 12.5 6.25 6.25 0 0 0 0-12.5M8 4.5V8l2.5 1.5',
+  close: 'm4 4 8 8M12 4l-8 8',
+  copy: 'M5.5 5.5h8v8h-8zM10.5 5.5v-3h-8v8h3',
+  grid: 'M2 3h12v10H2zM2 6.5h12M6 3v10M10 3v10',
+  lock: 'M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2',
+  plus: 'M8 3v10M3 8h10',
+  search: 'M7 2.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9M10.5 10.5 14 14',
+  trash: 'M2.5 4.5h11M6 4.5v-2h4v2M4 4.5l.5 9h7l.5-9',
+  undo: 'M5.5 3 2.5 6l3 3M2.5 6h7a3.5 3.5 0 0 1 0 7H6',
+}
+
+export function icon(name) {
+  const [svg, path] = ['svg', 'path'].map(tag => document.createElementNS('http://www.w3.org/2000/svg', tag))
+  svg.setAttribute('viewBox', '0 0 16 16')
+  svg.setAttribute('class', 'icon icon-' + name)
+  svg.ariaHidden = 'true'
+  path.setAttribute('d', icons[name])
+  svg.append(path)
+  return svg
+}
+
+/** Creates a button. kind lists any of primary, danger, quiet and small; icon names an icon. */
+export const button = (label, onclick, {kind, icon: name, ...props} = {}) =>
+  h('button.button', {type: 'button', onclick, class: kind, ...props}, name && icon(name), label)
+
+export const linkButton = (label, href, {kind, icon: name, ...props} = {}) =>
+  h('a.button', {href, class: kind, ...props}, name && icon(name), label)
+
+export const toggle = (label, isOn, onclick) =>
+  h('button.switch', {type: 'button', role: 'switch', 'aria-checked': String(isOn), 'aria-label': label, onclick})
+
+export const checkbox = (label, checked, onchange) =>
+  h('label.checkbox', h('input', {type: 'checkbox', 'aria-label': label, checked, onchange}))
+
+/** tone is info, success, warning, danger or production, and defaults to neutral. */
+export const badge = (label, tone) => h('span.badge', {class: tone}, label)
+export const callout = (tone, ...content) => h('div.callout', {class: tone}, content)
+export const productionBadge = ns => isProduction(ns) && badge('Production', 'production')
+
+export const emptyState = (name, title, ...content) =>
+  h('div.empty', h('span.empty-icon', icon(name)), h('h2', title), content)
+
+export const revisionLink = (ns, revision, key) =>
+  h('a.revision', {href: href(`${ns}@${revision}`, key), title: 'View as of this revision'}, '@' + revision)
+
+/** Renders the top of a page. crumbs are [label, href] pairs. */
+export const pageHeader = ({crumbs, title, badges, description, actions}) => h('div.page-header',
+  crumbs && h('nav.crumbs', {'aria-label': 'Breadcrumbs'}, crumbs.map(([label, href]) => [h('a', {href}, label), icon('chevron')])),
+  h('div.page-title', h('h1', title), badges),
+  description && h('p.page-description', description),
+  actions && h('div.page-actions', actions))
+
+export const filterField = (label, oninput) =>
+  h('input.filter', {type: 'search', placeholder: label, 'aria-label': label, autocomplete: 'off', oninput})
+
+/** Returns a function that reports whether a text contains every word in field. */
+export function matcher(field) {
+  const words = field.value.toLowerCase().split(/\s+/).filter(Boolean)
+  return text => words.every(word => text.toLowerCase().includes(word))
+}
+
+/** Creates a dropdown menu of buttons and links. */
+export const menu = (label, ...items) =>
+  h('details.menu', h('summary.button', label, icon('chevron')), h('div.menu-items', items))
+
+addEventListener('click', ({target}) => {
+  for (const open of document.querySelectorAll('.menu[open]')) {
+    if (!open.firstChild.contains(target)) open.open = false
+  }
+})
+
+/** Labels a form control. validate, if given, receives its trimmed text and returns {error} or {hint}. */
+export function field(label, control, validate) {
+  const note = h('p.hint', {role: 'status'})
+  const check = () => {
+    const {error = '', hint = ''} = validate(control.value.trim())
+    control.setCustomValidity(error)
+    note.classList.toggle('error', !!error)
+    fill(note, control.value && error || hint)
+  }
+  control.ariaLabel = label
+  if (validate) {
+    control.addEventListener('input', check)
+    check()
+  }
+  return h('div.field', h('label', h('span', label), control), validate && note)
+}
+
+/**
+ * Creates a table that renders its first rows, and more as the user scrolls. Call show with all
+ * items whenever they change. See renderList for signatureOf and renderRow.
+ */
+export function pagedTable({kind, label, signatureOf, renderRow}) {
+  const pageSize = 100
+  let items = [], limit = pageSize
+  const head = h('tr'), body = h('tbody'), fallback = h('div')
+  const table = h('table', {class: kind, 'aria-label': label}, h('thead', head), body)
+  const more = button('', () => { limit += pageSize; draw() }, {kind: 'quiet more', hidden: true})
+  new IntersectionObserver(([{isIntersecting}]) => isIntersecting && more.click(), {rootMargin: '600px'}).observe(more)
+
+  function draw() {
+    renderList(body, items.slice(0, limit), signatureOf, renderRow)
+    more.hidden = items.length <= limit
+    more.textContent = `Show more (${count(items.length - limit, 'row')} left)`
+  }
+  return {
+    element: h('div.card', table, fallback, more),
+    head,
+    /** Shows the items, or empty if there are none. */
+    show(next, empty) {
+      items = next
+      table.hidden = !items.length
+      fill(fallback, !items.length && empty)
+      draw()
+    },
+  }
+}
+
+/**
+ * Opens the modal dialog, or replaces its content. ns is the namespace that it changes. onSubmit
+ * runs when the user presses Enter or the submit button.
+ * @returns {HTMLFormElement}
+ */
+export function openDialog({title, ns = '', body, actions, onSubmit = closeDialog, isWide}) {
+  const dialog = $('dialog')
+  const form = h('form', {onsubmit: event => { event.preventDefault(); onSubmit() }},
+    h('div.dialog-header', h('h2', {id: 'dialog-title'}, title), productionBadge(ns)),
+    h('div.dialog-body', body), h('p.error', {id: 'dialog-status', role: 'alert'}), h('div.dialog-actions', actions))
+  dialog.classList.toggle('wide', !!isWide)
+  dialog.classList.toggle('production', isProduction(ns))
+  dialog.replaceChildren(form)
+  if (!dialog.open) dialog.showModal()
+  const first = form.querySelector('[data-autofocus]') ?? form.querySelector('[type=submit]:enabled, .dialog-actions > :last-child')
+  first.focus()
+  return form
+}
+
+export function closeDialog() {
+  const wasOpen = $('dialog').open
+  $('dialog').close()
+  $('dialog').replaceChildren()
+  const isFocusLost = wasOpen && document.activeElement === document.body // the control that opened it is gone
+  if (isFocusLost) $($('panel').hidden ? 'main' : 'panel').focus({preventScroll: true})
+}
+
+export const cancelButton = (label = 'Cancel') => button(label, closeDialog)
+export const submitButton = (label, props) => button(label, null, {kind: 'primary', type: 'submit', ...props})
+
+let toastTimer
+
+export function toast(...content) {
+  const dismiss = () => fill($('toast'))
+  fill($('toast'), h('span', content), button('', dismiss, {kind: 'quiet small', icon: 'close', 'aria-label': 'Dismiss message'}))
+  clearTimeout(toastTimer)
+  toastTimer = setTimeout(dismiss, 15e3)
+}
+
+/** Shows an error where the user is looking: in the open dialog, or else as a toast. */
+export function showError(text) {
+  if ($('dialog').open) fill($('dialog-status'), text)
+  else toast(text)
+}
+
+export async function copyText(text) {
+  if (navigator.clipboard) {
+    await navigator.clipboard.writeText(text)
+  } else { // the Clipboard API needs a secure context
+    const box = ($('dialog').open ? $('dialog') : document.body).appendChild(h('textarea', {value: text}))
+    box.select()
+    document.execCommand('copy')
+    box.remove()
+  }
+}
+
+/** Creates a button that copies text, and confirms it in place. */
+export function copyButton(text, label) {
+  const show = (name, word) => fill(element, icon(name), word)
+  const element = button('Copy', async () => {
+    await copyText(text)
+    show('check', 'Copied')
+    setTimeout(show, 2000, 'copy', 'Copy')
+  }, {kind: 'small', icon: 'copy', 'aria-label': 'Copy ' + label})
+  return element
+}
+
+export const codeBlock = (text, label = 'command') => h('div.code-block', h('pre', text), copyButton(text, label))

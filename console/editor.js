@@ -1,0 +1,181 @@
+// The form that edits one value. Its input is stored as a draft with every keystroke.
+
+import {reviewDrafts, explainRejection} from './drafts.js'
+import {describeSecret} from './secrets.js'
+import {typeError, rangeError, isDecimal} from './rules.js'
+import {largeTextArea} from './textarea.js'
+import {formatJSON} from './diff.js'
+import {button, linkButton, toggle} from './components.js'
+import {isSealed, looksLikePassword} from './password.js'
+import {on, getDraft, setDraft, listDrafts, href} from './state.js'
+import {recipientsKey} from './services.js'
+import {byteSize, markInvisible, typeName} from './format.js'
+import {h, fill} from './dom.js'
+
+/** @typedef {{element: any, input: HTMLElement, value: string}} Control */
+
+export const isBooleanText = value => value === 'true' || value === 'false'
+
+/** @returns {Control} */
+function switchControl(value, onInput) {
+  const text = h('span.mono', value || 'not set')
+  const input = toggle('Value', value === 'true', () => {
+    text.textContent = control.value = control.value === 'true' ? 'false' : 'true'
+    input.ariaChecked = control.value
+    onInput()
+  })
+  const control = {element: h('div.row.switch-field', input, text), input, value}
+  return control
+}
+
+/** Wraps an input or a select. @returns {Control} */
+const plainControl = input => ({element: input, input, get value() { return input.value }})
+
+function listControl(value, choices, oninput) {
+  const options = [...new Set([...choices.includes(value) ? [] : [value], ...choices])]
+  const input = h('select.mono', {'aria-label': 'Value', oninput}, options.map(option => h('option', {value: option}, option || '(empty)')))
+  input.value = value
+  return plainControl(input)
+}
+
+const numberControl = (value, {min, max}, oninput) =>
+  plainControl(h('input.mono', {type: 'number', step: 'any', min, max, value, 'aria-label': 'Value', oninput}))
+
+/** @returns {Control} */
+function textControl(value, isFile, onInput) {
+  const area = largeTextArea(value, onInput)
+  area.field.classList.toggle('file', isFile)
+  // A text area normalizes line endings to \n. Return an untouched value as is, and restore CRLF in
+  // an edited one.
+  const untouched = area.value, hasCRLF = value.includes('\r\n')
+  return {
+    element: area.element,
+    input: area.field,
+    get value() { return area.value === untouched ? value : hasCRLF ? area.value.replaceAll('\n', '\r\n') : area.value },
+    set value(text) { area.value = text },
+  }
+}
+
+/** Returns the control that fits a value, or null if that is a text area. */
+function fittedControl({value, type}, rules, onInput) {
+  const lists = rules.filter(rule => rule.choices).map(rule => rule.choices), range = rules.find(rule => rule.min)
+  const choices = lists[0]?.filter(choice => lists.every(list => list.includes(choice)))
+  const isBoolean = choices ? choices.length === 2 && choices.every(isBooleanText) : type === 'bool' || isBooleanText(value)
+  if (isBoolean && (!value || isBooleanText(value))) return switchControl(value, onInput)
+  if (choices) return listControl(value, choices, onInput)
+  if (range && (!value || isDecimal(value))) return numberControl(value, range, onInput)
+  return null
+}
+
+export const describeRules = rules => rules.map(({text, source}) =>
+  h('p.hint.rule', 'Rule: ', h('code', text), ' from ', h('a', {href: href(source)}, source)))
+
+/**
+ * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here, so
+ * its editor starts empty.
+ */
+export function editor({ns, key, entry, rules, closeHref, signal}) {
+  const draft = getDraft(ns, key), base = draft ? draft.base : entry, wasSecret = isSealed(base?.value)
+  const initial = draft ?? {value: wasSecret ? '' : base?.value ?? '', type: base?.type ?? 'string'}
+  let control, isFitted, debounce
+  let isSecretChosen = !!base || !!draft // an existing value never becomes a secret automatically
+
+  const types = new Set(['string', 'number', 'bool', 'json', initial.type])
+  const type = h('select', {'aria-label': 'Type', onchange: () => { drawControl(); update() }},
+    [...types].map(name => h('option', {value: name}, typeName(name))))
+  type.value = initial.type
+  const secret = h('input', {
+    type: 'checkbox', checked: wasSecret || !!draft?.isSecret, disabled: wasSecret || key === recipientsKey,
+    onchange() { isSecretChosen = true; drawControl(); update() },
+  })
+  const controlBox = h('div.stack'), note = h('p.hint', {role: 'status'}), rejection = h('div', {role: 'alert'})
+  const format = button('Format', () => { control.value = formatJSON(control.value); update() }, {kind: 'small'})
+  const asText = button('Edit as text', () => { drawControl(true); validate(); control.input.focus() }, {kind: 'small quiet'})
+  const reviewButton = button('Review', submit, {kind: 'primary', id: 'review'})
+  const keep = linkButton('Keep and close', closeHref, {title: 'Edit other settings, then save them all as one revision'})
+  const discard = button('Discard', () => setDraft(ns, key, null), {kind: 'quiet'})
+
+  function drawControl(wantsText) {
+    const value = control?.value ?? initial.value
+    const fitted = !wantsText && !secret.checked && fittedControl({value, type: type.value}, rules, update)
+    const isFile = value.includes('\n') || !['string', 'number', 'bool'].includes(type.value)
+    isFitted = !!fitted
+    control = fitted || textControl(value, isFile, onTyping)
+    control.input.dataset.autofocus = ''
+    control.input.onkeydown = event => { // a stray newline would corrupt a one-line value
+      const isPlainEnter = event.key === 'Enter' && !event.shiftKey && !event.ctrlKey && !event.metaKey && !event.isComposing
+      if (!isPlainEnter || isFile || control.value.includes('\n') || !event.target.matches('input, textarea')) return
+      event.preventDefault()
+      submit()
+    }
+    fill(controlBox, control.element)
+  }
+
+  function onTyping() {
+    clearTimeout(debounce)
+    if (!control.input.matches('.large')) return update()
+    debounce = setTimeout(update, 300)
+    reviewButton.disabled = false // submit validates
+  }
+
+  const isUnchanged = () => secret.checked ? !control.value : control.value === base?.value && type.value === base.type
+
+  /** Updates the messages and buttons, and reports whether the input is valid. */
+  function validate() {
+    const {value} = control, isSecret = secret.checked, isBlank = !base && !value
+    const error = isSecret || isUnchanged() ? '' : typeError({value, type: type.value}) || rangeError(value, rules)
+    const invisible = value.includes('\n') || value.length > 1000 ? [] : markInvisible(value).filter(part => part.dataset)
+    const hint = isSecret ? value && describeSecret(value) : value.length > 1000 ? byteSize(value)
+      : invisible.length > 0 && `Contains invisible characters: ${invisible.map(part => part.dataset.label).join(', ')}`
+    fill(note, !isBlank && error || hint)
+    note.classList.toggle('error', !!error)
+    control.input.toggleAttribute('data-secret', isSecret)
+    type.parentElement.hidden = isSecret
+    format.hidden = isSecret || isFitted || type.value !== 'json'
+    asText.hidden = !isFitted
+
+    const others = listDrafts(ns).filter(other => other.key !== key).length, pending = others + (isUnchanged() || isBlank && others ? 0 : 1)
+    reviewButton.disabled = !!error || !pending
+    reviewButton.textContent = pending > 1 ? `Review ${pending} changes` : 'Review'
+    keep.hidden = discard.hidden = !getDraft(ns, key)
+    return !reviewButton.disabled
+  }
+
+  const toDraft = () => ({value: control.value, type: type.value, base, isSecret: secret.checked})
+
+  function update() {
+    if (!isSecretChosen) secret.checked = key !== recipientsKey && !isFitted && looksLikePassword(key, control.value)
+    const isEmpty = isUnchanged() || !base && !control.value
+    self.draft = isEmpty ? undefined : toDraft()
+    setDraft(ns, key, self.draft)
+    fill(rejection)
+    validate()
+  }
+
+  async function submit() {
+    clearTimeout(debounce)
+    update()
+    if (!validate()) return
+    if (!base && !getDraft(ns, key) && !isUnchanged() && !listDrafts(ns).length) { // a new, empty value
+      self.draft = toDraft()
+      setDraft(ns, key, self.draft)
+    }
+    await reviewDrafts(ns).catch(error => fill(rejection, explainRejection(ns, error)))
+  }
+
+  const self = {
+    draft, // the one that this editor last stored; if it differs from the current one, the editor is outdated
+    base,
+    element: h('div.editor',
+      h('div.row', h('h3.grow', wasSecret ? 'New value' : 'Value'), asText, format),
+      controlBox, note, describeRules(rules),
+      h('div.row', h('label.inline', 'Type', type),
+        h('label.inline', {title: 'Encrypt the value. Reading it will require a private key'}, secret, 'Secret')),
+      rejection,
+      h('div.row', reviewButton, keep, discard)),
+  }
+  drawControl()
+  validate()
+  on('drafts', () => self.element.isConnected && validate(), signal)
+  return self
+}

@@ -1,0 +1,80 @@
+import {h} from './dom.js'
+
+export const number = n => n.toLocaleString('en')
+export const count = (n, one, many = one + 's') => `${number(n)} ${n === 1 ? one : many}`
+export const mono = text => h('span.mono', text)
+export const typeName = type => ({string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
+export const shortDate = date => date.toLocaleDateString('en', {day: 'numeric', month: 'short'})
+export const clockTime = date => date.toLocaleTimeString('en', {timeStyle: 'short', hourCycle: 'h23'})
+
+export function duration(ms) {
+  const seconds = ms / 1000, minutes = seconds / 60, hours = minutes / 60
+  if (ms < 100) return Math.round(ms) + ' ms'
+  if (seconds < 10) return seconds.toFixed(1) + ' s'
+  if (seconds < 60) return Math.round(seconds) + ' s'
+  if (minutes < 90) return Math.round(minutes) + ' min'
+  return hours < 48 ? Math.round(hours) + ' h' : Math.round(hours / 24) + ' d'
+}
+
+export function byteSize(text) {
+  const n = new TextEncoder().encode(text).length
+  if (n < 2048) return count(n, 'byte')
+  return n < 2 ** 20 ? Math.round(n / 1024) + ' KiB' : (n / 2 ** 20).toFixed(1) + ' MiB'
+}
+
+/** Renders the time since a timestamp, as in "3 min ago". */
+export const ago = timestamp => liveTime(timestamp, date => {
+  const ms = Date.now() - date
+  if (ms < 60e3) return 'just now'
+  return ms < 30 * 864e5 ? duration(ms) + ' ago' : 'on ' + shortDate(date)
+})
+
+/** Renders the time until a timestamp. */
+export const remaining = timestamp => liveTime(timestamp, date => duration(Math.max(0, date - Date.now())))
+
+const timeFormats = new WeakMap()
+
+function liveTime(timestamp, format) {
+  const date = new Date(timestamp)
+  const element = h('time', {datetime: timestamp}, format(date))
+  element.onpointerenter = () => element.title = `${date.toLocaleString()}\n${timestamp.slice(0, 19)}Z`
+  timeFormats.set(element, () => format(date))
+  return element
+}
+
+setInterval(() => {
+  for (const element of document.querySelectorAll('time')) element.textContent = timeFormats.get(element)()
+}, 10e3)
+
+// Matches invisible characters, except inside emoji sequences and CRLF line endings.
+const invisible = String.raw`(?<![\p{Extended_Pictographic}\p{Emoji_Modifier}\ufe0f])(?!\r\n)[[\p{Cc}\p{Cf}\p{Z}]--[ \t\n]]`
+
+/**
+ * Labels invisible characters and leading or trailing whitespace. For a fragment, hasStart and
+ * hasEnd specify which ends of the full text it includes.
+ */
+export function markInvisible(text, hasStart = true, hasEnd = true) {
+  const pattern = [hasStart && '^\\s+', hasEnd && '\\s+$', invisible].filter(Boolean).join('|')
+  return text.split(new RegExp(`(${pattern})`, 'v'))
+    .map((part, i) => i % 2 ? h('span.invisible', {'data-label': describeInvisible(part)}, part) : part)
+}
+
+export function describeInvisible(text) {
+  const known = {' ': 'space', '\t': 'tab', '\n': 'newline', '\r': 'carriage return', '\u00a0': 'non-breaking space'}
+  const nameOf = char => known[char] || 'invisible U+' + char.codePointAt().toString(16).toUpperCase().padStart(4, '0')
+  return [...Map.groupBy(text, nameOf)].map(([name, {length}]) => length > 1 ? `${name} × ${length}` : name).join(', ')
+}
+
+/** Renders a key with its last segment emphasized. Long keys wrap after a separator. */
+export function keyName(key) {
+  const split = key.lastIndexOf('/') + 1
+  const breakable = text => text.split(/(?<=[_/.])/).map((part, i) => [i > 0 && h('wbr'), part])
+  const name = markInvisible(key.slice(split)).map(part => typeof part === 'string' ? breakable(part) : part)
+  return [split > 0 && h('span.prefix', breakable(key.slice(0, split))), name]
+}
+
+/** Turns the URLs in text into links. */
+export const linkify = text => text.split(/(https?:\/\/[^\s<>"]*[^\s<>".,;:!?)\]'])/)
+  .map((part, i) => i % 2 ? h('a', {href: part, target: '_blank', rel: 'noreferrer'}, part) : part)
+
+export const shellQuote = text => `'${text.replaceAll("'", `'\\''`)}'`

@@ -1,0 +1,115 @@
+// The audit log of one namespace, or of all.
+
+import {noAccess, namespaceHeader} from './tables.js'
+import {timeline} from './timeline.js'
+import {eventDiff} from './changes.js'
+import {undo, revertNotice} from './actions.js'
+import {loadLive, groupByRevision, eventCount, isConfigEvent, isRedaction} from './store.js'
+import {get, getAll, ifMissing} from './api.js'
+import {button, badge, emptyState, pageHeader, revisionLink} from './components.js'
+import {state, on, canRead, canWrite, href, refOf} from './state.js'
+import {isProduction} from './services.js'
+import {ago, count, keyName, linkify, number} from './format.js'
+import {h, fill, renderList} from './dom.js'
+
+const pageSize = 60 // revisions
+const maxInline = 4 // a revision with more settings collapses to one line
+const maxExpanded = 1000
+
+const preferences = new Map() // by reference, so that going back shows the same list
+
+/** Loads the newest revisions. A large one includes only a few of its events. */
+async function loadChanges({ns, when}, {limit, isLastHour}, signal) {
+  const events = [], query = {limit: 400, each: maxInline, until: when, since: isLastHour && '-1h'}
+  let cursor = '', changes
+  do {
+    const response = await get('/audit' + (ns && '/' + ns), {...query, cursor}, {signal}).catch(ifMissing(null))
+    events.push(...response?.body.items ?? [])
+    cursor = response?.body.pagination.nextCursor
+    changes = groupByRevision(events)
+  } while (cursor && changes.length <= limit)
+  return {changes: changes.slice(0, limit), hasOlder: changes.length > limit}
+}
+
+/**
+ * Sets undoneIn on each change that a later revision reversed, and isSuperseded if all its settings
+ * have been modified since. changes is sorted newest first.
+ */
+function markUndone(changes) {
+  const newest = new Map(), nameOf = ({namespace, key}) => `${namespace}/${key}`
+  for (const change of changes) {
+    const {events} = change, next = events.map(event => newest.get(nameOf(event)))
+    const inverses = next.filter((later, i) => later && !later.redacted && later.newValue === events[i].oldValue && later.oldValue === events[i].newValue)
+    change.undoneIn = inverses.find(({revision}) => next.every(later => later?.revision <= revision))?.revision
+    change.isSuperseded = next.every(Boolean)
+    for (const event of events) if (isConfigEvent(event)) newest.set(nameOf(event), event)
+  }
+}
+
+/** @type {import('./router.js').View} */
+export async function historyView(route, signal) {
+  const {ns} = route, ref = refOf(route)
+  if (ns && !canRead(ns)) return noAccess(ns)
+  if (!preferences.has(ref)) preferences.set(ref, {limit: pageSize, isLastHour: false})
+  const options = preferences.get(ref), list = h('div'), empty = h('div')
+  let changes = [], redactions = 0 // a redaction invalidates the values of expanded changes
+
+  const older = button('Load older changes', () => { options.limit += pageSize; return reload() }, {kind: 'quiet more'})
+  const lastHour = button('Last hour', () => {
+    options.isLastHour = !options.isLastHour
+    lastHour.ariaPressed = String(options.isLastHour)
+    return reload()
+  }, {'aria-pressed': String(options.isLastHour)})
+
+  const revertOf = change => !change.isSuperseded && state.reverts.find(({revision}) => revision === change.revision)
+  const signatureOf = change => JSON.stringify([change.revision, change.undoneIn, !!revertOf(change), redactions, change.events.map(event => event.redacted)])
+  const draw = () => renderList(list, changes, signatureOf, change => changeItem(change, revertOf(change), !ns))
+
+  on('changes', events => { redactions += events.filter(isRedaction).length }, signal)
+  on('reverts', draw, signal)
+  const travel = ns && !route.when && timeline(ns, null, signal)
+  const [reload] = await Promise.all([loadLive(signal, event => !ns || event.namespace === ns, async () => {
+    const result = await loadChanges(route, options, signal)
+    changes = result.changes
+    markUndone(changes)
+    older.hidden = !result.hasOlder
+    fill(empty, !changes.length && emptyState('clock', options.isLastHour ? 'No changes in the last hour' : 'No changes in the audit log'))
+    draw()
+  }), travel?.ready])
+
+  const header = ns ? h('div', namespaceHeader(route)) : pageHeader({title: 'History', description: 'Every change, newest first.', actions: lastHour})
+  const toolbar = ns && h('div.toolbar', h('h2.grow', 'Changes'), lastHour)
+  return {title: ['History', ref].filter(Boolean).join(' of '), content: [header, travel?.element, toolbar, h('div.card', list, empty, older)]}
+}
+
+const eventRow = event => isConfigEvent(event)
+  ? h('div.diff-row', h('a.key', {href: href(event.namespace, event.key)}, keyName(event.key)), eventDiff(event))
+  : h('p', eventDiff(event))
+
+/** Renders one revision. */
+function changeItem(change, revert, showsNamespace) {
+  const {revision, namespace, actor, comment, timestamp, events, undoneIn} = change
+  const size = eventCount(change), label = `revision ${revision} of ${namespace}`
+  // An SSO login updates the user's own API key. Its comment already describes that event.
+  const isLogin = events[0].action === 'key.set' && events[0].key === actor && JSON.parse(events[0].newValue)?.issuer
+  const details = h('div.change-details', size <= maxInline && !isLogin && events.map(eventRow))
+
+  const expand = size > maxInline && button(count(size, 'setting'), async () => {
+    const isOpening = expand.ariaExpanded === 'false'
+    const all = isOpening ? await getAll('/audit/' + namespace, {since: revision - 1, until: revision}) : []
+    expand.ariaExpanded = String(isOpening)
+    fill(details, groupByRevision(all)[0]?.events.slice(0, maxExpanded).map(eventRow),
+      all.length > maxExpanded && h('p.muted', `Showing the first ${number(maxExpanded)} of ${count(size, 'setting')}.`))
+  }, {kind: 'small quiet expander', icon: 'chevron', 'aria-expanded': 'false', 'aria-label': `${count(size, 'setting')} in ${label}`})
+
+  const canUndo = !undoneIn && !revert && canWrite(namespace) && events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
+  return h('article.change', {id: 'change-' + revision},
+    namespace ? revisionLink(namespace, revision) : h('span.revision', '@' + revision),
+    h('div.change-body',
+      h('p.change-summary', h('b', actor),
+        showsNamespace && namespace && h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),
+        comment && h('span', linkify(comment)), h('span.muted', ago(timestamp))),
+      expand, details, revert && revertNotice(revert, change)),
+    undoneIn ? badge(['Undone in ', revisionLink(namespace, undoneIn)])
+      : canUndo && button('Undo', () => undo(change), {kind: 'small', icon: 'undo', 'data-row': true, 'aria-label': 'Undo ' + label}))
+}

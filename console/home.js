@@ -1,0 +1,70 @@
+// The list of services.
+
+import {followLink} from './tables.js'
+import {newSetting} from './actions.js'
+import {configPath, curl} from './api.js'
+import {button, linkButton, codeBlock, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
+import {state, on, isAdmin, canWrite, href, viewHref} from './state.js'
+import {groupServices, isProduction, isSystem} from './services.js'
+import {count, mono, number} from './format.js'
+import {h, fill, patch} from './dom.js'
+
+/** @type {import('./router.js').View} */
+export async function homeView(route, signal) {
+  const filter = filterField('Filter services', draw), total = h('span.muted', {role: 'status'}), system = h('section.stack'), body = h('div.page')
+  const table = pagedTable({kind: 'services', label: 'Services', signatureOf: JSON.stringify, renderRow: serviceRow})
+  fill(table.head, h('th', 'Service'), h('th.environments', 'Environments'))
+  const header = pageHeader({
+    title: 'Settings',
+    actions: isAdmin() && [linkButton('Import', viewHref('import', '')), button('New setting', () => newSetting(), {kind: 'primary', icon: 'plus', id: 'new'})],
+  })
+  const list = h('div.page', h('div.toolbar', filter, total), table.element, system)
+
+  function draw() {
+    const namespaces = [...state.namespaces.values()], matches = matcher(filter), all = groupServices(namespaces)
+    const isMatch = ({path, description}) => matches(`${path} ${description}`)
+    const services = all.filter(({members}) => members.some(isMatch)), others = namespaces.filter(ns => isSystem(ns) && isMatch(ns))
+    table.show(services, emptyState('search', all.length ? 'No matching services' : 'No services yet'))
+    patch(total, `${count(all.length, 'service')} in ${count(namespaces.length, 'namespace')}`)
+    patch(system, others.length > 0 && [h('h2', 'Rules and recipients'),
+      h('div.card', h('table.services', {'aria-label': 'Rules and recipients'}, h('tbody', others.map(systemRow))))])
+    if (!namespaces.length) patch(body, welcome())
+    else if (list.parentNode !== body) fill(body, list)
+  }
+  on('namespaces', draw, signal)
+  draw()
+  return {title: '', content: [header, body]}
+}
+
+function chip({path, environment, keys}) {
+  const size = count(keys, 'setting')
+  return h('a.chip', {href: href(path), class: isProduction(path) && 'production', 'aria-label': `${path} ${size}`},
+    environment ? [environment, ' ', h('span.tally', number(keys))] : size)
+}
+
+const row = (name, link, description, members) => h('tr', {onclick: followLink},
+  h('td', h('a.service-name', {href: link, 'data-row': true}, name), ' ', description && h('span.muted', description)),
+  h('td.environments', h('div', members.map(chip))))
+
+function serviceRow({name, members}) {
+  const link = members.length > 1 ? viewHref('service', name) : href(members[0].path)
+  return row(name, link, members.findLast(({description}) => description)?.description, members)
+}
+
+const systemRow = ns =>
+  row(ns.path, href(ns.path), ns.rulesFor ? 'Validation rules for ' + ns.rulesFor.join(', ') : 'Names of the public keys that can decrypt secrets', [ns])
+
+function welcome() {
+  if (!isAdmin()) return h('div.card', emptyState('grid', 'No settings yet', h('p', 'You cannot read any existing namespace. Ask an admin for access.')))
+  const ns = canWrite('shop-dev') ? 'shop-dev' : state.me.namespaces[0].replace('*', 'dev')
+  const step = (title, ...content) => h('li', h('h3', title), content)
+  return h('div.card.welcome',
+    emptyState('grid', 'No settings yet',
+      h('p', 'Settings are grouped into namespaces, one for each application and environment. Name them like ', mono('shop-dev'), ' and ',
+        mono('shop-production'), ', and they appear side by side as one service.'),
+      button('Add the first setting', () => newSetting(ns), {kind: 'primary'})),
+    h('ol',
+      step('Or add one from a shell', codeBlock(`confman set ${ns} GREETING=hello`)),
+      step('Or with the HTTP API', codeBlock(curl({method: 'PUT', path: configPath(ns, 'GREETING'), body: {value: 'hello'}}), 'request')),
+      step('Then start your application with its settings', codeBlock(`confman run ${ns} -- ./server`, 'run command'))))
+}

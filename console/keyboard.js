@@ -1,0 +1,90 @@
+// Keyboard shortcuts. help.js lists them.
+
+import {showHelp, hasSingleKeyShortcuts} from './help.js'
+import {compareHref} from './tables.js'
+import {copyLastRequest} from './api.js'
+import {state, href, go} from './state.js'
+import {$} from './dom.js'
+
+const usable = selector => [...document.querySelectorAll(selector)].filter(element => element.checkVisibility() && !element.closest('[inert]'))
+const click = selector => usable(selector)[0]?.click()
+
+/** Moves the focus to the next (1) or previous (-1) row, staying in the same column of a matrix. */
+function moveRow(step) {
+  const rows = usable('#main tbody tr, #main .change').filter(row => row.querySelector('[data-row]'))
+  const from = document.activeElement.closest('#main') ? document.activeElement : document.querySelector('#main td [aria-current]')
+  const index = rows.findIndex(row => row.contains(from))
+  const column = index < 0 ? 0 : Math.max(0, [...rows[index].querySelectorAll('[data-row]')].indexOf(from))
+  rows[index < 0 ? 0 : index + step]?.querySelectorAll('[data-row]')[column]?.focus()
+}
+
+function moveColumn(target, step) {
+  const cells = [...target.closest('tr').querySelectorAll('[data-row]')]
+  cells[cells.indexOf(target) + step]?.focus()
+}
+
+function edit() {
+  if (document.activeElement.matches('a[data-row]')) document.activeElement.click()
+  else usable('#panel [data-autofocus]')[0]?.focus()
+}
+
+function enterTime() {
+  if (!usable('#as-of').length) click('#time-travel')
+  $('as-of')?.focus()
+  $('as-of')?.select()
+}
+
+/** Backs out one level: from a menu, a search, a setting, a past revision or a page. */
+function escape(target) {
+  const {view, ns, when, key} = state.route, menu = document.querySelector('.menu[open]')
+  if (menu) {
+    menu.open = false
+    return menu.firstChild.focus()
+  }
+  if (target.type === 'search') {
+    if (!target.value) return target.blur()
+    target.value = ''
+    return target.dispatchEvent(new Event('input'))
+  }
+  if (key) return click('#close-panel')
+  go(href(view !== 'namespace' || when ? ns : ''))
+}
+
+const singleKeys = {
+  '/': () => $('find').focus(),
+  f: () => usable('.filter')[0]?.focus(),
+  j: () => moveRow(1),
+  k: () => moveRow(-1),
+  e: edit,
+  n: () => click('#new'),
+  c: () => state.route.ns && go(compareHref(state.route)),
+  '@': enterTime,
+  '[': () => click('#earlier'),
+  ']': () => click('#later'),
+  y: copyLastRequest,
+  '?': showHelp,
+}
+
+/** Returns the function that handles a key press, if there is one. */
+function handlerOf({key, target, ctrlKey, metaKey, altKey}) {
+  const isSubmit = key === 'Enter' && (ctrlKey || metaKey)
+  if ($('signin')) return null
+  if ($('dialog').open && key !== 'y') return isSubmit && (() => click('#dialog [type=submit]'))
+  if (isSubmit) return () => (usable('#review')[0] ?? usable('#dock .primary')[0])?.click()
+  if (key === 'Escape') return () => escape(target)
+  if (ctrlKey || metaKey || altKey) return null
+
+  const isSearch = target.matches('#find, .filter'), isTyping = target.matches('input:not([type=checkbox]), textarea, select')
+  const step = {ArrowDown: 1, ArrowUp: -1}[key], sideways = {ArrowRight: 1, ArrowLeft: -1}[key]
+  if (step && (isSearch || !isTyping && target.closest('#main tbody, .change'))) return () => moveRow(step)
+  if (sideways && target.matches('[data-cell]')) return () => moveColumn(target, sideways)
+  if (key === 'Enter' && isSearch) return () => click('#main a[data-row]')
+  return !isTyping && hasSingleKeyShortcuts() && Object.hasOwn(singleKeys, key) && singleKeys[key]
+}
+
+export function onKeyDown(event) {
+  const handler = !event.isComposing && handlerOf(event)
+  if (!handler) return
+  event.preventDefault()
+  handler()
+}

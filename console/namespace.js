@@ -1,0 +1,177 @@
+// The table of one namespace, now or at a past revision.
+
+import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader, compareHref} from './tables.js'
+import {timeline} from './timeline.js'
+import {isBooleanText} from './editor.js'
+import {deleteSettings, copyToNamespace, restore} from './actions.js'
+import {flip} from './drafts.js'
+import {loadRecipients} from './secrets.js'
+import {EntryList, loadLive, ignoreOutage} from './store.js'
+import {configPath, getAll, ifMissing} from './api.js'
+import {button, linkButton, toggle, checkbox, badge, emptyState, icon, filterField, matcher, pagedTable} from './components.js'
+import {isSealed, mayBePassword} from './password.js'
+import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, refOf} from './state.js'
+import {namesNamespace, recipientsKey} from './services.js'
+import {ago, count, keyName, mono, number} from './format.js'
+import {h, fill, patch} from './dom.js'
+
+/**
+ * Flattens sorted keys into the rows of a tree, leaving out the contents of collapsed folders. A
+ * folder's path ends with a slash.
+ * @returns {{path: string, depth: number, size?: number}[]} only folders have a size
+ */
+function treeRows(keys, isCollapsed) {
+  const rows = [], open = [] // the folders that contain the current key
+  for (const key of keys) {
+    while (open.length && !key.startsWith(open.at(-1).path)) open.pop()
+    for (let end = open.at(-1)?.path.length ?? 0; !open.at(-1)?.isCollapsed && (end = key.indexOf('/', end) + 1);) {
+      const path = key.slice(0, end), folder = {path, depth: open.length, size: 0, isCollapsed: isCollapsed(path)}
+      rows.push(folder)
+      open.push(folder)
+    }
+    for (const folder of open) folder.size++
+    if (!open.at(-1)?.isCollapsed) rows.push({path: key, depth: open.length})
+  }
+  return rows
+}
+
+const collapsedFolders = new Set() // as namespace/path; they stay collapsed across visits
+
+/** @type {import('./router.js').View} */
+export async function namespaceView(route, signal) {
+  const {ns, when} = route
+  if (!canRead(ns)) return noAccess(ns)
+  const list = await EntryList.open(refOf(route), signal, () => draw())
+  if (when && !/^\d+$/.test(when)) { // pin the view to the revision that the time resolved to
+    route.when = String(list.revision)
+    route.hash = href(refOf(route), route.key)
+    history.replaceState(null, '', route.hash)
+  }
+
+  const ref = refOf(route), isEditable = !when && canWrite(ns), isSelectable = !when && isAdmin()
+  const selected = new Set()
+  let shownKeys = [], changedSince = new Set(), recipients = null
+  const filter = filterField('Filter by key or value', () => draw())
+  const total = h('span.muted', {id: 'total', role: 'status'}), recipientsLink = h('span'), selection = h('div'), header = h('div'), banner = h('div')
+  const selectAll = checkbox('Select all', false, ({target}) => select(shownKeys, target.checked))
+  const table = pagedTable({
+    kind: 'settings', label: 'Settings',
+    signatureOf: ({path, depth, size, isCollapsed}) => {
+      if (size) return `${path} ${size} ${isCollapsed}`
+      const entry = list.entries.get(path), draft = isEditable && getDraft(ns, path)
+      return JSON.stringify([path, depth, entry?.revision, draft && [draft.value.slice(0, 500), draft.isSecret], selected.has(path), changedSince.has(path), readersOf(entry)])
+    },
+    renderRow(row) {
+      const element = row.size ? folderRow(row) : settingRow(row)
+      element.style.setProperty('--depth', Math.min(row.depth, 6))
+      return element
+    },
+  })
+  fill(table.head, isSelectable && h('th.select', selectAll), h('th.key', 'Key'), h('th', 'Value'), h('th.updated', 'Updated'))
+  const markOpen = trackOpenSetting(table.element, signal)
+
+  const readersOf = entry => isSealed(entry?.value) && recipients && (recipients.of(entry.value) ?? recipients.names).join(', ')
+
+  function folderRow({path, size, isCollapsed}) {
+    const onclick = () => {
+      if (!collapsedFolders.delete(`${ns}/${path}`)) collapsedFolders.add(`${ns}/${path}`)
+      draw()
+    }
+    return h('tr.folder', isSelectable && h('td.select'), h('td.key', {colspan: 2},
+      h('button', {type: 'button', onclick, 'data-row': true, 'aria-expanded': String(!isCollapsed), 'aria-label': 'Folder ' + path, 'data-size': number(size)},
+        icon('chevron'), mono(path.split('/').at(-2)))),
+      h('td.updated'))
+  }
+
+  function settingRow({path: key}) {
+    const entry = list.entries.get(key), draft = isEditable && getDraft(ns, key), shown = draft || entry
+    const isSwitch = isEditable && isBooleanText(entry?.value) && isBooleanText(shown.value) && !shown.isSecret
+    const readers = !draft && readersOf(entry), isMasked = changedSince.has(key) && mayBePassword(key, entry.value)
+    return h('tr.setting', {class: draft && 'unsaved', onclick: followLink},
+      isSelectable && h('td.select', entry && checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
+      h('td.key', h('a', {href: href(ref, key), 'data-row': true, 'aria-label': key}, keyName(key.slice(key.lastIndexOf('/') + 1)))),
+      h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
+        isMasked ? h('span.muted', '•••••• Click to show') : valuePreview(shown),
+        readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(), changedSince.has(key) && badge('Changed since', 'warning'))),
+      h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
+  }
+
+  function select(keys, isSelected) {
+    for (const key of keys) if (!isSelected) selected.delete(key); else if (list.entries.has(key)) selected.add(key)
+    draw()
+  }
+
+  function drawSelection(keys) {
+    for (const key of selected) if (!list.entries.has(key)) selected.delete(key)
+    selectAll.firstChild.checked = selected.size > 0 && shownKeys.every(key => selected.has(key) || !list.entries.has(key))
+    const isEverything = list.isComplete && selected.size >= keys.length // too many keys would not fit in a URL
+    const clear = () => select([...selected], false)
+    fill(selection, selected.size > 0 && h('div.action-bar', h('b', `${number(selected.size)} selected`),
+      button('Copy to…', () => copyToNamespace(ns, isEverything ? null : [...selected].sort())),
+      isEditable && button('Delete…', () => deleteSettings(ns, [...selected], clear), {kind: 'danger', icon: 'trash', 'aria-label': 'Delete selected'}),
+      button('Clear', clear, {kind: 'quiet'})))
+  }
+
+  function draw() {
+    const added = isEditable ? listDrafts(ns).map(({key}) => key).filter(key => !list.entries.has(key)) : []
+    const keys = (added.length ? [...list.keys, ...added].sort() : list.keys).filter(key => key !== recipientsKey)
+    const matches = matcher(filter), isFiltered = !!filter.value.trim()
+    const searchable = entry => !entry || isSealed(entry.value) ? '' : entry.value
+    shownKeys = isFiltered ? keys.filter(key => matches(`${key}\n${searchable(list.entries.get(key))}`)) : keys
+
+    table.show(treeRows(shownKeys, path => !isFiltered && collapsedFolders.has(`${ns}/${path}`)), emptyTable(isFiltered))
+    patch(total, isFiltered && `${number(shownKeys.length)} of `, count(keys.length, 'setting'), !list.isComplete && ', loading more…')
+    patch(recipientsLink, recipients?.names.length > 0 && h('a.recipients-link', {href: href(ref, recipientsKey)},
+      icon('lock'), `Secrets for ${recipients.names.slice(0, 3).join(', ')}`, recipients.names.length > 3 && ` and ${recipients.names.length - 3} more`))
+    drawSelection(keys)
+    markOpen()
+  }
+
+  function emptyTable(isFiltered) {
+    if (isFiltered) return emptyState('search', 'No matching settings')
+    if (when) return emptyState('clock', 'No settings at that time')
+    const title = state.namespaces.has(ns) ? 'No settings yet' : ['Namespace ', mono(ns), ' does not exist']
+    return emptyState('grid', title, isEditable && h('p', 'Add a setting or import a file to begin.'))
+  }
+
+  // The timeline is loaded on request, or right away for a past revision.
+  const timelineBox = h('div', {hidden: true})
+  async function toggleTimeline() {
+    timelineBox.hidden = !timelineBox.hidden
+    travel.ariaExpanded = String(!timelineBox.hidden)
+    if (timelineBox.firstChild) return
+    const {element, ready} = timeline(ns, when ? list.revision : null, signal)
+    timelineBox.append(element)
+    await ready
+  }
+  const travel = button('Time travel', toggleTimeline, {icon: 'clock', id: 'time-travel', 'aria-expanded': 'false', hidden: !!when})
+
+  if (when) {
+    const loadChanges = async () => {
+      const changes = await getAll(configPath(ns), {diff: ref}, {signal, quiet: true}).catch(ifMissing([]))
+      changedSince = new Set(changes.map(({key}) => key))
+      fill(banner, pastBanner(route, changedSince.size))
+      draw()
+    }
+    await Promise.all([toggleTimeline(), loadLive(signal, event => event.namespace === ns, loadChanges)])
+  }
+  const affectsRecipients = ({namespace, key}) => namespace === namesNamespace || namespace === ns && key === recipientsKey
+  loadLive(signal, affectsRecipients, async () => { recipients = await loadRecipients(ref, signal); draw() }).catch(ignoreOutage)
+
+  const drawHeader = () => header.querySelector('.menu[open]') || patch(header, namespaceHeader(route))
+  on('namespaces', () => { drawHeader(); if (!list.entries.size) draw() }, signal)
+  on('drafts', draw, signal)
+  drawHeader()
+  draw()
+  const toolbar = h('div.toolbar', filter, total, h('span.grow'), recipientsLink, travel)
+  return {title: ref, content: [header, banner, timelineBox, toolbar, table.element], selection}
+}
+
+function pastBanner(route, changed) {
+  const {ns, when} = route
+  return h('div.callout.warning.row', {id: 'past'}, icon('clock'),
+    h('span.grow', h('b', `You are viewing revision ${when}. `),
+      changed ? `${count(changed, 'setting differs', 'settings differ')} from now.` : 'Nothing differs from now.'),
+    changed > 0 && [linkButton('Compare', compareHref(route)), canWrite(ns) && button('Restore all…', () => restore(refOf(route)))],
+    linkButton('Back to now', href(ns), {kind: 'primary'}))
+}

@@ -1,0 +1,115 @@
+import {linkButton, emptyState, closeDialog} from './components.js'
+import {state, emit, decode, href, viewHref, refOf} from './state.js'
+import {isProduction} from './services.js'
+import {$, h, fill} from './dom.js'
+
+/**
+ * A view loads its data and returns its content. signal aborts when the user leaves it.
+ * @callback View
+ * @param {import('./state.js').Route} route
+ * @param {AbortSignal} signal
+ * @returns {Promise<{title: string, content: any, selection?: Element}>} selection goes in the dock
+ */
+
+/** @type {Record<string, View>} The pages by name, and "setting" for the side panel. */
+export const views = {}
+
+// Earlier versions used these names, and links to them must keep working.
+const aliases = {changes: 'history', upload: 'import', keys: 'access'}
+
+function parse(hash) {
+  const [first = '', ...rest] = hash.slice(2).split('/').map(decode)
+  const route = (view, ref = '', key = [], args = []) => {
+    const [ns, when = ''] = ref.split('@')
+    return {view, ns, when, key: key.join('/'), args, hash}
+  }
+  if (first !== '-') return route(first ? 'namespace' : 'home', first, rest)
+
+  const [name, ...args] = rest, view = Object.hasOwn(aliases, name) ? aliases[name] : name
+  switch (view) {
+    case 'service': return route(view, args[1], args.slice(2), args.slice(0, 1))
+    case 'choose': return route('namespace', args[0])
+    case 'history': case 'import': return route(view, args[0])
+    case 'compare': return route(view, (args[1] ?? args[0])?.split('@')[0], [], args)
+    case 'search': case 'cluster': case 'access': return route(view, '', [], args)
+    default: return route('home')
+  }
+}
+
+/** Returns the URL of a route's page without the side panel. */
+export function pageHref(route) {
+  if (route.view === 'namespace') return href(refOf(route))
+  return route.view === 'service' ? viewHref('service', route.args[0]) : route.hash
+}
+
+let page = {controller: new AbortController()}, panel = new AbortController(), pending = new AbortController()
+const scrollPositions = new Map() // by page
+
+/** Shows the view that the URL names. The old view stays, read-only, until the new one has loaded. */
+export async function navigate({force} = {}) {
+  const route = parse(location.hash), previous = state.route
+  pending.abort()
+  panel.abort()
+  const {signal} = pending = new AbortController()
+  closeDialog()
+
+  if (force || pageHref(route) !== page.href) {
+    const controller = new AbortController(), cancel = () => controller.abort()
+    signal.addEventListener('abort', cancel)
+    for (const id of ['main', 'panel', 'selection']) setBusy($(id), true)
+    const view = await load(views[route.view], route, controller.signal)
+    signal.removeEventListener('abort', cancel)
+    if (signal.aborted) return
+    page.controller.abort()
+    scrollPositions.set(page.href, scrollY)
+    page = {href: !view.hasFailed && pageHref(route), title: view.title, controller}
+    $('main').replaceChildren(h('div.page', view.content))
+    fill($('selection'), view.selection)
+    scrollTo(0, scrollPositions.get(page.href) ?? 0)
+  }
+  for (const id of ['main', 'selection']) setBusy($(id), false)
+  state.route = route
+  document.title = [route.key, page.title, 'Confman'].filter(Boolean).join(' · ')
+  document.body.classList.toggle('production', isProduction(route.ns))
+  emit('route')
+
+  if (route.key) return openPanel(route)
+  $('panel').hidden = true
+  setBusy($('panel'), false)
+  fill($('panel'))
+  const opener = previous.key && [...$('main').querySelectorAll('a')].find(link => link.hash === previous.hash)
+  if (document.activeElement !== $('find')) focus(opener || $('main').querySelector('[data-autofocus]') || $('main'))
+}
+
+async function openPanel(route) {
+  const {signal} = panel = new AbortController()
+  setBusy($('panel'), true)
+  const view = await load(views.setting, route, signal)
+  if (signal.aborted) return
+  fill($('panel'), view.content)
+  $('panel').hidden = false
+  $('panel').scrollTop = 0
+  setBusy($('panel'), false)
+  const isTouch = matchMedia('(pointer: coarse)').matches // where focus would open the keyboard
+  focus(!isTouch && $('panel').querySelector('[data-autofocus]') || $('panel'))
+}
+
+const focus = element => element.focus({preventScroll: true})
+
+function setBusy(element, isBusy) {
+  element.inert = isBusy
+  element.ariaBusy = isBusy ? 'true' : null
+}
+
+/** Runs a view, and turns an API error into content. */
+async function load(view, route, signal) {
+  try {
+    return await view(route, signal)
+  } catch (error) {
+    if (signal.aborted) return null
+    if (error.status === undefined) throw error
+    const back = route.hash === href(route.ns) ? href() : href(route.ns)
+    const content = emptyState('alert', 'Could not load this page', h('p', {role: 'alert'}, error.detail), linkButton('Back', back))
+    return {title: 'Error', content, hasFailed: true}
+  }
+}

@@ -1,0 +1,147 @@
+// The side panel that shows, edits and lists the history of one setting.
+
+import {pageHref} from './router.js'
+import {editor, describeRules} from './editor.js'
+import {eventDiff} from './changes.js'
+import {renameSetting, deleteSetting, restore, redact, revertNotice} from './actions.js'
+import {followRename} from './drafts.js'
+import {loadRecipients} from './secrets.js'
+import {loadRules} from './rules.js'
+import {loadLive, groupByRevision, renameCounterpart, isConfigEvent, ignoreOutage} from './store.js'
+import {get, getEntry, ifMissing} from './api.js'
+import {formatJSON, maskedDiff} from './diff.js'
+import {button, linkButton, copyButton, badge, callout, icon, productionBadge, revisionLink, toast} from './components.js'
+import {isSealed} from './password.js'
+import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
+import {namesNamespace, recipientsKey} from './services.js'
+import {ago, byteSize, keyName, linkify, markInvisible, mono, typeName} from './format.js'
+import {h, fill, renderList} from './dom.js'
+
+/** @type {import('./router.js').View} */
+export async function settingView(route, signal) {
+  const {ns, key, when} = route, ref = refOf(route), isEditable = !when && canWrite(ns)
+  const hrefOf = (ns, key) => route.view === 'service' ? viewHref('service', route.args[0], ns, encodeKey(key)) : href(ref, key)
+  const header = h('div.panel-header',
+    h('div.grow', h('p.panel-context', h('a.mono', {href: href(ref)}, ref), productionBadge(ns)), h('h2.mono', keyName(key))),
+    linkButton('', pageHref(route), {kind: 'quiet', icon: 'close', 'aria-label': 'Close', id: 'close-panel'}))
+  if (!canRead(ns)) return {content: [header, h('section', 'You do not have access to this namespace.')]}
+
+  const summary = h('div.stack'), editorBox = h('div'), warning = h('div', {role: 'alert'}), tools = h('div.row')
+  const history = settingHistory(route, hrefOf)
+  const rulesLoaded = when ? [] : loadRules(ns, key, signal)
+  let entry, rules, recipients, form
+
+  /** Redraws the editor, unless it holds the user's input or is already current. */
+  function drawEditor() {
+    const draft = getDraft(ns, key)
+    const isCurrent = form && form.draft === draft && (draft || form.base?.revision === entry?.revision)
+    if (!isCurrent) {
+      const hadFocus = editorBox.contains(document.activeElement)
+      form = editor({ns, key, entry, rules, closeHref: pageHref(route), signal})
+      editorBox.replaceChildren(form.element)
+      if (hadFocus) editorBox.querySelector('[data-autofocus]').focus({preventScroll: true})
+    }
+    const what = entry ? [h('b', entry.updatedBy), ' just changed this setting.'] : 'This setting was just deleted.'
+    fill(warning, draft && draft.base?.revision !== entry?.revision && callout('warning', what, ' You can resolve the conflict when you review.'))
+  }
+
+  const isRelevant = event => event.namespace === namesNamespace || event.namespace === ns && [key, recipientsKey].includes(event.key)
+  await loadLive(signal, isRelevant, async () => {
+    [entry, rules] = await Promise.all([getEntry(ref, key, {signal}), rulesLoaded])
+    const isSecret = isSealed(entry?.value)
+    if (isSecret || key === recipientsKey) recipients = await loadRecipients(ref, signal)
+    const renamed = !entry && isEditable && getDraft(ns, key)?.base && await followRename(ns, key)
+    if (signal.aborted) return
+    if (renamed) {
+      toast(`${renamed.actor} renamed ${key} to ${renamed.key}. Your edit applies to the new name.`)
+      return location.replace(hrefOf(ns, renamed.key))
+    }
+
+    fill(summary,
+      !entry && h('p.muted', when ? 'This setting did not exist at that time.' : 'This setting does not exist.', isEditable && ' Enter a value to create it.'),
+      isSecret && secretNotice(entry, recipients),
+      key === recipientsKey && recipientsNotice(recipients),
+      entry && !isSecret && !isEditable && [valueBox(entry), describeRules(rules)])
+    if (isEditable) drawEditor()
+    fill(tools, entry && [
+      h('p.hint.facts', `${isSecret ? 'Secret' : typeName(entry.type)}, version ${entry.version}, changed `, ago(entry.updatedAt), ' by ', entry.updatedBy),
+      !isSecret && copyButton(entry.value, 'value'),
+      isEditable && [
+        button('Rename…', () => renameSetting(ns, key, hrefOf), {kind: 'small'}),
+        button('Delete…', () => deleteSetting(ns, entry), {kind: 'small danger', icon: 'trash'}),
+      ],
+    ])
+    history.load(entry, signal).catch(ignoreOutage) // can be slow, so the editor does not wait
+  })
+  if (form) on('drafts', drawEditor, signal)
+  on('reverts', history.drawRevert, signal)
+  return {content: [header, h('section.stack', summary, editorBox, warning), h('section', tools), history.element]}
+}
+
+function secretNotice({value}, recipients) {
+  const labelled = recipients.of(value), names = labelled ?? recipients.names
+  return callout('', h('p.row', icon('lock'), h('b', 'Encrypted secret')),
+    h('p.recipients', labelled ? 'Can be decrypted by ' : 'This namespace encrypts secrets for ', names.map(name => [badge(name), ' ']), !names.length && 'nobody'),
+    h('p.hint', 'The web UI cannot show it. Recipients read it with ', mono('confman get'), '.'))
+}
+
+const recipientsNotice = ({names}) => callout('',
+  h('p.recipients', 'New secrets are encrypted for ', names.map(name => [badge(name), ' ']), !names.length && 'nobody'),
+  h('p.hint', 'Editing this list does not re-encrypt existing secrets. Use ', mono('confman share'), ' and ', mono('confman unshare'), ' for that.'))
+
+function valueBox({value, type}) {
+  const limit = 65536, isFlatJSON = type === 'json' && value.length > 40 && !value.includes('\n')
+  const display = value => isFlatJSON ? formatJSON(value) : value
+  const text = display(value.slice(0, limit)), isSingleLine = !text.trim().includes('\n')
+  const box = h('pre.value-box', {tabindex: 0, role: 'group', 'aria-label': 'Value'}, text ? markInvisible(text, isSingleLine, isSingleLine) : '(empty)')
+  const showAll = button('Show all ' + byteSize(value), () => { box.textContent = display(value); showAll.remove() })
+  return [box, isFlatJSON && h('p.hint', 'Formatted for display. The stored value is a single line.'), value.length > limit && showAll]
+}
+
+/** Creates the section that lists a setting's past values. */
+function settingHistory(route, hrefOf) {
+  const {ns, key, when} = route
+  const sinceThen = h('div.stack'), revertBox = h('div'), list = h('div.versions'), footer = h('div.row')
+  let latest, loads = 0
+
+  function drawRevert() {
+    const revert = !when && state.reverts.find(({revision, keys}) => revision === latest?.revision && keys.includes(key))
+    fill(revertBox, revert && revertNotice(revert, latest))
+  }
+
+  async function load(entry, signal) {
+    const turn = ++loads, options = {signal, quiet: true}
+    const [response, current] = await Promise.all([
+      (when || state.namespaces.has(ns)) && get('/audit/' + ns, {key, limit: 100, until: when}, options).catch(ifMissing(null)),
+      when ? getEntry(ns, key, options) : entry,
+    ])
+    const {items = [], pagination} = response?.body ?? {}, events = groupByRevision(items).map(({events}) => events[0])
+    const candidates = events.filter(({oldValue, newValue}) => oldValue === null || newValue === null).slice(0, 4)
+    const renames = new Map(await Promise.all(candidates.map(async event => [event.revision, await renameCounterpart(event)])))
+    if (turn !== loads) return
+
+    latest = events.find(isConfigEvent)
+    drawRevert()
+    fill(sinceThen, current?.value !== entry?.value && [
+      h('div.row', h('h3.grow', 'Changed since then'),
+        canWrite(ns) && button('Restore…', () => restore(refOf(route), [key]), {kind: 'small', 'aria-label': 'Restore this value'})),
+      maskedDiff(key, entry, current),
+    ])
+    const canRestore = ({newValue, redacted}) => canWrite(ns) && !when && newValue !== null && newValue !== current?.value &&
+      !redacted?.newValue && (!isSealed(current?.value) || isSealed(newValue)) // the server would not expose a secret
+    renderList(list, events, event => JSON.stringify([event.id, event.redacted, canRestore(event)]), event => {
+      const {revision, actor, comment, timestamp, newValue} = event, other = renames.get(revision)?.key
+      return h('article.version',
+        h('div.row', revisionLink(ns, revision, key), h('b', actor), h('span.muted.grow', ago(timestamp)),
+          isConfigEvent(event) && canRestore(event) &&
+            button('Restore', () => restore(`${ns}@${revision}`, [key]), {kind: 'small', 'aria-label': `Restore the value of revision ${revision}`})),
+        other ? h('p.muted', newValue === null ? 'renamed to ' : 'renamed from ', h('a.mono', {href: hrefOf(ns, other)}, other))
+          : comment && h('p.muted', linkify(comment)),
+        eventDiff(event))
+    })
+    const hasPastValues = pagination?.hasMore || items.some(event => isConfigEvent(event) && event.oldValue !== null && !event.redacted?.oldValue)
+    fill(footer, h('p.hint.grow', !events.length ? 'No changes yet.' : pagination.hasMore && 'Older changes are not shown.'),
+      hasPastValues && isUnrestrictedAdmin() && !when && button('Redact past values…', () => redact(ns, key), {kind: 'small danger'}))
+  }
+  return {element: h('section.stack', sinceThen, h('h3', 'History'), revertBox, list, footer), load, drawRevert}
+}

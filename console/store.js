@@ -1,0 +1,210 @@
+// Keeps the data on screen current. One stream of the audit log feeds every view.
+
+import {quiet, configPath, send, get, getAll, ifMissing, streamEvents} from './api.js'
+import {state, on, emit} from './state.js'
+import {rulesKey} from './services.js'
+import {sleep, coalesce} from './dom.js'
+
+export const isConfigEvent = ({action}) => action.startsWith('config')
+export const isRedaction = ({action}) => action === 'audit.redact'
+
+let position // where the stream resumes; see streamEvents
+let revision = 0 // the newest that has been received
+let stream = new AbortController()
+
+/** Loads the list of namespaces, and returns the revision that it reflects. */
+async function loadNamespaces() {
+  const {body, headers} = await get('/namespaces', {limit: 10000}, quiet)
+  const all = body.pagination.hasMore ? await getAll('/namespaces', {limit: 10000}) : body.items
+  state.namespaces = new Map(all.map(ns => [ns.path, ns]))
+  emit('namespaces')
+  return Number(headers.get('Confman-Revision'))
+}
+
+// Background refreshes ignore errors: the notices report an outage, and views keep what they have.
+export const ignoreOutage = error => { if (error.status === undefined && error.name !== 'AbortError') throw error }
+
+const refreshNamespaces = coalesce(() => loadNamespaces().catch(ignoreOutage), 250)
+
+/** Reloads everything, and follows the audit log from the current revision. */
+export async function resync() {
+  revision = await loadNamespaces()
+  position = {since: revision}
+  connect()
+  emit('reset')
+}
+
+export const disconnect = () => stream.abort()
+
+/** Follows the audit log from where it left off, and reconnects until disconnect is called. */
+export async function connect() {
+  disconnect()
+  const {signal} = stream = new AbortController()
+  while (position && !document.hidden && !signal.aborted) {
+    const error = await streamEvents('', position, signal, receive).catch(error => error)
+    await sleep(1000)
+    // The position has been trimmed, or belongs to a cluster that was since wiped or restored.
+    const isLost = [400, 404, 410].includes(error?.status) || state.health.status === 'ready' && state.health.revision < revision
+    if (isLost && !signal.aborted) await resync().catch(ignoreOutage)
+  }
+}
+
+const affectsNamespaces = ({action, key, oldValue, newValue}) =>
+  action.startsWith('namespace') || key === rulesKey || oldValue === null || newValue === null
+
+function receive(events) {
+  position = {id: events.at(-1).id}
+  revision = events.at(-1).revision
+  for (const {namespace: path} of events.filter(isConfigEvent)) { // views may load a new namespace right away
+    if (!state.namespaces.has(path)) state.namespaces.set(path, {path, description: '', keys: 0})
+  }
+  if (events.some(affectsNamespaces)) refreshNamespaces()
+  if (state.reverts.length) pollStatus()
+  emit('changes', events)
+}
+
+/** Waits until the views have received a revision that this tab wrote. */
+export async function catchUp(written) {
+  pollStatus()
+  for (let i = 0; i < 100 && revision < written; i++) await sleep(20)
+  await (revision < written ? resync() : loadNamespaces()).catch(ignoreOutage) // a proxy may buffer the stream
+}
+
+/**
+ * Calls load now, and again whenever an event for which isRelevant is true arrives, until signal
+ * aborts. It returns a function that reloads on demand.
+ */
+export async function loadLive(signal, isRelevant, load) {
+  const reload = coalesce(() => signal.aborted || load())
+  on('changes', events => events.some(isRelevant) && reload().catch(ignoreOutage), signal)
+  on('reset', () => reload().catch(ignoreOutage), signal)
+  await reload()
+  return reload
+}
+
+/** Polls the node's health, the cluster's members and the pending reverts. */
+export const pollStatus = coalesce(async () => {
+  try {
+    state.health = await (await fetch('health/ready', {signal: AbortSignal.timeout(5000)})).json()
+  } catch {
+    state.health = {...state.health, status: 'not-ready', reason: 'not responding', isSilent: true}
+  }
+  if (state.me.role && !state.health.isSilent) {
+    const loadCluster = async () => { state.cluster = (await send({path: '/cluster'}, quiet)).body }
+    const loadReverts = async () => {
+      const reverts = await getAll('/reverts')
+      if (JSON.stringify(reverts) === JSON.stringify(state.reverts)) return
+      state.reverts = reverts
+      emit('reverts')
+    }
+    await Promise.allSettled([loadCluster(), loadReverts()])
+  }
+  emit('status')
+})
+
+/** The entries of a namespace, now or at a past revision. Current entries are updated live. */
+export class EntryList {
+  /** @type {Map<string, import('./state.js').Entry>} */
+  entries = new Map()
+  isComplete = false // whether all pages have been loaded
+  revision = 0 // of the first page
+  #keys = null
+  #deleted = new Map() // the revisions of deletions, which a page that is in flight may predate
+  #loading = new AbortController()
+  #ref
+  #signal
+  #onChange
+
+  /** Returns once the first page has loaded. onChange is called for the rest, and for updates. */
+  static async open(ref, signal, onChange) {
+    const list = new EntryList()
+    list.#ref = ref
+    list.#signal = signal
+    if (!ref.includes('@')) {
+      on('changes', events => list.#apply(events), signal)
+      on('reset', () => list.#load().then(onChange, ignoreOutage), signal)
+    }
+    await list.#load()
+    list.#onChange = onChange
+    return list
+  }
+
+  /** The keys in sorted order. */
+  get keys() {
+    return this.#keys ??= [...this.entries.keys()].sort()
+  }
+
+  async #load() {
+    this.#loading.abort()
+    this.#loading = new AbortController()
+    this.#deleted.clear()
+    const signal = AbortSignal.any([this.#signal, this.#loading.signal])
+    const isPast = this.#ref.includes('@'), old = new Map(this.entries)
+    const request = (isPast || state.namespaces.has(this.#ref)) && get(configPath(this.#ref), {limit: 200}, {signal})
+    const response = request && await (isPast ? request : request.catch(ifMissing(null)))
+
+    for (const [key, entry] of old) if (this.entries.get(key) === entry) this.entries.delete(key)
+    this.#merge(response ? response.body.items : [])
+    this.revision = response ? Number(response.headers.get(isPast ? 'Confman-At' : 'Confman-Revision')) : 0
+    this.isComplete = !response?.body?.pagination.hasMore
+    if (!this.isComplete) this.#loadRest(response.body.pagination.nextCursor, signal)
+  }
+
+  async #loadRest(cursor, signal) {
+    while (cursor && !signal.aborted) {
+      try {
+        const {body} = await get(configPath(this.#ref), {limit: 2500, cursor}, {signal, quiet: true})
+        this.#merge(body.items)
+        cursor = body.pagination.nextCursor
+        this.isComplete = !cursor
+        this.#onChange?.()
+      } catch (error) {
+        ignoreOutage(error)
+        await sleep(5000)
+      }
+    }
+  }
+
+  #isNewer(key, revision) {
+    return revision > (this.entries.get(key)?.revision ?? this.#deleted.get(key) ?? 0)
+  }
+
+  #merge(entries) {
+    for (const entry of entries) if (this.#isNewer(entry.key, entry.revision)) this.entries.set(entry.key, entry)
+    this.#keys = null
+  }
+
+  #apply(events) {
+    const own = events.filter(event => event.namespace === this.#ref && isConfigEvent(event) && !event.redacted?.newValue)
+    for (const {key, newValue: value, type, version, revision, timestamp: updatedAt, actor: updatedBy} of own) {
+      if (!this.#isNewer(key, revision)) continue
+      if (value === null || !this.entries.has(key)) this.#keys = null
+      if (value === null) {
+        this.entries.delete(key)
+        this.#deleted.set(key, revision)
+      } else {
+        this.entries.set(key, {key, value, type, version, revision, updatedAt, updatedBy})
+      }
+    }
+    if (own.length) this.#onChange?.()
+  }
+}
+
+/** Groups audit events by revision, keeping the order of the revisions. */
+export const groupByRevision = events => [...Map.groupBy(events, ({revision}) => revision).values()]
+  .map(events => ({...events[0], events: events.toSorted((a, b) => a.key < b.key ? -1 : 1)}))
+
+/** Returns the number of events in a revision, even if only some are loaded. An ID is REVISION-INDEX. */
+export const eventCount = ({events}) => events.reduce((n, {id}) => Math.max(n, 1 + Number(id.split('-')[1])), 0)
+
+/**
+ * If an event created or deleted a key as part of a rename, this returns the event of the other
+ * name. A rename is a revision that does nothing but move one value to a new key.
+ */
+export async function renameCounterpart(event) {
+  const {namespace, key, revision, oldValue, newValue} = event
+  if (!isConfigEvent(event) || oldValue !== null && newValue !== null) return null
+  const {body} = await get('/audit/' + namespace, {since: revision - 1, until: revision, limit: 3}, quiet)
+  const other = body.items.length === 2 && body.items.find(other => other.key !== key)
+  return other && other.oldValue === newValue && other.newValue === oldValue ? other : null
+}

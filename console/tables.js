@@ -1,0 +1,74 @@
+// Parts that the namespace table, the matrix and the history page share.
+
+import {exportMenu} from './transfer.js'
+import {newSetting, deleteNamespace} from './actions.js'
+import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
+import {isSealed} from './password.js'
+import {state, on, canWrite, href, viewHref, refOf} from './state.js'
+import {environmentsOf, isProduction, splitName} from './services.js'
+import {markInvisible, mono} from './format.js'
+import {h} from './dom.js'
+
+/** Renders a value, or its draft, for a table cell. The style sheet clips it to a few lines. */
+export function valuePreview({value, isSecret}) {
+  if (isSecret || isSealed(value)) return h('span.secret', icon('lock'), 'Secret')
+  if (!value) return h('span.muted', '(empty)')
+  const limit = 400, isWhole = value.length <= limit && !value.includes('\n')
+  return h('span.value', isWhole ? markInvisible(value) : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
+}
+
+export const unsavedBadge = () => badge('Unsaved', 'info')
+
+/** Makes a whole cell or row behave like the link inside it. */
+export function followLink(event) {
+  if (!event.target.closest('a, button, label') && getSelection().isCollapsed) event.currentTarget.querySelector('a[data-row]')?.click()
+}
+
+/** Marks the link to the setting that is open in the side panel. Call the result after each redraw. */
+export function trackOpenSetting(table, signal) {
+  const mark = () => {
+    table.querySelector('[aria-current]')?.removeAttribute('aria-current')
+    if (state.route.key) table.querySelector(`a[href="${CSS.escape(state.route.hash)}"]`)?.setAttribute('aria-current', 'true')
+  }
+  on('route', mark, signal)
+  return mark
+}
+
+export const noAccess = ns => ({title: ns, content: emptyState('lock', ['You do not have access to namespace ', mono(ns)], linkButton('Back', href()))})
+
+/** Renders the links between a service's matrix and its environments. current is a namespace or ''. */
+export function environmentTabs(service, current, hrefOf = href) {
+  const members = environmentsOf(state.namespaces.values(), service)
+  if (members.length < 2) return null
+  const tab = (label, href, isCurrent, tone) => linkButton(label, href, {'aria-current': isCurrent && 'page', kind: tone})
+  return h('nav.segmented', {'aria-label': 'Environments'},
+    tab([icon('grid'), 'All'], viewHref('service', service), !current),
+    members.map(({path, environment}) => tab(environment, hrefOf(path), path === current, isProduction(path) && 'production')))
+}
+
+/** Renders the header of a namespace's pages, with tabs for its settings and its history. */
+export function namespaceHeader(route) {
+  const {ns, when, view} = route, record = state.namespaces.get(ns), service = splitName(ns)?.service
+  const isEditable = !when && canWrite(ns), hrefOf = view === 'history' ? ns => viewHref('history', ns) : href
+  const environments = service && environmentTabs(service, ns, hrefOf)
+  const tab = (label, href, isCurrent) => h('a', {href, 'aria-current': isCurrent && 'page'}, label)
+  return [
+    pageHeader({
+      crumbs: [['Settings', href()], ...environments ? [[service, viewHref('service', service)]] : []],
+      title: ns,
+      badges: [productionBadge(ns), record?.rulesFor && badge('Rules for ' + record.rulesFor.join(', '))],
+      description: [record?.description, record?.description && record.owner && 'Owner: ' + record.owner].filter(Boolean).join(' · '),
+      actions: [
+        isEditable && linkButton('Import', viewHref('import', ns)),
+        (record || when) && exportMenu(refOf(route)),
+        record && menu('More', linkButton('Compare…', compareHref(route), {kind: 'quiet'}),
+          isEditable && button('Delete namespace…', () => deleteNamespace(ns), {kind: 'quiet danger', icon: 'trash'})),
+        isEditable && button('New setting', () => newSetting(ns), {kind: 'primary', icon: 'plus', id: 'new'}),
+      ],
+    }),
+    h('div.tab-bar', h('nav.tabs', {'aria-label': 'Namespace'},
+      tab('Settings', href(refOf(route)), view === 'namespace'), tab('History', viewHref('history', ns), view === 'history')), environments),
+  ]
+}
+
+export const compareHref = ({ns, when}) => viewHref('compare', `${ns}@${when || '-1d'}`, ns)
