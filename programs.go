@@ -29,7 +29,7 @@ type programReport struct {
 	ID       string     `json:"id"` // unique per invocation of "confman run"
 	Name     string     `json:"name"`
 	State    string     `json:"state"`
-	Revision uint64     `json:"revision"` // the revision that the program runs with
+	Revision uint64     `json:"revision"` // what the program runs with; if failed, the last good one
 	Seen     uint64     `json:"seen"`     // the latest revision that State takes into account
 	Since    time.Time  `json:"since"`    // when the program entered State
 	Until    *time.Time `json:"until"`    // expected end of stateWaiting or stateStarting

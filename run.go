@@ -737,7 +737,7 @@ func (s *supervisor) newReports() (reports []programReport) {
 	for i := range s.namespaces {
 		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
 		if report.State == stateFailed {
-			report.Reason = singleLine(s.failures[i], 200)
+			report.Revision, report.Reason = s.lastGood()[i].revision(), singleLine(s.failures[i], 200)
 		}
 		reports = append(reports, report)
 	}
@@ -815,6 +815,15 @@ func (s *settingsState) markCurrent() {
 func (s *settingsState) rollBack() {
 	last := len(s.fallbacks) - 1
 	s.current, s.fallbacks = s.fallbacks[last], s.fallbacks[:last]
+}
+
+// lastGood returns the newest settings that are not on probation. A failed report names these,
+// because a rollout takes the revision in it as a success.
+func (s *settingsState) lastGood() layers {
+	if len(s.fallbacks) > 0 {
+		return s.fallbacks[0]
+	}
+	return s.current
 }
 
 // fail records that the latest settings were rejected. Only the layers that changed get a reason,

@@ -224,6 +224,21 @@ func TestRunProbation(t *testing.T) {
 		n.waitForState(t, "healthy-stays", stateStarting)
 		s.mustFailRollout("does not restart a program", "set", "healthy-stays", "LEVEL=quit")
 	})
+	t.Run("a later change fails", func(t *testing.T) {
+		s, svc := start(t, "healthy-overlap", "1h")
+		n.waitForState(t, "healthy-overlap", stateStarting)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			code, stdout, stderr := s.run("", "set", "healthy-overlap", "LEVEL=2", "-wait", "1m")
+			if code != 1 || !strings.Contains(stderr, "exited with status 0") {
+				t.Errorf("got status %d, stdout %q, stderr %q; want a failure, because the probation never ended", code, stdout, stderr)
+			}
+		})
+		svc.waitForNote("2")
+		n.put(t, "healthy-overlap", "LEVEL", "quit")
+		svc.waitForExit(0)
+	})
 	t.Run("SIGTERM", func(t *testing.T) {
 		_, svc := start(t, "healthy-term", "1h")
 		n.put(t, "healthy-term", "LEVEL", "2")
