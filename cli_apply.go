@@ -104,15 +104,26 @@ func (c *applyCmd) run(ctx context.Context, args []string) error {
 	if !c.dryRun {
 		return c.applyAll(ctx, pending)
 	}
-	for _, p := range pending {
-		if err := p.checkSecrets(); err != nil {
-			warnf("%v", err)
-		}
+	c.warnRefusals(ctx, pending)
+	return exitStatus(1)
+}
+
+// warnRefusals warns about what "apply -y" would refuse. The server's dry run needs write access
+// and a quorum, which -n does not, so it is only attempted.
+func (c *applyCmd) warnRefusals(ctx context.Context, plans []plan) {
+	for _, p := range plans {
 		if err := p.checkTruncation(); err != nil && !c.allowDelete {
 			warnf("apply -y would fail: %v", err)
 		}
+		if err := p.checkSecrets(); err != nil {
+			warnf("%v", err)
+		} else if !c.staleReads {
+			err := c.rehearse(ctx, p, plans)
+			if err != nil && !errors.Is(err, errForbidden) && !isUnreachable(err) {
+				warnf("apply -y would fail: %v", err)
+			}
+		}
 	}
-	return exitStatus(1)
 }
 
 // makePlans compares each file with its namespace. It reports the errors of all files together.
@@ -181,7 +192,7 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 	}
 	err := errors.Join(errs...)
 	if err == nil {
-		err = c.rehearse(ctx, plans)
+		err = c.rehearseAll(ctx, plans)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nnothing was changed", err)
@@ -215,26 +226,32 @@ func (c *applyCmd) applyAll(ctx context.Context, plans []plan) error {
 	return c.followRollouts(ctx, releases)
 }
 
-// rehearse sends every plan as a dry run, and returns all the refusals.
-func (c *applyCmd) rehearse(ctx context.Context, plans []plan) error {
-	// The server would check values against the rules that the plans are about to replace.
-	var outgoing []*ruleSet
-	for _, p := range plans {
-		if set := newRuleSet(p.ns, p.existing); set != nil {
-			outgoing = append(outgoing, set)
-		}
-	}
+// rehearseAll sends every plan as a dry run, and returns all the refusals.
+func (c *applyCmd) rehearseAll(ctx context.Context, plans []plan) error {
 	var errs []error
 	for _, p := range plans {
-		_, err := c.preview(ctx, p.withoutViolations(outgoing, &c.rules).request())
+		err := c.rehearse(ctx, p, plans)
 		if isUnreachable(err) {
 			return err
 		}
-		if err != nil {
-			errs = append(errs, p.explain(err))
-		}
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// rehearse sends p, which is one of plans, as a dry run.
+func (c *applyCmd) rehearse(ctx context.Context, p plan, plans []plan) error {
+	// The server would check values against the rules that the plans are about to replace.
+	var outgoing []*ruleSet
+	for _, other := range plans {
+		if set := newRuleSet(other.ns, other.existing); set != nil {
+			outgoing = append(outgoing, set)
+		}
+	}
+	if _, err := c.preview(ctx, p.withoutViolations(outgoing, &c.rules).request()); err != nil {
+		return p.explain(err)
+	}
+	return nil
 }
 
 // explain describes an error from the plan's write.

@@ -16,7 +16,7 @@ import (
 
 // TestApplyRequests puts a proxy in front of a node. It checks that apply searches the store only if
 // the server is too old to list rules, and that -rollback covers a write that fails after the dry
-// runs have passed.
+// runs have passed, and warns in advance about a node that is down.
 func TestApplyRequests(t *testing.T) {
 	t.Parallel()
 	n := sharedNode(t)
@@ -26,13 +26,17 @@ func TestApplyRequests(t *testing.T) {
 	n.put(t, first, "A", "1")
 	n.put(t, second, "A", "1")
 
-	var isOld, searched atomic.Bool
+	var isOld, searched, isNodeDown atomic.Bool
 	target, _ := url.Parse(n.url)
 	forward := httputil.NewSingleHostReverseProxy(target)
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch query := r.URL.Query(); {
 		case r.URL.Path == "/api/v1/search":
 			searched.Store(true)
+		case isNodeDown.Load() && strings.HasSuffix(r.URL.Path, "/programs"):
+			w.Header().Set("Confman-Node", "node1")
+			fmt.Fprint(w, `{"items":[],"unreadNodes":["node3"]}`)
+			return
 		case isOld.Load() && query.Has("rules-for"):
 			r.URL.RawQuery = "unknown-parameter"
 		case r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, second) && !query.Has("dry-run"):
@@ -61,6 +65,12 @@ func TestApplyRequests(t *testing.T) {
 		t.Errorf("A = %q after the rollback, want 1", got)
 	}
 	s.mustFailAfterPreview(t, 1, "applied: "+first+"; remaining: "+second, "apply", "-y", dir)
+
+	isNodeDown.Store(true)
+	code, _, stderr := s.run("", "set", first, "A=1", "-wait", "1ms", "-rollback")
+	if code != 1 || !strings.Contains(stderr, "node3; if that lasts") || !strings.Contains(stderr, "node3; rolled back") {
+		t.Errorf("with a node down: got exit status %d, stderr %q; want a warning and a rollback", code, stderr)
+	}
 }
 
 // TestApplyCompilesRulesOnce counts allocations, of which compiling a rule takes dozens.

@@ -64,7 +64,10 @@ func (c *cli) programsBeforeChange(ctx context.Context, ns string) ([]runningPro
 	if c.wait == 0 && !isTerminal(os.Stdout) {
 		return nil, nil
 	}
-	programs, _, err := c.listPrograms(ctx, ns, 0) // an unreachable node must not block the change
+	programs, unread, err := c.listPrograms(ctx, ns, 0) // an unreachable node must not block the change
+	if c.rollback && len(unread) > 0 {
+		warnf("%s: %s; if that lasts until -wait expires, -rollback undoes the change", ns, sanitize(unreadNodesMessage(unread)))
+	}
 	if c.wait == 0 || isNotFound(err) {
 		return programs, nil
 	}
@@ -242,6 +245,8 @@ func (c *cli) describeRollback(r release, result writeResult, err error) string 
 		return fmt.Sprintf(`rollback failed: %v; run "confman undo %s %d"`, err, r.ns, r.revision)
 	case result.Changed == 0 && len(result.Left) == 0 && c.revert != "":
 		return "the change stays until its scheduled revert"
+	case result.Changed == 0 && len(result.Left) == 0: // the server's notes say why
+		return "nothing was rolled back"
 	case result.Changed == 0:
 		return "nothing was rolled back, because the keys have been modified since"
 	case len(result.Left) > 0:
