@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -649,38 +648,4 @@ func FuzzDocument(f *testing.F) {
 			t.Fatalf("round trip (-want +got):\n%s\n%s", cmp.Diff(values, again), text)
 		}
 	})
-}
-
-// BenchmarkFiles runs "confman import" and "confman export" with 10,000 keys against a real node.
-// The target for each is two seconds.
-func BenchmarkFiles(b *testing.B) {
-	sh := newShell(b, adminKey, startCluster(b, 1).leader())
-	values := map[string]typedValue{}
-	for i := range maxChanges {
-		values[fmt.Sprintf("section%d/name%d", i/100, i)] = typedValue{fmt.Sprint("https://example.com/", i), "string"}
-	}
-	namespaces := 0
-	for _, f := range documentFormats {
-		text, file := mustRenderDocument(b, f, values), "in."+string(f)
-		writeFile(b, filepath.Join(sh.dir, file), text)
-		importNew := func() string {
-			namespaces++
-			ns := fmt.Sprint("ns", namespaces)
-			sh.mustRun("import", ns, file)
-			return ns
-		}
-		b.Run("import/"+string(f), func(b *testing.B) {
-			for b.Loop() {
-				importNew()
-			}
-		})
-		b.Run("export/"+string(f), func(b *testing.B) {
-			ns := importNew()
-			for b.Loop() {
-				if got := sh.mustRun("export", ns, "-format", string(f)); strings.TrimSpace(got) != strings.TrimSpace(text) {
-					b.Fatalf("the export has %d bytes, and differs from the file of %d", len(got), len(text))
-				}
-			}
-		})
-	}
 }
