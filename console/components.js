@@ -102,7 +102,7 @@ export function field(label, control, validate) {
  */
 export function pagedTable({kind, label, signatureOf, renderRow}) {
   const pageSize = 100
-  let items = [], limit = pageSize
+  let items = [], limit = pageSize / 2 // enough for the first screen
   const head = h('tr'), body = h('tbody'), fallback = h('div')
   const table = h('table', {class: kind, 'aria-label': label}, h('thead', head), body)
   const more = button('', () => { limit += pageSize; draw() }, {kind: 'quiet more', hidden: true})

@@ -106,8 +106,8 @@ async function start() {
   if (deviceStorage.stays === 'yes') deviceStorage.apiKey = state.apiKey
   hideSignIn()
   emit('status')
-  pollStatus()
   await navigate({force: true})
+  pollStatus()
 }
 
 on('unauthorized', detail => {

@@ -146,7 +146,8 @@ function unchangedLines(lines, isFirst, isLast) {
 /** Renders replaced lines, and highlights the words that differ. Only a single-line value has its indent labelled. */
 function changedLines(hunk, isSingleLine) {
   const [removed, added] = ['-', '+'].map(side => hunk.filter(([op]) => op === side).map(([, line]) => line))
-  const words = line => line.match(/\w+|\s+|\p{RGI_Emoji}|./gv) || []
+  const word = new RegExp(String.raw`\w+|\s+|\p{RGI_Emoji}|.`, 'gv') // as a literal, it would slow down startup
+  const words = line => line.match(word) || []
   const wordEdits = removed.slice(0, added.length).map((line, i) => {
     if (line.length + added[i].length > 4000) return null
     const script = edits(words(line), words(added[i]))

@@ -1,6 +1,6 @@
 import {h} from './dom.js'
 
-export const number = n => n.toLocaleString('en')
+export const number = n => String(n).replace(/\B(?=(\d{3})+$)/g, ',') // Intl is slow to start
 export const count = (n, one, many = one + 's') => `${number(n)} ${n === 1 ? one : many}`
 export const mono = text => h('span.mono', text)
 export const typeName = type => ({string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
@@ -54,6 +54,7 @@ const invisible = String.raw`(?<![\p{Extended_Pictographic}\p{Emoji_Modifier}\uf
  * hasEnd specify which ends of the full text it includes.
  */
 export function markInvisible(text, hasStart = true, hasEnd = true) {
+  if (!/[^ -~]|^ | $/.test(text)) return [text] // the full pattern is slow to compile
   const pattern = [hasStart && '^\\s+', hasEnd && '\\s+$', invisible].filter(Boolean).join('|')
   return text.split(new RegExp(`(${pattern})`, 'v'))
     .map((part, i) => i % 2 ? h('span.invisible', {'data-label': describeInvisible(part)}, part) : part)
