@@ -18,7 +18,8 @@
 //   cluster.js    the status of the nodes
 //   access.js     API keys
 //   tables.js     parts that several views share
-//   transfer.js   import and export
+//   import.js     importing a file
+//   export.js     file formats and export
 //   timeline.js   time travel
 //   changes.js    rendering audit events
 // Writing:
@@ -51,19 +52,20 @@ import {extractKey, showSignIn, hideSignIn, finishSSO} from './signin.js'
 import {homeView} from './home.js'
 import {serviceView} from './service.js'
 import {namespaceView} from './namespace.js'
-import {settingView} from './setting.js'
-import {historyView} from './history.js'
-import {compareView} from './compare.js'
-import {searchView} from './search.js'
 import {clusterView} from './cluster.js'
-import {accessView} from './access.js'
-import {importView} from './transfer.js'
 import {views, navigate} from './router.js'
 import {resync, connect, disconnect, pollStatus, isRedaction} from './store.js'
 import {send} from './api.js'
 import {toast, showError} from './components.js'
 import {state, on, emit, tabStorage, deviceStorage, drafts} from './state.js'
-import {$, fill} from './dom.js'
+import {$, fill, lazy} from './dom.js'
+
+const {settingView} = lazy('./setting.js')
+const {historyView} = lazy('./history.js')
+const {compareView} = lazy('./compare.js')
+const {searchView} = lazy('./search.js')
+const {accessView} = lazy('./access.js')
+const {importView} = lazy('./import.js')
 
 Object.assign(views, {
   home: homeView, service: serviceView, namespace: namespaceView, setting: settingView, history: historyView,
@@ -95,8 +97,8 @@ async function start() {
   if (!state.apiKey) return showSignIn($('signin') && 'Invalid API key', signIn)
 
   try {
-    state.me = (await send({path: '/whoami'})).body
-    await resync()
+    const [whoami] = await Promise.all([send({path: '/whoami'}), resync()])
+    state.me = whoami.body
   } catch (error) {
     if (error.status === undefined || error.status === 401 || $('signin')) throw error // shown in the sign-in form
     toast(error.detail)
@@ -107,7 +109,13 @@ async function start() {
   hideSignIn()
   emit('status')
   await navigate({force: true})
+  setTimeout(finishLoading, 100) // after the first view has painted
+}
+
+/** Loads all remaining modules now, so that the web UI keeps working if the node goes down. */
+function finishLoading() {
   pollStatus()
+  for (const name of ['setting', 'history', 'compare', 'search', 'import', 'help']) import(`./${name}.js`)
 }
 
 on('unauthorized', detail => {

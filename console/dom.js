@@ -72,6 +72,12 @@ export function renderList(box, items, signatureOf, render) {
   })
 }
 
+/**
+ * Imports functions on first use, as in const {undo} = lazy('./actions.js'). They become async. Each
+ * module costs a request, so this keeps the first view from waiting for those that it does not need.
+ */
+export const lazy = path => new Proxy({}, {get: (_, name) => async (...args) => (await import(path))[name](...args)})
+
 export const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))
 
 /**

@@ -13,13 +13,16 @@ import {recipientsKey} from './services.js'
 import {ago, count, mono} from './format.js'
 import {$, h, patch, sleep} from './dom.js'
 
-on('drafts route', () => {
+on('drafts route', drawBar)
+drawBar()
+
+function drawBar() {
   const byNamespace = Map.groupBy(listDrafts().filter(({ns}) => canWrite(ns)), ({ns}) => ns)
   patch($('drafts'), [...byNamespace].map(([ns, edits]) => h('div.action-bar',
     h('span', h('b', count(edits.length, 'unsaved change')), ' in ', h('a.mono', {href: href(ns, edits[0].key)}, ns), ' ', productionBadge(ns)),
     button('Discard…', () => confirmDiscard(ns), {'aria-label': 'Discard changes in ' + ns}),
     button('Review', () => reviewDrafts(ns).catch(error => showRejection(ns, error)), {kind: 'primary', 'aria-label': 'Review changes in ' + ns}))))
-})
+}
 
 function confirmDiscard(ns) {
   const edits = listDrafts(ns)

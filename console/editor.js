@@ -9,12 +9,10 @@ import {button, linkButton, toggle} from './components.js'
 import {isSealed, looksLikePassword} from './password.js'
 import {on, getDraft, setDraft, listDrafts, href} from './state.js'
 import {recipientsKey} from './services.js'
-import {byteSize, markInvisible, typeName} from './format.js'
+import {byteSize, isBooleanText, markInvisible, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 /** @typedef {{element: any, input: HTMLElement, value: string}} Control */
-
-export const isBooleanText = value => value === 'true' || value === 'false'
 
 /** @returns {Control} */
 function switchControl(value, onInput) {

@@ -3,6 +3,7 @@ import {h} from './dom.js'
 export const number = n => String(n).replace(/\B(?=(\d{3})+$)/g, ',') // Intl is slow to start
 export const count = (n, one, many = one + 's') => `${number(n)} ${n === 1 ? one : many}`
 export const mono = text => h('span.mono', text)
+export const isBooleanText = value => value === 'true' || value === 'false'
 export const typeName = type => ({string: 'text', bool: 'boolean', json: 'JSON'}[type] || type)
 export const shortDate = date => date.toLocaleDateString('en', {day: 'numeric', month: 'short'})
 export const clockTime = date => date.toLocaleTimeString('en', {timeStyle: 'short', hourCycle: 'h23'})

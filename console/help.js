@@ -3,7 +3,7 @@
 import {describeAccess} from './access.js'
 import {signOut} from './signin.js'
 import {button, openDialog, submitButton} from './components.js'
-import {state, deviceStorage} from './state.js'
+import {state, deviceStorage, hasSingleKeyShortcuts} from './state.js'
 import {$, h} from './dom.js'
 
 const shortcuts = [
@@ -16,8 +16,6 @@ const shortcuts = [
   ['Enter a time, earlier, later', '@', '[', ']'],
   ['Copy the last request as curl', 'y'],
 ]
-
-export const hasSingleKeyShortcuts = () => deviceStorage.keys !== 'off'
 
 const applyPreferences = () => { $('request').hidden = deviceStorage.requests !== 'on' }
 applyPreferences()

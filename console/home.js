@@ -1,13 +1,14 @@
 // The list of services.
 
 import {followLink} from './tables.js'
-import {newSetting} from './actions.js'
 import {configPath, curl} from './api.js'
 import {button, linkButton, codeBlock, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
 import {state, on, isAdmin, canWrite, href, viewHref} from './state.js'
 import {groupServices, isProduction, isSystem} from './services.js'
 import {count, mono, number} from './format.js'
-import {h, fill, patch} from './dom.js'
+import {h, fill, patch, lazy} from './dom.js'
+
+const {newSetting} = lazy('./actions.js')
 
 /** @type {import('./router.js').View} */
 export async function homeView(route, signal) {

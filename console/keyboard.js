@@ -1,10 +1,11 @@
 // Keyboard shortcuts. help.js lists them.
 
-import {showHelp, hasSingleKeyShortcuts} from './help.js'
 import {compareHref} from './tables.js'
 import {copyLastRequest} from './api.js'
-import {state, href, go} from './state.js'
-import {$} from './dom.js'
+import {state, hasSingleKeyShortcuts, href, go} from './state.js'
+import {$, lazy} from './dom.js'
+
+const {showHelp} = lazy('./help.js')
 
 const usable = selector => [...document.querySelectorAll(selector)].filter(element => element.checkVisibility() && !element.closest('[inert]'))
 const click = selector => usable(selector)[0]?.click()
@@ -28,8 +29,8 @@ function edit() {
   else usable('#panel [data-autofocus]')[0]?.focus()
 }
 
-function enterTime() {
-  if (!usable('#as-of').length) click('#time-travel')
+async function enterTime() {
+  if (!usable('#as-of').length) await $('time-travel')?.onclick()
   $('as-of')?.focus()
   $('as-of')?.select()
 }

@@ -1,10 +1,6 @@
 // The table of one namespace, now or at a past revision.
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader, compareHref} from './tables.js'
-import {timeline} from './timeline.js'
-import {isBooleanText} from './editor.js'
-import {deleteSettings, copyToNamespace, restore} from './actions.js'
-import {flip} from './drafts.js'
 import {loadRecipients} from './secrets.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
@@ -12,8 +8,12 @@ import {button, linkButton, toggle, checkbox, badge, emptyState, icon, filterFie
 import {isSealed, mayBePassword} from './password.js'
 import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, refOf} from './state.js'
 import {namesNamespace, recipientsKey} from './services.js'
-import {ago, count, keyName, mono, number} from './format.js'
-import {h, fill, patch} from './dom.js'
+import {ago, count, isBooleanText, keyName, mono, number} from './format.js'
+import {h, fill, patch, lazy} from './dom.js'
+
+const {timeline} = lazy('./timeline.js')
+const {deleteSettings, copyToNamespace, restore} = lazy('./actions.js')
+const {flip} = lazy('./drafts.js')
 
 /**
  * Flattens sorted keys into the rows of a tree, leaving out the contents of collapsed folders. A
@@ -140,8 +140,8 @@ export async function namespaceView(route, signal) {
     timelineBox.hidden = !timelineBox.hidden
     travel.ariaExpanded = String(!timelineBox.hidden)
     if (timelineBox.firstChild) return
-    const {element, ready} = timeline(ns, when ? list.revision : null, signal)
-    timelineBox.append(element)
+    const {element, ready} = await timeline(ns, when ? list.revision : null, signal)
+    fill(timelineBox, element)
     await ready
   }
   const travel = button('Time travel', toggleTimeline, {icon: 'clock', id: 'time-travel', 'aria-expanded': 'false', hidden: !!when})

@@ -1,14 +1,15 @@
 // The matrix of a service: one row per key, one column per environment.
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs} from './tables.js'
-import {newSetting, copySettings} from './actions.js'
 import {EntryList} from './store.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
 import {isSealed} from './password.js'
 import {state, on, emit, canWrite, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
 import {environmentsOf, isProduction, recipientsKey} from './services.js'
 import {count, keyName, mono, number} from './format.js'
-import {h, fill, patch} from './dom.js'
+import {h, fill, patch, lazy} from './dom.js'
+
+const {newSetting, copySettings} = lazy('./actions.js')
 
 /**
  * Returns, for each entry of a row, whether it differs from the nearest one to its left. Two secrets

@@ -1,13 +1,14 @@
 // What surrounds every view: the navigation, the search field and the notices.
 
-import {showHelp} from './help.js'
 import {originOf} from './signin.js'
 import {assess, quorum, isReachable} from './cluster.js'
-import {undo} from './actions.js'
 import {button, icon, revisionLink} from './components.js'
 import {state, on, deviceStorage, isUnrestrictedAdmin, href, viewHref, go} from './state.js'
 import {duration} from './format.js'
-import {$, h, patch} from './dom.js'
+import {$, h, patch, lazy} from './dom.js'
+
+const {showHelp} = lazy('./help.js')
+const {undo} = lazy('./actions.js')
 
 function drawNavigation() {
   const {me, route: {view, ns}, cluster} = state

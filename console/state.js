@@ -30,6 +30,7 @@ function storage(name) {
   }
 }
 export const tabStorage = storage('sessionStorage'), deviceStorage = storage('localStorage')
+export const hasSingleKeyShortcuts = () => deviceStorage.keys !== 'off'
 
 export const state = {
   apiKey: tabStorage.apiKey || deviceStorage.apiKey || '',

@@ -151,6 +151,7 @@ export class EntryList {
   }
 
   async #loadRest(cursor, signal) {
+    await sleep(100) // let the first rows paint
     while (cursor && !signal.aborted) {
       try {
         const {body} = await get(configPath(this.#ref), {limit: 2500, cursor}, {signal, quiet: true})

@@ -1,13 +1,14 @@
 // Parts that the namespace table, the matrix and the history page share.
 
-import {exportMenu} from './transfer.js'
-import {newSetting, deleteNamespace} from './actions.js'
+import {exportMenu} from './export.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
 import {isSealed} from './password.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
 import {environmentsOf, isProduction, splitName} from './services.js'
 import {markInvisible, mono} from './format.js'
-import {h} from './dom.js'
+import {h, lazy} from './dom.js'
+
+const {newSetting, deleteNamespace} = lazy('./actions.js')
 
 /** Renders a value, or its draft, for a table cell. The style sheet clips it to a few lines. */
 export function valuePreview({value, isSecret}) {

@@ -1,36 +1,16 @@
-// Import and export of files.
+// Importing a file.
 
+import {formats} from './export.js'
 import {namespaceInput, validateNamespace} from './actions.js'
 import {reviewBatch} from './review.js'
 import {secretSummary, noRecipientsHelp} from './secrets.js'
-import {quiet, configPath, send, get, problem} from './api.js'
-import {button, callout, field, menu, pageHeader, productionBadge} from './components.js'
+import {quiet, configPath, send, problem} from './api.js'
+import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {isSealed, looksLikePassword} from './password.js'
 import {getDraft, setDraft, href, go} from './state.js'
 import {recipientsKey, variableName} from './services.js'
 import {count} from './format.js'
 import {h, fill, sleep} from './dom.js'
-
-// The flat formats need no format parameter: the server recognizes them by their first character.
-const formats = {
-  env: {label: '.env', extension: /(^|\.)env($|\.)/i, isFlat: true},
-  json: {label: 'JSON', extension: /\.jsonc?$/i},
-  yaml: {label: 'YAML', extension: /\.ya?ml$/i},
-  toml: {label: 'TOML', extension: /\.toml$/i},
-  properties: {label: 'Properties', extension: /\.properties$/i},
-  flat: {label: 'Flat JSON', isFlat: true},
-}
-
-async function download(ref, format) {
-  const query = format === 'flat' ? {map: true} : {format}
-  const {body} = await get(configPath(ref), query, {asText: true})
-  const url = URL.createObjectURL(new Blob([body]))
-  h('a', {href: url, download: `${ref}.${format === 'flat' ? 'json' : format}`}).click()
-  setTimeout(() => URL.revokeObjectURL(url), 60e3) // Safari reads the URL some time after the click
-}
-
-export const exportMenu = ref => menu('Export', Object.entries(formats).map(([format, {label}]) =>
-  button(label, () => download(ref, format), {kind: 'quiet', 'aria-label': 'Export as ' + label})))
 
 /** Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark. Properties may be Latin-1. */
 async function readFile(file) {
