@@ -886,12 +886,12 @@ func TestConsoleHome(t *testing.T) {
 	checkValues(t, n, "shop-dev", map[string]string{"greeting": "hello"})
 
 	p.click("Confman")
-	for _, ns := range []string{"shop-production", "shop-staging", "billing-api", "billing-worker", "web.prod", "web.qa", "products", "confman.names"} {
+	for _, ns := range []string{"shop-production", "shop-staging", "billing-api", "billing-worker", "web.prod", "web.qa", "products", "app_pre_prod", "confman.names"} {
 		n.put(t, ns, "a", "1")
 	}
 	n.patch(t, "checks", `{"RULES_FOR":"shop-*"}`)
-	p.waitText("billing-api 1 setting billing-worker 1 setting products 1 setting shop dev 1 staging 1 production 1 web qa 1 prod 1", "[aria-label=Services]")
-	p.waitText("5 services in 10 namespaces")
+	p.waitText("app_pre_prod 1 setting billing-api 1 setting billing-worker 1 setting products 1 setting shop dev 1 staging 1 production 1 web qa 1 prod 1", "[aria-label=Services]")
+	p.waitText("6 services in 11 namespaces")
 	p.waitText("checks Validation rules for shop-* 1 setting confman.names", `[aria-label="Rules and recipients"]`)
 	p.waitFor(`[...document.querySelectorAll('.chip.production')].map(e => e.hash).join() === '#/shop-production,#/web.prod'`)
 

@@ -214,6 +214,7 @@ func TestConsoleMatrix(t *testing.T) {
 	p.visit("#/-/compare/" + dev + "/" + prod)
 	p.waitText("LEGACY Missing 1", "tbody")
 	p.waitFor(`!` + control("Select LEGACY"))
+	p.waitFor(`document.querySelector('#main td[data-production]').dataset.environment === '` + prod + `'`)
 	n.put(t, dev, "NOTES", "one\ntwo")
 	p.waitText("NOTES one two Missing", "tbody")
 	p.waitFor(`!document.querySelector('#main del')`)
@@ -510,7 +511,7 @@ func TestConsoleRollout(t *testing.T) {
 	n, ns := c.nodes[0], "console-programs"
 	n.put(t, ns, "LEVEL", "1")
 	s := newShell(t, adminKey, c.nodes[1])
-	v := s.startService(ns, "--", "sh", "-c", noteScript)
+	v := s.startService(ns, "--", "sh", "-c", `[ "$LEVEL" = quit ] && exit 0; `+noteScript)
 	w := s.newTerminalSession("confman run " + ns)
 	w.typeKeys("$RUN bash --norc\n")
 	s.waitForPrograms(ns, `bash@\S+ .* next-start`)
@@ -549,6 +550,11 @@ func TestConsoleRollout(t *testing.T) {
 	p.click("Undo…")
 	p.confirm()
 	p.waitValue("2")
+
+	// An application that exits is not running with any settings.
+	review("quit")
+	p.confirm()
+	p.waitText("has not been undone. An application that exits with status 0 is not restarted.", "#notices")
 }
 
 // TestConsoleClicks counts the clicks for two tasks, starting from the home page: undoing a change

@@ -85,7 +85,8 @@ function sides({key, from, to}, ...refs) {
   const isLong = [from, to].some(entry => entry && !isSealed(entry.value) && (entry.value.length > 80 || entry.value.includes('\n')))
   const isPast = refs.some(ref => ref.includes('@')), isMasked = entry => isPast && mayLeak(key, entry)
   if (from && to && (isLong || isMasked(from) || isMasked(to))) return h('td.both', {colspan: 2}, maskedDiff(key, from, to))
-  return [from, to].map((entry, i) => h('td.cell', {class: !entry && 'missing', 'data-environment': refs[i]}, h('div',
+  const labelOf = ref => ({'data-environment': ref, 'data-production': isProduction(namespaceOf(ref))})
+  return [from, to].map((entry, i) => h('td.cell', {class: !entry && 'missing', ...labelOf(refs[i])}, h('div',
     !entry ? badge('Missing', 'warning') : isMasked(entry) ? maskedDiff(key, null, entry) : valuePreview(entry),
     from && to && from.type !== to.type && badge(typeName(entry.type)))))
 }

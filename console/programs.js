@@ -64,7 +64,9 @@ export async function trackRollout(ns, revision, before, isTemporary) {
     wasGone = gone.length
     const mayReturn = gone.length && Date.now() - graceStart < gracePeriod
     if (!failed.length && (isInProgress || mayReturn)) continue
-    if (failed.length || isHarmful) return reportFailure(ns, revision, describeFailure(failed, gone), isTemporary && isHarmful)
+    if (failed.length || isHarmful) {
+      return reportFailure({ns, revision, reason: describeFailure(failed, gone), aftermath: describeAftermath(failed)}, isTemporary && isHarmful)
+    }
     if (gone.length) report(`${progress}; gone: ${listNames(gone)}`)
     return
   }
@@ -79,8 +81,16 @@ function describeFailure(failed, gone) {
   return `reported by API key ${actors.join(', ')}: ${failures.join(', ') || `${listNames(gone)} disappeared`}`
 }
 
-async function reportFailure(ns, revision, reason, shouldUndo) {
-  const failure = {ns, revision, reason}
+const reasonExited = 'exited with status 0' // as in run.go
+
+/** Describes the state that a failure leaves applications in, or returns '' if they only disappeared. */
+function describeAftermath(failed) {
+  if (failed.some(({reason}) => reason === reasonExited)) return 'An application that exits with status 0 is not restarted.'
+  return failed.length ? 'The failed applications keep their previous settings.' : ''
+}
+
+async function reportFailure(failure, shouldUndo) {
+  const {ns, revision, reason} = failure
   try {
     if (shouldUndo) {
       const query = {undo: revision, comment: `Rolled back: ${reason}`.slice(0, 500)}

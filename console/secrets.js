@@ -88,6 +88,7 @@ export function copyCommandHelp(from, ns, rows) {
   const keys = rows.map(({key}) => /^[\w./-]+$/.test(key) ? key : shellQuote(key))
   const separator = keys.some(key => /^'?-/.test(key)) ? ['--'] : []
   return callout('warning',
-    h('p', `Skipped: ${count(rows.length, 'setting')} that must be encrypted for `, mono(ns), '. Ask a recipient to run this command.'),
+    h('p', `Skipped: ${count(rows.length, 'setting')} that must be encrypted for `, mono(ns), '. Ask someone who can decrypt the secrets of ',
+      mono(from), ' to run this command.'),
     codeBlock(['confman copy', from, ns, ...separator, ...keys].join(' ')))
 }

@@ -8,7 +8,7 @@ export const rulesKey = 'RULES_FOR'
 const environments = ['dev', 'development', 'test', 'qa', 'stage', 'staging', 'prod', 'production']
 const suffix = new RegExp(`^(?:(.+)[-_.])?(${environments.join('|')})$`, 'i')
 
-export const isProduction = ns => /(^|(?<!\b(non|pre))[-_.])prod(uction)?($|[-_.])/i.test(ns)
+export const isProduction = ns => /(^|(?<!(^|[-_.])(non|pre))[-_.])prod(uction)?($|[-_.])/i.test(ns)
 
 /** Reports whether a namespace configures Confman instead of an application. */
 export const isSystem = ({path, rulesFor}) => path === namesNamespace || !!rulesFor
@@ -19,7 +19,8 @@ export const isSystem = ({path, rulesFor}) => path === namesNamespace || !!rules
  */
 export function splitName(ns) {
   const [, service = 'default', environment] = suffix.exec(ns) ?? []
-  return environment ? {service, environment} : null
+  const isNegated = /^prod/i.test(environment) && !isProduction(ns) // shop-pre-prod is not the production of shop-pre
+  return environment && !isNegated ? {service, environment} : null
 }
 
 /**

@@ -52,14 +52,13 @@ function outageNotice() {
     alternatives.map(other => h('a.button.small', {href: `${originOf(other)}/${location.hash}`, target: '_blank', rel: 'opener'}, 'Open ' + other.id)))
 }
 
-function rolloutNotice({ns, revision, reason, undoneIn, undoError}) {
+function rolloutNotice({ns, revision, reason, aftermath, undoneIn, undoError}) {
   const dismiss = () => {
     state.failedRollout = null
     drawNotices()
   }
-  const outcome = undoneIn ? ['Revision ', revisionLink(ns, revision), ' was undone in ', revisionLink(ns, undoneIn), '.']
-    : ['Applications that failed on revision ', revisionLink(ns, revision), ' keep their previous settings. ', undoError && `Undo failed: ${undoError}.`]
-  return notice('danger', [h('b', 'Rollout failed, '), `${reason}. `, outcome],
+  const outcome = undoneIn ? ['was undone in ', revisionLink(ns, undoneIn), '.'] : undoError ? `could not be undone: ${undoError}.` : 'has not been undone.'
+  return notice('danger', [h('b', 'Rollout failed, '), `${reason}. Revision `, revisionLink(ns, revision), ' ', outcome, ' ', aftermath],
     !undoneIn && button('Undo…', () => { dismiss(); return undo({namespace: ns, revision, actor: state.me.actor}) }, {kind: 'small'}),
     button('Dismiss', dismiss, {kind: 'small', 'aria-label': 'Dismiss notice'}))
 }
