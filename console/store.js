@@ -14,9 +14,12 @@ let stream = new AbortController()
 
 /** Loads the list of namespaces, and returns the revision that it reflects. */
 async function loadNamespaces() {
+  const known = new Set(state.namespaces.keys())
   const {body, headers} = await get('/namespaces', {limit: 10000}, quiet)
   const all = body.pagination.hasMore ? await getAll('/namespaces', {limit: 10000}) : body.items
-  state.namespaces = new Map(all.map(ns => [ns.path, ns]))
+  const created = [...state.namespaces.values()].filter(({path}) => !known.has(path)) // the response may predate these
+  const paths = new Set(all.map(({path}) => path))
+  state.namespaces = new Map([...all, ...created.filter(({path}) => !paths.has(path))].map(ns => [ns.path, ns]))
   emit('namespaces')
   return Number(headers.get('Confman-Revision'))
 }
