@@ -1199,6 +1199,92 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 	p.waitFor(`$('main').inert && document.querySelector('h1').textContent === '` + ns + `'`)
 }
 
+// TestConsoleSavesWhatWasReviewed checks that unusual input is neither saved without a review, nor
+// altered, nor lost.
+func TestConsoleSavesWhatWasReviewed(t *testing.T) {
+	t.Parallel()
+	b, n, ns := openBrowser(t), sharedCluster(t).leader(), "console-odd"
+	s := newShell(t, adminKey, n)
+	n.patch(t, ns, `{"text":"]] is not JSON, and too long to show inline","json":[],"db":[],"late":"1"}`)
+	n.put(t, ns, recipientsKey, s.newAgeKey("age.key"))
+	n.request(t, "PUT", keyPath(ns, "db/password")+"?raw&seal", "hunter1")
+	p := b.openSignedIn(n, adminKey, "")
+	p.allowErrors("409", "412")
+	edit := func(key, value string) {
+		t.Helper()
+		p.visit("#/" + ns + "/" + key)
+		p.fill("Value", value)
+	}
+
+	// Invalid JSON is not formatted, and a held Enter key does not confirm the review.
+	edit("text", "two words")
+	p.choose("Type", "json")
+	p.waitFor(`[...document.querySelectorAll('#panel button:disabled')].some(e => e.innerText === 'Format')`)
+	p.fill("Value", "[1]")
+	p.review()
+	p.typeText("abandoned", false)
+	for _, modifiers := range []int{0, 2} { // 2 is Ctrl
+		p.call(p.session, "Input.dispatchKeyEvent", map[string]any{
+			"type": "keyDown", "key": "Enter", "text": "\r", "windowsVirtualKeyCode": 13, "autoRepeat": true, "modifiers": modifiers,
+		})
+	}
+	p.waitFor(`$('dialog').open && !$('save').disabled`)
+	p.closeDialog()
+	p.click("Discard")
+
+	// JSON that is saved with a secret keeps its whitespace. The discarded edit's comment is gone.
+	edit("json", "[\n  1\n]")
+	edit("API_TOKEN", "hunter2")
+	p.review()
+	p.waitFor(`document.activeElement.value === ''`)
+	p.confirm()
+	checkValues(t, n, ns, map[string]string{"json": "[\n  1\n]"})
+
+	// An edit survives if its setting becomes a secret during the review.
+	edit("json", "[2]\n")
+	edit("late", "2")
+	p.review()
+	n.request(t, "PUT", keyPath(ns, "late")+"?raw&seal", "hunter3")
+	p.click("Save")
+	p.click("Discard mine")
+	p.confirm()
+
+	// The parent of a secret is saved on its own.
+	edit("db", "[3]\n")
+	edit("json", "[4]\n")
+	p.review()
+	p.waitText("cannot be saved together")
+	p.confirm()
+	p.save()
+	checkValues(t, n, ns, map[string]string{"db": "[3]\n", "json": "[4]\n"})
+
+	// A file that names an existing secret stays out of browser storage. All its rows can be reviewed.
+	p.visit("#/-/import/" + ns)
+	p.fill("Settings to import", `{"late":"hunter4"}`)
+	p.waitText("kept the existing secrets")
+	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
+	var lines strings.Builder
+	for i := range 201 {
+		fmt.Fprintf(&lines, "K%03d=v\n", i)
+	}
+	p.fill("Settings to import", lines.String())
+	p.review()
+	p.click("Show more (1 setting left)")
+	p.waitText("K200", "#dialog")
+	p.closeDialog()
+
+	// Invalid recipients are not reported as missing, since the advice would replace them.
+	n.put(t, ns, recipientsKey, "age1typo")
+	edit("API_TOKEN", "hunter5")
+	p.press("Ctrl+Enter")
+	p.waitText(recipientsKey, ".editor .callout.danger")
+	p.click("Discard")
+
+	edit("../console-other/key", "1")
+	p.press("Ctrl+Enter")
+	p.waitText("Path segments cannot be")
+}
+
 // TestConsoleSSO signs in with SSO and authorizes a CLI login. Neither the API key nor the login
 // code may remain in the URL.
 func TestConsoleSSO(t *testing.T) {

@@ -1,6 +1,7 @@
 // Actions that several views offer. Each write ends in a review.
 
 import {review, reviewBatch} from './review.js'
+import {validateKey} from './rules.js'
 import {pollStatus, catchUp} from './store.js'
 import {configPath, send, getAll, ifUnchanged} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
@@ -17,11 +18,6 @@ export function validateNamespace(ns) {
   }
   if (!canWrite(ns)) return {error: canRead(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace'}
   return {hint: state.namespaces.has(ns) ? '' : ['Namespace ', mono(ns), ' will be created when you save.']}
-}
-
-function validateKey(key) {
-  if (key.split('/').some(part => ['', '.', '..'].includes(part))) return {error: 'Path segments cannot be empty, "." or ".."'}
-  return new TextEncoder().encode(key).length > 512 ? {error: 'The key is longer than 512 bytes'} : {}
 }
 
 /** Asks for the key of a new setting, and opens its editor at the URL that hrefOf returns. */

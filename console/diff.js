@@ -69,7 +69,7 @@ export function formatJSON(text) {
   let depth = 0, last = ''
   for (const [token] of text.matchAll(/"(?:\\.|[^"\\])*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
     const isFirst = last === '{' || last === '[', closes = token === '}' || token === ']'
-    if (closes) depth--
+    if (closes && depth) depth-- // the history may pass an old value of another type
     if (closes ? !isFirst : isFirst || last === ',') out.push('\n', '  '.repeat(depth))
     out.push(token)
     if (token === '{' || token === '[') depth++
@@ -95,7 +95,7 @@ export function diff(from, to) {
       now === null ? h('span.error', 'deleted') : h('ins', markInvisible(now || '""')), retyped)
   }
 
-  if ((to || from).type === 'json' && !old?.includes('\n') && !now?.includes('\n')) {
+  if ([from, to].every(entry => !entry || entry.type === 'json') && !old?.includes('\n') && !now?.includes('\n')) {
     old &&= formatJSON(old)
     now &&= formatJSON(now)
   }

@@ -1,8 +1,8 @@
 // Unsaved edits: the bar that lists them, saving them as one revision, and resolving conflicts.
 
 import {review, reviewBatch} from './review.js'
-import {secretSummary, noRecipientsHelp} from './secrets.js'
-import {typeError} from './rules.js'
+import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
+import {typeError, validateKey} from './rules.js'
 import {isConfigEvent, renameCounterpart} from './store.js'
 import {quiet, configPath, send, get, getEntry, ifMissing, ifUnchanged, problem} from './api.js'
 import {merge, maskedDiff} from './diff.js'
@@ -40,8 +40,7 @@ function confirmDiscard(ns) {
 /** Explains why the server would not accept the drafts of a namespace. */
 export function explainRejection(ns, error) {
   if (error.status === undefined) throw error
-  const needsRecipients = error.status === 409 && listDrafts(ns).some(({isSecret}) => isSecret)
-  return needsRecipients ? noRecipientsHelp(ns) : callout('danger', error.detail.split('\n').map(line => h('p', line)))
+  return lacksRecipients(error) ? noRecipientsHelp(ns) : callout('danger', error.detail.split('\n').map(line => h('p', line)))
 }
 
 const showRejection = (ns, error) =>
@@ -70,6 +69,7 @@ export async function followRename(ns, key) {
 }
 
 const inputs = new Map() // each namespace's comment and duration, which survive closing the review
+on('drafts', () => { for (const ns of inputs.keys()) if (!listDrafts(ns).length) inputs.delete(ns) })
 
 /**
  * Reviews the drafts of a namespace, after resolving any conflicts. It throws if a value is invalid.
@@ -78,8 +78,10 @@ const inputs = new Map() // each namespace's comment and duration, which survive
 export async function reviewDrafts(ns, {consistent, notes = [], oneByOne} = {}) {
   const {route} = state, edits = listDrafts(ns)
   if (!edits.length) return closeDialog()
-  const invalid = edits.find(edit => !edit.isSecret && typeError(edit))
-  if (invalid) throw problem({detail: `${invalid.key}: ${typeError(invalid)}`})
+  for (const edit of edits) { // a key from a URL may contain "..", which would address another namespace
+    const error = validateKey(edit.key).error || !edit.isSecret && typeError(edit)
+    if (error) throw problem({detail: `${edit.key}: ${error}`})
+  }
 
   const current = await Promise.all(edits.map(({key}) => getEntry(ns, key, {consistent, quiet: true})))
   if (route !== state.route) return // the user has navigated away
@@ -105,17 +107,22 @@ export async function reviewDrafts(ns, {consistent, notes = [], oneByOne} = {}) 
   }
   if (batch.length > 1) {
     const byKey = new Map(batch.map(edit => [edit.key, edit]))
-    // An import refuses to change the recipients, and deletes the parents and children of its keys.
-    const separately = () => reviewDrafts(ns, {notes, oneByOne: true})
+    // An import refuses to change the recipients, skips a key that has become a secret, and deletes
+    // the parents and children of its keys, or fails if they are secrets.
+    const separately = () => reviewDrafts(ns, {consistent: true, notes, oneByOne: true})
+    const changed = batch.filter(({value, type, base}) => value !== base?.value || type !== base.type)
     if (request.query.format && byKey.has(recipientsKey)) return separately()
     return reviewBatch(ns, {
       ...plan,
       mapRow: row => byKey.has(row.key) ? {...row, to: displayed(byKey.get(row.key))} : row,
       intercept(rows) {
-        if (rows.some(({to}) => !to)) return separately()
+        if (rows.some(({to}) => !to) || changed.some(({key}) => !rows.some(row => row.key === key))) return separately()
         const hasConflict = rows.some(({key, from}) => byKey.has(key) && from?.revision !== byKey.get(key).base?.revision)
         return hasConflict && sleep(200).then(retry)
       },
+    }).catch(error => {
+      if (request.query.format && error.status === 409 && !lacksRecipients(error)) return separately()
+      throw error
     })
   }
   await checkValue(request)
@@ -125,7 +132,9 @@ export async function reviewDrafts(ns, {consistent, notes = [], oneByOne} = {}) 
 const toEntry = ({value, type, isSecret}) => ({value, type: isSecret ? 'string' : type})
 
 // A plain PATCH infers each type from JSON, so it cannot carry a custom type or a file's final newline.
-const fitsPatch = ({value, type}) => ['string', 'number', 'bool'].includes(type) || type === 'json' && /^[[{].*[\]}]$/s.test(value)
+// If it has secrets, the node also strips the whitespace from JSON values.
+const fitsPatch = ({value, type}, hasSecrets) =>
+  ['string', 'number', 'bool'].includes(type) || type === 'json' && !hasSecrets && /^[[{].*[\]}]$/s.test(value)
 
 /** Returns the request that saves edits as one revision. */
 function buildRequest(ns, edits) {
@@ -135,7 +144,7 @@ function buildRequest(ns, edits) {
   }
   const secrets = edits.filter(({isSecret}) => isSecret).map(({key}) => key)
   const query = {seal: secrets.length > 0, key: secrets}, entries = edits.map(edit => [edit.key, toEntry(edit)])
-  if (!entries.every(([, entry]) => fitsPatch(entry))) {
+  if (!entries.every(([, entry]) => fitsPatch(entry, query.seal))) {
     return {method: 'PATCH', query: {...query, raw: true, format: 'typed'}, body: Object.fromEntries(entries)}
   }
   // The JSON is assembled as text, so that numbers keep their digits.

@@ -130,6 +130,7 @@ export function editor({ns, key, entry, rules, closeHref, signal}) {
     control.input.toggleAttribute('data-secret', isSecret)
     type.parentElement.hidden = isSecret
     format.hidden = isSecret || isFitted || type.value !== 'json'
+    format.disabled = !!error // formatting would corrupt invalid JSON
     asText.hidden = !isFitted
 
     const others = listDrafts(ns).filter(other => other.key !== key).length, pending = others + (isUnchanged() || isBlank && others ? 0 : 1)

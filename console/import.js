@@ -3,7 +3,7 @@
 import {formats} from './export.js'
 import {namespaceInput, validateNamespace} from './actions.js'
 import {reviewBatch} from './review.js'
-import {secretSummary, noRecipientsHelp} from './secrets.js'
+import {secretSummary, lacksRecipients, noRecipientsHelp} from './secrets.js'
 import {quiet, configPath, send, problem} from './api.js'
 import {button, callout, field, pageHeader, productionBadge} from './components.js'
 import {isSealed, looksLikePassword} from './password.js'
@@ -127,8 +127,7 @@ export async function importView({ns}, signal) {
 
   function showError(error) {
     if (error.status === undefined) throw error
-    const needsRecipients = error.status === 409 && secrets.names.length > 0 && /recipient/i.test(error.detail)
-    fill(status, needsRecipients ? noRecipientsHelp(target.value.trim()) : callout('danger', error.detail.split('\n').map(line => h('p', line))))
+    fill(status, lacksRecipients(error) ? noRecipientsHelp(target.value.trim()) : callout('danger', error.detail.split('\n').map(line => h('p', line))))
   }
 
   async function open(file) {
@@ -168,7 +167,8 @@ export async function importView({ns}, signal) {
       if (!isCurrent()) return
       const {items, notes = []} = await dryRun()
       if (!isCurrent()) return
-      saveDraft(secrets.names.length > 0 || items.some(({from}) => isSealed(from?.value)))
+      const keepsSecrets = notes.some(note => note.startsWith('kept the existing secrets')) // which are not among the items
+      saveDraft(secrets.names.length > 0 || keepsSecrets || items.some(({from}) => isSealed(from?.value)))
       const created = items.filter(({from}) => !from).length, deleted = items.filter(({to}) => !to).length
       const summary = `${count(created, 'new setting')}, ${items.length - created - deleted} changed${deleted ? `, ${deleted} deleted` : ''}`
       fill(status, h('p', items.length ? summary : 'No changes'), notes.map(note => h('p.hint', note)))

@@ -6,7 +6,7 @@ import {durationPicker} from './duration.js'
 import {catchUp, isConfigEvent} from './store.js'
 import {quiet, configPath, send, get, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
-import {callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
+import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
 import {isSealed} from './password.js'
 import {state, on} from './state.js'
 import {isProduction} from './services.js'
@@ -36,7 +36,17 @@ const maxRows = 200
 const exposesSecret = ({from, to}) => isSealed(from?.value) && to && !isSealed(to.value) && !to.isSummary
 const secretWarning = ({key}) => [mono(key), ' is a secret and must be replaced individually.']
 
-const diffRow = (key, change) => h('div.diff-row', h('span.key', keyName(key)), change)
+/** Renders the first rows, and a button that shows the next ones. */
+function diffRows(rows) {
+  const rest = rows.slice(maxRows)
+  const showMore = () => {
+    more.parentElement.focus({preventScroll: true})
+    more.replaceWith(...diffRows(rest))
+  }
+  const more = h('p.diff-row', button(`Show more (${count(rest.length, 'setting')} left)`, showMore, {kind: 'small'}))
+  const shown = rows.slice(0, maxRows).map(({key, from, to}) => h('div.diff-row', h('span.key', keyName(key)), maskedDiff(key, from, to)))
+  return rest.length ? [...shown, more] : shown
+}
 
 let updateSaveButton = () => {}
 on('status', () => updateSaveButton())
@@ -69,14 +79,17 @@ export function review(plan) {
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
       ns && !state.namespaces.has(ns) && callout('info', 'Namespace ', mono(ns), ' is new and will be created.'),
       encryptsPlaintext && callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
-      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'},
-        rows.slice(0, maxRows).map(({key, from, to}) => diffRow(key, maskedDiff(key, from, to))),
-        rows.length > maxRows && h('p.diff-row.muted', count(rows.length - maxRows, 'more setting'))),
+      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'}, diffRows(rows)),
       field('Comment', comment),
       rows.length > 0 && !plan.isPermanent && duration.element,
       impact,
     ],
   })
+  form.onkeydown = event => { // holding down the key that opened the review must not confirm it
+    if (!event.repeat || event.key !== 'Enter') return
+    event.preventDefault()
+    event.stopPropagation()
+  }
   showRequest(request())
 
   // The user can close the dialog while a request is in flight.

@@ -32,6 +32,11 @@ export async function loadRules(ns, key, signal) {
     .map(({namespace, value}) => ({text: value, source: namespace, ...parseRule(value)}))
 }
 
+export function validateKey(key) {
+  if (key.split('/').some(part => ['', '.', '..'].includes(part))) return {error: 'Path segments cannot be empty, "." or ".."'}
+  return new TextEncoder().encode(key).length > 512 ? {error: 'The key is longer than 512 bytes'} : {}
+}
+
 const decimal = /^-?\d+(\.\d+)?$/
 export const isDecimal = value => decimal.test(value)
 

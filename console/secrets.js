@@ -66,6 +66,8 @@ export async function loadRecipients(ref, signal) {
   }
 }
 
+export const lacksRecipients = ({status, detail}) => status === 409 && detail.includes('has no recipients')
+
 /** Explains how to add a recipient to a namespace that has none. */
 export const noRecipientsHelp = ns => callout('warning',
   h('p', 'This namespace has no recipients to encrypt secrets for. Ask the operator of ', mono(ns), ' to run this command. ',
