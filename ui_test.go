@@ -1263,6 +1263,8 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.fill("Settings to import", `{"late":"hunter4"}`)
 	p.waitText("kept the existing secrets")
 	p.waitFor(`!JSON.stringify({...sessionStorage}).includes('hunter')`)
+	p.fill("Settings to import", "\ufeffSMTP_PASSWORD=hunter4\n#OLD_PASSWORD=hunter4\ndb:password=hunter4\n")
+	p.waitFor(`[...document.querySelectorAll('.secret-picker input')].map(box => box.checked).join() === 'true,true'`)
 	var lines strings.Builder
 	for i := range 201 {
 		fmt.Fprintf(&lines, "K%03d=v\n", i)

@@ -48,7 +48,7 @@ function parseFlat(text) {
   } catch {
     return new Map() // the server reports the error
   }
-  const line = /^[ \t]*(?:export[ \t]+)?([\w./-]+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*'|)([^\n]*)/gm
+  const line = /^[ \t\ufeff]*(?:export[ \t]+)?(?![#;])([^\s='"]+)[ \t]*=[ \t]*("(?:[^"\\]|\\.)*"|'[^']*'|)([^\n]*)/gm
   return new Map([...text.matchAll(line)].map(([, name, quoted, rest]) => {
     const isExact = quoted ? !rest.trim() && !/^".*\\/s.test(quoted) : !/["'\\#]/.test(rest)
     return [name, {value: quoted.slice(1, -1) + rest.trim(), isExact}]
