@@ -195,15 +195,13 @@ type benchOp struct {
 // A benchSystem is a running system under test.
 type benchSystem struct {
 	name    string
-	missing string // an unmet prerequisite; if set, the other fields are unset
 	pids    func() []int
 	node    func(tb testing.TB, role string) (addr string)
-	dial    func(tb testing.TB, addr string, minBody int) sendFunc
 	ops     map[string]benchOp // "read", "consistent" or "write"
 	cluster *cluster           // nil unless the system is Confman
 }
 
-// dialHTTP implements benchSystem.dial for HTTP servers.
+// dialHTTP opens a connection on which responses shorter than minBody count as errors.
 func dialHTTP(tb testing.TB, addr string, minBody int) sendFunc {
 	tb.Helper()
 	c, err := dialBench(addr)
@@ -267,7 +265,6 @@ func startBinary(tb testing.TB, name, exe string) *benchSystem {
 			}
 			return c.leader().api
 		},
-		dial: dialHTTP,
 		ops: map[string]benchOp{
 			"read":       {func() *requestTemplate { return newGet("") }, benchValueSize},
 			"consistent": {func() *requestTemplate { return newGet("?consistent") }, benchValueSize},
@@ -298,120 +295,6 @@ func startBenchProcess(tb testing.TB, dir, name string, cmd *exec.Cmd) (pid int)
 		}
 	})
 	return cmd.Process.Pid
-}
-
-// etcd's gateway takes keys and values in base64. Digits are valid base64, so a template can still
-// embed its numbers: after etcdKeyPrefix in the key, and between etcdHead and etcdTail in the
-// value. Decoded, a key has 9 bytes and a value 256.
-const (
-	etcdKeyPrefix = "kk"
-	etcdTail      = `xQ==`
-)
-
-var etcdHead = strings.Repeat("x", 344-numberWidth-len(etcdTail))
-
-// newEtcdRequest returns a request to etcd's gateway whose body is head, the key, and rest. A # in
-// rest is replaced by the value.
-func newEtcdRequest(path, head, rest string) *requestTemplate {
-	zeros := strings.Repeat("0", numberWidth)
-	r := &requestTemplate{}
-	before, after, hasValue := strings.Cut(rest, "#")
-	body := head + etcdKeyPrefix + zeros + before
-	if hasValue {
-		body += etcdHead + zeros + etcdTail + after
-	}
-	start := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n", path, len(body))
-	r.text = []byte(start + body)
-	r.key = len(start) + len(head) + len(etcdKeyPrefix)
-	if hasValue {
-		r.value = r.key + numberWidth + len(before) + len(etcdHead)
-	}
-	return r
-}
-
-// startEtcd starts a preloaded three-node etcd cluster with default settings. Requests go through
-// its JSON gateway.
-func startEtcd(tb testing.TB) *benchSystem {
-	tb.Helper()
-	s := &benchSystem{name: "etcd"}
-	exe, err := exec.LookPath("etcd")
-	if err != nil {
-		s.missing = "the Debian package etcd-server"
-		return s
-	}
-	const size = 3
-	// Raising --max-txn-ops speeds up preloading and affects nothing else.
-	const batch = 1_000
-	dir := tb.TempDir()
-	var addrs, members []string
-	var raft [size]int
-	for i := range size {
-		addrs = append(addrs, fmt.Sprintf("127.0.0.1:%d", freePort(tb)))
-		raft[i] = freePort(tb)
-		members = append(members, fmt.Sprintf("node%d=http://127.0.0.1:%d", i+1, raft[i]))
-	}
-	var pids []int
-	for i := range size {
-		name, peer := fmt.Sprintf("node%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", raft[i])
-		pids = append(pids, startBenchProcess(tb, dir, "etcd-"+name, exec.Command(exe, "--name", name, "--data-dir", name,
-			"--listen-client-urls", "http://"+addrs[i], "--advertise-client-urls", "http://"+addrs[i],
-			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-			"--initial-cluster", strings.Join(members, ","), "--max-txn-ops", fmt.Sprint(batch))))
-	}
-	post := func(addr, path, body string) (doc struct {
-		Header struct {
-			MemberID string `json:"member_id"`
-		}
-		Leader    string
-		Succeeded bool
-	}, err error) {
-		resp, err := client.Post("http://"+addr+path, "application/json", strings.NewReader(body))
-		if err != nil {
-			return doc, err
-		}
-		defer resp.Body.Close()
-		text, err := io.ReadAll(resp.Body)
-		if err != nil || resp.StatusCode != http.StatusOK {
-			return doc, fmt.Errorf("etcd: POST %s: %s, %v: %.300s", path, resp.Status, err, text)
-		}
-		return doc, json.Unmarshal(text, &doc)
-	}
-	s.pids = func() []int { return pids }
-	s.node = func(tb testing.TB, role string) (addr string) {
-		eventually(tb, 30*time.Second, func() error {
-			for _, addr = range addrs {
-				st, err := post(addr, "/v3/maintenance/status", "{}")
-				if err != nil {
-					return err
-				}
-				if st.Leader != "0" && st.Leader != "" && (st.Leader == st.Header.MemberID) == (role == "leader") {
-					return nil
-				}
-			}
-			return fmt.Errorf("etcd: no %s found", role)
-		})
-		return addr
-	}
-	s.dial = dialHTTP
-	s.ops = map[string]benchOp{
-		"read": {func() *requestTemplate {
-			return newEtcdRequest("/v3/kv/range", `{"key":"`, `","serializable":true}`)
-		}, 344},
-		"consistent": {func() *requestTemplate { return newEtcdRequest("/v3/kv/range", `{"key":"`, `"}`) }, 344},
-		"write":      {func() *requestTemplate { return newEtcdRequest("/v3/kv/put", `{"key":"`, `","value":"#"}`) }, 1},
-	}
-	leader := s.node(tb, "leader")
-	for first := 0; first < benchKeys(); first += batch {
-		var puts []string
-		for k := first; k < min(first+batch, benchKeys()); k++ {
-			puts = append(puts, fmt.Sprintf(`{"requestPut":{"key":"%s%0*d","value":"%s%0*d%s"}}`,
-				etcdKeyPrefix, numberWidth, k, etcdHead, numberWidth, 0, etcdTail))
-		}
-		if doc, err := post(leader, "/v3/kv/txn", `{"success":[`+strings.Join(puts, ",")+`]}`); err != nil || !doc.Succeeded {
-			tb.Fatalf("etcd: loading keys from %d: %v, %v", first, doc, err)
-		}
-	}
-	return s
 }
 
 // startCannedServer starts a bare net/http server that replays one of Confman's read responses,
@@ -461,7 +344,6 @@ func startCannedServer(tb testing.TB, confman *benchSystem) *benchSystem {
 		name: "handler",
 		pids: func() []int { return []int{pid} },
 		node: func(testing.TB, string) string { return addr },
-		dial: dialHTTP,
 		ops:  map[string]benchOp{"read": confman.ops["read"]},
 	}
 }
@@ -515,7 +397,6 @@ type benchResult struct {
 	rate           float64 // operations per second
 	p50, p99       float64 // milliseconds; p99 is 0 with fewer than 100 samples
 	server, client float64 // CPU microseconds per operation
-	idle           float64 // percent of a core used during the other systems' turns
 }
 
 // median returns the median of each field.
@@ -526,7 +407,6 @@ func median(results []benchResult) (m benchResult) {
 		func(f *benchResult) *float64 { return &f.p99 },
 		func(f *benchResult) *float64 { return &f.server },
 		func(f *benchResult) *float64 { return &f.client },
-		func(f *benchResult) *float64 { return &f.idle },
 	} {
 		var all []float64
 		for i := range results {
@@ -572,7 +452,6 @@ type roundStats struct {
 	latencies      []time.Duration
 	elapsed        time.Duration
 	server, client time.Duration // CPU time
-	idle, others   time.Duration // server CPU time during the other systems' turns, and their duration
 }
 
 // result summarizes the round.
@@ -584,7 +463,6 @@ func (s *roundStats) result() benchResult {
 		p50:    float64(quantile(s.latencies, 0.50)) / 1e6,
 		server: float64(s.server) / 1e3 / n,
 		client: float64(s.client) / 1e3 / n,
-		idle:   100 * float64(s.idle) / float64(s.others),
 	}
 	if len(s.latencies) >= 100 {
 		r.p99 = float64(quantile(s.latencies, 0.99)) / 1e6
@@ -593,8 +471,8 @@ func (s *roundStats) result() benchResult {
 }
 
 // compareSystems runs load on each system and returns the median of three rounds, by system name.
-// It skips systems that are unavailable or lack the operation. Each round interleaves several short
-// turns per system, so that changes in the machine's speed affect all systems equally.
+// Each round interleaves several short turns per system, so that changes in the machine's speed
+// affect all systems equally.
 func compareSystems(b *testing.B, load benchLoad, systems ...*benchSystem) map[string]benchResult {
 	b.Helper()
 	turnLength, turnsPerRound := 500*time.Millisecond, 4
@@ -607,8 +485,6 @@ func compareSystems(b *testing.B, load benchLoad, systems ...*benchSystem) map[s
 		*benchSystem
 		senders   []sendFunc
 		newSource func() func() []byte
-		cpu       time.Duration // CPU time at turnEnd
-		turnEnd   time.Time
 		rounds    []benchResult
 	}
 	runTurn := func(c *contender, stats *roundStats) {
@@ -617,29 +493,21 @@ func compareSystems(b *testing.B, load benchLoad, systems ...*benchSystem) map[s
 		if err != nil {
 			b.Fatalf("%s: %v", c.name, err)
 		}
-		if !c.turnEnd.IsZero() {
-			stats.idle += server - c.cpu
-			stats.others += start.Sub(c.turnEnd)
-		}
-		c.cpu, c.turnEnd = cpuTime(b, c.pids()), time.Now()
 		stats.latencies = append(stats.latencies, latencies...)
-		stats.elapsed += c.turnEnd.Sub(start)
-		stats.server += c.cpu - server
+		stats.elapsed += time.Since(start)
+		stats.server += cpuTime(b, c.pids()) - server
 		stats.client += cpuTime(b, self) - client
 	}
 	var contenders []*contender
 	for _, s := range systems {
-		op, ok := s.ops[load.op]
-		if s.missing != "" || !ok {
-			continue
-		}
+		op := s.ops[load.op]
 		c := &contender{benchSystem: s, newSource: func() func() []byte {
 			r := op.request()
 			return func() []byte { return r.render(rand.IntN(benchKeys()), int(value.Add(1))) }
 		}}
 		addr := s.node(b, load.role)
 		for range load.clients {
-			c.senders = append(c.senders, s.dial(b, addr, op.minBody))
+			c.senders = append(c.senders, dialHTTP(b, addr, op.minBody))
 		}
 		// Warm up the connections and the server.
 		for range turnsPerRound {
@@ -666,57 +534,29 @@ func compareSystems(b *testing.B, load benchLoad, systems ...*benchSystem) map[s
 }
 
 // checkSystems writes a value to each system and reads it back, to confirm that the benchmark
-// requests work. It also reports unavailable systems.
+// requests work.
 func checkSystems(b *testing.B, systems ...*benchSystem) {
 	b.Helper()
 	for _, s := range systems {
-		if s.missing != "" {
-			// b.Log would be hidden without -v.
-			fmt.Fprintf(os.Stderr, "%s: skipping %s, which requires %s\n", b.Name(), s.name, s.missing)
-			continue
-		}
-		read, ok := s.ops["consistent"]
-		if !ok {
-			read = s.ops["read"]
-		}
+		read := s.ops["consistent"]
 		write, addr, key, value := s.ops["write"], s.node(b, "leader"), benchKeys()-1, rand.IntN(1e9)
-		if _, err := s.dial(b, addr, write.minBody)(write.request().render(key, value)); err != nil {
+		if _, err := dialHTTP(b, addr, write.minBody)(write.request().render(key, value)); err != nil {
 			b.Fatalf("%s: %v", s.name, err)
 		}
-		body, err := s.dial(b, addr, read.minBody)(read.request().render(key, 0))
+		body, err := dialHTTP(b, addr, read.minBody)(read.request().render(key, 0))
 		if err != nil || !bytes.Contains(body, fmt.Appendf(nil, "%0*d", numberWidth, value)) {
 			b.Fatalf("%s: read %q (%v), want a value containing %d", s.name, body, err, value)
 		}
 	}
 }
 
-// A ratio compares Confman's result with another system's.
-type ratio struct {
-	unit, other string
-	compute     func(confman, other benchResult) float64
-	want        float64
-}
-
-// throughputRatio is Confman's throughput divided by the other system's.
-func throughputRatio(other string, want float64) ratio {
-	return ratio{"x-" + other, other, func(c, o benchResult) float64 { return c.rate / o.rate }, want}
-}
-
-// latencyRatio is the other system's median latency divided by Confman's.
-func latencyRatio(other string, want float64) ratio {
-	return ratio{"x-" + other + "-p50", other, func(c, o benchResult) float64 { return o.p50 / c.p50 }, want}
-}
-
-// reportResults reports each system's result as a sub-benchmark that does no work itself. target is
-// Confman's p99 latency target in milliseconds, or 0 for none.
-func reportResults(b *testing.B, results map[string]benchResult, target float64, systems []*benchSystem, ratios ...ratio) {
+// reportResults reports each system's result as a sub-benchmark that does no work itself. It also
+// reports Confman's throughput relative to each of the others that took part.
+func reportResults(b *testing.B, results map[string]benchResult, systems []*benchSystem, others ...string) {
 	b.Helper()
 	for _, s := range systems {
 		b.Run("system="+s.name, func(b *testing.B) {
-			result, ok := results[s.name]
-			if !ok {
-				b.Skip(s.missing)
-			}
+			result := results[s.name]
 			b.ReportMetric(0, "ns/op") // suppress the default metric
 			b.ReportMetric(result.rate, "req/s")
 			b.ReportMetric(result.p50, "p50-ms")
@@ -725,69 +565,44 @@ func reportResults(b *testing.B, results map[string]benchResult, target float64,
 			}
 			b.ReportMetric(result.server, "server-us/op")
 			b.ReportMetric(result.client, "client-us/op")
-			b.ReportMetric(result.idle, "idle-%")
-			if s.name != "confman" {
-				return
-			}
-			if target > 0 {
-				b.ReportMetric(target, "p99-ms-ordered")
-			}
-			for _, r := range ratios {
-				if other, ok := results[r.other]; ok {
-					b.ReportMetric(r.compute(result, other), r.unit)
-					b.ReportMetric(r.want, r.unit+"-target")
+			for _, name := range others {
+				if other, ok := results[name]; ok && s.name == "confman" {
+					b.ReportMetric(result.rate/other.rate, "x-"+name)
 				}
 			}
 		})
 	}
 }
 
-// startReference starts a third-party system for comparison. A full-size run takes minutes, so it
-// requires either CONFMAN_LONG or -short.
-func startReference(tb testing.TB, name string, run func(testing.TB) *benchSystem) *benchSystem {
-	tb.Helper()
-	if !testing.Short() && os.Getenv("CONFMAN_LONG") == "" {
-		return &benchSystem{name: name, missing: "CONFMAN_LONG=1 (takes minutes)"}
-	}
-	return run(tb)
-}
-
-// BenchmarkReads compares single-key reads with etcd and with a canned response.
+// BenchmarkReads compares single-key reads with a canned response. For etcd, see testdata/compare.
 func BenchmarkReads(b *testing.B) {
-	confman, etcd := startConfman(b), startReference(b, "etcd", startEtcd)
-	handler, baseline := startCannedServer(b, confman), startBaseline(b)
-	checkSystems(b, confman, etcd)
+	systems := append([]*benchSystem{startConfman(b)}, startBaseline(b)...)
+	checkSystems(b, systems...)
+	withHandler := append(slices.Clone(systems), startCannedServer(b, systems[0]))
 	b.Run("clients=1", func(b *testing.B) { // unloaded latency, without queueing
-		got := compareSystems(b, benchLoad{op: "read", role: "follower", clients: 1}, confman)
-		reportResults(b, got, 10, []*benchSystem{confman})
+		got := compareSystems(b, benchLoad{op: "read", role: "follower", clients: 1}, systems...)
+		reportResults(b, got, systems, "before")
 	})
 	for _, role := range []string{"leader", "follower"} {
 		b.Run("form=plain/node="+role, func(b *testing.B) {
-			systems := append([]*benchSystem{confman, etcd, handler}, baseline...)
-			got := compareSystems(b, benchLoad{op: "read", role: role, clients: 64}, systems...)
-			ofHandler := ratio{"of-handler-%", "handler", func(c, h benchResult) float64 { return 100 * c.rate / h.rate }, 75}
-			reportResults(b, got, 0, systems, throughputRatio("etcd", 4), ofHandler)
+			got := compareSystems(b, benchLoad{op: "read", role: role, clients: 64}, withHandler...)
+			reportResults(b, got, withHandler, "before", "handler")
 		})
 		b.Run("form=consistent/node="+role, func(b *testing.B) {
-			systems := append([]*benchSystem{confman, etcd}, baseline...)
 			got := compareSystems(b, benchLoad{op: "consistent", role: role, clients: 64}, systems...)
-			reportResults(b, got, 0, systems, throughputRatio("etcd", 2))
+			reportResults(b, got, systems, "before")
 		})
 	}
 }
 
-// BenchmarkWrites compares writes to the leader with etcd.
+// BenchmarkWrites measures writes to the leader.
 func BenchmarkWrites(b *testing.B) {
-	systems := append([]*benchSystem{startConfman(b), startReference(b, "etcd", startEtcd)}, startBaseline(b)...)
+	systems := append([]*benchSystem{startConfman(b)}, startBaseline(b)...)
 	checkSystems(b, systems...)
 	for _, clients := range []int{1, 64, 256} {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
-			vsEtcd := throughputRatio("etcd", 1)
-			if clients == 1 {
-				vsEtcd = latencyRatio("etcd", 1/1.6)
-			}
 			got := compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...)
-			reportResults(b, got, 100, systems, vsEtcd)
+			reportResults(b, got, systems, "before")
 		})
 	}
 }
@@ -818,7 +633,7 @@ func BenchmarkRules(b *testing.B) {
 		b.Run(fmt.Sprintf("clients=%d", clients), func(b *testing.B) {
 			systems := []*benchSystem{withRules, &withoutRules}
 			got := compareSystems(b, benchLoad{op: "write", role: "leader", clients: clients}, systems...)
-			reportResults(b, got, 0, systems, throughputRatio("without-rules", 1))
+			reportResults(b, got, systems, "without-rules")
 		})
 	}
 }
@@ -830,7 +645,7 @@ func reportLatency(b *testing.B, latencies []time.Duration, target time.Duration
 	b.ReportMetric(0, "ns/op") // suppress the default metric
 	b.ReportMetric(float64(quantile(latencies, 0.5))/1e6, "p50-ms")
 	b.ReportMetric(float64(latencies[len(latencies)-1])/1e6, "max-ms")
-	b.ReportMetric(float64(target)/1e6, "max-ms-ordered")
+	b.ReportMetric(float64(target)/1e6, "max-ms-target")
 }
 
 // sampleCount returns the number of samples per iteration for operations that take about a second.
@@ -896,7 +711,7 @@ func BenchmarkElection(b *testing.B) {
 // a follower. It also measures the CPU usage of an idle cluster.
 func BenchmarkVisible(b *testing.B) {
 	s := startConfman(b)
-	write, read := s.dial(b, s.node(b, "leader"), 1), s.dial(b, s.node(b, "follower"), 1)
+	write, read := dialHTTP(b, s.node(b, "leader"), 1), dialHTTP(b, s.node(b, "follower"), 1)
 	put, get := newPut(), newGet("?stale")
 	var latencies []time.Duration
 	for b.Loop() {
@@ -951,7 +766,7 @@ func BenchmarkService(b *testing.B) {
 			)
 			start := time.Now()
 			for i := range clients {
-				send := s.dial(b, s.cluster.nodes[i%len(s.cluster.nodes)].api, benchValueSize)
+				send := dialHTTP(b, s.cluster.nodes[i%len(s.cluster.nodes)].api, benchValueSize)
 				wg.Go(func() {
 					get, put := newGet(""), newPut()
 					for k := range b.N * count {
@@ -979,7 +794,7 @@ func BenchmarkService(b *testing.B) {
 			b.ReportMetric(float64(quantile(reads, 0.99))/1e6, "read-p99-ms")
 			b.ReportMetric(float64(quantile(writes, 0.5))/1e6, "write-p50-ms")
 			b.ReportMetric(float64(quantile(writes, 0.99))/1e6, "write-p99-ms")
-			b.ReportMetric(maxAnonRSS(b, s.pids()), "MB-most")
+			b.ReportMetric(maxAnonRSS(b, s.pids()), "max-MB")
 			_, after, err := s.cluster.leader().status()
 			if err != nil {
 				b.Fatal(err)

@@ -5,6 +5,8 @@ package main
 import (
 	"bytes"
 	"fmt"
+	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,7 +21,7 @@ const clusterSize = 3
 // A cluster is the three nodes of one system.
 type cluster struct {
 	name    string
-	dir     string // parent of the data directories
+	dir     string // holds the nodes' data directories
 	nodes   []*exec.Cmd
 	clients []client // one for each node
 }
@@ -33,8 +35,7 @@ func nextPort() int {
 }
 
 func (c *cluster) startConfman(binary string) error {
-	dir, err := os.MkdirTemp(c.dir, "confman")
-	if err != nil {
+	if err := os.Mkdir(c.dir, 0o700); err != nil {
 		return err
 	}
 	var nodes []string
@@ -43,14 +44,14 @@ func (c *cluster) startConfman(binary string) error {
 		nodes = append(nodes, fmt.Sprintf(`{"Id":"n%d","Address":"127.0.0.1","ApiPort":%d,"RaftPort":%d}`, i, port, nextPort()))
 		c.clients = append(c.clients, confmanClient(fmt.Sprint("http://127.0.0.1:", port)))
 	}
-	config := filepath.Join(dir, "confman.json")
+	config := filepath.Join(c.dir, "confman.json")
 	text := fmt.Appendf(nil, `{"Cluster":{"Nodes":[%s]},"Auth":{"ApiKeys":[{"Key":%q,"Name":"compare","Role":"admin"}]}}`,
 		strings.Join(nodes, ","), apiKey)
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		return err
 	}
 	for i := range clusterSize {
-		if err := c.startNode(binary, "-config", config, "-node", fmt.Sprint("n", i), "-data", dir); err != nil {
+		if err := c.startNode(binary, "-config", config, "-node", fmt.Sprint("n", i), "-data", c.dir); err != nil {
 			return err
 		}
 	}
@@ -127,6 +128,23 @@ func (c *cluster) preload() error {
 		err = leader.putAll(batch)
 	}
 	return err
+}
+
+// warmCache reads the nodes' databases into the page cache. Some virtual machines evict the pages
+// of a cluster while it waits for its turn.
+func (c *cluster) warmCache() error {
+	return filepath.WalkDir(c.dir, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, "db") {
+			return nil // a snapshot can disappear at any time
+		}
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		_, err = io.Copy(io.Discard, f)
+		return err
+	})
 }
 
 // cpuTime returns the user and system CPU time of all nodes.

@@ -92,14 +92,14 @@ func run(binaries []string) error {
 		}
 	}
 
-	etcd := &cluster{name: "etcd", dir: dir}
+	etcd := &cluster{name: "etcd", dir: filepath.Join(dir, "etcd")}
 	defer etcd.stop()
 	if err := etcd.startEtcd(); err != nil {
 		return err
 	}
 	clusters := []*cluster{etcd}
-	for _, binary := range binaries {
-		c := &cluster{name: filepath.Base(binary), dir: dir}
+	for i, binary := range binaries {
+		c := &cluster{name: filepath.Base(binary), dir: filepath.Join(dir, fmt.Sprint("cluster", i))}
 		defer c.stop()
 		if err := c.startConfman(binary); err != nil {
 			return err
@@ -181,6 +181,9 @@ func (w workload) compare(clusters []*cluster) ([]result, error) {
 func (w workload) runTurn(c *cluster, r *result) error {
 	leader, err := c.leader()
 	if err != nil {
+		return err
+	}
+	if err := c.warmCache(); err != nil {
 		return err
 	}
 	cpuBefore, err := c.cpuTime()
