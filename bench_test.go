@@ -644,6 +644,9 @@ func reportLatency(b *testing.B, latencies []time.Duration, target time.Duration
 	slices.Sort(latencies)
 	b.ReportMetric(0, "ns/op") // suppress the default metric
 	b.ReportMetric(float64(quantile(latencies, 0.5))/1e6, "p50-ms")
+	if len(latencies) >= 100 {
+		b.ReportMetric(float64(quantile(latencies, 0.99))/1e6, "p99-ms")
+	}
 	b.ReportMetric(float64(latencies[len(latencies)-1])/1e6, "max-ms")
 	b.ReportMetric(float64(target)/1e6, "max-ms-target")
 }
@@ -791,6 +794,7 @@ func BenchmarkService(b *testing.B) {
 			slices.Sort(reads)
 			slices.Sort(writes)
 			b.ReportMetric(0, "ns/op") // suppress the default metric
+			b.ReportMetric(float64(quantile(reads, 0.5))/1e6, "read-p50-ms")
 			b.ReportMetric(float64(quantile(reads, 0.99))/1e6, "read-p99-ms")
 			b.ReportMetric(float64(quantile(writes, 0.5))/1e6, "write-p50-ms")
 			b.ReportMetric(float64(quantile(writes, 0.99))/1e6, "write-p99-ms")
