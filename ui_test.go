@@ -1503,8 +1503,9 @@ func TestConsolePasswordDetection(t *testing.T) {
 	node := requireTool(t, "node")
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, "package.json"), `{"type": "module"}`)
-	writeFile(t, filepath.Join(dir, "password.js"), text(t, "console/password.js"))
-	writeFile(t, filepath.Join(dir, "patterns.js"), patternsJS)
+	for _, name := range []string{"password.js", "patterns.js", "services.js"} {
+		writeFile(t, filepath.Join(dir, name), text(t, "console/"+name))
+	}
 	writeFile(t, filepath.Join(dir, "test.js"), `
 		import {readFileSync, writeFileSync} from 'node:fs'
 		import {looksLikePassword, mayBePassword} from './password.js'

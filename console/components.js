@@ -102,11 +102,11 @@ export function field(label, control, validate) {
  */
 export function pagedTable({kind, label, signatureOf, renderRow}) {
   const pageSize = 100
-  let items = [], limit = pageSize / 2 // enough for the first screen
+  let items = [], limit = Math.ceil(innerHeight / 36) // a long table paints sooner if it starts with one screen
   const head = h('tr'), body = h('tbody'), fallback = h('div')
   const table = h('table', {class: kind, 'aria-label': label}, h('thead', head), body)
   const more = button('', () => { limit += pageSize; draw() }, {kind: 'quiet more', hidden: true})
-  new IntersectionObserver(([{isIntersecting}]) => isIntersecting && more.click(), {rootMargin: '600px'}).observe(more)
+  new IntersectionObserver(([{isIntersecting}]) => isIntersecting && more.click(), {rootMargin: '200px'}).observe(more)
 
   function draw() {
     renderList(body, items.slice(0, limit), signatureOf, renderRow)
@@ -119,6 +119,7 @@ export function pagedTable({kind, label, signatureOf, renderRow}) {
     /** Shows the items, or empty if there are none. */
     show(next, empty) {
       items = next
+      if (items.length <= pageSize) limit = Math.max(limit, pageSize)
       table.hidden = !items.length
       fill(fallback, !items.length && empty)
       draw()

@@ -1,5 +1,6 @@
 import {button} from './components.js'
-import {isSealed, mayBePassword} from './password.js'
+import {mayBePassword} from './password.js'
+import {isSealed} from './services.js'
 import {count, markInvisible, typeName} from './format.js'
 import {h} from './dom.js'
 

@@ -1,19 +1,18 @@
 // The table of one namespace, now or at a past revision.
 
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, noAccess, namespaceHeader, compareHref} from './tables.js'
-import {loadRecipients} from './secrets.js'
 import {EntryList, loadLive, ignoreOutage} from './store.js'
 import {configPath, getAll, ifMissing} from './api.js'
 import {button, linkButton, toggle, checkbox, badge, emptyState, icon, filterField, matcher, pagedTable} from './components.js'
-import {isSealed, mayBePassword} from './password.js'
 import {state, on, canRead, canWrite, isAdmin, getDraft, listDrafts, href, refOf} from './state.js'
-import {namesNamespace, recipientsKey} from './services.js'
+import {isSealed, namesNamespace, recipientsKey} from './services.js'
 import {ago, count, isBooleanText, keyName, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 
 const {timeline} = lazy('./timeline.js')
 const {deleteSettings, copyToNamespace, restore} = lazy('./actions.js')
 const {flip} = lazy('./drafts.js')
+const {loadRecipients} = lazy('./secrets.js')
 
 /**
  * Flattens sorted keys into the rows of a tree, leaving out the contents of collapsed folders. A
@@ -41,6 +40,7 @@ const collapsedFolders = new Set() // as namespace/path; they stay collapsed acr
 export async function namespaceView(route, signal) {
   const {ns, when} = route
   if (!canRead(ns)) return noAccess(ns)
+  const {mayBePassword} = when && await import('./password.js') // to mask past values
   const list = await EntryList.open(refOf(route), signal, () => draw())
   if (when && !/^\d+$/.test(when)) { // pin the view to the revision that the time resolved to
     route.when = String(list.revision)

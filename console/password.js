@@ -1,9 +1,7 @@
 // These functions mirror those in the CLI's password.go, and a test compares their results.
 
 import * as patterns from './patterns.js'
-
-// isSealed reports whether a value is an encrypted secret.
-export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
+import {isSealed} from './services.js'
 
 const matches = (list, text) => patterns[list].some(pattern => pattern.test(text))
 const findAll = (list, text) => patterns[list].flatMap(pattern => [...text.matchAll(new RegExp(pattern, pattern.flags + 'g'))])

@@ -3,9 +3,8 @@
 import {valuePreview, followLink} from './tables.js'
 import {get} from './api.js'
 import {button, emptyState, pagedTable, pageHeader} from './components.js'
-import {isSealed} from './password.js'
 import {state, href} from './state.js'
-import {isProduction} from './services.js'
+import {isSealed, isProduction} from './services.js'
 import {count, number} from './format.js'
 import {h, fill, sleep} from './dom.js'
 

@@ -1,8 +1,7 @@
 import {configPath, getAll, getEntry} from './api.js'
 import {callout, codeBlock} from './components.js'
-import {isSealed} from './password.js'
 import {state} from './state.js'
-import {namesNamespace, recipientsKey, variableName} from './services.js'
+import {isSealed, namesNamespace, recipientsKey, variableName} from './services.js'
 import {count, describeInvisible, mono, shellQuote} from './format.js'
 import {h} from './dom.js'
 

@@ -3,9 +3,8 @@
 import {valuePreview, unsavedBadge, followLink, trackOpenSetting, environmentTabs} from './tables.js'
 import {EntryList} from './store.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, filterField, matcher, pagedTable, pageHeader} from './components.js'
-import {isSealed} from './password.js'
 import {state, on, emit, canWrite, getDraft, listDrafts, encodeKey, href, viewHref} from './state.js'
-import {environmentsOf, isProduction, recipientsKey} from './services.js'
+import {isSealed, environmentsOf, isProduction, recipientsKey} from './services.js'
 import {count, keyName, mono, number} from './format.js'
 import {h, fill, patch, lazy} from './dom.js'
 

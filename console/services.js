@@ -1,8 +1,11 @@
-// Naming conventions: how namespaces form services, and which of them are production.
+// Conventions: how namespaces form services, which of them are production, and what a secret looks like.
 
 export const namesNamespace = 'confman.names'
 export const recipientsKey = 'AGE_RECIPIENTS'
 export const rulesKey = 'RULES_FOR'
+
+/** Reports whether a value is an encrypted secret. */
+export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
 
 // In the order in which a change is promoted.
 const environments = ['dev', 'development', 'test', 'qa', 'stage', 'staging', 'prod', 'production']

@@ -11,9 +11,8 @@ import {loadLive, groupByRevision, renameCounterpart, isConfigEvent, ignoreOutag
 import {get, getEntry, ifMissing} from './api.js'
 import {formatJSON, maskedDiff} from './diff.js'
 import {button, linkButton, copyButton, badge, callout, icon, productionBadge, revisionLink, toast} from './components.js'
-import {isSealed} from './password.js'
 import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
-import {namesNamespace, recipientsKey} from './services.js'
+import {isSealed, namesNamespace, recipientsKey} from './services.js'
 import {ago, byteSize, keyName, linkify, markInvisible, mono, typeName} from './format.js'
 import {h, fill, renderList} from './dom.js'
 

@@ -2,9 +2,8 @@
 
 import {exportMenu} from './export.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
-import {isSealed} from './password.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
-import {environmentsOf, isProduction, splitName} from './services.js'
+import {isSealed, environmentsOf, isProduction, splitName} from './services.js'
 import {markInvisible, mono} from './format.js'
 import {h, lazy} from './dom.js'
 
