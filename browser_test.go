@@ -697,8 +697,9 @@ func TestConsoleLayout(t *testing.T) {
 	}
 }
 
-// BenchmarkConsole opens a namespace of 100,000 keys in a new tab. It reports the time until the
-// first rows are rendered, which should be under 300 ms, and how long a change takes to appear.
+// BenchmarkConsole opens a namespace of 100,000 keys from a blank tab with an empty cache. It reports
+// the time from the start of navigation until the first rows are painted, which should be under
+// 300 ms, and how long a change takes to appear.
 func BenchmarkConsole(b *testing.B) {
 	n, batches := startCluster(b, 1).nodes[0], 20
 	if testing.Short() {
@@ -712,11 +713,14 @@ func BenchmarkConsole(b *testing.B) {
 		n.patch(b, "prices", "{"+body.String()[1:]+"}")
 	}
 	p := openBrowser(b).openSignedIn(n, adminKey, "")
-	p.call(p.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `new MutationObserver((_, observer) => {
-		if (!document.querySelector('tr.setting')) return
-		observer.disconnect()
-		requestAnimationFrame(() => setTimeout(() => window.rowsAt = performance.now())) // after layout and paint
-	}).observe(document, {childList: true, subtree: true})`})
+	p.call(p.session, "Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `window.rowsAt = new Promise(resolve => {
+		new MutationObserver((_, observer) => {
+			if (!document.querySelector('tr.setting')) return
+			observer.disconnect()
+			requestAnimationFrame(() => setTimeout(() => resolve(performance.now()))) // after layout and paint
+		}).observe(document, {childList: true, subtree: true})
+	})`})
+	p.call(p.session, "Network.disable", nil) // reporting each request to DevTools slows it down
 
 	var firstRows, allRows, updates []float64
 	measure := func(samples *[]float64, js string) {
@@ -727,11 +731,11 @@ func BenchmarkConsole(b *testing.B) {
 		*samples = append(*samples, ms)
 	}
 	for b.Loop() {
-		for range min(5, batches) {
-			for _, address := range []string{"about:blank", n.url + "/#/prices"} { // Page.navigate is synchronous
-				p.call(p.session, "Page.navigate", map[string]any{"url": address})
-			}
-			p.waitFor(`!!window.rowsAt`)
+		for range min(11, batches) {
+			p.call(p.session, "Page.navigate", map[string]any{"url": "about:blank"})
+			p.call(p.session, "Network.clearBrowserCache", nil)
+			time.Sleep(time.Second) // the browser is still disposing of the last page's process
+			p.call(p.session, "Page.navigate", map[string]any{"url": n.url + "/#/prices"})
 			measure(&firstRows, `rowsAt`)
 			p.waitFor(`!$('total').innerText.includes('loading')`)
 			measure(&allRows, `performance.now()`)
