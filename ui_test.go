@@ -199,6 +199,14 @@ func TestConsoleMatrix(t *testing.T) {
 	p.waitKeys("LEGACY TOKEN")
 	checkValues(t, n, prod, map[string]string{"GIFTS": "true", "HOST": "prod", "LEGACY": "1"})
 
+	// A key that is a secret in another environment starts as one, whatever its value looks like.
+	n.request(t, "PUT", keyPath(staging, "LICENCE")+"?seal", `{"value":"42"}`)
+	p.click("LICENCE in production")
+	p.waitText("confman copy "+staging+" "+prod+" LICENCE", "#panel")
+	p.fill("Value", "43")
+	p.waitText("Secret Unsaved", `[data-cell="`+prod+`/LICENCE"]`)
+	p.click("Discard")
+
 	p.click("All keys")
 	p.click("PORT in staging")
 	p.fill("Value", "8080")

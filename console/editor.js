@@ -70,20 +70,20 @@ export const describeRules = rules => rules.map(({text, source}) =>
 
 /**
  * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here, so
- * its editor starts empty.
+ * its editor starts empty. prefersSecret preselects Secret for a new setting.
  */
-export function editor({ns, key, entry, rules, closeHref, signal}) {
+export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}) {
   const draft = getDraft(ns, key), base = draft ? draft.base : entry, wasSecret = isSealed(base?.value)
   const initial = draft ?? {value: wasSecret ? '' : base?.value ?? '', type: base?.type ?? 'string'}
   let control, isFitted, debounce
-  let isSecretChosen = !!base || !!draft // an existing value never becomes a secret automatically
+  let isSecretChosen = !!base || !!draft || prefersSecret // an existing value never becomes a secret automatically
 
   const types = new Set(['string', 'number', 'bool', 'json', initial.type])
   const type = h('select', {'aria-label': 'Type', onchange: () => { drawControl(); update() }},
     [...types].map(name => h('option', {value: name}, typeName(name))))
   type.value = initial.type
   const secret = h('input', {
-    type: 'checkbox', checked: wasSecret || !!draft?.isSecret, disabled: wasSecret || key === recipientsKey,
+    type: 'checkbox', checked: wasSecret || (draft ? !!draft.isSecret : prefersSecret), disabled: wasSecret || key === recipientsKey,
     onchange() { isSecretChosen = true; drawControl(); update() },
   })
   const controlBox = h('div.stack'), note = h('p.hint', {role: 'status'}), rejection = h('div', {role: 'alert'})

@@ -1,7 +1,7 @@
 import {configPath, getAll, getEntry} from './api.js'
 import {callout, codeBlock} from './components.js'
 import {state} from './state.js'
-import {isSealed, namesNamespace, recipientsKey, variableName} from './services.js'
+import {isSealed, environmentsOf, splitName, namesNamespace, recipientsKey, variableName} from './services.js'
 import {count, describeInvisible, mono, shellQuote} from './format.js'
 import {h} from './dom.js'
 
@@ -84,12 +84,22 @@ export async function rowsNeedingEncryption(ns, exists, rows) {
   return rows.filter(({key, from, to}) => isSealed(to?.value) || !from && secrets.has(variableName(key)))
 }
 
-/** Shows the command that copies the rows which rowsNeedingEncryption returned. */
-export function copyCommandHelp(from, ns, rows) {
-  const keys = rows.map(({key}) => /^[\w./-]+$/.test(key) ? key : shellQuote(key))
-  const separator = keys.some(key => /^'?-/.test(key)) ? ['--'] : []
-  return callout('warning',
-    h('p', `Skipped: ${count(rows.length, 'setting')} that must be encrypted for `, mono(ns), '. Ask someone who can decrypt the secrets of ',
-      mono(from), ' to run this command.'),
-    codeBlock(['confman copy', from, ns, ...separator, ...keys].join(' ')))
+/** Returns the environment of the same service in which a key is a secret: the nearest earlier one, if any. */
+export async function findSecretSource(ns, key, signal) {
+  const all = environmentsOf(state.namespaces.values(), splitName(ns)?.service ?? '').map(({path}) => path), own = all.indexOf(ns)
+  const others = [...all.slice(0, Math.max(own, 0)).reverse(), ...all.slice(own + 1)]
+  const entries = await Promise.all(others.map(other => getEntry(other, key, {signal, quiet: true})))
+  return others.find((_, i) => isSealed(entries[i]?.value))
 }
+
+/** Renders the command that copies keys and encrypts the secrets among them for the target. */
+export function copyCommand(from, to, keys) {
+  const words = keys.map(key => /^[\w./-]+$/.test(key) ? key : shellQuote(key))
+  return codeBlock(['confman copy', from, to, ...keys.some(key => key.startsWith('-')) ? ['--'] : [], ...words].join(' '))
+}
+
+/** Explains how to copy the rows that rowsNeedingEncryption returned. */
+export const copyCommandHelp = (from, ns, rows) => callout('warning',
+  h('p', `Skipped: ${count(rows.length, 'setting')} that must be encrypted for `, mono(ns), '. Ask someone who can decrypt the secrets of ',
+    mono(from), ' to run this command.'),
+  copyCommand(from, ns, rows.map(({key}) => key)))

@@ -5,7 +5,7 @@ import {editor, describeRules} from './editor.js'
 import {eventDiff} from './changes.js'
 import {renameSetting, deleteSetting, restore, redact, revertNotice} from './actions.js'
 import {followRename} from './drafts.js'
-import {loadRecipients} from './secrets.js'
+import {loadRecipients, findSecretSource, copyCommand} from './secrets.js'
 import {loadRules} from './rules.js'
 import {loadLive, groupByRevision, renameCounterpart, isConfigEvent, ignoreOutage} from './store.js'
 import {get, getEntry, ifMissing} from './api.js'
@@ -28,7 +28,7 @@ export async function settingView(route, signal) {
   const summary = h('div.stack'), editorBox = h('div'), warning = h('div', {role: 'alert'}), tools = h('div.row')
   const history = settingHistory(route, hrefOf)
   const rulesLoaded = when ? [] : loadRules(ns, key, signal)
-  let entry, rules, recipients, form
+  let entry, rules, recipients, secretSource, form
 
   /** Redraws the editor, unless it holds the user's input or is already current. */
   function drawEditor() {
@@ -36,7 +36,7 @@ export async function settingView(route, signal) {
     const isCurrent = form && form.draft === draft && (draft || form.base?.revision === entry?.revision)
     if (!isCurrent) {
       const hadFocus = editorBox.contains(document.activeElement)
-      form = editor({ns, key, entry, rules, closeHref: pageHref(route), signal})
+      form = editor({ns, key, entry, rules, prefersSecret: !!secretSource, closeHref: pageHref(route), signal})
       editorBox.replaceChildren(form.element)
       if (hadFocus) editorBox.querySelector('[data-autofocus]').focus({preventScroll: true})
     }
@@ -49,6 +49,7 @@ export async function settingView(route, signal) {
     [entry, rules] = await Promise.all([getEntry(ref, key, {signal}), rulesLoaded])
     const isSecret = isSealed(entry?.value)
     if (isSecret || key === recipientsKey) recipients = await loadRecipients(ref, signal)
+    secretSource = !entry && isEditable && await findSecretSource(ns, key, signal)
     const renamed = !entry && isEditable && getDraft(ns, key)?.base && await followRename(ns, key)
     if (signal.aborted) return
     if (renamed) {
@@ -58,6 +59,8 @@ export async function settingView(route, signal) {
 
     fill(summary,
       !entry && h('p.muted', when ? 'This setting did not exist at that time.' : 'This setting does not exist.', isEditable && ' Enter a value to create it.'),
+      secretSource && callout('', h('p', 'It is a secret in ', mono(secretSource), '. To use the same value, run this command.'),
+        copyCommand(secretSource, ns, [key])),
       isSecret && secretNotice(entry, recipients),
       key === recipientsKey && recipientsNotice(recipients),
       entry && !isSecret && !isEditable && [valueBox(entry), describeRules(rules)])
