@@ -245,7 +245,7 @@ func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (change
 
 	notes = f.notes
 	if kept != nil {
-		notes = append(notes, "kept the existing secrets "+joinKeys(kept)+"; to replace one, select it with -secret or ?seal")
+		notes = append(notes, "kept the existing secrets "+joinKeys(kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
 	}
 	if displaced != nil {
 		notes = append(notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(displaced))

@@ -1027,6 +1027,17 @@ func TestConsoleSecrets(t *testing.T) {
 	p.waitHash("#/" + ns)
 	checkSecret("smtp/password", "hunter9")
 
+	// A nested file replaces an existing secret only if it is selected. A placeholder never does.
+	importText(`{"smtp":{"password":"hunter99"}}`, "false")
+	p.waitText("No changes")
+	p.click("Secret: smtp/password")
+	p.save()
+	p.waitHash("#/" + ns)
+	importText("SMTP_PASSWORD=(sealed)\n", "false")
+	p.waitText("SMTP_PASSWORD is (sealed), the placeholder")
+	p.click("Discard")
+	checkSecret("smtp/password", "hunter99")
+
 	// If a setting becomes a secret during an edit, the edit is encrypted too, and the old
 	// plaintext cannot be restored.
 	n.put(t, ns, "LATE", "visible")

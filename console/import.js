@@ -55,6 +55,9 @@ function parseFlat(text) {
   }))
 }
 
+/** Reports whether a dry run left out secrets that the file names. They are not among its items. */
+const keepsSecrets = ({notes = []}) => notes.some(note => note.startsWith('kept the existing secrets'))
+
 /** Creates a checkbox for each imported setting. choices holds the user's decisions by name. */
 function secretPicker(choices, onChange) {
   const element = h('fieldset.secret-picker', {hidden: true}), locked = new Set()
@@ -145,10 +148,16 @@ export async function importView({ns}, signal) {
   async function dryRun() {
     const run = async ({query, ...rest}) =>
       (await send({...rest, path: configPath(target.value.trim()), query: {...query, 'dry-run': true}}, quiet)).body
-    if (!isFlat()) { // only the server can parse it
-      const sent = text.value, result = await run(request([]))
+    if (isFlat()) {
+      const [name] = [...parseFlat(text.value)].find(([, {value}]) => value === '(sealed)') ?? []
+      if (name) throw problem({detail: `${name} is (sealed), the placeholder for a hidden secret. Remove it, or enter its value`})
+    } else { // only the server can parse it
+      const sent = text.value, plain = request([]), result = await run(plain)
       const settings = result.items.filter(({to}) => to && !isSealed(to.value)).map(({key, to}) => [key, {value: to.value, isExact: true}])
-      if (sent === text.value) secrets.show(new Map(settings))
+      // Existing secrets are kept unless they are selected. Selecting everything reveals their names.
+      const all = keepsSecrets(result) ? await run({...plain, query: {...plain.query, seal: true}}).catch(() => result) : result
+      const kept = all.items.filter(({from, to}) => to && isSealed(from?.value)).map(({key}) => [key, {value: '', isExact: false}])
+      if (sent === text.value) secrets.show(new Map([...settings, ...kept]))
       if (!secrets.names.length) return result
     }
     const result = await run(request())
@@ -167,8 +176,7 @@ export async function importView({ns}, signal) {
       if (!isCurrent()) return
       const {items, notes = []} = await dryRun()
       if (!isCurrent()) return
-      const keepsSecrets = notes.some(note => note.startsWith('kept the existing secrets')) // which are not among the items
-      saveDraft(secrets.names.length > 0 || keepsSecrets || items.some(({from}) => isSealed(from?.value)))
+      saveDraft(secrets.names.length > 0 || keepsSecrets({notes}) || items.some(({from}) => isSealed(from?.value)))
       const created = items.filter(({from}) => !from).length, deleted = items.filter(({to}) => !to).length
       const summary = `${count(created, 'new setting')}, ${items.length - created - deleted} changed${deleted ? `, ${deleted} deleted` : ''}`
       fill(status, h('p', items.length ? summary : 'No changes'), notes.map(note => h('p.hint', note)))
