@@ -1149,12 +1149,15 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-true"
-	n.patch(t, ns, `{"windows":"one\r\ntwo\r\n"}`)
+	n.patch(t, ns, `{"windows":"one\r\ntwo\r\n","mixed":"a\nb\r\nb\nc\rd\nend"}`)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/windows")
 	p.waitFor(`$('review').disabled && drafts.size === 0`)
 	p.fill("Value", "one\nTWO\n")
 	p.save()
-	checkValues(t, n, ns, map[string]string{"windows": "one\r\nTWO\r\n"})
+	p.visit("#/" + ns + "/mixed")
+	p.fill("Value", "a\nb\nb\nc\nD\nend")
+	p.save()
+	checkValues(t, n, ns, map[string]string{"windows": "one\r\nTWO\r\n", "mixed": "a\nb\r\nb\nc\rD\nend"})
 
 	// Editing one part of a large value leaves the rest unchanged.
 	large := strings.Repeat("0123456789ü\n", 75_000)

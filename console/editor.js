@@ -3,7 +3,7 @@
 import {reviewDrafts, explainRejection} from './drafts.js'
 import {describeSecret} from './secrets.js'
 import {typeError, rangeError, isDecimal} from './rules.js'
-import {largeTextArea} from './textarea.js'
+import {largeTextArea, lineEndingsOf} from './textarea.js'
 import {formatJSON} from './diff.js'
 import {button, linkButton, toggle} from './components.js'
 import {looksLikePassword} from './password.js'
@@ -43,13 +43,11 @@ const numberControl = (value, {min, max}, oninput) =>
 function textControl(value, isFile, onInput) {
   const area = largeTextArea(value, onInput)
   area.field.classList.toggle('file', isFile)
-  // A text area normalizes line endings to \n. Return an untouched value as is, and restore CRLF in
-  // an edited one.
-  const untouched = area.value, hasCRLF = value.includes('\r\n')
+  const untouched = area.value, restoreEndings = lineEndingsOf(value) // a text area normalizes them to \n
   return {
     element: area.element,
     input: area.field,
-    get value() { return area.value === untouched ? value : hasCRLF ? area.value.replaceAll('\n', '\r\n') : area.value },
+    get value() { return area.value === untouched ? value : restoreEndings(area.value) },
     set value(text) { area.value = text },
   }
 }
