@@ -402,6 +402,7 @@ func TestConsoleTimeTravel(t *testing.T) {
 		p.typeText(typed, true)
 		p.press("Enter")
 		p.waitText("No settings at that time")
+		p.waitGone("revision 0")
 	}
 
 	// The web UI parses times as the CLI does.
@@ -1060,6 +1061,7 @@ func TestConsoleSecrets(t *testing.T) {
 		p.fill("Target namespace", to)
 		p.click("Review")
 		p.waitText(want)
+		p.waitFor(`!$('dialog').innerText.includes('AGE_RECIPIENTS')`) // the table hides it, so it was not selected
 		p.confirm()
 		p.waitHash("#/" + to)
 	}
@@ -1072,6 +1074,12 @@ func TestConsoleSecrets(t *testing.T) {
 	n.request(t, "PATCH", "/api/v1/config/target?seal", `{"AGE_RECIPIENTS":"`+recipients+`","port":"hunter"}`)
 	copyAll(ns, "target", "confman copy vault target API_TOKEN ")
 	p.waitKeys("port smtp/ smtp/host")
+
+	// A review lists the recipients last.
+	p.click("More")
+	p.click("Delete namespace…")
+	p.waitText("3 settings will be deleted")
+	p.waitText(recipientsKey, ".diff-list > :last-child")
 }
 
 // TestConsoleRoles checks that a reader sees no write controls, and that a scoped API key sees only

@@ -6,6 +6,7 @@ import {pollStatus, catchUp} from './store.js'
 import {configPath, send, getAll, ifUnchanged} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
+import {recipientsKey} from './services.js'
 import {ago, remaining, count, linkify, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -120,7 +121,7 @@ export async function deleteNamespace(ns) {
 export const copySettings = ({from, to, keys, verb = 'Copy', notes, onSaved}) => reviewBatch(to, {
   title: [verb, ' from ', mono(from), ' to ', mono(to)],
   input: {comment: `${verb} from ${from}`},
-  request: {method: 'PATCH', query: {from, key: keys}},
+  request: {method: 'PATCH', query: {from, key: keys}, body: keys ? undefined : {[recipientsKey]: null}}, // null skips a key
   notes, onSaved,
 })
 

@@ -8,7 +8,7 @@ import {maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader, productionBadge} from './components.js'
 import {parseTime} from './time.js'
 import {canWrite, href, viewHref, go} from './state.js'
-import {isSealed, isProduction, recipientsKey} from './services.js'
+import {isSealed, isProduction, recipientsKey, recipientsLast} from './services.js'
 import {count, keyName, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
@@ -64,7 +64,7 @@ export async function compareView({ns, args}, signal) {
   await loadLive(signal, event => [from, to].includes(event.namespace), async () => {
     try {
       const {body} = from && to ? await get(configPath(to), {diff: from, limit: 1000}, {signal}) : {body: {items: [], pagination: {}}}
-      rows = body.items.toSorted((a, b) => (a.key === recipientsKey) - (b.key === recipientsKey))
+      rows = body.items.toSorted(recipientsLast)
       table.element.hidden = !from || !to
       fill(summary, rows.length > 0 && h('p.muted', body.pagination.hasMore && 'More than ', count(rows.length, 'setting differs', 'settings differ'), '.',
         canCopy && ` Select settings to ${isRestore ? 'restore' : 'copy to ' + to}.`))

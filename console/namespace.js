@@ -170,7 +170,7 @@ export async function namespaceView(route, signal) {
 function pastBanner(route, changed) {
   const {ns, when} = route
   return h('div.callout.warning.row', {id: 'past'}, icon('clock'),
-    h('span.grow', h('b', `You are viewing revision ${when}. `),
+    h('span.grow', h('b', when === '0' ? 'You are viewing a time before the first change. ' : `You are viewing revision ${when}. `),
       changed ? `${count(changed, 'setting differs', 'settings differ')} from now.` : 'Nothing differs from now.'),
     changed > 0 && [linkButton('Compare', compareHref(route)), canWrite(ns) && button('Restore all…', () => restore(refOf(route)))],
     linkButton('Back to now', href(ns), {kind: 'primary'}))

@@ -8,7 +8,7 @@ import {quiet, configPath, send, get, ifMissing, showRequest} from './api.js'
 import {maskedDiff} from './diff.js'
 import {button, callout, field, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
 import {state, on} from './state.js'
-import {isSealed, isProduction} from './services.js'
+import {isSealed, isProduction, recipientsLast} from './services.js'
 import {ago, count, keyName, mono} from './format.js'
 import {$, h, fill, sleep} from './dom.js'
 
@@ -78,7 +78,7 @@ export function review(plan) {
       exposed && callout('danger', 'Cannot save: ', secretWarning(exposed)),
       ns && !state.namespaces.has(ns) && callout('info', 'Namespace ', mono(ns), ' is new and will be created.'),
       encryptsPlaintext && callout('warning', 'The previous value remains unencrypted in the history. Rotate that credential.'),
-      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'}, diffRows(rows)),
+      rows.length > 0 && h('div.diff-list', {tabindex: 0, role: 'group', 'aria-label': 'Changes'}, diffRows(rows.toSorted(recipientsLast))),
       field('Comment', comment),
       rows.length > 0 && !plan.isPermanent && duration.element,
       impact,
@@ -180,7 +180,7 @@ export async function reviewBatch(ns, plan, previous = null) {
   const skipped = new Set([...exposed, ...forCLI])
   const rows = body.items.filter(row => !skipped.has(row)).map(row => plan.mapRow?.(row) ?? row)
   const request = {...plan.request, query, path: configPath(ns), headers: etag ? {'If-Match': etag} : {'If-None-Match': '*'}}
-  if (skipped.size && request.method === 'PATCH') request.body = Object.fromEntries([...skipped].map(({key}) => [key, null]))
+  if (skipped.size && request.method === 'PATCH') request.body = {...request.body, ...Object.fromEntries([...skipped].map(({key}) => [key, null]))}
   else if (skipped.size) query.key = rows.map(({key}) => key)
 
   const warnings = (body.notes ?? []).filter(note => !forCLI.length || !note.includes('confman copy'))
@@ -201,9 +201,10 @@ export async function reviewBatch(ns, plan, previous = null) {
   const isAsReviewed = signature === previous?.signature
   const retryNote = !isAsReviewed ? 'These settings changed during your review. Check the updated diff.'
     : previous.wasRetried && 'Not saved. Either this namespace is changing constantly, or a proxy strips the ETag header from responses.'
+  const effect = rows.some(({to}) => to) ? 'change' : 'be deleted'
   review({
     ...plan, ns, rows, request,
-    notes: [previous && retryNote && callout('warning', retryNote), notes, h('p.muted', `${count(rows.length, 'setting')} will change in one revision.`)],
+    notes: [previous && retryNote && callout('warning', retryNote), notes, h('p.muted', `${count(rows.length, 'setting')} will ${effect} in one revision.`)],
     onConflict: () => reviewBatch(ns, plan, {signature, wasRetried: isAsReviewed}),
   })
   if (isAsReviewed && !previous.wasRetried) $('save').click()

@@ -4,6 +4,9 @@ export const namesNamespace = 'confman.names'
 export const recipientsKey = 'AGE_RECIPIENTS'
 export const rulesKey = 'RULES_FOR'
 
+/** Orders items by key so that the recipient list comes last and the rest stay as they are. */
+export const recipientsLast = (a, b) => (a.key === recipientsKey) - (b.key === recipientsKey)
+
 /** Reports whether a value is an encrypted secret. */
 export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(value ?? '')
 

@@ -2,7 +2,7 @@
 
 import {quiet, configPath, send, get, getAll, ifMissing, streamEvents} from './api.js'
 import {state, on, emit} from './state.js'
-import {rulesKey} from './services.js'
+import {rulesKey, recipientsLast} from './services.js'
 import {sleep, coalesce} from './dom.js'
 
 export const isConfigEvent = ({action}) => action.startsWith('config')
@@ -196,7 +196,7 @@ export class EntryList {
 
 /** Groups audit events by revision, keeping the order of the revisions. */
 export const groupByRevision = events => [...Map.groupBy(events, ({revision}) => revision).values()]
-  .map(events => ({...events[0], events: events.toSorted((a, b) => a.key < b.key ? -1 : 1)}))
+  .map(events => ({...events[0], events: events.toSorted((a, b) => recipientsLast(a, b) || (a.key < b.key ? -1 : 1))}))
 
 /** Returns the number of events in a revision, even if only some are loaded. An ID is REVISION-INDEX. */
 export const eventCount = ({events}) => events.reduce((n, {id}) => Math.max(n, 1 + Number(id.split('-')[1])), 0)
