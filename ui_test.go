@@ -1149,6 +1149,23 @@ func TestConsoleLiveUpdates(t *testing.T) {
 	p.waitFor(`!state.namespaces.has('` + ns + `')`)
 	p.press("Ctrl+Enter")
 	p.waitText("This setting was deleted while you were editing")
+	p.closeDialog()
+
+	// A namespace is not forgotten when an older list of namespaces arrives after its creation.
+	p.evalString(`(real => {
+		window.held = []
+		window.fetch = async (url, init) => {
+			const response = await real(url, init)
+			if (url.includes('v1/namespaces?')) await new Promise(release => held.push(release))
+			return response
+		}
+	})(fetch), 0`)
+	other.put(t, ns+"-first", "a", "1")
+	p.waitFor(`held.length === 1`)
+	other.put(t, ns+"-second", "a", "1")
+	p.waitFor(`state.namespaces.has('` + ns + `-second')`)
+	p.evalString(`held[0](), 0`)
+	p.waitFor(`held.length === 2 && state.namespaces.has('` + ns + `-second')`)
 }
 
 // TestConsoleSaveIntegrity checks that the editor preserves the parts of a value that were not
