@@ -67,12 +67,14 @@ export function describeInvisible(text) {
   return [...Map.groupBy(text, nameOf)].map(([name, {length}]) => length > 1 ? `${name} × ${length}` : name).join(', ')
 }
 
-/** Renders a key with its last segment emphasized. Long keys wrap after a separator. */
+/** Lets the strings among parts wrap after a separator, as in a path or a host name. */
+export const breakable = parts => parts.map(part =>
+  typeof part === 'string' ? part.split(/(?<=[_/.,])/).map((piece, i) => [i > 0 && h('wbr'), piece]) : part)
+
+/** Renders a key with its last segment emphasized. */
 export function keyName(key) {
   const split = key.lastIndexOf('/') + 1
-  const breakable = text => text.split(/(?<=[_/.])/).map((part, i) => [i > 0 && h('wbr'), part])
-  const name = markInvisible(key.slice(split)).map(part => typeof part === 'string' ? breakable(part) : part)
-  return [split > 0 && h('span.prefix', breakable(key.slice(0, split))), name]
+  return [split > 0 && h('span.prefix', breakable([key.slice(0, split)])), breakable(markInvisible(key.slice(split)))]
 }
 
 /** Turns the URLs in text into links. */

@@ -4,7 +4,7 @@ import {exportMenu} from './export.js'
 import {button, linkButton, badge, emptyState, icon, menu, pageHeader, productionBadge} from './components.js'
 import {state, on, canWrite, href, viewHref, refOf} from './state.js'
 import {isSealed, environmentsOf, isProduction, splitName} from './services.js'
-import {markInvisible, mono} from './format.js'
+import {breakable, markInvisible, mono} from './format.js'
 import {h, lazy} from './dom.js'
 
 const {newSetting, deleteNamespace} = lazy('./actions.js')
@@ -14,7 +14,7 @@ export function valuePreview({value, isSecret}) {
   if (isSecret || isSealed(value)) return h('span.secret', icon('lock'), 'Secret')
   if (!value) return h('span.muted', '(empty)')
   const limit = 400, isWhole = value.length <= limit && !value.includes('\n')
-  return h('span.value', isWhole ? markInvisible(value) : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
+  return h('span.value', isWhole ? breakable(markInvisible(value)) : value.slice(0, limit).trim().replace(/\s+/g, ' ') + (value.length > limit ? '…' : ''))
 }
 
 export const unsavedBadge = () => badge('Unsaved', 'info')
