@@ -206,6 +206,9 @@ func TestConsoleMatrix(t *testing.T) {
 	p.fill("Value", "43")
 	p.waitText("Secret Unsaved", `[data-cell="`+prod+`/LICENCE"]`)
 	p.click("Discard")
+	n.request(t, "PATCH", "/api/v1/config/"+prod+"?seal", `{"AGE_RECIPIENTS":"`+n.get(t, staging, recipientsKey).Value+`","PIN":"1"}`)
+	p.click("PIN in dev")
+	p.waitText("It is a secret in "+prod+". Value", "#panel") // with no command to copy it
 
 	p.click("All keys")
 	p.click("PORT in staging")

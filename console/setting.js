@@ -12,7 +12,7 @@ import {get, getEntry, ifMissing} from './api.js'
 import {formatJSON, maskedDiff} from './diff.js'
 import {button, linkButton, copyButton, badge, callout, icon, productionBadge, revisionLink, toast} from './components.js'
 import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
-import {isSealed, namesNamespace, recipientsKey} from './services.js'
+import {isSealed, isProduction, namesNamespace, recipientsKey} from './services.js'
 import {ago, byteSize, keyName, linkify, markInvisible, mono, typeName} from './format.js'
 import {h, fill, renderList} from './dom.js'
 
@@ -59,8 +59,7 @@ export async function settingView(route, signal) {
 
     fill(summary,
       !entry && h('p.muted', when ? 'This setting did not exist at that time.' : 'This setting does not exist.', isEditable && ' Enter a value to create it.'),
-      secretSource && callout('', h('p', 'It is a secret in ', mono(secretSource), '. To use the same value, run this command.'),
-        copyCommand(secretSource, ns, [key])),
+      secretSource && missingSecretNotice(secretSource, ns, key),
       isSecret && secretNotice(entry, recipients),
       key === recipientsKey && recipientsNotice(recipients),
       entry && !isSecret && !isEditable && [valueBox(entry), describeRules(rules)])
@@ -85,6 +84,12 @@ function secretNotice({value}, recipients) {
   return callout('', h('p.row', icon('lock'), h('b', 'Encrypted secret')),
     h('p.recipients', labelled ? 'Can be decrypted by ' : 'This namespace encrypts secrets for ', names.map(name => [badge(name), ' ']), !names.length && 'nobody'),
     h('p.hint', 'The web UI cannot show it. Recipients read it with ', mono('confman get'), '.'))
+}
+
+function missingSecretNotice(source, ns, key) {
+  const isCopyable = !isProduction(source) // a production secret should stay there
+  return callout('', h('p', 'It is a secret in ', mono(source), '.', isCopyable && ' To use the same value, run this command.'),
+    isCopyable && copyCommand(source, ns, [key]))
 }
 
 const recipientsNotice = ({names}) => callout('',
