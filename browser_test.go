@@ -788,6 +788,7 @@ func TestConsoleLeaderKilled(t *testing.T) {
 	p.waitText("One more failure would lose quorum", "#verdict")
 	leader.kill()
 	p.waitText("Quorum is lost Only 1 of 3 voting nodes", "#verdict")
+	p.waitText("2 unknown", "tbody") // revision and lag
 	leader.start()
 	other.start()
 	c.waitReady()

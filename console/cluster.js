@@ -44,7 +44,7 @@ function nodeRow(node, newest) {
       h('p.hint', `${node.address}:${node.apiPort}`, node.id === state.health.node && ' (this node)')),
     cell('Role', isUp ? badge(role, role === 'leader' && 'info') : '–'),
     cell('Revision', isUp ? number(node.revision) : '–'),
-    cell('Lag', !isUp ? '–' : [behind ? count(behind, 'revision') : 'none',
+    cell('Lag', !isUp ? '–' : [behind ? count(behind, 'revision') : state.cluster.leaderId ? 'none' : 'unknown',
       h('p.hint', node.stalenessMs < 0 ? 'staleness unknown' : `at most ${duration(node.stalenessMs)} stale`)]),
     cell('Version', node.version || '–'),
     cell('Disk free', node.diskFreeBytes < 0 ? '–' : (node.diskFreeBytes / 1e9).toFixed(0) + ' GB'),
