@@ -1042,6 +1042,18 @@ func TestConsoleSecrets(t *testing.T) {
 	p.click("Discard")
 	checkSecret("smtp/password", "hunter99")
 
+	// Secret stays on if another user changes the setting before anything has been typed.
+	n.put(t, ns+"-empty", "SERIAL", "")
+	p.visit("#/" + ns + "-empty/SERIAL")
+	p.click("Secret")
+	n.put(t, ns+"-empty", "SERIAL", "theirs")
+	p.waitText("version 2")
+	p.waitValue("")
+	p.fill("Value", "hunter")
+	p.waitText("Secret Unsaved", "tbody")
+	p.click("Discard")
+	p.waitValue("theirs")
+
 	// If a setting becomes a secret during an edit, the edit is encrypted too, and the old
 	// plaintext cannot be restored.
 	n.put(t, ns, "LATE", "visible")

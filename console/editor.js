@@ -68,11 +68,11 @@ export const describeRules = rules => rules.map(({text, source}) =>
 
 /**
  * Creates the editor of a setting. entry is null for a new one. A secret cannot be decrypted here, so
- * its editor starts empty. prefersSecret preselects Secret for a new setting.
+ * its editor starts empty. So does one with prefersSecret, which preselects Secret.
  */
 export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}) {
   const draft = getDraft(ns, key), base = draft ? draft.base : entry, wasSecret = isSealed(base?.value)
-  const initial = draft ?? {value: wasSecret ? '' : base?.value ?? '', type: base?.type ?? 'string'}
+  const initial = draft ?? {value: wasSecret || prefersSecret ? '' : base?.value ?? '', type: base?.type ?? 'string'}
   let control, isFitted, debounce
   let isSecretChosen = !!base || !!draft || prefersSecret // an existing value never becomes a secret automatically
 
@@ -163,6 +163,7 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
   const self = {
     draft, // the one that this editor last stored; if it differs from the current one, the editor is outdated
     base,
+    get isSecret() { return secret.checked },
     element: h('div.editor',
       h('div.row', h('h3.grow', wasSecret ? 'New value' : 'Value'), asText, format),
       controlBox, note, describeRules(rules),

@@ -36,7 +36,8 @@ export async function settingView(route, signal) {
     const isCurrent = form && form.draft === draft && (draft || form.base?.revision === entry?.revision)
     if (!isCurrent) {
       const hadFocus = editorBox.contains(document.activeElement)
-      form = editor({ns, key, entry, rules, prefersSecret: !!secretSource, closeHref: pageHref(route), signal})
+      const awaitsSecret = form && !form.draft && form.isSecret // the user may be about to paste one
+      form = editor({ns, key, entry, rules, prefersSecret: !!(secretSource || awaitsSecret), closeHref: pageHref(route), signal})
       editorBox.replaceChildren(form.element)
       if (hadFocus) editorBox.querySelector('[data-autofocus]').focus({preventScroll: true})
     }
