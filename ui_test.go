@@ -1344,6 +1344,11 @@ func TestConsoleSavesWhatWasReviewed(t *testing.T) {
 	p.waitText(recipientsKey, ".editor .callout.danger")
 	p.click("Discard")
 
+	// A link cannot smuggle another path or a query into a request.
+	for _, link := range []string{ns + "%23/NEW", ns + "%2Fsub/NEW", ns + "@%25", "..", "-/compare/a/b%3Fc", "-/service/a/%25/KEY"} {
+		p.visit("#/" + link)
+		p.waitText("is not a valid namespace or revision", "#main")
+	}
 	edit("../console-other/key", "1")
 	p.press("Ctrl+Enter")
 	p.waitText("Path segments cannot be")

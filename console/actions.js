@@ -6,7 +6,7 @@ import {pollStatus, catchUp} from './store.js'
 import {configPath, send, getAll, ifUnchanged} from './api.js'
 import {button, callout, field, icon, revisionLink, openDialog, closeDialog, cancelButton, submitButton, toast} from './components.js'
 import {state, canRead, canWrite, getDraft, setDraft, href, viewHref, go} from './state.js'
-import {recipientsKey} from './services.js'
+import {isValidNamespace, recipientsKey} from './services.js'
 import {ago, remaining, count, linkify, mono} from './format.js'
 import {h} from './dom.js'
 
@@ -14,7 +14,7 @@ export const namespaceInput = (value = '') =>
   h('input.mono', {value, placeholder: 'shop-dev', required: true, autocapitalize: 'off', autocomplete: 'off', list: 'namespaces'})
 
 export function validateNamespace(ns) {
-  if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(ns)) {
+  if (!isValidNamespace(ns)) {
     return {error: 'A namespace name must start with a letter or digit and contain only letters, digits and . _ -'}
   }
   if (!canWrite(ns)) return {error: canRead(ns) ? 'You have read-only access to this namespace' : 'You do not have access to this namespace'}

@@ -8,14 +8,14 @@ import {maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, checkbox, badge, callout, emptyState, field, pagedTable, pageHeader, productionBadge} from './components.js'
 import {parseTime} from './time.js'
 import {canWrite, href, viewHref, go} from './state.js'
-import {isSealed, isProduction, recipientsKey, recipientsLast} from './services.js'
+import {isSealed, isProduction, isValidNamespace, recipientsKey, recipientsLast} from './services.js'
 import {count, keyName, number, typeName} from './format.js'
 import {h, fill} from './dom.js'
 
 /** Parses a namespace with an optional time, such as shop@yesterday. It returns null for invalid input. */
 function parseRef(text) {
   const [ns, ...rest] = text.trim().split('@'), when = parseTime(rest.join('@'))
-  return ns && !ns.includes('/') && when !== null ? ns + (when && '@' + when) : null
+  return isValidNamespace(ns) && when !== null ? ns + (when && '@' + when) : null
 }
 
 const validateRef = text => parseRef(text) ? {} : {error: 'Enter a namespace with an optional time, such as shop@yesterday or shop@9:00'}

@@ -1,6 +1,6 @@
 import {linkButton, emptyState, closeDialog} from './components.js'
 import {state, emit, decode, href, viewHref, refOf} from './state.js'
-import {isProduction} from './services.js'
+import {isProduction, isValidNamespace} from './services.js'
 import {$, h, fill} from './dom.js'
 
 /**
@@ -12,7 +12,12 @@ import {$, h, fill} from './dom.js'
  */
 
 /** @type {Record<string, View>} The pages by name, and "setting" for the side panel. */
-export const views = {}
+export const views = {
+  invalid: async ({args: [ref]}) => ({
+    title: 'Invalid link',
+    content: emptyState('alert', 'Invalid link', h('p', `"${ref}" is not a valid namespace or revision.`), linkButton('Back', href())),
+  }),
+}
 
 // Earlier versions used these names, and links to them must keep working.
 const aliases = {changes: 'history', upload: 'import', keys: 'access'}
@@ -21,6 +26,8 @@ function parse(hash) {
   const [first = '', ...rest] = hash.slice(2).split('/').map(decode)
   const route = (view, ref = '', key = [], args = []) => {
     const [ns, when = ''] = ref.split('@')
+    const isValid = !ref || isValidNamespace(ns) && /^[\w:.+-]*$/.test(when) // both become part of API paths
+    if (!isValid) return route('invalid', '', [], [ref])
     return {view, ns, when, key: key.join('/'), args, hash}
   }
   if (first !== '-') return route(first ? 'namespace' : 'home', first, rest)
@@ -30,7 +37,7 @@ function parse(hash) {
     case 'service': return route(view, args[1], args.slice(2), args.slice(0, 1))
     case 'choose': return route('namespace', args[0])
     case 'history': case 'import': return route(view, args[0])
-    case 'compare': return route(view, (args[1] ?? args[0])?.split('@')[0], [], args)
+    case 'compare': return {...route(view, args[1] ?? args[0], [], args), when: ''}
     case 'search': case 'cluster': case 'access': return route(view, '', [], args)
     default: return route('home')
   }

@@ -14,6 +14,8 @@ export const isSealed = value => /^\s*-----BEGIN AGE ENCRYPTED FILE-----/.test(v
 const environments = ['dev', 'development', 'test', 'qa', 'stage', 'staging', 'prod', 'production']
 const suffix = new RegExp(`^(?:(.+)[-_.])?(${environments.join('|')})$`, 'i')
 
+export const isValidNamespace = ns => /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(ns)
+
 export const isProduction = ns => /(^|(?<!(^|[-_.])(non|pre))[-_.])prod(uction)?($|[-_.])/i.test(ns)
 
 /** Reports whether a namespace configures Confman instead of an application. */
