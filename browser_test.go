@@ -695,6 +695,13 @@ func TestConsoleLayout(t *testing.T) {
 		p.review()
 		check("review")
 	}
+
+	// A matrix with many environments scrolls sideways.
+	for _, suffix := range []string{"dev", "development", "test", "qa", "stage", "prod"} {
+		n.put(t, "shop-"+suffix, "a", "1")
+	}
+	p := b.openSignedIn(n, adminKey, "#/-/service/shop/shop-dev/a")
+	p.waitFor(`document.querySelector('td.cell').offsetWidth > 120 && document.documentElement.scrollWidth <= innerWidth`)
 }
 
 // BenchmarkConsole opens a namespace of 100,000 keys from a blank tab with an empty cache. It reports
@@ -899,6 +906,9 @@ func TestConsoleHome(t *testing.T) {
 	p.waitText("6 services in 11 namespaces")
 	p.waitText("checks Validation rules for shop-* 1 setting confman.names", `[aria-label="Rules and recipients"]`)
 	p.waitFor(`[...document.querySelectorAll('.chip.production')].map(e => e.hash).join() === '#/shop-production,#/web.prod'`)
+
+	n.put(t, "web-prod", "a", "1")
+	p.waitText("web qa 1 web-prod 1 web.prod 1")
 
 	// Links from earlier versions still work.
 	for address, want := range map[string]string{

@@ -43,10 +43,11 @@ export async function serviceView({args: [service]}, signal) {
   const promotion = promotionBar(columns, selected, () => select([...selected], false))
   const draftOf = (ns, key) => canWrite(ns) && getDraft(ns, key)
   const table = pagedTable({
-    kind: 'matrix', label: 'Settings by environment', renderRow,
+    kind: columns.length > 5 ? 'matrix crowded' : 'matrix', label: 'Settings by environment', renderRow,
     signatureOf: ({key, entries, isMissing}) => JSON.stringify([key, selected.has(key), isMissing, entries.map(entry => entry?.revision),
       columns.map(({ns}) => draftOf(ns, key)).map(draft => draft && [draft.value.slice(0, 500), draft.isSecret])]),
   })
+  table.element.style.setProperty('--columns', columns.length)
   const markOpen = trackOpenSetting(table.element, signal)
 
   function renderRow({key, entries, differs}) {
@@ -146,8 +147,12 @@ function promotionBar(columns, selected, clear) {
   function submit() {
     const source = listOf(from.value), {present = [], absent = []} = Object.groupBy([...selected].sort(), key => source.entries.has(key) ? 'present' : 'absent')
     const isEverything = source.isComplete && source.keys.every(key => key === recipientsKey || selected.has(key)) // too many would not fit in a URL
-    const notes = absent.length > 0 && callout('info', 'Not in ', mono(from.value), ', so left unchanged: ', mono(absent.slice(0, 10).join(', ')),
-      absent.length > 10 && ` and ${absent.length - 10} more`)
+    const note = (tone, text, keys) => keys.length > 0 &&
+      callout(tone, text, mono(keys.slice(0, 10).join(', ')), keys.length > 10 && ` and ${keys.length - 10} more`)
+    const notes = [
+      note('warning', ['Unsaved changes in ', mono(from.value), ' are not promoted: '], [...selected].filter(key => getDraft(from.value, key))),
+      note('info', ['Not in ', mono(from.value), ', so left unchanged: '], absent),
+    ]
     return copySettings({from: from.value, to: to.value, keys: isEverything ? null : present, verb: 'Promote', notes, onSaved: clear})
   }
   return {element, draw}

@@ -40,9 +40,13 @@ export function groupServices(namespaces) {
   const members = [...namespaces].filter(ns => !isSystem(ns)).map(ns => ({...ns, ...splitName(ns.path)}))
   const rank = ({environment}) => environments.indexOf(environment?.toLowerCase())
   return [...Map.groupBy(members, ({service, path}) => service ?? '/' + path).values()]
-    .map(members => ({name: members[0].service ?? members[0].path, members: members.sort((a, b) => rank(a) - rank(b))}))
+    .map(members => ({name: members[0].service ?? members[0].path, members: members.sort((a, b) => rank(a) - rank(b)).map(disambiguate)}))
     .sort((a, b) => a.name.localeCompare(b.name, 'en'))
 }
+
+/** Labels an environment with its full name if it has a twin, as shop-prod has in shop_prod. */
+const disambiguate = (member, _, all) =>
+  all.some(other => other !== member && other.environment === member.environment) ? {...member, environment: member.path} : member
 
 /** Returns the namespaces that are environments of a service. */
 export const environmentsOf = (namespaces, service) =>
