@@ -320,7 +320,7 @@ func TestConsoleConflict(t *testing.T) {
 	p.fill("Value", "ONE\ntwo\nthree\nfour\nfive\n")
 	p.review()
 	p.typeText("upper case", false)
-	c.nodes[1].put(t, ns, "file", "one\ntwo\nthree\nfour\nFIVE\n")
+	c.nodes[1].request(t, "PUT", keyPath(ns, "file")+"?raw&type=yaml", "one\ntwo\nthree\nfour\nFIVE\n")
 	p.waitText("ops@test just changed this setting")
 	p.click("Save")
 	p.waitText("ops@test changed this setting just now while you were editing")
@@ -328,7 +328,9 @@ func TestConsoleConflict(t *testing.T) {
 	p.review()
 	p.waitFor(`document.activeElement.value === 'upper case'`)
 	p.confirm()
-	checkValues(t, n, ns, map[string]string{"file": "ONE\ntwo\nthree\nfour\nFIVE\n"})
+	if e := n.get(t, ns, "file"); e.Value != "ONE\ntwo\nthree\nfour\nFIVE\n" || e.Type != "yaml" {
+		t.Errorf("got %+v, want both edits and the new type", e)
+	}
 
 	// Changes to the same line cannot be merged.
 	p.waitText("version 3")

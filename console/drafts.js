@@ -172,11 +172,11 @@ function showConflict(edit, theirs) {
     setDraft(ns, key, draft)
     return reviewDrafts(ns).catch(error => showRejection(ns, error))
   }
-  const keep = value => resolve({value, type: edit.type, base: theirs, isSecret})
+  const keep = (value, type = edit.type) => resolve({value, type, base: theirs, isSecret})
   const side = (title, entry) => h('section', h('h3', title), maskedDiff(key, base, entry, title))
   openDialog({
     title: ['Conflict in ', mono(`${ns}/${key}`)], ns, isWide: true,
-    onSubmit: () => merged !== null && keep(merged),
+    onSubmit: () => merged !== null && keep(merged, edit.type === base.type ? theirs.type : edit.type),
     body: [
       h('p', theirs ? [h('b', theirs.updatedBy), ' changed this setting ', ago(theirs.updatedAt)] : 'This setting was deleted',
         ' while you were editing. Nothing was saved.'),
