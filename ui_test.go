@@ -495,7 +495,11 @@ func TestConsoleRedact(t *testing.T) {
 	reader.click("Show value: token in revision 2")
 	reader.waitText("hunter1 → hunter2")
 	reader.visit("#/web@1")
-	reader.waitText("token •••••• Click to show", "tbody")
+	reader.waitText("token •••••• Hidden", "tbody")
+	reader.visit("#/web@1/token")
+	reader.waitFor(`!document.body.innerHTML.includes('hunter')`)
+	reader.click("Show past value")
+	reader.waitValue("hunter1")
 	reader.visit("#/-/history/web")
 	reader.click("Show value: token in revision 2")
 

@@ -91,7 +91,7 @@ export async function namespaceView(route, signal) {
       isSelectable && h('td.select', entry && checkbox('Select ' + key, selected.has(key), ({target}) => select([key], target.checked))),
       h('td.key', h('a', {href: href(ref, key), 'data-row': true, 'aria-label': key}, keyName(key.slice(key.lastIndexOf('/') + 1)))),
       h('td.cell', h('div', isSwitch && toggle('Toggle ' + key, shown.value === 'true', () => flip(ns, entry)),
-        isMasked ? h('span.muted', '•••••• Click to show') : valuePreview(shown),
+        isMasked ? h('span.muted', '•••••• Hidden') : valuePreview(shown),
         readers && h('span.muted', 'for ' + readers), draft && unsavedBadge(), changedSince.has(key) && badge('Changed since', 'warning'))),
       h('td.updated', entry && [ago(entry.updatedAt), ' by ', entry.updatedBy]))
   }

@@ -9,7 +9,7 @@ import {loadRecipients, findSecretSource, copyCommand} from './secrets.js'
 import {loadRules} from './rules.js'
 import {loadLive, groupByRevision, renameCounterpart, isConfigEvent, ignoreOutage} from './store.js'
 import {get, getEntry, ifMissing} from './api.js'
-import {formatJSON, maskedDiff} from './diff.js'
+import {formatJSON, maskedDiff, mayLeak} from './diff.js'
 import {button, linkButton, copyButton, badge, callout, icon, productionBadge, revisionLink, toast} from './components.js'
 import {state, on, canRead, canWrite, isUnrestrictedAdmin, getDraft, encodeKey, href, viewHref, refOf} from './state.js'
 import {isSealed, isProduction, namesNamespace, recipientsKey} from './services.js'
@@ -63,7 +63,7 @@ export async function settingView(route, signal) {
       secretSource && missingSecretNotice(secretSource, ns, key),
       isSecret && secretNotice(entry, recipients),
       key === recipientsKey && recipientsNotice(recipients),
-      entry && !isSecret && !isEditable && [valueBox(entry), describeRules(rules)])
+      entry && !isSecret && !isEditable && [when && mayLeak(key, entry) ? maskedValueBox(ns, entry) : valueBox(entry), describeRules(rules)])
     if (isEditable) drawEditor()
     fill(tools, entry && [
       h('p.hint.facts', `${isSecret ? 'Secret' : typeName(entry.type)}, version ${entry.version}, changed `, ago(entry.updatedAt), ' by ', entry.updatedBy),
@@ -104,6 +104,17 @@ function valueBox({value, type}) {
   const box = h('pre.value-box', {tabindex: 0, role: 'group', 'aria-label': 'Value'}, text ? markInvisible(text, isSingleLine, isSingleLine) : '(empty)')
   const showAll = button('Show all ' + byteSize(value), () => { box.textContent = display(value); showAll.remove() })
   return [box, isFlatJSON && h('p.hint', 'Formatted for display. The stored value is a single line.'), value.length > limit && showAll]
+}
+
+/** Hides a past value that may be a password until it is clicked. */
+function maskedValueBox(ns, entry) {
+  const reveal = () => {
+    fill(box, valueBox(entry))
+    box.firstChild.focus()
+  }
+  const box = h('div.stack', h('div.row', button('•••••• Show', reveal, {'aria-label': 'Show past value'}),
+    isUnrestrictedAdmin() && button('Redact…', () => redact(ns, entry.key), {kind: 'danger'})))
+  return box
 }
 
 /** Creates the section that lists a setting's past values. */
