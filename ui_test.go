@@ -433,7 +433,10 @@ func TestConsoleTimeTravel(t *testing.T) {
 	p.waitFor(`auditReads <= 3`)
 	p.click("Later")
 	p.waitText("a 1 Changed since", "tbody")
+	n.put(t, busy, "added", "one\ntwo")
 	p.click("Restore all…")
+	p.waitText("This deletes 1 key. a 30 → 1 added deleted one two")
+	p.waitFor(`$('save').matches('.danger')`)
 	p.confirm()
 	checkValues(t, n, busy, map[string]string{"a": "1"})
 }

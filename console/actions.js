@@ -71,6 +71,7 @@ export function renameSetting(ns, key, hrefOf) {
       return to !== key && reviewBatch(ns, {
         title: ['Rename ', mono(key), ' in ', mono(ns)],
         input: {comment: `Renamed ${key} to ${to}`},
+        isDestructive: false,
         idPrefix: 'console-rename-', // earlier versions recognize a rename by it
         request: {method: 'PATCH', query: {rename: key, to}},
         onSaved: () => state.route.key === key && go(hrefOf(ns, to)),

@@ -109,7 +109,7 @@ export function diff(from, to) {
     hunks.push(isSame ? unchangedLines(hunk.map(([, line]) => line), start === 0, end === script.length) : changedLines(hunk, isSingleLine))
   }
   const lines = hunks.flat(), limit = 2000
-  return h('div.diff', lines.slice(0, limit), lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
+  return h('div.diff', !to && h('span.error', 'deleted'), lines.slice(0, limit), lines.length > limit && h('span', `⋯ ${count(lines.length - limit, 'more line')}`), retyped)
 }
 
 /** Reports whether either side of a change may be a password. */

@@ -93,7 +93,7 @@ async function reportFailure(failure, shouldUndo) {
   const {ns, revision, reason} = failure
   try {
     if (shouldUndo) {
-      const query = {undo: revision, comment: `Rolled back: ${reason}`.slice(0, 500)}
+      const query = {undo: revision, comment: `Undone automatically: ${reason}`.slice(0, 500)}
       const {body} = await send({method: 'PUT', path: configPath(ns), query}, quiet)
       if (body.changed) failure.undoneIn = body.revision
       else failure.undoError = body.notes?.join('; ') || 'the settings have been modified since'

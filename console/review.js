@@ -201,10 +201,12 @@ export async function reviewBatch(ns, plan, previous = null) {
   const isAsReviewed = signature === previous?.signature
   const retryNote = !isAsReviewed ? 'These settings changed during your review. Check the updated diff.'
     : previous.wasRetried && 'Not saved. Either this namespace is changing constantly, or a proxy strips the ETag header from responses.'
-  const effect = rows.some(({to}) => to) ? 'change' : 'be deleted'
+  const deleted = rows.filter(({to}) => !to).length, size = count(rows.length, 'setting')
+  const summary = deleted === rows.length ? `${size} will be deleted in one revision.`
+    : [`${size} will change in one revision.`, deleted > 0 && ` This deletes ${count(deleted, 'key')}.`]
   review({
-    ...plan, ns, rows, request,
-    notes: [previous && retryNote && callout('warning', retryNote), notes, h('p.muted', `${count(rows.length, 'setting')} will ${effect} in one revision.`)],
+    isDestructive: deleted > 0, ...plan, ns, rows, request,
+    notes: [previous && retryNote && callout('warning', retryNote), notes, h('p.muted', summary)],
     onConflict: () => reviewBatch(ns, plan, {signature, wasRetried: isAsReviewed}),
   })
   if (isAsReviewed && !previous.wasRetried) $('save').click()
