@@ -649,9 +649,47 @@ func TestConsoleKeyboard(t *testing.T) {
 	focused(prod + "/a/one")
 	p.press("Tab")
 	focused("Select b")
-	p.press(" ")
+	p.press(" ", "j", "x", "a")
+	focused("Promote from")
 	p.save()
-	checkValues(t, n, prod, map[string]string{"b": "news"})
+	checkValues(t, n, prod, map[string]string{"b": "news", "c": "gamma-ray"})
+	p.press("j") // resumes at the last row that had the focus
+	focused(dev + "/c")
+
+	// With unsaved changes in two namespaces, Ctrl+Enter reviews the one on screen.
+	for _, ns := range []string{prod, dev} {
+		p.visit("#/" + ns + "/b")
+		p.typeText("!", false)
+		p.press("Escape")
+		focused("b")
+	}
+	p.review()
+	p.waitText("Review 1 change to " + dev)
+	p.closeDialog()
+
+	// A menu closes when the focus leaves it, and gets the focus back from its dialog.
+	const onMore = `document.activeElement.innerText === 'More'`
+	p.click("More")
+	p.press("Tab", "Tab", "Enter")
+	p.waitReview()
+	p.closeDialog()
+	p.waitFor(onMore)
+	p.press("Enter", "Tab", "Tab", "Tab")
+	p.waitFor(`!document.querySelector('.menu[open]')`)
+
+	// The timeline keeps the focus from one step to the next.
+	p.press("[")
+	p.waitText("1 setting differs from now", "#past")
+	p.click("Earlier")
+	p.waitText("2 settings differ from now", "#past")
+	p.click("Later")
+	p.waitText("1 setting differs from now", "#past")
+	p.waitFor(`document.activeElement.id === 'later'`)
+
+	// A reader can move through the history, although it has no Undo buttons.
+	p = b.openSignedIn(n, readerKey, "#/-/history/"+dev)
+	p.press("j", "ArrowDown")
+	p.waitFor(`!!document.activeElement.closest('.change:nth-child(2)')`)
 }
 
 // TestConsoleLayout checks that nothing overflows or is squeezed into a narrow column, and that the

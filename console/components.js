@@ -73,10 +73,16 @@ export function matcher(field) {
 export const menu = (label, ...items) =>
   h('details.menu', h('summary.button', label, icon('chevron')), h('div.menu-items', items))
 
+// A menu closes when an item is chosen, and when the click or the focus goes elsewhere.
 addEventListener('click', ({target}) => {
   for (const open of document.querySelectorAll('.menu[open]')) {
-    if (!open.firstChild.contains(target)) open.open = false
+    if (open.firstChild.contains(target)) continue
+    if (open.contains(document.activeElement)) open.firstChild.focus()
+    open.open = false
   }
+})
+addEventListener('focusin', ({target}) => { // Safari focuses an ancestor of a clicked button
+  for (const open of document.querySelectorAll('.menu[open]')) open.open = open.contains(target) || target.contains(open)
 })
 
 /** Labels a form control. validate, if given, receives its trimmed text and returns {error} or {hint}. */

@@ -17,7 +17,7 @@ drawBar()
 
 function drawBar() {
   const byNamespace = Map.groupBy(listDrafts().filter(({ns}) => canWrite(ns)), ({ns}) => ns)
-  patch($('drafts'), [...byNamespace].map(([ns, edits]) => h('div.action-bar',
+  patch($('drafts'), [...byNamespace].map(([ns, edits]) => h('div.action-bar', {'data-ns': ns},
     h('span', h('b', count(edits.length, 'unsaved change')), ' in ', h('a.mono', {href: href(ns, edits[0].key)}, ns), ' ', productionBadge(ns)),
     button('Discard…', () => confirmDiscard(ns), {'aria-label': 'Discard changes in ' + ns}),
     button('Review', () => reviewDrafts(ns).catch(error => showRejection(ns, error)), {kind: 'primary', 'aria-label': 'Review changes in ' + ns}))))

@@ -10,6 +10,7 @@ const shortcuts = [
   ['Search everything, or filter this page', '/', 'f'],
   ['Next or previous row', 'j', 'k', '↓', '↑'],
   ['Open the row', 'Enter', 'e'],
+  ['Select the row, act on the selection', 'x', 'a'],
   ['New setting, compare', 'n', 'c'],
   ['Review, then save', 'Ctrl+Enter'],
   ['Close or go back', 'Esc'],

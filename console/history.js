@@ -103,8 +103,10 @@ function changeItem(change, revert, showsNamespace) {
   }, {kind: 'small quiet expander', icon: 'chevron', 'aria-expanded': 'false', 'aria-label': `${count(size, 'setting')} in ${label}`})
 
   const canUndo = !undoneIn && !revert && canWrite(namespace) && events.some(event => isConfigEvent(event) && !event.redacted?.oldValue)
+  const link = namespace ? revisionLink(namespace, revision) : h('span.revision', {tabindex: 0}, '@' + revision)
+  link.toggleAttribute('data-row', !canUndo) // where the keyboard stops in this row
   return h('article.change', {id: 'change-' + revision},
-    namespace ? revisionLink(namespace, revision) : h('span.revision', '@' + revision),
+    link,
     h('div.change-body',
       h('p.change-summary', h('b', actor),
         showsNamespace && namespace && h('a.chip', {href: href(namespace), class: isProduction(namespace) && 'production'}, namespace),

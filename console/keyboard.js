@@ -10,13 +10,23 @@ const {showHelp} = lazy('./help.js')
 const usable = selector => [...document.querySelectorAll(selector)].filter(element => element.checkVisibility() && !element.closest('[inert]'))
 const click = selector => usable(selector)[0]?.click()
 
+const rowSelector = '#main tbody tr, #main .change'
+const focusableRows = () => usable(rowSelector).filter(row => row.querySelector('[data-row]'))
+
+// The position of the last focused row. A dialog or a save can take the focus out of the table.
+let last = {page: null, index: 0}
+addEventListener('focusin', ({target}) => {
+  const row = target.closest(rowSelector)
+  if (row) last = {page: $('main').firstChild, index: focusableRows().indexOf(row)}
+})
+
 /** Moves the focus to the next (1) or previous (-1) row, staying in the same column of a matrix. */
 function moveRow(step) {
-  const rows = usable('#main tbody tr, #main .change').filter(row => row.querySelector('[data-row]'))
+  const rows = focusableRows(), start = last.page === $('main').firstChild ? Math.min(last.index, rows.length - 1) : 0
   const from = document.activeElement.closest('#main') ? document.activeElement : document.querySelector('#main td [aria-current]')
   const index = rows.findIndex(row => row.contains(from))
   const column = index < 0 ? 0 : Math.max(0, [...rows[index].querySelectorAll('[data-row]')].indexOf(from))
-  rows[index < 0 ? 0 : index + step]?.querySelectorAll('[data-row]')[column]?.focus()
+  rows[index < 0 ? Math.max(0, start) : index + step]?.querySelectorAll('[data-row]')[column]?.focus()
 }
 
 function moveColumn(target, step) {
@@ -29,8 +39,17 @@ function edit() {
   else usable('#panel [data-autofocus]')[0]?.focus()
 }
 
+/** Opens the review that belongs to what is on screen, never that of another namespace. */
+function review() {
+  const {ns} = state.route, selection = '#selection .primary'
+  const candidates = ns ? ['#review', `#drafts [data-ns="${ns}"] .primary`, selection] : ['#review', selection, '#drafts .primary']
+  candidates.flatMap(usable)[0]?.click()
+}
+
+const openTimeline = () => usable('#as-of').length || $('time-travel')?.onclick()
+
 async function enterTime() {
-  if (!usable('#as-of').length) await $('time-travel')?.onclick()
+  await openTimeline()
   $('as-of')?.focus()
   $('as-of')?.select()
 }
@@ -57,10 +76,12 @@ const singleKeys = {
   j: () => moveRow(1),
   k: () => moveRow(-1),
   e: edit,
+  x: () => document.activeElement.closest('tr')?.querySelector('[type=checkbox]')?.click(),
+  a: () => usable('#selection :is(select, button)')[0]?.focus(),
   n: () => click('#new'),
   c: () => state.route.ns && go(compareHref(state.route)),
   '@': enterTime,
-  '[': () => click('#earlier'),
+  '[': async () => { await openTimeline(); click('#earlier') },
   ']': () => click('#later'),
   y: copyLastRequest,
   '?': showHelp,
@@ -71,7 +92,7 @@ function handlerOf({key, target, ctrlKey, metaKey, altKey}) {
   const isSubmit = key === 'Enter' && (ctrlKey || metaKey)
   if ($('signin')) return null
   if ($('dialog').open && key !== 'y') return isSubmit && (() => click('#dialog [type=submit]'))
-  if (isSubmit) return () => (usable('#review')[0] ?? usable('#dock .primary')[0])?.click()
+  if (isSubmit) return review
   if (key === 'Escape') return () => escape(target)
   if (ctrlKey || metaKey || altKey) return null
 

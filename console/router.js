@@ -54,7 +54,7 @@ const scrollPositions = new Map() // by page
 
 /** Shows the view that the URL names. The old view stays, read-only, until the new one has loaded. */
 export async function navigate({force} = {}) {
-  const route = parse(location.hash), previous = state.route
+  const route = parse(location.hash), previous = state.route, focusedId = document.activeElement.id
   pending.abort()
   panel.abort()
   const {signal} = pending = new AbortController()
@@ -85,7 +85,8 @@ export async function navigate({force} = {}) {
   setBusy($('panel'), false)
   fill($('panel'))
   const opener = previous.key && [...$('main').querySelectorAll('a')].find(link => link.hash === previous.hash)
-  if (document.activeElement !== $('find')) focus(opener || $('main').querySelector('[data-autofocus]') || $('main'))
+  const stepper = ['earlier', 'later'].includes(focusedId) && $('main').querySelector(`#${focusedId}:enabled`)
+  if (document.activeElement !== $('find')) focus(opener || stepper || $('main').querySelector('[data-autofocus]') || $('main'))
 }
 
 async function openPanel(route) {
