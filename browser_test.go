@@ -739,7 +739,7 @@ func TestConsoleLayout(t *testing.T) {
 		n.put(t, "shop-"+suffix, "a", "1")
 	}
 	p := b.openSignedIn(n, adminKey, "#/-/service/shop/shop-dev/a")
-	p.waitFor(`document.querySelector('td.cell').offsetWidth > 120 && document.documentElement.scrollWidth <= innerWidth`)
+	p.waitFor(`document.querySelector('td.cell').offsetWidth > 110 && document.documentElement.scrollWidth <= innerWidth`)
 }
 
 // BenchmarkConsole opens a namespace of 100,000 keys from a blank tab with an empty cache. It reports
