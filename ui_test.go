@@ -1052,6 +1052,8 @@ func TestConsoleSecrets(t *testing.T) {
 	p.waitHash("#/" + ns)
 	importText("SMTP_PASSWORD=(sealed)\n", "false")
 	p.waitText("SMTP_PASSWORD is (sealed), the placeholder")
+	p.fill("Settings to import", "LICENCE='(sealed)' # keep\n")
+	p.waitText("LICENCE is (sealed), the placeholder")
 	p.click("Discard")
 	checkSecret("smtp/password", "hunter99")
 

@@ -149,7 +149,7 @@ export async function importView({ns}, signal) {
     const run = async ({query, ...rest}) =>
       (await send({...rest, path: configPath(target.value.trim()), query: {...query, 'dry-run': true}}, quiet)).body
     if (isFlat()) {
-      const [name] = [...parseFlat(text.value)].find(([, {value}]) => value === '(sealed)') ?? []
+      const [name] = [...parseFlat(text.value)].find(([, {value}]) => /^\(sealed\)\s*(#|$)/.test(value)) ?? []
       if (name) throw problem({detail: `${name} is (sealed), the placeholder for a hidden secret. Remove it, or enter its value`})
     } else { // only the server can parse it
       const sent = text.value, plain = request([]), result = await run(plain)
