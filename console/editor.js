@@ -82,7 +82,12 @@ export function editor({ns, key, entry, rules, prefersSecret, closeHref, signal}
   type.value = initial.type
   const secret = h('input', {
     type: 'checkbox', checked: wasSecret || (draft ? !!draft.isSecret : prefersSecret), disabled: wasSecret || key === recipientsKey,
-    onchange() { isSecretChosen = true; drawControl(); update() },
+    onchange() {
+      isSecretChosen = true
+      if (!secret.checked && !control.value) control.value = base?.value ?? ''
+      drawControl()
+      update()
+    },
   })
   const controlBox = h('div.stack'), note = h('p.hint', {role: 'status'}), rejection = h('div', {role: 'alert'})
   const format = button('Format', () => { control.value = formatJSON(control.value); update() }, {kind: 'small'})

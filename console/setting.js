@@ -36,8 +36,9 @@ export async function settingView(route, signal) {
     const isCurrent = form && form.draft === draft && (draft || form.base?.revision === entry?.revision)
     if (!isCurrent) {
       const hadFocus = editorBox.contains(document.activeElement)
-      const awaitsSecret = form && !form.draft && form.isSecret // the user may be about to paste one
-      form = editor({ns, key, entry, rules, prefersSecret: !!(secretSource || awaitsSecret), closeHref: pageHref(route), signal})
+      // Secret stays on in an empty editor, because the user may be about to paste one.
+      const prefersSecret = form ? form.isSecret && (!form.draft || !!secretSource) : !!secretSource
+      form = editor({ns, key, entry, rules, prefersSecret, closeHref: pageHref(route), signal})
       editorBox.replaceChildren(form.element)
       if (hadFocus) editorBox.querySelector('[data-autofocus]').focus({preventScroll: true})
     }
