@@ -656,16 +656,20 @@ func TestConsoleKeyboard(t *testing.T) {
 	p.press("j") // resumes at the last row that had the focus
 	focused(dev + "/c")
 
-	// With unsaved changes in two namespaces, Ctrl+Enter reviews the one on screen.
-	for _, ns := range []string{prod, dev} {
+	// With unsaved changes in several namespaces, Ctrl+Enter reviews one that is on screen.
+	n.put(t, "console-elsewhere-prod", "b", "1")
+	for _, ns := range []string{"console-elsewhere-prod", prod, dev} {
 		p.visit("#/" + ns + "/b")
 		p.typeText("!", false)
 		p.press("Escape")
 		focused("b")
 	}
-	p.review()
-	p.waitText("Review 1 change to " + dev)
-	p.closeDialog()
+	for _, page := range [][2]string{{"-/service/console-keyboard", prod}, {dev, dev}} {
+		p.visit("#/" + page[0])
+		p.review()
+		p.waitText("Review 1 change to " + page[1])
+		p.closeDialog()
+	}
 
 	// A menu closes when the focus leaves it, and gets the focus back from its dialog.
 	const onMore = `document.activeElement.innerText === 'More'`

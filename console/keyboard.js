@@ -3,6 +3,7 @@
 import {compareHref} from './tables.js'
 import {copyLastRequest} from './api.js'
 import {state, hasSingleKeyShortcuts, href, go} from './state.js'
+import {splitName} from './services.js'
 import {$, lazy} from './dom.js'
 
 const {showHelp} = lazy('./help.js')
@@ -39,11 +40,14 @@ function edit() {
   else usable('#panel [data-autofocus]')[0]?.focus()
 }
 
-/** Opens the review that belongs to what is on screen, never that of another namespace. */
+/** Opens a review. On the page of a namespace or a service, it ignores unsaved changes elsewhere. */
 function review() {
-  const {ns} = state.route, selection = '#selection .primary'
-  const candidates = ns ? ['#review', `#drafts [data-ns="${ns}"] .primary`, selection] : ['#review', selection, '#drafts .primary']
-  candidates.flatMap(usable)[0]?.click()
+  const {view, ns, args} = state.route
+  const isOnScreen = other => ns ? other === ns : view !== 'service' || splitName(other)?.service === args[0]
+  const unsaved = usable('#drafts [data-ns]').find(bar => isOnScreen(bar.dataset.ns))?.querySelector('.primary')
+  const [open] = usable('#review'), [selected] = usable('#selection .primary')
+  const target = open ?? selected ?? unsaved
+  target?.click()
 }
 
 const openTimeline = () => usable('#as-of').length || $('time-travel')?.onclick()
