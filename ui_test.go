@@ -1210,15 +1210,25 @@ func TestConsoleSaveIntegrity(t *testing.T) {
 	t.Parallel()
 	b, c := openBrowser(t), sharedCluster(t)
 	n, ns := c.nodes[0], "console-true"
-	n.patch(t, ns, `{"windows":"one\r\ntwo\r\n","mixed":"a\nb\r\nb\nc\rd\nend"}`)
+	n.patch(t, ns, `{"windows":"one\r\ntwo\r\n"}`)
 	p := b.openSignedIn(n, adminKey, "#/"+ns+"/windows")
 	p.waitFor(`$('review').disabled && drafts.size === 0`)
 	p.fill("Value", "one\nTWO\n")
 	p.save()
-	p.visit("#/" + ns + "/mixed")
-	p.fill("Value", "a\nb\nb\nc\nD\nend")
-	p.save()
-	checkValues(t, n, ns, map[string]string{"windows": "one\r\nTWO\r\n", "mixed": "a\nb\r\nb\nc\rD\nend"})
+	checkValues(t, n, ns, map[string]string{"windows": "one\r\nTWO\r\n"})
+	for i, edit := range []struct{ old, typed, want string }{
+		{"a\nb\r\nb\nc\rd\nend", "a\nb\nb\nc\nD\nend", "a\nb\r\nb\nc\rD\nend"},
+		{"h\n}\r\nm\n}\nz\n", "h\nm\n}\nz\n", "h\nm\n}\nz\n"},
+		{"a\rb\n\nc\n", "a\nB\n\nc\n", "a\rB\r\r\nc\n"},
+	} {
+		key := fmt.Sprint("mixed", i)
+		n.put(t, ns, key, edit.old)
+		p.visit("#/" + ns + "/" + key)
+		p.waitText("version 1", "#panel")
+		p.fill("Value", edit.typed)
+		p.save()
+		checkValues(t, n, ns, map[string]string{key: edit.want})
+	}
 
 	// Editing one part of a large value leaves the rest unchanged.
 	large := strings.Repeat("0123456789ü\n", 75_000)

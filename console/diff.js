@@ -64,6 +64,23 @@ export function merge(base, mine, theirs) {
   return lines.join('\n')
 }
 
+/**
+ * Gives an edited text, whose lines end in \n, the line endings of the original. Unchanged lines keep
+ * their own, and the others get that of the first line.
+ */
+export function restoreLineEndings(original, edited) {
+  if (!original.includes('\r')) return edited
+  const endings = original.match(/\r\n?|\n/g), parts = []
+  let index = 0 // of the line in the original
+  for (const [op, line] of edits(original.split(/\r\n?|\n/), edited.split('\n'))) {
+    const ending = op === ' ' && endings[index] || endings[0]
+    const wouldFuse = parts.at(-1) === '\r' && line + ending === '\n' // into one CRLF
+    if (op !== '-') parts.push(line, wouldFuse ? '\r\n' : ending)
+    if (op !== '+') index++
+  }
+  return parts.slice(0, -1).join('')
+}
+
 // formatJSON pretty-prints JSON. It changes only whitespace, so numbers keep their precision.
 export function formatJSON(text) {
   const out = []

@@ -3,8 +3,8 @@
 import {reviewDrafts, explainRejection} from './drafts.js'
 import {describeSecret} from './secrets.js'
 import {typeError, rangeError, isDecimal} from './rules.js'
-import {largeTextArea, lineEndingsOf} from './textarea.js'
-import {formatJSON} from './diff.js'
+import {largeTextArea} from './textarea.js'
+import {formatJSON, restoreLineEndings} from './diff.js'
 import {button, linkButton, toggle} from './components.js'
 import {looksLikePassword} from './password.js'
 import {on, getDraft, setDraft, listDrafts, href} from './state.js'
@@ -43,11 +43,10 @@ const numberControl = (value, {min, max}, oninput) =>
 function textControl(value, isFile, onInput) {
   const area = largeTextArea(value, onInput)
   area.field.classList.toggle('file', isFile)
-  const untouched = area.value, restoreEndings = lineEndingsOf(value) // a text area normalizes them to \n
   return {
     element: area.element,
     input: area.field,
-    get value() { return area.value === untouched ? value : restoreEndings(area.value) },
+    get value() { return restoreLineEndings(value, area.value) },
     set value(text) { area.value = text },
   }
 }

@@ -38,19 +38,6 @@ export function largeTextArea(value, oninput) {
   return {element: [field, parts], field, get value() { return whole() }, set value(text) { show(0, text) }}
 }
 
-/**
- * Returns a function that restores the line endings of original in an edited copy. Unchanged lines
- * keep their own, and the others get that of the first line.
- */
-export function lineEndingsOf(original) {
-  if (!original.includes('\r')) return text => text
-  const lines = [...original.matchAll(/([^\r\n]*)(\r\n?|\n)/gy)], usual = lines[0][2]
-  return text => {
-    const unused = Map.groupBy(lines.toReversed(), ([, line]) => line)
-    return text.replace(/([^\n]*)\n/gy, (_, line) => line + (unused.get(line)?.pop()?.[2] ?? usual))
-  }
-}
-
 const lineCount = text => text.split('\n').length
 
 // lineStart returns the start of the line that contains offset. It splits a very long line, but
