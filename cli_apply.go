@@ -352,7 +352,7 @@ func readNamespaceFile(name string) (f namespaceFile, err error) {
 		return f, fmt.Errorf("cannot derive a namespace from %s; "+
 			"name the file NAMESPACE.env, .json, .yaml, .yml, .toml or .properties", name)
 	}
-	b, err := readInputFile(name)
+	b, err := readArgumentFile(name)
 	if err != nil {
 		return f, err
 	}

@@ -173,7 +173,7 @@ func (c *importCmd) readFile(path string) (f parsedFile, err error) {
 		}
 		b, err = readInput(os.Stdin, inputName(path))
 	} else {
-		b, err = readInputFile(path)
+		b, err = readArgumentFile(path)
 	}
 	if err != nil {
 		return f, err

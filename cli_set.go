@@ -178,7 +178,7 @@ func (c *setCmd) buildEnvFile(settings []string) (text []byte, err error) {
 	total := 0
 	for _, f := range c.files {
 		key, file, _ := strings.Cut(f, "=")
-		value, err := readInputFile(file)
+		value, err := readArgumentFile(file)
 		if err != nil {
 			return nil, err
 		}

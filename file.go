@@ -178,6 +178,15 @@ func readInput(r io.Reader, source string) ([]byte, error) {
 	return b, err
 }
 
+// readArgumentFile is readInputFile for a file that the user named on the command line.
+func readArgumentFile(name string) ([]byte, error) {
+	b, err := readInputFile(name)
+	if errors.Is(err, os.ErrNotExist) {
+		err = fmt.Errorf("%w; check the path", err)
+	}
+	return b, err
+}
+
 // readInputFile is os.ReadFile limited to maxInput bytes.
 func readInputFile(name string) ([]byte, error) {
 	f, err := os.Open(name)
