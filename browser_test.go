@@ -653,6 +653,7 @@ func TestConsoleKeyboard(t *testing.T) {
 	focused("Promote from")
 	p.save()
 	checkValues(t, n, prod, map[string]string{"b": "news", "c": "gamma-ray"})
+	p.waitFor(`!document.activeElement.closest('#selection')`)
 	p.press("j") // resumes at the last row that had the focus
 	focused(dev + "/c")
 

@@ -43,7 +43,7 @@
 //   password.js   detecting values that look like passwords
 //   patterns.js   the patterns of password detection, shared with the CLI
 //   state.js      shared state, permissions and drafts
-//   services.js   naming conventions for services and environments
+//   services.js   conventions for services, environments and secrets
 //   format.js     formatting numbers, times and text
 //   dom.js        DOM helpers
 import {onKeyDown} from './keyboard.js'
