@@ -699,7 +699,7 @@ func (c *cluster) checkAndStop() {
 	}
 }
 
-// withoutKnownRace removes the reports of a benign race in hashicorp/raft 1.8.0 from a log: it
+// withoutKnownRace removes the reports of a benign race in hashicorp/raft 1.7.3 from a log: it
 // writes a follower's new address while it reads the follower's ID, which does not change.
 func withoutKnownRace(log string) string {
 	parts := strings.Split(log, "==================\n")

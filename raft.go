@@ -566,7 +566,7 @@ func (n *raftNode) pickSuccessor(statuses map[string]nodeStatus, avoid string) (
 	return best, ok
 }
 
-// isCaughtUp reports whether a node is close enough to the leader to vote or take over. Raft 1.8
+// isCaughtUp reports whether a node is close enough to the leader to vote or take over. Raft 1.7
 // rejects writes for as long as it is transferring leadership to a node that is far behind.
 func (n *raftNode) isCaughtUp(status nodeStatus) bool {
 	const maxLag = 256 // log entries

@@ -1,7 +1,7 @@
 // This file holds the network layer between nodes: the Raft transport, and below it the Raft port
 // with its handshake and mutual TLS.
 //
-// It also lists every workaround for hashicorp/raft 1.8, with what would happen without it and when
+// It also lists every workaround for hashicorp/raft 1.7, with what would happen without it and when
 // it can be removed. Issue numbers refer to hashicorp/raft.
 //
 // Safety workarounds, without which committed changes are lost or replicas diverge:
