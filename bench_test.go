@@ -917,7 +917,10 @@ func (f *fleet) simulateProgram(tb testing.TB, number int, revision uint64) {
 		}
 		wait, header := longPollWait, ""
 		if f.reportsStatus {
-			wait, header = report.pollTimeout(), "\r\nConfman-Running: "+report.header()
+			header = "\r\nConfman-Running: " + report.header()
+			if report.Until != nil { // each change of state costs a request
+				wait = min(max(time.Until(*report.Until), time.Second), longPollWait)
+			}
 		}
 		err := conn.roundTrip(fmt.Appendf(nil,
 			"GET /api/v1/config/fleet?limit=10000&wait=%v HTTP/1.1\r\nHost: bench\r\nX-API-Key: %s\r\nIf-None-Match: \"%d\"%s\r\n\r\n",

@@ -265,7 +265,7 @@ func (s *supervisor) runSidecar(ctx context.Context) error {
 	for {
 		s.publishReports()
 		select {
-		case change := <-s.changes:
+		case change := <-s.watcher.changes:
 			s.receive(change)
 		case <-s.updateTimer:
 			s.update()

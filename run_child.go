@@ -1,0 +1,234 @@
+// This file starts the child process of "confman run", passes on how it exited, and infers from its
+// standard streams whether it is a job.
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// A child is a process that the supervisor has started.
+type child struct {
+	cmd         *exec.Cmd
+	exited      chan struct{} // closed when the process has exited
+	sharesGroup bool          // it is in the supervisor's process group
+}
+
+// newCommand returns a command that inherits the standard streams and the environment, plus env.
+func newCommand(command []string, env map[string]string) *exec.Cmd {
+	file := command[0]
+	if path, ok := env["PATH"]; ok {
+		file = lookPathIn(path, file)
+	}
+	cmd := exec.Command(file, command[1:]...)
+	cmd.Args[0] = command[0]
+	if errors.Is(cmd.Err, exec.ErrDot) { // honour "." in PATH, as a shell does
+		cmd.Err = nil
+	}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Env = environWith(env)
+	return cmd
+}
+
+// environWith returns the environment of this process, plus env.
+func environWith(env map[string]string) []string {
+	environ := os.Environ()
+	for name, value := range env {
+		environ = append(environ, name+"="+value)
+	}
+	return environ
+}
+
+// lookPathIn searches the directories in path for command. It returns command if there is no match.
+func lookPathIn(path, command string) string {
+	if strings.ContainsRune(command, os.PathSeparator) {
+		return command
+	}
+	for _, dir := range filepath.SplitList(path) {
+		file := filepath.Join(dir, command)
+		if _, err := exec.LookPath(file); err == nil {
+			return file
+		}
+	}
+	return command
+}
+
+// startChild starts cmd. On a terminal the child stays in this process group, so that job control,
+// make and scripts treat both processes as one. Otherwise it gets its own group, so that a signal
+// to this group does not reach it twice.
+func startChild(cmd *exec.Cmd) (*child, error) {
+	c := &child{cmd: cmd, exited: make(chan struct{}), sharesGroup: hasTerminal()}
+	setProcAttr(cmd, !c.sharesGroup)
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	go func() {
+		cmd.Wait()
+		close(c.exited)
+	}()
+	return c, nil
+}
+
+func (c *child) pid() int { return c.cmd.Process.Pid }
+
+// exitError returns a signalError or an exitStatus, or nil if the child exited successfully.
+func (c *child) exitError() error {
+	status := c.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	if status.Signaled() {
+		return signalError(status.Signal())
+	}
+	if status.ExitStatus() != 0 {
+		return exitStatus(status.ExitStatus())
+	}
+	return nil
+}
+
+// reportStartError prints why a command could not be started, and returns the status that a shell
+// would exit with.
+func reportStartError(name string, err error) exitStatus {
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && fileExists(name):
+		warnf("cannot start %s: its interpreter or a shared library is missing", name)
+	case errors.Is(err, exec.ErrNotFound) && strings.Contains(name, " "):
+		warnf("command not found: %[1]s; to run a shell command line, use sh -c %[1]s", shellQuote(name))
+	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
+		warnf("command not found: %s; check the spelling and PATH", name)
+	case errors.Is(err, fs.ErrPermission):
+		warnf("cannot start %s: permission denied; make it executable with chmod +x", name)
+	case errors.Is(err, syscall.ENOEXEC):
+		warnf("cannot start %s: not an executable; a script needs a first line such as #!/bin/sh", name)
+	case errors.Is(err, syscall.E2BIG):
+		warnf("cannot start %s: arguments and environment are too large; move some settings to a file", name)
+	default:
+		warnf("%v", err)
+	}
+	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
+		return 127
+	}
+	return 126
+}
+
+// exitStatus is an error that makes the process exit with that status and print nothing.
+type exitStatus int
+
+func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
+
+// signalError reports that a signal terminated the child.
+type signalError syscall.Signal
+
+func (e signalError) Error() string { return fmt.Sprintf("signal %d (%v)", int(e), syscall.Signal(e)) }
+
+// reraise terminates this process with the same signal, so that scripts, make and systemd see what
+// they would see without the supervisor. PID 1 cannot die from a signal, and a core dump of the
+// supervisor would be useless, so in those cases it returns the shell's status, 128+n.
+func (e signalError) reraise(isInit bool) error {
+	sig := syscall.Signal(e)
+	if !isInit && slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGKILL}, sig) {
+		raise(sig)
+		time.Sleep(time.Second) // delivery is asynchronous, and the signal may be ignored
+	}
+	return exitStatus(128 + int(sig))
+}
+
+// A jobDetector infers from the standard streams whether the child is a job, when no flag says so.
+// A job must not be restarted: it would repeat its output, lose the input it has consumed, or
+// interrupt an interactive user. Once the child looks like a job, it stays one.
+//
+// A nil *jobDetector never detects a job.
+type jobDetector struct {
+	reason string // completes "the program ..."; empty while the child may be a service
+
+	stdinOffset  int64       // initial offset if stdin is a file, otherwise -1
+	inputArrived func() bool // set if stdin is a pipe or a socket
+}
+
+// newJobDetector must be called before the child starts.
+func newJobDetector() *jobDetector {
+	d := &jobDetector{stdinOffset: -1}
+	if stdoutIsOutputFile() {
+		d.reason = "writes to a file"
+	}
+
+	stdin, err := os.Stdin.Stat()
+	if err != nil {
+		return d
+	}
+	if stdin.Mode().IsRegular() {
+		d.stdinOffset, _ = os.Stdin.Seek(0, io.SeekCurrent)
+	}
+	// A pipe alone proves nothing: process managers and cron give services one that stays empty.
+	if stdin.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0 {
+		d.inputArrived, err = watchInput()
+		if err != nil && d.reason == "" { // running a job twice is worse than not restarting a service
+			d.reason = "has an input pipe or socket that cannot be watched"
+		}
+	}
+	return d
+}
+
+// stdoutIsOutputFile reports whether stdout is a file other than a log, as in
+// "confman run web -- pg_dump >dump". A log is opened for appending, or also receives stderr.
+func stdoutIsOutputFile() bool {
+	stdout, err := os.Stdout.Stat()
+	if err != nil || !stdout.Mode().IsRegular() || isAppendMode(os.Stdout) {
+		return false
+	}
+	stderr, err := os.Stderr.Stat()
+	return err != nil || !os.SameFile(stdout, stderr)
+}
+
+// check looks for new evidence that the child is a job.
+func (d *jobDetector) check() {
+	if d == nil || d.reason != "" {
+		return
+	}
+	if d.stdinOffset >= 0 {
+		if offset, err := os.Stdin.Seek(0, io.SeekCurrent); err == nil && offset != d.stdinOffset {
+			d.reason = "reads a file"
+		}
+	}
+	if d.inputArrived != nil && d.inputArrived() {
+		d.reason = "reads its input"
+	}
+	if childUsesTerminal() {
+		d.reason = "uses the terminal"
+	}
+}
+
+func (d *jobDetector) isJob() bool { return d != nil && d.reason != "" }
+
+// A noticeQueue prints warnings. It holds them back while the child is drawing on the terminal or
+// prompting for a password.
+type noticeQueue struct {
+	mu    sync.Mutex // protects lines
+	lines []string
+}
+
+func (q *noticeQueue) add(format string, args ...any) {
+	q.mu.Lock()
+	q.lines = append(q.lines, fmt.Sprintf(format, args...))
+	q.mu.Unlock()
+	if canPrintNotice() {
+		q.flush()
+	}
+}
+
+func (q *noticeQueue) flush() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, line := range q.lines {
+		warnf("%s", line)
+	}
+	q.lines = nil
+}

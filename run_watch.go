@@ -1,0 +1,271 @@
+// This file watches the layers of an application, tracks which settings it has, and reports its
+// status to the server. It uses neither the disk nor a child process.
+
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+)
+
+// A layerWatcher long-polls the layers of one application, and carries its status reports. Its
+// methods must be called from one goroutine, which must also receive from changes.
+type layerWatcher struct {
+	changes chan layerChange
+
+	client     *apiClient
+	namespaces references
+	id, name   string                           // as in programReport
+	warn       func(format string, args ...any) // called from other goroutines
+	polls      []*layerPoll                     // by layer
+	stop       context.CancelFunc
+	senders    sync.WaitGroup
+}
+
+// A layerChange delivers the new settings of one namespace.
+type layerChange struct {
+	index int           // into layerWatcher.namespaces
+	layer layer         // decrypted
+	done  chan struct{} // the receiver closes it once it has published the effect of the change
+}
+
+// A layerPoll is the state of the long poll of one namespace.
+type layerPoll struct {
+	ref           reference
+	reportChanged chan struct{} // has a buffer of one
+
+	mu      sync.Mutex // protects the fields below
+	report  programReport
+	client  apiClient // as of the latest poll, so it tries the same node first
+	layer   layer     // what that poll waits to differ from
+	started time.Time // when it was sent
+}
+
+// newLayerWatcher returns a watcher for the application that is listed as command@place.
+func newLayerWatcher(client *apiClient, namespaces references, command, place string, warn func(string, ...any)) *layerWatcher {
+	return &layerWatcher{
+		changes:    make(chan layerChange),
+		client:     client,
+		namespaces: namespaces,
+		id:         groupPrefix(command, namespaces) + strconv.FormatUint(rand.Uint64(), 36),
+		name:       singleLine(command, 60) + "@" + singleLine(place, 60),
+		warn:       warn,
+	}
+}
+
+// groupPrefix returns the start of the report IDs of every instance of an application.
+func groupPrefix(command string, namespaces references) string {
+	sum := sha256.Sum256([]byte(command + "\x00" + namespaces.String()))
+	return fmt.Sprintf("%x-", sum[:6])
+}
+
+// start watches for changes to the initial settings until ctx ends. See publish for reports.
+func (w *layerWatcher) start(ctx context.Context, initial layers, reports []programReport) {
+	ctx, w.stop = context.WithCancel(ctx)
+	for i, ref := range w.namespaces {
+		p := &layerPoll{ref: ref, reportChanged: make(chan struct{}, 1), client: *w.client, layer: initial[i]}
+		p.report = w.complete(reports[i], programReport{})
+		w.polls = append(w.polls, p)
+		if !ref.isPast() {
+			go w.watch(ctx, *w.client, i, p) // each poll fails over independently
+			w.senders.Go(func() { p.sendChangedReports(ctx) })
+		}
+	}
+}
+
+// publish sets the status, which has one report per layer. It fills in ID, Name and Since, and
+// sends the reports that have changed without waiting for the next long poll.
+func (w *layerWatcher) publish(reports []programReport) {
+	for i, p := range w.polls {
+		p.mu.Lock()
+		before, after := p.report, w.complete(reports[i], p.report)
+		p.report = after
+		p.mu.Unlock()
+		if before.header() != after.header() {
+			select {
+			case p.reportChanged <- struct{}{}:
+			default:
+			}
+		}
+	}
+}
+
+// complete fills in the fields of a report that do not depend on the settings.
+func (w *layerWatcher) complete(report, previous programReport) programReport {
+	report.ID, report.Name, report.Since = w.id, w.name, previous.Since
+	report.Reason = singleLine(report.Reason, 200)
+	if report.State != previous.State {
+		report.Since = time.Now().UTC().Truncate(time.Second)
+	}
+	return report
+}
+
+// finish stops watching, and delivers the last reports before it returns.
+func (w *layerWatcher) finish(reports []programReport) {
+	w.stop() // a later poll would replace the report
+	w.senders.Wait()
+	w.publish(reports)
+	ctx, cancel := context.WithTimeout(context.Background(), failoverTimeout)
+	defer cancel()
+	for _, p := range w.polls {
+		if !p.ref.isPast() {
+			p.sendReport(ctx)
+		}
+	}
+}
+
+// watch long-polls one namespace until ctx ends, and sends its changes to w.changes. Each poll
+// carries the current status report.
+func (w *layerWatcher) watch(ctx context.Context, client apiClient, index int, p *layerPoll) {
+	ref, last := p.ref, p.layer // only this goroutine changes p.layer
+	reconnect := retryPolicy{
+		pause:      time.Second,
+		retryable:  func(error) bool { return ctx.Err() == nil },
+		warn:       func(err error) { w.warn("%s: %v; keeping the current settings", ref, err) },
+		warnOnEach: true,
+	}
+	for {
+		pause := time.After(time.Second) // poll at most once a second
+		p.mu.Lock()
+		p.client, p.layer, p.started = client, last, time.Now()
+		report := p.report
+		p.mu.Unlock()
+		next, err := client.pollLayer(ctx, ref, last, report, longPollWait)
+		if err != nil { // not reported, because Ctrl-Z may have suspended this process
+			time.Sleep(time.Second)
+			reconnect.do(ctx, func() error {
+				// The server may have been replaced, so the old ETag means nothing.
+				next, err = client.fetchLayer(ctx, ref, linearizable)
+				return err
+			})
+		}
+		if err != nil {
+			return // ctx has ended
+		}
+		if next.ETag != last.ETag || !maps.Equal(next.Entries, last.Entries) {
+			last = next
+			for _, note := range last.notes {
+				w.warn("%s", note)
+			}
+			p.mu.Lock()
+			p.layer = last // or the next report would fetch the settings again
+			p.mu.Unlock()
+			done := make(chan struct{})
+			select {
+			case w.changes <- layerChange{index, last.decrypt(), done}:
+				<-done // the next poll must report the effect of this change
+			case <-ctx.Done():
+				return
+			}
+		}
+		<-pause
+	}
+}
+
+// sendChangedReports sends each new report until ctx ends. If that fails, the next long poll
+// carries it.
+func (p *layerPoll) sendChangedReports(ctx context.Context) {
+	var repeat <-chan time.Time
+	for {
+		select {
+		case <-p.reportChanged:
+			p.mu.Lock()
+			if time.Since(p.started) < time.Second { // that poll's older report may arrive after this one
+				repeat = time.After(time.Second)
+			}
+			p.mu.Unlock()
+		case <-repeat:
+		case <-ctx.Done():
+			return
+		}
+		p.sendReport(ctx)
+	}
+}
+
+// sendReport delivers the current report in a poll that returns immediately.
+func (p *layerPoll) sendReport(ctx context.Context) {
+	p.mu.Lock()
+	client, layer, report := p.client, p.layer, p.report
+	p.mu.Unlock()
+	client.pollLayer(ctx, p.ref, layer, report, time.Millisecond)
+}
+
+// singleLine replaces control characters, which the server rejects, and truncates text to n bytes.
+func singleLine(text string, n int) string {
+	return truncate(strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text), n)
+}
+
+// settingsState tracks which settings the child has, had and should have.
+type settingsState struct {
+	latest    layers   // as on the server
+	attempted layers   // the newest that were tried, even if they were rolled back
+	current   layers   // what the child runs with
+	fallbacks []layers // earlier settings, oldest first; set only during probation
+	failures  []string // by layer, why the latest settings were rejected; nil if they were not
+}
+
+// advance switches to the latest settings and keeps the current ones as a fallback.
+func (s *settingsState) advance() {
+	const maxFallbacks = 10 // a child whose settings change constantly never leaves probation
+	s.fallbacks = append(s.fallbacks[max(0, len(s.fallbacks)-maxFallbacks):], s.current)
+	s.markCurrent()
+}
+
+// markCurrent records that the child has the latest settings.
+func (s *settingsState) markCurrent() {
+	s.current, s.attempted, s.failures = slices.Clone(s.latest), slices.Clone(s.latest), nil
+}
+
+// rollBack switches to the most recent fallback.
+func (s *settingsState) rollBack() {
+	last := len(s.fallbacks) - 1
+	s.current, s.fallbacks = s.fallbacks[last], s.fallbacks[:last]
+}
+
+// lastGood returns the newest settings that are not on probation. A failed report names these,
+// because a rollout takes the revision in it as a success.
+func (s *settingsState) lastGood() layers {
+	if len(s.fallbacks) > 0 {
+		return s.fallbacks[0]
+	}
+	return s.current
+}
+
+// fail records that the latest settings were rejected. Only the layers that changed get a reason,
+// because every reader of a namespace sees its reports.
+func (s *settingsState) fail(reason func(index int) string) {
+	s.failures = make([]string, len(s.latest))
+	for i := range s.latest {
+		if !s.latest[i : i+1].sameOutput(s.current[i : i+1]) {
+			s.failures[i] = reason(i)
+		}
+	}
+}
+
+// reports returns one report per layer, for an application with the given State, Until and Reason.
+// The reason for stateFailed is the one that was passed to fail.
+func (s *settingsState) reports(status programReport) (reports []programReport) {
+	for i := range s.latest {
+		report := status
+		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
+		if report.State == stateFailed {
+			report.Revision, report.Reason = s.lastGood()[i].revision(), s.failures[i]
+		}
+		reports = append(reports, report)
+	}
+	return reports
+}
