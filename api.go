@@ -451,6 +451,147 @@ const namespaceSyntax = "use up to 128 letters, digits, dots, hyphens and unders
 // validNamespace reports whether ns matches [A-Za-z0-9][A-Za-z0-9._-]{0,127}.
 func validNamespace(ns string) bool { return isID(ns, 128) && !strings.ContainsAny(ns[:1], "._-") }
 
+// An event is one change in the audit log. It is identical on every node. Fields that do not apply
+// to an action are empty, 0 or null, never omitted.
+type event struct {
+	ID            string  `json:"id"` // see eventID.String
+	Revision      uint64  `json:"revision"`
+	Timestamp     string  `json:"timestamp"`
+	Action        string  `json:"action"`
+	Actor         string  `json:"actor"` // the principal, never the API key
+	Namespace     string  `json:"namespace"`
+	Key           string  `json:"key"`
+	Type          string  `json:"type"`
+	Version       uint64  `json:"version"` // for a delete, the version that was deleted
+	OldValue      *string `json:"oldValue"`
+	NewValue      *string `json:"newValue"`
+	Comment       string  `json:"comment"` // the client's reason for the change
+	CorrelationID string  `json:"correlationId"`
+	Source        string  `json:"source"` // the client's IP address
+
+	Redacted redactionMark `json:"redacted,omitzero"` // omitted unless a value was redacted
+
+	// Hash is the SHA-256 of the previous event's hash in lowercase hex (64 zeros for the first
+	// event), a newline, and this event's JSON without the hash field.
+	Hash string `json:"hash,omitzero"`
+}
+
+// responseExtras are the optional fields of a page or of the response to a write.
+type responseExtras struct {
+	Notes    []string `json:"notes,omitzero"`    // warnings and hints for the user
+	Left     []string `json:"left,omitzero"`     // keys that an undo skipped because they changed since
+	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
+	Searched *int     `json:"searched,omitzero"` // number of entries that a search scanned
+
+	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
+	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
+}
+
+// A grant is a role in a set of namespaces.
+type grant struct {
+	Role       string   `json:"role"`
+	Namespaces patterns `json:"namespaces"` // null means all
+}
+
+// A keyPolicy defines what an API key may do. Requests, responses, audit events and the store all
+// use this form.
+type keyPolicy struct {
+	Role       string   `json:"role"`
+	Principal  string   `json:"principal"`
+	Namespaces patterns `json:"namespaces"` // null means all
+	NotAfter   *string  `json:"notAfter"`   // null means never expires
+
+	Reads patterns `json:"reads,omitzero"` // additional namespaces that the key may read
+
+	// A key with an Issuer has no secret. It applies to that issuer's JWTs that match all Claims.
+	Issuer string         `json:"issuer,omitzero"`
+	Claims requiredClaims `json:"claims,omitzero"`
+}
+
+// A keyInfo is an API key as listAPIKeys returns it.
+type keyInfo struct {
+	Name string `json:"name"`
+	keyPolicy
+	Source   string  `json:"source"`   // "cluster" or "file"
+	LastUsed *string `json:"lastUsed"` // on this node since startup; null if unused
+
+	// MatchedKeys names the keys whose permissions an SSO user inherits. Other keys omit it.
+	MatchedKeys []string `json:"through,omitzero"`
+}
+
+// A clusterStatus is the response of GET /api/v1/cluster.
+type clusterStatus struct {
+	LeaderID string    `json:"leaderId"` // empty if unknown
+	Term     uint64    `json:"term"`
+	Revision uint64    `json:"revision"`
+	Nodes    []nodeRow `json:"nodes"` // sorted by ID
+}
+
+// A nodeRow describes a node in a clusterStatus.
+type nodeRow struct {
+	ID            string `json:"id"`
+	Address       string `json:"address"`
+	APIPort       int    `json:"apiPort"`
+	RaftPort      int    `json:"raftPort"`
+	Role          string `json:"role"` // as in /health/ready, or unreachable
+	Voter         bool   `json:"voter"`
+	Revision      uint64 `json:"revision"`
+	Hash          string `json:"hash"`
+	StalenessMs   int64  `json:"stalenessMs"`
+	LastContactMs int64  `json:"lastContactMs"` // since the last contact with a leader; 0 on the leader, -1 if unknown
+	Version       string `json:"version"`
+	DiskFreeBytes int64  `json:"diskFreeBytes"`
+
+	// Problems is empty for a healthy node. It is nil from older servers and between peers.
+	Problems []string `json:"problems,omitzero"`
+}
+
+// A readiness is the response of /health/ready.
+type readiness struct {
+	Status      string `json:"status"` // ready or not-ready
+	Node        string `json:"node"`
+	Role        string `json:"role"`     // leader, follower, candidate or nonvoter
+	Leader      string `json:"leader"`   // base URL of the leader's API; empty if unknown
+	LeaderID    string `json:"leaderId"` // empty if unknown
+	Term        uint64 `json:"term"`
+	Revision    uint64 `json:"revision"`
+	Hash        string `json:"hash"` // hash of the newest event, or 64 zeros
+	StalenessMs int64  `json:"stalenessMs"`
+	Transport   string `json:"transport"`       // between nodes: tls or plaintext
+	Reason      string `json:"reason,omitzero"` // why the node is not ready
+}
+
+// A redactResponse describes what a redaction removed, or with ?dry-run would remove.
+type redactResponse struct {
+	Revision  uint64   `json:"revision"`
+	Events    int      `json:"events"`    // number of events redacted
+	Reverts   int      `json:"reverts"`   // number of pending reverts that lost a value
+	Remaining uint64   `json:"remaining"` // number of events that need another request
+	Notes     []string `json:"notes,omitzero"`
+}
+
+// A programReport is the status of a supervised program with respect to one namespace. The API
+// returns the same fields.
+type programReport struct {
+	ID       string     `json:"id"` // unique per invocation of "confman run"
+	Name     string     `json:"name"`
+	State    string     `json:"state"`
+	Revision uint64     `json:"revision"` // what the program runs with; if failed, the last good one
+	Seen     uint64     `json:"seen"`     // the latest revision that State takes into account
+	Since    time.Time  `json:"since"`    // when the program entered State
+	Until    *time.Time `json:"until"`    // expected end of stateWaiting or stateStarting
+	Reason   string     `json:"reason"`   // explains stateFailed
+}
+
+// Values of programReport.State.
+const (
+	stateRunning   = "running"    // passed probation, or is unaffected by the change
+	stateStarting  = "starting"   // restarting or on probation
+	stateWaiting   = "waiting"    // waiting for the splay or the restart lock
+	stateFailed    = "failed"     // crashed or cannot use the change; runs with its previous settings, if at all
+	stateNextStart = "next-start" // a job or shell, which gets the change at its next start
+)
+
 // An issuedKey is the response to a request that creates, changes or rotates an API key.
 type issuedKey struct {
 	Name string `json:"name"`

@@ -43,21 +43,6 @@ type apiKey struct {
 	superseded bool // represents an entry of Old; see versions
 }
 
-// A keyPolicy defines what an API key may do. Requests, responses, audit events and the store all
-// use this form.
-type keyPolicy struct {
-	Role       string   `json:"role"`
-	Principal  string   `json:"principal"`
-	Namespaces patterns `json:"namespaces"` // null means all
-	NotAfter   *string  `json:"notAfter"`   // null means never expires
-
-	Reads patterns `json:"reads,omitzero"` // additional namespaces that the key may read
-
-	// A key with an Issuer has no secret. It applies to that issuer's JWTs that match all Claims.
-	Issuer string         `json:"issuer,omitzero"`
-	Claims requiredClaims `json:"claims,omitzero"`
-}
-
 // An expiringKey is an additional secret that an API key accepts for a limited time.
 type expiringKey struct {
 	Digest string    `json:"digest"`
@@ -496,17 +481,6 @@ func (a *authenticator) listAPIKeys(c *request) error {
 	return pg.send(c)
 }
 
-// A keyInfo is an API key as listAPIKeys returns it.
-type keyInfo struct {
-	Name string `json:"name"`
-	keyPolicy
-	Source   string  `json:"source"`   // "cluster" or "file"
-	LastUsed *string `json:"lastUsed"` // on this node since startup; null if unused
-
-	// MatchedKeys names the keys whose permissions an SSO user inherits. Other keys omit it.
-	MatchedKeys []string `json:"through,omitzero"`
-}
-
 // list describes each key once, however many secrets it has. The map keys are pagination cursors
 // and sort in listing order.
 func (ring *keyRing) list() map[string]keyInfo {
@@ -716,9 +690,9 @@ func (a *authenticator) updateKey(c *request, name string, update func(old *apiK
 			return nil, nil, err
 		}
 	}
-	cmd := &command{Op: "key", KeyName: name, NewKey: key}
+	cmd := &command{Op: opKey, KeyName: name, NewKey: key}
 	if key != nil && !key.fitsFormat1() {
-		cmd.Op = "grant"
+		cmd.Op = opGrant
 	}
 	res, err := c.s.propose(c, cmd)
 	return key, res, err

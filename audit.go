@@ -22,31 +22,6 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// An event is one change in the audit log. It is identical on every node. Fields that do not apply
-// to an action are empty, 0 or null, never omitted.
-type event struct {
-	ID            string  `json:"id"` // see eventID.String
-	Revision      uint64  `json:"revision"`
-	Timestamp     string  `json:"timestamp"`
-	Action        string  `json:"action"`
-	Actor         string  `json:"actor"` // the principal, never the API key
-	Namespace     string  `json:"namespace"`
-	Key           string  `json:"key"`
-	Type          string  `json:"type"`
-	Version       uint64  `json:"version"` // for a delete, the version that was deleted
-	OldValue      *string `json:"oldValue"`
-	NewValue      *string `json:"newValue"`
-	Comment       string  `json:"comment"` // the client's reason for the change
-	CorrelationID string  `json:"correlationId"`
-	Source        string  `json:"source"` // the client's IP address
-
-	Redacted redactionMark `json:"redacted,omitzero"` // omitted unless a value was redacted
-
-	// Hash is the SHA-256 of the previous event's hash in lowercase hex (64 zeros for the first
-	// event), a newline, and this event's JSON without the hash field.
-	Hash string `json:"hash,omitzero"`
-}
-
 // The JSON of a stored event ends with hashPrefix, 64 hex digits and hashSuffix.
 const (
 	hashPrefix = `,"hash":"`
@@ -797,7 +772,7 @@ func (n *raftNode) trimOnce() (trimmed bool, err error) {
 	if err != nil || t == nil {
 		return false, err
 	}
-	if _, err := n.proposeInternal(&command{Op: "trim", Trim: t}); err != nil {
+	if _, err := n.proposeInternal(&command{Op: opTrim, Trim: t}); err != nil {
 		return false, err
 	}
 	n.log.Info("audit log trimmed", "through", t.Through)
@@ -850,6 +825,7 @@ func (v *view) nextTrim(keep uint64, cutoff int64) *trimRequest {
 // applyTrim applies a trim. It does nothing if the trim was computed for a different state of the
 // audit log.
 func (b *batch) applyTrim(c *command) *result {
+	abortUnlessValid(c, c.Trim != nil)
 	after, through := c.Trim.After, c.Trim.Through
 	if after != b.state.Trimmed.Rev || through <= after || through > b.state.Revision {
 		return &result{rev: b.state.Revision}

@@ -404,7 +404,7 @@ func TestStoreModel(t *testing.T) {
 		if ok := m.apply(c); ok != (res.err == nil) || ok && res.rev != m.rev {
 			t.Fatalf("step %d, %s: got %+v, want revision %d, rejected %t", step, c.Op, res, m.rev, !ok)
 		} else if ok {
-			applied[c.Op]++
+			applied[string(c.Op)]++
 		}
 		if err := ts.st.view(func(v *view) error { return m.check(v, r) }); err != nil {
 			t.Fatalf("step %d, %s: %v", step, c.Op, err)

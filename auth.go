@@ -381,12 +381,6 @@ func (k caller) maxWait() time.Duration {
 	return min(left, jwksRefreshInterval) // the signing key may be revoked
 }
 
-// A grant is a role in a set of namespaces.
-type grant struct {
-	Role       string   `json:"role"`
-	Namespaces patterns `json:"namespaces"` // null means all
-}
-
 // String returns a description such as "admin of web,team-*".
 func (g grant) String() string {
 	return g.Role + " of " + cmp.Or(strings.Join(g.Namespaces, ","), "all")

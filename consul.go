@@ -509,7 +509,7 @@ func consulPut(c *request) error {
 		return err
 	}
 
-	_, err = c.s.propose(c, &command{Op: "set", NS: c.ns, Changes: []change{set}, If: consulCondition(c)})
+	_, err = c.s.propose(c, &command{Op: opSet, NS: c.ns, Changes: []change{set}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
 		return c.sendJSON(http.StatusOK, false)
 	}
@@ -537,7 +537,7 @@ func consulDelete(c *request) error {
 	if err := checkConsulName(c); err != nil {
 		return err
 	}
-	_, err := c.s.propose(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
+	_, err := c.s.propose(c, &command{Op: opDelete, NS: c.ns, Changes: []change{{Key: c.key}}, If: consulCondition(c)})
 	if errors.Is(err, errPrecondition) {
 		return c.sendJSON(http.StatusOK, asProblem(err).current == nil) // true if already deleted
 	}

@@ -20,6 +20,7 @@ import (
 	"hash/crc32"
 	"io"
 	"log/slog"
+	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -33,10 +34,9 @@ import (
 //
 // The effect of an existing command is frozen: what it writes, what it rejects, and the text of its
 // events. Old and new nodes apply the same log during a rolling upgrade, and a node may be
-// downgraded with its data directory. New behavior needs a new op, or a new field that existing
-// commands omit. An older node exits when it meets either, so it must be proposed only when a
-// client uses the feature and no reachable node is older; see opFormats. When adding one, also
-// review server.propose, which decides whether a command needs disk space, and command.size.
+// downgraded with its data directory. New behavior needs a new op, which is one row in ops. An
+// older node exits when it meets an unknown op or field, and only ops are gated by format. A new
+// field, here or in a nested type, must therefore be omitted by every op that has been released.
 //
 // The leader decides everything that does not follow from the log, such as the time and the actor,
 // and puts it in the command. Apply reads nothing else, so all nodes reach the same state.
@@ -45,7 +45,7 @@ import (
 // array, and crc is its big-endian CRC-32C. The commands are applied in order, and each gets its
 // own revision.
 type command struct {
-	Op      string       `json:"op"` // see batch.applyCommand
+	Op      opName       `json:"op"`
 	NS      string       `json:"ns,omitzero"`
 	Changes []change     `json:"changes,omitzero"` // set, delete, patch: sorted by key, no duplicates
 	Meta    nsMeta       `json:"meta,omitzero"`    // describe
@@ -78,12 +78,63 @@ type command struct {
 	Deadline int64 `json:"until"`
 }
 
-// opFormats lists the ops that some releases do not know, each with the store format that
-// introduced it. The leader proposes one only if the other nodes support it; see checkOpSupported.
-// Applying it raises state.db to that format, so that an older binary refuses to start instead of
-// skipping data. From then on the leader no longer checks, so a release that adds an op must give
-// it a new format.
-var opFormats = map[string]uint32{"grant": 2, "login": 2, "redact": 3}
+// An opName identifies what a command does. The names are stored in the Raft log.
+type opName string
+
+const (
+	opSet      opName = "set"
+	opDelete   opName = "delete"
+	opPatch    opName = "patch"
+	opDescribe opName = "describe"
+	opDrop     opName = "drop"
+	opRevert   opName = "revert"
+	opKeep     opName = "keep"
+	opKey      opName = "key"
+	opGrant    opName = "grant"
+	opLogin    opName = "login"
+	opTrim     opName = "trim"
+	opRedact   opName = "redact"
+	opNote     opName = "note"
+	opBegin    opName = "begin"
+)
+
+// ops describes every op.
+var ops = map[opName]struct {
+	// format is the store format that introduced the op. The leader proposes an op of a later format
+	// than the store's only if the other nodes support it; see checkOpSupported. Applying it raises
+	// state.db to that format, so that an older binary refuses to start instead of skipping data. From
+	// then on the leader no longer checks, so a release that adds an op must give it a new format.
+	format uint32
+	apply  func(*batch, *command) *result
+	// grows is true if the op needs more disk space than a delete, even without new values in Changes.
+	grows bool
+}{
+	opSet:      {format: 1, apply: (*batch).applyChanges},
+	opDelete:   {format: 1, apply: (*batch).applyChanges},
+	opPatch:    {format: 1, apply: (*batch).applyChanges},
+	opDescribe: {format: 1, apply: (*batch).applyDescribe, grows: true},
+	opDrop:     {format: 1, apply: (*batch).applyDrop},
+	opRevert:   {format: 1, apply: (*batch).applyRevert},
+	opKeep:     {format: 1, apply: (*batch).applyKeep},
+	opKey:      {format: 1, apply: (*batch).applyAPIKey},
+	opTrim:     {format: 1, apply: (*batch).applyTrim},
+	opNote:     {format: 1, apply: (*batch).applyNote},
+	opBegin:    {format: 1, apply: (*batch).applyBegin},
+	// These differ from opKey only in that older binaries cannot interpret their API keys.
+	opGrant:  {format: 2, apply: (*batch).applyAPIKey},
+	opLogin:  {format: 2, apply: (*batch).applyAPIKey},
+	opRedact: {format: 3, apply: (*batch).applyRedact},
+}
+
+// gatedOps returns the ops that some releases do not know, sorted by name.
+func gatedOps() []opName {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(ops)), func(op opName) bool { return ops[op].format == 1 })
+}
+
+// grows reports whether c needs more free disk space than a delete.
+func (c *command) grows() bool {
+	return ops[c.Op].grows || slices.ContainsFunc(c.Changes, func(ch change) bool { return ch.Value != nil })
+}
 
 // An auditNote records something outside the replicated state, such as a membership change, in the
 // audit log.
@@ -260,34 +311,23 @@ func (b *batch) applyLogEntry(l *raft.Log) []*result {
 // applyCommand applies one command. A rejection is decided before anything is written and is
 // reported in the result. A failed write or an unknown op aborts the transaction.
 func (b *batch) applyCommand(c *command) *result {
-	if format, ok := opFormats[c.Op]; ok && format > b.format() {
-		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(format))) // has no checksum
+	op, ok := ops[c.Op]
+	abortUnlessValid(c, ok)
+	if op.format > 1 && op.format > b.format() {
+		abortOn(b.tx.Bucket(bucketMeta).Put(keyFormat, encodeFormat(op.format))) // has no checksum
 	}
-	switch {
-	case c.Op == "set" || c.Op == "delete" || c.Op == "patch":
-		return b.applyChanges(c)
-	case c.Op == "describe":
-		return b.applyDescribe(c)
-	case c.Op == "drop":
-		return b.applyDrop(c)
-	case c.Op == "revert":
-		return b.applyRevert(c)
-	case c.Op == "keep":
-		return b.applyKeep(c)
-	case c.Op == "key" || c.Op == "grant" || c.Op == "login":
-		// grant and login are separate ops because older binaries cannot interpret their API keys.
-		return b.applyAPIKey(c)
-	case c.Op == "trim" && c.Trim != nil:
-		return b.applyTrim(c)
-	case c.Op == "redact" && c.Redact != nil:
-		return b.applyRedact(c)
-	case c.Op == "note" && c.Note != nil:
-		return b.applyNote(c)
-	case c.Op == "begin": // a no-op that tells a new leader when it has applied all earlier entries
-		return &result{rev: b.state.Revision}
-	}
-	panic(txError{fmt.Errorf("%w: op %q", errBadLogEntry, c.Op)})
+	return op.apply(b, c)
 }
+
+// abortUnlessValid aborts the transaction if this binary cannot interpret c.
+func abortUnlessValid(c *command, valid bool) {
+	if !valid {
+		abortOn(fmt.Errorf("%w: op %q", errBadLogEntry, c.Op))
+	}
+}
+
+// applyBegin is a no-op that tells a new leader when it has applied all earlier entries.
+func (b *batch) applyBegin(*command) *result { return &result{rev: b.state.Revision} }
 
 // applyChanges applies set, delete and patch. All changes take effect in one revision, or none do.
 func (b *batch) applyChanges(c *command) *result {
@@ -331,7 +371,7 @@ func (b *batch) applyChanges(c *command) *result {
 			res.declassified = append(res.declassified, w.Key)
 		}
 		body := b.setEntry(c, n, w)
-		if c.Op == "set" {
+		if c.Op == opSet {
 			res.body = body
 		}
 	}
@@ -341,7 +381,7 @@ func (b *batch) applyChanges(c *command) *result {
 // noopResult returns the result of a command whose keys already have the requested values.
 func (b *batch) noopResult(c *command, n *namespace, p writePlan) *result {
 	res := &result{rev: b.state.Revision}
-	if c.Op == "set" {
+	if c.Op == opSet {
 		res.etag = p.first.old.rev
 		res.body = bytes.Clone(p.first.old.json)
 	} else if n.exists() {
@@ -429,14 +469,14 @@ func (v *view) plan(c *command, n *namespace) writePlan {
 	if c.If.isSet() {
 		// The condition applies to the namespace for a patch, and to the key otherwise.
 		var current *currentState
-		if c.Op == "patch" {
+		if c.Op == opPatch {
 			current = v.currentNamespace(n)
 		} else if old := p.first.oldEntry; p.first.old != nil {
 			current = &currentState{old.Revision, old.UpdatedBy, old.UpdatedAt}
 		}
 		p.err = c.If.check(current)
 	}
-	if p.err == nil && c.Op == "delete" && p.first.old == nil {
+	if p.err == nil && c.Op == opDelete && p.first.old == nil {
 		p.err = n.notFoundError(c.NS, p.first.Key)
 	}
 	return p
@@ -471,7 +511,7 @@ func (v *view) dryRun(c *command) (*result, error) {
 func (v *view) dryRunResult(c *command, n *namespace, p writePlan) *result {
 	state := v.appliedState()
 	res := &result{rev: state.Revision, dryRun: true}
-	if c.Op == "patch" && n.exists() {
+	if c.Op == opPatch && n.exists() {
 		res.etag = n.Revision
 	}
 	for _, w := range p.writes {
@@ -560,6 +600,7 @@ func (b *batch) applyAPIKey(c *command) *result {
 
 // applyNote writes the event for an auditNote.
 func (b *batch) applyNote(c *command) *result {
+	abortUnlessValid(c, c.Note != nil)
 	b.beginRevision(c)
 	ev := event{Action: c.Note.Action, Key: c.Note.Subject, Type: "json", OldValue: c.Note.Old, NewValue: c.Note.New}
 	b.addEvent(c, nil, ev)

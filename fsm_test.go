@@ -154,7 +154,7 @@ func (g *commandGen) command() *command {
 	case 16, 17:
 		c.Op = "drop"
 	case 18:
-		c.Op, c.Revert = g.pick("revert", "keep"), g.pendingRevert()
+		c.Op, c.Revert = opName(g.pick("revert", "keep")), g.pendingRevert()
 	case 19:
 		c.Op, c.NS, c.KeyName = "key", "", g.pick("ci", "cd")
 		if g.IntN(2) == 0 {
@@ -474,7 +474,29 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// TestStateFormat checks that the state file has format 1 until one of opFormats is applied, and
+// TestOpFormats checks that released ops keep their format, and that no op has been added to a
+// released format, whose nodes the leader would not ask.
+func TestOpFormats(t *testing.T) {
+	t.Parallel()
+	byFormat := map[uint32][]opName{}
+	for _, op := range slices.Sorted(maps.Keys(ops)) {
+		byFormat[ops[op].format] = append(byFormat[ops[op].format], op)
+	}
+	for format, want := range map[uint32]string{
+		1: "[begin delete describe drop keep key note patch revert set trim]",
+		2: "[grant login]",
+		3: "[redact]",
+	} {
+		if got := fmt.Sprint(byFormat[format]); got != want {
+			t.Errorf("format %d: got ops %s, want %s", format, got, want)
+		}
+	}
+	if formats := slices.Sorted(maps.Keys(byFormat)); formats[0] != 1 || slices.Max(formats) != storeFormat {
+		t.Errorf("ops have the formats %v, want 1 to storeFormat, which is %d", formats, storeFormat)
+	}
+}
+
+// TestStateFormat checks that the state file has format 1 until one of gatedOps is applied, and
 // that an op never lowers it.
 func TestStateFormat(t *testing.T) {
 	t.Parallel()

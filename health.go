@@ -30,21 +30,6 @@ func serveHealth(c *request) error {
 // serveReady is the readiness check.
 func (s *server) serveReady(c *request) error { return s.checkReadiness().send(c) }
 
-// A readiness is the response of /health/ready.
-type readiness struct {
-	Status      string `json:"status"` // ready or not-ready
-	Node        string `json:"node"`
-	Role        string `json:"role"`     // leader, follower, candidate or nonvoter
-	Leader      string `json:"leader"`   // base URL of the leader's API; empty if unknown
-	LeaderID    string `json:"leaderId"` // empty if unknown
-	Term        uint64 `json:"term"`
-	Revision    uint64 `json:"revision"`
-	Hash        string `json:"hash"` // hash of the newest event, or 64 zeros
-	StalenessMs int64  `json:"stalenessMs"`
-	Transport   string `json:"transport"`       // between nodes: tls or plaintext
-	Reason      string `json:"reason,omitzero"` // why the node is not ready
-}
-
 // send responds with 200 if the node is ready, and with 503 otherwise.
 func (r readiness) send(c *request) error {
 	if r.Reason == "" {

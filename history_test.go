@@ -78,7 +78,7 @@ func randomChanges(r *rand.Rand, ns string) *command {
 	}
 	slices.SortFunc(c.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
 	if len(c.Changes) == 1 {
-		c.Op = map[bool]string{true: "delete", false: "set"}[c.Changes[0].Value == nil]
+		c.Op = map[bool]opName{true: opDelete, false: opSet}[c.Changes[0].Value == nil]
 	}
 	return c
 }
@@ -465,7 +465,7 @@ func TestRevertIndex(t *testing.T) {
 			c.Op, c.RevertsAt = "patch", 1
 			c.Changes = append(c.Changes, g.change("c", true))
 		case kind < 17:
-			c = &command{Op: g.pick("revert", "revert", "keep"), Revert: g.pendingRevert()}
+			c = &command{Op: opName(g.pick("revert", "revert", "keep")), Revert: g.pendingRevert()}
 		case kind == 17:
 			c = &command{Op: "redact", NS: "app", Redact: &redactRequest{"c", 100, 1 << 20}}
 		}

@@ -1,21 +1,16 @@
-// This file holds the handlers for keys and namespaces, and the leader's write path. With ?raw or
-// ?map, a namespace is read and written as one file: NAME=VALUE lines, a JSON object, or the output
-// of "consul kv export". Every write goes through propose. One that depends on the current state
-// goes through readModifyWrite first.
+// This file holds the handlers for keys and namespaces. With ?raw or ?map, a namespace is read and
+// written as one file: NAME=VALUE lines, a JSON object, or the output of "consul kv export".
 
 package main
 
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"iter"
 	"maps"
-	"math"
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
@@ -104,7 +99,7 @@ func (s *server) putEntry(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.writeKeys(c, &command{Op: "set", NS: c.ns, Changes: []change{ch}, If: cond})
+	return s.writeKeys(c, &command{Op: opSet, NS: c.ns, Changes: []change{ch}, If: cond})
 }
 
 // parseEntryBody converts the body to a change. The body is a JSON document, or with ?raw the bare
@@ -146,7 +141,7 @@ func (s *server) deleteEntry(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.writeKeys(c, &command{Op: "delete", NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
+	return s.writeKeys(c, &command{Op: opDelete, NS: c.ns, Changes: []change{{Key: c.key}}, If: cond})
 }
 
 // listEntries lists the entries of a namespace, or those under ?prefix, in byte order of their
@@ -198,7 +193,7 @@ func (s *server) patchEntries(c *request) error {
 	if err != nil {
 		return err
 	}
-	return s.writeKeys(c, &command{Op: "patch", NS: c.ns, Changes: changes, If: cond})
+	return s.writeKeys(c, &command{Op: opPatch, NS: c.ns, Changes: changes, If: cond})
 }
 
 // renameKey renames the key ?rename to ?to, keeping its value and type.
@@ -324,6 +319,14 @@ func (v *view) listedNamespaceJSON(n *namespace) []byte {
 	return slices.Concat(bytes.TrimSuffix(n.apiJSON(), []byte("}")), []byte(`,"rulesFor":`), marshalInTx(targets), []byte("}"))
 }
 
+// valueOrEmpty returns the value of a key, or "" if the key does not exist.
+func (v *view) valueOrEmpty(ns, key string) string {
+	if e := v.entry(ns, key); e != nil {
+		return e.Value
+	}
+	return ""
+}
+
 // getNamespace returns a namespace's metadata, with its revision as the ETag.
 func (s *server) getNamespace(c *request) error {
 	var n *namespace
@@ -357,7 +360,7 @@ func (s *server) putNamespace(c *request) error {
 	if size := len(meta.Description) + len(meta.Owner); size > maxMetaBytes {
 		return errTooLarge.errorf("description and owner total %d bytes, over the limit of %d", size, maxMetaBytes)
 	}
-	res, err := s.propose(c, &command{Op: "describe", NS: c.ns, Meta: meta, If: cond})
+	res, err := s.propose(c, &command{Op: opDescribe, NS: c.ns, Meta: meta, If: cond})
 	if err != nil {
 		return err
 	}
@@ -371,7 +374,7 @@ func (s *server) deleteNamespace(c *request) error {
 	if err != nil {
 		return err
 	}
-	if _, err := s.propose(c, &command{Op: "drop", NS: c.ns, If: cond}); err != nil {
+	if _, err := s.propose(c, &command{Op: opDrop, NS: c.ns, If: cond}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)
@@ -550,14 +553,6 @@ func (c *request) parseRawFile() (importFile, error) {
 	return f.withType(c.query.Get("type"))
 }
 
-// addTemporary reports values that a write leaves to their pending reverts.
-func (e *responseExtras) addTemporary(values []temporaryValue) {
-	e.Temporary = values
-	for _, t := range values {
-		e.Notes = append(e.Notes, t.note())
-	}
-}
-
 // settingChanges converts the settings in f to changes. The variable name of an existing key refers
 // to that key; any other name is used as the key verbatim. The notes name the keys that lose their
 // type.
@@ -622,241 +617,4 @@ func pruneChanges(keys iter.Seq[string], changes []change) (deletes []change) {
 		}
 	}
 	return deletes
-}
-
-// temporaryValues returns the keys that changes would set to their current value while a revert is
-// pending for them. Such a write is a no-op, so the revert still happens.
-func (v *view) temporaryValues(ns string, changes []change) (values []temporaryValue) {
-	for _, ch := range changes {
-		r := v.record(bucketEntries, entryKey(ns, ch.Key))
-		if r == nil || ch.Value == nil {
-			continue
-		}
-		pending := v.revert(r.rev)
-		if !pending.covers(ch.Key) {
-			continue
-		}
-		e := r.entry()
-		if e.Value == *ch.Value && e.Type == ch.Type {
-			values = append(values, temporaryValue{ch.Key, pending.revision, formatTime(pending.due)})
-		}
-	}
-	return values
-}
-
-// writeKeys proposes a set, delete or patch command and responds with the result.
-func (s *server) writeKeys(c *request, cmd *command) error {
-	res, err := s.propose(c, cmd)
-	if err != nil {
-		return err
-	}
-	return c.sendWriteResult(cmd.Op, res, responseExtras{})
-}
-
-// propose adds the caller and the query parameters to cmd, and proposes it. It rejects a write that
-// is too large, does not fit on the disks, violates a rule, or whose API key has been revoked.
-func (s *server) propose(c *request, cmd *command) (*result, error) {
-	if len(cmd.Changes) > maxChanges {
-		return nil, errWriteTooLarge
-	}
-	if cmd.Changes != nil {
-		cmd.MaxBytes = maxChangedBytes
-		slices.SortFunc(cmd.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
-	}
-	cmd.Actor = c.caller.principal
-	cmd.Source = c.clientAddr()
-	cmd.CorrelationID = c.id
-	cmd.Comment = c.query.Get("comment")
-	if c.query.Has("revert") {
-		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseAPIDuration(c.query.Get("revert"))*int64(time.Second)
-	}
-
-	// Other commands store little, so they need only as much free space as a delete.
-	grows := cmd.Op == "describe" || slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil })
-	if !s.node.members.quorumHasSpace(grows) {
-		return nil, errNoSpace.errorf("disk nearly full on the leader or on too many followers; " +
-			"free some space or enlarge the volumes (deletes may still succeed)")
-	}
-	if err := c.reauthorize(); err != nil { // the API key may have been revoked in the meantime
-		return nil, err
-	}
-	if c.query.Has("dry-run") {
-		return s.dryRun(c, cmd)
-	}
-	notes, err := s.checkRules(c, cmd)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.checkTemporarySecrets(c, cmd); err != nil {
-		return nil, err
-	}
-	res, err := s.node.propose(cmd, c.deadline())
-	if res != nil {
-		c.setRevision(max(res.rev, s.store.applied().Revision))
-	}
-	if err == nil && res.changed > 0 {
-		res.notes = append(notes, s.ruleNotes(cmd.NS)...)
-	}
-	return res, err
-}
-
-// dryRun returns what cmd would change, without appending to the Raft log. The result is
-// linearizable, even if another node has just become the leader.
-func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
-	if time.Now().After(c.deadline()) { // ends the retry loop in readModifyWrite
-		return nil, errRequestExpired
-	}
-	if err := s.awaitReadIndex(c, noBarrier); err != nil {
-		return nil, err
-	}
-	notes, err := s.checkRules(c, cmd)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.checkTemporarySecrets(c, cmd); err != nil {
-		return nil, err
-	}
-	cmd.Time = s.node.clock.now().UnixNano()
-	err = s.store.view(func(v *view) error {
-		res, err = v.dryRun(cmd)
-		return err
-	})
-	c.setRevision(s.store.applied().Revision)
-	if err != nil {
-		return nil, err
-	}
-	res.notes = notes
-	return res, nil
-}
-
-// updateKeys runs a readModifyWrite and responds with the result. plan returns the changes and any
-// additional response fields.
-func (s *server) updateKeys(c *request, plan func(*view) ([]change, responseExtras, error)) error {
-	var extras responseExtras
-	res, err := s.readModifyWrite(c, func(v *view) (changes []change, err error) {
-		changes, extras, err = plan(v)
-		return changes, err
-	})
-	if err != nil {
-		return err
-	}
-	return c.sendWriteResult("patch", res, extras)
-}
-
-// readModifyWrite applies the changes that plan derives from the current state, using optimistic
-// concurrency control. The client's condition is evaluated in the view that plan sees. The command
-// only requires that the namespace has not changed since, and is retried until the deadline if it
-// has.
-//
-// No concurrent write is lost, and a copy of another namespace is a consistent snapshot. However,
-// continuous writes to the namespace can starve the request.
-func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error)) (*result, error) {
-	cond, err := parseCondition(c.r)
-	if err != nil {
-		return nil, err
-	}
-	// Catch up first, so that a request is never rejected because of stale state.
-	if err := s.awaitReadIndex(c, noBarrier); err != nil {
-		return nil, err
-	}
-	attempt := func() (res *result, retry bool, err error) {
-		s.redacting.RLock()
-		defer s.redacting.RUnlock()
-		cmd := &command{Op: "patch", NS: c.ns}
-		err = s.store.view(func(v *view) (err error) {
-			cmd.If, err = v.pinNamespace(c.ns, cond)
-			if err != nil {
-				return err
-			}
-			cmd.Changes, err = plan(v)
-			return err
-		})
-		if err != nil {
-			return nil, false, err
-		}
-		res, err = s.propose(c, cmd)
-		return res, errors.Is(err, errPrecondition), err
-	}
-	for {
-		if res, retry, err := attempt(); !retry {
-			return res, err
-		}
-	}
-}
-
-// pinNamespace checks cond against the view, and returns a condition that holds only while the
-// namespace is unchanged.
-func (v *view) pinNamespace(ns string, cond condition) (condition, error) {
-	n := v.namespace(ns)
-	err := cond.check(v.currentNamespace(n))
-	if !n.exists() {
-		return condition{None: &etagList{Any: true}}, err
-	}
-	return condition{Match: &etagList{Revisions: []uint64{n.Revision}}}, err
-}
-
-// sendWriteResult responds with what a set, delete or patch changed, or with ?dry-run would change.
-func (c *request) sendWriteResult(op string, res *result, extras responseExtras) error {
-	if res.etag != 0 && op != "delete" {
-		c.setETag(res.etag)
-	}
-	extras.Notes = slices.Concat(c.notes, extras.Notes, res.notes)
-	if res.dryRun {
-		return c.sendDiff(res.diff, extras)
-	}
-	if res.revertsAt != 0 {
-		c.w.Header()["Confman-Reverts-At"] = []string{formatTime(res.revertsAt)}
-	}
-
-	if res.declassified != nil {
-		extras.Notes = append(extras.Notes, truncate(strings.Join(res.declassified, ", "), 500)+
-			" is no longer encrypted, so any reader can see it; use ?seal to keep a value secret")
-	}
-	switch op {
-	case "set":
-		body := res.body
-		if extras.Notes != nil {
-			notes, _ := json.Marshal(extras.Notes, replaceInvalidUTF8) // cannot fail
-			body = slices.Concat(bytes.TrimSuffix(body, []byte("}")), []byte(`,"notes":`), notes, []byte("}"))
-		}
-		return c.sendJSON(res.putStatus(), body)
-	case "delete":
-		return c.sendNoContent(http.StatusNoContent)
-	}
-	return c.sendJSON(http.StatusOK, struct {
-		Revision uint64 `json:"revision"`
-		Changed  int    `json:"changed"`
-		responseExtras
-	}{res.rev, res.changed, extras})
-}
-
-// sendDiff responds with the result of a dry run, as a single page.
-func (c *request) sendDiff(diff []difference, extras responseExtras) error {
-	p := &page{limit: maxChanges, maxBytes: math.MaxInt, plain: c.wantsText(), extras: extras}
-	for _, d := range diff {
-		if _, err := d.addTo(p); err != nil {
-			return err
-		}
-	}
-	return p.send(c)
-}
-
-// addTo adds d to a page. It returns false if the page is full.
-func (d difference) addTo(p *page) (bool, error) {
-	if p.plain {
-		return p.add(d.Key, []byte(strings.TrimSuffix(d.text(), "\n"))), nil
-	}
-	item, err := json.Marshal(d)
-	if err != nil {
-		return false, err
-	}
-	return p.add(d.Key, item), nil
-}
-
-// putStatus returns 201 if the write created the resource, and 200 otherwise.
-func (r *result) putStatus() int {
-	if r.created {
-		return http.StatusCreated
-	}
-	return http.StatusOK
 }

@@ -185,33 +185,6 @@ func (ms *membership) lag() map[string]int64 {
 	return lag
 }
 
-// A clusterStatus is the response of GET /api/v1/cluster.
-type clusterStatus struct {
-	LeaderID string    `json:"leaderId"` // empty if unknown
-	Term     uint64    `json:"term"`
-	Revision uint64    `json:"revision"`
-	Nodes    []nodeRow `json:"nodes"` // sorted by ID
-}
-
-// A nodeRow describes a node in a clusterStatus.
-type nodeRow struct {
-	ID            string `json:"id"`
-	Address       string `json:"address"`
-	APIPort       int    `json:"apiPort"`
-	RaftPort      int    `json:"raftPort"`
-	Role          string `json:"role"` // as in /health/ready, or unreachable
-	Voter         bool   `json:"voter"`
-	Revision      uint64 `json:"revision"`
-	Hash          string `json:"hash"`
-	StalenessMs   int64  `json:"stalenessMs"`
-	LastContactMs int64  `json:"lastContactMs"` // since the last contact with a leader; 0 on the leader, -1 if unknown
-	Version       string `json:"version"`
-	DiskFreeBytes int64  `json:"diskFreeBytes"`
-
-	// Problems is empty for a healthy node. It is nil from older servers and between peers.
-	Problems []string `json:"problems,omitzero"`
-}
-
 func (r nodeRow) isReachable() bool { return r.Role != "unreachable" }
 
 // evidentProblems returns the problems that follow from the row's other fields. It is never nil.
@@ -287,7 +260,7 @@ func (ms *membership) updateAddress(current, reported member) error {
 
 // nodeAddCommand returns the command that records m in the audit log. old is nil for a new member.
 func nodeAddCommand(old *string, m member) *command {
-	return &command{Op: "note", Note: &auditNote{Action: "node.add", Subject: m.Id, Old: old, New: m.auditValue()}}
+	return &command{Op: opNote, Note: &auditNote{Action: "node.add", Subject: m.Id, Old: old, New: m.auditValue()}}
 }
 
 // monitorLeader runs until the node stops, and looks for the leader whenever contact is lost. It
@@ -495,7 +468,7 @@ func (ms *membership) handleJoin(ctx context.Context, q url.Values) (any, error)
 
 	// An earlier demotion of the caller may still be uncommitted. Committing this command commits
 	// that, too.
-	_, err = ms.node.proposeInternal(&command{Op: "begin"})
+	_, err = ms.node.proposeInternal(&command{Op: opBegin})
 	return ms.node.store.applied().index, err
 }
 
@@ -740,7 +713,7 @@ func (s *server) deleteNode(c *request) error {
 	}
 
 	removed := &auditNote{Action: "node.remove", Subject: id, Old: m.auditValue()}
-	if _, err := s.propose(c, &command{Op: "note", Note: removed}); err != nil {
+	if _, err := s.propose(c, &command{Op: opNote, Note: removed}); err != nil {
 		return err
 	}
 	if err := n.members.change(raft.RemoveServer, m); err != nil {
@@ -805,7 +778,7 @@ func (s *server) transferLeadershipTo(ctx context.Context, c *request, next memb
 
 	leaderValue := func(id string) *string { return new(fmt.Sprintf(`{"leader":%q}`, id)) }
 	moved := &auditNote{Action: "leader.move", Subject: next.Id, Old: leaderValue(n.id), New: leaderValue(next.Id)}
-	if _, err := s.propose(c, &command{Op: "note", Note: moved}); err != nil {
+	if _, err := s.propose(c, &command{Op: opNote, Note: moved}); err != nil {
 		return err
 	}
 	err = n.transferLeadership(next)

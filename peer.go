@@ -12,7 +12,6 @@ import (
 	"io"
 	"iter"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -119,7 +118,7 @@ type nodeStatus struct {
 	Leader   string `json:"leader"`  // the leader's address, if known
 	Behind   bool   `json:"behind"`  // see raftNode.catchingUp
 
-	Knows []string `json:"knows"` // the ops in opFormats that it supports
+	Knows []opName `json:"knows"` // see gatedOps
 }
 
 // A peerClient queries other nodes and keeps track of where they can be reached.
@@ -341,7 +340,7 @@ func (n *raftNode) localStatus(caller string, identity, revision uint64) (nodeSt
 		Applied:  applied.index,
 		Full:     !n.disk.hasSpace(true),
 		Stuck:    !n.disk.hasSpace(false),
-		Knows:    slices.Sorted(maps.Keys(opFormats)),
+		Knows:    gatedOps(),
 	}
 	status.Behind = status.Holds != holdsNothing && n.catchingUp()
 	if leader, ok := n.members.get(n.leaderID()); ok {

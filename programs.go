@@ -23,28 +23,6 @@ import (
 	"github.com/go-json-experiment/json"
 )
 
-// A programReport is the status of a supervised program with respect to one namespace. The API
-// returns the same fields.
-type programReport struct {
-	ID       string     `json:"id"` // unique per invocation of "confman run"
-	Name     string     `json:"name"`
-	State    string     `json:"state"`
-	Revision uint64     `json:"revision"` // what the program runs with; if failed, the last good one
-	Seen     uint64     `json:"seen"`     // the latest revision that State takes into account
-	Since    time.Time  `json:"since"`    // when the program entered State
-	Until    *time.Time `json:"until"`    // expected end of stateWaiting or stateStarting
-	Reason   string     `json:"reason"`   // explains stateFailed
-}
-
-// Values of programReport.State.
-const (
-	stateRunning   = "running"    // passed probation, or is unaffected by the change
-	stateStarting  = "starting"   // restarting or on probation
-	stateWaiting   = "waiting"    // waiting for the splay or the restart lock
-	stateFailed    = "failed"     // crashed or cannot use the change; runs with its previous settings, if at all
-	stateNextStart = "next-start" // a job or shell, which gets the change at its next start
-)
-
 var programStates = []string{stateRunning, stateStarting, stateWaiting, stateFailed, stateNextStart}
 
 const (

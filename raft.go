@@ -358,9 +358,9 @@ func outcomeUnknown(reason string, cause error) error {
 //
 // Every member must respond, except for the ops of format 2: a login must work while a node is
 // down. If that node is old, it exits with instructions when it reaches the entry.
-func (n *raftNode) checkOpSupported(op string) error {
-	need, ok := opFormats[op]
-	if !ok {
+func (n *raftNode) checkOpSupported(op opName) error {
+	need := ops[op].format
+	if need <= 1 {
 		return nil
 	}
 	format, err := inView(n.store, (*view).format)
@@ -495,8 +495,8 @@ func (n *raftNode) watchLeadership() error {
 		}
 		n.leaderTerm.Store(0)
 		for term := r.CurrentTerm(); n.isLeaderInTerm(term); {
-			// "begin" is a barrier: once it is applied, so is everything earlier leaders committed.
-			_, err := n.proposeInternal(&command{Op: "begin"})
+			// opBegin is a barrier: once it is applied, so is everything earlier leaders committed.
+			_, err := n.proposeInternal(&command{Op: opBegin})
 			if err == nil && n.isLeaderInTerm(term) {
 				n.leaderTerm.Store(term)
 				n.log.Info("became leader", "term", term, "revision", n.store.applied().Revision)

@@ -451,17 +451,6 @@ func (p *page) send(c *request) error {
 	return c.sendJSON(http.StatusOK, append(b, fields...))
 }
 
-// responseExtras are the optional fields of a page or of the response to a write.
-type responseExtras struct {
-	Notes    []string `json:"notes,omitzero"`    // warnings and hints for the user
-	Left     []string `json:"left,omitzero"`     // keys that an undo skipped because they changed since
-	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
-	Searched *int     `json:"searched,omitzero"` // number of entries that a search scanned
-
-	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
-	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
-}
-
 // A cursor marks where the next page of a list starts. Clients see it as the base64url encoding of
 //
 //	format[1] kind[1] time[8] name[]

@@ -143,7 +143,7 @@ func (ri *readIndex) barrierRevision() (uint64, error) {
 	if !ri.node.isLeader() {
 		return 0, errNotCurrentLeader
 	}
-	_, err := ri.node.proposeInternal(&command{Op: "begin"})
+	_, err := ri.node.proposeInternal(&command{Op: opBegin})
 	return ri.node.store.applied().Revision, err
 }
 

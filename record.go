@@ -24,7 +24,7 @@ import (
 // bytes mean no event. crc is the CRC-32C of the key and the rest of the value.
 //
 //	bucket      key         value
-//	meta        "format"    version[4]: 1, or the highest of opFormats that has been applied
+//	meta        "format"    version[4]: 1, or the highest format of the ops that have been applied
 //	meta        "applied"   crc[4] index[8] of the last Raft entry applied to this file
 //	meta        "position"  crc[4] appliedState[], JSON
 //	entries     ns 00 key   crc[4] rev[8] version[8] history entry[], JSON

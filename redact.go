@@ -58,15 +58,6 @@ func redactedDigest(prev [32]byte, eventJSON []byte) string {
 	return fmt.Sprintf("%x", hashEvent(prev, eventJSON))
 }
 
-// A redactResponse describes what a redaction removed, or with ?dry-run would remove.
-type redactResponse struct {
-	Revision  uint64   `json:"revision"`
-	Events    int      `json:"events"`    // number of events redacted
-	Reverts   int      `json:"reverts"`   // number of pending reverts that lost a value
-	Remaining uint64   `json:"remaining"` // number of events that need another request
-	Notes     []string `json:"notes,omitzero"`
-}
-
 func (r *redactResponse) isEmpty() bool { return r.Events == 0 && r.Reverts == 0 }
 
 // A redactionPlan is what one redact command would write.
@@ -192,6 +183,7 @@ func sameValueNote(key string) string {
 
 // applyRedact applies one batch of a redaction.
 func (b *batch) applyRedact(c *command) *result {
+	abortUnlessValid(c, c.Redact != nil)
 	n := b.namespace(c.NS)
 	p, err := b.planRedaction(c.NS, n, c.Redact)
 	if err != nil {
@@ -245,7 +237,7 @@ func (s *server) findRedactions(c *request, fresh freshness) (list redactionList
 		if list.byKey == nil {
 			from = revisionEnd(v.appliedState().Revision)
 			list.through = from
-			if v.format() < opFormats["redact"] || v.namespace(c.ns) == nil {
+			if v.format() < ops[opRedact].format || v.namespace(c.ns) == nil {
 				return false, nil
 			}
 			list.byKey = map[string][]eventID{}
@@ -394,13 +386,13 @@ func (s *server) redactKey(c *request) error {
 	case preview.isEmpty(): // proposing it would raise the store format for nothing
 		return c.sendJSON(http.StatusOK, preview)
 	case c.query.Has("dry-run"):
-		if err := s.node.checkOpSupported("redact"); err != nil {
+		if err := s.node.checkOpSupported(opRedact); err != nil {
 			return err
 		}
 		return c.sendJSON(http.StatusOK, preview)
 	}
 	s.redacting.Lock()
-	res, err := s.propose(c, &command{Op: "redact", NS: c.ns, Redact: req})
+	res, err := s.propose(c, &command{Op: opRedact, NS: c.ns, Redact: req})
 	s.redacting.Unlock()
 	if err != nil {
 		return err

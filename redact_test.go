@@ -74,7 +74,7 @@ func TestRedactModel(t *testing.T) {
 			}
 			ts.apply(c)
 		case n < 16:
-			ts.apply(&command{Op: g.pick("revert", "revert", "keep"), NS: "app", Revert: g.pendingRevert()})
+			ts.apply(&command{Op: opName(g.pick("revert", "revert", "keep")), NS: "app", Revert: g.pendingRevert()})
 		default:
 			var cmds []*command
 			if state := ts.st.applied(); n == 16 { // in the same transaction

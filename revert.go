@@ -192,7 +192,7 @@ func (b *batch) applyRevert(c *command) *result {
 	b.deleteRevert(r)
 
 	rollback := &command{
-		Op:            "patch",
+		Op:            opPatch,
 		NS:            r.Namespace,
 		Actor:         c.Actor,
 		CorrelationID: c.CorrelationID,
@@ -314,7 +314,7 @@ func (n *raftNode) revertLoop() error {
 			n.log.Debug("cannot read pending reverts", "error", err)
 		}
 		for _, rev := range due {
-			if _, err := n.proposeInternal(&command{Op: "revert", Revert: rev}); err != nil {
+			if _, err := n.proposeInternal(&command{Op: opRevert, Revert: rev}); err != nil {
 				n.log.Debug("revert failed, will retry", "revision", rev, "error", err)
 				break
 			}
@@ -368,8 +368,36 @@ func (s *server) cancelRevert(c *request) error {
 	if err := checkUntagged(c.r, true); err != nil {
 		return err
 	}
-	if _, err := s.propose(c, &command{Op: "keep", NS: ns, Revert: rev}); err != nil {
+	if _, err := s.propose(c, &command{Op: opKeep, NS: ns, Revert: rev}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)
+}
+
+// temporaryValues returns the keys that changes would set to their current value while a revert is
+// pending for them. Such a write is a no-op, so the revert still happens.
+func (v *view) temporaryValues(ns string, changes []change) (values []temporaryValue) {
+	for _, ch := range changes {
+		r := v.record(bucketEntries, entryKey(ns, ch.Key))
+		if r == nil || ch.Value == nil {
+			continue
+		}
+		pending := v.revert(r.rev)
+		if !pending.covers(ch.Key) {
+			continue
+		}
+		e := r.entry()
+		if e.Value == *ch.Value && e.Type == ch.Type {
+			values = append(values, temporaryValue{ch.Key, pending.revision, formatTime(pending.due)})
+		}
+	}
+	return values
+}
+
+// addTemporary reports values that a write leaves to their pending reverts.
+func (e *responseExtras) addTemporary(values []temporaryValue) {
+	e.Temporary = values
+	for _, t := range values {
+		e.Notes = append(e.Notes, t.note())
+	}
 }

@@ -190,7 +190,7 @@ func (a *authenticator) storeLogin(c *request, login loginResult, digest string)
 	if err != nil {
 		return err
 	}
-	_, err = c.s.propose(c, &command{Op: "login", KeyName: login.Name, NewKey: next})
+	_, err = c.s.propose(c, &command{Op: opLogin, KeyName: login.Name, NewKey: next})
 	return err
 }
 
@@ -222,7 +222,7 @@ func (a *authenticator) refuseLogin(c *request, login loginResult) error {
 	if login.isFor(user) {
 		user.User.Matched = nil
 		c.query = url.Values{"comment": {"refused at sign-in with " + login.Issuer}}
-		if _, err := c.s.propose(c, &command{Op: "login", KeyName: user.Name, NewKey: user}); err != nil {
+		if _, err := c.s.propose(c, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
 			return err
 		}
 	}
@@ -311,7 +311,7 @@ func (a *authenticator) signOut(c *request) error {
 	}
 	user.setSessions(slices.DeleteFunc(user.Old, isOwn), time.Now())
 	c.query = url.Values{"comment": {signOutComment}}
-	if _, err := c.s.propose(c, &command{Op: "login", KeyName: user.Name, NewKey: user}); err != nil {
+	if _, err := c.s.propose(c, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
 		return err
 	}
 	return c.sendNoContent(http.StatusNoContent)

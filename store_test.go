@@ -112,7 +112,7 @@ func TestStateFileLayout(t *testing.T) {
 	}
 	for name, v := range reflect.ValueOf(all).Fields() {
 		if v.IsZero() {
-			t.Errorf("command.%s is zero; give it a value in this test", name.Name)
+			t.Errorf("command.%s is zero; give it a value here, and set it only in ops of a new format", name.Name)
 		}
 	}
 	data, err := encodeCommands([]*command{&all})
