@@ -54,18 +54,41 @@ func formatOfPath(path string) (f fileFormat, ok bool) {
 	return f, err == nil
 }
 
-// Limits on a rendered document, which is built in memory and can be far larger than its values.
+// maxFileValues limits the values in a file, counting the items of arrays. A parser needs up to 350
+// bytes for each, so the limit is checked before it runs. It admits any array that fits in a value
+// of the default maximum size.
+const maxFileValues = 550_000
+
+// A renderLimit limits a rendered document, which is built in memory and can be far larger than its
+// values.
+type renderLimit struct{ nodes, bytes int }
+
 const (
 	maxDocumentBytes = 64 << 20
 	maxDocumentNodes = 1_000_000
 )
 
 var (
-	errNoKeys           = errBadRequest.errorf("the file has no keys; nothing was changed")
-	errTooManyKeys      = errTooLarge.errorf("the file has more than %d keys; split it", maxChanges)
+	errNoKeys        = errBadRequest.errorf("the file has no keys; nothing was changed")
+	errTooManyKeys   = errTooLarge.errorf("the file has more than %d keys; split it", maxChanges)
+	errTooManyValues = errTooLarge.errorf(`the file has more than %d values, counting array items; split it, `+
+		`or store it whole with "confman set -f"`, maxFileValues)
 	errDocumentTooLarge = errTooLarge.errorf("the document exceeds the limit of %d values or %d bytes; split it",
 		maxDocumentNodes, maxDocumentBytes)
 )
+
+// countBytes returns how many bytes of text are among chars. Applied to the punctuation of a format,
+// it bounds the number of values without parsing.
+func countBytes[T string | []byte](text T, chars string) (n int) {
+	var counts [256]int
+	for i := range len(text) {
+		counts[text[i]]++
+	}
+	for _, c := range []byte(chars) {
+		n += counts[c]
+	}
+	return n
+}
 
 // noBreakSpace looks like a space in text copied from a web page, but no format treats it as one.
 const noBreakSpace = "\u00a0"
@@ -171,7 +194,12 @@ func decodeText(b []byte, latin1 bool, notes *diagnostics) (string, error) {
 		return text, nil
 	}
 
-	line := 1 + slices.IndexFunc(strings.Split(text, "\n"), func(s string) bool { return !utf8.ValidString(s) })
+	line := 0
+	for s := range strings.Lines(text) {
+		if line++; !utf8.ValidString(s) {
+			break
+		}
+	}
 	if !latin1 || isUTF8 {
 		return "", errInvalidValue.errorf("line %d: %s", line, msgInvalidUTF8)
 	}
@@ -311,11 +339,16 @@ func findParentValue(values map[string]typedValue) (parent, child string) {
 
 // renderDocument returns values as a file in any format but env, sorted by key.
 func renderDocument(f fileFormat, values map[string]typedValue) ([]byte, error) {
-	root, err := buildDocument(values)
+	return renderLimit{maxDocumentNodes, maxDocumentBytes}.render(f, values)
+}
+
+// render is renderDocument within the limit.
+func (limit renderLimit) render(f fileFormat, values map[string]typedValue) ([]byte, error) {
+	root, err := buildDocument(values, limit.nodes)
 	if err != nil {
 		return nil, err
 	}
-	w := &docWriter{}
+	w := &docWriter{limit: limit.bytes}
 	switch f {
 	case formatJSON:
 		w.writeJSON(root, "")
@@ -336,13 +369,13 @@ func renderDocument(f fileFormat, values map[string]typedValue) ([]byte, error) 
 }
 
 // buildDocument is the inverse of flattenDocument.
-func buildDocument(values map[string]typedValue) (docNode, error) {
+func buildDocument(values map[string]typedValue, maxNodes int) (docNode, error) {
 	if parent, child := findParentValue(values); parent != "" {
 		return docNode{}, errConflict.quotef("%s is both a value and the parent of %s; delete or rename one of them",
 			truncate(parent, 100), truncate(child, 200))
 	}
 	root := docNode{kind: kindObject}
-	reader := jsonReader{stored: true}
+	reader := jsonReader{stored: true, room: maxNodes}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		names := strings.Split(key, "/")
 		leaf, err := reader.valueNode(values[key], len(names))
@@ -358,13 +391,13 @@ func buildDocument(values map[string]typedValue) (docNode, error) {
 		for _, name := range names {
 			if len(n.children) == 0 || n.children[len(n.children)-1].name != name {
 				n.children = append(n.children, docNode{name: name, kind: kindObject})
-				reader.nodes++
+				reader.room--
 			}
 			n = &n.children[len(n.children)-1]
 		}
 		leaf.name = n.name
 		*n = leaf
-		if reader.nodes > maxDocumentNodes {
+		if reader.room < 0 {
 			return root, errDocumentTooLarge
 		}
 	}
@@ -373,13 +406,14 @@ func buildDocument(values map[string]typedValue) (docNode, error) {
 
 // A docWriter accumulates a rendered document. After the first error, it ignores writes.
 type docWriter struct {
-	b   []byte
-	err error
+	b     []byte
+	limit int
+	err   error
 }
 
 func (w *docWriter) write(parts ...string) {
 	for _, part := range parts {
-		if len(w.b)+len(part) > maxDocumentBytes {
+		if len(w.b)+len(part) > w.limit {
 			w.fail(errDocumentTooLarge)
 		}
 		if w.err == nil {

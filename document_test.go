@@ -372,6 +372,27 @@ func TestDocumentLimits(t *testing.T) {
 	}
 }
 
+// TestTooManyValues checks that a file is refused before it is parsed: the syntax error at its start
+// is never found.
+func TestTooManyValues(t *testing.T) {
+	t.Parallel()
+	many := func(item string) string { return strings.Repeat(item, maxFileValues+1) }
+	for _, tc := range [][2]string{
+		{"json", `{a:[` + many("1,")}, {"yaml", "@: [" + many("1,")}, {"yaml", "@:\n" + many("-\n")},
+		{"yaml", "@:\n" + many("#\n\n")}, {"toml", "=[" + many("1,")}, {"toml", "=" + many("a.")},
+	} {
+		_, _, err := parseDocument(fileFormat(tc[0]), []byte(tc[1]), 0)
+		checkDocumentError(t, tc[1], err, "more than 550000 values")
+	}
+	_, _, err := parseDocument(formatYAML, []byte("%TAG ! "+strings.Repeat("x", 1000)+"\n---\na: 1"), 0)
+	checkDocumentError(t, "a long tag prefix", err, "tag prefix")
+
+	wide := `a json {"` + strings.Repeat("n", 150_000) + `":[` + strings.Repeat("1,", 75_000) + "1]}"
+	if _, err := dotnetEnv(typedValues(wide)); err == nil || !strings.Contains(err.Error(), "exceeds the system limit") {
+		t.Errorf("variables with 11 GB of names: got %v", err)
+	}
+}
+
 func TestRenderDocument(t *testing.T) {
 	t.Parallel()
 	values := typedValues("db/pool number 1.10", "db/url = a: é", "db.x bool true", "day datetime 2026-01-31", "on = no",
@@ -492,7 +513,7 @@ func TestRenderDocumentErrors(t *testing.T) {
 		checkDocumentError(t, tc.values[0], err, tc.phrase)
 	}
 
-	w := docWriter{b: make([]byte, maxDocumentBytes-1)}
+	w := docWriter{limit: 1}
 	if w.write("ab"); !errors.Is(w.err, errTooLarge) {
 		t.Errorf("writing past the limit: got %v", w.err)
 	}
@@ -578,8 +599,8 @@ func sameDocument(a, b map[string]typedValue) bool {
 		slices.SortStableFunc(n.children, func(a, b docNode) int { return strings.Compare(a.name, b.name) })
 		return n
 	}
-	x, errX := buildDocument(a)
-	y, errY := buildDocument(b)
+	x, errX := buildDocument(a, maxDocumentNodes)
+	y, errY := buildDocument(b, maxDocumentNodes)
 	return errX == nil && errY == nil && slices.Equal(sorted(x).appendJSON(nil), sorted(y).appendJSON(nil))
 }
 

@@ -53,6 +53,9 @@ func parseEnvFile(b []byte) (settings []setting, notes []string, err error) {
 	p := envParser{text: normalizeText(b), line: 1, seen: map[string]bool{}}
 	for p.text != "" {
 		p.parseLine()
+		if len(p.settings)+len(p.errs) > maxFileValues {
+			return nil, nil, errTooManyValues
+		}
 	}
 	if len(p.errs) > 0 {
 		kind := errBadRequest

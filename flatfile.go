@@ -31,6 +31,9 @@ type importFile struct {
 // parseImportFile detects the format of b and parses it for namespace ns.
 func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	text, first := sniffFormat(normalizeText(b))
+	if (first == '{' || first == '[') && hasTooManyItems(text) {
+		return f, errTooManyValues
+	}
 	switch first {
 	case '{':
 		f.object, err = parseJSONObject(text)
@@ -47,6 +50,18 @@ func parseImportFile(ns string, b []byte) (f importFile, err error) {
 	}
 	f.ns = ns
 	return f, nil
+}
+
+// hasTooManyItems reports whether a JSON object or array exceeds maxFileValues. It does not count
+// what is nested, which is not parsed further.
+func hasTooManyItems(text string) bool {
+	tokens := 0
+	return findToken([]byte(text), func(_ jsontext.Kind, depth int) bool {
+		if depth == 1 {
+			tokens++
+		}
+		return tokens > 2*maxFileValues // a name and a value
+	}) != ""
 }
 
 // values returns the file's values by name, omitting keys that a JSON object deletes.

@@ -122,7 +122,7 @@ func parseJSON(text string, document int) (docNode, error) {
 	if _, err := selectDocument(document, 1, nil); err != nil {
 		return docNode{}, err
 	}
-	if err := checkJSONDepth(text); err != nil {
+	if err := checkJSONLimits(text); err != nil {
 		return docNode{}, err
 	}
 	b, err := standardizeJSON([]byte(text + "\n")) // a final comment needs a newline
@@ -132,13 +132,13 @@ func parseJSON(text string, document int) (docNode, error) {
 		}
 		return docNode{}, errBadRequest.quotef("%s", quotedCharacter.ReplaceAllString(err.Error(), "invalid character"))
 	}
-	var reader jsonReader
+	reader := jsonReader{room: maxDocumentNodes}
 	return reader.parse(b, 0)
 }
 
-// checkJSONDepth limits nesting before hujson, which recurses without a limit, sees the text.
-func checkJSONDepth(text string) error {
-	line, depth := 1, 0
+// checkJSONLimits limits nesting and size before hujson, which has no limits, sees the text.
+func checkJSONLimits(text string) error {
+	line, depth, values := 1, 0, 0
 	end := "" // closes the current string or comment
 	for i := 0; i < len(text); i++ {
 		c, rest := text[i], text[i:]
@@ -159,11 +159,17 @@ func checkJSONDepth(text string) error {
 			i, end = i+1, "*/"
 		case c == '[' || c == '{':
 			depth++
+			values++
+		case c == ',':
+			values++
 		case c == ']' || c == '}':
 			depth--
 		}
 		if depth > maxJSONDepth {
 			return depthError(line)
+		}
+		if values > maxFileValues {
+			return errTooManyValues
 		}
 	}
 	return nil
@@ -172,7 +178,7 @@ func checkJSONDepth(text string) error {
 // A jsonReader converts standard JSON to docNodes.
 type jsonReader struct {
 	stored bool // the input is the value of a key, not a file; see appendJSON
-	nodes  int  // read so far
+	room   int  // for this many more nodes
 }
 
 // valueNode returns the node for a key's value, which has depth ancestors. A value of an unknown
@@ -216,7 +222,7 @@ func (r *jsonReader) parse(b []byte, depth int) (docNode, error) {
 
 // read reads the next value, in which at most maxDepth containers may be open.
 func (r *jsonReader) read(d *jsontext.Decoder, maxDepth int) (n docNode, err error) {
-	if r.nodes++; r.nodes > maxDocumentNodes {
+	if r.room--; r.room < 0 {
 		return n, errDocumentTooLarge
 	}
 	switch d.PeekKind() {

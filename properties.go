@@ -4,6 +4,7 @@
 package main
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"regexp"
 	"slices"
@@ -65,7 +66,7 @@ func splitProperties(text string) (documents [][]setting, err error) {
 	var logical []byte // the current line, with its continuations joined
 	var start int      // its first line
 	var comment byte   // the first character of the previous line, if that was a comment
-	number := 0
+	number, count := 0, 0
 	for line := range strings.SplitSeq(text+"\n", "\n") { // the extra line terminates a continuation
 		number++
 		trimmed := strings.TrimLeft(line, propertySpace)
@@ -89,6 +90,9 @@ func splitProperties(text string) (documents [][]setting, err error) {
 		if backslashes := len(trimmed) - len(strings.TrimRight(trimmed, `\`)); backslashes%2 == 1 {
 			logical = logical[:len(logical)-1]
 			continue
+		}
+		if count++; count > maxFileValues {
+			return nil, errTooManyValues
 		}
 		s, err := parseProperty(string(logical), start)
 		if err != nil {
@@ -188,33 +192,43 @@ func propertyName(path []string) string {
 	return b.String()
 }
 
-// writeProperties writes a line for each scalar. As in Spring's own conversion of YAML, a null and
-// an empty array are empty strings, and an empty object is omitted.
-func (w *docWriter) writeProperties(root docNode) {
-	paths := map[string]string{} // by property name
-	var walk func(n docNode, path []string)
-	walk = func(n docNode, path []string) {
-		for i, child := range n.children {
-			if n.kind == kindArray {
-				child.name = "[" + strconv.Itoa(i) + "]"
-			}
-			walk(child, append(path, child.name))
+// walkProperties yields the path of each property below n, with its text. As in Spring's own
+// conversion of YAML, a null and an empty array are empty strings, and an empty object is omitted.
+func (n docNode) walkProperties(path []string, yield func(path []string, text string) bool) bool {
+	for i, child := range n.children {
+		if n.kind == kindArray {
+			child.name = "[" + strconv.Itoa(i) + "]"
 		}
-		if n.kind == kindObject || len(n.children) > 0 || w.err != nil {
-			return
+		if !child.walkProperties(append(path, child.name), yield) {
+			return false
 		}
-		name := propertyName(path)
-		if other, ok := paths[name]; ok {
-			w.fail(errConflict.quotef("%s and %s are both the property %q; delete or rename one of them",
-				other, describePath(path), truncate(name, 100)))
-		}
-		paths[name] = describePath(path)
-		if n.kind == kindNull {
-			n.text = ""
-		}
-		w.write(escapeProperty(name, true), "=", escapeProperty(n.text, false), "\n")
 	}
-	walk(root, nil)
+	if n.kind == kindNull {
+		n.text = ""
+	}
+	return n.kind == kindObject || len(n.children) > 0 || yield(path, n.text)
+}
+
+// writeProperties writes a line for each property.
+func (w *docWriter) writeProperties(root docNode) {
+	seen := map[[16]byte]bool{} // digests, because the names can be as large as the whole output
+	root.walkProperties(nil, func(path []string, text string) bool {
+		name := propertyName(path)
+		sum := sha256.Sum256([]byte(name))
+		digest := [16]byte(sum[:])
+		if seen[digest] {
+			root.walkProperties(nil, func(first []string, _ string) bool {
+				if propertyName(first) == name {
+					w.fail(errConflict.quotef("%s and %s are both the property %q; delete or rename one of them",
+						describePath(first), describePath(path), truncate(name, 100)))
+				}
+				return w.err == nil
+			})
+		}
+		seen[digest] = true
+		w.write(escapeProperty(name, true), "=", escapeProperty(text, false), "\n")
+		return w.err == nil
+	})
 }
 
 // escapeProperty escapes a key or a value. The result is ASCII, so it has the same meaning in UTF-8

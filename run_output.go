@@ -191,21 +191,26 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 	env, keyByName := map[string]string{}, map[string]string{}
 	separators := strings.NewReplacer("/", "__", ":", "__")
-	var add func(key, path string, n docNode) error
-	add = func(key, path string, n docNode) error {
+	size := 0
+	var add func(key string, path []string, n docNode) error
+	add = func(key string, path []string, n docNode) error {
 		for i, child := range n.children {
 			if n.kind == kindArray {
 				child.name = strconv.Itoa(i)
 			}
-			if err := add(key, path+"/"+child.name, child); err != nil {
+			if err := add(key, append(path, child.name), child); err != nil {
 				return err
 			}
 		}
-		name := separators.Replace(path)
+		if n.isContainer() {
+			return nil
+		}
+		name := separators.Replace(strings.Join(path, "/"))
+		size += len(name) // each item repeats the names above it
 		other, taken := keyByName[name]
 		switch {
-		case n.isContainer():
-			return nil
+		case size > maxEnvSize:
+			return fmt.Errorf("with %s, the environment exceeds the system limit of %d bytes; use -file", key, maxEnvSize)
 		case taken:
 			return fmt.Errorf("keys %s and %s both map to the variable %s; rename one of them, or use -file", other, key, name)
 		case strings.ContainsAny(name, "=\x00"):
@@ -219,13 +224,13 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 		return nil
 	}
 
-	reader := jsonReader{stored: true}
+	reader := jsonReader{stored: true, room: maxDocumentNodes}
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		n, err := reader.valueNode(values[key], 1)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %s", key, asProblem(err).detail)
 		}
-		if err := add(key, key, n); err != nil {
+		if err := add(key, []string{key}, n); err != nil {
 			return nil, err
 		}
 	}

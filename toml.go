@@ -23,7 +23,10 @@ func parseTOML(text string, document int, notes *diagnostics) (docNode, error) {
 	if _, err := selectDocument(document, 1, nil); err != nil {
 		return docNode{}, err
 	}
-	r := tomlReader{line: 1, notes: notes}
+	if countBytes(text, ",.[{") > maxFileValues { // the library parses a whole expression at a time
+		return docNode{}, errTooManyValues
+	}
+	r := tomlReader{line: 1, notes: notes, byName: map[tomlName]*tomlEntry{}}
 	b := []byte(text)
 	r.parser.Reset(b)
 	root := &tomlEntry{depth: 1}
@@ -67,7 +70,12 @@ type tomlEntry struct {
 	depth    int     // 1 for the root
 	value    docNode // for tomlValue
 	children []*tomlEntry
-	byName   map[string]*tomlEntry
+}
+
+// A tomlName identifies an entry. One map for all tables is much smaller than one for each.
+type tomlName struct {
+	parent *tomlEntry
+	name   string
 }
 
 func (e *tomlEntry) node() docNode {
@@ -90,6 +98,7 @@ type tomlReader struct {
 	notes        *diagnostics
 	offset, line int // of the latest key
 	entries      int
+	byName       map[tomlName]*tomlEntry
 }
 
 // tomlQuotedInput matches the parts of the library's errors that quote the input.
@@ -112,13 +121,10 @@ func (r *tomlReader) add(parent *tomlEntry, name string, origin tomlOrigin) (*to
 	if origin != tomlValue && e.depth > maxJSONDepth {
 		return nil, depthError(r.line)
 	}
-	if r.entries++; r.entries > maxDocumentNodes {
-		return nil, errDocumentTooLarge
+	if r.entries++; r.entries > maxFileValues {
+		return nil, errTooManyValues
 	}
-	if parent.byName == nil {
-		parent.byName = map[string]*tomlEntry{}
-	}
-	parent.children, parent.byName[name] = append(parent.children, e), e
+	parent.children, r.byName[tomlName{parent, name}] = append(parent.children, e), e
 	return e, nil
 }
 
@@ -135,7 +141,7 @@ func (r *tomlReader) define(table *tomlEntry, expression *unstable.Node, origin 
 		} else if !parts.IsLast() {
 			want = tomlImplied
 		}
-		e = table.byName[name]
+		e = r.byName[tomlName{table, name}]
 		switch {
 		case e == nil:
 			if e, err = r.add(table, name, want); err != nil {

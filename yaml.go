@@ -22,6 +22,9 @@ func parseYAML(text string, document int, notes *diagnostics) (docNode, error) {
 	if !strings.HasSuffix(text, "\n") {
 		text += "\n"
 	}
+	if err := checkYAMLLimits(text); err != nil {
+		return docNode{}, err
+	}
 	text = yamlVersion12.ReplaceAllString(text, "${1}1") // the library accepts only %YAML 1.1
 	var roots []*yaml.Node
 	for d := yaml.NewDecoder(strings.NewReader(text)); ; {
@@ -47,7 +50,26 @@ func parseYAML(text string, document int, notes *diagnostics) (docNode, error) {
 	return r.read(roots[index], 0)
 }
 
+// checkYAMLLimits limits the tree of the library, which has no limit of its own. Each value or
+// comment needs an indicator. Those in strings count too, but no real file has that many.
+func checkYAMLLimits(text string) error {
+	indicators := countBytes(text, ",:?[{#")
+	for i := 1; i < len(text); i++ {
+		if text[i-1] == '-' && (text[i] <= ' ' || text[i] >= utf8.RuneSelf) { // some line breaks are not ASCII
+			indicators++
+		}
+	}
+	if indicators > maxFileValues {
+		return errTooManyValues
+	}
+	if at := yamlLongTagPrefix.FindStringIndex(text); at != nil { // it is copied into each node that uses it
+		return lineErrorf(lineNumber([]byte(text), int64(at[0])), "unsupported YAML tag prefix; remove the directive")
+	}
+	return nil
+}
+
 var (
+	yamlLongTagPrefix = regexp.MustCompile(`%TAG[ \t]+!\S*[ \t]+\S{64}`)
 	yamlVersion12     = regexp.MustCompile(`^((?:[ \t]*(?:#.*)?\n)*%YAML +1\.)2`)
 	yamlParserError   = regexp.MustCompile(`^did not find expected (key|node|'[-,]'|<document)`)
 	yamlErrorPattern  = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)`)
@@ -154,7 +176,7 @@ func (r *yamlReader) read(y *yaml.Node, depth int) (docNode, error) {
 	case y.Kind != yaml.SequenceNode || y.ShortTag() != "!!seq":
 		return docNode{}, yamlTagError(y)
 	}
-	n := docNode{kind: kindArray}
+	n := docNode{kind: kindArray, children: make([]docNode, 0, len(y.Content))}
 	for _, item := range y.Content {
 		child, err := r.read(item, depth+1)
 		if err != nil {
