@@ -130,12 +130,18 @@ func (c *applyCmd) warnRefusals(ctx context.Context, plans []plan) {
 func (c *applyCmd) makePlans(ctx context.Context, files []namespaceFile) (plans []plan, err error) {
 	var errs []error
 	for _, f := range files {
-		stored, version, err := c.fetchStored(ctx, f)
+		current, err := c.readNamespace(ctx, reference{ns: f.ns}, readOptions{level: preferLinearizable, missingOK: true})
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", f.ns, err)
 		}
+		stored := current.typedValues()
+		if f.format == formatEnv { // it cannot express types
+			for key, v := range stored {
+				stored[key] = typedValue{Value: v.Value}
+			}
+		}
 		p, err := f.compare(stored)
-		p.version = version
+		p.version = current.version
 		plans, errs = append(plans, p), append(errs, err)
 	}
 	return plans, errors.Join(errs...)
@@ -396,34 +402,4 @@ func parseNamespaceFile(name, ns string, b []byte) (f namespaceFile, err error) 
 // prefixLines prefixes each line of a message with a file name.
 func prefixLines(file, message string) string {
 	return file + ": " + strings.ReplaceAll(message, "\n", "\n"+file+": ")
-}
-
-// fetchStored returns the current settings of a file's namespace. For a .env file, which cannot
-// express types, they have none.
-func (c *cli) fetchStored(ctx context.Context, f namespaceFile) (map[string]typedValue, namespaceVersion, error) {
-	stored := map[string]typedValue{}
-	if f.format == formatEnv {
-		data, err := c.getSettings(ctx, reference{ns: f.ns}, readFormat{asMap: true})
-		if isNotFound(err) {
-			return nil, namespaceVersion{}, nil
-		}
-		if err != nil {
-			return nil, data.version, err
-		}
-		values, err := data.values()
-		for key, value := range values {
-			stored[key] = typedValue{Value: value}
-		}
-		return stored, data.version, err
-	}
-
-	// The version is read first, so that a write in between fails the compare-and-swap.
-	version, err := c.getVersion(ctx, reference{ns: f.ns}, preferLinearizable)
-	if err == nil {
-		stored, err = c.typedValuesOf(ctx, reference{ns: f.ns})
-	}
-	if isNotFound(err) {
-		return nil, namespaceVersion{}, nil
-	}
-	return stored, version, err
 }

@@ -36,12 +36,12 @@ func (c *applyCmd) checkRules(ctx context.Context, plans []plan) error {
 		}
 	}
 	// valuesAfter returns the settings that a namespace will have once the plans are applied.
-	valuesAfter := func(ns string) (values map[string]typedValue, err error) {
-		if desired[ns] == nil {
-			if desired[ns], err = c.typedValuesOf(ctx, reference{ns: ns}); isNotFound(err) {
-				err = nil
-			}
+	valuesAfter := func(ns string) (map[string]typedValue, error) {
+		if desired[ns] != nil {
+			return desired[ns], nil
 		}
+		current, err := c.readNamespace(ctx, reference{ns: ns}, readOptions{level: preferLinearizable, missingOK: true})
+		desired[ns] = current.typedValues()
 		return desired[ns], err
 	}
 

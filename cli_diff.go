@@ -153,24 +153,13 @@ func (c *diffCmd) printTable(ctx context.Context, headings []string) error {
 // layers.
 func (c *diffCmd) fetchColumn(ctx context.Context, refs references) (map[string]string, error) {
 	if !c.hasLayers() {
-		return c.valuesOf(ctx, refs[0], preferLinearizable)
+		data, err := c.readNamespace(ctx, refs[0], readOptions{level: preferLinearizable})
+		return data.values(), err
 	}
 	layers, err := c.fetchLayers(ctx, refs)
 	variables := layers.env()
 	maps.DeleteFunc(variables, func(name, _ string) bool { return envName(name) != name })
 	return variables, err
-}
-
-// valuesOf returns the values of a namespace by key.
-func (c *cli) valuesOf(ctx context.Context, ref reference, level consistency) (map[string]string, error) {
-	values := map[string]string{}
-	for e, err := range listEntries[entry](ctx, &c.apiClient, ref, level) {
-		if err != nil {
-			return nil, err
-		}
-		values[e.Key] = e.Value
-	}
-	return values, nil
 }
 
 // A settingRow is one setting in several namespaces.

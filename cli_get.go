@@ -117,72 +117,73 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	if len(keys) > 0 {
 		return c.printKey(ctx, out, ref, keys[0])
 	}
-	if c.json {
-		return c.printEntries(ctx, out, ref)
-	}
-
-	rewritesSecrets := c.show || c.hide || isTerminal(out) // by decrypting or masking them
-	format := readFormat{asMap: c.asMap, own: c.own, plain: c.plain && !rewritesSecrets}
-	data, err := c.getSettings(ctx, ref, format)
-	if c.plain && errors.Is(err, errConflict) {
-		return fmt.Errorf("%w; if these are secrets, use -show to decrypt them", err)
-	}
-	if err != nil {
-		return err
-	}
-	if format.plain {
-		warnRunsCode(parsePlainEnv(data.body))
-		_, err = safeWriter{out}.Write(data.body)
-		return err
-	}
-	values, err := data.values()
+	data, err := c.readNamespace(ctx, ref, readOptions{level: preferLinearizable})
 	if err != nil {
 		return err
 	}
 	source := func(string) reference { return ref }
-	if c.asMap {
-		return c.printMap(out, data.body, values, source)
+	switch {
+	case c.json:
+		return printEntries(out, data)
+	case c.asMap:
+		return c.printMap(out, marshalMap(data), data.values(), source)
+	}
+	variables, err := variablesOf(data, c.own)
+	if err != nil {
+		return err
 	}
 	if c.hide {
-		if err := c.warnShadowed(ctx, ref, values); err != nil {
-			return err
+		warnShadowed(data, variables)
+	}
+	return c.printEnv(out, variables, source)
+}
+
+// variablesOf returns the values of a namespace by variable name. With own, a key that is a valid
+// name also appears as it is stored.
+func variablesOf(data namespaceData, own bool) (map[string]string, error) {
+	names := newKeySet(slices.Values(slices.Sorted(maps.Keys(data.entries)))).names // sorted for a stable error
+	if err := names.check(); err != nil {
+		return nil, errors.New(asProblem(err).detail)
+	}
+	variables := map[string]string{}
+	for name, key := range names.keys {
+		variables[name] = data.entries[key].Value
+	}
+	for key, e := range data.entries {
+		if own && isShellVariable(key) {
+			variables[key] = e.Value
 		}
 	}
-	return c.printEnv(out, values, source)
+	return variables, nil
+}
+
+// marshalMap returns a namespace as a line with one JSON object, in the form that PATCH accepts.
+func marshalMap(data namespaceData) []byte {
+	var fields []string
+	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
+		name, _ := json.Marshal(key) // cannot fail: it is valid UTF-8
+		fields = append(fields, string(name)+":"+string(jsonValue(new(data.entries[key]))))
+	}
+	return []byte("{" + strings.Join(fields, ",") + "}\n")
 }
 
 // warnShadowed names the keys that variables lacks because another key has their variable name.
-func (c *getCmd) warnShadowed(ctx context.Context, ref reference, variables map[string]string) error {
-	keys, err := c.fetchKeys(ctx, ref, preferLinearizable)
-	for _, key := range slices.Sorted(maps.Keys(keys.exists)) {
+func warnShadowed(data namespaceData, variables map[string]string) {
+	names := newKeySet(maps.Keys(data.entries)).names
+	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
 		_, isListed := variables[key]
-		if visible := keys.names.keys[envName(key)]; visible != key && !isListed {
+		if visible := names.keys[envName(key)]; visible != key && !isListed {
 			warnf("%s is left out, because %s has its variable name; add it to the file to manage it", key, visible)
 		}
 	}
-	return err
-}
-
-// parsePlainEnv returns the variables in unquoted NAME=VALUE lines.
-func parsePlainEnv(text []byte) map[string]string {
-	variables := map[string]string{}
-	for line := range strings.SplitSeq(string(text), "\n") {
-		if name, value, ok := strings.Cut(line, "="); ok {
-			variables[name] = value
-		}
-	}
-	return variables
 }
 
 // A sourceFunc returns the namespace that a setting comes from.
 type sourceFunc func(name string) reference
 
 // printEntries prints each entry as a line of JSON.
-func (c *getCmd) printEntries(ctx context.Context, out *os.File, ref reference) error {
-	for text, err := range listEntries[jsontext.Value](ctx, &c.apiClient, ref, preferLinearizable) {
-		if err != nil {
-			return err
-		}
+func printEntries(out *os.File, data namespaceData) error {
+	for _, text := range data.texts {
 		if err := printLine(out, text); err != nil {
 			return err
 		}
@@ -298,12 +299,9 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 }
 
 // fetchLayers returns the settings of several namespaces, as an application receives them.
-func (c *cli) fetchLayers(ctx context.Context, refs references) (s layers, err error) {
-	err = c.readLatest(ctx, func(ctx context.Context, level consistency) (age time.Duration, err error) {
-		s, err = c.layersOf(ctx, refs, level)
-		return 0, err
-	})
-	return s, cmp.Or(err, s.collision())
+func (c *cli) fetchLayers(ctx context.Context, refs references) (layers, error) {
+	ls, err := c.layersOf(ctx, refs, preferLinearizable)
+	return ls, cmp.Or(err, ls.collision())
 }
 
 // printSources prints NAME=VALUE lines, each with its namespace in a comment.
@@ -365,6 +363,9 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 		delete(variables, recipientsKey)
 	}
 	text, err := formatEnvFile(variables, c.plain)
+	if err != nil && namesWhere(variables, isEncrypted) != "" {
+		return fmt.Errorf("%s; if these are secrets, use -show to decrypt them", asProblem(err).detail)
+	}
 	if err != nil {
 		return errors.New(asProblem(err).detail)
 	}

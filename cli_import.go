@@ -98,11 +98,11 @@ func (c *importCmd) run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	stored, err := c.typedValuesOf(ctx, reference{ns: ns})
-	isNew := isNotFound(err)
-	if err != nil && !isNew {
+	current, err := c.readNamespace(ctx, reference{ns: ns}, readOptions{level: preferLinearizable, missingOK: true})
+	if err != nil {
 		return err
 	}
+	stored, isNew := current.typedValues(), current.entries == nil
 	if f, err = f.resolve(stored); err != nil {
 		return errors.New(asProblem(err).detail)
 	}
@@ -182,18 +182,6 @@ func (c *importCmd) readFile(path string) (f parsedFile, err error) {
 		return f, fmt.Errorf("%s: %s", inputName(path), asProblem(err).detail)
 	}
 	return f, nil
-}
-
-// typedValuesOf returns the values of a namespace by key, with secrets still encrypted.
-func (c *cli) typedValuesOf(ctx context.Context, ref reference) (map[string]typedValue, error) {
-	values := map[string]typedValue{}
-	for e, err := range listEntries[entry](ctx, &c.apiClient, ref, preferLinearizable) {
-		if err != nil {
-			return nil, err
-		}
-		values[e.Key] = typedValue{e.Value, e.Type}
-	}
-	return values, nil
 }
 
 // exportCmd is "confman export".

@@ -20,15 +20,11 @@ type addressBook map[string]entry
 
 // loadAddressBook returns the address book. It is empty if the API key cannot read it.
 func (c *cli) loadAddressBook(ctx context.Context) (addressBook, error) {
-	entries, err := collect(listEntries[entry](ctx, &c.apiClient, reference{ns: namesNamespace}, linearizable))
-	if err != nil && !isNotFound(err) && !errors.Is(err, errForbidden) {
-		return nil, err
+	names, err := c.readNamespace(ctx, reference{ns: namesNamespace}, readOptions{level: linearizable, missingOK: true})
+	if errors.Is(err, errForbidden) {
+		return nil, nil
 	}
-	book := addressBook{}
-	for _, e := range entries {
-		book[e.Key] = e
-	}
-	return book, nil
+	return names.entries, err
 }
 
 func (b addressBook) publicKeys(name string) []string { return splitRecipients(b[name].Value) }
@@ -277,21 +273,6 @@ func (c *cli) warnSetRecipients(ctx context.Context, to recipientSet, file encry
 	return c.warnNewRecipients(ctx, keys, to.ns, previous)
 }
 
-// entriesOf returns the entries of a namespace by key. A missing namespace is treated as empty.
-func (c *cli) entriesOf(ctx context.Context, ref reference) (map[string]entry, error) {
-	entries := map[string]entry{}
-	for e, err := range listEntries[entry](ctx, &c.apiClient, ref, linearizable) {
-		if isNotFound(err) {
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-		entries[e.Key] = e
-	}
-	return entries, nil
-}
-
 // storedList returns the public keys in a setting, or nil if it does not exist or is forbidden.
 func (c *cli) storedList(ctx context.Context, ref reference, key string) ([]string, error) {
 	e, err := c.getEntry(ctx, ref, key)
@@ -423,32 +404,23 @@ type storedSecret struct {
 // A secretNamespace holds the secrets and the recipient list of a namespace.
 type secretNamespace struct {
 	name    string
-	version namespaceVersion // not newer than the other fields
-	list    []string         // empty if there is no AGE_RECIPIENTS
-	secrets []storedSecret   // sorted by key
+	version namespaceVersion
+	list    []string       // empty if there is no AGE_RECIPIENTS
+	secrets []storedSecret // sorted by key
 }
 
-// loadSecrets reads the secrets of a namespace. A missing namespace is treated as empty.
-func (c *cli) loadSecrets(ctx context.Context, ns string) (n secretNamespace, err error) {
-	n.name = ns
-	_, n.version, err = c.getNamespace(ctx, ns)
-	if isNotFound(err) {
-		return secretNamespace{name: ns}, nil
-	}
-	if err != nil {
-		return n, err
-	}
-	for e, err := range listEntries[entry](ctx, &c.apiClient, reference{ns: ns}, linearizable) {
-		switch {
-		case err != nil:
-			return n, err
-		case e.Key == recipientsKey:
+// newSecretNamespace selects the secrets and the recipient list from the content of a namespace.
+func newSecretNamespace(ns string, data namespaceData) secretNamespace {
+	n := secretNamespace{name: ns, version: data.version}
+	for _, key := range slices.Sorted(maps.Keys(data.entries)) {
+		switch e := data.entries[key]; {
+		case key == recipientsKey:
 			n.list = uniqueStrings(splitRecipients(e.Value))
 		case isEncrypted(e.Value):
 			n.secrets = append(n.secrets, storedSecret{e, readLabel(e.Value)})
 		}
 	}
-	return n, nil
+	return n
 }
 
 // findSecrets returns the readable namespaces that match a pattern and have secrets or a recipient
@@ -459,11 +431,11 @@ func (c *cli) findSecrets(ctx context.Context, pattern string) (found []secretNa
 		return nil, err
 	}
 	for _, ns := range names {
-		n, err := c.loadSecrets(ctx, ns)
+		data, err := c.readForUpdate(ctx, ns)
 		if err != nil {
 			return nil, err
 		}
-		if len(n.list)+len(n.secrets) > 0 {
+		if n := newSecretNamespace(ns, data); len(n.list)+len(n.secrets) > 0 {
 			found = append(found, n)
 		}
 	}

@@ -475,10 +475,11 @@ type resealCmd struct{ *cli }
 func (c *resealCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	c.comment = cmp.Or(c.comment, "the same secrets, sealed for "+recipientsKey)
-	n, err := c.loadSecrets(ctx, ns)
+	data, err := c.readForUpdate(ctx, ns)
 	if err != nil {
 		return err
 	}
+	n := newSecretNamespace(ns, data)
 	if len(n.secrets) == 0 {
 		fmt.Printf("%s has no secrets\n", ns)
 		return nil

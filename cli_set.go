@@ -282,11 +282,15 @@ func (c *editCmd) check(args []string) error {
 func (c *editCmd) run(ctx context.Context, args []string) error {
 	ns := args[0]
 	warnUnsavedDrafts()
-	current, err := c.getSettings(ctx, reference{ns: ns}, readFormat{})
-	if err != nil && !isNotFound(err) { // a new namespace starts empty
+	current, err := c.readNamespace(ctx, reference{ns: ns}, readOptions{level: preferLinearizable, missingOK: true})
+	if err != nil {
 		return err
 	}
-	before, err := redactEnvFile(current.body)
+	variables, err := variablesOf(current, false)
+	if err != nil {
+		return err
+	}
+	before, err := redactEnvFile(variables)
 	if err != nil {
 		return err
 	}
@@ -296,7 +300,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	}
 	keepDraft := func(err error) error {
 		err = fmt.Errorf("%w\nnothing was saved; your draft is in %s", err, draft)
-		if !bytes.Equal(current.body, before) {
+		if namesWhere(variables, isEncrypted) != "" {
 			err = fmt.Errorf("%w (delete it afterwards: any secrets that you typed are unencrypted)", err)
 		}
 		return err
@@ -327,7 +331,7 @@ func (c *editCmd) run(ctx context.Context, args []string) error {
 	programs, _ := c.programsBeforeChange(ctx, ns)
 	result, err := c.submit(ctx, writeRequest{ns: ns, replace: true, file: file.text, ifMatch: &current.version})
 	if errors.Is(err, errPrecondition) {
-		return saveConflictingEdit(ns, draft, current.body, file.text)
+		return saveConflictingEdit(ns, draft, variables, file.text)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nyour draft is in %s", err, draft)
@@ -377,11 +381,7 @@ func warnUnsavedDrafts() {
 
 // saveConflictingEdit reduces a draft to the settings that the user changed, so that they can be
 // applied without overwriting a concurrent change. The returned error explains how.
-func saveConflictingEdit(ns, name string, before, after []byte) error {
-	old, err := parseEnvValues(before)
-	if err != nil {
-		return err
-	}
+func saveConflictingEdit(ns, name string, old map[string]string, after []byte) error {
 	edited, err := parseEnvValues(after)
 	if err != nil {
 		return err
@@ -439,12 +439,9 @@ func runEditor(name string, before []byte) ([]byte, error) {
 	return text, err
 }
 
-// redactEnvFile replaces each secret in a .env file with a placeholder.
-func redactEnvFile(text []byte) ([]byte, error) {
-	values, err := parseEnvValues(text)
-	if err != nil {
-		return nil, err
-	}
+// redactEnvFile returns variables as a .env file with a placeholder for each secret.
+func redactEnvFile(variables map[string]string) ([]byte, error) {
+	values := maps.Clone(variables)
 	for name, value := range values {
 		values[name] = redact(value)
 	}

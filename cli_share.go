@@ -145,11 +145,11 @@ func (c *shareCmd) plan(ctx context.Context, r roster, pattern string, keys []st
 		if err := c.checkNamespaceExists(ctx, pattern); err != nil {
 			return nil, err
 		}
-		n, err := c.loadSecrets(ctx, pattern)
+		data, err := c.readForUpdate(ctx, pattern)
 		if err != nil {
 			return nil, err
 		}
-		namespaces = append(namespaces, n)
+		namespaces = append(namespaces, newSecretNamespace(pattern, data))
 	}
 
 	var errs []error

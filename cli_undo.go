@@ -230,10 +230,11 @@ func (c *copyCmd) copy(ctx context.Context, w writeRequest) error {
 	if err != nil {
 		return err
 	}
-	target, err := c.entriesOf(ctx, reference{ns: w.ns})
+	current, err := c.readForUpdate(ctx, w.ns)
 	if err != nil {
 		return err
 	}
+	target := current.entries
 	verbatim, err := c.verbatimCopies(ctx, w, target)
 	if err != nil {
 		return err

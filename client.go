@@ -62,48 +62,32 @@ func (v namespaceVersion) isBeforeCreation() bool { return v.etag == `"0"` }
 // pin replaces the time in ref with its revision, because a time such as -10m keeps moving.
 func (v namespaceVersion) pin(ref reference) reference { return reference{ref.ns, v.revision} }
 
-// A readFormat selects how the server renders a namespace.
-type readFormat struct {
-	asMap bool // one JSON object instead of NAME=VALUE lines
-	own   bool // include keys as they are stored, not only as variable names
-	plain bool // omit quotes
-}
-
-// A namespaceData is a whole namespace as the server rendered it.
+// A namespaceData is the content of a namespace at one revision, with its secrets still encrypted.
+// The zero value represents a namespace that does not exist.
 type namespaceData struct {
 	version namespaceVersion
-	isMap   bool
-	body    []byte
+	entries map[string]entry // by key
+	texts   []jsontext.Value // the entries as the server encoded them, sorted by key
 }
 
-// values returns the settings: by key from a JSON object, and by name from lines.
-func (d namespaceData) values() (map[string]string, error) {
-	if !d.isMap {
-		return parseEnvValues(d.body)
+// values returns the values by key.
+func (d namespaceData) values() map[string]string { return textsOf(d.typedValues()) }
+
+// typedValues returns the values and their types by key.
+func (d namespaceData) typedValues() map[string]typedValue {
+	values := make(map[string]typedValue, len(d.entries))
+	for key, e := range d.entries {
+		values[key] = typedValue{e.Value, e.Type}
 	}
-	var fields map[string]jsontext.Value
-	if err := json.Unmarshal(d.body, &fields); err != nil {
-		return nil, err
-	}
-	values := map[string]string{}
-	for key, field := range fields {
-		values[key] = jsonValueText(field)
-	}
-	return values, nil
+	return values
 }
 
-// getSettings reads a whole namespace.
-func (c *apiClient) getSettings(ctx context.Context, ref reference, format readFormat) (namespaceData, error) {
-	req := newGetRequest(configPath(ref))
-	req.setFlag("map", format.asMap)
-	req.setFlag("raw", !format.asMap)
-	req.setFlag("own", format.own)
-	req.setFlag("plain", format.plain)
-	resp, err := c.read(ctx, req, preferLinearizable)
-	if err != nil {
-		return namespaceData{}, err
-	}
-	return namespaceData{parseNamespaceVersion(resp.header), format.asMap, resp.body}, nil
+// readOptions tells readNamespace how to read.
+type readOptions struct {
+	level     consistency
+	missingOK bool      // a namespace that does not exist is empty, instead of errNotFound
+	noRetry   bool      // the caller retries on its own schedule; not with preferLinearizable
+	poll      *longPoll // wait for a change, or return errUnchanged
 }
 
 // A longPoll makes a read wait until the namespace changes.
@@ -115,56 +99,80 @@ type longPoll struct {
 
 var errUnchanged = errors.New("not modified")
 
-// pollEntries reads the entries of a namespace for callers that retry on their own schedule. It
-// makes one attempt, which is a long poll unless poll is nil, and returns errUnchanged if that times
-// out. All entries belong to the revision that etag names.
-func (c *apiClient) pollEntries(ctx context.Context, ref reference, level consistency, poll *longPoll) (
-	entries map[string]typedValue, etag string, err error,
-) {
+// readNamespace reads a whole namespace. It starts again if the namespace changes between two pages,
+// so all entries belong to the version that it returns.
+func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readOptions) (d namespaceData, _ error) {
 	const maxRestarts = 10
-	for cursor, restarts := "", 0; restarts <= maxRestarts; poll = nil {
-		req := newGetRequest(configPath(ref), "limit", "10000")
-		req.setParam("cursor", cursor)
-		req.setFlag(string(level), level != anyReplica)
-		if poll != nil {
-			req.query.Set("wait", poll.wait.String())
-			req.header.Set("Confman-Running", poll.report.header())
-			if poll.etag != "" {
-				req.header.Set("If-None-Match", poll.etag)
-			}
+	for cursor, restarts := "", 0; restarts <= maxRestarts; opts.poll = nil {
+		page, version, err := c.readEntryPage(ctx, ref, cursor, opts)
+		if opts.missingOK && isNotFound(err) {
+			return namespaceData{}, nil
 		}
-		resp, err := c.do(ctx, req)
 		if err != nil {
-			return nil, "", err
-		}
-		if resp.status == http.StatusNotModified && poll != nil {
-			return nil, "", errUnchanged
-		}
-		version := parseNamespaceVersion(resp.header)
-		if resp.status != http.StatusOK || !version.exists() {
-			return nil, "", unreachablef("%s returned status %d without an ETag; a proxy may be altering responses",
-				c.urls[0], resp.status)
-		}
-		page, err := decodeResponse[listPage[entry]](resp, nil)
-		if err != nil {
-			return nil, "", fmt.Errorf("parse the settings of %s: %w", ref, err)
+			return namespaceData{}, err
 		}
 
 		next := page.Pagination.NextCursor
 		if cursor == "" {
-			entries, etag = map[string]typedValue{}, version.etag
-		} else if version.etag != etag || next == cursor {
+			d = namespaceData{version: version, entries: map[string]entry{}}
+		} else if version.etag != d.version.etag || next == cursor {
 			cursor, restarts = "", restarts+1
 			continue
 		}
-		for _, e := range page.Items {
-			entries[e.Key] = typedValue{e.Value, e.Type}
+		for _, text := range page.Items {
+			var e entry
+			if err := json.Unmarshal(text, &e); err != nil {
+				return namespaceData{}, fmt.Errorf("parse the settings of %s: %w", ref, err)
+			}
+			d.entries[e.Key], d.texts = e, append(d.texts, text)
 		}
 		if cursor = next; cursor == "" {
-			return entries, etag, nil
+			return d, nil
 		}
 	}
-	return nil, "", unreachablef("%s keeps changing while its pages are read", ref)
+	return namespaceData{}, unreachablef("%s keeps changing while its pages are read", ref)
+}
+
+// readForUpdate reads the latest state of a namespace, which need not exist, for a write to depend on.
+func (c *apiClient) readForUpdate(ctx context.Context, ns string) (namespaceData, error) {
+	return c.readNamespace(ctx, reference{ns: ns}, readOptions{level: linearizable, missingOK: true})
+}
+
+// readEntryPage reads the page of a namespace that starts at cursor.
+func (c *apiClient) readEntryPage(ctx context.Context, ref reference, cursor string, opts readOptions) (
+	page listPage[jsontext.Value], version namespaceVersion, err error,
+) {
+	req := newGetRequest(configPath(ref), "limit", "10000")
+	req.setParam("cursor", cursor)
+	if poll := opts.poll; poll != nil {
+		req.query.Set("wait", poll.wait.String())
+		req.header.Set("Confman-Running", poll.report.header())
+		if poll.etag != "" {
+			req.header.Set("If-None-Match", poll.etag)
+		}
+	}
+	var resp apiResponse
+	if opts.noRetry {
+		resp, err = c.do(ctx, req.withConsistency(opts.level))
+	} else {
+		resp, err = c.read(ctx, req, opts.level)
+	}
+	if err != nil {
+		return page, version, err
+	}
+	if resp.status == http.StatusNotModified && opts.poll != nil {
+		return page, version, errUnchanged
+	}
+	if page, err = decodeResponse[listPage[jsontext.Value]](resp, nil); err != nil && resp.status == http.StatusOK {
+		return page, version, fmt.Errorf("parse the settings of %s: %w", ref, err)
+	}
+	version = parseNamespaceVersion(resp.header)
+	needsETag := opts.noRetry || cursor != "" // to detect a change
+	if resp.status != http.StatusOK || needsETag && !version.exists() {
+		return page, version, unreachablef("%s returned status %d without an ETag; a proxy may be altering responses",
+			c.urls[0], resp.status)
+	}
+	return page, version, nil
 }
 
 // getVersion resolves a reference without transferring its settings.
@@ -184,12 +192,6 @@ func (c *apiClient) getValue(ctx context.Context, ref reference, key string, asJ
 // getEntry returns the entry of a key with a linearizable read.
 func (c *apiClient) getEntry(ctx context.Context, ref reference, key string) (entry, error) {
 	return decodeResponse[entry](c.read(ctx, newGetRequest(entryPath(ref, key)), linearizable))
-}
-
-// listEntries iterates over the entries of a namespace. T is entry, or jsontext.Value for the exact
-// text.
-func listEntries[T any](ctx context.Context, c *apiClient, ref reference, level consistency) iter.Seq2[T, error] {
-	return listItems[T](ctx, c, newGetRequest(configPath(ref), "limit", "10000"), level)
 }
 
 func (c *apiClient) listKeyNames(ctx context.Context, ref reference, level consistency) ([]string, error) {

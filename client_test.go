@@ -3,18 +3,21 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log"
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -235,4 +238,75 @@ func TestClientProxiedETags(t *testing.T) {
 		}
 		app.stop(7)
 	}
+}
+
+// TestReadNamespacePages checks that a change between two pages does not produce a mixed state.
+func TestReadNamespacePages(t *testing.T) {
+	t.Parallel()
+	revisions := make(chan int, 4)
+	for _, revision := range []int{1, 2, 2, 2} {
+		revisions <- revision
+	}
+	close(revisions)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		revision, key, next := <-revisions, "a", "b"
+		if r.URL.Query().Has("cursor") {
+			key, next = "b", ""
+		}
+		w.Header().Set("Confman-Node", "node1")
+		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, revision))
+		fmt.Fprintf(w, `{"items":[{"key":%q,"value":"%d","type":"number"}],"pagination":{"nextCursor":%q}}`, key, revision, next)
+	})
+	c := &apiClient{urls: []string{url}, http: http.DefaultClient}
+	data, err := c.readNamespace(t.Context(), reference{ns: "web"}, readOptions{level: linearizable})
+	got, etag := data.typedValues(), data.version.etag
+	if want := (map[string]typedValue{"a": {"2", "number"}, "b": {"2", "number"}}); !maps.Equal(got, want) || etag != `"2"` {
+		t.Errorf("got %v at %s (%v), want %v", got, etag, err, want)
+	}
+}
+
+// TestPatience checks that the wait for a quorum excludes connecting.
+func TestPatience(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, stop := withPatience(t.Context(), linearizableTimeout)
+		defer stop()
+		time.Sleep(2 * linearizableTimeout)
+		httptrace.ContextClientTrace(ctx).GotConn(httptrace.GotConnInfo{})
+		connected := time.Now()
+		<-ctx.Done()
+		if waited := time.Since(connected); waited != linearizableTimeout || context.Cause(ctx) != context.DeadlineExceeded {
+			t.Errorf("got %v after %v, want a timeout after %v", context.Cause(ctx), waited, linearizableTimeout)
+		}
+	})
+}
+
+// TestSlowLayers checks that each layer has its own time to be confirmed, and that a slow download
+// does not count against it.
+func TestSlowLayers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := &cli{apiClient: apiClient{urls: []string{"http://a", "http://b"}, http: &http.Client{Transport: slowNode{}}}}
+		ls, err := c.fetchLayers(t.Context(), references{{ns: "a"}, {ns: "b"}, {ns: "c"}})
+		if len(ls) != 3 || err != nil || c.staleReads {
+			t.Errorf("got %d layers, %v, stale: %v; want 3 confirmed layers", len(ls), err, c.staleReads)
+		}
+	})
+}
+
+// A slowNode responds just within linearizableTimeout, and takes as long again to send the body.
+type slowNode struct{}
+
+func (slowNode) RoundTrip(r *http.Request) (*http.Response, error) {
+	const delay = linearizableTimeout * 9 / 10
+	httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
+	time.Sleep(delay)
+	body, w := io.Pipe()
+	go func() {
+		time.Sleep(delay)
+		fmt.Fprint(w, `{"items":[{"key":"A","value":"1"}]}`)
+		w.CloseWithError(r.Context().Err())
+	}()
+	header := http.Header{"Confman-Node": {"node1"}, "Etag": {`"1"`}}
+	return &http.Response{StatusCode: http.StatusOK, Header: header, Body: body, Request: r}, nil
 }

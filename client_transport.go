@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -54,9 +55,11 @@ const (
 	// defaultSettleTime is how long a write may take to reach the audit log if the node sends no
 	// Retry-After. It is the default RequestTimeout plus a margin.
 	defaultSettleTime = 6 * time.Second
-	// linearizableTimeout is how long a command waits for a quorum before it accepts stale data.
+	// linearizableTimeout is how long each node may wait for a quorum before a command accepts stale
+	// data.
 	linearizableTimeout = time.Second
-	// probeTimeout limits optional requests, such as node discovery.
+	// probeTimeout limits optional requests, such as node discovery, and connecting for a request
+	// that has a fallback.
 	probeTimeout = 3 * time.Second
 )
 
@@ -67,6 +70,10 @@ type apiRequest struct {
 	query  url.Values
 	header http.Header
 	body   []byte
+
+	// patience, if set, is how long each node may take to start its response. Connecting and
+	// downloading do not count, because a slow network is no sign of a lost quorum.
+	patience time.Duration
 }
 
 // newRequest returns a request whose query has the given name and value pairs.
@@ -111,53 +118,42 @@ const (
 	anyReplica   consistency = ""           // within the node's staleness limit
 	allowStale   consistency = "stale"      // whatever the node has
 
-	preferLinearizable consistency = "prefer" // see readLatest
+	preferLinearizable consistency = "prefer" // see apiClient.read
 )
 
-// read sends a GET request, retrying during an election.
-func (c *apiClient) read(ctx context.Context, req apiRequest, level consistency) (resp apiResponse, err error) {
-	if level != preferLinearizable {
-		req.setFlag(string(level), level != anyReplica)
-		return c.doWithRetry(ctx, req)
-	}
-	err = c.readLatest(ctx, func(ctx context.Context, level consistency) (time.Duration, error) {
-		req.query.Del("consistent")
-		req.setFlag(string(level), level != anyReplica)
-		resp, err = c.do(ctx, req)
-		return resp.age(), err
-	})
-	return resp, err
+// withConsistency returns a copy of r that asks for a level other than preferLinearizable.
+func (r apiRequest) withConsistency(level consistency) apiRequest {
+	r.query = maps.Clone(r.query)
+	r.setFlag(string(level), level != anyReplica)
+	return r
 }
 
-// readLatest attempts a linearizable read. If no quorum confirms it in time, it reads from any
-// replica and warns once. The read function returns the maximum age of its data, or 0 if unknown.
-func (c *apiClient) readLatest(ctx context.Context, read func(context.Context, consistency) (time.Duration, error)) error {
-	if c.skipQuorum {
-		_, err := read(ctx, allowStale)
-		return err
-	}
-	if !c.staleReads {
-		ctx, cancel := context.WithTimeout(ctx, linearizableTimeout)
-		defer cancel()
-		if _, err := read(ctx, linearizable); !isUnreachable(err) {
-			return err
+// read sends a GET request, retrying during an election. With preferLinearizable, if no quorum
+// confirms the read in time, it reads from any replica and warns once.
+func (c *apiClient) read(ctx context.Context, req apiRequest, level consistency) (apiResponse, error) {
+	switch {
+	case level != preferLinearizable:
+		return c.doWithRetry(ctx, req.withConsistency(level))
+	case c.skipQuorum:
+		return c.do(ctx, req.withConsistency(allowStale))
+	case !c.staleReads:
+		attempt := req.withConsistency(linearizable)
+		attempt.patience = linearizableTimeout
+		if resp, err := c.do(ctx, attempt); !isUnreachable(err) {
+			return resp, err
 		}
 	}
 
-	var age time.Duration
-	err := electionRetryPolicy(isUnavailable).do(ctx, func() (err error) {
-		age, err = read(ctx, anyReplica)
-		return err
-	})
+	resp, err := c.doWithRetry(ctx, req)
 	if !c.staleReads && !isUnreachable(err) { // a "not found" may be stale too
 		c.staleReads = true
 		bound := ""
-		if age > 0 {
+		if age := resp.age(); age > 0 {
 			bound = fmt.Sprintf(" by up to %v", age)
 		}
 		warnf("cannot confirm the latest revision within %v; the result may be stale%s", linearizableTimeout, bound)
 	}
-	return err
+	return resp, err
 }
 
 // age returns the staleness of a response, rounded up to a second, or 0 if it is unknown.
@@ -341,6 +337,15 @@ func nodeContext(ctx context.Context, isLast bool) (context.Context, context.Can
 	return context.WithCancel(ctx)
 }
 
+// withPatience returns a context whose request times out if connecting takes probeTimeout, or if
+// stop is not called within d after that.
+func withPatience(ctx context.Context, d time.Duration) (_ context.Context, stop func() bool) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	timer := time.AfterFunc(probeTimeout, func() { cancel(context.DeadlineExceeded) })
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { timer.Reset(d) }}
+	return httptrace.WithClientTrace(ctx, trace), timer.Stop
+}
+
 // sendTo sends a request to one node. It accepts only a response that comes from Confman.
 func (c *apiClient) sendTo(ctx context.Context, base string, r apiRequest, isLast bool) (_ *http.Response, err error) {
 	ctx, cancel := nodeContext(ctx, isLast)
@@ -364,6 +369,11 @@ func (c *apiClient) sendTo(ctx context.Context, base string, r apiRequest, isLas
 		GetConn: func(string) { connected.Store(false) },
 		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
 	})
+	if r.patience > 0 {
+		var stop func() bool
+		ctx, stop = withPatience(ctx, r.patience)
+		defer stop()
+	}
 	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path+"?"+r.query.Encode(), bytes.NewReader(r.body))
 	if err != nil {
 		return nil, err

@@ -128,13 +128,13 @@ func (c *apiClient) pollLayer(ctx context.Context, ref reference, old layer, rep
 	return l, err
 }
 
-// readLayer makes one attempt to read a namespace.
+// readLayer reads a namespace. Except with preferLinearizable, it makes only one attempt.
 func (c *apiClient) readLayer(ctx context.Context, ref reference, level consistency, poll *longPoll) (layer, error) {
-	entries, etag, err := c.pollEntries(ctx, ref, level, poll)
+	data, err := c.readNamespace(ctx, ref, readOptions{level: level, noRetry: level != preferLinearizable, poll: poll})
 	if err != nil {
 		return layer{}, err
 	}
-	return c.prepareLayer(ref, layer{Entries: entries, ETag: etag, At: time.Now()}), nil
+	return c.prepareLayer(ref, layer{Entries: data.typedValues(), ETag: data.version.etag, At: time.Now()}), nil
 }
 
 // prepareLayer completes a layer that was fetched or read from the cache. It sets Values to the

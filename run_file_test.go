@@ -4,9 +4,7 @@
 package main
 
 import (
-	"fmt"
 	"maps"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -167,29 +165,5 @@ func TestFileFailureReasons(t *testing.T) {
 	ls[0] = newLayer("shop", "text/internal", "1")
 	if reason := ls.invalidReason(1); !strings.HasSuffix(reason, "another layer") {
 		t.Errorf("got reason %q, want it not to name the displaced key", reason)
-	}
-}
-
-// TestPollEntriesPages checks that a change between two pages does not produce a mixed state.
-func TestPollEntriesPages(t *testing.T) {
-	t.Parallel()
-	revisions := make(chan int, 4)
-	for _, revision := range []int{1, 2, 2, 2} {
-		revisions <- revision
-	}
-	close(revisions)
-	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		revision, key, next := <-revisions, "a", "b"
-		if r.URL.Query().Has("cursor") {
-			key, next = "b", ""
-		}
-		w.Header().Set("Confman-Node", "node1")
-		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, revision))
-		fmt.Fprintf(w, `{"items":[{"key":%q,"value":"%d","type":"number"}],"pagination":{"nextCursor":%q}}`, key, revision, next)
-	})
-	c := &apiClient{urls: []string{url}, http: http.DefaultClient}
-	got, etag, err := c.pollEntries(t.Context(), reference{ns: "web"}, anyReplica, nil)
-	if want := (map[string]typedValue{"a": {"2", "number"}, "b": {"2", "number"}}); !maps.Equal(got, want) || etag != `"2"` {
-		t.Errorf("got %v at %s (%v), want %v", got, etag, err, want)
 	}
 }
