@@ -99,11 +99,11 @@ type longPoll struct {
 
 var errUnchanged = errors.New("not modified")
 
-// readNamespace reads a whole namespace. It starts again if the namespace changes between two pages,
-// so all entries belong to the version that it returns.
+// readNamespace reads a whole namespace. All entries belong to the version that it returns: if the
+// namespace changes between two pages, it starts again at that revision, which later writes cannot
+// disturb.
 func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readOptions) (d namespaceData, _ error) {
-	const maxRestarts = 10
-	for cursor, restarts := "", 0; restarts <= maxRestarts; opts.poll = nil {
+	for cursor := ""; ; opts.poll = nil {
 		page, version, err := c.readEntryPage(ctx, ref, cursor, opts)
 		if opts.missingOK && isNotFound(err) {
 			return namespaceData{}, nil
@@ -113,11 +113,14 @@ func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readO
 		}
 
 		next := page.Pagination.NextCursor
-		if cursor == "" {
+		switch changed := version.etag != d.version.etag; {
+		case cursor == "":
 			d = namespaceData{version: version, entries: map[string]entry{}}
-		} else if version.etag != d.version.etag || next == cursor {
-			cursor, restarts = "", restarts+1
+		case changed && !ref.isPast():
+			cursor, ref.when = "", strings.Trim(version.etag, `"`)
 			continue
+		case changed || next == cursor:
+			return namespaceData{}, unreachablef("the pages of %s do not match; check for a caching proxy", ref)
 		}
 		for _, text := range page.Items {
 			var e entry
@@ -130,7 +133,6 @@ func (c *apiClient) readNamespace(ctx context.Context, ref reference, opts readO
 			return d, nil
 		}
 	}
-	return namespaceData{}, unreachablef("%s keeps changing while its pages are read", ref)
 }
 
 // readForUpdate reads the latest state of a namespace, which need not exist, for a write to depend on.

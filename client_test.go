@@ -65,7 +65,8 @@ func TestClientUnknownWriteOutcome(t *testing.T) {
 		"applied-502": {true, http.StatusBadGateway},
 		"applied-503": {true, http.StatusServiceUnavailable},
 		"applied-cut": {true, 0},
-		"lost-504":    {false, http.StatusGatewayTimeout},
+		"lost-502":    {false, http.StatusBadGateway},
+		"lost-503":    {false, http.StatusServiceUnavailable},
 		"lost-cut":    {false, 0},
 	}
 	runConcurrently(t, slices.Collect(maps.Keys(failures)), func(t *testing.T, name string) {
@@ -98,6 +99,46 @@ func TestClientUnknownWriteOutcome(t *testing.T) {
 			t.Errorf("got audit events %+v, want one with the comment", events)
 		}
 	})
+}
+
+// TestNoResendAfterTimeout checks that a write that may still be on its way is not sent again: the
+// original could arrive later and overwrite a newer value.
+func TestNoResendAfterTimeout(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name       string
+		status     int // 0 for the client's own timeout
+		node       string
+		wantWrites int
+	}{
+		{"client", 0, "", 1},
+		{"proxy", http.StatusGatewayTimeout, "", 1},
+		{"CDN", 524, "", 1},
+		{"node", http.StatusGatewayTimeout, "node1", 3},
+		{"bad gateway", http.StatusBadGateway, "", 3},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			writes := 0
+			transport := roundTripFunc(func(r *http.Request) (*http.Response, error) {
+				httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
+				status, node := http.StatusOK, "node1" // an empty audit log
+				if r.Method != http.MethodGet {
+					writes++
+					status, node = tt.status, tt.node
+				}
+				if status == 0 {
+					return nil, context.DeadlineExceeded
+				}
+				body := io.NopCloser(strings.NewReader("{}"))
+				return &http.Response{StatusCode: status, Header: http.Header{"Confman-Node": {node}}, Body: body, Request: r}, nil
+			})
+			c := &apiClient{urls: []string{"https://a"}, http: &http.Client{Transport: transport}}
+			err := c.deleteAPIKey(t.Context(), "ci")
+			if writes != tt.wantWrites || err == nil || strings.Contains(err.Error(), "may still be applied") != (writes == 1) {
+				t.Errorf("%s: got %v after %d writes, want an error after %d", tt.name, err, writes, tt.wantWrites)
+			}
+		})
+	}
 }
 
 // TestClientRetries checks that the client retries an unavailable node even if the others are down,
@@ -240,28 +281,25 @@ func TestClientProxiedETags(t *testing.T) {
 	}
 }
 
-// TestReadNamespacePages checks that a change between two pages does not produce a mixed state.
+// TestReadNamespacePages checks that writes between the pages of a namespace neither produce a mixed
+// state nor keep the read from finishing.
 func TestReadNamespacePages(t *testing.T) {
 	t.Parallel()
-	revisions := make(chan int, 4)
-	for _, revision := range []int{1, 2, 2, 2} {
-		revisions <- revision
-	}
-	close(revisions)
+	n, ns := sharedNode(t), "client-pages"
+	proxy := newNodeProxy(t, n)
+	var writes atomic.Int32
 	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
-		revision, key, next := <-revisions, "a", "b"
-		if r.URL.Query().Has("cursor") {
-			key, next = "b", ""
-		}
-		w.Header().Set("Confman-Node", "node1")
-		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, revision))
-		fmt.Fprintf(w, `{"items":[{"key":%q,"value":"%d","type":"number"}],"pagination":{"nextCursor":%q}}`, key, revision, next)
+		n.request(t, http.MethodPatch, "/api/v1/config/"+ns, fmt.Sprintf(`{"a":%d,"b":%[1]d}`, writes.Add(1)))
+		r.URL.RawQuery = strings.Replace(r.URL.RawQuery, "limit=10000", "limit=1", 1)
+		proxy.ServeHTTP(w, r)
 	})
-	c := &apiClient{urls: []string{url}, http: http.DefaultClient}
-	data, err := c.readNamespace(t.Context(), reference{ns: "web"}, readOptions{level: linearizable})
-	got, etag := data.typedValues(), data.version.etag
-	if want := (map[string]typedValue{"a": {"2", "number"}, "b": {"2", "number"}}); !maps.Equal(got, want) || etag != `"2"` {
-		t.Errorf("got %v at %s (%v), want %v", got, etag, err, want)
+	c := &apiClient{credentials: credentials{key: adminKey}, urls: []string{url}, http: http.DefaultClient}
+	data, err := c.readForUpdate(t.Context(), ns)
+	if want := (map[string]typedValue{"a": {"2", "number"}, "b": {"2", "number"}}); !maps.Equal(data.typedValues(), want) {
+		t.Errorf("got %v (%v), want %v", data.typedValues(), err, want)
+	}
+	if want := fmt.Sprintf(`"%d"`, data.entries["a"].Revision); data.version.etag != want {
+		t.Errorf("got the ETag %s, want %s", data.version.etag, want)
 	}
 }
 
@@ -286,7 +324,7 @@ func TestPatience(t *testing.T) {
 func TestSlowLayers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cli{apiClient: apiClient{urls: []string{"http://a", "http://b"}, http: &http.Client{Transport: slowNode{}}}}
+		c := &cli{apiClient: apiClient{urls: []string{"http://a", "http://b"}, http: &http.Client{Transport: roundTripFunc(serveSlowly)}}}
 		ls, err := c.fetchLayers(t.Context(), references{{ns: "a"}, {ns: "b"}, {ns: "c"}})
 		if len(ls) != 3 || err != nil || c.staleReads {
 			t.Errorf("got %d layers, %v, stale: %v; want 3 confirmed layers", len(ls), err, c.staleReads)
@@ -294,10 +332,8 @@ func TestSlowLayers(t *testing.T) {
 	})
 }
 
-// A slowNode responds just within linearizableTimeout, and takes as long again to send the body.
-type slowNode struct{}
-
-func (slowNode) RoundTrip(r *http.Request) (*http.Response, error) {
+// serveSlowly responds just within linearizableTimeout, and takes as long again to send the body.
+func serveSlowly(r *http.Request) (*http.Response, error) {
 	const delay = linearizableTimeout * 9 / 10
 	httptrace.ContextClientTrace(r.Context()).GotConn(httptrace.GotConnInfo{})
 	time.Sleep(delay)

@@ -509,6 +509,10 @@ func parseAPIError(resp *http.Response, base string) *apiError {
 	}
 	isWrite := isMutatingRequest(resp.Request.Method, resp.Request.URL.Query())
 	e.outcomeUnknown = isWrite && resp.StatusCode >= 500 && p.Outcome != "not-applied"
+	// With 502 or 503, a proxy reports that it has dropped the request. After its own 504, or a
+	// vendor's equivalent such as 524, the request may still reach a node.
+	dropped := e.status == http.StatusBadGateway || e.status == http.StatusServiceUnavailable
+	e.timedOut = !isNodeResponse(resp) && !dropped
 	if seconds, err := strconv.Atoi(resp.Header.Get("Retry-After")); err == nil {
 		e.settleTime = min(max(time.Duration(seconds)*time.Second, time.Second), time.Minute)
 	}
