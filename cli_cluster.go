@@ -242,17 +242,15 @@ func (c *backupCmd) run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer backup.Close()
-	tmp, err := createPrivate(name + ".part")
-	if err != nil {
-		return err
-	}
 	var header backupHeader
-	err = writeAndRename(tmp, name, func(f *os.File) (err error) {
-		header, err = verifyBackup(io.TeeReader(backup, f), io.Discard)
-		return err
+	err = fileOptions{private: true}.replace(name, func(f *os.File) (err error) {
+		if header, err = verifyBackup(io.TeeReader(backup, f), io.Discard); err != nil {
+			return fmt.Errorf("%w; %s is unchanged", err, name)
+		}
+		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("%w; %s is unchanged", err, name)
+		return err
 	}
 	fmt.Printf("revision %d is in %s\n", header.revision, name)
 	return nil

@@ -3,48 +3,212 @@
 package main
 
 import (
+	"cmp"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"syscall"
 )
 
-// writeAndRename fills tmp by calling write, syncs and closes it, and renames it to path. If any
-// step fails, tmp is removed and path is unchanged.
-func writeAndRename(tmp *os.File, path string, write func(*os.File) error) error {
-	err := errors.Join(write(tmp), tmp.Sync(), tmp.Close()) // Windows cannot rename an open file
-	if err == nil {
-		err = os.Rename(tmp.Name(), path) // fails if path is a bind mount, as in containers
-	}
+// fileOptions select how a file is replaced. The zero value suits a file that the user named: it
+// follows symbolic links, and keeps the owner and permissions of an existing file.
+type fileOptions struct {
+	mode    fs.FileMode // of a new file; 0 means 0600
+	private bool        // take nothing from what is at the path now, not even a symbolic link
+	ext     string      // the extension of the staged file, for a tool that goes by it
+}
+
+// replace atomically and durably replaces a file with what write produces. If write fails, the
+// file is unchanged. Of several concurrent replacements, the last to finish wins.
+func (opts fileOptions) replace(name string, write func(*os.File) error) error {
+	f, err := stageFile(name, opts, write)
 	if err != nil {
-		os.Remove(tmp.Name())
+		return err
+	}
+	defer f.discard()
+	return f.commit()
+}
+
+// replaceFile replaces a file that the user named.
+func replaceFile(name string, write func(*os.File) error) error {
+	return fileOptions{}.replace(name, write)
+}
+
+// writeFileSync replaces one of Confman's own files, which only the owner can read.
+func writeFileSync(path string, data []byte) error {
+	return fileOptions{private: true}.replace(path, writeBytes(data))
+}
+
+// writeBytes returns a function that writes data, for replace.
+func writeBytes(data []byte) func(*os.File) error {
+	return func(f *os.File) error {
+		_, err := f.Write(data)
+		return err
+	}
+}
+
+// A stagedFile holds the next contents of a file, in a hidden file next to it. It stays locked until
+// it is discarded, which distinguishes it from one that a killed process has abandoned.
+type stagedFile struct {
+	name string   // as given to stageFile
+	path string   // the file to replace
+	tmp  string   // the hidden file
+	lock *os.File // nil if the system has no locks
+}
+
+// stageFile is the first half of replace. The caller must discard the result, also after commit.
+func stageFile(name string, opts fileOptions, write func(*os.File) error) (*stagedFile, error) {
+	f := &stagedFile{name: name, path: name}
+	var old fs.FileInfo
+	if !opts.private {
+		var err error
+		f.path = resolveSymlinks(name)
+		if old, err = checkReplaceable(f.path, opts.mode); err != nil {
+			return nil, f.wrap(err)
+		}
+	}
+	removeAbandoned(f.path)
+	out, err := f.create(opts.ext)
+	if err != nil {
+		return nil, f.wrap(err)
+	}
+
+	if old != nil {
+		err = f.wrap(copyPermissions(out, f.path, old))
+	} else if opts.mode != 0 {
+		err = f.wrap(out.Chmod(opts.mode))
+	}
+	if err == nil {
+		err = write(out)
+	}
+	if pathErr, ok := err.(*fs.PathError); ok && pathErr.Path == f.tmp {
+		err = f.wrap(err)
+	}
+	if err = cmp.Or(err, f.wrap(out.Sync()), f.wrap(out.Close())); err != nil {
+		f.discard()
+		return nil, err
+	}
+	return f, nil
+}
+
+// create creates and locks the hidden file.
+func (f *stagedFile) create(ext string) (*os.File, error) {
+	for {
+		dir, _ := filepath.Split(f.path)
+		f.tmp = dir + stagedPrefix(f.path) + rand.Text() + ext
+		out, err := os.OpenFile(f.tmp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, errors.New("its directory does not exist")
+		}
+		if err != nil {
+			return nil, err
+		}
+		f.lock, err = lockStaged(f.tmp)
+		if err != syscall.EWOULDBLOCK && fileExists(f.tmp) {
+			return out, nil
+		}
+		out.Close() // another writer found it before it was locked, and took it for abandoned
+		f.discard()
+	}
+}
+
+// commit moves the staged file into place.
+func (f *stagedFile) commit() error {
+	if err := os.Rename(f.tmp, f.path); err != nil { // fails for a bind mount, as in containers
+		return f.wrap(err)
+	}
+	err := syncDir(filepath.Dir(f.path))
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return nil // the directory is write-only, or its file system cannot sync one
 	}
 	return err
 }
 
+// discard removes the staged file unless it has been committed.
+func (f *stagedFile) discard() {
+	os.Remove(f.tmp)
+	f.lock.Close() // does nothing if nil
+}
+
+// wrap returns err as a replaceError that does not name the hidden file, or nil if err is nil.
+func (f *stagedFile) wrap(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &replaceError{f.name, cmp.Or(errors.Unwrap(err), err)}
+}
+
+// A replaceError reports that the file system did not let a file be replaced.
+type replaceError struct {
+	name string
+	err  error
+}
+
+func (e *replaceError) Error() string { return fmt.Sprintf("cannot replace %s: %v", e.name, e.err) }
+
+func (e *replaceError) Unwrap() error { return e.err }
+
+// stagedPrefix returns the start of the names of the files that are staged for path.
+func stagedPrefix(path string) string {
+	base := filepath.Base(path)
+	return "." + strings.ToValidUTF8(base[:min(len(base), 100)], "") + ".confman-"
+}
+
+// lockStaged locks a staged file until the result is closed.
+func lockStaged(path string) (*os.File, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := tryLockFile(f); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// removeAbandoned removes the files that killed processes have staged for path. They may hold
+// decrypted secrets.
+func removeAbandoned(path string) {
+	dir, _ := filepath.Split(path)
+	entries, _ := os.ReadDir(dir + ".")
+	prefix := stagedPrefix(path)
+	for _, e := range entries {
+		if !e.Type().IsRegular() || !strings.HasPrefix(e.Name(), prefix) {
+			continue
+		}
+		// Windows has no such locks, but refuses to remove a file that is being written.
+		if lock, err := lockStaged(dir + e.Name()); err == nil || runtime.GOOS == "windows" {
+			os.Remove(dir + e.Name())
+			lock.Close()
+		}
+	}
+}
+
+// warnIfExposed warns if every user can read a file into which decrypted secrets were written, and
+// reports whether it did. An existing file keeps its mode, which after a checkout is typically 0644.
+func warnIfExposed(name string) bool {
+	info, err := os.Stat(name)
+	if err != nil || name == "-" || isStream(name, info) || info.Mode()&othersRead == 0 || runtime.GOOS == "windows" {
+		return false
+	}
+	warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
+		name, info.Mode().Perm(), shellJoin([]string{name}))
+	return true
+}
+
+// othersRead is the permission that lets every user read a file.
+const othersRead = 0o004
+
 // createPrivate creates or truncates a file. Only the owner can read a new one.
 func createPrivate(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-}
-
-// writeFileSync durably replaces one of Confman's own files. The temporary name is fixed, so crashes
-// do not accumulate leftovers.
-func writeFileSync(path string, data []byte) error {
-	tmp, err := createPrivate(path + ".tmp")
-	if err != nil {
-		return err
-	}
-	err = writeAndRename(tmp, path, func(f *os.File) error {
-		_, err := f.Write(data)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
 }
 
 // writeOutput implements -o. It replaces a regular file, and writes to a stream in place: "-" for
@@ -54,7 +218,7 @@ func writeOutput(name string, write func(*os.File) error) error {
 		return write(os.Stdout)
 	}
 	info, err := os.Stat(name)
-	if err != nil || info.Mode()&(fs.ModeNamedPipe|fs.ModeCharDevice) == 0 && !isDescriptorPath(resolveSymlinks(name)) {
+	if err != nil || !isStream(name, info) {
 		return replaceFile(name, write)
 	}
 	// Reopening would lose the offset in a file, and fail for a socket.
@@ -71,45 +235,15 @@ func writeOutput(name string, write func(*os.File) error) error {
 	return errors.Join(write(f), f.Close())
 }
 
+// isStream reports whether a file is a pipe, a character device or an open descriptor.
+func isStream(name string, info fs.FileInfo) bool {
+	return info.Mode()&(fs.ModeNamedPipe|fs.ModeCharDevice) != 0 || isDescriptorPath(resolveSymlinks(name))
+}
+
 // isDescriptorPath reports whether a result of resolveSymlinks names an open file descriptor.
 func isDescriptorPath(path string) bool {
 	dir := filepath.Dir(path)
 	return filepath.Base(dir) == "fd" && (dir == "/dev/fd" || strings.HasPrefix(dir, "/proc/"))
-}
-
-// replaceFile durably replaces a file that the user named. It follows symbolic links and preserves
-// the owner and permissions. Only the owner can read a new file.
-func replaceFile(name string, write func(*os.File) error) error {
-	path := resolveSymlinks(name)
-	old, err := os.Stat(path)
-	exists := err == nil
-	if !exists && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if exists {
-		if err := checkReplaceable(path, old); err != nil {
-			return fmt.Errorf("cannot replace %s: %w", name, err)
-		}
-	}
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if err != nil {
-		return fmt.Errorf("cannot replace %s: %w", name, err)
-	}
-	err = writeAndRename(tmp, path, func(f *os.File) error {
-		if exists {
-			if err := copyPermissions(f, path, old); err != nil {
-				return err
-			}
-		}
-		return write(f)
-	})
-	if _, renameFailed := errors.AsType[*os.LinkError](err); renameFailed {
-		return fmt.Errorf("cannot replace %s: %w", name, err)
-	}
-	if err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
 }
 
 // resolveSymlinks follows symbolic links like filepath.EvalSymlinks, but the target need not exist.
@@ -135,19 +269,27 @@ func resolveSymlinks(name string) string {
 	return name
 }
 
-// checkReplaceable returns an error unless path is a writable regular file without hard links.
-func checkReplaceable(path string, old fs.FileInfo) error {
-	if !old.Mode().IsRegular() || isDescriptorPath(path) {
-		return errors.New("not a regular file")
-	}
-	if hasHardLinks(old) {
-		return errors.New("its other hard links would keep the old contents")
+// checkReplaceable returns the file at path, or nil if there is none. It fails unless that is a
+// regular file without hard links, which is writable or has the mode that the user asked for.
+func checkReplaceable(path string, mode fs.FileMode) (fs.FileInfo, error) {
+	old, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case !old.Mode().IsRegular() || isDescriptorPath(path):
+		return nil, errors.New("not a regular file")
+	case hasHardLinks(old):
+		return nil, errors.New("its other hard links would keep the old contents")
+	case mode != 0 && old.Mode() == mode: // as with -mode 0400
+		return old, nil
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0) // a rename would ignore the file's permissions
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return f.Close()
+	return old, f.Close()
 }
 
 // globIn returns the paths below dir that match a slash-separated pattern. Unlike filepath.Glob, it

@@ -14,8 +14,6 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"syscall"
@@ -93,107 +91,68 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 }
 
 // warnIfExposed warns once about each file with secrets that every user can read, unless -mode asks
-// for that. An existing file keeps its mode, which for a checked-out file is typically 0644.
+// for that.
 func (w *fileWriter) warnIfExposed(ls layers) {
-	const othersRead = 0o004
-	if w.mode&othersRead != 0 || runtime.GOOS == "windows" {
-		return
-	}
 	for _, f := range ls[0].delivery.files {
-		info, err := os.Stat(f.path)
-		if err == nil && info.Mode()&othersRead != 0 && !slices.Contains(w.exposed, f.path) && ls.hasSecretFor(f) {
+		if w.mode&othersRead == 0 && !slices.Contains(w.exposed, f.path) && ls.hasSecretFor(f) && warnIfExposed(f.path) {
 			w.exposed = append(w.exposed, f.path)
-			warnf(`%s holds decrypted secrets and keeps its mode %#o, which lets every user read it; run "chmod o= %s"`,
-				f.path, info.Mode().Perm(), shellJoin([]string{f.path}))
 		}
 	}
 }
 
 // A replacement is a file whose contents change.
 type replacement struct {
-	path    string // with symbolic links resolved
-	staged  string // the temporary file that holds the new contents
+	*stagedFile
 	existed bool
 	old     []byte
 }
 
 // replaceAll stages every file that changes, and only then renames them. It returns those that it
-// has replaced, even with an error.
+// may have replaced, even with an error.
 func (w *fileWriter) replaceAll(files []managedFile, contents [][]byte) ([]replacement, error) {
 	var all []replacement
 	for i, f := range files {
-		r, err := w.stage(f.target(), contents[i])
+		r, err := w.stage(f, contents[i])
 		if err != nil {
-			return nil, fmt.Errorf("cannot write %s: %w", f.path, withoutPath(err))
+			return nil, fmt.Errorf("cannot write %s: %w", f.path, cmp.Or(errors.Unwrap(err), err))
 		}
-		if r.staged != "" {
-			defer os.Remove(r.staged) // unless it has been renamed
+		if r.stagedFile != nil {
+			defer r.discard()
 			all = append(all, r)
 		}
 	}
 	for i, r := range all {
-		if err := os.Rename(r.staged, r.path); err != nil {
-			return all[:i], fmt.Errorf("cannot replace %s: %w", r.path, withoutPath(err))
+		if err := r.commit(); err != nil {
+			return all[:i+1], err
 		}
 	}
 	return all, nil
 }
 
-// stage writes data to a temporary file next to path, with the owner and permissions of the
-// existing file. It stages nothing if that file already holds data.
-func (w *fileWriter) stage(path string, data []byte) (r replacement, err error) {
-	r.path = path
-	info, err := os.Stat(path)
-	if r.existed = err == nil; !r.existed && !errors.Is(err, fs.ErrNotExist) {
-		return r, err
-	}
-	if r.existed && info.Mode().IsRegular() {
-		if r.old, err = os.ReadFile(path); err != nil || bytes.Equal(r.old, data) {
+// stage stages the new contents of a file, unless it already holds them.
+func (w *fileWriter) stage(f managedFile, data []byte) (r replacement, err error) {
+	if info, err := os.Stat(f.path); err == nil && info.Mode().IsRegular() {
+		r.existed = true
+		if r.old, err = os.ReadFile(f.path); err != nil || bytes.Equal(r.old, data) {
+			removeAbandoned(f.target())
 			return r, err
 		}
 	}
-	if r.existed {
-		err := checkReplaceable(path, info)
-		readOnlyByRequest := errors.Is(err, fs.ErrPermission) && info.Mode() == w.mode // as with -mode 0400
-		if err != nil && !readOnlyByRequest {
-			return r, err
-		}
-	}
-
-	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
-	if errors.Is(err, fs.ErrNotExist) {
-		return r, errors.New("its directory does not exist")
-	}
-	if err != nil {
-		return r, err
-	}
-	if r.existed {
-		err = copyPermissions(tmp, path, info)
-	} else {
-		err = tmp.Chmod(w.mode)
-	}
-	if err == nil {
-		_, err = tmp.Write(data)
-	}
-	if err = cmp.Or(err, tmp.Sync(), tmp.Close()); err != nil {
-		os.Remove(tmp.Name())
-		return r, err
-	}
-	r.staged = tmp.Name()
-	return r, nil
+	r.stagedFile, err = stageFile(f.path, fileOptions{mode: w.mode}, writeBytes(data))
+	return r, err
 }
 
 // restore undoes a replacement.
 func (w *fileWriter) restore(r replacement) error {
-	if !r.existed {
-		return os.Remove(r.path)
+	if r.existed {
+		_, err := w.replaceAll([]managedFile{{path: r.path}}, [][]byte{r.old})
+		return err
 	}
-	_, err := w.replaceAll([]managedFile{{path: r.path}}, [][]byte{r.old})
-	return err
+	if err := os.Remove(r.path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
 }
-
-// withoutPath returns the cause of a file error, which may name a temporary file.
-func withoutPath(err error) error { return cmp.Or(errors.Unwrap(err), err) }
 
 // runValidator runs the command of -validate. Its output goes only to stderr, because it may quote
 // a secret.
