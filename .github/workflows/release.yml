@@ -1,4 +1,5 @@
-# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed.
+# Publishes the contents of dist/ as a release when a tag such as v1.2.3 is pushed and the
+# tests pass. A tag with a suffix, such as v1.3.0-rc1, becomes a prerelease.
 name: release
 on:
   push:
@@ -9,15 +10,17 @@ jobs:
   release:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # Go derives the version from the git history
       - uses: actions/setup-go@v6
         with:
           go-version: '1.26' # go-version-file would select 1.26.0, without the security fixes
           check-latest: true
+      - run: go test ./...
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
       - run: deploy/release
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/*
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --prerelease="$PRERELEASE" dist/*
         env:
+          PRERELEASE: ${{ contains(github.ref_name, '-') }}
           GH_TOKEN: ${{ github.token }}
