@@ -3,9 +3,11 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -22,6 +24,9 @@ type client interface {
 	get(key string, linearizable bool) error // fails unless it receives a value
 	put(key, value string) error
 	putAll(values map[string]string) error
+
+	// watch watches all keys until ctx is canceled. await returns when a key is set to the value.
+	watch(ctx context.Context) (await func(value string) error, err error)
 }
 
 // A confmanClient is the base URL of a Confman node.
@@ -82,6 +87,29 @@ func (c confmanClient) putAll(values map[string]string) error {
 	return err
 }
 
+func (c confmanClient) watch(ctx context.Context) (func(string) error, error) {
+	req, err := http.NewRequestWithContext(ctx, "GET", string(c)+"/api/v1/audit/bench", nil)
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("X-API-Key", apiKey)
+	req.Header.Set("Accept", "text/event-stream")
+	resp, err := httpClient.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { resp.Body.Close() })
+	lines := bufio.NewScanner(resp.Body)
+	return func(value string) error {
+		for lines.Scan() {
+			if strings.Contains(lines.Text(), value) {
+				return nil
+			}
+		}
+		return fmt.Errorf("the event stream ended: %s, %v", resp.Status, lines.Err())
+	}, nil
+}
+
 type etcdClient struct{ *clientv3.Client }
 
 func newEtcdClient(url string) (etcdClient, error) {
@@ -120,4 +148,19 @@ func (c etcdClient) putAll(values map[string]string) error {
 	}
 	_, err := c.Txn(context.Background()).Then(puts...).Commit()
 	return err
+}
+
+func (c etcdClient) watch(ctx context.Context) (func(string) error, error) {
+	changes := c.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	created := <-changes
+	return func(value string) error {
+		for change := range changes {
+			for _, event := range change.Events {
+				if string(event.Kv.Value) == value {
+					return nil
+				}
+			}
+		}
+		return errors.New("the watch ended")
+	}, created.Err()
 }

@@ -1,9 +1,9 @@
 // Compare measures Confman and etcd side by side, and prints the tables in docs/benchmarks.md.
 //
-// Each system runs three nodes on this machine, with default settings. All requests go to the
-// leader, through the client that the system's users would pick: net/http for Confman, and gRPC for
-// etcd. The systems take short turns in random order, so that changes in the machine's speed affect
-// them equally. It runs on Linux only.
+// Each system runs three nodes on this machine, with default settings. Requests go to the leader
+// unless a workload names a follower, through the client that the system's users would pick: net/http
+// for Confman, and gRPC for etcd. The systems take short turns in random order, so that changes in
+// the machine's speed affect them equally. It runs on Linux only.
 //
 // Usage:
 //
@@ -14,6 +14,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -50,6 +51,8 @@ const (
 	read             operation = "Reads"
 	linearizableRead operation = "Linearizable reads"
 	write            operation = "Writes"
+	followerWrite    operation = "Writes through a follower"
+	followerWatch    operation = "Write until a follower's watch fires"
 )
 
 type workload struct {
@@ -59,6 +62,7 @@ type workload struct {
 
 var workloads = []workload{
 	{read, 1}, {read, 64}, {linearizableRead, 1}, {linearizableRead, 64}, {write, 1}, {write, 64}, {write, 256},
+	{followerWrite, 1}, {followerWatch, 1},
 }
 
 func main() {
@@ -179,7 +183,9 @@ func (w workload) compare(clusters []*cluster) ([]result, error) {
 // runTurn sends requests for turnLength, and adds the measurements to r. Any failed request is an
 // error, so failures never count as throughput.
 func (w workload) runTurn(c *cluster, r *result) error {
-	leader, err := c.leader()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	send, err := w.op.prepare(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -199,7 +205,7 @@ func (w workload) runTurn(c *cluster, r *result) error {
 	for i := range w.clients {
 		wg.Go(func() {
 			for start := begin; start.Sub(begin) < turnLength && errs[i] == nil; start = time.Now() {
-				errs[i] = w.op.send(leader)
+				errs[i] = send(keyName(rand.IntN(keyCount)))
 				latencies[i] = append(latencies[i], time.Since(start))
 			}
 		})
@@ -215,12 +221,29 @@ func (w workload) runTurn(c *cluster, r *result) error {
 	return errors.Join(err, errors.Join(errs...))
 }
 
-func (op operation) send(to client) error {
-	key := keyName(rand.IntN(keyCount))
-	if op == write {
-		return to.put(key, newValue())
+// prepare returns a function that performs the operation once, valid until ctx is canceled.
+func (op operation) prepare(ctx context.Context, c *cluster) (send func(key string) error, err error) {
+	leader, err := c.leader()
+	if err != nil {
+		return nil, err
 	}
-	return to.get(key, op == linearizableRead)
+	follower := c.clients[(slices.Index(c.clients, leader)+1)%clusterSize]
+	switch op {
+	case write:
+		return func(key string) error { return leader.put(key, newValue()) }, nil
+	case followerWrite:
+		return func(key string) error { return follower.put(key, newValue()) }, nil
+	case followerWatch:
+		await, err := follower.watch(ctx)
+		return func(key string) error {
+			value := newValue()
+			if err := leader.put(key, value); err != nil {
+				return err
+			}
+			return await(value)
+		}, err
+	}
+	return func(key string) error { return leader.get(key, op == linearizableRead) }, nil
 }
 
 func keyName(i int) string { return fmt.Sprintf("k%06d", i) }
