@@ -573,6 +573,20 @@ func TestNextTrim(t *testing.T) {
 	}
 }
 
+// TestNextTrimLimitsBytes checks that a few large events are trimmed promptly, and in several steps.
+func TestNextTrimLimitsBytes(t *testing.T) {
+	t.Parallel()
+	ts := newTestStore(t, t.TempDir())
+	const count = maxTrimBytes>>20 + 3
+	for i := range count {
+		ts.apply(setCommand("app", fmt.Sprint("k", i), strings.Repeat("v", 1<<20)))
+	}
+	got, err := inView(ts.st, func(v *view) *trimRequest { return v.nextTrim(0, ts.now) })
+	if err != nil || got == nil || got.Through != maxTrimBytes>>20 {
+		t.Errorf("got %+v, %v; want a trim through revision %d", got, err, maxTrimBytes>>20)
+	}
+}
+
 // trimCommand returns the command that trims the audit log through rev.
 func (ts *testStore) trimCommand(rev uint64) *command {
 	trim := &trimRequest{After: ts.st.applied().Trimmed.Rev, Through: rev}

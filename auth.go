@@ -198,7 +198,8 @@ func (a *authenticator) authenticate(r *http.Request) (caller, error) {
 	return who, nil
 }
 
-var errKeysNotSynced = errUnavailable.errorf("this node is still loading API keys after startup; retry or use another node")
+var errKeysNotSynced = errUnavailable.errorf("this node has not caught up since it started, and does not know this API key yet; " +
+	"retry, use another node, or use an API key from the configuration file")
 
 // requestCredential returns the request's API key or JWT. X-API-Key takes precedence over
 // Authorization.
@@ -254,6 +255,9 @@ func (a *authenticator) loadKeys() {
 	caughtUp := a.node.readIndex.staleness() >= 0
 	keys := slices.Clone(a.fileKeys)
 	err := a.store.view(func(v *view) error {
+		if a.store.incomplete && !caughtUp { // it may still hold a key that has been revoked
+			return nil
+		}
 		for k := range v.apiKeys() {
 			if err := k.validate("key " + k.Name); err != nil {
 				a.log.Error("ignoring invalid API key; create it again", "error", err)

@@ -1,5 +1,5 @@
 // This file holds backup and restore. GET /api/v1/backup sends the whole state at one revision, and
-// "confman -restore" creates a new cluster from it.
+// "confman -restore" creates a new cluster from it. salvage.go backs up a node that is stopped.
 
 package main
 
@@ -88,7 +88,12 @@ func (s *server) getBackup(c *request) error {
 		return err
 	}
 
-	f, h, err := s.copyState()
+	release, err := s.node.disk.reserveCopy()
+	if err != nil {
+		return errNoSpace.errorf("%v, or use another node", err)
+	}
+	f, h, err := s.store.copyState()
+	release()
 	if err != nil {
 		return err
 	}
@@ -132,15 +137,10 @@ func (s *server) getBackup(c *request) error {
 }
 
 // copyState copies the state to an unlinked temporary file, and returns that file positioned at its
-// start. The backup is not streamed from a read transaction, because a client may take hours to
-// read it, and bbolt cannot reuse freed pages while the transaction is open.
-func (s *server) copyState() (*os.File, backupHeader, error) {
-	release, err := s.node.disk.reserveCopy()
-	if err != nil {
-		return nil, backupHeader{}, errNoSpace.errorf("%v, or use another node", err)
-	}
-	defer release()
-	f, err := os.CreateTemp(s.node.disk.dir, "backup-*.tmp")
+// start. A backup is not streamed from a read transaction, because a client may take hours to read
+// it, and bbolt cannot reuse freed pages while the transaction is open.
+func (s *store) copyState() (*os.File, backupHeader, error) {
+	f, err := os.CreateTemp(s.dir, "backup-*.tmp")
 	if err != nil {
 		return nil, backupHeader{}, err
 	}
@@ -153,13 +153,13 @@ func (s *server) copyState() (*os.File, backupHeader, error) {
 }
 
 // writeState unlinks f, fills it with the state and rewinds it.
-func (s *server) writeState(f *os.File) (h backupHeader, err error) {
+func (s *store) writeState(f *os.File) (h backupHeader, err error) {
 	db, err := bbolt.Open(f.Name(), 0o600, &bbolt.Options{NoSync: true, NoGrowSync: true})
 	removeErr := os.Remove(f.Name())
 	if err != nil {
 		return h, err
 	}
-	err = s.store.view(func(v *view) error {
+	err = s.view(func(v *view) error {
 		pos := v.appliedState()
 		h.revision = pos.Revision
 		h.hash = hex.EncodeToString(pos.Hash[:])

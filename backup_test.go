@@ -295,6 +295,121 @@ func TestRestoreDropsReverts(t *testing.T) {
 	}
 }
 
+// TestQuorumLossAfterPowerFailure checks that a survivor that has discarded state.db serves nothing,
+// and that -salvage recovers every write from its log. With a snapshot, the survivor holds values
+// that have been overwritten and an API key that has been revoked.
+func TestQuorumLossAfterPowerFailure(t *testing.T) {
+	t.Parallel()
+	// A restored cluster starts from a snapshot.
+	origin := startCluster(t, 1)
+	origin.nodes[0].put(t, "app", "k", "old")
+	var revoked struct{ Key string }
+	json.Unmarshal(origin.nodes[0].request(t, "PUT", "/api/v1/keys/revoked", `{"role":"reader"}`).body, &revoked)
+	c := newCluster(t, 2, fastElections)
+	survivor, lost := c.nodes[0], c.nodes[1]
+	if code, _, log := runNode(t, c.dir, append(survivor.args, "-restore", origin.nodes[0].backup(t, "").file)...); code != 0 {
+		t.Fatal(log)
+	}
+	survivor.start()
+	c.waitReady()
+	lost.start()
+	c.waitReady()
+	survivor.waitForMembers(t, "node1", "node2")
+	if resp := survivor.request(t, "DELETE", "/api/v1/keys/revoked", ""); resp.status >= 300 {
+		t.Fatal(resp)
+	}
+	want := survivor.put(t, "app", "k", "new")
+	lost.kill()
+
+	restart := func() {
+		t.Helper()
+		survivor.kill()
+		survivor.start()
+		survivor.waitForStatus(t, http.StatusServiceUnavailable, "no leader")
+	}
+	restart()
+	if got := survivor.entriesByKey(t, "app")["k"]; got != want {
+		t.Errorf("after a normal restart: got %+v, want %+v", got, want)
+	}
+
+	if err := os.WriteFile(filepath.Join(survivor.data, "state.mark"), []byte("boot 0"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // the second start keeps state.db
+		restart()
+		for _, path := range []string{"/api/v1/backup", keyPath("app", "k"), "/api/v1/audit", "/api/v1/keys"} {
+			resp, err := do("GET", survivor.url+path+"?stale", adminKey, "")
+			if err != nil || resp.status != http.StatusServiceUnavailable || !bytes.Contains(resp.body, []byte("-salvage")) {
+				t.Errorf("%s: got %v, want a 503 that names -salvage", path, resp)
+			}
+		}
+		if resp, err := do("GET", survivor.url+"/api/v1/whoami", revoked.Key, ""); err != nil || resp.status != http.StatusServiceUnavailable {
+			t.Errorf("a revoked API key: got %v, want 503", resp)
+		}
+		survivor.clusterStatus(t)
+	}
+
+	file := filepath.Join(t.TempDir(), "last.backup")
+	wantFailure := func(n *node, file, part string) {
+		t.Helper()
+		code, _, log := runNode(t, c.dir, append(n.args, "-salvage", file)...)
+		if mustContain(t, log, part); code == 0 {
+			t.Errorf("-salvage %s succeeded", file)
+		}
+	}
+	wantFailure(survivor, file, "stop the node first")
+	survivor.kill()
+	lost.wipe()
+	wantFailure(lost, file, "has no Raft log")
+	wantFailure(survivor, filepath.Join(survivor.data, "raft.db"), "inside the node's data directory")
+
+	before := describeTree(t, survivor.data)
+	restored := survivor.salvageAndRestore(t, file)
+	if after := describeTree(t, survivor.data); after != before {
+		t.Errorf("the data directory changed from\n%s\nto\n%s", before, after)
+	}
+	if got := restored.get(t, "app", "k"); got != want {
+		t.Errorf("after the restore: got %+v, want %+v", got, want)
+	}
+	if resp := mustDo(t, "GET", restored.url+"/api/v1/whoami", revoked.Key, ""); resp.status != http.StatusUnauthorized {
+		t.Errorf("a revoked API key after the restore: got %v, want 401", resp)
+	}
+	if left, _ := os.ReadDir(filepath.Dir(file)); len(left) != 1 {
+		t.Errorf("-salvage left %v, want only the backup", left)
+	}
+}
+
+// salvageAndRestore salvages a stopped node into file, and returns a new node restored from that.
+func (n *node) salvageAndRestore(t *testing.T, file string) *node {
+	t.Helper()
+	code, out, log := runNode(t, n.cwd, append(n.args, "-salvage", file)...)
+	if code != 0 || len(found(out, `the log ends at (term [1-9]\d*, index [1-9]\d*)`)) != 1 || !strings.Contains(out, "never have been acknowledged") {
+		t.Fatalf("-salvage: exit status %d, %s%s", code, out, log)
+	}
+	c := newCluster(t, 1, fastElections)
+	if code, _, log := runNode(t, c.dir, append(c.nodes[0].args, "-restore", file)...); code != 0 {
+		t.Fatal(log)
+	}
+	c.start()
+	return c.nodes[0]
+}
+
+// describeTree lists the files and directories below dir, with their modification times and hashes.
+func describeTree(t *testing.T, dir string) (list string) {
+	t.Helper()
+	err := filepath.Walk(dir, func(path string, info os.FileInfo, err error) error {
+		if err == nil {
+			data, _ := os.ReadFile(path) // fails for a directory
+			list += fmt.Sprintf("%s %v %x\n", path, info.ModTime(), sha256.Sum256(data))
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
+
 // TestReleasedFormat1 opens data that commit a39086f wrote.
 func TestReleasedFormat1(t *testing.T) { checkReleasedFormat(t, "testdata/released/1.tar.gz") }
 

@@ -638,12 +638,8 @@ func (c *config) parseSecrets() error {
 
 // bootstrapAdvice returns what -check prints about Cluster.Bootstrap, or "".
 func (c *config) bootstrapAdvice() string {
-	switch {
-	case c.Cluster.Bootstrap != "":
-		return "older versions reject Cluster.Bootstrap; remove it before a rollback"
-	case len(c.Cluster.Nodes) > 1 && !c.Cluster.Join:
-		return `a quorum of empty nodes can form a second cluster; add "Bootstrap": "all" to Cluster ` +
-			"after upgrading every node, and remove it before a rollback"
+	if c.Cluster.Bootstrap == "" && len(c.Cluster.Nodes) > 1 && !c.Cluster.Join {
+		return `a quorum of empty nodes can form a second cluster; add "Bootstrap": "all" to Cluster`
 	}
 	return ""
 }

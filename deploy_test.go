@@ -22,6 +22,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -757,13 +758,12 @@ func TestEmptyRoot(t *testing.T) {
 	}
 }
 
-// TestRollingUpgradeAndRollback checks that the history check admits the previous release, in both
-// directions, and that it refuses a cluster of that release with a different history.
+// TestRollingUpgradeAndRollback checks that nodes of the previous release and of this one work
+// together, whichever of them is the leader.
 func TestRollingUpgradeAndRollback(t *testing.T) {
 	t.Parallel()
-	previous := previousReleaseBinary(t)
+	previous := releaseBinary(t, previousRelease)
 	c := newCluster(t, 3, fastElections)
-	c.expectedErrors = []string{"level=ERROR"} // the previous release logs Raft's warnings as errors
 	for _, n := range c.nodes {
 		n.exe = previous
 	}
@@ -775,166 +775,68 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 			n.exe = exe
 			n.start()
 			c.waitReady()
+			for _, through := range c.nodes {
+				through.put(t, "app", through.id, n.id+exe)
+			}
 			c.converge()
 		}
 	}
-	for _, n := range c.nodes {
-		if strings.Contains(n.logOutput(), "different history") {
-			t.Errorf("%s refused a peer of its own cluster", n.id)
-		}
-	}
-
-	original := c.converge()
-	c.stop()
-	for _, n := range c.nodes[:2] {
-		n.wipe()
-		n.start()
-	}
-	c.waitReady()
-	for i := range 9 {
-		c.nodes[0].put(t, "new", fmt.Sprint("k", i), "v")
-	}
-	c.converge()
-	survivor := c.nodes[2]
-	survivor.exe = ""
-	survivor.start()
-	survivor.waitForStatus(t, http.StatusServiceUnavailable, "revision 9 (key count unknown)")
-	if _, st, err := survivor.status(); err != nil || st.Hash != original.Hash {
-		t.Errorf("the survivor's data changed: %+v, %v", st, err)
-	}
-	survivor.stop()
 }
 
-// TestRolloutWaitWithOldNode checks set -wait in a cluster with a node that predates rollout
-// status. Applications connected to that node still get updates, and the other nodes report their
-// own.
-func TestRolloutWaitWithOldNode(t *testing.T) {
+// TestUpgradeFromOlderRelease checks that a node refuses peers from before previousRelease and says
+// what to do, and that the cluster works once all nodes run this version on their data.
+func TestUpgradeFromOlderRelease(t *testing.T) {
 	t.Parallel()
-	exe := previousReleaseBinary(t)
-	c, ns := newCluster(t, 3, fastElections), "wait-older"
-	c.expectedErrors = []string{"node=node3"} // ignore the previous release's Raft errors
-	old := c.nodes[2]
-	old.exe = exe
-	c.start()
-	old.put(t, ns, "LEVEL", "1")
-
-	s, oldShell := newShell(t, adminKey, c.nodes[0]), newShell(t, adminKey, old)
-	s.startService(ns, "--", "sh", "-c", noteScript)
-	service := oldShell.startService(ns, "--", "sh", "-c", noteScript)
-	s.waitForPrograms(ns, `sh@\S+ .* running`)
-	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "5m"); !strings.Contains(out, "\n1 of 1 programs up to date\n") {
-		t.Errorf("set -wait printed %q, want 1 of 1 up to date", out)
-	}
-	service.waitForNote("2")
-	oldShell.mustFailAfterPreview(t, 1, "cannot get the rollout status", "set", ns, "LEVEL=3", "-wait", "1m")
-	service.waitForNote("3")
-}
-
-// previousRelease is the last commit that writes format 1 of the state file.
-const previousRelease = "0760177"
-
-// previousReleaseBinary returns the path of a binary built from previousRelease. Set CONFMAN_BEFORE
-// to an existing binary to skip the slow build.
-func previousReleaseBinary(t *testing.T) (exe string) {
-	t.Helper()
-	if exe := os.Getenv("CONFMAN_BEFORE"); exe != "" {
-		return exe
-	}
-	exe = filepath.Join(t.TempDir(), "confman")
-	build := exec.Command("bash", "-c", "set -o pipefail; mkdir $0.src && git archive "+previousRelease+" | tar -x -C $0.src && cd $0.src && go build -o $0 .", exe)
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("building the previous release: %v: %s", err, out)
-	}
-	return exe
-}
-
-// TestMixedVersionCluster checks that new features are rejected while any running node is on the
-// previous release. Once one has been used, the previous release must exit with a clear error and
-// lose no data.
-func TestMixedVersionCluster(t *testing.T) {
-	t.Parallel()
-	exe := previousReleaseBinary(t)
+	older := releaseBinary(t, "bdc5ab5")
 	c := newCluster(t, 3, fastElections)
-	c.expectedErrors = []string{"node=node3"} // ignore the previous release's Raft errors
-	old := c.nodes[2]
-	old.exe = exe
+	c.expectedErrors = []string{"level=ERROR"} // that release logs Raft's warnings as errors
+	for _, n := range c.nodes {
+		n.exe = older
+	}
 	c.start()
-	old.put(t, "app", "k", "v")
-	c.putAPIKey("plain", `{"role":"admin","namespaces":["app-*"]}`)
-
-	createKey := func(body string) *httpResponse {
-		t.Helper()
-		if leader := c.leader(); leader == old {
-			mustDo(t, "POST", old.url+"/api/v1/cluster/leader", adminKey, `{"node":"node1"}`)
-		}
-		c.leader()
-		return mustDo(t, "PUT", c.nodes[0].url+"/api/v1/keys/new", adminKey, body)
-	}
-	newFeatures := []string{`{"role":"admin","namespaces":["app"],"reads":["*"]}`, `{"role":"admin","namespaces":["*-production"]}`}
-	for _, body := range newFeatures {
-		if resp := createKey(body); resp.status != http.StatusConflict || !strings.Contains(string(resp.body), "node3 runs an older version") {
-			t.Errorf("%s with an old node: got %v, want 409", body, resp)
-		}
-	}
-	// Reload only the new nodes, because the previous release would reject this file.
-	c.configure(withConfig("Auth", "Url", clusterURL), withConfig("Auth", "Issuers", []any{map[string]any{"Name": "ci", "Url": "https://ci.example.com", "PublicKeys": "none"}}))
-	c.nodes[0].reload()
-	c.nodes[1].reload()
-	if resp := createKey(`{"role":"reader","issuer":"ci","claims":{"sub":"a"}}`); resp.status != http.StatusConflict || !strings.Contains(string(resp.body), "node3 runs an older version") {
-		t.Errorf("JWT key with an old node: got %v, want 409", resp)
-	}
-	c.configure(func(doc map[string]any) {
-		delete(doc["Auth"].(map[string]any), "Url")
-		delete(doc["Auth"].(map[string]any), "Issuers")
-	})
-	old.put(t, "app", "k", "still here")
+	want := c.nodes[0].put(t, "app", "k", "v")
 	c.converge()
 
-	// wantOldVersionExits starts n with the previous release and checks that it exits with the
-	// given phrases in its log. The phrases are that release's wording.
-	wantOldVersionExits := func(n *node, phrases ...string) {
-		t.Helper()
-		n.exe = exe
-		before := len(n.logOutput())
-		n.start()
-		select {
-		case <-n.exited:
-		case <-time.After(waitTimeout):
-			t.Fatal("the previous release did not exit")
-		}
-		for _, want := range phrases {
-			if log := n.logOutput()[before:]; !strings.Contains(log, want) {
-				t.Errorf("the previous release did not log %q: %s", want, log[max(0, len(log)-1000):])
-			}
-		}
+	upgraded := c.nodes[0]
+	upgraded.stop()
+	upgraded.exe = ""
+	upgraded.start()
+	upgraded.waitForStatus(t, http.StatusServiceUnavailable, "too old for this one; upgrade it")
+	c.stop()
+	for _, n := range c.nodes {
 		n.exe = ""
 	}
-
-	// The old node is down when a new feature is first used.
-	old.stop()
-	if resp := createKey(newFeatures[0]); resp.status != http.StatusCreated {
-		t.Fatalf("%s with the old node down: got %v, want 201", newFeatures[0], resp)
+	c.start()
+	if got := upgraded.get(t, "app", "k"); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
-	wantOldVersionExits(old, "not a command that this confman knows", "start the newer one")
-	old.start()
-	c.waitReady()
-	c.converge()
+}
 
-	// Downgrade after the state file has moved to the new format.
-	backup := old.backup(t, "").file
-	old.stop()
-	wantOldVersionExits(old, "format 00000002", "start the newer one")
-	old.start()
-	c.waitReady()
-	if e := old.get(t, "app", "k"); e.Value != "still here" {
-		t.Errorf("after the failed downgrade: got %+v, want the last value written", e)
-	}
+// previousRelease is the oldest commit whose nodes and servers this version works with.
+const previousRelease = "0705d5a"
 
-	single := newCluster(t, 1)
-	single.expectedErrors = []string{"start the newer one"}
-	single.nodes[0].exe = exe
-	if code, _, log := runNode(t, single.dir, append(single.nodes[0].args, "-restore", backup)...); code != 0 {
-		t.Errorf("-restore failed: %s", log)
+// releaseBuilds maps a commit to the function that builds it once.
+var releaseBuilds sync.Map
+
+// releaseBinary returns the path of a binary built from an earlier commit. Those commits name a
+// version of Raft that the project no longer uses, and build unchanged with the current one.
+func releaseBinary(t *testing.T, commit string) string {
+	t.Helper()
+	build, _ := releaseBuilds.LoadOrStore(commit, sync.OnceValues(func() (string, error) {
+		suite.Lock()
+		exe := filepath.Join(suite.TempDir(), "confman")
+		suite.Unlock()
+		const script = `set -eo pipefail; mkdir $0.src; git archive $1 | tar -x -C $0.src; cd $0.src
+			go get github.com/hashicorp/{raft@v1.7.3,raft-boltdb/v2@v2.3.1,go-metrics@v0.6.1}
+			go build -mod=mod -trimpath -o $0 .`
+		if out, err := exec.Command("bash", "-c", script, exe, commit).CombinedOutput(); err != nil {
+			return "", fmt.Errorf("build %s: %w: %s", commit, err, out)
+		}
+		return exe, nil
+	}))
+	exe, err := build.(func() (string, error))()
+	if err != nil {
+		t.Fatal(err)
 	}
-	wantOldVersionExits(single.nodes[0], "format 00000002", "start the newer one")
+	return exe
 }

@@ -12,6 +12,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -338,6 +339,40 @@ func TestPowerCut(t *testing.T) {
 		}
 	}
 	load.check()
+}
+
+// TestPowerCutWithQuorumLoss cuts power to all nodes and recovers only one disk. Every write that
+// this node acknowledged must be in the backup that -salvage writes, even from a read-only mount.
+func TestPowerCutWithQuorumLoss(t *testing.T) {
+	t.Parallel()
+	c, vols := newVolumeCluster(t, 3, 256, withConfig("Storage", "MinFreeMiB", 16))
+	c.expectedErrors = []string{"input/output error"} // between the power cut and the kill
+	c.start()
+	survivor, want := c.followers()[0], map[string]entryDoc{}
+	for i := range 50 {
+		e := survivor.put(t, "app", fmt.Sprint("k", i), "v")
+		want[e.Key] = e
+	}
+	for _, n := range c.nodes {
+		vols[n].ioctl(ioctlShutdown, shutdownNoLogFlush)
+		n.kill()
+		vols[n].remount()
+	}
+
+	survivor.start()
+	survivor.waitForStatus(t, http.StatusServiceUnavailable, "no leader")
+	file := filepath.Join(t.TempDir(), "last.backup")
+	code, out, stderr := newShell(t, adminKey, survivor).run("", "backup", "-stale", file)
+	if code != 1 || !strings.Contains(stderr, "-salvage") || fileExists(file) {
+		t.Errorf("backup -stale: exit status %d, %s%s; want a failure that names -salvage", code, out, stderr)
+	}
+	survivor.stop()
+	if err := syscall.Mount("", vols[survivor].dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
+		t.Fatal(err)
+	}
+	if got := survivor.salvageAndRestore(t, file).entriesByKey(t, "app"); !maps.Equal(got, want) {
+		t.Errorf("got %d keys after the restore, want the %d that were written: %v", len(got), len(want), got)
+	}
 }
 
 // TestUnlimitedFileSystem checks that a file system without a size limit, such as a container's

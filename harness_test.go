@@ -1230,6 +1230,7 @@ func newReadOnlyServer(w *testStore) *server {
 	s := newServer(cfg, log)
 	n := newRaftNode(w.tb.Context(), cfg, w.st, d, log)
 	n.network = new(network)
+	w.st.incomplete = false
 	s.startServing(w.st, n)
 	s.auth.keysSynced.Store(true)
 	return s

@@ -8,6 +8,7 @@
 //
 //	confman [-config FILE] [-node ID] [-data DIR] [-log text|json] [-join]
 //	confman -restore FILE [-config FILE] [-node ID] [-data DIR]
+//	confman -salvage FILE [-config FILE] [-node ID] [-data DIR]
 //	confman -check -config FILE
 //	confman -keygen [key|secret|age]
 //	confman -version
@@ -107,6 +108,8 @@ func run(ctx context.Context, hup <-chan os.Signal, args []string, stdout io.Wri
 		return errors.New("the server does not run on Windows; start it on Linux and set CONFMAN_URL to its address")
 	case cfg.flags.restoreFile != "":
 		return restoreBackup(cfg, stdout)
+	case cfg.flags.salvageFile != "":
+		return salvage(cfg.nodeDir(), cfg.flags.salvageFile, stdout)
 	}
 	return serveNode(ctx, hup, cfg, stdout)
 }
@@ -156,8 +159,9 @@ func parseServerArgs(args []string) (*config, error) {
 
 // serverFlags holds the server's command line. flagSet describes each flag.
 type serverFlags struct {
-	configFile, nodeID, dataDir, logFormat, restoreFile string
-	join, keygen, checkOnly, version                    bool
+	configFile, nodeID, dataDir, logFormat string
+	restoreFile, salvageFile               string
+	join, keygen, checkOnly, version       bool
 
 	keygenKind string   // the argument of -keygen: key, secret or age
 	args       []string // the whole command line, which a reload parses again
@@ -172,6 +176,7 @@ func (f *serverFlags) flagSet() *flag.FlagSet {
 	set.StringVar(&f.logFormat, "log", "text", "log `format`: text or json (default text)")
 	set.BoolVar(&f.join, "join", false, "wait to be added to a running cluster; never bootstrap a new one")
 	set.StringVar(&f.restoreFile, "restore", "", "create the first node of a new cluster from a backup `file`, and exit")
+	set.StringVar(&f.salvageFile, "salvage", "", "replay a stopped node's snapshot and whole log into a backup `file`, and exit")
 	set.BoolVar(&f.keygen, "keygen", false, `print a new API key, or with "secret" a cluster secret, or with "age" your public key`)
 	set.BoolVar(&f.checkOnly, "check", false, "validate the configuration file, and exit")
 	set.BoolVar(&f.version, "version", false, "print the version, and exit")
@@ -205,6 +210,8 @@ func (f *serverFlags) validate(set *flag.FlagSet) error {
 		return usageErrorf("-join requires -config")
 	case f.join && f.restoreFile != "":
 		return usageErrorf("-restore creates a new cluster and cannot be combined with -join")
+	case f.salvageFile != "" && (f.restoreFile != "" || f.join || f.checkOnly):
+		return usageErrorf("-salvage cannot be combined with -restore, -join or -check")
 	}
 	return nil
 }

@@ -384,7 +384,7 @@ func TestOneShotFlags(t *testing.T) {
 			t.Errorf("%s: got status %d and %q, want %d and %q", tc.args, code, stdout, tc.code, tc.stdout)
 		}
 		if code == 0 && strings.HasPrefix(tc.args, "-check") {
-			mustContain(t, stderr, `add "Bootstrap": "all"`, "before a rollback")
+			mustContain(t, stderr, `add "Bootstrap": "all"`)
 		} else if code == 0 && stderr != "" || code != 0 && !strings.HasSuffix(stderr, "\n") {
 			t.Errorf("%s: unexpected stderr %q", tc.args, stderr)
 		}

@@ -92,7 +92,7 @@ type membership struct {
 
 	waitReason atomic.Pointer[string] // why no leader contacts this node, if known
 	removed    atomic.Bool            // the leader reported that this node is no longer a member
-	removals   sync.Map               // node ID to removalStatus; caches wasRemoved
+	removals   sync.Map               // node ID to removalStatus; caches removedAt
 
 	changeMu     sync.Mutex                            // held while the leader changes Raft's configuration
 	peerStatuses atomic.Pointer[map[string]nodeStatus] // on the leader: each member's latest status
@@ -221,7 +221,9 @@ func (ms *membership) rows(ctx context.Context, members ...member) (rows []nodeR
 		if statuses[m.Id].Full {
 			row.Problems = append(row.Problems, "low disk space")
 		}
-		if ms.node.histories.conflict(m.Id) != nil {
+		if conflict := ms.node.histories.conflict(m.Id); errors.Is(conflict, errPeerTooOld) {
+			row.Problems = append(row.Problems, "too old; upgrade it")
+		} else if conflict != nil {
 			row.Problems = append(row.Problems, "different history from "+ms.node.id)
 		}
 		rows = append(rows, row)
@@ -260,7 +262,7 @@ func (ms *membership) updateAddress(current, reported member) error {
 
 // nodeAddCommand returns the command that records m in the audit log. old is nil for a new member.
 func nodeAddCommand(old *string, m member) *command {
-	return &command{Op: opNote, Note: &auditNote{Action: "node.add", Subject: m.Id, Old: old, New: m.auditValue()}}
+	return &command{Op: opNote, Note: &auditNote{Action: actionNodeAdd, Subject: m.Id, Old: old, New: m.auditValue()}}
 }
 
 // monitorLeader runs until the node stops, and looks for the leader whenever contact is lost. It
@@ -295,11 +297,11 @@ func (ms *membership) warnIfConfigDiffers(members []string) error {
 		if slices.Contains(members, id) {
 			continue
 		}
-		removed, err := ms.wasRemoved(id)
+		removedAt, err := ms.removedAt(id)
 		if err != nil {
 			return err
 		}
-		if removed {
+		if removedAt > 0 {
 			outdated = true
 		} else {
 			pending = append(pending, id)
@@ -478,8 +480,8 @@ func (ms *membership) admit(ctx context.Context, caller member, identity string)
 	if ms.node.cfg.node(caller.Id).Id == "" {
 		return false, nil
 	}
-	wasRemoved, err := ms.wasRemoved(caller.Id)
-	if err != nil || wasRemoved {
+	removedAt, err := ms.removedAt(caller.Id)
+	if err != nil || removedAt > 0 {
 		return false, err
 	}
 	if err := ms.checkUnique(caller); err != nil {
@@ -497,14 +499,21 @@ func (ms *membership) admit(ctx context.Context, caller member, identity string)
 	return true, ms.change(raft.AddNonvoter, caller)
 }
 
-// A removalStatus records whether a node was removed according to the audit log up to a revision.
+// Actions of the membership events. The audit log is the only record that a node was removed.
+const (
+	actionNodeAdd    = "node.add"
+	actionNodeRemove = "node.remove"
+)
+
+// A removalStatus records when a node was removed according to the audit log up to a revision.
 type removalStatus struct {
-	revision uint64
-	removed  bool
+	revision  uint64
+	removedAt uint64
 }
 
-// wasRemoved reports whether the latest membership event about a node is its removal.
-func (ms *membership) wasRemoved(id string) (bool, error) {
+// removedAt returns the revision of the latest membership event about a node if that is its
+// removal, and 0 otherwise.
+func (ms *membership) removedAt(id string) (uint64, error) {
 	var s removalStatus
 	if cached, ok := ms.removals.Load(id); ok {
 		s = cached.(removalStatus)
@@ -516,8 +525,10 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 				break
 			}
 			action := e.field("action")
-			if (action == "node.add" || action == "node.remove") && e.field("key") == id {
-				s.removed = action == "node.remove"
+			if (action == actionNodeAdd || action == actionNodeRemove) && e.field("key") == id {
+				if s.removedAt = 0; action == actionNodeRemove {
+					s.removedAt = e.id.Rev
+				}
 				break
 			}
 		}
@@ -525,10 +536,40 @@ func (ms *membership) wasRemoved(id string) (bool, error) {
 		return nil
 	})
 	if err != nil {
-		return false, err
+		return 0, err
 	}
 	ms.removals.Store(id, s)
-	return s.removed, nil
+	return s.removedAt, nil
+}
+
+// renewRemovals records again each removal that is still in effect and that a trim through the given
+// revision would delete. Otherwise admit would take the node for a new one.
+func (ms *membership) renewRemovals(through uint64) error {
+	removals, err := inView(ms.node.store, func(v *view) (removals []*event) {
+		for e := range v.walkLogBackward(revisionEnd(through)) {
+			if e.field("action") == actionNodeRemove {
+				removals = append(removals, e.event())
+			}
+		}
+		return removals
+	})
+	if err != nil || len(removals) == 0 {
+		return err
+	}
+
+	ms.changeMu.Lock() // so that no node is added between the check and the event
+	defer ms.changeMu.Unlock()
+	for _, e := range removals {
+		latest, err := ms.removedAt(e.Key)
+		if _, isMember := ms.get(e.Key); err == nil && latest == e.Revision && !isMember {
+			note := &auditNote{Action: actionNodeRemove, Subject: e.Key, Old: e.OldValue}
+			_, err = ms.node.proposeInternal(&command{Op: opNote, Note: note, Comment: "removed earlier; recorded again before a trim"})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkUnique rejects a member whose ID or address clashes with that of another member.
@@ -712,7 +753,7 @@ func (s *server) deleteNode(c *request) error {
 		return s.stepDownAndForward(c)
 	}
 
-	removed := &auditNote{Action: "node.remove", Subject: id, Old: m.auditValue()}
+	removed := &auditNote{Action: actionNodeRemove, Subject: id, Old: m.auditValue()}
 	if _, err := s.propose(c, &command{Op: opNote, Note: removed}); err != nil {
 		return err
 	}

@@ -201,6 +201,42 @@ func (n *node) wantMembershipError(tb testing.TB, method, path, body string, sta
 	}
 }
 
+// TestRemovalOutlivesRetention checks that a removed node is not admitted again after the event of
+// its removal has been trimmed, although the leader's configuration file still lists it.
+func TestRemovalOutlivesRetention(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, func(doc map[string]any) { doc["Audit"] = map[string]any{"KeepEvents": 200} })
+	leader, followers := c.roles()
+	removed := followers[0]
+	if resp := leader.request(t, "DELETE", "/api/v1/cluster/nodes/"+removed.id, ""); resp.status != http.StatusNoContent {
+		t.Fatal(resp)
+	}
+	removed.kill()
+	removed.wipe()
+	removal := leader.auditLog(t, "")[0].Revision
+	for i := range 8 {
+		var pairs []string
+		for k := range 100 {
+			pairs = append(pairs, fmt.Sprintf(`"k%d":%d`, k, i))
+		}
+		leader.patch(t, "app", "{"+strings.Join(pairs, ",")+"}")
+	}
+	eventually(t, waitTimeout, func() error {
+		if first := leader.auditLog(t, "")[0]; first.Revision <= removal+1 {
+			return errors.New("the removal has not been trimmed yet")
+		}
+		return nil
+	})
+
+	leader.stop() // so that it forgets what it has cached
+	leader.start()
+	c.waitReady()
+	removed.start()
+	removed.waitForStatus(t, http.StatusServiceUnavailable, "this node is not a member")
+	leader.addMember(t, removed, "")
+	c.waitReady()
+}
+
 // TestJoinCluster checks that a new node waits to be added, stays a replica until it is promoted,
 // and can then become the leader. All nodes must remember its address across a full restart,
 // although their configuration files do not list it.

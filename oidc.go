@@ -212,17 +212,11 @@ func (a *authenticator) redeemCode(c *request) error {
 		return a.refuseLogin(c, login)
 	}
 	i, err := issuers.loginProvider(login.Issuer)
-	proof := login.loginProof
-	if err == nil && !login.HasIssuerClaims {
-		// The older node that issued the code has checked the issuer's claims. Its configuration may
-		// differ, so keep them out of login, where they would match API keys.
-		proof.addIssuerClaims(i.issuerConfig)
-	}
-	if err != nil || !proof.satisfies(i.issuerConfig) {
+	if err != nil || !login.satisfies(i.issuerConfig) {
 		return errForbidden.errorf("the requirements of issuer %s have changed; sign in again", login.Issuer)
 	}
 
-	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, proof}, "key")
+	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, login.loginProof}, "key")
 	if c.query.Get("comment") == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
 		c.query = url.Values{"comment": {"signed in with " + login.Issuer}}
@@ -280,7 +274,7 @@ type loginResult struct {
 	Revision      uint64 `json:"r"`          // applied before the provider was contacted
 
 	loginProof
-	HasIssuerClaims bool `json:"c,omitzero"` // Matched includes them; older nodes leave them out
+	HasIssuerClaims bool `json:"c,omitzero"` // always set; without it, 0705d5a would not check them
 }
 
 // sessionExpiry returns when the login's session expires. The fraction of a second distinguishes it

@@ -28,9 +28,6 @@ import (
 // rpcTimeout is the default timeout for an RPC to another node.
 const rpcTimeout = time.Second
 
-// errUnsupportedRPC means that the other node runs a version without the requested path.
-var errUnsupportedRPC = errors.New("request not supported by this version")
-
 // A peerRequest is an RPC to another node.
 type peerRequest struct {
 	id, path  string
@@ -71,8 +68,6 @@ func (nw *network) send(ctx context.Context, rpc peerRequest, out any) (err erro
 	switch {
 	case err != nil:
 		return err
-	case resp.StatusCode == http.StatusNotFound:
-		return errUnsupportedRPC
 	case resp.StatusCode != http.StatusOK:
 		return errors.New(string(bytes.TrimSpace(body)))
 	}
@@ -236,7 +231,7 @@ func (p *peerClient) requestJoin(statuses map[string]nodeStatus) (index uint64, 
 	return index, err
 }
 
-// keyCount returns the number of keys on a node. It fails for older versions.
+// keyCount returns the number of keys on a node.
 func (p *peerClient) keyCount(ctx context.Context, id string) (keys uint64, err error) {
 	if id == p.node.id {
 		return p.node.store.keyCount()

@@ -9,7 +9,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net/url"
@@ -156,7 +155,7 @@ func (p *peerClient) collectPrograms(ctx context.Context, ns string) (programs [
 	for r := range fanOut(memberIDs(withoutMember(p.node.members.all(), p.node.id)), query) {
 		if r.err == nil {
 			entries = append(entries, r.value...)
-		} else if !errors.Is(r.err, errUnsupportedRPC) { // an older node keeps no reports
+		} else {
 			unread = append(unread, r.target)
 		}
 	}

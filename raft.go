@@ -193,9 +193,7 @@ func (n *raftNode) raftConfig() (*raft.Config, error) {
 		conf.ElectionTimeout = time.Hour
 	}
 
-	// A follower learns of a commit with the next entries, or after one to two times this timeout.
-	// A shorter timeout would increase the load on an idle cluster.
-	conf.CommitTimeout = 20 * time.Millisecond
+	conf.CommitTimeout = commitTimeout
 	conf.MaxAppendEntries = 64 // see also maxAppendBytes
 	conf.TrailingLogs = 1024
 
@@ -356,11 +354,11 @@ func outcomeUnknown(reason string, cause error) error {
 // checkOpSupported returns an error if a member is too old to apply op and would exit on it. Once
 // the store has the op's format, old binaries cannot run anyway, and the check is skipped.
 //
-// Every member must respond, except for the ops of format 2: a login must work while a node is
-// down. If that node is old, it exits with instructions when it reaches the entry.
+// Every member must respond. The ops of formats 1 and 2 need no check, because every peer that
+// historyGuard admits knows them, and a login must work while a node is down.
 func (n *raftNode) checkOpSupported(op opName) error {
 	need := ops[op].format
-	if need <= 1 {
+	if need <= 2 {
 		return nil
 	}
 	format, err := inView(n.store, (*view).format)
@@ -371,11 +369,11 @@ func (n *raftNode) checkOpSupported(op opName) error {
 	statuses := n.peers.statuses(n.ctx, members)
 	for _, id := range memberIDs(members) {
 		status, responded := statuses[id]
-		if !responded && need > 2 {
+		if !responded {
 			return errConflict.errorf("node %s is unreachable, and every node must confirm that it supports this operation; "+
 				"start or remove it first", id)
 		}
-		if responded && !slices.Contains(status.Knows, op) {
+		if !slices.Contains(status.Knows, op) {
 			return errConflict.errorf("node %s runs an older version (%s) that does not support this operation; "+
 				"upgrade it first", id, status.Version)
 		}

@@ -187,9 +187,9 @@ func startInmemRaft(t *testing.T, n *raftNode, f raft.FSM, ids ...raft.ServerID)
 	return trans
 }
 
-// TestCheckOpSupported checks that peers are asked about a new op only until it is first applied.
-// From then on, a login does not wait for a node that is down.
-func TestCheckOpSupported(t *testing.T) {
+// TestOlderPeer checks that peers are asked about a new op only until it is first applied, that a
+// login never waits for them, and that a peer from before format 3 is refused.
+func TestOlderPeer(t *testing.T) {
 	t.Parallel()
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("{}")) }))
 	defer older.Close()
@@ -201,17 +201,20 @@ func TestCheckOpSupported(t *testing.T) {
 		return new(net.Dialer).DialContext(ctx, "tcp", older.Listener.Addr().String())
 	}})
 	eventually(t, waitTimeout, func() error { // a peer that responds too late counts as unreachable
-		if err := n.checkOpSupported("login"); !errors.Is(err, errConflict) {
-			return fmt.Errorf("with an older peer: got %v, want errConflict", err)
+		if err := n.histories.check(t.Context(), "node2"); !errors.Is(err, errPeerTooOld) {
+			return fmt.Errorf("got %v, want errPeerTooOld", err)
 		}
 		return nil
 	})
-	w.apply(&command{Op: "grant", KeyName: "ci", NewKey: &apiKey{Name: "ci", keyPolicy: keyPolicy{Role: "reader", Principal: "ci", Issuer: "ci", Claims: requiredClaims{"sub": "1"}}}})
-	if err := n.checkOpSupported("login"); err != nil {
-		t.Errorf("after the format upgrade: got %v, want nil", err)
+	if err := n.checkOpSupported(opLogin); err != nil {
+		t.Errorf("a login: got %v, want nil", err)
 	}
-	if err := n.checkOpSupported("redact"); !errors.Is(err, errConflict) {
-		t.Errorf("an op of the next format: got %v, want errConflict", err)
+	if err := n.checkOpSupported(opRedact); !errors.Is(err, errConflict) {
+		t.Errorf("an op of a later format: got %v, want errConflict", err)
+	}
+	w.apply(&command{Op: opRedact, NS: "app", Redact: &redactRequest{}})
+	if err := n.checkOpSupported(opRedact); err != nil {
+		t.Errorf("after the format upgrade: got %v, want nil", err)
 	}
 }
 

@@ -213,7 +213,7 @@ func (ri *readIndex) voterTerm(ctx context.Context, id string, localTerm uint64)
 }
 
 // markFresh records that the local state contains every write acknowledged before t. The first call
-// also signals that the store now holds all of the cluster's API keys.
+// also signals that the store is now complete, and so holds all of the cluster's API keys.
 func (ri *readIndex) markFresh(t time.Time) {
 	for {
 		old := ri.freshAsOf.Load()
@@ -223,6 +223,7 @@ func (ri *readIndex) markFresh(t time.Time) {
 		if ri.freshAsOf.CompareAndSwap(old, &t) {
 			if old == nil {
 				ri.node.store.notifier.notify([]string{topicAPIKeys})
+				ri.node.store.markComplete()
 			}
 			return
 		}

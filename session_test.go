@@ -129,15 +129,14 @@ func TestSessionPermissions(t *testing.T) {
 	f.setIssuer("Claims", map[string]string{"hd": "acme.com"})
 	f.want("removed requirement", dev, "dev")
 
-	// An older node's code does not list the issuer's claims, and must not gain their grants.
+	// A code that does not list the issuer's claims, as before 0705d5a, is rejected.
 	f.c.putAPIKey("staff", `{"role":"reader","namespaces":["staff"],"issuer":"acme","claims":{"hd":"acme.com"}}`)
 	f.want("code from this node", f.session(f.code("dev")), "dev staff")
 	now := time.Now().Unix()
 	old := map[string]any{"i": "acme", "s": "1", "n": "ana@acme.com", "e": now + 7200, "u": now + 300, "r": 1,
 		"f": []byte(requiredClaims{"groups": "dev"}.id())}
 	oldCode := loginCodePrefix + nodes.encrypt(old, pkceChallenge("mine"))
-	f.want("code from an older node", f.session(oldCode), "dev")
-	f.wantRejected("used code from an older node", oldCode, "already been used")
+	f.wantRejected("code from an older node", oldCode, "sign in again")
 	f.c.deleteAPIKey("staff")
 
 	// Authentik reports every address as unverified

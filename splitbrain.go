@@ -1,5 +1,6 @@
 // This file keeps nodes with different histories apart. Raft identifies an entry by index and term
-// alone, so it would merge the logs of two clusters that use the same node IDs and secret.
+// alone, so it would merge the logs of two clusters that use the same node IDs and secret. The same
+// check refuses a peer whose version is too old.
 
 package main
 
@@ -65,27 +66,33 @@ func (h *historyGuard) record(id string, started time.Time, conflict error) (isN
 	return isNew
 }
 
-// check compares this node's history with a peer's, and returns an error if they are known
-// to differ. Only different hashes at a revision that both nodes hold are proof. If the peer does
-// not respond, the previous outcome still applies.
+// errPeerTooOld is wrapped by the conflict with a peer that predates store format 3.
+var errPeerTooOld = errors.New("upgrade it to 0705d5a first, or stop all nodes and start this version on their data")
+
+// check compares this node's history with a peer's, and returns an error if they are known to differ
+// or the peer is too old. Only different hashes at a revision that both nodes hold are proof. If the
+// peer does not respond, the previous outcome still applies.
 func (h *historyGuard) check(ctx context.Context, id string) error {
 	started := time.Now()
 	conflict := h.conflict(id)
-	if revision, err := h.findDivergence(ctx, id); err == nil {
+	switch revision, err := h.findDivergence(ctx, id); {
+	case errors.Is(err, errPeerTooOld):
+		conflict = err
+	case err != nil:
+	case revision > 0:
+		conflict = h.describeConflict(ctx, id, revision)
+	default:
 		conflict = nil
-		if revision > 0 {
-			conflict = h.describeConflict(ctx, id, revision)
-		}
 	}
 	if h.record(id, started, conflict) {
-		h.node.log.Error("refusing Raft traffic from a node with a different history", "peer", id, "reason", conflict)
+		h.node.log.Error("refusing Raft traffic from a node", "peer", id, "reason", conflict)
 	}
 	return conflict
 }
 
-// checkCaller compares histories with the sender of a Raft RPC, because older versions do not check
-// when they dial. It repeats the comparison only after a new connection, which may come from a
-// restarted peer. The timeout is short so that the comparison cannot make an election time out.
+// checkCaller checks the sender of a Raft RPC, which would not notice by itself that it is too old.
+// It repeats the check only after a new connection, which may come from a restarted peer. The
+// timeout is short so that the check cannot make an election time out.
 func (h *historyGuard) checkCaller(id string) error {
 	accepted := h.node.network.lastRaftAccept.Load()
 	if accepted == nil || h.checkedSince(id, *accepted) {
@@ -101,13 +108,16 @@ func (h *historyGuard) checkCaller(id string) error {
 // revisions, so if the other node lacks that one, it tries this node's oldest.
 func (h *historyGuard) findDivergence(ctx context.Context, id string) (uint64, error) {
 	pos := h.node.store.applied()
-	if pos.Revision == 0 {
-		return 0, nil
-	}
 	for _, revision := range []uint64{pos.Revision, max(pos.Trimmed.Rev, 1)} {
 		peer, err := h.node.peers.status(ctx, id, revision)
 		if err != nil {
 			return 0, err
+		}
+		if !slices.Contains(peer.Knows, opRedact) {
+			return 0, fmt.Errorf("node %s runs a version (%s) that is too old for this one; %w", id, peer.Version, errPeerTooOld)
+		}
+		if pos.Revision == 0 {
+			return 0, nil
 		}
 		theirs := peer.HashAt
 		if peer.Revision < revision && theirs == "" {
@@ -130,13 +140,10 @@ func (h *historyGuard) findDivergence(ctx context.Context, id string) (uint64, e
 // describeConflict returns the error that an operator needs to choose between two histories.
 func (h *historyGuard) describeConflict(ctx context.Context, id string, revision uint64) error {
 	describe := func(id string) string {
-		r, err := h.node.peers.status(ctx, id, 0)
-		if err != nil {
+		r, statusErr := h.node.peers.status(ctx, id, 0)
+		keys, countErr := h.node.peers.keyCount(ctx, id)
+		if statusErr != nil || countErr != nil {
 			return id + " does not respond"
-		}
-		keys, err := h.node.peers.keyCount(ctx, id)
-		if err != nil {
-			return fmt.Sprintf("%s is at revision %d (key count unknown)", id, r.Revision)
 		}
 		return fmt.Sprintf("%s is at revision %d with %d keys", id, r.Revision, keys)
 	}

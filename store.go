@@ -38,6 +38,9 @@ type store struct {
 	dir  string
 	halt func(error) // exits the process; nil in tests, which receive the error instead
 
+	// incomplete is set if incompleteMarker existed when the store was opened.
+	incomplete bool
+
 	mu sync.RWMutex // read-locked to begin a transaction, write-locked by restore to swap db
 	db *bbolt.DB
 
@@ -54,6 +57,12 @@ const (
 	markerOpening = "opening\n" // if found at startup, opening state.db crashed the process
 	markerCorrupt = "damaged\n" // a transaction detected corruption
 )
+
+// incompleteMarker is a file that exists from the moment a node starts with an empty state.db until it
+// first knows that it is current. Raft replays the log only as far as a leader has confirmed, so
+// until then the store can lack anything that this node has acknowledged or served, such as the
+// revocation of an API key. Its contents are not merely stale, and are not served.
+const incompleteMarker = "state.incomplete"
 
 // Outcomes that openStore reports when it replaces an existing state.db with an empty one.
 const (
@@ -96,11 +105,21 @@ func openStore(dir string) (s *store, outcome string, err error) {
 	if err != nil {
 		return nil, "", err
 	}
+	if s.applied().index == 0 {
+		if err := writeFileSync(filepath.Join(dir, incompleteMarker), nil); err != nil {
+			return nil, "", err
+		}
+	}
+	s.incomplete = fileExists(filepath.Join(dir, incompleteMarker))
 	if err := s.writeMarker(inUse); err != nil {
 		return nil, "", err
 	}
 	return s, outcome, nil
 }
+
+// markComplete removes incompleteMarker. The removal need not be durable, because a power failure
+// discards state.db anyway. If it fails, the next start merely waits for a leader, too.
+func (s *store) markComplete() { os.Remove(filepath.Join(s.dir, incompleteMarker)) }
 
 // removeIfUnsafe deletes state.db unless its marker shows that it can be trusted. inUse is the
 // marker that this process will write. If the marker is already inUse, the previous process died

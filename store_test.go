@@ -600,6 +600,7 @@ func TestOpenStore(t *testing.T) {
 			ts := newTestStore(t, dir)
 			ts.apply(setCommand("app", "k", "v"), setCommand("app", "k", "w"),
 				setCommand("app", "l", "v"), setCommand("app", "k", "x"))
+			ts.st.markComplete()
 			inUse, err := os.ReadFile(filepath.Join(dir, marker))
 			stop := ts.st.db.Close // like a killed process: the pages stay in the kernel, the lock is released
 			if tc.closed {
@@ -632,6 +633,10 @@ func TestOpenStore(t *testing.T) {
 			if err != nil || !bytes.Equal(got, inUse) || !bytes.HasPrefix(got, []byte("boot ")) {
 				t.Errorf("got marker %q (%v), want %q", got, err, inUse)
 			}
+			if st.incomplete != (wantRev == 0) {
+				t.Errorf("got incomplete = %t at revision %d", st.incomplete, wantRev)
+			}
+			st.markComplete()
 			if files, err := os.ReadDir(dir); err != nil || len(files) != 2 {
 				t.Errorf("got files %v (%v), want only state.db and state.mark", files, err)
 			}

@@ -45,6 +45,9 @@
 //     Needed until Raft backs off less (issue 73).
 //   - guardedTransport.AppendEntries (size): a batch of 64 large values always times out on a slow
 //     link. Needed until Raft limits batches by size.
+//   - guardedTransport.announceCommit: a follower learns of a commit up to 40 ms late, which delays
+//     its watches and the writes that it forwards. Needed until Raft sends the commit index as soon
+//     as it advances (issue 282). The method's comment explains why this is safe.
 //   - guardedTransport.InstallSnapshot: the leader sends a snapshot to a full disk over and over.
 //     Needed until Raft checks for space first.
 //   - guardedTransport.RequestVote: an election fails on pooled connections that a restart broke.
@@ -270,11 +273,53 @@ func (t *guardedTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress
 		} else {
 			err = peerDialError(m.Id, errors.New("node has not joined since the cluster was restored from a backup"))
 		}
+		if err == nil && resp.Success && len(args.Entries) > 0 {
+			notice := newCommitNotice(args) // before returning, because Raft reuses args
+			go func() {
+				// After this timeout, Raft sends the commit index itself.
+				ctx, cancel := context.WithTimeout(t.node.ctx, commitTimeout)
+				defer cancel()
+				t.announceCommit(ctx, id, to, notice)
+			}()
+		}
 		retry := isDialError(err) && isMember && !isHeartbeat && t.node.isLeaderInTerm(args.Term)
 		if !retry || !sleepContext(t.node.ctx, 100*time.Millisecond) {
 			return err
 		}
 	}
+}
+
+// commitTimeout is Raft's CommitTimeout: after one to two times this period without new entries, the
+// leader sends its commit index. A shorter one would increase the load on an idle cluster.
+const commitTimeout = 20 * time.Millisecond
+
+// newCommitNotice returns an empty request that declares the last entry of sent to be committed.
+func newCommitNotice(sent *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
+	notice, last := *sent, sent.Entries[len(sent.Entries)-1]
+	notice.Entries = nil
+	notice.PrevLogEntry, notice.PrevLogTerm = last.Index, last.Term
+	notice.LeaderCommitIndex = last.Index
+	return &notice
+}
+
+// announceCommit sends a commit notice to a follower once this node has applied the notice's entry.
+// It gives up when ctx is done, or if newer entries are about to carry the commit index anyway.
+//
+// The notice is a request that Raft itself could have sent. An applied index is committed, but the
+// entry there may be a successor's, which replaced the one that the follower holds. This node adopts
+// a successor's term before it accepts such an entry, and terms never decrease. So if it still leads
+// in the notice's term after the wait, the applied entry is the one that it sent. The follower checks
+// the term and the previous entry as usual, so a late notice has no effect. The response never
+// reaches Raft, so it counts neither as replication progress nor as contact with the follower.
+func (t *guardedTransport) announceCommit(ctx context.Context, id raft.ServerID, to raft.ServerAddress, notice *raft.AppendEntriesRequest) {
+	n, index := t.node, notice.LeaderCommitIndex
+	if !n.store.waitUntil(ctx, func(s *appliedState) bool { return s.index >= index }) || !n.isLeaderInTerm(notice.Term) {
+		return
+	}
+	if n.raft.Load().LastIndex() > index || len(n.proposals) > 0 {
+		return
+	}
+	t.NetworkTransport.AppendEntries(id, to, notice, new(raft.AppendEntriesResponse)) // never retried
 }
 
 // limitEntries returns the longest prefix of entries within maxAppendBytes, but at least one entry.
@@ -296,7 +341,7 @@ func (t *guardedTransport) InstallSnapshot(id raft.ServerID, to raft.ServerAddre
 	var reason string
 	path := "/room?snapshot=" + strconv.FormatInt(args.Size, 10)
 	err := t.node.network.send(t.node.ctx, peerRequest{id: string(id), path: path, timeout: rpcTimeout}, &reason)
-	if err == nil && reason != "" { // ignore errors: older versions lack this RPC
+	if err == nil && reason != "" { // on an error, let Raft try, and report the failure itself
 		return fmt.Errorf("node %s has no space for a snapshot: %s", id, reason)
 	}
 	return t.NetworkTransport.InstallSnapshot(id, to, args, resp, data)

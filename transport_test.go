@@ -20,6 +20,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -130,6 +131,104 @@ func TestRejectedRPCs(t *testing.T) {
 	}
 }
 
+// TestCommitNotice checks that a leader tells a follower about a commit without waiting for Raft's
+// CommitTimeout, and that it does not if it was deposed while it waited for the commit. The entry
+// that it has then applied is its successor's, and the follower's copy was never committed.
+func TestCommitNotice(t *testing.T) {
+	t.Parallel()
+	for _, deposed := range []bool{false, true} {
+		w := newTestStore(t, t.TempDir())
+		n := newReadOnlyServer(w).node
+		inmem := startInmemRaft(t, n, &fsm{store: n.store, disk: n.disk, log: n.log}, "a", "b")
+		r := n.raft.Load()
+
+		// Node "a" votes for "b", and acknowledges entries only once the test allows it.
+		_, a := raft.NewInmemTransportWithTimeout("a", waitTimeout)
+		a.Connect("b", inmem)
+		inmem.Connect("a", a)
+		var acknowledge atomic.Bool
+		go func() {
+			for rpc := range a.Consumer() {
+				switch req := rpc.Command.(type) {
+				case *raft.RequestVoteRequest:
+					rpc.Respond(&raft.RequestVoteResponse{Term: req.Term, Granted: true}, nil)
+				case *raft.AppendEntriesRequest:
+					if acknowledge.Load() {
+						rpc.Respond(&raft.AppendEntriesResponse{Term: req.Term, Success: true}, nil)
+					} else {
+						rpc.Respond(nil, errors.New("unreachable"))
+					}
+				}
+			}
+		}()
+		header := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("a"), Addr: []byte("a")}
+		eventually(t, waitTimeout, func() error {
+			if r.State() != raft.Leader {
+				a.TimeoutNow("b", "b", &raft.TimeoutNowRequest{RPCHeader: header}, new(raft.TimeoutNowResponse))
+			}
+			if !pollUntil(shortContext(t), func() bool { return r.State() == raft.Leader }) {
+				return errors.New("b is not the leader")
+			}
+			return nil
+		})
+		term, data := r.CurrentTerm(), w.entry(&command{Op: opBegin}).Data
+		r.Apply(data, 0)
+		pollUntil(t.Context(), func() bool { return r.LastIndex() == 3 }) // after the configuration and a no-op
+
+		// The follower records the requests without entries.
+		follower, notices := newTCPTransport(t), make(chan *raft.AppendEntriesRequest, 10)
+		go func() {
+			for rpc := range follower.Consumer() {
+				if req := rpc.Command.(*raft.AppendEntriesRequest); len(req.Entries) == 0 {
+					notices <- req
+				}
+				rpc.Respond(&raft.AppendEntriesResponse{Term: term, Success: true}, nil)
+			}
+		}()
+		guarded := newGuardedTransport(newTCPTransport(t), nil, n)
+		sent := &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 2, PrevLogTerm: term, Entries: []*raft.Log{{Index: 3, Term: term}}}
+
+		if deposed {
+			done := make(chan struct{})
+			go func() {
+				defer close(done)
+				guarded.announceCommit(t.Context(), "a", follower.LocalAddr(), newCommitNotice(sent))
+			}()
+			takeover := &raft.AppendEntriesRequest{RPCHeader: header, Term: term + 1, PrevLogEntry: 2, PrevLogTerm: term,
+				LeaderCommitIndex: 3, Entries: []*raft.Log{{Index: 3, Term: term + 1, Data: data}}}
+			if err := a.AppendEntries("b", "b", takeover, new(raft.AppendEntriesResponse)); err != nil {
+				t.Fatal(err)
+			}
+			if <-done; n.store.applied().index != 3 || len(notices) > 0 {
+				t.Errorf("a deposed leader at index %d sent %d notices, want index 3 and none", n.store.applied().index, len(notices))
+			}
+			continue
+		}
+
+		acknowledge.Store(true)
+		n.store.waitUntil(t.Context(), func(s *appliedState) bool { return s.index == 3 })
+		if err := guarded.AppendEntries("a", follower.LocalAddr(), sent, new(raft.AppendEntriesResponse)); err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case got := <-notices:
+			want := &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 3, PrevLogTerm: term, LeaderCommitIndex: 3}
+			if d := cmp.Diff(want, got); d != "" {
+				t.Errorf("notice (-want +got):\n%s", d)
+			}
+		case <-time.After(waitTimeout):
+			t.Error("the follower received no commit notice")
+		}
+	}
+}
+
+// shortContext returns a context that expires after shortWait.
+func shortContext(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), shortWait)
+	t.Cleanup(cancel)
+	return ctx
+}
+
 // TestVotesAfterRestart checks that election RPCs use new connections, because pooled ones break
 // when a peer restarts.
 func TestVotesAfterRestart(t *testing.T) {
@@ -143,6 +242,8 @@ func TestVotesAfterRestart(t *testing.T) {
 	to := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	to.network = newNetwork("b", ln, nil, slog.New(slog.DiscardHandler))
 	to.network.raftStarted.Store(true)
+	noRPCs := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }}
+	to.network.rpcTransport.Store(noRPCs)
 	go to.network.acceptLoop()
 	go func() {
 		for rpc := range openTransport(to, hclog.NewNullLogger()).Consumer() {
@@ -159,6 +260,7 @@ func TestVotesAfterRestart(t *testing.T) {
 
 	n := newReadOnlyServer(newTestStore(t, t.TempDir())).node
 	n.network = newNetwork("a", nil, func(string) []string { return []string{l.ln.Addr().String()} }, slog.New(slog.DiscardHandler))
+	n.network.rpcTransport.Store(noRPCs)
 	from := openTransport(n, hclog.NewNullLogger())
 	for range 2 {
 		if err := from.RequestVote("b", "b", &raft.RequestVoteRequest{}, new(raft.RequestVoteResponse)); err != nil {
