@@ -57,7 +57,7 @@ func (c *diffCmd) run(ctx context.Context, args []string) error {
 	}
 	var same []string // secrets that differ only in their ciphertext
 	for _, d := range all {
-		if d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
+		if typ, _ := d.changedTypes(); typ == "" && d.From != nil && d.To != nil && isSameSecret(d.From.Value, d.To.Value) {
 			same = append(same, d.Key)
 		} else {
 			fmt.Fprint(safeStdout, formatDiff([]difference{d}, false))
@@ -82,24 +82,66 @@ func isSameSecret(a, b string) bool {
 }
 
 // differences has the server compare two namespaces. For lists of namespaces, it compares the
-// variables that an application would receive.
+// merged settings.
 func (c *diffCmd) differences(ctx context.Context) (all []difference, err error) {
 	if !c.hasLayers() {
 		return c.listDifferences(ctx, c.columns[0][0], c.columns[1][0])
 	}
-	from, err := c.fetchLayers(ctx, c.columns[0])
+	before, err := c.fetchMerged(ctx, c.columns[0])
 	if err != nil {
 		return nil, err
 	}
-	to, err := c.fetchLayers(ctx, c.columns[1])
+	after, err := c.fetchMerged(ctx, c.columns[1])
 	if err != nil {
 		return nil, err
 	}
-	before, after := from.env(), to.env()
+	side := func(values map[string]typedValue, name string) *entry {
+		if v, ok := values[name]; ok {
+			return &entry{Value: v.Value, Type: v.Type}
+		}
+		return nil
+	}
 	for _, name := range changedNames(before, after) {
-		all = append(all, diffKey(name, before, after))
+		all = append(all, difference{name, side(before, name), side(after, name)})
 	}
 	return all, nil
+}
+
+func (c *diffCmd) fetchMerged(ctx context.Context, refs references) (map[string]typedValue, error) {
+	ls, err := c.fetchLayers(ctx, refs)
+	if err != nil {
+		return nil, err
+	}
+	values, notes, err := ls.mergedVariables()
+	printNotes(notes)
+	return values, err
+}
+
+// mergedVariables returns by variable name the settings that remain when the layers are merged as for a
+// file, with secrets still encrypted. Where keys share a name, the later layer wins, as among variables.
+func (ls layers) mergedVariables() (variables map[string]typedValue, notes []string, err error) {
+	ls = slices.Clone(ls)
+	for i := range ls {
+		ls[i].keys = ls[i].Entries
+	}
+	m, err := ls.merge(false, everyKey)
+	if err != nil {
+		return nil, nil, err
+	}
+	merged, err := m.result()
+	variables = map[string]typedValue{}
+	for i := range ls {
+		own := maps.Clone(merged)
+		maps.DeleteFunc(own, func(_ string, v layerValue) bool { return v.layer != i })
+		keys, _, index := processNaming.names(maps.Keys(own))
+		for name, key := range keys {
+			variables[name] = own[key].typedValue
+		}
+		for _, pair := range index.collisions { // fields of an object; no name stands for them
+			variables[pair[0]], variables[pair[1]] = own[pair[0]].typedValue, own[pair[1]].typedValue
+		}
+	}
+	return variables, m.notes, err
 }
 
 func (c *diffCmd) hasLayers() bool {
@@ -108,17 +150,24 @@ func (c *diffCmd) hasLayers() bool {
 
 // printTable prints one row for each setting that differs, and one column for each heading.
 func (c *diffCmd) printTable(ctx context.Context, headings []string) error {
-	var columns []map[string]string
+	var columns, typeColumns []map[string]string
 	for _, refs := range c.columns {
 		values, err := c.fetchColumn(ctx, refs)
 		if err != nil {
 			return err
 		}
-		columns = append(columns, values)
+		types := map[string]string{}
+		for name, v := range values {
+			types[name] = v.plainType()
+		}
+		columns, typeColumns = append(columns, textsOf(values)), append(typeColumns, types)
 	}
 
 	var rows, unknown []string
-	for _, row := range alignSettings(columns...) {
+	typeRows := alignSettings(typeColumns...)
+	for i, row := range alignSettings(columns...) {
+		cells := row.cells()
+		hasTypes := row.addTypes(cells, typeRows[i].values)
 		hasGap := slices.Contains(row.values, nil)
 		// An environment without secrets needs no recipients.
 		if c.missing && (!hasGap || row.name == recipientsKey) {
@@ -126,14 +175,14 @@ func (c *diffCmd) printTable(ctx context.Context, headings []string) error {
 		}
 		if !hasGap {
 			same, known := row.compare()
-			if same {
+			if same && !hasTypes {
 				continue
 			}
 			if !known {
 				unknown = append(unknown, row.name)
 			}
 		}
-		rows = append(rows, row.name+"\t"+strings.Join(row.cells(), "\t"))
+		rows = append(rows, row.name+"\t"+strings.Join(cells, "\t"))
 	}
 	if rows == nil {
 		return nil
@@ -151,14 +200,13 @@ func (c *diffCmd) printTable(ctx context.Context, headings []string) error {
 
 // fetchColumn returns the settings of one argument by key, or by variable name if any argument has
 // layers.
-func (c *diffCmd) fetchColumn(ctx context.Context, refs references) (map[string]string, error) {
+func (c *diffCmd) fetchColumn(ctx context.Context, refs references) (map[string]typedValue, error) {
 	if !c.hasLayers() {
 		data, err := c.readNamespace(ctx, refs[0], readOptions{level: preferLinearizable})
-		return data.values(), err
+		return data.typedValues(), err
 	}
-	layers, err := c.fetchLayers(ctx, refs)
-	variables := layers.env()
-	maps.DeleteFunc(variables, func(name, _ string) bool { return envName(name) != name })
+	variables, err := c.fetchMerged(ctx, refs)
+	maps.DeleteFunc(variables, func(name string, _ typedValue) bool { return isShellVariable(name) && envName(name) != name })
 	return variables, err
 }
 
@@ -223,6 +271,20 @@ func (r settingRow) compare() (same, known bool) {
 		}
 	}
 	return known && len(plaintexts) == 1, known || len(plaintexts) > 1
+}
+
+// addTypes names the type in each cell whose value looks like one of another type, and reports whether
+// there is any.
+func (r settingRow) addTypes(cells []string, types []*string) (added bool) {
+	for i, value := range r.values {
+		for j, other := range r.values {
+			if value != nil && other != nil && redact(*value) == redact(*other) && *types[i] != *types[j] {
+				cells[i], added = cells[i]+" ("+*types[i]+")", true
+				break
+			}
+		}
+	}
+	return added
 }
 
 // cells formats each value on one short line, without secrets or possible passwords. Values are

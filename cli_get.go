@@ -11,7 +11,6 @@ import (
 	"io"
 	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +28,7 @@ type getCmd struct {
 	showSource              bool // print the namespace of each setting
 	outFile                 string
 	refs                    references
+	hasDecrypted            bool // the output holds a decrypted secret
 }
 
 func (c *getCmd) register(f *flag.FlagSet) {
@@ -92,7 +92,18 @@ func (c *getCmd) get(ctx context.Context, args []string) error {
 			}
 		}
 	}
-	return writeOutput(cmp.Or(c.outFile, "-"), func(f *os.File) error { return c.printSettings(ctx, f, args[1:]) })
+	err := writeOutput(cmp.Or(c.outFile, "-"), func(f *os.File) error { return c.printSettings(ctx, f, args[1:]) })
+	if err != nil {
+		return err
+	}
+	if c.hasDecrypted {
+		warnIfExposed(c.outFile)
+	}
+	format, hasFormat := formatOfPath(c.outFile)
+	if hasFormat && format != formatEnv && len(args) == 1 && !c.asMap && !c.json {
+		warnf(`%s now holds NAME=VALUE lines; for %s, run "confman export %s -o %[1]s"`, c.outFile, format, args[0])
+	}
+	return nil
 }
 
 // resolveReference pins a reference to a revision. It fails if the namespace did not exist at that time.
@@ -128,9 +139,12 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	case c.asMap:
 		return c.printMap(out, marshalMap(data), data.values(), source)
 	}
-	variables, err := variablesOf(data, c.own)
+	variables, notes, err := naming{own: c.own, roundTrip: c.hide}.variables(data.typedValues())
 	if err != nil {
-		return err
+		return errors.New(asProblem(err).detail)
+	}
+	for _, note := range notes {
+		warnf("%s; -map prints every key", note)
 	}
 	if c.hide {
 		warnShadowed(data, variables)
@@ -138,21 +152,11 @@ func (c *getCmd) printSettings(ctx context.Context, out *os.File, keys []string)
 	return c.printEnv(out, variables, source)
 }
 
-// variablesOf returns the values of a namespace by variable name. With own, a key that is a valid
-// name also appears as it is stored.
+// variablesOf returns the values of a namespace by variable name, to be edited and written back.
 func variablesOf(data namespaceData, own bool) (map[string]string, error) {
-	names := newKeySet(slices.Values(slices.Sorted(maps.Keys(data.entries)))).names // sorted for a stable error
-	if err := names.check(); err != nil {
+	variables, _, err := naming{own: own, roundTrip: true}.variables(data.typedValues())
+	if err != nil {
 		return nil, errors.New(asProblem(err).detail)
-	}
-	variables := map[string]string{}
-	for name, key := range names.keys {
-		variables[name] = data.entries[key].Value
-	}
-	for key, e := range data.entries {
-		if own && isShellVariable(key) {
-			variables[key] = e.Value
-		}
 	}
 	return variables, nil
 }
@@ -238,18 +242,18 @@ func (c *getCmd) printKey(ctx context.Context, out *os.File, ref reference, name
 		_, err = safeWriter{out}.Write(b)
 		return err
 	}
-	return printValue(out, ref, name, string(b))
+	return c.printValue(out, ref, name, string(b))
 }
 
 // printValue prints a value, decrypting it if necessary. If decryption fails it prints nothing,
 // because a script would mistake the ciphertext for the value.
-func printValue(out *os.File, ref reference, name, value string) error {
+func (c *getCmd) printValue(out *os.File, ref reference, name, value string) error {
 	if isEncrypted(value) {
 		text, err := decryptSecret(value)
 		if err != nil {
 			return fmt.Errorf("cannot decrypt %s: %w", name, withShareHint(ref.ns, err))
 		}
-		value = text
+		value, c.hasDecrypted = text, true
 	}
 	if isTerminal(out) {
 		value += "\n"
@@ -279,7 +283,8 @@ func (c *getCmd) printMerged(ctx context.Context, out *os.File, keys []string) e
 			return fmt.Errorf(`key %s not found in %s; run "confman get %[2]s" to list keys`, keys[0], c.refs)
 		}
 		if !c.showSource {
-			return printValue(out, source(name), keys[0], value)
+			l := layers[layers.last(name)]
+			return c.printValue(out, source(name), keys[0], l.Entries[l.keyOf[name]].Value) // a null is not empty here
 		}
 		variables = map[string]string{name: value}
 	} else if !c.own {
@@ -310,7 +315,7 @@ func (c *getCmd) printSources(out *os.File, variables map[string]string, source 
 		return err
 	}
 	if !isTerminal(out) {
-		warnRunsCode(variables)
+		printNotes(envFileNotes(variables, false))
 	}
 	for _, name := range slices.Sorted(maps.Keys(variables)) {
 		if _, err := fmt.Fprintf(safeWriter{out}, "%s=%s # %s\n", name, shellQuote(variables[name]), source(name)); err != nil {
@@ -328,11 +333,13 @@ func (c *getCmd) decryptOrMask(out *os.File, variables map[string]string, source
 		switch {
 		case !isEncrypted(value):
 		case c.show:
-			plaintext, err := decryptSecret(value)
+			plaintext, typ, err := decryptWithType(value)
 			if err != nil {
 				errs.add(name, withShareHint(source(name).ns, err))
 			}
-			variables[name] = plaintext
+			if c.hasDecrypted, variables[name] = true, plaintext; !c.asMap {
+				variables[name] = typedValue{plaintext, typ}.text()
+			}
 		case c.hide || isTerminal(out):
 			variables[name] = redactedValue
 		}
@@ -347,13 +354,6 @@ func warnEncrypted(variables map[string]string) {
 	}
 }
 
-// namesWhere returns the sorted, comma-separated names of the variables whose values match.
-func namesWhere(variables map[string]string, match func(value string) bool) string {
-	names := slices.Sorted(maps.Keys(variables))
-	names = slices.DeleteFunc(names, func(name string) bool { return !match(variables[name]) })
-	return strings.Join(names, ", ")
-}
-
 // printEnv prints NAME=VALUE lines.
 func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sourceFunc) error {
 	if err := c.decryptOrMask(out, variables, source); err != nil {
@@ -362,7 +362,16 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 	if c.hide { // recipients are not managed by "confman apply"
 		delete(variables, recipientsKey)
 	}
-	text, err := formatEnvFile(variables, c.plain)
+	if !c.plain && !c.hide && !isTerminal(out) {
+		warnEncrypted(variables)
+	}
+	return printEnvFile(out, variables, c.plain, !c.plain && !c.hide)
+}
+
+// printEnvFile prints variables as a .env file, and unless out is a terminal, the warnings about it.
+// isParsed reports whether a dotenv library may read the file.
+func printEnvFile(out *os.File, variables map[string]string, plain, isParsed bool) error {
+	text, err := formatEnvFile(variables, plain)
 	if err != nil && namesWhere(variables, isEncrypted) != "" {
 		return fmt.Errorf("%s; if these are secrets, use -show to decrypt them", asProblem(err).detail)
 	}
@@ -370,11 +379,7 @@ func (c *getCmd) printEnv(out *os.File, variables map[string]string, source sour
 		return errors.New(asProblem(err).detail)
 	}
 	if !isTerminal(out) {
-		warnRunsCode(variables)
-	}
-	if !c.plain && !c.hide && !isTerminal(out) {
-		warnMisread(variables)
-		warnEncrypted(variables)
+		printNotes(envFileNotes(variables, isParsed))
 	}
 	_, err = io.WriteString(safeWriter{out}, text)
 	return err
@@ -445,65 +450,4 @@ func (c *searchCmd) run(ctx context.Context, args []string) error {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", m.Namespace, m.Key, tableCell(redact(m.Value), 80), tableCell(m.Comment, 80))
 	}
 	return w.Flush()
-}
-
-// A dotenvParser is a library or tool that misreads some .env output. Shells and systemd read it
-// correctly, but these disagree with them, and with each other, about backslashes and $ inside
-// quotes. No syntax suits them all, so "confman get" warns about the affected settings.
-type dotenvParser struct {
-	name string
-	// misreads reports whether the parser gets this value or the next one wrong. quoted is the
-	// value as printed.
-	misreads func(value, quoted string) bool
-}
-
-var dotenvParsers = []dotenvParser{
-	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
-	{"dotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r") || quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
-	}},
-	{"godotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r\n") || quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
-	}},
-	{"python-dotenv", func(value, quoted string) bool {
-		return strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) ||
-			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) ||
-			quoted[0] == '\'' && strings.Contains(value, `\\`)
-	}},
-	{"viper", misreadByViper},
-}
-
-// braceVariablePattern matches what python-dotenv expands, even inside single quotes.
-var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
-
-// misreadByViper models how viper finds the closing quote: first in the trimmed first line, and
-// then in each following line.
-func misreadByViper(value, quoted string) bool {
-	isLong := len(quoted) > 64<<10-maxKeyBytes // together with its name, it may exceed the line limit
-	hasEscape := quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`))
-	if isLong || hasEscape || strings.Contains(value, "\r") {
-		return true
-	}
-	if quoted == value { // unquoted
-		return false
-	}
-	firstLine, _, multiline := strings.Cut(quoted, "\n")
-	line := strings.TrimSpace(firstLine)
-	end := strings.LastIndex(strings.TrimSpace(line[1:]), quoted[:1])
-	closed := end >= 0 && line[end] != '\\'
-	return closed == multiline || multiline && (line != firstLine || strings.HasSuffix(value, `\`))
-}
-
-// warnMisread warns about settings that a dotenv parser would misread.
-func warnMisread(variables map[string]string) {
-	var notes []string
-	for _, p := range dotenvParsers {
-		names := namesWhere(variables, func(v string) bool { return v != "" && p.misreads(v, shellQuote(v)) })
-		if names != "" {
-			notes = append(notes, fmt.Sprintf("%s (%s)", p.name, truncate(names, 200)))
-		}
-	}
-	if notes != nil {
-		warnf(`some values would be misread by %s; use "confman run" to pass them unchanged`, strings.Join(notes, ", "))
-	}
 }

@@ -228,86 +228,96 @@ func (c *exportCmd) run(ctx context.Context, _ []string) error {
 	if err != nil {
 		return err
 	}
-	values, err := ls.mergeKeys()
+	var m *merger
+	if c.format == formatEnv {
+		m, err = ls.mergeExported()
+	} else {
+		m, err = ls.merge(isDotnetFile(c.outFile), everyKey)
+	}
 	if err != nil {
 		return err
 	}
 	var secrets []string
-	errs := decryptErrors{}
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		switch v := values[key]; {
-		case !isEncrypted(v.Value):
-		case c.hide:
-			values[key] = typedValue{redactedValue, "string"}
-		default:
-			if v.Value, v.Type, err = decryptWithType(v.Value); err != nil {
-				errs.add(key, withShareHint(ls[ls.lastWithKey(key)].ns, err))
-			}
-			values[key], secrets = v, append(secrets, key)
+	for key, v := range m.values {
+		if v.isSecret && c.hide {
+			v.typedValue = typedValue{redactedValue, "string"}
+			m.values[key] = v
+		} else if v.isSecret {
+			secrets = append(secrets, v.key)
 		}
 	}
-	if err := errs.err(); err != nil {
+	if err := ls.keyDecryptionError(m.values); err != nil {
 		return fmt.Errorf("%w; -hide exports without secrets", err)
 	}
-	b, err := renderFile(c.format, values)
+	values, err := m.typedValues()
 	if err != nil {
-		return errors.New(asProblem(err).detail)
+		return err
 	}
+	printNotes(m.notes)
 
 	err = writeOutput(c.outFile, func(out *os.File) error {
-		if c.format == formatEnv && !isTerminal(out) {
-			variables, _ := exportedVariables(values) // renderFile has checked the names
-			warnRunsCode(variables)
-			warnMisread(variables)
+		if c.format == formatEnv {
+			variables := map[string]string{}
+			for name, v := range values {
+				variables[name] = v.text()
+			}
+			return printEnvFile(out, variables, false, true)
 		}
-		_, err := safeWriter{out}.Write(b)
+		b, err := managedFile{path: c.outFile, format: c.format}.render(values)
+		if err == nil {
+			_, err = safeWriter{out}.Write(b)
+		}
 		return err
 	})
 	if err == nil && secrets != nil {
-		warnf("the output contains decrypted secrets: %s", joinKeys(secrets))
+		warnf("the output contains decrypted secrets: %s", joinKeys(slices.Compact(slices.Sorted(slices.Values(secrets)))))
+		warnIfExposed(c.outFile)
 	}
 	return err
 }
 
-// loadLayers fetches the namespaces, and sets the keys of each with its secrets still encrypted.
-// For a .env file, they are indexed by variable name.
+// loadLayers fetches the namespaces and sets their keys. Unless secrets are hidden, it decrypts them as
+// far as possible.
 func (c *exportCmd) loadLayers(ctx context.Context) (layers, error) {
-	c.delivery.filesOnly = true // keys may share a variable name
+	c.delivery = delivery{files: []managedFile{{format: formatJSON}}, filesOnly: true} // any key, under no variable name
 	ls, err := c.fetchLayers(ctx, c.refs)
 	if err != nil {
 		return nil, err
 	}
 	for i, ref := range c.refs {
-		l := &ls[i]
-		if len(l.Entries) == 0 { // it may have been deleted, or not have existed yet
+		if len(ls[i].Entries) == 0 { // it may have been deleted, or not have existed yet
 			if _, err := c.resolveReference(ctx, ref, preferLinearizable); err != nil {
 				return nil, err
 			}
 		}
-		l.keys = maps.Clone(l.Entries)
-		delete(l.keys, recipientsKey)
-		if c.format == formatEnv {
-			if l.keys, err = variablesOver(ls[:i], l.keys); err != nil {
-				return nil, fmt.Errorf("%s: %s", ref, asProblem(err).detail)
-			}
+		if c.hide {
+			ls[i].keys = maps.Clone(ls[i].Entries)
+			delete(ls[i].keys, recipientsKey)
+		} else {
+			ls[i] = ls[i].decrypt()
 		}
 	}
 	return ls, nil
 }
 
-// variablesOver returns a layer by variable name. A key such as port also overrides PORT in base.
-func variablesOver(base layers, values map[string]typedValue) (map[string]typedValue, error) {
-	variables, err := exportedVariables(values)
-	over := map[string]typedValue{}
-	for name, value := range variables {
-		over[name] = typedValue{value, "string"}
-		inBase := slices.ContainsFunc(base, func(l layer) bool { return l.keys[envName(name)] != typedValue{} })
-		_, inLayer := variables[envName(name)]
-		if inBase && !inLayer && !isProtectedVariable(envName(name)) {
-			over[envName(name)] = over[name]
+// mergeExported merges the layers by their names in an exported .env file. A key such as port also
+// overrides PORT of an earlier layer.
+func (ls layers) mergeExported() (*merger, error) {
+	merged := map[string]layerValue{}
+	for i, l := range ls {
+		keys, _, index := exportNaming.names(maps.Keys(l.keys))
+		if err := index.check(); err != nil {
+			return nil, fmt.Errorf("%s: %s", l.ns, asProblem(err).detail)
+		}
+		for name, key := range keys {
+			merged[name] = layerValue{typedValue: l.keys[key], layer: i, key: key, isSecret: isEncrypted(l.Entries[key].Value)}
+			upper := envName(name)
+			if _, ok := merged[upper]; ok && keys[upper] == "" && !isProtectedVariable(upper) {
+				merged[upper] = merged[name]
+			}
 		}
 	}
-	return over, err
+	return &merger{values: merged}, nil
 }
 
 // formatClues match a line that is typical of a format and unusual in a .env file.

@@ -93,10 +93,30 @@ func formatDiff(diffs []difference, hidePasswords bool) string {
 	}
 	var b strings.Builder
 	for _, d := range diffs {
-		d.From, d.To = mask(d.Key, d.From), mask(d.Key, d.To)
-		b.WriteString(d.text())
+		from, to := d.changedTypes()
+		b.WriteString(withComment(difference{Key: d.Key, From: mask(d.Key, d.From)}.text(), from))
+		b.WriteString(withComment(difference{Key: d.Key, To: mask(d.Key, d.To)}.text(), to))
 	}
 	return b.String()
+}
+
+// changedTypes returns both types if they differ and the values look the same, and otherwise "".
+func (d difference) changedTypes() (from, to string) {
+	if d.From == nil || d.To == nil || redact(d.From.Value) != redact(d.To.Value) {
+		return "", ""
+	}
+	from, to = typedValue{d.From.Value, d.From.Type}.plainType(), typedValue{d.To.Value, d.To.Type}.plainType()
+	if from == to || from == "" || to == "" {
+		return "", ""
+	}
+	return from, to
+}
+
+func withComment(line, comment string) string {
+	if comment == "" {
+		return line
+	}
+	return strings.TrimSuffix(line, "\n") + " # " + comment + "\n"
 }
 
 // printDiff previews differences on standard output. It hides passwords, because CI logs the output.

@@ -18,12 +18,44 @@ import (
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
+
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // A typedValue is the value of a key together with its type.
 type typedValue struct {
 	Value string `json:"value"`
 	Type  string `json:"type"`
+}
+
+// jsonKind returns the kind of a value of type json, or 0 for any other type.
+func (v typedValue) jsonKind() jsontext.Kind {
+	if v.Type != "json" {
+		return 0
+	}
+	return jsontext.Value(v.Value).Kind()
+}
+
+func (v typedValue) isNull() bool { return v.jsonKind() == 'n' }
+
+func (v typedValue) isEmptyObject() bool {
+	return v.jsonKind() == '{' && strings.Trim(v.Value, "{} \t\r\n") == ""
+}
+
+// plainType returns the type of the value, which for a secret is that of its plaintext.
+func (v typedValue) plainType() string {
+	if isEncrypted(v.Value) {
+		return cmp.Or(readLabel(v.Value).typ, "string")
+	}
+	return v.Type
+}
+
+// text returns the value where there are no types, as in a variable. A null is empty.
+func (v typedValue) text() string {
+	if v.isNull() {
+		return ""
+	}
+	return v.Value
 }
 
 // A fileFormat is the syntax of a configuration file.
@@ -276,11 +308,8 @@ func flattenDocument(root docNode) (map[string]typedValue, error) {
 
 // flatten adds n, or its leaves, to values.
 func (n docNode) flatten(key string, values map[string]typedValue) error {
-	hasInvalidName := func(child docNode) bool {
-		return strings.Contains(child.name, "/") || checkKey(key+"/"+child.name) != nil
-	}
 	switch {
-	case n.kind == kindObject && len(n.children) > 0 && !slices.ContainsFunc(n.children, hasInvalidName):
+	case n.kind == kindObject && len(n.children) > 0 && n.hasValidNames(key):
 		for _, child := range n.children {
 			if err := child.flatten(key+"/"+child.name, values); err != nil {
 				return err
@@ -288,12 +317,25 @@ func (n docNode) flatten(key string, values map[string]typedValue) error {
 		}
 	case len(values) == maxChanges:
 		return errTooManyKeys
-	case n.isContainer() || n.kind == kindNull:
-		values[key] = typedValue{string(n.appendJSON(nil)), "json"}
 	default:
-		values[key] = typedValue{n.text, string(n.kind)}
+		values[key] = n.value()
 	}
 	return nil
+}
+
+// hasValidNames reports whether each field of the object at key can be a key of its own.
+func (n docNode) hasValidNames(key string) bool {
+	return !slices.ContainsFunc(n.children, func(child docNode) bool {
+		return strings.Contains(child.name, "/") || checkKey(key+"/"+child.name) != nil
+	})
+}
+
+// value returns n as the value of one key.
+func (n docNode) value() typedValue {
+	if n.isContainer() || n.kind == kindNull {
+		return typedValue{string(n.appendJSON(nil)), "json"}
+	}
+	return typedValue{n.text, string(n.kind)}
 }
 
 // keyAncestors yields a and a/b for the key a/b/c.
@@ -305,24 +347,6 @@ func keyAncestors(key string) iter.Seq[string] {
 			}
 		}
 	}
-}
-
-// mergeLayer merges over into base. A value replaces a value or a whole subtree, and a subtree
-// replaces a value.
-func mergeLayer(base, over map[string]typedValue) {
-	for key := range base {
-		for ancestor := range keyAncestors(key) {
-			if _, ok := over[ancestor]; ok {
-				delete(base, key)
-			}
-		}
-	}
-	for key := range over {
-		for ancestor := range keyAncestors(key) {
-			delete(base, ancestor)
-		}
-	}
-	maps.Copy(base, over)
 }
 
 // findParentValue returns a key that is both a value and a parent, and one of its descendants.

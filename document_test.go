@@ -519,18 +519,6 @@ func TestRenderDocumentErrors(t *testing.T) {
 	}
 }
 
-func TestMergeLayer(t *testing.T) {
-	t.Parallel()
-	base := typedValues("db/host = a", "db/pool number 1", "log/a = 1", "log/b/c = 2", "log.x = 3", "cache bool false",
-		"hosts json [1,2]", "Port = 1")
-	mergeLayer(base, typedValues("db/pool = many", "log = off", "cache/ttl/s number 5", "hosts json [3]", "port = 2"))
-	want := typedValues("db/host = a", "db/pool = many", "log = off", "log.x = 3", "cache/ttl/s number 5",
-		"hosts json [3]", "Port = 1", "port = 2")
-	if diff := cmp.Diff(want, base); diff != "" {
-		t.Errorf("(-want +got):\n%s", diff)
-	}
-}
-
 // awkwardText holds fragments that mean something in one of the formats.
 var awkwardText = append(strings.Split("a|b|é|😀| |  |\t|\n|\n|\r|\f|\x00|\x7f|\u0085|\u00a0|\u2028|\ufeff|\uffff|\\|\"|'|'''|#| #|:|: |=|-|- |?|,|[|]|{|}|"+
 	"*|&|!|%|@|`|>|/|.|..|~|<<|---|...|${a}|\\u0041|no|On|y|null|TRUE|1|007|1.5|1e3|0x1f|1_0|1:30|.inf|2026-01-31", "|"), "|")

@@ -34,8 +34,9 @@ type layer struct {
 	ns        string
 	delivery  delivery
 	allowed   allowlist
-	notes     []string // warnings about its keys
-	collision error    // set if Values lacks a variable because several keys map to it
+	keyOf     map[string]string // by variable name
+	notes     []string          // warnings about its keys
+	collision error             // set if Values lacks a variable because several keys map to it
 
 	// What the layer supplies to the application. Set by decrypt.
 	decrypted map[string]string     // by variable name
@@ -143,10 +144,22 @@ func (c *apiClient) prepareLayer(ref reference, l layer) layer {
 	l.ns, l.delivery, l.allowed = ref.ns, c.delivery, c.limits[ref.ns]
 	stored := l.storedValues()
 	if l.Entries != nil {
-		values := maps.Clone(stored)
-		maps.DeleteFunc(values, func(key, _ string) bool { return !l.delivery.usesVariableNames() || l.delivery.hasOwnFile(key) })
+		values := maps.Clone(l.Entries)
+		maps.DeleteFunc(values, func(key string, _ typedValue) bool {
+			return !l.delivery.usesVariableNames() || l.delivery.hasOwnFile(key)
+		})
 		l.allowed.dropCollisions(values)
-		l.Values, l.notes, l.collision = settingsToEnv(ref, values)
+		keys, notes, index := processNaming.names(maps.Keys(values))
+		l.Values, l.keyOf, l.notes = map[string]string{}, keys, nil
+		for name, key := range keys {
+			l.Values[name] = values[key].text()
+		}
+		for _, note := range notes {
+			l.notes = append(l.notes, fmt.Sprintf("%s: %s", ref, note))
+		}
+		if err := index.check(); err != nil {
+			l.collision = errors.New(asProblem(err).detail)
+		}
 	}
 	l.notes = slices.Concat(l.notes, l.ignoredNotes(ref), foreignSecretNotes(ref.ns, stored))
 	return l
@@ -164,68 +177,36 @@ func (l layer) storedValues() map[string]string {
 	return values
 }
 
-// settingsToEnv converts settings to environment variables. Each key is exported under its
-// normalized name, and also verbatim if that is a valid name, so http_proxy sets HTTP_PROXY too. If
-// keys collide on a name, it returns the other variables and an error.
-func settingsToEnv(ref reference, values map[string]string) (env map[string]string, notes []string, err error) {
-	names := newKeySet(slices.Values(slices.Sorted(maps.Keys(values)))).names // sorted for a stable error
-	if err = names.check(); err != nil {
-		err = errors.New(asProblem(err).detail)
-	}
-
-	env = map[string]string{}
-	for name, key := range names.keys {
-		if _, collides := names.collisions[name]; collides {
-			continue
-		}
-		if isProtectedVariable(name) && key != name {
-			notes = append(notes, fmt.Sprintf("%s: key %s does not override %s; to override it, rename the key to %[3]s", ref, key, name))
-			continue
-		}
-		env[name] = values[key]
-	}
-	for key, value := range values {
-		if isShellVariable(key) && (envCaseSensitive || envName(key) == key) {
-			env[key] = value
-		}
-	}
-	return env, notes, err
-}
-
-// isProtectedVariable reports whether overriding a variable by accident would break most programs.
-func isProtectedVariable(name string) bool {
-	names := slices.Concat(systemVariables, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
-	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name)
-}
+// processNaming is the naming of a process's environment, in which http_proxy sets HTTP_PROXY too.
+var processNaming = naming{own: envCaseSensitive}
 
 // decrypt returns l with the secrets decrypted as far as possible; validate reports the rest. It
 // omits AGE_RECIPIENTS, so that adding a recipient restarts nothing.
 func (l layer) decrypt() layer {
 	l.decrypted = map[string]string{}
 	for name, value := range l.supplied() {
-		if isEncrypted(value) {
-			if plaintext, err := decryptSecret(value); err == nil {
-				value = plaintext
-			}
-		}
-		l.decrypted[name] = value
+		l.decrypted[name] = tryDecrypt(typedValue{value, "string"}).text()
 	}
 	delete(l.decrypted, recipientsKey)
 
 	l.keys = map[string]typedValue{}
 	for key, v := range l.Entries {
 		isNeeded := key != recipientsKey && (l.delivery.dotnet || l.delivery.writes(key))
-		if !isNeeded || !l.suppliesKey(key) {
-			continue
+		if isNeeded && l.suppliesKey(key) {
+			l.keys[key] = tryDecrypt(v)
 		}
-		if isEncrypted(v.Value) {
-			if plaintext, typ, err := decryptWithType(v.Value); err == nil {
-				v = typedValue{plaintext, typ}
-			}
-		}
-		l.keys[key] = v
 	}
 	return l
+}
+
+// tryDecrypt returns the plaintext of a secret that the user can decrypt, and any other value as it is.
+func tryDecrypt(v typedValue) typedValue {
+	if isEncrypted(v.Value) {
+		if plaintext, typ, err := decryptWithType(v.Value); err == nil {
+			return typedValue{plaintext, typ}
+		}
+	}
+	return v
 }
 
 // revision returns the revision of the namespace, or 0 if it was deleted.
@@ -325,7 +306,12 @@ func (ls layers) describeChange(earlier layers, namespaces references) string {
 		}
 	}
 	before, after := earlier.output(), ls.output()
-	names := append(changedNames(before.env, after.env), changedNames(before.keys, after.keys)...)
+	var keys []string
+	for i := range after.files {
+		keys = append(keys, changedNames(before.files[i], after.files[i])...)
+	}
+	slices.Sort(keys)
+	names := append(changedNames(before.env, after.env), slices.Compact(keys)...)
 	return fmt.Sprintf("%s (%s)", strings.Join(changed, ", "), truncate(strings.Join(names, ", "), 200))
 }
 
@@ -399,7 +385,7 @@ func (c *apiClient) writeCache(namespaces references, ls layers, service ...stri
 		}
 		l := ls[i]
 		if l.Entries != nil { // an older version needs every variable, whatever this process uses
-			l.Values, _, _ = settingsToEnv(ref, l.storedValues())
+			l.Values, _, _ = processNaming.variables(l.Entries)
 		}
 		if err := replaceFile(path, func(f *os.File) error { return json.MarshalWrite(f, l) }); err != nil {
 			return err
@@ -533,41 +519,13 @@ func (l layer) ignoredNotes(ref reference) (notes []string) {
 
 // dropCollisions removes the keys that collide on a variable that is not allowed anyway, so that
 // they cannot keep the application from starting.
-func (a allowlist) dropCollisions(values map[string]string) {
+func (a allowlist) dropCollisions(values map[string]typedValue) {
 	if a == nil {
 		return
 	}
 	collisions := newKeySet(maps.Keys(values)).names.collisions
-	maps.DeleteFunc(values, func(key, _ string) bool {
+	maps.DeleteFunc(values, func(key string, _ typedValue) bool {
 		_, collides := collisions[envName(key)]
 		return collides && !a.allows(envName(key)) && !a.allows(key)
 	})
-}
-
-// codeVariables are the well-known variables whose values can make a process execute code.
-var codeVariables = strings.Fields(`
-	BASH_ENV ENV ZDOTDIR PATH FPATH SHELL SHELLOPTS BASHOPTS PROMPT_COMMAND PROMPT PS0 PS1 PS2 PS4 MAILPATH
-	BASHPID HISTCMD MAILCHECK OPTIND RANDOM SECONDS SRANDOM
-	LD_* DYLD_* GCONV_PATH OPENSSL_CONF PAGER EDITOR VISUAL LESSOPEN SSH_ASKPASS
-	GIT_SSH GIT_SSH_COMMAND GIT_ASKPASS GIT_EXTERNAL_DIFF GIT_CONFIG*
-	NODE_OPTIONS NODE_PATH PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONWARNINGS PERL5OPT PERL5LIB PERLLIB RUBYOPT RUBYLIB
-	JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS JAVA_OPTS CLASSPATH PHPRC PHP_INI_SCAN_DIR DOTNET_STARTUP_HOOKS`)
-
-// runsCode reports whether a variable is in codeVariables. Bash evaluates whatever is assigned to
-// one of its integer variables, such as RANDOM, including command substitutions.
-func runsCode(name string) bool { return patterns(codeVariables).match(name) }
-
-// warnRunsCode warns about variables that can execute code in whatever loads them from a file.
-func warnRunsCode(variables map[string]string) {
-	var names []string
-	for _, name := range slices.Sorted(maps.Keys(variables)) {
-		isStageName := name == "ENV" && isID(variables[name], 100) // as in ENV=production
-		if runsCode(name) && !isStageName {
-			names = append(names, name)
-		}
-	}
-	if names != nil {
-		warnf("these names can execute code in a shell or application that loads them: %s; use -allow to limit a layer",
-			shellJoin(names))
-	}
 }

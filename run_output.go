@@ -97,24 +97,49 @@ func (d delivery) writes(key string) bool {
 
 // An output is the part of some layers that reaches the application.
 type output struct {
-	env  map[string]string     // for the command, or for a .env file
-	keys map[string]typedValue // for the other files
-	err  error                 // why it is incomplete
+	env   map[string]string       // for the command, or for a .env file
+	files []map[string]typedValue // the keys of each file of the delivery, except a .env file
+	notes []string                // warnings about the merge
+	err   error                   // why it is incomplete
 }
 
 // output merges the layers, which must have been decrypted.
-func (ls layers) output() (o output) {
+func (ls layers) output() output {
 	d := ls[0].delivery
-	o.env, o.err = ls.env(), ls.collision()
+	o := output{env: ls.env(), err: ls.collision(), files: make([]map[string]typedValue, len(d.files))}
 	if o.err != nil || !d.needsKeys() {
 		return o
 	}
-	o.keys, o.err = ls.mergeKeys()
-	if o.err = cmp.Or(o.err, ls.keyDecryptionError(o.keys)); o.err == nil && d.dotnet {
-		variables := maps.Clone(o.keys)
-		maps.DeleteFunc(variables, func(key string, _ typedValue) bool { return d.hasOwnFile(key) })
-		maps.DeleteFunc(o.keys, func(key string, _ typedValue) bool { return !d.hasOwnFile(key) })
-		o.env, o.err = dotnetEnv(variables)
+	if slices.ContainsFunc(ls, func(l layer) bool { return l.Entries == nil }) {
+		o.err = errors.New("the cached settings are from an older version and lack the keys and types that -file " +
+			"and -env need; start once while the server is reachable")
+		return o
+	}
+	merge := func(ignoreCase bool, includes func(key string) bool) (values map[string]typedValue) {
+		m, err := ls.merge(ignoreCase, includes)
+		if o.err = cmp.Or(o.err, err, ls.keyDecryptionError(m.values)); o.err == nil {
+			values, o.err = m.typedValues()
+		}
+		o.notes = append(o.notes, m.notes...)
+		return values
+	}
+	for i, f := range d.files {
+		if f.isDocument() {
+			o.files[i] = merge(isDotnetFile(f.path), everyKey)
+			continue
+		}
+		for j, l := range slices.Backward(ls) { // for KEY=PATH, the last value wins as it is
+			if v, ok := l.keys[f.key]; ok {
+				o.files[i] = map[string]typedValue{f.key: v}
+				o.err = cmp.Or(o.err, ls.keyDecryptionError(map[string]layerValue{f.key: {typedValue: v, layer: j, key: f.key}}))
+				break
+			}
+		}
+	}
+	if d.dotnet {
+		if values := merge(true, func(key string) bool { return !d.hasOwnFile(key) }); o.err == nil {
+			o.env, o.err = dotnetEnv(values)
+		}
 	}
 	return o
 }
@@ -122,7 +147,16 @@ func (ls layers) output() (o output) {
 // sameOutput reports whether the application receives the same from both.
 func (ls layers) sameOutput(other layers) bool {
 	a, b := ls.output(), other.output()
-	return maps.Equal(a.env, b.env) && maps.Equal(a.keys, b.keys) && fmt.Sprint(a.err) == fmt.Sprint(b.err)
+	return maps.Equal(a.env, b.env) && slices.EqualFunc(a.files, b.files, maps.Equal) && fmt.Sprint(a.err) == fmt.Sprint(b.err)
+}
+
+// warnings returns what is doubtful about the variables and files that the layers yield.
+func (ls layers) warnings() []string {
+	o := ls.output()
+	if slices.ContainsFunc(ls[0].delivery.files, func(f managedFile) bool { return f.format == formatEnv }) {
+		return append(o.notes, envFileNotes(o.env, true)...)
+	}
+	return o.notes
 }
 
 // commandEnv returns the variables that the command receives.
@@ -133,45 +167,34 @@ func (ls layers) commandEnv() map[string]string {
 	return ls.output().env
 }
 
-// mergeKeys merges the layers by exact key.
-func (ls layers) mergeKeys() (map[string]typedValue, error) {
-	merged := map[string]typedValue{}
-	for _, l := range ls {
-		if l.Entries == nil {
-			return nil, errors.New("the cached settings are from an older version and lack the keys and types that -file " +
-				"and -env need; start once while the server is reachable")
+func everyKey(string) bool { return true }
+
+// merge merges the keys of the layers that includes accepts.
+func (ls layers) merge(ignoreCase bool, includes func(key string) bool) (*merger, error) {
+	m := &merger{ignoreCase: ignoreCase}
+	for i, l := range ls {
+		values := map[string]layerValue{}
+		for key, v := range l.keys {
+			if includes(key) {
+				values[key] = layerValue{typedValue: v, layer: i, key: key, isSecret: isEncrypted(l.Entries[key].Value), order: []int{i}}
+			}
 		}
-		// A value replaces its ancestors and descendants, which an allowlist may not cover.
-		protected := slices.DeleteFunc(slices.Collect(maps.Keys(merged)), l.allowed.allowsKey)
-		mergeLayer(merged, l.keys)
-		if lost := slices.DeleteFunc(protected, func(key string) bool { return merged[key] != typedValue{} }); len(lost) > 0 {
-			return nil, fmt.Errorf("%s would replace %s, which -allow does not list; delete the key above or below it",
-				l.ns, slices.Min(lost))
+		if err := m.add(l.ns, values, l.allowed.allowsKey); err != nil {
+			return m, err
 		}
 	}
-	return merged, nil
+	return m, nil
 }
 
 // keyDecryptionError returns an error if any secrets among the merged keys are still encrypted.
-func (ls layers) keyDecryptionError(merged map[string]typedValue) error {
+func (ls layers) keyDecryptionError(merged map[string]layerValue) error {
 	errs := decryptErrors{}
-	for key, v := range merged {
-		if isEncrypted(v.Value) {
-			l := ls[ls.lastWithKey(key)]
-			errs.add(key, l.whyEncrypted(l.Entries[key].Value))
+	for _, v := range merged {
+		if l := ls[v.layer]; isEncrypted(v.Value) && !v.isField {
+			errs.add(v.key, l.whyEncrypted(l.Entries[v.key].Value))
 		}
 	}
 	return errs.err()
-}
-
-// lastWithKey returns the index of the layer that provides a key.
-func (ls layers) lastWithKey(key string) int {
-	for i, l := range slices.Backward(ls) {
-		if _, ok := l.keys[key]; ok {
-			return i
-		}
-	}
-	return 0
 }
 
 // hasSecretFor reports whether any layer supplies a secret for a file.
@@ -186,29 +209,44 @@ func (ls layers) hasSecretFor(f managedFile) bool {
 	return false
 }
 
-// dotnetEnv converts settings to the variables of .NET's configuration, which has __ between
-// levels and numbers the items of an array.
-func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
-	env, keyByName := map[string]string{}, map[string]string{}
-	separators := strings.NewReplacer("/", "__", ":", "__")
-	size := 0
-	var add func(key string, path []string, n docNode) error
-	add = func(key string, path []string, n docNode) error {
+// walkDotnet calls visit for each setting as .NET's configuration names it: with a colon between
+// levels, and a number for each item of an array.
+func walkDotnet(values map[string]typedValue, visit func(key, name, text string) error) error {
+	var walk func(path []string, n docNode) error
+	walk = func(path []string, n docNode) error {
 		for i, child := range n.children {
 			if n.kind == kindArray {
 				child.name = strconv.Itoa(i)
 			}
-			if err := add(key, append(path, child.name), child); err != nil {
+			if err := walk(append(path, child.name), child); err != nil {
 				return err
 			}
 		}
 		if n.isContainer() {
 			return nil
 		}
-		name := separators.Replace(strings.Join(path, "/"))
+		return visit(path[0], strings.ReplaceAll(strings.Join(path, ":"), "/", ":"), n.value().text())
+	}
+	reader := jsonReader{stored: true, room: maxDocumentNodes}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		n, err := reader.valueNode(values[key], 1)
+		if err != nil {
+			return fmt.Errorf("%s: %s", key, asProblem(err).detail)
+		}
+		if err := walk([]string{key}, n); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dotnetEnv converts settings to the variables of .NET's configuration, which has __ between levels.
+func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
+	env, keyByName, size := map[string]string{}, map[string]string{}, 0
+	return env, walkDotnet(values, func(key, name, text string) error {
+		name = strings.ReplaceAll(name, ":", "__")
 		size += len(name) // each item repeats the names above it
-		other, taken := keyByName[name]
-		switch {
+		switch other, taken := keyByName[name]; {
 		case size > maxEnvSize:
 			return fmt.Errorf("with %s, the environment exceeds the system limit of %d bytes; use -file", key, maxEnvSize)
 		case taken:
@@ -217,24 +255,34 @@ func dotnetEnv(values map[string]typedValue) (map[string]string, error) {
 			return fmt.Errorf("%s has a name with = or NUL, which is invalid for a variable; rename it, or use -file", key)
 		case !envCaseSensitive && name != strings.ToUpper(name) && isProtectedVariable(strings.ToUpper(name)):
 			return fmt.Errorf("%s would override %s; rename it, or use -file", key, strings.ToUpper(name))
-		case n.kind == kindNull:
-			n.text = ""
 		}
-		env[name], keyByName[name] = n.text, key
+		env[name], keyByName[name] = text, key
 		return nil
-	}
+	})
+}
 
-	reader := jsonReader{stored: true, room: maxDocumentNodes}
-	for _, key := range slices.Sorted(maps.Keys(values)) {
-		n, err := reader.valueNode(values[key], 1)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %s", key, asProblem(err).detail)
-		}
-		if err := add(key, []string{key}, n); err != nil {
-			return nil, err
-		}
+// render returns the contents of a file that holds all settings by key. It refuses one that .NET would
+// reject, because a running application then loses every setting in it.
+func (f managedFile) render(values map[string]typedValue) ([]byte, error) {
+	b, err := renderDocument(f.format, values)
+	if err != nil {
+		return nil, errors.New(asProblem(err).detail)
 	}
-	return env, nil
+	if !isDotnetFile(f.path) {
+		return b, nil
+	}
+	keyByName, size := map[string]string{}, 0
+	return b, walkDotnet(values, func(key, name, _ string) error {
+		name = strings.ToLower(name)
+		if other, taken := keyByName[name]; taken {
+			return fmt.Errorf("%s and %s hold the same setting, which .NET rejects; delete one of them", other, key)
+		}
+		if size += len(name); size > maxDocumentBytes {
+			return errors.New(asProblem(errDocumentTooLarge).detail)
+		}
+		keyByName[name] = key
+		return nil
+	})
 }
 
 // A missingError reports that no layer has what the application needs. Unlike other errors, it
@@ -261,26 +309,25 @@ func (ls layers) render() (contents [][]byte, err error) {
 	for i, f := range d.files {
 		switch {
 		case f.key != "":
-			v, ok := o.keys[f.key]
-			if contents[i] = []byte(v.Value); !ok {
+			v, ok := o.files[i][f.key]
+			if contents[i] = []byte(v.text()); !ok {
 				missing = append(missing, f.key)
 			}
 		case f.isDocument():
-			contents[i], err = renderDocument(f.format, o.keys)
+			contents[i], err = f.render(o.files[i])
 		default:
-			var text string
-			text, err = formatEnvFile(o.env, false)
+			text, _ := formatEnvFile(o.env, false) // only plain output can fail
 			contents[i] = []byte(text)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("cannot write %s: %s", f.path, asProblem(err).detail)
+			return nil, fmt.Errorf("cannot write %s: %w", f.path, err)
 		}
 	}
 	if missing != nil {
 		return nil, missingError{fmt.Errorf(`-file needs %s, which no layer supplies; check the exact key, or add it with "confman set"`,
 			strings.Join(missing, ", "))}
 	}
-	if len(o.env)+len(o.keys) == 0 {
+	if len(o.env) == 0 && !slices.ContainsFunc(o.files, func(keys map[string]typedValue) bool { return len(keys) > 0 }) {
 		return nil, errNoSettings
 	}
 	return contents, nil
@@ -303,7 +350,10 @@ func (ls layers) invalidReason(index int) string {
 	own := ls[index] // without what later layers override
 	own.decrypted, own.keys = ls[index:index+1].env(), maps.Clone(own.keys)
 	maps.DeleteFunc(own.decrypted, func(name, _ string) bool { return ls.last(name) != index })
-	maps.DeleteFunc(own.keys, func(key string, _ typedValue) bool { return ls.lastWithKey(key) != index })
+	for _, later := range ls[index+1:] {
+		overrides := groupKeys(later.keys, settingID)
+		maps.DeleteFunc(own.keys, func(key string, _ typedValue) bool { return overrides[settingID(key)] != nil })
+	}
 	err := layers{own}.validate()
 	if _, isMissing := errors.AsType[missingError](err); err == nil || isMissing {
 		return "the settings are invalid in combination with another layer"

@@ -1,8 +1,11 @@
-// This file turns keys into environment variables, and writes those as NAME=VALUE lines.
+// This file turns keys into environment variables, and writes those as NAME=VALUE lines. Every command
+// and route that does either comes through here; a naming holds what they do differently on purpose.
 
 package main
 
 import (
+	"fmt"
+	"iter"
 	"maps"
 	"regexp"
 	"slices"
@@ -85,6 +88,67 @@ func (x *envNameIndex) checkAfter(existing map[string]bool, changes []change) er
 	return after.check()
 }
 
+// A naming selects the variables that stand for keys. By default a key has its envName, unless that
+// would override a protected variable by accident, as path would PATH.
+type naming struct {
+	own bool // a key that is a valid name also appears as it is spelled
+
+	// The variables are written back, as by "confman edit", and not loaded. No key is left out for its
+	// name, because the write would delete it.
+	roundTrip bool
+
+	// A key that is a valid name appears only as it is spelled, as it did in the imported file. No key
+	// may hide another.
+	exported bool
+}
+
+// exportNaming is the naming of an exported .env file.
+var exportNaming = naming{roundTrip: true, exported: true}
+
+// names returns the key behind each variable, and notes about the keys that it leaves out. The index
+// holds the collisions.
+func (n naming) names(keys iter.Seq[string]) (byName map[string]string, notes []string, index *envNameIndex) {
+	sorted := slices.Sorted(keys) // for stable messages
+	byName, index = map[string]string{}, newKeySet(slices.Values(sorted)).names
+	for _, key := range sorted {
+		name := envName(key)
+		if n.exported && isShellVariable(key) {
+			name = key
+		}
+		_, collides := index.collisions[name]
+		switch other, taken := byName[name]; {
+		case n.exported && taken:
+			index.collisions[name] = [2]string{other, key}
+		case !n.exported && (collides || index.keys[name] != key):
+		case !n.roundTrip && key != name && isProtectedVariable(name):
+			notes = append(notes, fmt.Sprintf("key %s does not override %s; to override it, rename the key to %[2]s", key, name))
+		default:
+			byName[name] = key
+		}
+		if n.own && isShellVariable(key) {
+			byName[key] = key
+		}
+	}
+	return byName, notes, index
+}
+
+// variables converts settings to variables. If keys collide on a name, it returns the other variables
+// and a 409.
+func (n naming) variables(values map[string]typedValue) (variables map[string]string, notes []string, err error) {
+	keys, notes, index := n.names(maps.Keys(values))
+	variables = map[string]string{}
+	for name, key := range keys {
+		variables[name] = values[key].text()
+	}
+	return variables, notes, index.check()
+}
+
+// isProtectedVariable reports whether overriding a variable by accident would break most programs.
+func isProtectedVariable(name string) bool {
+	names := slices.Concat(systemVariables, []string{"PATH", "HOME", "LANG", "USER", "SHELL", "PWD", "TMPDIR", "IFS"})
+	return strings.HasPrefix(name, "LD_") || slices.Contains(names, name)
+}
+
 // shellSafe matches values that need no quoting. It excludes "=", because zsh expands =NAME to the
 // path of a command.
 var shellSafe = regexp.MustCompile(`^[A-Za-z0-9_@%+:,./-]*$`)
@@ -134,4 +198,112 @@ func formatEnvFile(vars map[string]string, plain bool) (string, error) {
 			maxPlainLine, truncate(strings.Join(tooLong, ", "), 4000))
 	}
 	return text.String(), nil
+}
+
+// envFileNotes returns the warnings about variables that are written to a .env file. isParsed
+// reports whether a dotenv library may read it.
+func envFileNotes(variables map[string]string, isParsed bool) []string {
+	notes := []string{runsCodeNote(variables)}
+	if isParsed {
+		notes = append(notes, misreadNote(variables))
+	}
+	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
+}
+
+// namesWhere returns the sorted, comma-separated names of the variables whose values match.
+func namesWhere(variables map[string]string, match func(value string) bool) string {
+	names := slices.Sorted(maps.Keys(variables))
+	names = slices.DeleteFunc(names, func(name string) bool { return !match(variables[name]) })
+	return strings.Join(names, ", ")
+}
+
+// codeVariables are the well-known variables whose values can make a process execute code.
+var codeVariables = strings.Fields(`
+	BASH_ENV ENV ZDOTDIR PATH FPATH SHELL SHELLOPTS BASHOPTS PROMPT_COMMAND PROMPT PS0 PS1 PS2 PS4 MAILPATH
+	BASHPID HISTCMD MAILCHECK OPTIND RANDOM SECONDS SRANDOM
+	LD_* DYLD_* GCONV_PATH OPENSSL_CONF PAGER EDITOR VISUAL LESSOPEN SSH_ASKPASS
+	GIT_SSH GIT_SSH_COMMAND GIT_ASKPASS GIT_EXTERNAL_DIFF GIT_CONFIG*
+	NODE_OPTIONS NODE_PATH PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONWARNINGS PERL5OPT PERL5LIB PERLLIB RUBYOPT RUBYLIB
+	JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS JAVA_OPTS CLASSPATH PHPRC PHP_INI_SCAN_DIR DOTNET_STARTUP_HOOKS`)
+
+// runsCode reports whether a variable is in codeVariables. Bash evaluates whatever is assigned to
+// one of its integer variables, such as RANDOM, including command substitutions.
+func runsCode(name string) bool { return patterns(codeVariables).match(name) }
+
+// runsCodeNote warns about variables that can execute code in whatever loads them from a file.
+func runsCodeNote(variables map[string]string) string {
+	var names []string
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		isStageName := name == "ENV" && isID(variables[name], 100) // as in ENV=production
+		if runsCode(name) && !isStageName {
+			names = append(names, name)
+		}
+	}
+	if names == nil {
+		return ""
+	}
+	return fmt.Sprintf("these names can execute code in a shell or application that loads them: %s; use -allow to limit a layer",
+		truncate(strings.Join(names, " "), 200))
+}
+
+// A dotenvParser is a library or tool that misreads some .env output. Shells and systemd read it
+// correctly, but these disagree with them, and with each other, about backslashes and $ inside
+// quotes. No syntax suits them all, so the CLI warns about the affected settings.
+type dotenvParser struct {
+	name string
+	// misreads reports whether the parser gets this value or the next one wrong. quoted is the
+	// value as printed.
+	misreads func(value, quoted string) bool
+}
+
+var dotenvParsers = []dotenvParser{
+	{"docker compose", func(value, quoted string) bool { return quoted[0] == '"' && strings.Contains(value, "`") }},
+	{"dotenv", func(value, quoted string) bool {
+		return strings.Contains(value, "\r") || quoted[0] == '"' && strings.ContainsAny(value, "\"\\$`")
+	}},
+	{"godotenv", func(value, quoted string) bool {
+		return strings.Contains(value, "\r\n") || quoted[0] == '"' && strings.ContainsAny(value[len(value)-1:], `"\`)
+	}},
+	{"python-dotenv", func(value, quoted string) bool {
+		return strings.Contains(value, "\r") || braceVariablePattern.MatchString(value) ||
+			quoted[0] == '"' && (strings.ContainsAny(value, "$`") || strings.HasSuffix(value, `\`)) ||
+			quoted[0] == '\'' && strings.Contains(value, `\\`)
+	}},
+	{"viper", misreadByViper},
+}
+
+// braceVariablePattern matches what python-dotenv expands, even inside single quotes.
+var braceVariablePattern = regexp.MustCompile(`\$\{[^}:]*(:-[^}]*)?\}`)
+
+// misreadByViper models how viper finds the closing quote: first in the trimmed first line, and
+// then in each following line.
+func misreadByViper(value, quoted string) bool {
+	isLong := len(quoted) > 64<<10-maxKeyBytes // together with its name, it may exceed the line limit
+	hasEscape := quoted[0] == '"' && (strings.Contains(value, `\n`) || strings.Contains(value, `\r`))
+	if isLong || hasEscape || strings.Contains(value, "\r") {
+		return true
+	}
+	if quoted == value { // unquoted
+		return false
+	}
+	firstLine, _, multiline := strings.Cut(quoted, "\n")
+	line := strings.TrimSpace(firstLine)
+	end := strings.LastIndex(strings.TrimSpace(line[1:]), quoted[:1])
+	closed := end >= 0 && line[end] != '\\'
+	return closed == multiline || multiline && (line != firstLine || strings.HasSuffix(value, `\`))
+}
+
+// misreadNote warns about settings that a dotenv parser would misread.
+func misreadNote(variables map[string]string) string {
+	var notes []string
+	for _, p := range dotenvParsers {
+		names := namesWhere(variables, func(v string) bool { return v != "" && p.misreads(v, shellQuote(v)) })
+		if names != "" {
+			notes = append(notes, fmt.Sprintf("%s (%s)", p.name, truncate(names, 200)))
+		}
+	}
+	if notes == nil {
+		return ""
+	}
+	return fmt.Sprintf(`some values would be misread by %s; as variables, "confman run" passes them unchanged`, strings.Join(notes, ", "))
 }

@@ -1,0 +1,399 @@
+// This file defines when two keys name the same setting, and merges the layers of a document by that
+// identity. Variables merge by name instead; see variables.go.
+
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+)
+
+var settingSeparators = strings.NewReplacer(".", "/", ":", "/")
+
+// settingID returns the same string for keys that name the same setting. Spring reads a/b and a.b as
+// one property, and .NET a/b and a:b.
+func settingID(key string) string { return settingSeparators.Replace(key) }
+
+// isDotnetFile reports whether .NET reads a file, and so ignores the letter case of its keys.
+func isDotnetFile(path string) bool {
+	matches, _ := filepath.Match("appsettings*.json", strings.ToLower(filepath.Base(path)))
+	return matches
+}
+
+// groupKeys returns the keys of a map by their id, in order.
+func groupKeys[V any](values map[string]V, id func(string) string) map[string][]string {
+	groups := map[string][]string{}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		groups[id(key)] = append(groups[id(key)], key)
+	}
+	return groups
+}
+
+// respell returns, for each key of over that base spells differently, the key of base. An exact match
+// comes first. It is a conflict if a key could mean two, or two keys could mean one.
+func respell[V any](base, over map[string]V, id func(string) string) (map[string]string, error) {
+	spellings, claimed, candidates := map[string]string{}, map[string]string{}, groupKeys(base, id)
+	for _, key := range slices.Sorted(maps.Keys(over)) {
+		if _, exact := base[key]; exact {
+			continue
+		}
+		found := slices.DeleteFunc(slices.Clone(candidates[id(key)]), func(other string) bool {
+			_, exact := over[other]
+			return exact
+		})
+		switch {
+		case len(found) == 0:
+		case len(found) > 1:
+			return nil, errConflict.quotef("%s could mean %s or %s; spell it like one of them, or delete the other",
+				key, found[0], found[1])
+		case claimed[found[0]] != "":
+			return nil, errConflict.quotef("%s and %s both refer to the key %s; remove one", claimed[found[0]], key, found[0])
+		default:
+			spellings[key], claimed[found[0]] = found[0], key
+		}
+	}
+	return spellings, nil
+}
+
+// A layerValue is a value in a merge, with its origin.
+type layerValue struct {
+	typedValue
+	layer    int
+	key      string // as stored; messages use it, because the name of a field may be part of a secret
+	isSecret bool   // stored encrypted; the value may have been decrypted
+	isField  bool   // of the object that is stored under key
+	order    []int  // sorts the fields of an object as they were written
+}
+
+// A merger merges layers. While it does, a field of an object that is stored whole can be a key of its
+// own, even if its name is invalid; result joins such fields again.
+type merger struct {
+	ignoreCase bool
+	values     map[string]layerValue // by the spelling of the earliest layer
+	notes      []string
+}
+
+func (m *merger) id(key string) string {
+	if m.ignoreCase {
+		key = strings.ToLower(key)
+	}
+	return settingID(key)
+}
+
+var wordSeparators = strings.NewReplacer("-", "", "_", "")
+
+// looseID is the same for keys that some frameworks treat as one, and others do not.
+func looseID(key string) string { return wordSeparators.Replace(strings.ToLower(settingID(key))) }
+
+// add merges the next layer, which it consumes. The layer may change or remove only the earlier keys
+// that allows accepts.
+func (m *merger) add(ns string, over map[string]layerValue, allows func(key string) bool) error {
+	warn := func(format string, args ...any) { m.notes = append(m.notes, ns+": "+fmt.Sprintf(format, args...)) }
+	groups := groupKeys(over, m.id)
+	for _, id := range slices.Sorted(maps.Keys(groups)) {
+		if keys := groups[id]; len(keys) > 1 {
+			warn("%s name the same setting, so the application may read either; delete one", strings.Join(keys, " and "))
+		}
+	}
+	if len(m.values) == 0 {
+		m.values = over
+		return nil
+	}
+	for m.openObjects(m.values, over) || m.openObjects(over, m.values) {
+	}
+	parents := m.parentIDs(m.values)
+	maps.DeleteFunc(over, func(key string, v layerValue) bool { return v.isEmptyObject() && parents[m.id(key)] })
+
+	before := maps.Clone(m.values)
+	replacedBy := m.removeRelatives(over)
+	spellings, err := respell(m.values, over, m.id)
+	if err != nil {
+		return fmt.Errorf("%s: %s", ns, asProblem(err).detail)
+	}
+	maps.Copy(replacedBy, m.removeLists(over))
+
+	similar, changed := groupKeys(m.values, looseID), slices.Collect(maps.Keys(replacedBy))
+	for _, key := range slices.Sorted(maps.Keys(over)) {
+		v, target := over[key], cmp.Or(spellings[key], key)
+		if old, ok := before[target]; ok {
+			if lost := v.takeType(old.typedValue); lost != "" {
+				warn("%s stays a string, although it overrides a value of type %s", v.key, lost)
+			}
+			v.order, changed = old.order, append(changed, target)
+			delete(replacedBy, target)
+		} else if others := similar[looseID(key)]; others != nil && m.id(others[0]) != m.id(key) {
+			warn("%s does not override %s, so both stay; spell them alike if they are one setting", v.key, before[others[0]].key)
+		}
+		m.values[target] = v
+	}
+
+	slices.Sort(changed)
+	lost := map[string][]string{} // by the key that replaces them
+	for _, key := range slices.Compact(changed) {
+		old := before[key]
+		if !allows(key) && !(old.isField && allows(old.key)) {
+			return fmt.Errorf("%s would replace %s, which -allow does not list; delete the key that overrides it", ns, old.key)
+		}
+		if by := replacedBy[key]; by != "" && !old.isNull() && !old.isEmptyObject() {
+			lost[over[by].key] = append(lost[over[by].key], old.key)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(lost)) {
+		warn("%s removes %s of an earlier layer", key, joinKeys(slices.Compact(lost[key])))
+	}
+	return nil
+}
+
+// parentIDs returns the IDs below which values has a setting.
+func (m *merger) parentIDs(values map[string]layerValue) map[string]bool {
+	parents := map[string]bool{}
+	for key := range values {
+		for parent := range keyAncestors(m.id(key)) {
+			parents[parent] = true
+		}
+	}
+	return parents
+}
+
+// parentKeys returns the ancestors of all keys, each with its first descendant.
+func parentKeys[V any](values map[string]V) map[string]string {
+	parents := map[string]string{}
+	for key := range values {
+		for parent := range keyAncestors(key) {
+			parents[parent] = min(key, cmp.Or(parents[parent], key))
+		}
+	}
+	return parents
+}
+
+// These hide a slash in the name of a field behind a character that no key has.
+var (
+	escapeField   = strings.NewReplacer("\x01", "\x01\x01", "/", "\x01\x02")
+	unescapeField = strings.NewReplacer("\x01\x01", "\x01", "\x01\x02", "/")
+)
+
+// openObjects replaces objects in values by their fields where the other layer has something to merge
+// them with, and reports whether it did. An object that was set as one value, and so could have been
+// keys, is not merged with another such value.
+func (m *merger) openObjects(values, other map[string]layerValue) (opened bool) {
+	parents, rivals := m.parentIDs(other), groupKeys(other, m.id)
+	ownParents, otherParents := parentKeys(values), parentKeys(other)
+	for key, v := range maps.Clone(values) {
+		if v.Type == "string" && otherParents[key] != "" && v.layer > other[otherParents[key]].layer {
+			v.takeType(typedValue{"{}", "json"})
+		}
+		overlaps := parents[m.id(key)] || rivals[m.id(key)] != nil
+		if !overlaps || v.jsonKind() != '{' || ownParents[key] != "" || len(key) > maxKeyBytes {
+			continue
+		}
+		reader := jsonReader{stored: true, room: maxDocumentNodes}
+		n, err := reader.valueNode(v.typedValue, 1)
+		if err != nil || len(n.children) == 0 || !parents[m.id(key)] && !v.isField && n.hasValidNames(key) {
+			values[key] = v
+			continue
+		}
+		delete(values, key)
+		for i, child := range n.children {
+			field := v
+			field.typedValue, field.isField, field.order = child.value(), true, append(slices.Clip(v.order), i)
+			values[key+"/"+escapeField.Replace(child.name)] = field
+		}
+		opened = true
+	}
+	return opened
+}
+
+// removeRelatives removes the ancestors and descendants of the keys of over. It returns the key that
+// replaces each.
+func (m *merger) removeRelatives(over map[string]layerValue) map[string]string {
+	replacedBy, parents := map[string]string{}, parentKeys(over)
+	for key := range m.values {
+		by := parents[key]
+		for parent := range keyAncestors(key) {
+			if _, ok := over[parent]; ok {
+				by = parent
+			}
+		}
+		if by != "" {
+			replacedBy[key] = by
+			delete(m.values, key)
+		}
+	}
+	return replacedBy
+}
+
+var listIndex = regexp.MustCompile(`/?\[(0|[1-9][0-9]{0,8})\]`)
+
+// listIndexes yields each list that an ID is part of, with the index: a and 2 for a[2]/b.
+func listIndexes(id string) iter.Seq2[string, int] {
+	return func(yield func(string, int) bool) {
+		for _, at := range listIndex.FindAllStringSubmatchIndex(id, -1) {
+			if index, _ := strconv.Atoi(id[at[2]:at[3]]); !yield(id[:at[0]], index) {
+				return
+			}
+		}
+	}
+}
+
+// removeLists removes the lists that over replaces. A list is one value, or keys whose indexes count
+// from 0. It returns the key that replaces each removed one, or "" if that is a list too.
+func (m *merger) removeLists(over map[string]layerValue) map[string]string {
+	indexes := map[string][]int{} // by list
+	for key := range m.values {
+		for list, index := range listIndexes(m.id(key)) {
+			indexes[list] = append(indexes[list], index)
+		}
+	}
+	for list, all := range indexes {
+		slices.Sort(all)
+		indexes[list] = slices.Compact(all)
+	}
+	replacers := map[string]string{} // by list
+	restarts := map[string]bool{}    // the lists of which over has the first item
+	for _, key := range slices.Sorted(maps.Keys(over)) {
+		if v := over[key]; indexes[m.id(key)] != nil {
+			if v.Type == "string" && jsontext.Value(v.Value).Kind() == '[' {
+				v.takeType(typedValue{"[]", "json"})
+			}
+			if over[key], replacers[m.id(key)] = v, key; v.jsonKind() == '[' {
+				replacers[m.id(key)] = ""
+			}
+		}
+		for list, index := range listIndexes(m.id(key)) {
+			if index == 0 {
+				replacers[list], restarts[list] = "", true
+			}
+		}
+	}
+
+	replacedBy := map[string]string{}
+	for key := range m.values {
+		if restarts[m.id(key)] {
+			replacedBy[key] = ""
+		}
+		for list, index := range listIndexes(m.id(key)) {
+			isItem := index < len(indexes[list]) && indexes[list][index] == index // there is no gap before it
+			if by, ok := replacers[list]; ok && isItem {
+				replacedBy[key] = by
+			}
+		}
+		if _, ok := replacedBy[key]; ok {
+			delete(m.values, key)
+		}
+	}
+	return replacedBy
+}
+
+// takeType gives a string the type of the value that it overrides, because "confman set" cannot know
+// that type. If the text would not survive the conversion, it returns the type instead.
+func (v *layerValue) takeType(old typedValue) (lost string) {
+	old.Type = old.plainType()
+	hasType := typeRequirements[old.Type] != "" || old.Type == "datetime"
+	if v.Type != "string" || v.isSecret || !hasType || old.isNull() {
+		return ""
+	}
+	text, fits := jsontext.Value(v.Value), false
+	switch old.Type {
+	case "bool":
+		fits = v.Value == "true" || v.Value == "false"
+	case "json":
+		fits = (text.Kind() == '[' || text.Kind() == '{') && text.IsValid()
+	case "number":
+		number, _ := strconv.ParseFloat(v.Value, 64)
+		printed, err := json.Marshal(number)
+		fits = err == nil && string(printed) == v.Value
+	}
+	if !fits {
+		return old.Type
+	}
+	v.Type = old.Type
+	return ""
+}
+
+// result returns the merged keys. As in an import, an object with a name that cannot be part of a key
+// is one value, whose origin is the last layer that contributes to it.
+func (m *merger) result() (map[string]layerValue, error) {
+	objects := map[string][]string{} // the keys below each such object
+	for key := range m.values {
+		object := ""
+		for parent := range keyAncestors(key) {
+			if checkKey(key) != nil && checkKey(parent) == nil {
+				object = parent
+			}
+		}
+		if object != "" {
+			objects[object] = nil
+		}
+	}
+	merged := maps.Clone(m.values)
+	for _, key := range slices.Sorted(maps.Keys(m.values)) {
+		for parent := range keyAncestors(key) {
+			if _, ok := objects[parent]; ok {
+				objects[parent] = append(objects[parent], key)
+				delete(merged, key)
+				break
+			}
+		}
+	}
+	for key, fields := range objects {
+		if fields == nil { // it is inside another one
+			continue
+		}
+		slices.SortStableFunc(fields, func(a, b string) int { return slices.Compare(m.values[a].order, m.values[b].order) })
+		n, err := m.joinFields(key, fields)
+		if err != nil {
+			return nil, fmt.Errorf("cannot merge %s: %s", key, asProblem(err).detail)
+		}
+		v := m.values[slices.MaxFunc(fields, func(a, b string) int { return m.values[a].layer - m.values[b].layer })]
+		v.typedValue = n.value()
+		merged[key] = v
+	}
+	return merged, nil
+}
+
+// typedValues is result without the origins.
+func (m *merger) typedValues() (map[string]typedValue, error) {
+	merged, err := m.result()
+	values := map[string]typedValue{}
+	for key, v := range merged {
+		values[key] = v.typedValue
+	}
+	return values, err
+}
+
+// joinFields returns the value at path. keys are its descendants in order, or only the path itself.
+func (m *merger) joinFields(path string, keys []string) (n docNode, err error) {
+	if v, ok := m.values[path]; ok {
+		if !slices.Equal(keys, []string{path}) {
+			return n, errConflict.errorf("one of its keys is both a value and a parent; delete or rename it")
+		}
+		reader := jsonReader{stored: true, room: maxDocumentNodes}
+		return reader.valueNode(v.typedValue, 1)
+	}
+	n.kind = kindObject
+	below := map[string][]string{}
+	for _, key := range keys {
+		name, _, _ := strings.Cut(key[len(path)+1:], "/")
+		if below[name] == nil {
+			n.children = append(n.children, docNode{name: name})
+		}
+		below[name] = append(below[name], key)
+	}
+	for i, child := range n.children {
+		if n.children[i], err = m.joinFields(path+"/"+child.name, below[child.name]); err != nil {
+			return n, err
+		}
+		n.children[i].name = unescapeField.Replace(child.name)
+	}
+	return n, nil
+}

@@ -1,0 +1,206 @@
+// Tests of how layers merge into documents and variables.
+
+package main
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// layersFrom returns the layers l0, l1 and so on, as c would deliver them.
+func layersFrom(c *apiClient, all ...map[string]typedValue) (ls layers) {
+	for i, values := range all {
+		ls = append(ls, c.prepareLayer(reference{ns: fmt.Sprint("l", i)}, layer{Entries: values}).decrypt())
+	}
+	return ls
+}
+
+func clientWithFiles(paths ...string) *apiClient {
+	c := new(apiClient)
+	for _, path := range paths {
+		if err := c.delivery.addFile(path); err != nil {
+			panic(err)
+		}
+	}
+	return c
+}
+
+func TestMergeLayers(t *testing.T) {
+	t.Parallel()
+	const labels = `labels json {"team":"a","example.org/a":"x","in":{"p":1,"q":2}}`
+	for _, tc := range []struct {
+		layers string // separated by |, with the keys of each as for typedValues, separated by ;
+		want   string
+		phrase string // of the only warning, or of the error if want is empty
+		file   string
+		allow  string // for the last layer
+	}{
+		// Identity.
+		{layers: "a/b/c = dev | a.b.c = prod | a:b/c = last", want: "a/b/c = last"},
+		{layers: "Db/Host = dev | db:host = prod", want: "Db/Host = prod", file: "AppSettings.Production.json"},
+		{layers: "Db/Host = dev | db/host = prod", want: "Db/Host = dev; db/host = prod", phrase: "db/host does not override Db/Host"},
+		{layers: "a/maxSize = 1 | a.max-size = 2", want: "a/maxSize = 1; a.max-size = 2", phrase: "a.max-size does not override a/maxSize"},
+		{layers: "a.b = 1; a/b = 2 | a/b = 3", want: "a.b = 1; a/b = 3", phrase: "a.b and a/b name the same setting"},
+		{layers: "a.b = 1; a/b = 2 | a:b = 3", phrase: "a:b could mean a.b or a/b"},
+		{layers: "a/b = 1 | a.b = 2; a:b = 3", phrase: "a.b and a:b both refer to the key a/b"},
+		{layers: "l/org.h = 1; m/org.h.SQL = 2 | l/org.h.SQL = 3; m.org.h = 4", want: "l/org.h = 1; m/org.h.SQL = 2; l/org.h.SQL = 3; m.org.h = 4"},
+		{layers: "Db/Host = 1; db/host = 2", phrase: ".NET rejects", file: "appsettings.json"},
+		{layers: "Hosts json [1] | Hosts:0 = 2", phrase: ".NET rejects", file: "appsettings.json"},
+
+		// Types.
+		{layers: "a bool true; b number 1; c json [1] | a = false; b = 2.5; c = [2]", want: "a bool false; b number 2.5; c json [2]"},
+		{layers: "a/b number 1 | a.b = 2 | a:b = -3", want: "a/b number -3"},
+		{layers: "a number 1 | a = 1.20", want: "a = 1.20", phrase: "a stays a string"},
+		{layers: "a number 1 | a = 007", want: "a = 007", phrase: "a stays a string"},
+		{layers: "a number 1 | a = 9007199254740993", want: "a = 9007199254740993", phrase: "a stays a string"},
+		{layers: "a bool true | a = 1", want: "a = 1", phrase: "type bool"},
+		{layers: "a json [1] | a = null", want: "a = null", phrase: "type json"},
+		{layers: "a bool true; b json null | a json null; b = [1] | a = false", want: "a = false; b = [1]"},
+		{layers: "a = 1; b yaml x | a number 2; b = y", want: "a number 2; b = y"},
+
+		// Parents.
+		{layers: "db/host = h; x.y = 1 | db json {}; x json { }; new json {}", want: "db/host = h; x.y = 1; new json {}"},
+		{layers: "db/host = h; db/port = 1 | db json null", want: "db json null", phrase: "db removes db/host, db/port"},
+		{layers: "a json {}; b json null | a/x = 1; b/x = 2", want: "a/x = 1; b/x = 2"},
+		{layers: "cache bool false | cache/ttl/s = 5", want: "cache/ttl/s = 5", phrase: "removes cache"},
+
+		// Objects.
+		{layers: labels + " | labels.team = b; labels/in/p = 3", want: `labels json {"team":"b","example.org/a":"x","in":{"p":3,"q":2}}`},
+		{layers: labels + ` | labels json {"a/b":1,"in":{"q":3}}`, want: `labels json {"team":"a","example.org/a":"x","in":{"p":1,"q":3},"a/b":1}`},
+		{layers: labels + ` | labels = {"team":"b"} | labels json {}`, want: `labels json {"team":"b","example.org/a":"x","in":{"p":1,"q":2}}`},
+		{layers: `l/z = 1; l/team = a | l json {"team":"b","":2}`, want: `l json {"team":"b","z":"1","":2}`},
+		{layers: labels + " | labels json null", want: "labels json null", phrase: "labels removes labels"},
+		{layers: `a json {"x":1,"y":2} | a/x = 3`, want: "a/x number 3; a/y number 2"},
+		{layers: `a json {"x":1,"y":2} | a = {"x":3}`, want: `a json {"x":3}`},
+
+		// Lists.
+		{layers: "a/h[0] number 1; a/h[1] number 2 | a.h[0] = 3", want: "a/h[0] number 3"},
+		{layers: "h[0] = a; h[1] = b | h json [1]", want: "h json [1]"},
+		{layers: "h[0] = a; h[1] = b | h = [1]", want: "h json [1]"},
+		{layers: "h[0] = a; h[1] = b | h = c,d", want: "h = c,d", phrase: "h removes h[0], h[1]"},
+		{layers: "a/h json [1,2] | a.h[0] = c", want: "a.h[0] = c"},
+		{layers: "h[0] = a; h[1] = b | h[1] = c", want: "h[0] = a; h[1] = c"},
+		{layers: "s[0].a = 1; s[0].b = 2; s[1].a = 3 | s[0].a = 4", want: "s[0].a = 4"},
+		{layers: "s[0].p[0] = 1; s[1].p[0] = 2; s[1].p[1] = 3 | s[1].p[0] = 4", want: "s[0].p[0] = 1; s[1].p[0] = 4"},
+		{layers: "e[0] = a; e[404] = b | e[0] = c; e[500] = d", want: "e[0] = c; e[404] = b; e[500] = d"},
+
+		// -allow.
+		{layers: "a/b = 1 | a.b = 2", allow: "A_B", want: "a/b = 2"},
+		{layers: "h[0] = 1; h[1] = 2 | h json [3]", allow: "H", phrase: "would replace h[0]"},
+		{layers: "db/host = h | db json null", allow: "DB", phrase: "would replace db/host"},
+		{layers: "path = 1 | PATH = 2", allow: "PATH", want: "path = 2", file: "appsettings.json"},
+		{layers: `l json {"a/b":1,"c":2} | l/c = 3`, allow: "L_C", want: `l json {"a/b":1,"c":3}`},
+		{layers: `l/c = 2 | l json {"a/b":1,"c":3}`, allow: "L", phrase: "would replace l/c"},
+	} {
+		var all []map[string]typedValue
+		for text := range strings.SplitSeq(tc.layers, " | ") {
+			all = append(all, typedValues(strings.Split(text, "; ")...))
+		}
+		if tc.file == "" {
+			tc.file = "app.yaml"
+		}
+		c := clientWithFiles(tc.file)
+		if tc.allow != "" {
+			c.limits = layerLimits{fmt.Sprint("l", len(all)-1): {tc.allow}}
+		}
+		ls := layersFrom(c, all...)
+		err, notes := ls.validate(), ls.warnings()
+		if tc.want == "" {
+			if err == nil || !strings.Contains(err.Error(), tc.phrase) {
+				t.Errorf("%s: got error %v, want %q", tc.layers, err, tc.phrase)
+			}
+			continue
+		}
+		if diff := cmp.Diff(typedValues(strings.Split(tc.want, "; ")...), ls.output().files[0]); diff != "" || err != nil {
+			t.Errorf("%s: error %v (-want +got):\n%s", tc.layers, err, diff)
+		}
+		if len(notes) != min(len(tc.phrase), 1) || !strings.Contains(strings.Join(notes, ""), tc.phrase) {
+			t.Errorf("%s: got warnings %q, want %q", tc.layers, notes, tc.phrase)
+		}
+	}
+}
+
+// TestLayersAgree overrides settings under random spellings, and expects the last value of each in
+// variables, in diff, and once in every file format.
+func TestLayersAgree(t *testing.T) {
+	t.Parallel()
+	r := seededRand(t)
+	pick := func(choices ...string) string { return choices[r.IntN(len(choices))] }
+	for range rounds(200, 20_000) {
+		var all []map[string]typedValue
+		want := map[string]typedValue{} // by variable name
+		for range 2 + r.IntN(3) {
+			values, used := map[string]typedValue{}, map[string]bool{}
+			for range 1 + r.IntN(8) {
+				key := pick("app", "db")
+				for range r.IntN(3) {
+					key += pick("/", ".", ":") + pick("pool", "http")
+				}
+				key += pick("/", ".", ":") + pick("url", "size", "on")
+				name := envName(key)
+				if used[name] {
+					continue
+				}
+				v := []typedValue{{fmt.Sprint(r.IntN(100)), "number"}, {pick("true", "false"), "bool"}, {pick("a", "1.20", "no"), "string"}}[r.IntN(3)]
+				values[key], used[name] = v, true
+				if r.IntN(2) == 0 { // as "confman set" stores it
+					values[key] = typedValue{v.Value, "string"}
+					if want[name].Type != v.Type {
+						v.Type = "string"
+					}
+				}
+				want[name] = v
+			}
+			all = append(all, values)
+		}
+
+		check := func(what string, got map[string]typedValue, hasTypes bool) {
+			t.Helper()
+			byName := map[string]typedValue{}
+			for key, v := range got {
+				name := strings.ReplaceAll(envName(key), "__", "_")
+				if !hasTypes {
+					v.Type = want[name].Type
+				}
+				byName[name] = v
+			}
+			if len(got) != len(want) || !maps.Equal(byName, want) {
+				t.Fatalf("%s of %v:\ngot  %v\nwant %v", what, all, got, want)
+			}
+		}
+		checkVariables := func(what string, env map[string]string) {
+			t.Helper()
+			values := map[string]typedValue{}
+			for name, value := range env {
+				values[name] = typedValue{Value: value}
+			}
+			check(what, values, false)
+		}
+		plain := layersFrom(new(apiClient), all...)
+		checkVariables("variables", plain.commandEnv())
+		dotnet := new(apiClient)
+		dotnet.delivery.dotnet = true
+		checkVariables("-env dotnet", layersFrom(dotnet, all...).commandEnv())
+		compared, _, _ := plain.mergedVariables()
+		check("diff", compared, true)
+
+		files := []string{"a.env", "a.json", "appsettings.json", "a.yaml", "a.toml", "a.properties"}
+		contents, err := layersFrom(clientWithFiles(files...), all...).render()
+		if err != nil {
+			t.Fatalf("%v: %v", all, err)
+		}
+		for i, path := range files {
+			format, _ := formatOfPath(path)
+			f, err := parseFile(format, contents[i], 0)
+			if err != nil {
+				t.Fatalf("%s: %v", path, err)
+			}
+			check(path, f.values, !slices.Contains([]fileFormat{formatEnv, formatProperties}, format))
+		}
+	}
+}
