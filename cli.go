@@ -288,6 +288,7 @@ var commands = []subcommand{
 		examples: []example{
 			{"run web -- printenv GREETING", "show what an application receives"},
 			{"run common,web -- ./server", "run a service; restart it when settings change"},
+			{"run -rolling -probe ./check web -- ./server", "restart one instance first, and stop if it is unhealthy"},
 			{"run -once web -- ./migrate", "run a job and ignore changes"},
 			{"run -file web.json -signal HUP web -- ./server", "keep web.json up to date, and signal each change"},
 			{"run -once -file web.yaml web", "write web.yaml and exit"},
@@ -580,7 +581,7 @@ func (c *cli) registerShared(shared sharedFlags) {
 			return nil
 		})
 		f.BoolVar(&c.rollback, "rollback", false, "with -wait, undo the change if the rollout fails or times out;\n"+
-			"nothing is undone if this command is killed")
+			"also if this command is interrupted, but not if it is killed")
 	}
 }
 

@@ -11,8 +11,10 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/signal"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -66,7 +68,8 @@ func (c *cli) programsBeforeChange(ctx context.Context, ns string) ([]runningPro
 	}
 	programs, unread, err := c.listPrograms(ctx, ns, 0) // an unreachable node must not block the change
 	if c.rollback && len(unread) > 0 {
-		warnf("%s: %s; if that lasts until -wait expires, -rollback undoes the change", ns, sanitize(unreadNodesMessage(unread)))
+		warnf("%s: %s; the rollout is not complete until that has lasted for %v, so -wait must be longer",
+			ns, sanitize(unreadNodesMessage(unread)), absenceGrace)
 	}
 	if c.wait == 0 || isNotFound(err) {
 		return programs, nil
@@ -112,6 +115,8 @@ type release struct {
 // finishChange prints the result of a change and, with -wait, follows its rollout. before is the
 // result of programsBeforeChange.
 func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, before []runningProgram) error {
+	ctx, stop := c.catchInterrupt(ctx) // whoever sees the result may send the signal
+	defer stop()
 	c.printResult(result)
 	if c.wait == 0 {
 		return nil
@@ -120,6 +125,8 @@ func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, b
 		return c.followRollouts(ctx, []release{{ns, result.Revision, before}})
 	}
 
+	stop() // there is nothing to roll back
+	ctx = context.WithoutCancel(ctx)
 	current, _, err := c.getNamespace(ctx, ns)
 	if err != nil && !isNotFound(err) {
 		return err
@@ -129,10 +136,33 @@ func (c *cli) finishChange(ctx context.Context, ns string, result writeResult, b
 	return observer.followRollouts(ctx, []release{{ns, current.Revision, before}})
 }
 
+// catchInterrupt returns a context that, with -rollback, ends at the first SIGINT or SIGTERM. A
+// second signal then ends the process as usual.
+func (c *cli) catchInterrupt(ctx context.Context) (context.Context, context.CancelFunc) {
+	if !c.rollback {
+		return ctx, func() {}
+	}
+	signals := []os.Signal{syscall.SIGTERM}
+	if !signal.Ignored(os.Interrupt) {
+		signals = append(signals, os.Interrupt)
+	}
+	ctx, stop := signal.NotifyContext(ctx, signals...)
+	context.AfterFunc(ctx, stop)
+	return ctx, stop
+}
+
 // followRollouts waits for releases, which are in the order written, and reports the outcome. They
 // succeed or are rolled back together.
 func (c *cli) followRollouts(ctx context.Context, releases []release) error {
-	rollouts, err := c.waitForRollouts(ctx, releases)
+	waitCtx, stop := c.catchInterrupt(ctx)
+	defer stop()
+	rollouts, err := c.waitForRollouts(waitCtx, releases)
+	ctx = context.WithoutCancel(ctx) // a signal must not cancel a rollback
+	if err != nil && waitCtx.Err() != nil {
+		stop()
+		warnf("interrupted; rolling back, which another signal would prevent")
+		return c.rollBack(ctx, releases, errors.New("interrupted before the rollout was complete"))
+	}
 	if err != nil {
 		err = fmt.Errorf("cannot get the rollout status: %w", err)
 		if c.rollback {
@@ -152,9 +182,10 @@ func (c *cli) followRollouts(ctx context.Context, releases []release) error {
 	if failures == nil {
 		for i, r := range rollouts {
 			fmt.Println(sanitize(releasePrefix(releases, i) + r.success(releases[i].ns)))
+			r.warnUnchecked(releases[i].ns)
 		}
 		if c.rollback && slices.ContainsFunc(rollouts, func(r rollout) bool { return r.waiting != nil }) {
-			warnf("-rollback does not cover the programs that are still waiting; use a -wait longer than their -splay")
+			warnf("-rollback does not cover the programs that are still waiting; use a longer -wait")
 		}
 		return nil
 	}
@@ -264,8 +295,12 @@ func (c *cli) waitForRollouts(ctx context.Context, releases []release) ([]rollou
 	const gracePeriod = 5 * time.Second
 	deadline, graceStart := time.Now().Add(c.wait), time.Now()
 	var wasGone int
+	var unread unreadNodes
 	for ; ; time.Sleep(500 * time.Millisecond) {
 		rollouts, err := c.fetchRollouts(ctx, releases)
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
 		if isUnreachable(err) && time.Now().Before(deadline) {
 			graceStart = time.Now() // programs need time to reconnect to a restarted node
 			continue
@@ -274,6 +309,7 @@ func (c *cli) waitForRollouts(ctx context.Context, releases []release) ([]rollou
 			return nil, err
 		}
 
+		unread = ignoreDeadNodes(rollouts, unread, time.Now())
 		gone, inProgress := 0, false
 		for _, r := range rollouts {
 			gone += len(r.gone)
@@ -291,6 +327,39 @@ func (c *cli) waitForRollouts(ctx context.Context, releases []release) ([]rollou
 			return rollouts, nil
 		}
 	}
+}
+
+// unreadNodes holds, for each node that cannot list its programs, since when that has been so.
+type unreadNodes map[string]time.Time
+
+// next returns the state after a listing that lacked the given nodes.
+func (u unreadNodes) next(nodes []string, now time.Time) unreadNodes {
+	next := unreadNodes{}
+	for _, node := range nodes {
+		next[node] = cmp.Or(u[node], now)
+	}
+	return next
+}
+
+// recent returns the nodes that have been unread for less than absenceGrace, sorted.
+func (u unreadNodes) recent(now time.Time) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(u)), func(node string) bool { return now.Sub(u[node]) >= absenceGrace })
+}
+
+// ignoreDeadNodes updates unread, and ignores the nodes that have long been unread in each rollout
+// whose programs are all running. Any program of such a node has had time to move to another.
+func ignoreDeadNodes(rollouts []rollout, unread unreadNodes, now time.Time) unreadNodes {
+	var nodes []string
+	for _, r := range rollouts {
+		nodes = append(nodes, r.unreadNodes...)
+	}
+	unread = unread.next(nodes, now)
+	for i, r := range rollouts {
+		if len(r.running) == r.total() && len(unread.recent(now)) == 0 {
+			rollouts[i].unreadNodes, rollouts[i].ignoredNodes = nil, r.unreadNodes
+		}
+	}
+	return unread
 }
 
 // fetchRollouts returns the current state of each release's rollout.
@@ -312,13 +381,14 @@ func (c *cli) fetchRollouts(ctx context.Context, releases []release) (rollouts [
 // A rollout groups the programs of a namespace by their progress towards one revision.
 // console/rollout.js applies the same rules, and testdata/rollouts.json tests both.
 type rollout struct {
-	running     []runningProgram // have passed probation with the revision
-	failed      []runningProgram
-	gone        []runningProgram // have disappeared since the change, with no replacement
-	pending     []runningProgram // are starting, or have not seen the revision yet
-	waiting     []runningProgram // are waiting for their splay or the restart lock
-	deferred    []runningProgram // are jobs, which get the revision at their next start
-	unreadNodes []string         // nodes whose programs could not be listed
+	running      []runningProgram // have passed probation with the revision
+	failed       []runningProgram
+	gone         []runningProgram // have disappeared since the change, with no replacement
+	pending      []runningProgram // are starting, queued by -rolling, or have not seen the revision
+	waiting      []runningProgram // are waiting until a time, as with -splay
+	deferred     []runningProgram // are jobs, which get the revision at their next start
+	unreadNodes  []string         // nodes whose programs could not be listed
+	ignoredNodes []string         // those that no longer count; see ignoreDeadNodes
 
 	broken []runningProgram // those of failed that were healthy before the change
 	lost   []runningProgram // those of gone that were healthy, and whose command has no instance left
@@ -414,6 +484,8 @@ func (r rollout) failure() string {
 		return strings.Join(formatProgramStates(r.failed, " "), ", ")
 	}
 	reasons := append(labelPrograms("gone", r.gone), labelPrograms("pending", r.pending)...)
+	queued := slices.DeleteFunc(slices.Clone(r.pending), func(p runningProgram) bool { return p.State != stateWaiting || p.Reason == "" })
+	reasons = append(reasons, formatProgramStates(queued, " is ")...)
 	if len(r.unreadNodes) > 0 {
 		reasons = append(reasons, unreadNodesMessage(r.unreadNodes))
 	}
@@ -432,6 +504,20 @@ func (r rollout) success(ns string) string {
 	}
 	parts = append(parts, labelPrograms(nextStartLabel, r.deferred)...)
 	return cmp.Or(strings.Join(parts, "; "), "no programs are running with "+ns)
+}
+
+// warnUnchecked warns about what a successful rollout does not prove.
+func (r rollout) warnUnchecked(ns string) {
+	if r.total()+len(r.deferred) == 0 {
+		warnf("no application reported on %s, so nothing checked the change; if one should have, it may be down", ns)
+	}
+	if len(r.ignoredNodes) > 0 {
+		warnf("%s; ignoring that after %v", sanitize(unreadNodesMessage(r.ignoredNodes)), absenceGrace)
+	}
+	noted := slices.DeleteFunc(slices.Clone(r.running), func(p runningProgram) bool { return p.State != stateRunning || p.Reason == "" })
+	for _, phrase := range formatProgramStates(noted, " is ") {
+		warnf("%s", sanitize(phrase))
+	}
 }
 
 const nextStartLabel = "at next start"
@@ -494,8 +580,8 @@ func (r programReport) describeState() string {
 	switch {
 	case r.State == stateWaiting && r.Until != nil:
 		return "waiting until " + formatLocal(*r.Until, "15:04:05")
-	case r.State == stateFailed && r.Reason != "":
-		return "failed: " + r.Reason
+	case r.Reason != "":
+		return r.State + ": " + r.Reason
 	}
 	return r.State
 }

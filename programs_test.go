@@ -233,8 +233,9 @@ func TestWaitDuringSplay(t *testing.T) {
 	s := newShell(t, adminKey, c.nodes...)
 	n := c.nodes[0]
 	n.put(t, ns, "LEVEL", "1")
-	if out := s.mustRun("set", ns, "LEVEL=2", "-wait", "1m"); !strings.Contains(out, "no programs are running with "+ns) {
-		t.Errorf("got %q, want a note that there are no programs", out)
+	code, out, stderr := s.run("", "set", ns, "LEVEL=2", "-wait", "1m")
+	if code != 0 || !strings.Contains(out, "no programs are running with "+ns) || !strings.Contains(stderr, "nothing checked the change") {
+		t.Errorf("got status %d, %q, %q; want 0, a note that there are no programs, and a warning", code, out, stderr)
 	}
 
 	until := time.Now().Add(time.Hour).UTC().Format(time.RFC3339)
@@ -251,6 +252,8 @@ func TestWaitDuringSplay(t *testing.T) {
 	}
 	send(`{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
 	s.mustFailAfterPreview(t, 1, "0 of 1 programs up to date; pending: api@srv3", "set", ns, "LEVEL=4", "-wait", "1s")
+	send(`{"id":"a","revision":1,"seen":1,"state":"waiting","reason":"api@srv1 has failed","name":"api@srv3"}`)
+	s.mustFailAfterPreview(t, 1, "pending: api@srv3; api@srv3 is waiting: api@srv1 has failed", "set", ns, "LEVEL=queued", "-wait", "1s")
 	send(`{"id":"a","revision":1,"seen":1000000,"state":"failed","reason":"exit status 3","name":"api@srv3"}`)
 	s.mustFailAfterPreview(t, 1, "api@srv3 failed: exit status 3; failed programs keep", "set", ns, "LEVEL=5", "-wait", "1m")
 	if _, out := s.runInTerminal(nil, "set", ns, "LEVEL=6"); !strings.Contains(out, "restarts: api@srv3") {
@@ -285,6 +288,87 @@ func TestWaitUnreadNode(t *testing.T) {
 
 	down.start()
 	s.mustRun("set", ns, "LEVEL=3", "-wait", "5m")
+}
+
+// TestIgnoreDeadNodes checks when -wait stops counting a node that cannot list its programs.
+func TestIgnoreDeadNodes(t *testing.T) {
+	t.Parallel()
+	var unread unreadNodes
+	start, before := time.Now(), parseListing("a:running:4 b:running:4").programs[0]
+	for _, step := range []struct {
+		second      int
+		listing     string
+		wantSuccess bool
+	}{
+		{0, "a:running:5 b:running:5 !node2", false},
+		{29, "a:running:5 b:running:5 !node2", false},
+		{30, "a:running:5 !node2", false},
+		{31, "a:running:5 b:starting:5 !node2", false},
+		{32, "a:running:5 b:running:5 !node2", true},
+		{33, "a:running:5 b:running:5 !node2 !node3", false},
+		{34, "a:running:5 b:running:5", true},
+		{35, "a:running:5 b:running:5 !node2", false},
+	} {
+		listing := parseListing(step.listing)
+		rollouts := []rollout{newRollout(listing.programs[0], before, 5)}
+		rollouts[0].unreadNodes = listing.unread
+		unread = ignoreDeadNodes(rollouts, unread, start.Add(time.Duration(step.second)*time.Second))
+		if r := rollouts[0]; r.isUnsuccessful() == step.wantSuccess || r.isInProgress(start) == step.wantSuccess {
+			t.Errorf("at %d s: got %+v, want success %v", step.second, r, step.wantSuccess)
+		}
+	}
+}
+
+// TestWaitInterrupted checks that the first signal rolls a change back, and that a second one ends
+// the command while the rollback hangs.
+func TestWaitInterrupted(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	for name, signals := range map[string][]syscall.Signal{
+		"int": {syscall.SIGINT}, "term": {syscall.SIGTERM}, "twice": {syscall.SIGINT, syscall.SIGTERM},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns, proxy := "wait-interrupted-"+name, newNodeProxy(t, n)
+			n.put(t, ns, "LEVEL", "1")
+			newRawConn(t, n).send("GET", keyPath(ns, "awaited")+"?wait=5m", "",
+				"Confman-Running", `{"id":"a","revision":1,"state":"running","name":"api@srv3"}`)
+			n.waitForState(t, ns, stateRunning)
+			reached := make(chan bool, 1000)
+			url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+				if r.URL.Query().Has("undo") && len(signals) == 2 {
+					reached <- true
+					<-t.Context().Done()
+					return
+				}
+				proxy.ServeHTTP(w, r)
+			})
+			var stderr strings.Builder
+			cmd := newShell(t, adminKey, &node{url: url}).command("set", ns, "LEVEL=2", "-wait", "1h", "-rollback")
+			cmd.Stderr = &stderr
+			stdout, _ := cmd.StdoutPipe()
+			if err := cmd.Start(); err != nil {
+				t.Fatal(err)
+			}
+			defer time.AfterFunc(waitTimeout, func() { cmd.Process.Kill(); reached <- false }).Stop()
+			stdout.Read(make([]byte, 1)) // the change has been made
+			cmd.Process.Signal(signals[0])
+
+			if len(signals) == 2 {
+				<-reached
+				cmd.Process.Signal(signals[1])
+				if err := cmd.Wait(); !strings.Contains(fmt.Sprint(err), "terminated") {
+					t.Errorf("got %v, want an exit by SIGTERM", err)
+				}
+				return
+			}
+			if cmd.Wait(); cmd.ProcessState.ExitCode() != 1 || n.get(t, ns, "LEVEL").Value != "1" {
+				t.Errorf("got %v, want status 1 and LEVEL restored", cmd.ProcessState)
+			}
+			_, result, _ := strings.Cut(stderr.String(), "rolling back, which another signal would prevent\n")
+			mustContain(t, result, "interrupted", "rolled back in revision")
+		})
+	}
 }
 
 // TestDurationFlags checks that every duration flag accepts the units that -revert accepts.

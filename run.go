@@ -40,6 +40,8 @@ type runOptions struct {
 	splay        time.Duration  // upper bound of the random delay before a restart
 	probation    time.Duration  // how long a service must stay up to count as running
 	killTimeout  time.Duration  // grace period between SIGTERM and SIGKILL
+	probe        *healthProbe   // nil without -probe
+	rolling      bool           // the instances of a group take each change in turn
 	files        fileWriter
 }
 
@@ -51,6 +53,8 @@ func (c *runCmd) register(f *flag.FlagSet) {
 	f.Var((*durationFlag)(&c.options.probation), "healthy", "count a service as running once it has stayed up for this `duration` (default 10s)")
 	c.options.killTimeout = 10 * time.Second
 	f.Var((*durationFlag)(&c.options.killTimeout), "kill", "send SIGKILL this `duration` after SIGTERM (default 10s)")
+	f.BoolVar(&c.options.rolling, "rolling", false, "give a change to one instance first, and to no other if that one fails")
+	c.options.registerProbe(f)
 	c.limits.register(f)
 	c.delivery.register(f)
 	c.options.files.register(f)
@@ -92,14 +96,17 @@ func (c *runCmd) check(args []string) (err error) {
 		}
 		c.options.reloadSignal = s
 	}
-	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal") || c.hasFlag("healthy")
+	c.options.isService = c.hasFlag("splay") || c.hasFlag("signal") || c.hasFlag("healthy") || c.options.rolling || c.options.probe != nil
 	if c.options.once && c.options.isService {
-		return errors.New("-once is for a job and cannot be combined with -splay, -signal or -healthy")
+		return errors.New("-once is for a job and cannot be combined with -splay, -signal, -healthy, -probe or -rolling")
+	}
+	if c.options.rolling && c.hasFlag("splay") {
+		return errors.New("-rolling cannot be combined with -splay, which it replaces")
 	}
 	c.options.inPlace = c.signal != ""
 	if len(args) == 1 {
 		c.options.isService, c.options.inPlace, c.delivery.filesOnly = !c.options.once, true, true
-		if !c.hasFlag("healthy") { // there is no process that could fail
+		if !c.hasFlag("healthy") && c.options.probe == nil { // there is nothing that could fail
 			c.options.probation = 0
 		}
 	}

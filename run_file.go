@@ -14,8 +14,10 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -28,6 +30,7 @@ type fileWriter struct {
 	mode      fs.FileMode // of new files
 	validator string      // a shell command line, or empty
 	validated layers      // the settings that the validator accepted last
+	installed [][]byte    // what the files hold after the last successful install
 	exposed   []string    // the files that warnIfExposed has reported
 }
 
@@ -41,12 +44,15 @@ func (w *fileWriter) register(f *flag.FlagSet) {
 		w.mode = fs.FileMode(mode)
 		return nil
 	})
-	f.StringVar(&w.validator, "validate", "", "run this shell `command` after writing files, and restore them if it fails")
+	f.StringVar(&w.validator, "validate", "", "run this shell `command` on new files, and keep the old ones if it fails")
 }
 
 // An installError reports that files could not be written, or that the validator rejected them. It
 // names no setting, so it may appear in any layer's report.
-type installError struct{ error }
+type installError struct {
+	error
+	mayPass bool // a file could not be written, so a later attempt may succeed
+}
 
 // install writes and validates the files for valid settings. If that fails, the files are as they
 // were. It returns a signalError if one of stopSignals interrupts it.
@@ -63,10 +69,29 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 	signal.Notify(stop, stopSignals...)
 	defer signal.Stop(stop)
 
-	replaced, err := w.replaceAll(files, contents)
-	isValidated := len(replaced) == 0 && w.validated != nil && w.validated.sameOutput(ls)
-	if err == nil && w.validator != "" && !isValidated {
-		err = w.runValidator(ls.commandEnv(), stop)
+	var rejection error // by the validator
+	validate := func(changes []replacement, firstFile string) error {
+		isValidated := len(changes) == 0 && w.validated != nil && w.validated.sameOutput(ls)
+		if w.validator != "" && !isValidated {
+			rejection = w.runValidator(ls.commandEnv(), firstFile, stop)
+		}
+		return rejection
+	}
+	var replaced []replacement
+	staged, err := w.stageAll(files, contents)
+	defer discardAll(staged)
+	if err == nil && w.validatesStaged() {
+		first := files[0].target()
+		if len(staged) > 0 && staged[0].name == files[0].path {
+			first, _ = filepath.Abs(staged[0].tmp)
+		}
+		err = validate(staged, first)
+	}
+	if err == nil {
+		replaced, err = commitAll(staged)
+	}
+	if err == nil && !w.validatesStaged() {
+		err = validate(replaced, "")
 	}
 	if err == nil {
 		w.validated = slices.Clone(ls)
@@ -74,6 +99,7 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 		case sig := <-stop:
 			err = signalError(sig.(syscall.Signal))
 		default:
+			w.installed = contents
 			w.warnIfExposed(ls)
 			return nil
 		}
@@ -87,8 +113,15 @@ func (w *fileWriter) install(ls layers, stopSignals []os.Signal) error {
 	if _, interrupted := errors.AsType[signalError](err); interrupted {
 		return err
 	}
-	return installError{err}
+	return installError{err, rejection == nil}
 }
+
+// stagedFileVariable gives -validate the path of the first file before it is moved into place.
+const stagedFileVariable = "CONFMAN_FILE"
+
+// validatesStaged reports whether the validator runs before the files are replaced. One that does
+// not use stagedFileVariable names their final paths, so it has to run afterwards.
+func (w *fileWriter) validatesStaged() bool { return strings.Contains(w.validator, stagedFileVariable) }
 
 // warnIfExposed warns once about each file with secrets that every user can read, unless -mode asks
 // for that.
@@ -107,26 +140,45 @@ type replacement struct {
 	old     []byte
 }
 
-// replaceAll stages every file that changes, and only then renames them. It returns those that it
-// may have replaced, even with an error.
-func (w *fileWriter) replaceAll(files []managedFile, contents [][]byte) ([]replacement, error) {
-	var all []replacement
+// stageAll stages every file that changes. The caller must discard the result, even with an error.
+func (w *fileWriter) stageAll(files []managedFile, contents [][]byte) (staged []replacement, err error) {
 	for i, f := range files {
 		r, err := w.stage(f, contents[i])
 		if err != nil {
-			return nil, fmt.Errorf("cannot write %s: %w", f.path, cmp.Or(errors.Unwrap(err), err))
+			return staged, fmt.Errorf("cannot write %s: %w", f.path, cmp.Or(errors.Unwrap(err), err))
 		}
 		if r.stagedFile != nil {
-			defer r.discard()
-			all = append(all, r)
+			staged = append(staged, r)
 		}
 	}
-	for i, r := range all {
+	return staged, nil
+}
+
+// commitAll moves staged files into place. It returns those that it may have replaced, even with an
+// error.
+func commitAll(staged []replacement) ([]replacement, error) {
+	for i, r := range staged {
 		if err := r.commit(); err != nil {
-			return all[:i+1], err
+			return staged[:i+1], err
 		}
 	}
-	return all, nil
+	return staged, nil
+}
+
+func discardAll(staged []replacement) {
+	for _, r := range staged {
+		r.discard()
+	}
+}
+
+// write replaces one file, unless it already holds data.
+func (w *fileWriter) write(f managedFile, data []byte) error {
+	staged, err := w.stageAll([]managedFile{f}, [][]byte{data})
+	defer discardAll(staged)
+	if err == nil {
+		_, err = commitAll(staged)
+	}
+	return err
 }
 
 // stage stages the new contents of a file, unless it already holds them.
@@ -138,15 +190,18 @@ func (w *fileWriter) stage(f managedFile, data []byte) (r replacement, err error
 			return r, err
 		}
 	}
-	r.stagedFile, err = stageFile(f.path, fileOptions{mode: w.mode}, writeBytes(data))
+	opts := fileOptions{mode: w.mode}
+	if w.validatesStaged() {
+		opts.ext = filepath.Ext(f.path)
+	}
+	r.stagedFile, err = stageFile(f.path, opts, writeBytes(data))
 	return r, err
 }
 
 // restore undoes a replacement.
 func (w *fileWriter) restore(r replacement) error {
 	if r.existed {
-		_, err := w.replaceAll([]managedFile{{path: r.path}}, [][]byte{r.old})
-		return err
+		return w.write(managedFile{path: r.path}, r.old)
 	}
 	if err := os.Remove(r.path); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -155,10 +210,13 @@ func (w *fileWriter) restore(r replacement) error {
 }
 
 // runValidator runs the command of -validate. Its output goes only to stderr, because it may quote
-// a secret.
-func (w *fileWriter) runValidator(env map[string]string, stop <-chan os.Signal) error {
+// a secret. stagedFile is the value of stagedFileVariable, if it is to be set.
+func (w *fileWriter) runValidator(env map[string]string, stagedFile string, stop <-chan os.Signal) error {
 	cmd := shellCommand(w.validator)
 	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stderr, os.Stderr, environWith(env)
+	if stagedFile != "" {
+		cmd.Env = append(cmd.Env, stagedFileVariable+"="+stagedFile)
+	}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("cannot run -validate: %w", err)
 	}
@@ -210,6 +268,56 @@ func (s *supervisor) installCurrent() error {
 	}
 }
 
+// restoreInPlace gives a running application the settings that it has been rolled back to.
+func (s *supervisor) restoreInPlace() {
+	err := s.installCurrent()
+	if err == nil {
+		s.reload()
+		return
+	}
+	s.stopJudging()
+	s.releaseRestartLock()
+	s.onProbation, s.mustRestore = false, true
+	s.setFileError(fmt.Errorf("cannot restore the previous files: %w", err))
+}
+
+// repairFiles retries the changes to the files that have failed for a reason that may pass.
+func (s *supervisor) repairFiles() {
+	switch {
+	case s.phase != phaseRunning || s.detector.isJob():
+	case s.mustRestore:
+		s.restoreInPlace()
+	default:
+		s.recreateDeletedFiles()
+		if s.mustRetry && s.tryRestartLock() {
+			s.apply()
+		}
+	}
+}
+
+// recreateDeletedFiles writes the files that someone has deleted. It leaves those that were edited.
+func (s *supervisor) recreateDeletedFiles() {
+	for i, f := range s.client.delivery.files {
+		if _, err := os.Stat(f.path); !errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err := s.files.write(f, s.files.installed[i]); err != nil {
+			s.setFileError(err)
+			return
+		}
+		s.notices.add("%s was deleted; wrote it again", f.path)
+	}
+	s.fileErr = nil
+}
+
+// setFileError sets fileErr, and warns unless it has that error already.
+func (s *supervisor) setFileError(err error) {
+	if s.fileErr == nil || s.fileErr.Error() != err.Error() {
+		s.notices.add("%v", err)
+	}
+	s.fileErr = err
+}
+
 // runSidecar maintains the files until it is asked to exit.
 func (s *supervisor) runSidecar(ctx context.Context) error {
 	signal.Notify(s.signals, s.stopSignals()...)
@@ -221,17 +329,6 @@ func (s *supervisor) runSidecar(ctx context.Context) error {
 		return err
 	}
 	s.startProbation()
-	for {
-		s.publishReports()
-		select {
-		case change := <-s.watcher.changes:
-			s.receive(change)
-		case <-s.updateTimer:
-			s.update()
-		case <-s.probationTimer:
-			s.passProbation()
-		case <-s.signals:
-			return nil
-		}
-	}
+	s.supervise()
+	return nil
 }

@@ -41,17 +41,11 @@ func TestRunFileUpdates(t *testing.T) {
 		svc := s.startService(append([]string{"-file", "conf=conf", "-validate", "! grep invalid conf", ns}, args...)...)
 		return s, svc
 	}
-	checkNotes := func(svc *service, want ...string) {
-		svc.tb.Helper()
-		if got := svc.readNotes(); !slices.Equal(got, want) {
-			svc.tb.Errorf("the child saw %q, want %q", got, want)
-		}
-	}
 
-	for name, flags := range map[string][]string{"restart": nil, "signal": {"-signal", "USR1"}} {
+	for name, flags := range map[string][]string{"restart": {"-healthy", "1h"}, "signal": {"-signal", "USR1", "-healthy", "5s"}} {
 		t.Run(name, func(t *testing.T) {
 			ns := "file-" + name
-			_, svc := start(t, ns, append(flags, "-healthy", "1h", "--", "sh", "-c", child)...)
+			_, svc := start(t, ns, append(flags, "--", "sh", "-c", child)...)
 			svc.waitForNote("1")
 			n.put(t, ns, "conf", "invalid")
 			if p := n.waitForState(t, ns, stateFailed); p.Reason != "-validate failed: exit status 1" {
@@ -64,18 +58,22 @@ func TestRunFileUpdates(t *testing.T) {
 			svc.waitForNote("1")
 			svc.stop(7)
 			svc.checkFile("conf", "1")
-			checkNotes(svc, "1", "bad", "1")
+			svc.checkNotes("1", "bad", "1")
 		})
 	}
 	t.Run("signal none", func(t *testing.T) {
 		s, svc := start(t, "file-none", "-signal", "none", "-healthy", "0s", "--", "sh", "-c", child)
 		svc.waitForNote("1")
 		n.waitForState(t, "file-none", stateRunning)
-		s.mustRun("set", "file-none", "conf=2", "OTHER=2", "-wait", "1m")
+		s.okWithStderr("only at its next start: OTHER", "", "set", "file-none", "conf=2", "OTHER=2", "-wait", "1m")
 		svc.checkFile("conf", "2")
+		s.okWithStderr("next start: OTHER", "", "set", "file-none", "conf=3", "-wait", "1m") // still stale
+		s.waitForPrograms("file-none", "running: .* next start: OTHER")
+		s.mustRun("set", "file-none", "OTHER=1", "-wait", "1m")
+		s.waitForPrograms("file-none", `running +\d`)
 		svc.waitForStderr("only at its next start: OTHER")
 		svc.stop(7)
-		checkNotes(svc, "1")
+		svc.checkNotes("1")
 	})
 	t.Run("sidecar", func(t *testing.T) {
 		s, svc := start(t, "file-sidecar")
@@ -102,6 +100,39 @@ func TestRunFileUpdates(t *testing.T) {
 		os.Mkdir(other, 0o700)
 		s.mustFailRollout("cannot write other", "set", "file-unwritable", "conf=2")
 		svc.checkFile("conf", "1")
+
+		os.Remove(other)
+		n.waitForState(t, "file-unwritable", stateRunning)
+		svc.checkFile("conf", "2")
+	})
+	t.Run("deleted", func(t *testing.T) {
+		dir := t.TempDir()
+		_, svc := start(t, "file-deleted", "-file", "OTHER="+dir+"/other")
+		n.waitForState(t, "file-deleted", stateRunning)
+		os.Rename(dir, dir+".moved")
+		if p := n.waitForState(t, "file-deleted", stateFailed); !strings.Contains(p.Reason, "directory does not exist") {
+			t.Errorf("got reason %q, want the missing directory", p.Reason)
+		}
+		os.Remove(filepath.Join(svc.cmd.Dir, "conf"))
+		os.Mkdir(dir, 0o700)
+		n.waitForState(t, "file-deleted", stateRunning)
+		svc.waitForStderr("conf was deleted")
+		if svc.checkFile("conf", "1"); text(t, dir+"/other") != "1" {
+			t.Error("the file in the new directory is wrong")
+		}
+	})
+	t.Run("validated before the swap", func(t *testing.T) {
+		t.Parallel()
+		n.put(t, "file-staged", "conf", "1")
+		s := newShell(t, adminKey, n)
+		const validator = `echo "${CONFMAN_FILE##*.}:$(cat app.ini):$(cd /; cat "$CONFMAN_FILE")" >>notes; ! grep invalid "$CONFMAN_FILE"`
+		svc := s.startService("-file", "conf=app.ini", "-validate", validator, "file-staged")
+		n.waitForState(t, "file-staged", stateRunning)
+		s.mustFailRollout("-validate failed", "set", "file-staged", "conf=invalid")
+		s.mustRun("set", "file-staged", "conf=2", "-wait", "1m")
+		svc.checkNotes("ini::1", "ini:1:invalid", "ini:1:2")
+		svc.checkFile("app.ini", "2")
+		same(t, "files", []string{"app.ini", "notes", "stderr"}, filesIn(svc.cmd.Dir))
 	})
 	t.Run("stopped while validating", func(t *testing.T) {
 		_, svc := start(t, "file-stopped", "-validate", "grep -q 1 conf || { echo hangs >>notes; sleep 600; }", "--", "sh", "-c", child)

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -1145,6 +1146,103 @@ func TestRunRollsBackFailedChange(t *testing.T) {
 	}
 }
 
+// A rollingFleet is four instances of webProgram under -rolling and -probe, each with its own home.
+type rollingFleet struct {
+	instances []*service
+	addrs     []string
+	fewestUp  atomic.Int32 // the fewest healthy instances that a client has found
+}
+
+// startRollingFleet starts the instances, spread over the nodes, and a client that keeps using them.
+func startRollingFleet(t *testing.T, c *cluster, ns string) *rollingFleet {
+	f := &rollingFleet{}
+	exe, _ := os.Executable()
+	for i := range 4 {
+		addr := fmt.Sprint("127.0.0.1:", freePort(t))
+		s := newShell(t, adminKey, slices.Concat(c.nodes[i%3:], c.nodes[:i%3])...)
+		s.env = append(s.env, "HOME="+s.dir)
+		f.addrs = append(f.addrs, addr)
+		f.instances = append(f.instances, s.startService("-rolling", "-probe", "http://"+addr, "-healthy", "3s", ns, "--",
+			"sh", "-c", `echo "$LEVEL" >>notes; sleep 0.5; exec "$0" "$@"`, exe, webProgram, addr))
+	}
+	newShell(t, adminKey, c.nodes...).waitForPrograms(ns, `(?s)(\d +running .*){4}`)
+
+	f.fewestUp.Store(4)
+	var client sync.WaitGroup
+	t.Cleanup(client.Wait)
+	client.Go(func() {
+		for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
+			up := int32(0)
+			for _, addr := range f.addrs {
+				if probeURL(context.Background(), "http://"+addr) == nil {
+					up++
+				}
+			}
+			f.fewestUp.Store(min(up, f.fewestUp.Load()))
+		}
+	})
+	return f
+}
+
+// starts returns the values of LEVEL with which each instance was started, sorted.
+func (f *rollingFleet) starts() (starts []string) {
+	for _, svc := range f.instances {
+		starts = append(starts, strings.Join(svc.readNotes(), " "))
+	}
+	slices.Sort(starts)
+	return starts
+}
+
+// TestRollingUpdate checks that a good change restarts four instances one at a time, and that a bad
+// one reaches one of them and is rolled back, also if the leader is killed meanwhile.
+func TestRollingUpdate(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		level      string
+		killLeader bool
+	}{{"2", false}, {"2", true}, {"sick", false}, {"sick", true}} {
+		t.Run(fmt.Sprintf("LEVEL=%s,killLeader=%v", test.level, test.killLeader), func(t *testing.T) {
+			t.Parallel()
+			c := startCluster(t, 3)
+			leader := c.leader()
+			leader.put(t, "shop", "LEVEL", "1")
+			f, s := startRollingFleet(t, c, "shop"), newShell(t, adminKey, c.nodes...)
+
+			var code int
+			var stdout, stderr string
+			var command sync.WaitGroup
+			command.Go(func() {
+				code, stdout, stderr = s.run("", "set", "shop", "LEVEL="+test.level, "-wait", "3m", "-rollback")
+			})
+			if test.killLeader {
+				eventually(t, waitTimeout, func() error {
+					if f.starts()[3] == "1" {
+						return errors.New("no instance has taken the change")
+					}
+					return nil
+				})
+				c.leader().kill()
+			}
+			command.Wait()
+
+			wantCode, wantOutput, wantStarts := 0, "4 of 4 programs up to date", []string{"1 2", "1 2", "1 2", "1 2"}
+			if test.level == "sick" {
+				wantCode, wantOutput, wantStarts = 1, "HTTP status 500; rolled back in", []string{"1", "1", "1", "1 sick 1"}
+			}
+			if code != wantCode || !strings.Contains(stdout+stderr, wantOutput) {
+				t.Errorf("got status %d, %q, %q; want %d and %q", code, stdout, stderr, wantCode, wantOutput)
+			}
+			s.waitForPrograms("shop", fmt.Sprintf(`(?s)(shop@%d +running .*){4}`, c.leader().lastEvent(t, "shop").Revision))
+			if got := f.starts(); !slices.Equal(got, wantStarts) {
+				t.Errorf("got starts %q, want %q", got, wantStarts)
+			}
+			if got := f.fewestUp.Load(); got != 3 {
+				t.Errorf("at worst %d instances were up, want 3", got)
+			}
+		})
+	}
+}
+
 // TestRunNginx follows the manual's recipe with a real nginx.
 func TestRunNginx(t *testing.T) {
 	t.Parallel()
@@ -1175,8 +1273,10 @@ func TestRunNginx(t *testing.T) {
 	edit("return 200 one")
 	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf")
 	path := filepath.Join(dir, "nginx.conf")
-	svc := s.startService("-file", "nginx.conf="+path, "-validate", shellQuote(nginx)+" -t -c "+path, "-signal", "HUP", "-healthy", "1s",
-		ns, "--", nginx, "-c", path, "-g", "daemon off;")
+	recipe := strings.NewReplacer("/run/edge", dir, "/run/nginx.pid", dir+"/pid").Replace(text(t, "docs/run-files.md"))
+	svc := s.startService("-file", "nginx.conf="+path, "-signal", "HUP", "-healthy", "3s",
+		"-validate", strings.Replace(found(recipe, `-validate '(nginx .*?)'`)[0], "nginx", shellQuote(nginx), 1),
+		"-probe", found(recipe, `(?s)<<'END'\n#!/bin/sh\n(.*?)END\n`)[0], ns, "--", nginx, "-c", path, "-g", "daemon off;")
 	waitForBody("one")
 	n.waitForState(t, ns, stateRunning)
 	master := text(t, filepath.Join(dir, "pid"))
@@ -1191,6 +1291,21 @@ func TestRunNginx(t *testing.T) {
 	if text(t, path) != good || fetchLevel(addr) != "two" || text(t, filepath.Join(dir, "pid")) != master {
 		t.Errorf("after a bad file: want the same nginx with the previous file, got %s", text(t, path))
 	}
+
+	// nginx -t accepts a port that is in use, and the old workers still answer after the reload fails.
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	edit("listen " + taken.Addr().String() + "; return 200 four")
+	s.mustFailRollout("-probe failed", "set", ns, "-f", "nginx.conf=nginx.conf")
+	if text(t, path) != good || fetchLevel(addr) != "two" {
+		t.Errorf("after a failed reload: want the previous file, got %s", text(t, path))
+	}
+	edit("return 200 five")
+	s.mustRun("set", ns, "-f", "nginx.conf=nginx.conf", "-wait", "1m")
+	waitForBody("five")
 	svc.stop(0)
 }
 

@@ -62,13 +62,13 @@ func suspendWithChild(child int) {
 	unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGTSTP), uintptr(unsafe.Pointer(&saved)), 0, sigsetSize, 0, 0)
 }
 
-// reapOrphans reaps all zombie children except the given one, which exec.Cmd waits for.
-func reapOrphans(child int) {
+// reapOrphans reaps all zombie children except the given ones, which an exec.Cmd waits for.
+func reapOrphans(except ...int) {
 	if !hasChildren() {
 		return
 	}
 	for _, p := range processes() {
-		if p.parent == os.Getpid() && p.zombie && p.pid != child {
+		if p.parent == os.Getpid() && p.zombie && !slices.Contains(except, p.pid) {
 			syscall.Wait4(p.pid, nil, syscall.WNOHANG, nil)
 		}
 	}

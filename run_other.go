@@ -16,7 +16,7 @@ const maxVariableSize, maxEnvSize = 32<<10 - 2, 1<<20 - 64<<10
 // becomeSubreaper does nothing, so orphans are adopted by PID 1.
 func becomeSubreaper() <-chan os.Signal { return nil }
 
-func reapOrphans(int) {}
+func reapOrphans(...int) {}
 
 func suspendWithChild(int) {}
 

@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/signal"
@@ -26,6 +27,8 @@ import (
 type supervisor struct {
 	runOptions
 	settingsState
+	healthState
+	rollingState
 	client     *apiClient
 	namespaces references
 	command    []string // empty for a sidecar
@@ -34,6 +37,8 @@ type supervisor struct {
 
 	phase          phase
 	child          *child
+	takesLatest    bool           // in phaseRestarting: switch to the latest settings once the child has exited
+	missedChange   bool           // in phaseStopping: a change was not applied
 	restarted      bool           // restarted for a change, with no clean exit since, so it is a service
 	detector       *jobDetector   // nil if a flag specifies job or service
 	deferredChange bool           // a job missed a change, and the user has not been warned yet
@@ -46,15 +51,22 @@ type supervisor struct {
 	sigchld <-chan os.Signal // receives when any child exits or stops
 	systemd *systemdProxy
 
+	started     layers    // the settings that the child was started with
+	reloadAfter time.Time // when it may be sent the signal of -signal
+	stale       []string  // by layer, a reason that names the variables that it lacks
+
+	fileErr     error // why the files do not hold the current settings
+	mustRestore bool  // the files still hold settings that were rolled back
+	mustRetry   bool  // the latest settings failed only because their files could not be written
+
 	restartLock    *os.File         // held from a restart to the end of probation; see tryRestartLock
 	splayEnd       time.Time        // earliest time to apply the pending change
 	updateTimer    <-chan time.Time // applies the pending change; nil if there is none
 	updateAt       time.Time        // estimate of when that happens, for status reports
-	probationTimer <-chan time.Time // ends probation
-	probationEnd   time.Time        // when that happens, for status reports
 	killTimer      <-chan time.Time // kills a child that ignores SIGTERM
 	interruptTimer <-chan time.Time // concludes that the child has survived Ctrl-C
 	ticker         <-chan time.Time // polls the detector and flushes notices
+	fileTicker     <-chan time.Time // repairs the files
 }
 
 // A phase determines what the supervisor does when the child exits.
@@ -104,7 +116,13 @@ func (s *supervisor) startWatching(ctx context.Context) {
 	command, host := s.reportName()
 	s.watcher = newLayerWatcher(s.client, s.namespaces, command, host, s.notices.add)
 	if !s.once {
-		s.watcher.start(ctx, s.latest, s.reports(s.status()))
+		s.watcher.start(ctx, s.latest, s.newReports())
+	}
+	if s.rolling {
+		s.startListing(ctx)
+	}
+	if !s.once && s.client.delivery.files != nil {
+		s.fileTicker = time.Tick(2 * time.Second)
 	}
 	// Writing a notice to a closed pipe must not kill the supervisor.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
@@ -161,6 +179,7 @@ func (s *supervisor) run() error {
 			return err
 		case s.phase == phaseRestarting && pending != nil:
 			return pending
+		case s.phase == phaseRestarting && !s.takesLatest:
 		case s.phase == phaseRestarting:
 			if err := s.latest.validate(); err != nil {
 				s.fail(s.latest.invalidReason)
@@ -198,8 +217,8 @@ func (s *supervisor) reportEarlyExit() {
 	warnf("the program exited with status 0 within %v of receiving %s; reporting the change as failed",
 		s.probation, rejected.describeChange(s.current, s.namespaces))
 
-	s.updateTimer = nil
-	s.watcher.finish(s.reports(s.status()))
+	s.updateTimer, s.queued = nil, false
+	s.watcher.finish(s.newReports())
 }
 
 // pendingStopSignal drains the signals that arrived while no child was running. If one of them asks
@@ -216,6 +235,7 @@ func (s *supervisor) pendingStopSignal() error {
 // start starts the child. If that fails, it prints the reason and returns an exitStatus.
 func (s *supervisor) start() error {
 	s.phase, s.stopSignal, s.killTimer, s.interruptTimer = phaseRunning, 0, nil, nil
+	s.started, s.stale, s.reloadAfter = s.current, nil, time.Now().Add(s.probation)
 	s.startProbation()
 	cmd := newCommand(s.command, s.current.commandEnv())
 	s.systemd.prepare(cmd)
@@ -232,22 +252,38 @@ func (s *supervisor) start() error {
 	return nil
 }
 
-// supervise is the event loop. It returns when the child exits.
+// supervise is the event loop. It returns when the child exits, or when a sidecar is asked to.
 func (s *supervisor) supervise() {
+	defer s.stopJudging()
+	var exited chan struct{}
+	if s.child != nil {
+		exited = s.child.exited
+	}
 	for {
 		s.publishReports()
+		verdicts := s.verdicts
+		if s.phase != phaseRunning { // an application that is exiting proves nothing
+			verdicts = nil
+		}
 		select {
 		case change := <-s.watcher.changes:
 			s.receive(change)
 		case <-s.updateTimer:
-			s.update()
-		case <-s.probationTimer:
-			s.passProbation()
+			s.update(false)
+		case listing := <-s.listings:
+			s.receiveListing(listing)
+		case err := <-verdicts:
+			s.receiveVerdict(err)
+		case <-s.fileTicker:
+			s.repairFiles()
 		case sig := <-s.signals:
+			if s.child == nil {
+				return
+			}
 			s.forwardSignal(sig.(syscall.Signal))
 		case <-s.interruptTimer:
-			s.phase, s.interruptTimer = phaseRunning, nil
-			s.update()
+			s.phase, s.interruptTimer, s.missedChange = phaseRunning, nil, false
+			s.update(false)
 		case <-s.killTimer:
 			s.notices.add("killing the program, which is still running %v after SIGTERM; raise -kill to wait longer", s.killTimeout)
 			s.child.signal(syscall.SIGKILL)
@@ -257,11 +293,11 @@ func (s *supervisor) supervise() {
 				s.flushNotices()
 			}
 		case <-s.sigchld:
-			reapOrphans(s.child.pid())
+			s.probe.reapOrphans(s.child.pid())
 			if s.child.sharesGroup {
 				suspendWithChild(s.child.pid())
 			}
-		case <-s.child.exited:
+		case <-exited:
 			return
 		}
 	}
@@ -269,9 +305,15 @@ func (s *supervisor) supervise() {
 
 // receive takes in a change from a watcher.
 func (s *supervisor) receive(change layerChange) {
+	before := slices.Clone(s.latest)
 	s.latest[change.index] = change.layer
 	if err := s.client.writeCache(references{s.namespaces[change.index]}, layers{change.layer}); err != nil {
 		s.notices.add(cacheWarning, err)
+	}
+	if s.rolling && !before.sameOutput(s.latest) {
+		s.wasFailing, s.waitReason = false, ""
+		s.group.beginChange()
+		s.listTimer.Reset(0) // see who is there before anyone takes the change
 	}
 	s.scheduleUpdate()
 	s.publishReports()
@@ -281,24 +323,47 @@ func (s *supervisor) receive(change layerChange) {
 // scheduleUpdate arms the update timer. It fires once the splay has elapsed and nothing has changed
 // for a second.
 func (s *supervisor) scheduleUpdate() {
+	s.queued, s.mustRetry = false, false
 	// The change has no effect if a later namespace overrides it, or if it undoes a rejected one.
 	if s.latest.sameOutput(s.current) {
-		s.markCurrent()
-		s.updateTimer = nil
+		s.skipChange()
 		return
 	}
 	if s.updateTimer == nil {
 		s.splayEnd = time.Now().Add(rand.N(s.splay + 1))
 	}
-	wait := max(time.Until(s.splayEnd), time.Second)
-	s.updateTimer, s.updateAt = time.After(wait), time.Now().Add(wait)
+	s.postponeUpdate(max(time.Until(s.splayEnd), time.Second))
 }
 
-// update writes the files and restarts or signals the child for the latest settings, or reports why
-// it does not.
-func (s *supervisor) update() {
-	s.updateTimer = nil
-	if s.phase != phaseRunning || s.latest.sameOutput(s.attempted) {
+func (s *supervisor) postponeUpdate(d time.Duration) {
+	s.updateTimer, s.updateAt = time.After(d), time.Now().Add(d)
+}
+
+func (s *supervisor) isUpdatePending() bool { return s.updateTimer != nil || s.queued }
+
+// skipChange takes the latest settings, which give the application what it already has.
+func (s *supervisor) skipChange() {
+	s.markCurrent()
+	s.updateTimer, s.missedChange = nil, false
+	if s.unhealthy != nil {
+		s.wasFailing = s.rolling // or its state would hold up the instances that the change affects
+	} else if !s.onProbation {
+		s.passed = s.current
+	}
+}
+
+// update applies the latest settings, or postpones that, or reports why it does not apply them.
+// With -rolling, it joins the queue unless hasTurn is set.
+func (s *supervisor) update(hasTurn bool) {
+	s.updateTimer, s.queued = nil, false
+	switch {
+	case s.latest.sameOutput(s.attempted), s.phase == phaseRestarting && s.takesLatest:
+		return
+	case s.phase == phaseRestarting:
+		s.postponeUpdate(time.Second)
+		return
+	case s.phase == phaseStopping:
+		s.missedChange = true
 		return
 	}
 	if err := s.latest.validate(); err != nil {
@@ -307,7 +372,7 @@ func (s *supervisor) update() {
 		return
 	}
 	if s.latest.sameOutput(s.current) { // a rollback has led to the same settings
-		s.markCurrent()
+		s.skipChange()
 		return
 	}
 
@@ -319,54 +384,116 @@ func (s *supervisor) update() {
 		}
 		return
 	}
-	if s.splay > 0 && !s.tryRestartLock() { // another replica is on probation
+	if hold := time.Until(s.reloadAfter); s.reloadSignal != 0 && hold > 0 { // it may have no handler yet
+		s.postponeUpdate(hold)
+		return
+	}
+	if !s.tryRestartLock() { // another replica is on probation
 		s.updateTimer, s.updateAt = time.After(time.Second), time.Now().Add(s.probation)
 		return
 	}
-	// A service keeps running if its new files are rejected.
+	if !s.probeBeforeChange() {
+		return
+	}
+	s.wasFailing = s.rolling && !s.wasHealthy
+	if s.rolling && s.wasHealthy && !hasTurn {
+		s.queued = true
+		s.listTimer.Reset(0)
+		return
+	}
+	s.apply()
+}
+
+// apply writes the files for the latest settings, and restarts or signals the child. A service keeps
+// running if its new files are rejected.
+func (s *supervisor) apply() {
 	if err := s.files.install(s.latest, s.stopSignals()); err != nil {
-		if _, stopping := errors.AsType[signalError](err); !stopping {
-			s.notices.add("%v; keeping the current settings", err)
+		_, stopping := errors.AsType[signalError](err)
+		failed, _ := errors.AsType[installError](err)
+		if stopping {
+			s.postponeUpdate(time.Second)
+		} else {
+			if !s.mustRetry || !failed.mayPass {
+				s.notices.add("%v; keeping the current settings", err)
+			}
 			s.fail(func(int) string { return err.Error() })
 		}
-		if s.probationTimer == nil {
+		s.mustRetry = failed.mayPass
+		if !s.onProbation {
 			s.releaseRestartLock()
 		}
 		return
 	}
-	if s.inPlace {
-		s.reload()
-		return
-	}
 
-	if s.detector != nil && !s.restarted {
-		s.notices.add("%s changed, restarting the program; use -once for a job that must run only once",
-			s.latest.describeChange(s.current, s.namespaces))
+	s.mustRetry = false
+	action := "restarting the program"
+	switch {
+	case s.reloadSignal != 0:
+		action = "signaling the program"
+	case s.inPlace:
+		action = "updating the files"
+	case s.detector != nil && !s.restarted:
+		action += "; use -once for a job that must run only once"
 	}
-	s.restarted = true
-	s.phase = phaseRestarting
+	s.notices.add("%s changed, %s", s.latest.describeChange(s.current, s.namespaces), action)
+	switch {
+	case s.inPlace:
+		s.advance()
+		s.reload()
+	case s.rolling: // a change that arrives while the child exits must wait for another turn
+		s.advance()
+		s.restart()
+	default:
+		s.restart()
+		s.takesLatest = true
+	}
+}
+
+// restart stops the child, so that run starts it with the current settings.
+func (s *supervisor) restart() {
+	s.stopJudging()
+	s.phase, s.takesLatest, s.restarted = phaseRestarting, false, true
+	s.onProbation, s.unhealthy = true, nil
+	s.publishReports()
 	s.systemd.beginRestart()
 	s.killTimer = time.After(s.killTimeout)
 	s.child.signal(syscall.SIGTERM)
 }
 
-// reload switches to the latest settings without a restart.
+// reload tells the child that its files hold the current settings.
 func (s *supervisor) reload() {
-	stale := changedNames(s.current.commandEnv(), s.latest.commandEnv())
-	if stale != nil && s.client.delivery.files != nil {
-		s.notices.add("the program gets these variables only at its next start: %s", shellJoin(stale))
-	}
-	s.advance()
+	s.findStaleVariables()
 	s.startProbation()
 	if s.reloadSignal != 0 {
 		s.child.signal(s.reloadSignal)
 	}
 }
 
+// findStaleVariables sets stale. Without files, an application that takes a signal reads its own
+// settings, so its variables do not matter.
+func (s *supervisor) findStaleVariables() {
+	if s.child == nil || s.client.delivery.files == nil {
+		return
+	}
+	const format = "the program gets these variables only at its next start: %s"
+	all := changedNames(s.started.commandEnv(), s.current.commandEnv())
+	if all != nil {
+		s.notices.add(format, shellJoin(all))
+	}
+	s.stale = make([]string, len(s.current))
+	for i := range s.stale { // a report must not name the settings of another layer
+		own := changedNames(s.started[i:i+1].commandEnv(), s.current[i:i+1].commandEnv())
+		own = slices.DeleteFunc(own, func(name string) bool { return !slices.Contains(all, name) })
+		if len(own) > 0 {
+			s.stale[i] = fmt.Sprintf(format, shellJoin(own))
+		}
+	}
+}
+
 // tryRestartLock reports whether the child may be restarted now. The splay staggers replicas on
 // different machines; this file lock makes those on one machine restart one at a time.
 func (s *supervisor) tryRestartLock() bool {
-	if s.restartLock != nil {
+	if s.splay == 0 || s.restartLock != nil {
 		return true
 	}
 	path, err := s.client.cachePath(s.namespaces.String())
@@ -392,26 +519,6 @@ func (s *supervisor) releaseRestartLock() {
 	}
 }
 
-func (s *supervisor) startProbation() {
-	s.signalled = false
-	s.probationTimer, s.probationEnd = time.After(s.probation), time.Now().Add(s.probation)
-}
-
-// passProbation accepts the current settings as known good, and caches them as the fallback for the
-// next start.
-func (s *supervisor) passProbation() {
-	s.probationTimer = nil
-	if s.phase == phaseRestarting {
-		return
-	}
-	s.fallbacks = nil
-	s.releaseRestartLock()
-	if s.isService || s.restarted {
-		// An unwritable cache was reported when the settings were fetched.
-		s.client.writeCache(s.namespaces, s.current, s.cacheKey()...)
-	}
-}
-
 // forwardSignal passes a signal that the supervisor received on to the child.
 func (s *supervisor) forwardSignal(sig syscall.Signal) {
 	s.signalled = s.signalled || !slices.Contains(terminalSignals, sig)
@@ -420,13 +527,17 @@ func (s *supervisor) forwardSignal(sig syscall.Signal) {
 		s.phase, s.interruptTimer, s.killTimer = phaseStopping, nil, nil
 		s.systemd.beginStop()
 	case syscall.SIGINT, syscall.SIGQUIT:
+		onTerminal := s.child.sharesGroup && inForeground()
 		if s.phase == phaseRestarting {
 			s.stopSignal = sig
 		}
 		if s.phase != phaseStopping || s.interruptTimer != nil {
-			s.phase, s.interruptTimer = phaseStopping, time.After(s.killTimeout)
+			s.phase, s.interruptTimer = phaseStopping, nil
+			if onTerminal { // elsewhere it is a request to stop, however long that takes
+				s.interruptTimer = time.After(s.killTimeout)
+			}
 		}
-		if s.child.sharesGroup && inForeground() {
+		if onTerminal {
 			return // the terminal has signalled the child too
 		}
 	}
@@ -471,27 +582,56 @@ func (s *supervisor) warnDeferredChange() {
 }
 
 // publishReports reports the current status to the server.
-func (s *supervisor) publishReports() { s.watcher.publish(s.reports(s.status())) }
+func (s *supervisor) publishReports() { s.watcher.publish(s.newReports()) }
+
+// newReports returns the current status, one report per namespace.
+func (s *supervisor) newReports() []programReport {
+	reports := s.reports(s.status())
+	for i := range reports {
+		r := &reports[i]
+		if r.State == stateFailed && s.probe != nil { // staying up is not enough to be good
+			if r.Revision = 0; s.passed != nil {
+				r.Revision = s.passed[i].revision()
+			}
+		}
+		if r.State == stateRunning && s.stale != nil {
+			r.Reason = s.stale[i]
+		}
+		if s.rolling && s.isUpdatePending() && r.State != stateNextStart {
+			// Every version of -wait then counts it as pending. For 0, a node would use the ETag.
+			r.Seen = max(r.Revision, 1)
+		}
+		if s.wasFailing {
+			r.Reason = strings.TrimSuffix(reasonWasFailing+"; "+r.Reason, "; ")
+		}
+	}
+	return reports
+}
 
 // status returns the part of a report that is the same for every layer.
-func (s *supervisor) status() (report programReport) {
+func (s *supervisor) status() programReport {
+	until := func(t time.Time) *time.Time { return new(t.UTC().Truncate(time.Millisecond)) }
 	switch {
-	case s.detector.isJob():
-		report.State = stateNextStart
-	case s.phase == phaseRestarting:
-		report.State = stateStarting
+	case s.detector.isJob(), s.missedChange:
+		return programReport{State: stateNextStart}
+	case s.phase == phaseRestarting && s.takesLatest:
+		return programReport{State: stateStarting}
+	case s.isUpdatePending() && s.rolling && s.onProbation: // no other instance may go down yet
+		return programReport{State: stateStarting}
 	case s.updateTimer != nil:
-		report.State, report.Until = stateWaiting, new(s.updateAt.UTC().Truncate(time.Millisecond))
+		return programReport{State: stateWaiting, Until: until(s.updateAt)}
+	case s.queued:
+		return programReport{State: stateWaiting, Reason: s.waitReason}
 	case s.failures != nil:
-		report.State = stateFailed
-	case s.probationTimer != nil:
-		report.State, report.Until = stateStarting, new(s.probationEnd.UTC().Truncate(time.Millisecond))
-	case s.probationEnd.IsZero(): // nothing has started yet
-		report.State = stateStarting
-	default:
-		report.State = stateRunning
+		return programReport{State: stateFailed}
+	case s.fileErr != nil || s.unhealthy != nil:
+		return programReport{State: stateFailed, Reason: cmp.Or(s.fileErr, s.unhealthy).Error()}
+	case s.phase == phaseRestarting, s.probationEnd.IsZero(): // or nothing has started yet
+		return programReport{State: stateStarting}
+	case s.onProbation:
+		return programReport{State: stateStarting, Until: until(s.probationEnd)}
 	}
-	return report
+	return programReport{State: stateRunning}
 }
 
 // reportName returns the name of the command and of this host. A sidecar is named after its first

@@ -170,8 +170,8 @@ func TestRunManual(t *testing.T) {
 
 	execStart := found(text(t, "docs/run.md"), `(?m)^ExecStart=/usr/bin/confman run (.*)$`)[0]
 	args, err := c.parse(strings.Fields(execStart))
-	if err != nil || !slices.Equal(args, []string{"common,shop", "/usr/local/bin/shop"}) || c.options.splay == 0 {
-		t.Errorf("the unit parses as %q with %+v (%v), want the shop service with a splay", args, c.options, err)
+	if err != nil || !slices.Equal(args, []string{"common,shop", "/usr/local/bin/shop"}) || !c.options.rolling {
+		t.Errorf("the unit parses as %q with %+v (%v), want the shop service with -rolling", args, c.options, err)
 	}
 }
 
@@ -250,6 +250,84 @@ func TestRunProbation(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestRunHoldsReload checks that a starting application gets a forwarded signal, but no reload.
+func TestRunHoldsReload(t *testing.T) {
+	t.Parallel()
+	n, ns := sharedNode(t), "run-hold"
+	n.put(t, ns, "LEVEL", "1")
+	svc := newShell(t, adminKey, n).startService("-signal", "USR2", "-healthy", "1h", ns, "--", "sh", "-c", noteScript)
+	svc.waitForNote("1")
+	n.put(t, ns, "LEVEL", "2")
+	eventually(t, waitTimeout, func() error {
+		if p := n.waitForState(t, ns, stateWaiting); time.Until(*p.Until) < 30*time.Minute {
+			return fmt.Errorf("got %+v, want it to wait for the end of -healthy", p)
+		}
+		return nil
+	})
+	svc.cmd.Process.Signal(syscall.SIGUSR1)
+	svc.checkNotes("1", "reloaded")
+}
+
+// TestRunDrains checks that without a terminal, SIGINT and SIGQUIT ask a service to stop, however
+// long it takes.
+func TestRunDrains(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	const child = `trap 'echo draining >>notes' INT QUIT; echo "$LEVEL" >>notes; until [ -e drained ]; do sleep 0.1; done; exit 5`
+	for name, sig := range map[string]syscall.Signal{"int": syscall.SIGINT, "quit": syscall.SIGQUIT} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ns := "run-drain-" + name
+			n.put(t, ns, "LEVEL", "1")
+			svc := newShell(t, adminKey, n).prepareService("-healthy", "0s", "-kill", "1ms", ns, "--", "sh", "-c", child)
+			svc.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+			svc.start()
+			svc.waitForNote("1")
+			svc.cmd.Process.Signal(sig)
+			svc.waitForNote("draining")
+			n.put(t, ns, "LEVEL", "2")
+			n.waitForState(t, ns, stateNextStart)
+			writeFile(t, filepath.Join(svc.cmd.Dir, "drained"), "")
+			svc.waitForExit(5)
+			svc.checkNotes("1", "draining")
+		})
+	}
+}
+
+// TestWatcherSendsReports checks that a new state reaches every layer without waiting for a poll.
+func TestWatcherSendsReports(t *testing.T) {
+	t.Parallel()
+	reports := make(chan string, 100)
+	url, _ := newCountingServer(t, func(w http.ResponseWriter, r *http.Request) {
+		report, _ := parseProgramReport(r.Header.Get("Confman-Running"))
+		reports <- filepath.Base(r.URL.Path) + " " + report.State
+		if r.URL.Query().Get("wait") != "1ms" {
+			<-r.Context().Done()
+		}
+		w.Header().Set("Confman-Node", "node1")
+		w.WriteHeader(http.StatusNotModified)
+	})
+	expect := func(want ...string) {
+		t.Helper()
+		for len(want) > 0 {
+			select {
+			case got := <-reports:
+				want = slices.DeleteFunc(want, func(report string) bool { return report == got })
+			case <-time.After(waitTimeout):
+				t.Fatalf("got no reports %q", want)
+			}
+		}
+	}
+	client := &apiClient{urls: []string{url}, http: http.DefaultClient}
+	state := settingsState{latest: layers{{ETag: `"1"`}, {ETag: `"2"`}}}
+	state.markCurrent()
+	w := newLayerWatcher(client, references{{ns: "common"}, {ns: "shop"}}, "api", "srv3", func(string, ...any) {})
+	w.start(t.Context(), state.latest, state.reports(programReport{State: stateRunning}))
+	expect("common running", "shop running")
+	w.publish(state.reports(programReport{State: stateStarting}))
+	expect("common starting", "shop starting")
 }
 
 // A relay is a TCP proxy in front of a node that can simulate network failures.
@@ -350,7 +428,7 @@ func TestRunWaitsForServer(t *testing.T) {
 }
 
 // webProgram is the argument that turns the test binary into a web server that returns $LEVEL. It
-// exits with an error if LEVEL is "bad".
+// exits with an error if LEVEL is "bad", and responds with 500 if it is "sick".
 const webProgram = "test-web-server"
 
 func init() {
@@ -361,7 +439,12 @@ func init() {
 	if level == "bad" {
 		os.Exit(1)
 	}
-	handler := func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, level) }
+	handler := func(w http.ResponseWriter, r *http.Request) {
+		if level == "sick" {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+		fmt.Fprint(w, level)
+	}
 	fmt.Println(http.ListenAndServe(os.Args[2], http.HandlerFunc(handler)))
 	os.Exit(1)
 }

@@ -257,13 +257,16 @@ func (s *settingsState) fail(reason func(index int) string) {
 }
 
 // reports returns one report per layer, for an application with the given State, Until and Reason.
-// The reason for stateFailed is the one that was passed to fail.
+// For stateFailed, a reason that was passed to fail takes precedence.
 func (s *settingsState) reports(status programReport) (reports []programReport) {
 	for i := range s.latest {
 		report := status
 		report.Revision, report.Seen = s.current[i].revision(), s.latest[i].revision()
 		if report.State == stateFailed {
-			report.Revision, report.Reason = s.lastGood()[i].revision(), s.failures[i]
+			report.Revision = s.lastGood()[i].revision()
+			if s.failures != nil {
+				report.Reason = s.failures[i]
+			}
 		}
 		reports = append(reports, report)
 	}

@@ -81,7 +81,7 @@ function describeFailure(failed, gone) {
   return `reported by API key ${actors.join(', ')}: ${failures.join(', ') || `${listNames(gone)} disappeared`}`
 }
 
-const reasonExited = 'exited with status 0' // as in run.go
+const reasonExited = 'exited with status 0' // as in run_supervisor.go
 
 /** Describes the state that a failure leaves applications in, or returns '' if they only disappeared. */
 function describeAftermath(failed) {

@@ -1,0 +1,60 @@
+// This file holds the HTTP request of "confman run -probe URL". It shares nothing with the API
+// client, so it cannot carry a credential of Confman.
+
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+)
+
+// isProbeURL reports whether the value of -probe is a URL, as opposed to a shell command.
+func isProbeURL(target string) bool {
+	target = strings.ToLower(target)
+	return strings.HasPrefix(target, "http://") || strings.HasPrefix(target, "https://")
+}
+
+// checkProbeURL returns an error if a URL can never be probed.
+func checkProbeURL(target string) error {
+	if u, err := url.Parse(target); err != nil || u.Hostname() == "" {
+		return errors.New("expected a URL such as http://127.0.0.1:8080/health; is a shell variable unset?")
+	}
+	return nil
+}
+
+// probeClient uses no proxy and follows no redirect. It connects for each request, because an open
+// connection may lead to a worker that still has the old settings.
+var probeClient = &http.Client{
+	Transport:     &http.Transport{DisableKeepAlives: true},
+	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+}
+
+// probeURL returns nil if a URL responds with 2xx. The error quotes neither the URL nor the
+// response, because every reader of the namespace sees it.
+func probeURL(ctx context.Context, target string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
+	if err != nil {
+		return errors.New("invalid URL")
+	}
+	resp, err := probeClient.Do(req)
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return op.Err
+	}
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return errors.New("cannot verify the certificate")
+	}
+	if err != nil {
+		return errors.New("no valid HTTP response")
+	}
+	resp.Body.Close()
+	if resp.StatusCode/100 != 2 {
+		return fmt.Errorf("HTTP status %d", resp.StatusCode)
+	}
+	return nil
+}

@@ -1,0 +1,215 @@
+// Tests of "confman run -probe".
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// levelProbe fails if LEVEL is "sick", or if the service's directory has a file named broken.
+const levelProbe = `echo secret-output; [ "$LEVEL" != sick ] && [ ! -e broken ]`
+
+// checkNotes expects the child to have noted exactly want.
+func (svc *service) checkNotes(want ...string) {
+	svc.tb.Helper()
+	svc.waitForNote(want[len(want)-1])
+	if got := svc.readNotes(); !slices.Equal(got, want) {
+		svc.tb.Errorf("the child noted %q, want %q", got, want)
+	}
+}
+
+func TestJudgeHealth(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name, attempts, want string // one attempt a second; - fails and + passes
+	}{
+		{"no probe", "", "healthy at 3s"},
+		{"passes early", "+++", "healthy at 3s"},
+		{"starts slowly", "----+", "healthy at 5s"},
+		{"passes only while starting", "++----+", "failed at 5s, healthy at 7s"},
+		{"fails only once", "----------+", "failed at 5s, healthy at 11s"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var got []string
+			var probe func() error
+			start, attempts := time.Now(), 0
+			if test.attempts != "" {
+				probe = func() error {
+					if attempts++; test.attempts[attempts-1] == '-' {
+						return errors.New("failed")
+					}
+					return nil
+				}
+			}
+			judgeHealth(t.Context(), 3*time.Second, probe, func(err error) {
+				verdict := "healthy"
+				if err != nil {
+					verdict = err.Error()
+				}
+				got = append(got, fmt.Sprintf("%s at %v", verdict, time.Since(start)))
+			})
+			if strings.Join(got, ", ") != test.want || attempts != len(test.attempts) {
+				t.Errorf("%s: got %q after %d attempts, want %s", test.name, got, attempts, test.want)
+			}
+		})
+	}
+}
+
+// TestProbeCheck checks what passes, and that a reason quotes neither the URL nor any output.
+func TestProbeCheck(t *testing.T) {
+	t.Parallel()
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/ok":
+			if r.Header.Get("X-API-Key")+r.Header.Get("Authorization") == "" {
+				w.WriteHeader(http.StatusNoContent)
+				return
+			}
+		case "/moved":
+			http.Redirect(w, r, "/ok", http.StatusFound)
+			return
+		case "/garbled":
+			conn, _, _ := w.(http.Hijacker).Hijack()
+			fmt.Fprint(conn, "secret-output\r\n\r\n")
+			conn.Close()
+			return
+		case "/hangs":
+			<-r.Context().Done()
+		}
+		http.Error(w, "secret-output", http.StatusServiceUnavailable)
+	})
+	plain, secure := httptest.NewServer(handler), httptest.NewTLSServer(handler)
+	t.Cleanup(plain.Close)
+	t.Cleanup(secure.Close)
+	if probeClient.Transport.(*http.Transport).Proxy != nil { // net/http never proxies 127.0.0.1
+		t.Error("the probe uses a proxy")
+	}
+	for target, want := range map[string]string{
+		plain.URL + "/ok":                            "<nil>",
+		"HTTP" + plain.URL[len("http"):] + "/ok":     "<nil>",
+		plain.URL + "/sick?token=secret-output":      "-probe failed: HTTP status 503",
+		plain.URL + "/moved":                         "-probe failed: HTTP status 302",
+		plain.URL + "/garbled":                       "-probe failed: no valid HTTP response",
+		secure.URL + "/ok":                           "-probe failed: cannot verify the certificate",
+		fmt.Sprint("http://127.0.0.1:", freePort(t)): "-probe failed: connect: connection refused",
+		`[ "$LEVEL" = 1 ]`:                           "<nil>",
+		"echo secret-output; exit 4":                 "-probe failed: exit status 4",
+	} {
+		if err := (&healthProbe{target: target}).check(t.Context(), map[string]string{"LEVEL": "1"}); fmt.Sprint(err) != want {
+			t.Errorf("%s: got %v, want %s", target, err, want)
+		}
+	}
+	for _, target := range []string{plain.URL + "/hangs", "sleep 600; true"} {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		if err := (&healthProbe{target: target}).check(ctx, nil); !strings.Contains(fmt.Sprint(err), "did not finish") {
+			t.Errorf("%s: got %v, want a timeout", target, err)
+		}
+		cancel()
+	}
+}
+
+func TestRunProbe(t *testing.T) {
+	t.Parallel()
+	n := sharedNode(t)
+	start := func(t *testing.T, ns, level string, args ...string) (*shell, *service) {
+		t.Parallel()
+		n.put(t, ns, "LEVEL", level)
+		s := newShell(t, adminKey, n)
+		return s, s.startService(append([]string{"-healthy", "0s", ns}, args...)...)
+	}
+	const reason = "-probe failed: exit status 1"
+
+	t.Run("restart", func(t *testing.T) {
+		probe := `echo "$LEVEL" >>probes; ` + levelProbe
+		s, svc := start(t, "probe-restart", "1", "-probe", probe, "--", "sh", "-c", noteScript)
+		good := n.waitForState(t, "probe-restart", stateRunning).Revision
+		os.RemoveAll(filepath.Join(s.dir, "cache"))
+		s.mustFailRollout(reason, "set", "probe-restart", "LEVEL=sick")
+		svc.checkNotes("1", "sick", "1")
+
+		eventually(t, waitTimeout, func() error { // the cache is written once they have passed
+			if cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json")); len(cached) != 2 {
+				return fmt.Errorf("got cache files %q, want two", cached)
+			}
+			return nil
+		})
+		// One attempt after each good start, one before the change, and none in between.
+		if got := strings.Fields(text(t, filepath.Join(svc.cmd.Dir, "probes"))); !regexp.MustCompile(`^\[1 1( sick){3,} 1]$`).MatchString(fmt.Sprint(got)) {
+			t.Errorf("got probes with %q", got)
+		}
+		if p := n.waitForState(t, "probe-restart", stateFailed); p.Revision != good || p.Reason != reason {
+			t.Errorf("after the restored settings passed: got %+v, want a failure with revision %d", p, good)
+		}
+		if got := svc.errorOutput(); strings.Contains(got, "secret-output") || !strings.Contains(got, "(LEVEL) changed, restarting") {
+			t.Errorf("got stderr %q, want the restart and none of the probe's output", got)
+		}
+	})
+	t.Run("signal", func(t *testing.T) {
+		const child = `look() { cat conf >>notes; echo >>notes; }; trap look USR1; trap 'kill $!; exit' TERM; look; while :; do sleep 600 & wait; done`
+		s, svc := start(t, "probe-signal", "1", "-file", "LEVEL=conf", "-signal", "USR1", "-probe", "! grep sick conf", "--", "sh", "-c", child)
+		svc.waitForNote("1")
+		n.waitForState(t, "probe-signal", stateRunning)
+		s.mustFailRollout(reason, "set", "probe-signal", "LEVEL=sick")
+		svc.checkNotes("1", "sick", "1")
+	})
+	t.Run("sidecar", func(t *testing.T) {
+		s, svc := start(t, "probe-sidecar", "1", "-file", "LEVEL=conf", "-probe", "! grep sick conf")
+		n.waitForState(t, "probe-sidecar", stateRunning)
+		s.mustFailRollout(reason, "set", "probe-sidecar", "LEVEL=sick")
+		svc.checkFile("conf", "1")
+		svc.stop(0)
+	})
+	t.Run("unhealthy from the start", func(t *testing.T) {
+		s, svc := start(t, "probe-first", "down", "-probe", "[ -e repaired ]", "--", "sh", "-c", noteScript)
+		if p := n.waitForState(t, "probe-first", stateFailed); p.Revision != 0 || p.Reason != reason {
+			t.Errorf("got %+v, want the probe's status and revision 0", p)
+		}
+		s.mustFailRollout(reason, "set", "probe-first", "LEVEL=half")
+		if cached, _ := filepath.Glob(filepath.Join(s.dir, "cache", "confman", "*.json")); len(cached) != 1 {
+			t.Errorf("got cache files %q, want none for known good settings", cached)
+		}
+		os.WriteFile(filepath.Join(svc.cmd.Dir, "repaired"), nil, 0o600)
+		n.waitForState(t, "probe-first", stateRunning)
+		svc.checkNotes("down", "half")
+	})
+}
+
+func TestProbeFlag(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"-probe true web -- app":                  "service, 10s",
+		"-rolling web -- app":                     "service, 10s",
+		"-probe true -file a.json web":            "service, 10s",
+		"-probe true -healthy 1s -file a.env web": "service, 1s",
+		"-file a.json web":                        "service, 0s",
+		"-probe true -once web -- app":            "-once is for a job",
+		"-probe= web -- app":                      "shell variable unset",
+		"-probe http://:8080/ web -- app":         "shell variable unset",
+	} {
+		_, act := findCommand("run").instantiate()
+		c := act.(*runCmd)
+		args, err := c.parse(strings.Fields(line))
+		if err == nil {
+			err = c.check(args)
+		}
+		got := fmt.Sprint(err)
+		if err == nil && c.options.isService {
+			got = fmt.Sprint("service, ", c.options.probation)
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", line, got, want)
+		}
+	}
+}
