@@ -82,6 +82,22 @@ const defaultMaxBodyBytes = 2 << 20
 var errWriteTooLarge = errTooLarge.errorf("the write exceeds the limit of %d keys "+
 	"or %d bytes of old and new values; change fewer keys at a time", maxChanges, maxChangedBytes)
 
+// A batchWrite is the body of POST /api/v1/batch/{ns}.
+type batchWrite struct {
+	Changes map[string]batchChange `json:"changes"` // by key
+}
+
+// A batchChange sets or deletes a key. With only IfRevision, it leaves the key alone.
+type batchChange struct {
+	Value  *string `json:"value,omitzero"`
+	Type   string  `json:"type,omitzero"` // the default is string
+	Seal   bool    `json:"seal,omitzero"` // the node encrypts Value
+	Delete bool    `json:"delete,omitzero"`
+
+	// IfRevision is the revision that the entry must have, or 0 if the key must not exist.
+	IfRevision *uint64 `json:"ifRevision,omitzero"`
+}
+
 // A difference is a key whose value or type differs between two states.
 type difference struct {
 	Key  string `json:"key"`
@@ -184,7 +200,7 @@ func (c *condition) check(cur *currentState) error {
 }
 
 // checkUntagged evaluates the conditional headers of a write to a resource that has no ETag, such
-// as an API key. Only "*" can match such a resource.
+// as a node. Only "*" can match such a resource.
 func checkUntagged(r *http.Request, exists bool) error {
 	cond, err := parseCondition(r)
 	switch {
@@ -312,6 +328,31 @@ const (
 		"DELETE /api/v1/reverts/%d keeps it"
 )
 
+// A stableCode identifies a note or a problem, so that clients need not parse its text. Codes are frozen,
+// and listed in docs/api.md.
+type stableCode string
+
+// Codes of notes.
+const (
+	codeSecretsKept     stableCode = "secrets-kept"     // an import did not replace or delete these secrets
+	codeSecretsCopied   stableCode = "secrets-copied"   // these secrets keep the recipients of their source
+	codeOverrideIgnored stableCode = "override-ignored" // a copy did not use the overrides of these keys
+)
+
+// Codes of problems.
+const (
+	codeNoRecipients  stableCode = "no-recipients"   // there is nobody to encrypt to
+	codeKeyChanged    stableCode = "key-changed"     // a batchChange's IfRevision does not match
+	codeAPIKeyChanged stableCode = "api-key-changed" // If-Match does not match an API key's ETag
+)
+
+// A codedNote describes one of the notes in a response for programs.
+type codedNote struct {
+	Code stableCode `json:"code"`
+	Keys []string   `json:"keys"` // all that it concerns, even if Text abbreviates them
+	Text string     `json:"text"` // as in the notes
+}
+
 // A temporaryValue is a key that a write left unchanged, and whose pending revert therefore still
 // applies.
 type temporaryValue struct {
@@ -333,7 +374,9 @@ type problem struct {
 	current     *currentState // for errPrecondition
 	quotesInput bool          // the detail may contain a secret and must not be logged
 
-	trimmedThrough uint64 // for errGone: the newest revision removed from the audit log
+	code           stableCode // empty for most problems
+	key            string     // for codeKeyChanged
+	trimmedThrough uint64     // for errGone: the newest revision removed from the audit log
 }
 
 func (p *problem) Error() string {
@@ -415,7 +458,10 @@ type problemDocument struct {
 	Outcome       string         `json:"outcome,omitzero"`
 	Current       **currentState `json:"current,omitzero"` // for a 412; null if the resource does not exist
 
-	TrimmedThrough uint64 `json:"trimmedThrough,omitzero"` // see problem
+	// See problem.
+	Code           stableCode `json:"code,omitzero"`
+	Key            string     `json:"key,omitzero"`
+	TrimmedThrough uint64     `json:"trimmedThrough,omitzero"`
 }
 
 // truncate shortens s to at most n bytes plus an ellipsis, without splitting a character.
@@ -483,8 +529,17 @@ type responseExtras struct {
 	Next     string   `json:"next,omitzero"`     // the ?start of the next batch
 	Searched *int     `json:"searched,omitzero"` // number of entries that a search scanned
 
+	Coded       []codedNote      `json:"codedNotes,omitzero"`  // those of Notes that have a code
 	UnreadNodes []string         `json:"unreadNodes,omitzero"` // nodes whose programs could not be read
 	Temporary   []temporaryValue `json:"temporary,omitzero"`   // unchanged keys with a pending revert
+}
+
+// addNote adds a note that has a code, unless it concerns no keys.
+func (e *responseExtras) addNote(code stableCode, keys []string, text string) {
+	if len(keys) > 0 {
+		e.Notes = append(e.Notes, text)
+		e.Coded = append(e.Coded, codedNote{code, keys, text})
+	}
 }
 
 // A grant is a role in a set of namespaces.
@@ -508,12 +563,19 @@ type keyPolicy struct {
 	Claims requiredClaims `json:"claims,omitzero"`
 }
 
+// headerInclude, with the value "etag", adds that field to the list of API keys. Released clients
+// send every listed field back when they change an API key, and released leaders reject a new one.
+const headerInclude = "Confman-Include"
+
 // A keyInfo is an API key as listAPIKeys returns it.
 type keyInfo struct {
 	Name string `json:"name"`
 	keyPolicy
 	Source   string  `json:"source"`   // "cluster" or "file"
 	LastUsed *string `json:"lastUsed"` // on this node since startup; null if unused
+
+	// ETag is for If-Match. It needs headerInclude, and keys from the configuration file have none.
+	ETag string `json:"etag,omitzero"`
 
 	// MatchedKeys names the keys whose permissions an SSO user inherits. Other keys omit it.
 	MatchedKeys []string `json:"through,omitzero"`

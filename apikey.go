@@ -11,6 +11,7 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -64,6 +65,13 @@ func (k keyPolicy) expiry() (time.Time, error) {
 		return time.Time{}, nil
 	}
 	return time.Parse(time.RFC3339, *k.NotAfter)
+}
+
+// etag returns a number that identifies the policy. An API key has no revision, so this is its ETag.
+func (k keyPolicy) etag() uint64 {
+	b, _ := json.Marshal(k, json.Deterministic(true)) // cannot fail: the strings were validated
+	sum := sha256.Sum256(b)
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 // isFullAdmin reports whether the key is an unrestricted admin key that never expires and does not
@@ -470,7 +478,11 @@ func (a *authenticator) listAPIKeys(c *request) error {
 		if id < pg.from {
 			continue
 		}
-		item, err := json.Marshal(infos[id])
+		info := infos[id]
+		if c.r.Header.Get(headerInclude) != "etag" {
+			info.ETag = ""
+		}
+		item, err := json.Marshal(info)
 		if err != nil {
 			return err
 		}
@@ -496,6 +508,9 @@ func (ring *keyRing) list() map[string]keyInfo {
 		if !ok { // otherwise k is an old secret of a key that is already listed
 			info = keyInfo{Name: k.Name, keyPolicy: k.keyPolicy, Source: source}
 			info.NotAfter = k.caller.expiryString()
+			if !k.fromConfig {
+				info.ETag = fmt.Sprintf(`"%d"`, k.etag())
+			}
 			if k.User != nil {
 				info.MatchedKeys = []string{}
 				for _, matched := range ring.matching(k.Issuer, k.User.match) {
@@ -681,7 +696,7 @@ func (a *authenticator) updateKey(c *request, name string, update func(old *apiK
 		return nil, nil, err
 	}
 	// Check this after update, which reports If-None-Match on an existing API key as a 409.
-	if err := checkUntagged(c.r, old != nil); err != nil {
+	if err := checkAPIKeyCondition(c.r, old); err != nil {
 		return nil, nil, err
 	}
 	mayLoseAccess := !c.query.Has("rotate") && (key == nil || !key.isFullAdmin())
@@ -696,6 +711,20 @@ func (a *authenticator) updateKey(c *request, name string, update func(old *apiK
 	}
 	res, err := c.s.propose(c, cmd)
 	return key, res, err
+}
+
+// checkAPIKeyCondition evaluates the conditional headers of a write to an API key, which is nil if
+// it does not exist.
+func checkAPIKeyCondition(r *http.Request, key *apiKey) error {
+	cond, err := parseCondition(r)
+	if err != nil || cond.Match == nil || cond.Match.Any || cond.None != nil {
+		return checkUntagged(r, key != nil)
+	}
+	if key == nil || !slices.Contains(cond.Match.Revisions, key.etag()) {
+		return &problem{kind: errPrecondition, code: codeAPIKeyChanged,
+			detail: "the API key has been changed or removed; list the API keys for its current etag and retry"}
+	}
+	return nil
 }
 
 // beginUpdate locks out other writes to API keys and brings the key ring up to date. The caller
@@ -743,7 +772,7 @@ func (a *authenticator) checkAdminRemains(c *request, name string) error {
 			continue
 		}
 		isOwn := k.caller.digest == c.caller.digest || slices.Contains(c.caller.matchedKeys, k.Name)
-		if isOwn && !c.query.Has("force") {
+		if isOwn && !c.opts.force {
 			return errConflict.errorf("API key %s is the one you are using; add ?force to change it anyway", name)
 		}
 		losesAdmin = losesAdmin || k.isFullAdmin()

@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -445,4 +446,33 @@ func TestConditionsWithoutETag(t *testing.T) {
 			t.Errorf("%s %s with %s: %s: got %v, want %d", r.method, r.path, r.header, r.tag, resp, r.want)
 		}
 	}
+}
+
+// TestAPIKeyETag checks that a change to an API key can require the permissions that were listed.
+func TestAPIKeyETag(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	etag := func() string {
+		if a := n.request(t, "GET", "/api/v1/keys", ""); strings.Contains(string(a.body), "etag") {
+			t.Errorf("got %v, want no field that a released client would send back", a)
+		}
+		var list listPage[keyInfo]
+		json.Unmarshal(n.request(t, "GET", "/api/v1/keys", "", headerInclude, "etag").body, &list)
+		return list.Items[slices.IndexFunc(list.Items, func(k keyInfo) bool { return k.Name == "ci" })].ETag
+	}
+	write := func(method, body string, want int, headers ...string) {
+		t.Helper()
+		a := n.request(t, method, "/api/v1/keys/ci", body, headers...)
+		if a.status != want || want == 412 && !strings.Contains(string(a.body), `"code":"api-key-changed"`) {
+			t.Fatalf("%s %s %q: got %v, want %d", method, body, headers, a, want)
+		}
+	}
+	write("PUT", `{"role":"admin"}`, 201)
+	asAdmin := etag()
+	write("PUT", `{"role":"reader"}`, 200, "If-Match", asAdmin)
+	write("PUT", `{"role":"admin","notAfter":"2100-01-01T00:00:00Z"}`, 412, "If-Match", asAdmin)
+	write("DELETE", "", 412, "If-Match", asAdmin)
+	asReader := etag()
+	write("DELETE", "", 204, "If-Match", asReader)
+	write("PUT", `{"role":"reader"}`, 412, "If-Match", asReader)
 }

@@ -59,6 +59,7 @@ var accessMatrix = []struct {
 	{"GET", "/api/v1/namespaces/{ns}/programs", "1111 ++ +3 +3 ++", "/api/v1/namespaces/NS/programs", "", 200},
 	{"GET", "/api/v1/audit/{ns}", "1111 ++ +3 +3 ++", "/api/v1/audit/NS", "", 200},
 	{"GET", "/api/v1/audit", "1111 ++ ++ ++ ++", "/api/v1/audit", "", 200},
+	{"POST", "/api/v1/batch/{ns}", "1111 3+ 33 +3 +3", "/api/v1/batch/NS?dry-run", `{"changes":{}}`, 200},
 	{"POST", "/api/v1/redact/{ns}", "1111 3+ 33 33 33", "/api/v1/redact/NS?key=k&dry-run", "", 200},
 	{"GET", "/api/v1/reverts", "1111 ++ ++ ++ ++", "/api/v1/reverts", "", 200},
 	{"DELETE", "/api/v1/reverts/{revision}", "1111 3+ 33 ++ ++", "/api/v1/reverts/1", "", 404},

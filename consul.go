@@ -501,9 +501,16 @@ func consulPut(c *request) error {
 		return errBadRequest.errorf("the value is not valid UTF-8; encode binary data as base64")
 	}
 	set := change{Key: c.key, Value: &value}
-	err := c.s.store.view(func(v *view) (err error) {
-		set.Type, err = c.resolveType(v, c.key, value)
-		return err
+	err := c.s.store.view(func(v *view) error {
+		var old typedValue
+		if e := v.entry(c.ns, c.key); e != nil {
+			old = typedValue{e.Value, e.Type}
+		}
+		set.Type = keptType(old, value)
+		if old == (typedValue{value, set.Type}) {
+			return nil
+		}
+		return c.checkValue(value, set.Type)
 	})
 	if err != nil {
 		return err

@@ -73,23 +73,34 @@ func (s *server) routeWrite(c *request) (forwarded bool, err error) {
 	return false, errNotLeader.errorf("this node is not the leader; send the write to %s (or use curl -L)", apiURL)
 }
 
+// A forwardedWrite is what a follower sends to the leader in place of the client's query and body.
+type forwardedWrite struct {
+	query string
+	body  []byte
+	notes []string // about the client's body, if the leader does not see it
+}
+
 // forward sends a write to the leader with the client's credentials and headers, and relays the
 // response. After a successful write it first waits until this node has applied it.
 func (s *server) forward(c *request, leader string) error {
 	if err := c.readBody(); err != nil {
 		return err
 	}
-	if err := c.encryptBody(); err != nil {
+	if err := c.selectRoute(); err != nil {
 		return err
 	}
-	deadline := c.start.Add(s.cfg.requestTimeout())
+	write, err := c.withoutPlaintext()
+	if err != nil {
+		return err
+	}
+	deadline := c.localDeadline()
 	ctx, cancel := context.WithDeadline(c.r.Context(), deadline)
 	defer cancel()
 	leaderDeadline, err := s.node.readIndex.leaderTime(ctx, leader, deadline)
 	if err != nil {
 		return err
 	}
-	req, err := c.newForwardRequest(ctx, leader, leaderDeadline)
+	req, err := c.newForwardRequest(ctx, leader, write, leaderDeadline)
 	if err != nil {
 		return err
 	}
@@ -111,7 +122,7 @@ func (s *server) forward(c *request, leader string) error {
 		if strings.HasPrefix(c.r.URL.Path, "/api/v1/keys/") || c.r.URL.Path == "/api/v1/login" {
 			s.auth.loadKeys()
 		}
-		body = prependNotes(body, c.notes)
+		body = prependNotes(body, write.notes)
 	}
 	h := c.w.Header()
 	for name, v := range resp.Header {
@@ -141,8 +152,10 @@ func prependNotes(body []byte, notes []string) []byte {
 }
 
 // newForwardRequest builds the request to the leader. deadline is the value of headerDeadline.
-func (c *request) newForwardRequest(ctx context.Context, leader string, deadline int64) (*http.Request, error) {
-	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+c.r.URL.RequestURI(), bytes.NewReader(c.rawBody))
+func (c *request) newForwardRequest(ctx context.Context, leader string, w forwardedWrite, deadline int64) (*http.Request, error) {
+	target := *c.r.URL
+	target.RawQuery = w.query
+	req, err := http.NewRequestWithContext(ctx, c.r.Method, "http://"+leader+target.RequestURI(), bytes.NewReader(w.body))
 	if err != nil {
 		return nil, err
 	}
@@ -197,13 +210,35 @@ func (s *server) awaitForwardedWrite(ctx context.Context, c *request, resp *http
 	return nil
 }
 
-// deadline returns when a write expires: after RequestTimeout or at headerDeadline, whichever is
+// deadline returns when a write expires: at its localDeadline or at headerDeadline, whichever is
 // earlier. A client that forges the header can only shorten its own timeout.
 func (c *request) deadline() time.Time {
-	local := c.start.Add(c.s.cfg.requestTimeout())
+	local := c.localDeadline()
 	nanos, err := strconv.ParseInt(c.r.Header.Get(headerDeadline), 10, 64)
 	if forwarded := time.Unix(0, nanos); err == nil && forwarded.Before(local) {
 		return forwarded
 	}
 	return local
+}
+
+// localDeadline is RequestTimeout after the request arrived.
+func (c *request) localDeadline() time.Time {
+	return c.start.Add(c.upload + c.s.cfg.requestTimeout())
+}
+
+// disconnectGrace is how long after the end of a body net/http may take to notice that the client
+// has closed the connection.
+const disconnectGrace = 100 * time.Millisecond
+
+// excludeUpload keeps the time that a slow body took from counting against RequestTimeout. Call it
+// when the body is complete.
+//
+// A client that has lost its connection waits for RequestTimeout, and then takes the audit log as
+// final. The rest of its body may arrive from network buffers later than that, so only a request
+// whose sender is still connected gets more time.
+func (c *request) excludeUpload() {
+	isSlow := time.Since(c.start) > c.s.cfg.requestTimeout()/10
+	if isSlow && c.isWrite() && sleepContext(c.r.Context(), disconnectGrace) {
+		c.upload = time.Since(c.start)
+	}
 }

@@ -441,15 +441,20 @@ type keyWrite struct {
 	oldEntry entry   // decoded from old; zero if the key does not exist
 }
 
+func (v *view) keyWrite(ns string, ch change) keyWrite {
+	w := keyWrite{change: ch, entryKey: entryKey(ns, ch.Key)}
+	if w.old = v.record(bucketEntries, w.entryKey); w.old != nil {
+		w.oldEntry = *w.old.entry()
+	}
+	return w
+}
+
 // plan computes what a set, delete or patch would change. n is nil if the namespace never existed.
 func (v *view) plan(c *command, n *namespace) writePlan {
 	var p writePlan
 	size := 0
 	for i, ch := range c.Changes {
-		w := keyWrite{change: ch, entryKey: entryKey(c.NS, ch.Key)}
-		if w.old = v.record(bucketEntries, w.entryKey); w.old != nil {
-			w.oldEntry = *w.old.entry()
-		}
+		w := v.keyWrite(c.NS, ch)
 		if i == 0 {
 			p.first = w
 		}

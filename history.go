@@ -8,12 +8,16 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"maps"
 	"math"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 )
 
 // latestRevision selects the newest revision in whichever view reads it.
@@ -330,7 +334,8 @@ func (s *server) undo(c *request) error {
 			advice := fmt.Sprintf(`run "confman undo %s %s" to restore it`, before, recipientsKey)
 			changes, notes = v.skipRecipients(c.ns, c.ns, changes, advice)
 		}
-		extras.Notes = slices.Concat(extras.Notes, notes, resealNotes(c.ns, before, changes))
+		extras.Notes = append(extras.Notes, notes...)
+		extras.addCopiedSecrets(c.ns, before, changes)
 		return changes, extras, nil
 	})
 }
@@ -342,7 +347,7 @@ func (v *view) undoChanges(ns string, rev uint64) (changes []change, skipped, re
 		return nil, nil, nil, state.trimmedError("this change can no longer be undone")
 	}
 	skipped = []string{}
-	cache := map[uint64]*revert{}
+	cache := revertCache{}
 	for e := range v.eventsBackward(ns, revisionEnd(rev)) {
 		if e.id.Rev != rev {
 			break
@@ -387,8 +392,8 @@ func (e *eventRecord) priorValue() (prior priorValue) {
 }
 
 // copyFrom copies keys into a namespace from the reference in ?from: the keys named by ?key, or all
-// of them. PUT also deletes keys that the source lacks. With any other method, the body may override
-// individual values.
+// of them. PUT also deletes keys that the source lacks. With PATCH, the body may override individual
+// values.
 func (s *server) copyFrom(c *request) error {
 	prune := c.r.Method == http.MethodPut
 	source, err := c.refParam("from")
@@ -400,9 +405,12 @@ func (s *server) copyFrom(c *request) error {
 		return err
 	}
 	current, desired := nsRevision{c.ns, latestRevision}, nsRevision{source.ns, rev}
-	keys := c.query["key"]
+	keys := c.opts.keys
 	var overrides map[string]*string
-	if !prune && c.hasBody() {
+	var unread map[string]jsontext.Value // PUT accepts any body, and uses none
+	if prune {
+		json.Unmarshal(c.rawBody, &unread)
+	} else if c.hasBody() {
 		if err := c.decodeBody(&overrides); err != nil {
 			return err
 		}
@@ -420,22 +428,30 @@ func (s *server) copyFrom(c *request) error {
 		if extras.Next != "" && !c.query.Has("start") {
 			return nil, extras, errWriteTooLarge
 		}
-		if source.ns == c.ns {
-			changes, extras.Notes = v.skipDeclassified(c.ns, changes)
-		}
-
-		extras.Notes = append(extras.Notes, redactedNotes(redacted)...)
-
-		copied, overridden, err := c.applyOverrides(changes, overrides)
+		overridden, unknown, err := c.overrideChanges(v, desired, overrides)
 		if err != nil {
 			return nil, extras, err
 		}
-		var notes []string
-		if keys == nil {
-			copied, notes = v.skipRecipients(c.ns, source.ns, copied, "name it explicitly to change it")
+		isOverridden := func(key string) bool {
+			_, ok := overrides[key]
+			return ok
 		}
-		extras.Notes = slices.Concat(notes, extras.Notes, resealNotes(c.ns, source, copied))
-		return slices.Concat(copied, overridden), extras, nil
+		changes = slices.DeleteFunc(changes, func(ch change) bool { return isOverridden(ch.Key) })
+
+		var declassified []string
+		if source.ns == c.ns {
+			changes, declassified = v.skipDeclassified(c.ns, changes)
+		}
+		if keys == nil {
+			changes, extras.Notes = v.skipRecipients(c.ns, source.ns, changes, "name it explicitly to change it")
+		}
+		extras.Notes = slices.Concat(extras.Notes, declassified, redactedNotes(slices.DeleteFunc(redacted, isOverridden)))
+		extras.addCopiedSecrets(c.ns, source, changes)
+		extras.addNote(codeOverrideIgnored, unknown,
+			fmt.Sprintf("ignored the overrides of keys that %s does not have: %s; check the spelling", source, joinKeys(unknown)))
+		ignored := slices.Sorted(maps.Keys(unread))
+		extras.addNote(codeOverrideIgnored, ignored, "ignored the overrides of "+joinKeys(ignored)+"; only PATCH takes overrides")
+		return slices.Concat(changes, overridden), extras, nil
 	})
 }
 
@@ -504,28 +520,31 @@ func (v *view) copyChanges(from, to nsRevision, keys []string, start string, pru
 	return changes, redacted, "", nil
 }
 
-// applyOverrides splits changes into those copied as they are and those whose value comes from
-// overrides. A null override drops the change. An override that is not valid for the source's type
-// becomes a string.
-func (c *request) applyOverrides(changes []change, overrides map[string]*string) (copied, overridden []change, err error) {
-	for _, ch := range changes {
-		value, ok := overrides[ch.Key]
-		if !ok {
-			copied = append(copied, ch)
-		}
-		if value == nil {
+// overrideChanges returns a change for each override that has a value, and the overrides whose keys
+// the source lacks. A value takes the source's type if it is valid for it, and is a string otherwise.
+func (c *request) overrideChanges(v *view, source nsRevision, overrides map[string]*string) (changes []change, unknown []string, _ error) {
+	for _, key := range slices.Sorted(maps.Keys(overrides)) {
+		value := overrides[key]
+		r, err := v.recordAt(source.ns, key, source.rev)
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case value == nil && (r != nil || key == recipientsKey): // clients exclude the list without looking
+			continue
+		case r == nil:
+			unknown = append(unknown, key)
 			continue
 		}
-		if c.checkValue(*value, ch.Type) != nil {
-			ch.Type = "string"
+		typ := "string"
+		if !r.redacted && checkType(*value, r.entry().Type) == nil {
+			typ = r.entry().Type
 		}
-		if err := c.checkValue(*value, ch.Type); err != nil {
-			return nil, nil, asProblem(err).inField(ch.Key)
+		if err := c.checkValue(*value, typ); err != nil {
+			return nil, nil, asProblem(err).inField(key)
 		}
-		ch.Value = value
-		overridden = append(overridden, ch)
+		changes = append(changes, change{key, value, typ})
 	}
-	return copied, overridden, nil
+	return changes, unknown, nil
 }
 
 // skipRecipients removes the recipient list from a bulk change, so that an old list or that of
@@ -559,21 +578,19 @@ func (v *view) skipDeclassified(ns string, changes []change) (rest []change, not
 	return rest, notes
 }
 
-// resealNotes returns a note that lists the secrets among changes, if any. They are still encrypted
-// for the recipients of source, who may differ from the current recipients of ns.
-func resealNotes(ns string, source reference, changes []change) []string {
+// addCopiedSecrets adds a note that lists the secrets among changes, if any. They are still
+// encrypted for the recipients of source, who may differ from the current recipients of ns.
+func (e *responseExtras) addCopiedSecrets(ns string, source reference, changes []change) {
 	var secrets []string
 	for _, ch := range changes {
 		if ch.Value != nil && isEncrypted(*ch.Value) {
 			secrets = append(secrets, ch.Key)
 		}
 	}
-	if secrets == nil {
-		return nil
-	}
 	advice := fmt.Sprintf(`if %s has different recipients now, run "confman reseal %[1]s"`, ns)
 	if source.ns != ns {
 		advice = fmt.Sprintf(`to re-encrypt for %s, one of them must run "confman copy %s %[1]s KEY..."`, ns, source.ns)
 	}
-	return []string{fmt.Sprintf("encrypted for the recipients of %s: %s; %s", source, truncate(strings.Join(secrets, ", "), 500), advice)}
+	e.addNote(codeSecretsCopied, secrets,
+		fmt.Sprintf("encrypted for the recipients of %s: %s; %s", source, truncate(strings.Join(secrets, ", "), 500), advice))
 }

@@ -80,21 +80,22 @@ func (s *server) routes() []route {
 		{"PUT", entry, "", admin, oneNamespace, "raw type seal", `{"value":"hello"}`, s.putEntry},
 		{"DELETE", entry, "", admin, oneNamespace, "", "", s.deleteEntry},
 
-		{"GET", entries, "", reader, oneNamespace, "prefix limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
+		{"GET", entries, "", reader, oneNamespace, "prefix variable limit cursor wait", "", s.withLongPoll(namespaceTopic, s.listEntries)},
 		{"GET", entries, "raw", reader, oneNamespace, "own plain wait", "", s.withLongPoll(namespaceTopic, s.getEnvFile)},
 		{"GET", entries, "map", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.getMap)},
 		{"GET", entries, "format", reader, oneNamespace, "wait", "", s.withLongPoll(namespaceTopic, s.exportFile)},
 		{"GET", entries, "diff", reader, oneNamespace, "prefix limit cursor", "", s.diff},
 		{"PUT", entries, "from", admin, oneNamespace, "key start", "", s.copyFrom},
-		{"PUT", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importFormat},
-		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.putFile},
+		{"PUT", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importDocument},
+		{"PUT", entries, "raw", admin, oneNamespace, "", "", s.importFlatFile},
 		{"PUT", entries, "undo", admin, oneNamespace, "", "", s.undo},
 		// ?key only has an effect with ?from. The other rows accept it for compatibility.
 		{"PATCH", entries, "from", admin, oneNamespace, "key", patch, s.copyFrom},
-		{"PATCH", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importFormat},
-		{"PATCH", entries, "raw", admin, oneNamespace, "type key seal", "", s.putFile},
+		{"PATCH", entries, "format", admin, oneNamespace, "raw document key seal", "", s.importDocument},
+		{"PATCH", entries, "raw", admin, oneNamespace, "type key seal", "", s.importFlatFile},
 		{"PATCH", entries, "rename", admin, oneNamespace, "to", "", s.renameKey},
 		{"PATCH", entries, "", admin, oneNamespace, "key seal", patch, s.patchEntries},
+		{"POST", batchPath, "", admin, oneNamespace, "dry-run revert", `{"changes":{"pool/max":{"value":"20","type":"number"},"pool/min":{"delete":true}}}`, s.writeBatch},
 
 		{"GET", "/api/v1/search", "", reader, ownNamespaces, "find limit cursor", "", s.searchEntries},
 		{"GET", "/api/v1/namespaces", "rules-for", reader, ownNamespaces, "limit cursor", "", s.listRuleNamespaces},
@@ -250,6 +251,7 @@ func (e endpoint) serve(c *request) error {
 	if err := c.parseQuery(e); err != nil {
 		return err
 	}
+	c.endpoint = e
 	if c.isWrite() {
 		// Shutdown and the leader wait for writes in progress, but must not wait for the body of a
 		// slow, unauthenticated client.
@@ -267,10 +269,7 @@ func (e endpoint) serve(c *request) error {
 	if err := c.readBody(); err != nil {
 		return err
 	}
-	if err := c.selectRoute(e); err != nil {
-		return err
-	}
-	if err := c.encryptBody(); err != nil {
+	if err := c.selectRoute(); err != nil {
 		return err
 	}
 	return c.route.handler(c)
@@ -358,24 +357,26 @@ func checkPath(r *http.Request) error {
 
 // A request holds the state of one HTTP request and its response.
 type request struct {
-	s     *server
-	w     *statusRecorder
-	r     *http.Request
-	id    string // correlation ID
-	start time.Time
+	s      *server
+	w      *statusRecorder
+	r      *http.Request
+	id     string // correlation ID
+	start  time.Time
+	upload time.Duration // how long the body took to arrive, if that extends the deadline
 
 	// The parsed request.
-	route   *route    // nil if no route matched
-	ns, key string    // from the path
-	ref     reference // from the path: ns, and the revision or time if any
-	query   url.Values
-	caller  caller
-	rawBody []byte
+	endpoint endpoint
+	route    *route    // nil if no route matched
+	ns, key  string    // from the path
+	ref      reference // from the path: ns, and the revision or time if any
+	query    url.Values
+	opts     writeOptions // from query
+	caller   caller
+	rawBody  []byte
 
 	// Response state.
-	notes   []string // about a file that encryptBody has rewritten
-	rev     uint64   // the value of Confman-Revision
-	untimed bool     // the request waits by design, so latency metrics skip it
+	rev     uint64 // the value of Confman-Revision
+	untimed bool   // the request waits by design, so latency metrics skip it
 }
 
 // newRequest starts a request and sets the headers that every response carries.
@@ -488,7 +489,7 @@ func (c *request) parseQuery(e endpoint) error {
 	c.query = q
 	for name, values := range q {
 		known := slices.ContainsFunc(e, func(rt *route) bool { return rt.acceptsParam(name) })
-		mayRepeat := name == "key" && (q.Has("from") || q.Has("seal"))
+		mayRepeat := name == "variable" || name == "key" && (q.Has("from") || q.Has("seal"))
 		isBool := slices.Contains(boolParams, name)
 		switch {
 		case !known && c.route.pattern == callbackPath:
@@ -511,32 +512,19 @@ func (c *request) parseQuery(e endpoint) error {
 			}
 		}
 	}
-	return c.checkQuery()
+	return c.parseSharedParams()
 }
 
-// checkQuery validates the parameters that several routes share.
-func (c *request) checkQuery() error {
+// parseSharedParams validates the parameters that several routes share.
+func (c *request) parseSharedParams() (err error) {
 	if c.query.Has("stale") && c.query.Has("consistent") {
 		return errBadRequest.errorf("stale and consistent are mutually exclusive")
 	}
 	if c.ref.when != "" && (c.query.Has("wait") || c.query.Has("version")) {
 		return errBadRequest.errorf("wait and version cannot be used with a past revision or time")
 	}
-	comment := c.query.Get("comment")
-	if utf8.RuneCountInString(comment) > maxCommentLen || strings.ContainsFunc(comment, unicode.IsControl) {
-		return errBadRequest.errorf("comment must have at most %d characters and no control characters", maxCommentLen)
-	}
-	if c.query.Has("revert") {
-		seconds := parseAPIDuration(c.query.Get("revert"))
-		if seconds < 1 || seconds > 30*86400 {
-			return errBadRequest.quotef("revert must be a duration from 1s to 30d, such as 15m, not %q",
-				truncate(c.query.Get("revert"), 40))
-		}
-	}
-	if c.query.Has("type") && !c.query.Has("raw") {
-		return errBadRequest.errorf(`the type parameter requires raw; in a JSON body, use the "type" field`)
-	}
-	return nil
+	c.opts, err = parseWriteOptions(c.query)
+	return err
 }
 
 func (rt *route) acceptsParam(param string) bool {
@@ -595,9 +583,11 @@ var paramConflicts = []struct{ method, selector, params, detail string }{
 	{"GET", "raw", "diff", "diff and raw are mutually exclusive; for a text diff, send Accept: text/plain"},
 	{"GET", "", "map diff", "map cannot be combined with raw or diff"},
 	{"GET", "", "own plain", "own and plain only apply to NAME=VALUE lines; add raw"},
+	{"GET", "", "variable", "variable only applies to the list of entries"},
 	{"GET", "diff", "", "diff does not support wait; long poll the namespace, then request the diff"},
 	{"GET", "raw", "", "raw returns the whole namespace; remove limit, cursor and prefix"},
 	{"GET", "map", "", "map returns the whole namespace; remove limit, cursor and prefix"},
+	{"PUT", "", "seal", "seal requires format when it replaces a namespace; add format, or use PATCH"},
 	{"PUT", "", "from raw undo", "specify exactly one of from (from=NS@-10m), raw (with NAME=VALUE lines) and undo (undo=32)"},
 	{"PUT", "", "start", "start requires from, such as from=NS@-10m&start="},
 	{"PUT", "undo", "", "undo applies to a whole change; to restore some keys, use from=NS@31&key=log"},
@@ -605,13 +595,13 @@ var paramConflicts = []struct{ method, selector, params, detail string }{
 	{"PATCH", "", "rename to key", renameUsage},
 }
 
-// selectRoute picks the route of e that the query selects. It rejects parameters that belong to
-// the other routes.
-func (c *request) selectRoute(e endpoint) error {
-	if len(e) == 1 {
+// selectRoute picks the route of the endpoint that the query selects. It rejects parameters that
+// belong to the other routes.
+func (c *request) selectRoute() error {
+	if len(c.endpoint) == 1 {
 		return nil
 	}
-	for _, rt := range e {
+	for _, rt := range c.endpoint {
 		if rt.selector == "" {
 			c.route = rt
 		} else if c.query.Has(rt.selector) {
@@ -694,6 +684,7 @@ func (c *request) readBody() error {
 		return errBadRequest.errorf("the request body was not fully received within %v: %v", bodyTimeout, err)
 	}
 	c.rawBody = b
+	c.excludeUpload()
 	return c.reauthorize() // the API key may have been revoked during a slow upload
 }
 
@@ -779,6 +770,8 @@ func (c *request) sendProblem(p *problem) {
 		Detail:         p.detail,
 		Instance:       c.r.URL.EscapedPath(),
 		CorrelationID:  c.id,
+		Code:           p.code,
+		Key:            p.key,
 		TrimmedThrough: p.trimmedThrough,
 	}
 	if p.kind == errPrecondition {

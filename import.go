@@ -1,12 +1,13 @@
-// This file implements ?format, which reads and writes a namespace as a file in an explicit format,
-// and the rules that make it safe to import a file again. "confman import" and "confman export"
-// (cli_import.go) share them. The formats themselves are in document.go and envfile.go.
+// This file imports and exports a namespace as a file: ?raw, ?format, and the rules that make it
+// safe to import a file again. "confman import" and "confman export" (cli_import.go) share them.
+// The formats themselves are in document.go, flatfile.go and envfile.go.
 
 package main
 
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"maps"
 	"math"
 	"net/http"
@@ -56,8 +57,14 @@ func parseTyped(b []byte) (map[string]typedValue, error) {
 // A parsedFile is a file that is to be imported.
 type parsedFile struct {
 	format fileFormat
-	values map[string]typedValue // by key; in formatEnv, by name and without types
+	values map[string]typedValue // by key, or in formatEnv by name; without a type, one is inherited
 	notes  []string
+
+	// A verbatim file is one from ?raw without ?format. It is stored as it is: it overwrites secrets
+	// and recipients, displaces no other keys, and can delete some.
+	verbatim bool
+	deletes  []string // sorted
+	isProbe  bool     // see request.isProbe
 }
 
 // parseFile parses a file in any format. document is as for parseDocument. The error is a problem.
@@ -91,29 +98,63 @@ func parseFile(format fileFormat, b []byte, document int) (f parsedFile, err err
 	return f, nil
 }
 
-// resolve returns a copy of the file that is indexed by key and fully typed. In a .env file, the
-// variable name of a stored key refers to that key, which keeps its type if it can.
-func (f parsedFile) resolve(stored map[string]typedValue) (parsedFile, error) {
-	out := parsedFile{f.format, map[string]typedValue{}, slices.Clone(f.notes)}
-	if f.format != formatEnv {
-		maps.Copy(out.values, f.values)
-		return out, nil
+// parsed returns a flat file in the form that resolve and planImport take.
+func (flat importFile) parsed() (parsedFile, error) {
+	f := parsedFile{values: map[string]typedValue{}, notes: flat.notes, verbatim: true}
+	if flat.object == nil && !flat.isConsulExport {
+		f.format = formatEnv
 	}
-	keys, nameOf := newKeySet(maps.Keys(stored)), map[string]string{}
+	for _, s := range flat.settings {
+		if first, ok := f.values[s.name]; ok && first.Value != s.value {
+			return f, errBadRequest.quotef("%s appears twice with different values; remove one", truncate(s.name, 100))
+		}
+		f.values[s.name] = typedValue{s.value, flat.typeOf(s)}
+	}
+	for _, key := range slices.Sorted(maps.Keys(flat.object)) {
+		if raw := flat.object[key]; raw.Kind() == 'n' {
+			f.deletes = append(f.deletes, key)
+		} else {
+			f.values[key] = typedValue{jsonValueText(raw), inferType(raw.Kind())}
+		}
+	}
+	return f, nil
+}
+
+// resolve returns a copy of the file that is indexed by key and fully typed. In a .env file, the
+// variable name of a stored key refers to that key. A key keeps its type if the file gives none.
+func (f parsedFile) resolve(stored map[string]typedValue) (parsedFile, error) {
+	out := f
+	out.values, out.notes = map[string]typedValue{}, slices.Clone(f.notes)
+	var keys keySet
+	if f.format == formatEnv {
+		keys = newKeySet(maps.Keys(stored))
+	}
+	nameOf := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(f.values)) {
-		key, err := keys.resolve(name)
-		if err != nil {
-			return out, errConflict.quotef("%v", err)
+		key, v := name, f.values[name]
+		if f.format == formatEnv {
+			var err error
+			if key, err = keys.resolve(name); err != nil {
+				return out, errConflict.quotef("%v", err)
+			}
 		}
-		value := f.values[name].Value
-		if other, ok := nameOf[key]; ok && out.values[key].Value != value {
+		if other, ok := nameOf[key]; ok && out.values[key].Value != v.Value {
 			return out, duplicateNameError(other, name, key)
+		} else if ok {
+			continue
 		}
-		typ, note := inheritType(key, stored[key], value)
-		if note != "" && !isEncrypted(stored[key].Value) { // a secret is usually kept
-			out.notes = append(out.notes, note)
+		if old := stored[key]; v.Type == "" {
+			var note string
+			v.Type, note = inheritType(key, old, v.Value)
+			if f.verbatim {
+				v.Type = keptType(old, v.Value)
+			}
+			isPlaceholder := f.isProbe && v.Value == ""
+			if note != "" && !isEncrypted(old.Value) && !isPlaceholder { // a secret is usually kept
+				out.notes = append(out.notes, note)
+			}
 		}
-		nameOf[key], out.values[key] = name, typedValue{value, typ}
+		nameOf[key], out.values[key] = name, v
 	}
 	return out, nil
 }
@@ -140,6 +181,14 @@ func inheritType(key string, old typedValue, value string) (typ, note string) {
 	}
 	return "string", fmt.Sprintf("%s changes from %s to string, because %s",
 		truncate(key, 100), old.Type, typeRequirements[old.Type])
+}
+
+// keptType is inheritType for a write that is stored verbatim, and does not look into secrets.
+func keptType(old typedValue, value string) string {
+	if checkType(value, old.Type) == nil {
+		return old.Type
+	}
+	return "string"
 }
 
 // selectKeys returns the keys of the resolved file that names refer to, directly or as variable
@@ -184,73 +233,105 @@ func (f *parsedFile) protect(stored map[string]typedValue, mayReplace func(key s
 
 // planImport returns the changes that import a resolved file into a namespace, and notes that name
 // what is kept and what is deleted. With prune, it also deletes the keys that the file omits, except
-// for secrets and recipients.
-func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (changes []change, notes []string, err error) {
+// for those that it could not have set: secrets and recipients or, for a verbatim .env file, the
+// keys that have no variable.
+func (f parsedFile) planImport(stored map[string]typedValue, prune bool) (changes []change, notes responseExtras, err error) {
 	// A client that parsed the file has selected the secrets to replace by encrypting them.
 	isTyped := f.format == formatTyped
 	list, hasList := f.values[recipientsKey]
 	if old, ok := stored[recipientsKey]; isTyped && hasList && ok && old.Value != list.Value {
-		return nil, nil, errConflict.errorf("%s differs from the stored list, which an import never changes; "+
+		return nil, notes, errConflict.errorf("%s differs from the stored list, which an import never changes; "+
 			"encrypt for the stored recipients and try again", recipientsKey)
 	}
-	f.values = maps.Clone(f.values)
-	f.protect(stored, func(key string) bool { return isTyped && isEncrypted(f.values[key].Value) })
+	isProtected := func(key string) bool {
+		return !f.verbatim && (isEncrypted(stored[key].Value) || key == recipientsKey)
+	}
+	var variables keySet // only for a verbatim .env file, which must not leave a variable ambiguous
+	if f.verbatim && f.format == formatEnv {
+		variables = newKeySet(maps.Keys(stored))
+		if err := variables.names.check(); err != nil && prune {
+			return nil, notes, err
+		}
+		isProtected = func(key string) bool { return variables.names.keys[envName(key)] != key }
+	}
+	if !f.verbatim {
+		f.values = maps.Clone(f.values)
+		f.protect(stored, func(key string) bool { return isTyped && isEncrypted(f.values[key].Value) })
+	}
 
 	var kept, displaced []string
-	parents := map[string]string{} // an imported descendant, by ancestor
 	for _, key := range slices.Sorted(maps.Keys(f.values)) {
-		for parent := range keyAncestors(key) {
-			parents[parent] = key
-		}
 		switch v := f.values[key]; {
-		case v.Value != redactedValue:
+		case v.Value != redactedValue || f.verbatim:
 			changes = append(changes, change{key, &v.Value, v.Type})
 		case isEncrypted(stored[key].Value):
 			kept = append(kept, key)
 		default:
-			return nil, nil, errConflict.quotef(`%s is not an existing secret, so %s is not a valid value; `+
+			return nil, notes, errConflict.quotef(`%s is not an existing secret, so %s is not a valid value; `+
 				`use "confman copy" to copy secrets`, truncate(key, 100), redactedValue)
 		}
 	}
 
-	after := slices.Collect(maps.Keys(f.values))
+	after, relativeOf := slices.Collect(maps.Keys(f.values)), f.relatives()
 	for _, key := range slices.Sorted(maps.Keys(stored)) {
 		if _, imported := f.values[key]; imported {
 			continue
 		}
-		relative := parents[key]
-		for parent := range keyAncestors(key) {
-			if _, imported := f.values[parent]; imported {
-				relative = parent
-			}
-		}
-		isSecret := isEncrypted(stored[key].Value)
-		switch protected := isSecret || key == recipientsKey; {
-		case relative != "" && protected:
-			return nil, nil, errConflict.quotef("importing %s would delete %s, which holds a secret or its recipients, "+
+		_, isDeleted := slices.BinarySearch(f.deletes, key)
+		switch relative := relativeOf(key); {
+		case relative != "" && isProtected(key):
+			return nil, notes, errConflict.quotef("importing %s would delete %s, which holds a secret or its recipients, "+
 				"so nothing was changed; delete that key first, or remove %[1]s from the file",
 				truncate(relative, 100), truncate(key, 100))
 		case relative != "":
 			displaced = append(displaced, key)
 			fallthrough
-		case prune && !protected:
+		case isDeleted || prune && !isProtected(key):
 			changes = append(changes, change{Key: key})
 		default:
 			after = append(after, key)
-			if prune && isSecret {
+			if prune && !f.verbatim && isEncrypted(stored[key].Value) {
 				kept = append(kept, key)
 			}
 		}
 	}
 
-	notes = f.notes
-	if kept != nil {
-		notes = append(notes, "kept the existing secrets "+joinKeys(kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
-	}
+	notes.Notes = f.notes
+	notes.addNote(codeSecretsKept, kept,
+		"kept the existing secrets "+joinKeys(kept)+"; to replace one, select it for encryption (CLI: -secret, API: seal)")
 	if displaced != nil {
-		notes = append(notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(displaced))
+		notes.Notes = append(notes.Notes, "deleted the ancestors and descendants of imported keys: "+joinKeys(displaced))
 	}
-	return changes, append(notes, f.sharedVariableNotes(after, stored)...), nil
+	switch {
+	case !f.verbatim:
+		notes.Notes = append(notes.Notes, f.sharedVariableNotes(after, stored)...)
+	case f.format == formatEnv:
+		err = variables.names.checkAfter(variables.exists, changes)
+	}
+	return changes, notes, err
+}
+
+// relatives returns a function that finds the key of the file that displaces a stored key: one of
+// its ancestors or descendants, or "".
+func (f parsedFile) relatives() func(key string) string {
+	if f.verbatim {
+		return func(string) string { return "" }
+	}
+	descendants := map[string]string{} // by ancestor
+	for _, key := range slices.Sorted(maps.Keys(f.values)) {
+		for parent := range keyAncestors(key) {
+			descendants[parent] = key
+		}
+	}
+	return func(key string) string {
+		relative := descendants[key]
+		for parent := range keyAncestors(key) {
+			if _, imported := f.values[parent]; imported {
+				relative = parent
+			}
+		}
+		return relative
+	}
 }
 
 // joinKeys formats a list for a message.
@@ -359,32 +440,49 @@ func (s *server) exportFile(c *request) error {
 	return c.sendText(string(b))
 }
 
-// importFormat imports a file in ?format. PUT also deletes the keys that the file omits.
-func (s *server) importFormat(c *request) error {
-	if c.query.Has("key") {
-		return errBadRequest.errorf("key selects the values to encrypt; add seal")
-	}
-	parsed, err := c.parseFileBody()
+// importDocument imports a file in ?format.
+func (s *server) importDocument(c *request) error {
+	f, err := c.document()
 	if err != nil {
 		return err
 	}
+	return s.importParsed(c, f)
+}
+
+// importFlatFile imports NAME=VALUE lines, a JSON object or a Consul export.
+func (s *server) importFlatFile(c *request) error {
+	flat, err := c.flatFile()
+	if err != nil {
+		return err
+	}
+	f, err := flat.parsed()
+	if err != nil {
+		return err
+	}
+	f.isProbe = c.isProbe()
+	return s.importParsed(c, f)
+}
+
+// importParsed imports a file. PUT also deletes the keys that the file omits.
+func (s *server) importParsed(c *request, parsed parsedFile) error {
+	prune := c.r.Method == http.MethodPut
 	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
-		stored := v.typedValues(c.ns)
+		stored := v.importTarget(c.ns, parsed, prune)
 		f, err := parsed.resolve(stored)
 		if err != nil {
 			return nil, extras, err
 		}
-		changes, extras.Notes, err = f.planImport(stored, c.r.Method == http.MethodPut)
+		changes, extras, err = f.planImport(stored, prune)
 		if err != nil {
 			return nil, extras, err
 		}
 		extras.addTemporary(v.temporaryValues(c.ns, changes))
 
-		// Unchanged keys do not count towards the limits of a write.
-		changes = slices.DeleteFunc(changes, func(ch change) bool {
-			return ch.Value != nil && stored[ch.Key] == typedValue{*ch.Value, ch.Type}
-		})
-		for _, ch := range changes {
+		effective := v.withoutNoops(c.ns, slices.Clone(changes))
+		if !f.isProbe { // otherwise checkRules has to see whether the file has any values
+			changes = effective
+		}
+		for _, ch := range effective {
 			if ch.Value == nil {
 				continue
 			}
@@ -396,9 +494,77 @@ func (s *server) importFormat(c *request) error {
 	})
 }
 
+// importTarget returns the stored values that the import of f depends on, by key. A verbatim file
+// needs only the keys that it can change or collide with, and with prune the names of the others.
+func (v *view) importTarget(ns string, f parsedFile, prune bool) map[string]typedValue {
+	stored, records := map[string]typedValue{}, v.entries(ns, "", "")
+	if f.verbatim {
+		if prune {
+			for r := range records {
+				stored[r.name()] = typedValue{}
+			}
+		}
+		variables := slices.AppendSeq(slices.Clone(f.deletes), maps.Keys(f.values))
+		for i, name := range variables {
+			variables[i] = envName(name)
+		}
+		records = v.entriesByVariable(ns, variables)
+	}
+	for r := range records {
+		e := r.entry()
+		stored[e.Key] = typedValue{e.Value, e.Type}
+	}
+	return stored
+}
+
+// entriesByVariable yields the entries of ns whose keys have one of the variable names. It seeks past
+// every key prefix that cannot lead to one, so its cost does not grow with the namespace.
+func (v *view) entriesByVariable(ns string, names []string) iter.Seq[*record] {
+	names = slices.Sorted(slices.Values(names))
+	return func(yield func(*record) bool) {
+		from := ""
+	seek:
+		for r := range v.entries(ns, "", from) {
+			key := r.name()
+			name := envName(key)
+			i, found := slices.BinarySearch(names, name)
+			if found && !yield(r) {
+				return
+			}
+			viable := 0 // how much of name is a prefix of one of names
+			for _, neighbor := range names[max(i-1, 0):min(i+1, len(names))] {
+				viable = max(viable, len(commonPrefix(name, neighbor)))
+			}
+			if viable < len(name) {
+				// name has a byte for each rune of the key, and an extra one before a leading digit.
+				runes := []rune(key)
+				from = string(runes[:max(viable+1-(len(name)-len(runes)), 1)]) + "\xff"
+				goto seek
+			}
+		}
+	}
+}
+
+// parseFlatFile parses a body that is a JSON object or, with ?raw, any file whose format can be
+// detected. It applies ?type.
+func (c *request) parseFlatFile() (f importFile, err error) {
+	if !c.opts.raw {
+		err = c.decodeBody(&f.object)
+		return f, err
+	}
+	f, err = parseImportFile(c.ns, c.rawBody)
+	if err != nil || c.opts.typ == nil {
+		return f, err
+	}
+	return f.withType(*c.opts.typ)
+}
+
 // parseFileBody parses the body as described by ?format and ?document.
 func (c *request) parseFileBody() (f parsedFile, err error) {
-	if !c.query.Has("raw") {
+	if c.opts.keys != nil && !c.opts.seal {
+		return f, errBadRequest.errorf("key selects the values to encrypt; add seal")
+	}
+	if !c.opts.raw {
 		return f, errBadRequest.errorf("format describes a file in the request body; add raw")
 	}
 	format := fileFormat(c.query.Get("format"))
@@ -412,14 +578,4 @@ func (c *request) parseFileBody() (f parsedFile, err error) {
 		return f, errBadRequest.errorf("document must be a number, counted from 1")
 	}
 	return parseFile(format, c.rawBody, int(min(document, math.MaxInt32)))
-}
-
-// typedValues returns the values of a namespace by key.
-func (v *view) typedValues(ns string) map[string]typedValue {
-	values := map[string]typedValue{}
-	for r := range v.entries(ns, "", "") {
-		e := r.entry()
-		values[e.Key] = typedValue{e.Value, e.Type}
-	}
-	return values
 }

@@ -1,12 +1,12 @@
-// This file holds the handlers for keys and namespaces. With ?raw or ?map, a namespace is read and
-// written as one file: NAME=VALUE lines, a JSON object, or the output of "consul kv export".
+// This file holds the handlers for keys and namespaces. With ?raw or ?map, a namespace is read as
+// one file: NAME=VALUE lines or a JSON object. Files are written in import.go.
 
 package main
 
 import (
 	"bytes"
 	"cmp"
-	"iter"
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
@@ -95,7 +95,7 @@ func (s *server) putEntry(c *request) error {
 	if err != nil {
 		return err
 	}
-	ch, err := c.parseEntryBody()
+	ch, err := c.entryChange()
 	if err != nil {
 		return err
 	}
@@ -105,11 +105,8 @@ func (s *server) putEntry(c *request) error {
 // parseEntryBody converts the body to a change. The body is a JSON document, or with ?raw the bare
 // value.
 func (c *request) parseEntryBody() (change, error) {
-	if c.query.Has("raw") {
-		value, typ := string(c.rawBody), "string"
-		if c.query.Has("type") {
-			typ = c.query.Get("type")
-		}
+	if c.opts.raw {
+		value, typ := string(c.rawBody), *cmp.Or(c.opts.typ, new("string"))
 		return change{c.key, &value, typ}, c.checkValue(value, typ)
 	}
 
@@ -185,15 +182,97 @@ func (s *server) patchEntries(c *request) error {
 	if err != nil {
 		return err
 	}
-	var object map[string]jsontext.Value
-	if err := c.decodeBody(&object); err != nil {
+	f, err := c.flatFile()
+	if err != nil {
 		return err
 	}
-	changes, err := c.parsePatch(object)
+	changes, err := c.parsePatch(f.object)
 	if err != nil {
 		return err
 	}
 	return s.writeKeys(c, &command{Op: opPatch, NS: c.ns, Changes: changes, If: cond})
+}
+
+// batchPath is the route of the batch write. It has a path of its own so that an older node, or an
+// older leader behind a newer follower, responds with a 404, which this route never does.
+const batchPath = "/api/v1/batch/{ns}"
+
+// writeBatch sets and deletes keys in one revision, exactly as given, if all preconditions hold.
+func (s *server) writeBatch(c *request) error {
+	batch, err := c.batch()
+	if err != nil {
+		return err
+	}
+	keys := slices.Sorted(maps.Keys(batch.Changes))
+	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, _ error) {
+		for _, key := range keys {
+			ch := batch.Changes[key]
+			if err := v.checkRevision(c.ns, key, ch.IfRevision); err != nil {
+				return nil, extras, err
+			}
+			if ch.Value != nil || ch.Delete {
+				changes = append(changes, change{key, ch.Value, ch.Type})
+			}
+		}
+		extras.addTemporary(v.temporaryValues(c.ns, changes))
+		return v.withoutNoops(c.ns, changes), extras, nil
+	})
+}
+
+// withoutNoops removes the changes that have no effect, so that they do not count towards the limits
+// of a write.
+func (v *view) withoutNoops(ns string, changes []change) []change {
+	return slices.DeleteFunc(changes, func(ch change) bool {
+		w := v.keyWrite(ns, ch)
+		return w.isNoop()
+	})
+}
+
+// parseBatch parses and validates the body of a batch write. Every value in the result has a type.
+func (c *request) parseBatch() (batch batchWrite, err error) {
+	if err := c.decodeBody(&batch); err != nil {
+		return batch, err
+	}
+	if batch.Changes == nil {
+		return batch, errBadRequest.errorf(`the "changes" field is missing; send JSON such as %s`, c.route.example)
+	}
+	for _, key := range slices.Sorted(maps.Keys(batch.Changes)) {
+		if err := checkKey(key); err != nil {
+			return batch, err
+		}
+		switch ch := batch.Changes[key]; {
+		case ch.Value != nil && ch.Delete:
+			err = errBadRequest.errorf("value and delete are mutually exclusive")
+		case ch.Value != nil:
+			ch.Type = cmp.Or(ch.Type, "string")
+			batch.Changes[key] = ch
+			err = c.checkValue(*ch.Value, ch.Type)
+		case ch.Type != "" || ch.Seal || !ch.Delete && ch.IfRevision == nil:
+			err = errBadRequest.errorf(`the value is missing; to delete the key, send {"delete":true}`)
+		}
+		if err != nil {
+			return batch, asProblem(err).inField(key)
+		}
+	}
+	return batch, nil
+}
+
+// checkRevision returns a 412 unless want is nil or the revision of a key, which is 0 if the key
+// does not exist.
+func (v *view) checkRevision(ns, key string, want *uint64) error {
+	if want == nil {
+		return nil
+	}
+	r := v.record(bucketEntries, entryKey(ns, key))
+	if r == nil && *want == 0 || r != nil && r.rev == *want {
+		return nil
+	}
+	p := &problem{kind: errPrecondition, code: codeKeyChanged, key: key, detail: "the key does not exist; read it again and retry"}
+	if e := r.entry(); e != nil {
+		p.current = &currentState{e.Revision, e.UpdatedBy, e.UpdatedAt}
+		p.detail = fmt.Sprintf("the current revision is %d; read the key again and retry", e.Revision)
+	}
+	return p.inField(key)
 }
 
 // renameKey renames the key ?rename to ?to, keeping its value and type.
@@ -456,165 +535,4 @@ func jsonValue(e *entry) jsontext.Value {
 	}
 	quoted, _ := json.Marshal(e.Value) // cannot fail: it is valid UTF-8
 	return quoted
-}
-
-// putFile sets the keys in an uploaded file. PUT also deletes all other keys; for NAME=VALUE lines,
-// only those that getEnvFile would return.
-func (s *server) putFile(c *request) error {
-	f, err := c.parseRawFile()
-	if err != nil {
-		return err
-	}
-	patch, err := c.parsePatch(f.object)
-	if err != nil {
-		return err
-	}
-	isEnvFile := f.settings != nil && !f.isConsulExport
-	var variables []string
-	for _, s := range f.settings {
-		variables = append(variables, envName(s.name))
-	}
-
-	return s.updateKeys(c, func(v *view) (changes []change, extras responseExtras, err error) {
-		records := v.entries(c.ns, "", "")
-		if c.r.Method != http.MethodPut { // other keys can neither change nor collide
-			records = v.entriesByVariable(c.ns, variables)
-		}
-		existing, names := map[string]bool{}, newEnvNameIndex()
-		for r := range records {
-			existing[r.name()] = true
-			names.add(r.name())
-		}
-
-		changes = patch
-		var lostTypes []string
-		if f.settings != nil {
-			changes, lostTypes, err = c.settingChanges(v, f, existing, names)
-			if err != nil {
-				return nil, extras, err
-			}
-		}
-		if c.r.Method == http.MethodPut {
-			prunable := maps.Keys(existing)
-			if isEnvFile { // never delete a key that the file could not have listed
-				if err := names.check(); err != nil {
-					return nil, extras, err
-				}
-				prunable = maps.Values(names.keys)
-			}
-			changes = slices.Concat(changes, pruneChanges(prunable, changes))
-		}
-		if isEnvFile {
-			if err := names.checkAfter(existing, changes); err != nil {
-				return nil, extras, err
-			}
-		}
-
-		extras.Notes = slices.Concat(f.notes, lostTypes) // a copy, and nil if empty
-		extras.addTemporary(v.temporaryValues(c.ns, changes))
-		return changes, extras, nil
-	})
-}
-
-// entriesByVariable yields the entries of ns whose keys have one of the variable names. It seeks past
-// every key prefix that cannot lead to one, so its cost does not grow with the namespace.
-func (v *view) entriesByVariable(ns string, names []string) iter.Seq[*record] {
-	names = slices.Sorted(slices.Values(names))
-	return func(yield func(*record) bool) {
-		from := ""
-	seek:
-		for r := range v.entries(ns, "", from) {
-			key := r.name()
-			name := envName(key)
-			i, found := slices.BinarySearch(names, name)
-			if found && !yield(r) {
-				return
-			}
-			viable := 0 // how much of name is a prefix of one of names
-			for _, neighbor := range names[max(i-1, 0):min(i+1, len(names))] {
-				viable = max(viable, len(commonPrefix(name, neighbor)))
-			}
-			if viable < len(name) {
-				// name has a byte for each rune of the key, and an extra one before a leading digit.
-				runes := []rune(key)
-				from = string(runes[:max(viable+1-(len(name)-len(runes)), 1)]) + "\xff"
-				goto seek
-			}
-		}
-	}
-}
-
-// parseRawFile parses a body whose format has to be detected, and applies ?type.
-func (c *request) parseRawFile() (importFile, error) {
-	f, err := parseImportFile(c.ns, c.rawBody)
-	if err != nil || !c.query.Has("type") {
-		return f, err
-	}
-	return f.withType(c.query.Get("type"))
-}
-
-// settingChanges converts the settings in f to changes. The variable name of an existing key refers
-// to that key; any other name is used as the key verbatim. The notes name the keys that lose their
-// type.
-func (c *request) settingChanges(v *view, f importFile, existing map[string]bool, names *envNameIndex) (changes []change, notes []string, _ error) {
-	seen := map[string]setting{} // by key
-	for _, s := range f.settings {
-		key := s.name
-		mapped, ok := names.keys[s.name]
-		if ok && !f.isConsulExport && !existing[key] {
-			key = mapped
-			if _, ambiguous := names.collisions[s.name]; ambiguous {
-				return nil, nil, names.collisionError(s.name)
-			}
-		}
-		first, duplicate := seen[key]
-		if duplicate && first.value != s.value {
-			return nil, nil, duplicateNameError(first.name, s.name, key)
-		}
-		if duplicate {
-			continue
-		}
-		seen[key] = s
-
-		typ, err := c.resolveType(v, key, s.value)
-		if explicit := f.typeOf(s); explicit != "" {
-			typ = explicit // validated by withType
-		}
-		if err != nil {
-			return nil, nil, asProblem(err).inField(s.name)
-		}
-		changes = append(changes, change{Key: key, Value: &s.value, Type: typ})
-
-		isProbe := s.value == "" && c.query.Has("dry-run") // how clients inspect keys
-		if old := v.entry(c.ns, key); old != nil && !isEncrypted(old.Value) && f.typ == "" && !isProbe {
-			if _, note := inheritType(key, typedValue{old.Value, old.Type}, s.value); note != "" {
-				notes = append(notes, note)
-			}
-		}
-	}
-	return changes, notes, nil
-}
-
-// resolveType returns the type for an untyped value: the key's current type if the value is valid
-// for it, and string otherwise.
-func (c *request) resolveType(v *view, key, value string) (typ string, err error) {
-	e := v.entry(c.ns, key)
-	if e != nil && (e.Value == value || c.checkValue(value, e.Type) == nil) {
-		return e.Type, nil
-	}
-	return "string", c.checkValue(value, "string")
-}
-
-// pruneChanges returns a delete for each of keys that changes does not mention.
-func pruneChanges(keys iter.Seq[string], changes []change) (deletes []change) {
-	keep := map[string]bool{}
-	for _, ch := range changes {
-		keep[ch.Key] = true
-	}
-	for key := range keys {
-		if !keep[key] {
-			deletes = append(deletes, change{Key: key})
-		}
-	}
-	return deletes
 }

@@ -874,7 +874,7 @@ func (s *server) checkQuorumWithout(c *request, id string) error {
 		}
 	}
 	quorum := len(remaining)/2 + 1
-	if healthy < quorum && !c.query.Has("force") {
+	if healthy < quorum && !c.opts.force {
 		return errConflict.errorf("without node %s, %d of %d voters could accept writes, but a quorum is %d; "+
 			"start the others first, or add ?force", id, healthy, len(remaining), quorum)
 	}

@@ -217,9 +217,9 @@ func (a *authenticator) redeemCode(c *request) error {
 	}
 
 	key := loginKeyPrefix + issuers.encrypt(loginKeyPayload{time.Now().Unix(), login.LoginExpiry, login.loginProof}, "key")
-	if c.query.Get("comment") == "" {
+	if c.opts.comment == "" {
 		// The web UI of released versions matches this prefix in the audit log. Do not reword it.
-		c.query = url.Values{"comment": {"signed in with " + login.Issuer}}
+		c.opts.comment = "signed in with " + login.Issuer
 	}
 	if err := a.storeLogin(c, login, hashKey(key)); err != nil {
 		return err

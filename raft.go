@@ -43,10 +43,11 @@ type raftNode struct {
 	disk    *disk
 	network *network
 
-	raft      atomic.Pointer[raft.Raft] // nil until the node has bootstrapped or joined
-	logs      *raftLog
-	snapshots *snapshotStore
-	proposals chan *proposal
+	raft       atomic.Pointer[raft.Raft] // nil until the node has bootstrapped or joined
+	logs       *raftLog
+	snapshots  *snapshotStore
+	proposals  chan *proposal
+	namespaces namespaceLocks // keeps a read-modify-write from starving
 
 	// leaderTerm is the term in which this node is the leader. It is set only after the node has
 	// applied everything that earlier leaders committed.

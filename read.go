@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -304,11 +305,24 @@ func (s *server) scanEntries(c *request, from string, yield func(*record) bool) 
 		if _, err := c.readNamespace(v, cond, rev); err != nil {
 			return err
 		}
-		records, err := v.entriesAt(c.ns, c.query.Get("prefix"), from, rev)
+		prefix, variables := c.query.Get("prefix"), slices.Sorted(slices.Values(c.query["variable"]))
+		records, err := v.entriesAt(c.ns, prefix, from, rev)
 		if err != nil {
 			return err
 		}
-		records(yield)
+		if variables == nil {
+			records(yield)
+			return nil
+		}
+		if !c.ref.isPast() { // the same result, without a scan
+			records = v.entriesByVariable(c.ns, variables)
+		}
+		for r := range records {
+			_, isWanted := slices.BinarySearch(variables, envName(r.name()))
+			if isWanted && r.name() >= from && strings.HasPrefix(r.name(), prefix) && !yield(r) {
+				break
+			}
+		}
 		return nil
 	})
 }

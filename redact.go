@@ -385,7 +385,7 @@ func (s *server) redactKey(c *request) error {
 	switch {
 	case preview.isEmpty(): // proposing it would raise the store format for nothing
 		return c.sendJSON(http.StatusOK, preview)
-	case c.query.Has("dry-run"):
+	case c.opts.dryRun:
 		if err := s.node.checkOpSupported(opRedact); err != nil {
 			return err
 		}

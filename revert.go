@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -47,6 +46,19 @@ func parseRevert(key, value []byte) *revert {
 // revert returns the pending revert of revision rev, or nil if there is none.
 func (v *view) revert(rev uint64) *revert {
 	return lookup(v, bucketReverts, uint64Bytes(rev), parseRevert)
+}
+
+// A revertCache memoizes view.revert for a loop over keys. A revert can hold thousands of keys, so
+// decoding it for each of them would be quadratic.
+type revertCache map[uint64]*revert
+
+func (c revertCache) get(v *view, rev uint64) *revert {
+	r, ok := c[rev]
+	if !ok {
+		r = v.revert(rev)
+		c[rev] = r
+	}
+	return r
 }
 
 // reverts yields the pending reverts in revision order, starting at from.
@@ -129,7 +141,7 @@ func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 		if p.err != nil { // the command reports this error itself
 			return nil
 		}
-		cache := map[uint64]*revert{}
+		cache := revertCache{}
 		for _, w := range p.writes {
 			if !isSecret(w.change) {
 				continue
@@ -149,8 +161,7 @@ func (s *server) checkTemporarySecrets(c *request, cmd *command) error {
 
 // isRollback reports whether the request only restores past values of its own namespace.
 func (c *request) isRollback() bool {
-	source, _, _ := strings.Cut(c.query.Get("from"), "@")
-	return c.query.Has("undo") || source == c.ns && !c.hasBody()
+	return c.opts.isUndo || c.opts.source == c.ns && !c.hasBody()
 }
 
 // addRevert schedules the rollback of writes. It must be called before they are applied.
@@ -202,7 +213,7 @@ func (b *batch) applyRevert(c *command) *result {
 		Comment: fmt.Sprintf("takes back revision %d by %s", r.revision, r.Actor),
 	}
 	skipped := map[string]priorValue{}
-	cache := map[uint64]*revert{}
+	cache := revertCache{}
 	for _, key := range slices.Sorted(maps.Keys(r.Keys)) {
 		if b.modRevision(r.Namespace, key) != r.revision {
 			skipped[key] = r.Keys[key]
@@ -221,14 +232,10 @@ func (b *batch) applyRevert(c *command) *result {
 
 // permanentValue returns the state to roll a key back to. That is prior, unless prior was itself
 // temporary: such a value must not return, so permanentValue follows the pending reverts further
-// back. cache memoizes the lookups across keys.
-func (v *view) permanentValue(key string, prior priorValue, cache map[uint64]*revert) priorValue {
+// back.
+func (v *view) permanentValue(key string, prior priorValue, cache revertCache) priorValue {
 	for {
-		r, ok := cache[prior.Revision]
-		if !ok {
-			r = v.revert(prior.Revision)
-			cache[prior.Revision] = r
-		}
+		r := cache.get(v, prior.Revision)
 		if !r.covers(key) {
 			return prior
 		}
@@ -314,7 +321,7 @@ func (n *raftNode) revertLoop() error {
 			n.log.Debug("cannot read pending reverts", "error", err)
 		}
 		for _, rev := range due {
-			if _, err := n.proposeInternal(&command{Op: opRevert, Revert: rev}); err != nil {
+			if err := n.proposeRevert(rev); err != nil {
 				n.log.Debug("revert failed, will retry", "revision", rev, "error", err)
 				break
 			}
@@ -322,6 +329,21 @@ func (n *raftNode) revertLoop() error {
 		}
 	}
 	return nil
+}
+
+// proposeRevert rolls back a temporary change. Like any write, it waits for its namespace's lock.
+func (n *raftNode) proposeRevert(rev uint64) error {
+	r, err := inView(n.store, func(v *view) *revert { return v.revert(rev) })
+	if r == nil {
+		return err
+	}
+	unlock, err := n.namespaces.lock(r.Namespace, sharedLock, n.internalDeadline())
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	_, err = n.proposeInternal(&command{Op: opRevert, Revert: rev})
+	return err
 }
 
 // listReverts responds with the pending reverts in the namespaces that the caller may read.
@@ -377,12 +399,13 @@ func (s *server) cancelRevert(c *request) error {
 // temporaryValues returns the keys that changes would set to their current value while a revert is
 // pending for them. Such a write is a no-op, so the revert still happens.
 func (v *view) temporaryValues(ns string, changes []change) (values []temporaryValue) {
+	cache := revertCache{}
 	for _, ch := range changes {
 		r := v.record(bucketEntries, entryKey(ns, ch.Key))
 		if r == nil || ch.Value == nil {
 			continue
 		}
-		pending := v.revert(r.rev)
+		pending := cache.get(v, r.rev)
 		if !pending.covers(ch.Key) {
 			continue
 		}

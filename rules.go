@@ -33,8 +33,7 @@ const maxViolations = 50
 // checkRules rejects a write if a value violates a rule, a new rule is invalid, or the caller may
 // not change the rules. The notes warn about likely mistakes in rules, and about unchecked values.
 //
-// Clients first send a dry run with empty values to learn what exists, and send the real values
-// later. Such a dry run succeeds, and its violations are returned as notes.
+// A probe that has only empty values succeeds, and its violations are returned as notes.
 func (s *server) checkRules(c *request, cmd *command) (notes []string, err error) {
 	if cmd.NS == "" { // not a write to a namespace
 		return nil, nil
@@ -84,11 +83,15 @@ func (s *server) checkRules(c *request, cmd *command) (notes []string, err error
 		return limitMessages(notes), err
 	}
 	violations = limitMessages(violations)
-	hasValues := slices.ContainsFunc(cmd.Changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
-	if c.query.Has("dry-run") && !hasValues {
+	if c.isProbe() && !hasValues(cmd.Changes) {
 		return violations, nil
 	}
 	return nil, errInvalidValue.quotef("%s; nothing was changed", strings.Join(violations, "\n"))
+}
+
+// hasValues reports whether any of changes sets a value that is not empty.
+func hasValues(changes []change) bool {
+	return slices.ContainsFunc(changes, func(ch change) bool { return ch.Value != nil && *ch.Value != "" })
 }
 
 // limitMessages replaces the messages after the first maxViolations with their number.

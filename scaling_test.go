@@ -305,6 +305,23 @@ func TestScalingAllocations(t *testing.T) {
 	}
 }
 
+// TestImportOverRevert checks that finding the temporary keys of an import is linear, although each
+// of them refers to a revert that holds them all. It is not parallel, because the count is global.
+func TestImportOverRevert(t *testing.T) {
+	const keys = 300
+	ts := newTestStore(t, t.TempDir())
+	temporary := patchRange("web", 0, keys, "v")
+	temporary.RevertsAt = 1
+	ts.apply(temporary)
+	var found []temporaryValue
+	allocs := testing.AllocsPerRun(1, func() {
+		found, _ = inView(ts.st, func(v *view) []temporaryValue { return v.temporaryValues("web", temporary.Changes) })
+	})
+	if len(found) != keys || allocs > 100*keys {
+		t.Errorf("found %d of %d keys with %v allocations, want at most 100 for each", len(found), keys, allocs)
+	}
+}
+
 // A requestLog is a proxy's record of the URLs that it was asked for.
 type requestLog struct {
 	mu   sync.Mutex // guards urls

@@ -1,210 +1,232 @@
-// This file implements ?seal, which encrypts values for clients that cannot do so themselves.
+// This file implements seal, for clients that cannot encrypt secrets themselves. The node that
+// receives a write encrypts its values to the namespace's recipients as it parses them, so the
+// plaintext reaches no log, disk or other node. Each kind of body has one function here, which
+// returns it as if the client had sent encrypted values.
 
 package main
 
 import (
 	"cmp"
-	"net/http"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
 	"strings"
+
+	"github.com/go-json-experiment/json"
 )
 
-// encryptBody implements ?seal, for clients that cannot encrypt secrets themselves. The node that
-// receives the request encrypts its values to the namespace's recipients before anything else sees
-// them, so the plaintext reaches no log, disk or other node. The request then continues as if the
-// client had sent encrypted values.
-func (c *request) encryptBody() error {
-	if !c.query.Has("seal") {
-		return nil
-	}
-	encrypt := c.encryptFile
-	switch {
-	case c.query.Has("format"):
-		encrypt = c.encryptImport
-	case c.key != "":
-		encrypt = c.encryptValue
-	case c.route.method == http.MethodPut:
-		return errBadRequest.errorf("seal requires format when it replaces a namespace; add format, or use PATCH")
-	}
-	if err := encrypt(); err != nil {
-		return err
-	}
-	c.query.Del("seal")
-	c.query.Del("key")
-	c.r.URL.RawQuery = c.query.Encode()
-	return nil
-}
-
-// encryptValue encrypts a request that sets a single key.
-func (c *request) encryptValue() error {
-	if c.key == recipientsKey {
-		return errBadRequest.errorf("%s lists the recipients and cannot be encrypted; omit seal", recipientsKey)
+// entryChange returns the body of a request that sets a single key.
+func (c *request) entryChange() (change, error) {
+	if c.opts.seal && c.key == recipientsKey {
+		return change{}, errSealsRecipients
 	}
 	ch, err := c.parseEntryBody()
-	if err != nil {
-		return err
+	if err != nil || !c.opts.seal {
+		return ch, err
 	}
-	list, _, err := c.storedRecipients()
+	secrets, _, err := c.encryptValues(map[string]typedValue{c.key: {*ch.Value, ch.Type}}, "")
 	if err != nil {
-		return err
+		return ch, err
 	}
-	secrets, err := c.encryptValues(list, map[string]string{c.key: *ch.Value}, map[string]string{c.key: ch.Type})
-	if err != nil {
-		return err
-	}
-	c.rawBody = []byte(cmp.Or(secrets[c.key], *ch.Value))
-	c.query.Set("raw", "")
-	c.query.Del("type")
-	return nil
+	return change{c.key, new(secrets[c.key]), "string"}, c.checkValue(secrets[c.key], "string")
 }
 
-// encryptFile encrypts the values in a file or JSON object: those selected by ?key, or else all of
-// them. AGE_RECIPIENTS is never encrypted; if the body sets it, the new recipients apply.
-func (c *request) encryptFile() error {
-	for _, name := range []string{"from", "rename"} {
-		if c.query.Has(name) {
-			return errBadRequest.errorf("%s and seal are mutually exclusive; only values in the request body can be encrypted", name)
-		}
-	}
-	f := importFile{ns: c.ns}
-	var err error
-	if c.query.Has("raw") {
-		f, err = c.parseRawFile()
-	} else {
-		err = c.decodeBody(&f.object)
-	}
-	if err != nil {
-		return err
-	}
-	values := f.values()
-	list := values[recipientsKey]
-	if selected, ok := c.query["key"]; ok {
-		all := values
-		values = map[string]string{}
-		for _, name := range selected {
-			value, ok := all[name]
-			if !ok {
-				return errBadRequest.quotef("cannot encrypt %s: the request has no value for it", truncate(name, 100))
-			}
-			values[name] = value
-		}
-	}
-	delete(values, recipientsKey)
-	if len(values) == 0 {
-		return nil
-	}
+var errSealsRecipients = errBadRequest.errorf("%s lists the recipients and cannot be encrypted; omit seal", recipientsKey)
 
-	isDefault := false
-	if list == "" {
-		list, isDefault, err = c.storedRecipients()
-		if err != nil {
-			return err
+// batch returns the body of a batch write. If it has secrets for the stored recipients, it also
+// requires that those have not changed.
+func (c *request) batch() (batchWrite, error) {
+	batch, err := c.parseBatch()
+	if err != nil {
+		return batch, err
+	}
+	list := batch.Changes[recipientsKey]
+	if list.Seal {
+		return batch, errSealsRecipients
+	}
+	plaintexts := map[string]typedValue{}
+	for key, ch := range batch.Changes {
+		if ch.Seal {
+			plaintexts[key] = typedValue{*ch.Value, ch.Type}
 		}
 	}
-	secrets, err := c.encryptValues(list, values, f.types())
+	secrets, listRevision, err := c.encryptValues(plaintexts, *cmp.Or(list.Value, new("")))
 	if err != nil {
-		return err
+		return batch, err
 	}
-	if isDefault {
-		secrets[recipientsKey] = strings.Join(splitRecipients(list), " ")
+	if listRevision != nil && list.IfRevision == nil {
+		list.IfRevision = listRevision
+		batch.Changes[recipientsKey] = list
 	}
-	c.notes = f.notes
-	c.rawBody, err = f.marshalWith(secrets)
-	return err
+	for key, secret := range secrets {
+		if err := c.checkValue(secret, "string"); err != nil {
+			return batch, asProblem(err).inField(key)
+		}
+		batch.Changes[key] = batchChange{Value: &secret, Type: "string", IfRevision: batch.Changes[key].IfRevision}
+	}
+	return batch, nil
 }
 
-// encryptImport implements ?seal for importFormat. It does what "confman import -secret" does
-// before sending a file, so the request continues in formatTyped.
-func (c *request) encryptImport() error {
+// flatFile returns the body of a request that has no ?format. ?key selects the values to encrypt,
+// by default all but AGE_RECIPIENTS.
+func (c *request) flatFile() (importFile, error) {
+	f, err := c.parseFlatFile()
+	if err != nil || !c.opts.seal {
+		return f, err
+	}
+	values, types := f.values(), f.types()
+	selected := c.opts.keys
+	if selected == nil {
+		selected = slices.Collect(maps.Keys(values))
+	}
+	plaintexts := map[string]typedValue{}
+	for _, name := range selected {
+		value, ok := values[name]
+		if !ok {
+			return f, errBadRequest.quotef("cannot encrypt %s: the request has no value for it", truncate(name, 100))
+		}
+		plaintexts[name] = typedValue{value, types[name]}
+	}
+	secrets, _, err := c.encryptValues(plaintexts, values[recipientsKey])
+	if err != nil || len(secrets) == 0 {
+		return f, err
+	}
+	// A follower has to encode the file again, so the leader does too, for the same result.
+	body, err := f.marshalWith(secrets)
+	if err != nil {
+		return f, err
+	}
+	encrypted, err := parseImportFile(c.ns, body)
+	encrypted.typ, encrypted.notes = f.typ, f.notes
+	return encrypted, err
+}
+
+// document returns the body of a request with ?format. With ?seal, it does what
+// "confman import -secret" does before sending a file, so the result is in formatTyped.
+func (c *request) document() (parsedFile, error) {
 	f, err := c.parseFileBody()
-	if err != nil {
-		return err
+	if err != nil || !c.opts.seal {
+		return f, err
 	}
-	list, isDefault, err := c.storedRecipients()
-	if err != nil {
-		return err
+	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+		return f, err
 	}
-	var stored map[string]typedValue
-	err = c.s.store.view(func(v *view) error {
-		stored = v.typedValues(c.ns)
-		return nil
-	})
+	stored, err := inView(c.s.store, func(v *view) map[string]typedValue { return v.importTarget(c.ns, f, false) })
 	if err != nil {
-		return err
+		return f, err
 	}
 	if f, err = f.resolve(stored); err != nil {
-		return err
+		return f, err
 	}
-	selection := secretSelection{enabled: true}
-	if selection.names, err = f.selectKeys(c.query["key"]); err != nil {
-		return err
-	}
-	f.protect(stored, selection.has)
-
-	plaintexts, types := map[string]string{}, map[string]string{}
-	for key, v := range f.values {
-		if selection.has(key) && key != recipientsKey && v.Value != redactedValue {
-			plaintexts[key], types[key] = v.Value, v.Type
-		}
-	}
-	if len(plaintexts) > maxChanges {
-		return errWriteTooLarge
-	}
-	if len(plaintexts) > 0 {
-		if own, ok := f.values[recipientsKey]; ok {
-			list = own.Value
-		} else if isDefault {
-			f.values[recipientsKey] = typedValue{strings.Join(splitRecipients(list), " "), "string"}
-		}
-		secrets, err := c.encryptValues(list, plaintexts, types)
-		if err != nil {
-			return err
-		}
-		for key, secret := range secrets {
-			f.values[key] = typedValue{secret, "string"}
-		}
-	}
-
-	c.notes = f.notes
-	c.query.Set("format", string(formatTyped))
-	c.query.Del("document")
-	c.rawBody, err = marshalTyped(f.values)
-	return err
-}
-
-// storedRecipients returns the AGE_RECIPIENTS of the request's namespace. If it has none, the
-// result is the list under alwaysRecipient, and isDefault is true.
-func (c *request) storedRecipients() (list string, isDefault bool, err error) {
-	if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
-		return "", false, err
-	}
-	err = c.s.store.view(func(v *view) error {
-		own := v.valueOrEmpty(c.ns, recipientsKey)
-		list, isDefault = cmp.Or(own, v.valueOrEmpty(namesNamespace, alwaysRecipient)), own == ""
-		return nil
-	})
-	return list, isDefault, err
-}
-
-// encryptValues encrypts values to a list of recipients. Values that are already encrypted are left
-// out of the result.
-func (c *request) encryptValues(list string, values, types map[string]string) (secrets map[string]string, err error) {
-	recipients, err := parseRecipients(list)
+	selected, err := f.selectKeys(c.opts.keys)
 	if err != nil {
-		return nil, errConflict.errorf("%v", err)
+		return f, err
 	}
-	if len(recipients) == 0 {
-		return nil, errConflict.errorf(`namespace %s has no recipients; set %s to public keys from "confman -keygen age"`,
-			c.ns, recipientsKey)
+	isSelected := func(key string) bool { return selected == nil || slices.Contains(selected, key) }
+	f.protect(stored, isSelected)
+
+	plaintexts := maps.Clone(f.values)
+	maps.DeleteFunc(plaintexts, func(key string, v typedValue) bool { return !isSelected(key) || v.Value == redactedValue })
+	secrets, _, err := c.encryptValues(plaintexts, f.values[recipientsKey].Value)
+	for key, secret := range secrets {
+		f.values[key] = typedValue{secret, "string"}
+	}
+	f.format = formatTyped
+	return f, err
+}
+
+// withoutPlaintext returns the write that a follower forwards: the client's own, or if that asks
+// for encryption, an equivalent one with encrypted values.
+func (c *request) withoutPlaintext() (w forwardedWrite, err error) {
+	isBatch := c.route.pattern == batchPath
+	if !c.opts.seal && !isBatch {
+		return forwardedWrite{query: c.r.URL.RawQuery, body: c.rawBody}, nil
+	}
+	query := url.Values{}
+	maps.Copy(query, c.query)
+	query.Del("seal")
+	query.Del("key")
+	switch {
+	case isBatch:
+		var batch batchWrite
+		if batch, err = c.batch(); err == nil {
+			w.body, err = json.Marshal(batch)
+		}
+	case c.key != "":
+		var ch change
+		if ch, err = c.entryChange(); err == nil {
+			w.body = []byte(*ch.Value)
+		}
+		query.Set("raw", "")
+		query.Del("type")
+	case query.Has("format"):
+		var f parsedFile
+		if f, err = c.document(); err == nil {
+			w.body, err = marshalTyped(f.values)
+		}
+		w.notes = f.notes
+		query.Set("format", string(formatTyped))
+		query.Del("document")
+	default:
+		var f importFile
+		if f, err = c.flatFile(); err == nil {
+			w.body, err = f.marshalWith(nil)
+		}
+		w.notes = f.notes
+	}
+	w.query = query.Encode()
+	return w, err
+}
+
+// encryptValues returns the secrets for values, other than AGE_RECIPIENTS. A value that is already
+// encrypted stays as it is.
+//
+// list is the AGE_RECIPIENTS that the same write sets. If it is empty, the stored list applies, and
+// listRevision is its revision, or 0 if there is none. Without one, the default recipients apply,
+// and the result includes them as AGE_RECIPIENTS.
+func (c *request) encryptValues(values map[string]typedValue, list string) (secrets map[string]string, listRevision *uint64, err error) {
+	delete(values, recipientsKey)
+	if len(values) == 0 {
+		return nil, nil, nil
+	}
+	if len(values) > maxChanges {
+		return nil, nil, errWriteTooLarge
 	}
 	secrets = map[string]string{}
-	for name, value := range values {
-		if isEncrypted(value) {
-			continue
+	if list == "" {
+		if err := c.s.awaitReadIndex(c, noBarrier); err != nil {
+			return nil, nil, err
 		}
-		secrets[name], err = encryptSecret(recipients, c.ns, types[name], value)
+		err = c.s.store.view(func(v *view) error {
+			stored := cmp.Or(v.entry(c.ns, recipientsKey), &entry{})
+			if list, listRevision = stored.Value, &stored.Revision; list == "" {
+				list = strings.Join(splitRecipients(v.valueOrEmpty(namesNamespace, alwaysRecipient)), " ")
+				secrets[recipientsKey] = list
+			}
+			return nil
+		})
 		if err != nil {
-			return nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)
+			return nil, nil, err
 		}
 	}
-	return secrets, nil
+
+	recipients, err := parseRecipients(list)
+	if err != nil {
+		return nil, nil, errConflict.errorf("%v", err)
+	}
+	if len(recipients) == 0 {
+		return nil, nil, &problem{kind: errConflict, code: codeNoRecipients, detail: fmt.Sprintf(
+			`namespace %s has no recipients; set %s to public keys from "confman -keygen age"`, c.ns, recipientsKey)}
+	}
+	for name, v := range values {
+		if secrets[name] = v.Value; isEncrypted(v.Value) {
+			continue
+		}
+		secrets[name], err = encryptSecret(recipients, c.ns, v.Type, v.Value)
+		if err != nil {
+			return nil, nil, errInvalidValue.quotef("cannot encrypt %s: %v", truncate(name, 100), err)
+		}
+	}
+	return secrets, listRevision, nil
 }

@@ -964,3 +964,44 @@ func TestPasswordDetectionProperties(t *testing.T) {
 		}
 	}
 }
+
+// TestSealedBatch checks that a batch encrypts only the chosen keys and keeps their types, for the
+// recipients that it sets or for the stored ones.
+func TestSealedBatch(t *testing.T) {
+	t.Parallel()
+	c := sharedCluster(t)
+	id := newIdentity(t)
+	for _, n := range []*node{c.leader(), c.followers()[0]} {
+		ns := fmt.Sprint("sealed-batch-", time.Now().UnixNano())
+		for i, list := range []string{fmt.Sprintf(`"AGE_RECIPIENTS":{"value":"%s"},`, id.Recipient()), ""} {
+			want := fmt.Sprint(4321 + i)
+			a := n.request(t, "POST", "/api/v1/batch/"+ns,
+				`{"changes":{`+list+`"pin":{"value":"`+want+`","type":"number","seal":true},"user":{"value":"ana"}}}`)
+			if a.status != 200 {
+				t.Fatalf("%s: got %v, want 200", n.id, a)
+			}
+			pin := n.get(t, ns, "pin")
+			r, err := age.Decrypt(armor.NewReader(strings.NewReader(pin.Value)), id)
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, _ := io.ReadAll(r)
+			if l := readLabel(pin.Value); string(got) != want || l.typ != "number" || l.ns != ns || n.get(t, ns, "user").Value != "ana" {
+				t.Errorf("%s: got %q with label %+v, want the number %s beside a plaintext user", n.id, got, l, want)
+			}
+		}
+	}
+}
+
+// TestForwardedBatch checks that a follower forwards a batch without the plaintext of its secrets.
+func TestForwardedBatch(t *testing.T) {
+	t.Parallel()
+	c := &request{s: &server{cfg: defaultConfig()}, route: &route{pattern: batchPath}, ns: "app"}
+	c.rawBody = fmt.Appendf(nil, `{"changes":{"AGE_RECIPIENTS":{"value":"%s"},"pw":{"value":"hunter 2","seal":true,"ifRevision":7}}}`,
+		newIdentity(t).Recipient())
+	w, err := c.withoutPlaintext()
+	if body := string(w.body); err != nil || strings.Contains(body, "hunter 2") || strings.Contains(body, `"seal"`) {
+		t.Fatalf("got %s, %v; want only a ciphertext", body, err)
+	}
+	mustContain(t, string(w.body), armor.Header, `"ifRevision":7`)
+}

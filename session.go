@@ -11,7 +11,6 @@ import (
 	"maps"
 	"math"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -221,7 +220,7 @@ func (a *authenticator) refuseLogin(c *request, login loginResult) error {
 	}
 	if login.isFor(user) {
 		user.User.Matched = nil
-		c.query = url.Values{"comment": {"refused at sign-in with " + login.Issuer}}
+		c.opts.comment = "refused at sign-in with " + login.Issuer
 		if _, err := c.s.propose(c, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
 			return err
 		}
@@ -310,7 +309,7 @@ func (a *authenticator) signOut(c *request) error {
 		return errLoginExpired
 	}
 	user.setSessions(slices.DeleteFunc(user.Old, isOwn), time.Now())
-	c.query = url.Values{"comment": {signOutComment}}
+	c.opts.comment = signOutComment
 	if _, err := c.s.propose(c, &command{Op: opLogin, KeyName: user.Name, NewKey: user}); err != nil {
 		return err
 	}

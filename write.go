@@ -5,15 +5,68 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
+	"fmt"
 	"math"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
+	"golang.org/x/sync/semaphore"
 )
+
+// writeOptions are the query parameters that several writes share. A parameter of a single route,
+// such as ?rename, is parsed by its handler.
+type writeOptions struct {
+	comment     string
+	dryRun      bool
+	revertAfter time.Duration // 0 for a permanent change
+	force       bool
+	isUndo      bool
+	source      string // the namespace of ?from
+
+	raw  bool     // the body is a bare value or a file
+	typ  *string  // the type of a raw body's values
+	seal bool     // encrypt the values in the body
+	keys []string // the keys to encrypt or to copy; nil for all
+}
+
+func parseWriteOptions(q url.Values) (writeOptions, error) {
+	o := writeOptions{
+		comment: q.Get("comment"), dryRun: q.Has("dry-run"), force: q.Has("force"), isUndo: q.Has("undo"),
+		raw: q.Has("raw"), seal: q.Has("seal"), keys: q["key"],
+	}
+	o.source, _, _ = strings.Cut(q.Get("from"), "@")
+	if utf8.RuneCountInString(o.comment) > maxCommentLen || strings.ContainsFunc(o.comment, unicode.IsControl) {
+		return o, errBadRequest.errorf("comment must have at most %d characters and no control characters", maxCommentLen)
+	}
+	if q.Has("revert") {
+		seconds := parseAPIDuration(q.Get("revert"))
+		if seconds < 1 || seconds > 30*86400 {
+			return o, errBadRequest.quotef("revert must be a duration from 1s to 30d, such as 15m, not %q",
+				truncate(q.Get("revert"), 40))
+		}
+		o.revertAfter = time.Duration(seconds) * time.Second
+	}
+	if q.Has("type") {
+		if !o.raw {
+			return o, errBadRequest.errorf(`the type parameter requires raw; in a JSON body, use the "type" field`)
+		}
+		o.typ = new(q.Get("type"))
+	}
+	return o, nil
+}
+
+// isProbe reports whether the request's empty values may be placeholders. Released clients send a
+// dry run with empty values to learn what exists, and send the real values later.
+func (c *request) isProbe() bool { return c.opts.dryRun && c.route.pattern != batchPath }
 
 // writeKeys proposes a set, delete or patch command and responds with the result.
 func (s *server) writeKeys(c *request, cmd *command) error {
@@ -24,22 +77,30 @@ func (s *server) writeKeys(c *request, cmd *command) error {
 	return c.sendWriteResult(cmd.Op, res, responseExtras{})
 }
 
-// propose adds the caller and the query parameters to cmd, and proposes it. It rejects a write that
+// propose adds the caller and the write options to cmd, and proposes it. It rejects a write that
 // is too large, does not fit on the disks, violates a rule, or whose API key has been revoked.
 func (s *server) propose(c *request, cmd *command) (*result, error) {
-	if len(cmd.Changes) > maxChanges {
-		return nil, errWriteTooLarge
+	if cmd.NS != "" && !c.opts.dryRun {
+		unlock, err := s.node.namespaces.lock(cmd.NS, sharedLock, c.deadline())
+		if err != nil {
+			return nil, err
+		}
+		defer unlock()
 	}
-	if cmd.Changes != nil {
-		cmd.MaxBytes = maxChangedBytes
-		slices.SortFunc(cmd.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	return s.proposeLocked(c, cmd)
+}
+
+// proposeLocked is propose for a caller that has locked the namespace.
+func (s *server) proposeLocked(c *request, cmd *command) (*result, error) {
+	if err := cmd.prepareChanges(); err != nil {
+		return nil, err
 	}
 	cmd.Actor = c.caller.principal
 	cmd.Source = c.clientAddr()
 	cmd.CorrelationID = c.id
-	cmd.Comment = c.query.Get("comment")
-	if c.query.Has("revert") {
-		cmd.RevertsAt = s.node.clock.now().UnixNano() + parseAPIDuration(c.query.Get("revert"))*int64(time.Second)
+	cmd.Comment = c.opts.comment
+	if c.opts.revertAfter != 0 {
+		cmd.RevertsAt = s.node.clock.now().Add(c.opts.revertAfter).UnixNano()
 	}
 
 	if !s.node.members.quorumHasSpace(cmd.grows()) {
@@ -49,8 +110,14 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	if err := c.reauthorize(); err != nil { // the API key may have been revoked in the meantime
 		return nil, err
 	}
-	if c.query.Has("dry-run") {
-		return s.dryRun(c, cmd)
+	if c.opts.dryRun {
+		if time.Now().After(c.deadline()) { // ends the retry loop in readModifyWrite
+			return nil, errRequestExpired
+		}
+		// Its result must be linearizable, even if another node has just become the leader.
+		if err := s.awaitReadIndex(c, noBarrier); err != nil {
+			return nil, err
+		}
 	}
 	notes, err := s.checkRules(c, cmd)
 	if err != nil {
@@ -58,6 +125,9 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	}
 	if err := s.checkTemporarySecrets(c, cmd); err != nil {
 		return nil, err
+	}
+	if c.opts.dryRun {
+		return s.dryRun(c, cmd, notes)
 	}
 	res, err := s.node.propose(cmd, c.deadline())
 	if res != nil {
@@ -69,22 +139,26 @@ func (s *server) propose(c *request, cmd *command) (*result, error) {
 	return res, err
 }
 
-// dryRun returns what cmd would change, without appending to the Raft log. The result is
-// linearizable, even if another node has just become the leader.
-func (s *server) dryRun(c *request, cmd *command) (res *result, err error) {
-	if time.Now().After(c.deadline()) { // ends the retry loop in readModifyWrite
-		return nil, errRequestExpired
+// prepareChanges sorts and bounds the changes of c. The state machine relies on their keys being
+// distinct: a duplicate would corrupt the namespace's key count on every node.
+func (c *command) prepareChanges() error {
+	if len(c.Changes) > maxChanges {
+		return errWriteTooLarge
 	}
-	if err := s.awaitReadIndex(c, noBarrier); err != nil {
-		return nil, err
+	if c.Changes != nil {
+		c.MaxBytes = maxChangedBytes
 	}
-	notes, err := s.checkRules(c, cmd)
-	if err != nil {
-		return nil, err
+	slices.SortFunc(c.Changes, func(a, b change) int { return strings.Compare(a.Key, b.Key) })
+	for i := 1; i < len(c.Changes); i++ {
+		if key := c.Changes[i].Key; key == c.Changes[i-1].Key {
+			return fmt.Errorf("a write to %s changes the key %s twice", c.NS, truncate(key, 100))
+		}
 	}
-	if err := s.checkTemporarySecrets(c, cmd); err != nil {
-		return nil, err
-	}
+	return nil
+}
+
+// dryRun returns what cmd would change, with notes, without appending to the Raft log.
+func (s *server) dryRun(c *request, cmd *command, notes []string) (res *result, err error) {
 	cmd.Time = s.node.clock.now().UnixNano()
 	err = s.store.view(func(v *view) error {
 		res, err = v.dryRun(cmd)
@@ -112,13 +186,13 @@ func (s *server) updateKeys(c *request, plan func(*view) ([]change, responseExtr
 	return c.sendWriteResult(opPatch, res, extras)
 }
 
-// readModifyWrite applies the changes that plan derives from the current state, using optimistic
-// concurrency control. The client's condition is evaluated in the view that plan sees. The command
-// only requires that the namespace has not changed since, and is retried until the deadline if it
-// has.
+// readModifyWrite applies the changes that plan derives from the current state. The client's
+// condition is evaluated in the view that plan sees. The command only requires that the namespace
+// has not changed since, so no concurrent write is lost, and a copy of another namespace is a
+// consistent snapshot.
 //
-// No concurrent write is lost, and a copy of another namespace is a consistent snapshot. However,
-// continuous writes to the namespace can starve the request.
+// The first attempt is optimistic. If the namespace has changed, other writes to it wait for the
+// second, so that they cannot starve the request.
 func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error)) (*result, error) {
 	cond, err := parseCondition(c.r)
 	if err != nil {
@@ -128,9 +202,7 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 	if err := s.awaitReadIndex(c, noBarrier); err != nil {
 		return nil, err
 	}
-	attempt := func() (res *result, retry bool, err error) {
-		s.redacting.RLock()
-		defer s.redacting.RUnlock()
+	attempt := func(propose func(*request, *command) (*result, error)) (res *result, retry bool, err error) {
 		cmd := &command{Op: opPatch, NS: c.ns}
 		err = s.store.view(func(v *view) (err error) {
 			cmd.If, err = v.pinNamespace(c.ns, cond)
@@ -143,14 +215,79 @@ func (s *server) readModifyWrite(c *request, plan func(*view) ([]change, error))
 		if err != nil {
 			return nil, false, err
 		}
-		res, err = s.propose(c, cmd)
+		res, err = propose(c, cmd)
 		return res, errors.Is(err, errPrecondition), err
 	}
-	for {
-		if res, retry, err := attempt(); !retry {
-			return res, err
+
+	s.redacting.RLock() // before the namespace, as in redactKey
+	defer s.redacting.RUnlock()
+	res, retry, err := attempt(s.propose)
+	if !retry {
+		return res, err
+	}
+	unlock, err := s.node.namespaces.lock(c.ns, exclusiveLock, c.deadline())
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	for retry { // a write that has timed out holds no lock, and may still be applied
+		res, retry, err = attempt(s.proposeLocked)
+	}
+	return res, err
+}
+
+// namespaceLocks lets one write to a namespace make the others wait. The locks only ensure
+// progress: correctness depends on the conditions of commands. Waiters are served in order.
+type namespaceLocks struct {
+	mu    sync.Mutex // guards locks and their users
+	locks map[string]*namespaceLock
+}
+
+type namespaceLock struct {
+	*semaphore.Weighted
+	users int // holders and waiters
+}
+
+// A lockMode is the share of a namespaceLock that a holder takes.
+type lockMode int64
+
+const (
+	sharedLock    lockMode = 1
+	exclusiveLock lockMode = math.MaxInt32
+)
+
+// lock locks a namespace, or fails at the deadline.
+func (ls *namespaceLocks) lock(ns string, mode lockMode, deadline time.Time) (unlock func(), err error) {
+	l := ls.addUser(ns, 1)
+	if !l.TryAcquire(int64(mode)) {
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		defer cancel()
+		if l.Acquire(ctx, int64(mode)) != nil {
+			ls.addUser(ns, -1)
+			return nil, errRequestExpired
 		}
 	}
+	return func() {
+		l.Release(int64(mode))
+		ls.addUser(ns, -1)
+	}, nil
+}
+
+// addUser returns the lock of a namespace, which exists only while it has users.
+func (ls *namespaceLocks) addUser(ns string, delta int) *namespaceLock {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	if ls.locks == nil {
+		ls.locks = map[string]*namespaceLock{}
+	}
+	if ls.locks[ns] == nil {
+		ls.locks[ns] = &namespaceLock{Weighted: semaphore.NewWeighted(int64(exclusiveLock))}
+	}
+	l := ls.locks[ns]
+	if l.users += delta; l.users == 0 {
+		delete(ls.locks, ns)
+	}
+	return l
 }
 
 // pinNamespace checks cond against the view, and returns a condition that holds only while the
@@ -169,7 +306,7 @@ func (c *request) sendWriteResult(op opName, res *result, extras responseExtras)
 	if res.etag != 0 && op != opDelete {
 		c.setETag(res.etag)
 	}
-	extras.Notes = slices.Concat(c.notes, extras.Notes, res.notes)
+	extras.Notes = slices.Concat(extras.Notes, res.notes)
 	if res.dryRun {
 		return c.sendDiff(res.diff, extras)
 	}
@@ -185,8 +322,8 @@ func (c *request) sendWriteResult(op opName, res *result, extras responseExtras)
 	case opSet:
 		body := res.body
 		if extras.Notes != nil {
-			notes, _ := json.Marshal(extras.Notes, replaceInvalidUTF8) // cannot fail
-			body = slices.Concat(bytes.TrimSuffix(body, []byte("}")), []byte(`,"notes":`), notes, []byte("}"))
+			fields, _ := json.Marshal(extras, replaceInvalidUTF8) // cannot fail
+			body = slices.Concat(bytes.TrimSuffix(body, []byte("}")), []byte(","), fields[1:])
 		}
 		return c.sendJSON(res.putStatus(), body)
 	case opDelete:
